@@ -316,7 +316,7 @@ func (q *eventQuery) gather(ctx context.Context, sources []*eventSource) (out []
 	ctx, cancel := route.WithTierTimeout(ctx, eventsTimeout)
 	defer cancel()
 
-	// sendIfNew holds q.mu while it calls collect, so the goroutines can share out.
+	// sendIfNew holds q.mu while it calls collect, so the goroutines can safely append to the same slice.
 	collect := func(ev *adminv1.EventsResponse) error {
 		out = append(out, ev)
 		return nil

@@ -25,7 +25,8 @@ import (
 // does not know which registry received the push, and the member that it calls may have an older image under
 // the same tag.
 //
-// The search uses looks. A look is a request that asks a member what its registry has under a ref (see Look).
+// The search uses lookups. A lookup asks a member what its registry has under a ref (see LookUp). A member is
+// silent if it, or its registry, gives no answer.
 
 // maxPushToPublishDelay is the longest time that a pipeline is expected to take between its push and its
 // publish.
@@ -138,7 +139,7 @@ func (s *PublishHandlers) preferOwnPush(ctx context.Context, ref catalog.Ref, ot
 	return other
 }
 
-// hasJustFailed reports whether a look failed at a registry that became unreadable so recently that it may
+// hasJustFailed reports whether a lookup failed at a registry that became unreadable so recently that it may
 // still have received the caller's push.
 func (s *PublishHandlers) hasJustFailed(lookup *remote.Lookup) bool {
 	isTooOld := status.Code(lookup.Err) == codes.InvalidArgument
@@ -160,7 +161,7 @@ func (s *PublishHandlers) hasPushHere(ctx context.Context, ref catalog.Ref) (boo
 }
 
 // ruleOutLostPush returns a silentMemberError if the caller's push may be in a registry that could not be
-// asked. looks must include a look for this member.
+// asked. lookups must include an entry for this member.
 func (s *PublishHandlers) ruleOutLostPush(ref catalog.Ref, lookups []*remote.Lookup) error {
 	answeredStorages := map[string]bool{}
 	for _, l := range lookups {

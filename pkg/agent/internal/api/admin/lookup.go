@@ -27,10 +27,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
-// This file answers looks. A look is a read-only request with which a member of headquarters asks whether a
-// registry has a push that is not published yet. It is sent as a PublishRequest with the field look.
+// This file answers lookups. A lookup is a read-only request with which a member of headquarters asks whether
+// a registry has a push that is not published yet. It is sent as a PublishRequest with the field Look.
 
-// lookupInterval is the pause between two requests to a registry while a look waits for a push to appear.
+// lookupInterval is the pause between two requests to a registry while a lookup waits for a push to appear.
 const lookupInterval = 50 * time.Millisecond
 
 // unpublishedActions are the verdicts which mean that the registry serves an image that the catalog does not

@@ -33,8 +33,9 @@ import (
 // large repository.
 const maxTagProbes = 24
 
-// lookUpReferrers answers a look (see Look) that has subjects. The subjects are the digests of the manifests
-// whose referrers and signature tags are wanted, and the first is the image itself. It changes nothing.
+// lookUpReferrers answers a lookup (see LookUp) that has subjects. The subjects are the digests of the
+// manifests whose referrers and signature tags are wanted, and the first is the image itself. It changes
+// nothing.
 func (s *PublishHandlers) lookUpReferrers(
 	ctx context.Context, req *adminv1.PublishRequest,
 ) (*adminv1.PublishResponse, error) {

@@ -78,7 +78,7 @@ func (s *PublishHandlers) pinIDs(
 	return send(&adminv1.PublishResponse{Done: true})
 }
 
-// lookUpPin answers a look (see Look) for a pin with the image that this site's registry has under the
+// lookUpPin answers a lookup (see LookUp) for a pin with the image that this site's registry has under the
 // digest. A pin is never a push, so the response always has promotion.FoundNothing.
 func (s *PublishHandlers) lookUpPin(ctx context.Context, ref catalog.Ref) (*adminv1.PublishResponse, error) {
 	image, err := s.Pins.ReadImage(ctx, ref)

@@ -70,7 +70,7 @@ var errNothingNew = errors.New("nothing here that is not published")
 // the ref is a digest, it pins that image.
 //
 // The same call also serves three other kinds of requests, which have no ref: pinning a list of image IDs,
-// listing the images that existed before fanout, and looks from other members (see Look).
+// listing the images that existed before fanout, and lookups from other members (see LookUp).
 func (s *PublishHandlers) Publish(
 	req *adminv1.PublishRequest, stream grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {
@@ -389,6 +389,8 @@ func (s *PublishHandlers) publishElsewhere(
 		return notFound
 	}
 
+	// An incomplete image or a proxy-cache project already explains the failure, so a silent member is not
+	// waited for in those cases.
 	want := wantedDigest(req)
 	hasLocalExplanation := errors.As(localErr, new(*causes.IncompleteError)) || errors.Is(localErr, registry.ErrProxyCache)
 	otherPush, hasOtherPush := errors.AsType[*otherPushError](localErr)

@@ -13,7 +13,7 @@ import (
 )
 
 // A registry accepts pushes while its agent restarts. So a publish waits for a member that does not answer,
-// before it tells the caller that no registry has the push.
+// before it reports that no registry has the push.
 
 const (
 	// restartTimeout limits the wait for a member that may be restarting.

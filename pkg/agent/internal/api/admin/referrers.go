@@ -286,8 +286,8 @@ func (r *referrerSearch) addNote(text string) {
 	}
 }
 
-// mayLeaveOut reports whether the search may continue without a master whose look has failed. mayWait is true
-// if there is still time to wait for that master.
+// mayLeaveOut reports whether the search may continue without a master whose lookup has failed. mayWait is
+// true if there is still time to wait for that master.
 func (r *referrerSearch) mayLeaveOut(lookup *remote.Lookup, mayWait bool) bool {
 	s := r.handlers
 	if errors.Is(lookup.Err, errTooOld) || s.Desired.ProbablySharesWith(lookup.Site) {
@@ -330,6 +330,8 @@ func (r *referrerSearch) mayHaveOnlySignature(downSince time.Time, hasJustFailed
 		return false
 	}
 
+	// The image may have been signed if the only master has just failed. Otherwise that is assumed only if the
+	// repository's images are usually signed, and the master failed before a sweep could find the signature.
 	if hasJustFailed && len(r.masters) == 1 {
 		return true
 	}
