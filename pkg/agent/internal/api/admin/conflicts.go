@@ -289,7 +289,8 @@ func (s *RecordHandlers) localImage(
 	}
 	if err != nil {
 		return nil, nil, status.Errorf(codes.FailedPrecondition,
-			"the registry of %s no longer has all of %s (%s); push it again", s.Config.Site, digest, s.Explainer.Summarize(err))
+			"the registry of %s no longer has all of %s (%s); push it again",
+			s.Config.Site, digest, s.Explainer.Summarize(err))
 	}
 
 	found, err := s.Publisher.ReferrersOf(ctx, ref, digest, closure.Manifests)

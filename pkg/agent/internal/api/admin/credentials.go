@@ -72,7 +72,8 @@ func (s *AccessHandlers) gatherCredentials(ctx context.Context, who person) *adm
 	found.Absent = absent
 	for _, t := range s.reporterTokens() {
 		if who.hasName(t.GetCreatedBy()) {
-			found.Reporters = append(found.Reporters, &adminv1.CredentialsResponse_Reporter{Group: s.Config.Group, Token: t})
+			reporter := &adminv1.CredentialsResponse_Reporter{Group: s.Config.Group, Token: t}
+			found.Reporters = append(found.Reporters, reporter)
 		}
 	}
 

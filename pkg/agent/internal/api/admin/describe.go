@@ -307,7 +307,8 @@ func (s *StatusHandlers) describeGroup(resp *adminv1.DescribeResponse, health tr
 func describeValues(resp *adminv1.DescribeResponse, group *treev1.GroupHealth, configs *catalogv1.GroupConfigs) {
 	for _, v := range groupconfig.Values(group.GetOwn(), configs, group.GetGroup()) {
 		if group.GetOwn() != nil {
-			resp.Values = append(resp.Values, &adminv1.GroupValue{Key: v.Key, Value: v.Text, Own: v.Own, Document: v.Document})
+			value := &adminv1.GroupValue{Key: v.Key, Value: v.Text, Own: v.Own, Document: v.Document}
+			resp.Values = append(resp.Values, value)
 		} else if v.Document != "" {
 			resp.Notes = append(resp.Notes, "it ignores the Group document "+v.Document+" until all of its agents are upgraded")
 			return

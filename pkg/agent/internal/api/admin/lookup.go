@@ -37,8 +37,10 @@ const lookupInterval = 50 * time.Millisecond
 // have.
 var unpublishedActions = []reconcile.Action{reconcile.Publish, reconcile.Conflict, reconcile.Report, reconcile.Foreign}
 
-// answerLookup answers a look from another member. A look with subjects asks for the referrers of an image.
-func (s *PublishHandlers) answerLookup(ctx context.Context, req *adminv1.PublishRequest) (*adminv1.PublishResponse, error) {
+// answerLookup answers a lookup from another member. A lookup with subjects asks for the referrers of an image.
+func (s *PublishHandlers) answerLookup(
+	ctx context.Context, req *adminv1.PublishRequest,
+) (*adminv1.PublishResponse, error) {
 	if len(req.GetSubjects()) > 0 {
 		return s.lookUpReferrers(ctx, req)
 	}

@@ -37,7 +37,9 @@ func (e *silentMemberError) Error() string { return e.site + " does not answer, 
 // retryWhileMemberSilent repeats attempt as long as it returns a silentMemberError, for at most
 // restartTimeout. mayWait is false in the last attempt, which starts early enough to end before the caller's
 // deadline.
-func (s *PublishHandlers) retryWhileMemberSilent(ctx context.Context, ref catalog.Ref, attempt func(mayWait bool) error) error {
+func (s *PublishHandlers) retryWhileMemberSilent(
+	ctx context.Context, ref catalog.Ref, attempt func(mayWait bool) error,
+) error {
 	began := time.Now()
 	limit := restartTimeout
 	if deadline, ok := ctx.Deadline(); ok {

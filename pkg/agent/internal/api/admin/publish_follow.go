@@ -88,7 +88,8 @@ func (s *PublishHandlers) followWithReferrers(
 	}
 
 	// New referrers raise the revision of the record, so follow the current one.
-	if _, current := s.Desired.Record(ref); catalog.TagDigest(current) == image && current.GetRevision() > rec.GetRevision() {
+	_, current := s.Desired.Record(ref)
+	if catalog.TagDigest(current) == image && current.GetRevision() > rec.GetRevision() {
 		rec = current
 	}
 	return s.followRecord(ctx, req, rec, func(p *adminv1.PublishResponse) error {
