@@ -31,6 +31,7 @@ var _ = func(a *agent.Agent) []any {
 		a.Names.CatalogName, a.Names.NameHere, a.Names.Rules.Name, a.Names.Tenant,
 		a.OldChanged.Set, a.RegistryChanged.Wait,
 		a.Peers.Close, a.Peers.Conn, a.Peers.Dial, a.Peers.Dialer.LastRoute, a.Peers.Renewed, a.Peers.Transfer, a.Peers.Tunnel,
+		a.Queue.LinkProbe().Repository, a.Queue.LinkProbe().Tag, a.Queue.LinkProbe().Digest,
 		a.Store.Store, a.Store.Name, a.Store.ReadValue, a.Store.WriteValue,
 		a.Ahead.ForgetAll, a.LacksLayers.Forget, a.Promotions.Of, a.Receipts.Note,
 	}
