@@ -24,8 +24,8 @@ type hold struct {
 type tagStatus int
 
 const (
-	// tagUnchecked means that no list was read.
-	tagUnchecked tagStatus = iota
+	// The zero value means that no list was read.
+	_ tagStatus = iota
 	// tagMissing means that the list lacks the tag.
 	tagMissing
 	// tagSeen means that the list contains the tag.
