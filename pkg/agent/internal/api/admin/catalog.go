@@ -124,6 +124,7 @@ func (s *CatalogHandlers) RestoreCatalog(
 		to, err := leader.RestoreCatalog(peers.OnBehalf(ctx, actor))
 		return route.RelayUp(stream, to, err)
 	}
+
 	// The whole upload is validated before anything changes. The catalog would not fit into memory twice, so
 	// the upload is copied to a temporary file, from which the restore reads it again.
 	file, err := os.CreateTemp(s.Config.DataDir, "restore-")

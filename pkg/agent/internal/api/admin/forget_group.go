@@ -81,6 +81,7 @@ func (s *GroupHandlers) forgetGroup(
 			resp.Rollouts = append(resp.Rollouts, skip.GetId())
 		}
 	}
+
 	// Forgetting the sites is not enough. Headquarters renews the certificates of a group that it does not
 	// know, since such a group may have just joined. So the certificates must be revoked.
 	resp.Revoked = s.Config.Headquarters() && s.Node.Catalog().Access().GetAuthority() != nil

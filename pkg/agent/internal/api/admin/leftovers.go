@@ -74,6 +74,7 @@ func (s *CatalogHandlers) removeGroupLeftovers(
 		if site == s.Config.Site {
 			return s.removeOwnLeftovers(ctx, req)
 		}
+
 		// The user was allowed to make this request to the group, but may have no role that its other members
 		// know. So the call is marked as already allowed.
 		return s.Router.Site(ctx, site).AllowDeletions(peers.OnBehalf(guard.For(ctx, actor), actor), req)
