@@ -29,8 +29,12 @@ import (
 // the signatures of headquarters. A child returns them with Remind calls, before it accepts anything from the
 // new catalog. This file has both sides of that call. recovery.go has what headquarters does with the records.
 //
-// A restore starts a new epoch, which is a new history of the catalog. The earlier epochs that it continues are
-// its ancestors. The whole model is in internal/rules/recovery/DESIGN.md.
+// A restore starts a new epoch, which is a new history of the catalog. The earlier epochs that it continues
+// are its ancestors. The whole model is in internal/rules/recovery/DESIGN.md.
+//
+// Purges get special care, so that a restore does not bring back a purged image. A purge removes an image from
+// all sites for good, for example because it has leaked a secret. It is stored in the records of the image's
+// tags, and in the record of its pin, the ref that names the image by its digest.
 
 // maxNamedLosses limits each list of names in a text that describes a loss.
 const maxNamedLosses = 20
@@ -62,9 +66,9 @@ func ancestorOf(ancestors []*catalogv1.Ancestor, epoch string) *catalogv1.Positi
 	return nil
 }
 
-// remind sends a parent whose catalog was restored what this group has beyond the backup. It sends nothing if
-// the group has no such changes and the parent expects no answer. If it returns an error, the caller must not
-// read the stream.
+// remind returns the lost changes that this group has to a parent whose catalog was restored. It sends nothing
+// if the group has no such changes and the parent expects no answer. If it returns an error, the caller must
+// not read the stream.
 func (a *attachClient) remind(live *liveStream, conn grpc.ClientConnInterface, welcome *treev1.Welcome) error {
 	n := a.leader.node
 
@@ -107,9 +111,9 @@ func (a *attachClient) remind(live *liveStream, conn grpc.ClientConnInterface, w
 	return nil
 }
 
-// remindRequests returns the requests in which this group returns what it has beyond the backup of its parent:
-// first its access table, then its records, and last its final answer if the parent's restore is not finished.
-// The records are split into small requests, which suit a slow link.
+// remindRequests returns the requests that carry this group's lost changes to the parent: first its access
+// table, then its records, and last its final answer if the parent's restore is not finished. The records are
+// split into small requests, which suit a slow link.
 func (n *Node) remindRequests(welcome *treev1.Welcome) (requests []*treev1.RemindRequest) {
 	snap := n.Catalog()
 	table := snap.Access()
@@ -435,11 +439,11 @@ func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpu
 		Target:     rec.GetTarget(),
 		Decided:    lost.ChangeOf(rec),
 	}
-	// The record may be a corrected push that followed the purge, so the purge counts as decided just before
-	// it.
+	// The record may be newer than the purge, if a corrected image was pushed afterwards. So the purge is
+	// dated one revision before the record.
 	purge.Decided.Revision--
 
-	// The record itself is the purge of a pinned image.
+	// If the record is the purged pin itself, no further proof is needed.
 	if catalog.Purges(rec, catalog.PinnedDigest(rec.GetTag())) {
 		return purge, rec.GetPublishedBy()
 	}
@@ -447,8 +451,8 @@ func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpu
 		return nil, ""
 	}
 
-	// The tag is purged only if its image in the backup is a purged one. The backup may have another image
-	// under the tag, which has not leaked.
+	// A tag is purged only if it has a purged image in the backup. The backup may have another image under the
+	// tag, which has not leaked.
 	for _, image := range catalog.Content(current) {
 		digest := image.Descriptor.GetDigest()
 		if catalog.Purges(rec, digest) {

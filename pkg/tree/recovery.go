@@ -174,7 +174,8 @@ func (a *recoveryAnswers) planFinish(
 		report.Succession = max(report.Succession, min(answer.GetSuccession(), maxSuccession)+1)
 	}
 
-	// Decide which records are taken back. An undecided record is committed too, but the report lists it
+	// Decide which records are taken back. A ref is undecided if a person must choose its image, for example
+	// because the groups have different ones. Its record may be committed too, but the report lists it
 	// separately.
 	taken, undecided := a.records.Decide(snap, headquarters, groups)
 	changes := takeBackChanges(taken)
@@ -564,8 +565,8 @@ func (l *leadership) finishWhenAnswered(ctx context.Context) error {
 		return err
 	}
 
-	// After a refusal, only a person may finish the restore. It may be a drill, which must not finish by
-	// itself later, when the production headquarters has a short outage.
+	// After a refusal, only a person may finish the restore. This restore may be a drill (a rehearsal beside
+	// the real headquarters), which must not finish by itself later, when the real one has a short outage.
 	n.log.Warn("the restore waits for 'fanoutctl restore --finish'", "error", err)
 	return l.changeRecovery(ctx, leaderActor, func(r *catalogv1.Recovery) {
 		if r.Phase == catalogv1.Recovery_PHASE_FINISHING {

@@ -22,9 +22,12 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// This file restores a saved catalog at headquarters, which starts a new epoch. recovery.go finishes the restore,
-// when the groups have returned what they have beyond the backup. This file also lets a group below accept an
-// epoch that does not continue its own.
+// This file restores a saved catalog at headquarters. That starts a new epoch, which is a new history of the
+// catalog. The saved catalog is either a backup of headquarters, or the catalog of a group below, which
+// headquarters then adopts. recovery.go finishes the restore, when the groups have returned the changes that
+// the saved catalog lacks.
+//
+// This file also lets a group below accept an epoch that does not continue its own.
 
 // A restore is written in parts, each as one entry of the raft log. These constants limit one part.
 const (
@@ -101,6 +104,7 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 	if err != nil {
 		return nil, err
 	}
+
 	id := randomID()
 	epoch := randomID()
 	state := n.newRecovery(saved)
@@ -117,7 +121,8 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 	if err != nil {
 		return nil, err
 	}
-	// Without a collection, the catalog of the trial would stay in memory while the real one grows.
+
+	// Without a garbage collection, the catalog of the trial would stay in memory while the real one grows.
 	runtime.GC()
 
 	l.activeRestores.Add(1)
@@ -163,7 +168,8 @@ func (l *leadership) commitRestoreParts(
 			continue
 		}
 
-		// These two errors promise the caller that nothing was done. That is true only for the first part.
+		// If the first part is rejected, nothing was done. After that, the catalog is partly restored, so the
+		// error must not be ErrNotRoot.
 		wasRejected := errors.Is(err, ErrNotRoot) || errors.Is(err, ErrRefused)
 		if number == 1 && wasRejected {
 			return err
