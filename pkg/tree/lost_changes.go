@@ -269,7 +269,8 @@ func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev
 		return nil, toStatus(err)
 	}
 
-	if snap := n.Catalog(); recovery.IsPending(snap.Recovery()) {
+	snap := n.Catalog()
+	if recovery.IsPending(snap.Recovery()) {
 		l.answersFor(snap).add(snap, req, verified)
 	} else if err := call.takeLateRecords(ctx, verified); err != nil {
 		return nil, toStatus(err)

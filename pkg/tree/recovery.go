@@ -163,7 +163,6 @@ func (a *recoveryAnswers) planFinish(
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
-	// The new succession must be higher than that of any headquarters that a group has followed.
 	report.Answered = slices.Sorted(maps.Keys(a.byGroup))
 	report.Unverified = a.unverified
 	for _, group := range report.Answered {
@@ -171,7 +170,9 @@ func (a *recoveryAnswers) planFinish(
 		if rival := answer.GetRival(); rival != "" && !slices.Contains(report.Rivals, rival) {
 			report.Rivals = append(report.Rivals, rival)
 		}
-		report.Succession = max(report.Succession, min(answer.GetSuccession(), maxSuccession)+1)
+		// The new succession must be higher than that of any headquarters that a group has followed.
+		followed := min(answer.GetSuccession(), maxSuccession)
+		report.Succession = max(report.Succession, followed+1)
 	}
 
 	// Decide which records are taken back. A ref is undecided if a person must choose its image, for example
@@ -292,7 +293,8 @@ func (l *leadership) applyRecoveryOrder(
 	case recovery.IsReplaced(state):
 		return nil, checkNotReplaced(snap)
 	case state == nil || !n.cfg.isHeadquarters():
-		return nil, refused("no catalog was restored at %s; run 'fanoutctl restore FILE' on the new machine first", n.cfg.Site)
+		return nil, refused("no catalog was restored at %s; run 'fanoutctl restore FILE' on the new machine first",
+			n.cfg.Site)
 	case state.GetPhase() == catalogv1.Recovery_PHASE_LOADING:
 		return nil, refused("the restore was interrupted; run 'fanoutctl catalog restore FILE' again")
 	}
@@ -398,7 +400,8 @@ func (l *leadership) takeBack(ctx context.Context, actor string, changes []*cata
 // override that reason.
 func checkFinish(report *treev1.RecoveryReport, order *treev1.RecoveryOrder) error {
 	if report.GetFormer() != "" {
-		return refused("the old headquarters still answers at %s; if this is no drill, stop its agents first", report.GetFormer())
+		return refused("the old headquarters still answers at %s; if this is no drill, stop its agents first",
+			report.GetFormer())
 	}
 
 	for _, rival := range report.GetRivals() {

@@ -108,7 +108,7 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 	id := randomID()
 	epoch := randomID()
 	state := n.newRecovery(saved)
-	if !saved.Founded() {
+	if !saved.Founded() { // the catalog comes from a group below
 		records = n.adoptedRecords(saved, records, state)
 	}
 	parts := restoreParts(saved, records, settings, n.cfg.Group, &catalogv1.RestoreCatalog{
@@ -185,11 +185,12 @@ func (l *leadership) commitRestoreParts(
 
 // newRecovery returns the Recovery with which the restore of a saved catalog begins.
 func (n *Node) newRecovery(saved *catalog.Snapshot) *catalogv1.Recovery {
+	formerAddresses := slices.Concat(saved.Recovery().GetFormerAddresses(), n.Catalog().Recovery().GetFormerAddresses())
 	state := &catalogv1.Recovery{
 		Phase:           catalogv1.Recovery_PHASE_LOADING,
 		Held:            slices.Clone(saved.Recovery().GetHeld()),
 		Succession:      saved.Recovery().GetSuccession(),
-		FormerAddresses: slices.Concat(saved.Recovery().GetFormerAddresses(), n.Catalog().Recovery().GetFormerAddresses()),
+		FormerAddresses: formerAddresses,
 	}
 
 	// If the catalog was saved at headquarters, its members are the former headquarters. The restore is not
@@ -256,7 +257,8 @@ func (n *Node) runRestoreTrial(
 ) (total int, _ error) {
 	trial := catalog.New()
 	for part, err := range parts {
-		if err = cmp.Or(err, ctx.Err()); err != nil {
+		err = cmp.Or(err, ctx.Err())
+		if err != nil {
 			return 0, err
 		}
 
@@ -331,14 +333,15 @@ func (n *Node) restoredSettings(l *leadership, saved *catalog.Snapshot) (parts [
 
 // checkRestorable returns an error if a saved catalog is empty or incomplete.
 func checkRestorable(saved *catalog.Snapshot) error {
-	switch p := saved.Position(); {
+	position := saved.Position()
+	switch {
 	case saved.Restoring():
 		return refused("the saved catalog was itself only partly restored: use the file that it was restored " +
 			"from")
 	case saved.Resyncing() != "":
 		return refused("the saved catalog, of epoch %s, was not received completely: save it again when the "+
-			"group has all of it", p.GetEpoch())
-	case p.GetEpoch() == "":
+			"group has all of it", position.GetEpoch())
+	case position.GetEpoch() == "":
 		return refused("the saved catalog is empty")
 	}
 	return nil
@@ -378,11 +381,13 @@ func restoreParts(
 			}
 		}
 
-		// partFor returns the part to which the caller must add item. If the current part is full, it is emitted,
-		// and a new one begins.
+		// part is the part that is being filled. It has items items so far, with size bytes.
 		part := &catalogv1.RestoreCatalog{Id: id, Begin: true}
 		items := 0
 		size := 0
+
+		// partFor returns the part to which the caller must add item. If the current part is full, it is emitted,
+		// and a new one begins.
 		partFor := func(item proto.Message) *catalogv1.RestoreCatalog {
 			itemSize := proto.Size(item)
 			isFull := items == maxRestoreItems || size+itemSize > maxRestoreBytes
