@@ -11,11 +11,16 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// When a rollout puts its layer above that of another one, it covers that rollout's ref. The stack alone decides
-// what groups show. The cover decides who controls the ref: a covered ref is not observed, does not block a push,
-// and cannot be the only thing that a rollback removes. This file has how covers begin and end.
+// When a rollout puts its layer above the layer of another rollout, it "covers" that rollout's item. The stack
+// of layers alone decides which image a group serves: see layers.go. The cover decides which rollout controls
+// the ref. A covered item is not observed and does not block a push, and a rollout can't be rolled back if all
+// its items are covered.
+//
+// This file has the code that begins and ends covers. It calls the covering rollout "top". "The model of
+// rollouts" in DESIGN.md lists the kinds of covers.
 
-// Values of StartRollout.others.
+// These are the values of StartRollout.others. They decide what happens to the remaining refs of a running
+// rollout when a new rollout takes over some of its refs.
 const (
 	OthersFinish   = "finish"
 	OthersRollback = "rollback"
@@ -26,9 +31,11 @@ func (currentRules) coveredBy(it *catalogv1.RolloutItem) string { return it.GetS
 
 func (s *state) coveredBy(it *catalogv1.RolloutItem) string { return s.groupRules().coveredBy(it) }
 
+// isCovered reports whether a later rollout covers an item.
 func (s *state) isCovered(it *catalogv1.RolloutItem) bool { return s.coveredBy(it) != "" }
 
-// isReplaced reports whether the layer that covered an item has become the base. Such a cover never ends.
+// isReplaced reports whether the layer that covered an item has become the base of the record. Such a cover
+// never ends.
 func (s *state) isReplaced(it *catalogv1.RolloutItem) bool { return s.isCovered(it) && it.Replaced }
 
 // mayBeUncovered reports whether an item is covered, and the cover can still end.
@@ -36,13 +43,14 @@ func (s *state) mayBeUncovered(it *catalogv1.RolloutItem) bool {
 	return s.isCovered(it) && !it.Replaced
 }
 
-// allCovered reports whether a rollout controls none of its refs.
+// allCovered reports whether all items of a rollout are covered, so that it controls none of its refs.
 func (s *state) allCovered(r *catalogv1.Rollout) bool {
 	return !slices.ContainsFunc(r.Items, func(it *catalogv1.RolloutItem) bool { return !s.isCovered(it) })
 }
 
-// cover records which rollout covers an item; "" ends the cover. A new cover is a follow-up unless the caller
-// sets another reason. A cover that passes to another rollout keeps its reason.
+// cover records that the rollout with the ID by covers an item. An empty ID ends the cover. A new cover is a
+// follow-up, unless the caller sets another kind afterwards. A cover that passes to another rollout keeps its
+// kind.
 func (e *edit) cover(it *catalogv1.RolloutItem, by string) {
 	switch {
 	case by == "":
@@ -56,13 +64,14 @@ func (e *edit) cover(it *catalogv1.RolloutItem, by string) {
 // setCover stores why an item is covered.
 func (currentRules) setCover(it *catalogv1.RolloutItem, why *catalogv1.Cover) { it.Cover = why }
 
-// isFollowUp reports whether another rollout changed an item's ref after its rollout had ended.
+// isFollowUp reports whether an item is covered because another rollout changed its ref after the item's own
+// rollout had ended.
 func (currentRules) isFollowUp(_ *catalogv1.Rollout, it *catalogv1.RolloutItem) bool {
 	return it.Cover.GetKind() == catalogv1.Cover_KIND_FOLLOW_UP
 }
 
-// TakenOver returns the rollout that took over a ref while r was running, and when it did. If the ref is covered
-// for another reason, it returns the rollout that covers it and the zero time.
+// TakenOver returns the ID of the rollout that took over an item's ref while r was running, and when it did.
+// If the item is covered for another reason, it returns the ID of the covering rollout and the zero time.
 func TakenOver(r *catalogv1.Rollout, it *catalogv1.RolloutItem) (by string, at time.Time) {
 	if c := coverOf(r, it); c.GetKind() == catalogv1.Cover_KIND_TAKEOVER {
 		return c.TakenBy, c.TakenAt.AsTime()
@@ -70,11 +79,14 @@ func TakenOver(r *catalogv1.Rollout, it *catalogv1.RolloutItem) (by string, at t
 	return it.GetSupersededBy(), time.Time{}
 }
 
-// takeOver takes the refs of a new rollout from the running rollouts that control them, if the command allows it.
+// takeOver takes the refs of a new rollout from the running rollouts that control them. It refuses the start
+// if there are such rollouts and the command does not allow superseding them, or if too many rollouts would be
+// running.
 func (e *edit) takeOver(start *catalogv1.StartRollout, actor string) *Refusal {
 	if !slices.Contains([]string{"", OthersFinish, OthersRollback}, start.Others) {
 		return refuse(ErrInvalid, "others: %s: write %s or %s", quote(start.Others), OthersFinish, OthersRollback)
 	}
+
 	controlling := map[string]bool{}
 	for _, it := range start.Rollout.Items {
 		ref := itemRef(it)
@@ -89,6 +101,8 @@ func (e *edit) takeOver(start *catalogv1.StartRollout, actor string) *Refusal {
 			return refuse(ErrUnderRollout, "%s", e.machine.whyHeld(ref, r))
 		}
 	}
+
+	// The superseded rollouts end at once, unless they must finish or go back.
 	ending := len(controlling)
 	if start.Others != "" {
 		ending = 0
@@ -96,7 +110,8 @@ func (e *edit) takeOver(start *catalogv1.StartRollout, actor string) *Refusal {
 	if err := e.machine.refuseTooMany(ending); err != nil {
 		return err
 	}
-	// A running rollout that lost one of the refs earlier now waits for the new rollout instead.
+
+	// A running rollout that has lost one of the refs earlier now waits for the new rollout instead.
 	for _, it := range start.Rollout.Items {
 		stored, _ := e.machine.get(itemRef(it))
 		for _, l := range stored.GetReleases() {
@@ -105,14 +120,15 @@ func (e *edit) takeOver(start *catalogv1.StartRollout, actor string) *Refusal {
 			}
 		}
 	}
+
 	for _, id := range slices.Sorted(maps.Keys(controlling)) {
 		e.takeFrom(e.reviseRollout(id), start, actor)
 	}
 	return nil
 }
 
-// takeFrom takes the refs of a new rollout from a running one. That one then ends, continues with its other refs,
-// or is rolled back.
+// takeFrom takes the refs of a new rollout from a running rollout. Depending on start.Others, the running
+// rollout then ends, continues with its other refs, or is rolled back.
 func (e *edit) takeFrom(rollout *catalogv1.Rollout, start *catalogv1.StartRollout, actor string) {
 	top := start.Rollout
 	var lostRefs []string
@@ -123,12 +139,14 @@ func (e *edit) takeFrom(rollout *catalogv1.Rollout, start *catalogv1.StartRollou
 			lostRefs = append(lostRefs, itemRef(it).String())
 		}
 	}
+
 	reason := supersededBy(top.Id)
 	text := reason
 	if !e.machine.allCovered(rollout) {
 		text = storedtext.New("superseded-for", "superseded by %s for %s", top.Id, strings.Join(lostRefs, ", "))
 	}
 	e.addPlainStep(rollout, actor, catalogv1.RolloutStep_KIND_SUPERSEDED, text)
+
 	switch {
 	case isRollingBack(rollout): // its layers name no group any more, so nothing stays halfway
 		e.endRollout(rollout, RolloutRolledBack, reason)
@@ -145,8 +163,9 @@ func (e *edit) takeFrom(rollout *catalogv1.Rollout, start *catalogv1.StartRollou
 	e.advance(rollout, observation{})
 }
 
-// rolloutsToWaitFor returns the groups in which a rollout must wait, each with the ID of the rollout that it waits for. A
-// rollout that covers a ref goes first, or the group would get the image that is being replaced.
+// rolloutsToWaitFor returns the groups in which a rollout must wait, each with the ID of the rollout that it
+// waits for. A rollout that covers one of its refs must reach a group first. Otherwise the group would get the
+// image that is being replaced.
 func (e *edit) rolloutsToWaitFor(r *catalogv1.Rollout) map[string]string {
 	out := map[string]string{}
 	seen := map[string]bool{}
@@ -161,8 +180,9 @@ func (e *edit) rolloutsToWaitFor(r *catalogv1.Rollout) map[string]string {
 	return out
 }
 
-// Unreached returns the groups to which a rollout may still release. That includes a group that failed before its
-// release, because it can be retried. During a rollback it returns all groups, because a person decides what follows.
+// Unreached returns the groups to which a rollout may still release. That includes a group that failed before
+// its release, because it can be retried. During a rollback it returns all groups, because a person must
+// decide what happens next.
 func Unreached(r *catalogv1.Rollout) map[string]bool {
 	out := map[string]bool{}
 	if Ended(r) {
@@ -177,12 +197,14 @@ func Unreached(r *catalogv1.Rollout) map[string]bool {
 	return out
 }
 
-// LeftOut reports whether a rollout continues without a group that was skipped, or that failed before its release.
+// LeftOut reports whether a rollout continues without a group, because the group was skipped or failed before
+// it got the release.
 func LeftOut(g *catalogv1.RolloutGroup) bool {
 	return g.GetAttempts() == 0 && (g.GetPhase() == GroupSkipped || g.GetPhase() == GroupFailed)
 }
 
-// warnLeftOut adds a step if a group gets covered images because the rollout that covers them left it out.
+// warnLeftOut adds a warning if a group gets the images of covered items, because the covering rollout has
+// left the group out.
 func (a *advancer) warnLeftOut(g *catalogv1.RolloutGroup) {
 	refsByRollout := map[string][]string{}
 	for _, it := range a.rollout.Items {
@@ -199,7 +221,8 @@ func (a *advancer) warnLeftOut(g *catalogv1.RolloutGroup) {
 	}
 }
 
-// coveredRefs returns the refs that a rollout covers, by the ID of the unsettled rollout below it.
+// coveredRefs returns the refs that top covers in unsettled rollouts. The key of the result is the ID of the
+// covered rollout.
 func (e *edit) coveredRefs(top *catalogv1.Rollout) map[string][]string {
 	refs := map[string][]string{}
 	for _, it := range top.Items {
@@ -214,7 +237,9 @@ func (e *edit) coveredRefs(top *catalogv1.Rollout) map[string][]string {
 	return refs
 }
 
-// forEachBelow revises the rollouts in the result of coveredRefs, except those that are being rolled back.
+// forEachBelow calls do for each rollout in covered, which is a result of coveredRefs, unless that rollout is
+// being rolled back. do gets a new version of the rollout, which it may modify, and its covered refs as a
+// text.
 func (e *edit) forEachBelow(covered map[string][]string, do func(below *advancer, refs string)) {
 	for _, id := range slices.Sorted(maps.Keys(covered)) {
 		if !isRollingBack(e.readRollout(id)) {
@@ -223,14 +248,16 @@ func (e *edit) forEachBelow(covered map[string][]string, do func(below *advancer
 	}
 }
 
-// afterEnd updates the rollouts below one that has ended. They get their refs back if it released nothing. If it
-// has just failed or was aborted, running ones pause, or they would spread the images that it should have replaced.
+// afterEnd updates the rollouts that are covered by top, which has ended. If top released to no group, they
+// regain their refs. If top has just failed or was aborted, the running ones are paused. Otherwise they would
+// spread the images that top should have replaced.
 func (e *edit) afterEnd(top *catalogv1.Rollout, covered map[string][]string) {
 	releasedToNoGroup := releasedNothing(top)
 	hasJustFailed := top.Phase != RolloutSucceeded && !Ended(e.machine.rollout(top.Id))
 	if !releasedToNoGroup && !hasJustFailed {
 		return
 	}
+
 	e.forEachBelow(covered, func(below *advancer, refs string) {
 		if releasedToNoGroup {
 			e.uncover(below.rollout)
@@ -245,8 +272,9 @@ func (e *edit) afterEnd(top *catalogv1.Rollout, covered map[string][]string) {
 	})
 }
 
-// afterRollback updates the rollouts below one whose layers were removed. Ended ones get their refs back. Running
-// ones pause, and get them back when a person resumes them or rolls them back.
+// afterRollback updates the rollouts that were covered by top, whose layers have been removed. The ended ones
+// regain their refs at once. The running ones are paused, and regain their refs when a person resumes them or
+// rolls them back.
 func (e *edit) afterRollback(top *catalogv1.Rollout, covered map[string][]string) {
 	e.forEachBelow(covered, func(below *advancer, refs string) {
 		if below.pauseForDecision(storedtext.New("taker-rolled-back", "rollout %s, which had taken over %s, was rolled back: resume to go on with "+
@@ -277,8 +305,8 @@ func (e *edit) afterRollback(top *catalogv1.Rollout, covered map[string][]string
 	})
 }
 
-// pauseForDecision pauses a running rollout until a person decides how it continues. It returns false if the rollout is
-// paused already, or has ended.
+// pauseForDecision pauses a running rollout until a person decides how it continues. It returns false if the
+// rollout is paused already, or has ended.
 func (a *advancer) pauseForDecision(reason *storedtext.Text) bool {
 	if Ended(a.rollout) || a.rollout.Phase == RolloutPaused {
 		return false
@@ -288,8 +316,8 @@ func (a *advancer) pauseForDecision(reason *storedtext.Text) bool {
 	return true
 }
 
-// uncover looks at the refs of a rollout whose covering rollout has no layer any more. Each cover passes to the
-// next layer above. If there is none, the rollout controls the ref again.
+// uncover updates the items of a rollout whose covering rollout no longer has a layer. The cover of such an
+// item passes to the next layer above. If there is none, the rollout controls the ref again.
 func (e *edit) uncover(r *catalogv1.Rollout) {
 	var regained []string
 	for _, it := range r.Items {
@@ -302,6 +330,7 @@ func (e *edit) uncover(r *catalogv1.Rollout) {
 			regained = append(regained, itemRef(it).String())
 		}
 	}
+
 	if len(regained) > 0 {
 		e.addPlainStep(r, fanoutActor, catalogv1.RolloutStep_KIND_BACK,
 			storedtext.New("back-in-rollout", "back: %s: part of this rollout again", strings.Join(regained, ", ")))
@@ -313,7 +342,8 @@ func releasedNothing(r *catalogv1.Rollout) bool {
 	return Ended(r) && !slices.ContainsFunc(r.Groups, func(g *catalogv1.RolloutGroup) bool { return g.Attempts > 0 })
 }
 
-// markReplaced records in the unsettled rollouts of some layers that the image of a later rollout becomes the base.
+// markReplaced records that the image of the rollout with the ID by becomes the base of a ref. It marks the
+// items of the unsettled rollouts that own the given layers.
 func (e *edit) markReplaced(ref Ref, layers []*layer, by string) {
 	for _, l := range layers {
 		if e.rules.isUnsettled(e, l) {

@@ -16,9 +16,13 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// observeRollout applies what headquarters' root observed of a rollout. While the rollout runs, every
-// observation is accepted, even if only time has passed. After its end it is accepted if a group has since
-// reached its target, or if any rollout must settle.
+// The leader of headquarters watches the groups of each rollout, makes the requests of its checks, and measures the
+// time that passes. It proposes the results as an observation, and the machine decides what follows from them. This
+// file applies an observation to a rollout.
+
+// observeRollout applies an observation of a rollout, and returns the refs that changed. While the rollout
+// runs, it accepts every observation, even if only time has passed. After the rollout's end, it accepts an
+// observation only if the state of a group has changed, or if any rollout is due to settle.
 func (m *Machine) observeRollout(report *catalogv1.ObserveRollout) ([]Ref, *Refusal) {
 	if err := m.checkHeadquarters(); err != nil {
 		return nil, err
@@ -29,12 +33,14 @@ func (m *Machine) observeRollout(report *catalogv1.ObserveRollout) ([]Ref, *Refu
 	if m.rollout(report.Id) == nil {
 		return nil, refuse(ErrInvalid, "no rollout %s is known", quote(report.Id))
 	}
+
 	e := m.newEdit(RolloutPublisher(report.Id))
 	settledAny := e.settleOld()
 	rollout := e.mutableRollout(report.Id)
 	hadEnded := Ended(rollout)
 	statesBefore := groupStatesOf(rollout)
 	e.rules.addJoinedGroups(e, rollout, report.Joined)
+
 	observed := observation{
 		observedGroups: map[string]*catalogv1.ObservedGroup{},
 		seenVersion:    min(report.Seen, rollout.Version),
@@ -45,7 +51,9 @@ func (m *Machine) observeRollout(report *catalogv1.ObserveRollout) ([]Ref, *Refu
 	for _, g := range report.Groups {
 		observed.observedGroups[g.Group] = g
 	}
-	// Something else changed since the last observation: the time before it doesn't count.
+
+	// If another command has changed the rollout since the last observation, the elapsed time may be from
+	// before that change, and does not count.
 	changedOtherwise := rollout.Version != rollout.Observed
 	rollout.Version++
 	rollout.Observed = rollout.Version
@@ -53,6 +61,7 @@ func (m *Machine) observeRollout(report *catalogv1.ObserveRollout) ([]Ref, *Refu
 		report = proto.CloneOf(report)
 		report.Elapsed = nil
 	}
+
 	if !hadEnded {
 		e.addGroupTime(rollout, report.Elapsed.AsDuration())
 		if rollout.Phase != RolloutPaused {
@@ -60,17 +69,20 @@ func (m *Machine) observeRollout(report *catalogv1.ObserveRollout) ([]Ref, *Refu
 			addGroupSoaks(rollout, report.Elapsed.AsDuration(), observed.observedGroups)
 		}
 	}
-	// After a rollout has settled, its refs may have changed, so what groups show says nothing about it.
+
+	// After a rollout has settled, its refs may have changed. So the images that the groups serve no longer
+	// reveal anything about it.
 	if !rollout.Settled || rollout.Phase == RolloutRolledBack {
 		e.advance(rollout, observed)
 	}
+
 	if hadEnded && !settledAny && slices.Equal(statesBefore, groupStatesOf(rollout)) {
 		return nil, refuse(ErrUnchanged, "rollout %s ended as %s", rollout.Id, rollout.Phase)
 	}
 	return e.commit(Ref{}), nil
 }
 
-// groupState is what can change in a group after its rollout has ended.
+// groupState contains the facts about a group that can still change after its rollout has ended.
 type groupState struct {
 	phase, running string
 	withoutTag     int
@@ -84,10 +96,12 @@ func groupStatesOf(r *catalogv1.Rollout) []groupState {
 	return out
 }
 
+// validateObservation checks the values and the sizes in an observation.
 func validateObservation(report *catalogv1.ObserveRollout) *Refusal {
 	if len(report.GetGroups()) > maxPlanGroups {
 		return refuse(ErrInvalid, "%d groups observed, at most %d are in a plan", len(report.Groups), maxPlanGroups)
 	}
+
 	states := []string{ObservedStaged, ObservedDelivered, ObservedPending, ObservedFailed, ObservedOffline,
 		ObservedFrozen}
 	for _, g := range report.GetGroups() {
@@ -107,6 +121,7 @@ func validateObservation(report *catalogv1.ObserveRollout) *Refusal {
 			return err
 		}
 	}
+
 	if err := validateDuration("elapsed", report.GetElapsed(), 0, maxWait); err != nil {
 		return err
 	}
@@ -121,18 +136,24 @@ func validateObservation(report *catalogv1.ObserveRollout) *Refusal {
 	return validateText(report.GetCheck().GetDetail())
 }
 
-// DeadlineCounts reports whether passing time counts for a group's deadline: from its release until it has
-// the target, also during a rollback, and from the opening of its wave until its content has arrived. While
-// the rollout is paused, only groups that were released have a deadline. Time does not count while a budget
-// stops the group's content, or for a canary that is awaited.
+// DeadlineCounts reports whether time counts against a group's deadline now. It counts:
+//
+//   - from the opening of the group's wave until its content has arrived, unless the rollout is paused;
+//   - from its release until it has the images;
+//   - during a rollback, until it has its earlier images again.
+//
+// It does not count while a budget stops the group's content, or while the group is a canary that its wave awaits.
 func DeadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	return deadlineCounts(r, g, ObstacleOf(g))
 }
 
+// deadlineCounts is like DeadlineCounts, but takes the group's blocker as a parameter, since its source
+// depends on the feature level.
 func deadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, blocker catalogv1.Obstacle) bool {
 	if blocker == catalogv1.Obstacle_OBSTACLE_BUDGET || g.GetAwaited() {
 		return false
 	}
+
 	isCurrent := !Ended(r) && !isRollingBack(r) && g.GetWave() == r.GetWave()
 	isWaveRunning := isCurrent && r.GetWaves()[g.GetWave()].GetPhase() == WaveRunning
 	switch g.GetPhase() {
@@ -146,9 +167,9 @@ func deadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, blocker cat
 	return false
 }
 
-// addGroupTime adds elapsed time to the groups that have a deadline. Roots measure it, as for a soak, instead
-// of comparing their clocks: a root whose clock is an hour ahead would fail every group in progress, and one
-// whose clock is behind would wait that much longer.
+// addGroupTime adds elapsed time to the groups that have a deadline. The leader measures this time, as it does
+// for a soak. Comparing the times of day would not be safe: a new leader whose clock is an hour ahead would
+// fail every group in progress, and a leader whose clock is behind would wait that much longer.
 func (e *edit) addGroupTime(r *catalogv1.Rollout, elapsed time.Duration) {
 	for _, g := range r.Groups {
 		if elapsed > 0 && deadlineCounts(r, g, e.rules.blocker(g)) {
@@ -160,11 +181,13 @@ func (e *edit) addGroupTime(r *catalogv1.Rollout, elapsed time.Duration) {
 	}
 }
 
-// addWaveTime adds elapsed time, and an attempt of a check, to the open wave.
+// addWaveTime adds the elapsed time of an observation to the soak or to the waiting checks of the current
+// wave. It also applies the observed attempt of a check.
 func (e *edit) addWaveTime(r *catalogv1.Rollout, o *catalogv1.ObserveRollout) {
 	if int(r.Wave) >= len(r.Waves) || r.Phase == RolloutRollingBack {
 		return
 	}
+
 	elapsed := o.Elapsed.AsDuration()
 	w := r.Waves[r.Wave]
 	plan := r.Plan.Waves[r.Wave]
@@ -182,7 +205,8 @@ func (e *edit) addWaveTime(r *catalogv1.Rollout, o *catalogv1.ObserveRollout) {
 	}
 }
 
-// tryCheck records an attempt if it belongs to this gate, and fails the gate when it has waited for too long.
+// tryCheck adds elapsed time to a waiting check, and applies the observed attempt if it belongs to this gate.
+// It fails the gate if it has waited for too long.
 func (e *edit) tryCheck(r *catalogv1.Rollout, gate *catalogv1.RolloutGate, check *catalogv1.Check,
 	report *catalogv1.ObserveRollout, elapsed time.Duration) {
 	gate.Waited = addElapsed(gate.Waited, elapsed)
@@ -200,12 +224,14 @@ func (e *edit) tryCheck(r *catalogv1.Rollout, gate *catalogv1.RolloutGate, check
 			return
 		}
 	}
+
 	if gate.Waited.AsDuration() >= check.Timeout.AsDuration() {
 		gate.Result, gate.At = GateFailed, e.now()
 	}
 }
 
-// observeGroups applies the observations of the groups.
+// observeGroups applies the observations of all groups, and reports whether the phase of any group has
+// changed.
 func (a *advancer) observeGroups() bool {
 	moved := false
 	for _, g := range a.rollout.Groups {
@@ -216,30 +242,37 @@ func (a *advancer) observeGroups() bool {
 	return moved
 }
 
-// Stands reports whether a group should still have what a rollout put there. If back is set, the rollout has
-// removed its release again or never released to the group, and the group should have what it had before. If
-// something else was published since, the group's state says nothing about the rollout, and stands is false.
+// Stands reports whether the catalog still gives a group the images that a rollout has chosen for it. record
+// returns the current record of a ref.
+//
+// back is true if the rollout has removed its release from the group again, or has never released to it. The
+// group should then have its images from before the rollout. stands is false if something else has been
+// published since. The group's state then reveals nothing about the rollout.
 func Stands(r *catalogv1.Rollout, g *catalogv1.RolloutGroup,
 	record func(Ref) *catalogv1.Record) (back, stands bool) {
 	return standsIgnoring(r, g, record, func(it *catalogv1.RolloutItem) bool { return it.GetSupersededBy() != "" })
 }
 
-// standsIgnoring is Stands, with a function that reports which items are covered. It ignores those.
+// standsIgnoring is like Stands, but ignores the items for which isCovered returns true.
 func standsIgnoring(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup, record func(Ref) *catalogv1.Record,
 	isCovered func(*catalogv1.RolloutItem) bool) (back, stands bool) {
 	if len(group.GetBefore()) != len(rollout.GetItems()) {
 		return false, false
 	}
+
 	for i, it := range rollout.GetItems() {
 		if isCovered(it) {
 			continue
 		}
 		rec := record(itemRef(it))
+
+		// The first item that is not covered determines back.
 		if !stands {
 			back = !slices.ContainsFunc(rec.GetReleases(), func(rel *catalogv1.Release) bool {
 				return rel.GetRollout() == rollout.GetId() && slices.Contains(rel.GetGroups(), group.GetGroup())
 			})
 		}
+
 		want := it.GetTarget().GetDigest()
 		if back {
 			want = group.Before[i]
@@ -252,8 +285,8 @@ func standsIgnoring(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup, r
 	return back, stands
 }
 
-// noteReceipts records which sites now have what the rollout put there, or have returned to what they had
-// before.
+// noteReceipts stores a receipt for each observed site of a group. A receipt confirms that the site has got
+// the rollout's images, or has returned to its earlier images.
 func (a *advancer) noteReceipts(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) {
 	if len(observed.GetSites()) == 0 {
 		return
@@ -262,6 +295,7 @@ func (a *advancer) noteReceipts(group *catalogv1.RolloutGroup, observed *catalog
 	if !stands {
 		return
 	}
+
 	for _, site := range observed.Sites {
 		i, found := slices.BinarySearchFunc(group.Receipts, site,
 			func(x *catalogv1.RolloutReceipt, site string) int { return strings.Compare(x.Site, site) })
@@ -279,13 +313,15 @@ func (a *advancer) noteReceipts(group *catalogv1.RolloutGroup, observed *catalog
 	}
 }
 
-// receivedAt returns when a site got the release. The receipt of its return keeps that time.
+// receivedAt returns when a site got the release, given its receipt. The receipt of the site's return keeps
+// that time.
 func (currentRules) receivedAt(receipt *catalogv1.RolloutReceipt) *timestamppb.Timestamp {
 	return receipt.At
 }
 
-// noteLateReturn handles a group that catches up when its refs have changed again. After a rollback it counts as
-// rolled back, because it no longer shows the release.
+// noteLateReturn handles an offline or failed group that catches up after the rollout's refs have changed
+// again. If the rollout was rolled back, the group counts as rolled back, too, because it no longer serves the
+// release. It reports whether the group's phase has changed.
 func (currentRules) noteLateReturn(a *advancer, g *catalogv1.RolloutGroup) bool {
 	if a.rollout.Phase != RolloutRolledBack {
 		return false
@@ -293,7 +329,8 @@ func (currentRules) noteLateReturn(a *advancer, g *catalogv1.RolloutGroup) bool 
 	return a.noteReturn(g)
 }
 
-// noteReturn records that a rollback has nothing left to do in a group.
+// noteReturn marks a group as rolled back, because the rollback has nothing left to do there. It reports
+// whether the group's phase has changed.
 func (a *advancer) noteReturn(g *catalogv1.RolloutGroup) bool {
 	text := storedtext.New("back-without-release", "back: %s: no longer shows the release", g.Group)
 	if _, stands := standsIgnoring(a.rollout, g, a.mutableRecord, a.machine.isCovered); !stands && a.machine.level >= feature.LeftBehindGroups {
@@ -303,13 +340,15 @@ func (a *advancer) noteReturn(g *catalogv1.RolloutGroup) bool {
 	return a.setGroupState(g, GroupRolledBack, nil)
 }
 
-// observeGroup applies the observation of one group. Repeating it has no further effect.
+// observeGroup applies the observation of one group, and reports whether the group's phase has changed.
+// Applying the same observation again has no further effect.
 func (a *advancer) observeGroup(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
 	if group.Attempts > 0 {
 		a.noteReceipts(group, observed)
 		noteContact(group, observed.Contact)
 		group.Running = proto.CloneOf(observed.Running)
 	}
+
 	if a.observeSoak(group, observed) {
 		return true
 	}
@@ -320,6 +359,7 @@ func (a *advancer) observeGroup(group *catalogv1.RolloutGroup, observed *catalog
 	if a.hasCanaryReturned(group) {
 		return a.setObservedState(group, GroupRunning, observed)
 	}
+
 	switch group.Phase {
 	case GroupPending, GroupStaging, GroupStaged:
 		return a.observeUnreleased(group, observed)
@@ -365,12 +405,12 @@ func (a *advancer) observeGroup(group *catalogv1.RolloutGroup, observed *catalog
 	return false
 }
 
-// isInOpenWave reports whether a group's wave is the open one of a rollout that moves forward.
+// isInOpenWave reports whether a group belongs to the open wave of a rollout that moves forward.
 func (a *advancer) isInOpenWave(g *catalogv1.RolloutGroup) bool {
 	return g.Wave == a.rollout.Wave && !Ended(a.rollout) && !isRollingBack(a.rollout) && a.rollout.Waves[g.Wave].Opened != nil
 }
 
-// observeUnreleased handles a group that is not released.
+// observeUnreleased applies the observation of a group that has not been given the release yet.
 func (a *advancer) observeUnreleased(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
 	waitingPhase := GroupPending
 	isWaveOpen := a.isInOpenWave(group)
@@ -397,12 +437,13 @@ func (a *advancer) observeUnreleased(group *catalogv1.RolloutGroup, observed *ca
 	return a.setObservedState(group, waitingPhase, observed)
 }
 
-// observeReleased handles a group that should have the release.
+// observeReleased applies the observation of a group that was given the release, and has not delivered it yet.
 func (a *advancer) observeReleased(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
 	if observed.State == ObservedPending && a.staysSucceeded(group) {
 		a.succeedGroup(group)
 		return true
 	}
+
 	switch observed.State {
 	case ObservedDelivered:
 		a.succeedGroup(group)

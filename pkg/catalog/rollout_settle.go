@@ -7,29 +7,33 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Sites keep the content of every layer, so a stack must stay small. An ended rollout therefore settles: it can no
-// longer be rolled back, and its layers are folded. The first half of this file says when, the second half how.
+// Sites keep the content of every layer of a record, so the stack of layers must stay small. An ended rollout
+// therefore "settles" after some time: it can no longer be rolled back, and its layers are "folded", which
+// means that they are merged into the base or into other layers where possible. layers.go explains the stack.
+//
+// The first half of this file decides when a rollout settles, and the second half folds its layers.
 
-// SettleAfter is how long after its end a rollout can be rolled back, unless its refs change before, or
-// the settings have another time: see Snapshot.HoldTime.
+// SettleAfter is the default time after its end for which a rollout can be rolled back. The group's settings
+// can replace it: see [Snapshot.HoldTime]. A rollout may settle earlier if its refs change.
 const SettleAfter = DefaultHoldTime
 
-// maxUnsettledBelow is how many layers below a new one can still be rolled back.
+// maxUnsettledBelow is the usual maximum number of layers below a new layer that can still be rolled back.
 const maxUnsettledBelow = 2
 
-// SettleDue reports whether a rollout ended so long before a time that it can no longer be rolled back. See also
-// Snapshot.SettleDue.
+// SettleDue reports whether a rollout that has not settled ended at least SettleAfter before now, so that it
+// can no longer be rolled back. [Snapshot.SettleDue] also considers the settings and the other rollouts.
 func SettleDue(r *catalogv1.Rollout, now time.Time) bool {
 	return endedBefore(r, now.Add(-SettleAfter))
 }
 
-// endedBefore reports whether a rollout that has not settled ended at a time or earlier.
+// endedBefore reports whether a rollout has ended at t or earlier, and has not settled yet.
 func endedBefore(r *catalogv1.Rollout, t time.Time) bool {
 	return Ended(r) && !r.GetSettled() && !t.Before(r.GetEnded().AsTime())
 }
 
-// SettleDue reports whether a rollout can no longer be rolled back at a time. The next observation of any rollout
-// then settles it. A rollout that was repeated waits for its last repetition, because they go back together.
+// SettleDue reports whether a rollout ended so long before now that it must settle, after which it can no
+// longer be rolled back. The next observation of any rollout settles it. A rollout that was repeated waits for
+// its last repetition, because they are rolled back together.
 func (s *Snapshot) SettleDue(r *catalogv1.Rollout, now time.Time) bool { return s.settleDue(r, now) }
 
 func (s *state) settleDue(r *catalogv1.Rollout, now time.Time) bool {
@@ -43,7 +47,8 @@ func (s *state) settleDue(r *catalogv1.Rollout, now time.Time) bool {
 	return endedBefore(r, due) && !anyRepetition(r, find, func(by *catalogv1.Rollout) bool { return !endedBefore(by, due) })
 }
 
-// settleOld settles the rollouts that ended long ago, and reports whether there were any.
+// settleOld settles the rollouts that are due by their age, and reports whether there were any. It settles
+// none while the leader doubts its clock.
 func (e *edit) settleOld() bool {
 	var due []string
 	e.machine.rollouts.Scan(func(r *catalogv1.Rollout) bool {
@@ -52,6 +57,7 @@ func (e *edit) settleOld() bool {
 		}
 		return true
 	})
+
 	for _, id := range due {
 		e.settle(id)
 	}
@@ -65,8 +71,9 @@ func (e *edit) settleAll(rec *catalogv1.Record) {
 	}
 }
 
-// settleBelow makes room in a record before a new rollout adds its layer. The ended rollouts there either settle
-// or stay below the new one, so that they can be rolled back after it.
+// settleBelow makes room in a record before the new rollout top adds its layer. Each ended rollout with a
+// layer in the record either settles, or stays below the new layer, so that it can still be rolled back after
+// top.
 func (e *edit) settleBelow(rec *catalogv1.Record, top *catalogv1.Rollout) {
 	layers := slices.Clone(rec.GetReleases())
 	for i, l := range layers {
@@ -93,13 +100,15 @@ func (e *edit) settleBelow(rec *catalogv1.Record, top *catalogv1.Rollout) {
 	}
 }
 
-// haveNoCommonGroup reports whether two rollouts have no group in common.
+// haveNoCommonGroup reports whether two rollouts have no group in common. It returns false if either is for
+// all groups.
 func haveNoCommonGroup(a, b *catalogv1.Rollout) bool {
 	return !a.GetPlan().GetAllGroups() && !b.GetPlan().GetAllGroups() &&
 		!slices.ContainsFunc(a.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return hasGroup(b, g.Group) })
 }
 
-// isBelowUnsettled reports whether an ended rollout's ref is covered by an unsettled rollout other than top.
+// isBelowUnsettled reports whether r has ended, and its item for a ref is covered by an unsettled rollout
+// other than top.
 func (e *edit) isBelowUnsettled(r *catalogv1.Rollout, ref Ref, top *catalogv1.Rollout) bool {
 	by := e.readRollout(itemOf(r, ref).GetSupersededBy())
 	return Ended(r) && by != nil && by.Id != top.Id && !by.Settled
@@ -113,8 +122,9 @@ func (e *edit) allEnded(layers []*layer) bool {
 	})
 }
 
-// limitEnded settles the oldest ended rollouts if there are more than maxEnded.
+// limitEnded settles the oldest ended rollouts if there are more than maxEnded, and may drop them.
 func (e *edit) limitEnded() {
+	// Collect the ended rollouts. The edit's copy of a rollout replaces the stored one.
 	var ended []*catalogv1.Rollout
 	note := func(r *catalogv1.Rollout) {
 		if Ended(r) {
@@ -133,6 +143,7 @@ func (e *edit) limitEnded() {
 	if len(ended) <= maxEnded {
 		return
 	}
+
 	slices.SortFunc(ended, compareByEnd)
 	for i, r := range ended[:len(ended)-maxEnded] {
 		e.settle(r.Id)
@@ -140,7 +151,8 @@ func (e *edit) limitEnded() {
 	}
 }
 
-// dropEnded drops the oldest of some ended rollouts only if there are far too many. Usually the root archives it.
+// dropEnded is called for r, the oldest of the given number of ended rollouts. It drops r only if there are
+// far too many. Usually the leader archives a rollout before that.
 func (currentRules) dropEnded(e *edit, r *catalogv1.Rollout, ended int) {
 	if ended > 2*maxEnded {
 		e.machine.rememberUndone(r)
@@ -148,11 +160,13 @@ func (currentRules) dropEnded(e *edit, r *catalogv1.Rollout, ended int) {
 	}
 }
 
-// settle makes the result of an ended rollout final. No group of its plan gets another image by that.
+// settle makes the result of an ended rollout final, and folds its layers. That changes the image of no group
+// in its plan. It does nothing if the rollout does not exist, is running, or has settled already.
 func (e *edit) settle(id string) {
 	if r := e.readRollout(id); r == nil || r.Settled || !Ended(r) {
 		return
 	}
+
 	r := e.reviseRollout(id)
 	r.Settled = true
 	for _, it := range r.Items {
@@ -167,8 +181,9 @@ func (currentRules) isForAllGroups(s *state, r *catalogv1.Rollout) bool {
 	return r.GetPlan().GetAllGroups() && s.withholds(r.Plan, r.Items) == nil
 }
 
-// fold removes from a record what no group can return to, now that a rollout has settled. If the rollout
-// succeeded and is meant for all groups, its image becomes the base.
+// fold simplifies a record's stack of layers after a rollout has settled. It removes the images to which no
+// group can return any more. If the rollout has succeeded and is meant for all groups, its image becomes the
+// base.
 func (e *edit) fold(rec *catalogv1.Record, r *catalogv1.Rollout) {
 	i := layerIndex(rec, r.Id)
 	if i < 0 {
@@ -220,13 +235,14 @@ func (e *edit) fold(rec *catalogv1.Record, r *catalogv1.Rollout) {
 	e.updateBefore(rec)
 }
 
-// canLeaveOut reports whether a record has room to make a layer the base although some groups must keep the old one.
+// canLeaveOut reports whether a record has enough room to make the layer l its base, although some groups must
+// keep the old base in a further layer.
 func (currentRules) canLeaveOut(rec *catalogv1.Record, l *layer) bool {
 	return len(rec.Releases)+2 <= maxReleases && countReferrers(rec)+len(l.Referrers) <= maxReferrers
 }
 
-// layerForLeftOut returns a layer with the old base, for the groups that the rollout of layer i left out. It omits groups
-// that have a layer which stays.
+// layerForLeftOut returns a layer with the old base, for the groups of r that would otherwise get the new base
+// although r left them out. ownIndex and firstAfterBase are as in fold.
 func (e *edit) layerForLeftOut(rec *catalogv1.Record, r *catalogv1.Rollout, i, stale int) *layer {
 	left := &layer{Rollout: r.Id, Traceparent: rec.Traceparent}
 	if !rec.Deleted {
@@ -262,8 +278,8 @@ func rebase(rec *catalogv1.Record, l *layer) {
 	}
 }
 
-// removeUselessLayers removes the layers that have no effect and never will: those that name no group, and those that have the
-// image of the base and hide no other layer.
+// removeUselessLayers removes the layers that have no effect and never will. These are the layers that name no
+// group, and the layers that have the image of the base and hide no other layer.
 func (e *edit) removeUselessLayers(rec *catalogv1.Record) {
 	for i := 0; i < len(rec.Releases); {
 		l := rec.Releases[i]
@@ -283,8 +299,8 @@ func (e *edit) removeUselessLayers(rec *catalogv1.Record) {
 	}
 }
 
-// isTopOfSeveral reports whether layer i is the top one of several. Agents report the top layer as the newest release,
-// so it stays while older ones do.
+// isTopOfSeveral reports whether layer i is the top layer, and has other layers below it. Agents report the
+// top layer as the newest release, so it must stay as long as older layers do.
 func (currentRules) isTopOfSeveral(rec *catalogv1.Record, i int) bool {
 	return i > 0 && i == len(rec.Releases)-1
 }

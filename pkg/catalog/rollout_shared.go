@@ -11,12 +11,16 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// Two products can have a common image. The second one finds it in all of its groups, and lists the ref as
-// unchanged. It adds no layer then, so that the products do not block each other. It gets its layer when it needs
-// one: just before the layer of the first product is removed.
+// Two products can have a common image. The rollout of the second product finds that all its groups have this
+// image already, and lists the ref as unchanged. It is then called a "user" of the image. A user adds no
+// layer, so that the products do not block each other. It gets its layer only when it needs one: just before a
+// rollback removes the layer of the first product.
+//
+// A rollout in which all refs are unchanged may only be another name, an "alias", of an earlier release. It is
+// rolled back together with that release.
 
-// Shared returns the refs that stay in some groups if a rollout is rolled back now, each with the ID of the last
-// rollout that needs it.
+// Shared returns the refs whose images would stay in some groups if a rollout were rolled back now, because
+// other rollouts need them. The value for each ref is the ID of the last of these rollouts.
 func (s *Snapshot) Shared(r *catalogv1.Rollout) map[string]string {
 	out := map[string]string{}
 	if Ended(r) && !r.GetSettled() {
@@ -27,9 +31,12 @@ func (s *Snapshot) Shared(r *catalogv1.Rollout) map[string]string {
 	return out
 }
 
-// imageUsers returns the later rollouts that found an image of a release in place, by the index of r's item and oldest
-// first. The release is r and the rollouts that it repeated. If all of its images have users and these changed
-// nothing at all, they are only other names of the same release, and do not count.
+// imageUsers returns the later rollouts that use the images of a release. The release consists of rollout and
+// of the rollouts that it has repeated. The key of the result is the index of an item of rollout, and each
+// list is sorted by the start of the users.
+//
+// It returns nil if all images have users and none of these changed any ref. They are then only aliases of the
+// release.
 func (currentRules) imageUsers(s *state, rollout *catalogv1.Rollout, repeated []*catalogv1.Rollout) map[int][]*catalogv1.Rollout {
 	since := rollout.GetStarted().AsTime()
 	for _, other := range repeated {
@@ -37,6 +44,7 @@ func (currentRules) imageUsers(s *state, rollout *catalogv1.Rollout, repeated []
 			since = at
 		}
 	}
+
 	out := map[int][]*catalogv1.Rollout{}
 	onlyAliases := true
 	for i, it := range rollout.GetItems() {
@@ -51,13 +59,14 @@ func (currentRules) imageUsers(s *state, rollout *catalogv1.Rollout, repeated []
 			return a.Started.AsTime().Compare(b.Started.AsTime())
 		})
 	}
+
 	if onlyAliases && len(out) == len(rollout.GetItems()) {
 		return nil
 	}
 	return out
 }
 
-// usesImage reports whether rollout x needs an image that r brought.
+// usesImage reports whether the rollout user needs the image of it, which is an item of r.
 func usesImage(user, r *catalogv1.Rollout, it *catalogv1.RolloutItem) bool {
 	switch {
 	case !hasImage(user.Unchanged, it), UndoneOf(user) != nil:
@@ -68,7 +77,8 @@ func usesImage(user, r *catalogv1.Rollout, it *catalogv1.RolloutItem) bool {
 	return !releasedNothing(user)
 }
 
-// shareImages gives layers to the users of a release's images, before the release is rolled back.
+// shareImages prepares the rollback of a release, which consists of rollout and of the rollouts that it has
+// repeated. It gives layers to the users of the release's images, so that their groups keep these images.
 func (e *edit) shareImages(rollout *catalogv1.Rollout, repeated []*catalogv1.Rollout) {
 	users := e.machine.groupRules().imageUsers(&e.machine.state, rollout, repeated)
 	for _, i := range slices.Sorted(maps.Keys(users)) {
@@ -77,6 +87,7 @@ func (e *edit) shareImages(rollout *catalogv1.Rollout, repeated []*catalogv1.Rol
 		if own == nil {
 			continue
 		}
+
 		reached := own.Groups
 		for _, x := range repeated {
 			reached = mergeSorted(reached, e.layerOf(x, item).GetGroups())
@@ -86,6 +97,8 @@ func (e *edit) shareImages(rollout *catalogv1.Rollout, repeated []*catalogv1.Rol
 		if !item.Shared {
 			continue
 		}
+
+		// Each of these rollouts is now covered by the next layer above its own.
 		for _, x := range append(withLayers, rollout) {
 			if own := itemOf(x, itemRef(item)); own != nil {
 				e.cover(own, e.rolloutAbove(x, own))
@@ -95,8 +108,8 @@ func (e *edit) shareImages(rollout *catalogv1.Rollout, repeated []*catalogv1.Rol
 	}
 }
 
-// insertLayers inserts a layer for each user of an item's image, directly above the layer of r. reach has the
-// groups that got the image from r's release. It returns the users that got a layer.
+// insertLayers inserts a layer for each user of an item's image, directly above the layer of rollout. reached
+// contains the groups that got the image from that release. It returns the users that got a layer.
 func (e *edit) insertLayers(
 	rollout *catalogv1.Rollout, item *catalogv1.RolloutItem, reached []string, users []*catalogv1.Rollout,
 ) (withLayers []*catalogv1.Rollout) {
@@ -112,6 +125,7 @@ func (e *edit) insertLayers(
 			}
 		}
 		groups = sortedOnce(groups)
+
 		if user.Settled && settledLayer != nil {
 			settledLayer.Groups = mergeSorted(settledLayer.Groups, groups)
 			continue
@@ -133,7 +147,8 @@ func (e *edit) insertLayers(
 	return withLayers
 }
 
-// adoptUnchangedRef turns an unchanged ref of a rollout into an item, which its rollback removes.
+// adoptUnchangedRef turns an unchanged ref of a rollout into an item, so that a rollback of that rollout
+// includes the ref. below is the record to which its groups would then return.
 func adoptUnchangedRef(rollout *catalogv1.Rollout, ref Ref, below *catalogv1.Record) {
 	i := slices.IndexFunc(rollout.Unchanged, func(u *catalogv1.RolloutItem) bool { return itemRef(u) == ref })
 	rollout.Items = append(rollout.Items, rollout.Unchanged[i])
@@ -143,12 +158,14 @@ func adoptUnchangedRef(rollout *catalogv1.Rollout, ref Ref, below *catalogv1.Rec
 	}
 }
 
-// endAliases marks the later rollouts that changed nothing as rolled back, if one of their images goes back with r.
+// endAliases marks the later rollouts that changed no ref as rolled back, if one of their images goes back
+// with r.
 func (e *edit) endAliases(r *catalogv1.Rollout) {
 	goesBack := func(unchanged *catalogv1.RolloutItem) bool {
 		it := itemOf(r, itemRef(unchanged))
 		return it != nil && !it.Shared && !e.machine.isCovered(it) && sameTarget(it.Target, unchanged.Target)
 	}
+
 	e.machine.rollouts.Scan(func(alias *catalogv1.Rollout) bool {
 		if len(alias.Items) > 0 || UndoneOf(alias) != nil || alias.Started.AsTime().Before(r.Started.AsTime()) ||
 			!slices.ContainsFunc(alias.Unchanged, goesBack) {

@@ -12,21 +12,23 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// In a wave that awaits health, each group has its own soak. Its time counts while the release is healthy there, whatever the
-// other groups do. A lost pod restarts it. The wave has soaked when all groups that run the release have.
+// In a wave that awaits health, each group has its own soak. A group's soak advances while the release is
+// healthy there, regardless of the other groups. It restarts if the group loses a pod. The wave has finished
+// its soak when all groups that run the release have finished theirs.
 
-// maxSoakRestarts is how often a group may begin its soak again. Otherwise a release that loses a pod now and then would
-// neither pass nor fail.
+// maxSoakRestarts is the maximum number of times that a group's soak may restart. Without this limit, a
+// release that loses a pod now and then would neither pass nor fail.
 const maxSoakRestarts = 2
 
-// isHealthyTester reports whether the release is tested in a group now. The group is offline if one of its sites is missing.
+// isHealthyTester reports whether the rollout no longer waits for a group's delivery, and the release is
+// healthy there. Such a group is in the phase "offline" if one of its sites is missing.
 func isHealthyTester(g *catalogv1.RolloutGroup) bool {
 	isDone := g.Phase == GroupSucceeded || g.Phase == GroupOffline
 	return isDone && g.GetRunning().GetState() == running.Healthy
 }
 
-// addGroupSoaks adds elapsed time to the healthy groups of the open wave. The last moment of a soak counts only if the group has
-// just confirmed that nothing has happened.
+// addGroupSoaks adds elapsed time to the soaks of the healthy groups in the current wave. observed contains
+// the observed state of the groups, by path.
 func addGroupSoaks(r *catalogv1.Rollout, elapsed time.Duration, observed map[string]*catalogv1.ObservedGroup) {
 	for g := range groupsOf(r, r.Wave) {
 		left := running.SoakLeft(r, g)
@@ -41,15 +43,19 @@ func addGroupSoaks(r *catalogv1.Rollout, elapsed time.Duration, observed map[str
 	}
 }
 
+// hasNewLoss reports whether an observation reports the loss of a pod that the rollout has not recorded yet.
 func hasNewLoss(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	return o.GetRunning().GetLastLoss().AsTime().After(g.LastLoss.AsTime())
 }
 
-// observeSoak notes what a group has tested, and restarts its soak after a loss. It reports whether the group has failed.
+// observeSoak applies an observation to a group that has its own soak. It records which items the group has
+// tested, and restarts the group's soak if it has lost a pod. It reports whether the group has failed because
+// of too many restarts.
 func (a *advancer) observeSoak(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
 	if !running.SoaksByGroup(a.rollout, group) || !a.isInOpenWave(group) {
 		return false
 	}
+
 	wave := a.rollout.Waves[group.Wave]
 	for _, item := range observed.Tested {
 		if at, known := slices.BinarySearch(wave.Tested, item); !known && int(item) < len(a.rollout.Items) {
@@ -60,6 +66,8 @@ func (a *advancer) observeSoak(group *catalogv1.RolloutGroup, observed *catalogv
 	if a.isAway(group) && !isHealthyTester(group) && group.Soaked.AsDuration() < wave.Soaked.AsDuration() && wave.Phase == WaveSoaking {
 		group.Soaked = wave.Soaked
 	}
+
+	// A new loss restarts a soak that has begun and is not over yet.
 	if !hasNewLoss(group, observed) {
 		return false
 	}
@@ -68,6 +76,7 @@ func (a *advancer) observeSoak(group *catalogv1.RolloutGroup, observed *catalogv
 	if isLeftOut || group.Soaked.AsDuration() == 0 || running.SoakLeft(a.rollout, group) <= 0 {
 		return false
 	}
+
 	group.Soaked = nil
 	group.SoakRestarts++
 	why := storedtext.Quote(observed.Running.Reason)
@@ -79,8 +88,8 @@ func (a *advancer) observeSoak(group *catalogv1.RolloutGroup, observed *catalogv
 	return false
 }
 
-// staysSucceeded reports whether a group has succeeded although it is starting again: its soak is over, and the release is
-// healthy elsewhere. It can still fail.
+// staysSucceeded reports whether a group counts as succeeded although the release is starting there again. It
+// does if its soak is over, and the release is healthy in a group of the same wave. The group can still fail.
 func (a *advancer) staysSucceeded(g *catalogv1.RolloutGroup) bool {
 	hasSoaked := g.Soaked.AsDuration() > 0 && running.SoakLeft(a.rollout, g) <= 0
 	return hasSoaked && g.Running.GetState() == running.Starting && slices.ContainsFunc(a.rollout.Groups, func(x *catalogv1.RolloutGroup) bool {
@@ -88,8 +97,8 @@ func (a *advancer) staysSucceeded(g *catalogv1.RolloutGroup) bool {
 	})
 }
 
-// takeShortestSoak gives the open wave the soak of the group that has come least far. If no group runs the release, the
-// wave's own time counts.
+// takeShortestSoak sets the soak of the open wave to the shortest soak of its groups. If no group runs the
+// release, the wave keeps its own time.
 func (a *advancer) takeShortestSoak(w *catalogv1.RolloutWave) {
 	var soaks []time.Duration
 	for g := range a.groupsOf(a.rollout.Wave) {
@@ -102,7 +111,8 @@ func (a *advancer) takeShortestSoak(w *catalogv1.RolloutWave) {
 	}
 }
 
-// groupsNotRunningRelease returns the groups of the open wave that do not run the release, unless another one tests it or may yet do so.
+// groupsNotRunningRelease returns the groups of the open wave that have succeeded without running the release.
+// It returns nil if another group of the wave tests the release, or may still do so.
 func (a *advancer) groupsNotRunningRelease() (unused []*catalogv1.RolloutGroup) {
 	for g := range a.groupsOf(a.rollout.Wave) {
 		switch {

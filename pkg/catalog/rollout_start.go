@@ -13,7 +13,8 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// checkHeadquarters performs the checks that all changes of rollouts have in common.
+// checkHeadquarters performs the checks that all changes of rollouts have in common: this group must be
+// headquarters, and must be allowed to publish.
 func (m *Machine) checkHeadquarters() *Refusal {
 	switch {
 	case m.position.Epoch == "":
@@ -24,7 +25,8 @@ func (m *Machine) checkHeadquarters() *Refusal {
 	return m.checkPublishes()
 }
 
-// WhyHeld says which rollout controls a ref, and what to do to change the ref; "" if none does.
+// WhyHeld returns a message that names the rollout which controls a ref, and explains how to change the ref.
+// It returns "" if no rollout controls the ref.
 func (s *Snapshot) WhyHeld(ref Ref) string {
 	if r := s.ActiveRollout(ref); r != nil {
 		return s.whyHeld(ref, r)
@@ -39,16 +41,19 @@ func (currentRules) whyHeld(ref Ref, r *catalogv1.Rollout) string {
 		"and run: fanoutctl promote %s:TAG --as %s --supersede --others finish", ref, r.Id, r.Phase, ref.Repository, ref.Tag)
 }
 
+// underRollout returns the refusal for a change of a ref that the rollout r controls.
 func underRollout(ref Ref, r *catalogv1.Rollout) *Refusal {
 	return refuse(ErrUnderRollout, "%s is under rollout %s, which is %s: wait for its end, or abort it", ref,
 		r.Id, r.Phase)
 }
 
-// startRollout starts a promotion. From now on all sites in scope fetch its content, but no tag has moved.
+// startRollout starts a rollout, and returns the refs that changed. From then on, all sites that subscribe to
+// its repositories fetch its content. Their tags move only when their wave releases to them.
 func (m *Machine) startRollout(start *catalogv1.StartRollout, actor string) ([]Ref, *Refusal) {
 	if err := m.checkHeadquarters(); err != nil {
 		return nil, err
 	}
+
 	given := start.GetRollout()
 	if err := validateStart(given, actor); err != nil {
 		return nil, err
@@ -59,6 +64,7 @@ func (m *Machine) startRollout(start *catalogv1.StartRollout, actor string) ([]R
 	if m.rollout(given.Id) != nil {
 		return nil, refuse(ErrUnchanged, "rollout %s was started already", given.Id)
 	}
+
 	e := m.newEdit(RolloutPublisher(given.Id))
 	if err := e.rules.start(e, start, actor); err != nil {
 		return nil, err
@@ -66,7 +72,8 @@ func (m *Machine) startRollout(start *catalogv1.StartRollout, actor string) ([]R
 	return e.commit(Ref{}), nil
 }
 
-// start checks a new rollout against the policies, takes over its refs, and adds its layers.
+// start checks a new rollout against the policies, takes over its refs from other rollouts, and adds its
+// layers.
 func (currentRules) start(e *edit, start *catalogv1.StartRollout, actor string) *Refusal {
 	if err := e.machine.refuseRolledBack(start); err != nil {
 		return err
@@ -77,6 +84,7 @@ func (currentRules) start(e *edit, start *catalogv1.StartRollout, actor string) 
 	if err := e.takeOver(start, actor); err != nil {
 		return err
 	}
+
 	rollout := e.newRollout(start.Rollout, actor)
 	if err := validateReleaseFile(start.Rollout.Release); err != nil {
 		return err
@@ -91,12 +99,14 @@ func (currentRules) start(e *edit, start *catalogv1.StartRollout, actor string) 
 		it.Replaced = false
 		it.Shared = false
 	}
+
 	for i, it := range rollout.Items {
 		e.settleBelow(e.mutableRecord(itemRef(it)), rollout)
 		if err := e.addLayer(rollout, i); err != nil {
 			return err
 		}
 	}
+
 	e.addPlainStep(rollout, actor, catalogv1.RolloutStep_KIND_STARTED, storedtext.New("step-started", "started"))
 	if len(rollout.Items) == 0 {
 		e.endUnchanged(rollout)
@@ -110,7 +120,8 @@ func (currentRules) start(e *edit, start *catalogv1.StartRollout, actor string) 
 	return nil
 }
 
-// refuseTooMany refuses a new rollout if too many are running, not counting those that it ends.
+// refuseTooMany refuses a new rollout if too many rollouts are running. ending is the number of running
+// rollouts that the new one ends, which do not count.
 func (s *state) refuseTooMany(ending int) *Refusal {
 	running := 0
 	s.rollouts.Scan(func(r *catalogv1.Rollout) bool {
@@ -125,7 +136,8 @@ func (s *state) refuseTooMany(ending int) *Refusal {
 	return nil
 }
 
-// newRollout adds a rollout in its initial state, with the items and the plan of the given one.
+// newRollout adds a rollout in its initial state to the edit, and returns it. It copies the items and the plan
+// from the given rollout.
 func (e *edit) newRollout(given *catalogv1.Rollout, actor string) *catalogv1.Rollout {
 	rollout := &catalogv1.Rollout{
 		Id:          given.Id,
@@ -137,11 +149,13 @@ func (e *edit) newRollout(given *catalogv1.Rollout, actor string) *catalogv1.Rol
 		Traceparent: given.Traceparent,
 	}
 	e.rollouts[rollout.Id] = rollout
+
 	for _, it := range given.Items {
 		it = proto.CloneOf(it)
 		it.Referrers = uniteDescriptors(nil, it.Referrers)
 		rollout.Items = append(rollout.Items, it)
 	}
+
 	for i, w := range rollout.Plan.Waves {
 		slices.Sort(w.Groups)
 		rollout.Waves = append(rollout.Waves, &catalogv1.RolloutWave{
@@ -161,10 +175,11 @@ func (e *edit) newRollout(given *catalogv1.Rollout, actor string) *catalogv1.Rol
 	return rollout
 }
 
+// unchangedReason is the reason of a rollout that changed no ref.
 var unchangedReason = storedtext.New("changed-nothing", "it changed nothing: all groups had its images before")
 
-// endUnchanged ends a rollout whose images all groups have already. It has no layers, and only records a release.
-// The rollouts that brought the images can still be rolled back.
+// endUnchanged ends a rollout whose images all groups have already. Such a rollout has no layers, and only
+// records that there was a release. The rollouts that brought its images can still be rolled back.
 func (e *edit) endUnchanged(r *catalogv1.Rollout) {
 	for _, w := range r.Waves {
 		w.Phase = WaveSkipped
@@ -172,6 +187,7 @@ func (e *edit) endUnchanged(r *catalogv1.Rollout) {
 	for _, g := range r.Groups {
 		e.setGroupState(g, GroupSucceeded, nil)
 	}
+
 	r.Wave = uint32(len(r.Waves))
 	r.Settled = true
 	e.endRollout(r, RolloutSucceeded, unchangedReason)

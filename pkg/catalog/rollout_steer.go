@@ -8,7 +8,8 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// Verbs of SteerRollout.
+// These are the verbs of SteerRollout, the commands that an operator can give to a rollout. SteerContinue
+// needs feature level 3.
 const (
 	SteerPause    = "pause"
 	SteerResume   = "resume"
@@ -21,7 +22,8 @@ const (
 	SteerContinue = "continue" // feature level 3
 )
 
-// steerRollout applies an operator's command. Repeating a command returns ErrUnchanged.
+// steerRollout applies an operator's command to a rollout, and returns the refs that changed. It refuses a
+// repeated command with ErrUnchanged.
 func (m *Machine) steerRollout(steer *catalogv1.SteerRollout, actor string) ([]Ref, *Refusal) {
 	if err := m.checkHeadquarters(); err != nil {
 		return nil, err
@@ -32,11 +34,13 @@ func (m *Machine) steerRollout(steer *catalogv1.SteerRollout, actor string) ([]R
 	if m.rollout(steer.GetId()) == nil {
 		return nil, refuse(ErrInvalid, "no rollout %s is known", quote(steer.GetId()))
 	}
+
 	e := m.newEdit(RolloutPublisher(steer.Id))
 	rollout := e.mutableRollout(steer.Id)
 	if Ended(rollout) && steer.Verb != SteerRollback && steer.Verb != SteerAbort {
 		return nil, refuse(ErrInvalid, "rollout %s has ended: it is %s", rollout.Id, rollout.Phase)
 	}
+
 	rollout.Version++
 	if err := e.rules.steer(&advancer{edit: e, rollout: rollout}, steer, actor); err != nil {
 		return nil, err
@@ -45,7 +49,7 @@ func (m *Machine) steerRollout(steer *catalogv1.SteerRollout, actor string) ([]R
 	return e.commit(Ref{}), nil
 }
 
-// steer applies the verb of a command, and adds its step.
+// steer applies the verb of a command, and adds a step for it to the rollout's history.
 func (currentRules) steer(a *advancer, steer *catalogv1.SteerRollout, actor string) (err *Refusal) {
 	switch steer.Verb {
 	case SteerPause:
@@ -65,12 +69,14 @@ func (currentRules) steer(a *advancer, steer *catalogv1.SteerRollout, actor stri
 	default:
 		err = unknownVerb(steer)
 	}
+
 	if err == nil {
 		a.noteSteering(steer, actor)
 	}
 	return err
 }
 
+// kindOfVerb maps each verb to the kind of the step that records it.
 var kindOfVerb = map[string]catalogv1.RolloutStep_Kind{
 	SteerPause:    catalogv1.RolloutStep_KIND_PAUSED,
 	SteerResume:   catalogv1.RolloutStep_KIND_RESUMED,
@@ -83,7 +89,7 @@ var kindOfVerb = map[string]catalogv1.RolloutStep_Kind{
 	SteerContinue: catalogv1.RolloutStep_KIND_CONTINUED,
 }
 
-// noteSteering adds the step for a command.
+// noteSteering adds the step that records an operator's command.
 func (a *advancer) noteSteering(s *catalogv1.SteerRollout, actor string) {
 	text := s.Verb
 	if s.Verb == SteerContinue || s.Verb == SteerRollback && s.Past == PastFreezes {
@@ -112,13 +118,14 @@ func (a *advancer) steerPause(s *catalogv1.SteerRollout, actor string) *Refusal 
 	return nil
 }
 
-// steerResume continues a paused rollout. It accepts the failures that paused it, tries failed gates again,
-// and restarts the waiting time of groups.
+// steerResume resumes a paused rollout. That accepts the failures that paused it, lets failed gates try again,
+// and restarts the deadlines of the groups that wait for content.
 func (a *advancer) steerResume() *Refusal {
 	rollout := a.rollout
 	if rollout.Phase != RolloutPaused {
 		return refuse(ErrUnchanged, "rollout %s is not paused: it is %s", rollout.Id, rollout.Phase)
 	}
+
 	wasRollingBack := rollout.ResumePhase == RolloutRollingBack
 	rollout.Phase = rollout.ResumePhase
 	rollout.ResumePhase = ""
@@ -130,6 +137,7 @@ func (a *advancer) steerResume() *Refusal {
 	if wasRollingBack || int(rollout.Wave) >= len(rollout.Waves) {
 		return nil
 	}
+
 	wave := rollout.Waves[rollout.Wave]
 	wave.Reason = ""
 	wave.Why = nil
@@ -144,6 +152,7 @@ func (a *advancer) steerResume() *Refusal {
 			}
 		}
 	}
+
 	for g := range a.groupsOf(rollout.Wave) {
 		if g.Phase == GroupStaging {
 			g.Since = a.now()
@@ -153,7 +162,7 @@ func (a *advancer) steerResume() *Refusal {
 	return nil
 }
 
-// decideApproval approves or rejects the waiting gate.
+// decideApproval approves or rejects the approval gate at which the rollout waits.
 func (a *advancer) decideApproval(steer *catalogv1.SteerRollout, actor string) *Refusal {
 	rollout := a.rollout
 	if rollout.Phase == RolloutPaused {
@@ -162,6 +171,7 @@ func (a *advancer) decideApproval(steer *catalogv1.SteerRollout, actor string) *
 	if rollout.Phase != RolloutAwaitingApproval {
 		return refuse(ErrInvalid, "rollout %s waits for no approval: it is %s", rollout.Id, rollout.Phase)
 	}
+
 	w := rollout.Waves[rollout.Wave]
 	plan := rollout.Plan.Waves[rollout.Wave]
 	for _, g := range w.Gates {
@@ -177,12 +187,14 @@ func (a *advancer) decideApproval(steer *catalogv1.SteerRollout, actor string) *
 	return refuse(ErrInvalid, "rollout %s waits for no approval", rollout.Id)
 }
 
-// steerGroup skips a group, or tries it again.
+// steerGroup applies an operator's command to skip a group, or to retry a group that has failed or was
+// skipped.
 func (a *advancer) steerGroup(steer *catalogv1.SteerRollout) *Refusal {
 	group := groupOf(a.rollout, steer.Group)
 	if group == nil {
 		return refuse(ErrInvalid, "rollout %s: group %s is not in its plan", a.rollout.Id, quote(steer.Group))
 	}
+
 	if steer.Verb == SteerSkip {
 		switch {
 		case group.Phase == GroupSkipped:
@@ -193,6 +205,8 @@ func (a *advancer) steerGroup(steer *catalogv1.SteerRollout) *Refusal {
 		a.setGroupState(group, GroupSkipped, storedtext.Quote(steer.Reason))
 		return nil
 	}
+
+	// The verb is retry.
 	switch {
 	case group.Phase != GroupFailed && group.Phase != GroupSkipped:
 		return refuse(ErrInvalid, "%s has not failed: it is %s", group.Group, group.Phase)
@@ -205,21 +219,26 @@ func (a *advancer) steerGroup(steer *catalogv1.SteerRollout) *Refusal {
 		return refuse(ErrInvalid, "%s: wave %s is over: promote again for groups that were left out", group.Group,
 			quote(a.rollout.Waves[group.Wave].Name))
 	}
+
 	a.setGroupState(group, GroupStaging, nil)
 	group.Moved = a.rollout.Version
 	group.Counted = false
+
+	// Give each record a new revision, so that a site that has failed tries again immediately.
 	for _, it := range a.rollout.Items {
 		if a.mutableRecord(itemRef(it)) != nil {
 			a.touched[itemRef(it)] = true // a site that failed tries a new revision immediately
 		}
 	}
+
+	// The wave is incomplete again, and must repeat its soak afterwards.
 	if w := a.rollout.Waves[group.Wave]; w.Phase != WaveRunning {
 		a.setWavePhase(w, WaveRunning) // the wave is incomplete again, and must soak again afterwards
 	}
 	return nil
 }
 
-// steerAbort ends a rollout. What it released stays.
+// steerAbort applies an operator's command to end a rollout. The groups keep the images that they were given.
 func (a *advancer) steerAbort(s *catalogv1.SteerRollout, actor string) *Refusal {
 	switch {
 	case a.rollout.Phase == RolloutAborted:

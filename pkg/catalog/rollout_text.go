@@ -9,7 +9,11 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// textFields returns the two fields of a text whose English has at most n bytes.
+// A rollout stores each text for people in two fields: as plain English, and as a storedtext.Text, which has an ID and
+// arguments so that readers can translate it. This file has the helpers that build such texts.
+
+// textFields returns the values of the two fields that store a text: its English, shortened to n bytes, and
+// its translatable form. The second result is nil before feature.TextIDs.
 func (e *edit) textFields(t *storedtext.Text, n int) (string, *storedtext.Text) {
 	if e.machine.level < feature.TextIDs {
 		return clip(t.GetText(), n), nil
@@ -17,7 +21,8 @@ func (e *edit) textFields(t *storedtext.Text, n int) (string, *storedtext.Text) 
 	return storedtext.Fields(clip(t.GetText(), n), t)
 }
 
-// withDetail returns "subject: detail". The English never ends in a colon.
+// withDetail returns the text "subject: detail", or only the subject if the detail is empty. The English text
+// never ends in a colon.
 func withDetail(subject, detail *storedtext.Text) *storedtext.Text {
 	if detail.GetText() == "" {
 		return subject
@@ -27,11 +32,13 @@ func withDetail(subject, detail *storedtext.Text) *storedtext.Text {
 	return t
 }
 
-// withUserReason adds the reason that came with a command.
+// withUserReason returns the subject followed by the reason that a person gave with a command, if there is
+// one.
 func withUserReason(subject *storedtext.Text, reason string) *storedtext.Text {
 	return withDetail(subject, storedtext.Quote(reason))
 }
 
+// inWave returns a text that begins with the name of a wave.
 func inWave(w *catalogv1.RolloutWave, what *storedtext.Text) *storedtext.Text {
 	return storedtext.New("in-wave", "wave %s: %s", w.Name, what)
 }

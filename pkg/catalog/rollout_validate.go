@@ -48,10 +48,12 @@ func validateStart(r *catalogv1.Rollout, actor string) *Refusal {
 	return nil
 }
 
+// validateItems checks the items of a rollout, each by itself and all together.
 func validateItems(items []*catalogv1.RolloutItem) *Refusal {
 	if n := len(items); n == 0 || n > maxItems {
 		return refuse(ErrInvalid, "%d refs: 1 to %d move together", n, maxItems)
 	}
+
 	seen := map[Ref]bool{}
 	referrers := 0
 	for _, item := range items {
@@ -66,12 +68,14 @@ func validateItems(items []*catalogv1.RolloutItem) *Refusal {
 			return refuse(ErrInvalid, "%s is named twice", ref)
 		}
 		seen[ref] = true
+
 		if s := item.SourceRepository; s != "" && !validRepository(s) {
 			return refuse(ErrInvalid, "%s: source repository %s", ref, quote(s))
 		}
 		if s := item.SourceTag; s != "" && !validTag(s) {
 			return refuse(ErrInvalid, "%s: source tag %s", ref, quote(s))
 		}
+
 		if err := validateDescriptor(ref.String(), item.Target); err != nil {
 			return err
 		}
@@ -82,6 +86,7 @@ func validateItems(items []*catalogv1.RolloutItem) *Refusal {
 		}
 		referrers += len(item.Referrers)
 	}
+
 	if referrers > maxReferrers {
 		return refuse(ErrInvalid, "%d referrers, at most %d can be moved together", referrers, maxReferrers)
 	}
@@ -98,6 +103,7 @@ func countPlanGroups(p *catalogv1.Plan) int {
 	return n
 }
 
+// validatePlan checks a plan. Each wave must have a unique name, and each group must be in only one wave.
 func validatePlan(plan *catalogv1.Plan) *Refusal {
 	if n := len(plan.GetWaves()); n == 0 || n > maxWaves {
 		return refuse(ErrInvalid, "a plan with %d waves: write 1 to %d", n, maxWaves)
@@ -105,6 +111,7 @@ func validatePlan(plan *catalogv1.Plan) *Refusal {
 	if err := validateText(plan.Name, plan.Timezone); err != nil {
 		return err
 	}
+
 	waveNames := map[string]bool{}
 	waveOfGroup := map[string]string{}
 	pathBytes := 0
@@ -116,6 +123,7 @@ func validatePlan(plan *catalogv1.Plan) *Refusal {
 		if err := validateWave(wave); err != nil {
 			return err
 		}
+
 		for _, g := range wave.Groups {
 			if err := validateGroupPath(g); err != nil {
 				return err
@@ -128,6 +136,7 @@ func validatePlan(plan *catalogv1.Plan) *Refusal {
 			pathBytes += len(g)
 		}
 	}
+
 	if len(waveOfGroup) > maxPlanGroups || pathBytes > maxPlanPaths {
 		return refuse(ErrInvalid, "a plan with %d groups, whose paths have %d bytes; at most %d with %d",
 			len(waveOfGroup), pathBytes, maxPlanGroups, maxPlanPaths)
@@ -135,6 +144,7 @@ func validatePlan(plan *catalogv1.Plan) *Refusal {
 	return validateConditional(plan)
 }
 
+// validateWave checks the plan of one wave, except for the paths of its groups.
 func validateWave(wave *catalogv1.Wave) *Refusal {
 	where := "wave " + quote(wave.Name)
 	switch {
@@ -152,6 +162,7 @@ func validateWave(wave *catalogv1.Wave) *Refusal {
 		return refuse(ErrInvalid, "%s: on_offline %s: write %s, %s or %s", where, quote(wave.OnOffline),
 			OnOfflineWait, OnOfflineSkip, OnOfflineFail)
 	}
+
 	if err := validateText(wave.Name); err != nil {
 		return err
 	}
@@ -161,6 +172,7 @@ func validateWave(wave *catalogv1.Wave) *Refusal {
 	if err := validateDuration(where+": deadline", wave.Deadline, 0, maxWait); err != nil {
 		return err
 	}
+
 	for _, gates := range [][]*catalogv1.Gate{wave.Before, wave.After} {
 		if len(gates) > maxGates {
 			return refuse(ErrInvalid, "%s: %d gates, at most %d before and %d after", where, len(gates),
@@ -172,6 +184,7 @@ func validateWave(wave *catalogv1.Wave) *Refusal {
 			}
 		}
 	}
+
 	if wave.Window == nil {
 		return nil
 	}
@@ -181,6 +194,8 @@ func validateWave(wave *catalogv1.Wave) *Refusal {
 	return validateText(wave.Window.Allow...)
 }
 
+// validateGate checks the definition of a gate. Here and in the following functions, where names the checked
+// object in the message of the refusal.
 func validateGate(where string, g *catalogv1.Gate) *Refusal {
 	switch k := g.GetKind().(type) {
 	case *catalogv1.Gate_Approval:
@@ -205,6 +220,7 @@ func validateGate(where string, g *catalogv1.Gate) *Refusal {
 	return refuse(ErrInvalid, "%s: a gate that is neither an approval nor a check", where)
 }
 
+// These are the valid phases and results.
 var (
 	rolloutPhases = []string{
 		RolloutPending, RolloutStaging, RolloutRunning, RolloutSoaking, RolloutAwaitingApproval,
@@ -222,11 +238,13 @@ var (
 	gateResults = []string{GateWaiting, GatePassed, GateFailed}
 )
 
-// validateRollout checks a rollout from a snapshot: the machine must be able to continue it.
+// validateRollout checks a rollout from a snapshot or a saved catalog. It must be so consistent that the
+// machine can continue it.
 func validateRollout(rollout *catalogv1.Rollout) *Refusal {
 	if err := validateStart(rollout, rollout.GetActor()); err != nil {
 		return err
 	}
+
 	where := "rollout " + rollout.Id
 	switch {
 	case !slices.Contains(rolloutPhases, rollout.Phase):
@@ -241,6 +259,8 @@ func validateRollout(rollout *catalogv1.Rollout) *Refusal {
 	case Ended(rollout) != (rollout.Ended != nil):
 		return refuse(ErrInvalid, "%s: %s, but its end says otherwise", where, rollout.Phase)
 	}
+
+	// The states of the waves and of the groups must be in the order of the plan.
 	groupIndex := 0
 	for i, w := range rollout.Plan.Waves {
 		if err := validateRolloutWave(where, rollout.Waves[i], w); err != nil {
@@ -253,6 +273,7 @@ func validateRollout(rollout *catalogv1.Rollout) *Refusal {
 			groupIndex++
 		}
 	}
+
 	for _, s := range rollout.Steps {
 		if err := validateTime(where, s.GetAt()); err != nil {
 			return err
@@ -264,12 +285,15 @@ func validateRollout(rollout *catalogv1.Rollout) *Refusal {
 	return validateRolloutDetails(where, rollout)
 }
 
+// validateRolloutDetails checks the times, the texts and the IDs of other rollouts that a stored rollout
+// contains.
 func validateRolloutDetails(where string, rollout *catalogv1.Rollout) *Refusal {
 	for _, t := range []*timestamppb.Timestamp{rollout.Started, rollout.Ended} {
 		if err := validateTime(where, t); err != nil {
 			return err
 		}
 	}
+
 	if rollout.SupersededBy != "" {
 		if err := validateID("rollout", rollout.SupersededBy); err != nil {
 			return err
@@ -278,6 +302,7 @@ func validateRolloutDetails(where string, rollout *catalogv1.Rollout) *Refusal {
 	if err := validateReleaseFile(rollout.Release); err != nil {
 		return err
 	}
+
 	for _, it := range rollout.Items {
 		if it.SupersededBy != "" {
 			if err := validateID("rollout", it.SupersededBy); err != nil {
@@ -285,18 +310,21 @@ func validateRolloutDetails(where string, rollout *catalogv1.Rollout) *Refusal {
 			}
 		}
 	}
+
 	if err := validateTime(where, rollout.GetUndone().GetAt()); err != nil {
 		return err
 	}
 	return validateText(rollout.Reason, rollout.ResumePhase, rollout.GetUndone().GetBy(), rollout.GetUndone().GetReason())
 }
 
+// validateRolloutWave checks the state of a wave against its plan.
 func validateRolloutWave(where string, wave *catalogv1.RolloutWave, plan *catalogv1.Wave) *Refusal {
 	if wave.GetName() != plan.Name || !slices.Contains(wavePhases, wave.Phase) ||
 		len(wave.Gates) > len(plan.Before)+len(plan.After) {
 		return refuse(ErrInvalid, "%s: wave %s, phase %s, %d gates", where, quote(wave.GetName()),
 			quote(wave.GetPhase()), len(wave.GetGates()))
 	}
+
 	for _, gate := range wave.Gates {
 		gates := plan.Before
 		if gate.GetAfter() {
@@ -306,6 +334,7 @@ func validateRolloutWave(where string, wave *catalogv1.RolloutWave, plan *catalo
 			return refuse(ErrInvalid, "%s: wave %s: gate %d of %d, %s", where, quote(wave.Name), gate.GetIndex(),
 				len(gates), quote(gate.GetResult()))
 		}
+
 		if err := validateText(gate.By, gate.Detail, gate.Skipped); err != nil {
 			return err
 		}
@@ -322,6 +351,7 @@ func validateRolloutWave(where string, wave *catalogv1.RolloutWave, plan *catalo
 			return err
 		}
 	}
+
 	for _, exception := range wave.Exceptions {
 		if err := validateText(exception.GetPast(), exception.GetBy(), exception.GetReason()); err != nil {
 			return err
@@ -330,6 +360,7 @@ func validateRolloutWave(where string, wave *catalogv1.RolloutWave, plan *catalo
 			return err
 		}
 	}
+
 	for _, t := range []*timestamppb.Timestamp{wave.Opened, wave.Closed} {
 		if err := validateTime(where, t); err != nil {
 			return err
@@ -341,6 +372,8 @@ func validateRolloutWave(where string, wave *catalogv1.RolloutWave, plan *catalo
 	return validateText(wave.Reason)
 }
 
+// validateRolloutGroup checks the state of a group. path and wave are the values that the plan has at this
+// place, and items is the number of the rollout's items.
 func validateRolloutGroup(where string, group *catalogv1.RolloutGroup, path string, wave uint32,
 	items int) *Refusal {
 	if group.GetGroup() != path || group.Wave != wave || !slices.Contains(groupPhases, group.Phase) ||
@@ -348,6 +381,7 @@ func validateRolloutGroup(where string, group *catalogv1.RolloutGroup, path stri
 		return refuse(ErrInvalid, "%s: group %s, phase %s, in the place of %s", where, quote(group.GetGroup()),
 			quote(group.GetPhase()), path)
 	}
+
 	for _, d := range group.Before {
 		if d != "" && !ValidDigest(d) {
 			return refuse(ErrInvalid, "%s: group %s showed %s", where, path, quote(d))
@@ -358,6 +392,7 @@ func validateRolloutGroup(where string, group *catalogv1.RolloutGroup, path stri
 			return err
 		}
 	}
+
 	if len(group.Receipts) > maxReceipts {
 		return refuse(ErrInvalid, "%s: group %s has receipts of %d sites", where, path, len(group.Receipts))
 	}
@@ -375,6 +410,7 @@ func validateRolloutGroup(where string, group *catalogv1.RolloutGroup, path stri
 			return err
 		}
 	}
+
 	if err := validateDuration(where, group.Waited, 0, maxElapsed); err != nil {
 		return err
 	}

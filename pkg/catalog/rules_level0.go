@@ -12,17 +12,17 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// level0Rules has the rules of feature levels 0 to 2, as release 0.1.0 applies them. Like level3, they must never
-// change.
+// level0Rules has the rules of feature levels 0 to 2, as release 0.1.0 applies them. Like level3Rules, they
+// must never change.
 //
-// A ref has at most one layer that is not settled, so rollouts never cover each other or share images. A
-// restored catalog may have fields of later levels, and these rules ignore them.
+// At these levels, a ref has at most one layer that is not settled, so rollouts never cover each other or
+// share images. A restored catalog may have fields of later levels, and these rules ignore them.
 type level0Rules struct{ level3Rules }
 
-// maxItemsAtLevel0 is how many refs move together.
+// maxItemsAtLevel0 is the maximum number of refs in a rollout at these levels.
 const maxItemsAtLevel0 = 32
 
-// start settles everything below the new rollout, and aborts the rollouts that it supersedes.
+// start aborts the rollouts that a new rollout supersedes, settles all rollouts below it, and adds its layers.
 func (l level0Rules) start(e *edit, start *catalogv1.StartRollout, actor string) *Refusal {
 	given := start.Rollout
 	switch n := len(given.Items); {
@@ -35,6 +35,7 @@ func (l level0Rules) start(e *edit, start *catalogv1.StartRollout, actor string)
 	if err := l.supersede(e, start, actor); err != nil {
 		return err
 	}
+
 	r := e.newRollout(given, actor)
 	for i, it := range r.Items {
 		e.settleAll(e.mutableRecord(itemRef(it)))
@@ -42,11 +43,14 @@ func (l level0Rules) start(e *edit, start *catalogv1.StartRollout, actor string)
 			return err
 		}
 	}
+
 	e.addPlainStep(r, actor, catalogv1.RolloutStep_KIND_STARTED, storedtext.New("step-started", "started"))
 	e.advance(r, observation{})
 	return nil
 }
 
+// supersede aborts the running rollouts that control a ref of a new rollout. It refuses the start if the
+// command does not allow that, or if too many rollouts would be running.
 func (level0Rules) supersede(e *edit, start *catalogv1.StartRollout, actor string) *Refusal {
 	controlling := map[string]bool{}
 	for _, it := range start.Rollout.Items {
@@ -59,6 +63,7 @@ func (level0Rules) supersede(e *edit, start *catalogv1.StartRollout, actor strin
 	if err := e.machine.refuseTooMany(len(controlling)); err != nil {
 		return err
 	}
+
 	for _, id := range slices.Sorted(maps.Keys(controlling)) {
 		r := e.reviseRollout(id)
 		r.SupersededBy = start.Rollout.Id
@@ -68,11 +73,12 @@ func (level0Rules) supersede(e *edit, start *catalogv1.StartRollout, actor strin
 	return nil
 }
 
-// steer knows neither the verb continue nor a rollback past freezes. An abort stops a rollback halfway, and a
-// gate that is asked again keeps the name and the reason of its rejection.
+// steer supports neither the verb continue nor a rollback past freezes. An abort stops a rollback halfway.
+// When a rollout is resumed, a rejected gate keeps the name and the reason of its rejection.
 func (l level0Rules) steer(a *advancer, steer *catalogv1.SteerRollout, actor string) *Refusal {
 	steer = proto.CloneOf(steer)
 	steer.Past = ""
+
 	switch {
 	case steer.Verb == SteerContinue:
 		return unknownVerb(steer)
@@ -81,6 +87,7 @@ func (l level0Rules) steer(a *advancer, steer *catalogv1.SteerRollout, actor str
 		a.noteSteering(steer, actor)
 		return nil
 	case steer.Verb == SteerResume && int(a.rollout.Wave) < len(a.rollout.Waves):
+		// The later rules clear these fields, so restore them afterwards.
 		for _, g := range a.rollout.Waves[a.rollout.Wave].Gates {
 			defer func(by, detail string) {
 				g.By = by
@@ -93,18 +100,18 @@ func (l level0Rules) steer(a *advancer, steer *catalogv1.SteerRollout, actor str
 
 func (level0Rules) whyHeld(ref Ref, r *catalogv1.Rollout) string { return underRollout(ref, r).Message }
 
-// A check passes with any answer of 2xx, and nobody can continue past anything.
+// At these levels, a check passes with any 2xx status, and an operator can't continue past a blocker.
 
 func (level0Rules) conditionsOf(*catalogv1.Check) *catalogv1.Check   { return nil }
 func (level0Rules) hasException(*catalogv1.RolloutWave, string) bool { return false }
 
-// A wave still counts as running when its window closes, and no group joins a rollout.
+// A wave still counts as running when its window closes, and no new group joins a rollout.
 
 func (level0Rules) updateWindowPhase(*advancer, *catalogv1.RolloutWave, bool) bool      { return false }
 func (level0Rules) addJoinedGroups(*edit, *catalogv1.Rollout, []*catalogv1.JoinedGroup) {}
 func (level0Rules) releaseToLateGroups(*advancer)                                       {}
 
-// A rollback concerns no other rollout, and only the steps record it.
+// A rollback affects no other rollout, and only the steps record it.
 
 func (level0Rules) refuseRollback(*advancer) *Refusal                           { return nil }
 func (level0Rules) setUndone(*catalogv1.Rollout, *catalogv1.Undone)             {}
@@ -115,7 +122,8 @@ func (level0Rules) imageUsers(*state, *catalogv1.Rollout, []*catalogv1.Rollout) 
 	return nil
 }
 
-// rollBackGroups starts with the last wave, and moves as many groups at once as the wave allows.
+// rollBackGroups rolls back one wave after another, starting with the last. It rolls back as many groups at
+// once as the wave allows.
 func (level0Rules) rollBackGroups(a *advancer) bool {
 	for wave, plan := range slices.Backward(a.rollout.Plan.Waves) {
 		moved := a.failOverdueRollbacks(uint32(wave), plan)
@@ -125,6 +133,7 @@ func (level0Rules) rollBackGroups(a *advancer) bool {
 				inProgress++
 			}
 		}
+
 		for g := range a.groupsOf(uint32(wave)) {
 			if a.releasedGroups[g.Group] && inProgress < int(plan.MaxConcurrent) {
 				a.removeFromRelease(g)
@@ -132,6 +141,7 @@ func (level0Rules) rollBackGroups(a *advancer) bool {
 				moved = true
 			}
 		}
+
 		if moved || inProgress > 0 {
 			return moved
 		}
@@ -140,17 +150,18 @@ func (level0Rules) rollBackGroups(a *advancer) bool {
 	return true
 }
 
-// A layer settles as if all others had settled. It becomes the base only if its rollout left out no group.
+// A layer settles as if all other layers had settled. It becomes the base only if its rollout left out no
+// group.
 
 func (level0Rules) coveredBy(*catalogv1.RolloutItem) string    { return "" }
 func (level0Rules) isUnsettled(*edit, *layer) bool             { return false }
 func (level0Rules) canLeaveOut(*catalogv1.Record, *layer) bool { return false }
 func (level0Rules) isTopOfSeveral(*catalogv1.Record, int) bool { return false }
 
-// reachedGroups reads only the first ref, because all layers of a rollout name the same groups.
+// reachedGroups reads only the layer of the first item, because all layers of a rollout name the same groups.
 func (level0Rules) reachedGroups(e *edit, r *catalogv1.Rollout) map[string]bool {
 	return e.groupsNamedBy(r, r.Items[:min(1, len(r.Items))])
 }
 
-// dropEnded drops a rollout as soon as it is not one of the last maxEnded. There is no archive.
+// dropEnded drops a rollout as soon as it is not among the last maxEnded, since these levels have no archive.
 func (level0Rules) dropEnded(e *edit, r *catalogv1.Rollout, _ int) { e.dropRollout(r) }

@@ -12,6 +12,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// A scope selects repositories. It is a union of subscriptions, each of which has patterns and exclusions. A group's
+// "demand" is the scope that it asks of its parent: its own subscription, and those of all groups below it.
+
 // Bounds of scopes, which come from children.
 const (
 	maxPatterns      = 4096
@@ -28,6 +31,8 @@ func ValidatePattern(p string) error {
 	return nil
 }
 
+// validatePatterns checks the syntax of all patterns in the lists, and their total number. where names the
+// checked object in the message of the refusal.
 func validatePatterns(where string, lists ...[]string) *Refusal {
 	n := 0
 	for _, list := range lists {
@@ -38,13 +43,14 @@ func validatePatterns(where string, lists ...[]string) *Refusal {
 			}
 		}
 	}
+
 	if n > maxPatterns {
 		return refuse(ErrInvalid, "%s: %d patterns, at most %d", where, n, maxPatterns)
 	}
 	return nil
 }
 
-// ValidateScope checks a scope from outside.
+// ValidateScope checks the size of an untrusted scope, and the syntax of its patterns.
 func ValidateScope(scope *catalogv1.Scope) error {
 	if n := len(scope.GetAnyOf()); n > maxSubscriptions {
 		return refuse(ErrInvalid, "%d subscriptions, at most %d", n, maxSubscriptions)
@@ -79,9 +85,9 @@ func MatchPatterns(patterns, exclude []string, repository string) bool {
 	return slices.ContainsFunc(patterns, match) && !slices.ContainsFunc(exclude, match)
 }
 
-// Union returns the union of scopes in canonical form: patterns and subscriptions are sorted and unique, and
-// those that select nothing, or that another subscription to everything includes, are removed. Equal sets of
-// subscriptions give equal messages, in whatever order they came.
+// Union returns the union of scopes in canonical form. In that form, patterns and subscriptions are sorted and
+// unique. It omits a subscription that selects nothing, or that a subscription to all repositories includes.
+// So equal sets of subscriptions give equal results, regardless of their order.
 func Union(scopes ...*catalogv1.Scope) *catalogv1.Scope {
 	var subs []*catalogv1.Subscription
 	for _, scope := range scopes {
@@ -91,6 +97,7 @@ func Union(scopes ...*catalogv1.Scope) *catalogv1.Scope {
 			}
 		}
 	}
+
 	slices.SortFunc(subs, compareSubscriptions)
 	subs = slices.CompactFunc(subs, func(a, b *catalogv1.Subscription) bool {
 		return compareSubscriptions(a, b) == 0
@@ -105,7 +112,8 @@ func Union(scopes ...*catalogv1.Scope) *catalogv1.Scope {
 	return out
 }
 
-// canonicalSubscription returns s with sorted and unique patterns; nil if it selects nothing.
+// canonicalSubscription returns a copy of s with sorted and unique patterns, and without a filter of tags. It
+// returns nil if s selects nothing.
 func canonicalSubscription(s *catalogv1.Subscription) *catalogv1.Subscription {
 	c := &catalogv1.Subscription{
 		Repositories: sortedOnce(s.GetRepositories()),
@@ -121,6 +129,7 @@ func canonicalSubscription(s *catalogv1.Subscription) *catalogv1.Subscription {
 	return c
 }
 
+// sortedOnce returns a sorted copy of a list, without duplicates.
 func sortedOnce(list []string) []string { return slices.Compact(slices.Sorted(slices.Values(list))) }
 
 func compareSubscriptions(a, b *catalogv1.Subscription) int {
@@ -133,20 +142,21 @@ func compareSubscriptions(a, b *catalogv1.Subscription) int {
 	return cmp.Compare(a.Keep, b.Keep)
 }
 
-// absorbs reports whether o, a different subscription, selects everything that s selects: o must select every
-// repository, and no fewer tags of each.
+// absorbs reports whether the subscription wide makes s redundant: wide selects every repository, and keeps at
+// least as many tags of each as s does. Both must be in canonical form.
 func absorbs(o, s *catalogv1.Subscription) bool {
 	return o.Repositories[0] == everything && len(o.Exclude) == 0 &&
 		(o.Keep == 0 || s.Keep != 0 && s.Keep <= o.Keep)
 }
 
-// ScopeHash returns the hash of the scope of a group with this demand. parentHash is the scope in its
-// parent's position, empty at headquarters; parentDemand is the parent's demand for that, nil if not known.
+// ScopeHash returns the scope hash for the position of a group with the given demand. parentHash is the scope
+// hash in its parent's position, which is empty if the parent is headquarters. parentDemand is the demand from
+// which that hash was computed, or nil if it is not known.
 //
-// A group's demand includes the demands of the groups below it, so the scope of a group is usually its own
-// demand, whatever its parent is. Then the hash depends on that demand only, and the group may move to a
-// parent further up without a resync. If the parent's own scope is narrower, or not known, the hash covers
-// the whole path, and changes with any scope on it.
+// A parent's demand includes the demands of the groups below it, so a group usually receives exactly its own
+// demand, from any parent. The hash then depends only on that demand, and the group can move to a parent
+// further up without a resync. If the parent's own scope is narrower or not known, the result also includes
+// the parent's hash. It then changes whenever a scope on the path to headquarters changes.
 func ScopeHash(parentHash string, parentDemand, demand *catalogv1.Scope) string {
 	own := scopeHash("", demand)
 	if parentHash == "" || parentDemand != nil && parentHash == scopeHash("", parentDemand) &&
@@ -156,7 +166,8 @@ func ScopeHash(parentHash string, parentDemand, demand *catalogv1.Scope) string 
 	return scopeHash(parentHash, demand)
 }
 
-// Covers reports whether outer selects everything that inner selects, as far as their patterns show it.
+// Covers reports whether outer selects everything that inner selects. It only compares their patterns, so it
+// may return false where that is true but not evident.
 func Covers(outer, inner *catalogv1.Scope) bool { return covers(outer, inner) }
 
 func covers(outer, inner *catalogv1.Scope) bool {
@@ -180,10 +191,12 @@ func covers(outer, inner *catalogv1.Scope) bool {
 	})
 }
 
+// scopeHash hashes the canonical form of a demand together with a parent's scope hash, which may be empty.
 func scopeHash(parentHash string, demand *catalogv1.Scope) string {
 	e := encoder{}
 	e.text("fanout scope")
 	e.text(parentHash)
+
 	subs := Union(demand).AnyOf
 	e.number(uint64(len(subs)))
 	for _, s := range subs {
@@ -195,6 +208,7 @@ func scopeHash(parentHash string, demand *catalogv1.Scope) string {
 		}
 		e.number(uint64(s.Keep))
 	}
+
 	sum := sha256.Sum256(e.Bytes())
 	return hex.EncodeToString(sum[:])
 }

@@ -8,12 +8,13 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Combine returns one scope for several, as a group demands it from its parent, and reports whether a parent
-// accepts it: a scope may have 4,096 patterns. Up to that number the result is the [Union]. Above it,
-// subscriptions with the same exclusions are merged, and patterns that a wider one covers are removed.
+// Combine returns one scope that selects everything that the given scopes select. A group demands that scope
+// from its parent. ok is false if the result has more than [MaxPatterns] patterns, so that a parent would
+// refuse it.
 //
-// Union itself must not do that: raft logs contain the hashes of scopes, and a group whose hash changes needs
-// a full resync.
+// Up to that number of patterns, the result is the [Union]. Above it, Combine merges the subscriptions that
+// have the same exclusions, and removes the patterns that a wider pattern covers. Union itself must not do
+// that, because raft logs contain the hashes of scopes, and a group whose hash changes needs a full resync.
 func Combine(scopes ...*catalogv1.Scope) (combined *catalogv1.Scope, ok bool) {
 	u := Union(scopes...)
 	if Patterns(u) > maxPatterns {
@@ -33,8 +34,10 @@ func Patterns(scope *catalogv1.Scope) (n int) {
 	return n
 }
 
-// mergeSubscriptions returns a canonical scope that selects the same as u with fewer patterns.
+// mergeSubscriptions returns a scope in canonical form that selects the same as the given scope, with fewer
+// patterns.
 func mergeSubscriptions(scope *catalogv1.Scope) *catalogv1.Scope {
+	// Merge the subscriptions that have the same exclusions and the same keep.
 	var subs []*catalogv1.Subscription
 	indexByKey := map[string]int{}
 	for _, s := range scope.GetAnyOf() {
@@ -47,6 +50,8 @@ func mergeSubscriptions(scope *catalogv1.Scope) *catalogv1.Scope {
 		}
 		subs[i].Repositories = append(subs[i].Repositories, s.Repositories...)
 	}
+
+	// Remove each pattern that another pattern covers.
 	patterns := newCoverage(subs)
 	out := &catalogv1.Scope{}
 	for i, s := range subs {
@@ -61,10 +66,12 @@ func mergeSubscriptions(scope *catalogv1.Scope) *catalogv1.Scope {
 	return Union(out)
 }
 
-// coverage finds the patterns of subscriptions that cover others.
+// coverage is an index of the patterns in a list of subscriptions. It finds out whether one of them covers a
+// given pattern, which means that it selects at least the same repositories and tags.
 type coverage struct {
-	subs      []*catalogv1.Subscription
-	byPattern map[string][]int // subscriptions that have a pattern
+	subs []*catalogv1.Subscription
+	// byPattern maps each pattern to the indexes of the subscriptions that have it.
+	byPattern map[string][]int
 }
 
 func newCoverage(subs []*catalogv1.Subscription) coverage {
@@ -79,8 +86,12 @@ func newCoverage(subs []*catalogv1.Subscription) coverage {
 	return c
 }
 
-// covers reports whether a pattern for which counts is true selects everything that a pattern of s selects.
-// Patterns of subscriptions that differ in exclusions or keep never cover each other.
+// covers reports whether an indexed pattern selects everything that the given pattern of the subscription s
+// selects. The subscription of the indexed pattern must keep at least as many tags as s, and must have no
+// exclusion that s lacks.
+//
+// Only the indexed patterns for which counts returns true are considered. counts gets the index of a
+// subscription, and one of its patterns.
 func (c coverage) covers(pattern string, s *catalogv1.Subscription,
 	counts func(by int, pattern string) bool) bool {
 	for _, wider := range append(widerThan(pattern), pattern) {
@@ -94,13 +105,15 @@ func (c coverage) covers(pattern string, s *catalogv1.Subscription,
 	return false
 }
 
-// widerThan returns patterns that select all that a pattern selects, and more: for a/b/* these are ** and
-// a/** and a/b/**.
+// widerThan returns patterns that select everything that the given pattern selects, and more. For "a/b/*",
+// these are "**", "a/**" and "a/b/**".
 func widerThan(pattern string) []string {
 	var out []string
 	if pattern != everything {
 		out = append(out, everything)
 	}
+
+	// Each slash before the first special character ends a literal prefix.
 	for i := 0; i < len(pattern) && !strings.ContainsRune(`*?[{\`, rune(pattern[i])); i++ {
 		if pattern[i] == '/' && pattern[i+1:] != everything {
 			out = append(out, pattern[:i+1]+everything)
@@ -109,7 +122,7 @@ func widerThan(pattern string) []string {
 	return out
 }
 
-// isSubset reports whether each of the sorted patterns a is one of the sorted patterns b.
+// isSubset reports whether each pattern in a is also in b. Both lists must be sorted.
 func isSubset(a, b []string) bool {
 	for _, p := range a {
 		if _, found := slices.BinarySearch(b, p); !found {

@@ -6,10 +6,12 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// SignaturesOf returns the records of cosign's tags that belong to one of a record's images: those of the image, of its
-// platforms, of its referrers, and of those signatures in turn. Tombstones are left out.
+// SignaturesOf returns the records of cosign's tags, such as signatures and attestations, that belong to an
+// image. image is the digest of one of the images in rec. The result has the tags of the image itself, of its
+// platforms and of its referrers, and in turn the tags of these signatures. It has no tombstones.
 //
-// children returns the digests below an index whose children the record does not list, as after a promotion. It may be nil.
+// If the image is an index, the record may not list its children, for example after a promotion. SignaturesOf
+// then calls children to get their digests. children may be nil.
 func (s *Snapshot) SignaturesOf(
 	rec *catalogv1.Record, image string, children func(index *catalogv1.Descriptor) []string,
 ) (found []*catalogv1.Record) {
@@ -34,7 +36,7 @@ func (s *Snapshot) SignaturesOf(
 	return found
 }
 
-// hasFallbackPrefix reports whether a repository has any tag that begins like those of cosign.
+// hasFallbackPrefix reports whether a repository has any tag that begins with "sha256-", as cosign's tags do.
 func (s *Snapshot) hasFallbackPrefix(repo string) bool {
 	for range s.records.withPrefix(repo, fallbackPrefix) {
 		return true
@@ -42,7 +44,8 @@ func (s *Snapshot) hasFallbackPrefix(repo string) bool {
 	return false
 }
 
-// partsOf returns the short digests of an image, and of its children and referrers.
+// partsOf returns the short digests of an image, of its children and of its referrers, sorted. The arguments
+// are as for SignaturesOf.
 func partsOf(rec *catalogv1.Record, image string, children func(*catalogv1.Descriptor) []string) []string {
 	parts := []string{shortDigest(image)}
 	isListed := false

@@ -10,10 +10,11 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Snapshot is the state at one moment. It is immutable and safe for concurrent use. What it returns is
-// shared: read only.
+// Snapshot is the state of a Machine at one point in time. It is immutable and safe for concurrent use. The
+// messages and slices that its methods return are shared, and must not be modified.
 type Snapshot struct {
 	state
+	// sums contains the sums of recent revisions: see SumAt.
 	sums sorted.Set[revisionSum]
 }
 
@@ -24,28 +25,31 @@ func (s *Snapshot) Position() *catalogv1.Position { return s.position }
 // Ancestors returns the ancestors of the position's epoch, oldest first.
 func (s *Snapshot) Ancestors() []*catalogv1.Ancestor { return s.ancestors }
 
-// Clock returns the machine's clock: the latest time of any command, unless that was far ahead; zero before the first.
+// Clock returns the machine's clock. That is the latest time of any command, unless the clock was far ahead
+// and has been turned back. It is zero before the first command.
 func (s *Snapshot) Clock() time.Time { return s.clock }
 
 // Founded reports whether the catalog was founded here, so that the group is headquarters.
 func (s *Snapshot) Founded() bool { return s.isHeadquarters }
 
-// Resyncing returns the ID of the current resync, or "".
+// Resyncing returns the ID of the resync that the group is receiving, or "" if there is none.
 func (s *Snapshot) Resyncing() string { return s.resyncID }
 
 // Restoring reports whether a saved catalog is only partly restored.
 func (s *Snapshot) Restoring() bool { return s.restoreID != "" }
 
-// Accepted returns the epoch that an operator accepted and that has not been received completely; "" if there
-// is none.
+// Accepted returns the epoch that an operator has accepted in place of the current one, until the group has
+// received it completely. It returns "" if there is no such epoch.
 func (s *Snapshot) Accepted() string { return s.acceptedEpoch }
 
-// EpochOf returns the epoch to which the revision of a record belongs that came from this catalog, now or
-// earlier; "" if it is not known: while an accepted epoch replaces the catalog, and for records that are gone
-// because of that.
+// EpochOf returns the epoch to which the revision of a record belongs. The record must come from this
+// snapshot, or from an earlier snapshot of the same catalog. EpochOf returns "" if the epoch is not known.
+// That happens while an accepted epoch replaces the catalog, and for the records that such a replacement has
+// removed.
 func (s *Snapshot) EpochOf(rec *catalogv1.Record) string {
 	if s.isHeadquarters {
-		// Headquarters' epoch never changes, and its answers may be newer than this snapshot.
+		// The epoch of headquarters never changes. So the stored record need not match, and rec may even come
+		// from an answer that is newer than this snapshot.
 		return s.position.Epoch
 	}
 	stored, ok := s.get(RefOf(rec))
@@ -57,14 +61,15 @@ func (s *Snapshot) EpochOf(rec *catalogv1.Record) string {
 	return s.position.Epoch
 }
 
-// Demand returns the demand for which the position's scope was computed; nil at headquarters, and if it is
-// not known.
+// Demand returns the demand from which the scope hash of the position was computed. It returns nil at
+// headquarters, and if the demand is not known.
 func (s *Snapshot) Demand() *catalogv1.Scope { return s.demand }
 
 // Pruned returns the revision up to which tombstones were removed.
 func (s *Snapshot) Pruned() uint64 { return s.prunedThrough }
 
-// PrunedEarly returns the revision of this group's last prune that did not wait for every site; 0: there was none.
+// PrunedEarly returns the revision of this group's last prune that did not wait until every site had applied
+// the tombstones. It returns 0 if there was no such prune.
 func (s *Snapshot) PrunedEarly() uint64 { return s.prunedEarly }
 
 // Whole reports whether the catalog has all records of headquarters, up to its position.
@@ -73,8 +78,9 @@ func (s *Snapshot) Whole() bool {
 	return s.isHeadquarters || s.position.Scope == scopeHash("", all)
 }
 
-// NeverLostRecords reports whether a ref that was published and has no record at headquarters must have been deleted.
-// That is not so after headquarters was restored from a part of the catalog.
+// NeverLostRecords reports whether headquarters has never lost a record. If so, a ref that was published and
+// has no record at headquarters must have been deleted. It returns false once headquarters has been restored
+// from only a part of the catalog.
 func (s *Snapshot) NeverLostRecords() bool {
 	return !slices.ContainsFunc(s.ancestors, func(a *catalogv1.Ancestor) bool { return !a.GetWhole() })
 }
@@ -87,10 +93,11 @@ func (s *Snapshot) Members() []*catalogv1.Member {
 	return slices.DeleteFunc(slices.Clone(s.members), (*catalogv1.Member).GetRemoved)
 }
 
-// AllMembers is Members with those that were removed.
+// AllMembers is like Members, but includes the members that were removed.
 func (s *Snapshot) AllMembers() []*catalogv1.Member { return s.members }
 
-// Member returns the entry of a site, which may be marked as removed; nil if there is none.
+// Member returns the member with the name of a site, or nil if there is none. The member may be marked as
+// removed.
 func (s *Snapshot) Member(site string) *catalogv1.Member {
 	if i, found := slices.BinarySearchFunc(s.members, site, compareMember); found {
 		return s.members[i]
@@ -98,21 +105,21 @@ func (s *Snapshot) Member(site string) *catalogv1.Member {
 	return nil
 }
 
-// Settings returns the settings of the group; nil until they are set.
+// Settings returns the settings of the group, or nil if they have not been set.
 func (s *Snapshot) Settings() *catalogv1.GroupSettings { return s.settings }
 
-// Groups yields the groups below, ordered by path.
+// Groups yields the groups below this one, ordered by path.
 func (s *Snapshot) Groups() iter.Seq[*catalogv1.Group] {
 	return func(yield func(*catalogv1.Group) bool) { s.groups.Scan(yield) }
 }
 
-// Group returns a group below by its path.
+// Group returns the group below this one that has the given path, and reports whether it exists.
 func (s *Snapshot) Group(path string) (*catalogv1.Group, bool) {
 	return s.groups.Get(&catalogv1.Group{Path: path})
 }
 
-// SumAt returns the sum after a revision, if it is still known: that of the position, of recent revisions,
-// and of every revision that a record has.
+// SumAt returns the sum at a revision, which is a hash over all changes up to there, and reports whether it is
+// still known. It is known for the position, for recent revisions, and for the revision of each stored record.
 func (s *Snapshot) SumAt(revision uint64) ([]byte, bool) {
 	if revision > s.position.Revision || s.position.Epoch == "" {
 		return nil, false
@@ -120,6 +127,7 @@ func (s *Snapshot) SumAt(revision uint64) ([]byte, bool) {
 	if revision == s.position.Revision {
 		return s.position.Sum, true
 	}
+
 	if at, ok := s.sums.Get(revisionSum{revision: revision}); ok {
 		return at.sum, true
 	}
@@ -127,12 +135,14 @@ func (s *Snapshot) SumAt(revision uint64) ([]byte, bool) {
 	return sum, sum != nil
 }
 
-// Foreign reports whether a position is not in this catalog's history, so that its revisions mean other changes.
+// Foreign reports whether a position is outside of this catalog's history, so that its revisions refer to
+// other changes.
 func (s *Snapshot) Foreign(position *catalogv1.Position) bool {
 	return s.relationTo(position) == RelationForeign
 }
 
-// relationTo returns the relation of a child's position, without comparing scopes.
+// relationTo returns how a child's position relates to this catalog. Unlike View.Relation, it does not compare
+// scopes.
 func (s *Snapshot) relationTo(child *catalogv1.Position) Relation {
 	switch {
 	case s.position.Epoch == "" || s.resyncID != "" || s.partial != nil:

@@ -18,6 +18,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// This file writes a snapshot to a stream, and reads it back. The stream is a sequence of items: a header with the
+// single values of the state, one item for each record, rollout and so on, and a trailer with a checksum.
+
 const (
 	// snapshotFormat is that of the first release, which would ignore a feature level. A snapshot with a
 	// level is written in leveledFormat, which that release refuses.
@@ -37,6 +40,7 @@ func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
 	out.put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Trailer{
 		Trailer: &catalogv1.SnapshotTrailer{Items: out.items, Sha256: out.sum.Sum(nil)},
 	}})
+
 	if out.err == nil {
 		out.err = out.out.Flush()
 	}
@@ -79,6 +83,7 @@ func (s *Snapshot) forEachItem(put func(*catalogv1.SnapshotItem)) {
 		PrunedEarly:  s.prunedEarly,
 		Recovery:     s.recovery,
 	}
+
 	if s.groupLevel > feature.FirstRelease {
 		header.Format = leveledFormat
 	}
@@ -116,6 +121,7 @@ func (s *Snapshot) forEachItem(put func(*catalogv1.SnapshotItem)) {
 	for d := range s.AllDeletions() {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Deletion{Deletion: d}})
 	}
+
 	s.rollouts.Scan(func(r *catalogv1.Rollout) bool {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Rollout{Rollout: r}})
 		return true
@@ -125,12 +131,14 @@ func (s *Snapshot) forEachItem(put func(*catalogv1.SnapshotItem)) {
 			put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Archived{Archived: a}})
 		}
 	}
+
 	for _, f := range s.freezesBelow {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_FreezeBelow{FreezeBelow: f}})
 	}
 	for _, t := range s.frozenTags.Items() {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_FrozenTag{FrozenTag: t}})
 	}
+
 	for _, t := range s.reporterTokens {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_ReporterToken{ReporterToken: t}})
 	}
@@ -140,12 +148,14 @@ func (s *Snapshot) forEachItem(put func(*catalogv1.SnapshotItem)) {
 	for _, e := range s.Episodes() {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Episode{Episode: e}})
 	}
+
+	// The records must follow the rollouts, from which a reader restores their traces: see trace.go.
 	for rec := range s.Records() {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Record{Record: s.withoutTraces(rec)}})
 	}
 }
 
-// itemWriter writes delimited items and computes their checksum.
+// itemWriter writes items, each preceded by its length, and computes their checksum.
 type itemWriter struct {
 	out     *bufio.Writer
 	sum     hash.Hash
@@ -159,16 +169,19 @@ func (w *itemWriter) put(item *catalogv1.SnapshotItem) {
 	if w.err != nil {
 		return
 	}
+
 	opts := proto.MarshalOptions{Deterministic: true}
 	size := opts.Size(item)
 	if size > MaxItem {
 		w.err = fmt.Errorf("item %d has %d bytes, at most %d can be restored", w.items+1, size, MaxItem)
 		return
 	}
+
 	w.buf = protowire.AppendVarint(w.buf[:0], uint64(size))
 	if w.buf, w.err = opts.MarshalAppend(w.buf, item); w.err != nil {
 		return
 	}
+
 	w.sum.Write(w.buf)
 	w.items++
 	n, err := w.out.Write(w.buf)
@@ -176,12 +189,13 @@ func (w *itemWriter) put(item *catalogv1.SnapshotItem) {
 	w.err = err
 }
 
-// Restore reads what WriteTo wrote into a new machine. If the stream is truncated, modified or followed by
-// more data, the error wraps ErrCorrupt.
+// Restore reads a stream that [Snapshot.WriteTo] has written, and returns a new machine with that state. If
+// the stream is truncated, modified or followed by more data, the error wraps ErrCorrupt.
 func Restore(r io.Reader) (*Machine, error) { return readSnapshot(r, (*Machine).restoreItem) }
 
-// Scan checks what WriteTo wrote like Restore, in little memory. It calls each for the records, and returns the rest of
-// the catalog. That has only the records with releases.
+// Scan reads and checks a stream like [Restore], but needs little memory. It calls each for every record, in
+// the order of their refs. It returns the rest of the catalog, which contains only the records that have
+// releases.
 func Scan(r io.Reader, each func(*catalogv1.Record) error) (*Snapshot, error) {
 	var last Ref
 	m, err := readSnapshot(r, func(m *Machine, item *catalogv1.SnapshotItem, first bool) error {
@@ -189,6 +203,7 @@ func Scan(r io.Reader, each func(*catalogv1.Record) error) (*Snapshot, error) {
 		if rec == nil || first {
 			return m.restoreItem(item, first)
 		}
+
 		if refusal := validateRecord(rec); refusal != nil {
 			return corrupt("%v", refusal)
 		}
@@ -207,7 +222,8 @@ func Scan(r io.Reader, each func(*catalogv1.Record) error) (*Snapshot, error) {
 	return m.Snapshot(), nil
 }
 
-// readSnapshot gives each item but the trailer to apply, with a new machine.
+// readSnapshot reads a stream into a new machine, and checks its trailer. It calls apply for each other item.
+// first is true for the first item, which must be the header.
 func readSnapshot(r io.Reader, apply func(m *Machine, item *catalogv1.SnapshotItem, first bool) error) (*Machine, error) {
 	in := &itemReader{in: bufio.NewReaderSize(r, 64<<10), sum: sha256.New()}
 	m := New()
@@ -217,12 +233,14 @@ func readSnapshot(r io.Reader, apply func(m *Machine, item *catalogv1.SnapshotIt
 		if err != nil {
 			return nil, fmt.Errorf("restoring a catalog snapshot: item %d: %w", in.items+1, err)
 		}
+
 		if t := item.GetTrailer(); t != nil {
 			if err := m.finishRestore(in, t, before); err != nil {
 				return nil, fmt.Errorf("restoring a catalog snapshot: %w", err)
 			}
 			return m, nil
 		}
+
 		in.items++
 		if err := apply(m, item, in.items == 1); err != nil {
 			return nil, fmt.Errorf("restoring a catalog snapshot: item %d: %w", in.items, err)
@@ -230,13 +248,15 @@ func readSnapshot(r io.Reader, apply func(m *Machine, item *catalogv1.SnapshotIt
 	}
 }
 
-// itemReader reads delimited items and computes their checksum.
+// itemReader reads the items that an itemWriter has written, and computes their checksum.
 type itemReader struct {
-	in    *bufio.Reader
-	sum   hash.Hash
+	in  *bufio.Reader
+	sum hash.Hash
+	// items is the number of items that were read, without the trailer. readSnapshot counts them.
 	items uint64
 }
 
+// next reads and decodes the next item.
 func (r *itemReader) next() (*catalogv1.SnapshotItem, error) {
 	size, prefix, err := readLength(r.in)
 	if err != nil {
@@ -245,6 +265,7 @@ func (r *itemReader) next() (*catalogv1.SnapshotItem, error) {
 	if size > MaxItem {
 		return nil, fmt.Errorf("%w: an item of %d bytes, at most %d", ErrCorrupt, size, MaxItem)
 	}
+
 	// The buffer grows with the received data, so a wrong length alone costs no memory.
 	var buf bytes.Buffer
 	if _, err := io.CopyN(&buf, r.in, int64(size)); err != nil {
@@ -254,11 +275,14 @@ func (r *itemReader) next() (*catalogv1.SnapshotItem, error) {
 	if err := proto.Unmarshal(buf.Bytes(), item); err != nil {
 		return nil, fmt.Errorf("%w: %v", ErrCorrupt, err)
 	}
+
 	r.sum.Write(prefix)
 	r.sum.Write(buf.Bytes())
 	return item, nil
 }
 
+// unexpectedEnd converts the end of the input to an error that wraps ErrCorrupt. It returns other errors
+// unchanged.
 func unexpectedEnd(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return fmt.Errorf("%w: it ends early: %w", ErrCorrupt, io.ErrUnexpectedEOF)
@@ -266,6 +290,7 @@ func unexpectedEnd(err error) error {
 	return err
 }
 
+// readLength reads the varint that precedes an item. It returns its value, and its bytes for the checksum.
 func readLength(r *bufio.Reader) (size uint64, prefix []byte, err error) {
 	for len(prefix) < 5 { // five bytes are enough for any length up to MaxItem
 		b, err := r.ReadByte()
@@ -284,15 +309,18 @@ func readLength(r *bufio.Reader) (size uint64, prefix []byte, err error) {
 	return 0, nil, fmt.Errorf("%w: not a length: % x", ErrCorrupt, prefix)
 }
 
+// corrupt returns an error that wraps ErrCorrupt.
 func corrupt(format string, args ...any) error {
 	return fmt.Errorf("%w: "+format, append([]any{ErrCorrupt}, args...)...)
 }
 
-// restoreItem applies one item other than the trailer.
+// restoreItem checks one item other than the trailer, and adds it to the machine. first is true for the first
+// item of the stream.
 func (m *Machine) restoreItem(item *catalogv1.SnapshotItem, first bool) error {
 	if _, isHeader := item.Kind.(*catalogv1.SnapshotItem_Header); isHeader != first {
 		return corrupt("the header comes first, once")
 	}
+
 	var refusal *Refusal
 	switch k := item.Kind.(type) {
 	case *catalogv1.SnapshotItem_Header:
@@ -356,12 +384,14 @@ func (m *Machine) restoreItem(item *catalogv1.SnapshotItem, first bool) error {
 	default:
 		return fmt.Errorf("%w: an item of an unknown kind", ErrNewer)
 	}
+
 	if refusal != nil {
 		return corrupt("%v", refusal)
 	}
 	return nil
 }
 
+// restoreHeader checks the header of a snapshot, and sets the machine's state from it.
 func (m *Machine) restoreHeader(header *catalogv1.SnapshotHeader) error {
 	switch {
 	case header.Format > leveledFormat:
@@ -373,6 +403,7 @@ func (m *Machine) restoreHeader(header *catalogv1.SnapshotHeader) error {
 	case header.Format < snapshotFormat, header.Format == snapshotFormat && header.Level > feature.FirstRelease:
 		return corrupt("format %d at feature level %d", header.Format, header.Level)
 	}
+
 	position := header.Position
 	if position == nil {
 		return corrupt("no position")
@@ -401,6 +432,7 @@ func (m *Machine) restoreHeader(header *catalogv1.SnapshotHeader) error {
 	if err := ValidateScope(header.Demand); err != nil {
 		return corrupt("%v", err)
 	}
+
 	if header.Settings != nil {
 		if err := m.setSettings(header.Settings); err != nil {
 			return corrupt("%v", err)
@@ -412,12 +444,14 @@ func (m *Machine) restoreHeader(header *catalogv1.SnapshotHeader) error {
 	if header.Clock != nil {
 		m.clock = header.Clock.AsTime()
 	}
+
 	if err := m.restoreDelivery(header); err != nil {
 		return err
 	}
 	if err := m.restoreResync(header); err != nil {
 		return err
 	}
+
 	m.ancestors = header.Ancestors
 	m.isHeadquarters = header.Founded
 	m.resyncID = header.Resync
@@ -429,6 +463,7 @@ func (m *Machine) restoreHeader(header *catalogv1.SnapshotHeader) error {
 	m.groupLevel = header.Level
 	m.prunedEarly = header.PrunedEarly
 	m.recovery = header.Recovery
+
 	m.position = position
 	if len(position.Sum) == sumSize {
 		m.setPosition(position)
@@ -436,11 +471,14 @@ func (m *Machine) restoreHeader(header *catalogv1.SnapshotHeader) error {
 	return nil
 }
 
-// restoreDelivery restores policies, freezes and who may do what.
+// restoreDelivery checks and restores the fields of a header that control the delivery of images: the
+// policies, the freezes, the access table, the join tokens, the plans, the history of rollouts and the rate
+// override.
 func (m *Machine) restoreDelivery(header *catalogv1.SnapshotHeader) error {
 	if err := validatePolicies(header.Policies); err != nil {
 		return corrupt("%v", err)
 	}
+
 	if header.Freeze != nil {
 		if err := validateFreeze(header.Freeze); err != nil {
 			return corrupt("%v", err)
@@ -452,6 +490,7 @@ func (m *Machine) restoreDelivery(header *catalogv1.SnapshotHeader) error {
 	if !slices.IsSortedFunc(header.FreezesAbove, compareFreezes) || header.Founded && len(header.FreezesAbove) > 0 {
 		return corrupt("its freezes are out of order")
 	}
+
 	if header.Access != nil {
 		if err := validateAccess(header.Access); err != nil {
 			return corrupt("%v", err)
@@ -460,12 +499,14 @@ func (m *Machine) restoreDelivery(header *catalogv1.SnapshotHeader) error {
 	if err := validateTokens(header.Tokens, header.Founded); err != nil {
 		return corrupt("%v", err)
 	}
+
 	if err := validatePlans(header.Plans); err != nil {
 		return corrupt("%v", err)
 	}
 	if err := validateArchived(header.Archived...); err != nil {
 		return corrupt("%v", err)
 	}
+
 	m.policies = header.Policies
 	m.freeze = header.Freeze
 	m.freezesAbove = header.FreezesAbove
@@ -475,11 +516,13 @@ func (m *Machine) restoreDelivery(header *catalogv1.SnapshotHeader) error {
 	if err := validateUndone(header.Undone); err != nil {
 		return corrupt("%v", err)
 	}
+
 	m.putAccess(header.Access)
 	m.tokens = header.Tokens
 	m.plans = header.Plans
 	m.archived = header.Archived
 	m.released = header.Released
+
 	if err := validateRateOverride(header.RateOverride); err != nil {
 		return corrupt("%v", err)
 	}
@@ -488,7 +531,8 @@ func (m *Machine) restoreDelivery(header *catalogv1.SnapshotHeader) error {
 	return nil
 }
 
-// checkRollouts checks that each running rollout has its releases.
+// checkRollouts checks that each running rollout has a layer in the record of each of its items that is not
+// covered.
 func (m *Machine) checkRollouts() (err error) {
 	m.rollouts.Scan(func(r *catalogv1.Rollout) bool {
 		for _, it := range r.Items {
@@ -503,7 +547,8 @@ func (m *Machine) checkRollouts() (err error) {
 	return err
 }
 
-// finishRestore compares the items with the trailer.
+// finishRestore completes the reading of a snapshot. It compares the trailer with the number of items and with
+// sum, their checksum. It then checks the state as a whole, and that no data follows the trailer.
 func (m *Machine) finishRestore(in *itemReader, trailer *catalogv1.SnapshotTrailer, sum []byte) error {
 	switch {
 	case in.items == 0:
@@ -515,6 +560,7 @@ func (m *Machine) finishRestore(in *itemReader, trailer *catalogv1.SnapshotTrail
 	case m.resyncID == "" && m.resyncSeen.Len() > 0:
 		return corrupt("refs of a resync without its ID")
 	}
+
 	if err := validateArchived(m.archived...); err != nil {
 		return corrupt("%v", err)
 	}
@@ -523,6 +569,7 @@ func (m *Machine) finishRestore(in *itemReader, trailer *catalogv1.SnapshotTrail
 			return err
 		}
 	}
+
 	if _, err := in.in.ReadByte(); !errors.Is(err, io.EOF) {
 		if err != nil {
 			return err

@@ -10,23 +10,24 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Takeover lets sites in shadow mode change repositories that a replication rule of Harbor filled before.
+// Takeover records that fanout has taken over repositories from a replication rule of Harbor. Sites in shadow
+// mode, which otherwise only compare and report, may change these repositories.
 //
-// It is stored as a revocation: what is revoked is the right of the rule to fill these repositories. So it reaches
-// every group with the access table, and is signed with it. Agents of earlier versions, which have no shadow mode, take
-// it for the revocation of a certificate that nobody has.
+// A takeover is stored as a revocation, namely of the rule's right to fill these repositories. So it reaches
+// every group as a part of the access table, and is signed with that table. Agents of earlier versions, which
+// have no shadow mode, treat it as the revocation of a certificate that nobody has.
 type Takeover struct {
 	// Rule is the name of the rule in Harbor.
 	Rule string
 	// Sites are the names of the sites to which the rule sent images.
 	Sites []string
-	// Repository is a pattern of names at headquarters.
+	// Repository is a pattern that matches the names of the repositories at headquarters.
 	Repository string
-	// At is when it was taken over; zero if that is not known. It is not part of the ID.
+	// At is the time of the takeover, or zero if that is not known. It is not part of the ID.
 	At time.Time
 }
 
-// ID returns the ID of the revocation.
+// ID returns the ID of the revocation that stores the takeover. It encodes all fields except At.
 func (t Takeover) ID() string {
 	return revocation.CutoverPrefix + url.Values{"rule": {t.Rule}, "site": t.Sites, "repository": {t.Repository}}.Encode()
 }
@@ -42,7 +43,7 @@ func (t Takeover) Validate() error {
 	return ValidatePattern(t.Repository)
 }
 
-// Has reports whether a takeover is about a repository of a site.
+// Has reports whether the takeover includes a repository at a site.
 func (t Takeover) Has(site, repository string) bool {
 	return slices.Contains(t.Sites, site) && MatchPatterns([]string{t.Repository}, nil, repository)
 }
@@ -52,7 +53,7 @@ func IsTakeover(r *catalogv1.Revocation) bool {
 	return strings.HasPrefix(r.GetId(), revocation.CutoverPrefix)
 }
 
-// Takeovers returns what fanout has taken over from Harbor.
+// Takeovers returns the takeovers in an access table. It skips a revocation whose ID it can't parse.
 func Takeovers(a *catalogv1.Access) (out []Takeover) {
 	for _, r := range a.GetRevocations() {
 		text, ok := strings.CutPrefix(r.GetId(), revocation.CutoverPrefix)

@@ -8,9 +8,11 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Tally computes the digest of View.Digest for any content, such as that of a registry. The zero value is
-// empty. Refs must be added in the order of repositories and tags, as Records yields them. It is not safe for
-// concurrent use.
+// Tally computes the same digest as [View.Digest] for any set of tags, such as the content of a registry. It
+// hashes the tags of each repository, and then the names and digests of all repositories.
+//
+// The caller must add the tags sorted by repository and tag, which is the order of [Snapshot.Records]. The
+// zero value is an empty Tally. It is not safe for concurrent use.
 type Tally struct {
 	total       hash.Hash
 	repoContent encoder
@@ -21,12 +23,13 @@ type Tally struct {
 	stopped bool
 }
 
-// Add adds a tag with its target and the digests of its referrers, in order.
+// Add adds a tag, with the digest of its target and the sorted digests of its referrers.
 func (t *Tally) Add(repository, tag, target string, referrers ...string) {
 	if repository != t.repo {
 		t.flush()
 		t.repo = repository
 	}
+
 	t.hasTags = true
 	t.repoContent.text(tag)
 	t.repoContent.text(target)
@@ -36,13 +39,15 @@ func (t *Tally) Add(repository, tag, target string, referrers ...string) {
 	}
 }
 
-// AddRecord adds a live record. One without releases counts like Add of its target. One with releases uses
-// names that no tag can have, so it never equals a plain tag.
+// AddRecord adds a record that is not a tombstone. For a record without releases, that is the same as calling
+// Add with its target and referrers. A record with releases is added under names that no tag can have, so it
+// never has the same digest as a plain tag.
 func (t *Tally) AddRecord(rec *catalogv1.Record) {
 	if len(rec.GetReleases()) == 0 {
 		t.Add(rec.GetRepository(), rec.GetTag(), rec.GetTarget().GetDigest(), ReferrersOf(rec)...)
 		return
 	}
+
 	base := "base "
 	if rec.GetDeleted() {
 		base = "no base "
@@ -55,11 +60,12 @@ func (t *Tally) AddRecord(rec *catalogv1.Record) {
 	}
 }
 
-// flush ends a repository.
+// flush finishes the current repository. It passes the repository's digest to yield, or adds it to the total.
 func (t *Tally) flush() {
 	if !t.hasTags {
 		return
 	}
+
 	sum := sha256.Sum256(t.repoContent.Bytes())
 	t.repoContent.Reset()
 	t.hasTags = false
@@ -68,6 +74,7 @@ func (t *Tally) flush() {
 		t.stopped = t.stopped || !t.yield(t.repo, digest)
 		return
 	}
+
 	if t.total == nil {
 		t.total = sha256.New()
 	}
@@ -77,7 +84,7 @@ func (t *Tally) flush() {
 	t.total.Write(e.Bytes())
 }
 
-// Digest returns the digest of what was added. Nothing may be added after it.
+// Digest returns the digest of all tags that were added. The caller must not add further tags afterwards.
 func (t *Tally) Digest() string {
 	t.flush()
 	if t.total == nil {

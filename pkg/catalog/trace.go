@@ -6,17 +6,23 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// The traceparent of a release is not in headquarters' snapshots. An older replica, which doesn't know the
-// field, keeps it as unknown data of the message but loses it in copies. To that replica, each observation of
-// a rollout would change the record and give it a new revision, and only there. So snapshots leave it out,
-// and it is restored from the rollout, which is never compared. The trace of a tombstone is left out for the
-// same reason, but is stored nowhere else: a group that learns of the deletion from a member that was
-// restored from a snapshot removes the tag in a trace of its own.
+// A record can carry the context of a trace (a traceparent) in each release, and for its deletion. The
+// snapshots of headquarters leave these two fields out, so that members of an older version compute the same
+// state.
+//
+// An older member does not have these fields. It would keep them as unknown data of a record, but lose them
+// whenever it copies the record. So on that member alone, each observation of a rollout would seem to change
+// the record, and would give it a new revision.
+//
+// When a snapshot is read, the trace of a release is restored from its rollout, since rollouts are never
+// compared in that way. The trace of a deletion is stored nowhere else, and is lost. If a group learns of the
+// deletion from a member that was restored from a snapshot, it removes the tag in a trace of its own.
 
-// editsRecords reports whether records are edited here. Only then are there rollouts.
+// editsRecords reports whether this group is headquarters, or is being restored as headquarters. Only such a
+// group edits records and has rollouts.
 func (s *state) editsRecords() bool { return s.isHeadquarters || s.restoreID != "" }
 
-// withoutTraces returns a record as snapshots contain it.
+// withoutTraces returns a record in the form in which it is written to a snapshot.
 func (s *state) withoutTraces(rec *catalogv1.Record) *catalogv1.Record {
 	if !s.editsRecords() || rec.RemovalTraceparent == "" &&
 		!slices.ContainsFunc(rec.Releases, func(r *catalogv1.Release) bool { return r.Traceparent != "" }) {
@@ -27,8 +33,9 @@ func (s *state) withoutTraces(rec *catalogv1.Record) *catalogv1.Record {
 	return out
 }
 
-// withTracesRestored returns a record of a snapshot with the traces that were left out, as far as they are
-// known. Rollouts come before records.
+// withTracesRestored returns a record from a snapshot with the traces that withoutTraces has removed, as far
+// as they are known. The rollouts must have been restored already, which is why a snapshot has them before its
+// records.
 func (s *state) withTracesRestored(rec *catalogv1.Record) *catalogv1.Record {
 	if !s.editsRecords() || len(rec.Releases) == 0 {
 		return rec
@@ -41,6 +48,7 @@ func (s *state) withTracesRestored(rec *catalogv1.Record) *catalogv1.Record {
 	})
 }
 
+// withTraces returns a copy of a record in which each release has the trace that traceOf returns for it.
 func withTraces(rec *catalogv1.Record, traceOf func(*catalogv1.Release) string) *catalogv1.Record {
 	out := copyRecord(rec)
 	if len(rec.Releases) == 0 {

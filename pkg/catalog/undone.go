@@ -6,11 +6,15 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// maxUndone bounds the images that are remembered as rolled back or refused after their rollouts were archived.
+// An image that was rolled back, or refused by a gate, must be remembered even after its rollout has been archived or
+// dropped. This file keeps a list of these "undone" images. rolledback.go has the code that uses it.
+
+// maxUndone is the maximum number of undone images that are remembered.
 const maxUndone = 1000
 
-// rememberUndone remembers the images of a rollout that was rolled back or refused by a gate. After a success, it forgets
-// the images that were outdone. It is called for each rollout that is archived or dropped, oldest first.
+// rememberUndone updates the list of undone images. It is called for each rollout that is archived or dropped,
+// oldest first. If the rollout was rolled back or refused by a gate, it adds the images that the rollout
+// introduced. If the rollout has succeeded, it removes the images that have now succeeded in the same groups.
 func (m *Machine) rememberUndone(r *catalogv1.Rollout) {
 	u := UndoneOf(r)
 	wave := ""
@@ -40,7 +44,8 @@ func (m *Machine) rememberUndone(r *catalogv1.Rollout) {
 	m.undone = list[max(len(list)-maxUndone, 0):]
 }
 
-// archivedOutline returns an archived rollout without its groups and steps; nil if it is not kept.
+// archivedOutline returns an archived rollout without its groups and steps. It returns nil if the archive does
+// not have the rollout, or if it can't be decoded.
 func (s *state) archivedOutline(id string) *catalogv1.Rollout {
 	at := s.archivedIndex(id)
 	if at < 0 {
@@ -53,8 +58,8 @@ func (s *state) archivedOutline(id string) *catalogv1.Rollout {
 	return r
 }
 
-// lastArchivedFailure is lastFailure for the rollouts that are no longer stored whole. succeeded has later rollouts that
-// succeeded with the image.
+// lastArchivedFailure is like lastFailure, but searches the list of undone images. succeeded contains the
+// later rollouts that have succeeded with the image.
 func (s *state) lastArchivedFailure(
 	digest string, failed func(*catalogv1.Rollout) bool, succeeded []*catalogv1.Rollout,
 ) *catalogv1.Rollout {
@@ -62,6 +67,8 @@ func (s *state) lastArchivedFailure(
 		if image.Digest != digest {
 			continue
 		}
+
+		// Build a stand-in that has only the rollout's ID and its outcome.
 		rollout := &catalogv1.Rollout{
 			Id:      image.Rollout,
 			Phase:   RolloutRolledBack,
@@ -74,11 +81,14 @@ func (s *state) lastArchivedFailure(
 			rollout.Undone = nil
 			rollout.Waves = []*catalogv1.RolloutWave{{Name: image.Wave, Reason: image.Undone.Reason, Gates: []*catalogv1.RolloutGate{{Result: GateFailed}}}}
 		}
+
+		// Prefer the whole rollout, if the archive still has it.
 		if at := s.archivedIndex(image.Rollout); at >= 0 {
 			if whole, err := Unarchive(s.archived[at]); err == nil && failed(whole) {
 				rollout = whole
 			}
 		}
+
 		if failed(rollout) && !succeededLater(rollout, digest, succeeded) {
 			return rollout
 		}
@@ -86,10 +96,12 @@ func (s *state) lastArchivedFailure(
 	return nil
 }
 
+// validateUndone checks the list of undone images in a snapshot.
 func validateUndone(list []*catalogv1.UndoneImage) *Refusal {
 	if len(list) > maxUndone {
 		return refuse(ErrInvalid, "%d images that were rolled back, at most %d are remembered", len(list), maxUndone)
 	}
+
 	for _, image := range list {
 		if !ValidDigest(image.GetDigest()) || image.Undone == nil {
 			return refuse(ErrInvalid, "%s was rolled back, and nobody did it", quote(image.GetDigest()))

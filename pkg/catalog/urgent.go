@@ -12,21 +12,26 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// urgentDuration is how long a record stays urgent. A site that returns later gets it as backlog.
+// urgentDuration is how long a record stays urgent. A site that connects again after that time gets the
+// content as a part of its ordinary backlog.
 const urgentDuration = 72 * time.Hour
 
-// Urgent reports whether the content of a record goes before all other content at a time.
+// Urgent reports whether a record is urgent at the time now, which means that its content is sent before all
+// other content.
 func Urgent(rec *catalogv1.Record, now time.Time) bool {
 	until := rec.GetLifecycle().GetUrgentUntil()
 	return until != nil && now.Before(until.AsTime())
 }
 
+// setUrgent sets the time until which a record is urgent. A nil time ends the urgency. It replaces the
+// record's lifecycle with a copy, since that message may be shared.
 func setUrgent(rec *catalogv1.Record, until *timestamppb.Timestamp) {
 	rec.Lifecycle = proto.CloneOf(cmp.Or(rec.Lifecycle, &catalogv1.Lifecycle{}))
 	rec.Lifecycle.UrgentUntil = until
 }
 
-// makeUrgent makes a record urgent, and reports whether it has changed. A repeated call changes nothing within an hour.
+// makeUrgent makes a record urgent for urgentDuration, and reports whether it has changed the record. It
+// changes nothing if the record was made urgent within the last hour.
 func (e *edit) makeUrgent(rec *catalogv1.Record) bool {
 	if e.machine.level < feature.Lifecycle || Urgent(rec, e.machine.clock.Add(urgentDuration-time.Hour)) {
 		return false
@@ -35,8 +40,9 @@ func (e *edit) makeUrgent(rec *catalogv1.Record) bool {
 	return true
 }
 
-// makeUrgentForRollout makes a record urgent whenever an urgent rollout changes it: at the start, at each wave, and in a
-// rollback.
+// makeUrgentForRollout makes a record urgent if this edit belongs to an urgent rollout that controls the
+// record. So the urgency is renewed whenever that rollout changes the record: at its start, at each wave, and
+// in a rollback.
 func (e *edit) makeUrgentForRollout(rec *catalogv1.Record) {
 	if r := e.readRollout(RolloutOfPublisher(e.publisher)); r.GetUrgent() && !r.Settled {
 		if it := itemOf(r, RefOf(rec)); it != nil && !e.machine.isCovered(it) {
@@ -45,7 +51,8 @@ func (e *edit) makeUrgentForRollout(rec *catalogv1.Record) {
 	}
 }
 
-// endUrgency is for a record that gets a layer. Another image does not inherit the priority.
+// endUrgency is called before a record gets a new layer with the image target. It ends the record's urgency
+// unless the record has that image already, since another image must not inherit the priority.
 func endUrgency(rec *catalogv1.Record, target *catalogv1.Descriptor) {
 	has := func(t Target) bool { return sameTarget(t.Descriptor, target) }
 	if rec.GetLifecycle().GetUrgentUntil() != nil && !slices.ContainsFunc(Content(rec), has) {
