@@ -90,8 +90,10 @@ func (e *edit) takeOver(start *catalogv1.StartRollout, actor string) *Refusal {
 	controlling := map[string]bool{}
 	for _, it := range start.Rollout.Items {
 		ref := itemRef(it)
-		switch r := e.machine.activeRolloutAt(ref); {
+		r := e.machine.activeRolloutAt(ref)
+		switch {
 		case r == nil:
+			// The ref is free.
 		case start.Supersede:
 			controlling[r.Id] = true
 		case sameTarget(itemOf(r, ref).GetTarget(), it.Target):
@@ -115,7 +117,8 @@ func (e *edit) takeOver(start *catalogv1.StartRollout, actor string) *Refusal {
 	for _, it := range start.Rollout.Items {
 		stored, _ := e.machine.get(itemRef(it))
 		for _, l := range stored.GetReleases() {
-			if r := e.readRollout(l.Rollout); !Ended(r) && e.machine.mayBeUncovered(itemOf(r, itemRef(it))) {
+			r := e.readRollout(l.Rollout)
+			if !Ended(r) && e.machine.mayBeUncovered(itemOf(r, itemRef(it))) {
 				e.cover(itemOf(e.mutableRollout(r.Id), itemRef(it)), start.Rollout.Id)
 			}
 		}
@@ -135,7 +138,8 @@ func (e *edit) takeFrom(rollout *catalogv1.Rollout, start *catalogv1.StartRollou
 	for _, it := range rollout.Items {
 		if !e.machine.isCovered(it) && itemOf(top, itemRef(it)) != nil {
 			e.cover(it, top.Id)
-			e.rules.setCover(it, &catalogv1.Cover{Kind: catalogv1.Cover_KIND_TAKEOVER, TakenBy: top.Id, TakenAt: e.now()})
+			takeover := &catalogv1.Cover{Kind: catalogv1.Cover_KIND_TAKEOVER, TakenBy: top.Id, TakenAt: e.now()}
+			e.rules.setCover(it, takeover)
 			lostRefs = append(lostRefs, itemRef(it).String())
 		}
 	}
@@ -148,7 +152,8 @@ func (e *edit) takeFrom(rollout *catalogv1.Rollout, start *catalogv1.StartRollou
 	e.addPlainStep(rollout, actor, catalogv1.RolloutStep_KIND_SUPERSEDED, text)
 
 	switch {
-	case isRollingBack(rollout): // its layers name no group any more, so nothing stays halfway
+	case isRollingBack(rollout):
+		// Its layers no longer name any group, so the rollback can end without leaving anything half done.
 		e.endRollout(rollout, RolloutRolledBack, reason)
 		rollout.SupersededBy = top.Id
 	case e.machine.allCovered(rollout) || start.Others == "":
@@ -158,7 +163,8 @@ func (e *edit) takeFrom(rollout *catalogv1.Rollout, start *catalogv1.StartRollou
 		e.rollBackRelease(rollout, reason, actor, reason.Text)
 		e.addStopStep(rollout, catalogv1.RolloutStep_KIND_ROLLING_BACK, reason)
 	default:
-		return // It advances with its next observation. By then the new rollout exists, and it can wait for that.
+		// The rollout continues with its next observation. By then the new rollout exists, so it can wait for that.
+		return
 	}
 	e.advance(rollout, observation{})
 }
@@ -170,11 +176,14 @@ func (e *edit) rolloutsToWaitFor(r *catalogv1.Rollout) map[string]string {
 	out := map[string]string{}
 	seen := map[string]bool{}
 	for _, it := range r.Items {
-		if top := e.readRollout(it.SupersededBy); top != nil && e.machine.mayBeUncovered(it) && !seen[top.Id] {
-			seen[top.Id] = true
-			for g := range Unreached(top) {
-				out[g] = top.Id
-			}
+		top := e.readRollout(it.SupersededBy)
+		if top == nil || !e.machine.mayBeUncovered(it) || seen[top.Id] {
+			continue
+		}
+
+		seen[top.Id] = true
+		for g := range Unreached(top) {
+			out[g] = top.Id
 		}
 	}
 	return out
@@ -188,9 +197,10 @@ func Unreached(r *catalogv1.Rollout) map[string]bool {
 	if Ended(r) {
 		return out
 	}
+
 	for _, g := range r.GetGroups() {
-		if isRollingBack(r) || slices.Contains([]string{GroupPending, GroupStaging, GroupStaged}, g.Phase) ||
-			g.Phase == GroupFailed && g.Attempts == 0 {
+		failedBeforeRelease := g.Phase == GroupFailed && g.Attempts == 0
+		if isRollingBack(r) || awaitsRelease(g) || failedBeforeRelease {
 			out[g.Group] = true
 		}
 	}
@@ -200,7 +210,8 @@ func Unreached(r *catalogv1.Rollout) map[string]bool {
 // LeftOut reports whether a rollout continues without a group, because the group was skipped or failed before
 // it got the release.
 func LeftOut(g *catalogv1.RolloutGroup) bool {
-	return g.GetAttempts() == 0 && (g.GetPhase() == GroupSkipped || g.GetPhase() == GroupFailed)
+	isSkippedOrFailed := g.GetPhase() == GroupSkipped || g.GetPhase() == GroupFailed
+	return g.GetAttempts() == 0 && isSkippedOrFailed
 }
 
 // warnLeftOut adds a warning if a group gets the images of covered items, because the covering rollout has
@@ -208,16 +219,21 @@ func LeftOut(g *catalogv1.RolloutGroup) bool {
 func (a *advancer) warnLeftOut(g *catalogv1.RolloutGroup) {
 	refsByRollout := map[string][]string{}
 	for _, it := range a.rollout.Items {
-		if !a.machine.isCovered(it) || a.layerOf(a.rollout, it) == nil || len(a.groupsToName(a.rollout, it, []string{g.Group})) == 0 {
+		if !a.machine.isCovered(it) || a.layerOf(a.rollout, it) == nil {
+			continue
+		}
+		if len(a.groupsToName(a.rollout, it, []string{g.Group})) == 0 {
 			continue
 		}
 		if top := a.readRollout(it.SupersededBy); LeftOut(groupOf(top, g.Group)) {
 			refsByRollout[top.Id] = append(refsByRollout[top.Id], itemRef(it).String())
 		}
 	}
+
 	for _, id := range slices.Sorted(maps.Keys(refsByRollout)) {
-		a.warn(a.rollout, storedtext.New("left-out-by-other", "%s: gets %s of this rollout, since rollout %s left the group out", g.Group,
-			strings.Join(refsByRollout[id], ", "), id))
+		refs := strings.Join(refsByRollout[id], ", ")
+		a.warn(a.rollout, storedtext.New("left-out-by-other",
+			"%s: gets %s of this rollout, since rollout %s left the group out", g.Group, refs, id))
 	}
 }
 
@@ -265,8 +281,11 @@ func (e *edit) afterEnd(top *catalogv1.Rollout, covered map[string][]string) {
 		if !hasJustFailed || Ended(below.rollout) {
 			return
 		}
-		what := storedtext.New("taker-ended", "rollout %s, which had taken over %s, ended as %s", top.Id, refs, storedtext.State(top.Phase))
-		if !below.pauseForDecision(storedtext.New("resume-without", "%s: resume to go on without it, or roll back", what)) {
+
+		what := storedtext.New("taker-ended", "rollout %s, which had taken over %s, ended as %s",
+			top.Id, refs, storedtext.State(top.Phase))
+		reason := storedtext.New("resume-without", "%s: resume to go on without it, or roll back", what)
+		if paused := below.pauseForDecision(reason); !paused {
 			e.warn(below.rollout, what)
 		}
 	})
@@ -277,10 +296,12 @@ func (e *edit) afterEnd(top *catalogv1.Rollout, covered map[string][]string) {
 // rolls them back.
 func (e *edit) afterRollback(top *catalogv1.Rollout, covered map[string][]string) {
 	e.forEachBelow(covered, func(below *advancer, refs string) {
-		if below.pauseForDecision(storedtext.New("taker-rolled-back", "rollout %s, which had taken over %s, was rolled back: resume to go on with "+
-			"all refs, or roll back", top.Id, refs)) {
+		reason := storedtext.New("taker-rolled-back", "rollout %s, which had taken over %s, was rolled back: resume to go on with "+
+			"all refs, or roll back", top.Id, refs)
+		if paused := below.pauseForDecision(reason); paused {
 			return
 		}
+
 		e.addStep(below.rollout, &catalogv1.RolloutStep{
 			Actor:      fanoutActor,
 			Kind:       catalogv1.RolloutStep_KIND_BACK,
@@ -291,8 +312,12 @@ func (e *edit) afterRollback(top *catalogv1.Rollout, covered map[string][]string
 			e.uncover(below.rollout)
 		}
 	})
-	// Settled rollouts may have no layer left, so they are searched for. Groups show their images again, too.
-	isCoveredByTop := func(it *catalogv1.RolloutItem) bool { return e.machine.mayBeUncovered(it) && it.SupersededBy == top.Id }
+
+	// The groups also return to the images of covered rollouts that have settled. These are not in covered, and may
+	// have no layer left, so all rollouts must be searched.
+	isCoveredByTop := func(it *catalogv1.RolloutItem) bool {
+		return e.machine.mayBeUncovered(it) && it.SupersededBy == top.Id
+	}
 	e.machine.rollouts.Scan(func(r *catalogv1.Rollout) bool {
 		if r.Settled && r.Phase != RolloutRolledBack && slices.ContainsFunc(r.Items, isCoveredByTop) {
 			for _, it := range e.reviseRollout(r.Id).Items {
@@ -321,10 +346,15 @@ func (a *advancer) pauseForDecision(reason *storedtext.Text) bool {
 func (e *edit) uncover(r *catalogv1.Rollout) {
 	var regained []string
 	for _, it := range r.Items {
-		top := e.readRollout(it.SupersededBy)
-		if !e.machine.mayBeUncovered(it) || top != nil && top.Phase != RolloutRolledBack && !releasedNothing(top) {
+		if !e.machine.mayBeUncovered(it) {
 			continue
 		}
+		top := e.readRollout(it.SupersededBy)
+		topHasLayer := top != nil && top.Phase != RolloutRolledBack && !releasedNothing(top)
+		if topHasLayer {
+			continue
+		}
+
 		e.cover(it, e.rolloutAbove(r, it))
 		if it.SupersededBy == "" {
 			regained = append(regained, itemRef(it).String())

@@ -84,8 +84,11 @@ func (m *Machine) observeRollout(report *catalogv1.ObserveRollout) ([]Ref, *Refu
 
 // groupState contains the facts about a group that can still change after its rollout has ended.
 type groupState struct {
-	phase, running string
-	withoutTag     int
+	phase string
+	// running is the state of the release at the group's clusters.
+	running string
+	// withoutTag is the number of listed workloads that name a tag which the rollback has removed.
+	withoutTag int
 }
 
 func groupStatesOf(r *catalogv1.Rollout) []groupState {
@@ -109,7 +112,8 @@ func validateObservation(report *catalogv1.ObserveRollout) *Refusal {
 			return refuse(ErrInvalid, "group %s is observed as %s", quote(g.GetGroup()), quote(g.GetState()))
 		}
 		health := g.GetRunning()
-		err := validateText(g.Reason, health.GetState(), health.GetCluster(), health.GetDigest(), health.GetReason(), health.GetRepository())
+		err := validateText(g.Reason, health.GetState(), health.GetCluster(), health.GetDigest(), health.GetReason(),
+			health.GetRepository())
 		if err != nil {
 			return err
 		}
@@ -160,7 +164,8 @@ func deadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, blocker cat
 	case GroupRollingBack:
 		return r.GetPhase() == RolloutRollingBack
 	case GroupRunning:
-		return isWaveRunning || isCurrent && running.AwaitsHealth(r, g)
+		mustBecomeHealthy := isCurrent && running.AwaitsHealth(r, g)
+		return isWaveRunning || mustBecomeHealthy
 	case GroupStaging:
 		return isWaveRunning && r.GetPhase() != RolloutPaused
 	}
@@ -210,15 +215,20 @@ func (e *edit) addWaveTime(r *catalogv1.Rollout, o *catalogv1.ObserveRollout) {
 func (e *edit) tryCheck(r *catalogv1.Rollout, gate *catalogv1.RolloutGate, check *catalogv1.Check,
 	report *catalogv1.ObserveRollout, elapsed time.Duration) {
 	gate.Waited = addElapsed(gate.Waited, elapsed)
-	if c := report.Check; c != nil && c.Wave == r.Wave && c.After == gate.After && c.Index == gate.Index {
+
+	attempt := report.Check
+	isForThisGate := attempt != nil && attempt.Wave == r.Wave && attempt.After == gate.After && attempt.Index == gate.Index
+	if isForThisGate {
 		gate.Attempts++
-		gate.Detail, gate.At, gate.Took = c.Detail, e.now(), durationpb.New(c.Took.AsDuration())
+		gate.Detail = attempt.Detail
+		gate.At = e.now()
+		gate.Took = durationpb.New(attempt.Took.AsDuration())
 		switch {
 		case Conditional(e.rules.conditionsOf(check)):
-			e.countAnswer(r, gate, check, c.Answer)
-		case c.Passed:
+			e.countAnswer(r, gate, check, attempt.Answer)
+		case attempt.Passed:
 			gate.Result = GatePassed
-			e.addPlainStep(r, fanoutActor, catalogv1.RolloutStep_KIND_CHECKED, checkPassed(check, c.Detail))
+			e.addPlainStep(r, fanoutActor, catalogv1.RolloutStep_KIND_CHECKED, checkPassed(check, attempt.Detail))
 		}
 		if gate.Result != GateWaiting {
 			return
@@ -226,7 +236,8 @@ func (e *edit) tryCheck(r *catalogv1.Rollout, gate *catalogv1.RolloutGate, check
 	}
 
 	if gate.Waited.AsDuration() >= check.Timeout.AsDuration() {
-		gate.Result, gate.At = GateFailed, e.now()
+		gate.Result = GateFailed
+		gate.At = e.now()
 	}
 }
 
@@ -302,6 +313,7 @@ func (a *advancer) noteReceipts(group *catalogv1.RolloutGroup, observed *catalog
 		receipt := &catalogv1.RolloutReceipt{Site: site, At: a.now(), Back: back}
 		switch {
 		case found && group.Receipts[i].Back == back:
+			// The site has this receipt already, which keeps its time.
 		case found:
 			if back {
 				receipt.Got = a.rules.receivedAt(group.Receipts[i])
@@ -333,9 +345,12 @@ func (currentRules) noteLateReturn(a *advancer, g *catalogv1.RolloutGroup) bool 
 // whether the group's phase has changed.
 func (a *advancer) noteReturn(g *catalogv1.RolloutGroup) bool {
 	text := storedtext.New("back-without-release", "back: %s: no longer shows the release", g.Group)
-	if _, stands := standsIgnoring(a.rollout, g, a.mutableRecord, a.machine.isCovered); !stands && a.machine.level >= feature.LeftBehindGroups {
-		text = storedtext.New("back-later-change", "back: %s: has followed a later change", g.Group) // perhaps of the same images
+	_, stands := standsIgnoring(a.rollout, g, a.mutableRecord, a.machine.isCovered)
+	if !stands && a.machine.level >= feature.LeftBehindGroups {
+		// The later change may have the same images, so the group may still serve them.
+		text = storedtext.New("back-later-change", "back: %s: has followed a later change", g.Group)
 	}
+
 	a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_BACK, text)
 	return a.setGroupState(g, GroupRolledBack, nil)
 }
@@ -376,25 +391,10 @@ func (a *advancer) observeGroup(group *catalogv1.RolloutGroup, observed *catalog
 		}
 		a.setObservedState(group, group.Phase, observed)
 	case GroupOffline, GroupFailed:
-		// The group is back, or has succeeded after all.
-		if observed.State != ObservedDelivered || group.Attempts == 0 {
-			return false
-		}
-		back, stands := standsIgnoring(a.rollout, group, a.mutableRecord, a.machine.isCovered)
-		switch {
-		case !stands:
-			return a.rules.noteLateReturn(a, group)
-		case back:
-			a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_BACK,
-				storedtext.New("back-as-before", "back: %s: shows again what it did", group.Group))
-			return a.setGroupState(group, GroupRolledBack, nil)
-		case a.staysFailed(group, observed):
-			return false
-		}
-		a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_BACK, storedtext.New("back-with-release", "back: %s: shows the release", group.Group))
-		return a.setGroupState(group, GroupSucceeded, nil)
+		return a.observeCatchUp(group, observed)
 	case GroupSkipped:
-		if a.machine.level >= feature.LeftBehindGroups && observed.State == ObservedDelivered && LeftBehind(a.rollout, group) {
+		isDelivered := observed.State == ObservedDelivered
+		if a.machine.level >= feature.LeftBehindGroups && isDelivered && LeftBehind(a.rollout, group) {
 			return a.noteReturn(group)
 		}
 	case GroupSucceeded:
@@ -405,9 +405,34 @@ func (a *advancer) observeGroup(group *catalogv1.RolloutGroup, observed *catalog
 	return false
 }
 
+// observeCatchUp applies the observation of a group that is offline or has failed. Such a group may be back, or may
+// have succeeded after all.
+func (a *advancer) observeCatchUp(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
+	if observed.State != ObservedDelivered || group.Attempts == 0 {
+		return false
+	}
+
+	back, stands := standsIgnoring(a.rollout, group, a.mutableRecord, a.machine.isCovered)
+	switch {
+	case !stands:
+		return a.rules.noteLateReturn(a, group)
+	case back:
+		a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_BACK,
+			storedtext.New("back-as-before", "back: %s: shows again what it did", group.Group))
+		return a.setGroupState(group, GroupRolledBack, nil)
+	case a.staysFailed(group, observed):
+		return false
+	}
+
+	a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_BACK,
+		storedtext.New("back-with-release", "back: %s: shows the release", group.Group))
+	return a.setGroupState(group, GroupSucceeded, nil)
+}
+
 // isInOpenWave reports whether a group belongs to the open wave of a rollout that moves forward.
 func (a *advancer) isInOpenWave(g *catalogv1.RolloutGroup) bool {
-	return g.Wave == a.rollout.Wave && !Ended(a.rollout) && !isRollingBack(a.rollout) && a.rollout.Waves[g.Wave].Opened != nil
+	movesForward := !Ended(a.rollout) && !isRollingBack(a.rollout)
+	return g.Wave == a.rollout.Wave && movesForward && a.rollout.Waves[g.Wave].Opened != nil
 }
 
 // observeUnreleased applies the observation of a group that has not been given the release yet.
@@ -417,6 +442,8 @@ func (a *advancer) observeUnreleased(group *catalogv1.RolloutGroup, observed *ca
 	if isWaveOpen {
 		waitingPhase = GroupStaging
 	}
+	canFail := isWaveOpen && a.rollout.Phase != RolloutPaused
+
 	switch observed.State {
 	case ObservedStaged, ObservedDelivered:
 		if observed.NothingToStage && a.machine.level >= feature.NothingToStage {
@@ -424,12 +451,12 @@ func (a *advancer) observeUnreleased(group *catalogv1.RolloutGroup, observed *ca
 		}
 		return a.setGroupState(group, GroupStaged, nil)
 	case ObservedFailed:
-		if isWaveOpen && a.rollout.Phase != RolloutPaused {
+		if canFail {
 			a.failGroup(group, storedtext.Of(observed))
 			return true
 		}
 	case ObservedOffline, ObservedFrozen:
-		if isWaveOpen && a.rollout.Phase != RolloutPaused && a.rollout.Plan.Waves[group.Wave].OnOffline == OnOfflineFail {
+		if canFail && a.rollout.Plan.Waves[group.Wave].OnOffline == OnOfflineFail {
 			a.failGroup(group, observedReason(observed))
 			return true
 		}
@@ -454,7 +481,8 @@ func (a *advancer) observeReleased(group *catalogv1.RolloutGroup, observed *cata
 	case ObservedOffline, ObservedFrozen:
 		switch a.rollout.Plan.Waves[group.Wave].OnOffline {
 		case OnOfflineSkip:
-			a.warn(a.rollout, storedtext.New("waited-no-more", "%s: waited for no more: %s", group.Group, observedReason(observed)))
+			a.warn(a.rollout,
+				storedtext.New("waited-no-more", "%s: waited for no more: %s", group.Group, observedReason(observed)))
 			return a.setObservedState(group, GroupOffline, observed)
 		case OnOfflineFail:
 			a.failGroup(group, observedReason(observed))

@@ -37,14 +37,16 @@ func endedBefore(r *catalogv1.Rollout, t time.Time) bool {
 func (s *Snapshot) SettleDue(r *catalogv1.Rollout, now time.Time) bool { return s.settleDue(r, now) }
 
 func (s *state) settleDue(r *catalogv1.Rollout, now time.Time) bool {
-	find := func(it *catalogv1.RolloutItem) *catalogv1.Rollout {
+	findUnsettledCover := func(it *catalogv1.RolloutItem) *catalogv1.Rollout {
 		if by := s.rollout(s.coveredBy(it)); !by.GetSettled() {
 			return by
 		}
 		return nil
 	}
-	due := now.Add(-s.holdTime())
-	return endedBefore(r, due) && !anyRepetition(r, find, func(by *catalogv1.Rollout) bool { return !endedBefore(by, due) })
+
+	cutoff := now.Add(-s.holdTime())
+	isNotDue := func(repetition *catalogv1.Rollout) bool { return !endedBefore(repetition, cutoff) }
+	return endedBefore(r, cutoff) && !anyRepetition(r, findUnsettledCover, isNotDue)
 }
 
 // settleOld settles the rollouts that are due by their age, and reports whether there were any. It settles
@@ -77,25 +79,36 @@ func (e *edit) settleAll(rec *catalogv1.Record) {
 func (e *edit) settleBelow(rec *catalogv1.Record, top *catalogv1.Rollout) {
 	layers := slices.Clone(rec.GetReleases())
 	for i, l := range layers {
-		r := e.readRollout(l.Rollout)
-		if r == nil {
+		lower := e.readRollout(l.Rollout)
+		if lower == nil {
 			continue
 		}
+
 		ref := RefOf(rec)
-		room := len(rec.Releases) <= maxReleases/2 && countReferrers(rec) <= maxReferrers/2
-		recent := countRollouts(layers[i+1:]) < maxUnsettledBelow
-		sameImage := sameTarget(l.Target, itemOf(top, ref).GetTarget()) // top brings it to more groups
+		hasRoom := len(rec.Releases) <= maxReleases/2 && countReferrers(rec) <= maxReferrers/2
+		isRecent := countRollouts(layers[i+1:]) < maxUnsettledBelow
+		canBeRolledBack := !lower.Settled && Ended(lower) && lower.Phase != RolloutRolledBack
+
+		// top becomes a follow-up of the lower rollout if it brings the same image to more groups, or if the lower
+		// rollout is recent and no rollout in the stack is running.
+		hasSameImage := sameTarget(l.Target, itemOf(top, ref).GetTarget())
+		isRecentInIdleStack := isRecent && e.allEnded(layers)
+		isFollowedUp := hasSameImage || isRecentInIdleStack
+
 		switch {
-		case r.SupersededBy == top.Id: // top has just ended it, and its other refs are halfway
-		case !room:
-			e.settle(r.Id)
-		case haveNoCommonGroup(r, top), e.isBeingRepeated(r, top), recent && e.isBelowUnsettled(r, ref, top):
-		case !r.Settled && Ended(r) && r.Phase != RolloutRolledBack && (sameImage || recent && e.allEnded(layers)):
-			if it := itemOf(e.mutableRollout(r.Id), ref); it != nil && !e.machine.isCovered(it) {
+		case lower.SupersededBy == top.Id:
+		// top has just ended this rollout. It stays, since its other refs have reached only some groups.
+		case !hasRoom:
+			e.settle(lower.Id)
+		case haveNoCommonGroup(lower, top), e.isBeingRepeated(lower, top), isRecent && e.isBelowUnsettled(lower, ref, top):
+		// The rollout stays as it is, and top does not cover it.
+		case canBeRolledBack && isFollowedUp:
+			it := itemOf(e.mutableRollout(lower.Id), ref)
+			if it != nil && !e.machine.isCovered(it) {
 				e.cover(it, top.Id)
 			}
 		default:
-			e.settle(r.Id)
+			e.settle(lower.Id)
 		}
 	}
 }
@@ -184,53 +197,68 @@ func (currentRules) isForAllGroups(s *state, r *catalogv1.Rollout) bool {
 // fold simplifies a record's stack of layers after a rollout has settled. It removes the images to which no
 // group can return any more. If the rollout has succeeded and is meant for all groups, its image becomes the
 // base.
-func (e *edit) fold(rec *catalogv1.Record, r *catalogv1.Rollout) {
-	i := layerIndex(rec, r.Id)
-	if i < 0 {
+func (e *edit) fold(rec *catalogv1.Record, rollout *catalogv1.Rollout) {
+	ownIndex := layerIndex(rec, rollout.Id)
+	if ownIndex < 0 {
 		return
 	}
-	own, ref := rec.Releases[i], RefOf(rec)
-	// Layers from free on can be folded. Those before it are unsettled, or a rollback can uncover them. Layers
-	// before stale are older than the base.
-	free, stale := 0, 0
-	for j, l := range rec.Releases[:i] {
+	own := rec.Releases[ownIndex]
+	ref := RefOf(rec)
+
+	// Only the layers from firstFoldable on can be folded. Each layer before that is unsettled, or lies below an
+	// unsettled layer whose rollback would expose it. The layers before firstAfterBase are older than the base.
+	firstFoldable := 0
+	firstAfterBase := 0
+	for i, l := range rec.Releases[:ownIndex] {
 		if e.rules.isUnsettled(e, l) {
-			free = j + 1
+			firstFoldable = i + 1
 			if e.machine.isReplaced(itemOf(e.readRollout(l.Rollout), ref)) {
-				stale = free
+				firstAfterBase = firstFoldable
 			}
 		}
 	}
-	complete := len(own.Groups) == len(r.Groups)
-	toBase := r.Phase == RolloutSucceeded && e.rules.isForAllGroups(&e.machine.state, r) && !e.machine.isReplaced(itemOf(r, ref)) &&
-		(complete || e.rules.canLeaveOut(rec, own))
 
-	for j, l := range rec.Releases[:i] { // a layer no longer names the groups from which it is hidden for good
-		for _, higher := range rec.Releases[j+1 : i+1] {
-			if j >= free || higher == own && toBase {
+	namesAllGroups := len(own.Groups) == len(rollout.Groups)
+	succeededForAll := rollout.Phase == RolloutSucceeded && e.rules.isForAllGroups(&e.machine.state, rollout)
+	fitsAsBase := namesAllGroups || e.rules.canLeaveOut(rec, own)
+	becomesBase := succeededForAll && !e.machine.isReplaced(itemOf(rollout, ref)) && fitsAsBase
+
+	// A lower layer no longer names the groups from which a higher layer hides it permanently.
+	for i, l := range rec.Releases[:ownIndex] {
+		for _, higher := range rec.Releases[i+1 : ownIndex+1] {
+			isNewBase := higher == own && becomesBase
+			if i >= firstFoldable || isNewBase {
 				l.Groups = without(l.Groups, higher.Groups)
 			}
 		}
 	}
-	if toBase {
-		e.markReplaced(ref, rec.Releases[:free], r.Id)
-		if complete {
+
+	if becomesBase {
+		e.markReplaced(ref, rec.Releases[:firstFoldable], rollout.Id)
+		if namesAllGroups {
 			own.Groups = nil
-		} else if left := e.layerForLeftOut(rec, r, i, stale); len(left.Groups) > 0 {
-			rec.Releases = slices.Insert(rec.Releases, stale, left)
-			free++
-			i++
+		} else {
+			// The groups that the rollout left out keep the old base, in a new layer.
+			oldBase := e.layerForLeftOut(rec, rollout, ownIndex, firstAfterBase)
+			if len(oldBase.Groups) > 0 {
+				rec.Releases = slices.Insert(rec.Releases, firstAfterBase, oldBase)
+				firstFoldable++
+				ownIndex++
+			}
 		}
 		e.notePromotionForAll(rec)
 		rebase(rec, own)
 	}
-	for _, l := range rec.Releases[free:i] { // layers with the same image become one
+
+	// Merge the foldable layers that have the same image into the rollout's layer.
+	for _, l := range rec.Releases[firstFoldable:ownIndex] {
 		if sameTarget(l.Target, own.Target) && len(own.Groups) > 0 {
 			own.Groups = mergeSorted(own.Groups, l.Groups)
 			own.Referrers = uniteDescriptors(own.Referrers, l.Referrers)
 			l.Groups = nil
 		}
 	}
+
 	e.removeUselessLayers(rec)
 	e.updateBefore(rec)
 }
@@ -243,18 +271,22 @@ func (currentRules) canLeaveOut(rec *catalogv1.Record, l *layer) bool {
 
 // layerForLeftOut returns a layer with the old base, for the groups of r that would otherwise get the new base
 // although r left them out. ownIndex and firstAfterBase are as in fold.
-func (e *edit) layerForLeftOut(rec *catalogv1.Record, r *catalogv1.Rollout, i, stale int) *layer {
+func (e *edit) layerForLeftOut(rec *catalogv1.Record, r *catalogv1.Rollout, ownIndex, firstAfterBase int) *layer {
 	left := &layer{Rollout: r.Id, Traceparent: rec.Traceparent}
 	if !rec.Deleted {
 		left.Target = rec.Target
 		left.Referrers = rec.Referrers
 	}
-	stay := slices.Clone(rec.Releases[:stale])
-	for _, l := range rec.Releases[stale : i+1] {
-		if !e.rules.isUnsettled(e, l) { // otherwise its groups may return to the old base
+
+	// A group needs no new layer if a layer that stays names it. An unsettled layer that is newer than the base does
+	// not count, since its rollback would return the group to the old base.
+	stay := slices.Clone(rec.Releases[:firstAfterBase])
+	for _, l := range rec.Releases[firstAfterBase : ownIndex+1] {
+		if !e.rules.isUnsettled(e, l) {
 			stay = append(stay, l)
 		}
 	}
+
 	for _, g := range r.Groups {
 		if !anyNames(stay, g.Group) {
 			left.Groups = append(left.Groups, g.Group)
@@ -283,8 +315,8 @@ func rebase(rec *catalogv1.Record, l *layer) {
 func (e *edit) removeUselessLayers(rec *catalogv1.Record) {
 	for i := 0; i < len(rec.Releases); {
 		l := rec.Releases[i]
-		switch r := e.readRollout(l.Rollout); {
-		case r != nil && !(Ended(r) && (r.Settled || len(l.Groups) == 0)): // its rollout can still change it
+		switch {
+		case e.canStillChange(l):
 			i++
 		case len(l.Groups) == 0:
 			rec.Releases = slices.Delete(rec.Releases, i, i+1)
@@ -299,6 +331,17 @@ func (e *edit) removeUselessLayers(rec *catalogv1.Record) {
 	}
 }
 
+// canStillChange reports whether a layer's rollout can still change it: the rollout is running, or it can be rolled
+// back in a group that the layer names.
+func (e *edit) canStillChange(l *layer) bool {
+	r := e.readRollout(l.Rollout)
+	if r == nil {
+		return false
+	}
+	canBeRolledBack := !r.Settled && len(l.Groups) > 0
+	return !Ended(r) || canBeRolledBack
+}
+
 // isTopOfSeveral reports whether layer i is the top layer, and has other layers below it. Agents report the
 // top layer as the newest release, so it must stay as long as older layers do.
 func (currentRules) isTopOfSeveral(rec *catalogv1.Record, i int) bool {
@@ -308,7 +351,9 @@ func (currentRules) isTopOfSeveral(rec *catalogv1.Record, i int) bool {
 // mayHide reports whether layer i hides a lower layer from some group, or can do so later.
 func (e *edit) mayHide(rec *catalogv1.Record, i int) bool {
 	return slices.ContainsFunc(rec.Releases[:i], func(l *layer) bool {
-		return overlaps(l.Groups, rec.Releases[i].Groups) ||
-			e.rules.isUnsettled(e, l) && !e.machine.isReplaced(itemOf(e.readRollout(l.Rollout), RefOf(rec)))
+		if overlaps(l.Groups, rec.Releases[i].Groups) {
+			return true
+		}
+		return e.rules.isUnsettled(e, l) && !e.machine.isReplaced(itemOf(e.readRollout(l.Rollout), RefOf(rec)))
 	})
 }

@@ -37,7 +37,9 @@ func (s *Snapshot) Shared(r *catalogv1.Rollout) map[string]string {
 //
 // It returns nil if all images have users and none of these changed any ref. They are then only aliases of the
 // release.
-func (currentRules) imageUsers(s *state, rollout *catalogv1.Rollout, repeated []*catalogv1.Rollout) map[int][]*catalogv1.Rollout {
+func (currentRules) imageUsers(
+	s *state, rollout *catalogv1.Rollout, repeated []*catalogv1.Rollout,
+) map[int][]*catalogv1.Rollout {
 	since := rollout.GetStarted().AsTime()
 	for _, other := range repeated {
 		if at := other.Started.AsTime(); at.Before(since) {
@@ -71,7 +73,8 @@ func usesImage(user, r *catalogv1.Rollout, it *catalogv1.RolloutItem) bool {
 	switch {
 	case !hasImage(user.Unchanged, it), UndoneOf(user) != nil:
 		return false
-	case len(user.Items) == 0: // with the same name, only the release file changed
+	case len(user.Items) == 0:
+		// A release with the same name is the same product, and only its release file has changed.
 		return user.GetRelease().GetName() != r.GetRelease().GetName()
 	}
 	return !releasedNothing(user)
@@ -116,7 +119,9 @@ func (e *edit) insertLayers(
 	rec := e.mutableRecord(itemRef(item))
 	own := e.layerOf(rollout, item)
 	below := e.recordBelow(rollout, item)
-	var settledLayer *layer // all settled users have one layer together, since a record has no room for one each
+
+	// All settled users share one layer, since a record has no room for one layer each.
+	var settledLayer *layer
 	for _, user := range users {
 		var groups []string
 		for _, g := range user.Groups {
@@ -130,13 +135,23 @@ func (e *edit) insertLayers(
 			settledLayer.Groups = mergeSorted(settledLayer.Groups, groups)
 			continue
 		}
-		if !overlaps(reached, groups) && Ended(user) || len(rec.Releases) >= maxReleases {
+		isUnaffected := !overlaps(reached, groups) && Ended(user)
+		if isUnaffected || len(rec.Releases) >= maxReleases {
 			continue
 		}
-		l := &layer{Target: own.Target, Referrers: own.Referrers, Rollout: user.Id, Traceparent: user.Traceparent, Groups: groups}
+
+		l := &layer{
+			Target:      own.Target,
+			Referrers:   own.Referrers,
+			Rollout:     user.Id,
+			Traceparent: user.Traceparent,
+			Groups:      groups,
+		}
 		rec.Releases = slices.Insert(rec.Releases, layerIndex(rec, rollout.Id)+len(withLayers)+1, l)
+
 		user = e.reviseRollout(user.Id)
-		e.warn(user, storedtext.New("taken-from-rollback", "%s: taken over from rollout %s, which goes back", itemRef(item), rollout.Id))
+		e.warn(user, storedtext.New("taken-from-rollback", "%s: taken over from rollout %s, which goes back",
+			itemRef(item), rollout.Id))
 		if user.Settled {
 			settledLayer = l
 		} else {
@@ -167,12 +182,19 @@ func (e *edit) endAliases(r *catalogv1.Rollout) {
 	}
 
 	e.machine.rollouts.Scan(func(alias *catalogv1.Rollout) bool {
-		if len(alias.Items) > 0 || UndoneOf(alias) != nil || alias.Started.AsTime().Before(r.Started.AsTime()) ||
-			!slices.ContainsFunc(alias.Unchanged, goesBack) {
+		if len(alias.Items) > 0 || UndoneOf(alias) != nil {
 			return true
 		}
+		isEarlier := alias.Started.AsTime().Before(r.Started.AsTime())
+		if isEarlier || !slices.ContainsFunc(alias.Unchanged, goesBack) {
+			return true
+		}
+
 		alias = e.reviseRollout(alias.Id)
-		alias.Phase, alias.Reason, alias.Why, alias.Undone = RolloutRolledBack, r.Reason, r.Why, proto.CloneOf(r.Undone)
+		alias.Phase = RolloutRolledBack
+		alias.Reason = r.Reason
+		alias.Why = r.Why
+		alias.Undone = proto.CloneOf(r.Undone)
 		for _, g := range alias.Groups {
 			e.setGroupState(g, GroupRolledBack, nil)
 		}

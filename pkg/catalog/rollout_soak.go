@@ -32,11 +32,18 @@ func isHealthyTester(g *catalogv1.RolloutGroup) bool {
 func addGroupSoaks(r *catalogv1.Rollout, elapsed time.Duration, observed map[string]*catalogv1.ObservedGroup) {
 	for g := range groupsOf(r, r.Wave) {
 		left := running.SoakLeft(r, g)
-		if !running.SoaksByGroup(r, g) || isRollingBack(r) || !isHealthyTester(g) || left <= 0 {
+		if !running.SoaksByGroup(r, g) || isRollingBack(r) {
 			continue
 		}
+		if !isHealthyTester(g) || left <= 0 {
+			continue
+		}
+
+		// A soak ends only when the group has just confirmed that it is healthy and has lost no pod. Until then, one
+		// nanosecond of the soak remains.
 		o := observed[g.Group]
-		if !o.GetConfirmed() || o.GetRunning().GetState() != running.Healthy || hasNewLoss(g, o) {
+		isConfirmed := o.GetConfirmed() && o.GetRunning().GetState() == running.Healthy && !hasNewLoss(g, o)
+		if !isConfirmed {
 			left -= time.Nanosecond
 		}
 		g.Soaked = addElapsed(g.Soaked, min(elapsed, left))
@@ -58,12 +65,17 @@ func (a *advancer) observeSoak(group *catalogv1.RolloutGroup, observed *catalogv
 
 	wave := a.rollout.Waves[group.Wave]
 	for _, item := range observed.Tested {
-		if at, known := slices.BinarySearch(wave.Tested, item); !known && int(item) < len(a.rollout.Items) {
+		at, known := slices.BinarySearch(wave.Tested, item)
+		if !known && int(item) < len(a.rollout.Items) {
 			wave.Tested = slices.Insert(wave.Tested, at, item)
 		}
 	}
-	// Among hundreds of groups, some group always returns from an outage. It joins the others, or the wave would never end.
-	if a.isAway(group) && !isHealthyTester(group) && group.Soaked.AsDuration() < wave.Soaked.AsDuration() && wave.Phase == WaveSoaking {
+
+	// The soak of an absent group keeps up with the soak of its wave. Among hundreds of groups, one is always returning
+	// from an outage. If each of them had to begin at zero, the wave would never end.
+	isAbsent := a.isAway(group) && !isHealthyTester(group)
+	isBehindWave := group.Soaked.AsDuration() < wave.Soaked.AsDuration()
+	if isAbsent && isBehindWave && wave.Phase == WaveSoaking {
 		group.Soaked = wave.Soaked
 	}
 
@@ -81,10 +93,12 @@ func (a *advancer) observeSoak(group *catalogv1.RolloutGroup, observed *catalogv
 	group.SoakRestarts++
 	why := storedtext.Quote(observed.Running.Reason)
 	if group.SoakRestarts > maxSoakRestarts {
-		a.failGroup(group, storedtext.Colon(storedtext.New("soak-losses", "lost pods %s times during its soak", group.SoakRestarts), why))
+		what := storedtext.New("soak-losses", "lost pods %s times during its soak", group.SoakRestarts)
+		a.failGroup(group, storedtext.Colon(what, why))
 		return true
 	}
-	a.warn(a.rollout, storedtext.Colon(storedtext.New("soak-restarts", "%s: lost a pod, so its soak begins again", group.Group), why))
+	what := storedtext.New("soak-restarts", "%s: lost a pod, so its soak begins again", group.Group)
+	a.warn(a.rollout, storedtext.Colon(what, why))
 	return false
 }
 
@@ -92,9 +106,8 @@ func (a *advancer) observeSoak(group *catalogv1.RolloutGroup, observed *catalogv
 // does if its soak is over, and the release is healthy in a group of the same wave. The group can still fail.
 func (a *advancer) staysSucceeded(g *catalogv1.RolloutGroup) bool {
 	hasSoaked := g.Soaked.AsDuration() > 0 && running.SoakLeft(a.rollout, g) <= 0
-	return hasSoaked && g.Running.GetState() == running.Starting && slices.ContainsFunc(a.rollout.Groups, func(x *catalogv1.RolloutGroup) bool {
-		return x.Wave == g.Wave && isHealthyTester(x)
-	})
+	isHealthyInWave := func(other *catalogv1.RolloutGroup) bool { return other.Wave == g.Wave && isHealthyTester(other) }
+	return hasSoaked && g.Running.GetState() == running.Starting && slices.ContainsFunc(a.rollout.Groups, isHealthyInWave)
 }
 
 // takeShortestSoak sets the soak of the open wave to the shortest soak of its groups. If no group runs the

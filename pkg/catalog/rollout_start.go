@@ -94,7 +94,9 @@ func (currentRules) start(e *edit, start *catalogv1.StartRollout, actor string) 
 	for _, it := range start.Rollout.Unchanged {
 		rollout.Unchanged = append(rollout.Unchanged, proto.CloneOf(it))
 	}
-	for _, it := range rollout.Items { // only the machine sets these
+
+	// Only the machine may set these fields, so clear any values that came with the command.
+	for _, it := range rollout.Items {
 		e.cover(it, "")
 		it.Replaced = false
 		it.Shared = false
@@ -114,7 +116,8 @@ func (currentRules) start(e *edit, start *catalogv1.StartRollout, actor string) 
 	}
 	if start.DespiteRollback != "" {
 		e.addPlainStep(rollout, actor, catalogv1.RolloutStep_KIND_STARTED_DESPITE_ROLLBACK,
-			storedtext.New("started-despite-rollback", "started although images were rolled back: %s", storedtext.Quote(start.DespiteRollback)))
+			storedtext.New("started-despite-rollback", "started although images were rolled back: %s",
+				storedtext.Quote(start.DespiteRollback)))
 	}
 	e.advance(rollout, observation{})
 	return nil

@@ -19,7 +19,7 @@ const (
 	SteerRetry    = "retry"
 	SteerAbort    = "abort"
 	SteerRollback = "rollback"
-	SteerContinue = "continue" // feature level 3
+	SteerContinue = "continue"
 )
 
 // steerRollout applies an operator's command to a rollout, and returns the refs that changed. It refuses a
@@ -92,10 +92,13 @@ var kindOfVerb = map[string]catalogv1.RolloutStep_Kind{
 // noteSteering adds the step that records an operator's command.
 func (a *advancer) noteSteering(s *catalogv1.SteerRollout, actor string) {
 	text := s.Verb
-	if s.Verb == SteerContinue || s.Verb == SteerRollback && s.Past == PastFreezes {
+	isRollbackPastFreezes := s.Verb == SteerRollback && s.Past == PastFreezes
+	if s.Verb == SteerContinue || isRollbackPastFreezes {
 		text += " past " + s.Past
 	}
-	what := storedtext.Colon(storedtext.Colon(storedtext.Quote(text), storedtext.Value(s.Group)), storedtext.Quote(s.Reason))
+	command := storedtext.Colon(storedtext.Quote(text), storedtext.Value(s.Group))
+	what := storedtext.Colon(command, storedtext.Quote(s.Reason))
+
 	a.addStep(a.rollout, &catalogv1.RolloutStep{
 		Actor:     actor,
 		Kind:      kindOfVerb[s.Verb],
@@ -143,12 +146,15 @@ func (a *advancer) steerResume() *Refusal {
 	wave.Why = nil
 	for _, g := range wave.Gates {
 		if g.Result == GateFailed {
-			g.Result, g.Waited, g.At = GateWaiting, durationpb.New(0), a.now()
+			g.Result = GateWaiting
+			g.Waited = durationpb.New(0)
+			g.At = a.now()
 			g.Good = 0
 			g.Bad = 0
 			if gateOfWave(rollout.Plan.Waves[rollout.Wave], g).GetApproval() != nil {
+				// The steps still record who rejected the gate, and why.
 				g.By = ""
-				g.Detail = "" // who rejected it, and why, is in the steps
+				g.Detail = ""
 			}
 		}
 	}
@@ -178,7 +184,10 @@ func (a *advancer) decideApproval(steer *catalogv1.SteerRollout, actor string) *
 		if g.Result != GateWaiting || gateOfWave(plan, g).GetApproval() == nil {
 			continue
 		}
-		g.By, g.Detail, g.At, g.Result = actor, steer.Reason, a.now(), GatePassed
+		g.By = actor
+		g.Detail = steer.Reason
+		g.At = a.now()
+		g.Result = GatePassed
 		if steer.Verb == SteerReject {
 			g.Result = GateFailed
 		}
@@ -212,7 +221,8 @@ func (a *advancer) steerGroup(steer *catalogv1.SteerRollout) *Refusal {
 		return refuse(ErrInvalid, "%s has not failed: it is %s", group.Group, group.Phase)
 	case isRollingBack(a.rollout):
 		return refuse(ErrInvalid, "rollout %s is being rolled back", a.rollout.Id)
-	case group.Wave > a.rollout.Wave, group.Wave == a.rollout.Wave && a.rollout.Waves[group.Wave].Opened == nil: // skipped before its turn
+	case group.Wave > a.rollout.Wave, group.Wave == a.rollout.Wave && a.rollout.Waves[group.Wave].Opened == nil:
+		// The group was skipped before its wave opened.
 		a.setGroupState(group, GroupPending, nil)
 		return nil
 	case !a.isInOpenWave(group):
@@ -227,13 +237,13 @@ func (a *advancer) steerGroup(steer *catalogv1.SteerRollout) *Refusal {
 	// Give each record a new revision, so that a site that has failed tries again immediately.
 	for _, it := range a.rollout.Items {
 		if a.mutableRecord(itemRef(it)) != nil {
-			a.touched[itemRef(it)] = true // a site that failed tries a new revision immediately
+			a.touched[itemRef(it)] = true
 		}
 	}
 
 	// The wave is incomplete again, and must repeat its soak afterwards.
 	if w := a.rollout.Waves[group.Wave]; w.Phase != WaveRunning {
-		a.setWavePhase(w, WaveRunning) // the wave is incomplete again, and must soak again afterwards
+		a.setWavePhase(w, WaveRunning)
 	}
 	return nil
 }
@@ -246,10 +256,15 @@ func (a *advancer) steerAbort(s *catalogv1.SteerRollout, actor string) *Refusal 
 	case Ended(a.rollout):
 		return refuse(ErrInvalid, "rollout %s has ended: it is %s", a.rollout.Id, a.rollout.Phase)
 	}
-	if isRollingBack(a.rollout) { // the layers name no group any more, so this only stops waiting for the last groups
-		a.endRollout(a.rollout, RolloutRolledBack, withUserReason(storedtext.New("rollback-ended-by", "rolled back without waiting by %s", actor), s.Reason))
+
+	// During a rollback the layers name no group any more, so an abort only stops waiting for the last groups.
+	if isRollingBack(a.rollout) {
+		what := storedtext.New("rollback-ended-by", "rolled back without waiting by %s", actor)
+		a.endRollout(a.rollout, RolloutRolledBack, withUserReason(what, s.Reason))
 		return nil
 	}
-	a.endRollout(a.rollout, RolloutAborted, withUserReason(storedtext.New("aborted-by", "aborted by %s", actor), s.Reason))
+
+	what := storedtext.New("aborted-by", "aborted by %s", actor)
+	a.endRollout(a.rollout, RolloutAborted, withUserReason(what, s.Reason))
 	return nil
 }

@@ -10,20 +10,36 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Bounds of a rollout. They keep it, and each record that it moves, below MaxItem.
+// These constants limit a rollout. They keep the rollout, and each record that it changes, smaller than MaxItem.
 const (
-	maxItems       = 256
-	maxWaves       = 64
-	maxPlanGroups  = 8192
-	maxPlanPaths   = 384 << 10 // bytes of all paths
-	maxBefore      = 1 << 16   // groups times items
-	maxGates       = 16
-	maxSpans       = 32
+	// maxItems is the maximum number of refs in a rollout.
+	maxItems = 256
+	// maxWaves and maxPlanGroups are the maximum numbers of waves and of groups in a plan.
+	maxWaves      = 64
+	maxPlanGroups = 8192
+	// maxPlanPaths is the maximum total length of the group paths in a plan, in bytes.
+	maxPlanPaths = 384 << 10
+	// maxBefore is the maximum number of groups times the number of items. RolloutGroup.Before stores a digest for
+	// each such pair.
+	maxBefore = 1 << 16
+
+	// maxGates is the maximum number of gates before a wave, and also after it.
+	maxGates = 16
+	// maxSpans is the maximum number of time spans in a window.
+	maxSpans = 32
+	// maxConcurrency is the maximum value of a wave's max_concurrent.
 	maxConcurrency = maxGroups
-	maxSoak        = 30 * 24 * time.Hour
-	maxWait        = 366 * 24 * time.Hour
-	maxReason      = 240 // bytes of the reason of a group
-	maxElapsed     = 100 * maxWait
+	// maxReason is the maximum length of a group's reason, in bytes.
+	maxReason = 240
+
+	// maxCheckInterval is the maximum time between two attempts of a check.
+	maxCheckInterval = 24 * time.Hour
+	// maxSoak is the maximum duration of a soak, and of the timeout of a check.
+	maxSoak = 30 * 24 * time.Hour
+	// maxWait is the maximum of other durations, such as a deadline or the elapsed time in one observation.
+	maxWait = 366 * 24 * time.Hour
+	// maxElapsed is the maximum of a sum of elapsed times.
+	maxElapsed = 100 * maxWait
 )
 
 // validateStart checks a new rollout.
@@ -40,7 +56,9 @@ func validateStart(r *catalogv1.Rollout, actor string) *Refusal {
 	if err := validatePlan(r.Plan); err != nil {
 		return err
 	}
-	refs := len(r.Items) + len(r.Unchanged) // these can become items: see share
+
+	// The unchanged refs count, too, since they can become items: see shareImages.
+	refs := len(r.Items) + len(r.Unchanged)
 	if n := countPlanGroups(r.Plan) * refs; n > maxBefore {
 		return refuse(ErrInvalid, "%d refs at %d groups, at most %d together: promote fewer at once",
 			refs, countPlanGroups(r.Plan), maxBefore)
@@ -201,7 +219,8 @@ func validateGate(where string, g *catalogv1.Gate) *Refusal {
 	case *catalogv1.Gate_Approval:
 		return nil
 	case *catalogv1.Gate_Check:
-		if url := k.Check.GetUrl(); !strings.HasPrefix(url, "http://") && !strings.HasPrefix(url, "https://") {
+		url := k.Check.GetUrl()
+		if !strings.HasPrefix(url, "http://") && !strings.HasPrefix(url, "https://") {
 			return refuse(ErrInvalid, "%s: check %s: write an address with http:// or https://", where,
 				quote(url))
 		}
@@ -211,8 +230,8 @@ func validateGate(where string, g *catalogv1.Gate) *Refusal {
 		if err := validateConditions(where, k.Check); err != nil {
 			return err
 		}
-		if err := validateDuration(where+": interval of a check", k.Check.Interval, time.Second,
-			24*time.Hour); err != nil {
+		err := validateDuration(where+": interval of a check", k.Check.Interval, time.Second, maxCheckInterval)
+		if err != nil {
 			return err
 		}
 		return validateDuration(where+": timeout of a check", k.Check.Timeout, time.Second, maxSoak)
@@ -376,8 +395,10 @@ func validateRolloutWave(where string, wave *catalogv1.RolloutWave, plan *catalo
 // place, and items is the number of the rollout's items.
 func validateRolloutGroup(where string, group *catalogv1.RolloutGroup, path string, wave uint32,
 	items int) *Refusal {
-	if group.GetGroup() != path || group.Wave != wave || !slices.Contains(groupPhases, group.Phase) ||
-		len(group.Before) != items || len(group.Reason) > maxReason {
+	isExpectedGroup := group.GetGroup() == path && group.Wave == wave
+	isWellFormed := slices.Contains(groupPhases, group.GetPhase()) && len(group.GetBefore()) == items &&
+		len(group.GetReason()) <= maxReason
+	if !isExpectedGroup || !isWellFormed {
 		return refuse(ErrInvalid, "%s: group %s, phase %s, in the place of %s", where, quote(group.GetGroup()),
 			quote(group.GetPhase()), path)
 	}
@@ -397,7 +418,8 @@ func validateRolloutGroup(where string, group *catalogv1.RolloutGroup, path stri
 		return refuse(ErrInvalid, "%s: group %s has receipts of %d sites", where, path, len(group.Receipts))
 	}
 	for i, receipt := range group.Receipts {
-		if receipt.GetSite() == "" || i > 0 && receipt.Site <= group.Receipts[i-1].Site {
+		isOutOfOrder := i > 0 && receipt.GetSite() <= group.Receipts[i-1].Site
+		if receipt.GetSite() == "" || isOutOfOrder {
 			return refuse(ErrInvalid, "%s: group %s has a receipt of %s out of its order", where, path,
 				quote(receipt.GetSite()))
 		}

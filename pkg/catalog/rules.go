@@ -18,8 +18,8 @@ import (
 // To change a rule that has been released, add it here, and move its old form into a new type for the old
 // level.
 type rules interface {
-	// These changed at level 6.
-	addStep(*catalogv1.Rollout, *catalogv1.RolloutStep) // and at level 4
+	// These rules changed at level 6. addStep also changed at level 4.
+	addStep(*catalogv1.Rollout, *catalogv1.RolloutStep)
 	setBlocker(*catalogv1.RolloutGroup, catalogv1.Obstacle)
 	blocker(*catalogv1.RolloutGroup) catalogv1.Obstacle
 

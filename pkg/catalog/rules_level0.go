@@ -54,11 +54,14 @@ func (l level0Rules) start(e *edit, start *catalogv1.StartRollout, actor string)
 func (level0Rules) supersede(e *edit, start *catalogv1.StartRollout, actor string) *Refusal {
 	controlling := map[string]bool{}
 	for _, it := range start.Rollout.Items {
-		if r := e.machine.activeRolloutAt(itemRef(it)); r != nil && !start.Supersede {
-			return underRollout(itemRef(it), r)
-		} else if r != nil {
-			controlling[r.Id] = true
+		r := e.machine.activeRolloutAt(itemRef(it))
+		if r == nil {
+			continue
 		}
+		if !start.Supersede {
+			return underRollout(itemRef(it), r)
+		}
+		controlling[r.Id] = true
 	}
 	if err := e.machine.refuseTooMany(len(controlling)); err != nil {
 		return err

@@ -15,12 +15,14 @@ import (
 // A scope selects repositories. It is a union of subscriptions, each of which has patterns and exclusions. A group's
 // "demand" is the scope that it asks of its parent: its own subscription, and those of all groups below it.
 
-// Bounds of scopes, which come from children.
+// These constants limit the size of a scope, since scopes come from child groups.
 const (
 	maxPatterns      = 4096
 	maxSubscriptions = 4096
-	everything       = "**"
 )
+
+// everything is the pattern that matches every repository.
+const everything = "**"
 
 // ValidatePattern checks the syntax and the size of a doublestar pattern. It also accepts patterns that no
 // repository can match, since earlier releases stored them.
@@ -55,9 +57,11 @@ func ValidateScope(scope *catalogv1.Scope) error {
 	if n := len(scope.GetAnyOf()); n > maxSubscriptions {
 		return refuse(ErrInvalid, "%d subscriptions, at most %d", n, maxSubscriptions)
 	}
+
 	var all []string
 	for _, s := range scope.GetAnyOf() {
-		all = append(append(all, s.GetRepositories()...), s.GetExclude()...)
+		all = append(all, s.GetRepositories()...)
+		all = append(all, s.GetExclude()...)
 	}
 	if err := validatePatterns("scope", all); err != nil {
 		return err
@@ -102,10 +106,11 @@ func Union(scopes ...*catalogv1.Scope) *catalogv1.Scope {
 	subs = slices.CompactFunc(subs, func(a, b *catalogv1.Subscription) bool {
 		return compareSubscriptions(a, b) == 0
 	})
+
 	out := &catalogv1.Scope{}
 	for i, s := range subs {
-		if !slices.ContainsFunc(subs[:i], func(o *catalogv1.Subscription) bool { return absorbs(o, s) }) &&
-			!slices.ContainsFunc(subs[i+1:], func(o *catalogv1.Subscription) bool { return absorbs(o, s) }) {
+		absorbsIt := func(other *catalogv1.Subscription) bool { return absorbs(other, s) }
+		if !slices.ContainsFunc(subs[:i], absorbsIt) && !slices.ContainsFunc(subs[i+1:], absorbsIt) {
 			out.AnyOf = append(out.AnyOf, s)
 		}
 	}
@@ -144,9 +149,17 @@ func compareSubscriptions(a, b *catalogv1.Subscription) int {
 
 // absorbs reports whether the subscription wide makes s redundant: wide selects every repository, and keeps at
 // least as many tags of each as s does. Both must be in canonical form.
-func absorbs(o, s *catalogv1.Subscription) bool {
-	return o.Repositories[0] == everything && len(o.Exclude) == 0 &&
-		(o.Keep == 0 || s.Keep != 0 && s.Keep <= o.Keep)
+func absorbs(wide, s *catalogv1.Subscription) bool {
+	return wide.Repositories[0] == everything && len(wide.Exclude) == 0 && keepsAsManyTags(wide, s)
+}
+
+// keepsAsManyTags reports whether the subscription a keeps at least as many tags of each repository as b. A Keep of 0
+// means all tags.
+func keepsAsManyTags(a, b *catalogv1.Subscription) bool {
+	if a.Keep == 0 {
+		return true
+	}
+	return b.Keep != 0 && b.Keep <= a.Keep
 }
 
 // ScopeHash returns the scope hash for the position of a group with the given demand. parentHash is the scope
@@ -159,8 +172,12 @@ func absorbs(o, s *catalogv1.Subscription) bool {
 // the parent's hash. It then changes whenever a scope on the path to headquarters changes.
 func ScopeHash(parentHash string, parentDemand, demand *catalogv1.Scope) string {
 	own := scopeHash("", demand)
-	if parentHash == "" || parentDemand != nil && parentHash == scopeHash("", parentDemand) &&
-		covers(parentDemand, demand) {
+	if parentHash == "" {
+		return own
+	}
+
+	parentHasItsDemand := parentDemand != nil && parentHash == scopeHash("", parentDemand)
+	if parentHasItsDemand && covers(parentDemand, demand) {
 		return own
 	}
 	return scopeHash(parentHash, demand)
@@ -171,24 +188,30 @@ func ScopeHash(parentHash string, parentDemand, demand *catalogv1.Scope) string 
 func Covers(outer, inner *catalogv1.Scope) bool { return covers(outer, inner) }
 
 func covers(outer, inner *catalogv1.Scope) bool {
-	all := Union(outer).AnyOf
-	var left []*catalogv1.Subscription // those that outer doesn't have literally, but may have merged
+	// Usually outer has the subscriptions of inner literally.
+	outerSubs := Union(outer).AnyOf
+	var remaining []*catalogv1.Subscription
 	for _, s := range Union(inner).AnyOf {
-		if !slices.ContainsFunc(all, func(o *catalogv1.Subscription) bool {
-			return compareSubscriptions(o, s) == 0 || absorbs(o, s)
-		}) {
-			left = append(left, s)
+		includesIt := func(o *catalogv1.Subscription) bool { return compareSubscriptions(o, s) == 0 || absorbs(o, s) }
+		if !slices.ContainsFunc(outerSubs, includesIt) {
+			remaining = append(remaining, s)
 		}
 	}
-	if len(left) == 0 {
+	if len(remaining) == 0 {
 		return true
 	}
-	c := newCoverage(all)
-	return !slices.ContainsFunc(left, func(s *catalogv1.Subscription) bool {
-		return slices.ContainsFunc(s.Repositories, func(p string) bool {
-			return !c.covers(p, s, func(int, string) bool { return true })
-		})
-	})
+
+	// outer may have merged the remaining subscriptions with others (see Combine), so compare single patterns.
+	patterns := newCoverage(outerSubs)
+	anyPattern := func(int, string) bool { return true }
+	for _, s := range remaining {
+		for _, p := range s.Repositories {
+			if !patterns.covers(p, s, anyPattern) {
+				return false
+			}
+		}
+	}
+	return true
 }
 
 // scopeHash hashes the canonical form of a demand together with a parent's scope hash, which may be empty.

@@ -57,7 +57,8 @@ func mergeSubscriptions(scope *catalogv1.Scope) *catalogv1.Scope {
 	for i, s := range subs {
 		remaining := &catalogv1.Subscription{Exclude: s.Exclude, Keep: s.Keep}
 		for _, p := range s.Repositories {
-			if !patterns.covers(p, s, func(by int, pattern string) bool { return by != i || pattern != p }) {
+			isOtherPattern := func(by int, pattern string) bool { return by != i || pattern != p }
+			if !patterns.covers(p, s, isOtherPattern) {
 				remaining.Repositories = append(remaining.Repositories, p)
 			}
 		}
@@ -96,8 +97,8 @@ func (c coverage) covers(pattern string, s *catalogv1.Subscription,
 	counts func(by int, pattern string) bool) bool {
 	for _, wider := range append(widerThan(pattern), pattern) {
 		for _, i := range c.byPattern[wider] {
-			if o := c.subs[i]; counts(i, wider) && (o.Keep == 0 || s.Keep != 0 && s.Keep <= o.Keep) &&
-				isSubset(o.Exclude, s.Exclude) {
+			other := c.subs[i]
+			if counts(i, wider) && keepsAsManyTags(other, s) && isSubset(other.Exclude, s.Exclude) {
 				return true
 			}
 		}

@@ -20,9 +20,11 @@ func (s *Snapshot) SignaturesOf(
 		return nil
 	}
 
+	// subjects are the short digests whose signatures are wanted. The loop appends the signatures that it finds.
 	subjects := partsOf(rec, image, children)
-	for i := 0; i < len(subjects); i++ { // the list grows
-		for signature := range s.records.decodeAll(s.records.withPrefix(repo, fallbackPrefix+subjects[i])) {
+	for i := 0; i < len(subjects); i++ {
+		candidates := s.records.withPrefix(repo, fallbackPrefix+subjects[i])
+		for signature := range s.records.decodeAll(candidates) {
 			if SignedDigest(signature.GetTag()) == "" || Tombstone(signature) {
 				continue
 			}

@@ -52,10 +52,13 @@ func (s *Snapshot) EpochOf(rec *catalogv1.Record) string {
 		// from an answer that is newer than this snapshot.
 		return s.position.Epoch
 	}
+
 	stored, ok := s.get(RefOf(rec))
-	switch {
-	case !ok, s.outdated(RefOf(rec)), stored.Revision < rec.GetRevision(),
-		stored.Revision == rec.GetRevision() && !bytes.Equal(stored.Sum, rec.GetSum()):
+	if !ok || s.outdated(RefOf(rec)) {
+		return ""
+	}
+	isOtherChange := stored.Revision == rec.GetRevision() && !bytes.Equal(stored.Sum, rec.GetSum())
+	if stored.Revision < rec.GetRevision() || isOtherChange {
 		return ""
 	}
 	return s.position.Epoch
@@ -146,7 +149,8 @@ func (s *Snapshot) Foreign(position *catalogv1.Position) bool {
 func (s *Snapshot) relationTo(child *catalogv1.Position) Relation {
 	switch {
 	case s.position.Epoch == "" || s.resyncID != "" || s.partial != nil:
-		return RelationAhead // this catalog is incomplete, so it can neither be sent nor be called foreign
+		// This catalog is incomplete. It can't be sent, and it can't prove that a position is foreign.
+		return RelationAhead
 	case child.GetEpoch() == "":
 		return RelationFollows
 	case !Continues(s.ancestors, s.position, child):
@@ -154,8 +158,11 @@ func (s *Snapshot) relationTo(child *catalogv1.Position) Relation {
 	case child.Revision > s.position.Revision:
 		return RelationAhead
 	}
-	// The sum distinguishes two catalogs of one epoch, when one was restored from a backup and written since.
-	if sum, known := s.SumAt(child.Revision); known && !bytes.Equal(sum, child.Sum) && len(child.Sum) > 0 {
+
+	// Two catalogs can have the same epoch and different histories, if one was restored from a backup and has changed
+	// since. Their sums then differ.
+	sum, known := s.SumAt(child.Revision)
+	if known && !bytes.Equal(sum, child.Sum) && len(child.Sum) > 0 {
 		return RelationForeign
 	}
 	return RelationFollows

@@ -22,20 +22,26 @@ import (
 // single values of the state, one item for each record, rollout and so on, and a trailer with a checksum.
 
 const (
-	// snapshotFormat is that of the first release, which would ignore a feature level. A snapshot with a
-	// level is written in leveledFormat, which that release refuses.
+	// snapshotFormat is the format of the first release. That release would ignore a feature level. So a snapshot
+	// with a feature level is written in leveledFormat, which that release refuses to read.
 	snapshotFormat = 1
 	leveledFormat  = 2
-	// MaxItem is the largest item of a snapshot, in bytes.
+
+	// MaxItem is the maximum size of one item of a snapshot, in bytes.
 	MaxItem = 16 << 20
-	// seenRefsPerItem is the number of a resync's refs in one item.
+	// maxLengthBytes is the maximum size of the varint that precedes an item. It is enough for any length up to
+	// MaxItem.
+	maxLengthBytes = 5
+	// seenRefsPerItem is the maximum number of refs in one ResyncSeen item.
 	seenRefsPerItem = 1000
+	// streamBufferSize is the size of the buffer for writing or reading a snapshot.
+	streamBufferSize = 64 << 10
 )
 
 // WriteTo writes the snapshot as SnapshotItem messages, each preceded by its length as a varint. Equal states
 // give equal bytes.
 func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
-	out := &itemWriter{out: bufio.NewWriterSize(w, 64<<10), sum: sha256.New()}
+	out := &itemWriter{out: bufio.NewWriterSize(w, streamBufferSize), sum: sha256.New()}
 	s.forEachItem(out.put)
 	out.put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Trailer{
 		Trailer: &catalogv1.SnapshotTrailer{Items: out.items, Sha256: out.sum.Sum(nil)},
@@ -50,8 +56,8 @@ func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
 	return out.written, nil
 }
 
-// forEachItem calls put with all items of the snapshot except the trailer. An item may change after the call.
-func (s *Snapshot) forEachItem(put func(*catalogv1.SnapshotItem)) {
+// header returns the header of the snapshot's stream.
+func (s *Snapshot) header() *catalogv1.SnapshotHeader {
 	header := &catalogv1.SnapshotHeader{
 		Format:       snapshotFormat,
 		Position:     s.position,
@@ -88,18 +94,26 @@ func (s *Snapshot) forEachItem(put func(*catalogv1.SnapshotItem)) {
 		header.Format = leveledFormat
 	}
 	if s.groupLevel >= feature.RolloutArchive {
-		header.Archived = nil
+		header.Archived = nil // From this level on, each archived rollout is an item of its own.
 	}
 	if !s.clock.IsZero() {
 		header.Clock = timestamppb.New(s.clock)
 	}
-	put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Header{Header: header}})
+	return header
+}
+
+// forEachItem calls put for each item of the snapshot except the trailer. put must not keep an item, since it may be
+// modified after the call.
+func (s *Snapshot) forEachItem(put func(*catalogv1.SnapshotItem)) {
+	put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Header{Header: s.header()}})
 	for _, m := range s.members {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Member{Member: m}})
 	}
 	for g := range s.Groups() {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Group{Group: g}})
 	}
+
+	// The refs that the current resync has sent are written in batches.
 	seen := &catalogv1.ResyncSeen{}
 	flush := func() {
 		if len(seen.Refs) > 0 {
@@ -115,6 +129,7 @@ func (s *Snapshot) forEachItem(put func(*catalogv1.SnapshotItem)) {
 		return true
 	})
 	flush()
+
 	for c := range s.AllConflicts() {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Conflict{Conflict: c}})
 	}
@@ -157,12 +172,16 @@ func (s *Snapshot) forEachItem(put func(*catalogv1.SnapshotItem)) {
 
 // itemWriter writes items, each preceded by its length, and computes their checksum.
 type itemWriter struct {
-	out     *bufio.Writer
-	sum     hash.Hash
-	buf     []byte
+	out *bufio.Writer
+	sum hash.Hash
+	// buf is reused to encode each item.
+	buf []byte
+
+	// items and written are the numbers of items and of bytes that were written.
 	items   uint64
 	written int64
-	err     error
+	// err is the first error. After it, put does nothing.
+	err error
 }
 
 func (w *itemWriter) put(item *catalogv1.SnapshotItem) {
@@ -178,7 +197,8 @@ func (w *itemWriter) put(item *catalogv1.SnapshotItem) {
 	}
 
 	w.buf = protowire.AppendVarint(w.buf[:0], uint64(size))
-	if w.buf, w.err = opts.MarshalAppend(w.buf, item); w.err != nil {
+	w.buf, w.err = opts.MarshalAppend(w.buf, item)
+	if w.err != nil {
 		return
 	}
 
@@ -210,7 +230,9 @@ func Scan(r io.Reader, each func(*catalogv1.Record) error) (*Snapshot, error) {
 		if RefOf(rec).Compare(last) <= 0 {
 			return corrupt("%s after %s", RefOf(rec), last)
 		}
-		rec, last = m.withTracesRestored(rec), RefOf(rec)
+
+		last = RefOf(rec)
+		rec = m.withTracesRestored(rec)
 		if len(rec.Releases) > 0 {
 			m.put(rec)
 		}
@@ -224,10 +246,13 @@ func Scan(r io.Reader, each func(*catalogv1.Record) error) (*Snapshot, error) {
 
 // readSnapshot reads a stream into a new machine, and checks its trailer. It calls apply for each other item.
 // first is true for the first item, which must be the header.
-func readSnapshot(r io.Reader, apply func(m *Machine, item *catalogv1.SnapshotItem, first bool) error) (*Machine, error) {
-	in := &itemReader{in: bufio.NewReaderSize(r, 64<<10), sum: sha256.New()}
+func readSnapshot(
+	r io.Reader, apply func(m *Machine, item *catalogv1.SnapshotItem, first bool) error,
+) (*Machine, error) {
+	in := &itemReader{in: bufio.NewReaderSize(r, streamBufferSize), sum: sha256.New()}
 	m := New()
 	for {
+		// The checksum in the trailer does not include the trailer itself.
 		before := in.sum.Sum(nil)
 		item, err := in.next()
 		if err != nil {
@@ -292,13 +317,15 @@ func unexpectedEnd(err error) error {
 
 // readLength reads the varint that precedes an item. It returns its value, and its bytes for the checksum.
 func readLength(r *bufio.Reader) (size uint64, prefix []byte, err error) {
-	for len(prefix) < 5 { // five bytes are enough for any length up to MaxItem
+	for len(prefix) < maxLengthBytes {
 		b, err := r.ReadByte()
 		if err != nil {
 			return 0, nil, unexpectedEnd(err)
 		}
 		prefix = append(prefix, b)
-		if b < 0x80 {
+
+		isLastByte := b < 0x80
+		if isLastByte {
 			size, n := protowire.ConsumeVarint(prefix)
 			if n != len(prefix) {
 				break
@@ -356,7 +383,7 @@ func (m *Machine) restoreItem(item *catalogv1.SnapshotItem, first bool) error {
 			m.rollouts.Set(k.Rollout)
 		}
 	case *catalogv1.SnapshotItem_Archived:
-		m.archived = append(m.archived, k.Archived) // finish checks them
+		m.archived = append(m.archived, k.Archived) // finishRestore checks these together.
 	case *catalogv1.SnapshotItem_FreezeBelow:
 		refusal = validateWholeFreeze(k.FreezeBelow)
 		if refusal == nil {
@@ -410,7 +437,8 @@ func (m *Machine) restoreHeader(header *catalogv1.SnapshotHeader) error {
 	}
 	if position.Epoch != "" || header.Founded {
 		// A resync that has just begun has an epoch but no sum yet.
-		if position.Revision == 0 && len(position.Sum) == 0 && header.Resync != "" {
+		isNewResync := position.Revision == 0 && len(position.Sum) == 0 && header.Resync != ""
+		if isNewResync {
 			if err := validateEpoch(position.Epoch); err != nil {
 				return corrupt("%v", err)
 			}
@@ -421,12 +449,12 @@ func (m *Machine) restoreHeader(header *catalogv1.SnapshotHeader) error {
 	if err := validateAncestors(header.Ancestors); err != nil {
 		return corrupt("%v", err)
 	}
-	if header.Resync != "" && (header.Founded || position.Epoch == "") {
+
+	cannotResync := header.Founded || position.Epoch == ""
+	if header.Resync != "" && cannotResync {
 		return corrupt("headquarters, or a catalog without an epoch, in a resync")
 	}
-	if header.Replacing && (header.Accepted == "" || header.Resync == "") ||
-		header.Restoring != "" && (header.Founded || position.Epoch != "") ||
-		header.Founded && (header.Accepted != "" || header.Demand != nil) {
+	if !isHeaderConsistent(header) {
 		return corrupt("its header is inconsistent")
 	}
 	if err := ValidateScope(header.Demand); err != nil {
@@ -471,6 +499,26 @@ func (m *Machine) restoreHeader(header *catalogv1.SnapshotHeader) error {
 	return nil
 }
 
+// isHeaderConsistent reports whether the role of a group, its resync and its restore fit together in a header, which
+// must have a position.
+func isHeaderConsistent(header *catalogv1.SnapshotHeader) bool {
+	// Only the resync of an accepted epoch replaces the catalog.
+	resyncsWithAcceptedEpoch := header.Accepted != "" && header.Resync != ""
+	if header.Replacing && !resyncsWithAcceptedEpoch {
+		return false
+	}
+
+	// A machine has neither a role nor an epoch until its restore ends.
+	hasCatalog := header.Founded || header.Position.Epoch != ""
+	if header.Restoring != "" && hasCatalog {
+		return false
+	}
+
+	// Headquarters follows no parent.
+	hasFollowerFields := header.Accepted != "" || header.Demand != nil
+	return !header.Founded || !hasFollowerFields
+}
+
 // restoreDelivery checks and restores the fields of a header that control the delivery of images: the
 // policies, the freezes, the access table, the join tokens, the plans, the history of rollouts and the rate
 // override.
@@ -487,7 +535,8 @@ func (m *Machine) restoreDelivery(header *catalogv1.SnapshotHeader) error {
 	if err := validateFreezesAbove(header.FreezesAbove); err != nil {
 		return corrupt("%v", err)
 	}
-	if !slices.IsSortedFunc(header.FreezesAbove, compareFreezes) || header.Founded && len(header.FreezesAbove) > 0 {
+	isHeadquartersBelowFreeze := header.Founded && len(header.FreezesAbove) > 0
+	if !slices.IsSortedFunc(header.FreezesAbove, compareFreezes) || isHeadquartersBelowFreeze {
 		return corrupt("its freezes are out of order")
 	}
 
@@ -537,8 +586,7 @@ func (m *Machine) checkRollouts() (err error) {
 	m.rollouts.Scan(func(r *catalogv1.Rollout) bool {
 		for _, it := range r.Items {
 			rec, _ := m.get(itemRef(it))
-			if !Ended(r) && !m.isCovered(it) && !slices.ContainsFunc(rec.GetReleases(),
-				func(rel *catalogv1.Release) bool { return rel.Rollout == r.Id }) {
+			if !Ended(r) && !m.isCovered(it) && layerIndex(rec, r.Id) < 0 {
 				err = corrupt("rollout %s is running, but %s has no release of it", r.Id, itemRef(it))
 			}
 		}
@@ -564,7 +612,8 @@ func (m *Machine) finishRestore(in *itemReader, trailer *catalogv1.SnapshotTrail
 	if err := validateArchived(m.archived...); err != nil {
 		return corrupt("%v", err)
 	}
-	if m.restoreID == "" { // otherwise its records may still follow
+	// During the restore of a saved catalog, the records of a rollout may not have arrived yet.
+	if m.restoreID == "" {
 		if err := m.checkRollouts(); err != nil {
 			return err
 		}

@@ -29,7 +29,8 @@ type Takeover struct {
 
 // ID returns the ID of the revocation that stores the takeover. It encodes all fields except At.
 func (t Takeover) ID() string {
-	return revocation.CutoverPrefix + url.Values{"rule": {t.Rule}, "site": t.Sites, "repository": {t.Repository}}.Encode()
+	fields := url.Values{"rule": {t.Rule}, "site": t.Sites, "repository": {t.Repository}}
+	return revocation.CutoverPrefix + fields.Encode()
 }
 
 // Validate returns an error if a takeover can't be stored.
@@ -60,13 +61,16 @@ func Takeovers(a *catalogv1.Access) (out []Takeover) {
 		if !ok {
 			continue
 		}
-		if v, err := url.ParseQuery(text); err == nil {
-			t := Takeover{Rule: v.Get("rule"), Sites: v["site"], Repository: v.Get("repository")}
-			if r.GetAt() != nil {
-				t.At = r.GetAt().AsTime()
-			}
-			out = append(out, t)
+		fields, err := url.ParseQuery(text)
+		if err != nil {
+			continue
 		}
+
+		t := Takeover{Rule: fields.Get("rule"), Sites: fields["site"], Repository: fields.Get("repository")}
+		if r.GetAt() != nil {
+			t.At = r.GetAt().AsTime()
+		}
+		out = append(out, t)
 	}
 	return out
 }

@@ -14,12 +14,19 @@ import (
 // The caller must add the tags sorted by repository and tag, which is the order of [Snapshot.Records]. The
 // zero value is an empty Tally. It is not safe for concurrent use.
 type Tally struct {
-	total       hash.Hash
+	// total hashes the names and digests of the finished repositories. It is created when it is first needed.
+	total hash.Hash
+
+	// repo is the repository whose tags are being added.
+	repo string
+	// repoContent contains the encoded tags of repo.
 	repoContent encoder
-	repo        string
-	hasTags     bool
-	// yield, if set, receives the digest of each repository.
-	yield   func(repository, digest string) bool
+	// hasTags is true if repoContent is not empty.
+	hasTags bool
+
+	// If yield is not nil, it receives the digest of each repository, and total is not used.
+	yield func(repository, digest string) bool
+	// stopped is true once yield has returned false.
 	stopped bool
 }
 
@@ -70,8 +77,11 @@ func (t *Tally) flush() {
 	t.repoContent.Reset()
 	t.hasTags = false
 	digest := hex.EncodeToString(sum[:])
+
 	if t.yield != nil {
-		t.stopped = t.stopped || !t.yield(t.repo, digest)
+		if !t.stopped {
+			t.stopped = !t.yield(t.repo, digest)
+		}
 		return
 	}
 

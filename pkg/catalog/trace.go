@@ -24,10 +24,14 @@ func (s *state) editsRecords() bool { return s.isHeadquarters || s.restoreID != 
 
 // withoutTraces returns a record in the form in which it is written to a snapshot.
 func (s *state) withoutTraces(rec *catalogv1.Record) *catalogv1.Record {
-	if !s.editsRecords() || rec.RemovalTraceparent == "" &&
-		!slices.ContainsFunc(rec.Releases, func(r *catalogv1.Release) bool { return r.Traceparent != "" }) {
+	if !s.editsRecords() {
 		return rec
 	}
+	hasTrace := func(r *catalogv1.Release) bool { return r.Traceparent != "" }
+	if rec.RemovalTraceparent == "" && !slices.ContainsFunc(rec.Releases, hasTrace) {
+		return rec
+	}
+
 	out := withTraces(rec, func(*catalogv1.Release) string { return "" })
 	out.RemovalTraceparent = ""
 	return out
@@ -42,7 +46,9 @@ func (s *state) withTracesRestored(rec *catalogv1.Record) *catalogv1.Record {
 	}
 	return withTraces(rec, func(r *catalogv1.Release) string {
 		if r.Rollout == "" {
-			return rec.Traceparent // of the push; empty if a rollout has changed the record since
+			// This release is a staged push. The record has the trace of that push, unless a rollout has changed the
+			// record since.
+			return rec.Traceparent
 		}
 		return s.rollout(r.Rollout).GetTraceparent()
 	})

@@ -16,28 +16,40 @@ const maxUndone = 1000
 // oldest first. If the rollout was rolled back or refused by a gate, it adds the images that the rollout
 // introduced. If the rollout has succeeded, it removes the images that have now succeeded in the same groups.
 func (m *Machine) rememberUndone(r *catalogv1.Rollout) {
-	u := UndoneOf(r)
-	wave := ""
-	if w := RefusedBy(r); u == nil && w != nil {
-		u = &catalogv1.Undone{By: fanoutActor, At: r.Ended, Reason: w.Reason}
-		wave = w.Name
+	// refusingWave is empty unless a gate has refused the images.
+	undone := UndoneOf(r)
+	refusingWave := ""
+	if w := RefusedBy(r); undone == nil && w != nil {
+		undone = &catalogv1.Undone{By: fanoutActor, At: r.Ended, Reason: w.Reason}
+		refusingWave = w.Name
 	}
-	if u == nil && r.GetPhase() != RolloutSucceeded {
+	if undone == nil && r.GetPhase() != RolloutSucceeded {
 		return
 	}
-	list := slices.DeleteFunc(slices.Clone(m.undone), func(x *catalogv1.UndoneImage) bool {
-		return (wave == "" || x.Wave != "") && // a refusal doesn't replace a rollback, which policies know
-			introducesUncovered(r, x.Digest) && succeededLater(m.archivedOutline(x.Rollout), x.Digest, []*catalogv1.Rollout{r})
+
+	// Remove the earlier entries that this rollout makes obsolete.
+	list := slices.DeleteFunc(slices.Clone(m.undone), func(image *catalogv1.UndoneImage) bool {
+		// A refusal by a gate must not replace a rollback, since policies consider only rollbacks.
+		if refusingWave != "" && image.Wave == "" {
+			return false
+		}
+		return introducesUncovered(r, image.Digest) &&
+			succeededLater(m.archivedOutline(image.Rollout), image.Digest, []*catalogv1.Rollout{r})
 	})
+
 	for i, it := range r.Items {
 		digest := it.GetTarget().GetDigest()
-		same := func(other *catalogv1.RolloutItem) bool { return other.GetTarget().GetDigest() == digest }
-		if u != nil && !slices.ContainsFunc(r.Items[:i], same) && m.introduces(r, digest) {
+		hasSameImage := func(other *catalogv1.RolloutItem) bool { return other.GetTarget().GetDigest() == digest }
+		if undone != nil && !slices.ContainsFunc(r.Items[:i], hasSameImage) && m.introduces(r, digest) {
 			list = append(list, &catalogv1.UndoneImage{
 				Digest:  digest,
 				Rollout: r.Id,
-				Wave:    wave,
-				Undone:  &catalogv1.Undone{By: u.By, At: u.At, Reason: clip(u.Reason, maxReason)},
+				Wave:    refusingWave,
+				Undone: &catalogv1.Undone{
+					By:     undone.By,
+					At:     undone.At,
+					Reason: clip(undone.Reason, maxReason),
+				},
 			})
 		}
 	}
@@ -79,7 +91,11 @@ func (s *state) lastArchivedFailure(
 		if image.Wave != "" {
 			rollout.Phase = RolloutFailed
 			rollout.Undone = nil
-			rollout.Waves = []*catalogv1.RolloutWave{{Name: image.Wave, Reason: image.Undone.Reason, Gates: []*catalogv1.RolloutGate{{Result: GateFailed}}}}
+			rollout.Waves = []*catalogv1.RolloutWave{{
+				Name:   image.Wave,
+				Reason: image.Undone.Reason,
+				Gates:  []*catalogv1.RolloutGate{{Result: GateFailed}},
+			}}
 		}
 
 		// Prefer the whole rollout, if the archive still has it.

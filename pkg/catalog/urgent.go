@@ -44,18 +44,20 @@ func (e *edit) makeUrgent(rec *catalogv1.Record) bool {
 // record. So the urgency is renewed whenever that rollout changes the record: at its start, at each wave, and
 // in a rollback.
 func (e *edit) makeUrgentForRollout(rec *catalogv1.Record) {
-	if r := e.readRollout(RolloutOfPublisher(e.publisher)); r.GetUrgent() && !r.Settled {
-		if it := itemOf(r, RefOf(rec)); it != nil && !e.machine.isCovered(it) {
-			e.makeUrgent(rec)
-		}
+	r := e.readRollout(RolloutOfPublisher(e.publisher))
+	if !r.GetUrgent() || r.Settled {
+		return
+	}
+	if it := itemOf(r, RefOf(rec)); it != nil && !e.machine.isCovered(it) {
+		e.makeUrgent(rec)
 	}
 }
 
 // endUrgency is called before a record gets a new layer with the image target. It ends the record's urgency
 // unless the record has that image already, since another image must not inherit the priority.
 func endUrgency(rec *catalogv1.Record, target *catalogv1.Descriptor) {
-	has := func(t Target) bool { return sameTarget(t.Descriptor, target) }
-	if rec.GetLifecycle().GetUrgentUntil() != nil && !slices.ContainsFunc(Content(rec), has) {
+	isTarget := func(t Target) bool { return sameTarget(t.Descriptor, target) }
+	if rec.GetLifecycle().GetUrgentUntil() != nil && !slices.ContainsFunc(Content(rec), isTarget) {
 		setUrgent(rec, nil)
 	}
 }
