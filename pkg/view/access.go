@@ -57,17 +57,17 @@ type Person struct {
 }
 
 // AccessOf converts the access table to its document.
-func AccessOf(t *catalogv1.Access) Access {
+func AccessOf(access *catalogv1.Access) Access {
 	doc := Access{
 		SchemaVersion:     SchemaVersion,
-		Version:           t.GetVersion(),
-		ChangedBy:         t.GetChangedBy(),
-		ChangedAt:         timeOrNil(t.GetChangedAt()),
+		Version:           access.GetVersion(),
+		ChangedBy:         access.GetChangedBy(),
+		ChangedAt:         timeOrNil(access.GetChangedAt()),
 		Bindings:          []Binding{},
 		Grants:            []Grant{},
-		AllowSelfApproval: t.GetAllowSelfApproval(),
+		AllowSelfApproval: access.GetAllowSelfApproval(),
 	}
-	for _, b := range t.GetBindings() {
+	for _, b := range access.GetBindings() {
 		doc.Bindings = append(doc.Bindings, Binding{
 			Role:         b.GetRole(),
 			Users:        append([]string{}, b.GetUsers()...),
@@ -76,13 +76,13 @@ func AccessOf(t *catalogv1.Access) Access {
 			Repositories: b.GetRepositories(),
 		})
 	}
-	for _, g := range t.GetGrants() {
+	for _, g := range access.GetGrants() {
 		doc.Grants = append(doc.Grants, Grant{Groups: g.GetGroups(), Repositories: g.GetRepositories()})
 	}
-	for _, p := range t.GetPeople() {
+	for _, p := range access.GetPeople() {
 		doc.People = append(doc.People, Person{Names: append([]string{}, p.GetNames()...)})
 	}
-	for _, r := range t.GetRevocations() {
+	for _, r := range access.GetRevocations() {
 		if catalog.IsTakeover(r) || pull.IsRevocation(r) { // these are not about certificates
 			continue
 		}
@@ -92,9 +92,9 @@ func AccessOf(t *catalogv1.Access) Access {
 }
 
 // Text lists the bindings, the grants, people with several names, and what was revoked.
-func (d Access) Text(s Style) string {
+func (d Access) Text(style Style) string {
 	var out strings.Builder
-	list := func(items []string) cell { return plain(cmp.Or(strings.Join(items, ", "), "all")) }
+	listOrAll := func(items []string) cell { return plain(cmp.Or(strings.Join(items, ", "), "all")) }
 	if len(d.Bindings) == 0 && len(d.Grants) > 0 {
 		out.WriteString("No bindings: everybody with a user certificate may operate, publish and approve.\n")
 	} else if len(d.Bindings) == 0 {
@@ -108,34 +108,34 @@ func (d Access) Text(s Style) string {
 			for _, t := range b.Teams {
 				who = append(who, "team "+t)
 			}
-			where := list(b.Groups)
+			where := listOrAll(b.Groups)
 			if len(b.Repositories) > 0 {
-				where = list(b.Repositories)
+				where = listOrAll(b.Repositories)
 			}
 			rows = append(rows, []cell{plain(b.Role), plain(strings.Join(who, ", ")), where})
 		}
-		out.WriteString(table(s, []string{"ROLE", "USERS", "GROUPS OR REPOSITORIES"}, rows))
+		out.WriteString(table(style, []string{"ROLE", "USERS", "GROUPS OR REPOSITORIES"}, rows))
 	}
 	if len(d.Grants) > 0 {
 		rows := make([][]cell, 0, len(d.Grants))
 		for _, g := range d.Grants {
-			rows = append(rows, []cell{list(g.Groups), list(g.Repositories)})
+			rows = append(rows, []cell{listOrAll(g.Groups), listOrAll(g.Repositories)})
 		}
-		out.WriteString("\n" + table(s, []string{"GROUPS", "MAY HAVE"}, rows))
+		out.WriteString("\n" + table(style, []string{"GROUPS", "MAY HAVE"}, rows))
 	}
 	if len(d.People) > 0 {
 		rows := make([][]cell, 0, len(d.People))
 		for _, p := range d.People {
-			rows = append(rows, []cell{list(p.Names)})
+			rows = append(rows, []cell{listOrAll(p.Names)})
 		}
-		out.WriteString("\n" + table(s, []string{"NAMES OF ONE PERSON"}, rows))
+		out.WriteString("\n" + table(style, []string{"NAMES OF ONE PERSON"}, rows))
 	}
 	if len(d.Revoked) > 0 {
 		rows := make([][]cell, 0, len(d.Revoked))
 		for _, r := range d.Revoked {
 			rows = append(rows, []cell{plain(r.ID), plain(stamp(r.Before)), plain(r.By)})
 		}
-		out.WriteString("\n" + table(s, []string{"REVOKED", "CERTIFICATES BEFORE", "BY"}, rows))
+		out.WriteString("\n" + table(style, []string{"REVOKED", "CERTIFICATES BEFORE", "BY"}, rows))
 	}
 	return out.String()
 }

@@ -63,21 +63,21 @@ func periodsOf(list []*catalogv1.RatePeriod) (out []budgetPeriod) {
 }
 
 // Text lists the budgets in order of precedence, with a line for each period.
-func (d Budgets) Text(s Style) string {
+func (d Budgets) Text(style Style) string {
 	if len(d.Budgets) == 0 {
 		return "No budgets: links are limited only by limits.download and limits.upload.\n"
 	}
 	var rows [][]cell
 	for _, b := range d.Budgets {
-		selects := slices.Clone(b.Groups)
+		selectors := slices.Clone(b.Groups)
 		for _, key := range slices.Sorted(maps.Keys(b.MatchLabels)) {
-			selects = append(selects, key+"="+b.MatchLabels[key])
+			selectors = append(selectors, key+"="+b.MatchLabels[key])
 		}
 		urgent := "limited"
 		if b.UrgentExceeds {
 			urgent = "exceeds"
 		}
-		head := []string{b.Name, b.Timezone, urgent, strings.Join(selects, ", ")}
+		head := []string{b.Name, b.Timezone, urgent, strings.Join(selectors, ", ")}
 		for i, p := range slices.Concat(b.Link, b.Children) {
 			limits := "link"
 			if i >= len(b.Link) {
@@ -88,7 +88,7 @@ func (d Budgets) Text(s Style) string {
 			clear(head)
 		}
 	}
-	return table(s, []string{"BUDGET", "LIMITS", "DAYS", "TIME", "RATE", "TIME ZONE", "URGENT", "GROUPS"}, rows) +
+	return table(style, []string{"BUDGET", "LIMITS", "DAYS", "TIME", "RATE", "TIME ZONE", "URGENT", "GROUPS"}, rows) +
 		"\nThe first matching budget applies, and its first matching period; other times have no limit.\n"
 }
 
@@ -103,9 +103,9 @@ type BudgetOverride struct {
 }
 
 // BudgetOverrideOf converts a response.
-func BudgetOverrideOf(r *adminv1.OverrideRateResponse) BudgetOverride {
-	doc := BudgetOverride{SchemaVersion: SchemaVersion, Group: r.GetGroup()}
-	if o := r.GetOverride(); o != nil {
+func BudgetOverrideOf(resp *adminv1.OverrideRateResponse) BudgetOverride {
+	doc := BudgetOverride{SchemaVersion: SchemaVersion, Group: resp.GetGroup()}
+	if o := resp.GetOverride(); o != nil {
 		doc.Rate = budget.FormatRate(o.GetRate())
 		doc.Until = timeOrNil(o.GetUntil())
 		doc.By = o.GetBy()
@@ -115,8 +115,8 @@ func BudgetOverrideOf(r *adminv1.OverrideRateResponse) BudgetOverride {
 }
 
 // Text describes the override and how to end it.
-func (o BudgetOverride) Text(s Style) string {
-	group := s.paint(bold, Clean(o.Group))
+func (o BudgetOverride) Text(style Style) string {
+	group := style.paint(bold, Clean(o.Group))
 	if o.Until == nil {
 		return "The link to " + group + " has no override, and follows its budget\n"
 	}

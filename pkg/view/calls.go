@@ -35,26 +35,26 @@ type MissingMember struct {
 }
 
 // Add adds the calls in a response to the document.
-func (d *Calls) Add(r *adminv1.CallsResponse) {
-	if r.GetMissing() {
-		d.Missing = append(d.Missing, MissingMember{r.GetSite(), r.GetMessage()})
+func (d *Calls) Add(resp *adminv1.CallsResponse) {
+	if resp.GetMissing() {
+		d.Missing = append(d.Missing, MissingMember{resp.GetSite(), resp.GetMessage()})
 		return
 	}
 	d.Calls = append(d.Calls, Call{
-		Time:     timeOrNil(r.GetTime()),
-		Site:     r.GetSite(),
-		User:     r.GetUser(),
-		Identity: r.GetIdentity(),
-		Action:   r.GetAction(),
-		Subjects: r.GetSubjects(),
-		From:     r.GetFrom(),
-		Result:   r.GetResult(),
-		Message:  r.GetMessage(),
+		Time:     timeOrNil(resp.GetTime()),
+		Site:     resp.GetSite(),
+		User:     resp.GetUser(),
+		Identity: resp.GetIdentity(),
+		Action:   resp.GetAction(),
+		Subjects: resp.GetSubjects(),
+		From:     resp.GetFrom(),
+		Result:   resp.GetResult(),
+		Message:  resp.GetMessage(),
 	})
 }
 
 // Text lists the calls.
-func (d *Calls) Text(s Style) string {
+func (d *Calls) Text(style Style) string {
 	var out strings.Builder
 	if len(d.Calls) == 0 {
 		out.WriteString("No calls.\n")
@@ -67,7 +67,7 @@ func (d *Calls) Text(s Style) string {
 			}
 			rows = append(rows, []cell{plain(stamp(c.Time)), plain(c.User), plain(c.Action), plain(strings.Join(c.Subjects, ", ")), plain(c.From), plain(result)})
 		}
-		out.WriteString(table(s, []string{"TIME", "USER", "ACTION", "ABOUT", "FROM", "RESULT"}, rows))
+		out.WriteString(table(style, []string{"TIME", "USER", "ACTION", "ABOUT", "FROM", "RESULT"}, rows))
 	}
 	for _, m := range d.Missing {
 		out.WriteString("Not asked: " + m.Site + ": " + m.Reason + "\n")

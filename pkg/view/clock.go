@@ -17,8 +17,8 @@ type AcceptedClock struct {
 }
 
 // AcceptedClockOf converts a response.
-func AcceptedClockOf(r *adminv1.AcceptClockResponse) AcceptedClock {
-	return AcceptedClock{SchemaVersion: SchemaVersion, Site: r.GetSite(), Now: r.GetNow().AsTime(), Changed: r.GetChanged()}
+func AcceptedClockOf(resp *adminv1.AcceptClockResponse) AcceptedClock {
+	return AcceptedClock{SchemaVersion: SchemaVersion, Site: resp.GetSite(), Now: resp.GetNow().AsTime(), Changed: resp.GetChanged()}
 }
 
 // Text returns one line.

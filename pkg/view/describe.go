@@ -104,93 +104,93 @@ type RecordRelease struct {
 }
 
 // DescribeOf converts a response.
-func DescribeOf(r *adminv1.DescribeResponse) Describe {
-	d := Describe{
+func DescribeOf(resp *adminv1.DescribeResponse) Describe {
+	doc := Describe{
 		SchemaVersion: SchemaVersion,
-		Kind:          r.GetKind(),
-		Name:          r.GetName(),
-		AsOf:          timeOrNil(r.GetAsOf()),
-		Conflicts:     ConflictsOf(&adminv1.ConflictsResponse{Conflicts: r.GetConflicts()}).Conflicts,
+		Kind:          resp.GetKind(),
+		Name:          resp.GetName(),
+		AsOf:          timeOrNil(resp.GetAsOf()),
+		Conflicts:     ConflictsOf(&adminv1.ConflictsResponse{Conflicts: resp.GetConflicts()}).Conflicts,
 		Rollouts:      []RolloutSummary{},
 		Events:        []Event{},
-		Notes:         append([]string{}, r.GetNotes()...),
+		Notes:         append([]string{}, resp.GetNotes()...),
 	}
-	groups := func(list []*adminv1.TreeGroup) *[]Group {
+	groupsOf := func(list []*adminv1.TreeGroup) *[]Group {
 		all := TreeOf(&adminv1.TreeResponse{Groups: list}).Groups
 		return &all
 	}
-	if g := r.GetGroup(); g != nil {
-		d.Group = &(*groups([]*adminv1.TreeGroup{g}))[0]
-		d.sharedRegistries = sharedRegistriesOf(g)
+	if g := resp.GetGroup(); g != nil {
+		doc.Group = &(*groupsOf([]*adminv1.TreeGroup{g}))[0]
+		doc.sharedRegistries = sharedRegistriesOf(g)
 	}
-	switch r.GetKind() {
+	switch resp.GetKind() {
 	case "group":
-		d.Subscription = subscriptionsOf(r.GetDemand(), r.GetKeep(), r.GetKeepRule())
-		parents := append([]string{}, r.GetParents()...)
-		fallbacks := append([]string{}, r.GetFallbackParents()...)
-		d.Parents, d.FallbackParents, d.Children = &parents, &fallbacks, groups(r.GetChildren())
-		for _, v := range r.GetValues() {
-			d.Settings = append(d.Settings, groupSetting{v.GetKey(), v.GetValue(), v.GetOwn(), v.GetDocument()})
+		doc.Subscription = subscriptionsOf(resp.GetDemand(), resp.GetKeep(), resp.GetKeepRule())
+		parents := append([]string{}, resp.GetParents()...)
+		fallbacks := append([]string{}, resp.GetFallbackParents()...)
+		doc.Parents, doc.FallbackParents, doc.Children = &parents, &fallbacks, groupsOf(resp.GetChildren())
+		for _, v := range resp.GetValues() {
+			doc.Settings = append(doc.Settings, groupSetting{v.GetKey(), v.GetValue(), v.GetOwn(), v.GetDocument()})
 		}
 	case "site":
-		pending := PendingOf(r.GetPending()).Refs
-		d.Pending, d.PendingTotal = &pending, r.GetPending().GetRefsTotal()
+		pending := PendingOf(resp.GetPending()).Refs
+		doc.Pending, doc.PendingTotal = &pending, resp.GetPending().GetRefsTotal()
 	case "ref":
-		sites := SitesOf(r.GetSites())
-		d.Sites = &sites
-		if rec := r.GetRecord(); rec != nil {
-			d.Record = recordOf(rec)
-			d.Record.showAs(r.GetShown())
+		sites := SitesOf(resp.GetSites())
+		doc.Sites = &sites
+		if rec := resp.GetRecord(); rec != nil {
+			doc.Record = recordOf(rec)
+			doc.Record.useServedImage(resp.GetShown())
 		}
-		if p := r.GetPolicy(); p != nil {
-			d.Policy = &PoliciesOf([]*catalogv1.Policy{p}).Policies[0]
+		if p := resp.GetPolicy(); p != nil {
+			doc.Policy = &PoliciesOf([]*catalogv1.Policy{p}).Policies[0]
 		}
 	}
-	for _, x := range r.GetRollouts() {
-		d.Rollouts = append(d.Rollouts, summaryOf(x))
+	for _, x := range resp.GetRollouts() {
+		doc.Rollouts = append(doc.Rollouts, summaryOf(x))
 	}
-	for _, e := range r.GetEvents() {
-		d.Events = append(d.Events, EventOf(e))
+	for _, e := range resp.GetEvents() {
+		doc.Events = append(doc.Events, EventOf(e))
 	}
-	if len(r.GetServers()) > 0 {
-		d.Servers = MembersOf(&adminv1.MembersResponse{Members: r.GetServers()}).Members
+	if len(resp.GetServers()) > 0 {
+		doc.Servers = MembersOf(&adminv1.MembersResponse{Members: resp.GetServers()}).Members
 	}
-	d.Transfers = TopOf(&adminv1.TopResponse{Transfers: r.GetTransfers()}).Transfers
-	d.Headquarters = r.GetHeadquarters()
-	d.Incarnation = r.GetIncarnation()
-	d.ImageBytes = r.GetImageBytes()
-	d.Platforms = r.GetPlatforms()
-	return d
+	doc.Transfers = TopOf(&adminv1.TopResponse{Transfers: resp.GetTransfers()}).Transfers
+	doc.Headquarters = resp.GetHeadquarters()
+	doc.Incarnation = resp.GetIncarnation()
+	doc.ImageBytes = resp.GetImageBytes()
+	doc.Platforms = resp.GetPlatforms()
+	return doc
 }
 
 func subscriptionsOf(demand *catalogv1.Scope, keep uint32, rule *catalogv1.KeepRule) *Subscriptions {
-	s := &Subscriptions{
+	doc := &Subscriptions{
 		Everything:  demand == nil,
 		AnyOf:       []Subscription{},
 		Keep:        keep,
 		KeepsImages: keep > 0 && rule != nil,
 	}
 	if f := rule.GetTags(); f != nil {
-		s.Tags = []TagRule{{Include: f.GetInclude(), Exclude: f.GetExclude()}}
+		doc.Tags = []TagRule{{Include: f.GetInclude(), Exclude: f.GetExclude()}}
 		for _, r := range f.GetRules() {
-			s.Tags = append(s.Tags, TagRule{r.GetRepositories(), r.GetInclude(), r.GetExclude()})
+			doc.Tags = append(doc.Tags, TagRule{r.GetRepositories(), r.GetInclude(), r.GetExclude()})
 		}
 	}
 	for _, x := range demand.GetAnyOf() {
-		s.AnyOf = append(s.AnyOf, Subscription{
+		doc.AnyOf = append(doc.AnyOf, Subscription{
 			Repositories: append([]string{}, x.GetRepositories()...),
 			Exclude:      append([]string{}, x.GetExclude()...),
 			Keep:         x.GetKeep(),
 		})
-		s.Everything = s.Everything || slices.Contains(x.GetRepositories(), "**") && len(x.GetExclude()) == 0 && x.GetKeep() == 0
+		doc.Everything = doc.Everything || slices.Contains(x.GetRepositories(), "**") && len(x.GetExclude()) == 0 && x.GetKeep() == 0
 	}
-	return s
+	return doc
 }
 
-// showAs sets the image to the one that the group of the agent shows.
-func (d *RecordDetails) showAs(projected *catalogv1.Record) {
-	digest := catalog.TagDigest(projected)
-	if projected == nil || d.Deleted || digest == d.Digest {
+// useServedImage sets the image to the one that the group of the agent shows.
+func (d *RecordDetails) useServedImage(served *catalogv1.Record) {
+	digest := catalog.TagDigest(served)
+	if served == nil || d.Deleted || digest == d.Digest {
 		return
 	}
 	base := d.Digest
@@ -199,17 +199,17 @@ func (d *RecordDetails) showAs(projected *catalogv1.Record) {
 	if digest == "" {
 		return
 	}
-	d.MediaType = projected.GetTarget().GetMediaType()
-	d.Size = projected.GetTarget().GetSize()
-	d.Referrers = uint32(len(projected.GetReferrers()))
+	d.MediaType = served.GetTarget().GetMediaType()
+	d.Size = served.GetTarget().GetSize()
+	d.Referrers = uint32(len(served.GetReferrers()))
 	d.ReferrerDigests = []string{}
-	for _, x := range projected.GetReferrers() {
+	for _, x := range served.GetReferrers() {
 		d.ReferrerDigests = append(d.ReferrerDigests, x.GetDigest())
 	}
 }
 
 func recordOf(rec *catalogv1.Record) *RecordDetails {
-	d := &RecordDetails{
+	details := &RecordDetails{
 		Image: Image{
 			Ref:         rec.GetRepository() + ":" + rec.GetTag(),
 			Digest:      rec.GetTarget().GetDigest(),
@@ -228,18 +228,18 @@ func recordOf(rec *catalogv1.Record) *RecordDetails {
 		ReferrerDigests: []string{},
 		Releases:        []RecordRelease{},
 	}
-	if rec.GetDeleted() && !d.Deleted {
-		d.Digest = ""
+	if rec.GetDeleted() && !details.Deleted {
+		details.Digest = ""
 	}
 	for _, x := range rec.GetReferrers() {
-		d.ReferrerDigests = append(d.ReferrerDigests, x.GetDigest())
+		details.ReferrerDigests = append(details.ReferrerDigests, x.GetDigest())
 	}
 	for _, x := range rec.GetReleases() {
-		d.Releases = append(d.Releases, RecordRelease{
+		details.Releases = append(details.Releases, RecordRelease{
 			Digest:  x.GetTarget().GetDigest(),
 			Groups:  append([]string{}, x.GetGroups()...),
 			Rollout: x.GetRollout(),
 		})
 	}
-	return d
+	return details
 }

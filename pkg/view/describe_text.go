@@ -16,124 +16,124 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// described writes lines with a name and a value, and sections with a heading.
-type described struct {
+// detailsWriter writes lines with a name and a value, and sections with a heading.
+type detailsWriter struct {
 	strings.Builder
-	s Style
+	style Style
 }
 
-// line writes a name and a value. It omits unknown values.
-func (b *described) line(name, value string) {
+// writeLine writes a name and a value. It omits unknown values.
+func (w *detailsWriter) writeLine(name, value string) {
 	if value != "" {
-		fmt.Fprintf(b, "%s  %s\n", pad(name+":", 18), Clean(value))
+		fmt.Fprintf(w, "%s  %s\n", pad(name+":", 18), Clean(value))
 	}
 }
 
-// list writes one value per line, with the name in front of the first.
-func (b *described) list(name string, values []string) {
+// writeList writes one value per line, with the name in front of the first.
+func (w *detailsWriter) writeList(name string, values []string) {
 	for _, v := range values {
-		fmt.Fprintf(b, "%s  %s\n", pad(name, 18), Clean(v))
+		fmt.Fprintf(w, "%s  %s\n", pad(name, 18), Clean(v))
 		name = ""
 	}
 }
 
-func (b *described) part(title, text string) {
+func (w *detailsWriter) writeSection(title, text string) {
 	if text != "" {
-		fmt.Fprintf(b, "\n%s\n%s", b.s.paint(bold, title), text)
+		fmt.Fprintf(w, "\n%s\n%s", w.style.paint(bold, title), text)
 	}
 }
 
 var kindTitles = map[string]string{"group": "Group", "site": "Site", "ref": "Ref"}
 
 // Text returns one line for each fact, then tables, then the latest events.
-func (d Describe) Text(s Style) string {
-	b := &described{s: s}
-	fmt.Fprintf(b, "%s %s%s\n\n", s.paint(bold, cmp.Or(kindTitles[d.Kind], Clean(d.Kind))), s.paint(bold, Clean(d.Name)), asOf(d.AsOf))
+func (d Describe) Text(style Style) string {
+	out := &detailsWriter{style: style}
+	fmt.Fprintf(out, "%s %s%s\n\n", style.paint(bold, cmp.Or(kindTitles[d.Kind], Clean(d.Kind))), style.paint(bold, Clean(d.Name)), asOf(d.AsOf))
 	switch {
 	case d.Record != nil:
-		d.writeRef(b)
+		d.writeRef(out)
 	case d.Kind == "site" && d.Group != nil:
-		d.writeSite(b)
+		d.writeSite(out)
 	case d.Group != nil:
-		d.writeGroup(b)
+		d.writeGroup(out)
 	}
 	if len(d.Conflicts) > 0 {
-		b.part("Conflicts", Conflicts{Conflicts: d.Conflicts}.Text(s))
+		out.writeSection("Conflicts", Conflicts{Conflicts: d.Conflicts}.Text(style))
 	}
 	if len(d.Rollouts) > 0 {
-		b.part("Rollouts", Rollouts{AsOf: d.AsOf, Rollouts: d.Rollouts}.Text(s))
+		out.writeSection("Rollouts", Rollouts{AsOf: d.AsOf, Rollouts: d.Rollouts}.Text(style))
 	}
 	var events strings.Builder
 	for _, e := range d.Events {
-		events.WriteString(e.Text(s))
+		events.WriteString(e.Text(style))
 	}
-	b.part("Events", cmp.Or(events.String(), "No recent events.\n"))
+	out.writeSection("Events", cmp.Or(events.String(), "No recent events.\n"))
 	for _, n := range d.Notes {
-		b.WriteString("\n" + Clean(n) + "\n")
+		out.WriteString("\n" + Clean(n) + "\n")
 	}
-	return b.String()
+	return out.String()
 }
 
 // writeState writes what groups and sites have in common.
-func (b *described) writeState(state, reason string, revision, lag uint64, seconds float64) {
-	fmt.Fprintf(b, "%s  %s\n", pad("State:", 18), b.s.paint(stateColor(state), Clean(cmp.Or(state, "unknown"))))
-	b.line("Reason", reason)
+func (w *detailsWriter) writeState(state, reason string, revision, lag uint64, lagSeconds float64) {
+	fmt.Fprintf(w, "%s  %s\n", pad("State:", 18), w.style.paint(stateColor(state), Clean(cmp.Or(state, "unknown"))))
+	w.writeLine("Reason", reason)
 	if !unheard(state, revision) {
-		b.line("Revision", count(revision))
+		w.writeLine("Revision", count(revision))
 	}
-	if lag > 0 || seconds >= 1 {
-		b.line("Lag", lagText(lag, seconds))
+	if lag > 0 || lagSeconds >= 1 {
+		w.writeLine("Lag", lagText(lag, lagSeconds))
 	}
 }
 
-func (d Describe) writeGroup(b *described) {
-	g := d.Group
-	b.line("Display name", g.DisplayName)
-	b.writeState(g.State, g.Reason, g.Revision, g.Lag, g.LagSeconds)
-	if g.Worst != "" && g.Worst != g.State && g.WorstAt != g.Group {
-		b.line("Worst below", g.Worst+" at "+g.WorstAt)
+func (d Describe) writeGroup(out *detailsWriter) {
+	group := d.Group
+	out.writeLine("Display name", group.DisplayName)
+	out.writeState(group.State, group.Reason, group.Revision, group.Lag, group.LagSeconds)
+	if group.Worst != "" && group.Worst != group.State && group.WorstAt != group.Group {
+		out.writeLine("Worst below", group.Worst+" at "+group.WorstAt)
 	}
-	b.line("Root", cmp.Or(g.Root, "unknown"))
-	b.line("Term", nonzero(g.Term))
-	b.line("Carrier", g.Carrier)
+	out.writeLine("Root", cmp.Or(group.Root, "unknown"))
+	out.writeLine("Term", nonzero(group.Term))
+	out.writeLine("Carrier", group.Carrier)
 	for _, members := range d.sharedRegistries {
-		b.line("Shared registry", members)
+		out.writeLine("Shared registry", members)
 	}
 	switch {
-	case g.Parent != "":
+	case group.Parent != "":
 		attached := "Attached to"
-		if g.State != "" && states.Site(g.State).Silent() && !g.Answers {
+		if group.State != "" && states.Site(group.State).Silent() && !group.Answers {
 			attached = "Was attached to"
 		}
-		b.line(attached, g.Parent)
-	case g.DetachedSince != nil:
-		b.line("Attached to", "no parent since "+stamp(g.DetachedSince))
+		out.writeLine(attached, group.Parent)
+	case group.DetachedSince != nil:
+		out.writeLine("Attached to", "no parent since "+stamp(group.DetachedSince))
 	}
 	if d.Parents != nil {
-		b.list("Parents:", *d.Parents)
-		b.list("Fallback parents:", *d.FallbackParents)
+		out.writeList("Parents:", *d.Parents)
+		out.writeList("Fallback parents:", *d.FallbackParents)
 	}
-	b.line("Last contact", ago(d.AsOf, g.LastContact))
+	out.writeLine("Last contact", ago(d.AsOf, group.LastContact))
 	if sub := d.Subscription; sub != nil {
-		b.list("Subscription:", sub.lines())
+		out.writeList("Subscription:", sub.repositoryLines())
 		if lines := sub.tagLines(); len(lines) > 0 {
-			b.list("Tags:", lines)
+			out.writeList("Tags:", lines)
 		}
 		unit := "tag"
 		if sub.KeepsImages {
 			unit = "image"
 		}
-		b.line("Keeps", keepText(sub.Keep, unit))
+		out.writeLine("Keeps", keepText(sub.Keep, unit))
 	}
 	var labels []string
-	for _, k := range slices.Sorted(maps.Keys(g.Labels)) {
-		labels = append(labels, k+"="+g.Labels[k])
+	for _, k := range slices.Sorted(maps.Keys(group.Labels)) {
+		labels = append(labels, k+"="+group.Labels[k])
 	}
-	b.line("Labels", strings.Join(labels, ", "))
-	if f := g.Freeze; f != nil {
-		b.line("Frozen", fmt.Sprintf("until %s by %s: %s", stamp(f.Until), f.By, f.Reason))
+	out.writeLine("Labels", strings.Join(labels, ", "))
+	if f := group.Freeze; f != nil {
+		out.writeLine("Frozen", fmt.Sprintf("until %s by %s: %s", stamp(f.Until), f.By, f.Reason))
 	}
-	d.writeSettings(b)
+	d.writeSettings(out)
 	if len(d.Servers) > 0 {
 		votes := 0
 		rows := make([][]cell, 0, len(d.Servers))
@@ -144,16 +144,16 @@ func (d Describe) writeGroup(b *described) {
 			rows = append(rows, []cell{plain(m.Site), plain(cmp.Or(m.Role, "unknown")),
 				plain(voteText(m.Voter)), plain(m.RaftAddress), plain(m.FabricAddress), plain(m.ID)})
 		}
-		b.part(fmt.Sprintf("Voters (majority: %d of %d)", votes/2+1, votes), table(b.s, []string{"SITE", "ROLE", "VOTE", "RAFT", "FABRIC", "ID"}, rows))
+		out.writeSection(fmt.Sprintf("Voters (majority: %d of %d)", votes/2+1, votes), table(out.style, []string{"SITE", "ROLE", "VOTE", "RAFT", "FABRIC", "ID"}, rows))
 	}
-	b.part("Members", Picture{Tree: Tree{AsOf: d.AsOf, Groups: []Group{*g}}, Wide: true}.table(b.s))
-	d.writeTransfers(b)
+	out.writeSection("Members", Picture{Tree: Tree{AsOf: d.AsOf, Groups: []Group{*group}}, Wide: true}.table(out.style))
+	d.writeTransfers(out)
 	if d.Children != nil && len(*d.Children) > 0 {
-		b.part("Attached groups", Picture{Tree: Tree{AsOf: d.AsOf, Groups: *d.Children}}.table(b.s))
+		out.writeSection("Attached groups", Picture{Tree: Tree{AsOf: d.AsOf, Groups: *d.Children}}.table(out.style))
 	}
 }
 
-func (d Describe) writeSettings(b *described) {
+func (d Describe) writeSettings(out *detailsWriter) {
 	var rows [][]cell
 	for _, s := range d.Settings {
 		from := "default"
@@ -168,7 +168,7 @@ func (d Describe) writeSettings(b *described) {
 		rows = append(rows, []cell{plain(s.Key), plain(s.Value), plain(from)})
 	}
 	if rows != nil {
-		b.part("Settings", table(b.s, []string{"KEY", "VALUE", "FROM"}, rows))
+		out.writeSection("Settings", table(out.style, []string{"KEY", "VALUE", "FROM"}, rows))
 	}
 }
 
@@ -194,13 +194,13 @@ func voteText(voter bool) string {
 	return "no"
 }
 
-func (d Describe) writeTransfers(b *described) {
+func (d Describe) writeTransfers(out *detailsWriter) {
 	if len(d.Transfers) > 0 {
-		b.part("Transfers", Top{AsOf: d.AsOf, Transfers: d.Transfers}.Text(b.s))
+		out.writeSection("Transfers", Top{AsOf: d.AsOf, Transfers: d.Transfers}.Text(out.style))
 	}
 }
 
-func (s Subscriptions) lines() (out []string) {
+func (s Subscriptions) repositoryLines() (out []string) {
 	if s.Everything {
 		return []string{"everything"}
 	}
@@ -241,74 +241,74 @@ func keepText(n uint32, unit string) string {
 	return "the newest " + Plural(int(n), unit) + " of each repository"
 }
 
-func (d Describe) writeSite(b *described) {
-	g := d.Group
-	b.line("Group", g.Group)
-	var m Member
-	if len(g.Members) > 0 {
-		m = g.Members[0]
+func (d Describe) writeSite(out *detailsWriter) {
+	group := d.Group
+	out.writeLine("Group", group.Group)
+	var member Member
+	if len(group.Members) > 0 {
+		member = group.Members[0]
 	}
 	role := "member"
 	switch {
-	case g.Root == d.Name && g.Carrier == d.Name:
+	case group.Root == d.Name && group.Carrier == d.Name:
 		role = "root and carrier"
-	case g.Root == d.Name:
+	case group.Root == d.Name:
 		role = "root"
-	case g.Carrier == d.Name:
+	case group.Carrier == d.Name:
 		role = "carrier"
-	case m.RegistryType == "none":
+	case member.RegistryType == "none":
 		role = "witness"
 	}
-	b.line("Role", role)
-	b.writeState(m.State, strings.Join(m.remarks(d.AsOf), "; "), m.Revision, m.Lag, m.LagSeconds)
-	fixes := nonEmpty(m.Mend)
-	for _, p := range problem.OfSite(m.facts(), g.Group, d.AsOf) {
+	out.writeLine("Role", role)
+	out.writeState(member.State, strings.Join(member.remarks(d.AsOf), "; "), member.Revision, member.Lag, member.LagSeconds)
+	fixes := nonEmpty(member.Mend)
+	for _, p := range problem.OfSite(member.facts(), group.Group, d.AsOf) {
 		if fix := p.Fix.GetText(); fix != "" && !slices.Contains(fixes, fix) {
 			fixes = append(fixes, fix)
 		}
 	}
-	b.list("Fix:", fixes)
-	registry := m.Registry
-	if m.RegistryType != "" {
-		registry = strings.TrimSpace(registry + " (" + m.RegistryType + ")")
+	out.writeList("Fix:", fixes)
+	registry := member.Registry
+	if member.RegistryType != "" {
+		registry = strings.TrimSpace(registry + " (" + member.RegistryType + ")")
 	}
-	b.line("Registry", registry)
-	b.line("Shared with", m.SharesRegistryWith)
-	b.line("Platforms", m.Platforms)
+	out.writeLine("Registry", registry)
+	out.writeLine("Shared with", member.SharesRegistryWith)
+	out.writeLine("Platforms", member.Platforms)
 	for _, x := range d.Servers {
-		b.line("Vote", voteText(x.Voter))
-		b.line("Raft", x.RaftAddress)
+		out.writeLine("Vote", voteText(x.Voter))
+		out.writeLine("Raft", x.RaftAddress)
 	}
-	b.line("Incarnation", d.Incarnation)
-	b.line("Version", m.Version)
-	b.line("Last contact", ago(d.AsOf, m.LastContact))
-	if m.Stale && m.LastContact != nil {
-		b.line("Known from", "its last report, at "+stamp(m.LastContact))
+	out.writeLine("Incarnation", d.Incarnation)
+	out.writeLine("Version", member.Version)
+	out.writeLine("Last contact", ago(d.AsOf, member.LastContact))
+	if member.Stale && member.LastContact != nil {
+		out.writeLine("Known from", "its last report, at "+stamp(member.LastContact))
 	}
-	b.line("Certificate", untilText(d.AsOf, m.CertificateExpires))
-	b.line("Agent disk", disksText(m))
+	out.writeLine("Certificate", untilText(d.AsOf, member.CertificateExpires))
+	out.writeLine("Agent disk", disksText(member))
 	switch {
-	case m.Stale && m.BytesLeft > 0:
-		b.line("Bytes left", "unknown; "+Bytes(m.BytesLeft)+" in its last report")
-	case m.BytesLeft > 0:
-		left := append([]string{Bytes(m.BytesLeft)}, nonEmpty(rate(m.Rate))...)
-		left = append(left, nonEmpty(etaText(m.EtaSeconds))...)
-		b.line("Bytes left", strings.TrimSpace(strings.Join(left, ", ")))
+	case member.Stale && member.BytesLeft > 0:
+		out.writeLine("Bytes left", "unknown; "+Bytes(member.BytesLeft)+" in its last report")
+	case member.BytesLeft > 0:
+		left := append([]string{Bytes(member.BytesLeft)}, nonEmpty(rate(member.Rate))...)
+		left = append(left, nonEmpty(etaText(member.EtaSeconds))...)
+		out.writeLine("Bytes left", strings.TrimSpace(strings.Join(left, ", ")))
 	}
-	d.writeTransfers(b)
+	d.writeTransfers(out)
 	if d.Pending != nil {
-		d.writePending(b, m)
+		d.writePending(out, member)
 	}
 }
 
-func (d Describe) writePending(b *described, m Member) {
-	more := d.PendingTotal - min(uint64(len(*d.Pending)), d.PendingTotal)
+func (d Describe) writePending(out *detailsWriter, member Member) {
+	unlisted := d.PendingTotal - min(uint64(len(*d.Pending)), d.PendingTotal)
 	if len(*d.Pending) == 0 {
-		text := m.nothingPending()
-		if more > 0 {
-			text = Plural(int(more), "ref") + ", not listed here."
+		text := member.nothingPendingText()
+		if unlisted > 0 {
+			text = Plural(int(unlisted), "ref") + ", not listed here."
 		}
-		b.part("Pending", text+"\n")
+		out.writeSection("Pending", text+"\n")
 		return
 	}
 	rows := make([][]cell, 0, len(*d.Pending))
@@ -321,36 +321,36 @@ func (d Describe) writePending(b *described, m Member) {
 			number(bytesText(p.BytesLeft)), plain(ago(d.AsOf, p.Since)), plain(reason)})
 	}
 	title := "Pending"
-	if m.Stale {
+	if member.Stale {
 		title = "Pending then"
 	}
-	b.part(fmt.Sprintf("%s, %d of %s", title, len(rows), Plural(int(d.PendingTotal), "ref")),
-		table(b.s, []string{"REF", "STATE", "WANT", "BYTES LEFT", "SINCE", "REASON"}, rows))
-	if more > 0 {
-		fmt.Fprintf(b, "and %d more\n", more)
+	out.writeSection(fmt.Sprintf("%s, %d of %s", title, len(rows), Plural(int(d.PendingTotal), "ref")),
+		table(out.style, []string{"REF", "STATE", "WANT", "BYTES LEFT", "SINCE", "REASON"}, rows))
+	if unlisted > 0 {
+		fmt.Fprintf(out, "and %d more\n", unlisted)
 	}
-	if m.Lag > 0 {
-		b.WriteString("\n" + m.unreceived() + "\n")
+	if member.Lag > 0 {
+		out.WriteString("\n" + member.unreceivedText() + "\n")
 	}
-	b.WriteString("\nTo see why a ref is pending, run: fanoutctl why REF " + Clean(d.Name) + "\n")
+	out.WriteString("\nTo see why a ref is pending, run: fanoutctl why REF " + Clean(d.Name) + "\n")
 }
 
-// nothingPending explains an empty list of pending refs.
-func (m Member) nothingPending() string {
+// nothingPendingText explains an empty list of pending refs.
+func (m Member) nothingPendingText() string {
 	silent := states.Site(m.State).Silent()
 	switch {
 	case unheard(m.State, m.Revision):
 		return "Unknown: the site has not reported yet."
 	case m.Lag > 0:
-		return "None up to the revision above. " + m.unreceived()
+		return "None up to the revision above. " + m.unreceivedText()
 	case silent:
 		return "Unknown: the site is not reporting. In its last report, nothing was pending up to the revision above."
 	}
 	return "None: the site is up to date."
 }
 
-// unreceived explains what is missing in the list of a site that is behind.
-func (m Member) unreceived() string {
+// unreceivedText explains what is missing in the list of a site that is behind.
+func (m Member) unreceivedText() string {
 	return "The site has not received " + Plural(int(min(m.Lag, math.MaxInt32)), "newer revision") + " of the catalog yet; their changes are not in this list."
 }
 
@@ -367,32 +367,32 @@ func (x RecordRelease) text() string {
 	return cmp.Or(x.Digest, "no tag") + " " + at + by
 }
 
-func (d Describe) writeRef(b *described) {
-	r := d.Record
-	digest := r.Digest
+func (d Describe) writeRef(out *detailsWriter) {
+	rec := d.Record
+	digest := rec.Digest
 	switch {
-	case r.Deleted:
+	case rec.Deleted:
 		digest = "deleted; previously " + cmp.Or(digest, "no image")
 	case digest == "":
 		digest = "none, except for the releases below"
 	}
-	b.line("Digest", digest)
-	if r.Base != nil {
-		b.line("Elsewhere", cmp.Or(*r.Base, "none")+", except for the releases below")
+	out.writeLine("Digest", digest)
+	if rec.Base != nil {
+		out.writeLine("Elsewhere", cmp.Or(*rec.Base, "none")+", except for the releases below")
 	}
-	b.line("Media type", r.MediaType)
-	b.line("Manifest", bytesText(r.Size))
+	out.writeLine("Media type", rec.MediaType)
+	out.writeLine("Manifest", bytesText(rec.Size))
 	if d.ImageBytes > 0 {
-		b.line("Image", Bytes(d.ImageBytes)+", counting each blob once")
+		out.writeLine("Image", Bytes(d.ImageBytes)+", counting each blob once")
 	}
-	b.line("Platforms", strings.Join(d.Platforms, ", "))
-	b.line("Revision", count(r.Revision))
-	published := strings.TrimSpace(stamp(r.PublishedAt) + " by " + cmp.Or(r.PublishedBy, "an unknown user"))
-	if r.Origin != "" || catalog.RolloutOfPublisher(r.PublishedBy) == "" { // a rollout publishes at no site
-		published += " at " + cmp.Or(r.Origin, "an unknown site")
+	out.writeLine("Platforms", strings.Join(d.Platforms, ", "))
+	out.writeLine("Revision", count(rec.Revision))
+	published := strings.TrimSpace(stamp(rec.PublishedAt) + " by " + cmp.Or(rec.PublishedBy, "an unknown user"))
+	if rec.Origin != "" || catalog.RolloutOfPublisher(rec.PublishedBy) == "" { // a rollout publishes at no site
+		published += " at " + cmp.Or(rec.Origin, "an unknown site")
 	}
-	b.line("Published", published)
-	b.line("Pushed", stamp(r.PushedAt))
+	out.writeLine("Published", published)
+	out.writeLine("Pushed", stamp(rec.PushedAt))
 	policy := "none; a push is delivered to every site (cascade)"
 	if !d.Headquarters {
 		policy = "known at headquarters only"
@@ -400,13 +400,13 @@ func (d Describe) writeRef(b *described) {
 	if p := d.Policy; p != nil {
 		policy = p.Name + ": " + p.Delivery
 	}
-	b.line("Policy", policy)
-	b.list("Referrers:", r.ReferrerDigests)
-	b.list("Previous digests:", r.History)
-	for _, x := range r.Releases {
-		b.line("Released", x.text())
+	out.writeLine("Policy", policy)
+	out.writeList("Referrers:", rec.ReferrerDigests)
+	out.writeList("Previous digests:", rec.History)
+	for _, x := range rec.Releases {
+		out.writeLine("Released", x.text())
 	}
 	if d.Sites != nil {
-		b.part("Sites, "+SitesSummary(*d.Sites), SitesText(b.s, *d.Sites, d.AsOf))
+		out.writeSection("Sites, "+SitesSummary(*d.Sites), SitesText(out.style, *d.Sites, d.AsOf))
 	}
 }

@@ -38,8 +38,8 @@ type Check struct {
 }
 
 // Add adds the checks of a site.
-func (d *Doctor) Add(r *adminv1.DoctorResponse) {
-	s := CheckedSite{Site: r.GetSite(), Group: r.GetGroup(), Checks: checksOf(r.GetChecks())}
+func (d *Doctor) Add(resp *adminv1.DoctorResponse) {
+	s := CheckedSite{Site: resp.GetSite(), Group: resp.GetGroup(), Checks: checksOf(resp.GetChecks())}
 	d.Sites = append(d.Sites, s)
 	slices.SortStableFunc(d.Sites, func(a, b CheckedSite) int {
 		return cmp.Or(strings.Compare(a.Group, b.Group), strings.Compare(a.Site, b.Site))
@@ -103,7 +103,7 @@ func (c Check) concern() concern {
 }
 
 // Text returns one line for each check, or with Style.Fold only a count. It ends with what needs attention.
-func (d *Doctor) Text(s Style) string {
+func (d *Doctor) Text(style Style) string {
 	var checks []siteCheck
 	var rows [][]cell
 	for _, x := range d.Sites {
@@ -116,12 +116,12 @@ func (d *Doctor) Text(s Style) string {
 		return "Nothing was checked.\n"
 	}
 	notOK, passed := triage(checks, siteCheck.concern)
-	ending := findingsText(s, findingsOf(notOK))
-	if !s.Fold {
-		return table(s, []string{"SITE", "CHECK", "STATE", "DETAIL"}, rows) + "\n" + ending
+	advice := findingsText(style, findingsOf(notOK))
+	if !style.Fold {
+		return table(style, []string{"SITE", "CHECK", "STATE", "DETAIL"}, rows) + "\n" + advice
 	}
-	count := cmp.Or(foldedText("check", slices.Repeat([]string{CheckOK}, len(passed)), false), "no check is ok.\n")
-	return "Checked " + Plural(len(d.Sites), "site") + ": " + count + "\n" + ending
+	passedText := cmp.Or(foldedText("check", slices.Repeat([]string{CheckOK}, len(passed)), false), "no check is ok.\n")
+	return "Checked " + Plural(len(d.Sites), "site") + ": " + passedText + "\n" + advice
 }
 
 // finding is a check that is not ok, with all sites at which it has the same result.
@@ -138,13 +138,13 @@ func findingsOf(checks []siteCheck) (findings []finding) {
 			findings[i].sites = append(findings[i].sites, c.site)
 			continue
 		}
-		at := len(findings)
+		insertAt := len(findings)
 		for i, f := range findings {
 			if f.sharesFix(c.Check) {
-				at = i + 1
+				insertAt = i + 1
 			}
 		}
-		findings = slices.Insert(findings, at, finding{c.Check, []string{c.site}})
+		findings = slices.Insert(findings, insertAt, finding{c.Check, []string{c.site}})
 	}
 	return findings
 }
@@ -163,7 +163,7 @@ func (f finding) label() string {
 }
 
 // findingsText says what is wrong and how to fix it. Several findings with the same fix form one paragraph.
-func findingsText(s Style, findings []finding) string {
+func findingsText(style Style, findings []finding) string {
 	if len(findings) == 0 {
 		return "Nothing needs attention.\n"
 	}
@@ -171,7 +171,7 @@ func findingsText(s Style, findings []finding) string {
 	text := ""
 	for i, f := range findings {
 		what := " at " + strings.Join(f.sites, ", ") + " (" + f.Name + "): " + f.Detail
-		text += s.paint(checkColor(f.State), f.label()) + Clean(what) + "\n"
+		text += style.paint(checkColor(f.State), f.label()) + Clean(what) + "\n"
 		if i+1 < len(findings) && f.sharesFix(findings[i+1].Check) {
 			continue
 		}
@@ -181,5 +181,5 @@ func findingsText(s Style, findings []finding) string {
 		paragraphs = append(paragraphs, text)
 		text = ""
 	}
-	return s.paint(bold, "What to do") + "\n" + strings.Join(paragraphs, "\n")
+	return style.paint(bold, "What to do") + "\n" + strings.Join(paragraphs, "\n")
 }

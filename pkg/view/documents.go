@@ -207,41 +207,41 @@ type Context struct {
 }
 
 // PublishOf converts a response. sites can be nil.
-func PublishOf(r *adminv1.PublishResponse, sites *[]Site) Publish {
+func PublishOf(resp *adminv1.PublishResponse, sites *[]Site) Publish {
 	return Publish{
 		SchemaVersion: SchemaVersion,
-		Ref:           r.GetRef(),
-		Digest:        r.GetDigest(),
-		Revision:      r.GetRevision(),
-		Copies:        r.GetCopies(),
-		Message:       r.GetMessage(),
+		Ref:           resp.GetRef(),
+		Digest:        resp.GetDigest(),
+		Revision:      resp.GetRevision(),
+		Copies:        resp.GetCopies(),
+		Message:       resp.GetMessage(),
 		Sites:         sites,
-		PinnedUntil:   timeOrNil(r.GetPinnedUntil()),
+		PinnedUntil:   timeOrNil(resp.GetPinnedUntil()),
 	}
 }
 
 // ImageOf converts one record.
-func ImageOf(r *adminv1.ImagesResponse) Image {
+func ImageOf(resp *adminv1.ImagesResponse) Image {
 	image := Image{
-		Ref:         r.GetRef(),
-		Digest:      r.GetDigest(),
-		Held:        r.GetHeld(),
-		MediaType:   r.GetMediaType(),
-		Size:        r.GetSize(),
-		Revision:    r.GetRevision(),
-		PublishedAt: timeOrNil(r.GetPublishedAt()),
-		PublishedBy: r.GetPublishedBy(),
-		Origin:      r.GetOrigin(),
-		Referrers:   r.GetReferrers(),
-		Deleted:     r.GetDeleted(),
-		Expired:     r.GetExpired(),
-		Sites:       r.GetSites(),
-		PinnedUntil: timeOrNil(r.GetPinnedUntil()),
-		Version:     r.GetVersion(),
-		HeldVersion: r.GetHeldVersion(),
+		Ref:         resp.GetRef(),
+		Digest:      resp.GetDigest(),
+		Held:        resp.GetHeld(),
+		MediaType:   resp.GetMediaType(),
+		Size:        resp.GetSize(),
+		Revision:    resp.GetRevision(),
+		PublishedAt: timeOrNil(resp.GetPublishedAt()),
+		PublishedBy: resp.GetPublishedBy(),
+		Origin:      resp.GetOrigin(),
+		Referrers:   resp.GetReferrers(),
+		Deleted:     resp.GetDeleted(),
+		Expired:     resp.GetExpired(),
+		Sites:       resp.GetSites(),
+		PinnedUntil: timeOrNil(resp.GetPinnedUntil()),
+		Version:     resp.GetVersion(),
+		HeldVersion: resp.GetHeldVersion(),
 	}
-	if r.GetSites() > 0 {
-		image.Delivered = &r.Delivered
+	if resp.GetSites() > 0 {
+		image.Delivered = &resp.Delivered
 	}
 	return image
 }
@@ -260,26 +260,26 @@ func (d *Images) Sort() {
 }
 
 // EventOf converts an event.
-func EventOf(r *adminv1.EventsResponse) Event {
+func EventOf(resp *adminv1.EventsResponse) Event {
 	return Event{
 		SchemaVersion: SchemaVersion,
-		Time:          timeOrNil(r.GetTime()),
-		Type:          r.GetType(),
-		Reason:        r.GetReason(),
-		Site:          r.GetSite(),
-		Ref:           r.GetRef(),
-		Message:       r.GetMessage(),
-		Count:         r.GetCount(),
-		First:         timeOrNil(r.GetFirst()),
-		Error:         r.GetError(),
-		Sentences:     Sentences{Message: sentenceOf(r.GetMessage(), r.GetMessageSentence())},
+		Time:          timeOrNil(resp.GetTime()),
+		Type:          resp.GetType(),
+		Reason:        resp.GetReason(),
+		Site:          resp.GetSite(),
+		Ref:           resp.GetRef(),
+		Message:       resp.GetMessage(),
+		Count:         resp.GetCount(),
+		First:         timeOrNil(resp.GetFirst()),
+		Error:         resp.GetError(),
+		Sentences:     Sentences{Message: sentenceOf(resp.GetMessage(), resp.GetMessageSentence())},
 	}
 }
 
 // MembersOf converts a response.
-func MembersOf(r *adminv1.MembersResponse) Members {
-	doc := Members{SchemaVersion: SchemaVersion, Group: r.GetGroup(), FeatureLevel: r.GetLevel(), Members: []MemberInfo{}}
-	for _, m := range r.GetMembers() {
+func MembersOf(resp *adminv1.MembersResponse) Members {
+	doc := Members{SchemaVersion: SchemaVersion, Group: resp.GetGroup(), FeatureLevel: resp.GetLevel(), Members: []MemberInfo{}}
+	for _, m := range resp.GetMembers() {
 		doc.Members = append(doc.Members, MemberInfoOf(m))
 	}
 	slices.SortStableFunc(doc.Members, func(a, b MemberInfo) int { return strings.Compare(a.Site, b.Site) })
@@ -287,24 +287,24 @@ func MembersOf(r *adminv1.MembersResponse) Members {
 }
 
 // RestoredOf converts a response.
-func RestoredOf(r *adminv1.RestoreCatalogResponse) RestoredCatalog {
+func RestoredOf(resp *adminv1.RestoreCatalogResponse) RestoredCatalog {
 	return RestoredCatalog{
 		SchemaVersion: SchemaVersion,
-		Epoch:         r.GetEpoch(),
-		From:          r.GetFrom(),
-		Revision:      r.GetRevision(),
-		Records:       r.GetRecords(),
+		Epoch:         resp.GetEpoch(),
+		From:          resp.GetFrom(),
+		Revision:      resp.GetRevision(),
+		Records:       resp.GetRecords(),
 	}
 }
 
 // AcceptedOf converts a response.
-func AcceptedOf(r *adminv1.AcceptEpochResponse) AcceptedEpoch {
+func AcceptedOf(resp *adminv1.AcceptEpochResponse) AcceptedEpoch {
 	return AcceptedEpoch{
 		SchemaVersion: SchemaVersion,
-		Epoch:         r.GetEpoch(),
-		Held:          r.GetHeld(),
-		HeldRevision:  r.GetHeldRevision(),
-		Loses:         r.GetLoses(),
+		Epoch:         resp.GetEpoch(),
+		Held:          resp.GetHeld(),
+		HeldRevision:  resp.GetHeldRevision(),
+		Loses:         resp.GetLoses(),
 	}
 }
 
@@ -335,7 +335,7 @@ func timeOrNil(ts *timestamppb.Timestamp) *time.Time {
 	return &t
 }
 
-func finite(f float64) float64 {
+func finiteOrZero(f float64) float64 {
 	if math.IsNaN(f) || math.IsInf(f, 0) {
 		return 0
 	}

@@ -37,7 +37,7 @@ func YAML(w io.Writer, doc any) error {
 	}
 	dec := json.NewDecoder(bytes.NewReader(b))
 	dec.UseNumber()
-	node, err := yamlNode(dec)
+	node, err := nextYAMLNode(dec)
 	if err != nil {
 		return fmt.Errorf("writing YAML: %w", err)
 	}
@@ -65,8 +65,8 @@ func marshal(doc any) ([]byte, error) {
 	return []byte(pasted.Pins(b.String())), nil
 }
 
-// yamlNode reads the next JSON value. It is recursive, but our documents are not deep.
-func yamlNode(dec *json.Decoder) (*yaml.Node, error) {
+// nextYAMLNode reads the next JSON value. It is recursive, but our documents are not deep.
+func nextYAMLNode(dec *json.Decoder) (*yaml.Node, error) {
 	tok, err := dec.Token()
 	if err != nil {
 		return nil, err
@@ -81,7 +81,7 @@ func yamlNode(dec *json.Decoder) (*yaml.Node, error) {
 			n = &yaml.Node{Kind: yaml.SequenceNode, Tag: "!!seq"}
 		}
 		for dec.More() { // the keys of an object are string tokens
-			child, err := yamlNode(dec)
+			child, err := nextYAMLNode(dec)
 			if err != nil {
 				return nil, err
 			}

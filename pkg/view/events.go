@@ -15,8 +15,8 @@ const (
 	NotKnown = "NotKnown"
 )
 
-// remembered reports whether an agent stores an event, and sends it again to later requests.
-func remembered(ev *adminv1.EventsResponse) bool {
+// isStoredEvent reports whether an agent stores an event, and sends it again to later requests.
+func isStoredEvent(ev *adminv1.EventsResponse) bool {
 	return ev.GetReason() != NotAsked && ev.GetReason() != NotKnown
 }
 
@@ -24,11 +24,11 @@ func remembered(ev *adminv1.EventsResponse) bool {
 // numbers that agents give to their events, or the times if an older agent sends no numbers, because clocks
 // can be set back. The zero value is the start. An EventCursor is not safe for concurrent use.
 type EventCursor struct {
-	sites map[string]reached
+	sites map[string]eventPosition
 }
 
-// reached is the last event of a site.
-type reached struct {
+// eventPosition is the last event of a site.
+type eventPosition struct {
 	run    string
 	number uint64
 	at     time.Time
@@ -36,27 +36,27 @@ type reached struct {
 
 // Before reports whether the cursor is before an event. That is always true for events that no agent stores.
 func (c *EventCursor) Before(ev *adminv1.EventsResponse) bool {
-	was, ok := c.sites[ev.GetSite()]
+	last, ok := c.sites[ev.GetSite()]
 	switch {
-	case !remembered(ev), !ok:
+	case !isStoredEvent(ev), !ok:
 		return true
-	case ev.GetRun() != was.run:
+	case ev.GetRun() != last.run:
 		return true // the agent restarted and has no older events
 	case ev.GetRun() != "":
-		return ev.GetNumber() > was.number
+		return ev.GetNumber() > last.number
 	}
-	return ev.GetTime().AsTime().After(was.at)
+	return ev.GetTime().AsTime().After(last.at)
 }
 
 // Note moves the cursor to an event.
 func (c *EventCursor) Note(ev *adminv1.EventsResponse) {
-	if !remembered(ev) || !c.Before(ev) {
+	if !isStoredEvent(ev) || !c.Before(ev) {
 		return
 	}
 	if c.sites == nil {
-		c.sites = map[string]reached{}
+		c.sites = map[string]eventPosition{}
 	}
-	c.sites[ev.GetSite()] = reached{ev.GetRun(), ev.GetNumber(), ev.GetTime().AsTime()}
+	c.sites[ev.GetSite()] = eventPosition{ev.GetRun(), ev.GetNumber(), ev.GetTime().AsTime()}
 }
 
 // Clone returns a copy.

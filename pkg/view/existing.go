@@ -30,8 +30,8 @@ func ExistingText(n uint64) string {
 	return count(n) + text + "; to publish, run: fanoutctl publish --existing"
 }
 
-// existing returns a line for each site with such images.
-func (t Tree) existing() string {
+// existingImagesText returns a line for each site with such images.
+func (t Tree) existingImagesText() string {
 	var b strings.Builder
 	for _, g := range t.Groups {
 		for _, m := range g.Members {

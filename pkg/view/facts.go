@@ -16,39 +16,39 @@ import (
 // The rules for problems read the agent's answers. A document may come from a file, so this file turns the fields that the
 // rules need back into messages.
 
-func factsOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletions) problem.Facts {
-	f := problem.Facts{
+func factsOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletions) problem.Facts {
+	facts := problem.Facts{
 		Tree: &adminv1.TreeResponse{
-			AsOf:            timestamp(t.AsOf),
-			NoRoot:          t.NoRoot,
-			AccessOpenSince: timestamp(t.AccessOpenSince),
+			AsOf:            timestampOrNil(tree.AsOf),
+			NoRoot:          tree.NoRoot,
+			AccessOpenSince: timestampOrNil(tree.AccessOpenSince),
 		},
 	}
-	if c := t.CutOff; c != nil {
-		f.Tree.CutOff = &treev1.CutOff{Group: c.Group, Since: timestamp(c.Since)}
+	if c := tree.CutOff; c != nil {
+		facts.Tree.CutOff = &treev1.CutOff{Group: c.Group, Since: timestampOrNil(c.Since)}
 	}
-	for _, at := range t.arrange() {
-		f.Tree.Groups = append(f.Tree.Groups, at.group.facts())
+	for _, at := range tree.arrange() {
+		facts.Tree.Groups = append(facts.Tree.Groups, at.group.facts())
 	}
 	for _, r := range rollouts.Rollouts {
-		f.Rollouts = append(f.Rollouts, r.facts())
+		facts.Rollouts = append(facts.Rollouts, r.facts())
 	}
 	for _, c := range conflicts.Conflicts {
-		f.Conflicts = append(f.Conflicts, problem.Ref{Name: c.Ref, Since: c.NotedAt})
+		facts.Conflicts = append(facts.Conflicts, problem.Ref{Name: c.Ref, Since: c.NotedAt})
 	}
 	for _, d := range deletions.Deletions {
 		if d.State == "held" {
-			f.HeldDeletions = append(f.HeldDeletions, problem.Ref{Name: d.Ref, Since: d.NotedAt})
+			facts.HeldDeletions = append(facts.HeldDeletions, problem.Ref{Name: d.Ref, Since: d.NotedAt})
 		}
 	}
-	return f
+	return facts
 }
 
 func (r RolloutSummary) facts() problem.Rollout {
-	f := problem.Rollout{
+	facts := problem.Rollout{
 		ID:            r.ID,
 		Title:         r.title(),
-		Wave:          r.place(),
+		Wave:          r.waveText(),
 		Phase:         r.Phase,
 		Reason:        r.Sentences.Reason.Message(r.Reason),
 		Since:         cmp.Or(r.Since, r.Started),
@@ -58,32 +58,32 @@ func (r RolloutSummary) facts() problem.Rollout {
 		StillRunning:  r.StillRunning,
 		MayStillRun:   r.MayStillRun,
 		UnknownHealth: r.unknownHealth,
-		Failed:        r.failed,
+		Failed:        r.failedGroups,
 		KeptBy:        r.KeptBy,
 		KeptFix:       r.KeptFix,
 		WithoutTag:    r.WithoutTag,
 	}
 	for _, x := range r.Refs {
 		repository, _, _ := strings.Cut(x.Ref, ":")
-		f.Repositories = append(f.Repositories, repository)
+		facts.Repositories = append(facts.Repositories, repository)
 	}
-	return f
+	return facts
 }
 
 func (g Group) facts() *adminv1.TreeGroup {
-	f := &adminv1.TreeGroup{
+	facts := &adminv1.TreeGroup{
 		Group:             g.Group,
 		Parent:            g.Parent,
 		Answers:           g.Answers,
 		State:             g.State,
 		LagSeconds:        g.LagSeconds,
 		Reason:            g.Reason,
-		LastContact:       timestamp(g.LastContact),
-		DetachedSince:     timestamp(g.DetachedSince),
+		LastContact:       timestampOrNil(g.LastContact),
+		DetachedSince:     timestampOrNil(g.DetachedSince),
 		Troubles:          conditionsOf(g.Causes),
 		OpenProjects:      g.OpenProjects,
 		NoFallback:        g.NoFallback,
-		MayBeOfflineUntil: timestamp(g.MayBeOfflineUntil),
+		MayBeOfflineUntil: timestampOrNil(g.MayBeOfflineUntil),
 		IgnoredLogins:     g.IgnoredLogins,
 		UnlistedProjects:  g.UnlistedProjects,
 		MissedImages:      g.MissedImages,
@@ -102,42 +102,42 @@ func (g Group) facts() *adminv1.TreeGroup {
 					})
 			}
 		}
-		f.Members = append(f.Members, site)
+		facts.Members = append(facts.Members, site)
 	}
 	for _, p := range g.MixedProjects {
-		f.MixedProjects = append(f.MixedProjects, &adminv1.MixedProject{
+		facts.MixedProjects = append(facts.MixedProjects, &adminv1.MixedProject{
 			Project:   p.Project,
 			PrivateAt: p.PrivateAt,
 			PublicAt:  p.PublicAt,
 		})
 	}
 	for _, s := range g.MixedSettings {
-		f.MixedSettings = append(f.MixedSettings,
+		facts.MixedSettings = append(facts.MixedSettings,
 			&adminv1.MixedSetting{Kind: s.Kind, Name: s.Name, PresentAt: s.PresentAt, MissingAt: s.MissingAt})
 	}
 	for _, x := range g.LostTags {
-		f.LostTags = append(f.LostTags, &adminv1.LostTags{
+		facts.LostTags = append(facts.LostTags, &adminv1.LostTags{
 			Site:   x.Site,
 			Count:  x.Count,
 			KeptAt: x.KeptAt,
-			Since:  timestamp(x.Since),
+			Since:  timestampOrNil(x.Since),
 		})
 	}
-	return f
+	return facts
 }
 
 func (m Member) facts() *adminv1.TreeMember {
-	f := &adminv1.TreeMember{
+	facts := &adminv1.TreeMember{
 		Site:           m.Site,
 		State:          m.State,
-		Since:          timestamp(m.Since),
+		Since:          timestampOrNil(m.Since),
 		LagSeconds:     m.LagSeconds,
 		Reason:         m.Reason,
 		ReasonSentence: m.Sentences.Reason.Message(m.Reason),
 		Trouble: &treev1.Trouble{
 			Cause:        m.Cause,
 			ExactCause:   m.ExactCause,
-			Since:        timestamp(m.CauseSince),
+			Since:        timestampOrNil(m.CauseSince),
 			Mend:         m.Mend,
 			MendSentence: m.Sentences.Mend.Message(m.Mend),
 		},
@@ -145,30 +145,30 @@ func (m Member) facts() *adminv1.TreeMember {
 		RegistryType:       m.RegistryType,
 		Faults:             nonEmpty(m.Faults),
 		RegistryOpen:       m.RegistryOpen,
-		RegistryOpenSince:  timestamp(m.RegistryOpenSince),
+		RegistryOpenSince:  timestampOrNil(m.RegistryOpenSince),
 		ExistingImages:     m.ExistingImages,
-		ExistingSince:      timestamp(m.ExistingSince),
+		ExistingSince:      timestampOrNil(m.ExistingSince),
 		Disk:               m.Disk.facts(),
 		RegistryDisk:       m.RegistryDisk.facts(),
-		CertificateExpires: timestamp(m.CertificateExpires),
+		CertificateExpires: timestampOrNil(m.CertificateExpires),
 		CertificateRenews:  m.CertificateRenews,
 	}
 	for kind, e := range m.Expiries.byKind() {
-		f.Expiries = append(f.Expiries,
-			&treev1.Expiry{Kind: string(kind), NotAfter: timestamp(&e.NotAfter), LifetimeSeconds: e.LifetimeSeconds})
+		facts.Expiries = append(facts.Expiries,
+			&treev1.Expiry{Kind: string(kind), NotAfter: timestampOrNil(&e.NotAfter), LifetimeSeconds: e.LifetimeSeconds})
 	}
 	if s := m.Safekeeping; s.Reported {
-		f.Safekeeping = &treev1.Safekeeping{LastBackup: timestamp(&s.LastBackup), HasRootKey: s.HasRootKey}
+		facts.Safekeeping = &treev1.Safekeeping{LastBackup: timestampOrNil(&s.LastBackup), HasRootKey: s.HasRootKey}
 		if s.Checksums != nil {
-			f.Safekeeping.Checksums = *s.Checksums
+			facts.Safekeeping.Checksums = *s.Checksums
 		}
 	}
 	if m.TakenOverRepositories != nil {
-		f.Shadow = &treev1.Shadow{Repositories: *m.TakenOverRepositories}
+		facts.Shadow = &treev1.Shadow{Repositories: *m.TakenOverRepositories}
 	} else if m.Mode != "" {
-		f.Shadow = &treev1.Shadow{TakenOver: nonEmpty(m.TakenOver)}
+		facts.Shadow = &treev1.Shadow{TakenOver: nonEmpty(m.TakenOver)}
 	}
-	return f
+	return facts
 }
 
 func conditionsOf(causes *[]OtherCause) (all []*treev1.Trouble) {
@@ -178,7 +178,7 @@ func conditionsOf(causes *[]OtherCause) (all []*treev1.Trouble) {
 	for _, c := range *causes {
 		all = append(all, &treev1.Trouble{
 			Cause:           c.Cause,
-			Since:           timestamp(c.Since),
+			Since:           timestampOrNil(c.Since),
 			Summary:         c.Summary,
 			Mend:            c.Fix,
 			SummarySentence: c.Sentences.Summary.Message(c.Summary),
@@ -192,10 +192,10 @@ func (d *Disk) facts() *treev1.Disk {
 	if d == nil {
 		return nil
 	}
-	return &treev1.Disk{Free: d.Free, Total: d.Total, LowSince: timestamp(&d.LowSince)}
+	return &treev1.Disk{Free: d.Free, Total: d.Total, LowSince: timestampOrNil(&d.LowSince)}
 }
 
-func timestamp(t *time.Time) *timestamppb.Timestamp {
+func timestampOrNil(t *time.Time) *timestamppb.Timestamp {
 	if t == nil || t.IsZero() {
 		return nil
 	}

@@ -10,24 +10,24 @@ import (
 // maxFaults is how many faults the tree lists.
 const maxFaults = 10
 
-// faults lists the settings that can't do what their author meant. A fault that several sites report is listed once.
-func (t Tree) faults(s Style) string {
+// faultsText lists the settings that can't do what their author meant. A fault that several sites report is listed once.
+func (t Tree) faultsText(style Style) string {
 	var texts []string
-	sites := map[string][]string{}
+	sitesByText := map[string][]string{}
 	for _, g := range t.Groups {
 		for _, m := range g.Members {
 			for line := range strings.Lines(m.Faults) {
 				text := Clean(strings.TrimSuffix(line, "\n"))
-				if sites[text] == nil {
+				if sitesByText[text] == nil {
 					texts = append(texts, text)
 				}
-				sites[text] = append(sites[text], Clean(m.Site))
+				sitesByText[text] = append(sitesByText[text], Clean(m.Site))
 			}
 		}
 	}
 	var b strings.Builder
 	for _, text := range texts[:min(len(texts), maxFaults)] {
-		b.WriteString(s.paint(yellow, "Fault at "+phrase.List(sites[text], maxWarnedSites)+": "+text) + "\n")
+		b.WriteString(style.paint(yellow, "Fault at "+phrase.List(sitesByText[text], maxWarnedSites)+": "+text) + "\n")
 	}
 	if more := len(texts) - maxFaults; more > 0 {
 		fmt.Fprintf(&b, "fanoutctl tree -o json lists %d more faults\n", more)

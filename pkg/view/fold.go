@@ -7,11 +7,11 @@ import (
 	"strings"
 )
 
-// longTable is the number of rows above which a table is long.
-const longTable = 30
+// maxUnfoldedRows is the number of rows above which a table is long.
+const maxUnfoldedRows = 30
 
 // folds reports whether a table with this number of rows is folded.
-func (s Style) folds(rows int) bool { return s.Fold && rows > longTable }
+func (s Style) folds(rows int) bool { return s.Fold && rows > maxUnfoldedRows }
 
 // concern is how much attention a row needs. The most urgent comes first.
 type concern int
@@ -28,14 +28,14 @@ const (
 
 // triage sorts a copy of the list by concern, and splits it into the rows to show and the rows to count. Problems are
 // always shown. Healthy rows with the same concern are shown together if the table stays short.
-func triage[T any](list []T, of func(T) concern) (displayed, hidden []T) {
+func triage[T any](list []T, concernOf func(T) concern) (displayed, hidden []T) {
 	list = slices.Clone(list)
-	slices.SortStableFunc(list, func(a, b T) int { return cmp.Compare(of(a), of(b)) })
+	slices.SortStableFunc(list, func(a, b T) int { return cmp.Compare(concernOf(a), concernOf(b)) })
 	n := 0
 	for i, x := range list {
-		c := of(x)
-		last := i == len(list)-1 || of(list[i+1]) != c
-		if c < concernBusy || c < concernNone && last && i < longTable {
+		c := concernOf(x)
+		last := i == len(list)-1 || concernOf(list[i+1]) != c
+		if c < concernBusy || c < concernNone && last && i < maxUnfoldedRows {
 			n = i + 1
 		}
 	}
@@ -43,11 +43,11 @@ func triage[T any](list []T, of func(T) concern) (displayed, hidden []T) {
 }
 
 // foldedText counts hidden rows by their states, and says how to see them. more means that other rows are shown.
-func foldedText(noun string, states []string, more bool) string {
+func foldedText(noun string, states []string, hasDisplayedRows bool) string {
 	if len(states) == 0 {
 		return ""
 	}
-	if more {
+	if hasDisplayedRows {
 		noun = "more " + noun
 	}
 	subject := Plural(len(states), noun)

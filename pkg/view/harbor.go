@@ -25,7 +25,7 @@ type ImportedFile struct {
 }
 
 // Text lists the files and the next steps.
-func (d ImportedRules) Text(s Style) string {
+func (d ImportedRules) Text(style Style) string {
 	var rows [][]cell
 	notes := 0
 	for _, f := range d.Files {
@@ -33,7 +33,7 @@ func (d ImportedRules) Text(s Style) string {
 			number(strconv.Itoa(len(f.Notes)))})
 		notes += len(f.Notes)
 	}
-	text := table(s, []string{"FILE", "SITE", "GROUP", "REGISTRY", "RULES", "NOTES"}, rows) + "\nEach file begins with how to use it"
+	text := table(style, []string{"FILE", "SITE", "GROUP", "REGISTRY", "RULES", "NOTES"}, rows) + "\nEach file begins with how to use it"
 	if notes > 0 {
 		text += fmt.Sprintf(", and with notes about what fanout does differently: %d in all", notes)
 	}

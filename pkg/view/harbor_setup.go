@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// unchanged is the change of something that was right before.
-const unchanged = "unchanged"
+// changeUnchanged is the change of something that was right before.
+const changeUnchanged = "unchanged"
 
 // HarborSetup is the document of `harbor setup`. A change is unchanged, created, updated or removed.
 type HarborSetup struct {
@@ -62,8 +62,8 @@ type HarborPullAccount struct {
 }
 
 // text describes the robot in a line.
-func (a HarborPullAccount) text(did func(string) string) string {
-	text := "Pull account " + a.Name + ": " + did(a.Change)
+func (a HarborPullAccount) text(changeText func(string) string) string {
+	text := "Pull account " + a.Name + ": " + changeText(a.Change)
 	if a.Reason != "" {
 		text += " (" + a.Reason + ")"
 	}
@@ -99,19 +99,19 @@ type HarborProject struct {
 }
 
 // Text says what was done, what each right is for, and what the configuration still needs.
-func (d HarborSetup) Text(s Style) string {
-	did := func(change string) string {
-		if d.DryRun && change != unchanged {
+func (d HarborSetup) Text(style Style) string {
+	changeText := func(change string) string {
+		if d.DryRun && change != changeUnchanged {
 			return "would be " + change
 		}
 		return change
 	}
 	if d.Deleted {
-		text := fmt.Sprintf("Robot account %s: %s.\n", d.Account.Name, did(d.Account.Change))
+		text := fmt.Sprintf("Robot account %s: %s.\n", d.Account.Name, changeText(d.Account.Change))
 		if d.Account.PasswordFile != "" {
-			text += fmt.Sprintf("Password in %s: %s.\n", d.Account.PasswordFile, did(d.Account.PasswordChange))
+			text += fmt.Sprintf("Password in %s: %s.\n", d.Account.PasswordFile, changeText(d.Account.PasswordChange))
 		}
-		text += "Webhook:\n" + d.Webhook.projects(did)
+		text += "Webhook:\n" + d.Webhook.projectsText(changeText)
 		if d.Account.Note != "" {
 			text += d.Account.Note + "\n"
 		}
@@ -125,15 +125,15 @@ func (d HarborSetup) Text(s Style) string {
 		if r.Change == "created" {
 			r.Change = "added"
 		}
-		rows = append(rows, []cell{plain(r.Right), plain(did(r.Change)), plain(r.For)})
+		rows = append(rows, []cell{plain(r.Right), plain(changeText(r.Change)), plain(r.For)})
 	}
-	text := fmt.Sprintf("Robot account %s: %s.\nPassword in %s: %s.\n\n", d.Account.Name, did(d.Account.Change),
-		d.Account.PasswordFile, did(d.Account.PasswordChange)) + table(s, []string{"RIGHT", "CHANGE", "FOR"}, rows) + "\n"
+	text := fmt.Sprintf("Robot account %s: %s.\nPassword in %s: %s.\n\n", d.Account.Name, changeText(d.Account.Change),
+		d.Account.PasswordFile, changeText(d.Account.PasswordChange)) + table(style, []string{"RIGHT", "CHANGE", "FOR"}, rows) + "\n"
 	if w := d.Webhook; w != nil {
-		text += fmt.Sprintf("Webhook %s, with the secret in %s: %s.\n", w.URL, w.SecretFile, did(w.SecretChange)) + w.projects(did)
+		text += fmt.Sprintf("Webhook %s, with the secret in %s: %s.\n", w.URL, w.SecretFile, changeText(w.SecretChange)) + w.projectsText(changeText)
 	}
 	for _, a := range d.PullAccounts {
-		text += a.text(did)
+		text += a.text(changeText)
 	}
 	for _, note := range d.Notes {
 		text += note + "\n"
@@ -144,7 +144,7 @@ func (d HarborSetup) Text(s Style) string {
 	text = strings.TrimRight(text, "\n") + "\n\n"
 	if d.ConfigMissing {
 		return text + d.Config + " does not exist here. Set this in the configuration of the agent, with the paths that the files have there:\n\n" +
-			d.Settings + "\nIn Kubernetes, create a secret with " + d.secretKeys() + ", and name it in registry.secret of the Helm chart.\n"
+			d.Settings + "\nIn Kubernetes, create a secret with " + d.secretKeysText() + ", and name it in registry.secret of the Helm chart.\n"
 	}
 	head := "Set this in "
 	if d.Written {
@@ -164,7 +164,7 @@ func (d HarborSetup) Text(s Style) string {
 func (d HarborSetup) Summary() string {
 	text := fmt.Sprintf("Robot account %s: %s.\n", d.Account.Name, d.Account.Change)
 	if w := d.Webhook; w != nil {
-		text += "Webhook " + w.URL + ":\n" + w.projects(func(change string) string { return change })
+		text += "Webhook " + w.URL + ":\n" + w.projectsText(func(change string) string { return change })
 	}
 	for _, note := range d.Notes {
 		text += note + "\n"
@@ -172,8 +172,8 @@ func (d HarborSetup) Summary() string {
 	return text + "\n"
 }
 
-// harborStep says what "init" or "join" has done in Harbor, or what is left to do there. Both may be empty.
-func harborStep(setup *HarborSetup, command string) string {
+// harborStepText says what "init" or "join" has done in Harbor, or what is left to do there. Both may be empty.
+func harborStepText(setup *HarborSetup, command string) string {
 	switch {
 	case setup != nil:
 		return setup.Summary()
@@ -183,30 +183,30 @@ func harborStep(setup *HarborSetup, command string) string {
 	return ""
 }
 
-// secretKeys says what the secret for the Helm chart has.
-func (d HarborSetup) secretKeys() string {
+// secretKeysText says what the secret for the Helm chart has.
+func (d HarborSetup) secretKeysText() string {
 	if d.Webhook == nil {
 		return "the keys username and password"
 	}
 	return "the keys username, password and webhook"
 }
 
-// projects lists the projects by what was done to them.
-func (w *HarborWebhook) projects(did func(string) string) (text string) {
-	by := map[string][]string{}
+// projectsText lists the projects by what was done to them.
+func (w *HarborWebhook) projectsText(changeText func(string) string) (text string) {
+	projectsByChange := map[string][]string{}
 	for _, p := range w.Projects {
 		change := p.Change
 		if p.Error != "" {
 			change = "failed"
 		}
-		by[change] = append(by[change], p.Project)
+		projectsByChange[change] = append(projectsByChange[change], p.Project)
 	}
-	if n := len(by[unchanged]); n > 0 {
+	if n := len(projectsByChange[changeUnchanged]); n > 0 {
 		text = "  unchanged in " + Plural(n, "project") + "\n"
 	}
 	for _, change := range []string{"created", "updated", "removed", "failed"} {
-		if names := by[change]; len(names) > 0 {
-			text += "  " + did(change) + " in " + strings.Join(names, ", ") + "\n"
+		if names := projectsByChange[change]; len(names) > 0 {
+			text += "  " + changeText(change) + " in " + strings.Join(names, ", ") + "\n"
 		}
 	}
 	return text

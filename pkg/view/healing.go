@@ -43,25 +43,25 @@ type PurgedImages struct {
 }
 
 // UnpublishOf converts a response.
-func UnpublishOf(r *adminv1.UnpublishResponse) Unpublish {
+func UnpublishOf(resp *adminv1.UnpublishResponse) Unpublish {
 	return Unpublish{
 		SchemaVersion: SchemaVersion,
-		Ref:           r.GetRef(),
-		Digest:        r.GetDigest(),
-		Revision:      r.GetRevision(),
-		UndoUntil:     timeOrNil(r.GetUndoUntil()),
-		Already:       r.GetAlready(),
-		DeletedBy:     r.GetDeletedBy(),
-		DeletedAt:     timeOrNil(r.GetDeletedAt()),
+		Ref:           resp.GetRef(),
+		Digest:        resp.GetDigest(),
+		Revision:      resp.GetRevision(),
+		UndoUntil:     timeOrNil(resp.GetUndoUntil()),
+		Already:       resp.GetAlready(),
+		DeletedBy:     resp.GetDeletedBy(),
+		DeletedAt:     timeOrNil(resp.GetDeletedAt()),
 	}
 }
 
 // Text returns what was deleted, and until when it can be restored.
-func (u Unpublish) Text(s Style) string {
+func (u Unpublish) Text(style Style) string {
 	if u.PurgedImages != nil {
-		return u.purgeText(s)
+		return u.purgeText(style)
 	}
-	ref := s.paint(bold, Clean(u.Ref))
+	ref := style.paint(bold, Clean(u.Ref))
 	text := fmt.Sprintf("%s was deleted as revision %s; all sites will delete the tag. Previous digest: %s", ref, count(u.Revision), Clean(u.Digest))
 	if u.Already {
 		text = fmt.Sprintf("%s is already deleted, as revision %s", ref, count(u.Revision))
@@ -74,7 +74,7 @@ func (u Unpublish) Text(s Style) string {
 		text += "; nothing was changed. Previous digest: " + Clean(u.Digest)
 	}
 	if u.Sites != nil {
-		gone, total := deliveredAt(*u.Sites)
+		gone, total := countDelivered(*u.Sites)
 		text += fmt.Sprintf("\nDeleted at %d of %s", gone, Plural(total, "site"))
 	}
 	if u.UndoUntil != nil {
@@ -83,8 +83,8 @@ func (u Unpublish) Text(s Style) string {
 	return text + "\n"
 }
 
-// deliveredAt counts the sites that match the catalog, and all sites that subscribe to the ref.
-func deliveredAt(sites []Site) (delivered, total int) {
+// countDelivered counts the sites that match the catalog, and all sites that subscribe to the ref.
+func countDelivered(sites []Site) (delivered, total int) {
 	var c states.Count
 	for _, x := range sites {
 		c.Add(states.Ref(x.State))
@@ -108,24 +108,24 @@ type Changed struct {
 }
 
 // UndoneOf converts a response.
-func UndoneOf(r *adminv1.UndoResponse) Changed {
+func UndoneOf(resp *adminv1.UndoResponse) Changed {
 	doc := Changed{
 		SchemaVersion: SchemaVersion,
-		Ref:           r.GetRef(),
-		Digest:        r.GetDigest(),
-		Revision:      r.GetRevision(),
-		Waiting:       r.GetWaiting(),
+		Ref:           resp.GetRef(),
+		Digest:        resp.GetDigest(),
+		Revision:      resp.GetRevision(),
+		Waiting:       resp.GetWaiting(),
 	}
-	if r.GetRolledBack() != nil {
-		back := rolledBackOf(r.GetRolledBack())
+	if resp.GetRolledBack() != nil {
+		back := rolledBackOf(resp.GetRolledBack())
 		doc.RolledBack = &back
 	}
 	return doc
 }
 
 // Text returns the new digest, and the sites that still need a promotion.
-func (c Changed) Text(s Style) string {
-	text := fmt.Sprintf("%s now has %s, as revision %s", s.paint(bold, Clean(c.Ref)), Clean(c.Digest), count(c.Revision))
+func (c Changed) Text(style Style) string {
+	text := fmt.Sprintf("%s now has %s, as revision %s", style.paint(bold, Clean(c.Ref)), Clean(c.Digest), count(c.Revision))
 	if c.Settled > 0 {
 		text += "; " + Plural(int(c.Settled), "conflict") + " resolved"
 	}
@@ -133,7 +133,7 @@ func (c Changed) Text(s Style) string {
 	if len(c.Waiting) == 0 {
 		return text
 	}
-	without := fmt.Sprintf("%s still without it: %s. ", Plural(len(c.Waiting), "site"), some(c.Waiting, 5))
+	without := fmt.Sprintf("%s still without it: %s. ", Plural(len(c.Waiting), "site"), shortList(c.Waiting, 5))
 	if c.RolledBack != nil {
 		return text + wrap(without+Clean(c.RolledBack.Text())+". Push a fixed image and promote that.", 0, textWidth)
 	}
@@ -175,8 +175,8 @@ type Push struct {
 	Version string `json:"version,omitempty"`
 }
 
-// by returns who pushed, as far as it is known.
-func (p Push) by() string {
+// author returns who pushed, as far as it is known.
+func (p Push) author() string {
 	switch {
 	case p.PushedBy != "":
 		return p.PushedBy
@@ -189,8 +189,8 @@ func (p Push) by() string {
 }
 
 // ConflictsOf converts a response.
-func ConflictsOf(r *adminv1.ConflictsResponse) Conflicts {
-	side := func(x *adminv1.ConflictSide) Push {
+func ConflictsOf(resp *adminv1.ConflictsResponse) Conflicts {
+	pushOf := func(x *adminv1.ConflictSide) Push {
 		return Push{
 			Digest:      x.GetDigest(),
 			Version:     x.GetVersion(),
@@ -202,13 +202,13 @@ func ConflictsOf(r *adminv1.ConflictsResponse) Conflicts {
 		}
 	}
 	doc := Conflicts{SchemaVersion: SchemaVersion, Conflicts: []Conflict{}}
-	doc.Undecided = int(r.GetUndecided())
-	for _, c := range r.GetConflicts() {
+	doc.Undecided = int(resp.GetUndecided())
+	for _, c := range resp.GetConflicts() {
 		doc.Conflicts = append(doc.Conflicts, Conflict{
 			Ref:     c.GetRef(),
-			Winner:  side(c.GetWinner()),
-			Loser:   side(c.GetLoser()),
-			Now:     side(c.GetNow()),
+			Winner:  pushOf(c.GetWinner()),
+			Loser:   pushOf(c.GetLoser()),
+			Now:     pushOf(c.GetNow()),
 			NotedAt: timeOrNil(c.GetNotedAt()),
 			Reason:  c.GetReason(),
 		})
@@ -219,7 +219,7 @@ func ConflictsOf(r *adminv1.ConflictsResponse) Conflicts {
 // Text returns a line for each push, with full digests, because one of them is needed to resolve the
 // conflict. The conflicts of a ref are listed together, followed by its current digest if that is another
 // one.
-func (c Conflicts) Text(s Style) string {
+func (c Conflicts) Text(style Style) string {
 	if len(c.Conflicts) == 0 && c.Undecided > 0 {
 		return "Undecided or in conflict since a restore: " + Plural(c.Undecided, "tag") + ". See: fanoutctl restore --finish --dry-run\n"
 	}
@@ -232,29 +232,29 @@ func (c Conflicts) Text(s Style) string {
 		head = append(head, "VERSION")
 	}
 	var rows [][]cell
-	row := func(ref, what string, p Push) {
+	addRow := func(ref, what string, p Push) {
 		cells := []cell{plain(ref), plain(what), plain(cmp.Or(p.Digest, "(deleted)")),
-			plain(p.Site), plain(stamp(p.PushedAt)), plain(p.by())}
+			plain(p.Site), plain(stamp(p.PushedAt)), plain(p.author())}
 		if withVersions {
 			cells = append(cells, plain(p.Version))
 		}
 		rows = append(rows, cells)
 	}
-	for i, x := range c.Conflicts {
-		row(x.Ref, "lost", x.Loser)
-		last := i+1 == len(c.Conflicts) || c.Conflicts[i+1].Ref != x.Ref
-		switch next := !last && c.Conflicts[i+1].Winner.Digest == x.Winner.Digest; {
+	for i, conflict := range c.Conflicts {
+		addRow(conflict.Ref, "lost", conflict.Loser)
+		last := i+1 == len(c.Conflicts) || c.Conflicts[i+1].Ref != conflict.Ref
+		switch next := !last && c.Conflicts[i+1].Winner.Digest == conflict.Winner.Digest; {
 		case next: // the winner is shown once, after the last push that it replaced
-		case x.Winner.Digest == x.Now.Digest:
-			row(x.Ref, "won, current", x.Winner)
+		case conflict.Winner.Digest == conflict.Now.Digest:
+			addRow(conflict.Ref, "won, current", conflict.Winner)
 		default:
-			row(x.Ref, "won", x.Winner)
+			addRow(conflict.Ref, "won", conflict.Winner)
 		}
-		if last && x.Winner.Digest != x.Now.Digest && x.Now.Revision > 0 {
-			row(x.Ref, "current", x.Now)
+		if last && conflict.Winner.Digest != conflict.Now.Digest && conflict.Now.Revision > 0 {
+			addRow(conflict.Ref, "current", conflict.Now)
 		}
 	}
-	return table(s, head, rows) + "\nTo resolve a conflict, run: fanoutctl conflicts settle REF --keep DIGEST\n"
+	return table(style, head, rows) + "\nTo resolve a conflict, run: fanoutctl conflicts settle REF --keep DIGEST\n"
 }
 
 // ForgottenGroups is the document of `group forget`.
@@ -270,19 +270,19 @@ type ForgottenGroups struct {
 }
 
 // ForgottenOf converts a response.
-func ForgottenOf(r *adminv1.ForgetGroupResponse, dry bool) ForgottenGroups {
+func ForgottenOf(resp *adminv1.ForgetGroupResponse, dryRun bool) ForgottenGroups {
 	return ForgottenGroups{
 		SchemaVersion: SchemaVersion,
-		DryRun:        dry,
-		Groups:        append([]string{}, r.GetGroups()...),
-		Sites:         append([]string{}, r.GetSites()...),
-		Rollouts:      append([]string{}, r.GetRollouts()...),
-		Revoked:       r.GetRevoked(),
+		DryRun:        dryRun,
+		Groups:        append([]string{}, resp.GetGroups()...),
+		Sites:         append([]string{}, resp.GetSites()...),
+		Rollouts:      append([]string{}, resp.GetRollouts()...),
+		Revoked:       resp.GetRevoked(),
 	}
 }
 
 // Text lists the groups, sites and rollouts.
-func (f ForgottenGroups) Text(s Style) string {
+func (f ForgottenGroups) Text(style Style) string {
 	verb := "Removed"
 	skipped := "Skipped in"
 	if f.DryRun {
@@ -333,12 +333,12 @@ type Deletion struct {
 }
 
 // DeletionsOf converts a response.
-func DeletionsOf(r *adminv1.DeletionsResponse) Deletions {
-	doc := Deletions{SchemaVersion: SchemaVersion, Deletions: []Deletion{}, Group: r.GetGroup()}
-	for _, w := range r.GetSubscriptions() {
+func DeletionsOf(resp *adminv1.DeletionsResponse) Deletions {
+	doc := Deletions{SchemaVersion: SchemaVersion, Deletions: []Deletion{}, Group: resp.GetGroup()}
+	for _, w := range resp.GetSubscriptions() {
 		doc.Subscriptions = append(doc.Subscriptions, WaitingSubscription{w.GetGroup(), w.GetSummary(), w.GetMend()})
 	}
-	for _, d := range r.GetDeletions() {
+	for _, d := range resp.GetDeletions() {
 		doc.Deletions = append(doc.Deletions, Deletion{
 			Ref:     d.GetRef(),
 			Digest:  d.GetDigest(),
@@ -352,20 +352,20 @@ func DeletionsOf(r *adminv1.DeletionsResponse) Deletions {
 }
 
 // Text returns a line for each deletion, and the commands if a decision is needed.
-func (d Deletions) Text(s Style) string {
+func (d Deletions) Text(style Style) string {
 	var parts []string
 	switch {
 	case len(d.Deletions)+len(d.Subscriptions) == 0:
 		return "No deletions need a decision.\n"
 	case len(d.Deletions) == 0:
 	case d.Group == "":
-		parts = append(parts, d.atHeadquarters(s))
+		parts = append(parts, d.headquartersText(style))
 	default:
 		var rows [][]cell
 		for _, x := range d.Deletions {
 			rows = append(rows, []cell{plain(x.Ref), plain(x.Site), plain(x.Digest)})
 		}
-		parts = append(parts, table(s, []string{"REF", "WOULD BE REMOVED AT", "DIGEST"}, rows))
+		parts = append(parts, table(style, []string{"REF", "WOULD BE REMOVED AT", "DIGEST"}, rows))
 	}
 	for i, w := range d.Subscriptions {
 		if i == maxTodos {
@@ -381,7 +381,7 @@ func (d Deletions) Text(s Style) string {
 	return strings.Join(parts, "\n")
 }
 
-func (d Deletions) atHeadquarters(s Style) string {
+func (d Deletions) headquartersText(style Style) string {
 	rows := make([][]cell, 0, len(d.Deletions))
 	held, lost := 0, 0
 	for _, x := range d.Deletions {
@@ -395,7 +395,7 @@ func (d Deletions) atHeadquarters(s Style) string {
 			held++
 		}
 	}
-	text := table(s, []string{"REF", "DELETED AT", "STATE", "SEEN", "DIGEST ELSEWHERE"}, rows)
+	text := table(style, []string{"REF", "DELETED AT", "STATE", "SEEN", "DIGEST ELSEWHERE"}, rows)
 	if held > 0 {
 		text += "\n" + Plural(held, "deletion") + " held. To delete the tags at every site, run: fanoutctl deletions allow REF… | --all\n" +
 			"To restore the tags, run: fanoutctl deletions restore REF… | --all\n"

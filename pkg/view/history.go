@@ -53,26 +53,26 @@ type Episode struct {
 }
 
 // HistoryOf converts a response.
-func HistoryOf(r *adminv1.EpisodesResponse) History {
+func HistoryOf(resp *adminv1.EpisodesResponse) History {
 	h := History{
-		Since:              r.GetSince().AsTime(),
-		AsOf:               r.GetAsOf().AsTime(),
-		Volatile:           r.GetVolatile(),
-		RecordedSince:      cmp.Or(r.GetRecordedSince(), r.GetAsOf()).AsTime(),
+		Since:              resp.GetSince().AsTime(),
+		AsOf:               resp.GetAsOf().AsTime(),
+		Volatile:           resp.GetVolatile(),
+		RecordedSince:      cmp.Or(resp.GetRecordedSince(), resp.GetAsOf()).AsTime(),
 		GroupRecordedSince: map[string]time.Time{},
 		Episodes:           []Episode{},
 	}
-	for group, since := range r.GetGroupRecordedSince() {
+	for group, since := range resp.GetGroupRecordedSince() {
 		h.GroupRecordedSince[group] = since.AsTime()
 	}
-	for _, e := range r.GetEpisodes() {
-		h.Episodes = append(h.Episodes, episodeOf(e, r))
+	for _, e := range resp.GetEpisodes() {
+		h.Episodes = append(h.Episodes, episodeOf(e, resp))
 	}
 	return h
 }
 
-func episodeOf(e *catalogv1.Episode, r *adminv1.EpisodesResponse) Episode {
-	length := cmp.Or(e.GetEnd(), r.GetAsOf()).AsTime().Sub(e.GetStart().AsTime())
+func episodeOf(e *catalogv1.Episode, resp *adminv1.EpisodesResponse) Episode {
+	length := cmp.Or(e.GetEnd(), resp.GetAsOf()).AsTime().Sub(e.GetStart().AsTime())
 	return Episode{
 		ID:        e.GetProblem(),
 		Cause:     e.GetCause(),
@@ -91,13 +91,13 @@ func episodeOf(e *catalogv1.Episode, r *adminv1.EpisodesResponse) Episode {
 	}
 }
 
-// maxApart is how many episodes of one problem get their own events. More are counted in one.
-const maxApart = 2
+// maxSeparateEpisodes is how many episodes of one problem get their own events. More are counted in one.
+const maxSeparateEpisodes = 2
 
 // HistoryCursor turns answers about the history into events, and returns none of them twice. The zero value is the start.
 type HistoryCursor struct {
-	// reported has the number of starts and ends that each episode of the last answer had.
-	reported map[episodeKey]uint32
+	// transitions has the number of starts and ends that each episode of the last answer had.
+	transitions map[episodeKey]uint32
 }
 
 // episodeKey has more than the number, which a new leader uses again if its episode was not stored.
@@ -107,34 +107,34 @@ type episodeKey struct {
 }
 
 // Events returns the starts and ends that the previous answer did not have, oldest first.
-func (c *HistoryCursor) Events(r *adminv1.EpisodesResponse) (out []Event) {
-	reported := map[episodeKey]uint32{}
+func (c *HistoryCursor) Events(resp *adminv1.EpisodesResponse) (out []Event) {
+	transitions := map[episodeKey]uint32{}
 	byProblem := map[string][]Episode{}
-	for _, stored := range r.GetEpisodes() {
-		e := episodeOf(stored, r)
+	for _, stored := range resp.GetEpisodes() {
+		episode := episodeOf(stored, resp)
 		key := episodeKey{stored.GetNumber(), stored.GetProblem()}
-		steps := 2 * e.Count
-		if e.End == nil {
+		steps := 2 * episode.Count
+		if episode.End == nil {
 			steps--
 		}
-		reported[key] = steps
-		switch before := c.reported[key]; {
+		transitions[key] = steps
+		switch before := c.transitions[key]; {
 		case before == steps:
-		case before == steps-1 && e.End != nil:
-			out = append(out, e.endEvent(r.GetSite()))
+		case before == steps-1 && episode.End != nil:
+			out = append(out, episode.endEvent(resp.GetSite()))
 		default:
-			byProblem[e.ID] = append(byProblem[e.ID], e)
+			byProblem[episode.ID] = append(byProblem[episode.ID], episode)
 		}
 	}
-	c.reported = reported
+	c.transitions = transitions
 	for _, episodes := range byProblem {
-		if len(episodes) > maxApart {
+		if len(episodes) > maxSeparateEpisodes {
 			episodes = []Episode{joinEpisodes(episodes)}
 		}
-		for _, e := range episodes {
-			out = append(out, e.startEvent(r.GetSite()))
-			if e.End != nil && e.Count == 1 {
-				out = append(out, e.endEvent(r.GetSite()))
+		for _, episode := range episodes {
+			out = append(out, episode.startEvent(resp.GetSite()))
+			if episode.End != nil && episode.Count == 1 {
+				out = append(out, episode.endEvent(resp.GetSite()))
 			}
 		}
 	}
@@ -146,23 +146,23 @@ func (c *HistoryCursor) Events(r *adminv1.EpisodesResponse) (out []Event) {
 
 // joinEpisodes returns the episodes of one problem as one. They are ordered by their start.
 func joinEpisodes(episodes []Episode) Episode {
-	all := episodes[len(episodes)-1]
-	all.Start = episodes[0].Start
-	all.Count = 0
-	all.Seconds = 0
-	all.Affected = nil
+	joined := episodes[len(episodes)-1]
+	joined.Start = episodes[0].Start
+	joined.Count = 0
+	joined.Seconds = 0
+	joined.Affected = nil
 	for _, e := range episodes {
-		all.Count += e.Count
-		all.Seconds += e.Seconds
-		all.Affected = append(all.Affected, e.Affected...)
+		joined.Count += e.Count
+		joined.Seconds += e.Seconds
+		joined.Affected = append(joined.Affected, e.Affected...)
 	}
-	slices.Sort(all.Affected)
-	all.Affected = slices.Compact(all.Affected)
-	return all
+	slices.Sort(joined.Affected)
+	joined.Affected = slices.Compact(joined.Affected)
+	return joined
 }
 
-// reasons returns those of the events for the start and for the end.
-func (e Episode) reasons() (start, end string) {
+// eventReasons returns those of the events for the start and for the end.
+func (e Episode) eventReasons() (start, end string) {
 	switch {
 	case e.Cause == cause.Cloned:
 		return "SiteCloned", "ProblemEnded"
@@ -174,14 +174,14 @@ func (e Episode) reasons() (start, end string) {
 	return "ProblemBegan", "ProblemEnded"
 }
 
-// sameEvent is how far apart two groups may date the same event.
-const sameEvent = time.Minute
+// maxEventSkew is how far apart two groups may date the same event.
+const maxEventSkew = time.Minute
 
 // Tells reports whether an agent's own event only repeats this history, or what a later answer will add to it. A group
 // that was cut off may have seen outages that the history lacks.
 func (h History) Tells(ev Event) bool {
-	recorded := []string{"GroupLost", "GroupBack", "MemberLost", "MemberBack", "SiteCloned"}
-	if ev.Time == nil || !slices.Contains(recorded, ev.Reason) {
+	recordedReasons := []string{"GroupLost", "GroupBack", "MemberLost", "MemberBack", "SiteCloned"}
+	if ev.Time == nil || !slices.Contains(recordedReasons, ev.Reason) {
 		return false
 	}
 	return ev.Time.After(h.AsOf) || slices.ContainsFunc(h.Episodes, func(e Episode) bool { return e.isStartOrEnd(ev) })
@@ -193,14 +193,14 @@ func (e Episode) isStartOrEnd(ev Event) bool {
 	if e.groupLost && e.Subject.Site == ev.Site {
 		return false
 	}
-	start, end := e.reasons()
+	start, end := e.eventReasons()
 	sameReason := ev.Reason == start || ev.Reason == end
-	afterStart := e.Start.Sub(*ev.Time) < sameEvent
-	beforeEnd := e.End == nil || ev.Time.Sub(*e.End) < sameEvent
+	afterStart := e.Start.Sub(*ev.Time) < maxEventSkew
+	beforeEnd := e.End == nil || ev.Time.Sub(*e.End) < maxEventSkew
 	return sameReason && afterStart && beforeEnd
 }
 
-func (e Episode) who() string {
+func (e Episode) subjectText() string {
 	switch s := e.Subject; {
 	case s.Rollout != "":
 		return "rollout " + s.Rollout
@@ -210,22 +210,22 @@ func (e Episode) who() string {
 	return e.Subject.Group
 }
 
-// where returns the site of an event. That of an outage is the agent that reports it.
-func (e Episode) where(reporter string) string {
+// eventSite returns the site of an event. That of an outage is the agent that reports it.
+func (e Episode) eventSite(reporter string) string {
 	if states.Site(e.State) == states.Unreachable {
 		return reporter
 	}
 	return cmp.Or(e.Subject.Site, reporter)
 }
 
-func (e Episode) length() string { return span(time.Duration(e.Seconds * float64(time.Second))) }
+func (e Episode) durationText() string { return span(time.Duration(e.Seconds * float64(time.Second))) }
 
 // maxDisplayedAffected is how many affected groups an event names.
 const maxDisplayedAffected = 3
 
 // startEvent returns the event for the last start. site is the agent that reports it.
 func (e Episode) startEvent(site string) Event {
-	text := nonEmptyJoin(e.who()+": "+e.Cause, ": ", e.Summary)
+	text := nonEmptyJoin(e.subjectText()+": "+e.Cause, ": ", e.Summary)
 	if n := len(e.Affected); n > 0 {
 		text += "; affects " + strings.Join(e.Affected[:min(n, maxDisplayedAffected)], ", ")
 		if n > maxDisplayedAffected {
@@ -234,18 +234,18 @@ func (e Episode) startEvent(site string) Event {
 	}
 	switch {
 	case e.End == nil:
-		text += "; ongoing, " + e.length() + " so far"
+		text += "; ongoing, " + e.durationText() + " so far"
 	case e.Count > 1:
-		text += "; " + e.length() + " in total, ended " + stamp(e.End)
+		text += "; " + e.durationText() + " in total, ended " + stamp(e.End)
 	}
-	reason, _ := e.reasons()
+	reason, _ := e.eventReasons()
 	return Event{
 		SchemaVersion: SchemaVersion,
 		Time:          &e.lastStart,
 		First:         &e.Start,
 		Type:          "Warning",
 		Reason:        reason,
-		Site:          e.where(site),
+		Site:          e.eventSite(site),
 		Ref:           e.Subject.Ref,
 		Message:       text,
 		Count:         e.Count,
@@ -254,15 +254,15 @@ func (e Episode) startEvent(site string) Event {
 }
 
 func (e Episode) endEvent(site string) Event {
-	_, reason := e.reasons()
-	text := e.who() + ": " + e.Cause + " ended after " + span(e.End.Sub(e.lastStart))
+	_, reason := e.eventReasons()
+	text := e.subjectText() + ": " + e.Cause + " ended after " + span(e.End.Sub(e.lastStart))
 	return Event{
 		SchemaVersion: SchemaVersion,
 		Time:          e.End,
 		First:         e.End,
 		Type:          "Normal",
 		Reason:        reason,
-		Site:          e.where(site),
+		Site:          e.eventSite(site),
 		Ref:           e.Subject.Ref,
 		Message:       text,
 		Count:         1,

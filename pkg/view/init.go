@@ -54,19 +54,19 @@ func (d FirstSite) Text(Style) string {
 		}
 		return text + "Nothing was changed.\n"
 	}
-	var b strings.Builder
-	b.WriteString(harborStep(d.Harbor, d.HarborCommand))
-	b.WriteString("Created site " + d.Site + " of " + d.Group + " at " + d.Address + ", with " + d.User + " as administrator. ")
+	var out strings.Builder
+	out.WriteString(harborStepText(d.Harbor, d.HarborCommand))
+	out.WriteString("Created site " + d.Site + " of " + d.Group + " at " + d.Address + ", with " + d.User + " as administrator. ")
 	if d.Start == "" {
-		b.WriteString("Its agent runs: the service fanoutd is " + d.Service + ".\n\n")
+		out.WriteString("Its agent runs: the service fanoutd is " + d.Service + ".\n\n")
 	} else {
-		b.WriteString("Start its agent:\n\n  " + d.Start + "\n\n")
+		out.WriteString("Start its agent:\n\n  " + d.Start + "\n\n")
 	}
 	if d.Clients != "" {
-		b.WriteString("Registry: " + d.Clients + "\n\n")
+		out.WriteString("Registry: " + d.Clients + "\n\n")
 	}
 	if d.PasswordFile != "" {
-		b.WriteString("A push needs a login. Let Docker or Podman trust the registry, and log in:\n\n  install -D -m 644 " +
+		out.WriteString("A push needs a login. Let Docker or Podman trust the registry, and log in:\n\n  install -D -m 644 " +
 			phrase.ShellQuote(filepath.Join(filepath.Dir(d.Config), "ca.crt")) + " " + phrase.ShellQuote("/etc/docker/certs.d/"+d.Registry+"/ca.crt") +
 			"\n  docker login " + phrase.ShellQuote(d.Registry) + " -u " + d.User + " --password-stdin < " + phrase.ShellQuote(d.PasswordFile) + "\n\n")
 	}
@@ -75,34 +75,34 @@ func (d FirstSite) Text(Style) string {
 		if !found {
 			host = d.Registry
 		}
-		b.WriteString("Push an image, and see where it is:\n\n  docker push " + host + "/" + d.Image + "\n  fanoutctl where " + d.Image + "\n\n")
+		out.WriteString("Push an image, and see where it is:\n\n  docker push " + host + "/" + d.Image + "\n  fanoutctl where " + d.Image + "\n\n")
 		notifies := "the registry notifies the agent of pushes (docs/registries.md)"
 		if d.RegistryType == "harbor" {
 			notifies = `Harbor notifies the agent of pushes ("fanoutctl harbor setup")`
 		}
 		if d.RegistryType != "" && d.RegistryType != "embedded" && d.Harbor == nil {
-			b.WriteString("Until " + notifies + ", a push may be found only after some minutes.\n" +
+			out.WriteString("Until " + notifies + ", a push may be found only after some minutes.\n" +
 				"To publish an image at once, run:\n\n  fanoutctl publish " + d.Image + "\n\n")
 		}
 	}
-	b.WriteString("Let other sites join. This prints the command for the next machine:\n\n" +
+	out.WriteString("Let other sites join. This prints the command for the next machine:\n\n" +
 		"  fanoutctl token create --group " + d.Group + "/NAME --site SITE")
 	if d.PasswordFile != "" {
-		b.WriteString(" --registry-host HOST")
+		out.WriteString(" --registry-host HOST")
 	}
-	b.WriteString("\n")
+	out.WriteString("\n")
 	if d.RegistryType == "harbor" {
-		b.WriteString("\nFor a site with a Harbor, add to that command: --registry URL --harbor-setup\n")
+		out.WriteString("\nFor a site with a Harbor, add to that command: --registry URL --harbor-setup\n")
 	}
 	if d.Shadow {
 		url := "URL"
 		if d.RegistryType == "harbor" {
 			url = phrase.ShellQuote(d.Registry)
 		}
-		b.WriteString("\nThe site is in shadow mode, and changes no registry. When the other sites have joined, compare fanout with Harbor's\n" +
+		out.WriteString("\nThe site is in shadow mode, and changes no registry. When the other sites have joined, compare fanout with Harbor's\n" +
 			"replication:\n\n  fanoutctl shadow report --url " + url + "\n")
 	}
-	return b.String()
+	return out.String()
 }
 
 // FirstPod is the document of `init` in a pod of the Helm chart.

@@ -17,11 +17,11 @@ type Limits struct {
 	NoRoot string `json:"noRoot,omitempty"`
 }
 
-// since returns " since", a time and its age, or "" if the time is unknown.
-func since(now, t *time.Time) string { return timeAfter(" since ", now, t) }
+// sinceText returns " since", a time and its age, or "" if the time is unknown.
+func sinceText(now, t *time.Time) string { return timeWithAgeText(" since ", now, t) }
 
-// timeAfter is since with another preposition.
-func timeAfter(preposition string, now, t *time.Time) string {
+// timeWithAgeText is since with another preposition.
+func timeWithAgeText(preposition string, now, t *time.Time) string {
 	switch {
 	case t == nil:
 		return ""
@@ -46,13 +46,13 @@ func limitsOf(c *treev1.CutOff, noLeaderReason string) Limits {
 }
 
 // text returns one line for each limit.
-func (l Limits) text(s Style, asOf *time.Time) string {
+func (l Limits) text(style Style, asOf *time.Time) string {
 	var b strings.Builder
 	if l.NoRoot != "" {
-		fmt.Fprintln(&b, s.paint(yellow, "The output shows only what this agent knows itself, because its group has no root."))
+		fmt.Fprintln(&b, style.paint(yellow, "The output shows only what this agent knows itself, because its group has no root."))
 	}
 	if c := l.CutOff; c != nil {
-		fmt.Fprintln(&b, s.paint(yellow, Clean(c.Group+" is not attached to a parent"+since(asOf, c.Since)+": newer revisions from headquarters are missing here.")))
+		fmt.Fprintln(&b, style.paint(yellow, Clean(c.Group+" is not attached to a parent"+sinceText(asOf, c.Since)+": newer revisions from headquarters are missing here.")))
 	}
 	return b.String()
 }

@@ -76,45 +76,45 @@ type linkSample struct {
 }
 
 // LinksOf converts a response.
-func LinksOf(r *adminv1.LinksResponse) Links {
-	d := Links{SchemaVersion: SchemaVersion, AsOf: timeOrNil(r.GetAsOf()), Links: []groupLink{}, Absent: []Absent{}}
-	for _, x := range r.GetLinks() {
-		l := groupLink{
-			Group:      x.GetGroup(),
-			Parent:     x.GetParent(),
-			Carrier:    x.GetCarrier(),
-			Rate:       x.GetRate(),
-			Capacity:   x.GetCapacity(),
-			Budget:     linkBudgetOf(x.GetBudget()),
-			Children:   linkBudgetOf(x.GetChildren()),
+func LinksOf(resp *adminv1.LinksResponse) Links {
+	doc := Links{SchemaVersion: SchemaVersion, AsOf: timeOrNil(resp.GetAsOf()), Links: []groupLink{}, Absent: []Absent{}}
+	for _, reported := range resp.GetLinks() {
+		link := groupLink{
+			Group:      reported.GetGroup(),
+			Parent:     reported.GetParent(),
+			Carrier:    reported.GetCarrier(),
+			Rate:       reported.GetRate(),
+			Capacity:   reported.GetCapacity(),
+			Budget:     linkBudgetOf(reported.GetBudget()),
+			Children:   linkBudgetOf(reported.GetChildren()),
 			Backlog:    []linkBacklog{},
-			BytesToday: x.GetBytesToday(),
-			BytesMonth: x.GetBytesMonth(),
-			Timezone:   x.GetTimezone(),
-			Unknown:    x.GetUnknown(),
-			SavedToday: x.GetSavedToday(),
-			SavedMonth: x.GetSavedMonth(),
+			BytesToday: reported.GetBytesToday(),
+			BytesMonth: reported.GetBytesMonth(),
+			Timezone:   reported.GetTimezone(),
+			Unknown:    reported.GetUnknown(),
+			SavedToday: reported.GetSavedToday(),
+			SavedMonth: reported.GetSavedMonth(),
 		}
-		if x.BytesLastMonth != nil {
-			l.BytesLastMonth = new(x.GetBytesLastMonth())
-			l.SavedLastMonth = new(x.GetSavedLastMonth())
+		if reported.BytesLastMonth != nil {
+			link.BytesLastMonth = new(reported.GetBytesLastMonth())
+			link.SavedLastMonth = new(reported.GetSavedLastMonth())
 		}
-		for _, c := range x.GetBacklog() {
+		for _, c := range reported.GetBacklog() {
 			class := strings.ToLower(strings.TrimPrefix(c.GetPriority().String(), "PRIORITY_"))
-			l.Backlog = append(l.Backlog, linkBacklog{class, c.GetRefs(), c.GetBytes(), timeOrNil(c.GetDoneAt())})
+			link.Backlog = append(link.Backlog, linkBacklog{class, c.GetRefs(), c.GetBytes(), timeOrNil(c.GetDoneAt())})
 		}
-		for _, s := range x.GetDay() {
-			l.Day = append(l.Day, linkSample{timeOrNil(s.GetStart()), s.GetBytes(), linkLimit(s.GetBudget())})
+		for _, s := range reported.GetDay() {
+			link.Day = append(link.Day, linkSample{timeOrNil(s.GetStart()), s.GetBytes(), limitOrNil(s.GetBudget())})
 		}
-		d.Links = append(d.Links, l)
+		doc.Links = append(doc.Links, link)
 	}
-	for _, a := range r.GetAbsent() {
-		d.Absent = append(d.Absent, Absent{a.GetGroup(), a.GetSite(), a.GetReason()})
+	for _, a := range resp.GetAbsent() {
+		doc.Absent = append(doc.Absent, Absent{a.GetGroup(), a.GetSite(), a.GetReason()})
 	}
-	return d
+	return doc
 }
 
-func linkLimit(rate int64) *int64 {
+func limitOrNil(rate int64) *int64 {
 	if rate < 0 {
 		return nil
 	}
@@ -127,12 +127,12 @@ func linkBudgetOf(x *adminv1.LinkBudget) *linkBudget {
 	}
 	b := &linkBudget{
 		Name:          x.GetName(),
-		Rate:          linkLimit(x.GetRate()),
+		Rate:          limitOrNil(x.GetRate()),
 		UrgentExceeds: x.GetUrgentExceeds(),
 		Configured:    x.GetConfigured(),
 	}
 	if x.GetNextChange() != nil {
-		b.Next = &linkChange{timeOrNil(x.GetNextChange()), linkLimit(x.GetNextRate())}
+		b.Next = &linkChange{timeOrNil(x.GetNextChange()), limitOrNil(x.GetNextRate())}
 	}
 	if o := x.GetOverride(); o != nil {
 		b.Override = &linkOverride{timeOrNil(o.GetUntil()), o.GetBy(), o.GetReason()}
@@ -141,31 +141,31 @@ func linkBudgetOf(x *adminv1.LinkBudget) *linkBudget {
 }
 
 // Text returns a row for each link. A link with the samples of its last day is described in detail instead.
-func (d Links) Text(s Style) string {
+func (d Links) Text(style Style) string {
 	var parts, notes []string
 	var rows [][]cell
 	for _, l := range d.Links {
 		if len(l.Day) > 0 {
-			parts = append(parts, l.details(s, d.AsOf))
+			parts = append(parts, l.detailsText(style, d.AsOf))
 			continue
 		}
 		if l.Parent != "" {
 			rows = append(rows, l.row(d.AsOf))
 		}
 		if b := l.Children; b != nil {
-			notes = append(notes, fmt.Sprintf("All children of %s together: %s\n", Clean(l.Group), b.sentence(d.AsOf)))
+			notes = append(notes, fmt.Sprintf("All children of %s together: %s\n", Clean(l.Group), b.text(d.AsOf)))
 		}
 	}
 	if len(rows) > 0 {
 		head, rows, _ := withoutEmpty([]string{
 			"GROUP", "RATE", "BUDGET", "NEXT", "BACKLOG", "ETA", "TODAY", "MONTH", "LAST MONTH", "SAVED TODAY/MONTH", "NOTE",
 		}, rows)
-		parts = append(parts, table(s, head, rows))
+		parts = append(parts, table(style, head, rows))
 	}
 	for _, a := range d.Absent {
 		if !slices.ContainsFunc(d.Links, func(l groupLink) bool { return l.Group == a.Group && l.Unknown != "" }) {
 			notes = append(notes, fmt.Sprintf("%s did not respond, so bytes are missing above: %s\n",
-				s.paint(yellow, Clean(cmp.Or(a.Site, a.Group))), Clean(a.Reason)))
+				style.paint(yellow, Clean(cmp.Or(a.Site, a.Group))), Clean(a.Reason)))
 		}
 	}
 	if len(parts) == 0 {
@@ -200,70 +200,70 @@ func (l groupLink) row(now *time.Time) []cell {
 	}
 	var classes []string
 	for _, c := range l.Backlog {
-		left, done = left+c.Bytes, c.eta(now)
+		left, done = left+c.Bytes, c.etaText(now)
 		classes = append(classes, c.Class+" "+Bytes(c.Bytes))
 	}
 	return []cell{
-		plain(l.Group), number(bitsText(l.Rate)), limit, plain(next), number(Bytes(left)), number(done),
+		plain(l.Group), number(measuredRateText(l.Rate)), limit, plain(next), number(Bytes(left)), number(done),
 		number(Bytes(l.BytesToday)), amount(Bytes(l.BytesMonth)), amount(last), amount(saved), plain(strings.Join(classes, ", ")),
 	}
 }
 
-func (l groupLink) details(s Style, now *time.Time) string {
-	var b strings.Builder
-	line := func(name, format string, args ...any) {
-		fmt.Fprintf(&b, "%s%s\n", pad(name, 12), Clean(fmt.Sprintf(format, args...)))
+func (l groupLink) detailsText(style Style, now *time.Time) string {
+	var out strings.Builder
+	writeLine := func(name, format string, args ...any) {
+		fmt.Fprintf(&out, "%s%s\n", pad(name, 12), Clean(fmt.Sprintf(format, args...)))
 	}
-	line("Link:", "%s → %s", l.Parent, l.Group)
+	writeLine("Link:", "%s → %s", l.Parent, l.Group)
 	if l.Unknown != "" {
-		line("Incomplete:", "%s", l.Unknown)
+		writeLine("Incomplete:", "%s", l.Unknown)
 	}
-	line("Carrier:", "%s", cmp.Or(l.Carrier, "none"))
-	line("Rate:", "%s", bitsText(l.Rate))
+	writeLine("Carrier:", "%s", cmp.Or(l.Carrier, "none"))
+	writeLine("Rate:", "%s", measuredRateText(l.Rate))
 	if l.Capacity > 0 {
-		line("Capacity:", "%s, when it was last full", bitsText(l.Capacity))
+		writeLine("Capacity:", "%s, when it was last full", measuredRateText(l.Capacity))
 	}
-	line("Budget:", "%s", l.Budget.sentence(now))
+	writeLine("Budget:", "%s", l.Budget.text(now))
 	if x := l.Budget; x != nil {
 		if o := x.Override; o != nil {
-			line("", "%s", strings.TrimSuffix(fmt.Sprintf("override by %s until %s: %s", o.By, stamp(o.Until), o.Reason), ": "))
+			writeLine("", "%s", strings.TrimSuffix(fmt.Sprintf("override by %s until %s: %s", o.By, stamp(o.Until), o.Reason), ": "))
 		}
 		if x.Configured > 0 {
-			line("", "limits.download is %s", bitsText(x.Configured))
+			writeLine("", "limits.download is %s", measuredRateText(x.Configured))
 		}
 		if x.UrgentExceeds {
-			line("", "urgent content may exceed the budget")
+			writeLine("", "urgent content may exceed the budget")
 		}
 	}
 	if l.Children != nil {
-		line("Children:", "%s", l.Children.sentence(now))
+		writeLine("Children:", "%s", l.Children.text(now))
 	}
-	line("Used:", "%s today, %s this month (%s)", Bytes(l.BytesToday), Bytes(l.BytesMonth), l.Timezone)
+	writeLine("Used:", "%s today, %s this month (%s)", Bytes(l.BytesToday), Bytes(l.BytesMonth), l.Timezone)
 	if l.SavedMonth > 0 {
-		line("Saved:", "%s today, %s this month, by deltas", Bytes(l.SavedToday), Bytes(l.SavedMonth))
+		writeLine("Saved:", "%s today, %s this month, by deltas", Bytes(l.SavedToday), Bytes(l.SavedMonth))
 	}
 	if l.BytesLastMonth != nil {
 		text := Bytes(*l.BytesLastMonth)
 		if saved := l.SavedLastMonth; saved != nil && *saved > 0 {
 			text += " used, " + Bytes(*saved) + " saved"
 		}
-		line("Last month:", "%s", text)
+		writeLine("Last month:", "%s", text)
 	}
-	line("Last day:", "%s", l.lastDay())
+	writeLine("Last day:", "%s", l.lastDayText())
 	var rows [][]cell
 	for _, c := range l.Backlog {
-		rows = append(rows, []cell{plain(c.Class), number(count(c.Refs)), number(Bytes(c.Bytes)), number(c.eta(now))})
+		rows = append(rows, []cell{plain(c.Class), number(count(c.Refs)), number(Bytes(c.Bytes)), number(c.etaText(now))})
 	}
 	if len(rows) > 0 {
-		b.WriteString("\n" + table(s, []string{"CLASS", "REFS", "BYTES LEFT", "ETA"}, rows))
+		out.WriteString("\n" + table(style, []string{"CLASS", "REFS", "BYTES LEFT", "ETA"}, rows))
 	} else if l.Unknown == "" {
-		line("Backlog:", "none")
+		writeLine("Backlog:", "none")
 	}
-	return b.String()
+	return out.String()
 }
 
-// lastDay returns a bar for the bytes that arrived in each hour, oldest first, and their sum.
-func (l groupLink) lastDay() string {
+// lastDayText returns a bar for the bytes that arrived in each hour, oldest first, and their sum.
+func (l groupLink) lastDayText() string {
 	var hours []int64
 	var total int64
 	for quarters := range slices.Chunk(l.Day, 4) {
@@ -281,8 +281,8 @@ func (l groupLink) lastDay() string {
 	return bars + " " + Bytes(total) + " received"
 }
 
-// sentence describes a limit with its name and its next change. b may be nil.
-func (b *linkBudget) sentence(now *time.Time) string {
+// text describes a limit with its name and its next change. b may be nil.
+func (b *linkBudget) text(now *time.Time) string {
 	if b == nil {
 		return limitText(nil)
 	}
@@ -303,7 +303,7 @@ func (c *linkChange) text(now *time.Time) string {
 	return limitText(c.Rate) + " in " + span(c.At.Sub(*now))
 }
 
-func (c linkBacklog) eta(now *time.Time) string {
+func (c linkBacklog) etaText(now *time.Time) string {
 	if c.DoneAt == nil || now == nil {
 		return "unknown"
 	}
@@ -320,8 +320,8 @@ func limitText(rate *int64) string {
 	return budget.FormatRate(*rate)
 }
 
-// bitsText formats a rate that was measured, with three digits.
-func bitsText(rate int64) string {
+// measuredRateText formats a rate that was measured, with three digits.
+func measuredRateText(rate int64) string {
 	unit := int64(1)
 	for rate/unit >= 1000 {
 		unit *= 10

@@ -33,8 +33,8 @@ type GateAnswer struct {
 	Verdict  string     `json:"verdict"`
 }
 
-// judged returns the value with its verdict, and with the value before the release if it was compared with that.
-func (a GateAnswer) judged() string {
+// text returns the value with its verdict, and with the value before the release if it was compared with that.
+func (a GateAnswer) text() string {
 	text := a.Value + " (" + cmp.Or(a.Verdict, "undecided")
 	if a.Baseline != "" {
 		text += ", before the release " + a.Baseline
@@ -43,28 +43,28 @@ func (a GateAnswer) judged() string {
 }
 
 // metricOf returns nil for a check without conditions. g is nil before the rollout gets to the gate.
-func metricOf(c *catalogv1.Check, g *catalogv1.RolloutGate) *GateMetric {
-	if !catalog.Conditional(c) || c.GetBaseline() == catalog.BaselineMeasure {
+func metricOf(check *catalogv1.Check, gate *catalogv1.RolloutGate) *GateMetric {
+	if !catalog.Conditional(check) || check.GetBaseline() == catalog.BaselineMeasure {
 		return nil
 	}
 	m := &GateMetric{
-		Query:            c.GetQuery(),
-		SuccessCondition: c.GetSuccessCondition(),
-		FailureCondition: c.GetFailureCondition(),
-		Count:            max(1, c.GetCount()),
-		FailureLimit:     c.GetFailureLimit(),
-		Good:             g.GetGood(),
-		Bad:              g.GetBad(),
+		Query:            check.GetQuery(),
+		SuccessCondition: check.GetSuccessCondition(),
+		FailureCondition: check.GetFailureCondition(),
+		Count:            max(1, check.GetCount()),
+		FailureLimit:     check.GetFailureLimit(),
+		Good:             gate.GetGood(),
+		Bad:              gate.GetBad(),
 		Answers:          []GateAnswer{},
 	}
-	for _, a := range g.GetAnswers() {
+	for _, a := range gate.GetAnswers() {
 		m.Answers = append(m.Answers, GateAnswer{timeOrNil(a.GetAt()), a.GetValue(), a.GetBaseline(), a.GetVerdict()})
 	}
 	return m
 }
 
-// conditions returns the conditions in words, in parentheses.
-func (m *GateMetric) conditions() string {
+// conditionsText returns the conditions in words, in parentheses.
+func (m *GateMetric) conditionsText() string {
 	if m == nil {
 		return ""
 	}
@@ -78,8 +78,8 @@ func (m *GateMetric) conditions() string {
 	return " (" + strings.Join(parts, ", ") + ")"
 }
 
-// progress returns how many answers the gate has, and those that are not in the detail of the last attempt.
-func (m *GateMetric) progress(detail string) string {
+// progressText returns how many answers the gate has, and those that are not in the detail of the last attempt.
+func (m *GateMetric) progressText(detail string) string {
 	if m == nil {
 		return ""
 	}

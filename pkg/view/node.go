@@ -29,10 +29,10 @@ func (n *Node) Failed() bool {
 
 // Text returns one line for each check, then the errors, and then what to do. Checks that can't be made on this node
 // share one note, because a healthy node below a Harbor always has them.
-func (n *Node) Text(s Style) string {
+func (n *Node) Text(style Style) string {
 	var rows [][]cell
 	var todo todos
-	errors := ""
+	errorsText := ""
 	notes := ""
 	for _, c := range n.Checks {
 		if c.State == checkNotMade {
@@ -46,11 +46,11 @@ func (n *Node) Text(s Style) string {
 		rows = append(rows, []cell{plain(c.Runtime), plain(c.Name), {text: c.State, color: checkColor(c.State)}, plain(c.Detail)})
 		todo.add(c.Runtime+", "+c.Name, c.Mend)
 		if c.Error != "" {
-			errors += Clean(c.Runtime+", "+c.Name+": "+c.Error) + "\n"
+			errorsText += Clean(c.Runtime+", "+c.Name+": "+c.Error) + "\n"
 		}
 	}
-	if errors != "" {
-		errors = "\n" + s.paint(bold, "Errors") + "\n" + errors
+	if errorsText != "" {
+		errorsText = "\n" + style.paint(bold, "Errors") + "\n" + errorsText
 	}
-	return table(s, []string{"RUNTIME", "CHECK", "STATE", "DETAIL"}, rows) + notes + errors + todo.text(s, 0)
+	return table(style, []string{"RUNTIME", "CHECK", "STATE", "DETAIL"}, rows) + notes + errorsText + todo.text(style, 0)
 }

@@ -2,8 +2,8 @@ package view
 
 import "strings"
 
-// reasonOfItsOwn returns the reason of a group without that of a member. Older agents send only the whole text.
-func (g Group) reasonOfItsOwn() string {
+// reasonWithoutMember returns the reason of a group without that of a member. Older agents send only the whole text.
+func (g Group) reasonWithoutMember() string {
 	if g.ownReason != nil {
 		return *g.ownReason
 	}

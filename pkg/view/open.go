@@ -5,8 +5,8 @@ import "github.com/fanout-io/fanout/internal/text/phrase"
 // maxWarnedSites is how many sites a warning names.
 const maxWarnedSites = 5
 
-// openRegistries warns of registries to which everybody can push.
-func (t Tree) openRegistries(s Style) string {
+// openRegistriesText warns of registries to which everybody can push.
+func (t Tree) openRegistriesText(style Style) string {
 	var sites []string
 	for _, g := range t.Groups {
 		for _, m := range g.Members {
@@ -18,5 +18,5 @@ func (t Tree) openRegistries(s Style) string {
 	if len(sites) == 0 {
 		return ""
 	}
-	return s.paint(yellow, "Everybody can push to the registry of "+phrase.List(sites, maxWarnedSites)+"; set registry.auth in the configuration there") + "\n"
+	return style.paint(yellow, "Everybody can push to the registry of "+phrase.List(sites, maxWarnedSites)+"; set registry.auth in the configuration there") + "\n"
 }

@@ -19,15 +19,15 @@ type Pin struct {
 }
 
 // PinOf converts the response for one image ID.
-func PinOf(r *adminv1.PublishResponse) Pin {
+func PinOf(resp *adminv1.PublishResponse) Pin {
 	return Pin{
 		SchemaVersion: SchemaVersion,
-		ImageID:       r.GetImageId(),
-		Outcome:       r.GetOutcome(),
-		Ref:           r.GetRef(),
-		Revision:      r.GetRevision(),
-		PinnedUntil:   timeOrNil(r.GetPinnedUntil()),
-		Message:       r.GetMessage(),
+		ImageID:       resp.GetImageId(),
+		Outcome:       resp.GetOutcome(),
+		Ref:           resp.GetRef(),
+		Revision:      resp.GetRevision(),
+		PinnedUntil:   timeOrNil(resp.GetPinnedUntil()),
+		Message:       resp.GetMessage(),
 	}
 }
 
@@ -37,14 +37,14 @@ func (p Pin) Text(Style) string {
 	if name == "" {
 		name = p.ImageID
 	}
-	line := pad(Clean(p.Outcome), 9) + "  " + Clean(name) + pinnedUntil(p.PinnedUntil)
+	line := pad(Clean(p.Outcome), 9) + "  " + Clean(name) + pinnedUntilText(p.PinnedUntil)
 	if p.Message != "" {
 		line += "  (" + Clean(p.Message) + ")"
 	}
 	return line + "\n"
 }
 
-func pinnedUntil(t *time.Time) string {
+func pinnedUntilText(t *time.Time) string {
 	if t == nil {
 		return ""
 	}

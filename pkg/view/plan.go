@@ -35,7 +35,7 @@ func PlansOf(list []*catalogv1.StoredPlan) Plans {
 }
 
 // Text lists the plans.
-func (d Plans) Text(s Style) string {
+func (d Plans) Text(style Style) string {
 	if len(d.Plans) == 0 {
 		return "Headquarters keeps no plans.\n"
 	}
@@ -43,5 +43,5 @@ func (d Plans) Text(s Style) string {
 	for _, p := range d.Plans {
 		rows = append(rows, []cell{plain(p.Name), plain(stamp(p.At)), plain(p.By)})
 	}
-	return table(s, []string{"PLAN", "STORED", "BY"}, rows)
+	return table(style, []string{"PLAN", "STORED", "BY"}, rows)
 }

@@ -39,7 +39,7 @@ func PoliciesOf(list []*catalogv1.Policy) Policies {
 			Name:             p.GetName(),
 			Repositories:     append([]string{}, p.GetRepositories()...),
 			Delivery:         p.GetDelivery(),
-			MaxFreezeSeconds: seconds(p.GetMaxFreeze()),
+			MaxFreezeSeconds: secondsOf(p.GetMaxFreeze()),
 			RolledBack:       p.GetRolledBack(),
 			Approval:         p.GetApproval(),
 			Plan:             p.GetPlan(),
@@ -49,7 +49,7 @@ func PoliciesOf(list []*catalogv1.Policy) Policies {
 }
 
 // Text lists the policies in order of precedence.
-func (d Policies) Text(s Style) string {
+func (d Policies) Text(style Style) string {
 	if len(d.Policies) == 0 {
 		return "No policies: all repositories use cascade delivery.\n"
 	}
@@ -72,7 +72,7 @@ func (d Policies) Text(s Style) string {
 	for _, p := range d.Policies {
 		freeze := ""
 		if p.MaxFreezeSeconds > 0 {
-			freeze = span(duration(p.MaxFreezeSeconds))
+			freeze = span(durationOf(p.MaxFreezeSeconds))
 		}
 		row := []cell{plain(p.Name), plain(p.Delivery), plain(freeze)}
 		for _, c := range rules {
@@ -80,7 +80,7 @@ func (d Policies) Text(s Style) string {
 		}
 		rows = append(rows, append(row, plain(strings.Join(p.Repositories, ", "))))
 	}
-	return table(s, header, rows) + "\nThe first matching policy applies; repositories without one use cascade.\n"
+	return table(style, header, rows) + "\nThe first matching policy applies; repositories without one use cascade.\n"
 }
 
 // Freeze is the document of `freeze` and `thaw`.
@@ -108,29 +108,29 @@ type ShorterFreeze struct {
 }
 
 // FreezeOf converts a response about a group, as the user named it.
-func FreezeOf(group string, r *adminv1.SetFreezeResponse) Freeze {
-	f := r.GetFreeze()
-	doc := Freeze{SchemaVersion: SchemaVersion, Group: group, Thawed: r.GetThawed()}
-	if f != nil {
-		doc.Group = cmp.Or(f.GetGroup(), group)
+func FreezeOf(group string, resp *adminv1.SetFreezeResponse) Freeze {
+	freeze := resp.GetFreeze()
+	doc := Freeze{SchemaVersion: SchemaVersion, Group: group, Thawed: resp.GetThawed()}
+	if freeze != nil {
+		doc.Group = cmp.Or(freeze.GetGroup(), group)
 		doc.Frozen = true
-		doc.Reason = f.GetReason()
-		doc.By = f.GetBy()
-		doc.Since = timeOrNil(f.GetSince())
-		doc.Until = timeOrNil(f.GetUntil())
+		doc.Reason = freeze.GetReason()
+		doc.By = freeze.GetBy()
+		doc.Since = timeOrNil(freeze.GetSince())
+		doc.Until = timeOrNil(freeze.GetUntil())
 	}
-	for _, above := range r.GetAbove() {
+	for _, above := range resp.GetAbove() {
 		doc.FrozenAbove = append(doc.FrozenAbove, above.GetGroup())
 	}
-	for _, x := range r.GetShorter() {
+	for _, x := range resp.GetShorter() {
 		doc.Shorter = append(doc.Shorter, ShorterFreeze{timeOrNil(x.GetUntil()), x.GetRefs(), x.GetExample()})
 	}
 	return doc
 }
 
 // Text describes the freeze and how to end it.
-func (f Freeze) Text(s Style) string {
-	group := s.paint(bold, Clean(f.Group))
+func (f Freeze) Text(style Style) string {
+	group := style.paint(bold, Clean(f.Group))
 	if len(f.FrozenAbove) > 0 {
 		text := group + " has no freeze of its own now.\nIts tags stay frozen by a group above.\n"
 		for _, above := range f.FrozenAbove {

@@ -61,9 +61,9 @@ const (
 )
 
 // ProblemsOf lists what needs attention. All arguments but the tree may be empty.
-func ProblemsOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletions) []Problem {
+func ProblemsOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletions) []Problem {
 	all := []Problem{}
-	for _, p := range problem.List(factsOf(t, rollouts, conflicts, deletions)) {
+	for _, p := range problem.List(factsOf(tree, rollouts, conflicts, deletions)) {
 		summary := p.Summary.GetText()
 		fix := p.Fix.GetText()
 		all = append(all, Problem{

@@ -13,9 +13,9 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// allOfPromotion returns the options that show everything about a promotion.
-func allOfPromotion(s Style) string {
-	if s.Fold {
+// showAllFlags returns the options that show everything about a promotion.
+func showAllFlags(style Style) string {
+	if style.Fold {
 		return "--all"
 	}
 	return "--dry-run -o json"
@@ -66,49 +66,49 @@ type PreflightSite struct {
 	MixedSeconds float64 `json:"mixedSeconds,omitempty"`
 }
 
-// ready reports whether no problem is known that prevents the site from receiving the release.
-func (p PreflightSite) ready() bool {
+// isReady reports whether no problem is known that prevents the site from receiving the release.
+func (p PreflightSite) isReady() bool {
 	well := slices.Contains([]states.Site{states.Synced, states.Syncing, states.Witness}, states.Site(p.State))
-	return well && p.Reason == "" && !slices.ContainsFunc(p.Checks, Check.bad)
+	return well && p.Reason == "" && !slices.ContainsFunc(p.Checks, Check.hasFinding)
 }
 
 func (p PreflightSite) concern() concern {
-	if p.ready() {
+	if p.isReady() {
 		return concernNone
 	}
 	return concernWarning
 }
 
-// bad reports whether the check found a problem. A check that could not run is not bad.
-func (c Check) bad() bool { return c.State == CheckWarn || c.State == CheckFail }
+// hasFinding reports whether the check found a problem. A check that could not run is not bad.
+func (c Check) hasFinding() bool { return c.State == CheckWarn || c.State == CheckFail }
 
 // PromotionOf converts a response.
-func PromotionOf(r *adminv1.StartRolloutResponse, dryRun bool, asOf *time.Time) Promotion {
+func PromotionOf(resp *adminv1.StartRolloutResponse, dryRun bool, asOf *time.Time) Promotion {
 	doc := Promotion{
-		Rollout:  RolloutOf(r.GetRollout(), nil, asOf),
+		Rollout:  RolloutOf(resp.GetRollout(), nil, asOf),
 		DryRun:   dryRun,
 		Warnings: []string{},
-		Versions: versionsOf(r.GetVersions()),
-		Existing: r.GetExisting(),
+		Versions: versionsOf(resp.GetVersions()),
+		Existing: resp.GetExisting(),
 	}
-	doc.Warnings = append(doc.Warnings, r.GetWarnings()...)
-	for _, b := range r.GetRolledBack() {
+	doc.Warnings = append(doc.Warnings, resp.GetWarnings()...)
+	for _, b := range resp.GetRolledBack() {
 		doc.RolledBack = append(doc.RolledBack, rolledBackOf(b))
 	}
-	for _, p := range r.GetPreflight() {
+	for _, reported := range resp.GetPreflight() {
 		site := PreflightSite{
-			Site:         p.GetSite(),
-			Group:        p.GetGroup(),
-			Wave:         p.GetWave(),
-			State:        p.GetState(),
-			Reason:       p.GetReason(),
-			BytesMissing: p.GetBytesMissing(),
-			Shows:        p.GetShows(),
-			Checks:       checksOf(p.GetChecks()),
-			MixedSeconds: finite(p.GetMixedSeconds()),
+			Site:         reported.GetSite(),
+			Group:        reported.GetGroup(),
+			Wave:         reported.GetWave(),
+			State:        reported.GetState(),
+			Reason:       reported.GetReason(),
+			BytesMissing: reported.GetBytesMissing(),
+			Shows:        reported.GetShows(),
+			Checks:       checksOf(reported.GetChecks()),
+			MixedSeconds: finiteOrZero(reported.GetMixedSeconds()),
 		}
-		if p.GetSeconds() >= 0 {
-			s := finite(p.GetSeconds())
+		if reported.GetSeconds() >= 0 {
+			s := finiteOrZero(reported.GetSeconds())
 			site.Seconds = &s
 		}
 		if site.Shows == nil {
@@ -120,17 +120,17 @@ func PromotionOf(r *adminv1.StartRolloutResponse, dryRun bool, asOf *time.Time) 
 }
 
 // Text returns the state of a started rollout, or for a dry run, what the rollout would do.
-func (p Promotion) Text(s Style) string {
+func (p Promotion) Text(style Style) string {
 	if !p.DryRun {
-		return p.Rollout.Text(s) + warningsText(s, p.Warnings)
+		return p.Rollout.Text(style) + warningsText(style, p.Warnings)
 	}
-	text := p.refsText(s) + "\n" + p.planText(s) + p.sitesText()
+	text := p.refsText(style) + "\n" + p.planText(style) + p.sitesText()
 	unready, ready := triage(p.Preflight, PreflightSite.concern)
-	problems := p.preflightText(s, "Not ready", unready)
+	problems := p.preflightText(style, "Not ready", unready)
 	switch {
-	case s.All:
-		text += problems + p.preflightText(s, "Ready", ready)
-	case s.folds(len(p.Preflight)):
+	case style.All:
+		text += problems + p.preflightText(style, "Ready", ready)
+	case style.folds(len(p.Preflight)):
 		if len(unready) > 0 { // the table may have left the screen when the user is asked to confirm
 			text = problems[1:] + "\n" + text + "\nNot ready: " + Plural(len(unready), "site") + ", see above.\n"
 		}
@@ -138,16 +138,16 @@ func (p Promotion) Text(s Style) string {
 	default:
 		text += problems
 	}
-	return p.changesText(s) + text + warningsText(s, p.Warnings)
+	return p.changesText(style) + text + warningsText(style, p.Warnings)
 }
 
 // changesText says what the groups serve now, and what they will serve.
-func (p Promotion) changesText(s Style) string {
+func (p Promotion) changesText(style Style) string {
 	if len(p.Preflight) == 0 {
 		return ""
 	}
 	if len(p.Versions) > 0 {
-		return versionsText(s, p.Versions, allOfPromotion(s)) + "\n"
+		return versionsText(style, p.Versions, showAllFlags(style)) + "\n"
 	}
 	text := ""
 	for i, ref := range p.Refs { // older agents send no versions
@@ -157,27 +157,27 @@ func (p Promotion) changesText(s Style) string {
 }
 
 // refsText lists the refs, or the first ones of many: the table of versions describes what happens to them.
-func (p Promotion) refsText(s Style) string {
+func (p Promotion) refsText(style Style) string {
 	n := len(p.Refs) + len(p.Unchanged)
-	if s.All || n <= foldRefsAbove || len(p.Versions) == 0 {
-		return refsText(s, p.Refs, p.Unchanged)
+	if style.All || n <= foldRefsAbove || len(p.Versions) == 0 {
+		return refsText(style, p.Refs, p.Unchanged)
 	}
 	refs := p.Refs[:min(len(p.Refs), fewRefs)]
 	unchanged := p.Unchanged[:min(len(p.Unchanged), fewRefs-len(refs))]
-	return refsText(s, refs, unchanged) + fmt.Sprintf("  … and %d more; to see all of them, use %s\n", n-fewRefs, allOfPromotion(s))
+	return refsText(style, refs, unchanged) + fmt.Sprintf("  … and %d more; to see all of them, use %s\n", n-fewRefs, showAllFlags(style))
 }
 
 // planText lists the waves with their groups, settings, and the amount of data to transfer.
-func (p Promotion) planText(s Style) string {
+func (p Promotion) planText(style Style) string {
 	var rows [][]cell
 	var notes []string
-	for _, w := range p.Waves {
+	for _, wave := range p.Waves {
 		sites := 0
 		missing := int64(0)
 		longest := 0.0
 		known := true
 		for _, x := range p.Preflight {
-			if x.Wave != w.Name {
+			if x.Wave != wave.Name {
 				continue
 			}
 			sites++
@@ -196,33 +196,33 @@ func (p Promotion) planText(s Style) string {
 		case !known:
 			took = "unknown"
 		default:
-			took = span(duration(longest))
+			took = span(durationOf(longest))
 		}
 		fetch := "nothing"
 		if missing > 0 {
 			fetch = Bytes(missing)
 		}
-		rows = append(rows, []cell{{text: w.Name, color: bold}, number(fmt.Sprint(len(w.Groups))),
+		rows = append(rows, []cell{{text: wave.Name, color: bold}, number(fmt.Sprint(len(wave.Groups))),
 			number(fmt.Sprint(sites)), number(fetch), number(took)})
-		names := make([]string, 0, len(w.Groups))
-		for _, g := range w.Groups {
+		names := make([]string, 0, len(wave.Groups))
+		for _, g := range wave.Groups {
 			names = append(names, g.Group)
 		}
 		limit := 4
-		if s.All {
+		if style.All {
 			limit = len(names)
 		}
-		notes = append(notes, wrap(some(names, limit), 2, textWidth)+wrap(w.rules(p.timezone, p.AsOf), 2, textWidth))
+		notes = append(notes, wrap(shortList(names, limit), 2, textWidth)+wrap(wave.settingsText(p.timezone, p.AsOf), 2, textWidth))
 	}
-	return interleave(table(s.unlimited(), []string{"WAVE", "GROUPS", "SITES", "TO FETCH", "TIME"}, rows), notes)
+	return insertNotes(table(style.unlimited(), []string{"WAVE", "GROUPS", "SITES", "TO FETCH", "TIME"}, rows), notes)
 }
 
-// rules returns the settings of a wave.
-func (w RolloutWave) rules(zone string, now *time.Time) string {
+// settingsText returns the settings of a wave.
+func (w RolloutWave) settingsText(zone string, now *time.Time) string {
 	var parts []string
 	for _, g := range w.Gates {
 		if g.When == "before" {
-			parts = append(parts, "waits for "+g.short())
+			parts = append(parts, "waits for "+g.title())
 		}
 	}
 	if len(w.Window) > 0 {
@@ -252,23 +252,23 @@ func (w RolloutWave) rules(zone string, now *time.Time) string {
 		parts = append(parts, "waits until a group has tested the release")
 	}
 	if w.DeadlineSeconds > 0 {
-		parts = append(parts, "deadline "+span(duration(w.DeadlineSeconds)))
+		parts = append(parts, "deadline "+span(durationOf(w.DeadlineSeconds)))
 	}
 	if w.SoakSeconds > 0 {
-		parts = append(parts, "then soak time "+span(duration(w.SoakSeconds)))
+		parts = append(parts, "then soak time "+span(durationOf(w.SoakSeconds)))
 	}
 	for _, g := range w.Gates {
 		if g.When == "after" {
-			parts = append(parts, "then "+g.short())
+			parts = append(parts, "then "+g.title())
 		}
 	}
 	return strings.Join(parts, "; ")
 }
 
-func (g RolloutGate) short() string {
+func (g RolloutGate) title() string {
 	switch g.Kind {
 	case "check":
-		return "check " + g.URL + g.Metric.conditions()
+		return "check " + g.URL + g.Metric.conditionsText()
 	case "baseline":
 		return "baseline of " + g.URL
 	}
@@ -277,8 +277,8 @@ func (g RolloutGate) short() string {
 
 // sitesText says how long the tags take to move, and whether all sites passed their checks.
 func (p Promotion) sitesText() string {
-	text := p.mixed()
-	isUnchecked := func(x PreflightSite) bool { return len(x.Checks) == 0 || !x.ready() }
+	text := p.mixedTagsText()
+	isUnchecked := func(x PreflightSite) bool { return len(x.Checks) == 0 || !x.isReady() }
 	if len(p.Preflight) > 0 && !slices.ContainsFunc(p.Preflight, isUnchecked) {
 		text += fmt.Sprintf("Checked %s: all registries respond, and no shortage of disk space is known.\n",
 			Plural(len(p.Preflight), "site"))
@@ -290,51 +290,51 @@ func (p Promotion) sitesText() string {
 }
 
 // preflightText lists some of the sites with their problems, after an empty line and a title.
-func (p Promotion) preflightText(s Style, title string, sites []PreflightSite) string {
+func (p Promotion) preflightText(style Style, title string, sites []PreflightSite) string {
 	if len(sites) == 0 {
 		return ""
 	}
-	var b strings.Builder
+	var out strings.Builder
 	var rows [][]cell
 	var notes []string
 	for _, x := range sites {
 		rows = append(rows, []cell{plain(x.Site), plain(x.Group), state(x.State)})
 		note := wrap(x.Reason, 4, textWidth)
 		for _, c := range x.Checks {
-			if c.bad() && !(c.Name == "agent" && x.Reason != "") { // the reason already says that the agent doesn't respond
+			if c.hasFinding() && !(c.Name == "agent" && x.Reason != "") { // the reason already says that the agent doesn't respond
 				note += wrap(c.Name+": "+c.Detail, 4, textWidth) + wrap("fix: "+c.Mend, 6, textWidth)
 			}
 		}
 		notes = append(notes, note)
 	}
 	limit := 20
-	if s.All {
+	if style.All {
 		limit = len(rows)
 	}
 	more := len(rows) - limit
 	rows, notes = rows[:min(limit, len(rows))], notes[:min(limit, len(rows))]
-	fmt.Fprintf(&b, "\n%s, of %s:\n\n%s", title, Plural(len(p.Preflight), "site"),
-		interleave(table(s.unlimited(), []string{"SITE", "GROUP", "STATE"}, rows), notes))
+	fmt.Fprintf(&out, "\n%s, of %s:\n\n%s", title, Plural(len(p.Preflight), "site"),
+		insertNotes(table(style.unlimited(), []string{"SITE", "GROUP", "STATE"}, rows), notes))
 	if more > 0 {
-		fmt.Fprintf(&b, "… and %d more; to see all of them, use %s\n", more, allOfPromotion(s))
+		fmt.Fprintf(&out, "… and %d more; to see all of them, use %s\n", more, showAllFlags(style))
 	}
-	return b.String()
+	return out.String()
 }
 
-// mixed says for how long a site shows some refs of the release and some of the last one.
-func (p Promotion) mixed() string {
+// mixedTagsText says for how long a site shows some refs of the release and some of the last one.
+func (p Promotion) mixedTagsText() string {
 	longest := 0.0
-	where := ""
+	slowestSite := ""
 	for _, x := range p.Preflight {
 		if x.MixedSeconds > longest {
 			longest = x.MixedSeconds
-			where = x.Site
+			slowestSite = x.Site
 		}
 	}
-	if len(p.Refs) < 2 || where == "" {
+	if len(p.Refs) < 2 || slowestSite == "" {
 		return ""
 	}
-	return fmt.Sprintf("Each site changes its %d tags within about %s; %s takes longest.\n", len(p.Refs), span(duration(longest)), Clean(where))
+	return fmt.Sprintf("Each site changes its %d tags within about %s; %s takes longest.\n", len(p.Refs), span(durationOf(longest)), Clean(slowestSite))
 }
 
 // countByDigest counts the sites by their digest of the i-th ref.

@@ -28,16 +28,16 @@ type PublishWait struct {
 	CopiesBelow []string `json:"copiesBelow,omitempty"`
 }
 
-// state returns the word for the sites that count. Only a site that has the tag is called delivered.
-func (w *PublishWait) state() string {
+// readyWord returns the word for the sites that count. Only a site that has the tag is called delivered.
+func (w *PublishWait) readyWord() string {
 	if w.Staged {
 		return "ready"
 	}
 	return "delivered"
 }
 
-// leftOut names the first sites that lack the image, with one line for each reason.
-func (w *PublishWait) leftOut() (text string) {
+// leftOutText names the first sites that lack the image, with one line for each reason.
+func (w *PublishWait) leftOutText() (text string) {
 	const limit = 10
 	add := func(why string, sites []string) {
 		if len(sites) > 0 {
@@ -49,12 +49,12 @@ func (w *PublishWait) leftOut() (text string) {
 		text += fmt.Sprintf("    %s: %s\n", Clean(site), Clean(w.Outages[site]))
 	}
 	add("other groups", w.OtherGroups)
-	add("not "+w.state(), w.Missing)
+	add("not "+w.readyWord(), w.Missing)
 	return text
 }
 
-// copiesBelow returns a line that names the copies below headquarters, if there are any.
-func (w *PublishWait) copiesBelow() string {
+// copiesBelowText returns a line that names the copies below headquarters, if there are any.
+func (w *PublishWait) copiesBelowText() string {
 	if len(w.CopiesBelow) == 0 {
 		return ""
 	}

@@ -40,14 +40,14 @@ type PullSecret struct {
 }
 
 // PullAccountsOf converts a list of accounts.
-func PullAccountsOf(r *adminv1.PullAccountsResponse) PullAccounts {
+func PullAccountsOf(resp *adminv1.PullAccountsResponse) PullAccounts {
 	doc := PullAccounts{
 		SchemaVersion: SchemaVersion,
 		Accounts:      []PullAccount{},
-		Revoked:       append([]string{}, r.GetRevoked()...),
-		Behind:        append([]string{}, r.GetBehind()...),
+		Revoked:       append([]string{}, resp.GetRevoked()...),
+		Behind:        append([]string{}, resp.GetBehind()...),
 	}
-	for _, a := range r.GetAccounts() {
+	for _, a := range resp.GetAccounts() {
 		doc.Accounts = append(doc.Accounts, pullAccountOf(a))
 	}
 	return doc
@@ -62,7 +62,7 @@ func pullAccountOf(a *catalogv1.PullAccount) PullAccount {
 }
 
 // Text lists the accounts.
-func (d PullAccounts) Text(s Style) string {
+func (d PullAccounts) Text(style Style) string {
 	text := "No pull accounts\n"
 	if len(d.Accounts) > 0 {
 		var rows [][]cell
@@ -74,7 +74,7 @@ func (d PullAccounts) Text(s Style) string {
 			rows = append(rows, []cell{plain(a.Name), plain(strings.Join(a.Groups, ", ")),
 				plain(strings.Join(a.Repositories, ", ")), plain(strings.Join(since, " and "))})
 		}
-		text = table(s, []string{"NAME", "GROUPS", "REPOSITORIES", "SECRET SINCE"}, rows)
+		text = table(style, []string{"NAME", "GROUPS", "REPOSITORIES", "SECRET SINCE"}, rows)
 	}
 	if len(d.Revoked) > 0 {
 		text += "\nRevoked: " + Clean(strings.Join(d.Revoked, ", ")) + "\n"
@@ -98,10 +98,10 @@ type ChangedPullAccount struct {
 }
 
 // ChangedPullAccountOf converts the answer. Only the caller knows the secret.
-func ChangedPullAccountOf(name string, r *adminv1.ChangePullAccountResponse, secret string) ChangedPullAccount {
+func ChangedPullAccountOf(name string, resp *adminv1.ChangePullAccountResponse, secret string) ChangedPullAccount {
 	doc := ChangedPullAccount{SchemaVersion: SchemaVersion, Name: name, Secret: secret}
-	if r.GetAccount() != nil {
-		account := pullAccountOf(r.GetAccount())
+	if resp.GetAccount() != nil {
+		account := pullAccountOf(resp.GetAccount())
 		doc.Account = &account
 	}
 	return doc

@@ -26,18 +26,18 @@ const (
 	PurgeTooOld = states.PurgeTooOld
 )
 
-// maxSameImage bounds the refs that a warning names.
-const maxSameImage = 10
+// maxPurgeListLength bounds the refs that a warning names.
+const maxPurgeListLength = 10
 
 // PurgeOf converts a response.
-func PurgeOf(r *adminv1.PurgeResponse) Unpublish {
-	u := UnpublishOf(r.GetDeletion())
+func PurgeOf(resp *adminv1.PurgeResponse) Unpublish {
+	u := UnpublishOf(resp.GetDeletion())
 	u.PurgedImages = &PurgedImages{
-		Purged:     r.GetPurged(),
-		KeptBy:     r.GetKeptBy(),
-		Elsewhere:  r.GetElsewhere(),
-		Shared:     r.GetShared(),
-		SharedWith: r.GetSharedWith(),
+		Purged:     resp.GetPurged(),
+		KeptBy:     resp.GetKeptBy(),
+		Elsewhere:  resp.GetElsewhere(),
+		Shared:     resp.GetShared(),
+		SharedWith: resp.GetSharedWith(),
 	}
 	return u
 }
@@ -52,22 +52,22 @@ func PurgeWarnings(keptBy, elsewhere []string) (lines []string) {
 func (p PurgedImages) Warnings() (lines []string) {
 	warn := func(text string, refs []string, more ...any) {
 		if len(refs) > 0 {
-			lines = append(lines, fmt.Sprintf(text, append([]any{phrase.List(refs, maxSameImage)}, more...)...))
+			lines = append(lines, fmt.Sprintf(text, append([]any{phrase.List(refs, maxPurgeListLength)}, more...)...))
 		}
-		for _, ref := range refs[:min(len(refs), maxSameImage)] {
+		for _, ref := range refs[:min(len(refs), maxPurgeListLength)] {
 			lines = append(lines, "  fanoutctl unpublish "+ref+" --purge")
 		}
 	}
 	warn("The image is NOT removed, since it is also %s. To remove it, run:", p.KeptBy)
 	warn("Manifests that are also part of %s are NOT removed: %s. Any others are removed. To remove these too, run:",
-		p.SharedWith, phrase.List(p.Shared, maxSameImage))
+		p.SharedWith, phrase.List(p.Shared, maxPurgeListLength))
 	warn("The same image, or a part of it, stays in other repositories, as %s. To remove it there, run:", p.Elsewhere)
 	return lines
 }
 
 // purgeText is Text for a purge.
-func (u Unpublish) purgeText(s Style) string {
-	ref := s.paint(bold, Clean(u.Ref))
+func (u Unpublish) purgeText(style Style) string {
+	ref := style.paint(bold, Clean(u.Ref))
 	images := Clean(strings.Join(u.Purged, ", "))
 	text := fmt.Sprintf("The purge of %s was recorded as revision %s, and can't be undone.", ref, count(u.Revision))
 	if u.Already {
@@ -76,20 +76,20 @@ func (u Unpublish) purgeText(s Style) string {
 	}
 	text += "\nImages: " + images + "\n"
 	for _, line := range u.Warnings() {
-		text += s.paint(yellow, Clean(line)) + "\n"
+		text += style.paint(yellow, Clean(line)) + "\n"
 	}
 	if u.Sites != nil {
-		text += "Now " + PurgeSummary(*u.Sites) + "\n" + purgeBlockers(*u.Sites)
+		text += "Now " + PurgeSummary(*u.Sites) + "\n" + purgeBlockersText(*u.Sites)
 	}
 	return text + "Layers that other images have stay, and so do copies that were pulled: replace any secret that has leaked.\n" +
 		"To see each site, run: fanoutctl where " + Clean(u.Ref) + "\n"
 }
 
-// purgeBlockers names what keeps the image at some sites, and what to do. Each reason is named once.
-func purgeBlockers(sites []Site) (text string) {
+// purgeBlockersText names what keeps the image at some sites, and what to do. Each reason is named once.
+func purgeBlockersText(sites []Site) (text string) {
 	seen := map[string]bool{}
 	for _, x := range sites {
-		if (x.Purge == PurgeKept || x.Purge == PurgeRefused) && x.Mend != "" && !seen[x.Reason] && len(seen) < maxSameImage {
+		if (x.Purge == PurgeKept || x.Purge == PurgeRefused) && x.Mend != "" && !seen[x.Reason] && len(seen) < maxPurgeListLength {
 			seen[x.Reason] = true
 			text += fmt.Sprintf("At %s: %s\n  To do: %s\n", Clean(x.Site), Clean(x.Reason), Clean(x.Mend))
 		}
@@ -99,7 +99,7 @@ func purgeBlockers(sites []Site) (text string) {
 
 // PurgeSummary counts the sites by the state of a purge.
 func PurgeSummary(sites []Site) string {
-	_, total := deliveredAt(sites)
+	_, total := countDelivered(sites)
 	counts := map[string]int{}
 	for _, x := range sites {
 		counts[x.Purge]++

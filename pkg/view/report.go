@@ -13,8 +13,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// report is a rollout as an audit needs it. Markdown and HTML show the same sections.
-type report struct {
+// auditReport is a rollout as an audit needs it. Markdown and HTML show the same sections.
+type auditReport struct {
 	Title    string
 	Facts    [][2]string
 	Sections []reportTable
@@ -27,27 +27,27 @@ type reportTable struct {
 	Rows        [][]string
 }
 
-func (r Rollout) report() report {
-	out := report{Title: "Rollout " + r.ID + ": " + r.Phase}
-	fact := func(name, value string) {
+func (r Rollout) auditReport() auditReport {
+	out := auditReport{Title: "Rollout " + r.ID + ": " + r.Phase}
+	addFact := func(name, value string) {
 		if value != "" {
 			out.Facts = append(out.Facts, [2]string{name, Clean(value)})
 		}
 	}
 	if r.Release != nil {
-		fact("Release", r.Release.String())
+		addFact("Release", r.Release.String())
 	}
-	fact("Started", strings.TrimSuffix(stamp(r.Started)+" by "+r.Actor, " by "))
-	fact("Ended", stamp(r.Ended))
-	fact("Plan", r.Plan)
-	fact("Reason", r.Reason)
+	addFact("Started", strings.TrimSuffix(stamp(r.Started)+" by "+r.Actor, " by "))
+	addFact("Ended", stamp(r.Ended))
+	addFact("Plan", r.Plan)
+	addFact("Reason", r.Reason)
 	if u := r.Undone; u != nil {
-		fact("Rolled back", strings.TrimSuffix(stamp(u.At)+" by "+u.By+": "+u.Reason, ": "))
+		addFact("Rolled back", strings.TrimSuffix(stamp(u.At)+" by "+u.By+": "+u.Reason, ": "))
 	}
 	if r.PastFreezes != nil {
-		fact("Also frozen groups", stamp(r.PastFreezes.At)+" "+r.PastFreezes.text())
+		addFact("Also frozen groups", stamp(r.PastFreezes.At)+" "+r.PastFreezes.text())
 	}
-	fact("As of", stamp(r.AsOf))
+	addFact("As of", stamp(r.AsOf))
 	images := reportTable{Title: "Images", Head: []string{"Ref", "Digest", "From"}}
 	for _, x := range r.Refs {
 		images.Rows = append(images.Rows, []string{x.Ref, x.Digest, x.Source})
@@ -75,7 +75,7 @@ func (r Rollout) report() report {
 }
 
 func (r Rollout) gatesReport() reportTable {
-	t := reportTable{
+	section := reportTable{
 		Title: "Approvals and checks",
 		None:  "The plan has none.",
 		Head:  []string{"Wave", "Gate", "Result", "By", "Time", "Detail"},
@@ -86,7 +86,7 @@ func (r Rollout) gatesReport() reportTable {
 			if g.Metric != nil {
 				detail += " " + g.Metric.Query
 				for _, a := range g.Metric.Answers {
-					detail += fmt.Sprintf("; %s: %s", stamp(a.At), a.judged())
+					detail += fmt.Sprintf("; %s: %s", stamp(a.At), a.text())
 				}
 			}
 			result := g.Result
@@ -94,41 +94,41 @@ func (r Rollout) gatesReport() reportTable {
 				result = "skipped"
 				detail = strings.TrimSpace(detail) + "; skipped: " + g.Skipped
 			}
-			t.Rows = append(t.Rows, []string{w.Name, g.When + " the wave: " + g.Kind, result, g.By, stamp(g.At), strings.Trim(detail, "; ")})
+			section.Rows = append(section.Rows, []string{w.Name, g.When + " the wave: " + g.Kind, result, g.By, stamp(g.At), strings.Trim(detail, "; ")})
 		}
 	}
-	return t
+	return section
 }
 
 // exceptionsReport lists what did not go by the plan: what a person decided to ignore, refs that another rollout took over,
 // and the groups that did not simply get the release.
 func (r Rollout) exceptionsReport() reportTable {
-	t := reportTable{
+	section := reportTable{
 		Title: "Exceptions",
 		None:  "Each group got the release.",
 		Head:  []string{"Wave", "Group", "State", "Since", "Reason"},
 	}
-	all := func(wave, state string, at *time.Time, reason string) {
-		t.Rows = append(t.Rows, []string{wave, "all", state, stamp(at), reason})
+	addForAllGroups := func(wave, state string, at *time.Time, reason string) {
+		section.Rows = append(section.Rows, []string{wave, "all", state, stamp(at), reason})
 	}
 	for _, x := range r.Refs {
 		switch {
 		case x.Shared:
-			all("all", "stayed", nil, x.Ref+" is needed by rollout "+x.SupersededBy)
-		case x.SupersededBy != "" && !x.after:
-			all("all", "superseded", nil, x.Ref+" was taken over by rollout "+x.SupersededBy)
+			addForAllGroups("all", "stayed", nil, x.Ref+" is needed by rollout "+x.SupersededBy)
+		case x.SupersededBy != "" && !x.supersededAfterEnd:
+			addForAllGroups("all", "superseded", nil, x.Ref+" was taken over by rollout "+x.SupersededBy)
 		}
 	}
 	for _, g := range r.WithoutWave {
-		t.Rows = append(t.Rows, []string{"none", g, "left out", "", "the plan has no wave for it"})
+		section.Rows = append(section.Rows, []string{"none", g, "left out", "", "the plan has no wave for it"})
 	}
 	for _, w := range r.Waves {
 		for _, x := range w.Exceptions {
-			all(w.Name, "continued past "+x.Past, x.At, "by "+x.By+": "+x.Reason)
+			addForAllGroups(w.Name, "continued past "+x.Past, x.At, "by "+x.By+": "+x.Reason)
 		}
 		for _, g := range w.Gates {
 			if g.Skipped != "" {
-				all(w.Name, "continued past "+catalog.PastCheck, g.At, "by "+g.By+": "+g.Skipped)
+				addForAllGroups(w.Name, "continued past "+catalog.PastCheck, g.At, "by "+g.By+": "+g.Skipped)
 			}
 		}
 		for _, g := range w.Groups {
@@ -137,69 +137,69 @@ func (r Rollout) exceptionsReport() reportTable {
 				if g.Attempts > 1 {
 					reason = strings.TrimPrefix(fmt.Sprintf("%s; got the release %s", reason, Times(g.Attempts)), "; ")
 				}
-				t.Rows = append(t.Rows, []string{w.Name, g.Group, g.Phase, stamp(g.Since), reason})
+				section.Rows = append(section.Rows, []string{w.Name, g.Group, g.Phase, stamp(g.Since), reason})
 			}
 		}
 	}
-	return t
+	return section
 }
 
 func (r Rollout) sitesReport() reportTable {
-	t := reportTable{
+	section := reportTable{
 		Title: "Sites",
 		None:  "No site has reported.",
 		Head:  []string{"Site", "Group", "Ref", "State", "Digest", "Since", "Reason"},
 	}
-	release := map[string]string{}
+	releasedDigests := map[string]string{}
 	for _, x := range r.Refs {
-		release[x.Ref] = x.Digest
+		releasedDigests[x.Ref] = x.Digest
 	}
 	for _, s := range r.Sites {
 		if s.Got != nil {
-			t.Rows = append(t.Rows, []string{s.Site, s.Group, s.Ref, string(states.Delivered), cmp.Or(release[s.Ref], "none"), stamp(s.Got),
+			section.Rows = append(section.Rows, []string{s.Site, s.Group, s.Ref, string(states.Delivered), cmp.Or(releasedDigests[s.Ref], "none"), stamp(s.Got),
 				"until it was rolled back"})
 		}
-		t.Rows = append(t.Rows, []string{s.Site, s.Group, s.Ref, s.State, cmp.Or(s.Digest, "none"), stamp(s.Time), s.Reason})
+		section.Rows = append(section.Rows, []string{s.Site, s.Group, s.Ref, s.State, cmp.Or(s.Digest, "none"), stamp(s.Time), s.Reason})
 	}
-	return t
+	return section
 }
 
 func (r Rollout) stepsReport() reportTable {
-	t := reportTable{Title: "History", None: "No steps are stored.", Head: []string{"Time", "By", "Step"}}
+	section := reportTable{Title: "History", None: "No steps are stored.", Head: []string{"Time", "By", "Step"}}
 	for _, s := range r.Steps {
-		t.Rows = append(t.Rows, []string{stamp(s.At), s.Actor, s.Text})
+		section.Rows = append(section.Rows, []string{stamp(s.At), s.Actor, s.Text})
 	}
-	return t
+	return section
 }
 
-// markdown escapes what Markdown or HTML in it would take for markup.
-var markdown = strings.NewReplacer("\\", "\\\\", "`", "\\`", "*", "\\*", "_", "\\_", "[", "\\[", "]", "\\]", "<", "&lt;", ">", "&gt;",
+// markdownEscaper escapes what Markdown or HTML in it would take for markup.
+var markdownEscaper = strings.NewReplacer("\\", "\\\\", "`", "\\`", "*", "\\*", "_", "\\_", "[", "\\[", "]", "\\]", "<", "&lt;", ">", "&gt;",
 	"&", "&amp;", "|", "\\|", "~", "\\~", "#", "\\#", "!", "\\!", "$", "\\$")
 
 // Markdown returns a report about the rollout, for an audit.
 func (r Rollout) Markdown() string {
-	doc := r.report()
-	var b strings.Builder
-	b.WriteString("# " + markdown.Replace(doc.Title) + "\n\n")
+	doc := r.auditReport()
+	var out strings.Builder
+	out.WriteString("# " + markdownEscaper.Replace(doc.Title) + "\n\n")
 	for _, f := range doc.Facts {
-		b.WriteString("- " + f[0] + ": " + markdown.Replace(f[1]) + "\n")
+		out.WriteString("- " + f[0] + ": " + markdownEscaper.Replace(f[1]) + "\n")
 	}
 	for _, t := range doc.Sections {
-		b.WriteString("\n## " + t.Title + "\n\n")
+		out.WriteString("\n## " + t.Title + "\n\n")
 		if len(t.Rows) == 0 {
-			b.WriteString(t.None + "\n")
+			out.WriteString(t.None + "\n")
 			continue
 		}
-		b.WriteString("| " + strings.Join(t.Head, " | ") + " |\n|" + strings.Repeat(" --- |", len(t.Head)) + "\n")
+		out.WriteString("| " + strings.Join(t.Head, " | ") + " |\n|" + strings.Repeat(" --- |", len(t.Head)) + "\n")
 		for _, row := range t.Rows {
 			cells := make([]string, len(row))
 			for i, c := range row {
-				cells[i] = markdown.Replace(c)
+				cells[i] = markdownEscaper.Replace(c)
 			}
-			b.WriteString("| " + strings.Join(cells, " | ") + " |\n")
+			out.WriteString("| " + strings.Join(cells, " | ") + " |\n")
 		}
 	}
-	return b.String()
+	return out.String()
 }
 
 var reportPage = template.Must(template.New("report").Parse(`<!doctype html>
@@ -225,4 +225,4 @@ th, td { border: 1px solid #999; padding: .2em .5em; text-align: left; vertical-
 `))
 
 // WriteHTML writes the report as a page that needs no other files.
-func (r Rollout) WriteHTML(w io.Writer) error { return reportPage.Execute(w, r.report()) }
+func (r Rollout) WriteHTML(w io.Writer) error { return reportPage.Execute(w, r.auditReport()) }

@@ -67,7 +67,7 @@ type RolloutSummary struct {
 	Sentences Sentences `json:"sentences,omitzero"`
 
 	unknownHealth []problem.UnknownHealth
-	failed        []string // the groups for which it is paused
+	failedGroups  []string // the groups for which it is paused
 }
 
 // RolloutRef is a ref that the rollout updates.
@@ -80,7 +80,7 @@ type RolloutRef struct {
 	// Shared is set if the ref stayed in a rollback, since SupersededBy needs the same image.
 	Shared bool `json:"shared,omitempty"`
 
-	after bool // SupersededBy came after the end of the rollout
+	supersededAfterEnd bool // SupersededBy came after the end of the rollout
 }
 
 // Rollout is the document of `rollout show`.
@@ -148,7 +148,7 @@ type RolloutWave struct {
 	// Sentences has Reason for translations.
 	Sentences Sentences `json:"sentences,omitzero"`
 
-	current bool
+	isCurrent bool
 	// WindowZone is the time zone of Window.
 	WindowZone string `json:"windowZone,omitempty"`
 }
@@ -171,7 +171,7 @@ type RolloutGroup struct {
 	// Sentences has Reason for translations.
 	Sentences Sentences `json:"sentences,omitzero"`
 
-	frozen bool // a freeze keeps the rollout from changing the group
+	isFrozen bool // a freeze keeps the rollout from changing the group
 }
 
 // RolloutGate is one gate of a wave.
@@ -225,84 +225,84 @@ type RolloutStep struct {
 }
 
 // RolloutsOf converts a response.
-func RolloutsOf(r *adminv1.RolloutsResponse) Rollouts {
-	doc := Rollouts{SchemaVersion: SchemaVersion, AsOf: timeOrNil(r.GetAsOf()), Rollouts: []RolloutSummary{}}
-	for _, x := range r.GetRollouts() {
+func RolloutsOf(resp *adminv1.RolloutsResponse) Rollouts {
+	doc := Rollouts{SchemaVersion: SchemaVersion, AsOf: timeOrNil(resp.GetAsOf()), Rollouts: []RolloutSummary{}}
+	for _, x := range resp.GetRollouts() {
 		doc.Rollouts = append(doc.Rollouts, summaryOf(x))
 	}
 	return doc
 }
 
-func summaryOf(r *catalogv1.Rollout) RolloutSummary {
-	s := RolloutSummary{
-		ID:           r.GetId(),
+func summaryOf(rollout *catalogv1.Rollout) RolloutSummary {
+	summary := RolloutSummary{
+		ID:           rollout.GetId(),
 		Refs:         []RolloutRef{},
-		Phase:        r.GetPhase(),
-		WaveNumber:   min(int(r.GetWave())+1, len(r.GetWaves())),
-		WaveCount:    len(r.GetWaves()),
-		Started:      timeOrNil(r.GetStarted()),
-		Ended:        timeOrNil(r.GetEnded()),
-		Plan:         r.GetPlan().GetName(),
-		Actor:        r.GetActor(),
-		Reason:       r.GetReason(),
-		Sentences:    storedSentences(r),
-		ResumePhase:  r.GetResumePhase(),
-		SupersededBy: r.GetSupersededBy(),
-		Release:      releaseOf(r.GetRelease()),
+		Phase:        rollout.GetPhase(),
+		WaveNumber:   min(int(rollout.GetWave())+1, len(rollout.GetWaves())),
+		WaveCount:    len(rollout.GetWaves()),
+		Started:      timeOrNil(rollout.GetStarted()),
+		Ended:        timeOrNil(rollout.GetEnded()),
+		Plan:         rollout.GetPlan().GetName(),
+		Actor:        rollout.GetActor(),
+		Reason:       rollout.GetReason(),
+		Sentences:    storedSentences(rollout),
+		ResumePhase:  rollout.GetResumePhase(),
+		SupersededBy: rollout.GetSupersededBy(),
+		Release:      releaseOf(rollout.GetRelease()),
 	}
-	if i := int(r.GetWave()); i < len(r.GetWaves()) {
-		s.Wave = r.GetWaves()[i].GetName()
+	if i := int(rollout.GetWave()); i < len(rollout.GetWaves()) {
+		summary.Wave = rollout.GetWaves()[i].GetName()
 	}
-	for _, it := range r.GetItems() {
-		ref := refOf(it)
-		if ref.SupersededBy != "" && catalog.Ended(r) {
-			_, at := catalog.TakenOver(r, it)
-			ref.after = at.IsZero()
+	for _, item := range rollout.GetItems() {
+		ref := rolloutRefOf(item)
+		if ref.SupersededBy != "" && catalog.Ended(rollout) {
+			_, at := catalog.TakenOver(rollout, item)
+			ref.supersededAfterEnd = at.IsZero()
 		}
-		s.Refs = append(s.Refs, ref)
+		summary.Refs = append(summary.Refs, ref)
 	}
-	for _, it := range r.GetUnchanged() {
-		s.Unchanged = append(s.Unchanged, refOf(it))
+	for _, item := range rollout.GetUnchanged() {
+		summary.Unchanged = append(summary.Unchanged, rolloutRefOf(item))
 	}
-	facts := problem.RolloutOf(r)
-	s.Since = facts.Since
-	s.Awaited = facts.Awaited
-	s.LeftBehind = facts.LeftBehind
-	s.StillRunning = facts.StillRunning
-	s.MayStillRun = facts.MayStillRun
-	s.unknownHealth = facts.UnknownHealth
-	s.WithoutTag = facts.WithoutTag
-	s.Untested = running.Untested(r)
-	s.failed = facts.Failed
-	s.KeptBy = facts.KeptBy
-	s.KeptFix = facts.KeptFix
-	return s
+	facts := problem.RolloutOf(rollout)
+	summary.Since = facts.Since
+	summary.Awaited = facts.Awaited
+	summary.LeftBehind = facts.LeftBehind
+	summary.StillRunning = facts.StillRunning
+	summary.MayStillRun = facts.MayStillRun
+	summary.unknownHealth = facts.UnknownHealth
+	summary.WithoutTag = facts.WithoutTag
+	summary.Untested = running.Untested(rollout)
+	summary.failedGroups = facts.Failed
+	summary.KeptBy = facts.KeptBy
+	summary.KeptFix = facts.KeptFix
+	return summary
 }
 
-func refOf(it *catalogv1.RolloutItem) RolloutRef {
+func rolloutRefOf(item *catalogv1.RolloutItem) RolloutRef {
 	return RolloutRef{
-		Ref:          it.GetRepository() + ":" + it.GetTag(),
-		Digest:       it.GetTarget().GetDigest(),
-		Source:       it.GetSourceRepository() + ":" + it.GetSourceTag(),
-		SupersededBy: it.GetSupersededBy(),
-		Shared:       it.GetShared(),
+		Ref:          item.GetRepository() + ":" + item.GetTag(),
+		Digest:       item.GetTarget().GetDigest(),
+		Source:       item.GetSourceRepository() + ":" + item.GetSourceTag(),
+		SupersededBy: item.GetSupersededBy(),
+		Shared:       item.GetShared(),
 	}
 }
 
 // RolloutOf converts one rollout. sites and asOf can be nil.
-func RolloutOf(r *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *time.Time) Rollout {
-	r = withoutTurns(r)
+func RolloutOf(rollout *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *time.Time) Rollout {
+	rollout = skipUnreachedGroups(rollout)
 	doc := Rollout{
 		SchemaVersion:  SchemaVersion,
 		AsOf:           asOf,
-		RolloutSummary: summaryOf(r),
+		RolloutSummary: summaryOf(rollout),
 		Waves:          []RolloutWave{},
 		Sites:          []RolloutSite{},
 		Steps:          []RolloutStep{},
-		Settled:        r.GetSettled(),
-		timezone:       r.GetPlan().GetTimezone(),
+		Settled:        rollout.GetSettled(),
+		timezone:       rollout.GetPlan().GetTimezone(),
 	}
-	if u := r.GetUndone(); u != nil {
+	if u := rollout.GetUndone(); u != nil {
 		doc.Undone = &RolloutDecision{By: u.GetBy(), At: timeOrNil(u.GetAt()), Reason: u.GetReason()}
 		if x := u.GetFrozen(); x != nil {
 			doc.PastFreezes = &RolloutDecision{
@@ -313,17 +313,17 @@ func RolloutOf(r *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *time.Ti
 			}
 		}
 	}
-	for i, w := range r.GetWaves() {
-		doc.Waves = append(doc.Waves, waveOf(r, i, w, asOf))
+	for i, w := range rollout.GetWaves() {
+		doc.Waves = append(doc.Waves, waveOf(rollout, i, w, asOf))
 	}
-	for _, g := range r.GetGroups() {
+	for _, g := range rollout.GetGroups() {
 		if i := int(g.GetWave()); i < len(doc.Waves) {
-			doc.Waves[i].Groups = append(doc.Waves[i].Groups, groupOf(r, g))
+			doc.Waves[i].Groups = append(doc.Waves[i].Groups, rolloutGroupOf(rollout, g))
 		}
 	}
 	for _, s := range sites {
 		for i, ref := range s.GetRefs() {
-			if line, ok := receiptOf(r, s, i); ok {
+			if line, ok := receiptOf(rollout, s, i); ok {
 				if line.Digest != "" && line.Digest == ref.GetDigest() {
 					line.Version = ref.GetVersion()
 				}
@@ -344,13 +344,13 @@ func RolloutOf(r *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *time.Ti
 				line.Ref = refs[i].Ref
 			}
 			if line.Time == nil && states.Ref(line.State) == states.Delivered {
-				line.Time = servedSince(r, s.GetGroup(), i, line.Digest)
+				line.Time = servedSince(rollout, s.GetGroup(), i, line.Digest)
 			}
 			doc.Sites = append(doc.Sites, line)
 		}
 	}
-	doc.Sites = append(doc.Sites, receiptsOfOthers(r, sites)...)
-	for _, s := range r.GetSteps() {
+	doc.Sites = append(doc.Sites, receiptsOfUnknownSites(rollout, sites)...)
+	for _, s := range rollout.GetSteps() {
 		doc.Steps = append(doc.Steps, RolloutStep{
 			At:        timeOrNil(s.GetAt()),
 			Actor:     s.GetActor(),
@@ -361,59 +361,59 @@ func RolloutOf(r *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *time.Ti
 	return doc
 }
 
-// withoutTurns returns a rollout in which no group waits for its turn after the end.
-func withoutTurns(r *catalogv1.Rollout) *catalogv1.Rollout {
-	waits := func(g *catalogv1.RolloutGroup) bool {
+// skipUnreachedGroups returns a rollout in which no group waits for its turn after the end.
+func skipUnreachedGroups(rollout *catalogv1.Rollout) *catalogv1.Rollout {
+	isUnreached := func(g *catalogv1.RolloutGroup) bool {
 		return g.GetAttempts() == 0 && slices.Contains([]string{catalog.GroupPending, catalog.GroupStaging, catalog.GroupStaged}, g.GetPhase())
 	}
-	if !catalog.Ended(r) || !slices.ContainsFunc(r.GetGroups(), waits) {
-		return r
+	if !catalog.Ended(rollout) || !slices.ContainsFunc(rollout.GetGroups(), isUnreached) {
+		return rollout
 	}
-	r = proto.CloneOf(r)
-	for _, g := range r.GetGroups() {
-		if waits(g) {
+	rollout = proto.CloneOf(rollout)
+	for _, g := range rollout.GetGroups() {
+		if isUnreached(g) {
 			g.Phase = catalog.GroupSkipped
 			g.Reason = "the rollout ended before its turn"
 			g.Waited = nil
 		}
 	}
-	return r
+	return rollout
 }
 
 // servedSince returns when a group was complete, if its sites then had a digest for a ref; nil: that is not known.
-func servedSince(r *catalogv1.Rollout, group string, i int, digest string) *time.Time {
-	for _, g := range r.GetGroups() {
-		if g.GetGroup() != group || i >= len(r.GetItems()) || i >= len(g.GetBefore()) {
+func servedSince(rollout *catalogv1.Rollout, group string, refIndex int, digest string) *time.Time {
+	for _, g := range rollout.GetGroups() {
+		if g.GetGroup() != group || refIndex >= len(rollout.GetItems()) || refIndex >= len(g.GetBefore()) {
 			continue
 		}
-		if g.GetPhase() == catalog.GroupSucceeded && digest == r.GetItems()[i].GetTarget().GetDigest() ||
-			g.GetPhase() == catalog.GroupRolledBack && digest == g.GetBefore()[i] {
+		if g.GetPhase() == catalog.GroupSucceeded && digest == rollout.GetItems()[refIndex].GetTarget().GetDigest() ||
+			g.GetPhase() == catalog.GroupRolledBack && digest == g.GetBefore()[refIndex] {
 			return timeOrNil(g.GetSince())
 		}
 	}
 	return nil
 }
 
-// takenOver returns the line for a ref that another rollout took over: what the site had until then. x is the stored
+// takenOverReceipt returns the line for a ref that another rollout took over: what the site had until then. x is the stored
 // receipt of the site; nil if there is none.
-func takenOver(r *catalogv1.Rollout, it *catalogv1.RolloutItem, before string, x *catalogv1.RolloutReceipt, line RolloutSite) RolloutSite {
-	by, at := catalog.TakenOver(r, it)
-	got := x.GetAt()
-	if x.GetBack() {
-		got = x.GetGot()
+func takenOverReceipt(rollout *catalogv1.Rollout, item *catalogv1.RolloutItem, before string, receipt *catalogv1.RolloutReceipt, line RolloutSite) RolloutSite {
+	takenBy, takenAt := catalog.TakenOver(rollout, item)
+	gotAt := receipt.GetAt()
+	if receipt.GetBack() {
+		gotAt = receipt.GetGot()
 	}
-	if got != nil && (at.IsZero() || got.AsTime().Before(at.Truncate(time.Second))) { // archived receipts have whole seconds
-		line.State, line.Digest, line.Want = string(states.Delivered), it.GetTarget().GetDigest(), it.GetTarget().GetDigest()
-		line.Time = timeOrNil(got)
-		line.Reason = "until rollout " + by + " took it over"
+	if gotAt != nil && (takenAt.IsZero() || gotAt.AsTime().Before(takenAt.Truncate(time.Second))) { // archived receipts have whole seconds
+		line.State, line.Digest, line.Want = string(states.Delivered), item.GetTarget().GetDigest(), item.GetTarget().GetDigest()
+		line.Time = timeOrNil(gotAt)
+		line.Reason = "until rollout " + takenBy + " took it over"
 		return line
 	}
 	line.State = catalog.GroupSkipped
 	line.Digest = before
 	line.Want = before
-	line.Reason = "rollout " + by + " took it over before it got here"
-	if !at.IsZero() {
-		line.Time = &at
+	line.Reason = "rollout " + takenBy + " took it over before it got here"
+	if !takenAt.IsZero() {
+		line.Time = &takenAt
 	}
 	return line
 }
@@ -421,49 +421,49 @@ func takenOver(r *catalogv1.Rollout, it *catalogv1.RolloutItem, before string, x
 // receiptOf returns the line that the rollout has stored for a ref at a site: for a site that got its
 // release, and after the end of the rollout also for a site that didn't. ok is false if the current state
 // counts instead.
-func receiptOf(r *catalogv1.Rollout, s *adminv1.RolloutSite, i int) (line RolloutSite, ok bool) {
-	at := slices.IndexFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == s.GetGroup() })
-	if at < 0 || i >= len(r.GetItems()) || i >= len(r.GetGroups()[at].GetBefore()) {
+func receiptOf(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIndex int) (line RolloutSite, ok bool) {
+	at := slices.IndexFunc(rollout.GetGroups(), func(group *catalogv1.RolloutGroup) bool { return group.GetGroup() == site.GetGroup() })
+	if at < 0 || refIndex >= len(rollout.GetItems()) || refIndex >= len(rollout.GetGroups()[at].GetBefore()) {
 		return RolloutSite{}, false
 	}
-	g, it, now, over := r.GetGroups()[at], r.GetItems()[i], s.GetRefs()[i], catalog.Ended(r)
+	group, item, current, hasEnded := rollout.GetGroups()[at], rollout.GetItems()[refIndex], site.GetRefs()[refIndex], catalog.Ended(rollout)
 	var x *catalogv1.RolloutReceipt
-	if n := slices.IndexFunc(g.GetReceipts(), func(x *catalogv1.RolloutReceipt) bool { return x.GetSite() == s.GetSite() }); n >= 0 {
-		x = g.GetReceipts()[n]
+	if n := slices.IndexFunc(group.GetReceipts(), func(x *catalogv1.RolloutReceipt) bool { return x.GetSite() == site.GetSite() }); n >= 0 {
+		x = group.GetReceipts()[n]
 	}
-	unsubscribed := states.Of(now) == states.Unsubscribed // also if the site keeps only newer tags
-	line = RolloutSite{Site: s.GetSite(), Group: s.GetGroup(), Ref: it.GetRepository() + ":" + it.GetTag()}
-	_, taken := catalog.TakenOver(r, it)
+	unsubscribed := states.Of(current) == states.Unsubscribed // also if the site keeps only newer tags
+	line = RolloutSite{Site: site.GetSite(), Group: site.GetGroup(), Ref: item.GetRepository() + ":" + item.GetTag()}
+	_, takenAt := catalog.TakenOver(rollout, item)
 	switch {
 	case x == nil && unsubscribed:
 		return RolloutSite{}, false
-	case it.GetSupersededBy() != "" && !it.GetShared() && (x == nil || !taken.IsZero() || x.GetBack()): // else it came after the end
-		return takenOver(r, it, g.GetBefore()[i], x, line), true
+	case item.GetSupersededBy() != "" && !item.GetShared() && (x == nil || !takenAt.IsZero() || x.GetBack()): // else it came after the end
+		return takenOverReceipt(rollout, item, group.GetBefore()[refIndex], x, line), true
 	case x != nil:
 		line.State = string(states.Delivered)
-		line.Digest = it.GetTarget().GetDigest()
+		line.Digest = item.GetTarget().GetDigest()
 		line.Time = timeOrNil(x.GetAt())
 		switch {
-		case x.GetBack() && it.GetShared(): // the other refs went back
+		case x.GetBack() && item.GetShared(): // the other refs went back
 			line.Time = timeOrNil(x.GetGot())
 		case x.GetBack():
 			line.State = catalog.GroupRolledBack
-			line.Digest = g.GetBefore()[i]
+			line.Digest = group.GetBefore()[refIndex]
 			line.Got = timeOrNil(x.GetGot())
 		}
 		line.Want = line.Digest
 		// Otherwise the tag changed since, or has to change again.
-		return line, over || unsubscribed ||
-			now.GetDigest() == line.Digest && states.Of(now).Is(states.Delivered, states.Held, states.Accepted)
+		return line, hasEnded || unsubscribed ||
+			current.GetDigest() == line.Digest && states.Of(current).Is(states.Delivered, states.Held, states.Accepted)
 	}
-	done := g.GetPhase() == catalog.GroupSucceeded || g.GetPhase() == catalog.GroupRolledBack // versions that stored no receipts
-	asked := g.GetPhase() == catalog.GroupFailed || g.GetPhase() == catalog.GroupRunning
-	if over && !done && !(asked && now.GetWant() == it.GetTarget().GetDigest()) {
-		line.State = g.GetPhase()
-		line.Time = timeOrNil(g.GetSince())
-		line.Reason = g.GetReason()
-		line.Digest, line.Want = g.GetBefore()[i], it.GetTarget().GetDigest()
-		if g.GetAttempts() == 0 {
+	done := group.GetPhase() == catalog.GroupSucceeded || group.GetPhase() == catalog.GroupRolledBack // versions that stored no receipts
+	asked := group.GetPhase() == catalog.GroupFailed || group.GetPhase() == catalog.GroupRunning
+	if hasEnded && !done && !(asked && current.GetWant() == item.GetTarget().GetDigest()) {
+		line.State = group.GetPhase()
+		line.Time = timeOrNil(group.GetSince())
+		line.Reason = group.GetReason()
+		line.Digest, line.Want = group.GetBefore()[refIndex], item.GetTarget().GetDigest()
+		if group.GetAttempts() == 0 {
 			line.Want = line.Digest // the rollout never reached it
 		}
 		return line, true
@@ -471,22 +471,22 @@ func receiptOf(r *catalogv1.Rollout, s *adminv1.RolloutSite, i int) (line Rollou
 	return RolloutSite{}, false
 }
 
-// receiptsOfOthers returns the stored lines of sites that are no longer known.
-func receiptsOfOthers(r *catalogv1.Rollout, sites []*adminv1.RolloutSite) (out []RolloutSite) {
+// receiptsOfUnknownSites returns the stored lines of sites that are no longer known.
+func receiptsOfUnknownSites(rollout *catalogv1.Rollout, sites []*adminv1.RolloutSite) (out []RolloutSite) {
 	if len(sites) == 0 {
 		return nil // the response has no sites
 	}
-	for _, g := range r.GetGroups() {
+	for _, g := range rollout.GetGroups() {
 		for _, x := range g.GetReceipts() {
 			if slices.ContainsFunc(sites, func(s *adminv1.RolloutSite) bool { return s.GetSite() == x.GetSite() }) {
 				continue
 			}
 			gone := &adminv1.RolloutSite{Site: x.GetSite(), Group: g.GetGroup()}
-			for range r.GetItems() {
+			for range rollout.GetItems() {
 				gone.Refs = append(gone.Refs, &adminv1.SiteRef{State: string(states.Unknown)})
 			}
 			for i := range gone.GetRefs() {
-				if line, ok := receiptOf(r, gone, i); ok {
+				if line, ok := receiptOf(rollout, gone, i); ok {
 					out = append(out, line)
 				}
 			}
@@ -495,34 +495,34 @@ func receiptsOfOthers(r *catalogv1.Rollout, sites []*adminv1.RolloutSite) (out [
 	return out
 }
 
-func waveOf(r *catalogv1.Rollout, i int, w *catalogv1.RolloutWave, asOf *time.Time) RolloutWave {
+func waveOf(rollout *catalogv1.Rollout, index int, wave *catalogv1.RolloutWave, asOf *time.Time) RolloutWave {
 	plan := &catalogv1.Wave{}
-	if i < len(r.GetPlan().GetWaves()) {
-		plan = r.GetPlan().GetWaves()[i]
+	if index < len(rollout.GetPlan().GetWaves()) {
+		plan = rollout.GetPlan().GetWaves()[index]
 	}
 	doc := RolloutWave{
-		Name:            w.GetName(),
-		Phase:           w.GetPhase(),
-		Reason:          w.GetReason(),
-		Sentences:       storedSentences(w),
+		Name:            wave.GetName(),
+		Phase:           wave.GetPhase(),
+		Reason:          wave.GetReason(),
+		Sentences:       storedSentences(wave),
 		Groups:          []RolloutGroup{},
 		Gates:           []RolloutGate{},
-		Opened:          timeOrNil(w.GetOpened()),
-		Closed:          timeOrNil(w.GetClosed()),
+		Opened:          timeOrNil(wave.GetOpened()),
+		Closed:          timeOrNil(wave.GetClosed()),
 		MaxConcurrent:   plan.GetMaxConcurrent(),
 		MaxFailures:     plan.GetMaxFailures(),
-		SoakSeconds:     seconds(plan.GetSoak()),
-		SoakedSeconds:   seconds(w.GetSoaked()),
-		DeadlineSeconds: seconds(plan.GetDeadline()),
+		SoakSeconds:     secondsOf(plan.GetSoak()),
+		SoakedSeconds:   secondsOf(wave.GetSoaked()),
+		DeadlineSeconds: secondsOf(plan.GetDeadline()),
 		Window:          plan.GetWindow().GetAllow(),
 		OnFailure:       plan.GetOnFailure(),
 		OnOffline:       plan.GetOnOffline(),
 		NeedsCanary:     plan.GetNeedsCanary(),
 		AwaitHealthy:    plan.GetAwaitHealthy(),
-		current:         i == int(r.GetWave()),
+		isCurrent:       index == int(rollout.GetWave()),
 	}
-	doc.SoakStopped = doc.current && doc.Phase == catalog.WaveSoaking && running.SoakIsStopped(r)
-	for _, x := range w.GetExceptions() {
+	doc.SoakStopped = doc.isCurrent && doc.Phase == catalog.WaveSoaking && running.SoakIsStopped(rollout)
+	for _, x := range wave.GetExceptions() {
 		doc.Exceptions = append(doc.Exceptions, RolloutDecision{
 			Past:   x.GetPast(),
 			By:     x.GetBy(),
@@ -531,72 +531,72 @@ func waveOf(r *catalogv1.Rollout, i int, w *catalogv1.RolloutWave, asOf *time.Ti
 		})
 	}
 	if len(doc.Window) > 0 {
-		doc.WindowZone = cmp.Or(r.GetPlan().GetTimezone(), "UTC")
+		doc.WindowZone = cmp.Or(rollout.GetPlan().GetTimezone(), "UTC")
 	}
-	doc.WindowNext = windowNext(plan.GetWindow(), r.GetPlan().GetTimezone(), asOf)
-	doc.Gates = append(gatesOf(r, w, plan.GetBefore(), false), gatesOf(r, w, plan.GetAfter(), true)...)
+	doc.WindowNext = windowNext(plan.GetWindow(), rollout.GetPlan().GetTimezone(), asOf)
+	doc.Gates = append(gatesOf(rollout, wave, plan.GetBefore(), false), gatesOf(rollout, wave, plan.GetAfter(), true)...)
 	return doc
 }
 
 // gatesOf combines the gates of the plan with their results.
-func gatesOf(r *catalogv1.Rollout, w *catalogv1.RolloutWave, plan []*catalogv1.Gate, after bool) []RolloutGate {
+func gatesOf(rollout *catalogv1.Rollout, wave *catalogv1.RolloutWave, plan []*catalogv1.Gate, isAfterWave bool) []RolloutGate {
 	when := "before"
-	if after {
+	if isAfterWave {
 		when = "after"
 	}
 	out := []RolloutGate{}
-	for i, p := range plan {
-		g := RolloutGate{When: when, Kind: "approval", Result: "pending"}
-		if c := p.GetCheck(); c != nil {
-			g.Kind = "check"
-			g.URL = c.GetUrl()
-			g.TimeoutSeconds = seconds(c.GetTimeout())
-			g.Metric = metricOf(c, nil)
+	for i, planned := range plan {
+		gate := RolloutGate{When: when, Kind: "approval", Result: "pending"}
+		if c := planned.GetCheck(); c != nil {
+			gate.Kind = "check"
+			gate.URL = c.GetUrl()
+			gate.TimeoutSeconds = secondsOf(c.GetTimeout())
+			gate.Metric = metricOf(c, nil)
 			if c.GetBaseline() == catalog.BaselineMeasure {
-				g.Kind = "baseline"
+				gate.Kind = "baseline"
 			}
-			g.Detail = withoutBaseline(r, c)
+			gate.Detail = missingBaselineText(rollout, c)
 		}
-		for _, x := range w.GetGates() {
-			if x.GetAfter() == after && int(x.GetIndex()) == i {
-				g.Result = x.GetResult()
-				g.By = x.GetBy()
-				g.Detail = x.GetDetail()
-				g.Attempts = x.GetAttempts()
-				g.TookSeconds = seconds(x.GetTook())
-				g.WaitedSeconds = seconds(x.GetWaited())
-				g.At = timeOrNil(x.GetAt())
-				g.Metric = metricOf(p.GetCheck(), x)
-				g.Skipped = x.GetSkipped()
-				if answers := x.GetAnswers(); g.Kind == "baseline" && len(answers) > 0 {
-					g.baseline = answers[len(answers)-1].GetValue()
+		for _, result := range wave.GetGates() {
+			if result.GetAfter() == isAfterWave && int(result.GetIndex()) == i {
+				gate.Result = result.GetResult()
+				gate.By = result.GetBy()
+				gate.Detail = result.GetDetail()
+				gate.Attempts = result.GetAttempts()
+				gate.TookSeconds = secondsOf(result.GetTook())
+				gate.WaitedSeconds = secondsOf(result.GetWaited())
+				gate.At = timeOrNil(result.GetAt())
+				gate.Metric = metricOf(planned.GetCheck(), result)
+				gate.Skipped = result.GetSkipped()
+				if answers := result.GetAnswers(); gate.Kind == "baseline" && len(answers) > 0 {
+					gate.baseline = answers[len(answers)-1].GetValue()
 				}
 			}
 		}
-		out = append(out, g)
+		out = append(out, gate)
 	}
 	return out
 }
 
-// withoutBaseline returns what happens to a later check because its baseline could not be measured; "" if it could, or if
+// missingBaselineText returns what happens to a later check because its baseline could not be measured; "" if it could, or if
 // that is not known yet.
-func withoutBaseline(r *catalogv1.Rollout, c *catalogv1.Check) string {
-	if c.GetBaseline() != catalog.BaselineCompare || catalog.Ended(r) {
+func missingBaselineText(rollout *catalogv1.Rollout, check *catalogv1.Check) string {
+	if check.GetBaseline() != catalog.BaselineCompare || catalog.Ended(rollout) {
 		return ""
 	}
-	if b := catalog.Baseline(r, c.GetUrl()); b.GetSkipped() != "" {
+	if b := catalog.Baseline(rollout, check.GetUrl()); b.GetSkipped() != "" {
 		return "will be skipped, since there is no baseline"
 	} else if b != nil {
 		return ""
 	}
-	for i, w := range r.GetWaves()[:min(len(r.GetWaves()), len(r.GetPlan().GetWaves()))] {
-		before := r.GetPlan().GetWaves()[i].GetBefore()
+	for i, w := range rollout.GetWaves()[:min(len(rollout.GetWaves()), len(rollout.GetPlan().GetWaves()))] {
+		before := rollout.GetPlan().GetWaves()[i].GetBefore()
 		for _, x := range w.GetGates() {
 			at := int(x.GetIndex())
 			if x.GetAfter() || at >= len(before) || x.GetAttempts() == 0 && x.GetResult() != catalog.GateFailed {
 				continue
 			}
-			if m := before[at].GetCheck(); m.GetBaseline() == catalog.BaselineMeasure && m.GetUrl() == c.GetUrl() {
+			if m := before[at].GetCheck(); m.GetBaseline() == catalog.BaselineMeasure && m.GetUrl() == check.GetUrl() {
 				return "will be skipped, too, if you continue without the baseline"
 			}
 		}
@@ -604,35 +604,35 @@ func withoutBaseline(r *catalogv1.Rollout, c *catalogv1.Check) string {
 	return ""
 }
 
-func groupOf(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) RolloutGroup {
-	before := g.GetBefore()
-	reason := g.GetReason()
+func rolloutGroupOf(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup) RolloutGroup {
+	before := group.GetBefore()
+	reason := group.GetReason()
 	if before == nil {
 		before = []string{}
 	}
-	kept := catalog.Kept(r, g)
-	if g.GetKeepsRelease() && len(r.GetKept()) > 0 {
-		kept = append(kept, r.GetKept()[0].GetRef())
+	kept := catalog.Kept(rollout, group)
+	if group.GetKeepsRelease() && len(rollout.GetKept()) > 0 {
+		kept = append(kept, rollout.GetKept()[0].GetRef())
 	}
 	if reason == "" && len(kept) > 0 {
 		reason = "keeps this image of " + kept[0] + ", which it had before the rollout"
 	}
 	return RolloutGroup{
-		Group:         g.GetGroup(),
-		Phase:         g.GetPhase(),
+		Group:         group.GetGroup(),
+		Phase:         group.GetPhase(),
 		Reason:        reason,
 		Before:        before,
-		Released:      timeOrNil(g.GetReleased()),
-		Since:         timeOrNil(g.GetSince()),
-		Attempts:      g.GetAttempts(),
-		WaitedSeconds: seconds(g.GetWaited()),
-		frozen:        catalog.ObstacleOf(g) == catalogv1.Obstacle_OBSTACLE_FREEZE,
-		Running:       workloadsOf(g.GetRunning()),
-		Sentences:     storedSentences(g),
+		Released:      timeOrNil(group.GetReleased()),
+		Since:         timeOrNil(group.GetSince()),
+		Attempts:      group.GetAttempts(),
+		WaitedSeconds: secondsOf(group.GetWaited()),
+		isFrozen:      catalog.ObstacleOf(group) == catalogv1.Obstacle_OBSTACLE_FREEZE,
+		Running:       workloadsOf(group.GetRunning()),
+		Sentences:     storedSentences(group),
 	}
 }
 
-func seconds(d *durationpb.Duration) float64 {
+func secondsOf(d *durationpb.Duration) float64 {
 	if d == nil || !d.IsValid() {
 		return 0
 	}
@@ -647,7 +647,7 @@ func (r RolloutSummary) Over() bool { return catalog.Ended(&catalogv1.Rollout{Ph
 func (r Rollout) Partial() (groups []string) {
 	for _, w := range r.Waves {
 		for _, g := range w.Groups {
-			if g.Phase != catalog.GroupSucceeded || w.failsIn(g) {
+			if g.Phase != catalog.GroupSucceeded || w.releaseFailsIn(g) {
 				groups = append(groups, g.Group)
 			}
 		}

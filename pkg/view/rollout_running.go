@@ -17,8 +17,8 @@ const (
 	soakStoppedText  = "the soak is stopped"
 )
 
-// failsIn reports whether a wave awaits health, and the release fails in one of its groups. That can begin after the wave.
-func (w RolloutWave) failsIn(g RolloutGroup) bool {
+// releaseFailsIn reports whether a wave awaits health, and the release fails in one of its groups. That can begin after the wave.
+func (w RolloutWave) releaseFailsIn(g RolloutGroup) bool {
 	return w.AwaitHealthy && g.Running.state() == running.Failing
 }
 
@@ -30,8 +30,8 @@ func (g RolloutGroup) ownReason() string {
 	return strings.TrimSuffix(strings.TrimSuffix(g.Reason, g.Running.Summary), ": ")
 }
 
-// common returns the words that the workloads of several groups can share.
-func (w *workloads) common() string {
+// sharedText returns the words that the workloads of several groups can share.
+func (w *workloads) sharedText() string {
 	if w == nil {
 		return ""
 	}
@@ -56,27 +56,27 @@ func (r Rollout) workloadsNote(groups ...RolloutGroup) string {
 	case first == nil:
 		return ""
 	case len(groups) > 1:
-		return r.workloadsLabel() + ": " + first.common()
+		return r.workloadsLabel() + ": " + first.sharedText()
 	}
 	return r.workloadsLabel() + ": " + first.Summary
 }
 
 // groupChange describes a group that has changed. It is empty if only the counts of its workloads have.
-func (r Rollout) groupChange(was, g RolloutGroup) string {
-	hasNewReason := g.ownReason() != "" && g.ownReason() != was.ownReason()
-	hasNewHealth := g.Running != nil && g.Running.common() != was.Running.common()
-	if was.Phase == g.Phase && !hasNewReason && !hasNewHealth {
+func (r Rollout) groupChange(old, current RolloutGroup) string {
+	hasNewReason := current.ownReason() != "" && current.ownReason() != old.ownReason()
+	hasNewHealth := current.Running != nil && current.Running.sharedText() != old.Running.sharedText()
+	if old.Phase == current.Phase && !hasNewReason && !hasNewHealth {
 		return ""
 	}
-	return nonEmptyJoin(nonEmptyJoin(g.Phase, ": ", g.ownReason()), "; ", r.workloadsNote(g))
+	return nonEmptyJoin(nonEmptyJoin(current.Phase, ": ", current.ownReason()), "; ", r.workloadsNote(current))
 }
 
 // soakChange says that the clock of a soak has stopped or started again. It is empty if neither happened.
-func soakChange(was, w RolloutWave) string {
+func soakChange(old, current RolloutWave) string {
 	switch {
-	case w.SoakStopped && !was.SoakStopped:
+	case current.SoakStopped && !old.SoakStopped:
 		return soakStoppedText
-	case was.SoakStopped && !w.SoakStopped && w.Phase == catalog.WaveSoaking:
+	case old.SoakStopped && !current.SoakStopped && current.Phase == catalog.WaveSoaking:
 		return "the soak continues"
 	}
 	return ""
@@ -85,7 +85,7 @@ func soakChange(was, w RolloutWave) string {
 // workloadsReport returns a section for the groups whose clusters have reported, if there are any.
 func (r Rollout) workloadsReport() []reportTable {
 	label := r.workloadsLabel()
-	t := reportTable{
+	section := reportTable{
 		Title: strings.ToUpper(label[:1]) + label[1:],
 		Head:  []string{"Wave", "Group", "Awaited", "Health", "Ready", "Cluster", "Reason"},
 	}
@@ -96,12 +96,12 @@ func (r Rollout) workloadsReport() []reportTable {
 		}
 		for _, g := range w.Groups {
 			if x := g.Running; x != nil {
-				t.Rows = append(t.Rows, []string{w.Name, g.Group, awaited, x.State, x.readyText(), x.Cluster, x.Reason})
+				section.Rows = append(section.Rows, []string{w.Name, g.Group, awaited, x.State, x.readyText(), x.Cluster, x.Reason})
 			}
 		}
 	}
-	if len(t.Rows) == 0 {
+	if len(section.Rows) == 0 {
 		return nil
 	}
-	return []reportTable{t}
+	return []reportTable{section}
 }

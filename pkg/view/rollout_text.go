@@ -22,10 +22,10 @@ import (
 const (
 	// textWidth is the width to which notes are wrapped.
 	textWidth = 80
-	// foldAbove is how many groups with the same phase and reason get their own lines. More are combined.
-	foldAbove = 4
-	// maxNotes is how many lines of release notes are shown with a rollout. The report has all.
-	maxNotes = 6
+	// maxAlikeRows is how many groups with the same phase and reason get their own lines. More are combined.
+	maxAlikeRows = 4
+	// maxNoteLines is how many lines of release notes are shown with a rollout. The report has all.
+	maxNoteLines = 6
 )
 
 // phaseColor returns the color for a phase of a rollout, wave or group. The name of the phase is always shown
@@ -47,22 +47,22 @@ func phaseColor(phase string) string {
 	}
 }
 
-func phase(text string) cell { return cell{text: text, color: phaseColor(text)} }
+func phaseCell(text string) cell { return cell{text: text, color: phaseColor(text)} }
 
 // Text lists the rollouts.
-func (d Rollouts) Text(s Style) string {
+func (d Rollouts) Text(style Style) string {
 	if len(d.Rollouts) == 0 {
 		return "No rollouts.\n"
 	}
 	rows := make([][]cell, 0, len(d.Rollouts))
 	for _, r := range d.Rollouts {
-		rows = append(rows, []cell{plain(r.ID), phase(r.Phase), plain(r.place()), plain(ago(d.AsOf, r.Started)), plain(r.title())})
+		rows = append(rows, []cell{plain(r.ID), phaseCell(r.Phase), plain(r.waveText()), plain(ago(d.AsOf, r.Started)), plain(r.title())})
 	}
-	return table(s, []string{"ROLLOUT", "PHASE", "WAVE", "STARTED", "REFS"}, rows)
+	return table(style, []string{"ROLLOUT", "PHASE", "WAVE", "STARTED", "REFS"}, rows)
 }
 
-// place returns the current wave.
-func (r RolloutSummary) place() string {
+// waveText returns the current wave.
+func (r RolloutSummary) waveText() string {
 	if r.Wave == "" {
 		return ""
 	}
@@ -70,39 +70,39 @@ func (r RolloutSummary) place() string {
 }
 
 // Text returns the refs of the rollout, and the state of each wave.
-func (r Rollout) Text(s Style) string {
+func (r Rollout) Text(style Style) string {
 	var b strings.Builder
-	b.WriteString(r.head(s))
+	b.WriteString(r.headerText(style))
 	b.WriteString("\n")
-	b.WriteString(r.wavesText(s))
+	b.WriteString(r.wavesText(style))
 	if n := len(r.WithoutWave); n > 0 {
-		b.WriteString(wrap(fmt.Sprintf("%s in no wave, so without this release: %s", Plural(n, "group"), some(r.WithoutWave, 3)), 0, textWidth))
+		b.WriteString(wrap(fmt.Sprintf("%s in no wave, so without this release: %s", Plural(n, "group"), shortList(r.WithoutWave, 3)), 0, textWidth))
 	}
 	if len(r.Untested) > 0 && r.Undone == nil {
-		b.WriteString(wrap("No canary ran: "+some(r.Untested, foldRefsAbove), 0, textWidth))
+		b.WriteString(wrap("No canary ran: "+shortList(r.Untested, foldRefsAbove), 0, textWidth))
 	}
-	if hint := r.hint(); hint != "" {
+	if hint := r.hintText(); hint != "" {
 		b.WriteString("\n" + hint + "\n")
 	}
 	return b.String()
 }
 
-func (r Rollout) head(s Style) string {
-	parts := []string{fmt.Sprintf("rollout %s  %s", s.paint(bold, Clean(r.ID)), s.paint(phaseColor(r.Phase), Clean(r.Phase)))}
-	if place := r.place(); place != "" && !r.Over() {
-		parts = append(parts, "wave "+Clean(place))
+func (r Rollout) headerText(style Style) string {
+	parts := []string{fmt.Sprintf("rollout %s  %s", style.paint(bold, Clean(r.ID)), style.paint(phaseColor(r.Phase), Clean(r.Phase)))}
+	if wave := r.waveText(); wave != "" && !r.Over() {
+		parts = append(parts, "wave "+Clean(wave))
 	}
 	if r.Plan != "" {
 		parts = append(parts, "plan "+Clean(r.Plan))
 	}
-	text := flow(0, ", ", parts) + wrap(r.Reason, 2, textWidth)
+	text := joinWrapped(0, ", ", parts) + wrap(r.Reason, 2, textWidth)
 	if r.PastFreezes != nil {
 		text += wrap("also frozen groups, "+r.PastFreezes.text(), 2, textWidth)
 	}
 	if r.Release != nil {
-		text += "  release " + s.paint(bold, Clean(r.Release.String())) + "\n" + r.notesText()
+		text += "  release " + style.paint(bold, Clean(r.Release.String())) + "\n" + r.notesText()
 	}
-	text += refsText(s, r.Refs, r.Unchanged)
+	text += refsText(style, r.Refs, r.Unchanged)
 	started := "started " + cmp.Or(stamp(r.Started), "at an unknown time")
 	if r.Actor != "" {
 		started += " by " + Clean(r.Actor)
@@ -111,7 +111,7 @@ func (r Rollout) head(s Style) string {
 	if r.Ended != nil {
 		parts = append(parts, "ended "+stamp(r.Ended))
 	}
-	return text + flow(2, ", ", parts)
+	return text + joinWrapped(2, ", ", parts)
 }
 
 // notesText returns the first lines of the release notes.
@@ -121,23 +121,23 @@ func (r Rollout) notesText() string {
 		text += wrap(line, 4, textWidth)
 	}
 	lines := strings.SplitAfter(text, "\n") // the last one is empty
-	if len(lines)-1 <= maxNotes {
+	if len(lines)-1 <= maxNoteLines {
 		return text
 	}
-	return strings.Join(lines[:maxNotes-1], "") + "    … (all notes: fanoutctl rollout report " + Clean(r.ID) + ")\n"
+	return strings.Join(lines[:maxNoteLines-1], "") + "    … (all notes: fanoutctl rollout report " + Clean(r.ID) + ")\n"
 }
 
-func refsText(s Style, refs, unchanged []RolloutRef) string {
+func refsText(style Style, refs, unchanged []RolloutRef) string {
 	var b strings.Builder
 	for i, x := range slices.Concat(refs, unchanged) {
-		parts := []string{s.paint(bold, Clean(x.Ref)), Clean(digests.Short(x.Digest))}
+		parts := []string{style.paint(bold, Clean(x.Ref)), Clean(digests.Short(x.Digest))}
 		if x.Source != "" && x.Source != ":" && x.Source != x.Ref {
 			parts = append(parts, "from "+Clean(x.Source))
 		}
 		switch {
 		case x.Shared:
 			parts = append(parts, "stayed for "+Clean(x.SupersededBy))
-		case x.after:
+		case x.supersededAfterEnd:
 			parts = append(parts, "until "+Clean(x.SupersededBy))
 		case x.SupersededBy != "":
 			parts = append(parts, "taken over by "+Clean(x.SupersededBy))
@@ -145,13 +145,13 @@ func refsText(s Style, refs, unchanged []RolloutRef) string {
 		if i >= len(refs) {
 			parts = append(parts, "unchanged")
 		}
-		b.WriteString(flow(2, "  ", parts))
+		b.WriteString(joinWrapped(2, "  ", parts))
 	}
 	return b.String()
 }
 
-// hint returns the command that the rollout waits for.
-func (r Rollout) hint() string {
+// hintText returns the command that the rollout waits for.
+func (r Rollout) hintText() string {
 	id := Clean(r.ID)
 	if len(r.Awaited) > 0 {
 		return fmt.Sprintf("To stop waiting, run: fanoutctl rollout skip %s %s", id, Clean(r.Awaited[0]))
@@ -160,20 +160,20 @@ func (r Rollout) hint() string {
 	case catalog.RolloutAwaitingApproval:
 		return fmt.Sprintf("To continue, run: fanoutctl rollout approve %s (or reject)", id)
 	case catalog.RolloutPaused:
-		if slices.ContainsFunc(r.Waves, func(w RolloutWave) bool { return slices.ContainsFunc(w.Gates, refusedByCheck) }) {
+		if slices.ContainsFunc(r.Waves, func(w RolloutWave) bool { return slices.ContainsFunc(w.Gates, isFailedCheck) }) {
 			return fmt.Sprintf("To repeat the check, run: fanoutctl rollout resume %s (or abort, rollback)\n"+
 				"To continue without it, run: fanoutctl rollout continue %s --past check --reason WHY", id, id)
 		}
 		return fmt.Sprintf("To continue, run: fanoutctl rollout resume %s (or abort, rollback)", id)
 	case catalog.RolloutRollingBack, catalog.RolloutRolledBack:
-		return strings.Join(r.afterRollback(id), "\n")
+		return strings.Join(r.rollbackHints(id), "\n")
 	}
 	return ""
 }
 
-// afterRollback returns what still differs from the time before a rollout that was rolled back.
-func (r Rollout) afterRollback(id string) (lines []string) {
-	if r.PastFreezes == nil && slices.ContainsFunc(r.Waves, func(w RolloutWave) bool { return slices.ContainsFunc(w.Groups, keepsFrozen) }) {
+// rollbackHints returns what still differs from the time before a rollout that was rolled back.
+func (r Rollout) rollbackHints(id string) (lines []string) {
+	if r.PastFreezes == nil && slices.ContainsFunc(r.Waves, func(w RolloutWave) bool { return slices.ContainsFunc(w.Groups, keepsReleaseByFreeze) }) {
 		lines = append(lines, fmt.Sprintf("To take back frozen groups, too, run: fanoutctl rollout rollback %s --frozen", id))
 	}
 	if len(r.HalfWay) > 0 {
@@ -186,14 +186,14 @@ func (r Rollout) afterRollback(id string) (lines []string) {
 	return lines
 }
 
-// refusedByCheck reports whether a check failed, and not a person's approval.
-func refusedByCheck(g RolloutGate) bool {
+// isFailedCheck reports whether a check failed, and not a person's approval.
+func isFailedCheck(g RolloutGate) bool {
 	return g.Result == catalog.GateFailed && g.Kind != "approval"
 }
 
-// keepsFrozen reports whether a group keeps a release that was rolled back, because of a freeze.
-func keepsFrozen(g RolloutGroup) bool {
-	return g.Attempts > 0 && g.Phase == catalog.GroupOffline && g.frozen
+// keepsReleaseByFreeze reports whether a group keeps a release that was rolled back, because of a freeze.
+func keepsReleaseByFreeze(g RolloutGroup) bool {
+	return g.Attempts > 0 && g.Phase == catalog.GroupOffline && g.isFrozen
 }
 
 // text says who decided it, and why.
@@ -202,25 +202,25 @@ func (d RolloutDecision) text() string {
 }
 
 // wavesText returns a table of waves and groups, with notes below the rows.
-func (r Rollout) wavesText(s Style) string {
+func (r Rollout) wavesText(style Style) string {
 	var rows [][]cell
 	var notes []string
 	for _, w := range r.Waves {
-		rows = append(rows, []cell{{text: w.Name, color: bold}, phase(w.Phase), plain(""), plain(w.progress())})
+		rows = append(rows, []cell{{text: w.Name, color: bold}, phaseCell(w.Phase), plain(""), plain(w.progressText())})
 		note := ""
 		for _, n := range r.waveNotes(w) {
 			note += wrap(n, 4, textWidth)
 		}
 		notes = append(notes, note)
-		for _, f := range fold(w.Groups) {
+		for _, f := range foldGroups(w.Groups) {
 			rows = append(rows, r.foldedRow(w, f))
 			notes = append(notes, f.note(6)+wrap(r.workloadsNote(f.groups...), 6, textWidth))
 		}
 	}
-	return interleave(table(s.unlimited(), []string{"WAVE / GROUP", "PHASE", "SINCE", "NOTE"}, rows), notes)
+	return insertNotes(table(style.unlimited(), []string{"WAVE / GROUP", "PHASE", "SINCE", "NOTE"}, rows), notes)
 }
 
-func interleave(table string, notes []string) string {
+func insertNotes(table string, notes []string) string {
 	lines := strings.SplitAfter(table, "\n")
 	var b strings.Builder
 	b.WriteString(lines[0])
@@ -232,7 +232,7 @@ func interleave(table string, notes []string) string {
 
 func (r Rollout) foldedRow(w RolloutWave, f folded) []cell {
 	if len(f.groups) > 1 {
-		return []cell{plain("  " + Plural(len(f.groups), "group")), phase(f.phase), plain(""), plain("")}
+		return []cell{plain("  " + Plural(len(f.groups), "group")), phaseCell(f.phase), plain(""), plain("")}
 	}
 	g := f.groups[0]
 	note := ""
@@ -242,27 +242,27 @@ func (r Rollout) foldedRow(w RolloutWave, f folded) []cell {
 	case g.Phase == catalog.GroupRunning || g.Phase == catalog.GroupStaging:
 		waits := r.Phase == catalog.RolloutPaused && g.Phase == catalog.GroupStaging // its deadline starts again when the rollout is resumed
 		if w.DeadlineSeconds > 0 && !waits {
-			note = until("deadline", duration(w.DeadlineSeconds-g.WaitedSeconds))
+			note = countdownText("deadline", durationOf(w.DeadlineSeconds-g.WaitedSeconds))
 		}
 	case g.Attempts > 1:
 		note = fmt.Sprintf("released %s", Times(g.Attempts))
 	}
-	return []cell{plain("  " + g.Group), phase(g.Phase), plain(ago(r.AsOf, g.Since)), plain(note)}
+	return []cell{plain("  " + g.Group), phaseCell(g.Phase), plain(ago(r.AsOf, g.Since)), plain(note)}
 }
 
-// until returns how long it takes until something, or that it has passed.
-func until(what string, left time.Duration) string {
+// countdownText returns how long it takes until something, or that it has passed.
+func countdownText(what string, left time.Duration) string {
 	if left <= 0 {
 		return what + " passed"
 	}
 	return what + " in " + span(left)
 }
 
-// progress returns the number of completed and failed groups.
-func (w RolloutWave) progress() string {
+// progressText returns the number of completed and failed groups.
+func (w RolloutWave) progressText() string {
 	done := 0
 	failed := 0
-	back := 0
+	rolledBack := 0
 	for _, g := range w.Groups {
 		switch g.Phase {
 		case catalog.GroupSucceeded:
@@ -270,12 +270,12 @@ func (w RolloutWave) progress() string {
 		case catalog.GroupFailed:
 			failed++
 		case catalog.GroupRolledBack:
-			back++
+			rolledBack++
 		}
 	}
 	text := fmt.Sprintf("%d of %s done", done, Plural(len(w.Groups), "group"))
-	if back > 0 {
-		text = fmt.Sprintf("%d of %s rolled back", back, Plural(len(w.Groups), "group"))
+	if rolledBack > 0 {
+		text = fmt.Sprintf("%d of %s rolled back", rolledBack, Plural(len(w.Groups), "group"))
 	}
 	if failed > 0 {
 		text += fmt.Sprintf(", %d failed", failed)
@@ -284,55 +284,55 @@ func (w RolloutWave) progress() string {
 }
 
 // waveNotes returns what a wave waits for, and its next steps.
-func (r Rollout) waveNotes(w RolloutWave) (notes []string) {
-	over := slices.Contains([]string{catalog.WaveSucceeded, catalog.WaveFailed, catalog.WaveSkipped}, w.Phase) || r.Over()
-	inHeader := r.Reason == w.Reason || r.Reason == "wave "+w.Name+": "+w.Reason
-	if w.Reason != "" && !inHeader {
-		notes = append(notes, w.Reason)
+func (r Rollout) waveNotes(wave RolloutWave) (notes []string) {
+	hasEnded := slices.Contains([]string{catalog.WaveSucceeded, catalog.WaveFailed, catalog.WaveSkipped}, wave.Phase) || r.Over()
+	inHeader := r.Reason == wave.Reason || r.Reason == "wave "+wave.Name+": "+wave.Reason
+	if wave.Reason != "" && !inHeader {
+		notes = append(notes, wave.Reason)
 	}
-	gates := func(when string) {
-		for _, g := range w.Gates {
-			if g.When == when && (!over || g.Result != "pending") {
+	addGates := func(when string) {
+		for _, g := range wave.Gates {
+			if g.When == when && (!hasEnded || g.Result != "pending") {
 				notes = append(notes, g.text())
 			}
 		}
 	}
-	for _, x := range w.Exceptions {
+	for _, x := range wave.Exceptions {
 		notes = append(notes, fmt.Sprintf("continues past %s, by %s: %s", x.Past, cmp.Or(x.By, "an unknown user"), x.Reason))
 	}
-	gates("before") // the notes are in the order in which things happen
-	if !over {
-		notes = append(notes, r.windowAndSoak(w)...)
+	addGates("before") // the notes are in the order in which things happen
+	if !hasEnded {
+		notes = append(notes, r.windowAndSoakNotes(wave)...)
 	}
-	gates("after")
+	addGates("after")
 	return notes
 }
 
-// windowAndSoak returns the notes about the window, the health and the soak time of an active wave.
-func (r Rollout) windowAndSoak(w RolloutWave) (notes []string) {
+// windowAndSoakNotes returns the notes about the window, the health and the soak time of an active wave.
+func (r Rollout) windowAndSoakNotes(wave RolloutWave) (notes []string) {
 	switch {
-	case len(w.Window) == 0:
-	case w.WindowNext == nil:
-		notes = append(notes, "window "+strings.Join(w.Window, ", ")+" never opens")
-	case r.AsOf != nil && !w.WindowNext.After(*r.AsOf):
+	case len(wave.Window) == 0:
+	case wave.WindowNext == nil:
+		notes = append(notes, "window "+strings.Join(wave.Window, ", ")+" never opens")
+	case r.AsOf != nil && !wave.WindowNext.After(*r.AsOf):
 		notes = append(notes, "window open")
 	default:
-		notes = append(notes, "window opens "+w.windowText(r.timezone, r.AsOf))
+		notes = append(notes, "window opens "+wave.windowText(r.timezone, r.AsOf))
 	}
-	if w.AwaitHealthy && w.Phase == catalog.WaveSoaking {
+	if wave.AwaitHealthy && wave.Phase == catalog.WaveSoaking {
 		notes = append(notes, "the release must be healthy during the soak")
-	} else if w.AwaitHealthy {
+	} else if wave.AwaitHealthy {
 		notes = append(notes, awaitsHealthText)
 	}
 	switch {
-	case w.SoakSeconds <= 0:
-	case w.SoakStopped:
-		notes = append(notes, fmt.Sprintf("%s after %s of %s", soakStoppedText, span(duration(w.SoakedSeconds)), span(duration(w.SoakSeconds))))
-	case w.Phase == catalog.WaveSoaking:
-		notes = append(notes, fmt.Sprintf("soak time %s, %s left", span(duration(w.SoakSeconds)),
-			span(duration(max(w.SoakSeconds-w.SoakedSeconds, 0)))))
-	case w.SoakedSeconds < w.SoakSeconds:
-		notes = append(notes, "then soak time "+span(duration(w.SoakSeconds)))
+	case wave.SoakSeconds <= 0:
+	case wave.SoakStopped:
+		notes = append(notes, fmt.Sprintf("%s after %s of %s", soakStoppedText, span(durationOf(wave.SoakedSeconds)), span(durationOf(wave.SoakSeconds))))
+	case wave.Phase == catalog.WaveSoaking:
+		notes = append(notes, fmt.Sprintf("soak time %s, %s left", span(durationOf(wave.SoakSeconds)),
+			span(durationOf(max(wave.SoakSeconds-wave.SoakedSeconds, 0)))))
+	case wave.SoakedSeconds < wave.SoakSeconds:
+		notes = append(notes, "then soak time "+span(durationOf(wave.SoakSeconds)))
 	}
 	return notes
 }
@@ -367,48 +367,48 @@ func windowNext(w *catalogv1.Window, zone string, now *time.Time) *time.Time {
 }
 
 func (g RolloutGate) text() string {
-	what := g.When + " the wave: "
+	text := g.When + " the wave: "
 	if g.Kind == "approval" {
 		switch g.Result {
 		case "waiting":
-			what += "waiting for approval"
+			text += "waiting for approval"
 		case "passed":
-			what += "approved by " + cmp.Or(g.By, "an unknown user")
+			text += "approved by " + cmp.Or(g.By, "an unknown user")
 		case "failed":
-			what += "rejected by " + cmp.Or(g.By, "an unknown user")
+			text += "rejected by " + cmp.Or(g.By, "an unknown user")
 		default:
-			what += "approval"
+			text += "approval"
 		}
 		if g.Detail != "" {
-			what += ": " + g.Detail
+			text += ": " + g.Detail
 		}
-		return what
+		return text
 	}
-	what += g.short()
+	text += g.title()
 	if g.Result == "pending" {
-		return strings.TrimSuffix(what+": "+g.Detail, ": ")
+		return strings.TrimSuffix(text+": "+g.Detail, ": ")
 	}
 	if g.Skipped != "" {
-		return what + ": skipped by " + cmp.Or(g.By, "an unknown user") + ": " + g.Skipped
+		return text + ": skipped by " + cmp.Or(g.By, "an unknown user") + ": " + g.Skipped
 	}
 	if g.Kind == "baseline" && g.Result == catalog.GatePassed {
-		return what + ": " + cmp.Or(g.baseline, g.Detail)
+		return text + ": " + cmp.Or(g.baseline, g.Detail)
 	}
-	what += ": " + g.Result
+	text += ": " + g.Result
 	if g.Attempts > 0 {
-		what += ", called " + Times(g.Attempts)
+		text += ", called " + Times(g.Attempts)
 	}
-	what += g.Metric.progress(g.Detail)
+	text += g.Metric.progressText(g.Detail)
 	if g.Detail != "" {
-		what += ", last response: " + g.Detail
+		text += ", last response: " + g.Detail
 		if g.TookSeconds > 0 && g.Metric == nil { // an answer matters, not its delay
-			what += " in " + duration(g.TookSeconds).Round(time.Millisecond).String()
+			text += " in " + durationOf(g.TookSeconds).Round(time.Millisecond).String()
 		}
 	}
 	if left := g.TimeoutSeconds - g.WaitedSeconds; g.Result == "waiting" && left > 0 {
-		what += ", " + span(duration(left)) + " left"
+		text += ", " + span(durationOf(left)) + " left"
 	}
-	return what
+	return text
 }
 
 // folded are groups that share a line.
@@ -426,41 +426,41 @@ func (f folded) note(indent int) string {
 	for _, g := range f.groups {
 		names = append(names, g.Group)
 	}
-	return wrap(some(names, 3), indent, textWidth) + wrap(f.reason, indent, textWidth)
+	return wrap(shortList(names, 3), indent, textWidth) + wrap(f.reason, indent, textWidth)
 }
 
-// some joins names, and shortens a long list.
-func some(names []string, limit int) string {
+// shortList joins names, and shortens a long list.
+func shortList(names []string, limit int) string {
 	if len(names) <= limit+1 {
 		return strings.Join(names, ", ")
 	}
 	return phrase.List(names, limit)
 }
 
-// fold combines groups with the same phase, reason and health if there are many. They take the place of the first
+// foldGroups combines groups with the same phase, reason and health if there are many. They take the place of the first
 // one.
-func fold(groups []RolloutGroup) (out []folded) {
+func foldGroups(groups []RolloutGroup) (out []folded) {
 	type key struct{ phase, reason, workloads string }
-	keyOf := func(g RolloutGroup) key { return key{g.Phase, g.ownReason(), g.Running.common()} }
+	keyOf := func(g RolloutGroup) key { return key{g.Phase, g.ownReason(), g.Running.sharedText()} }
 	counts := map[key]int{}
 	for _, g := range groups {
 		counts[keyOf(g)]++
 	}
-	at := map[key]int{}
+	rowIndex := map[key]int{}
 	for _, g := range groups {
 		k := keyOf(g)
-		if i, ok := at[k]; ok && counts[k] > foldAbove {
+		if i, ok := rowIndex[k]; ok && counts[k] > maxAlikeRows {
 			out[i].groups = append(out[i].groups, g)
 			continue
 		}
-		at[k] = len(out)
+		rowIndex[k] = len(out)
 		out = append(out, folded{phase: g.Phase, reason: k.reason, groups: []RolloutGroup{g}})
 	}
 	return out
 }
 
-// flow joins parts, which may have colors. What does not fit into a line begins another one, with a deeper indent.
-func flow(indent int, separator string, parts []string) string {
+// joinWrapped joins parts, which may have colors. What does not fit into a line begins another one, with a deeper indent.
+func joinWrapped(indent int, separator string, parts []string) string {
 	text := ""
 	line := strings.Repeat(" ", indent) + parts[0]
 	for _, p := range parts[1:] {
@@ -497,7 +497,7 @@ func wrap(text string, indent, width int) string {
 	return b.String()
 }
 
-func duration(seconds float64) time.Duration {
+func durationOf(seconds float64) time.Duration {
 	return time.Duration(min(seconds, math.MaxInt64/2e9) * float64(time.Second))
 }
 
@@ -510,42 +510,42 @@ func (r Rollout) Changes(old *Rollout) (lines []string) {
 		}
 		lines = append(lines, at+Clean(fmt.Sprintf(format, args...)))
 	}
-	why := func(reason string) string {
+	reasonSuffix := func(reason string) string {
 		if reason == "" {
 			return ""
 		}
 		return ": " + reason
 	}
-	waves := map[string]RolloutWave{}
-	groups := map[string]RolloutGroup{}
+	oldWaves := map[string]RolloutWave{}
+	oldGroups := map[string]RolloutGroup{}
 	if old != nil {
 		for _, w := range old.Waves {
-			waves[w.Name] = w
+			oldWaves[w.Name] = w
 			for _, g := range w.Groups {
-				groups[g.Group] = g
+				oldGroups[g.Group] = g
 			}
 		}
 	}
 	for _, w := range r.Waves {
-		if was, ok := waves[w.Name]; was.Phase != w.Phase && (ok || w.Phase != catalog.WavePending) {
-			add("wave %s: %s%s", w.Name, w.Phase, why(w.Reason))
+		if was, ok := oldWaves[w.Name]; was.Phase != w.Phase && (ok || w.Phase != catalog.WavePending) {
+			add("wave %s: %s%s", w.Name, w.Phase, reasonSuffix(w.Reason))
 		}
 		for _, g := range w.Groups {
-			was, known := groups[g.Group]
+			was, known := oldGroups[g.Group]
 			if change := r.groupChange(was, g); change != "" && (known || g.Phase != catalog.GroupPending) {
 				add("%s: %s", g.Group, change)
 			}
 		}
-		if change := soakChange(waves[w.Name], w); change != "" && r.Phase != catalog.RolloutPaused {
+		if change := soakChange(oldWaves[w.Name], w); change != "" && r.Phase != catalog.RolloutPaused {
 			add("wave %s: %s", w.Name, change)
 		}
 	}
 	if old == nil || old.Phase != r.Phase || old.Reason != r.Reason && r.Reason != "" {
 		text := r.Phase
-		if place := r.place(); place != "" && !r.Over() {
-			text += ", wave " + place
+		if wave := r.waveText(); wave != "" && !r.Over() {
+			text += ", wave " + wave
 		}
-		add("rollout %s: %s%s", r.ID, text, why(r.Reason))
+		add("rollout %s: %s%s", r.ID, text, reasonSuffix(r.Reason))
 	}
 	return lines
 }

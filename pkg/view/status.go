@@ -95,7 +95,7 @@ func StatusOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletion
 	slices.SortStableFunc(d.Unhealthy, func(a, b statusItem) int { return cmp.Compare(len(b.About), len(a.About)) })
 	for _, r := range rollouts.Rollouts {
 		if r.Ended == nil && !waiting[r.ID] {
-			summary := nonEmptyJoin(nonEmptyJoin(r.Phase, ", wave ", r.place()), ": ", r.Reason)
+			summary := nonEmptyJoin(nonEmptyJoin(r.Phase, ", wave ", r.waveText()), ": ", r.Reason)
 			d.Rollouts = append(d.Rollouts,
 				statusItem{About: []string{r.title()}, Summary: summary, Command: "fanoutctl rollout watch " + r.ID})
 		}

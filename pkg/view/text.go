@@ -25,7 +25,7 @@ func (w Where) Text(s Style) string {
 	case len(w.Purged) > 0:
 		target, summary = "purge of "+strings.Join(w.Purged, ", "), PurgeSummary(w.Sites)
 	case target == "":
-		delivered, total := deliveredAt(w.Sites)
+		delivered, total := countDelivered(w.Sites)
 		target = "deleted"
 		summary = fmt.Sprintf("deleted at %d of %s", delivered, Plural(total, "site"))
 	}
@@ -57,7 +57,7 @@ func fewWaiting(displayed, hidden []Site) (fewer, more []Site) {
 		why := cmp.Or(x.Cause, x.Reason)
 		if x.concern() == concernWaiting {
 			alike[why]++
-			if alike[why] > foldAbove {
+			if alike[why] > maxAlikeRows {
 				more = append(more, x)
 				continue
 			}
@@ -116,7 +116,7 @@ func unconfirmedText(s Style, sites []Site) string {
 	if !asked || len(names) == 0 {
 		return ""
 	}
-	return s.paint(yellow, Clean("Not confirmed by the site itself: "+some(names, 3))) + "\n"
+	return s.paint(yellow, Clean("Not confirmed by the site itself: "+shortList(names, 3))) + "\n"
 }
 
 // SitesText returns a table of a ref's sites. Ages are relative to now, which can be nil.
@@ -195,7 +195,7 @@ func (x Site) why(now *time.Time) string {
 
 // SitesSummary counts the sites that have the ref, without those that don't subscribe to it.
 func SitesSummary(sites []Site) string {
-	delivered, total := deliveredAt(sites)
+	delivered, total := countDelivered(sites)
 	return fmt.Sprintf("%d of %s delivered", delivered, Plural(total, "site"))
 }
 
@@ -341,15 +341,15 @@ func (d Contexts) Text(s Style) string {
 // Text returns one line.
 func (p Publish) Text(s Style) string {
 	line := fmt.Sprintf("%s  %s  revision %s  %s", s.paint(bold, Clean(p.Ref)), Clean(cmp.Or(p.Digest, "unknown digest")),
-		count(p.Revision), Plural(int(p.Copies), "copy", "copies")) + pinnedUntil(p.PinnedUntil)
+		count(p.Revision), Plural(int(p.Copies), "copy", "copies")) + pinnedUntilText(p.PinnedUntil)
 	if p.PinnedUntil == nil && strings.Contains(Clean(p.Ref), "@") {
 		line += "  pinned without an end"
 	}
 	details := ""
 	if w := p.Wait; w != nil {
 		selected := w.Ready + len(w.Missing) + len(w.Offline)
-		line += fmt.Sprintf("  %d of %s %s", w.Ready, Plural(selected, "site"), w.state())
-		details = w.leftOut() + w.copiesBelow()
+		line += fmt.Sprintf("  %d of %s %s", w.Ready, Plural(selected, "site"), w.readyWord())
+		details = w.leftOutText() + w.copiesBelowText()
 	} else if p.Sites != nil {
 		line += "  " + SitesSummary(*p.Sites)
 	}

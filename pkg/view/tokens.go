@@ -149,7 +149,7 @@ type JoinedSite struct {
 
 // Text says how the agent starts.
 func (d JoinedSite) Text(Style) string {
-	joined := harborStep(d.Harbor, d.HarborCommand) + d.Site + " joined " + d.Group
+	joined := harborStepText(d.Harbor, d.HarborCommand) + d.Site + " joined " + d.Group
 	if d.Existed {
 		joined += " before"
 	}

@@ -30,7 +30,7 @@ func (t Tree) Text(s Style) string { return Picture{Tree: t}.Text(s) }
 func (p Picture) Text(s Style) string {
 	return p.table(s) + p.todos().text(s, maxTodos) + "\n" +
 		p.Summary() + "\n" + unpublishedSummary(s, p.Unpublished, p.UnpublishedTotal) +
-		p.existing() + p.openRegistries(s) + p.faults(s) + p.Limits.text(s, p.AsOf) + unreadText(s, p.Unread, p.AsOf)
+		p.existingImagesText() + p.openRegistriesText(s) + p.faultsText(s) + p.Limits.text(s, p.AsOf) + unreadText(s, p.Unread, p.AsOf)
 }
 
 // todos returns what to do about the problems, and about what sites wait for.
@@ -236,7 +236,7 @@ func (p Picture) groupRow(at placed) []cell {
 	if p.Wide {
 		row = append(row, plain(""), plain(""), plain(""), plain(""))
 	}
-	reason := g.reasonOfItsOwn()                                 // that of a site is in its row
+	reason := g.reasonWithoutMember()                            // that of a site is in its row
 	if states.Site(g.State) == states.Unreachable && g.Answers { // a group has the state of its worst site
 		reason = nonEmptyJoin("root "+g.Root+" answers", "; ", reason)
 	}

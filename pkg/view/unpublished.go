@@ -69,7 +69,7 @@ func (u Unpublished) text(now *time.Time) string {
 	case u.Digest == "":
 		what = "the deletion at " + u.Site
 	}
-	return what + since(now, u.Since)
+	return what + sinceText(now, u.Since)
 }
 
 // why returns the reason and the next attempt.

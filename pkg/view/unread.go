@@ -33,11 +33,11 @@ func UnreadOf(list []*treev1.UnreadRegistry) (out []UnreadRegistry) {
 
 // Text explains why pushes may be unknown. Ages are relative to now, which can be nil.
 func (r UnreadRegistry) Text(now *time.Time) string {
-	when := since(now, r.Since)
+	when := sinceText(now, r.Since)
 	why := "its registry can't be read" + when
 	switch {
 	case r.Polled:
-		why = "its registry was last read" + timeAfter(" at ", now, r.Since) + ", and no notification has arrived since"
+		why = "its registry was last read" + timeWithAgeText(" at ", now, r.Since) + ", and no notification has arrived since"
 	case r.Silent:
 		why = "it doesn't respond" + when
 	}

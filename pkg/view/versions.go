@@ -221,10 +221,10 @@ func (d ReleaseDiff) Text(s Style) string {
 	if len(changes) > 0 && d.Phase == catalog.RolloutSucceeded {
 		why := ""
 		if len(d.LeftOut) > 0 {
-			why = "The rollout left out " + some(d.LeftOut, 3) + ". "
+			why = "The rollout left out " + shortList(d.LeftOut, 3) + ". "
 		}
 		if len(d.ChangedSince) > 0 {
-			why += "Other images replaced " + some(d.ChangedSince, 3) + " since. "
+			why += "Other images replaced " + shortList(d.ChangedSince, 3) + " since. "
 		}
 		text += "\n" + wrap(why+"To release the file again, run release apply with --again.", 0, textWidth)
 	}

@@ -75,7 +75,7 @@ func versionRows(refs []VersionChange) (rows [][]cell) {
 		}
 		waves := ""
 		if len(c.Now) > 1 {
-			waves = some(n.Waves, 3)
+			waves = shortList(n.Waves, 3)
 		}
 		rows = append(rows, []cell{plain(""), plain(now), {text: then, color: color}, plain(waves)})
 	}
