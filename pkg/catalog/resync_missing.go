@@ -93,87 +93,87 @@ type missingRecords struct {
 
 // newMissingRecords prepares to find the records of a view that a child lacks, up to the revision through.
 // checked is the first value of the field checkedThrough.
-func newMissingRecords(v View, c Child, through, checked uint64) *missingRecords {
-	l := &missingRecords{Child: c, maxRevision: through, checkedThrough: checked, listedAsNeeded: map[uint64]bool{}}
+func newMissingRecords(v View, child Child, through, checked uint64) *missingRecords {
+	missing := &missingRecords{Child: child, maxRevision: through, checkedThrough: checked, listedAsNeeded: map[uint64]bool{}}
 	if through == 0 {
-		return l
+		return missing
 	}
 
 	for repo := range v.snap.Repositories(everything) {
-		if v.hasRepository(repo) && l.mayLackRecordsOf(repo) {
-			l.unreadRepos = append(l.unreadRepos, repo)
+		if v.hasRepository(repo) && missing.mayLackRecordsOf(repo) {
+			missing.unreadRepos = append(missing.unreadRepos, repo)
 		}
 	}
-	return l
+	return missing
 }
 
 // childHolds reports whether the resync is a difference, and the child has received a repository before it.
-func (l *missingRecords) childHolds(repo string) bool { return MatchScope(l.Holding.GetDemand(), repo) }
+func (m *missingRecords) childHolds(repo string) bool { return MatchScope(m.Holding.GetDemand(), repo) }
 
 // mayLackRecordsOf reports whether the child may lack older records of a repository. It may if the repository is new
 // to it, or if it has only a partial catalog.
-func (l *missingRecords) mayLackRecordsOf(repo string) bool {
-	return !l.childHolds(repo) || l.Holding.Partial != nil
+func (m *missingRecords) mayLackRecordsOf(repo string) bool {
+	return !m.childHolds(repo) || m.Holding.Partial != nil
 }
 
 // scan reads the next repositories, and reports whether all missing records are known now. It ignores the
 // records after the revision from, which are sent as the newest changes.
-func (l *missingRecords) scan(v View, from uint64) bool {
-	before := len(l.pending)
+func (m *missingRecords) scan(v View, from uint64) bool {
+	before := len(m.pending)
 
 	// The changes since the last call may have made a partial catalog need more of the older records.
 	if v.partial != nil {
-		for repo := range v.changedRepositories(l.checkedThrough) {
-			if l.mayLackRecordsOf(repo) {
-				l.addNeeded(v, v.snap.recordsIn(repo), from, l.childHasPredicate(v, repo))
+		for repo := range v.changedRepositories(m.checkedThrough) {
+			if m.mayLackRecordsOf(repo) {
+				m.addNeeded(v, v.snap.recordsIn(repo), from, m.childHasPredicate(v, repo))
 			}
 		}
-		l.checkedThrough = max(l.checkedThrough, v.snap.position.Revision)
+		m.checkedThrough = max(m.checkedThrough, v.snap.position.Revision)
 	}
 
-	needsSorting := len(l.unreadRepos) > 0 || len(l.pending) > before
+	needsSorting := len(m.unreadRepos) > 0 || len(m.pending) > before
 	recordsRead := 0
-	for recordsRead < maxRecordsReadPerPart && len(l.unreadRepos) > 0 {
-		recordsRead += l.scanRepository(v, l.unreadRepos[0])
-		l.unreadRepos = l.unreadRepos[1:]
+	for recordsRead < maxRecordsReadPerPart && len(m.unreadRepos) > 0 {
+		recordsRead += m.scanRepository(v, m.unreadRepos[0])
+		m.unreadRepos = m.unreadRepos[1:]
 	}
 
-	if needsSorting && len(l.unreadRepos) == 0 {
-		slices.Sort(l.pending)
-		l.pending = slices.Compact(l.pending)
+	if needsSorting && len(m.unreadRepos) == 0 {
+		slices.Sort(m.pending)
+		m.pending = slices.Compact(m.pending)
 	}
-	return len(l.unreadRepos) == 0
+	return len(m.unreadRepos) == 0
 }
 
 // scanRepository adds the records that the child lacks in a repository to the pending revisions. It returns
 // the cost of that, as a number of decoded records.
-func (l *missingRecords) scanRepository(v View, repo string) int {
-	held := l.childHolds(repo)
+func (m *missingRecords) scanRepository(v View, repo string) int {
+	isHeld := m.childHolds(repo)
 
 	// A repository that is new to the child is sent completely, unless the child gets a partial catalog and has
 	// described its records.
-	isChildUnknown := l.Holding == nil && l.Refs == nil
+	isChildUnknown := m.Holding == nil && m.Refs == nil
 	sendsAll := v.partial == nil || isChildUnknown
-	if !held && sendsAll {
-		before := len(l.pending)
+	if !isHeld && sendsAll {
+		before := len(m.pending)
 		for _, revision := range v.snap.Refs(repo) {
-			if revision <= l.maxRevision {
-				l.pending = append(l.pending, revision)
+			if revision <= m.maxRevision {
+				m.pending = append(m.pending, revision)
 			}
 		}
 		// These records were not decoded, so they cost much less.
 		const recordsPerDecoded = 10
-		return (len(l.pending) - before) / recordsPerDecoded
+		return (len(m.pending) - before) / recordsPerDecoded
 	}
 
-	if held && proto.Equal(l.Holding.Partial, v.partial) && l.isUnchanged(v, repo) {
+	if isHeld && proto.Equal(m.Holding.Partial, v.partial) && m.isUnchanged(v, repo) {
 		return 0
 	}
 
 	records := v.snap.recordsIn(repo)
-	has := l.childHasPredicate(v, repo)
+	childHas := m.childHasPredicate(v, repo)
 	if v.partial != nil {
-		l.addNeeded(v, records, l.maxRevision, has)
+		m.addNeeded(v, records, m.maxRevision, childHas)
 	}
 
 	// The end of the resync drops the records that it has not sent, except in the repositories that the child holds.
@@ -181,17 +181,17 @@ func (l *missingRecords) scanRepository(v View, repo string) int {
 	// Older tombstones would be pruned anyway in a tree where all groups are connected.
 	recent := v.snap.clock.Add(-DefaultHoldTime)
 	mustSend := func(rec *catalogv1.Record) bool {
-		if v.partial == nil && !has(rec) {
+		if v.partial == nil && !childHas(rec) {
 			return true
 		}
-		if held {
+		if isHeld {
 			return false
 		}
-		return l.Refs.has(RefOf(rec)) || deletedAfter(rec, recent)
+		return m.Refs.has(RefOf(rec)) || deletedAfter(rec, recent)
 	}
 	for _, rec := range records {
-		if rec.Revision <= l.maxRevision && mustSend(rec) {
-			l.pending = append(l.pending, rec.Revision)
+		if rec.Revision <= m.maxRevision && mustSend(rec) {
+			m.pending = append(m.pending, rec.Revision)
 		}
 	}
 	return len(records)
@@ -205,50 +205,50 @@ func deletedAfter(rec *catalogv1.Record, t time.Time) bool {
 // addNeeded adds the records that the child's partial catalog needs to the pending revisions. records are the
 // records of one repository. It skips the records after the revision through, and those for which has returns
 // true.
-func (l *missingRecords) addNeeded(v View, records []*catalogv1.Record, through uint64, has func(*catalogv1.Record) bool) {
+func (m *missingRecords) addNeeded(v View, records []*catalogv1.Record, through uint64, childHas func(*catalogv1.Record) bool) {
 	for _, rec := range v.snap.neededRecords(v.partial, records) {
-		if rec.Revision <= through && !l.listedAsNeeded[rec.Revision] && !has(rec) {
-			l.pending = append(l.pending, rec.Revision)
-			l.listedAsNeeded[rec.Revision] = true
+		if rec.Revision <= through && !m.listedAsNeeded[rec.Revision] && !childHas(rec) {
+			m.pending = append(m.pending, rec.Revision)
+			m.listedAsNeeded[rec.Revision] = true
 		}
 	}
 }
 
 // isUnchanged reports whether a repository is certainly the same as at the revision of the child's holding.
-func (l *missingRecords) isUnchanged(v View, repo string) bool {
+func (m *missingRecords) isUnchanged(v View, repo string) bool {
 	for _, revision := range v.snap.Refs(repo) {
-		if revision > l.Holding.Revision {
+		if revision > m.Holding.Revision {
 			return false
 		}
 	}
-	return v.snap.prunedThrough <= l.Holding.Revision
+	return v.snap.prunedThrough <= m.Holding.Revision
 }
 
 // childHasPredicate returns a function that reports whether the child certainly has a record of a repository.
 // If the child holds that repository, its catalog must be a partial one.
-func (l *missingRecords) childHasPredicate(v View, repo string) func(*catalogv1.Record) bool {
+func (m *missingRecords) childHasPredicate(v View, repo string) func(*catalogv1.Record) bool {
 	switch {
-	case !l.childHolds(repo):
+	case !m.childHolds(repo):
 		return func(*catalogv1.Record) bool { return false }
-	case l.isUnchanged(v, repo):
-		return v.snap.neededPredicate(l.Holding.Partial, repo)
+	case m.isUnchanged(v, repo):
+		return v.snap.neededPredicate(m.Holding.Partial, repo)
 	}
-	return alwaysNeededPredicate(l.Holding.Partial, repo)
+	return alwaysNeededPredicate(m.Holding.Partial, repo)
 }
 
 // takeNewest removes the newest records from the pending revisions, as many as fit into a message, and returns
 // them in revision order. The first record is always included. It skips the records that are no longer in the
 // view.
-func (l *missingRecords) takeNewest(v View, fits func(*catalogv1.Record) bool) (records []*catalogv1.Record) {
-	for len(l.pending) > 0 {
-		if rec := v.snap.At(l.newestPending()); rec != nil && v.Match(rec) {
+func (m *missingRecords) takeNewest(v View, fits func(*catalogv1.Record) bool) (records []*catalogv1.Record) {
+	for len(m.pending) > 0 {
+		if rec := v.snap.At(m.newestPending()); rec != nil && v.Match(rec) {
 			rec = Within(rec, v.group)
 			if !fits(rec) && len(records) > 0 {
 				break
 			}
 			records = append(records, rec)
 		}
-		l.pending = l.pending[:len(l.pending)-1]
+		m.pending = m.pending[:len(m.pending)-1]
 	}
 
 	slices.Reverse(records)
@@ -256,9 +256,9 @@ func (l *missingRecords) takeNewest(v View, fits func(*catalogv1.Record) bool) (
 }
 
 // newestPending returns the highest pending revision, or 0 if there is none.
-func (l *missingRecords) newestPending() uint64 {
-	if len(l.pending) == 0 {
+func (m *missingRecords) newestPending() uint64 {
+	if len(m.pending) == 0 {
 		return 0
 	}
-	return l.pending[len(l.pending)-1]
+	return m.pending[len(m.pending)-1]
 }
