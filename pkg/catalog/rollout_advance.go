@@ -219,8 +219,8 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 			a.setGroupState(group, group.Phase, waitsForRolloutReason(otherID))
 			waiting++
 		case group.Awaited:
-		// An absent canary gets the release only when it is back, so that windows, pauses and baselines apply
-		// to it.
+			// An absent canary gets the release only when it is back, so that windows, pauses and baselines apply
+			// to it.
 		case mayRelease && !hasBaselines && isReady:
 			mustMeasure = true
 			waiting++
