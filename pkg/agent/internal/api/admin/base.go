@@ -115,7 +115,7 @@ func atGroupBelow[Req, Res any](
 // checkSite returns an error if the site is not known in this group or below it. The error suggests similar
 // names.
 func (s *Base) checkSite(site string) error {
-	if s.Router.Knows(site) {
+	if s.Router.KnowsSite(site) {
 		return nil
 	}
 	return s.Overview.UnknownSite(s.Node.Health(), site, "verify")

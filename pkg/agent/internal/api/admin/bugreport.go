@@ -58,7 +58,7 @@ func (s *BugReportHandlers) BugReport(
 	}
 
 	forward := func() error {
-		if !s.Router.Knows(site) {
+		if !s.Router.KnowsSite(site) {
 			return s.Overview.UnknownSite(s.Node.Health(), site, "bug-report")
 		}
 		from, err := s.Router.Site(ctx, site).BugReport(peers.OnBehalf(ctx, actor), req)
@@ -70,7 +70,7 @@ func (s *BugReportHandlers) BugReport(
 		err = route.StreamAtLeader(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.BugReport, forward)
 	}
 
-	if unanswered(err) && !route.WithoutLeader(err) {
+	if unanswered(err) && !route.IsNoLeader(err) {
 		why, fix := s.whyUnanswered(site, err)
 		return status.Errorf(codes.FailedPrecondition, "%s can't be asked: %s; %s", site, why, fix)
 	}

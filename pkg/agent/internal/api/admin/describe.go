@@ -135,7 +135,7 @@ func (s *StatusHandlers) Describe(ctx context.Context, req *adminv1.DescribeRequ
 		})
 
 	noLeaderReason := s.Router.WhyNoLeader()
-	if noLeaderReason != "" && route.WithoutLeader(err) && !peers.Forwarded(ctx) {
+	if noLeaderReason != "" && route.IsNoLeader(err) && !peers.Forwarded(ctx) {
 		return s.describe(ctx, req.GetName(), actor, noLeaderReason)
 	}
 	return resp, err

@@ -83,14 +83,14 @@ func (s *SiteHandlers) Examine(ctx context.Context, req *adminv1.ExamineRequest)
 
 	resp, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Examine,
 		func(ctx context.Context) (*adminv1.ExamineResponse, error) {
-			if !s.Router.Knows(site) {
+			if !s.Router.KnowsSite(site) {
 				return nil, s.Overview.UnknownSite(s.Node.Health(), site, "doctor")
 			}
 			ctx, cancel := route.WithTierTimeout(ctx, examineTimeout)
 			defer cancel()
 			return s.Router.Site(ctx, site).Examine(peers.OnBehalf(ctx, actor), req)
 		})
-	if unanswered(err) && !route.WithoutLeader(err) {
+	if unanswered(err) && !route.IsNoLeader(err) {
 		return s.unexaminedResponse(req, err), nil
 	}
 	return resp, err

@@ -29,7 +29,7 @@ func (s *EventHandlers) Episodes(ctx context.Context, req *adminv1.EpisodesReque
 
 	resp, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Episodes,
 		func(ctx context.Context) (*adminv1.EpisodesResponse, error) { return s.listEpisodes(ctx, req) })
-	if route.WithoutLeader(err) && !peers.Forwarded(ctx) && s.Node.LogRead() {
+	if route.IsNoLeader(err) && !peers.Forwarded(ctx) && s.Node.LogRead() {
 		return s.listEpisodes(ctx, req)
 	}
 	return resp, err

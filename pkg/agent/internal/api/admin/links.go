@@ -55,7 +55,7 @@ func (s *LinkHandlers) Links(ctx context.Context, req *adminv1.LinksRequest) (*a
 			}
 			return s.Traffic.Share(ctx, req, gather)
 		})
-	if route.WithoutLeader(err) {
+	if route.IsNoLeader(err) {
 		resp = s.Traffic.Part(req)
 		resp.Absent = append(resp.Absent, &adminv1.Absent{Group: s.Config.Group, Reason: wording.Of(err)})
 		return resp, nil

@@ -44,7 +44,7 @@ func (s *StatusHandlers) Top(ctx context.Context, req *adminv1.TopRequest) (*adm
 		func(ctx context.Context) (*adminv1.TopResponse, error) {
 			return s.gatherTop(ctx, actor, topScope{}), nil
 		})
-	if route.WithoutLeader(err) {
+	if route.IsNoLeader(err) {
 		t = s.ownTransfers()
 		t.Absent = append(t.Absent, &adminv1.Absent{Group: s.Config.Group, Reason: wording.Of(err)})
 		return t, nil

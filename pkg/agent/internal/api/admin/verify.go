@@ -70,7 +70,7 @@ func (s *SiteHandlers) Verify(
 		}
 		return s.verifyAll(ctx, req, actor, stream.Send)
 	})
-	if route.WithoutLeader(err) && !peers.Forwarded(ctx) && s.isOwnSite(req.GetSite()) {
+	if route.IsNoLeader(err) && !peers.Forwarded(ctx) && s.isOwnSite(req.GetSite()) {
 		// This site can still compare its registry with its own catalog.
 		note := &adminv1.Difference{
 			Kind:   local.KindCatalogUnknown,

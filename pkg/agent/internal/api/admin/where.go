@@ -155,7 +155,7 @@ func (s *StatusHandlers) Images(
 			}
 			return show()
 		})
-	if route.WithoutLeader(err) {
+	if route.IsNoLeader(err) {
 		st := status.Convert(err)
 		return status.Errorf(st.Code(), "%s; 'fanoutctl images --local' shows what site %s has", st.Message(),
 			s.Config.Site)

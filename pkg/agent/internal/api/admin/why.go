@@ -52,7 +52,7 @@ func (s *StatusHandlers) Why(ctx context.Context, req *adminv1.WhyRequest) (*adm
 		func(ctx context.Context) (*adminv1.WhyResponse, error) {
 			return s.why(ctx, ref, req.GetSite(), actor)
 		})
-	if noLeaderReason := s.Router.WhyNoLeader(); noLeaderReason != "" && route.WithoutLeader(err) && !peers.Forwarded(ctx) {
+	if noLeaderReason := s.Router.WhyNoLeader(); noLeaderReason != "" && route.IsNoLeader(err) && !peers.Forwarded(ctx) {
 		return s.WhyWithoutLeader(ctx, ref, req.GetSite(), noLeaderReason)
 	}
 	if err != nil {

@@ -26,10 +26,10 @@ import (
 
 // The limits of reporters.
 const (
-	maxConns   = 2 * running.MaxClusters
-	maxCalls   = 2                          // of a connection: a report, and the question whether the member is ready
-	maxRequest = running.MaxWorkloads << 10 // bytes
-	maxConnAge = time.Minute
+	maxConns        = 2 * running.MaxClusters
+	maxCallsPerConn = 2                          // of a connection: a report, and the question whether the member is ready
+	maxRequestBytes = running.MaxWorkloads << 10 // bytes
+	maxConnAge      = time.Minute
 )
 
 // Server is the server for reporters.
@@ -42,12 +42,12 @@ type Server struct {
 
 // New returns a server that passes reports on to admin. It accepts the tokens of the catalog, and the one in tokenFile
 // unless that is "".
-func New(admin adminv1.AdminServiceServer, catalog func() *catalog.Snapshot, tokenFile string, handshake time.Duration) *Server {
+func New(admin adminv1.AdminServiceServer, catalog func() *catalog.Snapshot, tokenFile string, handshakeTimeout time.Duration) *Server {
 	s := &Server{catalog: catalog, tokenFile: tokenFile}
-	s.Port = alpn.NewPort(reporter.Protocol, reporter.ServerTLS(s.tokens))
+	s.Port = alpn.NewPort(reporter.Protocol, reporter.ServerTLS(s.validTokens))
 	s.server = grpc.NewServer(
-		grpc.Creds(newSessions()), grpc.InTapHandle(s.admit), grpc.ConnectionTimeout(handshake),
-		grpc.MaxRecvMsgSize(maxRequest), grpc.MaxConcurrentStreams(maxCalls), grpc.MaxHeaderListSize(8<<10),
+		grpc.Creds(newSessionCredentials()), grpc.InTapHandle(s.admit), grpc.ConnectionTimeout(handshakeTimeout),
+		grpc.MaxRecvMsgSize(maxRequestBytes), grpc.MaxConcurrentStreams(maxCallsPerConn), grpc.MaxHeaderListSize(8<<10),
 		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionAge: maxConnAge, MaxConnectionAgeGrace: maxConnAge}),
 		grpc.WaitForHandlers(true),
 	)
@@ -66,29 +66,29 @@ func (s *Server) Run(ctx context.Context) error {
 	return nil
 }
 
-// tokens returns the tokens that are valid now. A file that was emptied or removed has none.
-func (s *Server) tokens() []*catalogv1.ReporterToken {
+// validTokens returns the tokens that are valid now. A file that was emptied or removed has none.
+func (s *Server) validTokens() []*catalogv1.ReporterToken {
 	stored := s.catalog().ReporterTokens()
 	if s.tokenFile == "" {
 		return stored
 	}
-	t, err := reporter.ReadToken(s.tokenFile)
+	fileToken, err := reporter.ReadToken(s.tokenFile)
 	if err != nil {
 		return stored
 	}
-	return append(slices.Clone(stored), t.Stored("with reporter.tokenFile"))
+	return append(slices.Clone(stored), fileToken.Stored("with reporter.tokenFile"))
 }
 
 // admit decides about a call before its request is read. The token may have been deleted since the handshake.
 func (s *Server) admit(ctx context.Context, call *tap.Info) (context.Context, error) {
-	t := reporter.Find(s.tokens(), stateOf(ctx))
-	if t == nil {
+	token := reporter.Find(s.validTokens(), tlsStateOf(ctx))
+	if token == nil {
 		return ctx, status.Error(codes.Unauthenticated, reporter.ErrUnknownToken.Error())
 	}
 	switch call.FullMethodName {
 	case adminv1.AdminService_ReportCluster_FullMethodName, adminv1.AdminService_Version_FullMethodName:
 		ctx = metadata.NewIncomingContext(ctx, nil) // the headers with which agents forward calls must not count
-		return guard.For(ctx, "reporter "+t.GetName()), nil
+		return guard.For(ctx, "reporter "+token.GetName()), nil
 	}
 	return ctx, status.Error(codes.PermissionDenied, "the token of a reporter can only report")
 }

@@ -13,25 +13,27 @@ import (
 	"github.com/fanout-io/fanout/internal/transport/halfopen"
 )
 
-// sessions are the credentials of a server on an alpn.Port, whose connections have finished TLS. They give each call the
+// sessionCredentials are the credentials of a server on an alpn.Port, whose connections have finished TLS. They give each call the
 // result of that handshake. If there are too many connections they close the oldest, so a reporter that leaks them
 // locks out no other.
-type sessions struct {
+type sessionCredentials struct {
 	credentials.TransportCredentials
 	open *halfopen.Set
 }
 
-func newSessions() sessions { return sessions{insecure.NewCredentials(), halfopen.NewSet(maxConns)} }
+func newSessionCredentials() sessionCredentials {
+	return sessionCredentials{insecure.NewCredentials(), halfopen.NewSet(maxConns)}
+}
 
 // ServerHandshake implements credentials.TransportCredentials.
-func (s sessions) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (s sessionCredentials) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	s.open.Add(conn)
 	c := session{conn.(*alpn.Conn), s.open}
 	return c, c, nil
 }
 
 // Clone implements credentials.TransportCredentials.
-func (s sessions) Clone() credentials.TransportCredentials { return s }
+func (s sessionCredentials) Clone() credentials.TransportCredentials { return s }
 
 // session is a connection. It is no credentials.TLSInfo, so nothing can take a name in the reporter's own certificate for
 // an identity.
@@ -49,8 +51,8 @@ func (c session) Close() error {
 	return c.Conn.Close()
 }
 
-// stateOf returns the result of the handshake for a call.
-func stateOf(ctx context.Context) tls.ConnectionState {
+// tlsStateOf returns the result of the handshake for a call.
+func tlsStateOf(ctx context.Context) tls.ConnectionState {
 	if p, ok := peer.FromContext(ctx); ok {
 		if c, ok := p.AuthInfo.(session); ok {
 			return c.State

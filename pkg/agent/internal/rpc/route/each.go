@@ -21,15 +21,15 @@ const AgentsAtOnce = 16
 // Each asks the other members and the child groups that the filters member and group select. ask gets the group of
 // the agent that it calls. The second result lists the agents that did not answer.
 func Each[R any](
-	ctx context.Context, r *Router, actor string, member func(*treev1.SiteHealth) bool, group func(string) bool,
+	ctx context.Context, router *Router, actor string, selectsMember func(*treev1.SiteHealth) bool, group func(string) bool,
 	ask func(ctx context.Context, c adminv1.AdminServiceClient, group string) (R, error),
 ) (answers []R, absent []*adminv1.Absent) {
 	ctx = peers.OnBehalf(ctx, actor)
 	var mu sync.Mutex
-	var g errgroup.Group
-	g.SetLimit(AgentsAtOnce)
-	call := func(c adminv1.AdminServiceClient, group, site string) {
-		g.Go(func() error {
+	var workers errgroup.Group
+	workers.SetLimit(AgentsAtOnce)
+	startAsk := func(c adminv1.AdminServiceClient, group, site string) {
+		workers.Go(func() error {
 			answer, err := ask(ctx, c, group)
 			mu.Lock()
 			defer mu.Unlock()
@@ -41,21 +41,21 @@ func Each[R any](
 			return nil
 		})
 	}
-	for _, h := range r.Node.Health().Sites {
-		if h.GetGroup() == r.Config.Group && h.GetSite() != r.Config.Site && member(h) {
-			call(r.Site(ctx, h.GetSite()), r.Config.Group, h.GetSite())
+	for _, health := range router.Node.Health().Sites {
+		if health.GetGroup() == router.Config.Group && health.GetSite() != router.Config.Site && selectsMember(health) {
+			startAsk(router.Site(ctx, health.GetSite()), router.Config.Group, health.GetSite())
 		}
 	}
-	asked := map[string]bool{}
-	for _, t := range r.Node.Tunnels() {
-		asked[t.Group] = true
-		if group(t.Group) {
-			call(adminv1.NewAdminServiceClient(t.Conn), t.Group, "")
+	isAttached := map[string]bool{}
+	for _, tunnel := range router.Node.Tunnels() {
+		isAttached[tunnel.Group] = true
+		if group(tunnel.Group) {
+			startAsk(adminv1.NewAdminServiceClient(tunnel.Conn), tunnel.Group, "")
 		}
 	}
-	_ = g.Wait() // each answer has its own error
-	for child := range r.Node.Catalog().Groups() {
-		if path := child.GetPath(); grouppath.Parent(path) == r.Config.Group && group(path) && !asked[path] {
+	_ = workers.Wait() // each answer has its own error
+	for child := range router.Node.Catalog().Groups() {
+		if path := child.GetPath(); grouppath.Parent(path) == router.Config.Group && group(path) && !isAttached[path] {
 			absent = append(absent, &adminv1.Absent{Group: path, Reason: "not attached here"})
 		}
 	}

@@ -33,43 +33,43 @@ const (
 	leaderTimeout = 20 * time.Second
 )
 
-// leaderError means that the root was not found, so that nothing was asked and nothing was done.
-type leaderError struct{ error }
+// leaderNotFoundError means that the root was not found, so that nothing was asked and nothing was done.
+type leaderNotFoundError struct{ error }
 
-func (e leaderError) Unwrap() error { return e.error }
+func (e leaderNotFoundError) Unwrap() error { return e.error }
 
 // GRPCStatus returns what the caller gets.
-func (e leaderError) GRPCStatus() *status.Status {
+func (e leaderNotFoundError) GRPCStatus() *status.Status {
 	if st, ok := status.FromError(e.error); ok {
 		return st
 	}
 	return status.FromContextError(e.error)
 }
 
-// WithoutLeader reports whether a call failed because the root was not found.
-func WithoutLeader(err error) bool { return errors.As(err, new(leaderError)) }
+// IsNoLeader reports whether a call failed because the root was not found.
+func IsNoLeader(err error) bool { return errors.As(err, new(leaderNotFoundError)) }
 
 // AtLeader answers a call at the root: with here if this member is the root, or else by forwarding it.
 func AtLeader[Req, Res any](
-	ctx context.Context, r *Router, actor string, how Call, req *Req, call Method[Req, Res],
-	here func(context.Context) (*Res, error),
+	ctx context.Context, r *Router, actor string, kind Call, req *Req, call Method[Req, Res],
+	handleLocally func(context.Context) (*Res, error),
 ) (*Res, error) {
-	if how.wait {
+	if kind.waitsForLeader {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, leaderTimeout)
 		defer cancel()
 	}
 	for begin := time.Now(); ; {
 		var res *Res
-		leader, err := r.Leader(ctx, how)
+		leader, err := r.Leader(ctx, kind)
 		switch {
 		case err != nil:
 		case leader != nil:
 			res, err = call(leader, peers.OnBehalf(ctx, actor), req)
 		default:
-			res, err = here(ctx)
+			res, err = handleLocally(ctx)
 		}
-		if !how.again(ctx, begin, leader != nil, err) {
+		if !kind.awaitRetry(ctx, begin, leader != nil, err) {
 			return res, err
 		}
 	}
@@ -77,17 +77,17 @@ func AtLeader[Req, Res any](
 
 // StreamAtLeader is AtLeader for calls with a stream of answers.
 func StreamAtLeader[Req, Res any](
-	r *Router, actor string, how Call, req *Req, stream grpc.ServerStreamingServer[Res],
-	call StreamMethod[Req, Res], here func() error,
+	r *Router, actor string, kind Call, req *Req, stream grpc.ServerStreamingServer[Res],
+	call StreamMethod[Req, Res], handleLocally func() error,
 ) error {
 	ctx := stream.Context()
 	for begin := time.Now(); ; {
-		leader, err := r.Leader(ctx, how)
+		leader, err := r.Leader(ctx, kind)
 		if err != nil {
 			return err
 		}
 		if leader == nil {
-			return here()
+			return handleLocally()
 		}
 		answered := false
 		from, err := call(leader, peers.OnBehalf(ctx, actor), req)
@@ -95,7 +95,7 @@ func StreamAtLeader[Req, Res any](
 			answered = true
 			return stream.Send(m)
 		})
-		if answered || !how.again(ctx, begin, true, err) {
+		if answered || !kind.awaitRetry(ctx, begin, true, err) {
 			return err
 		}
 	}
@@ -107,37 +107,37 @@ var errLeaderChanged = errors.New("the root changed")
 // WatchAtLeader is StreamAtLeader for a status that show sends: once, or with watch whenever something changes. While the
 // group has no root, this member shows what it knows itself, and why there is no root.
 func WatchAtLeader[Req, Res any](
-	r *Router, actor string, how Call, req *Req, watch bool, stream grpc.ServerStreamingServer[Res],
-	call StreamMethod[Req, Res], show func(noLeaderReason string) error,
+	r *Router, actor string, kind Call, req *Req, watch bool, stream grpc.ServerStreamingServer[Res],
+	call StreamMethod[Req, Res], sendStatus func(noLeaderReason string) error,
 ) error {
-	here := func(alone bool) error {
-		return r.Repeat(stream.Context(), watch, how.refresh, func() error {
+	answerLocally := func(withoutLeader bool) error {
+		return r.Repeat(stream.Context(), watch, kind.refreshInterval, func() error {
 			noLeaderReason := r.WhyNoLeader()
-			if alone != (noLeaderReason != "") || !alone && !r.Node.IsRoot() {
+			if withoutLeader != (noLeaderReason != "") || !withoutLeader && !r.Node.IsRoot() {
 				return errLeaderChanged
 			}
-			err := show(noLeaderReason)
-			if alone && status.Code(err) == codes.NotFound { // it is only not known here
+			err := sendStatus(noLeaderReason)
+			if withoutLeader && status.Code(err) == codes.NotFound { // it is only not known here
 				return status.Error(codes.Unavailable, status.Convert(err).Message())
 			}
 			return err
 		})
 	}
 	for begin := time.Now(); ; {
-		leader, err := r.Leader(stream.Context(), how)
+		leader, err := r.Leader(stream.Context(), kind)
 		switch {
 		case err != nil:
 		case leader != nil:
 			var answered bool
 			answered, err = relayStatus(r, leader, actor, req, stream, call)
-			if !answered && how.again(stream.Context(), begin, true, err) {
+			if !answered && kind.awaitRetry(stream.Context(), begin, true, err) {
 				continue
 			}
 		default:
-			err = here(false)
+			err = answerLocally(false)
 		}
-		if WithoutLeader(err) && r.WhyNoLeader() != "" {
-			err = here(true)
+		if IsNoLeader(err) && r.WhyNoLeader() != "" {
+			err = answerLocally(true)
 		}
 		if !errors.Is(err, errLeaderChanged) {
 			return err
@@ -153,16 +153,16 @@ func relayStatus[Req, Res any](
 ) (answered bool, _ error) {
 	ctx, cancel := context.WithCancelCause(stream.Context())
 	defer cancel(nil)
-	unanswered, keepLeader := context.WithCancel(ctx)
-	defer keepLeader()
+	leaderWatchCtx, stopLeaderWatch := context.WithCancel(ctx)
+	defer stopLeaderWatch()
 	go func() {
-		if r.awaitOtherLeader(unanswered, r.Node.Roster().Root) {
+		if r.awaitOtherLeader(leaderWatchCtx, r.Node.Roster().Root) {
 			cancel(errLeaderChanged)
 		}
 	}()
 	from, err := call(leader, peers.OnBehalf(ctx, actor), req)
 	err = Relay(from, err, func(m *Res) error {
-		keepLeader()
+		stopLeaderWatch()
 		answered = true
 		return stream.Send(m)
 	})
@@ -187,7 +187,7 @@ func (r *Router) awaitOtherLeader(ctx context.Context, site string) bool {
 }
 
 // Relay forwards a stream of answers.
-func Relay[T any](from grpc.ServerStreamingClient[T], err error, to func(*T) error) error {
+func Relay[T any](from grpc.ServerStreamingClient[T], err error, send func(*T) error) error {
 	if err != nil {
 		return err
 	}
@@ -199,7 +199,7 @@ func Relay[T any](from grpc.ServerStreamingClient[T], err error, to func(*T) err
 		if err != nil {
 			return err
 		}
-		if err := to(m); err != nil {
+		if err := send(m); err != nil {
 			return err
 		}
 	}
@@ -227,31 +227,31 @@ func RelayUp[Req, Res any](
 	return from.SendAndClose(res)
 }
 
-// Leader returns a client of the root, or nil if this member is the root. All errors are a leaderError.
-func (r *Router) Leader(ctx context.Context, how Call) (adminv1.AdminServiceClient, error) {
+// Leader returns a client of the root, or nil if this member is the root. All errors are a leaderNotFoundError.
+func (r *Router) Leader(ctx context.Context, kind Call) (adminv1.AdminServiceClient, error) {
 	for begin := time.Now(); ; {
 		site, conn, err := r.dialLeader(ctx)
 		var leader adminv1.AdminServiceClient
 		if conn != nil {
-			if !peers.Forwarded(ctx) && !connects(ctx, conn) {
+			if !peers.Forwarded(ctx) && !awaitConnected(ctx, conn) {
 				if time.Since(begin) < electionTimeout && wait.Sleep(ctx, WatchInterval) {
 					continue
 				}
-				return nil, leaderError{r.noLeaderError()} // a standby holds no election, so it names a lost root for a while
+				return nil, leaderNotFoundError{r.noLeaderError()} // a standby holds no election, so it names a lost root for a while
 			}
 			leader = adminv1.NewAdminServiceClient(leaderConn{conn: conn, router: r, site: site})
 		}
 		switch {
 		case err != nil:
-			return nil, leaderError{err}
-		case leader != nil && how.once && peers.Forwarded(ctx):
-			return nil, leaderError{status.Errorf(codes.Unavailable, "the root of group %s has just changed",
+			return nil, leaderNotFoundError{err}
+		case leader != nil && kind.forwardsOnce && peers.Forwarded(ctx):
+			return nil, leaderNotFoundError{status.Errorf(codes.Unavailable, "the root of group %s has just changed",
 				r.Config.Group)}
-		case leader != nil || !how.current:
+		case leader != nil || !kind.syncsFirst:
 			return leader, nil
 		}
 		if err := r.Sync(ctx); err != nil {
-			return nil, leaderError{err}
+			return nil, leaderNotFoundError{err}
 		}
 		if r.Node.IsRoot() {
 			return nil, nil
@@ -259,23 +259,23 @@ func (r *Router) Leader(ctx context.Context, how Call) (adminv1.AdminServiceClie
 	}
 }
 
-// connects reports whether a connection is ready. It waits a few seconds for one that is being made.
-func connects(ctx context.Context, conn grpc.ClientConnInterface) bool {
-	c, ok := conn.(*grpc.ClientConn)
+// awaitConnected reports whether a connection is ready. It waits a few seconds for one that is being made.
+func awaitConnected(ctx context.Context, conn grpc.ClientConnInterface) bool {
+	clientConn, ok := conn.(*grpc.ClientConn)
 	if !ok {
 		return true
 	}
 	ctx, cancel := context.WithTimeout(ctx, electedTimeout)
 	defer cancel()
 	for {
-		switch state := c.GetState(); state {
+		switch state := clientConn.GetState(); state {
 		case connectivity.Ready:
 			return true
 		case connectivity.TransientFailure, connectivity.Shutdown:
 			return false
 		default:
-			c.Connect()
-			if !c.WaitForStateChange(ctx, state) {
+			clientConn.Connect()
+			if !clientConn.WaitForStateChange(ctx, state) {
 				return false
 			}
 		}
@@ -309,8 +309,8 @@ func (r *Router) noLeaderError() error {
 func (r *Router) electedRoster(ctx context.Context) (tree.Roster, error) {
 	changed, stop := r.Node.WatchRoster()
 	defer stop()
-	t := time.NewTimer(electedTimeout)
-	defer t.Stop()
+	timeout := time.NewTimer(electedTimeout)
+	defer timeout.Stop()
 	for {
 		roster := r.Node.Roster()
 		if roster.IsRoot || roster.Root != r.Config.Site {
@@ -319,7 +319,7 @@ func (r *Router) electedRoster(ctx context.Context) (tree.Roster, error) {
 		select {
 		case <-ctx.Done():
 			return roster, ctx.Err()
-		case <-t.C:
+		case <-timeout.C:
 			return roster, status.Errorf(codes.Unavailable, "%s was elected root of group %s, but is not ready yet",
 				r.Config.Site, r.Config.Group)
 		case <-changed:
@@ -329,9 +329,9 @@ func (r *Router) electedRoster(ctx context.Context) (tree.Roster, error) {
 
 // Sync waits until the catalog here has everything that was acknowledged before the call.
 func (r *Router) Sync(ctx context.Context) error {
-	sctx, cancel := context.WithTimeout(ctx, electedTimeout)
+	syncCtx, cancel := context.WithTimeout(ctx, electedTimeout)
 	defer cancel()
-	err := r.Node.Sync(sctx)
+	err := r.Node.Sync(syncCtx)
 	switch {
 	case err == nil:
 		return nil
@@ -347,21 +347,21 @@ func (r *Router) Sync(ctx context.Context) error {
 }
 
 // Repeat calls show once. With watch, it also calls it after each change, and at the interval refresh unless that is 0.
-func (r *Router) Repeat(ctx context.Context, watch bool, refresh time.Duration, show func() error) error {
+func (r *Router) Repeat(ctx context.Context, watch bool, refreshInterval time.Duration, send func() error) error {
 	var tick <-chan time.Time
-	if watch && refresh > 0 {
-		t := time.NewTicker(refresh)
-		defer t.Stop()
-		tick = t.C
+	if watch && refreshInterval > 0 {
+		ticker := time.NewTicker(refreshInterval)
+		defer ticker.Stop()
+		tick = ticker.C
 	}
-	health, stopHealth := r.Node.WatchHealth()
+	healthChanged, stopHealth := r.Node.WatchHealth()
 	defer stopHealth()
-	changed, stopChanged := r.Node.Watch()
-	defer stopChanged()
-	roster, stopRoster := r.Node.WatchRoster()
+	catalogChanged, stopCatalog := r.Node.Watch()
+	defer stopCatalog()
+	rosterChanged, stopRoster := r.Node.WatchRoster()
 	defer stopRoster()
 	for {
-		if err := show(); err != nil || !watch {
+		if err := send(); err != nil || !watch {
 			return err
 		}
 		if !wait.Sleep(ctx, WatchInterval) {
@@ -370,9 +370,9 @@ func (r *Router) Repeat(ctx context.Context, watch bool, refresh time.Duration, 
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-health:
-		case <-changed:
-		case <-roster:
+		case <-healthChanged:
+		case <-catalogChanged:
+		case <-rosterChanged:
 		case <-tick:
 		}
 	}

@@ -37,30 +37,30 @@ type leaderConn struct {
 
 // Invoke implements grpc.ClientConnInterface.
 func (c leaderConn) Invoke(ctx context.Context, method string, req, reply any, opts ...grpc.CallOption) error {
-	ctx, stop := c.untilLost(ctx)
+	ctx, stop := c.cancelOnLeaderLoss(ctx)
 	defer stop()
-	return c.explain(ctx, c.conn.Invoke(ctx, method, req, reply, opts...))
+	return c.explainError(ctx, c.conn.Invoke(ctx, method, req, reply, opts...))
 }
 
 // NewStream implements grpc.ClientConnInterface.
 func (c leaderConn) NewStream(
 	ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
-	ctx, stop := c.untilLost(ctx)
+	ctx, stop := c.cancelOnLeaderLoss(ctx)
 	stream, err := c.conn.NewStream(ctx, desc, method, opts...)
 	if err != nil {
 		stop()
-		return nil, c.explain(ctx, err)
+		return nil, c.explainError(ctx, err)
 	}
-	return &leaderStream{ClientStream: stream, leader: c, ctx: ctx, stop: stop, oneAnswer: !desc.ServerStreams}, nil
+	return &leaderStream{ClientStream: stream, leader: c, ctx: ctx, stop: stop, hasOneAnswer: !desc.ServerStreams}, nil
 }
 
-// untilLost returns a context that is canceled with errLeaderLost if the root is lost.
-func (c leaderConn) untilLost(ctx context.Context) (_ context.Context, stop func()) {
+// cancelOnLeaderLoss returns a context that is canceled with errLeaderLost if the root is lost.
+func (c leaderConn) cancelOnLeaderLoss(ctx context.Context) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {
 		for c.router.awaitOtherLeader(ctx, c.site) {
-			if !c.responds(ctx) {
+			if !c.isResponsive(ctx) {
 				cancel(errLeaderLost)
 				return
 			}
@@ -72,8 +72,8 @@ func (c leaderConn) untilLost(ctx context.Context) (_ context.Context, stop func
 	return ctx, func() { cancel(nil) }
 }
 
-// responds reports whether a probe ends in time. Its error does not matter: a broken connection also ends the call.
-func (c leaderConn) responds(ctx context.Context) bool {
+// isResponsive reports whether a probe ends in time. Its error does not matter: a broken connection also ends the call.
+func (c leaderConn) isResponsive(ctx context.Context) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	timeout := time.AfterFunc(probeTimeout, cancel)
@@ -81,8 +81,8 @@ func (c leaderConn) responds(ctx context.Context) bool {
 	return timeout.Stop()
 }
 
-// explain replaces the error of a call that untilLost has canceled.
-func (c leaderConn) explain(ctx context.Context, err error) error {
+// explainError replaces the error of a call that cancelOnLeaderLoss has canceled.
+func (c leaderConn) explainError(ctx context.Context, err error) error {
 	if status.Code(err) != codes.Canceled || !errors.Is(context.Cause(ctx), errLeaderLost) {
 		return err
 	}
@@ -93,17 +93,17 @@ func (c leaderConn) explain(ctx context.Context, err error) error {
 // leaderStream is a stream of a leaderConn.
 type leaderStream struct {
 	grpc.ClientStream
-	leader    leaderConn
-	ctx       context.Context
-	stop      func()
-	oneAnswer bool
+	leader       leaderConn
+	ctx          context.Context
+	stop         func()
+	hasOneAnswer bool
 }
 
 // RecvMsg implements grpc.ClientStream.
 func (s *leaderStream) RecvMsg(m any) error {
 	err := s.ClientStream.RecvMsg(m)
-	if err != nil || s.oneAnswer {
+	if err != nil || s.hasOneAnswer {
 		s.stop()
 	}
-	return s.leader.explain(s.ctx, err)
+	return s.leader.explainError(s.ctx, err)
 }

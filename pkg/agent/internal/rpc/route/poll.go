@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// askedAtOnce bounds the sites that one poll asks at the same time.
-	askedAtOnce = 512
+	// maxConcurrentAsks bounds the sites that one poll asks at the same time.
+	maxConcurrentAsks = 512
 	// minGrace is the minimum time that a poll waits for its last sites.
 	minGrace = 200 * time.Millisecond
 )
@@ -20,8 +20,8 @@ const (
 // and then returns without them. Their questions stay open. A site that answers after all is slow, not gone, and the
 // next poll waits for it.
 type Poller struct {
-	mu   sync.Mutex
-	took map[string]time.Duration // by site, for its last answer
+	mu        sync.Mutex
+	latencies map[string]time.Duration // by site, for its last answer
 }
 
 // Answer is the result of a poll for one site. It is zero if the poll has not waited for it.
@@ -34,7 +34,7 @@ type Answer[R any] struct {
 // Poll calls ask with the index of each site, and with a timeout. It returns when ctx ends at the latest, which ends
 // all questions. Otherwise ask may still be running afterwards.
 func Poll[R any](
-	ctx context.Context, p *Poller, sites []string, timeout time.Duration, ask func(context.Context, int) (R, error),
+	ctx context.Context, poller *Poller, sites []string, timeout time.Duration, ask func(context.Context, int) (R, error),
 ) []Answer[R] {
 	type result struct {
 		Answer[R]
@@ -42,8 +42,8 @@ func Poll[R any](
 	}
 	began := time.Now()
 	results := make(chan result, len(sites))
-	slots := make(chan struct{}, askedAtOnce)
-	asking, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	slots := make(chan struct{}, maxConcurrentAsks)
+	askCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer func() {
 		if ctx.Err() != nil {
 			cancel()
@@ -53,36 +53,36 @@ func Poll[R any](
 		go func() {
 			slots <- struct{}{}
 			defer func() { <-slots }()
-			ctx, cancel := context.WithTimeout(asking, timeout)
+			ctx, cancel := context.WithTimeout(askCtx, timeout)
 			defer cancel()
-			asked := time.Now()
+			askedAt := time.Now()
 			value, err := ask(ctx, i)
 			if !errors.Is(ctx.Err(), context.Canceled) {
-				p.note(site, time.Since(asked), err == nil)
+				poller.recordLatency(site, time.Since(askedAt), err == nil)
 			}
 			results <- result{Answer[R]{value, err, true}, i}
 		}()
 	}
 	answers := make([]Answer[R], len(sites))
-	var enough time.Duration // when nine in ten had answered, plus the grace
-	for left := len(sites); left > 0; left-- {
-		var late <-chan time.Time
-		if left <= len(sites)/10 {
-			if enough == 0 {
-				enough = time.Since(began) + max(time.Since(began), minGrace)
+	var graceEnd time.Duration // when nine in ten had answered, plus the grace
+	for numPending := len(sites); numPending > 0; numPending-- {
+		var waitOver <-chan time.Time
+		if numPending <= len(sites)/10 {
+			if graceEnd == 0 {
+				graceEnd = time.Since(began) + max(time.Since(began), minGrace)
 			}
-			until := enough
+			waitEnd := graceEnd
 			for i, site := range sites {
 				if !answers[i].Done {
-					until = max(until, 2*p.usual(site))
+					waitEnd = max(waitEnd, 2*poller.lastLatency(site))
 				}
 			}
-			late = time.After(until - time.Since(began))
+			waitOver = time.After(waitEnd - time.Since(began))
 		}
 		select {
 		case r := <-results:
 			answers[r.at] = r.Answer
-		case <-late:
+		case <-waitOver:
 			return answers
 		case <-ctx.Done():
 			return answers
@@ -91,21 +91,21 @@ func Poll[R any](
 	return answers
 }
 
-// note remembers how long a site took to answer, or forgets it if the site failed.
-func (p *Poller) note(site string, took time.Duration, answered bool) {
+// recordLatency remembers how long a site took to answer, or forgets it if the site failed.
+func (p *Poller) recordLatency(site string, latency time.Duration, answered bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.took == nil {
-		p.took = map[string]time.Duration{}
+	if p.latencies == nil {
+		p.latencies = map[string]time.Duration{}
 	}
-	p.took[site] = took
+	p.latencies[site] = latency
 	if !answered {
-		delete(p.took, site)
+		delete(p.latencies, site)
 	}
 }
 
-func (p *Poller) usual(site string) time.Duration {
+func (p *Poller) lastLatency(site string) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.took[site]
+	return p.latencies[site]
 }

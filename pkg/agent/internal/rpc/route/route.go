@@ -58,8 +58,8 @@ func (r *Router) dial(ctx context.Context, addr string) (grpc.ClientConnInterfac
 	return conn, nil
 }
 
-// Knows reports whether a site is known in this group or below it.
-func (r *Router) Knows(site string) bool {
+// KnowsSite reports whether a site is known in this group or below it.
+func (r *Router) KnowsSite(site string) bool {
 	return r.Node.Catalog().Member(site).GetFabricAddress() != "" || r.Node.SiteHealth(site) != nil
 }
 
@@ -68,32 +68,32 @@ func (r *Router) Site(ctx context.Context, site string) adminv1.AdminServiceClie
 	if addr := r.Node.Catalog().Member(site).GetFabricAddress(); addr != "" {
 		return r.Member(ctx, addr)
 	}
-	h := r.Node.SiteHealth(site)
+	health := r.Node.SiteHealth(site)
 	switch {
-	case h == nil:
+	case health == nil:
 		return noRoute(codes.NotFound, "no site %q is known here; 'fanoutctl tree' lists them", site)
-	case h.GetGroup() == r.Config.Group:
+	case health.GetGroup() == r.Config.Group:
 		return noRoute(codes.Unavailable, "the fabric address of %s is not known; its agent has not joined yet", site)
 	}
-	if t, ok := r.Node.Toward(h.GetGroup()); ok {
-		return adminv1.NewAdminServiceClient(t.Conn)
+	if tunnel, ok := r.Node.Toward(health.GetGroup()); ok {
+		return adminv1.NewAdminServiceClient(tunnel.Conn)
 	}
 	return noRoute(codes.Unavailable,
-		"%s is in group %s, which can't be reached from here now: the group on the route is not attached", site, h.GetGroup())
+		"%s is in group %s, which can't be reached from here now: the group on the route is not attached", site, health.GetGroup())
 }
 
 // Group returns a client that leads to a group below: the root of that group, or of the next one on the route.
 func (r *Router) Group(group string) adminv1.AdminServiceClient {
-	if t, ok := r.Node.Toward(group); ok {
-		group = t.Group
+	if tunnel, ok := r.Node.Toward(group); ok {
+		group = tunnel.Group
 	}
 	return r.Child(group)
 }
 
 // Child returns a client of the root of a group that is attached to this agent. No other group answers in its place.
 func (r *Router) Child(group string) adminv1.AdminServiceClient {
-	if t, ok := r.Node.Toward(group); ok && t.Group == group {
-		return adminv1.NewAdminServiceClient(t.Conn)
+	if tunnel, ok := r.Node.Toward(group); ok && tunnel.Group == group {
+		return adminv1.NewAdminServiceClient(tunnel.Conn)
 	}
 	return noRoute(codes.Unavailable, "%s is not attached here", group)
 }
@@ -102,16 +102,16 @@ func (r *Router) Child(group string) adminv1.AdminServiceClient {
 func ChangeGroup[Req, Res any](
 	ctx context.Context, r *Router, group, actor string, req *Req, call Method[Req, Res],
 ) (*Res, error) {
-	t, ok := r.Node.Toward(group)
+	tunnel, ok := r.Node.Toward(group)
 	if !ok {
 		return nil, status.Errorf(codes.Unavailable, "%s is not connected now, so nothing was changed there", group)
 	}
 	if actor == access.Local {
 		actor += " at " + r.Config.Group // the group below has a local user of its own
 	}
-	resp, err := call(adminv1.NewAdminServiceClient(t.Conn), peers.OnBehalf(ctx, actor), req)
+	resp, err := call(adminv1.NewAdminServiceClient(tunnel.Conn), peers.OnBehalf(ctx, actor), req)
 	if err != nil {
-		return nil, changeError(t.Group, err)
+		return nil, changeError(tunnel.Group, err)
 	}
 	return resp, nil
 }
@@ -128,14 +128,14 @@ func (r *Router) WhyNoLeader() string {
 	return text
 }
 
-// tierTimeout is how much less time each tier has than the one above. So the lowest one gives up first, and the
+// tierMargin is how much less time each tier has than the one above. So the lowest one gives up first, and the
 // others can still answer.
-const tierTimeout = time.Second
+const tierMargin = time.Second
 
 // WithTierTimeout limits a call to the next tier, so that this agent has time to answer without it.
 func WithTierTimeout(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
 	if end, ok := ctx.Deadline(); ok {
-		limit = max(min(limit, time.Until(end)-tierTimeout), tierTimeout/10)
+		limit = max(min(limit, time.Until(end)-tierMargin), tierMargin/10)
 	}
 	return context.WithTimeout(ctx, limit)
 }
