@@ -11,16 +11,17 @@ import (
 	"unicode/utf8"
 )
 
-// maxSocketPath is the longest path of a unix socket that all systems support, in bytes.
+// maxSocketPath is the length of the longest Unix socket path that all systems support, in bytes.
 const maxSocketPath = 103
 
-// numericHost matches hosts that can only be IP addresses: the last part of a host name contains a letter.
+// numericHost matches hosts that consist only of digits and dots. Such a host can only be an IP address,
+// because the last part of a host name contains a letter.
 var numericHost = regexp.MustCompile(`^[0-9.]+$`)
 
-// dottedQuad matches hosts that are meant as IP addresses of version 4.
+// dottedQuad matches hosts that have the form of an IPv4 address, even if their numbers are out of range.
 var dottedQuad = regexp.MustCompile(`^[0-9]+(\.[0-9]+){3}$`)
 
-// keyedAddress is an address with its key.
+// keyedAddress is an address together with the configuration key that contains it.
 type keyedAddress struct{ key, addr string }
 
 func (c *Config) validateAddresses(v *validator) {
@@ -71,7 +72,7 @@ func (c *Config) validateAddresses(v *validator) {
 	}
 }
 
-// ValidHost reports whether a text can be the name or the IP address of a machine.
+// ValidHost reports whether host is a valid host name or IP address.
 func ValidHost(host string) bool {
 	if _, err := netip.ParseAddr(host); err == nil {
 		return true
@@ -82,7 +83,7 @@ func ValidHost(host string) bool {
 	})
 }
 
-// addressesCollide reports whether one machine can't listen on both addresses.
+// addressesCollide reports whether a machine can't listen on both addresses at the same time.
 func addressesCollide(a, b string) bool {
 	hostA, portA, errA := net.SplitHostPort(a)
 	hostB, portB, errB := net.SplitHostPort(b)
@@ -98,8 +99,8 @@ func isWildcardHost(host string) bool {
 	return host == "" || ip != nil && ip.IsUnspecified()
 }
 
-// wildcardAdvertises returns the advertised addresses that other machines can't connect to, because they stand for all
-// addresses. Without an advertise key, they are from the listen key.
+// wildcardAdvertises returns the advertised addresses whose host is a wildcard such as 0.0.0.0. Other machines
+// can't connect to them. An advertise key that is not set has the value of its listen key.
 func (c *Config) wildcardAdvertises() []keyedAddress {
 	var out []keyedAddress
 	for _, a := range []keyedAddress{{"raft.advertise", c.Raft.Advertise}, {"fabric.advertise", c.Fabric.Advertise}} {
@@ -110,7 +111,8 @@ func (c *Config) wildcardAdvertises() []keyedAddress {
 	return out
 }
 
-// memberOnOtherMachine returns a member of the group that is certainly on another machine, or "".
+// memberOnOtherMachine returns the name of a member of the group that certainly runs on another machine. It
+// returns "" if there is no such member.
 func (c *Config) memberOnOtherMachine() string {
 	own, _, _ := net.SplitHostPort(c.Raft.Advertise)
 	for _, site := range slices.Sorted(maps.Keys(c.Raft.Members)) {
@@ -133,7 +135,8 @@ func checkBindable(host, port string) error {
 	return nil
 }
 
-// validateLoopback checks that an agent without TLS only uses loopback addresses, to listen and to connect.
+// validateLoopback checks that an agent without TLS listens only on loopback addresses, and connects only to
+// loopback addresses.
 func (c *Config) validateLoopback(v *validator) {
 	checkListen := func(key, addr, fix string) {
 		if addr != "" && !isLoopback(addr) {
@@ -148,6 +151,7 @@ func (c *Config) validateLoopback(v *validator) {
 	if c.HTTP.TLS.Cert == "" {
 		checkListen("http.listen", c.HTTP.Listen, "http.tls or tls")
 	}
+
 	checkConnect := func(key string, addrs ...string) {
 		for _, a := range addrs {
 			if a != "" && !isLoopback(a) {
@@ -162,6 +166,8 @@ func (c *Config) validateLoopback(v *validator) {
 	}
 }
 
+// isLoopback reports whether the host of addr, which has the form HOST:PORT, is a loopback address or
+// localhost. It also returns true for a malformed address, because another check reports that.
 func isLoopback(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {

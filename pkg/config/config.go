@@ -15,41 +15,46 @@ import (
 	"github.com/fanout-io/fanout/internal/names/cause"
 )
 
-// ModeShadow is the mode in which the agent compares and reports, and changes no registry.
+// ModeShadow is the value of Config.Mode with which the agent only compares and reports, and does not change
+// its registry.
 const ModeShadow = "shadow"
 
-// Defaults of optional keys.
+// These are the defaults and the lower limits of optional keys.
 const (
 	// DefaultSweep is the interval at which the registry is compared with the catalog.
 	DefaultSweep = 5 * time.Minute
 	// DefaultScrub is the time in which all blobs of the catalog are checked once.
 	DefaultScrub = 168 * time.Hour
-	// defaultHold is how long content is held.
+	// defaultHold is how long content is protected from garbage collection, so that a deletion can be undone.
 	defaultHold = 168 * time.Hour
 	// DefaultCopies is how many registries at headquarters must store a published image.
 	DefaultCopies = 2
-	// DefaultSpool is the size limit of the spool in bytes.
+
+	// DefaultSpool is the size limit of the spool, which is the disk cache for blobs in transit.
 	DefaultSpool Size = 20 << 30
-	// DefaultDeltaScratch is the size limit of the temporary files for deltas, and LeastDeltaMemory the lowest limit of
-	// the memory for one delta.
+	// DefaultDeltaScratch is the size limit of the temporary files for deltas.
 	DefaultDeltaScratch Size = 20 << 30
-	LeastDeltaMemory    Size = 128 << 20
-	// minRecommendedSpool is the smallest recommended spool. In a smaller one, large blobs are transferred in small
-	// parts.
+	// LeastDeltaMemory is the lowest valid limit of the memory for one delta.
+	LeastDeltaMemory Size = 128 << 20
+	// minRecommendedSpool is the smallest recommended size of the spool. With a smaller spool, large blobs are
+	// transferred in small parts.
 	minRecommendedSpool Size = 256 << 20
-	// DefaultCertificate is how long the certificates are valid that headquarters issues.
+
+	// DefaultCertificate is the lifetime of the certificates that headquarters issues.
 	DefaultCertificate = 7 * 24 * time.Hour
+
 	// DefaultGCInterval is the interval between garbage collections of the embedded registry.
 	DefaultGCInterval = 24 * time.Hour
 	// DefaultGCGrace is how long the embedded registry keeps unreferenced content after its last use.
 	DefaultGCGrace = 24 * time.Hour
 	// MinSharedGrace is the shortest grace period if several registries share a directory.
 	MinSharedGrace = time.Hour
+
 	// DefaultHTTPListen is the address for webhooks, health checks, metrics and the web page.
 	DefaultHTTPListen = "127.0.0.1:7402"
 )
 
-// Config is the configuration of an agent.
+// Config is the configuration of an agent. docs/configuration.md describes each key.
 type Config struct {
 	Site      string            `yaml:"site"`
 	Group     string            `yaml:"group"`
@@ -78,17 +83,20 @@ type Config struct {
 	Notify    []Notify          `yaml:"notify"`
 	Rollouts  Rollouts          `yaml:"rollouts"`
 
-	// Faults describe settings that can't do what their author meant, such as a pattern that no repository can
-	// match. Each names the line and the fix. An agent starts with them, and Check refuses them.
+	// Faults describes the settings that can't do what their author meant, such as a pattern that no
+	// repository can match. Each entry names the line and the fix. An agent starts despite faults, but Check
+	// refuses them.
 	Faults []string `yaml:"-"`
 }
 
 // Raft configures the consensus within the group.
 type Raft struct {
-	Listen    string            `yaml:"listen"`
-	Advertise string            `yaml:"advertise"`
-	Members   map[string]string `yaml:"members"`
-	// Standby makes a witness of headquarters a member that never votes.
+	Listen    string `yaml:"listen"`
+	Advertise string `yaml:"advertise"`
+	// Members maps the name of each member that creates the group to its raft address.
+	Members map[string]string `yaml:"members"`
+	// Standby turns a witness of headquarters into a member that never votes. A witness is a site without a
+	// registry.
 	Standby bool `yaml:"standby"`
 }
 
@@ -107,15 +115,18 @@ type Fabric struct {
 type HTTP struct {
 	Listen string  `yaml:"listen"`
 	TLS    KeyPair `yaml:"tls"`
-	// Hosts are the names under which it answers, besides IP addresses and localhost; empty: all.
+	// Hosts are the host names under which the server answers, in addition to IP addresses and localhost. If
+	// it is empty, the server answers under all names.
 	Hosts Names `yaml:"hosts"`
-	// HostsOnlyForPage lets health checks, metrics and webhooks answer under all names.
+	// HostsOnlyForPage exempts health checks, metrics and webhooks from the restriction of Hosts.
 	HostsOnlyForPage bool `yaml:"hostsOnlyForPage"`
-	// PageFrom says from where the page and the HTTP API can be read without a login: "anywhere" or "loopback"; empty: anywhere.
+	// PageFrom selects from where the web page and the HTTP API can be read without a login: "anywhere" or
+	// "loopback". Empty means "anywhere".
 	PageFrom string `yaml:"pageFrom"`
 }
 
-// Reporter admits a reporter whose token was made by another tool, such as the Helm chart.
+// Reporter admits a reporter whose token was created by another tool, such as the Helm chart. A reporter is a
+// program that reports which images run in a cluster.
 type Reporter struct {
 	TokenFile string `yaml:"tokenFile"`
 }
@@ -126,24 +137,32 @@ type KeyPair struct {
 	Key  string `yaml:"key"`
 }
 
-// Registry is the registry of the site. Type is harbor, oci, embedded or none (a witness). Listen, Data, GC, TLS
-// and Auth only apply to an embedded registry.
+// Registry configures the registry of the site. Type is harbor, oci, embedded, or none for a witness. Listen,
+// Data, GC, TLS and Auth apply only to an embedded registry.
 type Registry struct {
-	Type               string `yaml:"type"`
-	URL                string `yaml:"url"`
-	TokenService       string `yaml:"tokenService"`
+	Type string `yaml:"type"`
+	URL  string `yaml:"url"`
+	// TokenService is the address of the registry's token service. It is needed only if that is a private
+	// address other than the registry's.
+	TokenService string `yaml:"tokenService"`
+
 	Listen             string `yaml:"listen"`
 	Username           string `yaml:"username"`
 	PasswordFile       string `yaml:"passwordFile"`
 	CAFile             string `yaml:"caFile"`
 	InsecureSkipVerify bool   `yaml:"insecureSkipVerify"`
-	Shared             string `yaml:"shared"`
-	Data               string `yaml:"data"`
-	GC                 GC     `yaml:"gc"`
-	// TLS is the certificate of an embedded registry. With Auth, the default is the certificate of the site.
+	// Shared is a name for a registry or a storage that several members share.
+	Shared string `yaml:"shared"`
+
+	// Data is the directory in which an embedded registry stores its content.
+	Data string `yaml:"data"`
+	GC   GC     `yaml:"gc"`
+	// TLS is the certificate of an embedded registry. If Auth is set, it defaults to the site's certificate.
 	TLS  KeyPair      `yaml:"tls"`
 	Auth RegistryAuth `yaml:"auth"`
-	// Repositories are swept at headquarters even if the registry doesn't list them.
+
+	// Repositories lists repositories that headquarters compares with the catalog even if the registry doesn't
+	// list them.
 	Repositories Names `yaml:"repositories"`
 	// Names are rules for repositories that have another name in this registry than in the catalog.
 	Names Renames `yaml:"names"`
@@ -151,53 +170,64 @@ type Registry struct {
 	Projects Projects `yaml:"projects"`
 }
 
-// GC configures the garbage collection of the embedded registry: its interval (0 means never), and how long
-// unreferenced content is kept after its last use.
+// GC configures the garbage collection of the embedded registry.
 type GC struct {
+	// Interval is the time between two collections. Zero turns them off.
 	Interval time.Duration `yaml:"interval"`
-	Grace    time.Duration `yaml:"grace"`
+	// Grace is how long unreferenced content is kept after its last use.
+	Grace time.Duration `yaml:"grace"`
 }
 
-// RegistryAuth decides who may use an embedded registry. The zero value allows everything to everybody. Otherwise
-// users with a certificate may push and pull, and so may the users of the file Htpasswd.
+// RegistryAuth decides who may use an embedded registry. The zero value allows everybody to do everything.
+// With any other value, users with a certificate may push and pull, and so may the users in the file Htpasswd.
 type RegistryAuth struct {
 	Htpasswd      string `yaml:"htpasswd"`
 	AnonymousPull bool   `yaml:"anonymousPull"`
 }
 
-// Enabled reports whether not everybody may push.
+// Enabled reports whether a push requires authentication.
 func (a RegistryAuth) Enabled() bool { return a != RegistryAuth{} }
 
 // Publish selects what headquarters publishes.
 type Publish struct {
 	Repositories []string `yaml:"repositories"`
 	Exclude      []string `yaml:"exclude"`
-	Existing     string   `yaml:"existing"`
-	Deletes      string   `yaml:"deletes"`
-	DeleteLimit  int      `yaml:"deleteLimit"`
-	Copies       int      `yaml:"copies"`
-	Digests      []string `yaml:"digests"`
+
+	// Existing is "publish" if the images that the registry had before the agent was installed are published
+	// too. Otherwise it is "ignore".
+	Existing string `yaml:"existing"`
+	// Deletes is "propagate" if a tag that is deleted at headquarters is deleted at all sites. Otherwise it is
+	// "ignore".
+	Deletes string `yaml:"deletes"`
+	// DeleteLimit is how many tags may be deleted in an hour without an approval. Zero selects the default.
+	DeleteLimit int `yaml:"deleteLimit"`
+	// Copies is how many registries at headquarters must store a published image.
+	Copies int `yaml:"copies"`
+	// Digests selects the repositories in which an image that is pushed without a tag is published by its
+	// digest.
+	Digests []string `yaml:"digests"`
 }
 
-// Subscribe selects what the group receives. Keep is how many of the newest images of each repository its
-// registries have; 0 means all.
+// Subscribe selects the images that the group receives.
 type Subscribe struct {
 	Repositories []string `yaml:"repositories"`
 	Exclude      []string `yaml:"exclude"`
-	Keep         int      `yaml:"keep"`
-	Tags         Tags     `yaml:"tags"`
-	// Platforms of an index that this site's registry receives, as OS/ARCHITECTURE[/VARIANT]; empty means
-	// all.
+	// Keep is how many of the newest images of each repository the group's registries keep. Zero means all.
+	Keep int  `yaml:"keep"`
+	Tags Tags `yaml:"tags"`
+	// Platforms selects the platforms of a multi-platform image that this site's registry receives, as
+	// OS/ARCHITECTURE[/VARIANT]. Empty means all platforms.
 	Platforms []string `yaml:"platforms"`
 }
 
-// Interval is the interval of a periodic task. Sweep and Scrub share it, so a key for one of them needs a field of its
-// own in Config.
+// Interval is the interval of a periodic task. Config.Sweep and Config.Scrub share this type, so a key for
+// only one of them needs its own field in Config.
 type Interval struct {
 	Interval time.Duration `yaml:"interval"`
 }
 
-// Drift selects what happens after local changes below headquarters: repair, report or accept.
+// Drift selects what the agent does when somebody changes or deletes a tag in a registry below headquarters.
+// Each value is repair, report or accept.
 type Drift struct {
 	Changed string `yaml:"changed"`
 	Deleted string `yaml:"deleted"`
@@ -205,19 +235,24 @@ type Drift struct {
 
 // Holds are the settings for content that is kept for an undo, a rollback or a later wave.
 type Holds struct {
-	// Duration is how long a deletion can be undone, and at headquarters how long a rollout can be rolled back.
+	// Duration is how long a deletion can be undone. At headquarters, it is also how long a rollout can be
+	// rolled back.
 	Duration time.Duration `yaml:"duration"`
-	// Staged is "pullable" if content that waits for its wave can be pulled by digest, or else "private".
+	// Staged is "pullable" if an image that waits for its wave of a rollout can already be pulled by its
+	// digest. Otherwise it is "private".
 	Staged string `yaml:"staged"`
 }
 
-// Limits limit the resources of the agent.
+// Limits limits the resources that the agent uses.
 type Limits struct {
+	// Download and Upload limit the bandwidth for content from and to other sites.
 	Download Rate `yaml:"download"`
 	Upload   Rate `yaml:"upload"`
-	Spool    Size `yaml:"spool"`
-	// DeltaMemory bounds the memory for making one delta, and DeltaScratch the temporary files of all deltas.
-	DeltaMemory  Size `yaml:"deltaMemory"`
+	// Spool limits the disk cache for blobs in transit and for images on demand.
+	Spool Size `yaml:"spool"`
+	// DeltaMemory limits the memory for making one delta.
+	DeltaMemory Size `yaml:"deltaMemory"`
+	// DeltaScratch limits the temporary files of all deltas.
 	DeltaScratch Size `yaml:"deltaScratch"`
 }
 
@@ -241,7 +276,8 @@ type Authority struct {
 // Enabled reports whether the fabric and raft listeners use TLS.
 func (t TLS) Enabled() bool { return t != TLS{} }
 
-// OIDC is the OpenID Connect issuer where people log in, and the claims that name them.
+// OIDC configures the OpenID Connect issuer at which people log in, and the claims that contain their names
+// and teams.
 type OIDC struct {
 	Issuer           string `yaml:"issuer"`
 	ClientID         string `yaml:"clientID"`
@@ -249,57 +285,72 @@ type OIDC struct {
 	UsernameClaim    string `yaml:"usernameClaim"`
 	TeamsClaim       string `yaml:"teamsClaim"`
 	CAFile           string `yaml:"caFile"`
-	// RedirectURL is where the issuer sends browsers back. Empty: CallbackPath at the address that they use.
+	// RedirectURL is the address to which the issuer sends browsers back. If it is empty, that is CallbackPath
+	// on the host that the browser has requested.
 	RedirectURL string `yaml:"redirectURL"`
-	// Scopes are what a login asks for, separated by spaces. Empty: the usual ones.
+	// Scopes are the scopes that a login requests, separated by spaces. If it is empty, the usual scopes are
+	// requested.
 	Scopes string `yaml:"scopes"`
 }
 
 // Enabled reports whether people can log in.
 func (o OIDC) Enabled() bool { return o != OIDC{} }
 
-// Trust names the files for signed records: the public root key and, at headquarters, the signing key. Records
-// selects what the site refuses: with verify wrong signatures, with signed missing ones too.
+// Trust configures the signatures of the catalog's records.
 type Trust struct {
-	Root    string `yaml:"root"`
+	// Root is the file with the public root key.
+	Root string `yaml:"root"`
+	// Records selects which records the site refuses. With "verify", it refuses records with a wrong
+	// signature. With "signed", it also refuses records without a signature.
 	Records string `yaml:"records"`
-	Key     string `yaml:"key"`
+	// Key is the file with the signing key. Only headquarters has it.
+	Key string `yaml:"key"`
 }
 
-// Access names the file with who may do what at a new headquarters.
+// Access configures who may do what.
 type Access struct {
+	// Initial is the file with the first roles of a new headquarters.
 	Initial string `yaml:"initial"`
 }
 
-// Webhook names the file with the secret that the registry sends in the Authorization header. URL is where Harbor
-// reaches the agent, which then gives each project a webhook; empty: people do that.
+// Webhook configures the notifications that the registry sends to the agent.
 type Webhook struct {
-	URL        string `yaml:"url"`
+	// URL is the address at which Harbor reaches the agent. If it is set, the agent creates a webhook in each
+	// project. Otherwise people must create the webhooks.
+	URL string `yaml:"url"`
+	// SecretFile is the file with the secret that the registry sends in the Authorization header.
 	SecretFile string `yaml:"secretFile"`
 }
 
-// Notify is an address that receives notifications, or the file with that address, and the file with the secret that
-// signs them. Format is cloudevents, or a chat: slack, feishu, dingtalk, wecom or teams. About is rollouts, problems or all;
-// empty means rollouts. Group limits them to a group and those below it.
+// Notify configures one target that receives notifications from the agent.
 type Notify struct {
-	URL        string `yaml:"url"`
-	URLFile    string `yaml:"urlFile"`
-	Format     string `yaml:"format"`
+	// URL is the target's address. Alternatively, URLFile is a file that contains the address.
+	URL     string `yaml:"url"`
+	URLFile string `yaml:"urlFile"`
+	// Format is cloudevents, or the format of a chat: slack, feishu, dingtalk, wecom or teams. Empty means
+	// cloudevents.
+	Format string `yaml:"format"`
+	// SecretFile is the file with the secret that signs the notifications.
 	SecretFile string `yaml:"secretFile"`
-	About      string `yaml:"about"`
-	Language   string `yaml:"language"`
-	Group      string `yaml:"group"`
+	// About selects the subjects: rollouts, problems or all. Empty means rollouts.
+	About string `yaml:"about"`
+	// Language is the language of the messages to a chat: en or zh. Empty means en.
+	Language string `yaml:"language"`
+	// Group limits the notifications to a group and the groups below it.
+	Group string `yaml:"group"`
 }
 
-// Rollouts limits what rollouts do at headquarters. Checks lists the origins that the checks of plans may ask; nil
-// means all, and an empty list means none. Logins are for some of them.
+// Rollouts configures the automatic checks that headquarters runs during rollouts.
 type Rollouts struct {
-	Checks []string     `yaml:"checks"`
+	// Checks lists the origins (scheme, host and port) that the checks of plans may query. Nil allows all
+	// origins, and an empty list allows none.
+	Checks []string `yaml:"checks"`
+	// Logins contains the credentials for some of those origins.
 	Logins []CheckLogin `yaml:"logins"`
 }
 
-// CheckLogin is how headquarters logs in at one origin that checks ask: with a bearer token, or with a name and a
-// password. CAFile is for a certificate that the system does not trust.
+// CheckLogin is how headquarters logs in at one origin that checks query. It uses either a bearer token, or a
+// name and a password. CAFile is needed if the system does not trust the origin's certificate.
 type CheckLogin struct {
 	URL          string `yaml:"url"`
 	TokenFile    string `yaml:"tokenFile"`
@@ -308,7 +359,7 @@ type CheckLogin struct {
 	CAFile       string `yaml:"caFile"`
 }
 
-// ValidSite reports whether a site can have a name.
+// ValidSite reports whether name is a valid name for a site.
 func ValidSite(name string) bool { return siteName.MatchString(name) }
 
 // Headquarters reports whether the group is at the top of the tree.
@@ -322,6 +373,8 @@ func (c *Config) OpenRegistry() bool {
 // Witness reports whether the site has no registry.
 func (c *Config) Witness() bool { return c.Registry.Type == "none" }
 
+// defaults returns the configuration into which a file is decoded. The defaults that depend on other keys are
+// set by fillDefaults.
 func defaults() Config {
 	return Config{
 		HTTP:      HTTP{Listen: DefaultHTTPListen},
@@ -339,16 +392,16 @@ func defaults() Config {
 	}
 }
 
-// Warning is about a setting that is valid but probably wrong.
+// Warning describes a setting that is valid but probably wrong.
 type Warning struct {
 	Problem, Fix string
-	// Cause is set if fanoutctl status lists the same as a problem.
+	// Cause is set if 'fanoutctl status' lists the same issue as a problem. It is the cause of that problem.
 	Cause string
 }
 
 func (w Warning) String() string { return w.Problem + "; " + w.Fix }
 
-// Doubts returns Warnings as text.
+// Doubts returns the results of Warnings as strings.
 func (c *Config) Doubts() []string {
 	var out []string
 	for _, w := range c.Warnings() {
@@ -357,7 +410,7 @@ func (c *Config) Doubts() []string {
 	return out
 }
 
-// Warnings returns the settings that are valid but probably wrong.
+// Warnings returns a warning for each setting that is valid but probably wrong.
 func (c *Config) Warnings() []Warning {
 	var out []Warning
 	warn := func(fix, problem string, args ...any) {
@@ -395,6 +448,7 @@ func (c *Config) Warnings() []Warning {
 			"limits.spool is %s, so most layers are transferred in small parts, which is slower",
 			humanize.IBytes(uint64(c.Limits.Spool)))
 	}
+
 	if c.OpenRegistry() {
 		warn("set registry.auth.htpasswd to a file of users, or registry.auth.anonymousPull to allow only pulls",
 			"registry.listen is %s, where everybody can push and delete images", c.Registry.Listen)
@@ -416,6 +470,7 @@ func (c *Config) Warnings() []Warning {
 			"oidc.usernameClaim is not set, so people who can change their email address or user name at the login server "+
 				"may get another person's roles")
 	}
+
 	for _, a := range c.wildcardAdvertises() {
 		warn("set it to the HOST:PORT at which they can reach this agent",
 			"%s is %s, which other machines can't connect to", a.key, a.addr)
@@ -433,6 +488,7 @@ func (c *Config) sentSecrets() (list []sentSecret) {
 		list = append(list, sentSecret{"registry.url", c.Registry.URL, secret},
 			sentSecret{"registry.tokenService", c.Registry.TokenService, secret})
 	}
+
 	for _, l := range c.Rollouts.Logins {
 		if l.TokenFile+l.PasswordFile != "" {
 			list = append(list, sentSecret{"rollouts.logins", l.URL, "login"})

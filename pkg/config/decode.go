@@ -13,14 +13,16 @@ import (
 	"github.com/fanout-io/fanout/internal/files/textfile"
 )
 
+// The YAML decoder returns its errors only as text. These patterns extract the line number and the details
+// from that text.
 var (
 	unknownFieldMessage = regexp.MustCompile(`^line (\d+): field (.*) not found in type `)
 	wrongTypeMessage    = regexp.MustCompile("(?s)^line (\\d+): cannot unmarshal (!!\\S+)(?: `(.*)`)? into (\\S+)$")
 	otherMessage        = regexp.MustCompile(`(?s)^line (\d+): (.*)$`)
 )
 
-// expectedByType maps types of the configuration to what the user should write. Keys that contain other keys are not
-// in it.
+// expectedByType maps the name of a Go type to a description of what the user should write for it. It does not
+// contain the structs whose keys contain other keys.
 var expectedByType = map[string]string{
 	"time.Duration":     "a duration; write one such as 5m",
 	"string":            "a string; write one, in quotes if necessary",
@@ -34,8 +36,8 @@ var expectedByType = map[string]string{
 	"config.Size":       "a size; write a number of bytes, or one with MB, GB, MiB or GiB, such as 20GiB",
 }
 
-// decodeError returns an error of the YAML decoder in the form of all errors here: name:line: key: problem;
-// fix.
+// decodeError translates an error of the YAML decoder into the format of this package's errors, which is
+// "name:line: key: problem; fix". name is the name of the file.
 func decodeError(name string, doc *yaml.Node, err error) error {
 	var typeErr *yaml.TypeError
 	if !errors.As(textfile.Shorten(err), &typeErr) {
@@ -45,6 +47,7 @@ func decodeError(name string, doc *yaml.Node, err error) error {
 		}
 		return fmt.Errorf("%s:%d: is not valid YAML: %s", name, line, what)
 	}
+
 	errs := make([]error, 0, len(typeErr.Errors))
 	for _, msg := range typeErr.Errors {
 		errs = append(errs, translateMessage(name, doc, msg))
@@ -96,15 +99,20 @@ func translateMessage(name string, doc *yaml.Node, msg string) error {
 	return fmt.Errorf("%s: %s", name, msg)
 }
 
-// findPath returns the dotted path of the first key for which match returns true, or "".
+// findPath walks the YAML tree below n, and returns the dotted path of the first key for which match returns
+// true. It returns "" if there is no such key. For an item of a list, match gets the path of the list and an
+// empty key.
 func findPath(n *yaml.Node, match func(path string, key, value *yaml.Node) bool) string {
 	return findPathBelow("", n, match)
 }
 
+// findPathBelow implements findPath. prefix is the path of n followed by a dot, or empty at the top of the
+// tree.
 func findPathBelow(prefix string, n *yaml.Node, match func(path string, key, value *yaml.Node) bool) string {
 	if n.Kind == yaml.DocumentNode && len(n.Content) > 0 {
 		n = n.Content[0]
 	}
+
 	if n.Kind == yaml.SequenceNode {
 		for _, value := range n.Content {
 			if path := strings.TrimSuffix(prefix, "."); match(path, &yaml.Node{}, value) {
@@ -115,6 +123,8 @@ func findPathBelow(prefix string, n *yaml.Node, match func(path string, key, val
 			}
 		}
 	}
+
+	// The content of a mapping alternates between keys and values.
 	for i := 0; n.Kind == yaml.MappingNode && i+1 < len(n.Content); i += 2 {
 		key := n.Content[i]
 		value := n.Content[i+1]
@@ -129,7 +139,8 @@ func findPathBelow(prefix string, n *yaml.Node, match func(path string, key, val
 	return ""
 }
 
-// keyHasType reports whether a key of the configuration, or a key below it, has the named type.
+// keyHasType reports whether the configuration key at the dotted path has the Go type typeName. For a list or
+// a map, the type of its elements also matches.
 func keyHasType(path, typeName string) bool {
 	t := reflect.TypeFor[Config]()
 	for _, name := range strings.Split(path, ".") {
@@ -139,6 +150,7 @@ func keyHasType(path, typeName string) bool {
 		if t.Kind() != reflect.Struct {
 			break
 		}
+
 		field, ok := t.FieldByNameFunc(func(f string) bool {
 			sf, _ := t.FieldByName(f)
 			key, _, _ := strings.Cut(sf.Tag.Get("yaml"), ",")
@@ -149,6 +161,8 @@ func keyHasType(path, typeName string) bool {
 		}
 		t = field.Type
 	}
+
+	// These types are decoded as other types, and the decoder's messages name those.
 	switch t { // these are decoded as another type
 	case reflect.TypeFor[Names]():
 		t = reflect.TypeFor[[]string]()
@@ -158,7 +172,8 @@ func keyHasType(path, typeName string) bool {
 	return t.String() == typeName || t.Kind() != reflect.Struct && t.Kind() != reflect.Int64 && strings.HasSuffix(t.String(), typeName)
 }
 
-// wrongTypeError returns the decoder's error for a value that doesn't fit a type of this package.
+// wrongTypeError returns the error for a value that doesn't fit the named type of this package. It imitates
+// the decoder's own message, so that translateMessage recognizes it.
 func wrongTypeError(n *yaml.Node, typeName string) error {
 	return &yaml.TypeError{Errors: []string{fmt.Sprintf("line %d: cannot unmarshal %s `%s` into config.%s", n.Line, n.ShortTag(), n.Value, typeName)}}
 }

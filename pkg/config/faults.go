@@ -15,10 +15,12 @@ import (
 	"github.com/fanout-io/fanout/internal/names/pattern"
 )
 
-// This file has the rules for Config.Faults. Earlier releases accepted these files, so an agent must still start with
-// them. No rule may make a limit wider than those releases read it.
+// This file contains the rules for Config.Faults. A fault is a setting that can't do what its author meant.
+// Earlier releases accepted such settings, so an agent must still start with them. A rule may make a faulty
+// restriction stricter than those releases interpreted it, but never looser.
 
-// findFaults records the faults of a valid configuration, and closes the guards that they would leave open.
+// findFaults fills c.Faults for a configuration that has no errors. Where a fault would make a restriction
+// ineffective, it also changes c so that the restriction applies.
 func (c *Config) findFaults(v *validator) {
 	v.checkSelection("publish", c.Publish.Repositories, &c.Publish.Exclude)
 	v.checkSelection("subscribe", c.Subscribe.Repositories, &c.Subscribe.Exclude)
@@ -28,28 +30,36 @@ func (c *Config) findFaults(v *validator) {
 	v.checkNumber("publish.deleteLimit", c.Publish.DeleteLimit)
 	v.checkNumber("publish.copies", c.Publish.Copies)
 	v.checkLabels(c.Labels)
+
+	// A key without a value is decoded as nil, which would allow all addresses.
 	if isNull(v.valueAt("rollouts.checks")) && c.Headquarters() {
 		v.fail("rollouts.checks", "has no value, so checks may ask no address; list the addresses, or write []")
 		c.Rollouts.Checks = []string{}
 	}
+
 	for i, name := range c.HTTP.Hosts.List() {
 		if strings.ContainsAny(origin.Host(name), ",;") {
 			v.failItem("http.hosts", i, "%q is not one host name; write each as an entry of its own", name)
 		}
 	}
+
 	c.Faults = v.sortedTexts()
 }
 
-// checkSelection checks the patterns of publish or subscribe. A faulty pattern selects nothing more than before, and a
-// faulty exclusion excludes what it probably means.
+// checkSelection checks the repository patterns below key, which is publish or subscribe. A faulty pattern in
+// include selects no more than it did in earlier releases. A faulty pattern in exclude is replaced with the
+// patterns that its author probably meant.
 func (v *validator) checkSelection(key string, include []string, exclude *[]string) {
 	for _, path := range []string{key + ".repositories", key + ".exclude"} {
 		if list := v.valueAt(path); list != nil && slices.ContainsFunc(list.Content, isNull) {
 			v.fail(path, "has an entry without a value; write a pattern there, or remove the entry")
 		}
 	}
+
 	written := *exclude
 	*exclude = slices.DeleteFunc(slices.Clone(written), func(p string) bool { return pattern.Repositories.Check(p) != nil })
+	// excludeIntended adds the probable meaning of the faulty pattern p to exclude. It returns a remark about
+	// that for the text of the fault.
 	excludeIntended := func(p string) string {
 		intended := pattern.Repositories.Meant(p)
 		for _, m := range intended {
@@ -59,11 +69,13 @@ func (v *validator) checkSelection(key string, include []string, exclude *[]stri
 		}
 		return " (until then the agent excludes " + strings.Join(intended, ", ") + ")"
 	}
+
 	for i, p := range written {
 		if err := pattern.Repositories.Check(p); err != nil {
 			v.failItem(key+".exclude", i, "%v%s", err, excludeIntended(p))
 		}
 	}
+
 	for i, p := range include {
 		switch err := pattern.Repositories.Check(p); {
 		case strings.HasPrefix(p, "!"):
@@ -75,7 +87,8 @@ func (v *validator) checkSelection(key string, include []string, exclude *[]stri
 	}
 }
 
-// checkRate checks a rate, which was read in bits whatever the case of its unit.
+// checkRate checks the rate at path. parsed is its decoded value. The decoder ignores the case of the unit, so
+// it has read a rate in bytes, such as 10MBps, as a rate in bits.
 func (v *validator) checkRate(path string, parsed Rate) {
 	switch n := v.valueAt(path); {
 	case n == nil:
@@ -86,9 +99,11 @@ func (v *validator) checkRate(path string, parsed Rate) {
 	}
 }
 
+// plainDecimal matches a whole decimal number without leading zeros.
 var plainDecimal = regexp.MustCompile(`^\+?(0|[1-9][0-9]*)$`)
 
-// checkNumber checks a whole number. YAML reads 010 as 8, and the decoder cuts off fractions.
+// checkNumber checks the whole number at path. parsed is its decoded value, which may differ from what the
+// author meant: YAML reads 010 as 8, and the decoder cuts off fractions.
 func (v *validator) checkNumber(path string, parsed int) {
 	switch n := v.valueAt(path); {
 	case n == nil:
@@ -102,16 +117,17 @@ func (v *validator) checkNumber(path string, parsed int) {
 }
 
 var (
-	// pairInKey matches a key such as tier:province, which YAML does not divide.
+	// pairInKey matches a key such as "tier:province", which YAML does not split into a key and a value.
 	pairInKey = regexp.MustCompile(`^(.+?)\s*[:=：]\s*(.+)$`)
-	// pairInValue matches a value that continues with another label.
+	// pairInValue matches a value that contains another label after a Chinese comma.
 	pairInValue = regexp.MustCompile(`[，、].+[:=：]`)
 )
 
-// checkLabels checks labels by which no plan would find the group.
+// checkLabels finds mistyped labels, by which no rollout plan would select the group.
 func (v *validator) checkLabels(labels map[string]string) {
 	isStray := func(r rune) bool { return isInvisible(r) || strings.ContainsRune("“”„‘’，、", r) }
 	written := valuesOf(v.valueAt("labels"))
+
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
 		value := labels[key]
 		problem := ""
@@ -132,7 +148,8 @@ func (v *validator) checkLabels(labels map[string]string) {
 	}
 }
 
-// valueAt returns the value that the decoder uses for a dotted path, or nil.
+// valueAt returns the YAML node that the decoder uses for the key at a dotted path. It returns nil if the file
+// does not have that key.
 func (v *validator) valueAt(path string) *yaml.Node {
 	n := v.doc
 	if n.Kind == yaml.DocumentNode && len(n.Content) > 0 {
@@ -150,6 +167,7 @@ func valuesOf(n *yaml.Node) map[string]*yaml.Node {
 	if n == nil || n.Decode(&values) != nil {
 		return nil
 	}
+
 	out := map[string]*yaml.Node{}
 	for key, value := range values {
 		out[key] = cmp.Or(value.Alias, &value)
@@ -157,4 +175,5 @@ func valuesOf(n *yaml.Node) map[string]*yaml.Node {
 	return out
 }
 
+// isNull reports whether n is an explicit or implicit YAML null, such as the value of a key that has no value.
 func isNull(n *yaml.Node) bool { return n != nil && n.ShortTag() == "!!null" }

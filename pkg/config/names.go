@@ -6,8 +6,9 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// Names is a list of names that can be compared with ==, like the structs that contain it: programs written for
-// earlier releases may do that. The zero value is empty.
+// Names is a list of names. It is stored as a string with one name per line, so that the structs that contain
+// it can be compared with ==. Programs that were written for earlier releases may rely on that. The zero value
+// is an empty list.
 type Names string // one per line
 
 // List returns the names.
@@ -25,6 +26,7 @@ func (n *Names) UnmarshalYAML(node *yaml.Node) error {
 	if err := node.Decode(&list); err != nil {
 		return err
 	}
+
 	var lines strings.Builder
 	for _, name := range list {
 		lines.WriteString(name + "\n")

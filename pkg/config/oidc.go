@@ -6,9 +6,10 @@ import (
 	"strings"
 )
 
-// CallbackPath is where the web page takes the answers of the issuer.
+// CallbackPath is the path at which the web page receives the OIDC issuer's response to a login.
 const CallbackPath = "/login/callback"
 
+// validateOIDC checks the keys below oidc.
 func (c *Config) validateOIDC(v *validator) {
 	o := c.OIDC
 	if !o.Enabled() {
@@ -20,6 +21,7 @@ func (c *Config) validateOIDC(v *validator) {
 	case err != nil || !isSecureURL(u):
 		v.fail("oidc.issuer", "%q is not a valid issuer; write its https:// address without a query, such as https://login.example.com", o.Issuer)
 	}
+
 	if o.ClientID == "" {
 		v.fail("oidc.clientID", "is missing; write the ID that the login server has for fanout")
 	}
@@ -28,7 +30,8 @@ func (c *Config) validateOIDC(v *validator) {
 	}
 }
 
-// isSecureURL reports whether an address is complete, and nobody on the way can read what is sent there.
+// isSecureURL reports whether u uses https, or http to this machine, so that nobody on the network can read
+// the requests. The URL must also have a host, and must have no user, query or fragment.
 func isSecureURL(u *url.URL) bool {
 	if u.Host == "" || u.User != nil || u.RawQuery != "" || u.Fragment != "" {
 		return false

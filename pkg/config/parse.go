@@ -16,21 +16,24 @@ import (
 	"github.com/fanout-io/fanout/internal/text/duration"
 )
 
-// MaxBytes is the largest size of a configuration file.
+// MaxBytes is the maximum size of a configuration file.
 const MaxBytes = 1 << 20
 
-// variableReference matches a reference to an environment variable.
+// variableReference matches a reference to an environment variable, such as ${NAME}.
 var variableReference = regexp.MustCompile(`\$\{([A-Za-z_][A-Za-z0-9_]*)\}`)
 
-// Parse reads a configuration. name is the name of the file in errors; lookup returns the value of ${NAME}.
-// The error joins all errors, one per line, as "name:line: key: problem; fix". Faults are no errors here: see
-// Config.Faults.
+// Parse parses and validates a configuration. name is the file name that errors show. lookup returns the value
+// of the environment variable in a reference such as ${NAME}.
+//
+// The returned error joins all errors, one per line, in the format "name:line: key: problem; fix". Faults are
+// not errors for Parse. It lists them in Config.Faults.
 func Parse(name string, data []byte, lookup func(string) (string, bool)) (*Config, error) {
 	c, _, err := parse(name, data, lookup)
 	return c, err
 }
 
-// Check is like Parse, but refuses faults. It also checks with read that the files in the configuration can be read.
+// Check is like Parse, but it also returns an error for faults. In addition, it calls read for the files that
+// the configuration refers to, and reports the files that can't be read.
 func Check(name string, data []byte, lookup func(string) (string, bool), read func(file string) error) (*Config, error) {
 	c, v, err := parse(name, data, lookup)
 	if err != nil {
@@ -59,6 +62,7 @@ func Check(name string, data []byte, lookup func(string) (string, bool), read fu
 			files = append(files, named{"rollouts.logins", file})
 		}
 	}
+
 	for _, f := range files {
 		if f.file == "" {
 			continue
@@ -67,23 +71,27 @@ func Check(name string, data []byte, lookup func(string) (string, bool), read fu
 			v.fail(f.key, "can't be read: %v; create the file, or set another one", err)
 		}
 	}
+
+	// The validator still contains the faults, so they are returned together with the unreadable files.
 	if err := v.err(); err != nil {
 		return nil, err
 	}
 	return c, nil
 }
 
-// Readable returns an error if a file can't be read. It is for Check.
+// Readable returns an error if a file can't be read. It can be passed to Check as the argument read.
 func Readable(file string) error {
 	f, err := os.Open(file)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	_, err = io.ReadAll(io.LimitReader(f, 1)) // a directory can be opened, but not read
+	// A directory can be opened too, so one byte is read to detect it.
+	_, err = io.ReadAll(io.LimitReader(f, 1))
 	return err
 }
 
+// parse implements Parse. It also returns the validator, which contains the faults.
 func parse(name string, data []byte, lookup func(string) (string, bool)) (*Config, *validator, error) {
 	if len(data) > MaxBytes {
 		return nil, nil, fmt.Errorf("%s: is larger than %d bytes; check that this is the right file", name, MaxBytes)
@@ -92,9 +100,12 @@ func parse(name string, data []byte, lookup func(string) (string, bool)) (*Confi
 	if invalid != nil {
 		return nil, nil, fmt.Errorf("%s:%d: %s", name, invalid.Line, invalid.Text)
 	}
+
 	c, v, err := parseText(name, text, lookup)
 	if err != nil {
-		if invalid := textfile.Suspect(text); invalid != nil { // it comes first, because it can be the cause of the other errors
+		// A character that only looks like a space or a colon may have caused the other errors, so it is
+		// reported first.
+		if invalid := textfile.Suspect(text); invalid != nil {
 			err = errors.Join(fmt.Errorf("%s:%d: %s", name, invalid.Line, invalid.Text), err)
 		}
 		return nil, nil, err
@@ -102,11 +113,14 @@ func parse(name string, data []byte, lookup func(string) (string, bool)) (*Confi
 	return c, v, nil
 }
 
+// parseText is like parse for data that textfile.Decode has already decoded.
 func parseText(name string, data []byte, lookup func(string) (string, bool)) (*Config, *validator, error) {
 	data, err := expandVariables(name, data, lookup)
 	if err != nil {
 		return nil, nil, err
 	}
+
+	// The text is first parsed into a tree of nodes, which provides the line numbers for errors.
 	var doc yaml.Node
 	if err := yaml.Unmarshal(data, &doc); err != nil {
 		if invalid := textfile.Unquoted(data); invalid != nil {
@@ -117,6 +131,8 @@ func parseText(name string, data []byte, lookup func(string) (string, bool)) (*C
 	if invalid := textfile.Undecodable(&doc); invalid != nil {
 		return nil, nil, fmt.Errorf("%s:%d: %s", name, invalid.Line, invalid.Text)
 	}
+
+	// It is then decoded again, into the Config.
 	c := defaults()
 	dec := yaml.NewDecoder(bytes.NewReader(respell(data, &doc)))
 	dec.KnownFields(true)
@@ -126,6 +142,7 @@ func parseText(name string, data []byte, lookup func(string) (string, bool)) (*C
 	if err := dec.Decode(new(yaml.Node)); !errors.Is(err, io.EOF) {
 		return nil, nil, fmt.Errorf("%s: has more than one document; keep one, and remove the '---' line and the other documents", name)
 	}
+
 	c.fillDefaults()
 	v := &validator{fileName: name, doc: &doc}
 	c.validate(v)
@@ -136,25 +153,29 @@ func parseText(name string, data []byte, lookup func(string) (string, bool)) (*C
 	return &c, v, nil
 }
 
-// decoderSpelling returns a value as the YAML decoder needs it. That reads no durations with days, and in quotes it
-// reads "yes", but not "true".
+// decoderSpelling returns the value v of the key at path in a spelling that the YAML decoder can read. The
+// decoder can't read durations with days. It also can't read a quoted "true" as a boolean, although it can
+// read a quoted "yes".
 func decoderSpelling(path string, v *yaml.Node) string {
 	on, isBoolean := textfile.Boolean(v.Value)
-	mayChange := v.Kind == yaml.ScalarNode && v.ShortTag() == "!!str" && v.Anchor == "" // an alias may need the text
+	// A value with an anchor must stay as it is, because an alias may use it as a string.
+	mayChange := v.Kind == yaml.ScalarNode && v.ShortTag() == "!!str" && v.Anchor == ""
 	if isBoolean && mayChange && keyHasType(path, "bool") {
 		if on {
 			return "yes"
 		}
 		return "no"
 	}
+
 	if hours := duration.InHours(v.Value); hours != v.Value && keyHasType(path, "time.Duration") {
 		return hours
 	}
 	return v.Value
 }
 
-// respell rewrites the values that the YAML decoder can't read. It edits the text, because only the decoder of a text
-// refuses unknown keys. The lines keep their numbers.
+// respell returns data with the values rewritten that the YAML decoder can't read. It edits the text and not
+// the nodes of doc, because the decoder refuses unknown keys only when it decodes a text. All lines keep their
+// numbers.
 func respell(data []byte, doc *yaml.Node) []byte {
 	var values []*yaml.Node
 	spellings := map[*yaml.Node]string{}
@@ -165,6 +186,8 @@ func respell(data []byte, doc *yaml.Node) []byte {
 		}
 		return false
 	})
+
+	// An edit shifts the rest of its line, so the values are edited from last to first.
 	lines := strings.Split(string(data), "\n")
 	for _, v := range slices.Backward(values) { // an edit moves what follows it in its line
 		i := min(v.Line, len(lines)) - 1
@@ -175,7 +198,8 @@ func respell(data []byte, doc *yaml.Node) []byte {
 	return []byte(strings.Join(lines, "\n"))
 }
 
-// expandVariables replaces ${NAME} line by line, so that errors can name the line. It ignores comments.
+// expandVariables replaces each ${NAME} with the value that lookup returns. It works line by line, so that
+// errors can name the line. It skips the lines that are comments.
 func expandVariables(name string, data []byte, lookup func(string) (string, bool)) ([]byte, error) {
 	var errs []error
 	size := len(data)
@@ -218,6 +242,7 @@ func (c *Config) fillDefaults() {
 	if c.Fabric.Advertise == "" {
 		c.Fabric.Advertise = c.Fabric.Listen
 	}
+
 	if c.Registry.Type == "embedded" && c.Registry.Data == "" && c.DataDir != "" {
 		c.Registry.Data = c.DataDir + "/registry"
 	}

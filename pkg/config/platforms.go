@@ -16,6 +16,7 @@ func (c *Config) validatePlatforms(v *validator) {
 	case c.Witness():
 		v.fail(key, "is only for sites with a registry, and this site is a witness; remove it")
 	}
+
 	for i, p := range c.Subscribe.Platforms {
 		if !platformName.MatchString(p) {
 			v.failItem(key, i, "%q is not a platform; write OS/ARCHITECTURE[/VARIANT], such as linux/amd64 or linux/arm/v7", p)

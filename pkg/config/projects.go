@@ -1,43 +1,47 @@
 package config
 
-// Values of registry.projects.
+// These are the values of the keys below registry.projects.
 const (
-	// Same means as at headquarters.
+	// Same copies a setting from the project at headquarters.
 	Same = "same"
 	// Public and Private are who may pull without a login.
 	Public, Private = "public", "private"
-	// Unlimited is a quota.
+	// Unlimited is the quota of a project without a storage limit.
 	Unlimited = "unlimited"
-	// None leaves something out.
+	// None is the value of Projects.Metadata that copies no settings.
 	None = "none"
 )
 
-// Projects says how projects are set up that the agent creates in Harbor.
+// Projects contains the settings of the projects that the agent creates in Harbor.
 type Projects struct {
 	// Visibility is same, public or private.
 	Visibility string `yaml:"visibility"`
 	// Quota is same, unlimited or a size.
 	Quota string `yaml:"quota"`
-	// Metadata is same or none: whether the other settings, about scans and pulls, are those of headquarters.
+	// Metadata is same or none. With same, the settings for scans and pulls are copied from headquarters.
 	Metadata string `yaml:"metadata"`
 }
 
 var defaultProjects = Projects{Visibility: Same, Quota: Same, Metadata: Same}
 
-// AskAbove reports whether some setting depends on headquarters.
+// AskAbove reports whether a setting is copied from headquarters, so that the agent must ask the groups above
+// for it.
 func (p Projects) AskAbove() bool {
 	return p.Visibility == Same || p.Quota == Same || p.Metadata == Same
 }
 
-// StorageLimit returns the quota in bytes; -1: none; 0: as at headquarters.
+// StorageLimit returns the quota in bytes. It returns -1 if the quota is unlimited, and 0 if it is the same as
+// at headquarters.
 func (p Projects) StorageLimit() int64 {
 	if p.Quota == Unlimited {
 		return -1
 	}
-	n, _ := ParseSize(p.Quota) // 0 for Same; others were validated
+	// ParseSize fails and returns 0 for Same. Validation has refused all other values that are not a size.
+	n, _ := ParseSize(p.Quota)
 	return int64(n)
 }
 
+// validateProjects checks registry.projects.
 func (c *Config) validateProjects(v *validator) {
 	p := c.Registry.Projects
 	const key = "registry.projects"
@@ -45,6 +49,7 @@ func (c *Config) validateProjects(v *validator) {
 		v.fail(key, "is only for type harbor; remove it")
 		return
 	}
+
 	if p.Visibility != Same && p.Visibility != Public && p.Visibility != Private {
 		v.fail(key+".visibility", "%q is not one of same, public, private", p.Visibility)
 	}

@@ -10,7 +10,8 @@ import (
 	"github.com/fanout-io/fanout/internal/names/rename"
 )
 
-// maxRenames is the largest number of rules in registry.names, which are sent to other agents.
+// maxRenames is the maximum number of rules in registry.names. There is a limit because the rules are sent to
+// other agents.
 const maxRenames = 64
 
 // Rename is a rule that gives matching repositories another name in the site's registry.
@@ -19,8 +20,9 @@ type Rename struct {
 	As    string `yaml:"as"`
 }
 
-// Renames is an ordered list of rules that can be compared with ==, like the structs that contain it. The
-// zero value is empty.
+// Renames is an ordered list of rules. It is stored as a string, so that the structs that contain it can be
+// compared with ==. The string has one rule per line, with a tab between Match and As. The zero value is an
+// empty list.
 type Renames string // one per line, with a tab between match and as
 
 // List returns the rules.
@@ -39,6 +41,9 @@ func (r *Renames) UnmarshalYAML(node *yaml.Node) error {
 	if err := node.Decode(&list); err != nil {
 		return err
 	}
+
+	// Decode does not refuse unknown keys here. So they are reported in the decoder's own words, which
+	// translateMessage recognizes.
 	for _, item := range node.Content {
 		for i := 0; item.Kind == yaml.MappingNode && i < len(item.Content); i += 2 {
 			if k := item.Content[i]; k.Value != "match" && k.Value != "as" { // Decode doesn't check for unknown keys here
@@ -46,6 +51,7 @@ func (r *Renames) UnmarshalYAML(node *yaml.Node) error {
 			}
 		}
 	}
+
 	var lines strings.Builder
 	for _, rule := range list {
 		lines.WriteString(rule.Match + "\t" + rule.As + "\n")
@@ -71,6 +77,8 @@ func (c *Config) validateRenames(v *validator) {
 		v.fail(key, "has %d rules; write at most %d", len(list), maxRenames)
 		return
 	}
+
+	// A pattern is valid if it becomes a valid repository name when its wildcards are replaced with a letter.
 	rules := make([]rename.Rule, len(list))
 	valid := true
 	example := strings.NewReplacer("**", "x", "*", "x")
@@ -90,6 +98,7 @@ func (c *Config) validateRenames(v *validator) {
 	if !valid {
 		return
 	}
+
 	mapper, problems := rename.New(rules)
 	if len(problems) == 0 {
 		problems = mapper.Contradictions()

@@ -14,17 +14,19 @@ import (
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 )
 
-// maxNotify is the largest number of addresses for notifications. Each province may have its own.
+// maxNotify is the maximum number of targets for notifications. It is high enough for each province to have
+// its own target.
 const maxNotify = 100
 
-// Whether notifications are signed. Formats without signatures have a secret in their address.
+// These constants describe whether the notifications of a format are signed. A format without signatures has a
+// secret in its address instead.
 const (
 	signatureRequired = iota
 	signatureOptional
 	signatureUnsupported
 )
 
-// notifyFormats are the formats of notifications.
+// notifyFormats maps each format of notifications to its support for signatures.
 var notifyFormats = map[string]int{
 	"cloudevents": signatureRequired,
 	"feishu":      signatureOptional,
@@ -34,11 +36,13 @@ var notifyFormats = map[string]int{
 	"teams":       signatureUnsupported,
 }
 
+// validateLogins checks rollouts.logins.
 func (c *Config) validateLogins(v *validator) {
 	const key = "rollouts.logins"
 	if len(c.Rollouts.Logins) > 0 && !c.Headquarters() {
 		v.fail(key, "is only for headquarters, which runs the rollouts; remove it")
 	}
+
 	var earlier []string
 	for i, login := range c.Rollouts.Logins {
 		u, err := url.Parse(login.URL)
@@ -57,6 +61,7 @@ func (c *Config) validateLogins(v *validator) {
 	}
 }
 
+// validateChecks checks rollouts.checks.
 func (c *Config) validateChecks(v *validator) {
 	const key = "rollouts.checks"
 	if c.Rollouts.Checks != nil && !c.Headquarters() {
@@ -69,10 +74,12 @@ func (c *Config) validateChecks(v *validator) {
 	}
 }
 
+// validateNotify checks the targets of notifications.
 func (c *Config) validateNotify(v *validator) {
 	if len(c.Notify) > maxNotify {
 		v.fail("notify", "has %d addresses; write at most %d", len(c.Notify), maxNotify)
 	}
+
 	seen := map[string]bool{}
 	for _, target := range c.Notify {
 		u, err := url.Parse(target.URL)
@@ -88,6 +95,7 @@ func (c *Config) validateNotify(v *validator) {
 			v.fail("notify", "%q is listed twice; remove one of them", address)
 		}
 		seen[address] = true
+
 		c.validateNotifyFilter(v, target)
 		switch secret, known := notifyFormats[cmp.Or(target.Format, "cloudevents")]; {
 		case !known:
@@ -100,7 +108,7 @@ func (c *Config) validateNotify(v *validator) {
 	}
 }
 
-// validateNotifyFilter checks what an address asks for.
+// validateNotifyFilter checks the keys about, language and group of one target.
 func (c *Config) validateNotifyFilter(v *validator, n Notify) {
 	switch {
 	case !slices.Contains([]string{"", "rollouts", "problems", "all"}, n.About):
@@ -108,12 +116,14 @@ func (c *Config) validateNotifyFilter(v *validator, n Notify) {
 	case n.About != "problems" && !c.Headquarters():
 		v.fail("notify", "is only for headquarters if it is about rollouts; write about: problems, or remove it")
 	}
+
 	switch {
 	case !slices.Contains([]string{"", "en", "zh"}, n.Language):
 		v.fail("notify", "language is %q; write en or zh", n.Language)
 	case n.Language == "zh" && cmp.Or(n.Format, "cloudevents") == "cloudevents":
 		v.fail("notify", "language is only for chats; set format, or remove it")
 	}
+
 	isBelow := grouppath.Valid(n.Group) && grouppath.Within(n.Group, c.Group)
 	if n.Group != "" && !isBelow {
 		v.fail("notify", "group %q is not %s or a group below it; write its whole path, such as %s/east", n.Group, c.Group, c.Group)
@@ -123,15 +133,18 @@ func (c *Config) validateNotifyFilter(v *validator, n Notify) {
 // isHTTPURL reports whether notifications can be sent to an address.
 func isHTTPURL(u *url.URL) bool { return u.Host != "" && (u.Scheme == "http" || u.Scheme == "https") }
 
-// Address returns where the notifications go. A file is read each time, since it may change.
+// Address returns the URL to which the notifications are sent. If URLFile is set, each call reads that file,
+// because it may change.
 func (n Notify) Address() (string, error) {
 	if n.URLFile == "" {
 		return n.URL, nil
 	}
+
 	data, err := files.ReadFile(n.URLFile)
 	if err != nil {
 		return "", fmt.Errorf("reading notify.urlFile: %w", err)
 	}
+
 	address := textfile.Value(data)
 	if u, err := url.Parse(address); err != nil || !isHTTPURL(u) { // the error would quote the secret in it
 		return "", fmt.Errorf("notify.urlFile: %s has no valid address; write https://HOST[:PORT]/PATH", n.URLFile)

@@ -12,13 +12,14 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Tags selects the tags that the group's registries show. Each entry is a pattern or a range of versions.
+// Tags selects the tags that the group's registries receive. Each entry is a pattern or a range of versions.
 type Tags struct {
-	// Include is empty for all tags.
+	// Include selects the tags. If it is empty, all tags are selected.
 	Include []string `yaml:"include,omitempty"`
-	// Exclude applies to every repository.
+	// Exclude removes tags from the selection, in every repository.
 	Exclude []string `yaml:"exclude,omitempty"`
-	// Rules replace Include in the repositories that they name. A tag must be selected by one of them.
+	// Rules replace Include in the repositories that they match. There, a tag must be selected by one of the
+	// matching rules.
 	Rules []TagRule `yaml:"rules,omitempty"`
 }
 
@@ -29,11 +30,13 @@ type TagRule struct {
 	Exclude      []string `yaml:"exclude,omitempty"`
 }
 
-// Filter returns the tags as the group's settings have them; nil if all are selected.
+// Filter converts t to the form in which the group's settings store it. It returns nil if all tags are
+// selected.
 func (t Tags) Filter() *catalogv1.TagFilter {
 	if len(t.Include)+len(t.Exclude)+len(t.Rules) == 0 {
 		return nil
 	}
+
 	f := &catalogv1.TagFilter{Include: t.Include, Exclude: t.Exclude}
 	for _, r := range t.Rules {
 		f.Rules = append(f.Rules, &catalogv1.TagRule{Repositories: r.Repositories, Include: r.Include, Exclude: r.Exclude})
@@ -58,6 +61,7 @@ func (c *Config) validateTags(v *validator) {
 		v.fail(key, "has %d bytes, and at most %d fit; write fewer and wider patterns", size, tagfilter.MaxBytes)
 		return
 	}
+
 	v.checkTagLists(key, node)
 	for i, item := range v.listItems(key+".rules", valuesOf(node)["rules"]) {
 		path := fmt.Sprintf("%s.rules[%d]", key, i)
@@ -70,7 +74,7 @@ func (c *Config) validateTags(v *validator) {
 	}
 }
 
-// checkTagLists checks include and exclude in a mapping.
+// checkTagLists checks the lists include and exclude in the YAML mapping at path.
 func (v *validator) checkTagLists(path string, mapping *yaml.Node) {
 	for _, name := range []string{"include", "exclude"} {
 		list := valuesOf(mapping)[name]
@@ -83,7 +87,8 @@ func (v *validator) checkTagLists(path string, mapping *yaml.Node) {
 	}
 }
 
-// checkEntries checks the entries of a list, and returns the valid ones.
+// checkEntries calls check for each entry of a YAML list. It reports the invalid entries, and returns the
+// valid ones.
 func (v *validator) checkEntries(path string, list *yaml.Node, check func(string) error) (valid []string) {
 	for _, item := range v.listItems(path, list) {
 		if err := check(item.Value); err != nil {
@@ -95,18 +100,21 @@ func (v *validator) checkEntries(path string, list *yaml.Node, check func(string
 	return valid
 }
 
-// listItems returns the items of a list, if its key is there. The list and its items must have values, since the
-// decoder drops those that have none.
+// listItems returns the items of a YAML list, with aliases resolved. It returns nil if list is nil. If the
+// list is empty or an item has no value, it reports an error and returns nil, because the decoder would
+// silently drop such items.
 func (v *validator) listItems(path string, list *yaml.Node) (items []*yaml.Node) {
 	if list == nil {
 		return nil
 	}
+
 	for _, item := range list.Content {
 		if item.Alias != nil {
 			item = item.Alias
 		}
 		items = append(items, item)
 	}
+
 	if len(items) == 0 || slices.ContainsFunc(items, isNull) {
 		v.failAtLine(path, list.Line, "is empty, or has an entry without a value; fill it, or remove it. Put an entry "+
 			"into quotes if it begins with *, > or !")
@@ -115,7 +123,8 @@ func (v *validator) listItems(path string, list *yaml.Node) (items []*yaml.Node)
 	return items
 }
 
-// regexpWarnings names the valid patterns that look like regular expressions. They match far less than is meant.
+// regexpWarnings returns a warning for each valid pattern that looks like a regular expression. Such a pattern
+// matches far less than its author meant.
 func (c *Config) regexpWarnings() (out []Warning) {
 	check := func(key string, patterns []string) {
 		for _, p := range patterns {
@@ -128,6 +137,7 @@ func (c *Config) regexpWarnings() (out []Warning) {
 			}
 		}
 	}
+
 	check("publish.repositories", c.Publish.Repositories)
 	check("publish.exclude", c.Publish.Exclude)
 	check("publish.digests", c.Publish.Digests)
@@ -135,6 +145,7 @@ func (c *Config) regexpWarnings() (out []Warning) {
 	check("subscribe.exclude", c.Subscribe.Exclude)
 	check("subscribe.tags.include", c.Subscribe.Tags.Include)
 	check("subscribe.tags.exclude", c.Subscribe.Tags.Exclude)
+
 	for i, r := range c.Subscribe.Tags.Rules {
 		key := fmt.Sprintf("subscribe.tags.rules[%d].", i)
 		check(key+"repositories", r.Repositories)

@@ -10,17 +10,19 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// Rate is a speed in bits per second; 0 means unlimited.
+// Rate is a speed in bits per second. Zero means unlimited.
 type Rate int64
 
-// BytesPerSecond returns the rate in bytes; 0 means unlimited.
+// BytesPerSecond returns the rate in bytes per second. Zero means unlimited.
 func (r Rate) BytesPerSecond() int64 { return int64(r) / 8 }
 
 // Size is a number of bytes.
 type Size int64
 
+// quantityPattern matches a decimal number and an optional unit.
 var quantityPattern = regexp.MustCompile(`^([0-9]+(?:\.[0-9]+)?)\s*([A-Za-z/]*)$`)
 
+// rateUnits maps each unit of a rate, in lower case, to its value in bits per second.
 var rateUnits = map[string]float64{
 	"bps":    1,
 	"kbps":   1e3,
@@ -32,6 +34,7 @@ var rateUnits = map[string]float64{
 	"gbit/s": 1e9,
 }
 
+// sizeUnits maps each unit of a size, in lower case, to its value in bytes.
 var sizeUnits = map[string]float64{
 	"":    1,
 	"b":   1,
@@ -45,8 +48,9 @@ var sizeUnits = map[string]float64{
 	"tib": 1 << 40,
 }
 
-// ParseRate reads "unlimited", or a number with bps, kbps, Mbps or Gbps (powers of 1000, bits), or likewise with
-// Mbit/s. It refuses a unit with a capital B, which stands for bytes.
+// ParseRate parses "unlimited", or a number with one of the units bps, kbps, Mbps and Gbps. The units count
+// bits in powers of 1000, and can also be written like Mbit/s. ParseRate refuses a unit with a capital B, such
+// as MBps, because that stands for bytes.
 func ParseRate(s string) (Rate, error) {
 	r, err := parseBits(s)
 	if err == nil && hasByteUnit(s) {
@@ -55,21 +59,24 @@ func ParseRate(s string) (Rate, error) {
 	return r, err
 }
 
-// hasByteUnit reports whether a valid rate has a unit such as MBps.
+// hasByteUnit reports whether the valid rate s has a unit that stands for bytes, such as MBps.
 func hasByteUnit(s string) bool { return strings.Contains(s, "B") && !strings.Contains(s, "/") }
 
-// bytesError is the error for a rate in bytes that was read as a rate in bits.
+// bytesError returns the error for the rate s, whose unit stands for bytes. parsed is the value of s when it
+// is read as bits.
 func bytesError(s string, parsed Rate) error {
 	mbps := func(bits float64) string { return strconv.FormatFloat(bits/1e6, 'f', -1, 64) + "Mbps" }
 	return fmt.Errorf("%q has a capital B, which means bytes, but rates are in bits; write %s if you mean bytes, or %s",
 		s, mbps(8*float64(parsed)), mbps(float64(parsed)))
 }
 
-// parseBits reads a rate in bits, whatever the case of its unit.
+// parseBits parses a rate. It ignores the case of the unit, so it always reads the rate as bits.
 func parseBits(s string) (Rate, error) {
 	if s == "unlimited" || s == "" {
 		return 0, nil
 	}
+
+	// Less than one byte per second would be rounded to 0 bytes, which means unlimited.
 	n, err := parseQuantity(s, rateUnits)
 	if err != nil || n < 8 {
 		return 0, fmt.Errorf("%q is not a rate; write unlimited, or a number with bps, kbps, Mbps or Gbps, such as 200Mbps", s)
@@ -77,7 +84,8 @@ func parseBits(s string) (Rate, error) {
 	return Rate(n), nil
 }
 
-// ParseSize reads a number of bytes with an optional unit: kB, MB, GB, TB (powers of 1000) or KiB, MiB, GiB, TiB (powers of 1024).
+// ParseSize parses a number of bytes with an optional unit. The units kB, MB, GB and TB are powers of 1000,
+// and KiB, MiB, GiB and TiB are powers of 1024.
 func ParseSize(s string) (Size, error) {
 	n, err := parseQuantity(s, sizeUnits)
 	if err != nil || n < 1 {
@@ -86,15 +94,19 @@ func ParseSize(s string) (Size, error) {
 	return Size(n), nil
 }
 
+// parseQuantity parses a number with one of the given units, and returns the number times the value of its
+// unit.
 func parseQuantity(s string, units map[string]float64) (int64, error) {
 	m := quantityPattern.FindStringSubmatch(strings.TrimSpace(s))
 	if m == nil {
 		return 0, fmt.Errorf("%q is not a quantity", s)
 	}
+
 	unit, ok := units[strings.ToLower(m[2])]
 	if !ok {
 		return 0, fmt.Errorf("%q has no known unit", s)
 	}
+
 	n, err := strconv.ParseFloat(m[1], 64)
 	if err != nil || n*unit >= math.MaxInt64 {
 		return 0, fmt.Errorf("%q is out of range", s)
@@ -104,7 +116,8 @@ func parseQuantity(s string, units map[string]float64) (int64, error) {
 
 // UnmarshalYAML implements yaml.Unmarshaler.
 func (r *Rate) UnmarshalYAML(n *yaml.Node) error {
-	v, err := parseBits(n.Value) // bytes are a fault: see Config.Faults
+	// Unlike ParseRate, this accepts a unit in bytes, because earlier releases did. Config.Faults reports it.
+	v, err := parseBits(n.Value)
 	if err != nil || n.Kind != yaml.ScalarNode {
 		return wrongTypeError(n, "Rate")
 	}

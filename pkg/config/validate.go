@@ -37,11 +37,12 @@ type locatedError struct {
 	text string
 }
 
-// sortedTexts returns all errors in the order of the file.
+// sortedTexts returns the texts of all errors, sorted by their lines.
 func (v *validator) sortedTexts() (out []string) {
 	slices.SortStableFunc(v.errs, func(a, b locatedError) int {
 		return cmp.Or(cmp.Compare(a.line, b.line), strings.Compare(a.text, b.text))
 	})
+
 	for _, p := range v.errs {
 		out = append(out, p.text)
 	}
@@ -51,7 +52,7 @@ func (v *validator) sortedTexts() (out []string) {
 	return out
 }
 
-// err joins all errors.
+// err returns all errors joined into one, or nil if there are none.
 func (v *validator) err() error {
 	var errs []error
 	for _, text := range v.sortedTexts() {
@@ -60,19 +61,20 @@ func (v *validator) err() error {
 	return errors.Join(errs...)
 }
 
-// isFull reports whether no more errors are collected.
+// isFull reports whether the maximum number of errors is reached. Further errors are dropped.
 func (v *validator) isFull() bool { return len(v.errs) == textfile.MaxErrors }
 
-// fail adds an error about the key with a dotted path.
+// fail adds an error about the key at a dotted path, such as registry.gc.grace.
 func (v *validator) fail(path, format string, args ...any) {
 	v.failAtLine(path, lineOf(v.doc, strings.Split(path, ".")), fmt.Sprintf(format, args...))
 }
 
-// failAtLine adds an error. The line is 0 if the key is not in the file.
+// failAtLine adds an error about the key at a dotted path. line is 0 if the key is not in the file.
 func (v *validator) failAtLine(path string, line int, text string) {
 	if v.isFull() {
 		return
 	}
+
 	where := v.fileName
 	if line > 0 {
 		where = fmt.Sprintf("%s:%d", v.fileName, line)
@@ -80,12 +82,14 @@ func (v *validator) failAtLine(path string, line int, text string) {
 	v.errs = append(v.errs, locatedError{line, fmt.Sprintf("%s: %.200s: %.2000s", where, path, text)})
 }
 
-// lineOf returns the line of a key, or of its closest parent in the file.
+// lineOf returns the line of the key at path. If the file does not have that key, it returns the line of the
+// key's closest ancestor, or 0 if the file has no ancestor either.
 func lineOf(n *yaml.Node, path []string) int {
 	line := 0
 	if n.Kind == yaml.DocumentNode && len(n.Content) > 0 {
 		n = n.Content[0]
 	}
+
 	for _, key := range path {
 		found := false
 		for i := 0; n.Kind == yaml.MappingNode && i+1 < len(n.Content); i += 2 {
@@ -103,11 +107,12 @@ func lineOf(n *yaml.Node, path []string) int {
 	return line
 }
 
-// hasKey reports whether the file has a key.
+// hasKey reports whether the file has the key at path.
 func hasKey(n *yaml.Node, path ...string) bool {
 	if n.Kind == yaml.DocumentNode && len(n.Content) > 0 {
 		n = n.Content[0]
 	}
+
 	for _, key := range path {
 		found := false
 		for i := 0; n.Kind == yaml.MappingNode && i+1 < len(n.Content) && !found; i += 2 {
@@ -123,6 +128,7 @@ func hasKey(n *yaml.Node, path ...string) bool {
 	return true
 }
 
+// validate checks the whole configuration, and adds its errors to v.
 func (c *Config) validate(v *validator) {
 	if !siteName.MatchString(c.Site) {
 		v.fail("site", "%q is not a valid site name; use at most 63 lower-case letters, digits, '.', '_' and '-'", c.Site)
@@ -133,12 +139,14 @@ func (c *Config) validate(v *validator) {
 	if c.DataDir == "" {
 		v.fail("dataDir", "is missing; set a directory that the agent can write to, such as /var/lib/fanoutd")
 	}
+
 	switch {
 	case c.Mode != "" && c.Mode != ModeShadow:
 		v.fail("mode", "%q is not a mode; write shadow, or remove it", c.Mode)
 	case c.Mode == ModeShadow && c.Registry.Type == "embedded":
 		v.fail("mode", "is shadow, which is for registries that something else fills, and the embedded registry is the agent's own; remove it")
 	}
+
 	c.validateAddresses(v)
 	c.validateTree(v)
 	c.validateRegistry(v)
@@ -150,6 +158,7 @@ func (c *Config) validate(v *validator) {
 	c.validateChecks(v)
 	c.validateLogins(v)
 	c.validateWebhook(v)
+
 	for i, name := range c.HTTP.Hosts.List() {
 		if host := origin.Host(name); host == "" || strings.ContainsAny(host, ":/*@ ") {
 			v.failItem("http.hosts", i, "%q is not a host name; write one without a port, such as fanout.example.com", name)
@@ -157,11 +166,13 @@ func (c *Config) validate(v *validator) {
 	}
 }
 
+// validateWebhook checks webhook.url.
 func (c *Config) validateWebhook(v *validator) {
 	const key = "webhook.url"
 	if c.Webhook.URL == "" {
 		return
 	}
+
 	u, err := url.Parse(c.Webhook.URL)
 	switch {
 	case err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" || u.User != nil || u.RawQuery != "" ||
@@ -172,6 +183,7 @@ func (c *Config) validateWebhook(v *validator) {
 	}
 }
 
+// validateTree checks the members of the group, and the place of the group in the tree.
 func (c *Config) validateTree(v *validator) {
 	if len(c.Raft.Members) > 0 {
 		switch addr, ok := c.Raft.Members[c.Site]; {
@@ -181,11 +193,13 @@ func (c *Config) validateTree(v *validator) {
 			v.fail("raft.members."+c.Site, "is %q, but raft.advertise is %q; use the same address for both", addr, c.Raft.Advertise)
 		}
 	}
+
 	for _, a := range c.wildcardAdvertises() {
 		if other := c.memberOnOtherMachine(); other != "" {
 			v.fail(a.key, "is %q, which member %s on another machine can't connect to; write the HOST:PORT at which the other members can reach this agent", a.addr, other)
 		}
 	}
+
 	canBeStandby := c.Headquarters() && c.Witness() && len(c.Raft.Members) > 1
 	if c.Raft.Standby && !canBeStandby {
 		v.fail("raft.standby", "is only for a site of headquarters with registry.type none, and with another member in raft.members")
@@ -193,6 +207,8 @@ func (c *Config) validateTree(v *validator) {
 	if len(c.Raft.Members) > 7 {
 		v.fail("raft.members", "has %d members; a group can have at most 7", len(c.Raft.Members))
 	}
+
+	// A group has parents exactly if its path has several parts. Headquarters is the group without parents.
 	hasParentPath := strings.Contains(c.Group, "/")
 	if hasParentPath && c.Headquarters() {
 		v.fail("fabric.parents", "is missing; the group %q is below %q, so list the fabric addresses of that group's agents", c.Group, c.Group[:strings.LastIndex(c.Group, "/")])
@@ -205,6 +221,7 @@ func (c *Config) validateTree(v *validator) {
 	}
 }
 
+// validateRegistry checks the keys below registry.
 func (c *Config) validateRegistry(v *validator) {
 	registry := c.Registry
 	switch registry.Type {
@@ -240,11 +257,13 @@ func (c *Config) validateRegistry(v *validator) {
 	default:
 		v.fail("registry.type", "%q is not one of harbor, oci, embedded, none", registry.Type)
 	}
+
 	c.validateTokenService(v)
 	c.validateRenames(v)
 	c.validateProjects(v)
 	c.validateGC(v)
 	c.validateRegistryAccess(v)
+
 	if (registry.Username == "") != (registry.PasswordFile == "") {
 		v.fail("registry.username", "must be set together with registry.passwordFile; set both, or neither to use ~/.docker/config.json")
 	}
@@ -258,7 +277,7 @@ func (c *Config) validateRegistry(v *validator) {
 	}
 }
 
-// validateRegistryAccess checks who may use the embedded registry, and with which certificate it is served.
+// validateRegistryAccess checks registry.auth and registry.tls, which apply only to an embedded registry.
 func (c *Config) validateRegistryAccess(v *validator) {
 	r := c.Registry
 	if r.Type != "embedded" {
@@ -269,6 +288,7 @@ func (c *Config) validateRegistryAccess(v *validator) {
 		}
 		return
 	}
+
 	if (r.TLS.Cert == "") != (r.TLS.Key == "") {
 		v.fail("registry.tls", "requires both cert and key; set both, or neither")
 	}
@@ -288,6 +308,7 @@ func (c *Config) validateTokenService(v *validator) {
 		v.fail(key, "is only for types harbor and oci; remove it")
 		return
 	}
+
 	u, err := url.Parse(r.TokenService)
 	switch {
 	case err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" || u.User != nil ||
@@ -298,10 +319,10 @@ func (c *Config) validateTokenService(v *validator) {
 	}
 }
 
-// repositoryName matches valid names of the OCI distribution specification.
+// repositoryName matches the repository names that the OCI distribution specification allows.
 var repositoryName = regexp.MustCompile(`^[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*$`)
 
-// validateGC checks the settings of the embedded registry's storage.
+// validateGC checks registry.data and registry.gc, which configure the storage of an embedded registry.
 func (c *Config) validateGC(v *validator) {
 	r := c.Registry
 	if r.Type != "embedded" {
@@ -323,6 +344,8 @@ func (c *Config) validateGC(v *validator) {
 	}
 }
 
+// validatePolicy checks the keys that select which images the site publishes and receives, and how it treats
+// them. It also checks all other keys that have a fixed set of values.
 func (c *Config) validatePolicy(v *validator) {
 	oneOf := func(path, value string, allowed ...string) {
 		if !slices.Contains(allowed, value) {
@@ -336,12 +359,14 @@ func (c *Config) validatePolicy(v *validator) {
 	oneOf("drift.deleted", c.Drift.Deleted, "repair", "report", "accept")
 	oneOf("holds.staged", c.Holds.Staged, "pullable", "private")
 	oneOf("delta", cmp.Or(c.Delta, "auto"), "auto", "always", "never")
+
 	if m := c.Limits.DeltaMemory; m != 0 && m < LeastDeltaMemory {
 		v.fail("limits.deltaMemory", "is too small; write at least 128MiB, or turn deltas off with \"delta: never\"")
 	}
 	if d := c.Holds.Duration; d < time.Minute || d > 365*24*time.Hour {
 		v.fail("holds.duration", "is %s; write a duration from 1m to 8760h, such as 168h", d)
 	}
+
 	checkPatterns := func(path string, list []string) {
 		if len(list) > maxPatterns {
 			v.fail(path, "has %d patterns; write at most %d", len(list), maxPatterns)
@@ -364,6 +389,7 @@ func (c *Config) validatePolicy(v *validator) {
 	}
 	checkPatterns("subscribe.repositories", c.Subscribe.Repositories)
 	checkPatterns("subscribe.exclude", c.Subscribe.Exclude)
+
 	if !c.Headquarters() && lineOf(v.doc, []string{"publish"}) > 0 {
 		v.fail("publish", "is only for headquarters; remove it")
 	}
@@ -373,6 +399,7 @@ func (c *Config) validatePolicy(v *validator) {
 	if c.Publish.Copies < 1 {
 		v.fail("publish.copies", "is %d; write at least 1", c.Publish.Copies)
 	}
+
 	if c.Headquarters() && c.Subscribe.Keep > 0 {
 		v.fail("subscribe.keep", "is only for groups below headquarters, because headquarters keeps all published images; remove it")
 	}
@@ -381,6 +408,7 @@ func (c *Config) validatePolicy(v *validator) {
 	if c.Subscribe.Keep < 0 {
 		v.fail("subscribe.keep", "is %d; write the number of tags to keep, or 0 for all", c.Subscribe.Keep)
 	}
+
 	if c.Sweep.Interval <= 0 {
 		v.fail("sweep.interval", "is %s; write a duration such as 5m", c.Sweep.Interval)
 	}
@@ -389,6 +417,7 @@ func (c *Config) validatePolicy(v *validator) {
 	}
 }
 
+// validateTrust checks the keys below trust.
 func (c *Config) validateTrust(v *validator) {
 	t := c.Trust
 	if !slices.Contains([]string{"verify", "signed"}, t.Records) {
@@ -402,6 +431,8 @@ func (c *Config) validateTrust(v *validator) {
 	}
 }
 
+// validateTLS checks tls and http.tls, and the related keys below access and authority. Without tls, the agent
+// may use only loopback addresses.
 func (c *Config) validateTLS(v *validator) {
 	t := c.TLS
 	if t.Enabled() {
@@ -413,6 +444,7 @@ func (c *Config) validateTLS(v *validator) {
 	} else {
 		c.validateLoopback(v)
 	}
+
 	if c.Access.Initial != "" && !c.Headquarters() {
 		v.fail("access.initial", "has no effect below headquarters; remove it")
 	}
@@ -425,6 +457,7 @@ func (c *Config) validateTLS(v *validator) {
 	if c.Authority.Lifetime <= 0 {
 		v.fail("authority.lifetime", "is %s; write a duration such as 168h", c.Authority.Lifetime)
 	}
+
 	if (c.HTTP.TLS.Cert == "") != (c.HTTP.TLS.Key == "") {
 		v.fail("http.tls", "requires both cert and key; set both, or neither")
 	}
