@@ -5,6 +5,7 @@ import (
 	"maps"
 	"net"
 	"net/netip"
+	"net/url"
 	"regexp"
 	"slices"
 	"strings"
@@ -24,51 +25,71 @@ var dottedQuad = regexp.MustCompile(`^[0-9]+(\.[0-9]+){3}$`)
 // keyedAddress is an address together with the configuration key that contains it.
 type keyedAddress struct{ key, addr string }
 
+// validateAddresses checks the form of the agent's addresses, and that no two listeners use the same port.
 func (c *Config) validateAddresses(v *validator) {
-	check := func(path, addr string, required bool) {
-		if addr == "" {
-			if required {
-				v.fail(path, "is missing; write HOST:PORT")
-			}
-			return
-		}
-		host, port, err := net.SplitHostPort(addr)
-		if err != nil || port == "" || host != "" && !ValidHost(host) || (strings.HasSuffix(path, "advertise") && (host == "" || port == "0")) {
-			v.fail(path, "%q is not a valid address; write HOST:PORT", addr)
-		} else if err := checkBindable(host, port); err != nil && strings.HasSuffix(path, "listen") {
-			v.fail(path, "can't listen on %q: %v; write HOST:PORT", addr, err)
-		}
+	v.checkAddress("raft.listen", c.Raft.Listen, true)
+	v.checkAddress("raft.advertise", c.Raft.Advertise, false)
+	v.checkAddress("fabric.listen", c.Fabric.Listen, true)
+	v.checkAddress("fabric.advertise", c.Fabric.Advertise, false)
+	v.checkAddress("http.listen", c.HTTP.Listen, true)
+	for _, addr := range c.Fabric.Parents {
+		v.checkAddress("fabric.parents", addr, true)
 	}
-	check("raft.listen", c.Raft.Listen, true)
-	check("raft.advertise", c.Raft.Advertise, false)
-	check("fabric.listen", c.Fabric.Listen, true)
-	check("fabric.advertise", c.Fabric.Advertise, false)
-	check("http.listen", c.HTTP.Listen, true)
-	for _, a := range c.Fabric.Parents {
-		check("fabric.parents", a, true)
+	for _, addr := range c.Fabric.FallbackParents {
+		v.checkAddress("fabric.fallbackParents", addr, true)
 	}
-	for _, a := range c.Fabric.FallbackParents {
-		check("fabric.fallbackParents", a, true)
-	}
+
 	if len(c.Fabric.Socket) > maxSocketPath {
-		v.fail("fabric.socket", "%q is longer than %d bytes, the system's limit; set a shorter path", c.Fabric.Socket, maxSocketPath)
+		v.fail("fabric.socket", "%q is longer than %d bytes, the system's limit; set a shorter path",
+			c.Fabric.Socket, maxSocketPath)
 	}
-	var taken []keyedAddress
-	for _, l := range []keyedAddress{
-		{"raft.listen", c.Raft.Listen}, {"fabric.listen", c.Fabric.Listen}, {"http.listen", c.HTTP.Listen}, {"registry.listen", c.Registry.Listen},
-	} {
-		for _, other := range taken {
-			if addressesCollide(l.addr, other.addr) {
-				v.fail(l.key, "%q is also the address of %s; give each its own port", l.addr, other.key)
+
+	listeners := []keyedAddress{
+		{"raft.listen", c.Raft.Listen},
+		{"fabric.listen", c.Fabric.Listen},
+		{"http.listen", c.HTTP.Listen},
+		{"registry.listen", c.Registry.Listen},
+	}
+	for i, listener := range listeners {
+		for _, earlier := range listeners[:i] {
+			if addressesCollide(listener.addr, earlier.addr) {
+				v.fail(listener.key, "%q is also the address of %s; give each its own port", listener.addr, earlier.key)
 			}
 		}
-		taken = append(taken, l)
 	}
-	for site, a := range c.Raft.Members {
-		check("raft.members."+site, a, true)
+
+	for site, addr := range c.Raft.Members {
+		v.checkAddress("raft.members."+site, addr, true)
 		if !siteName.MatchString(site) {
 			v.fail("raft.members."+site, "is not a valid site name; use at most 63 lower-case letters, digits, '.', '_' and '-'")
 		}
+	}
+}
+
+// checkAddress checks that addr, the value of the key at path, has the form HOST:PORT. Additional rules apply
+// to the keys that end in "advertise" or "listen".
+func (v *validator) checkAddress(path, addr string, required bool) {
+	if addr == "" {
+		if required {
+			v.fail(path, "is missing; write HOST:PORT")
+		}
+		return
+	}
+
+	host, port, err := net.SplitHostPort(addr)
+	hasInvalidHost := host != "" && !ValidHost(host)
+	isMalformed := err != nil || port == "" || hasInvalidHost
+
+	// Other agents connect to an advertised address, so it needs a host and a fixed port.
+	isConnectable := host != "" && port != "0"
+	isBadAdvertise := strings.HasSuffix(path, "advertise") && !isConnectable
+	if isMalformed || isBadAdvertise {
+		v.fail(path, "%q is not a valid address; write HOST:PORT", addr)
+		return
+	}
+
+	if err := checkBindable(host, port); err != nil && strings.HasSuffix(path, "listen") {
+		v.fail(path, "can't listen on %q: %v; write HOST:PORT", addr, err)
 	}
 }
 
@@ -77,17 +98,33 @@ func ValidHost(host string) bool {
 	if _, err := netip.ParseAddr(host); err == nil {
 		return true
 	}
-	return host != "" && !dottedQuad.MatchString(host) && !strings.ContainsFunc(host, func(r rune) bool {
-		letter := r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= utf8.RuneSelf // names of other scripts may be in /etc/hosts
-		return !letter && (r < '0' || r > '9') && !strings.ContainsRune("-._", r)
-	})
+	if host == "" || dottedQuad.MatchString(host) {
+		return false
+	}
+	return !strings.ContainsFunc(host, func(r rune) bool { return !isHostNameRune(r) })
+}
+
+// isHostNameRune reports whether a host name may contain r.
+func isHostNameRune(r rune) bool {
+	switch {
+	case r >= 'a' && r <= 'z', r >= 'A' && r <= 'Z', r >= '0' && r <= '9':
+		return true
+	case r >= utf8.RuneSelf:
+		return true // /etc/hosts may contain names in non-Latin scripts.
+	}
+	return strings.ContainsRune("-._", r)
 }
 
 // addressesCollide reports whether a machine can't listen on both addresses at the same time.
 func addressesCollide(a, b string) bool {
 	hostA, portA, errA := net.SplitHostPort(a)
 	hostB, portB, errB := net.SplitHostPort(b)
-	if errA != nil || errB != nil || portA != portB || portA == "0" {
+	if errA != nil || errB != nil {
+		return false
+	}
+
+	// Port 0 selects a free port, so it never collides.
+	if portA != portB || portA == "0" {
 		return false
 	}
 	return hostA == hostB || isWildcardHost(hostA) || isWildcardHost(hostB)
@@ -95,8 +132,11 @@ func addressesCollide(a, b string) bool {
 
 // isWildcardHost reports whether a host stands for all addresses of a machine.
 func isWildcardHost(host string) bool {
+	if host == "" {
+		return true
+	}
 	ip := net.ParseIP(host)
-	return host == "" || ip != nil && ip.IsUnspecified()
+	return ip != nil && ip.IsUnspecified()
 }
 
 // wildcardAdvertises returns the advertised addresses whose host is a wildcard such as 0.0.0.0. Other machines
@@ -114,10 +154,16 @@ func (c *Config) wildcardAdvertises() []keyedAddress {
 // memberOnOtherMachine returns the name of a member of the group that certainly runs on another machine. It
 // returns "" if there is no such member.
 func (c *Config) memberOnOtherMachine() string {
-	own, _, _ := net.SplitHostPort(c.Raft.Advertise)
+	ownHost, _, _ := net.SplitHostPort(c.Raft.Advertise)
 	for _, site := range slices.Sorted(maps.Keys(c.Raft.Members)) {
 		addr := c.Raft.Members[site]
-		if host, _, err := net.SplitHostPort(addr); err == nil && site != c.Site && host != own && !isWildcardHost(host) && !isLoopback(addr) {
+		host, _, err := net.SplitHostPort(addr)
+		if err != nil || site == c.Site {
+			continue
+		}
+
+		mayBeThisMachine := host == ownHost || isWildcardHost(host) || isLoopback(addr)
+		if !mayBeThisMachine {
 			return site
 		}
 	}
@@ -171,8 +217,23 @@ func (c *Config) validateLoopback(v *validator) {
 func isLoopback(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {
-		return true // reported by another check
+		return true
 	}
+	if host == "localhost" {
+		return true
+	}
+
 	ip := net.ParseIP(host)
-	return host == "localhost" || ip != nil && ip.IsLoopback()
+	return ip != nil && ip.IsLoopback()
+}
+
+// isHTTPURL reports whether u is an http or https URL with a host.
+func isHTTPURL(u *url.URL) bool {
+	hasHTTPScheme := u.Scheme == "http" || u.Scheme == "https"
+	return hasHTTPScheme && u.Host != ""
+}
+
+// hasLoopbackHost reports whether the host of u is a loopback address or localhost.
+func hasLoopbackHost(u *url.URL) bool {
+	return isLoopback(net.JoinHostPort(u.Hostname(), "80")) // The port does not matter.
 }

@@ -3,7 +3,6 @@ package config
 import (
 	"fmt"
 	"maps"
-	"net"
 	"net/url"
 	"slices"
 	"strings"
@@ -56,32 +55,48 @@ const (
 
 // Config is the configuration of an agent. docs/configuration.md describes each key.
 type Config struct {
-	Site      string            `yaml:"site"`
-	Group     string            `yaml:"group"`
-	Mode      string            `yaml:"mode"`
-	Labels    map[string]string `yaml:"labels"`
-	DataDir   string            `yaml:"dataDir"`
-	Raft      Raft              `yaml:"raft"`
-	Fabric    Fabric            `yaml:"fabric"`
-	HTTP      HTTP              `yaml:"http"`
-	Registry  Registry          `yaml:"registry"`
-	Publish   Publish           `yaml:"publish"`
-	Subscribe Subscribe         `yaml:"subscribe"`
-	Sweep     Interval          `yaml:"sweep"`
-	Scrub     Interval          `yaml:"scrub"`
-	Drift     Drift             `yaml:"drift"`
-	Holds     Holds             `yaml:"holds"`
-	Limits    Limits            `yaml:"limits"`
-	Delta     string            `yaml:"delta"` // auto, always or never
-	TLS       TLS               `yaml:"tls"`
-	OIDC      OIDC              `yaml:"oidc"`
-	Reporter  Reporter          `yaml:"reporter"`
-	Authority Authority         `yaml:"authority"`
-	Trust     Trust             `yaml:"trust"`
-	Access    Access            `yaml:"access"`
-	Webhook   Webhook           `yaml:"webhook"`
-	Notify    []Notify          `yaml:"notify"`
-	Rollouts  Rollouts          `yaml:"rollouts"`
+	// Site is the name of this site, which is one registry and the agent beside it.
+	Site string `yaml:"site"`
+	// Group is the path of the site's group, such as hq/guangdong. The top group is called headquarters.
+	Group string `yaml:"group"`
+	// Mode is empty or ModeShadow.
+	Mode string `yaml:"mode"`
+	// Labels are the labels by which rollout plans select the group.
+	Labels map[string]string `yaml:"labels"`
+	// DataDir is the directory for the catalog and for content in transit.
+	DataDir string `yaml:"dataDir"`
+
+	// These keys configure the listeners.
+	Raft   Raft   `yaml:"raft"`
+	Fabric Fabric `yaml:"fabric"`
+	HTTP   HTTP   `yaml:"http"`
+
+	// These keys configure the registry and its content.
+	Registry  Registry  `yaml:"registry"`
+	Publish   Publish   `yaml:"publish"`
+	Subscribe Subscribe `yaml:"subscribe"`
+	Sweep     Interval  `yaml:"sweep"` // compares the registry's tags with the catalog
+	Scrub     Interval  `yaml:"scrub"` // reads all content to find damage
+	Drift     Drift     `yaml:"drift"`
+	Holds     Holds     `yaml:"holds"`
+
+	// Limits limits the resources that the agent uses.
+	Limits Limits `yaml:"limits"`
+	// Delta selects when a layer is fetched as the difference from a similar layer: auto, always or never.
+	Delta string `yaml:"delta"`
+
+	// These keys configure security.
+	TLS       TLS       `yaml:"tls"`
+	OIDC      OIDC      `yaml:"oidc"`
+	Reporter  Reporter  `yaml:"reporter"`
+	Authority Authority `yaml:"authority"`
+	Trust     Trust     `yaml:"trust"`
+	Access    Access    `yaml:"access"`
+
+	// These keys connect the agent with other systems.
+	Webhook  Webhook  `yaml:"webhook"`
+	Notify   []Notify `yaml:"notify"`
+	Rollouts Rollouts `yaml:"rollouts"`
 
 	// Faults describes the settings that can't do what their author meant, such as a pattern that no
 	// repository can match. Each entry names the line and the fix. An agent starts despite faults, but Check
@@ -102,13 +117,20 @@ type Raft struct {
 
 // Fabric configures the gRPC server for child groups, other members and fanoutctl.
 type Fabric struct {
-	Listen          string   `yaml:"listen"`
-	Advertise       string   `yaml:"advertise"`
-	Socket          string   `yaml:"socket"`
-	SocketGroup     string   `yaml:"socketGroup"` // of users who may use the socket, besides the agent's own
-	Parents         []string `yaml:"parents"`
+	Listen    string `yaml:"listen"`
+	Advertise string `yaml:"advertise"`
+
+	// Socket is the path of the Unix socket for fanoutctl on the same machine.
+	Socket string `yaml:"socket"`
+	// SocketGroup is a Unix group whose members may use the socket, in addition to the agent's own user.
+	SocketGroup string `yaml:"socketGroup"`
+
+	// Parents are the addresses of the agents of the parent group. The list is empty at headquarters.
+	Parents []string `yaml:"parents"`
+	// FallbackParents are addresses in groups above the parent, which the site uses while no parent answers.
 	FallbackParents []string `yaml:"fallbackParents"`
-	Siblings        bool     `yaml:"siblings"`
+	// Siblings is accepted, but has no effect.
+	Siblings bool `yaml:"siblings"`
 }
 
 // HTTP configures the server for webhooks, health checks, metrics and the web page.
@@ -266,15 +288,16 @@ type TLS struct {
 	Renew bool `yaml:"renew"`
 }
 
-// Authority is the directory of the authority from which sites get their certificates, and how long these are
-// valid.
-type Authority struct {
-	Dir      string        `yaml:"dir"`
-	Lifetime time.Duration `yaml:"lifetime"`
-}
-
 // Enabled reports whether the fabric and raft listeners use TLS.
 func (t TLS) Enabled() bool { return t != TLS{} }
+
+// Authority configures the certificate authority from which sites get their certificates.
+type Authority struct {
+	// Dir is the directory that contains the authority's files.
+	Dir string `yaml:"dir"`
+	// Lifetime is how long the issued certificates are valid.
+	Lifetime time.Duration `yaml:"lifetime"`
+}
 
 // OIDC configures the OpenID Connect issuer at which people log in, and the claims that contain their names
 // and teams.
@@ -377,16 +400,28 @@ func (c *Config) Witness() bool { return c.Registry.Type == "none" }
 // set by fillDefaults.
 func defaults() Config {
 	return Config{
-		HTTP:      HTTP{Listen: DefaultHTTPListen},
-		Registry:  Registry{GC: GC{Interval: DefaultGCInterval, Grace: DefaultGCGrace}, Projects: defaultProjects},
-		Publish:   Publish{Repositories: []string{"**"}, Existing: "ignore", Deletes: "ignore", Copies: DefaultCopies},
+		HTTP: HTTP{Listen: DefaultHTTPListen},
+		Registry: Registry{
+			GC:       GC{Interval: DefaultGCInterval, Grace: DefaultGCGrace},
+			Projects: defaultProjects,
+		},
+		Publish: Publish{
+			Repositories: []string{"**"},
+			Existing:     "ignore",
+			Deletes:      "ignore",
+			Copies:       DefaultCopies,
+		},
 		Subscribe: Subscribe{Repositories: []string{"**"}},
 		Sweep:     Interval{DefaultSweep},
 		Scrub:     Interval{DefaultScrub},
 		Drift:     Drift{Changed: "repair", Deleted: "repair"},
 		Holds:     Holds{Duration: defaultHold, Staged: "pullable"},
 		Trust:     Trust{Records: "verify"},
-		Limits:    Limits{Spool: DefaultSpool, DeltaMemory: 2 * LeastDeltaMemory, DeltaScratch: DefaultDeltaScratch},
+		Limits: Limits{
+			Spool:        DefaultSpool,
+			DeltaMemory:  2 * LeastDeltaMemory,
+			DeltaScratch: DefaultDeltaScratch,
+		},
 		Delta:     "auto",
 		Authority: Authority{Lifetime: DefaultCertificate},
 	}
@@ -416,16 +451,17 @@ func (c *Config) Warnings() []Warning {
 	warn := func(fix, problem string, args ...any) {
 		out = append(out, Warning{Problem: fmt.Sprintf(problem, args...), Fix: fix})
 	}
-	for _, l := range []struct {
-		key   string
-		addrs []string
-	}{{"fabric.parents", c.Fabric.Parents}, {"fabric.fallbackParents", c.Fabric.FallbackParents}} {
-		for _, addr := range l.addrs {
+
+	warnOfOwnAddress := func(key string, addrs []string) {
+		for _, addr := range addrs {
 			if addr == c.Fabric.Listen || addr == c.Fabric.Advertise {
-				warn("list agents of groups above "+c.Group, "%s contains %s, which is this agent's own address", l.key, addr)
+				warn("list agents of groups above "+c.Group, "%s contains %s, which is this agent's own address", key, addr)
 			}
 		}
 	}
+	warnOfOwnAddress("fabric.parents", c.Fabric.Parents)
+	warnOfOwnAddress("fabric.fallbackParents", c.Fabric.FallbackParents)
+
 	siteByAddress := map[string]string{}
 	for _, site := range slices.Sorted(maps.Keys(c.Raft.Members)) {
 		addr := c.Raft.Members[site]
@@ -436,13 +472,19 @@ func (c *Config) Warnings() []Warning {
 		}
 		siteByAddress[addr] = site
 	}
-	for _, t := range []struct{ key, value string }{
-		{"dataDir", c.DataDir}, {"registry.data", c.Registry.Data}, {"registry.username", c.Registry.Username}, {"registry.shared", c.Registry.Shared},
-	} {
-		if strings.TrimFunc(t.value, isInvisible) != t.value {
-			warn("remove it", "%s is %q, which starts or ends with an invisible character", t.key, t.value)
+
+	texts := []struct{ key, value string }{
+		{"dataDir", c.DataDir},
+		{"registry.data", c.Registry.Data},
+		{"registry.username", c.Registry.Username},
+		{"registry.shared", c.Registry.Shared},
+	}
+	for _, text := range texts {
+		if strings.TrimFunc(text.value, isInvisible) != text.value {
+			warn("remove it", "%s is %q, which starts or ends with an invisible character", text.key, text.value)
 		}
 	}
+
 	if c.Limits.Spool < minRecommendedSpool {
 		warn("set it to at least "+humanize.IBytes(uint64(minRecommendedSpool))+", or better, to more than the largest layer",
 			"limits.spool is %s, so most layers are transferred in small parts, which is slower",
@@ -455,12 +497,15 @@ func (c *Config) Warnings() []Warning {
 		out[len(out)-1].Cause = cause.RegistryOpen
 	}
 	for _, s := range c.sentSecrets() {
-		if u, err := url.Parse(s.url); err == nil && u.Scheme == "http" && !isLoopback(net.JoinHostPort(u.Hostname(), "80")) {
+		u, err := url.Parse(s.url)
+		if err == nil && u.Scheme == "http" && !hasLoopbackHost(u) {
 			warn("use https", "%s is %s, so the %s is sent unencrypted", s.key, s.url, s.secret)
 		}
 	}
-	if c.OIDC.Enabled() && c.HTTP.TLS.Cert == "" && !isLoopback(c.HTTP.Listen) &&
-		!strings.HasPrefix(c.OIDC.RedirectURL, "https:") {
+
+	servesPlainHTTP := c.HTTP.TLS.Cert == "" && !isLoopback(c.HTTP.Listen)
+	hasTLSProxy := strings.HasPrefix(c.OIDC.RedirectURL, "https:")
+	if c.OIDC.Enabled() && servesPlainHTTP && !hasTLSProxy {
 		warn("set http.tls, or oidc.redirectURL to the https:// address of a proxy before it",
 			"http.listen is %s without TLS, so others on the way can read logins and use them", c.HTTP.Listen)
 	}
@@ -478,19 +523,25 @@ func (c *Config) Warnings() []Warning {
 	return append(out, c.regexpWarnings()...)
 }
 
-// sentSecret is a secret that is sent to the address of a key.
-type sentSecret struct{ key, url, secret string }
+// sentSecret describes a secret that the agent sends to a server.
+type sentSecret struct {
+	key    string // the configuration key that contains url
+	url    string // the address of the server
+	secret string // what the warning calls the secret, and not its value
+}
 
 // sentSecrets returns the secrets that the agent sends to servers.
 func (c *Config) sentSecrets() (list []sentSecret) {
 	if c.Registry.Username != "" {
 		const secret = "registry's password"
-		list = append(list, sentSecret{"registry.url", c.Registry.URL, secret},
-			sentSecret{"registry.tokenService", c.Registry.TokenService, secret})
+		list = append(list,
+			sentSecret{"registry.url", c.Registry.URL, secret},
+			sentSecret{"registry.tokenService", c.Registry.TokenService, secret},
+		)
 	}
 
 	for _, l := range c.Rollouts.Logins {
-		if l.TokenFile+l.PasswordFile != "" {
+		if l.TokenFile != "" || l.PasswordFile != "" {
 			list = append(list, sentSecret{"rollouts.logins", l.URL, "login"})
 		}
 	}
@@ -502,15 +553,8 @@ func isInvisible(r rune) bool { return unicode.IsSpace(r) || !unicode.IsGraphic(
 // NotInForce returns the keys that are set but have no effect in this version.
 func (c *Config) NotInForce() []string {
 	var keys []string
-	for _, k := range []struct {
-		key string
-		set bool
-	}{
-		{"fabric.siblings", c.Fabric.Siblings},
-	} {
-		if k.set {
-			keys = append(keys, k.key)
-		}
+	if c.Fabric.Siblings {
+		keys = append(keys, "fabric.siblings")
 	}
 	return keys
 }

@@ -42,7 +42,7 @@ func decodeError(name string, doc *yaml.Node, err error) error {
 	var typeErr *yaml.TypeError
 	if !errors.As(textfile.Shorten(err), &typeErr) {
 		line, what := textfile.YAMLError(err)
-		if line == 0 { // unknown
+		if line == 0 { // The line is unknown.
 			return fmt.Errorf("%s: is not valid YAML: %s", name, what)
 		}
 		return fmt.Errorf("%s:%d: is not valid YAML: %s", name, line, what)
@@ -55,48 +55,73 @@ func decodeError(name string, doc *yaml.Node, err error) error {
 	return errors.Join(errs...)
 }
 
+// translateMessage translates one message of a yaml.TypeError. The decoder does not report the path of the key,
+// so the path is looked up in doc.
 func translateMessage(name string, doc *yaml.Node, msg string) error {
 	if m := unknownFieldMessage.FindStringSubmatch(msg); m != nil {
-		path := findPath(doc, func(_ string, key, _ *yaml.Node) bool { return strconv.Itoa(key.Line) == m[1] && key.Value == m[2] })
-		if path == "" {
-			path = m[2]
-		}
-		return fmt.Errorf("%s:%s: unknown key %s; remove it, or check its spelling", name, m[1], path)
-	}
-	if m := wrongTypeMessage.FindStringSubmatch(msg); m != nil {
 		line := m[1]
-		tag := m[2]
-		value := strings.TrimSuffix(m[3], "...")
-		into := m[4]
-		path := findPath(doc, func(path string, _, v *yaml.Node) bool {
-			found := strconv.Itoa(v.Line) == line && v.ShortTag() == tag && strings.HasPrefix(v.Value, value) && keyHasType(path, into)
-			if found && len(v.Value) < 100 {
-				value = v.Value // the decoder shortens it
-			}
-			return found
+		field := m[2]
+		path := findPath(doc, func(_ string, key, _ *yaml.Node) bool {
+			return strconv.Itoa(key.Line) == line && key.Value == field
 		})
-		if into == "config.Config" {
-			return fmt.Errorf("%s:%s: the file is not a mapping; write keys such as site and group, each on its own line", name, line)
+		if path == "" {
+			path = field
 		}
-		what := map[string]string{"!!seq": "a list", "!!map": "a mapping"}[tag]
-		if what == "" {
-			what = strconv.Quote(value)
-		}
-		want := expectedByType[into]
-		if want == "" && strings.HasPrefix(into, "[]") {
-			want = "a list; begin each of its entries with '- '"
-		} else if want == "" {
-			want = "a mapping; write the keys that belong under it"
-		}
-		return fmt.Errorf("%s:%s: %s: %s is not %s", name, line, path, what, want)
+		return fmt.Errorf("%s:%s: unknown key %s; remove it, or check its spelling", name, line, path)
 	}
+
+	if m := wrongTypeMessage.FindStringSubmatch(msg); m != nil {
+		return translateWrongType(name, doc, m)
+	}
+
 	if m := otherMessage.FindStringSubmatch(msg); m != nil {
-		if strings.Contains(m[2], "already defined at line") {
-			m[2] += "; keep one of them"
+		line := m[1]
+		text := m[2]
+		if strings.Contains(text, "already defined at line") {
+			text += "; keep one of them"
 		}
-		return fmt.Errorf("%s:%s: %s", name, m[1], m[2])
+		return fmt.Errorf("%s:%s: %s", name, line, text)
 	}
 	return fmt.Errorf("%s: %s", name, msg)
+}
+
+// maxQuotedValue is the length in bytes from which an error quotes only the start of a value.
+const maxQuotedValue = 100
+
+// translateWrongType returns the error for a value of the wrong type. m contains the submatches of
+// wrongTypeMessage.
+func translateWrongType(name string, doc *yaml.Node, m []string) error {
+	line := m[1]
+	tag := m[2]
+	value := strings.TrimSuffix(m[3], "...")
+	goType := m[4]
+
+	// The decoder shortens the value in its message, so the whole value is taken from the document.
+	path := findPath(doc, func(path string, _, node *yaml.Node) bool {
+		matchesMessage := strconv.Itoa(node.Line) == line && node.ShortTag() == tag && strings.HasPrefix(node.Value, value)
+		found := matchesMessage && keyHasType(path, goType)
+		if found && len(node.Value) < maxQuotedValue {
+			value = node.Value
+		}
+		return found
+	})
+	if goType == "config.Config" {
+		return fmt.Errorf("%s:%s: the file is not a mapping; write keys such as site and group, each on its own line",
+			name, line)
+	}
+
+	actual := map[string]string{"!!seq": "a list", "!!map": "a mapping"}[tag]
+	if actual == "" {
+		actual = strconv.Quote(value)
+	}
+
+	expected := expectedByType[goType]
+	if expected == "" && strings.HasPrefix(goType, "[]") {
+		expected = "a list; begin each of its entries with '- '"
+	} else if expected == "" {
+		expected = "a mapping; write the keys that belong under it"
+	}
+	return fmt.Errorf("%s:%s: %s: %s is not %s", name, line, path, actual, expected)
 }
 
 // findPath walks the YAML tree below n, and returns the dotted path of the first key for which match returns
@@ -115,7 +140,8 @@ func findPathBelow(prefix string, n *yaml.Node, match func(path string, key, val
 
 	if n.Kind == yaml.SequenceNode {
 		for _, value := range n.Content {
-			if path := strings.TrimSuffix(prefix, "."); match(path, &yaml.Node{}, value) {
+			path := strings.TrimSuffix(prefix, ".")
+			if match(path, &yaml.Node{}, value) {
 				return path
 			}
 			if below := findPathBelow(prefix, value, match); below != "" {
@@ -169,11 +195,18 @@ func keyHasType(path, typeName string) bool {
 	case reflect.TypeFor[Renames]():
 		t = reflect.TypeFor[[]Rename]()
 	}
-	return t.String() == typeName || t.Kind() != reflect.Struct && t.Kind() != reflect.Int64 && strings.HasSuffix(t.String(), typeName)
+	if t.String() == typeName {
+		return true
+	}
+
+	// The name of a list or map type ends with the name of its element type.
+	mayHaveElements := t.Kind() != reflect.Struct && t.Kind() != reflect.Int64
+	return mayHaveElements && strings.HasSuffix(t.String(), typeName)
 }
 
 // wrongTypeError returns the error for a value that doesn't fit the named type of this package. It imitates
 // the decoder's own message, so that translateMessage recognizes it.
 func wrongTypeError(n *yaml.Node, typeName string) error {
-	return &yaml.TypeError{Errors: []string{fmt.Sprintf("line %d: cannot unmarshal %s `%s` into config.%s", n.Line, n.ShortTag(), n.Value, typeName)}}
+	msg := fmt.Sprintf("line %d: cannot unmarshal %s `%s` into config.%s", n.Line, n.ShortTag(), n.Value, typeName)
+	return &yaml.TypeError{Errors: []string{msg}}
 }

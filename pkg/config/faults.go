@@ -72,15 +72,18 @@ func (v *validator) checkSelection(key string, include []string, exclude *[]stri
 
 	for i, p := range written {
 		if err := pattern.Repositories.Check(p); err != nil {
-			v.failItem(key+".exclude", i, "%v%s", err, excludeIntended(p))
+			remark := excludeIntended(p)
+			v.failItem(key+".exclude", i, "%v%s", err, remark)
 		}
 	}
 
 	for i, p := range include {
-		switch err := pattern.Repositories.Check(p); {
+		err := pattern.Repositories.Check(p)
+		switch {
 		case strings.HasPrefix(p, "!"):
-			v.failItem(key+".repositories", i, "%q has '!', but a pattern can't be negated; list it in %s.exclude%s", p, key,
-				excludeIntended(p))
+			remark := excludeIntended(p)
+			v.failItem(key+".repositories", i, "%q has '!', but a pattern can't be negated; list it in %s.exclude%s",
+				p, key, remark)
 		case err != nil:
 			v.failItem(key+".repositories", i, "%v", err)
 		}
@@ -90,8 +93,12 @@ func (v *validator) checkSelection(key string, include []string, exclude *[]stri
 // checkRate checks the rate at path. parsed is its decoded value. The decoder ignores the case of the unit, so
 // it has read a rate in bytes, such as 10MBps, as a rate in bits.
 func (v *validator) checkRate(path string, parsed Rate) {
-	switch n := v.valueAt(path); {
-	case n == nil:
+	n := v.valueAt(path)
+	if n == nil {
+		return
+	}
+
+	switch {
 	case isNull(n):
 		v.fail(path, "has no value, so nothing is limited; write a rate such as 200Mbps, or unlimited")
 	case hasByteUnit(n.Value):
@@ -105,8 +112,12 @@ var plainDecimal = regexp.MustCompile(`^\+?(0|[1-9][0-9]*)$`)
 // checkNumber checks the whole number at path. parsed is its decoded value, which may differ from what the
 // author meant: YAML reads 010 as 8, and the decoder cuts off fractions.
 func (v *validator) checkNumber(path string, parsed int) {
-	switch n := v.valueAt(path); {
-	case n == nil:
+	n := v.valueAt(path)
+	if n == nil {
+		return
+	}
+
+	switch {
 	case isNull(n):
 		v.fail(path, "has no value, and is read as %d; write a number", parsed)
 	case !plainDecimal.MatchString(n.Value):
@@ -131,9 +142,11 @@ func (v *validator) checkLabels(labels map[string]string) {
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
 		value := labels[key]
 		problem := ""
-		switch m := pairInKey.FindStringSubmatch(key); {
-		case m != nil && value == "":
-			problem = fmt.Sprintf("%q is read as a label without a value; write a colon and a space: {%s: %s}", key, m[1], m[2])
+		pair := pairInKey.FindStringSubmatch(key)
+		switch {
+		case pair != nil && value == "":
+			problem = fmt.Sprintf("%q is read as a label without a value; write a colon and a space: {%s: %s}",
+				key, pair[1], pair[2])
 		case isNull(written[key]):
 			problem = fmt.Sprintf(`%q has no value; write one, or "" for an empty label`, key)
 		case pairInValue.MatchString(value):

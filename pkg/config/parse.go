@@ -19,6 +19,9 @@ import (
 // MaxBytes is the maximum size of a configuration file.
 const MaxBytes = 1 << 20
 
+// maxExpandedBytes is the maximum size of a file together with the values of its environment variables.
+const maxExpandedBytes = 2 * MaxBytes
+
 // variableReference matches a reference to an environment variable, such as ${NAME}.
 var variableReference = regexp.MustCompile(`\$\{([A-Za-z_][A-Za-z0-9_]*)\}`)
 
@@ -34,13 +37,16 @@ func Parse(name string, data []byte, lookup func(string) (string, bool)) (*Confi
 
 // Check is like Parse, but it also returns an error for faults. In addition, it calls read for the files that
 // the configuration refers to, and reports the files that can't be read.
-func Check(name string, data []byte, lookup func(string) (string, bool), read func(file string) error) (*Config, error) {
+func Check(
+	name string, data []byte, lookup func(string) (string, bool), read func(file string) error,
+) (*Config, error) {
 	c, v, err := parse(name, data, lookup)
 	if err != nil {
 		return nil, err
 	}
-	type named struct{ key, file string }
-	files := []named{
+
+	type keyedFile struct{ key, file string }
+	files := []keyedFile{
 		{"registry.passwordFile", c.Registry.PasswordFile},
 		{"registry.caFile", c.Registry.CAFile},
 		{"registry.tls.cert", c.Registry.TLS.Cert},
@@ -55,11 +61,11 @@ func Check(name string, data []byte, lookup func(string) (string, bool), read fu
 		{"reporter.tokenFile", c.Reporter.TokenFile},
 	}
 	for _, n := range c.Notify {
-		files = append(files, named{"notify", n.URLFile}, named{"notify", n.SecretFile})
+		files = append(files, keyedFile{"notify", n.URLFile}, keyedFile{"notify", n.SecretFile})
 	}
 	for _, l := range c.Rollouts.Logins {
 		for _, file := range []string{l.TokenFile, l.PasswordFile, l.CAFile} {
-			files = append(files, named{"rollouts.logins", file})
+			files = append(files, keyedFile{"rollouts.logins", file})
 		}
 	}
 
@@ -184,12 +190,12 @@ func respell(data []byte, doc *yaml.Node) []byte {
 			spellings[v] = spelling
 			values = append(values, v)
 		}
-		return false
+		return false // Visit all values.
 	})
 
 	// An edit shifts the rest of its line, so the values are edited from last to first.
 	lines := strings.Split(string(data), "\n")
-	for _, v := range slices.Backward(values) { // an edit moves what follows it in its line
+	for _, v := range slices.Backward(values) {
 		i := min(v.Line, len(lines)) - 1
 		line := []rune(lines[i])
 		at := min(v.Column-1, len(line))
@@ -208,27 +214,33 @@ func expandVariables(name string, data []byte, lookup func(string) (string, bool
 		if strings.HasPrefix(strings.TrimSpace(line), "#") {
 			continue
 		}
-		lines[i] = variableReference.ReplaceAllStringFunc(line, func(m string) string {
-			key := m[2 : len(m)-1]
+
+		lines[i] = variableReference.ReplaceAllStringFunc(line, func(reference string) string {
+			key := reference[len("${") : len(reference)-len("}")]
 			value, ok := lookup(key)
 			if !ok {
-				errs = append(errs, fmt.Errorf("%s:%d: the environment variable ${%s} is not set; set it, or write the value here", name, i+1, key))
+				errs = append(errs, fmt.Errorf("%s:%d: the environment variable ${%s} is not set; set it, or write the value here",
+					name, i+1, key))
 			}
+
 			size += len(value)
-			if size > 2*MaxBytes {
+			if size > maxExpandedBytes {
 				return ""
 			}
 			if strings.ContainsAny(value, "\n\r") {
-				errs = append(errs, fmt.Errorf("%s:%d: the environment variable ${%s} contains a line break; use a single-line value", name, i+1, key))
+				errs = append(errs, fmt.Errorf("%s:%d: the environment variable ${%s} contains a line break; use a single-line value",
+					name, i+1, key))
 			}
 			return value
 		})
-		if size > 2*MaxBytes {
+		if size > maxExpandedBytes {
 			return nil, fmt.Errorf("%s:%d: environment variables make the file larger than %d bytes; use shorter values",
-				name, i+1, 2*MaxBytes)
+				name, i+1, maxExpandedBytes)
 		}
 	}
-	return []byte(strings.Join(lines, "\n")), errors.Join(errs[:min(len(errs), textfile.MaxErrors)]...)
+
+	errs = errs[:min(len(errs), textfile.MaxErrors)]
+	return []byte(strings.Join(lines, "\n")), errors.Join(errs...)
 }
 
 // fillDefaults sets the defaults that depend on other keys.

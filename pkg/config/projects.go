@@ -4,8 +4,10 @@ package config
 const (
 	// Same copies a setting from the project at headquarters.
 	Same = "same"
-	// Public and Private are who may pull without a login.
-	Public, Private = "public", "private"
+	// Public is the visibility of a project from which everybody may pull without a login.
+	Public = "public"
+	// Private is the visibility of a project from which a pull needs a login.
+	Private = "private"
 	// Unlimited is the quota of a project without a storage limit.
 	Unlimited = "unlimited"
 	// None is the value of Projects.Metadata that copies no settings.

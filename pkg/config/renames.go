@@ -23,7 +23,7 @@ type Rename struct {
 // Renames is an ordered list of rules. It is stored as a string, so that the structs that contain it can be
 // compared with ==. The string has one rule per line, with a tab between Match and As. The zero value is an
 // empty list.
-type Renames string // one per line, with a tab between match and as
+type Renames string
 
 // List returns the rules.
 func (r Renames) List() []Rename {
@@ -46,8 +46,10 @@ func (r *Renames) UnmarshalYAML(node *yaml.Node) error {
 	// translateMessage recognizes.
 	for _, item := range node.Content {
 		for i := 0; item.Kind == yaml.MappingNode && i < len(item.Content); i += 2 {
-			if k := item.Content[i]; k.Value != "match" && k.Value != "as" { // Decode doesn't check for unknown keys here
-				return &yaml.TypeError{Errors: []string{fmt.Sprintf("line %d: field %s not found in type config.Rename", k.Line, k.Value)}}
+			key := item.Content[i]
+			if key.Value != "match" && key.Value != "as" {
+				msg := fmt.Sprintf("line %d: field %s not found in type config.Rename", key.Line, key.Value)
+				return &yaml.TypeError{Errors: []string{msg}}
 			}
 		}
 	}
@@ -85,14 +87,16 @@ func (c *Config) validateRenames(v *validator) {
 	for i, r := range list {
 		rules[i] = rename.Rule(r)
 		for _, p := range []string{r.Match, r.As} {
-			if p != "" && !repositoryName.MatchString(example.Replace(p)) {
-				why := ""
-				if err := pattern.Repositories.Check(p); err != nil {
-					why = " (" + err.Error() + ")"
-				}
-				v.failItem(key, i, "%q is not a valid repository pattern; write a lower-case name without a host or tag, with * for one part and ** for any number%s", p, why)
-				valid = false
+			if p == "" || repositoryName.MatchString(example.Replace(p)) {
+				continue
 			}
+
+			why := ""
+			if err := pattern.Repositories.Check(p); err != nil {
+				why = " (" + err.Error() + ")"
+			}
+			v.failItem(key, i, "%q is not a valid repository pattern; write a lower-case name without a host or tag, with * for one part and ** for any number%s", p, why)
+			valid = false
 		}
 	}
 	if !valid {
@@ -106,16 +110,4 @@ func (c *Config) validateRenames(v *validator) {
 	for _, p := range problems {
 		v.failItem(key, p.Rule, "%s", p.Text)
 	}
-}
-
-// failItem adds an error about an entry of the list with a dotted path.
-func (v *validator) failItem(path string, i int, format string, args ...any) {
-	if v.isFull() {
-		return
-	}
-	line := lineOf(v.doc, strings.Split(path, "."))
-	if list := v.valueAt(path); list != nil && list.Kind == yaml.SequenceNode && i < len(list.Content) {
-		line = list.Content[i].Line
-	}
-	v.failAtLine(path, line, fmt.Sprintf(format, args...))
 }

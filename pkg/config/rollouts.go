@@ -54,11 +54,26 @@ func (c *Config) validateLogins(v *validator) {
 			v.failItem(key, i, "%s is not in rollouts.checks; add it there", login.URL)
 		case origin.Allows(earlier, u):
 			v.failItem(key, i, "%s is listed twice; remove one of them", login.URL)
-		case (login.Username == "") != (login.PasswordFile == "") || login.TokenFile != "" && login.Username != "" || login.TokenFile+login.Username+login.CAFile == "":
+		case !login.hasValidCredentials():
 			v.failItem(key, i, "%s: write either tokenFile, or username and passwordFile, or only caFile", login.URL)
 		}
 		earlier = append(earlier, login.URL)
 	}
+}
+
+// hasValidCredentials reports whether the login has either a token, or a name and a password, or only a CA file.
+func (l CheckLogin) hasValidCredentials() bool {
+	hasToken := l.TokenFile != ""
+	hasUsername := l.Username != ""
+	hasPassword := l.PasswordFile != ""
+
+	if hasUsername != hasPassword {
+		return false
+	}
+	if hasToken && hasUsername {
+		return false
+	}
+	return hasToken || hasUsername || l.CAFile != ""
 }
 
 // validateChecks checks rollouts.checks.
@@ -83,11 +98,12 @@ func (c *Config) validateNotify(v *validator) {
 	seen := map[string]bool{}
 	for _, target := range c.Notify {
 		u, err := url.Parse(target.URL)
+		isValidURL := err == nil && isHTTPURL(u)
 		address := cmp.Or(target.URLFile, target.URL)
 		switch {
 		case target.URL != "" && target.URLFile != "":
 			v.fail("notify", "has both url and urlFile %s; remove one of them", target.URLFile)
-		case target.URLFile == "" && (err != nil || !isHTTPURL(u)):
+		case target.URLFile == "" && !isValidURL:
 			v.fail("notify", "%q is not a valid address; write https://HOST[:PORT]/PATH", target.URL)
 		case target.URLFile == "" && u.User != nil:
 			v.fail("notify", "the address at %s contains a user; remove it, and use secretFile to authenticate", u.Host)
@@ -97,12 +113,15 @@ func (c *Config) validateNotify(v *validator) {
 		seen[address] = true
 
 		c.validateNotifyFilter(v, target)
-		switch secret, known := notifyFormats[cmp.Or(target.Format, "cloudevents")]; {
+
+		signature, known := notifyFormats[cmp.Or(target.Format, "cloudevents")]
+		switch {
 		case !known:
-			v.fail("notify", "%q is not a format; write one of %s", target.Format, strings.Join(slices.Sorted(maps.Keys(notifyFormats)), ", "))
-		case secret == signatureRequired && target.SecretFile == "":
+			formats := slices.Sorted(maps.Keys(notifyFormats))
+			v.fail("notify", "%q is not a format; write one of %s", target.Format, strings.Join(formats, ", "))
+		case signature == signatureRequired && target.SecretFile == "":
 			v.fail("notify", "%q has no secretFile; set a file with the secret that signs the notifications, or set the format of a chat", address)
-		case secret == signatureUnsupported && target.SecretFile != "":
+		case signature == signatureUnsupported && target.SecretFile != "":
 			v.fail("notify", "%s needs no secretFile, since its secret is in the url; remove it", target.Format)
 		}
 	}
@@ -126,12 +145,10 @@ func (c *Config) validateNotifyFilter(v *validator, n Notify) {
 
 	isBelow := grouppath.Valid(n.Group) && grouppath.Within(n.Group, c.Group)
 	if n.Group != "" && !isBelow {
-		v.fail("notify", "group %q is not %s or a group below it; write its whole path, such as %s/east", n.Group, c.Group, c.Group)
+		v.fail("notify", "group %q is not %s or a group below it; write its whole path, such as %s/east",
+			n.Group, c.Group, c.Group)
 	}
 }
-
-// isHTTPURL reports whether notifications can be sent to an address.
-func isHTTPURL(u *url.URL) bool { return u.Host != "" && (u.Scheme == "http" || u.Scheme == "https") }
 
 // Address returns the URL to which the notifications are sent. If URLFile is set, each call reads that file,
 // because it may change.
@@ -146,7 +163,8 @@ func (n Notify) Address() (string, error) {
 	}
 
 	address := textfile.Value(data)
-	if u, err := url.Parse(address); err != nil || !isHTTPURL(u) { // the error would quote the secret in it
+	if u, err := url.Parse(address); err != nil || !isHTTPURL(u) {
+		// err is not included, because it would quote the address, which may contain a secret.
 		return "", fmt.Errorf("notify.urlFile: %s has no valid address; write https://HOST[:PORT]/PATH", n.URLFile)
 	}
 	return address, nil

@@ -39,7 +39,11 @@ func (t Tags) Filter() *catalogv1.TagFilter {
 
 	f := &catalogv1.TagFilter{Include: t.Include, Exclude: t.Exclude}
 	for _, r := range t.Rules {
-		f.Rules = append(f.Rules, &catalogv1.TagRule{Repositories: r.Repositories, Include: r.Include, Exclude: r.Exclude})
+		f.Rules = append(f.Rules, &catalogv1.TagRule{
+			Repositories: r.Repositories,
+			Include:      r.Include,
+			Exclude:      r.Exclude,
+		})
 	}
 	return f
 }
@@ -48,8 +52,8 @@ func (t Tags) Filter() *catalogv1.TagFilter {
 func (c *Config) validateTags(v *validator) {
 	const key = "subscribe.tags"
 	node := v.valueAt(key)
-	tags := c.Subscribe.Tags
-	switch size := proto.Size(tags.Filter()); {
+	size := proto.Size(c.Subscribe.Tags.Filter())
+	switch {
 	case node == nil:
 		return
 	case c.Headquarters():
@@ -78,10 +82,13 @@ func (c *Config) validateTags(v *validator) {
 func (v *validator) checkTagLists(path string, mapping *yaml.Node) {
 	for _, name := range []string{"include", "exclude"} {
 		list := valuesOf(mapping)[name]
-		if name == "exclude" && list != nil && list.Kind == yaml.SequenceNode && len(list.Content) == 0 {
-			continue // it says what it does
+		isEmptyList := list != nil && list.Kind == yaml.SequenceNode && len(list.Content) == 0
+		if name == "exclude" && isEmptyList {
+			continue // "exclude: []" excludes nothing, just as its author expects.
 		}
-		if err := tagfilter.CheckTogether(v.checkEntries(path+"."+name, list, tagfilter.Check)); err != nil {
+
+		entries := v.checkEntries(path+"."+name, list, tagfilter.Check)
+		if err := tagfilter.CheckTogether(entries); err != nil {
 			v.failAtLine(path+"."+name, list.Line, err.Error())
 		}
 	}

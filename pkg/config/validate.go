@@ -23,17 +23,28 @@ import (
 // siteName matches the names that a site can have.
 var siteName = regexp.MustCompile(`^[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?$`)
 
-// maxPatterns is the largest number of patterns in a list. The catalog has the same limit.
-const maxPatterns = 4096
+const (
+	// maxPatterns is the maximum number of patterns in a list. The catalog has the same limit.
+	maxPatterns = 4096
+	// maxMembers is the maximum number of members in a group.
+	maxMembers = 7
+	// maxHoldDuration is the highest value of holds.duration.
+	maxHoldDuration = 365 * 24 * time.Hour
+	// maxDeleteLimit is the highest value of publish.deleteLimit.
+	maxDeleteLimit = 1_000_000
+)
 
+// validator collects the errors in one configuration file, so that all of them can be reported at once. If the
+// file has no errors, findFaults then uses the same validator to collect the faults.
 type validator struct {
 	fileName string
-	doc      *yaml.Node
+	doc      *yaml.Node // the parsed file, in which line numbers are looked up
 	errs     []locatedError
 }
 
+// locatedError is the complete text of an error, and the line that it concerns.
 type locatedError struct {
-	line int // 0: not in the file
+	line int // 0 if the key is not in the file
 	text string
 }
 
@@ -67,6 +78,20 @@ func (v *validator) isFull() bool { return len(v.errs) == textfile.MaxErrors }
 // fail adds an error about the key at a dotted path, such as registry.gc.grace.
 func (v *validator) fail(path, format string, args ...any) {
 	v.failAtLine(path, lineOf(v.doc, strings.Split(path, ".")), fmt.Sprintf(format, args...))
+}
+
+// failItem adds an error about entry i of the list at a dotted path.
+func (v *validator) failItem(path string, i int, format string, args ...any) {
+	if v.isFull() {
+		return
+	}
+
+	line := lineOf(v.doc, strings.Split(path, "."))
+	list := v.valueAt(path)
+	if list != nil && list.Kind == yaml.SequenceNode && i < len(list.Content) {
+		line = list.Content[i].Line
+	}
+	v.failAtLine(path, line, fmt.Sprintf(format, args...))
 }
 
 // failAtLine adds an error about the key at a dotted path. line is 0 if the key is not in the file.
@@ -160,7 +185,8 @@ func (c *Config) validate(v *validator) {
 	c.validateWebhook(v)
 
 	for i, name := range c.HTTP.Hosts.List() {
-		if host := origin.Host(name); host == "" || strings.ContainsAny(host, ":/*@ ") {
+		host := origin.Host(name)
+		if host == "" || strings.ContainsAny(host, ":/*@ ") {
 			v.failItem("http.hosts", i, "%q is not a host name; write one without a port, such as fanout.example.com", name)
 		}
 	}
@@ -174,9 +200,9 @@ func (c *Config) validateWebhook(v *validator) {
 	}
 
 	u, err := url.Parse(c.Webhook.URL)
+	isPlainURL := err == nil && isHTTPURL(u) && u.User == nil && u.RawQuery == ""
 	switch {
-	case err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" || u.User != nil || u.RawQuery != "" ||
-		!strings.HasSuffix(u.Path, "/hooks/harbor"):
+	case !isPlainURL || !strings.HasSuffix(u.Path, "/hooks/harbor"):
 		v.fail(key, "%q is not an address for Harbor's webhooks; write http://HOST:PORT/hooks/harbor", c.Webhook.URL)
 	case c.Registry.Type != "harbor" || !c.Headquarters():
 		v.fail(key, "is only for sites of headquarters with a Harbor; remove it")
@@ -186,11 +212,13 @@ func (c *Config) validateWebhook(v *validator) {
 // validateTree checks the members of the group, and the place of the group in the tree.
 func (c *Config) validateTree(v *validator) {
 	if len(c.Raft.Members) > 0 {
-		switch addr, ok := c.Raft.Members[c.Site]; {
-		case !ok:
+		addr, isListed := c.Raft.Members[c.Site]
+		switch {
+		case !isListed:
 			v.fail("raft.members", "doesn't list this site, %q; list all members, including this one", c.Site)
 		case addr != c.Raft.Advertise:
-			v.fail("raft.members."+c.Site, "is %q, but raft.advertise is %q; use the same address for both", addr, c.Raft.Advertise)
+			v.fail("raft.members."+c.Site, "is %q, but raft.advertise is %q; use the same address for both",
+				addr, c.Raft.Advertise)
 		}
 	}
 
@@ -204,14 +232,16 @@ func (c *Config) validateTree(v *validator) {
 	if c.Raft.Standby && !canBeStandby {
 		v.fail("raft.standby", "is only for a site of headquarters with registry.type none, and with another member in raft.members")
 	}
-	if len(c.Raft.Members) > 7 {
+	if len(c.Raft.Members) > maxMembers {
 		v.fail("raft.members", "has %d members; a group can have at most 7", len(c.Raft.Members))
 	}
 
 	// A group has parents exactly if its path has several parts. Headquarters is the group without parents.
 	hasParentPath := strings.Contains(c.Group, "/")
 	if hasParentPath && c.Headquarters() {
-		v.fail("fabric.parents", "is missing; the group %q is below %q, so list the fabric addresses of that group's agents", c.Group, c.Group[:strings.LastIndex(c.Group, "/")])
+		parentPath := c.Group[:strings.LastIndex(c.Group, "/")]
+		v.fail("fabric.parents", "is missing; the group %q is below %q, so list the fabric addresses of that group's agents",
+			c.Group, parentPath)
 	}
 	if !hasParentPath && !c.Headquarters() {
 		v.fail("fabric.parents", "is set, but the group %q is headquarters, the top of the tree; remove it, or write the full group path, such as hq/guangdong", c.Group)
@@ -228,10 +258,11 @@ func (c *Config) validateRegistry(v *validator) {
 	case "harbor", "oci":
 		u, err := url.Parse(registry.URL)
 		switch {
-		case err != nil || u.Host == "" || (u.Scheme != "http" && u.Scheme != "https") || u.User != nil:
+		case err != nil || !isHTTPURL(u) || u.User != nil:
 			v.fail("registry.url", "%q is not a valid registry address; write https://HOST[:PORT], and set the user with registry.username", registry.URL)
-		case strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != "":
-			v.fail("registry.url", "%q has a path or query; write only the address that you use with docker login, such as %s://%s", u.Redacted(), u.Scheme, u.Host)
+		case hasPathOrQuery(u):
+			v.fail("registry.url", "%q has a path or query; write only the address that you use with docker login, such as %s://%s",
+				u.Redacted(), u.Scheme, u.Host)
 		}
 		if registry.Listen != "" {
 			v.fail("registry.listen", "is only for type embedded; remove it")
@@ -267,7 +298,9 @@ func (c *Config) validateRegistry(v *validator) {
 	if (registry.Username == "") != (registry.PasswordFile == "") {
 		v.fail("registry.username", "must be set together with registry.passwordFile; set both, or neither to use ~/.docker/config.json")
 	}
-	if registry.Repositories != "" && (!c.Headquarters() || registry.Type == "none") {
+
+	isRegistryAtHeadquarters := c.Headquarters() && registry.Type != "none"
+	if registry.Repositories != "" && !isRegistryAtHeadquarters {
 		v.fail("registry.repositories", "is only for registries at headquarters; remove it")
 	}
 	for _, repo := range registry.Repositories.List() {
@@ -275,6 +308,11 @@ func (c *Config) validateRegistry(v *validator) {
 			v.fail("registry.repositories", "%q is not a valid repository name; write names such as team/app, without a host, tag or pattern", repo)
 		}
 	}
+}
+
+// hasPathOrQuery reports whether u has a path, a query or a fragment after the server's address.
+func hasPathOrQuery(u *url.URL) bool {
+	return strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != ""
 }
 
 // validateRegistryAccess checks registry.auth and registry.tls, which apply only to an embedded registry.
@@ -310,9 +348,9 @@ func (c *Config) validateTokenService(v *validator) {
 	}
 
 	u, err := url.Parse(r.TokenService)
+	isServerAddress := err == nil && isHTTPURL(u) && u.User == nil && !hasPathOrQuery(u)
 	switch {
-	case err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" || u.User != nil ||
-		strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != "":
+	case !isServerAddress:
 		v.fail(key, "%q is not a valid server address; write https://HOST[:PORT]", r.TokenService)
 	case u.Scheme == "http" && strings.HasPrefix(r.URL, "https:"):
 		v.fail(key, "%q doesn't use TLS, but the registry does, so the agent won't send the password there; write https://HOST[:PORT]", r.TokenService)
@@ -334,7 +372,9 @@ func (c *Config) validateGC(v *validator) {
 		}
 		return
 	}
-	switch gc := r.GC; {
+
+	gc := r.GC
+	switch {
 	case gc.Interval < 0:
 		v.fail("registry.gc.interval", "is %s; write a duration such as 24h, or 0s for never", gc.Interval)
 	case gc.Grace < 0:
@@ -363,7 +403,7 @@ func (c *Config) validatePolicy(v *validator) {
 	if m := c.Limits.DeltaMemory; m != 0 && m < LeastDeltaMemory {
 		v.fail("limits.deltaMemory", "is too small; write at least 128MiB, or turn deltas off with \"delta: never\"")
 	}
-	if d := c.Holds.Duration; d < time.Minute || d > 365*24*time.Hour {
+	if d := c.Holds.Duration; d < time.Minute || d > maxHoldDuration {
 		v.fail("holds.duration", "is %s; write a duration from 1m to 8760h, such as 168h", d)
 	}
 
@@ -393,7 +433,7 @@ func (c *Config) validatePolicy(v *validator) {
 	if !c.Headquarters() && lineOf(v.doc, []string{"publish"}) > 0 {
 		v.fail("publish", "is only for headquarters; remove it")
 	}
-	if n := c.Publish.DeleteLimit; n < 0 || n > 1_000_000 {
+	if n := c.Publish.DeleteLimit; n < 0 || n > maxDeleteLimit {
 		v.fail("publish.deleteLimit", "is %d; write a number of tags up to 1000000, or 0 for the default", n)
 	}
 	if c.Publish.Copies < 1 {
@@ -423,7 +463,9 @@ func (c *Config) validateTrust(v *validator) {
 	if !slices.Contains([]string{"verify", "signed"}, t.Records) {
 		v.fail("trust.records", "%q is not one of verify, signed", t.Records)
 	}
-	if t.Root == "" && (t.Records == "signed" || t.Key != "") {
+
+	needsRootKey := t.Records == "signed" || t.Key != ""
+	if t.Root == "" && needsRootKey {
 		v.fail("trust.root", "is missing; set the file of the public root key, which fanoutctl trust init creates")
 	}
 	if t.Key != "" && !c.Headquarters() {
@@ -436,7 +478,13 @@ func (c *Config) validateTrust(v *validator) {
 func (c *Config) validateTLS(v *validator) {
 	t := c.TLS
 	if t.Enabled() {
-		for key, value := range map[string]string{"tls.cert": t.Cert, "tls.key": t.Key, "tls.ca": t.CA, "tls.trustDomain": t.TrustDomain} {
+		required := map[string]string{
+			"tls.cert":        t.Cert,
+			"tls.key":         t.Key,
+			"tls.ca":          t.CA,
+			"tls.trustDomain": t.TrustDomain,
+		}
+		for key, value := range required {
 			if value == "" {
 				v.fail(key, "is missing; tls requires cert, key, ca and trustDomain")
 			}
