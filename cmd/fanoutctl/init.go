@@ -399,7 +399,7 @@ func (a *app) adoptFiles(ctx context.Context, s *firstSite) error {
 	if s.systemd == nil {
 		return nil
 	}
-	notes, err := s.systemd.Adopt(ctx, s.Dir, service.Login(&s.Registry.PasswordFile, &s.Registry.CAFile))
+	notes, err := s.systemd.Adopt(ctx, s.Dir, service.LoginFiles(&s.Registry.PasswordFile, &s.Registry.CAFile))
 	for _, note := range notes {
 		a.addNote(s, note)
 	}

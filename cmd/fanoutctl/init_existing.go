@@ -59,7 +59,7 @@ func (a *app) resumeFirstSite(ctx context.Context, s *firstSite, site *existing.
 	doc.Harbor = setup
 	doc.Changed = setup != nil
 
-	if s.systemd != nil && s.systemd.Started(ctx) {
+	if s.systemd != nil && s.systemd.IsStarted(ctx) {
 		doc.Service = s.systemd.State(ctx)
 		return a.print(doc)
 	}

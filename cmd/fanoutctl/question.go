@@ -73,5 +73,5 @@ func (a *app) askSecret(ctx context.Context, text string) (string, error) {
 	if !ok {
 		return a.readLine(ctx)
 	}
-	return terminal.Secret(ctx, f, a.stderr)
+	return terminal.ReadSecret(ctx, f, a.stderr)
 }

@@ -245,7 +245,7 @@ func (n *newcomer) setUpService(ctx context.Context, systemd *service.Systemd, d
 	if err := systemd.Install(ctx, n.Site.Dir, n.Site.DataDir, n.Site.Registry.Data); err != nil {
 		return err
 	}
-	complete := doc.Existed && systemd.Started(ctx)
+	complete := doc.Existed && systemd.IsStarted(ctx)
 	if !complete && grouppath.Parent(n.Site.Group) == "" && !isStandby(doc.Config) {
 		if err := systemd.EnableBackups(ctx); err != nil {
 			fmt.Fprintf(n.stderr, "Warning: %v\n", err)
@@ -323,7 +323,7 @@ func (n *newcomer) prepareNewSite(ctx context.Context, systemd *service.Systemd)
 	if !n.service {
 		return nil
 	}
-	notes, err := systemd.Adopt(ctx, n.Site.Dir, service.Login(&n.Site.Registry.PasswordFile, &n.Site.Registry.CAFile))
+	notes, err := systemd.Adopt(ctx, n.Site.Dir, service.LoginFiles(&n.Site.Registry.PasswordFile, &n.Site.Registry.CAFile))
 	for _, note := range notes {
 		n.Found(note)
 	}

@@ -24,7 +24,7 @@ func askSecret(stdin io.Reader) func(context.Context, string) (string, error) {
 
 	return func(ctx context.Context, question string) (string, error) {
 		fmt.Fprint(os.Stderr, view.Clean(question)+": ")
-		return terminal.Secret(ctx, in, os.Stderr)
+		return terminal.ReadSecret(ctx, in, os.Stderr)
 	}
 }
 

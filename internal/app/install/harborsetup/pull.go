@@ -157,7 +157,7 @@ func (s *Setup) fetchPullAccounts(ctx context.Context, fabric Fabric) (*pullrobo
 
 // hasProjectRobots reports whether any pull account has the name of a robot that belongs to a single project.
 func (p pullState) hasProjectRobots() bool {
-	return p.site != nil && slices.ContainsFunc(p.site.Names(), pullrobot.OfProject)
+	return p.site != nil && slices.ContainsFunc(p.site.Names(), pullrobot.IsProjectRobot)
 }
 
 // setUpPullRobots deletes, disables or restricts the robots that may pull more than their accounts allow. It
@@ -213,7 +213,7 @@ func (s *Setup) restrictRobot(ctx context.Context, robot *harbor.Robot) error {
 	site := s.pulls.site
 	mark, marked := pullrobot.MarkOf(robot)
 	account := site.Account(robot.Name)
-	endReason := site.Ended(robot)
+	endReason := site.EndReason(robot)
 
 	switch {
 	case !marked:
@@ -236,7 +236,7 @@ func (s *Setup) restrictRobot(ctx context.Context, robot *harbor.Robot) error {
 	}
 
 	projects, _ := robot.Pulls()
-	if !site.TooWide(robot) {
+	if !site.IsTooWide(robot) {
 		s.reportRobot(robot.Name, harbor.Unchanged, projects, "")
 		return nil
 	}

@@ -373,7 +373,7 @@ func (s *Setup) adoptFiles(ctx context.Context) error {
 		return nil
 	}
 
-	files := service.Login(&s.want.passwordFile, &s.want.caFile)
+	files := service.LoginFiles(&s.want.passwordFile, &s.want.caFile)
 	if s.want.hookURL != "" {
 		files = append(files, service.File{Path: &s.want.hookSecretFile, Name: "webhook-secret"})
 	}

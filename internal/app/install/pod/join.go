@@ -19,10 +19,10 @@ import (
 const (
 	// usedTokenFile in Dir has the ID of the token with which the site has joined, or which was refused afterwards.
 	usedTokenFile = "used-token"
-	// lookEvery is the time between two looks at the volume and at the chart's files.
-	lookEvery = 2 * time.Second
-	// attemptTime bounds one attempt to join. The next one uses the values that the chart has by then.
-	attemptTime = 30 * time.Second
+	// pollInterval is the time between two looks at the volume and at the chart's files.
+	pollInterval = 2 * time.Second
+	// attemptTimeout bounds one attempt to join. The next one uses the values that the chart has by then.
+	attemptTimeout = 30 * time.Second
 	// refusedPause is the wait before headquarters is asked again with a token that it has refused.
 	refusedPause = time.Minute
 )
@@ -41,21 +41,21 @@ func (j *Joiner) Run(ctx context.Context) error {
 		return err
 	}
 	if j.IsSite() {
-		j.joinAgain(ctx, release)
+		j.rejoin(ctx, release)
 		return ctx.Err()
 	}
 	var (
-		tried      *Release
-		retryAt    time.Time
-		lastLogged string
+		triedRelease *Release
+		retryAt      time.Time
+		lastLogged   string
 	)
 	for !j.IsSite() {
-		if !reflect.DeepEqual(release, tried) || time.Now().After(retryAt) {
+		if !reflect.DeepEqual(release, triedRelease) || time.Now().After(retryAt) {
 			err := j.join(ctx, release)
 			if err == nil {
 				return nil
 			}
-			tried = release
+			triedRelease = release
 			retryAt = time.Now()
 			if !errors.Is(err, join.ErrNoAnswer) {
 				retryAt = retryAt.Add(refusedPause)
@@ -65,7 +65,7 @@ func (j *Joiner) Run(ctx context.Context) error {
 				j.Logger.Warn("this pod is not a site yet, and waits", "reason", lastLogged, "to_do", j.advice(release, err))
 			}
 		}
-		if err := wait.For(ctx, lookEvery); err != nil {
+		if err := wait.For(ctx, pollInterval); err != nil {
 			return err
 		}
 		if release, err = j.Release(); err != nil {
@@ -78,31 +78,31 @@ func (j *Joiner) Run(ctx context.Context) error {
 var errNoToken = errors.New("it has no certificate, and the release has no token for it")
 
 // join makes one attempt to join with the pod's token.
-func (j *Joiner) join(ctx context.Context, r *Release) error {
-	if r.Tokens[j.Name] == "" {
+func (j *Joiner) join(ctx context.Context, release *Release) error {
+	if release.Tokens[j.Name] == "" {
 		return errNoToken
 	}
-	e := &join.Enrollment{
-		Site:      join.Site{Dir: j.Dir, Group: r.Group, Name: j.Name, Host: j.Host(r), RegistryHosts: r.RegistryHosts},
-		Addresses: r.Addresses,
+	enrollment := &join.Enrollment{
+		Site:      join.Site{Dir: j.Dir, Group: release.Group, Name: j.Name, Host: j.Host(release), RegistryHosts: release.RegistryHosts},
+		Addresses: release.Addresses,
 		Dial:      j.Dial,
 		Again:     true,
 	}
-	if err := e.ParseFlags(r.Tokens[j.Name], r.Authorities); err != nil {
+	if err := enrollment.ParseFlags(release.Tokens[j.Name], release.Authorities); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, attemptTime)
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	if _, err := e.Enroll(ctx); err != nil {
+	if _, err := enrollment.Enroll(ctx); err != nil {
 		return err
 	}
-	j.Logger.Info("this pod has joined", "site", j.Name, "group", r.Group)
-	if e.NewMember {
+	j.Logger.Info("this pod has joined", "site", j.Name, "group", release.Group)
+	if enrollment.NewMember {
 		if err := j.dropOldLog(); err != nil {
 			return err
 		}
 	}
-	j.markTokenUsed(r)
+	j.markTokenUsed(release)
 	return nil
 }
 
@@ -115,27 +115,27 @@ func (j *Joiner) dropOldLog() error {
 	}
 	j.Logger.Info("this pod starts with an empty raft log, and keeps its images")
 	// With this file, the agent would report its empty data directory as a loss.
-	hasRunBefore := filepath.Join(j.Dir, "started-"+j.Name)
+	startedFile := filepath.Join(j.Dir, "started-"+j.Name)
 	// The log goes last, so that a start after a crash gets here again.
-	return errors.Join(os.RemoveAll(hasRunBefore), os.RemoveAll(filepath.Join(j.Dir, "peers-"+j.Name+".json")),
+	return errors.Join(os.RemoveAll(startedFile), os.RemoveAll(filepath.Join(j.Dir, "peers-"+j.Name+".json")),
 		os.RemoveAll(filepath.Join(j.DataDir, "store")), os.RemoveAll(filepath.Join(j.DataDir, "raft")))
 }
 
-// joinAgain gives a site a new certificate if the release has a new token for it. That is how a site returns after a
+// rejoin gives a site a new certificate if the release has a new token for it. That is how a site returns after a
 // revocation, or gets other hosts. It makes only one attempt, since the site's registry must serve in any case.
-func (j *Joiner) joinAgain(ctx context.Context, r *Release) {
-	used, _ := os.ReadFile(filepath.Join(j.Dir, usedTokenFile))
-	if r.Tokens[j.Name] == "" || string(used) == j.tokenID(r) {
+func (j *Joiner) rejoin(ctx context.Context, release *Release) {
+	usedTokenID, _ := os.ReadFile(filepath.Join(j.Dir, usedTokenFile))
+	if release.Tokens[j.Name] == "" || string(usedTokenID) == j.tokenID(release) {
 		return
 	}
-	err := j.join(ctx, r)
+	err := j.join(ctx, release)
 	if err == nil {
 		return
 	}
 	j.Logger.Warn("the pod's new token was not used, so the site keeps its certificate", "reason", err,
-		"to_do", j.advice(r, err)+"; then delete this pod")
+		"to_do", j.advice(release, err)+"; then delete this pod")
 	if !errors.Is(err, join.ErrNoAnswer) {
-		j.markTokenUsed(r)
+		j.markTokenUsed(release)
 	}
 }
 

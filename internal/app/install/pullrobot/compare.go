@@ -46,13 +46,13 @@ func (h Harbor) ProjectNames() (names []string) {
 	return names
 }
 
-// robotName matches what follows Harbor's prefix. It captures the project, if there is one, and the name.
-var robotName = regexp.MustCompile(`^(?:([a-z0-9]+(?:[._-][a-z0-9]+)*)\+)?([a-z0-9]+(?:[._-][a-z0-9]+)*)$`)
+// robotNamePattern matches what follows Harbor's prefix. It captures the project, if there is one, and the name.
+var robotNamePattern = regexp.MustCompile(`^(?:([a-z0-9]+(?:[._-][a-z0-9]+)*)\+)?([a-z0-9]+(?:[._-][a-z0-9]+)*)$`)
 
 // SplitName returns the project to which a robot belongs, if any, and its short name. ok is false if no robot can have the login.
 func (h Harbor) SplitName(login string) (owner, short string, ok bool) {
 	rest, hasPrefix := strings.CutPrefix(login, h.Prefix)
-	parts := robotName.FindStringSubmatch(rest)
+	parts := robotNamePattern.FindStringSubmatch(rest)
 	if !hasPrefix || parts == nil {
 		return "", "", false
 	}
@@ -72,7 +72,7 @@ func (s Site) IsOriginal(r *harbor.Robot) bool {
 // Wanted returns the names of the accounts that should and can have a robot in a Harbor.
 func (s Site) Wanted(h Harbor) (names []string) {
 	for _, a := range s.Accounts {
-		projects, _ := s.expected(a, h)
+		projects, _ := s.expectedProjects(a, h)
 		if len(projects) > 0 || s.IsOriginal(h.Robot(a.GetName())) {
 			names = append(names, a.GetName())
 		}
@@ -80,21 +80,21 @@ func (s Site) Wanted(h Harbor) (names []string) {
 	return names
 }
 
-// expected returns the projects that "harbor setup" gives to the robot of an account. There are none if the Harbor needs no
+// expectedProjects returns the projects that "harbor setup" gives to the robot of an account. There are none if the Harbor needs no
 // such robot yet, or can't have one. exact is false if they fall short of what the account may pull there.
-func (s Site) expected(a *catalogv1.PullAccount, h Harbor) (projects []string, exact bool) {
-	if !pull.ValidAt(a, s.Group) {
+func (s Site) expectedProjects(account *catalogv1.PullAccount, h Harbor) (projects []string, exact bool) {
+	if !pull.ValidAt(account, s.Group) {
 		return nil, true
 	}
 	existing := h.ProjectNames()
-	owner, _, validName := h.SplitName(a.GetName())
-	projects, _, err := s.Layout.Projects(a, existing)
+	owner, _, validName := h.SplitName(account.GetName())
+	projects, _, err := s.Layout.Projects(account, existing)
 	switch {
 	case !validName || err != nil:
 		return nil, false
 	case owner == "":
 		return projects, true
-	case slices.Contains(existing, owner) && s.Layout.Allows(a, owner):
+	case slices.Contains(existing, owner) && s.Layout.Allows(account, owner):
 		return []string{owner}, slices.Equal(projects, []string{owner})
 	}
 	return nil, len(projects) == 0
@@ -105,7 +105,7 @@ func (s Site) Compare(h Harbor) (found []problem.Robot) {
 	for _, name := range s.Names() {
 		difference := problem.Robot{Account: name}
 		if r := h.Robot(name); r == nil {
-			difference.State = s.withoutRobot(name, h)
+			difference.State = s.stateWithoutRobot(name, h)
 		} else {
 			_, marked := MarkOf(r)
 			difference.State, difference.Project = s.compareRobot(r, h)
@@ -119,15 +119,15 @@ func (s Site) Compare(h Harbor) (found []problem.Robot) {
 	return found
 }
 
-// withoutRobot returns the state of an account for which Harbor shows no robot, or "" if that is right.
-func (s Site) withoutRobot(name string, h Harbor) problem.RobotState {
+// stateWithoutRobot returns the state of an account for which Harbor shows no robot, or "" if that is right.
+func (s Site) stateWithoutRobot(name string, h Harbor) problem.RobotState {
 	account := s.Account(name)
-	projects, exact := s.expected(account, h)
+	projects, exact := s.expectedProjects(account, h)
 	_, _, validName := h.SplitName(name)
 	mayHaveOriginal := grouppath.Parent(s.Group) == ""
-	matters := account == nil || len(projects) > 0 || mayHaveOriginal
+	robotMatters := account == nil || len(projects) > 0 || mayHaveOriginal
 	switch {
-	case validName && matters && slices.Contains(h.Hidden, name):
+	case validName && robotMatters && slices.Contains(h.Hidden, name):
 		return problem.RobotNotVisible
 	case len(projects) > 0:
 		return problem.RobotMissing
@@ -138,39 +138,39 @@ func (s Site) withoutRobot(name string, h Harbor) problem.RobotState {
 }
 
 // compareRobot returns the state of a robot that has the name of an account, or "" if they agree.
-func (s Site) compareRobot(r *harbor.Robot, h Harbor) (_ problem.RobotState, lackedProject string) {
-	account := s.Account(r.Name)
-	_, marked := MarkOf(r)
+func (s Site) compareRobot(robot *harbor.Robot, h Harbor) (_ problem.RobotState, missingProject string) {
+	account := s.Account(robot.Name)
+	_, marked := MarkOf(robot)
 	validHere := pull.ValidAt(account, s.Group)
-	standsForAccount := validHere || account != nil && s.IsOriginal(r)
+	standsForAccount := validHere || account != nil && s.IsOriginal(robot)
 	if !standsForAccount {
-		if r.Usable() && s.Ended(r) != "" {
+		if robot.Usable() && s.EndReason(robot) != "" {
 			return problem.RobotRevoked, ""
 		}
 		return "", ""
 	}
 
-	secret := s.secretState(r, account)
-	lacked := s.lackedProject(r, account, h)
-	expected, exact := s.expected(account, h)
-	setupCanAdd := exact || slices.Contains(expected, lacked)
+	secretState := s.secretState(robot, account)
+	missing := s.missingProject(robot, account, h)
+	expected, exact := s.expectedProjects(account, h)
+	setupCanAdd := exact || slices.Contains(expected, missing)
 	switch {
-	case marked && RecordedSecret(r).IsZero(): // its setup was interrupted
+	case marked && RecordedSecret(robot).IsZero(): // its setup was interrupted
 		return problem.RobotMissing, ""
-	case !r.Usable() && secret == problem.RobotSecretRevoked: // nobody must enable it before it has a new secret
+	case !robot.Usable() && secretState == problem.RobotSecretRevoked: // nobody must enable it before it has a new secret
 		return problem.RobotMissing, ""
-	case !r.Usable():
+	case !robot.Usable():
 		return problem.RobotDisabled, ""
-	case secret == problem.RobotSecretRevoked:
-		return secret, ""
-	case validHere && s.TooWide(r):
+	case secretState == problem.RobotSecretRevoked:
+		return secretState, ""
+	case validHere && s.IsTooWide(robot):
 		return problem.RobotTooWide, ""
-	case lacked != "" && (setupCanAdd || s.IsOriginal(r)):
-		return problem.RobotTooNarrow, lacked
+	case missing != "" && (setupCanAdd || s.IsOriginal(robot)):
+		return problem.RobotTooNarrow, missing
 	case marked && !exact:
 		return problem.RobotImpossible, ""
 	}
-	return secret, ""
+	return secretState, ""
 }
 
 // secretState returns "" if a robot is known to have a valid secret of its account.
@@ -188,15 +188,15 @@ func (s Site) secretState(r *harbor.Robot, a *catalogv1.PullAccount) problem.Rob
 	return problem.RobotSecretNotVerified
 }
 
-// lackedProject returns a private project that an account may pull and its robot may not, or "".
-func (s Site) lackedProject(r *harbor.Robot, a *catalogv1.PullAccount, h Harbor) string {
-	has, _ := r.Pulls()
-	if slices.Contains(has, harbor.AllProjects) {
+// missingProject returns a private project that an account may pull and its robot may not, or "".
+func (s Site) missingProject(r *harbor.Robot, a *catalogv1.PullAccount, h Harbor) string {
+	pullable, _ := r.Pulls()
+	if slices.Contains(pullable, harbor.AllProjects) {
 		return ""
 	}
 	for _, p := range h.Projects {
-		needsRight := p.Metadata.Public != "true" && p.Upstream == 0 && p.Name != s.Layout.here(ownProject)
-		if needsRight && !slices.Contains(has, p.Name) && s.Layout.Allows(a, p.Name) {
+		needsRight := p.Metadata.Public != "true" && p.Upstream == 0 && p.Name != s.Layout.localProject(ownProject)
+		if needsRight && !slices.Contains(pullable, p.Name) && s.Layout.Allows(a, p.Name) {
 			return p.Name
 		}
 	}

@@ -24,8 +24,8 @@ type Layout struct {
 func LayoutOf(names *rename.Map, repositories iter.Seq[string]) Layout {
 	l := Layout{names: names, sources: map[string][]string{}}
 	for repo := range repositories {
-		if here := projectOf(names.Name(repo)); !slices.Contains(l.sources[here], projectOf(repo)) {
-			l.sources[here] = append(l.sources[here], projectOf(repo))
+		if local := projectOf(names.Name(repo)); !slices.Contains(l.sources[local], projectOf(repo)) {
+			l.sources[local] = append(l.sources[local], projectOf(repo))
 		}
 	}
 	return l
@@ -36,15 +36,17 @@ func projectOf(repo string) string {
 	return project
 }
 
-// here returns the project that gets the images of a project of headquarters, unless a rule names single repositories.
-func (l Layout) here(project string) string { return projectOf(l.names.Name(project + "/image")) }
+// localProject returns the project that gets the images of a project of headquarters, unless a rule names single repositories.
+func (l Layout) localProject(project string) string {
+	return projectOf(l.names.Name(project + "/image"))
+}
 
 // sourcesOf returns the projects of headquarters whose images are in a project here, or will be for an account.
 func (l Layout) sourcesOf(a *catalogv1.PullAccount, project string) []string {
 	if sources := l.sources[project]; len(sources) > 0 {
 		return sources
 	}
-	return slices.DeleteFunc(append(namedProjects(a), project), func(p string) bool { return l.here(p) != project })
+	return slices.DeleteFunc(append(namedProjects(a), project), func(p string) bool { return l.localProject(p) != project })
 }
 
 // Allows reports whether an account may pull all of a project, which may be harbor.AllProjects.
@@ -57,33 +59,33 @@ func (l Layout) Allows(a *catalogv1.PullAccount, project string) bool {
 		return false
 	}
 	sources := l.sourcesOf(a, project)
-	isForeign := func(p string) bool { return !catalog.MatchPatterns(whole, nil, p) }
-	return len(sources) > 0 && !slices.ContainsFunc(sources, isForeign)
+	isForbidden := func(p string) bool { return !catalog.MatchPatterns(whole, nil, p) }
+	return len(sources) > 0 && !slices.ContainsFunc(sources, isForbidden)
 }
 
 // Projects returns the sorted projects from which the robot of an account may pull, and those that the account names but
 // Harbor lacks. It returns an error if the robot could not pull exactly what the account may.
-func (l Layout) Projects(a *catalogv1.PullAccount, existing []string) (projects, missing []string, _ error) {
-	if l.Allows(a, harbor.AllProjects) {
+func (l Layout) Projects(account *catalogv1.PullAccount, existing []string) (projects, missing []string, _ error) {
+	if l.Allows(account, harbor.AllProjects) {
 		return []string{harbor.AllProjects}, nil, nil
 	}
-	whole, narrower := wholeProjects(a)
+	whole, narrower := wholeProjects(account)
 	if len(narrower) > 0 {
-		return nil, nil, fmt.Errorf("%s may pull %s, and Harbor can allow only whole projects", a.GetName(), narrower[0])
+		return nil, nil, fmt.Errorf("%s may pull %s, and Harbor can allow only whole projects", account.GetName(), narrower[0])
 	}
-	isOwn := func(p string) bool { return catalog.MatchPatterns(whole, nil, p) }
+	isAllowed := func(p string) bool { return catalog.MatchPatterns(whole, nil, p) }
 	for _, p := range slices.Sorted(slices.Values(existing)) {
-		switch sources := l.sourcesOf(a, p); {
-		case l.Allows(a, p):
+		switch sources := l.sourcesOf(account, p); {
+		case l.Allows(account, p):
 			projects = append(projects, p)
-		case slices.ContainsFunc(sources, isOwn):
+		case slices.ContainsFunc(sources, isAllowed):
 			return nil, nil, fmt.Errorf("registry.names puts %s into the project %s, and %s may pull only some of them",
-				strings.Join(sources, ", "), p, a.GetName())
+				strings.Join(sources, ", "), p, account.GetName())
 		}
 	}
-	for _, p := range namedProjects(a) {
-		if here := l.here(p); !slices.Contains(existing, here) && !slices.Contains(missing, here) {
-			missing = append(missing, here)
+	for _, p := range namedProjects(account) {
+		if local := l.localProject(p); !slices.Contains(existing, local) && !slices.Contains(missing, local) {
+			missing = append(missing, local)
 		}
 	}
 	return projects, missing, nil
@@ -92,14 +94,14 @@ func (l Layout) Projects(a *catalogv1.PullAccount, existing []string) (projects,
 // wholeProjects returns patterns for the projects that an account may pull completely, and its patterns that select less.
 func wholeProjects(a *catalogv1.PullAccount) (whole, narrower []string) {
 	for _, p := range a.GetRepositories() {
-		for _, one := range pattern.Alternatives(p) {
-			switch project, rest, _ := strings.Cut(one, "/"); {
-			case one == pattern.Everything:
+		for _, alternative := range pattern.Alternatives(p) {
+			switch project, rest, _ := strings.Cut(alternative, "/"); {
+			case alternative == pattern.Everything:
 				whole = append(whole, "*")
 			case rest == pattern.Everything:
 				whole = append(whole, project)
 			default:
-				narrower = append(narrower, one)
+				narrower = append(narrower, alternative)
 			}
 		}
 	}

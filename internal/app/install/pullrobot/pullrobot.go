@@ -74,7 +74,7 @@ func WithRecord(description string, secret time.Time) string {
 	return strings.TrimSpace(own + " " + recordStart + secret.UTC().Format(time.RFC3339Nano) + "]")
 }
 
-func cutRecord(description string) (own string, secret time.Time) {
+func cutRecord(description string) (remainder string, secret time.Time) {
 	before, rest, _ := strings.Cut(description, recordStart)
 	stamp, after, _ := strings.Cut(rest, "]")
 	secret, _ = time.Parse(time.RFC3339Nano, stamp) // zero if there is none
@@ -128,9 +128,9 @@ func (s Site) Names() []string {
 	return names
 }
 
-// Ended returns why a robot must not work any more, or "". An account that the site does not know has not ended: its group
+// EndReason returns why a robot must not work any more, or "". An account that the site does not know has not ended: its group
 // may have no data yet.
-func (s Site) Ended(r *harbor.Robot) string {
+func (s Site) EndReason(r *harbor.Robot) string {
 	mark, marked := MarkOf(r)
 	switch account := s.Account(r.Name); {
 	case slices.Contains(s.Revoked, r.Name):
@@ -147,8 +147,8 @@ func (s Site) Ended(r *harbor.Robot) string {
 	return ""
 }
 
-// TooWide reports whether a robot may do more than its account. One that was made by hand may also list and read.
-func (s Site) TooWide(r *harbor.Robot) bool {
+// IsTooWide reports whether a robot may do more than its account. One that was made by hand may also list and read.
+func (s Site) IsTooWide(r *harbor.Robot) bool {
 	account := s.Account(r.Name)
 	projects, onlyPulls := r.Pulls()
 	if slices.ContainsFunc(projects, func(p string) bool { return !s.Layout.Allows(account, p) }) {
@@ -187,8 +187,8 @@ func (s Site) FullChecksum() uint32 {
 	return sum
 }
 
-// OfProject reports whether a login is that of a project's robot, and not of one for the whole Harbor.
-func OfProject(login string) bool { return strings.Contains(login, "+") }
+// IsProjectRobot reports whether a login is that of a project's robot, and not of one for the whole Harbor.
+func IsProjectRobot(login string) bool { return strings.Contains(login, "+") }
 
 // MayBelongTo reports whether a login can be that of a project's robot, whatever Harbor's prefix is.
 func MayBelongTo(login, project string) bool { return strings.Contains(login, project+"+") }

@@ -64,7 +64,7 @@ func TestEnded(t *testing.T) {
 		{"revoked", "by hand", "its pull account is revoked"},
 		{"unknown", mark(created), ""},
 	} {
-		if got := site.Ended(&harbor.Robot{Name: c.name, Description: c.description}); got != c.want {
+		if got := site.EndReason(&harbor.Robot{Name: c.name, Description: c.description}); got != c.want {
 			t.Errorf("%+v: %q", c, got)
 		}
 	}

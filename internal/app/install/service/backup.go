@@ -17,7 +17,7 @@ const backupService, backupTimer = "fanout-backup.service", "fanout-backup.timer
 func (s *Systemd) EnableBackups(ctx context.Context) error {
 	err := errors.Join(s.addUnit(ctx, backupService, deploy.BackupService), s.addUnit(ctx, backupTimer, deploy.BackupTimer))
 	if err == nil {
-		err = call(ctx, "systemctl", "enable", "--now", backupTimer) // this also reloads the units
+		err = runCommand(ctx, "systemctl", "enable", "--now", backupTimer) // this also reloads the units
 	}
 	if err != nil {
 		return fmt.Errorf("the daily backup is off (see docs/backup.md): %w", err)
@@ -27,7 +27,7 @@ func (s *Systemd) EnableBackups(ctx context.Context) error {
 
 // addUnit writes a unit, unless a package or the administrator has installed it.
 func (s *Systemd) addUnit(ctx context.Context, name string, text []byte) error {
-	if call(ctx, "systemctl", "cat", name) == nil {
+	if runCommand(ctx, "systemctl", "cat", name) == nil {
 		return nil
 	}
 	err := atomicfile.Create(filepath.Join(s.Units, name), text, 0o644)

@@ -13,15 +13,15 @@ import (
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
 )
 
-// hidden are the directories that the unit hides from the agent, with the setting that shows them.
-var hidden = []struct{ dir, show string }{
+// hiddenDirs are the directories that the unit hides from the agent, with the setting that shows them.
+var hiddenDirs = []struct{ dir, show string }{
 	{"/home", "ProtectHome=read-only"}, {"/root", "ProtectHome=read-only"}, {"/run/user", "ProtectHome=read-only"},
 	{"/tmp", "PrivateTmp=false"}, {"/var/tmp", "PrivateTmp=false"},
 }
 
-// showing returns the setting with which the agent sees a path, or "" if the unit does not hide it.
-func showing(path string) string {
-	for _, h := range hidden {
+// unhideSetting returns the setting with which the agent sees a path, or "" if the unit does not hide it.
+func unhideSetting(path string) string {
+	for _, h := range hiddenDirs {
 		if path == h.dir || strings.HasPrefix(path, h.dir+"/") {
 			return h.show
 		}
@@ -35,16 +35,16 @@ type File struct {
 	Name string
 }
 
-// Login returns the files of the registry's login.
-func Login(password, authority *string) []File {
-	return []File{{password, "registry-password"}, {authority, "registry-ca.crt"}}
+// LoginFiles returns the files of the registry's login.
+func LoginFiles(password, caFile *string) []File {
+	return []File{{password, "registry-password"}, {caFile, "registry-ca.crt"}}
 }
 
 // Adopt copies the files that the service can't read into its directory, and changes their paths. It never replaces a file
 // there, since the agent may use it. It returns what to tell the user.
 func (s *Systemd) Adopt(ctx context.Context, dir string, files []File) (notes []string, err error) {
 	for _, f := range files {
-		note, err := adopt(ctx, f.Path, dir, f.Name)
+		note, err := adoptFile(ctx, f.Path, dir, f.Name)
 		if err != nil {
 			return notes, err
 		}
@@ -55,11 +55,11 @@ func (s *Systemd) Adopt(ctx context.Context, dir string, files []File) (notes []
 	return notes, nil
 }
 
-func adopt(ctx context.Context, file *string, dir, name string) (string, error) {
+func adoptFile(ctx context.Context, file *string, dir, name string) (string, error) {
 	if *file == "" || filepath.Dir(*file) == dir {
 		return "", nil
 	}
-	if showing(*file) == "" && call(ctx, "runuser", "-u", account, "--", "test", "-r", *file) == nil {
+	if unhideSetting(*file) == "" && runCommand(ctx, "runuser", "-u", serviceUser, "--", "test", "-r", *file) == nil {
 		return "", nil
 	}
 	text, err := files.ReadFileUpTo(*file, files.MaxBundle)
@@ -72,11 +72,11 @@ func adopt(ctx context.Context, file *string, dir, name string) (string, error) 
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", err
 	}
-	there, err := atomicfile.CreateBeside(filepath.Join(dir, name), text, 0o600)
+	copyPath, err := atomicfile.CreateBeside(filepath.Join(dir, name), text, 0o600)
 	if err != nil {
 		return "", err
 	}
-	note := fmt.Sprintf("The service can't read %s where it is, so it uses the copy %s.", *file, there)
-	*file = there
+	note := fmt.Sprintf("The service can't read %s where it is, so it uses the copy %s.", *file, copyPath)
+	*file = copyPath
 	return note, nil
 }

@@ -31,14 +31,14 @@ const (
 	// ConfigDir and DataDir are the directories that the unit names.
 	ConfigDir = "/etc/fanout"
 	DataDir   = "/var/lib/fanoutd"
-	// account is the user that the unit names.
-	account = "fanout"
+	// serviceUser is the user that the unit names.
+	serviceUser = "fanout"
 	// stateTries and statePause are how often State asks.
 	stateTries, statePause = 50, 100 * time.Millisecond
 )
 
-// programs are the directories in which the unit finds the agent.
-var programs = []string{"/usr/local/bin", "/usr/bin"}
+// programDirs are the directories in which the unit finds the agent.
+var programDirs = []string{"/usr/local/bin", "/usr/bin"}
 
 // Systemd is the manager of services on this machine.
 type Systemd struct {
@@ -57,7 +57,7 @@ func Find(dir string) *Systemd {
 	if fi, err := os.Lstat("/run/systemd/system"); err != nil || !fi.IsDir() || os.Geteuid() != 0 { // see sd_booted(3)
 		return nil
 	}
-	return &Systemd{Units: "/etc/systemd/system", Programs: programs}
+	return &Systemd{Units: "/etc/systemd/system", Programs: programDirs}
 }
 
 // StartCommand returns what a user types to start the service, and whether Start does the same: not while the agent's
@@ -78,10 +78,10 @@ func (s *Systemd) StartCommand() (command string, ready bool) {
 
 // Install prepares the service: there are an account for the agent, which owns dir with its configuration, and a unit. The
 // agent can write to the directories for data; "" stands for none.
-func (s *Systemd) Install(ctx context.Context, dir string, data ...string) error {
-	if _, err := user.Lookup(account); err != nil {
-		if err := call(ctx, "useradd", "--system", "--user-group", "--home-dir", DataDir, "--no-create-home", "--shell",
-			"/usr/sbin/nologin", account); err != nil {
+func (s *Systemd) Install(ctx context.Context, dir string, dataDirs ...string) error {
+	if _, err := user.Lookup(serviceUser); err != nil {
+		if err := runCommand(ctx, "useradd", "--system", "--user-group", "--home-dir", DataDir, "--no-create-home", "--shell",
+			"/usr/sbin/nologin", serviceUser); err != nil {
 			return err
 		}
 	}
@@ -89,7 +89,7 @@ func (s *Systemd) Install(ctx context.Context, dir string, data ...string) error
 		if err != nil {
 			return err
 		}
-		return give(path)
+		return chownToAgent(path)
 	}); err != nil {
 		return err
 	}
@@ -98,12 +98,12 @@ func (s *Systemd) Install(ctx context.Context, dir string, data ...string) error
 			return err
 		}
 	}
-	if err := s.allow(slices.DeleteFunc(data, func(dir string) bool {
+	if err := s.allowWrites(slices.DeleteFunc(dataDirs, func(dir string) bool {
 		return dir == "" || dir == DataDir || strings.HasPrefix(dir, DataDir+"/")
 	})); err != nil {
 		return err
 	}
-	if err := call(ctx, "systemctl", "daemon-reload"); err != nil {
+	if err := runCommand(ctx, "systemctl", "daemon-reload"); err != nil {
 		return err
 	}
 	return s.checkLoaded(ctx)
@@ -123,16 +123,16 @@ func (s *Systemd) checkLoaded(ctx context.Context) error {
 
 // HasUnit reports whether the service has a unit file.
 func (s *Systemd) HasUnit(ctx context.Context) bool {
-	return call(ctx, "systemctl", "cat", Name) == nil
+	return runCommand(ctx, "systemctl", "cat", Name) == nil
 }
 
-// Started reports whether the service runs now, and starts with the machine.
-func (s *Systemd) Started(ctx context.Context) bool {
-	return call(ctx, "systemctl", "is-enabled", Name) == nil && s.State(ctx) == "active"
+// IsStarted reports whether the service runs now, and starts with the machine.
+func (s *Systemd) IsStarted(ctx context.Context) bool {
+	return runCommand(ctx, "systemctl", "is-enabled", Name) == nil && s.State(ctx) == "active"
 }
 
-// allow lets the service write to directories other than its usual ones.
-func (s *Systemd) allow(dirs []string) error {
+// allowWrites lets the service write to directories other than its usual ones.
+func (s *Systemd) allowWrites(dirs []string) error {
 	if len(dirs) == 0 {
 		return nil
 	}
@@ -142,7 +142,7 @@ func (s *Systemd) allow(dirs []string) error {
 		if err := os.MkdirAll(dir, 0o750); err != nil {
 			return err
 		}
-		if err := give(dir); err != nil {
+		if err := chownToAgent(dir); err != nil {
 			return err
 		}
 		if i > 0 {
@@ -152,24 +152,24 @@ func (s *Systemd) allow(dirs []string) error {
 	}
 	text += "\n"
 	for _, dir := range dirs {
-		if show := showing(dir); !added[show] {
-			text = text + show + "\n"
-			added[show] = true
+		if setting := unhideSetting(dir); !added[setting] {
+			text = text + setting + "\n"
+			added[setting] = true
 		}
 	}
-	more := filepath.Join(s.Units, Name+".service.d")
-	if err := os.MkdirAll(more, 0o755); err != nil {
+	dropInDir := filepath.Join(s.Units, Name+".service.d")
+	if err := os.MkdirAll(dropInDir, 0o755); err != nil {
 		return err
 	}
-	return atomicfile.Replace(filepath.Join(more, "data-dir.conf"), []byte(text), 0o644)
+	return atomicfile.Replace(filepath.Join(dropInDir, "data-dir.conf"), []byte(text), 0o644)
 }
 
 // Start starts the service now and with the machine. It does not wait until the agent works.
 func (s *Systemd) Start(ctx context.Context) error {
-	if err := call(ctx, "systemctl", "enable", Name); err != nil {
+	if err := runCommand(ctx, "systemctl", "enable", Name); err != nil {
 		return err
 	}
-	return call(ctx, "systemctl", "start", "--no-block", Name)
+	return runCommand(ctx, "systemctl", "start", "--no-block", Name)
 }
 
 // State returns what systemd says of the service, such as "active". It gives a service that is starting some seconds.
@@ -199,9 +199,9 @@ func (s *Systemd) Failure(ctx context.Context) string {
 	return why
 }
 
-// give makes the agent the owner of a file or directory, but not of what is in it.
-func give(path string) error {
-	u, err := user.Lookup(account)
+// chownToAgent makes the agent the owner of a file or directory, but not of what is in it.
+func chownToAgent(path string) error {
+	u, err := user.Lookup(serviceUser)
 	if err != nil {
 		return err
 	}
@@ -216,8 +216,8 @@ func give(path string) error {
 	return os.Lchown(path, uid, gid)
 }
 
-// call runs a command, whose output is part of the error if it fails.
-func call(ctx context.Context, name string, args ...string) error {
+// runCommand runs a command, whose output is part of the error if it fails.
+func runCommand(ctx context.Context, name string, args ...string) error {
 	out, err := exec.CommandContext(ctx, name, args...).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%s %s: %w: %s", name, strings.Join(args, " "), err, bytes.TrimSpace(out))

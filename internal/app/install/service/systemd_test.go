@@ -10,8 +10,8 @@ import (
 
 // TestSystemd runs a service with a systemctl and a useradd that only note their calls.
 func TestSystemd(t *testing.T) { // sets PATH
-	if _, err := user.Lookup(account); err == nil {
-		t.Skipf("this machine has an account %s", account)
+	if _, err := user.Lookup(serviceUser); err == nil {
+		t.Skipf("this machine has an account %s", serviceUser)
 	}
 	dir := t.TempDir()
 	calls := filepath.Join(dir, "calls")
@@ -33,7 +33,7 @@ func TestSystemd(t *testing.T) { // sets PATH
 		t.Errorf("with the program: %v, %s", ready, got)
 	}
 	// Only the real useradd makes an account.
-	if err := s.Install(t.Context(), dir, DataDir); err == nil || !strings.Contains(err.Error(), account) {
+	if err := s.Install(t.Context(), dir, DataDir); err == nil || !strings.Contains(err.Error(), serviceUser) {
 		t.Errorf("without an account: %v", err)
 	}
 	if err := s.Start(t.Context()); err != nil {
@@ -48,7 +48,7 @@ func TestSystemd(t *testing.T) { // sets PATH
 	if err != nil || string(text) != want {
 		t.Errorf("called %s, %v; want %s", text, err, want)
 	}
-	if err := call(t.Context(), "systemctl", "broken"); err == nil || !strings.Contains(err.Error(), "systemctl broken: exit status 1") {
+	if err := runCommand(t.Context(), "systemctl", "broken"); err == nil || !strings.Contains(err.Error(), "systemctl broken: exit status 1") {
 		t.Errorf("a command that fails: %v", err)
 	}
 }

@@ -75,59 +75,59 @@ func (f Finding) Where() string {
 	return "projects " + phrase.List(f.Projects, 10)
 }
 
-// Judge returns what works against the agent with a configuration. Projects with the same problem share a finding.
-func Judge(cfg *config.Config, projects []Project) (out []Finding) {
+// Evaluate returns what works against the agent with a configuration. Projects with the same problem share a finding.
+func Evaluate(cfg *config.Config, projects []Project) (findings []Finding) {
 	type key struct {
 		problem, fix string
 		latent       bool
 	}
 	index := map[key]int{}
 	for _, p := range projects {
-		for _, f := range judgeProject(cfg, p) {
+		for _, f := range evaluateProject(cfg, p) {
 			k := key{f.Problem, f.Fix, f.Latent}
 			if _, known := index[k]; !known {
-				index[k] = len(out)
-				out = append(out, f)
+				index[k] = len(findings)
+				findings = append(findings, f)
 			}
-			same := &out[index[k]]
+			same := &findings[index[k]]
 			same.Projects = append(same.Projects, p.Name)
 		}
 	}
-	return out
+	return findings
 }
 
-// judgeProject returns one finding for each change that a project needs, however many repositories need it.
-func judgeProject(cfg *config.Config, p Project) (out []Finding) {
+// evaluateProject returns one finding for each change that a project needs, however many repositories need it.
+func evaluateProject(cfg *config.Config, p Project) (findings []Finding) {
 	repositories := p.Repositories
 	if len(repositories) == 0 {
-		repositories = examples(p)
+		repositories = exampleRepositories(p)
 	}
 	for _, repo := range repositories {
-		c := repoCase{cfg, repo, rulesFor(p.Retention, repo.Name), rulesFor(p.Immutable, repo.Name)}
-		if repo.Describe != nil && (len(c.retention)+len(c.immutable) == 0 || !repo.Describe(&c.Repository)) {
+		checker := repoChecker{cfg, repo, rulesFor(p.Retention, repo.Name), rulesFor(p.Immutable, repo.Name)}
+		if repo.Describe != nil && (len(checker.retention)+len(checker.immutable) == 0 || !repo.Describe(&checker.Repository)) {
 			continue
 		}
-		for _, f := range c.judge() {
-			switch i := slices.IndexFunc(out, func(g Finding) bool { return g.Fix == f.Fix }); {
+		for _, f := range checker.runChecks() {
+			switch i := slices.IndexFunc(findings, func(g Finding) bool { return g.Fix == f.Fix }); {
 			case f.Problem == "":
 			case i < 0:
-				out = append(out, f)
-			case out[i].Latent:
-				out[i] = f
+				findings = append(findings, f)
+			case findings[i].Latent:
+				findings[i] = f
 			}
 		}
 	}
-	return out
+	return findings
 }
 
-// examples returns a repository for each rule of a project. Its newest image has a tag for each retention rule, as
+// exampleRepositories returns a repository for each rule of a project. Its newest image has a tag for each retention rule, as
 // the authors of the rules must expect.
-func examples(p Project) (out []Repository) {
+func exampleRepositories(p Project) (out []Repository) {
 	for _, r := range slices.Concat(p.Retention, p.Immutable) {
 		name := selectorOf(r.Scope["repository"]).example()
 		newest := []string{"1.0"}
 		for _, r := range rulesFor(p.Retention, name) {
-			if tag := r.tags.example(); !strings.HasPrefix(tag, "fanout-") && r.template != always {
+			if tag := r.tags.example(); !strings.HasPrefix(tag, "fanout-") && r.template != templateAlways {
 				newest = append(newest, tag)
 			}
 		}
@@ -141,41 +141,41 @@ func examples(p Project) (out []Repository) {
 	return out
 }
 
-// repoCase is a repository at a site, with the rules that apply to it. Its checks return the zero Finding if all
+// repoChecker is a repository at a site, with the rules that apply to it. Its checks return the zero Finding if all
 // is well.
-type repoCase struct {
+type repoChecker struct {
 	cfg *config.Config
 	Repository
 	retention, immutable []rule
 }
 
-func (c repoCase) judge() []Finding {
+func (c repoChecker) runChecks() []Finding {
 	if c.Own {
-		return c.own()
+		return c.checkOwnRepository()
 	}
-	return []Finding{c.fights(), c.retainsTooFew(), c.losesNewest(), c.ownTagsRetained(), c.redated(),
-		c.countsUntagged(), c.keepsUntagged(), c.ownTagsImmutable(), c.blocks()}
+	return []Finding{c.checkDeletesRequired(), c.checkRetainsTooFew(), c.checkDeletesNewest(), c.checkOwnTagsRetained(), c.checkRedated(),
+		c.checkCountsUntagged(), c.checkKeepsUntagged(), c.checkOwnTagsImmutable(), c.checkUserTagsImmutable()}
 }
 
-// retained returns among how many of the newest images an image with some tags must be, to be safe from retention.
-func (c repoCase) retained(tags ...string) (n int) {
-	if _, immutable := covering(c.immutable, tags...); immutable || len(c.retention) == 0 {
+// retainedCount returns among how many of the newest images an image with some tags must be, to be safe from retention.
+func (c repoChecker) retainedCount(tags ...string) (n int) {
+	if _, immutable := findSelecting(c.immutable, tags...); immutable || len(c.retention) == 0 {
 		return unlimited
 	}
 	for _, r := range c.retention {
 		switch {
 		case !r.selects(tags...):
-		case r.template == always:
+		case r.template == templateAlways:
 			return unlimited
-		case r.template == latestPushed:
-			n = max(n, r.n/c.places(r))
+		case r.template == templateLatestPushed:
+			n = max(n, r.amount/c.artifactsPerImage(r))
 		}
 	}
 	return n
 }
 
-// places returns how many of a rule's places one image can take, with its attestations.
-func (c repoCase) places(r rule) int {
+// artifactsPerImage returns how many of a rule's places one image can take, with its attestations.
+func (c repoChecker) artifactsPerImage(r rule) int {
 	n := 1
 	for _, tag := range c.Attached {
 		if r.selects(tag) {
@@ -185,61 +185,61 @@ func (c repoCase) places(r rule) int {
 	return n
 }
 
-// whole is retained for an image together with its attestations.
-func (c repoCase) whole(tags []string) int {
-	n := c.retained(tags...)
+// retainedCountWithAttached is retained for an image together with its attestations.
+func (c repoChecker) retainedCountWithAttached(tags []string) int {
+	n := c.retainedCount(tags...)
 	for _, tag := range c.Attached {
-		n = min(n, c.retained(tag))
+		n = min(n, c.retainedCount(tag))
 	}
 	return n
 }
 
 // attachedNote explains why a rule retains fewer images than its number says, or is empty.
-func (c repoCase) attachedNote() string {
+func (c repoChecker) attachedNote() string {
 	if len(c.Attached) == 0 {
 		return ""
 	}
 	return "; Harbor takes each of cosign's tags .att and .sbom for an artifact of its own"
 }
 
-// allRetained returns how many of the newest images are safe from retention, whichever tags they have.
-func (c repoCase) allRetained() int {
+// minRetainedCount returns how many of the newest images are safe from retention, whichever tags they have.
+func (c repoChecker) minRetainedCount() int {
 	n := unlimited
 	for _, tags := range c.Images {
-		n = min(n, c.whole(tags))
+		n = min(n, c.retainedCountWithAttached(tags))
 	}
 	return n
 }
 
-// deleting returns the retention rule that a finding names: one that does not retain always, if there is one.
-func (c repoCase) deleting() rule {
-	if r, found := find(c.retention, func(r rule) bool { return r.template != always }); found {
+// deletingRule returns the retention rule that a finding names: one that does not retain always, if there is one.
+func (c repoChecker) deletingRule() rule {
+	if r, found := findRule(c.retention, func(r rule) bool { return r.template != templateAlways }); found {
 		return r
 	}
 	return c.retention[0]
 }
 
-// newest returns a rule that retains a number of the newest images. It must name no further repositories, since Harbor
+// ruleRetainingNewest returns a rule that retains a number of the newest images. It must name no further repositories, since Harbor
 // would begin to delete in them.
-func (c repoCase) newest(n int) rule {
+func (c repoChecker) ruleRetainingNewest(n int) rule {
 	return rule{
-		template:     latestPushed,
-		n:            n * (1 + len(c.Attached)),
-		repositories: c.deleting().repositories,
+		template:     templateLatestPushed,
+		amount:       n * (1 + len(c.Attached)),
+		repositories: c.deletingRule().repositories,
 		tags:         selector{ownPattern, true},
 	}
 }
 
-func (c repoCase) own() (out []Finding) {
+func (c repoChecker) checkOwnRepository() (out []Finding) {
 	const fix = ", or let it exclude fanout's own repositories held, marker and doctor"
-	if min(c.retained(holdTag), c.retained(markerTag)) < unlimited {
+	if min(c.retainedCount(holdTag), c.retainedCount(markerTag)) < unlimited {
 		out = append(out, Finding{
 			Fix: "delete the retention rule" + fix,
 			Problem: fmt.Sprintf(
-				"the rule %s deletes what fanout holds for rollbacks, undo and pins, or its marker", c.deleting()),
+				"the rule %s deletes what fanout holds for rollbacks, undo and pins, or its marker", c.deletingRule()),
 		})
 	}
-	if r, found := covering(c.immutable, holdTag, markerTag); found {
+	if r, found := findSelecting(c.immutable, holdTag, markerTag); found {
 		out = append(out, Finding{
 			Fix: "delete the rule for immutable tags" + fix,
 			Problem: fmt.Sprintf(
@@ -249,67 +249,67 @@ func (c repoCase) own() (out []Finding) {
 	return out
 }
 
-// fights finds a rule that deletes what the site restores or reports.
-func (c repoCase) fights() Finding {
-	n := c.allRetained()
+// checkDeletesRequired finds a rule that deletes what the site restores or reports.
+func (c repoChecker) checkDeletesRequired() Finding {
+	retained := c.minRetainedCount()
 	keep := c.cfg.Subscribe.Keep
 	drift := c.cfg.Drift.Deleted
-	if c.cfg.Headquarters() || drift == "accept" || n == unlimited || keep > 0 && n >= keep {
+	if c.cfg.Headquarters() || drift == "accept" || retained == unlimited || keep > 0 && retained >= keep {
 		return Finding{}
 	}
-	then := "delivers them again"
+	consequence := "delivers them again"
 	fix := "set drift.deleted: accept in the agent's configuration"
 	if drift == "report" {
-		then = "reports them as drift"
+		consequence = "reports them as drift"
 	}
 	if keep > 0 {
-		fix = "delete the rule, since subscribe.keep already removes old images, or add the rule " + c.newest(keep).advice()
-	} else if n > 0 {
-		fix += fmt.Sprintf(", or subscribe.keep: %d", n)
+		fix = "delete the rule, since subscribe.keep already removes old images, or add the rule " + c.ruleRetainingNewest(keep).describeAsNew()
+	} else if retained > 0 {
+		fix += fmt.Sprintf(", or subscribe.keep: %d", retained)
 	}
 	return Finding{
 		Fix: fix,
 		Problem: fmt.Sprintf(
-			"the rule %s deletes images that this site must have, and after each run the agent %s%s", c.deleting(), then,
+			"the rule %s deletes images that this site must have, and after each run the agent %s%s", c.deletingRule(), consequence,
 			c.attachedNote()),
 	}
 }
 
-// retainsTooFew finds a rule that overrules subscribe.keep.
-func (c repoCase) retainsTooFew() Finding {
+// checkRetainsTooFew finds a rule that overrules subscribe.keep.
+func (c repoChecker) checkRetainsTooFew() Finding {
 	keep := c.cfg.Subscribe.Keep
-	if c.cfg.Drift.Deleted != "accept" || c.allRetained() >= keep {
+	if c.cfg.Drift.Deleted != "accept" || c.minRetainedCount() >= keep {
 		return Finding{}
 	}
 	return Finding{
-		Problem: fmt.Sprintf("the rule %s can retain fewer than the %d images of subscribe.keep%s", c.deleting(), keep,
+		Problem: fmt.Sprintf("the rule %s can retain fewer than the %d images of subscribe.keep%s", c.deletingRule(), keep,
 			c.attachedNote()),
-		Fix: "lower subscribe.keep, or add the rule " + c.newest(keep).advice(),
+		Fix: "lower subscribe.keep, or add the rule " + c.ruleRetainingNewest(keep).describeAsNew(),
 	}
 }
 
-// losesNewest finds a rule by age, by pulls or for other tags, which can delete the newest image.
-func (c repoCase) losesNewest() Finding {
+// checkDeletesNewest finds a rule by age, by pulls or for other tags, which can delete the newest image.
+func (c repoChecker) checkDeletesNewest() Finding {
 	// With subscribe.keep, another finding asks for a rule that retains more.
-	if len(c.Images) == 0 || c.whole(c.Images[0]) > 0 || c.cfg.Subscribe.Keep > 0 {
+	if len(c.Images) == 0 || c.retainedCountWithAttached(c.Images[0]) > 0 || c.cfg.Subscribe.Keep > 0 {
 		return Finding{}
 	}
-	then := "the agent delivers it again after each run"
+	consequence := "the agent delivers it again after each run"
 	if c.cfg.Headquarters() {
-		then = "new sites do not get it"
+		consequence = "new sites do not get it"
 		if c.cfg.Publish.Deletes == "propagate" {
-			then = "the deletion is propagated to all sites"
+			consequence = "the deletion is propagated to all sites"
 		}
 	}
 	return Finding{
-		Fix: "add the rule " + c.newest(1).advice(),
+		Fix: "add the rule " + c.ruleRetainingNewest(1).describeAsNew(),
 		Problem: fmt.Sprintf(
-			"the rule %s can delete the newest image of a repository, and then %s%s", c.deleting(), then, c.attachedNote()),
+			"the rule %s can delete the newest image of a repository, and then %s%s", c.deletingRule(), consequence, c.attachedNote()),
 	}
 }
 
 // ownTags returns examples of fanout's tags that the repository has. If it has none, it can still get a pin.
-func (c repoCase) ownTags() []string {
+func (c repoChecker) ownTags() []string {
 	if c.Holds {
 		return []string{pinTag, holdTag}
 	}
@@ -319,105 +319,105 @@ func (c repoCase) ownTags() []string {
 // ownPattern matches all tags of fanout. A rule can have only one pattern, so the advice also covers holds that come later.
 const ownPattern = "fanout-*"
 
-// ownFinding returns a finding about ownTags. does is what a rule does to them.
-func (c repoCase) ownFinding(r rule, does, fix string) Finding {
+// ownTagsFinding returns a finding about ownTags. does is what a rule does to them.
+func (c repoChecker) ownTagsFinding(r rule, effect, fix string) Finding {
 	tags := pinPrefix + "* of pinned digests"
 	if c.Holds {
 		tags = registry.HoldPrefix + "* of held images, and " + tags
 	}
-	return Finding{Problem: fmt.Sprintf("the rule %s %s the tags %s", r, does, tags), Fix: fix, Latent: !c.Pins && !c.Holds}
+	return Finding{Problem: fmt.Sprintf("the rule %s %s the tags %s", r, effect, tags), Fix: fix, Latent: !c.Pins && !c.Holds}
 }
 
-// ownTagsRetained finds rules that delete pins and holds, or count them as releases.
-func (c repoCase) ownTagsRetained() Finding {
-	var does, fixes []string
-	r, counted := find(c.retention, func(r rule) bool { return r.counts() && r.selects(c.ownTags()...) })
-	if counted && c.allRetained() < unlimited {
-		does = append(does, "counts")
+// checkOwnTagsRetained finds rules that delete pins and holds, or count them as releases.
+func (c repoChecker) checkOwnTagsRetained() Finding {
+	var effects, fixes []string
+	r, counted := findRule(c.retention, func(r rule) bool { return r.retainsByCount() && r.selects(c.ownTags()...) })
+	if counted && c.minRetainedCount() < unlimited {
+		effects = append(effects, "counts")
 		fixes = append(fixes,
-			"let that rule exclude the tags "+ownPattern+" with "+box+" ticked")
+			"let that rule exclude the tags "+ownPattern+" with "+untaggedBox+" ticked")
 	}
-	if slices.ContainsFunc(c.ownTags(), func(tag string) bool { return c.retained(tag) < unlimited }) {
-		if len(does) == 0 {
-			r = c.deleting()
+	if slices.ContainsFunc(c.ownTags(), func(tag string) bool { return c.retainedCount(tag) < unlimited }) {
+		if len(effects) == 0 {
+			r = c.deletingRule()
 		}
-		does = append(does, "can delete")
-		keeps := rule{template: always, repositories: r.repositories, tags: selector{pattern: ownPattern}}
-		fixes = append(fixes, "add the rule "+keeps.advice())
+		effects = append(effects, "can delete")
+		retainingRule := rule{template: templateAlways, repositories: r.repositories, tags: selector{pattern: ownPattern}}
+		fixes = append(fixes, "add the rule "+retainingRule.describeAsNew())
 	}
-	if len(does) == 0 {
+	if len(effects) == 0 {
 		return Finding{}
 	}
-	return c.ownFinding(r, strings.Join(does, " and "), strings.Join(fixes, ", and "))
+	return c.ownTagsFinding(r, strings.Join(effects, " and "), strings.Join(fixes, ", and "))
 }
 
-// redated finds a rule for which pinned images fill all places. No rule can exclude them while they have other tags.
-func (c repoCase) redated() Finding {
+// checkRedated finds a rule for which pinned images fill all places. No rule can exclude them while they have other tags.
+func (c repoChecker) checkRedated() Finding {
 	if len(c.Images) == 0 {
 		return Finding{}
 	}
-	n := c.retained(c.Images[0]...)
+	n := c.retainedCount(c.Images[0]...)
 	if n == 0 || n > c.Redated {
 		return Finding{}
 	}
 	return Finding{
 		Problem: fmt.Sprintf("Harbor dates an image by its newest tag, so the rule %s takes %s of %s for newer than the "+
-			"newest release", c.deleting(), phrase.Count(c.Redated, "pinned image"), c.Name),
-		Fix: fmt.Sprintf("let the rule retain %d artifacts", (n+c.Redated)*c.places(c.deleting())),
+			"newest release", c.deletingRule(), phrase.Count(c.Redated, "pinned image"), c.Name),
+		Fix: fmt.Sprintf("let the rule retain %d artifacts", (n+c.Redated)*c.artifactsPerImage(c.deletingRule())),
 	}
 }
 
-// countsUntagged finds a rule in which untagged artifacts take the places of releases. There can be any number of them.
-func (c repoCase) countsUntagged() Finding {
-	counts := func(r rule) bool { return r.template == latestPushed && r.untagged }
-	r, found := find(c.retention, counts)
+// checkCountsUntagged finds a rule in which untagged artifacts take the places of releases. There can be any number of them.
+func (c repoChecker) checkCountsUntagged() Finding {
+	countsUntagged := func(r rule) bool { return r.template == templateLatestPushed && r.untagged }
+	r, found := findRule(c.retention, countsUntagged)
 	if !found || !c.Untagged {
 		return Finding{}
 	}
-	wanted := c.allRetained()
+	wanted := c.minRetainedCount()
 	if keep := c.cfg.Subscribe.Keep; keep > 0 {
 		wanted = min(wanted, keep)
 	}
-	others := c
-	others.retention = slices.Clone(c.retention)
-	for i, r := range others.retention {
-		if counts(r) {
-			others.retention[i].n = min(r.n, c.places(r)) // only the newest image is safe
+	worstCase := c
+	worstCase.retention = slices.Clone(c.retention)
+	for i, r := range worstCase.retention {
+		if countsUntagged(r) {
+			worstCase.retention[i].amount = min(r.amount, c.artifactsPerImage(r)) // only the newest image is safe
 		}
 	}
-	if others.allRetained() >= wanted {
+	if worstCase.minRetainedCount() >= wanted {
 		return Finding{}
 	}
 	return Finding{
-		Fix: r.leaveUntagged(),
+		Fix: r.omitUntaggedFix(),
 		Problem: fmt.Sprintf("the rule %s also counts untagged artifacts, so it "+
 			"deletes releases to retain the images that a moving tag has left", r),
 	}
 }
 
-// keepsUntagged finds a rule that is meant for fanout's tags, and retains all untagged artifacts, too.
-func (c repoCase) keepsUntagged() Finding {
-	r, found := find(c.retention, func(r rule) bool {
-		return r.template == always && r.untagged && !r.tags.excludes && strings.HasPrefix(r.tags.pattern, "fanout-")
+// checkKeepsUntagged finds a rule that is meant for fanout's tags, and retains all untagged artifacts, too.
+func (c repoChecker) checkKeepsUntagged() Finding {
+	r, found := findRule(c.retention, func(r rule) bool {
+		return r.template == templateAlways && r.untagged && !r.tags.excludes && strings.HasPrefix(r.tags.pattern, "fanout-")
 	})
 	if !found {
 		return Finding{}
 	}
-	return Finding{Fix: r.leaveUntagged(), Problem: fmt.Sprintf("the rule %s also retains every untagged image forever", r)}
+	return Finding{Fix: r.omitUntaggedFix(), Problem: fmt.Sprintf("the rule %s also retains every untagged image forever", r)}
 }
 
-// ownTagsImmutable finds a rule under which pins and holds can't end.
-func (c repoCase) ownTagsImmutable() Finding {
-	r, found := covering(c.immutable, c.ownTags()...)
+// checkOwnTagsImmutable finds a rule under which pins and holds can't end.
+func (c repoChecker) checkOwnTagsImmutable() Finding {
+	r, found := findSelecting(c.immutable, c.ownTags()...)
 	if !found {
 		return Finding{}
 	}
-	return c.ownFinding(r, "prevents the agent from removing", "let the rule for immutable tags exclude "+ownPattern)
+	return c.ownTagsFinding(r, "prevents the agent from removing", "let the rule for immutable tags exclude "+ownPattern)
 }
 
-// blocks finds a rule under which the agent can't move or delete the team's tags.
-func (c repoCase) blocks() Finding {
-	r, found := covering(c.immutable, c.Moving...)
+// checkUserTagsImmutable finds a rule under which the agent can't move or delete the team's tags.
+func (c repoChecker) checkUserTagsImmutable() Finding {
+	r, found := findSelecting(c.immutable, c.Moving...)
 	if found && (c.Staged || !c.cfg.Headquarters()) { // otherwise it only refuses the team's push
 		tag := c.Moving[slices.IndexFunc(c.Moving, r.tags.selects)]
 		return Finding{
@@ -426,7 +426,7 @@ func (c repoCase) blocks() Finding {
 		}
 	}
 	tags := slices.Concat(c.Images...)
-	switch r, found = covering(c.immutable, tags...); {
+	switch r, found = findSelecting(c.immutable, tags...); {
 	case !found:
 		return Finding{}
 	case c.Staged && !c.cfg.Headquarters():

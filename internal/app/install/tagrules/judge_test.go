@@ -133,7 +133,7 @@ func TestJudge(t *testing.T) {
 	} {
 		p := Project{Name: "app", Repositories: tt.repositories}
 		p.Retention, p.Immutable = parse(tt.rules)
-		got := Judge(tt.cfg, []Project{p})
+		got := Evaluate(tt.cfg, []Project{p})
 		if len(got) != len(tt.want) {
 			t.Errorf("%s: got %+v, want %q", tt.name, got, tt.want)
 			continue
@@ -191,7 +191,7 @@ func TestJudge_Describe(t *testing.T) {
 		}}}
 	}
 	retention, _ := parse("nDaysSinceLastPush 7")
-	found := Judge(&config.Config{}, []Project{{"a", nil, nil, repository("free")}, {"b", retention, nil, repository("ruled")}})
+	found := Evaluate(&config.Config{}, []Project{{"a", nil, nil, repository("free")}, {"b", retention, nil, repository("ruled")}})
 	if len(found) == 0 || fmt.Sprint(read) != "[ruled]" {
 		t.Errorf("found %+v after reading %v", found, read)
 	}

@@ -15,8 +15,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// readers is the number of projects whose rules are read at the same time.
-const readers = 4
+// maxParallelReads is the number of projects whose rules are read at the same time.
+const maxParallelReads = 4
 
 // Harbor is the part of *harbor.Client that reads rules.
 type Harbor interface {
@@ -54,7 +54,7 @@ func Examine(ctx context.Context, h Harbor, cfg *config.Config, all []harbor.Pro
 	}
 	projects := make([]Project, len(all))
 	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(readers)
+	g.SetLimit(maxParallelReads)
 	for i, p := range all {
 		if repositories, uses := used[p.Name]; uses && p.Upstream == 0 {
 			g.Go(func() error {
@@ -69,5 +69,5 @@ func Examine(ctx context.Context, h Harbor, cfg *config.Config, all []harbor.Pro
 	}
 	err := g.Wait()
 	slices.SortFunc(projects, func(a, b Project) int { return cmp.Compare(a.Name, b.Name) })
-	return Judge(cfg, projects), err
+	return Evaluate(cfg, projects), err
 }

@@ -18,20 +18,20 @@ import (
 
 const (
 	// The templates of retention rules that are sure to retain the newest images.
-	always, latestPushed = "always", "latestPushedK"
+	templateAlways, templateLatestPushed = "always", "latestPushedK"
 	// unlimited is the number of images that a rule retains always.
 	unlimited = math.MaxInt
-	// maxPattern bounds a pattern in a text.
-	maxPattern = 80
+	// maxPatternLength bounds a pattern in a text.
+	maxPatternLength = 80
 	// maxStars bounds the stars of a pattern that is matched as Harbor does. That takes exponential time.
 	maxStars = 12
-	// box is the label of a rule's box on Harbor's web page.
-	box = `the box "untagged artifacts"`
+	// untaggedBox is the label of a rule's box on Harbor's web page.
+	untaggedBox = `the box "untagged artifacts"`
 )
 
-// templates are the templates of retention rules, in the words of Harbor's web page.
-var templates = map[string]string{
-	latestPushed:         "the most recently pushed %d artifacts",
+// templateTexts are the templates of retention rules, in the words of Harbor's web page.
+var templateTexts = map[string]string{
+	templateLatestPushed: "the most recently pushed %d artifacts",
 	"latestPulledN":      "the most recently pulled %d artifacts",
 	"latestActiveK":      "the most recently active %d artifacts",
 	"nDaysSinceLastPush": "the artifacts pushed within the last %d days",
@@ -41,7 +41,7 @@ var templates = map[string]string{
 // rule is a rule that is enabled.
 type rule struct {
 	template           string
-	n                  int
+	amount             int
 	repositories, tags selector
 	untagged           bool // it selects all artifacts without a tag, whatever its pattern
 }
@@ -56,9 +56,9 @@ type selector struct {
 func rulesFor(all []harbor.TagRule, repository string) (rules []rule) {
 	for _, r := range all {
 		n, _ := r.Params[r.Template].(float64)
-		x := rule{r.Template, int(n), selectorOf(r.Scope["repository"]), selectorOf(r.Tags), selectsUntagged(r.Tags)}
-		if !r.Disabled && x.repositories.selects(repository) {
-			rules = append(rules, x)
+		parsed := rule{r.Template, int(n), selectorOf(r.Scope["repository"]), selectorOf(r.Tags), selectsUntagged(r.Tags)}
+		if !r.Disabled && parsed.repositories.selects(repository) {
+			rules = append(rules, parsed)
 		}
 	}
 	return rules
@@ -108,53 +108,53 @@ func (s selector) example() string {
 
 func (s selector) String() string {
 	if s.excludes {
-		return "excluding " + phrase.Clip(s.pattern, maxPattern)
+		return "excluding " + phrase.Clip(s.pattern, maxPatternLength)
 	}
-	return "matching " + phrase.Clip(s.pattern, maxPattern)
+	return "matching " + phrase.Clip(s.pattern, maxPatternLength)
 }
 
 // selects reports whether a rule is about an image. One of its tags is enough, also if the rule excludes the others.
 func (r rule) selects(tags ...string) bool { return slices.ContainsFunc(tags, r.tags.selects) }
 
-// counts reports whether a rule retains a number of images, so that one of them displaces another.
-func (r rule) counts() bool { return strings.HasPrefix(r.template, "latest") }
+// retainsByCount reports whether a rule retains a number of images, so that one of them displaces another.
+func (r rule) retainsByCount() bool { return strings.HasPrefix(r.template, "latest") }
 
 // String returns the rule as Harbor's web page shows it.
 func (r rule) String() string {
-	what := "retain " + phrase.Clip(r.template, maxPattern) + " with tags"
-	if text, known := templates[r.template]; known {
-		what = "retain " + fmt.Sprintf(text, r.n) + " with tags"
+	what := "retain " + phrase.Clip(r.template, maxPatternLength) + " with tags"
+	if text, known := templateTexts[r.template]; known {
+		what = "retain " + fmt.Sprintf(text, r.amount) + " with tags"
 	} else if strings.HasPrefix(r.template, "immutable") {
 		what = "immutable tags"
 	}
 	return fmt.Sprintf(`"for the repositories %s, %s %s"`, r.repositories, what, r.tags)
 }
 
-// advice returns a rule that is to be added. It leaves out untagged artifacts.
-func (r rule) advice() string {
+// describeAsNew returns a rule that is to be added. It leaves out untagged artifacts.
+func (r rule) describeAsNew() string {
 	if r.tags.excludes {
-		return r.String() + " with " + box + " ticked"
+		return r.String() + " with " + untaggedBox + " ticked"
 	}
-	return r.String() + " with " + box + " cleared"
+	return r.String() + " with " + untaggedBox + " cleared"
 }
 
-// leaveUntagged returns the change after which a rule selects no untagged artifacts.
-func (r rule) leaveUntagged() string {
+// omitUntaggedFix returns the change after which a rule selects no untagged artifacts.
+func (r rule) omitUntaggedFix() string {
 	if r.tags.excludes {
-		return "tick " + box + " in that rule, so that it excludes them"
+		return "tick " + untaggedBox + " in that rule, so that it excludes them"
 	}
-	return "clear " + box + " in that rule"
+	return "clear " + untaggedBox + " in that rule"
 }
 
-// find returns the first rule with a property.
-func find(rules []rule, has func(rule) bool) (rule, bool) {
-	if i := slices.IndexFunc(rules, has); i >= 0 {
+// findRule returns the first rule with a property.
+func findRule(rules []rule, matches func(rule) bool) (rule, bool) {
+	if i := slices.IndexFunc(rules, matches); i >= 0 {
 		return rules[i], true
 	}
 	return rule{}, false
 }
 
-// covering returns the first rule that is about one of some tags.
-func covering(rules []rule, tags ...string) (rule, bool) {
-	return find(rules, func(r rule) bool { return r.selects(tags...) })
+// findSelecting returns the first rule that is about one of some tags.
+func findSelecting(rules []rule, tags ...string) (rule, bool) {
+	return findRule(rules, func(r rule) bool { return r.selects(tags...) })
 }

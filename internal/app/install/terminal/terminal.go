@@ -33,10 +33,10 @@ func Await(ctx context.Context, out io.Writer, read func() (string, error)) (str
 	}
 }
 
-// Secret reads a password, which the terminal does not show. It is empty if the user gives none.
-func Secret(ctx context.Context, in *os.File, out io.Writer) (string, error) {
+// ReadSecret reads a password, which the terminal does not show. It is empty if the user gives none.
+func ReadSecret(ctx context.Context, in *os.File, out io.Writer) (string, error) {
 	fd := int(in.Fd())
-	before, err := term.GetState(fd)
+	savedState, err := term.GetState(fd)
 	if err != nil {
 		return "", err
 	}
@@ -47,7 +47,7 @@ func Secret(ctx context.Context, in *os.File, out io.Writer) (string, error) {
 		return string(b), err
 	})
 	if ctx.Err() != nil { // nobody else switches the echo on again
-		return "", errors.Join(context.Cause(ctx), term.Restore(fd, before))
+		return "", errors.Join(context.Cause(ctx), term.Restore(fd, savedState))
 	}
 	if errors.Is(err, io.EOF) {
 		return "", nil

@@ -101,7 +101,7 @@ func (g *Guard) readHarbor(
 		}
 	}
 
-	isSystemRobot := func(name string) bool { return !pullrobot.OfProject(name) }
+	isSystemRobot := func(name string) bool { return !pullrobot.IsProjectRobot(name) }
 	err = add(isSystemRobot, func() ([]harbor.Robot, error) { return client.Robots(ctx) })
 	return actual, err
 }
