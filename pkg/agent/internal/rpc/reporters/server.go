@@ -1,5 +1,6 @@
-// Package reporters serves the clients that show the token of a reporter. They share the fabric address with the agents,
-// and have a server of their own there, which can only take reports.
+// Package reporters serves the clients that authenticate with the token of a reporter. A reporter is a program
+// that reports which images run at a cluster. Reporters connect to the same fabric address as agents do, but
+// reach a separate gRPC server there, which only accepts reports.
 package reporters
 
 import (
@@ -24,7 +25,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// The limits of reporters.
+// These limits bound the resources that reporters can use.
 const (
 	maxConns        = 2 * running.MaxClusters
 	maxCallsPerConn = 2                          // of a connection: a report, and the question whether the member is ready
@@ -32,7 +33,7 @@ const (
 	maxConnAge      = time.Minute
 )
 
-// Server is the server for reporters.
+// Server is the gRPC server for reporters. It receives its connections through the embedded Port.
 type Server struct {
 	*alpn.Port
 	catalog   func() *catalog.Snapshot
@@ -40,8 +41,8 @@ type Server struct {
 	server    *grpc.Server
 }
 
-// New returns a server that passes reports on to admin. It accepts the tokens of the catalog, and the one in tokenFile
-// unless that is "".
+// New returns a server that passes reports on to admin. It accepts the tokens that the catalog stores and, if
+// tokenFile is not empty, the token in that file.
 func New(admin adminv1.AdminServiceServer, catalog func() *catalog.Snapshot, tokenFile string, handshakeTimeout time.Duration) *Server {
 	s := &Server{catalog: catalog, tokenFile: tokenFile}
 	s.Port = alpn.NewPort(reporter.Protocol, reporter.ServerTLS(s.validTokens))
@@ -66,12 +67,14 @@ func (s *Server) Run(ctx context.Context) error {
 	return nil
 }
 
-// validTokens returns the tokens that are valid now. A file that was emptied or removed has none.
+// validTokens returns the tokens that are valid now. It reads the token file each time, so a file that was
+// emptied or removed no longer contributes a token.
 func (s *Server) validTokens() []*catalogv1.ReporterToken {
 	stored := s.catalog().ReporterTokens()
 	if s.tokenFile == "" {
 		return stored
 	}
+
 	fileToken, err := reporter.ReadToken(s.tokenFile)
 	if err != nil {
 		return stored
@@ -79,21 +82,24 @@ func (s *Server) validTokens() []*catalogv1.ReporterToken {
 	return append(slices.Clone(stored), fileToken.Stored("with reporter.tokenFile"))
 }
 
-// admit decides about a call before its request is read. The token may have been deleted since the handshake.
+// admit accepts or refuses a call before its request is read. It checks the token again, because the token may
+// have been deleted since the handshake.
 func (s *Server) admit(ctx context.Context, call *tap.Info) (context.Context, error) {
 	token := reporter.Find(s.validTokens(), tlsStateOf(ctx))
 	if token == nil {
 		return ctx, status.Error(codes.Unauthenticated, reporter.ErrUnknownToken.Error())
 	}
+
 	switch call.FullMethodName {
 	case adminv1.AdminService_ReportCluster_FullMethodName, adminv1.AdminService_Version_FullMethodName:
-		ctx = metadata.NewIncomingContext(ctx, nil) // the headers with which agents forward calls must not count
+		// Drop the metadata, so that a reporter can't use the headers with which agents forward calls.
+		ctx = metadata.NewIncomingContext(ctx, nil)
 		return guard.For(ctx, "reporter "+token.GetName()), nil
 	}
 	return ctx, status.Error(codes.PermissionDenied, "the token of a reporter can only report")
 }
 
-// service has the only methods of admin that a reporter reaches.
+// service exposes the only two methods of the admin service that a reporter may call.
 type service struct {
 	adminv1.UnimplementedAdminServiceServer
 	admin adminv1.AdminServiceServer
@@ -104,7 +110,8 @@ func (s service) ReportCluster(ctx context.Context, req *adminv1.ReportClusterRe
 	return s.admin.ReportCluster(ctx, req)
 }
 
-// Version implements adminv1.AdminServiceServer. It says only what a reporter needs to choose a member.
+// Version implements adminv1.AdminServiceServer. It returns only the fields that a reporter needs to choose a
+// member.
 func (s service) Version(ctx context.Context, req *adminv1.VersionRequest) (*adminv1.VersionResponse, error) {
 	v, err := s.admin.Version(ctx, req)
 	if err != nil {

@@ -11,42 +11,56 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
 )
 
-// Call says what a call needs of the root.
+// Call describes how a kind of call is routed to the leader: what it requires of the leader, how long it
+// waits, and when it is retried.
 type Call struct {
-	// syncsFirst: the root first makes sure that it still leads, and that its catalog has everything that was
-	// acknowledged.
+	// syncsFirst makes the leader confirm first that it still leads, and that its catalog has every
+	// acknowledged change.
 	syncsFirst bool
-	// forwardsOnce: a call that another member forwarded is not forwarded again. If the root has changed meanwhile, the caller
-	// gets codes.Unavailable.
+	// forwardsOnce prevents a call that another member has forwarded from being forwarded again. If the leader
+	// has changed meanwhile, the caller gets codes.Unavailable.
 	forwardsOnce bool
-	// waitsForLeader: while the group has no root, the call waits for one.
+	// waitsForLeader makes the call wait and retry while the leader is unavailable, for up to leaderTimeout.
 	waitsForLeader bool
-	// waitsForElection: the call waits for an election. It is not repeated once a root has it.
+	// waitsForElection makes the call wait for an election, for up to electionTimeout. The call is not retried
+	// once it was sent to a leader.
 	waitsForElection bool
-	// isRetryable: the call changes nothing, so it is repeated if the root has changed, or if the connection breaks before
-	// the first answer. That needs no fault: a connection ends with the certificate that it was made with.
+	// isRetryable marks a call that changes nothing. Such a call is retried if the leader has changed, or if
+	// the connection breaks before the first answer. The latter also happens in normal operation, because a
+	// connection ends when the certificate that it was made with expires.
 	isRetryable bool
-	// refreshInterval: a watch also sends its status after this time, since sites do not report every change.
+	// refreshInterval is the time after which a watch sends its status again without a known change, because
+	// sites do not report every change. If it is 0, the watch only reacts to changes.
 	refreshInterval time.Duration
 }
 
 // The kinds of calls.
 var (
-	Ask           = Call{forwardsOnce: true}
-	Explain       = Call{forwardsOnce: true, isRetryable: true}
-	ReadCatalog   = Call{syncsFirst: true, isRetryable: true}
+	// Ask is for calls that are sent to the leader once, without a retry.
+	Ask = Call{forwardsOnce: true}
+	// Explain is for calls that are safe to retry, and do not need a current catalog.
+	Explain = Call{forwardsOnce: true, isRetryable: true}
+	// ReadCatalog is for queries that must see every acknowledged change of the catalog.
+	ReadCatalog = Call{syncsFirst: true, isRetryable: true}
+	// ChangeCatalog is for calls that change the catalog.
 	ChangeCatalog = Call{syncsFirst: true, forwardsOnce: true, waitsForElection: true}
+	// ChangeMembers is for calls that change the members or the leader of a group, or forget a group.
 	ChangeMembers = Call{forwardsOnce: true, waitsForLeader: true}
-	ReadSites     = Call{syncsFirst: true, isRetryable: true, refreshInterval: RefreshInterval}
-	ReadStatus    = Call{isRetryable: true}
+	// ReadSites is ReadCatalog for a watch that queries the sites directly.
+	ReadSites = Call{syncsFirst: true, isRetryable: true, refreshInterval: RefreshInterval}
+	// ReadStatus is for queries and watches of a status, which do not need a current catalog.
+	ReadStatus = Call{isRetryable: true}
 )
 
-// awaitRetry reports whether a call that has failed without an answer is repeated. If so, it pauses first.
+// awaitRetry reports whether a call that ended with err, and without an answer, is to be retried. If so, it
+// pauses before it returns. began is the time of the first attempt, and sentToLeader reports whether the last
+// attempt was forwarded to another member.
 func (c Call) awaitRetry(ctx context.Context, began time.Time, sentToLeader bool, err error) bool {
 	// The member that forwarded a call looks for the next root itself.
 	if status.Code(err) != codes.Unavailable || peers.Forwarded(ctx) {
 		return false
 	}
+
 	awaitsElection := c.waitsForElection && IsNoLeader(err)
 	isLostQuery := c.isRetryable && sentToLeader
 	isSafe := awaitsElection || isLostQuery

@@ -15,22 +15,27 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
 )
 
-// AgentsAtOnce bounds the agents that are asked at the same time.
+// AgentsAtOnce bounds the number of agents that are asked at the same time.
 const AgentsAtOnce = 16
 
-// Each asks the other members and the child groups that the filters member and group select. ask gets the group of
-// the agent that it calls. The second result lists the agents that did not answer.
+// Each calls ask concurrently, in the name of actor, for the other members of this group that selectsMember
+// accepts, and for the child groups that selectsGroup accepts. ask receives a client of the agent and the path
+// of its group.
+//
+// The answers are in no particular order. absent lists the members and groups that did not answer.
 func Each[R any](
 	ctx context.Context, router *Router, actor string, selectsMember func(*treev1.SiteHealth) bool, group func(string) bool,
 	ask func(ctx context.Context, c adminv1.AdminServiceClient, group string) (R, error),
 ) (answers []R, absent []*adminv1.Absent) {
 	ctx = peers.OnBehalf(ctx, actor)
+
 	var mu sync.Mutex
 	var workers errgroup.Group
 	workers.SetLimit(AgentsAtOnce)
 	startAsk := func(c adminv1.AdminServiceClient, group, site string) {
 		workers.Go(func() error {
 			answer, err := ask(ctx, c, group)
+
 			mu.Lock()
 			defer mu.Unlock()
 			if err == nil {
@@ -41,11 +46,13 @@ func Each[R any](
 			return nil
 		})
 	}
+
 	for _, health := range router.Node.Health().Sites {
 		if health.GetGroup() == router.Config.Group && health.GetSite() != router.Config.Site && selectsMember(health) {
 			startAsk(router.Site(ctx, health.GetSite()), router.Config.Group, health.GetSite())
 		}
 	}
+
 	isAttached := map[string]bool{}
 	for _, tunnel := range router.Node.Tunnels() {
 		isAttached[tunnel.Group] = true
@@ -62,7 +69,7 @@ func Each[R any](
 	return answers, absent
 }
 
-// SortAbsent sorts by group and site.
+// SortAbsent sorts a list of agents that did not answer by group, and then by site.
 func SortAbsent(absent []*adminv1.Absent) {
 	slices.SortFunc(absent, func(x, y *adminv1.Absent) int {
 		return cmp.Or(cmp.Compare(x.GetGroup(), y.GetGroup()), cmp.Compare(x.GetSite(), y.GetSite()))

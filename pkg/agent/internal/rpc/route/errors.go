@@ -17,12 +17,12 @@ import (
 	"github.com/fanout-io/fanout/internal/transport/callerr"
 )
 
-// noRoute returns a client whose calls all fail.
+// noRoute returns a client whose calls all fail with the given code and message.
 func noRoute(code codes.Code, format string, args ...any) adminv1.AdminServiceClient {
 	return adminv1.NewAdminServiceClient(failedConn{status.Errorf(code, format, args...)})
 }
 
-// failedConn is a connection that could not be made.
+// failedConn stands in for a connection that could not be made. Each call on it returns err.
 type failedConn struct{ err error }
 
 func (c failedConn) Invoke(context.Context, string, any, any, ...grpc.CallOption) error { return c.err }
@@ -31,7 +31,7 @@ func (c failedConn) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc
 	return nil, c.err
 }
 
-// whyAbsent returns why an agent is missing from an answer.
+// whyAbsent converts the error of a call into the reason why the agent is missing from an answer.
 func whyAbsent(err error) string {
 	if status.Code(err) == codes.Unimplemented {
 		return "its agent is too old; upgrade it"
@@ -53,7 +53,7 @@ func changeError(child string, err error) error {
 	return status.Error(code, text)
 }
 
-// HasProblem reports whether the details of an error have a problem that matches.
+// HasProblem reports whether the gRPC details of an error contain a Trouble for which matches returns true.
 func HasProblem(err error, matches func(*treev1.Trouble) bool) bool {
 	return slices.ContainsFunc(status.Convert(err).Details(), func(detail any) bool {
 		t, isProblem := detail.(*treev1.Trouble)

@@ -22,23 +22,25 @@ import (
 const (
 	// WatchInterval is the shortest time between two answers of a watch.
 	WatchInterval = 250 * time.Millisecond
-	// RefreshInterval is the longest time between two answers of a watch that asks the sites themselves.
+	// RefreshInterval is the longest time between two answers of a watch that queries the sites directly.
 	RefreshInterval = 5 * time.Second
-	// electedTimeout bounds how long a call waits for a member that was elected, and still applies what was committed.
+	// electedTimeout bounds how long a call waits for a newly elected leader that is still applying the
+	// committed log. It also bounds the wait for a connection to the leader, and for Sync.
 	electedTimeout = 5 * time.Second
-	// electionTimeout bounds how long a call waits for an election. After a root has failed, this member still names
-	// it for a moment. Without any root, only changes of the catalog wait. Queries get what is known here.
+	// electionTimeout bounds how long a call waits for an election. After the leader has failed, this member
+	// still treats it as the leader for a moment. While no leader is known at all, only changes of the catalog
+	// wait for the election, and queries are answered from this member's own state.
 	electionTimeout = 10 * time.Second
-	// leaderTimeout bounds how long a call waits for a root if Call.wait is set.
+	// leaderTimeout bounds how long a call waits for a leader if Call.waitsForLeader is set.
 	leaderTimeout = 20 * time.Second
 )
 
-// leaderNotFoundError means that the root was not found, so that nothing was asked and nothing was done.
+// leaderNotFoundError means that the leader was not found. The call was therefore not sent, and had no effect.
 type leaderNotFoundError struct{ error }
 
 func (e leaderNotFoundError) Unwrap() error { return e.error }
 
-// GRPCStatus returns what the caller gets.
+// GRPCStatus returns the status that the gRPC client receives for the error.
 func (e leaderNotFoundError) GRPCStatus() *status.Status {
 	if st, ok := status.FromError(e.error); ok {
 		return st
@@ -46,10 +48,12 @@ func (e leaderNotFoundError) GRPCStatus() *status.Status {
 	return status.FromContextError(e.error)
 }
 
-// IsNoLeader reports whether a call failed because the root was not found.
+// IsNoLeader reports whether a call failed because the leader was not found.
 func IsNoLeader(err error) bool { return errors.As(err, new(leaderNotFoundError)) }
 
-// AtLeader answers a call at the root: with here if this member is the root, or else by forwarding it.
+// AtLeader has the group's leader answer a call. If this member is the leader, it runs handleLocally.
+// Otherwise it forwards req with the method call, in the name of the user actor. kind determines whether the
+// call waits for a leader, and whether it is retried.
 func AtLeader[Req, Res any](
 	ctx context.Context, r *Router, actor string, kind Call, req *Req, call Method[Req, Res],
 	handleLocally func(context.Context) (*Res, error),
@@ -69,13 +73,15 @@ func AtLeader[Req, Res any](
 		default:
 			res, err = handleLocally(ctx)
 		}
+
 		if !kind.awaitRetry(ctx, begin, leader != nil, err) {
 			return res, err
 		}
 	}
 }
 
-// StreamAtLeader is AtLeader for calls with a stream of answers.
+// StreamAtLeader is AtLeader for calls with a stream of answers. A call is never retried after its first
+// answer.
 func StreamAtLeader[Req, Res any](
 	r *Router, actor string, kind Call, req *Req, stream grpc.ServerStreamingServer[Res],
 	call StreamMethod[Req, Res], handleLocally func() error,
@@ -89,6 +95,7 @@ func StreamAtLeader[Req, Res any](
 		if leader == nil {
 			return handleLocally()
 		}
+
 		answered := false
 		from, err := call(leader, peers.OnBehalf(ctx, actor), req)
 		err = Relay(from, err, func(m *Res) error {
@@ -101,15 +108,21 @@ func StreamAtLeader[Req, Res any](
 	}
 }
 
-// errLeaderChanged ends the answers of this member, since another one gives them now.
+// errLeaderChanged ends a stream of answers because the group has gained, lost or changed its leader.
+// WatchAtLeader then decides again which member answers.
 var errLeaderChanged = errors.New("the root changed")
 
-// WatchAtLeader is StreamAtLeader for a status that show sends: once, or with watch whenever something changes. While the
-// group has no root, this member shows what it knows itself, and why there is no root.
+// WatchAtLeader is StreamAtLeader for a call that returns a status. The member that answers calls sendStatus
+// once or, if watch is set, again whenever something changes.
+//
+// While the group has no leader, this member answers from its own state, and passes to sendStatus the reason
+// why there is no leader. Otherwise noLeaderReason is empty.
 func WatchAtLeader[Req, Res any](
 	r *Router, actor string, kind Call, req *Req, watch bool, stream grpc.ServerStreamingServer[Res],
 	call StreamMethod[Req, Res], sendStatus func(noLeaderReason string) error,
 ) error {
+	// answerLocally answers as the leader, or in place of a missing leader. It returns errLeaderChanged as
+	// soon as that role no longer applies to this member.
 	answerLocally := func(withoutLeader bool) error {
 		return r.Repeat(stream.Context(), watch, kind.refreshInterval, func() error {
 			noLeaderReason := r.WhyNoLeader()
@@ -136,6 +149,7 @@ func WatchAtLeader[Req, Res any](
 		default:
 			err = answerLocally(false)
 		}
+
 		if IsNoLeader(err) && r.WhyNoLeader() != "" {
 			err = answerLocally(true)
 		}
@@ -145,14 +159,19 @@ func WatchAtLeader[Req, Res any](
 	}
 }
 
-// relayStatus forwards the root's answers. It returns errLeaderChanged if the root changes before its first answer. A status
-// changes nothing, so there is no need to find out whether the former root is lost.
+// relayStatus forwards a call to the leader and relays its answers. answered reports whether at least one
+// answer arrived.
+//
+// It returns errLeaderChanged if the leader changes before its first answer. A request for a status changes
+// nothing, so it can be abandoned without checking whether the former leader is down.
 func relayStatus[Req, Res any](
 	r *Router, leader adminv1.AdminServiceClient, actor string, req *Req, stream grpc.ServerStreamingServer[Res],
 	call StreamMethod[Req, Res],
 ) (answered bool, _ error) {
 	ctx, cancel := context.WithCancelCause(stream.Context())
 	defer cancel(nil)
+
+	// Until the first answer arrives, a change of the leader cancels the call.
 	leaderWatchCtx, stopLeaderWatch := context.WithCancel(ctx)
 	defer stopLeaderWatch()
 	go func() {
@@ -160,22 +179,26 @@ func relayStatus[Req, Res any](
 			cancel(errLeaderChanged)
 		}
 	}()
+
 	from, err := call(leader, peers.OnBehalf(ctx, actor), req)
 	err = Relay(from, err, func(m *Res) error {
 		stopLeaderWatch()
 		answered = true
 		return stream.Send(m)
 	})
+
 	if err != nil && !answered && errors.Is(context.Cause(ctx), errLeaderChanged) {
 		return false, errLeaderChanged
 	}
 	return answered, err
 }
 
-// awaitOtherLeader waits until the group has another root than a site, or none. It reports false if ctx ends first.
+// awaitOtherLeader waits until site is no longer the group's leader, whether or not another member has taken
+// over. It reports false if ctx ends first.
 func (r *Router) awaitOtherLeader(ctx context.Context, site string) bool {
 	changed, stop := r.Node.WatchRoster()
 	defer stop()
+
 	for site != "" && r.Node.Roster().Root == site {
 		select {
 		case <-ctx.Done():
@@ -186,11 +209,13 @@ func (r *Router) awaitOtherLeader(ctx context.Context, site string) bool {
 	return ctx.Err() == nil
 }
 
-// Relay forwards a stream of answers.
+// Relay passes each answer of the stream from to send, until the stream ends or fails. err is the error of
+// opening the stream. If it is not nil, Relay only returns it.
 func Relay[T any](from grpc.ServerStreamingClient[T], err error, send func(*T) error) error {
 	if err != nil {
 		return err
 	}
+
 	for {
 		m, err := from.Recv()
 		if errors.Is(err, io.EOF) {
@@ -205,7 +230,8 @@ func Relay[T any](from grpc.ServerStreamingClient[T], err error, send func(*T) e
 	}
 }
 
-// RelayUp forwards a stream of requests, and its answer back.
+// RelayUp forwards the requests of the stream from to the stream to, and then sends the single answer back.
+// err is the error of opening the stream to.
 func RelayUp[Req, Res any](
 	from grpc.ClientStreamingServer[Req, Res], to grpc.ClientStreamingClient[Req, Res], err error,
 ) error {
@@ -220,6 +246,7 @@ func RelayUp[Req, Res any](
 	if !errors.Is(err, io.EOF) { // from Recv, it is the end of the requests; from Send, the answer has the error
 		return err
 	}
+
 	res, err := to.CloseAndRecv()
 	if err != nil {
 		return err
@@ -227,7 +254,8 @@ func RelayUp[Req, Res any](
 	return from.SendAndClose(res)
 }
 
-// Leader returns a client of the root, or nil if this member is the root. All errors are a leaderNotFoundError.
+// Leader returns a client of the group's leader, or nil if this member is the leader. IsNoLeader reports true
+// for all of its errors.
 func (r *Router) Leader(ctx context.Context, kind Call) (adminv1.AdminServiceClient, error) {
 	for begin := time.Now(); ; {
 		site, conn, err := r.dialLeader(ctx)
@@ -241,6 +269,7 @@ func (r *Router) Leader(ctx context.Context, kind Call) (adminv1.AdminServiceCli
 			}
 			leader = adminv1.NewAdminServiceClient(leaderConn{conn: conn, router: r, site: site})
 		}
+
 		switch {
 		case err != nil:
 			return nil, leaderNotFoundError{err}
@@ -250,6 +279,9 @@ func (r *Router) Leader(ctx context.Context, kind Call) (adminv1.AdminServiceCli
 		case leader != nil || !kind.syncsFirst:
 			return leader, nil
 		}
+
+		// This member is the leader, and the call requires a current catalog. If the member loses the
+		// leadership during the sync, the loop looks for the new leader.
 		if err := r.Sync(ctx); err != nil {
 			return nil, leaderNotFoundError{err}
 		}
@@ -259,14 +291,17 @@ func (r *Router) Leader(ctx context.Context, kind Call) (adminv1.AdminServiceCli
 	}
 }
 
-// awaitConnected reports whether a connection is ready. It waits a few seconds for one that is being made.
+// awaitConnected reports whether a connection is ready. If the connection is still being established, it waits
+// for up to electedTimeout.
 func awaitConnected(ctx context.Context, conn grpc.ClientConnInterface) bool {
 	clientConn, ok := conn.(*grpc.ClientConn)
 	if !ok {
 		return true
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, electedTimeout)
 	defer cancel()
+
 	for {
 		switch state := clientConn.GetState(); state {
 		case connectivity.Ready:
@@ -282,7 +317,8 @@ func awaitConnected(ctx context.Context, conn grpc.ClientConnInterface) bool {
 	}
 }
 
-// dialLeader returns the member that is the root now, and a connection to it. That is nil if it is this member.
+// dialLeader returns the name of the current leader and a connection to it. The connection is nil if this
+// member is the leader.
 func (r *Router) dialLeader(ctx context.Context) (site string, conn grpc.ClientConnInterface, err error) {
 	roster, err := r.electedRoster(ctx)
 	switch {
@@ -295,6 +331,7 @@ func (r *Router) dialLeader(ctx context.Context) (site string, conn grpc.ClientC
 	case roster.RootAddr == "":
 		return "", nil, r.noLeaderError()
 	}
+
 	conn, err = r.dial(ctx, roster.RootAddr)
 	return roster.Root, conn, err
 }
@@ -304,18 +341,21 @@ func (r *Router) noLeaderError() error {
 		"group %s has no root now; it is being elected, or a majority of its members is down", r.Config.Group)
 }
 
-// electedRoster returns the roster. If this member was elected and does not act as the root yet, it waits for that:
-// otherwise it would forward calls to itself.
+// electedRoster returns the group's roster, which names the leader. If this member was elected but does not
+// act as the leader yet, electedRoster waits until it does. Otherwise the member would forward calls to
+// itself.
 func (r *Router) electedRoster(ctx context.Context) (tree.Roster, error) {
 	changed, stop := r.Node.WatchRoster()
 	defer stop()
 	timeout := time.NewTimer(electedTimeout)
 	defer timeout.Stop()
+
 	for {
 		roster := r.Node.Roster()
 		if roster.IsRoot || roster.Root != r.Config.Site {
 			return roster, nil
 		}
+
 		select {
 		case <-ctx.Done():
 			return roster, ctx.Err()
@@ -327,10 +367,11 @@ func (r *Router) electedRoster(ctx context.Context) (tree.Roster, error) {
 	}
 }
 
-// Sync waits until the catalog here has everything that was acknowledged before the call.
+// Sync waits until this member's catalog contains every change that was acknowledged before the call.
 func (r *Router) Sync(ctx context.Context) error {
 	syncCtx, cancel := context.WithTimeout(ctx, electedTimeout)
 	defer cancel()
+
 	err := r.Node.Sync(syncCtx)
 	switch {
 	case err == nil:
@@ -346,7 +387,9 @@ func (r *Router) Sync(ctx context.Context) error {
 		r.Config.Group, wording.Error(err))
 }
 
-// Repeat calls show once. With watch, it also calls it after each change, and at the interval refresh unless that is 0.
+// Repeat calls send once. If watch is set, it calls send again after each change of the sites' health, the
+// catalog or the roster, until send fails or ctx ends. A watch also calls send every refreshInterval, unless
+// that is 0.
 func (r *Router) Repeat(ctx context.Context, watch bool, refreshInterval time.Duration, send func() error) error {
 	var tick <-chan time.Time
 	if watch && refreshInterval > 0 {
@@ -354,16 +397,19 @@ func (r *Router) Repeat(ctx context.Context, watch bool, refreshInterval time.Du
 		defer ticker.Stop()
 		tick = ticker.C
 	}
+
 	healthChanged, stopHealth := r.Node.WatchHealth()
 	defer stopHealth()
 	catalogChanged, stopCatalog := r.Node.Watch()
 	defer stopCatalog()
 	rosterChanged, stopRoster := r.Node.WatchRoster()
 	defer stopRoster()
+
 	for {
 		if err := send(); err != nil || !watch {
 			return err
 		}
+
 		if !wait.Sleep(ctx, WatchInterval) {
 			return ctx.Err()
 		}

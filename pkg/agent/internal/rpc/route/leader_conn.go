@@ -15,20 +15,22 @@ import (
 )
 
 const (
-	// probeTimeout is how long a former root may take to show that it is up.
+	// probeTimeout is how long a former leader may take to answer a probe, which checks whether it is still
+	// up.
 	probeTimeout = 3 * time.Second
-	// probeInterval is the time between two probes of a former root.
+	// probeInterval is the time between two probes of a former leader.
 	probeInterval = 2 * time.Second
 )
 
-// errLeaderLost is the cause of a call that was canceled because its root is down.
+// errLeaderLost is the cause with which a call is canceled when the leader that received it is down.
 var errLeaderLost = errors.New("the root is lost")
 
-// leaderConn is the connection to the member that was the root when a call began.
+// leaderConn is the connection to the member that was the leader when a call began.
 //
-// A machine that loses power closes no connection, and gRPC notices that only after fanoutctl has given up. So a call
-// fails as unavailable once that member is no longer the root and does not respond. A change of the root alone ends
-// nothing, since a former root that is up still answers, as it does for "member lead".
+// A machine that loses power closes no connection, and gRPC notices the failure only after fanoutctl has given
+// up. So leaderConn fails a call with codes.Unavailable once that member is no longer the leader and does not
+// respond. A change of the leader alone does not end the call, because a former leader that is up still
+// answers, for example to "fanoutctl member lead".
 type leaderConn struct {
 	conn   grpc.ClientConnInterface
 	router *Router
@@ -55,7 +57,8 @@ func (c leaderConn) NewStream(
 	return &leaderStream{ClientStream: stream, leader: c, ctx: ctx, stop: stop, hasOneAnswer: !desc.ServerStreams}, nil
 }
 
-// cancelOnLeaderLoss returns a context that is canceled with errLeaderLost if the root is lost.
+// cancelOnLeaderLoss returns a context that is canceled with errLeaderLost once the member is no longer the
+// leader and fails a probe. The caller must call stop when the call has ended.
 func (c leaderConn) cancelOnLeaderLoss(ctx context.Context) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {
@@ -69,19 +72,23 @@ func (c leaderConn) cancelOnLeaderLoss(ctx context.Context) (_ context.Context, 
 			}
 		}
 	}()
+
 	return ctx, func() { cancel(nil) }
 }
 
-// isResponsive reports whether a probe ends in time. Its error does not matter: a broken connection also ends the call.
+// isResponsive probes the member, and reports whether the probe ends within probeTimeout. The error of the
+// probe does not matter, because a broken connection also ends the call itself.
 func (c leaderConn) isResponsive(ctx context.Context) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	timeout := time.AfterFunc(probeTimeout, cancel)
 	_, _ = adminv1.NewAdminServiceClient(c.conn).Version(ctx, &adminv1.VersionRequest{})
 	return timeout.Stop()
 }
 
-// explainError replaces the error of a call that cancelOnLeaderLoss has canceled.
+// explainError replaces the error of a call that cancelOnLeaderLoss has canceled with a message for the user.
+// It returns any other error unchanged.
 func (c leaderConn) explainError(ctx context.Context, err error) error {
 	if status.Code(err) != codes.Canceled || !errors.Is(context.Cause(ctx), errLeaderLost) {
 		return err
@@ -90,7 +97,7 @@ func (c leaderConn) explainError(ctx context.Context, err error) error {
 		"but if the command changes something, check first whether it has", c.site, c.router.Config.Group)
 }
 
-// leaderStream is a stream of a leaderConn.
+// leaderStream is a stream on a leaderConn. It stops monitoring the leader when the stream has ended.
 type leaderStream struct {
 	grpc.ClientStream
 	leader       leaderConn

@@ -8,31 +8,36 @@ import (
 )
 
 const (
-	// maxConcurrentAsks bounds the sites that one poll asks at the same time.
+	// maxConcurrentAsks bounds the number of sites that one poll asks at the same time.
 	maxConcurrentAsks = 512
 	// minGrace is the minimum time that a poll waits for its last sites.
 	minGrace = 200 * time.Millisecond
 )
 
-// Poller asks many sites the same kind of question for a person who waits. The zero value is ready.
+// Poller asks many sites the same kind of question while a person waits. The zero value is ready to use.
 //
-// Among hundreds of sites, one often hangs. So when nine in ten have answered, a poll waits for the same time once more,
-// and then returns without them. Their questions stay open. A site that answers after all is slow, not gone, and the
-// next poll waits for it.
+// Among hundreds of sites, one often hangs. So when 90 % of the sites have answered, a poll waits as long
+// again as it has taken so far, and then returns without the others. The calls to those sites continue. A site
+// that answers late is only slow, so the Poller records its latency, and the next poll waits for it.
 type Poller struct {
-	mu        sync.Mutex
-	latencies map[string]time.Duration // by site, for its last answer
+	mu sync.Mutex
+	// latencies maps each site to the time that its last answer took.
+	latencies map[string]time.Duration
 }
 
-// Answer is the result of a poll for one site. It is zero if the poll has not waited for it.
+// Answer is the result of a poll for one site. It is the zero value if the poll returned before the site
+// answered.
 type Answer[R any] struct {
 	Value R
 	Err   error
 	Done  bool
 }
 
-// Poll calls ask with the index of each site, and with a timeout. It returns when ctx ends at the latest, which ends
-// all questions. Otherwise ask may still be running afterwards.
+// Poll calls ask concurrently with the index of each site, and returns the answers in the order of sites.
+// timeout bounds each call.
+//
+// Poll returns at the latest when ctx ends, and then cancels all calls. If it returns earlier, calls of ask
+// may still be running afterwards.
 func Poll[R any](
 	ctx context.Context, poller *Poller, sites []string, timeout time.Duration, ask func(context.Context, int) (R, error),
 ) []Answer[R] {
@@ -40,21 +45,27 @@ func Poll[R any](
 		Answer[R]
 		at int
 	}
+
 	began := time.Now()
 	results := make(chan result, len(sites))
 	slots := make(chan struct{}, maxConcurrentAsks)
+
+	// The calls outlive the poll, so that the latency of slow sites is measured. They are canceled only if ctx
+	// has ended by the time the poll returns.
 	askCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer func() {
 		if ctx.Err() != nil {
 			cancel()
 		}
 	}()
+
 	for i, site := range sites {
 		go func() {
 			slots <- struct{}{}
 			defer func() { <-slots }()
 			ctx, cancel := context.WithTimeout(askCtx, timeout)
 			defer cancel()
+
 			askedAt := time.Now()
 			value, err := ask(ctx, i)
 			if !errors.Is(ctx.Err(), context.Canceled) {
@@ -63,6 +74,7 @@ func Poll[R any](
 			results <- result{Answer[R]{value, err, true}, i}
 		}()
 	}
+
 	answers := make([]Answer[R], len(sites))
 	var graceEnd time.Duration // when nine in ten had answered, plus the grace
 	for numPending := len(sites); numPending > 0; numPending-- {
@@ -71,6 +83,8 @@ func Poll[R any](
 			if graceEnd == 0 {
 				graceEnd = time.Since(began) + max(time.Since(began), minGrace)
 			}
+
+			// Wait longer for a site that was slow the last time.
 			waitEnd := graceEnd
 			for i, site := range sites {
 				if !answers[i].Done {
@@ -79,6 +93,7 @@ func Poll[R any](
 			}
 			waitOver = time.After(waitEnd - time.Since(began))
 		}
+
 		select {
 		case r := <-results:
 			answers[r.at] = r.Answer
@@ -91,10 +106,12 @@ func Poll[R any](
 	return answers
 }
 
-// recordLatency remembers how long a site took to answer, or forgets it if the site failed.
+// recordLatency stores how long a site took to answer. If the site did not answer, it removes the stored
+// latency instead.
 func (p *Poller) recordLatency(site string, latency time.Duration, answered bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.latencies == nil {
 		p.latencies = map[string]time.Duration{}
 	}
@@ -104,6 +121,7 @@ func (p *Poller) recordLatency(site string, latency time.Duration, answered bool
 	}
 }
 
+// lastLatency returns how long the last answer of a site took, or 0 if none is recorded.
 func (p *Poller) lastLatency(site string) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -1,11 +1,13 @@
-// Package route sends calls of the admin service to other agents. No other part creates a client of that service.
+// Package route sends calls of the admin service to other agents. No other part of the agent creates a client
+// of that service.
 //
-// A Router returns a client for the root of the group, for a site, or for a group below. The members of the group are
-// called directly. A group below is called through its tunnel, and passes the call on.
+// A Router returns a client for the leader of the group, for a site, or for a group below. The members of the
+// group are called directly. A group below is called through its tunnel, which is a connection that the child
+// group has opened to its parent. The child passes the call on if it is meant for a group further down.
 //
-// The root answers most calls: it alone hears from all sites below, and its catalog has everything that was
-// acknowledged. AtLeader, StreamAtLeader and WatchAtLeader forward a call to it, in the name of the user who called.
-// Each and Poll ask many agents at once.
+// The leader answers most calls, because only the leader receives the reports of all sites below, and its
+// catalog has every acknowledged change. AtLeader, StreamAtLeader and WatchAtLeader forward a call to the
+// leader, in the name of the user who made it. Each and Poll ask many agents at once.
 package route
 
 import (
@@ -25,8 +27,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// Router finds the way to other agents. If there is none, each call of the client that it returns fails with the
-// reason. So a caller handles only one error. The caller marks its context with peers.OnBehalf or peers.Forward.
+// Router returns clients for other agents. If an agent can't be reached, Router still returns a client, whose
+// calls all fail with the reason. So a caller has only one error to handle. The caller must mark its context
+// with peers.OnBehalf or peers.Forward.
 type Router struct {
 	Config *config.Config
 	Node   *member.Member
@@ -50,6 +53,7 @@ func (r *Router) Member(ctx context.Context, addr string) adminv1.AdminServiceCl
 	return adminv1.NewAdminServiceClient(conn)
 }
 
+// dial returns the connection to a fabric address. Its error has the code Unavailable.
 func (r *Router) dial(ctx context.Context, addr string) (grpc.ClientConnInterface, error) {
 	conn, err := r.Peers.Conn(ctx, addr)
 	if err != nil {
@@ -63,11 +67,13 @@ func (r *Router) KnowsSite(site string) bool {
 	return r.Node.Catalog().Member(site).GetFabricAddress() != "" || r.Node.SiteHealth(site) != nil
 }
 
-// Site returns a client that leads to another site. For a site below, that is the root of the next group on the route.
+// Site returns a client for calls to another site. For a site in a group below, the client leads to the leader
+// of the next group on the route, which passes the call on.
 func (r *Router) Site(ctx context.Context, site string) adminv1.AdminServiceClient {
 	if addr := r.Node.Catalog().Member(site).GetFabricAddress(); addr != "" {
 		return r.Member(ctx, addr)
 	}
+
 	health := r.Node.SiteHealth(site)
 	switch {
 	case health == nil:
@@ -75,6 +81,7 @@ func (r *Router) Site(ctx context.Context, site string) adminv1.AdminServiceClie
 	case health.GetGroup() == r.Config.Group:
 		return noRoute(codes.Unavailable, "the fabric address of %s is not known; its agent has not joined yet", site)
 	}
+
 	if tunnel, ok := r.Node.Toward(health.GetGroup()); ok {
 		return adminv1.NewAdminServiceClient(tunnel.Conn)
 	}
@@ -82,7 +89,8 @@ func (r *Router) Site(ctx context.Context, site string) adminv1.AdminServiceClie
 		"%s is in group %s, which can't be reached from here now: the group on the route is not attached", site, health.GetGroup())
 }
 
-// Group returns a client that leads to a group below: the root of that group, or of the next one on the route.
+// Group returns a client for calls to a group below. The client leads to the leader of that group, or to the
+// leader of the next group on the route.
 func (r *Router) Group(group string) adminv1.AdminServiceClient {
 	if tunnel, ok := r.Node.Toward(group); ok {
 		group = tunnel.Group
@@ -90,7 +98,8 @@ func (r *Router) Group(group string) adminv1.AdminServiceClient {
 	return r.Child(group)
 }
 
-// Child returns a client of the root of a group that is attached to this agent. No other group answers in its place.
+// Child returns a client of the leader of a group that is attached directly to this agent. Unlike with Group,
+// no other group answers in its place.
 func (r *Router) Child(group string) adminv1.AdminServiceClient {
 	if tunnel, ok := r.Node.Toward(group); ok && tunnel.Group == group {
 		return adminv1.NewAdminServiceClient(tunnel.Conn)
@@ -98,7 +107,7 @@ func (r *Router) Child(group string) adminv1.AdminServiceClient {
 	return noRoute(codes.Unavailable, "%s is not attached here", group)
 }
 
-// ChangeGroup asks a group below to change something in a person's name, such as its freeze.
+// ChangeGroup asks a group below to change something, such as its freeze, in the name of the user actor.
 func ChangeGroup[Req, Res any](
 	ctx context.Context, r *Router, group, actor string, req *Req, call Method[Req, Res],
 ) (*Res, error) {
@@ -106,9 +115,11 @@ func ChangeGroup[Req, Res any](
 	if !ok {
 		return nil, status.Errorf(codes.Unavailable, "%s is not connected now, so nothing was changed there", group)
 	}
+
 	if actor == access.Local {
 		actor += " at " + r.Config.Group // the group below has a local user of its own
 	}
+
 	resp, err := call(adminv1.NewAdminServiceClient(tunnel.Conn), peers.OnBehalf(ctx, actor), req)
 	if err != nil {
 		return nil, changeError(tunnel.Group, err)
@@ -116,11 +127,13 @@ func ChangeGroup[Req, Res any](
 	return resp, nil
 }
 
-// WhyNoLeader returns why no root can be asked. It is empty if there is a root, or if this agent is no longer a member.
+// WhyNoLeader returns the reason why the group has no leader. It returns "" if there is a leader, or if this
+// agent is no longer a member.
 func (r *Router) WhyNoLeader() string {
 	if roster := r.Node.Roster(); roster.IsRoot || roster.Root != "" || r.Node.Removed() {
 		return ""
 	}
+
 	text := "group " + r.Config.Group + " has no root now"
 	if why := r.Node.Waiting(); why != "" {
 		text += ": " + wording.OneLine(why)
@@ -128,11 +141,12 @@ func (r *Router) WhyNoLeader() string {
 	return text
 }
 
-// tierMargin is how much less time each tier has than the one above. So the lowest one gives up first, and the
-// others can still answer.
+// tierMargin is how much less time a call gets at each tier of the tree than at the tier above. So the lowest
+// tier gives up first, and the tiers above still have time to answer.
 const tierMargin = time.Second
 
-// WithTierTimeout limits a call to the next tier, so that this agent has time to answer without it.
+// WithTierTimeout returns the context for a call to the next tier of the tree. It ends after limit, or shortly
+// before the deadline of ctx, so that this agent has time to answer without the result of the call.
 func WithTierTimeout(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
 	if end, ok := ctx.Deadline(); ok {
 		limit = max(min(limit, time.Until(end)-tierMargin), tierMargin/10)
