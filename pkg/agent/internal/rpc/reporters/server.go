@@ -27,9 +27,11 @@ import (
 
 // These limits bound the resources that reporters can use.
 const (
-	maxConns        = 2 * running.MaxClusters
-	maxCallsPerConn = 2                          // of a connection: a report, and the question whether the member is ready
-	maxRequestBytes = running.MaxWorkloads << 10 // bytes
+	maxConns = 2 * running.MaxClusters
+	// maxCallsPerConn allows one report, and one call that checks whether the member is ready.
+	maxCallsPerConn = 2
+	maxRequestBytes = running.MaxWorkloads << 10
+	maxHeaderBytes  = 8 << 10
 	maxConnAge      = time.Minute
 )
 
@@ -43,12 +45,19 @@ type Server struct {
 
 // New returns a server that passes reports on to admin. It accepts the tokens that the catalog stores and, if
 // tokenFile is not empty, the token in that file.
-func New(admin adminv1.AdminServiceServer, catalog func() *catalog.Snapshot, tokenFile string, handshakeTimeout time.Duration) *Server {
+func New(
+	admin adminv1.AdminServiceServer, catalog func() *catalog.Snapshot, tokenFile string, handshakeTimeout time.Duration,
+) *Server {
 	s := &Server{catalog: catalog, tokenFile: tokenFile}
 	s.Port = alpn.NewPort(reporter.Protocol, reporter.ServerTLS(s.validTokens))
+
 	s.server = grpc.NewServer(
-		grpc.Creds(newSessionCredentials()), grpc.InTapHandle(s.admit), grpc.ConnectionTimeout(handshakeTimeout),
-		grpc.MaxRecvMsgSize(maxRequestBytes), grpc.MaxConcurrentStreams(maxCallsPerConn), grpc.MaxHeaderListSize(8<<10),
+		grpc.Creds(newSessionCredentials()),
+		grpc.InTapHandle(s.admit),
+		grpc.ConnectionTimeout(handshakeTimeout),
+		grpc.MaxRecvMsgSize(maxRequestBytes),
+		grpc.MaxConcurrentStreams(maxCallsPerConn),
+		grpc.MaxHeaderListSize(maxHeaderBytes),
 		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionAge: maxConnAge, MaxConnectionAgeGrace: maxConnAge}),
 		grpc.WaitForHandlers(true),
 	)
@@ -61,7 +70,9 @@ func (s *Server) Run(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, func() { _ = s.Close() })
 	defer stop()
 	defer s.server.Stop()
-	if err := s.server.Serve(s.Port); ctx.Err() == nil {
+
+	err := s.server.Serve(s.Port)
+	if ctx.Err() == nil {
 		return err
 	}
 	return nil

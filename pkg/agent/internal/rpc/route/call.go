@@ -64,7 +64,8 @@ func (c Call) awaitRetry(ctx context.Context, began time.Time, sentToLeader bool
 	awaitsElection := c.waitsForElection && IsNoLeader(err)
 	isLostQuery := c.isRetryable && sentToLeader
 	isSafe := awaitsElection || isLostQuery
-	if c.waitsForLeader || isSafe && time.Since(began) < electionTimeout {
+	canStillRetry := isSafe && time.Since(began) < electionTimeout
+	if c.waitsForLeader || canStillRetry {
 		return wait.Sleep(ctx, WatchInterval)
 	}
 	return false

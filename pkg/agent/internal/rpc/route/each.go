@@ -24,7 +24,8 @@ const AgentsAtOnce = 16
 //
 // The answers are in no particular order. absent lists the members and groups that did not answer.
 func Each[R any](
-	ctx context.Context, router *Router, actor string, selectsMember func(*treev1.SiteHealth) bool, group func(string) bool,
+	ctx context.Context, router *Router, actor string,
+	selectsMember func(*treev1.SiteHealth) bool, selectsGroup func(string) bool,
 	ask func(ctx context.Context, c adminv1.AdminServiceClient, group string) (R, error),
 ) (answers []R, absent []*adminv1.Absent) {
 	ctx = peers.OnBehalf(ctx, actor)
@@ -48,7 +49,8 @@ func Each[R any](
 	}
 
 	for _, health := range router.Node.Health().Sites {
-		if health.GetGroup() == router.Config.Group && health.GetSite() != router.Config.Site && selectsMember(health) {
+		isOtherMember := health.GetGroup() == router.Config.Group && health.GetSite() != router.Config.Site
+		if isOtherMember && selectsMember(health) {
 			startAsk(router.Site(ctx, health.GetSite()), router.Config.Group, health.GetSite())
 		}
 	}
@@ -56,13 +58,16 @@ func Each[R any](
 	isAttached := map[string]bool{}
 	for _, tunnel := range router.Node.Tunnels() {
 		isAttached[tunnel.Group] = true
-		if group(tunnel.Group) {
+		if selectsGroup(tunnel.Group) {
 			startAsk(adminv1.NewAdminServiceClient(tunnel.Conn), tunnel.Group, "")
 		}
 	}
-	_ = workers.Wait() // each answer has its own error
+	_ = workers.Wait() // errors are collected in absent
+
+	// A child group without a tunnel could not be asked.
 	for child := range router.Node.Catalog().Groups() {
-		if path := child.GetPath(); grouppath.Parent(path) == router.Config.Group && group(path) && !isAttached[path] {
+		path := child.GetPath()
+		if grouppath.Parent(path) == router.Config.Group && selectsGroup(path) && !isAttached[path] {
 			absent = append(absent, &adminv1.Absent{Group: path, Reason: "not attached here"})
 		}
 	}

@@ -63,11 +63,13 @@ func AtLeader[Req, Res any](
 		ctx, cancel = context.WithTimeout(ctx, leaderTimeout)
 		defer cancel()
 	}
-	for begin := time.Now(); ; {
+
+	begin := time.Now()
+	for {
 		var res *Res
 		leader, err := r.Leader(ctx, kind)
 		switch {
-		case err != nil:
+		case err != nil: // the check below decides whether to retry
 		case leader != nil:
 			res, err = call(leader, peers.OnBehalf(ctx, actor), req)
 		default:
@@ -87,7 +89,8 @@ func StreamAtLeader[Req, Res any](
 	call StreamMethod[Req, Res], handleLocally func() error,
 ) error {
 	ctx := stream.Context()
-	for begin := time.Now(); ; {
+	begin := time.Now()
+	for {
 		leader, err := r.Leader(ctx, kind)
 		if err != nil {
 			return err
@@ -126,20 +129,28 @@ func WatchAtLeader[Req, Res any](
 	answerLocally := func(withoutLeader bool) error {
 		return r.Repeat(stream.Context(), watch, kind.refreshInterval, func() error {
 			noLeaderReason := r.WhyNoLeader()
-			if withoutLeader != (noLeaderReason != "") || !withoutLeader && !r.Node.IsRoot() {
+			isLeaderMissing := noLeaderReason != ""
+			if withoutLeader != isLeaderMissing {
 				return errLeaderChanged
 			}
+			if !withoutLeader && !r.Node.IsRoot() {
+				return errLeaderChanged
+			}
+
 			err := sendStatus(noLeaderReason)
-			if withoutLeader && status.Code(err) == codes.NotFound { // it is only not known here
+			if withoutLeader && status.Code(err) == codes.NotFound {
+				// The object may exist although this member has no information about it.
 				return status.Error(codes.Unavailable, status.Convert(err).Message())
 			}
 			return err
 		})
 	}
-	for begin := time.Now(); ; {
+
+	begin := time.Now()
+	for {
 		leader, err := r.Leader(stream.Context(), kind)
 		switch {
-		case err != nil:
+		case err != nil: // handled below
 		case leader != nil:
 			var answered bool
 			answered, err = relayStatus(r, leader, actor, req, stream, call)
@@ -237,13 +248,17 @@ func RelayUp[Req, Res any](
 ) error {
 	for err == nil {
 		var m *Req
-		if m, err = from.Recv(); err == nil {
+		m, err = from.Recv()
+		if err == nil {
 			err = to.Send(m)
 		} else if !errors.Is(err, io.EOF) {
 			return err
 		}
 	}
-	if !errors.Is(err, io.EOF) { // from Recv, it is the end of the requests; from Send, the answer has the error
+
+	// io.EOF from Recv marks the end of the requests. io.EOF from Send means that the other side has ended the
+	// call, and CloseAndRecv then returns the actual error.
+	if !errors.Is(err, io.EOF) {
 		return err
 	}
 
@@ -257,15 +272,19 @@ func RelayUp[Req, Res any](
 // Leader returns a client of the group's leader, or nil if this member is the leader. IsNoLeader reports true
 // for all of its errors.
 func (r *Router) Leader(ctx context.Context, kind Call) (adminv1.AdminServiceClient, error) {
-	for begin := time.Now(); ; {
+	begin := time.Now()
+	for {
 		site, conn, err := r.dialLeader(ctx)
+
 		var leader adminv1.AdminServiceClient
 		if conn != nil {
 			if !peers.Forwarded(ctx) && !awaitConnected(ctx, conn) {
+				// The leader may have failed just now, so wait for the election of the next one.
 				if time.Since(begin) < electionTimeout && wait.Sleep(ctx, WatchInterval) {
 					continue
 				}
-				return nil, leaderNotFoundError{r.noLeaderError()} // a standby holds no election, so it names a lost root for a while
+				// A standby holds no election, so its roster keeps a lost leader for a while.
+				return nil, leaderNotFoundError{r.noLeaderError()}
 			}
 			leader = adminv1.NewAdminServiceClient(leaderConn{conn: conn, router: r, site: site})
 		}

@@ -34,14 +34,16 @@ var errLeaderLost = errors.New("the root is lost")
 type leaderConn struct {
 	conn   grpc.ClientConnInterface
 	router *Router
-	site   string
+	site   string // the name of the member that conn leads to
 }
 
 // Invoke implements grpc.ClientConnInterface.
 func (c leaderConn) Invoke(ctx context.Context, method string, req, reply any, opts ...grpc.CallOption) error {
 	ctx, stop := c.cancelOnLeaderLoss(ctx)
 	defer stop()
-	return c.explainError(ctx, c.conn.Invoke(ctx, method, req, reply, opts...))
+
+	err := c.conn.Invoke(ctx, method, req, reply, opts...)
+	return c.explainError(ctx, err)
 }
 
 // NewStream implements grpc.ClientConnInterface.
@@ -54,7 +56,14 @@ func (c leaderConn) NewStream(
 		stop()
 		return nil, c.explainError(ctx, err)
 	}
-	return &leaderStream{ClientStream: stream, leader: c, ctx: ctx, stop: stop, hasOneAnswer: !desc.ServerStreams}, nil
+
+	return &leaderStream{
+		ClientStream: stream,
+		leader:       c,
+		ctx:          ctx,
+		stop:         stop,
+		hasOneAnswer: !desc.ServerStreams,
+	}, nil
 }
 
 // cancelOnLeaderLoss returns a context that is canceled with errLeaderLost once the member is no longer the
@@ -100,9 +109,11 @@ func (c leaderConn) explainError(ctx context.Context, err error) error {
 // leaderStream is a stream on a leaderConn. It stops monitoring the leader when the stream has ended.
 type leaderStream struct {
 	grpc.ClientStream
-	leader       leaderConn
-	ctx          context.Context
-	stop         func()
+	leader leaderConn
+	// ctx and stop are the results of cancelOnLeaderLoss.
+	ctx  context.Context
+	stop func()
+	// hasOneAnswer is set if the call ends with its first answer.
 	hasOneAnswer bool
 }
 

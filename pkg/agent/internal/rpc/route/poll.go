@@ -30,7 +30,7 @@ type Poller struct {
 type Answer[R any] struct {
 	Value R
 	Err   error
-	Done  bool
+	Done  bool // whether the call to the site has ended
 }
 
 // Poll calls ask concurrently with the index of each site, and returns the answers in the order of sites.
@@ -43,7 +43,7 @@ func Poll[R any](
 ) []Answer[R] {
 	type result struct {
 		Answer[R]
-		at int
+		index int // in sites
 	}
 
 	began := time.Now()
@@ -76,7 +76,8 @@ func Poll[R any](
 	}
 
 	answers := make([]Answer[R], len(sites))
-	var graceEnd time.Duration // when nine in ten had answered, plus the grace
+	// graceEnd and waitEnd are offsets from began. graceEnd is set when 90 % of the sites have answered.
+	var graceEnd time.Duration
 	for numPending := len(sites); numPending > 0; numPending-- {
 		var waitOver <-chan time.Time
 		if numPending <= len(sites)/10 {
@@ -96,7 +97,7 @@ func Poll[R any](
 
 		select {
 		case r := <-results:
-			answers[r.at] = r.Answer
+			answers[r.index] = r.Answer
 		case <-waitOver:
 			return answers
 		case <-ctx.Done():

@@ -130,7 +130,8 @@ func ChangeGroup[Req, Res any](
 // WhyNoLeader returns the reason why the group has no leader. It returns "" if there is a leader, or if this
 // agent is no longer a member.
 func (r *Router) WhyNoLeader() string {
-	if roster := r.Node.Roster(); roster.IsRoot || roster.Root != "" || r.Node.Removed() {
+	roster := r.Node.Roster()
+	if roster.IsRoot || roster.Root != "" || r.Node.Removed() {
 		return ""
 	}
 
@@ -145,11 +146,15 @@ func (r *Router) WhyNoLeader() string {
 // tier gives up first, and the tiers above still have time to answer.
 const tierMargin = time.Second
 
+// minTierTimeout is the time that a call to the next tier gets even if the caller's deadline is nearer.
+const minTierTimeout = tierMargin / 10
+
 // WithTierTimeout returns the context for a call to the next tier of the tree. It ends after limit, or shortly
 // before the deadline of ctx, so that this agent has time to answer without the result of the call.
 func WithTierTimeout(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
 	if end, ok := ctx.Deadline(); ok {
-		limit = max(min(limit, time.Until(end)-tierMargin), tierMargin/10)
+		remaining := time.Until(end) - tierMargin
+		limit = max(min(limit, remaining), minTierTimeout)
 	}
 	return context.WithTimeout(ctx, limit)
 }
