@@ -129,11 +129,11 @@ func (a *advancer) absentCanaries() (absent []*catalogv1.RolloutGroup) {
 		stillAway := g.Awaited && a.observationOf(g) == nil
 		switch {
 		case !canTest(a.rollout, g, a.rollout.Wave):
-		// The group is not a canary.
+			// The group is not a canary.
 		case g.Phase == GroupSkipped, g.Phase == GroupFailed:
-		// A person, or maxFailures, has accepted that the group is left out.
+			// A person, or maxFailures, has accepted that the group is left out.
 		case g.Phase == GroupSucceeded:
-		// The group subscribes to none of the images, or does not run them.
+			// The group subscribes to none of the images, or does not run them.
 		case g.Phase == GroupOffline, a.isAway(g), stillAway:
 			absent = append(absent, g)
 		default:

@@ -97,11 +97,11 @@ func (e *edit) settleBelow(rec *catalogv1.Record, top *catalogv1.Rollout) {
 
 		switch {
 		case lower.SupersededBy == top.Id:
-		// top has just ended this rollout. It stays, since its other refs have reached only some groups.
+			// top has just ended this rollout. It stays, since its other refs have reached only some groups.
 		case !hasRoom:
 			e.settle(lower.Id)
 		case haveNoCommonGroup(lower, top), e.isBeingRepeated(lower, top), isRecent && e.isBelowUnsettled(lower, ref, top):
-		// The rollout stays as it is, and top does not cover it.
+			// The rollout stays as it is, and top does not cover it.
 		case canBeRolledBack && isFollowedUp:
 			it := itemOf(e.mutableRollout(lower.Id), ref)
 			if it != nil && !e.machine.isCovered(it) {
