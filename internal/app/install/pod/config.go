@@ -13,8 +13,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/join"
 )
 
-// volumeKeys are the keys that the site's own file adds to the configuration of the chart. Its other keys are ignored, so
-// that a change of the chart's values takes effect.
+// volumeKeys are the keys that the configuration file on the pod's volume adds to the configuration of the
+// chart. All other keys of that file are ignored, so that a change of the chart's values takes effect.
 var volumeKeys = []string{
 	"tls.cert", "tls.key", "tls.ca", "tls.trustDomain", "tls.renew",
 	"trust.root", "trust.records", "trust.key",
@@ -23,10 +23,11 @@ var volumeKeys = []string{
 	"registry.auth.htpasswd",
 }
 
-// mapping is a YAML mapping.
+// mapping is a decoded YAML mapping.
 type mapping = map[string]any
 
-// Load returns the agent's configuration.
+// Load returns the agent's configuration. It is the configuration of the chart, plus the volumeKeys that the
+// chart does not set. Load returns an error if the volume belongs to another site or group.
 func (p *Pod) Load() (*config.Config, error) {
 	chart, err := readMapping(filepath.Join(p.ChartDir, join.ConfigFile))
 	if err != nil {
@@ -36,6 +37,7 @@ func (p *Pod) Load() (*config.Config, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	isEmbedded := getValue(chart, "registry.type") == "embedded"
 	for _, key := range volumeKeys {
 		if strings.HasPrefix(key, "registry.") && !isEmbedded {
@@ -45,6 +47,7 @@ func (p *Pod) Load() (*config.Config, error) {
 			setValue(chart, key, value)
 		}
 	}
+
 	text, err := yaml.Marshal(chart)
 	if err != nil {
 		return nil, err
@@ -60,13 +63,14 @@ func (p *Pod) Load() (*config.Config, error) {
 	return cfg, nil
 }
 
-// PublishesExisting reports whether the chart's values let the agent publish what its registry already has.
+// PublishesExisting reports whether the chart's values let the agent publish the images that its registry
+// already has.
 func (p *Pod) PublishesExisting() (bool, error) {
 	chart, err := readMapping(filepath.Join(p.ChartDir, join.ConfigFile))
 	return getValue(chart, "publish.existing") == "publish", err
 }
 
-// lookupVariable returns the value of ${NAME} in the configuration.
+// lookupVariable returns the value of a variable of the form ${NAME} in the configuration.
 func (p *Pod) lookupVariable(name string) (string, bool) {
 	if name == nameVariable {
 		return p.Name, true
@@ -74,6 +78,7 @@ func (p *Pod) lookupVariable(name string) (string, bool) {
 	return os.LookupEnv(name)
 }
 
+// readMapping reads a YAML file whose top level is a mapping.
 func readMapping(file string) (mapping, error) {
 	data, err := files.ReadFileUpTo(file, config.MaxBytes)
 	if err != nil {
@@ -86,7 +91,7 @@ func readMapping(file string) (mapping, error) {
 	return doc, nil
 }
 
-// getValue returns the value of a key such as "tls.cert", or nil.
+// getValue returns the value of a nested key such as "tls.cert", or nil if the key is missing.
 func getValue(doc mapping, key string) any {
 	first, rest, nested := strings.Cut(key, ".")
 	if !nested {
@@ -96,13 +101,14 @@ func getValue(doc mapping, key string) any {
 	return getValue(inner, rest)
 }
 
-// setValue sets the value of a key such as "tls.cert".
+// setValue sets the value of a nested key such as "tls.cert". It creates the sections that are missing.
 func setValue(doc mapping, key string, value any) {
 	first, rest, nested := strings.Cut(key, ".")
 	if !nested {
 		doc[key] = value
 		return
 	}
+
 	inner, ok := doc[first].(mapping)
 	if !ok {
 		inner = mapping{}

@@ -17,24 +17,26 @@ import (
 )
 
 const (
-	// usedTokenFile in Dir has the ID of the token with which the site has joined, or which was refused afterwards.
+	// usedTokenFile is a file in Pod.Dir. It has the ID of the token with which the site has joined, or of a
+	// later token that was refused.
 	usedTokenFile = "used-token"
-	// pollInterval is the time between two looks at the volume and at the chart's files.
+	// pollInterval is the time between two checks of the volume and of the chart's files.
 	pollInterval = 2 * time.Second
-	// attemptTimeout bounds one attempt to join. The next one uses the values that the chart has by then.
+	// attemptTimeout limits one attempt to join. The next attempt uses the values that the chart has by then.
 	attemptTimeout = 30 * time.Second
-	// refusedPause is the wait before headquarters is asked again with a token that it has refused.
+	// refusedPause is the time to wait before a token that headquarters has refused is tried again.
 	refusedPause = time.Minute
 )
 
-// Joiner makes a site of a pod.
+// Joiner turns a pod into a site, with the join token that the Helm release has for the pod.
 type Joiner struct {
 	*Pod
 	Dial   join.Dialer
 	Logger *slog.Logger
 }
 
-// Run returns nil when the pod is a site. Until then it logs what it waits for.
+// Run blocks until the pod is a site, and then returns nil. Meanwhile it tries to join, and logs what it is
+// waiting for. A pod also becomes a site when "fanoutctl init" or "fanoutctl restore" writes its files.
 func (j *Joiner) Run(ctx context.Context) error {
 	release, err := j.Release()
 	if err != nil {
@@ -55,16 +57,19 @@ func (j *Joiner) Run(ctx context.Context) error {
 			if err == nil {
 				return nil
 			}
+
 			triedRelease = release
 			retryAt = time.Now()
 			if !errors.Is(err, join.ErrNoAnswer) {
 				retryAt = retryAt.Add(refusedPause)
 			}
+
 			if err.Error() != lastLogged && ctx.Err() == nil {
 				lastLogged = err.Error()
 				j.Logger.Warn("this pod is not a site yet, and waits", "reason", lastLogged, "to_do", j.advice(release, err))
 			}
 		}
+
 		if err := wait.For(ctx, pollInterval); err != nil {
 			return err
 		}
@@ -75,6 +80,7 @@ func (j *Joiner) Run(ctx context.Context) error {
 	return nil
 }
 
+// errNoToken is the error of a pod that can't try to join, because it has no token.
 var errNoToken = errors.New("it has no certificate, and the release has no token for it")
 
 // join makes one attempt to join with the pod's token.
@@ -91,12 +97,14 @@ func (j *Joiner) join(ctx context.Context, release *Release) error {
 	if err := enrollment.ParseFlags(release.Tokens[j.Name], release.Authorities); err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	if _, err := enrollment.Enroll(ctx); err != nil {
 		return err
 	}
 	j.Logger.Info("this pod has joined", "site", j.Name, "group", release.Group)
+
 	if enrollment.NewMember {
 		if err := j.dropOldLog(); err != nil {
 			return err
@@ -106,8 +114,9 @@ func (j *Joiner) join(ctx context.Context, release *Release) error {
 	return nil
 }
 
-// dropOldLog removes the raft log of a pod that its group takes as a new member. Such a log is from a group that was created
-// again, or from which the pod was removed, and the pod would never stop waiting for those members. The registry keeps its images.
+// dropOldLog removes the raft log and the store of a pod that its group has accepted as a new member. Such a
+// log is from an earlier group of the same name, or from a group that has removed the pod. With that log, the
+// pod would wait forever for the members in it. The registry keeps its images.
 func (j *Joiner) dropOldLog() error {
 	members, err := tree.MembersIn(j.DataDir)
 	if err != nil || len(members) < 2 {
@@ -121,17 +130,20 @@ func (j *Joiner) dropOldLog() error {
 		os.RemoveAll(filepath.Join(j.DataDir, "store")), os.RemoveAll(filepath.Join(j.DataDir, "raft")))
 }
 
-// rejoin gives a site a new certificate if the release has a new token for it. That is how a site returns after a
-// revocation, or gets other hosts. It makes only one attempt, since the site's registry must serve in any case.
+// rejoin gets a new certificate for a pod that is already a site, if the release has a new token for it. That
+// is how a site returns after a revocation, or gets other host names. rejoin makes only one attempt, since the
+// site's registry must serve in any case.
 func (j *Joiner) rejoin(ctx context.Context, release *Release) {
 	usedTokenID, _ := os.ReadFile(filepath.Join(j.Dir, usedTokenFile))
 	if release.Tokens[j.Name] == "" || string(usedTokenID) == j.tokenID(release) {
 		return
 	}
+
 	err := j.join(ctx, release)
 	if err == nil {
 		return
 	}
+
 	j.Logger.Warn("the pod's new token was not used, so the site keeps its certificate", "reason", err,
 		"to_do", j.advice(release, err)+"; then delete this pod")
 	if !errors.Is(err, join.ErrNoAnswer) {
@@ -139,16 +151,18 @@ func (j *Joiner) rejoin(ctx context.Context, release *Release) {
 	}
 }
 
-// markTokenUsed notes that the pod's token is of no more use. If the note is lost, the next start asks headquarters once more.
+// markTokenUsed records that the pod's token must not be tried again. If the record is lost, the next start
+// asks headquarters once more.
 func (j *Joiner) markTokenUsed(r *Release) {
 	if err := atomicfile.Replace(filepath.Join(j.Dir, usedTokenFile), []byte(j.tokenID(r)), 0o600); err != nil {
 		j.Logger.Warn("the use of the token was not noted", "error", err)
 	}
 }
 
+// tokenID returns the ID of the token that the release has for this pod.
 func (j *Joiner) tokenID(r *Release) string { return join.TokenID(join.Token(r.Tokens[j.Name]).Key()) }
 
-// advice returns what a person does about an attempt that has failed.
+// advice returns instructions for the operator after an attempt to join has failed with err.
 func (j *Joiner) advice(r *Release, err error) string {
 	switch {
 	case errors.Is(err, join.ErrNoAnswer):

@@ -1,11 +1,12 @@
-// Package pod makes a site of a pod of the Helm chart, if its release has join.enabled.
+// Package pod turns a pod of the Helm chart into a site, if its Helm release sets join.enabled.
 //
-// What init or join would write on a machine is on the pod's volume, at the usual path. A pod with an empty volume waits
-// until it gets these files: with its token, from "fanoutctl init", or from "fanoutctl restore". The configuration file
-// comes last, so a pod that is killed on the way starts again where it was.
+// The files that "init" or "join" would write on a machine are on the pod's volume, at the usual path. A pod
+// with an empty volume waits until it gets these files, either by joining with its token, or from "fanoutctl
+// init" or "fanoutctl restore". The configuration file is written last, so a pod that is killed in between
+// continues where it was.
 //
-// The agent's configuration is that of the chart, so that "helm upgrade" changes it. The file on the volume adds only
-// what the chart can't know.
+// The agent uses the configuration of the chart, so that "helm upgrade" changes it. The file on the volume
+// only adds the keys that the chart can't provide.
 package pod
 
 import (
@@ -30,22 +31,23 @@ const (
 	nameVariable     = "POD_NAME"
 )
 
-// releaseFile in the chart's directory has a Release.
+// releaseFile is the file in Pod.ChartDir that contains a Release.
 const releaseFile = "release.yaml"
 
 // Pod is the pod in which this process runs.
 type Pod struct {
-	// Name is also the name of the site.
+	// Name is the name of the pod, and also of the site.
 	Name string
-	// Dir is on the pod's volume, and has the site's own files.
+	// Dir is the directory with the site's own files. It is on the pod's volume.
 	Dir string
-	// DataDir is the volume itself.
+	// DataDir is the agent's data directory, where the volume is mounted.
 	DataDir string
-	// ChartDir has the files of the chart. Kubernetes updates them while the pod runs.
+	// ChartDir is the directory with the files of the chart. Kubernetes updates them while the pod runs.
 	ChartDir string
 }
 
-// Find returns the pod in which this process runs, or nil.
+// Find returns the pod in which this process runs. It returns nil if the chart has not set its environment
+// variable.
 func Find(getenv func(string) string) *Pod {
 	if getenv(chartDirVariable) == "" {
 		return nil
@@ -58,7 +60,7 @@ func Find(getenv func(string) string) *Pod {
 	}
 }
 
-// Release is what the pods of a Helm release need to become sites.
+// Release holds the values of a Helm release that its pods need to become sites.
 type Release struct {
 	Name      string `yaml:"name"`
 	Namespace string `yaml:"namespace"`
@@ -72,7 +74,8 @@ type Release struct {
 	Tokens      map[string]string `yaml:"tokens"`
 }
 
-// MayCreateFabric reports whether the release is a headquarters that no pod has joined, so that init may run in it.
+// MayCreateFabric reports whether "fanoutctl init" may run in a pod of the release. That requires that the
+// release is headquarters, and has no address at which its pods could join an existing fabric.
 func (r *Release) MayCreateFabric() bool {
 	return grouppath.Parent(r.Group) == "" && len(r.Addresses) == 0
 }
@@ -86,13 +89,14 @@ func (r *Release) TokenCommand(pod string) string {
 	return command
 }
 
-// IsSite reports whether the volume has the site's files. If that can't be seen, Load reports why.
+// IsSite reports whether the volume has the site's configuration file. It also returns true if the file can't
+// be examined, so that Load reports the error.
 func (p *Pod) IsSite() bool {
 	_, err := os.Stat(p.ConfigFile())
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// Release reads what the chart says now.
+// Release reads the current values of the Helm release from the chart's directory.
 func (p *Pod) Release() (*Release, error) {
 	file := filepath.Join(p.ChartDir, releaseFile)
 	data, err := files.ReadFile(file)

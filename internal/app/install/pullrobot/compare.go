@@ -13,15 +13,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// ownProject has the agents' holds and markers. No cluster needs it.
+// ownProject is the project with the agents' holds and markers. No cluster needs to pull from it.
 const ownProject = "fanout"
 
-// Harbor is what a Harbor shows.
+// Harbor is a snapshot of the robots and projects of a Harbor.
 type Harbor struct {
 	Prefix   string // of the names of its robots
 	Robots   []harbor.Robot
 	Projects []harbor.ProjectDetails
-	// Hidden are the names of accounts whose robots the caller may not list.
+	// Hidden are the names of the pull accounts whose robots the caller is not permitted to list.
 	Hidden []string
 }
 
@@ -46,10 +46,12 @@ func (h Harbor) ProjectNames() (names []string) {
 	return names
 }
 
-// robotNamePattern matches what follows Harbor's prefix. It captures the project, if there is one, and the name.
+// robotNamePattern matches the login of a robot after Harbor's prefix: "name" or "project+name". It captures
+// the project, if there is one, and the name.
 var robotNamePattern = regexp.MustCompile(`^(?:([a-z0-9]+(?:[._-][a-z0-9]+)*)\+)?([a-z0-9]+(?:[._-][a-z0-9]+)*)$`)
 
-// SplitName returns the project to which a robot belongs, if any, and its short name. ok is false if no robot can have the login.
+// SplitName splits the login of a robot into the project that owns the robot, and the short name. owner is
+// empty for a robot of the whole Harbor. ok is false if no robot in this Harbor can have that login.
 func (h Harbor) SplitName(login string) (owner, short string, ok bool) {
 	rest, hasPrefix := strings.CutPrefix(login, h.Prefix)
 	parts := robotNamePattern.FindStringSubmatch(rest)
@@ -59,8 +61,8 @@ func (h Harbor) SplitName(login string) (owner, short string, ok bool) {
 	return parts[1], parts[2], true
 }
 
-// IsOriginal reports whether a robot was made by hand at headquarters. It belongs to its account even if that is not
-// valid at headquarters.
+// IsOriginal reports whether a robot was made by hand at headquarters. Such a robot belongs to the pull
+// account of the same name, even if that account is not valid at headquarters. It returns false if r is nil.
 func (s Site) IsOriginal(r *harbor.Robot) bool {
 	if r == nil {
 		return false
@@ -80,12 +82,14 @@ func (s Site) Wanted(h Harbor) (names []string) {
 	return names
 }
 
-// expectedProjects returns the projects that "harbor setup" gives to the robot of an account. There are none if the Harbor needs no
-// such robot yet, or can't have one. exact is false if they fall short of what the account may pull there.
+// expectedProjects returns the projects that "harbor setup" gives to the robot of an account. There are none
+// if the Harbor needs no such robot yet, or can't have one. exact is false if the account may pull more from
+// this Harbor than these projects.
 func (s Site) expectedProjects(account *catalogv1.PullAccount, h Harbor) (projects []string, exact bool) {
 	if !pull.ValidAt(account, s.Group) {
 		return nil, true
 	}
+
 	existing := h.ProjectNames()
 	owner, _, validName := h.SplitName(account.GetName())
 	projects, _, err := s.Layout.Projects(account, existing)
@@ -100,7 +104,8 @@ func (s Site) expectedProjects(account *catalogv1.PullAccount, h Harbor) (projec
 	return nil, len(projects) == 0
 }
 
-// Compare returns the worst difference between a Harbor and each account, also each revoked one. The worst come first.
+// Compare compares each pull account, including the revoked ones, with its robot in a Harbor. It returns the
+// most severe difference of each account that has one, with the most severe first.
 func (s Site) Compare(h Harbor) (found []problem.Robot) {
 	for _, name := range s.Names() {
 		difference := problem.Robot{Account: name}
@@ -115,17 +120,19 @@ func (s Site) Compare(h Harbor) (found []problem.Robot) {
 			found = append(found, difference)
 		}
 	}
+
 	slices.SortStableFunc(found, func(a, b problem.Robot) int { return b.State.Rank() - a.State.Rank() })
 	return found
 }
 
-// stateWithoutRobot returns the state of an account for which Harbor shows no robot, or "" if that is right.
+// stateWithoutRobot returns the state of an account that has no robot in h, or "" if the account needs none.
 func (s Site) stateWithoutRobot(name string, h Harbor) problem.RobotState {
 	account := s.Account(name)
 	projects, exact := s.expectedProjects(account, h)
 	_, _, validName := h.SplitName(name)
 	mayHaveOriginal := grouppath.Parent(s.Group) == ""
 	robotMatters := account == nil || len(projects) > 0 || mayHaveOriginal
+
 	switch {
 	case validName && robotMatters && slices.Contains(h.Hidden, name):
 		return problem.RobotNotVisible
@@ -137,7 +144,8 @@ func (s Site) stateWithoutRobot(name string, h Harbor) problem.RobotState {
 	return ""
 }
 
-// compareRobot returns the state of a robot that has the name of an account, or "" if they agree.
+// compareRobot returns how a robot differs from the pull account of the same name, or "" if they agree. For
+// the state RobotTooNarrow, it also returns a project that the robot lacks.
 func (s Site) compareRobot(robot *harbor.Robot, h Harbor) (_ problem.RobotState, missingProject string) {
 	account := s.Account(robot.Name)
 	_, marked := MarkOf(robot)
@@ -173,12 +181,14 @@ func (s Site) compareRobot(robot *harbor.Robot, h Harbor) (_ problem.RobotState,
 	return secretState, ""
 }
 
-// secretState returns "" if a robot is known to have a valid secret of its account.
+// secretState returns "" if a robot is known to have a valid secret of its account. Otherwise it returns
+// RobotSecretRevoked, or RobotSecretNotVerified if the robot's secret is unknown.
 func (s Site) secretState(r *harbor.Robot, a *catalogv1.PullAccount) problem.RobotState {
 	recorded := RecordedSecret(r)
 	until, hasRevoked := s.RevokedUntil[r.Name]
 	// A robot that has not changed since the revoked secret was created still has that secret.
 	predatesRevoked := hasRevoked && !r.Updated.After(until.AsTime())
+
 	switch {
 	case hasSecret(a, recorded):
 		return ""
@@ -188,12 +198,14 @@ func (s Site) secretState(r *harbor.Robot, a *catalogv1.PullAccount) problem.Rob
 	return problem.RobotSecretNotVerified
 }
 
-// missingProject returns a private project that an account may pull and its robot may not, or "".
+// missingProject returns a private project from which an account may pull and its robot may not, or "" if
+// there is none.
 func (s Site) missingProject(r *harbor.Robot, a *catalogv1.PullAccount, h Harbor) string {
 	pullable, _ := r.Pulls()
 	if slices.Contains(pullable, harbor.AllProjects) {
 		return ""
 	}
+
 	for _, p := range h.Projects {
 		needsRight := p.Metadata.Public != "true" && p.Upstream == 0 && p.Name != s.Layout.localProject(ownProject)
 		if needsRight && !slices.Contains(pullable, p.Name) && s.Layout.Allows(a, p.Name) {

@@ -1,11 +1,17 @@
-// Package pullrobot decides which robots of a Harbor stand for pull accounts, and what they may pull. It is pure.
+// Package pullrobot decides which robots of a Harbor represent pull accounts, and what they may pull. A pull
+// account is a name and a secret with which nodes may pull, and its robot has the same name. The package does
+// no I/O.
 //
-// Only an administrator of Harbor can change a robot. So "harbor setup" changes them, and the agent only reports how they
-// differ. Both judge with Compare, so that the command ends what the agent reports.
+// Only an administrator of Harbor can change a robot. So "harbor setup" changes the robots, and the agent only
+// reports how they differ from their accounts. Both use Compare, so that the command fixes the differences
+// that the agent reports.
 //
-// Harbor never shows a secret. So the command checks one against the account, and records in the robot's description which
-// secret it was. That description is the only durable state. A robot that the command has created is marked, and belongs
-// to it. A robot that was made by hand at headquarters is the original of its account, and keeps its rights.
+// Harbor never returns a stored secret. So the command checks a secret against the account, and then records
+// in the robot's description when that secret was created. This description is the only durable state.
+//
+// There are two kinds of robots. A robot that the command has created is "marked" by its description, and the
+// command manages it. A robot that was made by hand at headquarters is the "original" of its account, and
+// keeps its rights.
 package pullrobot
 
 import (
@@ -23,21 +29,23 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// The description of a robot that "harbor setup" manages is markStart, a group, and one of the other two.
+// The description of a robot that "harbor setup" manages consists of markStart and a group, followed either by
+// markSecret and a time, or by markUnfinished.
 const (
 	markStart      = "pull account of fanout at "
 	markSecret     = ", with its secret of "
 	markUnfinished = ", still without its secret"
 )
 
-// Mark is what the description of a robot says about it.
+// Mark is the information in the description of a robot that "harbor setup" manages.
 type Mark struct {
+	// Group is the group for which the robot was set up.
 	Group string
 	// Secret is when headquarters got the secret that the robot has. It is zero until the robot has one.
 	Secret time.Time
 }
 
-// String returns the description.
+// String returns the mark as the description of a robot.
 func (m Mark) String() string {
 	if m.Secret.IsZero() {
 		return markStart + m.Group + markUnfinished
@@ -45,7 +53,7 @@ func (m Mark) String() string {
 	return markStart + m.Group + markSecret + m.Secret.UTC().Format(time.RFC3339Nano)
 }
 
-// MarkOf returns the mark of a robot, and false if somebody else has made the robot.
+// MarkOf returns the mark of a robot. It returns false if "harbor setup" does not manage the robot.
 func MarkOf(r *harbor.Robot) (Mark, bool) {
 	rest, marked := strings.CutPrefix(r.Description, markStart)
 	if !marked {
@@ -56,10 +64,12 @@ func MarkOf(r *harbor.Robot) (Mark, bool) {
 	return Mark{Group: group, Secret: secret}, true
 }
 
-// recordStart and "]" enclose the time of the secret, at the end of the description of a robot that was made by hand.
+// A robot that was made by hand keeps its description, and gets a record at the end of it. The record consists
+// of recordStart, the time of the secret, and "]".
 const recordStart = "[fanout: has the pull account's secret of "
 
-// RecordedSecret returns when headquarters got the secret that "harbor setup" has last seen in a robot, or the zero time.
+// RecordedSecret returns the time that "harbor setup" has recorded in a robot's description: when headquarters
+// got the secret that the robot had then. It returns the zero time if nothing is recorded.
 func RecordedSecret(r *harbor.Robot) time.Time {
 	if mark, marked := MarkOf(r); marked {
 		return mark.Secret
@@ -68,12 +78,14 @@ func RecordedSecret(r *harbor.Robot) time.Time {
 	return secret
 }
 
-// WithRecord returns the description of a robot that was made by hand, with the time of its secret.
+// WithRecord returns the description of a robot that was made by hand, with a record of the time of its
+// secret. It replaces an earlier record.
 func WithRecord(description string, secret time.Time) string {
 	own, _ := cutRecord(description)
 	return strings.TrimSpace(own + " " + recordStart + secret.UTC().Format(time.RFC3339Nano) + "]")
 }
 
+// cutRecord returns a description without its record, and the time in that record.
 func cutRecord(description string) (remainder string, secret time.Time) {
 	before, rest, _ := strings.Cut(description, recordStart)
 	stamp, after, _ := strings.Cut(rest, "]")
@@ -81,11 +93,13 @@ func cutRecord(description string) (remainder string, secret time.Time) {
 	return strings.TrimSpace(before) + after, secret
 }
 
-// hasSecret reports whether an account still has the secret that was created at a time.
+// hasSecret reports whether an account still has the secret that was created at the given time.
 func hasSecret(a *catalogv1.PullAccount, created time.Time) bool {
 	return slices.ContainsFunc(a.GetSecrets(), func(s *catalogv1.PullSecret) bool { return s.GetCreatedAt().AsTime().Equal(created) })
 }
 
+// oldestSecret returns when the oldest valid secret of an account was created, or the zero time if it has
+// none.
 func oldestSecret(a *catalogv1.PullAccount) time.Time {
 	if len(a.GetSecrets()) == 0 {
 		return time.Time{}
@@ -93,18 +107,22 @@ func oldestSecret(a *catalogv1.PullAccount) time.Time {
 	return a.GetSecrets()[0].GetCreatedAt().AsTime()
 }
 
-// Site is what a site with a Harbor knows about pull accounts.
+// Site holds the data about pull accounts that a site with a Harbor has.
 type Site struct {
+	// Group is the group of the site.
 	Group string
-	// Accounts are those of the whole tree, and Revoked are the names of those that have ended.
+	// Accounts are the pull accounts of the whole fabric, and Revoked are the names of the accounts that were
+	// revoked.
 	Accounts []*catalogv1.PullAccount
 	Revoked  []string
-	// RevokedUntil has a time for each account. Its secrets that were created up to that time are revoked.
+	// RevokedUntil maps the name of an account to a time. The account's secrets that were created up to that
+	// time are revoked.
 	RevokedUntil map[string]*timestamppb.Timestamp
-	Layout       Layout
+	// Layout maps the projects of headquarters to the projects of the site's Harbor.
+	Layout Layout
 }
 
-// SiteOf returns what a site of a group knows from a table, without its Layout.
+// SiteOf returns the Site of a group for a table of pull accounts. It does not set Layout.
 func SiteOf(t pull.Table, group string) Site {
 	return Site{Group: group, Accounts: t.Accounts, Revoked: t.Revoked(), RevokedUntil: t.RevokedUntil()}
 }
@@ -119,7 +137,7 @@ func (s Site) Account(name string) *catalogv1.PullAccount {
 	return nil
 }
 
-// Names returns the names of all accounts, also of the revoked ones.
+// Names returns the names of all accounts, including the revoked ones.
 func (s Site) Names() []string {
 	names := slices.Clone(s.Revoked)
 	for _, a := range s.Accounts {
@@ -128,8 +146,8 @@ func (s Site) Names() []string {
 	return names
 }
 
-// EndReason returns why a robot must not work any more, or "". An account that the site does not know has not ended: its group
-// may have no data yet.
+// EndReason returns why a robot must no longer work, or "" if it may. A robot whose account is unknown to the
+// site may still work, because the site's group may not have received the accounts yet.
 func (s Site) EndReason(r *harbor.Robot) string {
 	mark, marked := MarkOf(r)
 	switch account := s.Account(r.Name); {
@@ -147,7 +165,8 @@ func (s Site) EndReason(r *harbor.Robot) string {
 	return ""
 }
 
-// IsTooWide reports whether a robot may do more than its account. One that was made by hand may also list and read.
+// IsTooWide reports whether a robot has more rights than its account. A marked robot may only pull, and a
+// robot that was made by hand may also list and read.
 func (s Site) IsTooWide(r *harbor.Robot) bool {
 	account := s.Account(r.Name)
 	projects, onlyPulls := r.Pulls()
@@ -161,8 +180,9 @@ func (s Site) IsTooWide(r *harbor.Robot) bool {
 	return slices.ContainsFunc(r.Permissions, func(p harbor.Permission) bool { return slices.ContainsFunc(p.Access, writes) })
 }
 
-// Checksum covers all about the accounts that can end or narrow a robot. It is 0 if there is nothing. The groups above
-// compare it with the one that a site reports, so the way to compute it must not change.
+// Checksum returns a checksum of all data of the accounts that can revoke or restrict a robot. It is 0 if
+// there is no such data. The groups above compute it too, and compare it with the checksum that a site
+// reports, so the algorithm must not change.
 func (s Site) Checksum() uint32 {
 	sum := crc32.NewIEEE()
 	for _, name := range s.Revoked {
@@ -176,7 +196,8 @@ func (s Site) Checksum() uint32 {
 	return sum.Sum32()
 }
 
-// FullChecksum is like Checksum, but also covers second secrets, which can be withdrawn.
+// FullChecksum is like Checksum, but also covers the second secret that an account has during a rotation,
+// since that secret can be withdrawn.
 func (s Site) FullChecksum() uint32 {
 	sum := s.Checksum()
 	for _, a := range s.Accounts {
@@ -187,8 +208,9 @@ func (s Site) FullChecksum() uint32 {
 	return sum
 }
 
-// IsProjectRobot reports whether a login is that of a project's robot, and not of one for the whole Harbor.
+// IsProjectRobot reports whether a login names a robot that belongs to a single project, and not to the whole
+// Harbor.
 func IsProjectRobot(login string) bool { return strings.Contains(login, "+") }
 
-// MayBelongTo reports whether a login can be that of a project's robot, whatever Harbor's prefix is.
+// MayBelongTo reports whether a login can name a robot of the given project, whatever Harbor's prefix is.
 func MayBelongTo(login, project string) bool { return strings.Contains(login, project+"+") }

@@ -25,7 +25,8 @@ func (s *Systemd) EnableBackups(ctx context.Context) error {
 	return nil
 }
 
-// addUnit writes a unit, unless a package or the administrator has installed it.
+// addUnit writes a unit file, unless a package or the administrator has already installed a unit with that
+// name.
 func (s *Systemd) addUnit(ctx context.Context, name string, text []byte) error {
 	if runCommand(ctx, "systemctl", "cat", name) == nil {
 		return nil

@@ -13,13 +13,15 @@ import (
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
 )
 
-// hiddenDirs are the directories that the unit hides from the agent, with the setting that shows them.
+// hiddenDirs are the directories that the unit hides from the agent, each with the systemd setting that makes
+// it visible.
 var hiddenDirs = []struct{ dir, show string }{
 	{"/home", "ProtectHome=read-only"}, {"/root", "ProtectHome=read-only"}, {"/run/user", "ProtectHome=read-only"},
 	{"/tmp", "PrivateTmp=false"}, {"/var/tmp", "PrivateTmp=false"},
 }
 
-// unhideSetting returns the setting with which the agent sees a path, or "" if the unit does not hide it.
+// unhideSetting returns the systemd setting that makes a path visible to the agent, or "" if the unit does not
+// hide the path.
 func unhideSetting(path string) string {
 	for _, h := range hiddenDirs {
 		if path == h.dir || strings.HasPrefix(path, h.dir+"/") {
@@ -29,19 +31,22 @@ func unhideSetting(path string) string {
 	return ""
 }
 
-// File is one that the agent needs, such as the password of its registry. A copy has Name.
+// File is a file that the agent needs, such as the password of its registry.
 type File struct {
+	// Path points to the path of the file. Adopt changes that path if it makes a copy.
 	Path *string
+	// Name is the file name for a copy.
 	Name string
 }
 
-// LoginFiles returns the files of the registry's login.
+// LoginFiles returns the files that the agent needs to log in to its registry: the password and the CA.
 func LoginFiles(password, caFile *string) []File {
 	return []File{{password, "registry-password"}, {caFile, "registry-ca.crt"}}
 }
 
-// Adopt copies the files that the service can't read into its directory, and changes their paths. It never replaces a file
-// there, since the agent may use it. It returns what to tell the user.
+// Adopt copies the files that the service can't read into dir, the directory of its configuration, and changes
+// their paths to the copies. It never replaces a file in dir, since the agent may use that file. It returns a
+// note for the user about each copy.
 func (s *Systemd) Adopt(ctx context.Context, dir string, files []File) (notes []string, err error) {
 	for _, f := range files {
 		note, err := adoptFile(ctx, f.Path, dir, f.Name)
@@ -55,6 +60,8 @@ func (s *Systemd) Adopt(ctx context.Context, dir string, files []File) (notes []
 	return notes, nil
 }
 
+// adoptFile copies one file for Adopt, if that is needed, and returns the note for the user. It returns "" if
+// it makes no copy.
 func adoptFile(ctx context.Context, file *string, dir, name string) (string, error) {
 	if *file == "" || filepath.Dir(*file) == dir {
 		return "", nil
@@ -69,6 +76,7 @@ func adoptFile(ctx context.Context, file *string, dir, name string) (string, err
 	if err != nil {
 		return "", err
 	}
+
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", err
 	}
@@ -76,6 +84,7 @@ func adoptFile(ctx context.Context, file *string, dir, name string) (string, err
 	if err != nil {
 		return "", err
 	}
+
 	note := fmt.Sprintf("The service can't read %s where it is, so it uses the copy %s.", *file, copyPath)
 	*file = copyPath
 	return note, nil

@@ -1,9 +1,13 @@
-// Package tagrules finds the rules of a Harbor for tag retention and immutable tags that work against fanout, and
-// says what to change. "fanoutctl harbor setup" and "fanoutctl doctor" both use it.
+// Package tagrules finds the rules for tag retention and for immutable tags in a Harbor that interfere with
+// fanout, and suggests changes. "fanoutctl harbor setup" and "fanoutctl doctor" both use it.
 //
-// Harbor applies retention to each repository that a rule names. There it deletes every image that no rule retains
-// and that has no immutable tag. An image is as new as its newest tag. Untagged artifacts count like images, and so do
-// cosign's attestations and SBOMs. Signatures do not.
+// Harbor applies retention to each repository that a rule names. There it deletes every image that no rule
+// retains and that has no immutable tag. The age of an image is that of its newest tag. Untagged artifacts
+// count like images, and so do cosign's attestations and SBOMs. Signatures do not count.
+//
+// Besides the users' tags, fanout keeps three kinds of its own tags in a registry. A pin publishes an image by
+// its digest, a hold protects an image from garbage collection, and a marker lets the agent notice a wipe or a
+// restore.
 package tagrules
 
 import (
@@ -18,7 +22,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// Examples of the tags that fanout adds.
+// These are examples of the tags that fanout adds. The checks match them against the patterns of rules.
 var (
 	pinPrefix = catalog.PinRef("", "").Tag
 	pinTag    = pinPrefix + strings.Repeat("0a", 32)
@@ -26,44 +30,51 @@ var (
 	markerTag = "site-" + strings.Repeat("0a", 8)
 )
 
-// Project is a project of Harbor, and what fanout keeps in it.
+// Project is a project of Harbor, with its rules and the repositories that fanout uses in it.
 type Project struct {
 	Name                 string
 	Retention, Immutable []harbor.TagRule
-	// Repositories are those that fanout uses; none: they are not known, and may be any.
+	// Repositories are the repositories that fanout uses. If it is empty, they are unknown, and the rules are
+	// checked against example repositories.
 	Repositories []Repository
 }
 
-// Repository is what a site keeps in a repository.
+// Repository describes the content that a site keeps in a repository.
 type Repository struct {
-	// Name is without the project.
+	// Name is the name of the repository without its project.
 	Name string
-	// Own means that it is fanout's own, so that nothing else here matters.
+	// Own reports whether this is one of fanout's own repositories. If so, the fields below do not matter.
 	Own bool
+
 	// Images has the tags of each image, without fanout's own tags. The newest image is first.
 	Images [][]string
-	// Moving are tags that have had several images.
+	// Moving are the tags that have pointed to more than one image, such as "latest".
 	Moving []string
-	// Untagged means that images lose their last tag when it moves, and stay as untagged artifacts.
+	// Untagged reports whether images lose their last tag when it moves, and then remain as untagged
+	// artifacts.
 	Untagged bool
-	// Attached are the tags of cosign's attestations and SBOMs that one image can have. Harbor counts each as an artifact.
+	// Attached are the tags of cosign's attestations and SBOMs that one image can have. Harbor counts each of
+	// them as an artifact.
 	Attached []string
-	// Staged means that a rollback may move or delete its tags.
+	// Staged reports whether the repository has staged delivery, so that a rollback may move or delete its
+	// tags.
 	Staged bool
-	// Pins and Holds report whether it has tags of that kind.
+	// Pins and Holds report whether the repository has tags of pins and of holds.
 	Pins, Holds bool
-	// Redated is the number of older images that have a tag, and were pinned after the newest one was pushed.
+	// Redated is the number of older images that have a tag, and were pinned after the newest image was
+	// pushed. Because of the pin's tag, Harbor treats them as newer than that image.
 	Redated int
-	// Describe, if set, fills in all fields but Name, Own and Holds. It is called only if a rule applies to the repository.
-	// If it returns false, the repository is not judged.
+
+	// Describe, if set, fills in all fields except Name, Own and Holds. It is only called if a rule applies to
+	// the repository. If it returns false, the repository is not checked.
 	Describe func(*Repository) bool
 }
 
-// Finding is something that works against fanout.
+// Finding describes a rule that interferes with fanout, and how to fix it.
 type Finding struct {
 	Projects     []string
 	Problem, Fix string
-	// Latent means that it does no harm until somebody pins or purges an image.
+	// Latent reports whether the rule does no harm until somebody pins or purges an image.
 	Latent bool
 }
 
@@ -75,12 +86,14 @@ func (f Finding) Where() string {
 	return "projects " + phrase.List(f.Projects, 10)
 }
 
-// Evaluate returns what works against the agent with a configuration. Projects with the same problem share a finding.
+// Evaluate returns the findings about the rules of projects, for an agent with the configuration cfg. Projects
+// with the same problem share one finding.
 func Evaluate(cfg *config.Config, projects []Project) (findings []Finding) {
 	type key struct {
 		problem, fix string
 		latent       bool
 	}
+
 	index := map[key]int{}
 	for _, p := range projects {
 		for _, f := range evaluateProject(cfg, p) {
@@ -96,7 +109,8 @@ func Evaluate(cfg *config.Config, projects []Project) (findings []Finding) {
 	return findings
 }
 
-// evaluateProject returns one finding for each change that a project needs, however many repositories need it.
+// evaluateProject returns one finding for each fix that a project needs, however many repositories need that
+// fix.
 func evaluateProject(cfg *config.Config, p Project) (findings []Finding) {
 	repositories := p.Repositories
 	if len(repositories) == 0 {
@@ -120,8 +134,9 @@ func evaluateProject(cfg *config.Config, p Project) (findings []Finding) {
 	return findings
 }
 
-// exampleRepositories returns a repository for each rule of a project. Its newest image has a tag for each retention rule, as
-// the authors of the rules must expect.
+// exampleRepositories invents one repository for each rule of a project whose real repositories are unknown.
+// The newest image of each has a matching tag for each retention rule, since the authors of the rules
+// presumably expect such tags.
 func exampleRepositories(p Project) (out []Repository) {
 	for _, r := range slices.Concat(p.Retention, p.Immutable) {
 		name := selectorOf(r.Scope["repository"]).example()
@@ -141,14 +156,15 @@ func exampleRepositories(p Project) (out []Repository) {
 	return out
 }
 
-// repoChecker is a repository at a site, with the rules that apply to it. Its checks return the zero Finding if all
-// is well.
+// repoChecker checks one repository at a site against the rules that apply to it. A check that finds no
+// problem returns the zero Finding.
 type repoChecker struct {
 	cfg *config.Config
 	Repository
 	retention, immutable []rule
 }
 
+// runChecks returns the results of all checks, including zero Findings.
 func (c repoChecker) runChecks() []Finding {
 	if c.Own {
 		return c.checkOwnRepository()
@@ -157,11 +173,14 @@ func (c repoChecker) runChecks() []Finding {
 		c.checkCountsUntagged(), c.checkKeepsUntagged(), c.checkOwnTagsImmutable(), c.checkUserTagsImmutable()}
 }
 
-// retainedCount returns among how many of the newest images an image with some tags must be, to be safe from retention.
+// retainedCount returns a number n, such that an image with the given tags is safe from retention as long as
+// it is one of the n newest images. It returns unlimited if the image is always safe, and 0 if no rule is sure
+// to retain it.
 func (c repoChecker) retainedCount(tags ...string) (n int) {
 	if _, immutable := findSelecting(c.immutable, tags...); immutable || len(c.retention) == 0 {
 		return unlimited
 	}
+
 	for _, r := range c.retention {
 		switch {
 		case !r.selects(tags...):
@@ -174,7 +193,8 @@ func (c repoChecker) retainedCount(tags ...string) (n int) {
 	return n
 }
 
-// artifactsPerImage returns how many of a rule's places one image can take, with its attestations.
+// artifactsPerImage returns how many artifacts a rule counts for one image: the image itself, and each of its
+// attestations and SBOMs that the rule selects.
 func (c repoChecker) artifactsPerImage(r rule) int {
 	n := 1
 	for _, tag := range c.Attached {
@@ -185,7 +205,8 @@ func (c repoChecker) artifactsPerImage(r rule) int {
 	return n
 }
 
-// retainedCountWithAttached is retained for an image together with its attestations.
+// retainedCountWithAttached is like retainedCount, but the image only counts as safe if its attestations and
+// SBOMs are safe, too.
 func (c repoChecker) retainedCountWithAttached(tags []string) int {
 	n := c.retainedCount(tags...)
 	for _, tag := range c.Attached {
@@ -194,7 +215,8 @@ func (c repoChecker) retainedCountWithAttached(tags []string) int {
 	return n
 }
 
-// attachedNote explains why a rule retains fewer images than its number says, or is empty.
+// attachedNote returns the end of a problem's text that explains why a rule retains fewer images than its
+// number suggests. It returns "" if the images have no attestations or SBOMs.
 func (c repoChecker) attachedNote() string {
 	if len(c.Attached) == 0 {
 		return ""
@@ -202,7 +224,8 @@ func (c repoChecker) attachedNote() string {
 	return "; Harbor takes each of cosign's tags .att and .sbom for an artifact of its own"
 }
 
-// minRetainedCount returns how many of the newest images are safe from retention, whichever tags they have.
+// minRetainedCount returns how many of the newest images are safe from retention, whichever of the
+// repository's tags they have.
 func (c repoChecker) minRetainedCount() int {
 	n := unlimited
 	for _, tags := range c.Images {
@@ -211,7 +234,8 @@ func (c repoChecker) minRetainedCount() int {
 	return n
 }
 
-// deletingRule returns the retention rule that a finding names: one that does not retain always, if there is one.
+// deletingRule returns the retention rule that a finding names as the cause of a deletion. It prefers a rule
+// that does not retain always. The repository must have a retention rule.
 func (c repoChecker) deletingRule() rule {
 	if r, found := findRule(c.retention, func(r rule) bool { return r.template != templateAlways }); found {
 		return r
@@ -219,8 +243,9 @@ func (c repoChecker) deletingRule() rule {
 	return c.retention[0]
 }
 
-// ruleRetainingNewest returns a rule that retains a number of the newest images. It must name no further repositories, since Harbor
-// would begin to delete in them.
+// ruleRetainingNewest returns a rule to suggest to the user, which retains the n newest images. It selects the
+// same repositories as an existing rule, since Harbor would begin to delete images in any additional
+// repository.
 func (c repoChecker) ruleRetainingNewest(n int) rule {
 	return rule{
 		template:     templateLatestPushed,
@@ -230,6 +255,8 @@ func (c repoChecker) ruleRetainingNewest(n int) rule {
 	}
 }
 
+// checkOwnRepository finds the rules that delete the holds or the marker in one of fanout's own repositories,
+// or make their tags immutable.
 func (c repoChecker) checkOwnRepository() (out []Finding) {
 	const fix = ", or let it exclude fanout's own repositories held, marker and doctor"
 	if min(c.retainedCount(holdTag), c.retainedCount(markerTag)) < unlimited {
@@ -239,6 +266,7 @@ func (c repoChecker) checkOwnRepository() (out []Finding) {
 				"the rule %s deletes what fanout holds for rollbacks, undo and pins, or its marker", c.deletingRule()),
 		})
 	}
+
 	if r, found := findSelecting(c.immutable, holdTag, markerTag); found {
 		out = append(out, Finding{
 			Fix: "delete the rule for immutable tags" + fix,
@@ -249,7 +277,8 @@ func (c repoChecker) checkOwnRepository() (out []Finding) {
 	return out
 }
 
-// checkDeletesRequired finds a rule that deletes what the site restores or reports.
+// checkDeletesRequired finds a rule that deletes images which the site must have. The agent would deliver them
+// again, or report them as drift, after each run of the rule.
 func (c repoChecker) checkDeletesRequired() Finding {
 	retained := c.minRetainedCount()
 	keep := c.cfg.Subscribe.Keep
@@ -267,6 +296,7 @@ func (c repoChecker) checkDeletesRequired() Finding {
 	} else if retained > 0 {
 		fix += fmt.Sprintf(", or subscribe.keep: %d", retained)
 	}
+
 	return Finding{
 		Fix: fix,
 		Problem: fmt.Sprintf(
@@ -275,7 +305,8 @@ func (c repoChecker) checkDeletesRequired() Finding {
 	}
 }
 
-// checkRetainsTooFew finds a rule that overrules subscribe.keep.
+// checkRetainsTooFew finds a rule that retains fewer images than subscribe.keep asks for, at a site that
+// accepts deletions.
 func (c repoChecker) checkRetainsTooFew() Finding {
 	keep := c.cfg.Subscribe.Keep
 	if c.cfg.Drift.Deleted != "accept" || c.minRetainedCount() >= keep {
@@ -288,12 +319,14 @@ func (c repoChecker) checkRetainsTooFew() Finding {
 	}
 }
 
-// checkDeletesNewest finds a rule by age, by pulls or for other tags, which can delete the newest image.
+// checkDeletesNewest finds a rule that can delete the newest image, because it retains by age or by pulls, or
+// only retains other tags.
 func (c repoChecker) checkDeletesNewest() Finding {
 	// With subscribe.keep, another finding asks for a rule that retains more.
 	if len(c.Images) == 0 || c.retainedCountWithAttached(c.Images[0]) > 0 || c.cfg.Subscribe.Keep > 0 {
 		return Finding{}
 	}
+
 	consequence := "the agent delivers it again after each run"
 	if c.cfg.Headquarters() {
 		consequence = "new sites do not get it"
@@ -308,7 +341,8 @@ func (c repoChecker) checkDeletesNewest() Finding {
 	}
 }
 
-// ownTags returns examples of fanout's tags that the repository has. If it has none, it can still get a pin.
+// ownTags returns examples of the tags that fanout may add to the repository. They always include a pin,
+// because any repository can get one later.
 func (c repoChecker) ownTags() []string {
 	if c.Holds {
 		return []string{pinTag, holdTag}
@@ -316,10 +350,12 @@ func (c repoChecker) ownTags() []string {
 	return []string{pinTag}
 }
 
-// ownPattern matches all tags of fanout. A rule can have only one pattern, so the advice also covers holds that come later.
+// ownPattern matches all tags of fanout. A rule can have only one pattern, so the suggested rules use this
+// one, which also covers holds that are added later.
 const ownPattern = "fanout-*"
 
-// ownTagsFinding returns a finding about ownTags. does is what a rule does to them.
+// ownTagsFinding returns a finding about the rule r and the tags of pins and holds. effect is what the rule
+// does to these tags, such as "can delete".
 func (c repoChecker) ownTagsFinding(r rule, effect, fix string) Finding {
 	tags := pinPrefix + "* of pinned digests"
 	if c.Holds {
@@ -328,7 +364,7 @@ func (c repoChecker) ownTagsFinding(r rule, effect, fix string) Finding {
 	return Finding{Problem: fmt.Sprintf("the rule %s %s the tags %s", r, effect, tags), Fix: fix, Latent: !c.Pins && !c.Holds}
 }
 
-// checkOwnTagsRetained finds rules that delete pins and holds, or count them as releases.
+// checkOwnTagsRetained finds retention rules that delete pins and holds, or count them as releases.
 func (c repoChecker) checkOwnTagsRetained() Finding {
 	var effects, fixes []string
 	r, counted := findRule(c.retention, func(r rule) bool { return r.retainsByCount() && r.selects(c.ownTags()...) })
@@ -345,13 +381,15 @@ func (c repoChecker) checkOwnTagsRetained() Finding {
 		retainingRule := rule{template: templateAlways, repositories: r.repositories, tags: selector{pattern: ownPattern}}
 		fixes = append(fixes, "add the rule "+retainingRule.describeAsNew())
 	}
+
 	if len(effects) == 0 {
 		return Finding{}
 	}
 	return c.ownTagsFinding(r, strings.Join(effects, " and "), strings.Join(fixes, ", and "))
 }
 
-// checkRedated finds a rule for which pinned images fill all places. No rule can exclude them while they have other tags.
+// checkRedated finds a rule whose number of retained images is used up by older images that were pinned later
+// (see Repository.Redated). No rule can exclude such images as long as they also have other tags.
 func (c repoChecker) checkRedated() Finding {
 	if len(c.Images) == 0 {
 		return Finding{}
@@ -360,6 +398,7 @@ func (c repoChecker) checkRedated() Finding {
 	if n == 0 || n > c.Redated {
 		return Finding{}
 	}
+
 	return Finding{
 		Problem: fmt.Sprintf("Harbor dates an image by its newest tag, so the rule %s takes %s of %s for newer than the "+
 			"newest release", c.deletingRule(), phrase.Count(c.Redated, "pinned image"), c.Name),
@@ -367,17 +406,22 @@ func (c repoChecker) checkRedated() Finding {
 	}
 }
 
-// checkCountsUntagged finds a rule in which untagged artifacts take the places of releases. There can be any number of them.
+// checkCountsUntagged finds a rule that counts untagged artifacts, so that they displace releases. There can
+// be any number of such artifacts.
 func (c repoChecker) checkCountsUntagged() Finding {
 	countsUntagged := func(r rule) bool { return r.template == templateLatestPushed && r.untagged }
 	r, found := findRule(c.retention, countsUntagged)
 	if !found || !c.Untagged {
 		return Finding{}
 	}
+
 	wanted := c.minRetainedCount()
 	if keep := c.cfg.Subscribe.Keep; keep > 0 {
 		wanted = min(wanted, keep)
 	}
+
+	// Assume that untagged artifacts use up the numbers of these rules, and check whether enough images are
+	// still retained.
 	worstCase := c
 	worstCase.retention = slices.Clone(c.retention)
 	for i, r := range worstCase.retention {
@@ -388,6 +432,7 @@ func (c repoChecker) checkCountsUntagged() Finding {
 	if worstCase.minRetainedCount() >= wanted {
 		return Finding{}
 	}
+
 	return Finding{
 		Fix: r.omitUntaggedFix(),
 		Problem: fmt.Sprintf("the rule %s also counts untagged artifacts, so it "+
@@ -395,7 +440,7 @@ func (c repoChecker) checkCountsUntagged() Finding {
 	}
 }
 
-// checkKeepsUntagged finds a rule that is meant for fanout's tags, and retains all untagged artifacts, too.
+// checkKeepsUntagged finds a rule that is meant for fanout's tags, but also retains all untagged artifacts.
 func (c repoChecker) checkKeepsUntagged() Finding {
 	r, found := findRule(c.retention, func(r rule) bool {
 		return r.template == templateAlways && r.untagged && !r.tags.excludes && strings.HasPrefix(r.tags.pattern, "fanout-")
@@ -406,7 +451,7 @@ func (c repoChecker) checkKeepsUntagged() Finding {
 	return Finding{Fix: r.omitUntaggedFix(), Problem: fmt.Sprintf("the rule %s also retains every untagged image forever", r)}
 }
 
-// checkOwnTagsImmutable finds a rule under which pins and holds can't end.
+// checkOwnTagsImmutable finds a rule for immutable tags that prevents the agent from removing pins and holds.
 func (c repoChecker) checkOwnTagsImmutable() Finding {
 	r, found := findSelecting(c.immutable, c.ownTags()...)
 	if !found {
@@ -415,7 +460,8 @@ func (c repoChecker) checkOwnTagsImmutable() Finding {
 	return c.ownTagsFinding(r, "prevents the agent from removing", "let the rule for immutable tags exclude "+ownPattern)
 }
 
-// checkUserTagsImmutable finds a rule under which the agent can't move or delete the team's tags.
+// checkUserTagsImmutable finds a rule for immutable tags that prevents the agent from moving or deleting the
+// users' tags.
 func (c repoChecker) checkUserTagsImmutable() Finding {
 	r, found := findSelecting(c.immutable, c.Moving...)
 	if found && (c.Staged || !c.cfg.Headquarters()) { // otherwise it only refuses the team's push

@@ -23,18 +23,19 @@ type Harbor interface {
 	TagRules(ctx context.Context, p harbor.ProjectDetails) (retention, immutable []harbor.TagRule, err error)
 }
 
-// Usage has the repositories that fanout uses, by their projects. A project without any may have any.
+// Usage maps each project that fanout uses to the repositories that it uses there. An empty list means that
+// the repositories are unknown.
 type Usage map[string][]Repository
 
-// Add adds a repository, whose name includes its project.
+// Add adds a repository. r.Name must include the project.
 func (u Usage) Add(r Repository) {
 	project, name, _ := strings.Cut(r.Name, "/")
 	r.Name = name
 	u[project] = append(u[project], r)
 }
 
-// OwnRepositories returns the names that fanout's own repositories have in a site's registry. The first one has
-// the held content.
+// OwnRepositories returns the names that fanout's own repositories have in a site's registry. The first name
+// is the repository for held content.
 func OwnRepositories(cfg *config.Config) []string {
 	var rules []rename.Rule
 	for _, r := range cfg.Registry.Names.List() {
@@ -45,13 +46,16 @@ func OwnRepositories(cfg *config.Config) []string {
 		names.Name(registry.ScratchRepository)}
 }
 
-// Examine reads the rules of those projects that fanout uses, and judges them. It adds fanout's own repositories to
-// used. It sends at most two requests for each project, and stops at the first error. Then it also returns what it has
-// found until then.
+// Examine reads the rules of the projects in used from Harbor, and evaluates them. all are the projects that
+// Harbor has, of which proxy caches are skipped. Examine adds fanout's own repositories to used.
+//
+// It sends at most two requests for each project, and stops at the first error. It then returns that error
+// together with the findings for the projects that it has read.
 func Examine(ctx context.Context, h Harbor, cfg *config.Config, all []harbor.ProjectDetails, used Usage) ([]Finding, error) {
 	for _, name := range OwnRepositories(cfg) {
 		used.Add(Repository{Name: name, Own: true})
 	}
+
 	projects := make([]Project, len(all))
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(maxParallelReads)
@@ -68,6 +72,7 @@ func Examine(ctx context.Context, h Harbor, cfg *config.Config, all []harbor.Pro
 		}
 	}
 	err := g.Wait()
+
 	slices.SortFunc(projects, func(a, b Project) int { return cmp.Compare(a.Name, b.Name) })
 	return Evaluate(cfg, projects), err
 }

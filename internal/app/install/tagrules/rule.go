@@ -19,17 +19,18 @@ import (
 const (
 	// The templates of retention rules that are sure to retain the newest images.
 	templateAlways, templateLatestPushed = "always", "latestPushedK"
-	// unlimited is the number of images that a rule retains always.
+	// unlimited is the number of retained images if retention never deletes them.
 	unlimited = math.MaxInt
-	// maxPatternLength bounds a pattern in a text.
+	// maxPatternLength is the length to which a pattern is shortened in a message.
 	maxPatternLength = 80
-	// maxStars bounds the stars of a pattern that is matched as Harbor does. That takes exponential time.
+	// maxStars is the maximum number of stars in a pattern that is matched with Harbor's algorithm. That
+	// algorithm takes exponential time, so a pattern with more stars is matched with a newer one.
 	maxStars = 12
-	// untaggedBox is the label of a rule's box on Harbor's web page.
+	// untaggedBox names the checkbox for untagged artifacts that each rule has on Harbor's web page.
 	untaggedBox = `the box "untagged artifacts"`
 )
 
-// templateTexts are the templates of retention rules, in the words of Harbor's web page.
+// templateTexts maps the templates of retention rules to their texts on Harbor's web page.
 var templateTexts = map[string]string{
 	templateLatestPushed: "the most recently pushed %d artifacts",
 	"latestPulledN":      "the most recently pulled %d artifacts",
@@ -38,7 +39,7 @@ var templateTexts = map[string]string{
 	"nDaysSinceLastPull": "the artifacts pulled within the last %d days",
 }
 
-// rule is a rule that is enabled.
+// rule is an enabled rule for retention or for immutable tags.
 type rule struct {
 	template           string
 	amount             int
@@ -46,7 +47,7 @@ type rule struct {
 	untagged           bool // it selects all artifacts without a tag, whatever its pattern
 }
 
-// selector selects the names that match a pattern, or all others.
+// selector selects the names that match a pattern. If excludes is true, it selects all other names.
 type selector struct {
 	pattern  string
 	excludes bool
@@ -64,7 +65,8 @@ func rulesFor(all []harbor.TagRule, repository string) (rules []rule) {
 	return rules
 }
 
-// selectorOf returns the first selector. Harbor's web page writes no others for names.
+// selectorOf converts the first selector in list, since Harbor's web page writes only one selector for names.
+// An empty list selects all names.
 func selectorOf(list []harbor.Selector) selector {
 	if len(list) == 0 {
 		return selector{pattern: "**"}
@@ -72,8 +74,9 @@ func selectorOf(list []harbor.Selector) selector {
 	return selector{cmp.Or(list[0].Pattern, "**"), strings.HasSuffix(strings.ToLower(list[0].Decoration), "excludes")}
 }
 
-// selectsUntagged reads the box. With "excluding", a tick leaves untagged artifacts out. A rule from before the box
-// selects them.
+// selectsUntagged reports whether a rule with the given tag selectors selects untagged artifacts. That depends
+// on its checkbox "untagged artifacts". In a "matching" rule a tick includes them, and in an "excluding" rule
+// a tick leaves them out. A rule from a version of Harbor without that checkbox selects them.
 func selectsUntagged(tags []harbor.Selector) bool {
 	var extras struct{ Untagged bool }
 	if len(tags) == 0 || json.Unmarshal([]byte(tags[0].Extras), &extras) != nil {
@@ -82,7 +85,8 @@ func selectsUntagged(tags []harbor.Selector) bool {
 	return extras.Untagged != selectorOf(tags).excludes
 }
 
-// selects matches with Harbor's version of doublestar. There a/** does not match a, and [!0] matches ! and 0.
+// selects reports whether the selector selects a name. It uses the same version of the library doublestar as
+// Harbor. In that version, a/** does not match a, and [!0] matches both ! and 0.
 func (s selector) selects(name string) bool {
 	match := doublestar.Match
 	if strings.Count(s.pattern, "*") > maxStars {
@@ -92,7 +96,8 @@ func (s selector) selects(name string) bool {
 	return matches != s.excludes
 }
 
-// wildcard matches a wildcard in a pattern. Its groups are the first choice of a list or of a class.
+// wildcard matches a wildcard in a pattern. Its groups capture the first choice of a list such as {a,b}, and
+// the first character of a class such as [ab].
 var wildcard = regexp.MustCompile(`\{([^{},]*)[^{}]*\}|\[(\w)[^]]*\]|\*+|\?`)
 
 // example returns a name that the selector is likely to select.
@@ -113,13 +118,15 @@ func (s selector) String() string {
 	return "matching " + phrase.Clip(s.pattern, maxPatternLength)
 }
 
-// selects reports whether a rule is about an image. One of its tags is enough, also if the rule excludes the others.
+// selects reports whether a rule applies to an image with the given tags. One selected tag is enough, even if
+// the rule excludes the other tags.
 func (r rule) selects(tags ...string) bool { return slices.ContainsFunc(tags, r.tags.selects) }
 
-// retainsByCount reports whether a rule retains a number of images, so that one of them displaces another.
+// retainsByCount reports whether a rule retains a fixed number of images, so that one image can displace
+// another.
 func (r rule) retainsByCount() bool { return strings.HasPrefix(r.template, "latest") }
 
-// String returns the rule as Harbor's web page shows it.
+// String returns the rule as Harbor's web page displays it.
 func (r rule) String() string {
 	what := "retain " + phrase.Clip(r.template, maxPatternLength) + " with tags"
 	if text, known := templateTexts[r.template]; known {
@@ -130,7 +137,8 @@ func (r rule) String() string {
 	return fmt.Sprintf(`"for the repositories %s, %s %s"`, r.repositories, what, r.tags)
 }
 
-// describeAsNew returns a rule that is to be added. It leaves out untagged artifacts.
+// describeAsNew describes a rule that the user should add, including how to set its checkbox so that the rule
+// does not select untagged artifacts.
 func (r rule) describeAsNew() string {
 	if r.tags.excludes {
 		return r.String() + " with " + untaggedBox + " ticked"
@@ -138,7 +146,7 @@ func (r rule) describeAsNew() string {
 	return r.String() + " with " + untaggedBox + " cleared"
 }
 
-// omitUntaggedFix returns the change after which a rule selects no untagged artifacts.
+// omitUntaggedFix describes how the user changes an existing rule so that it selects no untagged artifacts.
 func (r rule) omitUntaggedFix() string {
 	if r.tags.excludes {
 		return "tick " + untaggedBox + " in that rule, so that it excludes them"
@@ -146,7 +154,7 @@ func (r rule) omitUntaggedFix() string {
 	return "clear " + untaggedBox + " in that rule"
 }
 
-// findRule returns the first rule with a property.
+// findRule returns the first rule for which matches returns true, and whether there is one.
 func findRule(rules []rule, matches func(rule) bool) (rule, bool) {
 	if i := slices.IndexFunc(rules, matches); i >= 0 {
 		return rules[i], true
@@ -154,7 +162,7 @@ func findRule(rules []rule, matches func(rule) bool) (rule, bool) {
 	return rule{}, false
 }
 
-// findSelecting returns the first rule that is about one of some tags.
+// findSelecting returns the first rule that selects any of the tags, and whether there is one.
 func findSelecting(rules []rule, tags ...string) (rule, bool) {
 	return findRule(rules, func(r rule) bool { return r.selects(tags...) })
 }

@@ -11,8 +11,11 @@ import (
 	"golang.org/x/term"
 )
 
-// Await returns what read returns, or an error when ctx ends. Reading from a terminal can't be canceled; the process
-// ends soon if nothing waits for the answer. The question was written to out.
+// Await calls read and returns its result, or returns an error as soon as ctx ends. In that case it writes a
+// newline to out, where the question was printed.
+//
+// A read from a terminal can't be canceled, so the goroutine that calls read stays blocked. That does no harm,
+// since the process ends soon when nothing waits for the answer.
 func Await(ctx context.Context, out io.Writer, read func() (string, error)) (string, error) {
 	type answer struct {
 		text string
@@ -33,7 +36,8 @@ func Await(ctx context.Context, out io.Writer, read func() (string, error)) (str
 	}
 }
 
-// ReadSecret reads a password, which the terminal does not show. It is empty if the user gives none.
+// ReadSecret reads a password from the terminal in, without displaying it. It returns "" if the user enters
+// none.
 func ReadSecret(ctx context.Context, in *os.File, out io.Writer) (string, error) {
 	fd := int(in.Fd())
 	savedState, err := term.GetState(fd)
@@ -46,7 +50,8 @@ func ReadSecret(ctx context.Context, in *os.File, out io.Writer) (string, error)
 		fmt.Fprintln(out)
 		return string(b), err
 	})
-	if ctx.Err() != nil { // nobody else switches the echo on again
+	// The interrupted read is still blocked, and will not switch the terminal's echo on again.
+	if ctx.Err() != nil {
 		return "", errors.Join(context.Cause(ctx), term.Restore(fd, savedState))
 	}
 	if errors.Is(err, io.EOF) {
