@@ -199,7 +199,10 @@ func (s *Setup) projectsFor(account *catalogv1.PullAccount, owner string) ([]str
 		}
 		return []string{owner}, nil
 	case len(projects) == 0:
-		return nil, &advice.Problem{What: "this Harbor has no project from which " + account.GetName() + " may pull", Hint: retryHint}
+		return nil, &advice.Problem{
+			What: "this Harbor has no project from which " + account.GetName() + " may pull",
+			Hint: retryHint,
+		}
 	case len(missing) > 0:
 		s.note("%s can't pull from %s yet, which this Harbor lacks. %s", account.GetName(), strings.Join(missing, ", "), retryHint)
 	}

@@ -46,13 +46,16 @@ func (j *Joiner) Run(ctx context.Context) error {
 		j.rejoin(ctx, release)
 		return ctx.Err()
 	}
+
 	var (
-		triedRelease *Release
+		triedRelease *Release // the release that the last failed attempt has used
 		retryAt      time.Time
 		lastLogged   string
 	)
 	for !j.IsSite() {
-		if !reflect.DeepEqual(release, triedRelease) || time.Now().After(retryAt) {
+		// A changed release, which may have a new token, is tried at once.
+		hasReleaseChanged := !reflect.DeepEqual(release, triedRelease)
+		if hasReleaseChanged || time.Now().After(retryAt) {
 			err := j.join(ctx, release)
 			if err == nil {
 				return nil
@@ -88,8 +91,15 @@ func (j *Joiner) join(ctx context.Context, release *Release) error {
 	if release.Tokens[j.Name] == "" {
 		return errNoToken
 	}
+
 	enrollment := &join.Enrollment{
-		Site:      join.Site{Dir: j.Dir, Group: release.Group, Name: j.Name, Host: j.Host(release), RegistryHosts: release.RegistryHosts},
+		Site: join.Site{
+			Dir:           j.Dir,
+			Group:         release.Group,
+			Name:          j.Name,
+			Host:          j.Host(release),
+			RegistryHosts: release.RegistryHosts,
+		},
 		Addresses: release.Addresses,
 		Dial:      j.Dial,
 		Again:     true,
@@ -120,14 +130,21 @@ func (j *Joiner) join(ctx context.Context, release *Release) error {
 func (j *Joiner) dropOldLog() error {
 	members, err := tree.MembersIn(j.DataDir)
 	if err != nil || len(members) < 2 {
-		return nil // the agent repairs a log that can't be read, and a group of one continues with its own
+		// The agent repairs a log that can't be read, and a group with one member continues with its own log.
+		return nil
 	}
+
 	j.Logger.Info("this pod starts with an empty raft log, and keeps its images")
-	// With this file, the agent would report its empty data directory as a loss.
+	// This file shows that the agent has run before. If it stayed, the agent would report the empty data directory as
+	// lost data.
 	startedFile := filepath.Join(j.Dir, "started-"+j.Name)
-	// The log goes last, so that a start after a crash gets here again.
-	return errors.Join(os.RemoveAll(startedFile), os.RemoveAll(filepath.Join(j.Dir, "peers-"+j.Name+".json")),
-		os.RemoveAll(filepath.Join(j.DataDir, "store")), os.RemoveAll(filepath.Join(j.DataDir, "raft")))
+	// The log is removed last, so that a start after a crash repeats these steps.
+	return errors.Join(
+		os.RemoveAll(startedFile),
+		os.RemoveAll(filepath.Join(j.Dir, "peers-"+j.Name+".json")),
+		os.RemoveAll(filepath.Join(j.DataDir, "store")),
+		os.RemoveAll(filepath.Join(j.DataDir, "raft")),
+	)
 }
 
 // rejoin gets a new certificate for a pod that is already a site, if the release has a new token for it. That

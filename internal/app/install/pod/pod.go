@@ -82,7 +82,8 @@ func (r *Release) MayCreateFabric() bool {
 
 // TokenCommand returns the command that creates a token for a pod of the release.
 func (r *Release) TokenCommand(pod string) string {
-	command := fmt.Sprintf("fanoutctl token create --helm --group %s --site %s --release %s --namespace %s", r.Group, pod, r.Name, r.Namespace)
+	command := fmt.Sprintf("fanoutctl token create --helm --group %s --site %s --release %s --namespace %s",
+		r.Group, pod, r.Name, r.Namespace)
 	if len(r.RegistryHosts) > 0 {
 		command += " --registry-host " + strings.Join(r.RegistryHosts, ",")
 	}

@@ -18,7 +18,7 @@ const ownProject = "fanout"
 
 // Harbor is a snapshot of the robots and projects of a Harbor.
 type Harbor struct {
-	Prefix   string // of the names of its robots
+	Prefix   string // the prefix that Harbor adds to the names of robots
 	Robots   []harbor.Robot
 	Projects []harbor.ProjectDetails
 	// Hidden are the names of the pull accounts whose robots the caller is not permitted to list.
@@ -150,7 +150,8 @@ func (s Site) compareRobot(robot *harbor.Robot, h Harbor) (_ problem.RobotState,
 	account := s.Account(robot.Name)
 	_, marked := MarkOf(robot)
 	validHere := pull.ValidAt(account, s.Group)
-	standsForAccount := validHere || account != nil && s.IsOriginal(robot)
+	isAccountsOriginal := account != nil && s.IsOriginal(robot)
+	standsForAccount := validHere || isAccountsOriginal
 	if !standsForAccount {
 		if robot.Usable() && s.EndReason(robot) != "" {
 			return problem.RobotRevoked, ""
@@ -162,10 +163,14 @@ func (s Site) compareRobot(robot *harbor.Robot, h Harbor) (_ problem.RobotState,
 	missing := s.missingProject(robot, account, h)
 	expected, exact := s.expectedProjects(account, h)
 	setupCanAdd := exact || slices.Contains(expected, missing)
+	canBeExtended := setupCanAdd || s.IsOriginal(robot)
+
 	switch {
-	case marked && RecordedSecret(robot).IsZero(): // its setup was interrupted
+	case marked && RecordedSecret(robot).IsZero():
+		// The setup of the robot was interrupted.
 		return problem.RobotMissing, ""
-	case !robot.Usable() && secretState == problem.RobotSecretRevoked: // nobody must enable it before it has a new secret
+	case !robot.Usable() && secretState == problem.RobotSecretRevoked:
+		// The robot is not reported as disabled, because nobody must enable it before it has a new secret.
 		return problem.RobotMissing, ""
 	case !robot.Usable():
 		return problem.RobotDisabled, ""
@@ -173,7 +178,7 @@ func (s Site) compareRobot(robot *harbor.Robot, h Harbor) (_ problem.RobotState,
 		return secretState, ""
 	case validHere && s.IsTooWide(robot):
 		return problem.RobotTooWide, ""
-	case missing != "" && (setupCanAdd || s.IsOriginal(robot)):
+	case missing != "" && canBeExtended:
 		return problem.RobotTooNarrow, missing
 	case marked && !exact:
 		return problem.RobotImpossible, ""

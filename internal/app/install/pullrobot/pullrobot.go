@@ -59,8 +59,9 @@ func MarkOf(r *harbor.Robot) (Mark, bool) {
 	if !marked {
 		return Mark{}, false
 	}
-	group, stamp, _ := strings.Cut(strings.TrimSuffix(rest, markUnfinished), markSecret)
-	secret, _ := time.Parse(time.RFC3339Nano, stamp) // zero if there is none
+	rest = strings.TrimSuffix(rest, markUnfinished)
+	group, stamp, _ := strings.Cut(rest, markSecret)
+	secret, _ := time.Parse(time.RFC3339Nano, stamp) // the time is zero if the description has none
 	return Mark{Group: group, Secret: secret}, true
 }
 
@@ -89,13 +90,15 @@ func WithRecord(description string, secret time.Time) string {
 func cutRecord(description string) (remainder string, secret time.Time) {
 	before, rest, _ := strings.Cut(description, recordStart)
 	stamp, after, _ := strings.Cut(rest, "]")
-	secret, _ = time.Parse(time.RFC3339Nano, stamp) // zero if there is none
+	secret, _ = time.Parse(time.RFC3339Nano, stamp) // the time is zero if there is no record
 	return strings.TrimSpace(before) + after, secret
 }
 
 // hasSecret reports whether an account still has the secret that was created at the given time.
 func hasSecret(a *catalogv1.PullAccount, created time.Time) bool {
-	return slices.ContainsFunc(a.GetSecrets(), func(s *catalogv1.PullSecret) bool { return s.GetCreatedAt().AsTime().Equal(created) })
+	return slices.ContainsFunc(a.GetSecrets(), func(s *catalogv1.PullSecret) bool {
+		return s.GetCreatedAt().AsTime().Equal(created)
+	})
 }
 
 // oldestSecret returns when the oldest valid secret of an account was created, or the zero time if it has
@@ -150,7 +153,9 @@ func (s Site) Names() []string {
 // site may still work, because the site's group may not have received the accounts yet.
 func (s Site) EndReason(r *harbor.Robot) string {
 	mark, marked := MarkOf(r)
-	switch account := s.Account(r.Name); {
+	account := s.Account(r.Name)
+
+	switch {
 	case slices.Contains(s.Revoked, r.Name):
 		return "its pull account is revoked"
 	case !marked || account == nil:
@@ -176,8 +181,11 @@ func (s Site) IsTooWide(r *harbor.Robot) bool {
 	if _, marked := MarkOf(r); marked {
 		return !onlyPulls
 	}
-	writes := func(a harbor.Access) bool { return a.Action != "pull" && a.Action != "list" && a.Action != "read" }
-	return slices.ContainsFunc(r.Permissions, func(p harbor.Permission) bool { return slices.ContainsFunc(p.Access, writes) })
+
+	isWrite := func(a harbor.Access) bool { return a.Action != "pull" && a.Action != "list" && a.Action != "read" }
+	return slices.ContainsFunc(r.Permissions, func(p harbor.Permission) bool {
+		return slices.ContainsFunc(p.Access, isWrite)
+	})
 }
 
 // Checksum returns a checksum of all data of the accounts that can revoke or restrict a robot. It is 0 if

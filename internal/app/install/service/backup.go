@@ -11,11 +11,17 @@ import (
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
 )
 
-const backupService, backupTimer = "fanout-backup.service", "fanout-backup.timer"
+// These are the units of the daily backup.
+const (
+	backupService = "fanout-backup.service"
+	backupTimer   = "fanout-backup.timer"
+)
 
 // EnableBackups turns on the daily backup of a member of headquarters. It does not start the agent.
 func (s *Systemd) EnableBackups(ctx context.Context) error {
-	err := errors.Join(s.addUnit(ctx, backupService, deploy.BackupService), s.addUnit(ctx, backupTimer, deploy.BackupTimer))
+	serviceErr := s.addUnit(ctx, backupService, deploy.BackupService)
+	timerErr := s.addUnit(ctx, backupTimer, deploy.BackupTimer)
+	err := errors.Join(serviceErr, timerErr)
 	if err == nil {
 		err = runCommand(ctx, "systemctl", "enable", "--now", backupTimer) // this also reloads the units
 	}

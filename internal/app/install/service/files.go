@@ -15,9 +15,12 @@ import (
 
 // hiddenDirs are the directories that the unit hides from the agent, each with the systemd setting that makes
 // it visible.
-var hiddenDirs = []struct{ dir, show string }{
-	{"/home", "ProtectHome=read-only"}, {"/root", "ProtectHome=read-only"}, {"/run/user", "ProtectHome=read-only"},
-	{"/tmp", "PrivateTmp=false"}, {"/var/tmp", "PrivateTmp=false"},
+var hiddenDirs = []struct{ dir, setting string }{
+	{"/home", "ProtectHome=read-only"},
+	{"/root", "ProtectHome=read-only"},
+	{"/run/user", "ProtectHome=read-only"},
+	{"/tmp", "PrivateTmp=false"},
+	{"/var/tmp", "PrivateTmp=false"},
 }
 
 // unhideSetting returns the systemd setting that makes a path visible to the agent, or "" if the unit does not
@@ -25,7 +28,7 @@ var hiddenDirs = []struct{ dir, show string }{
 func unhideSetting(path string) string {
 	for _, h := range hiddenDirs {
 		if path == h.dir || strings.HasPrefix(path, h.dir+"/") {
-			return h.show
+			return h.setting
 		}
 	}
 	return ""
@@ -66,11 +69,13 @@ func adoptFile(ctx context.Context, file *string, dir, name string) (string, err
 	if *file == "" || filepath.Dir(*file) == dir {
 		return "", nil
 	}
-	if unhideSetting(*file) == "" && runCommand(ctx, "runuser", "-u", serviceUser, "--", "test", "-r", *file) == nil {
+	isVisible := unhideSetting(*file) == ""
+	if isVisible && isReadableByAgent(ctx, *file) {
 		return "", nil
 	}
+
 	text, err := files.ReadFileUpTo(*file, files.MaxBundle)
-	if errors.Is(err, fs.ErrNotExist) { // it comes later
+	if errors.Is(err, fs.ErrNotExist) { // the file is created later
 		return "", nil
 	}
 	if err != nil {
@@ -88,4 +93,9 @@ func adoptFile(ctx context.Context, file *string, dir, name string) (string, err
 	note := fmt.Sprintf("The service can't read %s where it is, so it uses the copy %s.", *file, copyPath)
 	*file = copyPath
 	return note, nil
+}
+
+// isReadableByAgent reports whether the user of the service has the permission to read a file.
+func isReadableByAgent(ctx context.Context, file string) bool {
+	return runCommand(ctx, "runuser", "-u", serviceUser, "--", "test", "-r", file) == nil
 }

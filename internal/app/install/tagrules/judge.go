@@ -78,12 +78,15 @@ type Finding struct {
 	Latent bool
 }
 
-// Where names the projects.
+// maxListedProjects is the maximum number of projects that Where lists by name.
+const maxListedProjects = 10
+
+// Where names the projects of the finding, as in "project shop".
 func (f Finding) Where() string {
 	if len(f.Projects) == 1 {
 		return "project " + f.Projects[0]
 	}
-	return "projects " + phrase.List(f.Projects, 10)
+	return "projects " + phrase.List(f.Projects, maxListedProjects)
 }
 
 // Evaluate returns the findings about the rules of projects, for an agent with the configuration cfg. Projects
@@ -116,13 +119,28 @@ func evaluateProject(cfg *config.Config, p Project) (findings []Finding) {
 	if len(repositories) == 0 {
 		repositories = exampleRepositories(p)
 	}
+
 	for _, repo := range repositories {
-		checker := repoChecker{cfg, repo, rulesFor(p.Retention, repo.Name), rulesFor(p.Immutable, repo.Name)}
-		if repo.Describe != nil && (len(checker.retention)+len(checker.immutable) == 0 || !repo.Describe(&checker.Repository)) {
-			continue
+		checker := repoChecker{
+			cfg:        cfg,
+			Repository: repo,
+			retention:  rulesFor(p.Retention, repo.Name),
+			immutable:  rulesFor(p.Immutable, repo.Name),
 		}
+		if repo.Describe != nil {
+			hasRules := len(checker.retention)+len(checker.immutable) > 0
+			if !hasRules {
+				continue
+			}
+			if ok := repo.Describe(&checker.Repository); !ok {
+				continue
+			}
+		}
+
+		// Of several findings with the same fix, keep the first one that is not latent.
 		for _, f := range checker.runChecks() {
-			switch i := slices.IndexFunc(findings, func(g Finding) bool { return g.Fix == f.Fix }); {
+			i := slices.IndexFunc(findings, func(other Finding) bool { return other.Fix == f.Fix })
+			switch {
 			case f.Problem == "":
 			case i < 0:
 				findings = append(findings, f)
@@ -142,7 +160,8 @@ func exampleRepositories(p Project) (out []Repository) {
 		name := selectorOf(r.Scope["repository"]).example()
 		newest := []string{"1.0"}
 		for _, r := range rulesFor(p.Retention, name) {
-			if tag := r.tags.example(); !strings.HasPrefix(tag, "fanout-") && r.template != templateAlways {
+			tag := r.tags.example()
+			if !strings.HasPrefix(tag, "fanout-") && r.template != templateAlways {
 				newest = append(newest, tag)
 			}
 		}
@@ -169,15 +188,25 @@ func (c repoChecker) runChecks() []Finding {
 	if c.Own {
 		return c.checkOwnRepository()
 	}
-	return []Finding{c.checkDeletesRequired(), c.checkRetainsTooFew(), c.checkDeletesNewest(), c.checkOwnTagsRetained(), c.checkRedated(),
-		c.checkCountsUntagged(), c.checkKeepsUntagged(), c.checkOwnTagsImmutable(), c.checkUserTagsImmutable()}
+	return []Finding{
+		c.checkDeletesRequired(),
+		c.checkRetainsTooFew(),
+		c.checkDeletesNewest(),
+		c.checkOwnTagsRetained(),
+		c.checkRedated(),
+		c.checkCountsUntagged(),
+		c.checkKeepsUntagged(),
+		c.checkOwnTagsImmutable(),
+		c.checkUserTagsImmutable(),
+	}
 }
 
 // retainedCount returns a number n, such that an image with the given tags is safe from retention as long as
 // it is one of the n newest images. It returns unlimited if the image is always safe, and 0 if no rule is sure
 // to retain it.
 func (c repoChecker) retainedCount(tags ...string) (n int) {
-	if _, immutable := findSelecting(c.immutable, tags...); immutable || len(c.retention) == 0 {
+	_, isImmutable := findSelecting(c.immutable, tags...)
+	if isImmutable || len(c.retention) == 0 {
 		return unlimited
 	}
 
@@ -237,7 +266,8 @@ func (c repoChecker) minRetainedCount() int {
 // deletingRule returns the retention rule that a finding names as the cause of a deletion. It prefers a rule
 // that does not retain always. The repository must have a retention rule.
 func (c repoChecker) deletingRule() rule {
-	if r, found := findRule(c.retention, func(r rule) bool { return r.template != templateAlways }); found {
+	canDelete := func(r rule) bool { return r.template != templateAlways }
+	if r, found := findRule(c.retention, canDelete); found {
 		return r
 	}
 	return c.retention[0]
@@ -251,7 +281,7 @@ func (c repoChecker) ruleRetainingNewest(n int) rule {
 		template:     templateLatestPushed,
 		amount:       n * (1 + len(c.Attached)),
 		repositories: c.deletingRule().repositories,
-		tags:         selector{ownPattern, true},
+		tags:         selector{pattern: ownPattern, excludes: true},
 	}
 }
 
@@ -283,9 +313,12 @@ func (c repoChecker) checkDeletesRequired() Finding {
 	retained := c.minRetainedCount()
 	keep := c.cfg.Subscribe.Keep
 	drift := c.cfg.Drift.Deleted
-	if c.cfg.Headquarters() || drift == "accept" || retained == unlimited || keep > 0 && retained >= keep {
+	toleratesDeletions := c.cfg.Headquarters() || drift == "accept"
+	retainsKept := keep > 0 && retained >= keep
+	if toleratesDeletions || retained == unlimited || retainsKept {
 		return Finding{}
 	}
+
 	consequence := "delivers them again"
 	fix := "set drift.deleted: accept in the agent's configuration"
 	if drift == "report" {
@@ -361,19 +394,26 @@ func (c repoChecker) ownTagsFinding(r rule, effect, fix string) Finding {
 	if c.Holds {
 		tags = registry.HoldPrefix + "* of held images, and " + tags
 	}
-	return Finding{Problem: fmt.Sprintf("the rule %s %s the tags %s", r, effect, tags), Fix: fix, Latent: !c.Pins && !c.Holds}
+	return Finding{
+		Problem: fmt.Sprintf("the rule %s %s the tags %s", r, effect, tags),
+		Fix:     fix,
+		Latent:  !c.Pins && !c.Holds,
+	}
 }
 
 // checkOwnTagsRetained finds retention rules that delete pins and holds, or count them as releases.
 func (c repoChecker) checkOwnTagsRetained() Finding {
 	var effects, fixes []string
-	r, counted := findRule(c.retention, func(r rule) bool { return r.retainsByCount() && r.selects(c.ownTags()...) })
+	countsOwnTags := func(r rule) bool { return r.retainsByCount() && r.selects(c.ownTags()...) }
+	r, counted := findRule(c.retention, countsOwnTags)
 	if counted && c.minRetainedCount() < unlimited {
 		effects = append(effects, "counts")
 		fixes = append(fixes,
 			"let that rule exclude the tags "+ownPattern+" with "+untaggedBox+" ticked")
 	}
-	if slices.ContainsFunc(c.ownTags(), func(tag string) bool { return c.retainedCount(tag) < unlimited }) {
+
+	canBeDeleted := func(tag string) bool { return c.retainedCount(tag) < unlimited }
+	if slices.ContainsFunc(c.ownTags(), canBeDeleted) {
 		if len(effects) == 0 {
 			r = c.deletingRule()
 		}
@@ -443,12 +483,16 @@ func (c repoChecker) checkCountsUntagged() Finding {
 // checkKeepsUntagged finds a rule that is meant for fanout's tags, but also retains all untagged artifacts.
 func (c repoChecker) checkKeepsUntagged() Finding {
 	r, found := findRule(c.retention, func(r rule) bool {
-		return r.template == templateAlways && r.untagged && !r.tags.excludes && strings.HasPrefix(r.tags.pattern, "fanout-")
+		isForOwnTags := !r.tags.excludes && strings.HasPrefix(r.tags.pattern, "fanout-")
+		return r.template == templateAlways && r.untagged && isForOwnTags
 	})
 	if !found {
 		return Finding{}
 	}
-	return Finding{Fix: r.omitUntaggedFix(), Problem: fmt.Sprintf("the rule %s also retains every untagged image forever", r)}
+	return Finding{
+		Fix:     r.omitUntaggedFix(),
+		Problem: fmt.Sprintf("the rule %s also retains every untagged image forever", r),
+	}
 }
 
 // checkOwnTagsImmutable finds a rule for immutable tags that prevents the agent from removing pins and holds.
@@ -463,16 +507,21 @@ func (c repoChecker) checkOwnTagsImmutable() Finding {
 // checkUserTagsImmutable finds a rule for immutable tags that prevents the agent from moving or deleting the
 // users' tags.
 func (c repoChecker) checkUserTagsImmutable() Finding {
+	// At headquarters, the agent only moves the tags of staged repositories. For other repositories there, the rule
+	// merely refuses the user's own push.
+	agentMovesTags := c.Staged || !c.cfg.Headquarters()
 	r, found := findSelecting(c.immutable, c.Moving...)
-	if found && (c.Staged || !c.cfg.Headquarters()) { // otherwise it only refuses the team's push
+	if found && agentMovesTags {
 		tag := c.Moving[slices.IndexFunc(c.Moving, r.tags.selects)]
 		return Finding{
 			Problem: fmt.Sprintf("the rule %s prevents the agent from moving tags such as %s", r, tag),
 			Fix:     "let the rule exclude the tags that move, unless they are also immutable at headquarters",
 		}
 	}
+
 	tags := slices.Concat(c.Images...)
-	switch r, found = findSelecting(c.immutable, tags...); {
+	r, found = findSelecting(c.immutable, tags...)
+	switch {
 	case !found:
 		return Finding{}
 	case c.Staged && !c.cfg.Headquarters():

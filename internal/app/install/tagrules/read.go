@@ -42,8 +42,11 @@ func OwnRepositories(cfg *config.Config) []string {
 		rules = append(rules, rename.Rule(r))
 	}
 	names, _ := rename.New(rules) // the configuration was validated
-	return []string{names.Name(registry.HeldRepository), names.Name(registry.MarkerRepository),
-		names.Name(registry.ScratchRepository)}
+	return []string{
+		names.Name(registry.HeldRepository),
+		names.Name(registry.MarkerRepository),
+		names.Name(registry.ScratchRepository),
+	}
 }
 
 // Examine reads the rules of the projects in used from Harbor, and evaluates them. all are the projects that
@@ -60,13 +63,15 @@ func Examine(ctx context.Context, h Harbor, cfg *config.Config, all []harbor.Pro
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(maxParallelReads)
 	for i, p := range all {
-		if repositories, uses := used[p.Name]; uses && p.Upstream == 0 {
+		repositories, isUsed := used[p.Name]
+		isProxyCache := p.Upstream != 0
+		if isUsed && !isProxyCache {
 			g.Go(func() error {
 				retention, immutable, err := h.TagRules(ctx, p)
 				if err != nil {
 					return fmt.Errorf("project %s: %w", p.Name, err)
 				}
-				projects[i] = Project{p.Name, retention, immutable, repositories}
+				projects[i] = Project{Name: p.Name, Retention: retention, Immutable: immutable, Repositories: repositories}
 				return nil
 			})
 		}

@@ -17,8 +17,10 @@ import (
 )
 
 const (
-	// The templates of retention rules that are sure to retain the newest images.
-	templateAlways, templateLatestPushed = "always", "latestPushedK"
+	// These are the only templates of retention rules that are sure to retain the newest images.
+	templateAlways       = "always"
+	templateLatestPushed = "latestPushedK"
+
 	// unlimited is the number of retained images if retention never deletes them.
 	unlimited = math.MaxInt
 	// maxPatternLength is the length to which a pattern is shortened in a message.
@@ -41,10 +43,10 @@ var templateTexts = map[string]string{
 
 // rule is an enabled rule for retention or for immutable tags.
 type rule struct {
-	template           string
-	amount             int
+	template           string // the kind of the rule, such as templateAlways
+	amount             int    // the parameter of the template: a number of artifacts or of days
 	repositories, tags selector
-	untagged           bool // it selects all artifacts without a tag, whatever its pattern
+	untagged           bool // the rule selects all artifacts without a tag, whatever its pattern is
 }
 
 // selector selects the names that match a pattern. If excludes is true, it selects all other names.
@@ -56,8 +58,14 @@ type selector struct {
 // rulesFor returns the enabled rules that apply to a repository, which is named without its project.
 func rulesFor(all []harbor.TagRule, repository string) (rules []rule) {
 	for _, r := range all {
-		n, _ := r.Params[r.Template].(float64)
-		parsed := rule{r.Template, int(n), selectorOf(r.Scope["repository"]), selectorOf(r.Tags), selectsUntagged(r.Tags)}
+		amount, _ := r.Params[r.Template].(float64)
+		parsed := rule{
+			template:     r.Template,
+			amount:       int(amount),
+			repositories: selectorOf(r.Scope["repository"]),
+			tags:         selectorOf(r.Tags),
+			untagged:     selectsUntagged(r.Tags),
+		}
 		if !r.Disabled && parsed.repositories.selects(repository) {
 			rules = append(rules, parsed)
 		}
@@ -71,15 +79,21 @@ func selectorOf(list []harbor.Selector) selector {
 	if len(list) == 0 {
 		return selector{pattern: "**"}
 	}
-	return selector{cmp.Or(list[0].Pattern, "**"), strings.HasSuffix(strings.ToLower(list[0].Decoration), "excludes")}
+	return selector{
+		pattern:  cmp.Or(list[0].Pattern, "**"),
+		excludes: strings.HasSuffix(strings.ToLower(list[0].Decoration), "excludes"),
+	}
 }
 
 // selectsUntagged reports whether a rule with the given tag selectors selects untagged artifacts. That depends
 // on its checkbox "untagged artifacts". In a "matching" rule a tick includes them, and in an "excluding" rule
 // a tick leaves them out. A rule from a version of Harbor without that checkbox selects them.
 func selectsUntagged(tags []harbor.Selector) bool {
+	if len(tags) == 0 {
+		return true
+	}
 	var extras struct{ Untagged bool }
-	if len(tags) == 0 || json.Unmarshal([]byte(tags[0].Extras), &extras) != nil {
+	if err := json.Unmarshal([]byte(tags[0].Extras), &extras); err != nil {
 		return true
 	}
 	return extras.Untagged != selectorOf(tags).excludes
@@ -106,8 +120,9 @@ func (s selector) example() string {
 		return "other"
 	}
 	return wildcard.ReplaceAllStringFunc(s.pattern, func(w string) string {
-		m := wildcard.FindStringSubmatch(w)
-		return cmp.Or(selector{pattern: m[1] + m[2]}.example(), "1")
+		groups := wildcard.FindStringSubmatch(w)
+		firstChoice := selector{pattern: groups[1] + groups[2]} // a choice may contain wildcards itself
+		return cmp.Or(firstChoice.example(), "1")
 	})
 }
 
