@@ -37,7 +37,7 @@ func (s *Systemd) addUnit(ctx context.Context, name string, text []byte) error {
 	if runCommand(ctx, "systemctl", "cat", name) == nil {
 		return nil
 	}
-	err := atomicfile.Create(filepath.Join(s.Units, name), text, 0o644)
+	err := atomicfile.Create(filepath.Join(s.UnitDir, name), text, 0o644)
 	if errors.Is(err, fs.ErrExist) {
 		return nil
 	}

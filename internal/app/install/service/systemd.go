@@ -42,10 +42,10 @@ var programDirs = []string{"/usr/local/bin", "/usr/bin"}
 
 // Systemd is the manager of services on this machine.
 type Systemd struct {
-	// Units is where administrators put units.
-	Units string
-	// Programs are the directories in which systemd finds the agent.
-	Programs []string
+	// UnitDir is where administrators put units.
+	UnitDir string
+	// ProgramDirs are the directories in which systemd finds the agent.
+	ProgramDirs []string
 }
 
 // Find returns the manager of services for an agent with its configuration in a directory. It returns nil if the unit
@@ -57,14 +57,14 @@ func Find(dir string) *Systemd {
 	if fi, err := os.Lstat("/run/systemd/system"); err != nil || !fi.IsDir() || os.Geteuid() != 0 { // see sd_booted(3)
 		return nil
 	}
-	return &Systemd{Units: "/etc/systemd/system", Programs: programDirs}
+	return &Systemd{UnitDir: "/etc/systemd/system", ProgramDirs: programDirs}
 }
 
 // StartCommand returns what a user types to start the service, and whether Start does the same: not while the agent's
 // program is where systemd does not find it.
 func (s *Systemd) StartCommand() (command string, ready bool) {
 	command = "systemctl enable --now " + Name
-	for _, dir := range s.Programs {
+	for _, dir := range s.ProgramDirs {
 		if fi, err := os.Stat(filepath.Join(dir, Name)); err == nil && !fi.IsDir() {
 			return command, true
 		}
@@ -73,7 +73,7 @@ func (s *Systemd) StartCommand() (command string, ready bool) {
 	if self, err := os.Executable(); err == nil {
 		program = filepath.Join(filepath.Dir(self), Name)
 	}
-	return "install -t " + s.Programs[0] + " " + phrase.ShellQuote(program) + " && " + command, false
+	return "install -t " + s.ProgramDirs[0] + " " + phrase.ShellQuote(program) + " && " + command, false
 }
 
 // Install prepares the service: there are an account for the agent, which owns dir with its configuration, and a unit. The
@@ -94,7 +94,7 @@ func (s *Systemd) Install(ctx context.Context, dir string, dataDirs ...string) e
 		return err
 	}
 	if !s.HasUnit(ctx) { // no package has installed the unit
-		if err := atomicfile.Create(filepath.Join(s.Units, Name+".service"), deploy.Unit, 0o644); err != nil && !errors.Is(err, fs.ErrExist) {
+		if err := atomicfile.Create(filepath.Join(s.UnitDir, Name+".service"), deploy.Unit, 0o644); err != nil && !errors.Is(err, fs.ErrExist) {
 			return err
 		}
 	}
@@ -116,7 +116,7 @@ func (s *Systemd) checkLoaded(ctx context.Context) error {
 	switch strings.TrimSpace(string(out)) {
 	case "LoadState=error", "LoadState=bad-setting":
 		return fmt.Errorf("systemd refuses the unit, and 'systemctl status %s' says why; fanout's unit needs systemd 239 "+
-			"or later, so with an older one, write your own to %s", Name, filepath.Join(s.Units, Name+".service"))
+			"or later, so with an older one, write your own to %s", Name, filepath.Join(s.UnitDir, Name+".service"))
 	}
 	return nil
 }
@@ -157,7 +157,7 @@ func (s *Systemd) allowWrites(dirs []string) error {
 			added[setting] = true
 		}
 	}
-	dropInDir := filepath.Join(s.Units, Name+".service.d")
+	dropInDir := filepath.Join(s.UnitDir, Name+".service.d")
 	if err := os.MkdirAll(dropInDir, 0o755); err != nil {
 		return err
 	}

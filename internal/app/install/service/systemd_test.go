@@ -22,8 +22,8 @@ func TestSystemd(t *testing.T) { // sets PATH
 		}
 	}
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
-	s := &Systemd{Units: t.TempDir(), Programs: []string{filepath.Join(dir, "none"), dir}}
-	if got, ready := s.StartCommand(); ready || !strings.HasPrefix(got, "install -t "+s.Programs[0]+" /") || !strings.HasSuffix(got, "/fanoutd && systemctl enable --now fanoutd") {
+	s := &Systemd{UnitDir: t.TempDir(), ProgramDirs: []string{filepath.Join(dir, "none"), dir}}
+	if got, ready := s.StartCommand(); ready || !strings.HasPrefix(got, "install -t "+s.ProgramDirs[0]+" /") || !strings.HasSuffix(got, "/fanoutd && systemctl enable --now fanoutd") {
 		t.Errorf("without the program: %v, %s", ready, got)
 	}
 	if err := os.WriteFile(filepath.Join(dir, Name), nil, 0o755); err != nil {
