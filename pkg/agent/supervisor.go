@@ -77,6 +77,8 @@ func NewSupervisor(cfg *config.Config, opts Options) (s *Supervisor, err error) 
 	if s.identity, err = setup.LoadIdentity(opts.Env, cfg, true, s.logger); err != nil {
 		return nil, err
 	}
+
+	// If no time is stored yet, the clock starts from the last time that is known to have passed.
 	if t := timesync.LastKnown(cfg, s.identity, opts.Env.Machine()); !t.IsZero() {
 		opts.Env.Clock.Assume(t)
 	}
@@ -118,7 +120,8 @@ func (s *Supervisor) Reload(cfg *config.Config) error {
 	return err
 }
 
-// Run runs the site until ctx ends, and then returns nil. It returns an error that a retry can't fix.
+// Run runs the site until ctx ends, and then returns nil. It returns an error only for a failure that a retry
+// can't fix.
 func (s *Supervisor) Run(ctx context.Context) error {
 	defer s.embedded.close()
 	cfg := s.config.Load()
@@ -219,7 +222,8 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 		}
 		s.setServing()
 
-		// Unusable data gets no further attempt, which could start when a person has moved only half of the data.
+		// With unusable data, the agent is not started again. Such a start could happen while a person has
+		// moved only half of the data away.
 		if datadir.Unusable(siteErr) {
 			<-ctx.Done()
 			return nil

@@ -92,6 +92,7 @@ func Readable(file string) error {
 		return err
 	}
 	defer f.Close()
+
 	// A directory can be opened too, so one byte is read to detect it.
 	_, err = io.ReadAll(io.LimitReader(f, 1))
 	return err
@@ -179,9 +180,9 @@ func decoderSpelling(path string, v *yaml.Node) string {
 	return v.Value
 }
 
-// respell returns data with the values rewritten that the YAML decoder can't read. It edits the text and not
-// the nodes of doc, because the decoder refuses unknown keys only when it decodes a text. All lines keep their
-// numbers.
+// respell rewrites the values in data that the YAML decoder can't read, and returns the new text. It edits the
+// text and not the nodes of doc, because the decoder refuses unknown keys only when it decodes a text. All
+// lines keep their numbers.
 func respell(data []byte, doc *yaml.Node) []byte {
 	var values []*yaml.Node
 	spellings := map[*yaml.Node]string{}

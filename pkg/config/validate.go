@@ -94,7 +94,8 @@ func (v *validator) failItem(path string, i int, format string, args ...any) {
 	v.failAtLine(path, line, fmt.Sprintf(format, args...))
 }
 
-// failAtLine adds an error about the key at a dotted path. line is 0 if the key is not in the file.
+// failAtLine adds an error about the key at a dotted path. line is 0 if the key is not in the file. A very
+// long path or text is cut off.
 func (v *validator) failAtLine(path string, line int, text string) {
 	if v.isFull() {
 		return
@@ -117,6 +118,7 @@ func lineOf(n *yaml.Node, path []string) int {
 
 	for _, key := range path {
 		found := false
+		// The content of a mapping alternates between keys and values.
 		for i := 0; n.Kind == yaml.MappingNode && i+1 < len(n.Content); i += 2 {
 			if n.Content[i].Value == key {
 				line = n.Content[i].Line
@@ -385,7 +387,7 @@ func (c *Config) validateGC(v *validator) {
 }
 
 // validatePolicy checks the keys that select which images the site publishes and receives, and how it treats
-// them. It also checks all other keys that have a fixed set of values.
+// them. It also checks http.pageFrom and the keys for deltas.
 func (c *Config) validatePolicy(v *validator) {
 	oneOf := func(path, value string, allowed ...string) {
 		if !slices.Contains(allowed, value) {
