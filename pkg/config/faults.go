@@ -57,7 +57,9 @@ func (v *validator) checkSelection(key string, include []string, exclude *[]stri
 	}
 
 	written := *exclude
-	*exclude = slices.DeleteFunc(slices.Clone(written), func(p string) bool { return pattern.Repositories.Check(p) != nil })
+	isFaulty := func(p string) bool { return pattern.Repositories.Check(p) != nil }
+	*exclude = slices.DeleteFunc(slices.Clone(written), isFaulty)
+
 	// excludeIntended adds the probable meaning of the faulty pattern p to exclude. It returns a remark about
 	// that for the text of the fault.
 	excludeIntended := func(p string) string {

@@ -226,7 +226,8 @@ func (c *Config) validateTree(v *validator) {
 
 	for _, a := range c.wildcardAdvertises() {
 		if other := c.memberOnOtherMachine(); other != "" {
-			v.fail(a.key, "is %q, which member %s on another machine can't connect to; write the HOST:PORT at which the other members can reach this agent", a.addr, other)
+			v.fail(a.key, "is %q, which member %s on another machine can't connect to; write the HOST:PORT at which the other members can reach this agent",
+				a.addr, other)
 		}
 	}
 
@@ -246,7 +247,8 @@ func (c *Config) validateTree(v *validator) {
 			c.Group, parentPath)
 	}
 	if !hasParentPath && !c.Headquarters() {
-		v.fail("fabric.parents", "is set, but the group %q is headquarters, the top of the tree; remove it, or write the full group path, such as hq/guangdong", c.Group)
+		v.fail("fabric.parents", "is set, but the group %q is headquarters, the top of the tree; remove it, or write the full group path, such as hq/guangdong",
+			c.Group)
 	}
 	if c.Headquarters() && len(c.Fabric.FallbackParents) > 0 {
 		v.fail("fabric.fallbackParents", "is set, but headquarters has no parent; remove it")
@@ -261,7 +263,8 @@ func (c *Config) validateRegistry(v *validator) {
 		u, err := url.Parse(registry.URL)
 		switch {
 		case err != nil || !isHTTPURL(u) || u.User != nil:
-			v.fail("registry.url", "%q is not a valid registry address; write https://HOST[:PORT], and set the user with registry.username", registry.URL)
+			v.fail("registry.url", "%q is not a valid registry address; write https://HOST[:PORT], and set the user with registry.username",
+				registry.URL)
 		case hasPathOrQuery(u):
 			v.fail("registry.url", "%q has a path or query; write only the address that you use with docker login, such as %s://%s",
 				u.Redacted(), u.Scheme, u.Host)
@@ -355,7 +358,8 @@ func (c *Config) validateTokenService(v *validator) {
 	case !isServerAddress:
 		v.fail(key, "%q is not a valid server address; write https://HOST[:PORT]", r.TokenService)
 	case u.Scheme == "http" && strings.HasPrefix(r.URL, "https:"):
-		v.fail(key, "%q doesn't use TLS, but the registry does, so the agent won't send the password there; write https://HOST[:PORT]", r.TokenService)
+		v.fail(key, "%q doesn't use TLS, but the registry does, so the agent won't send the password there; write https://HOST[:PORT]",
+			r.TokenService)
 	}
 }
 
@@ -382,7 +386,8 @@ func (c *Config) validateGC(v *validator) {
 	case gc.Grace < 0:
 		v.fail("registry.gc.grace", "is %s; write a duration such as 24h", gc.Grace)
 	case r.Shared != "" && gc.Grace < MinSharedGrace:
-		v.fail("registry.gc.grace", "is %s; if registries share a directory, write at least %s, and the same value at each of them", gc.Grace, MinSharedGrace)
+		v.fail("registry.gc.grace", "is %s; if registries share a directory, write at least %s, and the same value at each of them",
+			gc.Grace, MinSharedGrace)
 	}
 }
 
