@@ -25,7 +25,7 @@ func (s *Snapshot) Checksums() map[string]uint64 {
 		kindField := msg.WhichOneof(msg.Descriptor().Oneofs().Get(0))
 		kind := string(kindField.Name())
 		if writers[kind] == nil {
-			writers[kind] = &itemWriter{out: bufio.NewWriter(io.Discard), sum: sha256.New()}
+			writers[kind] = &itemWriter{writer: bufio.NewWriter(io.Discard), sum: sha256.New()}
 		}
 		writers[kind].put(item)
 	})

@@ -71,7 +71,7 @@ func TestSetLevel_NeverFalls(t *testing.T) {
 		if _, err := test.snap.WriteTo(&b); err != nil {
 			t.Fatal(err)
 		}
-		item, err := (&itemReader{in: bufio.NewReader(bytes.NewReader(b.Bytes())), sum: sha256.New()}).next()
+		item, err := (&itemReader{reader: bufio.NewReader(bytes.NewReader(b.Bytes())), sum: sha256.New()}).next()
 		if err != nil || item.GetHeader().GetFormat() != test.format {
 			t.Errorf("%s: format %d, %v; want %d", test.name, item.GetHeader().GetFormat(), err, test.format)
 		}
@@ -89,9 +89,9 @@ func TestRestore_Newer(t *testing.T) {
 	} {
 		h.Position = &catalogv1.Position{}
 		var b bytes.Buffer
-		w := &itemWriter{out: bufio.NewWriter(&b), sum: sha256.New()}
+		w := &itemWriter{writer: bufio.NewWriter(&b), sum: sha256.New()}
 		w.put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Header{Header: h}})
-		if err := w.out.Flush(); err != nil {
+		if err := w.writer.Flush(); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := Restore(&b); !errors.Is(err, ErrNewer) || !errors.Is(err, ErrCorrupt) {

@@ -188,12 +188,12 @@ func (e *edit) addGroupTime(r *catalogv1.Rollout, elapsed time.Duration) {
 
 // addWaveTime adds the elapsed time of an observation to the soak or to the waiting checks of the current
 // wave. It also applies the observed attempt of a check.
-func (e *edit) addWaveTime(r *catalogv1.Rollout, o *catalogv1.ObserveRollout) {
+func (e *edit) addWaveTime(r *catalogv1.Rollout, report *catalogv1.ObserveRollout) {
 	if int(r.Wave) >= len(r.Waves) || r.Phase == RolloutRollingBack {
 		return
 	}
 
-	elapsed := o.Elapsed.AsDuration()
+	elapsed := report.Elapsed.AsDuration()
 	w := r.Waves[r.Wave]
 	plan := r.Plan.Waves[r.Wave]
 	switch w.Phase {
@@ -204,7 +204,7 @@ func (e *edit) addWaveTime(r *catalogv1.Rollout, o *catalogv1.ObserveRollout) {
 	case WaveChecking:
 		for _, g := range w.Gates {
 			if check := gateOfWave(plan, g).GetCheck(); check != nil && g.Result == GateWaiting {
-				e.tryCheck(r, g, check, o, elapsed)
+				e.tryCheck(r, g, check, report, elapsed)
 			}
 		}
 	}

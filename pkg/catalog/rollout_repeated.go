@@ -29,9 +29,9 @@ func repeats(r, earlier *catalogv1.Rollout) bool {
 }
 
 // hasImage reports whether one of the items has the same ref and the same image as the item it.
-func hasImage(items []*catalogv1.RolloutItem, it *catalogv1.RolloutItem) bool {
+func hasImage(items []*catalogv1.RolloutItem, item *catalogv1.RolloutItem) bool {
 	return slices.ContainsFunc(items, func(x *catalogv1.RolloutItem) bool {
-		return itemRef(x) == itemRef(it) && sameTarget(x.Target, it.Target)
+		return itemRef(x) == itemRef(item) && sameTarget(x.Target, item.Target)
 	})
 }
 

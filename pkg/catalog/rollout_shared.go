@@ -69,13 +69,13 @@ func (currentRules) imageUsers(
 }
 
 // usesImage reports whether the rollout user needs the image of it, which is an item of r.
-func usesImage(user, r *catalogv1.Rollout, it *catalogv1.RolloutItem) bool {
+func usesImage(user, owner *catalogv1.Rollout, item *catalogv1.RolloutItem) bool {
 	switch {
-	case !hasImage(user.Unchanged, it), UndoneOf(user) != nil:
+	case !hasImage(user.Unchanged, item), UndoneOf(user) != nil:
 		return false
 	case len(user.Items) == 0:
 		// A release with the same name is the same product, and only its release file has changed.
-		return user.GetRelease().GetName() != r.GetRelease().GetName()
+		return user.GetRelease().GetName() != owner.GetRelease().GetName()
 	}
 	return !releasedNothing(user)
 }
@@ -92,8 +92,8 @@ func (e *edit) shareImages(rollout *catalogv1.Rollout, repeated []*catalogv1.Rol
 		}
 
 		reached := own.Groups
-		for _, x := range repeated {
-			reached = mergeSorted(reached, e.layerOf(x, item).GetGroups())
+		for _, other := range repeated {
+			reached = mergeSorted(reached, e.layerOf(other, item).GetGroups())
 		}
 		withLayers := e.insertLayers(rollout, item, reached, users[i])
 		item.Shared = len(withLayers) > 0
@@ -102,9 +102,9 @@ func (e *edit) shareImages(rollout *catalogv1.Rollout, repeated []*catalogv1.Rol
 		}
 
 		// Each of these rollouts is now covered by the next layer above its own.
-		for _, x := range append(withLayers, rollout) {
-			if own := itemOf(x, itemRef(item)); own != nil {
-				e.cover(own, e.rolloutAbove(x, own))
+		for _, other := range append(withLayers, rollout) {
+			if own := itemOf(other, itemRef(item)); own != nil {
+				e.cover(own, e.rolloutAbove(other, own))
 			}
 		}
 		e.rules.setCover(item, &catalogv1.Cover{Kind: catalogv1.Cover_KIND_SHARED})

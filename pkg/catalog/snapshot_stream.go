@@ -41,14 +41,14 @@ const (
 // WriteTo writes the snapshot as SnapshotItem messages, each preceded by its length as a varint. Equal states
 // give equal bytes.
 func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
-	out := &itemWriter{out: bufio.NewWriterSize(w, streamBufferSize), sum: sha256.New()}
+	out := &itemWriter{writer: bufio.NewWriterSize(w, streamBufferSize), sum: sha256.New()}
 	s.forEachItem(out.put)
 	out.put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Trailer{
 		Trailer: &catalogv1.SnapshotTrailer{Items: out.items, Sha256: out.sum.Sum(nil)},
 	}})
 
 	if out.err == nil {
-		out.err = out.out.Flush()
+		out.err = out.writer.Flush()
 	}
 	if out.err != nil {
 		return out.written, fmt.Errorf("writing a catalog snapshot: %w", out.err)
@@ -172,8 +172,8 @@ func (s *Snapshot) forEachItem(put func(*catalogv1.SnapshotItem)) {
 
 // itemWriter writes items, each preceded by its length, and computes their checksum.
 type itemWriter struct {
-	out *bufio.Writer
-	sum hash.Hash
+	writer *bufio.Writer
+	sum    hash.Hash
 	// buf is reused to encode each item.
 	buf []byte
 
@@ -204,7 +204,7 @@ func (w *itemWriter) put(item *catalogv1.SnapshotItem) {
 
 	w.sum.Write(w.buf)
 	w.items++
-	n, err := w.out.Write(w.buf)
+	n, err := w.writer.Write(w.buf)
 	w.written += int64(n)
 	w.err = err
 }
@@ -249,7 +249,7 @@ func Scan(r io.Reader, each func(*catalogv1.Record) error) (*Snapshot, error) {
 func readSnapshot(
 	r io.Reader, apply func(m *Machine, item *catalogv1.SnapshotItem, first bool) error,
 ) (*Machine, error) {
-	in := &itemReader{in: bufio.NewReaderSize(r, streamBufferSize), sum: sha256.New()}
+	in := &itemReader{reader: bufio.NewReaderSize(r, streamBufferSize), sum: sha256.New()}
 	m := New()
 	for {
 		// The checksum in the trailer does not include the trailer itself.
@@ -275,15 +275,15 @@ func readSnapshot(
 
 // itemReader reads the items that an itemWriter has written, and computes their checksum.
 type itemReader struct {
-	in  *bufio.Reader
-	sum hash.Hash
+	reader *bufio.Reader
+	sum    hash.Hash
 	// items is the number of items that were read, without the trailer. readSnapshot counts them.
 	items uint64
 }
 
 // next reads and decodes the next item.
 func (r *itemReader) next() (*catalogv1.SnapshotItem, error) {
-	size, prefix, err := readLength(r.in)
+	size, prefix, err := readLength(r.reader)
 	if err != nil {
 		return nil, err
 	}
@@ -293,7 +293,7 @@ func (r *itemReader) next() (*catalogv1.SnapshotItem, error) {
 
 	// The buffer grows with the received data, so a wrong length alone costs no memory.
 	var buf bytes.Buffer
-	if _, err := io.CopyN(&buf, r.in, int64(size)); err != nil {
+	if _, err := io.CopyN(&buf, r.reader, int64(size)); err != nil {
 		return nil, unexpectedEnd(err)
 	}
 	item := &catalogv1.SnapshotItem{}
@@ -619,7 +619,7 @@ func (m *Machine) finishRestore(in *itemReader, trailer *catalogv1.SnapshotTrail
 		}
 	}
 
-	if _, err := in.in.ReadByte(); !errors.Is(err, io.EOF) {
+	if _, err := in.reader.ReadByte(); !errors.Is(err, io.EOF) {
 		if err != nil {
 			return err
 		}
