@@ -203,8 +203,8 @@ func deletedAfter(rec *catalogv1.Record, t time.Time) bool {
 }
 
 // addNeeded adds the records that the child's partial catalog needs to the pending revisions. records are the
-// records of one repository. It skips the records after the revision through, and those for which has returns
-// true.
+// records of one repository. It skips the records after the revision through, and the records for which
+// childHas returns true.
 func (m *missingRecords) addNeeded(v View, records []*catalogv1.Record, through uint64, childHas func(*catalogv1.Record) bool) {
 	for _, rec := range v.snap.neededRecords(v.partial, records) {
 		if rec.Revision <= through && !m.listedAsNeeded[rec.Revision] && !childHas(rec) {

@@ -41,7 +41,8 @@ type observation struct {
 	isByLeader bool
 }
 
-// advancer changes one rollout as part of an edit. Its fields after rollout are set only by edit.advance.
+// advancer changes one rollout as part of an edit. An operator's command uses an advancer with only edit and
+// rollout. edit.advance also sets the other fields.
 type advancer struct {
 	*edit
 	rollout *catalogv1.Rollout
@@ -184,6 +185,7 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 		return a.failWave(a.rollout.Wave, plan.OnFailure, reason)
 	}
 
+	// waiting counts the reasons for which the wave can't end yet.
 	moved := false
 	waiting := 0 // is not zero while the wave must wait for something
 	if a.awaitCanaries() {
@@ -321,10 +323,11 @@ func (a *advancer) closeWave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) boo
 }
 
 // passGates goes through a list of the current wave's gates in order, and stops at the first gate that has not
-// passed. after is true for the gates after the wave. If that gate has failed, the wave fails. Otherwise the
-// wave enters the phase in which it waits for the gate.
+// passed. If that gate has failed, the wave fails. Otherwise the wave enters the phase in which it waits for
+// the gate.
 //
-// passed is true if all gates have passed, and moved if anything has changed.
+// after is true if the list has the gates after the wave. passed is true if all gates have passed, and moved
+// is true if anything has changed.
 func (a *advancer) passGates(wave *catalogv1.RolloutWave, list []*catalogv1.Gate, after bool) (passed, moved bool) {
 	for i, gate := range list {
 		gateState := gateStateOf(wave, after, i)

@@ -125,6 +125,7 @@ func (e *edit) commit(first Ref) []Ref {
 	e.limitEnded()
 	rolledBack := e.noteRollbacks()
 
+	// Sort the refs, with first at the front.
 	refs := slices.SortedFunc(maps.Keys(e.records), func(a, b Ref) int {
 		if a == first || b == first {
 			return cmp.Compare(boolToInt(b == first), boolToInt(a == first))

@@ -28,7 +28,7 @@ func repeats(r, earlier *catalogv1.Rollout) bool {
 	return slices.ContainsFunc(earlier.Groups, wasMissed) || !slices.ContainsFunc(r.Items, isNew)
 }
 
-// hasImage reports whether one of the items has the same ref and the same image as the item it.
+// hasImage reports whether one of the items has the same ref and the same image as the given item.
 func hasImage(items []*catalogv1.RolloutItem, item *catalogv1.RolloutItem) bool {
 	return slices.ContainsFunc(items, func(x *catalogv1.RolloutItem) bool {
 		return itemRef(x) == itemRef(item) && sameTarget(x.Target, item.Target)

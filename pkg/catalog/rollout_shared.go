@@ -68,7 +68,7 @@ func (currentRules) imageUsers(
 	return out
 }
 
-// usesImage reports whether the rollout user needs the image of it, which is an item of r.
+// usesImage reports whether the rollout user needs the image of an item that belongs to the rollout owner.
 func usesImage(user, owner *catalogv1.Rollout, item *catalogv1.RolloutItem) bool {
 	switch {
 	case !hasImage(user.Unchanged, item), UndoneOf(user) != nil:
