@@ -187,7 +187,7 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 
 	// waiting counts the reasons for which the wave can't end yet.
 	moved := false
-	waiting := 0 // is not zero while the wave must wait for something
+	waiting := 0
 	if a.awaitCanaries() {
 		waiting++
 	}

@@ -246,8 +246,12 @@ func (e *edit) tryCheck(r *catalogv1.Rollout, gate *catalogv1.RolloutGate, check
 func (a *advancer) observeGroups() bool {
 	moved := false
 	for _, g := range a.rollout.Groups {
-		if o := a.observationOf(g); o != nil {
-			moved = a.observeGroup(g, o) || moved
+		observed := a.observationOf(g)
+		if observed == nil {
+			continue
+		}
+		if changed := a.observeGroup(g, observed); changed {
+			moved = true
 		}
 	}
 	return moved

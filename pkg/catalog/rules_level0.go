@@ -86,7 +86,8 @@ func (l level0Rules) steer(a *advancer, steer *catalogv1.SteerRollout, actor str
 	case steer.Verb == SteerContinue:
 		return unknownVerb(steer)
 	case steer.Verb == SteerAbort && isRollingBack(a.rollout) && !Ended(a.rollout):
-		a.endRollout(a.rollout, RolloutAborted, withUserReason(storedtext.New("aborted-by", "aborted by %s", actor), steer.Reason))
+		what := storedtext.New("aborted-by", "aborted by %s", actor)
+		a.endRollout(a.rollout, RolloutAborted, withUserReason(what, steer.Reason))
 		a.noteSteering(steer, actor)
 		return nil
 	case steer.Verb == SteerResume && int(a.rollout.Wave) < len(a.rollout.Waves):
