@@ -430,7 +430,7 @@ func (s *firstSite) preparePaths() error {
 	s.Trust = filepath.Join("trust", rootPublicFile) // This path is relative to s.Dir.
 	s.TrustKey = filepath.Join(s.Dir, "trust", signingKeyFile)
 	s.Access = filepath.Join(s.Dir, "access.yaml")
-	s.Lifetime = validity.NewFabric
+	s.Lifetime = validity.NewFabricLifetime
 	if s.printOnly {
 		return nil
 	}

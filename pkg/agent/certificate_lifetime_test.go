@@ -21,7 +21,7 @@ func skipDays(days int, sites ...*joinedSite) {
 
 func TestLifetime_MonthWithoutHeadquarters(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
-		f := newIssuingFabric(t, validity.NewFabric)
+		f := newIssuingFabric(t, validity.NewFabricLifetime)
 		province, city := f.join("hq/gd", "gd-a"), f.join("hq/gd/sz", "sz-a")
 		end := city.Identity.NotAfter()
 		skipDays(89, f.hq, province, city)
@@ -48,7 +48,7 @@ func TestLifetime_MonthWithoutHeadquarters(t *testing.T) {
 func TestLifetime_RemovedMemberIsOut(t *testing.T) {
 	for _, how := range []string{"days pass", "the group is forgotten"} {
 		subtestInWorld(t, how, func(t *testing.T) {
-			f := newIssuingFabric(t, validity.NewFabric)
+			f := newIssuingFabric(t, validity.NewFabricLifetime)
 			province, removed, city := f.join("hq/gd", "gd-a"), f.join("hq/gd", "gd-b"), f.join("hq/gd/sz", "sz-a")
 			refuses := func(s *joinedSite) bool {
 				return s.issuer.Refuse(removed.Identity.ID(), removed.Identity.Certificate().Leaf) != nil

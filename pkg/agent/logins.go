@@ -34,7 +34,7 @@ func (a *Agent) loginOptions() []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.Creds(loginCredentials{halfopen.NewSet(maxHandshakes)}),
 		grpc.InTapHandle(a.authenticate),
-		grpc.MaxHeaderListSize(2 * login.MaxToken),
+		grpc.MaxHeaderListSize(2 * login.MaxTokenSize),
 		grpc.MaxConcurrentStreams(maxLoginStreams),
 		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: a.handshakeTimeout()}),
 	}

@@ -64,8 +64,8 @@ func Parse(name string, data []byte) (*Users, error) {
 	if invalid != nil {
 		return nil, fmt.Errorf("%s:%d: %s", name, invalid.Line, invalid.Text)
 	}
-	u := &Users{hashes: map[string][][]byte{}, verifier: newVerifier()}
-	lines := map[string]int{}
+	users := &Users{hashes: map[string][][]byte{}, verifier: newVerifier()}
+	lineOfUser := map[string]int{}
 	var errs []error
 	for i, line := range strings.Split(string(text), "\n") {
 		line = strings.TrimSpace(line)
@@ -73,18 +73,18 @@ func Parse(name string, data []byte) (*Users, error) {
 			continue
 		}
 		user, hash, err := parseLine(name, line)
-		if first := lines[user]; err == nil && first > 0 {
+		if first := lineOfUser[user]; err == nil && first > 0 {
 			err = fmt.Errorf("%s is also in line %d; remove one of the two", user, first)
 		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s:%d: %w", name, i+1, err))
 			continue
 		}
-		lines[user] = i + 1
-		u.hashes[user] = [][]byte{hash}
-		u.decoy = hash
+		lineOfUser[user] = i + 1
+		users.hashes[user] = [][]byte{hash}
+		users.decoy = hash
 	}
-	return u, errors.Join(errs...)
+	return users, errors.Join(errs...)
 }
 
 func parseLine(file, line string) (user string, hash []byte, err error) {
@@ -93,7 +93,7 @@ func parseLine(file, line string) (user string, hash []byte, err error) {
 		return "", nil, fmt.Errorf("is not NAME:HASH; write the line with: htpasswd -B %s NAME", file)
 	}
 	fix := fmt.Sprintf("write it again with: htpasswd -B %s %s", file, user)
-	if kind := otherHash(text); kind != "" {
+	if kind := weakHashKind(text); kind != "" {
 		return "", nil, fmt.Errorf("the password of %s is %s, which is not safe enough; %s", user, kind, fix)
 	}
 	cost, err := bcrypt.Cost([]byte(text))
@@ -107,8 +107,8 @@ func parseLine(file, line string) (user string, hash []byte, err error) {
 	return user, []byte(text), nil
 }
 
-// otherHash returns the kind of a hash that is not bcrypt.
-func otherHash(text string) string {
+// weakHashKind returns the kind of a hash that is not bcrypt.
+func weakHashKind(text string) string {
 	for _, k := range []struct{ prefix, kind string }{
 		{"$2", ""}, {"$apr1$", "an MD5 hash"}, {"$1$", "an MD5 hash"}, {"{SHA}", "a SHA-1 hash"},
 		{"$5$", "a SHA-256 hash"}, {"$6$", "a SHA-512 hash"},

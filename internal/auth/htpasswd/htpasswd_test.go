@@ -57,7 +57,7 @@ func TestVerify_Flood(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		u := parse(t, line(t, "bob", "secret")+line(t, "carol", "secret"))
-		u.turns = make(chan struct{}, 1)
+		u.slots = make(chan struct{}, 1)
 		check := func(user, password string, want bool, wantErr error) {
 			t.Helper()
 			if got, err := u.Verify(t.Context(), user, password); (got != nil) != want || !errors.Is(err, wantErr) {
@@ -66,7 +66,7 @@ func TestVerify_Flood(t *testing.T) {
 		}
 		check("bob", "secret", true, nil)
 		check("bob", "wrong", false, nil)
-		u.turns <- struct{}{}
+		u.slots <- struct{}{}
 		check("bob", "secret", true, nil)
 		check("bob", "wrong", false, nil)
 		check("carol", "secret", false, ErrBusy)
@@ -75,7 +75,7 @@ func TestVerify_Flood(t *testing.T) {
 		if _, err := u.Verify(ctx, "carol", "secret"); !errors.Is(err, context.Canceled) {
 			t.Errorf("a client that has left: %v", err)
 		}
-		<-u.turns
+		<-u.slots
 		check("carol", "secret", true, nil)
 	})
 }
@@ -85,7 +85,7 @@ func TestVerify_Bounded(t *testing.T) {
 	t.Parallel()
 	u := parse(t, line(t, "bob", "secret"))
 	for i := range 2 * maxRefused {
-		u.refused.Add(sum{byte(i), byte(i >> 8)}, struct{}{})
+		u.refused.Add(fingerprint{byte(i), byte(i >> 8)}, struct{}{})
 	}
 	if n := u.refused.Len(); n != maxRefused {
 		t.Errorf("%d refused passwords are remembered", n)
@@ -145,7 +145,7 @@ func TestVerify_ManyAtOnce(t *testing.T) {
 		hashes = append(hashes, hash)
 	}
 	u := New(map[string][][]byte{"nodes": append(hashes, []byte("not a hash"))})
-	u.turns = make(chan struct{}, 1) // whatever the machine has
+	u.slots = make(chan struct{}, 1) // whatever the machine has
 	var compared atomic.Int32
 	u.compare = func(hash, password []byte) error {
 		compared.Add(1)

@@ -30,46 +30,46 @@ var ErrBusy = errors.New("too many logins at once; try again later")
 type verifier struct {
 	key     []byte
 	compare func(hash, password []byte) error
-	// turns limits how many passwords are verified at the same time. A flood of wrong ones leaves most of the
+	// slots limits how many passwords are verified at the same time. A flood of wrong ones leaves most of the
 	// processors to everything else.
-	turns    chan struct{}
-	refused  lru.Cache[sum, struct{}]
+	slots    chan struct{}
+	refused  lru.Cache[fingerprint, struct{}]
 	mu       sync.Mutex
-	accepted map[string]sum // by user and hash
+	accepted map[string]fingerprint // by user and hash
 }
 
-type sum [sha256.Size]byte
+type fingerprint [sha256.Size]byte
 
 func newVerifier() verifier {
 	key := make([]byte, sha256.Size)
 	_, _ = rand.Read(key) // never fails
-	refused := lru.New[sum, struct{}](maxRefused)
-	turns := make(chan struct{}, max(1, runtime.NumCPU()/4))
+	refused := lru.New[fingerprint, struct{}](maxRefused)
+	slots := make(chan struct{}, max(1, runtime.NumCPU()/4))
 	return verifier{
 		key:      key,
 		compare:  bcrypt.CompareHashAndPassword,
-		turns:    turns,
+		slots:    slots,
 		refused:  refused,
-		accepted: map[string]sum{},
+		accepted: map[string]fingerprint{},
 	}
 }
 
 // Verify returns the hash of a user's password, or nil if the user does not have that password. Only ErrBusy and the end
 // of ctx are errors.
 func (u *Users) Verify(ctx context.Context, user, password string) (hash []byte, _ error) {
-	attempt := u.sum(user, password)
-	if hash, known := u.remembered(user, attempt); known {
+	attempt := u.fingerprintOf(user, password)
+	if hash, known := u.cachedResult(user, attempt); known {
 		return hash, nil
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, queueTimeout, ErrBusy)
 	defer cancel()
 	select {
-	case u.turns <- struct{}{}:
-		defer func() { <-u.turns }()
+	case u.slots <- struct{}{}:
+		defer func() { <-u.slots }()
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
-	if hash, known := u.remembered(user, attempt); known {
+	if hash, known := u.cachedResult(user, attempt); known {
 		return hash, nil // another request has verified it in the meantime
 	}
 	if !u.Has(user) {
@@ -93,20 +93,20 @@ func (u *Users) Hashes(user string) [][]byte { return u.hashes[user] }
 // Has reports whether a user exists.
 func (u *Users) Has(user string) bool { return len(u.hashes[user]) > 0 }
 
-// sum identifies a user with a password.
-func (u *Users) sum(user, password string) (s sum) {
+// fingerprintOf identifies a user with a password.
+func (u *Users) fingerprintOf(user, password string) (s fingerprint) {
 	mac := hmac.New(sha256.New, u.key)
 	mac.Write([]byte(user + "\x00" + password))
 	mac.Sum(s[:0])
 	return s
 }
 
-// remembered returns the earlier result of Verify for an attempt, if there is one.
-func (u *Users) remembered(user string, attempt sum) (hash []byte, known bool) {
+// cachedResult returns the earlier result of Verify for an attempt, if there is one.
+func (u *Users) cachedResult(user string, attempt fingerprint) (hash []byte, known bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for _, hash := range u.hashes[user] {
-		if right, verified := u.accepted[user+":"+string(hash)]; verified && hmac.Equal(right[:], attempt[:]) {
+		if accepted, verified := u.accepted[user+":"+string(hash)]; verified && hmac.Equal(accepted[:], attempt[:]) {
 			return hash, true
 		}
 	}

@@ -34,8 +34,8 @@ type Attempt struct {
 }
 
 // Begin starts a login. The issuer sends the browser back to the address redirect.
-func (p *Provider) Begin(ctx context.Context, redirect string) (*Attempt, error) {
-	conf, err := p.oauth(ctx, redirect)
+func (p *Provider) Begin(ctx context.Context, redirectURL string) (*Attempt, error) {
+	conf, err := p.oauthConfig(ctx, redirectURL)
 	if err != nil {
 		return nil, err
 	}
@@ -53,29 +53,29 @@ func (p *Provider) Begin(ctx context.Context, redirect string) (*Attempt, error)
 func (a *Attempt) Saved() string { return strings.Join([]string{a.State, a.nonce, a.verifier}, ".") }
 
 // Resume returns the attempt that a browser has kept.
-func (p *Provider) Resume(ctx context.Context, redirect, saved string) (*Attempt, error) {
-	parts := strings.Split(saved, ".")
+func (p *Provider) Resume(ctx context.Context, redirectURL, encoded string) (*Attempt, error) {
+	parts := strings.Split(encoded, ".")
 	if len(parts) != 3 || slices.Contains(parts, "") {
 		return nil, refuse("this login was not begun here, or too long ago; log in again")
 	}
-	conf, err := p.oauth(ctx, redirect)
+	conf, err := p.oauthConfig(ctx, redirectURL)
 	return &Attempt{State: parts[0], nonce: parts[1], verifier: parts[2], conf: conf}, err
 }
 
 // Finish ends a login with the parameters that came back.
-func (p *Provider) Finish(ctx context.Context, a *Attempt, answer url.Values) (Tokens, *Person, error) {
-	if answer.Get("state") != a.State {
+func (p *Provider) Finish(ctx context.Context, attempt *Attempt, query url.Values) (Tokens, *Person, error) {
+	if query.Get("state") != attempt.State {
 		return Tokens{}, nil, refuse("this answer belongs to another login; log in again")
 	}
-	if code := answer.Get("error"); code != "" {
-		return Tokens{}, nil, refuse("%s refused the login: %s", p.cfg.Issuer, phrase.Clip(code+" "+answer.Get("error_description"), maxName))
+	if code := query.Get("error"); code != "" {
+		return Tokens{}, nil, refuse("%s refused the login: %s", p.cfg.Issuer, phrase.Clip(code+" "+query.Get("error_description"), maxNameLength))
 	}
-	t, err := a.conf.Exchange(p.with(ctx), answer.Get("code"), oauth2.VerifierOption(a.verifier))
+	t, err := attempt.conf.Exchange(p.withHTTPClient(ctx), query.Get("code"), oauth2.VerifierOption(attempt.verifier))
 	if err != nil {
-		return Tokens{}, nil, p.failure(err)
+		return Tokens{}, nil, p.classifyError(err)
 	}
-	tokens, person, err := p.accept(ctx, t, "")
-	if err == nil && person.nonce != a.nonce {
+	tokens, person, err := p.verifyTokens(ctx, t, "")
+	if err == nil && person.nonce != attempt.nonce {
 		err = refuse("this login was not begun here; log in again")
 	}
 	return tokens, person, err
@@ -96,7 +96,7 @@ func (d *Device) Code() string { return d.auth.UserCode }
 
 // BeginDevice starts a login without a browser on this machine.
 func (p *Provider) BeginDevice(ctx context.Context) (*Device, error) {
-	conf, err := p.oauth(ctx, "")
+	conf, err := p.oauthConfig(ctx, "")
 	if err != nil {
 		return nil, err
 	}
@@ -109,71 +109,71 @@ func (p *Provider) BeginDevice(ctx context.Context) (*Device, error) {
 	if conf.ClientSecret != "" { // the library sends it only when it asks for tokens
 		options = append(options, oauth2.SetAuthURLParam("client_secret", conf.ClientSecret))
 	}
-	auth, err := conf.DeviceAuth(p.with(ctx), options...)
+	auth, err := conf.DeviceAuth(p.withHTTPClient(ctx), options...)
 	if err != nil {
-		return nil, p.failure(err)
+		return nil, p.classifyError(err)
 	}
 	return &Device{conf, auth, verifier}, nil
 }
 
 // FinishDevice waits until the person has confirmed the login.
 func (p *Provider) FinishDevice(ctx context.Context, d *Device) (Tokens, *Person, error) {
-	t, err := d.conf.DeviceAccessToken(p.with(ctx), d.auth, oauth2.VerifierOption(d.verifier))
+	t, err := d.conf.DeviceAccessToken(p.withHTTPClient(ctx), d.auth, oauth2.VerifierOption(d.verifier))
 	if err != nil {
-		return Tokens{}, nil, p.failure(err)
+		return Tokens{}, nil, p.classifyError(err)
 	}
-	return p.accept(ctx, t, "")
+	return p.verifyTokens(ctx, t, "")
 }
 
 // Refresh returns new tokens.
-func (p *Provider) Refresh(ctx context.Context, refresh string) (Tokens, *Person, error) {
-	if refresh == "" {
+func (p *Provider) Refresh(ctx context.Context, refreshToken string) (Tokens, *Person, error) {
+	if refreshToken == "" {
 		return Tokens{}, nil, refuse("this login has ended; log in again")
 	}
-	conf, err := p.oauth(ctx, "")
+	conf, err := p.oauthConfig(ctx, "")
 	if err != nil {
 		return Tokens{}, nil, err
 	}
-	t, err := conf.TokenSource(p.with(ctx), &oauth2.Token{RefreshToken: refresh}).Token()
+	t, err := conf.TokenSource(p.withHTTPClient(ctx), &oauth2.Token{RefreshToken: refreshToken}).Token()
 	if err != nil {
-		return Tokens{}, nil, p.failure(err)
+		return Tokens{}, nil, p.classifyError(err)
 	}
-	return p.accept(ctx, t, refresh)
+	return p.verifyTokens(ctx, t, refreshToken)
 }
 
-// accept verifies the ID token in an answer.
-func (p *Provider) accept(ctx context.Context, t *oauth2.Token, refresh string) (Tokens, *Person, error) {
+// verifyTokens verifies the ID token in an answer.
+func (p *Provider) verifyTokens(ctx context.Context, t *oauth2.Token, refreshToken string) (Tokens, *Person, error) {
 	id, _ := t.Extra("id_token").(string)
 	if id == "" {
 		return Tokens{}, nil, refuse("%s sent no ID token; log in again", p.cfg.Issuer)
 	}
 	if t.RefreshToken != "" {
-		refresh = t.RefreshToken
+		refreshToken = t.RefreshToken
 	}
 	person, err := p.Verify(ctx, id)
-	return Tokens{ID: id, Refresh: refresh}, person, err
+	return Tokens{ID: id, Refresh: refreshToken}, person, err
 }
 
-// failure distinguishes a refusal by the issuer from an issuer that does not answer.
-func (p *Provider) failure(err error) error {
-	var answer *oauth2.RetrieveError
-	if errors.As(err, &answer) && (answer.ErrorCode != "" || answer.Response != nil && answer.Response.StatusCode < http.StatusInternalServerError) {
-		reason := answer.ErrorCode
+// classifyError distinguishes a refusal by the issuer from an issuer that does not answer.
+func (p *Provider) classifyError(err error) error {
+	var issuerErr *oauth2.RetrieveError
+	if errors.As(err, &issuerErr) && (issuerErr.ErrorCode != "" || issuerErr.Response != nil && issuerErr.Response.StatusCode < http.StatusInternalServerError) {
+		reason := issuerErr.ErrorCode
 		if reason == "" {
-			reason = answer.Response.Status
+			reason = issuerErr.Response.Status
 		}
-		return refuse("%s refused the login: %s; log in again", p.cfg.Issuer, phrase.Clip(reason+" "+answer.ErrorDescription, maxName))
+		return refuse("%s refused the login: %s; log in again", p.cfg.Issuer, phrase.Clip(reason+" "+issuerErr.ErrorDescription, maxNameLength))
 	}
 	return fmt.Errorf("%w: %w", ErrUnavailable, err)
 }
 
-func (p *Provider) with(ctx context.Context) context.Context {
+func (p *Provider) withHTTPClient(ctx context.Context) context.Context {
 	return oidc.ClientContext(ctx, p.client)
 }
 
-// oauth returns the configuration of the client.
-func (p *Provider) oauth(ctx context.Context, redirect string) (*oauth2.Config, error) {
-	m, err := p.metadata(ctx, keysFresh)
+// oauthConfig returns the configuration of the client.
+func (p *Provider) oauthConfig(ctx context.Context, redirectURL string) (*oauth2.Config, error) {
+	m, err := p.metadata(ctx, keysMaxAge)
 	if err != nil {
 		return nil, err
 	}
@@ -181,7 +181,7 @@ func (p *Provider) oauth(ctx context.Context, redirect string) (*oauth2.Config, 
 		ClientID:     p.cfg.ClientID,
 		ClientSecret: p.cfg.ClientSecret,
 		Endpoint:     m.provider.Endpoint(),
-		RedirectURL:  redirect,
+		RedirectURL:  redirectURL,
 		Scopes:       p.scopes(m),
 	}, nil
 }

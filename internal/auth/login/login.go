@@ -31,16 +31,16 @@ import (
 const (
 	// Protocol is the TLS protocol (ALPN) of clients that send tokens instead of showing a certificate.
 	Protocol = "fanout-login"
-	// keysFresh is how old the keys may be before the issuer is asked again.
-	keysFresh = 15 * time.Minute
-	// keysUsable is how old they may be if the issuer does not answer.
-	keysUsable = 24 * time.Hour
-	// askAgain is the shortest time between two requests for the keys.
-	askAgain = 10 * time.Second
-	// askTimeout bounds a request to the issuer.
-	askTimeout = 10 * time.Second
-	// maxAnswer bounds an answer of the issuer.
-	maxAnswer = 1 << 20
+	// keysMaxAge is how old the keys may be before the issuer is asked again.
+	keysMaxAge = 15 * time.Minute
+	// keysMaxAgeInOutage is how old they may be if the issuer does not answer.
+	keysMaxAgeInOutage = 24 * time.Hour
+	// minFetchInterval is the shortest time between two requests for the keys.
+	minFetchInterval = 10 * time.Second
+	// requestTimeout bounds a request to the issuer.
+	requestTimeout = 10 * time.Second
+	// maxResponseSize bounds an answer of the issuer.
+	maxResponseSize = 1 << 20
 
 	useSupportedKey = "let the login server sign with an RSA, P-256, P-384, P-521 or Ed25519 key"
 )
@@ -71,10 +71,10 @@ type Provider struct {
 	cfg    Config
 	client *http.Client
 
-	known  atomic.Pointer[metadata]
-	asking wait.Lock // held during a request for the metadata; guards the fields below
-	asked  time.Time
-	failed error
+	cached       atomic.Pointer[metadata]
+	fetchLock    wait.Lock // held during a request for the metadata; guards the fields below
+	lastFetchAt  time.Time
+	lastFetchErr error
 }
 
 // metadata is what an issuer says about itself. It is immutable.
@@ -82,9 +82,9 @@ type metadata struct {
 	provider *oidc.Provider
 	scopes   []string
 	keys     []jose.JSONWebKey
-	// unusable has the reason for each key that can't be read, by its ID.
-	unusable map[string]error
-	at       time.Time
+	// unusableKeys has the reason for each key that can't be read, by its ID.
+	unusableKeys map[string]error
+	fetchedAt    time.Time
 }
 
 // New returns a provider. It reads the file of the authority, and asks the issuer nothing yet.
@@ -100,8 +100,8 @@ func New(cfg Config) (*Provider, error) {
 		}
 		conf.RootCAs = pool
 	}
-	transport := redial.New(cfg.Env, conf, func(t *http.Transport) { t.ResponseHeaderTimeout = askTimeout })
-	return &Provider{cfg: cfg, client: &http.Client{Transport: bounded{transport}}}, nil
+	transport := redial.New(cfg.Env, conf, func(t *http.Transport) { t.ResponseHeaderTimeout = requestTimeout })
+	return &Provider{cfg: cfg, client: &http.Client{Transport: limitedTransport{transport}}}, nil
 }
 
 // Issuer returns the URL of the issuer.
@@ -112,30 +112,30 @@ func (p *Provider) ClientID() string { return p.cfg.ClientID }
 
 // Ask returns why the issuer can't be asked now, or nil.
 func (p *Provider) Ask(ctx context.Context) error {
-	_, err := p.ask(ctx)
+	_, err := p.fetchMetadata(ctx)
 	return err
 }
 
 // Close closes idle connections.
 func (p *Provider) Close() { p.client.CloseIdleConnections() }
 
-// bounded limits the size of answers.
-type bounded struct{ *redial.Transport }
+// limitedTransport limits the size of answers.
+type limitedTransport struct{ *redial.Transport }
 
 // RoundTrip implements http.RoundTripper.
-func (b bounded) RoundTrip(r *http.Request) (*http.Response, error) {
+func (b limitedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	resp, err := b.Transport.RoundTrip(r)
 	if err == nil {
-		resp.Body = http.MaxBytesReader(nil, resp.Body, maxAnswer)
+		resp.Body = http.MaxBytesReader(nil, resp.Body, maxResponseSize)
 	}
 	return resp, err
 }
 
 // metadata returns what the issuer says about itself, and asks again if that is older than age. While it does not
 // answer, the old metadata is good for a day.
-func (p *Provider) metadata(ctx context.Context, age time.Duration) (*metadata, error) {
+func (p *Provider) metadata(ctx context.Context, maxAge time.Duration) (*metadata, error) {
 	recent := func() *metadata {
-		if m := p.known.Load(); m != nil && p.cfg.Now().Sub(m.at) < age {
+		if m := p.cached.Load(); m != nil && p.cfg.Now().Sub(m.fetchedAt) < maxAge {
 			return m
 		}
 		return nil
@@ -143,50 +143,50 @@ func (p *Provider) metadata(ctx context.Context, age time.Duration) (*metadata, 
 	if m := recent(); m != nil {
 		return m, nil
 	}
-	if held := p.known.Load(); held == nil {
-		if err := p.asking.Lock(ctx); err != nil {
+	if held := p.cached.Load(); held == nil {
+		if err := p.fetchLock.Lock(ctx); err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrUnavailable, err)
 		}
-	} else if !p.asking.TryLock() { // another call is asking already
+	} else if !p.fetchLock.TryLock() { // another call is asking already
 		return held, nil
 	}
-	defer p.asking.Unlock()
+	defer p.fetchLock.Unlock()
 	if m := recent(); m != nil {
 		return m, nil
 	}
-	if now := p.cfg.Now(); p.asked.IsZero() || now.Sub(p.asked) >= askAgain {
-		p.asked = now
-		m, err := p.ask(ctx)
-		p.failed = err
+	if now := p.cfg.Now(); p.lastFetchAt.IsZero() || now.Sub(p.lastFetchAt) >= minFetchInterval {
+		p.lastFetchAt = now
+		m, err := p.fetchMetadata(ctx)
+		p.lastFetchErr = err
 		if err == nil {
-			m.at = now
-			p.known.Store(m)
+			m.fetchedAt = now
+			p.cached.Store(m)
 			return m, nil
 		}
 	}
-	held := p.known.Load()
-	if held != nil && (p.failed == nil || p.cfg.Now().Sub(held.at) < keysUsable) {
+	held := p.cached.Load()
+	if held != nil && (p.lastFetchErr == nil || p.cfg.Now().Sub(held.fetchedAt) < keysMaxAgeInOutage) {
 		return held, nil
 	}
-	return nil, fmt.Errorf("%w: %w", ErrUnavailable, p.failed)
+	return nil, fmt.Errorf("%w: %w", ErrUnavailable, p.lastFetchErr)
 }
 
-// ask requests the metadata and the keys.
-func (p *Provider) ask(ctx context.Context) (*metadata, error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askTimeout) // others use the answer, too
+// fetchMetadata requests the metadata and the keys.
+func (p *Provider) fetchMetadata(ctx context.Context) (*metadata, error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout) // others use the answer, too
 	defer cancel()
 	provider, err := oidc.NewProvider(oidc.ClientContext(ctx, p.client), p.cfg.Issuer)
 	if err != nil {
 		return nil, err
 	}
-	var says struct {
+	var discovery struct {
 		JWKS   string   `json:"jwks_uri"`
 		Scopes []string `json:"scopes_supported"`
 	}
-	if err := provider.Claims(&says); err != nil {
+	if err := provider.Claims(&discovery); err != nil {
 		return nil, err
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, says.JWKS, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, discovery.JWKS, nil)
 	if err != nil {
 		return nil, fmt.Errorf("its address for keys: %w", err)
 	}
@@ -199,24 +199,24 @@ func (p *Provider) ask(ctx context.Context) (*metadata, error) {
 	if err != nil {
 		return nil, fmt.Errorf("reading its keys: %w", err)
 	}
-	var set struct {
+	var keySet struct {
 		Keys []json.RawMessage `json:"keys"`
 	}
-	if err := json.Unmarshal(body, &set); resp.StatusCode != http.StatusOK || err != nil {
-		return nil, fmt.Errorf("%s answers %s, and no keys", says.JWKS, resp.Status)
+	if err := json.Unmarshal(body, &keySet); resp.StatusCode != http.StatusOK || err != nil {
+		return nil, fmt.Errorf("%s answers %s, and no keys", discovery.JWKS, resp.Status)
 	}
-	m := &metadata{provider: provider, scopes: says.Scopes, unusable: map[string]error{}}
-	for _, key := range set.Keys {
-		m.add(key)
+	m := &metadata{provider: provider, scopes: discovery.Scopes, unusableKeys: map[string]error{}}
+	for _, key := range keySet.Keys {
+		m.addKey(key)
 	}
-	if len(m.public()) == 0 {
-		return nil, fmt.Errorf("%s has no supported key for signatures; %s", says.JWKS, useSupportedKey)
+	if len(m.signatureKeys()) == 0 {
+		return nil, fmt.Errorf("%s has no supported key for signatures; %s", discovery.JWKS, useSupportedKey)
 	}
 	return m, nil
 }
 
-// add reads a key. One that can't be read must not prevent logins with the others (RFC 7517, section 5).
-func (m *metadata) add(text json.RawMessage) {
+// addKey reads a key. One that can't be read must not prevent logins with the others (RFC 7517, section 5).
+func (m *metadata) addKey(text json.RawMessage) {
 	var key jose.JSONWebKey
 	err := key.UnmarshalJSON(text)
 	if err == nil {
@@ -227,12 +227,12 @@ func (m *metadata) add(text json.RawMessage) {
 		ID string `json:"kid"`
 	}
 	if json.Unmarshal(text, &named) == nil {
-		m.unusable[named.ID] = err
+		m.unusableKeys[named.ID] = err
 	}
 }
 
-// has reports whether a key is known. Issuers with one key may not name it.
-func (m *metadata) has(id string) bool {
+// hasKey reports whether a key is known. Issuers with one key may not name it.
+func (m *metadata) hasKey(id string) bool {
 	for _, k := range m.keys {
 		if k.KeyID == id || id == "" {
 			return true
@@ -241,8 +241,8 @@ func (m *metadata) has(id string) bool {
 	return false
 }
 
-// public returns the keys that can verify signatures.
-func (m *metadata) public() (out []crypto.PublicKey) {
+// signatureKeys returns the keys that can verify signatures.
+func (m *metadata) signatureKeys() (out []crypto.PublicKey) {
 	for _, k := range m.keys {
 		if k.Use != "" && k.Use != "sig" {
 			continue

@@ -63,10 +63,10 @@ func TestVerify(t *testing.T) {
 		{"other issuer", p, other.Token(nil), "only " + i.URL + " is trusted here"},
 		{"signed by another issuer", p, other.Token(map[string]any{"iss": i.URL}), i.URL + " has not signed this login"},
 		{"not a token", p, "secret", "not an ID token"},
-		{"too long", p, strings.Repeat("x", login.MaxToken+1), "more than"},
+		{"too long", p, strings.Repeat("x", login.MaxTokenSize+1), "more than"},
 	} {
 		who, err := tt.p.Verify(t.Context(), tt.token)
-		var refused *login.Refused
+		var refused *login.RefusedError
 		switch {
 		case who != nil && who.Name+" "+strings.Join(who.Teams, " ") != tt.want:
 			t.Errorf("%s: %+v, want %q", tt.name, who, tt.want)
@@ -147,7 +147,7 @@ func TestFlow(t *testing.T) {
 	if err != nil || next.Refresh == first.Refresh || cmp.Diff(who.Name, again.Name) != "" {
 		t.Errorf("renewed: %v, %+v", err, again)
 	}
-	var refused *login.Refused
+	var refused *login.RefusedError
 	i.Down(true)
 	if _, _, err := p.Refresh(t.Context(), next.Refresh); !errors.Is(err, login.ErrUnavailable) {
 		t.Errorf("the issuer is away: %v", err)
@@ -210,7 +210,7 @@ func TestVerify_UnsupportedKeys(t *testing.T) {
 	_, rest, _ := strings.Cut(i.Token(nil), ".")
 	header := base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"ES256K","kid":"k1"}`))
 	_, err := p.Verify(t.Context(), header+"."+rest)
-	if !errors.As(err, new(*login.Refused)) || !strings.Contains(err.Error(), `key "k1", which can't be used`) {
+	if !errors.As(err, new(*login.RefusedError)) || !strings.Contains(err.Error(), `key "k1", which can't be used`) {
 		t.Errorf("signed with such a key: %v", err)
 	}
 }

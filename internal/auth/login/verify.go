@@ -19,9 +19,9 @@ import (
 )
 
 const (
-	// MaxToken bounds an ID token.
-	MaxToken = 64 << 10
-	maxName  = 256
+	// MaxTokenSize bounds an ID token.
+	MaxTokenSize  = 64 << 10
+	maxNameLength = 256
 )
 
 // Person is who an ID token is about.
@@ -41,160 +41,160 @@ const TeamsOmittedText = "The login server left out your groups, so their roles 
 	"above 200 groups. An administrator can let it report only the groups that are assigned to the application, or give " +
 	"you the roles by name."
 
-// Refused means that a token is not valid. Its text says what to do.
-type Refused struct{ Reason string }
+// RefusedError means that a token is not valid. Its text says what to do.
+type RefusedError struct{ Reason string }
 
-func (r *Refused) Error() string { return r.Reason }
+func (r *RefusedError) Error() string { return r.Reason }
 
-func refuse(format string, args ...any) error { return &Refused{fmt.Sprintf(format, args...)} }
+func refuse(format string, args ...any) error { return &RefusedError{fmt.Sprintf(format, args...)} }
 
-// algorithms have a private key at the issuer alone.
-var algorithms = []string{
+// signingAlgorithms have a private key at the issuer alone.
+var signingAlgorithms = []string{
 	oidc.RS256, oidc.RS384, oidc.RS512, oidc.ES256, oidc.ES384, oidc.ES512, oidc.PS256, oidc.PS384, oidc.PS512, oidc.EdDSA,
 }
 
 // Verify returns who an ID token is about. The error is a *Refused if the token is not valid, or else ErrUnavailable.
 func (p *Provider) Verify(ctx context.Context, token string) (*Person, error) {
-	if len(token) > MaxToken {
-		return nil, refuse("the ID token has more than %d bytes; let the login server report fewer groups", MaxToken)
+	if len(token) > MaxTokenSize {
+		return nil, refuse("the ID token has more than %d bytes; let the login server report fewer groups", MaxTokenSize)
 	}
-	says := peek(token)
-	if says == nil {
+	claims := parseUnverified(token)
+	if claims == nil {
 		return nil, refuse("this is not an ID token; log in again")
 	}
-	m, err := p.metadata(ctx, keysFresh)
-	if err == nil && says.Issuer == p.cfg.Issuer && !m.has(says.key) {
-		m, err = p.metadata(ctx, askAgain) // the issuer may have a new key
+	meta, err := p.metadata(ctx, keysMaxAge)
+	if err == nil && claims.Issuer == p.cfg.Issuer && !meta.hasKey(claims.keyID) {
+		meta, err = p.metadata(ctx, minFetchInterval) // the issuer may have a new key
 	}
 	if err != nil {
 		return nil, err
 	}
-	verifier := oidc.NewVerifier(p.cfg.Issuer, &oidc.StaticKeySet{PublicKeys: m.public()},
-		&oidc.Config{ClientID: p.cfg.ClientID, SupportedSigningAlgs: algorithms, Now: p.cfg.Now})
-	id, err := verifier.Verify(ctx, token)
-	if why := m.unusable[says.key]; err != nil && why != nil && says.Issuer == p.cfg.Issuer && !m.has(says.key) {
-		return nil, refuse("this login is signed with the key %q, which can't be used (%s); %s", phrase.Clip(says.key, maxName),
-			phrase.Clip(why.Error(), maxName), useSupportedKey)
+	verifier := oidc.NewVerifier(p.cfg.Issuer, &oidc.StaticKeySet{PublicKeys: meta.signatureKeys()},
+		&oidc.Config{ClientID: p.cfg.ClientID, SupportedSigningAlgs: signingAlgorithms, Now: p.cfg.Now})
+	idToken, err := verifier.Verify(ctx, token)
+	if why := meta.unusableKeys[claims.keyID]; err != nil && why != nil && claims.Issuer == p.cfg.Issuer && !meta.hasKey(claims.keyID) {
+		return nil, refuse("this login is signed with the key %q, which can't be used (%s); %s", phrase.Clip(claims.keyID, maxNameLength),
+			phrase.Clip(why.Error(), maxNameLength), useSupportedKey)
 	}
 	if err != nil {
-		return nil, p.explain(says, err)
+		return nil, p.explainRefusal(claims, err)
 	}
-	return p.person(id)
+	return p.personOf(idToken)
 }
 
-// claims are what a token says before it is verified. They only serve to find the key, and to explain a refusal.
-type claims struct {
+// unverifiedClaims are what a token says before it is verified. They only serve to find the key, and to explain a refusal.
+type unverifiedClaims struct {
 	Issuer   string  `json:"iss"`
 	Audience any     `json:"aud"`
 	Expiry   float64 `json:"exp"`
-	key      string
+	keyID    string
 }
 
-// peek returns nil if the token is no JSON web token.
-func peek(token string) *claims {
+// parseUnverified returns nil if the token is no JSON web token.
+func parseUnverified(token string) *unverifiedClaims {
 	parts := strings.Split(token, ".")
 	if len(parts) != 3 {
 		return nil
 	}
-	c := &claims{}
+	c := &unverifiedClaims{}
 	var header struct {
 		Key string `json:"kid"`
 	}
-	for i, to := range []any{&header, c} {
-		if b, err := base64.RawURLEncoding.DecodeString(parts[i]); err != nil || json.Unmarshal(b, to) != nil {
+	for i, target := range []any{&header, c} {
+		if b, err := base64.RawURLEncoding.DecodeString(parts[i]); err != nil || json.Unmarshal(b, target) != nil {
 			return nil
 		}
 	}
-	c.key = header.Key
+	c.keyID = header.Key
 	return c
 }
 
 // Expiry returns when an ID token ends, without verifying it. It is for those who got the token from the issuer.
 func Expiry(token string) time.Time {
-	c := peek(token)
+	c := parseUnverified(token)
 	if c == nil {
 		return time.Time{}
 	}
 	return time.Unix(int64(c.Expiry), 0)
 }
 
-// explain says in words why a token was refused.
-func (p *Provider) explain(says *claims, err error) error {
-	audience := fmt.Sprint(says.Audience)
-	list, _ := says.Audience.([]any)
-	var ended *oidc.TokenExpiredError
+// explainRefusal says in words why a token was refused.
+func (p *Provider) explainRefusal(claims *unverifiedClaims, err error) error {
+	audience := fmt.Sprint(claims.Audience)
+	audiences, _ := claims.Audience.([]any)
+	var expired *oidc.TokenExpiredError
 	switch {
-	case says.Issuer != p.cfg.Issuer:
-		return refuse("this login is from %q, and only %s is trusted here; log in again", phrase.Clip(says.Issuer, maxName), p.cfg.Issuer)
-	case errors.As(err, &ended):
-		return refuse("this login ended at %s; log in again", ended.Expiry.UTC().Format(time.RFC3339))
-	case says.Audience != p.cfg.ClientID && !slices.Contains(list, any(p.cfg.ClientID)):
-		return refuse("this login is for the application %s, not for %s; log in again", phrase.Clip(audience, maxName), p.cfg.ClientID)
+	case claims.Issuer != p.cfg.Issuer:
+		return refuse("this login is from %q, and only %s is trusted here; log in again", phrase.Clip(claims.Issuer, maxNameLength), p.cfg.Issuer)
+	case errors.As(err, &expired):
+		return refuse("this login ended at %s; log in again", expired.Expiry.UTC().Format(time.RFC3339))
+	case claims.Audience != p.cfg.ClientID && !slices.Contains(audiences, any(p.cfg.ClientID)):
+		return refuse("this login is for the application %s, not for %s; log in again", phrase.Clip(audience, maxNameLength), p.cfg.ClientID)
 	}
 	return refuse("%s has not signed this login, or not for now; log in again, and compare the clocks (%s)",
-		p.cfg.Issuer, phrase.Clip(strings.TrimPrefix(err.Error(), "oidc: "), maxName))
+		p.cfg.Issuer, phrase.Clip(strings.TrimPrefix(err.Error(), "oidc: "), maxNameLength))
 }
 
-func (p *Provider) person(id *oidc.IDToken) (*Person, error) {
-	var all map[string]any
-	if err := id.Claims(&all); err != nil {
+func (p *Provider) personOf(idToken *oidc.IDToken) (*Person, error) {
+	var claims map[string]any
+	if err := idToken.Claims(&claims); err != nil {
 		return nil, refuse("the claims of this login can't be read: %v", err)
 	}
-	name, err := p.name(all)
+	name, err := p.nameOf(claims)
 	if err != nil {
 		return nil, err
 	}
-	teams, err := p.teams(all)
+	teams, err := p.teamsOf(claims)
 	if err != nil {
 		return nil, err
 	}
 	return &Person{
 		Name:         name,
 		Teams:        teams,
-		Issuer:       id.Issuer,
-		Subject:      id.Subject,
-		Expiry:       id.Expiry,
-		TeamsOmitted: len(teams) == 0 && p.omitsTeams(all),
-		nonce:        id.Nonce,
+		Issuer:       idToken.Issuer,
+		Subject:      idToken.Subject,
+		Expiry:       idToken.Expiry,
+		TeamsOmitted: len(teams) == 0 && p.omitsTeams(claims),
+		nonce:        idToken.Nonce,
 	}, nil
 }
 
 func (p *Provider) teamsClaim() string { return cmp.Or(p.cfg.TeamsClaim, "groups") }
 
 // omitsTeams reports whether a token says where to ask for the groups, or only that there are some.
-func (p *Provider) omitsTeams(all map[string]any) bool {
-	elsewhere, _ := all["_claim_names"].(map[string]any)
+func (p *Provider) omitsTeams(claims map[string]any) bool {
+	elsewhere, _ := claims["_claim_names"].(map[string]any)
 	return elsewhere[p.teamsClaim()] != nil ||
-		p.teamsClaim() == "groups" && (all["hasgroups"] == true || all["hasgroups"] == "true")
+		p.teamsClaim() == "groups" && (claims["hasgroups"] == true || claims["hasgroups"] == "true")
 }
 
-// name returns the name of a person from the claims.
-func (p *Provider) name(all map[string]any) (string, error) {
-	from := []string{p.cfg.UsernameClaim}
-	if from[0] == "" {
-		from = []string{"email", "preferred_username", "sub"}
+// nameOf returns the name of a person from the claims.
+func (p *Provider) nameOf(claims map[string]any) (string, error) {
+	candidates := []string{p.cfg.UsernameClaim}
+	if candidates[0] == "" {
+		candidates = []string{"email", "preferred_username", "sub"}
 	}
-	for _, claim := range from {
-		name, _ := all[claim].(string)
+	for _, claim := range candidates {
+		name, _ := claims[claim].(string)
 		if name == "" {
 			continue
 		}
-		if verified, there := all["email_verified"]; claim == "email" && there && verified != true && verified != "true" {
+		if verified, there := claims["email_verified"]; claim == "email" && there && verified != true && verified != "true" {
 			return "", refuse("%s has not verified that %s is your address; verify it there, and log in again",
-				p.cfg.Issuer, phrase.Clip(name, maxName))
+				p.cfg.Issuer, phrase.Clip(name, maxNameLength))
 		}
-		if len(name) > maxName || !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsGraphic(r) }) {
+		if len(name) > maxNameLength || !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsGraphic(r) }) {
 			return "", refuse("the name in the claim %s is too long, or has invisible characters", claim)
 		}
 		return name, nil
 	}
 	return "", refuse("this login has no claim %s with a name; an administrator can choose another one with "+
-		"oidc.usernameClaim", strings.Join(from, ", "))
+		"oidc.usernameClaim", strings.Join(candidates, ", "))
 }
 
-func (p *Provider) teams(all map[string]any) ([]string, error) {
+func (p *Provider) teamsOf(claims map[string]any) ([]string, error) {
 	claim := p.teamsClaim()
-	switch v := all[claim].(type) {
+	switch v := claims[claim].(type) {
 	case nil:
 		return nil, nil
 	case string:

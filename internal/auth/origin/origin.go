@@ -14,11 +14,11 @@ import (
 	"golang.org/x/net/idna"
 )
 
-// anyBelow begins a host that stands for all names below a domain.
-const anyBelow = "*."
+// wildcardPrefix begins a host that stands for all names below a domain.
+const wildcardPrefix = "*."
 
-// errForm is the error for everything that is not an origin.
-var errForm = errors.New("is not an origin; write http or https, a host and perhaps a port, such as https://metrics.example.com or https://*.example.com:8443")
+// errNotOrigin is the error for everything that is not an origin.
+var errNotOrigin = errors.New("is not an origin; write http or https, a host and perhaps a port, such as https://metrics.example.com or https://*.example.com:8443")
 
 // Check reports why an entry of a list is not valid.
 func Check(entry string) error {
@@ -28,10 +28,10 @@ func Check(entry string) error {
 
 // Allows reports whether the origin of an address is in a list. It ignores entries that are not valid.
 func Allows(list []string, address *url.URL) bool {
-	to, ok := of(address)
+	target, ok := partsOf(address)
 	return ok && slices.ContainsFunc(list, func(entry string) bool {
 		p, err := parse(entry)
-		return err == nil && p.scheme == to.scheme && p.port == to.port && matches(p.host, to.host)
+		return err == nil && p.scheme == target.scheme && p.port == target.port && hostMatches(p.host, target.host)
 	})
 }
 
@@ -56,7 +56,7 @@ func Host(name string) string {
 
 type parts struct{ scheme, host, port string }
 
-func of(u *url.URL) (parts, bool) {
+func partsOf(u *url.URL) (parts, bool) {
 	p := parts{u.Scheme, Host(u.Hostname()), u.Port()}
 	if p.port == "" {
 		p.port = map[string]string{"http": "80", "https": "443"}[p.scheme]
@@ -68,26 +68,26 @@ func of(u *url.URL) (parts, bool) {
 func parse(entry string) (parts, error) {
 	u, err := url.Parse(entry)
 	if err != nil || u.User != nil || strings.Trim(u.Path, "/") != "" || strings.ContainsAny(entry, "?#") {
-		return parts{}, errForm
+		return parts{}, errNotOrigin
 	}
-	p, ok := of(u)
-	name := strings.TrimPrefix(p.host, anyBelow)
-	if !ok || name == "" || strings.Contains(name, "*") || name != p.host && isAddress(name) {
-		return parts{}, errForm
+	p, ok := partsOf(u)
+	name := strings.TrimPrefix(p.host, wildcardPrefix)
+	if !ok || name == "" || strings.Contains(name, "*") || name != p.host && isIPAddress(name) {
+		return parts{}, errNotOrigin
 	}
 	return p, nil
 }
 
-// matches reports whether a host is the one of an entry, or below it.
-func matches(entry, host string) bool {
-	if domain, below := strings.CutPrefix(entry, anyBelow); below {
+// hostMatches reports whether a host is the one of an entry, or below it.
+func hostMatches(pattern, host string) bool {
+	if domain, isWildcard := strings.CutPrefix(pattern, wildcardPrefix); isWildcard {
 		name, found := strings.CutSuffix(host, "."+domain)
-		return found && name != "" && !isAddress(host)
+		return found && name != "" && !isIPAddress(host)
 	}
-	return entry == host
+	return pattern == host
 }
 
-func isAddress(host string) bool {
+func isIPAddress(host string) bool {
 	_, err := netip.ParseAddr(host)
 	return err == nil
 }

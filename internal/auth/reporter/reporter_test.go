@@ -45,12 +45,14 @@ func TestHandshake(t *testing.T) {
 	}
 
 	client := token.ClientTLS()
-	client.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return certificate(token.agentKey()) }
+	client.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		return selfSignedCertificate(token.agentKey())
+	}
 	if _, err := handshake(t, client, server); !errors.Is(err, ErrUnknownToken) {
 		t.Errorf("a client with the key that the group stores: %v", err)
 	}
 
-	copied, err := certificate(token.agentKey())
+	copied, err := selfSignedCertificate(token.agentKey())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -24,19 +24,19 @@ var (
 
 // ClientTLS returns the configuration of a reporter.
 func (t Token) ClientTLS() *tls.Config {
-	own := t.reporterKey()
-	agent := publicKey(t.agentKey())
+	ownKey := t.reporterKey()
+	agentKey := publicKey(t.agentKey())
 	return &tls.Config{
 		MinVersion:           tls.VersionTLS13,
-		NextProtos:           []string{Protocol, hint(publicKey(own))},
-		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return certificate(own) },
+		NextProtos:           []string{Protocol, keyHint(publicKey(ownKey))},
+		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return selfSignedCertificate(ownKey) },
 		// This skips only the chain. TLS still checks that the server has the key that VerifyConnection expects.
 		InsecureSkipVerify: true,
 		VerifyConnection: func(state tls.ConnectionState) error {
 			if state.NegotiatedProtocol != Protocol {
 				return ErrNoReporters
 			}
-			if !peerHas(state, agent) {
+			if !peerHasKey(state, agentKey) {
 				return ErrUnknownToken
 			}
 			return nil
@@ -53,12 +53,12 @@ func ServerTLS(tokens func() []*catalogv1.ReporterToken) *tls.Config {
 		ClientAuth:             tls.RequireAnyClientCert,
 		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 			for _, t := range tokens() {
-				if slices.Contains(hello.SupportedProtos, hint(t.GetKey())) {
-					return certificate(ed25519.NewKeyFromSeed(t.GetAgentSeed()))
+				if slices.Contains(hello.SupportedProtos, keyHint(t.GetKey())) {
+					return selfSignedCertificate(ed25519.NewKeyFromSeed(t.GetAgentSeed()))
 				}
 			}
 			// Any other key tells the reporter that its token is not known. An error would arrive without a reason.
-			return certificate(NewToken().agentKey())
+			return selfSignedCertificate(NewToken().agentKey())
 		},
 		VerifyConnection: func(state tls.ConnectionState) error {
 			if Find(tokens(), state) == nil {
@@ -72,26 +72,26 @@ func ServerTLS(tokens func() []*catalogv1.ReporterToken) *tls.Config {
 // Find returns the token whose key the client of a connection has shown, or nil.
 func Find(tokens []*catalogv1.ReporterToken, state tls.ConnectionState) *catalogv1.ReporterToken {
 	for _, t := range tokens {
-		if peerHas(state, t.GetKey()) {
+		if peerHasKey(state, t.GetKey()) {
 			return t
 		}
 	}
 	return nil
 }
 
-func peerHas(state tls.ConnectionState, key ed25519.PublicKey) bool {
+func peerHasKey(state tls.ConnectionState, key ed25519.PublicKey) bool {
 	return len(state.PeerCertificates) > 0 && key.Equal(state.PeerCertificates[0].PublicKey)
 }
 
-// hint tells the agent which key to show, since it shows its key first. It proves nothing. A reporter offers it as another
+// keyHint tells the agent which key to show, since it shows its key first. It proves nothing. A reporter offers it as another
 // protocol, which leaves the server name to proxies that route by it.
-func hint(key []byte) string {
+func keyHint(key []byte) string {
 	sum := sha256.Sum256(key)
 	return fmt.Sprintf("token/%x", sum[:16])
 }
 
-// certificate wraps a key, as TLS requires. Nobody reads its other fields.
-func certificate(key ed25519.PrivateKey) (*tls.Certificate, error) {
+// selfSignedCertificate wraps a key, as TLS requires. Nobody reads its other fields.
+func selfSignedCertificate(key ed25519.PrivateKey) (*tls.Certificate, error) {
 	empty := &x509.Certificate{}
 	der, err := x509.CreateCertificate(rand.Reader, empty, empty, key.Public(), key)
 	if err != nil {

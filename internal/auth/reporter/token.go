@@ -22,8 +22,8 @@ import (
 // Token is the secret of a reporter.
 type Token string
 
-// tokenForm also allows the other characters of base64, which tools for secrets often write.
-var tokenForm = regexp.MustCompile(`^[A-Za-z0-9+/=_-]{32,256}$`)
+// tokenPattern also allows the other characters of base64, which tools for secrets often write.
+var tokenPattern = regexp.MustCompile(`^[A-Za-z0-9+/=_-]{32,256}$`)
 
 // NewToken returns a random token.
 func NewToken() Token {
@@ -47,7 +47,7 @@ func ReadToken(file string) (Token, error) {
 
 func parseToken(content []byte) (Token, error) {
 	text := textfile.Value(content)
-	if !tokenForm.MatchString(text) {
+	if !tokenPattern.MatchString(text) {
 		return "", errors.New("the file must have only a token, which is 32 to 256 random letters and digits")
 	}
 	return Token(text), nil
@@ -58,11 +58,11 @@ func (t Token) Stored(name string) *catalogv1.ReporterToken {
 	return &catalogv1.ReporterToken{Name: name, Key: publicKey(t.reporterKey()), AgentSeed: t.agentKey().Seed()}
 }
 
-func (t Token) reporterKey() ed25519.PrivateKey { return t.derive("reporter") }
-func (t Token) agentKey() ed25519.PrivateKey    { return t.derive("agent") }
+func (t Token) reporterKey() ed25519.PrivateKey { return t.deriveKey("reporter") }
+func (t Token) agentKey() ed25519.PrivateKey    { return t.deriveKey("agent") }
 
-func (t Token) derive(end string) ed25519.PrivateKey {
-	seed := sha256.Sum256([]byte("fanout reporter token " + end + " " + string(t)))
+func (t Token) deriveKey(side string) ed25519.PrivateKey {
+	seed := sha256.Sum256([]byte("fanout reporter token " + side + " " + string(t)))
 	return ed25519.NewKeyFromSeed(seed[:])
 }
 

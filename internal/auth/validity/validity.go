@@ -13,9 +13,9 @@ import (
 	"github.com/fanout-io/fanout/internal/clock"
 )
 
-// NewFabric is the lifetime of sites' certificates that init writes to the configuration. Agents of all versions renew
+// NewFabricLifetime is the lifetime of sites' certificates that init writes to the configuration. Agents of all versions renew
 // while at least 4/15 of the lifetime are left. So each site has 32 days or more when headquarters fails.
-const NewFabric = 120 * 24 * time.Hour
+const NewFabricLifetime = 120 * 24 * time.Hour
 
 // maxMargin also covers a clock that is set in the wrong time zone.
 const maxMargin = 24 * time.Hour
