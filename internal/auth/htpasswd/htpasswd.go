@@ -14,24 +14,30 @@ import (
 	"github.com/fanout-io/fanout/internal/files/textfile"
 )
 
-// MaxCost is the highest cost of a hash. Verifying one takes about a second.
+// MaxCost is the highest bcrypt cost that a hash may have. Verifying a password at this cost takes about a
+// second.
 const MaxCost = 14
 
 // hashLength is the length of every bcrypt hash.
 const hashLength = 60
 
-// FileName is the name of the file in the directory that init or join has written.
+// FileName is the name of the htpasswd file in a directory that "fanoutctl init" or "fanoutctl join" has
+// written.
 const FileName = "htpasswd"
 
-// Users are the users of a file.
+// Users is a set of users with the bcrypt hashes of their passwords. It is safe for concurrent use.
 type Users struct {
-	hashes map[string][][]byte // a user of a file has one
-	// decoy is verified for unknown users, so that an answer takes as long as for others.
+	// hashes contains the hashes of each user's passwords. A user who comes from a file has exactly one hash.
+	hashes map[string][][]byte
+	// decoy is the hash of an arbitrary user. The password of an unknown user is compared with it, so that the
+	// response time does not reveal which users exist.
 	decoy []byte
+
 	verifier
 }
 
-// New returns users that are not from a file. Each may have several passwords. A hash that CheckHash refuses is ignored.
+// New returns a set of users that does not come from a file. hashes maps each user to the hashes of one or
+// more passwords. New ignores the hashes that CheckHash rejects.
 func New(hashes map[string][][]byte) *Users {
 	u := &Users{hashes: map[string][][]byte{}, verifier: newVerifier()}
 	for user, list := range hashes {
@@ -45,10 +51,10 @@ func New(hashes map[string][][]byte) *Users {
 	return u
 }
 
-// Names returns the names of all users, in order.
+// Names returns the sorted names of all users.
 func (u *Users) Names() []string { return slices.Sorted(maps.Keys(u.hashes)) }
 
-// CheckHash returns an error unless a hash is one of bcrypt that can be verified in time.
+// CheckHash returns an error unless hash is a complete bcrypt hash with a cost of at most MaxCost.
 func CheckHash(hash []byte) error {
 	cost, err := bcrypt.Cost(hash)
 	if err != nil || len(hash) != hashLength || cost > MaxCost {
@@ -57,13 +63,15 @@ func CheckHash(hash []byte) error {
 	return nil
 }
 
-// Parse reads a file. name is its name in errors, which are joined, one per line. A file without users is valid,
-// so that the last password can be removed.
+// Parse parses the content of an htpasswd file. name is the file's name, for use in errors. If lines are
+// invalid, the error joins one error for each of them. A file without users is valid, so that the last
+// password can be removed.
 func Parse(name string, data []byte) (*Users, error) {
 	text, invalid := textfile.Decode(data)
 	if invalid != nil {
 		return nil, fmt.Errorf("%s:%d: %s", name, invalid.Line, invalid.Text)
 	}
+
 	users := &Users{hashes: map[string][][]byte{}, verifier: newVerifier()}
 	lineOfUser := map[string]int{}
 	var errs []error
@@ -72,6 +80,7 @@ func Parse(name string, data []byte) (*Users, error) {
 		if line == "" || strings.HasPrefix(line, "#") {
 			continue
 		}
+
 		user, hash, err := parseLine(name, line)
 		if first := lineOfUser[user]; err == nil && first > 0 {
 			err = fmt.Errorf("%s is also in line %d; remove one of the two", user, first)
@@ -80,22 +89,28 @@ func Parse(name string, data []byte) (*Users, error) {
 			errs = append(errs, fmt.Errorf("%s:%d: %w", name, i+1, err))
 			continue
 		}
+
 		lineOfUser[user] = i + 1
 		users.hashes[user] = [][]byte{hash}
 		users.decoy = hash
 	}
+
 	return users, errors.Join(errs...)
 }
 
+// parseLine parses a line of the form NAME:HASH. file is the file's name, for the commands that the errors
+// suggest.
 func parseLine(file, line string) (user string, hash []byte, err error) {
 	user, text, ok := strings.Cut(line, ":")
 	if !ok || user == "" {
 		return "", nil, fmt.Errorf("is not NAME:HASH; write the line with: htpasswd -B %s NAME", file)
 	}
+
 	fix := fmt.Sprintf("write it again with: htpasswd -B %s %s", file, user)
 	if kind := weakHashKind(text); kind != "" {
 		return "", nil, fmt.Errorf("the password of %s is %s, which is not safe enough; %s", user, kind, fix)
 	}
+
 	cost, err := bcrypt.Cost([]byte(text))
 	switch {
 	case err != nil || len(text) != hashLength:
@@ -107,7 +122,8 @@ func parseLine(file, line string) (user string, hash []byte, err error) {
 	return user, []byte(text), nil
 }
 
-// weakHashKind returns the kind of a hash that is not bcrypt.
+// weakHashKind describes a password field that is not a bcrypt hash, for an error message. It returns "" if
+// the field has the prefix of bcrypt.
 func weakHashKind(text string) string {
 	for _, k := range []struct{ prefix, kind string }{
 		{"$2", ""}, {"$apr1$", "an MD5 hash"}, {"$1$", "an MD5 hash"}, {"{SHA}", "a SHA-1 hash"},
@@ -120,7 +136,8 @@ func weakHashKind(text string) string {
 	return "not a bcrypt hash"
 }
 
-// Checksum is equal for files with the same lines. It reveals no password, since the hashes have random salts.
+// Checksum returns a short checksum of an htpasswd file. Files with the same lines, in any order, have the
+// same checksum. It reveals no password, since the hashes have random salts.
 func Checksum(data []byte) string {
 	lines := slices.Sorted(strings.FieldsSeq(string(data)))
 	return fmt.Sprintf("%.8x", sha256.Sum256([]byte(strings.Join(lines, "\n"))))

@@ -16,33 +16,41 @@ import (
 )
 
 const (
-	// queueTimeout is how long a check waits for its turn.
+	// queueTimeout is how long Verify waits for a free slot before it returns ErrBusy.
 	queueTimeout = 5 * time.Second
-	// maxRefused is how many refused passwords are remembered.
+	// maxRefused is the number of refused attempts that are cached.
 	maxRefused = 1024
 )
 
 // ErrBusy means that too many passwords are being verified.
 var ErrBusy = errors.New("too many logins at once; try again later")
 
-// verifier remembers results, since bcrypt is slow on purpose and clients send the password with each request.
-// It stores only keyed hashes of passwords.
+// verifier caches the results of password checks, since bcrypt is slow on purpose and clients send the
+// password with each request. It stores only fingerprints, never the passwords.
 type verifier struct {
-	key     []byte
+	// key is the random HMAC key of the fingerprints.
+	key []byte
+	// compare is bcrypt.CompareHashAndPassword, unless a test replaces it.
 	compare func(hash, password []byte) error
-	// slots limits how many passwords are verified at the same time. A flood of wrong ones leaves most of the
-	// processors to everything else.
-	slots    chan struct{}
-	refused  lru.Cache[fingerprint, struct{}]
-	mu       sync.Mutex
-	accepted map[string]fingerprint // by user and hash
+	// slots is a semaphore that limits how many passwords are verified at the same time. So a flood of wrong
+	// passwords leaves most of the processors free for other work.
+	slots chan struct{}
+	// refused contains the most recent attempts with a wrong password or an unknown user.
+	refused lru.Cache[fingerprint, struct{}]
+
+	// mu guards accepted.
+	mu sync.Mutex
+	// accepted maps "USER:HASH" to the fingerprint of the password that matched this hash.
+	accepted map[string]fingerprint
 }
 
+// fingerprint identifies an attempt to log in. It is an HMAC of the user's name and the password.
 type fingerprint [sha256.Size]byte
 
 func newVerifier() verifier {
 	key := make([]byte, sha256.Size)
 	_, _ = rand.Read(key) // never fails
+
 	refused := lru.New[fingerprint, struct{}](maxRefused)
 	slots := make(chan struct{}, max(1, runtime.NumCPU()/4))
 	return verifier{
@@ -54,13 +62,15 @@ func newVerifier() verifier {
 	}
 }
 
-// Verify returns the hash of a user's password, or nil if the user does not have that password. Only ErrBusy and the end
-// of ctx are errors.
+// Verify checks a user's password, and returns the hash that it matches. The hash is nil if the password is
+// wrong or the user is unknown, and neither is an error. The only errors are ErrBusy and the cause of ctx, if
+// ctx ends first.
 func (u *Users) Verify(ctx context.Context, user, password string) (hash []byte, _ error) {
 	attempt := u.fingerprintOf(user, password)
 	if hash, known := u.cachedResult(user, attempt); known {
 		return hash, nil
 	}
+
 	ctx, cancel := context.WithTimeoutCause(ctx, queueTimeout, ErrBusy)
 	defer cancel()
 	select {
@@ -69,9 +79,11 @@ func (u *Users) Verify(ctx context.Context, user, password string) (hash []byte,
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
+
 	if hash, known := u.cachedResult(user, attempt); known {
 		return hash, nil // another request has verified it in the meantime
 	}
+
 	if !u.Has(user) {
 		_ = u.compare(u.decoy, []byte(password))
 	}
@@ -83,6 +95,7 @@ func (u *Users) Verify(ctx context.Context, user, password string) (hash []byte,
 			return hash, nil
 		}
 	}
+
 	u.refused.Add(attempt, struct{}{})
 	return nil, nil
 }
@@ -93,7 +106,7 @@ func (u *Users) Hashes(user string) [][]byte { return u.hashes[user] }
 // Has reports whether a user exists.
 func (u *Users) Has(user string) bool { return len(u.hashes[user]) > 0 }
 
-// fingerprintOf identifies a user with a password.
+// fingerprintOf returns the fingerprint of an attempt to log in with this user and password.
 func (u *Users) fingerprintOf(user, password string) (s fingerprint) {
 	mac := hmac.New(sha256.New, u.key)
 	mac.Write([]byte(user + "\x00" + password))
@@ -101,10 +114,12 @@ func (u *Users) fingerprintOf(user, password string) (s fingerprint) {
 	return s
 }
 
-// cachedResult returns the earlier result of Verify for an attempt, if there is one.
+// cachedResult returns the earlier result of Verify for an attempt. known is false if the cache has no result.
+// If the attempt was refused, known is true and hash is nil.
 func (u *Users) cachedResult(user string, attempt fingerprint) (hash []byte, known bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	for _, hash := range u.hashes[user] {
 		if accepted, verified := u.accepted[user+":"+string(hash)]; verified && hmac.Equal(accepted[:], attempt[:]) {
 			return hash, true

@@ -15,30 +15,40 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// ErrNoDeviceFlow means that the issuer can't log in a machine without a browser.
+// ErrNoDeviceFlow means that the issuer does not offer the device flow, which a machine without a browser
+// needs to log in.
 var ErrNoDeviceFlow = errors.New("it has no login for devices")
 
-// Tokens are what a login gives.
+// Tokens are the result of a login.
 type Tokens struct {
-	ID      string
-	Refresh string // empty: the issuer gives none, and the login ends with the ID token
+	// ID is the ID token, which proves to an agent who the person is.
+	ID string
+	// Refresh is the refresh token. It is empty if the issuer provides none, and then the login ends when the
+	// ID token expires.
+	Refresh string
 }
 
-// Attempt is a login in a browser that has begun.
+// Attempt is a login in a browser that has begun and is not finished yet. It uses the authorization code flow
+// of OAuth 2.0.
 type Attempt struct {
-	URL   string // where the person logs in
-	State string // comes back with the answer
+	// URL is the page of the issuer at which the person logs in.
+	URL string
+	// State is a random value that the issuer sends back with its response. It ties the response to this
+	// attempt.
+	State string
 
 	nonce, verifier string
 	conf            *oauth2.Config
 }
 
-// Begin starts a login. The issuer sends the browser back to the address redirect.
+// Begin starts a login in a browser. After the person has logged in, the issuer sends the browser to
+// redirectURL.
 func (p *Provider) Begin(ctx context.Context, redirectURL string) (*Attempt, error) {
 	conf, err := p.oauthConfig(ctx, redirectURL)
 	if err != nil {
 		return nil, err
 	}
+
 	a := &Attempt{
 		State:    oauth2.GenerateVerifier(),
 		nonce:    oauth2.GenerateVerifier(),
@@ -49,20 +59,23 @@ func (p *Provider) Begin(ctx context.Context, redirectURL string) (*Attempt, err
 	return a, nil
 }
 
-// Saved returns what a browser keeps until the issuer sends it back.
+// Encode returns the random values of the attempt as one string. The browser keeps this string until the
+// issuer sends the browser back, and Resume decodes it.
 func (a *Attempt) Saved() string { return strings.Join([]string{a.State, a.nonce, a.verifier}, ".") }
 
-// Resume returns the attempt that a browser has kept.
+// Resume restores an attempt from the result of Attempt.Encode. redirectURL must be the same as for Begin.
 func (p *Provider) Resume(ctx context.Context, redirectURL, encoded string) (*Attempt, error) {
 	parts := strings.Split(encoded, ".")
 	if len(parts) != 3 || slices.Contains(parts, "") {
 		return nil, refuse("this login was not begun here, or too long ago; log in again")
 	}
+
 	conf, err := p.oauthConfig(ctx, redirectURL)
 	return &Attempt{State: parts[0], nonce: parts[1], verifier: parts[2], conf: conf}, err
 }
 
-// Finish ends a login with the parameters that came back.
+// Finish completes a login in a browser. query contains the parameters with which the issuer sent the browser
+// back. Finish exchanges the authorization code in them for tokens, and verifies the ID token.
 func (p *Provider) Finish(ctx context.Context, attempt *Attempt, query url.Values) (Tokens, *Person, error) {
 	if query.Get("state") != attempt.State {
 		return Tokens{}, nil, refuse("this answer belongs to another login; log in again")
@@ -70,10 +83,12 @@ func (p *Provider) Finish(ctx context.Context, attempt *Attempt, query url.Value
 	if code := query.Get("error"); code != "" {
 		return Tokens{}, nil, refuse("%s refused the login: %s", p.cfg.Issuer, phrase.Clip(code+" "+query.Get("error_description"), maxNameLength))
 	}
+
 	t, err := attempt.conf.Exchange(p.withHTTPClient(ctx), query.Get("code"), oauth2.VerifierOption(attempt.verifier))
 	if err != nil {
 		return Tokens{}, nil, p.classifyError(err)
 	}
+
 	tokens, person, err := p.verifyTokens(ctx, t, "")
 	if err == nil && person.nonce != attempt.nonce {
 		err = refuse("this login was not begun here; log in again")
@@ -81,20 +96,21 @@ func (p *Provider) Finish(ctx context.Context, attempt *Attempt, query url.Value
 	return tokens, person, err
 }
 
-// Device is a login that a person confirms on another device.
+// Device is a login that a person confirms on another device. It uses the device flow of OAuth 2.0 (RFC 8628).
 type Device struct {
 	conf     *oauth2.Config
 	auth     *oauth2.DeviceAuthResponse
 	verifier string
 }
 
-// Address returns where the person confirms the login.
+// Address returns the URL of the page at which the person confirms the login.
 func (d *Device) Address() string { return d.auth.VerificationURI }
 
-// Code returns what the person enters there.
+// Code returns the code that the person enters on the page at Address.
 func (d *Device) Code() string { return d.auth.UserCode }
 
-// BeginDevice starts a login without a browser on this machine.
+// BeginDevice starts a login that needs no browser on this machine. It returns ErrNoDeviceFlow if the issuer
+// does not support that.
 func (p *Provider) BeginDevice(ctx context.Context) (*Device, error) {
 	conf, err := p.oauthConfig(ctx, "")
 	if err != nil {
@@ -103,12 +119,15 @@ func (p *Provider) BeginDevice(ctx context.Context) (*Device, error) {
 	if conf.Endpoint.DeviceAuthURL == "" {
 		return nil, ErrNoDeviceFlow
 	}
-	// Keycloak can require PKCE here, too. Servers ignore parameters that they don't know.
+
+	// Keycloak can require PKCE for the device flow, too. Other servers ignore parameters that they do not
+	// support.
 	verifier := oauth2.GenerateVerifier()
 	options := []oauth2.AuthCodeOption{oauth2.S256ChallengeOption(verifier)}
 	if conf.ClientSecret != "" { // the library sends it only when it asks for tokens
 		options = append(options, oauth2.SetAuthURLParam("client_secret", conf.ClientSecret))
 	}
+
 	auth, err := conf.DeviceAuth(p.withHTTPClient(ctx), options...)
 	if err != nil {
 		return nil, p.classifyError(err)
@@ -116,7 +135,7 @@ func (p *Provider) BeginDevice(ctx context.Context) (*Device, error) {
 	return &Device{conf, auth, verifier}, nil
 }
 
-// FinishDevice waits until the person has confirmed the login.
+// FinishDevice waits until the person has confirmed the login, and returns the verified tokens.
 func (p *Provider) FinishDevice(ctx context.Context, d *Device) (Tokens, *Person, error) {
 	t, err := d.conf.DeviceAccessToken(p.withHTTPClient(ctx), d.auth, oauth2.VerifierOption(d.verifier))
 	if err != nil {
@@ -125,15 +144,17 @@ func (p *Provider) FinishDevice(ctx context.Context, d *Device) (Tokens, *Person
 	return p.verifyTokens(ctx, t, "")
 }
 
-// Refresh returns new tokens.
+// Refresh exchanges a refresh token for new tokens, and verifies the new ID token.
 func (p *Provider) Refresh(ctx context.Context, refreshToken string) (Tokens, *Person, error) {
 	if refreshToken == "" {
 		return Tokens{}, nil, refuse("this login has ended; log in again")
 	}
+
 	conf, err := p.oauthConfig(ctx, "")
 	if err != nil {
 		return Tokens{}, nil, err
 	}
+
 	t, err := conf.TokenSource(p.withHTTPClient(ctx), &oauth2.Token{RefreshToken: refreshToken}).Token()
 	if err != nil {
 		return Tokens{}, nil, p.classifyError(err)
@@ -141,20 +162,24 @@ func (p *Provider) Refresh(ctx context.Context, refreshToken string) (Tokens, *P
 	return p.verifyTokens(ctx, t, refreshToken)
 }
 
-// verifyTokens verifies the ID token in an answer.
+// verifyTokens extracts the tokens from a response of the issuer, and verifies the ID token. refreshToken is
+// the previous refresh token, if any. It stays in use unless the response contains a new one.
 func (p *Provider) verifyTokens(ctx context.Context, t *oauth2.Token, refreshToken string) (Tokens, *Person, error) {
 	id, _ := t.Extra("id_token").(string)
 	if id == "" {
 		return Tokens{}, nil, refuse("%s sent no ID token; log in again", p.cfg.Issuer)
 	}
+
 	if t.RefreshToken != "" {
 		refreshToken = t.RefreshToken
 	}
+
 	person, err := p.Verify(ctx, id)
 	return Tokens{ID: id, Refresh: refreshToken}, person, err
 }
 
-// classifyError distinguishes a refusal by the issuer from an issuer that does not answer.
+// classifyError converts the error of an OAuth request. It returns a *RefusedError if the issuer refused the
+// request. If the issuer failed or did not answer, the result wraps ErrUnavailable.
 func (p *Provider) classifyError(err error) error {
 	var issuerErr *oauth2.RetrieveError
 	if errors.As(err, &issuerErr) && (issuerErr.ErrorCode != "" || issuerErr.Response != nil && issuerErr.Response.StatusCode < http.StatusInternalServerError) {
@@ -167,16 +192,19 @@ func (p *Provider) classifyError(err error) error {
 	return fmt.Errorf("%w: %w", ErrUnavailable, err)
 }
 
+// withHTTPClient returns a context that makes the oauth2 and oidc libraries use the provider's HTTP client.
 func (p *Provider) withHTTPClient(ctx context.Context) context.Context {
 	return oidc.ClientContext(ctx, p.client)
 }
 
-// oauthConfig returns the configuration of the client.
+// oauthConfig returns the configuration of the OAuth client, with the endpoints from the issuer's metadata.
+// redirectURL is empty for requests that involve no browser.
 func (p *Provider) oauthConfig(ctx context.Context, redirectURL string) (*oauth2.Config, error) {
 	m, err := p.metadata(ctx, keysMaxAge)
 	if err != nil {
 		return nil, err
 	}
+
 	return &oauth2.Config{
 		ClientID:     p.cfg.ClientID,
 		ClientSecret: p.cfg.ClientSecret,
@@ -186,8 +214,12 @@ func (p *Provider) oauthConfig(ctx context.Context, redirectURL string) (*oauth2
 	}, nil
 }
 
-// scopes returns what a login asks for. Some issuers refuse scopes that they do not list. But others have profile and
-// email without listing them, and people's names depend on those two, so only the configuration removes them.
+// scopes returns the scopes that a login requests. If Config.Scopes is set, they are those scopes and
+// "openid".
+//
+// Otherwise "groups" and "offline_access" are requested only if the issuer lists them, since some issuers
+// refuse scopes that they do not list. "profile" and "email" are requested in any case: other issuers support
+// them without listing them, and people's names depend on them.
 func (p *Provider) scopes(m *metadata) []string {
 	if chosen := strings.Fields(p.cfg.Scopes); len(chosen) > 0 {
 		if slices.Contains(chosen, oidc.ScopeOpenID) {
@@ -195,6 +227,7 @@ func (p *Provider) scopes(m *metadata) []string {
 		}
 		return append([]string{oidc.ScopeOpenID}, chosen...)
 	}
+
 	scopes := []string{oidc.ScopeOpenID, "profile", "email"}
 	for _, s := range []string{"groups", oidc.ScopeOfflineAccess} {
 		if slices.Contains(m.scopes, s) {

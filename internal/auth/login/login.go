@@ -1,7 +1,9 @@
-// Package login logs people in with OpenID Connect. Agents verify ID tokens with it; fanoutctl and the web page use it
-// to get them.
+// Package login logs people in with OpenID Connect (OIDC). Agents use it to verify ID tokens, and fanoutctl
+// and the web page use it to obtain them. The issuer is the login server that signs these tokens, such as
+// Keycloak.
 //
-// A Provider remembers the keys of the issuer, so that tokens can be verified while the issuer is away.
+// A Provider caches the public keys of the issuer, so that tokens can be verified while the issuer is
+// unreachable.
 package login
 
 import (
@@ -29,69 +31,85 @@ import (
 )
 
 const (
-	// Protocol is the TLS protocol (ALPN) of clients that send tokens instead of showing a certificate.
+	// Protocol is the TLS protocol (ALPN) of clients that send an ID token instead of presenting a
+	// certificate.
 	Protocol = "fanout-login"
-	// keysMaxAge is how old the keys may be before the issuer is asked again.
+
+	// keysMaxAge is the age at which the cached keys of the issuer are fetched again.
 	keysMaxAge = 15 * time.Minute
-	// keysMaxAgeInOutage is how old they may be if the issuer does not answer.
+	// keysMaxAgeInOutage is the age up to which the cached keys are used if the issuer does not answer.
 	keysMaxAgeInOutage = 24 * time.Hour
-	// minFetchInterval is the shortest time between two requests for the keys.
+	// minFetchInterval is the shortest time between two attempts to fetch the keys.
 	minFetchInterval = 10 * time.Second
-	// requestTimeout bounds a request to the issuer.
+
+	// requestTimeout limits the duration of a request to the issuer.
 	requestTimeout = 10 * time.Second
-	// maxResponseSize bounds an answer of the issuer.
+	// maxResponseSize limits the size of a response of the issuer, in bytes.
 	maxResponseSize = 1 << 20
 
+	// useSupportedKey is the advice at the end of the errors about unsupported keys.
 	useSupportedKey = "let the login server sign with an RSA, P-256, P-384, P-521 or Ed25519 key"
 )
 
-// ErrUnavailable means that the issuer did not answer as it should, so that nothing is known about a token.
+// ErrUnavailable means that the issuer did not answer properly, so it is unknown whether a token is valid.
 var ErrUnavailable = errors.New("the login server can't be asked")
 
-// Config describes the issuer, and which of its claims name people.
+// Config describes the issuer, and the claims of its tokens that contain the name and the teams of a person.
 type Config struct {
-	Issuer       string // its URL
-	ClientID     string
-	ClientSecret string // empty for a public client
-	CAFile       string // authority of its certificate; empty: those of the system
-	// UsernameClaim has the name of a person. Empty: email, or else preferred_username, or else sub.
+	// Issuer is the URL of the issuer.
+	Issuer string
+	// ClientID is the name under which fanout is registered at the issuer.
+	ClientID string
+	// ClientSecret is empty for a public client.
+	ClientSecret string
+	// CAFile contains the CA of the issuer's TLS certificate. If it is empty, the CAs of the system are used.
+	CAFile string
+
+	// UsernameClaim is the claim that contains the name of a person. If it is empty, the first of "email",
+	// "preferred_username" and "sub" that a token contains is used.
 	UsernameClaim string
-	// TeamsClaim has the groups of a person. Empty: groups.
+	// TeamsClaim is the claim that lists the teams of a person, which issuers call groups. The default is
+	// "groups".
 	TeamsClaim string
-	// Scopes are what a login asks for besides openid, separated by spaces. Empty: see Provider.scopes.
+	// Scopes are the scopes that a login requests besides "openid", separated by spaces. Provider.scopes
+	// describes the default.
 	Scopes string
-	// Now is the clock; nil: that of Env.
+
+	// Now returns the current time. If it is nil, the clock of Env is used.
 	Now func() time.Time
-	// Env replaces the network of the machine in tests; nil: the real one.
+	// Env replaces the network of the machine in tests. If it is nil, the real network is used.
 	Env *env.Env
 }
 
-// Provider is an issuer of ID tokens. It is safe for concurrent use.
+// Provider is the client of one issuer of ID tokens. It is safe for concurrent use.
 type Provider struct {
 	cfg    Config
 	client *http.Client
 
+	// cached is the result of the last successful fetch. It is nil before the first one.
 	cached       atomic.Pointer[metadata]
 	fetchLock    wait.Lock // held during a request for the metadata; guards the fields below
 	lastFetchAt  time.Time
 	lastFetchErr error
 }
 
-// metadata is what an issuer says about itself. It is immutable.
+// metadata contains the discovery document and the public keys of an issuer. It does not change once it is
+// cached.
 type metadata struct {
 	provider *oidc.Provider
 	scopes   []string
 	keys     []jose.JSONWebKey
-	// unusableKeys has the reason for each key that can't be read, by its ID.
+	// unusableKeys maps the ID of each key that can't be parsed to the parser's error.
 	unusableKeys map[string]error
 	fetchedAt    time.Time
 }
 
-// New returns a provider. It reads the file of the authority, and asks the issuer nothing yet.
+// New returns a provider. It reads cfg.CAFile, but does not contact the issuer yet.
 func New(cfg Config) (*Provider, error) {
 	if cfg.Now == nil {
 		cfg.Now = cfg.Env.Now
 	}
+
 	conf := &tls.Config{MinVersion: tls.VersionTLS12}
 	if cfg.CAFile != "" {
 		pool, err := files.ReadCertPool(cfg.CAFile)
@@ -100,6 +118,7 @@ func New(cfg Config) (*Provider, error) {
 		}
 		conf.RootCAs = pool
 	}
+
 	transport := redial.New(cfg.Env, conf, func(t *http.Transport) { t.ResponseHeaderTimeout = requestTimeout })
 	return &Provider{cfg: cfg, client: &http.Client{Transport: limitedTransport{transport}}}, nil
 }
@@ -107,10 +126,11 @@ func New(cfg Config) (*Provider, error) {
 // Issuer returns the URL of the issuer.
 func (p *Provider) Issuer() string { return p.cfg.Issuer }
 
-// ClientID returns the name of this fabric at the issuer.
+// ClientID returns the name under which fanout is registered at the issuer.
 func (p *Provider) ClientID() string { return p.cfg.ClientID }
 
-// Ask returns why the issuer can't be asked now, or nil.
+// CheckIssuer fetches the issuer's metadata and keys, and returns the error if that fails. It neither uses nor
+// updates the cache.
 func (p *Provider) Ask(ctx context.Context) error {
 	_, err := p.fetchMetadata(ctx)
 	return err
@@ -119,7 +139,7 @@ func (p *Provider) Ask(ctx context.Context) error {
 // Close closes idle connections.
 func (p *Provider) Close() { p.client.CloseIdleConnections() }
 
-// limitedTransport limits the size of answers.
+// limitedTransport is an HTTP transport that limits response bodies to maxResponseSize.
 type limitedTransport struct{ *redial.Transport }
 
 // RoundTrip implements http.RoundTripper.
@@ -131,8 +151,9 @@ func (b limitedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	return resp, err
 }
 
-// metadata returns what the issuer says about itself, and asks again if that is older than age. While it does not
-// answer, the old metadata is good for a day.
+// metadata returns the issuer's metadata. It fetches the metadata again if the cached copy is older than
+// maxAge, but at most once in minFetchInterval. While the issuer does not answer, the cached copy is used up
+// to the age keysMaxAgeInOutage. All errors wrap ErrUnavailable.
 func (p *Provider) metadata(ctx context.Context, maxAge time.Duration) (*metadata, error) {
 	recent := func() *metadata {
 		if m := p.cached.Load(); m != nil && p.cfg.Now().Sub(m.fetchedAt) < maxAge {
@@ -140,6 +161,7 @@ func (p *Provider) metadata(ctx context.Context, maxAge time.Duration) (*metadat
 		}
 		return nil
 	}
+
 	if m := recent(); m != nil {
 		return m, nil
 	}
@@ -171,14 +193,18 @@ func (p *Provider) metadata(ctx context.Context, maxAge time.Duration) (*metadat
 	return nil, fmt.Errorf("%w: %w", ErrUnavailable, p.lastFetchErr)
 }
 
-// fetchMetadata requests the metadata and the keys.
+// fetchMetadata requests the discovery document of the issuer, and then the keys at the address that it
+// contains.
 func (p *Provider) fetchMetadata(ctx context.Context) (*metadata, error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout) // others use the answer, too
+	// Other callers use the result, too, so the fetch continues if this caller gives up.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
 	defer cancel()
+
 	provider, err := oidc.NewProvider(oidc.ClientContext(ctx, p.client), p.cfg.Issuer)
 	if err != nil {
 		return nil, err
 	}
+
 	var discovery struct {
 		JWKS   string   `json:"jwks_uri"`
 		Scopes []string `json:"scopes_supported"`
@@ -186,6 +212,7 @@ func (p *Provider) fetchMetadata(ctx context.Context) (*metadata, error) {
 	if err := provider.Claims(&discovery); err != nil {
 		return nil, err
 	}
+
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, discovery.JWKS, nil)
 	if err != nil {
 		return nil, fmt.Errorf("its address for keys: %w", err)
@@ -199,12 +226,14 @@ func (p *Provider) fetchMetadata(ctx context.Context) (*metadata, error) {
 	if err != nil {
 		return nil, fmt.Errorf("reading its keys: %w", err)
 	}
+
 	var keySet struct {
 		Keys []json.RawMessage `json:"keys"`
 	}
 	if err := json.Unmarshal(body, &keySet); resp.StatusCode != http.StatusOK || err != nil {
 		return nil, fmt.Errorf("%s answers %s, and no keys", discovery.JWKS, resp.Status)
 	}
+
 	m := &metadata{provider: provider, scopes: discovery.Scopes, unusableKeys: map[string]error{}}
 	for _, key := range keySet.Keys {
 		m.addKey(key)
@@ -215,7 +244,8 @@ func (p *Provider) fetchMetadata(ctx context.Context) (*metadata, error) {
 	return m, nil
 }
 
-// addKey reads a key. One that can't be read must not prevent logins with the others (RFC 7517, section 5).
+// addKey parses a JSON web key and adds it to m. A key that can't be parsed is only recorded in unusableKeys,
+// since it must not prevent logins with the other keys (RFC 7517, section 5).
 func (m *metadata) addKey(text json.RawMessage) {
 	var key jose.JSONWebKey
 	err := key.UnmarshalJSON(text)
@@ -223,6 +253,7 @@ func (m *metadata) addKey(text json.RawMessage) {
 		m.keys = append(m.keys, key)
 		return
 	}
+
 	var named struct {
 		ID string `json:"kid"`
 	}
@@ -231,7 +262,8 @@ func (m *metadata) addKey(text json.RawMessage) {
 	}
 }
 
-// hasKey reports whether a key is known. Issuers with one key may not name it.
+// hasKey reports whether the issuer has a key with this ID. An empty ID matches any key, since an issuer with
+// a single key may omit the ID.
 func (m *metadata) hasKey(id string) bool {
 	for _, k := range m.keys {
 		if k.KeyID == id || id == "" {
@@ -241,7 +273,7 @@ func (m *metadata) hasKey(id string) bool {
 	return false
 }
 
-// signatureKeys returns the keys that can verify signatures.
+// signatureKeys returns the public keys that are meant for signatures and have a supported type.
 func (m *metadata) signatureKeys() (out []crypto.PublicKey) {
 	for _, k := range m.keys {
 		if k.Use != "" && k.Use != "sig" {

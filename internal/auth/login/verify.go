@@ -19,21 +19,31 @@ import (
 )
 
 const (
-	// MaxTokenSize bounds an ID token.
-	MaxTokenSize  = 64 << 10
+	// MaxTokenSize is the maximum size of an ID token, in bytes.
+	MaxTokenSize = 64 << 10
+	// maxNameLength is the maximum length of a person's name. Text from a token or from the issuer is also
+	// clipped to this length in error messages.
 	maxNameLength = 256
 )
 
-// Person is who an ID token is about.
+// Person is the person whom a verified ID token identifies.
 type Person struct {
-	Name    string   // without the prefix that bindings have
-	Teams   []string // as the issuer reports them
-	Issuer  string
-	Subject string // stays the same when the person gets another name
-	Expiry  time.Time
-	// TeamsOmitted means that the person has groups, and the issuer has left them out. See TeamsOmittedText.
+	// Name is the person's name, without the prefix "oidc:" that it has in role bindings.
+	Name string
+	// Teams are the person's groups at the issuer, as the issuer reports them.
+	Teams []string
+	// Issuer is the URL of the issuer.
+	Issuer string
+	// Subject is the ID of the person at the issuer. It stays the same when the person gets another name.
+	Subject string
+	// Expiry is when the token expires.
+	Expiry time.Time
+	// TeamsOmitted means that the person has groups, but the issuer left them out of the token. See
+	// TeamsOmittedText.
 	TeamsOmitted bool
-	nonce        string
+
+	// nonce is the nonce in the token, which Finish compares with the nonce of the attempt.
+	nonce string
 }
 
 // TeamsOmittedText explains Person.TeamsOmitted to that person.
@@ -41,19 +51,23 @@ const TeamsOmittedText = "The login server left out your groups, so their roles 
 	"above 200 groups. An administrator can let it report only the groups that are assigned to the application, or give " +
 	"you the roles by name."
 
-// RefusedError means that a token is not valid. Its text says what to do.
+// RefusedError means that a token is not valid, or that a login was refused. Its text tells the person what to
+// do.
 type RefusedError struct{ Reason string }
 
 func (r *RefusedError) Error() string { return r.Reason }
 
+// refuse returns a *RefusedError with a formatted reason.
 func refuse(format string, args ...any) error { return &RefusedError{fmt.Sprintf(format, args...)} }
 
-// signingAlgorithms have a private key at the issuer alone.
+// signingAlgorithms are the accepted algorithms. All are asymmetric, so only the issuer has the key that
+// signs.
 var signingAlgorithms = []string{
 	oidc.RS256, oidc.RS384, oidc.RS512, oidc.ES256, oidc.ES384, oidc.ES512, oidc.PS256, oidc.PS384, oidc.PS512, oidc.EdDSA,
 }
 
-// Verify returns who an ID token is about. The error is a *Refused if the token is not valid, or else ErrUnavailable.
+// Verify verifies an ID token, and returns the person whom it identifies. The error is a *RefusedError if the
+// token is not valid. It wraps ErrUnavailable if the keys of the issuer are not available.
 func (p *Provider) Verify(ctx context.Context, token string) (*Person, error) {
 	if len(token) > MaxTokenSize {
 		return nil, refuse("the ID token has more than %d bytes; let the login server report fewer groups", MaxTokenSize)
@@ -62,6 +76,7 @@ func (p *Provider) Verify(ctx context.Context, token string) (*Person, error) {
 	if claims == nil {
 		return nil, refuse("this is not an ID token; log in again")
 	}
+
 	meta, err := p.metadata(ctx, keysMaxAge)
 	if err == nil && claims.Issuer == p.cfg.Issuer && !meta.hasKey(claims.keyID) {
 		meta, err = p.metadata(ctx, minFetchInterval) // the issuer may have a new key
@@ -82,7 +97,8 @@ func (p *Provider) Verify(ctx context.Context, token string) (*Person, error) {
 	return p.personOf(idToken)
 }
 
-// unverifiedClaims are what a token says before it is verified. They only serve to find the key, and to explain a refusal.
+// unverifiedClaims are claims that were read from a token without checking its signature. They serve only to
+// find the key and to explain a refusal, and never to accept a token.
 type unverifiedClaims struct {
 	Issuer   string  `json:"iss"`
 	Audience any     `json:"aud"`
@@ -90,12 +106,14 @@ type unverifiedClaims struct {
 	keyID    string
 }
 
-// parseUnverified returns nil if the token is no JSON web token.
+// parseUnverified reads the claims of a token without verifying it. It returns nil if the token is not a JSON
+// web token.
 func parseUnverified(token string) *unverifiedClaims {
 	parts := strings.Split(token, ".")
 	if len(parts) != 3 {
 		return nil
 	}
+
 	c := &unverifiedClaims{}
 	var header struct {
 		Key string `json:"kid"`
@@ -105,11 +123,13 @@ func parseUnverified(token string) *unverifiedClaims {
 			return nil
 		}
 	}
+
 	c.keyID = header.Key
 	return c
 }
 
-// Expiry returns when an ID token ends, without verifying it. It is for those who got the token from the issuer.
+// Expiry returns when an ID token expires, or the zero time if the token can't be parsed. It does not verify
+// the token, so it is only for callers that got the token from the issuer themselves.
 func Expiry(token string) time.Time {
 	c := parseUnverified(token)
 	if c == nil {
@@ -118,11 +138,14 @@ func Expiry(token string) time.Time {
 	return time.Unix(int64(c.Expiry), 0)
 }
 
-// explainRefusal says in words why a token was refused.
+// explainRefusal converts err, the error of the token's verification, to a *RefusedError that a person can
+// understand.
 func (p *Provider) explainRefusal(claims *unverifiedClaims, err error) error {
+	// The audience of a token is either one string or a list of strings.
 	audience := fmt.Sprint(claims.Audience)
 	audiences, _ := claims.Audience.([]any)
 	var expired *oidc.TokenExpiredError
+
 	switch {
 	case claims.Issuer != p.cfg.Issuer:
 		return refuse("this login is from %q, and only %s is trusted here; log in again", phrase.Clip(claims.Issuer, maxNameLength), p.cfg.Issuer)
@@ -135,11 +158,13 @@ func (p *Provider) explainRefusal(claims *unverifiedClaims, err error) error {
 		p.cfg.Issuer, phrase.Clip(strings.TrimPrefix(err.Error(), "oidc: "), maxNameLength))
 }
 
+// personOf returns the person that the claims of a verified token describe.
 func (p *Provider) personOf(idToken *oidc.IDToken) (*Person, error) {
 	var claims map[string]any
 	if err := idToken.Claims(&claims); err != nil {
 		return nil, refuse("the claims of this login can't be read: %v", err)
 	}
+
 	name, err := p.nameOf(claims)
 	if err != nil {
 		return nil, err
@@ -148,6 +173,7 @@ func (p *Provider) personOf(idToken *oidc.IDToken) (*Person, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return &Person{
 		Name:         name,
 		Teams:        teams,
@@ -161,19 +187,22 @@ func (p *Provider) personOf(idToken *oidc.IDToken) (*Person, error) {
 
 func (p *Provider) teamsClaim() string { return cmp.Or(p.cfg.TeamsClaim, "groups") }
 
-// omitsTeams reports whether a token says where to ask for the groups, or only that there are some.
+// omitsTeams reports whether the claims show that the person has groups which the token does not list. An
+// issuer then either refers to another source in "_claim_names", or sets "hasgroups".
 func (p *Provider) omitsTeams(claims map[string]any) bool {
 	elsewhere, _ := claims["_claim_names"].(map[string]any)
 	return elsewhere[p.teamsClaim()] != nil ||
 		p.teamsClaim() == "groups" && (claims["hasgroups"] == true || claims["hasgroups"] == "true")
 }
 
-// nameOf returns the name of a person from the claims.
+// nameOf returns the name of a person from the claims. It refuses an email address that the issuer marks as
+// not verified.
 func (p *Provider) nameOf(claims map[string]any) (string, error) {
 	candidates := []string{p.cfg.UsernameClaim}
 	if candidates[0] == "" {
 		candidates = []string{"email", "preferred_username", "sub"}
 	}
+
 	for _, claim := range candidates {
 		name, _ := claims[claim].(string)
 		if name == "" {
@@ -188,6 +217,7 @@ func (p *Provider) nameOf(claims map[string]any) (string, error) {
 		}
 		return name, nil
 	}
+
 	return "", refuse("this login has no claim %s with a name; an administrator can choose another one with "+
 		"oidc.usernameClaim", strings.Join(candidates, ", "))
 }
@@ -211,6 +241,7 @@ func (p *Provider) teamsOf(claims map[string]any) ([]string, error) {
 		}
 		return teams, nil
 	}
+
 	return nil, refuse("the claim %s of this login is not a list of names; an administrator can choose another one with "+
 		"oidc.teamsClaim", claim)
 }

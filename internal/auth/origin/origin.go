@@ -1,6 +1,6 @@
-// Package origin compares web addresses with a list of allowed origins. An origin is a scheme, a host and a port,
-// such as https://metrics.example.com or https://*.example.com:8443. Addresses are compared by these parts and never
-// as text, so that no spelling of an address passes for another one.
+// Package origin compares web addresses with a list of allowed origins. An origin is a scheme, a host and a
+// port, such as https://metrics.example.com or https://*.example.com:8443. Addresses are compared by these
+// parts and never as text, so that no unusual spelling makes an address match the origin of another server.
 package origin
 
 import (
@@ -14,19 +14,20 @@ import (
 	"golang.org/x/net/idna"
 )
 
-// wildcardPrefix begins a host that stands for all names below a domain.
+// wildcardPrefix begins a host pattern that matches all names below a domain.
 const wildcardPrefix = "*."
 
-// errNotOrigin is the error for everything that is not an origin.
+// errNotOrigin is the error for every entry that is not a valid origin.
 var errNotOrigin = errors.New("is not an origin; write http or https, a host and perhaps a port, such as https://metrics.example.com or https://*.example.com:8443")
 
-// Check reports why an entry of a list is not valid.
+// Check returns an error if an entry of a list of origins is not valid.
 func Check(entry string) error {
 	_, err := parse(entry)
 	return err
 }
 
-// Allows reports whether the origin of an address is in a list. It ignores entries that are not valid.
+// Allows reports whether the origin of an address matches an entry of list. It ignores entries that are not
+// valid.
 func Allows(list []string, address *url.URL) bool {
 	target, ok := partsOf(address)
 	return ok && slices.ContainsFunc(list, func(entry string) bool {
@@ -35,11 +36,12 @@ func Allows(list []string, address *url.URL) bool {
 	})
 }
 
-// Text returns the origin of an address as a list has it.
+// Text returns the origin of an address in the form of a list entry, such as https://example.com:8443.
 func Text(address *url.URL) string { return address.Scheme + "://" + address.Host }
 
-// Host returns the one spelling by which a host is compared: lower-case ASCII without a dot at its end, or an IP
-// address in its shortest form. It is empty if the name is not valid.
+// Host returns the canonical form of a host, in which hosts are compared. That is lower-case ASCII without a
+// trailing dot, or an IP address in its shortest form. Host returns "" if an internationalized name is not
+// valid.
 func Host(name string) string {
 	if addr, err := netip.ParseAddr(name); err == nil {
 		return addr.Unmap().String()
@@ -54,17 +56,22 @@ func Host(name string) string {
 	return strings.ToLower(strings.TrimSuffix(name, "."))
 }
 
+// parts is an origin in canonical form: the host is a result of Host, and the port is never empty.
 type parts struct{ scheme, host, port string }
 
+// partsOf returns the origin of a URL. It returns false if the URL has no valid host or port.
 func partsOf(u *url.URL) (parts, bool) {
 	p := parts{u.Scheme, Host(u.Hostname()), u.Port()}
 	if p.port == "" {
 		p.port = map[string]string{"http": "80", "https": "443"}[p.scheme]
 	}
+
+	// The port is still empty if the URL has none and its scheme is neither http nor https.
 	_, err := strconv.ParseUint(p.port, 10, 16) // no port: another scheme
 	return p, err == nil && p.host != ""
 }
 
+// parse parses an entry of a list of origins. Its host may begin with wildcardPrefix.
 func parse(entry string) (parts, error) {
 	u, err := url.Parse(entry)
 	if err != nil || u.User != nil || strings.Trim(u.Path, "/") != "" || strings.ContainsAny(entry, "?#") {
@@ -78,7 +85,8 @@ func parse(entry string) (parts, error) {
 	return p, nil
 }
 
-// hostMatches reports whether a host is the one of an entry, or below it.
+// hostMatches reports whether host matches pattern, which is the host of a list entry. A wildcard pattern
+// matches the names below its domain, but neither the domain itself nor an IP address.
 func hostMatches(pattern, host string) bool {
 	if domain, isWildcard := strings.CutPrefix(pattern, wildcardPrefix); isWildcard {
 		name, found := strings.CutSuffix(host, "."+domain)

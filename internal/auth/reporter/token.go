@@ -1,8 +1,12 @@
-// Package reporter lets a reporter and an agent prove to each other that they know one token.
+// Package reporter lets a reporter and an agent prove to each other that they have the same token. A reporter
+// is a program that reports to a site which images run at a cluster.
 //
-// Two Ed25519 keys are derived from the token, one for each end. Each end shows its key in an ordinary TLS 1.3 handshake,
-// and expects exactly the other one. So the token is never sent, and neither a CA nor a clock is needed. A group stores its
-// own key and the public half of the reporter's. A thief of those can pose as the group to that reporter, but can't report.
+// Two Ed25519 keys are derived from the token, one for each side. Each side presents its key in an ordinary
+// TLS 1.3 handshake, and accepts only the other side's key. So the token is never sent, and neither a CA nor a
+// clock is needed.
+//
+// The agents of a group store their own private key and the reporter's public key. Somebody who steals these
+// can pose as the group to that reporter, but can't send reports.
 package reporter
 
 import (
@@ -22,7 +26,8 @@ import (
 // Token is the secret of a reporter.
 type Token string
 
-// tokenPattern also allows the other characters of base64, which tools for secrets often write.
+// tokenPattern matches a valid token. Besides letters and digits, it allows the other characters of base64,
+// since tools that generate secrets often write base64.
 var tokenPattern = regexp.MustCompile(`^[A-Za-z0-9+/=_-]{32,256}$`)
 
 // NewToken returns a random token.
@@ -32,7 +37,7 @@ func NewToken() Token {
 	return Token(hex.EncodeToString(b))
 }
 
-// ReadToken reads the token in a file.
+// ReadToken reads a token from a file that contains nothing else.
 func ReadToken(file string) (Token, error) {
 	content, err := files.ReadFile(file)
 	if err != nil {
@@ -53,7 +58,8 @@ func parseToken(content []byte) (Token, error) {
 	return Token(text), nil
 }
 
-// Stored returns what an agent needs to know of the token.
+// Stored returns the form in which an agent stores the token: the reporter's public key and the seed of the
+// agent's private key. name shows people who has the token.
 func (t Token) Stored(name string) *catalogv1.ReporterToken {
 	return &catalogv1.ReporterToken{Name: name, Key: publicKey(t.reporterKey()), AgentSeed: t.agentKey().Seed()}
 }
@@ -61,6 +67,7 @@ func (t Token) Stored(name string) *catalogv1.ReporterToken {
 func (t Token) reporterKey() ed25519.PrivateKey { return t.deriveKey("reporter") }
 func (t Token) agentKey() ed25519.PrivateKey    { return t.deriveKey("agent") }
 
+// deriveKey returns the private key of one side of the connection, which is "reporter" or "agent".
 func (t Token) deriveKey(side string) ed25519.PrivateKey {
 	seed := sha256.Sum256([]byte("fanout reporter token " + side + " " + string(t)))
 	return ed25519.NewKeyFromSeed(seed[:])
