@@ -125,10 +125,16 @@ func parseLine(file, line string) (user string, hash []byte, err error) {
 // weakHashKind describes a password field that is not a bcrypt hash, for an error message. It returns "" if
 // the field has the prefix of bcrypt.
 func weakHashKind(text string) string {
-	for _, k := range []struct{ prefix, kind string }{
-		{"$2", ""}, {"$apr1$", "an MD5 hash"}, {"$1$", "an MD5 hash"}, {"{SHA}", "a SHA-1 hash"},
-		{"$5$", "a SHA-256 hash"}, {"$6$", "a SHA-512 hash"},
-	} {
+	kinds := []struct{ prefix, kind string }{
+		{"$2", ""}, // bcrypt
+		{"$apr1$", "an MD5 hash"},
+		{"$1$", "an MD5 hash"},
+		{"{SHA}", "a SHA-1 hash"},
+		{"$5$", "a SHA-256 hash"},
+		{"$6$", "a SHA-512 hash"},
+	}
+
+	for _, k := range kinds {
 		if strings.HasPrefix(text, k.prefix) {
 			return k.kind
 		}

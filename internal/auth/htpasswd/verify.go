@@ -121,7 +121,8 @@ func (u *Users) cachedResult(user string, attempt fingerprint) (hash []byte, kno
 	defer u.mu.Unlock()
 
 	for _, hash := range u.hashes[user] {
-		if accepted, verified := u.accepted[user+":"+string(hash)]; verified && hmac.Equal(accepted[:], attempt[:]) {
+		accepted, verified := u.accepted[user+":"+string(hash)]
+		if verified && hmac.Equal(accepted[:], attempt[:]) {
 			return hash, true
 		}
 	}

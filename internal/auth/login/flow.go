@@ -37,8 +37,9 @@ type Attempt struct {
 	// attempt.
 	State string
 
-	nonce, verifier string
-	conf            *oauth2.Config
+	nonce    string // the ID token must contain this random value
+	verifier string // the code verifier of PKCE (RFC 7636)
+	conf     *oauth2.Config
 }
 
 // Begin starts a login in a browser. After the person has logged in, the issuer sends the browser to
@@ -55,7 +56,8 @@ func (p *Provider) Begin(ctx context.Context, redirectURL string) (*Attempt, err
 		verifier: oauth2.GenerateVerifier(),
 		conf:     conf,
 	}
-	a.URL = conf.AuthCodeURL(a.State, oauth2.AccessTypeOffline, oidc.Nonce(a.nonce), oauth2.S256ChallengeOption(a.verifier))
+	a.URL = conf.AuthCodeURL(a.State,
+		oauth2.AccessTypeOffline, oidc.Nonce(a.nonce), oauth2.S256ChallengeOption(a.verifier))
 	return a, nil
 }
 
@@ -81,7 +83,8 @@ func (p *Provider) Finish(ctx context.Context, attempt *Attempt, query url.Value
 		return Tokens{}, nil, refuse("this answer belongs to another login; log in again")
 	}
 	if code := query.Get("error"); code != "" {
-		return Tokens{}, nil, refuse("%s refused the login: %s", p.cfg.Issuer, phrase.Clip(code+" "+query.Get("error_description"), maxNameLength))
+		reason := phrase.Clip(code+" "+query.Get("error_description"), maxNameLength)
+		return Tokens{}, nil, refuse("%s refused the login: %s", p.cfg.Issuer, reason)
 	}
 
 	t, err := attempt.conf.Exchange(p.withHTTPClient(ctx), query.Get("code"), oauth2.VerifierOption(attempt.verifier))
@@ -100,7 +103,7 @@ func (p *Provider) Finish(ctx context.Context, attempt *Attempt, query url.Value
 type Device struct {
 	conf     *oauth2.Config
 	auth     *oauth2.DeviceAuthResponse
-	verifier string
+	verifier string // the code verifier of PKCE (RFC 7636)
 }
 
 // Address returns the URL of the page at which the person confirms the login.
@@ -124,7 +127,8 @@ func (p *Provider) BeginDevice(ctx context.Context) (*Device, error) {
 	// support.
 	verifier := oauth2.GenerateVerifier()
 	options := []oauth2.AuthCodeOption{oauth2.S256ChallengeOption(verifier)}
-	if conf.ClientSecret != "" { // the library sends it only when it asks for tokens
+	if conf.ClientSecret != "" {
+		// The oauth2 library adds the secret only to requests for tokens, and not to this request.
 		options = append(options, oauth2.SetAuthURLParam("client_secret", conf.ClientSecret))
 	}
 
@@ -132,7 +136,7 @@ func (p *Provider) BeginDevice(ctx context.Context) (*Device, error) {
 	if err != nil {
 		return nil, p.classifyError(err)
 	}
-	return &Device{conf, auth, verifier}, nil
+	return &Device{conf: conf, auth: auth, verifier: verifier}, nil
 }
 
 // FinishDevice waits until the person has confirmed the login, and returns the verified tokens.
@@ -182,14 +186,24 @@ func (p *Provider) verifyTokens(ctx context.Context, t *oauth2.Token, refreshTok
 // request. If the issuer failed or did not answer, the result wraps ErrUnavailable.
 func (p *Provider) classifyError(err error) error {
 	var issuerErr *oauth2.RetrieveError
-	if errors.As(err, &issuerErr) && (issuerErr.ErrorCode != "" || issuerErr.Response != nil && issuerErr.Response.StatusCode < http.StatusInternalServerError) {
-		reason := issuerErr.ErrorCode
-		if reason == "" {
-			reason = issuerErr.Response.Status
-		}
-		return refuse("%s refused the login: %s; log in again", p.cfg.Issuer, phrase.Clip(reason+" "+issuerErr.ErrorDescription, maxNameLength))
+	if !errors.As(err, &issuerErr) || !isRefusal(issuerErr) {
+		return fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
-	return fmt.Errorf("%w: %w", ErrUnavailable, err)
+
+	reason := issuerErr.ErrorCode
+	if reason == "" {
+		reason = issuerErr.Response.Status
+	}
+	reason = phrase.Clip(reason+" "+issuerErr.ErrorDescription, maxNameLength)
+	return refuse("%s refused the login: %s; log in again", p.cfg.Issuer, reason)
+}
+
+// isRefusal reports whether an error response of the issuer is a refusal, as opposed to a failure of the server.
+func isRefusal(err *oauth2.RetrieveError) bool {
+	if err.ErrorCode != "" {
+		return true
+	}
+	return err.Response != nil && err.Response.StatusCode < http.StatusInternalServerError
 }
 
 // withHTTPClient returns a context that makes the oauth2 and oidc libraries use the provider's HTTP client.

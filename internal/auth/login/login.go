@@ -87,17 +87,19 @@ type Provider struct {
 	client *http.Client
 
 	// cached is the result of the last successful fetch. It is nil before the first one.
-	cached       atomic.Pointer[metadata]
-	fetchLock    wait.Lock // held during a request for the metadata; guards the fields below
-	lastFetchAt  time.Time
-	lastFetchErr error
+	cached atomic.Pointer[metadata]
+
+	// fetchLock is held while the metadata is fetched. It guards the fields below.
+	fetchLock    wait.Lock
+	lastFetchAt  time.Time // when the last fetch began
+	lastFetchErr error     // the error of the last fetch, or nil if it succeeded
 }
 
 // metadata contains the discovery document and the public keys of an issuer. It does not change once it is
 // cached.
 type metadata struct {
 	provider *oidc.Provider
-	scopes   []string
+	scopes   []string // the scopes that the issuer lists as supported
 	keys     []jose.JSONWebKey
 	// unusableKeys maps the ID of each key that can't be parsed to the parser's error.
 	unusableKeys map[string]error
@@ -155,28 +157,34 @@ func (b limitedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 // maxAge, but at most once in minFetchInterval. While the issuer does not answer, the cached copy is used up
 // to the age keysMaxAgeInOutage. All errors wrap ErrUnavailable.
 func (p *Provider) metadata(ctx context.Context, maxAge time.Duration) (*metadata, error) {
-	recent := func() *metadata {
+	cachedIfFresh := func() *metadata {
 		if m := p.cached.Load(); m != nil && p.cfg.Now().Sub(m.fetchedAt) < maxAge {
 			return m
 		}
 		return nil
 	}
 
-	if m := recent(); m != nil {
+	if m := cachedIfFresh(); m != nil {
 		return m, nil
 	}
-	if held := p.cached.Load(); held == nil {
+
+	// Only one call fetches at a time. The others use the stale copy, and wait only if there is no copy yet.
+	if stale := p.cached.Load(); stale == nil {
 		if err := p.fetchLock.Lock(ctx); err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrUnavailable, err)
 		}
-	} else if !p.fetchLock.TryLock() { // another call is asking already
-		return held, nil
+	} else if !p.fetchLock.TryLock() {
+		return stale, nil
 	}
 	defer p.fetchLock.Unlock()
-	if m := recent(); m != nil {
+
+	// Another call may have fetched the metadata in the meantime.
+	if m := cachedIfFresh(); m != nil {
 		return m, nil
 	}
-	if now := p.cfg.Now(); p.lastFetchAt.IsZero() || now.Sub(p.lastFetchAt) >= minFetchInterval {
+
+	now := p.cfg.Now()
+	if p.lastFetchAt.IsZero() || now.Sub(p.lastFetchAt) >= minFetchInterval {
 		p.lastFetchAt = now
 		m, err := p.fetchMetadata(ctx)
 		p.lastFetchErr = err
@@ -186,9 +194,12 @@ func (p *Provider) metadata(ctx context.Context, maxAge time.Duration) (*metadat
 			return m, nil
 		}
 	}
-	held := p.cached.Load()
-	if held != nil && (p.lastFetchErr == nil || p.cfg.Now().Sub(held.fetchedAt) < keysMaxAgeInOutage) {
-		return held, nil
+
+	// The fetch has failed, or it is too early for another one.
+	if stale := p.cached.Load(); stale != nil {
+		if p.lastFetchErr == nil || p.cfg.Now().Sub(stale.fetchedAt) < keysMaxAgeInOutage {
+			return stale, nil
+		}
 	}
 	return nil, fmt.Errorf("%w: %w", ErrUnavailable, p.lastFetchErr)
 }
@@ -230,7 +241,8 @@ func (p *Provider) fetchMetadata(ctx context.Context) (*metadata, error) {
 	var keySet struct {
 		Keys []json.RawMessage `json:"keys"`
 	}
-	if err := json.Unmarshal(body, &keySet); resp.StatusCode != http.StatusOK || err != nil {
+	err = json.Unmarshal(body, &keySet)
+	if resp.StatusCode != http.StatusOK || err != nil {
 		return nil, fmt.Errorf("%s answers %s, and no keys", discovery.JWKS, resp.Status)
 	}
 

@@ -63,7 +63,10 @@ func refuse(format string, args ...any) error { return &RefusedError{fmt.Sprintf
 // signingAlgorithms are the accepted algorithms. All are asymmetric, so only the issuer has the key that
 // signs.
 var signingAlgorithms = []string{
-	oidc.RS256, oidc.RS384, oidc.RS512, oidc.ES256, oidc.ES384, oidc.ES512, oidc.PS256, oidc.PS384, oidc.PS512, oidc.EdDSA,
+	oidc.RS256, oidc.RS384, oidc.RS512,
+	oidc.ES256, oidc.ES384, oidc.ES512,
+	oidc.PS256, oidc.PS384, oidc.PS512,
+	oidc.EdDSA,
 }
 
 // Verify verifies an ID token, and returns the person whom it identifies. The error is a *RefusedError if the
@@ -77,21 +80,25 @@ func (p *Provider) Verify(ctx context.Context, token string) (*Person, error) {
 		return nil, refuse("this is not an ID token; log in again")
 	}
 
+	isFromIssuer := claims.Issuer == p.cfg.Issuer
 	meta, err := p.metadata(ctx, keysMaxAge)
-	if err == nil && claims.Issuer == p.cfg.Issuer && !meta.hasKey(claims.keyID) {
-		meta, err = p.metadata(ctx, minFetchInterval) // the issuer may have a new key
+	if err == nil && isFromIssuer && !meta.hasKey(claims.keyID) {
+		// The issuer may have a new key, so fetch its keys earlier than usual.
+		meta, err = p.metadata(ctx, minFetchInterval)
 	}
 	if err != nil {
 		return nil, err
 	}
+
 	verifier := oidc.NewVerifier(p.cfg.Issuer, &oidc.StaticKeySet{PublicKeys: meta.signatureKeys()},
 		&oidc.Config{ClientID: p.cfg.ClientID, SupportedSigningAlgs: signingAlgorithms, Now: p.cfg.Now})
 	idToken, err := verifier.Verify(ctx, token)
-	if why := meta.unusableKeys[claims.keyID]; err != nil && why != nil && claims.Issuer == p.cfg.Issuer && !meta.hasKey(claims.keyID) {
-		return nil, refuse("this login is signed with the key %q, which can't be used (%s); %s", phrase.Clip(claims.keyID, maxNameLength),
-			phrase.Clip(why.Error(), maxNameLength), useSupportedKey)
-	}
 	if err != nil {
+		keyErr := meta.unusableKeys[claims.keyID]
+		if keyErr != nil && isFromIssuer && !meta.hasKey(claims.keyID) {
+			return nil, refuse("this login is signed with the key %q, which can't be used (%s); %s",
+				phrase.Clip(claims.keyID, maxNameLength), phrase.Clip(keyErr.Error(), maxNameLength), useSupportedKey)
+		}
 		return nil, p.explainRefusal(claims, err)
 	}
 	return p.personOf(idToken)
@@ -103,14 +110,14 @@ type unverifiedClaims struct {
 	Issuer   string  `json:"iss"`
 	Audience any     `json:"aud"`
 	Expiry   float64 `json:"exp"`
-	keyID    string
+	keyID    string  // from the header of the token
 }
 
 // parseUnverified reads the claims of a token without verifying it. It returns nil if the token is not a JSON
 // web token.
 func parseUnverified(token string) *unverifiedClaims {
 	parts := strings.Split(token, ".")
-	if len(parts) != 3 {
+	if len(parts) != 3 { // header, claims and signature
 		return nil
 	}
 
@@ -119,7 +126,11 @@ func parseUnverified(token string) *unverifiedClaims {
 		Key string `json:"kid"`
 	}
 	for i, target := range []any{&header, c} {
-		if b, err := base64.RawURLEncoding.DecodeString(parts[i]); err != nil || json.Unmarshal(b, target) != nil {
+		decoded, err := base64.RawURLEncoding.DecodeString(parts[i])
+		if err != nil {
+			return nil
+		}
+		if err := json.Unmarshal(decoded, target); err != nil {
 			return nil
 		}
 	}
@@ -148,11 +159,13 @@ func (p *Provider) explainRefusal(claims *unverifiedClaims, err error) error {
 
 	switch {
 	case claims.Issuer != p.cfg.Issuer:
-		return refuse("this login is from %q, and only %s is trusted here; log in again", phrase.Clip(claims.Issuer, maxNameLength), p.cfg.Issuer)
+		return refuse("this login is from %q, and only %s is trusted here; log in again",
+			phrase.Clip(claims.Issuer, maxNameLength), p.cfg.Issuer)
 	case errors.As(err, &expired):
 		return refuse("this login ended at %s; log in again", expired.Expiry.UTC().Format(time.RFC3339))
 	case claims.Audience != p.cfg.ClientID && !slices.Contains(audiences, any(p.cfg.ClientID)):
-		return refuse("this login is for the application %s, not for %s; log in again", phrase.Clip(audience, maxNameLength), p.cfg.ClientID)
+		return refuse("this login is for the application %s, not for %s; log in again",
+			phrase.Clip(audience, maxNameLength), p.cfg.ClientID)
 	}
 	return refuse("%s has not signed this login, or not for now; log in again, and compare the clocks (%s)",
 		p.cfg.Issuer, phrase.Clip(strings.TrimPrefix(err.Error(), "oidc: "), maxNameLength))
@@ -190,10 +203,15 @@ func (p *Provider) teamsClaim() string { return cmp.Or(p.cfg.TeamsClaim, "groups
 // omitsTeams reports whether the claims show that the person has groups which the token does not list. An
 // issuer then either refers to another source in "_claim_names", or sets "hasgroups".
 func (p *Provider) omitsTeams(claims map[string]any) bool {
-	elsewhere, _ := claims["_claim_names"].(map[string]any)
-	return elsewhere[p.teamsClaim()] != nil ||
-		p.teamsClaim() == "groups" && (claims["hasgroups"] == true || claims["hasgroups"] == "true")
+	externalClaims, _ := claims["_claim_names"].(map[string]any)
+	if externalClaims[p.teamsClaim()] != nil {
+		return true
+	}
+	return p.teamsClaim() == "groups" && isTrue(claims["hasgroups"])
 }
+
+// isTrue reports whether the value of a claim is true, either as a boolean or as a string.
+func isTrue(value any) bool { return value == true || value == "true" }
 
 // nameOf returns the name of a person from the claims. It refuses an email address that the issuer marks as
 // not verified.
@@ -208,11 +226,13 @@ func (p *Provider) nameOf(claims map[string]any) (string, error) {
 		if name == "" {
 			continue
 		}
-		if verified, there := claims["email_verified"]; claim == "email" && there && verified != true && verified != "true" {
+
+		verified, hasVerifiedClaim := claims["email_verified"]
+		if claim == "email" && hasVerifiedClaim && !isTrue(verified) {
 			return "", refuse("%s has not verified that %s is your address; verify it there, and log in again",
 				p.cfg.Issuer, phrase.Clip(name, maxNameLength))
 		}
-		if len(name) > maxNameLength || !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsGraphic(r) }) {
+		if len(name) > maxNameLength || !utf8.ValidString(name) || strings.ContainsFunc(name, isInvisible) {
 			return "", refuse("the name in the claim %s is too long, or has invisible characters", claim)
 		}
 		return name, nil
@@ -222,6 +242,9 @@ func (p *Provider) nameOf(claims map[string]any) (string, error) {
 		"oidc.usernameClaim", strings.Join(candidates, ", "))
 }
 
+func isInvisible(r rune) bool { return !unicode.IsGraphic(r) }
+
+// teamsOf returns the teams of a person from the claims. The claim may be missing, one string, or a list of strings.
 func (p *Provider) teamsOf(claims map[string]any) ([]string, error) {
 	claim := p.teamsClaim()
 	switch v := claims[claim].(type) {

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 
 	"golang.org/x/net/idna"
 )
@@ -30,9 +31,16 @@ func Check(entry string) error {
 // valid.
 func Allows(list []string, address *url.URL) bool {
 	target, ok := partsOf(address)
-	return ok && slices.ContainsFunc(list, func(entry string) bool {
-		p, err := parse(entry)
-		return err == nil && p.scheme == target.scheme && p.port == target.port && hostMatches(p.host, target.host)
+	if !ok {
+		return false
+	}
+
+	return slices.ContainsFunc(list, func(entry string) bool {
+		allowed, err := parse(entry)
+		if err != nil {
+			return false
+		}
+		return allowed.scheme == target.scheme && allowed.port == target.port && hostMatches(allowed.host, target.host)
 	})
 }
 
@@ -46,7 +54,8 @@ func Host(name string) string {
 	if addr, err := netip.ParseAddr(name); err == nil {
 		return addr.Unmap().String()
 	}
-	if strings.ContainsFunc(name, func(r rune) bool { return r > 0x7f }) {
+
+	if strings.ContainsFunc(name, func(r rune) bool { return r > unicode.MaxASCII }) {
 		ascii, err := idna.Lookup.ToASCII(name)
 		if err != nil {
 			return ""
@@ -61,25 +70,35 @@ type parts struct{ scheme, host, port string }
 
 // partsOf returns the origin of a URL. It returns false if the URL has no valid host or port.
 func partsOf(u *url.URL) (parts, bool) {
-	p := parts{u.Scheme, Host(u.Hostname()), u.Port()}
+	p := parts{scheme: u.Scheme, host: Host(u.Hostname()), port: u.Port()}
 	if p.port == "" {
 		p.port = map[string]string{"http": "80", "https": "443"}[p.scheme]
 	}
 
 	// The port is still empty if the URL has none and its scheme is neither http nor https.
-	_, err := strconv.ParseUint(p.port, 10, 16) // no port: another scheme
+	_, err := strconv.ParseUint(p.port, 10, 16)
 	return p, err == nil && p.host != ""
 }
 
 // parse parses an entry of a list of origins. Its host may begin with wildcardPrefix.
 func parse(entry string) (parts, error) {
 	u, err := url.Parse(entry)
-	if err != nil || u.User != nil || strings.Trim(u.Path, "/") != "" || strings.ContainsAny(entry, "?#") {
+	if err != nil {
 		return parts{}, errNotOrigin
 	}
+
+	// An origin has no user, path, query or fragment.
+	if u.User != nil || strings.Trim(u.Path, "/") != "" || strings.ContainsAny(entry, "?#") {
+		return parts{}, errNotOrigin
+	}
+
+	// A wildcard is allowed only at the start of the host, and not before an IP address.
 	p, ok := partsOf(u)
-	name := strings.TrimPrefix(p.host, wildcardPrefix)
-	if !ok || name == "" || strings.Contains(name, "*") || name != p.host && isIPAddress(name) {
+	name, isWildcard := strings.CutPrefix(p.host, wildcardPrefix)
+	if !ok || name == "" || strings.Contains(name, "*") {
+		return parts{}, errNotOrigin
+	}
+	if isWildcard && isIPAddress(name) {
 		return parts{}, errNotOrigin
 	}
 	return p, nil

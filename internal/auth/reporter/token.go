@@ -61,7 +61,11 @@ func parseToken(content []byte) (Token, error) {
 // Stored returns the form in which an agent stores the token: the reporter's public key and the seed of the
 // agent's private key. name shows people who has the token.
 func (t Token) Stored(name string) *catalogv1.ReporterToken {
-	return &catalogv1.ReporterToken{Name: name, Key: publicKey(t.reporterKey()), AgentSeed: t.agentKey().Seed()}
+	return &catalogv1.ReporterToken{
+		Name:      name,
+		Key:       publicKey(t.reporterKey()),
+		AgentSeed: t.agentKey().Seed(),
+	}
 }
 
 func (t Token) reporterKey() ed25519.PrivateKey { return t.deriveKey("reporter") }
