@@ -14,13 +14,15 @@ type reportedImages struct {
 	names    map[string][]string
 }
 
-// ReportedImages returns the digests that the group's clusters run, each with the names that they use for its repository.
-// The result is shared: read only.
+// ReportedImages returns the images that the group's clusters report as running. It maps each digest to the
+// sorted repository names under which the clusters use the image. The result is shared and must not be
+// modified.
 func (v *View) ReportedImages(snap *catalog.Snapshot) map[string][]string {
 	clusters := snap.Clusters()
 	if last := v.reportedCache.Load(); last != nil && slices.Equal(last.clusters, clusters) {
 		return last.names
 	}
+
 	names := map[string][]string{}
 	for _, c := range clusters {
 		for _, image := range c.GetImages() {

@@ -21,11 +21,12 @@ type Current struct {
 	Latest []*catalogv1.Record
 }
 
-// Current returns the current images of a repository. The result is shared: read only.
+// Current returns the current images of a repository. The result is shared and must not be modified.
 func (v *View) Current(snap *catalog.Snapshot, repo string) Current {
 	return v.currentImages.get(snap, repo, v.findCurrent)
 }
 
+// findCurrent computes the result of Current, without the cache.
 func (v *View) findCurrent(snap *catalog.Snapshot, repo string) Current {
 	var newest *catalogv1.Record
 	group := v.config.Group
@@ -35,6 +36,8 @@ func (v *View) findCurrent(snap *catalog.Snapshot, repo string) Current {
 		if digest == "" || catalog.Expired(record) || !v.KeepsIn(snap, catalog.RefOf(record)) {
 			continue
 		}
+
+		// CompareAge is negative if its first argument is the newer record.
 		if other := newestByImage[digest]; other == nil || catalog.CompareAge(record, other) < 0 {
 			newestByImage[digest] = record
 		}
@@ -42,10 +45,12 @@ func (v *View) findCurrent(snap *catalog.Snapshot, repo string) Current {
 			newest = record
 		}
 	}
+
 	live := map[string]bool{}
 	for _, t := range v.Tags(snap, repo).Live() {
 		live[t.Image] = true
 	}
+
 	latest := slices.SortedFunc(maps.Values(newestByImage), catalog.CompareAge)
 	latest = slices.Clone(latest[:min(len(latest), maxLatest)])
 	return Current{Latest: latest, Newest: catalog.ShownBy(newest, group), IsOnlyImage: len(newestByImage) == 1, Live: live}

@@ -9,8 +9,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Frozen returns the freeze that keeps a record's tag unchanged at this site now, and until when; nil: none
-// does.
+// Frozen returns the freeze that now keeps the tag of a record unchanged at this site, and the time until
+// which it does so. The freeze is nil if the tag is not frozen.
 func (v *View) Frozen(rec *catalogv1.Record) (*catalogv1.Freeze, time.Time) {
 	now := v.Env.Now()
 	return catalog.FrozenBy(v.Catalog().Freezes(now), rec, now)
@@ -55,6 +55,7 @@ func (v *View) ServedAtFreeze(snap *catalog.Snapshot, f *catalogv1.Freeze, recor
 	if reported := snap.ReportedFrozen(f, ref, v.config.Group); reported != "" {
 		return reported, true
 	}
+
 	recordAtFreeze, known := snap.AtFreeze(f, record)
 	if !known {
 		return "", !v.KeepsIn(snap, ref)
@@ -65,7 +66,8 @@ func (v *View) ServedAtFreeze(snap *catalog.Snapshot, f *catalogv1.Freeze, recor
 	return catalog.ShownBy(recordAtFreeze, v.config.Group), true
 }
 
-// keptAtFreeze is KeepsIn for the start of a freeze. A group that keeps only some tags can tell only from a complete catalog.
+// keptAtFreeze is like KeepsIn, but for the time at which a freeze started. If the group keeps only some tags,
+// the answer requires a complete catalog, and it is false without one.
 func (v *View) keptAtFreeze(snap *catalog.Snapshot, f *catalogv1.Freeze, ref catalog.Ref) bool {
 	if snap.Keep() == 0 && snap.KeepRule() == nil {
 		return true
@@ -73,6 +75,7 @@ func (v *View) keptAtFreeze(snap *catalog.Snapshot, f *catalogv1.Freeze, ref cat
 	if !IsComplete(snap) {
 		return false
 	}
+
 	tags := v.keptTagsAtFreeze.get(snap, f.GetGroup()+" "+ref.Repository, func(*catalog.Snapshot, string) map[string]bool {
 		snapAtFreeze := snap.RepositoryAtFreeze(f, ref.Repository)
 		kept := v.keptSet(snapAtFreeze)

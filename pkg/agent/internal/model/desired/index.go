@@ -31,12 +31,15 @@ func (c *repositoryCache[T]) get(snap *catalog.Snapshot, repo string, find func(
 	return c.values[repo]
 }
 
-// RecordsOfImage returns the records of a repository that have, had or purge an image, or have a conflict about it. The result is
-// shared: read only.
+// RecordsOfImage returns the records of a repository that refer to an image in any way: as their target or a
+// release, in their history, in a purge, in a conflict, or as an image that a freeze keeps. The result is
+// shared and must not be modified.
 func (v *View) RecordsOfImage(snap *catalog.Snapshot, repo, digest string) []*catalogv1.Record {
 	return v.recordsByDigest.get(snap, repo, indexByDigest)[digest]
 }
 
+// indexByDigest maps each digest to the records of a repository that refer to it, as RecordsOfImage defines
+// that.
 func indexByDigest(snap *catalog.Snapshot, repo string) map[string][]*catalogv1.Record {
 	index := map[string][]*catalogv1.Record{}
 	for rec := range snap.Repository(repo) {
@@ -50,6 +53,7 @@ func indexByDigest(snap *catalog.Snapshot, repo string) map[string][]*catalogv1.
 		for _, t := range snap.FrozenContent(catalog.RefOf(rec)) {
 			digests = append(digests, t.Descriptor.GetDigest())
 		}
+
 		slices.Sort(digests)
 		for _, d := range slices.Compact(digests) {
 			index[d] = append(index[d], rec)

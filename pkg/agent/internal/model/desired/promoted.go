@@ -12,8 +12,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// This file finds the images that rollouts brought from one repository into another. Signatures that
-// are added to such an image later must follow it.
+// This file finds the images that rollouts have promoted from one repository into another. If a signature is
+// later added to such an image in the source repository, it must follow the image to the destination.
 
 // Promotion is an image that a rollout brought from one repository into another.
 type Promotion struct {
@@ -52,6 +52,8 @@ func (x *Promotions) Sources(snap *catalog.Snapshot, repo, digest string) []cata
 	x.update(snap)
 	out := slices.Clone(x.sources[image{repo, digest}])
 	x.mu.Unlock()
+
+	// The rollouts that are not archived are not in the index.
 	for _, r := range snap.Rollouts() {
 		for _, p := range promotionsOf(r) {
 			if p.To.Repository == repo && p.Target.GetDigest() == digest && !slices.Contains(out, p.From) {
@@ -62,15 +64,17 @@ func (x *Promotions) Sources(snap *catalog.Snapshot, repo, digest string) []cata
 	return out
 }
 
-// Of returns the promotions from or into some repositories, oldest first. It leaves out images that no group
-// has in the destination any more.
+// Of returns the promotions from or into the given repositories, oldest first. It leaves out the promotions of
+// images that no group has in the destination repository anymore.
 func (x *Promotions) Of(snap *catalog.Snapshot, repos map[string]bool) (out []Promotion) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
+
 	x.update(snap)
 	for repo := range repos {
 		for _, p := range x.byRepository[repo] {
-			if repo == p.To.Repository || !repos[p.To.Repository] { // each once
+			// If both repositories of a promotion are in repos, take it only once, from its destination.
+			if repo == p.To.Repository || !repos[p.To.Repository] {
 				out = append(out, p)
 			}
 		}
@@ -78,6 +82,8 @@ func (x *Promotions) Of(snap *catalog.Snapshot, repos map[string]bool) (out []Pr
 	slices.SortStableFunc(out, func(a, b Promotion) int {
 		return cmp.Or(a.Started.Compare(b.Started), strings.Compare(a.Rollout, b.Rollout))
 	})
+
+	// The rollouts that are not archived are not in the index.
 	for _, r := range snap.Rollouts() {
 		for _, p := range promotionsOf(r) {
 			if repos[p.From.Repository] || repos[p.To.Repository] {
@@ -85,6 +91,7 @@ func (x *Promotions) Of(snap *catalog.Snapshot, repos map[string]bool) (out []Pr
 			}
 		}
 	}
+
 	currentImages := map[string]map[string]bool{}
 	return slices.DeleteFunc(out, func(p Promotion) bool {
 		if currentImages[p.To.Repository] == nil {
@@ -100,6 +107,7 @@ func (x *Promotions) update(snap *catalog.Snapshot) {
 	if len(archived) == len(x.archived) && (len(archived) == 0 || &archived[0] == &x.archived[0]) { // the catalog never changes a list
 		return
 	}
+
 	byRollout := make(map[string][]Promotion, len(archived))
 	x.archived = archived
 	x.byRepository = map[string][]Promotion{}
@@ -113,6 +121,7 @@ func (x *Promotions) update(snap *catalog.Snapshot) {
 			}
 			promotions = promotionsOf(r)
 		}
+
 		byRollout[a.GetId()] = promotions
 		for _, p := range promotions {
 			p.Archived = true
@@ -123,9 +132,11 @@ func (x *Promotions) update(snap *catalog.Snapshot) {
 			}
 		}
 	}
+
 	x.byRollout = byRollout
 }
 
+// promotionsOf returns the items of a rollout whose image comes from another repository. r may be nil.
 func promotionsOf(r *catalogv1.Rollout) (out []Promotion) {
 	for _, item := range r.GetItems() {
 		if item.GetSourceRepository() != "" && item.GetSourceRepository() != item.GetRepository() {
@@ -141,7 +152,8 @@ func promotionsOf(r *catalogv1.Rollout) (out []Promotion) {
 	return out
 }
 
-// imagesOf returns the digests that some group should show in a repository, or gets with a running rollout.
+// imagesOf returns the set of digests that some group should serve in a repository, or gets from a running
+// rollout.
 func imagesOf(snap *catalog.Snapshot, repo string) map[string]bool {
 	out := map[string]bool{}
 	for rec := range snap.Repository(repo) {

@@ -12,18 +12,21 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A record with releases says for each group what its registries should show. Almost all code works with the
-// record as one group should show it, which is its projection. Content that a group will show later, or may
-// show again, is delivered ahead of the tag: it is put by digest and kept by holds, so that the tag moves by
-// the put of one manifest.
+// A record can have releases, which give different groups different images for the same tag. The releases are
+// ordered from oldest to newest, and the newest one that lists a group applies to that group. Almost all code
+// works with the projection of a record: the record as one group should serve it, without releases.
+//
+// Images that a group will serve later, or may serve again after a rollback, are delivered before the tag
+// moves. They are pushed by digest and protected by hold tags, so that moving the tag takes only the push of
+// one manifest.
 
-// Project returns a record as this site's group should show it.
+// Project returns a record as this site's group should serve it.
 func (v *View) Project(record *catalogv1.Record) *catalogv1.Record {
 	return catalog.Project(record, v.config.Group)
 }
 
-// Record returns the record of a ref as the catalog has it, and as this site's group should show it; nil:
-// there is none.
+// Record returns the record of a ref in two forms: as the catalog stores it, and as this site's group should
+// serve it. If the catalog has no record, both results are the tombstone from SetMissed, or nil.
 func (v *View) Record(ref catalog.Ref) (record, projected *catalogv1.Record) {
 	record, ok := v.Catalog().Get(ref)
 	if !ok {
@@ -35,19 +38,21 @@ func (v *View) Record(ref catalog.Ref) (record, projected *catalogv1.Record) {
 	return record, v.Project(record)
 }
 
-// SetMissed sets the tombstones that the catalog has pruned before this site applied them. Record returns them for refs
-// without a record. The map must not be modified any more.
+// SetMissed sets the tombstones, which are the records of deleted tags, that the catalog has pruned before
+// this site applied them. Record returns them for refs that have no record. The caller must not modify the map
+// afterwards.
 func (v *View) SetMissed(tombstones map[catalog.Ref]*catalogv1.Record) {
 	v.missedTombstones.Store(&tombstones)
 }
 
-// IsIndex reports whether a manifest is an index, with an image for each platform.
+// IsIndex reports whether a manifest is an index, which lists an image for each platform.
 func IsIndex(d *catalogv1.Descriptor) bool {
 	t := d.GetMediaType()
 	return t == registry.MediaTypeOCIIndex || t == registry.MediaTypeDockerList
 }
 
-// Targets returns all content of a record, for whatever group: targets, referrers, and what a tombstone showed.
+// Targets returns the descriptors of all manifests that a record has for any group: its target, the targets of
+// its releases, and all their referrers. For a tombstone, that includes the last target before the deletion.
 func Targets(rec *catalogv1.Record) []*catalogv1.Descriptor {
 	out := append([]*catalogv1.Descriptor{rec.GetTarget()}, rec.GetReferrers()...)
 	for _, r := range rec.GetReleases() {
@@ -58,7 +63,8 @@ func Targets(rec *catalogv1.Record) []*catalogv1.Descriptor {
 	return out
 }
 
-// ReleaseFor returns the release of a record that applies to a group; nil: none does.
+// ReleaseFor returns the release of a record that applies to a group. It returns nil if no release lists the
+// group.
 func ReleaseFor(record *catalogv1.Record, group string) *catalogv1.Release {
 	for _, r := range slices.Backward(record.GetReleases()) {
 		if slices.Contains(r.GetGroups(), group) {
@@ -75,7 +81,9 @@ func (v *View) Released(record *catalogv1.Record, digest string) bool {
 	})
 }
 
-// HeldReason returns why a group does not show the newest release of a record yet; nil: it does.
+// HeldReason returns why a group does not serve the newest release of a record yet. projected is the record as
+// that group should serve it. The result is nil if the record has no releases, or if the group serves the
+// newest one.
 func HeldReason(record, projected *catalogv1.Record) *sentence.Sentence {
 	if len(record.GetReleases()) == 0 {
 		return nil
@@ -101,7 +109,7 @@ func RolloutOf(record *catalogv1.Record, group, observed string) (rollout string
 	return rollout, rollout != ""
 }
 
-// ChangedBy returns the rollout that made the last change of a record, or "".
+// ChangedBy returns the ID of the rollout that made the last change of a record, or "" if no rollout made it.
 func ChangedBy(rec *catalogv1.Record) string { return catalog.RolloutOfPublisher(rec.GetPublishedBy()) }
 
 // WithdrawnBy returns the newest rollout that moved a tag to a digest and no longer includes a group, or "".
@@ -114,12 +122,16 @@ func WithdrawnBy(record *catalogv1.Record, group, observed string) string {
 	return ""
 }
 
-// TakenOver reports whether a group has the release of a later rollout of a ref, instead of that of the given one.
+// TakenOver reports whether a later rollout has taken over a ref in a group, so that the group has the release
+// of that rollout instead of the release of the given one.
 func TakenOver(rec *catalogv1.Record, rollout, group string) bool {
 	groupRelease := ReleaseFor(rec, group)
 	if groupRelease.GetTarget() == nil || groupRelease.GetRollout() == "" {
 		return false
 	}
+
+	// The releases are ordered from oldest to newest. The group's release is the later one if the loop reaches
+	// the release of the given rollout first.
 	for _, r := range rec.GetReleases() {
 		if r == groupRelease || r.GetRollout() == rollout {
 			return r != groupRelease
@@ -128,8 +140,9 @@ func TakenOver(rec *catalogv1.Record, rollout, group string) bool {
 	return false
 }
 
-// releasesAboveGroup returns the releases above the one that applies to a group. What lies below it was replaced, by a push for
-// example, and not withdrawn.
+// releasesAboveGroup returns the releases that are newer than the one that applies to a group, or all releases
+// if none applies. Only these can have been withdrawn from the group. Older releases were replaced, for
+// example by a push.
 func releasesAboveGroup(record *catalogv1.Record, group string) []*catalogv1.Release {
 	for i, r := range slices.Backward(record.GetReleases()) {
 		if slices.Contains(r.GetGroups(), group) {
@@ -139,19 +152,22 @@ func releasesAboveGroup(record *catalogv1.Record, group string) []*catalogv1.Rel
 	return record.GetReleases()
 }
 
-// IsWithdrawn reports whether a record has a release of a rollout that does not include a group.
+// IsWithdrawn reports whether a record has a release of the given rollout that does not list a group, and that
+// no newer release for the group has replaced.
 func IsWithdrawn(rec *catalogv1.Record, rollout, group string) bool {
 	return slices.ContainsFunc(releasesAboveGroup(rec, group), func(r *catalogv1.Release) bool {
 		return r.GetRollout() == rollout && r.GetTarget() != nil && !slices.Contains(r.GetGroups(), group)
 	})
 }
 
-// UndoUntil returns until when the deletion of a tombstone can be undone without any transfer.
+// UndoUntil returns the time until which the deletion of a tag can be undone without a transfer, because the
+// sites still hold its image. rec is the tombstone of the tag.
 func (v *View) UndoUntil(rec *catalogv1.Record) time.Time {
 	return rec.GetPublishedAt().AsTime().Add(v.Catalog().HoldTime())
 }
 
-// HoldsContent reports whether a site holds the content of a record, whatever its tag shows.
+// HoldsContent reports whether a site protects the images of a record with hold tags, whichever image the tag
+// points to.
 func HoldsContent(record *catalogv1.Record) bool {
 	return len(record.GetReleases()) > 0 || catalog.IsPin(record)
 }
@@ -177,8 +193,9 @@ func (v *View) Needed(record *catalogv1.Record) []catalog.Target {
 	})
 }
 
-// OnlyForRollback reports whether an image from before a restore of headquarters would only serve a rollback. The site keeps it if it
-// has it, but fetches it only for that rollback.
+// OnlyForRollback reports whether an image of a record dates from before a restore of headquarters, and would
+// now be used only by a rollback. A site that has the image keeps it, but other sites fetch it only if that
+// rollback happens.
 func (v *View) OnlyForRollback(record *catalogv1.Record, digest string) bool {
 	return digest != catalog.ShownBy(record, v.config.Group) && recovery.HistoryOf(v.Catalog()).IsSuperseded(record, digest)
 }

@@ -9,7 +9,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// Settings returns the group's settings as a configuration has them.
+// Settings returns the part of a site's configuration that applies to its whole group, in the form in which
+// the catalog stores it.
 func Settings(cfg *config.Config) *catalogv1.GroupSettings {
 	settings := &catalogv1.GroupSettings{
 		Labels: cfg.Labels,
@@ -22,9 +23,11 @@ func Settings(cfg *config.Config) *catalogv1.GroupSettings {
 		Drift:    &catalogv1.DriftSettings{Changed: cfg.Drift.Changed, Deleted: cfg.Drift.Deleted},
 		Siblings: cfg.Fabric.Siblings,
 	}
+
 	if d := cfg.Holds.Duration; d > 0 && d != catalog.DefaultHoldTime {
 		settings.HoldTime = durationpb.New(d)
 	}
+
 	if cfg.Headquarters() {
 		settings.Publish = &catalogv1.PublishSettings{
 			Repositories: cfg.Publish.Repositories,

@@ -12,10 +12,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// In shadow mode, something else fills the registry, such as Harbor's replication. The agent compares and reports, and
-// changes only the repositories that headquarters has taken over. The registry's client asks MayWrite before each
-// request that changes something, so nothing can be forgotten; all others ask Shadows first, and don't even try. Only the
-// agent's own tags from before are removed: see package sweep.
+// In shadow mode, something else fills the registry, such as Harbor's replication. The agent only compares and
+// reports. It changes a repository only after headquarters has ordered a takeover, which hands the
+// repositories of one replication rule over to fanout.
+//
+// The registry client calls MayWrite before every request that changes something, so no code path can miss the
+// check. All other code calls Shadows first, and does not attempt the change. The only exception is that the
+// agent removes its own tags from before the shadow mode: see package sweep.
 
 // shadowState has the takeovers of this site, and the changes in progress. It is safe for concurrent use.
 type shadowState struct {
@@ -25,16 +28,20 @@ type shadowState struct {
 	writesByRule map[string]int // requests in progress that change the registry, by the rule that allows them
 }
 
-// Shadows reports whether the agent only watches a repository of its registry.
+// Shadows reports whether the agent only watches a repository of its registry: the site is in shadow mode, and
+// the repository has not been taken over.
 func (v *View) Shadows(repository string) bool {
 	return v.config.Mode == config.ModeShadow && v.takeoverRuleFor(repository) == ""
 }
 
-// takeoverRuleFor returns the rule of a takeover that has a repository; empty: none has.
+// takeoverRuleFor returns the name of the replication rule whose takeover covers a repository at this site. It
+// returns "" if no takeover covers the repository.
 func (v *View) takeoverRuleFor(repository string) string {
-	if repository == "" || OwnRepository(repository) { // "": the registry itself
+	// An empty name means a request to the registry itself.
+	if repository == "" || OwnRepository(repository) {
 		return ""
 	}
+
 	for _, t := range v.takeovers() {
 		if t.Has(v.config.Site, repository) {
 			return t.Rule
@@ -43,11 +50,12 @@ func (v *View) takeoverRuleFor(repository string) string {
 	return ""
 }
 
-// takeovers returns those of this site.
+// takeovers returns the takeovers that include this site. The result is shared and must not be modified.
 func (v *View) takeovers() []catalog.Takeover {
 	table := v.Catalog().Access()
 	v.shadow.mu.Lock()
 	defer v.shadow.mu.Unlock()
+
 	if table != v.shadow.table {
 		v.shadow.table = table
 		v.shadow.takeovers = slices.DeleteFunc(catalog.Takeovers(table), func(t catalog.Takeover) bool {
@@ -57,7 +65,8 @@ func (v *View) takeovers() []catalog.Takeover {
 	return v.shadow.takeovers
 }
 
-// MayWrite reports whether the agent may change a repository of its registry now. If so, done must follow the request.
+// MayWrite reports whether the agent may change a repository of its registry now. If ok is true, the caller
+// must call done when its request has ended.
 func (v *View) MayWrite(repository string) (done func(), ok bool) {
 	if v.config.Mode != config.ModeShadow {
 		return func() {}, true
@@ -66,12 +75,14 @@ func (v *View) MayWrite(repository string) (done func(), ok bool) {
 	if rule == "" {
 		return nil, false
 	}
+
 	v.shadow.mu.Lock()
 	defer v.shadow.mu.Unlock()
 	if v.shadow.writesByRule == nil {
 		v.shadow.writesByRule = map[string]int{}
 	}
 	v.shadow.writesByRule[rule]++
+
 	return func() {
 		v.shadow.mu.Lock()
 		defer v.shadow.mu.Unlock()
@@ -82,31 +93,38 @@ func (v *View) MayWrite(repository string) (done func(), ok bool) {
 	}, true
 }
 
-// Shadow returns what the site reports of its shadow mode; nil: it is not in that mode.
+// Shadow returns the part of the site's report that describes its shadow mode. It returns nil if the site is
+// not in shadow mode.
 func (v *View) Shadow() *treev1.Shadow {
 	if v.config.Mode != config.ModeShadow {
 		return nil
 	}
+
 	out := &treev1.Shadow{}
 	for _, t := range v.takeovers() {
 		out.TakenOver = append(out.TakenOver, t.Rule)
 		out.Repositories = append(out.Repositories, t.Repository)
 	}
+
+	// A rule also counts as taken over while requests that its takeover has allowed are still running.
 	v.shadow.mu.Lock()
 	defer v.shadow.mu.Unlock()
 	for rule := range v.shadow.writesByRule {
 		out.TakenOver = append(out.TakenOver, rule)
 	}
+
 	slices.Sort(out.TakenOver)
 	out.TakenOver = slices.Compact(out.TakenOver)
 	return out
 }
 
-// Takeovers names the takeovers of this site, so that a change of them is noticed.
+// Takeovers returns the IDs of this site's takeovers as one string, so that callers can detect a change by
+// comparing it. It returns "" if the site is not in shadow mode.
 func (v *View) Takeovers() string {
 	if v.config.Mode != config.ModeShadow {
 		return ""
 	}
+
 	var ids []string
 	for _, t := range v.takeovers() {
 		ids = append(ids, t.ID())
@@ -114,5 +132,6 @@ func (v *View) Takeovers() string {
 	return strings.Join(ids, " ")
 }
 
-// MovesTags reports whether this site moves the tags of a repository. Below headquarters it does not in shadow mode.
+// MovesTags reports whether this site moves the tags of a repository. That is false only below headquarters,
+// for a repository that the site merely watches in shadow mode.
 func (v *View) MovesTags(repo string) bool { return v.config.Headquarters() || !v.Shadows(repo) }

@@ -8,7 +8,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Signatures returns the records of cosign's tags for some manifests of a repository, also tombstones.
+// Signatures returns the records of the tags under which cosign stores the signatures and attachments of the
+// given manifests in a repository. The result includes tombstones. manifests are digests.
 func Signatures(snap *catalog.Snapshot, repo string, manifests ...string) (found []*catalogv1.Record) {
 	for _, digest := range manifests {
 		for _, tag := range catalog.SignatureTags(digest) {

@@ -20,9 +20,11 @@ type Sharing struct {
 	Probed map[string]bool
 }
 
-// SetSharing replaces what this site knows of the members that share its storage.
+// SetSharing replaces the information about the members that share this site's storage.
 func (v *View) SetSharing(s Sharing) { v.sharing.Store(&s) }
 
+// currentSharing returns the value from SetSharing. Before the first call of SetSharing, it derives the value
+// from the configuration.
 func (v *View) currentSharing() Sharing {
 	if s := v.sharing.Load(); s != nil {
 		return *s
@@ -33,7 +35,7 @@ func (v *View) currentSharing() Sharing {
 // Shared reports whether other members of the group may change this site's storage.
 func (v *View) Shared() bool { return v.currentSharing().Name != "" || len(v.SharingMembers()) > 0 }
 
-// SharesWith reports whether another site of this group has its registry over the same storage.
+// SharesWith reports whether another site of this group uses the same storage as this site.
 func (v *View) SharesWith(site string) bool {
 	s := v.currentSharing()
 	if shares, probed := s.Probed[site]; probed {
@@ -52,10 +54,12 @@ func (v *View) SharingMembers() (sites []string) {
 	return sites
 }
 
-// Storage returns a name for the storage of a site's registry. Sites that share a storage have the same.
+// Storage returns an identifier for the storage of a site's registry. Sites that share a storage get the same
+// identifier.
 func (v *View) Storage(site string) string {
 	name := v.Catalog().Member(site).GetShared()
 	own := v.currentSharing().Name
+
 	switch {
 	case site == v.config.Site || v.SharesWith(site):
 		site = v.config.Site
@@ -63,15 +67,18 @@ func (v *View) Storage(site string) string {
 	case name == own: // a probe has refuted that name, and the member has not announced another one yet
 		name = ""
 	}
+
 	if name != "" {
 		return "shared " + name
 	}
 	return "site " + site
 }
 
-// ProbablySharesWith reports whether a member that could not be asked has the same address for its registry as one that
-// shares this site's. It is down or older, or has no account yet. That is no proof, so it only keeps commands from
-// waiting for that member.
+// ProbablySharesWith reports whether a member that could not be probed has the same registry addresses as a
+// member that shares this site's storage. A member can't be probed if it is down, has an older version, or has
+// no account yet.
+//
+// Equal addresses are no proof, so the result is used only to keep commands from waiting for that member.
 func (v *View) ProbablySharesWith(site string) bool {
 	snap := v.Catalog()
 	m := snap.Member(site)
@@ -80,17 +87,19 @@ func (v *View) ProbablySharesWith(site string) bool {
 	if known || len(m.GetRegistryUrls()) == 0 {
 		return false
 	}
+
 	return slices.ContainsFunc(v.SharingMembers(), func(other string) bool {
 		return slices.Equal(snap.Member(other).GetRegistryUrls(), m.GetRegistryUrls())
 	})
 }
 
-// SharesDifferently reports whether another member uses the same storage with another Layout.
+// SharesDifferently reports whether another member uses the same storage, but with a different Layout.
 func (v *View) SharesDifferently() bool {
 	own := v.currentSharing().Name
 	if own == "" {
 		return false
 	}
+
 	for _, m := range v.Catalog().Members() {
 		sameStorage := StorageWord(m.GetShared()) == StorageWord(own)
 		if m.GetSite() != v.config.Site && sameStorage && m.GetShared() != own {
@@ -100,8 +109,11 @@ func (v *View) SharesDifferently() bool {
 	return false
 }
 
-// Layout returns a checksum of registry.names and subscribe.platforms; it is empty if neither is set. Members with
-// different layouts do not share: one would not find what the other puts, or would miss a part of it.
+// Layout returns a checksum of the configuration keys registry.names and subscribe.platforms, which determine
+// how a site stores images. It is empty if neither key is set.
+//
+// Members with different layouts do not count as sharing a storage. One of them would not find the images that
+// the other stores, or would find only a part of them.
 func Layout(c *config.Config) string {
 	if c.Registry.Names == "" && len(c.Subscribe.Platforms) == 0 {
 		return ""
@@ -111,7 +123,8 @@ func Layout(c *config.Config) string {
 	return fmt.Sprintf("%08x", h.Sum32())
 }
 
-// StorageName returns the name of a site's storage as other members see it: a word, such as registry.shared, and the Layout.
+// StorageName returns the name of a site's storage that the site announces to the other members. It consists
+// of word, such as the value of registry.shared, and the Layout if there is one. It is empty if word is empty.
 func StorageName(c *config.Config, word string) string {
 	if word == "" || Layout(c) == "" {
 		return word
@@ -119,13 +132,13 @@ func StorageName(c *config.Config, word string) string {
 	return word + layoutSeparator + Layout(c)
 }
 
-// StorageWord returns a StorageName without its Layout.
+// StorageWord returns the word from which StorageName has built a name, without the Layout.
 func StorageWord(name string) string {
 	word, _, _ := strings.Cut(name, layoutSeparator)
 	return word
 }
 
-// OtherRegistries returns the members that have another registry than this one's.
+// OtherRegistries returns the members that have a registry which does not share this site's storage.
 func (v *View) OtherRegistries() (sites []string) {
 	for _, m := range v.Catalog().Members() {
 		hasRegistry := m.GetIncarnation() != "" && m.GetRegistryType() != "none"
@@ -136,14 +149,16 @@ func (v *View) OtherRegistries() (sites []string) {
 	return sites
 }
 
-// Registries returns the registries of this group, each as the members that use it. A member that was
-// added and has never run has no known registry.
+// Registries returns the distinct registries of this group. Each element lists the members that use one
+// registry. It leaves out witnesses, and members that were added but have never run, because their registry is
+// unknown.
 func (v *View) Registries() (registries [][]string) {
 	index := map[string]int{} // by storage
 	for _, m := range v.Catalog().Members() {
 		if m.GetIncarnation() == "" || m.GetRegistryType() == "none" {
 			continue
 		}
+
 		storage := v.Storage(m.GetSite())
 		if _, known := index[storage]; !known {
 			index[storage] = len(registries)
@@ -154,5 +169,5 @@ func (v *View) Registries() (registries [][]string) {
 	return registries
 }
 
-// HasOtherMaster reports whether this site is at headquarters, and that has another registry.
+// HasOtherMaster reports whether this site belongs to a headquarters that also has another, separate registry.
 func (v *View) HasOtherMaster() bool { return v.config.Headquarters() && len(v.OtherRegistries()) > 0 }

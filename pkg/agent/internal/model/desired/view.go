@@ -1,6 +1,7 @@
-// Package desired answers what a site's registry should show, according to the catalog and the site's
-// configuration. It reads snapshots of the catalog and does no I/O. It owns only caches, and the count of
-// writes that a takeover allows.
+// Package desired determines which tags and images a site's registry should have, according to the catalog and
+// the site's configuration. It reads snapshots of the catalog and does no I/O. Its own state consists of
+// caches, of a few facts that other packages set, and of a count of the running writes that a takeover allows
+// in shadow mode.
 package desired
 
 import (
@@ -56,7 +57,8 @@ type View struct {
 	expiry     *catalog.Expiry // for expirySnap
 }
 
-// New returns the view of the site with a configuration.
+// New returns the view for the site with the given configuration. snapshot must return the current catalog of
+// the site's group.
 func New(cfg *config.Config, snapshot func() *catalog.Snapshot) (*View, error) {
 	platforms, err := registry.ParsePlatforms(cfg.Subscribe.Platforms)
 	if err != nil {
@@ -65,26 +67,29 @@ func New(cfg *config.Config, snapshot func() *catalog.Snapshot) (*View, error) {
 	return &View{Catalog: snapshot, Platforms: platforms, BatchSize: 1000, config: cfg, settings: Settings(cfg)}, nil
 }
 
-// At returns a view of one snapshot, for questions about a group and those below it.
+// At returns a view of one fixed snapshot. It has no configuration of a site, so it is suitable only for
+// questions about the given group and the groups below it.
 func At(snap *catalog.Snapshot, group string) *View {
 	return &View{Catalog: func() *catalog.Snapshot { return snap }, config: &config.Config{Group: group}}
 }
 
-// BeforeRecent returns the revision after which records are checked after a start, however many there are.
+// BeforeRecent returns the revision that lies BatchSize revisions before the latest one, or 0 if there are
+// fewer. The records after that revision are always checked after a start, however large the catalog is.
 func (v *View) BeforeRecent(snap *catalog.Snapshot) uint64 {
 	head := snap.Position().GetRevision()
 	return head - min(head, uint64(v.BatchSize)) //nolint:gosec // it is not negative
 }
 
-// Keeps reports whether this group's registries should show a ref. With subscribe.keep and subscribe.tags they
-// fetch only some, and the others stay until they are replaced.
+// Keeps reports whether the registries of this group should have a ref. With subscribe.keep or subscribe.tags,
+// a group fetches only some tags. A tag that it no longer keeps stays in the registry until it is replaced.
 func (v *View) Keeps(ref catalog.Ref) bool { return v.KeepsIn(v.Catalog(), ref) }
 
-// KeepsIn is Keeps for a given snapshot.
+// KeepsIn is like Keeps, but for the given snapshot.
 func (v *View) KeepsIn(snap *catalog.Snapshot, ref catalog.Ref) bool {
 	if snap.Keep() == 0 && snap.KeepRule() == nil {
 		return true
 	}
+
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.keptSnap != snap {
@@ -93,6 +98,8 @@ func (v *View) KeepsIn(snap *catalog.Snapshot, ref catalog.Ref) bool {
 	return v.kept.Has(ref)
 }
 
+// keptSet returns a new set of the tags that this group keeps in a snapshot. The set is not safe for
+// concurrent use.
 func (v *View) keptSet(snap *catalog.Snapshot) *catalog.Newest {
 	return snap.Newest(snap.Keep()).For(v.config.Group).Under(snap.KeepRule())
 }
@@ -102,7 +109,8 @@ func (v *View) Tags(snap *catalog.Snapshot, repo string) *keep.Repository {
 	return v.tags.get(snap, repo, func(*catalog.Snapshot, string) *keep.Repository { return v.keptSet(snap).Tags(repo) })
 }
 
-// SubscribedAt reports whether a group subscribes to a repository, and may read it, as far as this site knows.
+// SubscribedAt reports whether a group subscribes to a repository and may read it, according to this site's
+// catalog. It returns true for this site's own group, and for a group that the catalog does not list.
 func (v *View) SubscribedAt(group, repository string) bool {
 	if group == v.config.Group {
 		return true
@@ -111,7 +119,8 @@ func (v *View) SubscribedAt(group, repository string) bool {
 	return !ok || catalog.MatchScope(g.GetDemand(), repository)
 }
 
-// KeptAt is Keeps for any group, as far as this site knows.
+// KeptAt is like Keeps, but for any group, according to this site's catalog. It returns true for a group that
+// the catalog does not list.
 func (v *View) KeptAt(group string, ref catalog.Ref) bool {
 	snap := v.Catalog()
 	if group == v.config.Group {
@@ -121,6 +130,7 @@ func (v *View) KeptAt(group string, ref catalog.Ref) bool {
 	if !ok || g.GetKeep() == 0 && g.GetKeepRule() == nil {
 		return true
 	}
+
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.keptBelowSnap != snap {
@@ -171,7 +181,8 @@ func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64
 	return changed == 0
 }
 
-// keepSettingsOf returns subscribe.keep of a group and its rule, as far as this site knows.
+// keepSettingsOf returns the value of subscribe.keep and the keep rule of a group, according to this site's
+// catalog.
 func (v *View) keepSettingsOf(snap *catalog.Snapshot, group string) (uint32, *catalogv1.KeepRule) {
 	if group == v.config.Group {
 		return snap.Keep(), snap.KeepRule()
@@ -180,42 +191,48 @@ func (v *View) keepSettingsOf(snap *catalog.Snapshot, group string) (uint32, *ca
 	return g.GetKeep(), g.GetKeepRule()
 }
 
-// SelectedAt reports whether subscribe.tags of a group selects a ref, as far as this site knows.
+// SelectedAt reports whether the filter subscribe.tags of a group selects a ref, according to this site's
+// catalog. The filter does not apply to signatures and pins.
 func (v *View) SelectedAt(group string, ref catalog.Ref) bool {
 	_, rule := v.keepSettingsOf(v.Catalog(), group)
 	selects := tagfilter.For(rule.GetTags(), ref.Repository)
 	return selects == nil || !catalog.IsRelease(ref.Tag) || selects(ref.Tag)
 }
 
-// Publishes reports whether a push to a ref is published automatically, by the current settings.
+// Publishes reports whether the current settings publish a push to a ref automatically.
 func (v *View) Publishes(ref catalog.Ref) bool {
 	return Publishable(v.Catalog().Settings().GetPublish(), ref)
 }
 
-// IsComplete reports whether the group has received a catalog, and all of it.
+// IsComplete reports whether the group has received a whole catalog: it has one, and no resync is in progress.
 func IsComplete(snap *catalog.Snapshot) bool {
 	return snap.Position().GetEpoch() != "" && snap.Resyncing() == ""
 }
 
-// IsDropped reports whether the group gets no records of a repository.
+// IsDropped reports whether the group receives no records of a repository, because neither it nor a group
+// below it asks for them. It is false for fanout's own repositories.
 func IsDropped(snap *catalog.Snapshot, repo string) bool {
 	return snap.Demand() != nil && !catalog.MatchScope(snap.Demand(), repo) && !OwnRepository(repo)
 }
 
-// MayHoldPrivately reports whether this site may use registry.HeldRepository. Older members would not find content there.
+// MayHoldPrivately reports whether this site may store held images in fanout's own repository,
+// registry.HeldRepository. That requires a feature level, because members of older versions would not find
+// content there.
 func (v *View) MayHoldPrivately() bool {
 	return v.Catalog().Level() >= feature.Lifecycle && !v.Shadows(registry.HeldRepository)
 }
 
-// StagesPrivately reports whether content must stay out of its repository until a tag moves to it.
+// StagesPrivately reports whether a staged image must stay out of its own repository until a tag moves to it.
 func (v *View) StagesPrivately() bool { return v.config.Holds.Staged == "private" }
 
-// OwnRepository reports whether a repository is fanout's own. It is neither published nor swept.
+// OwnRepository reports whether fanout uses a repository for its own purposes. Such a repository is neither
+// published nor compared with the catalog.
 func OwnRepository(repo string) bool {
 	return repo == registry.MarkerRepository || repo == registry.ScratchRepository || repo == registry.HeldRepository
 }
 
-// Publishable reports whether a push to a ref is published automatically.
+// Publishable reports whether the settings p publish a push to a ref automatically. Hold tags, pins, fanout's
+// own repositories and the fallback tags for referrers are never published automatically.
 func Publishable(p *catalogv1.PublishSettings, ref catalog.Ref) bool {
 	if registry.IsHoldTag(ref.Tag) || catalog.PinnedDigest(ref.Tag) != "" || OwnRepository(ref.Repository) {
 		return false
