@@ -8,10 +8,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// reportedImages caches the result of Reported. It outlasts all changes of the catalog that leave the clusters alone.
+// reportedImages is the cached result of View.ReportedImages. It stays valid across all changes of the catalog that
+// do not change the clusters.
 type reportedImages struct {
-	clusters []*catalogv1.Cluster
-	names    map[string][]string
+	clusters []*catalogv1.Cluster // the clusters from which names was computed
+	names    map[string][]string  // repository names by digest
 }
 
 // ReportedImages returns the images that the group's clusters report as running. It maps each digest to the
@@ -33,6 +34,7 @@ func (v *View) ReportedImages(snap *catalog.Snapshot) map[string][]string {
 		slices.Sort(list)
 		names[digest] = slices.Compact(list)
 	}
-	v.reportedCache.Store(&reportedImages{clusters, names})
+
+	v.reportedCache.Store(&reportedImages{clusters: clusters, names: names})
 	return names
 }

@@ -9,15 +9,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// maxLatest bounds Current.Latest.
+// maxLatest limits the length of Current.Latest.
 const maxLatest = 30
 
-// Current are the images of a repository that a site must not lose to a retention rule.
+// Current describes the current images of a repository, which a site must not lose to a retention rule of its
+// registry. Only images that the site's group serves count.
 type Current struct {
-	Newest      string          // the digest of the newest release that the group shows
-	IsOnlyImage bool            // the group shows no other image
-	Live        map[string]bool // the digests of the live tags
-	// Latest has the newest record of each of the newest images, newest first.
+	// Newest is the digest of the newest image. It is empty if the group serves no image of the repository.
+	Newest string
+	// IsOnlyImage means that the group serves no other image than Newest.
+	IsOnlyImage bool
+	// Live is the set of the digests of the live releases.
+	Live map[string]bool
+	// Latest has one record for each of the newest images, newest first. If an image has several tags, the record
+	// is that of its newest tag.
 	Latest []*catalogv1.Record
 }
 
@@ -53,5 +58,10 @@ func (v *View) findCurrent(snap *catalog.Snapshot, repo string) Current {
 
 	latest := slices.SortedFunc(maps.Values(newestByImage), catalog.CompareAge)
 	latest = slices.Clone(latest[:min(len(latest), maxLatest)])
-	return Current{Latest: latest, Newest: catalog.ShownBy(newest, group), IsOnlyImage: len(newestByImage) == 1, Live: live}
+	return Current{
+		Latest:      latest,
+		Newest:      catalog.ShownBy(newest, group),
+		IsOnlyImage: len(newestByImage) == 1,
+		Live:        live,
+	}
 }

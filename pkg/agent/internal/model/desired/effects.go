@@ -13,63 +13,92 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// This file predicts what new Group documents would change at the groups below headquarters, before the documents
+// are applied.
+
 const (
-	// maxComparedRecords bounds the records that Effects reads, and maxMeasuredImages the images whose blobs it asks for.
-	maxComparedRecords, maxMeasuredImages = 2_000_000, 5000
+	// maxComparedRecords limits the number of records that one call of Effects reads.
+	maxComparedRecords = 2_000_000
+	// maxMeasuredImages limits the number of images whose blobs one call of Effects looks up.
+	maxMeasuredImages = 5000
 )
 
-// Effect is what other settings would do at each of some groups.
+// Effect describes what new settings would change at each of some groups.
 type Effect struct {
 	Groups []string
-	// These count tags. Those that are left stay in the registry, and no longer follow headquarters.
-	Fetched, Removed, Unfollowed uint64
-	// Bytes are those of the blobs to fetch; 0 if that is not known.
+	// Fetched and Removed are the numbers of tags that a group would fetch and remove.
+	Fetched, Removed uint64
+	// Unfollowed is the number of tags that would stay in the registry, but no longer follow headquarters.
+	Unfollowed uint64
+	// Bytes is the total size of the blobs that a group would fetch. It is 0 if the size is unknown.
 	Bytes int64
-	// Loss is why the removals would wait for approval, or nil.
+	// Loss describes why the removals would wait for approval. It is nil if they would not wait.
 	Loss *Loss
 }
 
-// Effects compares what the groups below headquarters have now with what they would have under some documents. Groups with
-// the same settings share an effect, which is computed for the first of them. skipped are those for which the work was
-// too much. blobs returns the blobs of an image.
-func Effects(snap *catalog.Snapshot, next *catalogv1.GroupConfigs, blobs func(*catalogv1.Record) []*catalogv1.Descriptor) (
-	effects []*Effect, skipped []string) {
+// Effects compares the tags that the groups below headquarters have now with the tags that they would have with
+// the Group documents in next. blobs must return the blobs of a record's image.
+//
+// Groups with the same settings share one Effect, which is computed for the first of them. Groups at which
+// nothing would change are left out. skipped lists the groups that were not compared because maxComparedRecords
+// was reached.
+func Effects(
+	snap *catalog.Snapshot, next *catalogv1.GroupConfigs, blobs func(*catalogv1.Record) []*catalogv1.Descriptor,
+) (effects []*Effect, skipped []string) {
 	before := slices.Collect(snap.Groups())
 	after := groupsWithConfigs(snap, next)
+
 	effectByKey := map[string]*Effect{}
 	comparedRecords := 0
 	comparer := comparison{snap: snap, blobs: blobs}
 	for _, oldGroup := range before {
-		newGroup := after[oldGroup.GetPath()]
-		settings := func(g *catalogv1.Group) string { return fmt.Sprint(g.GetDemand(), g.GetKeep(), g.GetKeepRule()) }
-		key := fmt.Sprint(settings(oldGroup), settings(newGroup), catalog.Granted(snap.Access(), oldGroup.GetPath()))
-		switch e := effectByKey[key]; {
-		case settings(oldGroup) == settings(newGroup):
-		case e != nil:
-			e.Groups = append(e.Groups, oldGroup.GetPath())
+		path := oldGroup.GetPath()
+		newGroup := after[path]
+		oldSettings := subscriptionKey(oldGroup)
+		newSettings := subscriptionKey(newGroup)
+		key := fmt.Sprint(oldSettings, newSettings, catalog.Granted(snap.Access(), path))
+
+		effect := effectByKey[key]
+		switch {
+		case oldSettings == newSettings:
+		// Nothing changes for this group.
+		case effect != nil:
+			effect.Groups = append(effect.Groups, path)
 		case comparedRecords > maxComparedRecords:
-			skipped = append(skipped, oldGroup.GetPath())
+			skipped = append(skipped, path)
 		default:
-			e = comparer.effect(oldGroup, newGroup)
+			effect = comparer.effect(oldGroup, newGroup)
 			comparedRecords += snap.Len()
-			effectByKey[key] = e
-			if e.Fetched+e.Removed+e.Unfollowed > 0 {
-				effects = append(effects, e)
+			effectByKey[key] = effect
+			if effect.Fetched+effect.Removed+effect.Unfollowed > 0 {
+				effects = append(effects, effect)
 			}
 		}
 	}
 	return effects, skipped
 }
 
-// groupsWithConfigs returns the groups below headquarters as they would report themselves under some documents.
+// subscriptionKey returns a text that is equal for groups which select the same repositories and tags.
+func subscriptionKey(g *catalogv1.Group) string {
+	return fmt.Sprint(g.GetDemand(), g.GetKeep(), g.GetKeepRule())
+}
+
+// groupsWithConfigs returns the groups below headquarters, by path, as they would report themselves if the Group
+// documents in next applied.
 func groupsWithConfigs(snap *catalog.Snapshot, next *catalogv1.GroupConfigs) map[string]*catalogv1.Group {
 	groups := map[string]*catalogv1.Group{}
-	demandsBelow := map[string][]*catalogv1.Scope{}
-	for _, g := range slices.Backward(slices.Collect(snap.Groups())) { // each before the one above it
+	demandsBelow := map[string][]*catalogv1.Scope{} // the demands of each group's children
+
+	// The demand of a group, which is the set of repositories that it asks for, includes the demands of its
+	// children. So visit the children before their parent.
+	for _, g := range slices.Backward(slices.Collect(snap.Groups())) {
 		g = proto.CloneOf(g)
+
+		// A group without the field Own is too old to obey Group documents.
 		if g.Own != nil {
 			s := groupconfig.Subscription(groupconfig.Resolve(g.Own, next, g.Path))
 			g.Demand = &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: s.Repositories, Exclude: s.Exclude}}}
+
 			// A group without a rule does not report whether it keeps live images. Assume that it does.
 			live := g.KeepRule == nil || g.KeepRule.Live
 			g.Keep = s.Keep
@@ -78,22 +107,30 @@ func groupsWithConfigs(snap *catalog.Snapshot, next *catalogv1.GroupConfigs) map
 				g.KeepRule = &catalogv1.KeepRule{Tags: s.Tags, Live: live}
 			}
 		}
-		g.Demand = catalog.Union(snap.Cut(g.Path, catalog.Union(append(demandsBelow[g.Path], g.Demand)...)))
+
+		// Add the demands of the children, and cut the result down to what headquarters grants to the group.
+		requested := catalog.Union(append(demandsBelow[g.Path], g.Demand)...)
+		g.Demand = catalog.Union(snap.Cut(g.Path, requested))
 		groups[g.Path] = g
-		demandsBelow[grouppath.Parent(g.Path)] = append(demandsBelow[grouppath.Parent(g.Path)], g.Demand)
+
+		parent := grouppath.Parent(g.Path)
+		demandsBelow[parent] = append(demandsBelow[parent], g.Demand)
 	}
 	return groups
 }
 
-// comparison computes effects.
+// comparison holds the state that the groups share during one call of Effects.
 type comparison struct {
-	snap           *catalog.Snapshot
-	blobs          func(*catalogv1.Record) []*catalogv1.Descriptor
+	snap  *catalog.Snapshot
+	blobs func(*catalogv1.Record) []*catalogv1.Descriptor
+	// measuredImages is the number of images whose blobs were looked up so far.
 	measuredImages int
 }
 
+// effect computes the Effect for one group, whose settings change from oldGroup to newGroup.
 func (c *comparison) effect(oldGroup, newGroup *catalogv1.Group) *Effect {
 	group := oldGroup.GetPath()
+	// A group follows a repository if it subscribes to it, and has a grant for it.
 	follows := func(g *catalogv1.Group, repo string) bool {
 		return catalog.MatchScope(g.GetDemand(), repo) && catalog.MayHave(c.snap.Access(), group, repo)
 	}
@@ -105,48 +142,63 @@ func (c *comparison) effect(oldGroup, newGroup *catalogv1.Group) *Effect {
 		after:          c.snap.Newest(newGroup.GetKeep()).For(group).Under(newGroup.GetKeepRule()),
 	}
 	effect := &Effect{Groups: []string{group}, Loss: change.loss(c.snap)}
+
+	// Count the tags. For the size of the transfer, also collect the images that the group has (present) and the
+	// images that it would fetch (wanted).
 	var present, wanted []*catalogv1.Record
 	for repo := range c.snap.Repositories("**") {
 		followedBefore := follows(oldGroup, repo)
 		followsAfter := follows(newGroup, repo)
 		presentInOtherRepos := len(present)
 		fetchedInOtherRepos := effect.Fetched
+
 		for record := range c.snap.Repository(repo) {
 			ref := catalog.RefOf(record)
-			switch has, keeps := followedBefore && change.before.Has(ref), change.after.Has(ref); {
+			hasNow := followedBefore && change.before.Has(ref)
+			keepsAfter := change.after.Has(ref)
+			switch {
 			case catalog.Tombstone(record):
-			case has:
+			// The tag is deleted for all groups.
+			case hasNow:
 				present = append(present, record)
-				if !keeps && catalog.ShownBy(record, group) != "" {
+				if !keepsAfter && catalog.ShownBy(record, group) != "" {
 					effect.Removed++
 				} else if !followsAfter && catalog.ShownBy(record, group) != "" {
 					effect.Unfollowed++
 				}
-			case keeps && followsAfter && !catalog.Expired(record):
+			case keepsAfter && followsAfter && !catalog.Expired(record):
 				effect.Fetched++
 				if len(wanted) <= maxMeasuredImages {
 					wanted = append(wanted, record)
 				}
 			}
 		}
-		if effect.Fetched == fetchedInOtherRepos || presentInOtherRepos > maxMeasuredImages { // its images probably share no blob with the new ones
+
+		// If nothing is fetched in this repository, its images probably share no blob with the wanted images, so
+		// drop them. Also drop them if there are already too many images to measure.
+		fetchesNothing := effect.Fetched == fetchedInOtherRepos
+		if fetchesNothing || presentInOtherRepos > maxMeasuredImages {
 			present = present[:presentInOtherRepos]
 		}
 	}
+
 	effect.Bytes = c.missingBytes(present, wanted)
 	return effect
 }
 
-// missingBytes returns the size of the blobs that only the wanted images have, or 0 if there are too many images.
+// missingBytes returns the total size of the blobs that the wanted images have and the present images lack. It
+// returns 0 if looking up these images would exceed maxMeasuredImages.
 func (c *comparison) missingBytes(present, wanted []*catalogv1.Record) (bytes int64) {
 	if c.measuredImages+len(present)+len(wanted) > maxMeasuredImages {
 		return 0
 	}
+
 	seen := map[string]bool{}
 	for i, record := range slices.Concat(present, wanted) {
 		c.measuredImages++
+		isWanted := i >= len(present)
 		for _, b := range c.blobs(record) {
-			if !seen[b.GetDigest()] && i >= len(present) {
+			if !seen[b.GetDigest()] && isWanted {
 				bytes += b.GetSize()
 			}
 			seen[b.GetDigest()] = true

@@ -21,7 +21,8 @@ func (v *View) MustNotExpire(record *catalogv1.Record) bool {
 	defer v.mu.Unlock()
 
 	if v.expirySnap != snap {
-		v.expirySnap, v.expiry = snap, snap.Expiry()
+		v.expirySnap = snap
+		v.expiry = snap.Expiry()
 	}
 	return v.expiry.Lasts(record)
 }

@@ -16,8 +16,11 @@ func (v *View) Frozen(rec *catalogv1.Record) (*catalogv1.Freeze, time.Time) {
 	return catalog.FrozenBy(v.Catalog().Freezes(now), rec, now)
 }
 
-// PastFreezes returns the image to which a frozen tag that shows the observed digest goes back, since a person had frozen groups follow a
-// rollback; "" if the tag is removed. Without back, it stays as it is. All freezes that keep the tag must agree.
+// PastFreezes reports whether a frozen tag must be rolled back despite its freezes. That is the case if a person
+// has exempted a rollback from every freeze that applies to the tag. observed is the digest that the tag has now.
+//
+// If back is true, before is the digest to which the tag returns, or "" if the tag is removed. If back is false,
+// the tag stays as it is.
 func (v *View) PastFreezes(rec *catalogv1.Record, observed string) (before string, back bool) {
 	now := v.Env.Now()
 	freezes := slices.DeleteFunc(v.Catalog().Freezes(now), func(f *catalogv1.Freeze) bool {
@@ -27,30 +30,47 @@ func (v *View) PastFreezes(rec *catalogv1.Record, observed string) (before strin
 	return pastFreezes(freezes, catalog.RefOf(rec), v.config.Group, observed)
 }
 
-// pastFreezes follows one rollback after the other: the image from before may have been rolled back, too.
+// pastFreezes implements View.PastFreezes for the freezes that apply to the ref. The image from before a rollout
+// may itself have been rolled back, so it follows one rollback after another until it reaches an image that stays.
 func pastFreezes(freezes []*catalogv1.Freeze, ref catalog.Ref, group, observed string) (before string, back bool) {
-	for seen := []string{observed}; ; seen = append(seen, before) {
+	seen := []string{observed}
+	for {
+		// Go one step back, but only if all freezes allow it and name the same image.
+		current := seen[len(seen)-1]
 		next := ""
 		for i, f := range freezes {
-			to, ok := catalog.ReturnsTo(f, ref, group, seen[len(seen)-1])
-			if !ok || i > 0 && to != next {
+			to, ok := catalog.ReturnsTo(f, ref, group, current)
+			disagrees := i > 0 && to != next
+			if !ok || disagrees {
 				return before, back
 			}
 			next = to
 		}
-		switch {
-		case len(freezes) == 0, slices.Contains(seen, next): // all of these images were rolled back
+
+		if len(freezes) == 0 {
 			return "", false
-		case next == "":
+		}
+		if slices.Contains(seen, next) {
+			// The rollbacks form a cycle, so every one of these images was rolled back.
+			return "", false
+		}
+		if next == "" {
+			// The tag did not exist before the rollout.
 			return "", true
 		}
+
 		before = next
 		back = true
+		seen = append(seen, next)
 	}
 }
 
-// ServedAtFreeze returns the image that a tag had in this group when a freeze started, or "" if it had none.
-func (v *View) ServedAtFreeze(snap *catalog.Snapshot, f *catalogv1.Freeze, record *catalogv1.Record) (digest string, known bool) {
+// ServedAtFreeze returns the digest that the tag of a record had in this group when a freeze started, or "" if
+// the group did not have the tag. known is false if the catalog no longer has that information.
+func (v *View) ServedAtFreeze(
+	snap *catalog.Snapshot, f *catalogv1.Freeze, record *catalogv1.Record,
+) (digest string, known bool) {
+	// If the group has reported an image for the tag, that takes precedence over the record.
 	ref := catalog.RefOf(record)
 	if reported := snap.ReportedFrozen(f, ref, v.config.Group); reported != "" {
 		return reported, true
@@ -76,7 +96,8 @@ func (v *View) keptAtFreeze(snap *catalog.Snapshot, f *catalogv1.Freeze, ref cat
 		return false
 	}
 
-	tags := v.keptTagsAtFreeze.get(snap, f.GetGroup()+" "+ref.Repository, func(*catalog.Snapshot, string) map[string]bool {
+	cacheKey := f.GetGroup() + " " + ref.Repository
+	tags := v.keptTagsAtFreeze.get(snap, cacheKey, func(*catalog.Snapshot, string) map[string]bool {
 		snapAtFreeze := snap.RepositoryAtFreeze(f, ref.Repository)
 		kept := v.keptSet(snapAtFreeze)
 		tags := map[string]bool{}

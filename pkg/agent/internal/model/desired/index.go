@@ -9,18 +9,24 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// repositoryCache caches what follows from the records of a repository in one snapshot, since a sweep asks for it for each
-// tag or hold. It has few repositories, so go through them in order.
+// repositoryCache caches a value for each repository that is computed from the repository's records in one
+// snapshot. A sweep of the registry needs the same value for every tag or hold of a repository.
+//
+// The cache has room for only a few repositories, and is emptied when it is full or the snapshot changes. So
+// callers should process one repository after another. It is safe for concurrent use.
 type repositoryCache[T any] struct {
 	mu     sync.Mutex
-	snap   *catalog.Snapshot
+	snap   *catalog.Snapshot // the snapshot from which the values were computed
 	values map[string]T
 }
 
+// get returns the value for a repository. If the value is not cached, get calls find with the cache locked.
 func (c *repositoryCache[T]) get(snap *catalog.Snapshot, repo string, find func(*catalog.Snapshot, string) T) T {
+	const maxEntries = 64
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	const maxEntries = 64
+
 	if _, ok := c.values[repo]; !ok || c.snap != snap {
 		if c.snap != snap || len(c.values) >= maxEntries {
 			c.snap = snap

@@ -8,28 +8,37 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Availability says whether a group may serve the image of a record that it does not keep.
+// Availability describes whether a group may serve an image on demand, which means that it fetches the image
+// only when a client pulls it.
 type Availability int
 
-// The availabilities.
+// These are the values of Availability. Only Available allows the group to serve the image.
 const (
-	Unavailable Availability = iota // it is deleted, expired or purged
-	Unreleased                      // it is staged, or only for other groups
-	AfterFreeze                     // the record has changed since a freeze began
+	Unavailable Availability = iota // the image is deleted, expired or purged
+	Unreleased                      // the image is staged, or released only to other groups
+	AfterFreeze                     // the record has changed since a freeze of the group began
 	Available
 )
 
-// OnDemand returns the availability of a record at a group with some freezes.
-func OnDemand(snap *catalog.Snapshot, record *catalogv1.Record, group string, freezes []*catalogv1.Freeze, now time.Time) Availability {
+// OnDemand returns whether a group may serve the image of a record on demand. freezes are the freezes that apply
+// to the group.
+func OnDemand(
+	snap *catalog.Snapshot, record *catalogv1.Record, group string, freezes []*catalogv1.Freeze, now time.Time,
+) Availability {
 	projected := catalog.Project(record, group)
-	switch {
-	case catalog.Tombstone(record), catalog.Optional(projected), snap.Purged(record.GetRepository(), catalog.TagDigest(projected)):
+	if catalog.Tombstone(record) || catalog.Optional(projected) {
 		return Unavailable
-	case projected.GetDeleted():
+	}
+	if snap.Purged(record.GetRepository(), catalog.TagDigest(projected)) {
+		return Unavailable
+	}
+	if projected.GetDeleted() {
 		return Unreleased
 	}
+
 	if freeze := catalog.FirstFreeze(freezes, record, now); freeze != nil {
-		if recordAtFreeze, _ := snap.AtFreeze(freeze, record); recordAtFreeze.GetRevision() != record.GetRevision() {
+		recordAtFreeze, _ := snap.AtFreeze(freeze, record)
+		if recordAtFreeze.GetRevision() != record.GetRevision() {
 			return AfterFreeze
 		}
 	}

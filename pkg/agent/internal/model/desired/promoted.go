@@ -15,13 +15,13 @@ import (
 // This file finds the images that rollouts have promoted from one repository into another. If a signature is
 // later added to such an image in the source repository, it must follow the image to the destination.
 
-// Promotion is an image that a rollout brought from one repository into another.
+// Promotion describes an image that a rollout has promoted from one repository into another.
 type Promotion struct {
-	Rollout  string
-	Started  time.Time
-	Archived bool // the rollout is archived
+	Rollout  string    // the ID of the rollout
+	Started  time.Time // when the rollout started
+	Archived bool      // whether the rollout is archived
 	From, To catalog.Ref
-	Target   *catalogv1.Descriptor
+	Target   *catalogv1.Descriptor // the image
 }
 
 // PromotionKey identifies a promotion.
@@ -30,20 +30,26 @@ type PromotionKey struct {
 	From, To catalog.Ref
 }
 
-// Key returns what identifies the promotion.
+// Key returns the key that identifies the promotion.
 func (p Promotion) Key() PromotionKey { return PromotionKey{p.Rollout, p.From, p.To} }
 
 // Promotions finds promotions in the catalog. It finds none below headquarters, because only headquarters stores
-// rollouts. It unpacks each archived rollout once. The zero value is ready, and is safe for concurrent use.
+// rollouts. Archived rollouts must be decoded first, so it keeps an index of them and decodes each only once. The
+// zero value is ready to use, and is safe for concurrent use.
 type Promotions struct {
-	mu           sync.Mutex
-	archived     []*catalogv1.ArchivedRollout // as they were last read
-	byRollout    map[string][]Promotion       // by rollout
-	byRepository map[string][]Promotion       // the archived ones, by both repositories
-	sources      map[image][]catalog.Ref      // of the archived ones
+	mu sync.Mutex
+	// archived is the list of archived rollouts from which the maps below were built. The maps contain only
+	// promotions of these rollouts.
+	archived []*catalogv1.ArchivedRollout
+	// byRollout has the promotions by the ID of their rollout.
+	byRollout map[string][]Promotion
+	// byRepository lists each promotion under both its source and its destination repository.
+	byRepository map[string][]Promotion
+	// sources maps an image in a destination repository to the refs from which it was promoted.
+	sources map[image][]catalog.Ref
 }
 
-// image is an image in a repository.
+// image identifies an image in a repository.
 type image struct{ repository, digest string }
 
 // Sources returns the refs in other repositories from which an image was promoted into a repository.
@@ -56,7 +62,8 @@ func (x *Promotions) Sources(snap *catalog.Snapshot, repo, digest string) []cata
 	// The rollouts that are not archived are not in the index.
 	for _, r := range snap.Rollouts() {
 		for _, p := range promotionsOf(r) {
-			if p.To.Repository == repo && p.Target.GetDigest() == digest && !slices.Contains(out, p.From) {
+			isSameImage := p.To.Repository == repo && p.Target.GetDigest() == digest
+			if isSameImage && !slices.Contains(out, p.From) {
 				out = append(out, p.From)
 			}
 		}
@@ -101,11 +108,15 @@ func (x *Promotions) Of(snap *catalog.Snapshot, repos map[string]bool) (out []Pr
 	})
 }
 
-// update reads the rollouts that were archived since the last time.
+// update brings the index up to date with the archived rollouts of a snapshot. It decodes only the rollouts that
+// were archived since the last call. x.mu must be held.
 func (x *Promotions) update(snap *catalog.Snapshot) {
+	// The catalog never modifies a list in place, so the same slice means the same rollouts.
 	archived := snap.Archived()
-	if len(archived) == len(x.archived) && (len(archived) == 0 || &archived[0] == &x.archived[0]) { // the catalog never changes a list
-		return
+	if len(archived) == len(x.archived) {
+		if len(archived) == 0 || &archived[0] == &x.archived[0] {
+			return
+		}
 	}
 
 	byRollout := make(map[string][]Promotion, len(archived))
@@ -117,7 +128,7 @@ func (x *Promotions) update(snap *catalog.Snapshot) {
 		if !ok {
 			r, err := catalog.Outline(a)
 			if err != nil {
-				r = nil // fanoutctl rollout list --all reports it
+				r = nil // skip the rollout; "fanoutctl rollout list --all" reports the error
 			}
 			promotions = promotionsOf(r)
 		}
@@ -127,7 +138,9 @@ func (x *Promotions) update(snap *catalog.Snapshot) {
 			p.Archived = true
 			x.byRepository[p.From.Repository] = append(x.byRepository[p.From.Repository], p)
 			x.byRepository[p.To.Repository] = append(x.byRepository[p.To.Repository], p)
-			if to := (image{p.To.Repository, p.Target.GetDigest()}); !slices.Contains(x.sources[to], p.From) {
+
+			to := image{repository: p.To.Repository, digest: p.Target.GetDigest()}
+			if !slices.Contains(x.sources[to], p.From) {
 				x.sources[to] = append(x.sources[to], p.From)
 			}
 		}

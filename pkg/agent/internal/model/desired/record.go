@@ -57,7 +57,8 @@ func Targets(rec *catalogv1.Record) []*catalogv1.Descriptor {
 	out := append([]*catalogv1.Descriptor{rec.GetTarget()}, rec.GetReferrers()...)
 	for _, r := range rec.GetReleases() {
 		if r.GetTarget() != nil {
-			out = append(append(out, r.GetTarget()), r.GetReferrers()...)
+			out = append(out, r.GetTarget())
+			out = append(out, r.GetReferrers()...)
 		}
 	}
 	return out
@@ -74,9 +75,13 @@ func ReleaseFor(record *catalogv1.Record, group string) *catalogv1.Release {
 	return nil
 }
 
-// Released reports whether this site's group shows an image of a record, or does so again after a rollback.
+// Released reports whether an image of a record is released to this site's group: the group serves it now, or
+// would serve it again after a rollback.
 func (v *View) Released(record *catalogv1.Record, digest string) bool {
-	return catalog.TagDigest(record) == digest || slices.ContainsFunc(record.GetReleases(), func(r *catalogv1.Release) bool {
+	if catalog.TagDigest(record) == digest {
+		return true
+	}
+	return slices.ContainsFunc(record.GetReleases(), func(r *catalogv1.Release) bool {
 		return r.GetTarget().GetDigest() == digest && slices.Contains(r.GetGroups(), v.config.Group)
 	})
 }
@@ -88,7 +93,9 @@ func HeldReason(record, projected *catalogv1.Record) *sentence.Sentence {
 	if len(record.GetReleases()) == 0 {
 		return nil
 	}
-	switch newest := record.GetReleases()[len(record.GetReleases())-1]; {
+
+	newest := record.GetReleases()[len(record.GetReleases())-1]
+	switch {
 	case newest.GetTarget().GetDigest() == catalog.TagDigest(projected):
 		return nil
 	case newest.GetRollout() == "", recovery.IsCandidate(newest):
@@ -98,13 +105,18 @@ func HeldReason(record, projected *catalogv1.Record) *sentence.Sentence {
 	}
 }
 
-// RolloutOf returns the rollout that moves a group's tag from the digest that it shows; empty: none does.
-// Forward that is the rollout whose release applies to the group. On the way back it is the newest one that
-// moved the tag to that digest and no longer includes the group.
+// RolloutOf returns the ID of the rollout that moves a group's tag away from observed, the digest that the tag has
+// now. It returns "" if no rollout does.
+//
+// If the tag moves forward, that is the rollout whose release applies to the group. If the tag is rolled back,
+// back is true, and it is the rollout that WithdrawnBy returns.
 func RolloutOf(record *catalogv1.Record, group, observed string) (rollout string, back bool) {
-	if r := ReleaseFor(record, group); r.GetTarget() != nil && r.GetRollout() != "" && r.GetTarget().GetDigest() != observed {
-		return r.GetRollout(), false
+	release := ReleaseFor(record, group)
+	isFromRollout := release.GetTarget() != nil && release.GetRollout() != ""
+	if isFromRollout && release.GetTarget().GetDigest() != observed {
+		return release.GetRollout(), false
 	}
+
 	rollout = WithdrawnBy(record, group, observed)
 	return rollout, rollout != ""
 }
@@ -112,10 +124,12 @@ func RolloutOf(record *catalogv1.Record, group, observed string) (rollout string
 // ChangedBy returns the ID of the rollout that made the last change of a record, or "" if no rollout made it.
 func ChangedBy(rec *catalogv1.Record) string { return catalog.RolloutOfPublisher(rec.GetPublishedBy()) }
 
-// WithdrawnBy returns the newest rollout that moved a tag to a digest and no longer includes a group, or "".
+// WithdrawnBy returns the ID of the newest rollout that has withdrawn the image observed from a group: its release
+// has that image, but no longer lists the group. It returns "" if there is no such rollout.
 func WithdrawnBy(record *catalogv1.Record, group, observed string) string {
 	for _, r := range slices.Backward(releasesAboveGroup(record, group)) {
-		if r.GetRollout() != "" && observed != "" && r.GetTarget().GetDigest() == observed && !slices.Contains(r.GetGroups(), group) {
+		hasObservedImage := observed != "" && r.GetTarget().GetDigest() == observed
+		if r.GetRollout() != "" && hasObservedImage && !slices.Contains(r.GetGroups(), group) {
 			return r.GetRollout()
 		}
 	}
@@ -172,21 +186,29 @@ func HoldsContent(record *catalogv1.Record) bool {
 	return len(record.GetReleases()) > 0 || catalog.IsPin(record)
 }
 
-// Needed returns the content of a record that this site must have. Below headquarters, that leaves out the image of a
-// rollout that a later one has followed before it reached this group: a correction must not wait for the mistake. The image is
-// needed again if the group is to show it after all, or if the later rollout goes back. See also OnlyForRollback.
+// Needed returns the images of a record that this site must have. It leaves out the images for which
+// OnlyForRollback is true.
+//
+// Below headquarters, it also leaves out the image of a rollout if a later rollout began before the first one
+// reached this group. That way a correction does not wait for the transfer of the image that it corrects. The
+// image is needed again if the group must serve it after all, or if the later rollout is rolled back.
 func (v *View) Needed(record *catalogv1.Record) []catalog.Target {
-	content := slices.DeleteFunc(catalog.Content(record), func(t catalog.Target) bool { return v.OnlyForRollback(record, t.Descriptor.GetDigest()) })
+	content := slices.DeleteFunc(catalog.Content(record), func(t catalog.Target) bool {
+		return v.OnlyForRollback(record, t.Descriptor.GetDigest())
+	})
 	if v.config.Headquarters() {
 		return content
 	}
-	upcoming := map[string]bool{} // the images of the last rollout, and of the staged pushes since
+
+	// Collect the image of the latest rollout, and the images of the staged pushes after it.
+	upcoming := map[string]bool{}
 	for _, r := range slices.Backward(record.GetReleases()) {
 		upcoming[r.GetTarget().GetDigest()] = true
 		if r.GetRollout() != "" && r.GetTarget() != nil {
 			break
 		}
 	}
+
 	return slices.DeleteFunc(content, func(t catalog.Target) bool {
 		digest := t.Descriptor.GetDigest()
 		return !upcoming[digest] && !v.Released(record, digest)
@@ -197,15 +219,22 @@ func (v *View) Needed(record *catalogv1.Record) []catalog.Target {
 // now be used only by a rollback. A site that has the image keeps it, but other sites fetch it only if that
 // rollback happens.
 func (v *View) OnlyForRollback(record *catalogv1.Record, digest string) bool {
-	return digest != catalog.ShownBy(record, v.config.Group) && recovery.HistoryOf(v.Catalog()).IsSuperseded(record, digest)
+	if digest == catalog.ShownBy(record, v.config.Group) {
+		return false
+	}
+	return recovery.HistoryOf(v.Catalog()).IsSuperseded(record, digest)
 }
 
 // Needs reports whether an image is among those that Needed returns.
 func (v *View) Needs(record *catalogv1.Record, digest string) bool {
-	return slices.ContainsFunc(v.Needed(record), func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest })
+	return containsImage(v.Needed(record), digest)
 }
 
-// HasContent reports whether a digest is a target of a record, for any group.
+// HasContent reports whether a record has the image with the given digest for any group.
 func HasContent(rec *catalogv1.Record, digest string) bool {
-	return slices.ContainsFunc(catalog.Content(rec), func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest })
+	return containsImage(catalog.Content(rec), digest)
+}
+
+func containsImage(images []catalog.Target, digest string) bool {
+	return slices.ContainsFunc(images, func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest })
 }

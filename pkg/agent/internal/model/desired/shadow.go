@@ -20,12 +20,14 @@ import (
 // check. All other code calls Shadows first, and does not attempt the change. The only exception is that the
 // agent removes its own tags from before the shadow mode: see package sweep.
 
-// shadowState has the takeovers of this site, and the changes in progress. It is safe for concurrent use.
+// shadowState holds the takeovers of this site, and counts the writes in progress. It is safe for concurrent use.
 type shadowState struct {
-	mu           sync.Mutex
-	table        *catalogv1.Access // that has these takeovers
-	takeovers    []catalog.Takeover
-	writesByRule map[string]int // requests in progress that change the registry, by the rule that allows them
+	mu sync.Mutex
+	// takeovers caches the takeovers of this site, and table is the access table from which they were read.
+	table     *catalogv1.Access
+	takeovers []catalog.Takeover
+	// writesByRule counts the running requests that change the registry, by the rule whose takeover allows them.
+	writesByRule map[string]int
 }
 
 // Shadows reports whether the agent only watches a repository of its registry: the site is in shadow mode, and

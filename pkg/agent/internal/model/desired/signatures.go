@@ -21,31 +21,40 @@ func Signatures(snap *catalog.Snapshot, repo string, manifests ...string) (found
 	return found
 }
 
-// ImagesContaining returns the images that have a manifest as a child or as a referrer, among those that rollouts, pins and
-// deletions hold. children returns those of an index. The result is shared: read only.
+// ImagesContaining returns the digests of the images in a repository that have the manifest digest as a child or
+// as a referrer. It searches only the images that are held for rollouts, pins and deletions. children must return
+// the digests of the manifests that an index lists. The result is shared and must not be modified.
 func (v *View) ImagesContaining(snap *catalog.Snapshot, repo, digest string, children func(string) []string) []string {
-	return v.imagesByPart.get(snap, repo, func(snap *catalog.Snapshot, repo string) map[string][]string {
-		images := map[string][]string{}
-		for rec := range snap.Repository(repo) {
-			if !HoldsContent(rec) && !catalog.Tombstone(rec) {
-				continue
+	imagesByPart := v.imagesByPart.get(snap, repo, func(snap *catalog.Snapshot, repo string) map[string][]string {
+		return indexByPart(snap, repo, children)
+	})
+	return imagesByPart[digest]
+}
+
+// indexByPart maps the digest of each child and referrer to the held images of a repository that have it.
+func indexByPart(snap *catalog.Snapshot, repo string, children func(string) []string) map[string][]string {
+	images := map[string][]string{}
+	for rec := range snap.Repository(repo) {
+		if !HoldsContent(rec) && !catalog.Tombstone(rec) {
+			continue
+		}
+
+		for _, t := range catalog.Images(rec) {
+			var parts []string
+			image := t.Descriptor.GetDigest()
+			if IsIndex(t.Descriptor) {
+				parts = children(image)
 			}
-			for _, t := range catalog.Images(rec) {
-				var parts []string
-				image := t.Descriptor.GetDigest()
-				if IsIndex(t.Descriptor) {
-					parts = children(image)
-				}
-				for _, r := range t.Referrers {
-					parts = append(parts, r.GetDigest())
-				}
-				for _, part := range parts {
-					if !slices.Contains(images[part], image) {
-						images[part] = append(images[part], image)
-					}
+			for _, r := range t.Referrers {
+				parts = append(parts, r.GetDigest())
+			}
+
+			for _, part := range parts {
+				if !slices.Contains(images[part], image) {
+					images[part] = append(images[part], image)
 				}
 			}
 		}
-		return images
-	})[digest]
+	}
+	return images
 }

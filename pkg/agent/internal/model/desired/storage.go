@@ -9,14 +9,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// layoutSeparator separates the two parts of a StorageName.
+// This file determines which members of a group share a storage: they use the same registry, or registries with
+// the same storage behind them. Each member announces the name of its storage in the catalog.
+
+// layoutSeparator separates the two parts of the name that StorageName returns.
 const layoutSeparator = ", own "
 
-// Sharing is what a site knows of the members that use its registry, or the same storage. Package sharing finds it out.
+// Sharing describes which members share the storage of this site. Package sharing determines it with probes.
 type Sharing struct {
-	// Name is the StorageName of this site. Members with the same name in the catalog share with it.
+	// Name is the StorageName of this site. Members that have announced the same name share the storage. It is
+	// empty if the site has no name for a shared storage.
 	Name string
-	// Probed says of some members whether they share. It is newer than their names.
+	// Probed records, for each member that was probed, whether it shares the storage. It takes precedence over
+	// the announced names, because it is newer.
 	Probed map[string]bool
 }
 
@@ -64,7 +69,8 @@ func (v *View) Storage(site string) string {
 	case site == v.config.Site || v.SharesWith(site):
 		site = v.config.Site
 		name = own
-	case name == own: // a probe has refuted that name, and the member has not announced another one yet
+	case name == own:
+		// A probe has shown that the member does not share the storage, but it has not announced another name yet.
 		name = ""
 	}
 
@@ -153,7 +159,7 @@ func (v *View) OtherRegistries() (sites []string) {
 // registry. It leaves out witnesses, and members that were added but have never run, because their registry is
 // unknown.
 func (v *View) Registries() (registries [][]string) {
-	index := map[string]int{} // by storage
+	index := map[string]int{} // maps a storage to its position in registries
 	for _, m := range v.Catalog().Members() {
 		if m.GetIncarnation() == "" || m.GetRegistryType() == "none" {
 			continue

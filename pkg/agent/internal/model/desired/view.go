@@ -22,39 +22,47 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
+// defaultBatchSize is the initial value of View.BatchSize.
+const defaultBatchSize = 1000
+
 // View is the catalog as one site sees it. It is safe for concurrent use.
 type View struct {
 	// Catalog returns the current catalog of the site's group.
 	Catalog func() *catalog.Snapshot
-	// Platforms are those of an index that this site subscribes to.
+	// Platforms selects the platforms of a multi-platform image that this site subscribes to.
 	Platforms registry.PlatformSelector
-	// BatchSize is how many records, tags or holds are checked in one go, such as after a start.
+	// BatchSize is how many records, tags or holds are checked at once, for example after a start.
 	BatchSize int
-	// Env has the clock. It may be nil.
+	// Env provides the clock. It may be nil.
 	Env *env.Env
 
-	config           *config.Config
-	settings         *catalogv1.GroupSettings // of config
-	shadow           shadowState
-	sharing          atomic.Pointer[Sharing]
-	missedTombstones atomic.Pointer[map[catalog.Ref]*catalogv1.Record]
-	reportedCache    atomic.Pointer[reportedImages]
-	currentImages    repositoryCache[Current]
-	tags             repositoryCache[*keep.Repository]
-	recordsByDigest  repositoryCache[map[string][]*catalogv1.Record]
-	imagesByPart     repositoryCache[map[string][]string]
-	keptTagsAtFreeze repositoryCache[map[string]bool] // by frozen group and repository
-	lossCheck        lossCheck
+	config   *config.Config
+	settings *catalogv1.GroupSettings // the result of Settings for config
 
-	mu       sync.Mutex
+	shadow           shadowState
+	sharing          atomic.Pointer[Sharing]                           // see SetSharing
+	missedTombstones atomic.Pointer[map[catalog.Ref]*catalogv1.Record] // see SetMissed
+
+	// These fields cache the results of the named methods. Each does its own locking.
+	reportedCache    atomic.Pointer[reportedImages]                  // ReportedImages
+	currentImages    repositoryCache[Current]                        // Current
+	tags             repositoryCache[*keep.Repository]               // Tags
+	recordsByDigest  repositoryCache[map[string][]*catalogv1.Record] // RecordsOfImage
+	imagesByPart     repositoryCache[map[string][]string]            // ImagesContaining
+	keptTagsAtFreeze repositoryCache[map[string]bool]                // keptAtFreeze
+	lossCheck        lossCheck                                       // checkLoss
+
+	// mu guards the caches below. Each is valid only for the snapshot in the field before it.
+	mu sync.Mutex
+
 	keptSnap *catalog.Snapshot
-	kept     *catalog.Newest // the tags that the group keeps in keptSnap
+	kept     *catalog.Newest // the tags that this group keeps
 
 	keptBelowSnap *catalog.Snapshot
-	keptBelow     map[string]*catalog.Newest // the same for the groups below
+	keptBelow     map[string]*catalog.Newest // the tags that the groups below keep, by group
 
 	expirySnap *catalog.Snapshot
-	expiry     *catalog.Expiry // for expirySnap
+	expiry     *catalog.Expiry
 }
 
 // New returns the view for the site with the given configuration. snapshot must return the current catalog of
@@ -64,7 +72,14 @@ func New(cfg *config.Config, snapshot func() *catalog.Snapshot) (*View, error) {
 	if err != nil {
 		return nil, fmt.Errorf("subscribe.platforms: %w", err)
 	}
-	return &View{Catalog: snapshot, Platforms: platforms, BatchSize: 1000, config: cfg, settings: Settings(cfg)}, nil
+
+	return &View{
+		Catalog:   snapshot,
+		Platforms: platforms,
+		BatchSize: defaultBatchSize,
+		config:    cfg,
+		settings:  Settings(cfg),
+	}, nil
 }
 
 // At returns a view of one fixed snapshot. It has no configuration of a site, so it is suitable only for
@@ -93,7 +108,9 @@ func (v *View) KeepsIn(snap *catalog.Snapshot, ref catalog.Ref) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.keptSnap != snap {
-		v.keptSnap, v.kept = snap, v.keptSet(snap)
+		kept := v.keptSet(snap)
+		v.keptSnap = snap
+		v.kept = kept
 	}
 	return v.kept.Has(ref)
 }
@@ -106,7 +123,9 @@ func (v *View) keptSet(snap *catalog.Snapshot) *catalog.Newest {
 
 // Tags returns the tags of a repository among which subscribe.keep chooses for this group.
 func (v *View) Tags(snap *catalog.Snapshot, repo string) *keep.Repository {
-	return v.tags.get(snap, repo, func(*catalog.Snapshot, string) *keep.Repository { return v.keptSet(snap).Tags(repo) })
+	return v.tags.get(snap, repo, func(*catalog.Snapshot, string) *keep.Repository {
+		return v.keptSet(snap).Tags(repo)
+	})
 }
 
 // SubscribedAt reports whether a group subscribes to a repository and may read it, according to this site's
@@ -126,8 +145,10 @@ func (v *View) KeptAt(group string, ref catalog.Ref) bool {
 	if group == v.config.Group {
 		return v.KeepsIn(snap, ref)
 	}
+
 	g, ok := snap.Group(group)
-	if !ok || g.GetKeep() == 0 && g.GetKeepRule() == nil {
+	keepsAllTags := g.GetKeep() == 0 && g.GetKeepRule() == nil
+	if !ok || keepsAllTags {
 		return true
 	}
 
@@ -143,38 +164,69 @@ func (v *View) KeptAt(group string, ref catalog.Ref) bool {
 	return v.keptBelow[group].Has(ref)
 }
 
-// KeptSince reports whether a group that keeps a record now has certainly kept it at an earlier revision, too. A site
-// that has come only so far does not report a tag that it leaves out. Each tag that has moved or gone since may have
-// taken a place before it.
+// KeptSince reports whether a group that keeps a record now certainly also kept it at an earlier revision. It
+// returns false in case of doubt. This matters for a site that has processed the catalog only up to that revision,
+// because a site does not report the tags that it leaves out.
+//
+// The catalog has no earlier snapshots, so KeptSince assumes the worst case: every tag that has been moved or
+// deleted since that revision may have had a newer image then, and so have used one of the places that
+// subscribe.keep allows.
 func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64) bool {
 	snap := v.Catalog()
 	limit, rule := v.keepSettingsOf(snap, group)
-	if limit == 0 || revision >= snap.Position().GetRevision() || catalog.Tombstone(record) || catalog.IsPin(record) {
+	if limit == 0 || revision >= snap.Position().GetRevision() {
 		return true
 	}
+	// Tombstones and pins are always kept.
+	if catalog.Tombstone(record) || catalog.IsPin(record) {
+		return true
+	}
+
+	// A signature is kept if its image is. Live and pinned images are kept regardless of the limit.
+	repo := record.GetRepository()
 	image := cmp.Or(catalog.SignedDigest(record.GetTag()), catalog.ShownBy(record, group))
-	changed := 0
-	if rule.GetLive() && snap.Newest(limit).For(group).Under(rule).SparedSince(record.GetRepository(), revision)[image] {
-		return true
+	if rule.GetLive() {
+		spared := snap.Newest(limit).For(group).Under(rule).SparedSince(repo, revision)
+		if spared[image] {
+			return true
+		}
 	}
-	selects := tagfilter.For(rule.GetTags(), record.GetRepository())
+
+	// Among the tags that compete for the places, count the changed ones, and collect the others.
+	selects := tagfilter.For(rule.GetTags(), repo)
+	changed := 0
 	var current []*catalogv1.Record
-	for rec := range snap.Repository(record.GetRepository()) {
-		gone := catalog.Tombstone(rec) || catalog.Expired(rec)
+	for rec := range snap.Repository(repo) {
+		if !catalog.IsRelease(rec.GetTag()) {
+			continue
+		}
+		if selects != nil && !selects(rec.GetTag()) {
+			continue
+		}
+
+		isGone := catalog.Tombstone(rec) || catalog.Expired(rec)
+		hadOtherImages := len(rec.GetHistory())+len(rec.GetReleases()) > 0
+		mayHaveMoved := isGone || hadOtherImages
 		switch {
-		case !catalog.IsRelease(rec.GetTag()) || selects != nil && !selects(rec.GetTag()):
-		case rec.GetRevision() > revision && (gone || len(rec.GetHistory())+len(rec.GetReleases()) > 0):
+		case rec.GetRevision() > revision && mayHaveMoved:
 			changed++
-		case !gone && catalog.ShownBy(rec, group) != "":
+		case !isGone && catalog.ShownBy(rec, group) != "":
 			current = append(current, rec)
 		}
 	}
+
+	// Without a rule, the limit counts tags instead of images, so the count of images below does not apply.
+	if rule == nil {
+		return changed == 0
+	}
+
+	// Go from the newest tag to the oldest, and count the images that are newer than the record's image.
 	slices.SortFunc(current, catalog.CompareAge)
 	newer := map[string]bool{}
 	for _, rec := range current {
-		if rule != nil && catalog.ShownBy(rec, group) != image { // without a rule, tags count instead of images
-			newer[catalog.ShownBy(rec, group)] = true
-		} else if rule != nil && rec.GetRevision() <= revision {
+		if digest := catalog.ShownBy(rec, group); digest != image {
+			newer[digest] = true
+		} else if rec.GetRevision() <= revision {
 			return len(newer)+changed < int(limit)
 		}
 	}
