@@ -1,9 +1,11 @@
-// Package faults finds guards that can't do what their author meant, such as a policy with a pattern that no
-// repository can match.
+// Package faults finds faults in the settings. A fault is a setting that can't do what its author meant, such
+// as a policy with a pattern that no repository can match. The package also produces warnings, about settings
+// that are valid but have no effect at present, or that need further action at some sites.
 //
-// Each rule serves two purposes. Before a change is proposed, it refuses the file. For what earlier releases
-// accepted, it names the fault in tree, doctor and the log. The catalog's state machine does not know these rules,
-// so stored data always loads, and members of all versions compute the same state.
+// Each check for faults has two uses. Before a change is proposed, it rejects the file. For settings that an
+// earlier version has accepted, it reports the fault in "fanoutctl tree", "fanoutctl doctor" and the log. The
+// catalog's state machine does not apply these checks, so stored data always loads, and members of all
+// versions compute the same state.
 package faults
 
 import (
@@ -26,13 +28,15 @@ type Fault struct {
 	Fix      string // how the correction takes effect
 }
 
-// Patterns returns the faults in the patterns of an access table. headquarters is the path of that group.
+// Patterns returns a fault for each invalid pattern of groups or repositories in an access table. headquarters
+// is the path of the top group.
 func Patterns(table *catalogv1.Access, headquarters string) (out []string) {
 	check := func(what string, i int, groups, repositories []string) {
 		for _, err := range slices.Concat(patternErrors(pattern.Groups(headquarters), groups), patternErrors(pattern.Repositories, repositories)) {
 			out = append(out, fmt.Sprintf("%s %d of the access table: %v", what, i+1, err))
 		}
 	}
+
 	for i, b := range table.GetBindings() {
 		check("binding", i, b.GetGroups(), b.GetRepositories())
 	}
@@ -42,6 +46,7 @@ func Patterns(table *catalogv1.Access, headquarters string) (out []string) {
 	return out
 }
 
+// patternErrors returns an error for each pattern that is not valid for the given kind of names.
 func patternErrors(kind pattern.Kind, patterns []string) (errs []error) {
 	for _, p := range patterns {
 		if err := kind.Check(p); err != nil {
@@ -51,7 +56,8 @@ func patternErrors(kind pattern.Kind, patterns []string) (errs []error) {
 	return errs
 }
 
-// GrantsOnly returns the fault of an access table that limits groups and gives no roles, or nothing.
+// GrantsOnly returns one fault if an access table limits the repositories of groups with grants, but assigns
+// no roles to users. Otherwise it returns nil.
 func GrantsOnly(table *catalogv1.Access) []string {
 	if len(table.GetGrants()) == 0 || len(table.GetBindings()) > 0 {
 		return nil
@@ -73,7 +79,8 @@ func Plans(stored []*catalogv1.StoredPlan) (out []string) {
 // Join returns the first few faults as one text, with one on each line.
 func Join(faults []string) string { return strings.Join(First(faults, 20), "\n") }
 
-// First returns at most n texts. If there are more faults, the last text counts the rest.
+// First returns at most n texts. If there are more than n faults, it returns the first n-1 and a text that
+// counts the rest. It does not modify faults.
 func First(faults []string, n int) []string {
 	if len(faults) <= n {
 		return faults

@@ -24,14 +24,14 @@ type Known struct {
 	planFaults   []string
 }
 
-// SetConfig sets the faults of the configuration that the agent now runs with.
+// SetConfig sets the faults of the configuration file that the agent has read last, and now runs with.
 func (k *Known) SetConfig(found []string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.configFaults = found
 }
 
-// Policies returns the faults of the current policies.
+// Policies returns the current policies with their faults.
 func (k *Known) Policies() *Policies {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -41,19 +41,24 @@ func (k *Known) Policies() *Policies {
 	return k.policies
 }
 
-// All returns the faults of this site's configuration and, at headquarters, of what the catalog stores.
+// All returns the faults of this site's configuration. At headquarters, it also returns the faults of the
+// policies, the access table and the plans in the catalog.
 func (k *Known) All() (out []Fault) {
 	add := func(of, fix string, texts []string) {
 		for _, text := range First(texts, 20) {
 			out = append(out, Fault{FileKind: of, Text: text, Fix: fix})
 		}
 	}
+
+	// k.Policies locks k.mu itself, so it must be called before the lock below is taken.
 	if k.Config.Headquarters() {
 		add("policies", "correct the file, and run fanoutctl apply -f FILE; until then pushes and promotions that the "+
 			"policy was meant to stop have to wait", k.Policies().Faults())
 	}
+
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	if k.Config.Headquarters() {
 		snap := k.Catalog()
 		if table := snap.Access(); table != k.access {
@@ -67,9 +72,11 @@ func (k *Known) All() (out []Fault) {
 			k.plans = plans
 			k.planFaults = Plans(plans)
 		}
+
 		add("access", "correct the file, and run fanoutctl apply -f FILE", k.accessFaults)
 		add("plans", "correct the file, and run fanoutctl apply -f FILE; until then promotions with it are refused", k.planFaults)
 	}
+
 	add("configuration", "correct the file, check it with fanoutd --check, and restart the agent", k.configFaults)
 	return out
 }

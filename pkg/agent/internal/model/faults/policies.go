@@ -26,7 +26,8 @@ type policyFault struct {
 	text             string
 }
 
-// OfPolicies finds the faults of a list of policies.
+// OfPolicies finds the faults in a list of policies: invalid patterns, and patterns that earlier policies
+// hide.
 func OfPolicies(list []*catalogv1.Policy) *Policies {
 	ps := &Policies{list: list}
 	var earlier pattern.List
@@ -43,6 +44,7 @@ func OfPolicies(list []*catalogv1.Policy) *Policies {
 				valid = append(valid, text)
 			}
 		}
+
 		ps.findHidden(i, valid, &earlier)
 		for _, text := range valid {
 			earlier.Add(text, i)
@@ -76,9 +78,11 @@ func (ps *Policies) findHidden(index int, patterns []string, earlier *pattern.Li
 		hidden = weakened
 		hiddenBy = weakenedBy
 	}
+
 	if len(hidden) == 0 {
 		return
 	}
+
 	slices.Sort(hiddenBy)
 	var names []string
 	for _, j := range slices.Compact(hiddenBy) {
@@ -88,6 +92,7 @@ func (ps *Policies) findHidden(index int, patterns []string, earlier *pattern.Li
 	if len(names) > 1 {
 		hiders = "policies " + listFirstNames(names) + " come first and match"
 	}
+
 	ps.faults = append(ps.faults, policyFault{
 		policyIndex:      index,
 		intendedPatterns: hidden,
@@ -118,12 +123,13 @@ func restrictsPromotionsMore(p, other *catalogv1.Policy) bool {
 		adds(p.GetPlan(), other.GetPlan())
 }
 
-// IsFor reports whether ps was made from an equal list of policies. ps may be nil.
+// IsFor reports whether ps was made from a list of policies that is equal to list. It returns false if ps is
+// nil.
 func (ps *Policies) IsFor(list []*catalogv1.Policy) bool {
 	return ps != nil && slices.EqualFunc(ps.list, list, func(a, b *catalogv1.Policy) bool { return a == b || proto.Equal(a, b) })
 }
 
-// Faults returns all faults.
+// Faults returns the texts of all faults.
 func (ps *Policies) Faults() (out []string) {
 	for _, f := range ps.faults {
 		out = append(out, f.text)
@@ -147,22 +153,26 @@ func (ps *Policies) CausedBy(applied []*catalogv1.Policy, before *Policies) (out
 	return out
 }
 
-// StopsPush returns the fault that makes a push to a repository wait, or "". A push waits if it would
-// reach all groups at once, although a faulty policy was probably meant to stage it.
+// StopsPush returns the fault that makes a push to a repository wait, or "" if there is none. A push waits if
+// it would reach all groups at once, although a faulty policy was probably meant to stage it.
 func (ps *Policies) StopsPush(repository string) string {
 	return ps.blockingFault(repository, restrictsPushesMore)
 }
 
-// StopsPromotion is StopsPush for a promotion that a faulty policy was probably meant to restrict.
+// StopsPromotion is like StopsPush, but for a promotion that a faulty policy was probably meant to restrict.
 func (ps *Policies) StopsPromotion(repository string) string {
 	return ps.blockingFault(repository, restrictsPromotionsMore)
 }
 
+// blockingFault returns the first fault of a policy that was probably meant for a repository, and that is
+// stricter than the policy which applies to it now. restrictsMore compares the two policies. It returns "" if
+// there is no such fault.
 func (ps *Policies) blockingFault(repository string, restrictsMore func(p, other *catalogv1.Policy) bool) string {
 	for _, f := range ps.faults {
 		if !catalog.MatchPatterns(f.intendedPatterns, nil, repository) {
 			continue
 		}
+
 		var applied *catalogv1.Policy
 		first := slices.IndexFunc(ps.list, func(p *catalogv1.Policy) bool {
 			return catalog.MatchPatterns(p.GetRepositories(), nil, repository)
