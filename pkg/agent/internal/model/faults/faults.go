@@ -21,18 +21,26 @@ import (
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
+// maxListedFaults limits the number of faults that are listed for one file or one kind of settings.
+const maxListedFaults = 20
+
 // Fault is a fault of an active setting, as a site reports it.
 type Fault struct {
-	FileKind string // the kind of file
-	Text     string // what is wrong, and what to write
-	Fix      string // how the correction takes effect
+	// FileKind is the kind of file that has the fault: "policies", "access", "plans" or "configuration".
+	FileKind string
+	// Text describes what is wrong, and what to write instead.
+	Text string
+	// Fix describes how to put the corrected file into effect.
+	Fix string
 }
 
 // Patterns returns a fault for each invalid pattern of groups or repositories in an access table. headquarters
 // is the path of the top group.
 func Patterns(table *catalogv1.Access, headquarters string) (out []string) {
 	check := func(what string, i int, groups, repositories []string) {
-		for _, err := range slices.Concat(patternErrors(pattern.Groups(headquarters), groups), patternErrors(pattern.Repositories, repositories)) {
+		groupErrs := patternErrors(pattern.Groups(headquarters), groups)
+		repositoryErrs := patternErrors(pattern.Repositories, repositories)
+		for _, err := range slices.Concat(groupErrs, repositoryErrs) {
 			out = append(out, fmt.Sprintf("%s %d of the access table: %v", what, i+1, err))
 		}
 	}
@@ -76,8 +84,8 @@ func Plans(stored []*catalogv1.StoredPlan) (out []string) {
 	return out
 }
 
-// Join returns the first few faults as one text, with one on each line.
-func Join(faults []string) string { return strings.Join(First(faults, 20), "\n") }
+// Join returns the first few faults as one text, with one fault on each line.
+func Join(faults []string) string { return strings.Join(First(faults, maxListedFaults), "\n") }
 
 // First returns at most n texts. If there are more than n faults, it returns the first n-1 and a text that
 // counts the rest. It does not modify faults.

@@ -10,18 +10,25 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// Known has the faults of a site. It caches them, since finding them is costly. It is safe for concurrent use.
+// Known provides the faults in the active settings of a site. It caches them, because finding them is expensive.
+// It is safe for concurrent use.
 type Known struct {
-	Config  *config.Config
+	Config *config.Config
+	// Catalog returns the current catalog of the site's group.
 	Catalog func() *catalog.Snapshot
 
+	// mu guards the fields below.
 	mu           sync.Mutex
-	configFaults []string // of the file that was read last
+	configFaults []string // see SetConfig
 	policies     *Policies
+
+	// access is the access table in which accessFaults were found.
 	access       *catalogv1.Access
 	accessFaults []string
-	plans        []*catalogv1.StoredPlan
-	planFaults   []string
+
+	// plans are the plans in which planFaults were found.
+	plans      []*catalogv1.StoredPlan
+	planFaults []string
 }
 
 // SetConfig sets the faults of the configuration file that the agent has read last, and now runs with.
@@ -44,9 +51,9 @@ func (k *Known) Policies() *Policies {
 // All returns the faults of this site's configuration. At headquarters, it also returns the faults of the
 // policies, the access table and the plans in the catalog.
 func (k *Known) All() (out []Fault) {
-	add := func(of, fix string, texts []string) {
-		for _, text := range First(texts, 20) {
-			out = append(out, Fault{FileKind: of, Text: text, Fix: fix})
+	add := func(fileKind, fix string, texts []string) {
+		for _, text := range First(texts, maxListedFaults) {
+			out = append(out, Fault{FileKind: fileKind, Text: text, Fix: fix})
 		}
 	}
 

@@ -8,27 +8,40 @@ import (
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 )
 
-// OnDemand returns the warnings about the sites that should fetch images on demand, and can't.
+// OnDemand returns the warnings about the sites that should fetch images on demand according to the Group documents
+// in all, but that can't do so or have not reported whether they can.
 func OnDemand(all *catalogv1.GroupConfigs, sites []*treev1.SiteHealth) []string {
-	isOlder := func(h *treev1.SiteHealth) bool {
-		return h.GetVersion() != "" && (h.GetPull() == nil || h.Pull.OnDemand == nil)
+	hasOldAgent := map[string]bool{} // by group
+	for _, site := range sites {
+		if isTooOldForOnDemand(site) {
+			hasOldAgent[site.GetGroup()] = true
+		}
 	}
-	hasOlder := map[string]bool{} // by group
-	for _, h := range sites {
-		hasOlder[h.GetGroup()] = hasOlder[h.GetGroup()] || isOlder(h)
-	}
+
 	found := siteWarnings{}
-	for _, h := range sites {
-		on := groupconfig.OnDemand(all, h.GetGroup())
+	for _, site := range sites {
+		isEnabled := groupconfig.OnDemand(all, site.GetGroup())
+		if !isEnabled || !hasRegistry(site) {
+			continue
+		}
+
 		switch {
-		case !on || !hasRegistry(h):
-		case h.GetRegistryType() != embeddedRegistry:
-			found.add(h, "onDemand: only embedded registries can fetch on demand, so these sites do not")
-		case h.GetVersion() == "":
-			found.add(h, "onDemand: these sites have not reported, and ignore it if their agents are too old")
-		case hasOlder[h.GetGroup()], hasOlder[grouppath.Parent(h.GetGroup())]:
-			found.add(h, "onDemand: these sites need an upgrade of the agents in their group and in its parent")
+		case site.GetRegistryType() != embeddedRegistry:
+			found.add(site, "onDemand: only embedded registries can fetch on demand, so these sites do not")
+		case site.GetVersion() == "":
+			found.add(site, "onDemand: these sites have not reported, and ignore it if their agents are too old")
+		case hasOldAgent[site.GetGroup()], hasOldAgent[grouppath.Parent(site.GetGroup())]:
+			found.add(site, "onDemand: these sites need an upgrade of the agents in their group and in its parent")
 		}
 	}
 	return found.list()
+}
+
+// isTooOldForOnDemand reports whether the agent of a site is known not to support fetching on demand. A site
+// without a version has not reported yet, so nothing is known about it.
+func isTooOldForOnDemand(site *treev1.SiteHealth) bool {
+	if site.GetVersion() == "" {
+		return false
+	}
+	return site.GetPull() == nil || site.Pull.OnDemand == nil
 }

@@ -12,18 +12,26 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Policies is a list of policies with its faults. It does not change.
+// maxNamesInFault limits the number of policies or patterns that the text of a fault names.
+const maxNamesInFault = 5
+
+// Policies is an ordered list of policies together with its faults. For each repository, the first policy with a
+// matching pattern applies. Policies is immutable.
 type Policies struct {
 	list   []*catalogv1.Policy
 	faults []policyFault
 }
 
-// policyFault is a part of a policy that never applies.
+// policyFault describes patterns of a policy that never apply.
 type policyFault struct {
-	policyIndex      int      // index in the list
-	intendedPatterns []string // patterns of the repositories that it was probably meant for
-	hidden           bool     // earlier policies take them; otherwise no repository can match
-	text             string
+	// policyIndex is the position of the policy in the list.
+	policyIndex int
+	// intendedPatterns match the repositories that the author probably meant.
+	intendedPatterns []string
+	// hidden is true if the patterns are valid, but earlier policies match all their repositories. It is false if
+	// a pattern is invalid, so that no repository can match it.
+	hidden bool
+	text   string
 }
 
 // OfPolicies finds the faults in a list of policies: invalid patterns, and patterns that earlier policies
@@ -53,10 +61,18 @@ func OfPolicies(list []*catalogv1.Policy) *Policies {
 	return ps
 }
 
-// findHidden adds a fault if earlier policies take all repositories of a policy, or if they take all of one of its
-// patterns and guard them less. An exception before a wider policy is no fault.
+// findHidden adds a fault if earlier policies hide patterns of the policy at index. A pattern is hidden if earlier
+// policies match all of its repositories. patterns are the valid patterns of the policy, and earlier has the
+// patterns of the policies before it.
+//
+// It is a fault if all patterns are hidden, or if a pattern is hidden by a policy that is less strict. An earlier
+// policy that only makes an exception for some repositories of a pattern is not a fault.
 func (ps *Policies) findHidden(index int, patterns []string, earlier *pattern.List) {
 	policy := ps.list[index]
+	isLessStrict := func(other int) bool { return isStricter(policy, ps.list[other]) }
+
+	// weakened are the hidden patterns that a less strict policy hides. hiddenBy and weakenedBy are the indexes of
+	// the policies that hide the patterns.
 	var hidden, weakened []string
 	var hiddenBy, weakenedBy []int
 	allHidden := true
@@ -68,12 +84,14 @@ func (ps *Policies) findHidden(index int, patterns []string, earlier *pattern.Li
 				hidden = append(hidden, alternative)
 				hiddenBy = append(hiddenBy, owners...)
 			}
-			if slices.ContainsFunc(owners, func(j int) bool { return isStricter(policy, ps.list[j]) }) {
+			if slices.ContainsFunc(owners, isLessStrict) {
 				weakened = append(weakened, alternative)
 				weakenedBy = append(weakenedBy, owners...)
 			}
 		}
 	}
+
+	// If the policy still applies to some repositories, only the weakened patterns are a fault.
 	if !allHidden {
 		hidden = weakened
 		hiddenBy = weakenedBy
@@ -103,30 +121,42 @@ func (ps *Policies) findHidden(index int, patterns []string, earlier *pattern.Li
 	})
 }
 
-// listFirstNames lists the first names.
-func listFirstNames(names []string) string { return phrase.List(names, 5) }
+// listFirstNames joins the first few names, and counts the rest.
+func listFirstNames(names []string) string { return phrase.List(names, maxNamesInFault) }
 
-// isStricter reports whether a policy stops something that another one allows. other may be nil.
+// isStricter reports whether the policy p forbids something that other allows. other may be nil.
 func isStricter(p, other *catalogv1.Policy) bool {
-	limit := p.GetMaxFreeze().AsDuration()
-	otherLimit := other.GetMaxFreeze().AsDuration()
-	return restrictsPushesMore(p, other) || restrictsPromotionsMore(p, other) || limit > 0 && (otherLimit == 0 || limit < otherLimit)
+	return restrictsPushesMore(p, other) || restrictsPromotionsMore(p, other) || restrictsFreezesMore(p, other)
 }
 
+// restrictsPushesMore reports whether p stages pushes, and other does not. other may be nil.
 func restrictsPushesMore(p, other *catalogv1.Policy) bool {
 	return p.GetDelivery() == catalog.DeliveryStaged && other.GetDelivery() != catalog.DeliveryStaged
 }
 
+// restrictsPromotionsMore reports whether p has a rule for promotions that other lacks. other may be nil.
 func restrictsPromotionsMore(p, other *catalogv1.Policy) bool {
-	adds := func(rule, otherRule string) bool { return rule != "" && otherRule == "" }
-	return adds(p.GetApproval(), other.GetApproval()) || adds(p.GetRolledBack(), other.GetRolledBack()) ||
-		adds(p.GetPlan(), other.GetPlan())
+	addsRule := func(rule, otherRule string) bool { return rule != "" && otherRule == "" }
+	return addsRule(p.GetApproval(), other.GetApproval()) ||
+		addsRule(p.GetRolledBack(), other.GetRolledBack()) ||
+		addsRule(p.GetPlan(), other.GetPlan())
+}
+
+// restrictsFreezesMore reports whether p allows only shorter freezes than other. other may be nil.
+func restrictsFreezesMore(p, other *catalogv1.Policy) bool {
+	limit := p.GetMaxFreeze().AsDuration()
+	if limit <= 0 {
+		return false
+	}
+	otherLimit := other.GetMaxFreeze().AsDuration()
+	return otherLimit == 0 || limit < otherLimit
 }
 
 // IsFor reports whether ps was made from a list of policies that is equal to list. It returns false if ps is
 // nil.
 func (ps *Policies) IsFor(list []*catalogv1.Policy) bool {
-	return ps != nil && slices.EqualFunc(ps.list, list, func(a, b *catalogv1.Policy) bool { return a == b || proto.Equal(a, b) })
+	isEqual := func(a, b *catalogv1.Policy) bool { return a == b || proto.Equal(a, b) }
+	return ps != nil && slices.EqualFunc(ps.list, list, isEqual)
 }
 
 // Faults returns the texts of all faults.
@@ -137,20 +167,33 @@ func (ps *Policies) Faults() (out []string) {
 	return out
 }
 
-// CausedBy returns the faults for which a change is refused: those of the policies that it applies, and those that it
-// causes in others. Faults that were there before do not count, so they can be corrected one at a time.
+// CausedBy returns the faults because of which a change of the policies is refused. ps are the policies after the
+// change, before are the policies before it, and applied are the policies that the change adds or replaces.
+//
+// The result has the faults of the applied policies, and the new faults that these cause in other policies.
+// Faults that other policies had before do not count, so that they can be corrected one at a time.
 func (ps *Policies) CausedBy(applied []*catalogv1.Policy, before *Policies) (out []string) {
 	for _, f := range ps.faults {
-		name := ps.list[f.policyIndex].GetName()
-		old := slices.ContainsFunc(before.faults, func(b policyFault) bool {
-			return before.list[b.policyIndex].GetName() == name && b.hidden == f.hidden &&
-				!slices.ContainsFunc(f.intendedPatterns, func(p string) bool { return !slices.Contains(b.intendedPatterns, p) })
-		})
-		if len(applied) > 0 && !old || slices.Contains(applied, ps.list[f.policyIndex]) {
+		policy := ps.list[f.policyIndex]
+		existedBefore := before.hasFault(policy.GetName(), f)
+		isCausedByChange := len(applied) > 0 && !existedBefore
+		if isCausedByChange || slices.Contains(applied, policy) {
 			out = append(out, f.text)
 		}
 	}
 	return out
+}
+
+// hasFault reports whether the policy with the given name has a fault of the same kind as f that includes all
+// patterns of f. f may belong to another list of policies.
+func (ps *Policies) hasFault(name string, f policyFault) bool {
+	return slices.ContainsFunc(ps.faults, func(own policyFault) bool {
+		if ps.list[own.policyIndex].GetName() != name || own.hidden != f.hidden {
+			return false
+		}
+		isNew := func(p string) bool { return !slices.Contains(own.intendedPatterns, p) }
+		return !slices.ContainsFunc(f.intendedPatterns, isNew)
+	})
 }
 
 // StopsPush returns the fault that makes a push to a repository wait, or "" if there is none. A push waits if
