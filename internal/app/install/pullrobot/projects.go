@@ -14,13 +14,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// Layout says which projects of headquarters are in which project of a site's Harbor. In the zero value each keeps its name.
+// Layout maps the projects of headquarters to the projects of a site's Harbor, which this file calls local
+// projects. The two differ if the site's registry.names renames repositories. In the zero value, each project
+// keeps its name.
 type Layout struct {
 	names   *rename.Map
 	sources map[string][]string // the projects of headquarters that have images, by their project here
 }
 
-// LayoutOf returns the layout for the rules of registry.names, and the repositories that have images.
+// LayoutOf returns the layout that results from names, the rules of registry.names. repositories are the
+// repositories that have images, with the names that they have at headquarters.
 func LayoutOf(names *rename.Map, repositories iter.Seq[string]) Layout {
 	l := Layout{names: names, sources: map[string][]string{}}
 	for repo := range repositories {
@@ -31,17 +34,21 @@ func LayoutOf(names *rename.Map, repositories iter.Seq[string]) Layout {
 	return l
 }
 
+// projectOf returns the project of a repository, which is the first element of its name.
 func projectOf(repo string) string {
 	project, _, _ := strings.Cut(repo, "/")
 	return project
 }
 
-// localProject returns the project that gets the images of a project of headquarters, unless a rule names single repositories.
+// localProject returns the local project that gets the images of a project of headquarters. It does not
+// consider rules that rename single repositories.
 func (l Layout) localProject(project string) string {
 	return projectOf(l.names.Name(project + "/image"))
 }
 
-// sourcesOf returns the projects of headquarters whose images are in a project here, or will be for an account.
+// sourcesOf returns the projects of headquarters whose images are in a local project. If the local project has
+// no images yet, it returns the projects that would be mapped to it, out of the account's projects and the
+// project of the same name.
 func (l Layout) sourcesOf(a *catalogv1.PullAccount, project string) []string {
 	if sources := l.sources[project]; len(sources) > 0 {
 		return sources
@@ -49,7 +56,8 @@ func (l Layout) sourcesOf(a *catalogv1.PullAccount, project string) []string {
 	return slices.DeleteFunc(append(namedProjects(a), project), func(p string) bool { return l.localProject(p) != project })
 }
 
-// Allows reports whether an account may pull all of a project, which may be harbor.AllProjects.
+// Allows reports whether an account may pull every repository of a local project. project may be
+// harbor.AllProjects.
 func (l Layout) Allows(a *catalogv1.PullAccount, project string) bool {
 	whole, _ := wholeProjects(a)
 	if slices.Contains(whole, "*") {
@@ -58,13 +66,16 @@ func (l Layout) Allows(a *catalogv1.PullAccount, project string) bool {
 	if project == harbor.AllProjects {
 		return false
 	}
+
 	sources := l.sourcesOf(a, project)
 	isForbidden := func(p string) bool { return !catalog.MatchPatterns(whole, nil, p) }
 	return len(sources) > 0 && !slices.ContainsFunc(sources, isForbidden)
 }
 
-// Projects returns the sorted projects from which the robot of an account may pull, and those that the account names but
-// Harbor lacks. It returns an error if the robot could not pull exactly what the account may.
+// Projects returns the sorted local projects from which the robot of an account may pull. existing are the
+// projects that the Harbor has, and missing are the projects that the account names and the Harbor lacks.
+// Harbor grants rights only for whole projects, so Projects returns an error if the account may pull only a
+// part of a project.
 func (l Layout) Projects(account *catalogv1.PullAccount, existing []string) (projects, missing []string, _ error) {
 	if l.Allows(account, harbor.AllProjects) {
 		return []string{harbor.AllProjects}, nil, nil
@@ -73,6 +84,7 @@ func (l Layout) Projects(account *catalogv1.PullAccount, existing []string) (pro
 	if len(narrower) > 0 {
 		return nil, nil, fmt.Errorf("%s may pull %s, and Harbor can allow only whole projects", account.GetName(), narrower[0])
 	}
+
 	isAllowed := func(p string) bool { return catalog.MatchPatterns(whole, nil, p) }
 	for _, p := range slices.Sorted(slices.Values(existing)) {
 		switch sources := l.sourcesOf(account, p); {
@@ -83,6 +95,7 @@ func (l Layout) Projects(account *catalogv1.PullAccount, existing []string) (pro
 				strings.Join(sources, ", "), p, account.GetName())
 		}
 	}
+
 	for _, p := range namedProjects(account) {
 		if local := l.localProject(p); !slices.Contains(existing, local) && !slices.Contains(missing, local) {
 			missing = append(missing, local)
@@ -91,7 +104,9 @@ func (l Layout) Projects(account *catalogv1.PullAccount, existing []string) (pro
 	return projects, missing, nil
 }
 
-// wholeProjects returns patterns for the projects that an account may pull completely, and its patterns that select less.
+// wholeProjects divides the repository patterns of an account. whole has patterns for the names of the
+// projects that the account may pull completely. narrower has the repository patterns that select only a part
+// of a project.
 func wholeProjects(a *catalogv1.PullAccount) (whole, narrower []string) {
 	for _, p := range a.GetRepositories() {
 		for _, alternative := range pattern.Alternatives(p) {
@@ -108,7 +123,7 @@ func wholeProjects(a *catalogv1.PullAccount) (whole, narrower []string) {
 	return whole, narrower
 }
 
-// namedProjects returns the projects that an account names without a wildcard.
+// namedProjects returns the projects that an account may pull completely, and names without a wildcard.
 func namedProjects(a *catalogv1.PullAccount) []string {
 	whole, _ := wholeProjects(a)
 	return slices.DeleteFunc(whole, func(p string) bool { return strings.ContainsAny(p, `*?[\`) })

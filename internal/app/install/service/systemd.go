@@ -1,6 +1,6 @@
 // Package service runs the agent of this machine as a service of systemd.
 //
-// It calls systemctl and useradd, and writes the unit unless a package has installed one. It knows nothing of the
+// It calls systemctl and useradd, and writes the unit unless a package has installed one. It does not read the
 // agent's configuration.
 package service
 
@@ -26,30 +26,31 @@ import (
 )
 
 const (
-	// Name of the service.
+	// Name is the name of the service, and of the agent's program.
 	Name = "fanoutd"
-	// ConfigDir and DataDir are the directories that the unit names.
+	// ConfigDir and DataDir are the directories for the configuration and the data, as the unit names them.
 	ConfigDir = "/etc/fanout"
 	DataDir   = "/var/lib/fanoutd"
-	// serviceUser is the user that the unit names.
+	// serviceUser is the Unix user as which the unit runs the agent.
 	serviceUser = "fanout"
 	// stateTries and statePause are how often State asks.
 	stateTries, statePause = 50, 100 * time.Millisecond
 )
 
-// programDirs are the directories in which the unit finds the agent.
+// programDirs are the directories in which the unit looks for the agent's program.
 var programDirs = []string{"/usr/local/bin", "/usr/bin"}
 
 // Systemd is the manager of services on this machine.
 type Systemd struct {
-	// UnitDir is where administrators put units.
+	// UnitDir is the directory in which administrators put unit files.
 	UnitDir string
-	// ProgramDirs are the directories in which systemd finds the agent.
+	// ProgramDirs are the directories in which systemd looks for the agent's program.
 	ProgramDirs []string
 }
 
-// Find returns the manager of services for an agent with its configuration in a directory. It returns nil if the unit
-// names another one, if this machine does not run systemd, or if this user may not change it.
+// Find returns the service manager for an agent whose configuration is in dir. It returns nil if dir is not
+// the directory that the unit names, if this machine does not run systemd, or if the process does not run as
+// root.
 func Find(dir string) *Systemd {
 	if dir != ConfigDir {
 		return nil
@@ -60,8 +61,9 @@ func Find(dir string) *Systemd {
 	return &Systemd{UnitDir: "/etc/systemd/system", ProgramDirs: programDirs}
 }
 
-// StartCommand returns what a user types to start the service, and whether Start does the same: not while the agent's
-// program is where systemd does not find it.
+// StartCommand returns the shell command with which a user starts the service. ready reports whether Start
+// would have the same effect. It is false if systemd can't find the agent's program, and then the command
+// first installs the program.
 func (s *Systemd) StartCommand() (command string, ready bool) {
 	command = "systemctl enable --now " + Name
 	for _, dir := range s.ProgramDirs {
@@ -69,6 +71,7 @@ func (s *Systemd) StartCommand() (command string, ready bool) {
 			return command, true
 		}
 	}
+
 	program := Name
 	if self, err := os.Executable(); err == nil {
 		program = filepath.Join(filepath.Dir(self), Name)
@@ -76,8 +79,9 @@ func (s *Systemd) StartCommand() (command string, ready bool) {
 	return "install -t " + s.ProgramDirs[0] + " " + phrase.ShellQuote(program) + " && " + command, false
 }
 
-// Install prepares the service: there are an account for the agent, which owns dir with its configuration, and a unit. The
-// agent can write to the directories for data; "" stands for none.
+// Install prepares the service, but does not start it. It creates the agent's Unix user, makes that user the
+// owner of dir, the directory of the configuration, and installs the unit. It also lets the agent write to
+// dataDirs, where empty strings are ignored.
 func (s *Systemd) Install(ctx context.Context, dir string, dataDirs ...string) error {
 	if _, err := user.Lookup(serviceUser); err != nil {
 		if err := runCommand(ctx, "useradd", "--system", "--user-group", "--home-dir", DataDir, "--no-create-home", "--shell",
@@ -109,10 +113,12 @@ func (s *Systemd) Install(ctx context.Context, dir string, dataDirs ...string) e
 	return s.checkLoaded(ctx)
 }
 
-// checkLoaded returns an error if systemd refuses the unit. Versions before 239 refuse ours. It does not ask for the
-// version, because an administrator's own unit may work there.
+// checkLoaded returns an error if systemd refuses the unit. Versions before 239 refuse fanout's unit.
+// checkLoaded does not check the version itself, because an administrator's own unit may work with an older
+// version.
 func (s *Systemd) checkLoaded(ctx context.Context) error {
-	out, _ := exec.CommandContext(ctx, "systemctl", "show", "--property=LoadState", Name).Output() // Start reports a failure
+	// If systemctl fails, Start reports that later.
+	out, _ := exec.CommandContext(ctx, "systemctl", "show", "--property=LoadState", Name).Output()
 	switch strings.TrimSpace(string(out)) {
 	case "LoadState=error", "LoadState=bad-setting":
 		return fmt.Errorf("systemd refuses the unit, and 'systemctl status %s' says why; fanout's unit needs systemd 239 "+
@@ -126,16 +132,18 @@ func (s *Systemd) HasUnit(ctx context.Context) bool {
 	return runCommand(ctx, "systemctl", "cat", Name) == nil
 }
 
-// IsStarted reports whether the service runs now, and starts with the machine.
+// IsStarted reports whether the service is running, and is enabled to start with the machine.
 func (s *Systemd) IsStarted(ctx context.Context) bool {
 	return runCommand(ctx, "systemctl", "is-enabled", Name) == nil && s.State(ctx) == "active"
 }
 
-// allowWrites lets the service write to directories other than its usual ones.
+// allowWrites lets the service write to directories other than its usual ones. It creates them, gives them to
+// the agent's user, and lists them in a drop-in file of the unit.
 func (s *Systemd) allowWrites(dirs []string) error {
 	if len(dirs) == 0 {
 		return nil
 	}
+
 	text := "[Service]\nReadWritePaths="
 	added := map[string]bool{"": true}
 	for i, dir := range dirs {
@@ -157,6 +165,7 @@ func (s *Systemd) allowWrites(dirs []string) error {
 			added[setting] = true
 		}
 	}
+
 	dropInDir := filepath.Join(s.UnitDir, Name+".service.d")
 	if err := os.MkdirAll(dropInDir, 0o755); err != nil {
 		return err
@@ -164,7 +173,7 @@ func (s *Systemd) allowWrites(dirs []string) error {
 	return atomicfile.Replace(filepath.Join(dropInDir, "data-dir.conf"), []byte(text), 0o644)
 }
 
-// Start starts the service now and with the machine. It does not wait until the agent works.
+// Start starts the service, and enables it to start with the machine. It does not wait until the agent works.
 func (s *Systemd) Start(ctx context.Context) error {
 	if err := runCommand(ctx, "systemctl", "enable", Name); err != nil {
 		return err
@@ -172,10 +181,12 @@ func (s *Systemd) Start(ctx context.Context) error {
 	return runCommand(ctx, "systemctl", "start", "--no-block", Name)
 }
 
-// State returns what systemd says of the service, such as "active". It gives a service that is starting some seconds.
+// State returns the state that systemd reports for the service, such as "active". If the service is starting,
+// State waits a few seconds for the result.
 func (s *Systemd) State(ctx context.Context) string {
 	for try := 1; ; try++ {
-		out, _ := exec.CommandContext(ctx, "systemctl", "is-active", Name).Output() // fails for other states, and prints them
+		// The command fails for states other than "active", but still prints them.
+		out, _ := exec.CommandContext(ctx, "systemctl", "is-active", Name).Output()
 		state := strings.TrimSpace(string(out))
 		if state != "activating" || try == stateTries || wait.For(ctx, statePause) != nil {
 			return state
@@ -183,12 +194,14 @@ func (s *Systemd) State(ctx context.Context) string {
 	}
 }
 
-// Failure returns why the agent did not start, or "" while it runs or is starting.
+// Failure returns why the agent did not start, or "" if it is running or starting. The reason is the last
+// error in the service's journal.
 func (s *Systemd) Failure(ctx context.Context) string {
 	out, err := exec.CommandContext(ctx, "systemctl", "show", "--property=SubState", "--value", Name).Output()
 	if state := strings.TrimSpace(string(out)); err != nil || state != "auto-restart" && state != "failed" {
 		return ""
 	}
+
 	why := "its process ended"
 	out, _ = exec.CommandContext(ctx, "journalctl", "--unit="+Name, "--output=cat", "--lines=50").Output()
 	for line := range strings.Lines(string(out)) {
@@ -199,12 +212,13 @@ func (s *Systemd) Failure(ctx context.Context) string {
 	return why
 }
 
-// chownToAgent makes the agent the owner of a file or directory, but not of what is in it.
+// chownToAgent makes the agent's user the owner of a file or directory. It is not recursive.
 func chownToAgent(path string) error {
 	u, err := user.Lookup(serviceUser)
 	if err != nil {
 		return err
 	}
+
 	uid, err := strconv.Atoi(u.Uid)
 	if err != nil {
 		return err
@@ -216,7 +230,7 @@ func chownToAgent(path string) error {
 	return os.Lchown(path, uid, gid)
 }
 
-// runCommand runs a command, whose output is part of the error if it fails.
+// runCommand runs a command. If the command fails, the error includes its output.
 func runCommand(ctx context.Context, name string, args ...string) error {
 	out, err := exec.CommandContext(ctx, name, args...).CombinedOutput()
 	if err != nil {
