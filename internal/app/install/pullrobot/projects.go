@@ -18,8 +18,9 @@ import (
 // projects. The two differ if the site's registry.names renames repositories. In the zero value, each project
 // keeps its name.
 type Layout struct {
-	names   *rename.Map
-	sources map[string][]string // the projects of headquarters that have images, by their project here
+	names *rename.Map // the rules of registry.names
+	// sources maps each local project to the projects of headquarters whose images it contains.
+	sources map[string][]string
 }
 
 // LayoutOf returns the layout that results from names, the rules of registry.names. repositories are the
@@ -27,8 +28,10 @@ type Layout struct {
 func LayoutOf(names *rename.Map, repositories iter.Seq[string]) Layout {
 	l := Layout{names: names, sources: map[string][]string{}}
 	for repo := range repositories {
-		if local := projectOf(names.Name(repo)); !slices.Contains(l.sources[local], projectOf(repo)) {
-			l.sources[local] = append(l.sources[local], projectOf(repo))
+		source := projectOf(repo)
+		local := projectOf(names.Name(repo))
+		if !slices.Contains(l.sources[local], source) {
+			l.sources[local] = append(l.sources[local], source)
 		}
 	}
 	return l
@@ -53,7 +56,8 @@ func (l Layout) sourcesOf(a *catalogv1.PullAccount, project string) []string {
 	if sources := l.sources[project]; len(sources) > 0 {
 		return sources
 	}
-	return slices.DeleteFunc(append(namedProjects(a), project), func(p string) bool { return l.localProject(p) != project })
+	candidates := append(namedProjects(a), project)
+	return slices.DeleteFunc(candidates, func(p string) bool { return l.localProject(p) != project })
 }
 
 // Allows reports whether an account may pull every repository of a local project. project may be
@@ -87,7 +91,8 @@ func (l Layout) Projects(account *catalogv1.PullAccount, existing []string) (pro
 
 	isAllowed := func(p string) bool { return catalog.MatchPatterns(whole, nil, p) }
 	for _, p := range slices.Sorted(slices.Values(existing)) {
-		switch sources := l.sourcesOf(account, p); {
+		sources := l.sourcesOf(account, p)
+		switch {
 		case l.Allows(account, p):
 			projects = append(projects, p)
 		case slices.ContainsFunc(sources, isAllowed):
@@ -97,7 +102,8 @@ func (l Layout) Projects(account *catalogv1.PullAccount, existing []string) (pro
 	}
 
 	for _, p := range namedProjects(account) {
-		if local := l.localProject(p); !slices.Contains(existing, local) && !slices.Contains(missing, local) {
+		local := l.localProject(p)
+		if !slices.Contains(existing, local) && !slices.Contains(missing, local) {
 			missing = append(missing, local)
 		}
 	}
@@ -110,7 +116,8 @@ func (l Layout) Projects(account *catalogv1.PullAccount, existing []string) (pro
 func wholeProjects(a *catalogv1.PullAccount) (whole, narrower []string) {
 	for _, p := range a.GetRepositories() {
 		for _, alternative := range pattern.Alternatives(p) {
-			switch project, rest, _ := strings.Cut(alternative, "/"); {
+			project, rest, _ := strings.Cut(alternative, "/")
+			switch {
 			case alternative == pattern.Everything:
 				whole = append(whole, "*")
 			case rest == pattern.Everything:

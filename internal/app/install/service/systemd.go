@@ -33,8 +33,11 @@ const (
 	DataDir   = "/var/lib/fanoutd"
 	// serviceUser is the Unix user as which the unit runs the agent.
 	serviceUser = "fanout"
-	// stateTries and statePause are how often State asks.
-	stateTries, statePause = 50, 100 * time.Millisecond
+
+	// stateTries is how often State asks systemd about a service that is starting.
+	stateTries = 50
+	// statePause is the time between two of these requests.
+	statePause = 100 * time.Millisecond
 )
 
 // programDirs are the directories in which the unit looks for the agent's program.
@@ -55,7 +58,10 @@ func Find(dir string) *Systemd {
 	if dir != ConfigDir {
 		return nil
 	}
-	if fi, err := os.Lstat("/run/systemd/system"); err != nil || !fi.IsDir() || os.Geteuid() != 0 { // see sd_booted(3)
+
+	info, err := os.Lstat("/run/systemd/system") // see sd_booted(3)
+	runsSystemd := err == nil && info.IsDir()
+	if !runsSystemd || os.Geteuid() != 0 {
 		return nil
 	}
 	return &Systemd{UnitDir: "/etc/systemd/system", ProgramDirs: programDirs}
@@ -84,29 +90,38 @@ func (s *Systemd) StartCommand() (command string, ready bool) {
 // dataDirs, where empty strings are ignored.
 func (s *Systemd) Install(ctx context.Context, dir string, dataDirs ...string) error {
 	if _, err := user.Lookup(serviceUser); err != nil {
-		if err := runCommand(ctx, "useradd", "--system", "--user-group", "--home-dir", DataDir, "--no-create-home", "--shell",
-			"/usr/sbin/nologin", serviceUser); err != nil {
+		err := runCommand(ctx, "useradd", "--system", "--user-group", "--home-dir", DataDir, "--no-create-home",
+			"--shell", "/usr/sbin/nologin", serviceUser)
+		if err != nil {
 			return err
 		}
 	}
-	if err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
+
+	err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
 		return chownToAgent(path)
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
+
 	if !s.HasUnit(ctx) { // no package has installed the unit
-		if err := atomicfile.Create(filepath.Join(s.UnitDir, Name+".service"), deploy.Unit, 0o644); err != nil && !errors.Is(err, fs.ErrExist) {
+		err := atomicfile.Create(filepath.Join(s.UnitDir, Name+".service"), deploy.Unit, 0o644)
+		if err != nil && !errors.Is(err, fs.ErrExist) {
 			return err
 		}
 	}
-	if err := s.allowWrites(slices.DeleteFunc(dataDirs, func(dir string) bool {
+
+	// The unit itself allows writes below DataDir.
+	otherDirs := slices.DeleteFunc(dataDirs, func(dir string) bool {
 		return dir == "" || dir == DataDir || strings.HasPrefix(dir, DataDir+"/")
-	})); err != nil {
+	})
+	if err := s.allowWrites(otherDirs); err != nil {
 		return err
 	}
+
 	if err := runCommand(ctx, "systemctl", "daemon-reload"); err != nil {
 		return err
 	}
@@ -145,7 +160,6 @@ func (s *Systemd) allowWrites(dirs []string) error {
 	}
 
 	text := "[Service]\nReadWritePaths="
-	added := map[string]bool{"": true}
 	for i, dir := range dirs {
 		if err := os.MkdirAll(dir, 0o750); err != nil {
 			return err
@@ -156,9 +170,12 @@ func (s *Systemd) allowWrites(dirs []string) error {
 		if i > 0 {
 			text += " "
 		}
-		text += strings.ReplaceAll(strconv.Quote(dir), "%", "%%")
+		text += strings.ReplaceAll(strconv.Quote(dir), "%", "%%") // in a unit, "%" begins a specifier
 	}
 	text += "\n"
+
+	// Make hidden directories visible, and add each setting only once. For other directories, the setting is "".
+	added := map[string]bool{"": true}
 	for _, dir := range dirs {
 		if setting := unhideSetting(dir); !added[setting] {
 			text = text + setting + "\n"
@@ -188,7 +205,10 @@ func (s *Systemd) State(ctx context.Context) string {
 		// The command fails for states other than "active", but still prints them.
 		out, _ := exec.CommandContext(ctx, "systemctl", "is-active", Name).Output()
 		state := strings.TrimSpace(string(out))
-		if state != "activating" || try == stateTries || wait.For(ctx, statePause) != nil {
+		if state != "activating" || try == stateTries {
+			return state
+		}
+		if err := wait.For(ctx, statePause); err != nil {
 			return state
 		}
 	}
@@ -198,7 +218,9 @@ func (s *Systemd) State(ctx context.Context) string {
 // error in the service's journal.
 func (s *Systemd) Failure(ctx context.Context) string {
 	out, err := exec.CommandContext(ctx, "systemctl", "show", "--property=SubState", "--value", Name).Output()
-	if state := strings.TrimSpace(string(out)); err != nil || state != "auto-restart" && state != "failed" {
+	state := strings.TrimSpace(string(out))
+	hasFailed := state == "auto-restart" || state == "failed"
+	if err != nil || !hasFailed {
 		return ""
 	}
 
