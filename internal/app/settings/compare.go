@@ -13,31 +13,31 @@ func compare(from, to Settings) (changes []*adminv1.SettingChange) {
 	before := from.Documents()
 	after := to.Documents()
 	for _, kind := range Kinds {
-		other := func(d Document) bool { return d.Kind != kind }
-		old := slices.DeleteFunc(slices.Clone(before), other)
-		next := slices.DeleteFunc(slices.Clone(after), other)
-		kept := slices.DeleteFunc(slices.Clone(old), func(d Document) bool { return indexOf(next, d) < 0 })
+		isOtherKind := func(d Document) bool { return d.Kind != kind }
+		old := slices.DeleteFunc(slices.Clone(before), isOtherKind)
+		next := slices.DeleteFunc(slices.Clone(after), isOtherKind)
+		unvisited := slices.DeleteFunc(slices.Clone(old), func(d Document) bool { return indexOf(next, d) < 0 })
 		for i, d := range next {
-			c := &adminv1.SettingChange{
+			change := &adminv1.SettingChange{
 				Kind:   kind,
 				Name:   d.Name,
 				Action: view.SettingCreated,
-				Lines:  difference("", d.Text),
+				Lines:  diffLines("", d.Text),
 			}
 			if at := indexOf(old, d); at >= 0 {
-				c.Action = view.SettingUnchanged
-				c.Lines = difference(old[at].Text, d.Text)
+				change.Action = view.SettingUnchanged
+				change.Lines = diffLines(old[at].Text, d.Text)
 				if old[at].Text != d.Text {
-					c.Action = view.SettingChanged
-				} else if kept[0].Name != d.Name && kind != KindPlan {
-					c.Action = view.SettingMoved
+					change.Action = view.SettingChanged
+				} else if unvisited[0].Name != d.Name && kind != KindPlan {
+					change.Action = view.SettingMoved
 				}
-				kept = slices.DeleteFunc(kept, func(k Document) bool { return k.Name == d.Name })
+				unvisited = slices.DeleteFunc(unvisited, func(k Document) bool { return k.Name == d.Name })
 			}
 			if kind != KindPlan && kind != KindAccess {
-				c.Position = uint32(i + 1)
+				change.Position = uint32(i + 1)
 			}
-			changes = append(changes, c)
+			changes = append(changes, change)
 		}
 		for _, d := range old {
 			if indexOf(next, d) < 0 {
@@ -45,7 +45,7 @@ func compare(from, to Settings) (changes []*adminv1.SettingChange) {
 					Kind:   kind,
 					Name:   d.Name,
 					Action: view.SettingDeleted,
-					Lines:  difference(d.Text, ""),
+					Lines:  diffLines(d.Text, ""),
 				})
 			}
 		}
@@ -57,23 +57,23 @@ func indexOf(docs []Document, d Document) int {
 	return slices.IndexFunc(docs, func(other Document) bool { return other.Name == d.Name })
 }
 
-// difference returns the lines that only the old text has, after "-", and then those that only the new one has, after "+".
+// diffLines returns the lines that only the old text has, after "-", and then those that only the new one has, after "+".
 // If the two have the same lines in another order, it returns all from the first that has moved.
-func difference(old, next string) []string {
-	a := slices.Collect(strings.Lines(old))
-	b := slices.Collect(strings.Lines(next))
-	for len(a) > 0 && len(b) > 0 && a[0] == b[0] {
-		a = a[1:]
-		b = b[1:]
+func diffLines(old, next string) []string {
+	oldLines := slices.Collect(strings.Lines(old))
+	newLines := slices.Collect(strings.Lines(next))
+	for len(oldLines) > 0 && len(newLines) > 0 && oldLines[0] == newLines[0] {
+		oldLines = oldLines[1:]
+		newLines = newLines[1:]
 	}
-	lines := append(only("- ", a, b), only("+ ", b, a)...)
+	lines := append(linesOnlyIn("- ", oldLines, newLines), linesOnlyIn("+ ", newLines, oldLines)...)
 	if len(lines) == 0 {
-		lines = append(only("- ", a, nil), only("+ ", b, nil)...)
+		lines = append(linesOnlyIn("- ", oldLines, nil), linesOnlyIn("+ ", newLines, nil)...)
 	}
 	return lines
 }
 
-func only(sign string, lines, others []string) []string {
+func linesOnlyIn(sign string, lines, others []string) []string {
 	count := map[string]int{}
 	out := []string{}
 	for _, line := range others {

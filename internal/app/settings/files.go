@@ -18,7 +18,7 @@ const maxFiles = 5000
 // symbolic links, and warns of those that it can't follow. It returns any other path as it is.
 //
 // given are all paths of the command. Files leaves out a file behind a link if one of these paths includes it.
-func (r *Reader) Files(path string, given ...string) ([]string, error) {
+func (r *Reader) Files(path string, allPaths ...string) ([]string, error) {
 	if info, err := os.Stat(path); path == "-" || err != nil || !info.IsDir() {
 		return []string{path}, nil // reading it reports the error
 	}
@@ -26,36 +26,36 @@ func (r *Reader) Files(path string, given ...string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := walk{roots: []string{root}, elsewhere: slices.Clone(r.linked)}
-	for _, other := range given {
+	walker := dirWalker{roots: []string{root}, readElsewhere: slices.Clone(r.linkedDirs)}
+	for _, other := range allPaths {
 		if resolved, err := realPath(other); err == nil { // reading it reports an error
-			w.elsewhere = append(w.elsewhere, resolved)
+			walker.readElsewhere = append(walker.readElsewhere, resolved)
 		}
 	}
-	if err := w.directory(path); err != nil {
+	if err := walker.visitDir(path); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	r.Warnings = append(r.Warnings, w.warnings...)
-	r.linked = append(r.linked, w.roots[1:]...)
-	r.BrokenLinks = append(r.BrokenLinks, w.broken...)
-	if w.files == nil && !w.repeats {
+	r.Warnings = append(r.Warnings, walker.warnings...)
+	r.linkedDirs = append(r.linkedDirs, walker.roots[1:]...)
+	r.BrokenLinks = append(r.BrokenLinks, walker.brokenLinks...)
+	if walker.files == nil && !walker.skippedDuplicate {
 		return nil, fmt.Errorf("%s has no files whose names end with .yaml or .yml", path)
 	}
-	return w.files, nil
+	return walker.files, nil
 }
 
-// walk collects the files below one directory.
-type walk struct {
-	roots     []string // the real paths of that directory, and of the links that were followed
-	elsewhere []string // the real paths of what the command reads without these links
-	inLinks   int      // the number of links that lead to the current directory
-	repeats   bool     // a file was left out, because it is read elsewhere
-	files     []string
-	broken    []string
-	warnings  []plan.Warning
+// dirWalker collects the files below one directory.
+type dirWalker struct {
+	roots            []string // the real paths of that directory, and of the links that were followed
+	readElsewhere    []string // the real paths of what the command reads without these links
+	linkDepth        int      // the number of links that lead to the current directory
+	skippedDuplicate bool     // a file was left out, because it is read elsewhere
+	files            []string
+	brokenLinks      []string
+	warnings         []plan.Warning
 }
 
-func (w *walk) directory(dir string) error {
+func (w *dirWalker) visitDir(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return err
@@ -64,11 +64,11 @@ func (w *walk) directory(dir string) error {
 		switch path := filepath.Join(dir, e.Name()); {
 		case isHidden(e.Name()):
 		case e.IsDir():
-			err = w.directory(path)
+			err = w.visitDir(path)
 		case e.Type()&fs.ModeSymlink != 0:
-			err = w.link(path)
+			err = w.visitLink(path)
 		default:
-			err = w.file(path)
+			err = w.visitFile(path)
 		}
 		if err != nil {
 			return err
@@ -77,12 +77,12 @@ func (w *walk) directory(dir string) error {
 	return nil
 }
 
-func (w *walk) file(path string) error {
+func (w *dirWalker) visitFile(path string) error {
 	if !slices.Contains([]string{".yaml", ".yml"}, strings.ToLower(filepath.Ext(path))) {
 		return nil
 	}
-	if w.inLinks > 0 && w.isReadElsewhere(path) {
-		w.repeats = true
+	if w.linkDepth > 0 && w.isReadElsewhere(path) {
+		w.skippedDuplicate = true
 		return nil
 	}
 	w.files = append(w.files, path)
@@ -92,42 +92,42 @@ func (w *walk) file(path string) error {
 	return nil
 }
 
-func (w *walk) isReadElsewhere(path string) bool {
+func (w *dirWalker) isReadElsewhere(path string) bool {
 	dir, err := realPath(filepath.Dir(path))
 	file := filepath.Join(dir, filepath.Base(path))
-	return err == nil && slices.ContainsFunc(w.elsewhere, func(root string) bool { return reaches(root, file) })
+	return err == nil && slices.ContainsFunc(w.readElsewhere, func(root string) bool { return isReachable(root, file) })
 }
 
-func (w *walk) link(path string) error {
+func (w *dirWalker) visitLink(path string) error {
 	info, err := os.Stat(path)
 	if err != nil {
 		w.warnings = append(w.warnings, plan.Warning{File: path, Text: "is not read, because it is a broken link"})
-		w.broken = append(w.broken, path)
+		w.brokenLinks = append(w.brokenLinks, path)
 	}
 	if err != nil || !info.IsDir() {
-		return w.file(path) // a broken link with the name of a YAML file is an error when it is read
+		return w.visitFile(path) // a broken link with the name of a YAML file is an error when it is read
 	}
 	target, err := realPath(path)
 	if err != nil {
 		return err
 	}
 	for _, root := range w.roots {
-		if reaches(root, target) {
+		if isReachable(root, target) {
 			return nil // it is read under another name
 		}
-		if reaches(target, root) {
+		if isReachable(target, root) {
 			w.warnings = append(w.warnings, plan.Warning{File: path, Text: "is not read, because it links to a directory above " + root})
 			return nil
 		}
 	}
 	w.roots = append(w.roots, target)
-	w.inLinks++
-	defer func() { w.inLinks-- }()
-	return w.directory(path)
+	w.linkDepth++
+	defer func() { w.linkDepth-- }()
+	return w.visitDir(path)
 }
 
-// reaches reports whether a walk of one directory comes to another without links.
-func reaches(from, to string) bool {
+// isReachable reports whether a walk of one directory comes to another without links.
+func isReachable(from, to string) bool {
 	if from == to {
 		return true
 	}

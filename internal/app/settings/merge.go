@@ -35,20 +35,20 @@ func Merge(stored Settings, req *adminv1.ApplySettingsRequest) (*Merged, error) 
 		return nil, status.Error(codes.Aborted, "the settings have changed since the dry run; nothing was changed")
 	}
 	given := givenIn(req)
-	if err := given.check(); err != nil {
+	if err := given.checkMergeable(); err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
 	prunes := func(kind string) bool {
 		if req.GetPruneAll() && kind != KindAccess {
 			return true
 		}
-		return req.GetPrune() && given.has(kind)
+		return req.GetPrune() && given.hasKind(kind)
 	}
 	next := Settings{
-		Budgets:  merge(stored.Budgets, given.Budgets, prunes(KindBudget)),
-		Policies: merge(stored.Policies, given.Policies, prunes(KindPolicy)),
-		Plans:    merge(stored.Plans, given.Plans, prunes(KindPlan)),
-		Groups:   merge(stored.Groups, given.Groups, prunes(KindGroup)),
+		Budgets:  mergeDocuments(stored.Budgets, given.Budgets, prunes(KindBudget)),
+		Policies: mergeDocuments(stored.Policies, given.Policies, prunes(KindPolicy)),
+		Plans:    mergeDocuments(stored.Plans, given.Plans, prunes(KindPlan)),
+		Groups:   mergeDocuments(stored.Groups, given.Groups, prunes(KindGroup)),
 		Access:   cmp.Or(given.Access, stored.Access),
 	}
 	if err := next.CheckLimits(); err != nil {
@@ -57,20 +57,20 @@ func Merge(stored Settings, req *adminv1.ApplySettingsRequest) (*Merged, error) 
 	changes := compare(stored, next)
 	if req.GetPrune() || req.GetPruneAll() {
 		for _, c := range changes {
-			c.Kept = !given.has(c.Kind) && !prunes(c.Kind)
+			c.Kept = !given.hasKind(c.Kind) && !prunes(c.Kind)
 		}
 	}
 
-	m := &Merged{
+	merged := &Merged{
 		Next:     next,
 		Response: &adminv1.ApplySettingsResponse{Changes: changes, Checksum: checksum},
 		Requests: requestsFor(next, changes),
 	}
-	m.addGroups(stored, req)
-	if m.Requests.Access != nil {
-		m.Requests.Access.Force = req.GetForce()
+	merged.addGroups(stored, req)
+	if merged.Requests.Access != nil {
+		merged.Requests.Access.Force = req.GetForce()
 	}
-	return m, nil
+	return merged, nil
 }
 
 // addGroups adds the request for the Group documents. A change of them ends an earlier approval of removals.
@@ -95,8 +95,8 @@ func (m *Merged) addGroups(stored Settings, req *adminv1.ApplySettingsRequest) {
 	}
 }
 
-// has reports whether there is a document of a kind.
-func (s Settings) has(kind string) bool {
+// hasKind reports whether there is a document of a kind.
+func (s Settings) hasKind(kind string) bool {
 	return map[string]bool{
 		KindBudget: len(s.Budgets) > 0,
 		KindPolicy: len(s.Policies) > 0,
@@ -106,8 +106,8 @@ func (s Settings) has(kind string) bool {
 	}[kind]
 }
 
-// check refuses documents that can't be merged. Other clients than fanoutctl may send them.
-func (s Settings) check() error {
+// checkMergeable refuses documents that can't be merged. Other clients than fanoutctl may send them.
+func (s Settings) checkMergeable() error {
 	if err := s.CheckLimits(); err != nil {
 		return err
 	}
@@ -134,21 +134,21 @@ func (s Settings) check() error {
 	return nil
 }
 
-// merge returns the documents of one kind in their new order. Those that are not given keep their places. The given
+// mergeDocuments returns the documents of one kind in their new order. Those that are not given keep their places. The given
 // ones fill the other places in their own order, and a new one comes as early as that order allows.
-func merge[T interface{ GetName() string }](stored, given []T, prune bool) (next []T) {
+func mergeDocuments[T interface{ GetName() string }](stored, given []T, prune bool) (next []T) {
 	if prune {
 		return given
 	}
 	isStored := namesOf(stored)
 	isGiven := namesOf(given)
-	take := func() {
+	takeGiven := func() {
 		next = append(next, given[0])
 		given = given[1:]
 	}
 	takeNew := func() {
 		for len(given) > 0 && !isStored[given[0].GetName()] {
-			take()
+			takeGiven()
 		}
 	}
 	takeNew()
@@ -157,7 +157,7 @@ func merge[T interface{ GetName() string }](stored, given []T, prune bool) (next
 			next = append(next, d)
 			continue
 		}
-		take()
+		takeGiven()
 		takeNew()
 	}
 	return next
@@ -186,14 +186,14 @@ func requestsFor(next Settings, changes []*adminv1.SettingChange) *adminv1.Check
 		case c.Action == view.SettingDeleted: // first, to make room for new plans
 			req.Plans = slices.Insert(req.Plans, 0, &adminv1.SetPlanRequest{Remove: []string{c.Name}})
 		default:
-			p, _ := next.plan(c.Name)
+			p, _ := next.findPlan(c.Name)
 			req.Plans = append(req.Plans, &adminv1.SetPlanRequest{File: p.Text, FileName: p.File})
 		}
 	}
 	return req
 }
 
-func (s Settings) plan(name string) (_ Plan, found bool) {
+func (s Settings) findPlan(name string) (_ Plan, found bool) {
 	for _, p := range s.Plans {
 		if p.Name == name {
 			return p, true

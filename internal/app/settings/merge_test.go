@@ -27,7 +27,7 @@ func TestMerge_Order(t *testing.T) {
 		"XY": "XYabcd", "Xc": "Xabcd", "bX": "abXcd", "aXd": "aXbcd", "XdYbZ": "XadYcbZ", "abXcdY": "abXcdY",
 	} {
 		got := ""
-		for _, d := range merge(list("abcd"), list(given), false) {
+		for _, d := range mergeDocuments(list("abcd"), list(given), false) {
 			got += d.Name
 		}
 		if got != want {

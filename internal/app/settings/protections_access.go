@@ -13,9 +13,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// ofAccess finds the limits that are lifted. To give a role to one more person removes no protection.
-func (l *losses) ofAccess(before, after *catalogv1.Access) {
-	l.ofGrants(before, after)
+// compareAccess finds the limits that are lifted. To give a role to one more person removes no protection.
+func (l *lossReport) compareAccess(before, after *catalogv1.Access) {
+	l.compareGrants(before, after)
 	if access.Open(before) {
 		return
 	}
@@ -26,55 +26,55 @@ func (l *losses) ofAccess(before, after *catalogv1.Access) {
 	if after.GetAllowSelfApproval() && !before.GetAllowSelfApproval() {
 		l.add("an approval no longer needs a second person; the user who starts a rollout may approve it")
 	} else {
-		l.ofPeople(before, after)
+		l.comparePeople(before, after)
 	}
 	for _, role := range catalog.Roles {
-		was := holdersOf(before, role)
-		is := holdersOf(after, role)
-		if is.any[access.Everybody] && !was.any[access.Everybody] {
+		oldHolders := holdersOf(before, role)
+		newHolders := holdersOf(after, role)
+		if newHolders.anywhere[access.Everybody] && !oldHolders.anywhere[access.Everybody] {
 			l.add("the role %s is no longer limited to named people; everybody has it", role)
 		}
-		for _, name := range was.names {
-			if is.allGroups[name] && !was.allGroups[name] {
+		for _, name := range oldHolders.names {
+			if newHolders.allGroups[name] && !oldHolders.allGroups[name] {
 				l.add("the role %s of %s is no longer limited to some groups", role, name)
 			}
-			if is.allRepositories[name] && !was.allRepositories[name] {
+			if newHolders.allRepositories[name] && !oldHolders.allRepositories[name] {
 				l.add("the role %s of %s is no longer limited to some repositories", role, name)
 			}
 		}
 	}
 }
 
-// holders are the users and teams that have one role: anywhere, in all groups, and for all repositories.
-type holders struct {
-	names                           []string
-	any, allGroups, allRepositories map[string]bool
+// roleHolders are the users and teams that have one role: anywhere, in all groups, and for all repositories.
+type roleHolders struct {
+	names                                []string
+	anywhere, allGroups, allRepositories map[string]bool
 }
 
-func holdersOf(t *catalogv1.Access, role string) holders {
-	h := holders{any: map[string]bool{}, allGroups: map[string]bool{}, allRepositories: map[string]bool{}}
-	all := func(patterns []string) bool {
+func holdersOf(table *catalogv1.Access, role string) roleHolders {
+	h := roleHolders{anywhere: map[string]bool{}, allGroups: map[string]bool{}, allRepositories: map[string]bool{}}
+	selectsAll := func(patterns []string) bool {
 		return len(patterns) == 0 || slices.Contains(patterns, pattern.Everything)
 	}
-	for _, b := range t.GetBindings() {
+	for _, b := range table.GetBindings() {
 		if b.GetRole() != role {
 			continue
 		}
 		for _, name := range slices.Concat(b.GetUsers(), b.GetTeams()) {
 			h.names = append(h.names, name)
-			h.any[name] = true
-			h.allGroups[name] = h.allGroups[name] || all(b.GetGroups())
-			h.allRepositories[name] = h.allRepositories[name] || all(b.GetRepositories())
+			h.anywhere[name] = true
+			h.allGroups[name] = h.allGroups[name] || selectsAll(b.GetGroups())
+			h.allRepositories[name] = h.allRepositories[name] || selectsAll(b.GetRepositories())
 		}
 	}
 	return h
 }
 
-func (l *losses) ofPeople(before, after *catalogv1.Access) {
-	for _, who := range before.GetPeople() {
-		for _, name := range who.GetNames() {
+func (l *lossReport) comparePeople(before, after *catalogv1.Access) {
+	for _, aliases := range before.GetPeople() {
+		for _, name := range aliases.GetNames() {
 			person := access.Person{Name: name}
-			first := who.GetNames()[0]
+			first := aliases.GetNames()[0]
 			if access.MayApprove(before, person, first) != nil && access.MayApprove(after, person, first) == nil {
 				l.add("%s and %s no longer count as one person; one may approve the rollouts of the other", first, name)
 			}
@@ -82,7 +82,7 @@ func (l *losses) ofPeople(before, after *catalogv1.Access) {
 	}
 }
 
-func (l *losses) ofGrants(before, after *catalogv1.Access) {
+func (l *lossReport) compareGrants(before, after *catalogv1.Access) {
 	if proto.Equal(&catalogv1.Access{Grants: before.GetGrants()}, &catalogv1.Access{Grants: after.GetGrants()}) {
 		return
 	}
@@ -91,15 +91,15 @@ func (l *losses) ofGrants(before, after *catalogv1.Access) {
 		return
 	}
 	for _, g := range l.groups {
-		was := catalog.Granted(before, g.path)
-		is := catalog.Granted(after, g.path)
-		if was == nil {
+		oldGrant := catalog.Granted(before, g.path)
+		newGrant := catalog.Granted(after, g.path)
+		if oldGrant == nil {
 			continue
 		}
-		if is == nil {
-			l.addFor(g, "grants no longer limit the repositories")
-		} else if more := uncovered(is.GetRepositories(), was.GetRepositories()); len(more) > 0 {
-			l.addFor(g, "grants no longer keep out %s", phrase.List(more, maxNamed))
+		if newGrant == nil {
+			l.addForGroup(g, "grants no longer limit the repositories")
+		} else if added := uncovered(newGrant.GetRepositories(), oldGrant.GetRepositories()); len(added) > 0 {
+			l.addForGroup(g, "grants no longer keep out %s", phrase.List(added, maxNamed))
 		}
 	}
 }
@@ -110,8 +110,8 @@ func LostRoles(before, after *catalogv1.Access) []string {
 	if access.Open(after) {
 		return nil // RemovedProtections reports that
 	}
-	remaining := namedIn(after)
-	lost := slices.DeleteFunc(namedIn(before), func(name string) bool {
+	remaining := namesWithRole(after)
+	lost := slices.DeleteFunc(namesWithRole(before), func(name string) bool {
 		_, remains := slices.BinarySearch(remaining, name)
 		return remains
 	})
@@ -122,9 +122,9 @@ func LostRoles(before, after *catalogv1.Access) []string {
 		"; if they still need their roles, add them again"}
 }
 
-// namedIn returns the users and teams that have a role, sorted.
-func namedIn(t *catalogv1.Access) (names []string) {
-	for _, b := range t.GetBindings() {
+// namesWithRole returns the users and teams that have a role, sorted.
+func namesWithRole(table *catalogv1.Access) (names []string) {
+	for _, b := range table.GetBindings() {
 		names = append(names, b.GetUsers()...)
 		for _, team := range b.GetTeams() {
 			names = append(names, "the team "+team)

@@ -11,69 +11,69 @@ import (
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
-// ofPlans also looks at unchanged plans, since labels move groups between their waves.
-func (l *losses) ofPlans(before, after Settings) {
+// comparePlans also looks at unchanged plans, since labels move groups between their waves.
+func (l *lossReport) comparePlans(before, after Settings) {
 	for _, old := range before.Plans {
-		next, found := after.plan(old.Name)
+		next, found := after.findPlan(old.Name)
 		if !found {
 			l.add("plan %s no longer exists; a promotion that names it fails, and one without a plan has no waves", old.Name)
 			continue
 		}
-		was, wasErr := plan.Parse(old.Name, old.Text, time.LoadLocation)
-		is, isErr := plan.Parse(next.Name, next.Text, time.LoadLocation)
-		if wasErr == nil && isErr == nil { // no rollout starts with a plan that has errors
-			l.ofPlan(was, is)
+		oldPlan, oldErr := plan.Parse(old.Name, old.Text, time.LoadLocation)
+		newPlan, newErr := plan.Parse(next.Name, next.Text, time.LoadLocation)
+		if oldErr == nil && newErr == nil { // no rollout starts with a plan that has errors
+			l.comparePlan(oldPlan, newPlan)
 		}
 	}
 }
 
-func (l *losses) ofPlan(was, is *plan.Plan) {
-	successors := successorsOf(was, is)
-	for i, w := range was.Waves {
+func (l *lossReport) comparePlan(before, after *plan.Plan) {
+	successors := successorsOf(before, after)
+	for i, wave := range before.Waves {
 		if successors[i] < 0 {
-			l.add("plan %s no longer has the wave %s", was.Name, w.Name)
+			l.add("plan %s no longer has the wave %s", before.Name, wave.Name)
 			continue
 		}
-		next := is.Waves[successors[i]]
-		for _, loss := range waveLosses(w, next, was.Timezone == is.Timezone) {
-			l.add("plan %s: wave %s no longer %s", was.Name, w.Name, loss)
+		next := after.Waves[successors[i]]
+		for _, loss := range waveLosses(wave, next, before.Timezone == after.Timezone) {
+			l.add("plan %s: wave %s no longer %s", before.Name, wave.Name, loss)
 		}
-		neededCanary := w.SkipsOfflineByDefault() && (w.AwaitHealthy || i+1 < len(was.Waves))
+		neededCanary := wave.SkipsOfflineByDefault() && (wave.AwaitHealthy || i+1 < len(before.Waves))
 		alwaysSkips := next.OnOffline == "skip" && !next.SkipsOfflineByDefault()
 		if neededCanary && alwaysSkips {
-			l.add("plan %s: wave %s no longer waits if all its groups are offline or frozen", was.Name, w.Name)
+			l.add("plan %s: wave %s no longer waits if all its groups are offline or frozen", before.Name, wave.Name)
 		}
 	}
 	hadGroups := map[int]bool{}
 	hasGroups := map[int]bool{}
 	for _, g := range l.groups {
-		from := waveOf(was, g.path, g.before)
-		to := waveOf(is, g.path, g.after)
+		from := waveOf(before, g.path, g.before)
+		to := waveOf(after, g.path, g.after)
 		hadGroups[from], hasGroups[to] = true, true
 		if from < 0 || to < 0 {
 			continue
 		}
-		if passed := slices.IndexFunc(successors[:from], func(now int) bool { return now >= to }); passed >= 0 {
-			l.addFor(g, "a release with plan %s no longer waits for the wave %s", was.Name, was.Waves[passed].Name)
+		if passed := slices.IndexFunc(successors[:from], func(successor int) bool { return successor >= to }); passed >= 0 {
+			l.addForGroup(g, "a release with plan %s no longer waits for the wave %s", before.Name, before.Waves[passed].Name)
 		}
 	}
-	for i, now := range successors {
-		if now >= 0 && hadGroups[i] && !hasGroups[now] {
-			l.add("plan %s: wave %s no longer has a group", was.Name, was.Waves[i].Name)
+	for i, successor := range successors {
+		if successor >= 0 && hadGroups[i] && !hasGroups[successor] {
+			l.add("plan %s: wave %s no longer has a group", before.Name, before.Waves[i].Name)
 		}
 	}
 }
 
 // successorsOf returns for each wave of a plan its index in the next version, or -1. A wave with a new name at the same
 // index counts as renamed.
-func successorsOf(was, is *plan.Plan) []int {
+func successorsOf(before, after *plan.Plan) []int {
 	index := func(p *plan.Plan, name string) int {
 		return slices.IndexFunc(p.Waves, func(w plan.Wave) bool { return w.Name == name })
 	}
-	successors := make([]int, len(was.Waves))
-	for i, w := range was.Waves {
-		successors[i] = index(is, w.Name)
-		if successors[i] < 0 && len(is.Waves) >= len(was.Waves) && index(was, is.Waves[i].Name) < 0 {
+	successors := make([]int, len(before.Waves))
+	for i, w := range before.Waves {
+		successors[i] = index(after, w.Name)
+		if successors[i] < 0 && len(after.Waves) >= len(before.Waves) && index(before, after.Waves[i].Name) < 0 {
 			successors[i] = i
 		}
 	}
@@ -88,31 +88,31 @@ func waveOf(p *plan.Plan, path string, values *catalogv1.GroupValues) int {
 }
 
 // waveLosses says what a wave did that its next version does not.
-func waveLosses(was, is plan.Wave, sameZone bool) []string {
-	lost := append(gateLosses(was.Before, is.Before, "before it starts"), gateLosses(was.After, is.After, "at its end")...)
+func waveLosses(before, after plan.Wave, sameZone bool) []string {
+	lost := append(gateLosses(before.Before, after.Before, "before it starts"), gateLosses(before.After, after.After, "at its end")...)
 	switch {
-	case was.Window == nil:
-	case is.Window == nil:
+	case before.Window == nil:
+	case after.Window == nil:
 		lost = append(lost, "waits for a window; it can start at any time")
-	case !sameZone || len(missing(is.Window.GetAllow(), was.Window.GetAllow())) > 0:
+	case !sameZone || len(missingFrom(after.Window.GetAllow(), before.Window.GetAllow())) > 0:
 		lost = append(lost, "has the same window")
 	}
-	if is.Soak < was.Soak {
-		lost = append(lost, fmt.Sprintf("soaks for %s, but for %s", durationText(was.Soak), durationText(is.Soak)))
+	if after.Soak < before.Soak {
+		lost = append(lost, fmt.Sprintf("soaks for %s, but for %s", durationText(before.Soak), durationText(after.Soak)))
 	}
-	if mayExceed(is.MaxFailures, was.MaxFailures) {
-		lost = append(lost, fmt.Sprintf("limits the failed groups to %s, but to %s", was.MaxFailures, is.MaxFailures))
+	if mayExceed(after.MaxFailures, before.MaxFailures) {
+		lost = append(lost, fmt.Sprintf("limits the failed groups to %s, but to %s", before.MaxFailures, after.MaxFailures))
 	}
-	if mayExceed(is.MaxConcurrent, was.MaxConcurrent) {
-		lost = append(lost, fmt.Sprintf("limits the groups at a time to %s, but to %s", was.MaxConcurrent, is.MaxConcurrent))
+	if mayExceed(after.MaxConcurrent, before.MaxConcurrent) {
+		lost = append(lost, fmt.Sprintf("limits the groups at a time to %s, but to %s", before.MaxConcurrent, after.MaxConcurrent))
 	}
-	if was.AwaitHealthy && !is.AwaitHealthy {
+	if before.AwaitHealthy && !after.AwaitHealthy {
 		lost = append(lost, "waits until the release is healthy")
 	}
-	if was.OnFailure == "rollback" && is.OnFailure != "rollback" {
+	if before.OnFailure == "rollback" && after.OnFailure != "rollback" {
 		lost = append(lost, "rolls back when it fails")
 	}
-	if was.OnOffline != "skip" && is.OnOffline == "skip" {
+	if before.OnOffline != "skip" && after.OnOffline == "skip" {
 		lost = append(lost, "stops for a group that is offline or frozen")
 	}
 	return lost
@@ -128,23 +128,23 @@ func mayExceed(q, other plan.Quantity) bool {
 
 // gateLosses says what some gates did that the next ones do not. It names a check by its number, since its URL may
 // contain a secret.
-func gateLosses(was, is []*catalogv1.Gate, when string) (lost []string) {
-	switch old, next := approvals(was), approvals(is); {
+func gateLosses(before, after []*catalogv1.Gate, when string) (lost []string) {
+	switch old, next := countApprovals(before), countApprovals(after); {
 	case old > 0 && next == 0:
 		lost = append(lost, "needs an approval "+when)
 	case next < old:
 		lost = append(lost, fmt.Sprintf("needs %d approvals %s", old, when))
 	}
-	for i, gate := range was {
-		replaces := func(other *catalogv1.Gate) bool { return asStrict(other.GetCheck(), gate.GetCheck()) }
-		if gate.GetCheck() != nil && !slices.ContainsFunc(is, replaces) {
+	for i, gate := range before {
+		replaces := func(other *catalogv1.Gate) bool { return isAsStrict(other.GetCheck(), gate.GetCheck()) }
+		if gate.GetCheck() != nil && !slices.ContainsFunc(after, replaces) {
 			lost = append(lost, fmt.Sprintf("makes the check that was gate %d %s", i+1, when))
 		}
 	}
 	return lost
 }
 
-func approvals(gates []*catalogv1.Gate) (n int) {
+func countApprovals(gates []*catalogv1.Gate) (n int) {
 	for _, g := range gates {
 		if g.GetApproval() != nil {
 			n++
@@ -153,8 +153,8 @@ func approvals(gates []*catalogv1.Gate) (n int) {
 	return n
 }
 
-// asStrict reports whether a check certainly stops all that another one stops.
-func asStrict(c, other *catalogv1.Check) bool {
+// isAsStrict reports whether a check certainly stops all that another one stops.
+func isAsStrict(c, other *catalogv1.Check) bool {
 	sameQuestion := c.GetUrl() == other.GetUrl() && c.GetQuery() == other.GetQuery()
 	sameConditions := c.GetSuccessCondition() == other.GetSuccessCondition() && c.GetFailureCondition() == other.GetFailureCondition()
 	asManyAnswers := max(c.GetCount(), 1) >= other.GetCount() && c.GetFailureLimit() <= other.GetFailureLimit()

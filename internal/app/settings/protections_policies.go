@@ -12,15 +12,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// rule is one pattern of a policy. The first rule that matches a repository applies.
-type rule struct {
+// policyRule is one pattern of a policy. The first rule that matches a repository applies.
+type policyRule struct {
 	pattern      string
 	alternatives []string
 	prefix       string            // of all names that it matches
 	policy       *catalogv1.Policy // nil: the default
 }
 
-func rulesOf(policies []*catalogv1.Policy) (rules []rule) {
+func rulesOf(policies []*catalogv1.Policy) (rules []policyRule) {
 	for _, p := range policies {
 		for _, text := range p.GetRepositories() {
 			if pattern.Repositories.Check(text) != nil { // an earlier release has stored it, and it matches nothing
@@ -32,19 +32,19 @@ func rulesOf(policies []*catalogv1.Policy) (rules []rule) {
 	return rules
 }
 
-func ruleOf(text string, p *catalogv1.Policy) rule {
+func ruleOf(text string, p *catalogv1.Policy) policyRule {
 	literal := text[:strings.IndexAny(text+"*", `*?[{\`)]
-	return rule{text, pattern.Alternatives(text), strings.TrimSuffix(literal, "/"), p} // a/** also matches a
+	return policyRule{text, pattern.Alternatives(text), strings.TrimSuffix(literal, "/"), p} // a/** also matches a
 }
 
 // maxComparisons bounds the pairs of patterns that are compared in full. Each takes some microseconds.
 const maxComparisons = 100_000
 
-// comparisons counts those pairs.
-type comparisons int
+// comparisonCounter counts those pairs.
+type comparisonCounter int
 
 // overlap reports whether a repository can match both rules. After maxComparisons it finds only the obvious cases.
-func (n *comparisons) overlap(a, b rule) bool {
+func (n *comparisonCounter) overlap(a, b policyRule) bool {
 	if a.pattern == b.pattern || a.pattern == pattern.Everything || b.pattern == pattern.Everything {
 		return true
 	}
@@ -65,52 +65,52 @@ func (n *comparisons) overlap(a, b rule) bool {
 	return false
 }
 
-// ofPolicies compares patterns, so it also covers repositories that nobody has pushed yet. If it can't tell whether
+// comparePolicies compares patterns, so it also covers repositories that nobody has pushed yet. If it can't tell whether
 // any repository passes from an old rule to a weaker new one, it warns.
-func (l *losses) ofPolicies(before, after []*catalogv1.Policy) {
+func (l *lossReport) comparePolicies(before, after []*catalogv1.Policy) {
 	if slices.Equal(before, after) {
 		return
 	}
-	old := rulesOf(before)
-	next := append(rulesOf(after), ruleOf(pattern.Everything, nil))
-	var n comparisons
-	for i, was := range old {
-		var taken []string // patterns whose repositories don't pass from was to the next rule
-		for _, earlier := range old[:i] {
-			if n.overlap(was, earlier) {
-				taken = append(taken, earlier.pattern)
+	oldRules := rulesOf(before)
+	newRules := append(rulesOf(after), ruleOf(pattern.Everything, nil))
+	var counter comparisonCounter
+	for i, oldRule := range oldRules {
+		var excluded []string // patterns whose repositories don't pass from was to the next rule
+		for _, earlier := range oldRules[:i] {
+			if counter.overlap(oldRule, earlier) {
+				excluded = append(excluded, earlier.pattern)
 			}
 		}
-		for _, is := range next {
-			if !n.overlap(was, is) {
+		for _, newRule := range newRules {
+			if !counter.overlap(oldRule, newRule) {
 				continue
 			}
-			lost := policyLosses(was.policy, is.policy)
-			if len(lost) > 0 && !covers(taken, was.pattern) && !covers(taken, is.pattern) {
+			lost := policyLosses(oldRule.policy, newRule.policy)
+			if len(lost) > 0 && !covers(excluded, oldRule.pattern) && !covers(excluded, newRule.pattern) {
 				for _, loss := range lost {
-					l.add("%s %s", n.describeShared(was, is, taken), loss)
+					l.add("%s %s", counter.describeShared(oldRule, newRule, excluded), loss)
 				}
 			}
-			if is.pattern == was.pattern {
+			if newRule.pattern == oldRule.pattern {
 				break
 			}
-			taken = append(taken, is.pattern)
+			excluded = append(excluded, newRule.pattern)
 		}
 	}
-	if n > maxComparisons {
+	if counter > maxComparisons {
 		l.add("the policies have too many patterns that begin alike to compare them all; more protections may be gone")
 	}
 }
 
 // describeShared names the repositories that match two rules, and none of the patterns in taken.
-func (n *comparisons) describeShared(was, is rule, taken []string) string {
-	text := "the part of " + was.pattern + " that matches " + is.pattern
-	if covers([]string{is.pattern}, was.pattern) {
-		text = was.pattern
-	} else if covers([]string{was.pattern}, is.pattern) {
-		text = is.pattern
+func (n *comparisonCounter) describeShared(oldRule, newRule policyRule, excluded []string) string {
+	text := "the part of " + oldRule.pattern + " that matches " + newRule.pattern
+	if covers([]string{newRule.pattern}, oldRule.pattern) {
+		text = oldRule.pattern
+	} else if covers([]string{oldRule.pattern}, newRule.pattern) {
+		text = newRule.pattern
 	}
-	except := slices.DeleteFunc(slices.Clone(taken), func(p string) bool { return !n.overlap(is, ruleOf(p, nil)) })
+	except := slices.DeleteFunc(slices.Clone(excluded), func(p string) bool { return !n.overlap(newRule, ruleOf(p, nil)) })
 	if len(except) == 0 {
 		return text
 	}
@@ -119,25 +119,25 @@ func (n *comparisons) describeShared(was, is rule, taken []string) string {
 }
 
 // policyLosses says what a repository loses when another policy applies to it. is may be nil.
-func policyLosses(was, is *catalogv1.Policy) (lost []string) {
-	unstaged := was.GetDelivery() == catalog.DeliveryStaged && is.GetDelivery() != catalog.DeliveryStaged
-	unapproved := was.GetApproval() != "" && is.GetApproval() == ""
+func policyLosses(before, after *catalogv1.Policy) (lost []string) {
+	losesStaging := before.GetDelivery() == catalog.DeliveryStaged && after.GetDelivery() != catalog.DeliveryStaged
+	losesApproval := before.GetApproval() != "" && after.GetApproval() == ""
 	switch {
-	case unapproved && unstaged:
+	case losesApproval && losesStaging:
 		lost = append(lost, "no longer needs an approval; the next push goes live")
-	case unapproved:
+	case losesApproval:
 		lost = append(lost, "no longer needs an approval; the next promotion can go live without one")
-	case unstaged:
+	case losesStaging:
 		lost = append(lost, "no longer waits for a promotion; the next push goes live")
 	}
-	if was.GetPlan() != "" && is.GetPlan() == "" {
-		lost = append(lost, "no longer has the plan "+was.GetPlan()+"; a promotion without --plan reaches all groups at once")
+	if before.GetPlan() != "" && after.GetPlan() == "" {
+		lost = append(lost, "no longer has the plan "+before.GetPlan()+"; a promotion without --plan reaches all groups at once")
 	}
-	if was.GetRolledBack() != "" && is.GetRolledBack() == "" {
+	if before.GetRolledBack() != "" && after.GetRolledBack() == "" {
 		lost = append(lost, "no longer refuses an image that was rolled back")
 	}
 	// A freeze protects a group from releases, and maxFreeze protects a fix from freezes.
-	switch old, next := was.GetMaxFreeze().AsDuration(), is.GetMaxFreeze().AsDuration(); {
+	switch old, next := before.GetMaxFreeze().AsDuration(), after.GetMaxFreeze().AsDuration(); {
 	case old == next:
 	case next == 0, old > 0 && next > old:
 		lost = append(lost, fmt.Sprintf("no longer passes a freeze after %s; a freeze can delay a fix for longer", durationText(old)))

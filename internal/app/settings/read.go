@@ -22,8 +22,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
-// maxWrong bounds the documents of a file whose errors are reported.
-const maxWrong = 100
+// maxErrorsPerFile bounds the documents of a file whose errors are reported.
+const maxErrorsPerFile = 100
 
 // Reader collects the settings of some files.
 type Reader struct {
@@ -32,22 +32,22 @@ type Reader struct {
 	// BrokenLinks may stand for directories whose documents are missing.
 	BrokenLinks []string
 
-	linked []string          // the real paths of the linked directories that Files has followed
-	seen   map[string]string // where each kind and name was found
+	linkedDirs []string          // the real paths of the linked directories that Files has followed
+	definedAt  map[string]string // where each kind and name was found
 }
 
 // Add reads a file with documents of any kinds. It returns the errors in it, each with its line.
 func (r *Reader) Add(name string, data []byte) error {
-	docs, err := split(name, data)
+	docs, err := splitDocuments(name, data)
 	if err != nil {
 		return err
 	}
 	var errs []error
 	for _, doc := range docs {
-		if len(errs) == maxWrong {
+		if len(errs) == maxErrorsPerFile {
 			return errors.Join(append(errs, fmt.Errorf("%s: the other documents were not checked", name))...)
 		}
-		if err := r.add(name, doc); err != nil {
+		if err := r.addDocument(name, doc); err != nil {
 			errs = append(errs, err)
 		}
 	}
@@ -117,13 +117,13 @@ func looksLikeASCII(c rune) bool {
 }
 
 func lastName[T interface{ GetName() string }](list []T) (name string) {
-	for _, one := range list {
-		name = one.GetName()
+	for _, item := range list {
+		name = item.GetName()
 	}
 	return name
 }
 
-func (r *Reader) add(file string, doc document) error {
+func (r *Reader) addDocument(file string, doc document) error {
 	where := fmt.Sprintf("%s:%d", file, doc.line)
 	if doc.kind == "Release" {
 		return fmt.Errorf("%s: a Release starts a rollout, so it is no setting; keep it elsewhere, and use it with "+
@@ -139,29 +139,29 @@ func (r *Reader) add(file string, doc document) error {
 		r.Plans[len(r.Plans)-1].Text = doc.body()
 	}
 	key := strings.TrimSpace(doc.kind + " " + name)
-	if first, twice := r.seen[key]; twice && name == "" {
+	if first, twice := r.definedAt[key]; twice && name == "" {
 		return fmt.Errorf("%s: %s is also defined at %s; keep all roles in one document", where, key, first)
 	} else if twice {
 		return fmt.Errorf("%s: %s is also defined at %s; give each its own name", where, key, first)
 	}
-	if r.seen == nil {
-		r.seen = map[string]string{}
+	if r.definedAt == nil {
+		r.definedAt = map[string]string{}
 	}
-	r.seen[key] = where
+	r.definedAt[key] = where
 	return nil
 }
 
 // parseDocument is Parse for one document of a file. The parser takes long to skip the lines before a document, so it
 // gets them only to number the lines of errors.
 func (r *Reader) parseDocument(file string, doc document) (name string, err error) {
-	known := len(r.Warnings)
+	firstNewWarning := len(r.Warnings)
 	if name, err = r.Parse(doc.kind, file, doc.text); err != nil {
-		_, numbered := new(Reader).Parse(doc.kind, file, doc.inPlace())
-		return "", cmp.Or(numbered, err)
+		_, errWithFileLines := new(Reader).Parse(doc.kind, file, doc.paddedText())
+		return "", cmp.Or(errWithFileLines, err)
 	}
-	for i := known; i < len(r.Warnings); i++ {
+	for i := firstNewWarning; i < len(r.Warnings); i++ {
 		if w := &r.Warnings[i]; w.Line > 0 {
-			w.Line += doc.before
+			w.Line += doc.linesBefore
 		} else if w.File != "" {
 			w.Line = doc.line
 		}
@@ -171,18 +171,20 @@ func (r *Reader) parseDocument(file string, doc document) (name string, err erro
 
 // document is one YAML document of a file.
 type document struct {
-	kind   string
-	text   []byte
-	before int // lines of the file
-	line   int // of its first key
+	kind        string
+	text        []byte
+	linesBefore int // lines of the file
+	line        int // of its first key
 }
 
-// inPlace returns the text at its lines in the file, for messages.
-func (d document) inPlace() []byte { return append(bytes.Repeat([]byte("\n"), d.before), d.text...) }
+// paddedText returns the text at its lines in the file, for messages.
+func (d document) paddedText() []byte {
+	return append(bytes.Repeat([]byte("\n"), d.linesBefore), d.text...)
+}
 
 var (
-	marker     = regexp.MustCompile(`(?m)^---(\s|$)`)
-	bareMarker = regexp.MustCompile(`\A---[ \t]*\n`)
+	documentMarker = regexp.MustCompile(`(?m)^---(\s|$)`)
+	bareMarker     = regexp.MustCompile(`\A---[ \t]*\n`)
 )
 
 // body returns the text without its marker and the empty lines around it.
@@ -190,18 +192,18 @@ func (d document) body() []byte {
 	return append(bytes.Trim(bareMarker.ReplaceAll(bytes.Clone(d.text), nil), "\n"), '\n')
 }
 
-// split returns the documents of a file that are not empty.
-func split(name string, data []byte) (docs []document, err error) {
+// splitDocuments returns the documents of a file that are not empty.
+func splitDocuments(name string, data []byte) (docs []document, err error) {
 	text, invalid := textfile.Decode(data)
 	if invalid != nil {
 		return nil, fmt.Errorf("%s:%d: %s", name, invalid.Line, invalid.Text)
 	}
 	text = bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))
-	from, before := 0, 0
-	for _, next := range append(marker.FindAllIndex(text, -1), []int{len(text)}) {
-		doc := document{text: text[from:next[0]], before: before}
-		from = next[0]
-		before += bytes.Count(doc.text, []byte("\n"))
+	start, linesBefore := 0, 0
+	for _, next := range append(documentMarker.FindAllIndex(text, -1), []int{len(text)}) {
+		doc := document{text: text[start:next[0]], linesBefore: linesBefore}
+		start = next[0]
+		linesBefore += bytes.Count(doc.text, []byte("\n"))
 		var root yaml.Node
 		if err := yaml.Unmarshal(doc.text, &root); err != nil {
 			line, what := textfile.YAMLError(err)
@@ -212,7 +214,7 @@ func split(name string, data []byte) (docs []document, err error) {
 				line = invalid.Line
 				what = invalid.Text
 			}
-			return nil, fmt.Errorf("%s:%d: is not valid YAML: %s", name, doc.before+max(line, 1), what)
+			return nil, fmt.Errorf("%s:%d: is not valid YAML: %s", name, doc.linesBefore+max(line, 1), what)
 		}
 		if len(root.Content) == 0 || root.Content[0].ShortTag() == "!!null" {
 			continue
@@ -223,7 +225,7 @@ func split(name string, data []byte) (docs []document, err error) {
 				doc.kind = top.Content[i+1].Value
 			}
 		}
-		doc.line = doc.before + top.Line
+		doc.line = doc.linesBefore + top.Line
 		docs = append(docs, doc)
 	}
 	return docs, nil

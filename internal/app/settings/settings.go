@@ -56,7 +56,7 @@ func (p Plan) GetName() string { return p.Name }
 func StoredPlans(stored []*catalogv1.StoredPlan) (plans []Plan) {
 	for _, s := range stored {
 		p := Plan{Name: s.GetName(), Text: s.GetFile()}
-		if docs, err := split(p.Name, p.Text); err == nil && len(docs) == 1 {
+		if docs, err := splitDocuments(p.Name, p.Text); err == nil && len(docs) == 1 {
 			p.Text = docs[0].body()
 		}
 		plans = append(plans, p)

@@ -73,11 +73,11 @@ func documentOf(kind, name string, spec any) Document {
 	return Document{kind, name, text.String()}
 }
 
-// oneLine is a list whose items take one line each, so that a difference shows whole items.
-type oneLine []any
+// flowList is a list whose items take one line each, so that a difference shows whole items.
+type flowList []any
 
 // MarshalYAML implements yaml.Marshaler.
-func (l oneLine) MarshalYAML() (any, error) {
+func (l flowList) MarshalYAML() (any, error) {
 	var n yaml.Node
 	err := n.Encode([]any(l))
 	for _, item := range n.Content {
@@ -96,12 +96,12 @@ func budgetSpec(b *catalogv1.Budget) any {
 		Selector      map[string]map[string]string `yaml:"selector,flow,omitempty"`
 		Timezone      string                       `yaml:"timezone,omitempty"`
 		UrgentExceeds bool                         `yaml:"urgentExceeds,omitempty"`
-		Link          oneLine                      `yaml:"link,omitempty"`
-		Children      oneLine                      `yaml:"children,omitempty"`
-	}{b.GetGroups(), selector, b.GetTimezone(), b.GetUrgentExceeds(), schedule(b.GetLink()), schedule(b.GetChildren())}
+		Link          flowList                     `yaml:"link,omitempty"`
+		Children      flowList                     `yaml:"children,omitempty"`
+	}{b.GetGroups(), selector, b.GetTimezone(), b.GetUrgentExceeds(), scheduleSpec(b.GetLink()), scheduleSpec(b.GetChildren())}
 }
 
-func schedule(periods []*catalogv1.RatePeriod) (list oneLine) {
+func scheduleSpec(periods []*catalogv1.RatePeriod) (list flowList) {
 	for _, p := range periods {
 		var period struct {
 			Days any    `yaml:"days,omitempty"`
@@ -157,10 +157,10 @@ func accessSpec(a *catalogv1.Access) any {
 		Repositories []string `yaml:"repositories,omitempty"`
 	}
 	spec := struct {
-		Bindings          oneLine `yaml:"bindings,omitempty"`
-		Grants            oneLine `yaml:"grants,omitempty"`
-		People            oneLine `yaml:"people,omitempty"`
-		AllowSelfApproval bool    `yaml:"allowSelfApproval,omitempty"`
+		Bindings          flowList `yaml:"bindings,omitempty"`
+		Grants            flowList `yaml:"grants,omitempty"`
+		People            flowList `yaml:"people,omitempty"`
+		AllowSelfApproval bool     `yaml:"allowSelfApproval,omitempty"`
 	}{AllowSelfApproval: a.GetAllowSelfApproval()}
 	for _, b := range a.GetBindings() {
 		spec.Bindings = append(spec.Bindings,
