@@ -24,7 +24,7 @@ func isStoredEvent(ev *adminv1.EventsResponse) bool {
 // numbers that agents give to their events, or the times if an older agent sends no numbers, because clocks
 // can be set back. The zero value is the start. An EventCursor is not safe for concurrent use.
 type EventCursor struct {
-	sites map[string]eventPosition
+	lastBySite map[string]eventPosition
 }
 
 // eventPosition is the last event of a site.
@@ -36,7 +36,7 @@ type eventPosition struct {
 
 // Before reports whether the cursor is before an event. That is always true for events that no agent stores.
 func (c *EventCursor) Before(ev *adminv1.EventsResponse) bool {
-	last, ok := c.sites[ev.GetSite()]
+	last, ok := c.lastBySite[ev.GetSite()]
 	switch {
 	case !isStoredEvent(ev), !ok:
 		return true
@@ -53,11 +53,11 @@ func (c *EventCursor) Note(ev *adminv1.EventsResponse) {
 	if !isStoredEvent(ev) || !c.Before(ev) {
 		return
 	}
-	if c.sites == nil {
-		c.sites = map[string]eventPosition{}
+	if c.lastBySite == nil {
+		c.lastBySite = map[string]eventPosition{}
 	}
-	c.sites[ev.GetSite()] = eventPosition{ev.GetRun(), ev.GetNumber(), ev.GetTime().AsTime()}
+	c.lastBySite[ev.GetSite()] = eventPosition{ev.GetRun(), ev.GetNumber(), ev.GetTime().AsTime()}
 }
 
 // Clone returns a copy.
-func (c *EventCursor) Clone() EventCursor { return EventCursor{maps.Clone(c.sites)} }
+func (c *EventCursor) Clone() EventCursor { return EventCursor{maps.Clone(c.lastBySite)} }
