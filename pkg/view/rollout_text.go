@@ -230,7 +230,7 @@ func insertNotes(table string, notes []string) string {
 	return b.String()
 }
 
-func (r Rollout) foldedRow(w RolloutWave, f folded) []cell {
+func (r Rollout) foldedRow(w RolloutWave, f groupRow) []cell {
 	if len(f.groups) > 1 {
 		return []cell{plain("  " + Plural(len(f.groups), "group")), phaseCell(f.phase), plain(""), plain("")}
 	}
@@ -411,14 +411,14 @@ func (g RolloutGate) text() string {
 	return text
 }
 
-// folded are groups that share a line.
-type folded struct {
+// groupRow are groups that share a line.
+type groupRow struct {
 	phase, reason string
 	groups        []RolloutGroup
 }
 
 // note returns the reason. For several groups, it starts with some of their names.
-func (f folded) note(indent int) string {
+func (f groupRow) note(indent int) string {
 	if len(f.groups) == 1 {
 		return wrap(f.reason, indent, textWidth)
 	}
@@ -439,7 +439,7 @@ func shortList(names []string, limit int) string {
 
 // foldGroups combines groups with the same phase, reason and health if there are many. They take the place of the first
 // one.
-func foldGroups(groups []RolloutGroup) (out []folded) {
+func foldGroups(groups []RolloutGroup) (out []groupRow) {
 	type key struct{ phase, reason, workloads string }
 	keyOf := func(g RolloutGroup) key { return key{g.Phase, g.ownReason(), g.Running.sharedText()} }
 	counts := map[key]int{}
@@ -454,7 +454,7 @@ func foldGroups(groups []RolloutGroup) (out []folded) {
 			continue
 		}
 		rowIndex[k] = len(out)
-		out = append(out, folded{phase: g.Phase, reason: k.reason, groups: []RolloutGroup{g}})
+		out = append(out, groupRow{phase: g.Phase, reason: k.reason, groups: []RolloutGroup{g}})
 	}
 	return out
 }
