@@ -11,17 +11,22 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Access is the document of `access list` and `access apply`.
+// Access is the document of `access list` and `access apply`. It contains the access table, which defines the
+// roles of people and the repositories that groups may get.
 type Access struct {
 	SchemaVersion int `json:"schemaVersion"`
-	// Version is raised with each change; 0: no file was applied.
-	Version           uint64     `json:"version"`
-	ChangedBy         string     `json:"changedBy,omitempty"`
-	ChangedAt         *time.Time `json:"changedAt,omitempty"`
-	Bindings          []Binding  `json:"bindings"`
-	Grants            []Grant    `json:"grants"`
-	AllowSelfApproval bool       `json:"allowSelfApproval"`
-	// People are those who have several names, or a name like that of somebody else. Only headquarters has them.
+	// Version is raised with each change. It is 0 if no access file was applied.
+	Version   uint64     `json:"version"`
+	ChangedBy string     `json:"changedBy,omitempty"`
+	ChangedAt *time.Time `json:"changedAt,omitempty"`
+
+	Bindings []Binding `json:"bindings"`
+	Grants   []Grant   `json:"grants"`
+	// AllowSelfApproval means that the person who started a rollout may also approve it.
+	AllowSelfApproval bool `json:"allowSelfApproval"`
+
+	// People lists the persons who have several names, or a name that resembles another person's name. Only
+	// headquarters has this list.
 	People []Person `json:"people,omitempty"`
 	// Revoked are the sites and users whose earlier certificates are refused.
 	Revoked []Revoked `json:"revoked,omitempty"`
@@ -29,7 +34,7 @@ type Access struct {
 
 // Revoked is a site or user whose certificates are refused if they were issued before a certain time.
 type Revoked struct {
-	// ID is as in the certificate, such as "user/alice".
+	// ID is the identity as the certificate contains it, such as "user/alice".
 	ID     string     `json:"id"`
 	Before *time.Time `json:"before"`
 	By     string     `json:"by"`
@@ -44,7 +49,7 @@ type Binding struct {
 	Repositories []string `json:"repositories,omitempty"`
 }
 
-// Grant gives repositories to groups.
+// Grant allows some groups to get some repositories. Both lists contain patterns.
 type Grant struct {
 	Groups       []string `json:"groups"`
 	Repositories []string `json:"repositories"`
@@ -67,6 +72,7 @@ func AccessOf(access *catalogv1.Access) Access {
 		Grants:            []Grant{},
 		AllowSelfApproval: access.GetAllowSelfApproval(),
 	}
+
 	for _, b := range access.GetBindings() {
 		doc.Bindings = append(doc.Bindings, Binding{
 			Role:         b.GetRole(),
@@ -82,16 +88,18 @@ func AccessOf(access *catalogv1.Access) Access {
 	for _, p := range access.GetPeople() {
 		doc.People = append(doc.People, Person{Names: append([]string{}, p.GetNames()...)})
 	}
+
 	for _, r := range access.GetRevocations() {
 		if catalog.IsTakeover(r) || pull.IsRevocation(r) { // these are not about certificates
 			continue
 		}
 		doc.Revoked = append(doc.Revoked, Revoked{ID: r.GetId(), Before: timeOrNil(r.GetAt()), By: r.GetBy()})
 	}
+
 	return doc
 }
 
-// Text lists the bindings, the grants, people with several names, and what was revoked.
+// Text lists the bindings, the grants, the people with several names, and the revoked certificates.
 func (d Access) Text(style Style) string {
 	var out strings.Builder
 	listOrAll := func(items []string) cell { return plain(cmp.Or(strings.Join(items, ", "), "all")) }
@@ -116,6 +124,7 @@ func (d Access) Text(style Style) string {
 		}
 		out.WriteString(table(style, []string{"ROLE", "USERS", "GROUPS OR REPOSITORIES"}, rows))
 	}
+
 	if len(d.Grants) > 0 {
 		rows := make([][]cell, 0, len(d.Grants))
 		for _, g := range d.Grants {
@@ -123,6 +132,7 @@ func (d Access) Text(style Style) string {
 		}
 		out.WriteString("\n" + table(style, []string{"GROUPS", "MAY HAVE"}, rows))
 	}
+
 	if len(d.People) > 0 {
 		rows := make([][]cell, 0, len(d.People))
 		for _, p := range d.People {
@@ -130,6 +140,7 @@ func (d Access) Text(style Style) string {
 		}
 		out.WriteString("\n" + table(style, []string{"NAMES OF ONE PERSON"}, rows))
 	}
+
 	if len(d.Revoked) > 0 {
 		rows := make([][]cell, 0, len(d.Revoked))
 		for _, r := range d.Revoked {
@@ -137,10 +148,11 @@ func (d Access) Text(style Style) string {
 		}
 		out.WriteString("\n" + table(style, []string{"REVOKED", "CERTIFICATES BEFORE", "BY"}, rows))
 	}
+
 	return out.String()
 }
 
-// Permission is the document of `access can`.
+// Permission is the document of `access can`. It reports whether a user may run a command.
 type Permission struct {
 	SchemaVersion int    `json:"schemaVersion"`
 	User          string `json:"user"`

@@ -19,17 +19,23 @@ type Budgets struct {
 	Budgets       []namedBudget `json:"budgets"`
 }
 
+// namedBudget is one budget: a bandwidth limit with a weekly schedule, for the groups that it selects by path
+// and by labels.
 type namedBudget struct {
-	Name          string            `json:"name"`
-	Groups        []string          `json:"groups,omitempty"`
-	MatchLabels   map[string]string `json:"matchLabels,omitempty"`
-	Timezone      string            `json:"timezone"`
-	Link          []budgetPeriod    `json:"link,omitempty"`
-	Children      []budgetPeriod    `json:"children,omitempty"`
-	UrgentExceeds bool              `json:"urgentExceeds"`
+	Name        string            `json:"name"`
+	Groups      []string          `json:"groups,omitempty"`
+	MatchLabels map[string]string `json:"matchLabels,omitempty"`
+	Timezone    string            `json:"timezone"`
+
+	// Link is the schedule of the link from the parent to each selected group.
+	Link []budgetPeriod `json:"link,omitempty"`
+	// Children is the schedule of all links from such a group to its children together.
+	Children []budgetPeriod `json:"children,omitempty"`
+	// UrgentExceeds means that the limits do not apply to urgent images.
+	UrgentExceeds bool `json:"urgentExceeds"`
 }
 
-// budgetPeriod is a period of a schedule, as a file has it.
+// budgetPeriod is one period of a schedule. Its values have the same form as in a settings file.
 type budgetPeriod struct {
 	Days []string `json:"days"`
 	From string   `json:"from"`
@@ -37,7 +43,7 @@ type budgetPeriod struct {
 	Rate string   `json:"rate"`
 }
 
-// BudgetsOf converts budgets.
+// BudgetsOf converts a list of budgets to its document.
 func BudgetsOf(list []*catalogv1.Budget) Budgets {
 	doc := Budgets{SchemaVersion: SchemaVersion, Budgets: []namedBudget{}}
 	for _, b := range list {
@@ -67,6 +73,7 @@ func (d Budgets) Text(style Style) string {
 	if len(d.Budgets) == 0 {
 		return "No budgets: links are limited only by limits.download and limits.upload.\n"
 	}
+
 	var rows [][]cell
 	for _, b := range d.Budgets {
 		selectors := slices.Clone(b.Groups)
@@ -88,11 +95,13 @@ func (d Budgets) Text(style Style) string {
 			clear(head)
 		}
 	}
+
 	return table(style, []string{"BUDGET", "LIMITS", "DAYS", "TIME", "RATE", "TIME ZONE", "URGENT", "GROUPS"}, rows) +
 		"\nThe first matching budget applies, and its first matching period; other times have no limit.\n"
 }
 
-// BudgetOverride is the document of `budget override`. Only its group is set if the group has no override.
+// BudgetOverride is the document of `budget override`. An override replaces the budget of a group's link for a
+// limited time. If the group has no override, only SchemaVersion and Group are set.
 type BudgetOverride struct {
 	SchemaVersion int        `json:"schemaVersion"`
 	Group         string     `json:"group"`
@@ -102,7 +111,7 @@ type BudgetOverride struct {
 	Reason        string     `json:"reason,omitempty"`
 }
 
-// BudgetOverrideOf converts a response.
+// BudgetOverrideOf converts the response of OverrideRate to its document.
 func BudgetOverrideOf(resp *adminv1.OverrideRateResponse) BudgetOverride {
 	doc := BudgetOverride{SchemaVersion: SchemaVersion, Group: resp.GetGroup()}
 	if o := resp.GetOverride(); o != nil {

@@ -14,7 +14,7 @@ type BugReport struct {
 	Bytes         int64  `json:"bytes"`
 }
 
-// Text says where the report is.
+// Text names the file with the report, and reminds the user to read it before publishing it.
 func (d BugReport) Text(Style) string {
 	return fmt.Sprintf("Saved the report of %s to %s (%s).\n"+
 		"Secrets are removed. It names hosts, images and users, so read it before you publish it.\n",

@@ -6,8 +6,9 @@ import (
 	"github.com/fanout-io/fanout/internal/names/pasted"
 )
 
-// Clean makes untrusted text safe to print: it replaces control characters, and with them escape sequences,
-// and puts the text on one line. It writes the refs of pins as REPOSITORY@DIGEST.
+// Clean makes untrusted text safe to print. It puts the text on one line, and replaces control characters,
+// which also disables escape sequences. It writes the refs of pins (images that are published by their digest)
+// as REPOSITORY@DIGEST.
 func Clean(s string) string {
 	return strings.Map(func(r rune) rune {
 		switch {

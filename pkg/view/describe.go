@@ -9,62 +9,75 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Describe is the document of `describe`: everything that is known about a group, a site or a ref. Keys that
-// don't apply to the kind are absent.
+// Describe is the document of `describe`: everything that is known about a group, a site or a ref. Kind is
+// "group", "site" or "ref". Keys that don't apply to the kind are absent.
 type Describe struct {
 	SchemaVersion int        `json:"schemaVersion"`
 	Kind          string     `json:"kind"`
 	Name          string     `json:"name"`
 	AsOf          *time.Time `json:"asOf,omitempty"`
+
 	// Group is the described group. For a site, it is the site's group with the site as its only member.
-	Group           *Group         `json:"group,omitempty"`
+	Group *Group `json:"group,omitempty"`
+
+	// Subscription, Parents, FallbackParents and Children are set for a group.
 	Subscription    *Subscriptions `json:"subscription,omitempty"`
 	Parents         *[]string      `json:"parents,omitempty"`
 	FallbackParents *[]string      `json:"fallbackParents,omitempty"`
 	Children        *[]Group       `json:"children,omitempty"`
-	Pending         *[]PendingRef  `json:"pending,omitempty"`
-	PendingTotal    uint64         `json:"pendingTotal,omitempty"`
-	Record          *RecordDetails `json:"record,omitempty"`
-	Policy          *Policy        `json:"policy,omitempty"`
-	// Headquarters means that an agent of headquarters answered. Policies are known only there.
+
+	// Pending lists refs that a site does not serve as it should. The list may be shorter than PendingTotal.
+	Pending      *[]PendingRef `json:"pending,omitempty"`
+	PendingTotal uint64        `json:"pendingTotal,omitempty"`
+
+	// Record and Policy are set for a ref, if it has them.
+	Record *RecordDetails `json:"record,omitempty"`
+	Policy *Policy        `json:"policy,omitempty"`
+
+	// Headquarters means that an agent of headquarters answered. Only those agents have the policies.
 	Headquarters bool             `json:"headquarters"`
 	Sites        *[]Site          `json:"sites,omitempty"`
 	Conflicts    []Conflict       `json:"conflicts"`
 	Rollouts     []RolloutSummary `json:"rollouts"`
 	Events       []Event          `json:"events"`
 	Notes        []string         `json:"notes"`
-	// Servers are the raft members of the group; for a site, only its own.
+
+	// Servers are the raft members of the group. For a site, the list contains only that site.
 	Servers     []MemberInfo `json:"servers,omitempty"`
 	Transfers   []Transfer   `json:"transfers,omitempty"`
 	Incarnation string       `json:"incarnation,omitempty"`
 	// ImageBytes is the size of the whole image, counting each blob once.
 	ImageBytes int64    `json:"imageBytes,omitempty"`
 	Platforms  []string `json:"platforms,omitempty"`
-	// Settings are those of a group that headquarters can set.
+	// Settings are the settings of a group that headquarters can set, each with its source.
 	Settings []groupSetting `json:"settings,omitempty"`
 
-	sharedRegistries []string // one line for each registry that several members use
+	// sharedRegistries has one line for each registry that several members use. Only Text prints it.
+	sharedRegistries []string
 }
 
 // groupSetting is one key of a group's settings.
 type groupSetting struct {
 	Key   string `json:"key"`
 	Value string `json:"value"`
-	// Own means that the value is from the group's configuration.
+	// Own means that the value comes from the group's own configuration file.
 	Own bool `json:"own"`
-	// Document names the Group document that sets the key. With Own, the group overrides it.
+	// Document names the Group document at headquarters that sets the key. If Own is set too, the group's
+	// configuration overrides that document.
 	Document string `json:"document,omitempty"`
 }
 
-// Subscriptions are what a group and the groups below it subscribe to: any of AnyOf, or everything.
+// Subscriptions describes which repositories and tags a group and the groups below it get. They get all
+// repositories if Everything is set, and otherwise the repositories that match an entry of AnyOf.
 type Subscriptions struct {
 	Everything bool           `json:"everything"`
 	AnyOf      []Subscription `json:"anyOf"`
-	// Keep is how many of the newest tags of each repository the group keeps; 0 means all.
+	// Keep is how many of the newest tags of each repository the group keeps. It is 0 if the group keeps all.
 	Keep uint32 `json:"keep"`
 	// KeepsImages means that Keep counts images, each with all of its tags.
 	KeepsImages bool `json:"keepsImages,omitempty"`
-	// Tags are the lists of subscribe.tags. The first has no repositories, since it is the one for all.
+	// Tags are the rules of the setting subscribe.tags. The first rule has no Repositories, since it is the
+	// general rule for all of them.
 	Tags []TagRule `json:"tags,omitempty"`
 }
 
@@ -90,9 +103,10 @@ type RecordDetails struct {
 	History []string `json:"history"`
 	// ReferrerDigests are the digests of signatures, SBOMs and the like.
 	ReferrerDigests []string `json:"referrerDigests"`
-	// Releases are the digests that rollouts gave to some groups instead.
+	// Releases are the images that rollouts gave to some groups, in place of the record's own image.
 	Releases []RecordRelease `json:"releases"`
-	// Base is the digest in groups that no release names, if it is another one; empty: none.
+	// Base is the digest in the groups that no release names. It is nil unless it differs from Digest, and it
+	// points to "" if those groups don't have the tag.
 	Base *string `json:"base,omitempty"`
 }
 
@@ -103,7 +117,7 @@ type RecordRelease struct {
 	Rollout string   `json:"rollout"`
 }
 
-// DescribeOf converts a response.
+// DescribeOf converts the response of Describe to its document.
 func DescribeOf(resp *adminv1.DescribeResponse) Describe {
 	doc := Describe{
 		SchemaVersion: SchemaVersion,
@@ -115,6 +129,7 @@ func DescribeOf(resp *adminv1.DescribeResponse) Describe {
 		Events:        []Event{},
 		Notes:         append([]string{}, resp.GetNotes()...),
 	}
+
 	groupsOf := func(list []*adminv1.TreeGroup) *[]Group {
 		all := TreeOf(&adminv1.TreeResponse{Groups: list}).Groups
 		return &all
@@ -123,6 +138,7 @@ func DescribeOf(resp *adminv1.DescribeResponse) Describe {
 		doc.Group = &(*groupsOf([]*adminv1.TreeGroup{g}))[0]
 		doc.sharedRegistries = sharedRegistriesOf(g)
 	}
+
 	switch resp.GetKind() {
 	case "group":
 		doc.Subscription = subscriptionsOf(resp.GetDemand(), resp.GetKeep(), resp.GetKeepRule())
@@ -146,12 +162,14 @@ func DescribeOf(resp *adminv1.DescribeResponse) Describe {
 			doc.Policy = &PoliciesOf([]*catalogv1.Policy{p}).Policies[0]
 		}
 	}
+
 	for _, x := range resp.GetRollouts() {
 		doc.Rollouts = append(doc.Rollouts, summaryOf(x))
 	}
 	for _, e := range resp.GetEvents() {
 		doc.Events = append(doc.Events, EventOf(e))
 	}
+
 	if len(resp.GetServers()) > 0 {
 		doc.Servers = MembersOf(&adminv1.MembersResponse{Members: resp.GetServers()}).Members
 	}
@@ -160,9 +178,12 @@ func DescribeOf(resp *adminv1.DescribeResponse) Describe {
 	doc.Incarnation = resp.GetIncarnation()
 	doc.ImageBytes = resp.GetImageBytes()
 	doc.Platforms = resp.GetPlatforms()
+
 	return doc
 }
 
+// subscriptionsOf converts the subscription of a group. demand selects the repositories, and is nil if the
+// group gets all. rule is nil if the group keeps everything, or if keep counts tags and not images.
 func subscriptionsOf(demand *catalogv1.Scope, keep uint32, rule *catalogv1.KeepRule) *Subscriptions {
 	doc := &Subscriptions{
 		Everything:  demand == nil,
@@ -170,12 +191,14 @@ func subscriptionsOf(demand *catalogv1.Scope, keep uint32, rule *catalogv1.KeepR
 		Keep:        keep,
 		KeepsImages: keep > 0 && rule != nil,
 	}
+
 	if f := rule.GetTags(); f != nil {
 		doc.Tags = []TagRule{{Include: f.GetInclude(), Exclude: f.GetExclude()}}
 		for _, r := range f.GetRules() {
 			doc.Tags = append(doc.Tags, TagRule{r.GetRepositories(), r.GetInclude(), r.GetExclude()})
 		}
 	}
+
 	for _, x := range demand.GetAnyOf() {
 		doc.AnyOf = append(doc.AnyOf, Subscription{
 			Repositories: append([]string{}, x.GetRepositories()...),
@@ -184,21 +207,26 @@ func subscriptionsOf(demand *catalogv1.Scope, keep uint32, rule *catalogv1.KeepR
 		})
 		doc.Everything = doc.Everything || slices.Contains(x.GetRepositories(), "**") && len(x.GetExclude()) == 0 && x.GetKeep() == 0
 	}
+
 	return doc
 }
 
-// useServedImage sets the image to the one that the group of the agent shows.
+// useServedImage replaces the image in d with the image that the answering agent's group serves, if a release
+// gave that group another one. The record's own digest then moves to Base. served is the record as it applies
+// to that group. It is nil if the agent is too old to send it.
 func (d *RecordDetails) useServedImage(served *catalogv1.Record) {
 	digest := catalog.TagDigest(served)
 	if served == nil || d.Deleted || digest == d.Digest {
 		return
 	}
+
 	base := d.Digest
 	d.Base = &base
 	d.Digest = digest
 	if digest == "" {
 		return
 	}
+
 	d.MediaType = served.GetTarget().GetMediaType()
 	d.Size = served.GetTarget().GetSize()
 	d.Referrers = uint32(len(served.GetReferrers()))
@@ -208,6 +236,7 @@ func (d *RecordDetails) useServedImage(served *catalogv1.Record) {
 	}
 }
 
+// recordOf converts a record of the catalog.
 func recordOf(rec *catalogv1.Record) *RecordDetails {
 	details := &RecordDetails{
 		Image: Image{
@@ -220,7 +249,8 @@ func recordOf(rec *catalogv1.Record) *RecordDetails {
 			PublishedBy: rec.GetPublishedBy(),
 			Origin:      rec.GetOrigin(),
 			Referrers:   uint32(len(rec.GetReferrers())),
-			// With releases, the tag is new, and exists only in their groups.
+			// A deleted record with releases stands for a new tag, which so far exists only in the groups of
+			// these releases.
 			Deleted: rec.GetDeleted() && len(rec.GetReleases()) == 0,
 		},
 		PushedAt:        timeOrNil(rec.GetPushedAt()),
@@ -228,9 +258,12 @@ func recordOf(rec *catalogv1.Record) *RecordDetails {
 		ReferrerDigests: []string{},
 		Releases:        []RecordRelease{},
 	}
+
+	// Outside of the releases, such a new tag has no image.
 	if rec.GetDeleted() && !details.Deleted {
 		details.Digest = ""
 	}
+
 	for _, x := range rec.GetReferrers() {
 		details.ReferrerDigests = append(details.ReferrerDigests, x.GetDigest())
 	}
@@ -241,5 +274,6 @@ func recordOf(rec *catalogv1.Record) *RecordDetails {
 			Rollout: x.GetRollout(),
 		})
 	}
+
 	return details
 }

@@ -22,14 +22,15 @@ type detailsWriter struct {
 	style Style
 }
 
-// writeLine writes a name and a value. It omits unknown values.
+// writeLine writes a name, a colon and a value. It writes nothing if the value is empty.
 func (w *detailsWriter) writeLine(name, value string) {
 	if value != "" {
 		fmt.Fprintf(w, "%s  %s\n", pad(name+":", 18), Clean(value))
 	}
 }
 
-// writeList writes one value per line, with the name in front of the first.
+// writeList writes one value per line, with the name in front of the first. Unlike writeLine, it adds no
+// colon.
 func (w *detailsWriter) writeList(name string, values []string) {
 	for _, v := range values {
 		fmt.Fprintf(w, "%s  %s\n", pad(name, 18), Clean(v))
@@ -37,6 +38,7 @@ func (w *detailsWriter) writeList(name string, values []string) {
 	}
 }
 
+// writeSection writes an empty line, a title and a text. It writes nothing if the text is empty.
 func (w *detailsWriter) writeSection(title, text string) {
 	if text != "" {
 		fmt.Fprintf(w, "\n%s\n%s", w.style.paint(bold, title), text)
@@ -49,6 +51,7 @@ var kindTitles = map[string]string{"group": "Group", "site": "Site", "ref": "Ref
 func (d Describe) Text(style Style) string {
 	out := &detailsWriter{style: style}
 	fmt.Fprintf(out, "%s %s%s\n\n", style.paint(bold, cmp.Or(kindTitles[d.Kind], Clean(d.Kind))), style.paint(bold, Clean(d.Name)), asOf(d.AsOf))
+
 	switch {
 	case d.Record != nil:
 		d.writeRef(out)
@@ -57,24 +60,28 @@ func (d Describe) Text(style Style) string {
 	case d.Group != nil:
 		d.writeGroup(out)
 	}
+
 	if len(d.Conflicts) > 0 {
 		out.writeSection("Conflicts", Conflicts{Conflicts: d.Conflicts}.Text(style))
 	}
 	if len(d.Rollouts) > 0 {
 		out.writeSection("Rollouts", Rollouts{AsOf: d.AsOf, Rollouts: d.Rollouts}.Text(style))
 	}
+
 	var events strings.Builder
 	for _, e := range d.Events {
 		events.WriteString(e.Text(style))
 	}
 	out.writeSection("Events", cmp.Or(events.String(), "No recent events.\n"))
+
 	for _, n := range d.Notes {
 		out.WriteString("\n" + Clean(n) + "\n")
 	}
 	return out.String()
 }
 
-// writeState writes what groups and sites have in common.
+// writeState writes the lines that groups and sites have in common: the state, its reason, the catalog
+// revision and the lag behind headquarters.
 func (w *detailsWriter) writeState(state, reason string, revision, lag uint64, lagSeconds float64) {
 	fmt.Fprintf(w, "%s  %s\n", pad("State:", 18), w.style.paint(stateColor(state), Clean(cmp.Or(state, "unknown"))))
 	w.writeLine("Reason", reason)
@@ -86,6 +93,7 @@ func (w *detailsWriter) writeState(state, reason string, revision, lag uint64, l
 	}
 }
 
+// writeGroup writes the facts and tables about a group. d.Group must not be nil.
 func (d Describe) writeGroup(out *detailsWriter) {
 	group := d.Group
 	out.writeLine("Display name", group.DisplayName)
@@ -93,12 +101,14 @@ func (d Describe) writeGroup(out *detailsWriter) {
 	if group.Worst != "" && group.Worst != group.State && group.WorstAt != group.Group {
 		out.writeLine("Worst below", group.Worst+" at "+group.WorstAt)
 	}
+
 	out.writeLine("Root", cmp.Or(group.Root, "unknown"))
 	out.writeLine("Term", nonzero(group.Term))
 	out.writeLine("Carrier", group.Carrier)
 	for _, members := range d.sharedRegistries {
 		out.writeLine("Shared registry", members)
 	}
+
 	switch {
 	case group.Parent != "":
 		attached := "Attached to"
@@ -114,6 +124,7 @@ func (d Describe) writeGroup(out *detailsWriter) {
 		out.writeList("Fallback parents:", *d.FallbackParents)
 	}
 	out.writeLine("Last contact", ago(d.AsOf, group.LastContact))
+
 	if sub := d.Subscription; sub != nil {
 		out.writeList("Subscription:", sub.repositoryLines())
 		if lines := sub.tagLines(); len(lines) > 0 {
@@ -125,6 +136,7 @@ func (d Describe) writeGroup(out *detailsWriter) {
 		}
 		out.writeLine("Keeps", keepText(sub.Keep, unit))
 	}
+
 	var labels []string
 	for _, k := range slices.Sorted(maps.Keys(group.Labels)) {
 		labels = append(labels, k+"="+group.Labels[k])
@@ -133,6 +145,7 @@ func (d Describe) writeGroup(out *detailsWriter) {
 	if f := group.Freeze; f != nil {
 		out.writeLine("Frozen", fmt.Sprintf("until %s by %s: %s", stamp(f.Until), f.By, f.Reason))
 	}
+
 	d.writeSettings(out)
 	if len(d.Servers) > 0 {
 		votes := 0
@@ -153,6 +166,7 @@ func (d Describe) writeGroup(out *detailsWriter) {
 	}
 }
 
+// writeSettings writes a table of the group's settings, with the source of each value.
 func (d Describe) writeSettings(out *detailsWriter) {
 	var rows [][]cell
 	for _, s := range d.Settings {
@@ -167,17 +181,22 @@ func (d Describe) writeSettings(out *detailsWriter) {
 		}
 		rows = append(rows, []cell{plain(s.Key), plain(s.Value), plain(from)})
 	}
+
 	if rows != nil {
 		out.writeSection("Settings", table(out.style, []string{"KEY", "VALUE", "FROM"}, rows))
 	}
 }
 
-// sharedRegistriesOf names the members of each registry that several of them use.
+// sharedRegistriesOf returns one line for each registry that several members of the group use. The line lists
+// these members.
 func sharedRegistriesOf(g *adminv1.TreeGroup) (lines []string) {
 	for _, m := range g.GetMembers() {
 		if len(m.GetSharesRegistryWith()) == 0 {
 			continue
 		}
+
+		// Each member of a shared registry names the others. Sorting makes their lines equal, so only one is
+		// kept.
 		sites := append([]string{m.GetSite()}, m.GetSharesRegistryWith()...)
 		slices.Sort(sites)
 		if line := strings.Join(sites, ", "); !slices.Contains(lines, line) {
@@ -200,6 +219,7 @@ func (d Describe) writeTransfers(out *detailsWriter) {
 	}
 }
 
+// repositoryLines returns one line for each entry of AnyOf, or the single line "everything" or "nothing".
 func (s Subscriptions) repositoryLines() (out []string) {
 	if s.Everything {
 		return []string{"everything"}
@@ -207,6 +227,7 @@ func (s Subscriptions) repositoryLines() (out []string) {
 	if len(s.AnyOf) == 0 {
 		return []string{"nothing"}
 	}
+
 	for _, x := range s.AnyOf {
 		text := strings.Join(x.Repositories, ", ")
 		if len(x.Exclude) > 0 {
@@ -220,6 +241,7 @@ func (s Subscriptions) repositoryLines() (out []string) {
 	return out
 }
 
+// tagLines returns one line for each rule that selects tags.
 func (s Subscriptions) tagLines() (out []string) {
 	for _, r := range s.Tags {
 		text := cmp.Or(strings.Join(r.Include, ", "), "all")
@@ -234,6 +256,8 @@ func (s Subscriptions) tagLines() (out []string) {
 	return out
 }
 
+// keepText describes that a group keeps only the newest n tags or images. It returns "" if n is 0, which means
+// no limit.
 func keepText(n uint32, unit string) string {
 	if n == 0 {
 		return ""
@@ -241,6 +265,7 @@ func keepText(n uint32, unit string) string {
 	return "the newest " + Plural(int(n), unit) + " of each repository"
 }
 
+// writeSite writes the facts and tables about a site, which is the only member of d.Group.
 func (d Describe) writeSite(out *detailsWriter) {
 	group := d.Group
 	out.writeLine("Group", group.Group)
@@ -248,6 +273,7 @@ func (d Describe) writeSite(out *detailsWriter) {
 	if len(group.Members) > 0 {
 		member = group.Members[0]
 	}
+
 	role := "member"
 	switch {
 	case group.Root == d.Name && group.Carrier == d.Name:
@@ -261,6 +287,7 @@ func (d Describe) writeSite(out *detailsWriter) {
 	}
 	out.writeLine("Role", role)
 	out.writeState(member.State, strings.Join(member.remarks(d.AsOf), "; "), member.Revision, member.Lag, member.LagSeconds)
+
 	fixes := nonEmpty(member.Mend)
 	for _, p := range problem.OfSite(member.facts(), group.Group, d.AsOf) {
 		if fix := p.Fix.GetText(); fix != "" && !slices.Contains(fixes, fix) {
@@ -268,6 +295,7 @@ func (d Describe) writeSite(out *detailsWriter) {
 		}
 	}
 	out.writeList("Fix:", fixes)
+
 	registry := member.Registry
 	if member.RegistryType != "" {
 		registry = strings.TrimSpace(registry + " (" + member.RegistryType + ")")
@@ -281,6 +309,7 @@ func (d Describe) writeSite(out *detailsWriter) {
 	}
 	out.writeLine("Incarnation", d.Incarnation)
 	out.writeLine("Version", member.Version)
+
 	out.writeLine("Last contact", ago(d.AsOf, member.LastContact))
 	if member.Stale && member.LastContact != nil {
 		out.writeLine("Known from", "its last report, at "+stamp(member.LastContact))
@@ -295,12 +324,14 @@ func (d Describe) writeSite(out *detailsWriter) {
 		left = append(left, nonEmpty(etaText(member.EtaSeconds))...)
 		out.writeLine("Bytes left", strings.TrimSpace(strings.Join(left, ", ")))
 	}
+
 	d.writeTransfers(out)
 	if d.Pending != nil {
 		d.writePending(out, member)
 	}
 }
 
+// writePending writes the refs that the site does not serve as it should. d.Pending must not be nil.
 func (d Describe) writePending(out *detailsWriter, member Member) {
 	unlisted := d.PendingTotal - min(uint64(len(*d.Pending)), d.PendingTotal)
 	if len(*d.Pending) == 0 {
@@ -311,6 +342,7 @@ func (d Describe) writePending(out *detailsWriter, member Member) {
 		out.writeSection("Pending", text+"\n")
 		return
 	}
+
 	rows := make([][]cell, 0, len(*d.Pending))
 	for _, p := range *d.Pending {
 		reason := p.why(d.AsOf)
@@ -320,12 +352,14 @@ func (d Describe) writePending(out *detailsWriter, member Member) {
 		rows = append(rows, []cell{plain(p.Ref), state(p.State), plain(digests.Short(p.Want)),
 			number(bytesText(p.BytesLeft)), plain(ago(d.AsOf, p.Since)), plain(reason)})
 	}
+
 	title := "Pending"
 	if member.Stale {
 		title = "Pending then"
 	}
 	out.writeSection(fmt.Sprintf("%s, %d of %s", title, len(rows), Plural(int(d.PendingTotal), "ref")),
 		table(out.style, []string{"REF", "STATE", "WANT", "BYTES LEFT", "SINCE", "REASON"}, rows))
+
 	if unlisted > 0 {
 		fmt.Fprintf(out, "and %d more\n", unlisted)
 	}
@@ -335,7 +369,8 @@ func (d Describe) writePending(out *detailsWriter, member Member) {
 	out.WriteString("\nTo see why a ref is pending, run: fanoutctl why REF " + Clean(d.Name) + "\n")
 }
 
-// nothingPendingText explains an empty list of pending refs.
+// nothingPendingText explains an empty list of pending refs. It does not always mean that the site is up to
+// date.
 func (m Member) nothingPendingText() string {
 	silent := states.Site(m.State).Silent()
 	switch {
@@ -349,7 +384,8 @@ func (m Member) nothingPendingText() string {
 	return "None: the site is up to date."
 }
 
-// unreceivedText explains what is missing in the list of a site that is behind.
+// unreceivedText explains that the list of pending refs is incomplete, because the site lacks the newest
+// revisions of the catalog.
 func (m Member) unreceivedText() string {
 	return "The site has not received " + Plural(int(min(m.Lag, math.MaxInt32)), "newer revision") + " of the catalog yet; their changes are not in this list."
 }
@@ -367,6 +403,7 @@ func (x RecordRelease) text() string {
 	return cmp.Or(x.Digest, "no tag") + " " + at + by
 }
 
+// writeRef writes the facts about a ref, and its state at each site. d.Record must not be nil.
 func (d Describe) writeRef(out *detailsWriter) {
 	rec := d.Record
 	digest := rec.Digest
@@ -380,12 +417,14 @@ func (d Describe) writeRef(out *detailsWriter) {
 	if rec.Base != nil {
 		out.writeLine("Elsewhere", cmp.Or(*rec.Base, "none")+", except for the releases below")
 	}
+
 	out.writeLine("Media type", rec.MediaType)
 	out.writeLine("Manifest", bytesText(rec.Size))
 	if d.ImageBytes > 0 {
 		out.writeLine("Image", Bytes(d.ImageBytes)+", counting each blob once")
 	}
 	out.writeLine("Platforms", strings.Join(d.Platforms, ", "))
+
 	out.writeLine("Revision", count(rec.Revision))
 	published := strings.TrimSpace(stamp(rec.PublishedAt) + " by " + cmp.Or(rec.PublishedBy, "an unknown user"))
 	if rec.Origin != "" || catalog.RolloutOfPublisher(rec.PublishedBy) == "" { // a rollout publishes at no site
@@ -393,6 +432,7 @@ func (d Describe) writeRef(out *detailsWriter) {
 	}
 	out.writeLine("Published", published)
 	out.writeLine("Pushed", stamp(rec.PushedAt))
+
 	policy := "none; a push is delivered to every site (cascade)"
 	if !d.Headquarters {
 		policy = "known at headquarters only"
@@ -401,6 +441,7 @@ func (d Describe) writeRef(out *detailsWriter) {
 		policy = p.Name + ": " + p.Delivery
 	}
 	out.writeLine("Policy", policy)
+
 	out.writeList("Referrers:", rec.ReferrerDigests)
 	out.writeList("Previous digests:", rec.History)
 	for _, x := range rec.Releases {

@@ -15,7 +15,7 @@ const (
 	CheckFail = "fail"
 )
 
-// Doctor is the document of `doctor`.
+// Doctor is the document of `doctor`, which checks the setup of sites.
 type Doctor struct {
 	SchemaVersion int           `json:"schemaVersion"`
 	Sites         []CheckedSite `json:"sites"`
@@ -33,11 +33,13 @@ type Check struct {
 	Name   string `json:"name"`
 	State  string `json:"state"`
 	Detail string `json:"detail"`
-	Mend   string `json:"mend"`
-	Error  string `json:"error,omitempty"` // the full error, if detail summarizes one
+	// Mend describes how to fix what the check found. It is empty if the state is ok.
+	Mend string `json:"mend"`
+	// Error is the full error, if Detail is only a summary of it.
+	Error string `json:"error,omitempty"`
 }
 
-// Add adds the checks of a site.
+// Add adds the checks of a site. It keeps the sites sorted by group and name.
 func (d *Doctor) Add(resp *adminv1.DoctorResponse) {
 	s := CheckedSite{Site: resp.GetSite(), Group: resp.GetGroup(), Checks: checksOf(resp.GetChecks())}
 	d.Sites = append(d.Sites, s)
@@ -46,6 +48,7 @@ func (d *Doctor) Add(resp *adminv1.DoctorResponse) {
 	})
 }
 
+// checksOf converts checks. It never returns nil, so that JSON has an empty list and not null.
 func checksOf(list []*adminv1.Check) []Check {
 	out := []Check{}
 	for _, c := range list {
@@ -90,6 +93,7 @@ type siteCheck struct {
 	site string
 }
 
+// concern returns how much attention the check needs.
 func (c Check) concern() concern {
 	switch c.State {
 	case CheckFail:
@@ -102,7 +106,8 @@ func (c Check) concern() concern {
 	return concernUnknown
 }
 
-// Text returns one line for each check, or with Style.Fold only a count. It ends with what needs attention.
+// Text returns one line for each check or, if Style.Fold is set, only the number of passed checks. It ends
+// with the checks that need attention, and their fixes.
 func (d *Doctor) Text(style Style) string {
 	var checks []siteCheck
 	var rows [][]cell
@@ -115,6 +120,7 @@ func (d *Doctor) Text(style Style) string {
 	if len(checks) == 0 {
 		return "Nothing was checked.\n"
 	}
+
 	notOK, passed := triage(checks, siteCheck.concern)
 	advice := findingsText(style, findingsOf(notOK))
 	if !style.Fold {
@@ -130,7 +136,8 @@ type finding struct {
 	sites []string
 }
 
-// findingsOf merges equal checks. Findings with the same fix follow each other, and the others keep their order.
+// findingsOf merges equal checks of different sites into one finding. Findings with the same fix follow each
+// other, and the others keep their order.
 func findingsOf(checks []siteCheck) (findings []finding) {
 	for _, c := range checks {
 		c.Error = "" // it is not shown
@@ -138,6 +145,8 @@ func findingsOf(checks []siteCheck) (findings []finding) {
 			findings[i].sites = append(findings[i].sites, c.site)
 			continue
 		}
+
+		// Insert the finding after the last one with the same fix, or else at the end.
 		insertAt := len(findings)
 		for i, f := range findings {
 			if f.sharesFix(c.Check) {
@@ -149,9 +158,11 @@ func findingsOf(checks []siteCheck) (findings []finding) {
 	return findings
 }
 
+// sharesFix reports whether the finding has a fix, and c has the same one.
 func (f finding) sharesFix(c Check) bool { return f.Mend != "" && f.Mend == c.Mend }
 
-// label is not the state itself, so that a script that searches the table for "warn" finds each check once.
+// label returns the word with which the finding begins. It differs from the state, so that a script that
+// searches the output for "warn" finds each check only once, in the table.
 func (f finding) label() string {
 	switch f.State {
 	case CheckFail:
@@ -162,11 +173,13 @@ func (f finding) label() string {
 	return "Not checked"
 }
 
-// findingsText says what is wrong and how to fix it. Several findings with the same fix form one paragraph.
+// findingsText describes what is wrong and how to fix it. Several findings with the same fix form one
+// paragraph, which ends with that fix.
 func findingsText(style Style, findings []finding) string {
 	if len(findings) == 0 {
 		return "Nothing needs attention.\n"
 	}
+
 	var paragraphs []string
 	text := ""
 	for i, f := range findings {
@@ -175,11 +188,13 @@ func findingsText(style Style, findings []finding) string {
 		if i+1 < len(findings) && f.sharesFix(findings[i+1].Check) {
 			continue
 		}
+
 		if f.Mend != "" {
 			text += "  Fix: " + Clean(f.Mend) + "\n"
 		}
 		paragraphs = append(paragraphs, text)
 		text = ""
 	}
+
 	return style.paint(bold, "What to do") + "\n" + strings.Join(paragraphs, "\n")
 }
