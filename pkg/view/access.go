@@ -90,7 +90,8 @@ func AccessOf(access *catalogv1.Access) Access {
 	}
 
 	for _, r := range access.GetRevocations() {
-		if catalog.IsTakeover(r) || pull.IsRevocation(r) { // these are not about certificates
+		// Takeovers from Harbor and revoked pull accounts are stored in the same list, but are not about certificates.
+		if catalog.IsTakeover(r) || pull.IsRevocation(r) {
 			continue
 		}
 		doc.Revoked = append(doc.Revoked, Revoked{ID: r.GetId(), Before: timeOrNil(r.GetAt()), By: r.GetBy()})
@@ -103,24 +104,27 @@ func AccessOf(access *catalogv1.Access) Access {
 func (d Access) Text(style Style) string {
 	var out strings.Builder
 	listOrAll := func(items []string) cell { return plain(cmp.Or(strings.Join(items, ", "), "all")) }
-	if len(d.Bindings) == 0 && len(d.Grants) > 0 {
+	namesAnybody := func(b Binding) bool { return len(b.Users)+len(b.Teams) > 0 }
+
+	switch {
+	case len(d.Bindings) == 0 && len(d.Grants) > 0:
 		out.WriteString("No bindings: everybody with a user certificate may operate, publish and approve.\n")
-	} else if len(d.Bindings) == 0 {
+	case len(d.Bindings) == 0:
 		out.WriteString("No bindings: everybody with a user certificate may do everything.\n")
-	} else if !slices.ContainsFunc(d.Bindings, func(b Binding) bool { return len(b.Users)+len(b.Teams) > 0 }) {
+	case !slices.ContainsFunc(d.Bindings, namesAnybody):
 		out.WriteString("You have no role. An administrator of the fabric can give you one with: fanoutctl apply -f FILE\n")
-	} else {
+	default:
 		rows := make([][]cell, 0, len(d.Bindings))
 		for _, b := range d.Bindings {
-			who := append([]string{}, b.Users...)
+			people := append([]string{}, b.Users...)
 			for _, t := range b.Teams {
-				who = append(who, "team "+t)
+				people = append(people, "team "+t)
 			}
-			where := listOrAll(b.Groups)
+			scope := listOrAll(b.Groups)
 			if len(b.Repositories) > 0 {
-				where = listOrAll(b.Repositories)
+				scope = listOrAll(b.Repositories)
 			}
-			rows = append(rows, []cell{plain(b.Role), plain(strings.Join(who, ", ")), where})
+			rows = append(rows, []cell{plain(b.Role), plain(strings.Join(people, ", ")), scope})
 		}
 		out.WriteString(table(style, []string{"ROLE", "USERS", "GROUPS OR REPOSITORIES"}, rows))
 	}

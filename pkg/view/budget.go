@@ -62,8 +62,12 @@ func BudgetsOf(list []*catalogv1.Budget) Budgets {
 
 func periodsOf(list []*catalogv1.RatePeriod) (out []budgetPeriod) {
 	for _, p := range list {
-		out = append(out, budgetPeriod{budget.FormatDays(p.GetDays()), budget.FormatMinute(p.GetFrom()),
-			budget.FormatMinute(p.GetTo()), budget.FormatRate(p.GetRate())})
+		out = append(out, budgetPeriod{
+			Days: budget.FormatDays(p.GetDays()),
+			From: budget.FormatMinute(p.GetFrom()),
+			To:   budget.FormatMinute(p.GetTo()),
+			Rate: budget.FormatRate(p.GetRate()),
+		})
 	}
 	return out
 }
@@ -84,15 +88,26 @@ func (d Budgets) Text(style Style) string {
 		if b.UrgentExceeds {
 			urgent = "exceeds"
 		}
-		head := []string{b.Name, b.Timezone, urgent, strings.Join(selectors, ", ")}
+
+		// These values belong to the budget as a whole, so only its first row displays them.
+		name := b.Name
+		lastCells := []cell{plain(b.Timezone), plain(urgent), plain(strings.Join(selectors, ", "))}
 		for i, p := range slices.Concat(b.Link, b.Children) {
-			limits := "link"
+			schedule := "link"
 			if i >= len(b.Link) {
-				limits = "children"
+				schedule = "children"
 			}
-			rows = append(rows, []cell{plain(head[0]), plain(limits), plain(strings.Join(p.Days, ",")),
-				plain(p.From + "-" + p.To), plain(p.Rate), plain(head[1]), plain(head[2]), plain(head[3])})
-			clear(head)
+			row := []cell{
+				plain(name),
+				plain(schedule),
+				plain(strings.Join(p.Days, ",")),
+				plain(p.From + "-" + p.To),
+				plain(p.Rate),
+			}
+			rows = append(rows, append(row, lastCells...))
+
+			name = ""
+			clear(lastCells)
 		}
 	}
 

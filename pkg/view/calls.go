@@ -72,7 +72,14 @@ func (d *Calls) Text(style Style) string {
 			if c.Message != "" {
 				result += ": " + c.Message
 			}
-			rows = append(rows, []cell{plain(stamp(c.Time)), plain(c.User), plain(c.Action), plain(strings.Join(c.Subjects, ", ")), plain(c.From), plain(result)})
+			rows = append(rows, []cell{
+				plain(stamp(c.Time)),
+				plain(c.User),
+				plain(c.Action),
+				plain(strings.Join(c.Subjects, ", ")),
+				plain(c.From),
+				plain(result),
+			})
 		}
 		out.WriteString(table(style, []string{"TIME", "USER", "ACTION", "ABOUT", "FROM", "RESULT"}, rows))
 	}

@@ -14,10 +14,23 @@ func Clean(s string) string {
 		switch {
 		case r == '\n' || r == '\t' || r == '\r':
 			return ' '
-		case r < 0x20 || r >= 0x7f && r < 0xa0, // C0, DEL, C1
-			r >= 0x202a && r <= 0x202e, r >= 0x2066 && r <= 0x2069: // these change the direction of the text
+		case isControl(r), changesDirection(r):
 			return '\uFFFD'
 		}
 		return r
 	}, pasted.Pins(s))
+}
+
+// isControl reports whether r is a control character of the sets C0 or C1, or DEL.
+func isControl(r rune) bool {
+	isC0 := r < 0x20
+	isDELOrC1 := r >= 0x7f && r < 0xa0
+	return isC0 || isDELOrC1
+}
+
+// changesDirection reports whether r is one of the Unicode characters that change the direction of a text.
+func changesDirection(r rune) bool {
+	isEmbeddingOrOverride := r >= 0x202a && r <= 0x202e
+	isIsolate := r >= 0x2066 && r <= 0x2069
+	return isEmbeddingOrOverride || isIsolate
 }

@@ -18,7 +18,12 @@ type AcceptedClock struct {
 
 // AcceptedClockOf converts the response of AcceptClock to its document.
 func AcceptedClockOf(resp *adminv1.AcceptClockResponse) AcceptedClock {
-	return AcceptedClock{SchemaVersion: SchemaVersion, Site: resp.GetSite(), Now: resp.GetNow().AsTime(), Changed: resp.GetChanged()}
+	return AcceptedClock{
+		SchemaVersion: SchemaVersion,
+		Site:          resp.GetSite(),
+		Now:           resp.GetNow().AsTime(),
+		Changed:       resp.GetChanged(),
+	}
 }
 
 // Text returns one line with the time that the agent uses from now on.

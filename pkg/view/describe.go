@@ -144,13 +144,16 @@ func DescribeOf(resp *adminv1.DescribeResponse) Describe {
 		doc.Subscription = subscriptionsOf(resp.GetDemand(), resp.GetKeep(), resp.GetKeepRule())
 		parents := append([]string{}, resp.GetParents()...)
 		fallbacks := append([]string{}, resp.GetFallbackParents()...)
-		doc.Parents, doc.FallbackParents, doc.Children = &parents, &fallbacks, groupsOf(resp.GetChildren())
+		doc.Parents = &parents
+		doc.FallbackParents = &fallbacks
+		doc.Children = groupsOf(resp.GetChildren())
 		for _, v := range resp.GetValues() {
 			doc.Settings = append(doc.Settings, groupSetting{v.GetKey(), v.GetValue(), v.GetOwn(), v.GetDocument()})
 		}
 	case "site":
 		pending := PendingOf(resp.GetPending()).Refs
-		doc.Pending, doc.PendingTotal = &pending, resp.GetPending().GetRefsTotal()
+		doc.Pending = &pending
+		doc.PendingTotal = resp.GetPending().GetRefsTotal()
 	case "ref":
 		sites := SitesOf(resp.GetSites())
 		doc.Sites = &sites
@@ -205,7 +208,9 @@ func subscriptionsOf(demand *catalogv1.Scope, keep uint32, rule *catalogv1.KeepR
 			Exclude:      append([]string{}, x.GetExclude()...),
 			Keep:         x.GetKeep(),
 		})
-		doc.Everything = doc.Everything || slices.Contains(x.GetRepositories(), "**") && len(x.GetExclude()) == 0 && x.GetKeep() == 0
+
+		selectsEverything := slices.Contains(x.GetRepositories(), "**") && len(x.GetExclude()) == 0 && x.GetKeep() == 0
+		doc.Everything = doc.Everything || selectsEverything
 	}
 
 	return doc

@@ -16,7 +16,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// detailsWriter writes lines with a name and a value, and sections with a heading.
+// nameWidth is the width of the column with the names in the text of Describe.
+const nameWidth = 18
+
+// detailsWriter builds the text of Describe. It writes lines with a name and a value, and sections with a title.
 type detailsWriter struct {
 	strings.Builder
 	style Style
@@ -25,7 +28,7 @@ type detailsWriter struct {
 // writeLine writes a name, a colon and a value. It writes nothing if the value is empty.
 func (w *detailsWriter) writeLine(name, value string) {
 	if value != "" {
-		fmt.Fprintf(w, "%s  %s\n", pad(name+":", 18), Clean(value))
+		fmt.Fprintf(w, "%s  %s\n", pad(name+":", nameWidth), Clean(value))
 	}
 }
 
@@ -33,7 +36,7 @@ func (w *detailsWriter) writeLine(name, value string) {
 // colon.
 func (w *detailsWriter) writeList(name string, values []string) {
 	for _, v := range values {
-		fmt.Fprintf(w, "%s  %s\n", pad(name, 18), Clean(v))
+		fmt.Fprintf(w, "%s  %s\n", pad(name, nameWidth), Clean(v))
 		name = ""
 	}
 }
@@ -50,7 +53,8 @@ var kindTitles = map[string]string{"group": "Group", "site": "Site", "ref": "Ref
 // Text returns one line for each fact, then tables, then the latest events.
 func (d Describe) Text(style Style) string {
 	out := &detailsWriter{style: style}
-	fmt.Fprintf(out, "%s %s%s\n\n", style.paint(bold, cmp.Or(kindTitles[d.Kind], Clean(d.Kind))), style.paint(bold, Clean(d.Name)), asOf(d.AsOf))
+	kind := cmp.Or(kindTitles[d.Kind], Clean(d.Kind))
+	fmt.Fprintf(out, "%s %s%s\n\n", style.paint(bold, kind), style.paint(bold, Clean(d.Name)), asOf(d.AsOf))
 
 	switch {
 	case d.Record != nil:
@@ -83,7 +87,7 @@ func (d Describe) Text(style Style) string {
 // writeState writes the lines that groups and sites have in common: the state, its reason, the catalog
 // revision and the lag behind headquarters.
 func (w *detailsWriter) writeState(state, reason string, revision, lag uint64, lagSeconds float64) {
-	fmt.Fprintf(w, "%s  %s\n", pad("State:", 18), w.style.paint(stateColor(state), Clean(cmp.Or(state, "unknown"))))
+	fmt.Fprintf(w, "%s  %s\n", pad("State:", nameWidth), w.style.paint(stateColor(state), Clean(cmp.Or(state, "unknown"))))
 	w.writeLine("Reason", reason)
 	if !unheard(state, revision) {
 		w.writeLine("Revision", count(revision))
@@ -98,7 +102,8 @@ func (d Describe) writeGroup(out *detailsWriter) {
 	group := d.Group
 	out.writeLine("Display name", group.DisplayName)
 	out.writeState(group.State, group.Reason, group.Revision, group.Lag, group.LagSeconds)
-	if group.Worst != "" && group.Worst != group.State && group.WorstAt != group.Group {
+	isWorseBelow := group.Worst != "" && group.Worst != group.State && group.WorstAt != group.Group
+	if isWorseBelow {
 		out.writeLine("Worst below", group.Worst+" at "+group.WorstAt)
 	}
 
@@ -112,7 +117,8 @@ func (d Describe) writeGroup(out *detailsWriter) {
 	switch {
 	case group.Parent != "":
 		attached := "Attached to"
-		if group.State != "" && states.Site(group.State).Silent() && !group.Answers {
+		isSilent := group.State != "" && states.Site(group.State).Silent() && !group.Answers
+		if isSilent {
 			attached = "Was attached to"
 		}
 		out.writeLine(attached, group.Parent)
@@ -147,23 +153,40 @@ func (d Describe) writeGroup(out *detailsWriter) {
 	}
 
 	d.writeSettings(out)
-	if len(d.Servers) > 0 {
-		votes := 0
-		rows := make([][]cell, 0, len(d.Servers))
-		for _, m := range d.Servers {
-			if m.Voter {
-				votes++
-			}
-			rows = append(rows, []cell{plain(m.Site), plain(cmp.Or(m.Role, "unknown")),
-				plain(voteText(m.Voter)), plain(m.RaftAddress), plain(m.FabricAddress), plain(m.ID)})
-		}
-		out.writeSection(fmt.Sprintf("Voters (majority: %d of %d)", votes/2+1, votes), table(out.style, []string{"SITE", "ROLE", "VOTE", "RAFT", "FABRIC", "ID"}, rows))
-	}
-	out.writeSection("Members", Picture{Tree: Tree{AsOf: d.AsOf, Groups: []Group{*group}}, Wide: true}.table(out.style))
+	d.writeVoters(out)
+	members := Picture{Tree: Tree{AsOf: d.AsOf, Groups: []Group{*group}}, Wide: true}
+	out.writeSection("Members", members.table(out.style))
 	d.writeTransfers(out)
 	if d.Children != nil && len(*d.Children) > 0 {
-		out.writeSection("Attached groups", Picture{Tree: Tree{AsOf: d.AsOf, Groups: *d.Children}}.table(out.style))
+		children := Picture{Tree: Tree{AsOf: d.AsOf, Groups: *d.Children}}
+		out.writeSection("Attached groups", children.table(out.style))
 	}
+}
+
+// writeVoters writes a table of the group's raft members, with the number of votes that a majority needs.
+func (d Describe) writeVoters(out *detailsWriter) {
+	if len(d.Servers) == 0 {
+		return
+	}
+
+	votes := 0
+	rows := make([][]cell, 0, len(d.Servers))
+	for _, m := range d.Servers {
+		if m.Voter {
+			votes++
+		}
+		rows = append(rows, []cell{
+			plain(m.Site),
+			plain(cmp.Or(m.Role, "unknown")),
+			plain(voteText(m.Voter)),
+			plain(m.RaftAddress),
+			plain(m.FabricAddress),
+			plain(m.ID),
+		})
+	}
+
+	title := fmt.Sprintf("Voters (majority: %d of %d)", votes/2+1, votes)
+	out.writeSection(title, table(out.style, []string{"SITE", "ROLE", "VOTE", "RAFT", "FABRIC", "ID"}, rows))
 }
 
 // writeSettings writes a table of the group's settings, with the source of each value.
@@ -349,13 +372,19 @@ func (d Describe) writePending(out *detailsWriter, member Member) {
 		if p.Mend != "" {
 			reason = strings.TrimPrefix(reason+"; fix: "+p.Mend, "; ")
 		}
-		rows = append(rows, []cell{plain(p.Ref), state(p.State), plain(digests.Short(p.Want)),
-			number(bytesText(p.BytesLeft)), plain(ago(d.AsOf, p.Since)), plain(reason)})
+		rows = append(rows, []cell{
+			plain(p.Ref),
+			state(p.State),
+			plain(digests.Short(p.Want)),
+			number(bytesText(p.BytesLeft)),
+			plain(ago(d.AsOf, p.Since)),
+			plain(reason),
+		})
 	}
 
 	title := "Pending"
 	if member.Stale {
-		title = "Pending then"
+		title = "Pending then" // The list comes from the site's last report.
 	}
 	out.writeSection(fmt.Sprintf("%s, %d of %s", title, len(rows), Plural(int(d.PendingTotal), "ref")),
 		table(out.style, []string{"REF", "STATE", "WANT", "BYTES LEFT", "SINCE", "REASON"}, rows))
@@ -387,7 +416,8 @@ func (m Member) nothingPendingText() string {
 // unreceivedText explains that the list of pending refs is incomplete, because the site lacks the newest
 // revisions of the catalog.
 func (m Member) unreceivedText() string {
-	return "The site has not received " + Plural(int(min(m.Lag, math.MaxInt32)), "newer revision") + " of the catalog yet; their changes are not in this list."
+	revisions := Plural(int(min(m.Lag, math.MaxInt32)), "newer revision")
+	return "The site has not received " + revisions + " of the catalog yet; their changes are not in this list."
 }
 
 // text returns the digest, its groups and the rollout.
@@ -427,7 +457,8 @@ func (d Describe) writeRef(out *detailsWriter) {
 
 	out.writeLine("Revision", count(rec.Revision))
 	published := strings.TrimSpace(stamp(rec.PublishedAt) + " by " + cmp.Or(rec.PublishedBy, "an unknown user"))
-	if rec.Origin != "" || catalog.RolloutOfPublisher(rec.PublishedBy) == "" { // a rollout publishes at no site
+	// A record that a rollout published has no origin site, so none is reported as unknown.
+	if rec.Origin != "" || catalog.RolloutOfPublisher(rec.PublishedBy) == "" {
 		published += " at " + cmp.Or(rec.Origin, "an unknown site")
 	}
 	out.writeLine("Published", published)

@@ -114,7 +114,8 @@ func (d *Doctor) Text(style Style) string {
 	for _, x := range d.Sites {
 		for _, c := range x.Checks {
 			checks = append(checks, siteCheck{c, x.Site})
-			rows = append(rows, []cell{plain(x.Site), plain(c.Name), {text: c.State, color: checkColor(c.State)}, plain(c.Detail)})
+			stateCell := cell{text: c.State, color: checkColor(c.State)}
+			rows = append(rows, []cell{plain(x.Site), plain(c.Name), stateCell, plain(c.Detail)})
 		}
 	}
 	if len(checks) == 0 {
@@ -126,7 +127,9 @@ func (d *Doctor) Text(style Style) string {
 	if !style.Fold {
 		return table(style, []string{"SITE", "CHECK", "STATE", "DETAIL"}, rows) + "\n" + advice
 	}
-	passedText := cmp.Or(foldedText("check", slices.Repeat([]string{CheckOK}, len(passed)), false), "no check is ok.\n")
+
+	passedStates := slices.Repeat([]string{CheckOK}, len(passed))
+	passedText := cmp.Or(foldedText("check", passedStates, false), "no check is ok.\n")
 	return "Checked " + Plural(len(d.Sites), "site") + ": " + passedText + "\n" + advice
 }
 
@@ -140,7 +143,7 @@ type finding struct {
 // other, and the others keep their order.
 func findingsOf(checks []siteCheck) (findings []finding) {
 	for _, c := range checks {
-		c.Error = "" // it is not shown
+		c.Error = "" // The error is not displayed, so it must not keep checks apart.
 		if i := slices.IndexFunc(findings, func(f finding) bool { return f.Check == c.Check }); i >= 0 {
 			findings[i].sites = append(findings[i].sites, c.site)
 			continue
