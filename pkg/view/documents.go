@@ -1,5 +1,8 @@
-// Package view converts the agent's responses to what users and scripts see: documents with fixed keys, for
-// fanoutctl's -o json and yaml and for the JSON under /api/v1, and tables for terminals.
+// Package view converts the agent's responses to the output that users and scripts see.
+//
+// A document is a struct with fixed JSON keys. fanoutctl prints documents with -o json and -o yaml, and the agent
+// serves them under /api/v1. A function such as [TreeOf] converts a response to its document, and the document's
+// Text method formats it for a terminal.
 //
 // The package is pure: it uses no clock and no terminal. Ages are relative to the time of the response.
 //
@@ -22,20 +25,24 @@ import (
 // not for new keys.
 const SchemaVersion = 1
 
-// Publish is the document of `publish`, one for each ref.
+// Publish is the document of `publish`. The command prints one for each ref.
 type Publish struct {
-	SchemaVersion int     `json:"schemaVersion"`
-	Ref           string  `json:"ref"`
-	Digest        string  `json:"digest"`
-	Revision      uint64  `json:"revision"`
-	Copies        uint32  `json:"copies"`
-	Message       string  `json:"message,omitempty"`
-	Sites         *[]Site `json:"sites,omitempty"` // the delivery receipt, with --wait
-	// AsOf is the time of Sites.
+	SchemaVersion int    `json:"schemaVersion"`
+	Ref           string `json:"ref"`
+	Digest        string `json:"digest"`
+	Revision      uint64 `json:"revision"`
+	// Copies is the number of registries at headquarters that have the complete image. It includes the sites
+	// in PublishWait.CopiesBelow.
+	Copies  uint32 `json:"copies"`
+	Message string `json:"message,omitempty"`
+
+	// Sites has the state of the ref at each site, as proof of delivery. It is set only with --wait.
+	Sites *[]Site `json:"sites,omitempty"`
+	// AsOf is the time at which Sites was current.
 	AsOf *time.Time `json:"asOf,omitempty"`
-	// PinnedUntil is when a pin ends, if it does.
+	// PinnedUntil is when the pin ends. It is nil if the ref is not a pin, or if the pin has no end.
 	PinnedUntil *time.Time `json:"pinnedUntil,omitempty"`
-	// Wait is set if flags said which sites to wait for.
+	// Wait is set if flags selected the sites to wait for.
 	Wait *PublishWait `json:"wait,omitempty"`
 }
 
@@ -47,25 +54,32 @@ type Images struct {
 
 // Image is one record of the catalog.
 type Image struct {
-	Ref         string     `json:"ref"`
-	Digest      string     `json:"digest"`
-	Held        string     `json:"held,omitempty"` // waits for a promotion or a wave; then Delivered counts this one
-	MediaType   string     `json:"mediaType"`
-	Size        int64      `json:"size"`
-	Revision    uint64     `json:"revision"`
+	Ref    string `json:"ref"`
+	Digest string `json:"digest"`
+	// Held is the digest that waits for a promotion or a wave. If it is set, Delivered counts the sites that
+	// have this digest.
+	Held      string `json:"held,omitempty"`
+	MediaType string `json:"mediaType"`
+	Size      int64  `json:"size"`
+	Revision  uint64 `json:"revision"`
+
 	PublishedAt *time.Time `json:"publishedAt,omitempty"`
 	PublishedBy string     `json:"publishedBy"`
 	Origin      string     `json:"origin"`
 	Referrers   uint32     `json:"referrers"`
 	Deleted     bool       `json:"deleted"`
-	Expired     bool       `json:"expired,omitempty"` // headquarters has deleted it, and sites that have it keep it
-	// Delivered is the number of sites that have the image, of the Sites that should have it. They are absent if that
-	// was not counted.
+	// Expired means that headquarters has deleted the tag, and that the sites which have the image keep it.
+	Expired bool `json:"expired,omitempty"`
+
+	// Delivered is the number of sites that have the image, and Sites is the number of sites that should have
+	// it. Both are absent if the sites were not counted.
 	Delivered *uint32 `json:"delivered,omitempty"`
 	Sites     uint32  `json:"sites,omitempty"`
-	// PinnedUntil is when a pin ends, if it does.
+
+	// PinnedUntil is when the pin ends. It is nil if the ref is not a pin, or if the pin has no end.
 	PinnedUntil *time.Time `json:"pinnedUntil,omitempty"`
-	// Version and HeldVersion name Digest and Held, such as "2.5.0". They are absent if no other tag tells that.
+	// Version and HeldVersion are the versions of Digest and Held, such as "2.5.0". A version comes from
+	// another tag of the same image, and is absent if there is no such tag.
 	Version     string `json:"version,omitempty"`
 	HeldVersion string `json:"heldVersion,omitempty"`
 }
@@ -79,12 +93,16 @@ type Event struct {
 	Site          string     `json:"site"`
 	Ref           string     `json:"ref"`
 	Message       string     `json:"message"`
-	Count         uint32     `json:"count"`
-	First         *time.Time `json:"first,omitempty"`
-	Error         string     `json:"error,omitempty"` // the full error, if the message summarizes one
-	// Problem is set if the event is the start or the end of one.
+
+	// Count is how often the event occurred in a row. First is the time of the first occurrence, and Time that
+	// of the last.
+	Count uint32     `json:"count"`
+	First *time.Time `json:"first,omitempty"`
+	// Error is the full error, if Message is only a summary of it.
+	Error string `json:"error,omitempty"`
+	// Problem is set if the event is the start or the end of a problem.
 	Problem *Episode `json:"problem,omitempty"`
-	// Sentences has Message for translations.
+	// Sentences contains Message in a form that can be translated.
 	Sentences Sentences `json:"sentences,omitzero"`
 }
 
@@ -160,20 +178,22 @@ type SavedCatalog struct {
 
 // RestoredCatalog is the document of `catalog restore` and `catalog adopt`.
 type RestoredCatalog struct {
-	SchemaVersion int    `json:"schemaVersion"`
-	Epoch         string `json:"epoch"`
-	From          string `json:"from"`
-	Revision      uint64 `json:"revision"`
-	Records       uint64 `json:"records"`
+	SchemaVersion int `json:"schemaVersion"`
+	// Epoch is the new epoch, which starts with the restore. From is the epoch of the saved catalog.
+	Epoch    string `json:"epoch"`
+	From     string `json:"from"`
+	Revision uint64 `json:"revision"`
+	Records  uint64 `json:"records"`
 }
 
 // AcceptedEpoch is the document of `epoch accept`.
 type AcceptedEpoch struct {
 	SchemaVersion int    `json:"schemaVersion"`
 	Epoch         string `json:"epoch"`
-	Held          string `json:"held"`
-	HeldRevision  uint64 `json:"heldRevision"`
-	// Loses describes what the group had and the accepted catalog lacks.
+	// Held is the epoch that the group had before, and HeldRevision is its last revision in that epoch.
+	Held         string `json:"held"`
+	HeldRevision uint64 `json:"heldRevision"`
+	// Loses describes the data that the group had and that the accepted catalog lacks.
 	Loses string `json:"loses,omitempty"`
 }
 
@@ -202,11 +222,11 @@ type Context struct {
 	Key         string `json:"key"`
 	CA          string `json:"ca"`
 	TrustDomain string `json:"trustDomain"`
-	// Members are the addresses that the context has learned, separated by commas.
+	// Members are the addresses of the group's members that fanoutctl has learned, separated by commas.
 	Members string `json:"members,omitempty"`
 }
 
-// PublishOf converts a response. sites can be nil.
+// PublishOf converts the response of Publish to its document. sites can be nil.
 func PublishOf(resp *adminv1.PublishResponse, sites *[]Site) Publish {
 	return Publish{
 		SchemaVersion: SchemaVersion,
@@ -220,7 +240,7 @@ func PublishOf(resp *adminv1.PublishResponse, sites *[]Site) Publish {
 	}
 }
 
-// ImageOf converts one record.
+// ImageOf converts one response of Images, which is one record of the catalog.
 func ImageOf(resp *adminv1.ImagesResponse) Image {
 	image := Image{
 		Ref:         resp.GetRef(),
@@ -240,13 +260,14 @@ func ImageOf(resp *adminv1.ImagesResponse) Image {
 		Version:     resp.GetVersion(),
 		HeldVersion: resp.GetHeldVersion(),
 	}
+
 	if resp.GetSites() > 0 {
 		image.Delivered = &resp.Delivered
 	}
 	return image
 }
 
-// Sort puts the newest images first. Agents send them by name.
+// Sort puts the most recently published images first. Agents send the images sorted by name.
 func (d *Images) Sort() {
 	slices.SortStableFunc(d.Images, func(x, y Image) int {
 		at := func(x Image) time.Time {
@@ -259,7 +280,7 @@ func (d *Images) Sort() {
 	})
 }
 
-// EventOf converts an event.
+// EventOf converts one response of Events to its document.
 func EventOf(resp *adminv1.EventsResponse) Event {
 	return Event{
 		SchemaVersion: SchemaVersion,
@@ -276,9 +297,10 @@ func EventOf(resp *adminv1.EventsResponse) Event {
 	}
 }
 
-// MembersOf converts a response.
+// MembersOf converts the response of Members to its document, with the members sorted by name.
 func MembersOf(resp *adminv1.MembersResponse) Members {
 	doc := Members{SchemaVersion: SchemaVersion, Group: resp.GetGroup(), FeatureLevel: resp.GetLevel(), Members: []MemberInfo{}}
+
 	for _, m := range resp.GetMembers() {
 		doc.Members = append(doc.Members, MemberInfoOf(m))
 	}
@@ -286,7 +308,7 @@ func MembersOf(resp *adminv1.MembersResponse) Members {
 	return doc
 }
 
-// RestoredOf converts a response.
+// RestoredOf converts the response of RestoreCatalog to its document.
 func RestoredOf(resp *adminv1.RestoreCatalogResponse) RestoredCatalog {
 	return RestoredCatalog{
 		SchemaVersion: SchemaVersion,
@@ -297,7 +319,7 @@ func RestoredOf(resp *adminv1.RestoreCatalogResponse) RestoredCatalog {
 	}
 }
 
-// AcceptedOf converts a response.
+// AcceptedOf converts the response of AcceptEpoch to its document.
 func AcceptedOf(resp *adminv1.AcceptEpochResponse) AcceptedEpoch {
 	return AcceptedEpoch{
 		SchemaVersion: SchemaVersion,
@@ -308,7 +330,7 @@ func AcceptedOf(resp *adminv1.AcceptEpochResponse) AcceptedEpoch {
 	}
 }
 
-// MemberInfoOf converts a member.
+// MemberInfoOf converts the description of one raft member.
 func MemberInfoOf(m *adminv1.MemberInfo) MemberInfo {
 	return MemberInfo{
 		Site:          m.GetSite(),
@@ -323,11 +345,13 @@ func MemberInfoOf(m *adminv1.MemberInfo) MemberInfo {
 	}
 }
 
-// timeOrNil converts a time. It returns nil if the time is missing, zero, or not valid in RFC 3339.
+// timeOrNil converts a timestamp. It returns nil if the timestamp is missing, zero, or not valid in RFC 3339.
+// Both the start of the Unix epoch and Go's zero time count as zero.
 func timeOrNil(ts *timestamppb.Timestamp) *time.Time {
 	if ts == nil || !ts.IsValid() || ts.GetSeconds() == 0 && ts.GetNanos() == 0 {
 		return nil
 	}
+
 	t := ts.AsTime()
 	if t.IsZero() {
 		return nil
@@ -335,6 +359,7 @@ func timeOrNil(ts *timestamppb.Timestamp) *time.Time {
 	return &t
 }
 
+// finiteOrZero returns f, or 0 if f is NaN or infinite. JSON can't represent those values.
 func finiteOrZero(f float64) float64 {
 	if math.IsNaN(f) || math.IsInf(f, 0) {
 		return 0

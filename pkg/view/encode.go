@@ -12,12 +12,13 @@ import (
 	"github.com/fanout-io/fanout/internal/names/pasted"
 )
 
-// JSON writes a document, indented or on one line.
+// JSON writes a document to w as JSON, either indented or on one line.
 func JSON(w io.Writer, doc any, indent bool) error {
 	b, err := marshal(doc)
 	if err != nil {
 		return err
 	}
+
 	if indent {
 		var out bytes.Buffer
 		if err := json.Indent(&out, b, "", "  "); err != nil {
@@ -25,11 +26,13 @@ func JSON(w io.Writer, doc any, indent bool) error {
 		}
 		b = out.Bytes()
 	}
+
 	_, err = w.Write(b)
 	return err
 }
 
-// YAML writes a document with the same keys in the same order as JSON. Each document starts with "---".
+// YAML writes a document to w as YAML, with the same keys in the same order as JSON. Each document starts with
+// "---".
 func YAML(w io.Writer, doc any) error {
 	b, err := marshal(doc)
 	if err != nil {
@@ -41,6 +44,7 @@ func YAML(w io.Writer, doc any) error {
 	if err != nil {
 		return fmt.Errorf("writing YAML: %w", err)
 	}
+
 	var out bytes.Buffer
 	out.WriteString("---\n")
 	enc := yaml.NewEncoder(&out)
@@ -51,10 +55,12 @@ func YAML(w io.Writer, doc any) error {
 	if err := enc.Close(); err != nil {
 		return fmt.Errorf("writing YAML: %w", err)
 	}
+
 	_, err = w.Write(out.Bytes())
 	return err
 }
 
+// marshal encodes a document as one line of JSON. Like Clean, it writes the refs of pins as REPOSITORY@DIGEST.
 func marshal(doc any) ([]byte, error) {
 	var b bytes.Buffer
 	enc := json.NewEncoder(&b)
@@ -65,12 +71,14 @@ func marshal(doc any) ([]byte, error) {
 	return []byte(pasted.Pins(b.String())), nil
 }
 
-// nextYAMLNode reads the next JSON value. It is recursive, but our documents are not deep.
+// nextYAMLNode reads the next JSON value from dec, and returns it as a YAML node. It is recursive, which is
+// safe because our documents are not deeply nested.
 func nextYAMLNode(dec *json.Decoder) (*yaml.Node, error) {
 	tok, err := dec.Token()
 	if err != nil {
 		return nil, err
 	}
+
 	scalar := func(tag, value string) (*yaml.Node, error) {
 		return &yaml.Node{Kind: yaml.ScalarNode, Tag: tag, Value: value}, nil
 	}

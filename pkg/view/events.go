@@ -7,7 +7,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// Reasons of events that belong to one request, so no agent stores them.
+// These are the reasons of events that an agent creates only for one request, and does not store.
 const (
 	// NotAsked means that events are missing because an agent could not be asked.
 	NotAsked = "NotAsked"
@@ -15,26 +15,31 @@ const (
 	NotKnown = "NotKnown"
 )
 
-// isStoredEvent reports whether an agent stores an event, and sends it again to later requests.
+// isStoredEvent reports whether an agent stores the event, and so sends it again in answer to later requests.
 func isStoredEvent(ev *adminv1.EventsResponse) bool {
 	return ev.GetReason() != NotAsked && ev.GetReason() != NotKnown
 }
 
-// EventCursor is a position in the events of each site, to continue after a lost connection. It uses the
-// numbers that agents give to their events, or the times if an older agent sends no numbers, because clocks
-// can be set back. The zero value is the start. An EventCursor is not safe for concurrent use.
+// EventCursor is a position in the events of each site. It lets a client continue after a lost connection
+// without repeating events.
+//
+// The cursor compares the numbers that agents give to their events, because clocks can be set back. It
+// compares times only if an older agent sends no numbers.
+//
+// The zero value is before all events. An EventCursor is not safe for concurrent use.
 type EventCursor struct {
 	lastBySite map[string]eventPosition
 }
 
-// eventPosition is the last event of a site.
+// eventPosition identifies the last event of a site that a cursor has passed.
 type eventPosition struct {
 	run    string
 	number uint64
 	at     time.Time
 }
 
-// Before reports whether the cursor is before an event. That is always true for events that no agent stores.
+// Before reports whether the cursor is before an event, which means that the event is new. That is always true
+// for events that no agent stores.
 func (c *EventCursor) Before(ev *adminv1.EventsResponse) bool {
 	last, ok := c.lastBySite[ev.GetSite()]
 	switch {
@@ -48,16 +53,18 @@ func (c *EventCursor) Before(ev *adminv1.EventsResponse) bool {
 	return ev.GetTime().AsTime().After(last.at)
 }
 
-// Note moves the cursor to an event.
+// Note moves the cursor forward to an event. It ignores events that the cursor has passed, and events that no
+// agent stores.
 func (c *EventCursor) Note(ev *adminv1.EventsResponse) {
 	if !isStoredEvent(ev) || !c.Before(ev) {
 		return
 	}
+
 	if c.lastBySite == nil {
 		c.lastBySite = map[string]eventPosition{}
 	}
 	c.lastBySite[ev.GetSite()] = eventPosition{ev.GetRun(), ev.GetNumber(), ev.GetTime().AsTime()}
 }
 
-// Clone returns a copy.
+// Clone returns a copy that moves independently of c.
 func (c *EventCursor) Clone() EventCursor { return EventCursor{maps.Clone(c.lastBySite)} }

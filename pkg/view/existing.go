@@ -5,7 +5,7 @@ import "strings"
 // Existing is the document of `publish --existing --dry-run`.
 type Existing struct {
 	SchemaVersion int `json:"schemaVersion"`
-	// Refs are unpublished images from before fanout was installed.
+	// Refs are the images that were in the registry before fanout was installed, and that are not published.
 	Refs []string `json:"refs"`
 }
 
@@ -21,7 +21,8 @@ func (e Existing) Text(Style) string {
 	return b.String()
 }
 
-// ExistingText says how many images that are older than the agent are not published, and how to publish them.
+// ExistingText reports that n images from before the installation of fanout are not published, and names the
+// command that publishes them.
 func ExistingText(n uint64) string {
 	text := " images were here before fanout and are not published"
 	if n == 1 {
@@ -30,7 +31,8 @@ func ExistingText(n uint64) string {
 	return count(n) + text + "; to publish, run: fanoutctl publish --existing"
 }
 
-// existingImagesText returns a line for each site with such images.
+// existingImagesText returns a line for each site that has unpublished images from before fanout was
+// installed.
 func (t Tree) existingImagesText() string {
 	var b strings.Builder
 	for _, g := range t.Groups {

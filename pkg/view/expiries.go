@@ -7,7 +7,8 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// Expiries are the ends of the certificates, keys and accounts of a site. Those that it has not reported are absent.
+// Expiries lists when the certificates, keys and accounts of a site expire. An entry is absent if the site has
+// not reported it.
 type Expiries struct {
 	Fabric     Expiry `json:"fabric,omitzero"`
 	HTTP       Expiry `json:"http,omitzero"`
@@ -17,13 +18,14 @@ type Expiries struct {
 	SigningKey Expiry `json:"signingKey,omitzero"`
 }
 
-// Expiry is one of Expiries.
+// Expiry is the end of the validity of one certificate, key or account.
 type Expiry struct {
 	NotAfter time.Time `json:"notAfter"`
-	// LifetimeSeconds is the whole validity; absent if it is not known.
+	// LifetimeSeconds is the length of the whole validity period. It is absent if it is not known.
 	LifetimeSeconds int64 `json:"lifetimeSeconds,omitempty"`
 }
 
+// byKind maps each kind, as sites report it, to its field in e.
 func (e *Expiries) byKind() map[notice.Kind]*Expiry {
 	return map[notice.Kind]*Expiry{
 		notice.Fabric:     &e.Fabric,
@@ -35,6 +37,7 @@ func (e *Expiries) byKind() map[notice.Kind]*Expiry {
 	}
 }
 
+// expiriesOf converts the expiries that a site has reported. It ignores unknown kinds and invalid times.
 func expiriesOf(list []*treev1.Expiry) (all Expiries) {
 	for _, e := range list {
 		if field := all.byKind()[notice.Kind(e.GetKind())]; field != nil && e.GetNotAfter().IsValid() {

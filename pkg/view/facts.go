@@ -13,9 +13,11 @@ import (
 	"github.com/fanout-io/fanout/internal/domain/problem"
 )
 
-// The rules for problems read the agent's answers. A document may come from a file, so this file turns the fields that the
-// rules need back into messages.
+// Package problem derives the list of problems from the agent's protobuf responses. But a document may have
+// been read from a file, and then there is no response. So the functions in this file convert documents back
+// to protobuf messages. They set only the fields that package problem needs.
 
+// factsOf converts documents to the input of problem.List.
 func factsOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletions) problem.Facts {
 	facts := problem.Facts{
 		Tree: &adminv1.TreeResponse{
@@ -30,6 +32,7 @@ func factsOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Deleti
 	for _, at := range tree.arrange() {
 		facts.Tree.Groups = append(facts.Tree.Groups, at.group.facts())
 	}
+
 	for _, r := range rollouts.Rollouts {
 		facts.Rollouts = append(facts.Rollouts, r.facts())
 	}
@@ -41,9 +44,11 @@ func factsOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Deleti
 			facts.HeldDeletions = append(facts.HeldDeletions, problem.Ref{Name: d.Ref, Since: d.NotedAt})
 		}
 	}
+
 	return facts
 }
 
+// facts converts the rollout to the form that package problem reads.
 func (r RolloutSummary) facts() problem.Rollout {
 	facts := problem.Rollout{
 		ID:            r.ID,
@@ -63,6 +68,7 @@ func (r RolloutSummary) facts() problem.Rollout {
 		KeptFix:       r.KeptFix,
 		WithoutTag:    r.WithoutTag,
 	}
+
 	for _, x := range r.Refs {
 		repository, _, _ := strings.Cut(x.Ref, ":")
 		facts.Repositories = append(facts.Repositories, repository)
@@ -70,6 +76,7 @@ func (r RolloutSummary) facts() problem.Rollout {
 	return facts
 }
 
+// facts converts the group and its members back to a message.
 func (g Group) facts() *adminv1.TreeGroup {
 	facts := &adminv1.TreeGroup{
 		Group:             g.Group,
@@ -89,6 +96,7 @@ func (g Group) facts() *adminv1.TreeGroup {
 		MissedImages:      g.MissedImages,
 		OnDemand:          g.OnDemand,
 	}
+
 	for _, m := range g.Members {
 		site := m.facts()
 		for _, r := range g.Robots {
@@ -104,6 +112,7 @@ func (g Group) facts() *adminv1.TreeGroup {
 		}
 		facts.Members = append(facts.Members, site)
 	}
+
 	for _, p := range g.MixedProjects {
 		facts.MixedProjects = append(facts.MixedProjects, &adminv1.MixedProject{
 			Project:   p.Project,
@@ -123,9 +132,11 @@ func (g Group) facts() *adminv1.TreeGroup {
 			Since:  timestampOrNil(x.Since),
 		})
 	}
+
 	return facts
 }
 
+// facts converts the member back to a message.
 func (m Member) facts() *adminv1.TreeMember {
 	facts := &adminv1.TreeMember{
 		Site:           m.Site,
@@ -153,6 +164,7 @@ func (m Member) facts() *adminv1.TreeMember {
 		CertificateExpires: timestampOrNil(m.CertificateExpires),
 		CertificateRenews:  m.CertificateRenews,
 	}
+
 	for kind, e := range m.Expiries.byKind() {
 		facts.Expiries = append(facts.Expiries,
 			&treev1.Expiry{Kind: string(kind), NotAfter: timestampOrNil(&e.NotAfter), LifetimeSeconds: e.LifetimeSeconds})
@@ -163,18 +175,22 @@ func (m Member) facts() *adminv1.TreeMember {
 			facts.Safekeeping.Checksums = *s.Checksums
 		}
 	}
+
 	if m.TakenOverRepositories != nil {
 		facts.Shadow = &treev1.Shadow{Repositories: *m.TakenOverRepositories}
 	} else if m.Mode != "" {
 		facts.Shadow = &treev1.Shadow{TakenOver: nonEmpty(m.TakenOver)}
 	}
+
 	return facts
 }
 
+// conditionsOf converts the conditions of a site or a group back to messages. causes can be nil.
 func conditionsOf(causes *[]OtherCause) (all []*treev1.Trouble) {
 	if causes == nil {
 		return nil
 	}
+
 	for _, c := range *causes {
 		all = append(all, &treev1.Trouble{
 			Cause:           c.Cause,
@@ -188,6 +204,7 @@ func conditionsOf(causes *[]OtherCause) (all []*treev1.Trouble) {
 	return all
 }
 
+// facts converts the disk back to a message. It returns nil if d is nil.
 func (d *Disk) facts() *treev1.Disk {
 	if d == nil {
 		return nil
@@ -195,6 +212,7 @@ func (d *Disk) facts() *treev1.Disk {
 	return &treev1.Disk{Free: d.Free, Total: d.Total, LowSince: timestampOrNil(&d.LowSince)}
 }
 
+// timestampOrNil converts a time to a timestamp. It returns nil if t is nil or zero.
 func timestampOrNil(t *time.Time) *timestamppb.Timestamp {
 	if t == nil || t.IsZero() {
 		return nil

@@ -7,10 +7,11 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// maxFaults is how many faults the tree lists.
+// maxFaults is the maximum number of faults in the text of a Tree.
 const maxFaults = 10
 
-// faultsText lists the settings that can't do what their author meant. A fault that several sites report is listed once.
+// faultsText lists the faults that the sites report. A fault is a setting that can't do what its author meant.
+// If several sites report the same fault, it is listed once.
 func (t Tree) faultsText(style Style) string {
 	var texts []string
 	sitesByText := map[string][]string{}
@@ -25,6 +26,7 @@ func (t Tree) faultsText(style Style) string {
 			}
 		}
 	}
+
 	var b strings.Builder
 	for _, text := range texts[:min(len(texts), maxFaults)] {
 		b.WriteString(style.paint(yellow, "Fault at "+phrase.List(sitesByText[text], maxWarnedSites)+": "+text) + "\n")

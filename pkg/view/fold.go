@@ -7,13 +7,15 @@ import (
 	"strings"
 )
 
-// maxUnfoldedRows is the number of rows above which a table is long.
+// To fold a table means to hide its healthy rows, and to print a line that counts them instead. See Style.Fold.
+
+// maxUnfoldedRows is the number of rows up to which a table is displayed in full.
 const maxUnfoldedRows = 30
 
 // folds reports whether a table with this number of rows is folded.
 func (s Style) folds(rows int) bool { return s.Fold && rows > maxUnfoldedRows }
 
-// concern is how much attention a row needs. The most urgent comes first.
+// concern is how much attention a row needs. A lower value is more urgent.
 type concern int
 
 const (
@@ -21,13 +23,18 @@ const (
 	concernWarning
 	concernUnknown
 	concernWaiting
-	concernBusy // this and the following ones are healthy
+
+	// Rows with concernBusy or a higher value are healthy, and may be hidden.
+	concernBusy
 	concernIdle
 	concernNone
 )
 
-// triage sorts a copy of the list by concern, and splits it into the rows to show and the rows to count. Problems are
-// always shown. Healthy rows with the same concern are shown together if the table stays short.
+// triage sorts a copy of the list by concern, and splits it into the rows to display and the rows to hide.
+//
+// Rows that are not healthy are always displayed, and rows with concernNone never are. Of the other healthy
+// rows, those with the same concern are either all displayed or all hidden. They are displayed if the table
+// then has at most maxUnfoldedRows rows.
 func triage[T any](list []T, concernOf func(T) concern) (displayed, hidden []T) {
 	list = slices.Clone(list)
 	slices.SortStableFunc(list, func(a, b T) int { return cmp.Compare(concernOf(a), concernOf(b)) })
@@ -42,11 +49,14 @@ func triage[T any](list []T, concernOf func(T) concern) (displayed, hidden []T) 
 	return list[:n:n], list[n:]
 }
 
-// foldedText counts hidden rows by their states, and says how to see them. more means that other rows are shown.
+// foldedText returns a line that counts the hidden rows by state, and names the flag that displays them. noun
+// is the word for one row, such as "site", and states has the state of each hidden row. hasDisplayedRows means
+// that other rows are displayed, so that the line reads "3 more sites". It returns "" if no row is hidden.
 func foldedText(noun string, states []string, hasDisplayedRows bool) string {
 	if len(states) == 0 {
 		return ""
 	}
+
 	if hasDisplayedRows {
 		noun = "more " + noun
 	}

@@ -6,21 +6,22 @@ import (
 	"strings"
 )
 
-// ImportedRules is the document of `harbor import-rules`.
+// ImportedRules is the document of `harbor import-rules`, which converts Harbor's replication rules to one
+// configuration file for each site.
 type ImportedRules struct {
 	SchemaVersion int            `json:"schemaVersion"`
 	Files         []ImportedFile `json:"files"`
 }
 
-// ImportedFile has the settings of one site.
+// ImportedFile describes the file that was written for one site.
 type ImportedFile struct {
 	File     string `json:"file"`
 	Site     string `json:"site"`
 	Group    string `json:"group"`
 	Registry string `json:"registry"`
-	// Rules are the names of Harbor's rules that it replaces.
+	// Rules are the names of the replication rules that the file replaces.
 	Rules []string `json:"rules"`
-	// Notes name what differs from these rules.
+	// Notes describe where fanout behaves differently from these rules.
 	Notes []string `json:"notes"`
 }
 

@@ -6,36 +6,44 @@ import (
 	"strings"
 )
 
-// changeUnchanged is the change of something that was right before.
+// changeUnchanged is the value of a Change field if the object was already correct.
 const changeUnchanged = "unchanged"
 
-// HarborSetup is the document of `harbor setup`. A change is unchanged, created, updated or removed.
+// HarborSetup is the document of `harbor setup`, which creates the agent's robot account and webhooks in a
+// Harbor. In this document and its parts, each field whose name ends in Change is "unchanged", "created",
+// "updated" or "removed".
 type HarborSetup struct {
 	SchemaVersion int `json:"schemaVersion"`
-	// DryRun: nothing was changed, and the changes are those that would be made.
+	// DryRun means that nothing was changed. The document then lists the changes that would be made.
 	DryRun bool `json:"dryRun"`
 	// Changed means that Harbor or a file was changed, or would be in a dry run.
 	Changed bool `json:"changed"`
-	// Deleted: the account and the webhooks were removed.
-	Deleted bool          `json:"deleted,omitempty"`
+	// Deleted means that the account and the webhooks were removed.
+	Deleted bool `json:"deleted,omitempty"`
+
 	Account HarborAccount `json:"account"`
-	// Webhook is absent if projects need none.
+	// Webhook is absent if the projects need no webhook.
 	Webhook *HarborWebhook `json:"webhook,omitempty"`
-	// PullAccounts are the robots that stand for pull accounts.
+	// PullAccounts are the robot accounts in Harbor that represent fanout's pull accounts.
 	PullAccounts []HarborPullAccount `json:"pullAccounts,omitempty"`
-	// WantedPullAccounts are the accounts that should and can have a robot in this Harbor.
+	// WantedPullAccounts are the names of the pull accounts that should and can have a robot in this Harbor.
 	WantedPullAccounts []string `json:"wantedPullAccounts,omitempty"`
-	// Config is the agent's configuration file, and Settings are the lines that it needs; empty: none.
-	Config   string `json:"config"`
+
+	// Config is the path of the agent's configuration file.
+	Config string `json:"config"`
+	// Settings contains the lines that the file needs. It is empty if the file needs no change.
 	Settings string `json:"settings,omitempty"`
-	// ConfigMissing: there is no such file, so the agent's configuration is elsewhere or not written yet.
+	// ConfigMissing means that the file does not exist, so the agent's configuration is elsewhere or not
+	// written yet.
 	ConfigMissing bool `json:"configMissing,omitempty"`
-	// Written: the file has the lines now. Removed are keys that it had before, and that do not go with them.
-	Written bool     `json:"written,omitempty"`
+	// Written means that the lines in Settings were written to the file.
+	Written bool `json:"written,omitempty"`
+	// Removed are the keys that were removed from the file, because they conflict with Settings.
 	Removed []string `json:"removed,omitempty"`
-	// Restart is the command that restarts the agent; empty: not known.
+
+	// Restart is the command that restarts the agent. It is empty if the command is not known.
 	Restart string `json:"restart,omitempty"`
-	// Notes say which files were copied for the agent, and what else to know.
+	// Notes name the files that were copied for the agent, and give other information for the user.
 	Notes []string `json:"notes,omitempty"`
 }
 
@@ -44,29 +52,31 @@ type HarborAccount struct {
 	Name   string        `json:"name"`
 	Change string        `json:"change"`
 	Rights []HarborRight `json:"rights"`
-	// PasswordFile has the account's secret.
+	// PasswordFile is the path of the file with the account's secret.
 	PasswordFile   string `json:"passwordFile"`
 	PasswordChange string `json:"passwordChange"`
-	// Note says why the account was not removed, and what to do; empty: it was, or there is none.
+	// Note explains why the account was not removed, and what to do. It is empty if the account was removed,
+	// or if there is no account.
 	Note string `json:"note,omitempty"`
 }
 
-// HarborPullAccount is the robot of a pull account.
+// HarborPullAccount is the robot account in Harbor that represents a pull account.
 type HarborPullAccount struct {
 	Name   string `json:"name"`
 	Change string `json:"change"`
-	// Projects are those from which it may pull; * stands for all.
+	// Projects are the projects from which the robot may pull. "*" stands for all projects.
 	Projects []string `json:"projects,omitempty"`
 	// Reason explains the change, if that is not obvious.
 	Reason string `json:"reason,omitempty"`
 }
 
-// text describes the robot in a line.
+// text describes the robot in one line. changeText returns the words for a change, such as "would be created".
 func (a HarborPullAccount) text(changeText func(string) string) string {
 	text := "Pull account " + a.Name + ": " + changeText(a.Change)
 	if a.Reason != "" {
 		text += " (" + a.Reason + ")"
 	}
+
 	switch {
 	case slices.Contains(a.Projects, "*"):
 		text += ". It may pull from all projects of this Harbor"
@@ -76,7 +86,7 @@ func (a HarborPullAccount) text(changeText func(string) string) string {
 	return Clean(text) + ".\n"
 }
 
-// HarborRight is a permission of the account, and what the agent does with it.
+// HarborRight is one permission of the agent's account. For describes what the agent needs it for.
 type HarborRight struct {
 	Right  string `json:"right"`
 	Change string `json:"change"`
@@ -91,14 +101,14 @@ type HarborWebhook struct {
 	Projects     []HarborProject `json:"projects"`
 }
 
-// HarborProject says what happened to the webhook of a project.
+// HarborProject describes what happened to the webhook of one project.
 type HarborProject struct {
 	Project string `json:"project"`
 	Change  string `json:"change"`
 	Error   string `json:"error,omitempty"`
 }
 
-// Text says what was done, what each right is for, and what the configuration still needs.
+// Text describes what was done, what each right is for, and what the configuration still needs.
 func (d HarborSetup) Text(style Style) string {
 	changeText := func(change string) string {
 		if d.DryRun && change != changeUnchanged {
@@ -138,6 +148,7 @@ func (d HarborSetup) Text(style Style) string {
 	for _, note := range d.Notes {
 		text += note + "\n"
 	}
+
 	if d.Settings == "" {
 		return text + d.Config + " needs no change.\n"
 	}
@@ -146,6 +157,7 @@ func (d HarborSetup) Text(style Style) string {
 		return text + d.Config + " does not exist here. Set this in the configuration of the agent, with the paths that the files have there:\n\n" +
 			d.Settings + "\nIn Kubernetes, create a secret with " + d.secretKeysText() + ", and name it in registry.secret of the Helm chart.\n"
 	}
+
 	head := "Set this in "
 	if d.Written {
 		head = "This was set in "
@@ -154,6 +166,7 @@ func (d HarborSetup) Text(style Style) string {
 	if len(d.Removed) > 0 {
 		text += "\nRemoved, since it is for the agent's own registry: " + strings.Join(d.Removed, ", ") + "\n"
 	}
+
 	if d.Restart == "" {
 		return text + "\nNow restart the agent.\n"
 	}
@@ -172,7 +185,9 @@ func (d HarborSetup) Summary() string {
 	return text + "\n"
 }
 
-// harborStepText says what "init" or "join" has done in Harbor, or what is left to do there. Both may be empty.
+// harborStepText describes the Harbor step of `init` or `join`. setup is the result if the step was done.
+// Otherwise command is the command that the user still has to run. It returns "" if setup is nil and command
+// is empty.
 func harborStepText(setup *HarborSetup, command string) string {
 	switch {
 	case setup != nil:
@@ -183,7 +198,7 @@ func harborStepText(setup *HarborSetup, command string) string {
 	return ""
 }
 
-// secretKeysText says what the secret for the Helm chart has.
+// secretKeysText names the keys that the Kubernetes secret for the Helm chart must have.
 func (d HarborSetup) secretKeysText() string {
 	if d.Webhook == nil {
 		return "the keys username and password"
@@ -191,7 +206,8 @@ func (d HarborSetup) secretKeysText() string {
 	return "the keys username, password and webhook"
 }
 
-// projectsText lists the projects by what was done to them.
+// projectsText returns one line for each kind of change, with the projects whose webhook changed in that way.
+// Unchanged projects are only counted. changeText returns the words for a change.
 func (w *HarborWebhook) projectsText(changeText func(string) string) (text string) {
 	projectsByChange := map[string][]string{}
 	for _, p := range w.Projects {
@@ -201,6 +217,7 @@ func (w *HarborWebhook) projectsText(changeText func(string) string) (text strin
 		}
 		projectsByChange[change] = append(projectsByChange[change], p.Project)
 	}
+
 	if n := len(projectsByChange[changeUnchanged]); n > 0 {
 		text = "  unchanged in " + Plural(n, "project") + "\n"
 	}
