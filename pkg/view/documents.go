@@ -269,14 +269,15 @@ func ImageOf(resp *adminv1.ImagesResponse) Image {
 
 // Sort puts the most recently published images first. Agents send the images sorted by name.
 func (d *Images) Sort() {
-	slices.SortStableFunc(d.Images, func(x, y Image) int {
-		at := func(x Image) time.Time {
-			if x.PublishedAt == nil {
-				return time.Time{}
-			}
-			return *x.PublishedAt
+	publishedAt := func(image Image) time.Time {
+		if image.PublishedAt == nil {
+			return time.Time{}
 		}
-		return cmp.Or(at(y).Compare(at(x)), cmp.Compare(y.Revision, x.Revision))
+		return *image.PublishedAt
+	}
+
+	slices.SortStableFunc(d.Images, func(x, y Image) int {
+		return cmp.Or(publishedAt(y).Compare(publishedAt(x)), cmp.Compare(y.Revision, x.Revision))
 	})
 }
 
@@ -299,7 +300,12 @@ func EventOf(resp *adminv1.EventsResponse) Event {
 
 // MembersOf converts the response of Members to its document, with the members sorted by name.
 func MembersOf(resp *adminv1.MembersResponse) Members {
-	doc := Members{SchemaVersion: SchemaVersion, Group: resp.GetGroup(), FeatureLevel: resp.GetLevel(), Members: []MemberInfo{}}
+	doc := Members{
+		SchemaVersion: SchemaVersion,
+		Group:         resp.GetGroup(),
+		FeatureLevel:  resp.GetLevel(),
+		Members:       []MemberInfo{},
+	}
 
 	for _, m := range resp.GetMembers() {
 		doc.Members = append(doc.Members, MemberInfoOf(m))
@@ -348,7 +354,10 @@ func MemberInfoOf(m *adminv1.MemberInfo) MemberInfo {
 // timeOrNil converts a timestamp. It returns nil if the timestamp is missing, zero, or not valid in RFC 3339.
 // Both the start of the Unix epoch and Go's zero time count as zero.
 func timeOrNil(ts *timestamppb.Timestamp) *time.Time {
-	if ts == nil || !ts.IsValid() || ts.GetSeconds() == 0 && ts.GetNanos() == 0 {
+	if ts == nil || !ts.IsValid() {
+		return nil
+	}
+	if ts.GetSeconds() == 0 && ts.GetNanos() == 0 {
 		return nil
 	}
 

@@ -34,6 +34,7 @@ func JSON(w io.Writer, doc any, indent bool) error {
 // YAML writes a document to w as YAML, with the same keys in the same order as JSON. Each document starts with
 // "---".
 func YAML(w io.Writer, doc any) error {
+	// The document is encoded as JSON first, so that the json tags of its fields also apply to YAML.
 	b, err := marshal(doc)
 	if err != nil {
 		return err
@@ -88,14 +89,15 @@ func nextYAMLNode(dec *json.Decoder) (*yaml.Node, error) {
 		if v == '[' {
 			n = &yaml.Node{Kind: yaml.SequenceNode, Tag: "!!seq"}
 		}
-		for dec.More() { // the keys of an object are string tokens
+		// The decoder returns the keys of an object as string tokens, so keys and values alternate, as YAML requires.
+		for dec.More() {
 			child, err := nextYAMLNode(dec)
 			if err != nil {
 				return nil, err
 			}
 			n.Content = append(n.Content, child)
 		}
-		_, err := dec.Token()
+		_, err := dec.Token() // Consume the closing bracket.
 		return n, err
 	case string:
 		return textfile.TextNode(v), nil

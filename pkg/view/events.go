@@ -33,6 +33,8 @@ type EventCursor struct {
 
 // eventPosition identifies the last event of a site that a cursor has passed.
 type eventPosition struct {
+	// run identifies one run of the site's agent, from start to exit. It is empty if the agent is too old to number
+	// its events.
 	run    string
 	number uint64
 	at     time.Time
@@ -46,7 +48,7 @@ func (c *EventCursor) Before(ev *adminv1.EventsResponse) bool {
 	case !isStoredEvent(ev), !ok:
 		return true
 	case ev.GetRun() != last.run:
-		return true // the agent restarted and has no older events
+		return true // The agent has restarted, and has no events of its earlier run.
 	case ev.GetRun() != "":
 		return ev.GetNumber() > last.number
 	}
@@ -63,7 +65,7 @@ func (c *EventCursor) Note(ev *adminv1.EventsResponse) {
 	if c.lastBySite == nil {
 		c.lastBySite = map[string]eventPosition{}
 	}
-	c.lastBySite[ev.GetSite()] = eventPosition{ev.GetRun(), ev.GetNumber(), ev.GetTime().AsTime()}
+	c.lastBySite[ev.GetSite()] = eventPosition{run: ev.GetRun(), number: ev.GetNumber(), at: ev.GetTime().AsTime()}
 }
 
 // Clone returns a copy that moves independently of c.

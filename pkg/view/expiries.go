@@ -10,12 +10,12 @@ import (
 // Expiries lists when the certificates, keys and accounts of a site expire. An entry is absent if the site has
 // not reported it.
 type Expiries struct {
-	Fabric     Expiry `json:"fabric,omitzero"`
-	HTTP       Expiry `json:"http,omitzero"`
-	Registry   Expiry `json:"registry,omitzero"`
-	Account    Expiry `json:"account,omitzero"`
-	Authority  Expiry `json:"authority,omitzero"`
-	SigningKey Expiry `json:"signingKey,omitzero"`
+	Fabric     Expiry `json:"fabric,omitzero"`     // the site's certificate in the fabric
+	HTTP       Expiry `json:"http,omitzero"`       // the certificate of the agent's HTTP server
+	Registry   Expiry `json:"registry,omitzero"`   // the certificate of the registry
+	Account    Expiry `json:"account,omitzero"`    // the agent's robot account in Harbor
+	Authority  Expiry `json:"authority,omitzero"`  // the certificate authority of the fabric
+	SigningKey Expiry `json:"signingKey,omitzero"` // the key with which headquarters signs its records
 }
 
 // Expiry is the end of the validity of one certificate, key or account.
@@ -40,8 +40,9 @@ func (e *Expiries) byKind() map[notice.Kind]*Expiry {
 // expiriesOf converts the expiries that a site has reported. It ignores unknown kinds and invalid times.
 func expiriesOf(list []*treev1.Expiry) (all Expiries) {
 	for _, e := range list {
-		if field := all.byKind()[notice.Kind(e.GetKind())]; field != nil && e.GetNotAfter().IsValid() {
-			*field = Expiry{e.GetNotAfter().AsTime(), e.GetLifetimeSeconds()}
+		field := all.byKind()[notice.Kind(e.GetKind())]
+		if field != nil && e.GetNotAfter().IsValid() {
+			*field = Expiry{NotAfter: e.GetNotAfter().AsTime(), LifetimeSeconds: e.GetLifetimeSeconds()}
 		}
 	}
 	return all

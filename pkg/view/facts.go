@@ -99,15 +99,15 @@ func (g Group) facts() *adminv1.TreeGroup {
 
 	for _, m := range g.Members {
 		site := m.facts()
+		// The document lists the robots of all sites under the group, but the message has them under each member.
 		for _, r := range g.Robots {
 			if r.Site == m.Site {
-				site.Robots = append(site.Robots,
-					&treev1.RobotDifference{
-						Account: r.Account,
-						State:   string(r.State),
-						Project: r.Project,
-						ByHand:  r.ByHand,
-					})
+				site.Robots = append(site.Robots, &treev1.RobotDifference{
+					Account: r.Account,
+					State:   string(r.State),
+					Project: r.Project,
+					ByHand:  r.ByHand,
+				})
 			}
 		}
 		facts.Members = append(facts.Members, site)
@@ -121,8 +121,12 @@ func (g Group) facts() *adminv1.TreeGroup {
 		})
 	}
 	for _, s := range g.MixedSettings {
-		facts.MixedSettings = append(facts.MixedSettings,
-			&adminv1.MixedSetting{Kind: s.Kind, Name: s.Name, PresentAt: s.PresentAt, MissingAt: s.MissingAt})
+		facts.MixedSettings = append(facts.MixedSettings, &adminv1.MixedSetting{
+			Kind:      s.Kind,
+			Name:      s.Name,
+			PresentAt: s.PresentAt,
+			MissingAt: s.MissingAt,
+		})
 	}
 	for _, x := range g.LostTags {
 		facts.LostTags = append(facts.LostTags, &adminv1.LostTags{
@@ -166,8 +170,11 @@ func (m Member) facts() *adminv1.TreeMember {
 	}
 
 	for kind, e := range m.Expiries.byKind() {
-		facts.Expiries = append(facts.Expiries,
-			&treev1.Expiry{Kind: string(kind), NotAfter: timestampOrNil(&e.NotAfter), LifetimeSeconds: e.LifetimeSeconds})
+		facts.Expiries = append(facts.Expiries, &treev1.Expiry{
+			Kind:            string(kind),
+			NotAfter:        timestampOrNil(&e.NotAfter),
+			LifetimeSeconds: e.LifetimeSeconds,
+		})
 	}
 	if s := m.Safekeeping; s.Reported {
 		facts.Safekeeping = &treev1.Safekeeping{LastBackup: timestampOrNil(&s.LastBackup), HasRootKey: s.HasRootKey}
@@ -179,6 +186,7 @@ func (m Member) facts() *adminv1.TreeMember {
 	if m.TakenOverRepositories != nil {
 		facts.Shadow = &treev1.Shadow{Repositories: *m.TakenOverRepositories}
 	} else if m.Mode != "" {
+		// Older agents in shadow mode report only the rules that they have taken over, and not their repositories.
 		facts.Shadow = &treev1.Shadow{TakenOver: nonEmpty(m.TakenOver)}
 	}
 

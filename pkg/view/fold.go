@@ -38,15 +38,20 @@ const (
 func triage[T any](list []T, concernOf func(T) concern) (displayed, hidden []T) {
 	list = slices.Clone(list)
 	slices.SortStableFunc(list, func(a, b T) int { return cmp.Compare(concernOf(a), concernOf(b)) })
-	n := 0
-	for i, x := range list {
-		c := concernOf(x)
-		last := i == len(list)-1 || concernOf(list[i+1]) != c
-		if c < concernBusy || c < concernNone && last && i < maxUnfoldedRows {
-			n = i + 1
+
+	displayedCount := 0
+	for i, row := range list {
+		level := concernOf(row)
+		isUnhealthy := level < concernBusy
+		isLastOfLevel := i == len(list)-1 || concernOf(list[i+1]) != level
+		wholeLevelFits := isLastOfLevel && i < maxUnfoldedRows
+		displaysHealthyLevel := wholeLevelFits && level < concernNone
+		if isUnhealthy || displaysHealthyLevel {
+			displayedCount = i + 1
 		}
 	}
-	return list[:n:n], list[n:]
+
+	return list[:displayedCount:displayedCount], list[displayedCount:]
 }
 
 // foldedText returns a line that counts the hidden rows by state, and names the flag that displays them. noun
@@ -64,19 +69,22 @@ func foldedText(noun string, states []string, hasDisplayedRows bool) string {
 	if len(states) == 1 {
 		return subject + " is " + Clean(states[0]) + "; --all lists it.\n"
 	}
+
 	counts := map[string]int{}
-	var parts []string
-	for _, st := range states {
-		counts[st]++
-		if counts[st] == 1 {
-			parts = append(parts, st)
+	var distinct []string // in the order of their first appearance
+	for _, state := range states {
+		counts[state]++
+		if counts[state] == 1 {
+			distinct = append(distinct, state)
 		}
 	}
-	if len(parts) == 1 {
-		return subject + " are " + Clean(parts[0]) + "; --all lists them.\n"
+	if len(distinct) == 1 {
+		return subject + " are " + Clean(distinct[0]) + "; --all lists them.\n"
 	}
-	for i, st := range parts {
-		parts[i] = fmt.Sprintf("%d %s", counts[st], Clean(st))
+
+	var parts []string
+	for _, state := range distinct {
+		parts = append(parts, fmt.Sprintf("%d %s", counts[state], Clean(state)))
 	}
 	return subject + ": " + strings.Join(parts, ", ") + "; --all lists them.\n"
 }

@@ -30,16 +30,26 @@ func (d ImportedRules) Text(style Style) string {
 	var rows [][]cell
 	notes := 0
 	for _, f := range d.Files {
-		rows = append(rows, []cell{plain(f.File), plain(f.Site), plain(f.Group), plain(f.Registry), number(strconv.Itoa(len(f.Rules))),
-			number(strconv.Itoa(len(f.Notes)))})
+		rows = append(rows, []cell{
+			plain(f.File),
+			plain(f.Site),
+			plain(f.Group),
+			plain(f.Registry),
+			number(strconv.Itoa(len(f.Rules))),
+			number(strconv.Itoa(len(f.Notes))),
+		})
 		notes += len(f.Notes)
 	}
-	text := table(style, []string{"FILE", "SITE", "GROUP", "REGISTRY", "RULES", "NOTES"}, rows) + "\nEach file begins with how to use it"
+
+	text := table(style, []string{"FILE", "SITE", "GROUP", "REGISTRY", "RULES", "NOTES"}, rows)
+	text += "\nEach file begins with how to use it"
 	if notes > 0 {
 		text += fmt.Sprintf(", and with notes about what fanout does differently: %d in all", notes)
 	}
 	text += ". Copy it to the machine of its site.\n"
-	if len(d.Files) > 0 && !strings.Contains(d.Files[0].Group, "/") { // headquarters comes first
+
+	// If there is a file for headquarters, it is the first one. Only the path of headquarters has no slash.
+	if len(d.Files) > 0 && !strings.Contains(d.Files[0].Group, "/") {
 		text += "Begin with headquarters. If it has no agent yet, run there:\n\n" +
 			"  fanoutctl init --site " + d.Files[0].Site + " --settings " + d.Files[0].File + "\n"
 	}

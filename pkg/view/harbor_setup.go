@@ -117,19 +117,9 @@ func (d HarborSetup) Text(style Style) string {
 		return change
 	}
 	if d.Deleted {
-		text := fmt.Sprintf("Robot account %s: %s.\n", d.Account.Name, changeText(d.Account.Change))
-		if d.Account.PasswordFile != "" {
-			text += fmt.Sprintf("Password in %s: %s.\n", d.Account.PasswordFile, changeText(d.Account.PasswordChange))
-		}
-		text += "Webhook:\n" + d.Webhook.projectsText(changeText)
-		if d.Account.Note != "" {
-			text += d.Account.Note + "\n"
-		}
-		for _, note := range d.Notes {
-			text += note + "\n"
-		}
-		return text + "If no agent uses this Harbor any more, delete its project fanout, too.\n"
+		return d.deletedText(changeText)
 	}
+
 	var rows [][]cell
 	for _, r := range d.Account.Rights {
 		if r.Change == "created" {
@@ -137,10 +127,13 @@ func (d HarborSetup) Text(style Style) string {
 		}
 		rows = append(rows, []cell{plain(r.Right), plain(changeText(r.Change)), plain(r.For)})
 	}
+
 	text := fmt.Sprintf("Robot account %s: %s.\nPassword in %s: %s.\n\n", d.Account.Name, changeText(d.Account.Change),
-		d.Account.PasswordFile, changeText(d.Account.PasswordChange)) + table(style, []string{"RIGHT", "CHANGE", "FOR"}, rows) + "\n"
+		d.Account.PasswordFile, changeText(d.Account.PasswordChange))
+	text += table(style, []string{"RIGHT", "CHANGE", "FOR"}, rows) + "\n"
 	if w := d.Webhook; w != nil {
-		text += fmt.Sprintf("Webhook %s, with the secret in %s: %s.\n", w.URL, w.SecretFile, changeText(w.SecretChange)) + w.projectsText(changeText)
+		text += fmt.Sprintf("Webhook %s, with the secret in %s: %s.\n", w.URL, w.SecretFile, changeText(w.SecretChange))
+		text += w.projectsText(changeText)
 	}
 	for _, a := range d.PullAccounts {
 		text += a.text(changeText)
@@ -154,8 +147,10 @@ func (d HarborSetup) Text(style Style) string {
 	}
 	text = strings.TrimRight(text, "\n") + "\n\n"
 	if d.ConfigMissing {
-		return text + d.Config + " does not exist here. Set this in the configuration of the agent, with the paths that the files have there:\n\n" +
-			d.Settings + "\nIn Kubernetes, create a secret with " + d.secretKeysText() + ", and name it in registry.secret of the Helm chart.\n"
+		return text + d.Config +
+			" does not exist here. Set this in the configuration of the agent, with the paths that the files have there:\n\n" +
+			d.Settings + "\nIn Kubernetes, create a secret with " + d.secretKeysText() +
+			", and name it in registry.secret of the Helm chart.\n"
 	}
 
 	head := "Set this in "
@@ -171,6 +166,23 @@ func (d HarborSetup) Text(style Style) string {
 		return text + "\nNow restart the agent.\n"
 	}
 	return text + "\nNow restart the agent: " + d.Restart + "\n"
+}
+
+// deletedText is Text for a run that removed the account and the webhooks.
+func (d HarborSetup) deletedText(changeText func(string) string) string {
+	text := fmt.Sprintf("Robot account %s: %s.\n", d.Account.Name, changeText(d.Account.Change))
+	if d.Account.PasswordFile != "" {
+		text += fmt.Sprintf("Password in %s: %s.\n", d.Account.PasswordFile, changeText(d.Account.PasswordChange))
+	}
+	text += "Webhook:\n" + d.Webhook.projectsText(changeText)
+
+	if d.Account.Note != "" {
+		text += d.Account.Note + "\n"
+	}
+	for _, note := range d.Notes {
+		text += note + "\n"
+	}
+	return text + "If no agent uses this Harbor any more, delete its project fanout, too.\n"
 }
 
 // Summary is the short form of Text, for the commands that set up Harbor as one of their steps.
