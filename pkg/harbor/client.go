@@ -27,8 +27,8 @@ const (
 	pageSize = 100
 	// maxPages bounds a list.
 	maxPages = 10_000
-	// maxAnswer bounds an answer in bytes.
-	maxAnswer = 32 << 20
+	// maxResponseBytes bounds an answer in bytes.
+	maxResponseBytes = 32 << 20
 	// requestTimeout is how long a request may take.
 	requestTimeout = time.Minute
 )
@@ -67,15 +67,15 @@ func New(cfg Config) (*Client, error) {
 	if cfg.Transport != nil {
 		return c, nil
 	}
-	conf := &tls.Config{MinVersion: tls.VersionTLS12}
+	tlsConfig := &tls.Config{MinVersion: tls.VersionTLS12}
 	if cfg.CAFile != "" {
 		pool, err := files.ReadCertPool(cfg.CAFile)
 		if err != nil {
 			return nil, err
 		}
-		conf.RootCAs = pool
+		tlsConfig.RootCAs = pool
 	}
-	c.http.Transport = redial.New(nil, conf)
+	c.http.Transport = redial.New(nil, tlsConfig)
 	return c, nil
 }
 
@@ -160,11 +160,11 @@ func IsForbidden(err error) bool {
 func (c *Client) call(ctx context.Context, method, path string, in, out any) (http.Header, error) {
 	var body io.Reader
 	if in != nil {
-		b, err := json.Marshal(in)
+		encoded, err := json.Marshal(in)
 		if err != nil {
 			return nil, err
 		}
-		body = bytes.NewReader(b)
+		body = bytes.NewReader(encoded)
 	}
 	req, err := http.NewRequestWithContext(ctx, method, c.base+"/api/v2.0"+path, body)
 	if err != nil {
@@ -188,30 +188,30 @@ func (c *Client) call(ctx context.Context, method, path string, in, out any) (ht
 		return nil, err
 	}
 	defer resp.Body.Close()
-	answer, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
+	respBody, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
 	if err != nil {
 		return nil, fmt.Errorf("%s %s: reading the answer: %w", method, req.URL, err)
 	}
 	if resp.StatusCode/100 != 2 {
-		return nil, c.refusal(req, resp.StatusCode, answer)
+		return nil, c.responseError(req, resp.StatusCode, respBody)
 	}
 	if out == nil {
 		return resp.Header, nil
 	}
-	if err := json.Unmarshal(answer, out); err != nil {
+	if err := json.Unmarshal(respBody, out); err != nil {
 		return nil, fmt.Errorf("%s %s: the answer is not Harbor's: %w; check the address", method, req.URL, err)
 	}
 	return resp.Header, nil
 }
 
-func (c *Client) refusal(req *http.Request, status int, answer []byte) error {
+func (c *Client) responseError(req *http.Request, status int, body []byte) error {
 	e := &Error{Method: req.Method, URL: req.URL.String(), Status: status, Username: c.username}
-	var known struct {
+	var decoded struct {
 		Errors []struct{ Code, Message string }
 	}
-	if json.Unmarshal(answer, &known) == nil && len(known.Errors) > 0 {
-		e.Code = known.Errors[0].Code
-		e.Message = known.Errors[0].Message
+	if json.Unmarshal(body, &decoded) == nil && len(decoded.Errors) > 0 {
+		e.Code = decoded.Errors[0].Code
+		e.Message = decoded.Errors[0].Message
 	}
 	return e
 }
@@ -219,16 +219,16 @@ func (c *Client) refusal(req *http.Request, status int, answer []byte) error {
 // list returns the items of all pages of a list.
 func list[T any](ctx context.Context, c *Client, path string, query url.Values) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
-		var none T
-		q := url.Values{"page_size": {strconv.Itoa(pageSize)}}
+		var zero T
+		pageQuery := url.Values{"page_size": {strconv.Itoa(pageSize)}}
 		for key, values := range query {
-			q[key] = values
+			pageQuery[key] = values
 		}
-		for n := 1; n <= maxPages; n++ {
-			q.Set("page", strconv.Itoa(n))
+		for page := 1; page <= maxPages; page++ {
+			pageQuery.Set("page", strconv.Itoa(page))
 			var items []T
-			if _, err := c.call(ctx, http.MethodGet, path+"?"+q.Encode(), nil, &items); err != nil {
-				yield(none, err)
+			if _, err := c.call(ctx, http.MethodGet, path+"?"+pageQuery.Encode(), nil, &items); err != nil {
+				yield(zero, err)
 				return
 			}
 			for _, item := range items {
@@ -240,12 +240,12 @@ func list[T any](ctx context.Context, c *Client, path string, query url.Values) 
 				return
 			}
 		}
-		yield(none, fmt.Errorf("the list %s has more than %d pages: check whether a proxy drops the query", path, maxPages))
+		yield(zero, fmt.Errorf("the list %s has more than %d pages: check whether a proxy drops the query", path, maxPages))
 	}
 }
 
-// all collects a list.
-func all[T any](items iter.Seq2[T, error]) (out []T, err error) {
+// collect collects a list.
+func collect[T any](items iter.Seq2[T, error]) (out []T, err error) {
 	for item, err := range items {
 		if err != nil {
 			return nil, err

@@ -21,7 +21,7 @@ func TestList_Endless(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := all(list[int](t.Context(), c, "/projects", nil)); err == nil || !strings.Contains(err.Error(), "pages") {
+	if _, err := collect(list[int](t.Context(), c, "/projects", nil)); err == nil || !strings.Contains(err.Error(), "pages") {
 		t.Errorf("got %v, want an error about too many pages", err)
 	}
 }

@@ -41,14 +41,14 @@ func (r Registry) HasImages() bool {
 
 // MayBeAt reports whether clients may push and pull the images of the registry at an address. It is certain if HasImages.
 func (r Registry) MayBeAt(address string) bool {
-	own, err := CleanURL(r.URL)
+	ownAddress, err := CleanURL(r.URL)
 	if err != nil {
 		return false
 	}
-	if address, err = CleanURL(address); err != nil || own == address {
+	if address, err = CleanURL(address); err != nil || ownAddress == address {
 		return err == nil
 	}
-	api := ecrAPI.FindStringSubmatch(own)
+	api := ecrAPI.FindStringSubmatch(ownAddress)
 	registry := ecrRegistry.FindStringSubmatch(address)
 	return api != nil && registry != nil && api[1] == registry[1]
 }

@@ -55,7 +55,7 @@ func (c *Client) HasQuota(ctx context.Context, p Project) (bool, error) {
 // RemoveQuota lets a project use any amount of storage.
 func (c *Client) RemoveQuota(ctx context.Context, p Project) error {
 	query := url.Values{"reference": {"project"}, "reference_id": {fmt.Sprint(p.ID)}}
-	quotas, err := all(list[struct{ ID int64 }](ctx, c, "/quotas", query))
+	quotas, err := collect(list[struct{ ID int64 }](ctx, c, "/quotas", query))
 	if err != nil || len(quotas) == 0 {
 		return err
 	}

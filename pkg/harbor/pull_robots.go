@@ -15,12 +15,12 @@ var pullAccess = Access{Resource: "repository", Action: "pull"}
 
 // Robots lists the robot accounts of the whole Harbor.
 func (c *Client) Robots(ctx context.Context) ([]Robot, error) {
-	return all(list[Robot](ctx, c, "/robots", nil))
+	return collect(list[Robot](ctx, c, "/robots", nil))
 }
 
 // ProjectRobots lists the robot accounts of a project. Their names are PREFIX + PROJECT + "+" + NAME.
 func (c *Client) ProjectRobots(ctx context.Context, p Project) ([]Robot, error) {
-	return all(list[Robot](ctx, c, "/robots", url.Values{"q": {fmt.Sprintf("Level=project,ProjectID=%d", p.ID)}}))
+	return collect(list[Robot](ctx, c, "/robots", url.Values{"q": {fmt.Sprintf("Level=project,ProjectID=%d", p.ID)}}))
 }
 
 // CreatePullRobot creates an account that may only pull from some projects, and does not expire. Nobody knows its secret
@@ -58,19 +58,19 @@ func (r *Robot) LimitToPulls(projects []string) {
 }
 
 // Pulls returns the sorted projects from which the account may pull, and whether it may do nothing else.
-func (r *Robot) Pulls() (projects []string, only bool) {
-	only = true
+func (r *Robot) Pulls() (projects []string, pullOnly bool) {
+	pullOnly = true
 	for _, p := range r.Permissions {
 		for _, a := range p.Access {
 			if p.Kind == projectLevel && a.Resource == pullAccess.Resource && a.Action == pullAccess.Action {
 				projects = append(projects, p.Namespace)
 			} else {
-				only = false
+				pullOnly = false
 			}
 		}
 	}
 	slices.Sort(projects)
-	return projects, only
+	return projects, pullOnly
 }
 
 // Enable lets the account log in, without an expiry.

@@ -139,7 +139,7 @@ func (e *Execution) MayWrite(now time.Time) bool {
 
 // Policies returns the replication rules, with their endpoints.
 func (c *Client) Policies(ctx context.Context) ([]Policy, error) {
-	return all(list[Policy](ctx, c, "/replication/policies", nil))
+	return collect(list[Policy](ctx, c, "/replication/policies", nil))
 }
 
 // Executions returns the runs of a rule, newest first.
@@ -178,8 +178,8 @@ func (c *Client) ReplaceDisabled(ctx context.Context, policy int64, name string)
 	return c.replace(ctx, policy, name, noteDisabled)
 }
 
-func (c *Client) replace(ctx context.Context, policy int64, name, more string) error {
-	note := noteBegin + strings.ReplaceAll(name, noteEnd, "") + noteEnd + more
+func (c *Client) replace(ctx context.Context, policy int64, name, suffix string) error {
+	note := noteBegin + strings.ReplaceAll(name, noteEnd, "") + noteEnd + suffix
 	return c.updateRule(ctx, policy, func(description string) (bool, string) {
 		_, _, description = readNote(description)
 		if description != "" {
@@ -215,10 +215,10 @@ func (c *Client) updateRule(ctx context.Context, policy int64, change func(strin
 	if _, err := c.call(ctx, http.MethodGet, path, nil, &rule); err != nil {
 		return err
 	}
-	had, _ := rule["description"].(string) // Harbor leaves out an empty one
-	was, _ := rule["enabled"].(bool)       // and false
-	enabled, description := change(had)
-	if enabled == was && description == had {
+	oldDescription, _ := rule["description"].(string) // Harbor leaves out an empty one
+	wasEnabled, _ := rule["enabled"].(bool)           // and false
+	enabled, description := change(oldDescription)
+	if enabled == wasEnabled && description == oldDescription {
 		return nil
 	}
 	rule["enabled"], rule["description"] = enabled, description
@@ -232,7 +232,7 @@ func (c *Client) updateRule(ctx context.Context, policy int64, change func(strin
 
 // Registries returns all registries that a Harbor knows, also those without a rule.
 func (c *Client) Registries(ctx context.Context) ([]Registry, error) {
-	return all(list[Registry](ctx, c, "/registries", nil))
+	return collect(list[Registry](ctx, c, "/registries", nil))
 }
 
 // ExternalURL returns the address that a Harbor gives to its users; "": it does not tell.

@@ -53,13 +53,13 @@ func AgentRights(webhooks bool) []Right {
 // Harbor does not tell a robot account whether it has them.
 func (c *Client) Missing(ctx context.Context, p Project, rights []Right) ([]Right, error) {
 	scope := fmt.Sprintf("/project/%d", p.ID)
-	var has []Access
+	var granted []Access
 	path := "/users/current/permissions?" + url.Values{"scope": {scope}, "relative": {"true"}}.Encode()
-	if _, err := c.call(ctx, http.MethodGet, path, nil, &has); err != nil {
+	if _, err := c.call(ctx, http.MethodGet, path, nil, &granted); err != nil {
 		return nil, err
 	}
 	return slices.DeleteFunc(slices.Clone(rights), func(r Right) bool {
-		return r.System || slices.ContainsFunc(has, func(a Access) bool {
+		return r.System || slices.ContainsFunc(granted, func(a Access) bool {
 			return a.Action == r.Action && (a.Resource == r.Resource || a.Resource == "." && r.Resource == "project")
 		})
 	}), nil

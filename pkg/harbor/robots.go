@@ -72,7 +72,7 @@ func (r *Robot) ExpiresSoon() bool { return r.ExpiresAt > 0 && time.Until(r.Expi
 // Lacks returns which of the rights the account does not have everywhere.
 func (r *Robot) Lacks(rights []Right) []Right {
 	return slices.DeleteFunc(slices.Clone(rights), func(right Right) bool {
-		kind, namespace := placeOf(right)
+		kind, namespace := scopeOf(right)
 		return slices.ContainsFunc(r.Permissions, func(p Permission) bool {
 			return p.Kind == kind && p.Namespace == namespace && slices.ContainsFunc(p.Access, func(a Access) bool {
 				return a.Resource == right.Resource && a.Action == right.Action && a.Effect != "deny"
@@ -84,7 +84,7 @@ func (r *Robot) Lacks(rights []Right) []Right {
 // Grant adds rights.
 func (r *Robot) Grant(rights []Right) {
 	for _, right := range rights {
-		kind, namespace := placeOf(right)
+		kind, namespace := scopeOf(right)
 		i := slices.IndexFunc(r.Permissions, func(p Permission) bool { return p.Kind == kind && p.Namespace == namespace })
 		if i < 0 {
 			i = len(r.Permissions)
@@ -94,7 +94,7 @@ func (r *Robot) Grant(rights []Right) {
 	}
 }
 
-func placeOf(r Right) (kind, namespace string) {
+func scopeOf(r Right) (kind, namespace string) {
 	if r.System {
 		return systemLevel, "/"
 	}
@@ -118,7 +118,7 @@ func (c *Client) RobotPrefix(ctx context.Context) (string, error) {
 
 // Robot returns an account by its name without Harbor's prefix; nil: there is none.
 func (c *Client) Robot(ctx context.Context, name string) (*Robot, error) {
-	found, err := all(list[Robot](ctx, c, "/robots", url.Values{"q": {"name=" + name}}))
+	found, err := collect(list[Robot](ctx, c, "/robots", url.Values{"q": {"name=" + name}}))
 	if err != nil || len(found) == 0 {
 		return nil, err
 	}

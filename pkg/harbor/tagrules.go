@@ -40,7 +40,7 @@ type ProjectDetails struct {
 
 // ProjectDetails lists the projects that the account may see, with their settings.
 func (c *Client) ProjectDetails(ctx context.Context) ([]ProjectDetails, error) {
-	return all(list[ProjectDetails](ctx, c, "/projects", nil))
+	return collect(list[ProjectDetails](ctx, c, "/projects", nil))
 }
 
 // TagRules returns the rules of a project, in the order in which Harbor shows them.
@@ -51,6 +51,6 @@ func (c *Client) TagRules(ctx context.Context, p ProjectDetails) (retention, imm
 			return nil, nil, err
 		}
 	}
-	immutable, err = all(list[TagRule](ctx, c, fmt.Sprintf("/projects/%d/immutabletagrules", p.ID), nil))
+	immutable, err = collect(list[TagRule](ctx, c, fmt.Sprintf("/projects/%d/immutabletagrules", p.ID), nil))
 	return policy.Rules, immutable, err
 }

@@ -14,8 +14,8 @@ import (
 // HookPath is where an agent accepts Harbor's webhooks.
 const HookPath = "/hooks/harbor"
 
-// events are the changes that an agent needs to know.
-var events = []string{"PUSH_ARTIFACT", "DELETE_ARTIFACT"}
+// hookEvents are the changes that an agent needs to know.
+var hookEvents = []string{"PUSH_ARTIFACT", "DELETE_ARTIFACT"}
 
 // Webhook reports pushes and deletions to an agent.
 type Webhook struct {
@@ -56,7 +56,7 @@ type hookTarget struct {
 }
 
 func (c *Client) hookPolicies(ctx context.Context, p Project) ([]hookPolicy, error) {
-	return all(list[hookPolicy](ctx, c, hooksPath(p), nil))
+	return collect(list[hookPolicy](ctx, c, hooksPath(p), nil))
 }
 
 func hooksPath(p Project) string { return fmt.Sprintf("/projects/%d/webhook/policies", p.ID) }
@@ -68,9 +68,9 @@ func (c *Client) EnsureWebhook(ctx context.Context, p Project, w Webhook, dryRun
 	if err != nil {
 		return "", err
 	}
-	i := slices.IndexFunc(policies, func(h hookPolicy) bool { return h.target(w.Address) >= 0 })
+	i := slices.IndexFunc(policies, func(policy hookPolicy) bool { return policy.targetIndex(w.Address) >= 0 })
 	if i < 0 { // its address may have changed
-		i = slices.IndexFunc(policies, func(h hookPolicy) bool { return h.Name == w.Name })
+		i = slices.IndexFunc(policies, func(policy hookPolicy) bool { return policy.Name == w.Name })
 	}
 	if i < 0 {
 		if !dryRun {
@@ -78,29 +78,29 @@ func (c *Client) EnsureWebhook(ctx context.Context, p Project, w Webhook, dryRun
 		}
 		return Created, err
 	}
-	h := policies[i]
-	if !h.correct(w) {
+	policy := policies[i]
+	if !policy.applyWebhook(w) {
 		return Unchanged, nil
 	}
 	if !dryRun {
-		_, err = c.call(ctx, http.MethodPut, fmt.Sprintf("%s/%d", hooksPath(p), h.ID), h, nil)
+		_, err = c.call(ctx, http.MethodPut, fmt.Sprintf("%s/%d", hooksPath(p), policy.ID), policy, nil)
 	}
 	return Updated, err
 }
 
-// secretIn is in how many projects WebhookSecret looks. Setups give a webhook to all.
-const secretIn = 10
+// maxProjectsForSecret is in how many projects WebhookSecret looks. Setups give a webhook to all.
+const maxProjectsForSecret = 10
 
 // WebhookSecret returns the secret with which projects report to an address already; "": none does. Agents that Harbor
 // reaches at one address must have the same.
 func (c *Client) WebhookSecret(ctx context.Context, projects []Project, address string) (string, error) {
-	for _, p := range projects[:min(len(projects), secretIn)] {
+	for _, p := range projects[:min(len(projects), maxProjectsForSecret)] {
 		policies, err := c.hookPolicies(ctx, p)
 		if err != nil {
 			return "", err
 		}
 		for _, h := range policies {
-			if i := h.target(address); i >= 0 && h.Targets[i].AuthHeader != "" {
+			if i := h.targetIndex(address); i >= 0 && h.Targets[i].AuthHeader != "" {
 				return h.Targets[i].AuthHeader, nil
 			}
 		}
@@ -163,7 +163,7 @@ func (c *Client) ownPolicies(ctx context.Context, p Project, w Webhook) ([]hookP
 
 	var own []hookPolicy
 	for _, h := range policies {
-		onlyThisAddress := h.target(w.Address) >= 0 && len(h.Targets) == 1
+		onlyThisAddress := h.targetIndex(w.Address) >= 0 && len(h.Targets) == 1
 		namedAfterSite := w.Name != WebhookName("") && strings.HasPrefix(h.Name, WebhookName("")+"-")
 		if h.Name == w.Name || (onlyThisAddress && !namedAfterSite) {
 			own = append(own, h)
@@ -174,7 +174,7 @@ func (c *Client) ownPolicies(ctx context.Context, p Project, w Webhook) ([]hookP
 
 func (c *Client) createHook(ctx context.Context, p Project, w Webhook) error {
 	h := hookPolicy{Name: w.Name, Description: "reports pushes to fanout"}
-	h.correct(w)
+	h.applyWebhook(w)
 	_, err := c.call(ctx, http.MethodPost, hooksPath(p), h, nil)
 	if e := (*Error)(nil); errors.As(err, &e) && e.Status == http.StatusConflict {
 		return nil // somebody else has just created it
@@ -182,16 +182,16 @@ func (c *Client) createHook(ctx context.Context, p Project, w Webhook) error {
 	return err
 }
 
-// target returns the index of the target with an address, or -1.
-func (h *hookPolicy) target(address string) int {
+// targetIndex returns the index of the target with an address, or -1.
+func (h *hookPolicy) targetIndex(address string) int {
 	return slices.IndexFunc(h.Targets, func(t hookTarget) bool {
 		return t.Type == "http" && strings.EqualFold(strings.TrimRight(t.Address, "/"), strings.TrimRight(address, "/"))
 	})
 }
 
-// correct changes what differs from the desired webhook, and reports whether anything did.
-func (h *hookPolicy) correct(w Webhook) (changed bool) {
-	i := h.target(w.Address)
+// applyWebhook changes what differs from the desired webhook, and reports whether anything did.
+func (h *hookPolicy) applyWebhook(w Webhook) (changed bool) {
+	i := h.targetIndex(w.Address)
 	if i < 0 {
 		h.Targets = []hookTarget{{Type: "http", Address: w.Address, PayloadFormat: "Default"}}
 		i = 0
@@ -205,7 +205,7 @@ func (h *hookPolicy) correct(w Webhook) (changed bool) {
 		h.Enabled = true
 		changed = true
 	}
-	for _, e := range events {
+	for _, e := range hookEvents {
 		if !slices.Contains(h.EventTypes, e) {
 			h.EventTypes = append(h.EventTypes, e)
 			changed = true
@@ -219,13 +219,13 @@ const parallelChecks = 8
 
 // WithoutWebhook returns the names of those projects that report pushes to no agent.
 func (c *Client) WithoutWebhook(ctx context.Context, projects []Project) ([]string, error) {
-	reports := make([]bool, len(projects))
+	hasWebhook := make([]bool, len(projects))
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(parallelChecks)
 	for i, p := range projects {
 		g.Go(func() error {
 			policies, err := c.hookPolicies(ctx, p)
-			reports[i] = slices.ContainsFunc(policies, hookPolicy.reports)
+			hasWebhook[i] = slices.ContainsFunc(policies, hookPolicy.reportsToAgent)
 			return err
 		})
 	}
@@ -234,16 +234,16 @@ func (c *Client) WithoutWebhook(ctx context.Context, projects []Project) ([]stri
 	}
 	var without []string
 	for i, p := range projects {
-		if !reports[i] {
+		if !hasWebhook[i] {
 			without = append(without, p.Name)
 		}
 	}
 	return without, nil
 }
 
-// reports reports whether pushes are sent to any agent.
-func (h hookPolicy) reports() bool {
-	return h.Enabled && slices.Contains(h.EventTypes, events[0]) && slices.ContainsFunc(h.Targets, func(t hookTarget) bool {
+// reportsToAgent reports whether pushes are sent to any agent.
+func (h hookPolicy) reportsToAgent() bool {
+	return h.Enabled && slices.Contains(h.EventTypes, hookEvents[0]) && slices.ContainsFunc(h.Targets, func(t hookTarget) bool {
 		return strings.HasSuffix(strings.TrimRight(t.Address, "/"), HookPath)
 	})
 }
