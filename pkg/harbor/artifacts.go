@@ -7,13 +7,14 @@ import (
 	"strings"
 )
 
+// artifactsPath returns the API path of the artifacts in a repository, whose name begins with its project.
 func artifactsPath(repository string) string {
 	project, name, _ := strings.Cut(repository, "/")
 	// The name is escaped twice, in case a proxy unescapes it once.
 	return "/projects/" + url.PathEscape(project) + "/repositories/" + url.PathEscape(url.PathEscape(name)) + "/artifacts"
 }
 
-// Labels returns the labels of an image, which is named by a tag or a digest.
+// Labels returns the names of an image's labels. reference is a tag or a digest.
 func (c *Client) Labels(ctx context.Context, repository, reference string) (names []string, err error) {
 	var image struct {
 		Labels []struct{ Name string }

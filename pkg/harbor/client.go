@@ -23,25 +23,25 @@ import (
 )
 
 const (
-	// pageSize is the largest page that Harbor sends.
+	// pageSize is the largest number of items that Harbor returns in one page.
 	pageSize = 100
-	// maxPages bounds a list.
+	// maxPages is the largest number of pages that the client reads for one list.
 	maxPages = 10_000
-	// maxResponseBytes bounds an answer in bytes.
+	// maxResponseBytes is how much of a response body the client reads at most.
 	maxResponseBytes = 32 << 20
 	// requestTimeout is how long a request may take.
 	requestTimeout = time.Minute
 )
 
-// Config of a Client.
+// Config is the configuration of a Client.
 type Config struct {
-	// URL of Harbor, as http(s)://HOST[:PORT].
+	// URL is the address of Harbor, as http(s)://HOST[:PORT].
 	URL string
-	// Username and Password of an account.
+	// Username and Password are the login of an account. Without a Username, requests are anonymous.
 	Username, Password string
-	// CAFile has PEM certificates to trust in addition to the system's.
+	// CAFile is a file with PEM certificates to trust in addition to the system's.
 	CAFile string
-	// Transport replaces the HTTP transport; CAFile is ignored then.
+	// Transport replaces the default HTTP transport. If it is set, CAFile is ignored.
 	Transport http.RoundTripper
 }
 
@@ -53,20 +53,22 @@ type Client struct {
 	http     http.Client
 }
 
-// New checks the configuration. It sends no request.
+// New checks the configuration and returns a client. It sends no request.
 func New(cfg Config) (*Client, error) {
 	base, err := CleanURL(cfg.URL)
 	if err != nil {
 		return nil, err
 	}
+
 	c := &Client{base: base, username: cfg.Username, password: cfg.Password}
 	c.http.Timeout = requestTimeout
-	// A redirected POST or PUT would become a GET.
+	// The client follows no redirects, because a redirected POST or PUT would become a GET.
 	c.http.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	c.http.Transport = cfg.Transport
 	if cfg.Transport != nil {
 		return c, nil
 	}
+
 	tlsConfig := &tls.Config{MinVersion: tls.VersionTLS12}
 	if cfg.CAFile != "" {
 		pool, err := files.ReadCertPool(cfg.CAFile)
@@ -79,14 +81,14 @@ func New(cfg Config) (*Client, error) {
 	return c, nil
 }
 
-// URL returns the address as CleanURL writes it.
+// URL returns the address of the Harbor, in the form that CleanURL returns.
 func (c *Client) URL() string { return c.base }
 
 // Close closes idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
 
-// CleanURL returns the address of a Harbor or another registry in one form, so that two of them can be compared:
-// in lower case, without a path and without the default port.
+// CleanURL returns the address of a Harbor or another registry in a canonical form, so that two addresses can
+// be compared. That form is in lower case, and has neither a path nor the default port.
 func CleanURL(address string) (string, error) {
 	u, err := url.Parse(strings.TrimSpace(address))
 	if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
@@ -95,6 +97,7 @@ func CleanURL(address string) (string, error) {
 	if u.User != nil {
 		return "", fmt.Errorf("the address of %s contains a user; set the user and the password by themselves", u.Host)
 	}
+
 	host := strings.ToLower(u.Host)
 	if u.Scheme == "https" {
 		host = strings.TrimSuffix(host, ":443")
@@ -104,24 +107,26 @@ func CleanURL(address string) (string, error) {
 	return u.Scheme + "://" + host, nil
 }
 
-// Error is an answer of Harbor other than success.
+// Error describes a response of Harbor whose status is not 2xx.
 type Error struct {
-	// Method and URL of the request.
+	// Method and URL identify the request.
 	Method, URL string
-	// Status of the answer.
+	// Status is the HTTP status code of the response.
 	Status int
-	// Code and Message are Harbor's own.
+	// Code and Message are from the first error in the response body. They are empty if the body has none.
 	Code, Message string
-	// Username of the account that was used; empty: none.
+	// Username is the account that sent the request. It is empty if the request was anonymous.
 	Username string
 }
 
-// Error names the request, the answer and, for a missing right, what to do.
+// Error describes the request and the response. After a refused login, a missing right or a redirect, it adds
+// what to do.
 func (e *Error) Error() string {
 	text := fmt.Sprintf("%s %s: %d %s", e.Method, e.URL, e.Status, http.StatusText(e.Status))
 	if e.Message != "" {
 		text += ": " + e.Message
 	}
+
 	switch e.Status {
 	case http.StatusUnauthorized:
 		text += fmt.Sprintf("; Harbor does not accept the login of %q: check the name and the password", e.Username)
@@ -143,20 +148,23 @@ func mayUseOIDC(username string) bool {
 	return username != "" && username != "admin" && !strings.Contains(username, "$")
 }
 
-// IsNotFound reports whether Harbor does not have what a request was about.
+// IsNotFound reports whether err is a 404 response, which means that Harbor does not have the requested
+// object.
 func IsNotFound(err error) bool {
 	var e *Error
 	return errors.As(err, &e) && e.Status == http.StatusNotFound
 }
 
-// IsForbidden reports whether the account lacks the right for a request.
+// IsForbidden reports whether err is a 403 response, which means that the account lacks the right for the
+// request.
 func IsForbidden(err error) bool {
 	var e *Error
 	return errors.As(err, &e) && e.Status == http.StatusForbidden
 }
 
-// call sends a request. path follows /api/v2.0. in is sent as JSON unless it is nil, and the answer is decoded into
-// out unless that is nil.
+// call sends a request to path, which is relative to /api/v2.0, and returns the header of the response. Unless
+// in is nil, it is sent as a JSON body. Unless out is nil, the response body is decoded into it. A status
+// other than 2xx results in an *Error.
 func (c *Client) call(ctx context.Context, method, path string, in, out any) (http.Header, error) {
 	var body io.Reader
 	if in != nil {
@@ -166,6 +174,7 @@ func (c *Client) call(ctx context.Context, method, path string, in, out any) (ht
 		}
 		body = bytes.NewReader(encoded)
 	}
+
 	req, err := http.NewRequestWithContext(ctx, method, c.base+"/api/v2.0"+path, body)
 	if err != nil {
 		return nil, err
@@ -177,6 +186,7 @@ func (c *Client) call(ctx context.Context, method, path string, in, out any) (ht
 	if c.username != "" {
 		req.SetBasicAuth(c.username, c.password)
 	}
+
 	resp, err := c.http.Do(req)
 	if err != nil {
 		if ctx.Err() != nil {
@@ -188,6 +198,7 @@ func (c *Client) call(ctx context.Context, method, path string, in, out any) (ht
 		return nil, err
 	}
 	defer resp.Body.Close()
+
 	respBody, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
 	if err != nil {
 		return nil, fmt.Errorf("%s %s: reading the answer: %w", method, req.URL, err)
@@ -195,6 +206,7 @@ func (c *Client) call(ctx context.Context, method, path string, in, out any) (ht
 	if resp.StatusCode/100 != 2 {
 		return nil, c.responseError(req, resp.StatusCode, respBody)
 	}
+
 	if out == nil {
 		return resp.Header, nil
 	}
@@ -204,6 +216,8 @@ func (c *Client) call(ctx context.Context, method, path string, in, out any) (ht
 	return resp.Header, nil
 }
 
+// responseError returns the *Error for a failed request, with Harbor's code and message if the body contains
+// them.
 func (c *Client) responseError(req *http.Request, status int, body []byte) error {
 	e := &Error{Method: req.Method, URL: req.URL.String(), Status: status, Username: c.username}
 	var decoded struct {
@@ -216,7 +230,8 @@ func (c *Client) responseError(req *http.Request, status int, body []byte) error
 	return e
 }
 
-// list returns the items of all pages of a list.
+// list yields the items of a paginated list, and requests each page when it is needed. The sequence ends after
+// the first error.
 func list[T any](ctx context.Context, c *Client, path string, query url.Values) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
 		var zero T
@@ -224,6 +239,7 @@ func list[T any](ctx context.Context, c *Client, path string, query url.Values) 
 		for key, values := range query {
 			pageQuery[key] = values
 		}
+
 		for page := 1; page <= maxPages; page++ {
 			pageQuery.Set("page", strconv.Itoa(page))
 			var items []T
@@ -231,6 +247,7 @@ func list[T any](ctx context.Context, c *Client, path string, query url.Values) 
 				yield(zero, err)
 				return
 			}
+
 			for _, item := range items {
 				if !yield(item, nil) {
 					return
@@ -240,11 +257,12 @@ func list[T any](ctx context.Context, c *Client, path string, query url.Values) 
 				return
 			}
 		}
+
 		yield(zero, fmt.Errorf("the list %s has more than %d pages: check whether a proxy drops the query", path, maxPages))
 	}
 }
 
-// collect collects a list.
+// collect returns all items of a list as a slice, or the first error.
 func collect[T any](items iter.Seq2[T, error]) (out []T, err error) {
 	for item, err := range items {
 		if err != nil {

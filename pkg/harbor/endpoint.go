@@ -9,21 +9,25 @@ import (
 // hubURL is where clients push and pull the images of Docker Hub.
 const hubURL = "https://registry-1.docker.io"
 
+// aliyunAPI matches the address of Alibaba Cloud's registry API, and captures the region.
 var aliyunAPI = regexp.MustCompile(`^https://cr\.([\w-]+)\.aliyuncs\.com`)
 
-// ecrAPI matches the API of Amazon ECR in a region, and ecrRegistry the registry of an account there.
+// ecrAPI matches the address of Amazon ECR's API, and ecrRegistry matches the address of an account's registry
+// in ECR. Both capture the rest of the host name, which begins with the region.
 var (
 	ecrAPI      = regexp.MustCompile(`^https://api\.ecr(?:-fips)?\.([\w.-]+)$`)
 	ecrRegistry = regexp.MustCompile(`^https://\d+\.dkr\.ecr(?:-fips)?\.([\w.-]+)$`)
 )
 
-// UnmarshalJSON reads a registry as Harbor sends it. For some types, Harbor has the address of the provider's own API, and
-// finds out where the images are. URL becomes that address if it is certain.
+// UnmarshalJSON decodes a registry as Harbor sends it. For some types of registries, Harbor stores the address
+// of the provider's management API, and not the address that serves the images. UnmarshalJSON sets URL to the
+// address of the images if that can be derived with certainty.
 func (r *Registry) UnmarshalJSON(data []byte) error {
 	type plain Registry
 	if err := json.Unmarshal(data, (*plain)(r)); err != nil {
 		return err
 	}
+
 	switch r.Type {
 	case "docker-hub":
 		r.URL = hubURL
@@ -33,13 +37,16 @@ func (r *Registry) UnmarshalJSON(data []byte) error {
 	return nil
 }
 
-// HasImages reports whether URL is where clients push and pull images. In Amazon ECR that address begins with the number
-// of the account, and the one that Harbor offers is of an API.
+// HasImages reports whether URL is the address at which clients push and pull images. This is not so if URL is
+// the API of Amazon ECR, which Harbor offers as the endpoint. The address of the images then begins with an
+// account number.
 func (r Registry) HasImages() bool {
 	return r.Type != "aws-ecr" || !strings.HasPrefix(r.URL, "https://api.")
 }
 
-// MayBeAt reports whether clients may push and pull the images of the registry at an address. It is certain if HasImages.
+// MayBeAt reports whether address may be where clients push and pull the images of the registry. The result is
+// certain if HasImages is true. For the API of Amazon ECR, the registry of any account in the same region
+// matches.
 func (r Registry) MayBeAt(address string) bool {
 	ownAddress, err := CleanURL(r.URL)
 	if err != nil {
@@ -48,6 +55,7 @@ func (r Registry) MayBeAt(address string) bool {
 	if address, err = CleanURL(address); err != nil || ownAddress == address {
 		return err == nil
 	}
+
 	api := ecrAPI.FindStringSubmatch(ownAddress)
 	registry := ecrRegistry.FindStringSubmatch(address)
 	return api != nil && registry != nil && api[1] == registry[1]

@@ -7,15 +7,16 @@ import (
 	"net/url"
 )
 
-// Project of a Harbor.
+// Project is a project in Harbor. Its name is the first part of the names of its repositories.
 type Project struct {
 	ID   int64  `json:"project_id"`
 	Name string `json:"name"`
-	// Upstream is the registry of which a proxy cache has copies; 0: this is an ordinary project.
+	// Upstream is the ID of the registry for which the project is a proxy cache. It is 0 for an ordinary
+	// project.
 	Upstream int64 `json:"registry_id"`
 }
 
-// Projects lists the projects that the account may see, without proxy caches: nobody pushes there.
+// Projects lists the projects that the account may see. It omits proxy caches, because nobody pushes to them.
 func (c *Client) Projects(ctx context.Context) ([]Project, error) {
 	var out []Project
 	for p, err := range list[Project](ctx, c, "/projects", url.Values{"with_detail": {"false"}}) {
@@ -36,14 +37,15 @@ func (c *Client) CreatePrivateProject(ctx context.Context, name string) error {
 	return err
 }
 
-// MakePrivate makes a project private. A robot account needs the right metadata update.
+// MakePrivate makes a project private. A robot account needs the right "metadata update" for that.
 func (c *Client) MakePrivate(ctx context.Context, p Project) error {
 	body := map[string]string{"public": "false"}
 	_, err := c.call(ctx, http.MethodPut, fmt.Sprintf("/projects/%d/metadatas/public", p.ID), body, nil)
 	return err
 }
 
-// HasQuota reports whether the storage of a project is limited, as far as the account may see that.
+// HasQuota reports whether the storage of a project is limited. It returns false if Harbor hides the quota
+// from the account.
 func (c *Client) HasQuota(ctx context.Context, p Project) (bool, error) {
 	var summary struct {
 		Quota struct{ Hard struct{ Storage int64 } }
@@ -59,12 +61,14 @@ func (c *Client) RemoveQuota(ctx context.Context, p Project) error {
 	if err != nil || len(quotas) == 0 {
 		return err
 	}
+
 	body := map[string]any{"hard": map[string]int{"storage": -1}}
 	_, err = c.call(ctx, http.MethodPut, fmt.Sprintf("/quotas/%d", quotas[0].ID), body, nil)
 	return err
 }
 
-// SomeRepositories returns the names of up to 100 repositories of a project, each with the project's name.
+// SomeRepositories returns the names of up to 100 repositories of a project. Each name begins with the
+// project's name.
 func (c *Client) SomeRepositories(ctx context.Context, p Project) (names []string, err error) {
 	var page []struct{ Name string }
 	path := fmt.Sprintf("/projects/%s/repositories?page_size=%d", url.PathEscape(p.Name), pageSize)
@@ -75,7 +79,8 @@ func (c *Client) SomeRepositories(ctx context.Context, p Project) (names []strin
 	return names, err
 }
 
-// PublicProject returns the project with a name, or nil if it is private or does not exist.
+// PublicProject returns the project with the given name. It returns nil if the project is private or does not
+// exist.
 func (c *Client) PublicProject(ctx context.Context, name string) (*Project, error) {
 	for p, err := range list[ProjectDetails](ctx, c, "/projects", url.Values{"q": {"name=" + name}}) {
 		if err != nil {

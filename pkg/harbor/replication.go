@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// Registry is an endpoint of replication rules.
+// Registry is a registry that Harbor knows as a source or a destination for replication rules.
 type Registry struct {
 	// ID is 0 for the Harbor that has the rule.
 	ID   int64  `json:"id"`
@@ -22,7 +22,7 @@ type Registry struct {
 	Insecure bool   `json:"insecure"`
 }
 
-// Kinds of filters.
+// These are the values of Filter.Type.
 const (
 	FilterName     = "name"
 	FilterTag      = "tag"
@@ -35,22 +35,23 @@ type Filter struct {
 	Type string `json:"type"`
 	// Value is a pattern, a type of resource, or a list of labels.
 	Value any `json:"value"`
-	// Decoration is "excludes" if what matches is left out.
+	// Decoration is "excludes" if the rule skips the images that match.
 	Decoration string `json:"decoration,omitempty"`
 }
 
-// Excludes reports whether what matches is left out.
+// Excludes reports whether the rule skips the images that match the filter, instead of selecting them.
 func (f Filter) Excludes() bool { return f.Decoration == "excludes" }
 
-// Text returns the value as text.
+// Text returns the value as one string. The elements of a list are separated by commas.
 func (f Filter) Text() string { return strings.Join(f.List(), ", ") }
 
-// List returns the elements of a value, which only labels have more than one of.
+// List returns the elements of the value. Only a label filter can have more than one.
 func (f Filter) List() []string {
 	list, ok := f.Value.([]any)
 	if !ok && f.Value != nil {
 		list = []any{f.Value}
 	}
+
 	words := make([]string, len(list))
 	for i, v := range list {
 		words[i] = fmt.Sprint(v)
@@ -58,14 +59,14 @@ func (f Filter) List() []string {
 	return words
 }
 
-// Kinds of triggers.
+// These are the values of Trigger.Type.
 const (
 	TriggerManual    = "manual"
 	TriggerScheduled = "scheduled"
 	TriggerEvent     = "event_based"
 )
 
-// Trigger says when a rule replicates.
+// Trigger defines when a rule runs.
 type Trigger struct {
 	Type     string `json:"type"`
 	Settings struct {
@@ -79,29 +80,34 @@ type Policy struct {
 	ID          int64  `json:"id"`
 	Name        string `json:"name"`
 	Description string `json:"description"`
-	// Created is zero if Harbor does not say it.
-	Created     time.Time `json:"creation_time,omitzero"`
-	Source      Registry  `json:"src_registry"`
-	Destination Registry  `json:"dest_registry"`
-	// Namespace replaces the first Replace parts of each name; empty: names stay as they are. If Replace is
-	// negative, only the last part of a name is kept.
-	Namespace string   `json:"dest_namespace"`
-	Replace   *int     `json:"dest_namespace_replace_count"`
-	Trigger   Trigger  `json:"trigger"`
-	Filters   []Filter `json:"filters"`
+	// Created is the zero time if Harbor does not report it.
+	Created time.Time `json:"creation_time,omitzero"`
+
+	Source      Registry `json:"src_registry"`
+	Destination Registry `json:"dest_registry"`
+
+	// Namespace replaces the first Replace parts of each repository name at the destination. If Replace is
+	// negative or nil, it replaces all parts but the last. If Namespace is empty, the names do not change.
+	Namespace string `json:"dest_namespace"`
+	Replace   *int   `json:"dest_namespace_replace_count"`
+
+	Trigger Trigger  `json:"trigger"`
+	Filters []Filter `json:"filters"`
 	// Deletion and ReplicateDeletion mean the same. Versions of Harbor differ in which one they set.
 	Deletion          bool `json:"deletion"`
 	ReplicateDeletion bool `json:"replicate_deletion"`
 	Override          bool `json:"override"`
 	Enabled           bool `json:"enabled"`
-	// Speed bounds each transfer, in units of 1024 bits per second; 0 or less: not at all.
+	// Speed is the bandwidth limit of each transfer, in units of 1024 bits per second. There is no limit if it
+	// is 0 or less.
 	Speed int `json:"speed"`
 }
 
 // Pulls reports whether the rule fetches images into the Harbor that has it.
 func (p *Policy) Pulls() bool { return p.Source.ID != 0 }
 
-// Replaces returns the number of parts that the namespace replaces; negative: all but the last.
+// Replaces returns the number of leading parts of a name that Namespace replaces. A negative number means all
+// parts but the last.
 func (p *Policy) Replaces() int {
 	if p.Replace == nil {
 		return -1
@@ -128,7 +134,8 @@ type Execution struct {
 	InProgress int `json:"in_progress"`
 }
 
-// retryTime is how long after a failure Harbor begins the next attempt of a task at the latest. It makes three.
+// retryTime is the longest time between the failure of a task and Harbor's next attempt. Harbor makes three
+// attempts.
 const retryTime = 2 * time.Minute
 
 // MayWrite reports whether a run may still change the destination. Between two attempts of a task, Harbor reports the
@@ -156,7 +163,8 @@ func (c *Client) SetEnabled(ctx context.Context, policy int64, enabled bool) err
 // disabled, and an interrupted change can be continued. noteDisabled follows if somebody had disabled the rule before.
 const noteBegin, noteEnd, noteDisabled = "[replaced by fanout: ", "]", " [disabled before]"
 
-// ReplacedAs returns the name under which fanout has replaced the rule, or was about to; "": it has not.
+// ReplacedAs returns the name under which fanout has replaced the rule, or has begun to replace it. It returns
+// "" if the rule's description has no such note.
 func (p *Policy) ReplacedAs() string {
 	name, _, _ := readNote(p.Description)
 	return name
@@ -173,11 +181,14 @@ func (c *Client) Replace(ctx context.Context, policy int64, name string) error {
 	return c.replace(ctx, policy, name, "")
 }
 
-// ReplaceDisabled is Replace for a rule that somebody has disabled. So Restore leaves it disabled.
+// ReplaceDisabled is like Replace, but for a rule that somebody has already disabled. It notes that fact too,
+// so that Restore leaves the rule disabled.
 func (c *Client) ReplaceDisabled(ctx context.Context, policy int64, name string) error {
 	return c.replace(ctx, policy, name, noteDisabled)
 }
 
+// replace disables a rule, and puts the note with name and suffix at the end of its description, in place of
+// any earlier note.
 func (c *Client) replace(ctx context.Context, policy int64, name, suffix string) error {
 	note := noteBegin + strings.ReplaceAll(name, noteEnd, "") + noteEnd + suffix
 	return c.updateRule(ctx, policy, func(description string) (bool, string) {
@@ -189,7 +200,8 @@ func (c *Client) replace(ctx context.Context, policy int64, name, suffix string)
 	})
 }
 
-// Restore undoes Replace.
+// Restore undoes Replace or ReplaceDisabled. It removes the note, and enables the rule unless it was disabled
+// before.
 func (c *Client) Restore(ctx context.Context, policy int64) error {
 	return c.updateRule(ctx, policy, func(description string) (bool, string) {
 		_, disabled, description := readNote(description)
@@ -197,7 +209,8 @@ func (c *Client) Restore(ctx context.Context, policy int64) error {
 	})
 }
 
-// readNote returns what the note in a description says, and the description without it.
+// readNote parses fanout's note in the description of a rule. It returns the name in the note, whether the
+// rule was disabled before, and the description without the note.
 func readNote(description string) (name string, disabled bool, rest string) {
 	before, note, found := strings.Cut(description, noteBegin)
 	if !found {
@@ -208,7 +221,8 @@ func readNote(description string) (name string, disabled bool, rest string) {
 	return name, disabled, strings.TrimSuffix(before, " ") + after
 }
 
-// updateRule enables or disables a rule and describes it, in one step. change gets the description that it has.
+// updateRule sets the enabled flag and the description of a rule with a single write. change gets the current
+// description and returns both new values. If they are the same as the old values, nothing is written.
 func (c *Client) updateRule(ctx context.Context, policy int64, change func(string) (enabled bool, description string)) error {
 	path := "/replication/policies/" + strconv.FormatInt(policy, 10)
 	rule := map[string]any{} // with keys that this package does not know
@@ -230,12 +244,13 @@ func (c *Client) updateRule(ctx context.Context, policy int64, change func(strin
 	return err
 }
 
-// Registries returns all registries that a Harbor knows, also those without a rule.
+// Registries returns all registries that a Harbor knows, including those that no rule uses.
 func (c *Client) Registries(ctx context.Context) ([]Registry, error) {
 	return collect(list[Registry](ctx, c, "/registries", nil))
 }
 
-// ExternalURL returns the address that a Harbor gives to its users; "": it does not tell.
+// ExternalURL returns the address that a Harbor gives to its users. It returns "" if Harbor does not report
+// it.
 func (c *Client) ExternalURL(ctx context.Context) (string, error) {
 	var info struct {
 		URL string `json:"external_url"`

@@ -8,30 +8,31 @@ import (
 	"slices"
 )
 
-// Right is a permission that an agent needs, and what for.
+// Right is a permission that an agent needs in Harbor, together with its purpose.
 type Right struct {
-	// System: it is about Harbor as a whole. Otherwise it is about every project.
+	// System is true if the right applies to Harbor as a whole. Otherwise the right applies to every project.
 	System           bool
 	Resource, Action string
-	// For says what the agent does with it.
+	// For describes what the agent uses the right for.
 	For string
 }
 
 // String returns the right as Harbor's web page names it.
 func (r Right) String() string { return r.Resource + " " + r.Action }
 
-// AgentRights returns all that the robot account of an agent needs in the newest Harbor. Webhooks are only for
-// headquarters.
+// AgentRights returns all rights that the robot account of an agent needs in the newest Harbor. If webhooks is
+// true, it includes the rights to manage webhooks, which only headquarters needs.
 func AgentRights(webhooks bool) []Right {
 	rights := []Right{
 		{true, "project", "create", "create projects that are missing here"},
 		{true, "catalog", "read", "list the repositories"},
-		{true, "robot", "list", "warn before this account expires"}, // an account has no other way to learn it
+		// An account can learn its own expiry only from the list of robots.
+		{true, "robot", "list", "warn before this account expires"},
 		{false, "project", "read", "leave out proxy caches, and give new projects below the same settings"},
 		{false, "quota", "read", "say before a delivery that a quota is too small, and give new projects below the same one"},
 		{false, "repository", "pull", "read images"},
 		{false, "repository", "push", "deliver images"},
-		// Harbor requires this right for every DELETE below /v2/, also for that of an upload.
+		// Harbor requires this right for every DELETE below /v2/, including the DELETE that cancels an upload.
 		{false, "repository", "delete", "remove purged images, and cancel uploads, whose files would stay for a week"},
 		{false, "artifact", "list", "compare a whole repository with one request, and see when its tags were pushed"},
 		{false, "artifact", "read", "see what a tag shows if Harbor forbids to pull the image"},
@@ -40,6 +41,7 @@ func AgentRights(webhooks bool) []Right {
 		{false, "tag-retention", "read", "name retention rules that work against fanout"},
 		{false, "immutable-tag", "list", "name rules for immutable tags that work against fanout"},
 	}
+
 	if webhooks {
 		rights = append(rights,
 			Right{false, "notification-policy", "list", "see which projects have the webhook"},
@@ -49,8 +51,8 @@ func AgentRights(webhooks bool) []Right {
 	return rights
 }
 
-// Missing returns which of the rights the account lacks in a project. Rights about Harbor as a whole are left out:
-// Harbor does not tell a robot account whether it has them.
+// Missing returns the given rights that the client's account lacks in a project. It never returns system
+// rights, because Harbor does not report to a robot account whether it has them.
 func (c *Client) Missing(ctx context.Context, p Project, rights []Right) ([]Right, error) {
 	scope := fmt.Sprintf("/project/%d", p.ID)
 	var granted []Access

@@ -12,26 +12,28 @@ import (
 )
 
 const (
+	// systemLevel and projectLevel are the values of Robot.Level and Permission.Kind.
 	systemLevel  = "system"
 	projectLevel = "project"
+
 	// forever is the duration of an account that does not expire.
 	forever = -1
-	// expiryNotice is how long before its end an account expires soon.
+	// expiryNotice is how long before an account's expiry ExpiresSoon begins to return true.
 	expiryNotice = 30 * 24 * time.Hour
 )
 
-// Access is a permission, without where it applies.
+// Access is one action on one kind of resource. The Permission that contains it defines where it applies.
 type Access struct {
 	Resource string `json:"resource"`
 	Action   string `json:"action"`
 	Effect   string `json:"effect,omitempty"`
 }
 
-// Permission lists what a robot account may do at one place.
+// Permission lists what a robot account may do in the system, in one project, or in all projects.
 type Permission struct {
-	// Kind is system or project.
+	// Kind is "system" or "project".
 	Kind string `json:"kind"`
-	// Namespace is / for the system, and the name of a project or * for all.
+	// Namespace is "/" for the system, the name of a project, or "*" for all projects.
 	Namespace string   `json:"namespace"`
 	Access    []Access `json:"access"`
 }
@@ -39,14 +41,15 @@ type Permission struct {
 // Robot is a robot account of the whole Harbor, or of one project.
 type Robot struct {
 	ID int64 `json:"id,omitempty"`
-	// Name includes Harbor's prefix, such as robot$fanout, unless the account is to be created.
+	// Name includes Harbor's prefix, as in robot$fanout. Only a request that creates the account omits the
+	// prefix.
 	Name        string `json:"name"`
 	Description string `json:"description"`
 	Level       string `json:"level"`
 	Disable     bool   `json:"disable"`
-	// Duration is in days; -1: it does not expire.
+	// Duration is the lifetime of the account in days. It is -1 if the account does not expire.
 	Duration int64 `json:"duration"`
-	// ExpiresAt is in seconds since 1970; -1: never.
+	// ExpiresAt is the time of expiry in seconds since 1970. It is -1 if the account does not expire.
 	ExpiresAt   int64        `json:"expires_at,omitempty"`
 	Permissions []Permission `json:"permissions"`
 	// Updated is when the account or its secret was last changed. Harbor sets it.
@@ -58,7 +61,7 @@ func (r *Robot) Usable() bool {
 	return !r.Disable && (r.ExpiresAt <= 0 || time.Now().Before(time.Unix(r.ExpiresAt, 0)))
 }
 
-// Expiry returns when the account expires; zero: never.
+// Expiry returns when the account expires. It returns the zero time if the account does not expire.
 func (r *Robot) Expiry() time.Time {
 	if r.ExpiresAt <= 0 {
 		return time.Time{}
@@ -69,7 +72,8 @@ func (r *Robot) Expiry() time.Time {
 // ExpiresSoon reports whether the account has expired, or will within 30 days.
 func (r *Robot) ExpiresSoon() bool { return r.ExpiresAt > 0 && time.Until(r.Expiry()) < expiryNotice }
 
-// Lacks returns which of the rights the account does not have everywhere.
+// Lacks returns the given rights that the account does not have. A right within projects counts only if the
+// account has it for all projects.
 func (r *Robot) Lacks(rights []Right) []Right {
 	return slices.DeleteFunc(slices.Clone(rights), func(right Right) bool {
 		kind, namespace := scopeOf(right)
@@ -81,7 +85,7 @@ func (r *Robot) Lacks(rights []Right) []Right {
 	})
 }
 
-// Grant adds rights.
+// Grant adds rights to r.Permissions. It sends no request.
 func (r *Robot) Grant(rights []Right) {
 	for _, right := range rights {
 		kind, namespace := scopeOf(right)
@@ -94,6 +98,7 @@ func (r *Robot) Grant(rights []Right) {
 	}
 }
 
+// scopeOf returns the Kind and the Namespace of the Permission that contains a right.
 func scopeOf(r Right) (kind, namespace string) {
 	if r.System {
 		return systemLevel, "/"
@@ -101,14 +106,15 @@ func scopeOf(r Right) (kind, namespace string) {
 	return projectLevel, "*"
 }
 
-// RobotPrefix returns what the names of all robot accounts begin with. An administrator can change it. If Harbor does not
-// tell, it is the usual one.
+// RobotPrefix returns the prefix of the names of all robot accounts, which an administrator can change. If
+// Harbor refuses the request or reports no prefix, it returns the default, "robot$".
 func (c *Client) RobotPrefix(ctx context.Context) (string, error) {
 	var settings struct {
 		Prefix struct {
 			Value string `json:"value"`
 		} `json:"robot_name_prefix"`
 	}
+
 	_, err := c.call(ctx, http.MethodGet, "/configurations", nil, &settings)
 	if refused := (*Error)(nil); errors.As(err, &refused) {
 		err = nil
@@ -116,7 +122,8 @@ func (c *Client) RobotPrefix(ctx context.Context) (string, error) {
 	return cmp.Or(settings.Prefix.Value, "robot$"), err
 }
 
-// Robot returns an account by its name without Harbor's prefix; nil: there is none.
+// Robot returns the account with the given name, which is without Harbor's prefix. It returns nil if there is
+// no such account.
 func (c *Client) Robot(ctx context.Context, name string) (*Robot, error) {
 	found, err := collect(list[Robot](ctx, c, "/robots", url.Values{"q": {"name=" + name}}))
 	if err != nil || len(found) == 0 {
@@ -128,8 +135,8 @@ func (c *Client) Robot(ctx context.Context, name string) (*Robot, error) {
 	return &found[0], nil
 }
 
-// OwnRobot returns the account of this client; nil: it is no robot account of the whole Harbor. It needs the right to
-// list robots.
+// OwnRobot returns the account with which this client logs in. It returns nil if that is not a system-level
+// robot account. The account needs the right to list robots.
 func (c *Client) OwnRobot(ctx context.Context) (*Robot, error) {
 	for r, err := range list[Robot](ctx, c, "/robots", nil) {
 		if err != nil {
@@ -142,11 +149,12 @@ func (c *Client) OwnRobot(ctx context.Context) (*Robot, error) {
 	return nil, nil
 }
 
-// CreateRobot creates an account of the whole Harbor that does not expire. It returns its name with Harbor's
-// prefix, and its secret, which Harbor never shows again.
+// CreateRobot creates a system-level robot account that does not expire. It returns the account's name with
+// Harbor's prefix, and its secret, which Harbor never reveals again.
 func (c *Client) CreateRobot(ctx context.Context, name, description string, rights []Right) (login, secret string, err error) {
 	r := Robot{Name: name, Description: description, Level: systemLevel, Duration: forever}
 	r.Grant(rights)
+
 	var created struct{ Name, Secret string }
 	_, err = c.call(ctx, http.MethodPost, "/robots", r, &created)
 	if err == nil && created.Secret == "" {
@@ -155,7 +163,8 @@ func (c *Client) CreateRobot(ctx context.Context, name, description string, righ
 	return created.Name, created.Secret, err
 }
 
-// UpdateRobot stores the rights of an account, and enables it. If it expires soon, it no longer expires.
+// UpdateRobot enables an account and stores it with its rights. If the account expires soon, UpdateRobot also
+// removes the expiry.
 func (c *Client) UpdateRobot(ctx context.Context, r *Robot) error {
 	r.Disable = false
 	if r.ExpiresSoon() {
@@ -165,7 +174,7 @@ func (c *Client) UpdateRobot(ctx context.Context, r *Robot) error {
 	return c.StoreRobot(ctx, r)
 }
 
-// StoreRobot stores an account as it is.
+// StoreRobot writes r to Harbor without changing any of its fields.
 func (c *Client) StoreRobot(ctx context.Context, r *Robot) error {
 	_, err := c.call(ctx, http.MethodPut, fmt.Sprintf("/robots/%d", r.ID), r, nil)
 	return err
@@ -177,7 +186,8 @@ func (c *Client) DeleteRobot(ctx context.Context, r *Robot) error {
 	return err
 }
 
-// RenewSecret replaces the secret of an account. The earlier one is no longer valid.
+// RenewSecret lets Harbor generate a new secret for an account, and returns it. The previous secret is no
+// longer valid.
 func (c *Client) RenewSecret(ctx context.Context, r *Robot) (string, error) {
 	var renewed struct {
 		Secret string `json:"secret"`

@@ -10,20 +10,23 @@ import (
 // TagRule is a rule for tag retention or for immutable tags.
 type TagRule struct {
 	Disabled bool `json:"disabled"`
-	// Template says what a retention rule retains, such as latestPushedK. Params has its number under that name.
+	// Template names what a retention rule retains, such as latestPushedK. Params contains the rule's number,
+	// with the template as its key.
 	Template string         `json:"template"`
 	Params   map[string]any `json:"params"`
 	Tags     []Selector     `json:"tag_selectors"`
-	// Scope has the selectors of repositories under the key "repository". They see names without the project.
+	// Scope contains the selectors of repositories under the key "repository". They are matched against names
+	// without the project.
 	Scope map[string][]Selector `json:"scope_selectors"`
 }
 
 // Selector selects tags or repositories by their names.
 type Selector struct {
-	// Decoration is matches or excludes for tags, and repoMatches or repoExcludes for repositories.
+	// Decoration is "matches" or "excludes" for tags, and "repoMatches" or "repoExcludes" for repositories.
 	Decoration string `json:"decoration"`
 	Pattern    string `json:"pattern"`
-	// Extras is JSON. In a retention rule it has the box "untagged artifacts", as in {"untagged": true}.
+	// Extras is a JSON object. In a retention rule, it contains the state of the checkbox "untagged
+	// artifacts", as in {"untagged": true}.
 	Extras string `json:"extras,omitempty"`
 }
 
@@ -33,7 +36,7 @@ type ProjectDetails struct {
 	Metadata struct {
 		// Public is "true" if anybody may pull.
 		Public string `json:"public"`
-		// Retention identifies its retention rules; empty: it has none.
+		// Retention is the ID of the project's retention policy. It is empty if the project has none.
 		Retention string `json:"retention_id"`
 	} `json:"metadata"`
 }
@@ -43,7 +46,8 @@ func (c *Client) ProjectDetails(ctx context.Context) ([]ProjectDetails, error) {
 	return collect(list[ProjectDetails](ctx, c, "/projects", nil))
 }
 
-// TagRules returns the rules of a project, in the order in which Harbor shows them.
+// TagRules returns the retention rules and the rules for immutable tags of a project, each in the order in
+// which Harbor displays them.
 func (c *Client) TagRules(ctx context.Context, p ProjectDetails) (retention, immutable []TagRule, err error) {
 	var policy struct{ Rules []TagRule }
 	if id := p.Metadata.Retention; id != "" {
@@ -51,6 +55,7 @@ func (c *Client) TagRules(ctx context.Context, p ProjectDetails) (retention, imm
 			return nil, nil, err
 		}
 	}
+
 	immutable, err = collect(list[TagRule](ctx, c, fmt.Sprintf("/projects/%d/immutabletagrules", p.ID), nil))
 	return policy.Rules, immutable, err
 }

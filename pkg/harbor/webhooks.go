@@ -14,23 +14,24 @@ import (
 // HookPath is where an agent accepts Harbor's webhooks.
 const HookPath = "/hooks/harbor"
 
-// hookEvents are the changes that an agent needs to know.
+// hookEvents are the types of events that Harbor must report to an agent. The event for a push comes first.
 var hookEvents = []string{"PUSH_ARTIFACT", "DELETE_ARTIFACT"}
 
-// Webhook reports pushes and deletions to an agent.
+// Webhook describes a webhook with which Harbor reports pushes and deletions to an agent.
 type Webhook struct {
-	// Name of the webhook in Harbor. One with another name and the same address is as good.
+	// Name is the name of the webhook in Harbor. An existing webhook with another name and the same address
+	// counts as the same webhook.
 	Name string
-	// Address that Harbor reaches.
+	// Address is the URL at which Harbor reaches the agent.
 	Address string
-	// Secret is sent in the header Authorization; empty: none.
+	// Secret is the value that Harbor sends in the Authorization header. It is empty if there is no secret.
 	Secret string
 }
 
-// Change is what was done to something, or would be done.
+// Change describes what an operation did to an object in Harbor or, in a dry run, what it would do.
 type Change string
 
-// Changes.
+// These are the values of Change.
 const (
 	Unchanged Change = "unchanged"
 	Created   Change = "created"
@@ -38,6 +39,7 @@ const (
 	Removed   Change = "removed"
 )
 
+// hookPolicy is a webhook as Harbor's API represents it.
 type hookPolicy struct {
 	ID          int64        `json:"id,omitempty"`
 	Name        string       `json:"name"`
@@ -47,6 +49,7 @@ type hookPolicy struct {
 	Targets     []hookTarget `json:"targets"`
 }
 
+// hookTarget is an address to which a hookPolicy sends its events.
 type hookTarget struct {
 	Type           string `json:"type"`
 	Address        string `json:"address"`
@@ -55,19 +58,21 @@ type hookTarget struct {
 	PayloadFormat  string `json:"payload_format,omitempty"`
 }
 
+// hookPolicies lists the webhooks of a project.
 func (c *Client) hookPolicies(ctx context.Context, p Project) ([]hookPolicy, error) {
 	return collect(list[hookPolicy](ctx, c, hooksPath(p), nil))
 }
 
 func hooksPath(p Project) string { return fmt.Sprintf("/projects/%d/webhook/policies", p.ID) }
 
-// EnsureWebhook gives a project a webhook, or corrects the one that it has. With dryRun it only returns what it
-// would do.
+// EnsureWebhook creates the webhook in a project, or corrects it if it exists. If dryRun is true, it changes
+// nothing, and returns what it would do.
 func (c *Client) EnsureWebhook(ctx context.Context, p Project, w Webhook, dryRun bool) (Change, error) {
 	policies, err := c.hookPolicies(ctx, p)
 	if err != nil {
 		return "", err
 	}
+
 	i := slices.IndexFunc(policies, func(policy hookPolicy) bool { return policy.targetIndex(w.Address) >= 0 })
 	if i < 0 { // its address may have changed
 		i = slices.IndexFunc(policies, func(policy hookPolicy) bool { return policy.Name == w.Name })
@@ -78,6 +83,7 @@ func (c *Client) EnsureWebhook(ctx context.Context, p Project, w Webhook, dryRun
 		}
 		return Created, err
 	}
+
 	policy := policies[i]
 	if !policy.applyWebhook(w) {
 		return Unchanged, nil
@@ -88,11 +94,12 @@ func (c *Client) EnsureWebhook(ctx context.Context, p Project, w Webhook, dryRun
 	return Updated, err
 }
 
-// maxProjectsForSecret is in how many projects WebhookSecret looks. Setups give a webhook to all.
+// maxProjectsForSecret is how many projects WebhookSecret searches. A few are enough, since a setup gives the
+// webhook to all projects.
 const maxProjectsForSecret = 10
 
-// WebhookSecret returns the secret with which projects report to an address already; "": none does. Agents that Harbor
-// reaches at one address must have the same.
+// WebhookSecret returns the secret of an existing webhook to address in the given projects, or "" if it finds
+// none. All agents that Harbor reaches at one address must use the same secret.
 func (c *Client) WebhookSecret(ctx context.Context, projects []Project, address string) (string, error) {
 	for _, p := range projects[:min(len(projects), maxProjectsForSecret)] {
 		policies, err := c.hookPolicies(ctx, p)
@@ -108,8 +115,9 @@ func (c *Client) WebhookSecret(ctx context.Context, projects []Project, address 
 	return "", nil
 }
 
-// RemoveWebhook removes the webhook of a project that EnsureWebhook created, but not that of another site. With dryRun it
-// only returns what it would do. Harbor refuses that with status 412 while the webhook has unfinished jobs.
+// RemoveWebhook removes the webhook that EnsureWebhook created in a project, and leaves the webhooks of other
+// sites. If dryRun is true, it changes nothing, and returns what it would do. Harbor refuses the removal with
+// status 412 while the webhook has unfinished jobs.
 func (c *Client) RemoveWebhook(ctx context.Context, p Project, w Webhook, dryRun bool) (Change, error) {
 	policies, err := c.ownPolicies(ctx, p, w)
 	if err != nil {
@@ -131,7 +139,8 @@ func (c *Client) RemoveWebhook(ctx context.Context, p Project, w Webhook, dryRun
 	return Removed, nil
 }
 
-// DisableWebhook disables what RemoveWebhook would remove, so that Harbor starts no more jobs for it.
+// DisableWebhook disables the webhooks that RemoveWebhook would remove, so that Harbor starts no more jobs for
+// them.
 func (c *Client) DisableWebhook(ctx context.Context, p Project, w Webhook) (Change, error) {
 	policies, err := c.ownPolicies(ctx, p, w)
 	if err != nil {
@@ -153,8 +162,8 @@ func (c *Client) DisableWebhook(ctx context.Context, p Project, w Webhook) (Chan
 	return change, nil
 }
 
-// ownPolicies returns the policies of a project that have the name of a webhook, or that serve only its address and are
-// not named after another site.
+// ownPolicies returns the policies of a project that belong to w. A policy belongs to w if it has the same
+// name, or if its only target is w's address and it is not named after another site.
 func (c *Client) ownPolicies(ctx context.Context, p Project, w Webhook) ([]hookPolicy, error) {
 	policies, err := c.hookPolicies(ctx, p)
 	if err != nil {
@@ -172,6 +181,7 @@ func (c *Client) ownPolicies(ctx context.Context, p Project, w Webhook) ([]hookP
 	return own, nil
 }
 
+// createHook creates the webhook w in a project. It is no error if a webhook with that name exists.
 func (c *Client) createHook(ctx context.Context, p Project, w Webhook) error {
 	h := hookPolicy{Name: w.Name, Description: "reports pushes to fanout"}
 	h.applyWebhook(w)
@@ -182,14 +192,14 @@ func (c *Client) createHook(ctx context.Context, p Project, w Webhook) error {
 	return err
 }
 
-// targetIndex returns the index of the target with an address, or -1.
+// targetIndex returns the index of the HTTP target with the given address, or -1 if there is none.
 func (h *hookPolicy) targetIndex(address string) int {
 	return slices.IndexFunc(h.Targets, func(t hookTarget) bool {
 		return t.Type == "http" && strings.EqualFold(strings.TrimRight(t.Address, "/"), strings.TrimRight(address, "/"))
 	})
 }
 
-// applyWebhook changes what differs from the desired webhook, and reports whether anything did.
+// applyWebhook changes h where it differs from the desired webhook w, and reports whether it changed anything.
 func (h *hookPolicy) applyWebhook(w Webhook) (changed bool) {
 	i := h.targetIndex(w.Address)
 	if i < 0 {
@@ -201,6 +211,7 @@ func (h *hookPolicy) applyWebhook(w Webhook) (changed bool) {
 		h.Targets[i].AuthHeader = w.Secret
 		changed = true
 	}
+
 	if !h.Enabled {
 		h.Enabled = true
 		changed = true
@@ -211,13 +222,14 @@ func (h *hookPolicy) applyWebhook(w Webhook) (changed bool) {
 			changed = true
 		}
 	}
+
 	return changed
 }
 
-// parallelChecks is how many projects are checked at the same time.
+// parallelChecks is how many projects WithoutWebhook checks at the same time.
 const parallelChecks = 8
 
-// WithoutWebhook returns the names of those projects that report pushes to no agent.
+// WithoutWebhook returns the names of the given projects that do not report pushes to any agent.
 func (c *Client) WithoutWebhook(ctx context.Context, projects []Project) ([]string, error) {
 	hasWebhook := make([]bool, len(projects))
 	g, ctx := errgroup.WithContext(ctx)
@@ -232,6 +244,7 @@ func (c *Client) WithoutWebhook(ctx context.Context, projects []Project) ([]stri
 	if err := g.Wait(); err != nil {
 		return nil, err
 	}
+
 	var without []string
 	for i, p := range projects {
 		if !hasWebhook[i] {
@@ -241,14 +254,15 @@ func (c *Client) WithoutWebhook(ctx context.Context, projects []Project) ([]stri
 	return without, nil
 }
 
-// reportsToAgent reports whether pushes are sent to any agent.
+// reportsToAgent reports whether the policy sends push events to an agent, which it recognizes by HookPath.
 func (h hookPolicy) reportsToAgent() bool {
 	return h.Enabled && slices.Contains(h.EventTypes, hookEvents[0]) && slices.ContainsFunc(h.Targets, func(t hookTarget) bool {
 		return strings.HasSuffix(strings.TrimRight(t.Address, "/"), HookPath)
 	})
 }
 
-// WebhookName returns the name of the webhook to the agent of a site.
+// WebhookName returns the name of the webhook that reports to the agent of a site: "fanout-SITE", or "fanout"
+// if site is empty.
 func WebhookName(site string) string { return strings.TrimSuffix("fanout-"+site, "-") }
 
 // WebhookSites returns the sites after which the webhooks of a project are named.
