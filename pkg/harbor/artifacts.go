@@ -19,7 +19,8 @@ func (c *Client) Labels(ctx context.Context, repository, reference string) (name
 	var image struct {
 		Labels []struct{ Name string }
 	}
-	_, err = c.call(ctx, http.MethodGet, artifactsPath(repository)+"/"+url.PathEscape(reference)+"?with_label=true&with_tag=false", nil, &image)
+	path := artifactsPath(repository) + "/" + url.PathEscape(reference) + "?with_label=true&with_tag=false"
+	_, err = c.call(ctx, http.MethodGet, path, nil, &image)
 	for _, l := range image.Labels {
 		names = append(names, l.Name)
 	}
@@ -29,6 +30,7 @@ func (c *Client) Labels(ctx context.Context, repository, reference string) (name
 // HasTags reports whether a repository has an image with a tag.
 func (c *Client) HasTags(ctx context.Context, repository string) (bool, error) {
 	var images []struct{ Digest string }
-	_, err := c.call(ctx, http.MethodGet, artifactsPath(repository)+"?"+url.Values{"q": {"tags=*"}, "page_size": {"1"}}.Encode(), nil, &images)
+	query := url.Values{"q": {"tags=*"}, "page_size": {"1"}}
+	_, err := c.call(ctx, http.MethodGet, artifactsPath(repository)+"?"+query.Encode(), nil, &images)
 	return len(images) > 0, err
 }

@@ -91,7 +91,8 @@ func (c *Client) Close() { c.http.CloseIdleConnections() }
 // be compared. That form is in lower case, and has neither a path nor the default port.
 func CleanURL(address string) (string, error) {
 	u, err := url.Parse(strings.TrimSpace(address))
-	if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
+	isHTTP := err == nil && (u.Scheme == "http" || u.Scheme == "https")
+	if !isHTTP || u.Host == "" {
 		return "", fmt.Errorf("%q is not the address of a Harbor; write https://HOST[:PORT]", address)
 	}
 	if u.User != nil {

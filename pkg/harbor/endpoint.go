@@ -52,8 +52,12 @@ func (r Registry) MayBeAt(address string) bool {
 	if err != nil {
 		return false
 	}
-	if address, err = CleanURL(address); err != nil || ownAddress == address {
-		return err == nil
+	address, err = CleanURL(address)
+	if err != nil {
+		return false
+	}
+	if ownAddress == address {
+		return true
 	}
 
 	api := ecrAPI.FindStringSubmatch(ownAddress)

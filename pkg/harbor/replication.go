@@ -141,7 +141,11 @@ const retryTime = 2 * time.Minute
 // MayWrite reports whether a run may still change the destination. Between two attempts of a task, Harbor reports the
 // run as failed.
 func (e *Execution) MayWrite(now time.Time) bool {
-	return e.Status == "InProgress" || e.Status == "Failed" && e.Total > 0 && now.Sub(e.Ended) < retryTime
+	if e.Status == "InProgress" {
+		return true
+	}
+	hasFailedTasks := e.Status == "Failed" && e.Total > 0
+	return hasFailedTasks && now.Sub(e.Ended) < retryTime
 }
 
 // Policies returns the replication rules, with their endpoints.
@@ -159,9 +163,14 @@ func (c *Client) SetEnabled(ctx context.Context, policy int64, enabled bool) err
 	return c.updateRule(ctx, policy, func(description string) (bool, string) { return enabled, description })
 }
 
-// The description of a rule that fanout has replaced ends with this note. So everybody sees in Harbor why the rule is
-// disabled, and an interrupted change can be continued. noteDisabled follows if somebody had disabled the rule before.
-const noteBegin, noteEnd, noteDisabled = "[replaced by fanout: ", "]", " [disabled before]"
+// When fanout replaces a rule, it appends a note to the rule's description: noteBegin, a name, and noteEnd. So
+// everybody sees in Harbor why the rule is disabled, and an interrupted change can be continued.
+const (
+	noteBegin = "[replaced by fanout: "
+	noteEnd   = "]"
+	// noteDisabled follows the note if somebody had already disabled the rule before fanout replaced it.
+	noteDisabled = " [disabled before]"
+)
 
 // ReplacedAs returns the name under which fanout has replaced the rule, or has begun to replace it. It returns
 // "" if the rule's description has no such note.
@@ -224,19 +233,24 @@ func readNote(description string) (name string, disabled bool, rest string) {
 // updateRule sets the enabled flag and the description of a rule with a single write. change gets the current
 // description and returns both new values. If they are the same as the old values, nothing is written.
 func (c *Client) updateRule(ctx context.Context, policy int64, change func(string) (enabled bool, description string)) error {
+	// The rule is decoded into a map, so that the update keeps the keys that this package does not know.
 	path := "/replication/policies/" + strconv.FormatInt(policy, 10)
-	rule := map[string]any{} // with keys that this package does not know
+	rule := map[string]any{}
 	if _, err := c.call(ctx, http.MethodGet, path, nil, &rule); err != nil {
 		return err
 	}
-	oldDescription, _ := rule["description"].(string) // Harbor leaves out an empty one
-	wasEnabled, _ := rule["enabled"].(bool)           // and false
+
+	// Harbor omits these keys if the description is empty or the rule is disabled.
+	oldDescription, _ := rule["description"].(string)
+	wasEnabled, _ := rule["enabled"].(bool)
 	enabled, description := change(oldDescription)
 	if enabled == wasEnabled && description == oldDescription {
 		return nil
 	}
-	rule["enabled"], rule["description"] = enabled, description
-	// Harbor sends both keys and reads only the first.
+
+	rule["enabled"] = enabled
+	rule["description"] = description
+	// Harbor has two keys for the replication of deletions, but reads only "deletion" in an update.
 	if rule["replicate_deletion"] == true {
 		rule["deletion"] = true
 	}

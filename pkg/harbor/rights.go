@@ -60,9 +60,18 @@ func (c *Client) Missing(ctx context.Context, p Project, rights []Right) ([]Righ
 	if _, err := c.call(ctx, http.MethodGet, path, nil, &granted); err != nil {
 		return nil, err
 	}
+
 	return slices.DeleteFunc(slices.Clone(rights), func(r Right) bool {
-		return r.System || slices.ContainsFunc(granted, func(a Access) bool {
-			return a.Action == r.Action && (a.Resource == r.Resource || a.Resource == "." && r.Resource == "project")
-		})
+		return r.System || slices.ContainsFunc(granted, r.isGrantedBy)
 	}), nil
+}
+
+// isGrantedBy reports whether a permission within a project grants the right. The resource of the permission is
+// relative to the project, so "." is the project itself.
+func (r Right) isGrantedBy(a Access) bool {
+	if a.Action != r.Action {
+		return false
+	}
+	isAboutProject := a.Resource == "." && r.Resource == "project"
+	return a.Resource == r.Resource || isAboutProject
 }

@@ -58,7 +58,10 @@ type Robot struct {
 
 // Usable reports whether the account may log in.
 func (r *Robot) Usable() bool {
-	return !r.Disable && (r.ExpiresAt <= 0 || time.Now().Before(time.Unix(r.ExpiresAt, 0)))
+	if r.Disable {
+		return false
+	}
+	return r.ExpiresAt <= 0 || time.Now().Before(time.Unix(r.ExpiresAt, 0))
 }
 
 // Expiry returns when the account expires. It returns the zero time if the account does not expire.
@@ -77,10 +80,11 @@ func (r *Robot) ExpiresSoon() bool { return r.ExpiresAt > 0 && time.Until(r.Expi
 func (r *Robot) Lacks(rights []Right) []Right {
 	return slices.DeleteFunc(slices.Clone(rights), func(right Right) bool {
 		kind, namespace := scopeOf(right)
+		allowsRight := func(a Access) bool {
+			return a.Resource == right.Resource && a.Action == right.Action && a.Effect != "deny"
+		}
 		return slices.ContainsFunc(r.Permissions, func(p Permission) bool {
-			return p.Kind == kind && p.Namespace == namespace && slices.ContainsFunc(p.Access, func(a Access) bool {
-				return a.Resource == right.Resource && a.Action == right.Action && a.Effect != "deny"
-			})
+			return p.Kind == kind && p.Namespace == namespace && slices.ContainsFunc(p.Access, allowsRight)
 		})
 	})
 }
@@ -116,7 +120,8 @@ func (c *Client) RobotPrefix(ctx context.Context) (string, error) {
 	}
 
 	_, err := c.call(ctx, http.MethodGet, "/configurations", nil, &settings)
-	if refused := (*Error)(nil); errors.As(err, &refused) {
+	var refused *Error
+	if errors.As(err, &refused) {
 		err = nil
 	}
 	return cmp.Or(settings.Prefix.Value, "robot$"), err

@@ -74,7 +74,8 @@ func (c *Client) EnsureWebhook(ctx context.Context, p Project, w Webhook, dryRun
 	}
 
 	i := slices.IndexFunc(policies, func(policy hookPolicy) bool { return policy.targetIndex(w.Address) >= 0 })
-	if i < 0 { // its address may have changed
+	if i < 0 {
+		// The agent's address may have changed, so look for the name.
 		i = slices.IndexFunc(policies, func(policy hookPolicy) bool { return policy.Name == w.Name })
 	}
 	if i < 0 {
@@ -174,7 +175,8 @@ func (c *Client) ownPolicies(ctx context.Context, p Project, w Webhook) ([]hookP
 	for _, h := range policies {
 		onlyThisAddress := h.targetIndex(w.Address) >= 0 && len(h.Targets) == 1
 		namedAfterSite := w.Name != WebhookName("") && strings.HasPrefix(h.Name, WebhookName("")+"-")
-		if h.Name == w.Name || (onlyThisAddress && !namedAfterSite) {
+		isOwnByAddress := onlyThisAddress && !namedAfterSite
+		if h.Name == w.Name || isOwnByAddress {
 			own = append(own, h)
 		}
 	}
@@ -186,7 +188,9 @@ func (c *Client) createHook(ctx context.Context, p Project, w Webhook) error {
 	h := hookPolicy{Name: w.Name, Description: "reports pushes to fanout"}
 	h.applyWebhook(w)
 	_, err := c.call(ctx, http.MethodPost, hooksPath(p), h, nil)
-	if e := (*Error)(nil); errors.As(err, &e) && e.Status == http.StatusConflict {
+
+	var e *Error
+	if errors.As(err, &e) && e.Status == http.StatusConflict {
 		return nil // somebody else has just created it
 	}
 	return err
@@ -256,7 +260,10 @@ func (c *Client) WithoutWebhook(ctx context.Context, projects []Project) ([]stri
 
 // reportsToAgent reports whether the policy sends push events to an agent, which it recognizes by HookPath.
 func (h hookPolicy) reportsToAgent() bool {
-	return h.Enabled && slices.Contains(h.EventTypes, hookEvents[0]) && slices.ContainsFunc(h.Targets, func(t hookTarget) bool {
+	if !h.Enabled || !slices.Contains(h.EventTypes, hookEvents[0]) {
+		return false
+	}
+	return slices.ContainsFunc(h.Targets, func(t hookTarget) bool {
 		return strings.HasSuffix(strings.TrimRight(t.Address, "/"), HookPath)
 	})
 }
