@@ -22,95 +22,95 @@ const everything = "**"
 // nameRepositories finds out which repositories the rules send to a place, and which names they have there. The places
 // that send to it must have been done before.
 func (t *tree) nameRepositories(p *place) {
-	for _, l := range p.in {
-		for _, selected := range l.filter() {
+	for _, l := range p.incoming {
+		for _, selected := range l.nameFilters() {
 			if err := glob.Repositories.Check(selected); err != nil {
-				p.note("a filter of %s is left out, because %v", l.policy.Name, err)
+				p.addNote("a filter of %s is left out, because %v", l.policy.Name, err)
 				continue
 			}
-			for _, text := range l.from.origins(selected) {
-				if !slices.Contains(l.selects, text) {
-					l.selects = append(l.selects, text)
+			for _, text := range l.from.patternsAtHeadquarters(selected) {
+				if !slices.Contains(l.selected, text) {
+					l.selected = append(l.selected, text)
 				}
 			}
 		}
-		if p.group.top {
+		if p.group.isHeadquarters {
 			if l.policy.Namespace != "" {
-				p.note("%s puts images into %s; all registries of headquarters have the same names, so they stay as they are", l.policy.Name, l.policy.Namespace)
+				p.addNote("%s puts images into %s; all registries of headquarters have the same names, so they stay as they are", l.policy.Name, l.policy.Namespace)
 			}
 			continue
 		}
 		p.addNames(l)
 	}
 	if p.dropContradictions() {
-		p.nameAlone()
+		p.nameIndividually()
 	}
 }
 
 // Repositories returns the patterns of repositories that a rule selects.
-func Repositories(p *harbor.Policy) []string { return (&link{policy: p}).filter() }
+func Repositories(p *harbor.Policy) []string { return (&link{policy: p}).nameFilters() }
 
-// filter returns the patterns of repositories that a rule selects, by their names at the place that sends.
-func (l *link) filter() []string {
+// nameFilters returns the patterns of repositories that a rule selects, by their names at the place that sends.
+func (l *link) nameFilters() []string {
 	for _, f := range l.policy.Filters {
 		if text := strings.Trim(f.Text(), "/ "); f.Type == harbor.FilterName && text != "" {
-			return alternatives(text)
+			return expandBraces(text)
 		}
 	}
 	return []string{everything}
 }
 
-// alternatives returns a pattern for each alternative in braces.
-func alternatives(text string) (out []string) {
+// expandBraces returns a pattern for each alternative in braces.
+func expandBraces(text string) (out []string) {
 	before, rest, open := strings.Cut(text, "{")
 	inner, after, closed := strings.Cut(rest, "}")
 	if !open || !closed {
 		return []string{text}
 	}
 	for choice := range strings.SplitSeq(inner, ",") {
-		out = append(out, alternatives(before+choice+after)...)
+		out = append(out, expandBraces(before+choice+after)...)
 	}
 	return out
 }
 
-// origins returns what a pattern of names here selects, by the names at headquarters. A place passes on only what it
+// patternsAtHeadquarters returns what a pattern of names here selects, by the names at headquarters. A place passes on only what it
 // gets itself.
-func (p *place) origins(text string) []string {
-	if p.group.top || len(p.in) == 0 {
-		return []string{text}
+func (p *place) patternsAtHeadquarters(pattern string) []string {
+	if p.group.isHeadquarters || len(p.incoming) == 0 {
+		return []string{pattern}
 	}
-	var within []string
-	for _, l := range p.in {
-		for _, had := range l.selects {
-			here := rename1(p.names, had)
+	var covered []string
+	for _, l := range p.incoming {
+		for _, received := range l.selected {
+			receivedHere := applyRenames(p.renames, received)
 			switch {
-			case covers(here, text):
-				return []string{rename1(swapped(p.names), text)}
-			case covers(text, here):
-				within = append(within, had)
+			case covers(receivedHere, pattern):
+				return []string{applyRenames(inverted(p.renames), pattern)}
+			case covers(pattern, receivedHere):
+				covered = append(covered, received)
 			}
 		}
 	}
-	if len(within) == 0 {
-		return []string{rename1(swapped(p.names), text)}
+	if len(covered) == 0 {
+		return []string{applyRenames(inverted(p.renames), pattern)}
 	}
-	return within
+	return covered
 }
 
 // covers reports whether a pattern surely selects everything that another one selects.
 func covers(pattern, other string) bool {
-	prefix, all := strings.CutSuffix(pattern, everything)
-	return pattern == other || all && strings.HasPrefix(other, prefix)
+	prefix, endsWithAny := strings.CutSuffix(pattern, everything)
+	return pattern == other || endsWithAny && strings.HasPrefix(other, prefix)
 }
 
-// rename1 returns the new name of a repository or, for rules with patterns, that of a pattern.
-func rename1(rules []rename.Rule, name string) string {
+// applyRenames returns the new name of a repository or, for rules with patterns, that of a pattern.
+func applyRenames(rules []rename.Rule, name string) string {
 	m, _ := rename.New(rules)
 	return m.Name(name)
 }
 
-// swapped returns the rules that undo others.
-func swapped(rules []rename.Rule) []rename.Rule {
+// inverted returns the rules that undo others.
+func inverted(rules []rename.Rule) []rename.Rule {
 	out := make([]rename.Rule, len(rules))
 	for i, r := range rules {
 		out[i] = rename.Rule{Match: r.As, As: r.Match}
@@ -120,8 +120,8 @@ func swapped(rules []rename.Rule) []rename.Rule {
 
 var errTooShort = errors.New("the name has too few parts")
 
-// replace returns the name that Harbor gives a repository at the destination of a rule.
-func replace(name, namespace string, count int) (string, error) {
+// destinationName returns the name that Harbor gives a repository at the destination of a rule.
+func destinationName(name, namespace string, count int) (string, error) {
 	parts := strings.Split(name, "/")
 	last := len(parts) - 1
 	switch {
@@ -135,9 +135,9 @@ func replace(name, namespace string, count int) (string, error) {
 	return namespace + "/" + strings.Join(parts[count:], "/"), nil
 }
 
-// replacePattern returns the pattern of the names that Harbor gives to the repositories of a pattern. Without ok, there
+// destinationPattern returns the pattern of the names that Harbor gives to the repositories of a pattern. Without ok, there
 // is none that fanout could use: a part with a wildcard would get lost.
-func replacePattern(pattern, namespace string, count int) (as string, ok bool) {
+func destinationPattern(pattern, namespace string, count int) (as string, ok bool) {
 	parts := strings.Split(pattern, "/")
 	last := len(parts) - 1
 	if namespace == "" {
@@ -162,18 +162,18 @@ func replacePattern(pattern, namespace string, count int) (as string, ok bool) {
 func (p *place) addNames(l *link) {
 	namespace, count := l.policy.Namespace, l.policy.Replaces()
 	exact := true
-	for _, text := range l.filter() {
-		if glob.Repositories.Check(text) != nil {
+	for _, pattern := range l.nameFilters() {
+		if glob.Repositories.Check(pattern) != nil {
 			continue
 		}
-		as, ok := replacePattern(text, namespace, count)
-		exact = exact && ok && (namespace == "" || count >= 0 || !strings.HasSuffix(text, everything))
-		if match := rename1(swapped(l.from.names), text); ok && match != as && !slices.Contains(p.names, rename.Rule{Match: match, As: as}) {
-			p.names = append(p.names, rename.Rule{Match: match, As: as})
+		as, ok := destinationPattern(pattern, namespace, count)
+		exact = exact && ok && (namespace == "" || count >= 0 || !strings.HasSuffix(pattern, everything))
+		if match := applyRenames(inverted(l.from.renames), pattern); ok && match != as && !slices.Contains(p.renames, rename.Rule{Match: match, As: as}) {
+			p.renames = append(p.renames, rename.Rule{Match: match, As: as})
 		}
 	}
 	if !exact {
-		p.note("%s puts images into %s without a part of their names, so two could get the same one; fanout joins the parts by \"-\", or "+
+		p.addNote("%s puts images into %s without a part of their names, so two could get the same one; fanout joins the parts by \"-\", or "+
 			"keeps the name, except for repositories that are listed in registry.names", l.policy.Name, namespace)
 	}
 	p.addExceptions(l)
@@ -182,61 +182,61 @@ func (p *place) addNames(l *link) {
 // addExceptions adds a name for each repository that would get another name than from Harbor.
 func (p *place) addExceptions(l *link) {
 	var exceptions []rename.Rule
-	for origin, want := range l.known() {
-		if rename1(p.names, origin) != want {
-			exceptions = append(exceptions, rename.Rule{Match: origin, As: want})
+	for origin, harborName := range l.knownRepositories() {
+		if applyRenames(p.renames, origin) != harborName {
+			exceptions = append(exceptions, rename.Rule{Match: origin, As: harborName})
 		}
 	}
-	p.addOneByOne(l, exceptions)
+	p.prependExceptions(l, exceptions)
 }
 
-// known returns the repositories that a rule sends and that exist, by their names at headquarters, with those that Harbor
+// knownRepositories returns the repositories that a rule sends and that exist, by their names at headquarters, with those that Harbor
 // gives them.
-func (l *link) known() iter.Seq2[string, string] {
+func (l *link) knownRepositories() iter.Seq2[string, string] {
 	return func(yield func(string, string) bool) {
 		for _, name := range l.from.repositories {
-			if !slices.ContainsFunc(l.filter(), func(f string) bool { return f == everything || doublestar.MatchUnvalidated(f, name) }) {
+			if !slices.ContainsFunc(l.nameFilters(), func(f string) bool { return f == everything || doublestar.MatchUnvalidated(f, name) }) {
 				continue
 			}
-			want, err := replace(name, l.policy.Namespace, l.policy.Replaces())
-			if err == nil && !yield(rename1(swapped(l.from.names), name), want) {
+			harborName, err := destinationName(name, l.policy.Namespace, l.policy.Replaces())
+			if err == nil && !yield(applyRenames(inverted(l.from.renames), name), harborName) {
 				return
 			}
 		}
 	}
 }
 
-// addOneByOne adds names for single repositories that a rule sends, as far as there is room.
-func (p *place) addOneByOne(l *link, exceptions []rename.Rule) {
-	if room := maxNames - len(p.names); len(exceptions) > room {
-		p.note("%s gives %d repositories names that no pattern describes, and registry.names has room for %d: the others get a new name",
+// prependExceptions adds names for single repositories that a rule sends, as far as there is room.
+func (p *place) prependExceptions(l *link, exceptions []rename.Rule) {
+	if room := maxNames - len(p.renames); len(exceptions) > room {
+		p.addNote("%s gives %d repositories names that no pattern describes, and registry.names has room for %d: the others get a new name",
 			l.policy.Name, len(exceptions), room)
 		exceptions = exceptions[:max(room, 0)]
 	}
-	p.names = append(exceptions, p.names...)
+	p.renames = append(exceptions, p.renames...)
 }
 
-// nameAlone names the repositories that lost the pattern for their names one by one, unless another one has the name
+// nameIndividually names the repositories that lost the pattern for their names one by one, unless another one has the name
 // there: Harbor mixes the two.
-func (p *place) nameAlone() {
-	owners := map[string]bool{}
-	right := map[string]bool{} // the names there, and the repositories that have one from Harbor
-	for _, l := range p.in {
-		for origin, want := range l.known() {
-			has := rename1(p.names, origin)
-			owners[has] = true
-			right[origin] = right[origin] || has == want
+func (p *place) nameIndividually() {
+	isNameTaken := map[string]bool{}
+	hasHarborName := map[string]bool{} // the names there, and the repositories that have one from Harbor
+	for _, l := range p.incoming {
+		for origin, harborName := range l.knownRepositories() {
+			currentName := applyRenames(p.renames, origin)
+			isNameTaken[currentName] = true
+			hasHarborName[origin] = hasHarborName[origin] || currentName == harborName
 		}
 	}
-	for _, l := range p.in {
-		var alone []rename.Rule
-		for origin, want := range l.known() {
-			if !right[origin] && !owners[want] {
-				alone = append(alone, rename.Rule{Match: origin, As: want})
-				owners[want], right[origin] = true, true
+	for _, l := range p.incoming {
+		var exceptions []rename.Rule
+		for origin, harborName := range l.knownRepositories() {
+			if !hasHarborName[origin] && !isNameTaken[harborName] {
+				exceptions = append(exceptions, rename.Rule{Match: origin, As: harborName})
+				isNameTaken[harborName], hasHarborName[origin] = true, true
 			}
 		}
-		p.addOneByOne(l, alone)
+		p.prependExceptions(l, exceptions)
 	}
 }
 
@@ -244,7 +244,7 @@ func (p *place) nameAlone() {
 // whether there were any.
 func (p *place) dropContradictions() (dropped bool) {
 	for {
-		m, problems := rename.New(p.names)
+		m, problems := rename.New(p.renames)
 		if len(problems) == 0 {
 			problems = m.Contradictions()
 		}
@@ -252,9 +252,9 @@ func (p *place) dropContradictions() (dropped bool) {
 			return dropped
 		}
 		dropped = true
-		bad := p.names[problems[0].Rule]
-		p.note("%s can't be named %s there, since another repository has that name, or it has another name already: see registry.names",
+		bad := p.renames[problems[0].Rule]
+		p.addNote("%s can't be named %s there, since another repository has that name, or it has another name already: see registry.names",
 			bad.Match, bad.As)
-		p.names = slices.Delete(p.names, problems[0].Rule, problems[0].Rule+1)
+		p.renames = slices.Delete(p.renames, problems[0].Rule, problems[0].Rule+1)
 	}
 }

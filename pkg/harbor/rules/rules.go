@@ -58,9 +58,9 @@ func ConvertInto(dir string, harbors []Harbor) ([]File, error) {
 	}
 	var files []File
 	for _, p := range t.sites() {
-		s := t.settings(p)
+		s := t.settingsFor(p)
 		s.dir = dir
-		if len(s.rules) == 0 && !p.group.top {
+		if len(s.rules) == 0 && !p.group.isHeadquarters {
 			continue
 		}
 		files = append(files, File{
@@ -69,7 +69,7 @@ func ConvertInto(dir string, harbors []Harbor) ([]File, error) {
 			Registry: p.url,
 			Rules:    s.ruleNames(),
 			Notes:    p.notes,
-			Text:     s.text(),
+			Text:     s.render(),
 		})
 	}
 	return files, nil
@@ -87,9 +87,9 @@ type settings struct {
 	// patterns are the repositories that are published or subscribed to, each with its rule.
 	patterns []pattern
 	tags     []tagRule
-	names    []rename.Rule
-	// deletes, changed and deleted are the values of publish.deletes and drift.
-	deletes, changed, deleted string
+	renames  []rename.Rule
+	// publishDeletes, driftChanged and driftDeleted are the values of publish.deletes and drift.
+	publishDeletes, driftChanged, driftDeleted string
 	// speed in units of 1024 bits per second; 0: no limit.
 	speed int
 }
@@ -108,8 +108,8 @@ func (s *settings) ruleNames() []string {
 	return names
 }
 
-// add adds what a rule selects. A pattern that another one covers is left out.
-func (s *settings) add(text, rule string) {
+// addPattern adds what a rule selects. A pattern that another one covers is left out.
+func (s *settings) addPattern(text, rule string) {
 	rules := []string{rule}
 	for i, p := range s.patterns {
 		if covers(p.text, text) {
@@ -130,53 +130,53 @@ func (s *settings) add(text, rule string) {
 	s.patterns = append(s.patterns, pattern{text, slices.Compact(rules)})
 }
 
-// settings collects what the rules of a site mean for it.
-func (t *tree) settings(p *place) *settings {
+// settingsFor collects what the rules of a site mean for it.
+func (t *tree) settingsFor(p *place) *settings {
 	s := &settings{tree: t, place: p}
-	if p.group == t.top {
-		s.publish()
-		s.limit()
+	if p.group == t.headquarters {
+		s.setPublishing()
+		s.setSpeedLimit()
 		return s
 	}
-	s.deleted = "accept"
-	s.changed = "accept"
-	for _, l := range p.in {
-		s.take(l)
-		for _, text := range l.selects {
-			s.add(text, l.policy.Name)
+	s.driftDeleted = "accept"
+	s.driftChanged = "accept"
+	for _, l := range p.incoming {
+		s.addRule(l)
+		for _, text := range l.selected {
+			s.addPattern(text, l.policy.Name)
 		}
 		if l.policy.Trigger.Type == harbor.TriggerScheduled {
-			s.deleted = "repair"
+			s.driftDeleted = "repair"
 			if l.policy.Override {
-				s.changed = "repair"
+				s.driftChanged = "repair"
 			}
 		}
 	}
 	s.selectTags()
-	s.limit()
-	s.names = p.names
+	s.setSpeedLimit()
+	s.renames = p.renames
 	return s
 }
 
-// limit sets the bandwidth of a site: the highest that its rules have.
-func (s *settings) limit() {
-	unlimited := ""
-	for _, l := range s.place.in {
+// setSpeedLimit sets the bandwidth of a site: the highest that its rules have.
+func (s *settings) setSpeedLimit() {
+	unlimitedRule := ""
+	for _, l := range s.place.incoming {
 		if l.policy.Speed > 0 {
 			s.speed = max(s.speed, l.policy.Speed)
 		} else {
-			unlimited = cmp.Or(unlimited, l.policy.Name)
+			unlimitedRule = cmp.Or(unlimitedRule, l.policy.Name)
 		}
 	}
-	if s.speed > 0 && unlimited != "" {
-		s.place.note("the bandwidth is limited by some rules, and not by %s; a site has one limit, so none is set: see limits.download", unlimited)
+	if s.speed > 0 && unlimitedRule != "" {
+		s.place.addNote("the bandwidth is limited by some rules, and not by %s; a site has one limit, so none is set: see limits.download", unlimitedRule)
 		s.speed = 0
 	}
 }
 
-// take adds a rule, with what fanout does otherwise.
-func (s *settings) take(l *link) {
-	if l.replaced() {
+// addRule adds a rule, with what fanout does otherwise.
+func (s *settings) addRule(l *link) {
+	if l.isReplaced() {
 		s.replaced = append(s.replaced, l)
 		return
 	}
@@ -187,38 +187,38 @@ func (s *settings) take(l *link) {
 			policy.Filters = slices.DeleteFunc(slices.Clone(policy.Filters), limitsTags) // they are in subscribe.tags
 		}
 		for _, text := range Differences(&policy) {
-			s.place.note("%s %s", l.policy.Name, text)
+			s.place.addNote("%s %s", l.policy.Name, text)
 		}
 	}
 }
 
-// publish sets what headquarters publishes: all that its rules send to others.
-func (s *settings) publish() {
+// setPublishing sets what headquarters publishes: all that its rules send to others.
+func (s *settings) setPublishing() {
 	p := s.place
 	var deleting, keeping []string
-	count := func(l *link) {
+	classifyDeletion := func(l *link) {
 		if l.policy.Deletes() {
 			deleting = append(deleting, l.policy.Name)
 		} else {
 			keeping = append(keeping, l.policy.Name)
 		}
 	}
-	for _, other := range s.tree.top.places {
-		for _, l := range other.out {
-			if other == p || l.to.group == s.tree.top {
-				s.take(l)
+	for _, sender := range s.tree.headquarters.places {
+		for _, l := range sender.outgoing {
+			if sender == p || l.to.group == s.tree.headquarters {
+				s.addRule(l)
 			}
-			for _, text := range l.selects { // all members publish the same
-				s.add(text, l.policy.Name)
+			for _, text := range l.selected { // all members publish the same
+				s.addPattern(text, l.policy.Name)
 			}
-			count(l)
+			classifyDeletion(l)
 		}
 	}
 	for _, g := range s.tree.groups { // those of lower tiers pass deletions on, or not
-		for _, other := range g.places {
-			for _, l := range other.out {
-				if !g.top {
-					count(l)
+		for _, sender := range g.places {
+			for _, l := range sender.outgoing {
+				if !g.isHeadquarters {
+					classifyDeletion(l)
 				}
 			}
 		}
@@ -226,15 +226,15 @@ func (s *settings) publish() {
 	if slices.ContainsFunc(slices.Concat(s.rules, s.replaced), func(l *link) bool {
 		return !slices.ContainsFunc(l.policy.Filters, func(f harbor.Filter) bool { return f.Type == "tag" })
 	}) {
-		p.note("Harbor also copies images without a tag; fanout delivers tags, and all that belongs to them")
+		p.addNote("Harbor also copies images without a tag; fanout delivers tags, and all that belongs to them")
 	}
 	s.replaced = s.tree.replaced
-	s.deletes = "ignore"
+	s.publishDeletes = "ignore"
 	switch {
 	case len(keeping) == 0:
-		s.deletes = "propagate"
+		s.publishDeletes = "propagate"
 	case len(deleting) > 0:
-		p.note("what is deleted at headquarters is also deleted by %s, but not by %s; fanout deletes everywhere or nowhere, so the "+
+		p.addNote("what is deleted at headquarters is also deleted by %s, but not by %s; fanout deletes everywhere or nowhere, so the "+
 			"file says nowhere: see publish.deletes", strings.Join(deleting, ", "), strings.Join(keeping, ", "))
 	}
 }

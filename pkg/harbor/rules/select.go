@@ -12,10 +12,10 @@ import (
 
 // Selection is what a rule replicates, by the names at headquarters.
 type Selection struct {
-	policy  *harbor.Policy
-	filter  []string // patterns of names in the registry that sends
-	names   []rename.Rule
-	renamed *rename.Map
+	policy      *harbor.Policy
+	nameFilters []string // patterns of names in the registry that sends
+	renames     []rename.Rule
+	renameMap   *rename.Map
 }
 
 // Select returns the selection of a rule. names are the registry.names of the site that sends; none: its repositories
@@ -26,21 +26,21 @@ func Select(p *harbor.Policy, names []rename.Rule) *Selection {
 		names = nil
 		m = nil
 	}
-	return &Selection{policy: p, filter: Repositories(p), names: names, renamed: m}
+	return &Selection{policy: p, nameFilters: Repositories(p), renames: names, renameMap: m}
 }
 
 // Source returns the name of a repository in the registry that sends.
-func (s *Selection) Source(repository string) string { return s.renamed.Name(repository) }
+func (s *Selection) Source(repository string) string { return s.renameMap.Name(repository) }
 
 // Destination returns the name that the rule gives a repository in the registry that receives; false: Harbor refuses to
 // replicate it.
 func (s *Selection) Destination(repository string) (string, bool) {
-	name, err := replace(s.Source(repository), s.policy.Namespace, s.policy.Replaces())
+	name, err := destinationName(s.Source(repository), s.policy.Namespace, s.policy.Replaces())
 	return name, err == nil
 }
 
 // Sends reports whether the rule replicates a repository that has a name in the registry that sends.
-func (s *Selection) Sends(name string) bool { return catalog.MatchPatterns(s.filter, nil, name) }
+func (s *Selection) Sends(name string) bool { return catalog.MatchPatterns(s.nameFilters, nil, name) }
 
 // Repository reports whether the rule replicates a repository.
 func (s *Selection) Repository(repository string) bool { return s.Sends(s.Source(repository)) }
@@ -62,13 +62,13 @@ func (s *Selection) ByLabel() bool {
 
 // Labels reports whether the rule replicates an image with some labels. A filter selects images that have all of its
 // labels.
-func (s *Selection) Labels(has []string) bool {
+func (s *Selection) Labels(labels []string) bool {
 	for _, f := range s.policy.Filters {
 		if f.Type != harbor.FilterLabel || len(f.List()) == 0 {
 			continue
 		}
-		lacks := slices.ContainsFunc(f.List(), func(label string) bool { return !slices.Contains(has, label) })
-		if lacks != f.Excludes() {
+		lacksLabel := slices.ContainsFunc(f.List(), func(label string) bool { return !slices.Contains(labels, label) })
+		if lacksLabel != f.Excludes() {
 			return false
 		}
 	}
@@ -78,14 +78,14 @@ func (s *Selection) Labels(has []string) bool {
 // Patterns returns patterns of names at headquarters that select what the rule replicates. known are the repositories
 // that exist. Of these, beyond are those that the patterns select and the rule does not, and alone are those that have a
 // pattern of their own, since none describes them and later ones like them.
-func (s *Selection) Patterns(known []string) (patterns, beyond, alone []string) {
+func (s *Selection) Patterns(known []string) (patterns, extra, individual []string) {
 	add := func(p string) {
 		if !slices.ContainsFunc(patterns, func(q string) bool { return covers(q, p) }) {
 			patterns = append(slices.DeleteFunc(patterns, func(q string) bool { return covers(p, q) }), p)
 		}
 	}
-	for _, f := range s.filter {
-		for _, p := range s.origins(f) {
+	for _, f := range s.nameFilters {
+		for _, p := range s.patternsAtHeadquarters(f) {
 			add(p)
 		}
 	}
@@ -93,38 +93,38 @@ func (s *Selection) Patterns(known []string) (patterns, beyond, alone []string) 
 		if !s.Repository(repository) || catalog.MatchPatterns(patterns, nil, repository) {
 			continue
 		}
-		i := slices.IndexFunc(s.filter, func(f string) bool { // it has the same name in both registries, or a similar one
+		i := slices.IndexFunc(s.nameFilters, func(f string) bool { // it has the same name in both registries, or a similar one
 			return catalog.MatchPatterns([]string{f}, nil, repository) && !slices.ContainsFunc(known, func(other string) bool {
 				return catalog.MatchPatterns([]string{f}, nil, other) && !s.Repository(other)
 			})
 		})
 		if i >= 0 {
-			add(s.filter[i])
+			add(s.nameFilters[i])
 		} else {
 			add(repository)
-			alone = append(alone, repository)
+			individual = append(individual, repository)
 		}
 	}
 	for _, repository := range known {
 		if catalog.MatchPatterns(patterns, nil, repository) && !s.Repository(repository) {
-			beyond = append(beyond, repository)
+			extra = append(extra, repository)
 		}
 	}
-	return patterns, beyond, alone
+	return patterns, extra, individual
 }
 
-// origins returns the patterns at headquarters for a pattern of the registry that sends.
-func (s *Selection) origins(pattern string) (out []string) {
+// patternsAtHeadquarters returns the patterns at headquarters for a pattern of the registry that sends.
+func (s *Selection) patternsAtHeadquarters(pattern string) (out []string) {
 	if pattern == everything {
 		return []string{pattern}
 	}
-	for _, r := range s.names {
-		back := rename1(swapped([]rename.Rule{r}), pattern)
+	for _, r := range s.renames {
+		original := applyRenames(inverted([]rename.Rule{r}), pattern)
 		switch {
 		case selectsAll(pattern, r.As):
 			out = append(out, r.Match)
-		case back != pattern:
-			out = append(out, back)
+		case original != pattern:
+			out = append(out, original)
 		}
 	}
 	if len(out) == 0 {
@@ -136,13 +136,13 @@ func (s *Selection) origins(pattern string) (out []string) {
 // selectsAll reports whether a pattern selects every name of the form of another one, which has only the wildcards * and
 // **.
 func selectsAll(pattern, form string) bool {
-	for _, text := range []string{"~", "~~/~~/~~"} { // only wildcards match these
+	for _, sample := range []string{"~", "~~/~~/~~"} { // only wildcards match these
 		parts := strings.Split(form, "/")
 		for i, part := range parts {
 			if part == everything {
-				parts[i] = text
+				parts[i] = sample
 			} else {
-				parts[i] = strings.Replace(part, "*", strings.ReplaceAll(text, "/", "-"), 1)
+				parts[i] = strings.Replace(part, "*", strings.ReplaceAll(sample, "/", "-"), 1)
 			}
 		}
 		if !catalog.MatchPatterns([]string{pattern}, nil, strings.Join(parts, "/")) {
@@ -156,25 +156,25 @@ func selectsAll(pattern, form string) bool {
 // begins with the rule.
 func Differences(p *harbor.Policy) []string { return append(Narrower(p), AtOnce(p)...) }
 
-// holds begins the tags by which fanout keeps content. Each agent puts its own.
-const holds = "fanout-hold."
+// holdTagPrefix begins the tags by which fanout keeps content. Each agent puts its own.
+const holdTagPrefix = "fanout-hold."
 
 // Narrower names the filters by which a rule replicates only some images of its repositories. fanout delivers all.
 func Narrower(p *harbor.Policy) (notes []string) {
 	for _, f := range p.Filters {
 		text := f.Text()
-		what := "only sends"
+		verb := "only sends"
 		if f.Excludes() {
-			what = "does not send"
+			verb = "does not send"
 		}
 		switch {
 		case text == "":
 		case limitsTags(f):
-			notes = append(notes, fmt.Sprintf("%s tags that match %s; fanout sends all tags of a repository, unless a group below headquarters sets subscribe.tags", what, text))
+			notes = append(notes, fmt.Sprintf("%s tags that match %s; fanout sends all tags of a repository, unless a group below headquarters sets subscribe.tags", verb, text))
 		case f.Type == harbor.FilterLabel:
-			notes = append(notes, fmt.Sprintf("%s images with the labels %s; fanout does not know labels. Put such images into repositories of their own", what, text))
+			notes = append(notes, fmt.Sprintf("%s images with the labels %s; fanout does not know labels. Put such images into repositories of their own", verb, text))
 		case f.Type == harbor.FilterResource && text != "artifact":
-			notes = append(notes, fmt.Sprintf("%s the type %s; fanout also sends charts and other artifacts", what, text))
+			notes = append(notes, fmt.Sprintf("%s the type %s; fanout also sends charts and other artifacts", verb, text))
 		}
 	}
 	return notes

@@ -15,15 +15,15 @@ import (
 
 // tagRule is the tags that a rule brings to a group, in the repositories of one pattern.
 type tagRule struct {
-	rule, repositories string
-	include, exclude   []string
-	lost               string // a rule above whose filter could not be added
+	ruleName, repositories string
+	include, exclude       []string
+	ignoredRule            string // a rule above whose filter could not be added
 }
 
-func (r tagRule) limits() bool { return len(r.include)+len(r.exclude) > 0 }
+func (r tagRule) hasFilter() bool { return len(r.include)+len(r.exclude) > 0 }
 
-func (r tagRule) sameTags(o tagRule) bool {
-	return slices.Equal(r.include, o.include) && slices.Equal(r.exclude, o.exclude)
+func (r tagRule) hasSameFilter(other tagRule) bool {
+	return slices.Equal(r.include, other.include) && slices.Equal(r.exclude, other.exclude)
 }
 
 // Tags returns the tag filters of a rule as the lists of subscribe.tags; false: these can't express them.
@@ -52,7 +52,7 @@ func limitsTags(f harbor.Filter) bool {
 		return false
 	}
 	if f.Excludes() {
-		return !strings.HasPrefix(text, holds)
+		return !strings.HasPrefix(text, holdTagPrefix)
 	}
 	return text != everything && text != "*"
 }
@@ -60,15 +60,15 @@ func limitsTags(f harbor.Filter) bool {
 // tagRules returns what the rules from other groups bring to a group. Headquarters has none, since it has all tags.
 func (g *group) tagRules() (out []tagRule) {
 	for _, p := range g.places {
-		for _, l := range p.in {
+		for _, l := range p.incoming {
 			if l.from.group == g {
 				continue
 			}
 			include, exclude, _ := Tags(l.policy)
-			above := l.from.group.tagRules()
-			for _, repositories := range l.selects {
-				for _, r := range (tagRule{l.policy.Name, repositories, include, exclude, ""}).after(above) {
-					if !slices.ContainsFunc(out, func(o tagRule) bool { return o.repositories == r.repositories && o.sameTags(r) }) {
+			upstreamRules := l.from.group.tagRules()
+			for _, repositories := range l.selected {
+				for _, r := range (tagRule{l.policy.Name, repositories, include, exclude, ""}).intersect(upstreamRules) {
+					if !slices.ContainsFunc(out, func(o tagRule) bool { return o.repositories == r.repositories && o.hasSameFilter(r) }) {
 						out = append(out, r)
 					}
 				}
@@ -78,29 +78,29 @@ func (g *group) tagRules() (out []tagRule) {
 	return out
 }
 
-// after returns what is left of a rule whose source has only what other rules bring. If patterns can't say that
+// intersect returns what is left of a rule whose source has only what other rules bring. If patterns can't say that
 // exactly, it selects more.
-func (r tagRule) after(above []tagRule) (out []tagRule) {
-	for _, a := range above {
-		if !overlaps(a.repositories, r.repositories) {
+func (r tagRule) intersect(upstreamRules []tagRule) (out []tagRule) {
+	for _, upstream := range upstreamRules {
+		if !overlaps(upstream.repositories, r.repositories) {
 			continue
 		}
-		both := r
-		both.lost = a.lost
+		combined := r
+		combined.ignoredRule = upstream.ignoredRule
 		switch {
-		case covers(a.repositories, r.repositories):
-		case covers(r.repositories, a.repositories):
-			both.repositories = a.repositories
-		case a.limits():
-			both.lost, a = a.rule, tagRule{}
+		case covers(upstream.repositories, r.repositories):
+		case covers(r.repositories, upstream.repositories):
+			combined.repositories = upstream.repositories
+		case upstream.hasFilter():
+			combined.ignoredRule, upstream = upstream.ruleName, tagRule{}
 		}
-		both.exclude = slices.Compact(slices.Sorted(slices.Values(slices.Concat(r.exclude, a.exclude))))
+		combined.exclude = slices.Compact(slices.Sorted(slices.Values(slices.Concat(r.exclude, upstream.exclude))))
 		if len(r.include) == 0 {
-			both.include = a.include
-		} else if len(a.include) > 0 && !slices.Equal(a.include, r.include) {
-			both.lost = a.rule
+			combined.include = upstream.include
+		} else if len(upstream.include) > 0 && !slices.Equal(upstream.include, r.include) {
+			combined.ignoredRule = upstream.ruleName
 		}
-		out = append(out, both)
+		out = append(out, combined)
 	}
 	if out == nil {
 		return []tagRule{r}
@@ -119,12 +119,12 @@ func overlaps(a, b string) bool {
 func (s *settings) selectTags() {
 	all := s.place.group.tagRules()
 	for _, r := range all {
-		if slices.ContainsFunc(all, func(o tagRule) bool { return o.limits() && overlaps(o.repositories, r.repositories) }) {
+		if slices.ContainsFunc(all, func(o tagRule) bool { return o.hasFilter() && overlaps(o.repositories, r.repositories) }) {
 			s.tags = append(s.tags, r)
 		}
-		if r.lost != "" {
-			s.place.note("%s only passes on the tags that %s brings, and no pattern says both; fanout sends more of %s: "+
-				"see subscribe.tags", r.rule, r.lost, r.repositories)
+		if r.ignoredRule != "" {
+			s.place.addNote("%s only passes on the tags that %s brings, and no pattern says both; fanout sends more of %s: "+
+				"see subscribe.tags", r.ruleName, r.ignoredRule, r.repositories)
 		}
 	}
 }
@@ -135,14 +135,14 @@ func (s *settings) writeTags(b *strings.Builder) {
 		return
 	}
 	b.WriteString("  tags: # signatures follow their images\n    rules:\n")
-	list := func(key string, entries []string) {
+	writeList := func(key string, entries []string) {
 		if len(entries) > 0 { // no entry has a space
 			fmt.Fprintf(b, "        %s: %s\n", key, strings.ReplaceAll(fmt.Sprintf("%q", entries), " ", ", "))
 		}
 	}
 	for _, r := range s.tags {
-		fmt.Fprintf(b, "      - repositories: [%q] # %s\n", r.repositories, r.rule)
-		list("include", r.include)
-		list("exclude", r.exclude)
+		fmt.Fprintf(b, "      - repositories: [%q] # %s\n", r.repositories, r.ruleName)
+		writeList("include", r.include)
+		writeList("exclude", r.exclude)
 	}
 }

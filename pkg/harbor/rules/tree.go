@@ -16,23 +16,23 @@ import (
 
 // place is a registry.
 type place struct {
-	url, name string
-	unnamed   bool   // the name is derived, since no Harbor has one
-	external  string // the address that a Harbor gives to its users, if it is known
-	kind      string // harbor or oci
-	insecure  bool
-	noImages  bool // url is that of an API, and that of the registry is not known
+	url, name      string
+	hasDerivedName bool   // the name is derived, since no Harbor has one
+	externalURL    string // the address that a Harbor gives to its users, if it is known
+	kind           string // harbor or oci
+	insecure       bool
+	isAPIAddress   bool // url is that of an API, and that of the registry is not known
 	// repositories are those of a Harbor whose rules were read; nil: not known.
 	repositories []string
-	// in and out are the rules that send images here and from here.
-	in, out []*link
-	group   *group
-	// names are the names in this registry that differ from those at headquarters.
-	names []rename.Rule
-	notes []string
+	// incoming and outgoing are the rules that send images here and from here.
+	incoming, outgoing []*link
+	group              *group
+	// renames are the names in this registry that differ from those at headquarters.
+	renames []rename.Rule
+	notes   []string
 }
 
-func (p *place) note(format string, args ...any) {
+func (p *place) addNote(format string, args ...any) {
 	p.notes = append(p.notes, fmt.Sprintf(format, args...))
 }
 
@@ -43,59 +43,59 @@ func (p *place) path() string { return p.group.path() }
 type link struct {
 	policy   *harbor.Policy
 	from, to *place
-	// selects are the patterns of repositories, by their names at headquarters.
-	selects []string
+	// selected are the patterns of repositories, by their names at headquarters.
+	selected []string
 }
 
-// replaced reports whether fanout has replaced the rule. Rules that somebody else has disabled are left out.
-func (l *link) replaced() bool { return !l.policy.Enabled }
+// isReplaced reports whether fanout has replaced the rule. Rules that somebody else has disabled are left out.
+func (l *link) isReplaced() bool { return !l.policy.Enabled }
 
 // group has places that replicate to each other, in whatever way.
 type group struct {
-	places []*place
-	parent *group // nil: none was found, or it is headquarters
-	depth  int    // longest way from headquarters; 0 also means not below it
-	top    bool
+	places         []*place
+	parent         *group // nil: none was found, or it is headquarters
+	depth          int    // longest way from headquarters; 0 also means not below it
+	isHeadquarters bool
 }
 
-// topName is the name of headquarters' group.
-const topName = "hq"
+// headquartersName is the name of headquarters' group.
+const headquartersName = "hq"
 
 func (g *group) path() string {
-	if g.top {
-		return topName
+	if g.isHeadquarters {
+		return headquartersName
 	}
 	return g.parent.path() + "/" + g.places[0].name
 }
 
 // tree has the places of all rules.
 type tree struct {
-	places   map[string]*place // by address
-	external map[string]string // the address by which a Harbor is in places, by the one that it gives to its users
-	groups   []*group
-	top      *group  // headquarters
-	replaced []*link // rules that fanout has replaced
+	places               map[string]*place // by address
+	addressByExternalURL map[string]string // the address by which a Harbor is in places, by the one that it gives to its users
+	groups               []*group
+	headquarters         *group  // headquarters
+	replaced             []*link // rules that fanout has replaced
 }
 
 func newTree(harbors []Harbor) (*tree, error) {
-	t := &tree{places: map[string]*place{}, external: externalURLs(harbors)}
-	var left []string // rules that are not converted
+	t := &tree{places: map[string]*place{}, addressByExternalURL: externalURLs(harbors)}
+	var skippedNotes []string // rules that are not converted
 	var links []*link
 	for i := range harbors {
 		h := &harbors[i]
-		own, err := t.place(harbor.Registry{URL: h.URL, Type: "harbor"})
+		own, err := t.ensurePlace(harbor.Registry{URL: h.URL, Type: "harbor"})
 		if err != nil {
 			return nil, err
 		}
 		own.repositories = h.Repositories
-		own.external = h.ExternalURL
+		own.externalURL = h.ExternalURL
 		for j := range h.Policies {
-			l, note, err := t.link(own, &h.Policies[j])
+			l, note, err := t.newLink(own, &h.Policies[j])
 			if err != nil {
 				return nil, err
 			}
 			if note != "" {
-				left = append(left, note)
+				skippedNotes = append(skippedNotes, note)
 			}
 			if l != nil {
 				links = append(links, l)
@@ -104,25 +104,25 @@ func newTree(harbors []Harbor) (*tree, error) {
 	}
 	slices.SortStableFunc(links, func(a, b *link) int { return cmp.Compare(a.policy.Name, b.policy.Name) })
 	for _, l := range links {
-		l.from.out, l.to.in = append(l.from.out, l), append(l.to.in, l)
-		if l.replaced() {
+		l.from.outgoing, l.to.incoming = append(l.from.outgoing, l), append(l.to.incoming, l)
+		if l.isReplaced() {
 			t.replaced = append(t.replaced, l)
 		}
 	}
 	if len(links) == len(t.replaced) {
 		for _, l := range t.replaced {
-			left = append(left, l.policy.Name+" is replaced by fanout already")
+			skippedNotes = append(skippedNotes, l.policy.Name+" is replaced by fanout already")
 		}
-		return nil, fmt.Errorf("%w: %s", ErrNoRules, cmp.Or(strings.Join(left, "; "), "there is none"))
+		return nil, fmt.Errorf("%w: %s", ErrNoRules, cmp.Or(strings.Join(skippedNotes, "; "), "there is none"))
 	}
-	t.nameAll(harbors)
-	t.group()
-	t.nameTop()
-	t.arrange()
+	t.namePlaces(harbors)
+	t.formGroups()
+	t.nameHeadquarters()
+	t.assignParents()
 	for _, p := range t.sites() {
 		t.nameRepositories(p)
 	}
-	t.top.places[0].notes = append(t.top.places[0].notes, left...)
+	t.headquarters.places[0].notes = append(t.headquarters.places[0].notes, skippedNotes...)
 	return t, nil
 }
 
@@ -135,7 +135,7 @@ func externalURLs(harbors []Harbor) map[string]string {
 		url, _ := harbor.CleanURL(h.URL)
 		given[url] = url
 		if external, err := harbor.CleanURL(h.ExternalURL); err == nil {
-			if _, twice := out[external]; twice {
+			if _, isDuplicate := out[external]; isDuplicate {
 				url = external
 			}
 			out[external] = url
@@ -148,11 +148,11 @@ func externalURLs(harbors []Harbor) map[string]string {
 // address returns the address by which a registry is in places.
 func (t *tree) address(r harbor.Registry) (string, error) {
 	address, err := harbor.CleanURL(r.URL)
-	return cmp.Or(t.external[address], address), err
+	return cmp.Or(t.addressByExternalURL[address], address), err
 }
 
-// place returns the place of a registry, and makes it if it is new.
-func (t *tree) place(r harbor.Registry) (*place, error) {
+// ensurePlace returns the place of a registry, and makes it if it is new.
+func (t *tree) ensurePlace(r harbor.Registry) (*place, error) {
 	address, err := t.address(r)
 	if err != nil {
 		return nil, fmt.Errorf("registry %s: %w", r.Name, err)
@@ -167,15 +167,15 @@ func (t *tree) place(r harbor.Registry) (*place, error) {
 	}
 	p.insecure = p.insecure || r.Insecure && strings.HasPrefix(address, "https:")
 	p.name = cmp.Or(p.name, siteName(r.Name))
-	if !r.HasImages() && !p.noImages {
-		p.noImages = true
-		p.note("%s is not the registry's own address: set registry.url to the one that docker push uses", address)
+	if !r.HasImages() && !p.isAPIAddress {
+		p.isAPIAddress = true
+		p.addNote("%s is not the registry's own address: set registry.url to the one that docker push uses", address)
 	}
 	return p, nil
 }
 
-// link returns the link of a rule of a Harbor, or a note why there is none.
-func (t *tree) link(own *place, policy *harbor.Policy) (_ *link, note string, err error) {
+// newLink returns the link of a rule of a Harbor, or a note why there is none.
+func (t *tree) newLink(own *place, policy *harbor.Policy) (_ *link, note string, err error) {
 	other := policy.Destination
 	if policy.Pulls() {
 		other = policy.Source
@@ -186,7 +186,7 @@ func (t *tree) link(own *place, policy *harbor.Policy) (_ *link, note string, er
 	case policy.Pulls() && other.Type != "harbor":
 		return nil, fmt.Sprintf("%s fetches images from %s (%s), which is no site: leave this rule enabled", policy.Name, other.Name, other.Type), nil
 	}
-	p, err := t.place(other)
+	p, err := t.ensurePlace(other)
 	if err != nil {
 		return nil, "", fmt.Errorf("rule %s: %w", policy.Name, err)
 	}
@@ -200,17 +200,17 @@ func (t *tree) link(own *place, policy *harbor.Policy) (_ *link, note string, er
 	return &link{policy: policy, from: own, to: p}, "", nil
 }
 
-var notInNames = regexp.MustCompile(`[^a-z0-9._-]+`)
+var invalidNameChars = regexp.MustCompile(`[^a-z0-9._-]+`)
 
 // siteName returns a name as a site can have it.
 func siteName(name string) string {
-	name = notInNames.ReplaceAllString(strings.ToLower(name), "-")
+	name = invalidNameChars.ReplaceAllString(strings.ToLower(name), "-")
 	return strings.Trim(name[:min(len(name), 60)], "._-")
 }
 
-// nameAll names the places that no rule names: as a Harbor does that has no rule for them, or by their hosts. It makes
+// namePlaces names the places that no rule names: as a Harbor does that has no rule for them, or by their hosts. It makes
 // all names different.
-func (t *tree) nameAll(harbors []Harbor) {
+func (t *tree) namePlaces(harbors []Harbor) {
 	for _, h := range harbors {
 		for _, r := range h.Registries {
 			if address, err := t.address(r); err == nil && t.places[address] != nil {
@@ -219,10 +219,10 @@ func (t *tree) nameAll(harbors []Harbor) {
 		}
 	}
 	taken := map[string]bool{}
-	for _, p := range t.sorted() {
-		p.unnamed = p.name == ""
-		if p.unnamed {
-			p.name = cmp.Or(hostName(p.url), hostName(p.external), addressName(p.url))
+	for _, p := range t.sortedPlaces() {
+		p.hasDerivedName = p.name == ""
+		if p.hasDerivedName {
+			p.name = cmp.Or(hostName(p.url), hostName(p.externalURL), addressName(p.url))
 		}
 		name := p.name
 		for n := 2; taken[p.name]; n++ {
@@ -232,12 +232,12 @@ func (t *tree) nameAll(harbors []Harbor) {
 	}
 }
 
-// nameTop gives headquarters a name that people recognise if its address has none.
-func (t *tree) nameTop() {
-	p := t.top.places[0]
-	taken := slices.ContainsFunc(t.sorted(), func(other *place) bool { return other.name == topName })
-	if p.unnamed && p.name == addressName(p.url) && !taken {
-		p.name = topName
+// nameHeadquarters gives headquarters a name that people recognise if its address has none.
+func (t *tree) nameHeadquarters() {
+	p := t.headquarters.places[0]
+	taken := slices.ContainsFunc(t.sortedPlaces(), func(other *place) bool { return other.name == headquartersName })
+	if p.hasDerivedName && p.name == addressName(p.url) && !taken {
+		p.name = headquartersName
 	}
 }
 
@@ -261,7 +261,7 @@ func hostName(address string) string {
 	return siteName(labels[0])
 }
 
-func (t *tree) sorted() []*place {
+func (t *tree) sortedPlaces() []*place {
 	out := make([]*place, 0, len(t.places))
 	for _, p := range t.places {
 		out = append(out, p)
@@ -270,37 +270,37 @@ func (t *tree) sorted() []*place {
 	return out
 }
 
-// reach returns the places that get images from one, over however many rules.
-func reach(from *place) map[*place]bool {
+// reachableFrom returns the places that get images from one, over however many rules.
+func reachableFrom(from *place) map[*place]bool {
 	seen := map[*place]bool{}
-	next := []*place{from}
-	for len(next) > 0 {
-		p := next[0]
-		next = next[1:]
-		for _, l := range p.out {
+	queue := []*place{from}
+	for len(queue) > 0 {
+		p := queue[0]
+		queue = queue[1:]
+		for _, l := range p.outgoing {
 			if !seen[l.to] {
 				seen[l.to] = true
-				next = append(next, l.to)
+				queue = append(queue, l.to)
 			}
 		}
 	}
 	return seen
 }
 
-// group puts places that replicate to each other into one group, and chooses headquarters: of the groups to which
+// formGroups puts places that replicate to each other into one group, and chooses headquarters: of the groups to which
 // nobody sends, the one from which most places get images.
-func (t *tree) group() {
+func (t *tree) formGroups() {
 	reached := map[*place]map[*place]bool{}
 	for _, p := range t.places {
-		reached[p] = reach(p)
+		reached[p] = reachableFrom(p)
 	}
 	maxReached := -1
-	for _, p := range t.sorted() {
-		if p.group != nil || len(p.in)+len(p.out) == 0 {
+	for _, p := range t.sortedPlaces() {
+		if p.group != nil || len(p.incoming)+len(p.outgoing) == 0 {
 			continue
 		}
 		g := &group{places: []*place{p}}
-		for _, q := range t.sorted() {
+		for _, q := range t.sortedPlaces() {
 			if q != p && reached[p][q] && reached[q][p] {
 				g.places = append(g.places, q)
 			}
@@ -313,17 +313,17 @@ func (t *tree) group() {
 	for _, g := range t.groups {
 		n := len(reached[g.places[0]])
 		if len(g.senders()) == 0 && n > maxReached {
-			t.top = g
+			t.headquarters = g
 			maxReached = n
 		}
 	}
-	t.top.top = true
+	t.headquarters.isHeadquarters = true
 }
 
 // senders returns the groups from which a group gets images.
 func (g *group) senders() (out []*group) {
 	for _, p := range g.places {
-		for _, l := range p.in {
+		for _, l := range p.incoming {
 			if l.from.group != g && !slices.Contains(out, l.from.group) {
 				out = append(out, l.from.group)
 			}
@@ -333,21 +333,21 @@ func (g *group) senders() (out []*group) {
 }
 
 // onlySends reports whether a group that is not headquarters gets no images, so that it has no place in the tree.
-func (g *group) onlySends() bool { return !g.top && len(g.senders()) == 0 }
+func (g *group) onlySends() bool { return !g.isHeadquarters && len(g.senders()) == 0 }
 
-// arrange gives each group its parent: of those from which it gets images, the one that is farthest from headquarters.
-func (t *tree) arrange() {
+// assignParents gives each group its parent: of those from which it gets images, the one that is farthest from headquarters.
+func (t *tree) assignParents() {
 	var depth func(g *group) int
 	depth = func(g *group) int {
-		if g.top || g.depth > 0 {
+		if g.isHeadquarters || g.depth > 0 {
 			return g.depth
 		}
-		for _, s := range g.senders() {
-			if s.onlySends() {
-				s = t.top
+		for _, sender := range g.senders() {
+			if sender.onlySends() {
+				sender = t.headquarters
 			}
-			if d := depth(s) + 1; d > g.depth {
-				g.parent = s
+			if d := depth(sender) + 1; d > g.depth {
+				g.parent = sender
 				g.depth = d
 			}
 		}
@@ -355,13 +355,13 @@ func (t *tree) arrange() {
 	}
 	for _, g := range t.groups {
 		if g.onlySends() {
-			t.top.places[0].note("%s sends images and gets none, so it is no site: push these images to headquarters instead", g.places[0].name)
+			t.headquarters.places[0].addNote("%s sends images and gets none, so it is no site: push these images to headquarters instead", g.places[0].name)
 			continue
 		}
 		depth(g)
-		for _, s := range g.senders() {
-			if s != g.parent && !s.onlySends() {
-				g.places[0].note("it also gets images from %s; a group has one parent, so all come from %s", s.places[0].name, g.parent.places[0].name)
+		for _, sender := range g.senders() {
+			if sender != g.parent && !sender.onlySends() {
+				g.places[0].addNote("it also gets images from %s; a group has one parent, so all come from %s", sender.places[0].name, g.parent.places[0].name)
 			}
 		}
 	}
@@ -369,7 +369,7 @@ func (t *tree) arrange() {
 
 // sites returns the places that become sites: headquarters first, and each group before those below it.
 func (t *tree) sites() (out []*place) {
-	groups := slices.DeleteFunc(slices.Clone(t.groups), func(g *group) bool { return !g.top && g.parent == nil })
+	groups := slices.DeleteFunc(slices.Clone(t.groups), func(g *group) bool { return !g.isHeadquarters && g.parent == nil })
 	slices.SortStableFunc(groups, func(a, b *group) int { return cmp.Or(cmp.Compare(a.depth, b.depth), cmp.Compare(a.path(), b.path())) })
 	for _, g := range groups {
 		out = append(out, g.places...)

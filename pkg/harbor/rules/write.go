@@ -12,74 +12,74 @@ import (
 // lineWidth is where long comments are broken.
 const lineWidth = 110
 
-// text returns the file. It is written line by line, since each value has a comment with its rule.
-func (s *settings) text() []byte {
+// render returns the file. It is written line by line, since each value has a comment with its rule.
+func (s *settings) render() []byte {
 	var b strings.Builder
-	s.head(&b)
+	s.writeHeader(&b)
 	p := s.place
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
 	line("mode: shadow # the agent compares and reports, and changes no registry. Remove it when all rules are cut over")
 	line("registry:")
 	line("  type: %s", p.kind)
-	if p.noImages {
+	if p.isAPIAddress {
 		line("  # set the registry's own address")
 	}
 	line("  url: %s", p.url)
 	if p.insecure {
 		line("  insecureSkipVerify: true # as in Harbor; better, set caFile")
 	}
-	if len(s.names) > 0 {
+	if len(s.renames) > 0 {
 		line("  names: # the names that the images have there already")
-		for _, r := range s.names {
+		for _, r := range s.renames {
 			line("    - {match: %q, as: %q}", r.Match, r.As)
 		}
 	}
-	if p.group.top {
+	if p.group.isHeadquarters {
 		line("publish:")
-		s.list(&b)
+		s.writeRepositories(&b)
 		line("  existing: publish # also what was pushed before fanout")
-		line("  deletes: %s", s.deletes)
+		line("  deletes: %s", s.publishDeletes)
 	} else {
 		line("subscribe:")
-		s.list(&b)
+		s.writeRepositories(&b)
 		s.writeTags(&b)
 		line("drift: # what to do about changes that somebody makes there: as Harbor's rules did")
-		line("  changed: %s", s.changed)
-		line("  deleted: %s", s.deleted)
+		line("  changed: %s", s.driftChanged)
+		line("  deleted: %s", s.driftDeleted)
 	}
 	line("holds: # an agent that is older than this fanoutctl may not know these keys")
 	line("  staged: private # a release can't be pulled before its wave")
 	if s.speed > 0 {
 		line("limits:")
-		line("  download: %s # for the whole site; in Harbor it was for each transfer", rate(s.speed))
+		line("  download: %s # for the whole site; in Harbor it was for each transfer", formatRate(s.speed))
 	}
 	return []byte(b.String())
 }
 
-// head writes what the file is for, its rules, and what has no equivalent.
-func (s *settings) head(b *strings.Builder) {
+// writeHeader writes what the file is for, its rules, and what has no equivalent.
+func (s *settings) writeHeader(b *strings.Builder) {
 	p := s.place
-	comment := func(indent, text string) { wrap(b, indent, text) }
+	comment := func(indent, text string) { writeComment(b, indent, text) }
 	command := func(text string) { b.WriteString("#   " + text + "\n") } // in one line, to be copied
 	file := File{Site: p.name}.Name()
 	comment("", "Site "+p.name+" of group "+p.path()+", as Harbor's replication rules have it.")
-	if p.group.top && p == p.group.places[0] {
+	if p.group.isHeadquarters && p == p.group.places[0] {
 		comment("", "Use it when the site is made. If that is on another machine, copy this file to it first:")
 		command("fanoutctl init --site " + p.name + " --settings " + phrase.ShellQuote(path.Join(s.dir, file)))
-		s.nameIsFree(b)
+		s.writeNameHint(b)
 		comment("", "If the site exists, add these keys to its fanoutd.yaml, and restart its agent. Then run:")
 		command("fanoutctl publish --existing")
 	} else {
 		comment("", "Use it when the site joins: copy this file to the site's machine. There, add --settings "+file+" to the line that "+
 			"this prints at headquarters:")
 		command("fanoutctl token create --group " + p.path() + " --site " + p.name)
-		s.nameIsFree(b)
+		s.writeNameHint(b)
 		comment("", "If the site exists, add these keys to its fanoutd.yaml, and restart its agent.")
 	}
 	comment("", "")
 	comment("", "Rules:")
 	for _, l := range s.rules {
-		comment("  ", l.policy.Name+": from "+l.from.name+" to "+l.to.name+", "+strings.Join(l.filter(), ", ")+", "+when(l.policy))
+		comment("  ", l.policy.Name+": from "+l.from.name+" to "+l.to.name+", "+strings.Join(l.nameFilters(), ", ")+", "+describeTrigger(l.policy))
 	}
 	for _, l := range s.replaced {
 		comment("  ", l.policy.Name+": replaced by fanout already")
@@ -94,15 +94,15 @@ func (s *settings) head(b *strings.Builder) {
 	b.WriteString("\n")
 }
 
-// nameIsFree says that the site can have another name than a derived one.
-func (s *settings) nameIsFree(b *strings.Builder) {
-	if s.place.unnamed {
-		wrap(b, "", "Harbor has no name for this registry. Instead of "+s.place.name+" you can use another one in all commands.")
+// writeNameHint says that the site can have another name than a derived one.
+func (s *settings) writeNameHint(b *strings.Builder) {
+	if s.place.hasDerivedName {
+		writeComment(b, "", "Harbor has no name for this registry. Instead of "+s.place.name+" you can use another one in all commands.")
 	}
 }
 
-// wrap writes a comment in lines of bounded length.
-func wrap(b *strings.Builder, indent, text string) {
+// writeComment writes a comment in lines of bounded length.
+func writeComment(b *strings.Builder, indent, text string) {
 	line := "#" + indent
 	for word := range strings.FieldsSeq(text) {
 		if len(line)+len(word) >= lineWidth {
@@ -114,15 +114,15 @@ func wrap(b *strings.Builder, indent, text string) {
 	b.WriteString(strings.TrimRight(line, " ") + "\n")
 }
 
-// list writes the patterns with their rules.
-func (s *settings) list(b *strings.Builder) {
+// writeRepositories writes the patterns with their rules.
+func (s *settings) writeRepositories(b *strings.Builder) {
 	b.WriteString("  repositories:\n")
 	for _, p := range s.patterns {
 		fmt.Fprintf(b, "    - %q # %s\n", p.text, strings.Join(p.rules, ", "))
 	}
 }
 
-func when(p *harbor.Policy) string {
+func describeTrigger(p *harbor.Policy) string {
 	switch p.Trigger.Type {
 	case harbor.TriggerScheduled:
 		return "at " + p.Trigger.Settings.Cron
@@ -132,8 +132,8 @@ func when(p *harbor.Policy) string {
 	return "by hand"
 }
 
-// rate returns a limit of Harbor, in units of 1024 bits per second, as fanout writes it.
-func rate(speed int) string {
+// formatRate returns a limit of Harbor, in units of 1024 bits per second, as fanout writes it.
+func formatRate(speed int) string {
 	if speed%1024 == 0 {
 		return fmt.Sprintf("%dMbps", speed/1024)
 	}
