@@ -13,14 +13,18 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
+// A Harbor rule can give a repository another name at its destination. fanout identifies a repository by its name at
+// headquarters, and each site has rename rules (the key registry.names) for the names that differ in its own
+// registry. This file derives those rename rules, so that the repositories keep the names that Harbor gave them.
+
 // maxNames is the largest number of rules in registry.names.
 const maxNames = 64
 
 // everything is the pattern of a rule without a name filter.
 const everything = "**"
 
-// nameRepositories finds out which repositories the rules send to a place, and which names they have there. The places
-// that send to it must have been done before.
+// nameRepositories determines which repositories the incoming rules of p select, and which names they have at
+// p. It must have been called for the places that send to p.
 func (t *tree) nameRepositories(p *place) {
 	for _, l := range p.incoming {
 		for _, selected := range l.nameFilters() {
@@ -34,6 +38,7 @@ func (t *tree) nameRepositories(p *place) {
 				}
 			}
 		}
+
 		if p.group.isHeadquarters {
 			if l.policy.Namespace != "" {
 				p.addNote("%s puts images into %s; all registries of headquarters have the same names, so they stay as they are", l.policy.Name, l.policy.Namespace)
@@ -42,6 +47,7 @@ func (t *tree) nameRepositories(p *place) {
 		}
 		p.addNames(l)
 	}
+
 	if p.dropContradictions() {
 		p.nameIndividually()
 	}
@@ -50,7 +56,8 @@ func (t *tree) nameRepositories(p *place) {
 // Repositories returns the patterns of repositories that a rule selects.
 func Repositories(p *harbor.Policy) []string { return (&link{policy: p}).nameFilters() }
 
-// nameFilters returns the patterns of repositories that a rule selects, by their names at the place that sends.
+// nameFilters returns the patterns of the repositories that a rule selects, by their names at the sending
+// place. The patterns have no alternatives in braces.
 func (l *link) nameFilters() []string {
 	for _, f := range l.policy.Filters {
 		if text := strings.Trim(f.Text(), "/ "); f.Type == harbor.FilterName && text != "" {
@@ -60,25 +67,28 @@ func (l *link) nameFilters() []string {
 	return []string{everything}
 }
 
-// expandBraces returns a pattern for each alternative in braces.
+// expandBraces returns a pattern for each alternative in braces: "{a,b}/**" becomes "a/**" and "b/**".
 func expandBraces(text string) (out []string) {
 	before, rest, open := strings.Cut(text, "{")
 	inner, after, closed := strings.Cut(rest, "}")
 	if !open || !closed {
 		return []string{text}
 	}
+
 	for choice := range strings.SplitSeq(inner, ",") {
 		out = append(out, expandBraces(before+choice+after)...)
 	}
 	return out
 }
 
-// patternsAtHeadquarters returns what a pattern of names here selects, by the names at headquarters. A place passes on only what it
-// gets itself.
+// patternsAtHeadquarters translates a pattern of repository names at p into patterns of names at headquarters.
+// A place passes on only the repositories that it receives. So if the pattern is wider than the patterns that
+// p receives, the result is those narrower patterns.
 func (p *place) patternsAtHeadquarters(pattern string) []string {
 	if p.group.isHeadquarters || len(p.incoming) == 0 {
 		return []string{pattern}
 	}
+
 	var covered []string
 	for _, l := range p.incoming {
 		for _, received := range l.selected {
@@ -91,25 +101,28 @@ func (p *place) patternsAtHeadquarters(pattern string) []string {
 			}
 		}
 	}
+
 	if len(covered) == 0 {
 		return []string{applyRenames(inverted(p.renames), pattern)}
 	}
 	return covered
 }
 
-// covers reports whether a pattern surely selects everything that another one selects.
+// covers reports whether pattern certainly selects every name that other selects. It compares only the texts,
+// so it can return false although that is the case.
 func covers(pattern, other string) bool {
 	prefix, endsWithAny := strings.CutSuffix(pattern, everything)
 	return pattern == other || endsWithAny && strings.HasPrefix(other, prefix)
 }
 
-// applyRenames returns the new name of a repository or, for rules with patterns, that of a pattern.
+// applyRenames returns the name that the rules give to a repository. name may also be a pattern, which rules
+// with wildcards rename in the same way.
 func applyRenames(rules []rename.Rule, name string) string {
 	m, _ := rename.New(rules)
 	return m.Name(name)
 }
 
-// inverted returns the rules that undo others.
+// inverted returns the rename rules that undo the given rules.
 func inverted(rules []rename.Rule) []rename.Rule {
 	out := make([]rename.Rule, len(rules))
 	for i, r := range rules {
@@ -120,7 +133,9 @@ func inverted(rules []rename.Rule) []rename.Rule {
 
 var errTooShort = errors.New("the name has too few parts")
 
-// destinationName returns the name that Harbor gives a repository at the destination of a rule.
+// destinationName returns the name that Harbor gives a repository at the destination of a rule. The namespace
+// replaces the first count parts of the name or, if count is negative, all parts but the last. It returns
+// errTooShort if no part would be left.
 func destinationName(name, namespace string, count int) (string, error) {
 	parts := strings.Split(name, "/")
 	last := len(parts) - 1
@@ -135,8 +150,8 @@ func destinationName(name, namespace string, count int) (string, error) {
 	return namespace + "/" + strings.Join(parts[count:], "/"), nil
 }
 
-// destinationPattern returns the pattern of the names that Harbor gives to the repositories of a pattern. Without ok, there
-// is none that fanout could use: a part with a wildcard would get lost.
+// destinationPattern is like destinationName, but for a pattern. ok is false if no rename rule can express the
+// change, because a part with a wildcard would be lost, or the pattern has other wildcards than * and **.
 func destinationPattern(pattern, namespace string, count int) (as string, ok bool) {
 	parts := strings.Split(pattern, "/")
 	last := len(parts) - 1
@@ -146,19 +161,24 @@ func destinationPattern(pattern, namespace string, count int) (as string, ok boo
 	if strings.ContainsAny(pattern, "?[\\") {
 		return "", false
 	}
+
 	if count < 0 {
 		count = last
 		if parts[last] == everything {
-			parts[last] = "*" // deeper names are joined by "-": see addExceptions
+			// fanout then joins the parts of a deeper name by "-", while Harbor keeps only the last part.
+			// addExceptions corrects that for the repositories that exist.
+			parts[last] = "*"
 		}
 	}
 	if count > last || strings.Contains(strings.Join(parts[:count], "/"), "*") {
 		return "", false
 	}
+
 	return namespace + "/" + strings.Join(parts[count:], "/"), true
 }
 
-// addNames adds the names that a rule gives to repositories, as far as they differ from those at headquarters.
+// addNames adds rename rules to p for the repositories that get another name from the rule l than they have at
+// headquarters.
 func (p *place) addNames(l *link) {
 	namespace, count := l.policy.Namespace, l.policy.Replaces()
 	exact := true
@@ -179,7 +199,8 @@ func (p *place) addNames(l *link) {
 	p.addExceptions(l)
 }
 
-// addExceptions adds a name for each repository that would get another name than from Harbor.
+// addExceptions adds a rename rule for each existing repository to which the rename rules so far would give
+// another name than Harbor does.
 func (p *place) addExceptions(l *link) {
 	var exceptions []rename.Rule
 	for origin, harborName := range l.knownRepositories() {
@@ -190,8 +211,8 @@ func (p *place) addExceptions(l *link) {
 	p.prependExceptions(l, exceptions)
 }
 
-// knownRepositories returns the repositories that a rule sends and that exist, by their names at headquarters, with those that Harbor
-// gives them.
+// knownRepositories yields two names for each existing repository that the rule sends: its name at
+// headquarters, and the name that Harbor gives it at the destination.
 func (l *link) knownRepositories() iter.Seq2[string, string] {
 	return func(yield func(string, string) bool) {
 		for _, name := range l.from.repositories {
@@ -206,7 +227,9 @@ func (l *link) knownRepositories() iter.Seq2[string, string] {
 	}
 }
 
-// prependExceptions adds names for single repositories that a rule sends, as far as there is room.
+// prependExceptions puts rename rules for single repositories, which the rule l sends, before the other rename
+// rules of p, because the first match applies. It omits the rules that would exceed maxNames, and adds a note
+// about them.
 func (p *place) prependExceptions(l *link, exceptions []rename.Rule) {
 	if room := maxNames - len(p.renames); len(exceptions) > room {
 		p.addNote("%s gives %d repositories names that no pattern describes, and registry.names has room for %d: the others get a new name",
@@ -216,8 +239,9 @@ func (p *place) prependExceptions(l *link, exceptions []rename.Rule) {
 	p.renames = append(exceptions, p.renames...)
 }
 
-// nameIndividually names the repositories that lost the pattern for their names one by one, unless another one has the name
-// there: Harbor mixes the two.
+// nameIndividually adds a rename rule for each existing repository whose pattern dropContradictions has
+// removed. It skips a repository if another one already has the wanted name at p. Harbor mixes the images of
+// two such repositories, which fanout does not allow.
 func (p *place) nameIndividually() {
 	isNameTaken := map[string]bool{}
 	hasHarborName := map[string]bool{} // the names there, and the repositories that have one from Harbor
@@ -228,6 +252,7 @@ func (p *place) nameIndividually() {
 			hasHarborName[origin] = hasHarborName[origin] || currentName == harborName
 		}
 	}
+
 	for _, l := range p.incoming {
 		var exceptions []rename.Rule
 		for origin, harborName := range l.knownRepositories() {
@@ -240,8 +265,8 @@ func (p *place) nameIndividually() {
 	}
 }
 
-// dropContradictions removes names that fanout refuses, because two repositories would have the same one. It reports
-// whether there were any.
+// dropContradictions removes the rename rules that fanout would refuse, for example because two repositories
+// would get the same name. It reports whether it removed any.
 func (p *place) dropContradictions() (dropped bool) {
 	for {
 		m, problems := rename.New(p.renames)
@@ -251,6 +276,7 @@ func (p *place) dropContradictions() (dropped bool) {
 		if len(problems) == 0 {
 			return dropped
 		}
+
 		dropped = true
 		bad := p.renames[problems[0].Rule]
 		p.addNote("%s can't be named %s there, since another repository has that name, or it has another name already: see registry.names",

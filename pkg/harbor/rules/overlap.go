@@ -7,18 +7,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// Overlap reports whether two rules select the same repository: one that exists, or one that may come.
+// Overlap reports whether two rules can select the same repository, whether or not that repository exists yet.
 func Overlap(a, b *harbor.Policy) bool { return OverlapPatterns(Repositories(a), Repositories(b)) }
 
-// OverlapPatterns reports whether a repository can match patterns of both lists, which have no alternatives in braces.
+// OverlapPatterns reports whether some repository name matches both a pattern in a and a pattern in b. The
+// patterns must not have alternatives in braces.
 func OverlapPatterns(a, b []string) bool {
 	return slices.ContainsFunc(a, func(x string) bool {
 		return slices.ContainsFunc(b, func(y string) bool { return glob.Overlap(x, y) })
 	})
 }
 
-// CoverPatterns reports whether each of the other patterns selects only what one of the patterns does, as far as their texts
-// show it.
+// CoverPatterns reports whether each pattern in others is covered by one of patterns, which then selects every
+// name that it selects. It compares only the texts, so it can return false although that is the case.
 func CoverPatterns(patterns, others []string) bool {
 	return !slices.ContainsFunc(others, func(other string) bool {
 		return !slices.ContainsFunc(patterns, func(p string) bool { return covers(p, other) })

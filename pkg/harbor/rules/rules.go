@@ -1,9 +1,10 @@
-// Package rules converts the replication rules of Harbor into the configuration of a fabric that does the same. It is
-// pure.
+// Package rules converts Harbor's replication rules into the configuration files of a fabric that delivers the
+// same images. It does no I/O.
 //
-// The registries that rules connect become sites, and the rules between them the tree: see tree.go. What a rule selects
-// becomes subscriptions, and its namespaces become names: see names.go. What fanout does differently is named in the
-// files, beside what to do about it.
+// The registries that the rules connect become sites, and the rules between them define the tree of groups
+// (see tree.go). The filters of a rule become subscriptions, and its destination namespace becomes rename
+// rules (see names.go). Where fanout behaves differently from a rule, a comment in the file describes the
+// difference and what to do about it.
 package rules
 
 import (
@@ -20,11 +21,13 @@ import (
 type Harbor struct {
 	URL      string
 	Policies []harbor.Policy
-	// ExternalURL is the address that it gives to its users, and Registries are all that it knows, also without a rule.
-	// They give sites their names; empty: not known.
+	// ExternalURL is the address that the Harbor gives to its users. Registries are all registries that it
+	// knows, including those that no rule uses. Both are used to name the sites, and are empty if they are not
+	// known.
 	ExternalURL string
 	Registries  []harbor.Registry
-	// Repositories of this Harbor, so that those with unusual names get the same name as before; nil: not known.
+	// Repositories are the names of this Harbor's repositories, or nil if they are not known. With them, a
+	// repository whose name fits no pattern can keep the name that Harbor gave it at the destination.
 	Repositories []string
 }
 
@@ -33,11 +36,13 @@ type File struct {
 	Site, Group string
 	// Registry is the address of the site's registry.
 	Registry string
-	// Rules are the names of the rules to replace that send images to the site or, at headquarters, from it.
+	// Rules are the names of the rules that are still to be replaced, and that send images to the site. At
+	// headquarters, they are the rules that send images from the site.
 	Rules []string
-	// Notes name what has no equivalent, and what to do.
+	// Notes describe the behaviour of the rules that has no equivalent in fanout, and what to do about it.
 	Notes []string
-	Text  []byte
+	// Text is the content of the file, in YAML.
+	Text []byte
 }
 
 // Name returns the name of the file.
@@ -46,16 +51,19 @@ func (f File) Name() string { return f.Site + ".yaml" }
 // ErrNoRules means that there is no enabled rule to convert.
 var ErrNoRules = errors.New("no enabled replication rule connects two registries")
 
-// Convert returns a file for each site, headquarters first. A site below it needs none if fanout has replaced all of its
-// rules. Else its file also subscribes to what replaced rules sent, so that the site goes on to get that.
+// Convert returns a file for each site, headquarters first. A site below headquarters gets no file if fanout
+// has already replaced all of its rules. If only some are replaced, its file also subscribes to the
+// repositories of those rules, so that the site continues to get them.
 func Convert(harbors []Harbor) ([]File, error) { return ConvertInto("", harbors) }
 
-// ConvertInto is Convert for files that are written to a directory: their commands name it.
+// ConvertInto is like Convert, for files that will be written to the directory dir. The commands in the files'
+// comments refer to that directory.
 func ConvertInto(dir string, harbors []Harbor) ([]File, error) {
 	t, err := newTree(harbors)
 	if err != nil {
 		return nil, err
 	}
+
 	var files []File
 	for _, p := range t.sites() {
 		s := t.settingsFor(p)
@@ -75,28 +83,36 @@ func ConvertInto(dir string, harbors []Harbor) ([]File, error) {
 	return files, nil
 }
 
-// settings is what one site needs.
+// settings contains the values for the configuration file of one site.
 type settings struct {
 	tree  *tree
 	place *place
-	dir   string // of the file
-	// rules that send images to the site or, at headquarters, from it.
+	// dir is the directory to which the file will be written.
+	dir string
+
+	// rules are the rules that are still to be replaced, and that send images to the site or, at headquarters,
+	// from it.
 	rules []*link
-	// replaced are such rules that fanout has replaced already or, at headquarters, all of these.
+	// replaced are the site's rules that fanout has already replaced. At headquarters, they are the replaced
+	// rules of all sites.
 	replaced []*link
-	// patterns are the repositories that are published or subscribed to, each with its rule.
+
+	// patterns select the repositories that the site publishes or subscribes to.
 	patterns []pattern
-	tags     []tagRule
-	renames  []rename.Rule
-	// publishDeletes, driftChanged and driftDeleted are the values of publish.deletes and drift.
+	// tags and renames are the values of subscribe.tags and registry.names.
+	tags    []tagRule
+	renames []rename.Rule
+
+	// These are the values of publish.deletes, drift.changed and drift.deleted.
 	publishDeletes, driftChanged, driftDeleted string
-	// speed in units of 1024 bits per second; 0: no limit.
+	// speed is the bandwidth limit in units of 1024 bits per second. It is 0 if there is no limit.
 	speed int
 }
 
 // pattern selects repositories by their names at headquarters.
 type pattern struct {
-	text  string
+	text string
+	// rules are the names of the Harbor rules that need this pattern.
 	rules []string
 }
 
@@ -108,7 +124,8 @@ func (s *settings) ruleNames() []string {
 	return names
 }
 
-// addPattern adds what a rule selects. A pattern that another one covers is left out.
+// addPattern adds the pattern text, which the named rule selects. If one pattern covers another, only the
+// wider pattern is kept, with the rule names of both.
 func (s *settings) addPattern(text, rule string) {
 	rules := []string{rule}
 	for i, p := range s.patterns {
@@ -119,6 +136,7 @@ func (s *settings) addPattern(text, rule string) {
 			return
 		}
 	}
+
 	s.patterns = slices.DeleteFunc(s.patterns, func(p pattern) bool {
 		if !covers(text, p.text) {
 			return false
@@ -130,7 +148,7 @@ func (s *settings) addPattern(text, rule string) {
 	s.patterns = append(s.patterns, pattern{text, slices.Compact(rules)})
 }
 
-// settingsFor collects what the rules of a site mean for it.
+// settingsFor derives the settings of the site p from its rules.
 func (t *tree) settingsFor(p *place) *settings {
 	s := &settings{tree: t, place: p}
 	if p.group == t.headquarters {
@@ -138,6 +156,9 @@ func (t *tree) settingsFor(p *place) *settings {
 		s.setSpeedLimit()
 		return s
 	}
+
+	// Drift is a tag that somebody has changed or deleted at the site. Only a scheduled rule undoes that: its
+	// next run copies a deleted tag again, and overwrites a changed tag if the rule may override.
 	s.driftDeleted = "accept"
 	s.driftChanged = "accept"
 	for _, l := range p.incoming {
@@ -152,13 +173,15 @@ func (t *tree) settingsFor(p *place) *settings {
 			}
 		}
 	}
+
 	s.selectTags()
 	s.setSpeedLimit()
 	s.renames = p.renames
 	return s
 }
 
-// setSpeedLimit sets the bandwidth of a site: the highest that its rules have.
+// setSpeedLimit sets the bandwidth limit of the site to the highest limit of its incoming rules. If one of the
+// rules has no limit, the site gets none.
 func (s *settings) setSpeedLimit() {
 	unlimitedRule := ""
 	for _, l := range s.place.incoming {
@@ -168,18 +191,21 @@ func (s *settings) setSpeedLimit() {
 			unlimitedRule = cmp.Or(unlimitedRule, l.policy.Name)
 		}
 	}
+
 	if s.speed > 0 && unlimitedRule != "" {
 		s.place.addNote("the bandwidth is limited by some rules, and not by %s; a site has one limit, so none is set: see limits.download", unlimitedRule)
 		s.speed = 0
 	}
 }
 
-// addRule adds a rule, with what fanout does otherwise.
+// addRule adds l to the site's rules or to its replaced rules. If l is still to be replaced and sends to the
+// site, addRule also adds a note for each way in which fanout behaves differently.
 func (s *settings) addRule(l *link) {
 	if l.isReplaced() {
 		s.replaced = append(s.replaced, l)
 		return
 	}
+
 	s.rules = append(s.rules, l)
 	if l.to == s.place {
 		policy := *l.policy
@@ -192,9 +218,11 @@ func (s *settings) addRule(l *link) {
 	}
 }
 
-// setPublishing sets what headquarters publishes: all that its rules send to others.
+// setPublishing fills in the settings of a site at headquarters. The site publishes every repository that a
+// rule sends from any registry of headquarters.
 func (s *settings) setPublishing() {
 	p := s.place
+	// deleting and keeping are the names of the rules that do and do not replicate deletions.
 	var deleting, keeping []string
 	classifyDeletion := func(l *link) {
 		if l.policy.Deletes() {
@@ -203,12 +231,14 @@ func (s *settings) setPublishing() {
 			keeping = append(keeping, l.policy.Name)
 		}
 	}
+
 	for _, sender := range s.tree.headquarters.places {
 		for _, l := range sender.outgoing {
 			if sender == p || l.to.group == s.tree.headquarters {
 				s.addRule(l)
 			}
-			for _, text := range l.selected { // all members publish the same
+			// All members of headquarters publish the same repositories.
+			for _, text := range l.selected {
 				s.addPattern(text, l.policy.Name)
 			}
 			classifyDeletion(l)
@@ -228,7 +258,9 @@ func (s *settings) setPublishing() {
 	}) {
 		p.addNote("Harbor also copies images without a tag; fanout delivers tags, and all that belongs to them")
 	}
+
 	s.replaced = s.tree.replaced
+
 	s.publishDeletes = "ignore"
 	switch {
 	case len(keeping) == 0:

@@ -10,16 +10,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// Selection is what a rule replicates, by the names at headquarters.
+// Selection determines which images a rule replicates. Its methods take the name that a repository has at
+// headquarters, unless they state otherwise.
 type Selection struct {
-	policy      *harbor.Policy
-	nameFilters []string // patterns of names in the registry that sends
-	renames     []rename.Rule
-	renameMap   *rename.Map
+	policy *harbor.Policy
+	// nameFilters are the rule's patterns. They match the names in the sending registry.
+	nameFilters []string
+	// renames are the rename rules of the sending site, and renameMap is their parsed form.
+	renames   []rename.Rule
+	renameMap *rename.Map
 }
 
-// Select returns the selection of a rule. names are the registry.names of the site that sends; none: its repositories
-// have the names of headquarters.
+// Select returns the selection of a rule. names are the rename rules (registry.names) of the sending site. If
+// they are empty or invalid, its repositories are assumed to have the same names as at headquarters.
 func Select(p *harbor.Policy, names []rename.Rule) *Selection {
 	m, problems := rename.New(names)
 	if len(problems) > 0 {
@@ -29,23 +32,23 @@ func Select(p *harbor.Policy, names []rename.Rule) *Selection {
 	return &Selection{policy: p, nameFilters: Repositories(p), renames: names, renameMap: m}
 }
 
-// Source returns the name of a repository in the registry that sends.
+// Source returns the name that a repository has in the sending registry.
 func (s *Selection) Source(repository string) string { return s.renameMap.Name(repository) }
 
-// Destination returns the name that the rule gives a repository in the registry that receives; false: Harbor refuses to
-// replicate it.
+// Destination returns the name that the rule gives a repository in the receiving registry. It returns false if
+// Harbor refuses to replicate the repository, because its name has too few parts.
 func (s *Selection) Destination(repository string) (string, bool) {
 	name, err := destinationName(s.Source(repository), s.policy.Namespace, s.policy.Replaces())
 	return name, err == nil
 }
 
-// Sends reports whether the rule replicates a repository that has a name in the registry that sends.
+// Sends reports whether the rule replicates the repository that has the given name in the sending registry.
 func (s *Selection) Sends(name string) bool { return catalog.MatchPatterns(s.nameFilters, nil, name) }
 
-// Repository reports whether the rule replicates a repository.
+// Repository reports whether the rule replicates the repository that has the given name at headquarters.
 func (s *Selection) Repository(repository string) bool { return s.Sends(s.Source(repository)) }
 
-// Tag reports whether the rule replicates a tag, as far as its name decides that.
+// Tag reports whether a tag passes the rule's tag filters.
 func (s *Selection) Tag(tag string) bool {
 	for _, f := range s.policy.Filters {
 		if f.Type == harbor.FilterTag && f.Text() != "" && catalog.MatchPatterns([]string{f.Text()}, nil, tag) == f.Excludes() {
@@ -60,8 +63,8 @@ func (s *Selection) ByLabel() bool {
 	return slices.ContainsFunc(s.policy.Filters, func(f harbor.Filter) bool { return f.Type == harbor.FilterLabel && len(f.List()) > 0 })
 }
 
-// Labels reports whether the rule replicates an image with some labels. A filter selects images that have all of its
-// labels.
+// Labels reports whether an image with the given labels passes the rule's label filters. A filter matches an
+// image that has all of the filter's labels.
 func (s *Selection) Labels(labels []string) bool {
 	for _, f := range s.policy.Filters {
 		if f.Type != harbor.FilterLabel || len(f.List()) == 0 {
@@ -75,20 +78,27 @@ func (s *Selection) Labels(labels []string) bool {
 	return true
 }
 
-// Patterns returns patterns of names at headquarters that select what the rule replicates. known are the repositories
-// that exist. Of these, beyond are those that the patterns select and the rule does not, and alone are those that have a
-// pattern of their own, since none describes them and later ones like them.
+// Patterns returns patterns of names at headquarters that select the repositories which the rule replicates.
+// known are the repositories that exist.
+//
+// Because of renames, the patterns are not always exact. extra are the known repositories that the patterns
+// select although the rule does not. individual are the known repositories that are listed by their own name,
+// because no pattern describes them. Similar repositories that are created later are not selected.
 func (s *Selection) Patterns(known []string) (patterns, extra, individual []string) {
+	// add keeps only the wider of two patterns if one covers the other.
 	add := func(p string) {
 		if !slices.ContainsFunc(patterns, func(q string) bool { return covers(q, p) }) {
 			patterns = append(slices.DeleteFunc(patterns, func(q string) bool { return covers(p, q) }), p)
 		}
 	}
+
 	for _, f := range s.nameFilters {
 		for _, p := range s.patternsAtHeadquarters(f) {
 			add(p)
 		}
 	}
+
+	// Add the repositories that the rule replicates and that the translated patterns miss.
 	for _, repository := range known {
 		if !s.Repository(repository) || catalog.MatchPatterns(patterns, nil, repository) {
 			continue
@@ -105,6 +115,7 @@ func (s *Selection) Patterns(known []string) (patterns, extra, individual []stri
 			individual = append(individual, repository)
 		}
 	}
+
 	for _, repository := range known {
 		if catalog.MatchPatterns(patterns, nil, repository) && !s.Repository(repository) {
 			extra = append(extra, repository)
@@ -113,11 +124,13 @@ func (s *Selection) Patterns(known []string) (patterns, extra, individual []stri
 	return patterns, extra, individual
 }
 
-// patternsAtHeadquarters returns the patterns at headquarters for a pattern of the registry that sends.
+// patternsAtHeadquarters translates a pattern of names in the sending registry into patterns of names at
+// headquarters. If no rename rule affects the pattern, it is returned unchanged.
 func (s *Selection) patternsAtHeadquarters(pattern string) (out []string) {
 	if pattern == everything {
 		return []string{pattern}
 	}
+
 	for _, r := range s.renames {
 		original := applyRenames(inverted([]rename.Rule{r}), pattern)
 		switch {
@@ -127,16 +140,19 @@ func (s *Selection) patternsAtHeadquarters(pattern string) (out []string) {
 			out = append(out, original)
 		}
 	}
+
 	if len(out) == 0 {
 		out = []string{pattern}
 	}
 	return out
 }
 
-// selectsAll reports whether a pattern selects every name of the form of another one, which has only the wildcards * and
-// **.
+// selectsAll reports whether pattern selects every name that matches form. form may have only the wildcards *
+// and **.
 func selectsAll(pattern, form string) bool {
-	for _, sample := range []string{"~", "~~/~~/~~"} { // only wildcards match these
+	// Replace the wildcards of form by a short and by a deep sample, and match the resulting names. No real
+	// name contains "~", so only a wildcard in pattern can match a sample.
+	for _, sample := range []string{"~", "~~/~~/~~"} {
 		parts := strings.Split(form, "/")
 		for i, part := range parts {
 			if part == everything {
@@ -152,14 +168,16 @@ func selectsAll(pattern, form string) bool {
 	return true
 }
 
-// Differences says what fanout does otherwise than a rule, as far as the rule shows it. Each text continues a sentence that
-// begins with the rule.
+// Differences describes how fanout behaves differently from a rule, as far as that follows from the rule
+// alone. Each text continues a sentence that begins with the rule's name.
 func Differences(p *harbor.Policy) []string { return append(Narrower(p), AtOnce(p)...) }
 
-// holdTagPrefix begins the tags by which fanout keeps content. Each agent puts its own.
+// holdTagPrefix is the prefix of holds, the extra tags with which fanout protects images from garbage
+// collection. Each agent creates its own holds, so a filter that excludes them makes no difference.
 const holdTagPrefix = "fanout-hold."
 
-// Narrower names the filters by which a rule replicates only some images of its repositories. fanout delivers all.
+// Narrower returns a note for each filter that limits a rule to some images of its repositories. fanout
+// delivers all images of a repository. The notes have the same form as those of Differences.
 func Narrower(p *harbor.Policy) (notes []string) {
 	for _, f := range p.Filters {
 		text := f.Text()
@@ -167,6 +185,7 @@ func Narrower(p *harbor.Policy) (notes []string) {
 		if f.Excludes() {
 			verb = "does not send"
 		}
+
 		switch {
 		case text == "":
 		case limitsTags(f):
@@ -180,7 +199,8 @@ func Narrower(p *harbor.Policy) (notes []string) {
 	return notes
 }
 
-// AtOnce names what a rule leaves to people or to a schedule, and fanout does as soon as it replaces the rule.
+// AtOnce returns notes about the changes that a rule leaves to a person or to a schedule, and that fanout
+// makes at once when it replaces the rule. The notes have the same form as those of Differences.
 func AtOnce(p *harbor.Policy) (notes []string) {
 	switch p.Trigger.Type {
 	case harbor.TriggerScheduled:
@@ -189,6 +209,7 @@ func AtOnce(p *harbor.Policy) (notes []string) {
 	case harbor.TriggerManual:
 		notes = append(notes, "is started by hand; fanout sends at once what is missing, and later each push. To decide yourself when, use a policy with an approval: see docs/rollouts.md")
 	}
+
 	if !p.Override {
 		notes = append(notes, "leaves a tag alone that the destination already has; fanout moves it at once if headquarters has another image. Make such tags immutable in Harbor")
 	}

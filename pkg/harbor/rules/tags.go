@@ -10,8 +10,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// The tag filters of rules become subscribe.tags. A registry passes on only the tags that it has, and a group of
-// fanout passes on all. So a group also gets the filters of the rules above it.
+// This file converts the tag filters of Harbor's rules into the key subscribe.tags.
+//
+// In a chain of registries, Harbor's filters add up, because a registry can pass on only the tags that it has
+// received. In fanout, a group passes on all tags to the groups below it, whatever its own filter is. So that
+// a group gets the same tags as before, its filter must include the filters of all rules upstream, which are
+// the rules between headquarters and the group's sender.
 
 // tagRule is the tags that a rule brings to a group, in the repositories of one pattern.
 type tagRule struct {
@@ -20,13 +24,16 @@ type tagRule struct {
 	ignoredRule            string // a rule above whose filter could not be added
 }
 
+// hasFilter reports whether r selects only some tags.
 func (r tagRule) hasFilter() bool { return len(r.include)+len(r.exclude) > 0 }
 
+// hasSameFilter reports whether both entries have the same patterns of tags.
 func (r tagRule) hasSameFilter(other tagRule) bool {
 	return slices.Equal(r.include, other.include) && slices.Equal(r.exclude, other.exclude)
 }
 
-// Tags returns the tag filters of a rule as the lists of subscribe.tags; false: these can't express them.
+// Tags returns the tag filters of a rule as the include and exclude lists of subscribe.tags. ok is false if
+// these lists cannot express the filters.
 func Tags(p *harbor.Policy) (include, exclude []string, ok bool) {
 	for _, f := range p.Filters {
 		if !limitsTags(f) {
@@ -45,7 +52,8 @@ func Tags(p *harbor.Policy) (include, exclude []string, ok bool) {
 	return include, exclude, true
 }
 
-// limitsTags reports whether a filter leaves out tags that fanout would deliver.
+// limitsTags reports whether f is a tag filter that omits tags which fanout would deliver. A filter that
+// matches all tags, or that excludes only fanout's own hold tags, omits none.
 func limitsTags(f harbor.Filter) bool {
 	text := f.Text()
 	if f.Type != harbor.FilterTag || text == "" {
@@ -57,7 +65,8 @@ func limitsTags(f harbor.Filter) bool {
 	return text != everything && text != "*"
 }
 
-// tagRules returns what the rules from other groups bring to a group. Headquarters has none, since it has all tags.
+// tagRules returns the tags that g receives from other groups, as entries without duplicates. Each entry
+// includes the filters of the upstream rules. The result is empty for headquarters, which has all tags.
 func (g *group) tagRules() (out []tagRule) {
 	for _, p := range g.places {
 		for _, l := range p.incoming {
@@ -78,13 +87,18 @@ func (g *group) tagRules() (out []tagRule) {
 	return out
 }
 
-// intersect returns what is left of a rule whose source has only what other rules bring. If patterns can't say that
-// exactly, it selects more.
+// intersect returns the tags that r really delivers if its sender has only the tags of upstreamRules. The
+// result has one entry for each upstream rule that shares repositories with r, or is r alone if there is no
+// such rule.
+//
+// If patterns cannot express an intersection exactly, the entry selects more tags, and its ignoredRule names
+// the upstream rule whose filter is missing.
 func (r tagRule) intersect(upstreamRules []tagRule) (out []tagRule) {
 	for _, upstream := range upstreamRules {
 		if !overlaps(upstream.repositories, r.repositories) {
 			continue
 		}
+
 		combined := r
 		combined.ignoredRule = upstream.ignoredRule
 		switch {
@@ -102,26 +116,29 @@ func (r tagRule) intersect(upstreamRules []tagRule) (out []tagRule) {
 		}
 		out = append(out, combined)
 	}
+
 	if out == nil {
 		return []tagRule{r}
 	}
 	return out
 }
 
-// overlaps reports whether a repository can match two patterns.
+// overlaps reports whether some repository name matches both patterns, which may have alternatives in braces.
 func overlaps(a, b string) bool {
 	return slices.ContainsFunc(patterns.Alternatives(a), func(x string) bool {
 		return slices.ContainsFunc(patterns.Alternatives(b), func(y string) bool { return patterns.Overlap(x, y) })
 	})
 }
 
-// selectTags sets the filter of tags. A rule for all tags is needed only beside one for some.
+// selectTags sets the entries of the site's subscribe.tags, and adds a note for each entry that selects more
+// tags than Harbor delivered.
 func (s *settings) selectTags() {
 	all := s.place.group.tagRules()
 	for _, r := range all {
 		if slices.ContainsFunc(all, func(o tagRule) bool { return o.hasFilter() && overlaps(o.repositories, r.repositories) }) {
 			s.tags = append(s.tags, r)
 		}
+
 		if r.ignoredRule != "" {
 			s.place.addNote("%s only passes on the tags that %s brings, and no pattern says both; fanout sends more of %s: "+
 				"see subscribe.tags", r.ruleName, r.ignoredRule, r.repositories)
@@ -129,17 +146,19 @@ func (s *settings) selectTags() {
 	}
 }
 
-// writeTags writes subscribe.tags.
+// writeTags writes the key subscribe.tags as YAML. It writes nothing if the site gets all tags.
 func (s *settings) writeTags(b *strings.Builder) {
 	if len(s.tags) == 0 {
 		return
 	}
+
 	b.WriteString("  tags: # signatures follow their images\n    rules:\n")
 	writeList := func(key string, entries []string) {
 		if len(entries) > 0 { // no entry has a space
 			fmt.Fprintf(b, "        %s: %s\n", key, strings.ReplaceAll(fmt.Sprintf("%q", entries), " ", ", "))
 		}
 	}
+
 	for _, r := range s.tags {
 		fmt.Fprintf(b, "      - repositories: [%q] # %s\n", r.repositories, r.ruleName)
 		writeList("include", r.include)

@@ -9,16 +9,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// lineWidth is where long comments are broken.
+// lineWidth is the column at which long comments are wrapped.
 const lineWidth = 110
 
-// render returns the file. It is written line by line, since each value has a comment with its rule.
+// render returns the content of the site's file. It writes the YAML line by line, because the values have
+// comments that explain them or name their rules.
 func (s *settings) render() []byte {
 	var b strings.Builder
 	s.writeHeader(&b)
+
 	p := s.place
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
 	line("mode: shadow # the agent compares and reports, and changes no registry. Remove it when all rules are cut over")
+
 	line("registry:")
 	line("  type: %s", p.kind)
 	if p.isAPIAddress {
@@ -34,6 +37,7 @@ func (s *settings) render() []byte {
 			line("    - {match: %q, as: %q}", r.Match, r.As)
 		}
 	}
+
 	if p.group.isHeadquarters {
 		line("publish:")
 		s.writeRepositories(&b)
@@ -47,6 +51,7 @@ func (s *settings) render() []byte {
 		line("  changed: %s", s.driftChanged)
 		line("  deleted: %s", s.driftDeleted)
 	}
+
 	line("holds: # an agent that is older than this fanoutctl may not know these keys")
 	line("  staged: private # a release can't be pulled before its wave")
 	if s.speed > 0 {
@@ -56,12 +61,15 @@ func (s *settings) render() []byte {
 	return []byte(b.String())
 }
 
-// writeHeader writes what the file is for, its rules, and what has no equivalent.
+// writeHeader writes the comment at the top of the file. The comment explains how to use the file, and lists
+// the site's rules and the notes about differences.
 func (s *settings) writeHeader(b *strings.Builder) {
 	p := s.place
 	comment := func(indent, text string) { writeComment(b, indent, text) }
-	command := func(text string) { b.WriteString("#   " + text + "\n") } // in one line, to be copied
+	// A command is not wrapped, so that it can be copied.
+	command := func(text string) { b.WriteString("#   " + text + "\n") }
 	file := File{Site: p.name}.Name()
+
 	comment("", "Site "+p.name+" of group "+p.path()+", as Harbor's replication rules have it.")
 	if p.group.isHeadquarters && p == p.group.places[0] {
 		comment("", "Use it when the site is made. If that is on another machine, copy this file to it first:")
@@ -76,6 +84,7 @@ func (s *settings) writeHeader(b *strings.Builder) {
 		s.writeNameHint(b)
 		comment("", "If the site exists, add these keys to its fanoutd.yaml, and restart its agent.")
 	}
+
 	comment("", "")
 	comment("", "Rules:")
 	for _, l := range s.rules {
@@ -84,6 +93,7 @@ func (s *settings) writeHeader(b *strings.Builder) {
 	for _, l := range s.replaced {
 		comment("  ", l.policy.Name+": replaced by fanout already")
 	}
+
 	if len(p.notes) > 0 {
 		comment("", "")
 		comment("", "What differs, or has no equivalent:")
@@ -94,14 +104,16 @@ func (s *settings) writeHeader(b *strings.Builder) {
 	b.WriteString("\n")
 }
 
-// writeNameHint says that the site can have another name than a derived one.
+// writeNameHint writes a comment that the user may choose another name for the site, if its name was derived
+// from an address.
 func (s *settings) writeNameHint(b *strings.Builder) {
 	if s.place.hasDerivedName {
 		writeComment(b, "", "Harbor has no name for this registry. Instead of "+s.place.name+" you can use another one in all commands.")
 	}
 }
 
-// writeComment writes a comment in lines of bounded length.
+// writeComment writes text as a YAML comment, wrapped at lineWidth. Continuation lines are indented by two
+// more spaces.
 func writeComment(b *strings.Builder, indent, text string) {
 	line := "#" + indent
 	for word := range strings.FieldsSeq(text) {
@@ -114,7 +126,7 @@ func writeComment(b *strings.Builder, indent, text string) {
 	b.WriteString(strings.TrimRight(line, " ") + "\n")
 }
 
-// writeRepositories writes the patterns with their rules.
+// writeRepositories writes the key "repositories". Each pattern has a comment with the names of its rules.
 func (s *settings) writeRepositories(b *strings.Builder) {
 	b.WriteString("  repositories:\n")
 	for _, p := range s.patterns {
@@ -122,6 +134,7 @@ func (s *settings) writeRepositories(b *strings.Builder) {
 	}
 }
 
+// describeTrigger returns a phrase for when a rule runs.
 func describeTrigger(p *harbor.Policy) string {
 	switch p.Trigger.Type {
 	case harbor.TriggerScheduled:
@@ -132,7 +145,8 @@ func describeTrigger(p *harbor.Policy) string {
 	return "by hand"
 }
 
-// formatRate returns a limit of Harbor, in units of 1024 bits per second, as fanout writes it.
+// formatRate converts a speed limit of Harbor, in units of 1024 bits per second, into the notation of fanout's
+// configuration.
 func formatRate(speed int) string {
 	if speed%1024 == 0 {
 		return fmt.Sprintf("%dMbps", speed/1024)
