@@ -60,7 +60,8 @@ func Repositories(p *harbor.Policy) []string { return (&link{policy: p}).nameFil
 // place. The patterns have no alternatives in braces.
 func (l *link) nameFilters() []string {
 	for _, f := range l.policy.Filters {
-		if text := strings.Trim(f.Text(), "/ "); f.Type == harbor.FilterName && text != "" {
+		text := strings.Trim(f.Text(), "/ ")
+		if f.Type == harbor.FilterName && text != "" {
 			return expandBraces(text)
 		}
 	}
@@ -111,8 +112,11 @@ func (p *place) patternsAtHeadquarters(pattern string) []string {
 // covers reports whether pattern certainly selects every name that other selects. It compares only the texts,
 // so it can return false although that is the case.
 func covers(pattern, other string) bool {
+	if pattern == other {
+		return true
+	}
 	prefix, endsWithAny := strings.CutSuffix(pattern, everything)
-	return pattern == other || endsWithAny && strings.HasPrefix(other, prefix)
+	return endsWithAny && strings.HasPrefix(other, prefix)
 }
 
 // applyRenames returns the name that the rules give to a repository. name may also be a pattern, which rules
@@ -180,18 +184,30 @@ func destinationPattern(pattern, namespace string, count int) (as string, ok boo
 // addNames adds rename rules to p for the repositories that get another name from the rule l than they have at
 // headquarters.
 func (p *place) addNames(l *link) {
-	namespace, count := l.policy.Namespace, l.policy.Replaces()
+	namespace := l.policy.Namespace
+	count := l.policy.Replaces()
+	keepsOnlyLastPart := namespace != "" && count < 0
+
+	// exact stays true while the rename rules give every repository the same name as Harbor does.
 	exact := true
 	for _, pattern := range l.nameFilters() {
 		if glob.Repositories.Check(pattern) != nil {
 			continue
 		}
+
 		as, ok := destinationPattern(pattern, namespace, count)
-		exact = exact && ok && (namespace == "" || count >= 0 || !strings.HasSuffix(pattern, everything))
-		if match := applyRenames(inverted(l.from.renames), pattern); ok && match != as && !slices.Contains(p.renames, rename.Rule{Match: match, As: as}) {
-			p.renames = append(p.renames, rename.Rule{Match: match, As: as})
+		flattensNames := keepsOnlyLastPart && strings.HasSuffix(pattern, everything)
+		if !ok || flattensNames {
+			exact = false
+		}
+
+		match := applyRenames(inverted(l.from.renames), pattern)
+		rule := rename.Rule{Match: match, As: as}
+		if ok && match != as && !slices.Contains(p.renames, rule) {
+			p.renames = append(p.renames, rule)
 		}
 	}
+
 	if !exact {
 		p.addNote("%s puts images into %s without a part of their names, so two could get the same one; fanout joins the parts by \"-\", or "+
 			"keeps the name, except for repositories that are listed in registry.names", l.policy.Name, namespace)
@@ -216,11 +232,19 @@ func (p *place) addExceptions(l *link) {
 func (l *link) knownRepositories() iter.Seq2[string, string] {
 	return func(yield func(string, string) bool) {
 		for _, name := range l.from.repositories {
-			if !slices.ContainsFunc(l.nameFilters(), func(f string) bool { return f == everything || doublestar.MatchUnvalidated(f, name) }) {
+			isSelected := slices.ContainsFunc(l.nameFilters(), func(f string) bool {
+				return f == everything || doublestar.MatchUnvalidated(f, name)
+			})
+			if !isSelected {
 				continue
 			}
+
 			harborName, err := destinationName(name, l.policy.Namespace, l.policy.Replaces())
-			if err == nil && !yield(applyRenames(inverted(l.from.renames), name), harborName) {
+			if err != nil {
+				continue
+			}
+			origin := applyRenames(inverted(l.from.renames), name)
+			if !yield(origin, harborName) {
 				return
 			}
 		}
@@ -243,8 +267,8 @@ func (p *place) prependExceptions(l *link, exceptions []rename.Rule) {
 // removed. It skips a repository if another one already has the wanted name at p. Harbor mixes the images of
 // two such repositories, which fanout does not allow.
 func (p *place) nameIndividually() {
-	isNameTaken := map[string]bool{}
-	hasHarborName := map[string]bool{} // the names there, and the repositories that have one from Harbor
+	isNameTaken := map[string]bool{}   // by the name at p
+	hasHarborName := map[string]bool{} // by the name at headquarters
 	for _, l := range p.incoming {
 		for origin, harborName := range l.knownRepositories() {
 			currentName := applyRenames(p.renames, origin)
@@ -258,7 +282,8 @@ func (p *place) nameIndividually() {
 		for origin, harborName := range l.knownRepositories() {
 			if !hasHarborName[origin] && !isNameTaken[harborName] {
 				exceptions = append(exceptions, rename.Rule{Match: origin, As: harborName})
-				isNameTaken[harborName], hasHarborName[origin] = true, true
+				isNameTaken[harborName] = true
+				hasHarborName[origin] = true
 			}
 		}
 		p.prependExceptions(l, exceptions)

@@ -209,8 +209,10 @@ func (s *settings) addRule(l *link) {
 	s.rules = append(s.rules, l)
 	if l.to == s.place {
 		policy := *l.policy
-		if _, _, ok := Tags(l.policy); ok && l.from.group != l.to.group {
-			policy.Filters = slices.DeleteFunc(slices.Clone(policy.Filters), limitsTags) // they are in subscribe.tags
+		_, _, canExpressTags := Tags(l.policy)
+		if canExpressTags && l.from.group != l.to.group {
+			// The tag filters become subscribe.tags, so they are no difference.
+			policy.Filters = slices.DeleteFunc(slices.Clone(policy.Filters), limitsTags)
 		}
 		for _, text := range Differences(&policy) {
 			s.place.addNote("%s %s", l.policy.Name, text)
@@ -244,7 +246,9 @@ func (s *settings) setPublishing() {
 			classifyDeletion(l)
 		}
 	}
-	for _, g := range s.tree.groups { // those of lower tiers pass deletions on, or not
+
+	// The rules below headquarters also decide whether a deletion reaches every site.
+	for _, g := range s.tree.groups {
 		for _, sender := range g.places {
 			for _, l := range sender.outgoing {
 				if !g.isHeadquarters {
@@ -253,9 +257,11 @@ func (s *settings) setPublishing() {
 			}
 		}
 	}
-	if slices.ContainsFunc(slices.Concat(s.rules, s.replaced), func(l *link) bool {
+
+	hasNoTagFilter := func(l *link) bool {
 		return !slices.ContainsFunc(l.policy.Filters, func(f harbor.Filter) bool { return f.Type == "tag" })
-	}) {
+	}
+	if slices.ContainsFunc(slices.Concat(s.rules, s.replaced), hasNoTagFilter) {
 		p.addNote("Harbor also copies images without a tag; fanout delivers tags, and all that belongs to them")
 	}
 

@@ -51,7 +51,11 @@ func (s *Selection) Repository(repository string) bool { return s.Sends(s.Source
 // Tag reports whether a tag passes the rule's tag filters.
 func (s *Selection) Tag(tag string) bool {
 	for _, f := range s.policy.Filters {
-		if f.Type == harbor.FilterTag && f.Text() != "" && catalog.MatchPatterns([]string{f.Text()}, nil, tag) == f.Excludes() {
+		if f.Type != harbor.FilterTag || f.Text() == "" {
+			continue
+		}
+		matches := catalog.MatchPatterns([]string{f.Text()}, nil, tag)
+		if matches == f.Excludes() {
 			return false
 		}
 	}
@@ -60,7 +64,9 @@ func (s *Selection) Tag(tag string) bool {
 
 // ByLabel reports whether the rule selects images by their labels.
 func (s *Selection) ByLabel() bool {
-	return slices.ContainsFunc(s.policy.Filters, func(f harbor.Filter) bool { return f.Type == harbor.FilterLabel && len(f.List()) > 0 })
+	return slices.ContainsFunc(s.policy.Filters, func(f harbor.Filter) bool {
+		return f.Type == harbor.FilterLabel && len(f.List()) > 0
+	})
 }
 
 // Labels reports whether an image with the given labels passes the rule's label filters. A filter matches an
@@ -88,7 +94,8 @@ func (s *Selection) Patterns(known []string) (patterns, extra, individual []stri
 	// add keeps only the wider of two patterns if one covers the other.
 	add := func(p string) {
 		if !slices.ContainsFunc(patterns, func(q string) bool { return covers(q, p) }) {
-			patterns = append(slices.DeleteFunc(patterns, func(q string) bool { return covers(p, q) }), p)
+			patterns = slices.DeleteFunc(patterns, func(q string) bool { return covers(p, q) })
+			patterns = append(patterns, p)
 		}
 	}
 
@@ -103,10 +110,14 @@ func (s *Selection) Patterns(known []string) (patterns, extra, individual []stri
 		if !s.Repository(repository) || catalog.MatchPatterns(patterns, nil, repository) {
 			continue
 		}
-		i := slices.IndexFunc(s.nameFilters, func(f string) bool { // it has the same name in both registries, or a similar one
-			return catalog.MatchPatterns([]string{f}, nil, repository) && !slices.ContainsFunc(known, func(other string) bool {
+
+		// If the repository has the same or a similar name in both registries, one of the rule's own patterns
+		// matches it. That pattern will do, unless it also selects a repository that the rule does not replicate.
+		i := slices.IndexFunc(s.nameFilters, func(f string) bool {
+			isWronglySelected := func(other string) bool {
 				return catalog.MatchPatterns([]string{f}, nil, other) && !s.Repository(other)
-			})
+			}
+			return catalog.MatchPatterns([]string{f}, nil, repository) && !slices.ContainsFunc(known, isWronglySelected)
 		})
 		if i >= 0 {
 			add(s.nameFilters[i])

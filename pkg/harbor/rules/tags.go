@@ -17,11 +17,18 @@ import (
 // a group gets the same tags as before, its filter must include the filters of all rules upstream, which are
 // the rules between headquarters and the group's sender.
 
-// tagRule is the tags that a rule brings to a group, in the repositories of one pattern.
+// tagRule is one entry of subscribe.tags. It describes which tags a Harbor rule delivers to a group, in the
+// repositories that match one pattern.
 type tagRule struct {
-	ruleName, repositories string
-	include, exclude       []string
-	ignoredRule            string // a rule above whose filter could not be added
+	// ruleName is the name of the Harbor rule.
+	ruleName string
+	// repositories is a pattern of repository names at headquarters.
+	repositories string
+	// include and exclude are patterns of tags. If include is empty, all tags that are not excluded are selected.
+	include, exclude []string
+	// ignoredRule is the name of an upstream rule whose filter could not be combined with this one, so that the
+	// entry selects more tags than Harbor delivered. It is empty if there is no such rule.
+	ignoredRule string
 }
 
 // hasFilter reports whether r selects only some tags.
@@ -39,9 +46,13 @@ func Tags(p *harbor.Policy) (include, exclude []string, ok bool) {
 		if !limitsTags(f) {
 			continue
 		}
+
+		// A tag must match each including filter of the rule, but only one entry of the include list. So the list
+		// cannot express two such filters.
 		entries, ok := tagfilter.FromPattern(f.Text(), f.Excludes())
+		isSecondInclude := !f.Excludes() && include != nil
 		switch {
-		case !ok, !f.Excludes() && include != nil:
+		case !ok, isSecondInclude:
 			return nil, nil, false
 		case f.Excludes():
 			exclude = append(exclude, entries...)
@@ -73,11 +84,16 @@ func (g *group) tagRules() (out []tagRule) {
 			if l.from.group == g {
 				continue
 			}
+
 			include, exclude, _ := Tags(l.policy)
 			upstreamRules := l.from.group.tagRules()
 			for _, repositories := range l.selected {
-				for _, r := range (tagRule{l.policy.Name, repositories, include, exclude, ""}).intersect(upstreamRules) {
-					if !slices.ContainsFunc(out, func(o tagRule) bool { return o.repositories == r.repositories && o.hasSameFilter(r) }) {
+				own := tagRule{ruleName: l.policy.Name, repositories: repositories, include: include, exclude: exclude}
+				for _, r := range own.intersect(upstreamRules) {
+					isDuplicate := slices.ContainsFunc(out, func(other tagRule) bool {
+						return other.repositories == r.repositories && other.hasSameFilter(r)
+					})
+					if !isDuplicate {
 						out = append(out, r)
 					}
 				}
@@ -101,14 +117,23 @@ func (r tagRule) intersect(upstreamRules []tagRule) (out []tagRule) {
 
 		combined := r
 		combined.ignoredRule = upstream.ignoredRule
+
+		// Intersect the repositories: use the narrower of the two patterns.
 		switch {
 		case covers(upstream.repositories, r.repositories):
+		// The pattern of r is the narrower one, and combined has it already.
 		case covers(r.repositories, upstream.repositories):
 			combined.repositories = upstream.repositories
 		case upstream.hasFilter():
-			combined.ignoredRule, upstream = upstream.ruleName, tagRule{}
+			// The patterns overlap only in part. The upstream filter would also apply to repositories outside of
+			// its own pattern, so it is dropped.
+			combined.ignoredRule = upstream.ruleName
+			upstream = tagRule{}
 		}
-		combined.exclude = slices.Compact(slices.Sorted(slices.Values(slices.Concat(r.exclude, upstream.exclude))))
+
+		// Intersect the tags. The exclude lists add up, but two different include lists cannot be written as one.
+		excluded := slices.Concat(r.exclude, upstream.exclude)
+		combined.exclude = slices.Compact(slices.Sorted(slices.Values(excluded)))
 		if len(r.include) == 0 {
 			combined.include = upstream.include
 		} else if len(upstream.include) > 0 && !slices.Equal(upstream.include, r.include) {
@@ -135,7 +160,12 @@ func overlaps(a, b string) bool {
 func (s *settings) selectTags() {
 	all := s.place.group.tagRules()
 	for _, r := range all {
-		if slices.ContainsFunc(all, func(o tagRule) bool { return o.hasFilter() && overlaps(o.repositories, r.repositories) }) {
+		// An entry without a filter is needed only if an entry with a filter applies to some of its repositories.
+		// An entry with a filter overlaps itself, so it is always kept.
+		isNeeded := slices.ContainsFunc(all, func(other tagRule) bool {
+			return other.hasFilter() && overlaps(other.repositories, r.repositories)
+		})
+		if isNeeded {
 			s.tags = append(s.tags, r)
 		}
 
@@ -154,8 +184,10 @@ func (s *settings) writeTags(b *strings.Builder) {
 
 	b.WriteString("  tags: # signatures follow their images\n    rules:\n")
 	writeList := func(key string, entries []string) {
-		if len(entries) > 0 { // no entry has a space
-			fmt.Fprintf(b, "        %s: %s\n", key, strings.ReplaceAll(fmt.Sprintf("%q", entries), " ", ", "))
+		if len(entries) > 0 {
+			// %q separates the entries by spaces, and YAML needs commas. No entry contains a space itself.
+			list := strings.ReplaceAll(fmt.Sprintf("%q", entries), " ", ", ")
+			fmt.Fprintf(b, "        %s: %s\n", key, list)
 		}
 	}
 

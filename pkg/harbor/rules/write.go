@@ -88,7 +88,8 @@ func (s *settings) writeHeader(b *strings.Builder) {
 	comment("", "")
 	comment("", "Rules:")
 	for _, l := range s.rules {
-		comment("  ", l.policy.Name+": from "+l.from.name+" to "+l.to.name+", "+strings.Join(l.nameFilters(), ", ")+", "+describeTrigger(l.policy))
+		filters := strings.Join(l.nameFilters(), ", ")
+		comment("  ", l.policy.Name+": from "+l.from.name+" to "+l.to.name+", "+filters+", "+describeTrigger(l.policy))
 	}
 	for _, l := range s.replaced {
 		comment("  ", l.policy.Name+": replaced by fanout already")
