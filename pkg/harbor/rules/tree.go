@@ -39,28 +39,34 @@ func (p *place) addNote(format string, args ...any) {
 // path returns the path of the place's group in the fabric.
 func (p *place) path() string { return p.group.path() }
 
-// link is a rule between two places.
+// link is a Harbor rule that sends images from one place to another.
 type link struct {
 	policy   *harbor.Policy
 	from, to *place
-	// selected are the patterns of repositories, by their names at headquarters.
+	// selected are the patterns of the repositories that the rule sends, by their names at headquarters.
 	selected []string
 }
 
-// isReplaced reports whether fanout has replaced the rule. Rules that somebody else has disabled are left out.
+// isReplaced reports whether fanout has replaced the rule. Every disabled link is replaced, because newLink
+// creates no link for a rule that somebody else has disabled.
 func (l *link) isReplaced() bool { return !l.policy.Enabled }
 
-// group has places that replicate to each other, in whatever way.
+// group is a set of places that all get images from each other, directly or through other places.
 type group struct {
-	places         []*place
-	parent         *group // nil: none was found, or it is headquarters
-	depth          int    // longest way from headquarters; 0 also means not below it
+	places []*place
+	// parent is nil for headquarters, and for a group that gets no images.
+	parent *group
+	// depth is the length of the longest path from headquarters. It is also 0 for a group that is not below
+	// headquarters.
+	depth          int
 	isHeadquarters bool
 }
 
 // headquartersName is the name of headquarters' group.
 const headquartersName = "hq"
 
+// path returns the group's path in the fabric, such as hq/guangdong. A group below headquarters is named after
+// its first place.
 func (g *group) path() string {
 	if g.isHeadquarters {
 		return headquartersName
@@ -77,6 +83,8 @@ type tree struct {
 	replaced             []*link // rules that fanout has replaced
 }
 
+// newTree builds the tree from the rules of all Harbors. It returns an error that wraps ErrNoRules if no rule
+// is left to convert.
 func newTree(harbors []Harbor) (*tree, error) {
 	t := &tree{places: map[string]*place{}, addressByExternalURL: externalURLs(harbors)}
 	var skippedNotes []string // rules that are not converted
@@ -89,6 +97,7 @@ func newTree(harbors []Harbor) (*tree, error) {
 		}
 		own.repositories = h.Repositories
 		own.externalURL = h.ExternalURL
+
 		for j := range h.Policies {
 			l, note, err := t.newLink(own, &h.Policies[j])
 			if err != nil {
@@ -102,6 +111,7 @@ func newTree(harbors []Harbor) (*tree, error) {
 			}
 		}
 	}
+
 	slices.SortStableFunc(links, func(a, b *link) int { return cmp.Compare(a.policy.Name, b.policy.Name) })
 	for _, l := range links {
 		l.from.outgoing, l.to.incoming = append(l.from.outgoing, l), append(l.to.incoming, l)
@@ -109,12 +119,14 @@ func newTree(harbors []Harbor) (*tree, error) {
 			t.replaced = append(t.replaced, l)
 		}
 	}
+
 	if len(links) == len(t.replaced) {
 		for _, l := range t.replaced {
 			skippedNotes = append(skippedNotes, l.policy.Name+" is replaced by fanout already")
 		}
 		return nil, fmt.Errorf("%w: %s", ErrNoRules, cmp.Or(strings.Join(skippedNotes, "; "), "there is none"))
 	}
+
 	t.namePlaces(harbors)
 	t.formGroups()
 	t.nameHeadquarters()
@@ -122,12 +134,14 @@ func newTree(harbors []Harbor) (*tree, error) {
 	for _, p := range t.sites() {
 		t.nameRepositories(p)
 	}
+
 	t.headquarters.places[0].notes = append(t.headquarters.places[0].notes, skippedNotes...)
 	return t, nil
 }
 
-// externalURLs returns the address that was given for each Harbor, by the one that it gives to its users. If two give the
-// same one, it says nothing.
+// externalURLs maps the address that each Harbor gives to its users to the address at which its rules were
+// read. An external address that two Harbors share identifies neither of them, so it maps to itself. So does
+// each address at which rules were read.
 func externalURLs(harbors []Harbor) map[string]string {
 	out := map[string]string{}
 	given := map[string]string{}
@@ -141,27 +155,31 @@ func externalURLs(harbors []Harbor) map[string]string {
 			out[external] = url
 		}
 	}
+
 	maps.Copy(out, given)
 	return out
 }
 
-// address returns the address by which a registry is in places.
+// address returns the key of a registry in t.places.
 func (t *tree) address(r harbor.Registry) (string, error) {
 	address, err := harbor.CleanURL(r.URL)
 	return cmp.Or(t.addressByExternalURL[address], address), err
 }
 
-// ensurePlace returns the place of a registry, and makes it if it is new.
+// ensurePlace returns the place of a registry, and creates it if necessary. It adds the details in r to the
+// place, since several rules can describe the same registry.
 func (t *tree) ensurePlace(r harbor.Registry) (*place, error) {
 	address, err := t.address(r)
 	if err != nil {
 		return nil, fmt.Errorf("registry %s: %w", r.Name, err)
 	}
+
 	p := t.places[address]
 	if p == nil {
 		p = &place{url: address, kind: "oci"}
 		t.places[address] = p
 	}
+
 	if r.Type == "harbor" {
 		p.kind = "harbor"
 	}
@@ -174,26 +192,31 @@ func (t *tree) ensurePlace(r harbor.Registry) (*place, error) {
 	return p, nil
 }
 
-// newLink returns the link of a rule of a Harbor, or a note why there is none.
+// newLink returns the link for a rule of the Harbor own. If the rule cannot be converted, it returns nil and a
+// note with the reason.
 func (t *tree) newLink(own *place, policy *harbor.Policy) (_ *link, note string, err error) {
 	other := policy.Destination
 	if policy.Pulls() {
 		other = policy.Source
 	}
+
 	switch {
 	case !policy.Enabled && policy.ReplacedAs() == "":
 		return nil, policy.Name + " is disabled in Harbor, and was left out", nil
 	case policy.Pulls() && other.Type != "harbor":
 		return nil, fmt.Sprintf("%s fetches images from %s (%s), which is no site: leave this rule enabled", policy.Name, other.Name, other.Type), nil
 	}
+
 	p, err := t.ensurePlace(other)
 	if err != nil {
 		return nil, "", fmt.Errorf("rule %s: %w", policy.Name, err)
 	}
-	p.url, _ = harbor.CleanURL(other.URL) // by this address, fanoutctl finds the site of the rule
+	// Use the address from the rule, because fanoutctl finds the rule's site by that address.
+	p.url, _ = harbor.CleanURL(other.URL)
 	if p == own {
 		return nil, policy.Name + " copies images within one registry, which fanout does not: leave this rule enabled", nil
 	}
+
 	if policy.Pulls() {
 		return &link{policy: policy, from: p, to: own}, "", nil
 	}
@@ -202,14 +225,14 @@ func (t *tree) newLink(own *place, policy *harbor.Policy) (_ *link, note string,
 
 var invalidNameChars = regexp.MustCompile(`[^a-z0-9._-]+`)
 
-// siteName returns a name as a site can have it.
+// siteName converts name into a valid name of a site. The result is empty if name has no usable character.
 func siteName(name string) string {
 	name = invalidNameChars.ReplaceAllString(strings.ToLower(name), "-")
 	return strings.Trim(name[:min(len(name), 60)], "._-")
 }
 
-// namePlaces names the places that no rule names: as a Harbor does that has no rule for them, or by their hosts. It makes
-// all names different.
+// namePlaces names the places that got no name from a rule, and makes all names unique. It prefers the name
+// under which some Harbor lists the registry, and otherwise derives a name from the address.
 func (t *tree) namePlaces(harbors []Harbor) {
 	for _, h := range harbors {
 		for _, r := range h.Registries {
@@ -218,6 +241,7 @@ func (t *tree) namePlaces(harbors []Harbor) {
 			}
 		}
 	}
+
 	taken := map[string]bool{}
 	for _, p := range t.sortedPlaces() {
 		p.hasDerivedName = p.name == ""
@@ -232,7 +256,8 @@ func (t *tree) namePlaces(harbors []Harbor) {
 	}
 }
 
-// nameHeadquarters gives headquarters a name that people recognise if its address has none.
+// nameHeadquarters renames the first place of headquarters to "hq" if its name was derived from an address
+// without a host name, which people would not recognize.
 func (t *tree) nameHeadquarters() {
 	p := t.headquarters.places[0]
 	taken := slices.ContainsFunc(t.sortedPlaces(), func(other *place) bool { return other.name == headquartersName })
@@ -241,19 +266,21 @@ func (t *tree) nameHeadquarters() {
 	}
 }
 
-// addressName returns a name for an address without a host name.
+// addressName returns a site name for an address without a useful host name, such as an IP address.
 func addressName(address string) string {
 	_, host, _ := strings.Cut(address, "://")
 	return siteName(strings.ReplaceAll(host, ".", "-"))
 }
 
-// hostName returns a name for the host of an address: what distinguishes it from others of its organisation. An IP
-// address has none.
+// hostName returns a site name for the host of an address. That is the first label of the host, or the second
+// if the first is a generic word: harbor.beijing.example.com gives "beijing". It returns "" for an IP address
+// and for localhost.
 func hostName(address string) string {
 	u, err := url.Parse(address)
 	if err != nil || u.Hostname() == "localhost" || net.ParseIP(u.Hostname()) != nil {
 		return ""
 	}
+
 	labels := strings.Split(u.Hostname(), ".")
 	if slices.Contains([]string{"harbor", "registry", "docker", "hub", "images"}, labels[0]) && len(labels) > 2 {
 		return siteName(labels[1])
@@ -261,6 +288,7 @@ func hostName(address string) string {
 	return siteName(labels[0])
 }
 
+// sortedPlaces returns all places, sorted by name and then by address.
 func (t *tree) sortedPlaces() []*place {
 	out := make([]*place, 0, len(t.places))
 	for _, p := range t.places {
@@ -270,7 +298,7 @@ func (t *tree) sortedPlaces() []*place {
 	return out
 }
 
-// reachableFrom returns the places that get images from one, over however many rules.
+// reachableFrom returns the places that get images from the given place, directly or through other places.
 func reachableFrom(from *place) map[*place]bool {
 	seen := map[*place]bool{}
 	queue := []*place{from}
@@ -287,18 +315,20 @@ func reachableFrom(from *place) map[*place]bool {
 	return seen
 }
 
-// formGroups puts places that replicate to each other into one group, and chooses headquarters: of the groups to which
-// nobody sends, the one from which most places get images.
+// formGroups puts places that get images from each other into one group, and chooses headquarters. Among the
+// groups that receive no images, headquarters is the group whose images reach the most places.
 func (t *tree) formGroups() {
 	reached := map[*place]map[*place]bool{}
 	for _, p := range t.places {
 		reached[p] = reachableFrom(p)
 	}
 	maxReached := -1
+
 	for _, p := range t.sortedPlaces() {
 		if p.group != nil || len(p.incoming)+len(p.outgoing) == 0 {
 			continue
 		}
+
 		g := &group{places: []*place{p}}
 		for _, q := range t.sortedPlaces() {
 			if q != p && reached[p][q] && reached[q][p] {
@@ -320,7 +350,7 @@ func (t *tree) formGroups() {
 	t.headquarters.isHeadquarters = true
 }
 
-// senders returns the groups from which a group gets images.
+// senders returns the other groups from which g gets images directly.
 func (g *group) senders() (out []*group) {
 	for _, p := range g.places {
 		for _, l := range p.incoming {
@@ -332,17 +362,21 @@ func (g *group) senders() (out []*group) {
 	return out
 }
 
-// onlySends reports whether a group that is not headquarters gets no images, so that it has no place in the tree.
+// onlySends reports whether g gets no images although it is not headquarters. Such a group has no position in
+// the tree.
 func (g *group) onlySends() bool { return !g.isHeadquarters && len(g.senders()) == 0 }
 
-// assignParents gives each group its parent: of those from which it gets images, the one that is farthest from headquarters.
+// assignParents gives each group its parent. Among the groups from which it gets images, the parent is the one
+// that is farthest from headquarters.
 func (t *tree) assignParents() {
+	// depth returns the depth of a group. The first call for a group also sets its parent.
 	var depth func(g *group) int
 	depth = func(g *group) int {
 		if g.isHeadquarters || g.depth > 0 {
 			return g.depth
 		}
 		for _, sender := range g.senders() {
+			// The images of a sender that is no site have to be pushed to headquarters instead.
 			if sender.onlySends() {
 				sender = t.headquarters
 			}
@@ -353,11 +387,13 @@ func (t *tree) assignParents() {
 		}
 		return g.depth
 	}
+
 	for _, g := range t.groups {
 		if g.onlySends() {
 			t.headquarters.places[0].addNote("%s sends images and gets none, so it is no site: push these images to headquarters instead", g.places[0].name)
 			continue
 		}
+
 		depth(g)
 		for _, sender := range g.senders() {
 			if sender != g.parent && !sender.onlySends() {
@@ -367,10 +403,12 @@ func (t *tree) assignParents() {
 	}
 }
 
-// sites returns the places that become sites: headquarters first, and each group before those below it.
+// sites returns the places that become sites. Headquarters comes first, and each group comes before the groups
+// below it.
 func (t *tree) sites() (out []*place) {
 	groups := slices.DeleteFunc(slices.Clone(t.groups), func(g *group) bool { return !g.isHeadquarters && g.parent == nil })
 	slices.SortStableFunc(groups, func(a, b *group) int { return cmp.Or(cmp.Compare(a.depth, b.depth), cmp.Compare(a.path(), b.path())) })
+
 	for _, g := range groups {
 		out = append(out, g.places...)
 	}
