@@ -14,22 +14,31 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// place is a registry.
+// place is a registry that takes part in replication. It becomes a site, unless it has no position in the tree.
 type place struct {
-	url, name      string
-	hasDerivedName bool   // the name is derived, since no Harbor has one
-	externalURL    string // the address that a Harbor gives to its users, if it is known
-	kind           string // harbor or oci
-	insecure       bool
-	isAPIAddress   bool // url is that of an API, and that of the registry is not known
-	// repositories are those of a Harbor whose rules were read; nil: not known.
+	url string
+	// name is the name of the site.
+	name string
+	// hasDerivedName is true if no Harbor has a name for the registry, so that name is derived from its address.
+	hasDerivedName bool
+	// externalURL is the address that a Harbor gives to its users. It is empty if it is not known.
+	externalURL string
+	// kind is the value of registry.type: "harbor" or "oci".
+	kind     string
+	insecure bool
+	// isAPIAddress is true if url is the address of a provider's API, and the registry's own address is not known.
+	isAPIAddress bool
+	// repositories are the repositories of a Harbor whose rules were read. It is nil if they are not known.
 	repositories []string
-	// incoming and outgoing are the rules that send images here and from here.
+
+	// incoming and outgoing are the rules that send images to this place and from it.
 	incoming, outgoing []*link
 	group              *group
-	// renames are the names in this registry that differ from those at headquarters.
+
+	// renames map the names at headquarters to the names in this registry, where the two differ.
 	renames []rename.Rule
-	notes   []string
+	// notes describe, for the site's file, where fanout behaves differently from the rules.
+	notes []string
 }
 
 func (p *place) addNote(format string, args ...any) {
@@ -74,20 +83,26 @@ func (g *group) path() string {
 	return g.parent.path() + "/" + g.places[0].name
 }
 
-// tree has the places of all rules.
+// tree contains the places of all rules, arranged in groups below headquarters.
 type tree struct {
-	places               map[string]*place // by address
-	addressByExternalURL map[string]string // the address by which a Harbor is in places, by the one that it gives to its users
-	groups               []*group
-	headquarters         *group  // headquarters
-	replaced             []*link // rules that fanout has replaced
+	// places contains the places by their addresses.
+	places map[string]*place
+	// addressByExternalURL maps the address that a Harbor gives to its users to its key in places.
+	addressByExternalURL map[string]string
+
+	groups       []*group
+	headquarters *group
+	// replaced are the rules that fanout has already replaced.
+	replaced []*link
 }
 
 // newTree builds the tree from the rules of all Harbors. It returns an error that wraps ErrNoRules if no rule
 // is left to convert.
 func newTree(harbors []Harbor) (*tree, error) {
 	t := &tree{places: map[string]*place{}, addressByExternalURL: externalURLs(harbors)}
-	var skippedNotes []string // rules that are not converted
+
+	// Create a place for each registry and a link for each rule.
+	var skippedNotes []string // why rules are not converted
 	var links []*link
 	for i := range harbors {
 		h := &harbors[i]
@@ -114,7 +129,8 @@ func newTree(harbors []Harbor) (*tree, error) {
 
 	slices.SortStableFunc(links, func(a, b *link) int { return cmp.Compare(a.policy.Name, b.policy.Name) })
 	for _, l := range links {
-		l.from.outgoing, l.to.incoming = append(l.from.outgoing, l), append(l.to.incoming, l)
+		l.from.outgoing = append(l.from.outgoing, l)
+		l.to.incoming = append(l.to.incoming, l)
 		if l.isReplaced() {
 			t.replaced = append(t.replaced, l)
 		}
@@ -183,7 +199,9 @@ func (t *tree) ensurePlace(r harbor.Registry) (*place, error) {
 	if r.Type == "harbor" {
 		p.kind = "harbor"
 	}
-	p.insecure = p.insecure || r.Insecure && strings.HasPrefix(address, "https:")
+	if r.Insecure && strings.HasPrefix(address, "https:") {
+		p.insecure = true
+	}
 	p.name = cmp.Or(p.name, siteName(r.Name))
 	if !r.HasImages() && !p.isAPIAddress {
 		p.isAPIAddress = true
@@ -223,12 +241,15 @@ func (t *tree) newLink(own *place, policy *harbor.Policy) (_ *link, note string,
 	return &link{policy: policy, from: own, to: p}, "", nil
 }
 
+// maxSiteNameLength is the length at which siteName cuts a name.
+const maxSiteNameLength = 60
+
 var invalidNameChars = regexp.MustCompile(`[^a-z0-9._-]+`)
 
 // siteName converts name into a valid name of a site. The result is empty if name has no usable character.
 func siteName(name string) string {
 	name = invalidNameChars.ReplaceAllString(strings.ToLower(name), "-")
-	return strings.Trim(name[:min(len(name), 60)], "._-")
+	return strings.Trim(name[:min(len(name), maxSiteNameLength)], "._-")
 }
 
 // namePlaces names the places that got no name from a rule, and makes all names unique. It prefers the name
@@ -294,7 +315,9 @@ func (t *tree) sortedPlaces() []*place {
 	for _, p := range t.places {
 		out = append(out, p)
 	}
-	slices.SortFunc(out, func(a, b *place) int { return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.url, b.url)) })
+	slices.SortFunc(out, func(a, b *place) int {
+		return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.url, b.url))
+	})
 	return out
 }
 
@@ -322,7 +345,6 @@ func (t *tree) formGroups() {
 	for _, p := range t.places {
 		reached[p] = reachableFrom(p)
 	}
-	maxReached := -1
 
 	for _, p := range t.sortedPlaces() {
 		if p.group != nil || len(p.incoming)+len(p.outgoing) == 0 {
@@ -340,6 +362,8 @@ func (t *tree) formGroups() {
 		}
 		t.groups = append(t.groups, g)
 	}
+
+	maxReached := -1
 	for _, g := range t.groups {
 		n := len(reached[g.places[0]])
 		if len(g.senders()) == 0 && n > maxReached {
@@ -407,7 +431,9 @@ func (t *tree) assignParents() {
 // below it.
 func (t *tree) sites() (out []*place) {
 	groups := slices.DeleteFunc(slices.Clone(t.groups), func(g *group) bool { return !g.isHeadquarters && g.parent == nil })
-	slices.SortStableFunc(groups, func(a, b *group) int { return cmp.Or(cmp.Compare(a.depth, b.depth), cmp.Compare(a.path(), b.path())) })
+	slices.SortStableFunc(groups, func(a, b *group) int {
+		return cmp.Or(cmp.Compare(a.depth, b.depth), cmp.Compare(a.path(), b.path()))
+	})
 
 	for _, g := range groups {
 		out = append(out, g.places...)
