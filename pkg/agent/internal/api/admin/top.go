@@ -131,7 +131,7 @@ func (s *StatusHandlers) gatherTop(ctx context.Context, actor string, scope topS
 	ctx, cancel := route.WithTierTimeout(ctx, topTimeout)
 	defer cancel()
 	own := guard.RegionOf(ctx)
-	asksGroup := func(group string) bool { return scope.includesGroup(group) && own.IsBehind(group) }
+	asksGroup := func(group string) bool { return scope.includesGroup(group) && own.IsOnRoute(group) }
 	answers, absent := route.Each(ctx, s.Router, actor, func(h *treev1.SiteHealth) bool {
 		return h.GetRegistryType() != "none" && scope.includesMember(s.Config.Group, h.GetSite())
 	}, asksGroup, func(ctx context.Context, c adminv1.AdminServiceClient, group string) (*adminv1.TopResponse, error) {

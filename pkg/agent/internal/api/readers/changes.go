@@ -24,29 +24,29 @@ type changes struct {
 }
 
 // Allowed implements web.Changes.
-func (s changes) Allowed(ctx context.Context, all []web.Change) []web.Change {
+func (s changes) Allowed(ctx context.Context, candidates []web.Change) []web.Change {
 	g := s.readers.guard
-	return slices.DeleteFunc(all, func(c web.Change) bool {
-		var also func(context.Context) error
+	return slices.DeleteFunc(candidates, func(c web.Change) bool {
+		var extraCheck func(context.Context) error
 		if req, ok := c.Request.(*adminv1.SteerRolloutRequest); ok && req.GetVerb() == catalog.SteerApprove {
-			also = func(ctx context.Context) error { return guard.AllowApproval(ctx, g.Tables.Rollout(req.GetId())) }
+			extraCheck = func(ctx context.Context) error { return guard.AllowApproval(ctx, g.Tables.Rollout(req.GetId())) }
 		}
-		return g.May(call(ctx, s.person, s.address), c.Method, c.Request, also) != nil
+		return g.May(callContext(ctx, s.person, s.address), c.Method, c.Request, extraCheck) != nil
 	})
 }
 
 // Make implements web.Changes. It calls the handler as a gRPC server does, with the guard as the interceptor.
 func (s changes) Make(ctx context.Context, c web.Change) error {
 	methods := adminv1.AdminService_ServiceDesc.Methods
-	m := methods[slices.IndexFunc(methods, func(m grpc.MethodDesc) bool { return m.MethodName == path.Base(c.Method) })]
+	method := methods[slices.IndexFunc(methods, func(method grpc.MethodDesc) bool { return method.MethodName == path.Base(c.Method) })]
 	decode := func(req any) error {
 		proto.Merge(req.(proto.Message), c.Request)
 		return nil
 	}
-	check := func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	interceptor := func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 		return s.readers.guard.Do(ctx, c.Method, req, handler)
 	}
-	resp, err := m.Handler(s.readers.page.Server, call(ctx, s.person, s.address), decode, check)
+	resp, err := method.Handler(s.readers.page.Server, callContext(ctx, s.person, s.address), decode, interceptor)
 	if err == nil {
 		proto.Merge(c.Response, resp.(proto.Message))
 	}

@@ -28,22 +28,22 @@ import (
 
 const (
 	maxSessions = 4096
-	// attemptTime is how long a person may take to log in.
-	attemptTime = 10 * time.Minute
-	// awayTime is how long a login goes on after its end if the issuer can't be asked for a new one.
-	awayTime = time.Hour
+	// attemptTimeout is how long a person may take to log in.
+	attemptTimeout = 10 * time.Minute
+	// issuerOutageGrace is how long a login goes on after its end if the issuer can't be asked for a new one.
+	issuerOutageGrace = time.Hour
 	// renewTimeout bounds a request for a new token.
 	renewTimeout = 15 * time.Second
 )
 
 // Readers has the people who are logged in. It implements web.Readers.
 type Readers struct {
-	provider *login.Provider
-	page     admin.Page
-	guard    *guard.Guard // its way is guard.Login
-	conf     *config.Config
-	sessions lru.Cache[string, *session]
-	origin   *http.CrossOriginProtection
+	provider    *login.Provider
+	page        admin.Page
+	guard       *guard.Guard // its way is guard.Login
+	conf        *config.Config
+	sessions    lru.Cache[string, *session]
+	crossOrigin *http.CrossOriginProtection
 }
 
 // New returns an empty set of readers.
@@ -54,35 +54,35 @@ func New(p *login.Provider, page admin.Page, g *guard.Guard, conf *config.Config
 
 // session is one login. It is safe for concurrent use.
 type session struct {
-	mu      wait.Lock // held while the token is renewed
-	person  *login.Person
-	refresh string
-	asked   time.Time // when the issuer last failed to answer
+	mu           wait.Lock // held while the token is renewed
+	person       *login.Person
+	refreshToken string
+	lastFailure  time.Time // when the issuer last failed to answer
 }
 
-// current returns who is logged in, with a new token if the old one has ended; nil: the login has ended.
-func (s *session) current(ctx context.Context, p *login.Provider, now time.Time) *login.Person {
+// currentPerson returns who is logged in, with a new token if the old one has ended; nil: the login has ended.
+func (s *session) currentPerson(ctx context.Context, provider *login.Provider, now time.Time) *login.Person {
 	s.mu.Hold()
 	defer s.mu.Unlock()
 	if s.person == nil || now.Before(s.person.Expiry) {
 		return s.person
 	}
-	if now.Sub(s.asked) > renewTimeout {
+	if now.Sub(s.lastFailure) > renewTimeout {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), renewTimeout) // a refresh token is good only once
 		defer cancel()
-		tokens, person, err := p.Refresh(ctx, s.refresh)
+		tokens, person, err := provider.Refresh(ctx, s.refreshToken)
 		switch {
 		case err == nil:
 			s.person = person
-			s.refresh = tokens.Refresh
+			s.refreshToken = tokens.Refresh
 			return s.person
 		case !errors.Is(err, login.ErrUnavailable):
 			s.person = nil
 			return nil
 		}
-		s.asked = now
+		s.lastFailure = now
 	}
-	if now.Sub(s.person.Expiry) > awayTime {
+	if now.Sub(s.person.Expiry) > issuerOutageGrace {
 		return nil
 	}
 	return s.person
@@ -91,14 +91,14 @@ func (s *session) current(ctx context.Context, p *login.Provider, now time.Time)
 // Routes returns the handlers for logging in and out, by pattern.
 func (rs *Readers) Routes() map[string]http.Handler {
 	return map[string]http.Handler{
-		"GET /login":                 http.HandlerFunc(rs.begin),
-		"GET " + config.CallbackPath: http.HandlerFunc(rs.finish),
+		"GET /login":                 http.HandlerFunc(rs.beginLogin),
+		"GET " + config.CallbackPath: http.HandlerFunc(rs.finishLogin),
 		"POST /logout":               http.HandlerFunc(rs.logout),
 	}
 }
 
-// cookie returns a cookie. Browsers send those of one agent to all agents on the same host, so its name has the site.
-func (rs *Readers) cookie(r *http.Request, kind, value string, age time.Duration) *http.Cookie {
+// newCookie returns a cookie. Browsers send those of one agent to all agents on the same host, so its name has the site.
+func (rs *Readers) newCookie(r *http.Request, kind, value string, age time.Duration) *http.Cookie {
 	return &http.Cookie{
 		Name:     "fanout-" + kind + "-" + rs.conf.Site,
 		Value:    value,
@@ -106,19 +106,19 @@ func (rs *Readers) cookie(r *http.Request, kind, value string, age time.Duration
 		MaxAge:   int(age.Seconds()),
 		HttpOnly: true,
 		SameSite: http.SameSiteLaxMode,
-		Secure:   strings.HasPrefix(rs.redirect(r), "https:"),
+		Secure:   strings.HasPrefix(rs.redirectURL(r), "https:"),
 	}
 }
 
-func (rs *Readers) saved(r *http.Request, kind string) string {
+func (rs *Readers) cookieValue(r *http.Request, kind string) string {
 	if c, err := r.Cookie("fanout-" + kind + "-" + rs.conf.Site); err == nil {
 		return c.Value
 	}
 	return ""
 }
 
-// redirect returns where the issuer sends the browser back.
-func (rs *Readers) redirect(r *http.Request) string {
+// redirectURL returns where the issuer sends the browser back.
+func (rs *Readers) redirectURL(r *http.Request) string {
 	if rs.conf.OIDC.RedirectURL != "" {
 		return rs.conf.OIDC.RedirectURL
 	}
@@ -128,50 +128,50 @@ func (rs *Readers) redirect(r *http.Request) string {
 	return "http://" + r.Host + config.CallbackPath
 }
 
-func (rs *Readers) begin(w http.ResponseWriter, r *http.Request) {
-	a, err := rs.provider.Begin(r.Context(), rs.redirect(r))
+func (rs *Readers) beginLogin(w http.ResponseWriter, r *http.Request) {
+	attempt, err := rs.provider.Begin(r.Context(), rs.redirectURL(r))
 	if err != nil {
-		fail(w, err)
+		writeLoginError(w, err)
 		return
 	}
-	http.SetCookie(w, rs.cookie(r, "attempt", a.Saved(), attemptTime))
+	http.SetCookie(w, rs.newCookie(r, "attempt", attempt.Saved(), attemptTimeout))
 	w.Header().Set("Cache-Control", "no-store")
-	http.Redirect(w, r, a.URL, http.StatusFound)
+	http.Redirect(w, r, attempt.URL, http.StatusFound)
 }
 
-func (rs *Readers) finish(w http.ResponseWriter, r *http.Request) {
+func (rs *Readers) finishLogin(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), renewTimeout)
 	defer cancel()
-	a, err := rs.provider.Resume(ctx, rs.redirect(r), rs.saved(r, "attempt"))
+	attempt, err := rs.provider.Resume(ctx, rs.redirectURL(r), rs.cookieValue(r, "attempt"))
 	if err != nil {
-		fail(w, err)
+		writeLoginError(w, err)
 		return
 	}
-	http.SetCookie(w, rs.cookie(r, "attempt", "", -time.Second))
-	tokens, person, err := rs.provider.Finish(ctx, a, r.URL.Query())
+	http.SetCookie(w, rs.newCookie(r, "attempt", "", -time.Second))
+	tokens, person, err := rs.provider.Finish(ctx, attempt, r.URL.Query())
 	if err != nil {
-		fail(w, err)
+		writeLoginError(w, err)
 		return
 	}
 	id := rand.Text()
-	rs.sessions.Add(id, &session{person: person, refresh: tokens.Refresh})
-	http.SetCookie(w, rs.cookie(r, "session", id, 0))
+	rs.sessions.Add(id, &session{person: person, refreshToken: tokens.Refresh})
+	http.SetCookie(w, rs.newCookie(r, "session", id, 0))
 	w.Header().Set("Cache-Control", "no-store")
-	http.Redirect(w, r, strings.TrimSuffix(rs.redirect(r), config.CallbackPath)+"/", http.StatusFound)
+	http.Redirect(w, r, strings.TrimSuffix(rs.redirectURL(r), config.CallbackPath)+"/", http.StatusFound)
 }
 
 func (rs *Readers) logout(w http.ResponseWriter, r *http.Request) {
-	if err := rs.origin.Check(r); err != nil {
+	if err := rs.crossOrigin.Check(r); err != nil {
 		http.Error(w, "this request comes from another web site", http.StatusForbidden)
 		return
 	}
-	rs.sessions.Remove(rs.saved(r, "session"))
-	http.SetCookie(w, rs.cookie(r, "session", "", -time.Second))
+	rs.sessions.Remove(rs.cookieValue(r, "session"))
+	http.SetCookie(w, rs.newCookie(r, "session", "", -time.Second))
 	w.WriteHeader(http.StatusNoContent)
 }
 
-// fail shows why a login failed.
-func fail(w http.ResponseWriter, err error) {
+// writeLoginError shows why a login failed.
+func writeLoginError(w http.ResponseWriter, err error) {
 	code := http.StatusForbidden
 	if errors.Is(err, login.ErrUnavailable) {
 		code = http.StatusBadGateway
@@ -184,44 +184,44 @@ func fail(w http.ResponseWriter, err error) {
 
 // Reader implements web.Readers.
 func (rs *Readers) Reader(r *http.Request) *web.Reader {
-	id := rs.saved(r, "session")
+	id := rs.cookieValue(r, "session")
 	s, known := rs.sessions.Get(id)
 	if !known {
 		return nil
 	}
-	p := s.current(r.Context(), rs.provider, rs.guard.Env.Now())
-	if p == nil {
+	loggedIn := s.currentPerson(r.Context(), rs.provider, rs.guard.Env.Now())
+	if loggedIn == nil {
 		rs.sessions.Remove(id)
 		return nil
 	}
-	person := guard.PersonOf(p)
-	who := &web.Reader{
+	person := guard.PersonOf(loggedIn)
+	reader := &web.Reader{
 		User:         person.Name,
 		Fabric:       rs.page,
-		Changes:      changes{rs, p, r.RemoteAddr},
-		TeamsOmitted: p.TeamsOmitted,
+		Changes:      changes{rs, loggedIn, r.RemoteAddr},
+		TeamsOmitted: loggedIn.TeamsOmitted,
 	}
-	groups, all := access.Views(rs.guard.Tables.Access(), person)
+	groups, viewsAll := access.Views(rs.guard.Tables.Access(), person)
 	if rs.guard.Ready != nil && rs.guard.Ready() != nil {
 		groups = nil
-		all = false // the roles are not known yet
+		viewsAll = false // the roles are not known yet
 	}
-	if !all {
-		who.Sees = "groups " + strings.Join(groups, " ")
-		who.Fabric = part{Page: rs.page, readers: rs, person: person, groups: groups}
+	if !viewsAll {
+		reader.Sees = "groups " + strings.Join(groups, " ")
+		reader.Fabric = limitedPage{Page: rs.page, readers: rs, person: person, groupPatterns: groups}
 	}
-	return who
+	return reader
 }
 
-// from is the address of a browser.
-type from string
+// browserAddr is the address of a browser.
+type browserAddr string
 
-func (from) Network() string  { return "tcp" }
-func (f from) String() string { return string(f) }
+func (browserAddr) Network() string  { return "tcp" }
+func (f browserAddr) String() string { return string(f) }
 
-var _ net.Addr = from("")
+var _ net.Addr = browserAddr("")
 
-// call returns the context for calls of a person.
-func call(ctx context.Context, p *login.Person, address string) context.Context {
-	return guard.WithLogin(peer.NewContext(ctx, &peer.Peer{Addr: from(address)}), p)
+// callContext returns the context for calls of a person.
+func callContext(ctx context.Context, p *login.Person, address string) context.Context {
+	return guard.WithLogin(peer.NewContext(ctx, &peer.Peer{Addr: browserAddr(address)}), p)
 }

@@ -15,10 +15,10 @@ import (
 )
 
 const (
-	// reportPoll is the time between two checks for a problem, and the first pause after a report that has failed.
-	reportPoll = 2 * time.Second
-	// reportAgain is the longest pause. A report is repeated, since a new root does not know it.
-	reportAgain = 5 * time.Minute
+	// pollInterval is the time between two checks for a problem, and the first pause after a report that has failed.
+	pollInterval = 2 * time.Second
+	// maxReportPause is the longest pause. A report is repeated, since a new root does not know it.
+	maxReportPause = 5 * time.Minute
 	// reportTimeout bounds one call.
 	reportTimeout = 20 * time.Second
 )
@@ -36,34 +36,34 @@ type Reporter struct {
 
 // Run reports until ctx ends.
 func (r *Reporter) Run(ctx context.Context) {
-	var last time.Time
-	for pause := time.Duration(0); wait.Sleep(ctx, reportPoll); {
+	var lastReport time.Time
+	for pause := time.Duration(0); wait.Sleep(ctx, pollInterval); {
 		switch t, members := r.Problem(); {
 		case t == nil:
 			pause = 0
-		case time.Since(last) < pause:
+		case time.Since(lastReport) < pause:
 		case r.reportToAny(ctx, t, members):
-			last = time.Now()
-			pause = reportAgain
+			lastReport = time.Now()
+			pause = maxReportPause
 		default:
-			last = time.Now()
-			pause = min(max(2*pause, reportPoll), reportAgain)
+			lastReport = time.Now()
+			pause = min(max(2*pause, pollInterval), maxReportPause)
 		}
 	}
 }
 
 // reportToAny tells a member, or else a parent. It returns true if the report will last. What a parent knows does not if the
 // group has other members, because their root overwrites it.
-func (r *Reporter) reportToAny(ctx context.Context, t *treev1.Trouble, members []string) bool {
-	if r.report(ctx, t, members) {
+func (r *Reporter) reportToAny(ctx context.Context, condition *treev1.Trouble, members []string) bool {
+	if r.report(ctx, condition, members) {
 		return true
 	}
-	reported := r.report(ctx, t, r.Parents())
+	reported := r.report(ctx, condition, r.Parents())
 	return reported && len(members) == 0
 }
 
 // report returns true if one of some agents has accepted the report.
-func (r *Reporter) report(ctx context.Context, t *treev1.Trouble, addrs []string) bool {
+func (r *Reporter) report(ctx context.Context, condition *treev1.Trouble, addrs []string) bool {
 	conns := peers.NewPeers(r.Env, r.Identity, r.Config.Group, nil, nil)
 	defer conns.Close()
 	_, err := known.Ask(ctx, addrs, func(ctx context.Context, addr string) (*treev1.ReportDownResponse, error) {
@@ -74,7 +74,7 @@ func (r *Reporter) report(ctx context.Context, t *treev1.Trouble, addrs []string
 			return nil, err
 		}
 		return treev1.NewTreeServiceClient(conn).ReportDown(ctx,
-			&treev1.ReportDownRequest{Group: r.Config.Group, Site: r.Config.Site, Problem: t})
+			&treev1.ReportDownRequest{Group: r.Config.Group, Site: r.Config.Site, Problem: condition})
 	})
 	return err == nil
 }

@@ -33,19 +33,19 @@ import (
 
 // Explain returns what a problem of the machine means, and what a person does about it.
 func Explain(cfg *config.Config, err error) *treev1.Trouble {
-	var t *treev1.Trouble
+	var condition *treev1.Trouble
 	switch {
 	case errors.Is(err, boltfile.ErrNewer):
-		t = causes.NewerData(cfg.Site)
+		condition = causes.NewerData(cfg.Site)
 	case errors.Is(err, tree.ErrDiverged):
-		t = causes.StateDiffers(cfg.Site)
+		condition = causes.StateDiffers(cfg.Site)
 	case errors.Is(err, tree.ErrLogNeeded), errors.Is(err, tree.ErrBroken):
-		t = causes.RaftLogDamaged(cfg.Site)
+		condition = causes.RaftLogDamaged(cfg.Site)
 	default:
 		return (&causes.Explainer{Config: cfg, Names: &naming.Names{}, Missing: causes.NewMissing()}).ExplainWithError(err)
 	}
-	t.Error = wording.Error(err)
-	return t
+	condition.Error = wording.Error(err)
+	return condition
 }
 
 // Server answers in place of the agent.
@@ -57,20 +57,20 @@ type Server struct {
 }
 
 func (s *Server) reason() string {
-	t := s.Problem()
-	return fmt.Sprintf("%s (%s); %s", t.GetSummary(), t.GetError(), t.GetMend())
+	condition := s.Problem()
+	return fmt.Sprintf("%s (%s); %s", condition.GetSummary(), condition.GetError(), condition.GetMend())
 }
 
 // Start serves until stop is called. handler answers the requests at web, and should pass on to s those that it does
 // not know. socket may be nil, since a disk that can't be written has none.
 func (s *Server) Start(web, socket net.Listener, handler http.Handler) (stop func()) {
 	var serving sync.WaitGroup
-	pages := &http.Server{
+	httpServer := &http.Server{
 		Handler:     guard.OnlyHosts(s.Config.HTTP, guard.OnlyLocalPage(s.Config, handler)),
 		ReadTimeout: 10 * time.Second,
 		ErrorLog:    slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug),
 	}
-	serving.Go(func() { _ = pages.Serve(web) })
+	serving.Go(func() { _ = httpServer.Serve(web) })
 	refuse := func() error {
 		code := codes.Unavailable
 		switch causes.Exact(s.Problem()) {
@@ -79,7 +79,7 @@ func (s *Server) Start(web, socket net.Listener, handler http.Handler) (stop fun
 		}
 		return status.Errorf(code, "the agent of %s can't start: %s", s.Config.Site, s.reason())
 	}
-	calls := grpc.NewServer(
+	grpcServer := grpc.NewServer(
 		grpc.UnknownServiceHandler(func(any, grpc.ServerStream) error { return refuse() }),
 		grpc.UnaryInterceptor(func(context.Context, any, *grpc.UnaryServerInfo, grpc.UnaryHandler) (any, error) {
 			return nil, refuse()
@@ -90,13 +90,13 @@ func (s *Server) Start(web, socket net.Listener, handler http.Handler) (stop fun
 			}
 			return next(srv, ss)
 		}))
-	adminv1.RegisterAdminServiceServer(calls, s)
+	adminv1.RegisterAdminServiceServer(grpcServer, s)
 	if socket != nil {
-		serving.Go(func() { _ = calls.Serve(socket) })
+		serving.Go(func() { _ = grpcServer.Serve(socket) })
 	}
 	return func() {
-		_ = pages.Close()
-		calls.Stop()
+		_ = httpServer.Close()
+		grpcServer.Stop()
 		serving.Wait()
 	}
 }
@@ -117,8 +117,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // Doctor implements adminv1.AdminServiceServer.
 func (s *Server) Doctor(_ *adminv1.DoctorRequest, stream grpc.ServerStreamingServer[adminv1.DoctorResponse]) error {
-	t := s.Problem()
-	check := diagnose.Fail("disk", fmt.Sprintf("the agent can't start: %s (%s)", t.GetSummary(), t.GetError()), t.GetMend())
+	condition := s.Problem()
+	check := diagnose.Fail("disk", fmt.Sprintf("the agent can't start: %s (%s)", condition.GetSummary(), condition.GetError()), condition.GetMend())
 	return stream.Send(&adminv1.DoctorResponse{
 		Site:   s.Config.Site,
 		Group:  s.Config.Group,

@@ -129,7 +129,7 @@ func (o *Overview) Images(
 		snap:    o.Node.Catalog(),
 		pattern: cmp.Or(req.GetRepository(), "**"),
 		isSelected: func(raw *catalogv1.Record) bool {
-			if !scope.Gets(raw.GetRepository()) {
+			if !scope.SubscribesTo(raw.GetRepository()) {
 				return false
 			}
 			image := o.describeImage(raw, scope)

@@ -24,12 +24,12 @@ import (
 )
 
 const (
-	fileName = "calls.log"
-	oldName  = "calls.log.1"
-	// maxFile is the size at which a new file is begun.
-	maxFile = 8 << 20
-	// maxLine bounds one call.
-	maxLine = 16 << 10
+	fileName         = "calls.log"
+	previousFileName = "calls.log.1"
+	// maxFileBytes is the size at which a new file is begun.
+	maxFileBytes = 8 << 20
+	// maxLineBytes bounds one call.
+	maxLineBytes = 16 << 10
 	// MaxText bounds each text of a call.
 	MaxText = 1 << 10
 	// maxSubjects bounds the list of what a call is about.
@@ -63,48 +63,48 @@ type Log struct {
 	logger *slog.Logger
 	env    *env.Env
 
-	mu   sync.Mutex
-	file *os.File
-	size int64
-	next uint64
+	mu     sync.Mutex
+	file   *os.File
+	size   int64
+	nextID uint64
 }
 
 // Open opens the log in a directory, or creates it.
 func Open(e *env.Env, dir string, logger *slog.Logger) (*Log, error) {
-	l := &Log{dir: dir, logger: logger, env: e.OrReal(), next: 1}
+	l := &Log{dir: dir, logger: logger, env: e.OrReal(), nextID: 1}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("opening the log of calls: %w", err)
 	}
-	for _, name := range []string{oldName, fileName} {
-		if err := l.read(name, func(c Call) { l.next = max(l.next, c.ID+1) }); err != nil {
+	for _, name := range []string{previousFileName, fileName} {
+		if err := l.read(name, func(c Call) { l.nextID = max(l.nextID, c.ID+1) }); err != nil {
 			return nil, fmt.Errorf("opening the log of calls: %w", err)
 		}
 	}
-	if err := l.create(); err != nil {
+	if err := l.openCurrent(); err != nil {
 		return nil, fmt.Errorf("opening the log of calls: %w", err)
 	}
 	return l, nil
 }
 
-// create opens the current file. A line that a crash cut off gets an end, so that the next one is whole.
-func (l *Log) create() error {
-	f, err := os.OpenFile(filepath.Join(l.dir, fileName), os.O_CREATE|os.O_APPEND|os.O_RDWR, 0o600)
+// openCurrent opens the current file. A line that a crash cut off gets an end, so that the next one is whole.
+func (l *Log) openCurrent() error {
+	file, err := os.OpenFile(filepath.Join(l.dir, fileName), os.O_CREATE|os.O_APPEND|os.O_RDWR, 0o600)
 	if err != nil {
 		return err
 	}
-	fi, err := f.Stat()
+	info, err := file.Stat()
 	if err != nil {
-		return errors.Join(err, f.Close())
+		return errors.Join(err, file.Close())
 	}
-	l.file, l.size = f, fi.Size()
-	last := []byte{'\n'}
+	l.file, l.size = file, info.Size()
+	lastByte := []byte{'\n'}
 	if l.size > 0 {
-		if _, err := f.ReadAt(last, l.size-1); err != nil {
-			return errors.Join(err, f.Close())
+		if _, err := file.ReadAt(lastByte, l.size-1); err != nil {
+			return errors.Join(err, file.Close())
 		}
 	}
-	if last[0] != '\n' {
-		n, err := f.Write([]byte{'\n'})
+	if lastByte[0] != '\n' {
+		n, err := file.Write([]byte{'\n'})
 		l.size += int64(n)
 		return err
 	}
@@ -120,44 +120,44 @@ func (l *Log) Close() error {
 
 // Begin writes a call. end must be called with its result before the call is answered. If the disk fails, the
 // call goes to the agent's own log, so that a full disk doesn't keep people from freeing it.
-func (l *Log) Begin(c Call) (end func(result, message string)) {
-	if len(c.Subjects) > maxSubjects {
-		c.Subjects = append(c.Subjects[:maxSubjects:maxSubjects], fmt.Sprintf("and %d more", len(c.Subjects)-maxSubjects))
+func (l *Log) Begin(call Call) (end func(result, message string)) {
+	if len(call.Subjects) > maxSubjects {
+		call.Subjects = append(call.Subjects[:maxSubjects:maxSubjects], fmt.Sprintf("and %d more", len(call.Subjects)-maxSubjects))
 	}
-	for i, s := range c.Subjects {
-		c.Subjects[i] = phrase.Clip(s, 256)
+	for i, s := range call.Subjects {
+		call.Subjects[i] = phrase.Clip(s, 256)
 	}
 	l.mu.Lock()
-	c.ID = l.next
-	l.next++
+	call.ID = l.nextID
+	l.nextID++
 	l.mu.Unlock()
-	c.At = l.env.Now().UTC()
-	if c.Result != "" { // it has ended already
-		l.write(c)
+	call.At = l.env.Now().UTC()
+	if call.Result != "" { // it has ended already
+		l.write(call)
 		return func(string, string) {}
 	}
-	l.write(c)
+	l.write(call)
 	return func(result, message string) {
-		c.Result = result
-		c.Message = phrase.Clip(message, MaxText)
-		l.write(Call{ID: c.ID, At: l.env.Now().UTC(), User: c.User, Action: c.Action, Result: c.Result, Message: c.Message})
+		call.Result = result
+		call.Message = phrase.Clip(message, MaxText)
+		l.write(Call{ID: call.ID, At: l.env.Now().UTC(), User: call.User, Action: call.Action, Result: call.Result, Message: call.Message})
 	}
 }
 
 func (l *Log) write(c Call) {
 	line, err := json.Marshal(c)
 	if err == nil {
-		err = l.append(append(line, '\n'))
+		err = l.appendLine(append(line, '\n'))
 	}
 	if err != nil {
 		l.logger.Error("a call could not be written to the log of calls", "call", string(line), "error", err)
 	}
 }
 
-func (l *Log) append(line []byte) error {
+func (l *Log) appendLine(line []byte) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.size > 0 && l.size+int64(len(line)) > maxFile {
+	if l.size > 0 && l.size+int64(len(line)) > maxFileBytes {
 		if err := l.rotate(); err != nil {
 			return err
 		}
@@ -174,23 +174,23 @@ func (l *Log) rotate() error {
 	if err := l.file.Close(); err != nil {
 		return err
 	}
-	if err := os.Rename(filepath.Join(l.dir, fileName), filepath.Join(l.dir, oldName)); err != nil {
-		return errors.Join(err, l.create())
+	if err := os.Rename(filepath.Join(l.dir, fileName), filepath.Join(l.dir, previousFileName)); err != nil {
+		return errors.Join(err, l.openCurrent())
 	}
-	return l.create()
+	return l.openCurrent()
 }
 
 // Calls returns the calls since a time, oldest first, that keep selects.
 func (l *Log) Calls(since time.Time, keep func(Call) bool) ([]Call, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	var out []Call
-	at := map[uint64]int{}
-	for _, name := range []string{oldName, fileName} {
+	var calls []Call
+	indexByID := map[uint64]int{}
+	for _, name := range []string{previousFileName, fileName} {
 		err := l.read(name, func(c Call) {
-			if i, begun := at[c.ID]; begun {
-				out[i].Result = c.Result
-				out[i].Message = c.Message
+			if i, begun := indexByID[c.ID]; begun {
+				calls[i].Result = c.Result
+				calls[i].Message = c.Message
 				return
 			}
 			if c.At.Before(since) {
@@ -199,15 +199,15 @@ func (l *Log) Calls(since time.Time, keep func(Call) bool) ([]Call, error) {
 			if c.Result == "" {
 				c.Result = Unknown
 			}
-			at[c.ID] = len(out)
-			out = append(out, c)
+			indexByID[c.ID] = len(calls)
+			calls = append(calls, c)
 		})
 		if err != nil {
 			return nil, fmt.Errorf("reading the log of calls: %w", err)
 		}
 	}
-	kept := out[:0]
-	for _, c := range out {
+	kept := calls[:0]
+	for _, c := range calls {
 		if c.Identity+c.From != "" && keep(c) { // otherwise its begin is in a file that is gone
 			kept = append(kept, c)
 		}
@@ -225,7 +225,7 @@ func (l *Log) read(name string, add func(Call)) error {
 		return err
 	}
 	defer f.Close()
-	for lines := bufio.NewReaderSize(f, 2*maxLine+maxSubjects*512); ; {
+	for lines := bufio.NewReaderSize(f, 2*maxLineBytes+maxSubjects*512); ; {
 		line, _, err := lines.ReadLine() // a longer line is damaged, and comes in parts
 		if err == io.EOF {
 			return nil

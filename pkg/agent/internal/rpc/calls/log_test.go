@@ -67,17 +67,17 @@ func TestLog_SurvivesACrash(t *testing.T) {
 func TestLog_Bounded(t *testing.T) {
 	dir := t.TempDir()
 	l := open(t, dir)
-	l.size = maxFile - 100 // as after many calls
+	l.size = maxFileBytes - 100 // as after many calls
 	for range 3 {
-		l.Begin(Call{User: "alice", Action: "Publish", From: "x", Subjects: make([]string, 1000)})(Failed, strings.Repeat("é", maxLine))
+		l.Begin(Call{User: "alice", Action: "Publish", From: "x", Subjects: make([]string, 1000)})(Failed, strings.Repeat("é", maxLineBytes))
 	}
-	if _, err := os.Stat(filepath.Join(dir, oldName)); err != nil {
+	if _, err := os.Stat(filepath.Join(dir, previousFileName)); err != nil {
 		t.Error(err)
 	}
 	if got := list(t, l); len(got) != 3 || !strings.Contains(got[2], "and 936 more") || len(got[2]) > 2*MaxText {
 		t.Errorf("%q", got)
 	}
-	l.size = maxFile
+	l.size = maxFileBytes
 	l.Begin(Call{User: "bob", Action: "Publish", From: "x"})(Done, "")
 	if got := list(t, l); !strings.Contains(got[len(got)-1], "bob") {
 		t.Errorf("%q", got)

@@ -61,7 +61,7 @@ func (g *Guard) begin(
 	}
 	if refusal != nil {
 		entry.Result, entry.Message = calls.Denied, status.Convert(refusal).Message()
-		if g.refused.First(strings.Join(append(entry.Subjects, entry.Identity, entry.Action), " ")) {
+		if g.refused.ShouldLog(strings.Join(append(entry.Subjects, entry.Identity, entry.Action), " ")) {
 			g.Log.Begin(entry)
 		}
 		return none

@@ -34,20 +34,20 @@ func NewLinks() *Links {
 
 // Through returns the handler for one connection or server. link returns the kind of the link; if it is nil, that is
 // found by the method and the request.
-func (l *Links) Through(own string, link func() string) stats.Handler {
-	return &linkStats{links: l, group: own, link: link}
+func (l *Links) Through(ownGroup string, linkKind func() string) stats.Handler {
+	return &linkStats{links: l, ownGroup: ownGroup, linkKind: linkKind}
 }
 
 type linkStats struct {
-	links *Links
-	group string // own
-	link  func() string
+	links    *Links
+	ownGroup string // own
+	linkKind func() string
 }
 
 // linkCall is one call. Its link may only be known with the first message.
 type linkCall struct {
 	link, lane string
-	tunnel     bool // its messages are counted by the connection within
+	isTunnel   bool // its messages are counted by the connection within
 }
 
 type linkKey struct{}
@@ -56,40 +56,40 @@ func (s *linkStats) TagConn(ctx context.Context, _ *stats.ConnTagInfo) context.C
 func (s *linkStats) HandleConn(context.Context, stats.ConnStats)                       {}
 
 func (s *linkStats) TagRPC(ctx context.Context, info *stats.RPCTagInfo) context.Context {
-	c := &linkCall{lane: "control"}
+	call := &linkCall{lane: "control"}
 	service, method, _ := strings.Cut(strings.TrimPrefix(info.FullMethodName, "/"), "/")
 	switch {
 	case service == "fanout.transfer.v1.TransferService" && method == "Fetch":
-		c.lane = "content"
+		call.lane = "content"
 	case service == "fanout.transfer.v1.TransferService" && method == "Manifests":
-		c.lane = "manifests"
+		call.lane = "manifests"
 	case service == "fanout.tree.v1.TreeService" && method == "Tunnel":
-		c.tunnel = true
+		call.isTunnel = true
 	}
 	switch {
-	case s.link != nil:
-		c.link = s.link()
+	case s.linkKind != nil:
+		call.link = s.linkKind()
 	case method == "Attach":
-		c.link = LinkChild
+		call.link = LinkChild
 	case method == "Follow", method == "Propose":
-		c.link = LinkMember
+		call.link = LinkMember
 	}
-	return context.WithValue(ctx, linkKey{}, c)
+	return context.WithValue(ctx, linkKey{}, call)
 }
 
 func (s *linkStats) HandleRPC(ctx context.Context, e stats.RPCStats) {
-	c, ok := ctx.Value(linkKey{}).(*linkCall)
-	if !ok || c.tunnel {
+	call, ok := ctx.Value(linkKey{}).(*linkCall)
+	if !ok || call.isTunnel {
 		return
 	}
 	switch e := e.(type) {
 	case *stats.InPayload:
-		if c.link == "" {
-			c.link = s.linkOf(e.Payload)
+		if call.link == "" {
+			call.link = s.linkOf(e.Payload)
 		}
-		s.links.Bytes.WithLabelValues(c.link, "in", c.lane).Add(float64(e.WireLength))
+		s.links.Bytes.WithLabelValues(call.link, "in", call.lane).Add(float64(e.WireLength))
 	case *stats.OutPayload:
-		s.links.Bytes.WithLabelValues(c.link, "out", c.lane).Add(float64(e.WireLength))
+		s.links.Bytes.WithLabelValues(call.link, "out", call.lane).Add(float64(e.WireLength))
 	}
 }
 
@@ -97,7 +97,7 @@ func (s *linkStats) HandleRPC(ctx context.Context, e stats.RPCStats) {
 func (s *linkStats) linkOf(request any) string {
 	switch r := request.(type) {
 	case interface{ GetCaller() *transferv1.Caller }:
-		if r.GetCaller().GetGroup() != s.group {
+		if r.GetCaller().GetGroup() != s.ownGroup {
 			return LinkChild
 		}
 		return LinkMember

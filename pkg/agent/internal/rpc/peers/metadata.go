@@ -12,8 +12,8 @@ import (
 // forwardedKey marks a call that another agent forwards.
 const forwardedKey = "fanout-passed-on"
 
-// maxActor bounds the name of a user, in bytes.
-const maxActor = 256
+// maxActorBytes bounds the name of a user, in bytes.
+const maxActorBytes = 256
 
 // Forward marks a call as forwarded, and adds the trace that it belongs to, whether or not this agent sends traces.
 func Forward(ctx context.Context) context.Context {
@@ -38,7 +38,7 @@ func OnBehalf(ctx context.Context, actor string) context.Context {
 
 // ForwardedActor returns the user who made a forwarded call, or "".
 func ForwardedActor(ctx context.Context) string {
-	if v := metadata.ValueFromIncomingContext(ctx, actorKey); len(v) == 1 && len(v[0]) <= maxActor &&
+	if v := metadata.ValueFromIncomingContext(ctx, actorKey); len(v) == 1 && len(v[0]) <= maxActorBytes &&
 		utf8.ValidString(v[0]) {
 		return v[0]
 	}

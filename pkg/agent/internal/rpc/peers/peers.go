@@ -40,9 +40,9 @@ const (
 	laneContent // and all higher ones, on long links
 )
 
-// contentIdle is how long a connection for content stays open without a call. To keep it alive costs bytes, and a
+// contentIdleTimeout is how long a connection for content stays open without a call. To keep it alive costs bytes, and a
 // firewall would forget a silent one.
-const contentIdle = 30 * time.Second
+const contentIdleTimeout = 30 * time.Second
 
 type peerKey struct {
 	addr string
@@ -54,20 +54,20 @@ type peerKey struct {
 type Peers struct {
 	identity *identity.Source
 	group    string
-	// counted returns the handler that counts the messages with an address; it may be nil.
-	counted func(addr string) stats.Handler
-	Dialer  *proxydial.Dialer
+	// statsHandler returns the handler that counts the messages with an address; it may be nil.
+	statsHandler func(addr string) stats.Handler
+	Dialer       *proxydial.Dialer
 
 	closing sync.WaitGroup // see discard
 
-	mu     sync.Mutex
-	conns  map[peerKey]*peer
-	uses   uint64  // how often a connection was asked for
-	old    []*peer // with an earlier certificate
-	closed bool
+	mu       sync.Mutex
+	conns    map[peerKey]*peerConn
+	useCount uint64      // how often a connection was asked for
+	retired  []*peerConn // with an earlier certificate
+	closed   bool
 }
 
-type peer struct {
+type peerConn struct {
 	*grpc.ClientConn
 	lastUse uint64 // by Peers.uses
 }
@@ -75,13 +75,13 @@ type peer struct {
 // NewPeers returns connections for a site of a group. id is nil without TLS. wrap replaces each new connection,
 // unless it is nil.
 func NewPeers(
-	e *env.Env, id *identity.Source, group string, counted func(addr string) stats.Handler,
+	e *env.Env, id *identity.Source, group string, statsHandler func(addr string) stats.Handler,
 	wrap func(addr string, c net.Conn) net.Conn,
 ) *Peers {
 	dialer := newDialer(e)
 	dialer.Wrap = wrap
 	dialer.Now = e.Now
-	return &Peers{identity: id, group: group, counted: counted, Dialer: dialer, conns: map[peerKey]*peer{}}
+	return &Peers{identity: id, group: group, statsHandler: statsHandler, Dialer: dialer, conns: map[peerKey]*peerConn{}}
 }
 
 // connectTimeout bounds a TCP handshake. It allows a long queue, and keeps the kernel's pauses between attempts short.
@@ -99,7 +99,7 @@ func newDialer(e *env.Env) *proxydial.Dialer {
 
 // Conn returns the connection to an address for control messages.
 func (p *Peers) Conn(_ context.Context, addr string) (grpc.ClientConnInterface, error) {
-	return p.in(laneControl, addr)
+	return p.connInLane(laneControl, addr)
 }
 
 // Dial opens a connection to an address: directly, or else through the proxy of the environment.
@@ -118,25 +118,25 @@ func (p *Peers) dialWatched(ctx context.Context, addr string) (net.Conn, error) 
 
 // Tunnel returns the connection to an address for tunnels.
 func (p *Peers) Tunnel(_ context.Context, addr string) (grpc.ClientConnInterface, error) {
-	return p.in(laneTunnel, addr)
+	return p.connInLane(laneTunnel, addr)
 }
 
-// in returns the connection to an address in a lane. Without TLS, only loopback addresses are allowed.
-func (p *Peers) in(lane lane, addr string) (grpc.ClientConnInterface, error) {
+// connInLane returns the connection to an address in a lane. Without TLS, only loopback addresses are allowed.
+func (p *Peers) connInLane(lane lane, addr string) (grpc.ClientConnInterface, error) {
 	key := peerKey{addr, lane}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
 		return nil, context.Canceled
 	}
-	p.uses++
-	if c := p.conns[key]; c != nil {
-		c.lastUse = p.uses
-		return c.ClientConn, nil
+	p.useCount++
+	if conn := p.conns[key]; conn != nil {
+		conn.lastUse = p.useCount
+		return conn.ClientConn, nil
 	}
 	var creds credentials.TransportCredentials
 	if p.identity != nil {
-		creds = p.identity.Watched(credentials.NewTLS(p.identity.ClientTLS(p.related)), p.related)
+		creds = p.identity.Watched(credentials.NewTLS(p.identity.ClientTLS(p.checkRelated)), p.checkRelated)
 	} else {
 		if ok, err := identity.IsLoopback(addr); err != nil || !ok {
 			return nil, fmt.Errorf("%q is not a loopback address, and without tls the agent connects to no other", addr)
@@ -146,18 +146,18 @@ func (p *Peers) in(lane lane, addr string) (grpc.ClientConnInterface, error) {
 	opts := append(transfer.DialOptions(), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(tree.MaxMessage)))
 	opts = append(opts, callerr.Options(p.dialWatched, creds)...)
 	if lane >= laneContent {
-		opts = append(opts, grpc.WithIdleTimeout(contentIdle))
+		opts = append(opts, grpc.WithIdleTimeout(contentIdleTimeout))
 	}
-	if p.counted != nil {
-		opts = append(opts, grpc.WithStatsHandler(p.counted(addr)))
+	if p.statsHandler != nil {
+		opts = append(opts, grpc.WithStatsHandler(p.statsHandler(addr)))
 	}
-	c, err := grpc.NewClient("passthrough:///"+addr, opts...)
+	conn, err := grpc.NewClient("passthrough:///"+addr, opts...)
 	if err != nil {
 		return nil, fmt.Errorf("dialling %s: %w", addr, err)
 	}
 	p.evict()
-	p.conns[key] = &peer{c, p.uses}
-	return c, nil
+	p.conns[key] = &peerConn{conn, p.useCount}
+	return conn, nil
 }
 
 // evict closes a connection if there are too many. p.mu is held.
@@ -179,10 +179,10 @@ func (p *Peers) evict() {
 }
 
 // discard closes a connection in the background, since that takes seconds if its link is stalled. p.mu is held.
-func (p *Peers) discard(c *peer) { p.closing.Go(func() { _ = c.Close() }) }
+func (p *Peers) discard(c *peerConn) { p.closing.Go(func() { _ = c.Close() }) }
 
-// related accepts agents of this group and of the groups above it.
-func (p *Peers) related(id identity.ID) error {
+// checkRelated accepts agents of this group and of the groups above it.
+func (p *Peers) checkRelated(id identity.ID) error {
 	if id.Site == "" || !grouppath.Within(p.group, id.Group) {
 		return &UnrelatedError{Peer: id, Group: p.group}
 	}
@@ -196,7 +196,7 @@ func (p *Peers) Transfer(ctx context.Context, addr string) (transferv1.TransferS
 
 // TransferOn is Transfer on the n-th additional connection.
 func (p *Peers) TransferOn(_ context.Context, addr string, n int) (transferv1.TransferServiceClient, error) {
-	c, err := p.in(laneContent+lane(n), addr)
+	c, err := p.connInLane(laneContent+lane(n), addr)
 	if err != nil {
 		return nil, err
 	}
@@ -209,19 +209,19 @@ func (p *Peers) Renewed() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, c := range p.conns {
-		p.old = append(p.old, c)
+		p.retired = append(p.retired, c)
 	}
 	clear(p.conns)
-	p.old = slices.DeleteFunc(p.old, func(c *peer) bool {
-		unused := c.GetState() != connectivity.Ready
-		if unused {
+	p.retired = slices.DeleteFunc(p.retired, func(c *peerConn) bool {
+		isUnused := c.GetState() != connectivity.Ready
+		if isUnused {
 			p.discard(c)
 		}
-		return unused
+		return isUnused
 	})
-	for len(p.old) > maxPeers {
-		p.discard(p.old[0])
-		p.old = p.old[1:]
+	for len(p.retired) > maxPeers {
+		p.discard(p.retired[0])
+		p.retired = p.retired[1:]
 	}
 }
 
@@ -234,9 +234,9 @@ func (p *Peers) Close() {
 	for _, c := range p.conns {
 		p.discard(c)
 	}
-	for _, c := range p.old {
+	for _, c := range p.retired {
 		p.discard(c)
 	}
 	p.conns = nil
-	p.old = nil
+	p.retired = nil
 }

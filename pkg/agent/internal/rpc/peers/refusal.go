@@ -21,8 +21,8 @@ func (e *UnrelatedError) Error() string {
 	return fmt.Sprintf("%s is neither of group %s nor of one above it", e.Peer, e.Group)
 }
 
-// failure returns why the connection for a call failed. It is nil if it didn't, or if the cause is unknown.
-func failure(err error) error {
+// connectionFailure returns why the connection for a call failed. It is nil if it didn't, or if the cause is unknown.
+func connectionFailure(err error) error {
 	var call *callerr.Error
 	if !errors.As(err, &call) {
 		return nil
@@ -33,33 +33,35 @@ func failure(err error) error {
 // RefusedPeer returns the agent at an address if the connection to it failed because of its group, or nil.
 func RefusedPeer(err error) *treev1.IdentifyResponse {
 	var unrelated *UnrelatedError
-	if !errors.As(failure(err), &unrelated) || unrelated.Peer.Site == "" {
+	if !errors.As(connectionFailure(err), &unrelated) || unrelated.Peer.Site == "" {
 		return nil
 	}
 	return &treev1.IdentifyResponse{Group: unrelated.Peer.Group, Site: unrelated.Peer.Site}
 }
 
-func is(target error) func(error) bool { return func(err error) bool { return errors.Is(err, target) } }
+func matchError(target error) func(error) bool {
+	return func(err error) bool { return errors.Is(err, target) }
+}
 
-// handshakes explains handshakes that fail though the other side answers. Neither to start an agent nor to fix the
+// handshakeFailures explains handshakes that fail though the other side answers. Neither to start an agent nor to fix the
 // network helps then.
-var handshakes = []struct {
+var handshakeFailures = []struct {
 	is          func(error) bool
 	detail, fix string
 }{
-	{is(identity.ErrUntrusted), "the agent there has a certificate from an authority that is not trusted here",
+	{matchError(identity.ErrUntrusted), "the agent there has a certificate from an authority that is not trusted here",
 		"compare the files of tls.ca here and there: each needs the authority of the other's certificate " +
 			"(docs/security.md); or correct the address, if it belongs to another fabric"},
-	{is(identity.ErrTrustDomain), "the agent there has a certificate of another trust domain",
+	{matchError(identity.ErrTrustDomain), "the agent there has a certificate of another trust domain",
 		"correct the address, or issue a certificate of this fabric's trust domain there (docs/security.md)"},
-	{is(identity.ErrExpired), "the certificate of the agent there has expired, by the clock here",
+	{matchError(identity.ErrExpired), "the certificate of the agent there has expired, by the clock here",
 		"replace the file in tls.cert of that agent by a new certificate; the agent reads it again by itself"},
-	{is(identity.ErrNotYetValid), "the certificate of the agent there is not valid yet, by the clock here",
+	{matchError(identity.ErrNotYetValid), "the certificate of the agent there is not valid yet, by the clock here",
 		"synchronise the clocks of both machines with NTP"},
 	{callerr.Terminated, callerr.TerminatedText, callerr.TerminatedFix},
 	{func(err error) bool { return errors.As(err, new(tls.RecordHeaderError)) }, "the server there does not speak TLS",
 		"correct the address, if it is not the fabric.listen of an agent; or set tls in the configuration of that agent"},
-	{is(callerr.ErrProtocol), "the server there is not an agent",
+	{matchError(callerr.ErrProtocol), "the server there is not an agent",
 		"correct the address: it must lead to the fabric.listen of an agent"},
 	{callerr.CertificateRefused, "the agent there refuses the certificate of this site",
 		"check whether this site's certificate has expired or was revoked, and whether its authority is in the file of tls.ca there"},
@@ -68,8 +70,8 @@ var handshakes = []struct {
 // ExplainHandshake explains why the connection to an agent that answers failed, and the fix. It returns "" if there
 // is no answer, as far as is known.
 func ExplainHandshake(err error) (detail, fix string) {
-	cause := failure(err)
-	for _, h := range handshakes {
+	cause := connectionFailure(err)
+	for _, h := range handshakeFailures {
 		if cause != nil && h.is(cause) {
 			return h.detail, h.fix
 		}

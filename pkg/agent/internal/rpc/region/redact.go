@@ -13,13 +13,13 @@ const Hidden = "[another region]"
 // textFields are the fields that have words for people.
 var textFields = []protoreflect.Name{"answer", "detail", "error", "mend", "message", "notes", "reason", "summary", "text"}
 
-// name matches a group or a site. It matches a ref or an address as a whole, so that a tag is not taken for a site.
-var name = regexp.MustCompile(`[\w-]+([./:@][\w-]+)*`)
+// namePattern matches a group or a site. It matches a ref or an address as a whole, so that a tag is not taken for a site.
+var namePattern = regexp.MustCompile(`[\w-]+([./:@][\w-]+)*`)
 
 // Redact replaces the groups and sites of other regions in a text.
 func (r *Region) Redact(text string) string {
-	return name.ReplaceAllStringFunc(text, func(word string) string {
-		if r.others[word] {
+	return namePattern.ReplaceAllStringFunc(text, func(word string) string {
+		if r.isForeign[word] {
 			return Hidden
 		}
 		return word

@@ -19,28 +19,28 @@ import (
 
 // Region is some groups. A nil Region is the whole tree.
 type Region struct {
-	sees   func(group string) bool
-	groups []*catalogv1.Group
-	others map[string]bool // the paths and the sites of other regions
+	includes  func(group string) bool
+	groups    []*catalogv1.Group
+	isForeign map[string]bool // the paths and the sites of other regions
 }
 
 // New returns the region of the groups in a catalog that sees selects.
-func New(snap *catalog.Snapshot, sees func(group string) bool) *Region {
-	r := &Region{sees: sees, others: map[string]bool{}}
-	related := map[string]bool{}
-	for g := range snap.Groups() {
-		if !sees(g.GetPath()) {
+func New(snap *catalog.Snapshot, includes func(group string) bool) *Region {
+	r := &Region{includes: includes, isForeign: map[string]bool{}}
+	isOnRoute := map[string]bool{}
+	for group := range snap.Groups() {
+		if !includes(group.GetPath()) {
 			continue
 		}
-		r.groups = append(r.groups, g)
-		for path := g.GetPath(); path != ""; path = grouppath.Parent(path) {
-			related[path] = true
+		r.groups = append(r.groups, group)
+		for path := group.GetPath(); path != ""; path = grouppath.Parent(path) {
+			isOnRoute[path] = true
 		}
 	}
-	for g := range snap.Groups() {
-		r.others[g.GetPath()] = !related[g.GetPath()]
-		for _, s := range g.GetSites() {
-			r.others[s.GetSite()] = !related[g.GetPath()]
+	for group := range snap.Groups() {
+		r.isForeign[group.GetPath()] = !isOnRoute[group.GetPath()]
+		for _, s := range group.GetSites() {
+			r.isForeign[s.GetSite()] = !isOnRoute[group.GetPath()]
 		}
 	}
 	return r
@@ -55,13 +55,13 @@ func (r *Region) Top() string {
 }
 
 // Has reports whether a group is in the region.
-func (r *Region) Has(group string) bool { return r == nil || r.sees(group) }
+func (r *Region) Has(group string) bool { return r == nil || r.includes(group) }
 
-// IsBehind reports whether a group is in the region, or on the route to it.
-func (r *Region) IsBehind(group string) bool { return r == nil || !r.others[group] }
+// IsOnRoute reports whether a group is in the region, or on the route to it.
+func (r *Region) IsOnRoute(group string) bool { return r == nil || !r.isForeign[group] }
 
-// Gets reports whether a group of the region subscribes to a repository.
-func (r *Region) Gets(repository string) bool {
+// SubscribesTo reports whether a group of the region subscribes to a repository.
+func (r *Region) SubscribesTo(repository string) bool {
 	demands := func(g *catalogv1.Group) bool { return catalog.MatchScope(g.GetDemand(), repository) }
 	return r == nil || slices.ContainsFunc(r.groups, demands)
 }
@@ -69,35 +69,35 @@ func (r *Region) Gets(repository string) bool {
 // Limit returns a copy of an answer that has only the region. It returns nil for an event of another region.
 func (r *Region) Limit(answer proto.Message) proto.Message {
 	answer = proto.Clone(answer)
-	switch m := answer.(type) {
+	switch msg := answer.(type) {
 	case *adminv1.TreeResponse:
-		m.Groups = within(r, m.Groups)
-		m.Unpublished = nil
-		m.UnpublishedTotal = 0
-		m.Unread = nil
+		msg.Groups = keepInRegion(r, msg.Groups)
+		msg.Unpublished = nil
+		msg.UnpublishedTotal = 0
+		msg.Unread = nil
 	case *adminv1.WhereResponse:
-		m.Sites = within(r, m.Sites)
-		m.Running = within(r, m.Running)
-		m.Unpublished = nil
-		m.Unread = nil
-		m.Notes = nil // about headquarters
+		msg.Sites = keepInRegion(r, msg.Sites)
+		msg.Running = keepInRegion(r, msg.Running)
+		msg.Unpublished = nil
+		msg.Unread = nil
+		msg.Notes = nil // about headquarters
 	case *adminv1.LinksResponse:
-		m.Links, m.Absent = within(r, m.Links), r.onRoute(m.Absent)
+		msg.Links, msg.Absent = keepInRegion(r, msg.Links), r.keepOnRoute(msg.Absent)
 	case *adminv1.TopResponse:
-		m.Transfers, m.Absent = within(r, m.Transfers), r.onRoute(m.Absent)
+		msg.Transfers, msg.Absent = keepInRegion(r, msg.Transfers), r.keepOnRoute(msg.Absent)
 	case *adminv1.RolloutsResponse:
-		m.Rollouts, m.Regional = r.rollouts(m.Rollouts), r.regional(m.Regional)
-		m.Sites, m.WithoutWave = within(r, m.Sites), r.paths(m.WithoutWave)
+		msg.Rollouts, msg.Regional = r.limitRollouts(msg.Rollouts), r.limitRegional(msg.Regional)
+		msg.Sites, msg.WithoutWave = keepInRegion(r, msg.Sites), r.keepPaths(msg.WithoutWave)
 	case *adminv1.DescribeResponse:
-		m.Rollouts = r.rollouts(m.Rollouts)
-		m.Sites = within(r, m.Sites)
-		m.Conflicts = nil
-		m.Events = slices.DeleteFunc(m.Events, func(e *adminv1.EventsResponse) bool { return r.others[e.GetSite()] })
-		for _, release := range slices.Concat(m.Record.GetReleases(), m.Shown.GetReleases()) {
-			release.Groups = r.paths(release.Groups)
+		msg.Rollouts = r.limitRollouts(msg.Rollouts)
+		msg.Sites = keepInRegion(r, msg.Sites)
+		msg.Conflicts = nil
+		msg.Events = slices.DeleteFunc(msg.Events, func(e *adminv1.EventsResponse) bool { return r.isForeign[e.GetSite()] })
+		for _, release := range slices.Concat(msg.Record.GetReleases(), msg.Shown.GetReleases()) {
+			release.Groups = r.keepPaths(release.Groups)
 		}
 	case *adminv1.EventsResponse:
-		if r.others[m.GetSite()] {
+		if r.isForeign[msg.GetSite()] {
 			return nil
 		}
 	}
@@ -105,15 +105,15 @@ func (r *Region) Limit(answer proto.Message) proto.Message {
 	return answer
 }
 
-func within[T interface{ GetGroup() string }](r *Region, list []T) []T {
-	return slices.DeleteFunc(list, func(x T) bool { return !r.sees(x.GetGroup()) })
+func keepInRegion[T interface{ GetGroup() string }](r *Region, list []T) []T {
+	return slices.DeleteFunc(list, func(x T) bool { return !r.includes(x.GetGroup()) })
 }
 
-func (r *Region) paths(list []string) []string {
-	return slices.DeleteFunc(list, func(path string) bool { return !r.sees(path) })
+func (r *Region) keepPaths(list []string) []string {
+	return slices.DeleteFunc(list, func(path string) bool { return !r.includes(path) })
 }
 
-// onRoute keeps the agents whose silence may have left out a part of the region.
-func (r *Region) onRoute(list []*adminv1.Absent) []*adminv1.Absent {
-	return slices.DeleteFunc(list, func(a *adminv1.Absent) bool { return !r.IsBehind(a.GetGroup()) })
+// keepOnRoute keeps the agents whose silence may have left out a part of the region.
+func (r *Region) keepOnRoute(list []*adminv1.Absent) []*adminv1.Absent {
+	return slices.DeleteFunc(list, func(a *adminv1.Absent) bool { return !r.IsOnRoute(a.GetGroup()) })
 }

@@ -54,9 +54,9 @@ func TestLimit(t *testing.T) {
 
 func guangdong() *Region {
 	return &Region{
-		sees:   func(group string) bool { return grouppath.Within(group, "hq/gd") },
-		groups: []*catalogv1.Group{{Path: "hq/gd", Demand: &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: []string{"**"}}}}}},
-		others: map[string]bool{"hq/hn": true, "hn-a": true},
+		includes:  func(group string) bool { return grouppath.Within(group, "hq/gd") },
+		groups:    []*catalogv1.Group{{Path: "hq/gd", Demand: &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: []string{"**"}}}}}},
+		isForeign: map[string]bool{"hq/hn": true, "hn-a": true},
 	}
 }
 
@@ -76,7 +76,7 @@ func TestRedact(t *testing.T) {
 func TestLimit_OwnFailure(t *testing.T) {
 	r := &catalogv1.Rollout{Phase: "paused", Reason: "2 groups failed: hq/hn, hq/gd/sz", Items: []*catalogv1.RolloutItem{{Repository: "app"}},
 		Groups: []*catalogv1.RolloutGroup{{Group: "hq/hn", Phase: "failed"}, {Group: "hq/gd/sz", Phase: "failed", Reason: "quota"}}}
-	if got := guangdong().rollouts([]*catalogv1.Rollout{r})[0].GetReason(); got != "hq/gd/sz: failed: quota" {
+	if got := guangdong().limitRollouts([]*catalogv1.Rollout{r})[0].GetReason(); got != "hq/gd/sz: failed: quota" {
 		t.Errorf("the reason is %q", got)
 	}
 }

@@ -12,34 +12,34 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// rollouts keeps those that bring something to the region, and of each only the region's part.
-func (r *Region) rollouts(list []*catalogv1.Rollout) (kept []*catalogv1.Rollout) {
-	isForeign := func(it *catalogv1.RolloutItem) bool { return !r.Gets(it.GetRepository()) }
-	for _, x := range list {
-		x.Groups = within(r, x.Groups)
-		isPlanned := r.limitWaves(x) // the list of archived rollouts has only their plans
-		own := slices.DeleteFunc(slices.Concat(x.Items, x.Unchanged), isForeign)
-		if len(own) == 0 || len(x.Groups) == 0 && !isPlanned {
+// limitRollouts keeps those that bring something to the region, and of each only the region's part.
+func (r *Region) limitRollouts(list []*catalogv1.Rollout) (kept []*catalogv1.Rollout) {
+	isUnsubscribed := func(it *catalogv1.RolloutItem) bool { return !r.SubscribesTo(it.GetRepository()) }
+	for _, rollout := range list {
+		rollout.Groups = keepInRegion(r, rollout.Groups)
+		isPlanned := r.limitWaves(rollout) // the list of archived rollouts has only their plans
+		regionItems := slices.DeleteFunc(slices.Concat(rollout.Items, rollout.Unchanged), isUnsubscribed)
+		if len(regionItems) == 0 || len(rollout.Groups) == 0 && !isPlanned {
 			continue
 		}
-		x.Steps = nil
-		x.Reason, x.Why = r.limitReason(x.Reason, x.Why)
-		if g := failedIn(x); g != nil && x.Why == nil { // the reason was cut, or belongs to a wave of other regions
+		rollout.Steps = nil
+		rollout.Reason, rollout.Why = r.limitReason(rollout.Reason, rollout.Why)
+		if g := failedGroup(rollout); g != nil && rollout.Why == nil { // the reason was cut, or belongs to a wave of other regions
 			why := storedtext.New("colon", "%s: %s", storedtext.New("group-failed", "%s: failed", g.Group), storedtext.Of(g))
-			x.Reason, x.Why = r.limitReason(why.Text, why)
+			rollout.Reason, rollout.Why = r.limitReason(why.Text, why)
 		}
-		if x.Undone != nil {
-			x.Undone.Reason, _ = r.limitReason(x.Undone.Reason, nil)
+		if rollout.Undone != nil {
+			rollout.Undone.Reason, _ = r.limitReason(rollout.Undone.Reason, nil)
 		}
-		kept = append(kept, x)
+		kept = append(kept, rollout)
 	}
 	return kept
 }
 
-// failedIn returns a group that has failed in a paused rollout, or nil.
-func failedIn(x *catalogv1.Rollout) *catalogv1.RolloutGroup {
-	for _, g := range x.Groups {
-		if g.Phase == catalog.GroupFailed && x.Phase == catalog.RolloutPaused {
+// failedGroup returns a group that has failed in a paused rollout, or nil.
+func failedGroup(rollout *catalogv1.Rollout) *catalogv1.RolloutGroup {
+	for _, g := range rollout.Groups {
+		if g.Phase == catalog.GroupFailed && rollout.Phase == catalog.RolloutPaused {
 			return g
 		}
 	}
@@ -48,30 +48,30 @@ func failedIn(x *catalogv1.Rollout) *catalogv1.RolloutGroup {
 
 // limitWaves keeps the phase of each wave, since the region waits for them. The gates and reasons of other regions' waves
 // go. It reports whether the region is in any wave.
-func (r *Region) limitWaves(x *catalogv1.Rollout) (isPlanned bool) {
-	for i, plan := range x.GetPlan().GetWaves() {
-		plan.Groups = r.paths(plan.Groups)
+func (r *Region) limitWaves(rollout *catalogv1.Rollout) (isPlanned bool) {
+	for i, plan := range rollout.GetPlan().GetWaves() {
+		plan.Groups = r.keepPaths(plan.Groups)
 		plan.Patterns = nil
 		plan.MatchLabels = nil
 		isInWave := func(g *catalogv1.RolloutGroup) bool { return int(g.GetWave()) == i }
-		isOwn := len(plan.Groups) > 0 || slices.ContainsFunc(x.Groups, isInWave)
-		isPlanned = isPlanned || isOwn
-		if i >= len(x.Waves) {
+		includesRegion := len(plan.Groups) > 0 || slices.ContainsFunc(rollout.Groups, isInWave)
+		isPlanned = isPlanned || includesRegion
+		if i >= len(rollout.Waves) {
 			continue
 		}
-		w := x.Waves[i]
-		w.Reason, w.Why = r.limitReason(w.Reason, w.Why)
-		if isOwn {
+		wave := rollout.Waves[i]
+		wave.Reason, wave.Why = r.limitReason(wave.Reason, wave.Why)
+		if includesRegion {
 			continue
 		}
 		plan.Before = nil
 		plan.After = nil
-		w.Gates = nil
-		w.Reason = ""
-		w.Why = nil
-		if int(x.GetWave()) == i {
-			x.Reason = ""
-			x.Why = nil
+		wave.Gates = nil
+		wave.Reason = ""
+		wave.Why = nil
+		if int(rollout.GetWave()) == i {
+			rollout.Reason = ""
+			rollout.Why = nil
 		}
 	}
 	return isPlanned
@@ -85,9 +85,9 @@ func (r *Region) limitReason(text string, why *catalogv1.Reason) (string, *catal
 	return text, why
 }
 
-func (r *Region) regional(list []*adminv1.RegionalRollout) []*adminv1.RegionalRollout {
-	for _, x := range list {
-		maps.DeleteFunc(x.Groups, func(group, _ string) bool { return !r.sees(group) })
+func (r *Region) limitRegional(list []*adminv1.RegionalRollout) []*adminv1.RegionalRollout {
+	for _, rollout := range list {
+		maps.DeleteFunc(rollout.Groups, func(group, _ string) bool { return !r.includes(group) })
 	}
-	return slices.DeleteFunc(list, func(x *adminv1.RegionalRollout) bool { return len(x.Groups) == 0 })
+	return slices.DeleteFunc(list, func(rollout *adminv1.RegionalRollout) bool { return len(rollout.Groups) == 0 })
 }

@@ -42,7 +42,7 @@ func (i *Issuer) logJoin(ctx context.Context, id identity.ID, err error) {
 		call.Result = calls.Denied
 	}
 
-	if i.joinRepeats.First(key) {
+	if i.joinRepeats.ShouldLog(key) {
 		i.Calls.Begin(call)
 	}
 }
