@@ -23,10 +23,12 @@ type changes struct {
 	address string
 }
 
-// Allowed implements web.Changes.
+// Allowed implements web.Changes. It removes the changes that the person may not make from candidates.
 func (s changes) Allowed(ctx context.Context, candidates []web.Change) []web.Change {
 	g := s.readers.guard
 	return slices.DeleteFunc(candidates, func(c web.Change) bool {
+		// The guard does not check whether the person started the rollout that they approve. The handler does,
+		// so that check is added here.
 		var extraCheck func(context.Context) error
 		if req, ok := c.Request.(*adminv1.SteerRolloutRequest); ok && req.GetVerb() == catalog.SteerApprove {
 			extraCheck = func(ctx context.Context) error { return guard.AllowApproval(ctx, g.Tables.Rollout(req.GetId())) }
@@ -46,6 +48,7 @@ func (s changes) Make(ctx context.Context, c web.Change) error {
 	interceptor := func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 		return s.readers.guard.Do(ctx, c.Method, req, handler)
 	}
+
 	resp, err := method.Handler(s.readers.page.Server, callContext(ctx, s.person, s.address), decode, interceptor)
 	if err == nil {
 		proto.Merge(c.Response, resp.(proto.Message))

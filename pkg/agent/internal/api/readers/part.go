@@ -15,23 +15,26 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// limitedPage answers what a person sees who may view some groups only.
+// limitedPage answers the web page's queries for a person who may view only some groups. It wraps admin.Page,
+// and either removes the other groups from an answer or refuses the query.
 type limitedPage struct {
 	admin.Page
-	readers       *Readers
-	person        access.Person
-	groupPatterns []string // patterns
+	readers *Readers
+	person  access.Person
+	// groupPatterns are the patterns of the groups that the person may view.
+	groupPatterns []string
 }
 
 func (p limitedPage) mayView(group string) bool {
 	return catalog.MatchPatterns(p.groupPatterns, nil, group)
 }
 
-// checkGroup refuses answers about groups that the person may not view.
+// checkGroup returns an error with the code PermissionDenied if the person may not view a group.
 func (p limitedPage) checkGroup(group string) error {
 	if p.mayView(group) {
 		return nil
 	}
+
 	denied := &access.Denied{
 		Person: p.person.Name,
 		Action: access.Action{Verb: access.View, Group: group},
@@ -40,9 +43,11 @@ func (p limitedPage) checkGroup(group string) error {
 	return status.Error(codes.PermissionDenied, denied.Error())
 }
 
-// checkSubtree refuses answers that are about the whole subtree of this agent.
+// checkSubtree returns an error unless the person may view this agent's group. It protects the answers that
+// cover the whole subtree.
 func (p limitedPage) checkSubtree() error { return p.checkGroup(p.readers.conf.Group) }
 
+// checkSite returns an error if the person may not view the group of a site. An empty site means this agent.
 func (p limitedPage) checkSite(site string) error {
 	if site == "" || site == p.readers.conf.Site {
 		return p.checkSubtree()
@@ -54,7 +59,7 @@ func (p limitedPage) checkSite(site string) error {
 	return p.checkGroup(group)
 }
 
-// Tree implements web.Fabric.
+// Tree implements web.Fabric. It refuses the query if the answer has no group that the person may view.
 func (p limitedPage) Tree(ctx context.Context, req *adminv1.TreeRequest, send func(*adminv1.TreeResponse) error) error {
 	return p.Page.Tree(ctx, req, func(r *adminv1.TreeResponse) error {
 		visible := limitToRegion(p, r)
@@ -65,7 +70,7 @@ func (p limitedPage) Tree(ctx context.Context, req *adminv1.TreeRequest, send fu
 	})
 }
 
-// Where implements web.Fabric.
+// Where implements web.Fabric. It refuses the query if the answer has no site that the person may view.
 func (p limitedPage) Where(ctx context.Context, req *adminv1.WhereRequest, send func(*adminv1.WhereResponse) error) error {
 	return p.Page.Where(ctx, req, func(r *adminv1.WhereResponse) error {
 		r = limitToRegion(p, r)
@@ -96,7 +101,8 @@ func (p limitedPage) Why(ctx context.Context, req *adminv1.WhyRequest) (*adminv1
 	return limitToRegion(p, r), nil
 }
 
-// Rollouts implements web.Fabric. It leaves out the rollouts that don't concern the person's groups.
+// Rollouts implements web.Fabric. It leaves out the rollouts that don't concern the person's groups, and
+// refuses a query for such a rollout by its ID.
 func (p limitedPage) Rollouts(ctx context.Context, req *adminv1.RolloutsRequest, send func(*adminv1.RolloutsResponse) error) error {
 	return p.Page.Rollouts(ctx, req, func(r *adminv1.RolloutsResponse) error {
 		visible := limitToRegion(p, r)
@@ -123,7 +129,7 @@ func (p limitedPage) Events(ctx context.Context, req *adminv1.EventsRequest, sen
 	return p.Page.Events(ctx, req, send)
 }
 
-// Episodes answers the page of the history.
+// Episodes returns the history of problems in the groups that the person may view.
 func (p limitedPage) Episodes(ctx context.Context, req *adminv1.EpisodesRequest) (*adminv1.EpisodesResponse, error) {
 	r, err := p.Page.Episodes(ctx, req)
 	if err != nil {
@@ -149,15 +155,18 @@ func (p limitedPage) Deletions(ctx context.Context) (*adminv1.DeletionsResponse,
 	return p.Page.Deletions(ctx)
 }
 
-// Links answers the page of links.
+// Links returns the links of the groups that the person may view. It refuses the query if there is no such
+// link.
 func (p limitedPage) Links(ctx context.Context, req *adminv1.LinksRequest) (*adminv1.LinksResponse, error) {
 	if group := req.GetGroup(); group != "" && !p.mayView(group) {
 		return nil, p.checkGroup(group)
 	}
+
 	r, err := p.Page.Links(ctx, req)
 	if err != nil {
 		return nil, err
 	}
+
 	r = limitToRegion(p, r)
 	if len(r.GetLinks()) == 0 {
 		return r, p.checkSubtree()
@@ -165,7 +174,7 @@ func (p limitedPage) Links(ctx context.Context, req *adminv1.LinksRequest) (*adm
 	return r, nil
 }
 
-// limitToRegion returns what the person sees of an answer.
+// limitToRegion returns a copy of an answer that contains only what the person may view.
 func limitToRegion[T proto.Message](p limitedPage, answer T) T {
 	return region.New(p.readers.guard.Catalog(), p.mayView).Limit(answer).(T)
 }

@@ -1,7 +1,8 @@
-// Package readers lets people log in to the web page, and decides what each of them sees and does there.
+// Package readers lets people log in to the web page with OIDC, and decides what each of them may see and do
+// there.
 //
-// The browser has a cookie with a random ID. Who it belongs to is in the memory of the agent, so after a restart
-// people log in again.
+// The browser stores a cookie with a random session ID. The sessions are kept only in the agent's memory, so
+// people must log in again after a restart.
 package readers
 
 import (
@@ -27,16 +28,19 @@ import (
 )
 
 const (
+	// maxSessions bounds the number of sessions. At the bound, the least recently used session is dropped.
 	maxSessions = 4096
 	// attemptTimeout is how long a person may take to log in.
 	attemptTimeout = 10 * time.Minute
-	// issuerOutageGrace is how long a login goes on after its end if the issuer can't be asked for a new one.
+	// issuerOutageGrace is how long a session stays valid after its token has expired, if the issuer can't be
+	// reached to renew the token.
 	issuerOutageGrace = time.Hour
-	// renewTimeout bounds a request for a new token.
+	// renewTimeout bounds a request for a new token. It is also the pause between two attempts to renew a
+	// token while the issuer is unavailable.
 	renewTimeout = 15 * time.Second
 )
 
-// Readers has the people who are logged in. It implements web.Readers.
+// Readers keeps the sessions of the people who are logged in. It implements web.Readers.
 type Readers struct {
 	provider    *login.Provider
 	page        admin.Page
@@ -46,30 +50,39 @@ type Readers struct {
 	crossOrigin *http.CrossOriginProtection
 }
 
-// New returns an empty set of readers.
+// New returns a Readers without any session.
 func New(p *login.Provider, page admin.Page, g *guard.Guard, conf *config.Config) *Readers {
 	sessions := lru.New[string, *session](maxSessions)
 	return &Readers{p, page, g, conf, sessions, http.NewCrossOriginProtection()}
 }
 
-// session is one login. It is safe for concurrent use.
+// session is the login of one person in one browser. It is safe for concurrent use.
 type session struct {
-	mu           wait.Lock // held while the token is renewed
+	// mu guards the other fields, and stays locked while the token is renewed.
+	mu wait.Lock
+	// person is nil after the issuer has refused to renew the token.
 	person       *login.Person
 	refreshToken string
-	lastFailure  time.Time // when the issuer last failed to answer
+	// lastFailure is when the issuer last failed to answer a request for a new token.
+	lastFailure time.Time
 }
 
-// currentPerson returns who is logged in, with a new token if the old one has ended; nil: the login has ended.
+// currentPerson returns the person who is logged in. If the token has expired, it renews the token first. It
+// returns nil if the login has ended.
 func (s *session) currentPerson(ctx context.Context, provider *login.Provider, now time.Time) *login.Person {
 	s.mu.Hold()
 	defer s.mu.Unlock()
+
 	if s.person == nil || now.Before(s.person.Expiry) {
 		return s.person
 	}
+
 	if now.Sub(s.lastFailure) > renewTimeout {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), renewTimeout) // a refresh token is good only once
+		// A refresh token can be used only once, so the renewal must finish even if the browser cancels its
+		// request.
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), renewTimeout)
 		defer cancel()
+
 		tokens, person, err := provider.Refresh(ctx, s.refreshToken)
 		switch {
 		case err == nil:
@@ -82,13 +95,15 @@ func (s *session) currentPerson(ctx context.Context, provider *login.Provider, n
 		}
 		s.lastFailure = now
 	}
+
+	// The issuer is unavailable, so the expired token stays valid for a while.
 	if now.Sub(s.person.Expiry) > issuerOutageGrace {
 		return nil
 	}
 	return s.person
 }
 
-// Routes returns the handlers for logging in and out, by pattern.
+// Routes returns the handlers for logging in and out, keyed by their pattern for an http.ServeMux.
 func (rs *Readers) Routes() map[string]http.Handler {
 	return map[string]http.Handler{
 		"GET /login":                 http.HandlerFunc(rs.beginLogin),
@@ -97,7 +112,8 @@ func (rs *Readers) Routes() map[string]http.Handler {
 	}
 }
 
-// newCookie returns a cookie. Browsers send those of one agent to all agents on the same host, so its name has the site.
+// newCookie returns a cookie of a kind that expires after age. If age is 0, the cookie lasts until the browser
+// is closed. A negative age deletes the cookie.
 func (rs *Readers) newCookie(r *http.Request, kind, value string, age time.Duration) *http.Cookie {
 	return &http.Cookie{
 		Name:     "fanout-" + kind + "-" + rs.conf.Site,
@@ -110,6 +126,7 @@ func (rs *Readers) newCookie(r *http.Request, kind, value string, age time.Durat
 	}
 }
 
+// cookieValue returns the value of the request's cookie of a kind, or "" if the request has no such cookie.
 func (rs *Readers) cookieValue(r *http.Request, kind string) string {
 	if c, err := r.Cookie("fanout-" + kind + "-" + rs.conf.Site); err == nil {
 		return c.Value
@@ -117,7 +134,7 @@ func (rs *Readers) cookieValue(r *http.Request, kind string) string {
 	return ""
 }
 
-// redirectURL returns where the issuer sends the browser back.
+// redirectURL returns the URL to which the issuer sends the browser after the person has logged in.
 func (rs *Readers) redirectURL(r *http.Request) string {
 	if rs.conf.OIDC.RedirectURL != "" {
 		return rs.conf.OIDC.RedirectURL
@@ -128,72 +145,85 @@ func (rs *Readers) redirectURL(r *http.Request) string {
 	return "http://" + r.Host + config.CallbackPath
 }
 
+// beginLogin stores a new login attempt in a cookie, and redirects the browser to the issuer.
 func (rs *Readers) beginLogin(w http.ResponseWriter, r *http.Request) {
 	attempt, err := rs.provider.Begin(r.Context(), rs.redirectURL(r))
 	if err != nil {
 		writeLoginError(w, err)
 		return
 	}
+
 	http.SetCookie(w, rs.newCookie(r, "attempt", attempt.Saved(), attemptTimeout))
 	w.Header().Set("Cache-Control", "no-store")
 	http.Redirect(w, r, attempt.URL, http.StatusFound)
 }
 
+// finishLogin handles the browser's return from the issuer. It completes the attempt that beginLogin has
+// stored, creates a session, and redirects the browser to the web page.
 func (rs *Readers) finishLogin(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), renewTimeout)
 	defer cancel()
+
 	attempt, err := rs.provider.Resume(ctx, rs.redirectURL(r), rs.cookieValue(r, "attempt"))
 	if err != nil {
 		writeLoginError(w, err)
 		return
 	}
 	http.SetCookie(w, rs.newCookie(r, "attempt", "", -time.Second))
+
 	tokens, person, err := rs.provider.Finish(ctx, attempt, r.URL.Query())
 	if err != nil {
 		writeLoginError(w, err)
 		return
 	}
+
 	id := rand.Text()
 	rs.sessions.Add(id, &session{person: person, refreshToken: tokens.Refresh})
 	http.SetCookie(w, rs.newCookie(r, "session", id, 0))
+
 	w.Header().Set("Cache-Control", "no-store")
 	http.Redirect(w, r, strings.TrimSuffix(rs.redirectURL(r), config.CallbackPath)+"/", http.StatusFound)
 }
 
+// logout ends the browser's session.
 func (rs *Readers) logout(w http.ResponseWriter, r *http.Request) {
 	if err := rs.crossOrigin.Check(r); err != nil {
 		http.Error(w, "this request comes from another web site", http.StatusForbidden)
 		return
 	}
+
 	rs.sessions.Remove(rs.cookieValue(r, "session"))
 	http.SetCookie(w, rs.newCookie(r, "session", "", -time.Second))
 	w.WriteHeader(http.StatusNoContent)
 }
 
-// writeLoginError shows why a login failed.
+// writeLoginError answers a request with the reason why the login has failed.
 func writeLoginError(w http.ResponseWriter, err error) {
 	code := http.StatusForbidden
 	if errors.Is(err, login.ErrUnavailable) {
 		code = http.StatusBadGateway
 	}
+
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.WriteHeader(code)
 	_, _ = io.WriteString(w, err.Error()+"\n")
 }
 
-// Reader implements web.Readers.
+// Reader implements web.Readers. It returns nil if the request has no valid session.
 func (rs *Readers) Reader(r *http.Request) *web.Reader {
 	id := rs.cookieValue(r, "session")
 	s, known := rs.sessions.Get(id)
 	if !known {
 		return nil
 	}
+
 	loggedIn := s.currentPerson(r.Context(), rs.provider, rs.guard.Env.Now())
 	if loggedIn == nil {
 		rs.sessions.Remove(id)
 		return nil
 	}
+
 	person := guard.PersonOf(loggedIn)
 	reader := &web.Reader{
 		User:         person.Name,
@@ -201,6 +231,7 @@ func (rs *Readers) Reader(r *http.Request) *web.Reader {
 		Changes:      changes{rs, loggedIn, r.RemoteAddr},
 		TeamsOmitted: loggedIn.TeamsOmitted,
 	}
+
 	groups, viewsAll := access.Views(rs.guard.Tables.Access(), person)
 	if rs.guard.Ready != nil && rs.guard.Ready() != nil {
 		groups = nil
@@ -213,7 +244,7 @@ func (rs *Readers) Reader(r *http.Request) *web.Reader {
 	return reader
 }
 
-// browserAddr is the address of a browser.
+// browserAddr is the network address of a browser. It implements net.Addr.
 type browserAddr string
 
 func (browserAddr) Network() string  { return "tcp" }
@@ -221,7 +252,8 @@ func (f browserAddr) String() string { return string(f) }
 
 var _ net.Addr = browserAddr("")
 
-// callContext returns the context for calls of a person.
+// callContext returns the context for the calls that a person makes from the browser at address. The guard
+// reads the person and the address from it, as it does for a gRPC call.
 func callContext(ctx context.Context, p *login.Person, address string) context.Context {
 	return guard.WithLogin(peer.NewContext(ctx, &peer.Peer{Addr: browserAddr(address)}), p)
 }

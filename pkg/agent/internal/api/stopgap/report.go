@@ -15,26 +15,30 @@ import (
 )
 
 const (
-	// pollInterval is the time between two checks for a problem, and the first pause after a report that has failed.
+	// pollInterval is the time between two checks for a condition. It is also the first pause after a failed
+	// report.
 	pollInterval = 2 * time.Second
-	// maxReportPause is the longest pause. A report is repeated, since a new root does not know it.
+	// maxReportPause is the longest pause between two reports. A successful report is repeated after this
+	// time, because a newly elected leader does not have it.
 	maxReportPause = 5 * time.Minute
 	// reportTimeout bounds one call.
 	reportTimeout = 20 * time.Second
 )
 
-// Reporter tells other agents why this one takes no part in its group. It needs no disk.
+// Reporter reports to other agents why this agent takes no part in its group. It needs no disk.
 type Reporter struct {
 	Config   *config.Config
 	Env      *env.Env
 	Identity *identity.Source // nil without TLS
-	// Problem returns nil if there is none. members are the fabric addresses of the other members, if they are known.
+	// Problem returns the condition to report, or nil if there is none. members are the fabric addresses of
+	// the other members of the group, if they are known.
 	Problem func() (_ *treev1.Trouble, members []string)
 	// Parents returns the fabric addresses of the groups above.
 	Parents func() []string
 }
 
-// Run reports until ctx ends.
+// Run checks for a condition and reports it, until ctx ends. Failed reports are retried with exponential
+// backoff.
 func (r *Reporter) Run(ctx context.Context) {
 	var lastReport time.Time
 	for pause := time.Duration(0); wait.Sleep(ctx, pollInterval); {
@@ -52,8 +56,9 @@ func (r *Reporter) Run(ctx context.Context) {
 	}
 }
 
-// reportToAny tells a member, or else a parent. It returns true if the report will last. What a parent knows does not if the
-// group has other members, because their root overwrites it.
+// reportToAny sends the report to another member or, if none accepts it, to a parent. It returns true if the
+// report was accepted and will last. A report to a parent does not last if the group has other members,
+// because their leader overwrites it.
 func (r *Reporter) reportToAny(ctx context.Context, condition *treev1.Trouble, members []string) bool {
 	if r.report(ctx, condition, members) {
 		return true
@@ -62,13 +67,15 @@ func (r *Reporter) reportToAny(ctx context.Context, condition *treev1.Trouble, m
 	return reported && len(members) == 0
 }
 
-// report returns true if one of some agents has accepted the report.
+// report sends the report to the agents at addrs, and returns true as soon as one of them has accepted it.
 func (r *Reporter) report(ctx context.Context, condition *treev1.Trouble, addrs []string) bool {
 	conns := peers.NewPeers(r.Env, r.Identity, r.Config.Group, nil, nil)
 	defer conns.Close()
+
 	_, err := known.Ask(ctx, addrs, func(ctx context.Context, addr string) (*treev1.ReportDownResponse, error) {
 		ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 		defer cancel()
+
 		conn, err := conns.Conn(ctx, addr)
 		if err != nil {
 			return nil, err

@@ -1,4 +1,5 @@
-// Package stopgap speaks for an agent that can't use its disk or its data: to people on its machine, and to other agents.
+// Package stopgap stands in for an agent that can't start because it can't use its disk or its data. Server
+// explains the reason to people on the agent's machine, and Reporter reports it to other agents.
 package stopgap
 
 import (
@@ -31,7 +32,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Explain returns what a problem of the machine means, and what a person does about it.
+// Explain converts the error that keeps the agent from starting into a condition, which describes the error
+// and how a person can fix it.
 func Explain(cfg *config.Config, err error) *treev1.Trouble {
 	var condition *treev1.Trouble
 	switch {
@@ -44,33 +46,38 @@ func Explain(cfg *config.Config, err error) *treev1.Trouble {
 	default:
 		return (&causes.Explainer{Config: cfg, Names: &naming.Names{}, Missing: causes.NewMissing()}).ExplainWithError(err)
 	}
+
 	condition.Error = wording.Error(err)
 	return condition
 }
 
-// Server answers in place of the agent.
+// Server answers HTTP requests and gRPC calls in place of the agent. It refuses every gRPC call except Doctor.
 type Server struct {
 	adminv1.UnimplementedAdminServiceServer
 	Config *config.Config
-	// Problem returns why the agent waits.
+	// Problem returns the condition that keeps the agent from starting.
 	Problem func() *treev1.Trouble
 }
 
+// reason returns the summary, the error and the fix of the condition as one text.
 func (s *Server) reason() string {
 	condition := s.Problem()
 	return fmt.Sprintf("%s (%s); %s", condition.GetSummary(), condition.GetError(), condition.GetMend())
 }
 
-// Start serves until stop is called. handler answers the requests at web, and should pass on to s those that it does
-// not know. socket may be nil, since a disk that can't be written has none.
+// Start serves HTTP on the listener web and gRPC on the listener socket, until stop is called. handler answers
+// the HTTP requests, and should pass those that it does not handle to s. socket may be nil, because no socket
+// can be created on a disk that can't be written.
 func (s *Server) Start(web, socket net.Listener, handler http.Handler) (stop func()) {
 	var serving sync.WaitGroup
+
 	httpServer := &http.Server{
 		Handler:     guard.OnlyHosts(s.Config.HTTP, guard.OnlyLocalPage(s.Config, handler)),
 		ReadTimeout: 10 * time.Second,
 		ErrorLog:    slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug),
 	}
 	serving.Go(func() { _ = httpServer.Serve(web) })
+
 	refuse := func() error {
 		code := codes.Unavailable
 		switch causes.Exact(s.Problem()) {
@@ -79,6 +86,7 @@ func (s *Server) Start(web, socket net.Listener, handler http.Handler) (stop fun
 		}
 		return status.Errorf(code, "the agent of %s can't start: %s", s.Config.Site, s.reason())
 	}
+
 	grpcServer := grpc.NewServer(
 		grpc.UnknownServiceHandler(func(any, grpc.ServerStream) error { return refuse() }),
 		grpc.UnaryInterceptor(func(context.Context, any, *grpc.UnaryServerInfo, grpc.UnaryHandler) (any, error) {
@@ -94,6 +102,7 @@ func (s *Server) Start(web, socket net.Listener, handler http.Handler) (stop fun
 	if socket != nil {
 		serving.Go(func() { _ = grpcServer.Serve(socket) })
 	}
+
 	return func() {
 		_ = httpServer.Close()
 		grpcServer.Stop()
@@ -101,7 +110,8 @@ func (s *Server) Start(web, socket net.Listener, handler http.Handler) (stop fun
 	}
 }
 
-// ServeHTTP reports that the agent is alive, since a restart would not help, and that it is not ready.
+// ServeHTTP implements http.Handler. /healthz succeeds, because a restart would not help. All other requests,
+// including /readyz, fail with the reason why the agent can't start.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case r.URL.Path == "/healthz":
@@ -115,7 +125,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// Doctor implements adminv1.AdminServiceServer.
+// Doctor implements adminv1.AdminServiceServer. It sends one failed check that describes the condition.
 func (s *Server) Doctor(_ *adminv1.DoctorRequest, stream grpc.ServerStreamingServer[adminv1.DoctorResponse]) error {
 	condition := s.Problem()
 	check := diagnose.Fail("disk", fmt.Sprintf("the agent can't start: %s (%s)", condition.GetSummary(), condition.GetError()), condition.GetMend())

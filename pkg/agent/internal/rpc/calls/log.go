@@ -1,9 +1,9 @@
-// Package calls keeps a log of the calls that change something: who made them, from where, about what, and with
-// which result. Refused calls are in it, too.
+// Package calls keeps the audit log of the calls that change something. An entry records who made a call, from
+// where, what it was about, and its result. Refused calls are logged, too.
 //
-// A call is written to disk before it is carried out, and its result before it is answered. So a call whose
-// agent crashed meanwhile is in the log without a result. The log has a current and a previous file of limited
-// size, with one JSON object per line.
+// A call is written to disk before it is carried out, and its result is written before it is answered. So if
+// the agent crashes in between, the log has the call without a result. The log consists of a current and a
+// previous file of limited size, with one JSON object per line.
 package calls
 
 import (
@@ -26,17 +26,19 @@ import (
 const (
 	fileName         = "calls.log"
 	previousFileName = "calls.log.1"
-	// maxFileBytes is the size at which a new file is begun.
+
+	// maxFileBytes is the size at which the log starts a new file.
 	maxFileBytes = 8 << 20
-	// maxLineBytes bounds one call.
+	// maxLineBytes is the expected upper bound for the line of one call. It determines the size of the read
+	// buffer.
 	maxLineBytes = 16 << 10
-	// MaxText bounds each text of a call.
+	// MaxText bounds the length of each text of a call, such as its message.
 	MaxText = 1 << 10
 	// maxSubjects bounds the list of what a call is about.
 	maxSubjects = 64
 )
 
-// Results of a call.
+// These are the values of Call.Result.
 const (
 	Done    = "done"
 	Denied  = "denied"
@@ -57,7 +59,7 @@ type Call struct {
 	Message  string    `json:"message,omitempty"`
 }
 
-// Log is the log of an agent. It is safe for concurrent use.
+// Log is an agent's log of calls. It is safe for concurrent use.
 type Log struct {
 	dir    string
 	logger *slog.Logger
@@ -75,18 +77,22 @@ func Open(e *env.Env, dir string, logger *slog.Logger) (*Log, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("opening the log of calls: %w", err)
 	}
+
+	// New IDs continue after the highest ID in the existing files.
 	for _, name := range []string{previousFileName, fileName} {
 		if err := l.read(name, func(c Call) { l.nextID = max(l.nextID, c.ID+1) }); err != nil {
 			return nil, fmt.Errorf("opening the log of calls: %w", err)
 		}
 	}
+
 	if err := l.openCurrent(); err != nil {
 		return nil, fmt.Errorf("opening the log of calls: %w", err)
 	}
 	return l, nil
 }
 
-// openCurrent opens the current file. A line that a crash cut off gets an end, so that the next one is whole.
+// openCurrent opens or creates the current file. If a crash has cut off the last line, it ends that line, so
+// that the next entry starts on a line of its own.
 func (l *Log) openCurrent() error {
 	file, err := os.OpenFile(filepath.Join(l.dir, fileName), os.O_CREATE|os.O_APPEND|os.O_RDWR, 0o600)
 	if err != nil {
@@ -118,8 +124,11 @@ func (l *Log) Close() error {
 	return l.file.Close()
 }
 
-// Begin writes a call. end must be called with its result before the call is answered. If the disk fails, the
-// call goes to the agent's own log, so that a full disk doesn't keep people from freeing it.
+// Begin writes a call to the log, and sets its ID and time. The caller must call end with the result before it
+// answers the call. If call.Result is already set, the entry is complete, and end does nothing.
+//
+// If the disk fails, the entry goes to the agent's ordinary log and the call proceeds, so that a full disk
+// does not keep people from freeing space.
 func (l *Log) Begin(call Call) (end func(result, message string)) {
 	if len(call.Subjects) > maxSubjects {
 		call.Subjects = append(call.Subjects[:maxSubjects:maxSubjects], fmt.Sprintf("and %d more", len(call.Subjects)-maxSubjects))
@@ -127,6 +136,7 @@ func (l *Log) Begin(call Call) (end func(result, message string)) {
 	for i, s := range call.Subjects {
 		call.Subjects[i] = phrase.Clip(s, 256)
 	}
+
 	l.mu.Lock()
 	call.ID = l.nextID
 	l.nextID++
@@ -136,6 +146,7 @@ func (l *Log) Begin(call Call) (end func(result, message string)) {
 		l.write(call)
 		return func(string, string) {}
 	}
+
 	l.write(call)
 	return func(result, message string) {
 		call.Result = result
@@ -144,6 +155,7 @@ func (l *Log) Begin(call Call) (end func(result, message string)) {
 	}
 }
 
+// write appends an entry to the log. If that fails, it reports the entry through the logger.
 func (l *Log) write(c Call) {
 	line, err := json.Marshal(c)
 	if err == nil {
@@ -154,14 +166,18 @@ func (l *Log) write(c Call) {
 	}
 }
 
+// appendLine writes a line to the current file and syncs it. It rotates the files first if the line does not
+// fit.
 func (l *Log) appendLine(line []byte) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if l.size > 0 && l.size+int64(len(line)) > maxFileBytes {
 		if err := l.rotate(); err != nil {
 			return err
 		}
 	}
+
 	n, err := l.file.Write(line)
 	l.size += int64(n)
 	if l.env.NoSync {
@@ -170,6 +186,7 @@ func (l *Log) appendLine(line []byte) error {
 	return errors.Join(err, l.file.Sync())
 }
 
+// rotate makes the current file the previous one, and opens a new current file. The caller must hold l.mu.
 func (l *Log) rotate() error {
 	if err := l.file.Close(); err != nil {
 		return err
@@ -180,10 +197,14 @@ func (l *Log) rotate() error {
 	return l.openCurrent()
 }
 
-// Calls returns the calls since a time, oldest first, that keep selects.
+// Calls returns the calls that began at or after since, and for which keep returns true. The oldest call comes
+// first. A call without a logged result has the result Unknown.
 func (l *Log) Calls(since time.Time, keep func(Call) bool) ([]Call, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
+	// A call usually has two lines with the same ID. The second line contributes only the result and the
+	// message.
 	var calls []Call
 	indexByID := map[uint64]int{}
 	for _, name := range []string{previousFileName, fileName} {
@@ -196,6 +217,7 @@ func (l *Log) Calls(since time.Time, keep func(Call) bool) ([]Call, error) {
 			if c.At.Before(since) {
 				return
 			}
+
 			if c.Result == "" {
 				c.Result = Unknown
 			}
@@ -206,6 +228,9 @@ func (l *Log) Calls(since time.Time, keep func(Call) bool) ([]Call, error) {
 			return nil, fmt.Errorf("reading the log of calls: %w", err)
 		}
 	}
+
+	// An entry without an identity and an origin is only the second line of a call. Its first line is too old,
+	// or was in a file that is gone.
 	kept := calls[:0]
 	for _, c := range calls {
 		if c.Identity+c.From != "" && keep(c) { // otherwise its begin is in a file that is gone
@@ -215,7 +240,8 @@ func (l *Log) Calls(since time.Time, keep func(Call) bool) ([]Call, error) {
 	return kept, nil
 }
 
-// read calls add with each line of a file that is whole.
+// read calls add for each valid entry of a file, and skips damaged lines. A file that does not exist counts as
+// empty.
 func (l *Log) read(name string, add func(Call)) error {
 	f, err := os.Open(filepath.Join(l.dir, name))
 	if errors.Is(err, fs.ErrNotExist) {

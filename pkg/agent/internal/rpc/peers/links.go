@@ -11,7 +11,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// Kinds of links, as labels of a metric.
+// These are the kinds of links, which are the values of the metric's label "link".
 const (
 	LinkParent = "parent"
 	LinkChild  = "child"
@@ -19,11 +19,11 @@ const (
 	linkUser   = "person"
 )
 
-// Links counts the bytes of gRPC messages on the wire, by link, direction and lane. It counts neither TLS nor the
-// connections of raft, which stay within the group.
+// Links counts the bytes of gRPC messages on the wire, by link, direction and lane. It counts neither the
+// overhead of TLS nor the connections of raft, which stay within the group.
 type Links struct{ Bytes *prometheus.CounterVec }
 
-// NewLinks returns the counter.
+// NewLinks returns a Links with a new counter.
 func NewLinks() *Links {
 	return &Links{prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "fanout_link_bytes_total",
@@ -32,29 +32,33 @@ func NewLinks() *Links {
 	}, []string{"link", "direction", "lane"})}
 }
 
-// Through returns the handler for one connection or server. link returns the kind of the link; if it is nil, that is
-// found by the method and the request.
+// StatsHandler returns the handler that counts the messages of one connection or server. ownGroup is the group
+// of this site. linkKind returns the kind of the link. If linkKind is nil, the kind is derived from the method
+// and the request of each call.
 func (l *Links) Through(ownGroup string, linkKind func() string) stats.Handler {
 	return &linkStats{links: l, ownGroup: ownGroup, linkKind: linkKind}
 }
 
+// linkStats implements stats.Handler. Links.StatsHandler describes its fields.
 type linkStats struct {
 	links    *Links
 	ownGroup string // own
 	linkKind func() string
 }
 
-// linkCall is one call. Its link may only be known with the first message.
+// linkCall holds the labels under which the messages of one call are counted.
 type linkCall struct {
 	link, lane string
 	isTunnel   bool // its messages are counted by the connection within
 }
 
+// linkKey is the context key of a *linkCall.
 type linkKey struct{}
 
 func (s *linkStats) TagConn(ctx context.Context, _ *stats.ConnTagInfo) context.Context { return ctx }
 func (s *linkStats) HandleConn(context.Context, stats.ConnStats)                       {}
 
+// TagRPC implements stats.Handler. It determines the labels of a call from its method.
 func (s *linkStats) TagRPC(ctx context.Context, info *stats.RPCTagInfo) context.Context {
 	call := &linkCall{lane: "control"}
 	service, method, _ := strings.Cut(strings.TrimPrefix(info.FullMethodName, "/"), "/")
@@ -66,6 +70,7 @@ func (s *linkStats) TagRPC(ctx context.Context, info *stats.RPCTagInfo) context.
 	case service == "fanout.tree.v1.TreeService" && method == "Tunnel":
 		call.isTunnel = true
 	}
+
 	switch {
 	case s.linkKind != nil:
 		call.link = s.linkKind()
@@ -74,14 +79,17 @@ func (s *linkStats) TagRPC(ctx context.Context, info *stats.RPCTagInfo) context.
 	case method == "Follow", method == "Propose":
 		call.link = LinkMember
 	}
+
 	return context.WithValue(ctx, linkKey{}, call)
 }
 
+// HandleRPC implements stats.Handler. It counts the bytes of each message.
 func (s *linkStats) HandleRPC(ctx context.Context, e stats.RPCStats) {
 	call, ok := ctx.Value(linkKey{}).(*linkCall)
 	if !ok || call.isTunnel {
 		return
 	}
+
 	switch e := e.(type) {
 	case *stats.InPayload:
 		if call.link == "" {
@@ -93,7 +101,7 @@ func (s *linkStats) HandleRPC(ctx context.Context, e stats.RPCStats) {
 	}
 }
 
-// linkOf returns the kind of link on which a server gets a request.
+// linkOf returns the kind of link on which a request has arrived at a server.
 func (s *linkStats) linkOf(request any) string {
 	switch r := request.(type) {
 	case interface{ GetCaller() *transferv1.Caller }:

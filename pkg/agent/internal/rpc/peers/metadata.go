@@ -9,13 +9,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/tracing"
 )
 
-// forwardedKey marks a call that another agent forwards.
+// forwardedKey is the metadata key that marks a call as forwarded by another agent.
 const forwardedKey = "fanout-passed-on"
 
-// maxActorBytes bounds the name of a user, in bytes.
+// maxActorBytes bounds the length of a user's name in the metadata.
 const maxActorBytes = 256
 
-// Forward marks a call as forwarded, and adds the trace that it belongs to, whether or not this agent sends traces.
+// Forward marks an outgoing call as forwarded. It also passes on the trace of the incoming call, whether or
+// not this agent sends traces itself.
 func Forward(ctx context.Context) context.Context {
 	if traceparent := CallerTrace(ctx); traceparent != "" {
 		ctx = metadata.AppendToOutgoingContext(ctx, traceKey, traceparent)
@@ -28,15 +29,17 @@ func Forwarded(ctx context.Context) bool {
 	return len(metadata.ValueFromIncomingContext(ctx, forwardedKey)) > 0
 }
 
-// actorKey names the user whose call is forwarded. Since the key ends in -bin, the value may be any text.
+// actorKey is the metadata key for the name of the user whose call is forwarded. Since the key ends in -bin,
+// gRPC allows any text as its value.
 const actorKey = "fanout-on-behalf-of-bin"
 
-// OnBehalf forwards a call in the name of the user who made it.
+// OnBehalf marks an outgoing call as forwarded in the name of the user actor.
 func OnBehalf(ctx context.Context, actor string) context.Context {
 	return metadata.AppendToOutgoingContext(Forward(ctx), actorKey, actor)
 }
 
-// ForwardedActor returns the user who made a forwarded call, or "".
+// ForwardedActor returns the user who made a forwarded call. It returns "" if the metadata has no single valid
+// name.
 func ForwardedActor(ctx context.Context) string {
 	if v := metadata.ValueFromIncomingContext(ctx, actorKey); len(v) == 1 && len(v[0]) <= maxActorBytes &&
 		utf8.ValidString(v[0]) {
@@ -45,10 +48,11 @@ func ForwardedActor(ctx context.Context) string {
 	return ""
 }
 
-// traceKey has the span that a call belongs to, as W3C Trace Context defines it.
+// traceKey is the metadata key for the span that a call belongs to. W3C Trace Context defines the key and its
+// value.
 const traceKey = "traceparent"
 
-// CallerTrace returns the span that a call belongs to, or "".
+// CallerTrace returns the traceparent of an incoming call, or "" if the call has no valid one.
 func CallerTrace(ctx context.Context) string {
 	if v := metadata.ValueFromIncomingContext(ctx, traceKey); len(v) == 1 && tracing.Valid(v[0]) {
 		return v[0]

@@ -5,7 +5,8 @@ import (
 	"sync"
 )
 
-// oneConn is a listener that accepts one connection, and then waits to be closed.
+// oneConn is a listener whose first Accept returns a given connection. Later calls of Accept block until the
+// listener is closed.
 type oneConn struct {
 	conn   chan net.Conn
 	addr   net.Addr
@@ -13,7 +14,8 @@ type oneConn struct {
 	once   sync.Once
 }
 
-// OneConn returns a listener with which a server serves one connection, such as a tunnel.
+// OneConn returns a listener that yields only c. It lets a server serve an existing connection, such as a
+// tunnel.
 func OneConn(c net.Conn) net.Listener {
 	l := &oneConn{conn: make(chan net.Conn, 1), addr: c.LocalAddr(), closed: make(chan struct{})}
 	l.conn <- c

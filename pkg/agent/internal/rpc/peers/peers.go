@@ -1,4 +1,5 @@
-// Package peers has the connections to other agents, what is sent with each call, and explains why a connection fails.
+// Package peers manages the gRPC connections to other agents. It also defines the metadata that agents send
+// with forwarded calls, counts the bytes on each kind of link, and explains why a connection has failed.
 package peers
 
 import (
@@ -27,7 +28,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// maxPeers bounds the connections, since other agents provide the addresses.
+// maxPeers bounds the number of connections. A bound is needed because other agents provide the addresses.
 const maxPeers = 256
 
 // lane is the purpose of a connection. On a slow link, megabytes may wait in the buffers of a connection, and delay
@@ -40,17 +41,19 @@ const (
 	laneContent // and all higher ones, on long links
 )
 
-// contentIdleTimeout is how long a connection for content stays open without a call. To keep it alive costs bytes, and a
-// firewall would forget a silent one.
+// contentIdleTimeout is how long a connection for content stays open without a call. Keeping it alive would
+// cost bytes, and a firewall would drop a connection that stays silent.
 const contentIdleTimeout = 30 * time.Second
 
+// peerKey identifies a connection.
 type peerKey struct {
 	addr string
 	lane lane
 }
 
-// Peers has one connection for each address and lane, which gRPC restores when it breaks. If there are too many, the
-// one that was used the longest ago is closed, and first of all those that are not established.
+// Peers is a pool with one connection for each address and lane. gRPC restores a connection when it breaks. If
+// the pool is full, it closes the least recently used connection, and prefers connections that are not
+// established.
 type Peers struct {
 	identity *identity.Source
 	group    string
@@ -67,13 +70,14 @@ type Peers struct {
 	closed   bool
 }
 
+// peerConn is a connection in the pool.
 type peerConn struct {
 	*grpc.ClientConn
 	lastUse uint64 // by Peers.uses
 }
 
-// NewPeers returns connections for a site of a group. id is nil without TLS. wrap replaces each new connection,
-// unless it is nil.
+// NewPeers returns an empty pool for a site of the given group. id is nil if the site does not use TLS.
+// statsHandler may be nil. If wrap is not nil, each new network connection is replaced by its result.
 func NewPeers(
 	e *env.Env, id *identity.Source, group string, statsHandler func(addr string) stats.Handler,
 	wrap func(addr string, c net.Conn) net.Conn,
@@ -84,9 +88,11 @@ func NewPeers(
 	return &Peers{identity: id, group: group, statsHandler: statsHandler, Dialer: dialer, conns: map[peerKey]*peerConn{}}
 }
 
-// connectTimeout bounds a TCP handshake. It allows a long queue, and keeps the kernel's pauses between attempts short.
+// connectTimeout bounds a TCP handshake. It is long enough for a link with a long queue of packets, and short
+// enough that the kernel's pauses between attempts stay short.
 const connectTimeout = 15 * time.Second
 
+// newDialer returns a dialer that uses the environment's proxy, and turns TCP keep-alives off.
 func newDialer(e *env.Env) *proxydial.Dialer {
 	return proxydial.New(e.OrReal().Proxy, func(ctx context.Context, network, addr string) (net.Conn, error) {
 		conn, err := e.DialWithin(connectTimeout)(ctx, network, addr)
@@ -107,7 +113,8 @@ func (p *Peers) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return p.Dialer.Connect(ctx, addr)
 }
 
-// dialWatched opens a connection whose streams can tell a slow link from a dead one.
+// dialWatched opens a connection whose progress is tracked, so that its streams can distinguish a slow link
+// from a dead one.
 func (p *Peers) dialWatched(ctx context.Context, addr string) (net.Conn, error) {
 	conn, err := p.Dial(ctx, addr)
 	if err != nil {
@@ -121,19 +128,23 @@ func (p *Peers) Tunnel(_ context.Context, addr string) (grpc.ClientConnInterface
 	return p.connInLane(laneTunnel, addr)
 }
 
-// connInLane returns the connection to an address in a lane. Without TLS, only loopback addresses are allowed.
+// connInLane returns the connection to an address in a lane, and creates it if the pool has none. Without TLS,
+// only loopback addresses are allowed.
 func (p *Peers) connInLane(lane lane, addr string) (grpc.ClientConnInterface, error) {
 	key := peerKey{addr, lane}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
 		return nil, context.Canceled
 	}
+
 	p.useCount++
 	if conn := p.conns[key]; conn != nil {
 		conn.lastUse = p.useCount
 		return conn.ClientConn, nil
 	}
+
 	var creds credentials.TransportCredentials
 	if p.identity != nil {
 		creds = p.identity.Watched(credentials.NewTLS(p.identity.ClientTLS(p.checkRelated)), p.checkRelated)
@@ -143,6 +154,7 @@ func (p *Peers) connInLane(lane lane, addr string) (grpc.ClientConnInterface, er
 		}
 		creds = insecure.NewCredentials()
 	}
+
 	opts := append(transfer.DialOptions(), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(tree.MaxMessage)))
 	opts = append(opts, callerr.Options(p.dialWatched, creds)...)
 	if lane >= laneContent {
@@ -151,20 +163,23 @@ func (p *Peers) connInLane(lane lane, addr string) (grpc.ClientConnInterface, er
 	if p.statsHandler != nil {
 		opts = append(opts, grpc.WithStatsHandler(p.statsHandler(addr)))
 	}
+
 	conn, err := grpc.NewClient("passthrough:///"+addr, opts...)
 	if err != nil {
 		return nil, fmt.Errorf("dialling %s: %w", addr, err)
 	}
+
 	p.evict()
 	p.conns[key] = &peerConn{conn, p.useCount}
 	return conn, nil
 }
 
-// evict closes a connection if there are too many. p.mu is held.
+// evict closes one connection if the pool is full. The caller must hold p.mu.
 func (p *Peers) evict() {
 	if len(p.conns) < maxPeers {
 		return
 	}
+
 	var victim peerKey
 	for key, c := range p.conns {
 		v := p.conns[victim]
@@ -174,14 +189,16 @@ func (p *Peers) evict() {
 			victim = key
 		}
 	}
+
 	p.discard(p.conns[victim])
 	delete(p.conns, victim)
 }
 
-// discard closes a connection in the background, since that takes seconds if its link is stalled. p.mu is held.
+// discard closes a connection in the background, because closing takes seconds if the link is stalled. The
+// caller must hold p.mu.
 func (p *Peers) discard(c *peerConn) { p.closing.Go(func() { _ = c.Close() }) }
 
-// checkRelated accepts agents of this group and of the groups above it.
+// checkRelated returns an *UnrelatedError unless id is an agent of this group or of a group above it.
 func (p *Peers) checkRelated(id identity.ID) error {
 	if id.Site == "" || !grouppath.Within(p.group, id.Group) {
 		return &UnrelatedError{Peer: id, Group: p.group}
@@ -194,7 +211,8 @@ func (p *Peers) Transfer(ctx context.Context, addr string) (transferv1.TransferS
 	return p.TransferOn(ctx, addr, 0)
 }
 
-// TransferOn is Transfer on the n-th additional connection.
+// TransferOn is like Transfer, but uses the n-th additional connection for content. If n is 0, it equals
+// Transfer.
 func (p *Peers) TransferOn(_ context.Context, addr string, n int) (transferv1.TransferServiceClient, error) {
 	c, err := p.connInLane(laneContent+lane(n), addr)
 	if err != nil {
@@ -203,15 +221,19 @@ func (p *Peers) TransferOn(_ context.Context, addr string, n int) (transferv1.Tr
 	return transferv1.NewTransferServiceClient(c), nil
 }
 
-// Renewed makes further calls use new connections, with the new certificate of this site. Calls in progress end on
-// their old ones, which the other side closes when the old certificate ends.
+// CertificateRenewed makes later calls use new connections, which present the new certificate of this site.
+// Calls in progress continue on their old connections. The other side closes those when the old certificate
+// expires.
 func (p *Peers) Renewed() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	for _, c := range p.conns {
 		p.retired = append(p.retired, c)
 	}
 	clear(p.conns)
+
+	// A connection that is not established can be closed at once.
 	p.retired = slices.DeleteFunc(p.retired, func(c *peerConn) bool {
 		isUnused := c.GetState() != connectivity.Ready
 		if isUnused {
@@ -219,17 +241,19 @@ func (p *Peers) Renewed() {
 		}
 		return isUnused
 	})
+
 	for len(p.retired) > maxPeers {
 		p.discard(p.retired[0])
 		p.retired = p.retired[1:]
 	}
 }
 
-// Close closes all connections.
+// Close closes all connections, and waits until they are closed. Later requests for a connection fail.
 func (p *Peers) Close() {
 	defer p.closing.Wait()
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.closed = true
 	for _, c := range p.conns {
 		p.discard(c)

@@ -7,16 +7,18 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// Hidden stands in a text for a group or a site of another region.
+// Hidden is the placeholder that replaces a group or a site of another region in a text.
 const Hidden = "[another region]"
 
-// textFields are the fields that have words for people.
+// textFields are the names of the protobuf fields that contain text for people. Only these fields are
+// redacted.
 var textFields = []protoreflect.Name{"answer", "detail", "error", "mend", "message", "notes", "reason", "summary", "text"}
 
-// namePattern matches a group or a site. It matches a ref or an address as a whole, so that a tag is not taken for a site.
+// namePattern matches a word that may be a group or a site. It matches a ref or an address as a whole, so that
+// a tag is not mistaken for a site.
 var namePattern = regexp.MustCompile(`[\w-]+([./:@][\w-]+)*`)
 
-// Redact replaces the groups and sites of other regions in a text.
+// Redact replaces the groups and sites of other regions in a text with Hidden.
 func (r *Region) Redact(text string) string {
 	return namePattern.ReplaceAllStringFunc(text, func(word string) string {
 		if r.isForeign[word] {
@@ -26,7 +28,8 @@ func (r *Region) Redact(text string) string {
 	})
 }
 
-// redactFields is Redact for all texts in a message.
+// redactFields applies Redact to the text fields of a message and of its nested messages, in place. It skips
+// maps.
 func (r *Region) redactFields(m protoreflect.Message) {
 	m.Range(func(field protoreflect.FieldDescriptor, value protoreflect.Value) bool {
 		switch {
@@ -42,6 +45,8 @@ func (r *Region) redactFields(m protoreflect.Message) {
 	})
 }
 
+// redactValue returns the redacted form of the value of a field, or of one element of a list. It changes a
+// nested message in place.
 func (r *Region) redactValue(field protoreflect.FieldDescriptor, value protoreflect.Value) protoreflect.Value {
 	switch {
 	case field.Kind() == protoreflect.MessageKind:

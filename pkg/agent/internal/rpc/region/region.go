@@ -1,8 +1,8 @@
-// Package region limits answers to what a person may see who has a role for some groups only. Commands and the web page
-// use the same rules.
+// Package region limits answers for a person whose roles cover only some groups. Those groups are the person's
+// region. Commands and the web page use the same rules.
 //
-// Lists lose the entries of all other groups. The groups above the region may still be named, since content comes through
-// them. Any other group or site is replaced in the texts.
+// The entries of all other groups are removed from lists. Texts may still name the groups above the region,
+// because content comes through them. The name of any other group or site is replaced by a placeholder.
 package region
 
 import (
@@ -17,16 +17,23 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Region is some groups. A nil Region is the whole tree.
+// Region is the set of groups that a person may view. A nil *Region stands for the whole tree, but Limit and
+// Redact must not be called on it.
 type Region struct {
-	includes  func(group string) bool
-	groups    []*catalogv1.Group
-	isForeign map[string]bool // the paths and the sites of other regions
+	// includes reports whether a group is in the region.
+	includes func(group string) bool
+	// groups are the groups of the region, in the order of the catalog.
+	groups []*catalogv1.Group
+	// isForeign is true for the path of each group that is neither in the region nor above it, and for the
+	// names of that group's sites.
+	isForeign map[string]bool
 }
 
-// New returns the region of the groups in a catalog that sees selects.
+// New returns the region that consists of the groups in a catalog for which includes returns true.
 func New(snap *catalog.Snapshot, includes func(group string) bool) *Region {
 	r := &Region{includes: includes, isForeign: map[string]bool{}}
+
+	// Collect the groups of the region, and mark them and their ancestors.
 	isOnRoute := map[string]bool{}
 	for group := range snap.Groups() {
 		if !includes(group.GetPath()) {
@@ -37,12 +44,14 @@ func New(snap *catalog.Snapshot, includes func(group string) bool) *Region {
 			isOnRoute[path] = true
 		}
 	}
+
 	for group := range snap.Groups() {
 		r.isForeign[group.GetPath()] = !isOnRoute[group.GetPath()]
 		for _, s := range group.GetSites() {
 			r.isForeign[s.GetSite()] = !isOnRoute[group.GetPath()]
 		}
 	}
+
 	return r
 }
 
@@ -57,18 +66,21 @@ func (r *Region) Top() string {
 // Has reports whether a group is in the region.
 func (r *Region) Has(group string) bool { return r == nil || r.includes(group) }
 
-// IsOnRoute reports whether a group is in the region, or on the route to it.
+// IsOnRoute reports whether a group is in the region or above it. It also reports true for a group that is not
+// in the catalog.
 func (r *Region) IsOnRoute(group string) bool { return r == nil || !r.isForeign[group] }
 
-// SubscribesTo reports whether a group of the region subscribes to a repository.
+// SubscribesTo reports whether any group of the region subscribes to a repository.
 func (r *Region) SubscribesTo(repository string) bool {
 	demands := func(g *catalogv1.Group) bool { return catalog.MatchScope(g.GetDemand(), repository) }
 	return r == nil || slices.ContainsFunc(r.groups, demands)
 }
 
-// Limit returns a copy of an answer that has only the region. It returns nil for an event of another region.
+// Limit returns a copy of an answer without the information about other regions. It returns nil if the answer
+// is an event of another region.
 func (r *Region) Limit(answer proto.Message) proto.Message {
 	answer = proto.Clone(answer)
+
 	switch msg := answer.(type) {
 	case *adminv1.TreeResponse:
 		msg.Groups = keepInRegion(r, msg.Groups)
@@ -101,19 +113,23 @@ func (r *Region) Limit(answer proto.Message) proto.Message {
 			return nil
 		}
 	}
+
 	r.redactFields(answer.ProtoReflect())
 	return answer
 }
 
+// keepInRegion removes the entries of groups outside the region from a list, in place.
 func keepInRegion[T interface{ GetGroup() string }](r *Region, list []T) []T {
 	return slices.DeleteFunc(list, func(x T) bool { return !r.includes(x.GetGroup()) })
 }
 
+// keepPaths removes the groups outside the region from a list of paths, in place.
 func (r *Region) keepPaths(list []string) []string {
 	return slices.DeleteFunc(list, func(path string) bool { return !r.includes(path) })
 }
 
-// keepOnRoute keeps the agents whose silence may have left out a part of the region.
+// keepOnRoute filters a list of agents that did not answer, in place. It keeps the agents in the region or
+// above it, because a part of the region may be missing from the answer without them.
 func (r *Region) keepOnRoute(list []*adminv1.Absent) []*adminv1.Absent {
 	return slices.DeleteFunc(list, func(a *adminv1.Absent) bool { return !r.IsOnRoute(a.GetGroup()) })
 }

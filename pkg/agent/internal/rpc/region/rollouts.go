@@ -12,16 +12,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// limitRollouts keeps those that bring something to the region, and of each only the region's part.
+// limitRollouts returns the rollouts that bring an image to the region, and removes the details about other
+// regions from each of them. It changes the rollouts in place.
 func (r *Region) limitRollouts(list []*catalogv1.Rollout) (kept []*catalogv1.Rollout) {
 	isUnsubscribed := func(it *catalogv1.RolloutItem) bool { return !r.SubscribesTo(it.GetRepository()) }
+
 	for _, rollout := range list {
 		rollout.Groups = keepInRegion(r, rollout.Groups)
-		isPlanned := r.limitWaves(rollout) // the list of archived rollouts has only their plans
+		// In the list of archived rollouts, only the plan shows which groups a rollout includes.
+		isPlanned := r.limitWaves(rollout)
 		regionItems := slices.DeleteFunc(slices.Concat(rollout.Items, rollout.Unchanged), isUnsubscribed)
 		if len(regionItems) == 0 || len(rollout.Groups) == 0 && !isPlanned {
 			continue
 		}
+
 		rollout.Steps = nil
 		rollout.Reason, rollout.Why = r.limitReason(rollout.Reason, rollout.Why)
 		if g := failedGroup(rollout); g != nil && rollout.Why == nil { // the reason was cut, or belongs to a wave of other regions
@@ -31,12 +35,14 @@ func (r *Region) limitRollouts(list []*catalogv1.Rollout) (kept []*catalogv1.Rol
 		if rollout.Undone != nil {
 			rollout.Undone.Reason, _ = r.limitReason(rollout.Undone.Reason, nil)
 		}
+
 		kept = append(kept, rollout)
 	}
 	return kept
 }
 
-// failedGroup returns a group that has failed in a paused rollout, or nil.
+// failedGroup returns the first group that has failed in a paused rollout. It returns nil if there is none, or
+// if the rollout is not paused.
 func failedGroup(rollout *catalogv1.Rollout) *catalogv1.RolloutGroup {
 	for _, g := range rollout.Groups {
 		if g.Phase == catalog.GroupFailed && rollout.Phase == catalog.RolloutPaused {
@@ -46,16 +52,21 @@ func failedGroup(rollout *catalogv1.Rollout) *catalogv1.RolloutGroup {
 	return nil
 }
 
-// limitWaves keeps the phase of each wave, since the region waits for them. The gates and reasons of other regions' waves
-// go. It reports whether the region is in any wave.
+// limitWaves removes the other regions from the waves of a rollout, in place. It reports whether any wave
+// includes the region.
+//
+// A wave of other regions keeps its phase, because the region waits for that wave. Its gates and reasons are
+// removed.
 func (r *Region) limitWaves(rollout *catalogv1.Rollout) (isPlanned bool) {
 	for i, plan := range rollout.GetPlan().GetWaves() {
 		plan.Groups = r.keepPaths(plan.Groups)
 		plan.Patterns = nil
 		plan.MatchLabels = nil
+
 		isInWave := func(g *catalogv1.RolloutGroup) bool { return int(g.GetWave()) == i }
 		includesRegion := len(plan.Groups) > 0 || slices.ContainsFunc(rollout.Groups, isInWave)
 		isPlanned = isPlanned || includesRegion
+
 		if i >= len(rollout.Waves) {
 			continue
 		}
@@ -64,6 +75,8 @@ func (r *Region) limitWaves(rollout *catalogv1.Rollout) (isPlanned bool) {
 		if includesRegion {
 			continue
 		}
+
+		// The wave has only groups of other regions.
 		plan.Before = nil
 		plan.After = nil
 		wave.Gates = nil
@@ -77,7 +90,8 @@ func (r *Region) limitWaves(rollout *catalogv1.Rollout) (isPlanned bool) {
 	return isPlanned
 }
 
-// limitReason ends a reason where it names another region, since that region's details follow.
+// limitReason cuts the text of a reason after the first mention of another region, because the rest contains
+// details about that region. why is the structured form of the same reason. It is dropped if the text is cut.
 func (r *Region) limitReason(text string, why *catalogv1.Reason) (string, *catalogv1.Reason) {
 	if start, _, namesOther := strings.Cut(r.Redact(text), Hidden); namesOther {
 		return start + Hidden, nil
@@ -85,6 +99,8 @@ func (r *Region) limitReason(text string, why *catalogv1.Reason) (string, *catal
 	return text, why
 }
 
+// limitRegional removes the groups outside the region from each rollout, in place, and drops the rollouts that
+// have no group left.
 func (r *Region) limitRegional(list []*adminv1.RegionalRollout) []*adminv1.RegionalRollout {
 	for _, rollout := range list {
 		maps.DeleteFunc(rollout.Groups, func(group, _ string) bool { return !r.includes(group) })

@@ -13,9 +13,12 @@ import (
 	"github.com/fanout-io/fanout/internal/transport/halfopen"
 )
 
-// sessionCredentials are the credentials of a server on an alpn.Port, whose connections have finished TLS. They give each call the
-// result of that handshake. If there are too many connections they close the oldest, so a reporter that leaks them
-// locks out no other.
+// sessionCredentials are the transport credentials of a gRPC server on an alpn.Port. The connections of such a
+// port have already finished their TLS handshake, so the credentials only make its result available to each
+// call.
+//
+// If there are too many connections, the oldest one is closed. So a reporter that leaks connections does not
+// lock out the others.
 type sessionCredentials struct {
 	credentials.TransportCredentials
 	open *halfopen.Set
@@ -35,8 +38,8 @@ func (s sessionCredentials) ServerHandshake(conn net.Conn) (net.Conn, credential
 // Clone implements credentials.TransportCredentials.
 func (s sessionCredentials) Clone() credentials.TransportCredentials { return s }
 
-// session is a connection. It is no credentials.TLSInfo, so nothing can take a name in the reporter's own certificate for
-// an identity.
+// session is the connection of a reporter, and also its credentials.AuthInfo. It is deliberately not a
+// credentials.TLSInfo, so that no code can treat a name in the reporter's own certificate as an identity.
 type session struct {
 	*alpn.Conn
 	open *halfopen.Set
@@ -51,7 +54,8 @@ func (c session) Close() error {
 	return c.Conn.Close()
 }
 
-// tlsStateOf returns the result of the handshake for a call.
+// tlsStateOf returns the result of the TLS handshake of the connection on which a call arrived. It returns the
+// zero value if the call did not arrive on a session.
 func tlsStateOf(ctx context.Context) tls.ConnectionState {
 	if p, ok := peer.FromContext(ctx); ok {
 		if c, ok := p.AuthInfo.(session); ok {
