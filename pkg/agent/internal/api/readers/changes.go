@@ -20,7 +20,7 @@ import (
 type changes struct {
 	readers *Readers
 	person  *login.Person
-	address string
+	address string // the network address of the person's browser
 }
 
 // Allowed implements web.Changes. It removes the changes that the person may not make from candidates.
@@ -31,7 +31,9 @@ func (s changes) Allowed(ctx context.Context, candidates []web.Change) []web.Cha
 		// so that check is added here.
 		var extraCheck func(context.Context) error
 		if req, ok := c.Request.(*adminv1.SteerRolloutRequest); ok && req.GetVerb() == catalog.SteerApprove {
-			extraCheck = func(ctx context.Context) error { return guard.AllowApproval(ctx, g.Tables.Rollout(req.GetId())) }
+			extraCheck = func(ctx context.Context) error {
+				return guard.AllowApproval(ctx, g.Tables.Rollout(req.GetId()))
+			}
 		}
 		return g.May(callContext(ctx, s.person, s.address), c.Method, c.Request, extraCheck) != nil
 	})
@@ -40,7 +42,9 @@ func (s changes) Allowed(ctx context.Context, candidates []web.Change) []web.Cha
 // Make implements web.Changes. It calls the handler as a gRPC server does, with the guard as the interceptor.
 func (s changes) Make(ctx context.Context, c web.Change) error {
 	methods := adminv1.AdminService_ServiceDesc.Methods
-	method := methods[slices.IndexFunc(methods, func(method grpc.MethodDesc) bool { return method.MethodName == path.Base(c.Method) })]
+	index := slices.IndexFunc(methods, func(m grpc.MethodDesc) bool { return m.MethodName == path.Base(c.Method) })
+	method := methods[index]
+
 	decode := func(req any) error {
 		proto.Merge(req.(proto.Message), c.Request)
 		return nil

@@ -53,7 +53,7 @@ func (p limitedPage) checkSite(site string) error {
 		return p.checkSubtree()
 	}
 	group := p.readers.guard.Tables.GroupOf(site)
-	if group == "" { // it may be the name of a group
+	if group == "" { // site is not a known site, and may be the name of a group
 		return p.checkSubtree()
 	}
 	return p.checkGroup(group)
@@ -106,7 +106,9 @@ func (p limitedPage) Why(ctx context.Context, req *adminv1.WhyRequest) (*adminv1
 func (p limitedPage) Rollouts(ctx context.Context, req *adminv1.RolloutsRequest, send func(*adminv1.RolloutsResponse) error) error {
 	return p.Page.Rollouts(ctx, req, func(r *adminv1.RolloutsResponse) error {
 		visible := limitToRegion(p, r)
-		if err := p.checkSubtree(); err != nil && req.GetId() != "" && len(visible.GetRollouts()) == 0 {
+		err := p.checkSubtree()
+		isRequestedHidden := req.GetId() != "" && len(visible.GetRollouts()) == 0
+		if err != nil && isRequestedHidden {
 			return err
 		}
 		return send(visible)

@@ -42,18 +42,28 @@ const (
 
 // Readers keeps the sessions of the people who are logged in. It implements web.Readers.
 type Readers struct {
-	provider    *login.Provider
-	page        admin.Page
-	guard       *guard.Guard // its way is guard.Login
-	conf        *config.Config
-	sessions    lru.Cache[string, *session]
+	provider *login.Provider
+	page     admin.Page
+	// guard checks the roles of the people who are logged in. Its entry point is guard.Login.
+	guard *guard.Guard
+	conf  *config.Config
+
+	// sessions maps the ID in a browser's cookie to its session.
+	sessions lru.Cache[string, *session]
+	// crossOrigin refuses requests to log out that come from another web site.
 	crossOrigin *http.CrossOriginProtection
 }
 
 // New returns a Readers without any session.
 func New(p *login.Provider, page admin.Page, g *guard.Guard, conf *config.Config) *Readers {
-	sessions := lru.New[string, *session](maxSessions)
-	return &Readers{p, page, g, conf, sessions, http.NewCrossOriginProtection()}
+	return &Readers{
+		provider:    p,
+		page:        page,
+		guard:       g,
+		conf:        conf,
+		sessions:    lru.New[string, *session](maxSessions),
+		crossOrigin: http.NewCrossOriginProtection(),
+	}
 }
 
 // session is the login of one person in one browser. It is safe for concurrent use.
@@ -112,11 +122,17 @@ func (rs *Readers) Routes() map[string]http.Handler {
 	}
 }
 
+// cookieName returns the name of the cookie of a kind, which is "attempt" or "session". Browsers send the cookies
+// of one agent to all agents on the same host, so the name includes the site.
+func (rs *Readers) cookieName(kind string) string {
+	return "fanout-" + kind + "-" + rs.conf.Site
+}
+
 // newCookie returns a cookie of a kind that expires after age. If age is 0, the cookie lasts until the browser
 // is closed. A negative age deletes the cookie.
 func (rs *Readers) newCookie(r *http.Request, kind, value string, age time.Duration) *http.Cookie {
 	return &http.Cookie{
-		Name:     "fanout-" + kind + "-" + rs.conf.Site,
+		Name:     rs.cookieName(kind),
 		Value:    value,
 		Path:     "/",
 		MaxAge:   int(age.Seconds()),
@@ -128,7 +144,7 @@ func (rs *Readers) newCookie(r *http.Request, kind, value string, age time.Durat
 
 // cookieValue returns the value of the request's cookie of a kind, or "" if the request has no such cookie.
 func (rs *Readers) cookieValue(r *http.Request, kind string) string {
-	if c, err := r.Cookie("fanout-" + kind + "-" + rs.conf.Site); err == nil {
+	if c, err := r.Cookie(rs.cookieName(kind)); err == nil {
 		return c.Value
 	}
 	return ""
@@ -234,8 +250,9 @@ func (rs *Readers) Reader(r *http.Request) *web.Reader {
 
 	groups, viewsAll := access.Views(rs.guard.Tables.Access(), person)
 	if rs.guard.Ready != nil && rs.guard.Ready() != nil {
+		// The roles are not known yet, so the person may view nothing.
 		groups = nil
-		viewsAll = false // the roles are not known yet
+		viewsAll = false
 	}
 	if !viewsAll {
 		reader.Sees = "groups " + strings.Join(groups, " ")
@@ -255,5 +272,6 @@ var _ net.Addr = browserAddr("")
 // callContext returns the context for the calls that a person makes from the browser at address. The guard
 // reads the person and the address from it, as it does for a gRPC call.
 func callContext(ctx context.Context, p *login.Person, address string) context.Context {
-	return guard.WithLogin(peer.NewContext(ctx, &peer.Peer{Addr: browserAddr(address)}), p)
+	ctx = peer.NewContext(ctx, &peer.Peer{Addr: browserAddr(address)})
+	return guard.WithLogin(ctx, p)
 }

@@ -41,16 +41,22 @@ type Reporter struct {
 // backoff.
 func (r *Reporter) Run(ctx context.Context) {
 	var lastReport time.Time
-	for pause := time.Duration(0); wait.Sleep(ctx, pollInterval); {
-		switch t, members := r.Problem(); {
-		case t == nil:
+	var pause time.Duration // the time from lastReport to the next report
+	for wait.Sleep(ctx, pollInterval) {
+		condition, members := r.Problem()
+		if condition == nil {
 			pause = 0
-		case time.Since(lastReport) < pause:
-		case r.reportToAny(ctx, t, members):
-			lastReport = time.Now()
+			continue
+		}
+		if time.Since(lastReport) < pause {
+			continue
+		}
+
+		isLasting := r.reportToAny(ctx, condition, members)
+		lastReport = time.Now()
+		if isLasting {
 			pause = maxReportPause
-		default:
-			lastReport = time.Now()
+		} else {
 			pause = min(max(2*pause, pollInterval), maxReportPause)
 		}
 	}

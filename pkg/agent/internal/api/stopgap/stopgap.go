@@ -44,12 +44,16 @@ func Explain(cfg *config.Config, err error) *treev1.Trouble {
 	case errors.Is(err, tree.ErrLogNeeded), errors.Is(err, tree.ErrBroken):
 		condition = causes.RaftLogDamaged(cfg.Site)
 	default:
-		return (&causes.Explainer{Config: cfg, Names: &naming.Names{}, Missing: causes.NewMissing()}).ExplainWithError(err)
+		explainer := &causes.Explainer{Config: cfg, Names: &naming.Names{}, Missing: causes.NewMissing()}
+		return explainer.ExplainWithError(err)
 	}
 
 	condition.Error = wording.Error(err)
 	return condition
 }
+
+// readTimeout bounds the time for reading an HTTP request.
+const readTimeout = 10 * time.Second
 
 // Server answers HTTP requests and gRPC calls in place of the agent. It refuses every gRPC call except Doctor.
 type Server struct {
@@ -73,7 +77,7 @@ func (s *Server) Start(web, socket net.Listener, handler http.Handler) (stop fun
 
 	httpServer := &http.Server{
 		Handler:     guard.OnlyHosts(s.Config.HTTP, guard.OnlyLocalPage(s.Config, handler)),
-		ReadTimeout: 10 * time.Second,
+		ReadTimeout: readTimeout,
 		ErrorLog:    slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug),
 	}
 	serving.Go(func() { _ = httpServer.Serve(web) })
@@ -128,7 +132,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // Doctor implements adminv1.AdminServiceServer. It sends one failed check that describes the condition.
 func (s *Server) Doctor(_ *adminv1.DoctorRequest, stream grpc.ServerStreamingServer[adminv1.DoctorResponse]) error {
 	condition := s.Problem()
-	check := diagnose.Fail("disk", fmt.Sprintf("the agent can't start: %s (%s)", condition.GetSummary(), condition.GetError()), condition.GetMend())
+	detail := fmt.Sprintf("the agent can't start: %s (%s)", condition.GetSummary(), condition.GetError())
+	check := diagnose.Fail("disk", detail, condition.GetMend())
 	return stream.Send(&adminv1.DoctorResponse{
 		Site:   s.Config.Site,
 		Group:  s.Config.Group,

@@ -34,8 +34,12 @@ const (
 	maxLineBytes = 16 << 10
 	// MaxText bounds the length of each text of a call, such as its message.
 	MaxText = 1 << 10
-	// maxSubjects bounds the list of what a call is about.
+	// maxSubjects bounds the number of subjects that are logged for a call.
 	maxSubjects = 64
+	// maxSubjectLength bounds the length of one subject.
+	maxSubjectLength = 256
+	// readBufferBytes is the size of the buffer for reading a line. It has twice the room that the limits require.
+	readBufferBytes = 2 * (maxLineBytes + maxSubjects*maxSubjectLength)
 )
 
 // These are the values of Call.Result.
@@ -48,15 +52,23 @@ const (
 
 // Call is an entry of the log.
 type Call struct {
-	ID       uint64    `json:"id"`
-	At       time.Time `json:"at"`
-	User     string    `json:"user"`
-	Identity string    `json:"identity,omitempty"` // as the certificate names it, or the issuer and its ID of the user
-	Action   string    `json:"action"`
-	Subjects []string  `json:"subjects,omitempty"` // refs, groups, sites or rollouts
-	From     string    `json:"from,omitempty"`
-	Result   string    `json:"result,omitempty"`
-	Message  string    `json:"message,omitempty"`
+	ID   uint64    `json:"id"`
+	At   time.Time `json:"at"`
+	User string    `json:"user"`
+	// Identity is the identity in the caller's certificate. For a user who logged in, it is the issuer and the
+	// issuer's ID of the user.
+	Identity string `json:"identity,omitempty"`
+
+	// Action is the name of the method, followed by options such as "undo".
+	Action string `json:"action"`
+	// Subjects are the refs, groups, sites or rollouts that the call is about.
+	Subjects []string `json:"subjects,omitempty"`
+	// From is where the call came from: an address, the socket, or the parent group.
+	From string `json:"from,omitempty"`
+
+	// Result is empty while the call is in progress.
+	Result  string `json:"result,omitempty"`
+	Message string `json:"message,omitempty"`
 }
 
 // Log is an agent's log of calls. It is safe for concurrent use.
@@ -66,8 +78,8 @@ type Log struct {
 	env    *env.Env
 
 	mu     sync.Mutex
-	file   *os.File
-	size   int64
+	file   *os.File // the current file
+	size   int64    // the size of file, in bytes
 	nextID uint64
 }
 
@@ -80,7 +92,8 @@ func Open(e *env.Env, dir string, logger *slog.Logger) (*Log, error) {
 
 	// New IDs continue after the highest ID in the existing files.
 	for _, name := range []string{previousFileName, fileName} {
-		if err := l.read(name, func(c Call) { l.nextID = max(l.nextID, c.ID+1) }); err != nil {
+		err := l.read(name, func(c Call) { l.nextID = max(l.nextID, c.ID+1) })
+		if err != nil {
 			return nil, fmt.Errorf("opening the log of calls: %w", err)
 		}
 	}
@@ -102,7 +115,9 @@ func (l *Log) openCurrent() error {
 	if err != nil {
 		return errors.Join(err, file.Close())
 	}
-	l.file, l.size = file, info.Size()
+	l.file = file
+	l.size = info.Size()
+
 	lastByte := []byte{'\n'}
 	if l.size > 0 {
 		if _, err := file.ReadAt(lastByte, l.size-1); err != nil {
@@ -131,10 +146,11 @@ func (l *Log) Close() error {
 // does not keep people from freeing space.
 func (l *Log) Begin(call Call) (end func(result, message string)) {
 	if len(call.Subjects) > maxSubjects {
-		call.Subjects = append(call.Subjects[:maxSubjects:maxSubjects], fmt.Sprintf("and %d more", len(call.Subjects)-maxSubjects))
+		omitted := fmt.Sprintf("and %d more", len(call.Subjects)-maxSubjects)
+		call.Subjects = append(call.Subjects[:maxSubjects:maxSubjects], omitted)
 	}
 	for i, s := range call.Subjects {
-		call.Subjects[i] = phrase.Clip(s, 256)
+		call.Subjects[i] = phrase.Clip(s, maxSubjectLength)
 	}
 
 	l.mu.Lock()
@@ -142,7 +158,8 @@ func (l *Log) Begin(call Call) (end func(result, message string)) {
 	l.nextID++
 	l.mu.Unlock()
 	call.At = l.env.Now().UTC()
-	if call.Result != "" { // it has ended already
+
+	if call.Result != "" { // the call has already ended
 		l.write(call)
 		return func(string, string) {}
 	}
@@ -151,7 +168,14 @@ func (l *Log) Begin(call Call) (end func(result, message string)) {
 	return func(result, message string) {
 		call.Result = result
 		call.Message = phrase.Clip(message, MaxText)
-		l.write(Call{ID: call.ID, At: l.env.Now().UTC(), User: call.User, Action: call.Action, Result: call.Result, Message: call.Message})
+		l.write(Call{
+			ID:      call.ID,
+			At:      l.env.Now().UTC(),
+			User:    call.User,
+			Action:  call.Action,
+			Result:  call.Result,
+			Message: call.Message,
+		})
 	}
 }
 
@@ -233,7 +257,8 @@ func (l *Log) Calls(since time.Time, keep func(Call) bool) ([]Call, error) {
 	// or was in a file that is gone.
 	kept := calls[:0]
 	for _, c := range calls {
-		if c.Identity+c.From != "" && keep(c) { // otherwise its begin is in a file that is gone
+		hasFirstLine := c.Identity != "" || c.From != ""
+		if hasFirstLine && keep(c) {
 			kept = append(kept, c)
 		}
 	}
@@ -251,13 +276,18 @@ func (l *Log) read(name string, add func(Call)) error {
 		return err
 	}
 	defer f.Close()
-	for lines := bufio.NewReaderSize(f, 2*maxLineBytes+maxSubjects*512); ; {
-		line, _, err := lines.ReadLine() // a longer line is damaged, and comes in parts
+
+	lines := bufio.NewReaderSize(f, readBufferBytes)
+	for {
+		// A line that exceeds the buffer is damaged. It arrives in parts, which are skipped as invalid JSON.
+		line, _, err := lines.ReadLine()
 		if err == io.EOF {
 			return nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
+
 		var c Call
 		if json.Unmarshal(line, &c) == nil && c.ID > 0 {
 			add(c)

@@ -42,14 +42,18 @@ func (l *Links) Through(ownGroup string, linkKind func() string) stats.Handler {
 // linkStats implements stats.Handler. Links.StatsHandler describes its fields.
 type linkStats struct {
 	links    *Links
-	ownGroup string // own
+	ownGroup string
 	linkKind func() string
 }
 
 // linkCall holds the labels under which the messages of one call are counted.
 type linkCall struct {
-	link, lane string
-	isTunnel   bool // its messages are counted by the connection within
+	// link is the kind of the link. It is empty until the first request arrives, if the method does not determine it.
+	link string
+	lane string
+	// isTunnel is set if the call carries a tunnel. Its messages are not counted, because the gRPC connection
+	// inside the tunnel counts them.
+	isTunnel bool
 }
 
 // linkKey is the context key of a *linkCall.

@@ -41,9 +41,9 @@ func OnBehalf(ctx context.Context, actor string) context.Context {
 // ForwardedActor returns the user who made a forwarded call. It returns "" if the metadata has no single valid
 // name.
 func ForwardedActor(ctx context.Context) string {
-	if v := metadata.ValueFromIncomingContext(ctx, actorKey); len(v) == 1 && len(v[0]) <= maxActorBytes &&
-		utf8.ValidString(v[0]) {
-		return v[0]
+	values := metadata.ValueFromIncomingContext(ctx, actorKey)
+	if len(values) == 1 && len(values[0]) <= maxActorBytes && utf8.ValidString(values[0]) {
+		return values[0]
 	}
 	return ""
 }

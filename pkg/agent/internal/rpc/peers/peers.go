@@ -36,9 +36,12 @@ const maxPeers = 256
 type lane int
 
 const (
+	// laneControl carries control messages.
 	laneControl lane = iota
+	// laneTunnel carries the tunnels through which a parent group calls its children.
 	laneTunnel
-	laneContent // and all higher ones, on long links
+	// laneContent carries content. Higher values are the additional connections for content on long links.
+	laneContent
 )
 
 // contentIdleTimeout is how long a connection for content stays open without a call. Keeping it alive would
@@ -55,25 +58,28 @@ type peerKey struct {
 // the pool is full, it closes the least recently used connection, and prefers connections that are not
 // established.
 type Peers struct {
-	identity *identity.Source
-	group    string
-	// statsHandler returns the handler that counts the messages with an address; it may be nil.
+	identity *identity.Source // nil without TLS
+	group    string           // the group of this site
+	// statsHandler returns the handler that counts the messages exchanged with an address. The field may be nil.
 	statsHandler func(addr string) stats.Handler
 	Dialer       *proxydial.Dialer
 
-	closing sync.WaitGroup // see discard
+	// closing tracks the goroutines that discard starts.
+	closing sync.WaitGroup
 
-	mu       sync.Mutex
-	conns    map[peerKey]*peerConn
-	useCount uint64      // how often a connection was asked for
-	retired  []*peerConn // with an earlier certificate
-	closed   bool
+	mu    sync.Mutex
+	conns map[peerKey]*peerConn
+	// useCount counts the requests for a connection. It serves as the clock for peerConn.lastUse.
+	useCount uint64
+	// retired holds the connections that were made with an earlier certificate, and may still carry calls.
+	retired []*peerConn
+	closed  bool
 }
 
 // peerConn is a connection in the pool.
 type peerConn struct {
 	*grpc.ClientConn
-	lastUse uint64 // by Peers.uses
+	lastUse uint64 // the value of Peers.useCount when the connection was last requested
 }
 
 // NewPeers returns an empty pool for a site of the given group. id is nil if the site does not use TLS.
@@ -85,7 +91,14 @@ func NewPeers(
 	dialer := newDialer(e)
 	dialer.Wrap = wrap
 	dialer.Now = e.Now
-	return &Peers{identity: id, group: group, statsHandler: statsHandler, Dialer: dialer, conns: map[peerKey]*peerConn{}}
+
+	return &Peers{
+		identity:     id,
+		group:        group,
+		statsHandler: statsHandler,
+		Dialer:       dialer,
+		conns:        map[peerKey]*peerConn{},
+	}
 }
 
 // connectTimeout bounds a TCP handshake. It is long enough for a link with a long queue of packets, and short
@@ -147,7 +160,8 @@ func (p *Peers) connInLane(lane lane, addr string) (grpc.ClientConnInterface, er
 
 	var creds credentials.TransportCredentials
 	if p.identity != nil {
-		creds = p.identity.Watched(credentials.NewTLS(p.identity.ClientTLS(p.checkRelated)), p.checkRelated)
+		tlsConfig := p.identity.ClientTLS(p.checkRelated)
+		creds = p.identity.Watched(credentials.NewTLS(tlsConfig), p.checkRelated)
 	} else {
 		if ok, err := identity.IsLoopback(addr); err != nil || !ok {
 			return nil, fmt.Errorf("%q is not a loopback address, and without tls the agent connects to no other", addr)
@@ -181,17 +195,25 @@ func (p *Peers) evict() {
 	}
 
 	var victim peerKey
-	for key, c := range p.conns {
-		v := p.conns[victim]
-		inUse := c.GetState() == connectivity.Ready
-		switch vInUse := v != nil && v.GetState() == connectivity.Ready; {
-		case v == nil, vInUse && !inUse, vInUse == inUse && c.lastUse < v.lastUse:
+	for key, conn := range p.conns {
+		if candidate := p.conns[victim]; candidate == nil || conn.isEvictedBefore(candidate) {
 			victim = key
 		}
 	}
 
 	p.discard(p.conns[victim])
 	delete(p.conns, victim)
+}
+
+// isEvictedBefore reports whether c is a better choice for eviction than other. A connection that is not
+// established goes first. If both are in the same state, the less recently used one goes first.
+func (c *peerConn) isEvictedBefore(other *peerConn) bool {
+	isReady := c.GetState() == connectivity.Ready
+	isOtherReady := other.GetState() == connectivity.Ready
+	if isReady != isOtherReady {
+		return isOtherReady
+	}
+	return c.lastUse < other.lastUse
 }
 
 // discard closes a connection in the background, because closing takes seconds if the link is stalled. The

@@ -92,14 +92,18 @@ func (r *Region) Limit(answer proto.Message) proto.Message {
 		msg.Running = keepInRegion(r, msg.Running)
 		msg.Unpublished = nil
 		msg.Unread = nil
-		msg.Notes = nil // about headquarters
+		msg.Notes = nil // the notes are about headquarters
 	case *adminv1.LinksResponse:
-		msg.Links, msg.Absent = keepInRegion(r, msg.Links), r.keepOnRoute(msg.Absent)
+		msg.Links = keepInRegion(r, msg.Links)
+		msg.Absent = r.keepOnRoute(msg.Absent)
 	case *adminv1.TopResponse:
-		msg.Transfers, msg.Absent = keepInRegion(r, msg.Transfers), r.keepOnRoute(msg.Absent)
+		msg.Transfers = keepInRegion(r, msg.Transfers)
+		msg.Absent = r.keepOnRoute(msg.Absent)
 	case *adminv1.RolloutsResponse:
-		msg.Rollouts, msg.Regional = r.limitRollouts(msg.Rollouts), r.limitRegional(msg.Regional)
-		msg.Sites, msg.WithoutWave = keepInRegion(r, msg.Sites), r.keepPaths(msg.WithoutWave)
+		msg.Rollouts = r.limitRollouts(msg.Rollouts)
+		msg.Regional = r.limitRegional(msg.Regional)
+		msg.Sites = keepInRegion(r, msg.Sites)
+		msg.WithoutWave = r.keepPaths(msg.WithoutWave)
 	case *adminv1.DescribeResponse:
 		msg.Rollouts = r.limitRollouts(msg.Rollouts)
 		msg.Sites = keepInRegion(r, msg.Sites)

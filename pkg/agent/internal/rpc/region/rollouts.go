@@ -22,13 +22,15 @@ func (r *Region) limitRollouts(list []*catalogv1.Rollout) (kept []*catalogv1.Rol
 		// In the list of archived rollouts, only the plan shows which groups a rollout includes.
 		isPlanned := r.limitWaves(rollout)
 		regionItems := slices.DeleteFunc(slices.Concat(rollout.Items, rollout.Unchanged), isUnsubscribed)
-		if len(regionItems) == 0 || len(rollout.Groups) == 0 && !isPlanned {
+		includesRegion := len(rollout.Groups) > 0 || isPlanned
+		if len(regionItems) == 0 || !includesRegion {
 			continue
 		}
 
 		rollout.Steps = nil
 		rollout.Reason, rollout.Why = r.limitReason(rollout.Reason, rollout.Why)
-		if g := failedGroup(rollout); g != nil && rollout.Why == nil { // the reason was cut, or belongs to a wave of other regions
+		if g := failedGroup(rollout); g != nil && rollout.Why == nil {
+			// The reason was cut, or belonged to a wave of other regions. Use the region's own failure instead.
 			why := storedtext.New("colon", "%s: %s", storedtext.New("group-failed", "%s: failed", g.Group), storedtext.Of(g))
 			rollout.Reason, rollout.Why = r.limitReason(why.Text, why)
 		}
