@@ -101,7 +101,7 @@ func testActors(t *testing.T) {
 	// The page makes calls for people who logged in.
 	carol := guard.WithLogin(t.Context(), &login.Person{Name: "carol", Expiry: time.Now().Add(time.Hour)})
 	eventually(t, "a call of the page", func() error {
-		_, err := f.hq.newGuard(guard.Login).Do(carol, adminv1.AdminService_SetPolicies_FullMethodName, &adminv1.SetPoliciesRequest{
+		_, err := f.hq.newGuard(guard.Login).Invoke(carol, adminv1.AdminService_SetPolicies_FullMethodName, &adminv1.SetPoliciesRequest{
 			Policies: []*catalogv1.Policy{{Name: "shop", Repositories: []string{"shop/**"}, Delivery: "staged"}}},
 			func(ctx context.Context, req any) (any, error) {
 				return f.hq.admin.SetPolicies(ctx, req.(*adminv1.SetPoliciesRequest))

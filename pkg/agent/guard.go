@@ -14,7 +14,7 @@ import (
 
 // newGuard returns the guard that authorizes incoming gRPC calls. way is the route by which the calls arrive:
 // the fabric address, the socket, a tunnel or a login.
-func (a *Agent) newGuard(way guard.Way) *guard.Guard {
+func (a *Agent) newGuard(way guard.EntryPoint) *guard.Guard {
 	return &guard.Guard{
 		Group:        a.Config.Group,
 		Env:          a.env,

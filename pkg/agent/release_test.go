@@ -243,7 +243,7 @@ func testReleaseOfOthers(t *testing.T) {
 	}
 	start := func(user string, req *adminv1.StartRolloutRequest) error {
 		ctx := guard.WithLogin(t.Context(), &login.Person{Name: user, Expiry: time.Now().Add(time.Hour)})
-		_, err := hq.newGuard(guard.Login).Do(ctx, adminv1.AdminService_StartRollout_FullMethodName, req,
+		_, err := hq.newGuard(guard.Login).Invoke(ctx, adminv1.AdminService_StartRollout_FullMethodName, req,
 			func(ctx context.Context, req any) (any, error) {
 				return hq.s.StartRollout(ctx, req.(*adminv1.StartRolloutRequest))
 			})

@@ -99,7 +99,7 @@ func testApprovalGivenAgain(t *testing.T) {
 	id := r.GetRollout().GetId()
 	steer := func(person, verb string) error {
 		req := &adminv1.SteerRolloutRequest{Id: id, Verb: verb}
-		_, err := hq.newGuard(guard.Login).Do(guard.WithLogin(t.Context(), &login.Person{Name: person}),
+		_, err := hq.newGuard(guard.Login).Invoke(guard.WithLogin(t.Context(), &login.Person{Name: person}),
 			adminv1.AdminService_SteerRollout_FullMethodName, req,
 			func(ctx context.Context, _ any) (any, error) { return s.SteerRollout(ctx, req) })
 		return err

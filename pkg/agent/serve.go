@@ -205,7 +205,7 @@ func (a *Agent) serveHTTP(ctx context.Context, group *errgroup.Group, listener n
 // arrive. The server on the fabric address offers all services. The other servers offer only the services for
 // people.
 func (a *Agent) serveGRPC(
-	ctx context.Context, group *errgroup.Group, listener net.Listener, opts []grpc.ServerOption, way guard.Way,
+	ctx context.Context, group *errgroup.Group, listener net.Listener, opts []grpc.ServerOption, way guard.EntryPoint,
 ) {
 	isFabric := way == guard.Fabric
 	opts = append(opts, a.newGuard(way).Options()...)

@@ -69,7 +69,7 @@ func testVerifyRepairsOwnGroups(t *testing.T) {
 	for _, repair := range []bool{false, true} {
 		eventually(t, fmt.Sprintf("both sites, repair %v", repair), func() error {
 			results := &recordingStream[adminv1.VerifyResponse]{}
-			_, err := hq.newGuard(guard.Login).Do(bob, adminv1.AdminService_Verify_FullMethodName, &adminv1.VerifyRequest{Repair: repair},
+			_, err := hq.newGuard(guard.Login).Invoke(bob, adminv1.AdminService_Verify_FullMethodName, &adminv1.VerifyRequest{Repair: repair},
 				func(ctx context.Context, req any) (any, error) {
 					results.ctx = ctx
 					return nil, s.Verify(req.(*adminv1.VerifyRequest), results)

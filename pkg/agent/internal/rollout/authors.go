@@ -39,7 +39,7 @@ func whyRightLost(
 ) string {
 	action := Action(verb, r.GetItems())
 	action.Group = hq
-	why := guard.AuthorOf(rules, person, actedAt).Lost(rules, hq, action)
+	why := guard.AuthorOf(rules, person, actedAt).WhyUnauthorized(rules, hq, action)
 	if why == "" {
 		return ""
 	}
@@ -63,7 +63,7 @@ func whyRightLost(
 		}
 
 		successor := guard.AuthorOf(rules, step.GetActor(), stepAt)
-		if successor.Lost(rules, hq, action) != "" {
+		if successor.WhyUnauthorized(rules, hq, action) != "" {
 			continue
 		}
 		if verb != access.Approve || access.MayApprove(rules, successor.Person, r.GetActor()) == nil {

@@ -77,7 +77,7 @@ func (s *CatalogHandlers) removeGroupLeftovers(
 
 		// The user was allowed to make this request to the group, but may have no role that its other members
 		// know. So the call is marked as already allowed.
-		return s.Router.Site(ctx, site).AllowDeletions(peers.OnBehalf(guard.For(ctx, actor), actor), req)
+		return s.Router.Site(ctx, site).AllowDeletions(peers.OnBehalf(guard.WithPriorPermission(ctx, actor), actor), req)
 	}
 
 	var removed uint32

@@ -35,7 +35,7 @@ func (s changes) Allowed(ctx context.Context, candidates []web.Change) []web.Cha
 				return guard.AllowApproval(ctx, g.Tables.Rollout(req.GetId()))
 			}
 		}
-		return g.May(callContext(ctx, s.person, s.address), c.Method, c.Request, extraCheck) != nil
+		return g.Check(callContext(ctx, s.person, s.address), c.Method, c.Request, extraCheck) != nil
 	})
 }
 
@@ -50,7 +50,7 @@ func (s changes) Make(ctx context.Context, c web.Change) error {
 		return nil
 	}
 	interceptor := func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-		return s.readers.guard.Do(ctx, c.Method, req, handler)
+		return s.readers.guard.Invoke(ctx, c.Method, req, handler)
 	}
 
 	resp, err := method.Handler(s.readers.page.Server, callContext(ctx, s.person, s.address), decode, interceptor)

@@ -21,19 +21,19 @@ type Author struct {
 
 // AuthorOf returns the author for a stored name and time. The teams were not stored, so a person who logged in
 // counts as a member of every team.
-func AuthorOf(t *catalogv1.Access, name string, acted time.Time) Author {
-	a := Author{Person: access.Person{Name: name}, Certified: acted}
+func AuthorOf(table *catalogv1.Access, name string, actedAt time.Time) Author {
+	a := Author{Person: access.Person{Name: name}, Certified: actedAt}
 	if strings.HasPrefix(name, access.OIDC) {
-		for _, b := range t.GetBindings() {
+		for _, b := range table.GetBindings() {
 			a.Teams = append(a.Teams, b.GetTeams()...)
 		}
 	}
 	return a
 }
 
-// Lost returns why the author could not do the same again, such as "was revoked by bob"; "" if they could.
+// WhyUnauthorized returns why the author could not do the same again, such as "was revoked by bob"; "" if they could.
 // hq is the path of headquarters, where they acted.
-func (a Author) Lost(t *catalogv1.Access, hq string, action access.Action) string {
+func (a Author) WhyUnauthorized(table *catalogv1.Access, hq string, action access.Action) string {
 	id := identity.ID{Group: strings.TrimSuffix(path.Dir(a.Name), "."), User: path.Base(a.Name)}
 	site, isAgent := strings.CutPrefix(a.Name, "site ")
 	switch {
@@ -44,12 +44,12 @@ func (a Author) Lost(t *catalogv1.Access, hq string, action access.Action) strin
 	case isAgent:
 		id = identity.ID{Group: hq, Site: site}
 	}
-	for _, r := range t.GetRevocations() {
+	for _, r := range table.GetRevocations() {
 		if r.GetId() == id.String() && a.Certified.Before(r.GetAt().AsTime()) {
 			return "was revoked by " + r.GetBy()
 		}
 	}
-	if !isAgent && access.Check(t, a.Person, action) != nil {
+	if !isAgent && access.Check(table, a.Person, action) != nil {
 		return fmt.Sprintf("no longer has the role to %s", action.Verb)
 	}
 	return ""

@@ -10,8 +10,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/access"
 )
 
-// denied converts a refusal for the caller. If its text has an ID, the sentence is in the details.
-func denied(err error) error {
+// permissionDenied converts a refusal for the caller. If its text has an ID, the sentence is in the details.
+func permissionDenied(err error) error {
 	if err == nil {
 		return nil
 	}
@@ -26,15 +26,15 @@ func denied(err error) error {
 
 // denialSentence returns the text of a refusal with its ID, or nil. Package access is pure, so it can't build sentences.
 func denialSentence(err error) *sentence.Sentence {
-	d, ok := errors.AsType[*access.Denied](err)
+	denial, ok := errors.AsType[*access.Denied](err)
 	switch {
-	case ok && d.Open:
+	case ok && denial.Open:
 		return sentence.New("denied-without-roles", "%s is not allowed to %s: until roles apply, people who log in with "+
-			"OIDC can only view; an administrator gives roles with 'fanoutctl apply -f FILE'", d.Person, d.Action.Verb)
-	case ok && d.OnlyAdmin != "":
+			"OIDC can only view; an administrator gives roles with 'fanoutctl apply -f FILE'", denial.Person, denial.Action.Verb)
+	case ok && denial.OnlyAdmin != "":
 		return sentence.New("denied-without-bindings", "%s is not allowed to administer: the access table has grants but "+
 			"no bindings, so only %s and users of an agent's own machine may; one of them gives roles with "+
-			"'fanoutctl apply -f FILE'", d.Person, d.OnlyAdmin)
+			"'fanoutctl apply -f FILE'", denial.Person, denial.OnlyAdmin)
 	}
 	return nil
 }

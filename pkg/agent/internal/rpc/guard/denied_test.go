@@ -15,7 +15,7 @@ func TestDenied_HasSentence(t *testing.T) {
 		{Person: "oidc:ann", Action: access.Action{Verb: access.Approve}, Open: true},
 		{Person: "ann", OnlyAdmin: "bob"},
 	} {
-		details := status.Convert(denied(d)).Details()
+		details := status.Convert(permissionDenied(d)).Details()
 		if len(details) != 1 || details[0].(*sentence.Sentence).GetText() != d.Error() {
 			t.Errorf("%v has the details %v", d, details)
 		}

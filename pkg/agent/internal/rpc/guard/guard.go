@@ -27,12 +27,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// Way is how calls reach an agent.
-type Way int
+// EntryPoint is how calls reach an agent.
+type EntryPoint int
 
 const (
 	// Fabric is the fabric address. With TLS, callers show certificates.
-	Fabric Way = iota
+	Fabric EntryPoint = iota
 	// Socket is the agent's socket, which only its own user and those of fabric.socketGroup can open.
 	Socket
 	// Tunnel carries the calls of the groups above.
@@ -55,7 +55,7 @@ type Tables interface {
 type Guard struct {
 	Group  string // of this agent
 	Env    *env.Env
-	Way    Way
+	Way    EntryPoint
 	TLS    bool // whether callers show certificates
 	Tables Tables
 	Log    *calls.Log // nil: calls are not logged
@@ -68,7 +68,7 @@ type Guard struct {
 	// Headquarters limits the calls during a recovery; nil: there are no such limits.
 	Headquarters Headquarters
 
-	refused calls.Repeats
+	loggedRefusals calls.Repeats
 }
 
 // Caller is who makes a call.
@@ -80,13 +80,13 @@ type Caller struct {
 	Certified time.Time
 	// identity is the full identity of a person who logged in.
 	identity string
-	// ends is when a call of theirs ends that follows something; zero: never.
-	ends  time.Time
-	guard *Guard
-	// trusted: the agent that forwarded the call has checked it.
-	trusted bool
-	// forwarded: the call came to another member first.
-	forwarded bool
+	// watchDeadline is when a call of theirs ends that follows something; zero: never.
+	watchDeadline time.Time
+	guard         *Guard
+	// isTrusted: the agent that forwarded the call has checked it.
+	isTrusted bool
+	// isForwarded: the call came to another member first.
+	isForwarded bool
 }
 
 type callerKey struct{}
@@ -101,13 +101,13 @@ func From(ctx context.Context) (Caller, bool) {
 // such as the repositories that a pattern selects.
 func Allow(ctx context.Context, a access.Action) error {
 	c, ok := From(ctx)
-	if !ok || c.trusted || c.Agent.Site != "" {
+	if !ok || c.isTrusted || c.Agent.Site != "" {
 		return nil
 	}
 	if a.Group == "" {
 		a.Group = c.guard.Group
 	}
-	return denied(access.Check(c.guard.Tables.Access(), c.Person, a))
+	return permissionDenied(access.Check(c.guard.Tables.Access(), c.Person, a))
 }
 
 // AllowApproval returns an error if the caller started the rollout that is to be approved.
@@ -116,82 +116,82 @@ func AllowApproval(ctx context.Context, r *catalogv1.Rollout) error {
 	if !ok {
 		return nil
 	}
-	return denied(access.MayApprove(c.guard.Tables.Access(), c.Person, r.GetActor()))
+	return permissionDenied(access.MayApprove(c.guard.Tables.Access(), c.Person, r.GetActor()))
 }
 
 // Options returns the options of a gRPC server whose calls are checked.
 func (g *Guard) Options() []grpc.ServerOption {
-	return []grpc.ServerOption{grpc.ChainUnaryInterceptor(g.unary), grpc.ChainStreamInterceptor(g.stream)}
+	return []grpc.ServerOption{grpc.ChainUnaryInterceptor(g.interceptUnary), grpc.ChainStreamInterceptor(g.interceptStream)}
 }
 
-func (g *Guard) unary(
+func (g *Guard) interceptUnary(
 	ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
 ) (any, error) {
-	m, c, err := g.identify(ctx, info.FullMethod)
+	rules, caller, err := g.identify(ctx, info.FullMethod)
 	if err == nil {
-		err = g.admit(ctx, m, c, req)
+		err = g.admit(ctx, rules, caller, req)
 	}
-	end := g.begin(ctx, info.FullMethod, m, c, req, err)
+	logResult := g.beginLog(ctx, info.FullMethod, rules, caller, req, err)
 	if err != nil {
-		return nil, c.limitError(explained(ctx, err))
+		return nil, caller.limitError(explainOmittedTeams(ctx, err))
 	}
-	resp, err := handler(with(ctx, c), req)
-	end(resp, err)
+	resp, err := handler(withCaller(ctx, caller), req)
+	logResult(resp, err)
 	if err != nil {
-		return nil, c.limitError(explained(ctx, err))
+		return nil, caller.limitError(explainOmittedTeams(ctx, err))
 	}
-	return c.limit(m, resp), nil
+	return caller.limitAnswer(rules, resp), nil
 }
 
-func (g *Guard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
-	m, c, err := g.identify(ss.Context(), info.FullMethod)
-	end := func(any, error) {}
+func (g *Guard) interceptStream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	rules, caller, err := g.identify(ss.Context(), info.FullMethod)
+	logResult := func(any, error) {}
 	if err != nil {
-		g.begin(ss.Context(), info.FullMethod, m, c, nil, err)
+		g.beginLog(ss.Context(), info.FullMethod, rules, caller, nil, err)
 		return err
 	}
-	ctx, cancel := context.WithCancelCause(with(ss.Context(), c))
+	ctx, cancel := context.WithCancelCause(withCaller(ss.Context(), caller))
 	defer cancel(nil)
-	s := &checkedStream{
+	stream := &checkedStream{
 		ServerStream: ss,
 		ctx:          ctx,
 		cancel:       cancel,
-		limit:        func(answer any) any { return c.limit(m, answer) },
+		limitAnswer:  func(answer any) any { return caller.limitAnswer(rules, answer) },
 	}
-	s.check = func(req any) error {
-		err := g.admit(ss.Context(), m, c, req)
-		s.allowed = g.rule(m, c, req)
-		if !c.ends.IsZero() && follows(req) {
-			timer := time.AfterFunc(g.Env.Until(c.ends), func() { cancel(errLoginEnded) })
+	stream.checkRequest = func(req any) error {
+		err := g.admit(ss.Context(), rules, caller, req)
+		stream.checkRole = g.newRoleCheck(rules, caller, req)
+		if !caller.watchDeadline.IsZero() && isWatch(req) {
+			timer := time.AfterFunc(g.Env.Until(caller.watchDeadline), func() { cancel(errLoginEnded) })
 			context.AfterFunc(ctx, func() { timer.Stop() })
 		}
-		end = g.begin(ss.Context(), info.FullMethod, m, c, req, err)
+		logResult = g.beginLog(ss.Context(), info.FullMethod, rules, caller, req, err)
 		return err
 	}
 	if info.IsClientStream {
 		// What a person wants with a stream of requests is known by the method alone.
-		if err := s.check(nil); err != nil {
+		if err := stream.checkRequest(nil); err != nil {
 			return err
 		}
-		s.check = nil
+		stream.checkRequest = nil
 	}
-	err = handler(srv, s)
+	err = handler(srv, stream)
 	if cause := context.Cause(ctx); errors.Is(cause, errLoginEnded) || status.Code(cause) == codes.PermissionDenied {
 		err = cause
 	}
-	end(nil, err)
-	return c.limitError(explained(ctx, err))
+	logResult(nil, err)
+	return caller.limitError(explainOmittedTeams(ctx, err))
 }
 
 // checkedStream checks the request of a call with many answers when the handler reads it. It ends the call at the
 // first message after the caller has lost the role for it.
 type checkedStream struct {
 	grpc.ServerStream
-	ctx     context.Context
-	cancel  context.CancelCauseFunc
-	limit   func(any) any   // see Caller.limit
-	check   func(any) error // nil: the request was checked
-	allowed func() error    // nil: the request was not read yet
+	ctx          context.Context
+	cancel       context.CancelCauseFunc
+	limitAnswer  func(any) any   // see Caller.limit
+	checkRequest func(any) error // nil: the request was checked
+	checkRole    func() error    // nil: the request was not read yet
 }
 
 // Context implements grpc.ServerStream.
@@ -202,8 +202,8 @@ func (s *checkedStream) RecvMsg(m any) error {
 	if err := s.ServerStream.RecvMsg(m); err != nil {
 		return err
 	}
-	if s.check != nil {
-		return s.check(m)
+	if s.checkRequest != nil {
+		return s.checkRequest(m)
 	}
 	return s.recheck()
 }
@@ -213,17 +213,17 @@ func (s *checkedStream) SendMsg(m any) error {
 	if err := s.recheck(); err != nil {
 		return err
 	}
-	if limited := s.limit(m); limited != nil {
+	if limited := s.limitAnswer(m); limited != nil {
 		return s.ServerStream.SendMsg(limited)
 	}
 	return nil
 }
 
 func (s *checkedStream) recheck() error {
-	if s.allowed == nil {
+	if s.checkRole == nil {
 		return nil
 	}
-	err := s.allowed()
+	err := s.checkRole()
 	if err != nil {
 		s.cancel(err)
 	}
@@ -236,7 +236,7 @@ const (
 	certifiedKey = "fanout-certified"
 )
 
-func with(ctx context.Context, c Caller) context.Context {
+func withCaller(ctx context.Context, c Caller) context.Context {
 	for _, t := range c.Teams { // for the root, if the call is forwarded there
 		ctx = metadata.AppendToOutgoingContext(ctx, teamsKey, t)
 	}
@@ -248,80 +248,80 @@ func with(ctx context.Context, c Caller) context.Context {
 
 // identify finds out who calls, and refuses those who may not call the method now, whatever their roles are.
 func (g *Guard) identify(ctx context.Context, method string) (access.Method, Caller, error) {
-	m, c, err := g.findCaller(ctx, method)
+	rules, caller, err := g.findCaller(ctx, method)
 	if err == nil {
-		err = g.checkRecovery(method, m, c)
+		err = g.checkRecovery(method, rules, caller)
 	}
-	return m, c, err
+	return rules, caller, err
 }
 
 // findCaller finds out who calls, and refuses agents that may never call the method.
 func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, Caller, error) {
-	m, known := access.Methods[method]
+	rules, known := access.Methods[method]
 	if !known {
-		return m, Caller{}, status.Errorf(codes.Unimplemented, "%s is not known", method)
+		return rules, Caller{}, status.Errorf(codes.Unimplemented, "%s is not known", method)
 	}
 	if g.Way == Login {
-		c, err := g.loggedIn(ctx)
-		return m, c, err
+		caller, err := g.loggedInCaller(ctx)
+		return rules, caller, err
 	}
-	c := Caller{Person: access.Person{Name: access.Local}, guard: g}
-	if g.Way == Tunnel && m.Agents&access.Above == 0 {
-		return m, c, status.Errorf(codes.PermissionDenied, "groups above may not call %s", method)
+	caller := Caller{Person: access.Person{Name: access.Local}, guard: g}
+	if g.Way == Tunnel && rules.Agents&access.Above == 0 {
+		return rules, caller, status.Errorf(codes.PermissionDenied, "groups above may not call %s", method)
 	}
 	if g.Way == Socket {
-		return m, c, nil
+		return rules, caller, nil
 	}
 	if !g.TLS { // every user of this machine may do everything; agents say for whom they call
 		if user := peers.ForwardedActor(ctx); user != "" {
-			c.Person = access.Person{Name: user, Teams: forwardedTeams(ctx)}
-			c.trusted = true
+			caller.Person = access.Person{Name: user, Teams: forwardedTeams(ctx)}
+			caller.isTrusted = true
 		}
-		return m, c, nil
+		return rules, caller, nil
 	}
 	id, cert, ok := identity.PeerCertificate(ctx)
 	if !ok {
-		return m, c, status.Error(codes.Unauthenticated, "the client showed no certificate with an identity")
+		return rules, caller, status.Error(codes.Unauthenticated, "the client showed no certificate with an identity")
 	}
 	if id.User != "" {
-		c.Name = access.NameOf(id.Group, id.User)
-		c.Certified = identity.IssuedAt(cert)
-		return m, c, nil
+		caller.Name = access.NameOf(id.Group, id.User)
+		caller.Certified = identity.IssuedAt(cert)
+		return rules, caller, nil
 	}
-	c.Name = "site " + id.Site
-	c.Agent = id
+	caller.Name = "site " + id.Site
+	caller.Agent = id
 	kind := g.kindOf(id)
-	if m.Agents&kind == 0 {
-		if m.Verb == "" {
-			return m, c, status.Errorf(codes.PermissionDenied, "%s may not call %s here", id, method)
+	if rules.Agents&kind == 0 {
+		if rules.Verb == "" {
+			return rules, caller, status.Errorf(codes.PermissionDenied, "%s may not call %s here", id, method)
 		}
-		return m, c, status.Errorf(codes.PermissionDenied, "%s is an agent of another group; use a user's certificate",
+		return rules, caller, status.Errorf(codes.PermissionDenied, "%s is an agent of another group; use a user's certificate",
 			id)
 	}
 	if kind&(access.Members|access.Above) != 0 && peers.Forwarded(ctx) {
 		// An agent that lies about the user could as well change the catalog itself.
 		if user := peers.ForwardedActor(ctx); user != "" {
-			c.Person = access.Person{Name: user, Teams: forwardedTeams(ctx)}
-			c.trusted = kind == access.Above || strings.HasPrefix(user, "site ") ||
+			caller.Person = access.Person{Name: user, Teams: forwardedTeams(ctx)}
+			caller.isTrusted = kind == access.Above || strings.HasPrefix(user, "site ") ||
 				len(metadata.ValueFromIncomingContext(ctx, allowedKey)) > 0
-			c.forwarded = kind == access.Members
-			c.Agent = identity.ID{}
+			caller.isForwarded = kind == access.Members
+			caller.Agent = identity.ID{}
 			for _, text := range metadata.ValueFromIncomingContext(ctx, certifiedKey) {
-				c.Certified, _ = time.Parse(time.RFC3339Nano, text) // zero means that it is not known
+				caller.Certified, _ = time.Parse(time.RFC3339Nano, text) // zero means that it is not known
 			}
 		}
 	}
-	return m, c, nil
+	return rules, caller, nil
 }
 
 // allowedKey marks calls that agents make because of what a person was allowed to do earlier.
 const allowedKey = "fanout-allowed"
 
-// For returns a context for calls that this agent makes because of what a person was allowed to do earlier, such as to
+// WithPriorPermission returns a context for calls that this agent makes because of what a person was allowed to do earlier, such as to
 // create a token. They are made in that person's name, whatever roles the person has now.
-func For(ctx context.Context, person string) context.Context {
+func WithPriorPermission(ctx context.Context, person string) context.Context {
 	ctx = metadata.AppendToOutgoingContext(ctx, allowedKey, "1")
-	return context.WithValue(ctx, callerKey{}, Caller{Person: access.Person{Name: person}, trusted: true})
+	return context.WithValue(ctx, callerKey{}, Caller{Person: access.Person{Name: person}, isTrusted: true})
 }
 
 func forwardedTeams(ctx context.Context) []string {
@@ -347,28 +347,30 @@ func (g *Guard) kindOf(id identity.ID) access.Agents {
 }
 
 // admit checks a request with the names that the person means. Agents use the names of the catalog.
-func (g *Guard) admit(ctx context.Context, m access.Method, c Caller, req any) error {
-	if g.Understand == nil || req == nil || g.Way == Tunnel || c.Agent.Site != "" || strings.HasPrefix(c.Name, "site ") {
-		return g.check(m, c, req)
+func (g *Guard) admit(ctx context.Context, rules access.Method, caller Caller, req any) error {
+	if g.Understand == nil || req == nil || g.Way == Tunnel || caller.Agent.Site != "" || strings.HasPrefix(caller.Name, "site ") {
+		return g.checkRole(rules, caller, req)
 	}
-	unclear := g.Understand(ctx, req)
-	if err := g.check(m, c, req); err != nil {
+	resolveErr := g.Understand(ctx, req)
+	if err := g.checkRole(rules, caller, req); err != nil {
 		return err
 	}
-	return unclear
+	return resolveErr
 }
 
-// check refuses a person without the role for a request. req is nil if it is not known yet.
-func (g *Guard) check(m access.Method, c Caller, req any) error { return g.rule(m, c, req)() }
+// checkRole refuses a person without the role for a request. req is nil if it is not known yet.
+func (g *Guard) checkRole(rules access.Method, caller Caller, req any) error {
+	return g.newRoleCheck(rules, caller, req)()
+}
 
-// rule returns a function that checks a request against the roles at the time of each call.
-func (g *Guard) rule(m access.Method, c Caller, req any) func() error {
+// newRoleCheck returns a function that checks a request against the roles at the time of each call.
+func (g *Guard) newRoleCheck(rules access.Method, caller Caller, req any) func() error {
 	switch {
-	case c.Agent.Site != "", c.trusted, m.Anybody, m.Verb == "" && c.Name == access.Local:
+	case caller.Agent.Site != "", caller.isTrusted, rules.Anybody, rules.Verb == "" && caller.Name == access.Local:
 		return func() error { return nil }
-	case m.Verb == "":
+	case rules.Verb == "":
 		return func() error {
-			return status.Errorf(codes.PermissionDenied, "%s is a user, and only agents may call this", c.Name)
+			return status.Errorf(codes.PermissionDenied, "%s is a user, and only agents may call this", caller.Name)
 		}
 	}
 	if r, ok := req.(*adminv1.AddMemberRequest); ok { // its verb depends on the group, which it may leave out
@@ -378,28 +380,28 @@ func (g *Guard) rule(m access.Method, c Caller, req any) func() error {
 		// It is about a whole group, and no group means this one.
 		req = &adminv1.AllowDeletionsRequest{Group: cmp.Or(r.GetGroup(), g.Group)}
 	}
-	action := g.action(m.VerbFor(req), req)
-	filtered := false
+	action := g.actionOf(rules.VerbFor(req), req)
+	isFilteredByHandler := false
 	switch req.(type) {
 	case *adminv1.TokensRequest, *adminv1.EpisodesRequest: // their handlers leave out the groups that the person may not view
-		filtered = true
+		isFilteredByHandler = true
 	}
 	return func() error {
-		if g.Ready != nil && c.Name != access.Local { // an empty table would allow everything
+		if g.Ready != nil && caller.Name != access.Local { // an empty table would allow everything
 			if err := g.Ready(); err != nil {
 				return err
 			}
 		}
-		if isAnsweredByRegion(req) && c.region().Top() != "" {
+		if isAnsweredByRegion(req) && caller.region().Top() != "" {
 			return nil
 		}
 		table := g.Tables.Access()
-		if filtered {
-			if groups, _ := access.Views(table, c.Person); len(groups) > 0 {
+		if isFilteredByHandler {
+			if groups, _ := access.Views(table, caller.Person); len(groups) > 0 {
 				return nil
 			}
 		}
-		return denied(access.Check(table, c.Person, action))
+		return permissionDenied(access.Check(table, caller.Person, action))
 	}
 }
 
@@ -428,40 +430,40 @@ func (g *Guard) groupOf(verb access.Verb, req any) string {
 	return ""
 }
 
-// action returns what a request is about.
-func (g *Guard) action(verb access.Verb, req any) access.Action {
-	a := access.Action{Verb: verb, Group: cmp.Or(g.groupOf(verb, req), g.Group)}
+// actionOf returns what a request is about.
+func (g *Guard) actionOf(verb access.Verb, req any) access.Action {
+	action := access.Action{Verb: verb, Group: cmp.Or(g.groupOf(verb, req), g.Group)}
 	if r, ok := req.(*adminv1.PublishRequest); ok && len(r.GetImageIds()) > 0 {
-		a.AnyRepository = true // the handler finds out which repositories they mean
-		return a
+		action.AnyRepository = true // the handler finds out which repositories they mean
+		return action
 	}
 	if r, ok := req.(interface{ GetRef() string }); ok && r.GetRef() != "" {
-		a.Repositories = append(a.Repositories, repositoryOf(r.GetRef()))
+		action.Repositories = append(action.Repositories, repositoryOf(r.GetRef()))
 	}
 	if r, ok := req.(interface{ GetExactRef() string }); ok && r.GetExactRef() != "" {
-		a.Repositories = append(a.Repositories, repositoryOf(r.GetExactRef()))
+		action.Repositories = append(action.Repositories, repositoryOf(r.GetExactRef()))
 	}
 	if r, ok := req.(interface{ GetLook() string }); ok && r.GetLook() != "" {
-		a.Repositories = append(a.Repositories, repositoryOf(r.GetLook()))
+		action.Repositories = append(action.Repositories, repositoryOf(r.GetLook()))
 	}
 	if r, ok := req.(interface{ GetAll() bool }); ok && r.GetAll() {
-		a.Repositories = nil
-		return a // whatever else it names
+		action.Repositories = nil
+		return action // whatever else it names
 	}
 	if r, ok := req.(interface{ GetRefs() []string }); ok {
 		for _, ref := range r.GetRefs() {
-			a.Repositories = append(a.Repositories, repositoryOf(ref))
+			action.Repositories = append(action.Repositories, repositoryOf(ref))
 		}
 	}
 	if r, ok := req.(interface{ GetRepositories() []string }); ok {
-		a.Repositories = append(a.Repositories, r.GetRepositories()...)
+		action.Repositories = append(action.Repositories, r.GetRepositories()...)
 	}
 	if r, ok := req.(interface{ GetId() string }); ok {
-		for _, it := range g.Tables.Rollout(r.GetId()).GetItems() {
-			a.Repositories = append(a.Repositories, it.GetRepository())
+		for _, item := range g.Tables.Rollout(r.GetId()).GetItems() {
+			action.Repositories = append(action.Repositories, item.GetRepository())
 		}
 	}
-	return a
+	return action
 }
 
 // repositoryOf returns the repository of a ref as people write it, with a tag, a digest or neither.

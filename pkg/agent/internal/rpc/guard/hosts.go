@@ -25,7 +25,7 @@ func OnlyHosts(c config.HTTP, next http.Handler) http.Handler {
 		return next
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if c.HostsOnlyForPage && forMachines(r.URL.Path) {
+		if c.HostsOnlyForPage && isMachinePath(r.URL.Path) {
 			next.ServeHTTP(w, r)
 			return
 		}
@@ -50,7 +50,7 @@ func OnlyLocalPage(c *config.Config, next http.Handler) http.Handler {
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		client, _ := netip.ParseAddrPort(r.RemoteAddr)
-		if !client.Addr().IsLoopback() && !forMachines(r.URL.Path) {
+		if !client.Addr().IsLoopback() && !isMachinePath(r.URL.Path) {
 			http.Error(w, "this page has no login, so it answers only on the agent's own machine; run fanoutctl ui, set up oidc, "+
 				"or remove http.pageFrom from the agent's configuration", http.StatusForbidden)
 			return
@@ -59,7 +59,7 @@ func OnlyLocalPage(c *config.Config, next http.Handler) http.Handler {
 	})
 }
 
-// forMachines reports whether a path serves probes, Prometheus or registries. They may use any name for the agent.
-func forMachines(path string) bool {
+// isMachinePath reports whether a path serves probes, Prometheus or registries. They may use any name for the agent.
+func isMachinePath(path string) bool {
 	return slices.Contains([]string{"/healthz", "/readyz", "/metrics", "/hooks/harbor", "/hooks/distribution"}, path)
 }

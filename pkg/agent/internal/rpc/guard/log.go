@@ -18,33 +18,33 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// begin logs a call that changes something, and returns what must be called when it has ended. refusal is the
+// beginLog logs a call that changes something, and returns what must be called when it has ended. refusal is the
 // reason if it is refused. Only the agent that a user called logs the call, not the root to which it is forwarded.
-func (g *Guard) begin(
-	ctx context.Context, method string, m access.Method, c Caller, req any, refusal error,
+func (g *Guard) beginLog(
+	ctx context.Context, method string, rules access.Method, caller Caller, req any, refusal error,
 ) (end func(resp any, err error)) {
-	none := func(any, error) {}
-	verb := m.VerbFor(req)
-	if g.Log == nil || verb == access.View || m.Reads || c.forwarded {
-		return none
+	noop := func(any, error) {}
+	verb := rules.VerbFor(req)
+	if g.Log == nil || verb == access.View || rules.Reads || caller.isForwarded {
+		return noop
 	}
-	if verb == "" && (c.Agent.Site != "" || status.Code(refusal) != codes.PermissionDenied) {
-		return none // agents call it all the time; a person who tries to is refused
+	if verb == "" && (caller.Agent.Site != "" || status.Code(refusal) != codes.PermissionDenied) {
+		return noop // agents call it all the time; a person who tries to is refused
 	}
 	if r, ok := req.(*adminv1.ReportClusterRequest); ok && refusal == nil && !r.GetRetire() {
-		return none // each cluster reports every few seconds
+		return noop // each cluster reports every few seconds
 	}
 	entry := calls.Call{
-		User:     c.Name,
-		Identity: c.identity,
+		User:     caller.Name,
+		Identity: caller.identity,
 		Action:   method[strings.LastIndexByte(method, '/')+1:],
-		Subjects: g.subjects(req),
+		Subjects: g.subjectsOf(req),
 	}
 	if len(entry.Subjects) == 0 {
 		entry.Subjects = []string{g.Group}
 	}
-	what, reason := details(req)
-	entry.Action += what
+	options, reason := optionsAndReason(req)
+	entry.Action += options
 	if id, ok := identity.PeerID(ctx); ok {
 		entry.Identity = id.String()
 	}
@@ -61,28 +61,28 @@ func (g *Guard) begin(
 	}
 	if refusal != nil {
 		entry.Result, entry.Message = calls.Denied, status.Convert(refusal).Message()
-		if g.refused.ShouldLog(strings.Join(append(entry.Subjects, entry.Identity, entry.Action), " ")) {
+		if g.loggedRefusals.ShouldLog(strings.Join(append(entry.Subjects, entry.Identity, entry.Action), " ")) {
 			g.Log.Begin(entry)
 		}
-		return none
+		return noop
 	}
-	done := g.Log.Begin(entry)
+	logResult := g.Log.Begin(entry)
 	return func(resp any, err error) {
 		switch warnings := warningsOf(resp); {
 		case err == nil && len(warnings) > 0:
-			done(calls.Done, warnings[0])
+			logResult(calls.Done, warnings[0])
 			entry.Action += " continued"
 			entry.Result = calls.Done
-			for _, more := range warnings[1:] {
-				entry.Message = more
+			for _, warning := range warnings[1:] {
+				entry.Message = warning
 				g.Log.Begin(entry)
 			}
 		case err == nil:
-			done(calls.Done, reason)
+			logResult(calls.Done, reason)
 		case status.Code(err) == codes.PermissionDenied:
-			done(calls.Denied, status.Convert(err).Message())
+			logResult(calls.Denied, status.Convert(err).Message())
 		default:
-			done(calls.Failed, status.Convert(err).Message())
+			logResult(calls.Failed, status.Convert(err).Message())
 		}
 		if applied, ok := resp.(*adminv1.ApplySettingsResponse); ok && err == nil {
 			g.logKinds(entry, applied)
@@ -90,103 +90,103 @@ func (g *Guard) begin(
 	}
 }
 
-// details returns what a request wants beside its method, and why.
-func details(req any) (what, reason string) {
+// optionsAndReason returns what a request wants beside its method, and why.
+func optionsAndReason(req any) (options, reason string) {
 	if r, ok := req.(interface{ GetVerb() string }); ok {
-		what += " " + r.GetVerb()
+		options += " " + r.GetVerb()
 	}
 	if r, ok := req.(interface{ GetPast() string }); ok && r.GetPast() != "" {
-		what += " past " + r.GetPast()
+		options += " past " + r.GetPast()
 	}
 	if r, ok := req.(interface{ GetUndo() bool }); ok && r.GetUndo() {
-		what += " undo"
+		options += " undo"
 	}
 	if r, ok := req.(interface{ GetRetire() bool }); ok && r.GetRetire() {
-		what += " retire"
+		options += " retire"
 	}
 	if r, ok := req.(interface{ GetReason() string }); ok {
 		reason = r.GetReason()
 	}
 	if r, ok := req.(*adminv1.SetFreezeRequest); ok {
 		if r.GetThaw() {
-			what += " thaw"
+			options += " thaw"
 		}
 		if x := r.GetException(); x != nil {
-			what += " exception"
+			options += " exception"
 			reason = x.GetReason()
 		}
 	}
 	if r, ok := req.(*adminv1.OverrideRateRequest); ok {
 		reason = r.GetOverride().GetReason()
 		if r.GetOverride() == nil {
-			what += " end"
+			options += " end"
 		}
 	}
 	if r, ok := req.(interface{ GetDryRun() bool }); ok && r.GetDryRun() {
-		what += " dry-run"
+		options += " dry-run"
 	}
-	return what, reason
+	return options, reason
 }
 
-// subjects returns what a request names, and the refs of a rollout.
-func (g *Guard) subjects(req any) (out []string) {
+// subjectsOf returns what a request names, and the refs of a rollout.
+func (g *Guard) subjectsOf(req any) (subjects []string) {
 	if r, ok := req.(interface{ GetRef() string }); ok {
-		out = append(out, r.GetRef())
+		subjects = append(subjects, r.GetRef())
 	}
 	if r, ok := req.(interface{ GetExactRef() string }); ok && r.GetExactRef() != "" {
 		ref, _, _ := strings.Cut(r.GetExactRef(), "@")
-		out = append(out, ref)
+		subjects = append(subjects, ref)
 	}
 	if r, ok := req.(interface{ GetRefs() []string }); ok {
-		out = append(out, r.GetRefs()...)
+		subjects = append(subjects, r.GetRefs()...)
 	}
 	if r, ok := req.(interface{ GetId() string }); ok {
-		out = append(out, r.GetId())
-		for _, it := range g.Tables.Rollout(r.GetId()).GetItems() {
-			out = append(out, it.GetRepository()+":"+it.GetTag())
+		subjects = append(subjects, r.GetId())
+		for _, item := range g.Tables.Rollout(r.GetId()).GetItems() {
+			subjects = append(subjects, item.GetRepository()+":"+item.GetTag())
 		}
 	}
 	if r, ok := req.(interface{ GetGroup() string }); ok {
-		out = append(out, r.GetGroup())
+		subjects = append(subjects, r.GetGroup())
 	}
 	if r, ok := req.(interface{ GetSite() string }); ok {
-		out = append(out, r.GetSite())
+		subjects = append(subjects, r.GetSite())
 	}
 	if r, ok := req.(interface{ GetUser() string }); ok {
-		out = append(out, r.GetUser())
+		subjects = append(subjects, r.GetUser())
 	}
 	switch r := req.(type) {
 	case *adminv1.CreateTokenRequest:
-		out = append(out, r.GetRegistryHosts()...)
+		subjects = append(subjects, r.GetRegistryHosts()...)
 		if t := r.GetReporter(); t != nil {
-			out = append(out, "reporter/"+t.GetName())
+			subjects = append(subjects, "reporter/"+t.GetName())
 		}
 	case *adminv1.ReportClusterRequest:
-		out = append(out, r.GetCluster())
+		subjects = append(subjects, r.GetCluster())
 	case *adminv1.SetFreezeRequest:
-		out = append(out, r.GetException().GetRollout())
+		subjects = append(subjects, r.GetException().GetRollout())
 	case *adminv1.StartRolloutRequest:
 		for _, ref := range r.GetRefs() {
 			if r.GetTo() != "" || r.GetAs() != "" {
 				ref, _, _ = strings.Cut(ref, "@")
 				repository, tag, _ := strings.Cut(ref, ":")
-				out = append(out, cmp.Or(r.GetTo(), repository)+":"+cmp.Or(r.GetAs(), tag))
+				subjects = append(subjects, cmp.Or(r.GetTo(), repository)+":"+cmp.Or(r.GetAs(), tag))
 			}
 		}
 	case *adminv1.TakeOverRequest:
-		out = slices.Concat(out, []string{r.GetRule()}, r.GetSites(), r.GetRepositories())
+		subjects = slices.Concat(subjects, []string{r.GetRule()}, r.GetSites(), r.GetRepositories())
 	case *adminv1.ChangePullAccountRequest:
-		out = slices.Concat(out, []string{r.GetName()}, r.GetGroups(), r.GetRepositories())
+		subjects = slices.Concat(subjects, []string{r.GetName()}, r.GetGroups(), r.GetRepositories())
 	case *adminv1.AcceptEpochRequest:
-		out = append(out, r.GetEpoch())
+		subjects = append(subjects, r.GetEpoch())
 	default:
-		out = append(out, settingsIn(req)...)
+		subjects = append(subjects, settingsSubjects(req)...)
 	}
 	if r, ok := req.(interface{ GetAll() bool }); ok && r.GetAll() {
-		out = append(out, "**")
+		subjects = append(subjects, "**")
 	}
-	kept := out[:0]
-	for _, s := range out {
+	kept := subjects[:0]
+	for _, s := range subjects {
 		if s != "" {
 			kept = append(kept, s)
 		}

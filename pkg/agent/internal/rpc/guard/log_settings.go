@@ -69,32 +69,32 @@ func warningsOf(resp any) (messages []string) {
 	return messages
 }
 
-// settingsIn returns the options of a request that changes settings, and the names of its documents.
-func settingsIn(req any) (out []string) {
-	option := func(name string, set bool) {
+// settingsSubjects returns the options of a request that changes settings, and the names of its documents.
+func settingsSubjects(req any) (subjects []string) {
+	addOption := func(name string, set bool) {
 		if set {
-			out = append(out, name)
+			subjects = append(subjects, name)
 		}
 	}
 	switch r := req.(type) {
 	case *adminv1.ApplySettingsRequest:
-		option("--allow-removals", r.GetAllowRemovals())
-		option("--prune", r.GetPrune())
-		option("--prune-all", r.GetPruneAll())
-		option("access", r.GetAccess() != nil)
-		return slices.Concat(out, namesOf(r.GetBudgets()), namesOf(r.GetPolicies()), namesOf(r.GetPlans()), namesOf(r.GetGroups()))
+		addOption("--allow-removals", r.GetAllowRemovals())
+		addOption("--prune", r.GetPrune())
+		addOption("--prune-all", r.GetPruneAll())
+		addOption("access", r.GetAccess() != nil)
+		return slices.Concat(subjects, namesOf(r.GetBudgets()), namesOf(r.GetPolicies()), namesOf(r.GetPlans()), namesOf(r.GetGroups()))
 	case *adminv1.SetPoliciesRequest:
 		return append(namesOf(r.GetPolicies()), r.GetRemove()...)
 	case *adminv1.SetBudgetsRequest:
 		return append(namesOf(r.GetBudgets()), r.GetRemove()...)
 	case *adminv1.SetGroupConfigsRequest:
-		option("--allow-removals", r.GetConfigs().GetAllowRemovals())
-		return append(out, namesOf(r.GetConfigs().GetConfigs())...)
+		addOption("--allow-removals", r.GetConfigs().GetAllowRemovals())
+		return append(subjects, namesOf(r.GetConfigs().GetConfigs())...)
 	case *adminv1.SetPlanRequest:
 		if p, err := plan.Parse("plan", r.GetFile(), time.LoadLocation); err == nil {
-			out = append(out, p.Name)
+			subjects = append(subjects, p.Name)
 		}
-		return append(out, r.GetRemove()...)
+		return append(subjects, r.GetRemove()...)
 	}
 	return nil
 }

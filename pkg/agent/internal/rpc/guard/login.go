@@ -12,15 +12,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/access"
 )
 
-// afterLogin is how long a call that follows something may go on after the login has ended. The client then makes it
+// watchGrace is how long a call that follows something may go on after the login has ended. The client then makes it
 // again, with a new token.
-const afterLogin = time.Hour
+const watchGrace = time.Hour
 
 // errLoginEnded ends such a call.
 var errLoginEnded = status.Error(codes.Unavailable, "your login has ended; connect again")
 
-// follows reports whether a call goes on until the client ends it.
-func follows(req any) bool {
+// isWatch reports whether a call goes on until the client ends it.
+func isWatch(req any) bool {
 	w, watches := req.(interface{ GetWatch() bool })
 	f, reads := req.(interface{ GetFollow() bool })
 	return watches && w.GetWatch() || reads && f.GetFollow()
@@ -38,8 +38,8 @@ func PersonOf(p *login.Person) access.Person {
 	return access.Person{Name: access.OIDC + p.Name, Teams: p.Teams}
 }
 
-// explained adds to a refusal that the login of the caller lacks their groups, if it does.
-func explained(ctx context.Context, err error) error {
+// explainOmittedTeams adds to a refusal that the login of the caller lacks their groups, if it does.
+func explainOmittedTeams(ctx context.Context, err error) error {
 	p, _ := ctx.Value(loginKey{}).(*login.Person)
 	if p == nil || !p.TeamsOmitted || status.Code(err) != codes.PermissionDenied {
 		return err
@@ -47,28 +47,28 @@ func explained(ctx context.Context, err error) error {
 	return status.Error(codes.PermissionDenied, status.Convert(err).Message()+". "+login.TeamsOmittedText)
 }
 
-// loggedIn returns the caller of a call on the way Login.
-func (g *Guard) loggedIn(ctx context.Context) (Caller, error) {
+// loggedInCaller returns the caller of a call on the way Login.
+func (g *Guard) loggedInCaller(ctx context.Context) (Caller, error) {
 	p, ok := ctx.Value(loginKey{}).(*login.Person)
 	if !ok {
 		return Caller{guard: g}, status.Error(codes.Unauthenticated, "you are not logged in")
 	}
-	return Caller{Person: PersonOf(p), identity: p.Issuer + " " + p.Subject, ends: p.Expiry.Add(afterLogin), guard: g}, nil
+	return Caller{Person: PersonOf(p), identity: p.Issuer + " " + p.Subject, watchDeadline: p.Expiry.Add(watchGrace), guard: g}, nil
 }
 
-// Do makes a call of a person who logged in within this process. It is checked and logged like any other.
-func (g *Guard) Do(ctx context.Context, method string, req any, handler grpc.UnaryHandler) (any, error) {
-	return g.unary(ctx, req, &grpc.UnaryServerInfo{FullMethod: method}, handler)
+// Invoke makes a call of a person who logged in within this process. It is checked and logged like any other.
+func (g *Guard) Invoke(ctx context.Context, method string, req any, handler grpc.UnaryHandler) (any, error) {
+	return g.interceptUnary(ctx, req, &grpc.UnaryServerInfo{FullMethod: method}, handler)
 }
 
-// May returns why a person who logged in may not make a call, or nil. also is what only a handler checks.
-func (g *Guard) May(ctx context.Context, method string, req any, also func(context.Context) error) error {
-	m, c, err := g.identify(ctx, method)
+// Check returns why a person who logged in may not make a call, or nil. also is what only a handler checks.
+func (g *Guard) Check(ctx context.Context, method string, req any, extraCheck func(context.Context) error) error {
+	rules, caller, err := g.identify(ctx, method)
 	if err == nil {
-		err = g.check(m, c, req)
+		err = g.checkRole(rules, caller, req)
 	}
-	if err == nil && also != nil {
-		err = also(with(ctx, c))
+	if err == nil && extraCheck != nil {
+		err = extraCheck(withCaller(ctx, caller))
 	}
 	return err
 }

@@ -39,7 +39,7 @@ func TestLogin_Follow(t *testing.T) {
 		for _, watch := range []bool{true, false} {
 			began := time.Now()
 			ctx, cancel := context.WithTimeout(WithLogin(t.Context(), &login.Person{Name: "carol", Expiry: began.Add(time.Minute)}), 24*time.Hour)
-			err := g.stream(nil, request{ctx: ctx}, &grpc.StreamServerInfo{FullMethod: adminv1.AdminService_Tree_FullMethodName},
+			err := g.interceptStream(nil, request{ctx: ctx}, &grpc.StreamServerInfo{FullMethod: adminv1.AdminService_Tree_FullMethodName},
 				func(_ any, s grpc.ServerStream) error {
 					if err := s.RecvMsg(&adminv1.TreeRequest{Watch: watch}); err != nil {
 						return err
@@ -60,7 +60,7 @@ func TestLogin_RolesNotKnown(t *testing.T) {
 	for _, want := range []codes.Code{codes.Unavailable, codes.OK} {
 		g := &Guard{Group: "hq", Way: Login, Tables: open{}, Ready: func() error { return status.Error(want, "starting") }}
 		ctx := WithLogin(t.Context(), &login.Person{Name: "carol", Expiry: time.Now().Add(time.Hour)})
-		err := g.stream(nil, request{ctx: ctx}, &grpc.StreamServerInfo{FullMethod: adminv1.AdminService_Tree_FullMethodName},
+		err := g.interceptStream(nil, request{ctx: ctx}, &grpc.StreamServerInfo{FullMethod: adminv1.AdminService_Tree_FullMethodName},
 			func(_ any, s grpc.ServerStream) error { return s.RecvMsg(&adminv1.TreeRequest{}) })
 		if status.Code(err) != want {
 			t.Errorf("got %v, want %s", err, want)

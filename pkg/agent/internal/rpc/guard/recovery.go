@@ -32,20 +32,20 @@ var recoveryMethods = map[string]bool{
 }
 
 // checkRecovery refuses the sites and users that may have been revoked without this headquarters knowing it.
-func (g *Guard) checkRecovery(method string, m access.Method, c Caller) error {
+func (g *Guard) checkRecovery(method string, rules access.Method, caller Caller) error {
 	hq := g.Headquarters
-	if hq == nil || m.Anybody || recoveryMethods[method] || !hq.Suspended() {
+	if hq == nil || rules.Anybody || recoveryMethods[method] || !hq.Suspended() {
 		return nil
 	}
-	if c.Agent.Site != "" && c.Agent.Group != g.Group {
+	if caller.Agent.Site != "" && caller.Agent.Group != g.Group {
 		return status.Error(codes.Unavailable, "headquarters waits for its restore, or was replaced: run 'fanoutctl status' there")
 	}
-	isUser := c.Agent.Site == "" && c.Name != access.Local && !c.trusted
+	isUser := caller.Agent.Site == "" && caller.Name != access.Local && !caller.isTrusted
 	snap := hq.Catalog()
-	if m.Verb == access.Publish && !snap.Founded() {
+	if rules.Verb == access.Publish && !snap.Founded() {
 		return status.Error(codes.FailedPrecondition, "headquarters has no catalog, and waits for its restore: see 'fanoutctl status'")
 	}
-	seesNoRecords := m.Verb == access.View && !snap.Founded() && !snap.Restoring()
+	seesNoRecords := rules.Verb == access.View && !snap.Founded() && !snap.Restoring()
 	if !isUser || seesNoRecords || !hq.AccessInDoubt() {
 		return nil
 	}

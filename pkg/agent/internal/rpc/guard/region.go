@@ -26,12 +26,12 @@ func RegionOf(ctx context.Context) *region.Region {
 func (c Caller) region() *region.Region {
 	g := c.guard
 	knowsGroups := g != nil && g.Catalog != nil
-	needsRole := !c.trusted && c.Agent.Site == ""
+	needsRole := !c.isTrusted && c.Agent.Site == ""
 	if !knowsGroups || !needsRole {
 		return nil
 	}
-	patterns, all := access.Views(g.Tables.Access(), c.Person)
-	if all || catalog.MatchPatterns(patterns, nil, g.Group) {
+	patterns, viewsAll := access.Views(g.Tables.Access(), c.Person)
+	if viewsAll || catalog.MatchPatterns(patterns, nil, g.Group) {
 		return nil
 	}
 	return region.New(g.Catalog(), func(group string) bool {
@@ -55,10 +55,10 @@ func isAnsweredByRegion(req any) bool {
 	return false
 }
 
-// limit returns an answer as the caller may see it, or nil.
-func (c Caller) limit(m access.Method, answer any) any {
+// limitAnswer returns an answer as the caller may see it, or nil.
+func (c Caller) limitAnswer(rules access.Method, answer any) any {
 	message, isMessage := answer.(proto.Message)
-	if !isMessage || m.Verb != access.View {
+	if !isMessage || rules.Verb != access.View {
 		return answer
 	}
 	if r := c.region(); r != nil {

@@ -43,7 +43,7 @@ func TestStream_RoleLost(t *testing.T) {
 	give()
 	g := &Guard{Group: "hq", Way: Login, Tables: tables}
 	out := &answered{request: request{ctx: WithLogin(t.Context(), &login.Person{Name: "carol", Expiry: time.Now()})}}
-	err := g.stream(nil, out, &grpc.StreamServerInfo{FullMethod: adminv1.AdminService_Tree_FullMethodName},
+	err := g.interceptStream(nil, out, &grpc.StreamServerInfo{FullMethod: adminv1.AdminService_Tree_FullMethodName},
 		func(_ any, s grpc.ServerStream) error {
 			if err := s.RecvMsg(&adminv1.TreeRequest{Group: "hq/gd", Watch: true}); err != nil {
 				return err
@@ -57,7 +57,7 @@ func TestStream_RoleLost(t *testing.T) {
 	if status.Code(err) != codes.PermissionDenied || out.n != 2 {
 		t.Errorf("%d answers, then %v; want 2, then a refusal", out.n, err)
 	}
-	if err := g.May(out.ctx, adminv1.AdminService_Tokens_FullMethodName, &adminv1.TokensRequest{}, nil); err != nil {
+	if err := g.Check(out.ctx, adminv1.AdminService_Tokens_FullMethodName, &adminv1.TokensRequest{}, nil); err != nil {
 		t.Errorf("a viewer of one province may not list its tokens: %v", err)
 	}
 }

@@ -105,7 +105,7 @@ func (s *Server) admit(ctx context.Context, call *tap.Info) (context.Context, er
 	case adminv1.AdminService_ReportCluster_FullMethodName, adminv1.AdminService_Version_FullMethodName:
 		// Drop the metadata, so that a reporter can't use the headers with which agents forward calls.
 		ctx = metadata.NewIncomingContext(ctx, nil)
-		return guard.For(ctx, "reporter "+token.GetName()), nil
+		return guard.WithPriorPermission(ctx, "reporter "+token.GetName()), nil
 	}
 	return ctx, status.Error(codes.PermissionDenied, "the token of a reporter can only report")
 }

@@ -156,7 +156,7 @@ func (i *Service) admitSite(
 ) (*joinv1.JoinResponse, error) {
 	ctx, cancel := detachedContext(ctx)
 	defer cancel()
-	ctx = guard.For(ctx, token.GetCreatedBy())
+	ctx = guard.WithPriorPermission(ctx, token.GetCreatedBy())
 
 	res := &joinv1.JoinResponse{Members: map[string]string{app.GetSite(): app.GetRaftAddress()}, NewMember: true}
 	if app.GetGroup() != i.Config.Group {

@@ -69,7 +69,7 @@ func VoidReason(table *catalogv1.Access, token *catalogv1.JoinToken) string {
 
 	verb := access.Methods[adminv1.AdminService_CreateToken_FullMethodName].VerbFor(token)
 	action := access.Action{Verb: verb, Group: token.GetGroup()}
-	if lost := creator.Lost(table, grouppath.Headquarters(token.GetGroup()), action); lost != "" {
+	if lost := creator.WhyUnauthorized(table, grouppath.Headquarters(token.GetGroup()), action); lost != "" {
 		return fmt.Sprintf("%s, who created it, %s", creator.Name, lost)
 	}
 
