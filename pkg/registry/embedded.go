@@ -88,8 +88,8 @@ type EmbeddedPulls = registry.EmbeddedPulls
 //
 // The distribution registry logs to the standard logrus logger, which is therefore disabled for the process.
 type Embedded struct {
-	r   *embedded.Registry
-	env *env.Env
+	server *embedded.Registry
+	env    *env.Env
 }
 
 // Collection is the result of one garbage collection.
@@ -139,10 +139,10 @@ func NewEmbedded(cfg EmbeddedConfig) (*Embedded, error) {
 }
 
 // Addr returns the address of the listener.
-func (e *Embedded) Addr() net.Addr { return e.r.Addr() }
+func (e *Embedded) Addr() net.Addr { return e.server.Addr() }
 
 // URL returns the address at which this machine reaches the registry, as http(s)://HOST:PORT.
-func (e *Embedded) URL() string { return e.r.URL() }
+func (e *Embedded) URL() string { return e.server.URL() }
 
 // Client returns a client in this process, which may do everything without a login. It ignores the URL and the
 // Env of cfg, and the Transport too unless the registry is open to everybody. A client that uses its own
@@ -150,30 +150,30 @@ func (e *Embedded) URL() string { return e.r.URL() }
 func (e *Embedded) Client(cfg Config) (*Client, error) {
 	cfg.URL = e.URL()
 	cfg.Env = e.env
-	if e.r.Open() && cfg.Transport != nil {
+	if e.server.Open() && cfg.Transport != nil {
 		return New(cfg)
 	}
 	_, addr, _ := strings.Cut(cfg.URL, "://")
 	cfg.URL = "http://" + addr // in memory there is no TLS
 	cfg.Transport = redial.New(nil, nil, registry.ForBlobs, func(t *http.Transport) {
 		t.Proxy = nil
-		t.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) { return e.r.Dial(ctx) }
+		t.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) { return e.server.Dial(ctx) }
 	})
 	return New(cfg)
 }
 
 // Close closes the listener of a registry that was never run.
-func (e *Embedded) Close() error { return e.r.Close() }
+func (e *Embedded) Close() error { return e.server.Close() }
 
 // Run serves until ctx ends, and then lets running requests finish for a few seconds. It returns nil if ctx
 // ended it.
-func (e *Embedded) Run(ctx context.Context) error { return e.r.Run(ctx) }
+func (e *Embedded) Run(ctx context.Context) error { return e.server.Run(ctx) }
 
 // Collect removes what nothing needs and what was not used for the grace period. Requests may continue, but a
 // push is refused and must be repeated if its content was uploaded longer ago than that and not requested
 // since. Anything unreadable is reported as an error, and only stops the collection of its repository.
 func (e *Embedded) Collect(ctx context.Context) (Collection, error) {
-	c, err := e.r.Collect(ctx)
+	c, err := e.server.Collect(ctx)
 	return Collection(c), err
 }
 
@@ -182,8 +182,8 @@ type ReclaimOptions = registry.ReclaimOptions
 
 // Reclaim removes the uploads that nobody continues, and collects garbage now, unless EmbeddedConfig.Collect is 0. It spares
 // the unfinished pushes of other clients than those of Embedded.Client.
-func (e *Embedded) Reclaim(ctx context.Context, o ReclaimOptions) error {
-	return e.r.Reclaim(ctx, embedded.ReclaimOptions(o))
+func (e *Embedded) Reclaim(ctx context.Context, opts ReclaimOptions) error {
+	return e.server.Reclaim(ctx, embedded.ReclaimOptions(opts))
 }
 
 // Reclaimable says how many bytes Reclaim could free.
@@ -191,8 +191,8 @@ type Reclaimable = registry.Reclaimable
 
 // Reclaimable measures what could be removed, and removes nothing. expendable selects the tags that the caller is willing
 // to delete.
-func (e *Embedded) Reclaimable(ctx context.Context, o ReclaimOptions, expendable func(repo, tag string) bool) (Reclaimable, error) {
-	r, err := e.r.Reclaimable(ctx, embedded.ReclaimOptions(o), expendable)
+func (e *Embedded) Reclaimable(ctx context.Context, opts ReclaimOptions, expendable func(repo, tag string) bool) (Reclaimable, error) {
+	r, err := e.server.Reclaimable(ctx, embedded.ReclaimOptions(opts), expendable)
 	return Reclaimable(r), err
 }
 
@@ -204,5 +204,5 @@ func (e *Embedded) DropDamaged(ctx context.Context, digest string) (bool, error)
 	if !oci.KnownDigest(digest) {
 		return false, fmt.Errorf("%q is not a digest by SHA-256 or SHA-512: %w", digest, ErrInvalid)
 	}
-	return e.r.DropDamaged(ctx, digest)
+	return e.server.DropDamaged(ctx, digest)
 }

@@ -19,7 +19,7 @@ func (e *Registry) admit(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		repo := repositoryOf(r)
 		id := path.Base(r.URL.Path)
-		own := isOwn(r.Context())
+		inProcess := isInProcess(r.Context())
 		isUpload := isPush(r) && strings.HasPrefix(r.URL.Path, "/v2/"+repo+"/blobs/uploads/")
 		if e.cfg.Admit == nil || !isUpload || r.ContentLength == 0 {
 			next.ServeHTTP(w, r)
@@ -27,23 +27,23 @@ func (e *Registry) admit(next http.Handler) http.Handler {
 		}
 		body := &admittedBody{
 			ReadCloser: r.Body,
-			left:       r.ContentLength,
-			ask: func(bytes int64) error {
-				if !own && uploadID.MatchString(id) {
-					e.garbage.pushes.note(repo, id, true)
+			remaining:  r.ContentLength,
+			admit: func(bytes int64) error {
+				if !inProcess && uploadID.MatchString(id) {
+					e.collector.pushes.record(repo, id, true)
 				}
-				return e.cfg.Admit(r.Context(), bytes, own)
+				return e.cfg.Admit(r.Context(), bytes, inProcess)
 			},
 		}
-		if body.check() == nil {
+		if body.checkSpace() == nil {
 			admitted := r.WithContext(r.Context())
 			admitted.Body = body
-			next.ServeHTTP(unlessRefused{w, body}, admitted)
+			next.ServeHTTP(discardIfRefusedWriter{w, body}, admitted)
 		}
 		if body.refusal == nil {
 			return
 		}
-		e.garbage.pushes.forget(repo, id)
+		e.collector.pushes.forget(repo, id)
 		_, _ = io.Copy(io.Discard, r.Body) // a client that is still sending would only see a broken connection
 		w.Header().Set("Content-Type", "application/json")
 		w.WriteHeader(http.StatusInsufficientStorage)
@@ -54,47 +54,47 @@ func (e *Registry) admit(next http.Handler) http.Handler {
 // admittedBody is the body of an upload. It fails as soon as the rest does not fit.
 type admittedBody struct {
 	io.ReadCloser
-	ask     func(bytes int64) error
-	left    int64 // negative: the length is unknown
-	granted int64 // bytes until the next check
-	refusal error
+	admit          func(bytes int64) error
+	remaining      int64 // negative: the length is unknown
+	untilNextCheck int64 // bytes until the next check
+	refusal        error
 }
 
-func (b *admittedBody) check() error {
-	if b.refusal != nil || b.granted > 0 || b.left == 0 {
+func (b *admittedBody) checkSpace() error {
+	if b.refusal != nil || b.untilNextCheck > 0 || b.remaining == 0 {
 		return b.refusal
 	}
-	need := b.left
+	need := b.remaining
 	if need < 0 { // the length is unknown
 		need = admitStep
 	}
-	b.granted, b.refusal = admitStep, b.ask(need)
+	b.untilNextCheck, b.refusal = admitStep, b.admit(need)
 	return b.refusal
 }
 
 func (b *admittedBody) Read(p []byte) (int, error) {
-	if err := b.check(); err != nil {
+	if err := b.checkSpace(); err != nil {
 		return 0, err
 	}
 	n, err := b.ReadCloser.Read(p)
-	b.left -= int64(n)
-	b.granted -= int64(n)
+	b.remaining -= int64(n)
+	b.untilNextCheck -= int64(n)
 	return n, err
 }
 
-// unlessRefused discards the response to an upload whose body was refused, since it would not give the reason.
-type unlessRefused struct {
+// discardIfRefusedWriter discards the response to an upload whose body was refused, since it would not give the reason.
+type discardIfRefusedWriter struct {
 	http.ResponseWriter
 	body *admittedBody
 }
 
-func (w unlessRefused) WriteHeader(status int) {
+func (w discardIfRefusedWriter) WriteHeader(status int) {
 	if w.body.refusal == nil {
 		w.ResponseWriter.WriteHeader(status)
 	}
 }
 
-func (w unlessRefused) Write(p []byte) (int, error) {
+func (w discardIfRefusedWriter) Write(p []byte) (int, error) {
 	if w.body.refusal != nil {
 		return len(p), nil
 	}

@@ -46,30 +46,30 @@ type Pulls struct {
 // fail to fetch one, because some versions ignore the CA in certs.d for that request.
 type gate struct {
 	Auth
-	open    bool                             // there is no Auth
+	isOpen  bool                             // there is no Auth
 	users   *files.Reloaded[*htpasswd.Users] // nil: there is no htpasswd file
 	pulls   func() *Pulls                    // may be nil
 	isProbe func(*http.Request) bool
 	env     *env.Env
-	tokens  tokens
+	tokens  tokenSigner
 	log     *slog.Logger
 
-	current atomic.Pointer[rules]
+	cachedRules atomic.Pointer[pullRules]
 }
 
 func newGate(e *Registry) (*gate, error) {
 	g := &gate{
-		open:   e.cfg.Auth == nil,
+		isOpen: e.cfg.Auth == nil,
 		pulls:  e.cfg.Pulls,
 		env:    e.cfg.Env,
-		tokens: newTokens(e.secret),
+		tokens: newTokenSigner(e.secret),
 		log:    e.log,
 		isProbe: func(r *http.Request) bool {
 			_, found := e.findProbe(r)
 			return found && !probe.IsGuarded(r.URL.Path)
 		},
 	}
-	if !g.open {
+	if !g.isOpen {
 		g.Auth = *e.cfg.Auth
 	}
 	if g.Htpasswd == "" {
@@ -82,40 +82,42 @@ func newGate(e *Registry) (*gate, error) {
 	return g, err
 }
 
-// rules are the Pulls that apply to a request.
-type rules struct {
+// pullRules are the Pulls that apply to a request.
+type pullRules struct {
 	Pulls
 	source   *Pulls
 	accounts *htpasswd.Users // remembers the secrets that it has verified
 }
 
-// rules returns the current rules. All requests share them until they change, so a secret is hashed only once.
-func (g *gate) rules() *rules {
+// currentRules returns the current rules. All requests share them until they change, so a secret is hashed only once.
+func (g *gate) currentRules() *pullRules {
 	var source *Pulls
 	if g.pulls != nil {
 		source = g.pulls()
 	}
 	for {
-		old := g.current.Load()
+		old := g.cachedRules.Load()
 		if old != nil && old.source == source {
 			return old
 		}
-		next := &rules{source: source}
+		next := &pullRules{source: source}
 		if source != nil {
 			next.Pulls = *source
 		}
 		next.accounts = htpasswd.New(next.Accounts)
-		if g.current.CompareAndSwap(old, next) {
+		if g.cachedRules.CompareAndSwap(old, next) {
 			return next
 		}
 	}
 }
 
-// closes reports whether some repositories need a login.
-func (p *rules) closes() bool { return p.NeedsLogin != nil }
+// restrictsPulls reports whether some repositories need a login.
+func (p *pullRules) restrictsPulls() bool { return p.NeedsLogin != nil }
 
-// closed reports whether a repository needs a login. Some file systems ignore case.
-func (p *rules) closed(repo string) bool { return p.closes() && p.NeedsLogin(strings.ToLower(repo)) }
+// needsLogin reports whether a repository needs a login. Some file systems ignore case.
+func (p *pullRules) needsLogin(repo string) bool {
+	return p.restrictsPulls() && p.NeedsLogin(strings.ToLower(repo))
+}
 
 var (
 	errLogin    = errors.New("log in first")
@@ -131,23 +133,23 @@ var (
 // wrap returns a handler that refuses what is not allowed. Requests of this process are always allowed.
 func (g *gate) wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		p := g.rules() // also for this process, which must not put an image before the rules for it are stored
-		if isOwn(r.Context()) {
+		p := g.currentRules() // also for this process, which must not put an image before the rules for it are stored
+		if isInProcess(r.Context()) {
 			next.ServeHTTP(w, r)
 			return
 		}
-		if g.givesTokens(p) && r.URL.Path == tokenPath {
+		if g.issuesTokens(p) && r.URL.Path == tokenPath {
 			g.serveToken(w, r, p)
 			return
 		}
-		c, err := g.check(r, p)
+		caller, err := g.authorize(r, p)
 		if err != nil {
 			g.log.Debug("the embedded registry refused a client", "address", r.RemoteAddr, "op", r.Method,
 				"repository", repositoryOf(r), "error", err)
 			g.refuse(w, r, p, err)
 			return
 		}
-		mayRead := func(repo string) bool { return g.mayRead(c, repo, p) }
+		mayRead := func(repo string) bool { return g.mayRead(caller, repo, p) }
 		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), readableKey{}, mayRead)))
 	})
 }
@@ -155,67 +157,69 @@ func (g *gate) wrap(next http.Handler) http.Handler {
 // readableKey has a function in the context of a request that reports whether its client may read a repository.
 type readableKey struct{}
 
-// readable reports whether the client of a request may read a repository. The gate has checked the one that the request
+// isReadable reports whether the client of a request may read a repository. The gate has checked the one that the request
 // is about. This is for the others that it may reveal: those in the catalog, and the source of a mount.
-func readable(ctx context.Context, repo string) bool {
+func isReadable(ctx context.Context, repo string) bool {
 	mayRead, ok := ctx.Value(readableKey{}).(func(string) bool)
 	return !ok || mayRead(repo)
 }
 
-func (g *gate) mayRead(c client, repo string, p *rules) bool {
-	return c.user || g.anybodyPulls() && !p.closed(repo) || c.account != "" && p.MayPull(c.account, repo)
+func (g *gate) mayRead(caller client, repo string, p *pullRules) bool {
+	return caller.isUser || g.allowsAnonymousPull() && !p.needsLogin(repo) || caller.account != "" && p.MayPull(caller.account, repo)
 }
 
-func (g *gate) anybodyPulls() bool { return g.open || g.AnonymousPull }
+func (g *gate) allowsAnonymousPull() bool { return g.isOpen || g.AnonymousPull }
 
 // checksPasswords reports whether a password can allow more than anybody may do.
-func (g *gate) checksPasswords(p *rules) bool { return g.users != nil || p.closes() }
+func (g *gate) checksPasswords(p *pullRules) bool { return g.users != nil || p.restrictsPulls() }
 
-// givesTokens reports whether clients log in with tokens.
-func (g *gate) givesTokens(p *rules) bool { return g.checksPasswords(p) && g.anybodyPulls() }
+// issuesTokens reports whether clients log in with tokens.
+func (g *gate) issuesTokens(p *pullRules) bool {
+	return g.checksPasswords(p) && g.allowsAnonymousPull()
+}
 
-// check returns the client of a request, or why the request is not allowed.
-func (g *gate) check(r *http.Request, p *rules) (client, error) {
-	repo := nameIn(r)
+// authorize returns the client of a request, or why the request is not allowed.
+func (g *gate) authorize(r *http.Request, p *pullRules) (client, error) {
+	repo := rawRepositoryOf(r)
 	push := isPush(r)
-	closed := repo != "" && p.closed(repo) && !g.isProbe(r)
-	anybodyMay := !closed && (g.open || g.AnonymousPull && !push)
+	repoNeedsLogin := repo != "" && p.needsLogin(repo) && !g.isProbe(r)
+	isAllowedAnonymously := !repoNeedsLogin && (g.isOpen || g.AnonymousPull && !push)
 	// A node's login is checked before any repository needs it, so that a wrong one is found in time.
 	testsNodeLogin := r.URL.Path == "/v2/" && r.Header.Get(probe.NodeLoginHeader) != "" && len(p.Accounts) > 0
 	if name, password, ok := r.BasicAuth(); ok && testsNodeLogin {
-		c, _, err := g.verify(r.Context(), p, name, password)
-		return c, err
+		caller, _, err := g.verifyPassword(r.Context(), p, name, password)
+		return caller, err
 	}
 	// A node sends the login of headquarters to its mirror, too. Clients test a login at /v2/, so it counts there.
-	if anybodyMay && (repo != "" || !g.checksPasswords(p)) {
+	if isAllowedAnonymously && (repo != "" || !g.checksPasswords(p)) {
 		return client{}, nil
 	}
-	c, err := g.login(r, p)
-	if c.user || err != nil {
-		return c, err
+	caller, err := g.authenticate(r, p)
+	if caller.isUser || err != nil {
+		return caller, err
 	}
-	var refusal error
+	var certErr error
 	if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 && g.Certificate != nil {
-		refusal = g.Certificate(*r.TLS, repositoryOf(r), push)
-		if refusal == nil {
-			return client{user: true}, nil
+		certErr = g.Certificate(*r.TLS, repositoryOf(r), push)
+		if certErr == nil {
+			return client{isUser: true}, nil
 		}
 	}
 	switch {
-	case c.account != "" && push:
-		return c, errAccountPushes
-	case c.account != "" && repo != "" && !p.MayPull(c.account, repo) && !g.isProbe(r):
-		return c, errAccountScope
-	case c.account != "", anybodyMay && c.anonymous:
-		return c, nil
-	case refusal != nil:
-		return c, refusal
-	case push && g.open:
-		return c, errNoPusher
+	case caller.account != "" && push:
+		return caller, errAccountPushes
+	case caller.account != "" && repo != "" && !p.MayPull(caller.account, repo) && !g.isProbe(r):
+		return caller, errAccountScope
+	case caller.account != "", isAllowedAnonymously && caller.hasAnonymousToken:
+		return caller, nil
+	case certErr != nil:
+		return caller, certErr
+	case push && g.isOpen:
+		return caller, errNoPusher
 	case push && g.AnonymousPull && g.users == nil:
-		return c, errPullOnly
+		return caller, errPullOnly
 	}
-	return c, errLogin
+	return caller, errLogin
 }
 
 func isPush(r *http.Request) bool { return r.Method != http.MethodGet && r.Method != http.MethodHead }

@@ -30,11 +30,11 @@ type Collection struct {
 	Took time.Duration
 }
 
-func (c *Collection) add(o Collection) {
-	c.Manifests += o.Manifests
-	c.Links += o.Links
-	c.Blobs += o.Blobs
-	c.Bytes += o.Bytes
+func (c *Collection) add(other Collection) {
+	c.Manifests += other.Manifests
+	c.Links += other.Links
+	c.Blobs += other.Blobs
+	c.Bytes += other.Bytes
 }
 
 // collector removes what nothing in the storage needs and what was not used for the grace period, while
@@ -47,37 +47,37 @@ type collector struct {
 	grace  time.Duration
 	keep   func(repo string) (map[string]bool, error)
 	forget func(repo string, digests ...string) error
-	// previous returns how long a manifest stays after a tag has moved away from it. It may be nil.
-	previous func() time.Duration
+	// keepPrevious returns how long a manifest stays after a tag has moved away from it. It may be nil.
+	keepPrevious func() time.Duration
 	// previousUntil ends that time early for the manifests that tags have left until then.
 	previousUntil time.Time
-	step          func(op string) error // set by tests to stop it at a step
+	beforeStep    func(op string) error // set by tests to stop it at a step
 }
 
 const (
-	// lockName is locked during a collection; lastName has the time of the last one. Both are in the
+	// lockFileName is locked during a collection; lastRunFileName has the time of the last one. Both are in the
 	// directory of the embedded registry.
-	lockName = "collect.lock"
-	lastName = "collect.last"
+	lockFileName    = "collect.lock"
+	lastRunFileName = "collect.last"
 )
 
 // collectedDir contains what was moved out of its place and not checked yet, with its original path.
 const collectedDir = "collected"
 
 func (c *collector) atStep(op string) error {
-	if c.step == nil {
+	if c.beforeStep == nil {
 		return nil
 	}
-	return c.step(op)
+	return c.beforeStep(op)
 }
 
 // run collects garbage once. An unreadable repository only stops its own collection.
 func (c *collector) run(ctx context.Context) (sum Collection, err error) {
 	if c.env.ClockDoubt() != nil { // the times of files say nothing then
-		return sum, fmt.Errorf("%w: the clock of this machine is not believed", errKeep)
+		return sum, fmt.Errorf("%w: the clock of this machine is not believed", errKeepUnknown)
 	}
 	began := time.Now()
-	unlock, err := lockFile(filepath.Join(c.dir, lockName))
+	unlock, err := lockFile(filepath.Join(c.dir, lockFileName))
 	if err != nil {
 		return sum, err
 	}
@@ -93,20 +93,20 @@ func (c *collector) run(ctx context.Context) (sum Collection, err error) {
 	unrepaired := c.repairLongLinks(repos)
 	var errs []error
 	for _, repo := range repos {
-		got, err := c.collectRepository(ctx, repo, unrepaired, cutoff)
-		sum.add(got)
+		removed, err := c.collectRepository(ctx, repo, unrepaired, cutoff)
+		sum.add(removed)
 		if ctx.Err() != nil {
 			return sum, ctx.Err()
 		}
-		if errors.Is(err, errRemoving) || errors.Is(err, errKeep) {
+		if errors.Is(err, errRemoving) || errors.Is(err, errKeepUnknown) {
 			return sum, err
 		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf("repository %s: %w", repo, err))
 		}
 	}
-	got, err := c.collectBlobs(ctx, cutoff)
-	sum.add(got)
+	removed, err := c.collectBlobs(ctx, cutoff)
+	sum.add(removed)
 	sum.Took = time.Since(began)
 	if err == nil {
 		err = c.restoreAll() // nothing is there any more: this removes the empty directories
@@ -117,14 +117,14 @@ func (c *collector) run(ctx context.Context) (sum Collection, err error) {
 // errRemoving marks an error that ends the collection, since something may not be in its place.
 var errRemoving = errors.New("removing unneeded content")
 
-// errKeep: it is not known what must stay.
-var errKeep = errors.New("finding out what must be kept")
+// errKeepUnknown: it is not known what must stay.
+var errKeepUnknown = errors.New("finding out what must be kept")
 
 // repositories lists all repositories, including those without manifests.
 func (u *usage) repositories() (repos []string, err error) {
 	err = filepath.WalkDir(u.repositoriesPath(), func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
-			return ignoreGone(err)
+			return ignoreNotExist(err)
 		}
 		if !d.IsDir() || !strings.HasPrefix(d.Name(), "_") {
 			return nil
@@ -141,7 +141,7 @@ func (u *usage) repositories() (repos []string, err error) {
 	return repos, err
 }
 
-func ignoreGone(err error) error {
+func ignoreNotExist(err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -151,30 +151,30 @@ func ignoreGone(err error) error {
 // entry is the directory of a link or a blob in the storage.
 type entry struct {
 	digest string
-	// there: the entry has the link or blob. Otherwise it was deleted by a request, or its write was
+	// exists: the entry has the link or blob. Otherwise it was deleted by a request, or its write was
 	// interrupted or is in progress.
-	there bool
-	used  time.Time
+	exists   bool
+	lastUsed time.Time
 }
 
-// entries lists the entries ALGORITHM/HEX/stamp of a directory.
-func entries(dir, stamp string) (list []entry, err error) {
+// listEntries lists the entries ALGORITHM/HEX/stamp of a directory.
+func listEntries(dir, stampFile string) (list []entry, err error) {
 	algorithms, err := os.ReadDir(dir)
 	if err != nil {
-		return nil, ignoreGone(err)
+		return nil, ignoreNotExist(err)
 	}
-	for _, a := range algorithms {
-		sums, err := os.ReadDir(filepath.Join(dir, a.Name()))
+	for _, algorithm := range algorithms {
+		sums, err := os.ReadDir(filepath.Join(dir, algorithm.Name()))
 		if err != nil {
 			return nil, err
 		}
-		for _, s := range sums {
-			e := entry{digest: a.Name() + ":" + s.Name()}
+		for _, sum := range sums {
+			e := entry{digest: algorithm.Name() + ":" + sum.Name()}
 			if !anyDigest.MatchString(e.digest) {
 				continue
 			}
-			if e.used, e.there, err = usedAt(filepath.Join(dir, a.Name(), s.Name()), stamp); err != nil {
-				if ignoreGone(err) == nil {
+			if e.lastUsed, e.exists, err = usedAt(filepath.Join(dir, algorithm.Name(), sum.Name()), stampFile); err != nil {
+				if ignoreNotExist(err) == nil {
 					continue
 				}
 				return nil, err
@@ -186,53 +186,53 @@ func entries(dir, stamp string) (list []entry, err error) {
 }
 
 // usedAt returns when a stamp was last used; if it doesn't exist, when its directory was changed.
-func usedAt(dir, stamp string) (used time.Time, there bool, err error) {
-	fi, err := os.Stat(filepath.Join(dir, stamp))
-	there = err == nil
+func usedAt(dir, stampFile string) (used time.Time, exists bool, err error) {
+	fi, err := os.Stat(filepath.Join(dir, stampFile))
+	exists = err == nil
 	if errors.Is(err, fs.ErrNotExist) {
 		fi, err = os.Stat(dir)
 	}
 	if err != nil {
 		return used, false, err
 	}
-	return fi.ModTime(), there, nil
+	return fi.ModTime(), exists, nil
 }
 
-// content returns what a manifest names.
-func (c *collector) content(digest string) (named, error) {
-	b, err := os.ReadFile(filepath.Join(c.blobPath(digest), dataFile))
+// readReferences returns what a manifest names.
+func (c *collector) readReferences(digest string) (references, error) {
+	content, err := os.ReadFile(filepath.Join(c.blobPath(digest), dataFile))
 	if err != nil {
-		return named{}, fmt.Errorf("manifest %s: %w", digest, err)
+		return references{}, fmt.Errorf("manifest %s: %w", digest, err)
 	}
-	n, err := namedBy(b)
+	refs, err := parseReferences(content)
 	if err != nil {
-		return n, fmt.Errorf("manifest %s: %w", digest, err)
+		return refs, fmt.Errorf("manifest %s: %w", digest, err)
 	}
-	long, half := digests.LongNames(b)
-	n.aliases = []string{long, half}
-	return n, nil
+	long, half := digests.LongNames(content)
+	refs.aliases = []string{long, half}
+	return refs, nil
 }
 
-// remove removes a directory unless it was used after the cutoff. The directory is first moved out of its
+// removeIfUnused removes a directory unless it was used after the cutoff. The directory is first moved out of its
 // place, then checked again, and restored if it was used in that moment.
-func (c *collector) remove(dir, stamp string, cutoff time.Time) (taken bool, err error) {
-	used, _, err := usedAt(dir, stamp)
+func (c *collector) removeIfUnused(dir, stampFile string, cutoff time.Time) (removed bool, err error) {
+	used, _, err := usedAt(dir, stampFile)
 	if err != nil || !used.Before(cutoff) {
-		return false, ignoreGone(err)
+		return false, ignoreNotExist(err)
 	}
-	if taken, err = c.moveAndRemove(dir, stamp, cutoff); err != nil {
+	if removed, err = c.moveAndRemove(dir, stampFile, cutoff); err != nil {
 		err = fmt.Errorf("%w: %w", errRemoving, err)
 	}
-	return taken, err
+	return removed, err
 }
 
-func (c *collector) moveAndRemove(dir, stamp string, cutoff time.Time) (taken bool, err error) {
+func (c *collector) moveAndRemove(dir, stampFile string, cutoff time.Time) (removed bool, err error) {
 	rel, err := filepath.Rel(c.root, dir)
 	if err != nil {
 		return false, err
 	}
-	away := filepath.Join(c.root, collectedDir, rel)
-	if err := os.MkdirAll(filepath.Dir(away), 0o777); errors.Is(err, syscall.ENOSPC) {
+	movedDir := filepath.Join(c.root, collectedDir, rel)
+	if err := os.MkdirAll(filepath.Dir(movedDir), 0o777); errors.Is(err, syscall.ENOSPC) {
 		return true, os.RemoveAll(dir) // a full disk could never be freed otherwise, and no push succeeds on it
 	} else if err != nil {
 		return false, err
@@ -240,39 +240,39 @@ func (c *collector) moveAndRemove(dir, stamp string, cutoff time.Time) (taken bo
 	if err := c.atStep("take"); err != nil {
 		return false, err
 	}
-	if err := os.Rename(dir, away); err != nil {
-		return false, ignoreGone(err)
+	if err := os.Rename(dir, movedDir); err != nil {
+		return false, ignoreNotExist(err)
 	}
 	if err := c.atStep("judge"); err != nil {
 		return false, err
 	}
-	used, _, err := usedAt(away, stamp)
+	used, _, err := usedAt(movedDir, stampFile)
 	if err != nil {
 		return false, err
 	}
 	if !used.Before(cutoff) {
-		return false, c.restore(away)
+		return false, c.restore(movedDir)
 	}
 	if err := c.atStep("remove"); err != nil {
 		return false, err
 	}
-	return true, os.RemoveAll(away)
+	return true, os.RemoveAll(movedDir)
 }
 
 // restoreAll restores what an interrupted collection had not checked. The next collection may remove it
 // again.
 func (c *collector) restoreAll() error {
-	away := filepath.Join(c.root, collectedDir)
-	if _, err := os.Stat(away); err != nil {
-		return ignoreGone(err)
+	movedDir := filepath.Join(c.root, collectedDir)
+	if _, err := os.Stat(movedDir); err != nil {
+		return ignoreNotExist(err)
 	}
-	return c.restore(away)
+	return c.restore(movedDir)
 }
 
 // restore moves files back to their place. A file that was created there in the meantime stays, since it is
 // newer.
-func (c *collector) restore(away string) error {
-	err := filepath.WalkDir(away, func(path string, d fs.DirEntry, err error) error {
+func (c *collector) restore(movedDir string) error {
+	err := filepath.WalkDir(movedDir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err
 		}
@@ -280,29 +280,29 @@ func (c *collector) restore(away string) error {
 		if err != nil {
 			return err
 		}
-		to := filepath.Join(c.root, rel)
-		if err := os.MkdirAll(filepath.Dir(to), 0o777); err != nil {
+		original := filepath.Join(c.root, rel)
+		if err := os.MkdirAll(filepath.Dir(original), 0o777); err != nil {
 			return err
 		}
-		err = os.Link(path, to)
+		err = os.Link(path, original)
 		if errors.Is(err, fs.ErrExist) {
 			return nil
 		}
 		if err != nil { // a file system without hard links
-			err = os.Rename(path, to)
+			err = os.Rename(path, original)
 		}
 		return err
 	})
 	if err != nil {
 		return fmt.Errorf("restoring files that were not collected: %w", err)
 	}
-	return os.RemoveAll(away)
+	return os.RemoveAll(movedDir)
 }
 
-// recover restores the files of an interrupted collection at the start, unless another registry with the same
+// recoverInterrupted restores the files of an interrupted collection at the start, unless another registry with the same
 // folder is collecting.
-func (c *collector) recover() error {
-	unlock, err := lockFile(filepath.Join(c.dir, lockName))
+func (c *collector) recoverInterrupted() error {
+	unlock, err := lockFile(filepath.Join(c.dir, lockFileName))
 	if errors.Is(err, errCollecting) {
 		return nil
 	}
@@ -315,12 +315,12 @@ func (c *collector) recover() error {
 
 // BeforeStep sets a function for tests. It is called before each step of a collection, and an error ends the
 // collection.
-func (e *Registry) BeforeStep(step func(op string) error) { e.garbage.step = step }
+func (e *Registry) BeforeStep(step func(op string) error) { e.collector.beforeStep = step }
 
 // Collect removes what nothing needs and what was not used for the grace period. Requests may continue, but a
 // push is refused and must be repeated if its content was uploaded longer ago than that and not requested
 // since. Anything unreadable is reported as an error, and only stops the collection of its repository.
-func (e *Registry) Collect(ctx context.Context) (Collection, error) { return e.garbage.run(ctx) }
+func (e *Registry) Collect(ctx context.Context) (Collection, error) { return e.collector.run(ctx) }
 
 // collectForever collects garbage at intervals. They are counted from the last collection of this folder by
 // any process.
@@ -329,7 +329,7 @@ func (e *Registry) collectForever(ctx context.Context) {
 		return
 	}
 	for {
-		last, err := e.garbage.lastRun()
+		last, err := e.collector.lastRun()
 		if err != nil {
 			e.log.Warn("garbage is not collected", "error", err, "retry_in", e.cfg.Collect)
 			last = time.Now()
@@ -340,47 +340,47 @@ func (e *Registry) collectForever(ctx context.Context) {
 			}
 			continue
 		}
-		got, err := e.Collect(ctx)
+		result, err := e.Collect(ctx)
 		if ctx.Err() != nil {
 			return
 		}
-		if errors.Is(err, errCollecting) || errors.Is(err, errKeep) {
+		if errors.Is(err, errCollecting) || errors.Is(err, errKeepUnknown) {
 			e.log.Debug("garbage is collected later", "error", err)
 			if wait.For(ctx, e.cfg.Collect/10+time.Millisecond) != nil {
 				return
 			}
 			continue
 		}
-		if err := e.garbage.noteRun(); err != nil {
+		if err := e.collector.recordRun(); err != nil {
 			e.log.Warn("recording the time of the garbage collection failed", "error", err)
 			if wait.For(ctx, e.cfg.Collect) != nil {
 				return
 			}
 		}
-		e.report(got, err)
+		e.reportCollection(result, err)
 	}
 }
 
-func (e *Registry) report(got Collection, err error) {
+func (e *Registry) reportCollection(result Collection, err error) {
 	if err != nil {
 		e.log.Warn("garbage collection is incomplete", "error", err)
 	}
 	level := slog.LevelInfo
-	if got.Blobs+got.Links+got.Manifests == 0 {
+	if result.Blobs+result.Links+result.Manifests == 0 {
 		level = slog.LevelDebug
 	}
-	e.log.Log(context.Background(), level, "garbage was collected", "blobs", got.Blobs, "bytes", got.Bytes,
-		"manifests", got.Manifests, "took", got.Took)
+	e.log.Log(context.Background(), level, "garbage was collected", "blobs", result.Blobs, "bytes", result.Bytes,
+		"manifests", result.Manifests, "took", result.Took)
 	if e.cfg.Collected != nil {
-		e.cfg.Collected(got, err)
+		e.cfg.Collected(result, err)
 	}
 }
 
 // lastRun returns when this folder was last collected; if it never was, the time of the first call.
 func (c *collector) lastRun() (time.Time, error) {
-	fi, err := os.Stat(filepath.Join(c.dir, lastName))
+	fi, err := os.Stat(filepath.Join(c.dir, lastRunFileName))
 	if errors.Is(err, fs.ErrNotExist) {
-		return time.Now(), c.noteRun()
+		return time.Now(), c.recordRun()
 	}
 	if err != nil {
 		return time.Time{}, err
@@ -388,8 +388,8 @@ func (c *collector) lastRun() (time.Time, error) {
 	return fi.ModTime(), nil
 }
 
-func (c *collector) noteRun() error {
-	path := filepath.Join(c.dir, lastName)
+func (c *collector) recordRun() error {
+	path := filepath.Join(c.dir, lastRunFileName)
 	now := time.Now()
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {

@@ -16,75 +16,75 @@ import (
 	"github.com/fanout-io/fanout/internal/registry/oci"
 )
 
-// tagged is a tag with its digest.
-type tagged struct {
+// tagLink is a tag with its digest.
+type tagLink struct {
 	name, digest string
-	moved        time.Time
+	movedAt      time.Time
 }
 
 // repositoryView is the state of a repository at the beginning of its collection.
 type repositoryView struct {
-	c         *collector
-	repo      string
-	revisions map[string]time.Time
-	leftovers []string // directories of deleted manifests
-	tags      []tagged
-	named     map[string]named
-	kept      map[string]bool // manifests
+	collector  *collector
+	repo       string
+	revisions  map[string]time.Time
+	leftovers  []string // directories of deleted manifests
+	tags       []tagLink
+	references map[string]references
+	kept       map[string]bool // manifests
 }
 
 func (c *collector) collectRepository(ctx context.Context, repo string, unrepaired map[string]bool,
 	cutoff time.Time) (sum Collection, err error) {
-	v := &repositoryView{c: c, repo: repo, named: map[string]named{}, kept: map[string]bool{}}
-	if err := v.read(cutoff); err != nil {
+	view := &repositoryView{collector: c, repo: repo, references: map[string]references{}, kept: map[string]bool{}}
+	if err := view.read(cutoff); err != nil {
 		return sum, err
 	}
 	needed := map[string]bool{}
 	if c.keep != nil {
 		if needed, err = c.keep(repo); err != nil {
-			return sum, fmt.Errorf("%w: %w", errKeep, err)
+			return sum, fmt.Errorf("%w: %w", errKeepUnknown, err)
 		}
 	}
-	if err := v.eachPrevious(func(image entry) error { return v.keep(image.digest) }); err != nil {
+	if err := view.eachPrevious(func(image entry) error { return view.markKept(image.digest) }); err != nil {
 		return sum, err
 	}
-	weak, err := v.mark(needed, cutoff)
+	orphanedTags, err := view.mark(needed, cutoff)
 	if err != nil {
 		return sum, err
 	}
-	if err := v.removeTags(weak, cutoff); err != nil {
+	if err := view.removeTags(orphanedTags, cutoff); err != nil {
 		return sum, err
 	}
-	sum.Manifests, err = v.removeManifests(ctx, cutoff)
+	sum.Manifests, err = view.removeManifests(ctx, cutoff)
 	if err != nil {
 		return sum, err
 	}
-	sum.Links, err = v.removeLayers(ctx, needed, unrepaired, cutoff)
+	sum.Links, err = view.removeLayers(ctx, needed, unrepaired, cutoff)
 	if err != nil {
 		return sum, err
 	}
-	return sum, c.clearEmpty(repo, cutoff)
+	return sum, c.removeEmptyRepository(repo, cutoff)
 }
 
 func (v *repositoryView) read(cutoff time.Time) error {
-	list, err := entries(v.c.revisionsPath(v.repo), linkFile)
+	list, err := listEntries(v.collector.revisionsPath(v.repo), linkFile)
 	if err != nil {
 		return err
 	}
 	v.revisions = make(map[string]time.Time, len(list))
 	for _, e := range list {
-		if e.there {
-			v.revisions[e.digest] = e.used
-		} else if e.used.Before(cutoff) && oci.ValidDigest(e.digest) {
+		if e.exists {
+			v.revisions[e.digest] = e.lastUsed
+		} else if e.lastUsed.Before(cutoff) && oci.ValidDigest(e.digest) {
 			v.leftovers = append(v.leftovers, e.digest)
 		}
 	}
-	names, err := os.ReadDir(v.c.tagsPath(v.repo))
+	tagDirs, err := os.ReadDir(v.collector.tagsPath(v.repo))
 	if err != nil {
-		return ignoreGone(err)
+		return ignoreNotExist(err)
 	}
-	for _, d := range names {
-		path := filepath.Join(v.c.tagPath(v.repo, d.Name()), currentLink)
+	for _, tagDir := range tagDirs {
+		path := filepath.Join(v.collector.tagPath(v.repo, tagDir.Name()), currentLink)
 		digest, err := readLink(path)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue // deleted, or a put that was cut off
@@ -94,12 +94,12 @@ func (v *repositoryView) read(cutoff time.Time) error {
 		}
 		fi, err := os.Stat(path)
 		if err != nil {
-			if ignoreGone(err) == nil {
+			if ignoreNotExist(err) == nil {
 				continue
 			}
 			return err
 		}
-		v.tags = append(v.tags, tagged{d.Name(), digest, fi.ModTime()})
+		v.tags = append(v.tags, tagLink{tagDir.Name(), digest, fi.ModTime()})
 	}
 	return nil
 }
@@ -107,71 +107,71 @@ func (v *repositoryView) read(cutoff time.Time) error {
 // mark finds the manifests that stay: those that tags name, that are needed otherwise, or that were used
 // recently, all below these, and their referrers. A fallback tag alone keeps nothing: it stays with the
 // manifest whose referrers it lists. mark returns the fallback tags that don't stay.
-func (v *repositoryView) mark(needed map[string]bool, cutoff time.Time) (weak []tagged, err error) {
+func (v *repositoryView) mark(needed map[string]bool, cutoff time.Time) (fallbackTags []tagLink, err error) {
 	for _, t := range v.tags {
-		if _, fallback := oci.IsFallbackTag(t.name); fallback && t.moved.Before(cutoff) {
-			weak = append(weak, t)
-		} else if err := v.keep(t.digest); err != nil {
+		if _, fallback := oci.IsFallbackTag(t.name); fallback && t.movedAt.Before(cutoff) {
+			fallbackTags = append(fallbackTags, t)
+		} else if err := v.markKept(t.digest); err != nil {
 			return nil, fmt.Errorf("tag %s: %w", t.name, err)
 		}
 	}
 	for digest, used := range v.revisions {
 		if needed[digest] || !used.Before(cutoff) {
-			if err := v.keep(digest); err != nil {
+			if err := v.markKept(digest); err != nil {
 				return nil, err
 			}
 		}
 	}
-	for more := true; more; {
-		more = false
-		rest := weak[:0:0]
-		for _, t := range weak {
+	for markedMore := true; markedMore; {
+		markedMore = false
+		rest := fallbackTags[:0:0]
+		for _, t := range fallbackTags {
 			if subject, _ := oci.IsFallbackTag(t.name); !v.kept[subject] {
 				rest = append(rest, t)
 				continue
 			}
-			more = true
-			if err := v.keep(t.digest); err != nil {
+			markedMore = true
+			if err := v.markKept(t.digest); err != nil {
 				return nil, fmt.Errorf("tag %s: %w", t.name, err)
 			}
 		}
-		weak = rest
+		fallbackTags = rest
 		for digest := range v.revisions {
 			if v.kept[digest] {
 				continue
 			}
-			n, err := v.manifest(digest)
-			if err != nil || !v.kept[n.subject] {
+			refs, err := v.referencesOf(digest)
+			if err != nil || !v.kept[refs.subject] {
 				continue // an unreadable manifest that nothing needs may be removed
 			}
-			more = true
-			if err := v.keep(digest); err != nil {
+			markedMore = true
+			if err := v.markKept(digest); err != nil {
 				return nil, err
 			}
 		}
 	}
-	return weak, nil
+	return fallbackTags, nil
 }
 
-func (v *repositoryView) manifest(digest string) (named, error) {
-	n, ok := v.named[digest]
+func (v *repositoryView) referencesOf(digest string) (references, error) {
+	refs, ok := v.references[digest]
 	if ok {
-		return n, nil
+		return refs, nil
 	}
-	n, err := v.c.content(digest)
+	refs, err := v.collector.readReferences(digest)
 	if err == nil {
-		v.named[digest] = n
+		v.references[digest] = refs
 	}
-	return n, err
+	return refs, err
 }
 
-// keep marks a manifest and those below it. It also marks a manifest that the repository lacks: an index may
+// markKept marks a manifest and those below it. It also marks a manifest that the repository lacks: an index may
 // be present without some of its platforms, and the referrers of these stay with it. An unreadable manifest
 // is an error, as it may name anything.
-func (v *repositoryView) keep(root string) error {
+func (v *repositoryView) markKept(root string) error {
 	// Clients can nest indexes to any depth, so this does not recurse.
-	for todo := []string{root}; len(todo) > 0; todo = todo[1:] {
-		digest := todo[0]
+	for queue := []string{root}; len(queue) > 0; queue = queue[1:] {
+		digest := queue[0]
 		if v.kept[digest] {
 			continue
 		}
@@ -179,22 +179,22 @@ func (v *repositoryView) keep(root string) error {
 		if _, there := v.revisions[digest]; !there {
 			continue
 		}
-		n, err := v.manifest(digest)
+		refs, err := v.referencesOf(digest)
 		if err != nil {
 			return err
 		}
-		for _, alias := range n.aliases {
+		for _, alias := range refs.aliases {
 			v.kept[alias] = true
 		}
-		todo = append(todo, n.all...)
+		queue = append(queue, refs.all...)
 	}
 	return nil
 }
 
 // removeTags removes fallback tags of manifests that no longer exist.
-func (v *repositoryView) removeTags(weak []tagged, cutoff time.Time) error {
-	for _, t := range weak {
-		if _, err := v.c.remove(v.c.tagPath(v.repo, t.name), currentLink, cutoff); err != nil {
+func (v *repositoryView) removeTags(orphanedTags []tagLink, cutoff time.Time) error {
+	for _, t := range orphanedTags {
+		if _, err := v.collector.removeIfUnused(v.collector.tagPath(v.repo, t.name), currentLink, cutoff); err != nil {
 			return err
 		}
 	}
@@ -202,34 +202,34 @@ func (v *repositoryView) removeTags(weak []tagged, cutoff time.Time) error {
 }
 
 func (v *repositoryView) removeManifests(ctx context.Context, cutoff time.Time) (n int, err error) {
-	doomed := v.leftovers
+	unneeded := v.leftovers
 	for digest, used := range v.revisions {
 		if !v.kept[digest] && used.Before(cutoff) && oci.ValidDigest(digest) {
-			doomed = append(doomed, digest)
+			unneeded = append(unneeded, digest)
 		}
 	}
-	if n, err = v.removeLinks(ctx, doomed, v.c.revisionPath, cutoff); err != nil {
+	if n, err = v.removeLinks(ctx, unneeded, v.collector.revisionPath, cutoff); err != nil {
 		return n, err
 	}
-	return n, v.forgetHistory(cutoff)
+	return n, v.pruneTagHistory(cutoff)
 }
 
 // removeLinks removes the links to some content of the repository that have not been used since cutoff, and
 // returns how many these were. path returns the directory of a link.
-func (v *repositoryView) removeLinks(ctx context.Context, doomed []string, path func(repo, digest string) string,
+func (v *repositoryView) removeLinks(ctx context.Context, unneeded []string, path func(repo, digest string) string,
 	cutoff time.Time) (n int, err error) {
-	if err := v.forget(doomed); err != nil {
+	if err := v.forget(unneeded); err != nil {
 		return 0, err
 	}
-	for _, digest := range doomed {
+	for _, digest := range unneeded {
 		if ctx.Err() != nil {
 			return n, ctx.Err()
 		}
-		taken, err := v.c.remove(path(v.repo, digest), linkFile, cutoff)
+		removed, err := v.collector.removeIfUnused(path(v.repo, digest), linkFile, cutoff)
 		if err != nil {
 			return n, err
 		}
-		if taken {
+		if removed {
 			n++
 		}
 	}
@@ -239,31 +239,31 @@ func (v *repositoryView) removeLinks(ctx context.Context, doomed []string, path 
 // forget notifies those that cache what this registry has, before it is removed: to forget too much costs a
 // request, to remember too much a failed delivery.
 func (v *repositoryView) forget(digests []string) error {
-	if len(digests) == 0 || v.c.forget == nil {
+	if len(digests) == 0 || v.collector.forget == nil {
 		return nil
 	}
-	if err := v.c.forget(v.repo, digests...); err != nil {
+	if err := v.collector.forget(v.repo, digests...); err != nil {
 		return fmt.Errorf("%w: %w", errRemoving, err)
 	}
 	return nil
 }
 
-// forgetHistory removes a tag's history of manifests that no longer exist.
-func (v *repositoryView) forgetHistory(cutoff time.Time) error {
+// pruneTagHistory removes a tag's history of manifests that no longer exist.
+func (v *repositoryView) pruneTagHistory(cutoff time.Time) error {
 	for _, t := range v.tags {
-		index := v.c.historyPath(v.repo, t.name)
-		list, err := entries(index, linkFile)
+		historyDir := v.collector.historyPath(v.repo, t.name)
+		list, err := listEntries(historyDir, linkFile)
 		if err != nil {
-			return ignoreGone(err)
+			return ignoreNotExist(err)
 		}
 		for _, e := range list {
-			if e.digest == t.digest || !e.used.Before(cutoff) {
+			if e.digest == t.digest || !e.lastUsed.Before(cutoff) {
 				continue
 			}
-			if _, err := os.Stat(v.c.revisionPath(v.repo, e.digest)); !errors.Is(err, fs.ErrNotExist) {
+			if _, err := os.Stat(v.collector.revisionPath(v.repo, e.digest)); !errors.Is(err, fs.ErrNotExist) {
 				continue
 			}
-			if _, err := v.c.remove(filepath.Join(index, digestPath(e.digest)), linkFile, cutoff); err != nil {
+			if _, err := v.collector.removeIfUnused(filepath.Join(historyDir, digestPath(e.digest)), linkFile, cutoff); err != nil {
 				return err
 			}
 		}
@@ -276,17 +276,17 @@ func (v *repositoryView) forgetHistory(cutoff time.Time) error {
 // later has renewed what it names.
 func (v *repositoryView) removeLayers(ctx context.Context, needed, unrepaired map[string]bool,
 	cutoff time.Time) (n int, err error) {
-	manifests, err := entries(v.c.revisionsPath(v.repo), linkFile)
+	manifests, err := listEntries(v.collector.revisionsPath(v.repo), linkFile)
 	if err != nil {
 		return 0, err
 	}
 	used := map[string]bool{}
 	maps.Copy(used, unrepaired)
 	for _, m := range manifests {
-		if !m.there {
+		if !m.exists {
 			continue // deleted, or not written yet
 		}
-		n, err := v.manifest(m.digest)
+		n, err := v.referencesOf(m.digest)
 		if err != nil {
 			return 0, err
 		}
@@ -294,20 +294,20 @@ func (v *repositoryView) removeLayers(ctx context.Context, needed, unrepaired ma
 			used[d] = true
 		}
 	}
-	layers, err := entries(v.c.layersPath(v.repo), linkFile)
+	layers, err := listEntries(v.collector.layersPath(v.repo), linkFile)
 	if err != nil {
 		return 0, err
 	}
 	// The registry finds a blob that is requested by its SHA-512 through the link by SHA-256, so that link
 	// must stay as long.
 	slices.SortStableFunc(layers, func(a, b entry) int { return strings.Compare(b.digest, a.digest) })
-	stays := func(l entry) bool { return used[l.digest] || needed[l.digest] || !l.used.Before(cutoff) }
+	mustStay := func(l entry) bool { return used[l.digest] || needed[l.digest] || !l.lastUsed.Before(cutoff) }
 	unresolved := map[string]bool{}
 	for _, l := range layers {
-		if !digests.Long(l.digest) || !l.there || !stays(l) {
+		if !digests.Long(l.digest) || !l.exists || !mustStay(l) {
 			continue
 		}
-		switch stored, err := v.c.readLongLink(v.repo, l.digest); {
+		switch stored, err := v.collector.readLongLink(v.repo, l.digest); {
 		case err == nil:
 			used[stored] = true
 		case errors.Is(err, errUnresolved):
@@ -316,27 +316,27 @@ func (v *repositoryView) removeLayers(ctx context.Context, needed, unrepaired ma
 			return 0, err
 		}
 	}
-	var doomed []string
+	var unneeded []string
 	for _, l := range layers {
-		if !stays(l) && oci.KnownDigest(l.digest) {
-			doomed = append(doomed, l.digest)
+		if !mustStay(l) && oci.KnownDigest(l.digest) {
+			unneeded = append(unneeded, l.digest)
 		}
 	}
-	doomed, err = v.rescueUnresolved(ctx, unresolved, doomed)
+	unneeded, err = v.resolveByContent(ctx, unresolved, unneeded)
 	if err != nil {
 		return 0, err
 	}
-	return v.removeLinks(ctx, doomed, v.c.layerPath, cutoff)
+	return v.removeLinks(ctx, unneeded, v.collector.layerPath, cutoff)
 }
 
-// clearEmpty removes the directories of a repository that has had no file for the grace period.
-func (c *collector) clearEmpty(repo string, cutoff time.Time) error {
+// removeEmptyRepository removes the directories of a repository that has had no file for the grace period.
+func (c *collector) removeEmptyRepository(repo string, cutoff time.Time) error {
 	var dirs []string
 	root := c.repositoryPath(repo)
-	for _, own := range []string{"_manifests", "_layers", "_uploads"} {
-		err := filepath.WalkDir(filepath.Join(root, own), func(path string, d fs.DirEntry, err error) error {
+	for _, subdir := range []string{"_manifests", "_layers", "_uploads"} {
+		err := filepath.WalkDir(filepath.Join(root, subdir), func(path string, d fs.DirEntry, err error) error {
 			if err != nil {
-				return ignoreGone(err)
+				return ignoreNotExist(err)
 			}
 			fi, err := d.Info()
 			if err != nil {
@@ -352,11 +352,11 @@ func (c *collector) clearEmpty(repo string, cutoff time.Time) error {
 			if errors.Is(err, errInUse) {
 				err = nil
 			}
-			return ignoreGone(err)
+			return ignoreNotExist(err)
 		}
 	}
 	if fi, err := os.Stat(root); err != nil || !fi.ModTime().Before(cutoff) {
-		return ignoreGone(err)
+		return ignoreNotExist(err)
 	}
 	for i := len(dirs) - 1; i >= 0; i-- {
 		if os.Remove(dirs[i]) != nil {
@@ -376,36 +376,36 @@ var errInUse = errors.New("in use")
 
 // collectBlobs removes the blobs that no repository has.
 func (c *collector) collectBlobs(ctx context.Context, cutoff time.Time) (sum Collection, err error) {
-	linked, err := c.linked(ctx)
+	linked, err := c.linkedDigests(ctx)
 	if err != nil {
 		return sum, fmt.Errorf("listing the content of repositories: %w", err)
 	}
 	prefixes, err := os.ReadDir(filepath.Join(c.root, "blobs", "sha256"))
 	if err != nil {
-		return sum, ignoreGone(err)
+		return sum, ignoreNotExist(err)
 	}
-	for _, p := range prefixes {
-		dir := filepath.Join(c.root, "blobs", "sha256", p.Name())
-		sums, err := os.ReadDir(dir)
+	for _, prefix := range prefixes {
+		dir := filepath.Join(c.root, "blobs", "sha256", prefix.Name())
+		blobs, err := os.ReadDir(dir)
 		if err != nil {
 			return sum, err
 		}
-		for _, s := range sums {
+		for _, blob := range blobs {
 			if ctx.Err() != nil {
 				return sum, ctx.Err()
 			}
-			if digest := "sha256:" + s.Name(); linked[digest] || !oci.ValidDigest(digest) {
+			if digest := "sha256:" + blob.Name(); linked[digest] || !oci.ValidDigest(digest) {
 				continue
 			}
 			var size int64
-			if fi, err := os.Stat(filepath.Join(dir, s.Name(), dataFile)); err == nil {
+			if fi, err := os.Stat(filepath.Join(dir, blob.Name(), dataFile)); err == nil {
 				size = fi.Size()
 			}
-			taken, err := c.remove(filepath.Join(dir, s.Name()), dataFile, cutoff)
+			removed, err := c.removeIfUnused(filepath.Join(dir, blob.Name()), dataFile, cutoff)
 			if err != nil {
 				return sum, err
 			}
-			if taken {
+			if removed {
 				sum.Blobs++
 				sum.Bytes += size
 			}
@@ -414,8 +414,8 @@ func (c *collector) collectBlobs(ctx context.Context, cutoff time.Time) (sum Col
 	return sum, nil
 }
 
-// linked returns all digests that any repository has, as a blob or as a manifest.
-func (c *collector) linked(ctx context.Context) (map[string]bool, error) {
+// linkedDigests returns all digests that any repository has, as a blob or as a manifest.
+func (c *collector) linkedDigests(ctx context.Context) (map[string]bool, error) {
 	repos, err := c.repositories()
 	if err != nil {
 		return nil, err
@@ -426,12 +426,12 @@ func (c *collector) linked(ctx context.Context) (map[string]bool, error) {
 			if ctx.Err() != nil {
 				return nil, ctx.Err()
 			}
-			list, err := entries(dir, linkFile)
+			list, err := listEntries(dir, linkFile)
 			if err != nil {
 				return nil, err
 			}
 			for _, e := range list {
-				if !e.there {
+				if !e.exists {
 					continue
 				}
 				linked[e.digest] = true
@@ -442,7 +442,7 @@ func (c *collector) linked(ctx context.Context) (map[string]bool, error) {
 				target, err := readLink(filepath.Join(dir, digestPath(e.digest), linkFile))
 				if err == nil {
 					linked[target] = true
-				} else if ignoreGone(err) != nil {
+				} else if ignoreNotExist(err) != nil {
 					return nil, err
 				}
 			}

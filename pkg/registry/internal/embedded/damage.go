@@ -18,11 +18,11 @@ import (
 // if there is no such content, or if it is intact. The file is read completely; the registry may serve
 // meanwhile.
 func (e *Registry) DropDamaged(ctx context.Context, digest string) (bool, error) {
-	stored, err := e.garbage.storedAs(digest)
+	stored, err := e.collector.storedAs(digest)
 	if err != nil || stored == "" {
 		return false, err
 	}
-	path := filepath.Join(e.garbage.blobPath(stored), dataFile)
+	path := filepath.Join(e.collector.blobPath(stored), dataFile)
 	f, err := os.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
@@ -32,7 +32,7 @@ func (e *Registry) DropDamaged(ctx context.Context, digest string) (bool, error)
 	}
 	defer f.Close()
 	h := digests.New(digest)
-	_, err = io.Copy(h, reader{ctx, f})
+	_, err = io.Copy(h, contextReader{ctx, f})
 	if ctx.Err() != nil {
 		return false, ctx.Err()
 	}
@@ -46,15 +46,15 @@ func (e *Registry) DropDamaged(ctx context.Context, digest string) (bool, error)
 	return true, nil
 }
 
-// reader returns an error when its context ends.
-type reader struct {
-	ctx context.Context
-	r   io.Reader
+// contextReader returns an error when its context ends.
+type contextReader struct {
+	ctx    context.Context
+	reader io.Reader
 }
 
-func (r reader) Read(p []byte) (int, error) {
+func (r contextReader) Read(p []byte) (int, error) {
 	if err := r.ctx.Err(); err != nil {
 		return 0, err
 	}
-	return r.r.Read(p)
+	return r.reader.Read(p)
 }

@@ -63,20 +63,20 @@ type Config struct {
 //
 // The distribution registry logs to the standard logrus logger, which is therefore disabled for the process.
 type Registry struct {
-	cfg     Config
-	ln      net.Listener
-	log     *slog.Logger
-	secret  string
-	garbage *collector
-	gate    *gate
-	inside  *memory // for clients in this process
+	cfg       Config
+	ln        net.Listener
+	log       *slog.Logger
+	secret    string
+	collector *collector
+	gate      *gate
+	inProcess *memoryListener // for clients in this process
 }
 
-var silence = sync.OnceFunc(func() { logrus.SetOutput(io.Discard) })
+var silenceLogrus = sync.OnceFunc(func() { logrus.SetOutput(io.Discard) })
 
 // New prepares Dir and binds the address, so that the address is known before Run.
 func New(cfg Config) (*Registry, error) {
-	silence()
+	silenceLogrus()
 	if cfg.Dir == "" {
 		return nil, errors.New("embedded registry: no directory")
 	}
@@ -93,22 +93,22 @@ func New(cfg Config) (*Registry, error) {
 	if e.log == nil {
 		e.log = slog.New(slog.DiscardHandler)
 	}
-	e.garbage = &collector{
-		usage:    newUsage(filepath.Join(cfg.Dir, "data", "docker", "registry", "v2"), cfg.Grace),
-		dir:      cfg.Dir,
-		grace:    cfg.Grace,
-		keep:     cfg.Keep,
-		forget:   cfg.Forget,
-		previous: cfg.KeepPrevious,
+	e.collector = &collector{
+		usage:        newUsage(filepath.Join(cfg.Dir, "data", "docker", "registry", "v2"), cfg.Grace),
+		dir:          cfg.Dir,
+		grace:        cfg.Grace,
+		keep:         cfg.Keep,
+		forget:       cfg.Forget,
+		keepPrevious: cfg.KeepPrevious,
 	}
-	e.garbage.env = cfg.Env
+	e.collector.env = cfg.Env
 	if cfg.LeftOut != nil {
-		e.garbage.usage.leftOut = cfg.LeftOut
+		e.collector.usage.leftOut = cfg.LeftOut
 	}
 	if e.gate, err = newGate(e); err != nil {
 		return nil, fmt.Errorf("users of the embedded registry: %w", err)
 	}
-	if err := e.garbage.recover(); err != nil && !files.IsDiskError(err) { // else the next collection does it
+	if err := e.collector.recoverInterrupted(); err != nil && !files.IsDiskError(err) { // else the next collection does it
 		return nil, fmt.Errorf("embedded registry: %w", err)
 	}
 	if e.ln == nil {
@@ -116,7 +116,7 @@ func New(cfg Config) (*Registry, error) {
 			return nil, fmt.Errorf("embedded registry: %w", err)
 		}
 	}
-	e.inside = newMemory(e.ln.Addr())
+	e.inProcess = newMemoryListener(e.ln.Addr())
 	return e, nil
 }
 
@@ -176,13 +176,13 @@ func (e *Registry) URL() string {
 }
 
 // Open reports whether the registry has neither TLS nor an Auth.
-func (e *Registry) Open() bool { return e.cfg.TLS == nil && e.gate.open }
+func (e *Registry) Open() bool { return e.cfg.TLS == nil && e.gate.isOpen }
 
 // Dial connects a client in this process. It speaks HTTP without TLS, and needs no login.
-func (e *Registry) Dial(ctx context.Context) (net.Conn, error) { return e.inside.dial(ctx) }
+func (e *Registry) Dial(ctx context.Context) (net.Conn, error) { return e.inProcess.dial(ctx) }
 
 // Close closes the listener of a registry that was never run.
-func (e *Registry) Close() error { return errors.Join(e.inside.Close(), e.ln.Close()) }
+func (e *Registry) Close() error { return errors.Join(e.inProcess.Close(), e.ln.Close()) }
 
 // Run serves until ctx ends, and then lets running requests finish for a few seconds. It returns nil if ctx
 // ended it.
@@ -200,14 +200,14 @@ func (e *Registry) Run(ctx context.Context) error {
 		hooks.run(hookCtx)
 	}()
 	app = keepLongDigest(app)
-	handler := private(e.cfg.Private).guard(e.admit(e.answerMisses(e.heal(e.garbage.guard(hooks.watch(app))))))
+	handler := privateRepository(e.cfg.Private).guard(e.admit(e.answerMisses(e.heal(e.collector.renewOnUse(hooks.watch(app))))))
 	handler = e.gate.wrap(e.serveProbe(keepClientPort(handler)))
 	if wrap := e.cfg.Env.OrReal().WrapRegistry; wrap != nil {
 		handler = wrap(handler)
 	}
 	server := &http.Server{
 		Handler:           handler,
-		ConnContext:       markOwn,
+		ConnContext:       markInProcess,
 		ReadHeaderTimeout: 30 * time.Second,
 		IdleTimeout:       2 * time.Minute,
 		ErrorLog:          slog.NewLogLogger(e.log.Handler(), slog.LevelDebug),
@@ -219,15 +219,15 @@ func (e *Registry) Run(ctx context.Context) error {
 	collecting.Go(func() { e.expireUploads(collectCtx) })
 	served := make(chan error, 2)
 	go func() { served <- server.Serve(e.listener()) }()
-	go func() { served <- server.Serve(e.inside) }()
+	go func() { served <- server.Serve(e.inProcess) }()
 	e.log.Info("the embedded registry is serving", "address", e.URL())
 	select {
 	case err = <-served:
 		err = fmt.Errorf("embedded registry: %w", err)
 		server.Close()
 	case <-ctx.Done():
-		grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
-		if server.Shutdown(grace) != nil {
+		shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
+		if server.Shutdown(shutdownCtx) != nil {
 			server.Close()
 		}
 		cancel()
@@ -254,7 +254,7 @@ func (e *Registry) listener() net.Listener {
 
 // startDistribution returns the handler of the distribution registry, and a function that stops it.
 func startDistribution(ctx context.Context, e *Registry) (app http.Handler, stop func() error, err error) {
-	registerHiding()
+	registerMiddleware()
 	conf := &configuration.Configuration{
 		Storage: configuration.Storage{
 			"filesystem": {"rootdirectory": filepath.Join(e.cfg.Dir, "data")},
@@ -265,10 +265,10 @@ func startDistribution(ctx context.Context, e *Registry) (app http.Handler, stop
 		},
 		Middleware: map[string][]configuration.Middleware{
 			"storage": {{
-				Name: hidingName,
+				Name: middlewareName,
 				Options: configuration.Parameters{
-					hidingName:  private(e.cfg.Private),
-					usageOption: e.garbage.usage,
+					middlewareName: privateRepository(e.cfg.Private),
+					usageOption:    e.collector.usage,
 				},
 			}},
 		},

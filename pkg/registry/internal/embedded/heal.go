@@ -30,9 +30,9 @@ func (e *Registry) heal(next http.Handler) http.Handler {
 		}
 		repo := strings.Join(parts[:n-2], "/")
 		reference := parts[n-1]
-		next.ServeHTTP(&onFailure{
+		next.ServeHTTP(&serverErrorWriter{
 			ResponseWriter: w,
-			do: func() {
+			onError: func() {
 				if oci.ValidRepository(repo) {
 					e.healReference(r.Context(), repo, reference)
 				}
@@ -43,7 +43,7 @@ func (e *Registry) heal(next http.Handler) http.Handler {
 
 // healReference removes what is damaged of a tag or a digest. A tag stays listed, so that it is not taken for deleted.
 func (e *Registry) healReference(ctx context.Context, repo, reference string) {
-	u := e.garbage.usage
+	u := e.collector.usage
 	if oci.ValidTag(reference) {
 		reference = u.dropBadLink(filepath.Join(u.tagPath(repo, reference), currentLink))
 	}
@@ -74,25 +74,25 @@ func (u *usage) dropBadLink(path string) string {
 
 // healBeforePut removes the damaged files that would outlast the put of a manifest: a copy of it with another size,
 // and the links to what it names.
-func (u *usage) healBeforePut(repo string, content []byte, named []string) {
+func (u *usage) healBeforePut(repo string, content []byte, referenced []string) {
 	path := filepath.Join(u.blobPath(oci.DigestOf(content)), dataFile)
 	if fi, err := os.Stat(path); err == nil && fi.Size() != int64(len(content)) {
 		_ = os.Remove(path) // otherwise the next read fails, and tries it again
 	}
-	for _, digest := range named {
+	for _, digest := range referenced {
 		u.dropBadLink(filepath.Join(u.layerPath(repo, digest), linkFile))
 	}
 }
 
-// onFailure calls a function before an error of the server is answered.
-type onFailure struct {
+// serverErrorWriter calls a function before an error of the server is answered.
+type serverErrorWriter struct {
 	http.ResponseWriter
-	do func()
+	onError func()
 }
 
-func (w *onFailure) WriteHeader(status int) {
+func (w *serverErrorWriter) WriteHeader(status int) {
 	if status >= http.StatusInternalServerError {
-		w.do()
+		w.onError()
 	}
 	w.ResponseWriter.WriteHeader(status)
 }

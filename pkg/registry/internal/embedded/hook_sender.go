@@ -19,9 +19,9 @@ import (
 )
 
 const (
-	hookQueue   = 1024
-	hookTries   = 5
-	hookTimeout = 5 * time.Second
+	hookQueueSize   = 1024
+	maxHookAttempts = 5
+	hookTimeout     = 5 * time.Second
 )
 
 // hookSender sends notifications when manifests are pushed to the embedded registry, or tags, manifests and blobs
@@ -67,7 +67,7 @@ func newHookSender(cfg Config, log *slog.Logger) *hookSender {
 		notify: cfg.Notify,
 		env:    cfg.Env,
 		log:    log,
-		queue:  make(chan hookEvent, hookQueue),
+		queue:  make(chan hookEvent, hookQueueSize),
 		client: &http.Client{Timeout: hookTimeout, Transport: transport},
 	}
 }
@@ -84,16 +84,16 @@ func (s *hookSender) run(ctx context.Context) {
 	}
 }
 
-func (s *hookSender) deliver(ctx context.Context, e hookEvent) {
-	body, err := json.Marshal(map[string]any{"events": []hookEvent{e}})
+func (s *hookSender) deliver(ctx context.Context, event hookEvent) {
+	body, err := json.Marshal(map[string]any{"events": []hookEvent{event}})
 	if err != nil {
 		return
 	}
-	for try := 1; ; try++ {
+	for attempt := 1; ; attempt++ {
 		if err = s.post(ctx, body); err == nil || ctx.Err() != nil {
 			return
 		}
-		if try == hookTries || wait.For(ctx, time.Duration(try*try)*200*time.Millisecond) != nil {
+		if attempt == maxHookAttempts || wait.For(ctx, time.Duration(attempt*attempt)*200*time.Millisecond) != nil {
 			s.log.Warn("notification of the embedded registry not delivered", "error", err)
 			return
 		}
@@ -135,12 +135,12 @@ func (s *hookSender) watch(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
-		sw := &statusWriter{ResponseWriter: w}
-		next.ServeHTTP(sw, r)
-		if sw.status/100 != 2 {
+		recorder := &statusWriter{ResponseWriter: w}
+		next.ServeHTTP(recorder, r)
+		if recorder.status/100 != 2 {
 			return
 		}
-		e := hookEvent{
+		event := hookEvent{
 			ID:        rand.Text(),
 			Timestamp: s.env.Now().UTC(),
 			Action:    "push",
@@ -148,18 +148,18 @@ func (s *hookSender) watch(next http.Handler) http.Handler {
 			Request:   hookRequest{Addr: r.RemoteAddr, Host: r.Host, Method: r.Method, UserAgent: r.UserAgent()},
 		}
 		if oci.ValidDigest(reference) {
-			e.Target.Digest = reference
+			event.Target.Digest = reference
 		} else {
-			e.Target.Tag = reference
+			event.Target.Tag = reference
 		}
 		if r.Method == http.MethodDelete {
-			e.Action = "delete"
+			event.Action = "delete"
 		} else {
-			e.Target.Digest = w.Header().Get("Docker-Content-Digest")
-			e.Target.MediaType = oci.MediaType(r.Header)
+			event.Target.Digest = w.Header().Get("Docker-Content-Digest")
+			event.Target.MediaType = oci.MediaType(r.Header)
 		}
 		select {
-		case s.queue <- e:
+		case s.queue <- event:
 		default:
 			s.log.Warn("notification of the embedded registry dropped: the queue is full")
 		}
@@ -171,7 +171,7 @@ func changedBy(r *http.Request) (repo, reference string, ok bool) {
 	if r.Method != http.MethodPut && r.Method != http.MethodDelete {
 		return "", "", false
 	}
-	repo = nameIn(r)
+	repo = rawRepositoryOf(r)
 	kind, reference, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/v2/"+repo+"/"), "/")
 	deletesBlob := kind == "blobs" && r.Method == http.MethodDelete && oci.ValidDigest(reference)
 	return repo, reference, kind == "manifests" || deletesBlob

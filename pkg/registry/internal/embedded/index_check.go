@@ -11,28 +11,30 @@ import (
 // The distribution registry accepts an index only if all its entries are manifests. In a build cache they are
 // layers. So the embedded registry disables that check and has its own.
 
-// lacksError lists what a repository lacks of an index that is being put.
-type lacksError []string
+// missingEntriesError lists what a repository lacks of an index that is being put.
+type missingEntriesError []string
 
-func (e lacksError) Error() string { return fmt.Sprintf("the repository lacks %q", []string(e)) }
+func (e missingEntriesError) Error() string {
+	return fmt.Sprintf("the repository lacks %q", []string(e))
+}
 
-// checkIndex returns a lacksError if an index names something that the repository has neither as a manifest
+// checkIndex returns a missingEntriesError if an index names something that the repository has neither as a manifest
 // nor as a blob.
 func (u *usage) checkIndex(repo string, entries []string) error {
-	var lacks lacksError
+	var missing missingEntriesError
 	for _, d := range entries {
-		if !u.has(u.revisionPath(repo, d)) && !u.has(u.layerPath(repo, d)) {
-			lacks = append(lacks, d)
+		if !u.hasLinkedContent(u.revisionPath(repo, d)) && !u.hasLinkedContent(u.layerPath(repo, d)) {
+			missing = append(missing, d)
 		}
 	}
-	if len(lacks) > 0 {
-		return lacks
+	if len(missing) > 0 {
+		return missing
 	}
 	return nil
 }
 
-// has reports whether a directory has a link to existing content.
-func (u *usage) has(dir string) bool {
+// hasLinkedContent reports whether a directory has a link to existing content.
+func (u *usage) hasLinkedContent(dir string) bool {
 	target, err := readLink(filepath.Join(dir, linkFile))
 	if err != nil {
 		return false
@@ -41,8 +43,8 @@ func (u *usage) has(dir string) bool {
 	return err == nil
 }
 
-// answer refuses the index in the same way as the distribution registry.
-func (e lacksError) answer(w http.ResponseWriter) {
+// writeResponse refuses the index in the same way as the distribution registry.
+func (e missingEntriesError) writeResponse(w http.ResponseWriter) {
 	type refusal struct {
 		Code    string `json:"code"`
 		Message string `json:"message"`

@@ -14,18 +14,18 @@ import (
 
 // client is who has sent a request. The zero value has shown no login.
 type client struct {
-	user      bool   // a user of the htpasswd file, or one with a certificate
-	account   string // the name of a pull account
-	anonymous bool   // it has a token that was given without a password
+	isUser            bool   // a user of the htpasswd file, or one with a certificate
+	account           string // the name of a pull account
+	hasAnonymousToken bool   // it has a token that was given without a password
 }
 
-// login checks the password or the token of a request.
-func (g *gate) login(r *http.Request, p *rules) (client, error) {
+// authenticate checks the password or the token of a request.
+func (g *gate) authenticate(r *http.Request, p *pullRules) (client, error) {
 	if !g.checksPasswords(p) {
 		return client{}, nil
 	}
 	if name, password, ok := r.BasicAuth(); ok {
-		c, _, err := g.verify(r.Context(), p, name, password)
+		c, _, err := g.verifyPassword(r.Context(), p, name, password)
 		return c, err
 	}
 	token, ok := bearerToken(r)
@@ -33,11 +33,11 @@ func (g *gate) login(r *http.Request, p *rules) (client, error) {
 	case !ok:
 		return client{}, nil
 	case token == anonymousToken:
-		return client{anonymous: true}, nil
+		return client{hasAnonymousToken: true}, nil
 	}
 	if g.users != nil {
 		if _, ok := g.tokens.owner(token, g.users.Get(), g.env.Now()); ok {
-			return client{user: true}, nil
+			return client{isUser: true}, nil
 		}
 	}
 	if name, ok := g.tokens.owner(token, p.accounts, g.env.Now()); ok {
@@ -46,12 +46,12 @@ func (g *gate) login(r *http.Request, p *rules) (client, error) {
 	return client{}, errToken
 }
 
-// verify checks a password, and returns its hash. A user and a pull account may have the same name.
-func (g *gate) verify(ctx context.Context, p *rules, name, password string) (_ client, hash []byte, err error) {
+// verifyPassword checks a password, and returns its hash. A user and a pull account may have the same name.
+func (g *gate) verifyPassword(ctx context.Context, p *pullRules, name, password string) (_ client, hash []byte, err error) {
 	isAccount := p.accounts.Has(name)
 	if g.users != nil && (g.users.Get().Has(name) || !isAccount) {
 		if hash, err = g.users.Get().Verify(ctx, name, password); hash != nil || err != nil {
-			return client{user: hash != nil}, hash, err
+			return client{isUser: hash != nil}, hash, err
 		}
 	}
 	if isAccount || g.users == nil {
@@ -66,9 +66,9 @@ func (g *gate) verify(ctx context.Context, p *rules, name, password string) (_ c
 }
 
 // refuse answers as the OCI distribution specification says, so that clients know how to log in.
-func (g *gate) refuse(w http.ResponseWriter, r *http.Request, p *rules, err error) {
-	writes := isPush(r) && r.URL.Path != tokenPath
-	passwordHelps := g.users != nil || p.closes() && !writes
+func (g *gate) refuse(w http.ResponseWriter, r *http.Request, p *pullRules, err error) {
+	isWrite := isPush(r) && r.URL.Path != tokenPath
+	passwordHelps := g.users != nil || p.restrictsPulls() && !isWrite
 	mayHavePodSecret := r.Header.Get(probe.NodeLoginHeader) != ""
 	status := http.StatusUnauthorized
 	code := "UNAUTHORIZED"
@@ -80,7 +80,7 @@ func (g *gate) refuse(w http.ResponseWriter, r *http.Request, p *rules, err erro
 	case !passwordHelps, errors.Is(err, errAccountPushes), errors.Is(err, errAccountScope) && !mayHavePodSecret:
 		status = http.StatusForbidden
 		code = "DENIED"
-	case g.givesTokens(p) && expectsToken(r):
+	case g.issuesTokens(p) && expectsToken(r):
 		if shouldAskForPort(r) {
 			askForPort(w, r)
 			return

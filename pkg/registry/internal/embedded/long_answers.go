@@ -23,7 +23,7 @@ func keepLongDigest(next http.Handler) http.Handler {
 // requestedBlob returns the name of the blob that a request reads, or whose upload it completes. The name may be
 // empty or invalid.
 func requestedBlob(r *http.Request) string {
-	name, isBlob := strings.CutPrefix(r.URL.Path, "/v2/"+nameIn(r)+"/blobs/")
+	name, isBlob := strings.CutPrefix(r.URL.Path, "/v2/"+rawRepositoryOf(r)+"/blobs/")
 	switch {
 	case !isBlob:
 		return ""

@@ -49,7 +49,7 @@ func (u *usage) longLinks(repo string) (links []string, err error) {
 	for _, sum := range sums {
 		links = append(links, "sha512:"+sum.Name())
 	}
-	return links, ignoreGone(err)
+	return links, ignoreNotExist(err)
 }
 
 // readLongLink returns the SHA-256 digest in a long link.
@@ -139,20 +139,20 @@ func (c *collector) repairLongLinks(repos []string) (unrepaired map[string]bool)
 	return unrepaired
 }
 
-// rescueUnresolved looks for the blobs of unresolved links among those that the repository is about to lose, and
+// resolveByContent looks for the blobs of unresolved links among those that the repository is about to lose, and
 // returns the others. If mounts have overwritten all intact links to a blob, only its content identifies it.
-func (v *repositoryView) rescueUnresolved(ctx context.Context, unresolved map[string]bool,
-	doomed []string) (rest []string, err error) {
+func (v *repositoryView) resolveByContent(ctx context.Context, unresolved map[string]bool,
+	unneeded []string) (rest []string, err error) {
 	if len(unresolved) == 0 {
-		return doomed, nil
+		return unneeded, nil
 	}
-	for _, stored := range doomed {
-		digest, err := v.c.longDigestOf(ctx, stored)
-		if ignoreGone(err) != nil {
+	for _, stored := range unneeded {
+		digest, err := v.collector.longDigestOf(ctx, stored)
+		if ignoreNotExist(err) != nil {
 			return nil, err
 		}
 		if unresolved[digest] {
-			_ = v.c.writeLongLink(v.repo, digest, stored) // otherwise the next collection tries again
+			_ = v.collector.writeLongLink(v.repo, digest, stored) // otherwise the next collection tries again
 		} else {
 			rest = append(rest, stored)
 		}
@@ -168,7 +168,7 @@ func (u *usage) longDigestOf(ctx context.Context, stored string) (string, error)
 	}
 	defer f.Close()
 	h := sha512.New()
-	if _, err := io.Copy(h, reader{ctx, f}); err != nil {
+	if _, err := io.Copy(h, contextReader{ctx, f}); err != nil {
 		return "", err
 	}
 	return digests.Sum(h), nil

@@ -8,41 +8,41 @@ import (
 	"syscall"
 )
 
-// memory is a listener for clients in this process. Since nobody else can reach it, its requests need no login.
-type memory struct {
+// memoryListener is a listener for clients in this process. Since nobody else can reach it, its requests need no login.
+type memoryListener struct {
 	addr   net.Addr // that clients outside use
 	dialed chan net.Conn
 	closed chan struct{}
 	close  func()
 }
 
-// ownConn is the server's end of a connection in memory.
-type ownConn struct{ net.Conn }
+// inProcessConn is the server's end of a connection in memory.
+type inProcessConn struct{ net.Conn }
 
-type ownKey struct{}
+type inProcessKey struct{}
 
-// markOwn marks the requests of connections in memory. It is the ConnContext of the server.
-func markOwn(ctx context.Context, c net.Conn) context.Context {
-	if _, own := c.(ownConn); own {
-		return context.WithValue(ctx, ownKey{}, true)
+// markInProcess marks the requests of connections in memory. It is the ConnContext of the server.
+func markInProcess(ctx context.Context, c net.Conn) context.Context {
+	if _, own := c.(inProcessConn); own {
+		return context.WithValue(ctx, inProcessKey{}, true)
 	}
 	return ctx
 }
 
-func isOwn(ctx context.Context) bool { return ctx.Value(ownKey{}) != nil }
+func isInProcess(ctx context.Context) bool { return ctx.Value(inProcessKey{}) != nil }
 
-func newMemory(addr net.Addr) *memory {
-	m := &memory{addr: addr, dialed: make(chan net.Conn), closed: make(chan struct{})}
+func newMemoryListener(addr net.Addr) *memoryListener {
+	m := &memoryListener{addr: addr, dialed: make(chan net.Conn), closed: make(chan struct{})}
 	m.close = sync.OnceFunc(func() { close(m.closed) })
 	return m
 }
 
 // dial connects to the listener. It waits until the registry runs, and fails after its end.
-func (m *memory) dial(ctx context.Context) (net.Conn, error) {
-	near, far := net.Pipe()
+func (m *memoryListener) dial(ctx context.Context) (net.Conn, error) {
+	clientEnd, serverEnd := net.Pipe()
 	select {
-	case m.dialed <- ownConn{far}:
-		return near, nil
+	case m.dialed <- inProcessConn{serverEnd}:
+		return clientEnd, nil
 	case <-m.closed:
 		refused := os.NewSyscallError("connect", syscall.ECONNREFUSED)
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: m.addr, Err: refused}
@@ -52,7 +52,7 @@ func (m *memory) dial(ctx context.Context) (net.Conn, error) {
 }
 
 // Accept implements net.Listener.
-func (m *memory) Accept() (net.Conn, error) {
+func (m *memoryListener) Accept() (net.Conn, error) {
 	select {
 	case c := <-m.dialed:
 		return c, nil
@@ -62,10 +62,10 @@ func (m *memory) Accept() (net.Conn, error) {
 }
 
 // Close implements net.Listener.
-func (m *memory) Close() error {
+func (m *memoryListener) Close() error {
 	m.close()
 	return nil
 }
 
 // Addr implements net.Listener.
-func (m *memory) Addr() net.Addr { return m.addr }
+func (m *memoryListener) Addr() net.Addr { return m.addr }

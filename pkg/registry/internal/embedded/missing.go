@@ -16,8 +16,8 @@ import (
 	"github.com/fanout-io/fanout/internal/registry/oci"
 )
 
-// stalledClient is how long a client may leave a blob unread. Meanwhile the agent can't free its space.
-const stalledClient = time.Minute
+// stalledClientTimeout is how long a client may leave a blob unread. Meanwhile the agent can't free its space.
+const stalledClientTimeout = time.Minute
 
 // answerMisses wraps a handler. If a client outside this process pulls something that the registry lacks, it gets that from
 // Config.Missing, or else the reason.
@@ -27,8 +27,8 @@ func (e *Registry) answerMisses(next http.Handler) http.Handler {
 		kind, reference, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/v2/"+repo+"/"), "/")
 		var answer func(w http.ResponseWriter, r *http.Request, repo, reference string) bool
 		switch {
-		case repo == "", isOwn(r.Context()), isPush(r):
-		case kind == "manifests" && e.gate.checksBeforePush(r): // the client would skip its upload
+		case repo == "", isInProcess(r.Context()), isPush(r):
+		case kind == "manifests" && e.gate.isCheckBeforePush(r): // the client would skip its upload
 		case kind == "manifests" && (oci.ValidTag(reference) || digests.Valid(reference)):
 			answer = e.answerManifest
 		case kind == "blobs" && digests.Valid(reference) && r.Method == http.MethodGet:
@@ -38,11 +38,11 @@ func (e *Registry) answerMisses(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
-		held := &holdNotFound{ResponseWriter: w}
-		next.ServeHTTP(held, r)
-		if held.notFound && !answer(w, r, repo, reference) {
+		recorder := &notFoundRecorder{ResponseWriter: w}
+		next.ServeHTTP(recorder, r)
+		if recorder.notFound && !answer(w, r, repo, reference) {
 			w.WriteHeader(http.StatusNotFound)
-			_, _ = w.Write(held.body)
+			_, _ = w.Write(recorder.body)
 		}
 	})
 }
@@ -93,7 +93,7 @@ func (e *Registry) answerBlob(w http.ResponseWriter, r *http.Request, repo, dige
 	if strings.Contains(r.Header.Get("Range"), ",") { // net/http would read these ranges after the blob is closed
 		r.Header.Del("Range")
 	}
-	serveContent(streaming{w}, r, "application/octet-stream", digest, blob)
+	serveContent(streamingWriter{w}, r, "application/octet-stream", digest, blob)
 	return true
 }
 
@@ -136,21 +136,21 @@ func writeStatusLine(w http.ResponseWriter, reason string) bool {
 	return true
 }
 
-// holdNotFound holds back a response with the status 404.
-type holdNotFound struct {
+// notFoundRecorder holds back a response with the status 404.
+type notFoundRecorder struct {
 	http.ResponseWriter
 	notFound bool
 	body     []byte
 }
 
-func (w *holdNotFound) WriteHeader(status int) {
+func (w *notFoundRecorder) WriteHeader(status int) {
 	w.notFound = status == http.StatusNotFound
 	if !w.notFound {
 		w.ResponseWriter.WriteHeader(status)
 	}
 }
 
-func (w *holdNotFound) Write(p []byte) (int, error) {
+func (w *notFoundRecorder) Write(p []byte) (int, error) {
 	if w.notFound {
 		w.body = append(w.body, p...)
 		return len(p), nil
@@ -159,19 +159,19 @@ func (w *holdNotFound) Write(p []byte) (int, error) {
 }
 
 // Unwrap is for http.ResponseController.
-func (w *holdNotFound) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+func (w *notFoundRecorder) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
-// streaming sends the headers at once, since clients wait for those only briefly. It gives up on a client that stalls.
-type streaming struct{ http.ResponseWriter }
+// streamingWriter sends the headers at once, since clients wait for those only briefly. It gives up on a client that stalls.
+type streamingWriter struct{ http.ResponseWriter }
 
-func (w streaming) WriteHeader(status int) {
+func (w streamingWriter) WriteHeader(status int) {
 	w.ResponseWriter.WriteHeader(status)
 	_ = http.NewResponseController(w.ResponseWriter).Flush()
 }
 
-func (w streaming) Write(p []byte) (int, error) {
+func (w streamingWriter) Write(p []byte) (int, error) {
 	connection := http.NewResponseController(w.ResponseWriter)
-	_ = connection.SetWriteDeadline(time.Now().Add(stalledClient))
+	_ = connection.SetWriteDeadline(time.Now().Add(stalledClientTimeout))
 	n, err := w.ResponseWriter.Write(p)
 	_ = connection.SetWriteDeadline(time.Time{})
 	return n, err

@@ -16,30 +16,30 @@ func (u *usage) historyPath(repo, tag string) string {
 	return filepath.Join(u.tagPath(repo, tag), "index")
 }
 
-// noteServed records that a tag has shown a manifest until now.
-func (u *usage) noteServed(repo, tag, digest string) error {
+// recordPreviousTarget records that a tag has shown a manifest until now.
+func (u *usage) recordPreviousTarget(repo, tag, digest string) error {
 	link := filepath.Join(u.historyPath(repo, tag), digestPath(digest), linkFile)
-	return ignoreGone(os.Chtimes(link, time.Time{}, u.env.Now()))
+	return ignoreNotExist(os.Chtimes(link, time.Time{}, u.env.Now()))
 }
 
 // eachPrevious visits the manifests that stay because a tag has shown them, unless they were deleted. Earlier lists of
 // referrers are no images.
 func (v *repositoryView) eachPrevious(visit func(entry) error) error {
-	if v.c.previous == nil {
+	if v.collector.keepPrevious == nil {
 		return nil
 	}
-	since := v.c.env.Believed().Add(-v.c.previous())
+	since := v.collector.env.Believed().Add(-v.collector.keepPrevious())
 	for _, t := range v.tags {
 		if _, fallback := oci.IsFallbackTag(t.name); fallback {
 			continue
 		}
-		served, err := entries(v.c.historyPath(v.repo, t.name), linkFile)
-		if ignoreGone(err) != nil {
+		history, err := listEntries(v.collector.historyPath(v.repo, t.name), linkFile)
+		if ignoreNotExist(err) != nil {
 			return err
 		}
-		for _, e := range served {
-			ended := e.used.Before(since) || !e.used.After(v.c.previousUntil)
-			if _, there := v.revisions[e.digest]; !there || !e.there || ended {
+		for _, e := range history {
+			ended := e.lastUsed.Before(since) || !e.lastUsed.After(v.collector.previousUntil)
+			if _, there := v.revisions[e.digest]; !there || !e.exists || ended {
 				continue
 			}
 			if err := visit(e); err != nil {

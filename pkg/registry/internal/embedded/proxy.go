@@ -29,16 +29,16 @@ func addressOf(r *http.Request) *url.URL {
 	if h, _, _ := strings.Cut(r.Header.Get("X-Forwarded-Host"), ","); h != "" {
 		address.Host = strings.TrimSpace(h)
 	}
-	used, err := url.Parse(r.Referer())
+	referer, err := url.Parse(r.Referer())
 	if err != nil || r.URL.RawQuery != askedForPort {
 		return address
 	}
 	// The client sends its password to this address, so Referer may neither change the host nor turn TLS off.
-	sameHost := strings.EqualFold(used.Hostname(), address.Hostname())
-	keepsTLS := used.Scheme == "https" || used.Scheme == address.Scheme
+	sameHost := strings.EqualFold(referer.Hostname(), address.Hostname())
+	keepsTLS := referer.Scheme == "https" || referer.Scheme == address.Scheme
 	if sameHost && keepsTLS {
-		address.Scheme = used.Scheme
-		address.Host = used.Host
+		address.Scheme = referer.Scheme
+		address.Host = referer.Host
 	}
 	return address
 }

@@ -5,9 +5,9 @@ import (
 	"strings"
 )
 
-// checksBeforePush reports whether a client may be asking if it can skip the push of a manifest. Nodes begin their pulls
+// isCheckBeforePush reports whether a client may be asking if it can skip the push of a manifest. Nodes begin their pulls
 // with the same request, so only the habits of each client tell.
-func (g *gate) checksBeforePush(r *http.Request) bool {
+func (g *gate) isCheckBeforePush(r *http.Request) bool {
 	if r.Method != http.MethodHead {
 		return false
 	}
@@ -18,10 +18,10 @@ func (g *gate) checksBeforePush(r *http.Request) bool {
 	case strings.TrimSpace(accepted[len(accepted)-1]) == "*/*":
 		return len(accepted) == 2 // containerd, Docker and BuildKit name only the type that they push
 	case strings.Contains(agent, "go-containerregistry"): // it logs in first, and crane uses GET if a HEAD finds nothing
-		c, _ := g.login(r, g.rules())
-		return c.user || g.open && isFrom("crane")
+		caller, _ := g.authenticate(r, g.currentRules())
+		return caller.isUser || g.isOpen && isFrom("crane")
 	case isFrom("oras/"), isFrom("regclient/"), isFrom("Helm/"): // they log in only after a refusal
-		return g.open || g.users != nil
+		return g.isOpen || g.users != nil
 	}
 	return false
 }

@@ -18,46 +18,46 @@ type ReclaimOptions struct {
 	IgnoreKeep    bool
 }
 
-// hurried returns a collector that follows some options, and spares the unfinished pushes of clients.
-func (c *collector) hurried(o ReclaimOptions) *collector {
-	h := *c
-	h.grace = min(c.grace, o.Grace)
-	h.previousUntil = o.PreviousUntil
-	h.keep = func(repo string) (map[string]bool, error) {
-		keep := c.pushes.in(repo)
-		if c.keep == nil || o.IgnoreKeep {
+// forReclaim returns a collector that follows some options, and spares the unfinished pushes of clients.
+func (c *collector) forReclaim(opts ReclaimOptions) *collector {
+	reclaiming := *c
+	reclaiming.grace = min(c.grace, opts.Grace)
+	reclaiming.previousUntil = opts.PreviousUntil
+	reclaiming.keep = func(repo string) (map[string]bool, error) {
+		keep := c.pushes.partsIn(repo)
+		if c.keep == nil || opts.IgnoreKeep {
 			return keep, nil
 		}
 		needed, err := c.keep(repo)
 		maps.Copy(keep, needed)
 		return keep, err
 	}
-	if o.IgnoreKeep && c.forget != nil {
-		h.forget = func(repo string, digests ...string) error {
+	if opts.IgnoreKeep && c.forget != nil {
+		reclaiming.forget = func(repo string, digests ...string) error {
 			_ = c.forget(repo, digests...) // on a full disk it can't be stored
 			return nil
 		}
 	}
-	return &h
+	return &reclaiming
 }
 
 // Reclaim removes the uploads that nobody continues, and collects garbage unless collections are off.
-func (e *Registry) Reclaim(ctx context.Context, o ReclaimOptions) error {
-	c := e.garbage.hurried(o)
-	uploadsErr := c.removeUploads(c.cutoff(o.Grace), func(repo, id string) bool {
+func (e *Registry) Reclaim(ctx context.Context, opts ReclaimOptions) error {
+	c := e.collector.forReclaim(opts)
+	uploadsErr := c.removeUploads(c.cutoff(opts.Grace), func(repo, id string) bool {
 		data, err := os.Stat(filepath.Join(c.repositoryPath(repo), "_uploads", id, dataFile))
 		if err != nil || data.Size() == 0 { // it takes no space, and its owner is not known before the first write
 			return true
 		}
-		return c.pushes.in(repo)[id] || o.Uploading != nil && o.Uploading(repo, id)
+		return c.pushes.partsIn(repo)[id] || opts.Uploading != nil && opts.Uploading(repo, id)
 	})
 	if e.cfg.Collect <= 0 {
 		return uploadsErr
 	}
-	got, err := c.run(ctx)
-	postponed := ctx.Err() != nil || errors.Is(err, errCollecting) || errors.Is(err, errKeep)
+	result, err := c.run(ctx)
+	postponed := ctx.Err() != nil || errors.Is(err, errCollecting) || errors.Is(err, errKeepUnknown)
 	if !postponed {
-		e.report(got, err)
+		e.reportCollection(result, err)
 	}
 	return errors.Join(uploadsErr, err)
 }
@@ -69,37 +69,37 @@ type Reclaimable struct {
 }
 
 // Reclaimable measures what could be removed. expendable selects the tags that the caller is willing to delete.
-func (e *Registry) Reclaimable(ctx context.Context, o ReclaimOptions,
+func (e *Registry) Reclaimable(ctx context.Context, opts ReclaimOptions,
 	expendable func(repo, tag string) bool) (Reclaimable, error) {
 	sum := Reclaimable{Previous: map[time.Time]int64{}}
 	if e.cfg.Collect <= 0 {
 		return sum, nil
 	}
-	c := e.garbage.hurried(o)
+	c := e.collector.forReclaim(opts)
 	repos, err := c.repositories()
 	if err != nil {
 		return sum, err
 	}
-	s := survey{needed: map[string]bool{}, tagged: map[string]bool{}, lastServed: map[string]time.Time{}}
+	survey := retentionSurvey{needed: map[string]bool{}, expendable: map[string]bool{}, lastServed: map[string]time.Time{}}
 	for _, repo := range repos {
-		if err := errors.Join(ctx.Err(), s.add(c, repo, expendable)); err != nil {
+		if err := errors.Join(ctx.Err(), survey.addRepository(c, repo, expendable)); err != nil {
 			return sum, err
 		}
 	}
 	for _, repo := range repos {
-		s.followLongLinks(c, repo)
+		survey.followLongLinks(c, repo)
 	}
-	linked, err := c.linked(ctx)
+	linked, err := c.linkedDigests(ctx)
 	for digest := range linked {
-		if s.needed[digest] {
+		if survey.needed[digest] {
 			continue
 		}
 		blob, err := os.Stat(filepath.Join(c.blobPath(digest), dataFile))
-		switch lastServed := s.lastServed[digest]; {
+		switch lastServed := survey.lastServed[digest]; {
 		case err != nil:
 		case !lastServed.IsZero():
 			sum.Previous[lastServed] += blob.Size()
-		case s.tagged[digest]:
+		case survey.expendable[digest]:
 			sum.Expendable += blob.Size()
 		default:
 			sum.Garbage += blob.Size()
@@ -108,24 +108,24 @@ func (e *Registry) Reclaimable(ctx context.Context, o ReclaimOptions,
 	return sum, err
 }
 
-// survey says what keeps each digest, in all repositories together.
-type survey struct {
+// retentionSurvey says what keeps each digest, in all repositories together.
+type retentionSurvey struct {
 	needed     map[string]bool      // it must stay
-	tagged     map[string]bool      // an expendable tag leads to it
+	expendable map[string]bool      // an expendable tag leads to it
 	lastServed map[string]time.Time // when a tag last showed a previous image that has it
 }
 
-func (s survey) add(c *collector, repo string, expendable func(repo, tag string) bool) error {
+func (s retentionSurvey) addRepository(c *collector, repo string, expendable func(repo, tag string) bool) error {
 	needed, err := c.keep(repo)
 	if err != nil {
 		return err
 	}
 	maps.Copy(s.needed, needed)
-	if s.mark(c, repo, needed, expendable) == nil {
+	if s.markRepository(c, repo, needed, expendable) == nil {
 		return nil
 	}
 	// A collection removes nothing from a repository that it can't read.
-	layers, err := entries(c.layersPath(repo), linkFile)
+	layers, err := listEntries(c.layersPath(repo), linkFile)
 	for _, l := range layers {
 		s.needed[l.digest] = true
 	}
@@ -133,7 +133,7 @@ func (s survey) add(c *collector, repo string, expendable func(repo, tag string)
 }
 
 // followLongLinks notes that what keeps a SHA-512 digest also keeps the stored blob.
-func (s survey) followLongLinks(c *collector, repo string) {
+func (s retentionSurvey) followLongLinks(c *collector, repo string) {
 	links, _ := c.longLinks(repo) // collector.linked reports the error
 	for _, digest := range links {
 		stored, err := c.readLongLink(repo, digest)
@@ -141,38 +141,38 @@ func (s survey) followLongLinks(c *collector, repo string) {
 			continue
 		}
 		s.needed[stored] = s.needed[stored] || s.needed[digest]
-		s.tagged[stored] = s.tagged[stored] || s.tagged[digest]
+		s.expendable[stored] = s.expendable[stored] || s.expendable[digest]
 		if s.lastServed[digest].After(s.lastServed[stored]) {
 			s.lastServed[stored] = s.lastServed[digest]
 		}
 	}
 }
 
-// mark follows the tags of a repository as a collection would after the grace period.
-func (s survey) mark(c *collector, repo string, needed map[string]bool, expendable func(repo, tag string) bool) error {
-	v := &repositoryView{c: c, repo: repo, named: map[string]named{}, kept: map[string]bool{}}
-	later := time.Now().Add(clockSlack)
-	if err := v.read(later); err != nil {
+// markRepository follows the tags of a repository as a collection would after the grace period.
+func (s retentionSurvey) markRepository(c *collector, repo string, needed map[string]bool, expendable func(repo, tag string) bool) error {
+	view := &repositoryView{collector: c, repo: repo, references: map[string]references{}, kept: map[string]bool{}}
+	cutoff := time.Now().Add(clockSlack)
+	if err := view.read(cutoff); err != nil {
 		return err
 	}
-	all := v.tags
-	v.tags = slices.DeleteFunc(slices.Clone(all), func(t tagged) bool { return expendable(repo, t.name) })
-	if _, err := v.mark(needed, later); err != nil {
+	allTags := view.tags
+	view.tags = slices.DeleteFunc(slices.Clone(allTags), func(t tagLink) bool { return expendable(repo, t.name) })
+	if _, err := view.mark(needed, cutoff); err != nil {
 		return err
 	}
-	maps.Copy(s.needed, v.kept)
-	for _, t := range all {
-		if err := v.keep(t.digest); err != nil {
+	maps.Copy(s.needed, view.kept)
+	for _, t := range allTags {
+		if err := view.markKept(t.digest); err != nil {
 			return err
 		}
 	}
-	maps.Copy(s.tagged, v.kept)
-	return v.eachPrevious(func(image entry) error {
-		v.kept = map[string]bool{}
-		err := v.keep(image.digest)
-		for digest := range v.kept {
-			if image.used.After(s.lastServed[digest]) {
-				s.lastServed[digest] = image.used
+	maps.Copy(s.expendable, view.kept)
+	return view.eachPrevious(func(image entry) error {
+		view.kept = map[string]bool{}
+		err := view.markKept(image.digest)
+		for digest := range view.kept {
+			if image.lastUsed.After(s.lastServed[digest]) {
+				s.lastServed[digest] = image.lastUsed
 			}
 		}
 		return err

@@ -11,8 +11,8 @@ import (
 // have a name such as team/manifests/blobs.
 var repositoryRoute = regexp.MustCompile(`(?s)^/v2/(.+)/(?:(?:manifests|blobs|tags|referrers)/[^/]*|blobs/uploads/[^/]*)$`)
 
-// nameIn returns what a request gives as the name of a repository, which may not be a valid one; empty: nothing.
-func nameIn(r *http.Request) string {
+// rawRepositoryOf returns what a request gives as the name of a repository, which may not be a valid one; empty: nothing.
+func rawRepositoryOf(r *http.Request) string {
 	if match := repositoryRoute.FindStringSubmatch(r.URL.Path); match != nil {
 		return match[1]
 	}
@@ -21,7 +21,7 @@ func nameIn(r *http.Request) string {
 
 // repositoryOf returns the repository that a request names; empty: none.
 func repositoryOf(r *http.Request) string {
-	if name := nameIn(r); oci.ValidRepository(name) {
+	if name := rawRepositoryOf(r); oci.ValidRepository(name) {
 		return name
 	}
 	return ""

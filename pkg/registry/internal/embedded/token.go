@@ -20,32 +20,32 @@ import (
 const (
 	// tokenPath is where clients get tokens.
 	tokenPath = "/token"
-	// tokenLife is how long a token is valid, unless the user's password changes.
-	tokenLife = 15 * time.Minute
+	// tokenLifetime is how long a token is valid, unless the user's password changes.
+	tokenLifetime = 15 * time.Minute
 	// anonymousToken is given without a password, and is as good as none.
 	anonymousToken = "anonymous"
-	// maxTokenRequest is the limit for the body of an OAuth request, in bytes.
-	maxTokenRequest = 64 << 10
+	// maxTokenRequestBytes is the limit for the body of an OAuth request, in bytes.
+	maxTokenRequestBytes = 64 << 10
 )
 
-// tokens signs tokens of users. The key comes from the registry's storage, so a token is also valid at other
+// tokenSigner signs tokens of users. The key comes from the registry's storage, so a token is also valid at other
 // registries with the same storage.
-type tokens struct{ key []byte }
+type tokenSigner struct{ key []byte }
 
-func newTokens(secret string) tokens {
+func newTokenSigner(secret string) tokenSigner {
 	mac := hmac.New(sha256.New, []byte(secret))
 	mac.Write([]byte("tokens"))
-	return tokens{mac.Sum(nil)}
+	return tokenSigner{mac.Sum(nil)}
 }
 
-// give returns a token, as USER.EXPIRY.SIGNATURE. hash is that of the password for which it is given.
-func (t tokens) give(user string, hash []byte, now time.Time) string {
+// issue returns a token, as USER.EXPIRY.SIGNATURE. hash is that of the password for which it is given.
+func (t tokenSigner) issue(user string, hash []byte, now time.Time) string {
 	text := base64.RawURLEncoding.EncodeToString([]byte(user)) + "." +
-		strconv.FormatInt(now.Add(tokenLife).Unix(), 10)
+		strconv.FormatInt(now.Add(tokenLifetime).Unix(), 10)
 	return text + "." + t.sign(text, hash)
 }
 
-func (t tokens) sign(text string, hash []byte) string {
+func (t tokenSigner) sign(text string, hash []byte) string {
 	mac := hmac.New(sha256.New, t.key)
 	mac.Write([]byte(text + "."))
 	mac.Write(hash)
@@ -53,15 +53,15 @@ func (t tokens) sign(text string, hash []byte) string {
 }
 
 // owner returns the user of a token, if it is valid and that user still has the password for which it was given.
-func (t tokens) owner(token string, users *htpasswd.Users, now time.Time) (user string, valid bool) {
-	i := strings.LastIndex(token, ".")
-	encoded, expiry, ok := strings.Cut(token[:max(i, 0)], ".")
+func (t tokenSigner) owner(token string, users *htpasswd.Users, now time.Time) (user string, valid bool) {
+	lastDot := strings.LastIndex(token, ".")
+	encoded, expiry, ok := strings.Cut(token[:max(lastDot, 0)], ".")
 	name, err := base64.RawURLEncoding.DecodeString(encoded)
 	if !ok || err != nil {
 		return "", false
 	}
 	signed := slices.ContainsFunc(users.Hashes(string(name)), func(hash []byte) bool {
-		return hmac.Equal([]byte(token[i+1:]), []byte(t.sign(token[:i], hash)))
+		return hmac.Equal([]byte(token[lastDot+1:]), []byte(t.sign(token[:lastDot], hash)))
 	})
 	until, err := strconv.ParseInt(expiry, 10, 64)
 	return string(name), signed && err == nil && now.Before(time.Unix(until, 0))
@@ -69,28 +69,28 @@ func (t tokens) owner(token string, users *htpasswd.Users, now time.Time) (user 
 
 func scopesOf(form url.Values) []string { return strings.Fields(strings.Join(form["scope"], " ")) }
 
-// onlyPulls reports whether a token is requested for pulls and nothing else. "docker login" names no scope.
-func onlyPulls(form url.Values) bool {
+// requestsOnlyPulls reports whether a token is requested for pulls and nothing else. "docker login" names no scope.
+func requestsOnlyPulls(form url.Values) bool {
 	scopes := scopesOf(form)
 	return len(scopes) > 0 && !slices.ContainsFunc(scopes, func(s string) bool { return !strings.HasSuffix(s, ":pull") })
 }
 
-// needsLogin reports whether a token is requested for something that not everybody may do. Everybody may pull
+// scopesNeedLogin reports whether a token is requested for something that not everybody may do. Everybody may pull
 // the probe.
-func needsLogin(form url.Values, p *rules) bool {
-	return !onlyPulls(form) || slices.ContainsFunc(scopesOf(form), func(scope string) bool {
+func scopesNeedLogin(form url.Values, p *pullRules) bool {
+	return !requestsOnlyPulls(form) || slices.ContainsFunc(scopesOf(form), func(scope string) bool {
 		repo := strings.TrimSuffix(strings.TrimPrefix(scope, "repository:"), ":pull")
-		return p.closed(repo) && path.Base(repo) != probe.Repository
+		return p.needsLogin(repo) && path.Base(repo) != probe.Repository
 	})
 }
 
 // serveToken gives a token for a password, and everybody else one that is as good as none. It refuses a wrong login,
 // unless the client wants only what everybody may do.
-func (g *gate) serveToken(w http.ResponseWriter, r *http.Request, p *rules) {
-	r.Body = http.MaxBytesReader(w, r.Body, maxTokenRequest)
+func (g *gate) serveToken(w http.ResponseWriter, r *http.Request, p *pullRules) {
+	r.Body = http.MaxBytesReader(w, r.Body, maxTokenRequestBytes)
 	_ = r.ParseForm() // what can't be read counts as missing
 	// An OAuth client that wants more than pulls continues with GET.
-	if r.Method != http.MethodGet && (r.Method != http.MethodPost || !onlyPulls(r.Form)) {
+	if r.Method != http.MethodGet && (r.Method != http.MethodPost || !requestsOnlyPulls(r.Form)) {
 		w.Header().Set("Allow", http.MethodGet)
 		http.Error(w, "use GET", http.StatusMethodNotAllowed)
 		return
@@ -104,9 +104,9 @@ func (g *gate) serveToken(w http.ResponseWriter, r *http.Request, p *rules) {
 		hasLogin = true
 	}
 	if hasLogin {
-		if _, hash, err := g.verify(r.Context(), p, name, password); err == nil {
-			token = g.tokens.give(name, hash, now)
-		} else if needsLogin(r.Form, p) {
+		if _, hash, err := g.verifyPassword(r.Context(), p, name, password); err == nil {
+			token = g.tokens.issue(name, hash, now)
+		} else if scopesNeedLogin(r.Form, p) {
 			g.refuse(w, r, p, err)
 			return
 		}
@@ -116,7 +116,7 @@ func (g *gate) serveToken(w http.ResponseWriter, r *http.Request, p *rules) {
 	_ = json.NewEncoder(w).Encode(map[string]any{
 		"token":        token,
 		"access_token": token,
-		"expires_in":   int(tokenLife.Seconds()),
+		"expires_in":   int(tokenLifetime.Seconds()),
 		"issued_at":    now.UTC().Format(time.RFC3339),
 	})
 }

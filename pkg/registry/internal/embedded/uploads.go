@@ -16,39 +16,39 @@ import (
 const (
 	// abandonedAfter is the time without a write after which an upload is removed.
 	abandonedAfter = 48 * time.Hour
-	// firstUploadCheck lets clients resume their uploads after the registry was down for days.
-	firstUploadCheck = time.Hour
-	// uploadCheckEvery is the time between the later checks.
-	uploadCheckEvery = 6 * time.Hour
+	// firstUploadCheckDelay lets clients resume their uploads after the registry was down for days.
+	firstUploadCheckDelay = time.Hour
+	// uploadCheckInterval is the time between the later checks.
+	uploadCheckInterval = 6 * time.Hour
 )
 
 // expireUploads removes abandoned uploads until ctx ends. It also runs if garbage collection is off.
 func (e *Registry) expireUploads(ctx context.Context) {
-	for pause := firstUploadCheck; wait.Sleep(ctx, pause); pause = uploadCheckEvery {
+	for pause := firstUploadCheckDelay; wait.Sleep(ctx, pause); pause = uploadCheckInterval {
 		if e.cfg.Env.ClockDoubt() != nil { // the times of files say nothing then
 			continue
 		}
-		if err := e.garbage.removeUploads(time.Now().Add(-abandonedAfter), func(_, _ string) bool { return false }); err != nil {
+		if err := e.collector.removeUploads(time.Now().Add(-abandonedAfter), func(_, _ string) bool { return false }); err != nil {
 			e.log.Warn("some abandoned uploads were not removed", "error", err)
 		}
 	}
 }
 
 // removeUploads removes the uploads of all repositories whose last write was before the cutoff, unless they are spared.
-func (c *collector) removeUploads(cutoff time.Time, spared func(repo, id string) bool) error {
+func (c *collector) removeUploads(cutoff time.Time, isSpared func(repo, id string) bool) error {
 	repos, err := c.repositories()
 	errs := []error{err}
 	for _, repo := range repos {
 		parent := filepath.Join(c.repositoryPath(repo), "_uploads")
 		uploads, err := os.ReadDir(parent)
-		errs = append(errs, ignoreGone(err))
+		errs = append(errs, ignoreNotExist(err))
 		for _, upload := range uploads {
 			dir := filepath.Join(parent, upload.Name())
 			written, _, err := usedAt(dir, dataFile)
-			if err == nil && written.Before(cutoff) && !spared(repo, upload.Name()) {
+			if err == nil && written.Before(cutoff) && !isSpared(repo, upload.Name()) {
 				err = os.RemoveAll(dir)
 			}
-			errs = append(errs, ignoreGone(err))
+			errs = append(errs, ignoreNotExist(err))
 		}
 	}
 	return errors.Join(errs...)

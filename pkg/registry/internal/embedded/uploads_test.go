@@ -20,7 +20,7 @@ func TestUploadsExpireAfterTheirLastWrite(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		e, err := New(Config{Dir: t.TempDir(), Listener: newMemory(&net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 5000})})
+		e, err := New(Config{Dir: t.TempDir(), Listener: newMemoryListener(&net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 5000})})
 		check(err)
 		go func() { _ = e.Run(t.Context()) }()
 		client := &http.Client{Transport: &http.Transport{
@@ -38,7 +38,7 @@ func TestUploadsExpireAfterTheirLastWrite(t *testing.T) {
 			if resp.StatusCode != http.StatusAccepted {
 				t.Fatalf("%s to a busy upload: %s", method, resp.Status)
 			}
-			dir = filepath.Join(e.garbage.repositoryPath("ai/model"), "_uploads", resp.Header.Get("Docker-Upload-UUID"))
+			dir = filepath.Join(e.collector.repositoryPath("ai/model"), "_uploads", resp.Header.Get("Docker-Upload-UUID"))
 			synctest.Wait()
 			check(os.Chtimes(filepath.Join(dir, dataFile), time.Time{}, time.Now())) // the kernel has set the real time
 			return resp.Header.Get("Location"), dir

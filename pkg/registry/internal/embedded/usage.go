@@ -23,9 +23,9 @@ import (
 )
 
 const (
-	// maxRenewal is the maximum age of a time of use before the next use renews it. It must be well below the
+	// maxRenewAfter is the maximum age of a time of use before the next use renews it. It must be well below the
 	// grace period of Reclaim.
-	maxRenewal = time.Second
+	maxRenewAfter = time.Second
 	// clockSlack is how much the times that the file system sets may be behind the clock.
 	clockSlack = 100 * time.Millisecond
 )
@@ -43,23 +43,23 @@ const (
 type usage struct {
 	env  *env.Env // may be nil
 	root string   // .../docker/registry/v2
-	// renewal is the age at which a time of use is renewed.
-	renewal time.Duration
+	// renewAfter is the age at which a time of use is renewed.
+	renewAfter time.Duration
 	// leftOut returns the digests in an index that a repository need not have.
 	leftOut func(index []byte) map[string]bool
-	pushes  pushes
+	pushes  pushTracker
 
-	mu     sync.Mutex
-	writes map[uint64]time.Time // start times of the running write requests
-	last   uint64
+	mu            sync.Mutex
+	runningWrites map[uint64]time.Time // start times of the running write requests
+	lastWriteID   uint64
 }
 
 func newUsage(root string, grace time.Duration) *usage {
 	return &usage{
-		root:    root,
-		renewal: min(grace/16, maxRenewal),
-		writes:  map[uint64]time.Time{},
-		leftOut: func([]byte) map[string]bool { return nil },
+		root:          root,
+		renewAfter:    min(grace/16, maxRenewAfter),
+		runningWrites: map[uint64]time.Time{},
+		leftOut:       func([]byte) map[string]bool { return nil },
 	}
 }
 
@@ -67,13 +67,13 @@ func newUsage(root string, grace time.Duration) *usage {
 func (u *usage) trackWrite() (done func()) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.last++
-	id := u.last
-	u.writes[id] = time.Now()
+	u.lastWriteID++
+	id := u.lastWriteID
+	u.runningWrites[id] = time.Now()
 	return func() {
 		u.mu.Lock()
 		defer u.mu.Unlock()
-		delete(u.writes, id)
+		delete(u.runningWrites, id)
 	}
 }
 
@@ -83,7 +83,7 @@ func (u *usage) cutoff(grace time.Duration) time.Time {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	t := time.Now().Add(-grace)
-	for _, began := range u.writes {
+	for _, began := range u.runningWrites {
 		if began.Before(t) {
 			t = began
 		}
@@ -91,17 +91,17 @@ func (u *usage) cutoff(grace time.Duration) time.Time {
 	return t.Add(-clockSlack)
 }
 
-// guard wraps a handler: it renews the objects on which a request relies before the request is processed.
-func (u *usage) guard(next http.Handler) http.Handler {
+// renewOnUse wraps a handler: it renews the objects on which a request relies before the request is processed.
+func (u *usage) renewOnUse(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPut || r.Method == http.MethodPost || r.Method == http.MethodDelete {
 			defer u.trackWrite()()
 		}
 		// A disk that can't be written must still serve pulls.
 		if err := u.renewForRequest(r); err != nil && (isPush(r) || !files.IsDiskError(err)) {
-			var lacks lacksError
-			if errors.As(err, &lacks) {
-				lacks.answer(w)
+			var missing missingEntriesError
+			if errors.As(err, &missing) {
+				missing.writeResponse(w)
 				return
 			}
 			// Otherwise the response could promise an object that is being removed.
@@ -131,24 +131,24 @@ func (u *usage) renewForRequest(r *http.Request) error {
 	case n >= 3 && parts[n-2] == "blobs" && oci.ValidRepository(repo(2)) && oci.KnownDigest(parts[n-1]) &&
 		r.Method != http.MethodDelete:
 		if r.Method == http.MethodHead { // a push leaves out what the registry has
-			u.notePart(r, repo(2), parts[n-1])
+			u.recordPushPart(r, repo(2), parts[n-1])
 		}
 		return u.renewBlob(repo(2), parts[n-1])
 	}
 	return nil
 }
 
-// notePart notes content that a client's push may rely on.
-func (u *usage) notePart(r *http.Request, repo, digest string) {
-	if !isOwn(r.Context()) {
-		u.pushes.note(repo, digest, isPush(r))
+// recordPushPart notes content that a client's push may rely on.
+func (u *usage) recordPushPart(r *http.Request, repo, digest string) {
+	if !isInProcess(r.Context()) {
+		u.pushes.record(repo, digest, isPush(r))
 	}
 }
 
 func (u *usage) renewForManifest(r *http.Request, repo, reference string) error {
 	switch {
 	case r.Method == http.MethodPut:
-		return errors.Join(u.renewRepository(repo), u.renewOldTarget(repo, reference), u.renewNamed(r, repo, reference))
+		return errors.Join(u.renewRepository(repo), u.renewOldTarget(repo, reference), u.prepareManifestPut(r, repo, reference))
 	case r.Method == http.MethodDelete:
 		return u.renewOldTarget(repo, reference)
 	case oci.ValidDigest(reference):
@@ -163,50 +163,50 @@ func (u *usage) renewOldTarget(repo, tag string) error {
 	if !oci.ValidTag(tag) {
 		return nil
 	}
-	served, err := readLink(filepath.Join(u.tagPath(repo, tag), currentLink))
+	target, err := readLink(filepath.Join(u.tagPath(repo, tag), currentLink))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	return errors.Join(u.renewManifest(repo, served), u.noteServed(repo, tag, served))
+	return errors.Join(u.renewManifest(repo, target), u.recordPreviousTarget(repo, tag, target))
 }
 
-// renewNamed renews a manifest that is being put, and everything that it names.
-func (u *usage) renewNamed(r *http.Request, repo, reference string) error {
+// prepareManifestPut renews a manifest that is being put, and everything that it names.
+func (u *usage) prepareManifestPut(r *http.Request, repo, reference string) error {
 	content, err := io.ReadAll(io.LimitReader(r.Body, oci.MaxManifestBytes+1))
 	if err != nil {
 		return fmt.Errorf("reading a manifest: %w", err)
 	}
-	r.Body = &readBody{io.MultiReader(bytes.NewReader(content), r.Body), r.Body}
+	r.Body = &replayedBody{io.MultiReader(bytes.NewReader(content), r.Body), r.Body}
 	if len(content) > oci.MaxManifestBytes {
 		return nil // it will be refused
 	}
-	n, err := namedBy(content)
+	refs, err := parseReferences(content)
 	if err != nil {
 		return nil // likewise
 	}
-	u.healBeforePut(repo, content, n.all)
+	u.healBeforePut(repo, content, refs.all)
 	errs := []error{u.renewManifest(repo, oci.DigestOf(content))}
-	for _, d := range n.all {
+	for _, d := range refs.all {
 		errs = append(errs, u.renewBlob(repo, d), u.renewManifest(repo, d))
 	}
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}
-	u.pushes.forget(repo, n.all...) // the manifest keeps them from now on
+	u.pushes.forget(repo, refs.all...) // the manifest keeps them from now on
 	if oci.ValidTag(reference) {
 		u.pushes.forget(repo, oci.DigestOf(content))
 	} else {
-		u.notePart(r, repo, oci.DigestOf(content))
+		u.recordPushPart(r, repo, oci.DigestOf(content))
 	}
-	left := u.leftOut(content)
-	entries := slices.DeleteFunc(n.entries, func(d string) bool { return left[d] })
+	optional := u.leftOut(content)
+	entries := slices.DeleteFunc(refs.indexEntries, func(d string) bool { return optional[d] })
 	return u.checkIndex(repo, entries) // after renewing what exists, so that it stays
 }
 
-type readBody struct {
+type replayedBody struct {
 	io.Reader
 	io.Closer
 }
@@ -220,13 +220,13 @@ func (u *usage) renewForUpload(r *http.Request, repo, id string) error {
 		// The blob keeps this time when it is moved to its place.
 		errs = append(errs, u.renew(filepath.Join(u.repositoryPath(repo), "_uploads", id, "data")))
 	}
-	q := r.URL.Query()
-	if d := q.Get("digest"); oci.KnownDigest(d) {
-		u.notePart(r, repo, d)
+	query := r.URL.Query()
+	if d := query.Get("digest"); oci.KnownDigest(d) {
+		u.recordPushPart(r, repo, d)
 		errs = append(errs, u.renewBlob(repo, d))
 	}
-	if d, from := q.Get("mount"), q.Get("from"); oci.KnownDigest(d) && oci.ValidRepository(from) {
-		u.notePart(r, repo, d)
+	if d, from := query.Get("mount"), query.Get("from"); oci.KnownDigest(d) && oci.ValidRepository(from) {
+		u.recordPushPart(r, repo, d)
 		errs = append(errs, u.renewBlob(from, d), u.renewBlob(repo, d))
 	}
 	return errors.Join(errs...)
@@ -246,7 +246,7 @@ func (u *usage) renewBlob(repo, digest string) error {
 		return err
 	}
 	if err != nil {
-		return ignoreGone(err)
+		return ignoreNotExist(err)
 	}
 	return errors.Join(u.renewStored(repo, stored), u.renew(filepath.Join(u.layerPath(repo, digest), linkFile)))
 }
@@ -268,7 +268,7 @@ func (u *usage) renewRepository(repo string) error { return u.renew(u.repository
 // renew sets the time of an existing file.
 func (u *usage) renew(path string) error {
 	now := time.Now()
-	if fi, err := os.Stat(path); err == nil && now.Sub(fi.ModTime()) < u.renewal && !fi.ModTime().After(now) {
+	if fi, err := os.Stat(path); err == nil && now.Sub(fi.ModTime()) < u.renewAfter && !fi.ModTime().After(now) {
 		return nil
 	}
 	err := os.Chtimes(path, time.Time{}, now)
@@ -331,43 +331,43 @@ func readLink(path string) (string, error) {
 // anyDigest is a digest of any algorithm. Its parts are safe in paths.
 var anyDigest = regexp.MustCompile(`^[a-z0-9]+([+._-][a-z0-9]+)*:[a-f0-9]{32,}$`)
 
-// named is what a manifest names.
-type named struct {
-	all     []string // blobs and manifests, without the subject
-	entries []string // of an index, without those that name URLs
-	subject string
-	aliases []string // other digests by which referrers may name the manifest
+// references is what a manifest names.
+type references struct {
+	all          []string // blobs and manifests, without the subject
+	indexEntries []string // of an index, without those that name URLs
+	subject      string
+	aliases      []string // other digests by which referrers may name the manifest
 }
 
-// namedBy returns what a manifest of any kind names. It skips fields of a wrong type, since the distribution
+// parseReferences returns what a manifest of any kind names. It skips fields of a wrong type, since the distribution
 // registry may ignore them.
-func namedBy(content []byte) (n named, err error) {
+func parseReferences(content []byte) (refs references, err error) {
 	type target struct {
 		Digest string   `json:"digest"`
 		URLs   []string `json:"urls"`
 	}
-	var m struct {
+	var manifest struct {
 		Config    target   `json:"config"`
 		Subject   target   `json:"subject"`
 		Layers    []target `json:"layers"`
 		Blobs     []target `json:"blobs"`
 		Manifests []target `json:"manifests"`
 	}
-	if err := json.Unmarshal(content, &m); err != nil && !errors.As(err, new(*json.UnmarshalTypeError)) {
-		return n, err
+	if err := json.Unmarshal(content, &manifest); err != nil && !errors.As(err, new(*json.UnmarshalTypeError)) {
+		return refs, err
 	}
-	for _, list := range [][]target{{m.Config}, m.Layers, m.Blobs, m.Manifests} {
+	for _, list := range [][]target{{manifest.Config}, manifest.Layers, manifest.Blobs, manifest.Manifests} {
 		for _, t := range list {
 			if anyDigest.MatchString(t.Digest) {
-				n.all = append(n.all, t.Digest)
+				refs.all = append(refs.all, t.Digest)
 			}
 		}
 	}
-	for _, t := range m.Manifests {
+	for _, t := range manifest.Manifests {
 		if anyDigest.MatchString(t.Digest) && len(t.URLs) == 0 {
-			n.entries = append(n.entries, t.Digest)
+			refs.indexEntries = append(refs.indexEntries, t.Digest)
 		}
 	}
-	n.subject = m.Subject.Digest
-	return n, nil
+	refs.subject = manifest.Subject.Digest
+	return refs, nil
 }
