@@ -133,23 +133,23 @@ var (
 // wrap returns a handler that refuses what is not allowed. Requests of this process are always allowed.
 func (g *gate) wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		p := g.currentRules() // also for this process, which must not put an image before the rules for it are stored
+		rules := g.currentRules() // also for this process, which must not put an image before the rules for it are stored
 		if isInProcess(r.Context()) {
 			next.ServeHTTP(w, r)
 			return
 		}
-		if g.issuesTokens(p) && r.URL.Path == tokenPath {
-			g.serveToken(w, r, p)
+		if g.issuesTokens(rules) && r.URL.Path == tokenPath {
+			g.serveToken(w, r, rules)
 			return
 		}
-		caller, err := g.authorize(r, p)
+		caller, err := g.authorize(r, rules)
 		if err != nil {
 			g.log.Debug("the embedded registry refused a client", "address", r.RemoteAddr, "op", r.Method,
 				"repository", repositoryOf(r), "error", err)
-			g.refuse(w, r, p, err)
+			g.refuse(w, r, rules, err)
 			return
 		}
-		mayRead := func(repo string) bool { return g.mayRead(caller, repo, p) }
+		mayRead := func(repo string) bool { return g.mayRead(caller, repo, rules) }
 		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), readableKey{}, mayRead)))
 	})
 }
@@ -164,37 +164,39 @@ func isReadable(ctx context.Context, repo string) bool {
 	return !ok || mayRead(repo)
 }
 
-func (g *gate) mayRead(caller client, repo string, p *pullRules) bool {
-	return caller.isUser || g.allowsAnonymousPull() && !p.needsLogin(repo) || caller.account != "" && p.MayPull(caller.account, repo)
+func (g *gate) mayRead(caller client, repo string, rules *pullRules) bool {
+	return caller.isUser || g.allowsAnonymousPull() && !rules.needsLogin(repo) || caller.account != "" && rules.MayPull(caller.account, repo)
 }
 
 func (g *gate) allowsAnonymousPull() bool { return g.isOpen || g.AnonymousPull }
 
 // checksPasswords reports whether a password can allow more than anybody may do.
-func (g *gate) checksPasswords(p *pullRules) bool { return g.users != nil || p.restrictsPulls() }
+func (g *gate) checksPasswords(rules *pullRules) bool {
+	return g.users != nil || rules.restrictsPulls()
+}
 
 // issuesTokens reports whether clients log in with tokens.
-func (g *gate) issuesTokens(p *pullRules) bool {
-	return g.checksPasswords(p) && g.allowsAnonymousPull()
+func (g *gate) issuesTokens(rules *pullRules) bool {
+	return g.checksPasswords(rules) && g.allowsAnonymousPull()
 }
 
 // authorize returns the client of a request, or why the request is not allowed.
-func (g *gate) authorize(r *http.Request, p *pullRules) (client, error) {
+func (g *gate) authorize(r *http.Request, rules *pullRules) (client, error) {
 	repo := rawRepositoryOf(r)
 	push := isPush(r)
-	repoNeedsLogin := repo != "" && p.needsLogin(repo) && !g.isProbe(r)
+	repoNeedsLogin := repo != "" && rules.needsLogin(repo) && !g.isProbe(r)
 	isAllowedAnonymously := !repoNeedsLogin && (g.isOpen || g.AnonymousPull && !push)
 	// A node's login is checked before any repository needs it, so that a wrong one is found in time.
-	testsNodeLogin := r.URL.Path == "/v2/" && r.Header.Get(probe.NodeLoginHeader) != "" && len(p.Accounts) > 0
+	testsNodeLogin := r.URL.Path == "/v2/" && r.Header.Get(probe.NodeLoginHeader) != "" && len(rules.Accounts) > 0
 	if name, password, ok := r.BasicAuth(); ok && testsNodeLogin {
-		caller, _, err := g.verifyPassword(r.Context(), p, name, password)
+		caller, _, err := g.verifyPassword(r.Context(), rules, name, password)
 		return caller, err
 	}
 	// A node sends the login of headquarters to its mirror, too. Clients test a login at /v2/, so it counts there.
-	if isAllowedAnonymously && (repo != "" || !g.checksPasswords(p)) {
+	if isAllowedAnonymously && (repo != "" || !g.checksPasswords(rules)) {
 		return client{}, nil
 	}
-	caller, err := g.authenticate(r, p)
+	caller, err := g.authenticate(r, rules)
 	if caller.isUser || err != nil {
 		return caller, err
 	}
@@ -208,7 +210,7 @@ func (g *gate) authorize(r *http.Request, p *pullRules) (client, error) {
 	switch {
 	case caller.account != "" && push:
 		return caller, errAccountPushes
-	case caller.account != "" && repo != "" && !p.MayPull(caller.account, repo) && !g.isProbe(r):
+	case caller.account != "" && repo != "" && !rules.MayPull(caller.account, repo) && !g.isProbe(r):
 		return caller, errAccountScope
 	case caller.account != "", isAllowedAnonymously && caller.hasAnonymousToken:
 		return caller, nil

@@ -20,12 +20,12 @@ type client struct {
 }
 
 // authenticate checks the password or the token of a request.
-func (g *gate) authenticate(r *http.Request, p *pullRules) (client, error) {
-	if !g.checksPasswords(p) {
+func (g *gate) authenticate(r *http.Request, rules *pullRules) (client, error) {
+	if !g.checksPasswords(rules) {
 		return client{}, nil
 	}
 	if name, password, ok := r.BasicAuth(); ok {
-		c, _, err := g.verifyPassword(r.Context(), p, name, password)
+		c, _, err := g.verifyPassword(r.Context(), rules, name, password)
 		return c, err
 	}
 	token, ok := bearerToken(r)
@@ -40,22 +40,22 @@ func (g *gate) authenticate(r *http.Request, p *pullRules) (client, error) {
 			return client{isUser: true}, nil
 		}
 	}
-	if name, ok := g.tokens.owner(token, p.accounts, g.env.Now()); ok {
+	if name, ok := g.tokens.owner(token, rules.accounts, g.env.Now()); ok {
 		return client{account: name}, nil
 	}
 	return client{}, errToken
 }
 
 // verifyPassword checks a password, and returns its hash. A user and a pull account may have the same name.
-func (g *gate) verifyPassword(ctx context.Context, p *pullRules, name, password string) (_ client, hash []byte, err error) {
-	isAccount := p.accounts.Has(name)
+func (g *gate) verifyPassword(ctx context.Context, rules *pullRules, name, password string) (_ client, hash []byte, err error) {
+	isAccount := rules.accounts.Has(name)
 	if g.users != nil && (g.users.Get().Has(name) || !isAccount) {
 		if hash, err = g.users.Get().Verify(ctx, name, password); hash != nil || err != nil {
 			return client{isUser: hash != nil}, hash, err
 		}
 	}
 	if isAccount || g.users == nil {
-		if hash, err = p.accounts.Verify(ctx, name, password); err != nil {
+		if hash, err = rules.accounts.Verify(ctx, name, password); err != nil {
 			return client{}, nil, err
 		}
 	}
@@ -66,9 +66,9 @@ func (g *gate) verifyPassword(ctx context.Context, p *pullRules, name, password 
 }
 
 // refuse answers as the OCI distribution specification says, so that clients know how to log in.
-func (g *gate) refuse(w http.ResponseWriter, r *http.Request, p *pullRules, err error) {
+func (g *gate) refuse(w http.ResponseWriter, r *http.Request, rules *pullRules, err error) {
 	isWrite := isPush(r) && r.URL.Path != tokenPath
-	passwordHelps := g.users != nil || p.restrictsPulls() && !isWrite
+	passwordHelps := g.users != nil || rules.restrictsPulls() && !isWrite
 	mayHavePodSecret := r.Header.Get(probe.NodeLoginHeader) != ""
 	status := http.StatusUnauthorized
 	code := "UNAUTHORIZED"
@@ -80,7 +80,7 @@ func (g *gate) refuse(w http.ResponseWriter, r *http.Request, p *pullRules, err 
 	case !passwordHelps, errors.Is(err, errAccountPushes), errors.Is(err, errAccountScope) && !mayHavePodSecret:
 		status = http.StatusForbidden
 		code = "DENIED"
-	case g.issuesTokens(p) && expectsToken(r):
+	case g.issuesTokens(rules) && expectsToken(r):
 		if shouldAskForPort(r) {
 			askForPort(w, r)
 			return

@@ -77,16 +77,16 @@ func requestsOnlyPulls(form url.Values) bool {
 
 // scopesNeedLogin reports whether a token is requested for something that not everybody may do. Everybody may pull
 // the probe.
-func scopesNeedLogin(form url.Values, p *pullRules) bool {
+func scopesNeedLogin(form url.Values, rules *pullRules) bool {
 	return !requestsOnlyPulls(form) || slices.ContainsFunc(scopesOf(form), func(scope string) bool {
 		repo := strings.TrimSuffix(strings.TrimPrefix(scope, "repository:"), ":pull")
-		return p.needsLogin(repo) && path.Base(repo) != probe.Repository
+		return rules.needsLogin(repo) && path.Base(repo) != probe.Repository
 	})
 }
 
 // serveToken gives a token for a password, and everybody else one that is as good as none. It refuses a wrong login,
 // unless the client wants only what everybody may do.
-func (g *gate) serveToken(w http.ResponseWriter, r *http.Request, p *pullRules) {
+func (g *gate) serveToken(w http.ResponseWriter, r *http.Request, rules *pullRules) {
 	r.Body = http.MaxBytesReader(w, r.Body, maxTokenRequestBytes)
 	_ = r.ParseForm() // what can't be read counts as missing
 	// An OAuth client that wants more than pulls continues with GET.
@@ -104,10 +104,10 @@ func (g *gate) serveToken(w http.ResponseWriter, r *http.Request, p *pullRules) 
 		hasLogin = true
 	}
 	if hasLogin {
-		if _, hash, err := g.verifyPassword(r.Context(), p, name, password); err == nil {
+		if _, hash, err := g.verifyPassword(r.Context(), rules, name, password); err == nil {
 			token = g.tokens.issue(name, hash, now)
-		} else if scopesNeedLogin(r.Form, p) {
-			g.refuse(w, r, p, err)
+		} else if scopesNeedLogin(r.Form, rules) {
+			g.refuse(w, r, rules, err)
 			return
 		}
 	}
