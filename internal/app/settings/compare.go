@@ -8,7 +8,9 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// compare returns the changes from some settings to others, by kind.
+// compare returns one entry for each document that is in from or to, with the change that leads from the first
+// settings to the second. The entries are grouped by kind. Within a kind, they are in the new order, followed
+// by the deleted documents.
 func compare(from, to Settings) (changes []*adminv1.SettingChange) {
 	before := from.Documents()
 	after := to.Documents()
@@ -39,6 +41,7 @@ func compare(from, to Settings) (changes []*adminv1.SettingChange) {
 			}
 			changes = append(changes, change)
 		}
+
 		for _, d := range old {
 			if indexOf(next, d) < 0 {
 				changes = append(changes, &adminv1.SettingChange{
@@ -53,12 +56,14 @@ func compare(from, to Settings) (changes []*adminv1.SettingChange) {
 	return changes
 }
 
+// indexOf returns the index of the document in docs that has the same name as d, or -1 if there is none.
 func indexOf(docs []Document, d Document) int {
 	return slices.IndexFunc(docs, func(other Document) bool { return other.Name == d.Name })
 }
 
-// diffLines returns the lines that only the old text has, after "-", and then those that only the new one has, after "+".
-// If the two have the same lines in another order, it returns all from the first that has moved.
+// diffLines returns the lines that only the old text has, with the prefix "- ", and then the lines that only
+// the next text has, with the prefix "+ ". If both texts have the same lines in a different order, it returns
+// all lines of both, from the first line that has moved.
 func diffLines(old, next string) []string {
 	oldLines := slices.Collect(strings.Lines(old))
 	newLines := slices.Collect(strings.Lines(next))
@@ -66,6 +71,7 @@ func diffLines(old, next string) []string {
 		oldLines = oldLines[1:]
 		newLines = newLines[1:]
 	}
+
 	lines := append(linesOnlyIn("- ", oldLines, newLines), linesOnlyIn("+ ", newLines, oldLines)...)
 	if len(lines) == 0 {
 		lines = append(linesOnlyIn("- ", oldLines, nil), linesOnlyIn("+ ", newLines, nil)...)
@@ -73,12 +79,15 @@ func diffLines(old, next string) []string {
 	return lines
 }
 
+// linesOnlyIn returns the lines that others lacks, each with sign as its prefix and without its newline. A
+// repeated line is returned as many times as it occurs more often in lines than in others.
 func linesOnlyIn(sign string, lines, others []string) []string {
 	count := map[string]int{}
 	out := []string{}
 	for _, line := range others {
 		count[line]++
 	}
+
 	for _, line := range lines {
 		count[line]--
 		if count[line] < 0 {

@@ -11,13 +11,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
-// maxFiles bounds the files of a directory, in case it is the wrong one.
+// maxFiles is the maximum number of YAML files below one directory. It stops the search if the user has named
+// the wrong directory.
 const maxFiles = 5000
 
-// Files returns the YAML files in a directory and below it, in the order of their names, without hidden ones. It follows
-// symbolic links, and warns of those that it can't follow. It returns any other path as it is.
+// Files returns the YAML files in the directory path and below it, in the order of their names. It skips
+// hidden files and directories. It follows symbolic links, and adds a warning for each link that it can't
+// follow. If path is not a directory, Files returns path itself.
 //
-// given are all paths of the command. Files leaves out a file behind a link if one of these paths includes it.
+// allPaths are all paths that the command was given. Files omits a file that it finds through a link if one of
+// these paths includes that file, so that no file is read twice.
 func (r *Reader) Files(path string, allPaths ...string) ([]string, error) {
 	if info, err := os.Stat(path); path == "-" || err != nil || !info.IsDir() {
 		return []string{path}, nil // reading it reports the error
@@ -26,15 +29,18 @@ func (r *Reader) Files(path string, allPaths ...string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	walker := dirWalker{roots: []string{root}, readElsewhere: slices.Clone(r.linkedDirs)}
 	for _, other := range allPaths {
-		if resolved, err := realPath(other); err == nil { // reading it reports an error
+		// If a path can't be resolved, the caller gets the error when it reads that path.
+		if resolved, err := realPath(other); err == nil {
 			walker.readElsewhere = append(walker.readElsewhere, resolved)
 		}
 	}
 	if err := walker.visitDir(path); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
+
 	r.Warnings = append(r.Warnings, walker.warnings...)
 	r.linkedDirs = append(r.linkedDirs, walker.roots[1:]...)
 	r.BrokenLinks = append(r.BrokenLinks, walker.brokenLinks...)
@@ -44,7 +50,8 @@ func (r *Reader) Files(path string, allPaths ...string) ([]string, error) {
 	return walker.files, nil
 }
 
-// dirWalker collects the files below one directory.
+// dirWalker collects the YAML files below one directory. A "real path" is an absolute path without symbolic
+// links.
 type dirWalker struct {
 	roots            []string // the real paths of that directory, and of the links that were followed
 	readElsewhere    []string // the real paths of what the command reads without these links
@@ -55,6 +62,7 @@ type dirWalker struct {
 	warnings         []plan.Warning
 }
 
+// visitDir visits all entries of a directory that are not hidden.
 func (w *dirWalker) visitDir(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -77,6 +85,7 @@ func (w *dirWalker) visitDir(dir string) error {
 	return nil
 }
 
+// visitFile adds a file to the results if it is a YAML file, and is not read under another path.
 func (w *dirWalker) visitFile(path string) error {
 	if !slices.Contains([]string{".yaml", ".yml"}, strings.ToLower(filepath.Ext(path))) {
 		return nil
@@ -85,6 +94,7 @@ func (w *dirWalker) visitFile(path string) error {
 		w.skippedDuplicate = true
 		return nil
 	}
+
 	w.files = append(w.files, path)
 	if len(w.files) > maxFiles {
 		return fmt.Errorf("has more than %d YAML files; check that this is the right directory", maxFiles)
@@ -92,12 +102,15 @@ func (w *dirWalker) visitFile(path string) error {
 	return nil
 }
 
+// isReadElsewhere reports whether one of the paths in w.readElsewhere includes the file at path.
 func (w *dirWalker) isReadElsewhere(path string) bool {
 	dir, err := realPath(filepath.Dir(path))
 	file := filepath.Join(dir, filepath.Base(path))
 	return err == nil && slices.ContainsFunc(w.readElsewhere, func(root string) bool { return isReachable(root, file) })
 }
 
+// visitLink follows a symbolic link. It does not enter a directory that the walk already covers, or that
+// contains such a directory, since that would repeat files or never end.
 func (w *dirWalker) visitLink(path string) error {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -107,6 +120,7 @@ func (w *dirWalker) visitLink(path string) error {
 	if err != nil || !info.IsDir() {
 		return w.visitFile(path) // a broken link with the name of a YAML file is an error when it is read
 	}
+
 	target, err := realPath(path)
 	if err != nil {
 		return err
@@ -120,13 +134,15 @@ func (w *dirWalker) visitLink(path string) error {
 			return nil
 		}
 	}
+
 	w.roots = append(w.roots, target)
 	w.linkDepth++
 	defer func() { w.linkDepth-- }()
 	return w.visitDir(path)
 }
 
-// isReachable reports whether a walk of one directory comes to another without links.
+// isReachable reports whether a walk that starts at from visits to without following a link. That is the case
+// if to is from itself, or is below it and not hidden. Both must be real paths.
 func isReachable(from, to string) bool {
 	if from == to {
 		return true
@@ -138,6 +154,7 @@ func isReachable(from, to string) bool {
 
 func isHidden(name string) bool { return strings.HasPrefix(name, ".") }
 
+// realPath returns the absolute form of a path, with all symbolic links resolved.
 func realPath(path string) (string, error) {
 	abs, err := filepath.Abs(path)
 	if err != nil {

@@ -17,27 +17,34 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// Merged is what a request does to the stored settings.
+// Merged is the result of applying a request to the stored settings.
 type Merged struct {
+	// Next are the settings after the request.
 	Next Settings
-	// Response lacks the warnings and the effects.
+	// Response is the response to the request. The caller must add the warnings and the effects.
 	Response *adminv1.ApplySettingsResponse
-	// Requests has one request for each kind that changes. It also has unchanged Group documents, for their warnings.
+	// Requests has one request for each kind that changes. It also includes the Group documents if the user
+	// has sent some without a change, so that their warnings are reported.
 	Requests *adminv1.CheckSettingsRequest
-	// SetsGroups means that the Group documents change, or the approval of their removals.
+	// SetsGroups reports whether the Group documents change, or the approval of the removals that they cause.
 	SetsGroups bool
 }
 
-// Merge applies a request to some settings, which it does not modify. Its errors are gRPC statuses.
+// Merge computes the result of applying a request to the stored settings, which it does not modify. Its errors
+// are gRPC statuses.
 func Merge(stored Settings, req *adminv1.ApplySettingsRequest) (*Merged, error) {
 	checksum := stored.Checksum()
 	if req.GetExpect() != "" && req.GetExpect() != checksum {
 		return nil, status.Error(codes.Aborted, "the settings have changed since the dry run; nothing was changed")
 	}
+
 	given := givenIn(req)
 	if err := given.checkMergeable(); err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
+
+	// To prune a kind is to delete its stored documents that the request lacks. --prune-all affects all kinds
+	// except Access, and --prune only the kinds that occur in the request.
 	prunes := func(kind string) bool {
 		if req.GetPruneAll() && kind != KindAccess {
 			return true
@@ -54,6 +61,7 @@ func Merge(stored Settings, req *adminv1.ApplySettingsRequest) (*Merged, error) 
 	if err := next.CheckLimits(); err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
+
 	changes := compare(stored, next)
 	if req.GetPrune() || req.GetPruneAll() {
 		for _, c := range changes {
@@ -73,7 +81,8 @@ func Merge(stored Settings, req *adminv1.ApplySettingsRequest) (*Merged, error) 
 	return merged, nil
 }
 
-// addGroups adds the request for the Group documents. A change of them ends an earlier approval of removals.
+// addGroups adds the request for the Group documents to m, if they change or req contains some. A change to
+// these documents cancels an earlier approval of removals.
 func (m *Merged) addGroups(stored Settings, req *adminv1.ApplySettingsRequest) {
 	changed := slices.ContainsFunc(m.Response.Changes, func(c *adminv1.SettingChange) bool {
 		return c.Kind == KindGroup && c.Action != view.SettingUnchanged
@@ -85,6 +94,7 @@ func (m *Merged) addGroups(stored Settings, req *adminv1.ApplySettingsRequest) {
 	if !changed && len(req.GetGroups()) == 0 {
 		return
 	}
+
 	if req.GetAllowRemovals() && !m.Next.RemovalsAllowed {
 		m.Response.AllowsRemovals = true
 		m.Next.RemovalsAllowed = true
@@ -95,7 +105,7 @@ func (m *Merged) addGroups(stored Settings, req *adminv1.ApplySettingsRequest) {
 	}
 }
 
-// hasKind reports whether there is a document of a kind.
+// hasKind reports whether s has a document of the given kind.
 func (s Settings) hasKind(kind string) bool {
 	return map[string]bool{
 		KindBudget: len(s.Budgets) > 0,
@@ -106,11 +116,13 @@ func (s Settings) hasKind(kind string) bool {
 	}[kind]
 }
 
-// checkMergeable refuses documents that can't be merged. Other clients than fanoutctl may send them.
+// checkMergeable returns an error if the documents can't be merged. fanoutctl does not send such documents,
+// but other clients may.
 func (s Settings) checkMergeable() error {
 	if err := s.CheckLimits(); err != nil {
 		return err
 	}
+
 	seen := map[string]bool{}
 	for _, d := range s.Documents() {
 		key := d.Kind + " " + d.Name
@@ -122,6 +134,7 @@ func (s Settings) checkMergeable() error {
 	if len(seen) == 0 {
 		return errors.New("the request has no settings")
 	}
+
 	for _, p := range s.Plans {
 		parsed, err := plan.Parse(cmp.Or(p.File, "plan"), p.Text, time.LoadLocation)
 		if err != nil {
@@ -134,14 +147,21 @@ func (s Settings) checkMergeable() error {
 	return nil
 }
 
-// mergeDocuments returns the documents of one kind in their new order. Those that are not given keep their places. The given
-// ones fill the other places in their own order, and a new one comes as early as that order allows.
+// mergeDocuments merges the given documents of one kind into the stored ones, and returns the result in its
+// new order. With prune, the result is just the given documents.
+//
+// Otherwise, the stored documents that are not given keep their places. The given documents fill the other
+// places in their own order, and a new document comes as early as that order allows. For example, stored A, B,
+// C and given N, C, A result in N, C, B, A.
 func mergeDocuments[T interface{ GetName() string }](stored, given []T, prune bool) (next []T) {
 	if prune {
 		return given
 	}
+
 	isStored := namesOf(stored)
 	isGiven := namesOf(given)
+	// takeGiven moves the first given document to the result. takeNew repeats that as long as that document is
+	// new.
 	takeGiven := func() {
 		next = append(next, given[0])
 		given = given[1:]
@@ -151,6 +171,7 @@ func mergeDocuments[T interface{ GetName() string }](stored, given []T, prune bo
 			takeGiven()
 		}
 	}
+
 	takeNew()
 	for _, d := range stored {
 		if !isGiven[d.GetName()] {
@@ -163,6 +184,7 @@ func mergeDocuments[T interface{ GetName() string }](stored, given []T, prune bo
 	return next
 }
 
+// namesOf returns the names of docs as a set.
 func namesOf[T interface{ GetName() string }](docs []T) map[string]bool {
 	names := map[string]bool{}
 	for _, d := range docs {
@@ -171,7 +193,8 @@ func namesOf[T interface{ GetName() string }](docs []T) map[string]bool {
 	return names
 }
 
-// requestsFor returns the requests that make some changes, except those of groups. next has the settings after them.
+// requestsFor returns the requests that carry out changes, except the changes to Group documents. next are the
+// settings after the changes.
 func requestsFor(next Settings, changes []*adminv1.SettingChange) *adminv1.CheckSettingsRequest {
 	req := &adminv1.CheckSettingsRequest{}
 	for _, c := range changes {
@@ -193,6 +216,7 @@ func requestsFor(next Settings, changes []*adminv1.SettingChange) *adminv1.Check
 	return req
 }
 
+// findPlan returns the plan with the given name, and whether s has one.
 func (s Settings) findPlan(name string) (_ Plan, found bool) {
 	for _, p := range s.Plans {
 		if p.Name == name {

@@ -17,23 +17,29 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// maxNamed bounds the names in one warning.
+// maxNamed is the maximum number of names that one warning lists.
 const maxNamed = 5
 
-// RemovedProtections returns a sentence for each thing that some settings prevent and the next ones allow. It compares
-// what applies to each repository and group, not the documents. So it finds a protection that another document now
-// hides, and says nothing about one that has only moved to another document. groups are those of the fabric.
+// RemovedProtections returns one sentence for each protection that a change of the settings removes: something
+// that before prevents and after allows. groups are the groups of the fabric.
+//
+// It compares the values that apply to each repository and group, and not the documents. So it finds a
+// protection that another document now hides, and does not report a protection that has only moved to another
+// document.
 func RemovedProtections(before, after Settings, groups []*catalogv1.Group) []string {
 	report := &lossReport{affectedGroups: map[string][]string{}}
 	for _, g := range groups {
 		report.groups = append(report.groups, group{g.GetPath(), before.valuesOf(g), after.valuesOf(g)})
 	}
+
 	report.comparePolicies(before.Policies, after.Policies)
 	report.compareAccess(before.Access, after.Access)
 	report.comparePlans(before, after)
 	report.compareBudgets(before.Budgets, after.Budgets)
 	report.compareGroupValues()
 	report.comparePullRules(before.Groups, after.Groups)
+
+	// Begin each sentence about groups with the names of these groups.
 	for i, text := range report.sentences {
 		if paths := report.affectedGroups[text]; len(paths) > 0 {
 			report.sentences[i] = phrase.List(paths, maxNamed) + ": " + text
@@ -48,6 +54,8 @@ type group struct {
 	before, after *catalogv1.GroupValues
 }
 
+// valuesOf returns the values that apply to a group under the settings s. They result from the group's own
+// configuration and the Group documents.
 func (s Settings) valuesOf(g *catalogv1.Group) *catalogv1.GroupValues {
 	if g.GetOwn() == nil { // its agents are too old for Group documents
 		return &catalogv1.GroupValues{Labels: g.GetLabels()}
@@ -55,13 +63,15 @@ func (s Settings) valuesOf(g *catalogv1.Group) *catalogv1.GroupValues {
 	return groupconfig.Resolve(g.GetOwn(), &catalogv1.GroupConfigs{Configs: s.Groups}, g.GetPath())
 }
 
-// lossReport collects the sentences. Groups that lose the same protection share one.
+// lossReport collects one sentence for each protection that is lost. Groups that lose the same protection
+// share a sentence.
 type lossReport struct {
 	groups         []group
 	sentences      []string
 	affectedGroups map[string][]string // has a key for each text
 }
 
+// add adds a sentence unless the report already has it, and returns the sentence.
 func (l *lossReport) add(format string, args ...any) string {
 	text := fmt.Sprintf(format, args...)
 	if _, known := l.affectedGroups[text]; !known {
@@ -71,15 +81,18 @@ func (l *lossReport) add(format string, args ...any) string {
 	return text
 }
 
+// addForGroup adds a sentence, and records that it is about the group g.
 func (l *lossReport) addForGroup(g group, format string, args ...any) {
 	text := l.add(format, args...)
 	l.affectedGroups[text] = append(l.affectedGroups[text], g.path)
 }
 
+// compareBudgets reports the bandwidth limits that each group loses.
 func (l *lossReport) compareBudgets(before, after []*catalogv1.Budget) {
 	for _, g := range l.groups {
 		oldBudget := budget.Of(before, g.path, g.before.GetLabels(), nil)
 		newBudget := budget.Of(after, g.path, g.after.GetLabels(), nil)
+
 		if loss := scheduleLoss(oldBudget.Link, newBudget.Link, "the link"); loss != "" {
 			l.addForGroup(g, "budget %s no longer %s", oldBudget.Name, loss)
 		}
@@ -92,8 +105,9 @@ func (l *lossReport) compareBudgets(before, after []*catalogv1.Budget) {
 	}
 }
 
-// scheduleLoss says what a schedule did to some links that the next one does not, or returns "". A higher rate is
-// still a limit.
+// scheduleLoss describes a limit that the schedule before has and the schedule after lacks, as the end of a
+// sentence that begins with "budget X no longer". links names the links that the schedules apply to. It
+// returns "" if no limit is lost. A higher rate is no loss, since it is still a limit.
 func scheduleLoss(before, after budget.Schedule, links string) (loss string) {
 	start := time.Date(2026, time.January, 5, 0, 0, 0, 0, time.UTC) // any week in which no clock changes
 	end := start.AddDate(0, 0, 7)
@@ -101,6 +115,8 @@ func scheduleLoss(before, after budget.Schedule, links string) (loss string) {
 	if !after.Next(start).IsZero() {
 		when = " at some times of the week"
 	}
+
+	// Compare the rates at each time of the week at which either schedule changes. A rate of 0 shuts the link.
 	for _, s := range []budget.Schedule{before, after} {
 		for t := start; !t.IsZero() && t.Before(end); t = s.Next(t) {
 			switch oldRate, newRate := before.At(t), after.At(t); {
@@ -114,7 +130,8 @@ func scheduleLoss(before, after budget.Schedule, links string) (loss string) {
 	return loss
 }
 
-// compareGroupValues compares what keeps images in a registry, or out of it.
+// compareGroupValues reports the lost protections that keep images in a group's registry, or keep them out of
+// it.
 func (l *lossReport) compareGroupValues() {
 	for _, g := range l.groups {
 		before := g.before
@@ -126,6 +143,7 @@ func (l *lossReport) compareGroupValues() {
 		if before.GetKeep() > 0 && after.GetKeep() == 0 {
 			l.addForGroup(g, "subscribe.keep no longer limits the number of images")
 		}
+
 		if limitsRepositories(before) && !limitsRepositories(after) {
 			l.addForGroup(g, "subscribe.repositories no longer limits the repositories")
 		}
@@ -137,17 +155,21 @@ func (l *lossReport) compareGroupValues() {
 		} else if lost := missingFrom(before.GetTags().GetExclude(), after.GetTags().GetExclude()); len(lost) > 0 {
 			l.addForGroup(g, "subscribe.tags no longer excludes %s", phrase.List(lost, maxNamed))
 		}
+
 		l.compareDrift(g, "changed", before.GetDriftChanged(), after.GetDriftChanged())
 		l.compareDrift(g, "deleted", before.GetDriftDeleted(), after.GetDriftDeleted())
 	}
 }
 
+// comparePullRules reports the lost protections that require a login for pulls, or report private projects
+// that need none.
 func (l *lossReport) comparePullRules(before, after []*catalogv1.GroupConfig) {
 	oldConfigs := &catalogv1.GroupConfigs{Configs: before}
 	newConfigs := &catalogv1.GroupConfigs{Configs: after}
 	for _, g := range l.groups {
 		old := pull.Setting(oldConfigs, g.path)
 		next := pull.Setting(newConfigs, g.path)
+
 		if old.GetPrivate() == pull.PrivateLogin && next.GetPrivate() != pull.PrivateLogin {
 			l.addForGroup(g, "private projects no longer need a login")
 		}
@@ -160,10 +182,12 @@ func (l *lossReport) comparePullRules(before, after []*catalogv1.GroupConfig) {
 	}
 }
 
+// limitsRepositories reports whether a group subscribes only to some repositories.
 func limitsRepositories(v *catalogv1.GroupValues) bool {
 	return v.GetRepositories() != nil && !slices.Contains(v.GetRepositories().GetPatterns(), pattern.Everything)
 }
 
+// limitsTags reports whether a group's filter for tags has any condition, apart from including all tags.
 func limitsTags(v *catalogv1.GroupValues) bool {
 	filter := proto.CloneOf(v.GetTags())
 	if slices.Contains(filter.GetInclude(), "*") {
@@ -172,6 +196,9 @@ func limitsTags(v *catalogv1.GroupValues) bool {
 	return proto.Size(filter) > 0
 }
 
+// compareDrift reports if a group reacts less strictly to drift, which is a tag that somebody has changed or
+// deleted in its registry. key is "changed" or "deleted". From the strictest, the reactions are "repair",
+// which is the default, "report" and "accept".
 func (l *lossReport) compareDrift(g group, key, before, after string) {
 	before = cmp.Or(before, "repair")
 	after = cmp.Or(after, "repair")
@@ -180,7 +207,7 @@ func (l *lossReport) compareDrift(g group, key, before, after string) {
 	}
 }
 
-// missingFrom returns the items that another list lacks.
+// missingFrom returns the items that other does not contain.
 func missingFrom(items, other []string) []string {
 	return slices.DeleteFunc(slices.Clone(items), func(item string) bool { return slices.Contains(other, item) })
 }

@@ -13,9 +13,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// compareAccess finds the limits that are lifted. To give a role to one more person removes no protection.
+// compareAccess reports the limits of the access file that are lifted. Giving a role to one more person does
+// not count as the loss of a protection.
 func (l *lossReport) compareAccess(before, after *catalogv1.Access) {
 	l.compareGrants(before, after)
+
 	if access.Open(before) {
 		return
 	}
@@ -23,11 +25,13 @@ func (l *lossReport) compareAccess(before, after *catalogv1.Access) {
 		l.add("roles no longer apply; everybody with a user certificate may operate, publish and approve")
 		return
 	}
+
 	if after.GetAllowSelfApproval() && !before.GetAllowSelfApproval() {
 		l.add("an approval no longer needs a second person; the user who starts a rollout may approve it")
 	} else {
 		l.comparePeople(before, after)
 	}
+
 	for _, role := range catalog.Roles {
 		oldHolders := holdersOf(before, role)
 		newHolders := holdersOf(after, role)
@@ -45,17 +49,19 @@ func (l *lossReport) compareAccess(before, after *catalogv1.Access) {
 	}
 }
 
-// roleHolders are the users and teams that have one role: anywhere, in all groups, and for all repositories.
+// roleHolders are the users and teams that have one role.
 type roleHolders struct {
 	names                                []string
 	anywhere, allGroups, allRepositories map[string]bool
 }
 
+// holdersOf returns the users and teams to which an access table gives a role.
 func holdersOf(table *catalogv1.Access, role string) roleHolders {
 	h := roleHolders{anywhere: map[string]bool{}, allGroups: map[string]bool{}, allRepositories: map[string]bool{}}
 	selectsAll := func(patterns []string) bool {
 		return len(patterns) == 0 || slices.Contains(patterns, pattern.Everything)
 	}
+
 	for _, b := range table.GetBindings() {
 		if b.GetRole() != role {
 			continue
@@ -70,6 +76,8 @@ func holdersOf(table *catalogv1.Access, role string) roleHolders {
 	return h
 }
 
+// comparePeople reports the names that no longer count as the same person. Nobody may approve their own
+// rollout, so such a change lets a person approve it under another name.
 func (l *lossReport) comparePeople(before, after *catalogv1.Access) {
 	for _, aliases := range before.GetPeople() {
 		for _, name := range aliases.GetNames() {
@@ -82,6 +90,7 @@ func (l *lossReport) comparePeople(before, after *catalogv1.Access) {
 	}
 }
 
+// compareGrants reports the groups that may get more repositories than before.
 func (l *lossReport) compareGrants(before, after *catalogv1.Access) {
 	if proto.Equal(&catalogv1.Access{Grants: before.GetGrants()}, &catalogv1.Access{Grants: after.GetGrants()}) {
 		return
@@ -90,6 +99,8 @@ func (l *lossReport) compareGrants(before, after *catalogv1.Access) {
 		l.add("grants no longer apply; every group may read every repository")
 		return
 	}
+
+	// Granted returns nil for a group that no grant limits.
 	for _, g := range l.groups {
 		oldGrant := catalog.Granted(before, g.path)
 		newGrant := catalog.Granted(after, g.path)
@@ -104,12 +115,13 @@ func (l *lossReport) compareGrants(before, after *catalogv1.Access) {
 	}
 }
 
-// LostRoles warns of the users and teams that a new table no longer names. An access file replaces all roles, so one
-// that was meant to add a person locks the others out.
+// LostRoles returns a warning about the users and teams that have a role in before, and none in after. An
+// access file replaces all roles, so a file that was only meant to add a person locks the others out.
 func LostRoles(before, after *catalogv1.Access) []string {
 	if access.Open(after) {
 		return nil // RemovedProtections reports that
 	}
+
 	remaining := namesWithRole(after)
 	lost := slices.DeleteFunc(namesWithRole(before), func(name string) bool {
 		_, remains := slices.BinarySearch(remaining, name)
@@ -118,11 +130,12 @@ func LostRoles(before, after *catalogv1.Access) []string {
 	if len(lost) == 0 {
 		return nil
 	}
+
 	return []string{"the access file replaces all roles, and no longer names " + phrase.List(lost, maxNamed) +
 		"; if they still need their roles, add them again"}
 }
 
-// namesWithRole returns the users and teams that have a role, sorted.
+// namesWithRole returns the sorted names of the users and teams that have any role in an access table.
 func namesWithRole(table *catalogv1.Access) (names []string) {
 	for _, b := range table.GetBindings() {
 		names = append(names, b.GetUsers()...)

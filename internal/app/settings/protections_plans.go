@@ -11,7 +11,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
-// comparePlans also looks at unchanged plans, since labels move groups between their waves.
+// comparePlans reports the protections that the plans for rollouts lose. It also examines unchanged plans,
+// since a change of labels can move groups between their waves.
 func (l *lossReport) comparePlans(before, after Settings) {
 	for _, old := range before.Plans {
 		next, found := after.findPlan(old.Name)
@@ -19,6 +20,7 @@ func (l *lossReport) comparePlans(before, after Settings) {
 			l.add("plan %s no longer exists; a promotion that names it fails, and one without a plan has no waves", old.Name)
 			continue
 		}
+
 		oldPlan, oldErr := plan.Parse(old.Name, old.Text, time.LoadLocation)
 		newPlan, newErr := plan.Parse(next.Name, next.Text, time.LoadLocation)
 		if oldErr == nil && newErr == nil { // no rollout starts with a plan that has errors
@@ -27,6 +29,7 @@ func (l *lossReport) comparePlans(before, after Settings) {
 	}
 }
 
+// comparePlan reports the protections that are lost between two versions of a plan.
 func (l *lossReport) comparePlan(before, after *plan.Plan) {
 	successors := successorsOf(before, after)
 	for i, wave := range before.Waves {
@@ -44,6 +47,9 @@ func (l *lossReport) comparePlan(before, after *plan.Plan) {
 			l.add("plan %s: wave %s no longer waits if all its groups are offline or frozen", before.Name, wave.Name)
 		}
 	}
+
+	// Find the groups that move to an earlier wave. hadGroups and hasGroups are sets of the indexes of waves
+	// that select a group, in the old and in the new plan.
 	hadGroups := map[int]bool{}
 	hasGroups := map[int]bool{}
 	for _, g := range l.groups {
@@ -57,6 +63,7 @@ func (l *lossReport) comparePlan(before, after *plan.Plan) {
 			l.addForGroup(g, "a release with plan %s no longer waits for the wave %s", before.Name, before.Waves[passed].Name)
 		}
 	}
+
 	for i, successor := range successors {
 		if successor >= 0 && hadGroups[i] && !hasGroups[successor] {
 			l.add("plan %s: wave %s no longer has a group", before.Name, before.Waves[i].Name)
@@ -64,12 +71,14 @@ func (l *lossReport) comparePlan(before, after *plan.Plan) {
 	}
 }
 
-// successorsOf returns for each wave of a plan its index in the next version, or -1. A wave with a new name at the same
-// index counts as renamed.
+// successorsOf returns, for each wave of the plan before, the index of the same wave in after, or -1 if the
+// wave is gone. A wave counts as renamed if after has a wave with a new name at the same index, and has at
+// least as many waves.
 func successorsOf(before, after *plan.Plan) []int {
 	index := func(p *plan.Plan, name string) int {
 		return slices.IndexFunc(p.Waves, func(w plan.Wave) bool { return w.Name == name })
 	}
+
 	successors := make([]int, len(before.Waves))
 	for i, w := range before.Waves {
 		successors[i] = index(after, w.Name)
@@ -80,14 +89,17 @@ func successorsOf(before, after *plan.Plan) []int {
 	return successors
 }
 
-// waveOf returns the index of the first wave that selects a group, or -1.
+// waveOf returns the index of the first wave that selects the group with the given path and values, or -1 if
+// no wave does.
 func waveOf(p *plan.Plan, path string, values *catalogv1.GroupValues) int {
 	return slices.IndexFunc(p.Waves, func(w plan.Wave) bool {
 		return budget.Selects(&catalogv1.Budget{Groups: w.Groups, MatchLabels: w.MatchLabels}, path, values.GetLabels())
 	})
 }
 
-// waveLosses says what a wave did that its next version does not.
+// waveLosses describes the protections that a wave loses in its next version. Each result continues a sentence
+// that begins with "wave X no longer". sameZone reports whether both versions of the plan have the same time
+// zone.
 func waveLosses(before, after plan.Wave, sameZone bool) []string {
 	lost := append(gateLosses(before.Before, after.Before, "before it starts"), gateLosses(before.After, after.After, "at its end")...)
 	switch {
@@ -97,6 +109,7 @@ func waveLosses(before, after plan.Wave, sameZone bool) []string {
 	case !sameZone || len(missingFrom(after.Window.GetAllow(), before.Window.GetAllow())) > 0:
 		lost = append(lost, "has the same window")
 	}
+
 	if after.Soak < before.Soak {
 		lost = append(lost, fmt.Sprintf("soaks for %s, but for %s", durationText(before.Soak), durationText(after.Soak)))
 	}
@@ -106,6 +119,7 @@ func waveLosses(before, after plan.Wave, sameZone bool) []string {
 	if mayExceed(after.MaxConcurrent, before.MaxConcurrent) {
 		lost = append(lost, fmt.Sprintf("limits the groups at a time to %s, but to %s", before.MaxConcurrent, after.MaxConcurrent))
 	}
+
 	if before.AwaitHealthy && !after.AwaitHealthy {
 		lost = append(lost, "waits until the release is healthy")
 	}
@@ -118,7 +132,7 @@ func waveLosses(before, after plan.Wave, sameZone bool) []string {
 	return lost
 }
 
-// mayExceed reports whether a quantity is larger than another one, for some number of groups.
+// mayExceed reports whether the quantity q is larger than other, for a wave with some number of groups.
 func mayExceed(q, other plan.Quantity) bool {
 	if q.Percent == other.Percent {
 		return q.N > other.N
@@ -126,8 +140,8 @@ func mayExceed(q, other plan.Quantity) bool {
 	return q.N > 0 && other != plan.Quantity{N: 100, Percent: true}
 }
 
-// gateLosses says what some gates did that the next ones do not. It names a check by its number, since its URL may
-// contain a secret.
+// gateLosses describes the approvals and checks that the gates before have and the gates after lack. Each
+// result ends with when. It names a check by its number, since the check's URL may contain a secret.
 func gateLosses(before, after []*catalogv1.Gate, when string) (lost []string) {
 	switch old, next := countApprovals(before), countApprovals(after); {
 	case old > 0 && next == 0:
@@ -135,6 +149,7 @@ func gateLosses(before, after []*catalogv1.Gate, when string) (lost []string) {
 	case next < old:
 		lost = append(lost, fmt.Sprintf("needs %d approvals %s", old, when))
 	}
+
 	for i, gate := range before {
 		replaces := func(other *catalogv1.Gate) bool { return isAsStrict(other.GetCheck(), gate.GetCheck()) }
 		if gate.GetCheck() != nil && !slices.ContainsFunc(after, replaces) {
@@ -144,6 +159,7 @@ func gateLosses(before, after []*catalogv1.Gate, when string) (lost []string) {
 	return lost
 }
 
+// countApprovals returns how many of the gates are approvals.
 func countApprovals(gates []*catalogv1.Gate) (n int) {
 	for _, g := range gates {
 		if g.GetApproval() != nil {
@@ -153,7 +169,7 @@ func countApprovals(gates []*catalogv1.Gate) (n int) {
 	return n
 }
 
-// isAsStrict reports whether a check certainly stops all that another one stops.
+// isAsStrict reports whether the check c is certain to stop every rollout that other stops.
 func isAsStrict(c, other *catalogv1.Check) bool {
 	sameQuestion := c.GetUrl() == other.GetUrl() && c.GetQuery() == other.GetQuery()
 	sameConditions := c.GetSuccessCondition() == other.GetSuccessCondition() && c.GetFailureCondition() == other.GetFailureCondition()

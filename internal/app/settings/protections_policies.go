@@ -12,7 +12,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// policyRule is one pattern of a policy. The first rule that matches a repository applies.
+// policyRule is one repository pattern of a policy. The first rule that matches a repository applies to it.
 type policyRule struct {
 	pattern      string
 	alternatives []string
@@ -20,10 +20,12 @@ type policyRule struct {
 	policy       *catalogv1.Policy // nil: the default
 }
 
+// rulesOf returns one rule for each valid pattern of the policies, in order.
 func rulesOf(policies []*catalogv1.Policy) (rules []policyRule) {
 	for _, p := range policies {
 		for _, text := range p.GetRepositories() {
-			if pattern.Repositories.Check(text) != nil { // an earlier release has stored it, and it matches nothing
+			// An earlier version may have stored an invalid pattern, which matches nothing.
+			if pattern.Repositories.Check(text) != nil {
 				continue
 			}
 			rules = append(rules, ruleOf(text, p))
@@ -32,18 +34,21 @@ func rulesOf(policies []*catalogv1.Policy) (rules []policyRule) {
 	return rules
 }
 
+// ruleOf returns the rule for the pattern text of the policy p.
 func ruleOf(text string, p *catalogv1.Policy) policyRule {
 	literal := text[:strings.IndexAny(text+"*", `*?[{\`)]
 	return policyRule{text, pattern.Alternatives(text), strings.TrimSuffix(literal, "/"), p} // a/** also matches a
 }
 
-// maxComparisons bounds the pairs of patterns that are compared in full. Each takes some microseconds.
+// maxComparisons is the maximum number of pairs of patterns that are compared in full. Each comparison takes
+// some microseconds.
 const maxComparisons = 100_000
 
-// comparisonCounter counts those pairs.
+// comparisonCounter counts the pairs of patterns that were compared in full.
 type comparisonCounter int
 
-// overlap reports whether a repository can match both rules. After maxComparisons it finds only the obvious cases.
+// overlap reports whether a repository can match both rules. Once the counter exceeds maxComparisons, it only
+// finds the obvious cases: equal patterns, and the pattern that matches everything.
 func (n *comparisonCounter) overlap(a, b policyRule) bool {
 	if a.pattern == b.pattern || a.pattern == pattern.Everything || b.pattern == pattern.Everything {
 		return true
@@ -51,6 +56,7 @@ func (n *comparisonCounter) overlap(a, b policyRule) bool {
 	if !strings.HasPrefix(a.prefix, b.prefix) && !strings.HasPrefix(b.prefix, a.prefix) {
 		return false
 	}
+
 	for _, x := range a.alternatives {
 		for _, y := range b.alternatives {
 			*n++
@@ -65,12 +71,16 @@ func (n *comparisonCounter) overlap(a, b policyRule) bool {
 	return false
 }
 
-// comparePolicies compares patterns, so it also covers repositories that nobody has pushed yet. If it can't tell whether
-// any repository passes from an old rule to a weaker new one, it warns.
+// comparePolicies reports the repositories that a weaker policy applies to after the change.
+//
+// It compares patterns, so it also covers repositories that nobody has pushed yet. For each old rule, it goes
+// through the new rules that overlap with it, since these take over its repositories. If it can't decide
+// whether any repository passes from an old rule to a weaker new one, it warns.
 func (l *lossReport) comparePolicies(before, after []*catalogv1.Policy) {
 	if slices.Equal(before, after) {
 		return
 	}
+
 	oldRules := rulesOf(before)
 	newRules := append(rulesOf(after), ruleOf(pattern.Everything, nil))
 	var counter comparisonCounter
@@ -81,28 +91,32 @@ func (l *lossReport) comparePolicies(before, after []*catalogv1.Policy) {
 				excluded = append(excluded, earlier.pattern)
 			}
 		}
+
 		for _, newRule := range newRules {
 			if !counter.overlap(oldRule, newRule) {
 				continue
 			}
+
 			lost := policyLosses(oldRule.policy, newRule.policy)
 			if len(lost) > 0 && !covers(excluded, oldRule.pattern) && !covers(excluded, newRule.pattern) {
 				for _, loss := range lost {
 					l.add("%s %s", counter.describeShared(oldRule, newRule, excluded), loss)
 				}
 			}
+
 			if newRule.pattern == oldRule.pattern {
 				break
 			}
 			excluded = append(excluded, newRule.pattern)
 		}
 	}
+
 	if counter > maxComparisons {
 		l.add("the policies have too many patterns that begin alike to compare them all; more protections may be gone")
 	}
 }
 
-// describeShared names the repositories that match two rules, and none of the patterns in taken.
+// describeShared names the repositories that match both rules, and none of the patterns in excluded.
 func (n *comparisonCounter) describeShared(oldRule, newRule policyRule, excluded []string) string {
 	text := "the part of " + oldRule.pattern + " that matches " + newRule.pattern
 	if covers([]string{newRule.pattern}, oldRule.pattern) {
@@ -118,7 +132,8 @@ func (n *comparisonCounter) describeShared(oldRule, newRule policyRule, excluded
 	return text + " (except " + phrase.List(slices.Compact(except), maxNamed) + ")"
 }
 
-// policyLosses says what a repository loses when another policy applies to it. is may be nil.
+// policyLosses describes the protections that a repository loses if the policy after applies to it in place of
+// before. after is nil if no policy applies.
 func policyLosses(before, after *catalogv1.Policy) (lost []string) {
 	losesStaging := before.GetDelivery() == catalog.DeliveryStaged && after.GetDelivery() != catalog.DeliveryStaged
 	losesApproval := before.GetApproval() != "" && after.GetApproval() == ""
@@ -130,6 +145,7 @@ func policyLosses(before, after *catalogv1.Policy) (lost []string) {
 	case losesStaging:
 		lost = append(lost, "no longer waits for a promotion; the next push goes live")
 	}
+
 	if before.GetPlan() != "" && after.GetPlan() == "" {
 		lost = append(lost, "no longer has the plan "+before.GetPlan()+"; a promotion without --plan reaches all groups at once")
 	}
@@ -147,7 +163,7 @@ func policyLosses(before, after *catalogv1.Policy) (lost []string) {
 	return lost
 }
 
-// covers reports whether some patterns together match all repositories of another one.
+// covers reports whether patterns together match all repositories that the pattern other matches.
 func covers(patterns []string, other string) bool {
 	if slices.Contains(patterns, other) || slices.Contains(patterns, pattern.Everything) {
 		return true
@@ -159,7 +175,7 @@ func covers(patterns []string, other string) bool {
 	return list.Hiders(other) != nil
 }
 
-// uncovered returns the patterns that some others do not cover.
+// uncovered returns the patterns that match a repository which none of the patterns in others matches.
 func uncovered(patterns, others []string) []string {
 	return slices.DeleteFunc(slices.Clone(patterns), func(p string) bool { return covers(others, p) })
 }

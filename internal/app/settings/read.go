@@ -22,26 +22,29 @@ import (
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
-// maxErrorsPerFile bounds the documents of a file whose errors are reported.
+// maxErrorsPerFile is the maximum number of invalid documents that are reported for one file.
 const maxErrorsPerFile = 100
 
-// Reader collects the settings of some files.
+// Reader collects the settings from one or more files. The zero value is ready to use.
 type Reader struct {
 	Settings
 	Warnings []plan.Warning
-	// BrokenLinks may stand for directories whose documents are missing.
+	// BrokenLinks are the symbolic links that Files could not follow. They may stand for directories, whose
+	// documents are then missing.
 	BrokenLinks []string
 
 	linkedDirs []string          // the real paths of the linked directories that Files has followed
 	definedAt  map[string]string // where each kind and name was found
 }
 
-// Add reads a file with documents of any kinds. It returns the errors in it, each with its line.
+// Add adds the documents in data, the content of the file name. They may be of any kind. It returns the errors
+// in the file, each with its line.
 func (r *Reader) Add(name string, data []byte) error {
 	docs, err := splitDocuments(name, data)
 	if err != nil {
 		return err
 	}
+
 	var errs []error
 	for _, doc := range docs {
 		if len(errs) == maxErrorsPerFile {
@@ -54,7 +57,8 @@ func (r *Reader) Add(name string, data []byte) error {
 	return errors.Join(errs...)
 }
 
-// Parse adds the documents of a file that has only one kind. It returns the name of the last, which Access has none of.
+// Parse adds the documents in text, which must all be of the given kind. It returns the name of the last
+// document, or "" for the kind Access, which has no name.
 func (r *Reader) Parse(kind, file string, text []byte) (name string, err error) {
 	var warnings []plan.Warning
 	switch kind {
@@ -90,12 +94,14 @@ func (r *Reader) Parse(kind, file string, text []byte) (name string, err error) 
 				"publish and approve, and only you may administer."}}
 		}
 	}
+
 	r.Warnings = append(r.Warnings, warnings...)
 	return name, err
 }
 
-// checkLabels warns of labels with the punctuation of a Chinese keyboard. YAML reads it as a part of the text, so such a
-// label is valid, but differs from the one that its author meant.
+// checkLabels adds a warning for each label that contains punctuation from a Chinese keyboard, or an invisible
+// character. YAML treats such a character as a part of the text, so the label is valid, but is not the label
+// that its author meant. owner names the document that has the labels.
 func (r *Reader) checkLabels(file, owner string, labels map[string]string) {
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
 		label := []rune(key + "=" + labels[key])
@@ -110,12 +116,14 @@ func (r *Reader) checkLabels(file, owner string, labels map[string]string) {
 	}
 }
 
-// looksLikeASCII reports whether a character is easily taken for one of ASCII, or for none.
+// looksLikeASCII reports whether a character outside of ASCII is easily mistaken for an ASCII character, or is
+// invisible.
 func looksLikeASCII(c rune) bool {
 	fullWidth := '！' <= c && c <= '～'
 	return fullWidth || c > unicode.MaxASCII && unicode.In(c, unicode.Punct, unicode.White_Space, unicode.Cf)
 }
 
+// lastName returns the name of the last item in list, or "" if list is empty.
 func lastName[T interface{ GetName() string }](list []T) (name string) {
 	for _, item := range list {
 		name = item.GetName()
@@ -123,6 +131,8 @@ func lastName[T interface{ GetName() string }](list []T) (name string) {
 	return name
 }
 
+// addDocument adds one document of a file. It returns an error if the document is invalid, or if an earlier
+// document has the same kind and name.
 func (r *Reader) addDocument(file string, doc document) error {
 	where := fmt.Sprintf("%s:%d", file, doc.line)
 	if doc.kind == "Release" {
@@ -131,6 +141,7 @@ func (r *Reader) addDocument(file string, doc document) error {
 	} else if !slices.Contains(Kinds, doc.kind) {
 		return fmt.Errorf("%s: kind %.40q is not one of %s; correct it, or move the file", where, doc.kind, strings.Join(Kinds, ", "))
 	}
+
 	name, err := r.parseDocument(file, doc)
 	if err != nil {
 		return err
@@ -151,14 +162,17 @@ func (r *Reader) addDocument(file string, doc document) error {
 	return nil
 }
 
-// parseDocument is Parse for one document of a file. The parser takes long to skip the lines before a document, so it
-// gets them only to number the lines of errors.
+// parseDocument is like Parse, for one document of a file. The line numbers in its errors and warnings refer
+// to the whole file.
 func (r *Reader) parseDocument(file string, doc document) (name string, err error) {
 	firstNewWarning := len(r.Warnings)
 	if name, err = r.Parse(doc.kind, file, doc.text); err != nil {
 		_, errWithFileLines := new(Reader).Parse(doc.kind, file, doc.paddedText())
 		return "", cmp.Or(errWithFileLines, err)
 	}
+
+	// Make the lines of the new warnings relative to the file. A warning without a line points to the start of
+	// the document.
 	for i := firstNewWarning; i < len(r.Warnings); i++ {
 		if w := &r.Warnings[i]; w.Line > 0 {
 			w.Line += doc.linesBefore
@@ -177,22 +191,27 @@ type document struct {
 	line        int // of its first key
 }
 
-// paddedText returns the text at its lines in the file, for messages.
+// paddedText returns the text with an empty line in place of each line that precedes it in the file, so that a
+// parser reports the file's line numbers.
 func (d document) paddedText() []byte {
 	return append(bytes.Repeat([]byte("\n"), d.linesBefore), d.text...)
 }
 
 var (
+	// documentMarker matches the "---" that begins a YAML document.
 	documentMarker = regexp.MustCompile(`(?m)^---(\s|$)`)
-	bareMarker     = regexp.MustCompile(`\A---[ \t]*\n`)
+	// bareMarker matches a first line that has nothing but that marker.
+	bareMarker = regexp.MustCompile(`\A---[ \t]*\n`)
 )
 
-// body returns the text without its marker and the empty lines around it.
+// body returns the text without its marker and without the empty lines around it. The result ends with a
+// newline.
 func (d document) body() []byte {
 	return append(bytes.Trim(bareMarker.ReplaceAll(bytes.Clone(d.text), nil), "\n"), '\n')
 }
 
-// splitDocuments returns the documents of a file that are not empty.
+// splitDocuments splits data, the content of the file name, into its YAML documents, and omits the empty ones.
+// It returns an error if a document is not valid YAML.
 func splitDocuments(name string, data []byte) (docs []document, err error) {
 	text, invalid := textfile.Decode(data)
 	if invalid != nil {
@@ -204,8 +223,11 @@ func splitDocuments(name string, data []byte) (docs []document, err error) {
 		doc := document{text: text[start:next[0]], linesBefore: linesBefore}
 		start = next[0]
 		linesBefore += bytes.Count(doc.text, []byte("\n"))
+
 		var root yaml.Node
 		if err := yaml.Unmarshal(doc.text, &root); err != nil {
+			// Prefer a more precise explanation than the parser's: missing quotes, or a character that only
+			// looks like ASCII.
 			line, what := textfile.YAMLError(err)
 			if invalid := textfile.Unquoted(doc.text); invalid != nil {
 				line = invalid.Line
@@ -219,6 +241,7 @@ func splitDocuments(name string, data []byte) (docs []document, err error) {
 		if len(root.Content) == 0 || root.Content[0].ShortTag() == "!!null" {
 			continue
 		}
+
 		top := root.Content[0]
 		for i := 0; i+1 < len(top.Content) && top.Kind == yaml.MappingNode; i += 2 {
 			if top.Content[i].Value == "kind" {

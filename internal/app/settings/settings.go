@@ -1,9 +1,10 @@
-// Package settings reads, writes and compares the files with which a team keeps a fabric in Git: the settings of its
-// groups, and its budgets, policies, plans and roles.
+// Package settings reads, writes and compares the files with which a team keeps a fabric in Git: the settings
+// of its groups, and its budgets, policies, plans and roles.
 //
-// fanoutctl reads the files, and sends their documents to headquarters. There, Merge computes the next settings from
-// the stored ones, and RemovedProtections says what they no longer prevent. Both depend only on their arguments, so a
-// dry run and a real run agree. fanoutctl calls them itself only if headquarters is too old for that.
+// fanoutctl reads the files, and sends their documents to headquarters. There, Merge computes the next
+// settings from the stored ones, and RemovedProtections reports what the next settings no longer prevent. Both
+// depend only on their arguments, so a dry run and a real run agree. fanoutctl calls them itself only if
+// headquarters is too old to do so.
 package settings
 
 import (
@@ -19,7 +20,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
-// The kinds of documents.
+// These are the kinds of documents.
 const (
 	KindGroup  = "Group"
 	KindBudget = "Budget"
@@ -28,31 +29,34 @@ const (
 	KindAccess = "Access"
 )
 
-// Kinds are in the order in which they are applied. Budgets limit what groups begin to fetch, so they come first. Access
-// comes last, since it may take rights from the one who applies it.
+// Kinds lists the kinds of documents in the order in which they are applied. Budgets come first, so that they
+// already limit the content that groups begin to fetch. Access comes last, since it may remove rights of the
+// user who applies it.
 var Kinds = []string{KindBudget, KindPolicy, KindPlan, KindGroup, KindAccess}
 
-// Settings are those of some files, or those that headquarters has.
+// Settings is a set of documents, either read from files or stored at headquarters.
 type Settings struct {
 	Groups   []*catalogv1.GroupConfig
 	Budgets  []*catalogv1.Budget
 	Policies []*catalogv1.Policy
 	Plans    []Plan
 	Access   *catalogv1.Access // may be nil
-	// RemovalsAllowed means that a person has approved the tags that Groups remove.
+	// RemovalsAllowed reports whether a person has approved the removal of tags that the Group documents
+	// cause.
 	RemovalsAllowed bool
 }
 
-// Plan is a plan as its author wrote it.
+// Plan is a plan for rollouts, in the text that its author wrote.
 type Plan struct {
 	Name, File string
 	Text       []byte // one YAML document
 }
 
-// GetName returns the name, as the methods of the other kinds do.
+// GetName returns the name of the plan. The other kinds of documents have the same method, which generic
+// functions use.
 func (p Plan) GetName() string { return p.Name }
 
-// StoredPlans converts the plans that headquarters keeps.
+// StoredPlans converts the plans that headquarters has stored.
 func StoredPlans(stored []*catalogv1.StoredPlan) (plans []Plan) {
 	for _, s := range stored {
 		p := Plan{Name: s.GetName(), Text: s.GetFile()}
@@ -85,7 +89,7 @@ func (s Settings) Request() *adminv1.ApplySettingsRequest {
 	return req
 }
 
-// givenIn returns the settings of a request.
+// givenIn returns the settings that a request contains.
 func givenIn(req *adminv1.ApplySettingsRequest) Settings {
 	s := Settings{Budgets: req.GetBudgets(), Policies: req.GetPolicies(), Groups: req.GetGroups(), Access: req.GetAccess()}
 	for _, p := range req.GetPlans() {
@@ -94,17 +98,19 @@ func givenIn(req *adminv1.ApplySettingsRequest) Settings {
 	return s
 }
 
-// Checksum returns a text that differs for different settings.
+// Checksum returns a hash of the settings, which changes whenever they change.
 func (s Settings) Checksum() string {
 	h := sha256.New()
 	fmt.Fprintf(h, "%t %q", s.RemovalsAllowed, s.Documents())
 	return fmt.Sprintf("%x", h.Sum(nil))
 }
 
-// CheckLimits refuses more documents than headquarters stores. It is cheap, unlike the checks that compare documents.
+// CheckLimits returns an error if the documents are more or larger than headquarters can store. It is cheap,
+// unlike the checks that compare documents with each other.
 func (s Settings) CheckLimits() error {
 	budgets := proto.Size(&catalogv1.SetBudgets{Budgets: s.Budgets})
 	groups := proto.Size(&catalogv1.GroupConfigs{Configs: s.Groups})
+
 	switch {
 	case len(s.Policies) > plan.MaxPolicies:
 		return fmt.Errorf("there would be %d policies, and at most %d are allowed; give a policy several patterns",

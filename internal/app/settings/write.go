@@ -15,13 +15,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
-// Document is one setting as a Reader accepts it.
+// Document is one setting as a YAML document, in the form that a Reader accepts.
 type Document struct {
 	Kind, Name string
 	Text       string
 }
 
-// Documents returns all settings, those of one kind in their order.
+// Documents returns all settings as documents. They are grouped by kind, and keep their order within each
+// kind.
 func (s Settings) Documents() (docs []Document) {
 	for _, b := range s.Budgets {
 		docs = append(docs, documentOf(KindBudget, b.GetName(), budgetSpec(b)))
@@ -60,6 +61,8 @@ func (s Settings) Documents() (docs []Document) {
 	return docs
 }
 
+// documentOf returns the document with the given kind and name. spec is encoded as the value of its key
+// "spec".
 func documentOf(kind, name string, spec any) Document {
 	var text bytes.Buffer
 	enc := yaml.NewEncoder(&text)
@@ -73,7 +76,8 @@ func documentOf(kind, name string, spec any) Document {
 	return Document{kind, name, text.String()}
 }
 
-// flowList is a list whose items take one line each, so that a difference shows whole items.
+// flowList is a list whose items are written in YAML's flow style, on one line each. So a comparison by lines
+// displays whole items.
 type flowList []any
 
 // MarshalYAML implements yaml.Marshaler.
@@ -91,6 +95,7 @@ func budgetSpec(b *catalogv1.Budget) any {
 	if len(b.GetMatchLabels()) > 0 {
 		selector = map[string]map[string]string{"matchLabels": b.GetMatchLabels()}
 	}
+
 	return struct {
 		Groups        []string                     `yaml:"groups,flow,omitempty"`
 		Selector      map[string]map[string]string `yaml:"selector,flow,omitempty"`
@@ -109,6 +114,7 @@ func scheduleSpec(periods []*catalogv1.RatePeriod) (list flowList) {
 			To   string `yaml:"to,omitempty"`
 			Rate string `yaml:"rate"`
 		}
+
 		if days := budget.FormatDays(p.GetDays()); len(days) > 1 {
 			period.Days = days
 		} else if len(days) == 1 && days[0] != "Mon-Sun" {
@@ -118,6 +124,7 @@ func scheduleSpec(periods []*catalogv1.RatePeriod) (list flowList) {
 			period.From = budget.FormatMinute(p.GetFrom())
 			period.To = budget.FormatMinute(p.GetTo())
 		}
+
 		period.Rate = budget.FormatRate(p.GetRate())
 		if rate, err := budget.ParseRate(period.Rate); err != nil || rate != p.GetRate() { // it was rounded
 			period.Rate = fmt.Sprint(p.GetRate(), "bps")
@@ -127,11 +134,13 @@ func scheduleSpec(periods []*catalogv1.RatePeriod) (list flowList) {
 	return list
 }
 
+// policySpec returns the value to encode as the spec of a Policy document.
 func policySpec(p *catalogv1.Policy) any {
 	maxFreeze := ""
 	if p.GetMaxFreeze() != nil {
 		maxFreeze = durationText(p.GetMaxFreeze().AsDuration())
 	}
+
 	return struct {
 		Repositories []string `yaml:"repositories,flow"`
 		Delivery     string   `yaml:"delivery"`
@@ -142,12 +151,14 @@ func policySpec(p *catalogv1.Policy) any {
 	}{p.GetRepositories(), p.GetDelivery(), p.GetPlan(), p.GetApproval(), p.GetRolledBack(), maxFreeze}
 }
 
-// durationText returns a duration as people write it, such as 36h.
+// durationText returns a duration as people write it, such as "36h" in place of "36h0m0s".
 func durationText(d time.Duration) string {
 	return strings.Replace(strings.Replace(d.String(), "m0s", "m", 1), "h0m", "h", 1)
 }
 
+// accessSpec returns the value to encode as the spec of the Access document.
 func accessSpec(a *catalogv1.Access) any {
+	// entry is an item of any of the three lists. Each list uses only some of the fields.
 	type entry struct {
 		Role         string   `yaml:"role,omitempty"`
 		Names        []string `yaml:"names,omitempty"`
@@ -162,6 +173,7 @@ func accessSpec(a *catalogv1.Access) any {
 		People            flowList `yaml:"people,omitempty"`
 		AllowSelfApproval bool     `yaml:"allowSelfApproval,omitempty"`
 	}{AllowSelfApproval: a.GetAllowSelfApproval()}
+
 	for _, b := range a.GetBindings() {
 		spec.Bindings = append(spec.Bindings,
 			entry{
