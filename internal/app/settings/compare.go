@@ -14,10 +14,14 @@ import (
 func compare(from, to Settings) (changes []*adminv1.SettingChange) {
 	before := from.Documents()
 	after := to.Documents()
+
 	for _, kind := range Kinds {
 		isOtherKind := func(d Document) bool { return d.Kind != kind }
 		old := slices.DeleteFunc(slices.Clone(before), isOtherKind)
 		next := slices.DeleteFunc(slices.Clone(after), isOtherKind)
+
+		// unvisited has the documents that exist before and after, in their old order, until the loop reaches them. A
+		// document has moved if it is not the first of them at that point. The order of plans does not matter.
 		unvisited := slices.DeleteFunc(slices.Clone(old), func(d Document) bool { return indexOf(next, d) < 0 })
 		for i, d := range next {
 			change := &adminv1.SettingChange{

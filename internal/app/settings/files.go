@@ -22,9 +22,11 @@ const maxFiles = 5000
 // allPaths are all paths that the command was given. Files omits a file that it finds through a link if one of
 // these paths includes that file, so that no file is read twice.
 func (r *Reader) Files(path string, allPaths ...string) ([]string, error) {
-	if info, err := os.Stat(path); path == "-" || err != nil || !info.IsDir() {
-		return []string{path}, nil // reading it reports the error
+	info, err := os.Stat(path)
+	if path == "-" || err != nil || !info.IsDir() {
+		return []string{path}, nil // the caller gets the error when it reads the file
 	}
+
 	root, err := realPath(path)
 	if err != nil {
 		return nil, err
@@ -53,11 +55,13 @@ func (r *Reader) Files(path string, allPaths ...string) ([]string, error) {
 // dirWalker collects the YAML files below one directory. A "real path" is an absolute path without symbolic
 // links.
 type dirWalker struct {
-	roots            []string // the real paths of that directory, and of the links that were followed
-	readElsewhere    []string // the real paths of what the command reads without these links
-	linkDepth        int      // the number of links that lead to the current directory
-	skippedDuplicate bool     // a file was left out, because it is read elsewhere
+	roots         []string // the real paths of that directory, and then of the linked directories that were entered
+	readElsewhere []string // the real paths that the command also reads without these links
+	linkDepth     int      // the number of links that lead to the current directory
+
+	// These fields are the results.
 	files            []string
+	skippedDuplicate bool // a file was omitted, because the command reads it under another path
 	brokenLinks      []string
 	warnings         []plan.Warning
 }
@@ -68,8 +72,10 @@ func (w *dirWalker) visitDir(dir string) error {
 	if err != nil {
 		return err
 	}
+
 	for _, e := range entries {
-		switch path := filepath.Join(dir, e.Name()); {
+		path := filepath.Join(dir, e.Name())
+		switch {
 		case isHidden(e.Name()):
 		case e.IsDir():
 			err = w.visitDir(path)
@@ -87,7 +93,8 @@ func (w *dirWalker) visitDir(dir string) error {
 
 // visitFile adds a file to the results if it is a YAML file, and is not read under another path.
 func (w *dirWalker) visitFile(path string) error {
-	if !slices.Contains([]string{".yaml", ".yml"}, strings.ToLower(filepath.Ext(path))) {
+	extension := strings.ToLower(filepath.Ext(path))
+	if !slices.Contains([]string{".yaml", ".yml"}, extension) {
 		return nil
 	}
 	if w.linkDepth > 0 && w.isReadElsewhere(path) {
@@ -106,7 +113,8 @@ func (w *dirWalker) visitFile(path string) error {
 func (w *dirWalker) isReadElsewhere(path string) bool {
 	dir, err := realPath(filepath.Dir(path))
 	file := filepath.Join(dir, filepath.Base(path))
-	return err == nil && slices.ContainsFunc(w.readElsewhere, func(root string) bool { return isReachable(root, file) })
+	includesFile := func(root string) bool { return isReachable(root, file) }
+	return err == nil && slices.ContainsFunc(w.readElsewhere, includesFile)
 }
 
 // visitLink follows a symbolic link. It does not enter a directory that the walk already covers, or that
@@ -127,10 +135,13 @@ func (w *dirWalker) visitLink(path string) error {
 	}
 	for _, root := range w.roots {
 		if isReachable(root, target) {
-			return nil // it is read under another name
+			return nil // the directory is read under another name
 		}
 		if isReachable(target, root) {
-			w.warnings = append(w.warnings, plan.Warning{File: path, Text: "is not read, because it links to a directory above " + root})
+			w.warnings = append(w.warnings, plan.Warning{
+				File: path,
+				Text: "is not read, because it links to a directory above " + root,
+			})
 			return nil
 		}
 	}

@@ -206,7 +206,9 @@ func requestsFor(next Settings, changes []*adminv1.SettingChange) *adminv1.Check
 			req.Policies = &adminv1.SetPoliciesRequest{Policies: next.Policies}
 		case c.Kind == KindAccess:
 			req.Access = &adminv1.SetAccessRequest{Access: next.Access}
-		case c.Action == view.SettingDeleted: // first, to make room for new plans
+		// The remaining cases are plans, which have one request each.
+		case c.Action == view.SettingDeleted:
+			// Deletions come first, to make room for new plans.
 			req.Plans = slices.Insert(req.Plans, 0, &adminv1.SetPlanRequest{Remove: []string{c.Name}})
 		default:
 			p, _ := next.findPlan(c.Name)

@@ -29,7 +29,11 @@ const maxNamed = 5
 func RemovedProtections(before, after Settings, groups []*catalogv1.Group) []string {
 	report := &lossReport{affectedGroups: map[string][]string{}}
 	for _, g := range groups {
-		report.groups = append(report.groups, group{g.GetPath(), before.valuesOf(g), after.valuesOf(g)})
+		report.groups = append(report.groups, group{
+			path:   g.GetPath(),
+			before: before.valuesOf(g),
+			after:  after.valuesOf(g),
+		})
 	}
 
 	report.comparePolicies(before.Policies, after.Policies)
@@ -57,7 +61,7 @@ type group struct {
 // valuesOf returns the values that apply to a group under the settings s. They result from the group's own
 // configuration and the Group documents.
 func (s Settings) valuesOf(g *catalogv1.Group) *catalogv1.GroupValues {
-	if g.GetOwn() == nil { // its agents are too old for Group documents
+	if g.GetOwn() == nil { // the group's agents are too old for Group documents
 		return &catalogv1.GroupValues{Labels: g.GetLabels()}
 	}
 	return groupconfig.Resolve(g.GetOwn(), &catalogv1.GroupConfigs{Configs: s.Groups}, g.GetPath())
@@ -66,9 +70,11 @@ func (s Settings) valuesOf(g *catalogv1.Group) *catalogv1.GroupValues {
 // lossReport collects one sentence for each protection that is lost. Groups that lose the same protection
 // share a sentence.
 type lossReport struct {
-	groups         []group
-	sentences      []string
-	affectedGroups map[string][]string // has a key for each text
+	groups    []group  // all groups of the fabric
+	sentences []string // in the order in which they were added
+	// affectedGroups has a key for each sentence. The value has the paths of the groups that the sentence is about, and
+	// is nil for a sentence that is not about particular groups.
+	affectedGroups map[string][]string
 }
 
 // add adds a sentence unless the report already has it, and returns the sentence.
@@ -119,7 +125,9 @@ func scheduleLoss(before, after budget.Schedule, links string) (loss string) {
 	// Compare the rates at each time of the week at which either schedule changes. A rate of 0 shuts the link.
 	for _, s := range []budget.Schedule{before, after} {
 		for t := start; !t.IsZero() && t.Before(end); t = s.Next(t) {
-			switch oldRate, newRate := before.At(t), after.At(t); {
+			oldRate := before.At(t)
+			newRate := after.At(t)
+			switch {
 			case oldRate == 0 && newRate != 0:
 				return "shuts " + links + when + "; content that waits is sent"
 			case oldRate != budget.Unlimited && newRate == budget.Unlimited:
@@ -136,7 +144,10 @@ func (l *lossReport) compareGroupValues() {
 	for _, g := range l.groups {
 		before := g.before
 		after := g.after
-		keepsFewer := after.GetKeep() > 0 && (before.GetKeep() == 0 || after.GetKeep() < before.GetKeep())
+
+		hadNoLimit := before.GetKeep() == 0 // 0 keeps all images
+		hasLowerLimit := hadNoLimit || after.GetKeep() < before.GetKeep()
+		keepsFewer := after.GetKeep() > 0 && hasLowerLimit
 		if before.Keep != nil && keepsFewer {
 			l.addForGroup(g, "subscribe.keep is no longer %d but %d; older images are removed", before.GetKeep(), after.GetKeep())
 		}
@@ -202,7 +213,8 @@ func limitsTags(v *catalogv1.GroupValues) bool {
 func (l *lossReport) compareDrift(g group, key, before, after string) {
 	before = cmp.Or(before, "repair")
 	after = cmp.Or(after, "repair")
-	if before != after && before != "accept" && after != "repair" {
+	isLessStrict := before != after && before != "accept" && after != "repair"
+	if isLessStrict {
 		l.addForGroup(g, "a tag that is %s in the registry is no longer %sed", key, before)
 	}
 }

@@ -51,8 +51,12 @@ func (l *lossReport) compareAccess(before, after *catalogv1.Access) {
 
 // roleHolders are the users and teams that have one role.
 type roleHolders struct {
-	names                                []string
-	anywhere, allGroups, allRepositories map[string]bool
+	names []string // all holders, once for each of their bindings
+
+	// These fields are sets of names.
+	anywhere        map[string]bool // the holders that have the role at all
+	allGroups       map[string]bool // the holders that have the role in all groups
+	allRepositories map[string]bool // the holders that have the role for all repositories
 }
 
 // holdersOf returns the users and teams to which an access table gives a role.
@@ -83,7 +87,8 @@ func (l *lossReport) comparePeople(before, after *catalogv1.Access) {
 		for _, name := range aliases.GetNames() {
 			person := access.Person{Name: name}
 			first := aliases.GetNames()[0]
-			if access.MayApprove(before, person, first) != nil && access.MayApprove(after, person, first) == nil {
+			wasRefused := access.MayApprove(before, person, first) != nil
+			if wasRefused && access.MayApprove(after, person, first) == nil {
 				l.add("%s and %s no longer count as one person; one may approve the rollouts of the other", first, name)
 			}
 		}
@@ -92,7 +97,9 @@ func (l *lossReport) comparePeople(before, after *catalogv1.Access) {
 
 // compareGrants reports the groups that may get more repositories than before.
 func (l *lossReport) compareGrants(before, after *catalogv1.Access) {
-	if proto.Equal(&catalogv1.Access{Grants: before.GetGrants()}, &catalogv1.Access{Grants: after.GetGrants()}) {
+	oldGrants := &catalogv1.Access{Grants: before.GetGrants()}
+	newGrants := &catalogv1.Access{Grants: after.GetGrants()}
+	if proto.Equal(oldGrants, newGrants) {
 		return
 	}
 	if len(after.GetGrants()) == 0 {
@@ -119,7 +126,7 @@ func (l *lossReport) compareGrants(before, after *catalogv1.Access) {
 // access file replaces all roles, so a file that was only meant to add a person locks the others out.
 func LostRoles(before, after *catalogv1.Access) []string {
 	if access.Open(after) {
-		return nil // RemovedProtections reports that
+		return nil // RemovedProtections reports this case
 	}
 
 	remaining := namesWithRole(after)

@@ -41,7 +41,10 @@ func (l *lossReport) comparePlan(before, after *plan.Plan) {
 		for _, loss := range waveLosses(wave, next, before.Timezone == after.Timezone) {
 			l.add("plan %s: wave %s no longer %s", before.Name, wave.Name, loss)
 		}
-		neededCanary := wave.SkipsOfflineByDefault() && (wave.AwaitHealthy || i+1 < len(before.Waves))
+
+		// By default, a wave skips offline groups, but it waits for at least one group if something depends on it.
+		isDependedOn := wave.AwaitHealthy || i+1 < len(before.Waves)
+		neededCanary := wave.SkipsOfflineByDefault() && isDependedOn
 		alwaysSkips := next.OnOffline == "skip" && !next.SkipsOfflineByDefault()
 		if neededCanary && alwaysSkips {
 			l.add("plan %s: wave %s no longer waits if all its groups are offline or frozen", before.Name, wave.Name)
@@ -55,11 +58,15 @@ func (l *lossReport) comparePlan(before, after *plan.Plan) {
 	for _, g := range l.groups {
 		from := waveOf(before, g.path, g.before)
 		to := waveOf(after, g.path, g.after)
-		hadGroups[from], hasGroups[to] = true, true
+		hadGroups[from] = true
+		hasGroups[to] = true
 		if from < 0 || to < 0 {
 			continue
 		}
-		if passed := slices.IndexFunc(successors[:from], func(successor int) bool { return successor >= to }); passed >= 0 {
+
+		// The group has overtaken a wave that was before it, if that wave is no longer before it.
+		isOvertaken := func(successor int) bool { return successor >= to }
+		if passed := slices.IndexFunc(successors[:from], isOvertaken); passed >= 0 {
 			l.addForGroup(g, "a release with plan %s no longer waits for the wave %s", before.Name, before.Waves[passed].Name)
 		}
 	}
@@ -82,7 +89,8 @@ func successorsOf(before, after *plan.Plan) []int {
 	successors := make([]int, len(before.Waves))
 	for i, w := range before.Waves {
 		successors[i] = index(after, w.Name)
-		if successors[i] < 0 && len(after.Waves) >= len(before.Waves) && index(before, after.Waves[i].Name) < 0 {
+		mayBeRenamed := successors[i] < 0 && len(after.Waves) >= len(before.Waves)
+		if mayBeRenamed && index(before, after.Waves[i].Name) < 0 {
 			successors[i] = i
 		}
 	}
@@ -93,7 +101,9 @@ func successorsOf(before, after *plan.Plan) []int {
 // no wave does.
 func waveOf(p *plan.Plan, path string, values *catalogv1.GroupValues) int {
 	return slices.IndexFunc(p.Waves, func(w plan.Wave) bool {
-		return budget.Selects(&catalogv1.Budget{Groups: w.Groups, MatchLabels: w.MatchLabels}, path, values.GetLabels())
+		// A wave selects groups in the same way as a budget.
+		selector := &catalogv1.Budget{Groups: w.Groups, MatchLabels: w.MatchLabels}
+		return budget.Selects(selector, path, values.GetLabels())
 	})
 }
 
@@ -101,7 +111,9 @@ func waveOf(p *plan.Plan, path string, values *catalogv1.GroupValues) int {
 // that begins with "wave X no longer". sameZone reports whether both versions of the plan have the same time
 // zone.
 func waveLosses(before, after plan.Wave, sameZone bool) []string {
-	lost := append(gateLosses(before.Before, after.Before, "before it starts"), gateLosses(before.After, after.After, "at its end")...)
+	lost := gateLosses(before.Before, after.Before, "before it starts")
+	lost = append(lost, gateLosses(before.After, after.After, "at its end")...)
+
 	switch {
 	case before.Window == nil:
 	case after.Window == nil:
@@ -137,13 +149,18 @@ func mayExceed(q, other plan.Quantity) bool {
 	if q.Percent == other.Percent {
 		return q.N > other.N
 	}
-	return q.N > 0 && other != plan.Quantity{N: 100, Percent: true}
+
+	// One quantity is a number and the other a percentage, so the size of the wave decides.
+	allGroups := plan.Quantity{N: 100, Percent: true}
+	return q.N > 0 && other != allGroups
 }
 
 // gateLosses describes the approvals and checks that the gates before have and the gates after lack. Each
 // result ends with when. It names a check by its number, since the check's URL may contain a secret.
 func gateLosses(before, after []*catalogv1.Gate, when string) (lost []string) {
-	switch old, next := countApprovals(before), countApprovals(after); {
+	old := countApprovals(before)
+	next := countApprovals(after)
+	switch {
 	case old > 0 && next == 0:
 		lost = append(lost, "needs an approval "+when)
 	case next < old:
@@ -172,7 +189,8 @@ func countApprovals(gates []*catalogv1.Gate) (n int) {
 // isAsStrict reports whether the check c is certain to stop every rollout that other stops.
 func isAsStrict(c, other *catalogv1.Check) bool {
 	sameQuestion := c.GetUrl() == other.GetUrl() && c.GetQuery() == other.GetQuery()
-	sameConditions := c.GetSuccessCondition() == other.GetSuccessCondition() && c.GetFailureCondition() == other.GetFailureCondition()
+	sameConditions := c.GetSuccessCondition() == other.GetSuccessCondition() &&
+		c.GetFailureCondition() == other.GetFailureCondition()
 	asManyAnswers := max(c.GetCount(), 1) >= other.GetCount() && c.GetFailureLimit() <= other.GetFailureLimit()
 	return sameQuestion && sameConditions && asManyAnswers
 }

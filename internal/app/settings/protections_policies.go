@@ -15,9 +15,9 @@ import (
 // policyRule is one repository pattern of a policy. The first rule that matches a repository applies to it.
 type policyRule struct {
 	pattern      string
-	alternatives []string
-	prefix       string            // of all names that it matches
-	policy       *catalogv1.Policy // nil: the default
+	alternatives []string          // the patterns that result from expanding lists such as {a,b}
+	prefix       string            // a prefix of all names that the pattern matches
+	policy       *catalogv1.Policy // it is nil for the default rule, which applies if no policy matches
 }
 
 // rulesOf returns one rule for each valid pattern of the policies, in order.
@@ -36,8 +36,15 @@ func rulesOf(policies []*catalogv1.Policy) (rules []policyRule) {
 
 // ruleOf returns the rule for the pattern text of the policy p.
 func ruleOf(text string, p *catalogv1.Policy) policyRule {
-	literal := text[:strings.IndexAny(text+"*", `*?[{\`)]
-	return policyRule{text, pattern.Alternatives(text), strings.TrimSuffix(literal, "/"), p} // a/** also matches a
+	// The added "*" makes the index the end of the text if the pattern has no wildcard.
+	firstWildcard := strings.IndexAny(text+"*", `*?[{\`)
+	literal := text[:firstWildcard]
+	return policyRule{
+		pattern:      text,
+		alternatives: pattern.Alternatives(text),
+		prefix:       strings.TrimSuffix(literal, "/"), // a/** also matches a
+		policy:       p,
+	}
 }
 
 // maxComparisons is the maximum number of pairs of patterns that are compared in full. Each comparison takes
@@ -85,7 +92,9 @@ func (l *lossReport) comparePolicies(before, after []*catalogv1.Policy) {
 	newRules := append(rulesOf(after), ruleOf(pattern.Everything, nil))
 	var counter comparisonCounter
 	for i, oldRule := range oldRules {
-		var excluded []string // patterns whose repositories don't pass from was to the next rule
+		// excluded has the patterns whose repositories can't pass from oldRule to the current new rule: either an
+		// earlier old rule applied to them, or an earlier new rule applies to them.
+		var excluded []string
 		for _, earlier := range oldRules[:i] {
 			if counter.overlap(oldRule, earlier) {
 				excluded = append(excluded, earlier.pattern)
@@ -105,7 +114,7 @@ func (l *lossReport) comparePolicies(before, after []*catalogv1.Policy) {
 			}
 
 			if newRule.pattern == oldRule.pattern {
-				break
+				break // newRule takes all remaining repositories of oldRule
 			}
 			excluded = append(excluded, newRule.pattern)
 		}
@@ -124,7 +133,9 @@ func (n *comparisonCounter) describeShared(oldRule, newRule policyRule, excluded
 	} else if covers([]string{oldRule.pattern}, newRule.pattern) {
 		text = newRule.pattern
 	}
-	except := slices.DeleteFunc(slices.Clone(excluded), func(p string) bool { return !n.overlap(newRule, ruleOf(p, nil)) })
+
+	isIrrelevant := func(p string) bool { return !n.overlap(newRule, ruleOf(p, nil)) }
+	except := slices.DeleteFunc(slices.Clone(excluded), isIrrelevant)
 	if len(except) == 0 {
 		return text
 	}
@@ -152,8 +163,12 @@ func policyLosses(before, after *catalogv1.Policy) (lost []string) {
 	if before.GetRolledBack() != "" && after.GetRolledBack() == "" {
 		lost = append(lost, "no longer refuses an image that was rolled back")
 	}
-	// A freeze protects a group from releases, and maxFreeze protects a fix from freezes.
-	switch old, next := before.GetMaxFreeze().AsDuration(), after.GetMaxFreeze().AsDuration(); {
+
+	// A freeze protects a group from releases, and maxFreeze protects a fix from freezes. So a change in either
+	// direction removes a protection. A maxFreeze of 0 means no limit.
+	old := before.GetMaxFreeze().AsDuration()
+	next := after.GetMaxFreeze().AsDuration()
+	switch {
 	case old == next:
 	case next == 0, old > 0 && next > old:
 		lost = append(lost, fmt.Sprintf("no longer passes a freeze after %s; a freeze can delay a fix for longer", durationText(old)))

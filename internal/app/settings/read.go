@@ -33,8 +33,8 @@ type Reader struct {
 	// documents are then missing.
 	BrokenLinks []string
 
-	linkedDirs []string          // the real paths of the linked directories that Files has followed
-	definedAt  map[string]string // where each kind and name was found
+	linkedDirs []string          // the real paths of the linked directories that Files has entered
+	definedAt  map[string]string // maps the kind and name of each document to its file and line
 }
 
 // Add adds the documents in data, the content of the file name. They may be of any kind. It returns the errors
@@ -70,14 +70,16 @@ func (r *Reader) Parse(kind, file string, text []byte) (name string, err error) 
 	case KindBudget:
 		var list []*catalogv1.Budget
 		list, warnings, err = plan.ParseBudgets(file, text, time.LoadLocation, budget.ParseRate)
-		r.Budgets, name = append(r.Budgets, list...), lastName(list)
+		r.Budgets = append(r.Budgets, list...)
+		name = lastName(list)
 		for _, b := range list {
 			r.checkLabels(file, "budget "+b.GetName(), b.GetMatchLabels())
 		}
 	case KindPolicy:
 		var list []*catalogv1.Policy
 		list, warnings, err = plan.ParsePolicies(file, text)
-		r.Policies, name = append(r.Policies, list...), lastName(list)
+		r.Policies = append(r.Policies, list...)
+		name = lastName(list)
 	case KindPlan:
 		p, err := plan.Parse(file, text, time.LoadLocation)
 		if err != nil {
@@ -89,7 +91,8 @@ func (r *Reader) Parse(kind, file string, text []byte) (name string, err error) 
 			r.checkLabels(file, "plan "+p.Name+", wave "+w.Name, w.MatchLabels)
 		}
 	case KindAccess:
-		if r.Access, err = plan.ParseAccess(file, text); err == nil && access.Open(r.Access) {
+		r.Access, err = plan.ParseAccess(file, text)
+		if err == nil && access.Open(r.Access) {
 			warnings = []plan.Warning{{Text: "the file has no bindings. With it, everybody with a user certificate may operate, " +
 				"publish and approve, and only you may administer."}}
 		}
@@ -120,7 +123,8 @@ func (r *Reader) checkLabels(file, owner string, labels map[string]string) {
 // invisible.
 func looksLikeASCII(c rune) bool {
 	fullWidth := '！' <= c && c <= '～'
-	return fullWidth || c > unicode.MaxASCII && unicode.In(c, unicode.Punct, unicode.White_Space, unicode.Cf)
+	isPunctOrInvisible := c > unicode.MaxASCII && unicode.In(c, unicode.Punct, unicode.White_Space, unicode.Cf)
+	return fullWidth || isPunctOrInvisible
 }
 
 // lastName returns the name of the last item in list, or "" if list is empty.
@@ -138,21 +142,25 @@ func (r *Reader) addDocument(file string, doc document) error {
 	if doc.kind == "Release" {
 		return fmt.Errorf("%s: a Release starts a rollout, so it is no setting; keep it elsewhere, and use it with "+
 			"fanoutctl release apply -f", where)
-	} else if !slices.Contains(Kinds, doc.kind) {
-		return fmt.Errorf("%s: kind %.40q is not one of %s; correct it, or move the file", where, doc.kind, strings.Join(Kinds, ", "))
+	}
+	if !slices.Contains(Kinds, doc.kind) {
+		return fmt.Errorf("%s: kind %.40q is not one of %s; correct it, or move the file",
+			where, doc.kind, strings.Join(Kinds, ", "))
 	}
 
 	name, err := r.parseDocument(file, doc)
 	if err != nil {
 		return err
 	}
-	if doc.kind == KindPlan { // headquarters stores its text
+	if doc.kind == KindPlan { // headquarters stores the text of a plan
 		r.Plans[len(r.Plans)-1].Text = doc.body()
 	}
+
 	key := strings.TrimSpace(doc.kind + " " + name)
-	if first, twice := r.definedAt[key]; twice && name == "" {
-		return fmt.Errorf("%s: %s is also defined at %s; keep all roles in one document", where, key, first)
-	} else if twice {
+	if first, isDefined := r.definedAt[key]; isDefined {
+		if name == "" { // only the kind Access has no name
+			return fmt.Errorf("%s: %s is also defined at %s; keep all roles in one document", where, key, first)
+		}
 		return fmt.Errorf("%s: %s is also defined at %s; give each its own name", where, key, first)
 	}
 	if r.definedAt == nil {
@@ -166,7 +174,10 @@ func (r *Reader) addDocument(file string, doc document) error {
 // to the whole file.
 func (r *Reader) parseDocument(file string, doc document) (name string, err error) {
 	firstNewWarning := len(r.Warnings)
-	if name, err = r.Parse(doc.kind, file, doc.text); err != nil {
+	name, err = r.Parse(doc.kind, file, doc.text)
+	if err != nil {
+		// Parse the document again at its position in the file, to get the right line numbers. That is only done for
+		// errors, because the parser is slow to skip the lines before a document.
 		_, errWithFileLines := new(Reader).Parse(doc.kind, file, doc.paddedText())
 		return "", cmp.Or(errWithFileLines, err)
 	}
@@ -187,8 +198,8 @@ func (r *Reader) parseDocument(file string, doc document) (name string, err erro
 type document struct {
 	kind        string
 	text        []byte
-	linesBefore int // lines of the file
-	line        int // of its first key
+	linesBefore int // the number of lines in the file before text
+	line        int // the line of the document's first key in the file
 }
 
 // paddedText returns the text with an empty line in place of each line that precedes it in the file, so that a
@@ -207,7 +218,8 @@ var (
 // body returns the text without its marker and without the empty lines around it. The result ends with a
 // newline.
 func (d document) body() []byte {
-	return append(bytes.Trim(bareMarker.ReplaceAll(bytes.Clone(d.text), nil), "\n"), '\n')
+	withoutMarker := bareMarker.ReplaceAll(bytes.Clone(d.text), nil)
+	return append(bytes.Trim(withoutMarker, "\n"), '\n')
 }
 
 // splitDocuments splits data, the content of the file name, into its YAML documents, and omits the empty ones.
@@ -218,8 +230,11 @@ func splitDocuments(name string, data []byte) (docs []document, err error) {
 		return nil, fmt.Errorf("%s:%d: %s", name, invalid.Line, invalid.Text)
 	}
 	text = bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))
+
+	// Each document ends where the next marker begins, and the last one at the end of the text.
+	ends := append(documentMarker.FindAllIndex(text, -1), []int{len(text)})
 	start, linesBefore := 0, 0
-	for _, next := range append(documentMarker.FindAllIndex(text, -1), []int{len(text)}) {
+	for _, next := range ends {
 		doc := document{text: text[start:next[0]], linesBefore: linesBefore}
 		start = next[0]
 		linesBefore += bytes.Count(doc.text, []byte("\n"))

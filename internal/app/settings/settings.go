@@ -40,7 +40,8 @@ type Settings struct {
 	Budgets  []*catalogv1.Budget
 	Policies []*catalogv1.Policy
 	Plans    []Plan
-	Access   *catalogv1.Access // may be nil
+	Access   *catalogv1.Access // it is nil if there is no Access document
+
 	// RemovalsAllowed reports whether a person has approved the removal of tags that the Group documents
 	// cause.
 	RemovalsAllowed bool
@@ -48,8 +49,9 @@ type Settings struct {
 
 // Plan is a plan for rollouts, in the text that its author wrote.
 type Plan struct {
-	Name, File string
-	Text       []byte // one YAML document
+	Name string
+	File string // the file from which the plan was read, for messages
+	Text []byte // one YAML document
 }
 
 // GetName returns the name of the plan. The other kinds of documents have the same method, which generic
@@ -60,7 +62,8 @@ func (p Plan) GetName() string { return p.Name }
 func StoredPlans(stored []*catalogv1.StoredPlan) (plans []Plan) {
 	for _, s := range stored {
 		p := Plan{Name: s.GetName(), Text: s.GetFile()}
-		if docs, err := splitDocuments(p.Name, p.Text); err == nil && len(docs) == 1 {
+		docs, err := splitDocuments(p.Name, p.Text)
+		if err == nil && len(docs) == 1 {
 			p.Text = docs[0].body()
 		}
 		plans = append(plans, p)

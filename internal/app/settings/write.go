@@ -34,29 +34,12 @@ func (s Settings) Documents() (docs []Document) {
 		docs = append(docs, Document{KindPlan, p.Name, string(p.Text)})
 	}
 	for _, g := range s.Groups {
-		pull := map[string]any{}
-		if rule := g.GetPull().GetPrivate(); rule != "" {
-			pull["private"] = rule
-		}
-		if login := g.GetPull().GetLogin(); login != nil {
-			pull["login"] = append([]string{}, login.GetPatterns()...)
-		}
-		keys := map[string]any{}
-		for _, key := range groupconfig.Keys {
-			if value := key.In(g); value != nil {
-				keys[key.Name] = value
-			}
-		}
-		docs = append(docs, documentOf(KindGroup, g.GetName(), struct {
-			Groups           []string `yaml:"groups,flow"`
-			DisplayName      string   `yaml:"displayName,omitempty"`
-			groupconfig.Spec `yaml:",inline"`
-			Pull             map[string]any `yaml:"pull,flow,omitempty"`
-			Keys             map[string]any `yaml:",inline"`
-		}{g.GetGroups(), g.GetDisplayName(), groupconfig.SpecOf(g.GetValues()), pull, keys}))
+		docs = append(docs, documentOf(KindGroup, g.GetName(), groupSpec(g)))
 	}
-	if a := s.Access; len(a.GetBindings())+len(a.GetGrants()) > 0 {
-		docs = append(docs, documentOf(KindAccess, "access", accessSpec(a)))
+
+	hasAccessRules := len(s.Access.GetBindings())+len(s.Access.GetGrants()) > 0
+	if hasAccessRules {
+		docs = append(docs, documentOf(KindAccess, "access", accessSpec(s.Access)))
 	}
 	return docs
 }
@@ -67,12 +50,19 @@ func documentOf(kind, name string, spec any) Document {
 	var text bytes.Buffer
 	enc := yaml.NewEncoder(&text)
 	enc.SetIndent(2)
-	_ = enc.Encode(struct { // it has only strings, lists and maps
+
+	// Encoding can't fail, since the document has only strings, lists and maps.
+	_ = enc.Encode(struct {
 		APIVersion string            `yaml:"apiVersion"`
 		Kind       string            `yaml:"kind"`
 		Metadata   map[string]string `yaml:"metadata,flow"`
 		Spec       any               `yaml:"spec"`
-	}{plan.APIVersion, kind, map[string]string{"name": name}, spec})
+	}{
+		APIVersion: plan.APIVersion,
+		Kind:       kind,
+		Metadata:   map[string]string{"name": name},
+		Spec:       spec,
+	})
 	return Document{kind, name, text.String()}
 }
 
@@ -90,6 +80,39 @@ func (l flowList) MarshalYAML() (any, error) {
 	return &n, err
 }
 
+// groupSpec returns the value to encode as the spec of a Group document.
+func groupSpec(g *catalogv1.GroupConfig) any {
+	pull := map[string]any{}
+	if rule := g.GetPull().GetPrivate(); rule != "" {
+		pull["private"] = rule
+	}
+	if login := g.GetPull().GetLogin(); login != nil {
+		pull["login"] = append([]string{}, login.GetPatterns()...)
+	}
+
+	keys := map[string]any{}
+	for _, key := range groupconfig.Keys {
+		if value := key.In(g); value != nil {
+			keys[key.Name] = value
+		}
+	}
+
+	return struct {
+		Groups           []string `yaml:"groups,flow"`
+		DisplayName      string   `yaml:"displayName,omitempty"`
+		groupconfig.Spec `yaml:",inline"`
+		Pull             map[string]any `yaml:"pull,flow,omitempty"`
+		Keys             map[string]any `yaml:",inline"`
+	}{
+		Groups:      g.GetGroups(),
+		DisplayName: g.GetDisplayName(),
+		Spec:        groupconfig.SpecOf(g.GetValues()),
+		Pull:        pull,
+		Keys:        keys,
+	}
+}
+
+// budgetSpec returns the value to encode as the spec of a Budget document.
 func budgetSpec(b *catalogv1.Budget) any {
 	var selector map[string]map[string]string
 	if len(b.GetMatchLabels()) > 0 {
@@ -103,9 +126,21 @@ func budgetSpec(b *catalogv1.Budget) any {
 		UrgentExceeds bool                         `yaml:"urgentExceeds,omitempty"`
 		Link          flowList                     `yaml:"link,omitempty"`
 		Children      flowList                     `yaml:"children,omitempty"`
-	}{b.GetGroups(), selector, b.GetTimezone(), b.GetUrgentExceeds(), scheduleSpec(b.GetLink()), scheduleSpec(b.GetChildren())}
+	}{
+		Groups:        b.GetGroups(),
+		Selector:      selector,
+		Timezone:      b.GetTimezone(),
+		UrgentExceeds: b.GetUrgentExceeds(),
+		Link:          scheduleSpec(b.GetLink()),
+		Children:      scheduleSpec(b.GetChildren()),
+	}
 }
 
+// minutesPerDay is the end of a period that lasts until midnight.
+const minutesPerDay = 24 * 60
+
+// scheduleSpec returns the periods of a budget's schedule as they are written in a file. It omits the days of a period
+// that applies to the whole week, and the times of a period that lasts the whole day.
 func scheduleSpec(periods []*catalogv1.RatePeriod) (list flowList) {
 	for _, p := range periods {
 		var period struct {
@@ -120,13 +155,14 @@ func scheduleSpec(periods []*catalogv1.RatePeriod) (list flowList) {
 		} else if len(days) == 1 && days[0] != "Mon-Sun" {
 			period.Days = days[0]
 		}
-		if p.GetFrom() > 0 || p.GetTo() != 24*60 {
+		if p.GetFrom() > 0 || p.GetTo() != minutesPerDay {
 			period.From = budget.FormatMinute(p.GetFrom())
 			period.To = budget.FormatMinute(p.GetTo())
 		}
 
 		period.Rate = budget.FormatRate(p.GetRate())
-		if rate, err := budget.ParseRate(period.Rate); err != nil || rate != p.GetRate() { // it was rounded
+		rate, err := budget.ParseRate(period.Rate)
+		if err != nil || rate != p.GetRate() { // FormatRate has rounded the rate, so write it exactly
 			period.Rate = fmt.Sprint(p.GetRate(), "bps")
 		}
 		list = append(list, period)
@@ -148,12 +184,20 @@ func policySpec(p *catalogv1.Policy) any {
 		Approval     string   `yaml:"approval,omitempty"`
 		RolledBack   string   `yaml:"rolledBack,omitempty"`
 		MaxFreeze    string   `yaml:"maxFreeze,omitempty"`
-	}{p.GetRepositories(), p.GetDelivery(), p.GetPlan(), p.GetApproval(), p.GetRolledBack(), maxFreeze}
+	}{
+		Repositories: p.GetRepositories(),
+		Delivery:     p.GetDelivery(),
+		Plan:         p.GetPlan(),
+		Approval:     p.GetApproval(),
+		RolledBack:   p.GetRolledBack(),
+		MaxFreeze:    maxFreeze,
+	}
 }
 
 // durationText returns a duration as people write it, such as "36h" in place of "36h0m0s".
 func durationText(d time.Duration) string {
-	return strings.Replace(strings.Replace(d.String(), "m0s", "m", 1), "h0m", "h", 1)
+	withoutSeconds := strings.Replace(d.String(), "m0s", "m", 1)
+	return strings.Replace(withoutSeconds, "h0m", "h", 1)
 }
 
 // accessSpec returns the value to encode as the spec of the Access document.
