@@ -50,7 +50,7 @@ func (a *Agent) resolveNames(ctx context.Context, req any) error {
 	}
 
 	// The names are resolved even if the sync has failed, because the check of roles needs them in any case.
-	resolveErr := a.overview.UnderstandPushes(req, isPushed)
+	resolveErr := a.overview.ResolveNamesWithPushes(req, isPushed)
 	return cmp.Or(syncErr, resolveErr)
 }
 

@@ -123,7 +123,7 @@ func testSweepOfHarborInShadowMode(t *testing.T) {
 	for _, at := range []string{gd.Config.Site, "gd"} {
 		eventually(t, "headquarters knows what is missing at "+at, func() error {
 			req := &adminv1.WhyRequest{Ref: "team/app0", Site: at}
-			if err := hq.overview.Understand(req); err != nil || req.GetRef() != "team/app0:v7" || req.GetSite() != gd.Config.Site {
+			if err := hq.overview.ResolveNames(req); err != nil || req.GetRef() != "team/app0:v7" || req.GetSite() != gd.Config.Site {
 				return fmt.Errorf("it takes the question for %v, %w", req, err)
 			}
 			return nil

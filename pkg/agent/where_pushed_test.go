@@ -84,7 +84,7 @@ func testWhereNotPublishedYet(t *testing.T) {
 	where := func() error { return s.Where(&adminv1.WhereRequest{Ref: "app/new:1"}, &whereStream{}) }
 	why := func() error {
 		req := &adminv1.WhyRequest{Ref: "app/new:1", Site: "hq"} // a group
-		if err := m.overview.Understand(req); err != nil {
+		if err := m.overview.ResolveNames(req); err != nil {
 			return err
 		}
 		_, err := s.Why(t.Context(), req)
@@ -147,7 +147,7 @@ func testImagesFindsPushes(t *testing.T) {
 	moved := c.put(t, "app/new", "1", annotatedIndex("moved"))
 	lists("app/new:1@"+moved, "app/new:2@"+two)
 	req := &adminv1.WhereRequest{Ref: "app/new@" + moved}
-	if err := m.overview.Understand(req); err != nil || req.GetRef() != "app/new:1" {
+	if err := m.overview.ResolveNames(req); err != nil || req.GetRef() != "app/new:1" {
 		t.Errorf("%v, %v", req, err)
 	}
 	again := c.put(t, "app/new", "2", annotatedIndex("moved, too"))

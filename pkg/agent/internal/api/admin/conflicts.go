@@ -125,7 +125,7 @@ func (s *RecordHandlers) resolveConflict(
 	ctx context.Context, ref catalog.Ref, req *adminv1.SettleConflictRequest, actor string,
 ) (*adminv1.SettleConflictResponse, error) {
 	snap := s.Node.Catalog()
-	record, err := s.Overview.Named(ref)
+	record, err := s.Overview.RequireRecord(ref)
 	if err != nil {
 		return nil, err
 	}

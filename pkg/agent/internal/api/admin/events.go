@@ -110,7 +110,7 @@ func (s *EventHandlers) unknownRefEvent(ctx context.Context, ref catalog.Ref) *a
 
 	ev.Message = "it is not in the catalog yet; its events are shown when they come"
 	if guard.RegionOf(ctx) == nil {
-		ev.Message += s.Overview.Nearby(ref)
+		ev.Message += s.Overview.SimilarRefsHint(ref)
 	}
 	return ev
 }

@@ -37,7 +37,7 @@ func (p Page) Tree(ctx context.Context, req *adminv1.TreeRequest, send func(*adm
 // Where implements web.Fabric. It first resolves names that a person may have pasted, such as a ref with a
 // registry host.
 func (p Page) Where(ctx context.Context, req *adminv1.WhereRequest, send func(*adminv1.WhereResponse) error) error {
-	if err := p.Server.StatusHandlers.Overview.Understand(req); err != nil {
+	if err := p.Server.StatusHandlers.Overview.ResolveNames(req); err != nil {
 		return err
 	}
 	return p.Server.Where(req, localStream[adminv1.WhereResponse]{ctx: ctx, send: send})
@@ -59,7 +59,7 @@ func (p Page) Rollouts(
 
 // Why implements web.Fabric. Like Where, it first resolves pasted names.
 func (p Page) Why(ctx context.Context, req *adminv1.WhyRequest) (*adminv1.WhyResponse, error) {
-	if err := p.Server.StatusHandlers.Overview.Understand(req); err != nil {
+	if err := p.Server.StatusHandlers.Overview.ResolveNames(req); err != nil {
 		return nil, err
 	}
 	return p.Server.Why(ctx, req)

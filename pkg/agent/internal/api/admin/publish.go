@@ -122,7 +122,7 @@ func (s *PublishHandlers) Publish(
 	want := wantedDigest(req)
 	if pinned := catalog.PinnedDigest(ref.Tag); pinned != "" {
 		if want != "" && want != pinned {
-			return overview.OtherDigest(ref, want, pinned)
+			return overview.OtherDigestError(ref, want, pinned)
 		}
 		return s.pin(req, ref, actor, stream)
 	}
@@ -132,10 +132,10 @@ func (s *PublishHandlers) Publish(
 	}
 	settings := s.Node.Catalog().Settings()
 	if settings == nil {
-		return overview.NoSettings()
+		return overview.NoSettingsError()
 	}
 	if !desired.Publishable(settings.GetPublish(), ref) {
-		return overview.NotPublishable(ref)
+		return overview.NotPublishableError(ref)
 	}
 
 	return s.retryWhileMemberSilent(ctx, ref, func(mayWait bool) error {
@@ -395,7 +395,7 @@ func (s *PublishHandlers) publishElsewhere(
 	hasLocalExplanation := errors.As(localErr, new(*causes.IncompleteError)) || errors.Is(localErr, registry.ErrProxyCache)
 	otherPush, hasOtherPush := errors.AsType[*otherPushError](localErr)
 	if hasOtherPush {
-		notFound = overview.OtherDigest(ref, want, otherPush.digest)
+		notFound = overview.OtherDigestError(ref, want, otherPush.digest)
 	}
 
 	// Ask the other members. silentSites starts with all sites whose registry has not been read, and each
@@ -432,7 +432,7 @@ func (s *PublishHandlers) publishElsewhere(
 	case !isPublished && !hasLocalExplanation && len(silentSites) > 0:
 		return &silentMemberError{site: silentSites[0], finalErr: pushNotFoundError(ref, silentSites[0], isLive)}
 	case catalog.Expired(record):
-		return overview.Expired(ref)
+		return overview.ExpiredError(ref)
 	case tooOldSite != "" && !isPublished:
 		return status.Errorf(codes.FailedPrecondition, "%s may have this push, but its agent is too old to compare the "+
 			"digest; upgrade it, or publish %s without the digest", tooOldSite, ref)

@@ -36,7 +36,7 @@ func (s *PublishHandlers) followPublish(
 	want := wantedDigest(req)
 	published := rec.GetTarget().GetDigest()
 	if want != "" && want != published && !catalog.IsPin(rec) {
-		return overview.OtherDigest(ref, want, published)
+		return overview.OtherDigestError(ref, want, published)
 	}
 
 	if req.GetUrgent() {

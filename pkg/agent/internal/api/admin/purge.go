@@ -40,7 +40,7 @@ func (s *RecordHandlers) purge(
 
 	ctx = s.Tracer.Join(ctx, peers.CallerTrace(ctx))
 	return retryChanged(ctx, s.Env, ref, func() (*adminv1.PurgeResponse, error) {
-		rec, err := s.Overview.Named(ref)
+		rec, err := s.Overview.RequireRecord(ref)
 		if err != nil && catalog.PinnedDigest(ref.Tag) != "" {
 			// An image can be purged by its digest even if the catalog has no pin for it.
 			rec, err = s.Publisher.PlaceholderPin(ctx, ref)

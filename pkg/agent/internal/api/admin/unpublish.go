@@ -78,7 +78,7 @@ func (s *RecordHandlers) unpublish(
 	}
 	ctx = s.Tracer.Join(ctx, peers.CallerTrace(ctx))
 	return retryChanged(ctx, s.Env, ref, func() (*adminv1.UnpublishResponse, error) {
-		rec, err := s.Overview.Named(ref)
+		rec, err := s.Overview.RequireRecord(ref)
 		if err != nil {
 			return nil, err
 		}

@@ -120,7 +120,7 @@ func (s *StatusHandlers) why(ctx context.Context, ref catalog.Ref, site, actor s
 	view := s.Node.Health(ref)
 	sh := overview.FindSite(view, site)
 	if sh == nil {
-		if err := s.Overview.Swapped(view, ref, site); err != nil {
+		if err := s.Overview.CheckArgumentOrder(view, ref, site); err != nil {
 			return nil, err
 		}
 		return nil, s.Overview.UnknownSite(view, site, "why "+ref.String())

@@ -26,14 +26,14 @@ func (o *Overview) addLogins(groups []*adminv1.TreeGroup, sites map[string][]*tr
 		}
 		for i, h := range sites[path] {
 			if h.GetRegistryType() == registry.TypeHarbor {
-				g.Members[i].Robots = robotsOf(h, table)
+				g.Members[i].Robots = robotDifferences(h, table)
 			}
 		}
 	}
 }
 
-// robotsOf returns the differences that a site with a Harbor has reported. Silence about an account is a difference, too.
-func robotsOf(h *treev1.SiteHealth, table pull.Table) []*treev1.RobotDifference {
+// robotDifferences returns the differences that a site with a Harbor has reported. Silence about an account is a difference, too.
+func robotDifferences(h *treev1.SiteHealth, table pull.Table) []*treev1.RobotDifference {
 	state := h.GetPull()
 	if state.GetRobotsChecksum() == pullrobot.SiteOf(table, h.GetGroup()).FullChecksum() {
 		return state.GetRobots()

@@ -19,11 +19,11 @@ const maxLostAge = 7 * 24 * time.Hour
 
 // IsLost reports whether a listed deletion is of a recent tag that another registry of headquarters still has.
 func IsLost(snap *catalog.Snapshot, d *catalogv1.Deletion) bool {
-	return len(keepersOfLost(snap, d)) > 0
+	return len(sitesWithLostTag(snap, d)) > 0
 }
 
-// keepersOfLost returns the members that still have the tag of a deletion. It returns none unless the tag is lost.
-func keepersOfLost(snap *catalog.Snapshot, d *catalogv1.Deletion) (sites []string) {
+// sitesWithLostTag returns the members that still have the tag of a deletion. It returns none unless the tag is lost.
+func sitesWithLostTag(snap *catalog.Snapshot, d *catalogv1.Deletion) (sites []string) {
 	staysDeleted := d.GetExpires() && !d.GetRestore()
 	if !staysDeleted {
 		return nil
@@ -44,8 +44,8 @@ func lostTags(snap *catalog.Snapshot) (all []*adminv1.LostTags) {
 	}
 	bySite := map[string]*adminv1.LostTags{}
 	for d := range snap.AllDeletions() {
-		keepers := keepersOfLost(snap, d)
-		if len(keepers) == 0 {
+		stillAt := sitesWithLostTag(snap, d)
+		if len(stillAt) == 0 {
 			continue
 		}
 		lost := bySite[d.GetSite()]
@@ -57,7 +57,7 @@ func lostTags(snap *catalog.Snapshot) (all []*adminv1.LostTags) {
 		if d.GetNotedAt().AsTime().Before(lost.GetSince().AsTime()) {
 			lost.Since = d.GetNotedAt()
 		}
-		for _, site := range keepers {
+		for _, site := range stillAt {
 			if !slices.Contains(lost.KeptAt, site) {
 				lost.KeptAt = append(lost.KeptAt, site)
 			}

@@ -25,64 +25,64 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// use is what a request does with the refs that it names.
-type use int
+// refUse is what a request does with the refs that it names.
+type refUse int
 
 const (
-	reads    use = iota
-	changes      // refs of the catalog
-	promotes     // refs of the catalog, which may have a digest
-	enters       // refs that may be new
+	useRead    refUse = iota
+	useChange         // refs of the catalog
+	usePromote        // refs of the catalog, which may have a digest
+	usePublish        // refs that may be new
 )
 
-// meaning finds out what a person means by a name. A name that exists as it is has no other meaning.
-type meaning struct {
-	o    *Overview
-	snap *catalog.Snapshot
-	view func() tree.HealthView // most requests need none
-	use  use
-	// as is the tag that a promotion moves, if it names one.
-	as string
+// nameResolver finds out what a person means by a name. A name that exists as it is has no other meaning.
+type nameResolver struct {
+	overview *Overview
+	snap     *catalog.Snapshot
+	view     func() tree.HealthView // most requests need none
+	use      refUse
+	// promoteAs is the tag that a promotion moves, if it names one.
+	promoteAs string
 	// isPushed reports whether a registry of headquarters has an unpublished push. It may be nil.
 	isPushed func(catalog.Ref) bool
 }
 
-// Understand replaces what a person may have pasted into a request by names of the catalog: refs with the host of a
+// ResolveNames replaces what a person may have pasted into a request by names of the catalog: refs with the host of a
 // registry or with a digest, names that a repository has in a site's registry, pages of Harbor, the last part of a
 // group's path, and its display name. It is the only place that does this, for all commands and for the web page.
-func (o *Overview) Understand(req any) error { return o.UnderstandPushes(req, nil) }
+func (o *Overview) ResolveNames(req any) error { return o.ResolveNamesWithPushes(req, nil) }
 
-// UnderstandPushes is Understand for a request that may name a push which is not published yet. isPushed reports whether
+// ResolveNamesWithPushes is Understand for a request that may name a push which is not published yet. isPushed reports whether
 // a registry of headquarters has one.
-func (o *Overview) UnderstandPushes(req any, isPushed func(catalog.Ref) bool) error {
-	m, ok := req.(proto.Message)
+func (o *Overview) ResolveNamesWithPushes(req any, isPushed func(catalog.Ref) bool) error {
+	message, ok := req.(proto.Message)
 	if !ok {
 		return nil
 	}
-	n := meaning{
-		o:    o,
-		snap: o.Node.Catalog(),
-		use:  changes,
-		view: sync.OnceValue(func() tree.HealthView { return o.Node.Health() }),
+	resolver := nameResolver{
+		overview: o,
+		snap:     o.Node.Catalog(),
+		use:      useChange,
+		view:     sync.OnceValue(func() tree.HealthView { return o.Node.Health() }),
 	}
 	switch r := req.(type) {
 	case *adminv1.WhereRequest, *adminv1.WhyRequest, *adminv1.ImagesRequest, *adminv1.DescribeRequest,
 		*adminv1.EventsRequest, *adminv1.CallsRequest:
-		n.use = reads
+		resolver.use = useRead
 	case *adminv1.StartRolloutRequest:
-		n.use = promotes
-		n.as = r.GetAs()
-		n.isPushed = isPushed
-		r.To = n.target(r)
+		resolver.use = usePromote
+		resolver.promoteAs = r.GetAs()
+		resolver.isPushed = isPushed
+		r.To = resolver.resolveTargetRepository(r)
 	case *adminv1.PublishRequest:
-		n.use = enters
-		n.isPushed = isPushed
+		resolver.use = usePublish
+		resolver.isPushed = isPushed
 	}
 	for _, f := range []struct {
 		field protoreflect.Name
 		mean  func(string) (string, error)
-	}{{"group", n.group}, {"ref", n.ref}, {"exact_ref", n.ref}, {"refs", n.ref}, {"repository", n.ref}} {
-		if err := replace(m.ProtoReflect(), f.field, f.mean); err != nil {
+	}{{"group", resolver.resolveGroup}, {"ref", resolver.resolveRef}, {"exact_ref", resolver.resolveRef}, {"refs", resolver.resolveRef}, {"repository", resolver.resolveRef}} {
+		if err := resolveField(message.ProtoReflect(), f.field, f.mean); err != nil {
 			return err
 		}
 	}
@@ -98,18 +98,18 @@ func (o *Overview) UnderstandPushes(req any, isPushed func(catalog.Ref) bool) er
 			}
 		}
 	case *adminv1.DescribeRequest:
-		r.Name, err = n.any(r.GetName())
+		r.Name, err = resolver.resolveAnyKind(r.GetName())
 	case *adminv1.EventsRequest:
 		if r.GetOf() != "" {
-			r.Of, err = n.any(r.GetOf())
+			r.Of, err = resolver.resolveAnyKind(r.GetOf())
 		}
 	case *adminv1.WhereRequest:
-		r.Ref = n.tagged(r.GetRef())
+		r.Ref = resolver.withDefaultTag(r.GetRef())
 	case *adminv1.WhyRequest:
-		r.Ref = n.lacked(r.GetRef(), r.GetSite())
-		err = n.site(r)
+		r.Ref = resolver.withMissingTag(r.GetRef(), r.GetSite())
+		err = resolver.resolveWhySite(r)
 	case *adminv1.ExamineRequest:
-		err = n.members(r)
+		err = resolver.resolveExamineSite(r)
 	}
 	return err
 }
@@ -132,22 +132,22 @@ func ChangesByDigest(req any) bool {
 	return false
 }
 
-// replace changes a field with one text or several, if a message has it.
-func replace(m protoreflect.Message, field protoreflect.Name, mean func(string) (string, error)) error {
-	f := m.Descriptor().Fields().ByName(field)
-	if f == nil || f.Kind() != protoreflect.StringKind || !m.Has(f) {
+// resolveField changes a field with one text or several, if a message has it.
+func resolveField(message protoreflect.Message, name protoreflect.Name, resolve func(string) (string, error)) error {
+	f := message.Descriptor().Fields().ByName(name)
+	if f == nil || f.Kind() != protoreflect.StringKind || !message.Has(f) {
 		return nil
 	}
 	if !f.IsList() {
-		text, err := mean(m.Get(f).String())
+		text, err := resolve(message.Get(f).String())
 		if err == nil {
-			m.Set(f, protoreflect.ValueOfString(text))
+			message.Set(f, protoreflect.ValueOfString(text))
 		}
 		return err
 	}
-	list := m.Mutable(f).List()
+	list := message.Mutable(f).List()
 	for i := range list.Len() {
-		text, err := mean(list.Get(i).String())
+		text, err := resolve(list.Get(i).String())
 		if err != nil {
 			return err
 		}
@@ -156,28 +156,28 @@ func replace(m protoreflect.Message, field protoreflect.Name, mean func(string) 
 	return nil
 }
 
-// maxMeant bounds the names that are listed for an ambiguous one.
-const maxMeant = 5
+// maxListedNames bounds the names that are listed for an ambiguous one.
+const maxListedNames = 5
 
-// ambiguous lists what a text may mean.
-func ambiguous(text string, found []string) error {
+// ambiguousNameError lists what a text may mean.
+func ambiguousNameError(text string, found []string) error {
 	more := ""
-	if n := len(found) - maxMeant; n > 0 {
+	if n := len(found) - maxListedNames; n > 0 {
 		more = fmt.Sprintf(" and %d more", n)
 	}
 	return status.Errorf(codes.InvalidArgument, "%q may be %s%s; write one of these names", text,
-		strings.Join(found[:min(len(found), maxMeant)], " or "), more)
+		strings.Join(found[:min(len(found), maxListedNames)], " or "), more)
 }
 
-// group returns the path of a group, of which only the last parts may be given.
-func (n meaning) group(text string) (string, error) {
-	switch found := n.o.groupsNamed(n.view(), text); len(found) {
+// resolveGroup returns the path of a group, of which only the last parts may be given.
+func (n nameResolver) resolveGroup(text string) (string, error) {
+	switch found := n.overview.groupsNamed(n.view(), text); len(found) {
 	case 0:
 		return text, nil
 	case 1:
 		return found[0], nil
 	default:
-		return "", ambiguous(text, found)
+		return "", ambiguousNameError(text, found)
 	}
 }
 
@@ -198,60 +198,60 @@ func (o *Overview) FindPlace(text string) (group, site string, err error) {
 	case len(groups) == 1:
 		return groups[0], "", nil
 	case len(groups) > 1:
-		return "", "", ambiguous(text, groups)
+		return "", "", ambiguousNameError(text, groups)
 	}
 	return "", "", nil
 }
 
-// ref returns a ref or a repository with its name in the catalog.
-func (n meaning) ref(text string) (string, error) {
+// resolveRef returns a ref or a repository with its name in the catalog.
+func (n nameResolver) resolveRef(text string) (string, error) {
 	p := pasted.Parse(text)
-	repository, err := n.repository(p)
+	repository, err := n.resolveRepository(p)
 	if err != nil {
 		return "", err
 	}
 	tag := p.Tag
 	digest := p.Digest
-	if n.use == enters && repository != "" && tag == "" && registry.ValidDigest(digest) {
+	if n.use == usePublish && repository != "" && tag == "" && registry.ValidDigest(digest) {
 		return catalog.PinRef(repository, digest).String(), nil
 	}
-	if n.use != enters && registry.ValidDigest(digest) {
-		if repository, tag, err = n.withDigest(repository, tag, digest); err != nil {
+	if n.use != usePublish && registry.ValidDigest(digest) {
+		if repository, tag, err = n.resolveDigest(repository, tag, digest); err != nil {
 			return "", err
 		}
-		if n.use != promotes {
+		if n.use != usePromote {
 			digest = ""
 		}
 	}
 	return pasted.Join(repository, tag, digest), nil
 }
 
-func (n meaning) known(repository string) bool {
+func (n nameResolver) isInCatalog(repository string) bool {
 	for range n.snap.Repository(repository) {
 		return true
 	}
 	return false
 }
 
-// repository returns the name of a repository in the catalog.
-func (n meaning) repository(p pasted.Name) (string, error) {
-	name := p.Whole()
-	if name == "" || !p.Page && n.known(name) {
+// resolveRepository returns the name of a repository in the catalog.
+func (n nameResolver) resolveRepository(parsed pasted.Name) (string, error) {
+	name := parsed.Whole()
+	if name == "" || !parsed.Page && n.isInCatalog(name) {
 		return name, nil
 	}
-	if p.Maybe && n.hasHost(p) {
-		name = p.Repository
+	if parsed.Maybe && n.hasHost(parsed) {
+		name = parsed.Repository
 	}
 	matches := func(repository string) bool { return repository == name || strings.HasSuffix(repository, "/"+name) }
-	if !p.Page {
-		rules := n.rules()
-		if n.known(name) || n.use == enters || len(rules) == 0 {
+	if !parsed.Page {
+		rules := n.namingRules()
+		if n.isInCatalog(name) || n.use == usePublish || len(rules) == 0 {
 			return name, nil
 		}
 		matches = func(repository string) bool {
 			return slices.ContainsFunc(rules, func(r *rename.Map) bool {
 				there := r.Name(repository)
-				return there == name || there == p.Repository
+				return there == name || there == parsed.Repository
 			})
 		}
 	}
@@ -263,13 +263,13 @@ func (n meaning) repository(p pasted.Name) (string, error) {
 	}
 	switch {
 	case len(found) > 1:
-		return "", ambiguous(name, found)
-	case len(found) == 1 && (p.Page || n.use == reads):
+		return "", ambiguousNameError(name, found)
+	case len(found) == 1 && (parsed.Page || n.use == useRead):
 		return found[0], nil
 	case len(found) == 1:
 		return "", status.Errorf(codes.NotFound, "%s is not in the catalog; a site's registry has %s under this name: "+
 			"write %[2]s", name, found[0])
-	case p.Page:
+	case parsed.Page:
 		return "", status.Errorf(codes.NotFound, "no repository of the catalog is named %s, in any project; "+
 			"'fanoutctl images' lists them", name)
 	}
@@ -278,8 +278,8 @@ func (n meaning) repository(p pasted.Name) (string, error) {
 
 // hasHost reports whether the first part of a name that the catalog does not have is the host of a registry. Often no site
 // knows that host, because it is the name of a load balancer.
-func (n meaning) hasHost(p pasted.Name) bool {
-	if n.isRegistry(p.Host) || n.use != enters && n.known(p.Repository) {
+func (n nameResolver) hasHost(p pasted.Name) bool {
+	if n.isRegistryHost(p.Host) || n.use != usePublish && n.isInCatalog(p.Repository) {
 		return true
 	}
 
@@ -295,24 +295,24 @@ func (n meaning) hasHost(p pasted.Name) bool {
 }
 
 // isNamespace reports whether a repository of the current catalog begins with a part.
-func (n meaning) isNamespace(part string) bool {
-	for range n.o.Node.Catalog().Repositories(part + "/*/**") {
+func (n nameResolver) isNamespace(part string) bool {
+	for range n.overview.Node.Catalog().Repositories(part + "/*/**") {
 		return true
 	}
 	return false
 }
 
-// target returns the repository into which a request promotes, without the host that its images are named with.
-func (n meaning) target(r *adminv1.StartRolloutRequest) string {
+// resolveTargetRepository returns the repository into which a request promotes, without the host that its images are named with.
+func (n nameResolver) resolveTargetRepository(r *adminv1.StartRolloutRequest) string {
 	to := pasted.Parse(r.GetTo())
-	if !to.Maybe || n.known(to.Whole()) {
+	if !to.Maybe || n.isInCatalog(to.Whole()) {
 		return r.GetTo()
 	}
 	sharesHost := func(text string) bool {
 		p := pasted.Parse(text)
-		return p.Host == to.Host && !n.known(p.Whole()) && n.hasHost(p)
+		return p.Host == to.Host && !n.isInCatalog(p.Whole()) && n.hasHost(p)
 	}
-	if n.isRegistry(to.Host) || slices.ContainsFunc(r.GetRefs(), sharesHost) {
+	if n.isRegistryHost(to.Host) || slices.ContainsFunc(r.GetRefs(), sharesHost) {
 		return to.Repository
 	}
 	return r.GetTo()
@@ -321,36 +321,36 @@ func (n meaning) target(r *adminv1.StartRolloutRequest) string {
 // RepositoryFinder returns a function that finds the repository of the catalog for the name that a cluster pulls. Its result is
 // empty if there is none, or if there are several.
 func (o *Overview) RepositoryFinder() func(pasted.Name) string {
-	n := meaning{
-		o:    o,
-		snap: o.Node.Catalog(),
-		use:  reads,
-		view: sync.OnceValue(func() tree.HealthView { return o.Node.Health() }),
+	n := nameResolver{
+		overview: o,
+		snap:     o.Node.Catalog(),
+		use:      useRead,
+		view:     sync.OnceValue(func() tree.HealthView { return o.Node.Health() }),
 	}
 	return func(name pasted.Name) string {
-		repository, err := n.repository(name)
-		if err != nil || !n.known(repository) {
+		repository, err := n.resolveRepository(name)
+		if err != nil || !n.isInCatalog(repository) {
 			return ""
 		}
 		return repository
 	}
 }
 
-// isRegistry reports whether a site's registry has a host name.
-func (n meaning) isRegistry(host string) bool {
+// isRegistryHost reports whether a site's registry has a host name.
+func (n nameResolver) isRegistryHost(host string) bool {
 	return slices.ContainsFunc(n.view().Sites, func(h *treev1.SiteHealth) bool {
-		at := h.GetRegistry()
-		if _, rest, ok := strings.Cut(at, "://"); ok {
-			at = rest
+		address := h.GetRegistry()
+		if _, rest, ok := strings.Cut(address, "://"); ok {
+			address = rest
 		}
-		at, _, _ = strings.Cut(at, "/")
-		at, _, _ = strings.Cut(at, ":")
-		return at == host
+		address, _, _ = strings.Cut(address, "/")
+		address, _, _ = strings.Cut(address, ":")
+		return address == host
 	})
 }
 
-// rules returns the different rules by which sites name repositories in their registries.
-func (n meaning) rules() (out []*rename.Map) {
+// namingRules returns the different rules by which sites name repositories in their registries.
+func (n nameResolver) namingRules() (out []*rename.Map) {
 	seen := map[string]bool{}
 	for _, h := range n.view().Sites {
 		if key := fmt.Sprint(h.GetRegistryNames()); len(h.GetRegistryNames()) > 0 && !seen[key] {
@@ -361,24 +361,24 @@ func (n meaning) rules() (out []*rename.Map) {
 	return out
 }
 
-// withDigest returns the tag that a digest stands for. Repository and tag may be empty. A pin comes before other tags,
+// resolveDigest returns the tag that a digest stands for. Repository and tag may be empty. A pin comes before other tags,
 // except in a promotion: that would then move no tag that clusters use.
-func (n meaning) withDigest(repository, tag, digest string) (string, string, error) {
+func (n nameResolver) resolveDigest(repository, tag, digest string) (string, string, error) {
 	if tag != "" {
 		ref := catalog.Ref{Repository: repository, Tag: tag}
 		rec, ok := n.snap.Get(ref)
-		current := cmp.Or(catalog.ShownBy(rec, n.o.Config.Group), rec.GetTarget().GetDigest()) // a deleted tag had its target
+		current := cmp.Or(catalog.ShownBy(rec, n.overview.Config.Group), rec.GetTarget().GetDigest()) // a deleted tag had its target
 		switch {
-		case n.use == promotes: // it keeps the digest
+		case n.use == usePromote: // it keeps the digest
 		case !ok:
 			return "", "", status.Errorf(codes.NotFound, "%s is not in the catalog, with any digest; "+
 				"to see why, run 'fanoutctl where %[1]s'", ref)
 		case current != digest && catalog.TagDigest(rec) != digest:
-			return "", "", OtherDigest(ref, digest, current)
+			return "", "", OtherDigestError(ref, digest, current)
 		}
 		return repository, tag, nil
 	}
-	if rec, ok := n.snap.Get(catalog.Ref{Repository: repository, Tag: "latest"}); ok && n.use == promotes && remembers(rec, digest) {
+	if rec, ok := n.snap.Get(catalog.Ref{Repository: repository, Tag: "latest"}); ok && n.use == usePromote && hasOrHadDigest(rec, digest) {
 		return repository, "latest", nil
 	}
 	records := n.snap.Mentioning(digest)
@@ -391,22 +391,22 @@ func (n meaning) withDigest(repository, tag, digest string) (string, string, err
 		switch {
 		case catalog.PinnedDigest(rec.GetTag()) == digest:
 			// A pin that has ended counts for changes, so that a second unpublish does not delete a tag.
-			if !catalog.Tombstone(rec) || n.use == changes {
+			if !catalog.Tombstone(rec) || n.use == useChange {
 				pins = append(pins, catalog.RefOf(rec).String())
 			}
-		case !signature && (catalog.TagDigest(rec) == digest || n.use == promotes && remembers(rec, digest)):
+		case !signature && (catalog.TagDigest(rec) == digest || n.use == usePromote && hasOrHadDigest(rec, digest)):
 			found = append(found, catalog.RefOf(rec).String())
 		}
 	}
-	if len(pins) > 0 && (n.use != promotes || len(found) == 0) {
+	if len(pins) > 0 && (n.use != usePromote || len(found) == 0) {
 		found = pins
 	}
-	if len(found) > 1 && repository != "" && n.as != "" { // each of them leads to the same promotion
-		found = slices.DeleteFunc(found, func(ref string) bool { return ref == repository+":"+n.as })[:1]
+	if len(found) > 1 && repository != "" && n.promoteAs != "" { // each of them leads to the same promotion
+		found = slices.DeleteFunc(found, func(ref string) bool { return ref == repository+":"+n.promoteAs })[:1]
 	}
 	switch len(found) {
 	case 0:
-		if repository != "" && n.use != promotes {
+		if repository != "" && n.use != usePromote {
 			return repository, catalog.PinRef(repository, digest).Tag, nil // the call explains that it is not pinned
 		}
 		return "", "", status.Errorf(codes.NotFound, "no tag of %s has the digest %s now; 'fanoutctl images' lists them",
@@ -415,23 +415,23 @@ func (n meaning) withDigest(repository, tag, digest string) (string, string, err
 		ref, err := catalog.ParseRef(found[0])
 		return ref.Repository, ref.Tag, err
 	}
-	return "", "", ambiguous(digests.Short(digest), found)
+	return "", "", ambiguousNameError(digests.Short(digest), found)
 }
 
-// OtherDigest is the error for a tag that does not have the digest with which it was named.
-func OtherDigest(ref catalog.Ref, named, has string) error {
+// OtherDigestError is the error for a tag that does not have the digest with which it was named.
+func OtherDigestError(ref catalog.Ref, named, current string) error {
 	return status.Errorf(codes.FailedPrecondition, "%s is not %s now, but %s; leave out the digest for that",
-		ref, digests.Short(named), cmp.Or(digests.Short(has), "deleted"))
+		ref, digests.Short(named), cmp.Or(digests.Short(current), "deleted"))
 }
 
-// remembers reports whether a tag has a digest somewhere, or had it.
-func remembers(rec *catalogv1.Record, digest string) bool {
+// hasOrHadDigest reports whether a tag has a digest somewhere, or had it.
+func hasOrHadDigest(rec *catalogv1.Record, digest string) bool {
 	return slices.Contains(rec.GetHistory(), digest) || slices.ContainsFunc(catalog.Content(rec),
 		func(c catalog.Target) bool { return c.Descriptor.GetDigest() == digest })
 }
 
-// tagged adds the newest tag to a repository that has no tag "latest".
-func (n meaning) tagged(text string) string {
+// withDefaultTag adds the newest tag to a repository that has no tag "latest".
+func (n nameResolver) withDefaultTag(text string) string {
 	p := pasted.Parse(text)
 	if _, latest := n.snap.Get(catalog.Ref{Repository: text, Tag: "latest"}); latest || p.Tag != "" || p.Digest != "" {
 		return text
@@ -443,53 +443,53 @@ func (n meaning) tagged(text string) string {
 }
 
 // liveTags returns the releases of a repository that are neither deleted nor expired, the newest first.
-func (n meaning) liveTags(repository string) []*catalogv1.Record {
+func (n nameResolver) liveTags(repository string) []*catalogv1.Record {
 	return slices.DeleteFunc(Newest(n.snap.Releases(repository)), func(rec *catalogv1.Record) bool {
 		return rec.GetDeleted() || catalog.Expired(rec)
 	})
 }
 
-// lacked adds the newest tag that a site, or a site of a group, lacks to a repository without a tag. If there is none, it
+// withMissingTag adds the newest tag that a site, or a site of a group, lacks to a repository without a tag. If there is none, it
 // is tagged. Only the root knows what sites lack, so another member leaves the choice to it.
-func (n meaning) lacked(text, at string) string {
+func (n nameResolver) withMissingTag(text, place string) string {
 	if p := pasted.Parse(text); p.Tag != "" || p.Digest != "" {
 		return text
 	}
-	if !n.o.Node.IsRoot() {
-		if n.o.Router.WhyNoLeader() != "" {
-			return n.tagged(text)
+	if !n.overview.Node.IsRoot() {
+		if n.overview.Router.WhyNoLeader() != "" {
+			return n.withDefaultTag(text)
 		}
 		return text
 	}
 	group := ""
-	if FindSite(n.view(), at) == nil {
-		group, _ = n.group(at) // site returns the error
+	if FindSite(n.view(), place) == nil {
+		group, _ = n.resolveGroup(place) // site returns the error
 	}
-	for part := range slices.Chunk(n.liveTags(text), countBatch) {
-		refs := make([]catalog.Ref, len(part))
-		for i, rec := range part {
+	for batch := range slices.Chunk(n.liveTags(text), countBatch) {
+		refs := make([]catalog.Ref, len(batch))
+		for i, rec := range batch {
 			refs[i] = catalog.RefOf(rec)
 		}
-		view := n.o.Node.Health(refs...)
+		view := n.overview.Node.Health(refs...)
 		sites := slices.DeleteFunc(slices.Clone(view.Sites), func(h *treev1.SiteHealth) bool {
-			return h.GetRegistryType() == "none" || h.GetSite() != at && (group == "" || h.GetGroup() != group)
+			return h.GetRegistryType() == "none" || h.GetSite() != place && (group == "" || h.GetGroup() != group)
 		})
-		for i, rec := range part {
+		for i, rec := range batch {
 			for _, h := range sites {
-				if n.o.Fabric(view).At(h, refs[i], rec).State.Missing() {
+				if n.overview.Fabric(view).At(h, refs[i], rec).State.Missing() {
 					return refs[i].String()
 				}
 			}
 		}
 	}
-	return n.tagged(text)
+	return n.withDefaultTag(text)
 }
 
-// any returns a group, a site or a ref, where each of them is allowed. What exists as it is written stays, also with
+// resolveAnyKind returns a group, a site or a ref, where each of them is allowed. What exists as it is written stays, also with
 // the kind before it, as in site/gd-a.
-func (n meaning) any(text string) (string, error) {
+func (n nameResolver) resolveAnyKind(text string) (string, error) {
 	exists := func(name string) bool {
-		_, ref := n.o.FindRef(name)
+		_, ref := n.overview.FindRef(name)
 		return ref || slices.Contains(GroupNames(n.view()), name) || FindSite(n.view(), name) != nil
 	}
 	kind, name, prefixed := strings.Cut(text, "/")
@@ -502,37 +502,37 @@ func (n meaning) any(text string) (string, error) {
 		return text, nil
 	}
 	if kind != "ref" {
-		if group, err := n.group(name); err != nil || group != name {
+		if group, err := n.resolveGroup(name); err != nil || group != name {
 			return "group/" + group, err
 		}
 	}
 	if kind != "group" {
-		ref, err := n.ref(name)
-		if _, ok := n.o.FindRef(ref); ok || err != nil {
+		ref, err := n.resolveRef(name)
+		if _, ok := n.overview.FindRef(ref); ok || err != nil {
 			return "ref/" + ref, err
 		}
 	}
 	return text, nil
 }
 
-// site replaces a group that is named instead of a site by the site of that group that is furthest from having the
+// resolveWhySite replaces a group that is named instead of a site by the site of that group that is furthest from having the
 // ref. Only the root knows which one that is.
-func (n meaning) site(r *adminv1.WhyRequest) error {
-	if r.GetSite() == "" || FindSite(n.view(), r.GetSite()) != nil {
+func (n nameResolver) resolveWhySite(req *adminv1.WhyRequest) error {
+	if req.GetSite() == "" || FindSite(n.view(), req.GetSite()) != nil {
 		return nil
 	}
-	ref, ok := n.o.FindRef(r.GetRef())
-	group, err := n.group(r.GetSite())
-	if err != nil || !slices.Contains(GroupNames(n.view()), group) || !n.o.Node.IsRoot() {
+	ref, isInCatalog := n.overview.FindRef(req.GetRef())
+	group, err := n.resolveGroup(req.GetSite())
+	if err != nil || !slices.Contains(GroupNames(n.view()), group) || !n.overview.Node.IsRoot() {
 		return err
 	}
-	if !ok {
+	if !isInCatalog {
 		// The call asks the registries of headquarters for the ref, or says what is wrong with it. No site has it yet.
 		for _, h := range n.view().Sites {
 			if h.GetGroup() != group {
 				continue
 			}
-			r.Site = h.GetSite()
+			req.Site = h.GetSite()
 			if h.GetRegistryType() != "none" {
 				break
 			}
@@ -540,9 +540,9 @@ func (n meaning) site(r *adminv1.WhyRequest) error {
 		return nil
 	}
 	rec, _ := n.snap.Get(ref)
-	for _, s := range n.o.siteRefs(n.o.Node.Health(ref), ref, rec, nil) {
-		if s.GetGroup() == group && (FindSite(n.view(), r.GetSite()) == nil || states.Of(s) != states.Delivered) {
-			r.Site = s.GetSite()
+	for _, s := range n.overview.siteRefs(n.overview.Node.Health(ref), ref, rec, nil) {
+		if s.GetGroup() == group && (FindSite(n.view(), req.GetSite()) == nil || states.Of(s) != states.Delivered) {
+			req.Site = s.GetSite()
 			if states.Of(s) != states.Delivered {
 				return nil
 			}
@@ -551,18 +551,18 @@ func (n meaning) site(r *adminv1.WhyRequest) error {
 	return nil
 }
 
-// members replaces a group that is named instead of a site by all its members.
-func (n meaning) members(r *adminv1.ExamineRequest) error {
-	if r.GetSite() == "" || FindSite(n.view(), r.GetSite()) != nil {
+// resolveExamineSite replaces a group that is named instead of a site by all its members.
+func (n nameResolver) resolveExamineSite(req *adminv1.ExamineRequest) error {
+	if req.GetSite() == "" || FindSite(n.view(), req.GetSite()) != nil {
 		return nil
 	}
-	group, err := n.group(r.GetSite())
+	group, err := n.resolveGroup(req.GetSite())
 	if err != nil {
 		return err
 	}
 	if sites := SiteNames(n.view(), group); len(sites) > 0 {
-		r.Site = sites[0]
-		r.Members = true
+		req.Site = sites[0]
+		req.Members = true
 	}
 	return nil
 }

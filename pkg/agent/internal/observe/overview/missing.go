@@ -20,14 +20,14 @@ import (
 // memory. The client may be anonymous, so the texts are fixed: reported reasons name digests, people and other sites.
 // Outside the subscription, the text does not depend on whether the tag exists.
 func (o *Overview) WhyMissing(names *naming.Names, name, reference string) string {
-	repo, ok := names.CatalogName(name)
+	repo, isKnownName := names.CatalogName(name)
 	if !o.Node.Replayed() {
 		return ""
 	}
 	snap := o.Node.Catalog()
 	ref := catalog.Ref{Repository: repo, Tag: reference}
 	site := "fanout site " + o.Config.Site
-	if !ok { // the rules of registry.names can't be read backwards
+	if !isKnownName { // the rules of registry.names can't be read backwards
 		return site + " is not subscribed to a repository that it stores under this name, or has no record of it yet"
 	}
 	if demand := snap.Demand(); demand != nil && !catalog.MatchScope(demand, repo) {
@@ -44,24 +44,24 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 	report.Site = o.Config.Site
 	report.Group = o.Config.Group
 	report.State = string(states.Synced)
-	v := o.Fabric(tree.HealthView{AsOf: o.Env.Now()}).AtWithReport(status.Report{Site: report, Pending: o.Refs.NextWork(ref)}, ref, record)
+	verdict := o.Fabric(tree.HealthView{AsOf: o.Env.Now()}).AtWithReport(status.Report{Site: report, Pending: o.Refs.NextWork(ref)}, ref, record)
 	switch {
-	case v.Cause == status.NotSelected, record == nil && !o.Desired.SelectedAt(o.Config.Group, ref):
+	case verdict.Cause == status.NotSelected, record == nil && !o.Desired.SelectedAt(o.Config.Group, ref):
 		return site + " is not subscribed to this tag"
-	case v.Cause == status.NotKept:
+	case verdict.Cause == status.NotKept:
 		return "the tag is not among the newest ones, to which " + site + " is subscribed"
 	case !listed && snap.Partial() != nil && o.Desired.Tags(snap, repo).IsFull():
 		// The catalog here lacks the records of old tags, so they look like those that never existed.
 		return site + " has no record of this tag: it may be mistyped, too new or too old; run 'fanoutctl why' at headquarters"
-	case record == nil || v.State.Is(states.Unsubscribed, states.Expired):
+	case record == nil || verdict.State.Is(states.Unsubscribed, states.Expired):
 		return ""
-	case v.Want == "":
+	case verdict.Want == "":
 		return "the tag is waiting for its wave of a rollout at " + site + ", or is not promoted yet"
-	case v.State.Is(states.Waiting, states.Delivering):
+	case verdict.State.Is(states.Waiting, states.Delivering):
 		return "the tag is on its way to " + site
-	case v.State == states.Failed:
+	case verdict.State == states.Failed:
 		return "the tag is on its way to " + site + ", but the last attempt failed; run 'fanoutctl why'"
-	case v.State == states.Held:
+	case verdict.State == states.Held:
 		return "the tag is held back at " + site + "; run 'fanoutctl why'"
 	}
 	return ""
@@ -69,16 +69,16 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 
 // whyMissingDigest is WhyMissing for an image in a subscribed repository.
 func (o *Overview) whyMissingDigest(snap *catalog.Snapshot, repo, digest, site string) string {
-	switch o.placeOf(snap, o.Config.Group, repo, digest) {
-	case kept:
+	switch o.imageStatusAt(snap, o.Config.Group, repo, digest) {
+	case imageKept:
 		return "the image is on its way to " + site + ", or is held back there; run 'fanoutctl why'"
-	case leftOut:
+	case imageLeftOut:
 		return "the image is not among those that " + site + " keeps"
-	case unreleased:
+	case imageUnreleased:
 		return "the image is waiting for its wave of a rollout at " + site + ", is not promoted yet, or was rolled back"
-	case former:
+	case imageFormer:
 		return "no tag has this image any more, so " + site + " gets it only if it is pinned"
-	case unknown:
+	case imageUnknown:
 	}
 	if snap.Partial() != nil {
 		return site + " has no record of this digest: it may be mistyped, too new or too old; run 'fanoutctl why' at headquarters"
@@ -86,43 +86,43 @@ func (o *Overview) whyMissingDigest(snap *catalog.Snapshot, repo, digest, site s
 	return ""
 }
 
-// place is what the catalog says about an image at a group. Of several records, the highest counts.
-type place int
+// imageStatus is what the catalog says about an image at a group. Of several records, the highest counts.
+type imageStatus int
 
 const (
-	unknown    place = iota
-	former           // a tag has had it
-	unreleased       // it is staged, or only for other groups
-	leftOut
-	kept
+	imageUnknown    imageStatus = iota
+	imageFormer                 // a tag has had it
+	imageUnreleased             // it is staged, or only for other groups
+	imageLeftOut
+	imageKept
 )
 
-func (o *Overview) placeOf(snap *catalog.Snapshot, group, repo, digest string) (best place) {
+func (o *Overview) imageStatusAt(snap *catalog.Snapshot, group, repo, digest string) (best imageStatus) {
 	for record := range snap.Repository(repo) {
-		best = max(best, o.placeIn(record, group, digest))
+		best = max(best, o.imageStatusInRecord(record, group, digest))
 	}
-	if best == former && snap.Purged(repo, digest) {
-		return unknown
+	if best == imageFormer && snap.Purged(repo, digest) {
+		return imageUnknown
 	}
 	return best
 }
 
-func (o *Overview) placeIn(record *catalogv1.Record, group, digest string) place {
+func (o *Overview) imageStatusInRecord(record *catalogv1.Record, group, digest string) imageStatus {
 	projected := catalog.Project(record, group)
 	isCurrent := digest != "" && catalog.TagDigest(projected) == digest
 	switch {
 	case catalog.Tombstone(record), catalog.Optional(projected):
-		return unknown
+		return imageUnknown
 	case isCurrent && o.Desired.SubscribedAt(group, record.GetRepository()) && o.Desired.KeptAt(group, catalog.RefOf(record)):
-		return kept
+		return imageKept
 	case isCurrent:
-		return leftOut
+		return imageLeftOut
 	case desired.HasContent(record, digest):
-		return unreleased
+		return imageUnreleased
 	case slices.Contains(record.GetHistory(), digest):
-		return former
+		return imageFormer
 	}
-	return unknown
+	return imageUnknown
 }
 
 // addMisses adds to a group the reported misses that a person can end: those of published images that it does not get.
@@ -139,11 +139,11 @@ func (o *Overview) addMisses(g *adminv1.TreeGroup, sites []*treev1.SiteHealth) {
 func (o *Overview) isLeftOut(group, name string) bool {
 	snap := o.Node.Catalog()
 	if repo, digest, byDigest := strings.Cut(name, "@"); byDigest {
-		at := o.placeOf(snap, group, repo, digest)
-		needsPin := at == former && snap.RolledBack(digest) == nil
-		return at == leftOut || needsPin
+		image := o.imageStatusAt(snap, group, repo, digest)
+		needsPin := image == imageFormer && snap.RolledBack(digest) == nil
+		return image == imageLeftOut || needsPin
 	}
 	repo, tag, _ := strings.Cut(name, ":")
 	record, listed := snap.Get(catalog.Ref{Repository: repo, Tag: tag})
-	return listed && o.placeIn(record, group, catalog.ShownBy(record, group)) == leftOut
+	return listed && o.imageStatusInRecord(record, group, catalog.ShownBy(record, group)) == imageLeftOut
 }

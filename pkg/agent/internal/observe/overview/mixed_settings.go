@@ -17,22 +17,22 @@ func mixedSettings(members []*treev1.SiteHealth) (mixed []*adminv1.MixedSetting)
 	type key struct{ kind, project string }
 	lists := map[key]map[string]*treev1.HarborSettings{} // then by site
 	var counted []string                                 // one member for each Harbor
-	for _, h := range members {
+	for _, member := range members {
 		isCounted := func(site string) bool { return slices.Contains(counted, site) }
-		if len(h.GetProjects().GetSettings()) == 0 || slices.ContainsFunc(h.GetSharesRegistryWith(), isCounted) {
+		if len(member.GetProjects().GetSettings()) == 0 || slices.ContainsFunc(member.GetSharesRegistryWith(), isCounted) {
 			continue
 		}
-		counted = append(counted, h.GetSite())
-		for _, list := range h.GetProjects().GetSettings() {
+		counted = append(counted, member.GetSite())
+		for _, list := range member.GetProjects().GetSettings() {
 			k := key{list.GetKind(), list.GetProject()}
 			if lists[k] == nil {
 				lists[k] = map[string]*treev1.HarborSettings{}
 			}
-			lists[k][h.GetSite()] = list
+			lists[k][member.GetSite()] = list
 		}
 	}
 	for k, bySite := range lists {
-		mixed = append(mixed, compareLists(k.kind, k.project, bySite)...)
+		mixed = append(mixed, compareSettings(k.kind, k.project, bySite)...)
 	}
 	slices.SortFunc(mixed, func(x, y *adminv1.MixedSetting) int { // robots come first
 		return cmp.Or(cmp.Compare(y.GetKind(), x.GetKind()), cmp.Compare(x.GetName(), y.GetName()))
@@ -40,7 +40,7 @@ func mixedSettings(members []*treev1.SiteHealth) (mixed []*adminv1.MixedSetting)
 	return mixed[:min(len(mixed), maxMixedSettings)]
 }
 
-func compareLists(kind, project string, bySite map[string]*treev1.HarborSettings) (mixed []*adminv1.MixedSetting) {
+func compareSettings(kind, project string, bySite map[string]*treev1.HarborSettings) (mixed []*adminv1.MixedSetting) {
 	all := map[string]uint32{}
 	for _, list := range bySite {
 		maps.Copy(all, list.GetChecksums())
@@ -49,13 +49,13 @@ func compareLists(kind, project string, bySite map[string]*treev1.HarborSettings
 		setting := &adminv1.MixedSetting{Kind: kind, Name: cmp.Or(name, project)}
 		differs := false
 		for _, site := range slices.Sorted(maps.Keys(bySite)) {
-			own, found := bySite[site].GetChecksums()[name]
+			siteChecksum, found := bySite[site].GetChecksums()[name]
 			if found {
 				setting.PresentAt = append(setting.PresentAt, site)
 			} else {
 				setting.MissingAt = append(setting.MissingAt, site)
 			}
-			differs = differs || !found || own != checksum
+			differs = differs || !found || siteChecksum != checksum
 		}
 		if differs {
 			mixed = append(mixed, setting)

@@ -24,8 +24,8 @@ func ParseRef(s string) (catalog.Ref, error) {
 	return catalog.Ref{Repository: repo, Tag: tag}, nil
 }
 
-// Named returns the record of a ref that a user named.
-func (o *Overview) Named(ref catalog.Ref) (*catalogv1.Record, error) {
+// RequireRecord returns the record of a ref that a user named.
+func (o *Overview) RequireRecord(ref catalog.Ref) (*catalogv1.Record, error) {
 	rec, ok := o.Node.Catalog().Get(ref)
 	if !ok && catalog.PinnedDigest(ref.Tag) != "" {
 		return nil, o.notPinned(ref)
@@ -37,18 +37,18 @@ func (o *Overview) Named(ref catalog.Ref) (*catalogv1.Record, error) {
 	return rec, nil
 }
 
-// NoSettings is the error where the catalog has no settings yet.
-func NoSettings() error {
+// NoSettingsError is the error where the catalog has no settings yet.
+func NoSettingsError() error {
 	return status.Error(codes.Unavailable, "the catalog was not read yet; the group may have no root: try again")
 }
 
-// NotPublishable is the error for a ref that headquarters does not publish.
-func NotPublishable(ref catalog.Ref) error {
+// NotPublishableError is the error for a ref that headquarters does not publish.
+func NotPublishableError(ref catalog.Ref) error {
 	return status.Errorf(codes.FailedPrecondition, "%s is not in publish.repositories, or is excluded", ref)
 }
 
-// Expired is the error for a ref that can't be used, since it has expired.
-func Expired(ref catalog.Ref) error {
+// ExpiredError is the error for a ref that can't be used, since it has expired.
+func ExpiredError(ref catalog.Ref) error {
 	return status.Errorf(codes.FailedPrecondition,
 		"%s has expired, since the registries of headquarters have deleted it; push it again, or run 'fanoutctl undo %s'",
 		ref, ref)

@@ -26,8 +26,8 @@ import (
 const (
 	// maxNearest bounds the names that are offered in place of an unknown one.
 	maxNearest = 3
-	// maxNames bounds the refs of a repository that are compared with an unknown name.
-	maxNames = 10_000
+	// maxComparedRefs bounds the refs of a repository that are compared with an unknown name.
+	maxComparedRefs = 10_000
 )
 
 // FindSite returns a site that is known here, or nil.
@@ -97,10 +97,10 @@ func (o *Overview) RefsLike(name string) []string {
 // refsIn returns the refs of repositories, up to a limit for each.
 func refsIn(snap *catalog.Snapshot, repositories ...string) (names []string) {
 	for _, repository := range repositories {
-		n := 0
+		count := 0
 		for rec := range snap.Repository(repository) {
-			n++
-			if n > maxNames {
+			count++
+			if count > maxComparedRefs {
 				break
 			}
 			if !catalog.Tombstone(rec) {
@@ -121,8 +121,8 @@ func HostHint(ref catalog.Ref) string {
 }
 
 // UnknownName explains that no site, group or ref has a name, where the names are listed, and which are similar.
-func UnknownName(kind, name string, known []string, lists string) string {
-	text := fmt.Sprintf("no %s %q is known here; %s", kind, name, lists)
+func UnknownName(kind, name string, known []string, listHint string) string {
+	text := fmt.Sprintf("no %s %q is known here; %s", kind, name, listHint)
 	if near := nearest(name, known); len(near) > 0 {
 		text += "; similar names: " + strings.Join(near, ", ")
 	}
@@ -188,10 +188,10 @@ func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, receipts ma
 	if why := o.whyNotInCatalog(ref); why != "" {
 		return status.Errorf(codes.NotFound, "%s is not in the catalog: %s", ref, why)
 	}
-	if why := o.whyNotHeld(ref); why != "" {
+	if why := o.whyNotInPartialCatalog(ref); why != "" {
 		return status.Errorf(codes.NotFound, "%s is not in the catalog of %s: %s, and the group holds no records of "+
 			"other tags; ask an agent of %s whether it exists%s", ref, o.Config.Group, why,
-			grouppath.Parent(o.Config.Group), o.Nearby(ref)+o.WhyIncomplete())
+			grouppath.Parent(o.Config.Group), o.SimilarRefsHint(ref)+o.WhyIncomplete())
 	}
 	for _, site := range slices.Sorted(maps.Keys(receipts)) {
 		if receipts[site].Shown != "" {
@@ -199,27 +199,27 @@ func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, receipts ma
 				"to publish it now, run: fanoutctl publish %[1]s", ref, site)
 		}
 	}
-	notes := []string{"'fanoutctl images' lists what is" + HostHint(ref) + o.Nearby(ref) + o.WhyIncomplete()}
+	notes := []string{"'fanoutctl images' lists what is" + HostHint(ref) + o.SimilarRefsHint(ref) + o.WhyIncomplete()}
 	if o.History.HasExisting(ref.Repository) {
 		notes = append(notes, fmt.Sprintf("'fanoutctl publish --existing %s' publishes its images from before fanout", ref.Repository))
 	}
-	polled := false
+	anyPolled := false
 	for _, r := range o.UnreadRegistries() {
 		if _, asked := receipts[r.GetSite()]; asked && r.GetPolled() {
 			notes = append(notes, fmt.Sprintf("the registry of %s does not have it", r.GetSite()))
 			continue
 		}
 		notes = append(notes, DescribeUnread([]*treev1.UnreadRegistry{r})...)
-		polled = polled || r.GetPolled()
+		anyPolled = anyPolled || r.GetPolled()
 	}
-	if polled {
+	if anyPolled {
 		notes = append(notes, fmt.Sprintf("'fanoutctl publish %s' at headquarters publishes a push at once", ref))
 	}
 	return status.Errorf(codes.NotFound, "%s is not in the catalog; %s", ref, strings.Join(notes, "; "))
 }
 
-// whyNotHeld returns why the group's partial catalog may lack a ref that exists; empty if it would have its record.
-func (o *Overview) whyNotHeld(ref catalog.Ref) string {
+// whyNotInPartialCatalog returns why the group's partial catalog may lack a ref that exists; empty if it would have its record.
+func (o *Overview) whyNotInPartialCatalog(ref catalog.Ref) string {
 	snap := o.Node.Catalog()
 	switch p := snap.Partial(); {
 	case p == nil || !catalog.MatchScope(snap.Demand(), ref.Repository):
@@ -235,8 +235,8 @@ func (o *Overview) whyNotHeld(ref catalog.Ref) string {
 	return ""
 }
 
-// Swapped explains that a site and a ref were given in the wrong order, or returns nil.
-func (o *Overview) Swapped(view tree.HealthView, ref catalog.Ref, site string) error {
+// CheckArgumentOrder explains that a site and a ref were given in the wrong order, or returns nil.
+func (o *Overview) CheckArgumentOrder(view tree.HealthView, ref catalog.Ref, site string) error {
 	other, ok := o.FindRef(site)
 	if h := FindSite(view, ref.Repository); h == nil || !ok {
 		return nil
@@ -244,8 +244,8 @@ func (o *Overview) Swapped(view tree.HealthView, ref catalog.Ref, site string) e
 	return status.Errorf(codes.NotFound, "the site comes last: run 'fanoutctl why %s %s'", other, ref.Repository)
 }
 
-// Nearby names refs that are similar to an unknown one, from the same repository if that is known. It may be empty.
-func (o *Overview) Nearby(ref catalog.Ref) string {
+// SimilarRefsHint names refs that are similar to an unknown one, from the same repository if that is known. It may be empty.
+func (o *Overview) SimilarRefsHint(ref catalog.Ref) string {
 	names := o.RefsLike(ref.String())
 	near := nearest(ref.String(), names)
 	if len(names) > 0 && strings.HasPrefix(names[0], ref.Repository+":") {
@@ -270,7 +270,7 @@ func nearestWithin(name string, known []string, maxDistance int) []string {
 	}
 	var found []candidate
 	for _, k := range known {
-		d := distance(name, k)
+		d := editDistance(name, k)
 		contained := len(name) >= 2 && (strings.Contains(k, name) || strings.Contains(name, k))
 		if d <= maxDistance || contained {
 			found = append(found, candidate{k, d})
@@ -286,21 +286,21 @@ func nearestWithin(name string, known []string, maxDistance int) []string {
 	return out
 }
 
-// distance returns the Levenshtein distance of two names, in bytes.
-func distance(x, y string) int {
+// editDistance returns the Levenshtein distance of two names, in bytes.
+func editDistance(x, y string) int {
 	row := make([]int, len(y)+1)
 	for j := range row {
 		row[j] = j
 	}
 	for i := range len(x) {
-		left := row[0]
+		diagonal := row[0]
 		row[0] = i + 1
 		for j := range len(y) {
 			cost := 1
 			if x[i] == y[j] {
 				cost = 0
 			}
-			left, row[j+1] = row[j+1], min(row[j+1]+1, row[j]+1, left+cost)
+			diagonal, row[j+1] = row[j+1], min(row[j+1]+1, row[j]+1, diagonal+cost)
 		}
 	}
 	return row[len(y)]

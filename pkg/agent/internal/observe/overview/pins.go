@@ -25,9 +25,9 @@ func (o *Overview) notPinned(pin catalog.Ref) error {
 	}
 	tags := "no tag has it"
 	if len(have) > 0 {
-		tags = "it is an image of " + phrase.List(have, maxMeant)
+		tags = "it is an image of " + phrase.List(have, maxListedNames)
 	} else if len(had) > 0 {
-		tags = fmt.Sprintf("no tag has it now (%s had it)", phrase.List(had, maxMeant))
+		tags = fmt.Sprintf("no tag has it now (%s had it)", phrase.List(had, maxListedNames))
 	}
 	return status.Errorf(codes.NotFound, "%s@%s is not pinned, and %s; to keep it at every site, run: "+
 		"fanoutctl publish %[1]s@%[2]s", pin.Repository, digest, tags)

@@ -113,7 +113,7 @@ func (p *Pinner) NewRequest(actor string, minDuration time.Duration) (*Request, 
 	case minDuration < 0 || minDuration > maxDuration:
 		return nil, status.Errorf(codes.InvalidArgument, "a pin can't last %v", minDuration)
 	case snap.Settings() == nil:
-		return nil, overview.NoSettings()
+		return nil, overview.NoSettingsError()
 	case snap.Level() < feature.Lifecycle:
 		return nil, status.Error(codes.FailedPrecondition,
 			"digests can't be pinned yet: upgrade all agents of headquarters")
@@ -127,7 +127,7 @@ func (p *Pinner) NewRequest(actor string, minDuration time.Duration) (*Request, 
 func (r *Request) Pin(ctx context.Context, ref catalog.Ref) (rec *catalogv1.Record, outcome string, err error) {
 	switch {
 	case !r.Desired.Publishes(catalog.Ref{Repository: ref.Repository}):
-		return nil, "", overview.NotPublishable(ref)
+		return nil, "", overview.NotPublishableError(ref)
 	case r.Desired.Shadows(ref.Repository):
 		return nil, "", status.Errorf(codes.FailedPrecondition,
 			"%s is in shadow mode, and a pin needs a tag in the registry; cut the repository over first", ref.Repository)

@@ -29,7 +29,7 @@ func (pl *Planner) Items(
 		return nil, nil, status.Error(codes.InvalidArgument, "no ref is named; write REPOSITORY:TAG")
 	}
 	if pl.Node.Catalog().Settings() == nil {
-		return nil, nil, overview.NoSettings()
+		return nil, nil, overview.NoSettingsError()
 	}
 	if err := pl.refuseGroupAsTarget(req.GetTo()); err != nil {
 		return nil, nil, err
@@ -97,7 +97,7 @@ func (pl *Planner) itemsOf(
 		}
 
 		if !desired.Publishable(settings.GetPublish(), target) && !isPinOfPublished(settings, target) {
-			return nil, nil, overview.NotPublishable(target)
+			return nil, nil, overview.NotPublishableError(target)
 		}
 		if fault := pl.Faults.Policies().StopsPromotion(target.Repository); fault != "" {
 			return nil, nil, &causes.PolicyError{Ref: target, Fault: fault}
@@ -126,12 +126,12 @@ func (pl *Planner) resolveSource(
 		return item, nil
 	}
 
-	rec, err := pl.Overview.Named(ref)
+	rec, err := pl.Overview.RequireRecord(ref)
 	if err != nil {
 		return nil, err
 	}
 	if catalog.Expired(rec) {
-		return nil, overview.Expired(ref)
+		return nil, overview.ExpiredError(ref)
 	}
 
 	projected := catalog.Project(rec, pl.Config.Group)
