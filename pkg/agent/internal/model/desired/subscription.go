@@ -2,7 +2,6 @@ package desired
 
 import (
 	"iter"
-	"slices"
 	"sync"
 	"time"
 
@@ -15,88 +14,124 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A change of subscribe.keep or subscribe.tags waits while it would remove too much. The group's settings keep their
-// earlier values until then. Nothing else is stored: see ../refs/DESIGN.md.
+// A change of subscribe.keep or subscribe.tags waits for approval while it would remove too many tags. Until then,
+// the group's settings in the catalog keep their earlier values. Nothing else is stored about a waiting change: see
+// "A changed subscription" in pkg/agent/internal/site/refs/DESIGN.md.
 
 const (
-	// emptiedRepositoriesLimit is the number of repositories that a change must not empty without an approval.
+	// emptiedRepositoriesLimit is the number of emptied repositories at which a change needs approval.
 	emptiedRepositoriesLimit = 5
-	// removedTagsLimit is the number of tags from which a change by headquarters must not remove more than half of all.
+	// removedTagsLimit is the number of removed tags at which a change by headquarters needs approval, provided
+	// that these are more than half of the group's tags.
 	removedTagsLimit = 10
-	// lossCheckInterval is the least time between two judgments of a change, since each may read the whole catalog.
+	// lossCheckInterval is how long the result of checking a change is reused, since a check may read the whole
+	// catalog.
 	lossCheckInterval = time.Minute
 )
 
-// Loss is what a changed subscription would remove, and must not without an approval.
+// Loss describes what a changed subscription would remove, and thus why the change needs approval. Exactly one of
+// Live, Emptied and Tags is set.
 type Loss struct {
 	Group string
-	// Live is a live release.
+	// Live is the tag of a live release that would be removed.
 	Live catalog.Ref
-	// Emptied are the first repositories that would lose all their tags. Then Live is not set.
+	// Emptied lists the first few repositories that would lose all their tags.
 	Emptied []string
-	// Tags is the number of tags that would be removed, if that is the only reason.
+	// Tags is the number of tags that would be removed.
 	Tags int
-	// Central means that headquarters has made the change.
+	// Central means that the change comes from headquarters' Group documents, and not from the group's own
+	// configuration.
 	Central bool
 }
 
-// lossCheck is the last answer to whether the change waits.
+// lossCheck is the cached result of the last check of a changed subscription.
 type lossCheck struct {
 	mu        sync.Mutex
-	snap      *catalog.Snapshot
+	snap      *catalog.Snapshot // the snapshot that was checked, or nil before the first check
 	checkedAt time.Time
-	loss      *Loss
+	loss      *Loss // nil if the change did not need approval
 }
 
-// SubscriptionLoss returns why the subscription that this site wants waits for approval, or nil. The answer
-// may be a minute old.
+// SubscriptionLoss returns why the changed subscription of this group waits for approval. It returns nil if no
+// change waits. The result may be up to a minute old.
 func (v *View) SubscriptionLoss() *Loss { return v.checkLoss(v.Catalog(), false) }
 
-// HoldsSubscription reports whether the group must keep its active subscribe.keep and subscribe.tags.
+// HoldsSubscription reports whether the group must keep its active values of subscribe.keep and subscribe.tags,
+// because the new values wait for approval.
 func (v *View) HoldsSubscription(snap *catalog.Snapshot) bool { return v.checkLoss(snap, true) != nil }
 
-// checkLoss returns why the change waits. With strict, only snap itself can show that it need not.
+// checkLoss returns why the change from the active to the wanted subscription needs approval. It returns nil if
+// there is no change, or if it needs no approval.
+//
+// It may reuse a recent result for an earlier snapshot. If strict is true, it does so only if that result was a
+// loss, so that only a check of snap itself can let the change pass.
 func (v *View) checkLoss(snap *catalog.Snapshot, strict bool) *Loss {
 	wanted := v.wantedSettings(snap)
 	active := snap.Settings().GetSubscribe()
 	next := wanted.GetSubscribe()
-	if v.config.Headquarters() || active == nil ||
-		active.GetKeep() == next.GetKeep() && proto.Equal(active.GetTags(), next.GetTags()) ||
-		snap.GroupConfigs().GetAllowRemovals() && groupconfig.ByHeadquarters(wanted, snap.Settings()) {
+	if v.config.Headquarters() || active == nil {
 		return nil
 	}
-	j := &v.lossCheck
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	fresh := j.snap != nil && j.snap.Settings() == snap.Settings() && j.snap.GroupConfigs() == snap.GroupConfigs() &&
-		time.Since(j.checkedAt) < lossCheckInterval
-	if j.snap != snap && (!fresh || strict && j.loss == nil) {
-		j.snap, j.checkedAt, j.loss = snap, time.Now(), v.wantedKeepChange(snap).loss(snap)
+
+	isUnchanged := active.GetKeep() == next.GetKeep() && proto.Equal(active.GetTags(), next.GetTags())
+	if isUnchanged {
+		return nil
 	}
-	return j.loss
+	isApproved := snap.GroupConfigs().GetAllowRemovals() && groupconfig.ByHeadquarters(wanted, snap.Settings())
+	if isApproved {
+		return nil
+	}
+
+	last := &v.lossCheck
+	last.mu.Lock()
+	defer last.mu.Unlock()
+	if last.snap == snap {
+		return last.loss
+	}
+
+	hasSameSettings := last.snap != nil &&
+		last.snap.Settings() == snap.Settings() &&
+		last.snap.GroupConfigs() == snap.GroupConfigs()
+	isFresh := hasSameSettings && time.Since(last.checkedAt) < lossCheckInterval
+	needsConfirmation := strict && last.loss == nil
+	if !isFresh || needsConfirmation {
+		last.snap = snap
+		last.checkedAt = time.Now()
+		last.loss = v.wantedKeepChange(snap).loss(snap)
+	}
+	return last.loss
 }
 
-// wantedSettings returns the settings by this site's configuration and by headquarters.
+// wantedSettings returns the settings that the group should have according to this site's configuration and
+// headquarters' Group documents.
 func (v *View) wantedSettings(snap *catalog.Snapshot) *catalogv1.GroupSettings {
 	return groupconfig.Wanted(v.settings, snap, v.config.Group)
 }
 
-// keepChange is a change of the tags that a group keeps.
+// keepChange is a change of the set of tags that a group keeps.
 type keepChange struct {
-	group          string
-	before, after  *catalog.Newest
-	follows        func(repository string) bool // nil: the group follows all that the catalog has
-	byHeadquarters bool                         // headquarters has made the change
+	group string
+	// before and after are the sets of kept tags with the old and the new settings.
+	before, after *catalog.Newest
+	// follows reports whether the group gets a repository. If it is nil, the group gets all repositories in the
+	// catalog.
+	follows func(repository string) bool
+	// byHeadquarters means that the change comes from headquarters' Group documents.
+	byHeadquarters bool
 }
 
-// wantedKeepChange returns the change from the active settings to the wanted ones.
+// wantedKeepChange returns the change from the group's active settings to its wanted settings.
 func (v *View) wantedKeepChange(snap *catalog.Snapshot) keepChange {
-	group, wanted := v.config.Group, v.wantedSettings(snap)
+	group := v.config.Group
+	wanted := v.wantedSettings(snap)
 	keep := wanted.GetSubscribe().GetKeep()
+
+	// Choose the rule in the same way as Snapshot.KeepRule does.
 	rule := &catalogv1.KeepRule{Tags: wanted.GetSubscribe().GetTags(), Live: true}
-	if rule.Tags == nil && snap.Level() < feature.Lifecycle { // as in Snapshot.KeepRule
+	if rule.Tags == nil && snap.Level() < feature.Lifecycle {
 		rule = nil
 	}
+
 	return keepChange{
 		group:          group,
 		byHeadquarters: groupconfig.ByHeadquarters(wanted, snap.Settings()),
@@ -105,57 +140,72 @@ func (v *View) wantedKeepChange(snap *catalog.Snapshot) keepChange {
 	}
 }
 
-// loss returns the first reason for which a person must approve the change, or nil.
+// loss returns the first reason why a person must approve the change, or nil if there is none. The reasons are
+// that the change removes a live release, that it empties many repositories, or that it comes from headquarters
+// and removes most tags.
 func (c keepChange) loss(snap *catalog.Snapshot) *Loss {
-	group := c.group
-	before := c.before
-	after := c.after
 	var emptied []string
-	repositories := 0
-	tags := 0
-	removed := 0
+	servedRepositories := 0
+	servedTags := 0
+	removedTags := 0
 	for repo := range snap.Repositories("**") {
 		if c.follows != nil && !c.follows(repo) {
 			continue
 		}
+
 		var served []*catalogv1.Record
 		for record := range snap.Releases(repo) {
-			if catalog.ShownBy(record, group) != "" && before.Has(catalog.RefOf(record)) {
+			if catalog.ShownBy(record, c.group) != "" && c.before.Has(catalog.RefOf(record)) {
 				served = append(served, record)
 			}
 		}
 		if len(served) == 0 {
 			continue
 		}
-		stays := func(record *catalogv1.Record) bool { return after.Has(catalog.RefOf(record)) }
-		for _, live := range before.Tags(repo).Live() {
-			if ref := (catalog.Ref{Repository: repo, Tag: live.Name}); before.Has(ref) && !after.Has(ref) {
-				return &Loss{Group: group, Central: c.byHeadquarters, Live: ref}
+
+		for _, live := range c.before.Tags(repo).Live() {
+			ref := catalog.Ref{Repository: repo, Tag: live.Name}
+			if c.removes(ref) {
+				return &Loss{Group: c.group, Central: c.byHeadquarters, Live: ref}
 			}
 		}
-		all := len(served)
-		gone := len(slices.DeleteFunc(served, stays))
-		repositories++
-		tags += all
-		removed += gone
-		if gone == all {
+
+		removed := 0
+		for _, record := range served {
+			if !c.after.Has(catalog.RefOf(record)) {
+				removed++
+			}
+		}
+		servedRepositories++
+		servedTags += len(served)
+		removedTags += removed
+
+		if removed == len(served) {
 			emptied = append(emptied, repo)
 			if len(emptied) == emptiedRepositoriesLimit {
-				return &Loss{Group: group, Central: c.byHeadquarters, Emptied: emptied}
+				return &Loss{Group: c.group, Central: c.byHeadquarters, Emptied: emptied}
 			}
 		}
 	}
-	if 2*len(emptied) > repositories { // in a small group, that is many
-		return &Loss{Group: group, Central: c.byHeadquarters, Emptied: emptied}
+
+	// In a group with few repositories, more than half of them count as many even below the limit.
+	emptiesMostRepositories := 2*len(emptied) > servedRepositories
+	if emptiesMostRepositories {
+		return &Loss{Group: c.group, Central: c.byHeadquarters, Emptied: emptied}
 	}
-	if c.byHeadquarters && removed >= removedTagsLimit && 2*removed > tags {
-		return &Loss{Group: group, Central: true, Tags: removed}
+
+	removesMostTags := removedTags >= removedTagsLimit && 2*removedTags > servedTags
+	if c.byHeadquarters && removesMostTags {
+		return &Loss{Group: c.group, Central: true, Tags: removedTags}
 	}
 	return nil
 }
 
-// WouldRemove returns the records of the tags that the group shows, and would not show with the subscription that
-// this site wants. They are sorted, and begin after a ref.
+// removes reports whether the group keeps a ref before the change, but not after it.
+func (c keepChange) removes(ref catalog.Ref) bool { return c.before.Has(ref) && !c.after.Has(ref) }
+
+// WouldRemove yields the records of the tags that the group serves now, but would not serve with its wanted
+// subscription. The records are sorted by ref, and start after the ref last.
 func (v *View) WouldRemove(snap *catalog.Snapshot, last catalog.Ref) iter.Seq[*catalogv1.Record] {
 	return func(yield func(*catalogv1.Record) bool) {
 		change := v.wantedKeepChange(snap)
@@ -163,10 +213,17 @@ func (v *View) WouldRemove(snap *catalog.Snapshot, last catalog.Ref) iter.Seq[*c
 			if repo < last.Repository {
 				continue
 			}
+
 			for record := range snap.Repository(repo) {
 				ref := catalog.RefOf(record)
-				if ref.Compare(last) > 0 && !catalog.Tombstone(record) && catalog.ShownBy(record, v.config.Group) != "" &&
-					change.before.Has(ref) && !change.after.Has(ref) && !yield(record) {
+				if ref.Compare(last) <= 0 {
+					continue
+				}
+				isServed := !catalog.Tombstone(record) && catalog.ShownBy(record, v.config.Group) != ""
+				if !isServed || !change.removes(ref) {
+					continue
+				}
+				if !yield(record) {
 					return
 				}
 			}
