@@ -44,9 +44,9 @@ func (l *lossReport) comparePlan(before, after *plan.Plan) {
 
 		// By default, a wave skips offline groups, but it waits for at least one group if something depends on it.
 		isDependedOn := wave.AwaitHealthy || i+1 < len(before.Waves)
-		neededCanary := wave.SkipsOfflineByDefault() && isDependedOn
+		waitedForOneGroup := wave.SkipsOfflineByDefault() && isDependedOn
 		alwaysSkips := next.OnOffline == "skip" && !next.SkipsOfflineByDefault()
-		if neededCanary && alwaysSkips {
+		if waitedForOneGroup && alwaysSkips {
 			l.add("plan %s: wave %s no longer waits if all its groups are offline or frozen", before.Name, wave.Name)
 		}
 	}
@@ -66,8 +66,8 @@ func (l *lossReport) comparePlan(before, after *plan.Plan) {
 
 		// The group has overtaken a wave that was before it, if that wave is no longer before it.
 		isOvertaken := func(successor int) bool { return successor >= to }
-		if passed := slices.IndexFunc(successors[:from], isOvertaken); passed >= 0 {
-			l.addForGroup(g, "a release with plan %s no longer waits for the wave %s", before.Name, before.Waves[passed].Name)
+		if overtaken := slices.IndexFunc(successors[:from], isOvertaken); overtaken >= 0 {
+			l.addForGroup(g, "a release with plan %s no longer waits for the wave %s", before.Name, before.Waves[overtaken].Name)
 		}
 	}
 

@@ -219,8 +219,8 @@ func (s *Setup) restrictRobot(ctx context.Context, robot *harbor.Robot) error {
 	case !marked:
 		// The robot was made by hand. It is only disabled if an earlier run has linked it to the account by
 		// recording a secret.
-		wasNamed := !pullrobot.RecordedSecret(robot).IsZero()
-		if wasNamed && endReason != "" && robot.Usable() {
+		hasRecordedSecret := !pullrobot.RecordedSecret(robot).IsZero()
+		if hasRecordedSecret && endReason != "" && robot.Usable() {
 			return s.disableRobot(ctx, robot, endReason)
 		}
 		return nil

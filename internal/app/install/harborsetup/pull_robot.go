@@ -158,9 +158,9 @@ func (s *Setup) mayReplaceSecret(w *wantedRobot) bool {
 		return false
 	}
 
-	wasNamed := !pullrobot.RecordedSecret(w.robot).IsZero()
+	hasRecordedSecret := !pullrobot.RecordedSecret(w.robot).IsZero()
 	wasRotated := len(w.account.GetSecrets()) > 1 || s.pulls.site.RevokedUntil[w.Name] != nil
-	if wasNamed {
+	if hasRecordedSecret {
 		return true
 	}
 	return wasRotated && s.agent.usesThisHarbor
@@ -218,8 +218,8 @@ func (s *Setup) setUpRobot(ctx context.Context, wanted wantedRobot) error {
 	mark := pullrobot.Mark{Group: s.pulls.site.Group, Secret: wanted.secretToRecord()}
 	change := harbor.Created
 	why := ""
-	if r := wanted.robot; r != nil {
-		_, marked := pullrobot.MarkOf(r)
+	if robot := wanted.robot; robot != nil {
+		_, marked := pullrobot.MarkOf(robot)
 		switch {
 		case !marked:
 			why = "it was made by hand, and now has only the rights and the secret of the pull account"
@@ -227,9 +227,9 @@ func (s *Setup) setUpRobot(ctx context.Context, wanted wantedRobot) error {
 			why = "it has only the secret from the file now"
 		}
 
-		projects, only := r.Pulls()
-		sameRights := only && slices.Equal(projects, wanted.projects)
-		sameSettings := r.Expiry().IsZero() && r.Description == mark.String()
+		projects, onlyPulls := robot.Pulls()
+		sameRights := onlyPulls && slices.Equal(projects, wanted.projects)
+		sameSettings := robot.Expiry().IsZero() && robot.Description == mark.String()
 		change = harbor.Updated
 		if wanted.hasSecret && sameRights && sameSettings {
 			change = harbor.Unchanged

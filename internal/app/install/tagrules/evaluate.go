@@ -105,8 +105,8 @@ func Evaluate(cfg *config.Config, projects []Project) (findings []Finding) {
 				index[k] = len(findings)
 				findings = append(findings, f)
 			}
-			same := &findings[index[k]]
-			same.Projects = append(same.Projects, p.Name)
+			shared := &findings[index[k]]
+			shared.Projects = append(shared.Projects, p.Name)
 		}
 	}
 	return findings
