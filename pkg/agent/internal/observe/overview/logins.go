@@ -13,17 +13,22 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/projects"
 )
 
-// addLogins adds to each group where its logins differ from the accounts and the documents. sites are the reports by
-// group, in the order of its members.
+// addLogins adds to each group the places where pull logins do not work as configured: documents whose demand
+// for a login is ignored, public projects for which the access table has no room, and Harbor robot accounts
+// that differ from the pull accounts.
+//
+// sites contains the reports of each group's sites, in the same order as the group's members.
 func (o *Overview) addLogins(groups []*adminv1.TreeGroup, sites map[string][]*treev1.SiteHealth) {
 	snap := o.Node.Catalog()
 	table := pull.TableOf(snap.Access())
+
 	for _, g := range groups {
 		path := g.GetGroup()
 		_, g.IgnoredLogins = pull.IgnoredLogins(snap.GroupConfigs(), path)
 		if o.Config.Headquarters() && path == o.Config.Group {
 			_, g.UnlistedProjects = projects.WantedTable(snap, path, sites[path])
 		}
+
 		for i, h := range sites[path] {
 			if h.GetRegistryType() == registry.TypeHarbor {
 				g.Members[i].Robots = robotDifferences(h, table)
@@ -32,7 +37,9 @@ func (o *Overview) addLogins(groups []*adminv1.TreeGroup, sites map[string][]*tr
 	}
 }
 
-// robotDifferences returns the differences that a site with a Harbor has reported. Silence about an account is a difference, too.
+// robotDifferences returns how the robot accounts in a site's Harbor differ from the pull accounts in table,
+// according to the site's report. If the site has not compared the current accounts, the result has an
+// additional entry for that.
 func robotDifferences(h *treev1.SiteHealth, table pull.Table) []*treev1.RobotDifference {
 	state := h.GetPull()
 	if state.GetRobotsChecksum() == pullrobot.SiteOf(table, h.GetGroup()).FullChecksum() {

@@ -25,7 +25,8 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// refUse is what a request does with the refs that it names.
+// refUse describes what a request does with the refs that it names. It decides how freely a name may be
+// interpreted.
 type refUse int
 
 const (
@@ -35,15 +36,19 @@ const (
 	usePublish        // refs that may be new
 )
 
-// nameResolver finds out what a person means by a name. A name that exists as it is has no other meaning.
+// nameResolver converts names that a person has typed or pasted to the names of groups, sites and refs in the
+// catalog. A name that exists exactly as it is written is never interpreted in another way.
 type nameResolver struct {
 	overview *Overview
 	snap     *catalog.Snapshot
-	view     func() tree.HealthView // most requests need none
-	use      refUse
-	// promoteAs is the tag that a promotion moves, if it names one.
+	// view returns the reports of the groups and sites. It is a function because most requests do not need
+	// them.
+	view func() tree.HealthView
+	use  refUse
+
+	// promoteAs is the tag that a promotion moves. It is empty if the request names no such tag.
 	promoteAs string
-	// isPushed reports whether a registry of headquarters has an unpublished push. It may be nil.
+	// isPushed reports whether a registry of headquarters has an unpublished push of a ref. It may be nil.
 	isPushed func(catalog.Ref) bool
 }
 
@@ -114,11 +119,13 @@ func (o *Overview) ResolveNamesWithPushes(req any, isPushed func(catalog.Ref) bo
 	return err
 }
 
-// ChangesByDigest reports whether a digest decides which tag a request changes. Understand then needs the current catalog: a
-// member that has missed a pin would take its digest for a tag, and delete that.
+// ChangesByDigest reports whether a digest decides which tag a request changes. ResolveNames then needs the
+// current catalog: a member that has not received a pin yet would resolve its digest to an ordinary tag, and
+// delete that tag.
 func ChangesByDigest(req any) bool {
 	hasDigest := func(text string) bool { return pasted.Parse(text).Digest != "" }
 	hasOnlyDigest := func(text string) bool { return hasDigest(text) && pasted.Parse(text).Tag == "" }
+
 	switch r := req.(type) {
 	case *adminv1.UnpublishRequest:
 		return hasDigest(r.GetRef())
@@ -132,12 +139,14 @@ func ChangesByDigest(req any) bool {
 	return false
 }
 
-// resolveField changes a field with one text or several, if a message has it.
+// resolveField replaces the value of a string field, or each value of a repeated string field, with the result
+// of resolve. It does nothing if the message has no such field, or if the field is not set.
 func resolveField(message protoreflect.Message, name protoreflect.Name, resolve func(string) (string, error)) error {
 	f := message.Descriptor().Fields().ByName(name)
 	if f == nil || f.Kind() != protoreflect.StringKind || !message.Has(f) {
 		return nil
 	}
+
 	if !f.IsList() {
 		text, err := resolve(message.Get(f).String())
 		if err == nil {
@@ -145,6 +154,7 @@ func resolveField(message protoreflect.Message, name protoreflect.Name, resolve 
 		}
 		return err
 	}
+
 	list := message.Mutable(f).List()
 	for i := range list.Len() {
 		text, err := resolve(list.Get(i).String())
@@ -156,10 +166,10 @@ func resolveField(message protoreflect.Message, name protoreflect.Name, resolve 
 	return nil
 }
 
-// maxListedNames bounds the names that are listed for an ambiguous one.
+// maxListedNames limits the number of names that an error message lists.
 const maxListedNames = 5
 
-// ambiguousNameError lists what a text may mean.
+// ambiguousNameError returns the error for a text that may mean each of the names in found.
 func ambiguousNameError(text string, found []string) error {
 	more := ""
 	if n := len(found) - maxListedNames; n > 0 {
@@ -169,7 +179,8 @@ func ambiguousNameError(text string, found []string) error {
 		strings.Join(found[:min(len(found), maxListedNames)], " or "), more)
 }
 
-// resolveGroup returns the path of a group, of which only the last parts may be given.
+// resolveGroup returns the full path of the group that text names: see groupsNamed. It returns text unchanged
+// if no group matches.
 func (n nameResolver) resolveGroup(text string) (string, error) {
 	switch found := n.overview.groupsNamed(n.view(), text); len(found) {
 	case 0:
@@ -181,14 +192,16 @@ func (n nameResolver) resolveGroup(text string) (string, error) {
 	}
 }
 
-// FindPlace returns the group that a name means, or else the site and its group. Both are empty for other names. A group
-// comes first, since its only site often has the same name.
+// FindPlace returns the group that text names or, if it names a site, the site and its group. Both results are
+// empty if it names neither. If text matches a site and also that site's group, the group is returned, since
+// the only site of a group often has the group's name.
 func (o *Overview) FindPlace(text string) (group, site string, err error) {
 	view := o.Node.Health()
 	groups := o.groupsNamed(view, text)
 	if len(groups) == 0 {
 		groups = o.groupsNamed(view, strings.TrimPrefix(text, "group/"))
 	}
+
 	h := FindSite(view, strings.TrimPrefix(text, "site/"))
 	switch {
 	case h != nil && slices.Contains(groups, h.GetGroup()):
@@ -203,18 +216,20 @@ func (o *Overview) FindPlace(text string) (group, site string, err error) {
 	return "", "", nil
 }
 
-// resolveRef returns a ref or a repository with its name in the catalog.
+// resolveRef returns the name that a ref or a repository has in the catalog.
 func (n nameResolver) resolveRef(text string) (string, error) {
 	p := pasted.Parse(text)
 	repository, err := n.resolveRepository(p)
 	if err != nil {
 		return "", err
 	}
+
 	tag := p.Tag
 	digest := p.Digest
 	if n.use == usePublish && repository != "" && tag == "" && registry.ValidDigest(digest) {
 		return catalog.PinRef(repository, digest).String(), nil
 	}
+
 	if n.use != usePublish && registry.ValidDigest(digest) {
 		if repository, tag, err = n.resolveDigest(repository, tag, digest); err != nil {
 			return "", err
@@ -223,9 +238,11 @@ func (n nameResolver) resolveRef(text string) (string, error) {
 			digest = ""
 		}
 	}
+
 	return pasted.Join(repository, tag, digest), nil
 }
 
+// isInCatalog reports whether the catalog has a record of a repository.
 func (n nameResolver) isInCatalog(repository string) bool {
 	for range n.snap.Repository(repository) {
 		return true
@@ -233,15 +250,20 @@ func (n nameResolver) isInCatalog(repository string) bool {
 	return false
 }
 
-// resolveRepository returns the name of a repository in the catalog.
+// resolveRepository returns the name that a repository has in the catalog. If nothing matches, it returns the
+// name as it was written, except for the address of a Harbor page, which is then an error.
 func (n nameResolver) resolveRepository(parsed pasted.Name) (string, error) {
 	name := parsed.Whole()
 	if name == "" || !parsed.Page && n.isInCatalog(name) {
 		return name, nil
 	}
+
 	if parsed.Maybe && n.hasHost(parsed) {
 		name = parsed.Repository
 	}
+
+	// The address of a Harbor page lacks the name of the project, so only the end of the name can be compared.
+	// Any other name may be the name under which a site's registry stores the repository.
 	matches := func(repository string) bool { return repository == name || strings.HasSuffix(repository, "/"+name) }
 	if !parsed.Page {
 		rules := n.namingRules()
@@ -255,12 +277,14 @@ func (n nameResolver) resolveRepository(parsed pasted.Name) (string, error) {
 			})
 		}
 	}
+
 	var found []string
 	for repository := range n.snap.Repositories("**") {
 		if matches(repository) {
 			found = append(found, repository)
 		}
 	}
+
 	switch {
 	case len(found) > 1:
 		return "", ambiguousNameError(name, found)
@@ -276,14 +300,17 @@ func (n nameResolver) resolveRepository(parsed pasted.Name) (string, error) {
 	return name, nil
 }
 
-// hasHost reports whether the first part of a name that the catalog does not have is the host of a registry. Often no site
-// knows that host, because it is the name of a load balancer.
+// hasHost reports whether the first part of a name is the host of a registry, and not a part of the
+// repository's name. The caller has found that the catalog does not have the whole name. The host often
+// appears in no site's report, because it is the name of a load balancer.
 func (n nameResolver) hasHost(p pasted.Name) bool {
 	if n.isRegistryHost(p.Host) || n.use != usePublish && n.isInCatalog(p.Repository) {
 		return true
 	}
 
-	// A new repository may begin with a part such as docker.io. Only the registries can tell that from a host.
+	// The name of a new repository may begin with a part such as docker.io. Only the registries can
+	// distinguish that from a host: the part belongs to the name if a registry has a push under the whole
+	// name.
 	ref := catalog.Ref{Repository: p.Whole(), Tag: cmp.Or(p.Tag, "latest")}
 	if p.Tag == "" && registry.ValidDigest(p.Digest) {
 		ref = catalog.PinRef(p.Whole(), p.Digest)
@@ -291,10 +318,13 @@ func (n nameResolver) hasHost(p pasted.Name) bool {
 	if n.isPushed == nil || !registry.ValidRepository(ref.Repository) || n.isNamespace(p.Host) {
 		return false
 	}
+
+	// Check the catalog again, because the push may have been published in the meantime.
 	return !n.isPushed(ref) && !n.isNamespace(p.Host) // the push may have been published meanwhile
 }
 
-// isNamespace reports whether a repository of the current catalog begins with a part.
+// isNamespace reports whether part is the first part of a repository's name. It reads the current catalog,
+// which may be newer than n.snap.
 func (n nameResolver) isNamespace(part string) bool {
 	for range n.overview.Node.Catalog().Repositories(part + "/*/**") {
 		return true
@@ -302,12 +332,14 @@ func (n nameResolver) isNamespace(part string) bool {
 	return false
 }
 
-// resolveTargetRepository returns the repository into which a request promotes, without the host that its images are named with.
+// resolveTargetRepository returns the repository into which a request promotes. It removes the first part of
+// the name if that is the host of a site's registry, or the host with which the request names its images.
 func (n nameResolver) resolveTargetRepository(r *adminv1.StartRolloutRequest) string {
 	to := pasted.Parse(r.GetTo())
 	if !to.Maybe || n.isInCatalog(to.Whole()) {
 		return r.GetTo()
 	}
+
 	sharesHost := func(text string) bool {
 		p := pasted.Parse(text)
 		return p.Host == to.Host && !n.isInCatalog(p.Whole()) && n.hasHost(p)
@@ -318,8 +350,8 @@ func (n nameResolver) resolveTargetRepository(r *adminv1.StartRolloutRequest) st
 	return r.GetTo()
 }
 
-// RepositoryFinder returns a function that finds the repository of the catalog for the name that a cluster pulls. Its result is
-// empty if there is none, or if there are several.
+// RepositoryFinder returns a function that maps the name under which a cluster pulls an image to a repository
+// of the catalog. The function returns "" if no repository matches, or if several do.
 func (o *Overview) RepositoryFinder() func(pasted.Name) string {
 	n := nameResolver{
 		overview: o,
@@ -336,9 +368,10 @@ func (o *Overview) RepositoryFinder() func(pasted.Name) string {
 	}
 }
 
-// isRegistryHost reports whether a site's registry has a host name.
+// isRegistryHost reports whether host is the host name of a site's registry.
 func (n nameResolver) isRegistryHost(host string) bool {
 	return slices.ContainsFunc(n.view().Sites, func(h *treev1.SiteHealth) bool {
+		// Remove the scheme, the path and the port.
 		address := h.GetRegistry()
 		if _, rest, ok := strings.Cut(address, "://"); ok {
 			address = rest
@@ -349,7 +382,8 @@ func (n nameResolver) isRegistryHost(host string) bool {
 	})
 }
 
-// namingRules returns the different rules by which sites name repositories in their registries.
+// namingRules returns the rules by which sites rename repositories in their registries (registry.names). Rules
+// that several sites share are returned once.
 func (n nameResolver) namingRules() (out []*rename.Map) {
 	seen := map[string]bool{}
 	for _, h := range n.view().Sites {
@@ -361,8 +395,9 @@ func (n nameResolver) namingRules() (out []*rename.Map) {
 	return out
 }
 
-// resolveDigest returns the tag that a digest stands for. Repository and tag may be empty. A pin comes before other tags,
-// except in a promotion: that would then move no tag that clusters use.
+// resolveDigest returns the repository and the tag for a name that has a digest. repository and tag are empty
+// if the name lacks them. If the name has a tag, that tag must have the digest. Otherwise resolveDigest
+// searches for the one tag that has it.
 func (n nameResolver) resolveDigest(repository, tag, digest string) (string, string, error) {
 	if tag != "" {
 		ref := catalog.Ref{Repository: repository, Tag: tag}
@@ -407,7 +442,9 @@ func (n nameResolver) resolveDigest(repository, tag, digest string) (string, str
 	switch len(found) {
 	case 0:
 		if repository != "" && n.use != usePromote {
-			return repository, catalog.PinRef(repository, digest).Tag, nil // the call explains that it is not pinned
+			// Return the ref that a pin would have. The handler of the request then explains that the image is
+			// not pinned.
+			return repository, catalog.PinRef(repository, digest).Tag, nil
 		}
 		return "", "", status.Errorf(codes.NotFound, "no tag of %s has the digest %s now; 'fanoutctl images' lists them",
 			cmp.Or(repository, "the catalog"), digests.Short(digest))
@@ -418,24 +455,26 @@ func (n nameResolver) resolveDigest(repository, tag, digest string) (string, str
 	return "", "", ambiguousNameError(digests.Short(digest), found)
 }
 
-// OtherDigestError is the error for a tag that does not have the digest with which it was named.
 func OtherDigestError(ref catalog.Ref, named, current string) error {
 	return status.Errorf(codes.FailedPrecondition, "%s is not %s now, but %s; leave out the digest for that",
 		ref, digests.Short(named), cmp.Or(digests.Short(current), "deleted"))
 }
 
-// hasOrHadDigest reports whether a tag has a digest somewhere, or had it.
+// hasOrHadDigest reports whether the tag of a record points to a digest in any group, is staged with it, or
+// pointed to it earlier.
 func hasOrHadDigest(rec *catalogv1.Record, digest string) bool {
 	return slices.Contains(rec.GetHistory(), digest) || slices.ContainsFunc(catalog.Content(rec),
 		func(c catalog.Target) bool { return c.Descriptor.GetDigest() == digest })
 }
 
-// withDefaultTag adds the newest tag to a repository that has no tag "latest".
+// withDefaultTag adds the newest tag to the name of a repository that has no tag "latest". It returns all
+// other names unchanged.
 func (n nameResolver) withDefaultTag(text string) string {
 	p := pasted.Parse(text)
 	if _, latest := n.snap.Get(catalog.Ref{Repository: text, Tag: "latest"}); latest || p.Tag != "" || p.Digest != "" {
 		return text
 	}
+
 	if live := n.liveTags(text); len(live) > 0 {
 		return catalog.RefOf(live[0]).String()
 	}
@@ -449,18 +488,22 @@ func (n nameResolver) liveTags(repository string) []*catalogv1.Record {
 	})
 }
 
-// withMissingTag adds the newest tag that a site, or a site of a group, lacks to a repository without a tag. If there is none, it
-// is tagged. Only the root knows what sites lack, so another member leaves the choice to it.
+// withMissingTag adds a tag to the name of a repository: the newest tag that is missing at place, which is a
+// site or a group. If no tag is missing there, it returns the result of withDefaultTag. A name that has a tag
+// or a digest is returned unchanged.
 func (n nameResolver) withMissingTag(text, place string) string {
 	if p := pasted.Parse(text); p.Tag != "" || p.Digest != "" {
 		return text
 	}
+
+	// Only the leader has the reports of the sites. So another member leaves the choice to the leader, if there is one.
 	if !n.overview.Node.IsRoot() {
 		if n.overview.Router.WhyNoLeader() != "" {
 			return n.withDefaultTag(text)
 		}
 		return text
 	}
+
 	group := ""
 	if FindSite(n.view(), place) == nil {
 		group, _ = n.resolveGroup(place) // site returns the error
@@ -474,6 +517,7 @@ func (n nameResolver) withMissingTag(text, place string) string {
 		sites := slices.DeleteFunc(slices.Clone(view.Sites), func(h *treev1.SiteHealth) bool {
 			return h.GetRegistryType() == "none" || h.GetSite() != place && (group == "" || h.GetGroup() != group)
 		})
+
 		for i, rec := range batch {
 			for _, h := range sites {
 				if n.overview.Fabric(view).At(h, refs[i], rec).State.Missing() {
@@ -482,11 +526,13 @@ func (n nameResolver) withMissingTag(text, place string) string {
 			}
 		}
 	}
+
 	return n.withDefaultTag(text)
 }
 
-// resolveAnyKind returns a group, a site or a ref, where each of them is allowed. What exists as it is written stays, also with
-// the kind before it, as in site/gd-a.
+// resolveAnyKind resolves a name that may be a group, a site or a ref. The name may begin with its kind, as in
+// site/gd-a. A name that exists as it is written is returned unchanged. A name that had to be resolved is
+// returned with its kind, as in group/hq/gd.
 func (n nameResolver) resolveAnyKind(text string) (string, error) {
 	exists := func(name string) bool {
 		_, ref := n.overview.FindRef(name)
@@ -501,6 +547,7 @@ func (n nameResolver) resolveAnyKind(text string) (string, error) {
 	if exists(text) || exists(name) || kind == "site" {
 		return text, nil
 	}
+
 	if kind != "ref" {
 		if group, err := n.resolveGroup(name); err != nil || group != name {
 			return "group/" + group, err
@@ -515,19 +562,23 @@ func (n nameResolver) resolveAnyKind(text string) (string, error) {
 	return text, nil
 }
 
-// resolveWhySite replaces a group that is named instead of a site by the site of that group that is furthest from having the
-// ref. Only the root knows which one that is.
+// resolveWhySite handles a request that names a group in place of a site. It replaces the group with its first
+// site at which the ref is not delivered, or with its first site if all have the ref. Only the leader has the
+// reports for this choice, so other members leave the request unchanged.
 func (n nameResolver) resolveWhySite(req *adminv1.WhyRequest) error {
 	if req.GetSite() == "" || FindSite(n.view(), req.GetSite()) != nil {
 		return nil
 	}
+
 	ref, isInCatalog := n.overview.FindRef(req.GetRef())
 	group, err := n.resolveGroup(req.GetSite())
 	if err != nil || !slices.Contains(GroupNames(n.view()), group) || !n.overview.Node.IsRoot() {
 		return err
 	}
+
 	if !isInCatalog {
-		// The call asks the registries of headquarters for the ref, or says what is wrong with it. No site has it yet.
+		// No site has the ref yet, so choose the first site that has a registry. The handler of the request
+		// then asks the registries of headquarters for the ref, or explains what is wrong with it.
 		for _, h := range n.view().Sites {
 			if h.GetGroup() != group {
 				continue
@@ -539,6 +590,7 @@ func (n nameResolver) resolveWhySite(req *adminv1.WhyRequest) error {
 		}
 		return nil
 	}
+
 	rec, _ := n.snap.Get(ref)
 	for _, s := range n.overview.siteRefs(n.overview.Node.Health(ref), ref, rec, nil) {
 		if s.GetGroup() == group && (FindSite(n.view(), req.GetSite()) == nil || states.Of(s) != states.Delivered) {
@@ -551,11 +603,13 @@ func (n nameResolver) resolveWhySite(req *adminv1.WhyRequest) error {
 	return nil
 }
 
-// resolveExamineSite replaces a group that is named instead of a site by all its members.
+// resolveExamineSite handles a request that names a group in place of a site. It changes the request so that
+// all members of the group are examined.
 func (n nameResolver) resolveExamineSite(req *adminv1.ExamineRequest) error {
 	if req.GetSite() == "" || FindSite(n.view(), req.GetSite()) != nil {
 		return nil
 	}
+
 	group, err := n.resolveGroup(req.GetSite())
 	if err != nil {
 		return err

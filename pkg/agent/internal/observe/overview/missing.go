@@ -16,14 +16,18 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// WhyMissing tells a client of this site's registry why a tag or a digest is not there; empty: nothing is known. It reads only
-// memory. The client may be anonymous, so the texts are fixed: reported reasons name digests, people and other sites.
-// Outside the subscription, the text does not depend on whether the tag exists.
+// WhyMissing returns the explanation for a client that has asked this site's registry for a tag or a digest
+// that is not there. name is the repository's name in the registry, and reference is the tag or the digest. It
+// returns "" if no reason is known. It reads only memory.
+//
+// The client may be anonymous. So the texts are fixed, because the reasons in reports name digests, people and
+// other sites. And outside the subscription, the text does not depend on whether the tag exists.
 func (o *Overview) WhyMissing(names *naming.Names, name, reference string) string {
 	repo, isKnownName := names.CatalogName(name)
 	if !o.Node.Replayed() {
 		return ""
 	}
+
 	snap := o.Node.Catalog()
 	ref := catalog.Ref{Repository: repo, Tag: reference}
 	site := "fanout site " + o.Config.Site
@@ -33,13 +37,17 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 	if demand := snap.Demand(); demand != nil && !catalog.MatchScope(demand, repo) {
 		return site + " is not subscribed to a repository of this name"
 	}
+
 	if catalog.ValidDigest(reference) {
 		return o.whyMissingDigest(snap, repo, reference, site)
 	}
+
 	record, listed := snap.Get(ref)
 	if catalog.Tombstone(record) {
 		record = nil
 	}
+
+	// Evaluate the ref in the same way as for "fanoutctl where", with a minimal report of this site.
 	report := o.Refs.Coverage()
 	report.Site = o.Config.Site
 	report.Group = o.Config.Group
@@ -51,7 +59,7 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 	case verdict.Cause == status.NotKept:
 		return "the tag is not among the newest ones, to which " + site + " is subscribed"
 	case !listed && snap.Partial() != nil && o.Desired.Tags(snap, repo).IsFull():
-		// The catalog here lacks the records of old tags, so they look like those that never existed.
+		// The catalog here lacks the records of old tags, so an old tag looks like a tag that never existed.
 		return site + " has no record of this tag: it may be mistyped, too new or too old; run 'fanoutctl why' at headquarters"
 	case record == nil || verdict.State.Is(states.Unsubscribed, states.Expired):
 		return ""
@@ -67,7 +75,8 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 	return ""
 }
 
-// whyMissingDigest is WhyMissing for an image in a subscribed repository.
+// whyMissingDigest is the part of WhyMissing for a digest in a subscribed repository. site is the text that
+// names this site.
 func (o *Overview) whyMissingDigest(snap *catalog.Snapshot, repo, digest, site string) string {
 	switch o.imageStatusAt(snap, o.Config.Group, repo, digest) {
 	case imageKept:
@@ -80,13 +89,15 @@ func (o *Overview) whyMissingDigest(snap *catalog.Snapshot, repo, digest, site s
 		return "no tag has this image any more, so " + site + " gets it only if it is pinned"
 	case imageUnknown:
 	}
+
 	if snap.Partial() != nil {
 		return site + " has no record of this digest: it may be mistyped, too new or too old; run 'fanoutctl why' at headquarters"
 	}
 	return ""
 }
 
-// imageStatus is what the catalog says about an image at a group. Of several records, the highest counts.
+// imageStatus describes whether a group should have an image, according to the catalog. If several records
+// mention the image, the highest value counts.
 type imageStatus int
 
 const (
@@ -97,6 +108,7 @@ const (
 	imageKept
 )
 
+// imageStatusAt returns the status of an image at a group, according to all records of its repository.
 func (o *Overview) imageStatusAt(snap *catalog.Snapshot, group, repo, digest string) (best imageStatus) {
 	for record := range snap.Repository(repo) {
 		best = max(best, o.imageStatusInRecord(record, group, digest))
@@ -107,6 +119,7 @@ func (o *Overview) imageStatusAt(snap *catalog.Snapshot, group, repo, digest str
 	return best
 }
 
+// imageStatusInRecord returns the status of an image at a group, according to one record.
 func (o *Overview) imageStatusInRecord(record *catalogv1.Record, group, digest string) imageStatus {
 	projected := catalog.Project(record, group)
 	isCurrent := digest != "" && catalog.TagDigest(projected) == digest
@@ -125,17 +138,22 @@ func (o *Overview) imageStatusInRecord(record *catalogv1.Record, group, digest s
 	return imageUnknown
 }
 
-// addMisses adds to a group the reported misses that a person can end: those of published images that it does not get.
+// addMisses adds to a group the images that clients of its sites have repeatedly failed to pull. It lists only
+// the misses that a person can fix: published images that the group does not get. It also sets whether a site
+// of the group fetches images on demand.
 func (o *Overview) addMisses(g *adminv1.TreeGroup, sites []*treev1.SiteHealth) {
 	var names []string
 	for _, h := range sites {
 		g.OnDemand = g.GetOnDemand() || h.GetPull().GetOnDemand()
 		names = append(names, h.GetPull().GetMisses()...)
 	}
+
 	slices.Sort(names)
 	g.MissedImages = slices.DeleteFunc(slices.Compact(names), func(name string) bool { return !o.isLeftOut(g.GetGroup(), name) })
 }
 
+// isLeftOut reports whether an image was published, but a group does not get it unless a person changes the
+// subscription or pins the image. name is REPOSITORY:TAG or REPOSITORY@DIGEST.
 func (o *Overview) isLeftOut(group, name string) bool {
 	snap := o.Node.Catalog()
 	if repo, digest, byDigest := strings.Cut(name, "@"); byDigest {
@@ -143,6 +161,7 @@ func (o *Overview) isLeftOut(group, name string) bool {
 		needsPin := image == imageFormer && snap.RolledBack(digest) == nil
 		return image == imageLeftOut || needsPin
 	}
+
 	repo, tag, _ := strings.Cut(name, ":")
 	record, listed := snap.Get(catalog.Ref{Repository: repo, Tag: tag})
 	return listed && o.imageStatusInRecord(record, group, catalog.ShownBy(record, group)) == imageLeftOut

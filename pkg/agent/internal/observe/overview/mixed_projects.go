@@ -8,11 +8,11 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// A project is mixed while one Harbor of headquarters has it as private, and another as public. Each member asks its own
-// Harbor, and the leader compares their last reports. Nothing is stored. No agent changes the project, because Harbor does
-// not say which of the two settings is the newer one.
+// A project is mixed while it is private in one Harbor of headquarters, and public in another. Each member
+// asks its own Harbor, and the leader compares their last reports. Nothing is stored. No agent changes the
+// project, because Harbor does not reveal which of the two settings is newer.
 
-// mixedProjects returns the mixed projects in the reports of the members of headquarters.
+// mixedProjects returns the mixed projects in the reports of the members of headquarters, sorted by name.
 func mixedProjects(members []*treev1.SiteHealth) (mixed []*adminv1.MixedProject) {
 	privateAt := map[string][]string{}
 	publicAt := map[string][]string{}
@@ -21,8 +21,9 @@ func mixedProjects(members []*treev1.SiteHealth) (mixed []*adminv1.MixedProject)
 			privateAt[project] = append(privateAt[project], h.GetSite())
 		}
 	}
+
 	for _, h := range members {
-		// Members with the same Harbor differ only because one has asked later.
+		// Members that share a Harbor can differ only because they have asked it at different times.
 		hasOtherHarbor := func(site string) bool { return !slices.Contains(h.GetSharesRegistryWith(), site) }
 		for _, project := range h.GetProjects().GetPublic() {
 			if slices.ContainsFunc(privateAt[project], hasOtherHarbor) {
@@ -30,6 +31,7 @@ func mixedProjects(members []*treev1.SiteHealth) (mixed []*adminv1.MixedProject)
 			}
 		}
 	}
+
 	for _, project := range slices.Sorted(maps.Keys(publicAt)) {
 		mixed = append(mixed, &adminv1.MixedProject{
 			Project:   project,

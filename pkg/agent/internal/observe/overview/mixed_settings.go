@@ -9,10 +9,11 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// maxMixedSettings bounds the list of a group.
+// maxMixedSettings limits the number of differences that are listed for a group.
 const maxMixedSettings = 100
 
-// mixedSettings returns the robots and rules in which the reports of the members of headquarters differ.
+// mixedSettings returns the robot accounts, retention rules and immutability rules that differ between the
+// Harbors of headquarters. members are the reports of its members, which contain checksums of these settings.
 func mixedSettings(members []*treev1.SiteHealth) (mixed []*adminv1.MixedSetting) {
 	type key struct{ kind, project string }
 	lists := map[key]map[string]*treev1.HarborSettings{} // then by site
@@ -22,6 +23,7 @@ func mixedSettings(members []*treev1.SiteHealth) (mixed []*adminv1.MixedSetting)
 		if len(member.GetProjects().GetSettings()) == 0 || slices.ContainsFunc(member.GetSharesRegistryWith(), isCounted) {
 			continue
 		}
+
 		counted = append(counted, member.GetSite())
 		for _, list := range member.GetProjects().GetSettings() {
 			k := key{list.GetKind(), list.GetProject()}
@@ -31,6 +33,7 @@ func mixedSettings(members []*treev1.SiteHealth) (mixed []*adminv1.MixedSetting)
 			lists[k][member.GetSite()] = list
 		}
 	}
+
 	for k, bySite := range lists {
 		mixed = append(mixed, compareSettings(k.kind, k.project, bySite)...)
 	}
@@ -40,12 +43,17 @@ func mixedSettings(members []*treev1.SiteHealth) (mixed []*adminv1.MixedSetting)
 	return mixed[:min(len(mixed), maxMixedSettings)]
 }
 
+// compareSettings compares the settings of one kind and one project between sites. It returns the settings
+// that are missing at a site, or whose checksums differ.
 func compareSettings(kind, project string, bySite map[string]*treev1.HarborSettings) (mixed []*adminv1.MixedSetting) {
+	// all contains each name that any site has, with the checksum of one of those sites.
 	all := map[string]uint32{}
 	for _, list := range bySite {
 		maps.Copy(all, list.GetChecksums())
 	}
+
 	for name, checksum := range all {
+		// The rules of a project have no name of their own, so they are listed under the project's name.
 		setting := &adminv1.MixedSetting{Kind: kind, Name: cmp.Or(name, project)}
 		differs := false
 		for _, site := range slices.Sorted(maps.Keys(bySite)) {
@@ -57,6 +65,7 @@ func compareSettings(kind, project string, bySite map[string]*treev1.HarborSetti
 			}
 			differs = differs || !found || siteChecksum != checksum
 		}
+
 		if differs {
 			mixed = append(mixed, setting)
 		}

@@ -12,11 +12,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// ParseRef parses a ref that a user named. REPOSITORY@DIGEST is the ref of a pin.
+// ParseRef parses a ref that a user has given. REPOSITORY@DIGEST stands for the ref of a pin. The error is a
+// gRPC status.
 func ParseRef(s string) (catalog.Ref, error) {
 	if repo, digest, _ := strings.Cut(s, "@"); registry.ValidRepository(repo) && registry.ValidDigest(digest) {
 		return catalog.PinRef(repo, digest), nil
 	}
+
 	repo, tag, err := registry.ParseRef(s)
 	if err != nil {
 		return catalog.Ref{}, status.Error(codes.InvalidArgument, err.Error())
@@ -24,7 +26,8 @@ func ParseRef(s string) (catalog.Ref, error) {
 	return catalog.Ref{Repository: repo, Tag: tag}, nil
 }
 
-// RequireRecord returns the record of a ref that a user named.
+// RequireRecord returns the record of a ref that a user has given. If the catalog has no such record, it
+// returns a NotFound error with advice for the user.
 func (o *Overview) RequireRecord(ref catalog.Ref) (*catalogv1.Record, error) {
 	rec, ok := o.Node.Catalog().Get(ref)
 	if !ok && catalog.PinnedDigest(ref.Tag) != "" {
@@ -37,17 +40,17 @@ func (o *Overview) RequireRecord(ref catalog.Ref) (*catalogv1.Record, error) {
 	return rec, nil
 }
 
-// NoSettingsError is the error where the catalog has no settings yet.
+// NoSettingsError returns the error for a request that needs the settings while the catalog has none yet.
 func NoSettingsError() error {
 	return status.Error(codes.Unavailable, "the catalog was not read yet; the group may have no root: try again")
 }
 
-// NotPublishableError is the error for a ref that headquarters does not publish.
+// NotPublishableError returns the error for a ref that headquarters is not configured to publish.
 func NotPublishableError(ref catalog.Ref) error {
 	return status.Errorf(codes.FailedPrecondition, "%s is not in publish.repositories, or is excluded", ref)
 }
 
-// ExpiredError is the error for a ref that can't be used, since it has expired.
+// ExpiredError returns the error for a ref that can't be used because it has expired.
 func ExpiredError(ref catalog.Ref) error {
 	return status.Errorf(codes.FailedPrecondition,
 		"%s has expired, since the registries of headquarters have deleted it; push it again, or run 'fanoutctl undo %s'",

@@ -24,13 +24,13 @@ import (
 )
 
 const (
-	// maxNearest bounds the names that are offered in place of an unknown one.
+	// maxNearest limits the number of names that are suggested in place of an unknown name.
 	maxNearest = 3
-	// maxComparedRefs bounds the refs of a repository that are compared with an unknown name.
+	// maxComparedRefs limits the number of a repository's refs that are compared with an unknown name.
 	maxComparedRefs = 10_000
 )
 
-// FindSite returns a site that is known here, or nil.
+// FindSite returns the report of a site, or nil if the view has no such site.
 func FindSite(view tree.HealthView, site string) *treev1.SiteHealth {
 	for _, h := range view.Sites {
 		if h.GetSite() == site {
@@ -40,7 +40,7 @@ func FindSite(view tree.HealthView, site string) *treev1.SiteHealth {
 	return nil
 }
 
-// SiteNames returns the sites of a group, or all sites if no group is given.
+// SiteNames returns the names of a group's sites, or of all sites in the view if group is empty.
 func SiteNames(view tree.HealthView, group string) (names []string) {
 	for _, h := range view.Sites {
 		if group == "" || h.GetGroup() == group {
@@ -50,7 +50,7 @@ func SiteNames(view tree.HealthView, group string) (names []string) {
 	return names
 }
 
-// GroupNames returns the paths of all groups that are known here.
+// GroupNames returns the paths of all groups in the view.
 func GroupNames(view tree.HealthView) (names []string) {
 	for _, g := range view.Groups {
 		names = append(names, g.GetGroup())
@@ -58,13 +58,14 @@ func GroupNames(view tree.HealthView) (names []string) {
 	return names
 }
 
-// groupsNamed returns the group with a path. Otherwise it returns the groups whose paths end with the text, or else those
-// that have it as their display name.
+// groupsNamed returns the paths of the groups that text may mean. It tries three interpretations in this
+// order: the full path, the last parts of a path, and a display name.
 func (o *Overview) groupsNamed(view tree.HealthView, text string) []string {
 	groups := GroupNames(view)
 	if slices.Contains(groups, text) {
 		return []string{text}
 	}
+
 	matches := func(g string) bool { return strings.HasSuffix(g, "/"+text) }
 	if text != "" && !slices.ContainsFunc(groups, matches) {
 		names := groupconfig.DisplayNames(o.Node.Catalog().GroupConfigs())
@@ -73,7 +74,7 @@ func (o *Overview) groupsNamed(view tree.HealthView, text string) []string {
 	return slices.DeleteFunc(groups, func(g string) bool { return !matches(g) })
 }
 
-// FindRef returns the ref of the catalog that a name stands for.
+// FindRef parses a name as a ref, and reports whether the catalog has a record of it.
 func (o *Overview) FindRef(name string) (catalog.Ref, bool) {
 	ref, err := ParseRef(name)
 	if err != nil {
@@ -83,8 +84,8 @@ func (o *Overview) FindRef(name string) (catalog.Ref, bool) {
 	return ref, ok
 }
 
-// RefsLike returns refs of the catalog that a name may be meant as: those of its repository, or else of repositories
-// with similar names.
+// RefsLike returns the refs of the catalog that a user may have meant by a name. These are the refs of the
+// name's repository or, if it has none, the refs of repositories with similar names.
 func (o *Overview) RefsLike(name string) []string {
 	snap := o.Node.Catalog()
 	repository := pasted.Parse(name).Whole()
@@ -94,7 +95,8 @@ func (o *Overview) RefsLike(name string) []string {
 	return refsIn(snap, nearest(repository, slices.Collect(snap.Repositories("**")))...)
 }
 
-// refsIn returns the refs of repositories, up to a limit for each.
+// refsIn returns the refs of the given repositories, without the deleted refs. It reads at most
+// maxComparedRefs records of each repository.
 func refsIn(snap *catalog.Snapshot, repositories ...string) (names []string) {
 	for _, repository := range repositories {
 		count := 0
@@ -111,7 +113,8 @@ func refsIn(snap *catalog.Snapshot, repositories ...string) (names []string) {
 	return names
 }
 
-// HostHint explains a ref that is not found and seems to begin with the host of a registry. It may be empty.
+// HostHint returns a hint to append to the error for an unknown ref, if the ref seems to begin with the host
+// of a registry. Otherwise it returns "".
 func HostHint(ref catalog.Ref) string {
 	if !registry.MayBeHost(ref.Repository) {
 		return ""
@@ -120,7 +123,8 @@ func HostHint(ref catalog.Ref) string {
 	return fmt.Sprintf(" (if %s is the host of a registry, leave it out: %s:%s)", first, rest, ref.Tag)
 }
 
-// UnknownName explains that no site, group or ref has a name, where the names are listed, and which are similar.
+// UnknownName returns the message that a name is not known, with suggestions from the names in known. kind is
+// the kind of the name, such as "site". listHint explains to the user how to list the valid names.
 func UnknownName(kind, name string, known []string, listHint string) string {
 	text := fmt.Sprintf("no %s %q is known here; %s", kind, name, listHint)
 	if near := nearest(name, known); len(near) > 0 {
@@ -129,8 +133,9 @@ func UnknownName(kind, name string, known []string, listHint string) string {
 	return text
 }
 
-// UnknownSite explains that no site has a name. If it is the name of something else, the error says so, with the
-// command that was probably meant. command is the command before the name of the site.
+// UnknownSite returns the error for a name that is not a site. If it is the name of a group or a ref, the
+// error suggests the command that was probably meant. command is the part of the user's command between
+// "fanoutctl" and the name of the site.
 func (o *Overview) UnknownSite(view tree.HealthView, name, command string) error {
 	if groups := o.groupsNamed(view, name); len(groups) > 0 {
 		text := groups[0] + " is a group, not a site"
@@ -142,15 +147,18 @@ func (o *Overview) UnknownSite(view tree.HealthView, name, command string) error
 		}
 		return status.Error(codes.NotFound, text)
 	}
+
 	if ref, ok := o.FindRef(name); ok {
 		return status.Errorf(codes.NotFound,
 			"%s is a ref, not a site; to see where it is, run 'fanoutctl where %s'", name, ref)
 	}
+
 	return status.Error(codes.NotFound, UnknownName("site", name, SiteNames(view, ""),
 		"'fanoutctl tree' lists them")+o.WhyIncomplete())
 }
 
-// UnknownGroup explains that no group has a name.
+// UnknownGroup returns the error for a name that is not a group. If it is the name of a site or a ref, the
+// error suggests the command that was probably meant.
 func (o *Overview) UnknownGroup(view tree.HealthView, name string) error {
 	if h := FindSite(view, name); h != nil {
 		return status.Errorf(codes.NotFound,
@@ -164,12 +172,13 @@ func (o *Overview) UnknownGroup(view tree.HealthView, name string) error {
 		"'fanoutctl tree' lists them")+o.WhyIncomplete())
 }
 
-// UnknownRef explains that a ref is not in the catalog, and why if that is known.
+// UnknownRef returns the error for a ref that is not in the catalog. It includes the reason if that is known.
 func (o *Overview) UnknownRef(view tree.HealthView, ref catalog.Ref) error {
 	return o.unknownRef(view, ref, nil)
 }
 
-// unknownRef is UnknownRef with the answers of servedAtHeadquarters.
+// unknownRef is like UnknownRef, but also uses receipts: the answers of the registries of headquarters about
+// the ref, by site, as servedAtHeadquarters returns them. receipts may be nil.
 func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, receipts map[string]trust.Receipt) error {
 	if catalog.PinnedDigest(ref.Tag) != "" {
 		return o.notPinned(ref)
@@ -185,6 +194,8 @@ func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, receipts ma
 				"%s is a group, not a ref; to see its sites, run 'fanoutctl tree %[1]s'", groups[0])
 		}
 	}
+
+	// Report the exact reason, if it is known.
 	if why := o.whyNotInCatalog(ref); why != "" {
 		return status.Errorf(codes.NotFound, "%s is not in the catalog: %s", ref, why)
 	}
@@ -199,6 +210,8 @@ func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, receipts ma
 				"to publish it now, run: fanoutctl publish %[1]s", ref, site)
 		}
 	}
+
+	// The reason is not known, so list everything that may help.
 	notes := []string{"'fanoutctl images' lists what is" + HostHint(ref) + o.SimilarRefsHint(ref) + o.WhyIncomplete()}
 	if o.History.HasExisting(ref.Repository) {
 		notes = append(notes, fmt.Sprintf("'fanoutctl publish --existing %s' publishes its images from before fanout", ref.Repository))
@@ -212,13 +225,16 @@ func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, receipts ma
 		notes = append(notes, DescribeUnread([]*treev1.UnreadRegistry{r})...)
 		anyPolled = anyPolled || r.GetPolled()
 	}
+
 	if anyPolled {
 		notes = append(notes, fmt.Sprintf("'fanoutctl publish %s' at headquarters publishes a push at once", ref))
 	}
 	return status.Errorf(codes.NotFound, "%s is not in the catalog; %s", ref, strings.Join(notes, "; "))
 }
 
-// whyNotInPartialCatalog returns why the group's partial catalog may lack a ref that exists; empty if it would have its record.
+// whyNotInPartialCatalog returns why a ref may exist although this group's catalog has no record of it. A
+// partial catalog contains only the records that the group's subscription needs. It returns "" if the catalog
+// would have the record of such a ref.
 func (o *Overview) whyNotInPartialCatalog(ref catalog.Ref) string {
 	snap := o.Node.Catalog()
 	switch p := snap.Partial(); {
@@ -235,7 +251,8 @@ func (o *Overview) whyNotInPartialCatalog(ref catalog.Ref) string {
 	return ""
 }
 
-// CheckArgumentOrder explains that a site and a ref were given in the wrong order, or returns nil.
+// CheckArgumentOrder returns an error if the user has swapped the ref and the site in "fanoutctl why".
+// Otherwise it returns nil.
 func (o *Overview) CheckArgumentOrder(view tree.HealthView, ref catalog.Ref, site string) error {
 	other, ok := o.FindRef(site)
 	if h := FindSite(view, ref.Repository); h == nil || !ok {
@@ -244,13 +261,15 @@ func (o *Overview) CheckArgumentOrder(view tree.HealthView, ref catalog.Ref, sit
 	return status.Errorf(codes.NotFound, "the site comes last: run 'fanoutctl why %s %s'", other, ref.Repository)
 }
 
-// SimilarRefsHint names refs that are similar to an unknown one, from the same repository if that is known. It may be empty.
+// SimilarRefsHint returns a hint to append to the error for an unknown ref. It names similar refs, and is ""
+// if there are none.
 func (o *Overview) SimilarRefsHint(ref catalog.Ref) string {
 	names := o.RefsLike(ref.String())
 	near := nearest(ref.String(), names)
 	if len(names) > 0 && strings.HasPrefix(names[0], ref.Repository+":") {
 		near = nearestWithin(ref.String(), names, math.MaxInt)
 	}
+
 	if len(near) == 0 {
 		return ""
 	}
@@ -262,7 +281,8 @@ func nearest(name string, known []string) []string {
 	return nearestWithin(name, known, max(2, len(name)/3))
 }
 
-// nearestWithin is nearest with the largest distance of names that do not contain each other.
+// nearestWithin is like nearest, but leaves out the names whose edit distance is more than maxDistance. That
+// limit does not apply if one of the two names contains the other.
 func nearestWithin(name string, known []string, maxDistance int) []string {
 	type candidate struct {
 		name     string
@@ -276,9 +296,11 @@ func nearestWithin(name string, known []string, maxDistance int) []string {
 			found = append(found, candidate{k, d})
 		}
 	}
+
 	slices.SortFunc(found, func(x, y candidate) int {
 		return cmp.Or(cmp.Compare(x.distance, y.distance), cmp.Compare(x.name, y.name))
 	})
+
 	var out []string
 	for _, f := range found[:min(len(found), maxNearest)] {
 		out = append(out, f.name)
@@ -288,10 +310,12 @@ func nearestWithin(name string, known []string, maxDistance int) []string {
 
 // editDistance returns the Levenshtein distance of two names, in bytes.
 func editDistance(x, y string) int {
+	// Only one row of the usual table is kept. Before round i, row[j] is the distance of x[:i] and y[:j].
 	row := make([]int, len(y)+1)
 	for j := range row {
 		row[j] = j
 	}
+
 	for i := range len(x) {
 		diagonal := row[0]
 		row[0] = i + 1
