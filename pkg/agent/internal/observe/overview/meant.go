@@ -30,10 +30,14 @@ import (
 type refUse int
 
 const (
-	useRead    refUse = iota
-	useChange         // refs of the catalog
-	usePromote        // refs of the catalog, which may have a digest
-	usePublish        // refs that may be new
+	// useRead means that the request only reads refs.
+	useRead refUse = iota
+	// useChange means that the request changes refs that are in the catalog.
+	useChange
+	// usePromote means that the request promotes refs that are in the catalog. They may come with a digest.
+	usePromote
+	// usePublish means that the request publishes refs, which may not be in the catalog yet.
+	usePublish
 )
 
 // nameResolver converts names that a person has typed or pasted to the names of groups, sites and refs in the
@@ -52,24 +56,34 @@ type nameResolver struct {
 	isPushed func(catalog.Ref) bool
 }
 
-// ResolveNames replaces what a person may have pasted into a request by names of the catalog: refs with the host of a
-// registry or with a digest, names that a repository has in a site's registry, pages of Harbor, the last part of a
-// group's path, and its display name. It is the only place that does this, for all commands and for the web page.
+// newNameResolver returns a resolver that uses the current catalog.
+func (o *Overview) newNameResolver(use refUse) nameResolver {
+	return nameResolver{
+		overview: o,
+		snap:     o.Node.Catalog(),
+		use:      use,
+		view:     sync.OnceValue(func() tree.HealthView { return o.Node.Health() }),
+	}
+}
+
+// ResolveNames replaces the names in a request with the names that the catalog uses. It modifies req. It is the
+// only place that does this, for all commands and for the web page. A person may write:
+//
+//   - a ref with the host of a registry, or with a digest
+//   - the name that a repository has in a site's registry
+//   - the address of a page of Harbor
+//   - the last part of a group's path, or the group's display name
 func (o *Overview) ResolveNames(req any) error { return o.ResolveNamesWithPushes(req, nil) }
 
-// ResolveNamesWithPushes is Understand for a request that may name a push which is not published yet. isPushed reports whether
-// a registry of headquarters has one.
+// ResolveNamesWithPushes is like ResolveNames, for a request that may name a push which is not published yet.
+// isPushed reports whether a registry of headquarters has such a push of a ref.
 func (o *Overview) ResolveNamesWithPushes(req any, isPushed func(catalog.Ref) bool) error {
 	message, ok := req.(proto.Message)
 	if !ok {
 		return nil
 	}
-	resolver := nameResolver{
-		overview: o,
-		snap:     o.Node.Catalog(),
-		use:      useChange,
-		view:     sync.OnceValue(func() tree.HealthView { return o.Node.Health() }),
-	}
+
+	resolver := o.newNameResolver(useChange)
 	switch r := req.(type) {
 	case *adminv1.WhereRequest, *adminv1.WhyRequest, *adminv1.ImagesRequest, *adminv1.DescribeRequest,
 		*adminv1.EventsRequest, *adminv1.CallsRequest:
@@ -83,38 +97,55 @@ func (o *Overview) ResolveNamesWithPushes(req any, isPushed func(catalog.Ref) bo
 		resolver.use = usePublish
 		resolver.isPushed = isPushed
 	}
-	for _, f := range []struct {
-		field protoreflect.Name
-		mean  func(string) (string, error)
-	}{{"group", resolver.resolveGroup}, {"ref", resolver.resolveRef}, {"exact_ref", resolver.resolveRef}, {"refs", resolver.resolveRef}, {"repository", resolver.resolveRef}} {
-		if err := resolveField(message.ProtoReflect(), f.field, f.mean); err != nil {
+
+	// These fields have the same meaning in every request that has them.
+	commonFields := []struct {
+		name    protoreflect.Name
+		resolve func(string) (string, error)
+	}{
+		{"group", resolver.resolveGroup},
+		{"ref", resolver.resolveRef},
+		{"exact_ref", resolver.resolveRef},
+		{"refs", resolver.resolveRef},
+		{"repository", resolver.resolveRef},
+	}
+	for _, field := range commonFields {
+		if err := resolveField(message.ProtoReflect(), field.name, field.resolve); err != nil {
 			return err
 		}
 	}
+
+	return resolver.resolveSpecificFields(req)
+}
+
+// resolveSpecificFields applies the rules that concern only one type of request.
+func (n nameResolver) resolveSpecificFields(req any) error {
 	var err error
 	switch r := req.(type) {
 	case *adminv1.PublishRequest:
-		// A tag with a digest is a pin only with a time. Otherwise it must not reach an older member as ref.
+		// REPOSITORY:TAG@DIGEST asks for a pin only if the request has a duration for it. Otherwise the name moves
+		// to ExactRef, because an older member would pin the digest if it found the name in Ref.
 		if p := pasted.Parse(r.GetRef()); p.Tag != "" && registry.ValidDigest(p.Digest) {
 			if r.GetPinFor() != nil {
 				r.Ref = catalog.PinRef(p.Whole(), p.Digest).String()
 			} else {
-				r.Ref, r.ExactRef = "", r.GetRef()
+				r.ExactRef = r.GetRef()
+				r.Ref = ""
 			}
 		}
 	case *adminv1.DescribeRequest:
-		r.Name, err = resolver.resolveAnyKind(r.GetName())
+		r.Name, err = n.resolveAnyKind(r.GetName())
 	case *adminv1.EventsRequest:
 		if r.GetOf() != "" {
-			r.Of, err = resolver.resolveAnyKind(r.GetOf())
+			r.Of, err = n.resolveAnyKind(r.GetOf())
 		}
 	case *adminv1.WhereRequest:
-		r.Ref = resolver.withDefaultTag(r.GetRef())
+		r.Ref = n.withDefaultTag(r.GetRef())
 	case *adminv1.WhyRequest:
-		r.Ref = resolver.withMissingTag(r.GetRef(), r.GetSite())
-		err = resolver.resolveWhySite(r)
+		r.Ref = n.withMissingTag(r.GetRef(), r.GetSite())
+		err = n.resolveWhySite(r)
 	case *adminv1.ExamineRequest:
-		err = resolver.resolveExamineSite(r)
+		err = n.resolveExamineSite(r)
 	}
 	return err
 }
@@ -133,7 +164,8 @@ func ChangesByDigest(req any) bool {
 		return hasDigest(r.GetRef())
 	case *adminv1.UndoRequest:
 		return hasDigest(r.GetRef())
-	case *adminv1.StartRolloutRequest: // the root checks a digest that comes with its tag
+	case *adminv1.StartRolloutRequest:
+		// A digest that comes with a tag does not count, because the leader checks it.
 		return slices.ContainsFunc(r.GetRefs(), hasOnlyDigest)
 	}
 	return false
@@ -182,7 +214,8 @@ func ambiguousNameError(text string, found []string) error {
 // resolveGroup returns the full path of the group that text names: see groupsNamed. It returns text unchanged
 // if no group matches.
 func (n nameResolver) resolveGroup(text string) (string, error) {
-	switch found := n.overview.groupsNamed(n.view(), text); len(found) {
+	found := n.overview.groupsNamed(n.view(), text)
+	switch len(found) {
 	case 0:
 		return text, nil
 	case 1:
@@ -254,7 +287,10 @@ func (n nameResolver) isInCatalog(repository string) bool {
 // name as it was written, except for the address of a Harbor page, which is then an error.
 func (n nameResolver) resolveRepository(parsed pasted.Name) (string, error) {
 	name := parsed.Whole()
-	if name == "" || !parsed.Page && n.isInCatalog(name) {
+	if name == "" {
+		return name, nil
+	}
+	if !parsed.Page && n.isInCatalog(name) {
 		return name, nil
 	}
 
@@ -272,8 +308,8 @@ func (n nameResolver) resolveRepository(parsed pasted.Name) (string, error) {
 		}
 		matches = func(repository string) bool {
 			return slices.ContainsFunc(rules, func(r *rename.Map) bool {
-				there := r.Name(repository)
-				return there == name || there == parsed.Repository
+				nameAtSite := r.Name(repository)
+				return nameAtSite == name || nameAtSite == parsed.Repository
 			})
 		}
 	}
@@ -285,10 +321,12 @@ func (n nameResolver) resolveRepository(parsed pasted.Name) (string, error) {
 		}
 	}
 
+	// A request that changes something must use the catalog's name, and not the name in a site's registry.
+	acceptsMatch := parsed.Page || n.use == useRead
 	switch {
 	case len(found) > 1:
 		return "", ambiguousNameError(name, found)
-	case len(found) == 1 && (parsed.Page || n.use == useRead):
+	case len(found) == 1 && acceptsMatch:
 		return found[0], nil
 	case len(found) == 1:
 		return "", status.Errorf(codes.NotFound, "%s is not in the catalog; a site's registry has %s under this name: "+
@@ -304,7 +342,10 @@ func (n nameResolver) resolveRepository(parsed pasted.Name) (string, error) {
 // repository's name. The caller has found that the catalog does not have the whole name. The host often
 // appears in no site's report, because it is the name of a load balancer.
 func (n nameResolver) hasHost(p pasted.Name) bool {
-	if n.isRegistryHost(p.Host) || n.use != usePublish && n.isInCatalog(p.Repository) {
+	if n.isRegistryHost(p.Host) {
+		return true
+	}
+	if n.use != usePublish && n.isInCatalog(p.Repository) {
 		return true
 	}
 
@@ -320,7 +361,7 @@ func (n nameResolver) hasHost(p pasted.Name) bool {
 	}
 
 	// Check the catalog again, because the push may have been published in the meantime.
-	return !n.isPushed(ref) && !n.isNamespace(p.Host) // the push may have been published meanwhile
+	return !n.isPushed(ref) && !n.isNamespace(p.Host)
 }
 
 // isNamespace reports whether part is the first part of a repository's name. It reads the current catalog,
@@ -353,12 +394,7 @@ func (n nameResolver) resolveTargetRepository(r *adminv1.StartRolloutRequest) st
 // RepositoryFinder returns a function that maps the name under which a cluster pulls an image to a repository
 // of the catalog. The function returns "" if no repository matches, or if several do.
 func (o *Overview) RepositoryFinder() func(pasted.Name) string {
-	n := nameResolver{
-		overview: o,
-		snap:     o.Node.Catalog(),
-		use:      useRead,
-		view:     sync.OnceValue(func() tree.HealthView { return o.Node.Health() }),
-	}
+	n := o.newNameResolver(useRead)
 	return func(name pasted.Name) string {
 		repository, err := n.resolveRepository(name)
 		if err != nil || !n.isInCatalog(repository) {
@@ -387,7 +423,8 @@ func (n nameResolver) isRegistryHost(host string) bool {
 func (n nameResolver) namingRules() (out []*rename.Map) {
 	seen := map[string]bool{}
 	for _, h := range n.view().Sites {
-		if key := fmt.Sprint(h.GetRegistryNames()); len(h.GetRegistryNames()) > 0 && !seen[key] {
+		key := fmt.Sprint(h.GetRegistryNames())
+		if len(h.GetRegistryNames()) > 0 && !seen[key] {
 			seen[key] = true
 			out = append(out, naming.RulesAt(h))
 		}
@@ -402,9 +439,11 @@ func (n nameResolver) resolveDigest(repository, tag, digest string) (string, str
 	if tag != "" {
 		ref := catalog.Ref{Repository: repository, Tag: tag}
 		rec, ok := n.snap.Get(ref)
-		current := cmp.Or(catalog.ShownBy(rec, n.overview.Config.Group), rec.GetTarget().GetDigest()) // a deleted tag had its target
+		// For a deleted tag, compare with its last target.
+		current := cmp.Or(catalog.ShownBy(rec, n.overview.Config.Group), rec.GetTarget().GetDigest())
 		switch {
-		case n.use == usePromote: // it keeps the digest
+		case n.use == usePromote:
+			// The digest stays in the request, and the leader checks it.
 		case !ok:
 			return "", "", status.Errorf(codes.NotFound, "%s is not in the catalog, with any digest; "+
 				"to see why, run 'fanoutctl where %[1]s'", ref)
@@ -413,32 +452,19 @@ func (n nameResolver) resolveDigest(repository, tag, digest string) (string, str
 		}
 		return repository, tag, nil
 	}
-	if rec, ok := n.snap.Get(catalog.Ref{Repository: repository, Tag: "latest"}); ok && n.use == usePromote && hasOrHadDigest(rec, digest) {
+
+	latest, hasLatest := n.snap.Get(catalog.Ref{Repository: repository, Tag: "latest"})
+	if hasLatest && n.use == usePromote && hasOrHadDigest(latest, digest) {
 		return repository, "latest", nil
 	}
-	records := n.snap.Mentioning(digest)
-	if repository != "" {
-		records = n.snap.Repository(repository)
+
+	found := n.refsWithDigest(repository, digest)
+	if len(found) > 1 && repository != "" && n.promoteAs != "" {
+		// Each of the tags leads to the same promotion. Take the first tag that the promotion does not move.
+		isMovedTag := func(ref string) bool { return ref == repository+":"+n.promoteAs }
+		found = slices.DeleteFunc(found, isMovedTag)[:1]
 	}
-	var found, pins []string
-	for rec := range records {
-		signature := catalog.SignedDigest(rec.GetTag()) != ""
-		switch {
-		case catalog.PinnedDigest(rec.GetTag()) == digest:
-			// A pin that has ended counts for changes, so that a second unpublish does not delete a tag.
-			if !catalog.Tombstone(rec) || n.use == useChange {
-				pins = append(pins, catalog.RefOf(rec).String())
-			}
-		case !signature && (catalog.TagDigest(rec) == digest || n.use == usePromote && hasOrHadDigest(rec, digest)):
-			found = append(found, catalog.RefOf(rec).String())
-		}
-	}
-	if len(pins) > 0 && (n.use != usePromote || len(found) == 0) {
-		found = pins
-	}
-	if len(found) > 1 && repository != "" && n.promoteAs != "" { // each of them leads to the same promotion
-		found = slices.DeleteFunc(found, func(ref string) bool { return ref == repository+":"+n.promoteAs })[:1]
-	}
+
 	switch len(found) {
 	case 0:
 		if repository != "" && n.use != usePromote {
@@ -455,6 +481,39 @@ func (n nameResolver) resolveDigest(repository, tag, digest string) (string, str
 	return "", "", ambiguousNameError(digests.Short(digest), found)
 }
 
+// refsWithDigest returns the refs that a digest may stand for. It searches the whole catalog if repository is
+// empty. Pins are preferred to other tags, except in a promotion, which would then move no tag that clusters use.
+func (n nameResolver) refsWithDigest(repository, digest string) []string {
+	records := n.snap.Mentioning(digest)
+	if repository != "" {
+		records = n.snap.Repository(repository)
+	}
+
+	var tags, pins []string
+	for rec := range records {
+		isSignature := catalog.SignedDigest(rec.GetTag()) != ""
+		switch {
+		case catalog.PinnedDigest(rec.GetTag()) == digest:
+			// A pin that has ended still counts for a change, so that a second unpublish does not delete a tag.
+			if !catalog.Tombstone(rec) || n.use == useChange {
+				pins = append(pins, catalog.RefOf(rec).String())
+			}
+		case isSignature:
+		// A digest never stands for the tag of a signature.
+		case catalog.TagDigest(rec) == digest, n.use == usePromote && hasOrHadDigest(rec, digest):
+			tags = append(tags, catalog.RefOf(rec).String())
+		}
+	}
+
+	prefersTags := n.use == usePromote && len(tags) > 0
+	if len(pins) > 0 && !prefersTags {
+		return pins
+	}
+	return tags
+}
+
+// OtherDigestError returns the error for a ref that was named with the digest named, but points to the digest
+// current. current is empty if the tag is deleted.
 func OtherDigestError(ref catalog.Ref, named, current string) error {
 	return status.Errorf(codes.FailedPrecondition, "%s is not %s now, but %s; leave out the digest for that",
 		ref, digests.Short(named), cmp.Or(digests.Short(current), "deleted"))
@@ -463,15 +522,16 @@ func OtherDigestError(ref catalog.Ref, named, current string) error {
 // hasOrHadDigest reports whether the tag of a record points to a digest in any group, is staged with it, or
 // pointed to it earlier.
 func hasOrHadDigest(rec *catalogv1.Record, digest string) bool {
-	return slices.Contains(rec.GetHistory(), digest) || slices.ContainsFunc(catalog.Content(rec),
-		func(c catalog.Target) bool { return c.Descriptor.GetDigest() == digest })
+	hasDigest := func(c catalog.Target) bool { return c.Descriptor.GetDigest() == digest }
+	return slices.Contains(rec.GetHistory(), digest) || slices.ContainsFunc(catalog.Content(rec), hasDigest)
 }
 
 // withDefaultTag adds the newest tag to the name of a repository that has no tag "latest". It returns all
 // other names unchanged.
 func (n nameResolver) withDefaultTag(text string) string {
 	p := pasted.Parse(text)
-	if _, latest := n.snap.Get(catalog.Ref{Repository: text, Tag: "latest"}); latest || p.Tag != "" || p.Digest != "" {
+	_, hasLatest := n.snap.Get(catalog.Ref{Repository: text, Tag: "latest"})
+	if hasLatest || p.Tag != "" || p.Digest != "" {
 		return text
 	}
 
@@ -506,17 +566,21 @@ func (n nameResolver) withMissingTag(text, place string) string {
 
 	group := ""
 	if FindSite(n.view(), place) == nil {
-		group, _ = n.resolveGroup(place) // site returns the error
+		group, _ = n.resolveGroup(place) // resolveWhySite returns the error
 	}
+	isIrrelevant := func(h *treev1.SiteHealth) bool {
+		isInGroup := group != "" && h.GetGroup() == group
+		isAtPlace := h.GetSite() == place || isInGroup
+		return h.GetRegistryType() == "none" || !isAtPlace
+	}
+
 	for batch := range slices.Chunk(n.liveTags(text), countBatch) {
 		refs := make([]catalog.Ref, len(batch))
 		for i, rec := range batch {
 			refs[i] = catalog.RefOf(rec)
 		}
 		view := n.overview.Node.Health(refs...)
-		sites := slices.DeleteFunc(slices.Clone(view.Sites), func(h *treev1.SiteHealth) bool {
-			return h.GetRegistryType() == "none" || h.GetSite() != place && (group == "" || h.GetGroup() != group)
-		})
+		sites := slices.DeleteFunc(slices.Clone(view.Sites), isIrrelevant)
 
 		for i, rec := range batch {
 			for _, h := range sites {
@@ -535,12 +599,13 @@ func (n nameResolver) withMissingTag(text, place string) string {
 // returned with its kind, as in group/hq/gd.
 func (n nameResolver) resolveAnyKind(text string) (string, error) {
 	exists := func(name string) bool {
-		_, ref := n.overview.FindRef(name)
-		return ref || slices.Contains(GroupNames(n.view()), name) || FindSite(n.view(), name) != nil
+		_, isRef := n.overview.FindRef(name)
+		return isRef || slices.Contains(GroupNames(n.view()), name) || FindSite(n.view(), name) != nil
 	}
-	kind, name, prefixed := strings.Cut(text, "/")
-	prefixed = prefixed && (kind == "group" || kind == "site" || kind == "ref")
-	if !prefixed {
+
+	kind, name, hasSlash := strings.Cut(text, "/")
+	isKind := kind == "group" || kind == "site" || kind == "ref"
+	if !hasSlash || !isKind {
 		kind = ""
 		name = text
 	}
@@ -592,12 +657,18 @@ func (n nameResolver) resolveWhySite(req *adminv1.WhyRequest) error {
 	}
 
 	rec, _ := n.snap.Get(ref)
-	for _, s := range n.overview.siteRefs(n.overview.Node.Health(ref), ref, rec, nil) {
-		if s.GetGroup() == group && (FindSite(n.view(), req.GetSite()) == nil || states.Of(s) != states.Delivered) {
+	view := n.overview.Node.Health(ref)
+	for _, s := range n.overview.siteRefs(view, ref, rec, nil) {
+		if s.GetGroup() != group {
+			continue
+		}
+		hasChosenSite := FindSite(n.view(), req.GetSite()) != nil
+		if states.Of(s) != states.Delivered {
 			req.Site = s.GetSite()
-			if states.Of(s) != states.Delivered {
-				return nil
-			}
+			return nil
+		}
+		if !hasChosenSite {
+			req.Site = s.GetSite()
 		}
 	}
 	return nil

@@ -31,7 +31,8 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 	snap := o.Node.Catalog()
 	ref := catalog.Ref{Repository: repo, Tag: reference}
 	site := "fanout site " + o.Config.Site
-	if !isKnownName { // the rules of registry.names can't be read backwards
+	if !isKnownName {
+		// The rules of registry.names can't be reversed, so these two cases can't be distinguished.
 		return site + " is not subscribed to a repository that it stores under this name, or has no record of it yet"
 	}
 	if demand := snap.Demand(); demand != nil && !catalog.MatchScope(demand, repo) {
@@ -52,7 +53,9 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 	report.Site = o.Config.Site
 	report.Group = o.Config.Group
 	report.State = string(states.Synced)
-	verdict := o.Fabric(tree.HealthView{AsOf: o.Env.Now()}).AtWithReport(status.Report{Site: report, Pending: o.Refs.NextWork(ref)}, ref, record)
+	fabric := o.Fabric(tree.HealthView{AsOf: o.Env.Now()})
+	verdict := fabric.AtWithReport(status.Report{Site: report, Pending: o.Refs.NextWork(ref)}, ref, record)
+
 	switch {
 	case verdict.Cause == status.NotSelected, record == nil && !o.Desired.SelectedAt(o.Config.Group, ref):
 		return site + " is not subscribed to this tag"
@@ -101,10 +104,15 @@ func (o *Overview) whyMissingDigest(snap *catalog.Snapshot, repo, digest, site s
 type imageStatus int
 
 const (
-	imageUnknown    imageStatus = iota
-	imageFormer                 // a tag has had it
-	imageUnreleased             // it is staged, or only for other groups
+	// imageUnknown means that no record requires the image or has it in its history.
+	imageUnknown imageStatus = iota
+	// imageFormer means that a tag pointed to the image earlier.
+	imageFormer
+	// imageUnreleased means that the image is staged, or is released only to other groups.
+	imageUnreleased
+	// imageLeftOut means that a tag points to the image, but the group's subscription leaves that tag out.
 	imageLeftOut
+	// imageKept means that a tag points to the image, and the group should have that tag.
 	imageKept
 )
 
@@ -123,10 +131,14 @@ func (o *Overview) imageStatusAt(snap *catalog.Snapshot, group, repo, digest str
 func (o *Overview) imageStatusInRecord(record *catalogv1.Record, group, digest string) imageStatus {
 	projected := catalog.Project(record, group)
 	isCurrent := digest != "" && catalog.TagDigest(projected) == digest
+	groupKeepsTag := func() bool {
+		return o.Desired.SubscribedAt(group, record.GetRepository()) && o.Desired.KeptAt(group, catalog.RefOf(record))
+	}
+
 	switch {
 	case catalog.Tombstone(record), catalog.Optional(projected):
 		return imageUnknown
-	case isCurrent && o.Desired.SubscribedAt(group, record.GetRepository()) && o.Desired.KeptAt(group, catalog.RefOf(record)):
+	case isCurrent && groupKeepsTag():
 		return imageKept
 	case isCurrent:
 		return imageLeftOut
@@ -149,7 +161,9 @@ func (o *Overview) addMisses(g *adminv1.TreeGroup, sites []*treev1.SiteHealth) {
 	}
 
 	slices.Sort(names)
-	g.MissedImages = slices.DeleteFunc(slices.Compact(names), func(name string) bool { return !o.isLeftOut(g.GetGroup(), name) })
+	g.MissedImages = slices.DeleteFunc(slices.Compact(names), func(name string) bool {
+		return !o.isLeftOut(g.GetGroup(), name)
+	})
 }
 
 // isLeftOut reports whether an image was published, but a group does not get it unless a person changes the

@@ -15,9 +15,11 @@ const maxMixedSettings = 100
 // mixedSettings returns the robot accounts, retention rules and immutability rules that differ between the
 // Harbors of headquarters. members are the reports of its members, which contain checksums of these settings.
 func mixedSettings(members []*treev1.SiteHealth) (mixed []*adminv1.MixedSetting) {
+	// Collect the settings by kind and project, and then by site. Of the members that share a Harbor, only the
+	// first is counted.
 	type key struct{ kind, project string }
-	lists := map[key]map[string]*treev1.HarborSettings{} // then by site
-	var counted []string                                 // one member for each Harbor
+	lists := map[key]map[string]*treev1.HarborSettings{}
+	var counted []string
 	for _, member := range members {
 		isCounted := func(site string) bool { return slices.Contains(counted, site) }
 		if len(member.GetProjects().GetSettings()) == 0 || slices.ContainsFunc(member.GetSharesRegistryWith(), isCounted) {
@@ -37,7 +39,9 @@ func mixedSettings(members []*treev1.SiteHealth) (mixed []*adminv1.MixedSetting)
 	for k, bySite := range lists {
 		mixed = append(mixed, compareSettings(k.kind, k.project, bySite)...)
 	}
-	slices.SortFunc(mixed, func(x, y *adminv1.MixedSetting) int { // robots come first
+
+	// The kinds are in descending order, so that robots come first.
+	slices.SortFunc(mixed, func(x, y *adminv1.MixedSetting) int {
 		return cmp.Or(cmp.Compare(y.GetKind(), x.GetKind()), cmp.Compare(x.GetName(), y.GetName()))
 	})
 	return mixed[:min(len(mixed), maxMixedSettings)]

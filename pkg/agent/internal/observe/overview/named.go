@@ -15,7 +15,8 @@ import (
 // ParseRef parses a ref that a user has given. REPOSITORY@DIGEST stands for the ref of a pin. The error is a
 // gRPC status.
 func ParseRef(s string) (catalog.Ref, error) {
-	if repo, digest, _ := strings.Cut(s, "@"); registry.ValidRepository(repo) && registry.ValidDigest(digest) {
+	repo, digest, _ := strings.Cut(s, "@")
+	if registry.ValidRepository(repo) && registry.ValidDigest(digest) {
 		return catalog.PinRef(repo, digest), nil
 	}
 

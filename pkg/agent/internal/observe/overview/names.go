@@ -92,7 +92,9 @@ func (o *Overview) RefsLike(name string) []string {
 	if own := refsIn(snap, repository); len(own) > 0 {
 		return own
 	}
-	return refsIn(snap, nearest(repository, slices.Collect(snap.Repositories("**")))...)
+
+	repositories := slices.Collect(snap.Repositories("**"))
+	return refsIn(snap, nearest(repository, repositories)...)
 }
 
 // refsIn returns the refs of the given repositories, without the deleted refs. It reads at most
@@ -183,7 +185,9 @@ func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, receipts ma
 	if catalog.PinnedDigest(ref.Tag) != "" {
 		return o.notPinned(ref)
 	}
-	if ref.Tag == "latest" { // the default, if the name has no tag
+
+	// "latest" is the default for a name without a tag. Such a name may be a site or a group.
+	if ref.Tag == "latest" {
 		name := ref.Repository
 		if h := FindSite(view, name); h != nil {
 			return status.Errorf(codes.NotFound,
@@ -237,15 +241,20 @@ func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, receipts ma
 // would have the record of such a ref.
 func (o *Overview) whyNotInPartialCatalog(ref catalog.Ref) string {
 	snap := o.Node.Catalog()
-	switch p := snap.Partial(); {
-	case p == nil || !catalog.MatchScope(snap.Demand(), ref.Repository):
+	partial := snap.Partial()
+	if partial == nil || !catalog.MatchScope(snap.Demand(), ref.Repository) {
+		return ""
+	}
+
+	switch {
 	case !o.Desired.SelectedAt(o.Config.Group, ref):
 		return "subscribe.tags does not select it"
 	case catalog.SignedDigest(ref.Tag) != "":
 		return "only the signatures of the images that it keeps are delivered"
-	case p.GetKeep() > 0:
-		for range snap.Refs(ref.Repository) { // it has some of each repository that exists
-			return "subscribe.keep limits it to the newest " + phrase.Count(p.GetKeep(), "image") + " of each repository"
+	case partial.GetKeep() > 0:
+		// A partial catalog has some refs of each repository that exists. If it has none, keep is not the reason.
+		for range snap.Refs(ref.Repository) {
+			return "subscribe.keep limits it to the newest " + phrase.Count(partial.GetKeep(), "image") + " of each repository"
 		}
 	}
 	return ""
@@ -254,8 +263,9 @@ func (o *Overview) whyNotInPartialCatalog(ref catalog.Ref) string {
 // CheckArgumentOrder returns an error if the user has swapped the ref and the site in "fanoutctl why".
 // Otherwise it returns nil.
 func (o *Overview) CheckArgumentOrder(view tree.HealthView, ref catalog.Ref, site string) error {
-	other, ok := o.FindRef(site)
-	if h := FindSite(view, ref.Repository); h == nil || !ok {
+	other, siteIsRef := o.FindRef(site)
+	refIsSite := FindSite(view, ref.Repository) != nil
+	if !refIsSite || !siteIsRef {
 		return nil
 	}
 	return status.Errorf(codes.NotFound, "the site comes last: run 'fanoutctl why %s %s'", other, ref.Repository)
@@ -266,7 +276,10 @@ func (o *Overview) CheckArgumentOrder(view tree.HealthView, ref catalog.Ref, sit
 func (o *Overview) SimilarRefsHint(ref catalog.Ref) string {
 	names := o.RefsLike(ref.String())
 	near := nearest(ref.String(), names)
-	if len(names) > 0 && strings.HasPrefix(names[0], ref.Repository+":") {
+
+	// If the repository exists, suggest its nearest tags, however much they differ.
+	isKnownRepository := len(names) > 0 && strings.HasPrefix(names[0], ref.Repository+":")
+	if isKnownRepository {
 		near = nearestWithin(ref.String(), names, math.MaxInt)
 	}
 
@@ -291,8 +304,9 @@ func nearestWithin(name string, known []string, maxDistance int) []string {
 	var found []candidate
 	for _, k := range known {
 		d := editDistance(name, k)
-		contained := len(name) >= 2 && (strings.Contains(k, name) || strings.Contains(name, k))
-		if d <= maxDistance || contained {
+		oneContainsOther := strings.Contains(k, name) || strings.Contains(name, k)
+		isPartialMatch := len(name) >= 2 && oneContainsOther
+		if d <= maxDistance || isPartialMatch {
 			found = append(found, candidate{k, d})
 		}
 	}
@@ -324,7 +338,9 @@ func editDistance(x, y string) int {
 			if x[i] == y[j] {
 				cost = 0
 			}
-			diagonal, row[j+1] = row[j+1], min(row[j+1]+1, row[j]+1, diagonal+cost)
+			above := row[j+1]
+			row[j+1] = min(above+1, row[j]+1, diagonal+cost)
+			diagonal = above
 		}
 	}
 	return row[len(y)]
