@@ -15,16 +15,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// embeddedRegistry is the registry type of a site whose registry runs inside the agent.
 const embeddedRegistry = "embedded"
 
-// siteWarnings has the names of sites or groups by the start of their warning.
+// siteWarnings maps the text of a warning to the names of the sites or groups that it concerns, so that each
+// text is printed only once.
 type siteWarnings map[string][]string
 
+// add records that the warning with the formatted text concerns the site h.
 func (s siteWarnings) add(h *treev1.SiteHealth, format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	s[text] = append(s[text], h.GetSite())
 }
 
+// list returns the warnings in sorted order, each followed by the names of its sites or groups.
 func (s siteWarnings) list() (out []string) {
 	for _, text := range slices.Sorted(maps.Keys(s)) {
 		out = append(out, text+": "+phrase.List(s[text], maxNamesInWarning))
@@ -32,11 +36,13 @@ func (s siteWarnings) list() (out []string) {
 	return out
 }
 
-// PullRules returns the warnings about the sites at which the settings require a login.
+// PullRules returns the warnings about the settings that require a login for pulls. It names the sites that
+// can't enforce the login, and the sites at which no pull account is valid.
 func (f Fabric) PullRules(sites []*treev1.SiteHealth) []string {
 	configs := f.snap.GroupConfigs()
 	table := pull.TableOf(f.snap.Access())
 	headquarters := f.groups[0].Path
+
 	found := siteWarnings{}
 	hasHarbor := false
 	for _, site := range sites {
@@ -45,6 +51,7 @@ func (f Fabric) PullRules(sites []*treev1.SiteHealth) []string {
 		if !hasRegistry(site) || !pull.Closes(pull.Setting(configs, site.GetGroup())) {
 			continue
 		}
+
 		validHere := func(a *catalogv1.PullAccount) bool { return pull.ValidAt(a, site.GetGroup()) }
 		switch {
 		case registryType != embeddedRegistry && registryType != registry.TypeHarbor:
@@ -61,6 +68,7 @@ func (f Fabric) PullRules(sites []*treev1.SiteHealth) []string {
 				"create one with 'fanoutctl pull-account create'")
 		}
 	}
+
 	w := append(found.list(), f.ignoredLogins()...)
 	if pull.NeedsProjects(configs) && !hasHarbor {
 		w = append(w, "pull.private: headquarters has no Harbor, so no project is public, and all repositories need a login; "+
@@ -69,7 +77,8 @@ func (f Fabric) PullRules(sites []*treev1.SiteHealth) []string {
 	return w
 }
 
-// ignoredLogins warns of the lists in pull.login that an earlier list hides.
+// ignoredLogins returns the warnings about lists in pull.login that have no effect at some groups, because a
+// group uses only the first list that applies to it.
 func (f Fabric) ignoredLogins() []string {
 	found := siteWarnings{}
 	for _, g := range f.groups {
@@ -83,25 +92,31 @@ func (f Fabric) ignoredLogins() []string {
 	return found.list()
 }
 
-// NewLogins says what needs a login in this fabric, and needed none in an earlier catalog.
+// NewLogins returns the warnings about images that need a login with the settings of f, but needed none with
+// the earlier catalog before. It considers embedded registries, and Harbors below headquarters.
 func (f Fabric) NewLogins(before *catalog.Snapshot, sites []*treev1.SiteHealth) []string {
 	oldTable := pull.TableOf(before.Access())
 	newTable := pull.TableOf(f.snap.Access())
 	oldTable.Accounts, newTable.Accounts = nil, nil // they do not matter, and there may be hundreds
+
 	found := siteWarnings{}
-	closedByChange := map[string][]string{} // hundreds of groups have only a few different changes
+	// Hundreds of groups have only a few different changes of their rules, so cache the result for each
+	// change.
+	closedByChange := map[string][]string{}
 	for _, site := range sites {
 		isEmbedded := site.GetRegistryType() == embeddedRegistry
 		isHarborBelow := site.GetRegistryType() == registry.TypeHarbor && site.GetGroup() != f.groups[0].Path
 		if !isEmbedded && !isHarborBelow {
 			continue
 		}
+
 		oldRules := oldTable.For(before.GroupConfigs(), site.GetGroup())
 		newRules := newTable.For(f.snap.GroupConfigs(), site.GetGroup())
 		change := fmt.Sprint(oldRules.Private, oldRules.Login, newRules.Private, newRules.Login)
 		if _, known := closedByChange[change]; !known {
 			closedByChange[change] = f.closedProjects(oldRules, newRules)
 		}
+
 		if closed := closedByChange[change]; len(closed) > 0 {
 			found.add(site, "pull: this requires a login for images in %s; nodes pull the pause image and those of other registries "+
 				"without a pod's secret, so they may need 'fanoutctl mirror --pull-account' at these sites",
@@ -115,7 +130,8 @@ func (f Fabric) NewLogins(before *catalog.Snapshot, sites []*treev1.SiteHealth) 
 	return found.list()
 }
 
-// closedProjects returns the sorted projects with a repository that needs a login only by the later of two rules.
+// closedProjects returns the sorted projects that contain a repository which needs a login with the rules
+// next, but not with the rules old.
 func (f Fabric) closedProjects(old, next pull.Rules) []string {
 	closed := map[string]bool{}
 	for repo := range f.snap.Repositories("**") {
@@ -127,11 +143,16 @@ func (f Fabric) closedProjects(old, next pull.Rules) []string {
 	return slices.Sorted(maps.Keys(closed))
 }
 
-// PullAccount returns the warnings about a change of an account. before and after are nil if it does not exist.
+// PullAccount returns the warnings about the change of a pull account from before to after. before is nil if
+// the account is new, and after is nil if it is revoked.
+//
+// Most warnings concern Harbor, in which a robot account implements the pull account. Harbor does not follow a
+// change until somebody runs "fanoutctl harbor setup".
 func (f Fabric) PullAccount(before, after *catalogv1.PullAccount, sites []*treev1.SiteHealth) []string {
 	var w warnings
 	w.checkPatterns("groups", after.GetGroups(), func(one string) string { return f.groupPatternWarning(one, nil, nil) })
 	w.checkPatterns("repositories", after.GetRepositories(), func(one string) string { return f.repositoryPatternWarning(one, nil) })
+
 	found := siteWarnings{}
 	for _, site := range sites {
 		wasValid := pull.ValidAt(before, site.GetGroup())
@@ -143,6 +164,7 @@ func (f Fabric) PullAccount(before, after *catalogv1.PullAccount, sites []*treev
 		losesSecret := after != nil && len(after.GetSecrets()) < len(before.GetSecrets())
 		revoked := before != nil && after == nil
 		tooOld := site.GetRegistryType() == embeddedRegistry && site.GetVersion() != "" && site.GetPull() == nil
+
 		switch {
 		case needsRobot && len(after.GetSecrets()) > 1:
 			found.add(site, "a robot has only one secret, so the old one ends when you run 'fanoutctl harbor setup --pull-account'; "+
