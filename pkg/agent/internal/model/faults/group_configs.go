@@ -14,56 +14,83 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// GroupConfigs returns the warnings about the settings of groups: parts that select nothing, and groups that will not follow.
+// maxNamesInWarning limits the number of groups, sites or projects that a warning names. It is high because somebody
+// has to visit each group that does not follow the settings.
+const maxNamesInWarning = 30
+
+// GroupConfigs returns the warnings about the Group documents in all: patterns that select nothing, and groups
+// that will not follow a document.
 func (f Fabric) GroupConfigs(all *catalogv1.GroupConfigs) []string {
 	var w warnings
-	for _, c := range all.GetConfigs() {
-		owner := "Group " + c.GetName()
-		w.checkPatterns(owner, c.GetGroups(), func(one string) string { return f.groupPatternWarning(one, nil, nil) })
-		v := c.GetValues()
-		repositories := slices.Concat(v.GetRepositories().GetPatterns(), v.GetExclude().GetPatterns(), c.GetPull().GetLogin().GetPatterns())
-		w.checkPatterns(owner, repositories, func(one string) string { return f.repositoryPatternWarning(one, nil) })
-		tags := slices.Concat(v.GetTags().GetInclude(), v.GetTags().GetExclude())
-		for _, rule := range v.GetTags().GetRules() {
-			tags = slices.Concat(tags, rule.GetInclude(), rule.GetExclude())
-		}
-		w.checkPatterns(owner, slices.DeleteFunc(tags, tagfilter.IsRange), func(one string) string {
-			if pattern.LooksLikeRegexp(one) {
-				return "is read as a pattern of tags"
-			}
-			return ""
-		})
+	for _, document := range all.GetConfigs() {
+		f.checkDocumentPatterns(&w, document)
 	}
-	groups := map[string][]string{} // by the start of their warning
+	return append(w, f.unfollowedDocuments(all)...)
+}
+
+// checkDocumentPatterns adds warnings about the patterns of groups and repositories in a Group document that match
+// nothing, and about patterns of tags that look like regular expressions.
+func (f Fabric) checkDocumentPatterns(w *warnings, document *catalogv1.GroupConfig) {
+	owner := "Group " + document.GetName()
+	w.checkPatterns(owner, document.GetGroups(), f.matchesNoGroup)
+
+	values := document.GetValues()
+	repositories := slices.Concat(
+		values.GetRepositories().GetPatterns(),
+		values.GetExclude().GetPatterns(),
+		document.GetPull().GetLogin().GetPatterns(),
+	)
+	w.checkPatterns(owner, repositories, f.matchesNoRepository)
+
+	tags := slices.Concat(values.GetTags().GetInclude(), values.GetTags().GetExclude())
+	for _, rule := range values.GetTags().GetRules() {
+		tags = slices.Concat(tags, rule.GetInclude(), rule.GetExclude())
+	}
+	w.checkPatterns(owner, slices.DeleteFunc(tags, tagfilter.IsRange), func(alternative string) string {
+		if pattern.LooksLikeRegexp(alternative) {
+			return "is read as a pattern of tags"
+		}
+		return ""
+	})
+}
+
+// unfollowedDocuments returns warnings about the groups in which a Group document does not take full effect: their
+// agents are too old, they lack a grant for a repository, or their own configuration overrides a value. Groups
+// with the same reason share one warning.
+func (f Fabric) unfollowedDocuments(all *catalogv1.GroupConfigs) (out []string) {
+	groupsByText := map[string][]string{}
 	note := func(group, format string, args ...any) {
 		text := fmt.Sprintf(format, args...)
-		groups[text] = append(groups[text], group)
+		groupsByText[text] = append(groupsByText[text], group)
 	}
-	own := &catalogv1.Group{Path: f.groups[0].Path, Own: groupconfig.Own(f.snap.Settings())}
-	for _, g := range slices.AppendSeq([]*catalogv1.Group{own}, f.snap.Groups()) {
+
+	// The catalog lists only the groups below headquarters.
+	headquarters := &catalogv1.Group{Path: f.groups[0].Path, Own: groupconfig.Own(f.snap.Settings())}
+	for _, g := range slices.AppendSeq([]*catalogv1.Group{headquarters}, f.snap.Groups()) {
 		path := g.GetPath()
 		granted := catalog.Granted(f.snap.Access(), g.GetPath())
-		for name, v := range groupconfig.Selecting(all, path) {
+		for name, values := range groupconfig.Selecting(all, path) {
 			if g.GetOwn() == nil {
 				note(path, "Group %s: these groups ignore it until all of their agents are upgraded", name)
 			}
-			for _, p := range v.GetRepositories().GetPatterns() {
-				if granted != nil && !slices.ContainsFunc(granted.GetRepositories(), func(q string) bool { return pattern.Overlap(p, q) }) {
+			for _, p := range values.GetRepositories().GetPatterns() {
+				overlaps := func(grantedPattern string) bool { return pattern.Overlap(p, grantedPattern) }
+				if granted != nil && !slices.ContainsFunc(granted.GetRepositories(), overlaps) {
 					note(path, "Group %s: no grant lets these groups read %s, so they do not get it", name, p)
 				}
 			}
 		}
+
 		for _, v := range groupconfig.Values(g.GetOwn(), all, path) {
 			if v.Own && v.Document != "" {
 				note(path, "Group %s: these groups override %s in their own configuration", v.Document, v.Key)
 			}
 		}
 	}
-	for _, text := range slices.Sorted(maps.Keys(groups))[:min(len(groups), maxWarnings)] {
-		w = append(w, text+": "+phrase.List(groups[text], maxNamesInWarning))
-	}
-	return w
-}
 
-// maxNamesInWarning bounds the groups in a warning about those that will not follow. Somebody has to visit each of them.
-const maxNamesInWarning = 30
+	texts := slices.Sorted(maps.Keys(groupsByText))
+	for _, text := range texts[:min(len(texts), maxWarnings)] {
+		out = append(out, text+": "+phrase.List(groupsByText[text], maxNamesInWarning))
+	}
+	return out
+}

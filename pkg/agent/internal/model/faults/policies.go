@@ -223,8 +223,11 @@ func (ps *Policies) blockingFault(repository string, restrictsMore func(p, other
 		if first >= 0 {
 			applied = ps.list[first]
 		}
-		exception := !f.hidden && first >= 0 && first < f.policyIndex // it would also apply after the correction
-		if !exception && restrictsMore(ps.list[f.policyIndex], applied) {
+
+		// A policy before the one with the invalid pattern is an intended exception. It would still apply after
+		// the pattern is corrected.
+		isException := !f.hidden && first >= 0 && first < f.policyIndex
+		if !isException && restrictsMore(ps.list[f.policyIndex], applied) {
 			return f.text
 		}
 	}

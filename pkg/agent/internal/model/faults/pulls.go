@@ -44,15 +44,18 @@ func (f Fabric) PullRules(sites []*treev1.SiteHealth) []string {
 	headquarters := f.groups[0].Path
 
 	found := siteWarnings{}
-	hasHarbor := false
+	hasHarbor := false // whether headquarters has a Harbor
 	for _, site := range sites {
 		registryType := site.GetRegistryType()
-		hasHarbor = hasHarbor || site.GetGroup() == headquarters && registryType == registry.TypeHarbor
+		if site.GetGroup() == headquarters && registryType == registry.TypeHarbor {
+			hasHarbor = true
+		}
 		if !hasRegistry(site) || !pull.Closes(pull.Setting(configs, site.GetGroup())) {
 			continue
 		}
 
 		validHere := func(a *catalogv1.PullAccount) bool { return pull.ValidAt(a, site.GetGroup()) }
+		isHarborBelow := registryType == registry.TypeHarbor && site.GetGroup() != headquarters
 		switch {
 		case registryType != embeddedRegistry && registryType != registry.TypeHarbor:
 			found.add(site, "pull: fanout can't require a login at the registries of these sites, so do that in each registry")
@@ -60,7 +63,7 @@ func (f Fabric) PullRules(sites []*treev1.SiteHealth) []string {
 			found.add(site, "pull: these sites have not reported, and stay open if their agents are too old")
 		case site.GetPull() == nil:
 			found.add(site, "pull: these sites are too old to require a login, and stay open until they are upgraded")
-		case registryType == registry.TypeHarbor && site.GetGroup() != headquarters && !site.GetPull().GetMayMakePrivate():
+		case isHarborBelow && !site.GetPull().GetMayMakePrivate():
 			found.add(site, "pull: these sites have not reported the right to make projects private, so public ones stay public; "+
 				"run 'fanoutctl harbor setup --follow-private' there")
 		case registryType == embeddedRegistry && !slices.ContainsFunc(table.Accounts, validHere):
@@ -97,7 +100,9 @@ func (f Fabric) ignoredLogins() []string {
 func (f Fabric) NewLogins(before *catalog.Snapshot, sites []*treev1.SiteHealth) []string {
 	oldTable := pull.TableOf(before.Access())
 	newTable := pull.TableOf(f.snap.Access())
-	oldTable.Accounts, newTable.Accounts = nil, nil // they do not matter, and there may be hundreds
+	// The accounts do not matter here, and there may be hundreds of them.
+	oldTable.Accounts = nil
+	newTable.Accounts = nil
 
 	found := siteWarnings{}
 	// Hundreds of groups have only a few different changes of their rules, so cache the result for each
@@ -150,8 +155,8 @@ func (f Fabric) closedProjects(old, next pull.Rules) []string {
 // change until somebody runs "fanoutctl harbor setup".
 func (f Fabric) PullAccount(before, after *catalogv1.PullAccount, sites []*treev1.SiteHealth) []string {
 	var w warnings
-	w.checkPatterns("groups", after.GetGroups(), func(one string) string { return f.groupPatternWarning(one, nil, nil) })
-	w.checkPatterns("repositories", after.GetRepositories(), func(one string) string { return f.repositoryPatternWarning(one, nil) })
+	w.checkPatterns("groups", after.GetGroups(), f.matchesNoGroup)
+	w.checkPatterns("repositories", after.GetRepositories(), f.matchesNoRepository)
 
 	found := siteWarnings{}
 	for _, site := range sites {
@@ -160,7 +165,9 @@ func (f Fabric) PullAccount(before, after *catalogv1.PullAccount, sites []*treev
 		isHarbor := site.GetRegistryType() == registry.TypeHarbor
 		atHeadquarters := site.GetGroup() == f.groups[0].Path
 		needsRobot := isHarbor && isValid
+		// Headquarters' Harbor may have a robot of this name even if the account is not valid there.
 		mayHaveOriginal := isHarbor && atHeadquarters
+		mayHaveRobot := needsRobot || mayHaveOriginal
 		losesSecret := after != nil && len(after.GetSecrets()) < len(before.GetSecrets())
 		revoked := before != nil && after == nil
 		tooOld := site.GetRegistryType() == embeddedRegistry && site.GetVersion() != "" && site.GetPull() == nil
@@ -169,7 +176,7 @@ func (f Fabric) PullAccount(before, after *catalogv1.PullAccount, sites []*treev
 		case needsRobot && len(after.GetSecrets()) > 1:
 			found.add(site, "a robot has only one secret, so the old one ends when you run 'fanoutctl harbor setup --pull-account'; "+
 				"do that when the clusters of these sites change their pull secret")
-		case losesSecret && (needsRobot || mayHaveOriginal):
+		case losesSecret && mayHaveRobot:
 			found.add(site, "a robot that has the removed secret keeps it until you run 'fanoutctl harbor setup --pull-account'; "+
 				"'fanoutctl status' says which of these sites need that")
 		case needsRobot:

@@ -13,61 +13,79 @@ import (
 )
 
 const (
-	// maxGroupsInWarning bounds the groups that a warning names.
+	// maxGroupsInWarning limits the number of groups that a warning about a subscription names.
 	maxGroupsInWarning = 5
-	// maxCheckedTags bounds the tags that are checked for all filters together.
+	// maxCheckedTags limits the total number of tags that are checked against the tag filters of all groups.
 	maxCheckedTags = 2_000_000
 )
 
-// Subscriptions returns the warnings about the subscriptions of the groups below. Groups with the same mistake share one.
+// Subscriptions returns the warnings about the groups below headquarters whose subscriptions match no repository or
+// select no tag. Groups with the same mistake share one warning.
 func (f Fabric) Subscriptions() []string {
 	var w warnings
-	groupsByPattern := map[string][]string{} // the groups by pattern
+
+	// Find the groups that subscribe to each pattern. The demand of a group also contains the patterns of the
+	// groups below it, so only the lowest group with a pattern certainly subscribes to it. Parents come before
+	// their children, so each group replaces its parent in the list.
+	groupsByPattern := map[string][]string{}
 	for g := range f.snap.Groups() {
+		isSelfOrParent := func(other string) bool { return other == g.GetPath() || other == path.Dir(g.GetPath()) }
 		for _, s := range g.GetDemand().GetAnyOf() {
 			for _, p := range s.GetRepositories() {
-				// A demand includes those of the groups below, which come later. Only the lowest group certainly has the pattern.
-				covered := func(other string) bool { return other == g.GetPath() || other == path.Dir(g.GetPath()) }
-				groupsByPattern[p] = append(slices.DeleteFunc(groupsByPattern[p], covered), g.GetPath())
+				others := slices.DeleteFunc(groupsByPattern[p], isSelfOrParent)
+				groupsByPattern[p] = append(others, g.GetPath())
 			}
 		}
 	}
+
 	for _, p := range slices.Sorted(maps.Keys(groupsByPattern)) {
-		w.checkPatterns("subscribe.repositories of "+phrase.List(groupsByPattern[p], maxGroupsInWarning), []string{p}, func(one string) string {
-			return f.repositoryPatternWarning(one, nil)
-		})
+		owner := "subscribe.repositories of " + phrase.List(groupsByPattern[p], maxGroupsInWarning)
+		w.checkPatterns(owner, []string{p}, f.matchesNoRepository)
 	}
 
-	groupsByFilter := map[string][]string{} // the groups by filter and demand
+	// Groups with the same tag filter and the same demand select the same tags, so check only one of them.
+	groupsByFilter := map[string][]string{}
 	for g := range f.snap.Groups() {
 		if tags := g.GetKeepRule().GetTags(); tags != nil {
 			key := tags.String() + "\n" + g.GetDemand().String()
 			groupsByFilter[key] = append(groupsByFilter[key], g.GetPath())
 		}
 	}
+
 	checksLeft := maxCheckedTags
 	for _, groups := range slices.SortedFunc(maps.Values(groupsByFilter), slices.Compare) {
-		if g, _ := f.snap.Group(groups[0]); len(w) < maxWarnings && f.selectsNoTag(g, &checksLeft) {
+		first, _ := f.snap.Group(groups[0])
+		if len(w) < maxWarnings && f.selectsNoTag(first, &checksLeft) {
 			w = append(w, "subscribe.tags of "+phrase.List(groups, maxGroupsInWarning)+" selects no tag now")
 		}
 	}
 	return w
 }
 
-// selectsNoTag reports whether a group's repositories have tags, and its filter selects none. It counts down the tags that it
-// may check, and reports false when none are left.
-func (f Fabric) selectsNoTag(g *catalogv1.Group, checksLeft *int) (hasTags bool) {
+// selectsNoTag reports whether the repositories of a group have tags, but the group's filter selects none of them.
+// It decrements *checksLeft for each tag that it checks, and returns false when that budget is used up.
+func (f Fabric) selectsNoTag(g *catalogv1.Group, checksLeft *int) bool {
+	hasTags := false
 	for repo := range f.snap.Repositories("**") {
 		if !catalog.MatchScope(g.GetDemand(), repo) {
 			continue
 		}
+
 		selects := tagfilter.For(g.GetKeepRule().GetTags(), repo)
 		for ref := range f.snap.Refs(repo) {
 			*checksLeft--
-			if *checksLeft < 0 || catalog.IsRelease(ref.Tag) && (selects == nil || selects(ref.Tag)) {
+			if *checksLeft < 0 {
 				return false
 			}
+
 			hasTags = true
+			if !catalog.IsRelease(ref.Tag) {
+				// Signatures and pins do not count as selected.
+				continue
+			}
+			if selects == nil || selects(ref.Tag) {
+				return false
+			}
 		}
 	}
 	return hasTags

@@ -16,32 +16,36 @@ import (
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
-// This file finds the parts of settings that select nothing now. They are no faults, since a group may still join and a
-// repository may still be pushed. So they are only warnings: they refuse nothing, and hold nothing back.
+// This file finds the parts of the settings that select nothing at present. These are not faults, because a group
+// may still join and a repository may still be pushed. So they lead only to warnings, which reject no file and
+// delay no image.
 
 const (
-	// maxWarnings bounds the warnings about one kind of settings.
+	// maxWarnings limits the number of warnings about one kind of settings.
 	maxWarnings = 20
-	// maxCheckedRepositories bounds the repositories that are checked for one pattern.
+	// maxCheckedRepositories limits the number of repositories that are checked for one pattern.
 	maxCheckedRepositories = 1000
 )
 
-// Fabric is what headquarters' settings can select.
+// Fabric contains the groups and the repositories that the settings of headquarters can select. Its methods return
+// the warnings about each kind of settings.
 type Fabric struct {
 	snap   *catalog.Snapshot
-	groups []plan.Group // headquarters is first
+	groups []plan.Group // the first group is headquarters
 }
 
-// FabricOf returns the groups and repositories in a catalog. headquarters is the path of that group.
+// FabricOf returns the Fabric with the groups and repositories in a catalog. headquarters is the path of the top
+// group.
 func FabricOf(snap *catalog.Snapshot, headquarters string) Fabric {
-	f := Fabric{snap, []plan.Group{{Path: headquarters, Labels: snap.Settings().GetLabels()}}}
+	groups := []plan.Group{{Path: headquarters, Labels: snap.Settings().GetLabels()}}
 	for g := range snap.Groups() {
-		f.groups = append(f.groups, plan.Group{Path: g.GetPath(), Labels: g.GetLabels()})
+		groups = append(groups, plan.Group{Path: g.GetPath(), Labels: g.GetLabels()})
 	}
-	return f
+	return Fabric{snap: snap, groups: groups}
 }
 
-// WithLabels gives the groups other labels, by their paths.
+// WithLabels replaces the labels of all groups with those in labels, which is indexed by the path of the group. It
+// modifies the groups of f in place, and returns f.
 func (f Fabric) WithLabels(labels map[string]map[string]string) Fabric {
 	for i, g := range f.groups {
 		f.groups[i].Labels = labels[g.Path]
@@ -49,111 +53,158 @@ func (f Fabric) WithLabels(labels map[string]map[string]string) Fabric {
 	return f
 }
 
-// warnings collects at most maxWarnings texts.
+// warnings collects the texts of warnings. Its methods stop adding texts at maxWarnings.
 type warnings []string
 
-// checkPatterns calls problem for each alternative of some patterns, and adds what it returns.
-func (w *warnings) checkPatterns(owner string, patterns []string, problem func(one string) string) {
+// checkPatterns calls check for each alternative of each pattern. For example, "a/{b,c}" has the alternatives "a/b"
+// and "a/c". If check returns a text, that is added as a warning. owner names the setting that has the patterns.
+func (w *warnings) checkPatterns(owner string, patterns []string, check func(alternative string) string) {
 	for _, p := range patterns {
-		for _, one := range pattern.Alternatives(p) {
+		for _, alternative := range pattern.Alternatives(p) {
 			if len(*w) == maxWarnings {
 				return
 			}
-			if text := problem(one); text != "" {
-				*w = append(*w, fmt.Sprintf("%s: %s %s%s", owner, one, text, pattern.RegexpHint(one)))
+			if text := check(alternative); text != "" {
+				*w = append(*w, fmt.Sprintf("%s: %s %s%s", owner, alternative, text, pattern.RegexpHint(alternative)))
 			}
 		}
 	}
 }
 
+// checkTimezone adds a warning if the sign in the name of a time zone is the opposite of the usual one.
 func (w *warnings) checkTimezone(owner, name string) {
 	if text := phrase.ReversedZone(name); text != "" && len(*w) < maxWarnings {
 		*w = append(*w, owner+": "+text)
 	}
 }
 
-// groupPatternWarning returns the problem of a pattern that applies to no group with some labels, or "". earlier names what takes
-// a group first, or returns "".
-func (f Fabric) groupPatternWarning(one string, labels map[string]string, earlier func(plan.Group) string) string {
-	if pattern.Groups(f.groups[0].Path).Check(one) != nil { // that is a fault
+// matchesNoGroup returns a warning if a pattern matches no group, and otherwise "".
+func (f Fabric) matchesNoGroup(groupPattern string) string {
+	return f.groupPatternWarning(groupPattern, nil, nil)
+}
+
+// matchesNoRepository returns a warning if a pattern matches no repository, and otherwise "".
+func (f Fabric) matchesNoRepository(repoPattern string) string {
+	return f.repositoryPatternWarning(repoPattern, nil)
+}
+
+// groupPatternWarning returns a warning if a pattern applies to no group that has the given labels, and otherwise "".
+//
+// For settings in which the first match wins, takenBy must return the name of an earlier setting that applies to
+// a group, or "" if there is none. For other settings it is nil.
+func (f Fabric) groupPatternWarning(
+	groupPattern string, labels map[string]string, takenBy func(plan.Group) string,
+) string {
+	// An invalid pattern is reported as a fault instead.
+	if pattern.Groups(f.groups[0].Path).Check(groupPattern) != nil {
 		return ""
 	}
-	problem := "matches no group now"
+
+	warning := "matches no group now"
 	if len(labels) > 0 {
-		problem = "matches no group with the labels of the selector now"
+		warning = "matches no group with the labels of the selector now"
 	}
-	selector := &catalogv1.Budget{Groups: []string{one}, MatchLabels: labels}
+
+	selector := &catalogv1.Budget{Groups: []string{groupPattern}, MatchLabels: labels}
 	for _, g := range f.groups {
 		if !budget.Selects(selector, g.Path, g.Labels) {
 			continue
 		}
-		if earlier == nil || earlier(g) == "" {
+		if takenBy == nil || takenBy(g) == "" {
 			return ""
 		}
-		problem = "applies to no group now, because the earlier " + earlier(g) + " takes " + g.Path
+		warning = "applies to no group now, because the earlier " + takenBy(g) + " takes " + g.Path
 	}
-	return problem
+	return warning
 }
 
-// repositoryPatternWarning is groupPatternWarning for repositories. An empty catalog says nothing about them.
-func (f Fabric) repositoryPatternWarning(one string, earlier func(repository string) string) string {
-	if f.snap.Len() == 0 || pattern.Repositories.Check(one) != nil { // the latter is a fault
+// repositoryPatternWarning is like groupPatternWarning, but for a pattern of repositories.
+func (f Fabric) repositoryPatternWarning(repoPattern string, takenBy func(repository string) string) string {
+	// An empty catalog does not show which repositories will exist.
+	if f.snap.Len() == 0 {
 		return ""
 	}
-	problem := "matches no repository now"
-	taken := 0
-	for repo := range f.snap.Repositories(one) {
-		taken++
-		if earlier == nil || earlier(repo) == "" || taken > maxCheckedRepositories {
+	// An invalid pattern is reported as a fault instead.
+	if pattern.Repositories.Check(repoPattern) != nil {
+		return ""
+	}
+
+	warning := "matches no repository now"
+	checked := 0
+	for repo := range f.snap.Repositories(repoPattern) {
+		checked++
+		if takenBy == nil || takenBy(repo) == "" || checked > maxCheckedRepositories {
 			return ""
 		}
-		problem = "applies to no repository now, because the earlier " + earlier(repo) + " takes " + repo
+		warning = "applies to no repository now, because the earlier " + takenBy(repo) + " takes " + repo
 	}
-	return problem
+	return warning
 }
 
-// Budgets returns the warnings about the parts of budgets.
+// Budgets returns the warnings about bandwidth budgets: patterns that apply to no group, limits for links that do
+// not exist, and misleading time zones.
 func (f Fabric) Budgets(all []*catalogv1.Budget) []string {
 	var w warnings
 	for _, b := range all {
 		owner := "budget " + b.GetName()
-		w.checkPatterns(owner, patternsOrEverything(b.GetGroups()), func(one string) string {
-			return cmp.Or(f.groupPatternWarning(one, b.GetMatchLabels(), func(g plan.Group) string {
-				if first := budget.For(all, g.Path, g.Labels); first != b {
-					return "budget " + first.GetName()
-				}
-				return ""
-			}), f.unusedLimitWarning(all, b, one, len(b.GetLink()) > 0, len(b.GetChildren()) > 0))
+		limitsLink := len(b.GetLink()) > 0
+		limitsChildren := len(b.GetChildren()) > 0
+		takenBy := func(g plan.Group) string {
+			if first := budget.For(all, g.Path, g.Labels); first != b {
+				return "budget " + first.GetName()
+			}
+			return ""
+		}
+
+		w.checkPatterns(owner, patternsOrEverything(b.GetGroups()), func(groupPattern string) string {
+			noGroup := f.groupPatternWarning(groupPattern, b.GetMatchLabels(), takenBy)
+			noLink := f.unusedLimitWarning(all, b, groupPattern, limitsLink, limitsChildren)
+			return cmp.Or(noGroup, noLink)
 		})
-		if len(b.GetLink()) > 0 && len(b.GetChildren()) > 0 {
+
+		// The check above passes if either limit has an effect. So check each limit alone, for all groups. The
+		// names of the two keys take the place of the patterns in these warnings.
+		if limitsLink && limitsChildren {
 			w.checkPatterns(owner, []string{"link", "children"}, func(key string) string {
 				return f.unusedLimitWarning(all, b, pattern.Everything, key == "link", key == "children")
 			})
 		}
+
 		w.checkTimezone(owner, b.GetTimezone())
 	}
 	return w
 }
 
-// unusedLimitWarning returns the problem of a pattern whose groups get a budget, but have none of the links that it limits: that to
-// the parent, or those to the children. It returns "" if there is no such problem.
-func (f Fabric) unusedLimitWarning(all []*catalogv1.Budget, b *catalogv1.Budget, one string, parent, children bool) (problem string) {
+// unusedLimitWarning returns a warning if some groups that match a pattern get the budget b, but none of them has a
+// link that b limits. Otherwise it returns "". all are all budgets. limitsLink selects the link to a group's parent,
+// and limitsChildren selects the links to its children.
+func (f Fabric) unusedLimitWarning(
+	all []*catalogv1.Budget, b *catalogv1.Budget, groupPattern string, limitsLink, limitsChildren bool,
+) (warning string) {
 	for i, g := range f.groups {
-		isChild := func(x plan.Group) bool { return path.Dir(x.Path) == g.Path }
+		getsBudget := catalog.MatchPatterns([]string{groupPattern}, nil, g.Path) && budget.For(all, g.Path, g.Labels) == b
+		if !getsBudget {
+			continue
+		}
+
+		hasParent := i > 0 // only headquarters has none
+		isChild := func(other plan.Group) bool { return path.Dir(other.Path) == g.Path }
 		switch {
-		case !catalog.MatchPatterns([]string{one}, nil, g.Path) || budget.For(all, g.Path, g.Labels) != b:
-		case parent && i > 0, children && slices.ContainsFunc(f.groups, isChild):
+		case limitsLink && hasParent:
 			return ""
-		case children:
-			problem = "limits nothing now, because no group is below " + g.Path + "; the key link limits a group's own link"
-		case parent:
-			problem = "limits nothing, because headquarters has no parent; the key children limits its links"
+		case limitsChildren && slices.ContainsFunc(f.groups, isChild):
+			return ""
+		case limitsChildren:
+			warning = "limits nothing now, because no group is below " + g.Path + "; the key link limits a group's own link"
+		case limitsLink:
+			warning = "limits nothing, because headquarters has no parent; the key children limits its links"
 		}
 	}
-	return problem
+	return warning
 }
 
-// patternsOrEverything returns the patterns of something that may have only a selector.
+// patternsOrEverything returns patterns, or the pattern for all groups if there are none. A budget or a wave has no
+// patterns if it selects groups only by their labels.
 func patternsOrEverything(patterns []string) []string {
 	if len(patterns) == 0 {
 		return []string{pattern.Everything}
@@ -161,58 +212,73 @@ func patternsOrEverything(patterns []string) []string {
 	return patterns
 }
 
-// Plans returns the warnings about the stored plans.
+// Plans returns the warnings about the stored plans: patterns of waves that apply to no group, and misleading time
+// zones.
 func (f Fabric) Plans() []string {
 	var w warnings
 	for _, stored := range f.snap.Plans() {
 		p, err := plan.Parse("plan", stored.GetFile(), time.LoadLocation)
-		if err != nil { // that is a fault
+		if err != nil {
+			// A plan that does not parse is reported as a fault instead.
 			continue
 		}
+
 		for i, wave := range p.Waves {
-			w.checkPatterns("plan "+p.Name+", wave "+wave.Name, patternsOrEverything(wave.Groups), func(one string) string {
-				return f.groupPatternWarning(one, wave.MatchLabels, func(g plan.Group) string {
-					for _, x := range p.Waves[:i] {
-						if budget.Selects(&catalogv1.Budget{Groups: x.Groups, MatchLabels: x.MatchLabels}, g.Path, g.Labels) {
-							return "wave " + x.Name
-						}
+			// A group belongs to the first wave that selects it.
+			takenBy := func(g plan.Group) string {
+				for _, earlier := range p.Waves[:i] {
+					selector := &catalogv1.Budget{Groups: earlier.Groups, MatchLabels: earlier.MatchLabels}
+					if budget.Selects(selector, g.Path, g.Labels) {
+						return "wave " + earlier.Name
 					}
-					return ""
-				})
+				}
+				return ""
+			}
+
+			owner := "plan " + p.Name + ", wave " + wave.Name
+			w.checkPatterns(owner, patternsOrEverything(wave.Groups), func(groupPattern string) string {
+				return f.groupPatternWarning(groupPattern, wave.MatchLabels, takenBy)
 			})
 		}
+
 		w.checkTimezone("plan "+p.Name, p.Timezone)
 	}
 	return w
 }
 
-// Policies returns the warnings about the policies.
+// Policies returns the warnings about the patterns of policies that apply to no repository.
 func (f Fabric) Policies() []string {
 	var w warnings
 	for _, p := range f.snap.Policies() {
-		w.checkPatterns("policy "+p.GetName(), slices.DeleteFunc(slices.Clone(p.GetRepositories()), isEverything), func(one string) string {
-			return f.repositoryPatternWarning(one, func(repo string) string {
-				if first := f.snap.PolicyFor(repo).GetName(); first != p.GetName() {
-					return "policy " + first
-				}
-				return ""
-			})
+		takenBy := func(repo string) string {
+			if first := f.snap.PolicyFor(repo).GetName(); first != p.GetName() {
+				return "policy " + first
+			}
+			return ""
+		}
+
+		patterns := slices.DeleteFunc(slices.Clone(p.GetRepositories()), isEverything)
+		w.checkPatterns("policy "+p.GetName(), patterns, func(repoPattern string) string {
+			return f.repositoryPatternWarning(repoPattern, takenBy)
 		})
 	}
 	return w
 }
 
-// isEverything reports whether a pattern is that of a default, which is meant for what the others leave.
+// isEverything reports whether a pattern matches all names. Such a pattern belongs to a default policy, which is
+// meant only for the repositories that other policies leave, so it gets no warning.
 func isEverything(p string) bool { return p == pattern.Everything }
 
-// Access returns the warnings about the bindings and the grants.
+// Access returns the warnings about the patterns in the grants and the bindings of the access table that match
+// nothing.
 func (f Fabric) Access() []string {
 	var w warnings
 	check := func(what string, i int, groups, repositories []string) {
 		owner := fmt.Sprintf("%s %d of the access table", what, i+1)
-		w.checkPatterns(owner, groups, func(one string) string { return f.groupPatternWarning(one, nil, nil) })
-		w.checkPatterns(owner, repositories, func(one string) string { return f.repositoryPatternWarning(one, nil) })
+		w.checkPatterns(owner, groups, f.matchesNoGroup)
+		w.checkPatterns(owner, repositories, f.matchesNoRepository)
 	}
+
 	for i, g := range f.snap.Access().GetGrants() {
 		check("grant", i, g.GetGroups(), g.GetRepositories())
 	}
