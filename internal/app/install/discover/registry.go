@@ -75,6 +75,7 @@ type finder struct {
 	configFile  string // the configuration that will contain the settings
 }
 
+// registry does the work of Registry.
 func (f finder) registry(ctx context.Context, reg *config.Registry, password string) (Finding, error) {
 	if err := files.Abs(&reg.PasswordFile, &reg.CAFile); err != nil { // the agent may run in another directory
 		return Finding{}, err
@@ -117,8 +118,8 @@ func (f finder) registry(ctx context.Context, reg *config.Registry, password str
 		if firstErr == nil {
 			firstErr = err
 		}
-		// Another scheme would not help: either a server has answered with a bad certificate, or the request
-		// itself is invalid.
+		// Another scheme would not help: either a server has answered with a bad certificate or an invalid
+		// response, or the address itself is invalid.
 		if isCertificateError(err) || errors.Is(err, registry.ErrInvalid) {
 			break
 		}

@@ -81,7 +81,8 @@ func (s *Setup) setUpAccount(ctx context.Context) (*account, error) {
 	return acct, nil
 }
 
-// optionalRights returns the rights that only some agents get. The account does not have to exist yet.
+// optionalRights returns the optional rights that this agent gets. An account that may already make projects
+// private keeps that right. The account does not have to exist yet.
 func (s *Setup) optionalRights(acct *account, version string) (rights []harbor.Right) {
 	hasRight := func(r harbor.Right) bool {
 		return acct.robot != nil && len(acct.robot.Lacks([]harbor.Right{r})) == 0

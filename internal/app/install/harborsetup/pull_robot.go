@@ -209,7 +209,7 @@ func (s *Setup) projectsFor(account *catalogv1.PullAccount, owner string) ([]str
 	return projects, nil
 }
 
-// setUpRobot creates or corrects the robot of a pull account.
+// setUpRobot creates or updates the robot of a pull account, and adds the result to the report.
 func (s *Setup) setUpRobot(ctx context.Context, wanted wantedRobot) error {
 	if wanted.keepsRights {
 		return s.setUpOriginal(ctx, wanted)
