@@ -75,8 +75,9 @@ func (s *Setup) setUpAccount(ctx context.Context) (*account, error) {
 		PasswordChange: string(passwordChange),
 	}
 	for _, r := range rights {
+		rightChange := createdIf(slices.Contains(missing, r))
 		s.report.Account.Rights = append(s.report.Account.Rights,
-			view.HarborRight{Right: r.String(), Change: string(createdIf(slices.Contains(missing, r))), For: r.For})
+			view.HarborRight{Right: r.String(), Change: string(rightChange), For: r.For})
 	}
 	return acct, nil
 }

@@ -46,7 +46,11 @@ func IsSecretAccepted(secret string) bool {
 // have one. It changes nothing.
 func (s *Setup) planRobot(ctx context.Context, fabric Fabric, named PullAccount) (wanted wantedRobot, err error) {
 	site := s.pulls.site
-	wanted = wantedRobot{PullAccount: named, account: site.Account(named.Name), robot: s.pulls.harbor.Robot(named.Name)}
+	wanted = wantedRobot{
+		PullAccount: named,
+		account:     site.Account(named.Name),
+		robot:       s.pulls.harbor.Robot(named.Name),
+	}
 	owner, short, validName := s.pulls.harbor.SplitName(named.Name)
 
 	switch {

@@ -141,7 +141,7 @@ func evaluateProject(cfg *config.Config, p Project) (findings []Finding) {
 		for _, f := range checker.runChecks() {
 			i := slices.IndexFunc(findings, func(other Finding) bool { return other.Fix == f.Fix })
 			switch {
-			case f.Problem == "":
+			case f.Problem == "": // the check has found nothing
 			case i < 0:
 				findings = append(findings, f)
 			case findings[i].Latent:
@@ -212,7 +212,7 @@ func (c repoChecker) retainedCount(tags ...string) (n int) {
 
 	for _, r := range c.retention {
 		switch {
-		case !r.selects(tags...):
+		case !r.selects(tags...): // the rule does not apply to the image
 		case r.template == templateAlways:
 			return unlimited
 		case r.template == templateLatestPushed:
@@ -325,7 +325,8 @@ func (c repoChecker) checkDeletesRequired() Finding {
 		consequence = "reports them as drift"
 	}
 	if keep > 0 {
-		fix = "delete the rule, since subscribe.keep already removes old images, or add the rule " + c.ruleRetainingNewest(keep).describeAsNew()
+		fix = "delete the rule, since subscribe.keep already removes old images, or add the rule " +
+			c.ruleRetainingNewest(keep).describeAsNew()
 	} else if retained > 0 {
 		fix += fmt.Sprintf(", or subscribe.keep: %d", retained)
 	}
