@@ -1,5 +1,6 @@
-// Package member is this agent as a member of its group. It adds to a tree.Node what several parts of the agent
-// ask of it: whether its catalog can be relied on, and changes of the catalog. It has no state of its own.
+// Package member represents this agent as a member of its group. It extends a tree.Node with the operations
+// that several parts of the agent need: checking whether the local catalog can be relied on, and changing the
+// catalog. It has no state of its own.
 package member
 
 import (
@@ -27,14 +28,17 @@ type Member struct {
 // New returns the member for a node.
 func New(node *tree.Node, cfg *config.Config) *Member { return &Member{Node: node, config: cfg} }
 
-// replayPollInterval is how often WaitForCatalog asks. The replay may end without a change of the catalog.
+// replayPollInterval is how often WaitForCatalog checks its condition. It polls instead of watching the
+// catalog, because the replay of the log may end without a change of the catalog.
 const replayPollInterval = 50 * time.Millisecond
 
-// Replayed reports whether this member has read the log of its group. Until then its catalog is empty or out of
-// date, and so are the settings, roles and takeovers in it: nothing may act or report on them. It needs a root.
+// Replayed reports whether this member has replayed the raft log of its group, which is possible only while
+// the group has a leader. Until then its catalog is empty or out of date, including the settings, roles and
+// takeovers in it, and nothing may act or report on them.
 func (m *Member) Replayed() bool { return m.LogRead() && m.CaughtUp() }
 
-// CheckReplayed returns the error for a request that must wait for Replayed; nil: it need not.
+// CheckReplayed returns nil if Replayed is true. Otherwise it returns the gRPC error for a request that must
+// wait for the replay.
 func (m *Member) CheckReplayed() error {
 	if m.Replayed() {
 		return nil
@@ -44,8 +48,8 @@ func (m *Member) CheckReplayed() error {
 		m.config.Site, m.config.Group, m.config.Fabric.Socket)
 }
 
-// CheckRoles returns the error for a user's request while the roles and revocations are not known. A group without data
-// gets them from its parent, before the first record.
+// CheckRoles returns the gRPC error for a user's request while this agent does not have the roles and
+// revocations yet. It returns nil once it has them, or if it needs none.
 func (m *Member) CheckRoles() error {
 	if err := m.CheckReplayed(); err != nil || m.config.Headquarters() || !m.config.TLS.Enabled() {
 		return err
@@ -57,13 +61,14 @@ func (m *Member) CheckRoles() error {
 		"try again, or run 'fanoutctl doctor --server unix:%s' on its machine", m.config.Site, m.config.Fabric.Socket)
 }
 
-// HasCatalog is Replayed, but headquarters also needs its settings: they say what may be published. Once true, it
-// stays true.
+// HasCatalog reports whether the agent can start to work with its catalog. That requires Replayed. At
+// headquarters it also requires the group's settings, because they determine what may be published. Once the
+// result is true, it stays true.
 func (m *Member) HasCatalog() bool {
 	return m.Replayed() && (!m.config.Headquarters() || m.Catalog().Settings() != nil)
 }
 
-// WaitForCatalog waits for HasCatalog. It returns false if ctx ended first.
+// WaitForCatalog waits until HasCatalog is true. It returns false if ctx ends first.
 func (m *Member) WaitForCatalog(ctx context.Context) bool {
 	for !m.HasCatalog() {
 		if !wait.Sleep(ctx, replayPollInterval) {
@@ -73,13 +78,15 @@ func (m *Member) WaitForCatalog(ctx context.Context) bool {
 	return true
 }
 
-// levelTimeout is how long a new root may take to learn the versions of all members.
+// levelTimeout is how long a new leader may take to learn the versions of all members.
 const levelTimeout = 10 * time.Second
 
-// WaitForLevel waits until all members of the group support a feature level, and reports whether they do.
+// WaitForLevel waits until all members of the group support a feature level, and reports whether they do. It
+// gives up after levelTimeout, or when ctx ends.
 func (m *Member) WaitForLevel(ctx context.Context, level uint32) bool {
 	ctx, cancel := context.WithTimeout(ctx, levelTimeout)
 	defer cancel()
+
 	changed, stop := m.Watch()
 	defer stop()
 	for m.Catalog().Level() < level {
@@ -92,14 +99,17 @@ func (m *Member) WaitForLevel(ctx context.Context, level uint32) bool {
 	return true
 }
 
-// OtherHistory reports whether the catalog of a group below is not in the history of the one here. Then its
-// revisions mean other changes, and say nothing about what its sites show. Headquarters has each revision first, so a
-// group that is ahead of it has changes that headquarters lost. The health must be older than this call.
+// OtherHistory reports whether the catalog of a group below is not a part of this catalog's history. Its
+// revisions then stand for other changes, so they do not show what its sites serve.
+//
+// The caller must have read g before this call. Otherwise g could be ahead of the catalog only because it is
+// newer.
 func (m *Member) OtherHistory(g *treev1.GroupHealth) bool {
 	position := g.GetPosition()
 	if g == nil || g.GetGroup() == m.config.Group || position.GetEpoch() == "" {
 		return false
 	}
+
 	snap := m.Catalog()
 	own := snap.Position()
 	hasLostChanges := snap.Founded() && m.Roster().IsRoot && position.GetEpoch() == own.GetEpoch() &&
@@ -117,7 +127,7 @@ func (m *Member) OtherAddresses() (out []string) {
 	return out
 }
 
-// RemovedReason describes the state of a site that was removed from its group.
+// RemovedReason returns the text that explains the state of a site which was removed from its group.
 func (m *Member) RemovedReason() string {
 	return fmt.Sprintf("this site was removed from group %s, and only its registry still serves; "+
 		"'fanoutctl member add %s %s' at a member lets it in again", m.config.Group, m.config.Site, m.config.Raft.Advertise)

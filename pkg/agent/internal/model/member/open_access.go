@@ -10,9 +10,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// AccessOpenSince returns since when everybody with a user certificate may do everything. It is zero if roles apply, and
-// without TLS, since then only users of this machine can call the agent.
-// It is also zero while a restore keeps the users out.
+// AccessOpenSince returns the time since which everybody with a user certificate may do everything. id is the
+// agent's identity, which is nil without TLS.
+//
+// It returns the zero time if roles apply, while the log is not replayed, and while a restore keeps the users
+// out. It also does so without TLS, because then only users of this machine can call the agent.
 func (m *Member) AccessOpenSince(id *identity.Source) time.Time {
 	if id == nil || !m.Replayed() || m.AccessInDoubt() {
 		return time.Time{}
@@ -20,8 +22,9 @@ func (m *Member) AccessOpenSince(id *identity.Source) time.Time {
 	return openSince(m.Catalog().Access(), id.Authorities())
 }
 
-// openSince returns since when a table allows everything: since it was left without roles, or, if headquarters never
-// decided, since there is an authority that issues certificates.
+// openSince returns the time since which an access table allows everything, or the zero time if it does not.
+// That is the time at which the table was left without roles. If nobody has ever decided about roles, it is
+// the time at which the oldest certificate authority was created.
 func openSince(table *catalogv1.Access, authorities []*x509.Certificate) (since time.Time) {
 	switch {
 	case !access.Open(table):
@@ -29,6 +32,7 @@ func openSince(table *catalogv1.Access, authorities []*x509.Certificate) (since 
 	case table.GetDecided():
 		return table.GetChangedAt().AsTime()
 	}
+
 	for _, ca := range authorities {
 		if at := identity.IssuedAt(ca); since.IsZero() || at.Before(since) {
 			since = at

@@ -10,27 +10,33 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// ChangeTries is how often a person's change is proposed if the record changes meanwhile.
+// ChangeTries is the maximum number of times that a person's change is proposed, if the record keeps changing
+// in the meantime.
 const ChangeTries = 5
 
-// ProposeTimeout bounds one proposal. While the group has no root, the queue tries again.
+// ProposeTimeout limits the duration of one proposal. While the group has no leader, the queue retries the
+// proposal.
 const ProposeTimeout = 15 * time.Second
 
-// Change proposes a change of the catalog that has no record as its result. It succeeds if nothing would
-// change. It then waits until this member's catalog has the change, within ProposeTimeout.
+// Change proposes a change of the catalog, and waits until this member's catalog contains it. Both together
+// take at most ProposeTimeout. A change that would have no effect counts as a success. Use it for changes that
+// do not return a record. actor names who makes the change.
 func (m *Member) Change(ctx context.Context, actor string, c *catalogv1.Change) error {
 	_, err := m.ChangeOrReason(ctx, actor, c)
 	return err
 }
 
-// ChangeOrReason is Change, also for several changes, that returns why nothing would change; empty: something did.
+// ChangeOrReason is like Change, but accepts several changes. If the catalog refuses a change because it would
+// have no effect, unchanged is the catalog's message. Otherwise unchanged is empty.
 func (m *Member) ChangeOrReason(ctx context.Context, actor string, changes ...*catalogv1.Change) (unchanged string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, ProposeTimeout)
 	defer cancel()
+
 	results, err := m.Propose(ctx, actor, changes...)
 	if err != nil {
 		return "", err
 	}
+
 	for _, r := range results {
 		if refusal, ok := errors.AsType[*catalog.Refusal](r.Err); ok && errors.Is(refusal, catalog.ErrUnchanged) {
 			return refusal.Message, nil

@@ -13,13 +13,16 @@ type Boot interface {
 	StartsOver() bool
 }
 
-// Suspended reports whether this is a headquarters that must change nothing but its own catalog. It has lost its data, its
-// restore is not finished, or it was replaced. A successor that no group follows is also suspended, unless its registry is
-// embedded or it is a witness.
+// Suspended reports whether this site belongs to a headquarters that must change nothing but its own catalog.
+// That is the case if headquarters has lost its data, if its restore is not finished, or if another
+// headquarters has replaced it. A restored headquarters that no group follows yet is also suspended, unless
+// this site has an embedded registry or is a witness.
 func (m *Member) Suspended() bool {
 	if !m.config.Headquarters() {
 		return false
 	}
+
+	// Call Replayed before reading the catalog. If it is true, the snapshot then contains the whole log.
 	replayed := m.Replayed() // before the catalog is read
 	snap := m.Catalog()
 	if snap.Restoring() || recovery.IsPending(snap.Recovery()) || recovery.IsReplaced(snap.Recovery()) {
@@ -31,12 +34,15 @@ func (m *Member) Suspended() bool {
 	return !snap.Founded() && m.Boot != nil && m.Boot.AwaitsRestore() && (replayed || m.Boot.StartsOver())
 }
 
-// Unofficial reports whether this is a headquarters that is suspended, or that no group follows yet.
+// Unofficial reports whether this site belongs to a headquarters that is suspended, or that was restored and
+// that no group follows yet.
 func (m *Member) Unofficial() bool {
 	return m.Suspended() || recovery.IsUnfollowed(m.Catalog().Recovery())
 }
 
-// AccessInDoubt reports whether this headquarters may lack revocations and rules that its groups know.
+// AccessInDoubt reports whether this headquarters may lack revocations and access rules that its groups have.
+// That is the case after a loss of data, and during a restore until the groups have returned what is newer
+// than the backup.
 func (m *Member) AccessInDoubt() bool {
 	state := m.Catalog().Recovery()
 	if !m.Suspended() || recovery.IsReplaced(state) || recovery.IsUnfollowed(state) {
@@ -45,37 +51,45 @@ func (m *Member) AccessInDoubt() bool {
 	return !recovery.IsPending(state) || !m.GroupsHaveAnswered()
 }
 
-// UnlessSuspended runs some loops until ctx ends. At headquarters they wait for the log, which may suspend it. They are
-// stopped during a suspension, and started again after it.
+// UnlessSuspended runs each of the loops in its own goroutine until ctx ends. It stops them while headquarters
+// is suspended, and starts them again afterwards. At headquarters it first waits for the replay of the log,
+// because the log may contain a suspension.
 func (m *Member) UnlessSuspended(ctx context.Context, loops ...func(context.Context)) {
 	m.runUnless(ctx, m.Suspended, loops)
 }
 
-// UnlessUnofficial is UnlessSuspended for loops that must also wait until a group follows this headquarters.
+// UnlessUnofficial is like UnlessSuspended, but the loops must also wait until a group follows this
+// headquarters.
 func (m *Member) UnlessUnofficial(ctx context.Context, loops ...func(context.Context)) {
 	m.runUnless(ctx, m.Unofficial, loops)
 }
 
+// runUnless runs the loops whenever condition is false, and stops them whenever it becomes true. It returns
+// when ctx has ended and the loops have returned.
 func (m *Member) runUnless(ctx context.Context, condition func() bool, loops []func(context.Context)) {
 	if m.config.Headquarters() && !m.WaitForCatalog(ctx) {
 		return
 	}
+
 	for m.waitForCondition(ctx, condition, false) {
 		active, stop := context.WithCancel(ctx)
 		var running sync.WaitGroup
 		for _, run := range loops {
 			running.Go(func() { run(active) })
 		}
+
 		m.waitForCondition(ctx, condition, true)
 		stop()
 		running.Wait()
 	}
 }
 
-// waitForCondition waits until a condition has a value. It returns false if ctx has ended.
+// waitForCondition waits until condition returns want. It evaluates condition again whenever the node signals
+// a change. It returns false if ctx has ended.
 func (m *Member) waitForCondition(ctx context.Context, condition func() bool, want bool) bool {
 	changed, stop := m.Watch()
 	defer stop()
+
 	for ctx.Err() == nil && condition() != want {
 		select {
 		case <-ctx.Done():

@@ -1,5 +1,5 @@
-// Package naming translates the names of repositories. With registry.names, they have other names in a site's
-// registry than in the catalog.
+// Package naming translates the names of repositories between the catalog and a site's registry. The two
+// differ if the site's configuration has rules in registry.names.
 package naming
 
 import (
@@ -17,7 +17,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// ProjectOf returns the first part of a repository's name.
+// ProjectOf returns the project of a repository, which is the part of its name before the first slash.
 func ProjectOf(repo string) string {
 	project, _, _ := strings.Cut(repo, "/")
 	return project
@@ -45,15 +45,18 @@ func (e *TakenError) Error() string {
 	return fmt.Sprintf("%s and %s would both be %s in this registry", e.Owner, e.Repository, e.Name)
 }
 
-// RenameRules returns the rules of a configuration, or nil if it has none.
+// RenameRules compiles the rules of registry.names. It returns nil if the list is empty, or if a rule is
+// invalid.
 func RenameRules(list []config.Rename) *rename.Map {
 	if len(list) == 0 {
 		return nil
 	}
+
 	rules := make([]rename.Rule, len(list))
 	for i, r := range list {
 		rules[i] = rename.Rule(r)
 	}
+
 	m, problems := rename.New(rules)
 	if len(problems) > 0 {
 		return nil
@@ -61,30 +64,34 @@ func RenameRules(list []config.Rename) *rename.Map {
 	return m
 }
 
-// Claim records the name of a repository in the registry, unless another repository has it.
+// Claim makes a repository the owner of its name in the registry, unless that name already has an owner.
 func (n *Names) Claim(repo string) {
 	if n.Rules == nil {
 		return
 	}
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.owners == nil {
 		n.owners = map[string]string{}
 	}
+
 	if name := n.Rules.Name(repo); n.owners[name] == "" {
 		n.owners[name] = repo
 		n.changes.Add(1)
 	}
 }
 
-// Owner returns the repository of the catalog that has a name in the registry, or "".
+// Owner returns the repository of the catalog that owns a name in the registry. It returns "" if the name has
+// no owner.
 func (n *Names) Owner(name string) string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.owners[name]
 }
 
-// Reassign gives the name of one repository to another, unless a third one has it now.
+// Reassign transfers a name in the registry from the repository from to the repository to. It does nothing if
+// from is no longer the owner.
 func (n *Names) Reassign(name, from, to string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -94,7 +101,8 @@ func (n *Names) Reassign(name, from, to string) {
 	}
 }
 
-// Renamed returns the repositories of the catalog by their names in the registry. It is empty without rules.
+// Renamed returns a map from each claimed name in the registry to its owner. The map is a copy. It is empty if
+// there are no rules.
 func (n *Names) Renamed() map[string]string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -107,7 +115,8 @@ func (n *Names) Changes() uint64 { return n.changes.Load() }
 // NameTaken reports whether an error is a TakenError.
 func NameTaken(err error) bool { return errors.As(err, new(*TakenError)) }
 
-// RulesAt returns the rules that a site reports, or nil if it has none or they are not valid.
+// RulesAt returns the naming rules that a site has reported. It returns nil if the site has none, or if they
+// are invalid.
 func RulesAt(h *treev1.SiteHealth) *rename.Map {
 	var list []config.Rename
 	for _, r := range h.GetRegistryNames() {
@@ -116,7 +125,8 @@ func RulesAt(h *treev1.SiteHealth) *rename.Map {
 	return RenameRules(list)
 }
 
-// RefAt returns the name of a ref in a site's registry, or "" if it is that of the catalog.
+// RefAt returns the name that a ref has in the registry of the site h. It returns "" if that is the same name
+// as in the catalog.
 func RefAt(h *treev1.SiteHealth, ref catalog.Ref) string {
 	if len(h.GetRegistryNames()) == 0 {
 		return ""
@@ -128,14 +138,16 @@ func RefAt(h *treev1.SiteHealth, ref catalog.Ref) string {
 	return name + ":" + ref.Tag
 }
 
-// NameHere returns the name of a repository in this site's registry, and an error if another repository has
-// that name.
+// NameHere returns the name of a repository in this site's registry. If another repository owns that name and
+// is still in use, it also returns a *TakenError. If the owner is no longer in use, repo becomes the new
+// owner.
 func (n *Names) NameHere(repo string) (string, error) {
 	name := n.Rules.Name(repo)
 	owner := n.Owner(name)
 	if owner == "" || owner == repo {
 		return name, nil
 	}
+
 	if inUse, err := n.InUse(owner); err != nil || inUse {
 		return name, errors.Join(err, &TakenError{Repository: repo, Name: name, Owner: owner})
 	}
@@ -143,8 +155,9 @@ func (n *Names) NameHere(repo string) (string, error) {
 	return name, nil
 }
 
-// CatalogName returns the repository of the catalog to which a name in the registry belongs; false: it
-// belongs to none.
+// CatalogName returns the repository of the catalog to which a name in the registry belongs. A name without an
+// owner belongs to the repository of the same name, unless the rules rename that repository. In that case the
+// second result is false.
 func (n *Names) CatalogName(name string) (string, bool) {
 	if n.Rules == nil {
 		return name, true
@@ -155,7 +168,8 @@ func (n *Names) CatalogName(name string) (string, bool) {
 	return name, n.Rules.Name(name) == name
 }
 
-// Tenant returns the repository that has the name of the given one in the registry now: mostly that itself.
+// Tenant returns the repository of the catalog that now occupies the name which repo would have in the
+// registry. That is repo itself, unless another repository owns the name.
 func (n *Names) Tenant(repo string) string {
 	if _, err := n.NameHere(repo); !NameTaken(err) {
 		return repo

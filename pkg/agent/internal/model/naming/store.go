@@ -50,7 +50,8 @@ func (s Store) Forget(repo string, digests ...string) error {
 	return s.Store.Forget(s.Name(repo), digests...)
 }
 
-// ReadValue reads a JSON value from the store. If it is missing, v stays as it is.
+// ReadValue decodes the JSON value with the given key into v. If the key does not exist, it leaves v unchanged
+// and returns nil. If the value can't be decoded, the error wraps ErrDamagedValue.
 func (s Store) ReadValue(key string, v any) error {
 	b, err := s.Value(key)
 	if errors.Is(err, store.ErrNotFound) {
@@ -59,6 +60,7 @@ func (s Store) ReadValue(key string, v any) error {
 	if err != nil {
 		return err
 	}
+
 	if err := json.Unmarshal(b, v); err != nil {
 		return fmt.Errorf("%w: %q: %w", ErrDamagedValue, key, err)
 	}
