@@ -18,10 +18,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Member is a node of the tree, with its site's configuration.
+// Member is a node of the tree, together with the configuration of its site.
 type Member struct {
 	*tree.Node
-	Boot   Boot // nil: the machine has no past
+	// Boot provides facts about earlier runs of the agent on this machine. If it is nil, there were none.
+	Boot   Boot
 	config *config.Config
 }
 
@@ -51,12 +52,21 @@ func (m *Member) CheckReplayed() error {
 // CheckRoles returns the gRPC error for a user's request while this agent does not have the roles and
 // revocations yet. It returns nil once it has them, or if it needs none.
 func (m *Member) CheckRoles() error {
-	if err := m.CheckReplayed(); err != nil || m.config.Headquarters() || !m.config.TLS.Enabled() {
+	if err := m.CheckReplayed(); err != nil {
 		return err
 	}
-	if snap := m.Catalog(); snap.Access() != nil || snap.Position().GetEpoch() != "" || snap.Resyncing() != "" {
+	// Headquarters defines the roles itself, and without TLS there are no users.
+	if m.config.Headquarters() || !m.config.TLS.Enabled() {
 		return nil
 	}
+
+	// A group without data receives the roles from its parent before the first record. So if anything else has
+	// arrived, the roles have arrived too.
+	snap := m.Catalog()
+	if snap.Access() != nil || snap.Position().GetEpoch() != "" || snap.Resyncing() != "" {
+		return nil
+	}
+
 	return status.Errorf(codes.Unavailable, "the agent of %s has not received the roles of users from its parent yet: "+
 		"try again, or run 'fanoutctl doctor --server unix:%s' on its machine", m.config.Site, m.config.Fabric.Socket)
 }
@@ -65,7 +75,10 @@ func (m *Member) CheckRoles() error {
 // headquarters it also requires the group's settings, because they determine what may be published. Once the
 // result is true, it stays true.
 func (m *Member) HasCatalog() bool {
-	return m.Replayed() && (!m.config.Headquarters() || m.Catalog().Settings() != nil)
+	if !m.Replayed() {
+		return false
+	}
+	return !m.config.Headquarters() || m.Catalog().Settings() != nil
 }
 
 // WaitForCatalog waits until HasCatalog is true. It returns false if ctx ends first.
@@ -112,8 +125,12 @@ func (m *Member) OtherHistory(g *treev1.GroupHealth) bool {
 
 	snap := m.Catalog()
 	own := snap.Position()
-	hasLostChanges := snap.Founded() && m.Roster().IsRoot && position.GetEpoch() == own.GetEpoch() &&
-		position.GetRevision() > own.GetRevision()
+
+	// Headquarters has each revision first. So a group that is ahead of its leader has changes that headquarters
+	// has lost.
+	leadsHeadquarters := snap.Founded() && m.Roster().IsRoot
+	isAhead := position.GetEpoch() == own.GetEpoch() && position.GetRevision() > own.GetRevision()
+	hasLostChanges := leadsHeadquarters && isAhead
 	return hasLostChanges || snap.Foreign(position)
 }
 

@@ -34,8 +34,9 @@ func openSince(table *catalogv1.Access, authorities []*x509.Certificate) (since 
 	}
 
 	for _, ca := range authorities {
-		if at := identity.IssuedAt(ca); since.IsZero() || at.Before(since) {
-			since = at
+		issuedAt := identity.IssuedAt(ca)
+		if since.IsZero() || issuedAt.Before(since) {
+			since = issuedAt
 		}
 	}
 	return since

@@ -45,8 +45,11 @@ func (m *Member) ChangeOrReason(ctx context.Context, actor string, changes ...*c
 			return "", r.Err
 		}
 	}
-	if !m.IsRoot() { // also one that was the root when the command came
-		_ = m.Sync(ctx) // the change is made in any case
+
+	// A follower must catch up with the leader to see the change. Check this only now, because the member may have
+	// lost its leadership during the proposal.
+	if !m.IsRoot() {
+		_ = m.Sync(ctx) // the change is committed even if this fails
 	}
 	return "", nil
 }

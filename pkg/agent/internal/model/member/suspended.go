@@ -7,9 +7,12 @@ import (
 	"github.com/fanout-io/fanout/internal/rules/recovery"
 )
 
-// Boot is what the files of a machine say about its past. *boot.State implements it, and describes the methods.
+// Boot provides the facts that the files of a machine reveal about earlier runs of the agent. *boot.State
+// implements it.
 type Boot interface {
+	// AwaitsRestore reports whether a headquarters that has no catalog must not start an empty one.
 	AwaitsRestore() bool
+	// StartsOver reports whether the data directory is known to replace a lost one, even before the log is replayed.
 	StartsOver() bool
 }
 
@@ -23,7 +26,7 @@ func (m *Member) Suspended() bool {
 	}
 
 	// Call Replayed before reading the catalog. If it is true, the snapshot then contains the whole log.
-	replayed := m.Replayed() // before the catalog is read
+	replayed := m.Replayed()
 	snap := m.Catalog()
 	if snap.Restoring() || recovery.IsPending(snap.Recovery()) || recovery.IsReplaced(snap.Recovery()) {
 		return true
@@ -31,7 +34,13 @@ func (m *Member) Suspended() bool {
 	if recovery.IsUnfollowed(snap.Recovery()) {
 		return m.config.Registry.Type != "embedded" && !m.config.Witness()
 	}
-	return !snap.Founded() && m.Boot != nil && m.Boot.AwaitsRestore() && (replayed || m.Boot.StartsOver())
+
+	// Headquarters has lost its data if it has no catalog although it awaits a restore. Before the end of the
+	// replay, a missing catalog proves that only if the data directory is known to be new.
+	if snap.Founded() || m.Boot == nil || !m.Boot.AwaitsRestore() {
+		return false
+	}
+	return replayed || m.Boot.StartsOver()
 }
 
 // Unofficial reports whether this site belongs to a headquarters that is suspended, or that was restored and

@@ -23,23 +23,28 @@ func ProjectOf(repo string) string {
 	return project
 }
 
-// Names has the names of repositories in this site's registry. Only the registry's client and the store use
-// these names. Everything else uses those of the catalog. Names is safe for concurrent use.
+// Names maps the repositories of the catalog to their names in this site's registry. Only the registry client and
+// the store use the registry's names. All other code uses the names of the catalog. Names is safe for concurrent use.
 //
-// Invariant: a repository of the registry belongs to one repository of the catalog. Another one that would
-// get the same name is refused until the first is gone, so neither overwrites the other.
+// Each name in the registry belongs to one repository of the catalog, which is its owner. If the rules give the same
+// name to another repository, that one is refused until the owner is gone, so that neither overwrites the other.
 type Names struct {
-	Rules *rename.Map // nil if the names are those of the catalog
+	// Rules are the rules of registry.names. They are nil if the registry uses the names of the catalog.
+	Rules *rename.Map
 	// InUse reports whether a repository still needs its name, because it is in the catalog or in the registry.
 	InUse func(repo string) (bool, error)
 
 	mu      sync.Mutex
-	owners  map[string]string // repositories of the catalog, by their names in the registry
-	changes atomic.Uint64     // of owners
+	owners  map[string]string // maps a name in the registry to its owner
+	changes atomic.Uint64     // counts the changes of owners
 }
 
-// TakenError means that a repository can't be in the registry, because another one has its name there.
-type TakenError struct{ Repository, Name, Owner string }
+// TakenError means that a repository can't be stored in the registry, because another repository has its name there.
+type TakenError struct {
+	Repository string // the repository of the catalog that is refused
+	Name       string // the name that both repositories would have in the registry
+	Owner      string // the repository of the catalog that has the name
+}
 
 func (e *TakenError) Error() string {
 	return fmt.Sprintf("%s and %s would both be %s in this registry", e.Owner, e.Repository, e.Name)
@@ -76,7 +81,8 @@ func (n *Names) Claim(repo string) {
 		n.owners = map[string]string{}
 	}
 
-	if name := n.Rules.Name(repo); n.owners[name] == "" {
+	name := n.Rules.Name(repo)
+	if n.owners[name] == "" {
 		n.owners[name] = repo
 		n.changes.Add(1)
 	}

@@ -11,11 +11,13 @@ import (
 // ErrDamagedValue means that a value in the store can't be decoded.
 var ErrDamagedValue = errors.New("a value in the store is damaged")
 
-// Store is the site's store with the names of the catalog. It stores everything about repositories by their names in
-// the registry, so that it stays true when registry.names changes.
+// Store wraps the site's store, so that callers can pass the repository names of the catalog. The methods below
+// translate each name, and then call the method of the same name of store.Store. All data is thus stored under the
+// names in the registry, so it stays correct when registry.names changes.
 type Store struct {
 	*store.Store
-	Name func(repo string) string // in the registry
+	// Name returns the name that a repository of the catalog has in the registry.
+	Name func(repo string) string
 }
 
 func (s Store) AddBlobs(repo string, digests ...string) error {
