@@ -114,19 +114,19 @@ func (l *lossReport) compareBudgets(before, after []*catalogv1.Budget) {
 // scheduleLoss describes a limit that the schedule before has and the schedule after lacks, as the end of a
 // sentence that begins with "budget X no longer". links names the links that the schedules apply to. It
 // returns "" if no limit is lost. A higher rate is no loss, since it is still a limit.
-func scheduleLoss(before, after budget.Schedule, links string) (loss string) {
+func scheduleLoss(oldSchedule, newSchedule budget.Schedule, links string) (loss string) {
 	start := time.Date(2026, time.January, 5, 0, 0, 0, 0, time.UTC) // any week in which no clock changes
 	end := start.AddDate(0, 0, 7)
 	when := ""
-	if !after.Next(start).IsZero() {
+	if !newSchedule.Next(start).IsZero() {
 		when = " at some times of the week"
 	}
 
 	// Compare the rates at each time of the week at which either schedule changes. A rate of 0 shuts the link.
-	for _, s := range []budget.Schedule{before, after} {
+	for _, s := range []budget.Schedule{oldSchedule, newSchedule} {
 		for t := start; !t.IsZero() && t.Before(end); t = s.Next(t) {
-			oldRate := before.At(t)
-			newRate := after.At(t)
+			oldRate := oldSchedule.At(t)
+			newRate := newSchedule.At(t)
 			switch {
 			case oldRate == 0 && newRate != 0:
 				return "shuts " + links + when + "; content that waits is sent"

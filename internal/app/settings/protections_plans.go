@@ -81,16 +81,16 @@ func (l *lossReport) comparePlan(before, after *plan.Plan) {
 // successorsOf returns, for each wave of the plan before, the index of the same wave in after, or -1 if the
 // wave is gone. A wave counts as renamed if after has a wave with a new name at the same index, and has at
 // least as many waves.
-func successorsOf(before, after *plan.Plan) []int {
+func successorsOf(oldPlan, newPlan *plan.Plan) []int {
 	index := func(p *plan.Plan, name string) int {
 		return slices.IndexFunc(p.Waves, func(w plan.Wave) bool { return w.Name == name })
 	}
 
-	successors := make([]int, len(before.Waves))
-	for i, w := range before.Waves {
-		successors[i] = index(after, w.Name)
-		mayBeRenamed := successors[i] < 0 && len(after.Waves) >= len(before.Waves)
-		if mayBeRenamed && index(before, after.Waves[i].Name) < 0 {
+	successors := make([]int, len(oldPlan.Waves))
+	for i, w := range oldPlan.Waves {
+		successors[i] = index(newPlan, w.Name)
+		mayBeRenamed := successors[i] < 0 && len(newPlan.Waves) >= len(oldPlan.Waves)
+		if mayBeRenamed && index(oldPlan, newPlan.Waves[i].Name) < 0 {
 			successors[i] = i
 		}
 	}
@@ -110,35 +110,35 @@ func waveOf(p *plan.Plan, path string, values *catalogv1.GroupValues) int {
 // waveLosses describes the protections that a wave loses in its next version. Each result continues a sentence
 // that begins with "wave X no longer". sameZone reports whether both versions of the plan have the same time
 // zone.
-func waveLosses(before, after plan.Wave, sameZone bool) []string {
-	lost := gateLosses(before.Before, after.Before, "before it starts")
-	lost = append(lost, gateLosses(before.After, after.After, "at its end")...)
+func waveLosses(oldWave, newWave plan.Wave, sameZone bool) []string {
+	lost := gateLosses(oldWave.Before, newWave.Before, "before it starts")
+	lost = append(lost, gateLosses(oldWave.After, newWave.After, "at its end")...)
 
 	switch {
-	case before.Window == nil:
-	case after.Window == nil:
+	case oldWave.Window == nil:
+	case newWave.Window == nil:
 		lost = append(lost, "waits for a window; it can start at any time")
-	case !sameZone || len(missingFrom(after.Window.GetAllow(), before.Window.GetAllow())) > 0:
+	case !sameZone || len(missingFrom(newWave.Window.GetAllow(), oldWave.Window.GetAllow())) > 0:
 		lost = append(lost, "has the same window")
 	}
 
-	if after.Soak < before.Soak {
-		lost = append(lost, fmt.Sprintf("soaks for %s, but for %s", durationText(before.Soak), durationText(after.Soak)))
+	if newWave.Soak < oldWave.Soak {
+		lost = append(lost, fmt.Sprintf("soaks for %s, but for %s", durationText(oldWave.Soak), durationText(newWave.Soak)))
 	}
-	if mayExceed(after.MaxFailures, before.MaxFailures) {
-		lost = append(lost, fmt.Sprintf("limits the failed groups to %s, but to %s", before.MaxFailures, after.MaxFailures))
+	if mayExceed(newWave.MaxFailures, oldWave.MaxFailures) {
+		lost = append(lost, fmt.Sprintf("limits the failed groups to %s, but to %s", oldWave.MaxFailures, newWave.MaxFailures))
 	}
-	if mayExceed(after.MaxConcurrent, before.MaxConcurrent) {
-		lost = append(lost, fmt.Sprintf("limits the groups at a time to %s, but to %s", before.MaxConcurrent, after.MaxConcurrent))
+	if mayExceed(newWave.MaxConcurrent, oldWave.MaxConcurrent) {
+		lost = append(lost, fmt.Sprintf("limits the groups at a time to %s, but to %s", oldWave.MaxConcurrent, newWave.MaxConcurrent))
 	}
 
-	if before.AwaitHealthy && !after.AwaitHealthy {
+	if oldWave.AwaitHealthy && !newWave.AwaitHealthy {
 		lost = append(lost, "waits until the release is healthy")
 	}
-	if before.OnFailure == "rollback" && after.OnFailure != "rollback" {
+	if oldWave.OnFailure == "rollback" && newWave.OnFailure != "rollback" {
 		lost = append(lost, "rolls back when it fails")
 	}
-	if before.OnOffline != "skip" && after.OnOffline == "skip" {
+	if oldWave.OnOffline != "skip" && newWave.OnOffline == "skip" {
 		lost = append(lost, "stops for a group that is offline or frozen")
 	}
 	return lost
@@ -157,9 +157,9 @@ func mayExceed(q, other plan.Quantity) bool {
 
 // gateLosses describes the approvals and checks that the gates before have and the gates after lack. Each
 // result ends with when. It names a check by its number, since the check's URL may contain a secret.
-func gateLosses(before, after []*catalogv1.Gate, when string) (lost []string) {
-	old := countApprovals(before)
-	next := countApprovals(after)
+func gateLosses(oldGates, newGates []*catalogv1.Gate, when string) (lost []string) {
+	old := countApprovals(oldGates)
+	next := countApprovals(newGates)
 	switch {
 	case old > 0 && next == 0:
 		lost = append(lost, "needs an approval "+when)
@@ -167,9 +167,9 @@ func gateLosses(before, after []*catalogv1.Gate, when string) (lost []string) {
 		lost = append(lost, fmt.Sprintf("needs %d approvals %s", old, when))
 	}
 
-	for i, gate := range before {
+	for i, gate := range oldGates {
 		replaces := func(other *catalogv1.Gate) bool { return isAsStrict(other.GetCheck(), gate.GetCheck()) }
-		if gate.GetCheck() != nil && !slices.ContainsFunc(after, replaces) {
+		if gate.GetCheck() != nil && !slices.ContainsFunc(newGates, replaces) {
 			lost = append(lost, fmt.Sprintf("makes the check that was gate %d %s", i+1, when))
 		}
 	}

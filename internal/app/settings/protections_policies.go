@@ -145,9 +145,9 @@ func (n *comparisonCounter) describeShared(oldRule, newRule policyRule, excluded
 
 // policyLosses describes the protections that a repository loses if the policy after applies to it in place of
 // before. after is nil if no policy applies.
-func policyLosses(before, after *catalogv1.Policy) (lost []string) {
-	losesStaging := before.GetDelivery() == catalog.DeliveryStaged && after.GetDelivery() != catalog.DeliveryStaged
-	losesApproval := before.GetApproval() != "" && after.GetApproval() == ""
+func policyLosses(oldPolicy, newPolicy *catalogv1.Policy) (lost []string) {
+	losesStaging := oldPolicy.GetDelivery() == catalog.DeliveryStaged && newPolicy.GetDelivery() != catalog.DeliveryStaged
+	losesApproval := oldPolicy.GetApproval() != "" && newPolicy.GetApproval() == ""
 	switch {
 	case losesApproval && losesStaging:
 		lost = append(lost, "no longer needs an approval; the next push goes live")
@@ -157,17 +157,17 @@ func policyLosses(before, after *catalogv1.Policy) (lost []string) {
 		lost = append(lost, "no longer waits for a promotion; the next push goes live")
 	}
 
-	if before.GetPlan() != "" && after.GetPlan() == "" {
-		lost = append(lost, "no longer has the plan "+before.GetPlan()+"; a promotion without --plan reaches all groups at once")
+	if oldPolicy.GetPlan() != "" && newPolicy.GetPlan() == "" {
+		lost = append(lost, "no longer has the plan "+oldPolicy.GetPlan()+"; a promotion without --plan reaches all groups at once")
 	}
-	if before.GetRolledBack() != "" && after.GetRolledBack() == "" {
+	if oldPolicy.GetRolledBack() != "" && newPolicy.GetRolledBack() == "" {
 		lost = append(lost, "no longer refuses an image that was rolled back")
 	}
 
 	// A freeze protects a group from releases, and maxFreeze protects a fix from freezes. So a change in either
 	// direction removes a protection. A maxFreeze of 0 means no limit.
-	old := before.GetMaxFreeze().AsDuration()
-	next := after.GetMaxFreeze().AsDuration()
+	old := oldPolicy.GetMaxFreeze().AsDuration()
+	next := newPolicy.GetMaxFreeze().AsDuration()
 	switch {
 	case old == next:
 	case next == 0, old > 0 && next > old:
