@@ -111,9 +111,9 @@ func (l *lossReport) compareBudgets(before, after []*catalogv1.Budget) {
 	}
 }
 
-// scheduleLoss describes a limit that the schedule before has and the schedule after lacks, as the end of a
-// sentence that begins with "budget X no longer". links names the links that the schedules apply to. It
-// returns "" if no limit is lost. A higher rate is no loss, since it is still a limit.
+// scheduleLoss describes a limit that oldSchedule has and newSchedule lacks, as the end of a sentence that
+// begins with "budget X no longer". links names the links that the schedules apply to. It returns "" if no
+// limit is lost. A higher rate is no loss, since it is still a limit.
 func scheduleLoss(oldSchedule, newSchedule budget.Schedule, links string) (loss string) {
 	start := time.Date(2026, time.January, 5, 0, 0, 0, 0, time.UTC) // any week in which no clock changes
 	end := start.AddDate(0, 0, 7)

@@ -64,7 +64,8 @@ func (l *lossReport) comparePlan(before, after *plan.Plan) {
 			continue
 		}
 
-		// The group has overtaken a wave that was before it, if that wave is no longer before it.
+		// A group has overtaken a wave if that wave came before the group's wave in the old plan, and no
+		// longer does.
 		isOvertaken := func(successor int) bool { return successor >= to }
 		if overtaken := slices.IndexFunc(successors[:from], isOvertaken); overtaken >= 0 {
 			l.addForGroup(g, "a release with plan %s no longer waits for the wave %s", before.Name, before.Waves[overtaken].Name)
@@ -78,9 +79,9 @@ func (l *lossReport) comparePlan(before, after *plan.Plan) {
 	}
 }
 
-// successorsOf returns, for each wave of the plan before, the index of the same wave in after, or -1 if the
-// wave is gone. A wave counts as renamed if after has a wave with a new name at the same index, and has at
-// least as many waves.
+// successorsOf returns, for each wave of oldPlan, the index of the same wave in newPlan, or -1 if the wave is
+// gone. A wave counts as renamed if newPlan has a wave with a new name at the same index, and has at least as
+// many waves.
 func successorsOf(oldPlan, newPlan *plan.Plan) []int {
 	index := func(p *plan.Plan, name string) int {
 		return slices.IndexFunc(p.Waves, func(w plan.Wave) bool { return w.Name == name })
@@ -155,8 +156,8 @@ func mayExceed(q, other plan.Quantity) bool {
 	return q.N > 0 && other != allGroups
 }
 
-// gateLosses describes the approvals and checks that the gates before have and the gates after lack. Each
-// result ends with when. It names a check by its number, since the check's URL may contain a secret.
+// gateLosses describes the approvals and checks that oldGates have and newGates lack. when is the end of each
+// result, such as "at its end". A check is named by its number, since its URL may contain a secret.
 func gateLosses(oldGates, newGates []*catalogv1.Gate, when string) (lost []string) {
 	old := countApprovals(oldGates)
 	next := countApprovals(newGates)

@@ -36,7 +36,7 @@ func rulesOf(policies []*catalogv1.Policy) (rules []policyRule) {
 
 // ruleOf returns the rule for the pattern text of the policy p.
 func ruleOf(text string, p *catalogv1.Policy) policyRule {
-	// The added "*" makes the index the end of the text if the pattern has no wildcard.
+	// Appending "*" lets the search find the end of a pattern that has no wildcard.
 	firstWildcard := strings.IndexAny(text+"*", `*?[{\`)
 	literal := text[:firstWildcard]
 	return policyRule{
@@ -143,8 +143,8 @@ func (n *comparisonCounter) describeShared(oldRule, newRule policyRule, excluded
 	return text + " (except " + phrase.List(slices.Compact(except), maxNamed) + ")"
 }
 
-// policyLosses describes the protections that a repository loses if the policy after applies to it in place of
-// before. after is nil if no policy applies.
+// policyLosses describes the protections that a repository loses if newPolicy applies to it in place of
+// oldPolicy. newPolicy is nil if no policy applies.
 func policyLosses(oldPolicy, newPolicy *catalogv1.Policy) (lost []string) {
 	losesStaging := oldPolicy.GetDelivery() == catalog.DeliveryStaged && newPolicy.GetDelivery() != catalog.DeliveryStaged
 	losesApproval := oldPolicy.GetApproval() != "" && newPolicy.GetApproval() == ""
