@@ -170,7 +170,7 @@ func policyLosses(oldPolicy, newPolicy *catalogv1.Policy) (lost []string) {
 	next := newPolicy.GetMaxFreeze().AsDuration()
 	switch {
 	case old == next:
-	case next == 0, old > 0 && next > old:
+	case next == 0, old > 0 && next > old: // a freeze may last longer than before
 		lost = append(lost, fmt.Sprintf("no longer passes a freeze after %s; a freeze can delay a fix for longer", durationText(old)))
 	default:
 		lost = append(lost, fmt.Sprintf("no longer waits for a freeze that lasts more than %s", durationText(next)))
