@@ -35,8 +35,8 @@ const (
 	Administer Verb = "administer"
 )
 
-// roles lists the roles that allow a verb, the usual one first. Every role may view.
-var roles = map[Verb][]string{
+// rolesByVerb lists the roles that allow a verb, the usual one first. Every role may view.
+var rolesByVerb = map[Verb][]string{
 	View:       catalog.Roles,
 	Operate:    {catalog.RoleOperator, catalog.RoleAdmin},
 	Publish:    {catalog.RolePublisher, catalog.RoleAdmin},
@@ -101,46 +101,46 @@ func (d *Denied) Error() string {
 }
 
 // Open reports whether a table allows everything to everybody with a certificate.
-func Open(t *catalogv1.Access) bool { return len(t.GetBindings()) == 0 }
+func Open(table *catalogv1.Access) bool { return len(table.GetBindings()) == 0 }
 
 // Check returns nil if a person may do something, or else a *Denied. The login server may know many more people than
 // those who work with the fabric, so without a table they can't change anything.
-func Check(t *catalogv1.Access, p Person, a Action) error {
-	if Open(t) && strings.HasPrefix(p.Name, OIDC) && a.Verb != View {
-		return &Denied{Person: p.Name, Action: a, Role: roles[a.Verb][0], Open: true}
+func Check(table *catalogv1.Access, person Person, action Action) error {
+	if Open(table) && strings.HasPrefix(person.Name, OIDC) && action.Verb != View {
+		return &Denied{Person: person.Name, Action: action, Role: rolesByVerb[action.Verb][0], Open: true}
 	}
 	// A table with only grants may have replaced the roles by mistake. The rules stay with the person who changed it.
-	if by := t.GetChangedBy(); Open(t) && len(t.GetGrants()) > 0 && a.Verb == Administer && by != "" && p.Name != by &&
-		p.Name != Local {
-		return &Denied{Person: p.Name, Action: a, Role: catalog.RoleAdmin, OnlyAdmin: by}
+	if by := table.GetChangedBy(); Open(table) && len(table.GetGrants()) > 0 && action.Verb == Administer && by != "" && person.Name != by &&
+		person.Name != Local {
+		return &Denied{Person: person.Name, Action: action, Role: catalog.RoleAdmin, OnlyAdmin: by}
 	}
-	if Open(t) || p.Name == Local {
+	if Open(table) || person.Name == Local {
 		return nil
 	}
 	var bindings []*catalogv1.AccessBinding
-	for _, b := range t.GetBindings() {
-		if slices.Contains(roles[a.Verb], b.GetRole()) && names(b, p) && inGroups(b, a) {
+	for _, b := range table.GetBindings() {
+		if slices.Contains(rolesByVerb[action.Verb], b.GetRole()) && bindsPerson(b, person) && coversGroup(b, action) {
 			bindings = append(bindings, b)
 		}
 	}
-	denied := &Denied{Person: p.Name, Action: a, Role: roles[a.Verb][0]}
+	denied := &Denied{Person: person.Name, Action: action, Role: rolesByVerb[action.Verb][0]}
 	if len(bindings) == 0 {
-		if len(a.Repositories) > 0 {
-			denied.Repository = a.Repositories[0]
+		if len(action.Repositories) > 0 {
+			denied.Repository = action.Repositories[0]
 		}
 		return denied
 	}
-	if a.AnyRepository || a.Verb != Publish && a.Verb != Approve { // other actions are not about repositories
+	if action.AnyRepository || action.Verb != Publish && action.Verb != Approve { // other actions are not about repositories
 		return nil
 	}
-	if len(a.Repositories) == 0 {
-		if slices.ContainsFunc(bindings, wholeCatalog) {
+	if len(action.Repositories) == 0 {
+		if slices.ContainsFunc(bindings, coversAllRepositories) {
 			return nil
 		}
 		return denied
 	}
-	for _, r := range a.Repositories {
-		if !slices.ContainsFunc(bindings, func(b *catalogv1.AccessBinding) bool { return hasRepository(b, r) }) {
+	for _, r := range action.Repositories {
+		if !slices.ContainsFunc(bindings, func(b *catalogv1.AccessBinding) bool { return coversRepository(b, r) }) {
 			denied.Repository = r
 			return denied
 		}
@@ -148,21 +148,21 @@ func Check(t *catalogv1.Access, p Person, a Action) error {
 	return nil
 }
 
-// names reports whether a binding is for a person.
-func names(b *catalogv1.AccessBinding, p Person) bool {
+// bindsPerson reports whether a binding is for a person.
+func bindsPerson(b *catalogv1.AccessBinding, p Person) bool {
 	return slices.Contains(b.GetUsers(), p.Name) || slices.Contains(b.GetUsers(), Everybody) ||
 		slices.ContainsFunc(b.GetTeams(), func(t string) bool { return slices.Contains(p.Teams, t) })
 }
 
-func inGroups(b *catalogv1.AccessBinding, a Action) bool {
+func coversGroup(b *catalogv1.AccessBinding, a Action) bool {
 	return len(b.GetGroups()) == 0 || catalog.MatchPatterns(b.GetGroups(), nil, a.Group)
 }
 
-func hasRepository(b *catalogv1.AccessBinding, repository string) bool {
+func coversRepository(b *catalogv1.AccessBinding, repository string) bool {
 	return len(b.GetRepositories()) == 0 || catalog.MatchPatterns(b.GetRepositories(), nil, repository)
 }
 
-func wholeCatalog(b *catalogv1.AccessBinding) bool {
+func coversAllRepositories(b *catalogv1.AccessBinding) bool {
 	return len(b.GetRepositories()) == 0 || slices.Contains(b.GetRepositories(), "**")
 }
 
@@ -176,12 +176,12 @@ func NameOf(group, user string) string {
 }
 
 // Views returns the patterns of the groups that a person may view, sorted. all means every group.
-func Views(t *catalogv1.Access, p Person) (groups []string, all bool) {
-	if Open(t) || p.Name == Local {
+func Views(table *catalogv1.Access, p Person) (groups []string, all bool) {
+	if Open(table) || p.Name == Local {
 		return nil, true
 	}
-	for _, b := range t.GetBindings() {
-		if names(b, p) { // every role may view
+	for _, b := range table.GetBindings() {
+		if bindsPerson(b, p) { // every role may view
 			groups = append(groups, b.GetGroups()...)
 			all = all || len(b.GetGroups()) == 0
 		}
@@ -194,16 +194,16 @@ func Views(t *catalogv1.Access, p Person) (groups []string, all bool) {
 }
 
 // About returns the part of a table that concerns a person.
-func About(t *catalogv1.Access, p Person) *catalogv1.Access {
-	out := &catalogv1.Access{Version: t.GetVersion(), AllowSelfApproval: t.GetAllowSelfApproval()}
-	for _, b := range t.GetBindings() {
-		if names(b, p) {
+func About(table *catalogv1.Access, p Person) *catalogv1.Access {
+	out := &catalogv1.Access{Version: table.GetVersion(), AllowSelfApproval: table.GetAllowSelfApproval()}
+	for _, b := range table.GetBindings() {
+		if bindsPerson(b, p) {
 			out.Bindings = append(out.Bindings, b)
 		}
 	}
-	for _, who := range t.GetPeople() {
-		if slices.Contains(who.GetNames(), p.Name) {
-			out.People = append(out.People, who)
+	for _, entry := range table.GetPeople() {
+		if slices.Contains(entry.GetNames(), p.Name) {
+			out.People = append(out.People, entry)
 		}
 	}
 	return out
@@ -211,9 +211,9 @@ func About(t *catalogv1.Access, p Person) *catalogv1.Access {
 
 // Shown returns what a person sees who may not view the whole table: what concerns them. If that is nothing, it has a
 // role that names nobody, since a table without bindings would allow everything.
-func Shown(t *catalogv1.Access, p Person) *catalogv1.Access {
-	out := About(t, p)
-	if Open(out) && !Open(t) {
+func Shown(table *catalogv1.Access, p Person) *catalogv1.Access {
+	out := About(table, p)
+	if Open(out) && !Open(table) {
 		out.Bindings = []*catalogv1.AccessBinding{{Role: catalog.RoleViewer}}
 	}
 	return out

@@ -114,7 +114,7 @@ var Methods = map[string]Method{
 	adminService + "Purge":            {Agents: Members, Verb: Publish},
 	adminService + "Undo":             {Agents: Members, Verb: Publish},
 	adminService + "SettleConflict":   {Agents: Members, Verb: Publish},
-	adminService + "AllowDeletions":   {Agents: Members | Above, Verb: Publish, VerbOf: allowVerb},
+	adminService + "AllowDeletions":   {Agents: Members | Above, Verb: Publish, VerbOf: allowDeletionsVerb},
 	adminService + "RestoreDeletions": {Agents: Members, Verb: Publish},
 	adminService + "StartRollout":     {Agents: Members, Verb: Publish},
 	adminService + "SteerRollout":     {Agents: Members, Verb: Publish, VerbOf: steerVerb},
@@ -211,8 +211,8 @@ type reporterRequest interface {
 	GetSite() string
 }
 
-// allowVerb: the subscription of a group is up to those who operate it.
-func allowVerb(request any) Verb {
+// allowDeletionsVerb: the subscription of a group is up to those who operate it.
+func allowDeletionsVerb(request any) Verb {
 	if r, ok := request.(interface{ GetGroup() string }); ok && r.GetGroup() != "" {
 		return Operate
 	}

@@ -10,42 +10,42 @@ import (
 
 // MayApprove returns an error if a person may not approve a rollout because it is their own, also if they have
 // started it under another name.
-func MayApprove(t *catalogv1.Access, p Person, startedBy string) error {
-	if Open(t) || t.GetAllowSelfApproval() || p.Name == Local {
+func MayApprove(table *catalogv1.Access, approver Person, startedBy string) error {
+	if Open(table) || table.GetAllowSelfApproval() || approver.Name == Local {
 		return nil
 	}
-	same, listed := samePerson(t, p.Name, startedBy)
+	same, listed := samePerson(table, approver.Name, startedBy)
 	switch {
 	case !same:
 		return nil
-	case p.Name == startedBy:
-		return fmt.Errorf("%s started this rollout, so another person has to approve it", p.Name)
+	case approver.Name == startedBy:
+		return fmt.Errorf("%s started this rollout, so another person has to approve it", approver.Name)
 	case listed:
-		return fmt.Errorf("%s started this rollout as %s, so another person has to approve it", p.Name, startedBy)
+		return fmt.Errorf("%s started this rollout as %s, so another person has to approve it", approver.Name, startedBy)
 	}
-	other := p.Name
-	if len(namesOf(t, other)) > 0 { // each name can be listed once
-		other = startedBy
+	unlistedName := approver.Name
+	if len(namesOf(table, unlistedName)) > 0 { // each name can be listed once
+		unlistedName = startedBy
 	}
 	return fmt.Errorf("%s started this rollout and may be the same person as %s, so another person has to approve it; "+
 		"if they are two people, add {names: [%s]} to 'people' in the access file, or set allowSelfApproval there",
-		startedBy, p.Name, other)
+		startedBy, approver.Name, unlistedName)
 }
 
 // samePerson reports whether two names belong to one person, and whether the table says so. Names that it doesn't list
 // belong to one person if they are alike: a person can have a certificate and a login. That is also so if it lists other
 // names of the person. A name that it lists alone is that of somebody else.
-func samePerson(t *catalogv1.Access, a, b string) (same, listed bool) {
-	ofA := namesOf(t, a)
-	ofB := namesOf(t, b)
+func samePerson(table *catalogv1.Access, a, b string) (same, listed bool) {
+	namesOfA := namesOf(table, a)
+	namesOfB := namesOf(table, b)
 	switch {
-	case a == b, slices.Contains(ofA, b):
+	case a == b, slices.Contains(namesOfA, b):
 		return true, true
-	case len(ofA) == 1, len(ofB) == 1, len(ofA) > 0 && len(ofB) > 0:
+	case len(namesOfA) == 1, len(namesOfB) == 1, len(namesOfA) > 0 && len(namesOfB) > 0:
 		return false, true
 	}
-	for _, x := range append(ofA, a) {
-		for _, y := range append(ofB, b) {
+	for _, x := range append(namesOfA, a) {
+		for _, y := range append(namesOfB, b) {
 			same = same || shortName(x) == shortName(y)
 		}
 	}
@@ -53,10 +53,10 @@ func samePerson(t *catalogv1.Access, a, b string) (same, listed bool) {
 }
 
 // namesOf returns the names that the table lists for the person with a name; none if it does not list that.
-func namesOf(t *catalogv1.Access, name string) []string {
-	for _, who := range t.GetPeople() {
-		if slices.Contains(who.GetNames(), name) {
-			return slices.Clone(who.GetNames())
+func namesOf(table *catalogv1.Access, name string) []string {
+	for _, entry := range table.GetPeople() {
+		if slices.Contains(entry.GetNames(), name) {
+			return slices.Clone(entry.GetNames())
 		}
 	}
 	return nil

@@ -35,9 +35,9 @@ const (
 // between it and the trusted ones, and all trusted ones, which have signed themselves.
 type Authority struct {
 	*authority
-	env     *env.Env
-	changed time.Time
-	retired []*x509.Certificate
+	env       *env.Env
+	changedAt time.Time
+	retired   []*x509.Certificate
 }
 
 // LoadAuthority reads the authority in a directory that InitCA has created, or into which an intermediate
@@ -60,14 +60,14 @@ func loadAuthority(e *env.Env, dir, trustDomain string) (*Authority, error) {
 	if err != nil {
 		return nil, fmt.Errorf("loading authority: %w", err)
 	}
-	a := &Authority{authority: ca, env: e, changed: fi.ModTime()}
+	a := &Authority{authority: ca, env: e, changedAt: fi.ModTime()}
 	file := filepath.Join(dir, RetiredFile)
-	old, err := readPEM("retired CA", file)
+	retiredPEM, err := readPEM("retired CA", file)
 	if errors.Is(err, fs.ErrNotExist) {
 		return a, nil
 	}
 	if err == nil {
-		a.retired, err = parseCerts(old)
+		a.retired, err = parseCerts(retiredPEM)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("loading authority: %s: %w", file, err)
@@ -76,13 +76,13 @@ func loadAuthority(e *env.Env, dir, trustDomain string) (*Authority, error) {
 }
 
 // Changed returns when the files of the authority were changed.
-func (a *Authority) Changed() time.Time { return a.changed }
+func (a *Authority) Changed() time.Time { return a.changedAt }
 
 // Key returns the ID of the key that signs. The certificates that it signed name it as their authority.
 func (a *Authority) Key() []byte { return a.cert.SubjectKeyId }
 
 // Certificates returns the certificates of ca.crt.
-func (a *Authority) Certificates() []*x509.Certificate { return slices.Clone(a.all) }
+func (a *Authority) Certificates() []*x509.Certificate { return slices.Clone(a.certs) }
 
 // Issue signs a certificate for a key, as of a time, and returns it with those that connect it to a trusted
 // one. It ends with the authority at the latest.
@@ -92,9 +92,9 @@ func (a *Authority) Issue(id ID, key crypto.PublicKey, at time.Time, ttl time.Du
 
 // IssueWithHosts is Issue for a certificate that also has host names or IP addresses.
 func (a *Authority) IssueWithHosts(
-	id ID, list []string, key crypto.PublicKey, at time.Time, ttl time.Duration,
+	id ID, hostList []string, key crypto.PublicKey, at time.Time, ttl time.Duration,
 ) ([]*x509.Certificate, error) {
-	return a.issue(id, list, key, at, at, ttl)
+	return a.issue(id, hostList, key, at, at, ttl)
 }
 
 // Renew is Issue for the key and the hosts of an earlier certificate. The new one counts as issued when that one was. So a
@@ -103,9 +103,9 @@ func (a *Authority) Renew(id ID, old *x509.Certificate, at time.Time, ttl time.D
 	return a.issue(id, hosts.Of(old), old.PublicKey, IssuedAt(old), at, ttl)
 }
 
-func (a *Authority) issue(id ID, list []string, key crypto.PublicKey, issued, at time.Time, ttl time.Duration) ([]*x509.Certificate, error) {
-	names, ips := hosts.Split(list)
-	der, err := sign(a.authority, id, IssueOptions{DNS: names, IPs: ips}, key, issued, at, at.Add(ttl))
+func (a *Authority) issue(id ID, hostList []string, key crypto.PublicKey, issuedAt, now time.Time, ttl time.Duration) ([]*x509.Certificate, error) {
+	names, ips := hosts.Split(hostList)
+	der, err := signIdentity(a.authority, id, IssueOptions{DNS: names, IPs: ips}, key, issuedAt, now, now.Add(ttl))
 	if err != nil {
 		return nil, fmt.Errorf("issuing certificate: %w", err)
 	}
@@ -113,7 +113,7 @@ func (a *Authority) issue(id ID, list []string, key crypto.PublicKey, issued, at
 	if err != nil {
 		return nil, fmt.Errorf("issuing certificate: %w", err)
 	}
-	return append([]*x509.Certificate{leaf}, a.between()...), nil
+	return append([]*x509.Certificate{leaf}, a.intermediates()...), nil
 }
 
 // Verify returns the ID in a certificate that this authority or an earlier one has issued. It may have ended.
@@ -125,15 +125,15 @@ func (a *Authority) Verify(chain []*x509.Certificate) (ID, error) {
 	if err != nil {
 		return ID{}, err
 	}
-	if td != a.td.Name() {
-		return ID{}, fmt.Errorf("%w: %q, want %q", ErrTrustDomain, td, a.td.Name())
+	if td != a.trustDomain.Name() {
+		return ID{}, fmt.Errorf("%w: %q, want %q", ErrTrustDomain, td, a.trustDomain.Name())
 	}
-	bundle := x509bundle.FromX509Authorities(a.td, append(Trusted(a.all), a.retired...))
-	return id, verifyChain(chain, bundle, beforeEnd(chain[0], timeFor(a.env, chain[0])))
+	bundle := x509bundle.FromX509Authorities(a.trustDomain, append(Trusted(a.certs), a.retired...))
+	return id, verifyChain(chain, bundle, capAtExpiry(chain[0], verificationTime(a.env, chain[0])))
 }
 
-// beforeEnd returns now, or the end of a certificate if that was earlier.
-func beforeEnd(c *x509.Certificate, now time.Time) time.Time {
+// capAtExpiry returns now, or the end of a certificate if that was earlier.
+func capAtExpiry(c *x509.Certificate, now time.Time) time.Time {
 	if now.After(c.NotAfter) {
 		return c.NotAfter
 	}
@@ -170,11 +170,11 @@ func EncodePEM(certs []*x509.Certificate) (out []byte) {
 
 // OwnKey returns the private key in a file, which it creates if it is missing.
 func OwnKey(file string) (*ecdsa.PrivateKey, error) {
-	_, fresh, err := newKey()
+	_, newKeyPEM, err := newKey()
 	if err != nil {
 		return nil, err
 	}
-	if err := writeNew(file, fresh, 0o600); err != nil && !errors.Is(err, ErrExists) {
+	if err := writeNew(file, newKeyPEM, 0o600); err != nil && !errors.Is(err, ErrExists) {
 		return nil, err
 	}
 	data, err := readPEM("key", file)
@@ -189,11 +189,11 @@ func OwnKey(file string) (*ecdsa.PrivateKey, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", file, err)
 	}
-	own, ok := key.(*ecdsa.PrivateKey)
+	ecdsaKey, ok := key.(*ecdsa.PrivateKey)
 	if !ok {
 		return nil, fmt.Errorf("%s has a %T; want one for ECDSA", file, key)
 	}
-	return own, nil
+	return ecdsaKey, nil
 }
 
 // KeySum returns the SHA-256 checksum of a certificate's public key (SubjectPublicKeyInfo).
@@ -228,10 +228,10 @@ func successors(certs, trusted []*x509.Certificate, td spiffeid.TrustDomain, now
 
 // signedBy returns those of certs that a trusted one has signed, directly or through others.
 func signedBy(certs, trusted []*x509.Certificate) (out []*x509.Certificate) {
-	left := slices.Clone(certs)
+	remaining := slices.Clone(certs)
 	for found := true; found; {
 		found = false
-		left = slices.DeleteFunc(left, func(c *x509.Certificate) bool {
+		remaining = slices.DeleteFunc(remaining, func(c *x509.Certificate) bool {
 			signed := slices.ContainsFunc(append(slices.Clone(trusted), out...),
 				func(by *x509.Certificate) bool { return !c.Equal(by) && c.CheckSignatureFrom(by) == nil })
 			if signed {
@@ -257,11 +257,11 @@ func VerifySigned(certs []*x509.Certificate, data, signature []byte) error {
 		if certs[0].CheckSignatureFrom(c) != nil {
 			continue
 		}
-		kind := x509.ECDSAWithSHA256
+		algorithm := x509.ECDSAWithSHA256
 		if c.PublicKeyAlgorithm == x509.RSA {
-			kind = x509.SHA256WithRSA
+			algorithm = x509.SHA256WithRSA
 		}
-		if c.CheckSignature(kind, data, signature) == nil {
+		if c.CheckSignature(algorithm, data, signature) == nil {
 			return nil
 		}
 	}

@@ -112,11 +112,11 @@ func caTemplate(td spiffeid.TrustDomain, now time.Time) (*x509.Certificate, erro
 
 // Issue creates a key and a certificate for id, signed by the authority in caDir, and writes them to o.OutDir
 // together with the authority's certificate. To renew a certificate, issue it again to the same directory.
-func Issue(caDir string, id ID, o IssueOptions) error {
+func Issue(caDir string, id ID, opts IssueOptions) error {
 	if err := id.Validate(); err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
 	}
-	if o.OutDir == "" {
+	if opts.OutDir == "" {
 		return errors.New("issuing certificate: no directory given to write it to")
 	}
 	now := time.Now()
@@ -124,11 +124,11 @@ func Issue(caDir string, id ID, o IssueOptions) error {
 	if err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
 	}
-	notAfter, err := lifetime(ca.cert, now, o.TTL)
+	notAfter, err := expiryFor(ca.cert, now, opts.TTL)
 	if err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
 	}
-	bundle, err := checkOutDir(o.OutDir, ca)
+	bundle, err := checkOutDir(opts.OutDir, ca)
 	if err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
 	}
@@ -136,15 +136,15 @@ func Issue(caDir string, id ID, o IssueOptions) error {
 	if err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
 	}
-	der, err := sign(ca, id, o, key.Public(), now, now, notAfter)
+	der, err := signIdentity(ca, id, opts, key.Public(), now, now, notAfter)
 	if err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
 	}
 	chain := certPEM(der)
-	for _, c := range ca.between() {
+	for _, c := range ca.intermediates() {
 		chain = append(chain, certPEM(c.Raw)...)
 	}
-	if err := os.MkdirAll(o.OutDir, 0o755); err != nil {
+	if err := os.MkdirAll(opts.OutDir, 0o755); err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
 	}
 	// A reader may see a new key with an old certificate. A Source then keeps the previous pair and reads the
@@ -154,7 +154,7 @@ func Issue(caDir string, id ID, o IssueOptions) error {
 		data []byte
 		mode os.FileMode
 	}{{CACertFile, bundle, 0o644}, {KeyFile, keyPEM, 0o600}, {CertFile, chain, 0o644}} {
-		if err := writeFile(filepath.Join(o.OutDir, f.name), f.data, f.mode); err != nil {
+		if err := writeFile(filepath.Join(opts.OutDir, f.name), f.data, f.mode); err != nil {
 			return fmt.Errorf("issuing certificate: %w", err)
 		}
 	}
@@ -162,16 +162,16 @@ func Issue(caDir string, id ID, o IssueOptions) error {
 }
 
 type authority struct {
-	cert *x509.Certificate
-	pem  []byte
-	all  []*x509.Certificate // of the file, cert first
-	key  crypto.Signer
-	td   spiffeid.TrustDomain
+	cert        *x509.Certificate
+	certsPEM    []byte
+	certs       []*x509.Certificate // of the file, cert first
+	key         crypto.Signer
+	trustDomain spiffeid.TrustDomain
 }
 
-// between returns the certificates that connect those that the authority issues with those that sites trust.
-func (a *authority) between() []*x509.Certificate {
-	return slices.DeleteFunc(slices.Clone(a.all), isSelfSigned)
+// intermediates returns the certificates that connect those that the authority issues with those that sites trust.
+func (a *authority) intermediates() []*x509.Certificate {
+	return slices.DeleteFunc(slices.Clone(a.certs), isSelfSigned)
 }
 
 func isSelfSigned(c *x509.Certificate) bool { return c.CheckSignatureFrom(c) == nil }
@@ -243,10 +243,10 @@ func newAuthority(certPath string, certBytes []byte, pair tls.Certificate, trust
 	if err := checkTimes(cert, now); err != nil {
 		return nil, fmt.Errorf("CA %s: %w", certPath, err)
 	}
-	return &authority{cert: cert, pem: certBytes, all: all, key: key, td: td}, nil
+	return &authority{cert: cert, certsPEM: certBytes, certs: all, key: key, trustDomain: td}, nil
 }
 
-func lifetime(ca *x509.Certificate, now time.Time, ttl time.Duration) (time.Time, error) {
+func expiryFor(ca *x509.Certificate, now time.Time, ttl time.Duration) (time.Time, error) {
 	switch {
 	case ttl < 0:
 		return time.Time{}, fmt.Errorf("time to live %s is negative", ttl)
@@ -270,31 +270,31 @@ func checkOutDir(dir string, ca *authority) ([]byte, error) {
 		return nil, fmt.Errorf("%s holds a CA; write certificates to another directory", dir)
 	}
 	path := filepath.Join(dir, CACertFile)
-	b, err := readPEM("CA", path)
+	existingPEM, err := readPEM("CA", path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return ca.pem, nil
+		return ca.certsPEM, nil
 	}
 	if err != nil {
 		return nil, err
 	}
-	certs, err := parseCerts(b)
+	certs, err := parseCerts(existingPEM)
 	if err != nil {
 		return nil, fmt.Errorf("CA %s: %w", path, err)
 	}
 	for _, c := range certs {
 		if c.Equal(ca.cert) {
-			return b, nil
+			return existingPEM, nil
 		}
 	}
-	if len(Adopt(ca.all, certs)) > 0 {
-		return ca.pem, nil // it was rotated since
+	if len(Adopt(ca.certs, certs)) > 0 {
+		return ca.certsPEM, nil // it was rotated since
 	}
 	return nil, fmt.Errorf("%s %w and holds other authorities; append this one to it or move it away", path,
 		ErrExists)
 }
 
-func sign(ca *authority, id ID, o IssueOptions, pub crypto.PublicKey, issued, now, notAfter time.Time) ([]byte, error) {
-	uri, err := id.URI(ca.td.Name())
+func signIdentity(ca *authority, id ID, opts IssueOptions, pub crypto.PublicKey, issuedAt, now, notAfter time.Time) ([]byte, error) {
+	uri, err := id.URI(ca.trustDomain.Name())
 	if err != nil {
 		return nil, err
 	}
@@ -306,27 +306,27 @@ func sign(ca *authority, id ID, o IssueOptions, pub crypto.PublicKey, issued, no
 		Subject:     pkix.Name{CommonName: cmp.Or(id.Site, id.User)},
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 		URIs:        []*url.URL{u},
-		DNSNames:    o.DNS,
-		IPAddresses: o.IPs,
-	}, pub, issued, now, notAfter)
+		DNSNames:    opts.DNS,
+		IPAddresses: opts.IPs,
+	}, pub, issuedAt, now, notAfter)
 }
 
 // signLeaf completes and signs a certificate. It is valid only while the authority is.
-func signLeaf(ca *authority, c *x509.Certificate, pub crypto.PublicKey, issued, now, notAfter time.Time) (der []byte, err error) {
-	if c.SerialNumber, err = newSerial(issued); err != nil {
+func signLeaf(ca *authority, template *x509.Certificate, pub crypto.PublicKey, issuedAt, now, notAfter time.Time) (der []byte, err error) {
+	if template.SerialNumber, err = newSerial(issuedAt); err != nil {
 		return nil, err
 	}
-	c.NotBefore = validity.Start(now, notAfter)
-	c.NotAfter = notAfter
-	if c.NotBefore.Before(ca.cert.NotBefore) {
-		c.NotBefore = ca.cert.NotBefore
+	template.NotBefore = validity.Start(now, notAfter)
+	template.NotAfter = notAfter
+	if template.NotBefore.Before(ca.cert.NotBefore) {
+		template.NotBefore = ca.cert.NotBefore
 	}
-	if c.NotAfter.After(ca.cert.NotAfter) {
-		c.NotAfter = ca.cert.NotAfter
+	if template.NotAfter.After(ca.cert.NotAfter) {
+		template.NotAfter = ca.cert.NotAfter
 	}
-	c.KeyUsage = x509.KeyUsageDigitalSignature
-	c.BasicConstraintsValid = true
-	return x509.CreateCertificate(rand.Reader, c, ca.cert, pub, ca.key)
+	template.KeyUsage = x509.KeyUsageDigitalSignature
+	template.BasicConstraintsValid = true
+	return x509.CreateCertificate(rand.Reader, template, ca.cert, pub, ca.key)
 }
 
 func newKey() (*ecdsa.PrivateKey, []byte, error) {
@@ -341,13 +341,13 @@ func newKey() (*ecdsa.PrivateKey, []byte, error) {
 	return key, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), nil
 }
 
-// serialMark begins the serial numbers of this package. The time of issue follows, in milliseconds since 1970,
+// serialPrefix begins the serial numbers of this package. The time of issue follows, in milliseconds since 1970,
 // and 9 random bytes.
-var serialMark = []byte("fano")
+var serialPrefix = []byte("fano")
 
 func newSerial(now time.Time) (*big.Int, error) {
 	b := binary.BigEndian.AppendUint64(nil, uint64(now.UnixMilli()))
-	b = append(slices.Clone(serialMark), b[2:]...)
+	b = append(slices.Clone(serialPrefix), b[2:]...)
 	b = append(b, make([]byte, 9)...)
 	if _, err := rand.Read(b[len(b)-9:]); err != nil {
 		return nil, err
@@ -358,8 +358,8 @@ func newSerial(now time.Time) (*big.Int, error) {
 // IssuedAt returns when a certificate was issued, or the first one of which it is a renewal. NotBefore differs from that;
 // but for certificates of other tools, NotBefore is all that is known.
 func IssuedAt(c *x509.Certificate) time.Time {
-	if b := c.SerialNumber.Bytes(); len(b) == len(serialMark)+15 && bytes.HasPrefix(b, serialMark) {
-		at := append([]byte{0, 0}, b[len(serialMark):][:6]...)
+	if b := c.SerialNumber.Bytes(); len(b) == len(serialPrefix)+15 && bytes.HasPrefix(b, serialPrefix) {
+		at := append([]byte{0, 0}, b[len(serialPrefix):][:6]...)
 		return time.UnixMilli(int64(binary.BigEndian.Uint64(at)))
 	}
 	return c.NotBefore

@@ -26,7 +26,7 @@ func (a *Authority) Files() (AuthorityFiles, error) {
 		return AuthorityFiles{}, fmt.Errorf("reading the key of the authority: %w", err)
 	}
 	return AuthorityFiles{
-		Certificates: a.pem,
+		Certificates: a.certsPEM,
 		Key:          pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}),
 		Retired:      EncodePEM(a.retired),
 	}, nil
@@ -51,7 +51,7 @@ func parseAuthority(e *env.Env, f AuthorityFiles, trustDomain string, changed ti
 	if err != nil {
 		return nil, fmt.Errorf("reading authority: %w", err)
 	}
-	a := &Authority{authority: ca, env: e, changed: changed}
+	a := &Authority{authority: ca, env: e, changedAt: changed}
 	if len(f.Retired) > 0 {
 		if a.retired, err = parseCerts(f.Retired); err != nil {
 			return nil, fmt.Errorf("reading authority: %s: %w", RetiredFile, err)
@@ -71,7 +71,7 @@ func (a *Authority) Write(dir string) error {
 		err = replaceRetired(dir, f.Retired)
 	}
 	if err == nil {
-		err = replaceCA(dir, f.Certificates, f.Key, a.changed)
+		err = replaceCA(dir, f.Certificates, f.Key, a.changedAt)
 	}
 	if err != nil {
 		return fmt.Errorf("writing authority: %w", err)
@@ -89,11 +89,11 @@ func (a *Authority) ReplacedBy(key []byte, certs []*x509.Certificate) bool {
 // Related reports whether one of two authorities came from the other by RotateCA, or both from the same one.
 func (a *Authority) Related(b *Authority) bool {
 	keys := map[string]bool{}
-	for _, c := range a.all {
+	for _, c := range a.certs {
 		keys[string(c.SubjectKeyId)], keys[string(c.AuthorityKeyId)] = true, true
 	}
 	delete(keys, "")
-	return slices.ContainsFunc(b.all, func(c *x509.Certificate) bool {
+	return slices.ContainsFunc(b.certs, func(c *x509.Certificate) bool {
 		return keys[string(c.SubjectKeyId)] || keys[string(c.AuthorityKeyId)]
 	})
 }

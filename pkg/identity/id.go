@@ -63,18 +63,18 @@ func (id ID) Validate() error {
 	}
 	if id.Group != "" {
 		for part := range strings.SplitSeq(id.Group, "/") {
-			if err := validSegment("group", part); err != nil {
+			if err := checkSegment("group", part); err != nil {
 				return err
 			}
 		}
 	}
 	if id.Site != "" {
-		return validSegment("site", id.Site)
+		return checkSegment("site", id.Site)
 	}
-	return validSegment("user", id.User)
+	return checkSegment("user", id.User)
 }
 
-func validSegment(what, s string) error {
+func checkSegment(what, s string) error {
 	if len(s) > MaxSegment {
 		return fmt.Errorf("%w: part of the %s is longer than %d bytes", ErrID, what, MaxSegment)
 	}
@@ -111,15 +111,15 @@ func ParseID(uri string) (id ID, trustDomain string, err error) {
 
 // fromSPIFFE parses the path from its end: the last two parts name the site or user, the parts before them
 // the group. So the result is unambiguous even if part of a group is called "site".
-func fromSPIFFE(s spiffeid.ID) (ID, error) {
-	bad := func() (ID, error) {
+func fromSPIFFE(spiffeID spiffeid.ID) (ID, error) {
+	malformed := func() (ID, error) {
 		return ID{}, fmt.Errorf("%w: %q; want spiffe://%s/group/PATH/site/NAME or spiffe://%s/user/NAME",
-			ErrID, clip(s.String()), s.TrustDomain().Name(), s.TrustDomain().Name())
+			ErrID, clip(spiffeID.String()), spiffeID.TrustDomain().Name(), spiffeID.TrustDomain().Name())
 	}
-	parts := strings.Split(strings.TrimPrefix(s.Path(), "/"), "/")
+	parts := strings.Split(strings.TrimPrefix(spiffeID.Path(), "/"), "/")
 	n := len(parts)
 	if n < 2 {
-		return bad()
+		return malformed()
 	}
 	var id ID
 	switch parts[n-2] {
@@ -128,13 +128,13 @@ func fromSPIFFE(s spiffeid.ID) (ID, error) {
 	case "user":
 		id.User = parts[n-1]
 	default:
-		return bad()
+		return malformed()
 	}
-	if where := parts[:n-2]; len(where) > 0 {
-		if where[0] != "group" || len(where) < 2 {
-			return bad()
+	if groupParts := parts[:n-2]; len(groupParts) > 0 {
+		if groupParts[0] != "group" || len(groupParts) < 2 {
+			return malformed()
 		}
-		id.Group = strings.Join(where[1:], "/")
+		id.Group = strings.Join(groupParts[1:], "/")
 	}
 	if err := id.Validate(); err != nil {
 		return ID{}, err

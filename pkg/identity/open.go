@@ -38,7 +38,7 @@ func (s *Source) OpenServerTLS(protocol string) *tls.Config {
 // accepts.
 func PinnedTLS(protocol string, sums [][]byte, allow func(ID) error) *tls.Config {
 	return openClientTLS(nil, protocol, allow, func(chain []*x509.Certificate) (*x509bundle.Bundle, error) {
-		return pinned(chain, sums)
+		return pinnedBundle(chain, sums)
 	})
 }
 
@@ -52,26 +52,26 @@ func (s *Source) OpenClientTLS(protocol string, allow func(ID) error) *tls.Confi
 // VerifyPinned returns the ID and the trust domain of a certificate from an authority that is in the chain, and
 // whose key has one of the given checksums.
 func VerifyPinned(chain []*x509.Certificate, sums [][]byte) (id ID, trustDomain string, err error) {
-	bundle, err := pinned(chain, sums)
+	bundle, err := pinnedBundle(chain, sums)
 	if err != nil {
 		return ID{}, "", err
 	}
-	err = verifyPeer(nil, tls.ConnectionState{PeerCertificates: chain}, bundle, func(of ID) error {
-		id = of
+	err = verifyPeer(nil, tls.ConnectionState{PeerCertificates: chain}, bundle, func(verified ID) error {
+		id = verified
 		return nil
 	})
 	return id, bundle.TrustDomain().Name(), err
 }
 
 func openClientTLS(
-	e *env.Env, protocol string, allow func(ID) error, trusted func([]*x509.Certificate) (*x509bundle.Bundle, error),
+	e *env.Env, protocol string, allow func(ID) error, bundleFor func([]*x509.Certificate) (*x509bundle.Bundle, error),
 ) *tls.Config {
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS13,
 		NextProtos:         []string{protocol},
 		InsecureSkipVerify: true, // VerifyConnection verifies the chain
 		VerifyConnection: func(cs tls.ConnectionState) error {
-			bundle, err := trusted(cs.PeerCertificates)
+			bundle, err := bundleFor(cs.PeerCertificates)
 			if err != nil {
 				return fmt.Errorf("verifying peer: %w", err)
 			}
@@ -81,21 +81,21 @@ func openClientTLS(
 	}
 }
 
-// pinned returns the authorities with given checksums from the chain of a server.
-func pinned(chain []*x509.Certificate, sums [][]byte) (*x509bundle.Bundle, error) {
+// pinnedBundle returns the authorities with given checksums from the chain of a server.
+func pinnedBundle(chain []*x509.Certificate, sums [][]byte) (*x509bundle.Bundle, error) {
 	if len(chain) == 0 {
 		return nil, fmt.Errorf("%w: it showed no certificate", ErrUntrusted)
 	}
 	_, name, err := CertID(chain[0])
 	if err != nil {
-		return nil, foreign(chain[0], err)
+		return nil, withIssuer(chain[0], err)
 	}
 	td, err := parseTrustDomain(name)
 	if err != nil {
 		return nil, err
 	}
 	bundle := x509bundle.New(td)
-	var got [][]byte
+	var foundSums [][]byte
 	for _, c := range chain[1:] {
 		if !c.IsCA {
 			continue
@@ -104,16 +104,16 @@ func pinned(chain []*x509.Certificate, sums [][]byte) (*x509bundle.Bundle, error
 		if slices.ContainsFunc(sums, func(want []byte) bool { return bytes.Equal(want, sum) }) {
 			bundle.AddX509Authority(c)
 		}
-		got = append(got, sum)
+		foundSums = append(foundSums, sum)
 	}
 	if bundle.Empty() {
-		return nil, fmt.Errorf("%w: its authority has another checksum: %s", ErrUntrusted, hexList(got))
+		return nil, fmt.Errorf("%w: its authority has another checksum: %s", ErrUntrusted, hexList(foundSums))
 	}
 	return bundle, nil
 }
 
-// foreign adds the issuer to the error of a certificate without an ID. It often tells which proxy has answered.
-func foreign(leaf *x509.Certificate, err error) error {
+// withIssuer adds the issuer to the error of a certificate without an ID. It often tells which proxy has answered.
+func withIssuer(leaf *x509.Certificate, err error) error {
 	return fmt.Errorf("%w (issued by %q)", err, clip(leaf.Issuer.String()))
 }
 
@@ -136,13 +136,13 @@ func verifyPeer(e *env.Env, cs tls.ConnectionState, bundle *x509bundle.Bundle, a
 	leaf := cs.PeerCertificates[0]
 	id, td, err := CertID(leaf)
 	if err != nil {
-		return fmt.Errorf("verifying peer: %w", foreign(leaf, err))
+		return fmt.Errorf("verifying peer: %w", withIssuer(leaf, err))
 	}
 	if td != bundle.TrustDomain().Name() {
 		return fmt.Errorf("verifying peer %s: %w: it is of %q, we are of %q", id, ErrTrustDomain, td,
 			bundle.TrustDomain().Name())
 	}
-	now := timeFor(e, leaf)
+	now := verificationTime(e, leaf)
 	if err := checkTimes(leaf, now); err != nil {
 		return fmt.Errorf("verifying peer %s: %w", id, err)
 	}

@@ -31,17 +31,17 @@ func (a *Authority) IssueForRegistry(site *x509.Certificate) ([]byte, error) {
 // site's own, because there is none from IssueForRegistry that fits it.
 func (s *Source) RegistryCertificate() (_ *tls.Certificate, separate bool) {
 	cur := s.current()
-	if cur.registry == nil {
+	if cur.registryCert == nil {
 		return &cur.cert, false
 	}
-	return cur.registry, true
+	return cur.registryCert, true
 }
 
 // RenewForRegistry stores and uses a certificate from IssueForRegistry.
 func (s *Source) RenewForRegistry(der []byte) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.cur.forRegistry(certPEM(der)) == nil {
+	if s.loaded.parseRegistryCert(certPEM(der)) == nil {
 		return errors.New("headquarters sent no valid certificate for the registry")
 	}
 	if err := writeFile(s.files.Cert+registrySuffix, certPEM(der), 0o644); err != nil {
@@ -51,26 +51,26 @@ func (s *Source) RenewForRegistry(der []byte) error {
 	return err
 }
 
-// forRegistry returns the certificate in a file with the site's key and chain. It is nil unless it has the site's key,
+// parseRegistryCert returns the certificate in a file with the site's key and chain. It is nil unless it has the site's key,
 // hosts and authority, and is valid for at least as long.
-func (l *loaded) forRegistry(content []byte) *tls.Certificate {
+func (l *loadedIdentity) parseRegistryCert(content []byte) *tls.Certificate {
 	certs, err := parseCerts(content)
 	if err != nil {
 		return nil
 	}
-	c := certs[0]
+	cert := certs[0]
 	site := l.cert.Leaf
-	signed := func(by *x509.Certificate) bool {
-		return site.CheckSignatureFrom(by) == nil && c.CheckSignatureFrom(by) == nil
+	hasSignedBoth := func(by *x509.Certificate) bool {
+		return site.CheckSignatureFrom(by) == nil && cert.CheckSignatureFrom(by) == nil
 	}
-	between, _ := x509.ParseCertificates(slices.Concat(l.cert.Certificate[1:]...)) // they were parsed before
-	if !bytes.Equal(KeySum(c), KeySum(site)) || !slices.Equal(hosts.Of(c), hosts.Of(site)) ||
-		c.NotAfter.Before(site.NotAfter) || !slices.ContainsFunc(append(between, l.bundle.X509Authorities()...), signed) {
+	intermediates, _ := x509.ParseCertificates(slices.Concat(l.cert.Certificate[1:]...)) // they were parsed before
+	if !bytes.Equal(KeySum(cert), KeySum(site)) || !slices.Equal(hosts.Of(cert), hosts.Of(site)) ||
+		cert.NotAfter.Before(site.NotAfter) || !slices.ContainsFunc(append(intermediates, l.bundle.X509Authorities()...), hasSignedBoth) {
 		return nil
 	}
 	return &tls.Certificate{
-		Certificate: append([][]byte{c.Raw}, l.cert.Certificate[1:]...),
+		Certificate: append([][]byte{cert.Raw}, l.cert.Certificate[1:]...),
 		PrivateKey:  l.cert.PrivateKey,
-		Leaf:        c,
+		Leaf:        cert,
 	}
 }

@@ -27,28 +27,28 @@ func RotateCA(dir string) error {
 		return fmt.Errorf("rotating CA: %s is an intermediate authority; sign a new one with the authority above it, and "+
 			"replace %s and %s", dir, CACertFile, CAKeyFile)
 	}
-	next, nextPEM, err := newKey()
+	nextKey, nextKeyPEM, err := newKey()
 	if err != nil {
 		return fmt.Errorf("rotating CA: %w", err)
 	}
-	tmpl, err := caTemplate(old.td, now)
+	tmpl, err := caTemplate(old.trustDomain, now)
 	if err != nil {
 		return fmt.Errorf("rotating CA: %w", err)
 	}
 	if tmpl.NotBefore.Before(old.cert.NotBefore) { // the whole chain of a certificate must be valid when that begins
 		tmpl.NotBefore = old.cert.NotBefore
 	}
-	own, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, next.Public(), next)
+	selfSigned, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, nextKey.Public(), nextKey)
 	if err != nil {
 		return fmt.Errorf("rotating CA: %w", err)
 	}
 	tmpl.NotAfter = old.cert.NotAfter
 	tmpl.AuthorityKeyId = old.cert.SubjectKeyId // both have the same name
-	signed, err := x509.CreateCertificate(rand.Reader, tmpl, old.cert, next.Public(), old.key)
+	crossSigned, err := x509.CreateCertificate(rand.Reader, tmpl, old.cert, nextKey.Public(), old.key)
 	if err != nil {
 		return fmt.Errorf("rotating CA: %w", err)
 	}
-	if err := replaceCA(dir, slices.Concat(certPEM(own), certPEM(signed), EncodePEM(old.all)), nextPEM, changeTime(dir)); err != nil {
+	if err := replaceCA(dir, slices.Concat(certPEM(selfSigned), certPEM(crossSigned), EncodePEM(old.certs)), nextKeyPEM, changeTime(dir)); err != nil {
 		return fmt.Errorf("rotating CA: %w", err)
 	}
 	return nil
@@ -92,7 +92,7 @@ func RetireCA(dir string, leaked bool) error {
 		return fmt.Errorf("retiring CA: %w", err)
 	}
 	isOld := func(c *x509.Certificate) bool { return !c.Equal(ca.cert) && isSelfSigned(c) }
-	old := slices.DeleteFunc(slices.Clone(ca.all), func(c *x509.Certificate) bool { return !isOld(c) })
+	old := slices.DeleteFunc(slices.Clone(ca.certs), func(c *x509.Certificate) bool { return !isOld(c) })
 	if len(old) == 0 {
 		return fmt.Errorf("retiring CA: %s has no authority but the current one", dir)
 	}
@@ -106,7 +106,7 @@ func RetireCA(dir string, leaked bool) error {
 	if err := replaceRetired(dir, retired); err != nil {
 		return fmt.Errorf("retiring CA: %w", err)
 	}
-	if err := atomicfile.ReplaceAsOf(filepath.Join(dir, CACertFile), EncodePEM(slices.DeleteFunc(ca.all, isOld)), 0o644,
+	if err := atomicfile.ReplaceAsOf(filepath.Join(dir, CACertFile), EncodePEM(slices.DeleteFunc(ca.certs, isOld)), 0o644,
 		changeTime(dir)); err != nil {
 		return fmt.Errorf("retiring CA: %w", err)
 	}

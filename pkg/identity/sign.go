@@ -22,7 +22,7 @@ func (s *Source) Sign(message []byte) (signature []byte, certificates [][]byte, 
 	}
 	digest := message
 	hash := crypto.Hash(0)
-	if _, whole := key.Public().(ed25519.PublicKey); !whole {
+	if _, isEd25519 := key.Public().(ed25519.PublicKey); !isEd25519 {
 		sum := sha256.Sum256(message)
 		digest = sum[:]
 		hash = crypto.SHA256
@@ -35,7 +35,7 @@ func (s *Source) Sign(message []byte) (signature []byte, certificates [][]byte, 
 
 // VerifySigned returns who signed a message. The certificate must be valid now, and of the same trust domain.
 func (s *Source) VerifySigned(message, signature []byte, certificates [][]byte) (ID, error) {
-	if len(certificates) == 0 || len(certificates) > maxChain {
+	if len(certificates) == 0 || len(certificates) > maxChainLength {
 		return ID{}, fmt.Errorf("%w: %d certificates", ErrUntrusted, len(certificates))
 	}
 	chain := make([]*x509.Certificate, len(certificates))
@@ -50,12 +50,12 @@ func (s *Source) VerifySigned(message, signature []byte, certificates [][]byte) 
 		return ID{}, err
 	}
 	s.mu.Lock()
-	bundle, own := s.cur.bundle, s.cur.td.Name()
+	bundle, ownDomain := s.loaded.bundle, s.loaded.trustDomain.Name()
 	s.mu.Unlock()
-	if td != own {
-		return ID{}, fmt.Errorf("%w: %q, want %q", ErrTrustDomain, td, own)
+	if td != ownDomain {
+		return ID{}, fmt.Errorf("%w: %q, want %q", ErrTrustDomain, td, ownDomain)
 	}
-	if err := verifyChain(chain, bundle, timeFor(s.files.Env, chain[0])); err != nil {
+	if err := verifyChain(chain, bundle, verificationTime(s.files.Env, chain[0])); err != nil {
 		return ID{}, err
 	}
 	algorithm := x509.ECDSAWithSHA256
@@ -74,5 +74,5 @@ func (s *Source) VerifySigned(message, signature []byte, certificates [][]byte) 
 	return id, nil
 }
 
-// maxChain bounds the certificates that come with a signature.
-const maxChain = 10
+// maxChainLength bounds the certificates that come with a signature.
+const maxChainLength = 10

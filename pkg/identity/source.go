@@ -47,24 +47,24 @@ type Source struct {
 	files  Files
 	logger *slog.Logger
 
-	mu        sync.Mutex
-	cur       *loaded
-	seen      [3]os.FileInfo // state of the files before the last attempt to read them
-	retry     bool           // the last attempt failed, or may have read a file that was being written
-	checked   time.Time
-	lastError string // reason of the last failure, to log it only once
+	mu          sync.Mutex
+	loaded      *loadedIdentity
+	fileInfos   [3]os.FileInfo // state of the files before the last attempt to read them
+	needsReload bool           // the last attempt failed, or may have read a file that was being written
+	checkedAt   time.Time
+	lastError   string // reason of the last failure, to log it only once
 
-	open *openConns // a pointer, so that a Source can be compared with ==
+	watchedConns *connSet // a pointer, so that a Source can be compared with ==
 }
 
-// loaded is immutable.
-type loaded struct {
-	cert     tls.Certificate
-	registry *tls.Certificate // nil: the registry has no certificate of its own
-	id       ID
-	td       spiffeid.TrustDomain
-	bundle   *x509bundle.Bundle
-	notAfter time.Time
+// loadedIdentity is immutable.
+type loadedIdentity struct {
+	cert         tls.Certificate
+	registryCert *tls.Certificate // nil: the registry has no certificate of its own
+	id           ID
+	trustDomain  spiffeid.TrustDomain
+	bundle       *x509bundle.Bundle
+	notAfter     time.Time
 }
 
 // Load reads the files. It checks that key and certificate belong together, that the certificate has the ID
@@ -80,7 +80,7 @@ func Load(f Files, logger *slog.Logger) (*Source, error) {
 	if logger == nil {
 		logger = slog.New(slog.DiscardHandler)
 	}
-	s := &Source{files: f, logger: logger, open: &openConns{}}
+	s := &Source{files: f, logger: logger, watchedConns: &connSet{}}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if _, err := s.reload(); err != nil {
@@ -105,28 +105,28 @@ func (s *Source) Refresh() { s.current() }
 func (s *Source) ID() ID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.cur.id
+	return s.loaded.id
 }
 
 // TrustDomain returns the trust domain of the identity, such as example.com.
 func (s *Source) TrustDomain() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.cur.td.Name()
+	return s.loaded.trustDomain.Name()
 }
 
 // NotAfter returns when the current certificate expires.
 func (s *Source) NotAfter() time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.cur.notAfter
+	return s.loaded.notAfter
 }
 
 // Lifetime returns how long the current certificate is valid in total.
 func (s *Source) Lifetime() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.cur.notAfter.Sub(s.cur.cert.Leaf.NotBefore)
+	return s.loaded.notAfter.Sub(s.loaded.cert.Leaf.NotBefore)
 }
 
 // AuthorityNotAfter returns when the current authorities expire. If there are several, as during a change of
@@ -134,7 +134,7 @@ func (s *Source) Lifetime() time.Duration {
 func (s *Source) AuthorityNotAfter() (last time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, ca := range s.cur.bundle.X509Authorities() {
+	for _, ca := range s.loaded.bundle.X509Authorities() {
 		if ca.NotAfter.After(last) {
 			last = ca.NotAfter
 		}
@@ -146,14 +146,14 @@ func (s *Source) AuthorityNotAfter() (last time.Time) {
 func (s *Source) Certificate() tls.Certificate {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.cur.cert
+	return s.loaded.cert
 }
 
 // Authorities returns the current authorities.
 func (s *Source) Authorities() []*x509.Certificate {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.cur.bundle.X509Authorities()
+	return s.loaded.bundle.X509Authorities()
 }
 
 // Renew replaces the certificate by one for the same key and ID, and the authorities by those of told that the
@@ -165,13 +165,13 @@ func (s *Source) Renew(chain, received []*x509.Certificate) error {
 	if err != nil {
 		return fmt.Errorf("renewing certificate: %w", err)
 	}
-	own, ok := chain[0].PublicKey.(interface{ Equal(crypto.PublicKey) bool })
-	if id != s.cur.id || td != s.cur.td.Name() || !ok || !own.Equal(s.cur.cert.Leaf.PublicKey) {
+	publicKey, ok := chain[0].PublicKey.(interface{ Equal(crypto.PublicKey) bool })
+	if id != s.loaded.id || td != s.loaded.trustDomain.Name() || !ok || !publicKey.Equal(s.loaded.cert.Leaf.PublicKey) {
 		return fmt.Errorf("renewing certificate: the new one, for %s of %s, has another name or key", id, td)
 	}
-	next := Adopt(received, s.cur.bundle.X509Authorities())
-	now := timeFor(s.files.Env, chain[0])
-	for _, bundle := range []*x509bundle.Bundle{s.cur.bundle, x509bundle.FromX509Authorities(s.cur.td, next)} {
+	adopted := Adopt(received, s.loaded.bundle.X509Authorities())
+	now := verificationTime(s.files.Env, chain[0])
+	for _, bundle := range []*x509bundle.Bundle{s.loaded.bundle, x509bundle.FromX509Authorities(s.loaded.trustDomain, adopted)} {
 		if err := verifyChain(chain, bundle, now); err != nil {
 			return fmt.Errorf("renewing certificate: %w", err)
 		}
@@ -180,7 +180,7 @@ func (s *Source) Renew(chain, received []*x509.Certificate) error {
 	for _, f := range []struct {
 		path  string
 		certs []*x509.Certificate
-	}{{s.files.Cert, chain}, {s.files.CA, next}} {
+	}{{s.files.Cert, chain}, {s.files.CA, adopted}} {
 		fi, err := os.Stat(f.path)
 		if err == nil {
 			err = writeFile(f.path, EncodePEM(f.certs), fi.Mode().Perm())
@@ -197,23 +197,23 @@ func (s *Source) Renew(chain, received []*x509.Certificate) error {
 func (s *Source) AuthoritySums() (sums [][]byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, ca := range s.cur.bundle.X509Authorities() {
+	for _, ca := range s.loaded.bundle.X509Authorities() {
 		sums = append(sums, KeySum(ca))
 	}
 	return sums
 }
 
 // current returns the identity for a handshake, after reading the files again if they have changed.
-func (s *Source) current() *loaded {
+func (s *Source) current() *loadedIdentity {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
-	if since := now.Sub(s.checked); since >= 0 && since < CheckInterval {
-		return s.cur
+	if since := now.Sub(s.checkedAt); since >= 0 && since < CheckInterval {
+		return s.loaded
 	}
-	s.checked = now
-	if !s.retry && s.sameFiles() {
-		return s.cur
+	s.checkedAt = now
+	if !s.needsReload && s.filesUnchanged() {
+		return s.loaded
 	}
 	changed, err := s.reload()
 	switch {
@@ -222,21 +222,21 @@ func (s *Source) current() *loaded {
 		if reason := err.Error(); reason != s.lastError {
 			s.lastError = reason
 			s.logger.Warn("new certificate files cannot be used, keeping the ones before", "error", err,
-				"not_after", s.cur.notAfter)
+				"not_after", s.loaded.notAfter)
 		}
 	case changed:
-		s.logger.Info("certificate files read again", "identity", s.cur.id.String(),
-			"not_after", s.cur.notAfter)
+		s.logger.Info("certificate files read again", "identity", s.loaded.id.String(),
+			"not_after", s.loaded.notAfter)
 	}
-	return s.cur
+	return s.loaded
 }
 
 func (s *Source) paths() [3]string { return [3]string{s.files.Cert, s.files.Key, s.files.CA} }
 
-func (s *Source) sameFiles() bool {
+func (s *Source) filesUnchanged() bool {
 	for i, path := range s.paths() {
 		now, err := os.Stat(path)
-		was := s.seen[i]
+		was := s.fileInfos[i]
 		if err != nil || was == nil || !os.SameFile(now, was) || !now.ModTime().Equal(was.ModTime()) ||
 			now.Size() != was.Size() {
 			return false
@@ -249,88 +249,88 @@ func (s *Source) sameFiles() bool {
 // noticed at the next check.
 func (s *Source) reload() (changed bool, err error) {
 	start := time.Now()
-	var seen [3]os.FileInfo
+	var infos [3]os.FileInfo
 	racy := false
 	for i, path := range s.paths() {
 		if fi, err := os.Stat(path); err == nil {
-			seen[i] = fi
+			infos[i] = fi
 			racy = racy || fi.ModTime().After(start.Add(-racyWindow))
 		}
 	}
 	next, err := load(s.files)
-	if err == nil && s.cur != nil && next.id != s.cur.id {
+	if err == nil && s.loaded != nil && next.id != s.loaded.id {
 		err = fmt.Errorf("loading identity: %s is now of %s, but this process runs as %s; restart it to "+
-			"change that", s.files.Cert, next.id, s.cur.id)
+			"change that", s.files.Cert, next.id, s.loaded.id)
 	}
-	s.seen = seen
-	s.retry = racy || err != nil
+	s.fileInfos = infos
+	s.needsReload = racy || err != nil
 	if err != nil {
 		return false, err
 	}
 	if content, err := readPEM("certificate", s.files.Cert+registrySuffix); err == nil { // else a renewal brings it
-		next.registry = next.forRegistry(content)
+		next.registryCert = next.parseRegistryCert(content)
 	}
-	changed = s.cur == nil || !next.cert.Leaf.Equal(s.cur.cert.Leaf) || !next.bundle.Equal(s.cur.bundle)
-	s.cur = next
+	changed = s.loaded == nil || !next.cert.Leaf.Equal(s.loaded.cert.Leaf) || !next.bundle.Equal(s.loaded.bundle)
+	s.loaded = next
 	s.lastError = ""
 	return changed, nil
 }
 
-func load(f Files) (*loaded, error) {
-	certPEM, err := readPEM("certificate", f.Cert)
+func load(paths Files) (*loadedIdentity, error) {
+	certPEM, err := readPEM("certificate", paths.Cert)
 	if err != nil {
 		return nil, err
 	}
-	keyPEM, err := readPEM("key", f.Key)
+	keyPEM, err := readPEM("key", paths.Key)
 	if err != nil {
 		return nil, err
 	}
-	caPEM, err := readPEM("CA", f.CA)
+	caPEM, err := readPEM("CA", paths.CA)
 	if err != nil {
 		return nil, err
 	}
 	chain, err := parseCerts(certPEM)
 	if err != nil {
-		return nil, fmt.Errorf("loading identity: certificate %s: %w", f.Cert, err)
+		return nil, fmt.Errorf("loading identity: certificate %s: %w", paths.Cert, err)
 	}
 	leaf := chain[0]
 	id, tdName, err := CertID(leaf)
 	if err != nil {
-		return nil, fmt.Errorf("loading identity: certificate %s: %w", f.Cert, err)
+		return nil, fmt.Errorf("loading identity: certificate %s: %w", paths.Cert, err)
 	}
 	td, err := parseTrustDomain(tdName)
 	if err != nil {
-		return nil, fmt.Errorf("loading identity: certificate %s: %w", f.Cert, err)
+		return nil, fmt.Errorf("loading identity: certificate %s: %w", paths.Cert, err)
 	}
-	if f.TrustDomain != "" && f.TrustDomain != tdName {
-		return nil, fmt.Errorf("loading identity: certificate %s is of trust domain %q, want %q: %w", f.Cert,
-			tdName, f.TrustDomain, ErrTrustDomain)
+	if paths.TrustDomain != "" && paths.TrustDomain != tdName {
+		return nil, fmt.Errorf("loading identity: certificate %s is of trust domain %q, want %q: %w", paths.Cert,
+			tdName, paths.TrustDomain, ErrTrustDomain)
 	}
-	now := timeFor(f.Env, leaf)
-	if f.AnyTime && checkTimes(leaf, now) != nil {
+	now := verificationTime(paths.Env, leaf)
+	if paths.AnyTime && checkTimes(leaf, now) != nil {
 		now = leaf.NotBefore
 	}
-	if f.Renews || f.AnyTime {
-		now = beforeEnd(leaf, now)
+	if paths.Renews || paths.AnyTime {
+		now = capAtExpiry(leaf, now)
 	}
 	if err := checkTimes(leaf, now); err != nil {
-		return nil, fmt.Errorf("loading identity: certificate %s of %s: %w", f.Cert, id, err)
+		return nil, fmt.Errorf("loading identity: certificate %s of %s: %w", paths.Cert, id, err)
 	}
 	pair, err := tls.X509KeyPair(certPEM, keyPEM)
 	if err != nil {
-		return nil, fmt.Errorf("loading identity: key %s for certificate %s: %w: %w", f.Key, f.Cert,
+		return nil, fmt.Errorf("loading identity: key %s for certificate %s: %w: %w", paths.Key, paths.Cert,
 			ErrKeyMismatch, err)
 	}
 	pair.Leaf = leaf
 	roots, err := parseCerts(caPEM)
 	if err != nil {
-		return nil, fmt.Errorf("loading identity: CA %s: %w", f.CA, err)
+		return nil, fmt.Errorf("loading identity: CA %s: %w", paths.CA, err)
 	}
 	bundle := x509bundle.FromX509Authorities(td, roots)
 	if err := verifyChain(chain, bundle, now); err != nil {
-		return nil, fmt.Errorf("loading identity: certificate %s against CA %s: %w", f.Cert, f.CA, err)
+		return nil, fmt.Errorf("loading identity: certificate %s against CA %s: %w", paths.Cert, paths.CA, err)
 	}
-	return &loaded{cert: pair, id: id, td: td, bundle: bundle, notAfter: leaf.NotAfter}, nil
+	return &loadedIdentity{cert: pair, id: id, trustDomain: td, bundle: bundle, notAfter: leaf.NotAfter}, nil
 }
 
 // innermost returns the reason of crypto/x509 without the two layers that x509svid puts around it.
@@ -344,9 +344,9 @@ func innermost(err error) error {
 	}
 }
 
-// timeFor returns the time at which a certificate is checked. One that has ended stays so if the clock goes back. During a
+// verificationTime returns the time at which a certificate is checked. One that has ended stays so if the clock goes back. During a
 // doubt the agent may lag behind the true time, so then it takes the authority's word that a certificate has begun.
-func timeFor(e *env.Env, cert *x509.Certificate) time.Time {
+func verificationTime(e *env.Env, cert *x509.Certificate) time.Time {
 	now := e.Now()
 	if believed := e.Believed(); believed.After(cert.NotAfter) && believed.After(now) {
 		return believed

@@ -13,26 +13,26 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// openConns are the connections that end when their peer is not accepted any more.
-type openConns struct {
+// connSet are the connections that end when their peer is not accepted any more.
+type connSet struct {
 	mu     sync.Mutex
-	conns  map[*watched]struct{}
+	conns  map[*watchedConn]struct{}
 	refuse func(ID, *x509.Certificate) error
 }
 
 // Refuse sets a function that refuses certificates which are valid otherwise, such as revoked ones. It is asked in
 // each handshake, and by Recheck.
 func (s *Source) Refuse(refuse func(ID, *x509.Certificate) error) {
-	s.open.mu.Lock()
-	defer s.open.mu.Unlock()
-	s.open.refuse = refuse
+	s.watchedConns.mu.Lock()
+	defer s.watchedConns.mu.Unlock()
+	s.watchedConns.refuse = refuse
 }
 
 // checkRefused returns an error if the certificate of a peer is refused.
 func (s *Source) checkRefused(cs tls.ConnectionState) error {
-	s.open.mu.Lock()
-	refuse := s.open.refuse
-	s.open.mu.Unlock()
+	s.watchedConns.mu.Lock()
+	refuse := s.watchedConns.refuse
+	s.watchedConns.mu.Unlock()
 	if refuse == nil {
 		return nil
 	}
@@ -46,62 +46,62 @@ func (s *Source) checkRefused(cs tls.ConnectionState) error {
 	return nil
 }
 
-// watched is an open connection.
-type watched struct {
+// watchedConn is an open connection.
+type watchedConn struct {
 	net.Conn
-	source *Source
-	raw    net.Conn
-	state  tls.ConnectionState
-	allow  func(ID) error
-	end    *time.Timer // nil: it may outlive the peer's certificate
+	source      *Source
+	raw         net.Conn
+	state       tls.ConnectionState
+	allow       func(ID) error
+	expiryTimer *time.Timer // nil: it may outlive the peer's certificate
 }
 
 // Close implements net.Conn.
-func (w *watched) Close() error {
-	o := w.source.open
-	o.mu.Lock()
-	delete(o.conns, w)
-	o.mu.Unlock()
-	if w.end != nil {
-		w.end.Stop()
+func (w *watchedConn) Close() error {
+	set := w.source.watchedConns
+	set.mu.Lock()
+	delete(set.conns, w)
+	set.mu.Unlock()
+	if w.expiryTimer != nil {
+		w.expiryTimer.Stop()
 	}
 	return w.Conn.Close()
 }
 
-// cut ends the connection without waiting for the peer. Its user gets an error and closes it.
-func (w *watched) cut() { _ = w.raw.Close() }
+// abort ends the connection without waiting for the peer. Its user gets an error and closes it.
+func (w *watchedConn) abort() { _ = w.raw.Close() }
 
-// check cuts the connection if the peer is not accepted any more. Only sites whose own certificates renew
+// abortIfRejected cuts the connection if the peer is not accepted any more. Only sites whose own certificates renew
 // themselves expect the same from their peers, and cut connections whose certificate has ended.
-func (w *watched) check() {
+func (w *watchedConn) abortIfRejected() {
 	err := w.source.checkRefused(w.state)
 	if err == nil && w.source.files.Renews {
 		err = w.source.verify(w.state, w.allow)
-		w.end.Reset(w.source.files.Env.Until(w.state.PeerCertificates[0].NotAfter)) // the time may have jumped
+		w.expiryTimer.Reset(w.source.files.Env.Until(w.state.PeerCertificates[0].NotAfter)) // the time may have jumped
 	}
 	if err != nil {
 		w.source.logger.Info("a connection was closed", "reason", err)
-		w.cut()
+		w.abort()
 	}
 }
 
 // Watch returns a connection that ends when its peer's certificate is not accepted any more. raw is the connection
 // below TLS, and allow that of its ClientTLS.
 func (s *Source) Watch(conn, raw net.Conn, state tls.ConnectionState, allow func(ID) error) net.Conn {
-	w := &watched{Conn: conn, source: s, raw: raw, state: state, allow: allow}
+	w := &watchedConn{Conn: conn, source: s, raw: raw, state: state, allow: allow}
 	if s.files.Renews {
-		w.end = time.AfterFunc(s.files.Env.Until(state.PeerCertificates[0].NotAfter), w.cut)
+		w.expiryTimer = time.AfterFunc(s.files.Env.Until(state.PeerCertificates[0].NotAfter), w.abort)
 	}
-	s.open.mu.Lock()
-	if s.open.conns == nil {
-		s.open.conns = map[*watched]struct{}{}
+	s.watchedConns.mu.Lock()
+	if s.watchedConns.conns == nil {
+		s.watchedConns.conns = map[*watchedConn]struct{}{}
 	}
-	s.open.conns[w] = struct{}{}
-	s.open.mu.Unlock()
-	w.check() // a revocation may have come after the handshake
+	s.watchedConns.conns[w] = struct{}{}
+	s.watchedConns.mu.Unlock()
+	w.abortIfRejected() // a revocation may have come after the handshake
 	if sys, ok := conn.(syscall.Conn); ok {
 		return struct {
-			*watched
+			*watchedConn
 			syscall.Conn
 		}{w, sys}
 	}
@@ -110,14 +110,14 @@ func (s *Source) Watch(conn, raw net.Conn, state tls.ConnectionState, allow func
 
 // Recheck closes all open connections whose peers are not accepted any more.
 func (s *Source) Recheck() {
-	s.open.mu.Lock()
-	all := make([]*watched, 0, len(s.open.conns))
-	for w := range s.open.conns {
+	s.watchedConns.mu.Lock()
+	all := make([]*watchedConn, 0, len(s.watchedConns.conns))
+	for w := range s.watchedConns.conns {
 		all = append(all, w)
 	}
-	s.open.mu.Unlock()
+	s.watchedConns.mu.Unlock()
 	for _, w := range all {
-		w.check()
+		w.abortIfRejected()
 	}
 }
 
