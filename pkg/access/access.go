@@ -9,13 +9,14 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Local is the name of the user of an agent's own machine, who may do everything there.
+// Local is the name of the person who calls an agent from the agent's own machine. This person may do
+// everything at that agent.
 const Local = "local"
 
 // OIDC is the prefix of the names of people who log in with OpenID Connect.
 const OIDC = "oidc:"
 
-// Everybody in a binding is every authenticated person.
+// Everybody is a user name in a binding that matches every authenticated person.
 const Everybody = "*"
 
 // Verb is a kind of action.
@@ -27,7 +28,7 @@ const (
 	View Verb = "view"
 	// Operate changes how a group works: its members, freezes and repairs.
 	Operate Verb = "operate"
-	// Publish changes which images sites show.
+	// Publish changes which images the sites serve.
 	Publish Verb = "publish"
 	// Approve approves or rejects a step of a rollout.
 	Approve Verb = "approve"
@@ -35,7 +36,8 @@ const (
 	Administer Verb = "administer"
 )
 
-// rolesByVerb lists the roles that allow a verb, the usual one first. Every role may view.
+// rolesByVerb lists the roles that allow each verb. The usual role comes first, and a denial names that role.
+// Every role may view.
 var rolesByVerb = map[Verb][]string{
 	View:       catalog.Roles,
 	Operate:    {catalog.RoleOperator, catalog.RoleAdmin},
@@ -46,35 +48,40 @@ var rolesByVerb = map[Verb][]string{
 
 // Person is an authenticated person.
 type Person struct {
-	// Name is as bindings write it: "alice", "hq/guangdong/bob" for a certificate of a group, or
-	// "oidc:carol@example.com".
+	// Name is the name as it appears in bindings: "alice" for a certificate, "hq/guangdong/bob" for a
+	// certificate that belongs to a group, or "oidc:carol@example.com" for a login.
 	Name string
-	// Teams are the groups that the OIDC provider reports.
+	// Teams are the person's groups at the OIDC provider. They are unrelated to the groups of sites.
 	Teams []string
 }
 
-// Action is what a person wants to do.
+// Action describes an operation that a person requests.
 type Action struct {
 	Verb Verb
-	// Group is the path of the group that is concerned.
+	// Group is the path of the group that the action affects.
 	Group string
-	// Repositories are concerned; none: all of them, or the action is not about repositories.
+	// Repositories are the repositories that the action affects. The list is empty if the action affects all
+	// repositories, or is not about repositories.
 	Repositories []string
-	// AnyRepository means that a role for any repository is enough, since each one is checked later.
+	// AnyRepository means that a role for any repository is enough, because the caller checks each repository
+	// later.
 	AnyRepository bool
 }
 
-// Denied means that a person lacks a role.
+// Denied is the error for a person who lacks the role that an action needs.
 type Denied struct {
 	Person string
 	Action Action
-	// Role that would allow the action.
+	// Role is the role that would allow the action.
 	Role string
-	// Repository that the role lacks; empty: all, or the action is not about repositories.
+	// Repository is a repository for which the person lacks the role. It is empty if the role is needed for
+	// all repositories, or if the action is not about repositories.
 	Repository string
-	// Open: no table applies, and then people who log in with OpenID Connect only view.
+	// Open is set if the table has no bindings, and the action was denied because people who log in with
+	// OpenID Connect may then only view.
 	Open bool
-	// OnlyAdmin is the one person who may administer while the table has grants and no bindings; otherwise it is empty.
+	// OnlyAdmin is the only person who may administer while the table has grants but no bindings. It is empty
+	// if the action was denied for another reason.
 	OnlyAdmin string
 }
 
@@ -88,6 +95,7 @@ func (d *Denied) Error() string {
 		return fmt.Sprintf("%s is not allowed to administer: the access table has grants but no bindings, so only %s and "+
 			"users of an agent's own machine may; one of them gives roles with 'fanoutctl apply -f FILE'", d.Person, d.OnlyAdmin)
 	}
+
 	what := string(d.Action.Verb)
 	where := "in group " + d.Action.Group
 	if d.Action.Verb == Publish || d.Action.Verb == Approve {
@@ -96,15 +104,19 @@ func (d *Denied) Error() string {
 			where = "for repository " + d.Repository
 		}
 	}
+
 	return fmt.Sprintf("%s is not allowed to %s %s: this needs the role %s; 'fanoutctl access list' shows who "+
 		"has it", d.Person, what, where, d.Role)
 }
 
-// Open reports whether a table allows everything to everybody with a certificate.
+// Open reports whether a table has no bindings. Such a table allows everything to everybody with a
+// certificate.
 func Open(table *catalogv1.Access) bool { return len(table.GetBindings()) == 0 }
 
-// Check returns nil if a person may do something, or else a *Denied. The login server may know many more people than
-// those who work with the fabric, so without a table they can't change anything.
+// Check returns nil if the table allows the person to perform the action, and a *Denied otherwise.
+//
+// An open table allows everything, with two exceptions. People who log in with OpenID Connect may only view.
+// And if the table has grants, only the person who last changed it, and Local, may administer.
 func Check(table *catalogv1.Access, person Person, action Action) error {
 	if Open(table) && strings.HasPrefix(person.Name, OIDC) && action.Verb != View {
 		return &Denied{Person: person.Name, Action: action, Role: rolesByVerb[action.Verb][0], Open: true}
@@ -123,6 +135,7 @@ func Check(table *catalogv1.Access, person Person, action Action) error {
 			bindings = append(bindings, b)
 		}
 	}
+
 	denied := &Denied{Person: person.Name, Action: action, Role: rolesByVerb[action.Verb][0]}
 	if len(bindings) == 0 {
 		if len(action.Repositories) > 0 {
@@ -148,16 +161,21 @@ func Check(table *catalogv1.Access, person Person, action Action) error {
 	return nil
 }
 
-// bindsPerson reports whether a binding is for a person.
+// bindsPerson reports whether a binding applies to a person: by name, through Everybody, or through one of the
+// person's teams.
 func bindsPerson(b *catalogv1.AccessBinding, p Person) bool {
 	return slices.Contains(b.GetUsers(), p.Name) || slices.Contains(b.GetUsers(), Everybody) ||
 		slices.ContainsFunc(b.GetTeams(), func(t string) bool { return slices.Contains(p.Teams, t) })
 }
 
+// coversGroup reports whether a binding applies in the group of an action. A binding without groups applies in
+// all groups.
 func coversGroup(b *catalogv1.AccessBinding, a Action) bool {
 	return len(b.GetGroups()) == 0 || catalog.MatchPatterns(b.GetGroups(), nil, a.Group)
 }
 
+// coversRepository reports whether a binding applies to a repository. A binding without repositories applies
+// to all of them.
 func coversRepository(b *catalogv1.AccessBinding, repository string) bool {
 	return len(b.GetRepositories()) == 0 || catalog.MatchPatterns(b.GetRepositories(), nil, repository)
 }
@@ -166,8 +184,9 @@ func coversAllRepositories(b *catalogv1.AccessBinding) bool {
 	return len(b.GetRepositories()) == 0 || slices.Contains(b.GetRepositories(), "**")
 }
 
-// NameOf returns the name of a person with a certificate. A person of one group is named with it, so that
-// nobody else can have the same name. Nobody has the name of the user of an agent's own machine.
+// NameOf returns the name by which bindings refer to a person with a certificate. If the certificate belongs
+// to a group, the name begins with the group's path, so that nobody in another group can have the same name.
+// NameOf never returns Local: a user with that name is called "user/local".
 func NameOf(group, user string) string {
 	if group == "" && user == Local {
 		return "user/" + user
@@ -175,17 +194,20 @@ func NameOf(group, user string) string {
 	return strings.TrimPrefix(group+"/"+user, "/")
 }
 
-// Views returns the patterns of the groups that a person may view, sorted. all means every group.
+// Views returns the sorted patterns of the groups that a person may view. If the person may view every group,
+// all is true and groups is nil.
 func Views(table *catalogv1.Access, p Person) (groups []string, all bool) {
 	if Open(table) || p.Name == Local {
 		return nil, true
 	}
+
 	for _, b := range table.GetBindings() {
 		if bindsPerson(b, p) { // every role may view
 			groups = append(groups, b.GetGroups()...)
 			all = all || len(b.GetGroups()) == 0
 		}
 	}
+
 	if all {
 		return nil, true
 	}
@@ -193,14 +215,17 @@ func Views(table *catalogv1.Access, p Person) (groups []string, all bool) {
 	return slices.Compact(groups), false
 }
 
-// About returns the part of a table that concerns a person.
+// About returns a table with only the bindings, and the entries of the list of people, that apply to a person.
+// It also has the version and the setting AllowSelfApproval, but no grants.
 func About(table *catalogv1.Access, p Person) *catalogv1.Access {
 	out := &catalogv1.Access{Version: table.GetVersion(), AllowSelfApproval: table.GetAllowSelfApproval()}
+
 	for _, b := range table.GetBindings() {
 		if bindsPerson(b, p) {
 			out.Bindings = append(out.Bindings, b)
 		}
 	}
+
 	for _, entry := range table.GetPeople() {
 		if slices.Contains(entry.GetNames(), p.Name) {
 			out.People = append(out.People, entry)
@@ -209,8 +234,9 @@ func About(table *catalogv1.Access, p Person) *catalogv1.Access {
 	return out
 }
 
-// Shown returns what a person sees who may not view the whole table: what concerns them. If that is nothing, it has a
-// role that names nobody, since a table without bindings would allow everything.
+// Shown returns the table that is displayed to a person who may not view the whole table. It is the result of
+// About. If none of the table's bindings applies to the person, Shown adds a binding that names nobody, since
+// a table without bindings would appear to allow everything.
 func Shown(table *catalogv1.Access, p Person) *catalogv1.Access {
 	out := About(table, p)
 	if Open(out) && !Open(table) {

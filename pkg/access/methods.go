@@ -7,7 +7,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Agents is a set of agents, as the agent that is called sees them.
+// Agents is a set of agents, described by their position relative to the agent that receives a call. It is a
+// bit mask.
 type Agents uint8
 
 const (
@@ -15,7 +16,8 @@ const (
 	Members Agents = 1 << iota
 	// Below are the agents of the groups below.
 	Below
-	// Above are the agents of the groups above. They call through the tunnel of the group's own root.
+	// Above are the agents of the groups above. Their calls arrive through the tunnel that this group's leader
+	// has opened.
 	Above
 	// Others are all other agents of the trust domain.
 	Others
@@ -24,21 +26,23 @@ const (
 	AnyAgent = Members | Below | Above | Others
 )
 
-// Method says who may call a gRPC method.
+// Method describes who may call a gRPC method.
 type Method struct {
-	// Agents that may call it. Their requests are checked further by the handler, since they depend on what an
-	// agent's group subscribes to.
+	// Agents are the agents that may call the method. The handler checks their requests further, since the
+	// result depends on the subscription of the calling agent's group.
 	Agents Agents
-	// Verb that a person needs. Empty: no person may call the method.
+	// Verb is the verb that a person's role must allow. If it is empty, no role allows the method.
 	Verb Verb
-	// Anybody: every authenticated person may call it.
+	// Anybody means that every authenticated person may call the method.
 	Anybody bool
-	// Reads: it changes nothing, though it needs more than the role viewer.
+	// Reads means that the method changes nothing, although it may need more than the role viewer.
 	Reads bool
-	// VerbOf returns the verb where it depends on the request; nil: it is always Verb.
+	// VerbOf returns the verb for a method whose verb depends on the request. If it is nil, Verb applies to
+	// all requests.
 	VerbOf func(request any) Verb
 }
 
+// These are the prefixes of the full method names of each gRPC service.
 const (
 	treeService     = "/fanout.tree.v1.TreeService/"
 	transferService = "/fanout.transfer.v1.TransferService/"
@@ -47,9 +51,9 @@ const (
 	seedService     = "/fanout.seed.v1.SeedService/"
 )
 
-// Methods has every method that an agent serves.
+// Methods contains the rule for every method that an agent serves, by the full gRPC method name.
 var Methods = map[string]Method{
-	// Members relay the calls of the groups below to their root.
+	// Members may call these methods because they relay the calls of the groups below to their leader.
 	treeService + "Attach":   {Agents: Members | Below},
 	treeService + "Tunnel":   {Agents: Members | Below},
 	treeService + "Follow":   {Agents: Members},
@@ -137,13 +141,14 @@ var Methods = map[string]Method{
 	seedService + "ReadSeed":   {Verb: Publish, Reads: true}, // only this role is limited to repositories
 	seedService + "ImportSeed": {Agents: Members, Verb: Operate},
 
-	// The requests prove themselves. Agents forward them for sites that have no certificate.
+	// These requests carry their own signatures. Agents forward them for sites that have no certificate.
 	joinService + "Join":  {Agents: Members | Below},
 	joinService + "Renew": {Agents: Members | Below},
 
 	joinService + "CopyAuthority": {Agents: Members},
 
-	adminService + "BugReport":      {Agents: Members | Above, Verb: Operate, Reads: true}, // logs name people, as Calls does
+	// BugReport and Calls need Operate because their logs contain the names of people.
+	adminService + "BugReport":      {Agents: Members | Above, Verb: Operate, Reads: true},
 	adminService + "Calls":          {Agents: Members, Verb: Operate, Reads: true},
 	adminService + "SaveCatalog":    {Agents: Members, Verb: Administer, Reads: true},
 	adminService + "CheckStandby":   {Agents: Members, Verb: Administer, Reads: true},
@@ -163,7 +168,8 @@ var Methods = map[string]Method{
 	adminService + "ChangePullAccount": {Agents: Members, Verb: Administer},
 }
 
-// applyVerb: a dry run shows only what a viewer can read anyway.
+// applyVerb returns the verb for ApplySettings. A dry run needs only View, since it displays nothing that a
+// viewer can't read anyway.
 func applyVerb(request any) Verb {
 	if r, ok := request.(interface{ GetDryRun() bool }); ok && r.GetDryRun() {
 		return View
@@ -171,7 +177,9 @@ func applyVerb(request any) Verb {
 	return Administer
 }
 
-// revokeVerb: a user may have roles everywhere, and an administrator may have revoked a site.
+// revokeVerb returns the verb for Revoke. An operator may revoke a site. Undoing a revocation needs
+// Administer, since an administrator may have made it. So does revoking a user, who may have roles in every
+// group.
 func revokeVerb(request any) Verb {
 	if r, ok := request.(interface{ GetUndo() bool }); ok && r.GetUndo() {
 		return Administer
@@ -183,7 +191,7 @@ func revokeVerb(request any) Verb {
 }
 
 // newSiteVerb returns the verb that is needed to add a site. At headquarters that is Administer, since each of
-// its members can issue certificates, also for administrators.
+// its members can issue certificates, including certificates for administrators.
 func newSiteVerb(request any) Verb {
 	if r, ok := request.(interface{ GetGroup() string }); ok && r.GetGroup() != "" && grouppath.Parent(r.GetGroup()) == "" {
 		return Administer
@@ -191,7 +199,8 @@ func newSiteVerb(request any) Verb {
 	return Operate
 }
 
-// tokenVerb: the token of a user gives all roles of that name, and that of a standby the keys of headquarters.
+// tokenVerb returns the verb for CreateToken. The token for a user needs Administer, since it gives its holder
+// all roles of that user. So does the token for a standby, which receives the keys of headquarters.
 func tokenVerb(request any) Verb {
 	if r, ok := request.(interface{ GetUser() string }); ok && r.GetUser() != "" {
 		return Administer
@@ -205,13 +214,14 @@ func tokenVerb(request any) Verb {
 	return newSiteVerb(request)
 }
 
-// reporterRequest is a request that may be for the token of a reporter.
+// reporterRequest is a request that may ask for the token of a reporter.
 type reporterRequest interface {
 	GetReporter() *catalogv1.ReporterToken
 	GetSite() string
 }
 
-// allowDeletionsVerb: the subscription of a group is up to those who operate it.
+// allowDeletionsVerb returns the verb for AllowDeletions. A request that names a group approves a change of
+// that group's subscription, which is the decision of the group's operators.
 func allowDeletionsVerb(request any) Verb {
 	if r, ok := request.(interface{ GetGroup() string }); ok && r.GetGroup() != "" {
 		return Operate
@@ -219,7 +229,8 @@ func allowDeletionsVerb(request any) Verb {
 	return Publish
 }
 
-// doctorVerb: a test message reaches other people.
+// doctorVerb returns the verb for Doctor. Sending a test notification needs Operate, since the message reaches
+// other people.
 func doctorVerb(request any) Verb {
 	if r, ok := request.(interface{ GetTestNotify() bool }); ok && r.GetTestNotify() {
 		return Operate
@@ -227,7 +238,7 @@ func doctorVerb(request any) Verb {
 	return View
 }
 
-// verifyVerb: a repair changes a registry.
+// verifyVerb returns the verb for Verify. A repair needs Operate, since it changes a registry.
 func verifyVerb(request any) Verb {
 	if r, ok := request.(interface{ GetRepair() bool }); ok && r.GetRepair() {
 		return Operate
@@ -235,7 +246,8 @@ func verifyVerb(request any) Verb {
 	return View
 }
 
-// steerVerb: approvals have a role of their own, and so has continuing without what the plan demands.
+// steerVerb returns the verb for SteerRollout. Approving and rejecting need Approve. So does "continue", which
+// lets a rollout proceed although a requirement of its plan is not met.
 func steerVerb(request any) Verb {
 	if r, ok := request.(interface{ GetVerb() string }); ok && slices.Contains([]string{"approve", "reject", "continue"}, r.GetVerb()) {
 		return Approve

@@ -8,12 +8,14 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// MayApprove returns an error if a person may not approve a rollout because it is their own, also if they have
-// started it under another name.
+// MayApprove returns an error if the approver may not approve a rollout because they started it themselves,
+// even under another name. startedBy is the name of the person who started the rollout. MayApprove does not
+// check roles.
 func MayApprove(table *catalogv1.Access, approver Person, startedBy string) error {
 	if Open(table) || table.GetAllowSelfApproval() || approver.Name == Local {
 		return nil
 	}
+
 	same, listed := samePerson(table, approver.Name, startedBy)
 	switch {
 	case !same:
@@ -32,9 +34,12 @@ func MayApprove(table *catalogv1.Access, approver Person, startedBy string) erro
 		startedBy, approver.Name, unlistedName)
 }
 
-// samePerson reports whether two names belong to one person, and whether the table says so. Names that it doesn't list
-// belong to one person if they are alike: a person can have a certificate and a login. That is also so if it lists other
-// names of the person. A name that it lists alone is that of somebody else.
+// samePerson reports whether two names belong to the same person. One person can have several names, for
+// example that of a certificate and that of a login.
+//
+// The table's list of people decides first: each of its entries contains the names of one person. If the list
+// does not decide, the names count as one person if they are similar (see shortName). listed is false if the
+// result is such a guess.
 func samePerson(table *catalogv1.Access, a, b string) (same, listed bool) {
 	namesOfA := namesOf(table, a)
 	namesOfB := namesOf(table, b)
@@ -44,6 +49,8 @@ func samePerson(table *catalogv1.Access, a, b string) (same, listed bool) {
 	case len(namesOfA) == 1, len(namesOfB) == 1, len(namesOfA) > 0 && len(namesOfB) > 0:
 		return false, true
 	}
+
+	// At most one of the names is listed. The other names in its entry are compared, too.
 	for _, x := range append(namesOfA, a) {
 		for _, y := range append(namesOfB, b) {
 			same = same || shortName(x) == shortName(y)
@@ -52,7 +59,8 @@ func samePerson(table *catalogv1.Access, a, b string) (same, listed bool) {
 	return same, false
 }
 
-// namesOf returns the names that the table lists for the person with a name; none if it does not list that.
+// namesOf returns all names in the entry of the table's list of people that contains name. It returns nil if
+// there is no such entry.
 func namesOf(table *catalogv1.Access, name string) []string {
 	for _, entry := range table.GetPeople() {
 		if slices.Contains(entry.GetNames(), name) {
@@ -62,8 +70,8 @@ func namesOf(table *catalogv1.Access, name string) []string {
 	return nil
 }
 
-// shortName returns a name without its group, login server and domain, in lower case: "carol" for
-// "hq/guangdong/carol" and "oidc:Carol@example.com".
+// shortName returns a name in lower case, without its group, the prefix for logins and its domain. For
+// example, it returns "carol" for both "hq/guangdong/carol" and "oidc:Carol@example.com".
 func shortName(name string) string {
 	name = strings.TrimPrefix(name, OIDC)
 	name = name[strings.LastIndexAny(name, `/\`)+1:]

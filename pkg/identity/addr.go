@@ -18,9 +18,11 @@ func IsLoopback(addr string) (bool, error) {
 	if port == "" {
 		return false, fmt.Errorf("address %q: the port is missing; want HOST:PORT", clip(addr))
 	}
+
 	if strings.EqualFold(host, "localhost") {
 		return true, nil
 	}
+
 	ip, err := netip.ParseAddr(host)
 	if err != nil {
 		return false, nil // a host name

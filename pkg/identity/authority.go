@@ -24,15 +24,18 @@ import (
 )
 
 const (
-	// RetiredFile has the authorities that nobody trusts any more, except to renew the certificates that they
-	// have issued.
+	// RetiredFile is the file with the retired authorities. They are not trusted any more, but the
+	// certificates that they issued can still be renewed.
 	RetiredFile = "retired.crt"
-	// nextKeyFile is the new key while RotateCA replaces the old one.
+	// nextKeyFile temporarily holds the new key while replaceCA replaces an authority.
 	nextKeyFile = "ca.key.next"
 )
 
-// Authority issues certificates for running agents. ca.crt has the issuing certificate first, then those
-// between it and the trusted ones, and all trusted ones, which have signed themselves.
+// Authority is a certificate authority that issues and renews certificates for running agents.
+//
+// Its file ca.crt begins with the issuing certificate. The rest of the file contains the intermediate
+// certificates, which link the issuing certificate to the trusted ones, and all trusted certificates, which
+// are self-signed.
 type Authority struct {
 	*authority
 	env       *env.Env
@@ -40,13 +43,13 @@ type Authority struct {
 	retired   []*x509.Certificate
 }
 
-// LoadAuthority reads the authority in a directory that InitCA has created, or into which an intermediate
-// authority was put.
+// LoadAuthority reads the authority in a directory. The directory was created by InitCA, or contains an
+// intermediate authority in the same files. trustDomain may be empty if the authority's certificate names it.
 func LoadAuthority(dir, trustDomain string) (*Authority, error) {
 	return loadAuthority(nil, dir, trustDomain)
 }
 
-// LoadAuthority loads an authority with the trust domain and the clock of this identity.
+// LoadAuthority is like the function LoadAuthority, but uses the trust domain and the clock of this Source.
 func (s *Source) LoadAuthority(dir string) (*Authority, error) {
 	return loadAuthority(s.files.Env, dir, s.files.TrustDomain)
 }
@@ -61,6 +64,8 @@ func loadAuthority(e *env.Env, dir, trustDomain string) (*Authority, error) {
 		return nil, fmt.Errorf("loading authority: %w", err)
 	}
 	a := &Authority{authority: ca, env: e, changedAt: fi.ModTime()}
+
+	// The file of retired authorities is optional.
 	file := filepath.Join(dir, RetiredFile)
 	retiredPEM, err := readPEM("retired CA", file)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -75,30 +80,35 @@ func loadAuthority(e *env.Env, dir, trustDomain string) (*Authority, error) {
 	return a, nil
 }
 
-// Changed returns when the files of the authority were changed.
+// Changed returns when the files of the authority were last changed.
 func (a *Authority) Changed() time.Time { return a.changedAt }
 
-// Key returns the ID of the key that signs. The certificates that it signed name it as their authority.
+// Key returns the ID of the authority's signing key. The certificates that it signs have this ID as their
+// AuthorityKeyId.
 func (a *Authority) Key() []byte { return a.cert.SubjectKeyId }
 
 // Certificates returns the certificates of ca.crt.
 func (a *Authority) Certificates() []*x509.Certificate { return slices.Clone(a.certs) }
 
-// Issue signs a certificate for a key, as of a time, and returns it with those that connect it to a trusted
-// one. It ends with the authority at the latest.
+// Issue signs a certificate for id and key. at is the time of issue, and the certificate expires ttl later, or
+// with the authority if that is earlier. Issue returns a chain: the new certificate, followed by the
+// intermediate certificates.
 func (a *Authority) Issue(id ID, key crypto.PublicKey, at time.Time, ttl time.Duration) ([]*x509.Certificate, error) {
 	return a.IssueWithHosts(id, nil, key, at, ttl)
 }
 
-// IssueWithHosts is Issue for a certificate that also has host names or IP addresses.
+// IssueWithHosts is like Issue, but the certificate also contains the host names and IP addresses of hostList.
 func (a *Authority) IssueWithHosts(
 	id ID, hostList []string, key crypto.PublicKey, at time.Time, ttl time.Duration,
 ) ([]*x509.Certificate, error) {
 	return a.issue(id, hostList, key, at, at, ttl)
 }
 
-// Renew is Issue for the key and the hosts of an earlier certificate. The new one counts as issued when that one was. So a
-// revocation that headquarters learns only later, as after a restore, covers it too.
+// Renew is like Issue, but takes the key and the hosts from an earlier certificate.
+//
+// The new certificate inherits the time of issue of the old one (see IssuedAt). So a revocation of the old
+// certificate also covers the new one, even if headquarters learns of the revocation only later, as after a
+// restore.
 func (a *Authority) Renew(id ID, old *x509.Certificate, at time.Time, ttl time.Duration) ([]*x509.Certificate, error) {
 	return a.issue(id, hosts.Of(old), old.PublicKey, IssuedAt(old), at, ttl)
 }
@@ -109,6 +119,7 @@ func (a *Authority) issue(id ID, hostList []string, key crypto.PublicKey, issued
 	if err != nil {
 		return nil, fmt.Errorf("issuing certificate: %w", err)
 	}
+
 	leaf, err := x509.ParseCertificate(der)
 	if err != nil {
 		return nil, fmt.Errorf("issuing certificate: %w", err)
@@ -116,11 +127,13 @@ func (a *Authority) issue(id ID, hostList []string, key crypto.PublicKey, issued
 	return append([]*x509.Certificate{leaf}, a.intermediates()...), nil
 }
 
-// Verify returns the ID in a certificate that this authority or an earlier one has issued. It may have ended.
+// Verify verifies that this authority or an earlier one has issued the first certificate of chain, and returns
+// its ID. Retired authorities count, and the certificate may have expired, so that it can still be renewed.
 func (a *Authority) Verify(chain []*x509.Certificate) (ID, error) {
 	if len(chain) == 0 {
 		return ID{}, fmt.Errorf("%w: there is none", ErrUntrusted)
 	}
+
 	id, td, err := CertID(chain[0])
 	if err != nil {
 		return ID{}, err
@@ -128,11 +141,13 @@ func (a *Authority) Verify(chain []*x509.Certificate) (ID, error) {
 	if td != a.trustDomain.Name() {
 		return ID{}, fmt.Errorf("%w: %q, want %q", ErrTrustDomain, td, a.trustDomain.Name())
 	}
+
 	bundle := x509bundle.FromX509Authorities(a.trustDomain, append(Trusted(a.certs), a.retired...))
 	return id, verifyChain(chain, bundle, capAtExpiry(chain[0], verificationTime(a.env, chain[0])))
 }
 
-// capAtExpiry returns now, or the end of a certificate if that was earlier.
+// capAtExpiry returns now, or the time at which the certificate expired if that is earlier. A verification at
+// the returned time accepts an expired certificate.
 func capAtExpiry(c *x509.Certificate, now time.Time) time.Time {
 	if now.After(c.NotAfter) {
 		return c.NotAfter
@@ -140,8 +155,8 @@ func capAtExpiry(c *x509.Certificate, now time.Time) time.Time {
 	return now
 }
 
-// Trusted returns those of an authority's certificates that sites trust: all that have signed themselves, or
-// the issuing one if there is none.
+// Trusted selects from an authority's certificates those that sites should trust. These are the self-signed
+// certificates or, if there are none, the issuing certificate, which is the first.
 func Trusted(certs []*x509.Certificate) []*x509.Certificate {
 	out := slices.DeleteFunc(slices.Clone(certs), func(c *x509.Certificate) bool { return !isSelfSigned(c) })
 	if len(out) == 0 && len(certs) > 0 {
@@ -150,8 +165,12 @@ func Trusted(certs []*x509.Certificate) []*x509.Certificate {
 	return out
 }
 
-// Adopt returns the authorities that a site trusts after an agent told it about some: of those that sites trust,
-// the ones that it trusts already, and the ones that these have signed, directly or through others.
+// Adopt returns the authorities that a site should trust after it has received a list of authorities from an
+// agent. trusted are the authorities that the site trusts so far.
+//
+// The result contains each authority of Trusted(received) whose key the site trusts already, or whose key a
+// trusted authority has signed, directly or through other received certificates. So the sender can't introduce
+// an unrelated authority.
 func Adopt(received, trusted []*x509.Certificate) []*x509.Certificate {
 	keys := map[string]bool{}
 	for _, c := range append(signedBy(received, trusted), trusted...) {
@@ -160,7 +179,7 @@ func Adopt(received, trusted []*x509.Certificate) []*x509.Certificate {
 	return slices.DeleteFunc(Trusted(received), func(c *x509.Certificate) bool { return !keys[string(KeySum(c))] })
 }
 
-// EncodePEM returns the content of a file with certificates.
+// EncodePEM encodes certificates as the content of a PEM file.
 func EncodePEM(certs []*x509.Certificate) (out []byte) {
 	for _, c := range certs {
 		out = append(out, certPEM(c.Raw)...)
@@ -168,7 +187,8 @@ func EncodePEM(certs []*x509.Certificate) (out []byte) {
 	return out
 }
 
-// OwnKey returns the private key in a file, which it creates if it is missing.
+// OwnKey returns the private key in a file. If the file does not exist, OwnKey first creates it with a new
+// key.
 func OwnKey(file string) (*ecdsa.PrivateKey, error) {
 	_, newKeyPEM, err := newKey()
 	if err != nil {
@@ -177,6 +197,7 @@ func OwnKey(file string) (*ecdsa.PrivateKey, error) {
 	if err := writeNew(file, newKeyPEM, 0o600); err != nil && !errors.Is(err, ErrExists) {
 		return nil, err
 	}
+
 	data, err := readPEM("key", file)
 	if err != nil {
 		return nil, err
@@ -185,6 +206,7 @@ func OwnKey(file string) (*ecdsa.PrivateKey, error) {
 	if block == nil {
 		return nil, fmt.Errorf("%s has no private key", file)
 	}
+
 	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", file, err)
@@ -202,9 +224,10 @@ func KeySum(c *x509.Certificate) []byte {
 	return sum[:]
 }
 
-// verifyChain verifies a certificate against the authorities of a bundle. An authority that one of them has
-// signed counts as well, whatever depth that one allows: so a site that was away while the authority was
-// changed recognises the others.
+// verifyChain verifies the first certificate of chain against the authorities of a bundle, at the time now.
+//
+// An authority in the chain is trusted, too, if an authority of the bundle has signed it, regardless of limits
+// on the path length. So a site that was offline during a rotation of the CA still accepts the other sites.
 func verifyChain(chain []*x509.Certificate, bundle *x509bundle.Bundle, now time.Time) error {
 	if more := successors(chain[1:], bundle.X509Authorities(), bundle.TrustDomain(), now); len(more) > 0 {
 		bundle = bundle.Clone()
@@ -212,22 +235,26 @@ func verifyChain(chain []*x509.Certificate, bundle *x509bundle.Bundle, now time.
 			bundle.AddX509Authority(c)
 		}
 	}
+
 	if _, _, err := x509svid.Verify(chain, bundle, x509svid.WithTime(now)); err != nil {
 		return fmt.Errorf("%w: %w", ErrUntrusted, innermost(err))
 	}
 	return nil
 }
 
-// successors returns the authorities of the trust domain among certs that a trusted one has signed, directly or
-// through others.
+// successors returns the certificates in certs that are currently valid authorities of the trust domain, and
+// that a trusted authority has signed, directly or through other such certificates.
 func successors(certs, trusted []*x509.Certificate, td spiffeid.TrustDomain, now time.Time) []*x509.Certificate {
 	return signedBy(slices.DeleteFunc(slices.Clone(certs), func(c *x509.Certificate) bool {
 		return !c.IsCA || len(c.URIs) != 1 || c.URIs[0].String() != td.IDString() || checkTimes(c, now) != nil
 	}), trusted)
 }
 
-// signedBy returns those of certs that a trusted one has signed, directly or through others.
+// signedBy returns the certificates in certs that a trusted certificate has signed, directly or through other
+// certificates in certs.
 func signedBy(certs, trusted []*x509.Certificate) (out []*x509.Certificate) {
+	// Each round moves to out the certificates whose signer is trusted or already in out. The search ends with
+	// the first round that moves none.
 	remaining := slices.Clone(certs)
 	for found := true; found; {
 		found = false
@@ -244,19 +271,21 @@ func signedBy(certs, trusted []*x509.Certificate) (out []*x509.Certificate) {
 	return out
 }
 
-// Sign signs data with the key of the authority, for those who only know its certificates.
+// Sign signs data with the key of the authority. A receiver that has only the authority's certificates can
+// check the signature with the function VerifySigned.
 func (a *Authority) Sign(data []byte) ([]byte, error) {
 	sum := sha256.Sum256(data)
 	return a.key.Sign(rand.Reader, sum[:], crypto.SHA256)
 }
 
-// VerifySigned returns an error unless the authority that issued the first certificate has signed data. The
-// others are candidates for that authority. The caller has verified the first one.
+// VerifySigned returns an error unless data was signed by the authority that issued certs[0]. It looks for
+// that authority among the other certificates. The caller must have verified certs[0].
 func VerifySigned(certs []*x509.Certificate, data, signature []byte) error {
 	for _, c := range certs[min(1, len(certs)):] {
 		if certs[0].CheckSignatureFrom(c) != nil {
 			continue
 		}
+
 		algorithm := x509.ECDSAWithSHA256
 		if c.PublicKeyAlgorithm == x509.RSA {
 			algorithm = x509.SHA256WithRSA

@@ -45,18 +45,24 @@ const (
 
 // IssueOptions are the options of Issue.
 type IssueOptions struct {
-	TTL    time.Duration // 0 means DefaultTTL, or less if the authority ends earlier
-	DNS    []string      // additional host names for clients that check them; fanout does not
-	IPs    []net.IP
-	OutDir string // directory for tls.crt, tls.key and ca.crt; created if missing
+	// TTL is the lifetime of the certificate. 0 means DefaultTTL, or less if the authority expires earlier.
+	TTL time.Duration
+	// DNS and IPs are additional host names and addresses, for clients that check them. fanout itself does
+	// not.
+	DNS []string
+	IPs []net.IP
+	// OutDir is the directory for tls.crt, tls.key and ca.crt. It is created if it is missing.
+	OutDir string
 }
 
-// InitCA creates an authority, ca.crt and ca.key, in dir. It does not overwrite files.
+// InitCA creates a self-signed authority, and writes it to the files ca.crt and ca.key in dir. It does not
+// overwrite files: if one of them exists, the error wraps ErrExists.
 func InitCA(dir, trustDomain string) error {
 	td, err := parseTrustDomain(trustDomain)
 	if err != nil {
 		return fmt.Errorf("making CA: %w", err)
 	}
+
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("making CA: %w", err)
 	}
@@ -68,6 +74,7 @@ func InitCA(dir, trustDomain string) error {
 			return fmt.Errorf("making CA: %w", err)
 		}
 	}
+
 	key, keyPEM, err := newKey()
 	if err != nil {
 		return fmt.Errorf("making CA: %w", err)
@@ -80,8 +87,9 @@ func InitCA(dir, trustDomain string) error {
 	if err != nil {
 		return fmt.Errorf("making CA: %w", err)
 	}
-	// Write the key first, so that a certificate never exists without its key. Of two concurrent calls one
-	// fails here.
+
+	// Write the key first, so that a certificate never exists without its key. If two calls run concurrently,
+	// one of them fails here.
 	if err := writeNew(filepath.Join(dir, CAKeyFile), keyPEM, 0o600); err != nil {
 		return fmt.Errorf("making CA: %w", err)
 	}
@@ -91,8 +99,9 @@ func InitCA(dir, trustDomain string) error {
 	return nil
 }
 
-// caTemplate describes an authority. It does not limit the length of chains: a cluster's nodes keep the authority with
-// which they were set up, and must accept those that follow it.
+// caTemplate returns the template for the certificate of a new authority. It does not limit the path length,
+// because the nodes of a cluster keep the authority with which they were set up, and must accept the chain of
+// all its successors.
 func caTemplate(td spiffeid.TrustDomain, now time.Time) (*x509.Certificate, error) {
 	serial, err := newSerial(now)
 	if err != nil {
@@ -110,8 +119,9 @@ func caTemplate(td spiffeid.TrustDomain, now time.Time) (*x509.Certificate, erro
 	}, nil
 }
 
-// Issue creates a key and a certificate for id, signed by the authority in caDir, and writes them to o.OutDir
-// together with the authority's certificate. To renew a certificate, issue it again to the same directory.
+// Issue creates a key and a certificate for id, signed by the authority in caDir. It writes them to
+// opts.OutDir, together with the authority's certificate. To renew a certificate, issue it again to the same
+// directory.
 func Issue(caDir string, id ID, opts IssueOptions) error {
 	if err := id.Validate(); err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
@@ -119,6 +129,7 @@ func Issue(caDir string, id ID, opts IssueOptions) error {
 	if opts.OutDir == "" {
 		return errors.New("issuing certificate: no directory given to write it to")
 	}
+
 	now := time.Now()
 	ca, err := loadCA(caDir, "", now)
 	if err != nil {
@@ -132,6 +143,7 @@ func Issue(caDir string, id ID, opts IssueOptions) error {
 	if err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
 	}
+
 	key, keyPEM, err := newKey()
 	if err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
@@ -144,11 +156,13 @@ func Issue(caDir string, id ID, opts IssueOptions) error {
 	for _, c := range ca.intermediates() {
 		chain = append(chain, certPEM(c.Raw)...)
 	}
+
 	if err := os.MkdirAll(opts.OutDir, 0o755); err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
 	}
-	// A reader may see a new key with an old certificate. A Source then keeps the previous pair and reads the
-	// files again.
+
+	// The files are replaced one after another, so a reader may see the new key with the old certificate. A
+	// Source then keeps its previous pair, and reads the files again later.
 	for _, f := range []struct {
 		name string
 		data []byte
@@ -169,14 +183,16 @@ type authority struct {
 	trustDomain spiffeid.TrustDomain
 }
 
-// intermediates returns the certificates that connect those that the authority issues with those that sites trust.
+// intermediates returns the authority's certificates that are not self-signed. They link the certificates that
+// it issues to the authorities that sites trust.
 func (a *authority) intermediates() []*x509.Certificate {
 	return slices.DeleteFunc(slices.Clone(a.certs), isSelfSigned)
 }
 
 func isSelfSigned(c *x509.Certificate) bool { return c.CheckSignatureFrom(c) == nil }
 
-// loadCA reads an authority. trustDomain may be empty if its certificate names one.
+// loadCA reads the authority in dir, which must be valid at now. trustDomain may be empty if the authority's
+// certificate names it.
 func loadCA(dir, trustDomain string, now time.Time) (*authority, error) {
 	certPath := filepath.Join(dir, CACertFile)
 	keyPath := filepath.Join(dir, CAKeyFile)
@@ -197,6 +213,7 @@ func loadCA(dir, trustDomain string, now time.Time) (*authority, error) {
 			keyErr = nil
 		}
 	}
+
 	switch {
 	case keyErr != nil:
 		return nil, keyErr
@@ -206,12 +223,15 @@ func loadCA(dir, trustDomain string, now time.Time) (*authority, error) {
 	return newAuthority(certPath, certBytes, pair, trustDomain, now)
 }
 
-// newAuthority checks an authority, whose certificates are from a file.
+// newAuthority checks that a key pair is an authority of the trust domain that is valid at now, and returns
+// that authority. certBytes is the content of its certificate file, and certPath is that file's name, for use
+// in errors.
 func newAuthority(certPath string, certBytes []byte, pair tls.Certificate, trustDomain string, now time.Time) (*authority, error) {
 	cert, err := x509.ParseCertificate(pair.Certificate[0])
 	if err != nil {
 		return nil, fmt.Errorf("CA %s: %w", certPath, err)
 	}
+
 	key, ok := pair.PrivateKey.(crypto.Signer)
 	switch {
 	case !ok:
@@ -221,6 +241,8 @@ func newAuthority(certPath string, certBytes []byte, pair tls.Certificate, trust
 	case len(cert.URIs) != 1 && trustDomain == "":
 		return nil, fmt.Errorf("CA %s names no trust domain (a single URI spiffe://NAME)", certPath)
 	}
+
+	// If the certificate names a trust domain, it must agree with the one that the caller expects.
 	if len(cert.URIs) == 1 {
 		td, err := spiffeid.TrustDomainFromURI(cert.URIs[0])
 		if err != nil {
@@ -232,10 +254,12 @@ func newAuthority(certPath string, certBytes []byte, pair tls.Certificate, trust
 		}
 		trustDomain = td.Name()
 	}
+
 	td, err := parseTrustDomain(trustDomain)
 	if err != nil {
 		return nil, fmt.Errorf("CA %s: %w", certPath, err)
 	}
+
 	all, err := parseCerts(certBytes)
 	if err != nil {
 		return nil, fmt.Errorf("CA %s: %w", certPath, err)
@@ -246,6 +270,8 @@ func newAuthority(certPath string, certBytes []byte, pair tls.Certificate, trust
 	return &authority{cert: cert, certsPEM: certBytes, certs: all, key: key, trustDomain: td}, nil
 }
 
+// expiryFor returns when a certificate expires that ca issues at now. A ttl of 0 means DefaultTTL, shortened
+// if the authority expires earlier. Any other ttl that outlasts the authority is an error.
 func expiryFor(ca *x509.Certificate, now time.Time, ttl time.Duration) (time.Time, error) {
 	switch {
 	case ttl < 0:
@@ -262,13 +288,17 @@ func expiryFor(ca *x509.Certificate, now time.Time, ttl time.Duration) (time.Tim
 	return now.Add(ttl), nil
 }
 
-// checkOutDir returns the ca.crt to write. An existing file that contains this authority is kept unchanged,
-// because it may contain others during a change of authority. It is an error if the file contains only other
-// authorities.
+// checkOutDir checks that dir may receive a certificate of this authority, and returns the content for its
+// ca.crt.
+//
+// An existing ca.crt that contains this authority stays unchanged, because it may also contain others during a
+// change of authority. A ca.crt with a predecessor of this authority is replaced. It is an error if the file
+// contains only unrelated authorities.
 func checkOutDir(dir string, ca *authority) ([]byte, error) {
 	if _, err := os.Lstat(filepath.Join(dir, CAKeyFile)); err == nil {
 		return nil, fmt.Errorf("%s holds a CA; write certificates to another directory", dir)
 	}
+
 	path := filepath.Join(dir, CACertFile)
 	existingPEM, err := readPEM("CA", path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -277,6 +307,7 @@ func checkOutDir(dir string, ca *authority) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	certs, err := parseCerts(existingPEM)
 	if err != nil {
 		return nil, fmt.Errorf("CA %s: %w", path, err)
@@ -302,6 +333,7 @@ func signIdentity(ca *authority, id ID, opts IssueOptions, pub crypto.PublicKey,
 	if err != nil {
 		return nil, err
 	}
+
 	return signLeaf(ca, &x509.Certificate{
 		Subject:     pkix.Name{CommonName: cmp.Or(id.Site, id.User)},
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
@@ -311,11 +343,14 @@ func signIdentity(ca *authority, id ID, opts IssueOptions, pub crypto.PublicKey,
 	}, pub, issuedAt, now, notAfter)
 }
 
-// signLeaf completes and signs a certificate. It is valid only while the authority is.
+// signLeaf completes a template, and signs it as the certificate for the key pub. issuedAt is recorded in the
+// serial number. The certificate is valid from shortly before now until notAfter, but only while the authority
+// is valid.
 func signLeaf(ca *authority, template *x509.Certificate, pub crypto.PublicKey, issuedAt, now, notAfter time.Time) (der []byte, err error) {
 	if template.SerialNumber, err = newSerial(issuedAt); err != nil {
 		return nil, err
 	}
+
 	template.NotBefore = validity.Start(now, notAfter)
 	template.NotAfter = notAfter
 	if template.NotBefore.Before(ca.cert.NotBefore) {
@@ -324,16 +359,19 @@ func signLeaf(ca *authority, template *x509.Certificate, pub crypto.PublicKey, i
 	if template.NotAfter.After(ca.cert.NotAfter) {
 		template.NotAfter = ca.cert.NotAfter
 	}
+
 	template.KeyUsage = x509.KeyUsageDigitalSignature
 	template.BasicConstraintsValid = true
 	return x509.CreateCertificate(rand.Reader, template, ca.cert, pub, ca.key)
 }
 
+// newKey generates an ECDSA P-256 key, and returns it together with its PEM encoding.
 func newKey() (*ecdsa.PrivateKey, []byte, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	der, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		return nil, nil, err

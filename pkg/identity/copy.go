@@ -13,13 +13,14 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 )
 
-// AuthorityFiles are the files of an authority, with which another agent can issue certificates, too.
+// AuthorityFiles contains the content of an authority's files. An agent that receives them can issue
+// certificates, too.
 type AuthorityFiles struct {
-	// Certificates, Key and Retired are ca.crt, ca.key and retired.crt, which may be empty.
+	// Certificates, Key and Retired are the content of ca.crt, ca.key and retired.crt. Retired may be empty.
 	Certificates, Key, Retired []byte
 }
 
-// Files returns the files of the authority.
+// Files returns the content of the authority's files, including its private key.
 func (a *Authority) Files() (AuthorityFiles, error) {
 	der, err := x509.MarshalPKCS8PrivateKey(a.key)
 	if err != nil {
@@ -32,12 +33,13 @@ func (a *Authority) Files() (AuthorityFiles, error) {
 	}, nil
 }
 
-// ParseAuthority reads an authority from its files, which were changed at a given time.
+// ParseAuthority parses an authority from the content of its files. changed is when the files were last
+// changed, which Authority.Changed returns later.
 func ParseAuthority(f AuthorityFiles, trustDomain string, changed time.Time) (*Authority, error) {
 	return parseAuthority(nil, f, trustDomain, changed)
 }
 
-// ParseAuthority parses an authority with the trust domain and the clock of this identity.
+// ParseAuthority is like the function ParseAuthority, but uses the trust domain and the clock of this Source.
 func (s *Source) ParseAuthority(f AuthorityFiles, changed time.Time) (*Authority, error) {
 	return parseAuthority(s.files.Env, f, s.files.TrustDomain, changed)
 }
@@ -51,6 +53,7 @@ func parseAuthority(e *env.Env, f AuthorityFiles, trustDomain string, changed ti
 	if err != nil {
 		return nil, fmt.Errorf("reading authority: %w", err)
 	}
+
 	a := &Authority{authority: ca, env: e, changedAt: changed}
 	if len(f.Retired) > 0 {
 		if a.retired, err = parseCerts(f.Retired); err != nil {
@@ -60,8 +63,9 @@ func parseAuthority(e *env.Env, f AuthorityFiles, trustDomain string, changed ti
 	return a, nil
 }
 
-// Write writes the files of the authority to a directory, in place of an older one. After an interruption, the
-// directory has one of them, and a reader sees which: see Changed.
+// Write writes the files of the authority to a directory, replacing any older authority there. After an
+// interruption, the directory contains either the old or the new authority, and Changed of the loaded
+// authority shows which.
 func (a *Authority) Write(dir string) error {
 	f, err := a.Files()
 	if err == nil {
@@ -79,20 +83,23 @@ func (a *Authority) Write(dir string) error {
 	return nil
 }
 
-// ReplacedBy reports whether the authority whose key has an ID came after this one: among certs is a certificate for
-// that key which this authority has signed, directly or through others.
+// ReplacedBy reports whether the authority with the key ID key is a successor of this authority. That is so if
+// certs contains a certificate for that key which this authority has signed, directly or through other
+// certificates in certs.
 func (a *Authority) ReplacedBy(key []byte, certs []*x509.Certificate) bool {
 	return !bytes.Equal(a.Key(), key) && slices.ContainsFunc(signedBy(certs, []*x509.Certificate{a.cert}),
 		func(c *x509.Certificate) bool { return bytes.Equal(c.SubjectKeyId, key) })
 }
 
-// Related reports whether one of two authorities came from the other by RotateCA, or both from the same one.
+// Related reports whether RotateCA has derived one of the two authorities from the other, or both from a
+// common predecessor. It checks whether their certificates mention a common key ID.
 func (a *Authority) Related(b *Authority) bool {
 	keys := map[string]bool{}
 	for _, c := range a.certs {
 		keys[string(c.SubjectKeyId)], keys[string(c.AuthorityKeyId)] = true, true
 	}
 	delete(keys, "")
+
 	return slices.ContainsFunc(b.certs, func(c *x509.Certificate) bool {
 		return keys[string(c.SubjectKeyId)] || keys[string(c.AuthorityKeyId)]
 	})

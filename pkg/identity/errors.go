@@ -19,7 +19,7 @@ var (
 	ErrKeyMismatch = errors.New("key does not belong to the certificate")
 	// ErrUntrusted means that no authority of the trust domain has signed the certificate.
 	ErrUntrusted = errors.New("certificate is not from a trusted authority")
-	// ErrNoLogin means that a server accepts only certificates.
+	// ErrNoLogin means that a server accepts only clients with certificates, and none that log in.
 	ErrNoLogin = errors.New("it takes no logins, only certificates")
 	// ErrExists means that a file exists and must not be overwritten.
 	ErrExists = errors.New("already exists")

@@ -11,7 +11,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// Limits of names. X.509 has none, but logs, metrics and file names do.
+// These constants limit the length of names. X.509 has no such limits, but logs, metrics and file names do.
 const (
 	MaxSegment = 63  // bytes in the name of a site or user and in each part of a group's path
 	MaxGroup   = 255 // bytes in a group's path
@@ -49,7 +49,7 @@ func (id ID) String() string {
 	return b.String()
 }
 
-// Validate returns an error if the ID is not valid.
+// Validate returns an error that wraps ErrID if the ID is not valid.
 func (id ID) Validate() error {
 	switch {
 	case id.Site == "" && id.User == "":
@@ -61,6 +61,7 @@ func (id ID) Validate() error {
 	case len(id.Group) > MaxGroup:
 		return fmt.Errorf("%w: the group is longer than %d bytes", ErrID, MaxGroup)
 	}
+
 	if id.Group != "" {
 		for part := range strings.SplitSeq(id.Group, "/") {
 			if err := checkSegment("group", part); err != nil {
@@ -68,12 +69,15 @@ func (id ID) Validate() error {
 			}
 		}
 	}
+
 	if id.Site != "" {
 		return checkSegment("site", id.Site)
 	}
 	return checkSegment("user", id.User)
 }
 
+// checkSegment returns an error unless s is a valid segment of the path of a SPIFFE ID. what is "group",
+// "site" or "user", for use in the error.
 func checkSegment(what, s string) error {
 	if len(s) > MaxSegment {
 		return fmt.Errorf("%w: part of the %s is longer than %d bytes", ErrID, what, MaxSegment)
@@ -109,18 +113,21 @@ func ParseID(uri string) (id ID, trustDomain string, err error) {
 	return id, s.TrustDomain().Name(), nil
 }
 
-// fromSPIFFE parses the path from its end: the last two parts name the site or user, the parts before them
-// the group. So the result is unambiguous even if part of a group is called "site".
+// fromSPIFFE converts a SPIFFE ID to an ID. It parses the path from its end: the last two parts name the site
+// or user, and the parts before them name the group. So the result is unambiguous even if a part of the
+// group's path is called "site".
 func fromSPIFFE(spiffeID spiffeid.ID) (ID, error) {
 	malformed := func() (ID, error) {
 		return ID{}, fmt.Errorf("%w: %q; want spiffe://%s/group/PATH/site/NAME or spiffe://%s/user/NAME",
 			ErrID, clip(spiffeID.String()), spiffeID.TrustDomain().Name(), spiffeID.TrustDomain().Name())
 	}
+
 	parts := strings.Split(strings.TrimPrefix(spiffeID.Path(), "/"), "/")
 	n := len(parts)
 	if n < 2 {
 		return malformed()
 	}
+
 	var id ID
 	switch parts[n-2] {
 	case "site":
@@ -130,19 +137,21 @@ func fromSPIFFE(spiffeID spiffeid.ID) (ID, error) {
 	default:
 		return malformed()
 	}
+
 	if groupParts := parts[:n-2]; len(groupParts) > 0 {
 		if groupParts[0] != "group" || len(groupParts) < 2 {
 			return malformed()
 		}
 		id.Group = strings.Join(groupParts[1:], "/")
 	}
+
 	if err := id.Validate(); err != nil {
 		return ID{}, err
 	}
 	return id, nil
 }
 
-// CertID returns the ID in a certificate. It does not verify the certificate.
+// CertID returns the ID and the trust domain in a certificate. It does not verify the certificate.
 func CertID(cert *x509.Certificate) (id ID, trustDomain string, err error) {
 	s, err := x509svid.IDFromCert(cert)
 	if err != nil {
@@ -155,6 +164,7 @@ func CertID(cert *x509.Certificate) (id ID, trustDomain string, err error) {
 	return id, s.TrustDomain().Name(), nil
 }
 
+// parseTrustDomain parses the plain name of a trust domain. Unlike package spiffeid, it does not accept a URI.
 func parseTrustDomain(name string) (spiffeid.TrustDomain, error) {
 	if strings.Contains(name, "/") || strings.Contains(name, ":") {
 		return spiffeid.TrustDomain{}, fmt.Errorf("trust domain %q: want a name such as example.com",

@@ -7,7 +7,8 @@ import (
 	"github.com/spiffe/go-spiffe/v2/bundle/x509bundle"
 )
 
-// LoginServerTLS returns the configuration of a listener whose clients show no certificate, but log in.
+// LoginServerTLS returns the TLS configuration of a listener whose clients log in instead of presenting a
+// certificate.
 func (s *Source) LoginServerTLS() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
@@ -18,14 +19,17 @@ func (s *Source) LoginServerTLS() *tls.Config {
 	}
 }
 
-// LoginClientTLS returns the configuration of a client that logs in instead of showing a certificate. The server must
-// have a certificate from an authority in a file, with an ID of the trust domain that allow accepts. The client speaks
-// only the given protocol.
+// LoginClientTLS returns the TLS configuration of a client that logs in instead of presenting a certificate.
+//
+// The server's certificate must come from an authority in caFile, and have an ID of the trust domain that
+// allow accepts. The client offers only the given ALPN protocol. If the server does not select it, the
+// handshake fails with ErrNoLogin.
 func LoginClientTLS(caFile, trustDomain, protocol string, allow func(ID) error) (*tls.Config, error) {
 	td, err := parseTrustDomain(trustDomain)
 	if err != nil {
 		return nil, err
 	}
+
 	pem, err := readPEM("CA", caFile)
 	if err != nil {
 		return nil, err
@@ -35,10 +39,12 @@ func LoginClientTLS(caFile, trustDomain, protocol string, allow func(ID) error) 
 		return nil, fmt.Errorf("loading identity: CA %s: %w", caFile, err)
 	}
 	bundle := x509bundle.FromX509Authorities(td, roots)
+
 	return &tls.Config{
-		MinVersion:         tls.VersionTLS13,
-		NextProtos:         []string{protocol},
-		InsecureSkipVerify: true, // only the check of host names; VerifyConnection verifies the chain
+		MinVersion: tls.VersionTLS13,
+		NextProtos: []string{protocol},
+		// This disables only the check of host names. VerifyConnection verifies the chain.
+		InsecureSkipVerify: true,
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			if err := verifyPeer(nil, cs, bundle, allow); err != nil {
 				return err

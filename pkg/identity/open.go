@@ -13,9 +13,11 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 )
 
-// OpenServerTLS returns the configuration for clients that have no certificate yet. They can recognise this
-// site by the checksum of an authority's key, since its certificate comes with the authorities. protocol is the
-// only one that they may speak.
+// OpenServerTLS returns the TLS configuration of a listener that is open to clients without a valid
+// certificate, such as sites that are joining. protocol is the only ALPN protocol that the listener supports.
+//
+// The server sends its authorities after its own certificate. So a client can verify it with no more than the
+// checksum of an authority's key: see PinnedTLS.
 func (s *Source) OpenServerTLS(protocol string) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
@@ -33,29 +35,32 @@ func (s *Source) OpenServerTLS(protocol string) *tls.Config {
 	}
 }
 
-// PinnedTLS returns the configuration of a client without a certificate. It knows only the checksums of the keys
-// of authorities (see KeySum): the server's certificate must be from one of these, and have an ID that allow
-// accepts.
+// PinnedTLS returns the TLS configuration of a client that has neither a certificate nor the authorities. sums
+// are the checksums of the keys of the authorities that it trusts (see KeySum). The server's certificate must
+// come from one of these authorities, and have an ID that allow accepts.
 func PinnedTLS(protocol string, sums [][]byte, allow func(ID) error) *tls.Config {
 	return openClientTLS(nil, protocol, allow, func(chain []*x509.Certificate) (*x509bundle.Bundle, error) {
 		return pinnedBundle(chain, sums)
 	})
 }
 
-// OpenClientTLS returns the configuration of a client that shows no certificate, because its own has ended.
+// OpenClientTLS returns the TLS configuration of a client that presents no certificate, because its
+// certificate has expired. It verifies the server against the authorities of this Source, and the server's ID
+// with allow.
 func (s *Source) OpenClientTLS(protocol string, allow func(ID) error) *tls.Config {
 	return openClientTLS(s.files.Env, protocol, allow, func([]*x509.Certificate) (*x509bundle.Bundle, error) {
 		return s.current().bundle, nil
 	})
 }
 
-// VerifyPinned returns the ID and the trust domain of a certificate from an authority that is in the chain, and
-// whose key has one of the given checksums.
+// VerifyPinned verifies the first certificate of chain, and returns its ID and trust domain. The certificate
+// must come from an authority that is in the chain, and whose key has one of the given checksums.
 func VerifyPinned(chain []*x509.Certificate, sums [][]byte) (id ID, trustDomain string, err error) {
 	bundle, err := pinnedBundle(chain, sums)
 	if err != nil {
 		return ID{}, "", err
 	}
+
 	err = verifyPeer(nil, tls.ConnectionState{PeerCertificates: chain}, bundle, func(verified ID) error {
 		id = verified
 		return nil
@@ -63,13 +68,16 @@ func VerifyPinned(chain []*x509.Certificate, sums [][]byte) (id ID, trustDomain 
 	return id, bundle.TrustDomain().Name(), err
 }
 
+// openClientTLS returns the TLS configuration of a client without a certificate. bundleFor receives the
+// server's chain, and returns the authorities against which the chain is verified.
 func openClientTLS(
 	e *env.Env, protocol string, allow func(ID) error, bundleFor func([]*x509.Certificate) (*x509bundle.Bundle, error),
 ) *tls.Config {
 	return &tls.Config{
-		MinVersion:         tls.VersionTLS13,
-		NextProtos:         []string{protocol},
-		InsecureSkipVerify: true, // VerifyConnection verifies the chain
+		MinVersion: tls.VersionTLS13,
+		NextProtos: []string{protocol},
+		// This disables only the check of host names. VerifyConnection verifies the chain.
+		InsecureSkipVerify: true,
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			bundle, err := bundleFor(cs.PeerCertificates)
 			if err != nil {
@@ -81,11 +89,13 @@ func openClientTLS(
 	}
 }
 
-// pinnedBundle returns the authorities with given checksums from the chain of a server.
+// pinnedBundle returns the authorities in a server's chain whose keys have one of the given checksums. It
+// returns an error if there are none.
 func pinnedBundle(chain []*x509.Certificate, sums [][]byte) (*x509bundle.Bundle, error) {
 	if len(chain) == 0 {
 		return nil, fmt.Errorf("%w: it showed no certificate", ErrUntrusted)
 	}
+
 	_, name, err := CertID(chain[0])
 	if err != nil {
 		return nil, withIssuer(chain[0], err)
@@ -94,6 +104,7 @@ func pinnedBundle(chain []*x509.Certificate, sums [][]byte) (*x509bundle.Bundle,
 	if err != nil {
 		return nil, err
 	}
+
 	bundle := x509bundle.New(td)
 	var foundSums [][]byte
 	for _, c := range chain[1:] {
@@ -106,17 +117,20 @@ func pinnedBundle(chain []*x509.Certificate, sums [][]byte) (*x509bundle.Bundle,
 		}
 		foundSums = append(foundSums, sum)
 	}
+
 	if bundle.Empty() {
 		return nil, fmt.Errorf("%w: its authority has another checksum: %s", ErrUntrusted, hexList(foundSums))
 	}
 	return bundle, nil
 }
 
-// withIssuer adds the issuer to the error of a certificate without an ID. It often tells which proxy has answered.
+// withIssuer adds the name of the issuer to the error about a certificate without an ID. That name often
+// reveals which proxy has answered in place of the agent.
 func withIssuer(leaf *x509.Certificate, err error) error {
 	return fmt.Errorf("%w (issued by %q)", err, clip(leaf.Issuer.String()))
 }
 
+// hexList formats checksums as a list with commas, and omits consecutive duplicates.
 func hexList(sums [][]byte) string {
 	var out []byte
 	for i, s := range slices.CompactFunc(sums, bytes.Equal) {
@@ -128,11 +142,13 @@ func hexList(sums [][]byte) string {
 	return string(out)
 }
 
-// verifyPeer verifies the certificate of a peer against a bundle, and its ID with allow.
+// verifyPeer verifies the certificate of a peer against the authorities of a bundle, and then calls allow with
+// the peer's ID. If allow is nil, every ID is accepted. e provides the clock, and may be nil.
 func verifyPeer(e *env.Env, cs tls.ConnectionState, bundle *x509bundle.Bundle, allow func(ID) error) error {
 	if len(cs.PeerCertificates) == 0 {
 		return fmt.Errorf("verifying peer: %w: it showed no certificate", ErrUntrusted)
 	}
+
 	leaf := cs.PeerCertificates[0]
 	id, td, err := CertID(leaf)
 	if err != nil {
@@ -142,6 +158,7 @@ func verifyPeer(e *env.Env, cs tls.ConnectionState, bundle *x509bundle.Bundle, a
 		return fmt.Errorf("verifying peer %s: %w: it is of %q, we are of %q", id, ErrTrustDomain, td,
 			bundle.TrustDomain().Name())
 	}
+
 	now := verificationTime(e, leaf)
 	if err := checkTimes(leaf, now); err != nil {
 		return fmt.Errorf("verifying peer %s: %w", id, err)
@@ -149,6 +166,7 @@ func verifyPeer(e *env.Env, cs tls.ConnectionState, bundle *x509bundle.Bundle, a
 	if err := verifyChain(cs.PeerCertificates, bundle, now); err != nil {
 		return fmt.Errorf("verifying peer %s: %w", id, err)
 	}
+
 	if allow != nil {
 		if err := allow(id); err != nil {
 			return fmt.Errorf("verifying peer %s: %w", id, err)

@@ -10,13 +10,17 @@ import (
 	"github.com/fanout-io/fanout/internal/names/hosts"
 )
 
-// A site's certificate is valid for days, but its registry must serve also while the site is cut off for months. So
-// each renewal brings a second certificate, with the same key and hosts. It has no identity, and no agent accepts it.
+// A site's certificate may be valid for only days, but its embedded registry must keep serving while the site
+// is cut off for months. So each renewal also brings a second, long-lived certificate with the same key and
+// hosts. That certificate contains no SPIFFE ID, so no agent accepts it as the identity of a peer.
 
-// registrySuffix follows the name of the site's certificate in that of the registry's.
+// registrySuffix is appended to the file name of the site's certificate to form the file name of the
+// registry's certificate.
 const registrySuffix = ".registry"
 
-// IssueForRegistry returns a certificate for the registry of the site that has a certificate (DER).
+// IssueForRegistry issues the certificate for a site's embedded registry, and returns it in DER. It has the
+// key and the hosts of the site's certificate. It is valid for DefaultTTL, or as long as the site's
+// certificate if that is longer.
 func (a *Authority) IssueForRegistry(site *x509.Certificate) ([]byte, error) {
 	now := a.env.Now()
 	return signLeaf(a.authority, &x509.Certificate{
@@ -27,8 +31,9 @@ func (a *Authority) IssueForRegistry(site *x509.Certificate) ([]byte, error) {
 	}, site.PublicKey, now, now, now.Add(max(DefaultTTL, site.NotAfter.Sub(now))))
 }
 
-// RegistryCertificate returns the certificate with which the site's registry serves. separate is false if that is the
-// site's own, because there is none from IssueForRegistry that fits it.
+// RegistryCertificate returns the certificate that the site's registry presents to its clients. If there is no
+// certificate from IssueForRegistry that matches the site's certificate, it returns the site's certificate,
+// and separate is false.
 func (s *Source) RegistryCertificate() (_ *tls.Certificate, separate bool) {
 	cur := s.current()
 	if cur.registryCert == nil {
@@ -37,10 +42,12 @@ func (s *Source) RegistryCertificate() (_ *tls.Certificate, separate bool) {
 	return cur.registryCert, true
 }
 
-// RenewForRegistry stores and uses a certificate from IssueForRegistry.
+// RenewForRegistry checks a certificate from IssueForRegistry, stores it beside the site's certificate, and
+// starts to use it.
 func (s *Source) RenewForRegistry(der []byte) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.loaded.parseRegistryCert(certPEM(der)) == nil {
 		return errors.New("headquarters sent no valid certificate for the registry")
 	}
@@ -51,13 +58,15 @@ func (s *Source) RenewForRegistry(der []byte) error {
 	return err
 }
 
-// parseRegistryCert returns the certificate in a file with the site's key and chain. It is nil unless it has the site's key,
-// hosts and authority, and is valid for at least as long.
+// parseRegistryCert parses the PEM file of the registry's certificate, and combines the certificate with the
+// site's private key and chain. It returns nil unless the certificate has the same key, hosts and authority as
+// the site's certificate, and is valid for at least as long.
 func (l *loadedIdentity) parseRegistryCert(content []byte) *tls.Certificate {
 	certs, err := parseCerts(content)
 	if err != nil {
 		return nil
 	}
+
 	cert := certs[0]
 	site := l.cert.Leaf
 	hasSignedBoth := func(by *x509.Certificate) bool {

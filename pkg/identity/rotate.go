@@ -15,8 +15,9 @@ import (
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
 )
 
-// RotateCA replaces an authority by a new one, which the old one signs, so that those who trust the old one accept
-// certificates of the new one. The old one stays trusted until RetireCA. After an interruption, call it again.
+// RotateCA replaces the authority in dir with a new one. The old authority also signs the new key, so that
+// peers that trust only the old authority accept the certificates of the new one. The old authority stays
+// trusted until RetireCA is called. After an interruption, call RotateCA again.
 func RotateCA(dir string) error {
 	now := time.Now()
 	old, err := loadCA(dir, "", now)
@@ -27,6 +28,7 @@ func RotateCA(dir string) error {
 		return fmt.Errorf("rotating CA: %s is an intermediate authority; sign a new one with the authority above it, and "+
 			"replace %s and %s", dir, CACertFile, CAKeyFile)
 	}
+
 	nextKey, nextKeyPEM, err := newKey()
 	if err != nil {
 		return fmt.Errorf("rotating CA: %w", err)
@@ -35,9 +37,12 @@ func RotateCA(dir string) error {
 	if err != nil {
 		return fmt.Errorf("rotating CA: %w", err)
 	}
-	if tmpl.NotBefore.Before(old.cert.NotBefore) { // the whole chain of a certificate must be valid when that begins
+	// The whole chain of a certificate must be valid at the time when the certificate begins.
+	if tmpl.NotBefore.Before(old.cert.NotBefore) {
 		tmpl.NotBefore = old.cert.NotBefore
 	}
+
+	// The new key gets two certificates: a self-signed one, and one that the old authority signs.
 	selfSigned, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, nextKey.Public(), nextKey)
 	if err != nil {
 		return fmt.Errorf("rotating CA: %w", err)
@@ -54,8 +59,9 @@ func RotateCA(dir string) error {
 	return nil
 }
 
-// changeTime returns the time of a change of an authority. It is later than that of the change before, which may have
-// been made on a machine whose clock is ahead: of two members of headquarters, the newer files count.
+// changeTime returns the modification time for a change of the authority in dir. When two members of
+// headquarters have different files, the newer files win. So the result is always later than the previous
+// change, even if that was made on a machine whose clock is ahead.
 func changeTime(dir string) time.Time {
 	now := time.Now()
 	if fi, err := os.Stat(filepath.Join(dir, CACertFile)); err == nil && !now.After(fi.ModTime()) {
@@ -64,8 +70,12 @@ func changeTime(dir string) time.Time {
 	return now
 }
 
-// replaceCA replaces the certificates and the key of an authority. loadCA finds the new key under its first name, too,
-// so there is an authority at each moment.
+// replaceCA replaces the certificates and the key of the authority in dir, and sets the modification time of
+// ca.crt to changed.
+//
+// Two files can't be replaced atomically. So it writes the new key to nextKeyFile, replaces the certificates,
+// and then renames the key. loadCA also looks for the key in nextKeyFile, so dir contains a complete authority
+// at all times.
 func replaceCA(dir string, certs, key []byte, changed time.Time) error {
 	certFile := filepath.Join(dir, CACertFile)
 	keyFile := filepath.Join(dir, CAKeyFile)
@@ -75,6 +85,7 @@ func replaceCA(dir string, certs, key []byte, changed time.Time) error {
 			return err
 		}
 	}
+
 	if err := writeFile(nextFile, key, 0o600); err != nil {
 		return err
 	}
@@ -84,13 +95,17 @@ func replaceCA(dir string, certs, key []byte, changed time.Time) error {
 	return os.Rename(nextFile, keyFile)
 }
 
-// RetireCA ends the trust in the authorities before the current one. Their certificates can still be renewed, unless
-// a key was leaked: then no earlier authority counts any more, since nobody knows since when.
+// RetireCA ends the trust in all authorities before the current one, by moving them from ca.crt to
+// RetiredFile. The certificates that they issued can still be renewed.
+//
+// Set leaked if a key was stolen. Then all earlier authorities are dropped, including those that were retired
+// before, since nobody knows when the theft happened.
 func RetireCA(dir string, leaked bool) error {
 	ca, err := loadCA(dir, "", time.Now())
 	if err != nil {
 		return fmt.Errorf("retiring CA: %w", err)
 	}
+
 	isOld := func(c *x509.Certificate) bool { return !c.Equal(ca.cert) && isSelfSigned(c) }
 	old := slices.DeleteFunc(slices.Clone(ca.certs), func(c *x509.Certificate) bool { return !isOld(c) })
 	if len(old) == 0 {
@@ -113,12 +128,13 @@ func RetireCA(dir string, leaked bool) error {
 	return nil
 }
 
-// replaceRetired replaces the file of the authorities that are only good for renewals.
+// replaceRetired replaces the content of RetiredFile in dir. If certs is empty, it removes the file.
 func replaceRetired(dir string, certs []byte) error {
 	file := filepath.Join(dir, RetiredFile)
 	if len(certs) > 0 {
 		return writeFile(file, certs, 0o644)
 	}
+
 	if err := os.Remove(file); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}

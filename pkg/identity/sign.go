@@ -12,14 +12,16 @@ import (
 	"fmt"
 )
 
-// Sign signs a message with the key of the certificate. It returns the certificates with which others verify the
-// signature, in DER.
+// Sign signs a message with the key of the current certificate. It also returns the certificate chain in DER,
+// which the receiver passes to Source.VerifySigned.
 func (s *Source) Sign(message []byte) (signature []byte, certificates [][]byte, err error) {
 	cert := s.Certificate()
 	key, ok := cert.PrivateKey.(crypto.Signer)
 	if !ok {
 		return nil, nil, fmt.Errorf("a key of type %T can't sign", cert.PrivateKey)
 	}
+
+	// Ed25519 signs the message itself. The other algorithms sign its hash.
 	digest := message
 	hash := crypto.Hash(0)
 	if _, isEd25519 := key.Public().(ed25519.PublicKey); !isEd25519 {
@@ -27,17 +29,20 @@ func (s *Source) Sign(message []byte) (signature []byte, certificates [][]byte, 
 		digest = sum[:]
 		hash = crypto.SHA256
 	}
+
 	if signature, err = key.Sign(rand.Reader, digest, hash); err != nil {
 		return nil, nil, fmt.Errorf("signing: %w", err)
 	}
 	return signature, cert.Certificate, nil
 }
 
-// VerifySigned returns who signed a message. The certificate must be valid now, and of the same trust domain.
+// VerifySigned verifies the results of Source.Sign for a message, and returns the ID of the signer. The
+// signer's certificate must be valid now, and belong to the trust domain of this Source.
 func (s *Source) VerifySigned(message, signature []byte, certificates [][]byte) (ID, error) {
 	if len(certificates) == 0 || len(certificates) > maxChainLength {
 		return ID{}, fmt.Errorf("%w: %d certificates", ErrUntrusted, len(certificates))
 	}
+
 	chain := make([]*x509.Certificate, len(certificates))
 	for i, der := range certificates {
 		var err error
@@ -45,6 +50,7 @@ func (s *Source) VerifySigned(message, signature []byte, certificates [][]byte) 
 			return ID{}, fmt.Errorf("%w: %w", ErrUntrusted, err)
 		}
 	}
+
 	id, td, err := CertID(chain[0])
 	if err != nil {
 		return ID{}, err
@@ -55,9 +61,11 @@ func (s *Source) VerifySigned(message, signature []byte, certificates [][]byte) 
 	if td != ownDomain {
 		return ID{}, fmt.Errorf("%w: %q, want %q", ErrTrustDomain, td, ownDomain)
 	}
+
 	if err := verifyChain(chain, bundle, verificationTime(s.files.Env, chain[0])); err != nil {
 		return ID{}, err
 	}
+
 	algorithm := x509.ECDSAWithSHA256
 	switch chain[0].PublicKey.(type) {
 	case *ecdsa.PublicKey:
@@ -68,11 +76,12 @@ func (s *Source) VerifySigned(message, signature []byte, certificates [][]byte) 
 	default:
 		return ID{}, errors.New("the certificate has a key of an unknown type")
 	}
+
 	if err := chain[0].CheckSignature(algorithm, message, signature); err != nil {
 		return ID{}, fmt.Errorf("the signature of %s: %w", id, err)
 	}
 	return id, nil
 }
 
-// maxChainLength bounds the certificates that come with a signature.
+// maxChainLength is the maximum number of certificates that may come with a signature.
 const maxChainLength = 10

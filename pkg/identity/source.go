@@ -22,27 +22,31 @@ import (
 const (
 	// CheckInterval is the minimum time between two checks for changed files. Handshakes trigger the checks.
 	CheckInterval = time.Second
-	// racyWindow is the age below which a file may still change without a new time or size, so it is read
-	// again.
+	// racyWindow is how long after its modification time a file may change again without getting a new time or
+	// size. A file that was this young when it was read is read again at the next check.
 	racyWindow = 2 * time.Second
 )
 
-// Files names the PEM files of one identity. TrustDomain is the trust domain of the fabric.
+// Files names the PEM files of one identity, and contains the options for loading them.
 type Files struct {
 	Cert string // the certificate, then any intermediate certificates
 	Key  string
 	CA   string // the authorities of the trust domain
-	// TrustDomain is a name such as example.com. If it is empty, the certificate determines it.
+	// TrustDomain is the trust domain of the fabric, such as example.com. If it is empty, the certificate
+	// determines it.
 	TrustDomain string
-	// Renews means that the certificate renews itself: see Source.Renew. Then one that has ended is accepted, too.
+	// Renews means that the agent renews the certificate itself, with Source.Renew. Then the files may also
+	// contain a certificate that has expired.
 	Renews bool
-	// AnyTime makes Load accept a certificate that has ended or not begun. Files that change later must be valid.
+	// AnyTime makes Load accept a certificate that has expired or is not valid yet. It does not apply when the
+	// files are read again later.
 	AnyTime bool
-	// Env has the clock; nil: the machine's.
+	// Env provides the clock. If it is nil, the machine's clock is used.
 	Env *env.Env
 }
 
-// Source is an identity that follows changes of its files.
+// Source provides the certificate, the key and the trusted authorities of one identity. It reads their files
+// again when they change.
 type Source struct {
 	files  Files
 	logger *slog.Logger
@@ -57,10 +61,11 @@ type Source struct {
 	watchedConns *connSet // a pointer, so that a Source can be compared with ==
 }
 
-// loadedIdentity is immutable.
+// loadedIdentity is the verified content of an identity's files. It does not change once a Source uses it.
 type loadedIdentity struct {
-	cert         tls.Certificate
-	registryCert *tls.Certificate // nil: the registry has no certificate of its own
+	cert tls.Certificate
+	// registryCert is the separate certificate of the embedded registry. It is nil if there is none.
+	registryCert *tls.Certificate
 	id           ID
 	trustDomain  spiffeid.TrustDomain
 	bundle       *x509bundle.Bundle
@@ -80,6 +85,7 @@ func Load(f Files, logger *slog.Logger) (*Source, error) {
 	if logger == nil {
 		logger = slog.New(slog.DiscardHandler)
 	}
+
 	s := &Source{files: f, logger: logger, watchedConns: &connSet{}}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -122,7 +128,7 @@ func (s *Source) NotAfter() time.Time {
 	return s.loaded.notAfter
 }
 
-// Lifetime returns how long the current certificate is valid in total.
+// Lifetime returns the length of the current certificate's whole period of validity.
 func (s *Source) Lifetime() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -130,7 +136,7 @@ func (s *Source) Lifetime() time.Duration {
 }
 
 // AuthorityNotAfter returns when the current authorities expire. If there are several, as during a change of
-// authority, it is the last one's time.
+// authority, it returns the latest of their times.
 func (s *Source) AuthorityNotAfter() (last time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -156,11 +162,12 @@ func (s *Source) Authorities() []*x509.Certificate {
 	return s.loaded.bundle.X509Authorities()
 }
 
-// Renew replaces the certificate by one for the same key and ID, and the authorities by those of told that the
-// current ones have signed: see Adopt. Both are written to their files.
+// Renew replaces the certificate with chain, which must be for the same key and ID. It also replaces the
+// trusted authorities with the result of Adopt for the received authorities. It writes both to their files.
 func (s *Source) Renew(chain, received []*x509.Certificate) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	id, td, err := CertID(chain[0])
 	if err != nil {
 		return fmt.Errorf("renewing certificate: %w", err)
@@ -189,6 +196,7 @@ func (s *Source) Renew(chain, received []*x509.Certificate) error {
 			return fmt.Errorf("renewing certificate: %w", err)
 		}
 	}
+
 	_, err = s.reload()
 	return err
 }
@@ -203,10 +211,12 @@ func (s *Source) AuthoritySums() (sums [][]byte) {
 	return sums
 }
 
-// current returns the identity for a handshake, after reading the files again if they have changed.
+// current returns the identity for a handshake. It first reads the files again if they have changed, but
+// checks for that at most once in CheckInterval.
 func (s *Source) current() *loadedIdentity {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	now := time.Now()
 	if since := now.Sub(s.checkedAt); since >= 0 && since < CheckInterval {
 		return s.loaded
@@ -215,6 +225,7 @@ func (s *Source) current() *loadedIdentity {
 	if !s.needsReload && s.filesUnchanged() {
 		return s.loaded
 	}
+
 	changed, err := s.reload()
 	switch {
 	case err != nil:
@@ -233,6 +244,8 @@ func (s *Source) current() *loadedIdentity {
 
 func (s *Source) paths() [3]string { return [3]string{s.files.Cert, s.files.Key, s.files.CA} }
 
+// filesUnchanged reports whether all files are the same, with the same time and size, as before the last
+// attempt to read them. s.mu must be held.
 func (s *Source) filesUnchanged() bool {
 	for i, path := range s.paths() {
 		now, err := os.Stat(path)
@@ -245,9 +258,10 @@ func (s *Source) filesUnchanged() bool {
 	return true
 }
 
-// reload is called with mu held. It checks the files before it reads them, so that a change in between is
-// noticed at the next check.
+// reload reads the files, and starts to use them if they are valid and have the same ID as before. It reports
+// whether the certificate or the authorities have changed. s.mu must be held.
 func (s *Source) reload() (changed bool, err error) {
+	// Record the state of the files before reading them, so that the next check notices a change in between.
 	start := time.Now()
 	var infos [3]os.FileInfo
 	racy := false
@@ -257,25 +271,31 @@ func (s *Source) reload() (changed bool, err error) {
 			racy = racy || fi.ModTime().After(start.Add(-racyWindow))
 		}
 	}
+
 	next, err := load(s.files)
 	if err == nil && s.loaded != nil && next.id != s.loaded.id {
 		err = fmt.Errorf("loading identity: %s is now of %s, but this process runs as %s; restart it to "+
 			"change that", s.files.Cert, next.id, s.loaded.id)
 	}
+
 	s.fileInfos = infos
 	s.needsReload = racy || err != nil
 	if err != nil {
 		return false, err
 	}
-	if content, err := readPEM("certificate", s.files.Cert+registrySuffix); err == nil { // else a renewal brings it
+
+	// The registry's certificate is optional. If it is missing, the next renewal brings it.
+	if content, err := readPEM("certificate", s.files.Cert+registrySuffix); err == nil {
 		next.registryCert = next.parseRegistryCert(content)
 	}
+
 	changed = s.loaded == nil || !next.cert.Leaf.Equal(s.loaded.cert.Leaf) || !next.bundle.Equal(s.loaded.bundle)
 	s.loaded = next
 	s.lastError = ""
 	return changed, nil
 }
 
+// load reads and verifies the files of an identity, as Load describes.
 func load(paths Files) (*loadedIdentity, error) {
 	certPEM, err := readPEM("certificate", paths.Cert)
 	if err != nil {
@@ -289,6 +309,7 @@ func load(paths Files) (*loadedIdentity, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	chain, err := parseCerts(certPEM)
 	if err != nil {
 		return nil, fmt.Errorf("loading identity: certificate %s: %w", paths.Cert, err)
@@ -306,6 +327,8 @@ func load(paths Files) (*loadedIdentity, error) {
 		return nil, fmt.Errorf("loading identity: certificate %s is of trust domain %q, want %q: %w", paths.Cert,
 			tdName, paths.TrustDomain, ErrTrustDomain)
 	}
+
+	// If a certificate is acceptable outside its period of validity, verify it at a time within that period.
 	now := verificationTime(paths.Env, leaf)
 	if paths.AnyTime && checkTimes(leaf, now) != nil {
 		now = leaf.NotBefore
@@ -316,12 +339,14 @@ func load(paths Files) (*loadedIdentity, error) {
 	if err := checkTimes(leaf, now); err != nil {
 		return nil, fmt.Errorf("loading identity: certificate %s of %s: %w", paths.Cert, id, err)
 	}
+
 	pair, err := tls.X509KeyPair(certPEM, keyPEM)
 	if err != nil {
 		return nil, fmt.Errorf("loading identity: key %s for certificate %s: %w: %w", paths.Key, paths.Cert,
 			ErrKeyMismatch, err)
 	}
 	pair.Leaf = leaf
+
 	roots, err := parseCerts(caPEM)
 	if err != nil {
 		return nil, fmt.Errorf("loading identity: CA %s: %w", paths.CA, err)
@@ -333,7 +358,8 @@ func load(paths Files) (*loadedIdentity, error) {
 	return &loadedIdentity{cert: pair, id: id, trustDomain: td, bundle: bundle, notAfter: leaf.NotAfter}, nil
 }
 
-// innermost returns the reason of crypto/x509 without the two layers that x509svid puts around it.
+// innermost returns the innermost error that err wraps. It recovers the reason that crypto/x509 gave from the
+// two layers that x509svid puts around it.
 func innermost(err error) error {
 	for {
 		inner := errors.Unwrap(err)
@@ -344,19 +370,26 @@ func innermost(err error) error {
 	}
 }
 
-// verificationTime returns the time at which a certificate is checked. One that has ended stays so if the clock goes back. During a
-// doubt the agent may lag behind the true time, so then it takes the authority's word that a certificate has begun.
+// verificationTime returns the time at which a certificate is verified. That is the current time of e, with
+// two exceptions for a clock that has jumped (see package internal/clock).
 func verificationTime(e *env.Env, cert *x509.Certificate) time.Time {
 	now := e.Now()
+
+	// A certificate that had expired at the latest time that the agent trusted stays expired if the clock goes
+	// back.
 	if believed := e.Believed(); believed.After(cert.NotAfter) && believed.After(now) {
 		return believed
 	}
+
+	// While the agent distrusts the machine's clock, its own time may lag behind the true time. So it relies
+	// on the authority, and assumes that the certificate has begun.
 	if now.Before(cert.NotBefore) && e.ClockDoubt() != nil {
 		return cert.NotBefore
 	}
 	return now
 }
 
+// checkTimes returns an error that wraps ErrExpired or ErrNotYetValid if a certificate is not valid at now.
 func checkTimes(cert *x509.Certificate, now time.Time) error {
 	switch {
 	case now.After(cert.NotAfter):
@@ -369,6 +402,7 @@ func checkTimes(cert *x509.Certificate, now time.Time) error {
 	return nil
 }
 
+// readPEM returns the content of a file without parsing it. what describes the file in the error.
 func readPEM(what, path string) ([]byte, error) {
 	b, err := files.ReadFile(path)
 	if err != nil {
@@ -390,12 +424,14 @@ func parseCerts(b []byte) ([]*x509.Certificate, error) {
 		if block.Type != "CERTIFICATE" {
 			continue
 		}
+
 		cert, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {
 			return nil, fmt.Errorf("reading certificate %d: %w", len(certs)+1, err)
 		}
 		certs = append(certs, cert)
 	}
+
 	if len(certs) == 0 {
 		return nil, errors.New("it contains no PEM certificate")
 	}

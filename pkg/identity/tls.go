@@ -15,7 +15,8 @@ import (
 func (s *Source) ServerTLS() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
-		// VerifyConnection verifies the chain, with the authorities current at that time.
+		// VerifyConnection verifies the chain, against the authorities that are current at the time of the
+		// handshake.
 		ClientAuth: tls.RequireAnyClientCert,
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 			return &s.current().cert, nil
@@ -33,13 +34,16 @@ func (s *Source) ClientTLS(allow func(ID) error) *tls.Config {
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 			return &s.current().cert, nil
 		},
-		// Disables only the check of host names; VerifyConnection verifies the chain, also on resumption.
+		// This disables only the check of host names. VerifyConnection verifies the chain, also when a session
+		// is resumed.
 		InsecureSkipVerify:     true,
 		VerifyConnection:       func(cs tls.ConnectionState) error { return s.verify(cs, allow) },
 		SessionTicketsDisabled: true,
 	}
 }
 
+// verify verifies a peer's certificate against the current authorities, checks its ID with allow, which may be
+// nil, and applies the function that was set with Refuse.
 func (s *Source) verify(cs tls.ConnectionState, allow func(ID) error) error {
 	if err := verifyPeer(s.files.Env, cs, s.current().bundle, allow); err != nil {
 		return err
@@ -63,7 +67,7 @@ func PeerID(ctx context.Context) (ID, bool) {
 	return id, ok
 }
 
-// PeerCertificate returns the certificate of the peer of a gRPC call as well: see PeerID.
+// PeerCertificate is like PeerID, but also returns the peer's certificate.
 func PeerCertificate(ctx context.Context) (ID, *x509.Certificate, bool) {
 	id, chain, ok := PeerChain(ctx)
 	if !ok {
@@ -72,7 +76,7 @@ func PeerCertificate(ctx context.Context) (ID, *x509.Certificate, bool) {
 	return id, chain[0], true
 }
 
-// PeerChain returns what the peer of a gRPC call showed after its certificate, too: see PeerID.
+// PeerChain is like PeerID, but also returns all certificates that the peer presented, beginning with its own.
 func PeerChain(ctx context.Context) (ID, []*x509.Certificate, bool) {
 	p, ok := peer.FromContext(ctx)
 	if !ok {
@@ -82,6 +86,7 @@ func PeerChain(ctx context.Context) (ID, []*x509.Certificate, bool) {
 	if !ok {
 		return ID{}, nil, false
 	}
+
 	id, err := ConnID(info.State)
 	if err != nil {
 		return ID{}, nil, false

@@ -13,22 +13,24 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// connSet are the connections that end when their peer is not accepted any more.
+// connSet contains the open connections of a Source that are closed when their peer's certificate is no longer
+// accepted, for example because it was revoked.
 type connSet struct {
-	mu     sync.Mutex
-	conns  map[*watchedConn]struct{}
+	mu    sync.Mutex
+	conns map[*watchedConn]struct{}
+	// refuse is the function that was set with Source.Refuse. It may be nil.
 	refuse func(ID, *x509.Certificate) error
 }
 
-// Refuse sets a function that refuses certificates which are valid otherwise, such as revoked ones. It is asked in
-// each handshake, and by Recheck.
+// Refuse sets a function that rejects certificates which are otherwise valid, such as revoked ones. The
+// function is called in each handshake, and by Recheck. It returns an error to reject the certificate.
 func (s *Source) Refuse(refuse func(ID, *x509.Certificate) error) {
 	s.watchedConns.mu.Lock()
 	defer s.watchedConns.mu.Unlock()
 	s.watchedConns.refuse = refuse
 }
 
-// checkRefused returns an error if the certificate of a peer is refused.
+// checkRefused returns an error if the function that was set with Refuse rejects the peer's certificate.
 func (s *Source) checkRefused(cs tls.ConnectionState) error {
 	s.watchedConns.mu.Lock()
 	refuse := s.watchedConns.refuse
@@ -36,6 +38,7 @@ func (s *Source) checkRefused(cs tls.ConnectionState) error {
 	if refuse == nil {
 		return nil
 	}
+
 	id, _, err := CertID(cs.PeerCertificates[0])
 	if err == nil {
 		err = refuse(id, cs.PeerCertificates[0])
@@ -46,7 +49,7 @@ func (s *Source) checkRefused(cs tls.ConnectionState) error {
 	return nil
 }
 
-// watchedConn is an open connection.
+// watchedConn is a TLS connection that is registered in the connSet of its Source until it is closed.
 type watchedConn struct {
 	net.Conn
 	source      *Source
@@ -62,17 +65,22 @@ func (w *watchedConn) Close() error {
 	set.mu.Lock()
 	delete(set.conns, w)
 	set.mu.Unlock()
+
 	if w.expiryTimer != nil {
 		w.expiryTimer.Stop()
 	}
 	return w.Conn.Close()
 }
 
-// abort ends the connection without waiting for the peer. Its user gets an error and closes it.
+// abort ends the connection without waiting for the peer. The code that uses the connection then gets an
+// error, and calls Close.
 func (w *watchedConn) abort() { _ = w.raw.Close() }
 
-// abortIfRejected cuts the connection if the peer is not accepted any more. Only sites whose own certificates renew
-// themselves expect the same from their peers, and cut connections whose certificate has ended.
+// abortIfRejected aborts the connection if the peer's certificate is no longer accepted.
+//
+// A refused certificate always ends the connection. The rest of the verification, including the expiry, is
+// repeated only by a site that renews its own certificate, since only such a site expects its peers to renew
+// theirs.
 func (w *watchedConn) abortIfRejected() {
 	err := w.source.checkRefused(w.state)
 	if err == nil && w.source.files.Renews {
@@ -85,13 +93,15 @@ func (w *watchedConn) abortIfRejected() {
 	}
 }
 
-// Watch returns a connection that ends when its peer's certificate is not accepted any more. raw is the connection
-// below TLS, and allow that of its ClientTLS.
+// Watch wraps the TLS connection conn, so that it ends when the peer's certificate is no longer accepted. raw
+// is the connection below TLS, and state is the result of the handshake. For a client, allow is the function
+// that was passed to ClientTLS.
 func (s *Source) Watch(conn, raw net.Conn, state tls.ConnectionState, allow func(ID) error) net.Conn {
 	w := &watchedConn{Conn: conn, source: s, raw: raw, state: state, allow: allow}
 	if s.files.Renews {
 		w.expiryTimer = time.AfterFunc(s.files.Env.Until(state.PeerCertificates[0].NotAfter), w.abort)
 	}
+
 	s.watchedConns.mu.Lock()
 	if s.watchedConns.conns == nil {
 		s.watchedConns.conns = map[*watchedConn]struct{}{}
@@ -99,6 +109,8 @@ func (s *Source) Watch(conn, raw net.Conn, state tls.ConnectionState, allow func
 	s.watchedConns.conns[w] = struct{}{}
 	s.watchedConns.mu.Unlock()
 	w.abortIfRejected() // a revocation may have come after the handshake
+
+	// Keep the SyscallConn method of conn available to the caller.
 	if sys, ok := conn.(syscall.Conn); ok {
 		return struct {
 			*watchedConn
@@ -108,7 +120,7 @@ func (s *Source) Watch(conn, raw net.Conn, state tls.ConnectionState, allow func
 	return w
 }
 
-// Recheck closes all open connections whose peers are not accepted any more.
+// Recheck closes all watched connections whose peers are no longer accepted.
 func (s *Source) Recheck() {
 	s.watchedConns.mu.Lock()
 	all := make([]*watchedConn, 0, len(s.watchedConns.conns))
@@ -116,23 +128,27 @@ func (s *Source) Recheck() {
 		all = append(all, w)
 	}
 	s.watchedConns.mu.Unlock()
+
 	for _, w := range all {
 		w.abortIfRejected()
 	}
 }
 
-// Watched returns credentials whose connections end when their peers are not accepted any more. c must use a
-// configuration of this source, with the same allow.
+// Watched wraps gRPC credentials, so that Watch applies to each of their connections. c must use a TLS
+// configuration of this Source, with the same allow function.
 func (s *Source) Watched(c credentials.TransportCredentials, allow func(ID) error) credentials.TransportCredentials {
 	return &watchedCredentials{c, s, allow}
 }
 
+// watchedCredentials are the credentials that Source.Watched returns.
 type watchedCredentials struct {
 	credentials.TransportCredentials
 	source *Source
 	allow  func(ID) error
 }
 
+// watch applies Source.Watch to a connection whose peer has presented a certificate. It returns other
+// connections unchanged.
 func (c *watchedCredentials) watch(conn, raw net.Conn, info credentials.AuthInfo) net.Conn {
 	if t, ok := info.(credentials.TLSInfo); ok && len(t.State.PeerCertificates) > 0 {
 		return c.source.Watch(conn, raw, t.State, c.allow)

@@ -14,7 +14,7 @@ func writeFile(path string, data []byte, mode os.FileMode) error {
 	return atomicfile.Replace(path, data, mode)
 }
 
-// writeNew creates path atomically and fails if it exists.
+// writeNew creates path atomically. If the file exists, the error wraps ErrExists.
 func writeNew(path string, data []byte, mode os.FileMode) error {
 	err := atomicfile.Create(path, data, mode)
 	if errors.Is(err, fs.ErrExist) {
