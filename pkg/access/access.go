@@ -118,17 +118,14 @@ func Open(table *catalogv1.Access) bool { return len(table.GetBindings()) == 0 }
 // An open table allows everything, with two exceptions. People who log in with OpenID Connect may only view.
 // And if the table has grants, only the person who last changed it, and Local, may administer.
 func Check(table *catalogv1.Access, person Person, action Action) error {
-	if Open(table) && strings.HasPrefix(person.Name, OIDC) && action.Verb != View {
-		return &Denied{Person: person.Name, Action: action, Role: rolesByVerb[action.Verb][0], Open: true}
+	if Open(table) {
+		return checkOpenTable(table, person, action)
 	}
-	// A table with only grants may have replaced the roles by mistake. The rules stay with the person who changed it.
-	if by := table.GetChangedBy(); Open(table) && len(table.GetGrants()) > 0 && action.Verb == Administer && by != "" && person.Name != by &&
-		person.Name != Local {
-		return &Denied{Person: person.Name, Action: action, Role: catalog.RoleAdmin, OnlyAdmin: by}
-	}
-	if Open(table) || person.Name == Local {
+	if person.Name == Local {
 		return nil
 	}
+
+	// Collect the bindings that give the person a sufficient role in the group.
 	var bindings []*catalogv1.AccessBinding
 	for _, b := range table.GetBindings() {
 		if slices.Contains(rolesByVerb[action.Verb], b.GetRole()) && bindsPerson(b, person) && coversGroup(b, action) {
@@ -143,20 +140,45 @@ func Check(table *catalogv1.Access, person Person, action Action) error {
 		}
 		return denied
 	}
-	if action.AnyRepository || action.Verb != Publish && action.Verb != Approve { // other actions are not about repositories
+
+	// Only publishing and approving can be limited to repositories.
+	isAboutRepositories := action.Verb == Publish || action.Verb == Approve
+	if action.AnyRepository || !isAboutRepositories {
 		return nil
 	}
+
+	// An action that names no repository affects all of them.
 	if len(action.Repositories) == 0 {
 		if slices.ContainsFunc(bindings, coversAllRepositories) {
 			return nil
 		}
 		return denied
 	}
-	for _, r := range action.Repositories {
-		if !slices.ContainsFunc(bindings, func(b *catalogv1.AccessBinding) bool { return coversRepository(b, r) }) {
-			denied.Repository = r
+
+	for _, repo := range action.Repositories {
+		coversRepo := func(b *catalogv1.AccessBinding) bool { return coversRepository(b, repo) }
+		if !slices.ContainsFunc(bindings, coversRepo) {
+			denied.Repository = repo
 			return denied
 		}
+	}
+	return nil
+}
+
+// checkOpenTable implements Check for a table without bindings.
+func checkOpenTable(table *catalogv1.Access, person Person, action Action) error {
+	// The login server may have accounts for many more people than those who work with the fabric.
+	if strings.HasPrefix(person.Name, OIDC) && action.Verb != View {
+		return &Denied{Person: person.Name, Action: action, Role: rolesByVerb[action.Verb][0], Open: true}
+	}
+
+	// A table that has only grants may have replaced the bindings by mistake. So the right to administer stays
+	// with the person who changed the table.
+	changedBy := table.GetChangedBy()
+	hasOnlyAdmin := len(table.GetGrants()) > 0 && changedBy != ""
+	mayAdminister := person.Name == changedBy || person.Name == Local
+	if action.Verb == Administer && hasOnlyAdmin && !mayAdminister {
+		return &Denied{Person: person.Name, Action: action, Role: catalog.RoleAdmin, OnlyAdmin: changedBy}
 	}
 	return nil
 }

@@ -138,7 +138,7 @@ var Methods = map[string]Method{
 	adminService + "DeleteToken":  {Agents: Members | Above, Verb: Operate},
 
 	seedService + "ListSeed":   {Agents: Members, Verb: View},
-	seedService + "ReadSeed":   {Verb: Publish, Reads: true}, // only this role is limited to repositories
+	seedService + "ReadSeed":   {Verb: Publish, Reads: true}, // a publisher can be limited to repositories
 	seedService + "ImportSeed": {Agents: Members, Verb: Operate},
 
 	// These requests carry their own signatures. Agents forward them for sites that have no certificate.
@@ -156,7 +156,7 @@ var Methods = map[string]Method{
 	adminService + "FinishRestore":  {Agents: Members, Verb: Administer},
 	adminService + "SetBudgets":     {Agents: Members, Verb: Administer},
 	adminService + "SetPolicies":    {Agents: Members, Verb: Administer},
-	adminService + "SetPlan":        {Agents: Members, Verb: Administer}, // others rely on its gates
+	adminService + "SetPlan":        {Agents: Members, Verb: Administer}, // other people rely on a plan's gates
 	adminService + "SetAccess":      {Agents: Members, Verb: Administer},
 
 	adminService + "ApplySettings":   {Agents: Members, Verb: Administer, VerbOf: applyVerb},
@@ -193,7 +193,9 @@ func revokeVerb(request any) Verb {
 // newSiteVerb returns the verb that is needed to add a site. At headquarters that is Administer, since each of
 // its members can issue certificates, including certificates for administrators.
 func newSiteVerb(request any) Verb {
-	if r, ok := request.(interface{ GetGroup() string }); ok && r.GetGroup() != "" && grouppath.Parent(r.GetGroup()) == "" {
+	r, ok := request.(interface{ GetGroup() string })
+	isForHeadquarters := ok && r.GetGroup() != "" && grouppath.Parent(r.GetGroup()) == ""
+	if isForHeadquarters {
 		return Administer
 	}
 	return Operate
@@ -249,7 +251,8 @@ func verifyVerb(request any) Verb {
 // steerVerb returns the verb for SteerRollout. Approving and rejecting need Approve. So does "continue", which
 // lets a rollout proceed although a requirement of its plan is not met.
 func steerVerb(request any) Verb {
-	if r, ok := request.(interface{ GetVerb() string }); ok && slices.Contains([]string{"approve", "reject", "continue"}, r.GetVerb()) {
+	r, ok := request.(interface{ GetVerb() string })
+	if ok && slices.Contains([]string{"approve", "reject", "continue"}, r.GetVerb()) {
 		return Approve
 	}
 	return Publish

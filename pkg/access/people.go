@@ -25,8 +25,11 @@ func MayApprove(table *catalogv1.Access, approver Person, startedBy string) erro
 	case listed:
 		return fmt.Errorf("%s started this rollout as %s, so another person has to approve it", approver.Name, startedBy)
 	}
+
+	// The names are only similar. Suggest listing a name that the table does not have yet, since each name can be
+	// listed only once.
 	unlistedName := approver.Name
-	if len(namesOf(table, unlistedName)) > 0 { // each name can be listed once
+	if len(namesOf(table, unlistedName)) > 0 {
 		unlistedName = startedBy
 	}
 	return fmt.Errorf("%s started this rollout and may be the same person as %s, so another person has to approve it; "+
@@ -46,7 +49,11 @@ func samePerson(table *catalogv1.Access, a, b string) (same, listed bool) {
 	switch {
 	case a == b, slices.Contains(namesOfA, b):
 		return true, true
-	case len(namesOfA) == 1, len(namesOfB) == 1, len(namesOfA) > 0 && len(namesOfB) > 0:
+	case len(namesOfA) == 1, len(namesOfB) == 1:
+		// An entry with a single name declares that all other names belong to other people.
+		return false, true
+	case len(namesOfA) > 0 && len(namesOfB) > 0:
+		// The names are in different entries.
 		return false, true
 	}
 

@@ -38,9 +38,9 @@ const (
 // are self-signed.
 type Authority struct {
 	*authority
-	env       *env.Env
-	changedAt time.Time
-	retired   []*x509.Certificate
+	env       *env.Env            // provides the clock; nil means the machine's clock
+	changedAt time.Time           // the modification time of ca.crt
+	retired   []*x509.Certificate // the certificates of RetiredFile
 }
 
 // LoadAuthority reads the authority in a directory. The directory was created by InitCA, or contains an
@@ -113,7 +113,11 @@ func (a *Authority) Renew(id ID, old *x509.Certificate, at time.Time, ttl time.D
 	return a.issue(id, hosts.Of(old), old.PublicKey, IssuedAt(old), at, ttl)
 }
 
-func (a *Authority) issue(id ID, hostList []string, key crypto.PublicKey, issuedAt, now time.Time, ttl time.Duration) ([]*x509.Certificate, error) {
+// issue signs a certificate that is valid from about now until ttl later, and returns its chain. issuedAt is the
+// time that is recorded in the serial number.
+func (a *Authority) issue(
+	id ID, hostList []string, key crypto.PublicKey, issuedAt, now time.Time, ttl time.Duration,
+) ([]*x509.Certificate, error) {
 	names, ips := hosts.Split(hostList)
 	der, err := signIdentity(a.authority, id, IssueOptions{DNS: names, IPs: ips}, key, issuedAt, now, now.Add(ttl))
 	if err != nil {
@@ -143,7 +147,8 @@ func (a *Authority) Verify(chain []*x509.Certificate) (ID, error) {
 	}
 
 	bundle := x509bundle.FromX509Authorities(a.trustDomain, append(Trusted(a.certs), a.retired...))
-	return id, verifyChain(chain, bundle, capAtExpiry(chain[0], verificationTime(a.env, chain[0])))
+	now := capAtExpiry(chain[0], verificationTime(a.env, chain[0]))
+	return id, verifyChain(chain, bundle, now)
 }
 
 // capAtExpiry returns now, or the time at which the certificate expired if that is earlier. A verification at
@@ -229,9 +234,10 @@ func KeySum(c *x509.Certificate) []byte {
 // An authority in the chain is trusted, too, if an authority of the bundle has signed it, regardless of limits
 // on the path length. So a site that was offline during a rotation of the CA still accepts the other sites.
 func verifyChain(chain []*x509.Certificate, bundle *x509bundle.Bundle, now time.Time) error {
-	if more := successors(chain[1:], bundle.X509Authorities(), bundle.TrustDomain(), now); len(more) > 0 {
+	newer := successors(chain[1:], bundle.X509Authorities(), bundle.TrustDomain(), now)
+	if len(newer) > 0 {
 		bundle = bundle.Clone()
-		for _, c := range more {
+		for _, c := range newer {
 			bundle.AddX509Authority(c)
 		}
 	}
@@ -245,9 +251,11 @@ func verifyChain(chain []*x509.Certificate, bundle *x509bundle.Bundle, now time.
 // successors returns the certificates in certs that are currently valid authorities of the trust domain, and
 // that a trusted authority has signed, directly or through other such certificates.
 func successors(certs, trusted []*x509.Certificate, td spiffeid.TrustDomain, now time.Time) []*x509.Certificate {
-	return signedBy(slices.DeleteFunc(slices.Clone(certs), func(c *x509.Certificate) bool {
-		return !c.IsCA || len(c.URIs) != 1 || c.URIs[0].String() != td.IDString() || checkTimes(c, now) != nil
-	}), trusted)
+	candidates := slices.DeleteFunc(slices.Clone(certs), func(c *x509.Certificate) bool {
+		isAuthorityOfDomain := c.IsCA && len(c.URIs) == 1 && c.URIs[0].String() == td.IDString()
+		return !isAuthorityOfDomain || checkTimes(c, now) != nil
+	})
+	return signedBy(candidates, trusted)
 }
 
 // signedBy returns the certificates in certs that a trusted certificate has signed, directly or through other
@@ -259,8 +267,10 @@ func signedBy(certs, trusted []*x509.Certificate) (out []*x509.Certificate) {
 	for found := true; found; {
 		found = false
 		remaining = slices.DeleteFunc(remaining, func(c *x509.Certificate) bool {
-			signed := slices.ContainsFunc(append(slices.Clone(trusted), out...),
-				func(by *x509.Certificate) bool { return !c.Equal(by) && c.CheckSignatureFrom(by) == nil })
+			isSigner := func(signer *x509.Certificate) bool {
+				return !c.Equal(signer) && c.CheckSignatureFrom(signer) == nil
+			}
+			signed := slices.ContainsFunc(append(slices.Clone(trusted), out...), isSigner)
 			if signed {
 				out = append(out, c)
 				found = true

@@ -67,10 +67,12 @@ func InitCA(dir, trustDomain string) error {
 		return fmt.Errorf("making CA: %w", err)
 	}
 	for _, name := range []string{CAKeyFile, CACertFile} {
-		if _, err := os.Lstat(filepath.Join(dir, name)); err == nil {
-			return fmt.Errorf("making CA: %s %w; it is not overwritten, choose another directory",
-				filepath.Join(dir, name), ErrExists)
-		} else if !errors.Is(err, fs.ErrNotExist) {
+		path := filepath.Join(dir, name)
+		_, err := os.Lstat(path)
+		if err == nil {
+			return fmt.Errorf("making CA: %s %w; it is not overwritten, choose another directory", path, ErrExists)
+		}
+		if !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("making CA: %w", err)
 		}
 	}
@@ -163,11 +165,16 @@ func Issue(caDir string, id ID, opts IssueOptions) error {
 
 	// The files are replaced one after another, so a reader may see the new key with the old certificate. A
 	// Source then keeps its previous pair, and reads the files again later.
-	for _, f := range []struct {
+	outFiles := []struct {
 		name string
 		data []byte
 		mode os.FileMode
-	}{{CACertFile, bundle, 0o644}, {KeyFile, keyPEM, 0o600}, {CertFile, chain, 0o644}} {
+	}{
+		{CACertFile, bundle, 0o644},
+		{KeyFile, keyPEM, 0o600},
+		{CertFile, chain, 0o644},
+	}
+	for _, f := range outFiles {
 		if err := writeFile(filepath.Join(opts.OutDir, f.name), f.data, f.mode); err != nil {
 			return fmt.Errorf("issuing certificate: %w", err)
 		}
@@ -175,11 +182,12 @@ func Issue(caDir string, id ID, opts IssueOptions) error {
 	return nil
 }
 
+// authority contains the certificates and the key of a certificate authority, as read from ca.crt and ca.key.
 type authority struct {
-	cert        *x509.Certificate
-	certsPEM    []byte
-	certs       []*x509.Certificate // of the file, cert first
-	key         crypto.Signer
+	cert        *x509.Certificate   // the issuing certificate
+	certsPEM    []byte              // the content of ca.crt
+	certs       []*x509.Certificate // all certificates of ca.crt, beginning with cert
+	key         crypto.Signer       // the private key of cert
 	trustDomain spiffeid.TrustDomain
 }
 
@@ -204,11 +212,15 @@ func loadCA(dir, trustDomain string, now time.Time) (*authority, error) {
 		}
 		return nil, err
 	}
+
 	keyBytes, keyErr := readPEM("CA key", keyPath)
 	pair, err := tls.X509KeyPair(certBytes, keyBytes)
-	if next, nextErr := readPEM("CA key", filepath.Join(dir, nextKeyFile)); err != nil && nextErr == nil {
-		if later, nextErr := tls.X509KeyPair(certBytes, next); nextErr == nil { // replaceCA was interrupted
-			pair = later
+
+	// If replaceCA was interrupted, the key that matches the certificate is still in nextKeyFile.
+	nextKeyBytes, nextErr := readPEM("CA key", filepath.Join(dir, nextKeyFile))
+	if err != nil && nextErr == nil {
+		if nextPair, pairErr := tls.X509KeyPair(certBytes, nextKeyBytes); pairErr == nil {
+			pair = nextPair
 			err = nil
 			keyErr = nil
 		}
@@ -226,7 +238,9 @@ func loadCA(dir, trustDomain string, now time.Time) (*authority, error) {
 // newAuthority checks that a key pair is an authority of the trust domain that is valid at now, and returns
 // that authority. certBytes is the content of its certificate file, and certPath is that file's name, for use
 // in errors.
-func newAuthority(certPath string, certBytes []byte, pair tls.Certificate, trustDomain string, now time.Time) (*authority, error) {
+func newAuthority(
+	certPath string, certBytes []byte, pair tls.Certificate, trustDomain string, now time.Time,
+) (*authority, error) {
 	cert, err := x509.ParseCertificate(pair.Certificate[0])
 	if err != nil {
 		return nil, fmt.Errorf("CA %s: %w", certPath, err)
@@ -318,13 +332,17 @@ func checkOutDir(dir string, ca *authority) ([]byte, error) {
 		}
 	}
 	if len(Adopt(ca.certs, certs)) > 0 {
-		return ca.certsPEM, nil // it was rotated since
+		return ca.certsPEM, nil // the authority was rotated since the file was written
 	}
 	return nil, fmt.Errorf("%s %w and holds other authorities; append this one to it or move it away", path,
 		ErrExists)
 }
 
-func signIdentity(ca *authority, id ID, opts IssueOptions, pub crypto.PublicKey, issuedAt, now, notAfter time.Time) ([]byte, error) {
+// signIdentity signs a certificate with the SPIFFE ID of id and the hosts of opts, for use by both TLS servers and
+// clients. It returns the certificate in DER. See signLeaf for the times.
+func signIdentity(
+	ca *authority, id ID, opts IssueOptions, pub crypto.PublicKey, issuedAt, now, notAfter time.Time,
+) ([]byte, error) {
 	uri, err := id.URI(ca.trustDomain.Name())
 	if err != nil {
 		return nil, err
@@ -346,7 +364,9 @@ func signIdentity(ca *authority, id ID, opts IssueOptions, pub crypto.PublicKey,
 // signLeaf completes a template, and signs it as the certificate for the key pub. issuedAt is recorded in the
 // serial number. The certificate is valid from shortly before now until notAfter, but only while the authority
 // is valid.
-func signLeaf(ca *authority, template *x509.Certificate, pub crypto.PublicKey, issuedAt, now, notAfter time.Time) (der []byte, err error) {
+func signLeaf(
+	ca *authority, template *x509.Certificate, pub crypto.PublicKey, issuedAt, now, notAfter time.Time,
+) (der []byte, err error) {
 	if template.SerialNumber, err = newSerial(issuedAt); err != nil {
 		return nil, err
 	}
@@ -379,28 +399,38 @@ func newKey() (*ecdsa.PrivateKey, []byte, error) {
 	return key, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), nil
 }
 
-// serialPrefix begins the serial numbers of this package. The time of issue follows, in milliseconds since 1970,
-// and 9 random bytes.
+// The serial numbers of this package consist of serialPrefix, the time of issue, and random bytes.
+const (
+	serialTimeSize   = 6 // bytes for the time, in milliseconds since 1970, big-endian
+	serialRandomSize = 9
+)
+
+// serialPrefix distinguishes the serial numbers of this package from those of other tools.
 var serialPrefix = []byte("fano")
 
+// newSerial returns a random serial number that records now as the time of issue.
 func newSerial(now time.Time) (*big.Int, error) {
-	b := binary.BigEndian.AppendUint64(nil, uint64(now.UnixMilli()))
-	b = append(slices.Clone(serialPrefix), b[2:]...)
-	b = append(b, make([]byte, 9)...)
-	if _, err := rand.Read(b[len(b)-9:]); err != nil {
+	millis := binary.BigEndian.AppendUint64(nil, uint64(now.UnixMilli()))
+	random := make([]byte, serialRandomSize)
+	if _, err := rand.Read(random); err != nil {
 		return nil, err
 	}
-	return new(big.Int).SetBytes(b), nil
+
+	serial := slices.Concat(serialPrefix, millis[len(millis)-serialTimeSize:], random)
+	return new(big.Int).SetBytes(serial), nil
 }
 
-// IssuedAt returns when a certificate was issued, or the first one of which it is a renewal. NotBefore differs from that;
-// but for certificates of other tools, NotBefore is all that is known.
+// IssuedAt returns the time of issue that is recorded in a certificate's serial number. For a renewed certificate,
+// that is when the original one was issued. The time differs from NotBefore, since certificates are backdated.
+// The serial numbers of other tools contain no time, so for their certificates IssuedAt returns NotBefore.
 func IssuedAt(c *x509.Certificate) time.Time {
-	if b := c.SerialNumber.Bytes(); len(b) == len(serialPrefix)+15 && bytes.HasPrefix(b, serialPrefix) {
-		at := append([]byte{0, 0}, b[len(serialPrefix):][:6]...)
-		return time.UnixMilli(int64(binary.BigEndian.Uint64(at)))
+	rest, hasPrefix := bytes.CutPrefix(c.SerialNumber.Bytes(), serialPrefix)
+	if !hasPrefix || len(rest) != serialTimeSize+serialRandomSize {
+		return c.NotBefore
 	}
-	return c.NotBefore
+
+	millis := append([]byte{0, 0}, rest[:serialTimeSize]...) // padded to the size of a uint64
+	return time.UnixMilli(int64(binary.BigEndian.Uint64(millis)))
 }
 
 func certPEM(der []byte) []byte {

@@ -87,8 +87,12 @@ func (a *Authority) Write(dir string) error {
 // certs contains a certificate for that key which this authority has signed, directly or through other
 // certificates in certs.
 func (a *Authority) ReplacedBy(key []byte, certs []*x509.Certificate) bool {
-	return !bytes.Equal(a.Key(), key) && slices.ContainsFunc(signedBy(certs, []*x509.Certificate{a.cert}),
-		func(c *x509.Certificate) bool { return bytes.Equal(c.SubjectKeyId, key) })
+	if bytes.Equal(a.Key(), key) {
+		return false
+	}
+
+	signed := signedBy(certs, []*x509.Certificate{a.cert})
+	return slices.ContainsFunc(signed, func(c *x509.Certificate) bool { return bytes.Equal(c.SubjectKeyId, key) })
 }
 
 // Related reports whether RotateCA has derived one of the two authorities from the other, or both from a
@@ -96,9 +100,10 @@ func (a *Authority) ReplacedBy(key []byte, certs []*x509.Certificate) bool {
 func (a *Authority) Related(b *Authority) bool {
 	keys := map[string]bool{}
 	for _, c := range a.certs {
-		keys[string(c.SubjectKeyId)], keys[string(c.AuthorityKeyId)] = true, true
+		keys[string(c.SubjectKeyId)] = true
+		keys[string(c.AuthorityKeyId)] = true
 	}
-	delete(keys, "")
+	delete(keys, "") // a certificate may lack one of the IDs
 
 	return slices.ContainsFunc(b.certs, func(c *x509.Certificate) bool {
 		return keys[string(c.SubjectKeyId)] || keys[string(c.AuthorityKeyId)]

@@ -37,14 +37,16 @@ func (id ID) String() string {
 	if id.Group != "" {
 		b.WriteString("group/" + id.Group)
 	}
-	for _, part := range [][2]string{{"site", id.Site}, {"user", id.User}} {
-		if part[1] == "" {
+
+	kinds := []struct{ kind, name string }{{"site", id.Site}, {"user", id.User}}
+	for _, part := range kinds {
+		if part.name == "" {
 			continue
 		}
 		if b.Len() > 0 {
 			b.WriteByte('/')
 		}
-		b.WriteString(part[0] + "/" + part[1])
+		b.WriteString(part.kind + "/" + part.name)
 	}
 	return b.String()
 }
@@ -178,5 +180,8 @@ func parseTrustDomain(name string) (spiffeid.TrustDomain, error) {
 	return td, nil
 }
 
-// clip limits how much text from a peer appears in messages.
-func clip(s string) string { return phrase.Clip(s, 300) }
+// maxQuotedLength limits how much text from a peer appears in a message.
+const maxQuotedLength = 300
+
+// clip shortens text from a peer for use in a message.
+func clip(s string) string { return phrase.Clip(s, maxQuotedLength) }

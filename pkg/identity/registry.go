@@ -23,12 +23,14 @@ const registrySuffix = ".registry"
 // certificate if that is longer.
 func (a *Authority) IssueForRegistry(site *x509.Certificate) ([]byte, error) {
 	now := a.env.Now()
-	return signLeaf(a.authority, &x509.Certificate{
+	template := &x509.Certificate{
 		Subject:     site.Subject,
 		DNSNames:    site.DNSNames,
 		IPAddresses: site.IPAddresses,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
-	}, site.PublicKey, now, now, now.Add(max(DefaultTTL, site.NotAfter.Sub(now))))
+	}
+	ttl := max(DefaultTTL, site.NotAfter.Sub(now))
+	return signLeaf(a.authority, template, site.PublicKey, now, now, now.Add(ttl))
 }
 
 // RegistryCertificate returns the certificate that the site's registry presents to its clients. If there is no
@@ -69,14 +71,22 @@ func (l *loadedIdentity) parseRegistryCert(content []byte) *tls.Certificate {
 
 	cert := certs[0]
 	site := l.cert.Leaf
-	hasSignedBoth := func(by *x509.Certificate) bool {
-		return site.CheckSignatureFrom(by) == nil && cert.CheckSignatureFrom(by) == nil
-	}
-	intermediates, _ := x509.ParseCertificates(slices.Concat(l.cert.Certificate[1:]...)) // they were parsed before
-	if !bytes.Equal(KeySum(cert), KeySum(site)) || !slices.Equal(hosts.Of(cert), hosts.Of(site)) ||
-		cert.NotAfter.Before(site.NotAfter) || !slices.ContainsFunc(append(intermediates, l.bundle.X509Authorities()...), hasSignedBoth) {
+	if !bytes.Equal(KeySum(cert), KeySum(site)) || !slices.Equal(hosts.Of(cert), hosts.Of(site)) {
 		return nil
 	}
+	if cert.NotAfter.Before(site.NotAfter) {
+		return nil
+	}
+
+	hasSignedBoth := func(ca *x509.Certificate) bool {
+		return site.CheckSignatureFrom(ca) == nil && cert.CheckSignatureFrom(ca) == nil
+	}
+	// This can't fail, since the chain was parsed when it was loaded.
+	intermediates, _ := x509.ParseCertificates(slices.Concat(l.cert.Certificate[1:]...))
+	if !slices.ContainsFunc(append(intermediates, l.bundle.X509Authorities()...), hasSignedBoth) {
+		return nil
+	}
+
 	return &tls.Certificate{
 		Certificate: append([][]byte{cert.Raw}, l.cert.Certificate[1:]...),
 		PrivateKey:  l.cert.PrivateKey,

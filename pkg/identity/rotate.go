@@ -48,12 +48,15 @@ func RotateCA(dir string) error {
 		return fmt.Errorf("rotating CA: %w", err)
 	}
 	tmpl.NotAfter = old.cert.NotAfter
-	tmpl.AuthorityKeyId = old.cert.SubjectKeyId // both have the same name
+	// Both authorities have the same name, so package x509 would not set this field itself.
+	tmpl.AuthorityKeyId = old.cert.SubjectKeyId
 	crossSigned, err := x509.CreateCertificate(rand.Reader, tmpl, old.cert, nextKey.Public(), old.key)
 	if err != nil {
 		return fmt.Errorf("rotating CA: %w", err)
 	}
-	if err := replaceCA(dir, slices.Concat(certPEM(selfSigned), certPEM(crossSigned), EncodePEM(old.certs)), nextKeyPEM, changeTime(dir)); err != nil {
+
+	certs := slices.Concat(certPEM(selfSigned), certPEM(crossSigned), EncodePEM(old.certs))
+	if err := replaceCA(dir, certs, nextKeyPEM, changeTime(dir)); err != nil {
 		return fmt.Errorf("rotating CA: %w", err)
 	}
 	return nil
@@ -80,7 +83,9 @@ func replaceCA(dir string, certs, key []byte, changed time.Time) error {
 	certFile := filepath.Join(dir, CACertFile)
 	keyFile := filepath.Join(dir, CAKeyFile)
 	nextFile := filepath.Join(dir, nextKeyFile)
-	if _, err := tls.LoadX509KeyPair(certFile, nextFile); err == nil { // this was interrupted before
+
+	// An earlier call may have been interrupted before its last step. Finish it, since nextFile then has the key in use.
+	if _, err := tls.LoadX509KeyPair(certFile, nextFile); err == nil {
 		if err := os.Rename(nextFile, keyFile); err != nil {
 			return err
 		}
@@ -111,9 +116,11 @@ func RetireCA(dir string, leaked bool) error {
 	if len(old) == 0 {
 		return fmt.Errorf("retiring CA: %s has no authority but the current one", dir)
 	}
+
 	var retired []byte
 	if !leaked {
-		if retired, err = os.ReadFile(filepath.Join(dir, RetiredFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		retired, err = os.ReadFile(filepath.Join(dir, RetiredFile))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("retiring CA: %w", err)
 		}
 		retired = append(retired, EncodePEM(old)...)
@@ -121,8 +128,9 @@ func RetireCA(dir string, leaked bool) error {
 	if err := replaceRetired(dir, retired); err != nil {
 		return fmt.Errorf("retiring CA: %w", err)
 	}
-	if err := atomicfile.ReplaceAsOf(filepath.Join(dir, CACertFile), EncodePEM(slices.DeleteFunc(ca.certs, isOld)), 0o644,
-		changeTime(dir)); err != nil {
+
+	remaining := EncodePEM(slices.DeleteFunc(ca.certs, isOld))
+	if err := atomicfile.ReplaceAsOf(filepath.Join(dir, CACertFile), remaining, 0o644, changeTime(dir)); err != nil {
 		return fmt.Errorf("retiring CA: %w", err)
 	}
 	return nil

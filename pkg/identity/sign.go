@@ -56,7 +56,8 @@ func (s *Source) VerifySigned(message, signature []byte, certificates [][]byte) 
 		return ID{}, err
 	}
 	s.mu.Lock()
-	bundle, ownDomain := s.loaded.bundle, s.loaded.trustDomain.Name()
+	bundle := s.loaded.bundle
+	ownDomain := s.loaded.trustDomain.Name()
 	s.mu.Unlock()
 	if td != ownDomain {
 		return ID{}, fmt.Errorf("%w: %q, want %q", ErrTrustDomain, td, ownDomain)

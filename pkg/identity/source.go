@@ -29,9 +29,10 @@ const (
 
 // Files names the PEM files of one identity, and contains the options for loading them.
 type Files struct {
-	Cert string // the certificate, then any intermediate certificates
-	Key  string
+	Cert string // the certificate, followed by any intermediate certificates
+	Key  string // the private key
 	CA   string // the authorities of the trust domain
+
 	// TrustDomain is the trust domain of the fabric, such as example.com. If it is empty, the certificate
 	// determines it.
 	TrustDomain string
@@ -51,14 +52,16 @@ type Source struct {
 	files  Files
 	logger *slog.Logger
 
+	// mu guards the fields of this group.
 	mu          sync.Mutex
-	loaded      *loadedIdentity
-	fileInfos   [3]os.FileInfo // state of the files before the last attempt to read them
-	needsReload bool           // the last attempt failed, or may have read a file that was being written
-	checkedAt   time.Time
-	lastError   string // reason of the last failure, to log it only once
+	loaded      *loadedIdentity // the last valid content of the files
+	fileInfos   [3]os.FileInfo  // the state of the files before the last attempt to read them; see paths
+	needsReload bool            // the last attempt failed, or may have read a file that was being written
+	checkedAt   time.Time       // when the files were last checked for changes
+	lastError   string          // the reason of the last failure, so that it is logged only once
 
-	watchedConns *connSet // a pointer, so that a Source can be compared with ==
+	// watchedConns contains the connections from Watch. It is a pointer, so that a Source can be compared with ==.
+	watchedConns *connSet
 }
 
 // loadedIdentity is the verified content of an identity's files. It does not change once a Source uses it.
@@ -68,7 +71,7 @@ type loadedIdentity struct {
 	registryCert *tls.Certificate
 	id           ID
 	trustDomain  spiffeid.TrustDomain
-	bundle       *x509bundle.Bundle
+	bundle       *x509bundle.Bundle // the trusted authorities
 	notAfter     time.Time
 }
 
@@ -76,10 +79,11 @@ type loadedIdentity struct {
 // of a site or user of the trust domain, that it is currently valid, and that the authorities have signed it.
 // The logger may be nil.
 func Load(f Files, logger *slog.Logger) (*Source, error) {
-	for _, x := range []struct{ what, path string }{{"certificate", f.Cert}, {"key", f.Key}, {"CA", f.CA}} {
-		if x.path == "" {
+	required := []struct{ what, path string }{{"certificate", f.Cert}, {"key", f.Key}, {"CA", f.CA}}
+	for _, file := range required {
+		if file.path == "" {
 			return nil, fmt.Errorf("loading identity: no %s file given; certificate, key and CA are needed "+
-				"together", x.what)
+				"together", file.what)
 		}
 	}
 	if logger == nil {
@@ -92,7 +96,7 @@ func Load(f Files, logger *slog.Logger) (*Source, error) {
 	if _, err := s.reload(); err != nil {
 		return nil, err
 	}
-	s.files.AnyTime = false
+	s.files.AnyTime = false // it applies only to the first load
 	return s, nil
 }
 
@@ -173,21 +177,30 @@ func (s *Source) Renew(chain, received []*x509.Certificate) error {
 		return fmt.Errorf("renewing certificate: %w", err)
 	}
 	publicKey, ok := chain[0].PublicKey.(interface{ Equal(crypto.PublicKey) bool })
-	if id != s.loaded.id || td != s.loaded.trustDomain.Name() || !ok || !publicKey.Equal(s.loaded.cert.Leaf.PublicKey) {
+	isSameName := id == s.loaded.id && td == s.loaded.trustDomain.Name()
+	if !isSameName || !ok || !publicKey.Equal(s.loaded.cert.Leaf.PublicKey) {
 		return fmt.Errorf("renewing certificate: the new one, for %s of %s, has another name or key", id, td)
 	}
+
+	// The new certificate must be valid with both the current and the adopted authorities.
 	adopted := Adopt(received, s.loaded.bundle.X509Authorities())
 	now := verificationTime(s.files.Env, chain[0])
-	for _, bundle := range []*x509bundle.Bundle{s.loaded.bundle, x509bundle.FromX509Authorities(s.loaded.trustDomain, adopted)} {
+	adoptedBundle := x509bundle.FromX509Authorities(s.loaded.trustDomain, adopted)
+	for _, bundle := range []*x509bundle.Bundle{s.loaded.bundle, adoptedBundle} {
 		if err := verifyChain(chain, bundle, now); err != nil {
 			return fmt.Errorf("renewing certificate: %w", err)
 		}
 	}
-	// The certificate comes first: it is valid with the old authorities and with the new ones.
-	for _, f := range []struct {
+
+	// Write the certificate first. It is valid with the old and the new authorities, so the files always match.
+	updates := []struct {
 		path  string
 		certs []*x509.Certificate
-	}{{s.files.Cert, chain}, {s.files.CA, adopted}} {
+	}{
+		{s.files.Cert, chain},
+		{s.files.CA, adopted},
+	}
+	for _, f := range updates {
 		fi, err := os.Stat(f.path)
 		if err == nil {
 			err = writeFile(f.path, EncodePEM(f.certs), fi.Mode().Perm())
@@ -248,10 +261,12 @@ func (s *Source) paths() [3]string { return [3]string{s.files.Cert, s.files.Key,
 // attempt to read them. s.mu must be held.
 func (s *Source) filesUnchanged() bool {
 	for i, path := range s.paths() {
-		now, err := os.Stat(path)
-		was := s.fileInfos[i]
-		if err != nil || was == nil || !os.SameFile(now, was) || !now.ModTime().Equal(was.ModTime()) ||
-			now.Size() != was.Size() {
+		after, err := os.Stat(path)
+		before := s.fileInfos[i]
+		if err != nil || before == nil {
+			return false
+		}
+		if !os.SameFile(after, before) || !after.ModTime().Equal(before.ModTime()) || after.Size() != before.Size() {
 			return false
 		}
 	}

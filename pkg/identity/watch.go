@@ -52,11 +52,14 @@ func (s *Source) checkRefused(cs tls.ConnectionState) error {
 // watchedConn is a TLS connection that is registered in the connSet of its Source until it is closed.
 type watchedConn struct {
 	net.Conn
-	source      *Source
-	raw         net.Conn
-	state       tls.ConnectionState
-	allow       func(ID) error
-	expiryTimer *time.Timer // nil: it may outlive the peer's certificate
+	source *Source
+	raw    net.Conn // the connection below TLS
+	state  tls.ConnectionState
+	allow  func(ID) error // checks the peer's ID; it may be nil
+
+	// expiryTimer aborts the connection when the peer's certificate expires. It is nil unless Files.Renews is set,
+	// and then the connection may outlive the certificate.
+	expiryTimer *time.Timer
 }
 
 // Close implements net.Conn.
@@ -85,7 +88,10 @@ func (w *watchedConn) abortIfRejected() {
 	err := w.source.checkRefused(w.state)
 	if err == nil && w.source.files.Renews {
 		err = w.source.verify(w.state, w.allow)
-		w.expiryTimer.Reset(w.source.files.Env.Until(w.state.PeerCertificates[0].NotAfter)) // the time may have jumped
+
+		// Set the timer again, since the clock may have jumped.
+		notAfter := w.state.PeerCertificates[0].NotAfter
+		w.expiryTimer.Reset(w.source.files.Env.Until(notAfter))
 	}
 	if err != nil {
 		w.source.logger.Info("a connection was closed", "reason", err)
@@ -108,7 +114,9 @@ func (s *Source) Watch(conn, raw net.Conn, state tls.ConnectionState, allow func
 	}
 	s.watchedConns.conns[w] = struct{}{}
 	s.watchedConns.mu.Unlock()
-	w.abortIfRejected() // a revocation may have come after the handshake
+
+	// The certificate may have been revoked since the handshake.
+	w.abortIfRejected()
 
 	// Keep the SyscallConn method of conn available to the caller.
 	if sys, ok := conn.(syscall.Conn); ok {

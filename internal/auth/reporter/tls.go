@@ -29,9 +29,11 @@ func (t Token) ClientTLS() *tls.Config {
 	agentKey := publicKey(t.agentKey())
 
 	return &tls.Config{
-		MinVersion:           tls.VersionTLS13,
-		NextProtos:           []string{Protocol, keyHint(publicKey(ownKey))},
-		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return selfSignedCertificate(ownKey) },
+		MinVersion: tls.VersionTLS13,
+		NextProtos: []string{Protocol, keyHint(publicKey(ownKey))},
+		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			return selfSignedCertificate(ownKey)
+		},
 		// This skips only the verification of the certificate chain. TLS still checks that the server has the
 		// private key of its certificate, and VerifyConnection checks that this is the expected key.
 		InsecureSkipVerify: true,
