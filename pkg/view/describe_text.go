@@ -368,7 +368,7 @@ func (d Describe) writePending(out *detailsWriter, member Member) {
 
 	rows := make([][]cell, 0, len(*d.Pending))
 	for _, p := range *d.Pending {
-		reason := p.why(d.AsOf)
+		reason := p.reasonText(d.AsOf)
 		if p.Mend != "" {
 			reason = strings.TrimPrefix(reason+"; fix: "+p.Mend, "; ")
 		}

@@ -157,7 +157,7 @@ func (d Links) Text(style Style) string {
 		}
 	}
 	if len(rows) > 0 {
-		head, rows, _ := withoutEmpty([]string{
+		head, rows, _ := withoutEmptyColumns([]string{
 			"GROUP", "RATE", "BUDGET", "NEXT", "BACKLOG", "ETA", "TODAY", "MONTH", "LAST MONTH", "SAVED TODAY/MONTH", "NOTE",
 		}, rows)
 		parts = append(parts, table(style, head, rows))
@@ -205,7 +205,7 @@ func (l groupLink) row(now *time.Time) []cell {
 	}
 	return []cell{
 		plain(l.Group), number(measuredRateText(l.Rate)), limit, plain(next), number(Bytes(left)), number(done),
-		number(Bytes(l.BytesToday)), amount(Bytes(l.BytesMonth)), amount(last), amount(saved), plain(strings.Join(classes, ", ")),
+		number(Bytes(l.BytesToday)), labeledNumber(Bytes(l.BytesMonth)), labeledNumber(last), labeledNumber(saved), plain(strings.Join(classes, ", ")),
 	}
 }
 

@@ -89,8 +89,8 @@ func (w *workloads) readyText() string {
 // clusterRow is a line in the table of what runs.
 type clusterRow struct {
 	workloads
-	group   string
-	isOther bool // the tag has another image in that group
+	group        string
+	isOtherImage bool // the tag has another image in that group
 }
 
 func (r clusterRow) concern() concern {
@@ -101,7 +101,7 @@ func (r clusterRow) concern() concern {
 		return concernBusy
 	case r.State != running.Healthy:
 		return concernUnknown
-	case r.isOther:
+	case r.isOtherImage:
 		return concernIdle
 	}
 	return concernNone
@@ -110,7 +110,7 @@ func (r clusterRow) concern() concern {
 func (r clusterRow) cells() []cell {
 	colors := map[string]string{running.Healthy: green, running.Starting: cyan, running.Failing: red}
 	note := r.Reason
-	if r.isOther {
+	if r.isOtherImage {
 		note = strings.TrimPrefix(note+"; not the image of this tag", "; ")
 	}
 	return []cell{
@@ -120,9 +120,9 @@ func (r clusterRow) cells() []cell {
 }
 
 func (w Where) clusterRows() (rows []clusterRow) {
-	wanted := map[string]string{}
+	wantedByGroup := map[string]string{}
 	for _, x := range w.Sites {
-		wanted[x.Group] = cmp.Or(wanted[x.Group], x.Want, x.Digest)
+		wantedByGroup[x.Group] = cmp.Or(wantedByGroup[x.Group], x.Want, x.Digest)
 	}
 	for _, g := range w.Running {
 		if g.Reason != "" {
@@ -130,10 +130,10 @@ func (w Where) clusterRows() (rows []clusterRow) {
 		}
 
 		// A group that no longer subscribes to the tag wants no digest, but its clusters may still run the image.
-		tagDigest := cmp.Or(wanted[g.Group], w.Digest)
+		tagDigest := cmp.Or(wantedByGroup[g.Group], w.Digest)
 		for _, x := range g.Images {
-			isOther := x.Digest != "" && x.Digest != tagDigest
-			rows = append(rows, clusterRow{workloads: x, group: g.Group, isOther: isOther})
+			isOtherImage := x.Digest != "" && x.Digest != tagDigest
+			rows = append(rows, clusterRow{workloads: x, group: g.Group, isOtherImage: isOtherImage})
 		}
 	}
 	return rows
@@ -157,16 +157,16 @@ func (w Where) runningText(s Style) string {
 	for _, r := range displayed {
 		rows = append(rows, r.cells())
 	}
-	var folded []string
+	var hiddenStates []string
 	for _, r := range hidden {
-		if r.isOther {
+		if r.isOtherImage {
 			r.State += " with another image"
 		}
-		folded = append(folded, r.State)
+		hiddenStates = append(hiddenStates, r.State)
 	}
 	text := "\n"
 	if len(rows) > 0 {
 		text += table(s, []string{"CLUSTER", "GROUP", "HEALTH", "RUNS", "READY", "REASON"}, rows)
 	}
-	return text + foldedText("deployment", folded, len(rows) > 0)
+	return text + foldedText("deployment", hiddenStates, len(rows) > 0)
 }

@@ -75,47 +75,47 @@ func (d Savings) Text(s Style) string {
 	var builders, notes []string
 	for _, image := range d.Images {
 		var rows [][]cell
-		for _, l := range image.Layers {
-			name := strings.TrimPrefix(digests.Short(l.Digest), "sha256:")
+		for _, layer := range image.Layers {
+			name := strings.TrimPrefix(digests.Short(layer.Digest), "sha256:")
 			builder := ""
-			if l.Builder != "" {
-				if !slices.Contains(builders, l.Builder) {
-					builders = append(builders, l.Builder)
+			if layer.Builder != "" {
+				if !slices.Contains(builders, layer.Builder) {
+					builders = append(builders, layer.Builder)
 				}
-				builder = fmt.Sprintf("[%d]", slices.Index(builders, l.Builder)+1)
+				builder = fmt.Sprintf("[%d]", slices.Index(builders, layer.Builder)+1)
 			}
-			if l.RecipeBytes > max(l.DeltaBytes/4, l.Bytes/20) {
+			if layer.RecipeBytes > max(layer.DeltaBytes/4, layer.Bytes/20) {
 				notes = append(notes, fmt.Sprintf("Layer %s needs %s to reproduce its compression. "+
-					"With the default gzip of Docker or BuildKit, it needs almost nothing.", name, Bytes(l.RecipeBytes)))
+					"With the default gzip of Docker or BuildKit, it needs almost nothing.", name, Bytes(layer.RecipeBytes)))
 			}
-			rows = append(rows, []cell{plain(name), number(Bytes(l.Bytes)), number(Bytes(l.SentBytes)), plain(builder), plain(l.note())})
+			rows = append(rows, []cell{plain(name), number(Bytes(layer.Bytes)), number(Bytes(layer.SentBytes)), plain(builder), plain(layer.note())})
 		}
 		if image.Platform != "" {
 			b.WriteString(Clean(image.Platform) + "\n")
 		}
 		b.WriteString(table(s, []string{"LAYER", "SIZE", "SENT", "BUILDER", "NOTE"}, rows) + "\n")
 	}
-	say := func(format string, args ...any) { b.WriteString(Fit(Clean(fmt.Sprintf(format, args...))+"\n", 80)) }
+	writeLine := func(format string, args ...any) { b.WriteString(Fit(Clean(fmt.Sprintf(format, args...))+"\n", 80)) }
 	for i, builder := range builders {
-		say("[%d] %s", i+1, builder)
+		writeLine("[%d] %s", i+1, builder)
 	}
 	for _, note := range notes {
-		say("%s", note)
+		writeLine("%s", note)
 	}
 	if len(d.NewPlatforms) > 0 {
-		say("Not counted, because the old image lacks them: %s.", strings.Join(d.NewPlatforms, ", "))
+		writeLine("Not counted, because the old image lacks them: %s.", strings.Join(d.NewPlatforms, ", "))
 	}
 	if len(builders)+len(d.NewPlatforms) > 0 {
 		b.WriteString("\n")
 	}
 	switch {
 	case d.ChangedBytes == 0:
-		say("No layer has changed.")
+		writeLine("No layer has changed.")
 	case d.SentBytes == d.ChangedBytes:
-		say("The update sends %s. No layer has a delta.", Bytes(d.SentBytes))
+		writeLine("The update sends %s. No layer has a delta.", Bytes(d.SentBytes))
 	default:
-		say("The update sends %s instead of %s, which is a factor of %.1f.", Bytes(d.SentBytes), Bytes(d.ChangedBytes), d.Factor)
-		say("A site needs about %.1f seconds of one core to rebuild the layers.", max(d.RebuildSeconds, 0.1))
+		writeLine("The update sends %s instead of %s, which is a factor of %.1f.", Bytes(d.SentBytes), Bytes(d.ChangedBytes), d.Factor)
+		writeLine("A site needs about %.1f seconds of one core to rebuild the layers.", max(d.RebuildSeconds, 0.1))
 	}
 	return b.String()
 }

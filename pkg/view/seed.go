@@ -57,42 +57,42 @@ type SeedProblem struct {
 // Text returns the problems, and then what was copied and what is left.
 func (s Seed) Text(Style) string {
 	var lines []string
-	say := func(format string, args ...any) { lines = append(lines, Clean(fmt.Sprintf(format, args...))) }
+	addLine := func(format string, args ...any) { lines = append(lines, Clean(fmt.Sprintf(format, args...))) }
 	for _, p := range s.Problems[:min(len(s.Problems), maxSeedProblems)] {
-		say("%s: %s", strings.TrimSuffix(p.Ref+": "+p.Blob, ": "), p.Reason)
+		addLine("%s: %s", strings.TrimSuffix(p.Ref+": "+p.Blob, ": "), p.Reason)
 	}
 	if more := len(s.Problems) - maxSeedProblems; more > 0 {
-		say("... and %d more; -o json lists all.", more)
+		addLine("... and %d more; -o json lists all.", more)
 	}
 	for _, note := range s.Notes[:min(len(s.Notes), maxSeedProblems)] {
-		say("%s", note)
+		addLine("%s", note)
 	}
 	if more := len(s.Notes) - maxSeedProblems; more > 0 {
-		say("... and %d more; -o json lists all.", more)
+		addLine("... and %d more; -o json lists all.", more)
 	}
 	left := s.Left.text() + " of " + phrase.List(s.LeftRefs, maxSeedRefs)
 	if s.Group == "" {
-		say("Imported %s from %s into %s.", s.Copied.text(), s.Dir, cmp.Or(s.ImportedAt, "the agent's group"))
+		addLine("Imported %s from %s into %s.", s.Copied.text(), s.Dir, cmp.Or(s.ImportedAt, "the agent's group"))
 		if groups := strings.Join(s.WrittenFor, ", "); s.OtherGroup {
-			say("The disk was written for %s: it has to be imported there.", groups)
+			addLine("The disk was written for %s: it has to be imported there.", groups)
 		} else if groups != "" {
-			say("The disk was written for %s.", groups)
+			addLine("The disk was written for %s.", groups)
 		}
 		if s.Left.Blobs > 0 {
-			say("Still to come over the link, or from another disk: %s.", left)
+			addLine("Still to come over the link, or from another disk: %s.", left)
 		} else if len(s.Problems) == 0 && !s.OtherGroup {
-			say("No blob has to come over the link.")
+			addLine("No blob has to come over the link.")
 		}
 		return strings.Join(lines, "\n") + "\n"
 	}
-	say("Wrote %s for %s to %s.", s.Copied.text(), s.Group, s.Dir)
+	addLine("Wrote %s for %s to %s.", s.Copied.text(), s.Group, s.Dir)
 	if s.Present.Blobs > 0 {
-		say("The disk already had %s.", s.Present.text())
+		addLine("The disk already had %s.", s.Present.text())
 	}
 	if s.Left.Blobs > 0 {
-		say("There was no space for %s.", left)
+		addLine("There was no space for %s.", left)
 	} else if len(s.Problems) == 0 {
-		say("The group lacks nothing else.")
+		addLine("The group lacks nothing else.")
 	}
 	return strings.Join(lines, "\n") + "\n"
 }

@@ -32,21 +32,21 @@ func (s *Sentence) Message(text string) *treev1.Sentence {
 	if s == nil {
 		return sentence.Quote(text)
 	}
-	m := &treev1.Sentence{Id: s.ID, Text: text}
+	message := &treev1.Sentence{Id: s.ID, Text: text}
 	for _, arg := range s.Args {
 		switch arg := arg.(type) {
 		case *Sentence:
-			m.Args = append(m.Args, arg.Message(""))
+			message.Args = append(message.Args, arg.Message(""))
 		case map[string]any: // a sentence that was read from JSON
 			var inner Sentence
 			inner.ID, _ = arg["id"].(string)
 			inner.Args, _ = arg["args"].([]any)
-			m.Args = append(m.Args, inner.Message(""))
+			message.Args = append(message.Args, inner.Message(""))
 		case string:
-			m.Args = append(m.Args, &treev1.Sentence{Text: arg})
+			message.Args = append(message.Args, &treev1.Sentence{Text: arg})
 		}
 	}
-	return m
+	return message
 }
 
 // SentenceOf is the reverse of Sentence.Message. It returns nil if s has no ID, or another text.
@@ -72,18 +72,18 @@ func convertSentence(s *treev1.Sentence) *Sentence {
 	return doc
 }
 
-// explained is a message with a reason, and perhaps with a problem behind it.
-type explained interface {
+// messageWithReason is a message with a reason, and perhaps with a problem behind it.
+type messageWithReason interface {
 	GetReason() string
 	GetReasonSentence() *treev1.Sentence
 }
 
 // sentencesOf converts the sentences of a reason and of its problem. The reason is often the summary of the problem.
-func sentencesOf(m explained, t *treev1.Trouble) Sentences {
+func sentencesOf(m messageWithReason, condition *treev1.Trouble) Sentences {
 	return Sentences{
-		Reason:  sentenceOf(m.GetReason(), m.GetReasonSentence(), t.GetSummarySentence()),
-		Summary: sentenceOf(t.GetSummary(), t.GetSummarySentence()),
-		Mend:    sentenceOf(t.GetMend(), t.GetMendSentence()),
+		Reason:  sentenceOf(m.GetReason(), m.GetReasonSentence(), condition.GetSummarySentence()),
+		Summary: sentenceOf(condition.GetSummary(), condition.GetSummarySentence()),
+		Mend:    sentenceOf(condition.GetMend(), condition.GetMendSentence()),
 	}
 }
 

@@ -24,7 +24,7 @@ type Applied struct {
 
 // AppliedOf converts a response.
 func AppliedOf(r *adminv1.ApplySettingsResponse, dryRun bool) Applied {
-	d := Applied{
+	doc := Applied{
 		SchemaVersion:  SchemaVersion,
 		DryRun:         dryRun,
 		AllowsRemovals: r.GetAllowsRemovals(),
@@ -32,7 +32,7 @@ func AppliedOf(r *adminv1.ApplySettingsResponse, dryRun bool) Applied {
 		Effects:        EffectsOf(&adminv1.CheckSettingsResponse{Effects: r.GetEffects()}),
 	}
 	for _, c := range r.GetChanges() {
-		d.Changes = append(d.Changes, SettingChange{
+		doc.Changes = append(doc.Changes, SettingChange{
 			Kind:     c.GetKind(),
 			Name:     c.GetName(),
 			Action:   c.GetAction(),
@@ -41,7 +41,7 @@ func AppliedOf(r *adminv1.ApplySettingsResponse, dryRun bool) Applied {
 			Kept:     c.GetKept(),
 		})
 	}
-	return d
+	return doc
 }
 
 // groupEffect is what the settings do to the registries of each of some groups.
@@ -66,11 +66,11 @@ func EffectsOf(r *adminv1.CheckSettingsResponse) []groupEffect {
 	return effects
 }
 
-func (e groupEffect) text(will string) string {
+func (e groupEffect) text(modalVerb string) string {
 	if len(e.Groups) > 1 {
-		will += " each"
+		modalVerb += " each"
 	}
-	text := "\n" + Clean(phrase.List(e.Groups, statusNames)) + " " + will + ":\n"
+	text := "\n" + Clean(phrase.List(e.Groups, maxStatusNames)) + " " + modalVerb + ":\n"
 	if e.Fetched > 0 && e.FetchedBytes > 0 {
 		text += "  fetch " + phrase.Count(e.Fetched, "tag") + ", up to " + Bytes(e.FetchedBytes) + "\n"
 	} else if e.Fetched > 0 {
@@ -110,7 +110,7 @@ const (
 	SettingDeleted   = "deleted"
 )
 
-func (c SettingChange) whyKept() string {
+func (c SettingChange) keptText() string {
 	if c.Kind == "Access" {
 		return "Access stays, although the files lack it: apply never deletes the roles\n"
 	}
@@ -121,27 +121,27 @@ func (c SettingChange) whyKept() string {
 func (d Applied) Text(Style) string {
 	var b strings.Builder
 	unchanged := 0
-	will := "will"
-	willBe := ""
+	modalVerb := "will"
+	actionPrefix := ""
 	if d.DryRun {
-		will = "would"
-		willBe = "would be "
+		modalVerb = "would"
+		actionPrefix = "would be "
 	}
-	for _, c := range d.Changes {
-		if c.Kept {
-			b.WriteString(c.whyKept())
+	for _, change := range d.Changes {
+		if change.Kept {
+			b.WriteString(change.keptText())
 			continue
 		}
-		if c.Action == SettingUnchanged {
+		if change.Action == SettingUnchanged {
 			unchanged++
 			continue
 		}
-		fmt.Fprintf(&b, "%s %s %s%s", c.Kind, Clean(c.Name), willBe, c.Action)
-		if c.Action == SettingMoved {
-			fmt.Fprintf(&b, " to position %d", c.Position)
+		fmt.Fprintf(&b, "%s %s %s%s", change.Kind, Clean(change.Name), actionPrefix, change.Action)
+		if change.Action == SettingMoved {
+			fmt.Fprintf(&b, " to position %d", change.Position)
 		}
 		b.WriteString("\n")
-		for _, line := range c.Lines {
+		for _, line := range change.Lines {
 			if d.DryRun {
 				b.WriteString("  " + Clean(line) + "\n")
 			}
@@ -149,14 +149,14 @@ func (d Applied) Text(Style) string {
 	}
 	switch {
 	case d.AllowsRemovals:
-		b.WriteString("Removals " + cmp.Or(willBe, "are ") + "allowed.\n")
+		b.WriteString("Removals " + cmp.Or(actionPrefix, "are ") + "allowed.\n")
 	case unchanged == len(d.Changes):
 		b.WriteString("Nothing to change: headquarters has these settings already.\n")
 	case unchanged > 0:
 		fmt.Fprintf(&b, "%d unchanged\n", unchanged)
 	}
 	for _, e := range d.Effects {
-		b.WriteString(e.text(will))
+		b.WriteString(e.text(modalVerb))
 	}
 	return b.String()
 }

@@ -39,14 +39,14 @@ type Cutover struct {
 
 // Text says who delivers now.
 func (d Cutover) Text(Style) string {
-	text := d.outcome()
+	text := d.outcomeText()
 	if len(d.Ended) > 0 {
 		text += "fanout no longer delivers " + strings.Join(d.Ended, ", ") + ", which a rule of this name sent earlier.\n"
 	}
 	return text
 }
 
-func (d Cutover) outcome() string {
+func (d Cutover) outcomeText() string {
 	if d.Unchanged {
 		text := "Nothing to undo: fanout does not replace Harbor's rule " + d.Rule + ", which is "
 		if d.Disabled {
@@ -55,16 +55,16 @@ func (d Cutover) outcome() string {
 		return text + "enabled.\n"
 	}
 	if d.Deleted {
-		return d.deleted()
+		return d.deletedRuleText()
 	}
-	what := strings.Join(d.Repositories, ", ") + " to " + strings.Join(d.Sites, ", ")
+	route := strings.Join(d.Repositories, ", ") + " to " + strings.Join(d.Sites, ", ")
 	if d.Disabled {
-		return "Nobody sends " + what + " now: Harbor's rule " + d.Rule + " is disabled, as it was before the cutover.\n"
+		return "Nobody sends " + route + " now: Harbor's rule " + d.Rule + " is disabled, as it was before the cutover.\n"
 	}
 	if d.Undone {
-		return "Harbor's rule " + d.Rule + " sends " + what + " again" + d.when()
+		return "Harbor's rule " + d.Rule + " sends " + route + " again" + d.nextRunText()
 	}
-	text := "fanout delivers " + what + ". Harbor's rule " + d.Rule + " is disabled.\n"
+	text := "fanout delivers " + route + ". Harbor's rule " + d.Rule + " is disabled.\n"
 	if len(d.Waiting) > 0 {
 		text += "Not reachable now: " + strings.Join(d.Waiting, ", ") + ". They begin when they are back.\n"
 	}
@@ -74,8 +74,8 @@ func (d Cutover) outcome() string {
 	return text
 }
 
-// deleted says what the undo of a rule has changed that Harbor does not have.
-func (d Cutover) deleted() (text string) {
+// deletedRuleText says what the undo of a rule has changed that Harbor does not have.
+func (d Cutover) deletedRuleText() (text string) {
 	stopped := slices.DeleteFunc(slices.Clone(d.Sites), func(site string) bool { return slices.Contains(d.Live, site) })
 	if len(stopped) > 0 {
 		text = "fanout no longer delivers " + strings.Join(d.Repositories, ", ") + " to " + strings.Join(stopped, ", ") + " in place of the rule " + d.Rule +
@@ -90,8 +90,8 @@ func (d Cutover) deleted() (text string) {
 	return text
 }
 
-// when says when a rule runs next.
-func (d Cutover) when() string {
+// nextRunText says when a rule runs next.
+func (d Cutover) nextRunText() string {
 	switch d.Trigger {
 	case "scheduled":
 		return ", next at its schedule \"" + d.Schedule + "\" (UTC, beginning with seconds).\n"

@@ -50,8 +50,8 @@ type statusItem struct {
 	subjects []string // if set, the text names these instead of About
 }
 
-// statusItems bounds the items of a section, and statusNames the names of an item, in the text.
-const statusItems, statusNames = 5, 3
+// maxStatusItems bounds the items of a section, and maxStatusNames the names of an item, in the text.
+const maxStatusItems, maxStatusNames = 5, 3
 
 // WholeFabric reports whether the tree is that of headquarters, with a root.
 func (t Tree) WholeFabric() bool {
@@ -59,73 +59,73 @@ func (t Tree) WholeFabric() bool {
 }
 
 // StatusOf sums up the documents of other commands. All but the tree may be empty.
-func StatusOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletions) Status {
-	d := Status{
+func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletions) Status {
+	status := Status{
 		SchemaVersion: SchemaVersion,
-		AsOf:          t.AsOf,
-		WholeFabric:   t.WholeFabric(),
+		AsOf:          tree.AsOf,
+		WholeFabric:   tree.WholeFabric(),
 		Groups:        []string{},
 		Decisions:     []statusItem{},
 		Unhealthy:     []statusItem{},
 		Rollouts:      []statusItem{},
 	}
-	for _, g := range t.Groups { // parents come first
-		if !slices.ContainsFunc(d.Groups, func(top string) bool { return grouppath.Within(g.Group, top) }) {
-			d.Groups = append(d.Groups, g.Group)
+	for _, g := range tree.Groups { // parents come first
+		if !slices.ContainsFunc(status.Groups, func(top string) bool { return grouppath.Within(g.Group, top) }) {
+			status.Groups = append(status.Groups, g.Group)
 		}
-		d.count(g)
+		status.countSites(g)
 	}
-	d.Problems = ProblemsOf(t, rollouts, conflicts, deletions)
-	d.hasRollouts = rollouts.AsOf != nil
-	waiting := map[string]bool{} // rollouts
-	for _, alike := range byCause(d.Problems) {
-		p, item := alike[0], d.item(alike)
-		waiting[p.Subject.Rollout] = waiting[p.Subject.Rollout] || p.State != ""
+	status.Problems = ProblemsOf(tree, rollouts, conflicts, deletions)
+	status.hasRollouts = rollouts.AsOf != nil
+	isListedRollout := map[string]bool{} // rollouts
+	for _, problems := range groupByCause(status.Problems) {
+		p, item := problems[0], status.itemOf(problems)
+		isListedRollout[p.Subject.Rollout] = isListedRollout[p.Subject.Rollout] || p.State != ""
 		needsRenewal := p.Severity == SeverityWarning && p.Args["end"] != ""
 		switch {
 		case p.Severity == SeverityAdvice:
-			d.Advice = append(d.Advice, item)
+			status.Advice = append(status.Advice, item)
 		case p.Severity == SeverityDecision, needsRenewal:
-			d.Decisions = append(d.Decisions, item)
+			status.Decisions = append(status.Decisions, item)
 		default:
-			item.subjects, item.About = item.About, t.withSilentSites(item.About, alike)
-			d.Unhealthy = append(d.Unhealthy, item)
+			item.subjects, item.About = item.About, tree.withSilentSites(item.About, problems)
+			status.Unhealthy = append(status.Unhealthy, item)
 		}
 	}
-	slices.SortStableFunc(d.Unhealthy, func(a, b statusItem) int { return cmp.Compare(len(b.About), len(a.About)) })
+	slices.SortStableFunc(status.Unhealthy, func(a, b statusItem) int { return cmp.Compare(len(b.About), len(a.About)) })
 	for _, r := range rollouts.Rollouts {
-		if r.Ended == nil && !waiting[r.ID] {
+		if r.Ended == nil && !isListedRollout[r.ID] {
 			summary := nonEmptyJoin(nonEmptyJoin(r.Phase, ", wave ", r.waveText()), ": ", r.Reason)
-			d.Rollouts = append(d.Rollouts,
+			status.Rollouts = append(status.Rollouts,
 				statusItem{About: []string{r.title()}, Summary: summary, Command: "fanoutctl rollout watch " + r.ID})
 		}
 	}
-	return d
+	return status
 }
 
 // withSilentSites replaces the groups that are down or wait for reports by their silent sites, and adds the sites that they
 // hide. Scripts look for the name of a site in the list.
-func (t Tree) withSilentSites(about []string, alike []Problem) []string {
-	concerned := map[string]bool{}
-	for _, p := range alike {
+func (t Tree) withSilentSites(about []string, problems []Problem) []string {
+	silentGroups := map[string]bool{}
+	for _, p := range problems {
 		if !states.Site(p.State).Silent() {
 			continue
 		}
 		for _, group := range append([]string{p.Subject.Group}, p.Affected...) {
-			concerned[group] = true
+			silentGroups[group] = true
 		}
 	}
 	var sites []string
-	replaced := map[string]bool{}
+	replacedGroups := map[string]bool{}
 	for _, g := range t.Groups {
-		if !concerned[g.Group] {
+		if !silentGroups[g.Group] {
 			continue
 		}
-		down := problem.IsDown(g.facts())
-		waits := alike[0].Cause == cause.Unheard
-		replaced[g.Group] = down || waits
+		isDown := problem.IsDown(g.facts())
+		awaitsReports := problems[0].Cause == cause.Unheard
+		replacedGroups[g.Group] = isDown || awaitsReports
 		for _, m := range g.Members {
-			silent := down || waits && problem.IsAwaited(m.facts())
+			silent := isDown || awaitsReports && problem.IsAwaited(m.facts())
 			if silent && !slices.Contains(about, m.Site) {
 				sites = append(sites, m.Site)
 			}
@@ -134,10 +134,10 @@ func (t Tree) withSilentSites(about []string, alike []Problem) []string {
 	if len(sites) == 0 {
 		return about
 	}
-	return append(slices.DeleteFunc(slices.Clone(about), func(name string) bool { return replaced[name] }), sites...)
+	return append(slices.DeleteFunc(slices.Clone(about), func(name string) bool { return replacedGroups[name] }), sites...)
 }
 
-func (d *Status) count(g Group) {
+func (d *Status) countSites(g Group) {
 	affectsAll := problem.HasOwnProblem(g.facts())
 	for _, m := range g.Members {
 		d.Sites++
@@ -151,8 +151,8 @@ func (d *Status) count(g Group) {
 	}
 }
 
-// byCause puts together the problems that one item can stand for. Each rollout has its own.
-func byCause(problems []Problem) (out [][]Problem) {
+// groupByCause puts together the problems that one item can stand for. Each rollout has its own.
+func groupByCause(problems []Problem) (out [][]Problem) {
 	index := map[[4]string]int{}
 	for _, p := range problems {
 		key := [4]string{p.Cause, string(p.Severity), p.State, p.Subject.Rollout}
@@ -165,9 +165,9 @@ func byCause(problems []Problem) (out [][]Problem) {
 	return out
 }
 
-// item sums up problems with the same cause. Its text and its command are those of the first.
-func (d Status) item(alike []Problem) statusItem {
-	first := alike[0]
+// itemOf sums up problems with the same cause. Its text and its command are those of the first.
+func (d Status) itemOf(problems []Problem) statusItem {
+	first := problems[0]
 	label := nonEmptyJoin(first.State, ", wave ", first.Args["wave"])
 	item := statusItem{Summary: first.Summary, Command: first.Command, manual: first.Manual}
 	if first.State != "" {
@@ -187,7 +187,7 @@ func (d Status) item(alike []Problem) statusItem {
 		return item
 	}
 	var affected []string
-	for _, p := range alike {
+	for _, p := range problems {
 		item.About = append(item.About, cmp.Or(p.Subject.name(), "all users"))
 		affected = append(affected, p.Affected...)
 		if p.Summary != first.Summary {
@@ -195,15 +195,15 @@ func (d Status) item(alike []Problem) statusItem {
 		}
 	}
 	if len(affected) > 0 {
-		item.Summary += "; this also affects " + phrase.List(affected, statusNames)
+		item.Summary += "; this also affects " + phrase.List(affected, maxStatusNames)
 	}
 	if problem.KindOf(first.Cause).StatusHasFix {
 		item.Summary += "; " + first.Fix
 	}
-	if i := slices.IndexFunc(alike, func(p Problem) bool { return p.Args[problem.SettingArg] != "" }); i >= 0 {
-		item.Summary += "; " + alike[i].Fix
+	if i := slices.IndexFunc(problems, func(p Problem) bool { return p.Args[problem.SettingArg] != "" }); i >= 0 {
+		item.Summary += "; " + problems[i].Fix
 	}
-	if len(alike) == 1 && d.WholeFabric { // at headquarters, describe needs a role for all groups
+	if len(problems) == 1 && d.WholeFabric { // at headquarters, describe needs a role for all groups
 		item.Command = cmp.Or(item.Command, "fanoutctl describe "+first.Subject.name())
 	}
 	item.Command = cmp.Or(item.Command, d.command("tree")+" --unhealthy")
@@ -236,32 +236,32 @@ func (d Status) Text(s Style) string {
 		}
 		b.WriteString("Rollouts and conflicts are left out: " + reason + ".\n")
 	}
-	section := func(title string, items []statusItem) {
+	writeSection := func(title string, items []statusItem) {
 		if len(items) > 0 {
 			b.WriteString("\n" + s.paint(bold, title) + "\n")
 		}
-		if n := len(items) - statusItems; n > 1 {
+		if n := len(items) - maxStatusItems; n > 1 {
 			more := statusItem{About: []string{fmt.Sprintf("and %d more", n)}, Command: d.command("status") + " -o yaml"}
-			items = append(items[:statusItems:statusItems], more)
+			items = append(items[:maxStatusItems:maxStatusItems], more)
 		}
 		for _, item := range items {
 			names := item.About
 			if item.subjects != nil {
 				names = item.subjects
 			}
-			text := nonEmptyJoin(phrase.List(names, statusNames), ": ", item.Summary)
+			text := nonEmptyJoin(phrase.List(names, maxStatusNames), ": ", item.Summary)
 			fmt.Fprintf(&b, "  %s\n    $ %s\n", Clean(text), s.paint(cyan, Clean(item.Command)))
 			if item.manual != "" {
 				fmt.Fprintf(&b, "    %s\n", s.paint(dim, "see "+Clean(item.manual)))
 			}
 		}
 	}
-	section("Waiting for a person", d.Decisions)
-	section("Unhealthy", d.Unhealthy)
-	section("Advice", d.Advice)
-	section("Rollouts", d.Rollouts)
+	writeSection("Waiting for a person", d.Decisions)
+	writeSection("Unhealthy", d.Unhealthy)
+	writeSection("Advice", d.Advice)
+	writeSection("Rollouts", d.Rollouts)
 	if d.BytesLeft > 0 {
-		section("Backlog", []statusItem{
+		writeSection("Backlog", []statusItem{
 			{About: []string{Plural(d.SitesFetching, "site")}, Summary: Bytes(d.BytesLeft) + " left", Command: d.command("links")},
 		})
 	}

@@ -58,54 +58,54 @@ func stateColor(state string) string {
 }
 
 type cell struct {
-	text, color string
-	right       bool
-	named       bool // it has the name of its column also if it ends a line below its row
+	text, color   string
+	alignRight    bool
+	alwaysLabeled bool // it has the name of its column also if it ends a line below its row
 }
 
-func plain(text string) cell  { return cell{text: text} }
-func number(text string) cell { return cell{text: text, right: true} }
-func state(text string) cell  { return cell{text: text, color: stateColor(text)} }
-func amount(text string) cell { return cell{text: text, right: true, named: true} }
+func plain(text string) cell         { return cell{text: text} }
+func number(text string) cell        { return cell{text: text, alignRight: true} }
+func state(text string) cell         { return cell{text: text, color: stateColor(text)} }
+func labeledNumber(text string) cell { return cell{text: text, alignRight: true, alwaysLabeled: true} }
 
 // table aligns columns. It also makes all cells safe to print. On a terminal that is too narrow, the last columns
 // continue in lines of their own below each row.
 func table(s Style, head []string, rows [][]cell) string {
 	widths := columnWidths(head, rows, s.Width)
-	right := make([]bool, len(head))
+	alignRight := make([]bool, len(head))
 	for _, row := range rows {
 		for i := range row {
 			row[i].text = Clean(row[i].text)
-			right[i] = right[i] || row[i].right
+			alignRight[i] = alignRight[i] || row[i].alignRight
 		}
 	}
-	fits := fitting(widths, s.Width)
-	if head, rows, some := withoutEmpty(head, rows); fits < len(widths) && some {
+	fitCount := countFittingColumns(widths, s.Width)
+	if head, rows, some := withoutEmptyColumns(head, rows); fitCount < len(widths) && some {
 		return table(s, head, rows)
 	}
 	var b strings.Builder
 	headRow := make([]cell, len(head))
 	for i, h := range head {
-		headRow[i] = cell{text: h, right: right[i]}
+		headRow[i] = cell{text: h, alignRight: alignRight[i]}
 	}
-	b.WriteString(s.paint(bold, strings.TrimSuffix(s.line(headRow[:fits], widths), "\n")) + "\n")
+	b.WriteString(s.paint(bold, strings.TrimSuffix(s.formatRow(headRow[:fitCount], widths), "\n")) + "\n")
 	for _, row := range rows {
-		b.WriteString(s.line(row[:min(fits, len(row))], widths))
-		if len(row) > fits {
-			b.WriteString(wrap(rest(head[fits:], row[fits:]), restIndent, s.Width))
+		b.WriteString(s.formatRow(row[:min(fitCount, len(row))], widths))
+		if len(row) > fitCount {
+			b.WriteString(wrap(overflowText(head[fitCount:], row[fitCount:]), continuationIndent, s.Width))
 		}
 	}
 	return b.String()
 }
 
 // columnWidths returns the width of each column. On a terminal, a row of one cell is a summary that spans all columns.
-func columnWidths(head []string, rows [][]cell, terminal int) []int {
+func columnWidths(head []string, rows [][]cell, terminalWidth int) []int {
 	widths := make([]int, len(head))
 	for i, h := range head {
 		widths[i] = pb.CellCount(h)
 	}
 	for _, row := range rows {
-		if terminal > 0 && len(row) == 1 {
+		if terminalWidth > 0 && len(row) == 1 {
 			continue
 		}
 		for i, c := range row {
@@ -115,49 +115,49 @@ func columnWidths(head []string, rows [][]cell, terminal int) []int {
 	return widths
 }
 
-// withoutEmpty removes the columns in which no row has anything. some reports whether there are any.
-func withoutEmpty(head []string, rows [][]cell) (keptHead []string, kept [][]cell, some bool) {
-	kept = make([][]cell, len(rows))
+// withoutEmptyColumns removes the columns in which no row has anything. some reports whether there are any.
+func withoutEmptyColumns(head []string, rows [][]cell) (keptHead []string, keptRows [][]cell, removedAny bool) {
+	keptRows = make([][]cell, len(rows))
 	for i, h := range head {
 		if i > 0 && !slices.ContainsFunc(rows, func(row []cell) bool { return i < len(row) && row[i].text != "" }) {
-			some = true
+			removedAny = true
 			continue
 		}
 		keptHead = append(keptHead, h)
 		for r, row := range rows {
 			if i < len(row) {
-				kept[r] = append(kept[r], row[i])
+				keptRows[r] = append(keptRows[r], row[i])
 			}
 		}
 	}
-	return keptHead, kept, some
+	return keptHead, keptRows, removedAny
 }
 
-// restIndent is the indent of what does not fit beside a row.
-const restIndent = 4
+// continuationIndent is the indent of what does not fit beside a row.
+const continuationIndent = 4
 
-// fitting returns how many columns fit into a width, at least one.
-func fitting(widths []int, width int) int {
-	if width <= 0 {
+// countFittingColumns returns how many columns fit into a width, at least one.
+func countFittingColumns(widths []int, terminalWidth int) int {
+	if terminalWidth <= 0 {
 		return len(widths)
 	}
 	used := -len(columnGap)
 	for i, w := range widths {
 		used += len(columnGap) + w
-		if used > width {
+		if used > terminalWidth {
 			return max(i, 1)
 		}
 	}
 	return len(widths)
 }
 
-// rest returns the cells of a row with the names of their columns. A text in the last column needs no name.
-func rest(head []string, row []cell) string {
+// overflowText returns the cells of a row with the names of their columns. A text in the last column needs no name.
+func overflowText(head []string, row []cell) string {
 	var parts []string
 	for i, c := range row {
 		switch {
 		case c.text == "":
-		case head[i] == "" || i == len(head)-1 && !c.named && strings.Contains(c.text, " "):
+		case head[i] == "" || i == len(head)-1 && !c.alwaysLabeled && strings.Contains(c.text, " "):
 			parts = append(parts, c.text)
 		default:
 			parts = append(parts, strings.ToLower(head[i])+" "+c.text)
@@ -168,8 +168,8 @@ func rest(head []string, row []cell) string {
 
 const columnGap = "  "
 
-// line returns one row. Empty cells at its end leave no spaces.
-func (s Style) line(row []cell, widths []int) string {
+// formatRow returns one row. Empty cells at its end leave no spaces.
+func (s Style) formatRow(row []cell, widths []int) string {
 	var b strings.Builder
 	last := len(row) - 1
 	for last > 0 && row[last].text == "" {
@@ -181,7 +181,7 @@ func (s Style) line(row []cell, widths []int) string {
 		}
 		pad := strings.Repeat(" ", max(0, widths[i]-pb.CellCount(c.text)))
 		switch {
-		case c.right:
+		case c.alignRight:
 			b.WriteString(pad + s.paint(c.color, c.text))
 		case i == last:
 			b.WriteString(s.paint(c.color, c.text))
@@ -195,37 +195,37 @@ func (s Style) line(row []cell, widths []int) string {
 
 // Fit breaks the lines of a text that are wider than a terminal, at spaces. 0 means no limit.
 func Fit(text string, width int) string {
-	if width <= restIndent {
+	if width <= continuationIndent {
 		return text
 	}
 	var b strings.Builder
 	for line := range strings.Lines(text) {
 		for pb.CellCount(strings.TrimSuffix(line, "\n")) > width {
-			at := lastSpace(line, width)
-			if at < 0 {
+			breakAt := lineBreakIndex(line, width)
+			if breakAt < 0 {
 				break // one long word, such as a digest
 			}
-			b.WriteString(strings.TrimRight(line[:at], " ") + "\n")
-			line = strings.Repeat(" ", restIndent) + strings.TrimLeft(line[at:], " ")
+			b.WriteString(strings.TrimRight(line[:breakAt], " ") + "\n")
+			line = strings.Repeat(" ", continuationIndent) + strings.TrimLeft(line[breakAt:], " ")
 		}
 		b.WriteString(line)
 	}
 	return b.String()
 }
 
-// lastSpace returns where to break a line, so that what is before fits into a width, or else the first word; -1 if
+// lineBreakIndex returns where to break a line, so that what is before fits into a width, or else the first word; -1 if
 // there is only one word.
-func lastSpace(line string, width int) int {
-	at := -1
+func lineBreakIndex(line string, width int) int {
+	breakAt := -1
 	begin := len(line) - len(strings.TrimLeft(line, " "))
 	for i := begin; i < len(line); i++ {
 		if line[i] != ' ' {
 			continue
 		}
-		if at >= 0 && pb.CellCount(line[:i]) > width {
+		if breakAt >= 0 && pb.CellCount(line[:i]) > width {
 			break
 		}
-		at = i
+		breakAt = i
 	}
-	return at
+	return breakAt
 }

@@ -34,7 +34,7 @@ func (w Where) Text(s Style) string {
 	hidden := []Site(nil)
 	if s.folds(len(w.Sites)) {
 		displayed, hidden = triage(w.Sites, Site.concern)
-		displayed, hidden = fewWaiting(displayed, hidden)
+		displayed, hidden = hideRepeatedWaiting(displayed, hidden)
 	}
 	var todo todos
 	for _, x := range slices.Concat(displayed, hidden) {
@@ -50,33 +50,33 @@ func (w Where) Text(s Style) string {
 	return text + w.Limits.text(s, w.AsOf) + unreadText(s, w.Unread, w.AsOf) + w.runningText(s)
 }
 
-// fewWaiting hides the sites that wait for the same reason as several others.
-func fewWaiting(displayed, hidden []Site) (fewer, more []Site) {
-	alike := map[string]int{}
-	for _, x := range displayed {
-		why := cmp.Or(x.Cause, x.Reason)
-		if x.concern() == concernWaiting {
-			alike[why]++
-			if alike[why] > maxAlikeRows {
-				more = append(more, x)
+// hideRepeatedWaiting hides the sites that wait for the same reason as several others.
+func hideRepeatedWaiting(displayed, hidden []Site) (stillDisplayed, nowHidden []Site) {
+	countByReason := map[string]int{}
+	for _, site := range displayed {
+		reason := cmp.Or(site.Cause, site.Reason)
+		if site.concern() == concernWaiting {
+			countByReason[reason]++
+			if countByReason[reason] > maxAlikeRows {
+				nowHidden = append(nowHidden, site)
 				continue
 			}
 		}
-		fewer = append(fewer, x)
+		stillDisplayed = append(stillDisplayed, site)
 	}
-	return fewer, append(more, hidden...)
+	return stillDisplayed, append(nowHidden, hidden...)
 }
 
 // sitesText lists the sites that are shown, and counts the others.
 func (w Where) sitesText(s Style, displayed, hidden []Site) string {
-	var folded []string
+	var hiddenStates []string
 	for _, x := range hidden {
-		folded = append(folded, cmp.Or(x.Purge, x.State))
+		hiddenStates = append(hiddenStates, cmp.Or(x.Purge, x.State))
 	}
 	if len(displayed) == 0 && len(hidden) > 0 {
-		return foldedText("site", folded, false)
+		return foldedText("site", hiddenStates, false)
 	}
-	return SitesText(s, displayed, w.AsOf) + foldedText("site", folded, true)
+	return SitesText(s, displayed, w.AsOf) + foldedText("site", hiddenStates, true)
 }
 
 func (x Site) concern() concern {
@@ -106,14 +106,14 @@ func (x Site) concern() concern {
 // unconfirmedText names the sites that count as delivered by their reports only. Older agents ask no site.
 func unconfirmedText(s Style, sites []Site) string {
 	var names []string
-	asked := false
+	anyConfirmed := false
 	for _, x := range sites {
-		asked = asked || x.Confirmed
+		anyConfirmed = anyConfirmed || x.Confirmed
 		if !x.Confirmed && states.Ref(x.State).HasContent() {
 			names = append(names, x.Site)
 		}
 	}
-	if !asked || len(names) == 0 {
+	if !anyConfirmed || len(names) == 0 {
 		return ""
 	}
 	return s.paint(yellow, Clean("Not confirmed by the site itself: "+shortList(names, 3))) + "\n"
@@ -123,70 +123,70 @@ func unconfirmedText(s Style, sites []Site) string {
 func SitesText(s Style, sites []Site, now *time.Time) string {
 	rows := make([][]cell, 0, len(sites))
 	head := []string{"SITE", "GROUP", "STATE", "DIGEST", "BYTES LEFT", "FOR", "REASON"}
-	renamed := slices.ContainsFunc(sites, func(x Site) bool { return x.RegistryRef != "" })
-	if renamed {
+	hasRegistryRefs := slices.ContainsFunc(sites, func(x Site) bool { return x.RegistryRef != "" })
+	if hasRegistryRefs {
 		head = slices.Insert(head, 2, "IN REGISTRY")
 	}
 	for _, x := range sites {
 		rows = append(rows, []cell{
 			plain(x.Site), plain(x.Group), state(cmp.Or(x.Purge, x.State)), plain(x.digestText()), number(bytesText(x.BytesLeft)), plain(elapsed(now, x.Since)),
-			plain(x.why(now)),
+			plain(x.reasonText(now)),
 		})
-		if renamed {
+		if hasRegistryRefs {
 			last := &rows[len(rows)-1]
 			*last = slices.Insert(*last, 2, plain(cmp.Or(x.RegistryRef, "same")))
 		}
 	}
 	if slices.ContainsFunc(sites, func(x Site) bool { return x.BytesSaved > 0 }) {
-		at := len(head) - 1
+		reasonColumn := len(head) - 1
 		for i, x := range sites {
-			rows[i] = slices.Insert(rows[i], at, amount(bytesText(x.BytesReceived)), amount(bytesText(x.BytesSaved)))
+			rows[i] = slices.Insert(rows[i], reasonColumn, labeledNumber(bytesText(x.BytesReceived)), labeledNumber(bytesText(x.BytesSaved)))
 		}
-		head, rows, _ = withoutEmpty(slices.Insert(head, at, "RECEIVED", "SAVED"), rows)
+		head, rows, _ = withoutEmptyColumns(slices.Insert(head, reasonColumn, "RECEIVED", "SAVED"), rows)
 	}
 	return table(s, head, rows)
 }
 
 // digestText returns what the site shows or last showed, and what comes next.
 func (x Site) digestText() string {
-	has := cmp.Or(x.Digest, x.LastDigest)
+	current := cmp.Or(x.Digest, x.LastDigest)
 	next := cmp.Or(x.Held, x.Want)
-	if next == "" || next == has || states.Ref(x.State) == states.Unpublished {
-		return digests.Short(has)
+	if next == "" || next == current || states.Ref(x.State) == states.Unpublished {
+		return digests.Short(current)
 	}
-	none := "none"
+	placeholder := "none"
 	switch {
 	case x.LastUnknown:
-		none = "unknown"
+		placeholder = "unknown"
 	case states.Ref(x.State) == states.Unknown:
-		none = "?"
+		placeholder = "?"
 	}
-	return cmp.Or(digests.Short(has), none) + " → " + digests.Short(next)
+	return cmp.Or(digests.Short(current), placeholder) + " → " + digests.Short(next)
 }
 
-func (x Site) why(now *time.Time) string {
+func (x Site) reasonText(now *time.Time) string {
 	summary := cmp.Or(x.Summary, x.Reason)
-	var more []string
+	var details []string
 	if x.LastSeen != nil && x.LastDigest != "" {
-		more = append(more, "had "+cmp.Or(x.Version, digests.Short(x.LastDigest))+" at "+stamp(x.LastSeen))
+		details = append(details, "had "+cmp.Or(x.Version, digests.Short(x.LastDigest))+" at "+stamp(x.LastSeen))
 	}
 	if x.Attempts > 0 {
-		more = append(more, "failed "+Times(x.Attempts))
+		details = append(details, "failed "+Times(x.Attempts))
 	}
 	if x.NextAttempt != nil && now != nil {
 		if d := x.NextAttempt.Sub(*now); d > 0 {
-			more = append(more, "next attempt in "+span(d))
+			details = append(details, "next attempt in "+span(d))
 		} else {
-			more = append(more, "next attempt now")
+			details = append(details, "next attempt now")
 		}
 	}
 	switch {
-	case len(more) == 0:
+	case len(details) == 0:
 		return summary
 	case summary == "":
-		return strings.Join(more, ", ")
+		return strings.Join(details, ", ")
 	}
-	text := summary + " (" + strings.Join(more, ", ") + ")"
+	text := summary + " (" + strings.Join(details, ", ") + ")"
 	if states.Ref(x.State) == states.Delivering {
 		return "previous attempt: " + text // another attempt is in progress
 	}
@@ -202,32 +202,32 @@ func SitesSummary(sites []Site) string {
 // Text lists the images.
 func (d Images) Text(s Style) string {
 	rows := make([][]cell, 0, len(d.Images))
-	for _, x := range d.Images {
-		digest := digests.Short(x.Digest)
+	for _, image := range d.Images {
+		digest := digests.Short(image.Digest)
 		size := ""
 		color := ""
-		if x.Size > 0 {
-			size = Bytes(x.Size)
+		if image.Size > 0 {
+			size = Bytes(image.Size)
 		}
 		switch {
-		case x.Held != "":
-			digest = cmp.Or(digest, "none") + " → " + digests.Short(x.Held)
-		case x.Deleted:
+		case image.Held != "":
+			digest = cmp.Or(digest, "none") + " → " + digests.Short(image.Held)
+		case image.Deleted:
 			digest = "deleted"
 			color = dim
 		}
 		sites := ""
-		if x.Delivered != nil {
-			sites = fmt.Sprintf("%d of %d", *x.Delivered, x.Sites)
+		if image.Delivered != nil {
+			sites = fmt.Sprintf("%d of %d", *image.Delivered, image.Sites)
 		}
-		if x.Expired {
+		if image.Expired {
 			sites = "expired"
 			color = dim
 		}
 		rows = append(rows, []cell{
-			{text: x.Ref, color: color}, {text: digest, color: color}, number(sites), number(size),
-			number(count(x.Revision)), number(nonzero(uint64(x.Referrers))),
-			plain(stamp(x.PublishedAt)), plain(x.PublishedBy), plain(x.Origin),
+			{text: image.Ref, color: color}, {text: digest, color: color}, number(sites), number(size),
+			number(count(image.Revision)), number(nonzero(uint64(image.Referrers))),
+			plain(stamp(image.PublishedAt)), plain(image.PublishedBy), plain(image.Origin),
 		})
 	}
 	return table(s, []string{"REF", "DIGEST", "SITES", "SIZE", "REVISION", "REFERRERS", "PUBLISHED", "BY", "ORIGIN"}, rows)

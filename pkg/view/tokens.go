@@ -26,32 +26,32 @@ type NewToken struct {
 
 // NewTokenOf converts the answer. Only the caller knows the token itself.
 func NewTokenOf(r *adminv1.CreateTokenResponse, token string) NewToken {
-	t := r.GetToken()
+	created := r.GetToken()
 	program := "fanoutd"
-	who := []string{"--group", t.GetGroup(), "--site", t.GetSite()}
-	if t.GetUser() != "" {
+	flags := []string{"--group", created.GetGroup(), "--site", created.GetSite()}
+	if created.GetUser() != "" {
 		program = "fanoutctl"
-		who = []string{"--user", t.GetUser()}
+		flags = []string{"--user", created.GetUser()}
 	}
-	if t.GetStandby() {
-		who = append(who, "--registry", "none")
+	if created.GetStandby() {
+		flags = append(flags, "--registry", "none")
 	}
-	for _, host := range t.GetRegistryHosts() {
-		who = append(who, "--registry-host", host)
+	for _, host := range created.GetRegistryHosts() {
+		flags = append(flags, "--registry-host", host)
 	}
-	words := slices.Concat([]string{program, "join"}, r.GetAddresses(), who, []string{"--token", token})
-	for _, sum := range r.GetAuthorities() {
-		words = append(words, "--authority", join.FormatChecksum(sum))
+	words := slices.Concat([]string{program, "join"}, r.GetAddresses(), flags, []string{"--token", token})
+	for _, checksum := range r.GetAuthorities() {
+		words = append(words, "--authority", join.FormatChecksum(checksum))
 	}
 	return NewToken{
 		SchemaVersion: SchemaVersion,
-		ID:            join.TokenID(t.GetKey()),
-		Group:         t.GetGroup(),
-		Site:          t.GetSite(),
-		User:          t.GetUser(),
+		ID:            join.TokenID(created.GetKey()),
+		Group:         created.GetGroup(),
+		Site:          created.GetSite(),
+		User:          created.GetUser(),
 		Token:         token,
 		Command:       strings.Join(words, " "),
-		EndsAt:        timeOrNil(t.GetEndsAt()),
+		EndsAt:        timeOrNil(created.GetEndsAt()),
 	}
 }
 

@@ -56,7 +56,7 @@ func (p Picture) todos() *todos {
 	}
 	for _, g := range p.Groups {
 		for _, m := range g.Members {
-			if listed := slices.Contains(out.of[m.Mend], Clean(m.Site)); !listed && !states.Site(m.State).Silent() {
+			if listed := slices.Contains(out.subjectsByFix[m.Mend], Clean(m.Site)); !listed && !states.Site(m.State).Silent() {
 				out.add(m.Site, m.Mend)
 			}
 		}

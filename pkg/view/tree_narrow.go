@@ -7,12 +7,12 @@ var optionalColumns = []string{"REVISION", "RATE", "REFS LEFT", "CONTACT", "ETA"
 
 // narrowed leaves out columns until each row fits into one line. Only a reason may continue below its row.
 func narrowed(width int, head []string, rows [][]cell) ([]string, [][]cell) {
-	if fitting(columnWidths(head, rows, width), width) == len(head) {
+	if countFittingColumns(columnWidths(head, rows, width), width) == len(head) {
 		return head, rows
 	}
 	for _, name := range optionalColumns {
-		head, rows, _ = withoutEmpty(head, rows)
-		fits := fitting(columnWidths(head, rows, width), width)
+		head, rows, _ = withoutEmptyColumns(head, rows)
+		fits := countFittingColumns(columnWidths(head, rows, width), width)
 		if fits == len(head) || head[fits] == "REASON" {
 			break
 		}
@@ -23,6 +23,6 @@ func narrowed(width int, head []string, rows [][]cell) ([]string, [][]cell) {
 			}
 		}
 	}
-	head, rows, _ = withoutEmpty(head, rows)
+	head, rows, _ = withoutEmptyColumns(head, rows)
 	return head, rows
 }

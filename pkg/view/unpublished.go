@@ -79,7 +79,7 @@ func (u Unpublished) why(now *time.Time) string {
 		Reason:      cmp.Or(u.Summary, u.Reason),
 		Attempts:    u.Attempts,
 		NextAttempt: u.NextAttempt,
-	}.why(now)
+	}.reasonText(now)
 }
 
 // unpublishedText lists the unpublished pushes of a ref. It omits the reason if the table of sites has it.

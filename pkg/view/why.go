@@ -262,7 +262,7 @@ func (h Hop) details(now *time.Time, last bool) (lines []string) {
 	}
 	if h.Attempts > 0 {
 		x := Site{Attempts: h.Attempts, NextAttempt: h.NextAttempt}
-		add("%s, since %s", x.why(now), cmp.Or(ago(now, h.Since), "an unknown time"))
+		add("%s, since %s", x.reasonText(now), cmp.Or(ago(now, h.Since), "an unknown time"))
 	}
 	if h.Blob != "" {
 		line := fmt.Sprintf("blob %s: %s of %s", digests.Short(h.Blob), Bytes(h.BytesDone), Bytes(h.BytesTotal))
