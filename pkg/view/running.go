@@ -12,37 +12,45 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// workloads says how an image runs at a cluster. In a rollout, it has the worst state in a group, and the counts of all its
-// clusters.
+// workloads describes the health of the workloads that run an image at a cluster. In the document of a
+// rollout, it sums up a whole group: it has the worst state of the group's clusters, and the counts of all of
+// them.
 type workloads struct {
 	// State is healthy, starting, failing, not-deployed, unused or unknown.
 	State   string `json:"state"`
 	Cluster string `json:"cluster,omitempty"`
 	Digest  string `json:"digest,omitempty"`
 	Version string `json:"version,omitempty"`
-	Ready   uint32 `json:"ready"`
-	Total   uint32 `json:"total"` // 0 means that the cluster does not count
-	Reason  string `json:"reason,omitempty"`
-	// Summary has the state, the cluster, the counts and the reason in words.
+
+	// Ready is the number of pods or containers that are ready.
+	Ready uint32 `json:"ready"`
+	// Total is the number that should be ready. It is 0 if the cluster does not count them.
+	Total uint32 `json:"total"`
+	// Reason explains a state other than healthy.
+	Reason string `json:"reason,omitempty"`
+
+	// Summary describes the state, the cluster, the counts and the reason in words.
 	Summary string `json:"summary"`
-	// Sentences has Reason and Summary for translations.
+	// Sentences contains Reason and Summary in a form that can be translated.
 	Sentences Sentences `json:"sentences,omitzero"`
 }
 
-// groupWorkloads is what the clusters of a group run of a repository.
+// groupWorkloads lists the images of one repository that run at the clusters of a group.
 type groupWorkloads struct {
 	Group string `json:"group"`
 	// Images has an entry for each cluster and digest, the worst first.
 	Images []workloads `json:"images"`
-	// Reason says why the group could not be asked.
+	// Reason explains why the group could not be asked. It is empty if the group has answered.
 	Reason    string    `json:"reason,omitempty"`
 	Sentences Sentences `json:"sentences,omitzero"`
 }
 
+// workloadsOf converts a report about a running image. It returns nil if r is nil.
 func workloadsOf(r *catalogv1.Running) *workloads {
 	if r == nil {
 		return nil
 	}
+
 	w := &workloads{
 		State:   r.GetState(),
 		Cluster: r.GetCluster(),
@@ -52,11 +60,13 @@ func workloadsOf(r *catalogv1.Running) *workloads {
 		Reason:  r.GetReason(),
 		Summary: reasons.Running(r).GetText(),
 	}
+
 	w.Sentences.Reason = sentenceOf(w.Reason, reasons.RunningReason(w.Reason))
 	w.Sentences.Summary = sentenceOf(w.Summary, reasons.Running(r))
 	return w
 }
 
+// groupWorkloadsOf converts the reports of groups about the images that run at their clusters.
 func groupWorkloadsOf(groups []*adminv1.GroupRunning) (docs []groupWorkloads) {
 	for _, g := range groups {
 		doc := groupWorkloads{Group: g.GetGroup(), Images: []workloads{}, Reason: g.GetError()}
@@ -71,7 +81,7 @@ func groupWorkloadsOf(groups []*adminv1.GroupRunning) (docs []groupWorkloads) {
 	return docs
 }
 
-// state is empty if nothing was reported.
+// state returns the state of the workloads, or "" if w is nil because nothing was reported.
 func (w *workloads) state() string {
 	if w == nil {
 		return ""
@@ -79,6 +89,7 @@ func (w *workloads) state() string {
 	return w.State
 }
 
+// readyText returns a text such as "2 of 3", or "" if the cluster does not count its pods or containers.
 func (w *workloads) readyText() string {
 	if w.Total == 0 {
 		return ""
@@ -86,13 +97,16 @@ func (w *workloads) readyText() string {
 	return fmt.Sprintf("%d of %d", w.Ready, w.Total)
 }
 
-// clusterRow is a line in the table of what runs.
+// clusterRow is a row in the table of running images that `where` prints.
 type clusterRow struct {
 	workloads
-	group        string
-	isOtherImage bool // the tag has another image in that group
+	group string
+	// isOtherImage means that the cluster runs another image than the one that the tag should point to in its
+	// group.
+	isOtherImage bool
 }
 
+// concern returns how much attention the row needs.
 func (r clusterRow) concern() concern {
 	switch {
 	case r.State == running.Failing:
@@ -113,23 +127,27 @@ func (r clusterRow) cells() []cell {
 	if r.isOtherImage {
 		note = strings.TrimPrefix(note+"; not the image of this tag", "; ")
 	}
+
 	return []cell{
 		plain(r.Cluster), plain(r.group), {text: r.State, color: cmp.Or(colors[r.State], yellow)},
 		plain(nonEmptyJoin(digests.Short(r.Digest), " ", r.Version)), number(r.readyText()), plain(note),
 	}
 }
 
+// clusterRows returns a row for each image at each cluster, and a row for each group that could not be asked.
 func (w Where) clusterRows() (rows []clusterRow) {
 	wantedByGroup := map[string]string{}
 	for _, x := range w.Sites {
 		wantedByGroup[x.Group] = cmp.Or(wantedByGroup[x.Group], x.Want, x.Digest)
 	}
+
 	for _, g := range w.Running {
 		if g.Reason != "" {
 			rows = append(rows, clusterRow{group: g.Group, workloads: workloads{State: running.Unknown, Reason: g.Reason}})
 		}
 
-		// A group that no longer subscribes to the tag wants no digest, but its clusters may still run the image.
+		// A group that no longer subscribes to the tag has no desired digest, but its clusters may still run
+		// the image.
 		tagDigest := cmp.Or(wantedByGroup[g.Group], w.Digest)
 		for _, x := range g.Images {
 			isOtherImage := x.Digest != "" && x.Digest != tagDigest
@@ -139,11 +157,13 @@ func (w Where) clusterRows() (rows []clusterRow) {
 	return rows
 }
 
-// runningText returns a table of what the clusters run, after an empty line. It is empty if no cluster reports.
+// runningText returns an empty line and a table of the images that the clusters run. It returns "" if no group
+// has clusters that report.
 func (w Where) runningText(s Style) string {
 	if len(w.Running) == 0 {
 		return ""
 	}
+
 	displayed := w.clusterRows()
 	hidden := []clusterRow(nil)
 	if len(displayed) == 0 {
@@ -153,6 +173,7 @@ func (w Where) runningText(s Style) string {
 	if s.folds(len(displayed)) {
 		displayed, hidden = triage(displayed, clusterRow.concern)
 	}
+
 	var rows [][]cell
 	for _, r := range displayed {
 		rows = append(rows, r.cells())
@@ -164,6 +185,7 @@ func (w Where) runningText(s Style) string {
 		}
 		hiddenStates = append(hiddenStates, r.State)
 	}
+
 	text := "\n"
 	if len(rows) > 0 {
 		text += table(s, []string{"CLUSTER", "GROUP", "HEALTH", "RUNS", "READY", "REASON"}, rows)

@@ -8,24 +8,28 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
-// Savings is the document of `savings`.
+// Savings is the document of `savings`, which shows how many bytes deltas save when an old image is updated to
+// a new one. A delta is the difference between a new layer and a similar layer that a site already has.
 type Savings struct {
 	SchemaVersion int            `json:"schemaVersion"`
 	Old           string         `json:"old"`
 	New           string         `json:"new"`
 	Images        []SavingsImage `json:"images"`
-	// NewPlatforms are not compared, because only the new image has them.
+	// NewPlatforms lists the platforms that were not compared, because only the new image has them.
 	NewPlatforms []string `json:"newPlatforms"`
-	// ChangedBytes is the size of the layers that the old image lacks, and SentBytes what travels for them.
+
+	// ChangedBytes is the size of the layers that the old image lacks. SentBytes is the number of bytes that
+	// are sent for these layers.
 	ChangedBytes int64 `json:"changedBytes"`
 	SentBytes    int64 `json:"sentBytes"`
 	// Factor is ChangedBytes divided by SentBytes, or 1 if nothing has changed.
 	Factor float64 `json:"factor"`
-	// RebuildSeconds is how long one ordinary core works at a site that receives the deltas.
+	// RebuildSeconds is how long one ordinary CPU core needs to rebuild the layers at a site that receives the
+	// deltas.
 	RebuildSeconds float64 `json:"rebuildSeconds"`
 }
 
-// SavingsImage has the layers of the new image for one platform, which is empty if it is not known.
+// SavingsImage lists the layers of the new image for one platform. Platform is empty if it is not known.
 type SavingsImage struct {
 	Platform string         `json:"platform"`
 	Layers   []SavingsLayer `json:"layers"`
@@ -36,27 +40,36 @@ type SavingsLayer struct {
 	Digest    string `json:"digest"`
 	Bytes     int64  `json:"bytes"`
 	SentBytes int64  `json:"sentBytes"`
-	// Reason says why no delta is sent: see NoDeltaUnchanged. It is empty if one is sent.
+	// Reason explains why no delta is sent. It is one of the NoDelta constants, or empty if a delta is sent.
 	Reason string `json:"reason"`
-	// Base is the old layer that was tried, and Builder describes the compression of the new one.
+	// Base is the old layer against which a delta was tried. Builder describes how the new layer was
+	// compressed.
 	Base    string `json:"base"`
 	Builder string `json:"builder"`
-	// DeltaBytes is the size of the delta, even if it is too large to be sent. It includes RecipeBytes.
+	// DeltaBytes is the size of the delta, even if it is too large to be sent. It includes RecipeBytes, the
+	// size of the data that a site needs to reproduce the compression of the layer.
 	DeltaBytes     int64   `json:"deltaBytes"`
 	RecipeBytes    int64   `json:"recipeBytes"`
 	RebuildSeconds float64 `json:"rebuildSeconds"`
 }
 
-// The reasons of a SavingsLayer.
+// These are the values of SavingsLayer.Reason.
 const (
-	NoDeltaUnchanged   = "unchanged"
-	NoDeltaShared      = "shared" // with an earlier row, which counts it
-	NoDeltaBase        = "no-earlier-layer"
-	NoDeltaSmall       = "too-small"
+	// NoDeltaUnchanged means that the old image has the same layer.
+	NoDeltaUnchanged = "unchanged"
+	// NoDeltaShared means that an earlier row has the same layer, and that its bytes are counted there.
+	NoDeltaShared = "shared"
+	// NoDeltaBase means that the old image has no earlier version of the layer.
+	NoDeltaBase = "no-earlier-layer"
+	// NoDeltaSmall means that the layer is too small for a delta.
+	NoDeltaSmall = "too-small"
+	// NoDeltaCompression means that the compression of the layer can't be reproduced.
 	NoDeltaCompression = "compression"
-	NoDeltaDifferent   = "too-different"
+	// NoDeltaDifferent means that the layer differs too much from the old one.
+	NoDeltaDifferent = "too-different"
 )
 
+// note returns the text for the column NOTE: how much the delta saves, or why there is no delta.
 func (l SavingsLayer) note() string {
 	switch l.Reason {
 	case "":
@@ -73,6 +86,7 @@ func (l SavingsLayer) note() string {
 func (d Savings) Text(s Style) string {
 	var b strings.Builder
 	var builders, notes []string
+
 	for _, image := range d.Images {
 		var rows [][]cell
 		for _, layer := range image.Layers {
@@ -90,6 +104,7 @@ func (d Savings) Text(s Style) string {
 			}
 			rows = append(rows, []cell{plain(name), number(Bytes(layer.Bytes)), number(Bytes(layer.SentBytes)), plain(builder), plain(layer.note())})
 		}
+
 		if image.Platform != "" {
 			b.WriteString(Clean(image.Platform) + "\n")
 		}
@@ -105,9 +120,11 @@ func (d Savings) Text(s Style) string {
 	if len(d.NewPlatforms) > 0 {
 		writeLine("Not counted, because the old image lacks them: %s.", strings.Join(d.NewPlatforms, ", "))
 	}
+
 	if len(builders)+len(d.NewPlatforms) > 0 {
 		b.WriteString("\n")
 	}
+
 	switch {
 	case d.ChangedBytes == 0:
 		writeLine("No layer has changed.")

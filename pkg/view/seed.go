@@ -8,37 +8,44 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// The text of a Seed names this many problems and refs. The JSON has all.
+// These constants limit the lists in the text of a Seed. The JSON document has the complete lists.
 const (
+	// maxSeedProblems limits the number of problems, and also the number of notes.
 	maxSeedProblems = 100
 	maxSeedRefs     = 10
 )
 
-// Seed is the document of `seed export` and `seed import`.
+// Seed is the document of `seed export` and `seed import`. These commands write and read a seed disk, which
+// carries images to a site in place of its network link.
 type Seed struct {
 	SchemaVersion int    `json:"schemaVersion"`
 	Dir           string `json:"dir"`
-	// Group is the group for which the disk is written; empty: this is an import.
+
+	// Group is the group for which an export writes the disk. It is empty for an import.
 	Group string `json:"group,omitempty"`
-	// ImportedAt is the group that imported the disk, and WrittenFor has the groups that the disk names, if any.
+	// ImportedAt is the group that imported the disk. WrittenFor lists the groups for which the disk was
+	// written, if the disk names any.
 	ImportedAt string   `json:"importedAt,omitempty"`
 	WrittenFor []string `json:"writtenFor,omitempty"`
-	// OtherGroup means that ImportedAt is neither one of WrittenFor nor below one.
+	// OtherGroup means that ImportedAt is neither a group in WrittenFor nor below such a group.
 	OtherGroup bool `json:"otherGroup,omitempty"`
-	// Copied was written to the disk, or imported from it.
+
+	// Copied counts the blobs that were written to the disk, or imported from it.
 	Copied SeedBlobs `json:"copied"`
-	// Present was on the disk before an export.
+	// Present counts the blobs that were already on the disk before an export.
 	Present SeedBlobs `json:"present"`
-	// Left did not fit on the disk, or is still lacking after an import.
+	// Left counts the blobs that did not fit on the disk, or that are still missing after an import.
 	Left SeedBlobs `json:"left"`
-	// LeftRefs need the blobs of Left. A blob that several refs share counts for the newest one.
-	LeftRefs []string      `json:"leftRefs"`
+	// LeftRefs lists the refs that need the blobs in Left. A blob that several refs share counts for the
+	// newest ref.
+	LeftRefs []string `json:"leftRefs"`
+
 	Problems []SeedProblem `json:"problems"`
 	// Notes are sentences about what an export found on the disks, such as damaged files.
 	Notes []string `json:"notes,omitempty"`
 }
 
-// SeedBlobs counts blobs.
+// SeedBlobs is a number of blobs and their total size.
 type SeedBlobs struct {
 	Blobs int   `json:"blobs"`
 	Bytes int64 `json:"bytes"`
@@ -46,30 +53,33 @@ type SeedBlobs struct {
 
 func (b SeedBlobs) text() string { return Plural(b.Blobs, "blob") + " (" + Bytes(b.Bytes) + ")" }
 
-// SeedProblem is content that could not be copied.
+// SeedProblem describes content that could not be copied.
 type SeedProblem struct {
 	Ref string `json:"ref"`
-	// Blob is a digest or a file; empty: the problem concerns the whole ref.
+	// Blob is a digest or the name of a file. It is empty if the problem concerns the whole ref.
 	Blob   string `json:"blob,omitempty"`
 	Reason string `json:"reason"`
 }
 
-// Text returns the problems, and then what was copied and what is left.
+// Text lists the problems and notes, and then reports what was copied and what is left.
 func (s Seed) Text(Style) string {
 	var lines []string
 	addLine := func(format string, args ...any) { lines = append(lines, Clean(fmt.Sprintf(format, args...))) }
+
 	for _, p := range s.Problems[:min(len(s.Problems), maxSeedProblems)] {
 		addLine("%s: %s", strings.TrimSuffix(p.Ref+": "+p.Blob, ": "), p.Reason)
 	}
 	if more := len(s.Problems) - maxSeedProblems; more > 0 {
 		addLine("... and %d more; -o json lists all.", more)
 	}
+
 	for _, note := range s.Notes[:min(len(s.Notes), maxSeedProblems)] {
 		addLine("%s", note)
 	}
 	if more := len(s.Notes) - maxSeedProblems; more > 0 {
 		addLine("... and %d more; -o json lists all.", more)
 	}
+
 	left := s.Left.text() + " of " + phrase.List(s.LeftRefs, maxSeedRefs)
 	if s.Group == "" {
 		addLine("Imported %s from %s into %s.", s.Copied.text(), s.Dir, cmp.Or(s.ImportedAt, "the agent's group"))
@@ -85,6 +95,7 @@ func (s Seed) Text(Style) string {
 		}
 		return strings.Join(lines, "\n") + "\n"
 	}
+
 	addLine("Wrote %s for %s to %s.", s.Copied.text(), s.Group, s.Dir)
 	if s.Present.Blobs > 0 {
 		addLine("The disk already had %s.", s.Present.text())

@@ -8,8 +8,9 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// Sentences has the English texts of a document as IDs with arguments, for translations. Each field stands for the key
-// with the same name beside it. It is absent if that text has no ID, as with older agents.
+// Sentences contains the English texts of a document in a form that can be translated: as IDs with arguments.
+// Each field belongs to the text with the same key in the enclosing JSON object. A field is nil if its text
+// has no ID, as is the case with older agents.
 type Sentences struct {
 	Answer  *Sentence `json:"answer,omitempty"`
 	Reason  *Sentence `json:"reason,omitempty"`
@@ -20,18 +21,21 @@ type Sentences struct {
 	Text    *Sentence `json:"text,omitempty"`
 }
 
-// Sentence is one of Sentences.
+// Sentence is a text in a form that can be translated.
 type Sentence struct {
+	// ID is a fixed word that identifies the wording.
 	ID string `json:"id"`
-	// Args are strings, and other sentences.
+	// Args are the values in the text. Each is a string or a nested sentence.
 	Args []any `json:"args,omitempty"`
 }
 
-// Message returns the sentence of a text as agents send it. If s is nil, it quotes the text.
+// Message converts s to the protobuf message that agents send. text is the English text of s. If s is nil, the
+// result only quotes the text, and can't be translated.
 func (s *Sentence) Message(text string) *treev1.Sentence {
 	if s == nil {
 		return sentence.Quote(text)
 	}
+
 	message := &treev1.Sentence{Id: s.ID, Text: text}
 	for _, arg := range s.Args {
 		switch arg := arg.(type) {
@@ -49,10 +53,13 @@ func (s *Sentence) Message(text string) *treev1.Sentence {
 	return message
 }
 
-// SentenceOf is the reverse of Sentence.Message. It returns nil if s has no ID, or another text.
+// SentenceOf is the reverse of Sentence.Message. It returns nil if s has no ID, or if the text of s differs
+// from text.
 func SentenceOf(text string, s *treev1.Sentence) *Sentence { return sentenceOf(text, s) }
 
-// sentenceOf converts the candidate that has the text. It returns nil if there is none with an ID.
+// sentenceOf converts the first candidate whose English text equals text. It returns nil if no candidate has
+// this text, or if that candidate has no ID. The texts are compared because an older agent may change a text
+// without changing the sentence that belongs to it.
 func sentenceOf(text string, candidates ...*treev1.Sentence) *Sentence {
 	if s := sentence.Of(text, candidates...); sentence.Translatable(s) {
 		return convertSentence(s)
@@ -60,6 +67,7 @@ func sentenceOf(text string, candidates ...*treev1.Sentence) *Sentence {
 	return nil
 }
 
+// convertSentence converts a sentence and its arguments. An argument without an ID becomes a plain string.
 func convertSentence(s *treev1.Sentence) *Sentence {
 	doc := &Sentence{ID: s.GetId()}
 	for _, arg := range s.GetArgs() {
@@ -72,13 +80,14 @@ func convertSentence(s *treev1.Sentence) *Sentence {
 	return doc
 }
 
-// messageWithReason is a message with a reason, and perhaps with a problem behind it.
+// messageWithReason is a protobuf message that has a reason, both as a text and as a sentence.
 type messageWithReason interface {
 	GetReason() string
 	GetReasonSentence() *treev1.Sentence
 }
 
-// sentencesOf converts the sentences of a reason and of its problem. The reason is often the summary of the problem.
+// sentencesOf converts the sentences of a reason and of the condition behind it, which may be nil. The reason
+// is often the summary of the condition, so the summary's sentence is also a candidate for the reason.
 func sentencesOf(m messageWithReason, condition *treev1.Trouble) Sentences {
 	return Sentences{
 		Reason:  sentenceOf(m.GetReason(), m.GetReasonSentence(), condition.GetSummarySentence()),
@@ -87,14 +96,15 @@ func sentencesOf(m messageWithReason, condition *treev1.Trouble) Sentences {
 	}
 }
 
-// memberSentences is sentencesOf for a Member, which has no summary.
+// memberSentences is like sentencesOf, but leaves out the summary, because a Member has no such field.
 func memberSentences(m *adminv1.TreeMember) Sentences {
 	s := sentencesOf(m, m.GetTrouble())
 	s.Summary = nil
 	return s
 }
 
-// groupSentences converts the reason of a group, if it is that of a member.
+// groupSentences returns the sentence for the reason of a group. A group has no sentence of its own, so there
+// is a result only if its reason is the reason of a member, with or without the member's name in front.
 func groupSentences(g *adminv1.TreeGroup) Sentences {
 	var candidates []*treev1.Sentence
 	for _, m := range g.GetMembers() {
@@ -106,7 +116,8 @@ func groupSentences(g *adminv1.TreeGroup) Sentences {
 	return Sentences{Reason: sentenceOf(g.GetReason(), candidates...)}
 }
 
-// storedSentences converts the reason of a rollout, a wave or a group.
+// storedSentences returns the sentence for a reason that a rollout has stored for itself, for a wave or for a
+// group.
 func storedSentences(m storedtext.Reasoned) Sentences {
 	return Sentences{Reason: sentenceOf(m.GetReason(), sentence.Stored(m.GetReason(), m.GetWhy()))}
 }

@@ -9,20 +9,22 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// Applied is the document of `apply`.
+// Applied is the document of `apply`, which gives settings to headquarters.
 type Applied struct {
 	SchemaVersion int `json:"schemaVersion"`
 	// DryRun means that the changes were not made.
 	DryRun  bool            `json:"dryRun"`
 	Changes []SettingChange `json:"changes"`
-	// AllowsRemovals means that the command approves what the settings of groups remove.
+	// AllowsRemovals means that the command approves the removal of the tags that the settings of groups
+	// remove.
 	AllowsRemovals bool          `json:"allowsRemovals"`
 	Effects        []groupEffect `json:"effects"`
-	// Warnings are those of headquarters. Text leaves them out, since they go to stderr.
+	// Warnings are the warnings from headquarters. Text leaves them out, because the command prints them to
+	// stderr.
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// AppliedOf converts a response.
+// AppliedOf converts a response to the document of `apply`.
 func AppliedOf(r *adminv1.ApplySettingsResponse, dryRun bool) Applied {
 	doc := Applied{
 		SchemaVersion:  SchemaVersion,
@@ -31,6 +33,7 @@ func AppliedOf(r *adminv1.ApplySettingsResponse, dryRun bool) Applied {
 		Warnings:       r.GetWarnings(),
 		Effects:        EffectsOf(&adminv1.CheckSettingsResponse{Effects: r.GetEffects()}),
 	}
+
 	for _, c := range r.GetChanges() {
 		doc.Changes = append(doc.Changes, SettingChange{
 			Kind:     c.GetKind(),
@@ -44,20 +47,23 @@ func AppliedOf(r *adminv1.ApplySettingsResponse, dryRun bool) Applied {
 	return doc
 }
 
-// groupEffect is what the settings do to the registries of each of some groups.
+// groupEffect describes what the settings do to the registries of some groups. The numbers apply to each of
+// the groups.
 type groupEffect struct {
 	Groups []string `json:"groups"`
-	// Fetched, Removed and Left count tags. Those that are left stay, and no longer follow headquarters.
+	// Fetched, Removed and Left are numbers of tags. Left counts the tags that stay in the registries, but no
+	// longer follow headquarters.
 	Fetched uint64 `json:"fetched"`
 	Removed uint64 `json:"removed"`
 	Left    uint64 `json:"left"`
-	// FetchedBytes is without deltas, and 0 if it is not known.
+	// FetchedBytes is the size of the content to fetch, without the savings of deltas. It is 0 if it is not
+	// known.
 	FetchedBytes int64 `json:"fetchedBytes"`
-	// Waits says why the removals wait for approval, if they do.
+	// Waits explains why the removals wait for approval. It is empty if they do not wait.
 	Waits string `json:"waits,omitempty"`
 }
 
-// EffectsOf converts a response.
+// EffectsOf converts the effects that settings have on the registries of groups. The result is never nil.
 func EffectsOf(r *adminv1.CheckSettingsResponse) []groupEffect {
 	effects := []groupEffect{}
 	for _, e := range r.GetEffects() {
@@ -66,11 +72,13 @@ func EffectsOf(r *adminv1.CheckSettingsResponse) []groupEffect {
 	return effects
 }
 
+// text describes the effect in a paragraph. modalVerb is "will", or "would" for a dry run.
 func (e groupEffect) text(modalVerb string) string {
 	if len(e.Groups) > 1 {
 		modalVerb += " each"
 	}
 	text := "\n" + Clean(phrase.List(e.Groups, maxStatusNames)) + " " + modalVerb + ":\n"
+
 	if e.Fetched > 0 && e.FetchedBytes > 0 {
 		text += "  fetch " + phrase.Count(e.Fetched, "tag") + ", up to " + Bytes(e.FetchedBytes) + "\n"
 	} else if e.Fetched > 0 {
@@ -82,26 +90,32 @@ func (e groupEffect) text(modalVerb string) string {
 	if e.Left > 0 {
 		text += "  stop following " + phrase.Count(e.Left, "tag") + ", and keep what the registry has\n"
 	}
+
 	if e.Waits != "" {
 		text += "  But " + Clean(e.Waits) + ".\n  To allow it, apply the files with --allow-removals.\n"
 	}
 	return text
 }
 
-// SettingChange says what happens to one Group document, budget, policy, plan or table of roles.
+// SettingChange describes what happens to one document of the settings: a Group document, a budget, a policy,
+// a plan or the table of roles.
 type SettingChange struct {
-	Kind   string `json:"kind"`
-	Name   string `json:"name"`
-	Action string `json:"action"` // see SettingUnchanged
-	// Position is that of a Group document, a budget or a policy in the order of precedence, from 1.
+	Kind string `json:"kind"`
+	Name string `json:"name"`
+	// Action is one of the constants SettingUnchanged, SettingCreated and so on.
+	Action string `json:"action"`
+	// Position is the place of a Group document, a budget or a policy in the order of precedence. It starts at
+	// 1.
 	Position int `json:"position,omitempty"`
-	// Lines are those of its YAML that go, after "- ", and those that come, after "+ ".
+	// Lines are the lines that change in the document's YAML. A removed line begins with "- ", and an added
+	// line with "+ ".
 	Lines []string `json:"lines"`
-	// Kept means that the files lack the document, and that pruning leaves it because of its kind.
+	// Kept means that the applied files lack the document, but that pruning does not delete it because of its
+	// kind.
 	Kept bool `json:"kept,omitempty"`
 }
 
-// The actions of a SettingChange.
+// These are the values of SettingChange.Action.
 const (
 	SettingUnchanged = "unchanged"
 	SettingCreated   = "created"
@@ -110,6 +124,7 @@ const (
 	SettingDeleted   = "deleted"
 )
 
+// keptText returns a line that explains why pruning does not delete the document.
 func (c SettingChange) keptText() string {
 	if c.Kind == "Access" {
 		return "Access stays, although the files lack it: apply never deletes the roles\n"
@@ -121,12 +136,14 @@ func (c SettingChange) keptText() string {
 func (d Applied) Text(Style) string {
 	var b strings.Builder
 	unchanged := 0
+
 	modalVerb := "will"
 	actionPrefix := ""
 	if d.DryRun {
 		modalVerb = "would"
 		actionPrefix = "would be "
 	}
+
 	for _, change := range d.Changes {
 		if change.Kept {
 			b.WriteString(change.keptText())
@@ -136,6 +153,7 @@ func (d Applied) Text(Style) string {
 			unchanged++
 			continue
 		}
+
 		fmt.Fprintf(&b, "%s %s %s%s", change.Kind, Clean(change.Name), actionPrefix, change.Action)
 		if change.Action == SettingMoved {
 			fmt.Fprintf(&b, " to position %d", change.Position)
@@ -147,6 +165,7 @@ func (d Applied) Text(Style) string {
 			}
 		}
 	}
+
 	switch {
 	case d.AllowsRemovals:
 		b.WriteString("Removals " + cmp.Or(actionPrefix, "are ") + "allowed.\n")
@@ -155,6 +174,7 @@ func (d Applied) Text(Style) string {
 	case unchanged > 0:
 		fmt.Fprintf(&b, "%d unchanged\n", unchanged)
 	}
+
 	for _, e := range d.Effects {
 		b.WriteString(e.text(modalVerb))
 	}

@@ -10,34 +10,43 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
-// Cutover is the document of `harbor cutover`.
+// Cutover is the document of `harbor cutover`. A cutover disables a replication rule of Harbor, and lets
+// fanout deliver the rule's repositories in its place. The same document describes the undo of a cutover.
 type Cutover struct {
 	SchemaVersion int      `json:"schemaVersion"`
 	Rule          string   `json:"rule"`
 	Repositories  []string `json:"repositories"`
 	Sites         []string `json:"sites"`
-	// Waiting are the sites that can't be reached. They begin, or end, when they are back.
+	// Waiting lists the sites that can't be reached. The cutover or its undo takes effect there when they are
+	// back.
 	Waiting []string `json:"waiting,omitempty"`
-	// Masters are those of Sites that are at headquarters. A rule of their Harbor may still send images back.
+	// Masters lists the entries of Sites that are at headquarters. A rule of their Harbor may still send
+	// images back.
 	Masters []string `json:"masters,omitempty"`
-	// Undone means that the rule has its repositories back, and is enabled again unless Disabled is set: somebody had
-	// disabled it before the cutover.
+
+	// Undone means that the rule is responsible for its repositories again. It is also enabled again, unless
+	// Disabled is set, which means that somebody had disabled it before the cutover.
 	Undone   bool `json:"undone"`
 	Disabled bool `json:"disabled,omitempty"`
-	// Deleted means that Harbor does not have the rule, so that the undo has only ended what fanout did in its place.
+	// Deleted means that Harbor does not have the rule. The undo has then only stopped fanout from delivering
+	// in its place.
 	Deleted bool `json:"deleted,omitempty"`
-	// Live are those of Sites that are not in shadow mode. fanout still delivers there after the undo of a deleted rule.
+	// Live lists the entries of Sites that are not in shadow mode. fanout still delivers to them after the
+	// undo of a deleted rule.
 	Live []string `json:"live,omitempty"`
-	// Ended are patterns that fanout no longer delivers, and that an earlier rule of the same name sent.
+	// Ended lists the repository patterns that an earlier rule of the same name sent, and that fanout no
+	// longer delivers.
 	Ended []string `json:"ended,omitempty"`
 	// Unchanged means that there was nothing to undo.
 	Unchanged bool `json:"unchanged,omitempty"`
-	// Trigger is event_based, scheduled or manual, and Schedule is in Harbor's form: UTC, beginning with seconds.
+
+	// Trigger is what starts the rule: event_based, scheduled or manual. Schedule is the rule's schedule in
+	// Harbor's format, which uses UTC and begins with the seconds.
 	Trigger  string `json:"trigger,omitempty"`
 	Schedule string `json:"schedule,omitempty"`
 }
 
-// Text says who delivers now.
+// Text describes who delivers the repositories now.
 func (d Cutover) Text(Style) string {
 	text := d.outcomeText()
 	if len(d.Ended) > 0 {
@@ -46,6 +55,7 @@ func (d Cutover) Text(Style) string {
 	return text
 }
 
+// outcomeText describes the result of the cutover or of its undo.
 func (d Cutover) outcomeText() string {
 	if d.Unchanged {
 		text := "Nothing to undo: fanout does not replace Harbor's rule " + d.Rule + ", which is "
@@ -57,6 +67,7 @@ func (d Cutover) outcomeText() string {
 	if d.Deleted {
 		return d.deletedRuleText()
 	}
+
 	route := strings.Join(d.Repositories, ", ") + " to " + strings.Join(d.Sites, ", ")
 	if d.Disabled {
 		return "Nobody sends " + route + " now: Harbor's rule " + d.Rule + " is disabled, as it was before the cutover.\n"
@@ -64,6 +75,7 @@ func (d Cutover) outcomeText() string {
 	if d.Undone {
 		return "Harbor's rule " + d.Rule + " sends " + route + " again" + d.nextRunText()
 	}
+
 	text := "fanout delivers " + route + ". Harbor's rule " + d.Rule + " is disabled.\n"
 	if len(d.Waiting) > 0 {
 		text += "Not reachable now: " + strings.Join(d.Waiting, ", ") + ". They begin when they are back.\n"
@@ -74,13 +86,14 @@ func (d Cutover) outcomeText() string {
 	return text
 }
 
-// deletedRuleText says what the undo of a rule has changed that Harbor does not have.
+// deletedRuleText describes the result of an undo for a rule that Harbor does not have.
 func (d Cutover) deletedRuleText() (text string) {
 	stopped := slices.DeleteFunc(slices.Clone(d.Sites), func(site string) bool { return slices.Contains(d.Live, site) })
 	if len(stopped) > 0 {
 		text = "fanout no longer delivers " + strings.Join(d.Repositories, ", ") + " to " + strings.Join(stopped, ", ") + " in place of the rule " + d.Rule +
 			", which this Harbor does not have. Only other rules send these images now.\n"
 	}
+
 	if len(d.Waiting) > 0 {
 		text += "Not reachable now: " + strings.Join(d.Waiting, ", ") + ". They stop when they are back.\n"
 	}
@@ -90,7 +103,7 @@ func (d Cutover) deletedRuleText() (text string) {
 	return text
 }
 
-// nextRunText says when a rule runs next.
+// nextRunText describes when the rule runs next. The result continues a sentence that the caller has begun.
 func (d Cutover) nextRunText() string {
 	switch d.Trigger {
 	case "scheduled":
@@ -101,18 +114,20 @@ func (d Cutover) nextRunText() string {
 	return ": what is pushed from now on. What was pushed during the change may be missing; fanoutctl shadow report lists it.\n"
 }
 
-// ShadowReport is the document of `shadow report`.
+// ShadowReport is the document of `shadow report`. In shadow mode, an agent only compares its registry with
+// headquarters and reports the differences, while Harbor's replication rules still deliver the images.
 type ShadowReport struct {
 	SchemaVersion int          `json:"schemaVersion"`
 	AsOf          *time.Time   `json:"asOf,omitempty"`
 	Rules         []ShadowRule `json:"rules"`
-	// Deleted are rules that Harbor does not have any more, and in whose place fanout still delivers.
+	// Deleted lists the rules that Harbor no longer has, and in whose place fanout still delivers.
 	Deleted []string `json:"deleted,omitempty"`
-	// Headquarters are the differences at its own sites that no rule lists, and Others those at the other sites
-	// in shadow mode. fanout acts on them when the mode ends.
+	// Headquarters and Others list the differences that are not listed under any rule. Headquarters covers the
+	// sites of headquarters, and Others the other sites in shadow mode. fanout acts on these differences when
+	// the mode ends.
 	Headquarters []ShadowDifference `json:"headquarters,omitempty"`
 	Others       []ShadowDifference `json:"others,omitempty"`
-	// Notes say why Headquarters may be incomplete.
+	// Notes explain why the list in Headquarters may be incomplete.
 	Notes []string `json:"notes,omitempty"`
 }
 
@@ -122,32 +137,38 @@ type ShadowRule struct {
 	Enabled bool   `json:"enabled"`
 	// Replaced means that fanout has disabled the rule, and delivers in its place.
 	Replaced bool `json:"replaced"`
-	// Unfinished means that the rule is disabled, and nobody delivers in its place: a cutover or its undo was
-	// interrupted.
+	// Unfinished means that the rule is disabled and nobody delivers in its place, because a cutover or its
+	// undo was interrupted.
 	Unfinished bool `json:"unfinished"`
-	// Repositories are patterns of names in the registry that sends.
+
+	// Repositories are patterns for the names of repositories in the source registry.
 	Repositories []string `json:"repositories"`
 	Destination  string   `json:"destination"`
-	// Sites are those with this registry; none: it has not joined.
-	Sites       []string           `json:"sites"`
+	// Sites lists the sites whose registry is Destination. It is empty if that registry has not joined the
+	// fabric.
+	Sites []string `json:"sites"`
+
 	Differences []ShadowDifference `json:"differences"`
 	// Partial means that a site has more differences than it reports.
 	Partial bool `json:"partial"`
-	// Unknown means that there may be others, since some images were not compared. Notes say why.
-	Unknown  bool        `json:"unknown"`
+	// Unknown means that there may be more differences, because some images were not compared. Notes explain
+	// why.
+	Unknown bool `json:"unknown"`
+
 	Failures []FailedRun `json:"failures"`
-	// Notes say what fanout would do otherwise than the rule, and what was not compared.
+	// Notes describe where fanout would behave differently from the rule, and what was not compared.
 	Notes []string `json:"notes"`
 }
 
-// ShadowDifference is an image that a site does not show as headquarters does.
+// ShadowDifference is a ref for which a site does not serve the same image as headquarters.
 type ShadowDifference struct {
 	Ref  string `json:"ref"`
 	Site string `json:"site"`
-	// Digest is what the site shows, and Want what it should show; empty: nothing.
+	// Digest is the image that the site serves, and Want is the image that it should serve. An empty value
+	// means no image.
 	Digest string `json:"digest"`
 	Want   string `json:"want"`
-	// Reason says what fanout would do, and why.
+	// Reason describes what fanout would do, and why.
 	Reason string `json:"reason"`
 }
 
@@ -157,11 +178,11 @@ type FailedRun struct {
 	Tasks   int       `json:"tasks"`
 	Failed  int       `json:"failed"`
 	Message string    `json:"message"`
-	// Repaired means that what it did not deliver has arrived since.
+	// Repaired means that the images that the run failed to deliver have arrived since.
 	Repaired bool `json:"repaired"`
 }
 
-// Text has a part for each rule.
+// Text returns a section for each rule, followed by the differences outside of the rules.
 func (d ShadowReport) Text(s Style) string {
 	var parts []string
 	for _, r := range d.Rules {
@@ -170,6 +191,7 @@ func (d ShadowReport) Text(s Style) string {
 	if len(parts) == 0 {
 		parts = []string{"This Harbor has no replication rules.\n"}
 	}
+
 	if len(d.Headquarters) > 0 {
 		parts = append(parts, "At headquarters, when the shadow mode ends:\n"+differenceTable(s, d.Headquarters))
 	}
@@ -183,11 +205,12 @@ func (d ShadowReport) Text(s Style) string {
 		parts = append(parts, "fanout still delivers in place of rules that were deleted in Harbor: "+Clean(strings.Join(d.Deleted, ", "))+
 			".\nTo end that, use fanoutctl harbor cutover with their names and --undo.\n")
 	}
+
 	return strings.Join(parts, "\n")
 }
 
-// othersText lists the tags that would be moved or deleted. It only counts new ones, which may be all images at
-// all sites.
+// othersText describes the differences in Others. It lists the tags that fanout would move or delete. It only
+// counts the tags that fanout would create, because these may be all images at all sites.
 func (d ShadowReport) othersText(s Style) string {
 	text := "Outside of these rules, when the shadow mode ends:\n"
 	existing := slices.DeleteFunc(slices.Clone(d.Others), func(x ShadowDifference) bool { return x.Digest == "" })
@@ -208,6 +231,7 @@ func differenceTable(s Style, list []ShadowDifference) string {
 	return table(s, []string{"REF", "SITE", "SHOWS", "FANOUT"}, rows)
 }
 
+// text returns the section of the rule: a heading, the differences, the failed runs and the notes.
 func (r ShadowRule) text(s Style) string {
 	var b strings.Builder
 	state := "disabled"
@@ -221,6 +245,7 @@ func (r ShadowRule) text(s Style) string {
 	}
 	fmt.Fprintf(&b, "%s (%s): %s to %s\n", s.paint(bold, Clean(r.Rule)), state, Clean(strings.Join(r.Repositories, ", ")),
 		Clean(cmp.Or(strings.Join(r.Sites, ", "), r.Destination)))
+
 	switch {
 	case len(r.Sites) == 0:
 		b.WriteString("Not compared: no site has a registry with this address. fanoutctl tree --wide shows those of all sites.\n" +
@@ -235,6 +260,8 @@ func (r ShadowRule) text(s Style) string {
 	if r.Partial {
 		b.WriteString("There are more: the list is shortened.\n")
 	}
+
+	// Failed runs are listed only while their images are still missing. The others are counted.
 	var rows [][]cell
 	for _, f := range r.Failures {
 		if !f.Repaired {
@@ -247,6 +274,7 @@ func (r ShadowRule) text(s Style) string {
 	if n := len(r.Failures) - len(rows); n > 0 {
 		fmt.Fprintf(&b, "%s failed, and what was missing has arrived since.\n", Plural(n, "run"))
 	}
+
 	for i, note := range r.Notes {
 		if i == 0 {
 			b.WriteString("What differs, or was not compared:\n")

@@ -14,51 +14,64 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// Status is the document of `status`.
+// Status is the document of `status`. It sums up the health of the fabric, or of a part of it.
 type Status struct {
 	SchemaVersion int        `json:"schemaVersion"`
 	AsOf          *time.Time `json:"asOf"`
-	// Groups are those at the top of what is described.
+	// Groups lists the topmost groups that the status describes. The status also covers all groups below them.
 	Groups []string `json:"groups"`
-	// WholeFabric is set if rollouts, conflicts and deletions are included. Only headquarters knows them.
+	// WholeFabric is set if rollouts, conflicts and deletions are included. Only headquarters has this
+	// information.
 	WholeFabric  bool `json:"wholeFabric"`
 	Sites        int  `json:"sites"`
 	HealthySites int  `json:"healthySites"`
-	// Decisions wait for a person. Unhealthy has an entry for each cause, the most frequent first.
+
+	// Decisions lists the problems that wait for a person.
 	Decisions []statusItem `json:"decisions"`
+	// Unhealthy has an entry for each cause of errors and warnings, the most frequent cause first.
 	Unhealthy []statusItem `json:"unhealthy"`
-	// Rollouts are the active ones that wait for nobody.
+	// Rollouts lists the active rollouts that do not wait for anybody.
 	Rollouts []statusItem `json:"rollouts"`
-	// BytesLeft have still to come to some sites, which SitesFetching counts.
+
+	// BytesLeft is the number of bytes that the sites still have to fetch. SitesFetching is the number of
+	// sites that have bytes left.
 	BytesLeft     int64 `json:"bytesLeft"`
 	SitesFetching int   `json:"sitesFetching"`
-	// Advice is what needs attention later.
+
+	// Advice lists the problems that need attention later.
 	Advice []statusItem `json:"advice,omitempty"`
-	// Problems is the whole list, which Decisions, Unhealthy and Advice sum up.
+	// Problems is the complete list of problems. Decisions, Unhealthy and Advice are summaries of it.
 	Problems []Problem `json:"problems"`
 
-	hasRollouts bool // also for a region, if headquarters was asked
+	// hasRollouts means that the rollouts are known. This can also be true for a region, if headquarters was
+	// asked.
+	hasRollouts bool
 }
 
-// statusItem is something to know about some sites, groups or refs, with the command to run next.
+// statusItem is an entry in a list of a Status: a fact about some sites, groups or refs, with the command to
+// run next.
 type statusItem struct {
+	// About has the names of these sites, groups or refs.
 	About   []string `json:"about"`
 	Summary string   `json:"summary"`
 	Command string   `json:"command"`
 
-	manual   string   // empty if the item is no problem
-	subjects []string // if set, the text names these instead of About
+	// manual is the place in the manual that explains the problem. It is empty if the item is not a problem.
+	manual string
+	// subjects, if it is not nil, has the names that the text displays instead of About.
+	subjects []string
 }
 
 // maxStatusItems bounds the items of a section, and maxStatusNames the names of an item, in the text.
 const maxStatusItems, maxStatusNames = 5, 3
 
-// WholeFabric reports whether the tree is that of headquarters, with a root.
+// WholeFabric reports whether the tree describes the whole fabric: it includes headquarters, and comes from a
+// group that has a leader.
 func (t Tree) WholeFabric() bool {
 	return t.NoRoot == "" && slices.ContainsFunc(t.Groups, func(g Group) bool { return parentPath(g.Group) == "" })
 }
 
-// StatusOf sums up the documents of other commands. All but the tree may be empty.
+// StatusOf builds a status from the documents of other commands. All arguments except the tree may be empty.
 func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletions) Status {
 	status := Status{
 		SchemaVersion: SchemaVersion,
@@ -75,6 +88,7 @@ func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Delet
 		}
 		status.countSites(g)
 	}
+
 	status.Problems = ProblemsOf(tree, rollouts, conflicts, deletions)
 	status.hasRollouts = rollouts.AsOf != nil
 	isListedRollout := map[string]bool{} // rollouts
@@ -93,6 +107,7 @@ func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Delet
 		}
 	}
 	slices.SortStableFunc(status.Unhealthy, func(a, b statusItem) int { return cmp.Compare(len(b.About), len(a.About)) })
+
 	for _, r := range rollouts.Rollouts {
 		if r.Ended == nil && !isListedRollout[r.ID] {
 			summary := nonEmptyJoin(nonEmptyJoin(r.Phase, ", wave ", r.waveText()), ": ", r.Reason)
@@ -103,8 +118,12 @@ func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Delet
 	return status
 }
 
-// withSilentSites replaces the groups that are down or wait for reports by their silent sites, and adds the sites that they
-// hide. Scripts look for the name of a site in the list.
+// withSilentSites returns the names in about, with the names of silent sites in place of the names of their
+// groups. A site is silent if there is no contact with it. Scripts need this, because they look for the name
+// of a site in the list.
+//
+// A group is replaced if it is down, or if its new leader still waits for reports. The silent sites of the
+// groups that can't report because of such a group are added, too. All problems must have the same cause.
 func (t Tree) withSilentSites(about []string, problems []Problem) []string {
 	silentGroups := map[string]bool{}
 	for _, p := range problems {
@@ -115,6 +134,7 @@ func (t Tree) withSilentSites(about []string, problems []Problem) []string {
 			silentGroups[group] = true
 		}
 	}
+
 	var sites []string
 	replacedGroups := map[string]bool{}
 	for _, g := range t.Groups {
@@ -131,12 +151,15 @@ func (t Tree) withSilentSites(about []string, problems []Problem) []string {
 			}
 		}
 	}
+
 	if len(sites) == 0 {
 		return about
 	}
 	return append(slices.DeleteFunc(slices.Clone(about), func(name string) bool { return replacedGroups[name] }), sites...)
 }
 
+// countSites adds the sites of a group to the totals of the status. If the group as a whole has a problem,
+// none of its sites counts as healthy.
 func (d *Status) countSites(g Group) {
 	affectsAll := problem.HasOwnProblem(g.facts())
 	for _, m := range g.Members {
@@ -151,7 +174,8 @@ func (d *Status) countSites(g Group) {
 	}
 }
 
-// groupByCause puts together the problems that one item can stand for. Each rollout has its own.
+// groupByCause collects the problems that can share one item, because they have the same cause, severity and
+// state. Problems of different rollouts never share an item.
 func groupByCause(problems []Problem) (out [][]Problem) {
 	index := map[[4]string]int{}
 	for _, p := range problems {
@@ -165,7 +189,8 @@ func groupByCause(problems []Problem) (out [][]Problem) {
 	return out
 }
 
-// itemOf sums up problems with the same cause. Its text and its command are those of the first.
+// itemOf sums up problems with the same cause in one item. The summary and the command come from the first
+// problem.
 func (d Status) itemOf(problems []Problem) statusItem {
 	first := problems[0]
 	label := nonEmptyJoin(first.State, ", wave ", first.Args["wave"])
@@ -173,6 +198,8 @@ func (d Status) itemOf(problems []Problem) statusItem {
 	if first.State != "" {
 		item.Summary = nonEmptyJoin(label, ": ", first.Summary)
 	}
+
+	// A problem of a rollout is about the groups that it affects, or else about the rollout itself.
 	if first.Subject.Rollout != "" {
 		item.About, item.Summary = first.Affected, nonEmptyJoin(item.Summary, "; ", first.Fix)
 		if len(item.About) == 0 {
@@ -180,12 +207,14 @@ func (d Status) itemOf(problems []Problem) statusItem {
 		}
 		return item
 	}
+
 	if first.concernsOnlyAffected() {
 		item.About = first.Affected
 		item.Summary = first.Summary + "; " + first.Fix
 		item.Command = d.command("tree") + " -o yaml"
 		return item
 	}
+
 	var affected []string
 	for _, p := range problems {
 		item.About = append(item.About, cmp.Or(p.Subject.name(), "all users"))
@@ -194,6 +223,7 @@ func (d Status) itemOf(problems []Problem) statusItem {
 			item.Summary = cmp.Or(label, string(first.Severity)) + " (" + nonEmptyJoin(first.Subject.name(), ": ", first.Summary) + ")"
 		}
 	}
+
 	if len(affected) > 0 {
 		item.Summary += "; this also affects " + phrase.List(affected, maxStatusNames)
 	}
@@ -210,7 +240,8 @@ func (d Status) itemOf(problems []Problem) statusItem {
 	return item
 }
 
-// command returns a command for the groups that the status describes.
+// command returns the command line of a fanoutctl subcommand. If the status describes a single region, the
+// command is limited to that region.
 func (d Status) command(name string) string {
 	if d.WholeFabric || len(d.Groups) != 1 {
 		return "fanoutctl " + name
@@ -218,7 +249,7 @@ func (d Status) command(name string) string {
 	return "fanoutctl " + name + " " + d.Groups[0]
 }
 
-// Well reports whether all is healthy, and nothing waits for a person.
+// Well reports whether everything is healthy and nothing waits for a person.
 func (d Status) Well() bool { return len(d.Decisions)+len(d.Unhealthy) == 0 }
 
 // Text returns a summary, and a section for each list that has items.
@@ -229,6 +260,7 @@ func (d Status) Text(s Style) string {
 		b.WriteString(" Nothing waits for a person.")
 	}
 	b.WriteString("\n")
+
 	if !d.WholeFabric && !d.hasRollouts {
 		reason := "only headquarters' status has them"
 		if len(d.Groups) == 1 && parentPath(d.Groups[0]) == "" {
@@ -236,14 +268,18 @@ func (d Status) Text(s Style) string {
 		}
 		b.WriteString("Rollouts and conflicts are left out: " + reason + ".\n")
 	}
+
 	writeSection := func(title string, items []statusItem) {
 		if len(items) > 0 {
 			b.WriteString("\n" + s.paint(bold, title) + "\n")
 		}
+
+		// A single extra item is displayed, because "and 1 more" would take its place anyway.
 		if n := len(items) - maxStatusItems; n > 1 {
 			more := statusItem{About: []string{fmt.Sprintf("and %d more", n)}, Command: d.command("status") + " -o yaml"}
 			items = append(items[:maxStatusItems:maxStatusItems], more)
 		}
+
 		for _, item := range items {
 			names := item.About
 			if item.subjects != nil {
@@ -256,6 +292,7 @@ func (d Status) Text(s Style) string {
 			}
 		}
 	}
+
 	writeSection("Waiting for a person", d.Decisions)
 	writeSection("Unhealthy", d.Unhealthy)
 	writeSection("Advice", d.Advice)

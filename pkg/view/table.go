@@ -9,18 +9,21 @@ import (
 	"github.com/fanout-io/fanout/internal/names/states"
 )
 
-// Style describes how a text is shown.
+// Style describes how a text is displayed.
 type Style struct {
+	// Color enables colors and bold text.
 	Color bool
-	// Width is the number of columns of a terminal. 0: no limit, as in a file.
+	// Width is the width of the terminal in characters. It is 0 if there is no limit, as in a file.
 	Width int
-	// Fold puts problems first, and replaces healthy rows with counts that name the flag --all. It applies to a
-	// Doctor of any size, and to a Tree, a Where and the preview of a Promotion if they have many rows.
+	// Fold puts problems first, and replaces healthy rows with a count and a hint about the flag --all. It
+	// applies to a Doctor of any size. It applies to a Tree, a Where and the preview of a Promotion only if
+	// they have many rows.
 	Fold bool
 	// All lists every ref, group and site in the preview of a Promotion. Do not set it together with Fold.
 	All bool
 }
 
+// These are the ANSI codes that Style.paint accepts.
 const (
 	bold   = "1"
 	dim    = "2"
@@ -30,9 +33,11 @@ const (
 	cyan   = "36"
 )
 
-// unlimited returns the style for a table whose rows must stay one line each.
+// unlimited returns a style with only the color setting of s. It has no width limit, so each row of a table
+// stays on one line.
 func (s Style) unlimited() Style { return Style{Color: s.Color} }
 
+// paint wraps text in the ANSI escape sequence for code, if the style uses colors.
 func (s Style) paint(code, text string) string {
 	if !s.Color || code == "" || text == "" {
 		return text
@@ -40,7 +45,8 @@ func (s Style) paint(code, text string) string {
 	return "\x1b[" + code + "m" + text + "\x1b[0m"
 }
 
-// stateColor returns the color for a state of a site or ref. The name of the state is always shown too.
+// stateColor returns the color for a state of a site or a ref. The color is only a hint: the name of the state
+// is always displayed, too.
 func stateColor(state string) string {
 	switch ref, site := states.Ref(state), states.Site(state); {
 	case site == states.Synced, ref.Is(states.Delivered, Purged):
@@ -57,6 +63,7 @@ func stateColor(state string) string {
 	}
 }
 
+// cell is one cell of a table.
 type cell struct {
 	text, color   string
 	alignRight    bool
@@ -68,8 +75,11 @@ func number(text string) cell        { return cell{text: text, alignRight: true}
 func state(text string) cell         { return cell{text: text, color: stateColor(text)} }
 func labeledNumber(text string) cell { return cell{text: text, alignRight: true, alwaysLabeled: true} }
 
-// table aligns columns. It also makes all cells safe to print. On a terminal that is too narrow, the last columns
-// continue in lines of their own below each row.
+// table formats rows in aligned columns, below the headings in head. It makes the texts of all cells safe to
+// print, and modifies rows to do so.
+//
+// If the terminal is too narrow, table first drops the empty columns. The last columns that still do not fit
+// continue in separate lines below each row.
 func table(s Style, head []string, rows [][]cell) string {
 	widths := columnWidths(head, rows, s.Width)
 	alignRight := make([]bool, len(head))
@@ -79,16 +89,19 @@ func table(s Style, head []string, rows [][]cell) string {
 			alignRight[i] = alignRight[i] || row[i].alignRight
 		}
 	}
+
 	fitCount := countFittingColumns(widths, s.Width)
 	if head, rows, some := withoutEmptyColumns(head, rows); fitCount < len(widths) && some {
 		return table(s, head, rows)
 	}
+
 	var b strings.Builder
 	headRow := make([]cell, len(head))
 	for i, h := range head {
 		headRow[i] = cell{text: h, alignRight: alignRight[i]}
 	}
 	b.WriteString(s.paint(bold, strings.TrimSuffix(s.formatRow(headRow[:fitCount], widths), "\n")) + "\n")
+
 	for _, row := range rows {
 		b.WriteString(s.formatRow(row[:min(fitCount, len(row))], widths))
 		if len(row) > fitCount {
@@ -98,12 +111,14 @@ func table(s Style, head []string, rows [][]cell) string {
 	return b.String()
 }
 
-// columnWidths returns the width of each column. On a terminal, a row of one cell is a summary that spans all columns.
+// columnWidths returns the width of each column. On a terminal, a row with a single cell is a summary that
+// spans all columns, so it does not widen the first column.
 func columnWidths(head []string, rows [][]cell, terminalWidth int) []int {
 	widths := make([]int, len(head))
 	for i, h := range head {
 		widths[i] = pb.CellCount(h)
 	}
+
 	for _, row := range rows {
 		if terminalWidth > 0 && len(row) == 1 {
 			continue
@@ -115,7 +130,8 @@ func columnWidths(head []string, rows [][]cell, terminalWidth int) []int {
 	return widths
 }
 
-// withoutEmptyColumns removes the columns in which no row has anything. some reports whether there are any.
+// withoutEmptyColumns returns a copy of a table without the columns that are empty in all rows. The first
+// column always stays. removedAny reports whether a column was removed.
 func withoutEmptyColumns(head []string, rows [][]cell) (keptHead []string, keptRows [][]cell, removedAny bool) {
 	keptRows = make([][]cell, len(rows))
 	for i, h := range head {
@@ -123,6 +139,7 @@ func withoutEmptyColumns(head []string, rows [][]cell) (keptHead []string, keptR
 			removedAny = true
 			continue
 		}
+
 		keptHead = append(keptHead, h)
 		for r, row := range rows {
 			if i < len(row) {
@@ -133,14 +150,18 @@ func withoutEmptyColumns(head []string, rows [][]cell) (keptHead []string, keptR
 	return keptHead, keptRows, removedAny
 }
 
-// continuationIndent is the indent of what does not fit beside a row.
+// continuationIndent is the indent of the lines that continue a row or a line that is too wide for the
+// terminal.
 const continuationIndent = 4
 
-// countFittingColumns returns how many columns fit into a width, at least one.
+// countFittingColumns returns how many of the first columns fit on the terminal. The first column always
+// counts as fitting. If terminalWidth is 0, all columns fit.
 func countFittingColumns(widths []int, terminalWidth int) int {
 	if terminalWidth <= 0 {
 		return len(widths)
 	}
+
+	// The first column has no gap before it.
 	used := -len(columnGap)
 	for i, w := range widths {
 		used += len(columnGap) + w
@@ -151,7 +172,8 @@ func countFittingColumns(widths []int, terminalWidth int) int {
 	return len(widths)
 }
 
-// overflowText returns the cells of a row with the names of their columns. A text in the last column needs no name.
+// overflowText joins the cells that do not fit beside their row. Each cell is labeled with the name of its
+// column, except for several words in the last column, which are clear without a label.
 func overflowText(head []string, row []cell) string {
 	var parts []string
 	for i, c := range row {
@@ -166,15 +188,18 @@ func overflowText(head []string, row []cell) string {
 	return strings.Join(parts, ", ")
 }
 
+// columnGap separates two columns.
 const columnGap = "  "
 
-// formatRow returns one row. Empty cells at its end leave no spaces.
+// formatRow returns one row as a line, with each cell padded to the width of its column. Empty cells at the
+// end of the row leave no trailing spaces.
 func (s Style) formatRow(row []cell, widths []int) string {
 	var b strings.Builder
 	last := len(row) - 1
 	for last > 0 && row[last].text == "" {
 		last--
 	}
+
 	for i, c := range row[:last+1] {
 		if i > 0 {
 			b.WriteString(columnGap)
@@ -189,15 +214,18 @@ func (s Style) formatRow(row []cell, widths []int) string {
 			b.WriteString(s.paint(c.color, c.text) + pad)
 		}
 	}
+
 	b.WriteByte('\n')
 	return b.String()
 }
 
-// Fit breaks the lines of a text that are wider than a terminal, at spaces. 0 means no limit.
+// Fit breaks the lines of a text that are wider than width at spaces, and indents the continuation lines. A
+// width of 0 means no limit.
 func Fit(text string, width int) string {
 	if width <= continuationIndent {
 		return text
 	}
+
 	var b strings.Builder
 	for line := range strings.Lines(text) {
 		for pb.CellCount(strings.TrimSuffix(line, "\n")) > width {
@@ -213,8 +241,9 @@ func Fit(text string, width int) string {
 	return b.String()
 }
 
-// lineBreakIndex returns where to break a line, so that what is before fits into a width, or else the first word; -1 if
-// there is only one word.
+// lineBreakIndex returns the index of the space at which to break a line: the last space before which the text
+// fits into width. If even the first word is too wide, it returns the index of the space after that word. It
+// returns -1 if the line has only one word.
 func lineBreakIndex(line string, width int) int {
 	breakAt := -1
 	begin := len(line) - len(strings.TrimLeft(line, " "))

@@ -13,7 +13,8 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// Text returns the state of the ref at each site, or the tags if no tag was given.
+// Text returns the state of the ref at each site. If the request had no tag, it lists the tags of the
+// repository instead.
 func (w Where) Text(s Style) string {
 	if len(w.Tags) > 0 {
 		return Images{Images: w.Tags}.Text(s) + "\nTo see each site, run: fanoutctl where " + Clean(w.Tags[0].Ref) + "\n"
@@ -30,12 +31,14 @@ func (w Where) Text(s Style) string {
 		summary = fmt.Sprintf("deleted at %d of %s", delivered, Plural(total, "site"))
 	}
 	head := fmt.Sprintf("%s  %s  revision %s\n\n", s.paint(bold, Clean(w.Ref)), Clean(target), count(w.Revision))
+
 	displayed := w.Sites
 	hidden := []Site(nil)
 	if s.folds(len(w.Sites)) {
 		displayed, hidden = triage(w.Sites, Site.concern)
 		displayed, hidden = hideRepeatedWaiting(displayed, hidden)
 	}
+
 	var todo todos
 	for _, x := range slices.Concat(displayed, hidden) {
 		if states.Ref(x.State) != states.Unpublished { // it is shown with the push
@@ -50,7 +53,9 @@ func (w Where) Text(s Style) string {
 	return text + w.Limits.text(s, w.AsOf) + unreadText(s, w.Unread, w.AsOf) + w.runningText(s)
 }
 
-// hideRepeatedWaiting hides the sites that wait for the same reason as several others.
+// hideRepeatedWaiting shortens the list of displayed sites. Of the sites that wait for the same reason, it
+// keeps the first maxAlikeRows, and moves the others to the front of the hidden sites. It returns both new
+// lists.
 func hideRepeatedWaiting(displayed, hidden []Site) (stillDisplayed, nowHidden []Site) {
 	countByReason := map[string]int{}
 	for _, site := range displayed {
@@ -67,7 +72,7 @@ func hideRepeatedWaiting(displayed, hidden []Site) (stillDisplayed, nowHidden []
 	return stillDisplayed, append(nowHidden, hidden...)
 }
 
-// sitesText lists the sites that are shown, and counts the others.
+// sitesText returns a table of the displayed sites, and a line that counts the hidden sites.
 func (w Where) sitesText(s Style, displayed, hidden []Site) string {
 	var hiddenStates []string
 	for _, x := range hidden {
@@ -79,6 +84,7 @@ func (w Where) sitesText(s Style, displayed, hidden []Site) string {
 	return SitesText(s, displayed, w.AsOf) + foldedText("site", hiddenStates, true)
 }
 
+// concern returns how much attention the row of the site needs.
 func (x Site) concern() concern {
 	switch states.Ref(cmp.Or(x.Purge, x.State)) {
 	case states.Failed, states.Drifted, states.Unpublished, PurgeKept, PurgeRefused, PurgeTooOld:
@@ -103,7 +109,9 @@ func (x Site) concern() concern {
 	return concernUnknown
 }
 
-// unconfirmedText names the sites that count as delivered by their reports only. Older agents ask no site.
+// unconfirmedText returns a line that names the sites that count as delivered only because of their reports,
+// and have not confirmed it just now. It returns "" if no site at all has confirmed, because older agents do
+// not ask the sites.
 func unconfirmedText(s Style, sites []Site) string {
 	var names []string
 	anyConfirmed := false
@@ -113,13 +121,15 @@ func unconfirmedText(s Style, sites []Site) string {
 			names = append(names, x.Site)
 		}
 	}
+
 	if !anyConfirmed || len(names) == 0 {
 		return ""
 	}
 	return s.paint(yellow, Clean("Not confirmed by the site itself: "+shortList(names, 3))) + "\n"
 }
 
-// SitesText returns a table of a ref's sites. Ages are relative to now, which can be nil.
+// SitesText returns a table with the state of a ref at each site. Ages are relative to now. If now is nil, the
+// table has times instead of ages.
 func SitesText(s Style, sites []Site, now *time.Time) string {
 	rows := make([][]cell, 0, len(sites))
 	head := []string{"SITE", "GROUP", "STATE", "DIGEST", "BYTES LEFT", "FOR", "REASON"}
@@ -137,6 +147,8 @@ func SitesText(s Style, sites []Site, now *time.Time) string {
 			*last = slices.Insert(*last, 2, plain(cmp.Or(x.RegistryRef, "same")))
 		}
 	}
+
+	// The columns RECEIVED and SAVED appear only if deltas have saved bytes at some site.
 	if slices.ContainsFunc(sites, func(x Site) bool { return x.BytesSaved > 0 }) {
 		reasonColumn := len(head) - 1
 		for i, x := range sites {
@@ -147,13 +159,15 @@ func SitesText(s Style, sites []Site, now *time.Time) string {
 	return table(s, head, rows)
 }
 
-// digestText returns what the site shows or last showed, and what comes next.
+// digestText returns the digest that the site serves, or served at its last report. If another digest is to
+// follow, it returns both, with an arrow between them.
 func (x Site) digestText() string {
 	current := cmp.Or(x.Digest, x.LastDigest)
 	next := cmp.Or(x.Held, x.Want)
 	if next == "" || next == current || states.Ref(x.State) == states.Unpublished {
 		return digests.Short(current)
 	}
+
 	placeholder := "none"
 	switch {
 	case x.LastUnknown:
@@ -164,6 +178,8 @@ func (x Site) digestText() string {
 	return cmp.Or(digests.Short(current), placeholder) + " → " + digests.Short(next)
 }
 
+// reasonText returns the text for the column REASON: why the ref is not delivered, followed by details such as
+// the number of failures and the time of the next attempt.
 func (x Site) reasonText(now *time.Time) string {
 	summary := cmp.Or(x.Summary, x.Reason)
 	var details []string
@@ -180,6 +196,7 @@ func (x Site) reasonText(now *time.Time) string {
 			details = append(details, "next attempt now")
 		}
 	}
+
 	switch {
 	case len(details) == 0:
 		return summary
@@ -193,13 +210,14 @@ func (x Site) reasonText(now *time.Time) string {
 	return text
 }
 
-// SitesSummary counts the sites that have the ref, without those that don't subscribe to it.
+// SitesSummary returns a text such as "2 of 3 sites delivered". It does not count the sites that don't
+// subscribe to the ref.
 func SitesSummary(sites []Site) string {
 	delivered, total := countDelivered(sites)
 	return fmt.Sprintf("%d of %s delivered", delivered, Plural(total, "site"))
 }
 
-// Text lists the images.
+// Text returns a table of the images.
 func (d Images) Text(s Style) string {
 	rows := make([][]cell, 0, len(d.Images))
 	for _, image := range d.Images {
@@ -209,6 +227,7 @@ func (d Images) Text(s Style) string {
 		if image.Size > 0 {
 			size = Bytes(image.Size)
 		}
+
 		switch {
 		case image.Held != "":
 			digest = cmp.Or(digest, "none") + " → " + digests.Short(image.Held)
@@ -216,6 +235,7 @@ func (d Images) Text(s Style) string {
 			digest = "deleted"
 			color = dim
 		}
+
 		sites := ""
 		if image.Delivered != nil {
 			sites = fmt.Sprintf("%d of %d", *image.Delivered, image.Sites)
@@ -224,6 +244,7 @@ func (d Images) Text(s Style) string {
 			sites = "expired"
 			color = dim
 		}
+
 		rows = append(rows, []cell{
 			{text: image.Ref, color: color}, {text: digest, color: color}, number(sites), number(size),
 			number(count(image.Revision)), number(nonzero(uint64(image.Referrers))),
@@ -233,7 +254,8 @@ func (d Images) Text(s Style) string {
 	return table(s, []string{"REF", "DIGEST", "SITES", "SIZE", "REVISION", "REFERRERS", "PUBLISHED", "BY", "ORIGIN"}, rows)
 }
 
-// Text returns one line.
+// Text returns the event as one line. The first columns have fixed widths, so that the lines of several events
+// align.
 func (e Event) Text(s Style) string {
 	color := ""
 	if e.Type == "Warning" {
@@ -252,7 +274,7 @@ func (e Event) Text(s Style) string {
 	return strings.TrimRight(line, " ") + "\n"
 }
 
-// Text lists the members.
+// Text returns the name of the group and a table of its members.
 func (d Members) Text(s Style) string {
 	rows := make([][]cell, 0, len(d.Members))
 	for _, m := range d.Members {
@@ -262,21 +284,22 @@ func (d Members) Text(s Style) string {
 			plain(m.FabricAddress), plain(m.ID),
 		})
 	}
+
 	return fmt.Sprintf("group %s\n\n", s.paint(bold, Clean(d.Group))) +
 		table(s, []string{"SITE", "ROLE", "VOTE", "STATE", "REGISTRY", "RAFT", "FABRIC", "ID"}, rows)
 }
 
-// Text returns one line.
+// Text reports in one line what was saved, and to which file.
 func (c SavedCatalog) Text(Style) string {
 	return fmt.Sprintf("saved %s of epoch %s, up to revision %s, to %s\n", records(c.Records), Clean(c.Epoch), count(c.Revision), Clean(c.File))
 }
 
-// Text returns one line.
+// Text reports in one line what was restored, and where the catalog continues.
 func (c RestoredCatalog) Text(Style) string {
 	return fmt.Sprintf("restored %s of epoch %s; the catalog continues from revision %s in epoch %s\n", records(c.Records), Clean(c.From), count(c.Revision), Clean(c.Epoch))
 }
 
-// Text returns the epochs, and what the group loses.
+// Text names the accepted epoch and the epoch that it replaces, and describes the data that the group loses.
 func (e AcceptedEpoch) Text(Style) string {
 	text := fmt.Sprintf("accepted epoch %s; it replaces epoch %s at revision %s\n", Clean(e.Epoch), Clean(cmp.Or(e.Held, "(none)")), count(e.HeldRevision))
 	if e.Loses != "" {
@@ -285,6 +308,7 @@ func (e AcceptedEpoch) Text(Style) string {
 	return text
 }
 
+// records formats a number of catalog records, such as "3 records".
 func records(n uint64) string {
 	if n == 1 {
 		return "1 record"
@@ -292,7 +316,7 @@ func records(n uint64) string {
 	return count(n) + " records"
 }
 
-// Text returns the next step.
+// Text explains how to start the new member, or reports that the site is already a member.
 func (d MemberAdded) Text(Style) string {
 	site := Clean(d.Member.Site)
 	addr := Clean(d.Member.RaftAddress)
@@ -302,15 +326,15 @@ func (d MemberAdded) Text(Style) string {
 	return fmt.Sprintf("%s at %s can join the group; start its agent with raft.members listing itself and at least one current member\n", site, addr)
 }
 
-// Text returns one line.
+// Text confirms the removal in one line.
 func (d MemberRemoved) Text(Style) string {
 	return fmt.Sprintf("%s was removed; its agent can't join again until you add it\n", Clean(d.Site))
 }
 
-// Text returns one line.
+// Text names the leader of the group, which commands print as "root".
 func (d Lead) Text(Style) string { return Clean(d.Site) + " is the root\n" }
 
-// Text returns both versions.
+// Text returns the versions of fanoutctl and of the agent, or the reason why the agent can't be reached.
 func (v Version) Text(Style) string {
 	text := fmt.Sprintf("fanoutctl %s (%s, %s)\n", v.Client.Version, v.Client.Go, v.Client.Platform)
 	if v.Server != nil {
@@ -320,12 +344,12 @@ func (v Version) Text(Style) string {
 	return text + "fanoutd   unreachable: " + Clean(v.ServerError) + "\n"
 }
 
-// Text lists the files.
+// Text lists the identity, the files and the expiry time of the certificate.
 func (c Certificate) Text(Style) string {
 	return fmt.Sprintf("%s\n  certificate  %s\n  key          %s\n  CA           %s\n  valid until  %s\n", c.ID, c.Cert, c.Key, c.CA, stamp(c.NotAfter))
 }
 
-// Text lists the contexts.
+// Text returns a table of the contexts. An asterisk marks the current context.
 func (d Contexts) Text(s Style) string {
 	rows := make([][]cell, 0, len(d.Contexts))
 	for _, c := range d.Contexts {
@@ -338,13 +362,15 @@ func (d Contexts) Text(s Style) string {
 	return table(s, []string{"", "NAME", "SERVER", "TRUST DOMAIN", "CERTIFICATE"}, rows)
 }
 
-// Text returns one line.
+// Text returns a line about the published ref. If the command has waited for sites, details about them may
+// follow.
 func (p Publish) Text(s Style) string {
 	line := fmt.Sprintf("%s  %s  revision %s  %s", s.paint(bold, Clean(p.Ref)), Clean(cmp.Or(p.Digest, "unknown digest")),
 		count(p.Revision), Plural(int(p.Copies), "copy", "copies")) + pinnedUntilText(p.PinnedUntil)
 	if p.PinnedUntil == nil && strings.Contains(Clean(p.Ref), "@") {
 		line += "  pinned without an end"
 	}
+
 	details := ""
 	if w := p.Wait; w != nil {
 		selected := w.Ready + len(w.Missing) + len(w.Offline)
@@ -353,14 +379,17 @@ func (p Publish) Text(s Style) string {
 	} else if p.Sites != nil {
 		line += "  " + SitesSummary(*p.Sites)
 	}
+
 	if p.Message != "" {
 		line += "  (" + Clean(p.Message) + ")"
 	}
 	return line + "\n" + details
 }
 
+// count formats n as a decimal number.
 func count(n uint64) string { return strconv.FormatUint(n, 10) }
 
+// nonzero formats n as a decimal number. It returns "" for 0.
 func nonzero(n uint64) string {
 	if n == 0 {
 		return ""
@@ -368,6 +397,7 @@ func nonzero(n uint64) string {
 	return count(n)
 }
 
+// bytesText formats a size. It returns "" unless the size is positive.
 func bytesText(n int64) string {
 	if n <= 0 {
 		return ""
@@ -378,6 +408,7 @@ func bytesText(n int64) string {
 // Bytes formats a size, such as "1.5 GiB".
 func Bytes(n int64) string { return phrase.Bytes(n) }
 
+// rate formats a number of bytes per second. It returns "" unless the rate is positive.
 func rate(n int64) string {
 	if n <= 0 {
 		return ""
@@ -385,7 +416,8 @@ func rate(n int64) string {
 	return Bytes(n) + "/s"
 }
 
-// Plural formats a number with its noun. The plural is the word with an s, unless it is given.
+// Plural formats a number with its noun, such as "3 sites". The plural is word with an "s", unless many
+// provides another form.
 func Plural(n int, word string, many ...string) string { return phrase.Count(n, word, many...) }
 
 // Times formats how often something happened, such as "once" or "3 times".
@@ -396,10 +428,11 @@ func Times(n uint32) string {
 	return fmt.Sprintf("%d times", n)
 }
 
-// Zone is the time zone of the times in texts. JSON and YAML do not use it. A program may set it once, when it starts.
-// Agents leave it alone, because their texts are read elsewhere.
+// Zone is the time zone in which texts display times. JSON and YAML do not use it. A program may set it once,
+// when it starts. Agents do not change it, because their texts are read at other places.
 var Zone = time.UTC
 
+// stamp formats a time in Zone. It returns "" if t is nil.
 func stamp(t *time.Time) string {
 	if t == nil {
 		return ""
@@ -407,6 +440,7 @@ func stamp(t *time.Time) string {
 	return t.In(Zone).Format("2006-01-02 15:04:05Z07:00")
 }
 
+// asOf returns the suffix ", as of TIME" for a summary line. It returns "" if t is nil.
 func asOf(t *time.Time) string {
 	if t == nil {
 		return ""
@@ -414,7 +448,8 @@ func asOf(t *time.Time) string {
 	return ", as of " + stamp(t)
 }
 
-// ago returns the age of then, or the time itself if now is nil.
+// ago returns the time between then and now, followed by "ago". It returns "now" for less than a second, the
+// formatted time itself if now is nil, and "" if then is nil.
 func ago(now, then *time.Time) string {
 	switch {
 	case then == nil:
@@ -422,6 +457,7 @@ func ago(now, then *time.Time) string {
 	case now == nil:
 		return stamp(then)
 	}
+
 	d := now.Sub(*then)
 	if d < time.Second {
 		return "now"
@@ -429,7 +465,7 @@ func ago(now, then *time.Time) string {
 	return span(d) + " ago"
 }
 
-// elapsed is ago without that word.
+// elapsed is like ago, but leaves out the word "ago".
 func elapsed(now, then *time.Time) string {
 	if now == nil || then == nil || now.Sub(*then) < time.Second {
 		return ago(now, then)
@@ -437,6 +473,8 @@ func elapsed(now, then *time.Time) string {
 	return span(now.Sub(*then))
 }
 
+// span formats a duration for people.
 func span(d time.Duration) string { return phrase.Span(d) }
 
+// pad makes s safe to print, and appends spaces until it has the given width.
 func pad(s string, width int) string { return fmt.Sprintf("%-*s", width, Clean(s)) }

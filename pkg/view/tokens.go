@@ -9,7 +9,8 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// NewToken is the document of `token create`.
+// NewToken is the document of `token create`. It contains a join token, which is a secret with which one new
+// site or user gets a certificate.
 type NewToken struct {
 	SchemaVersion int    `json:"schemaVersion"`
 	ID            string `json:"id"`
@@ -17,16 +18,19 @@ type NewToken struct {
 	Site          string `json:"site"`
 	// User is set if the token is for a user. Then Site is "user/NAME".
 	User string `json:"user,omitempty"`
-	// Token is the secret in Command, for a script that passes it with --token-file.
+	// Token is the secret itself. It is also part of Command, but a script may want to pass it with
+	// --token-file.
 	Token string `json:"token"`
-	// Command is what to run on the machine of the new site or of the user.
+	// Command is the command to run on the machine of the new site or of the user.
 	Command string     `json:"command"`
 	EndsAt  *time.Time `json:"endsAt,omitempty"`
 }
 
-// NewTokenOf converts the answer. Only the caller knows the token itself.
+// NewTokenOf converts a response, and builds the join command. The secret is a separate parameter, because
+// only the caller has it.
 func NewTokenOf(r *adminv1.CreateTokenResponse, token string) NewToken {
 	created := r.GetToken()
+
 	program := "fanoutd"
 	flags := []string{"--group", created.GetGroup(), "--site", created.GetSite()}
 	if created.GetUser() != "" {
@@ -39,10 +43,12 @@ func NewTokenOf(r *adminv1.CreateTokenResponse, token string) NewToken {
 	for _, host := range created.GetRegistryHosts() {
 		flags = append(flags, "--registry-host", host)
 	}
+
 	words := slices.Concat([]string{program, "join"}, r.GetAddresses(), flags, []string{"--token", token})
 	for _, checksum := range r.GetAuthorities() {
 		words = append(words, "--authority", join.FormatChecksum(checksum))
 	}
+
 	return NewToken{
 		SchemaVersion: SchemaVersion,
 		ID:            join.TokenID(created.GetKey()),
@@ -64,8 +70,9 @@ type Tokens struct {
 	Tokens        []Token `json:"tokens"`
 }
 
-// Token lets a site join, or the user whose Site is "user/NAME". If Site is "reporter/NAME", it lets a cluster report,
-// and neither ends nor gets used up.
+// Token describes a token without its secret. It lets the site in Site join, or a user if Site is "user/NAME".
+// If Site is "reporter/NAME", the token lets a cluster report which images it runs. Such a token never expires
+// and can be used many times.
 type Token struct {
 	ID        string     `json:"id"`
 	Group     string     `json:"group"`
@@ -75,7 +82,7 @@ type Token struct {
 	Used      bool       `json:"used"`
 }
 
-// TokensOf converts a list of tokens.
+// TokensOf converts a response. It lists the join tokens first, and then the tokens of reporters.
 func TokensOf(r *adminv1.TokensResponse) Tokens {
 	doc := Tokens{SchemaVersion: SchemaVersion, Tokens: []Token{}}
 	for _, t := range r.GetTokens() {
@@ -88,6 +95,7 @@ func TokensOf(r *adminv1.TokensResponse) Tokens {
 			Used:      len(t.GetUsedBy()) > 0,
 		})
 	}
+
 	for _, t := range r.GetReporters() {
 		doc.Tokens = append(doc.Tokens, Token{
 			ID:        join.TokenID(t.GetKey()),
@@ -99,11 +107,12 @@ func TokensOf(r *adminv1.TokensResponse) Tokens {
 	return doc
 }
 
-// Text lists the tokens.
+// Text returns a table of the tokens.
 func (d Tokens) Text(s Style) string {
 	if len(d.Tokens) == 0 {
 		return "No tokens\n"
 	}
+
 	rows := make([][]cell, 0, len(d.Tokens))
 	for _, t := range d.Tokens {
 		used := "no"
@@ -135,19 +144,22 @@ type JoinedSite struct {
 	Site          string `json:"site"`
 	Group         string `json:"group"`
 	Config        string `json:"config"`
-	// Harbor is what --harbor-setup has done. It is nil if there was nothing to do.
+
+	// Harbor describes what --harbor-setup has done. It is nil if there was nothing to do.
 	Harbor *HarborSetup `json:"harbor,omitempty"`
-	// HarborCommand gives the agent its account at Harbor. It is empty if the site needs none.
+	// HarborCommand is the command that gives the agent its account at Harbor. It is empty if the site needs
+	// no account.
 	HarborCommand string `json:"-"`
-	// Start is the command that starts the agent. It is empty if the service is started.
+	// Start is the command that starts the agent. It is empty if the agent is started as a service.
 	Start string `json:"start,omitempty"`
-	// Existed means that the site had joined before the command.
+	// Existed means that the site had already joined before this command ran.
 	Existed bool `json:"existed,omitempty"`
-	// Changed means that the site has joined now, that its Harbor was set up, or that its service was installed or started.
+	// Changed means that the command has changed something: the site has joined, its Harbor was set up, or its
+	// service was installed or started.
 	Changed bool `json:"changed"`
 }
 
-// Text says how the agent starts.
+// Text reports that the site has joined, and explains how its agent is started.
 func (d JoinedSite) Text(Style) string {
 	joined := harborStepText(d.Harbor, d.HarborCommand) + d.Site + " joined " + d.Group
 	if d.Existed {
