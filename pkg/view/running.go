@@ -129,16 +129,20 @@ func (r clusterRow) cells() []cell {
 	}
 
 	return []cell{
-		plain(r.Cluster), plain(r.group), {text: r.State, color: cmp.Or(colors[r.State], yellow)},
-		plain(nonEmptyJoin(digests.Short(r.Digest), " ", r.Version)), number(r.readyText()), plain(note),
+		plain(r.Cluster),
+		plain(r.group),
+		{text: r.State, color: cmp.Or(colors[r.State], yellow)},
+		plain(nonEmptyJoin(digests.Short(r.Digest), " ", r.Version)),
+		number(r.readyText()),
+		plain(note),
 	}
 }
 
 // clusterRows returns a row for each image at each cluster, and a row for each group that could not be asked.
 func (w Where) clusterRows() (rows []clusterRow) {
 	wantedByGroup := map[string]string{}
-	for _, x := range w.Sites {
-		wantedByGroup[x.Group] = cmp.Or(wantedByGroup[x.Group], x.Want, x.Digest)
+	for _, site := range w.Sites {
+		wantedByGroup[site.Group] = cmp.Or(wantedByGroup[site.Group], site.Want, site.Digest)
 	}
 
 	for _, g := range w.Running {
@@ -149,9 +153,9 @@ func (w Where) clusterRows() (rows []clusterRow) {
 		// A group that no longer subscribes to the tag has no desired digest, but its clusters may still run
 		// the image.
 		tagDigest := cmp.Or(wantedByGroup[g.Group], w.Digest)
-		for _, x := range g.Images {
-			isOtherImage := x.Digest != "" && x.Digest != tagDigest
-			rows = append(rows, clusterRow{workloads: x, group: g.Group, isOtherImage: isOtherImage})
+		for _, image := range g.Images {
+			isOtherImage := image.Digest != "" && image.Digest != tagDigest
+			rows = append(rows, clusterRow{workloads: image, group: g.Group, isOtherImage: isOtherImage})
 		}
 	}
 	return rows

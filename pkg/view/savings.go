@@ -82,6 +82,12 @@ func (l SavingsLayer) note() string {
 	return strings.ReplaceAll(l.Reason, "-", " ")
 }
 
+// hasLargeRecipe reports whether the data that reproduces the compression is large enough to deserve a note: more than
+// a quarter of the delta, and more than a twentieth of the layer.
+func (l SavingsLayer) hasLargeRecipe() bool {
+	return l.RecipeBytes > max(l.DeltaBytes/4, l.Bytes/20)
+}
+
 // Text returns a table for each platform, and the total. The names of builders are long, so they are footnotes.
 func (d Savings) Text(s Style) string {
 	var b strings.Builder
@@ -98,11 +104,18 @@ func (d Savings) Text(s Style) string {
 				}
 				builder = fmt.Sprintf("[%d]", slices.Index(builders, layer.Builder)+1)
 			}
-			if layer.RecipeBytes > max(layer.DeltaBytes/4, layer.Bytes/20) {
+			if layer.hasLargeRecipe() {
 				notes = append(notes, fmt.Sprintf("Layer %s needs %s to reproduce its compression. "+
 					"With the default gzip of Docker or BuildKit, it needs almost nothing.", name, Bytes(layer.RecipeBytes)))
 			}
-			rows = append(rows, []cell{plain(name), number(Bytes(layer.Bytes)), number(Bytes(layer.SentBytes)), plain(builder), plain(layer.note())})
+
+			rows = append(rows, []cell{
+				plain(name),
+				number(Bytes(layer.Bytes)),
+				number(Bytes(layer.SentBytes)),
+				plain(builder),
+				plain(layer.note()),
+			})
 		}
 
 		if image.Platform != "" {
@@ -110,7 +123,11 @@ func (d Savings) Text(s Style) string {
 		}
 		b.WriteString(table(s, []string{"LAYER", "SIZE", "SENT", "BUILDER", "NOTE"}, rows) + "\n")
 	}
-	writeLine := func(format string, args ...any) { b.WriteString(Fit(Clean(fmt.Sprintf(format, args...))+"\n", 80)) }
+
+	writeLine := func(format string, args ...any) {
+		line := Clean(fmt.Sprintf(format, args...))
+		b.WriteString(Fit(line+"\n", textWidth))
+	}
 	for i, builder := range builders {
 		writeLine("[%d] %s", i+1, builder)
 	}
@@ -131,7 +148,8 @@ func (d Savings) Text(s Style) string {
 	case d.SentBytes == d.ChangedBytes:
 		writeLine("The update sends %s. No layer has a delta.", Bytes(d.SentBytes))
 	default:
-		writeLine("The update sends %s instead of %s, which is a factor of %.1f.", Bytes(d.SentBytes), Bytes(d.ChangedBytes), d.Factor)
+		writeLine("The update sends %s instead of %s, which is a factor of %.1f.",
+			Bytes(d.SentBytes), Bytes(d.ChangedBytes), d.Factor)
 		writeLine("A site needs about %.1f seconds of one core to rebuild the layers.", max(d.RebuildSeconds, 0.1))
 	}
 	return b.String()

@@ -64,7 +64,9 @@ type SeedProblem struct {
 // Text lists the problems and notes, and then reports what was copied and what is left.
 func (s Seed) Text(Style) string {
 	var lines []string
-	addLine := func(format string, args ...any) { lines = append(lines, Clean(fmt.Sprintf(format, args...))) }
+	addLine := func(format string, args ...any) {
+		lines = append(lines, Clean(fmt.Sprintf(format, args...)))
+	}
 
 	for _, p := range s.Problems[:min(len(s.Problems), maxSeedProblems)] {
 		addLine("%s: %s", strings.TrimSuffix(p.Ref+": "+p.Blob, ": "), p.Reason)
@@ -81,9 +83,11 @@ func (s Seed) Text(Style) string {
 	}
 
 	left := s.Left.text() + " of " + phrase.List(s.LeftRefs, maxSeedRefs)
-	if s.Group == "" {
+	isImport := s.Group == ""
+	if isImport {
 		addLine("Imported %s from %s into %s.", s.Copied.text(), s.Dir, cmp.Or(s.ImportedAt, "the agent's group"))
-		if groups := strings.Join(s.WrittenFor, ", "); s.OtherGroup {
+		groups := strings.Join(s.WrittenFor, ", ")
+		if s.OtherGroup {
 			addLine("The disk was written for %s: it has to be imported there.", groups)
 		} else if groups != "" {
 			addLine("The disk was written for %s.", groups)

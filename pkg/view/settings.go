@@ -67,7 +67,14 @@ type groupEffect struct {
 func EffectsOf(r *adminv1.CheckSettingsResponse) []groupEffect {
 	effects := []groupEffect{}
 	for _, e := range r.GetEffects() {
-		effects = append(effects, groupEffect{e.GetGroups(), e.GetFetched(), e.GetRemoved(), e.GetLeft(), e.GetFetchedBytes(), e.GetWaits()})
+		effects = append(effects, groupEffect{
+			Groups:       e.GetGroups(),
+			Fetched:      e.GetFetched(),
+			Removed:      e.GetRemoved(),
+			Left:         e.GetLeft(),
+			FetchedBytes: e.GetFetchedBytes(),
+			Waits:        e.GetWaits(),
+		})
 	}
 	return effects
 }
@@ -120,7 +127,7 @@ const (
 	SettingUnchanged = "unchanged"
 	SettingCreated   = "created"
 	SettingChanged   = "changed"
-	SettingMoved     = "moved" // before another one
+	SettingMoved     = "moved" // The document now takes precedence over another one.
 	SettingDeleted   = "deleted"
 )
 

@@ -81,16 +81,19 @@ func (d Cutover) outcomeText() string {
 		text += "Not reachable now: " + strings.Join(d.Waiting, ", ") + ". They begin when they are back.\n"
 	}
 	if len(d.Masters) > 0 {
-		text += "If the Harbor of " + strings.Join(d.Masters, ", ") + " has a rule that sends images back, replace it, too: it may move tags back to older images.\n"
+		text += "If the Harbor of " + strings.Join(d.Masters, ", ") +
+			" has a rule that sends images back, replace it, too: it may move tags back to older images.\n"
 	}
 	return text
 }
 
 // deletedRuleText describes the result of an undo for a rule that Harbor does not have.
 func (d Cutover) deletedRuleText() (text string) {
-	stopped := slices.DeleteFunc(slices.Clone(d.Sites), func(site string) bool { return slices.Contains(d.Live, site) })
+	isLive := func(site string) bool { return slices.Contains(d.Live, site) }
+	stopped := slices.DeleteFunc(slices.Clone(d.Sites), isLive)
 	if len(stopped) > 0 {
-		text = "fanout no longer delivers " + strings.Join(d.Repositories, ", ") + " to " + strings.Join(stopped, ", ") + " in place of the rule " + d.Rule +
+		text = "fanout no longer delivers " + strings.Join(d.Repositories, ", ") +
+			" to " + strings.Join(stopped, ", ") + " in place of the rule " + d.Rule +
 			", which this Harbor does not have. Only other rules send these images now.\n"
 	}
 
@@ -202,7 +205,8 @@ func (d ShadowReport) Text(s Style) string {
 		parts = append(parts, d.othersText(s))
 	}
 	if len(d.Deleted) > 0 {
-		parts = append(parts, "fanout still delivers in place of rules that were deleted in Harbor: "+Clean(strings.Join(d.Deleted, ", "))+
+		parts = append(parts, "fanout still delivers in place of rules that were deleted in Harbor: "+
+			Clean(strings.Join(d.Deleted, ", "))+
 			".\nTo end that, use fanoutctl harbor cutover with their names and --undo.\n")
 	}
 
@@ -226,7 +230,8 @@ func (d ShadowReport) othersText(s Style) string {
 func differenceTable(s Style, list []ShadowDifference) string {
 	var rows [][]cell
 	for _, x := range list {
-		rows = append(rows, []cell{plain(x.Ref), plain(x.Site), plain(cmp.Or(digests.Short(x.Digest), "missing")), plain(x.Reason)})
+		served := cmp.Or(digests.Short(x.Digest), "missing")
+		rows = append(rows, []cell{plain(x.Ref), plain(x.Site), plain(served), plain(x.Reason)})
 	}
 	return table(s, []string{"REF", "SITE", "SHOWS", "FANOUT"}, rows)
 }
@@ -265,7 +270,8 @@ func (r ShadowRule) text(s Style) string {
 	var rows [][]cell
 	for _, f := range r.Failures {
 		if !f.Repaired {
-			rows = append(rows, []cell{plain(stamp(&f.Started)), number(fmt.Sprintf("%d of %d", f.Failed, f.Tasks)), plain(f.Message)})
+			failedTasks := fmt.Sprintf("%d of %d", f.Failed, f.Tasks)
+			rows = append(rows, []cell{plain(stamp(&f.Started)), number(failedTasks), plain(f.Message)})
 		}
 	}
 	if len(rows) > 0 {

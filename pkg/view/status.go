@@ -62,8 +62,13 @@ type statusItem struct {
 	subjects []string
 }
 
-// maxStatusItems bounds the items of a section, and maxStatusNames the names of an item, in the text.
-const maxStatusItems, maxStatusNames = 5, 3
+// These constants limit the text of a Status.
+const (
+	// maxStatusItems is the number of items to which a long section is shortened.
+	maxStatusItems = 5
+	// maxStatusNames is the number of names to which the list of an item is shortened.
+	maxStatusNames = 3
+)
 
 // WholeFabric reports whether the tree describes the whole fabric: it includes headquarters, and comes from a
 // group that has a leader.
@@ -82,8 +87,11 @@ func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Delet
 		Unhealthy:     []statusItem{},
 		Rollouts:      []statusItem{},
 	}
-	for _, g := range tree.Groups { // parents come first
-		if !slices.ContainsFunc(status.Groups, func(top string) bool { return grouppath.Within(g.Group, top) }) {
+
+	// Parents come before their children, so a group is at the top unless it is within a top group found earlier.
+	for _, g := range tree.Groups {
+		isBelowTop := slices.ContainsFunc(status.Groups, func(top string) bool { return grouppath.Within(g.Group, top) })
+		if !isBelowTop {
 			status.Groups = append(status.Groups, g.Group)
 		}
 		status.countSites(g)
@@ -91,10 +99,15 @@ func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Delet
 
 	status.Problems = ProblemsOf(tree, rollouts, conflicts, deletions)
 	status.hasRollouts = rollouts.AsOf != nil
-	isListedRollout := map[string]bool{} // rollouts
+
+	// A rollout whose phase is reported as a problem is not listed again under Rollouts.
+	isListedRollout := map[string]bool{}
 	for _, problems := range groupByCause(status.Problems) {
-		p, item := problems[0], status.itemOf(problems)
+		p := problems[0]
+		item := status.itemOf(problems)
 		isListedRollout[p.Subject.Rollout] = isListedRollout[p.Subject.Rollout] || p.State != ""
+
+		// Only a problem about an expiry has the argument "end".
 		needsRenewal := p.Severity == SeverityWarning && p.Args["end"] != ""
 		switch {
 		case p.Severity == SeverityAdvice:
@@ -102,7 +115,8 @@ func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Delet
 		case p.Severity == SeverityDecision, needsRenewal:
 			status.Decisions = append(status.Decisions, item)
 		default:
-			item.subjects, item.About = item.About, tree.withSilentSites(item.About, problems)
+			item.subjects = item.About
+			item.About = tree.withSilentSites(item.About, problems)
 			status.Unhealthy = append(status.Unhealthy, item)
 		}
 	}
@@ -110,9 +124,12 @@ func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Delet
 
 	for _, r := range rollouts.Rollouts {
 		if r.Ended == nil && !isListedRollout[r.ID] {
-			summary := nonEmptyJoin(nonEmptyJoin(r.Phase, ", wave ", r.waveText()), ": ", r.Reason)
-			status.Rollouts = append(status.Rollouts,
-				statusItem{About: []string{r.title()}, Summary: summary, Command: "fanoutctl rollout watch " + r.ID})
+			phase := nonEmptyJoin(r.Phase, ", wave ", r.waveText())
+			status.Rollouts = append(status.Rollouts, statusItem{
+				About:   []string{r.title()},
+				Summary: nonEmptyJoin(phase, ": ", r.Reason),
+				Command: "fanoutctl rollout watch " + r.ID,
+			})
 		}
 	}
 	return status
@@ -145,8 +162,9 @@ func (t Tree) withSilentSites(about []string, problems []Problem) []string {
 		awaitsReports := problems[0].Cause == cause.Unheard
 		replacedGroups[g.Group] = isDown || awaitsReports
 		for _, m := range g.Members {
-			silent := isDown || awaitsReports && problem.IsAwaited(m.facts())
-			if silent && !slices.Contains(about, m.Site) {
+			isAwaited := !isDown && awaitsReports && problem.IsAwaited(m.facts())
+			isSilent := isDown || isAwaited
+			if isSilent && !slices.Contains(about, m.Site) {
 				sites = append(sites, m.Site)
 			}
 		}
@@ -155,7 +173,9 @@ func (t Tree) withSilentSites(about []string, problems []Problem) []string {
 	if len(sites) == 0 {
 		return about
 	}
-	return append(slices.DeleteFunc(slices.Clone(about), func(name string) bool { return replacedGroups[name] }), sites...)
+	isReplaced := func(name string) bool { return replacedGroups[name] }
+	remaining := slices.DeleteFunc(slices.Clone(about), isReplaced)
+	return append(remaining, sites...)
 }
 
 // countSites adds the sites of a group to the totals of the status. If the group as a whole has a problem,
@@ -201,7 +221,8 @@ func (d Status) itemOf(problems []Problem) statusItem {
 
 	// A problem of a rollout is about the groups that it affects, or else about the rollout itself.
 	if first.Subject.Rollout != "" {
-		item.About, item.Summary = first.Affected, nonEmptyJoin(item.Summary, "; ", first.Fix)
+		item.About = first.Affected
+		item.Summary = nonEmptyJoin(item.Summary, "; ", first.Fix)
 		if len(item.About) == 0 {
 			item.About = []string{first.Args["title"]}
 		}
@@ -220,7 +241,9 @@ func (d Status) itemOf(problems []Problem) statusItem {
 		item.About = append(item.About, cmp.Or(p.Subject.name(), "all users"))
 		affected = append(affected, p.Affected...)
 		if p.Summary != first.Summary {
-			item.Summary = cmp.Or(label, string(first.Severity)) + " (" + nonEmptyJoin(first.Subject.name(), ": ", first.Summary) + ")"
+			// The summaries differ, so the first one is displayed only as an example.
+			example := nonEmptyJoin(first.Subject.name(), ": ", first.Summary)
+			item.Summary = cmp.Or(label, string(first.Severity)) + " (" + example + ")"
 		}
 	}
 
@@ -230,10 +253,13 @@ func (d Status) itemOf(problems []Problem) statusItem {
 	if problem.KindOf(first.Cause).StatusHasFix {
 		item.Summary += "; " + first.Fix
 	}
-	if i := slices.IndexFunc(problems, func(p Problem) bool { return p.Args[problem.SettingArg] != "" }); i >= 0 {
+	namesSetting := func(p Problem) bool { return p.Args[problem.SettingArg] != "" }
+	if i := slices.IndexFunc(problems, namesSetting); i >= 0 {
 		item.Summary += "; " + problems[i].Fix
 	}
-	if len(problems) == 1 && d.WholeFabric { // at headquarters, describe needs a role for all groups
+
+	// At headquarters, describe needs a role for all groups, so it is suggested only in a status of the whole fabric.
+	if len(problems) == 1 && d.WholeFabric {
 		item.Command = cmp.Or(item.Command, "fanoutctl describe "+first.Subject.name())
 	}
 	item.Command = cmp.Or(item.Command, d.command("tree")+" --unhealthy")
@@ -276,7 +302,10 @@ func (d Status) Text(s Style) string {
 
 		// A single extra item is displayed, because "and 1 more" would take its place anyway.
 		if n := len(items) - maxStatusItems; n > 1 {
-			more := statusItem{About: []string{fmt.Sprintf("and %d more", n)}, Command: d.command("status") + " -o yaml"}
+			more := statusItem{
+				About:   []string{fmt.Sprintf("and %d more", n)},
+				Command: d.command("status") + " -o yaml",
+			}
 			items = append(items[:maxStatusItems:maxStatusItems], more)
 		}
 
@@ -298,9 +327,12 @@ func (d Status) Text(s Style) string {
 	writeSection("Advice", d.Advice)
 	writeSection("Rollouts", d.Rollouts)
 	if d.BytesLeft > 0 {
-		writeSection("Backlog", []statusItem{
-			{About: []string{Plural(d.SitesFetching, "site")}, Summary: Bytes(d.BytesLeft) + " left", Command: d.command("links")},
-		})
+		backlog := statusItem{
+			About:   []string{Plural(d.SitesFetching, "site")},
+			Summary: Bytes(d.BytesLeft) + " left",
+			Command: d.command("links"),
+		}
+		writeSection("Backlog", []statusItem{backlog})
 	}
 	return b.String()
 }

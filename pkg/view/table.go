@@ -48,7 +48,10 @@ func (s Style) paint(code, text string) string {
 // stateColor returns the color for a state of a site or a ref. The color is only a hint: the name of the state
 // is always displayed, too.
 func stateColor(state string) string {
-	switch ref, site := states.Ref(state), states.Site(state); {
+	ref := states.Ref(state)
+	site := states.Site(state)
+
+	switch {
 	case site == states.Synced, ref.Is(states.Delivered, Purged):
 		return green
 	case site == states.Syncing, ref.Is(states.Delivering, PurgeAwaitsGC):
@@ -65,14 +68,25 @@ func stateColor(state string) string {
 
 // cell is one cell of a table.
 type cell struct {
-	text, color   string
-	alignRight    bool
-	alwaysLabeled bool // it has the name of its column also if it ends a line below its row
+	text string
+	// color is an ANSI code such as red, or empty.
+	color      string
+	alignRight bool
+	// alwaysLabeled means that the name of the column always precedes the text if the cell is moved below its row.
+	// See overflowText.
+	alwaysLabeled bool
 }
 
-func plain(text string) cell         { return cell{text: text} }
-func number(text string) cell        { return cell{text: text, alignRight: true} }
-func state(text string) cell         { return cell{text: text, color: stateColor(text)} }
+// plain returns a left-aligned cell.
+func plain(text string) cell { return cell{text: text} }
+
+// number returns a right-aligned cell.
+func number(text string) cell { return cell{text: text, alignRight: true} }
+
+// state returns a cell that displays the state of a site or a ref in its color.
+func state(text string) cell { return cell{text: text, color: stateColor(text)} }
+
+// labeledNumber returns a right-aligned cell that keeps the name of its column if it is moved below its row.
 func labeledNumber(text string) cell { return cell{text: text, alignRight: true, alwaysLabeled: true} }
 
 // table formats rows in aligned columns, below the headings in head. It makes the texts of all cells safe to
@@ -91,8 +105,9 @@ func table(s Style, head []string, rows [][]cell) string {
 	}
 
 	fitCount := countFittingColumns(widths, s.Width)
-	if head, rows, some := withoutEmptyColumns(head, rows); fitCount < len(widths) && some {
-		return table(s, head, rows)
+	filledHead, filledRows, hasEmptyColumns := withoutEmptyColumns(head, rows)
+	if fitCount < len(widths) && hasEmptyColumns {
+		return table(s, filledHead, filledRows)
 	}
 
 	var b strings.Builder
@@ -100,12 +115,14 @@ func table(s Style, head []string, rows [][]cell) string {
 	for i, h := range head {
 		headRow[i] = cell{text: h, alignRight: alignRight[i]}
 	}
-	b.WriteString(s.paint(bold, strings.TrimSuffix(s.formatRow(headRow[:fitCount], widths), "\n")) + "\n")
+	headLine := strings.TrimSuffix(s.formatRow(headRow[:fitCount], widths), "\n")
+	b.WriteString(s.paint(bold, headLine) + "\n")
 
 	for _, row := range rows {
 		b.WriteString(s.formatRow(row[:min(fitCount, len(row))], widths))
 		if len(row) > fitCount {
-			b.WriteString(wrap(overflowText(head[fitCount:], row[fitCount:]), continuationIndent, s.Width))
+			overflow := overflowText(head[fitCount:], row[fitCount:])
+			b.WriteString(wrap(overflow, continuationIndent, s.Width))
 		}
 	}
 	return b.String()
@@ -135,7 +152,8 @@ func columnWidths(head []string, rows [][]cell, terminalWidth int) []int {
 func withoutEmptyColumns(head []string, rows [][]cell) (keptHead []string, keptRows [][]cell, removedAny bool) {
 	keptRows = make([][]cell, len(rows))
 	for i, h := range head {
-		if i > 0 && !slices.ContainsFunc(rows, func(row []cell) bool { return i < len(row) && row[i].text != "" }) {
+		hasText := func(row []cell) bool { return i < len(row) && row[i].text != "" }
+		if i > 0 && !slices.ContainsFunc(rows, hasText) {
 			removedAny = true
 			continue
 		}
@@ -177,9 +195,14 @@ func countFittingColumns(widths []int, terminalWidth int) int {
 func overflowText(head []string, row []cell) string {
 	var parts []string
 	for i, c := range row {
+		if c.text == "" {
+			continue
+		}
+
+		isLastColumn := i == len(head)-1
+		isFreeText := isLastColumn && !c.alwaysLabeled && strings.Contains(c.text, " ")
 		switch {
-		case c.text == "":
-		case head[i] == "" || i == len(head)-1 && !c.alwaysLabeled && strings.Contains(c.text, " "):
+		case head[i] == "", isFreeText:
 			parts = append(parts, c.text)
 		default:
 			parts = append(parts, strings.ToLower(head[i])+" "+c.text)

@@ -13,18 +13,24 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
+// maxUnconfirmedNames is the number of names to which the list of unconfirmed sites is shortened.
+const maxUnconfirmedNames = 3
+
 // Text returns the state of the ref at each site. If the request had no tag, it lists the tags of the
 // repository instead.
 func (w Where) Text(s Style) string {
 	if len(w.Tags) > 0 {
 		return Images{Images: w.Tags}.Text(s) + "\nTo see each site, run: fanoutctl where " + Clean(w.Tags[0].Ref) + "\n"
 	}
-	target, summary := w.Digest, SitesSummary(w.Sites)
+
+	target := w.Digest
+	summary := SitesSummary(w.Sites)
 	switch {
 	case w.Held != "":
 		target = cmp.Or(target, "none") + " → " + w.Held + " (held)"
 	case len(w.Purged) > 0:
-		target, summary = "purge of "+strings.Join(w.Purged, ", "), PurgeSummary(w.Sites)
+		target = "purge of " + strings.Join(w.Purged, ", ")
+		summary = PurgeSummary(w.Sites)
 	case target == "":
 		delivered, total := countDelivered(w.Sites)
 		target = "deleted"
@@ -40,13 +46,17 @@ func (w Where) Text(s Style) string {
 	}
 
 	var todo todos
-	for _, x := range slices.Concat(displayed, hidden) {
-		if states.Ref(x.State) != states.Unpublished { // it is shown with the push
-			todo.add(x.Site, x.Mend)
+	for _, site := range slices.Concat(displayed, hidden) {
+		// The fix for an unpublished push is displayed with that push, by unpublishedText.
+		if states.Ref(site.State) != states.Unpublished {
+			todo.add(site.Site, site.Mend)
 		}
 	}
-	text := head + w.sitesText(s, displayed, hidden) + todo.text(s, maxTodos) + "\n" +
-		summary + asOf(w.AsOf) + "\n" + unconfirmedText(s, w.Sites) + unpublishedText(s, w.Unpublished, w.Sites, w.AsOf)
+
+	text := head + w.sitesText(s, displayed, hidden) + todo.text(s, maxTodos) + "\n"
+	text += summary + asOf(w.AsOf) + "\n"
+	text += unconfirmedText(s, w.Sites)
+	text += unpublishedText(s, w.Unpublished, w.Sites, w.AsOf)
 	for _, note := range w.Notes {
 		text += s.paint(yellow, Clean(note)) + "\n"
 	}
@@ -103,7 +113,8 @@ func (x Site) concern() concern {
 		return concernNone
 	case states.Unsubscribed, Purged:
 		return concernNone
-	case states.Waiting: // often for a site that is unknown or has failed, so those come first
+	case states.Waiting:
+		// A site often waits for another site that is unknown or has failed, so those sites are listed first.
 		return concernWaiting
 	}
 	return concernUnknown
@@ -125,7 +136,7 @@ func unconfirmedText(s Style, sites []Site) string {
 	if !anyConfirmed || len(names) == 0 {
 		return ""
 	}
-	return s.paint(yellow, Clean("Not confirmed by the site itself: "+shortList(names, 3))) + "\n"
+	return s.paint(yellow, Clean("Not confirmed by the site itself: "+shortList(names, maxUnconfirmedNames))) + "\n"
 }
 
 // SitesText returns a table with the state of a ref at each site. Ages are relative to now. If now is nil, the
@@ -133,28 +144,40 @@ func unconfirmedText(s Style, sites []Site) string {
 func SitesText(s Style, sites []Site, now *time.Time) string {
 	rows := make([][]cell, 0, len(sites))
 	head := []string{"SITE", "GROUP", "STATE", "DIGEST", "BYTES LEFT", "FOR", "REASON"}
+
+	// The column IN REGISTRY appears only if the repository has another name at some site.
+	const registryRefColumn = 2
 	hasRegistryRefs := slices.ContainsFunc(sites, func(x Site) bool { return x.RegistryRef != "" })
 	if hasRegistryRefs {
-		head = slices.Insert(head, 2, "IN REGISTRY")
+		head = slices.Insert(head, registryRefColumn, "IN REGISTRY")
 	}
-	for _, x := range sites {
-		rows = append(rows, []cell{
-			plain(x.Site), plain(x.Group), state(cmp.Or(x.Purge, x.State)), plain(x.digestText()), number(bytesText(x.BytesLeft)), plain(elapsed(now, x.Since)),
-			plain(x.reasonText(now)),
-		})
-		if hasRegistryRefs {
-			last := &rows[len(rows)-1]
-			*last = slices.Insert(*last, 2, plain(cmp.Or(x.RegistryRef, "same")))
+
+	for _, site := range sites {
+		row := []cell{
+			plain(site.Site),
+			plain(site.Group),
+			state(cmp.Or(site.Purge, site.State)),
+			plain(site.digestText()),
+			number(bytesText(site.BytesLeft)),
+			plain(elapsed(now, site.Since)),
+			plain(site.reasonText(now)),
 		}
+		if hasRegistryRefs {
+			row = slices.Insert(row, registryRefColumn, plain(cmp.Or(site.RegistryRef, "same")))
+		}
+		rows = append(rows, row)
 	}
 
 	// The columns RECEIVED and SAVED appear only if deltas have saved bytes at some site.
 	if slices.ContainsFunc(sites, func(x Site) bool { return x.BytesSaved > 0 }) {
 		reasonColumn := len(head) - 1
-		for i, x := range sites {
-			rows[i] = slices.Insert(rows[i], reasonColumn, labeledNumber(bytesText(x.BytesReceived)), labeledNumber(bytesText(x.BytesSaved)))
+		for i, site := range sites {
+			received := labeledNumber(bytesText(site.BytesReceived))
+			saved := labeledNumber(bytesText(site.BytesSaved))
+			rows[i] = slices.Insert(rows[i], reasonColumn, received, saved)
 		}
-		head, rows, _ = withoutEmptyColumns(slices.Insert(head, reasonColumn, "RECEIVED", "SAVED"), rows)
+		head = slices.Insert(head, reasonColumn, "RECEIVED", "SAVED")
+		head, rows, _ = withoutEmptyColumns(head, rows)
 	}
 	return table(s, head, rows)
 }
@@ -246,12 +269,20 @@ func (d Images) Text(s Style) string {
 		}
 
 		rows = append(rows, []cell{
-			{text: image.Ref, color: color}, {text: digest, color: color}, number(sites), number(size),
-			number(count(image.Revision)), number(nonzero(uint64(image.Referrers))),
-			plain(stamp(image.PublishedAt)), plain(image.PublishedBy), plain(image.Origin),
+			{text: image.Ref, color: color},
+			{text: digest, color: color},
+			number(sites),
+			number(size),
+			number(count(image.Revision)),
+			number(nonzero(uint64(image.Referrers))),
+			plain(stamp(image.PublishedAt)),
+			plain(image.PublishedBy),
+			plain(image.Origin),
 		})
 	}
-	return table(s, []string{"REF", "DIGEST", "SITES", "SIZE", "REVISION", "REFERRERS", "PUBLISHED", "BY", "ORIGIN"}, rows)
+
+	head := []string{"REF", "DIGEST", "SITES", "SIZE", "REVISION", "REFERRERS", "PUBLISHED", "BY", "ORIGIN"}
+	return table(s, head, rows)
 }
 
 // Text returns the event as one line. The first columns have fixed widths, so that the lines of several events
@@ -261,7 +292,10 @@ func (e Event) Text(s Style) string {
 	if e.Type == "Warning" {
 		color = yellow
 	}
-	line := fmt.Sprintf("%-20s  %s  %s  %s", stamp(e.Time), s.paint(color, pad(e.Type, 7)), pad(e.Reason, 18), pad(e.Site, 10))
+
+	const typeWidth, reasonWidth, siteWidth = 7, 18, 10
+	line := fmt.Sprintf("%-20s  %s  %s  %s",
+		stamp(e.Time), s.paint(color, pad(e.Type, typeWidth)), pad(e.Reason, reasonWidth), pad(e.Site, siteWidth))
 	if e.Ref != "" {
 		line += "  " + Clean(e.Ref)
 	}
@@ -279,9 +313,14 @@ func (d Members) Text(s Style) string {
 	rows := make([][]cell, 0, len(d.Members))
 	for _, m := range d.Members {
 		rows = append(rows, []cell{
-			plain(m.Site), plain(cmp.Or(m.Role, "unknown")), plain(voteText(m.Voter)), state(m.State),
-			plain(m.RegistryType), plain(m.RaftAddress),
-			plain(m.FabricAddress), plain(m.ID),
+			plain(m.Site),
+			plain(cmp.Or(m.Role, "unknown")),
+			plain(voteText(m.Voter)),
+			state(m.State),
+			plain(m.RegistryType),
+			plain(m.RaftAddress),
+			plain(m.FabricAddress),
+			plain(m.ID),
 		})
 	}
 
@@ -291,17 +330,20 @@ func (d Members) Text(s Style) string {
 
 // Text reports in one line what was saved, and to which file.
 func (c SavedCatalog) Text(Style) string {
-	return fmt.Sprintf("saved %s of epoch %s, up to revision %s, to %s\n", records(c.Records), Clean(c.Epoch), count(c.Revision), Clean(c.File))
+	return fmt.Sprintf("saved %s of epoch %s, up to revision %s, to %s\n",
+		records(c.Records), Clean(c.Epoch), count(c.Revision), Clean(c.File))
 }
 
 // Text reports in one line what was restored, and where the catalog continues.
 func (c RestoredCatalog) Text(Style) string {
-	return fmt.Sprintf("restored %s of epoch %s; the catalog continues from revision %s in epoch %s\n", records(c.Records), Clean(c.From), count(c.Revision), Clean(c.Epoch))
+	return fmt.Sprintf("restored %s of epoch %s; the catalog continues from revision %s in epoch %s\n",
+		records(c.Records), Clean(c.From), count(c.Revision), Clean(c.Epoch))
 }
 
 // Text names the accepted epoch and the epoch that it replaces, and describes the data that the group loses.
 func (e AcceptedEpoch) Text(Style) string {
-	text := fmt.Sprintf("accepted epoch %s; it replaces epoch %s at revision %s\n", Clean(e.Epoch), Clean(cmp.Or(e.Held, "(none)")), count(e.HeldRevision))
+	text := fmt.Sprintf("accepted epoch %s; it replaces epoch %s at revision %s\n",
+		Clean(e.Epoch), Clean(cmp.Or(e.Held, "(none)")), count(e.HeldRevision))
 	if e.Loses != "" {
 		text += "The group loses " + Clean(e.Loses) + ".\nRepeat at headquarters what you still need.\n"
 	}
@@ -346,7 +388,8 @@ func (v Version) Text(Style) string {
 
 // Text lists the identity, the files and the expiry time of the certificate.
 func (c Certificate) Text(Style) string {
-	return fmt.Sprintf("%s\n  certificate  %s\n  key          %s\n  CA           %s\n  valid until  %s\n", c.ID, c.Cert, c.Key, c.CA, stamp(c.NotAfter))
+	return fmt.Sprintf("%s\n  certificate  %s\n  key          %s\n  CA           %s\n  valid until  %s\n",
+		c.ID, c.Cert, c.Key, c.CA, stamp(c.NotAfter))
 }
 
 // Text returns a table of the contexts. An asterisk marks the current context.

@@ -47,9 +47,12 @@ func (t *todos) text(s Style, limit int) string {
 		if limit > 0 && i == limit {
 			return text + Plural(len(t.fixes)-limit, "more action") + "; to see them, run: fanoutctl describe SITE\n"
 		}
-		about := strings.Join(t.subjectsByFix[fix], "; ")
-		if of := t.subjectsByFix[fix]; limit > 0 { // then these are sites
-			about = phrase.List(of, maxTodoSites)
+
+		subjects := t.subjectsByFix[fix]
+		about := strings.Join(subjects, "; ")
+		if limit > 0 {
+			// The callers that set a limit add sites as subjects, and there can be many of them.
+			about = phrase.List(subjects, maxTodoSites)
 		}
 		text += about + ": " + Clean(fix) + "\n"
 	}

@@ -124,7 +124,9 @@ func (d Tokens) Text(s Style) string {
 			used = "-"
 			ends = "never"
 		}
-		rows = append(rows, []cell{plain(t.ID), plain(t.Group), plain(t.Site), plain(used), plain(ends), plain(t.CreatedBy)})
+		rows = append(rows, []cell{
+			plain(t.ID), plain(t.Group), plain(t.Site), plain(used), plain(ends), plain(t.CreatedBy),
+		})
 	}
 	return table(s, []string{"ID", "GROUP", "SITE", "USED", "ENDS", "CREATED BY"}, rows)
 }
