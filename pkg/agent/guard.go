@@ -18,11 +18,11 @@ func (a *Agent) newGuard(way guard.EntryPoint) *guard.Guard {
 	return &guard.Guard{
 		Group:        a.Config.Group,
 		Env:          a.env,
-		Way:          way,
+		EntryPoint:   way,
 		TLS:          a.Identity != nil,
 		Tables:       guardTables{a},
 		Log:          a.Calls,
-		Understand:   a.resolveNames,
+		ResolveNames: a.resolveNames,
 		Ready:        a.member.CheckRoles,
 		Headquarters: a.member,
 		Catalog:      a.Node.Catalog,

@@ -53,16 +53,16 @@ type Tables interface {
 
 // Guard checks the calls that arrive on one way.
 type Guard struct {
-	Group  string // of this agent
-	Env    *env.Env
-	Way    EntryPoint
-	TLS    bool // whether callers show certificates
-	Tables Tables
-	Log    *calls.Log // nil: calls are not logged
+	Group      string // of this agent
+	Env        *env.Env
+	EntryPoint EntryPoint
+	TLS        bool // whether callers show certificates
+	Tables     Tables
+	Log        *calls.Log // nil: calls are not logged
 	// Catalog has the groups below; nil: no answer is limited to a region.
 	Catalog func() *catalog.Snapshot
-	// Understand replaces the names that a person wrote in a request by those of the catalog; nil: they stay.
-	Understand func(ctx context.Context, req any) error
+	// ResolveNames replaces the names that a person wrote in a request by those of the catalog; nil: they stay.
+	ResolveNames func(ctx context.Context, req any) error
 	// Ready returns an error while Tables is out of date; nil: it never is.
 	Ready func() error
 	// Headquarters limits the calls during a recovery; nil: there are no such limits.
@@ -261,15 +261,15 @@ func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, C
 	if !known {
 		return rules, Caller{}, status.Errorf(codes.Unimplemented, "%s is not known", method)
 	}
-	if g.Way == Login {
+	if g.EntryPoint == Login {
 		caller, err := g.loggedInCaller(ctx)
 		return rules, caller, err
 	}
 	caller := Caller{Person: access.Person{Name: access.Local}, guard: g}
-	if g.Way == Tunnel && rules.Agents&access.Above == 0 {
+	if g.EntryPoint == Tunnel && rules.Agents&access.Above == 0 {
 		return rules, caller, status.Errorf(codes.PermissionDenied, "groups above may not call %s", method)
 	}
-	if g.Way == Socket {
+	if g.EntryPoint == Socket {
 		return rules, caller, nil
 	}
 	if !g.TLS { // every user of this machine may do everything; agents say for whom they call
@@ -340,7 +340,7 @@ func (g *Guard) kindOf(id identity.ID) access.Agents {
 		return access.Members
 	case grouppath.Below(id.Group, g.Group):
 		return access.Below
-	case g.Way == Tunnel && grouppath.Below(g.Group, id.Group):
+	case g.EntryPoint == Tunnel && grouppath.Below(g.Group, id.Group):
 		return access.Above
 	}
 	return access.Others
@@ -348,10 +348,10 @@ func (g *Guard) kindOf(id identity.ID) access.Agents {
 
 // admit checks a request with the names that the person means. Agents use the names of the catalog.
 func (g *Guard) admit(ctx context.Context, rules access.Method, caller Caller, req any) error {
-	if g.Understand == nil || req == nil || g.Way == Tunnel || caller.Agent.Site != "" || strings.HasPrefix(caller.Name, "site ") {
+	if g.ResolveNames == nil || req == nil || g.EntryPoint == Tunnel || caller.Agent.Site != "" || strings.HasPrefix(caller.Name, "site ") {
 		return g.checkRole(rules, caller, req)
 	}
-	resolveErr := g.Understand(ctx, req)
+	resolveErr := g.ResolveNames(ctx, req)
 	if err := g.checkRole(rules, caller, req); err != nil {
 		return err
 	}

@@ -126,7 +126,7 @@ func TestGuard(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = log.Close() })
-	g := &guard.Guard{Group: "hq", Way: guard.Fabric, TLS: true, Tables: held, Log: log, Understand: func(_ context.Context, req any) error {
+	g := &guard.Guard{Group: "hq", EntryPoint: guard.Fabric, TLS: true, Tables: held, Log: log, ResolveNames: func(_ context.Context, req any) error {
 		if r, ok := req.(*adminv1.UnpublishRequest); ok {
 			r.Ref = strings.TrimPrefix(r.GetRef(), "app/host/")
 		}
@@ -332,7 +332,7 @@ func TestGuard(t *testing.T) {
 // TestGuard_WithoutTLS: where nobody shows a certificate, agents still say for whom they call.
 func TestGuard_WithoutTLS(t *testing.T) {
 	t.Parallel()
-	g := &guard.Guard{Group: "hq", Way: guard.Fabric, Tables: &tables{}}
+	g := &guard.Guard{Group: "hq", EntryPoint: guard.Fabric, Tables: &tables{}}
 	server := grpc.NewServer(g.Options()...)
 	adminv1.RegisterAdminServiceServer(server, answers{})
 	l, err := net.Listen("tcp", "127.0.0.1:0")

@@ -52,9 +52,9 @@ func (g *Guard) beginLog(
 		entry.From = p.Addr.String()
 	}
 	switch {
-	case g.Way == Tunnel: // it has no addresses
+	case g.EntryPoint == Tunnel: // it has no addresses
 		entry.From = grouppath.Parent(g.Group)
-	case g.Way == Socket && entry.From != "": // see setup.SocketUsers
+	case g.EntryPoint == Socket && entry.From != "": // see setup.SocketUsers
 		entry.From = "socket of " + entry.From
 	case entry.From == "":
 		entry.From = "socket"

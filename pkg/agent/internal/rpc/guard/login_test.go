@@ -35,7 +35,7 @@ func (r request) RecvMsg(any) error        { return nil }
 // TestLogin_Follow: who follows something connects again some time after the login has ended. Other calls are not cut.
 func TestLogin_Follow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := &Guard{Group: "hq", Way: Login, Tables: open{}}
+		g := &Guard{Group: "hq", EntryPoint: Login, Tables: open{}}
 		for _, watch := range []bool{true, false} {
 			began := time.Now()
 			ctx, cancel := context.WithTimeout(WithLogin(t.Context(), &login.Person{Name: "carol", Expiry: began.Add(time.Minute)}), 24*time.Hour)
@@ -58,7 +58,7 @@ func TestLogin_Follow(t *testing.T) {
 // TestLogin_RolesNotKnown: while the table of roles may be out of date, it lets no user in.
 func TestLogin_RolesNotKnown(t *testing.T) {
 	for _, want := range []codes.Code{codes.Unavailable, codes.OK} {
-		g := &Guard{Group: "hq", Way: Login, Tables: open{}, Ready: func() error { return status.Error(want, "starting") }}
+		g := &Guard{Group: "hq", EntryPoint: Login, Tables: open{}, Ready: func() error { return status.Error(want, "starting") }}
 		ctx := WithLogin(t.Context(), &login.Person{Name: "carol", Expiry: time.Now().Add(time.Hour)})
 		err := g.interceptStream(nil, request{ctx: ctx}, &grpc.StreamServerInfo{FullMethod: adminv1.AdminService_Tree_FullMethodName},
 			func(_ any, s grpc.ServerStream) error { return s.RecvMsg(&adminv1.TreeRequest{}) })

@@ -41,7 +41,7 @@ func TestStream_RoleLost(t *testing.T) {
 		tables.binding = &catalogv1.AccessBinding{Role: "viewer", Users: []string{"oidc:carol"}, Groups: groups}
 	}
 	give()
-	g := &Guard{Group: "hq", Way: Login, Tables: tables}
+	g := &Guard{Group: "hq", EntryPoint: Login, Tables: tables}
 	out := &answered{request: request{ctx: WithLogin(t.Context(), &login.Person{Name: "carol", Expiry: time.Now()})}}
 	err := g.interceptStream(nil, out, &grpc.StreamServerInfo{FullMethod: adminv1.AdminService_Tree_FullMethodName},
 		func(_ any, s grpc.ServerStream) error {
