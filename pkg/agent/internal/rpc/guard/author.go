@@ -12,15 +12,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// Author is a person who did something that takes effect later, such as a token or an approval.
+// Author is a person whose action takes effect later, such as the creation of a token or an approval.
 type Author struct {
 	access.Person
-	// Certified is when their certificate was issued. If that is not known, it is when they acted.
+	// Certified is when the author's certificate was issued. If that is not known, it is when the author
+	// acted.
 	Certified time.Time
 }
 
-// AuthorOf returns the author for a stored name and time. The teams were not stored, so a person who logged in
-// counts as a member of every team.
+// AuthorOf returns the author for a stored name and the time of the action. The author's teams were not
+// stored, so a person who logged in with OIDC counts as a member of every team in the access table.
 func AuthorOf(table *catalogv1.Access, name string, actedAt time.Time) Author {
 	a := Author{Person: access.Person{Name: name}, Certified: actedAt}
 	if strings.HasPrefix(name, access.OIDC) {
@@ -31,9 +32,11 @@ func AuthorOf(table *catalogv1.Access, name string, actedAt time.Time) Author {
 	return a
 }
 
-// WhyUnauthorized returns why the author could not do the same again, such as "was revoked by bob"; "" if they could.
-// hq is the path of headquarters, where they acted.
+// WhyUnauthorized returns why the author could not take the same action again under the access table, such as
+// "was revoked by bob". It returns "" if the author still could. hq is the path of headquarters, where the
+// author acted.
 func (a Author) WhyUnauthorized(table *catalogv1.Access, hq string, action access.Action) string {
+	// Find the identity of the author's certificate. A user's name is "GROUP/USER", or only "USER".
 	id := identity.ID{Group: strings.TrimSuffix(path.Dir(a.Name), "."), User: path.Base(a.Name)}
 	site, isAgent := strings.CutPrefix(a.Name, "site ")
 	switch {
@@ -44,11 +47,13 @@ func (a Author) WhyUnauthorized(table *catalogv1.Access, hq string, action acces
 	case isAgent:
 		id = identity.ID{Group: hq, Site: site}
 	}
+
 	for _, r := range table.GetRevocations() {
 		if r.GetId() == id.String() && a.Certified.Before(r.GetAt().AsTime()) {
 			return "was revoked by " + r.GetBy()
 		}
 	}
+
 	if !isAgent && access.Check(table, a.Person, action) != nil {
 		return fmt.Sprintf("no longer has the role to %s", action.Verb)
 	}

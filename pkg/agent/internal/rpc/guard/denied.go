@@ -10,11 +10,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/access"
 )
 
-// permissionDenied converts a refusal for the caller. If its text has an ID, the sentence is in the details.
+// permissionDenied converts a refusal of package access into a gRPC status, and returns nil for nil. If the
+// refusal has a translatable sentence, the sentence is added to the details of the status.
 func permissionDenied(err error) error {
 	if err == nil {
 		return nil
 	}
+
 	st := status.New(codes.PermissionDenied, err.Error())
 	if s := denialSentence(err); s != nil {
 		if detailed, err := st.WithDetails(s); err == nil {
@@ -24,7 +26,9 @@ func permissionDenied(err error) error {
 	return st.Err()
 }
 
-// denialSentence returns the text of a refusal with its ID, or nil. Package access is pure, so it can't build sentences.
+// denialSentence returns the text of a refusal as a sentence with an ID, which the web page can translate. It
+// returns nil if the refusal has no such sentence. The sentences are built here because package access is
+// pure, and can't build them.
 func denialSentence(err error) *sentence.Sentence {
 	denial, ok := errors.AsType[*access.Denied](err)
 	switch {

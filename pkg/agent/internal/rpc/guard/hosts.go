@@ -12,9 +12,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// OnlyHosts serves only requests for listed host names, and those for an IP address or localhost. So a web site can't
-// give its own name the address of this agent, and read the answers in a visitor's browser. Without a list, all requests
-// are served.
+// OnlyHosts returns a handler that serves only requests for the host names in http.hosts, for localhost, or
+// for an IP address. If http.hosts is empty, it serves all requests.
+//
+// This prevents DNS rebinding, in which a web site points its own name at this agent, and reads the answers in
+// a visitor's browser.
 func OnlyHosts(c config.HTTP, next http.Handler) http.Handler {
 	hosts := c.Hosts
 	allowed := []string{"", "localhost"} // health checks with HTTP 1.0 name no host
@@ -24,11 +26,13 @@ func OnlyHosts(c config.HTTP, next http.Handler) http.Handler {
 	if hosts == "" {
 		return next
 	}
+
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if c.HostsOnlyForPage && isMachinePath(r.URL.Path) {
 			next.ServeHTTP(w, r)
 			return
 		}
+
 		host := r.Host
 		if name, _, err := net.SplitHostPort(host); err == nil {
 			host = name
@@ -43,11 +47,14 @@ func OnlyHosts(c config.HTTP, next http.Handler) http.Handler {
 	})
 }
 
-// OnlyLocalPage applies http.pageFrom. With a login, the page protects itself.
+// OnlyLocalPage returns a handler that applies http.pageFrom. If that is "loopback", only clients on the
+// agent's own machine get the web page and the HTTP API. The limit does not apply if OIDC is enabled, because
+// the login then protects the page.
 func OnlyLocalPage(c *config.Config, next http.Handler) http.Handler {
 	if c.HTTP.PageFrom != "loopback" || c.OIDC.Enabled() {
 		return next
 	}
+
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		client, _ := netip.ParseAddrPort(r.RemoteAddr)
 		if !client.Addr().IsLoopback() && !isMachinePath(r.URL.Path) {
@@ -59,7 +66,8 @@ func OnlyLocalPage(c *config.Config, next http.Handler) http.Handler {
 	})
 }
 
-// isMachinePath reports whether a path serves probes, Prometheus or registries. They may use any name for the agent.
+// isMachinePath reports whether a path serves health probes, Prometheus, or the webhooks of registries. These
+// clients may use any name for the agent.
 func isMachinePath(path string) bool {
 	return slices.Contains([]string{"/healthz", "/readyz", "/metrics", "/hooks/harbor", "/hooks/distribution"}, path)
 }

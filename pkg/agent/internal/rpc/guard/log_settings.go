@@ -14,7 +14,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// kindActions has the method that changes each kind of settings.
+// kindActions maps each kind of settings to the name of the method that changes only this kind.
 var kindActions = map[string]string{
 	settings.KindBudget: "SetBudgets",
 	settings.KindPolicy: "SetPolicies",
@@ -23,8 +23,9 @@ var kindActions = map[string]string{
 	settings.KindAccess: "SetAccess",
 }
 
-// logKinds adds an entry for each kind that a call of ApplySettings has changed. So a search for the action SetAccess
-// finds each change of the roles, whichever command has made it. entry is that of the call.
+// logKinds adds a log entry for each kind of settings that a call of ApplySettings has changed. So a search
+// for the action SetAccess finds every change of the roles, whichever command has made it. entry is the log
+// entry of the call itself.
 func (g *Guard) logKinds(entry calls.Call, resp *adminv1.ApplySettingsResponse) {
 	for _, kind := range settings.Kinds {
 		var subjects, changes []string
@@ -37,12 +38,14 @@ func (g *Guard) logKinds(entry calls.Call, resp *adminv1.ApplySettingsResponse) 
 		if kind == settings.KindGroup && resp.GetAllowsRemovals() {
 			subjects = slices.Insert(subjects, 0, "--allow-removals")
 		}
+
 		if len(subjects) == 0 {
 			continue
 		}
 		if kind == settings.KindAccess { // as for a call of SetAccess
 			subjects = []string{g.Group}
 		}
+
 		entry.Action = kindActions[kind]
 		entry.Subjects = subjects
 		entry.Result = calls.Done
@@ -51,12 +54,14 @@ func (g *Guard) logKinds(entry calls.Call, resp *adminv1.ApplySettingsResponse) 
 	}
 }
 
-// warningsOf returns the protections that a call has removed. It joins them into messages that fit the log.
+// warningsOf returns warnings about the protections that a call has removed, according to its response. It
+// joins the warnings into as few messages as fit the log's limit.
 func warningsOf(resp any) (messages []string) {
 	r, ok := resp.(interface{ GetRemovedProtections() []string })
 	if !ok {
 		return nil
 	}
+
 	const separator = ". "
 	for _, text := range r.GetRemovedProtections() {
 		text = phrase.Clip("warning: "+text, calls.MaxText)
@@ -69,13 +74,15 @@ func warningsOf(resp any) (messages []string) {
 	return messages
 }
 
-// settingsSubjects returns the options of a request that changes settings, and the names of its documents.
+// settingsSubjects returns the options of a request that changes settings, and the names of its documents. It
+// returns nil for any other request.
 func settingsSubjects(req any) (subjects []string) {
 	addOption := func(name string, set bool) {
 		if set {
 			subjects = append(subjects, name)
 		}
 	}
+
 	switch r := req.(type) {
 	case *adminv1.ApplySettingsRequest:
 		addOption("--allow-removals", r.GetAllowRemovals())

@@ -12,33 +12,36 @@ import (
 	"github.com/fanout-io/fanout/pkg/access"
 )
 
-// watchGrace is how long a call that follows something may go on after the login has ended. The client then makes it
-// again, with a new token.
+// watchGrace is how long a watch may continue after the caller's login has expired. The client then starts the
+// watch again, with a new token.
 const watchGrace = time.Hour
 
-// errLoginEnded ends such a call.
+// errLoginEnded ends a watch whose watchGrace has passed.
 var errLoginEnded = status.Error(codes.Unavailable, "your login has ended; connect again")
 
-// isWatch reports whether a call goes on until the client ends it.
+// isWatch reports whether a request asks for a call that continues until the client ends it.
 func isWatch(req any) bool {
 	w, watches := req.(interface{ GetWatch() bool })
 	f, reads := req.(interface{ GetFollow() bool })
 	return watches && w.GetWatch() || reads && f.GetFollow()
 }
 
+// loginKey is the context key of the *login.Person.
 type loginKey struct{}
 
-// WithLogin adds the person who makes a call, whose token was verified. Guards whose way is Login need it.
+// WithLogin stores the person who makes a call in the context. The person's token must have been verified. A
+// guard whose entry point is Login refuses every call without such a context.
 func WithLogin(ctx context.Context, p *login.Person) context.Context {
 	return context.WithValue(ctx, loginKey{}, p)
 }
 
-// PersonOf returns a person as bindings name them.
+// PersonOf converts a person who logged in to the form in which the bindings of the access table name people.
 func PersonOf(p *login.Person) access.Person {
 	return access.Person{Name: access.OIDC + p.Name, Teams: p.Teams}
 }
 
-// explainOmittedTeams adds to a refusal that the login of the caller lacks their groups, if it does.
+// explainOmittedTeams adds a hint to a PermissionDenied error if the login server has left the caller's teams
+// out of the token. It returns any other error unchanged.
 func explainOmittedTeams(ctx context.Context, err error) error {
 	p, _ := ctx.Value(loginKey{}).(*login.Person)
 	if p == nil || !p.TeamsOmitted || status.Code(err) != codes.PermissionDenied {
@@ -47,7 +50,7 @@ func explainOmittedTeams(ctx context.Context, err error) error {
 	return status.Error(codes.PermissionDenied, status.Convert(err).Message()+". "+login.TeamsOmittedText)
 }
 
-// loggedInCaller returns the caller of a call on the way Login.
+// loggedInCaller returns the caller that WithLogin has stored in the context.
 func (g *Guard) loggedInCaller(ctx context.Context) (Caller, error) {
 	p, ok := ctx.Value(loginKey{}).(*login.Person)
 	if !ok {
@@ -56,12 +59,15 @@ func (g *Guard) loggedInCaller(ctx context.Context) (Caller, error) {
 	return Caller{Person: PersonOf(p), identity: p.Issuer + " " + p.Subject, watchDeadline: p.Expiry.Add(watchGrace), guard: g}, nil
 }
 
-// Invoke makes a call of a person who logged in within this process. It is checked and logged like any other.
+// Invoke runs handler for a person who logged in, within this process and without a gRPC connection. The call
+// is checked and logged like any other call of method.
 func (g *Guard) Invoke(ctx context.Context, method string, req any, handler grpc.UnaryHandler) (any, error) {
 	return g.interceptUnary(ctx, req, &grpc.UnaryServerInfo{FullMethod: method}, handler)
 }
 
-// Check returns why a person who logged in may not make a call, or nil. also is what only a handler checks.
+// Check returns the error with which a call of a person who logged in would be refused, or nil. It neither
+// makes nor logs the call. extraCheck, which may be nil, adds the checks that otherwise only the handler
+// makes.
 func (g *Guard) Check(ctx context.Context, method string, req any, extraCheck func(context.Context) error) error {
 	rules, caller, err := g.identify(ctx, method)
 	if err == nil {

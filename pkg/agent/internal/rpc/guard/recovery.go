@@ -11,14 +11,16 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// Headquarters has the state of a recovery. *member.Member implements it, and describes the methods.
+// Headquarters reports the state of a recovery of headquarters. *member.Member implements it, and documents
+// the methods.
 type Headquarters interface {
 	Suspended() bool
 	AccessInDoubt() bool
 	Catalog() *catalog.Snapshot
 }
 
-// recoveryMethods are those that a recovery needs. They give a site neither records nor content.
+// recoveryMethods are the methods that a recovery needs, and that stay available during it. They give a site
+// neither records nor content.
 var recoveryMethods = map[string]bool{
 	treev1.TreeService_Attach_FullMethodName:           true,
 	treev1.TreeService_Identify_FullMethodName:         true,
@@ -31,12 +33,15 @@ var recoveryMethods = map[string]bool{
 	adminv1.AdminService_FinishRestore_FullMethodName:  true,
 }
 
-// checkRecovery refuses the sites and users that may have been revoked without this headquarters knowing it.
+// checkRecovery limits the calls while headquarters is suspended, for example because it waits for its
+// restore. Such a headquarters may lack revocations, so it refuses the sites and users that could have been
+// revoked.
 func (g *Guard) checkRecovery(method string, rules access.Method, caller Caller) error {
 	hq := g.Headquarters
 	if hq == nil || rules.Anybody || recoveryMethods[method] || !hq.Suspended() {
 		return nil
 	}
+
 	if caller.Agent.Site != "" && caller.Agent.Group != g.Group {
 		return status.Error(codes.Unavailable, "headquarters waits for its restore, or was replaced: run 'fanoutctl status' there")
 	}

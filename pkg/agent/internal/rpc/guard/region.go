@@ -15,14 +15,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// RegionOf returns what the caller of a call may view. It is nil if that is all that this agent knows.
+// RegionOf returns the groups that the caller of a call may view. It returns nil if the caller may view all
+// groups that this agent knows.
 func RegionOf(ctx context.Context) *region.Region {
 	c, _ := From(ctx)
 	return c.region()
 }
 
-// region reads the roles at each call, since they may change during a watch. A role for a group also shows those below it,
-// as that group's own agents would.
+// region returns the groups that the caller may view, or nil if there is no limit. It reads the roles each
+// time, because they may change during a watch.
 func (c Caller) region() *region.Region {
 	g := c.guard
 	knowsGroups := g != nil && g.Catalog != nil
@@ -30,10 +31,13 @@ func (c Caller) region() *region.Region {
 	if !knowsGroups || !needsRole {
 		return nil
 	}
+
 	patterns, viewsAll := access.Views(g.Tables.Access(), c.Person)
 	if viewsAll || catalog.MatchPatterns(patterns, nil, g.Group) {
 		return nil
 	}
+
+	// A role for a group also covers the groups below it, as it does at that group's own agents.
 	return region.New(g.Catalog(), func(group string) bool {
 		for ; grouppath.Below(group, g.Group); group = grouppath.Parent(group) {
 			if catalog.MatchPatterns(patterns, nil, group) {
@@ -44,7 +48,8 @@ func (c Caller) region() *region.Region {
 	})
 }
 
-// isAnsweredByRegion reports whether a request has no field for a group, and is answered for the caller's region instead.
+// isAnsweredByRegion reports whether a request has no field for a group, and is answered for the caller's
+// region instead.
 func isAnsweredByRegion(req any) bool {
 	switch r := req.(type) {
 	case *adminv1.DescribeRequest, *adminv1.ImagesRequest, *adminv1.RolloutsRequest, *adminv1.TopRequest:
@@ -55,7 +60,8 @@ func isAnsweredByRegion(req any) bool {
 	return false
 }
 
-// limitAnswer returns an answer as the caller may see it, or nil.
+// limitAnswer returns the part of an answer that the caller may view, or nil if there is no such part. It
+// limits only the answers of methods with the verb View.
 func (c Caller) limitAnswer(rules access.Method, answer any) any {
 	message, isMessage := answer.(proto.Message)
 	if !isMessage || rules.Verb != access.View {
@@ -67,7 +73,7 @@ func (c Caller) limitAnswer(rules access.Method, answer any) any {
 	return answer
 }
 
-// limitError removes other regions from the names that an error suggests.
+// limitError redacts the groups and sites of other regions in an error that may suggest similar names.
 func (c Caller) limitError(err error) error {
 	code := status.Code(err)
 	if code != codes.NotFound && code != codes.InvalidArgument {

@@ -32,14 +32,14 @@ func NewLinks() *Links {
 	}, []string{"link", "direction", "lane"})}
 }
 
-// StatsHandler returns the handler that counts the messages of one connection or server. ownGroup is the group
-// of this site. linkKind returns the kind of the link. If linkKind is nil, the kind is derived from the method
-// and the request of each call.
+// Through returns the handler that counts the messages which pass through one connection or server. ownGroup
+// is the group of this site. linkKind returns the kind of the link. If linkKind is nil, the kind is derived
+// from the method and the request of each call.
 func (l *Links) Through(ownGroup string, linkKind func() string) stats.Handler {
 	return &linkStats{links: l, ownGroup: ownGroup, linkKind: linkKind}
 }
 
-// linkStats implements stats.Handler. Links.StatsHandler describes its fields.
+// linkStats implements stats.Handler. Links.Through describes its fields.
 type linkStats struct {
 	links    *Links
 	ownGroup string

@@ -243,9 +243,9 @@ func (p *Peers) TransferOn(_ context.Context, addr string, n int) (transferv1.Tr
 	return transferv1.NewTransferServiceClient(c), nil
 }
 
-// CertificateRenewed makes later calls use new connections, which present the new certificate of this site.
-// Calls in progress continue on their old connections. The other side closes those when the old certificate
-// expires.
+// Renewed must be called after the certificate of this site was renewed. It makes later calls use new
+// connections, which present the new certificate. Calls in progress continue on their old connections. The
+// other side closes those when the old certificate expires.
 func (p *Peers) Renewed() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -11,7 +11,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// UnrelatedError means that the agent at an address belongs neither to the own group nor to one above it.
+// UnrelatedError means that the agent at an address belongs neither to this site's group nor to a group above
+// it.
 type UnrelatedError struct {
 	Peer  identity.ID
 	Group string // the own one
@@ -21,7 +22,8 @@ func (e *UnrelatedError) Error() string {
 	return fmt.Sprintf("%s is neither of group %s nor of one above it", e.Peer, e.Group)
 }
 
-// connectionFailure returns why the connection for a call failed. It is nil if it didn't, or if the cause is unknown.
+// connectionFailure returns the reason why the connection for a call failed, given the error of the call. It
+// returns nil if the connection did not fail, or if the reason is unknown.
 func connectionFailure(err error) error {
 	var call *callerr.Error
 	if !errors.As(err, &call) {
@@ -30,7 +32,8 @@ func connectionFailure(err error) error {
 	return call.Cause()
 }
 
-// RefusedPeer returns the agent at an address if the connection to it failed because of its group, or nil.
+// RefusedPeer returns the group and site of the agent that was called, if err means that this site refused the
+// connection because of that agent's group. Otherwise it returns nil.
 func RefusedPeer(err error) *treev1.IdentifyResponse {
 	var unrelated *UnrelatedError
 	if !errors.As(connectionFailure(err), &unrelated) || unrelated.Peer.Site == "" {
@@ -39,12 +42,13 @@ func RefusedPeer(err error) *treev1.IdentifyResponse {
 	return &treev1.IdentifyResponse{Group: unrelated.Peer.Group, Site: unrelated.Peer.Site}
 }
 
+// matchError returns a function that reports whether an error wraps target.
 func matchError(target error) func(error) bool {
 	return func(err error) bool { return errors.Is(err, target) }
 }
 
-// handshakeFailures explains handshakes that fail though the other side answers. Neither to start an agent nor to fix the
-// network helps then.
+// handshakeFailures lists the ways in which a handshake can fail although the other side answers, each with an
+// explanation and a fix. In these cases it does not help to start an agent or to repair the network.
 var handshakeFailures = []struct {
 	is          func(error) bool
 	detail, fix string
@@ -67,8 +71,8 @@ var handshakeFailures = []struct {
 		"check whether this site's certificate has expired or was revoked, and whether its authority is in the file of tls.ca there"},
 }
 
-// ExplainHandshake explains why the connection to an agent that answers failed, and the fix. It returns "" if there
-// is no answer, as far as is known.
+// ExplainHandshake returns the explanation and the fix for a call that failed in the handshake, although the
+// other side answered. It returns empty strings if err does not show that the other side has answered.
 func ExplainHandshake(err error) (detail, fix string) {
 	cause := connectionFailure(err)
 	for _, h := range handshakeFailures {
