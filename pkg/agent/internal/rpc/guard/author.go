@@ -42,7 +42,7 @@ func (a Author) WhyUnauthorized(table *catalogv1.Access, hq string, action acces
 	switch {
 	case a.Name == access.Local:
 		return ""
-	case a.Name == access.NameOf("", access.Local):
+	case a.Name == access.NameOf("", access.Local): // a user with a certificate whose name happens to be "local"
 		id.Group = ""
 	case isAgent:
 		id = identity.ID{Group: hq, Site: site}

@@ -37,14 +37,27 @@ func OnlyHosts(c config.HTTP, next http.Handler) http.Handler {
 		if name, _, err := net.SplitHostPort(host); err == nil {
 			host = name
 		}
-		_, err := netip.ParseAddr(strings.Trim(host, "[]"))
-		if err != nil && (!slices.Contains(allowed, origin.Host(host)) || host != "" && origin.Host(host) == "") {
+		if !isAllowedHost(host, allowed) {
 			http.Error(w, fmt.Sprintf("the host %.100q is not in http.hosts of this agent's configuration", host),
 				http.StatusMisdirectedRequest)
 			return
 		}
 		next.ServeHTTP(w, r)
 	})
+}
+
+// isAllowedHost reports whether host, which has no port, is an IP address or one of the allowed names.
+func isAllowedHost(host string, allowed []string) bool {
+	if _, err := netip.ParseAddr(strings.Trim(host, "[]")); err == nil {
+		return true
+	}
+
+	// An invalid name is normalized to "", and must not pass as a request without a host.
+	name := origin.Host(host)
+	if host != "" && name == "" {
+		return false
+	}
+	return slices.Contains(allowed, name)
 }
 
 // OnlyLocalPage returns a handler that applies http.pageFrom. If that is "loopback", only clients on the

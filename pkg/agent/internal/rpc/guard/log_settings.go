@@ -42,7 +42,7 @@ func (g *Guard) logKinds(entry calls.Call, resp *adminv1.ApplySettingsResponse) 
 		if len(subjects) == 0 {
 			continue
 		}
-		if kind == settings.KindAccess { // as for a call of SetAccess
+		if kind == settings.KindAccess { // use the same subject as a call of SetAccess
 			subjects = []string{g.Group}
 		}
 
@@ -65,7 +65,8 @@ func warningsOf(resp any) (messages []string) {
 	const separator = ". "
 	for _, text := range r.GetRemovedProtections() {
 		text = phrase.Clip("warning: "+text, calls.MaxText)
-		if last := len(messages) - 1; last >= 0 && len(messages[last]+separator+text) <= calls.MaxText {
+		last := len(messages) - 1
+		if last >= 0 && len(messages[last]+separator+text) <= calls.MaxText {
 			messages[last] += separator + text
 		} else {
 			messages = append(messages, text)
@@ -89,7 +90,8 @@ func settingsSubjects(req any) (subjects []string) {
 		addOption("--prune", r.GetPrune())
 		addOption("--prune-all", r.GetPruneAll())
 		addOption("access", r.GetAccess() != nil)
-		return slices.Concat(subjects, namesOf(r.GetBudgets()), namesOf(r.GetPolicies()), namesOf(r.GetPlans()), namesOf(r.GetGroups()))
+		return slices.Concat(subjects,
+			namesOf(r.GetBudgets()), namesOf(r.GetPolicies()), namesOf(r.GetPlans()), namesOf(r.GetGroups()))
 	case *adminv1.SetPoliciesRequest:
 		return append(namesOf(r.GetPolicies()), r.GetRemove()...)
 	case *adminv1.SetBudgetsRequest:

@@ -21,9 +21,11 @@ var errLoginEnded = status.Error(codes.Unavailable, "your login has ended; conne
 
 // isWatch reports whether a request asks for a call that continues until the client ends it.
 func isWatch(req any) bool {
-	w, watches := req.(interface{ GetWatch() bool })
-	f, reads := req.(interface{ GetFollow() bool })
-	return watches && w.GetWatch() || reads && f.GetFollow()
+	if r, ok := req.(interface{ GetWatch() bool }); ok && r.GetWatch() {
+		return true
+	}
+	r, ok := req.(interface{ GetFollow() bool })
+	return ok && r.GetFollow()
 }
 
 // loginKey is the context key of the *login.Person.
@@ -56,7 +58,13 @@ func (g *Guard) loggedInCaller(ctx context.Context) (Caller, error) {
 	if !ok {
 		return Caller{guard: g}, status.Error(codes.Unauthenticated, "you are not logged in")
 	}
-	return Caller{Person: PersonOf(p), identity: p.Issuer + " " + p.Subject, watchDeadline: p.Expiry.Add(watchGrace), guard: g}, nil
+
+	return Caller{
+		Person:        PersonOf(p),
+		identity:      p.Issuer + " " + p.Subject,
+		watchDeadline: p.Expiry.Add(watchGrace),
+		guard:         g,
+	}, nil
 }
 
 // Invoke runs handler for a person who logged in, within this process and without a gRPC connection. The call

@@ -45,11 +45,14 @@ func (g *Guard) checkRecovery(method string, rules access.Method, caller Caller)
 	if caller.Agent.Site != "" && caller.Agent.Group != g.Group {
 		return status.Error(codes.Unavailable, "headquarters waits for its restore, or was replaced: run 'fanoutctl status' there")
 	}
-	isUser := caller.Agent.Site == "" && caller.Name != access.Local && !caller.isTrusted
+
 	snap := hq.Catalog()
 	if rules.Verb == access.Publish && !snap.Founded() {
 		return status.Error(codes.FailedPrecondition, "headquarters has no catalog, and waits for its restore: see 'fanoutctl status'")
 	}
+
+	// Users may still view a headquarters that has no records yet.
+	isUser := caller.Agent.Site == "" && caller.Name != access.Local && !caller.isTrusted
 	seesNoRecords := rules.Verb == access.View && !snap.Founded() && !snap.Restoring()
 	if !isUser || seesNoRecords || !hq.AccessInDoubt() {
 		return nil

@@ -14,8 +14,8 @@ import (
 // UnrelatedError means that the agent at an address belongs neither to this site's group nor to a group above
 // it.
 type UnrelatedError struct {
-	Peer  identity.ID
-	Group string // the own one
+	Peer  identity.ID // the identity that the other side presented
+	Group string      // the group of this site
 }
 
 func (e *UnrelatedError) Error() string {
@@ -47,10 +47,13 @@ func matchError(target error) func(error) bool {
 	return func(err error) bool { return errors.Is(err, target) }
 }
 
+// isNotTLS reports whether the other side answered a handshake with something other than TLS.
+func isNotTLS(err error) bool { return errors.As(err, new(tls.RecordHeaderError)) }
+
 // handshakeFailures lists the ways in which a handshake can fail although the other side answers, each with an
 // explanation and a fix. In these cases it does not help to start an agent or to repair the network.
 var handshakeFailures = []struct {
-	is          func(error) bool
+	matches     func(error) bool
 	detail, fix string
 }{
 	{matchError(identity.ErrUntrusted), "the agent there has a certificate from an authority that is not trusted here",
@@ -63,7 +66,7 @@ var handshakeFailures = []struct {
 	{matchError(identity.ErrNotYetValid), "the certificate of the agent there is not valid yet, by the clock here",
 		"synchronise the clocks of both machines with NTP"},
 	{callerr.Terminated, callerr.TerminatedText, callerr.TerminatedFix},
-	{func(err error) bool { return errors.As(err, new(tls.RecordHeaderError)) }, "the server there does not speak TLS",
+	{isNotTLS, "the server there does not speak TLS",
 		"correct the address, if it is not the fabric.listen of an agent; or set tls in the configuration of that agent"},
 	{matchError(callerr.ErrProtocol), "the server there is not an agent",
 		"correct the address: it must lead to the fabric.listen of an agent"},
@@ -75,9 +78,9 @@ var handshakeFailures = []struct {
 // other side answered. It returns empty strings if err does not show that the other side has answered.
 func ExplainHandshake(err error) (detail, fix string) {
 	cause := connectionFailure(err)
-	for _, h := range handshakeFailures {
-		if cause != nil && h.is(cause) {
-			return h.detail, h.fix
+	for _, failure := range handshakeFailures {
+		if cause != nil && failure.matches(cause) {
+			return failure.detail, failure.fix
 		}
 	}
 	return "", ""
