@@ -140,11 +140,11 @@ func (s *Rollout) addGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) {
 // It promotes the earlier image of each ref, and unpublishes the refs that had no earlier image.
 func commandsToReplaceKept(kept []*catalogv1.KeptImage) string {
 	var earlier, commands []string
-	for _, k := range kept {
-		if k.GetEarlier() == "" {
-			commands = append(commands, "fanoutctl unpublish "+k.GetRef())
+	for _, image := range kept {
+		if image.GetEarlier() == "" {
+			commands = append(commands, "fanoutctl unpublish "+image.GetRef())
 		} else {
-			earlier = append(earlier, k.GetRef()+"@"+k.GetEarlier())
+			earlier = append(earlier, image.GetRef()+"@"+image.GetEarlier())
 		}
 	}
 

@@ -137,10 +137,10 @@ func (f Fabric) NewLogins(before *catalog.Snapshot, sites []*treev1.SiteHealth) 
 
 // closedProjects returns the sorted projects that contain a repository which needs a login with the rules
 // next, but not with the rules old.
-func (f Fabric) closedProjects(old, next pull.Rules) []string {
+func (f Fabric) closedProjects(oldRules, newRules pull.Rules) []string {
 	closed := map[string]bool{}
 	for repo := range f.snap.Repositories("**") {
-		if next.NeedsLogin(repo) && !old.NeedsLogin(repo) {
+		if newRules.NeedsLogin(repo) && !oldRules.NeedsLogin(repo) {
 			project, _, _ := strings.Cut(repo, "/")
 			closed[project] = true
 		}
@@ -166,8 +166,8 @@ func (f Fabric) PullAccount(before, after *catalogv1.PullAccount, sites []*treev
 		atHeadquarters := site.GetGroup() == f.groups[0].Path
 		needsRobot := isHarbor && isValid
 		// Headquarters' Harbor may have a robot of this name even if the account is not valid there.
-		mayHaveOriginal := isHarbor && atHeadquarters
-		mayHaveRobot := needsRobot || mayHaveOriginal
+		isHeadquartersHarbor := isHarbor && atHeadquarters
+		mayHaveRobot := needsRobot || isHeadquartersHarbor
 		losesSecret := after != nil && len(after.GetSecrets()) < len(before.GetSecrets())
 		revoked := before != nil && after == nil
 		tooOld := site.GetRegistryType() == embeddedRegistry && site.GetVersion() != "" && site.GetPull() == nil
@@ -181,7 +181,7 @@ func (f Fabric) PullAccount(before, after *catalogv1.PullAccount, sites []*treev
 				"'fanoutctl status' says which of these sites need that")
 		case needsRobot:
 			found.add(site, "Harbor does not follow by itself; run 'fanoutctl harbor setup --pull-account' at these sites")
-		case mayHaveOriginal && revoked:
+		case isHeadquartersHarbor && revoked:
 			found.add(site, "if headquarters' Harbor has a robot of this name, it keeps working until you disable it there; "+
 				"'fanoutctl harbor setup' does that if --pull-account has named it before")
 		case isHarbor && wasValid && !isValid:
