@@ -76,7 +76,7 @@ func RolloutOf(r *catalogv1.Rollout) Rollout {
 		summary.Wave = fmt.Sprintf("%d/%d %s", i+1, len(r.GetWaves()), r.GetWaves()[i].GetName())
 	}
 
-	// The phase began with the first of the latest steps that all have this phase.
+	// Go back through the steps to find the one with which the current phase began.
 	for _, step := range slices.Backward(r.GetSteps()) {
 		if step.GetPhase() != r.GetPhase() {
 			break

@@ -77,6 +77,7 @@ func (v *View) ServedAtFreeze(
 	}
 
 	recordAtFreeze, known := snap.AtFreeze(f, record)
+	// If the group does not keep the tag, it did not serve an image, even if the earlier record is lost.
 	if !known {
 		return "", !v.KeepsIn(snap, ref)
 	}

@@ -99,6 +99,7 @@ func (x *Promotions) Of(snap *catalog.Snapshot, repos map[string]bool) (out []Pr
 		}
 	}
 
+	// Drop the promotions whose image is gone. currentImages caches the result of imagesOf by repository.
 	currentImages := map[string]map[string]bool{}
 	return slices.DeleteFunc(out, func(p Promotion) bool {
 		if currentImages[p.To.Repository] == nil {

@@ -192,7 +192,8 @@ func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64
 		}
 	}
 
-	// Among the tags that compete for the places, count the changed ones, and collect the others.
+	// Look at the tags that count against the limit. Count the tags that may have been moved or deleted since
+	// the revision, and collect the others.
 	selects := tagfilter.For(rule.GetTags(), repo)
 	changed := 0
 	var current []*catalogv1.Record
@@ -215,12 +216,14 @@ func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64
 		}
 	}
 
-	// Without a rule, the limit counts tags instead of images, so the count of images below does not apply.
+	// Without a rule, the limit counts tags instead of images. The record was then certainly kept only if no
+	// tag has changed.
 	if rule == nil {
 		return changed == 0
 	}
 
-	// Go from the newest tag to the oldest, and count the images that are newer than the record's image.
+	// Go from the newest tag to the oldest, and count the images that are newer than the record's image. The
+	// record was kept if these images and the changed tags together stay below the limit.
 	slices.SortFunc(current, catalog.CompareAge)
 	newer := map[string]bool{}
 	for _, rec := range current {

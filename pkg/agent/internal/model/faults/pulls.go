@@ -135,8 +135,8 @@ func (f Fabric) NewLogins(before *catalog.Snapshot, sites []*treev1.SiteHealth) 
 	return found.list()
 }
 
-// closedProjects returns the sorted projects that contain a repository which needs a login with the rules
-// next, but not with the rules old.
+// closedProjects returns the sorted names of the projects in which some repository needs a login with
+// newRules, but not with oldRules.
 func (f Fabric) closedProjects(oldRules, newRules pull.Rules) []string {
 	closed := map[string]bool{}
 	for repo := range f.snap.Repositories("**") {

@@ -57,6 +57,9 @@ func (m *Member) AccessInDoubt() bool {
 	if !m.Suspended() || recovery.IsReplaced(state) || recovery.IsUnfollowed(state) {
 		return false
 	}
+
+	// Before and while a backup is loaded, the rules are always in doubt. After that, the doubt ends when all
+	// groups have answered.
 	return !recovery.IsPending(state) || !m.GroupsHaveAnswered()
 }
 
