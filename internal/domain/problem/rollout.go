@@ -124,12 +124,14 @@ func (s *Rollout) addGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) {
 		})
 	}
 
-	switch {
-	case r.GetUndone() == nil:
-	// The rollout was not rolled back, so the release may run.
-	case health == "", health == running.NotDeployed, health == running.Unused:
-	// No cluster of the group has reported that it runs the release.
-	case health == running.Unknown:
+	// After a rollback, note whether the release still runs in the group.
+	if r.GetUndone() == nil {
+		return
+	}
+	switch health {
+	case "", running.NotDeployed, running.Unused:
+		return // no cluster of the group has reported that it runs the release
+	case running.Unknown:
 		s.MayStillRun = append(s.MayStillRun, path)
 	default:
 		s.StillRunning = append(s.StillRunning, path)
@@ -228,13 +230,16 @@ func (l *list) addRollout(r Rollout) {
 
 	l.addStillRunning(r, p)
 
-	// The tree is only a region if its top group is not headquarters.
+	if r.Ended {
+		return
+	}
+
+	// An agent below headquarters sees only its own region, so the top group of its tree has a parent.
 	groups := l.Tree.GetGroups()
 	isRegion := len(groups) > 0 && grouppath.Parent(groups[0].GetGroup()) != ""
+	waitsOutsideRegion := isRegion && len(l.filterInTree(slices.Concat(r.Awaited, r.Failed))) == 0
 	switch {
-	case r.Ended:
-		return
-	case isRegion && len(l.filterInTree(slices.Concat(r.Awaited, r.Failed))) == 0:
+	case waitsOutsideRegion:
 		// It is not a problem of this region that the rollout waits for a person at headquarters, or for
 		// another region. Only the region's own groups count.
 		isElsewhere := func(x UnknownHealth) bool { return len(l.filterInTree([]string{x.Group})) == 0 }
