@@ -52,9 +52,9 @@ func (l *list) addGroups() {
 func (l *list) addSiteProblem(g *group, s *site, p Problem) {
 	switch {
 	case p.Cause == string(states.Behind) && len(g.Troubles) > 0:
-	// The site is behind only because the whole group gets no records.
+		// The site is behind only because the whole group gets no records.
 	case p.Cause == cause.RefusedByCatalog && Condition(s, cause.PolicyLost) != nil:
-	// The refused push waits for the lost policy, which is listed as a problem.
+		// The refused push waits for the lost policy, which is listed as a problem.
 	case isSuspension(p) || p.Cause == cause.PolicyLost:
 		// All members report this. Without the site in the subject, it is listed only once.
 		p.Subject.Site = ""

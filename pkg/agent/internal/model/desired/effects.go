@@ -61,7 +61,7 @@ func Effects(
 		effect := effectByKey[key]
 		switch {
 		case oldSettings == newSettings:
-		// Nothing changes for this group.
+			// Nothing changes for this group.
 		case effect != nil:
 			effect.Groups = append(effect.Groups, path)
 		case comparedRecords > maxComparedRecords:
@@ -158,7 +158,7 @@ func (c *comparison) effect(oldGroup, newGroup *catalogv1.Group) *Effect {
 			keepsAfter := change.after.Has(ref)
 			switch {
 			case catalog.Tombstone(record):
-			// The tag is deleted for all groups.
+				// The tag is deleted for all groups.
 			case hasNow:
 				present = append(present, record)
 				if !keepsAfter && catalog.ShownBy(record, group) != "" {
