@@ -12,37 +12,46 @@ import (
 	"github.com/fanout-io/fanout/internal/names/states"
 )
 
-// Unpublish is the document of `unpublish`.
+// Unpublish is the document of `unpublish`, which deletes a tag at all sites.
 type Unpublish struct {
-	SchemaVersion int        `json:"schemaVersion"`
-	Ref           string     `json:"ref"`
-	Digest        string     `json:"digest"`
-	Revision      uint64     `json:"revision"`
-	UndoUntil     *time.Time `json:"undoUntil,omitempty"`
-	// Already means that the tag was deleted before, by DeletedBy at DeletedAt.
+	SchemaVersion int    `json:"schemaVersion"`
+	Ref           string `json:"ref"`
+	Digest        string `json:"digest"`
+	Revision      uint64 `json:"revision"`
+	// UndoUntil is the time until which `undo` can restore the tag. A purge has none.
+	UndoUntil *time.Time `json:"undoUntil,omitempty"`
+
+	// Already means that the tag had been deleted earlier, by DeletedBy at DeletedAt.
 	Already   bool       `json:"already"`
 	DeletedBy string     `json:"deletedBy,omitempty"`
 	DeletedAt *time.Time `json:"deletedAt,omitempty"`
-	Sites     *[]Site    `json:"sites,omitempty"` // with --wait; "delivered" means that the tag is deleted there
-	// AsOf is the time of Sites.
+
+	// Sites has the state of the ref at each site. It is set only with --wait. The state "delivered" means
+	// that the tag is deleted there.
+	Sites *[]Site `json:"sites,omitempty"`
+	// AsOf is the time at which Sites was current.
 	AsOf *time.Time `json:"asOf,omitempty"`
+
 	// PurgedImages is set with --purge.
 	*PurgedImages
 }
 
-// PurgedImages is what a purge adds to Unpublish.
+// PurgedImages contains the fields that a purge adds to Unpublish. A purge removes images from all sites for
+// good.
 type PurgedImages struct {
-	// Purged are the digests of the images. KeptBy are the other refs of the repository that have one of
-	// them, which is then not removed. Elsewhere are the refs of other repositories that have one, or a part of one.
-	Purged    []string `json:"purged,omitempty"`
-	KeptBy    []string `json:"keptBy,omitempty"`
+	// Purged are the digests of the purged images.
+	Purged []string `json:"purged,omitempty"`
+	// KeptBy are the other refs of the repository that point to a purged image. Such an image is not removed.
+	KeptBy []string `json:"keptBy,omitempty"`
+	// Elsewhere are the refs of other repositories that have a purged image, or a part of it.
 	Elsewhere []string `json:"elsewhere,omitempty"`
-	// Shared are the manifests that stay, because the other images in SharedWith have them, too.
+	// Shared are the digests of the manifests that stay, because other images contain them too. SharedWith are
+	// the refs of these images.
 	Shared     []string `json:"shared,omitempty"`
 	SharedWith []string `json:"sharedWith,omitempty"`
 }
 
-// UnpublishOf converts a response.
+// UnpublishOf converts the response of Unpublish to its document.
 func UnpublishOf(resp *adminv1.UnpublishResponse) Unpublish {
 	return Unpublish{
 		SchemaVersion: SchemaVersion,
@@ -56,11 +65,12 @@ func UnpublishOf(resp *adminv1.UnpublishResponse) Unpublish {
 	}
 }
 
-// Text returns what was deleted, and until when it can be restored.
+// Text describes what was deleted, and until when it can be restored.
 func (u Unpublish) Text(style Style) string {
 	if u.PurgedImages != nil {
 		return u.purgeText(style)
 	}
+
 	ref := style.paint(bold, Clean(u.Ref))
 	text := fmt.Sprintf("%s was deleted as revision %s; all sites will delete the tag. Previous digest: %s", ref, count(u.Revision), Clean(u.Digest))
 	if u.Already {
@@ -73,6 +83,7 @@ func (u Unpublish) Text(style Style) string {
 		}
 		text += "; nothing was changed. Previous digest: " + Clean(u.Digest)
 	}
+
 	if u.Sites != nil {
 		gone, total := countDelivered(*u.Sites)
 		text += fmt.Sprintf("\nDeleted at %d of %s", gone, Plural(total, "site"))
@@ -83,7 +94,8 @@ func (u Unpublish) Text(style Style) string {
 	return text + "\n"
 }
 
-// countDelivered counts the sites that match the catalog, and all sites that subscribe to the ref.
+// countDelivered returns the number of sites at which a ref matches the catalog, and the number of all sites
+// that subscribe to the ref.
 func countDelivered(sites []Site) (delivered, total int) {
 	var c states.Count
 	for _, x := range sites {
@@ -98,16 +110,17 @@ type Changed struct {
 	Ref           string `json:"ref"`
 	Digest        string `json:"digest"`
 	Revision      uint64 `json:"revision"`
-	Settled       uint32 `json:"settled,omitempty"`
-	// Losers are the digests of the resolved conflicts.
+	// Settled is the number of resolved conflicts.
+	Settled uint32 `json:"settled,omitempty"`
+	// Losers are the digests that lost in the resolved conflicts.
 	Losers []string `json:"losers,omitempty"`
-	// Waiting are the sites that show the ref only after a promotion, since a policy stages the repository.
+	// Waiting are the sites that serve the ref only after a promotion, since a policy stages the repository.
 	Waiting []string `json:"waiting,omitempty"`
-	// RolledBack is why the image should not be promoted; nil if there is no reason.
+	// RolledBack is set if the image should not be promoted, because it was rolled back or refused before.
 	RolledBack *RolledBack `json:"rolledBack,omitempty"`
 }
 
-// UndoneOf converts a response.
+// UndoneOf converts the response of Undo to its document.
 func UndoneOf(resp *adminv1.UndoResponse) Changed {
 	doc := Changed{
 		SchemaVersion: SchemaVersion,
@@ -116,6 +129,7 @@ func UndoneOf(resp *adminv1.UndoResponse) Changed {
 		Revision:      resp.GetRevision(),
 		Waiting:       resp.GetWaiting(),
 	}
+
 	if resp.GetRolledBack() != nil {
 		back := rolledBackOf(resp.GetRolledBack())
 		doc.RolledBack = &back
@@ -133,6 +147,7 @@ func (c Changed) Text(style Style) string {
 	if len(c.Waiting) == 0 {
 		return text
 	}
+
 	without := fmt.Sprintf("%s still without it: %s. ", Plural(len(c.Waiting), "site"), shortList(c.Waiting, 5))
 	if c.RolledBack != nil {
 		return text + wrap(without+Clean(c.RolledBack.Text())+". Push a fixed image and promote that.", 0, textWidth)
@@ -144,20 +159,24 @@ func (c Changed) Text(style Style) string {
 type Conflicts struct {
 	SchemaVersion int        `json:"schemaVersion"`
 	Conflicts     []Conflict `json:"conflicts"`
-	// Undecided counts the tags that are undecided or in conflict since a restore.
+	// Undecided is the number of tags that are undecided or in conflict since a restore of headquarters.
 	Undecided int `json:"undecided,omitempty"`
 }
 
-// Conflict is a push that was replaced by another one, with the current digest of the ref.
+// Conflict describes a push that lost to another push of the same ref, at a different registry of
+// headquarters.
 type Conflict struct {
-	Ref     string     `json:"ref"`
-	Winner  Push       `json:"winner"`
-	Loser   Push       `json:"loser"`
+	Ref string `json:"ref"`
+	// Winner is the push that the ref pointed to when the conflict was found. It may have been replaced since.
+	Winner Push `json:"winner"`
+	Loser  Push `json:"loser"`
+	// Now is the push that the ref points to now.
 	Now     Push       `json:"now"`
 	NotedAt *time.Time `json:"notedAt,omitempty"`
 	Reason  string     `json:"reason"`
 }
 
+// hasVersion reports whether a version is known for any image of the conflict.
 func (c Conflict) hasVersion() bool {
 	return cmp.Or(c.Winner.Version, c.Loser.Version, c.Now.Version) != ""
 }
@@ -167,15 +186,17 @@ type Push struct {
 	Digest   string     `json:"digest"`
 	Site     string     `json:"site"`
 	PushedAt *time.Time `json:"pushedAt,omitempty"`
-	// PushedBy is the user, if the registry reported it.
+	// PushedBy is the user who pushed, if the registry reported that.
 	PushedBy    string `json:"pushedBy,omitempty"`
 	PublishedBy string `json:"publishedBy,omitempty"`
 	Revision    uint64 `json:"revision,omitempty"`
-	// Version is a numbered tag of the same image, such as "2.5.0", if the ref's own tag says less.
+	// Version is a numbered tag of the same image, such as "2.5.0". It is empty if the ref's own tag is the
+	// version, or if none is known.
 	Version string `json:"version,omitempty"`
 }
 
-// author returns who pushed, as far as it is known.
+// author returns who made the push, as far as that is known. "webhook" and "sweep" in PublishedBy are not
+// users, but the ways in which the agent found the push.
 func (p Push) author() string {
 	switch {
 	case p.PushedBy != "":
@@ -188,7 +209,7 @@ func (p Push) author() string {
 	return "unknown"
 }
 
-// ConflictsOf converts a response.
+// ConflictsOf converts the response of Conflicts to its document.
 func ConflictsOf(resp *adminv1.ConflictsResponse) Conflicts {
 	pushOf := func(x *adminv1.ConflictSide) Push {
 		return Push{
@@ -201,6 +222,7 @@ func ConflictsOf(resp *adminv1.ConflictsResponse) Conflicts {
 			Revision:    x.GetRevision(),
 		}
 	}
+
 	doc := Conflicts{SchemaVersion: SchemaVersion, Conflicts: []Conflict{}}
 	doc.Undecided = int(resp.GetUndecided())
 	for _, c := range resp.GetConflicts() {
@@ -216,9 +238,9 @@ func ConflictsOf(resp *adminv1.ConflictsResponse) Conflicts {
 	return doc
 }
 
-// Text returns a line for each push, with full digests, because one of them is needed to resolve the
-// conflict. The conflicts of a ref are listed together, followed by its current digest if that is another
-// one.
+// Text returns a line for each push. The digests are complete, because the user needs one of them to resolve
+// the conflict. The conflicts of a ref are listed together, followed by the ref's current digest if that is
+// not the winner's.
 func (c Conflicts) Text(style Style) string {
 	if len(c.Conflicts) == 0 && c.Undecided > 0 {
 		return "Undecided or in conflict since a restore: " + Plural(c.Undecided, "tag") + ". See: fanoutctl restore --finish --dry-run\n"
@@ -226,11 +248,13 @@ func (c Conflicts) Text(style Style) string {
 	if len(c.Conflicts) == 0 {
 		return "No conflicts.\n"
 	}
+
 	head := []string{"REF", "WHAT", "DIGEST", "SITE", "PUSHED", "BY"}
 	withVersions := slices.ContainsFunc(c.Conflicts, Conflict.hasVersion)
 	if withVersions {
 		head = append(head, "VERSION")
 	}
+
 	var rows [][]cell
 	addRow := func(ref, what string, p Push) {
 		cells := []cell{plain(ref), plain(what), plain(cmp.Or(p.Digest, "(deleted)")),
@@ -240,6 +264,7 @@ func (c Conflicts) Text(style Style) string {
 		}
 		rows = append(rows, cells)
 	}
+
 	for i, conflict := range c.Conflicts {
 		addRow(conflict.Ref, "lost", conflict.Loser)
 		last := i+1 == len(c.Conflicts) || c.Conflicts[i+1].Ref != conflict.Ref
@@ -254,6 +279,7 @@ func (c Conflicts) Text(style Style) string {
 			addRow(conflict.Ref, "current", conflict.Now)
 		}
 	}
+
 	return table(style, head, rows) + "\nTo resolve a conflict, run: fanoutctl conflicts settle REF --keep DIGEST\n"
 }
 
@@ -263,13 +289,13 @@ type ForgottenGroups struct {
 	DryRun        bool     `json:"dryRun"`
 	Groups        []string `json:"groups"`
 	Sites         []string `json:"sites"`
-	// Rollouts are those that skip one of the groups.
+	// Rollouts are the IDs of the rollouts that skip one of the groups.
 	Rollouts []string `json:"rollouts"`
 	// Revoked means that the certificates of the sites are revoked.
 	Revoked bool `json:"revoked,omitempty"`
 }
 
-// ForgottenOf converts a response.
+// ForgottenOf converts the response of ForgetGroup to its document. dryRun is the value from the request.
 func ForgottenOf(resp *adminv1.ForgetGroupResponse, dryRun bool) ForgottenGroups {
 	return ForgottenGroups{
 		SchemaVersion: SchemaVersion,
@@ -305,16 +331,20 @@ func (f ForgottenGroups) Text(style Style) string {
 	return text
 }
 
-// Deletions is the document of `deletions`.
+// Deletions is the document of `deletions`. It lists the deletions of tags that have not been applied to the
+// other sites.
 type Deletions struct {
 	SchemaVersion int        `json:"schemaVersion"`
 	Deletions     []Deletion `json:"deletions"`
-	// Group is set if the deletions are those of a changed subscription.
-	Group         string                `json:"group,omitempty"`
+	// Group is set if the deletions belong to a group below headquarters. They are then the tags that a change
+	// of the group's subscription would remove.
+	Group string `json:"group,omitempty"`
+	// Subscriptions are the changes that wait for approval in the answering group, and in the groups below it.
 	Subscriptions []WaitingSubscription `json:"subscriptions,omitempty"`
 }
 
-// WaitingSubscription is a changed subscription that waits for approval.
+// WaitingSubscription is a change of a group's subscription that waits for approval. Summary describes what it
+// would remove, and Mend what the user can do.
 type WaitingSubscription struct {
 	Group   string `json:"group"`
 	Summary string `json:"summary"`
@@ -327,17 +357,23 @@ type Deletion struct {
 	Digest  string     `json:"digest"`
 	Site    string     `json:"site"`
 	NotedAt *time.Time `json:"notedAt,omitempty"`
-	State   string     `json:"state"`
+	// State is one of these:
+	//   - held: the deletion waits for an operator's approval.
+	//   - noted: it is about to be applied at all sites.
+	//   - restoring: the tag is being restored.
+	//   - expiring: it is not applied at other sites, and the record has not expired yet.
+	State string `json:"state"`
 	// Lost means that the tag is recent, and that another registry of headquarters still has it.
 	Lost bool `json:"lost,omitempty"`
 }
 
-// DeletionsOf converts a response.
+// DeletionsOf converts the response of Deletions to its document.
 func DeletionsOf(resp *adminv1.DeletionsResponse) Deletions {
 	doc := Deletions{SchemaVersion: SchemaVersion, Deletions: []Deletion{}, Group: resp.GetGroup()}
 	for _, w := range resp.GetSubscriptions() {
 		doc.Subscriptions = append(doc.Subscriptions, WaitingSubscription{w.GetGroup(), w.GetSummary(), w.GetMend()})
 	}
+
 	for _, d := range resp.GetDeletions() {
 		doc.Deletions = append(doc.Deletions, Deletion{
 			Ref:     d.GetRef(),
@@ -367,20 +403,25 @@ func (d Deletions) Text(style Style) string {
 		}
 		parts = append(parts, table(style, []string{"REF", "WOULD BE REMOVED AT", "DIGEST"}, rows))
 	}
+
 	for i, w := range d.Subscriptions {
 		if i == maxTodos {
 			parts = append(parts, "The subscription also waits in "+Plural(len(d.Subscriptions)-i, "more group")+"; -o yaml lists all.\n")
 			break
 		}
+
 		text := "In " + w.Group + ", " + w.Summary + ".\n"
 		if w.Group != d.Group {
 			text += "To list the tags, run: fanoutctl deletions list --group " + w.Group + "\n"
 		}
 		parts = append(parts, text+"To decide, "+w.Mend+".\n")
 	}
+
 	return strings.Join(parts, "\n")
 }
 
+// headquartersText lists the tags that were deleted from registries of headquarters, and the commands that
+// decide about them.
 func (d Deletions) headquartersText(style Style) string {
 	rows := make([][]cell, 0, len(d.Deletions))
 	held, lost := 0, 0
@@ -395,6 +436,7 @@ func (d Deletions) headquartersText(style Style) string {
 			held++
 		}
 	}
+
 	text := table(style, []string{"REF", "DELETED AT", "STATE", "SEEN", "DIGEST ELSEWHERE"}, rows)
 	if held > 0 {
 		text += "\n" + Plural(held, "deletion") + " held. To delete the tags at every site, run: fanoutctl deletions allow REF… | --all\n" +
@@ -410,14 +452,16 @@ func (d Deletions) headquartersText(style Style) string {
 
 // Settled is the document of `deletions allow` and `deletions restore`.
 type Settled struct {
-	SchemaVersion int    `json:"schemaVersion"`
-	Settled       uint32 `json:"settled"`
+	SchemaVersion int `json:"schemaVersion"`
+	// Settled is the number of tags to which the command was applied.
+	Settled uint32 `json:"settled"`
 	// Changed is the number of tags that changed in the meantime and were left alone.
 	Changed uint32 `json:"changed,omitempty"`
-	What    string `json:"-"`
+	// What describes what happens to these tags, such as "will be restored". Only Text uses it.
+	What string `json:"-"`
 }
 
-// Text returns the numbers.
+// Text returns one line with the numbers of settled and of changed tags.
 func (x Settled) Text(Style) string {
 	text := Plural(int(x.Settled), "tag") + " " + x.What
 	if x.Changed > 0 {

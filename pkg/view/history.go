@@ -13,24 +13,27 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// NotRecorded is the cause of an episode in which the recording group itself was down. Nothing is known of that time.
+// NotRecorded is the cause of an episode in which the group that records the history was down itself. Nothing
+// is known about that time.
 const NotRecorded = cause.NotRecorded
 
-// History has the problems of some time. No command prints it: see HistoryCursor.
+// History lists the problems that existed between Since and AsOf. No command prints it directly:
+// [HistoryCursor] turns it into events.
 type History struct {
 	Since time.Time `json:"since"`
 	AsOf  time.Time `json:"asOf"`
-	// RecordedSince is when the group began to record. Nothing is known of the time before.
+	// RecordedSince is when the answering group began to record. Nothing is known about the time before.
 	RecordedSince time.Time `json:"recordedSince"`
-	// GroupRecordedSince has that time for each group, which is later if the group has joined since. Nothing is known of
-	// a group that is missing here.
+	// GroupRecordedSince maps each group to the time at which its recording began. That is later than
+	// RecordedSince if the group joined later. Nothing is known about a group that is missing here.
 	GroupRecordedSince map[string]time.Time `json:"groupRecordedSince,omitempty"`
 	// Volatile means that a restart of the leader would lose the latest episodes.
 	Volatile bool      `json:"volatile,omitempty"`
 	Episodes []Episode `json:"episodes"`
 }
 
-// Episode is a time in which a problem existed, once or again and again. Its first fields are those of Problem.
+// Episode is a period in which a problem existed. If the problem returned after short pauses, one episode
+// covers several occurrences. The fields from ID to Affected have the same meaning as in [Problem].
 type Episode struct {
 	ID       string            `json:"id"`
 	Cause    string            `json:"cause"`
@@ -41,10 +44,12 @@ type Episode struct {
 	Summary  string            `json:"summary"`
 	Affected []string          `json:"affected,omitempty"`
 
-	// Start is that of the first occurrence. End is that of the last one, and absent while it lasts.
-	Start time.Time  `json:"start"`
-	End   *time.Time `json:"end,omitempty"`
-	Count uint32     `json:"count"`
+	// Start is when the first occurrence began.
+	Start time.Time `json:"start"`
+	// End is when the last occurrence ended. It is nil while the problem lasts.
+	End *time.Time `json:"end,omitempty"`
+	// Count is the number of occurrences.
+	Count uint32 `json:"count"`
 	// Seconds is how long all occurrences have lasted together.
 	Seconds float64 `json:"seconds"`
 
@@ -52,7 +57,7 @@ type Episode struct {
 	groupLost bool
 }
 
-// HistoryOf converts a response.
+// HistoryOf converts the response of Episodes to its document.
 func HistoryOf(resp *adminv1.EpisodesResponse) History {
 	h := History{
 		Since:              resp.GetSince().AsTime(),
@@ -62,6 +67,7 @@ func HistoryOf(resp *adminv1.EpisodesResponse) History {
 		GroupRecordedSince: map[string]time.Time{},
 		Episodes:           []Episode{},
 	}
+
 	for group, since := range resp.GetGroupRecordedSince() {
 		h.GroupRecordedSince[group] = since.AsTime()
 	}
@@ -71,6 +77,7 @@ func HistoryOf(resp *adminv1.EpisodesResponse) History {
 	return h
 }
 
+// episodeOf converts one episode of resp. An episode that has not ended is measured up to the time of resp.
 func episodeOf(e *catalogv1.Episode, resp *adminv1.EpisodesResponse) Episode {
 	length := cmp.Or(e.GetEnd(), resp.GetAsOf()).AsTime().Sub(e.GetStart().AsTime())
 	return Episode{
@@ -91,22 +98,26 @@ func episodeOf(e *catalogv1.Episode, resp *adminv1.EpisodesResponse) Episode {
 	}
 }
 
-// maxSeparateEpisodes is how many episodes of one problem get their own events. More are counted in one.
+// maxSeparateEpisodes is how many new episodes of one problem get events of their own. If there are more, they
+// are joined into one episode.
 const maxSeparateEpisodes = 2
 
-// HistoryCursor turns answers about the history into events, and returns none of them twice. The zero value is the start.
+// HistoryCursor turns successive responses about the history of problems into events, and returns no event
+// twice. The zero value has not returned any event yet.
 type HistoryCursor struct {
-	// transitions has the number of starts and ends that each episode of the last answer had.
+	// transitions has, for each episode of the previous response, how often its problem had started or ended.
 	transitions map[episodeKey]uint32
 }
 
-// episodeKey has more than the number, which a new leader uses again if its episode was not stored.
+// episodeKey identifies an episode. The number alone is not enough, because a new leader reuses the number of
+// an episode that was not stored.
 type episodeKey struct {
 	number  uint64
 	problem string
 }
 
-// Events returns the starts and ends that the previous answer did not have, oldest first.
+// Events returns an event for the starts and ends of problems that the previous response did not contain,
+// oldest first.
 func (c *HistoryCursor) Events(resp *adminv1.EpisodesResponse) (out []Event) {
 	transitions := map[episodeKey]uint32{}
 	byProblem := map[string][]Episode{}
@@ -144,24 +155,27 @@ func (c *HistoryCursor) Events(resp *adminv1.EpisodesResponse) (out []Event) {
 	return out
 }
 
-// joinEpisodes returns the episodes of one problem as one. They are ordered by their start.
+// joinEpisodes combines episodes of one problem into a single episode. There must be at least one, and they
+// must be ordered by their start.
 func joinEpisodes(episodes []Episode) Episode {
 	joined := episodes[len(episodes)-1]
 	joined.Start = episodes[0].Start
 	joined.Count = 0
 	joined.Seconds = 0
 	joined.Affected = nil
+
 	for _, e := range episodes {
 		joined.Count += e.Count
 		joined.Seconds += e.Seconds
 		joined.Affected = append(joined.Affected, e.Affected...)
 	}
+
 	slices.Sort(joined.Affected)
 	joined.Affected = slices.Compact(joined.Affected)
 	return joined
 }
 
-// eventReasons returns those of the events for the start and for the end.
+// eventReasons returns the Reason of the event for the episode's start, and of the event for its end.
 func (e Episode) eventReasons() (start, end string) {
 	switch {
 	case e.Cause == cause.Cloned:
@@ -174,11 +188,15 @@ func (e Episode) eventReasons() (start, end string) {
 	return "ProblemBegan", "ProblemEnded"
 }
 
-// maxEventSkew is how far apart two groups may date the same event.
+// maxEventSkew is how much the times may differ at which two groups record the same event.
 const maxEventSkew = time.Minute
 
-// Tells reports whether an agent's own event only repeats this history, or what a later answer will add to it. A group
-// that was cut off may have seen outages that the history lacks.
+// Tells reports whether the history already covers an event from an agent's own list, so that printing it
+// would be a repetition. An event after AsOf is covered too, since a later response will add it to the
+// history.
+//
+// An earlier event is covered only if an episode matches it, because a group that was cut off may have seen
+// outages that the history lacks.
 func (h History) Tells(ev Event) bool {
 	recordedReasons := []string{"GroupLost", "GroupBack", "MemberLost", "MemberBack", "SiteCloned"}
 	if ev.Time == nil || !slices.Contains(recordedReasons, ev.Reason) {
@@ -187,12 +205,14 @@ func (h History) Tells(ev Event) bool {
 	return ev.Time.After(h.AsOf) || slices.ContainsFunc(h.Episodes, func(e Episode) bool { return e.isStartOrEnd(ev) })
 }
 
-// isStartOrEnd reports whether an event is the start or the end of the episode. The events of a site that was cut off are not,
-// since they are about what it saw meanwhile.
+// isStartOrEnd reports whether an event describes the start or the end of the episode. ev.Time must not be
+// nil.
 func (e Episode) isStartOrEnd(ev Event) bool {
+	// The events of a site that was cut off describe what it saw in the meantime, and not its own outage.
 	if e.groupLost && e.Subject.Site == ev.Site {
 		return false
 	}
+
 	start, end := e.eventReasons()
 	sameReason := ev.Reason == start || ev.Reason == end
 	afterStart := e.Start.Sub(*ev.Time) < maxEventSkew
@@ -200,6 +220,7 @@ func (e Episode) isStartOrEnd(ev Event) bool {
 	return sameReason && afterStart && beforeEnd
 }
 
+// subjectText names the rollout, the site or the group that had the problem.
 func (e Episode) subjectText() string {
 	switch s := e.Subject; {
 	case s.Rollout != "":
@@ -210,7 +231,8 @@ func (e Episode) subjectText() string {
 	return e.Subject.Group
 }
 
-// eventSite returns the site of an event. That of an outage is the agent that reports it.
+// eventSite returns the Site of the episode's events. reporter is the site whose agent sent the history. It is
+// used for an outage, and for a problem that has no site.
 func (e Episode) eventSite(reporter string) string {
 	if states.Site(e.State) == states.Unreachable {
 		return reporter
@@ -220,10 +242,11 @@ func (e Episode) eventSite(reporter string) string {
 
 func (e Episode) durationText() string { return span(time.Duration(e.Seconds * float64(time.Second))) }
 
-// maxDisplayedAffected is how many affected groups an event names.
+// maxDisplayedAffected is the maximum number of affected groups that an event names.
 const maxDisplayedAffected = 3
 
-// startEvent returns the event for the last start. site is the agent that reports it.
+// startEvent returns the event for the start of the last occurrence. site is the site whose agent sent the
+// history.
 func (e Episode) startEvent(site string) Event {
 	text := nonEmptyJoin(e.subjectText()+": "+e.Cause, ": ", e.Summary)
 	if n := len(e.Affected); n > 0 {
@@ -232,12 +255,14 @@ func (e Episode) startEvent(site string) Event {
 			text += fmt.Sprintf(" and %d more", n-maxDisplayedAffected)
 		}
 	}
+
 	switch {
 	case e.End == nil:
 		text += "; ongoing, " + e.durationText() + " so far"
 	case e.Count > 1:
 		text += "; " + e.durationText() + " in total, ended " + stamp(e.End)
 	}
+
 	reason, _ := e.eventReasons()
 	return Event{
 		SchemaVersion: SchemaVersion,
@@ -253,9 +278,12 @@ func (e Episode) startEvent(site string) Event {
 	}
 }
 
+// endEvent returns the event for the end of the last occurrence. e.End must not be nil. site is the site whose
+// agent sent the history.
 func (e Episode) endEvent(site string) Event {
 	_, reason := e.eventReasons()
 	text := e.subjectText() + ": " + e.Cause + " ended after " + span(e.End.Sub(e.lastStart))
+
 	return Event{
 		SchemaVersion: SchemaVersion,
 		Time:          e.End,

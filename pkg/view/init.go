@@ -7,42 +7,52 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// FirstSite is the document of `init`.
+// FirstSite is the document of `init`, which creates the first site of a fabric.
 type FirstSite struct {
 	SchemaVersion int    `json:"schemaVersion"`
 	Site          string `json:"site"`
 	Group         string `json:"group"`
-	Config        string `json:"config"`
-	User          string `json:"user"`
-	// Address at which other machines reach the site.
+	// Config is the path of the agent's configuration file.
+	Config string `json:"config"`
+	// User is the name of the first administrator.
+	User string `json:"user"`
+	// Address is where other machines reach the site.
 	Address string `json:"address,omitempty"`
-	// Registry is where to push images; empty: the site has none.
+
+	// Registry is the address to which users push images. It is empty if the site has no registry.
 	Registry string `json:"registry,omitempty"`
-	// RegistryType is its type, such as "harbor".
+	// RegistryType is the type of that registry, such as "harbor".
 	RegistryType string `json:"registryType,omitempty"`
-	// Clients says who can pull from the agent's own registry.
+	// Clients describes who can pull from the embedded registry.
 	Clients string `json:"clients,omitempty"`
-	// PasswordFile has the password with which User pushes to it; empty: none was created.
+	// PasswordFile is the path of the file with the password that User needs to push. It is empty if no
+	// password was created.
 	PasswordFile string `json:"passwordFile,omitempty"`
-	// Image is an example of what headquarters publishes, such as "team/app:1"; empty: the text has none.
+	// Image is an example of a ref that headquarters publishes, such as "team/app:1". If it is empty, Text
+	// gives no example of a push.
 	Image string `json:"image,omitempty"`
-	// Shadow means that the site is in shadow mode, beside Harbor's replication.
+
+	// Shadow means that the site is in shadow mode: it only compares and reports, while Harbor's replication
+	// still does the work.
 	Shadow bool `json:"shadow,omitempty"`
-	// Harbor is what --harbor-setup has done. It is nil if there was nothing to do.
+	// Harbor describes what --harbor-setup has done. It is nil if there was nothing to do.
 	Harbor *HarborSetup `json:"harbor,omitempty"`
-	// HarborCommand gives the agent its account at Harbor. It is empty if the site needs none.
+	// HarborCommand is the command that creates the agent's account at Harbor. It is empty if the site needs
+	// no account.
 	HarborCommand string `json:"-"`
-	// Start is the command that starts the agent; empty: it runs.
+
+	// Start is the command that starts the agent. It is empty if the agent already runs.
 	Start string `json:"start,omitempty"`
-	// Service is the state of the agent's service, such as "active"; empty: it was not started.
+	// Service is the state of the agent's service, such as "active". It is empty if the service was not
+	// started.
 	Service string `json:"service,omitempty"`
-	// Existed means that the site was there before the command.
+	// Existed means that the site existed before the command ran.
 	Existed bool `json:"existed,omitempty"`
 	// Changed means that the command has created the site, set up its Harbor, or started its service.
 	Changed bool `json:"changed"`
 }
 
-// Text returns the next steps.
+// Text describes what was created, and lists the next steps.
 func (d FirstSite) Text(Style) string {
 	if d.Existed {
 		text := "Site " + d.Site + " of " + d.Group + " exists already. "
@@ -54,6 +64,7 @@ func (d FirstSite) Text(Style) string {
 		}
 		return text + "Nothing was changed.\n"
 	}
+
 	var out strings.Builder
 	out.WriteString(harborStepText(d.Harbor, d.HarborCommand))
 	out.WriteString("Created site " + d.Site + " of " + d.Group + " at " + d.Address + ", with " + d.User + " as administrator. ")
@@ -62,6 +73,7 @@ func (d FirstSite) Text(Style) string {
 	} else {
 		out.WriteString("Start its agent:\n\n  " + d.Start + "\n\n")
 	}
+
 	if d.Clients != "" {
 		out.WriteString("Registry: " + d.Clients + "\n\n")
 	}
@@ -85,6 +97,7 @@ func (d FirstSite) Text(Style) string {
 				"To publish an image at once, run:\n\n  fanoutctl publish " + d.Image + "\n\n")
 		}
 	}
+
 	out.WriteString("Let other sites join. This prints the command for the next machine:\n\n" +
 		"  fanoutctl token create --group " + d.Group + "/NAME --site SITE")
 	if d.PasswordFile != "" {
@@ -94,6 +107,7 @@ func (d FirstSite) Text(Style) string {
 	if d.RegistryType == "harbor" {
 		out.WriteString("\nFor a site with a Harbor, add to that command: --registry URL --harbor-setup\n")
 	}
+
 	if d.Shadow {
 		url := "URL"
 		if d.RegistryType == "harbor" {
@@ -102,6 +116,7 @@ func (d FirstSite) Text(Style) string {
 		out.WriteString("\nThe site is in shadow mode, and changes no registry. When the other sites have joined, compare fanout with Harbor's\n" +
 			"replication:\n\n  fanoutctl shadow report --url " + url + "\n")
 	}
+
 	return out.String()
 }
 
@@ -111,11 +126,11 @@ type FirstPod struct {
 	Site          string `json:"site"`
 	Group         string `json:"group"`
 	User          string `json:"user"`
-	// Password lets User push to the embedded registry. It is empty if the site has none.
+	// Password lets User push to the embedded registry. It is empty if the site has no such registry.
 	Password string `json:"password,omitempty"`
 }
 
-// Text returns the next steps.
+// Text describes what was created, and lists the next steps.
 func (d FirstPod) Text(Style) string {
 	text := "Created site " + d.Site + " of " + d.Group + ", with " + d.User + " as administrator.\n\n"
 	if d.Password != "" {

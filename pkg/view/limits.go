@@ -8,19 +8,20 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// Limits explain why a document is incomplete.
+// Limits explains why a document may be incomplete or out of date.
 type Limits struct {
 	// CutOff is set if the responding group, or one above it, is not attached to a parent.
 	CutOff *CutOff `json:"cutOff,omitempty"`
-	// NoRoot is why the responding agent's group has no root. The document then has only what the agent knows
-	// itself.
+	// NoRoot is the reason why the responding agent's group has no leader. Only a leader has the state of all
+	// groups below it, so the document then contains only the agent's own data.
 	NoRoot string `json:"noRoot,omitempty"`
 }
 
-// sinceText returns " since", a time and its age, or "" if the time is unknown.
+// sinceText returns " since ", followed by the time t and its age. It returns "" if t is nil, and omits the
+// age if now is nil.
 func sinceText(now, t *time.Time) string { return timeWithAgeText(" since ", now, t) }
 
-// timeWithAgeText is since with another preposition.
+// timeWithAgeText is like sinceText, but begins with the given preposition, which must include its spaces.
 func timeWithAgeText(preposition string, now, t *time.Time) string {
 	switch {
 	case t == nil:
@@ -37,6 +38,7 @@ type CutOff struct {
 	Since *time.Time `json:"since,omitempty"`
 }
 
+// limitsOf converts the limits of a response. c is nil if no group is cut off.
 func limitsOf(c *treev1.CutOff, noLeaderReason string) Limits {
 	l := Limits{NoRoot: noLeaderReason}
 	if c != nil {
@@ -45,7 +47,7 @@ func limitsOf(c *treev1.CutOff, noLeaderReason string) Limits {
 	return l
 }
 
-// text returns one line for each limit.
+// text returns a line with a warning for each limit. asOf is the time of the document.
 func (l Limits) text(style Style, asOf *time.Time) string {
 	var b strings.Builder
 	if l.NoRoot != "" {

@@ -11,73 +11,101 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// Links is the document of `links`.
+// Links is the document of `links`. A link is the network connection between a group and its parent.
 type Links struct {
 	SchemaVersion int         `json:"schemaVersion"`
 	AsOf          *time.Time  `json:"asOf,omitempty"`
 	Links         []groupLink `json:"links"`
-	Absent        []Absent    `json:"absent"`
+	// Absent lists the sites and groups that did not answer.
+	Absent []Absent `json:"absent"`
 }
 
-// groupLink is the link from a group's parent to the group. Headquarters has one without a parent.
+// groupLink describes the link from a group's parent to the group. Headquarters has an entry without a parent,
+// for the budget of its children.
 type groupLink struct {
-	Group      string        `json:"group"`
-	Parent     string        `json:"parent"`
-	Carrier    string        `json:"carrier"`
-	Rate       int64         `json:"bitsPerSecond"`
-	Capacity   int64         `json:"capacityBitsPerSecond"`
-	Budget     *linkBudget   `json:"budget"`
-	Children   *linkBudget   `json:"children"`
-	Backlog    []linkBacklog `json:"backlog"`
-	BytesToday int64         `json:"bytesToday"`
-	BytesMonth int64         `json:"bytesMonth"`
-	SavedToday int64         `json:"savedToday,omitempty"`
-	SavedMonth int64         `json:"savedMonth,omitempty"`
-	Timezone   string        `json:"timezone"`
-	Day        []linkSample  `json:"day,omitempty"`
-	Unknown    string        `json:"unknown"`
+	Group  string `json:"group"`
+	Parent string `json:"parent"`
+	// Carrier is the member that fetches content over the link.
+	Carrier string `json:"carrier"`
+
+	// Rate is the current rate, and Capacity the rate at which the link was last seen full. Capacity is 0 if
+	// it is not known.
+	Rate     int64 `json:"bitsPerSecond"`
+	Capacity int64 `json:"capacityBitsPerSecond"`
+	// Budget limits this link, and Children limits all links to the group's children together. Each is nil if
+	// there never is such a limit.
+	Budget   *linkBudget `json:"budget"`
+	Children *linkBudget `json:"children"`
+	// Backlog is the content that the group lacks, with the highest class first.
+	Backlog []linkBacklog `json:"backlog"`
+
+	// BytesToday and BytesMonth count the traffic in both directions.
+	BytesToday int64 `json:"bytesToday"`
+	BytesMonth int64 `json:"bytesMonth"`
+	// SavedToday and SavedMonth count the additional bytes that would have been sent without deltas.
+	SavedToday int64 `json:"savedToday,omitempty"`
+	SavedMonth int64 `json:"savedMonth,omitempty"`
+	// Timezone is the zone in which days and months begin.
+	Timezone string `json:"timezone"`
+	// Day has the samples of the last 24 hours, oldest first. It is set only on request.
+	Day []linkSample `json:"day,omitempty"`
+	// Unknown is the reason why the rates, the backlog and the bytes are not known. It is empty if they are
+	// known.
+	Unknown string `json:"unknown"`
 	// BytesLastMonth and SavedLastMonth are absent if that month is not known in full.
 	BytesLastMonth *int64 `json:"bytesLastMonth,omitempty"`
 	SavedLastMonth *int64 `json:"savedLastMonth,omitempty"`
 }
 
-// linkBudget is a limit and its next change. A nil rate means no limit.
+// linkBudget is the current limit of a link, and its next change.
 type linkBudget struct {
-	Name          string        `json:"name"`
+	// Name is the name of the budget. It is empty if there is only an override, or a limit in the
+	// configuration.
+	Name string `json:"name"`
+	// Rate is nil if there is no limit now, and 0 if no content may pass.
 	Rate          *int64        `json:"bitsPerSecond"`
 	Next          *linkChange   `json:"next"`
 	Override      *linkOverride `json:"override"`
 	UrgentExceeds bool          `json:"urgentExceeds"`
-	Configured    int64         `json:"configuredBitsPerSecond"`
+	// Configured is the carrier's limits.download or limits.upload. It is 0 if that is not set.
+	Configured int64 `json:"configuredBitsPerSecond"`
 }
 
+// linkChange is a scheduled change of a limit. A nil Rate means that the limit ends.
 type linkChange struct {
 	At   *time.Time `json:"at"`
 	Rate *int64     `json:"bitsPerSecond"`
 }
 
+// linkOverride describes who replaced the budget of a link, why, and until when.
 type linkOverride struct {
 	Until  *time.Time `json:"until"`
 	By     string     `json:"by"`
 	Reason string     `json:"reason"`
 }
 
+// linkBacklog is the content of one class (priority) that a group lacks.
 type linkBacklog struct {
-	Class  string     `json:"class"`
-	Refs   uint64     `json:"refs"`
-	Bytes  int64      `json:"bytes"`
+	Class string `json:"class"`
+	Refs  uint64 `json:"refs"`
+	Bytes int64  `json:"bytes"`
+	// DoneAt estimates when this class and all higher classes will have arrived. It is nil without an
+	// estimate.
 	DoneAt *time.Time `json:"doneAt"`
 }
 
+// linkSample is the use of a link during a quarter of an hour. Budget is the highest limit in that time, and
+// nil means no limit.
 type linkSample struct {
 	Start  *time.Time `json:"start"`
 	Bytes  int64      `json:"bytes"`
 	Budget *int64     `json:"budgetBitsPerSecond"`
 }
 
-// LinksOf converts a response.
+// LinksOf converts the response of Links to its document.
 func LinksOf(resp *adminv1.LinksResponse) Links {
 	doc := Links{SchemaVersion: SchemaVersion, AsOf: timeOrNil(resp.GetAsOf()), Links: []groupLink{}, Absent: []Absent{}}
+
 	for _, reported := range resp.GetLinks() {
 		link := groupLink{
 			Group:      reported.GetGroup(),
@@ -99,6 +127,7 @@ func LinksOf(resp *adminv1.LinksResponse) Links {
 			link.BytesLastMonth = new(reported.GetBytesLastMonth())
 			link.SavedLastMonth = new(reported.GetSavedLastMonth())
 		}
+
 		for _, c := range reported.GetBacklog() {
 			class := strings.ToLower(strings.TrimPrefix(c.GetPriority().String(), "PRIORITY_"))
 			link.Backlog = append(link.Backlog, linkBacklog{class, c.GetRefs(), c.GetBytes(), timeOrNil(c.GetDoneAt())})
@@ -106,14 +135,17 @@ func LinksOf(resp *adminv1.LinksResponse) Links {
 		for _, s := range reported.GetDay() {
 			link.Day = append(link.Day, linkSample{timeOrNil(s.GetStart()), s.GetBytes(), limitOrNil(s.GetBudget())})
 		}
+
 		doc.Links = append(doc.Links, link)
 	}
+
 	for _, a := range resp.GetAbsent() {
 		doc.Absent = append(doc.Absent, Absent{a.GetGroup(), a.GetSite(), a.GetReason()})
 	}
 	return doc
 }
 
+// limitOrNil converts a rate limit. It returns nil for a negative rate, which stands for no limit.
 func limitOrNil(rate int64) *int64 {
 	if rate < 0 {
 		return nil
@@ -121,10 +153,12 @@ func limitOrNil(rate int64) *int64 {
 	return &rate
 }
 
+// linkBudgetOf converts the budget of a link. It returns nil if x is nil.
 func linkBudgetOf(x *adminv1.LinkBudget) *linkBudget {
 	if x == nil {
 		return nil
 	}
+
 	b := &linkBudget{
 		Name:          x.GetName(),
 		Rate:          limitOrNil(x.GetRate()),
@@ -140,7 +174,8 @@ func linkBudgetOf(x *adminv1.LinkBudget) *linkBudget {
 	return b
 }
 
-// Text returns a row for each link. A link with the samples of its last day is described in detail instead.
+// Text returns a table with a row for each link. A link that has the samples of its last day is described in
+// detail instead.
 func (d Links) Text(style Style) string {
 	var parts, notes []string
 	var rows [][]cell
@@ -156,18 +191,21 @@ func (d Links) Text(style Style) string {
 			notes = append(notes, fmt.Sprintf("All children of %s together: %s\n", Clean(l.Group), b.text(d.AsOf)))
 		}
 	}
+
 	if len(rows) > 0 {
 		head, rows, _ := withoutEmptyColumns([]string{
 			"GROUP", "RATE", "BUDGET", "NEXT", "BACKLOG", "ETA", "TODAY", "MONTH", "LAST MONTH", "SAVED TODAY/MONTH", "NOTE",
 		}, rows)
 		parts = append(parts, table(style, head, rows))
 	}
+
 	for _, a := range d.Absent {
 		if !slices.ContainsFunc(d.Links, func(l groupLink) bool { return l.Group == a.Group && l.Unknown != "" }) {
 			notes = append(notes, fmt.Sprintf("%s did not respond, so bytes are missing above: %s\n",
 				style.paint(yellow, Clean(cmp.Or(a.Site, a.Group))), Clean(a.Reason)))
 		}
 	}
+
 	if len(parts) == 0 {
 		parts = append(parts, "No links: there are no groups below this one.\n")
 	}
@@ -177,6 +215,7 @@ func (d Links) Text(style Style) string {
 	return strings.Join(parts, "\n")
 }
 
+// row returns the cells of the link for the table in Links.Text. now is the time of the document.
 func (l groupLink) row(now *time.Time) []cell {
 	limit := cell{text: "unlimited", color: dim}
 	next := ""
@@ -209,11 +248,13 @@ func (l groupLink) row(now *time.Time) []cell {
 	}
 }
 
+// detailsText describes one link with a line for each fact, followed by a table of its backlog.
 func (l groupLink) detailsText(style Style, now *time.Time) string {
 	var out strings.Builder
 	writeLine := func(name, format string, args ...any) {
 		fmt.Fprintf(&out, "%s%s\n", pad(name, 12), Clean(fmt.Sprintf(format, args...)))
 	}
+
 	writeLine("Link:", "%s → %s", l.Parent, l.Group)
 	if l.Unknown != "" {
 		writeLine("Incomplete:", "%s", l.Unknown)
@@ -223,6 +264,7 @@ func (l groupLink) detailsText(style Style, now *time.Time) string {
 	if l.Capacity > 0 {
 		writeLine("Capacity:", "%s, when it was last full", measuredRateText(l.Capacity))
 	}
+
 	writeLine("Budget:", "%s", l.Budget.text(now))
 	if x := l.Budget; x != nil {
 		if o := x.Override; o != nil {
@@ -238,6 +280,7 @@ func (l groupLink) detailsText(style Style, now *time.Time) string {
 	if l.Children != nil {
 		writeLine("Children:", "%s", l.Children.text(now))
 	}
+
 	writeLine("Used:", "%s today, %s this month (%s)", Bytes(l.BytesToday), Bytes(l.BytesMonth), l.Timezone)
 	if l.SavedMonth > 0 {
 		writeLine("Saved:", "%s today, %s this month, by deltas", Bytes(l.SavedToday), Bytes(l.SavedMonth))
@@ -250,6 +293,7 @@ func (l groupLink) detailsText(style Style, now *time.Time) string {
 		writeLine("Last month:", "%s", text)
 	}
 	writeLine("Last day:", "%s", l.lastDayText())
+
 	var rows [][]cell
 	for _, c := range l.Backlog {
 		rows = append(rows, []cell{plain(c.Class), number(count(c.Refs)), number(Bytes(c.Bytes)), number(c.etaText(now))})
@@ -262,7 +306,7 @@ func (l groupLink) detailsText(style Style, now *time.Time) string {
 	return out.String()
 }
 
-// lastDayText returns a bar for the bytes that arrived in each hour, oldest first, and their sum.
+// lastDayText returns a bar chart of the bytes that arrived in each hour, oldest first, followed by their sum.
 func (l groupLink) lastDayText() string {
 	var hours []int64
 	var total int64
@@ -281,11 +325,12 @@ func (l groupLink) lastDayText() string {
 	return bars + " " + Bytes(total) + " received"
 }
 
-// text describes a limit with its name and its next change. b may be nil.
+// text describes a limit with its name and its next change. b may be nil, which means no limit.
 func (b *linkBudget) text(now *time.Time) string {
 	if b == nil {
 		return limitText(nil)
 	}
+
 	text := limitText(b.Rate)
 	if b.Name != "" {
 		text += " (" + Clean(b.Name) + ")"
@@ -296,6 +341,7 @@ func (b *linkBudget) text(now *time.Time) string {
 	return text
 }
 
+// text returns the next limit and the time until it applies. It returns "" if c is nil or a time is not known.
 func (c *linkChange) text(now *time.Time) string {
 	if c == nil || c.At == nil || now == nil {
 		return ""
@@ -303,6 +349,7 @@ func (c *linkChange) text(now *time.Time) string {
 	return limitText(c.Rate) + " in " + span(c.At.Sub(*now))
 }
 
+// etaText returns the estimated time until the content has arrived.
 func (c linkBacklog) etaText(now *time.Time) string {
 	if c.DoneAt == nil || now == nil {
 		return "unknown"
@@ -310,6 +357,7 @@ func (c linkBacklog) etaText(now *time.Time) string {
 	return span(c.DoneAt.Sub(*now))
 }
 
+// limitText formats a rate limit, in bits per second. A nil rate means no limit.
 func limitText(rate *int64) string {
 	switch {
 	case rate == nil:
@@ -320,7 +368,7 @@ func limitText(rate *int64) string {
 	return budget.FormatRate(*rate)
 }
 
-// measuredRateText formats a rate that was measured, with three digits.
+// measuredRateText formats a measured rate, in bits per second, rounded to three significant digits.
 func measuredRateText(rate int64) string {
 	unit := int64(1)
 	for rate/unit >= 1000 {

@@ -5,17 +5,18 @@ import "strings"
 // Login is the document of `login`.
 type Login struct {
 	SchemaVersion int `json:"schemaVersion"`
-	// User is the name that bindings use.
-	User        string   `json:"user"`
-	Teams       []string `json:"teams"`
-	Roles       []string `json:"roles"`
-	Issuer      string   `json:"issuer"`
-	TrustDomain string   `json:"trustDomain"`
-	// Warning says why roles may be missing; empty: nothing is wrong.
+	// User is the user's name as the bindings of the access file contain it.
+	User  string   `json:"user"`
+	Teams []string `json:"teams"`
+	Roles []string `json:"roles"`
+	// Issuer is the URL of the login server.
+	Issuer      string `json:"issuer"`
+	TrustDomain string `json:"trustDomain"`
+	// Warning explains why roles may be missing. It is empty if nothing is wrong.
 	Warning string `json:"warning,omitempty"`
 }
 
-// Text says who is logged in, and with which roles.
+// Text reports who is logged in, and with which roles.
 func (l Login) Text(Style) string {
 	text := "Logged in as " + Clean(l.User)
 	if len(l.Teams) > 0 {
@@ -26,6 +27,7 @@ func (l Login) Text(Style) string {
 	} else {
 		text += ". You have no role yet. An administrator gives roles with: fanoutctl apply -f FILE\n"
 	}
+
 	if l.Warning != "" {
 		text += l.Warning + "\n"
 	}

@@ -6,7 +6,11 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// mixedProject is private in one Harbor of headquarters, and public in another.
+// Headquarters can have several separate registries that all take pushes, called masters. The types in this
+// file describe differences between them.
+
+// mixedProject is a project that is private in one Harbor of headquarters, and public in another. PrivateAt and
+// PublicAt list sites.
 type mixedProject struct {
 	Project   string   `json:"project"`
 	PrivateAt []string `json:"privateAt"`
@@ -20,10 +24,12 @@ func mixedProjectsOf(g *adminv1.TreeGroup) (all []mixedProject) {
 	return all
 }
 
-// mixedSetting is a robot, or the rules of a project, in which the Harbors of headquarters differ.
+// mixedSetting is a robot account, or the rules of a project, in which the Harbors of headquarters differ.
 type mixedSetting struct {
-	Kind      string   `json:"kind"`
-	Name      string   `json:"name"`
+	Kind string `json:"kind"`
+	Name string `json:"name"`
+	// PresentAt are the sites that have the setting, and MissingAt are the sites that lack it. If no site
+	// lacks it, its content differs.
 	PresentAt []string `json:"presentAt"`
 	MissingAt []string `json:"missingAt,omitempty"`
 }
@@ -40,12 +46,15 @@ func mixedSettingsOf(g *adminv1.TreeGroup) (all []mixedSetting) {
 	return all
 }
 
-// lostTags counts the recent tags that have disappeared from one registry of headquarters, and that others still have.
+// lostTags counts the recent tags that have disappeared from the registry of one site of headquarters, and
+// that other registries there still have.
 type lostTags struct {
-	Site   string     `json:"site"`
-	Count  uint32     `json:"count"`
-	KeptAt []string   `json:"keptAt"`
-	Since  *time.Time `json:"since,omitempty"`
+	Site  string `json:"site"`
+	Count uint32 `json:"count"`
+	// KeptAt are the sites that still have some of the tags.
+	KeptAt []string `json:"keptAt"`
+	// Since is when the first tag was found missing.
+	Since *time.Time `json:"since,omitempty"`
 }
 
 func lostTagsOf(g *adminv1.TreeGroup) (all []lostTags) {

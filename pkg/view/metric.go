@@ -11,21 +11,25 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// GateMetric is what a check with conditions asks, and what it was answered.
+// GateMetric describes a gate of a rollout that checks answers against conditions, such as the results of a
+// Prometheus query. It contains the settings of the check, and the answers so far.
 type GateMetric struct {
 	Query            string `json:"query,omitempty"`
 	SuccessCondition string `json:"successCondition,omitempty"`
 	FailureCondition string `json:"failureCondition,omitempty"`
-	Count            uint32 `json:"count"`
-	FailureLimit     uint32 `json:"failureLimit"`
+	// Count is the number of answers that the gate needs, and FailureLimit is how many of them may be bad.
+	Count        uint32 `json:"count"`
+	FailureLimit uint32 `json:"failureLimit"`
+
 	// Good and Bad count the answers since the gate last began.
 	Good uint32 `json:"good"`
 	Bad  uint32 `json:"bad"`
-	// Answers are the last ones, oldest first.
+	// Answers are the latest answers, oldest first.
 	Answers []GateAnswer `json:"answers"`
 }
 
-// GateAnswer is one answer. Its verdict is good or bad, or empty if neither condition held.
+// GateAnswer is one answer to a check. Baseline is the value before the release, if the answer was compared
+// with it. Verdict is "good" or "bad", or empty if neither condition held.
 type GateAnswer struct {
 	At       *time.Time `json:"at,omitempty"`
 	Value    string     `json:"value"`
@@ -33,7 +37,7 @@ type GateAnswer struct {
 	Verdict  string     `json:"verdict"`
 }
 
-// text returns the value with its verdict, and with the value before the release if it was compared with that.
+// text returns the value with its verdict, and with the baseline if there is one.
 func (a GateAnswer) text() string {
 	text := a.Value + " (" + cmp.Or(a.Verdict, "undecided")
 	if a.Baseline != "" {
@@ -42,11 +46,13 @@ func (a GateAnswer) text() string {
 	return text + ")"
 }
 
-// metricOf returns nil for a check without conditions. g is nil before the rollout gets to the gate.
+// metricOf combines a check of the plan with the state of its gate. gate is nil until the rollout reaches the
+// gate. It returns nil for a check that has no conditions, or that only measures a baseline.
 func metricOf(check *catalogv1.Check, gate *catalogv1.RolloutGate) *GateMetric {
 	if !catalog.Conditional(check) || check.GetBaseline() == catalog.BaselineMeasure {
 		return nil
 	}
+
 	m := &GateMetric{
 		Query:            check.GetQuery(),
 		SuccessCondition: check.GetSuccessCondition(),
@@ -63,11 +69,12 @@ func metricOf(check *catalogv1.Check, gate *catalogv1.RolloutGate) *GateMetric {
 	return m
 }
 
-// conditionsText returns the conditions in words, in parentheses.
+// conditionsText returns the conditions in words, in parentheses. It returns "" if m is nil.
 func (m *GateMetric) conditionsText() string {
 	if m == nil {
 		return ""
 	}
+
 	var parts []string
 	if m.SuccessCondition != "" {
 		parts = append(parts, "success if "+m.SuccessCondition)
@@ -78,15 +85,19 @@ func (m *GateMetric) conditionsText() string {
 	return " (" + strings.Join(parts, ", ") + ")"
 }
 
-// progressText returns how many answers the gate has, and those that are not in the detail of the last attempt.
+// progressText returns how many answers the gate has, and lists the earlier answers. detail describes the last
+// attempt, and the caller prints it too. The text is empty or begins with a comma. m may be nil.
 func (m *GateMetric) progressText(detail string) string {
 	if m == nil {
 		return ""
 	}
+
+	// Leave out the last answer if detail already contains it.
 	answers := m.Answers
 	if n := len(answers); n > 0 && strings.HasPrefix(detail, reasons.GateResult(answers[n-1].Value)) {
 		answers = answers[:n-1]
 	}
+
 	text := ""
 	if m.Count > 1 {
 		text = fmt.Sprintf(", %d of %s", m.Good+m.Bad, Plural(int(m.Count), "answer"))
@@ -94,6 +105,7 @@ func (m *GateMetric) progressText(detail string) string {
 	if len(answers) == 0 {
 		return text
 	}
+
 	var earlier []string
 	for _, a := range answers {
 		if a.Verdict != catalog.AnswerGood {

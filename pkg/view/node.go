@@ -8,7 +8,7 @@ import (
 // checkNotMade is the state of a check that can't be made on this node.
 const checkNotMade = "unknown"
 
-// Node is the document of `node check`.
+// Node is the document of `node check`, which checks the container runtimes on one node of a cluster.
 type Node struct {
 	SchemaVersion int         `json:"schemaVersion"`
 	Checks        []NodeCheck `json:"checks"`
@@ -18,7 +18,7 @@ type Node struct {
 type NodeCheck struct {
 	Runtime string `json:"runtime"`
 	Check
-	// Cause is a word for what is wrong; empty: nothing is. More may be added.
+	// Cause is a fixed word for what is wrong. It is empty if nothing is wrong. More causes may be added.
 	Cause string `json:"cause,omitempty"`
 }
 
@@ -27,8 +27,9 @@ func (n *Node) Failed() bool {
 	return slices.ContainsFunc(n.Checks, func(c NodeCheck) bool { return c.State == CheckFail })
 }
 
-// Text returns one line for each check, then the errors, and then what to do. Checks that can't be made on this node
-// share one note, because a healthy node below a Harbor always has them.
+// Text returns one line for each check, then the errors, and then what to do. Checks that can't be made on
+// this node get a shared note and no line, because a healthy node that pulls from a Harbor always has such
+// checks.
 func (n *Node) Text(style Style) string {
 	var rows [][]cell
 	var todo todos
@@ -49,6 +50,7 @@ func (n *Node) Text(style Style) string {
 			errorsText += Clean(c.Runtime+", "+c.Name+": "+c.Error) + "\n"
 		}
 	}
+
 	if errorsText != "" {
 		errorsText = "\n" + style.paint(bold, "Errors") + "\n" + errorsText
 	}

@@ -2,10 +2,11 @@ package view
 
 import "github.com/fanout-io/fanout/internal/text/phrase"
 
-// maxWarnedSites is how many sites a warning names.
+// maxWarnedSites is the maximum number of sites that a warning names.
 const maxWarnedSites = 5
 
-// openRegistriesText warns of registries to which everybody can push.
+// openRegistriesText returns a warning about the registries to which everybody can push, or "" if there are
+// none.
 func (t Tree) openRegistriesText(style Style) string {
 	var sites []string
 	for _, g := range t.Groups {

@@ -12,15 +12,17 @@ type Plans struct {
 	Plans         []Plan `json:"plans"`
 }
 
-// Plan is a plan that headquarters keeps.
+// Plan is a rollout plan that is stored at headquarters. A plan divides the groups into waves.
 type Plan struct {
-	Name string     `json:"name"`
-	By   string     `json:"by"`
-	At   *time.Time `json:"at,omitempty"`
-	File string     `json:"file"`
+	Name string `json:"name"`
+	// By is the user who stored the plan, and At is when that happened.
+	By string     `json:"by"`
+	At *time.Time `json:"at,omitempty"`
+	// File is the content of the plan file, in YAML.
+	File string `json:"file"`
 }
 
-// PlansOf converts plans.
+// PlansOf converts a list of stored plans to its document.
 func PlansOf(list []*catalogv1.StoredPlan) Plans {
 	doc := Plans{SchemaVersion: SchemaVersion, Plans: []Plan{}}
 	for _, p := range list {
@@ -39,6 +41,7 @@ func (d Plans) Text(style Style) string {
 	if len(d.Plans) == 0 {
 		return "Headquarters keeps no plans.\n"
 	}
+
 	rows := make([][]cell, 0, len(d.Plans))
 	for _, p := range d.Plans {
 		rows = append(rows, []cell{plain(p.Name), plain(stamp(p.At)), plain(p.By)})
