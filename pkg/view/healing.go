@@ -72,7 +72,8 @@ func (u Unpublish) Text(style Style) string {
 	}
 
 	ref := style.paint(bold, Clean(u.Ref))
-	text := fmt.Sprintf("%s was deleted as revision %s; all sites will delete the tag. Previous digest: %s", ref, count(u.Revision), Clean(u.Digest))
+	text := fmt.Sprintf("%s was deleted as revision %s; all sites will delete the tag. Previous digest: %s",
+		ref, count(u.Revision), Clean(u.Digest))
 	if u.Already {
 		text = fmt.Sprintf("%s is already deleted, as revision %s", ref, count(u.Revision))
 		if u.DeletedBy != "" {
@@ -243,7 +244,8 @@ func ConflictsOf(resp *adminv1.ConflictsResponse) Conflicts {
 // not the winner's.
 func (c Conflicts) Text(style Style) string {
 	if len(c.Conflicts) == 0 && c.Undecided > 0 {
-		return "Undecided or in conflict since a restore: " + Plural(c.Undecided, "tag") + ". See: fanoutctl restore --finish --dry-run\n"
+		return "Undecided or in conflict since a restore: " + Plural(c.Undecided, "tag") +
+			". See: fanoutctl restore --finish --dry-run\n"
 	}
 	if len(c.Conflicts) == 0 {
 		return "No conflicts.\n"
@@ -257,8 +259,14 @@ func (c Conflicts) Text(style Style) string {
 
 	var rows [][]cell
 	addRow := func(ref, what string, p Push) {
-		cells := []cell{plain(ref), plain(what), plain(cmp.Or(p.Digest, "(deleted)")),
-			plain(p.Site), plain(stamp(p.PushedAt)), plain(p.author())}
+		cells := []cell{
+			plain(ref),
+			plain(what),
+			plain(cmp.Or(p.Digest, "(deleted)")),
+			plain(p.Site),
+			plain(stamp(p.PushedAt)),
+			plain(p.author()),
+		}
 		if withVersions {
 			cells = append(cells, plain(p.Version))
 		}
@@ -267,15 +275,20 @@ func (c Conflicts) Text(style Style) string {
 
 	for i, conflict := range c.Conflicts {
 		addRow(conflict.Ref, "lost", conflict.Loser)
-		last := i+1 == len(c.Conflicts) || c.Conflicts[i+1].Ref != conflict.Ref
-		switch next := !last && c.Conflicts[i+1].Winner.Digest == conflict.Winner.Digest; {
-		case next: // the winner is shown once, after the last push that it replaced
-		case conflict.Winner.Digest == conflict.Now.Digest:
+
+		isLastOfRef := i+1 == len(c.Conflicts) || c.Conflicts[i+1].Ref != conflict.Ref
+		nextHasSameWinner := !isLastOfRef && c.Conflicts[i+1].Winner.Digest == conflict.Winner.Digest
+		winnerIsCurrent := conflict.Winner.Digest == conflict.Now.Digest
+		switch {
+		case nextHasSameWinner:
+		// A winner is displayed only once, after the last push that lost to it.
+		case winnerIsCurrent:
 			addRow(conflict.Ref, "won, current", conflict.Winner)
 		default:
 			addRow(conflict.Ref, "won", conflict.Winner)
 		}
-		if last && conflict.Winner.Digest != conflict.Now.Digest && conflict.Now.Revision > 0 {
+
+		if isLastOfRef && !winnerIsCurrent && conflict.Now.Revision > 0 {
 			addRow(conflict.Ref, "current", conflict.Now)
 		}
 	}
@@ -315,13 +328,15 @@ func (f ForgottenGroups) Text(style Style) string {
 		verb = "Would remove"
 		skipped = "Would be skipped in"
 	}
-	list := func(n int, word string, names []string) string {
-		return Plural(n, word) + " (" + Clean(strings.Join(names, ", ")) + ")"
+
+	list := func(noun string, names []string) string {
+		return Plural(len(names), noun) + " (" + Clean(strings.Join(names, ", ")) + ")"
 	}
-	text := fmt.Sprintf("%s: %s with %s\n", verb, list(len(f.Groups), "group", f.Groups), list(len(f.Sites), "site", f.Sites))
+	text := fmt.Sprintf("%s: %s with %s\n", verb, list("group", f.Groups), list("site", f.Sites))
 	if len(f.Rollouts) > 0 {
-		text += fmt.Sprintf("%s %s\n", skipped, list(len(f.Rollouts), "rollout", f.Rollouts))
+		text += fmt.Sprintf("%s %s\n", skipped, list("rollout", f.Rollouts))
 	}
+
 	switch {
 	case f.Revoked && f.DryRun:
 		text += "Would revoke the certificates of these sites.\n"
@@ -371,7 +386,11 @@ type Deletion struct {
 func DeletionsOf(resp *adminv1.DeletionsResponse) Deletions {
 	doc := Deletions{SchemaVersion: SchemaVersion, Deletions: []Deletion{}, Group: resp.GetGroup()}
 	for _, w := range resp.GetSubscriptions() {
-		doc.Subscriptions = append(doc.Subscriptions, WaitingSubscription{w.GetGroup(), w.GetSummary(), w.GetMend()})
+		doc.Subscriptions = append(doc.Subscriptions, WaitingSubscription{
+			Group:   w.GetGroup(),
+			Summary: w.GetSummary(),
+			Mend:    w.GetMend(),
+		})
 	}
 
 	for _, d := range resp.GetDeletions() {
@@ -394,6 +413,7 @@ func (d Deletions) Text(style Style) string {
 	case len(d.Deletions)+len(d.Subscriptions) == 0:
 		return "No deletions need a decision.\n"
 	case len(d.Deletions) == 0:
+		// There are only waiting subscriptions, which are listed below.
 	case d.Group == "":
 		parts = append(parts, d.headquartersText(style))
 	default:
@@ -406,7 +426,8 @@ func (d Deletions) Text(style Style) string {
 
 	for i, w := range d.Subscriptions {
 		if i == maxTodos {
-			parts = append(parts, "The subscription also waits in "+Plural(len(d.Subscriptions)-i, "more group")+"; -o yaml lists all.\n")
+			moreGroups := Plural(len(d.Subscriptions)-i, "more group")
+			parts = append(parts, "The subscription also waits in "+moreGroups+"; -o yaml lists all.\n")
 			break
 		}
 
@@ -424,7 +445,7 @@ func (d Deletions) Text(style Style) string {
 // decide about them.
 func (d Deletions) headquartersText(style Style) string {
 	rows := make([][]cell, 0, len(d.Deletions))
-	held, lost := 0, 0
+	var held, lost int
 	for _, x := range d.Deletions {
 		state := x.State
 		if x.Lost {
@@ -439,7 +460,8 @@ func (d Deletions) headquartersText(style Style) string {
 
 	text := table(style, []string{"REF", "DELETED AT", "STATE", "SEEN", "DIGEST ELSEWHERE"}, rows)
 	if held > 0 {
-		text += "\n" + Plural(held, "deletion") + " held. To delete the tags at every site, run: fanoutctl deletions allow REF… | --all\n" +
+		text += "\n" + Plural(held, "deletion") +
+			" held. To delete the tags at every site, run: fanoutctl deletions allow REF… | --all\n" +
 			"To restore the tags, run: fanoutctl deletions restore REF… | --all\n"
 	}
 	if lost > 0 {

@@ -53,8 +53,8 @@ type Episode struct {
 	// Seconds is how long all occurrences have lasted together.
 	Seconds float64 `json:"seconds"`
 
-	lastStart time.Time
-	groupLost bool
+	lastStart time.Time // when the last occurrence began
+	groupLost bool      // the problem is that no site of the group answers
 }
 
 // HistoryOf converts the response of Episodes to its document.
@@ -79,13 +79,16 @@ func HistoryOf(resp *adminv1.EpisodesResponse) History {
 
 // episodeOf converts one episode of resp. An episode that has not ended is measured up to the time of resp.
 func episodeOf(e *catalogv1.Episode, resp *adminv1.EpisodesResponse) Episode {
-	length := cmp.Or(e.GetEnd(), resp.GetAsOf()).AsTime().Sub(e.GetStart().AsTime())
+	end := cmp.Or(e.GetEnd(), resp.GetAsOf()).AsTime()
+	length := end.Sub(e.GetStart().AsTime())
+	subject := Subject{Group: e.GetGroup(), Site: e.GetSite(), Ref: e.GetRef(), Rollout: e.GetRollout()}
+
 	return Episode{
 		ID:        e.GetProblem(),
 		Cause:     e.GetCause(),
 		Args:      e.GetArgs(),
 		Severity:  Severity(e.GetSeverity()),
-		Subject:   Subject{Group: e.GetGroup(), Site: e.GetSite(), Ref: e.GetRef(), Rollout: e.GetRollout()},
+		Subject:   subject,
 		State:     e.GetState(),
 		Summary:   e.GetSummary(),
 		Affected:  e.GetAffected(),
@@ -119,36 +122,46 @@ type episodeKey struct {
 // Events returns an event for the starts and ends of problems that the previous response did not contain,
 // oldest first.
 func (c *HistoryCursor) Events(resp *adminv1.EpisodesResponse) (out []Event) {
+	// Count the starts and ends of each episode, and compare with the previous response to find the changed ones.
 	transitions := map[episodeKey]uint32{}
-	byProblem := map[string][]Episode{}
+	startedByProblem := map[string][]Episode{}
 	for _, stored := range resp.GetEpisodes() {
 		episode := episodeOf(stored, resp)
-		key := episodeKey{stored.GetNumber(), stored.GetProblem()}
-		steps := 2 * episode.Count
+		key := episodeKey{number: stored.GetNumber(), problem: stored.GetProblem()}
+
+		// Each occurrence has a start and an end, unless it is the last one and still lasts.
+		current := 2 * episode.Count
 		if episode.End == nil {
-			steps--
+			current--
 		}
-		transitions[key] = steps
-		switch before := c.transitions[key]; {
-		case before == steps:
-		case before == steps-1 && episode.End != nil:
+		transitions[key] = current
+
+		previous := c.transitions[key]
+		switch {
+		case previous == current:
+		// The episode has not changed.
+		case previous == current-1 && episode.End != nil:
+			// Only the end is new.
 			out = append(out, episode.endEvent(resp.GetSite()))
 		default:
-			byProblem[episode.ID] = append(byProblem[episode.ID], episode)
+			startedByProblem[episode.ID] = append(startedByProblem[episode.ID], episode)
 		}
 	}
 	c.transitions = transitions
-	for _, episodes := range byProblem {
+
+	for _, episodes := range startedByProblem {
 		if len(episodes) > maxSeparateEpisodes {
 			episodes = []Episode{joinEpisodes(episodes)}
 		}
-		for _, episode := range episodes {
-			out = append(out, episode.startEvent(resp.GetSite()))
-			if episode.End != nil && episode.Count == 1 {
-				out = append(out, episode.endEvent(resp.GetSite()))
+		for _, e := range episodes {
+			out = append(out, e.startEvent(resp.GetSite()))
+			// With several occurrences, the start event also reports the end.
+			if e.End != nil && e.Count == 1 {
+				out = append(out, e.endEvent(resp.GetSite()))
 			}
 		}
 	}
+
 	slices.SortStableFunc(out, func(a, b Event) int {
 		return cmp.Or(a.Time.Compare(*b.Time), strings.Compare(a.Problem.ID, b.Problem.ID))
 	})
@@ -202,7 +215,9 @@ func (h History) Tells(ev Event) bool {
 	if ev.Time == nil || !slices.Contains(recordedReasons, ev.Reason) {
 		return false
 	}
-	return ev.Time.After(h.AsOf) || slices.ContainsFunc(h.Episodes, func(e Episode) bool { return e.isStartOrEnd(ev) })
+
+	matches := func(e Episode) bool { return e.isStartOrEnd(ev) }
+	return ev.Time.After(h.AsOf) || slices.ContainsFunc(h.Episodes, matches)
 }
 
 // isStartOrEnd reports whether an event describes the start or the end of the episode. ev.Time must not be
@@ -222,13 +237,14 @@ func (e Episode) isStartOrEnd(ev Event) bool {
 
 // subjectText names the rollout, the site or the group that had the problem.
 func (e Episode) subjectText() string {
-	switch s := e.Subject; {
-	case s.Rollout != "":
-		return "rollout " + s.Rollout
-	case s.Site != "" && !e.groupLost:
-		return s.Site + " of " + s.Group
+	subject := e.Subject
+	switch {
+	case subject.Rollout != "":
+		return "rollout " + subject.Rollout
+	case subject.Site != "" && !e.groupLost:
+		return subject.Site + " of " + subject.Group
 	}
-	return e.Subject.Group
+	return subject.Group
 }
 
 // eventSite returns the Site of the episode's events. reporter is the site whose agent sent the history. It is
@@ -240,7 +256,10 @@ func (e Episode) eventSite(reporter string) string {
 	return cmp.Or(e.Subject.Site, reporter)
 }
 
-func (e Episode) durationText() string { return span(time.Duration(e.Seconds * float64(time.Second))) }
+// durationText formats how long all occurrences have lasted together.
+func (e Episode) durationText() string {
+	return span(time.Duration(e.Seconds * float64(time.Second)))
+}
 
 // maxDisplayedAffected is the maximum number of affected groups that an event names.
 const maxDisplayedAffected = 3

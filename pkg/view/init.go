@@ -78,24 +78,15 @@ func (d FirstSite) Text(Style) string {
 		out.WriteString("Registry: " + d.Clients + "\n\n")
 	}
 	if d.PasswordFile != "" {
+		caFile := phrase.ShellQuote(filepath.Join(filepath.Dir(d.Config), "ca.crt"))
+		dockerCAFile := phrase.ShellQuote("/etc/docker/certs.d/" + d.Registry + "/ca.crt")
 		out.WriteString("A push needs a login. Let Docker or Podman trust the registry, and log in:\n\n  install -D -m 644 " +
-			phrase.ShellQuote(filepath.Join(filepath.Dir(d.Config), "ca.crt")) + " " + phrase.ShellQuote("/etc/docker/certs.d/"+d.Registry+"/ca.crt") +
-			"\n  docker login " + phrase.ShellQuote(d.Registry) + " -u " + d.User + " --password-stdin < " + phrase.ShellQuote(d.PasswordFile) + "\n\n")
+			caFile + " " + dockerCAFile +
+			"\n  docker login " + phrase.ShellQuote(d.Registry) + " -u " + d.User +
+			" --password-stdin < " + phrase.ShellQuote(d.PasswordFile) + "\n\n")
 	}
 	if d.Registry != "" && d.Image != "" {
-		_, host, found := strings.Cut(d.Registry, "://")
-		if !found {
-			host = d.Registry
-		}
-		out.WriteString("Push an image, and see where it is:\n\n  docker push " + host + "/" + d.Image + "\n  fanoutctl where " + d.Image + "\n\n")
-		notifies := "the registry notifies the agent of pushes (docs/registries.md)"
-		if d.RegistryType == "harbor" {
-			notifies = `Harbor notifies the agent of pushes ("fanoutctl harbor setup")`
-		}
-		if d.RegistryType != "" && d.RegistryType != "embedded" && d.Harbor == nil {
-			out.WriteString("Until " + notifies + ", a push may be found only after some minutes.\n" +
-				"To publish an image at once, run:\n\n  fanoutctl publish " + d.Image + "\n\n")
-		}
+		d.writePushExample(&out)
 	}
 
 	out.WriteString("Let other sites join. This prints the command for the next machine:\n\n" +
@@ -118,6 +109,27 @@ func (d FirstSite) Text(Style) string {
 	}
 
 	return out.String()
+}
+
+// writePushExample writes the commands with which the user pushes and publishes a first image.
+func (d FirstSite) writePushExample(out *strings.Builder) {
+	_, host, found := strings.Cut(d.Registry, "://")
+	if !found {
+		host = d.Registry
+	}
+	out.WriteString("Push an image, and see where it is:\n\n  docker push " + host + "/" + d.Image +
+		"\n  fanoutctl where " + d.Image + "\n\n")
+
+	// An external registry must be set up to notify the agent of pushes, unless --harbor-setup has done that.
+	notifies := "the registry notifies the agent of pushes (docs/registries.md)"
+	if d.RegistryType == "harbor" {
+		notifies = `Harbor notifies the agent of pushes ("fanoutctl harbor setup")`
+	}
+	isExternal := d.RegistryType != "" && d.RegistryType != "embedded"
+	if isExternal && d.Harbor == nil {
+		out.WriteString("Until " + notifies + ", a push may be found only after some minutes.\n" +
+			"To publish an image at once, run:\n\n  fanoutctl publish " + d.Image + "\n\n")
+	}
 }
 
 // FirstPod is the document of `init` in a pod of the Helm chart.

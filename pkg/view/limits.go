@@ -54,7 +54,9 @@ func (l Limits) text(style Style, asOf *time.Time) string {
 		fmt.Fprintln(&b, style.paint(yellow, "The output shows only what this agent knows itself, because its group has no root."))
 	}
 	if c := l.CutOff; c != nil {
-		fmt.Fprintln(&b, style.paint(yellow, Clean(c.Group+" is not attached to a parent"+sinceText(asOf, c.Since)+": newer revisions from headquarters are missing here.")))
+		warning := c.Group + " is not attached to a parent" + sinceText(asOf, c.Since) +
+			": newer revisions from headquarters are missing here."
+		fmt.Fprintln(&b, style.paint(yellow, Clean(warning)))
 	}
 	return b.String()
 }

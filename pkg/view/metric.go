@@ -64,7 +64,12 @@ func metricOf(check *catalogv1.Check, gate *catalogv1.RolloutGate) *GateMetric {
 		Answers:          []GateAnswer{},
 	}
 	for _, a := range gate.GetAnswers() {
-		m.Answers = append(m.Answers, GateAnswer{timeOrNil(a.GetAt()), a.GetValue(), a.GetBaseline(), a.GetVerdict()})
+		m.Answers = append(m.Answers, GateAnswer{
+			At:       timeOrNil(a.GetAt()),
+			Value:    a.GetValue(),
+			Baseline: a.GetBaseline(),
+			Verdict:  a.GetVerdict(),
+		})
 	}
 	return m
 }

@@ -44,7 +44,8 @@ func (n *Node) Text(style Style) string {
 			continue
 		}
 
-		rows = append(rows, []cell{plain(c.Runtime), plain(c.Name), {text: c.State, color: checkColor(c.State)}, plain(c.Detail)})
+		stateCell := cell{text: c.State, color: checkColor(c.State)}
+		rows = append(rows, []cell{plain(c.Runtime), plain(c.Name), stateCell, plain(c.Detail)})
 		todo.add(c.Runtime+", "+c.Name, c.Mend)
 		if c.Error != "" {
 			errorsText += Clean(c.Runtime+", "+c.Name+": "+c.Error) + "\n"

@@ -10,8 +10,10 @@ func (g Group) reasonWithoutMember() string {
 
 	// Older agents send only the whole text, which has the form "GROUP'S REASON; SITE: MEMBER'S REASON".
 	for _, m := range g.Members {
-		if rest, ok := strings.CutSuffix(g.Reason, m.Reason); ok && m.Reason != "" {
-			return strings.TrimSuffix(strings.TrimSuffix(rest, m.Site+": "), "; ")
+		rest, endsWithMember := strings.CutSuffix(g.Reason, m.Reason)
+		if endsWithMember && m.Reason != "" {
+			rest = strings.TrimSuffix(rest, m.Site+": ")
+			return strings.TrimSuffix(rest, "; ")
 		}
 	}
 	return g.Reason

@@ -19,5 +19,8 @@ func (t Tree) openRegistriesText(style Style) string {
 	if len(sites) == 0 {
 		return ""
 	}
-	return style.paint(yellow, "Everybody can push to the registry of "+phrase.List(sites, maxWarnedSites)+"; set registry.auth in the configuration there") + "\n"
+
+	warning := "Everybody can push to the registry of " + phrase.List(sites, maxWarnedSites) +
+		"; set registry.auth in the configuration there"
+	return style.paint(yellow, warning) + "\n"
 }
