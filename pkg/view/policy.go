@@ -17,21 +17,26 @@ type Policies struct {
 	Policies      []Policy `json:"policies"`
 }
 
-// Policy is one policy.
+// Policy contains the rules for the repositories that match its patterns.
 type Policy struct {
-	Name             string   `json:"name"`
-	Repositories     []string `json:"repositories"`
-	Delivery         string   `json:"delivery"`
-	MaxFreezeSeconds float64  `json:"maxFreezeSeconds"` // 0 means no limit
-	// RolledBack is "refuse" if an image that was rolled back can't be promoted again without a fixed one, or a reason.
+	Name         string   `json:"name"`
+	Repositories []string `json:"repositories"`
+	// Delivery is "cascade" if a push is delivered to every site, or "staged" if its tag waits for a
+	// promotion.
+	Delivery string `json:"delivery"`
+	// MaxFreezeSeconds limits how long a freeze can keep these tags from changing. It is 0 if there is no
+	// limit.
+	MaxFreezeSeconds float64 `json:"maxFreezeSeconds"`
+	// RolledBack is "refuse" if an image that was rolled back can't be promoted again. The user must then
+	// promote a fixed image, or give a reason.
 	RolledBack string `json:"rolledBack,omitempty"`
 	// Approval is "required" if groups below headquarters get a release only after a person has approved it.
 	Approval string `json:"approval,omitempty"`
-	// Plan is the name of the plan for promotions that name none.
+	// Plan is the name of the plan for promotions that don't name a plan.
 	Plan string `json:"plan,omitempty"`
 }
 
-// PoliciesOf converts policies.
+// PoliciesOf converts a list of policies to its document.
 func PoliciesOf(list []*catalogv1.Policy) Policies {
 	doc := Policies{SchemaVersion: SchemaVersion, Policies: []Policy{}}
 	for _, p := range list {
@@ -80,10 +85,12 @@ func (d Policies) Text(style Style) string {
 		}
 		rows = append(rows, append(row, plain(strings.Join(p.Repositories, ", "))))
 	}
+
 	return table(style, header, rows) + "\nThe first matching policy applies; repositories without one use cascade.\n"
 }
 
-// Freeze is the document of `freeze` and `thaw`.
+// Freeze is the document of `freeze` and `thaw`. A freeze stops all changes of tags in a group and below it,
+// for a limited time.
 type Freeze struct {
 	SchemaVersion int        `json:"schemaVersion"`
 	Group         string     `json:"group"`
@@ -92,22 +99,24 @@ type Freeze struct {
 	By            string     `json:"by"`
 	Since         *time.Time `json:"since,omitempty"`
 	Until         *time.Time `json:"until,omitempty"`
-	// Shorter are refs whose freeze ends earlier because of a policy.
+	// Shorter describes the refs whose freeze ends earlier, because a policy limits it.
 	Shorter []ShorterFreeze `json:"shorter,omitempty"`
+
 	// Thawed means that an active freeze was ended.
 	Thawed bool `json:"thawed,omitempty"`
-	// FrozenAbove are the groups above whose freezes still apply after a thaw.
+	// FrozenAbove are the groups higher in the tree whose freezes still apply after a thaw.
 	FrozenAbove []string `json:"frozenAbove,omitempty"`
 }
 
-// ShorterFreeze is the number of refs whose freeze ends at the same earlier time.
+// ShorterFreeze counts the refs whose freeze ends early, at the time Until. Example is one of these refs.
 type ShorterFreeze struct {
 	Until   *time.Time `json:"until"`
 	Refs    uint64     `json:"refs"`
 	Example string     `json:"example"`
 }
 
-// FreezeOf converts a response about a group, as the user named it.
+// FreezeOf converts the response of SetFreeze to its document. group is the group as the user named it. It is
+// used if the response names no group.
 func FreezeOf(group string, resp *adminv1.SetFreezeResponse) Freeze {
 	freeze := resp.GetFreeze()
 	doc := Freeze{SchemaVersion: SchemaVersion, Group: group, Thawed: resp.GetThawed()}
@@ -119,6 +128,7 @@ func FreezeOf(group string, resp *adminv1.SetFreezeResponse) Freeze {
 		doc.Since = timeOrNil(freeze.GetSince())
 		doc.Until = timeOrNil(freeze.GetUntil())
 	}
+
 	for _, above := range resp.GetAbove() {
 		doc.FrozenAbove = append(doc.FrozenAbove, above.GetGroup())
 	}
@@ -144,6 +154,7 @@ func (f Freeze) Text(style Style) string {
 	if !f.Frozen {
 		return group + " is not frozen\n"
 	}
+
 	text := fmt.Sprintf("%s is frozen until %s", group, stamp(f.Until))
 	if f.Since != nil && f.Until != nil {
 		text += " (" + span(f.Until.Sub(*f.Since).Round(time.Minute)) + ")"
@@ -152,6 +163,7 @@ func (f Freeze) Text(style Style) string {
 	for _, x := range f.Shorter {
 		text += fmt.Sprintf("Only until %s by policy: %s, such as %s\n", stamp(x.Until), Plural(int(x.Refs), "ref"), Clean(x.Example))
 	}
+
 	return text + "Tags in this group and below don't change; content is still copied.\n" +
 		"To end the freeze early, run: fanoutctl thaw " + Clean(f.Group) + "\n"
 }

@@ -9,37 +9,42 @@ import (
 	"github.com/fanout-io/fanout/internal/names/cause"
 )
 
-// Problem is something that needs attention.
+// Problem is an entry in the operator's list of what needs attention.
 type Problem struct {
-	// ID is made of the cause and the subject. It stays the same while the problem lasts, whatever its texts or its
-	// severity become.
+	// ID is made of the cause and the subject. It stays the same while the problem lasts, even if its texts or
+	// its severity change.
 	ID string `json:"id"`
-	// Cause is a word of docs/reference/causes.md. Args are the values in the texts, for translations.
+	// Cause is one of the fixed words in docs/reference/causes.md. Args are the values that the texts contain,
+	// for translations.
 	Cause    string            `json:"cause"`
 	Args     map[string]string `json:"args,omitempty"`
 	Severity Severity          `json:"severity"`
 	Subject  Subject           `json:"subject"`
+
 	// State is set if the problem is the state of a site or a group, or the phase of a rollout. Summary is then the
 	// reason that an agent has reported, and may be empty.
 	State string `json:"state,omitempty"`
-	// Since is the start; absent if it is not known.
+	// Since is when the problem began. It is nil if that is not known.
 	Since   *time.Time `json:"since,omitempty"`
 	Summary string     `json:"summary"`
-	// Fix is the fix in words, and Command the command to run next. Each may be empty.
+
+	// Fix describes the fix in words, and Command is the command to run next. Each may be empty.
 	Fix     string `json:"fix,omitempty"`
 	Command string `json:"command,omitempty"`
-	// Manual is the place of the cause in the manual.
+	// Manual is the place in the manual that explains the cause.
 	Manual string `json:"manual"`
-	// Affected are the other groups that suffer from the problem. They get no problem of their own for it.
+	// Affected are the other groups that the problem affects. They get no problem of their own for it.
 	Affected []string `json:"affected,omitempty"`
-	// Sentences are Summary and Fix for translations. A summary without one is translated by Cause and Args.
+	// Sentences contains Summary and Fix in a form that can be translated. If it has no entry for Summary, the
+	// summary is translated from Cause and Args.
 	Sentences Sentences `json:"sentences,omitzero"`
 }
 
 // concernsOnlyAffected reports whether a problem has no subject but the groups that it affects.
 func (p Problem) concernsOnlyAffected() bool { return p.Subject == (Subject{}) && len(p.Affected) > 0 }
 
-// Subject is what has a problem: a group, a site of a group, a ref or a rollout. If it is empty, it is the whole fabric.
+// Subject names the group, the site of a group, the ref or the rollout that has a problem. The zero value
+// stands for the whole fabric.
 type Subject struct {
 	Group   string `json:"group,omitempty"`
 	Site    string `json:"site,omitempty"`
@@ -47,12 +52,13 @@ type Subject struct {
 	Rollout string `json:"rollout,omitempty"`
 }
 
+// name returns the site, or else the group, the ref or the rollout. It returns "" for the whole fabric.
 func (s Subject) name() string { return cmp.Or(s.Site, s.Group, s.Ref, s.Rollout) }
 
 // Severity is how urgent a problem is.
 type Severity string
 
-// The severities.
+// These are the severities of problems.
 const (
 	SeverityError    = Severity(problem.Error)    // something fails now
 	SeverityWarning  = Severity(problem.Warning)  // something will fail soon
@@ -60,7 +66,7 @@ const (
 	SeverityAdvice   = Severity(problem.Advice)   // there is time, so it changes no exit code
 )
 
-// ProblemsOf lists what needs attention. All arguments but the tree may be empty.
+// ProblemsOf derives the problems from the given documents. All arguments except tree may be empty.
 func ProblemsOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletions) []Problem {
 	all := []Problem{}
 	for _, p := range problem.List(factsOf(tree, rollouts, conflicts, deletions)) {
@@ -85,10 +91,11 @@ func ProblemsOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Del
 	return all
 }
 
-// Problems is ProblemsOf for the sites and groups alone.
+// Problems returns the problems of the tree alone, without those of rollouts, conflicts and deletions.
 func (t Tree) Problems() []Problem { return ProblemsOf(t, Rollouts{}, Conflicts{}, Deletions{}) }
 
-// OutagesOf returns, for each group that can't report because a group above it is down, the problem of that group.
+// OutagesOf finds the groups that can't report because a group above them is down. It maps the path of each
+// such group to the problem of the group that is down.
 func OutagesOf(problems []Problem) map[string]Problem {
 	outages := map[string]Problem{}
 	for _, p := range problems {
@@ -102,12 +109,14 @@ func OutagesOf(problems []Problem) map[string]Problem {
 	return outages
 }
 
-// redirectFixes gives the sites in and behind a group that is down the fix of that group, since their own agents may well
-// run.
+// redirectFixes replaces the fix of the silent sites in and below a group that is down with the fix for that
+// group. The agents of these sites may well be running, so their own fix would mislead.
 func (t *Tree) redirectFixes() {
 	if !slices.ContainsFunc(t.Groups, func(g Group) bool { return problem.IsDown(g.facts()) }) {
 		return
 	}
+
+	// Find the outage that explains the silence of each group: that of a group above it, or its own.
 	problems := t.Problems()
 	outages := OutagesOf(problems)
 	for _, p := range problems {
@@ -115,6 +124,7 @@ func (t *Tree) redirectFixes() {
 			outages[p.Subject.Group] = p
 		}
 	}
+
 	for _, g := range t.Groups {
 		for i, m := range g.Members {
 			if p := outages[g.Group]; p.Fix != "" && problem.IsOnlySilent(m.facts()) {

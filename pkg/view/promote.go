@@ -21,21 +21,23 @@ func showAllFlags(style Style) string {
 	return "--dry-run -o json"
 }
 
-// Promotion is the document of `promote`: the rollout that was started, or would be started.
+// Promotion is the document of `promote`: the rollout that was started or, in a dry run, would be started.
 type Promotion struct {
 	Rollout
-	DryRun    bool            `json:"dryRun"`
-	Warnings  []string        `json:"warnings"`
+	DryRun   bool     `json:"dryRun"`
+	Warnings []string `json:"warnings"`
+	// Preflight has the state of each site that the rollout would reach. It is set only in a dry run.
 	Preflight []PreflightSite `json:"preflight,omitempty"`
 	// RolledBack lists images of this rollout that were rolled back before, or that a gate refused.
 	RolledBack []RolledBack `json:"rolledBack,omitempty"`
-	// Versions has what each wave shows of the refs now.
+	// Versions describes, for each ref, which images the waves serve now, and which image they will get.
 	Versions []VersionChange `json:"versions,omitempty"`
-	// Existing means that the rollout was started earlier, from the same release file or with the same images.
+	// Existing means that nothing new was started, because the rollout was started earlier, from the same
+	// release file or with the same images.
 	Existing bool `json:"existing,omitempty"`
 }
 
-// RolledBack is an image that was rolled back, or that a gate refused.
+// RolledBack describes an image that was rolled back, or that a gate refused.
 type RolledBack struct {
 	Ref     string     `json:"ref"`
 	Digest  string     `json:"digest"`
@@ -43,7 +45,7 @@ type RolledBack struct {
 	By      string     `json:"by"`
 	At      *time.Time `json:"at"`
 	Reason  string     `json:"reason"`
-	// Refused means that it was not rolled back: a gate refused it, and the rollout ended.
+	// Refused means that the image was not rolled back: a gate refused it, and the rollout ended.
 	Refused bool `json:"refused,omitempty"`
 }
 
@@ -55,23 +57,26 @@ type PreflightSite struct {
 	State        string `json:"state"`
 	Reason       string `json:"reason"`
 	BytesMissing int64  `json:"bytesMissing"`
-	// Seconds is the time to transfer BytesMissing at the last measured rate; null if unknown.
+
+	// Seconds is the time to transfer BytesMissing at the last measured rate. It is nil if that is not known.
 	Seconds *float64 `json:"seconds"`
-	// Shows has the current digest of each ref, in the order of the refs; empty means none.
+	// Shows has the digest that the site serves now for each ref, in the order of the refs. A digest is empty
+	// if the site does not have the tag.
 	Shows []string `json:"shows"`
 	// Checks are the results of the site's own checks.
 	Checks []Check `json:"checks"`
-	// MixedSeconds is for how long the site is expected to show a part of the refs, while their tags change; absent
-	// if unknown.
+	// MixedSeconds estimates how long the site serves a mix of old and new images, while the tags change one
+	// after another. It is absent if there is no estimate.
 	MixedSeconds float64 `json:"mixedSeconds,omitempty"`
 }
 
-// isReady reports whether no problem is known that prevents the site from receiving the release.
+// isReady reports whether nothing is known that would prevent the site from receiving the release.
 func (p PreflightSite) isReady() bool {
 	well := slices.Contains([]states.Site{states.Synced, states.Syncing, states.Witness}, states.Site(p.State))
 	return well && p.Reason == "" && !slices.ContainsFunc(p.Checks, Check.hasFinding)
 }
 
+// concern returns how much attention the site needs.
 func (p PreflightSite) concern() concern {
 	if p.isReady() {
 		return concernNone
@@ -79,10 +84,12 @@ func (p PreflightSite) concern() concern {
 	return concernWarning
 }
 
-// hasFinding reports whether the check found a problem. A check that could not run is not bad.
+// hasFinding reports whether the check ended with a warning or a failure. A check that could not run has no
+// finding.
 func (c Check) hasFinding() bool { return c.State == CheckWarn || c.State == CheckFail }
 
-// PromotionOf converts a response.
+// PromotionOf converts the response of StartRollout to its document. dryRun is the value from the request, and
+// asOf can be nil.
 func PromotionOf(resp *adminv1.StartRolloutResponse, dryRun bool, asOf *time.Time) Promotion {
 	doc := Promotion{
 		Rollout:  RolloutOf(resp.GetRollout(), nil, asOf),
@@ -95,6 +102,7 @@ func PromotionOf(resp *adminv1.StartRolloutResponse, dryRun bool, asOf *time.Tim
 	for _, b := range resp.GetRolledBack() {
 		doc.RolledBack = append(doc.RolledBack, rolledBackOf(b))
 	}
+
 	for _, reported := range resp.GetPreflight() {
 		site := PreflightSite{
 			Site:         reported.GetSite(),
@@ -116,10 +124,12 @@ func PromotionOf(resp *adminv1.StartRolloutResponse, dryRun bool, asOf *time.Tim
 		}
 		doc.Preflight = append(doc.Preflight, site)
 	}
+
 	return doc
 }
 
-// Text returns the state of a started rollout, or for a dry run, what the rollout would do.
+// Text returns the state of a started rollout. For a dry run, it returns a preview of what the rollout would
+// do.
 func (p Promotion) Text(style Style) string {
 	if !p.DryRun {
 		return p.Rollout.Text(style) + warningsText(style, p.Warnings)
@@ -141,7 +151,7 @@ func (p Promotion) Text(style Style) string {
 	return p.changesText(style) + text + warningsText(style, p.Warnings)
 }
 
-// changesText says what the groups serve now, and what they will serve.
+// changesText describes which images the groups serve now, and which they will serve.
 func (p Promotion) changesText(style Style) string {
 	if len(p.Preflight) == 0 {
 		return ""
@@ -156,7 +166,8 @@ func (p Promotion) changesText(style Style) string {
 	return text + "\n"
 }
 
-// refsText lists the refs, or the first ones of many: the table of versions describes what happens to them.
+// refsText lists the refs. If there are many, and the table of versions describes what happens to them anyway,
+// it lists only the first few.
 func (p Promotion) refsText(style Style) string {
 	n := len(p.Refs) + len(p.Unchanged)
 	if style.All || n <= foldRefsAbove || len(p.Versions) == 0 {
@@ -217,7 +228,8 @@ func (p Promotion) planText(style Style) string {
 	return insertNotes(table(style.unlimited(), []string{"WAVE", "GROUPS", "SITES", "TO FETCH", "TIME"}, rows), notes)
 }
 
-// settingsText returns the settings of a wave.
+// settingsText describes the settings of a wave, in the order in which they take effect. zone is the time zone
+// of the plan, and now can be nil.
 func (w RolloutWave) settingsText(zone string, now *time.Time) string {
 	var parts []string
 	for _, g := range w.Gates {
@@ -225,6 +237,7 @@ func (w RolloutWave) settingsText(zone string, now *time.Time) string {
 			parts = append(parts, "waits for "+g.title())
 		}
 	}
+
 	if len(w.Window) > 0 {
 		text := "window " + strings.Join(w.Window, ", ")
 		switch {
@@ -235,6 +248,7 @@ func (w RolloutWave) settingsText(zone string, now *time.Time) string {
 		}
 		parts = append(parts, text)
 	}
+
 	failures := "a group fails"
 	if w.MaxFailures > 0 {
 		failures = "more than " + Plural(int(w.MaxFailures), "group") + " fail"
@@ -246,6 +260,7 @@ func (w RolloutWave) settingsText(zone string, now *time.Time) string {
 	case catalog.OnOfflineFail:
 		parts = append(parts, "offline groups count as failed")
 	}
+
 	if w.AwaitHealthy {
 		parts = append(parts, awaitsHealthText)
 	} else if w.NeedsCanary {
@@ -257,6 +272,7 @@ func (w RolloutWave) settingsText(zone string, now *time.Time) string {
 	if w.SoakSeconds > 0 {
 		parts = append(parts, "then soak time "+span(durationOf(w.SoakSeconds)))
 	}
+
 	for _, g := range w.Gates {
 		if g.When == "after" {
 			parts = append(parts, "then "+g.title())
@@ -265,6 +281,7 @@ func (w RolloutWave) settingsText(zone string, now *time.Time) string {
 	return strings.Join(parts, "; ")
 }
 
+// title names the gate in a few words.
 func (g RolloutGate) title() string {
 	switch g.Kind {
 	case "check":
@@ -275,7 +292,7 @@ func (g RolloutGate) title() string {
 	return "approval"
 }
 
-// sitesText says how long the tags take to move, and whether all sites passed their checks.
+// sitesText reports how long the tags take to move, and that all sites passed their checks if they did.
 func (p Promotion) sitesText() string {
 	text := p.mixedTagsText()
 	isUnchecked := func(x PreflightSite) bool { return len(x.Checks) == 0 || !x.isReady() }
@@ -283,13 +300,15 @@ func (p Promotion) sitesText() string {
 		text += fmt.Sprintf("Checked %s: all registries respond, and no shortage of disk space is known.\n",
 			Plural(len(p.Preflight), "site"))
 	}
+
 	if text == "" {
 		return ""
 	}
 	return "\n" + text
 }
 
-// preflightText lists some of the sites with their problems, after an empty line and a title.
+// preflightText returns an empty line, a title, and a table of the given sites with their problems. It returns
+// "" if there are no sites.
 func (p Promotion) preflightText(style Style, title string, sites []PreflightSite) string {
 	if len(sites) == 0 {
 		return ""
@@ -321,7 +340,8 @@ func (p Promotion) preflightText(style Style, title string, sites []PreflightSit
 	return out.String()
 }
 
-// mixedTagsText says for how long a site shows some refs of the release and some of the last one.
+// mixedTagsText reports how long the slowest site serves some refs of the new release and some of the previous
+// one. It returns "" if there is only one ref, or no estimate.
 func (p Promotion) mixedTagsText() string {
 	longest := 0.0
 	slowestSite := ""
@@ -337,7 +357,8 @@ func (p Promotion) mixedTagsText() string {
 	return fmt.Sprintf("Each site changes its %d tags within about %s; %s takes longest.\n", len(p.Refs), span(durationOf(longest)), Clean(slowestSite))
 }
 
-// countByDigest counts the sites by their digest of the i-th ref.
+// countByDigest counts the sites by the digest that they serve for the i-th ref, and lists the most common
+// digest first. target is the digest that the rollout brings.
 func (p Promotion) countByDigest(i int, target string) string {
 	counts := map[string]int{}
 	var order []string
@@ -351,6 +372,7 @@ func (p Promotion) countByDigest(i int, target string) string {
 		}
 		counts[digest]++
 	}
+
 	slices.SortStableFunc(order, func(a, b string) int { return counts[b] - counts[a] })
 	parts := make([]string, 0, len(order))
 	for _, digest := range order {
@@ -375,7 +397,7 @@ func rolledBackOf(b *adminv1.RolledBack) RolledBack {
 	}
 }
 
-// Text says who rolled the image back, and why.
+// Text describes who rolled the image back or that a gate refused it, and when and why.
 func (b RolledBack) Text() string {
 	text := b.Ref + " was rolled back by " + b.By
 	if b.Refused {

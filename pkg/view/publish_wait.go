@@ -9,7 +9,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// PublishWait is the result of publish --wait with --group, --min, --skip-offline or --staged.
+// PublishWait is the result of `publish --wait` with --group, --min, --skip-offline or --staged.
 type PublishWait struct {
 	// Met means that enough sites have the image.
 	Met bool `json:"met"`
@@ -18,17 +18,23 @@ type PublishWait struct {
 	Wanted int `json:"wanted"`
 	// Staged means that a site counts as soon as it has the content, even without the tag.
 	Staged bool `json:"-"`
-	// These sites lack the image: the selected ones, those that --skip-offline left out, and those outside of --group.
+
+	// The next three lists contain the sites that lack the image. Missing has the selected sites, Offline has
+	// the sites that --skip-offline left out, and OtherGroups has the sites outside of --group.
 	Missing     []string `json:"missing"`
 	Offline     []string `json:"offline"`
 	OtherGroups []string `json:"otherGroups"`
-	// Outages has the cause for each offline site that answers, but whose registry can store nothing.
+
+	// Outages has the cause for each site that counts as offline although it answers, because its registry
+	// can't store anything.
 	Outages map[string]string `json:"outages,omitempty"`
-	// CopiesBelow are the sites that count as copies in place of offline registries of headquarters.
+	// CopiesBelow are the sites below headquarters that count as copies of the image, in place of offline
+	// registries of headquarters.
 	CopiesBelow []string `json:"copiesBelow,omitempty"`
 }
 
-// readyWord returns the word for the sites that count. Only a site that has the tag is called delivered.
+// readyWord returns the word for the sites that are counted in Ready. It is "delivered" only if they must have
+// the tag.
 func (w *PublishWait) readyWord() string {
 	if w.Staged {
 		return "ready"
@@ -36,7 +42,7 @@ func (w *PublishWait) readyWord() string {
 	return "delivered"
 }
 
-// leftOutText names the first sites that lack the image, with one line for each reason.
+// leftOutText names the sites that lack the image, with one line for each reason. It shortens long lists.
 func (w *PublishWait) leftOutText() (text string) {
 	const limit = 10
 	add := func(why string, sites []string) {
@@ -44,6 +50,7 @@ func (w *PublishWait) leftOutText() (text string) {
 			text += fmt.Sprintf("  Left out (%s): %s\n", why, Clean(phrase.List(sites, limit)))
 		}
 	}
+
 	add("offline", w.Offline)
 	for _, site := range slices.Sorted(maps.Keys(w.Outages))[:min(len(w.Outages), limit)] {
 		text += fmt.Sprintf("    %s: %s\n", Clean(site), Clean(w.Outages[site]))
@@ -53,7 +60,7 @@ func (w *PublishWait) leftOutText() (text string) {
 	return text
 }
 
-// copiesBelowText returns a line that names the copies below headquarters, if there are any.
+// copiesBelowText returns a line that names the sites in CopiesBelow, or "" if there are none.
 func (w *PublishWait) copiesBelowText() string {
 	if len(w.CopiesBelow) == 0 {
 		return ""

@@ -10,7 +10,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// maxNamedSites bounds the sites in the text of PullAccounts.
+// maxNamedSites is the maximum number of sites that the text of PullAccounts names.
 const maxNamedSites = 20
 
 // PullAccounts is the document of `pull-account list`.
@@ -19,27 +19,27 @@ type PullAccounts struct {
 	Accounts      []PullAccount `json:"accounts"`
 	// Revoked are the names of the accounts that were revoked.
 	Revoked []string `json:"revoked"`
-	// Behind are the sites that have not confirmed the current accounts and rules. A site with a Harbor is behind while a
-	// robot there differs from its account.
+	// Behind are the sites that have not confirmed the current accounts and rules. A site with a Harbor is
+	// behind as long as a robot account there differs from the pull account that it represents.
 	Behind []string `json:"behind"`
 }
 
-// PullAccount may pull some repositories at some groups.
+// PullAccount is an account with which nodes may pull some repositories at some groups, and do nothing else.
 type PullAccount struct {
 	Name         string   `json:"name"`
 	Groups       []string `json:"groups"`
 	Repositories []string `json:"repositories"`
-	// Secrets has one entry, or two during a change. The older one comes first.
+	// Secrets has one entry, or two while the secret is being rotated. The older one comes first.
 	Secrets []PullSecret `json:"secrets"`
 }
 
-// PullSecret says where a secret of an account is from.
+// PullSecret describes who created a secret of an account, and when. It does not contain the secret.
 type PullSecret struct {
 	CreatedAt *time.Time `json:"createdAt,omitempty"`
 	CreatedBy string     `json:"createdBy"`
 }
 
-// PullAccountsOf converts a list of accounts.
+// PullAccountsOf converts the response of PullAccounts to its document.
 func PullAccountsOf(resp *adminv1.PullAccountsResponse) PullAccounts {
 	doc := PullAccounts{
 		SchemaVersion: SchemaVersion,
@@ -61,7 +61,7 @@ func pullAccountOf(a *catalogv1.PullAccount) PullAccount {
 	return out
 }
 
-// Text lists the accounts.
+// Text lists the accounts, the revoked accounts, and the sites that are behind.
 func (d PullAccounts) Text(style Style) string {
 	text := "No pull accounts\n"
 	if len(d.Accounts) > 0 {
@@ -76,6 +76,7 @@ func (d PullAccounts) Text(style Style) string {
 		}
 		text = table(style, []string{"NAME", "GROUPS", "REPOSITORIES", "SECRET SINCE"}, rows)
 	}
+
 	if len(d.Revoked) > 0 {
 		text += "\nRevoked: " + Clean(strings.Join(d.Revoked, ", ")) + "\n"
 	}
@@ -91,13 +92,14 @@ func (d PullAccounts) Text(style Style) string {
 type ChangedPullAccount struct {
 	SchemaVersion int    `json:"schemaVersion"`
 	Name          string `json:"name"`
-	// Account is absent if it is revoked.
+	// Account is nil if the account is revoked.
 	Account *PullAccount `json:"account,omitempty"`
-	// Secret is set if the command has made it. It is not stored anywhere.
+	// Secret is set if the command has created a new secret. The secret is not stored anywhere.
 	Secret string `json:"secret,omitempty"`
 }
 
-// ChangedPullAccountOf converts the answer. Only the caller knows the secret.
+// ChangedPullAccountOf converts the response of ChangePullAccount to its document. The caller passes the new
+// secret, if there is one, because the agent never has it.
 func ChangedPullAccountOf(name string, resp *adminv1.ChangePullAccountResponse, secret string) ChangedPullAccount {
 	doc := ChangedPullAccount{SchemaVersion: SchemaVersion, Name: name, Secret: secret}
 	if resp.GetAccount() != nil {
@@ -107,7 +109,8 @@ func ChangedPullAccountOf(name string, resp *adminv1.ChangePullAccountResponse, 
 	return doc
 }
 
-// Text returns only a new secret if there is one, so that a script can store it.
+// Text returns the summary. If there is a new secret, it returns nothing but the secret, so that a script can
+// store it.
 func (d ChangedPullAccount) Text(Style) string {
 	if d.Secret != "" {
 		return d.Secret + "\n"
@@ -115,7 +118,7 @@ func (d ChangedPullAccount) Text(Style) string {
 	return d.Summary() + "\n"
 }
 
-// Summary says what the account may do now.
+// Summary describes what the account may do now.
 func (d ChangedPullAccount) Summary() string {
 	a := d.Account
 	if a == nil {
@@ -125,7 +128,8 @@ func (d ChangedPullAccount) Summary() string {
 		", with " + phrase.Count(len(a.Secrets), "secret") + ".")
 }
 
-// robot is the document of problem.Robot.
+// robot is a difference between a robot account in a site's Harbor and the pull account that it represents. It
+// is the JSON form of problem.Robot.
 type robot struct {
 	Site    string             `json:"site"`
 	Account string             `json:"account,omitempty"`
@@ -134,6 +138,7 @@ type robot struct {
 	ByHand  bool               `json:"byHand,omitempty"`
 }
 
+// robotsOf collects the differences that the members of a group report.
 func robotsOf(g *adminv1.TreeGroup) (robots []robot) {
 	for _, m := range g.GetMembers() {
 		for _, r := range m.GetRobots() {

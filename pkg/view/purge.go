@@ -10,7 +10,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// The states of a purge at a site.
+// These are the states of a purge at a site. A purge removes an image from all sites for good.
 const (
 	// Purged means that nothing is left of the image.
 	Purged = states.Purged
@@ -26,10 +26,11 @@ const (
 	PurgeTooOld = states.PurgeTooOld
 )
 
-// maxPurgeListLength bounds the refs that a warning names.
+// maxPurgeListLength is the maximum number of refs, manifests or reasons that one list in the text of a purge
+// has.
 const maxPurgeListLength = 10
 
-// PurgeOf converts a response.
+// PurgeOf converts the response of Purge to its document.
 func PurgeOf(resp *adminv1.PurgeResponse) Unpublish {
 	u := UnpublishOf(resp.GetDeletion())
 	u.PurgedImages = &PurgedImages{
@@ -42,13 +43,14 @@ func PurgeOf(resp *adminv1.PurgeResponse) Unpublish {
 	return u
 }
 
-// PurgeWarnings returns what a purge does not remove: keptBy are the refs of its repository that have the same image, and
-// elsewhere those of other repositories.
+// PurgeWarnings returns lines that describe what a purge does not remove. keptBy are the other refs of the
+// purged repository that have the same image, and elsewhere are such refs in other repositories.
 func PurgeWarnings(keptBy, elsewhere []string) (lines []string) {
 	return PurgedImages{KeptBy: keptBy, Elsewhere: elsewhere}.Warnings()
 }
 
-// Warnings returns what a purge does not remove.
+// Warnings returns lines that describe what the purge does not remove, each followed by the commands that
+// would remove it.
 func (p PurgedImages) Warnings() (lines []string) {
 	warn := func(text string, refs []string, more ...any) {
 		if len(refs) > 0 {
@@ -58,6 +60,7 @@ func (p PurgedImages) Warnings() (lines []string) {
 			lines = append(lines, "  fanoutctl unpublish "+ref+" --purge")
 		}
 	}
+
 	warn("The image is NOT removed, since it is also %s. To remove it, run:", p.KeptBy)
 	warn("Manifests that are also part of %s are NOT removed: %s. Any others are removed. To remove these too, run:",
 		p.SharedWith, phrase.List(p.Shared, maxPurgeListLength))
@@ -74,6 +77,7 @@ func (u Unpublish) purgeText(style Style) string {
 		text = fmt.Sprintf("The purge of %s was already recorded as revision %s, by %s at %s; nothing was changed.", ref,
 			count(u.Revision), Clean(u.DeletedBy), stamp(u.DeletedAt))
 	}
+
 	text += "\nImages: " + images + "\n"
 	for _, line := range u.Warnings() {
 		text += style.paint(yellow, Clean(line)) + "\n"
@@ -81,11 +85,13 @@ func (u Unpublish) purgeText(style Style) string {
 	if u.Sites != nil {
 		text += "Now " + PurgeSummary(*u.Sites) + "\n" + purgeBlockersText(*u.Sites)
 	}
+
 	return text + "Layers that other images have stay, and so do copies that were pulled: replace any secret that has leaked.\n" +
 		"To see each site, run: fanoutctl where " + Clean(u.Ref) + "\n"
 }
 
-// purgeBlockersText names what keeps the image at some sites, and what to do. Each reason is named once.
+// purgeBlockersText describes why some sites keep the image, and what to do. Each reason is listed once, with
+// the first site that reports it.
 func purgeBlockersText(sites []Site) (text string) {
 	seen := map[string]bool{}
 	for _, x := range sites {
@@ -97,7 +103,7 @@ func purgeBlockersText(sites []Site) (text string) {
 	return text
 }
 
-// PurgeSummary counts the sites by the state of a purge.
+// PurgeSummary returns one line that counts the sites by the state of the purge.
 func PurgeSummary(sites []Site) string {
 	_, total := countDelivered(sites)
 	counts := map[string]int{}

@@ -13,20 +13,23 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// auditReport is a rollout as an audit needs it. Markdown and HTML show the same sections.
+// auditReport is the content of `rollout report`, which documents a rollout for an audit. The Markdown and the
+// HTML form are both made from it, so they have the same sections. The template reportPage uses the names of
+// the fields.
 type auditReport struct {
 	Title    string
 	Facts    [][2]string
 	Sections []reportTable
 }
 
-// reportTable is one section. Without rows, None is shown.
+// reportTable is one section of an auditReport.
 type reportTable struct {
 	Title, None string
 	Head        []string
 	Rows        [][]string
 }
 
+// auditReport collects the facts and sections of the report. It cleans the facts and all cells with Clean.
 func (r Rollout) auditReport() auditReport {
 	out := auditReport{Title: "Rollout " + r.ID + ": " + r.Phase}
 	addFact := func(name, value string) {
@@ -34,6 +37,7 @@ func (r Rollout) auditReport() auditReport {
 			out.Facts = append(out.Facts, [2]string{name, Clean(value)})
 		}
 	}
+
 	if r.Release != nil {
 		addFact("Release", r.Release.String())
 	}
@@ -48,6 +52,7 @@ func (r Rollout) auditReport() auditReport {
 		addFact("Also frozen groups", stamp(r.PastFreezes.At)+" "+r.PastFreezes.text())
 	}
 	addFact("As of", stamp(r.AsOf))
+
 	images := reportTable{Title: "Images", Head: []string{"Ref", "Digest", "From"}}
 	for _, x := range r.Refs {
 		images.Rows = append(images.Rows, []string{x.Ref, x.Digest, x.Source})
@@ -74,12 +79,14 @@ func (r Rollout) auditReport() auditReport {
 	return out
 }
 
+// gatesReport lists the approvals and checks of all waves, with their results.
 func (r Rollout) gatesReport() reportTable {
 	section := reportTable{
 		Title: "Approvals and checks",
 		None:  "The plan has none.",
 		Head:  []string{"Wave", "Gate", "Result", "By", "Time", "Detail"},
 	}
+
 	for _, w := range r.Waves {
 		for _, g := range w.Gates {
 			detail := strings.TrimPrefix(g.URL+" "+g.Detail, " ")
@@ -89,6 +96,7 @@ func (r Rollout) gatesReport() reportTable {
 					detail += fmt.Sprintf("; %s: %s", stamp(a.At), a.text())
 				}
 			}
+
 			result := g.Result
 			if g.Skipped != "" {
 				result = "skipped"
@@ -100,8 +108,9 @@ func (r Rollout) gatesReport() reportTable {
 	return section
 }
 
-// exceptionsReport lists what did not go by the plan: what a person decided to ignore, refs that another rollout took over,
-// and the groups that did not simply get the release.
+// exceptionsReport lists where the rollout departed from its plan: refs that another rollout took over, groups
+// without a wave, rules that a person decided to ignore, and groups that did not get the release at the first
+// attempt.
 func (r Rollout) exceptionsReport() reportTable {
 	section := reportTable{
 		Title: "Exceptions",
@@ -111,6 +120,7 @@ func (r Rollout) exceptionsReport() reportTable {
 	addForAllGroups := func(wave, state string, at *time.Time, reason string) {
 		section.Rows = append(section.Rows, []string{wave, "all", state, stamp(at), reason})
 	}
+
 	for _, x := range r.Refs {
 		switch {
 		case x.Shared:
@@ -119,9 +129,11 @@ func (r Rollout) exceptionsReport() reportTable {
 			addForAllGroups("all", "superseded", nil, x.Ref+" was taken over by rollout "+x.SupersededBy)
 		}
 	}
+
 	for _, g := range r.WithoutWave {
 		section.Rows = append(section.Rows, []string{"none", g, "left out", "", "the plan has no wave for it"})
 	}
+
 	for _, w := range r.Waves {
 		for _, x := range w.Exceptions {
 			addForAllGroups(w.Name, "continued past "+x.Past, x.At, "by "+x.By+": "+x.Reason)
@@ -131,6 +143,7 @@ func (r Rollout) exceptionsReport() reportTable {
 				addForAllGroups(w.Name, "continued past "+catalog.PastCheck, g.At, "by "+g.By+": "+g.Skipped)
 			}
 		}
+
 		for _, g := range w.Groups {
 			if g.Phase != catalog.GroupSucceeded || g.Attempts > 1 {
 				reason := g.Reason
@@ -141,19 +154,24 @@ func (r Rollout) exceptionsReport() reportTable {
 			}
 		}
 	}
+
 	return section
 }
 
+// sitesReport lists the state of each ref at each site. A site that was rolled back gets an additional row for
+// the time in which it had the release.
 func (r Rollout) sitesReport() reportTable {
 	section := reportTable{
 		Title: "Sites",
 		None:  "No site has reported.",
 		Head:  []string{"Site", "Group", "Ref", "State", "Digest", "Since", "Reason"},
 	}
+
 	releasedDigests := map[string]string{}
 	for _, x := range r.Refs {
 		releasedDigests[x.Ref] = x.Digest
 	}
+
 	for _, s := range r.Sites {
 		if s.Got != nil {
 			section.Rows = append(section.Rows, []string{s.Site, s.Group, s.Ref, string(states.Delivered), cmp.Or(releasedDigests[s.Ref], "none"), stamp(s.Got),
@@ -164,6 +182,7 @@ func (r Rollout) sitesReport() reportTable {
 	return section
 }
 
+// stepsReport lists the history of the rollout.
 func (r Rollout) stepsReport() reportTable {
 	section := reportTable{Title: "History", None: "No steps are stored.", Head: []string{"Time", "By", "Step"}}
 	for _, s := range r.Steps {
@@ -176,7 +195,7 @@ func (r Rollout) stepsReport() reportTable {
 var markdownEscaper = strings.NewReplacer("\\", "\\\\", "`", "\\`", "*", "\\*", "_", "\\_", "[", "\\[", "]", "\\]", "<", "&lt;", ">", "&gt;",
 	"&", "&amp;", "|", "\\|", "~", "\\~", "#", "\\#", "!", "\\!", "$", "\\$")
 
-// Markdown returns a report about the rollout, for an audit.
+// Markdown returns a report about the rollout for an audit, in Markdown.
 func (r Rollout) Markdown() string {
 	doc := r.auditReport()
 	var out strings.Builder
@@ -184,12 +203,14 @@ func (r Rollout) Markdown() string {
 	for _, f := range doc.Facts {
 		out.WriteString("- " + f[0] + ": " + markdownEscaper.Replace(f[1]) + "\n")
 	}
+
 	for _, t := range doc.Sections {
 		out.WriteString("\n## " + t.Title + "\n\n")
 		if len(t.Rows) == 0 {
 			out.WriteString(t.None + "\n")
 			continue
 		}
+
 		out.WriteString("| " + strings.Join(t.Head, " | ") + " |\n|" + strings.Repeat(" --- |", len(t.Head)) + "\n")
 		for _, row := range t.Rows {
 			cells := make([]string, len(row))
@@ -199,9 +220,11 @@ func (r Rollout) Markdown() string {
 			out.WriteString("| " + strings.Join(cells, " | ") + " |\n")
 		}
 	}
+
 	return out.String()
 }
 
+// reportPage formats an auditReport as HTML.
 var reportPage = template.Must(template.New("report").Parse(`<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
@@ -224,5 +247,5 @@ th, td { border: 1px solid #999; padding: .2em .5em; text-align: left; vertical-
 </html>
 `))
 
-// WriteHTML writes the report as a page that needs no other files.
+// WriteHTML writes the same report as [Rollout.Markdown], as an HTML page that needs no other files.
 func (r Rollout) WriteHTML(w io.Writer) error { return reportPage.Execute(w, r.auditReport()) }

@@ -2,20 +2,21 @@ package view
 
 import "strings"
 
-// RestoredFiles is the document of `restore`.
+// RestoredFiles is the document of `restore`, which restores the files of a site from a backup.
 type RestoredFiles struct {
 	SchemaVersion int `json:"schemaVersion"`
 	// Config is the path of the configuration.
 	Config string `json:"config"`
-	// Written are the files that were missing.
+	// Written are the files that were missing, and that the command has restored.
 	Written []string `json:"written"`
-	// Kept are the files that exist with other content than in the backup.
+	// Kept are the files that were left alone, although their content differs from the backup.
 	Kept []string `json:"kept,omitempty"`
-	// Changes say how the configuration differs from that in the backup.
+	// Changes describe how the configuration differs from the one in the backup.
 	Changes []string `json:"changes,omitempty"`
-	// Start is the command that starts the agent, and Next the one that finishes the restore after that.
+	// Start is the command that starts the agent. It is empty in a pod, which starts the agent by itself.
 	Start string `json:"start"`
-	Next  string `json:"next"`
+	// Next is the command that finishes the restore once the agent runs.
+	Next string `json:"next"`
 }
 
 // Text returns what was done, and the next steps.

@@ -3,10 +3,11 @@ package view
 // Revocation is the document of `ca revoke` and `ca unrevoke`.
 type Revocation struct {
 	SchemaVersion int `json:"schemaVersion"`
-	// ID is the SPIFFE ID without the trust domain.
+	// ID identifies the site or the user. It is the SPIFFE ID without the trust domain.
 	ID      string `json:"id"`
 	Revoked bool   `json:"revoked"`
-	// Warnings name the access that remains. It is a pointer, so that a Revocation can be compared with ==.
+	// Warnings describe the access that the revocation does not end. It is a pointer, so that a Revocation can
+	// be compared with ==.
 	Warnings *[]string `json:"warnings,omitempty"`
 }
 
@@ -18,15 +19,16 @@ func (r Revocation) Text(Style) string {
 	return "the certificates of " + Clean(r.ID) + " are accepted again\n"
 }
 
-// RotatedAuthority is the document of `ca rotate`.
+// RotatedAuthority is the document of `ca rotate`, which replaces the certificate authority in two steps.
 type RotatedAuthority struct {
-	SchemaVersion int    `json:"schemaVersion"`
-	Dir           string `json:"dir"`
-	// Finished: the old authority is not trusted any more.
+	SchemaVersion int `json:"schemaVersion"`
+	// Dir is the directory with the files of the authority.
+	Dir string `json:"dir"`
+	// Finished means that the second step is done, so the old authority is not trusted any more.
 	Finished bool `json:"finished"`
 }
 
-// Text returns the next step.
+// Text reports the result, and the next step if there is one.
 func (r RotatedAuthority) Text(Style) string {
 	if r.Finished {
 		return "only the new authority in " + Clean(r.Dir) + " is trusted now\n"
