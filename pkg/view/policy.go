@@ -58,21 +58,28 @@ func (d Policies) Text(style Style) string {
 	if len(d.Policies) == 0 {
 		return "No policies: all repositories use cascade delivery.\n"
 	}
+
+	// These columns are displayed only if a policy has a value for them.
 	type column struct {
-		name string
-		of   func(Policy) string
+		name    string
+		valueOf func(Policy) string
 	}
-	rules := slices.DeleteFunc([]column{
-		{"ROLLED BACK", func(p Policy) string { return p.RolledBack }}, {"APPROVAL", func(p Policy) string { return p.Approval }},
+	optional := []column{
+		{"ROLLED BACK", func(p Policy) string { return p.RolledBack }},
+		{"APPROVAL", func(p Policy) string { return p.Approval }},
 		{"PLAN", func(p Policy) string { return p.Plan }},
-	}, func(c column) bool {
-		return !slices.ContainsFunc(d.Policies, func(p Policy) bool { return c.of(p) != "" })
-	})
+	}
+	isUnused := func(c column) bool {
+		return !slices.ContainsFunc(d.Policies, func(p Policy) bool { return c.valueOf(p) != "" })
+	}
+	optional = slices.DeleteFunc(optional, isUnused)
+
 	header := []string{"POLICY", "DELIVERY", "MAX FREEZE"}
-	for _, c := range rules {
+	for _, c := range optional {
 		header = append(header, c.name)
 	}
 	header = append(header, "REPOSITORIES")
+
 	rows := make([][]cell, 0, len(d.Policies))
 	for _, p := range d.Policies {
 		freeze := ""
@@ -80,10 +87,11 @@ func (d Policies) Text(style Style) string {
 			freeze = span(durationOf(p.MaxFreezeSeconds))
 		}
 		row := []cell{plain(p.Name), plain(p.Delivery), plain(freeze)}
-		for _, c := range rules {
-			row = append(row, plain(c.of(p)))
+		for _, c := range optional {
+			row = append(row, plain(c.valueOf(p)))
 		}
-		rows = append(rows, append(row, plain(strings.Join(p.Repositories, ", "))))
+		row = append(row, plain(strings.Join(p.Repositories, ", ")))
+		rows = append(rows, row)
 	}
 
 	return table(style, header, rows) + "\nThe first matching policy applies; repositories without one use cascade.\n"
@@ -133,7 +141,11 @@ func FreezeOf(group string, resp *adminv1.SetFreezeResponse) Freeze {
 		doc.FrozenAbove = append(doc.FrozenAbove, above.GetGroup())
 	}
 	for _, x := range resp.GetShorter() {
-		doc.Shorter = append(doc.Shorter, ShorterFreeze{timeOrNil(x.GetUntil()), x.GetRefs(), x.GetExample()})
+		doc.Shorter = append(doc.Shorter, ShorterFreeze{
+			Until:   timeOrNil(x.GetUntil()),
+			Refs:    x.GetRefs(),
+			Example: x.GetExample(),
+		})
 	}
 	return doc
 }
@@ -161,7 +173,8 @@ func (f Freeze) Text(style Style) string {
 	}
 	text += "\n" + wrap(f.Reason, 2, textWidth)
 	for _, x := range f.Shorter {
-		text += fmt.Sprintf("Only until %s by policy: %s, such as %s\n", stamp(x.Until), Plural(int(x.Refs), "ref"), Clean(x.Example))
+		text += fmt.Sprintf("Only until %s by policy: %s, such as %s\n",
+			stamp(x.Until), Plural(int(x.Refs), "ref"), Clean(x.Example))
 	}
 
 	return text + "Tags in this group and below don't change; content is still copied.\n" +

@@ -40,8 +40,10 @@ type Problem struct {
 	Sentences Sentences `json:"sentences,omitzero"`
 }
 
-// concernsOnlyAffected reports whether a problem has no subject but the groups that it affects.
-func (p Problem) concernsOnlyAffected() bool { return p.Subject == (Subject{}) && len(p.Affected) > 0 }
+// concernsOnlyAffected reports whether the problem has no subject, and only lists affected groups.
+func (p Problem) concernsOnlyAffected() bool {
+	return p.Subject == (Subject{}) && len(p.Affected) > 0
+}
 
 // Subject names the group, the site of a group, the ref or the rollout that has a problem. The zero value
 // stands for the whole fabric.
@@ -63,7 +65,7 @@ const (
 	SeverityError    = Severity(problem.Error)    // something fails now
 	SeverityWarning  = Severity(problem.Warning)  // something will fail soon
 	SeverityDecision = Severity(problem.Decision) // something waits for a person
-	SeverityAdvice   = Severity(problem.Advice)   // there is time, so it changes no exit code
+	SeverityAdvice   = Severity(problem.Advice)   // there is time to act, so it changes no exit code
 )
 
 // ProblemsOf derives the problems from the given documents. All arguments except tree may be empty.
@@ -127,8 +129,10 @@ func (t *Tree) redirectFixes() {
 
 	for _, g := range t.Groups {
 		for i, m := range g.Members {
-			if p := outages[g.Group]; p.Fix != "" && problem.IsOnlySilent(m.facts()) {
-				g.Members[i].Mend, g.Members[i].Sentences.Mend = p.Fix, p.Sentences.Fix
+			outage := outages[g.Group]
+			if outage.Fix != "" && problem.IsOnlySilent(m.facts()) {
+				g.Members[i].Mend = outage.Fix
+				g.Members[i].Sentences.Mend = outage.Sentences.Fix
 			}
 		}
 	}

@@ -13,7 +13,15 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// showAllFlags returns the options that show everything about a promotion.
+// These constants shorten the preview of a promotion, unless Style.All is set.
+const (
+	// maxGroupsPerWave is how many groups are named below each wave.
+	maxGroupsPerWave = 4
+	// maxPreflightRows is how many sites a table of preflight results lists.
+	maxPreflightRows = 20
+)
+
+// showAllFlags returns the flags with which the user can see everything that the preview of a promotion omits.
 func showAllFlags(style Style) string {
 	if style.Fold {
 		return "--all"
@@ -72,8 +80,8 @@ type PreflightSite struct {
 
 // isReady reports whether nothing is known that would prevent the site from receiving the release.
 func (p PreflightSite) isReady() bool {
-	well := slices.Contains([]states.Site{states.Synced, states.Syncing, states.Witness}, states.Site(p.State))
-	return well && p.Reason == "" && !slices.ContainsFunc(p.Checks, Check.hasFinding)
+	isHealthy := slices.Contains([]states.Site{states.Synced, states.Syncing, states.Witness}, states.Site(p.State))
+	return isHealthy && p.Reason == "" && !slices.ContainsFunc(p.Checks, Check.hasFinding)
 }
 
 // concern returns how much attention the site needs.
@@ -115,9 +123,9 @@ func PromotionOf(resp *adminv1.StartRolloutResponse, dryRun bool, asOf *time.Tim
 			Checks:       checksOf(reported.GetChecks()),
 			MixedSeconds: finiteOrZero(reported.GetMixedSeconds()),
 		}
-		if reported.GetSeconds() >= 0 {
-			s := finiteOrZero(reported.GetSeconds())
-			site.Seconds = &s
+		if reported.GetSeconds() >= 0 { // A negative value means that the time is not known.
+			seconds := finiteOrZero(reported.GetSeconds())
+			site.Seconds = &seconds
 		}
 		if site.Shows == nil {
 			site.Shows = []string{}
@@ -134,20 +142,25 @@ func (p Promotion) Text(style Style) string {
 	if !p.DryRun {
 		return p.Rollout.Text(style) + warningsText(style, p.Warnings)
 	}
+
 	text := p.refsText(style) + "\n" + p.planText(style) + p.sitesText()
 	unready, ready := triage(p.Preflight, PreflightSite.concern)
-	problems := p.preflightText(style, "Not ready", unready)
+	unreadyText := p.preflightText(style, "Not ready", unready)
+
 	switch {
 	case style.All:
-		text += problems + p.preflightText(style, "Ready", ready)
+		text += unreadyText + p.preflightText(style, "Ready", ready)
 	case style.folds(len(p.Preflight)):
-		if len(unready) > 0 { // the table may have left the screen when the user is asked to confirm
-			text = problems[1:] + "\n" + text + "\nNot ready: " + Plural(len(unready), "site") + ", see above.\n"
+		if len(unready) > 0 {
+			// The table goes first, without its leading empty line. It may have left the screen when the user is asked
+			// to confirm, so a line at the end refers to it.
+			text = unreadyText[1:] + "\n" + text + "\nNot ready: " + Plural(len(unready), "site") + ", see above.\n"
 		}
 		text += foldedText("site", slices.Repeat([]string{"ready"}, len(ready)), false)
 	default:
-		text += problems
+		text += unreadyText
 	}
+
 	return p.changesText(style) + text + warningsText(style, p.Warnings)
 }
 
@@ -159,8 +172,10 @@ func (p Promotion) changesText(style Style) string {
 	if len(p.Versions) > 0 {
 		return versionsText(style, p.Versions, showAllFlags(style)) + "\n"
 	}
+
+	// Older agents send no versions, so count the digests that the sites have reported.
 	text := ""
-	for i, ref := range p.Refs { // older agents send no versions
+	for i, ref := range p.Refs {
 		text += wrap(Clean(ref.Ref)+" now: "+p.countByDigest(i, ref.Digest), 0, textWidth)
 	}
 	return text + "\n"
@@ -173,9 +188,11 @@ func (p Promotion) refsText(style Style) string {
 	if style.All || n <= foldRefsAbove || len(p.Versions) == 0 {
 		return refsText(style, p.Refs, p.Unchanged)
 	}
+
 	refs := p.Refs[:min(len(p.Refs), fewRefs)]
 	unchanged := p.Unchanged[:min(len(p.Unchanged), fewRefs-len(refs))]
-	return refsText(style, refs, unchanged) + fmt.Sprintf("  … and %d more; to see all of them, use %s\n", n-fewRefs, showAllFlags(style))
+	moreText := fmt.Sprintf("  … and %d more; to see all of them, use %s\n", n-fewRefs, showAllFlags(style))
+	return refsText(style, refs, unchanged) + moreText
 }
 
 // planText lists the waves with their groups, settings, and the amount of data to transfer.
@@ -183,49 +200,64 @@ func (p Promotion) planText(style Style) string {
 	var rows [][]cell
 	var notes []string
 	for _, wave := range p.Waves {
-		sites := 0
-		missing := int64(0)
-		longest := 0.0
-		known := true
-		for _, x := range p.Preflight {
-			if x.Wave != wave.Name {
-				continue
-			}
-			sites++
-			missing += max(x.BytesMissing, 0)
-			switch {
-			case x.BytesMissing <= 0:
-			case x.Seconds == nil:
-				known = false
-			default:
-				longest = max(longest, *x.Seconds)
-			}
-		}
-		took := ""
-		switch {
-		case missing <= 0:
-		case !known:
-			took = "unknown"
-		default:
-			took = span(durationOf(longest))
-		}
-		fetch := "nothing"
-		if missing > 0 {
-			fetch = Bytes(missing)
-		}
-		rows = append(rows, []cell{{text: wave.Name, color: bold}, number(fmt.Sprint(len(wave.Groups))),
-			number(fmt.Sprint(sites)), number(fetch), number(took)})
+		rows = append(rows, p.waveRow(wave))
+
 		names := make([]string, 0, len(wave.Groups))
 		for _, g := range wave.Groups {
 			names = append(names, g.Group)
 		}
-		limit := 4
+		limit := maxGroupsPerWave
 		if style.All {
 			limit = len(names)
 		}
-		notes = append(notes, wrap(shortList(names, limit), 2, textWidth)+wrap(wave.settingsText(p.timezone, p.AsOf), 2, textWidth))
+		groupsNote := wrap(shortList(names, limit), 2, textWidth)
+		settingsNote := wrap(wave.settingsText(p.timezone, p.AsOf), 2, textWidth)
+		notes = append(notes, groupsNote+settingsNote)
 	}
+
 	return insertNotes(table(style.unlimited(), []string{"WAVE", "GROUPS", "SITES", "TO FETCH", "TIME"}, rows), notes)
+}
+
+// waveRow returns the row of a wave for planText. The amount of data is the sum over the wave's sites, and the time
+// is that of the slowest site.
+func (p Promotion) waveRow(wave RolloutWave) []cell {
+	sites := 0
+	missingBytes := int64(0)
+	longestSeconds := 0.0
+	isTimeKnown := true
+	for _, site := range p.Preflight {
+		if site.Wave != wave.Name {
+			continue
+		}
+		sites++
+		missingBytes += max(site.BytesMissing, 0)
+		switch {
+		case site.BytesMissing <= 0:
+		// The site needs no time.
+		case site.Seconds == nil:
+			isTimeKnown = false
+		default:
+			longestSeconds = max(longestSeconds, *site.Seconds)
+		}
+	}
+
+	fetchText := "nothing"
+	timeText := ""
+	if missingBytes > 0 {
+		fetchText = Bytes(missingBytes)
+		timeText = "unknown"
+		if isTimeKnown {
+			timeText = span(durationOf(longestSeconds))
+		}
+	}
+
+	return []cell{
+		{text: wave.Name, color: bold},
+		number(fmt.Sprint(len(wave.Groups))),
+		number(fmt.Sprint(sites)),
+		number(fetchText),
+		number(timeText),
+	}
 }
 
 // settingsText describes the settings of a wave, in the order in which they take effect. zone is the time zone
@@ -313,28 +345,32 @@ func (p Promotion) preflightText(style Style, title string, sites []PreflightSit
 	if len(sites) == 0 {
 		return ""
 	}
-	var out strings.Builder
+
 	var rows [][]cell
 	var notes []string
-	for _, x := range sites {
-		rows = append(rows, []cell{plain(x.Site), plain(x.Group), state(x.State)})
-		note := wrap(x.Reason, 4, textWidth)
-		for _, c := range x.Checks {
-			if c.hasFinding() && !(c.Name == "agent" && x.Reason != "") { // the reason already says that the agent doesn't respond
+	for _, site := range sites {
+		rows = append(rows, []cell{plain(site.Site), plain(site.Group), state(site.State)})
+		note := wrap(site.Reason, 4, textWidth)
+		for _, c := range site.Checks {
+			// If the agent does not respond, the site's reason already reports that.
+			repeatsReason := c.Name == "agent" && site.Reason != ""
+			if c.hasFinding() && !repeatsReason {
 				note += wrap(c.Name+": "+c.Detail, 4, textWidth) + wrap("fix: "+c.Mend, 6, textWidth)
 			}
 		}
 		notes = append(notes, note)
 	}
-	limit := 20
-	if style.All {
-		limit = len(rows)
+
+	displayed := len(rows)
+	if !style.All {
+		displayed = min(displayed, maxPreflightRows)
 	}
-	more := len(rows) - limit
-	rows, notes = rows[:min(limit, len(rows))], notes[:min(limit, len(rows))]
+	sitesTable := table(style.unlimited(), []string{"SITE", "GROUP", "STATE"}, rows[:displayed])
+
+	var out strings.Builder
 	fmt.Fprintf(&out, "\n%s, of %s:\n\n%s", title, Plural(len(p.Preflight), "site"),
-		insertNotes(table(style.unlimited(), []string{"SITE", "GROUP", "STATE"}, rows), notes))
-	if more > 0 {
+		insertNotes(sitesTable, notes[:displayed]))
+	if more := len(rows) - displayed; more > 0 {
 		fmt.Fprintf(&out, "… and %d more; to see all of them, use %s\n", more, showAllFlags(style))
 	}
 	return out.String()
@@ -354,7 +390,9 @@ func (p Promotion) mixedTagsText() string {
 	if len(p.Refs) < 2 || slowestSite == "" {
 		return ""
 	}
-	return fmt.Sprintf("Each site changes its %d tags within about %s; %s takes longest.\n", len(p.Refs), span(durationOf(longest)), Clean(slowestSite))
+
+	return fmt.Sprintf("Each site changes its %d tags within about %s; %s takes longest.\n",
+		len(p.Refs), span(durationOf(longest)), Clean(slowestSite))
 }
 
 // countByDigest counts the sites by the digest that they serve for the i-th ref, and lists the most common
@@ -376,7 +414,7 @@ func (p Promotion) countByDigest(i int, target string) string {
 	slices.SortStableFunc(order, func(a, b string) int { return counts[b] - counts[a] })
 	parts := make([]string, 0, len(order))
 	for _, digest := range order {
-		what := cmp.Or(digests.Short(digest), "no image") // or unknown
+		what := cmp.Or(digests.Short(digest), "no image") // Short leaves "unknown" as it is.
 		if digest != "" && digest == target {
 			what = "already this digest"
 		}

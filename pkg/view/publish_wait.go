@@ -52,7 +52,8 @@ func (w *PublishWait) leftOutText() (text string) {
 	}
 
 	add("offline", w.Offline)
-	for _, site := range slices.Sorted(maps.Keys(w.Outages))[:min(len(w.Outages), limit)] {
+	outageSites := slices.Sorted(maps.Keys(w.Outages))
+	for _, site := range outageSites[:min(len(outageSites), limit)] {
 		text += fmt.Sprintf("    %s: %s\n", Clean(site), Clean(w.Outages[site]))
 	}
 	add("other groups", w.OtherGroups)

@@ -56,7 +56,10 @@ func PullAccountsOf(resp *adminv1.PullAccountsResponse) PullAccounts {
 func pullAccountOf(a *catalogv1.PullAccount) PullAccount {
 	out := PullAccount{Name: a.GetName(), Groups: a.GetGroups(), Repositories: a.GetRepositories()}
 	for _, s := range a.GetSecrets() {
-		out.Secrets = append(out.Secrets, PullSecret{CreatedAt: timeOrNil(s.GetCreatedAt()), CreatedBy: s.GetCreatedBy()})
+		out.Secrets = append(out.Secrets, PullSecret{
+			CreatedAt: timeOrNil(s.GetCreatedAt()),
+			CreatedBy: s.GetCreatedBy(),
+		})
 	}
 	return out
 }
@@ -71,8 +74,12 @@ func (d PullAccounts) Text(style Style) string {
 			for _, secret := range a.Secrets {
 				since = append(since, stamp(secret.CreatedAt))
 			}
-			rows = append(rows, []cell{plain(a.Name), plain(strings.Join(a.Groups, ", ")),
-				plain(strings.Join(a.Repositories, ", ")), plain(strings.Join(since, " and "))})
+			rows = append(rows, []cell{
+				plain(a.Name),
+				plain(strings.Join(a.Groups, ", ")),
+				plain(strings.Join(a.Repositories, ", ")),
+				plain(strings.Join(since, " and ")),
+			})
 		}
 		text = table(style, []string{"NAME", "GROUPS", "REPOSITORIES", "SECRET SINCE"}, rows)
 	}

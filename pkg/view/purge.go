@@ -52,9 +52,11 @@ func PurgeWarnings(keptBy, elsewhere []string) (lines []string) {
 // Warnings returns lines that describe what the purge does not remove, each followed by the commands that
 // would remove it.
 func (p PurgedImages) Warnings() (lines []string) {
-	warn := func(text string, refs []string, more ...any) {
+	// warn adds a warning and a command for each ref. The first verb of the format gets the list of refs.
+	warn := func(format string, refs []string, moreArgs ...any) {
 		if len(refs) > 0 {
-			lines = append(lines, fmt.Sprintf(text, append([]any{phrase.List(refs, maxPurgeListLength)}, more...)...))
+			args := append([]any{phrase.List(refs, maxPurgeListLength)}, moreArgs...)
+			lines = append(lines, fmt.Sprintf(format, args...))
 		}
 		for _, ref := range refs[:min(len(refs), maxPurgeListLength)] {
 			lines = append(lines, "  fanoutctl unpublish "+ref+" --purge")
@@ -94,11 +96,17 @@ func (u Unpublish) purgeText(style Style) string {
 // the first site that reports it.
 func purgeBlockersText(sites []Site) (text string) {
 	seen := map[string]bool{}
-	for _, x := range sites {
-		if (x.Purge == PurgeKept || x.Purge == PurgeRefused) && x.Mend != "" && !seen[x.Reason] && len(seen) < maxPurgeListLength {
-			seen[x.Reason] = true
-			text += fmt.Sprintf("At %s: %s\n  To do: %s\n", Clean(x.Site), Clean(x.Reason), Clean(x.Mend))
+	for _, site := range sites {
+		isBlocked := site.Purge == PurgeKept || site.Purge == PurgeRefused
+		if !isBlocked || site.Mend == "" {
+			continue
 		}
+		if seen[site.Reason] || len(seen) >= maxPurgeListLength {
+			continue
+		}
+
+		seen[site.Reason] = true
+		text += fmt.Sprintf("At %s: %s\n  To do: %s\n", Clean(site.Site), Clean(site.Reason), Clean(site.Mend))
 	}
 	return text
 }
@@ -110,13 +118,18 @@ func PurgeSummary(sites []Site) string {
 	for _, x := range sites {
 		counts[x.Purge]++
 	}
+
+	labels := []struct{ state, text string }{
+		{PurgeAwaitsGC, "deleted and awaiting garbage collection"},
+		{PurgeWaits, "waiting"},
+		{PurgeKept, "kept by another tag"},
+		{PurgeRefused, "refused"},
+		{PurgeTooOld, "agent too old"},
+	}
 	text := fmt.Sprintf("purged at %d of %s", counts[Purged], Plural(total, "site"))
-	for _, x := range [][2]string{
-		{PurgeAwaitsGC, "deleted and awaiting garbage collection"}, {PurgeWaits, "waiting"},
-		{PurgeKept, "kept by another tag"}, {PurgeRefused, "refused"}, {PurgeTooOld, "agent too old"},
-	} {
-		if n := counts[x[0]]; n > 0 {
-			text += fmt.Sprintf(", %s at %d", x[1], n)
+	for _, label := range labels {
+		if n := counts[label.state]; n > 0 {
+			text += fmt.Sprintf(", %s at %d", label.text, n)
 		}
 	}
 	return text

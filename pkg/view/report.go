@@ -18,15 +18,16 @@ import (
 // the fields.
 type auditReport struct {
 	Title    string
-	Facts    [][2]string
+	Facts    [][2]string // pairs of a name and a value
 	Sections []reportTable
 }
 
 // reportTable is one section of an auditReport.
 type reportTable struct {
-	Title, None string
-	Head        []string
-	Rows        [][]string
+	Title string
+	None  string // the text that replaces the table if there are no rows
+	Head  []string
+	Rows  [][]string
 }
 
 // auditReport collects the facts and sections of the report. It cleans the facts and all cells with Clean.
@@ -60,15 +61,18 @@ func (r Rollout) auditReport() auditReport {
 	for _, x := range r.Unchanged {
 		images.Rows = append(images.Rows, []string{x.Ref, x.Digest, "unchanged"})
 	}
-	out.Sections = slices.Concat([]reportTable{images, r.gatesReport(), r.exceptionsReport()}, r.workloadsReport(),
-		[]reportTable{r.sitesReport(), r.stepsReport()})
+
+	out.Sections = []reportTable{images, r.gatesReport(), r.exceptionsReport()}
+	out.Sections = append(out.Sections, r.workloadsReport()...)
+	out.Sections = append(out.Sections, r.sitesReport(), r.stepsReport())
 	if notes := r.Release.noteLines(); len(notes) > 0 {
-		t := reportTable{Title: "Release notes", Head: []string{"Notes"}}
+		section := reportTable{Title: "Release notes", Head: []string{"Notes"}}
 		for _, line := range notes {
-			t.Rows = append(t.Rows, []string{line})
+			section.Rows = append(section.Rows, []string{line})
 		}
-		out.Sections = slices.Insert(out.Sections, 0, t)
+		out.Sections = slices.Insert(out.Sections, 0, section)
 	}
+
 	for _, t := range out.Sections {
 		for _, row := range t.Rows {
 			for i := range row {
@@ -102,7 +106,10 @@ func (r Rollout) gatesReport() reportTable {
 				result = "skipped"
 				detail = strings.TrimSpace(detail) + "; skipped: " + g.Skipped
 			}
-			section.Rows = append(section.Rows, []string{w.Name, g.When + " the wave: " + g.Kind, result, g.By, stamp(g.At), strings.Trim(detail, "; ")})
+
+			gate := g.When + " the wave: " + g.Kind
+			row := []string{w.Name, gate, result, g.By, stamp(g.At), strings.Trim(detail, "; ")}
+			section.Rows = append(section.Rows, row)
 		}
 	}
 	return section
@@ -145,13 +152,14 @@ func (r Rollout) exceptionsReport() reportTable {
 		}
 
 		for _, g := range w.Groups {
-			if g.Phase != catalog.GroupSucceeded || g.Attempts > 1 {
-				reason := g.Reason
-				if g.Attempts > 1 {
-					reason = strings.TrimPrefix(fmt.Sprintf("%s; got the release %s", reason, Times(g.Attempts)), "; ")
-				}
-				section.Rows = append(section.Rows, []string{w.Name, g.Group, g.Phase, stamp(g.Since), reason})
+			if g.Phase == catalog.GroupSucceeded && g.Attempts <= 1 {
+				continue
 			}
+			reason := g.Reason
+			if g.Attempts > 1 {
+				reason = strings.TrimPrefix(fmt.Sprintf("%s; got the release %s", reason, Times(g.Attempts)), "; ")
+			}
+			section.Rows = append(section.Rows, []string{w.Name, g.Group, g.Phase, stamp(g.Since), reason})
 		}
 	}
 
@@ -174,10 +182,14 @@ func (r Rollout) sitesReport() reportTable {
 
 	for _, s := range r.Sites {
 		if s.Got != nil {
-			section.Rows = append(section.Rows, []string{s.Site, s.Group, s.Ref, string(states.Delivered), cmp.Or(releasedDigests[s.Ref], "none"), stamp(s.Got),
-				"until it was rolled back"})
+			digest := cmp.Or(releasedDigests[s.Ref], "none")
+			section.Rows = append(section.Rows, []string{
+				s.Site, s.Group, s.Ref, string(states.Delivered), digest, stamp(s.Got), "until it was rolled back",
+			})
 		}
-		section.Rows = append(section.Rows, []string{s.Site, s.Group, s.Ref, s.State, cmp.Or(s.Digest, "none"), stamp(s.Time), s.Reason})
+		section.Rows = append(section.Rows, []string{
+			s.Site, s.Group, s.Ref, s.State, cmp.Or(s.Digest, "none"), stamp(s.Time), s.Reason,
+		})
 	}
 	return section
 }
@@ -191,9 +203,23 @@ func (r Rollout) stepsReport() reportTable {
 	return section
 }
 
-// markdownEscaper escapes what Markdown or HTML in it would take for markup.
-var markdownEscaper = strings.NewReplacer("\\", "\\\\", "`", "\\`", "*", "\\*", "_", "\\_", "[", "\\[", "]", "\\]", "<", "&lt;", ">", "&gt;",
-	"&", "&amp;", "|", "\\|", "~", "\\~", "#", "\\#", "!", "\\!", "$", "\\$")
+// markdownEscaper escapes the characters that Markdown, or HTML inside it, would treat as markup.
+var markdownEscaper = strings.NewReplacer(
+	"\\", "\\\\",
+	"`", "\\`",
+	"*", "\\*",
+	"_", "\\_",
+	"[", "\\[",
+	"]", "\\]",
+	"<", "&lt;",
+	">", "&gt;",
+	"&", "&amp;",
+	"|", "\\|",
+	"~", "\\~",
+	"#", "\\#",
+	"!", "\\!",
+	"$", "\\$",
+)
 
 // Markdown returns a report about the rollout for an audit, in Markdown.
 func (r Rollout) Markdown() string {

@@ -34,7 +34,8 @@ func (r RestoredFiles) Text(Style) string {
 	for _, change := range r.Changes {
 		b.WriteString(Clean(change) + "\n")
 	}
-	if r.Start != "" { // a pod starts it by itself
+
+	if r.Start != "" {
 		b.WriteString("\nRestore the registry, if you have a copy. Then start the agent:\n  " + Clean(r.Start))
 	}
 	b.WriteString("\nWhen the agent runs, finish the restore:\n  " + Clean(r.Next) + "\n")
