@@ -37,7 +37,7 @@ see "fanoutctl events". The command needs the role operator.`,
 
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				doc := &view.Calls{SchemaVersion: view.SchemaVersion, Calls: []view.Call{}}
-				err := client.Each(ctx, client.Silence, c.Calls, req, func(r *adminv1.CallsResponse) error {
+				err := client.ReceiveEach(ctx, client.ResponseTimeout, c.Calls, req, func(r *adminv1.CallsResponse) error {
 					doc.Add(r)
 					return nil
 				})

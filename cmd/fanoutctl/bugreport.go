@@ -64,7 +64,7 @@ report is about the agent itself. You need the role operator for the site's grou
 func fetchBugReport(
 	ctx context.Context, c *client.Client, req *adminv1.BugReportRequest,
 ) (site string, archive []byte, err error) {
-	err = client.Each(ctx, bugReportIdleTimeout, c.BugReport, req, func(r *adminv1.BugReportResponse) error {
+	err = client.ReceiveEach(ctx, bugReportIdleTimeout, c.BugReport, req, func(r *adminv1.BugReportResponse) error {
 		site = url.PathEscape(r.GetSite())
 		archive = append(archive, r.GetData()...)
 		if len(archive) > maxBugReportBytes {
@@ -73,7 +73,7 @@ func fetchBugReport(
 		return nil
 	})
 
-	if errors.Is(err, client.ErrSilence) {
+	if errors.Is(err, client.ErrNoAnswer) {
 		err = fmt.Errorf("the site has sent nothing for %s; try again, or run this command on its machine", bugReportIdleTimeout)
 	}
 	return site, archive, err

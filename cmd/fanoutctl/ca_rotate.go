@@ -164,7 +164,7 @@ func (a *app) checkSites(ctx context.Context, retiring retirement) (view.Rotatio
 
 	var tree *adminv1.TreeResponse
 	err := a.withClient(ctx, func(ctx context.Context, c *client.Client) (err error) {
-		tree, err = client.One(ctx, c.Tree, &adminv1.TreeRequest{})
+		tree, err = client.ReceiveOne(ctx, c.Tree, &adminv1.TreeRequest{})
 		return err
 	})
 

@@ -246,7 +246,7 @@ func (a *app) downloadCatalog(ctx context.Context, c *client.Client, w io.Writer
 		_, err := pipeWriter.Write(r.GetData())
 		return err
 	}
-	err := client.Each(ctx, client.Silence, c.SaveCatalog, &adminv1.SaveCatalogRequest{}, writePart)
+	err := client.ReceiveEach(ctx, client.ResponseTimeout, c.SaveCatalog, &adminv1.SaveCatalogRequest{}, writePart)
 	pipeWriter.CloseWithError(err) // This never fails. If err is nil, the reader gets io.EOF.
 
 	checked := <-result

@@ -147,7 +147,7 @@ func (a *app) refsWithPrefix(ctx context.Context, prefix string) (refs []string)
 			req.Repository = "{" + prefix + "*," + prefix + "*/**}"
 		}
 
-		return client.Each(ctx, 0, c.Images, req, func(r *adminv1.ImagesResponse) error {
+		return client.ReceiveEach(ctx, 0, c.Images, req, func(r *adminv1.ImagesResponse) error {
 			if strings.HasPrefix(r.GetRef(), prefix) {
 				refs = append(refs, r.GetRef())
 			}

@@ -172,7 +172,7 @@ func (a *app) differingScopes(ctx context.Context, c *client.Client, sites [2]st
 	var both [2]*catalogv1.Scope
 	for i, site := range sites {
 		v, err := client.Call(ctx, c.View, &adminv1.ViewRequest{Site: site})
-		if client.Lost(err) {
+		if client.IsUnavailable(err) {
 			// Either the site or the agent that we call is unreachable. If it is the site, fetchSiteTags
 			// returns the error with the right exit code.
 			if _, siteErr := a.fetchSiteTags(ctx, c, &adminv1.VerifyRequest{Site: site}); siteErr != nil {

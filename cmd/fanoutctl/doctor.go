@@ -81,7 +81,7 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 func runChecks(ctx context.Context, c *client.Client, req *adminv1.DoctorRequest, name string) (*view.Doctor, error) {
 	doc := &view.Doctor{SchemaVersion: view.SchemaVersion, Sites: []view.CheckedSite{}}
 	if name == "" || req.GetHere() || req.GetTestNotify() {
-		return doc, client.Each(ctx, client.Silence, c.Doctor, req, func(r *adminv1.DoctorResponse) error {
+		return doc, client.ReceiveEach(ctx, client.ResponseTimeout, c.Doctor, req, func(r *adminv1.DoctorResponse) error {
 			// An older agent ignores TestNotify, and runs its usual checks instead.
 			isUsualCheck := func(c *adminv1.Check) bool { return c.GetName() == "configuration" }
 			if req.GetTestNotify() && slices.ContainsFunc(r.GetChecks(), isUsualCheck) {

@@ -288,7 +288,7 @@ func (l *eventList) printAgentEvents(ctx context.Context, c *client.Client, with
 	}
 
 	return retryInRegion(ctx, c, &req.Of, func() error {
-		return client.Each(ctx, silenceLimit(l.follow), c.Events, req, printEvent)
+		return client.ReceiveEach(ctx, silenceLimit(l.follow), c.Events, req, printEvent)
 	})
 }
 

@@ -25,7 +25,7 @@ func (a *app) warnOfUnreached(ctx context.Context, c *client.Client, req *adminv
 
 	subtree := &adminv1.TreeRequest{Group: strings.TrimRight(req.GetGroup(), "/")}
 	// The freeze or thaw has already been stored, so the command succeeds even if the tree can't be read.
-	tree, _ := client.One(ctx, c.Tree, subtree)
+	tree, _ := client.ReceiveOne(ctx, c.Tree, subtree)
 	if groups := detachedGroups(tree.GetGroups()); len(groups) > 0 {
 		fmt.Fprintf(a.stderr, "Warning: %s will learn of this only when connected to %s again.\n%s\n",
 			view.Clean(phrase.List(groups, maxUnreachedNamed)), view.Clean(subtree.GetGroup()), meanwhile)

@@ -269,7 +269,7 @@ func (a *app) awaitAgent(ctx context.Context, s *firstSite) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		for began := time.Now(); ; {
 			_, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{})
-			if !client.Lost(err) || time.Since(began) > agentStartTimeout {
+			if !client.IsUnavailable(err) || time.Since(began) > agentStartTimeout {
 				return err
 			}
 

@@ -106,7 +106,7 @@ dead one, is up.`,
 // members of its parent can't find the parent again.
 func absentChildWarnings(ctx context.Context, c *client.Client) []string {
 	const maxNamed = 10
-	tree, err := client.One(ctx, c.Tree, &adminv1.TreeRequest{})
+	tree, err := client.ReceiveOne(ctx, c.Tree, &adminv1.TreeRequest{})
 	groups := tree.GetGroups()
 	if err != nil || len(groups) == 0 {
 		return nil // The removal does not depend on the tree, and reports its own errors.

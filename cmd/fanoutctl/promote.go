@@ -262,7 +262,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 
 		// This call starts the rollout.
 		r, err := a.startRollout(ctx, c, p.req)
-		if client.Lost(err) {
+		if client.IsUnavailable(err) {
 			return &advice.Problem{
 				What: c.Explain(err).Error(),
 				Hint: "The rollout may have started anyway; to check, run: fanoutctl rollout list",
@@ -324,9 +324,9 @@ func startTimeout(req *adminv1.StartRolloutRequest) time.Duration {
 	isPattern := func(ref string) bool { return strings.ContainsAny(ref, "*?[{") }
 	hasManyRefs := len(req.GetRefs()) > fewImages
 	if req.GetRelease() != nil || hasManyRefs || slices.ContainsFunc(req.GetRefs(), isPattern) {
-		return 10 * client.Silence
+		return 10 * client.ResponseTimeout
 	}
-	return client.Silence
+	return client.ResponseTimeout
 }
 
 // startRollout calls StartRollout. If req asks for an urgent rollout and the result is not urgent, it prints a

@@ -128,7 +128,7 @@ func (a *app) awaitSignatures(
 
 	printedNote := false
 	for {
-		resp, err := client.One(ctx, c.Where, &adminv1.WhereRequest{Ref: image.GetRef(), Reported: true})
+		resp, err := client.ReceiveOne(ctx, c.Where, &adminv1.WhereRequest{Ref: image.GetRef(), Reported: true})
 		lacking := slices.DeleteFunc(resp.GetSites(), isComplete)
 
 		// An agent whose group has no leader does not have the current state of the other sites.
@@ -136,7 +136,7 @@ func (a *app) awaitSignatures(
 		switch {
 		case status.Code(err) == codes.NotFound:
 			return nil, nil // The ref was deleted in the meantime.
-		case err != nil && !client.Lost(err) && ctx.Err() == nil:
+		case err != nil && !client.IsUnavailable(err) && ctx.Err() == nil:
 			return nil, err
 		case !isCurrent:
 		// Ask again.

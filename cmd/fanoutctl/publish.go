@@ -300,7 +300,7 @@ func (a *app) publishOne(
 	}()
 
 	callPublish := func(ctx context.Context) error {
-		return client.Each(a.withTrace(ctx), 0, c.Publish, req, func(resp *adminv1.PublishResponse) error {
+		return client.ReceiveEach(a.withTrace(ctx), 0, c.Publish, req, func(resp *adminv1.PublishResponse) error {
 			responded = wait && resp.GetRevision() > 0
 			result.lastResponse = resp
 			if resp.GetRevision() > 0 {
@@ -385,7 +385,7 @@ func (p *publishResult) addSiteStates(ctx context.Context, c *client.Client, ref
 // getSiteStates returns the state of a ref at each site. It returns nil if the request fails, or if the
 // agent's group has no leader.
 func getSiteStates(ctx context.Context, c *client.Client, ref string) []*adminv1.SiteRef {
-	r, err := client.One(ctx, c.Where, &adminv1.WhereRequest{Ref: ref})
+	r, err := client.ReceiveOne(ctx, c.Where, &adminv1.WhereRequest{Ref: ref})
 	if err != nil || r.GetNoRoot() != "" {
 		return nil
 	}

@@ -93,7 +93,7 @@ func (a *app) listExisting(ctx context.Context, patterns []string) (refs []strin
 	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		done := false
 		req := &adminv1.PublishRequest{Existing: true, Repositories: patterns}
-		err := client.Each(ctx, 0, c.Publish, req, func(r *adminv1.PublishResponse) error {
+		err := client.ReceiveEach(ctx, 0, c.Publish, req, func(r *adminv1.PublishResponse) error {
 			done = r.GetDone()
 			message = r.GetMessage()
 			if r.GetRef() != "" {

@@ -71,7 +71,7 @@ func checkGoal(ctx context.Context, c *client.Client, goal *adminv1.WaitGoal) er
 		return nil
 	}
 
-	return client.Each(ctx, client.Silence, c.Tree, &adminv1.TreeRequest{}, func(t *adminv1.TreeResponse) error {
+	return client.ReceiveEach(ctx, client.ResponseTimeout, c.Tree, &adminv1.TreeRequest{}, func(t *adminv1.TreeResponse) error {
 		var sites []*adminv1.SiteRef
 		for _, g := range t.GetGroups() {
 			for _, m := range g.GetMembers() {

@@ -142,7 +142,7 @@ func (a *app) pinFile(ctx context.Context, flags *pinFlags) error {
 			req := &adminv1.PublishRequest{ImageIds: batch, PinFor: flags.duration()}
 			// If another member takes over the call, it reports all images again.
 			reported := textSet{}
-			err := client.Each(ctx, 0, c.Publish, req, func(r *adminv1.PublishResponse) error {
+			err := client.ReceiveEach(ctx, 0, c.Publish, req, func(r *adminv1.PublishResponse) error {
 				if !reported.add(r.GetImageId() + " " + r.GetRef()) {
 					return nil
 				}

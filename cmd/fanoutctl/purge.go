@@ -108,7 +108,7 @@ func (a *app) awaitPurge(ctx context.Context, c *client.Client, ref string, doc 
 
 	note := func(text string) { progress.note(0, text) }
 	err := a.retryOnDisconnect(ctx, c, &responded, note, func(ctx context.Context) error {
-		return client.Each(ctx, 0, c.Where, &adminv1.WhereRequest{Ref: ref, Watch: true}, onResponse)
+		return client.ReceiveEach(ctx, 0, c.Where, &adminv1.WhereRequest{Ref: ref, Watch: true}, onResponse)
 	})
 	if errors.Is(err, errDone) {
 		return nil

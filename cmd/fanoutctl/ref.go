@@ -96,7 +96,7 @@ func (a *app) displayWhere(
 		}
 	}
 
-	return client.Each(ctx, silenceLimit(watch), c.Where, req, func(r *adminv1.WhereResponse) error {
+	return client.ReceiveEach(ctx, silenceLimit(watch), c.Where, req, func(r *adminv1.WhereResponse) error {
 		if err := show(view.WhereOf(r)); err != nil {
 			return err
 		}
@@ -137,7 +137,7 @@ func listImages(ctx context.Context, c *client.Client, req *adminv1.ImagesReques
 	}
 
 	doc := view.Images{SchemaVersion: view.SchemaVersion, Images: []view.Image{}}
-	err := client.Each(ctx, client.Silence, call, req, func(r *adminv1.ImagesResponse) error {
+	err := client.ReceiveEach(ctx, client.ResponseTimeout, call, req, func(r *adminv1.ImagesResponse) error {
 		doc.Images = append(doc.Images, view.ImageOf(r))
 		return nil
 	})

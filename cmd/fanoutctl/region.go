@@ -75,7 +75,7 @@ type regionalRollouts []*adminv1.RegionalRollout
 
 // listRegionalRollouts asks an agent below headquarters for the recent rollouts in its region.
 func listRegionalRollouts(ctx context.Context, c *client.Client) (regionalRollouts, error) {
-	r, err := client.One(ctx, c.Rollouts, &adminv1.RolloutsRequest{Regional: true})
+	r, err := client.ReceiveOne(ctx, c.Rollouts, &adminv1.RolloutsRequest{Regional: true})
 	return r.GetRegional(), err
 }
 

@@ -268,7 +268,7 @@ func (a *app) chooseRegistry(ctx context.Context, standby *standbySite) error {
 func (a *app) saveStandbyCatalog(ctx context.Context, c *client.Client, standby *standbySite) error {
 	var data bytes.Buffer
 	req := &adminv1.SaveCatalogRequest{}
-	err := client.Each(ctx, client.Silence, c.SaveCatalog, req, func(r *adminv1.SaveCatalogResponse) error {
+	err := client.ReceiveEach(ctx, client.ResponseTimeout, c.SaveCatalog, req, func(r *adminv1.SaveCatalogResponse) error {
 		_, err := data.Write(r.GetData())
 		return err
 	})

@@ -111,7 +111,7 @@ func listRollouts(ctx context.Context, c *client.Client, archived bool) (*adminv
 func streamRollouts(
 	ctx context.Context, c *client.Client, req *adminv1.RolloutsRequest, f func(*adminv1.RolloutsResponse) error,
 ) error {
-	return client.Each(ctx, client.Silence, c.Rollouts, req, f)
+	return client.ReceiveEach(ctx, client.ResponseTimeout, c.Rollouts, req, f)
 }
 
 // rolloutDocument converts the rollout with the given ID for the output. It returns an error if the response
@@ -249,7 +249,7 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, id string, mo
 	}
 
 	err := a.retryOnDisconnect(ctx, c, &responded, note, func(ctx context.Context) error {
-		err := client.Each(ctx, 0, c.Rollouts, &adminv1.RolloutsRequest{Id: id, Watch: true}, onResponse)
+		err := client.ReceiveEach(ctx, 0, c.Rollouts, &adminv1.RolloutsRequest{Id: id, Watch: true}, onResponse)
 		if err == nil {
 			err = errors.New("the agent closed the connection before the rollout ended; to see its state, run: fanoutctl rollout show " + id)
 		}

@@ -373,9 +373,9 @@ func explainError(ctx context.Context, c *client.Client, err error) error {
 	if err == nil {
 		return nil
 	}
-	if errors.Is(err, client.ErrSilence) {
+	if errors.Is(err, client.ErrNoAnswer) {
 		return &advice.Problem{
-			What: fmt.Sprintf("the agent at %s has not responded for %s", c.Server(), client.Silence),
+			What: fmt.Sprintf("the agent at %s has not responded for %s", c.Server(), client.ResponseTimeout),
 			Hint: "It may be overloaded or stuck. Check its log.",
 			Err:  err,
 		}
@@ -418,7 +418,7 @@ func (a *app) retryOnDisconnect(
 			delay = minRetryDelay
 		}
 
-		if err == nil || !everResponded || !client.Lost(err) {
+		if err == nil || !everResponded || !client.IsUnavailable(err) {
 			return err
 		}
 		if ctx.Err() != nil {

@@ -35,7 +35,7 @@ the default. Only headquarters shows rollouts, and it shows conflicts only for t
 					return err
 				}
 
-				if err := client.Partial(noLeaderReason); err != nil {
+				if err := client.PartialAnswerError(noLeaderReason); err != nil {
 					return err
 				}
 				if !doc.Well() {
@@ -53,7 +53,7 @@ the default. Only headquarters shows rollouts, and it shows conflicts only for t
 func statusOf(ctx context.Context, c *client.Client, group string) (_ view.Status, noLeaderReason string, err error) {
 	var tree view.Tree
 	err = retryInRegion(ctx, c, &group, func() error {
-		return client.Each(ctx, client.Silence, c.Tree, &adminv1.TreeRequest{Group: group}, func(r *adminv1.TreeResponse) error {
+		return client.ReceiveEach(ctx, client.ResponseTimeout, c.Tree, &adminv1.TreeRequest{Group: group}, func(r *adminv1.TreeResponse) error {
 			tree = view.TreeOf(r)
 			noLeaderReason = r.GetNoRoot()
 			return nil

@@ -190,7 +190,7 @@ func (a *app) createToken(
 	printedNote := false
 	for {
 		r, err := client.Call(ctx, c.CreateToken, req)
-		if !client.Lost(err) || time.Since(began) > headquartersStartTimeout {
+		if !client.IsUnavailable(err) || time.Since(began) > headquartersStartTimeout {
 			return r, err
 		}
 

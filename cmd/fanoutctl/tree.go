@@ -79,7 +79,7 @@ this agent knows itself, and the exit code is 1.`,
 					return errors.Join(show(displayed), partialAnswerError(watch, r.GetNoRoot()))
 				}
 				return retryInRegion(ctx, c, &req.Group, func() error {
-					return client.Each(ctx, silenceLimit(watch), c.Tree, req, showTree)
+					return client.ReceiveEach(ctx, silenceLimit(watch), c.Tree, req, showTree)
 				})
 			})
 		},
@@ -100,7 +100,7 @@ func partialAnswerError(watch bool, noLeaderReason string) error {
 	if watch {
 		return nil
 	}
-	return client.Partial(noLeaderReason)
+	return client.PartialAnswerError(noLeaderReason)
 }
 
 func (a *app) whereCommand() *cobra.Command {
@@ -209,7 +209,7 @@ func silenceLimit(watch bool) time.Duration {
 	if watch {
 		return 0
 	}
-	return client.Silence
+	return client.ResponseTimeout
 }
 
 // unlimitedArgs is the maximum for commands that take any number of arguments.

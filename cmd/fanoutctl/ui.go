@@ -81,7 +81,7 @@ region, that is the default.`,
 func pageUser(ctx context.Context, c *client.Client, region string) (*web.Reader, error) {
 	agent := &ui.Agent{Client: c, Region: region}
 	err := retryInRegion(ctx, c, &agent.Region, func() error {
-		_, err := client.One(ctx, c.Tree, &adminv1.TreeRequest{Group: agent.Region})
+		_, err := client.ReceiveOne(ctx, c.Tree, &adminv1.TreeRequest{Group: agent.Region})
 		return err
 	})
 	if err != nil {

@@ -233,7 +233,7 @@ func tagBehindDigest(ctx context.Context, c *client.Client, ref string) string {
 	}
 
 	lookUp := func(ref string) *adminv1.WhereResponse {
-		found, _ := client.One(ctx, c.Where, &adminv1.WhereRequest{Ref: ref})
+		found, _ := client.ReceiveOne(ctx, c.Where, &adminv1.WhereRequest{Ref: ref})
 		return found
 	}
 	resolved := pasted.Parse(lookUp(ref).GetRef())

@@ -117,7 +117,7 @@ func (d *lostImages) deleteIfStillLost(ctx context.Context, c *client.Client, re
 // lostAtHeadquarters returns, in sorted order, the refs for which some member of headquarters reports that it
 // can't find the content anywhere.
 func lostAtHeadquarters(ctx context.Context, c *client.Client) (refs []string, _ error) {
-	tree, err := client.One(ctx, c.Tree, &adminv1.TreeRequest{})
+	tree, err := client.ReceiveOne(ctx, c.Tree, &adminv1.TreeRequest{})
 	if err != nil {
 		return nil, err
 	}
@@ -138,7 +138,7 @@ func lostAtHeadquarters(ctx context.Context, c *client.Client) (refs []string, _
 		}
 
 		req := &adminv1.PendingRequest{Site: m.GetSite(), All: true}
-		err := client.Each(ctx, client.Silence, c.Pending, req, func(page *adminv1.PendingResponse) error {
+		err := client.ReceiveEach(ctx, client.ResponseTimeout, c.Pending, req, func(page *adminv1.PendingResponse) error {
 			for _, p := range page.GetRefs() {
 				condition := p.GetTrouble()
 				if cause.IsContentLost(cmp.Or(condition.GetExactCause(), condition.GetCause())) {
@@ -160,7 +160,7 @@ const pushAgainHint = "push or promote an image to this tag"
 // reasonToSpare returns why the tag of a lost image must not be deleted, and what the user can do. It returns
 // "" if the tag may be deleted. It adds the sites that do not answer to d.Silent.
 func (d *lostImages) reasonToSpare(ctx context.Context, c *client.Client, ref string, skipOffline bool) (string, error) {
-	where, err := client.One(ctx, c.Where, &adminv1.WhereRequest{Ref: ref})
+	where, err := client.ReceiveOne(ctx, c.Where, &adminv1.WhereRequest{Ref: ref})
 	if err != nil {
 		return "", err
 	}

@@ -93,7 +93,7 @@ func verifyVerdict(doc *view.Verify) error {
 // meanwhile.
 func (a *app) verify(ctx context.Context, c *client.Client, req *adminv1.VerifyRequest) (*view.Verify, error) {
 	doc := &view.Verify{SchemaVersion: view.SchemaVersion, Sites: []view.VerifiedSite{}}
-	err := client.Each(ctx, client.Silence, c.Verify, req, func(m *adminv1.VerifyResponse) error {
+	err := client.ReceiveEach(ctx, client.ResponseTimeout, c.Verify, req, func(m *adminv1.VerifyResponse) error {
 		if p := m.GetProgress(); p != nil {
 			a.printVerifyProgress(m.GetSite(), p)
 			return nil
@@ -151,9 +151,9 @@ func (a *app) completeSites(maxArgs int) completer {
 func getTree(ctx context.Context, c *client.Client) (tree *adminv1.TreeResponse, err error) {
 	req := &adminv1.TreeRequest{}
 	err = retryInRegion(ctx, c, &req.Group, func() error {
-		return client.Each(ctx, client.Silence, c.Tree, req, func(t *adminv1.TreeResponse) error {
+		return client.ReceiveEach(ctx, client.ResponseTimeout, c.Tree, req, func(t *adminv1.TreeResponse) error {
 			tree = t
-			return client.Partial(t.GetNoRoot())
+			return client.PartialAnswerError(t.GetNoRoot())
 		})
 	})
 	return tree, err

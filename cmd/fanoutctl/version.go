@@ -40,7 +40,7 @@ and the exit code is still 0.`,
 				},
 			}
 
-			ctx, cancel := context.WithTimeoutCause(cmd.Context(), versionTimeout, client.ErrSilence)
+			ctx, cancel := context.WithTimeoutCause(cmd.Context(), versionTimeout, client.ErrNoAnswer)
 			defer cancel()
 			err := a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 				r, err := c.Version(ctx, &adminv1.VersionRequest{})

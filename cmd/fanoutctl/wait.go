@@ -93,7 +93,7 @@ func (a *app) awaitDeletion(
 	}
 
 	err := a.retryOnDisconnect(ctx, c, &responded, note, func(ctx context.Context) error {
-		return client.Each(ctx, 0, c.Where, &adminv1.WhereRequest{Ref: ref, Watch: true}, onResponse)
+		return client.ReceiveEach(ctx, 0, c.Where, &adminv1.WhereRequest{Ref: ref, Watch: true}, onResponse)
 	})
 	if errors.Is(err, errDone) {
 		err = nil

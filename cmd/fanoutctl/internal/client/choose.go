@@ -21,109 +21,109 @@ import (
 const (
 	// headStart is how long a member may be silent before the next one is asked, too.
 	headStart = 500 * time.Millisecond
-	// electionTime is how long a call waits for a ready member while some are up.
-	electionTime = 10 * time.Second
-	// heartbeat is the time between two questions to the current member, and heartbeatTimeout the limit of each.
-	heartbeat        = 2 * time.Second
-	heartbeatTimeout = 3 * time.Second
+	// maxElectionWait is how long a call waits for a ready member while some are up.
+	maxElectionWait = 10 * time.Second
+	// heartbeatInterval is the time between two questions to the current member, and heartbeatTimeout the limit of each.
+	heartbeatInterval = 2 * time.Second
+	heartbeatTimeout  = 3 * time.Second
 	// maxMembers bounds the addresses that are learned.
 	maxMembers = 32
 )
 
-// probe is a member's answer to the question whether it can answer for its group.
-type probe struct {
+// probeResult is a member's answer to the question whether it can answer for its group.
+type probeResult struct {
 	member  *member
 	version *adminv1.VersionResponse // nil if it sent none
-	up      bool                     // an agent of the group has answered
+	isUp    bool                     // an agent of the group has answered
 	err     error                    // why it is not ready; nil: it is
 }
 
 // choice is the member that gets the calls.
 type choice struct {
-	probe
+	probeResult
 	// tenure ends when another member is chosen.
-	tenure context.Context
-	end    context.CancelFunc
+	tenure    context.Context
+	endTenure context.CancelFunc
 }
 
-// ask asks one member. With confirm, that member checks its leader first.
-func (c *Client) ask(ctx context.Context, m *member, confirm bool) probe {
-	v, err := adminv1.NewAdminServiceClient(m.conn).Version(ctx, &adminv1.VersionRequest{Members: true, Confirm: confirm})
+// probe asks one member. With confirm, that member checks its leader first.
+func (c *Client) probe(ctx context.Context, m *member, confirm bool) probeResult {
+	version, err := adminv1.NewAdminServiceClient(m.conn).Version(ctx, &adminv1.VersionRequest{Members: true, Confirm: confirm})
 	switch status.Code(err) {
 	case codes.OK:
 	case codes.Unauthenticated, codes.PermissionDenied, codes.Unimplemented:
-		return probe{member: m, up: true} // no other member would help, and the call itself gets the better error
+		return probeResult{member: m, isUp: true} // no other member would help, and the call itself gets the better error
 	default:
-		return probe{member: m, up: answered(err), err: m.failed(err)}
+		return probeResult{member: m, isUp: isAgentAnswer(err), err: m.wrapError(err)}
 	}
-	if err := c.checkGroup(m, v.GetGroup()); err != nil {
-		return probe{member: m, err: err}
+	if err := c.checkGroup(m, version.GetGroup()); err != nil {
+		return probeResult{member: m, err: err}
 	}
-	if why := v.GetUnavailable(); why != "" {
-		return probe{member: m, version: v, up: true, err: m.failed(status.Error(codes.Unavailable, why))}
+	if why := version.GetUnavailable(); why != "" {
+		return probeResult{member: m, version: version, isUp: true, err: m.wrapError(status.Error(codes.Unavailable, why))}
 	}
-	return probe{member: m, version: v, up: true}
+	return probeResult{member: m, version: version, isUp: true}
 }
 
-// race asks members until one is ready. It returns what is known of each of them by then, in their order. While none
+// probeUntilReady asks members until one is ready. It returns what is known of each of them by then, in their order. While none
 // is ready but some are up, it keeps asking for the time of patience, since they may be electing a leader.
-func (c *Client) race(ctx context.Context, members []*member, electionTimeout time.Duration) []probe {
-	var asking sync.WaitGroup
-	defer asking.Wait()
+func (c *Client) probeUntilReady(ctx context.Context, members []*member, electionTimeout time.Duration) []probeResult {
+	var probing sync.WaitGroup
+	defer probing.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	results := make([]probe, len(members))
+	results := make([]probeResult, len(members))
 	for i, m := range members {
-		results[i] = probe{member: m, err: m.failed(errNoResponse)}
+		results[i] = probeResult{member: m, err: m.wrapError(errNoResponse)}
 	}
-	answers := make(chan probe)
-	heard := map[*member]bool{}
-	next := time.After(0)
-	giveUp := time.After(electionTimeout)
+	answers := make(chan probeResult)
+	hasAnswered := map[*member]bool{}
+	startNext := time.After(0)
+	electionDeadline := time.After(electionTimeout)
 	for started, patient := 0, true; ; {
 		select {
 		case <-ctx.Done():
 			return results
-		case <-giveUp:
+		case <-electionDeadline:
 			patient = false
-		case <-next:
+		case <-startNext:
 			if started < len(members) {
 				m := members[started]
-				asking.Go(func() { c.keepAsking(ctx, m, answers) })
+				probing.Go(func() { c.keepProbing(ctx, m, answers) })
 				started++
-				next = time.After(headStart)
+				startNext = time.After(headStart)
 			}
 		case p := <-answers:
 			results[slices.Index(members, p.member)] = p
 			if p.err == nil {
 				return results
 			}
-			if !heard[p.member] {
-				next = time.After(0)
+			if !hasAnswered[p.member] {
+				startNext = time.After(0)
 			}
-			heard[p.member] = true
+			hasAnswered[p.member] = true
 		}
-		someUp := slices.ContainsFunc(results, func(p probe) bool { return p.up })
-		allDown := !someUp && len(heard) == len(members)
+		someUp := slices.ContainsFunc(results, func(p probeResult) bool { return p.isUp })
+		allDown := !someUp && len(hasAnswered) == len(members)
 		if allDown || someUp && !patient {
 			return results
 		}
 	}
 }
 
-// keepAsking sends the answers of a member until ctx ends.
-func (c *Client) keepAsking(ctx context.Context, m *member, answers chan<- probe) {
+// keepProbing sends the answers of a member until ctx ends.
+func (c *Client) keepProbing(ctx context.Context, m *member, answers chan<- probeResult) {
 	for {
 		// A connection that fails has its own, shorter limit, and a better error.
-		limited, cancel := context.WithTimeout(ctx, 2*c.cfg.ConnectTimeout)
-		p := c.ask(limited, m, true)
+		probeCtx, cancel := context.WithTimeout(ctx, 2*c.cfg.ConnectTimeout)
+		result := c.probe(probeCtx, m, true)
 		cancel()
-		if status.Code(p.err) == codes.DeadlineExceeded {
-			p = probe{member: m, err: m.failed(errNoResponse)}
+		if status.Code(result.err) == codes.DeadlineExceeded {
+			result = probeResult{member: m, err: m.wrapError(errNoResponse)}
 		}
 		select {
-		case answers <- p:
+		case answers <- result:
 		case <-ctx.Done():
 		}
 		if !wait.Sleep(ctx, headStart) {
@@ -132,8 +132,8 @@ func (c *Client) keepAsking(ctx context.Context, m *member, answers chan<- probe
 	}
 }
 
-// chosen returns the current member, and chooses one for the first call.
-func (c *Client) chosen(ctx context.Context) (*choice, error) {
+// currentChoice returns the current member, and chooses one for the first call.
+func (c *Client) currentChoice(ctx context.Context) (*choice, error) {
 	if current := c.current.Load(); current != nil {
 		return current, nil
 	}
@@ -142,12 +142,12 @@ func (c *Client) chosen(ctx context.Context) (*choice, error) {
 
 // choose replaces a choice that is in doubt, possibly by the same member. If no member is ready, it takes one that is
 // up, since that can still tell what it knows itself.
-func (c *Client) choose(ctx context.Context, doubted *choice) (*choice, error) {
+func (c *Client) choose(ctx context.Context, previous *choice) (*choice, error) {
 	if c.choosing.Lock(ctx) != nil {
 		return nil, status.FromContextError(ctx.Err()).Err()
 	}
 	defer c.choosing.Unlock()
-	if current := c.current.Load(); current != doubted {
+	if current := c.current.Load(); current != previous {
 		return current, nil // another call has chosen meanwhile
 	}
 	if err := c.renewLogin(ctx); err != nil {
@@ -155,51 +155,51 @@ func (c *Client) choose(ctx context.Context, doubted *choice) (*choice, error) {
 	}
 
 	members := c.candidates()
-	electionTimeout := electionTime
+	electionTimeout := maxElectionWait
 	if deadline, ok := ctx.Deadline(); ok {
 		electionTimeout = min(electionTimeout, time.Until(deadline)/2)
 	}
 	if len(members) == 1 {
 		electionTimeout = 0
 	}
-	results := c.race(ctx, members, electionTimeout)
+	results := c.probeUntilReady(ctx, members, electionTimeout)
 	if ctx.Err() != nil {
 		return nil, status.FromContextError(ctx.Err()).Err()
 	}
-	best := slices.IndexFunc(results, func(p probe) bool { return p.err == nil })
+	best := slices.IndexFunc(results, func(p probeResult) bool { return p.err == nil })
 	if best < 0 {
-		best = slices.IndexFunc(results, func(p probe) bool { return p.up })
+		best = slices.IndexFunc(results, func(p probeResult) bool { return p.isUp })
 	}
 	if best < 0 {
-		return nil, c.noMember(results)
+		return nil, c.allDownError(results)
 	}
 	if best > 0 && c.cfg.Note != nil {
 		now := results[best]
 		c.cfg.Note(fmt.Sprintf("Using %s at %s instead: %v", cmp.Or(now.version.GetSite(), "the agent"), now.member.addr,
 			c.Explain(results[0].err)))
 	}
-	return c.adopt(results[best]), nil
+	return c.setCurrent(results[best]), nil
 }
 
-// adopt makes a member the current one. The caller holds c.choosing.
-func (c *Client) adopt(p probe) *choice {
-	c.learn(p)
+// setCurrent makes a member the current one. The caller holds c.choosing.
+func (c *Client) setCurrent(result probeResult) *choice {
+	c.learnMembers(result)
 	old := c.current.Load()
-	now := &choice{probe: p}
-	if old != nil && old.member == p.member {
-		now.tenure = old.tenure
-		now.end = old.end
-		c.current.Store(now)
-		return now
+	next := &choice{probeResult: result}
+	if old != nil && old.member == result.member {
+		next.tenure = old.tenure
+		next.endTenure = old.endTenure
+		c.current.Store(next)
+		return next
 	}
-	now.tenure, now.end = context.WithCancel(c.open)
-	c.current.Store(now)
+	next.tenure, next.endTenure = context.WithCancel(c.lifetime)
+	c.current.Store(next)
 	if old == nil {
 		c.monitoring.Go(c.monitor)
 	} else {
-		old.end()
+		old.endTenure()
 	}
-	return now
+	return next
 }
 
 // renewLogin renews the user's token before members are asked. Those questions are canceled at any moment, and a
@@ -214,17 +214,17 @@ func (c *Client) renewLogin(ctx context.Context) error {
 
 // monitor replaces the current member if it stops being ready, until the client is closed.
 func (c *Client) monitor() {
-	for wait.Sleep(c.open, heartbeat) {
-		if c.renewLogin(c.open) != nil {
+	for wait.Sleep(c.lifetime, heartbeatInterval) {
+		if c.renewLogin(c.lifetime) != nil {
 			continue // the next call reports it
 		}
 		current := c.current.Load()
-		ctx, cancel := context.WithTimeout(c.open, heartbeatTimeout)
-		p := c.ask(ctx, current.member, false)
+		ctx, cancel := context.WithTimeout(c.lifetime, heartbeatTimeout)
+		result := c.probe(ctx, current.member, false)
 		cancel()
-		c.learn(p)
-		if cmp.Or(p.err, current.err) != nil && c.several() {
-			_, _ = c.choose(c.open, current) // if none answers, the calls stay where they are
+		c.learnMembers(result)
+		if cmp.Or(result.err, current.err) != nil && c.hasSeveralMembers() {
+			_, _ = c.choose(c.lifetime, current) // if none answers, the calls stay where they are
 		}
 	}
 }
@@ -245,8 +245,8 @@ func (c *Client) candidates() (members []*member) {
 	return members
 }
 
-// several reports whether there is another member to turn to.
-func (c *Client) several() bool { return len(c.candidates()) > 1 }
+// hasSeveralMembers reports whether there is another member to turn to.
+func (c *Client) hasSeveralMembers() bool { return len(c.candidates()) > 1 }
 
 // checkGroup refuses an agent of another group, where a command such as "freeze" would mean something else. At the
 // start of a command, the first address decides which group is meant.
@@ -273,19 +273,19 @@ func (e *otherGroupError) Error() string {
 	return fmt.Sprintf("the agent at %s belongs to group %s, not to %s", e.addr, e.group, e.want)
 }
 
-// learn replaces the learned addresses by those that a ready member has named.
-func (c *Client) learn(p probe) {
-	named := p.version.GetMemberAddresses()
-	if c.cfg.Learn == nil || len(named) == 0 {
+// learnMembers replaces the learned addresses by those that a ready member has named.
+func (c *Client) learnMembers(result probeResult) {
+	addresses := result.version.GetMemberAddresses()
+	if c.cfg.Learn == nil || len(addresses) == 0 {
 		return
 	}
 	// Behind a tunnel, the loopback addresses of another machine would lead to strangers here. Only TLS can tell.
-	if c.cfg.plain() && p.member.addr.HostPort != p.version.GetFabricAddress() {
+	if c.cfg.isPlaintext() && result.member.addr.HostPort != result.version.GetFabricAddress() {
 		return
 	}
-	named = named[:min(len(named), maxMembers)]
-	c.setLearned(named)
-	c.cfg.Learn(userconf.Members{Group: p.version.GetGroup(), Addresses: named})
+	addresses = addresses[:min(len(addresses), maxMembers)]
+	c.setLearned(addresses)
+	c.cfg.Learn(userconf.Members{Group: result.version.GetGroup(), Addresses: addresses})
 }
 
 // setLearned keeps those of some addresses that this client can use.
@@ -298,14 +298,14 @@ func (c *Client) setLearned(addresses []string) {
 		if err != nil || addr.Socket != "" {
 			continue
 		}
-		if err := c.add(addr); err == nil {
+		if err := c.addMember(addr); err == nil {
 			c.learned = append(c.learned, addr)
 		}
 	}
 }
 
-// noMember returns the error for members of which none is up, with one line for each.
-func (c *Client) noMember(results []probe) error {
+// allDownError returns the error for members of which none is up, with one line for each.
+func (c *Client) allDownError(results []probeResult) error {
 	if len(results) == 1 {
 		return results[0].err
 	}

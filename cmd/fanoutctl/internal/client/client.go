@@ -28,10 +28,10 @@ import (
 const (
 	// ConnectTimeout is the time limit for a connection.
 	ConnectTimeout = 5 * time.Second
-	// tlsTimeout is the time limit of the check whether an agent requires TLS.
-	tlsTimeout = 2 * time.Second
-	// maxMessage is enough for a tree with about 10,000 sites.
-	maxMessage = 64 << 20
+	// tlsCheckTimeout is the time limit of the check whether an agent requires TLS.
+	tlsCheckTimeout = 2 * time.Second
+	// maxMessageSize is enough for a tree with about 10,000 sites.
+	maxMessageSize = 64 << 20
 )
 
 // Address is the address of an agent: HOST:PORT or the path of a unix socket.
@@ -41,29 +41,29 @@ type Address struct {
 }
 
 // ParseAddress parses HOST:PORT or unix:PATH.
-func ParseAddress(s string) (Address, error) {
-	if path, ok := strings.CutPrefix(s, "unix:"); ok {
+func ParseAddress(text string) (Address, error) {
+	if path, ok := strings.CutPrefix(text, "unix:"); ok {
 		path = strings.TrimPrefix(path, "//") // accept unix:///run/x too
 		if path == "" {
-			return Address{}, fmt.Errorf("server %q has no socket path; use unix:PATH", s)
+			return Address{}, fmt.Errorf("server %q has no socket path; use unix:PATH", text)
 		}
 		abs, err := filepath.Abs(path)
 		if err != nil {
-			return Address{}, fmt.Errorf("server %q: %w", s, err)
+			return Address{}, fmt.Errorf("server %q: %w", text, err)
 		}
 		return Address{Socket: abs}, nil
 	}
-	if strings.Contains(s, "/") {
-		return Address{}, fmt.Errorf("server %q is not valid; use HOST:PORT, or unix:PATH for a socket", s)
+	if strings.Contains(text, "/") {
+		return Address{}, fmt.Errorf("server %q is not valid; use HOST:PORT, or unix:PATH for a socket", text)
 	}
-	host, port, err := net.SplitHostPort(s)
+	host, port, err := net.SplitHostPort(text)
 	if err != nil || host == "" || port == "" {
-		return Address{}, fmt.Errorf("server %q is not valid; use HOST:PORT, such as 127.0.0.1:7400, or unix:PATH", s)
+		return Address{}, fmt.Errorf("server %q is not valid; use HOST:PORT, such as 127.0.0.1:7400, or unix:PATH", text)
 	}
 	if n, err := net.LookupPort("tcp", port); err != nil || n == 0 {
-		return Address{}, fmt.Errorf("server %q: %q is not a valid port", s, port)
+		return Address{}, fmt.Errorf("server %q: %q is not a valid port", text, port)
 	}
-	return Address{HostPort: s}, nil
+	return Address{HostPort: text}, nil
 }
 
 // Addresses are those of a group's members, the preferred one first.
@@ -71,19 +71,19 @@ type Addresses []Address
 
 // ParseAddresses parses unix:PATH, or a comma-separated list of HOST:PORT.
 func ParseAddresses(list string) (all Addresses, err error) {
-	for _, s := range userconf.SplitServers(list) {
-		if s == "" {
+	for _, text := range userconf.SplitServers(list) {
+		if text == "" {
 			return nil, fmt.Errorf("server %q has an empty address; use HOST:PORT,HOST:PORT", list)
 		}
-		a, err := ParseAddress(s)
+		addr, err := ParseAddress(text)
 		if err != nil {
 			return nil, err
 		}
-		if a.Socket != "" && len(all) > 0 {
+		if addr.Socket != "" && len(all) > 0 {
 			return nil, fmt.Errorf("server %q has a socket in a list; use unix:PATH alone, or HOST:PORT,HOST:PORT", list)
 		}
-		if !slices.Contains(all, a) {
-			all = append(all, a)
+		if !slices.Contains(all, addr) {
+			all = append(all, addr)
 		}
 	}
 	return all, nil
@@ -161,8 +161,8 @@ func (l *Login) GetRequestMetadata(ctx context.Context, _ ...string) (map[string
 // RequireTransportSecurity implements credentials.PerRPCCredentials.
 func (l *Login) RequireTransportSecurity() bool { return true }
 
-// plain reports whether the connection has no TLS.
-func (c *Config) plain() bool { return c.Identity == nil && c.Login == nil && c.Reporter == "" }
+// isPlaintext reports whether the connection has no TLS.
+func (c *Config) isPlaintext() bool { return c.Identity == nil && c.Login == nil && c.Reporter == "" }
 
 // Client is a client of a group. It connects with the first call, and is safe for concurrent use.
 type Client struct {
@@ -170,9 +170,9 @@ type Client struct {
 	cfg   Config
 	first *member // at the first configured address
 
-	open       context.Context // ends with Close
-	stop       context.CancelFunc
-	monitoring sync.WaitGroup
+	lifetime    context.Context // ends with Close
+	endLifetime context.CancelFunc
+	monitoring  sync.WaitGroup
 
 	choosing wait.Lock              // held to change current
 	current  atomic.Pointer[choice] // nil until a member is chosen
@@ -193,14 +193,14 @@ func New(cfg Config) (*Client, error) {
 		keepAlive := net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 4}
 		cfg.Dial = (&net.Dialer{KeepAliveConfig: keepAlive}).DialContext
 	}
-	if cfg.plain() {
+	if cfg.isPlaintext() {
 		cfg.Proxy = nil
 	}
 	c := &Client{cfg: cfg, members: map[Address]*member{}}
 	c.AdminServiceClient = adminv1.NewAdminServiceClient(router{c})
-	c.open, c.stop = context.WithCancel(context.Background())
+	c.lifetime, c.endLifetime = context.WithCancel(context.Background())
 	for _, addr := range cfg.Servers {
-		if err := c.add(addr); err != nil {
+		if err := c.addMember(addr); err != nil {
 			_ = c.Close()
 			return nil, err
 		}
@@ -210,21 +210,21 @@ func New(cfg Config) (*Client, error) {
 	return c, nil
 }
 
-// add adds the member at an address, unless it is there. After New, the caller holds c.mu.
-func (c *Client) add(addr Address) error {
+// addMember adds the member at an address, unless it is there. After New, the caller holds c.mu.
+func (c *Client) addMember(addr Address) error {
 	if c.members[addr] != nil {
 		return nil
 	}
-	m, err := newMember(&c.cfg, addr, c.allow)
+	m, err := newMember(&c.cfg, addr, c.checkAgent)
 	if err == nil {
 		c.members[addr] = m
 	}
 	return err
 }
 
-// allow decides about the certificate that answers at a member's address. At a learned address, any member of the
+// checkAgent decides about the certificate that answers at a member's address. At a learned address, any member of the
 // group may answer, since the group may replace its machines.
-func (c *Client) allow(m *member, id identity.ID) error {
+func (c *Client) checkAgent(m *member, id identity.ID) error {
 	if !id.IsSite() {
 		return fmt.Errorf("%s is not an agent", id)
 	}
@@ -241,7 +241,7 @@ func (c *Client) Seed() seedv1.SeedServiceClient { return seedv1.NewSeedServiceC
 
 // Close closes the connections.
 func (c *Client) Close() (err error) {
-	c.stop()
+	c.endLifetime()
 	c.monitoring.Wait()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -252,9 +252,9 @@ func (c *Client) Close() (err error) {
 }
 
 // Server returns the address of the agent that gets the calls.
-func (c *Client) Server() Address { return c.serving().addr }
+func (c *Client) Server() Address { return c.currentMember().addr }
 
-func (c *Client) serving() *member {
+func (c *Client) currentMember() *member {
 	if current := c.current.Load(); current != nil {
 		return current.member
 	}

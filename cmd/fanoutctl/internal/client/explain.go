@@ -25,8 +25,8 @@ import (
 
 var errNotLoopback = errors.New("not a loopback address")
 
-// Lost reports whether the connection was lost or failed, so that a retry may help.
-func Lost(err error) bool { return status.Code(unwrapStatus(err)) == codes.Unavailable }
+// IsUnavailable reports whether the connection was lost or failed, so that a retry may help.
+func IsUnavailable(err error) bool { return status.Code(unwrapStatus(err)) == codes.Unavailable }
 
 // unwrapStatus returns the gRPC error in a Problem.
 func unwrapStatus(err error) error {
@@ -43,26 +43,26 @@ func (c *Client) Explain(err error) error {
 	if err == nil || errors.As(err, &p) {
 		return err
 	}
-	st, ok := status.FromError(err)
+	callStatus, ok := status.FromError(err)
 	if !ok {
 		return err
 	}
-	m := c.serving()
+	target := c.currentMember()
 	if failed, ok := errors.AsType[*memberError](err); ok {
-		m = failed.member
+		target = failed.member
 		err = failed.error
 	}
-	server := m.addr.String()
-	message := screen.Clean(st.Message())
+	server := target.addr.String()
+	message := screen.Clean(callStatus.Message())
 	problem := func(what, hint string) error { return &advice.Problem{What: what, Hint: hint, Err: err} }
-	for _, d := range st.Details() {
+	for _, d := range callStatus.Details() {
 		if t, ok := d.(*treev1.Trouble); ok && t.GetMend() != "" {
 			return problem(message, "What to do: "+screen.Clean(t.GetMend())) // the agent knows what to do
 		}
 	}
-	switch st.Code() {
+	switch callStatus.Code() {
 	case codes.Unavailable:
-		return m.unreachable(server, err)
+		return target.explainUnavailable(server, err)
 	case codes.Canceled:
 		return &advice.Problem{What: "the agent at " + server + " canceled the request: " + message, Err: errors.Join(context.Canceled, err)}
 	case codes.DeadlineExceeded:
@@ -84,25 +84,25 @@ func (c *Client) Explain(err error) error {
 	case codes.NotFound, codes.FailedPrecondition, codes.InvalidArgument, codes.AlreadyExists, codes.Aborted, codes.OutOfRange:
 		return problem(message, "") // the message says what to do
 	}
-	return problem("the agent at "+server+" failed ("+st.Code().String()+"): "+message, "Check its log.")
+	return problem("the agent at "+server+" failed ("+callStatus.Code().String()+"): "+message, "Check its log.")
 }
 
-// unreachable describes a call that got no answer, or that the agent can't answer now.
-func (m *member) unreachable(server string, err error) error {
+// explainUnavailable describes a call that got no answer, or that the agent can't answer now.
+func (m *member) explainUnavailable(server string, err error) error {
 	problem := func(what, hint string) error { return &advice.Problem{What: what, Hint: hint, Err: err} }
-	said := screen.Clean(wording.Of(err))
-	var call *callerr.Error
-	if !errors.As(err, &call) || call.Answered() || errors.Is(call.Cause(), callerr.ErrLost) {
-		return problem("the agent at "+server+" can't answer now: "+said,
+	message := screen.Clean(wording.Of(err))
+	var callErr *callerr.Error
+	if !errors.As(err, &callErr) || callErr.Answered() || errors.Is(callErr.Cause(), callerr.ErrLost) {
+		return problem("the agent at "+server+" can't answer now: "+message,
 			"It may be starting or stopping, or its group may have no root. Try again, or run: fanoutctl tree\n"+
 				"If machines are lost, see docs/emergencies.md.")
 	}
-	cause, tcp, plain := call.Cause(), m.addr.Socket == "", m.cfg.plain() && m.addr.Socket == ""
+	cause, tcp, plain := callErr.Cause(), m.addr.Socket == "", m.cfg.isPlaintext() && m.addr.Socket == ""
 	var (
-		handshake *callerr.HandshakeError
-		dns       *net.DNSError
-		other     *userconf.OtherAgentError
-		stranger  *otherGroupError
+		handshakeErr *callerr.HandshakeError
+		dnsErr       *net.DNSError
+		otherAgent   *userconf.OtherAgentError
+		otherGroup   *otherGroupError
 	)
 	handshakeFailed := errors.Is(cause, callerr.ErrClosed) || errors.Is(cause, callerr.ErrProtocol)
 	switch {
@@ -110,13 +110,13 @@ func (m *member) unreachable(server string, err error) error {
 		return problem("the agent at "+server+" does not know this token", unknownTokenHint)
 	case errors.Is(cause, reporter.ErrNoReporters):
 		return problem(server+" takes no tokens of reporters", "Upgrade its agent. If a proxy is in front of it, that must pass TLS through.")
-	case errors.As(cause, &stranger):
-		return problem(stranger.Error(), "All addresses must be those of one group's members.")
-	case errors.As(cause, &other):
-		return problem(other.Error(), other.Fix())
+	case errors.As(cause, &otherGroup):
+		return problem(otherGroup.Error(), "All addresses must be those of one group's members.")
+	case errors.As(cause, &otherAgent):
+		return problem(otherAgent.Error(), otherAgent.Fix())
 	case errors.Is(cause, proxydial.ErrProxy):
-		return problem("can't reach the agent at "+server+": "+said, "Check the address, and HTTPS_PROXY and NO_PROXY. The proxy must allow CONNECT to that port.")
-	case plain && handshakeFailed && m.wantsTLS():
+		return problem("can't reach the agent at "+server+": "+message, "Check the address, and HTTPS_PROXY and NO_PROXY. The proxy must allow CONNECT to that port.")
+	case plain && handshakeFailed && m.speaksTLS():
 		return problem("the agent at "+server+" requires TLS", "Set --tls-cert, --tls-key and --tls-ca, or use a context that has them (fanoutctl config set).")
 	case errors.Is(cause, callerr.ErrSilent):
 		return problem(fmt.Sprintf("%s accepts connections, but did not respond like an agent within %s", server, m.cfg.ConnectTimeout), "Check that this is the fabric.listen address of fanoutd. If it is, fanoutd may be stuck.")
@@ -129,21 +129,21 @@ func (m *member) unreachable(server string, err error) error {
 	case callerr.CertificateRefused(cause):
 		return problem("the agent at "+server+" rejected your certificate", "The certificate in --tls-cert was revoked, or has ended, or is not from the agent's certificate authority and trust domain. An administrator can give you another one with 'fanoutctl token create --user NAME', or from the files of the CA: fanoutctl ca issue")
 	case callerr.Terminated(cause):
-		return problem("can't reach the agent at "+server+": "+said, "What to do: "+callerr.TerminatedFix)
-	case errors.As(cause, &handshake) &&
+		return problem("can't reach the agent at "+server+": "+message, "What to do: "+callerr.TerminatedFix)
+	case errors.As(cause, &handshakeErr) &&
 		(errors.Is(cause, identity.ErrUntrusted) || errors.Is(cause, identity.ErrTrustDomain) ||
 			errors.Is(cause, identity.ErrExpired)):
-		return problem("the agent at "+server+" is not trusted: "+said, "Check --tls-ca and --trust-domain, and the agent's certificate.")
-	case errors.As(cause, &handshake):
-		return problem("TLS handshake with "+server+" failed: "+said, "The agent may not use TLS, or another program uses that address.")
+		return problem("the agent at "+server+" is not trusted: "+message, "Check --tls-ca and --trust-domain, and the agent's certificate.")
+	case errors.As(cause, &handshakeErr):
+		return problem("TLS handshake with "+server+" failed: "+message, "The agent may not use TLS, or another program uses that address.")
 	case errors.Is(cause, fs.ErrNotExist) && !tcp:
-		return problem("can't reach the agent at "+server+": the socket does not exist", "Check that fanoutd is running on this machine. To use another agent, set --server HOST:PORT or unix:PATH, or run: fanoutctl config use NAME"+mayWait)
+		return problem("can't reach the agent at "+server+": the socket does not exist", "Check that fanoutd is running on this machine. To use another agent, set --server HOST:PORT or unix:PATH, or run: fanoutctl config use NAME"+readyCheckHint)
 	case errors.Is(cause, fs.ErrPermission) && !tcp:
 		return problem("can't reach the agent at "+server+": permission denied", "Only root, the user of fanoutd and the members of fabric.socketGroup may use its socket. Run the command with sudo, or use --server HOST:PORT with a certificate.")
 	case errors.Is(cause, syscall.ECONNREFUSED):
-		return problem("can't reach the agent at "+server+": connection refused", "Check that fanoutd is running there and that this is its fabric.listen address."+mayWait)
-	case errors.As(cause, &dns):
-		return problem("can't reach the agent at "+server+": "+said, "Check the host name in --server, or use an IP address.")
+		return problem("can't reach the agent at "+server+": connection refused", "Check that fanoutd is running there and that this is its fabric.listen address."+readyCheckHint)
+	case errors.As(cause, &dnsErr):
+		return problem("can't reach the agent at "+server+": "+message, "Check the host name in --server, or use an IP address.")
 	case isTimeout(cause):
 		return problem(fmt.Sprintf("can't reach the agent at %s: no response within %s", server, m.cfg.ConnectTimeout), "Check the address, and that no firewall blocks the connection.")
 	case errors.Is(cause, errNotLoopback):
@@ -154,14 +154,14 @@ func (m *member) unreachable(server string, err error) error {
 			Err:   err,
 		}
 	}
-	return problem("can't reach the agent at "+server+": "+said, "Check that fanoutd is running there and that no other program uses that address.")
+	return problem("can't reach the agent at "+server+": "+message, "Check that fanoutd is running there and that no other program uses that address.")
 }
 
-// wantsTLS reports whether the server responds to a TLS handshake with TLS. There is no other way to find
+// speaksTLS reports whether the server responds to a TLS handshake with TLS. There is no other way to find
 // out: an agent that requires TLS closes other connections, but so does a proxy without its agent. Nothing
 // else is sent on this connection.
-func (m *member) wantsTLS() bool {
-	ctx, cancel := context.WithTimeout(context.Background(), tlsTimeout)
+func (m *member) speaksTLS() bool {
+	ctx, cancel := context.WithTimeout(context.Background(), tlsCheckTimeout)
 	defer cancel()
 	raw, err := m.dialOnce(ctx)
 	if err != nil {
@@ -185,8 +185,8 @@ func isTimeout(err error) bool {
 	return errors.As(err, &n) && n.Timeout()
 }
 
-// mayWait follows the advice for an agent that does not listen.
-const mayWait = " If it runs, 'fanoutd --config FILE --ready' says what it waits for."
+// readyCheckHint follows the advice for an agent that does not listen.
+const readyCheckHint = " If it runs, 'fanoutd --config FILE --ready' says what it waits for."
 
 const unknownTokenHint = "It was deleted, or is for another group, or the group has lost its data. Compare it with " +
 	"reporter.tokenFile of the agent, or create a new one: fanoutctl token create --reporter NAME --group GROUP"

@@ -14,8 +14,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Partial returns an error if the agent has answered without the root of its group. noRoot is its reason.
-func Partial(noLeaderReason string) error {
+// PartialAnswerError returns an error if the agent has answered without the root of its group. noRoot is its reason.
+func PartialAnswerError(noLeaderReason string) error {
 	if noLeaderReason == "" {
 		return nil
 	}
@@ -26,9 +26,9 @@ func Partial(noLeaderReason string) error {
 type Fabric struct{ Agent *Client }
 
 func (f Fabric) Tree(ctx context.Context) (tree *adminv1.TreeResponse, err error) {
-	err = Each(ctx, Silence, f.Agent.Tree, &adminv1.TreeRequest{}, func(r *adminv1.TreeResponse) error {
+	err = ReceiveEach(ctx, ResponseTimeout, f.Agent.Tree, &adminv1.TreeRequest{}, func(r *adminv1.TreeResponse) error {
 		tree = r
-		return Partial(r.GetNoRoot())
+		return PartialAnswerError(r.GetNoRoot())
 	})
 	return tree, err
 }
@@ -38,7 +38,7 @@ func (f Fabric) Group(ctx context.Context, path string) (*adminv1.DescribeRespon
 }
 
 func (f Fabric) Images(ctx context.Context) (refs []catalog.Ref, err error) {
-	err = Each(ctx, Silence, f.Agent.Images, &adminv1.ImagesRequest{}, func(r *adminv1.ImagesResponse) error {
+	err = ReceiveEach(ctx, ResponseTimeout, f.Agent.Images, &adminv1.ImagesRequest{}, func(r *adminv1.ImagesResponse) error {
 		ref, err := catalog.ParseRef(r.GetRef())
 		refs = append(refs, ref)
 		return err
@@ -51,21 +51,21 @@ func (f Fabric) Access(ctx context.Context) (*catalogv1.Access, error) {
 	return r.GetAccess(), err
 }
 
-func (f Fabric) Pending(ctx context.Context, site string, page func(*adminv1.PendingResponse)) error {
+func (f Fabric) Pending(ctx context.Context, site string, handlePage func(*adminv1.PendingResponse)) error {
 	req := &adminv1.PendingRequest{Site: site, All: true}
-	return Each(ctx, Silence, f.Agent.Pending, req, func(r *adminv1.PendingResponse) error {
-		page(r)
+	return ReceiveEach(ctx, ResponseTimeout, f.Agent.Pending, req, func(r *adminv1.PendingResponse) error {
+		handlePage(r)
 		return nil
 	})
 }
 
 func (f Fabric) ServedDigests(ctx context.Context, site string, refs []string) (map[string]string, error) {
 	// With a nonce, the site asks its registry.
-	r, err := Call(ctx, f.Agent.Receipts, &adminv1.ReceiptsRequest{Site: site, Refs: refs, Nonce: []byte(rand.Text())})
+	resp, err := Call(ctx, f.Agent.Receipts, &adminv1.ReceiptsRequest{Site: site, Refs: refs, Nonce: []byte(rand.Text())})
 	served := map[string]string{}
-	for _, x := range r.GetReceipts() {
-		if x.GetAsked() {
-			served[x.GetRef()] = x.GetShown()
+	for _, receipt := range resp.GetReceipts() {
+		if receipt.GetAsked() {
+			served[receipt.GetRef()] = receipt.GetShown()
 		}
 	}
 	return served, err

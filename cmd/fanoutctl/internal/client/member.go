@@ -23,26 +23,26 @@ import (
 
 // member is the connection to one address. It connects with the first call.
 type member struct {
-	addr Address
-	cfg  *Config
-	conn *grpc.ClientConn
-	tcp  *proxydial.Dialer
+	addr      Address
+	cfg       *Config
+	conn      *grpc.ClientConn
+	tcpDialer *proxydial.Dialer
 }
 
 // newMember rejects an address that requires TLS if there is no identity. allow decides about the agent that answers,
 // before anything is sent to it.
 func newMember(cfg *Config, addr Address, allow func(*member, identity.ID) error) (*member, error) {
-	if cfg.plain() && !addr.Loopback() {
+	if cfg.isPlaintext() && !addr.Loopback() {
 		return nil, &advice.Problem{
 			What:  fmt.Sprintf("%s is not on this machine, and fanoutctl connects to other machines only with TLS", addr),
 			Hint:  "Set --tls-cert, --tls-key and --tls-ca, or use a context that has them (fanoutctl config set).",
 			Usage: true,
 		}
 	}
-	m := &member{addr: addr, cfg: cfg, tcp: proxydial.New(cfg.Proxy, cfg.Dial)}
+	m := &member{addr: addr, cfg: cfg, tcpDialer: proxydial.New(cfg.Proxy, cfg.Dial)}
 	accept := func(id identity.ID) error { return allow(m, id) }
 	creds := insecure.NewCredentials()
-	options := []grpc.DialOption{grpc.WithChainUnaryInterceptor(m.unary), grpc.WithChainStreamInterceptor(m.stream)}
+	options := []grpc.DialOption{grpc.WithChainUnaryInterceptor(m.interceptUnary), grpc.WithChainStreamInterceptor(m.interceptStream)}
 	switch {
 	case addr.Socket != "":
 	case cfg.Reporter != "":
@@ -68,7 +68,7 @@ func newMember(cfg *Config, addr Address, allow func(*member, identity.ID) error
 			},
 			MinConnectTimeout: cfg.ConnectTimeout,
 		}),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessage)),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessageSize)),
 		grpc.WithDisableServiceConfig(),
 		grpc.WithUserAgent("fanoutctl"),
 	)...)
@@ -90,7 +90,7 @@ func (e *memberError) Unwrap() error { return e.error }
 // GRPCStatus returns the status of the call, for package status.
 func (e *memberError) GRPCStatus() *status.Status { return status.Convert(e.error) }
 
-func (m *member) failed(err error) error { return &memberError{err, m} }
+func (m *member) wrapError(err error) error { return &memberError{err, m} }
 
 func targetName(a Address) string {
 	if a.Socket != "" {
@@ -109,8 +109,8 @@ func (m *member) dialOnce(ctx context.Context) (net.Conn, error) {
 	if path := m.addr.Socket; path != "" {
 		return m.cfg.Dial(ctx, "unix", path)
 	}
-	conn, err := m.tcp.Connect(ctx, m.addr.HostPort)
-	if err != nil || !m.cfg.plain() {
+	conn, err := m.tcpDialer.Connect(ctx, m.addr.HostPort)
+	if err != nil || !m.cfg.isPlaintext() {
 		return conn, err
 	}
 	if tcp, ok := conn.RemoteAddr().(*net.TCPAddr); !ok || !tcp.IP.IsLoopback() {
@@ -120,10 +120,10 @@ func (m *member) dialOnce(ctx context.Context) (net.Conn, error) {
 	return conn, nil
 }
 
-// rerouted reports whether a call failed because a firewall cut the direct connection at once. The call was not sent
+// awaitReroute reports whether a call failed because a firewall cut the direct connection at once. The call was not sent
 // then, so it can be repeated. rerouted first waits for the next connection, which uses the proxy.
-func (m *member) rerouted(ctx context.Context, err error) bool {
-	if status.Code(err) != codes.Unavailable || !m.tcp.LastRoute(m.addr.HostPort).Cut() {
+func (m *member) awaitReroute(ctx context.Context, err error) bool {
+	if status.Code(err) != codes.Unavailable || !m.tcpDialer.LastRoute(m.addr.HostPort).Cut() {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, m.cfg.ConnectTimeout)
@@ -134,21 +134,21 @@ func (m *member) rerouted(ctx context.Context, err error) bool {
 	return true
 }
 
-func (m *member) unary(
+func (m *member) interceptUnary(
 	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 ) error {
 	err := invoke(ctx, method, req, reply, cc, opts...)
-	if m.rerouted(ctx, err) {
+	if m.awaitReroute(ctx, err) {
 		return invoke(ctx, method, req, reply, cc, opts...)
 	}
 	return err
 }
 
-func (m *member) stream(
+func (m *member) interceptStream(
 	ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
 	s, err := open(ctx, desc, cc, method, opts...)
-	if m.rerouted(ctx, err) {
+	if m.awaitReroute(ctx, err) {
 		return open(ctx, desc, cc, method, opts...)
 	}
 	return s, err

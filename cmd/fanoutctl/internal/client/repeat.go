@@ -15,8 +15,8 @@ import (
 // rolloutIDLength is the length that StartRolloutRequest.rollout_id requires.
 const rolloutIDLength = 10
 
-// aboutOneAgent reports whether a request would mean something else at another member.
-func aboutOneAgent(req any) bool {
+// isAboutOneAgent reports whether a request would mean something else at another member.
+func isAboutOneAgent(req any) bool {
 	switch req := req.(type) {
 	case *adminv1.AcceptClockRequest:
 		return true
@@ -28,10 +28,10 @@ func aboutOneAgent(req any) bool {
 	return false
 }
 
-// repeatable reports whether a request may be sent again after an agent may have acted on it. A change is not, unless
+// isRepeatable reports whether a request may be sent again after an agent may have acted on it. A change is not, unless
 // it is listed here. A second approval could pass the next gate, and a second "member lead" could move the leader
 // again. Others would undo what a colleague did meanwhile, or report a failure although they have succeeded.
-func repeatable(method string, req any) bool {
+func isRepeatable(method string, req any) bool {
 	switch req := req.(type) {
 	case *adminv1.PublishRequest: // an image that is published gets no second revision
 		return true
@@ -48,13 +48,13 @@ func repeatable(method string, req any) bool {
 	case *adminv1.SteerRolloutRequest: // a rollback is final, and a second one changes nothing
 		return req.GetVerb() == catalog.SteerRollback
 	}
-	m := access.Methods[method]
-	return m.Anybody || m.Reads || m.VerbFor(req) == access.View
+	permission := access.Methods[method]
+	return permission.Anybody || permission.Reads || permission.VerbFor(req) == access.View
 }
 
-// resumable reports whether a stream may begin again after some of its messages have arrived. Those of a publish
+// isResumable reports whether a stream may begin again after some of its messages have arrived. Those of a publish
 // describe a state, so it does no harm to get them twice. Watches connect again by themselves.
-func resumable(req any) bool {
+func isResumable(req any) bool {
 	publish, ok := req.(*adminv1.PublishRequest)
 	return ok && !publish.GetExisting()
 }

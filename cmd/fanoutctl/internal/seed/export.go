@@ -88,7 +88,7 @@ func (j *Job) leave(ref string, size int64) {
 
 // list returns the images that a group lacks; "" is the agent's own.
 func (j *Job) list(ctx context.Context, group string) (images []*seedv1.ListSeedResponse, err error) {
-	err = client.Each(ctx, 0, j.Agent.ListSeed, &seedv1.ListSeedRequest{Group: group}, func(image *seedv1.ListSeedResponse) error {
+	err = client.ReceiveEach(ctx, 0, j.Agent.ListSeed, &seedv1.ListSeedRequest{Group: group}, func(image *seedv1.ListSeedResponse) error {
 		for _, b := range slices.Concat(image.GetManifests(), image.GetBlobs()) {
 			if !digests.Valid(b.GetDigest()) {
 				return fmt.Errorf("the agent lists %q, which is not a digest", b.GetDigest())
@@ -366,7 +366,7 @@ func (j *Job) fill(ctx context.Context, f *os.File, req *seedv1.ReadSeedRequest,
 	req.Offset = written
 	if err == nil && written < size {
 		j.advance(written)
-		err = client.Each(ctx, 0, j.Agent.ReadSeed, req, func(part *seedv1.ReadSeedResponse) error {
+		err = client.ReceiveEach(ctx, 0, j.Agent.ReadSeed, req, func(part *seedv1.ReadSeedResponse) error {
 			if written+int64(len(part.GetData())) > size {
 				return errDigest
 			}

@@ -23,29 +23,29 @@ type Agent struct {
 
 func (a Agent) Tree(ctx context.Context, req *adminv1.TreeRequest, send func(*adminv1.TreeResponse) error) error {
 	req.Group = cmp.Or(req.GetGroup(), a.Region)
-	return client.Each(ctx, 0, a.Client.Tree, req, send)
+	return client.ReceiveEach(ctx, 0, a.Client.Tree, req, send)
 }
 
 func (a Agent) Where(ctx context.Context, req *adminv1.WhereRequest, send func(*adminv1.WhereResponse) error) error {
 	req.Group = a.Region
-	return client.Each(ctx, 0, a.Client.Where, req, send)
+	return client.ReceiveEach(ctx, 0, a.Client.Where, req, send)
 }
 
 func (a Agent) Pending(ctx context.Context, req *adminv1.PendingRequest, send func(*adminv1.PendingResponse) error) error {
-	return client.Each(ctx, 0, a.Client.Pending, req, send)
+	return client.ReceiveEach(ctx, 0, a.Client.Pending, req, send)
 }
 
 func (a Agent) Rollouts(ctx context.Context, req *adminv1.RolloutsRequest, send func(*adminv1.RolloutsResponse) error) error {
-	return client.Each(ctx, 0, a.Client.Rollouts, req, send)
+	return client.ReceiveEach(ctx, 0, a.Client.Rollouts, req, send)
 }
 
 func (a Agent) Images(ctx context.Context, req *adminv1.ImagesRequest, send func(*adminv1.ImagesResponse) error) error {
-	return client.Each(ctx, client.Silence, a.Client.Images, req, send)
+	return client.ReceiveEach(ctx, client.ResponseTimeout, a.Client.Images, req, send)
 }
 
 func (a Agent) Events(ctx context.Context, req *adminv1.EventsRequest, send func(*adminv1.EventsResponse) error) error {
 	req.Of = cmp.Or(req.GetOf(), a.Region)
-	return client.Each(ctx, 0, a.Client.Events, req, send)
+	return client.ReceiveEach(ctx, 0, a.Client.Events, req, send)
 }
 
 func (a Agent) Why(ctx context.Context, req *adminv1.WhyRequest) (*adminv1.WhyResponse, error) {
@@ -85,7 +85,7 @@ func (a Agent) Allowed(ctx context.Context, changes []web.Change) []web.Change {
 	}
 	return slices.DeleteFunc(changes, func(c web.Change) bool {
 		if req, _ := c.Request.(*adminv1.SteerRolloutRequest); err == nil && req.GetId() != "" && req.GetId() != rollout.GetId() {
-			err = client.Each(ctx, client.Silence, a.Client.Rollouts, &adminv1.RolloutsRequest{Id: req.GetId()}, keep)
+			err = client.ReceiveEach(ctx, client.ResponseTimeout, a.Client.Rollouts, &adminv1.RolloutsRequest{Id: req.GetId()}, keep)
 		}
 		return err != nil || !may(roles, a.Group, rollout, c)
 	})
