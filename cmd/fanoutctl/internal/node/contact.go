@@ -40,7 +40,7 @@ func (c *checker) contact(ctx context.Context, r mirror.Registry) contact {
 		return contact{problem: &problem{
 			cause:  "ca",
 			detail: "the CA of " + r.URL + " can't be read",
-			fix:    setUpAgain,
+			fix:    setUpAgainHint,
 			err:    err,
 		}}
 	}
@@ -90,7 +90,7 @@ func (c *checker) authorities(r mirror.Registry) (*x509.CertPool, error) {
 // ping returns the head of a registry's answer. It accepts any certificate, because the site's time is needed to explain a
 // refusal. It sends nothing secret, and the caller verifies the certificate.
 func ping(ctx context.Context, url string) (*http.Response, error) {
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url+"/v2/", nil)
 	if err != nil {
@@ -154,7 +154,7 @@ func verify(chain []*x509.Certificate, host string, roots *x509.CertPool, now, s
 			fix:    "check the site's clock, and renew its certificate",
 		}
 	}
-	return &problem{cause: "ca", detail: "this node does not trust the CA of " + host, fix: setUpAgain, err: err}
+	return &problem{cause: "ca", detail: "this node does not trust the CA of " + host, fix: setUpAgainHint, err: err}
 }
 
 func wrongClock(now, siteNow time.Time, consequence string) *problem {

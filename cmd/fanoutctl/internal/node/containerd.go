@@ -32,9 +32,9 @@ func (c containerd) configFile() string { return cmp.Or(c.config, "/etc/containe
 
 // dump returns the settings with the file's imports and the defaults. Version 2 does not show them through the CRI.
 func (c containerd) dump(ctx context.Context) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	return output(ctx, "containerd", "--config", c.configFile(), "config", "dump")
+	return commandOutput(ctx, "containerd", "--config", c.configFile(), "config", "dump")
 }
 
 func (c containerd) pauseImage(ctx context.Context) string {

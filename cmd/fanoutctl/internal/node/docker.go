@@ -11,7 +11,7 @@ import (
 )
 
 // docker is a program whose engine is checked, too, because some engines ignore hosts.toml.
-type docker struct{ program }
+type docker struct{ cliRuntime }
 
 // dockerInfo is a part of what "docker info" prints.
 type dockerInfo struct {
@@ -21,7 +21,7 @@ type dockerInfo struct {
 }
 
 func (d docker) inspect(ctx context.Context) (*problem, error) {
-	out, err := output(ctx, d.name, "info", "--format", "{{json .}}")
+	out, err := commandOutput(ctx, d.name, "info", "--format", "{{json .}}")
 	if err != nil {
 		return nil, err
 	}

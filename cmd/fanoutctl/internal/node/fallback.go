@@ -22,10 +22,10 @@ func (c *checker) checkFallback(ctx context.Context, badSetting *problem) bool {
 	if c.setup.Forbidden == "" {
 		return true
 	}
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	for _, name := range c.setup.Names {
-		if c.try(ctx, name+"/"+probeOf(c.setup.Forbidden), c.givenLogin()) != nil {
+		if c.pullAndRemove(ctx, name+"/"+newProbeRef(c.setup.Forbidden), c.givenLogin()) != nil {
 			continue
 		}
 		p := &problem{cause: "fallback", detail: "the runtime gets from headquarters what the site lacks, also before its wave"}
@@ -47,7 +47,7 @@ func (c *checker) checkFallback(ctx context.Context, badSetting *problem) bool {
 // headquartersServesProbe asks the original host of a name directly. Embedded registries usually have the same CA.
 func (c *checker) headquartersServesProbe(ctx context.Context, name string) bool {
 	original := mirror.Registry{URL: c.originalURL(name), CA: c.setup.Registries[0].CA}
-	return c.has(ctx, original, login{}, probe.Repository, probe.NewTag(c.setup.Forbidden)) == nil
+	return c.resolveTag(ctx, original, login{}, probe.Repository, probe.NewTag(c.setup.Forbidden)) == nil
 }
 
 // checkRegistriesFile reports the entries that let k3s or RKE2 fall back. No pull shows a fallback to a Harbor.

@@ -47,7 +47,7 @@ func (c *checker) checkPasswords(ctx context.Context, usable []mirror.Registry) 
 	if own && !c.filesHave(c.ownLogin()) {
 		c.report("login "+c.setup.Account, view.CheckFail, &problem{
 			cause:  "password",
-			fix:    setUpAgain,
+			fix:    setUpAgainHint,
 			detail: "the runtime's files do not have the secret from " + mirror.SecretFile,
 		})
 		return false
@@ -71,7 +71,7 @@ func (c *checker) openRegistryRefuses(ctx context.Context, r mirror.Registry, l 
 	if err != nil || anonymous.StatusCode != http.StatusOK {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	req := anonymous.Request.Clone(ctx)
 	req.SetBasicAuth(l.user, l.password)
@@ -91,7 +91,7 @@ func (c *checker) checkPassword(ctx context.Context, usable []mirror.Registry, l
 		return true
 	}
 	for _, r := range usable {
-		err := c.ask(ctx, r, l, func(ctx context.Context, client *registry.Client) error { return client.Ping(ctx) })
+		err := c.withRegistryClient(ctx, r, l, func(ctx context.Context, client *registry.Client) error { return client.Ping(ctx) })
 		if isRefusal(err) || c.openRegistryRefuses(ctx, r, l) {
 			c.report("login "+l.user, view.CheckFail, &problem{
 				cause:  "password",
@@ -140,12 +140,12 @@ func (c *checker) checkOwnPulls(ctx context.Context, r mirror.Registry, hasProbe
 func (c *checker) tryForeign(ctx context.Context, r mirror.Registry, name string, hasProbe bool) error {
 	tag := probe.NewGuardedTag(c.setup.Group)
 	if hasProbe {
-		return c.try(ctx, name+"/"+probe.Repository+":"+tag, login{})
+		return c.pullAndRemove(ctx, name+"/"+probe.Repository+":"+tag, login{})
 	}
 	if r.Foreign[name] == "" {
 		return nil // the node's files are older
 	}
-	if err := c.has(ctx, r, c.ownLogin(), r.Foreign[name], tag); isRefusal(err) {
+	if err := c.resolveTag(ctx, r, c.ownLogin(), r.Foreign[name], tag); isRefusal(err) {
 		return err
 	}
 	return nil

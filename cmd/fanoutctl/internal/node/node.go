@@ -26,10 +26,10 @@ import (
 )
 
 const (
-	// askTime is how long a registry or a runtime may take for an answer.
-	askTime = 10 * time.Second
-	// pullTime is how long a pull may take. It is enough for a runtime that skips a dead machine by dial_timeout.
-	pullTime = 45 * time.Second
+	// requestTimeout is how long a registry or a runtime may take for an answer.
+	requestTimeout = 10 * time.Second
+	// pullTimeout is how long a pull may take. It is enough for a runtime that skips a dead machine by dial_timeout.
+	pullTimeout = 45 * time.Second
 )
 
 // Options say what is checked, and how.
@@ -50,38 +50,38 @@ type Options struct {
 }
 
 // Check checks the runtimes of this machine.
-func Check(ctx context.Context, o Options) (*view.Node, error) {
-	o.now = time.Now
-	o.originalURL = func(name string) string { return "https://" + name }
-	doc := &view.Node{SchemaVersion: view.SchemaVersion}
+func Check(ctx context.Context, opts Options) (*view.Node, error) {
+	opts.now = time.Now
+	opts.originalURL = func(name string) string { return "https://" + name }
+	result := &view.Node{SchemaVersion: view.SchemaVersion}
 	for _, name := range mirror.Runtimes() {
-		if o.Runtime != "" && o.Runtime != name {
+		if opts.Runtime != "" && opts.Runtime != name {
 			continue
 		}
-		setup, err := readSetup(filepath.Join(o.root, mirror.SetupFile(name)))
+		setup, err := readSetup(filepath.Join(opts.root, mirror.SetupFile(name)))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
 		if err != nil {
-			return nil, &advice.Problem{What: err.Error(), Hint: "To repair it, " + setUpAgain + "."}
+			return nil, &advice.Problem{What: err.Error(), Hint: "To repair it, " + setUpAgainHint + "."}
 		}
-		c := checker{Options: o, name: name, setup: setup, runtime: newRuntime(name, o)}
+		c := checker{Options: opts, name: name, setup: setup, runtime: newRuntime(name, opts)}
 		c.run(ctx)
-		doc.Checks = append(doc.Checks, c.results...)
+		result.Checks = append(result.Checks, c.results...)
 	}
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
-	if len(doc.Checks) == 0 {
+	if len(result.Checks) == 0 {
 		return nil, &advice.Problem{
-			What: "this machine is not set up as a node: it has no " + mirror.SetupFile(cmp.Or(o.Runtime, "*")),
+			What: "this machine is not set up as a node: it has no " + mirror.SetupFile(cmp.Or(opts.Runtime, "*")),
 			Hint: "At headquarters, run: fanoutctl mirror SITE --runtime RUNTIME --script\nThen run that script here.",
 		}
 	}
-	return doc, nil
+	return result, nil
 }
 
-const setUpAgain = `run "fanoutctl mirror --script" again, and its script on this node; first move away a file that was edited`
+const setUpAgainHint = `run "fanoutctl mirror --script" again, and its script on this node; first move away a file that was edited`
 
 func readSetup(file string) (setup mirror.Setup, err error) {
 	data, err := files.ReadFile(file)
@@ -138,9 +138,9 @@ func (c *checker) run(ctx context.Context) {
 	}
 	c.checkRegistriesFile()
 	usable := c.checkRegistries(ctx)
-	askCtx, cancel := context.WithTimeout(ctx, askTime)
+	inspectCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	badSetting, err := c.runtime.inspect(askCtx)
+	badSetting, err := c.runtime.inspect(inspectCtx)
 	if err != nil {
 		c.report("runtime", view.CheckFail, &problem{
 			cause:  "runtime",
@@ -174,7 +174,7 @@ func (c *checker) checkFiles() bool {
 		c.report("files", view.CheckFail, &problem{
 			cause:  "files",
 			detail: "the node lacks " + strings.Join(missing, ", "),
-			fix:    setUpAgain,
+			fix:    setUpAgainHint,
 		})
 	}
 	return len(missing) == 0

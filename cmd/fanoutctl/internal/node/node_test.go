@@ -248,8 +248,8 @@ func (stuckRuntime) pull(ctx context.Context, _ string, _ login) error {
 func TestPull_TakesTooLong(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, began := checker{runtime: stuckRuntime{}}, time.Now()
-		p := c.failedPull(testImage{}, c.try(t.Context(), "hq.test/app:1", login{}), nil)
-		if took := time.Since(began); p.cause != "slow" || took != pullTime {
+		p := c.failedPullProblem(testImage{}, c.pullAndRemove(t.Context(), "hq.test/app:1", login{}), nil)
+		if took := time.Since(began); p.cause != "slow" || took != pullTimeout {
 			t.Errorf("after %s: %+v", took, p)
 		}
 	})

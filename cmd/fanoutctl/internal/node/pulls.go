@@ -26,13 +26,13 @@ type testImage struct {
 
 // checkPulls reports whether the runtime has pulled from the site, and no pull has gone wrong. badSetting may be nil.
 func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badSetting *problem) bool {
-	image, whyNone := c.findTestImage(ctx, usable)
-	if whyNone != nil {
-		if c.User != "" && isRefusal(whyNone.err) { // the user has asked for the test pull
-			whyNone.cause = "password"
-			c.report("pull", view.CheckFail, whyNone)
+	image, noImage := c.findTestImage(ctx, usable)
+	if noImage != nil {
+		if c.User != "" && isRefusal(noImage.err) { // the user has asked for the test pull
+			noImage.cause = "password"
+			c.report("pull", view.CheckFail, noImage)
 		} else {
-			c.report("pull", view.CheckWarn, whyNone)
+			c.report("pull", view.CheckWarn, noImage)
 		}
 		c.checkOwnPulls(ctx, usable[0], false)
 		c.checkFallback(ctx, badSetting)
@@ -47,8 +47,8 @@ func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badS
 			})
 			continue
 		}
-		if err := c.tryAny(ctx, name, image.refs); err != nil {
-			c.report(check, view.CheckFail, c.failedPull(image, err, badSetting))
+		if err := c.pullAny(ctx, name, image.refs); err != nil {
+			c.report(check, view.CheckFail, c.failedPullProblem(image, err, badSetting))
 			return false // the other names would fail in the same way, and may take as long
 		}
 		c.pass(check, "comes from "+image.source)
@@ -57,8 +57,8 @@ func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badS
 	return c.checkFallback(ctx, badSetting)
 }
 
-// failedPull explains a pull that failed. It gives no fix if there is a bad setting, which is reported with its own.
-func (c *checker) failedPull(image testImage, err error, badSetting *problem) *problem {
+// failedPullProblem explains a pull that failed. It gives no fix if there is a bad setting, which is reported with its own.
+func (c *checker) failedPullProblem(image testImage, err error, badSetting *problem) *problem {
 	const proxyHint = "if it uses an HTTP proxy, add the site to its NO_PROXY"
 	p := &problem{
 		cause:  "pull",
@@ -66,10 +66,10 @@ func (c *checker) failedPull(image testImage, err error, badSetting *problem) *p
 		err:    err,
 		fix:    c.runtime.reloadHint() + "; " + proxyHint,
 	}
-	if errors.Is(err, errSlow) {
+	if errors.Is(err, errPullTimeout) {
 		p = &problem{
 			cause:  "slow",
-			detail: fmt.Sprintf("the runtime did not get an empty image within %s", pullTime),
+			detail: fmt.Sprintf("the runtime did not get an empty image within %s", pullTimeout),
 			fix:    "the runtime waits for a machine that does not answer: start it, or set up the node without it; " + proxyHint,
 		}
 	}
@@ -79,42 +79,42 @@ func (c *checker) failedPull(image testImage, err error, badSetting *problem) *p
 	return p
 }
 
-var errSlow = errors.New("the pull takes too long")
+var errPullTimeout = errors.New("the pull takes too long")
 
-func probeOf(group string) string { return probe.Repository + ":" + probe.NewTag(group) }
+func newProbeRef(group string) string { return probe.Repository + ":" + probe.NewTag(group) }
 
-// tryAny tries images until a pull succeeds. Otherwise it returns the first error.
-func (c *checker) tryAny(ctx context.Context, name string, images []string) (first error) {
+// pullAny tries images until a pull succeeds. Otherwise it returns the first error.
+func (c *checker) pullAny(ctx context.Context, name string, images []string) (firstErr error) {
 	for _, image := range images {
-		err := c.try(ctx, name+"/"+image, c.givenLogin())
+		err := c.pullAndRemove(ctx, name+"/"+image, c.givenLogin())
 		if err == nil {
 			return nil
 		}
-		first = cmp.Or(first, err)
+		firstErr = cmp.Or(firstErr, err)
 	}
-	return first
+	return firstErr
 }
 
 // pull lets the runtime pull an image, with the login of a pod.
-func (c *checker) pull(ctx context.Context, image string, l login) error {
+func (c *checker) pull(ctx context.Context, image string, podLogin login) error {
 	// The context has no deadline, because gRPC would send it to the runtime. The runtime might then fail first, and its
-	// error would hide errSlow.
+	// error would hide errPullTimeout.
 	pullCtx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	timer := time.AfterFunc(pullTime, func() { stop(errSlow) })
+	timer := time.AfterFunc(pullTimeout, func() { stop(errPullTimeout) })
 	defer timer.Stop()
-	if err := c.runtime.pull(pullCtx, image, l); err != nil {
+	if err := c.runtime.pull(pullCtx, image, podLogin); err != nil {
 		return cmp.Or(context.Cause(pullCtx), err)
 	}
 	return nil
 }
 
-// try pulls an image, and removes it again.
-func (c *checker) try(ctx context.Context, image string, l login) error {
-	if err := c.pull(ctx, image, l); err != nil {
+// pullAndRemove pulls an image, and removes it again.
+func (c *checker) pullAndRemove(ctx context.Context, image string, podLogin login) error {
+	if err := c.pull(ctx, image, podLogin); err != nil {
 		return err
 	}
-	removeCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askTime)
+	removeCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
 	defer cancel()
 	if err := c.runtime.remove(removeCtx, image); err != nil {
 		c.report("cleanup", view.CheckWarn, &problem{
@@ -130,53 +130,53 @@ func (c *checker) try(ctx context.Context, image string, l login) error {
 // findTestImage returns the probe if a registry serves it, or else the marker of a site. The problem says why there is
 // neither.
 func (c *checker) findTestImage(ctx context.Context, usable []mirror.Registry) (testImage, *problem) {
-	l := cmp.Or(c.givenLogin(), c.ownLogin())
+	account := cmp.Or(c.givenLogin(), c.ownLogin())
 	for _, r := range usable {
-		if tag := probe.NewTag(c.setup.Group); c.has(ctx, r, l, probe.Repository, tag) == nil {
+		if tag := probe.NewTag(c.setup.Group); c.resolveTag(ctx, r, account, probe.Repository, tag) == nil {
 			return testImage{refs: []string{probe.Repository + ":" + tag}, source: c.setup.Group}, nil
 		}
 	}
-	whyNone := &problem{cause: "unproven"}
+	noImage := &problem{cause: "unproven"}
 	if goruntime.GOARCH != "amd64" {
-		whyNone.detail = "not tried, because the site's marker is an image for amd64"
-		return testImage{}, whyNone
+		noImage.detail = "not tried, because the site's marker is an image for amd64"
+		return testImage{}, noImage
 	}
 	for _, r := range usable {
 		tag := registry.MarkerTag(r.Site)
-		if whyNone.err = c.has(ctx, r, l, r.Marker, tag); whyNone.err == nil {
+		if noImage.err = c.resolveTag(ctx, r, account, r.Marker, tag); noImage.err == nil {
 			// If the site has renamed the repository, the node's files may or may not translate the name.
 			refs := slices.Compact([]string{registry.MarkerRepository + ":" + tag, r.Marker + ":" + tag})
 			return testImage{refs: refs, source: r.Site, isMarker: true}, nil
 		}
-		whyNone.detail = fmt.Sprintf("not tried, because %s does not serve the marker of %s", r.URL, r.Site)
-		whyNone.fix = "check that this is the site's registry, and run: fanoutctl doctor " + r.Site
-		if isRefusal(whyNone.err) {
-			whyNone.detail = fmt.Sprintf("not tried, because %s needs a valid login for %s", r.URL, r.Marker)
-			whyNone.fix = "pass --username and --password-file of an account that may pull " + r.Marker
+		noImage.detail = fmt.Sprintf("not tried, because %s does not serve the marker of %s", r.URL, r.Site)
+		noImage.fix = "check that this is the site's registry, and run: fanoutctl doctor " + r.Site
+		if isRefusal(noImage.err) {
+			noImage.detail = fmt.Sprintf("not tried, because %s needs a valid login for %s", r.URL, r.Marker)
+			noImage.fix = "pass --username and --password-file of an account that may pull " + r.Marker
 		}
 	}
-	return testImage{}, whyNone
+	return testImage{}, noImage
 }
 
-// has returns nil if a registry serves a tag.
-func (c *checker) has(ctx context.Context, r mirror.Registry, l login, repository, tag string) error {
-	return c.ask(ctx, r, l, func(ctx context.Context, client *registry.Client) error {
+// resolveTag returns nil if a registry serves a tag.
+func (c *checker) resolveTag(ctx context.Context, r mirror.Registry, account login, repository, tag string) error {
+	return c.withRegistryClient(ctx, r, account, func(ctx context.Context, client *registry.Client) error {
 		_, err := client.Resolve(ctx, repository, tag)
 		return err
 	})
 }
 
-// ask calls a function with a client for a registry.
-func (c *checker) ask(ctx context.Context, r mirror.Registry, l login, f func(context.Context, *registry.Client) error) error {
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+// withRegistryClient calls a function with a client for a registry.
+func (c *checker) withRegistryClient(ctx context.Context, r mirror.Registry, account login, f func(context.Context, *registry.Client) error) error {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	config := registry.Config{URL: r.URL}
 	if r.CA != "" {
 		config.CAFile = filepath.Join(c.root, r.CA)
 	}
-	if l.user != "" {
-		config.Username = l.user
-		config.Password = func() (string, error) { return l.password, nil }
+	if account.user != "" {
+		config.Username = account.user
+		config.Password = func() (string, error) { return account.password, nil }
 	}
 	client, err := registry.New(config)
 	if err != nil {

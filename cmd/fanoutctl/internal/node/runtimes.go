@@ -24,14 +24,14 @@ type runtime interface {
 	reloadHint() string
 }
 
-func newRuntime(name string, o Options) runtime {
+func newRuntime(name string, opts Options) runtime {
 	const rancherSocket = "/run/k3s/containerd/containerd.sock" // RKE2 uses it, too
 	criAt := func(socket, reload string) cri {
-		return cri{socket: cmp.Or(o.Socket, socket), reload: reload}
+		return cri{socket: cmp.Or(opts.Socket, socket), reload: reload}
 	}
 	switch name {
 	case "containerd":
-		return containerd{criAt("/run/containerd/containerd.sock", "restart containerd"), o.ContainerdConfig}
+		return containerd{criAt("/run/containerd/containerd.sock", "restart containerd"), opts.ContainerdConfig}
 	case "k3s":
 		return criAt(rancherSocket, "restart k3s or k3s-agent")
 	case "rke2":
@@ -39,39 +39,39 @@ func newRuntime(name string, o Options) runtime {
 	case "cri-o":
 		return criAt("/run/crio/crio.sock", "reload CRI-O")
 	case "docker":
-		return docker{program{name, "restart Docker"}}
+		return docker{cliRuntime{name, "restart Docker"}}
 	}
-	return program{name, "check that no other registries.conf of Podman replaces the one from fanout"}
+	return cliRuntime{name, "check that no other registries.conf of Podman replaces the one from fanout"}
 }
 
-// program is a runtime that people use through its command, which also has their logins.
-type program struct{ name, reload string }
+// cliRuntime is a runtime that people use through its command, which also has their logins.
+type cliRuntime struct{ name, reload string }
 
-func (p program) inspect(ctx context.Context) (*problem, error) {
-	_, err := output(ctx, p.name, "images", "--quiet")
+func (p cliRuntime) inspect(ctx context.Context) (*problem, error) {
+	_, err := commandOutput(ctx, p.name, "images", "--quiet")
 	return nil, err
 }
 
-func (p program) pauseImage(context.Context) string { return "" }
+func (p cliRuntime) pauseImage(context.Context) string { return "" }
 
-func (p program) pull(ctx context.Context, image string, _ login) error {
-	_, err := output(ctx, p.name, "pull", "--quiet", "--", image)
+func (p cliRuntime) pull(ctx context.Context, image string, _ login) error {
+	_, err := commandOutput(ctx, p.name, "pull", "--quiet", "--", image)
 	return err
 }
 
-func (p program) remove(ctx context.Context, image string) error {
-	_, err := output(ctx, p.name, "rmi", "--", image)
+func (p cliRuntime) remove(ctx context.Context, image string) error {
+	_, err := commandOutput(ctx, p.name, "rmi", "--", image)
 	return err
 }
 
-func (p program) startHint() string {
+func (p cliRuntime) startHint() string {
 	return fmt.Sprintf("make \"%s images\" work for the user who runs this command", p.name)
 }
 
-func (p program) reloadHint() string { return p.reload }
+func (p cliRuntime) reloadHint() string { return p.reload }
 
-// output runs a program, and returns what it prints.
-func output(ctx context.Context, name string, args ...string) ([]byte, error) {
+// commandOutput runs a program, and returns what it prints.
+func commandOutput(ctx context.Context, name string, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, name, args...)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
@@ -81,8 +81,8 @@ func output(ctx context.Context, name string, args ...string) ([]byte, error) {
 		return out, nil
 	}
 	err = fmt.Errorf("%s %s: %w", name, args[0], cmp.Or(ctx.Err(), err))
-	if said := bytes.TrimSpace(stderr.Bytes()); len(said) > 0 {
-		err = fmt.Errorf("%w: %s", err, said)
+	if message := bytes.TrimSpace(stderr.Bytes()); len(message) > 0 {
+		err = fmt.Errorf("%w: %s", err, message)
 	}
 	return nil, err
 }
