@@ -1,5 +1,8 @@
-// Package guard decides about each gRPC call before it is answered: who calls, and whether they may. The rules
-// are in pkg/access.
+// Package guard authenticates and authorizes each gRPC call before its handler runs. The rules are in
+// pkg/access.
+//
+// The guard also writes the calls that change something to the log of calls, and removes from answers the
+// groups that the caller may not view.
 package guard
 
 import (
@@ -27,31 +30,32 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// EntryPoint is how calls reach an agent.
+// EntryPoint is the path by which calls reach an agent. It determines how the caller is identified.
 type EntryPoint int
 
 const (
-	// Fabric is the fabric address. With TLS, callers show certificates.
+	// Fabric is the agent's fabric address. With TLS, callers present certificates.
 	Fabric EntryPoint = iota
-	// Socket is the agent's socket, which only its own user and those of fabric.socketGroup can open.
+	// Socket is the agent's Unix socket, which only the agent's own user and the members of fabric.socketGroup
+	// can open.
 	Socket
-	// Tunnel carries the calls of the groups above.
+	// Tunnel is the connection to the parent group, through which the groups above call this agent.
 	Tunnel
-	// Login has the calls of people who logged in: see WithLogin.
+	// Login is for the calls of people who have logged in with OIDC. See WithLogin.
 	Login
 )
 
-// Tables is where the guard looks up what its decisions depend on.
+// Tables provides the data on which the guard's decisions depend.
 type Tables interface {
-	// Access returns who may do what.
+	// Access returns the access table, which defines who may do what.
 	Access() *catalogv1.Access
-	// Rollout returns a rollout; nil: there is none.
+	// Rollout returns the rollout with an ID, or nil if there is none.
 	Rollout(id string) *catalogv1.Rollout
 	// GroupOf returns the group of a site, or "" if it is not known.
 	GroupOf(site string) string
 }
 
-// Guard checks the calls that arrive on one way.
+// Guard checks the calls that arrive at one entry point.
 type Guard struct {
 	Group      string // of this agent
 	Env        *env.Env
@@ -71,7 +75,7 @@ type Guard struct {
 	loggedRefusals calls.Repeats
 }
 
-// Caller is who makes a call.
+// Caller is the person or agent that makes a call.
 type Caller struct {
 	access.Person
 	// Agent is set if an agent calls for itself.
@@ -89,28 +93,31 @@ type Caller struct {
 	isForwarded bool
 }
 
+// callerKey is the context key of the Caller.
 type callerKey struct{}
 
-// From returns the caller of a call that a guard has admitted.
+// From returns the caller that a guard has stored in the context of a call. It reports false if there is none.
 func From(ctx context.Context) (Caller, bool) {
 	c, ok := ctx.Value(callerKey{}).(Caller)
 	return c, ok
 }
 
-// Allow returns an error if the caller of a call may not do something. Handlers use it for what only they know,
-// such as the repositories that a pattern selects.
+// Allow returns an error if the caller may not carry out an action. Handlers use it for checks that need more
+// than the request, such as the repositories that a pattern selects. An action without a group refers to this
+// agent's group.
 func Allow(ctx context.Context, a access.Action) error {
 	c, ok := From(ctx)
 	if !ok || c.isTrusted || c.Agent.Site != "" {
 		return nil
 	}
+
 	if a.Group == "" {
 		a.Group = c.guard.Group
 	}
 	return permissionDenied(access.Check(c.guard.Tables.Access(), c.Person, a))
 }
 
-// AllowApproval returns an error if the caller started the rollout that is to be approved.
+// AllowApproval returns an error if the caller may not approve the rollout r because the caller started it.
 func AllowApproval(ctx context.Context, r *catalogv1.Rollout) error {
 	c, ok := From(ctx)
 	if !ok {
@@ -119,11 +126,12 @@ func AllowApproval(ctx context.Context, r *catalogv1.Rollout) error {
 	return permissionDenied(access.MayApprove(c.guard.Tables.Access(), c.Person, r.GetActor()))
 }
 
-// Options returns the options of a gRPC server whose calls are checked.
+// Options returns the options that install the guard in a gRPC server.
 func (g *Guard) Options() []grpc.ServerOption {
 	return []grpc.ServerOption{grpc.ChainUnaryInterceptor(g.interceptUnary), grpc.ChainStreamInterceptor(g.interceptStream)}
 }
 
+// interceptUnary checks and logs a call with one answer, and limits the answer to what the caller may view.
 func (g *Guard) interceptUnary(
 	ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
 ) (any, error) {
@@ -131,10 +139,12 @@ func (g *Guard) interceptUnary(
 	if err == nil {
 		err = g.admit(ctx, rules, caller, req)
 	}
+
 	logResult := g.beginLog(ctx, info.FullMethod, rules, caller, req, err)
 	if err != nil {
 		return nil, caller.limitError(explainOmittedTeams(ctx, err))
 	}
+
 	resp, err := handler(withCaller(ctx, caller), req)
 	logResult(resp, err)
 	if err != nil {
@@ -150,6 +160,7 @@ func (g *Guard) interceptStream(srv any, ss grpc.ServerStream, info *grpc.Stream
 		g.beginLog(ss.Context(), info.FullMethod, rules, caller, nil, err)
 		return err
 	}
+
 	ctx, cancel := context.WithCancelCause(withCaller(ss.Context(), caller))
 	defer cancel(nil)
 	stream := &checkedStream{
@@ -168,13 +179,15 @@ func (g *Guard) interceptStream(srv any, ss grpc.ServerStream, info *grpc.Stream
 		logResult = g.beginLog(ss.Context(), info.FullMethod, rules, caller, req, err)
 		return err
 	}
+
 	if info.IsClientStream {
-		// What a person wants with a stream of requests is known by the method alone.
+		// A call with a stream of requests is checked at its start, by its method alone.
 		if err := stream.checkRequest(nil); err != nil {
 			return err
 		}
 		stream.checkRequest = nil
 	}
+
 	err = handler(srv, stream)
 	if cause := context.Cause(ctx); errors.Is(cause, errLoginEnded) || status.Code(cause) == codes.PermissionDenied {
 		err = cause
@@ -183,8 +196,8 @@ func (g *Guard) interceptStream(srv any, ss grpc.ServerStream, info *grpc.Stream
 	return caller.limitError(explainOmittedTeams(ctx, err))
 }
 
-// checkedStream checks the request of a call with many answers when the handler reads it. It ends the call at the
-// first message after the caller has lost the role for it.
+// checkedStream is a server stream that checks the request when the handler reads it. It checks the caller's
+// roles again for every later message, and ends the call if the caller has lost the required role.
 type checkedStream struct {
 	grpc.ServerStream
 	ctx          context.Context
@@ -208,7 +221,7 @@ func (s *checkedStream) RecvMsg(m any) error {
 	return s.recheck()
 }
 
-// SendMsg implements grpc.ServerStream.
+// SendMsg implements grpc.ServerStream. It drops an answer of which the caller may view nothing.
 func (s *checkedStream) SendMsg(m any) error {
 	if err := s.recheck(); err != nil {
 		return err
@@ -219,6 +232,7 @@ func (s *checkedStream) SendMsg(m any) error {
 	return nil
 }
 
+// recheck cancels the call and returns an error if the caller's current roles no longer allow it.
 func (s *checkedStream) recheck() error {
 	if s.checkRole == nil {
 		return nil
@@ -230,12 +244,15 @@ func (s *checkedStream) recheck() error {
 	return err
 }
 
-// These keys describe the person whose call is forwarded: their teams, and when their certificate was issued.
+// These metadata keys describe the person whose call is forwarded: the person's teams, and the time at which
+// the person's certificate was issued.
 const (
 	teamsKey     = "fanout-teams-bin"
 	certifiedKey = "fanout-certified"
 )
 
+// withCaller stores the caller in the context for the handler. It also adds the caller's details to the
+// outgoing metadata, because the leader needs them if the handler forwards the call.
 func withCaller(ctx context.Context, c Caller) context.Context {
 	for _, t := range c.Teams { // for the root, if the call is forwarded there
 		ctx = metadata.AppendToOutgoingContext(ctx, teamsKey, t)
@@ -246,7 +263,8 @@ func withCaller(ctx context.Context, c Caller) context.Context {
 	return context.WithValue(ctx, callerKey{}, c)
 }
 
-// identify finds out who calls, and refuses those who may not call the method now, whatever their roles are.
+// identify returns the access rules of a method and the caller. It returns an error if the caller may not call
+// the method now, regardless of roles.
 func (g *Guard) identify(ctx context.Context, method string) (access.Method, Caller, error) {
 	rules, caller, err := g.findCaller(ctx, method)
 	if err == nil {
@@ -255,16 +273,19 @@ func (g *Guard) identify(ctx context.Context, method string) (access.Method, Cal
 	return rules, caller, err
 }
 
-// findCaller finds out who calls, and refuses agents that may never call the method.
+// findCaller returns the access rules of a method, and the caller as the entry point identifies it. It returns
+// an error if the caller can't be authenticated, or is an agent that may never call the method.
 func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, Caller, error) {
 	rules, known := access.Methods[method]
 	if !known {
 		return rules, Caller{}, status.Errorf(codes.Unimplemented, "%s is not known", method)
 	}
+
 	if g.EntryPoint == Login {
 		caller, err := g.loggedInCaller(ctx)
 		return rules, caller, err
 	}
+
 	caller := Caller{Person: access.Person{Name: access.Local}, guard: g}
 	if g.EntryPoint == Tunnel && rules.Agents&access.Above == 0 {
 		return rules, caller, status.Errorf(codes.PermissionDenied, "groups above may not call %s", method)
@@ -279,6 +300,7 @@ func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, C
 		}
 		return rules, caller, nil
 	}
+
 	id, cert, ok := identity.PeerCertificate(ctx)
 	if !ok {
 		return rules, caller, status.Error(codes.Unauthenticated, "the client showed no certificate with an identity")
@@ -288,6 +310,8 @@ func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, C
 		caller.Certified = identity.IssuedAt(cert)
 		return rules, caller, nil
 	}
+
+	// The certificate belongs to an agent.
 	caller.Name = "site " + id.Site
 	caller.Agent = id
 	kind := g.kindOf(id)
@@ -314,16 +338,19 @@ func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, C
 	return rules, caller, nil
 }
 
-// allowedKey marks calls that agents make because of what a person was allowed to do earlier.
+// allowedKey is the metadata key that marks a call from a context of WithPriorPermission.
 const allowedKey = "fanout-allowed"
 
-// WithPriorPermission returns a context for calls that this agent makes because of what a person was allowed to do earlier, such as to
-// create a token. They are made in that person's name, whatever roles the person has now.
+// WithPriorPermission returns a context for calls that this agent makes as a result of an action that a person
+// was allowed to take earlier, such as creating a token. The calls are made in that person's name, and the
+// person's current roles are not checked.
 func WithPriorPermission(ctx context.Context, person string) context.Context {
 	ctx = metadata.AppendToOutgoingContext(ctx, allowedKey, "1")
 	return context.WithValue(ctx, callerKey{}, Caller{Person: access.Person{Name: person}, isTrusted: true})
 }
 
+// forwardedTeams returns the teams of the person whose call was forwarded. It returns nil if any name is not
+// valid UTF-8.
 func forwardedTeams(ctx context.Context) []string {
 	teams := metadata.ValueFromIncomingContext(ctx, teamsKey)
 	for _, t := range teams {
@@ -334,6 +361,8 @@ func forwardedTeams(ctx context.Context) []string {
 	return teams
 }
 
+// kindOf returns how the agent id is related to this agent. An agent of a group above counts as access.Above
+// only if it calls through the tunnel.
 func (g *Guard) kindOf(id identity.ID) access.Agents {
 	switch {
 	case id.Group == g.Group:
@@ -346,11 +375,14 @@ func (g *Guard) kindOf(id identity.ID) access.Agents {
 	return access.Others
 }
 
-// admit checks a request with the names that the person means. Agents use the names of the catalog.
+// admit resolves the names in a person's request, and then checks the person's roles. The requests of agents
+// already use the names of the catalog, and need no resolving.
 func (g *Guard) admit(ctx context.Context, rules access.Method, caller Caller, req any) error {
 	if g.ResolveNames == nil || req == nil || g.EntryPoint == Tunnel || caller.Agent.Site != "" || strings.HasPrefix(caller.Name, "site ") {
 		return g.checkRole(rules, caller, req)
 	}
+
+	// A missing role takes precedence over a name that can't be resolved.
 	resolveErr := g.ResolveNames(ctx, req)
 	if err := g.checkRole(rules, caller, req); err != nil {
 		return err
@@ -363,7 +395,8 @@ func (g *Guard) checkRole(rules access.Method, caller Caller, req any) error {
 	return g.newRoleCheck(rules, caller, req)()
 }
 
-// newRoleCheck returns a function that checks a request against the roles at the time of each call.
+// newRoleCheck returns a function that checks a request against the caller's roles. The function reads the
+// roles each time it runs, so a stream can use it to notice that a role was removed.
 func (g *Guard) newRoleCheck(rules access.Method, caller Caller, req any) func() error {
 	switch {
 	case caller.Agent.Site != "", caller.isTrusted, rules.Anybody, rules.Verb == "" && caller.Name == access.Local:
@@ -381,6 +414,8 @@ func (g *Guard) newRoleCheck(rules access.Method, caller Caller, req any) func()
 		req = &adminv1.AllowDeletionsRequest{Group: cmp.Or(r.GetGroup(), g.Group)}
 	}
 	action := g.actionOf(rules.VerbFor(req), req)
+
+	// Some handlers leave out the groups that the person may not view, so a role for any group is enough.
 	isFilteredByHandler := false
 	switch req.(type) {
 	case *adminv1.TokensRequest, *adminv1.EpisodesRequest: // their handlers leave out the groups that the person may not view
@@ -392,9 +427,12 @@ func (g *Guard) newRoleCheck(rules access.Method, caller Caller, req any) func()
 				return err
 			}
 		}
+
+		// The answer will be limited to the caller's region, so a region with at least one group is enough.
 		if isAnsweredByRegion(req) && caller.region().Top() != "" {
 			return nil
 		}
+
 		table := g.Tables.Access()
 		if isFilteredByHandler {
 			if groups, _ := access.Views(table, caller.Person); len(groups) > 0 {
@@ -405,12 +443,16 @@ func (g *Guard) newRoleCheck(rules access.Method, caller Caller, req any) func()
 	}
 }
 
-// groupOf returns the group that a request is about; "" is the group of this agent. What changes images or users counts
-// in all groups, whatever group or site the request names.
+// groupOf returns the group in which the caller needs a role for a request. It returns "" for this agent's
+// group.
+//
+// A change of images or users affects all groups. So it requires a role for this agent's group, whichever
+// group or site the request names.
 func (g *Guard) groupOf(verb access.Verb, req any) string {
 	if verb == access.Publish || verb == access.Approve {
 		return ""
 	}
+
 	switch r := req.(type) {
 	case *adminv1.RevokeRequest:
 		if r.GetUser() != "" {
@@ -421,6 +463,7 @@ func (g *Guard) groupOf(verb access.Verb, req any) string {
 	case *adminv1.RemoveMemberRequest, *adminv1.LeadRequest:
 		return ""
 	}
+
 	if r, ok := req.(interface{ GetGroup() string }); ok && r.GetGroup() != "" {
 		return strings.TrimRight(r.GetGroup(), "/")
 	}
@@ -430,13 +473,15 @@ func (g *Guard) groupOf(verb access.Verb, req any) string {
 	return ""
 }
 
-// actionOf returns what a request is about.
+// actionOf returns the action that a request asks for: the verb, the group, and the repositories that the
+// request names.
 func (g *Guard) actionOf(verb access.Verb, req any) access.Action {
 	action := access.Action{Verb: verb, Group: cmp.Or(g.groupOf(verb, req), g.Group)}
 	if r, ok := req.(*adminv1.PublishRequest); ok && len(r.GetImageIds()) > 0 {
 		action.AnyRepository = true // the handler finds out which repositories they mean
 		return action
 	}
+
 	if r, ok := req.(interface{ GetRef() string }); ok && r.GetRef() != "" {
 		action.Repositories = append(action.Repositories, repositoryOf(r.GetRef()))
 	}
@@ -446,10 +491,12 @@ func (g *Guard) actionOf(verb access.Verb, req any) access.Action {
 	if r, ok := req.(interface{ GetLook() string }); ok && r.GetLook() != "" {
 		action.Repositories = append(action.Repositories, repositoryOf(r.GetLook()))
 	}
+
 	if r, ok := req.(interface{ GetAll() bool }); ok && r.GetAll() {
 		action.Repositories = nil
 		return action // whatever else it names
 	}
+
 	if r, ok := req.(interface{ GetRefs() []string }); ok {
 		for _, ref := range r.GetRefs() {
 			action.Repositories = append(action.Repositories, repositoryOf(ref))

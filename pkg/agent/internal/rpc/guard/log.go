@@ -18,8 +18,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// beginLog logs a call that changes something, and returns what must be called when it has ended. refusal is the
-// reason if it is refused. Only the agent that a user called logs the call, not the root to which it is forwarded.
+// beginLog writes a call to the log of calls if the call changes something. It returns the function that logs
+// the result, which must be called when the call has ended. refusal is the error with which the guard refuses
+// the call, or nil.
+//
+// Only the agent that the user called logs the call. The leader does not log a call that a member has
+// forwarded to it.
 func (g *Guard) beginLog(
 	ctx context.Context, method string, rules access.Method, caller Caller, req any, refusal error,
 ) (end func(resp any, err error)) {
@@ -66,6 +70,7 @@ func (g *Guard) beginLog(
 		}
 		return noop
 	}
+
 	logResult := g.Log.Begin(entry)
 	return func(resp any, err error) {
 		switch warnings := warningsOf(resp); {
@@ -84,13 +89,15 @@ func (g *Guard) beginLog(
 		default:
 			logResult(calls.Failed, status.Convert(err).Message())
 		}
+
 		if applied, ok := resp.(*adminv1.ApplySettingsResponse); ok && err == nil {
 			g.logKinds(entry, applied)
 		}
 	}
 }
 
-// optionsAndReason returns what a request wants beside its method, and why.
+// optionsAndReason returns the options of a request as words that are appended to the method's name in the
+// log, such as " undo". It also returns the reason that the user gave for the request, if any.
 func optionsAndReason(req any) (options, reason string) {
 	if r, ok := req.(interface{ GetVerb() string }); ok {
 		options += " " + r.GetVerb()
@@ -104,9 +111,11 @@ func optionsAndReason(req any) (options, reason string) {
 	if r, ok := req.(interface{ GetRetire() bool }); ok && r.GetRetire() {
 		options += " retire"
 	}
+
 	if r, ok := req.(interface{ GetReason() string }); ok {
 		reason = r.GetReason()
 	}
+
 	if r, ok := req.(*adminv1.SetFreezeRequest); ok {
 		if r.GetThaw() {
 			options += " thaw"
@@ -116,20 +125,24 @@ func optionsAndReason(req any) (options, reason string) {
 			reason = x.GetReason()
 		}
 	}
+
 	if r, ok := req.(*adminv1.OverrideRateRequest); ok {
 		reason = r.GetOverride().GetReason()
 		if r.GetOverride() == nil {
 			options += " end"
 		}
 	}
+
 	if r, ok := req.(interface{ GetDryRun() bool }); ok && r.GetDryRun() {
 		options += " dry-run"
 	}
 	return options, reason
 }
 
-// subjectsOf returns what a request names, and the refs of a rollout.
+// subjectsOf returns the names that a request is about, such as refs, groups and sites. For a rollout, it also
+// returns the rollout's refs.
 func (g *Guard) subjectsOf(req any) (subjects []string) {
+	// These fields are common to many requests.
 	if r, ok := req.(interface{ GetRef() string }); ok {
 		subjects = append(subjects, r.GetRef())
 	}
@@ -155,6 +168,8 @@ func (g *Guard) subjectsOf(req any) (subjects []string) {
 	if r, ok := req.(interface{ GetUser() string }); ok {
 		subjects = append(subjects, r.GetUser())
 	}
+
+	// These fields belong to particular requests.
 	switch r := req.(type) {
 	case *adminv1.CreateTokenRequest:
 		subjects = append(subjects, r.GetRegistryHosts()...)
@@ -166,6 +181,7 @@ func (g *Guard) subjectsOf(req any) (subjects []string) {
 	case *adminv1.SetFreezeRequest:
 		subjects = append(subjects, r.GetException().GetRollout())
 	case *adminv1.StartRolloutRequest:
+		// Add the refs that the rollout writes, if it promotes to another repository or tag.
 		for _, ref := range r.GetRefs() {
 			if r.GetTo() != "" || r.GetAs() != "" {
 				ref, _, _ = strings.Cut(ref, "@")
@@ -185,6 +201,8 @@ func (g *Guard) subjectsOf(req any) (subjects []string) {
 	if r, ok := req.(interface{ GetAll() bool }); ok && r.GetAll() {
 		subjects = append(subjects, "**")
 	}
+
+	// Drop the fields that were not set.
 	kept := subjects[:0]
 	for _, s := range subjects {
 		if s != "" {
