@@ -57,39 +57,52 @@ type Tables interface {
 
 // Guard checks the calls that arrive at one entry point.
 type Guard struct {
-	Group      string // of this agent
+	// Group is the group of this agent.
+	Group      string
 	Env        *env.Env
 	EntryPoint EntryPoint
-	TLS        bool // whether callers show certificates
-	Tables     Tables
-	Log        *calls.Log // nil: calls are not logged
-	// Catalog has the groups below; nil: no answer is limited to a region.
+	// TLS is set if callers present certificates.
+	TLS    bool
+	Tables Tables
+
+	// Log is the log of calls. If it is nil, calls are not logged.
+	Log *calls.Log
+	// Catalog returns the catalog, which lists the groups below. If the field is nil, no answer is limited to the
+	// caller's region.
 	Catalog func() *catalog.Snapshot
-	// ResolveNames replaces the names that a person wrote in a request by those of the catalog; nil: they stay.
+	// ResolveNames replaces the names that a person wrote in a request with the names that the catalog uses. If it
+	// is nil, requests stay unchanged.
 	ResolveNames func(ctx context.Context, req any) error
-	// Ready returns an error while Tables is out of date; nil: it never is.
+	// Ready returns an error while Tables is out of date. If the field is nil, Tables is always up to date.
 	Ready func() error
-	// Headquarters limits the calls during a recovery; nil: there are no such limits.
+	// Headquarters limits the calls during a recovery. If it is nil, there are no such limits.
 	Headquarters Headquarters
 
+	// loggedRefusals keeps a refusal that is repeated from filling the log.
 	loggedRefusals calls.Repeats
 }
 
 // Caller is the person or agent that makes a call.
 type Caller struct {
 	access.Person
-	// Agent is set if an agent calls for itself.
+	// Agent is the identity of an agent that calls for itself. It is zero if the call is made for a person.
 	Agent identity.ID
-	// Certified is when the certificate of a person was issued; zero: they have none, or it is not known.
+	// Certified is when the person's certificate was issued. It is zero if the person has no certificate, or if the
+	// time is not known.
 	Certified time.Time
-	// identity is the full identity of a person who logged in.
+
+	// identity is the issuer and the subject of a person who logged in.
 	identity string
-	// watchDeadline is when a call of theirs ends that follows something; zero: never.
+	// watchDeadline is when the caller's watches are ended because the login has expired. If it is zero, they have no
+	// deadline.
 	watchDeadline time.Time
-	guard         *Guard
-	// isTrusted: the agent that forwarded the call has checked it.
+
+	// guard is the guard that identified the caller. It is nil in a context from WithPriorPermission.
+	guard *Guard
+	// isTrusted is set if the caller's roles are not checked here, because that was done earlier, usually by the
+	// agent that forwarded the call.
 	isTrusted bool
-	// isForwarded: the call came to another member first.
+	// isForwarded is set if another member of this group received the call first.
 	isForwarded bool
 }
 
@@ -153,9 +166,12 @@ func (g *Guard) interceptUnary(
 	return caller.limitAnswer(rules, resp), nil
 }
 
-func (g *Guard) interceptStream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+// interceptStream is interceptUnary for streaming calls. The request is not available until the handler reads it,
+// so the handler gets a checkedStream, which checks and logs the call at that point.
+func (g *Guard) interceptStream(
+	srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler,
+) error {
 	rules, caller, err := g.identify(ss.Context(), info.FullMethod)
-	logResult := func(any, error) {}
 	if err != nil {
 		g.beginLog(ss.Context(), info.FullMethod, rules, caller, nil, err)
 		return err
@@ -169,6 +185,8 @@ func (g *Guard) interceptStream(srv any, ss grpc.ServerStream, info *grpc.Stream
 		cancel:       cancel,
 		limitAnswer:  func(answer any) any { return caller.limitAnswer(rules, answer) },
 	}
+
+	logResult := func(any, error) {} // replaced when the request is checked
 	stream.checkRequest = func(req any) error {
 		err := g.admit(ss.Context(), rules, caller, req)
 		stream.checkRole = g.newRoleCheck(rules, caller, req)
@@ -189,7 +207,10 @@ func (g *Guard) interceptStream(srv any, ss grpc.ServerStream, info *grpc.Stream
 	}
 
 	err = handler(srv, stream)
-	if cause := context.Cause(ctx); errors.Is(cause, errLoginEnded) || status.Code(cause) == codes.PermissionDenied {
+
+	// If the guard has canceled the call, report its reason in place of the handler's error.
+	cause := context.Cause(ctx)
+	if errors.Is(cause, errLoginEnded) || status.Code(cause) == codes.PermissionDenied {
 		err = cause
 	}
 	logResult(nil, err)
@@ -200,11 +221,15 @@ func (g *Guard) interceptStream(srv any, ss grpc.ServerStream, info *grpc.Stream
 // roles again for every later message, and ends the call if the caller has lost the required role.
 type checkedStream struct {
 	grpc.ServerStream
-	ctx          context.Context
-	cancel       context.CancelCauseFunc
-	limitAnswer  func(any) any   // see Caller.limit
-	checkRequest func(any) error // nil: the request was checked
-	checkRole    func() error    // nil: the request was not read yet
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+
+	// limitAnswer returns the part of an answer that the caller may view, or nil. See Caller.limitAnswer.
+	limitAnswer func(any) any
+	// checkRequest checks and logs the request. It is nil for a stream of requests, which was checked at its start.
+	checkRequest func(any) error
+	// checkRole checks the request against the caller's current roles. It is nil until the request was checked.
+	checkRole func() error
 }
 
 // Context implements grpc.ServerStream.
@@ -254,7 +279,7 @@ const (
 // withCaller stores the caller in the context for the handler. It also adds the caller's details to the
 // outgoing metadata, because the leader needs them if the handler forwards the call.
 func withCaller(ctx context.Context, c Caller) context.Context {
-	for _, t := range c.Teams { // for the root, if the call is forwarded there
+	for _, t := range c.Teams {
 		ctx = metadata.AppendToOutgoingContext(ctx, teamsKey, t)
 	}
 	if !c.Certified.IsZero() {
@@ -293,7 +318,9 @@ func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, C
 	if g.EntryPoint == Socket {
 		return rules, caller, nil
 	}
-	if !g.TLS { // every user of this machine may do everything; agents say for whom they call
+
+	// Without TLS, every user of this machine may do everything, and the name that an agent forwards is trusted.
+	if !g.TLS {
 		if user := peers.ForwardedActor(ctx); user != "" {
 			caller.Person = access.Person{Name: user, Teams: forwardedTeams(ctx)}
 			caller.isTrusted = true
@@ -322,12 +349,16 @@ func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, C
 		return rules, caller, status.Errorf(codes.PermissionDenied, "%s is an agent of another group; use a user's certificate",
 			id)
 	}
+
+	// Members and the groups above may forward a person's call. The name that they send is trusted, because an agent
+	// that lies about the user could as well change the catalog itself.
 	if kind&(access.Members|access.Above) != 0 && peers.Forwarded(ctx) {
-		// An agent that lies about the user could as well change the catalog itself.
 		if user := peers.ForwardedActor(ctx); user != "" {
+			isForAgent := strings.HasPrefix(user, "site ")
+			hasPriorPermission := len(metadata.ValueFromIncomingContext(ctx, allowedKey)) > 0
+
 			caller.Person = access.Person{Name: user, Teams: forwardedTeams(ctx)}
-			caller.isTrusted = kind == access.Above || strings.HasPrefix(user, "site ") ||
-				len(metadata.ValueFromIncomingContext(ctx, allowedKey)) > 0
+			caller.isTrusted = kind == access.Above || isForAgent || hasPriorPermission
 			caller.isForwarded = kind == access.Members
 			caller.Agent = identity.ID{}
 			for _, text := range metadata.ValueFromIncomingContext(ctx, certifiedKey) {
@@ -378,7 +409,8 @@ func (g *Guard) kindOf(id identity.ID) access.Agents {
 // admit resolves the names in a person's request, and then checks the person's roles. The requests of agents
 // already use the names of the catalog, and need no resolving.
 func (g *Guard) admit(ctx context.Context, rules access.Method, caller Caller, req any) error {
-	if g.ResolveNames == nil || req == nil || g.EntryPoint == Tunnel || caller.Agent.Site != "" || strings.HasPrefix(caller.Name, "site ") {
+	isFromAgent := g.EntryPoint == Tunnel || caller.Agent.Site != "" || strings.HasPrefix(caller.Name, "site ")
+	if g.ResolveNames == nil || req == nil || isFromAgent {
 		return g.checkRole(rules, caller, req)
 	}
 
@@ -398,31 +430,40 @@ func (g *Guard) checkRole(rules access.Method, caller Caller, req any) error {
 // newRoleCheck returns a function that checks a request against the caller's roles. The function reads the
 // roles each time it runs, so a stream can use it to notice that a role was removed.
 func (g *Guard) newRoleCheck(rules access.Method, caller Caller, req any) func() error {
+	isAgentMethod := rules.Verb == ""
+	isExempt := caller.Agent.Site != "" || caller.isTrusted || rules.Anybody
 	switch {
-	case caller.Agent.Site != "", caller.isTrusted, rules.Anybody, rules.Verb == "" && caller.Name == access.Local:
+	case isExempt, isAgentMethod && caller.Name == access.Local:
 		return func() error { return nil }
-	case rules.Verb == "":
+	case isAgentMethod:
 		return func() error {
 			return status.Errorf(codes.PermissionDenied, "%s is a user, and only agents may call this", caller.Name)
 		}
 	}
-	if r, ok := req.(*adminv1.AddMemberRequest); ok { // its verb depends on the group, which it may leave out
+
+	// The verb of AddMember depends on the group, which the request may leave out.
+	if r, ok := req.(*adminv1.AddMemberRequest); ok {
 		req = &adminv1.AddMemberRequest{Group: cmp.Or(r.GetGroup(), g.Group)}
 	}
-	if r, ok := req.(*adminv1.AllowDeletionsRequest); ok && (r.GetGroup() != "" || grouppath.Parent(g.Group) != "") {
-		// It is about a whole group, and no group means this one.
-		req = &adminv1.AllowDeletionsRequest{Group: cmp.Or(r.GetGroup(), g.Group)}
+	// AllowDeletions is about a whole group if it names a group, or if it is called below headquarters. In the latter
+	// case, the default is this agent's group.
+	if r, ok := req.(*adminv1.AllowDeletionsRequest); ok {
+		if r.GetGroup() != "" || grouppath.Parent(g.Group) != "" {
+			req = &adminv1.AllowDeletionsRequest{Group: cmp.Or(r.GetGroup(), g.Group)}
+		}
 	}
 	action := g.actionOf(rules.VerbFor(req), req)
 
 	// Some handlers leave out the groups that the person may not view, so a role for any group is enough.
 	isFilteredByHandler := false
 	switch req.(type) {
-	case *adminv1.TokensRequest, *adminv1.EpisodesRequest: // their handlers leave out the groups that the person may not view
+	case *adminv1.TokensRequest, *adminv1.EpisodesRequest:
 		isFilteredByHandler = true
 	}
+
 	return func() error {
-		if g.Ready != nil && caller.Name != access.Local { // an empty table would allow everything
+		// Refuse the call while the access table is out of date, because an empty table would allow everything.
+		if g.Ready != nil && caller.Name != access.Local {
 			if err := g.Ready(); err != nil {
 				return err
 			}
@@ -478,7 +519,7 @@ func (g *Guard) groupOf(verb access.Verb, req any) string {
 func (g *Guard) actionOf(verb access.Verb, req any) access.Action {
 	action := access.Action{Verb: verb, Group: cmp.Or(g.groupOf(verb, req), g.Group)}
 	if r, ok := req.(*adminv1.PublishRequest); ok && len(r.GetImageIds()) > 0 {
-		action.AnyRepository = true // the handler finds out which repositories they mean
+		action.AnyRepository = true // only the handler can find the repositories of the image IDs
 		return action
 	}
 
@@ -494,7 +535,7 @@ func (g *Guard) actionOf(verb access.Verb, req any) access.Action {
 
 	if r, ok := req.(interface{ GetAll() bool }); ok && r.GetAll() {
 		action.Repositories = nil
-		return action // whatever else it names
+		return action // the request covers all repositories, whatever else it names
 	}
 
 	if r, ok := req.(interface{ GetRefs() []string }); ok {

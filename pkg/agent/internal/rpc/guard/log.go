@@ -32,12 +32,19 @@ func (g *Guard) beginLog(
 	if g.Log == nil || verb == access.View || rules.Reads || caller.isForwarded {
 		return noop
 	}
-	if verb == "" && (caller.Agent.Site != "" || status.Code(refusal) != codes.PermissionDenied) {
-		return noop // agents call it all the time; a person who tries to is refused
+
+	// Agents call their own methods all the time, so these are logged only if a person tries one and is refused.
+	isRefusedPerson := caller.Agent.Site == "" && status.Code(refusal) == codes.PermissionDenied
+	if verb == "" && !isRefusedPerson {
+		return noop
 	}
-	if r, ok := req.(*adminv1.ReportClusterRequest); ok && refusal == nil && !r.GetRetire() {
-		return noop // each cluster reports every few seconds
+
+	// Each cluster reports every few seconds, so a report is logged only if it is refused or retires the cluster.
+	report, isReport := req.(*adminv1.ReportClusterRequest)
+	if isReport && refusal == nil && !report.GetRetire() {
+		return noop
 	}
+
 	entry := calls.Call{
 		User:     caller.Name,
 		Identity: caller.identity,
@@ -52,20 +59,13 @@ func (g *Guard) beginLog(
 	if id, ok := identity.PeerID(ctx); ok {
 		entry.Identity = id.String()
 	}
-	if p, ok := peer.FromContext(ctx); ok {
-		entry.From = p.Addr.String()
-	}
-	switch {
-	case g.EntryPoint == Tunnel: // it has no addresses
-		entry.From = grouppath.Parent(g.Group)
-	case g.EntryPoint == Socket && entry.From != "": // see setup.SocketUsers
-		entry.From = "socket of " + entry.From
-	case entry.From == "":
-		entry.From = "socket"
-	}
+	entry.From = g.originOf(ctx)
+
 	if refusal != nil {
-		entry.Result, entry.Message = calls.Denied, status.Convert(refusal).Message()
-		if g.loggedRefusals.ShouldLog(strings.Join(append(entry.Subjects, entry.Identity, entry.Action), " ")) {
+		entry.Result = calls.Denied
+		entry.Message = status.Convert(refusal).Message()
+		key := strings.Join(append(entry.Subjects, entry.Identity, entry.Action), " ")
+		if g.loggedRefusals.ShouldLog(key) {
 			g.Log.Begin(entry)
 		}
 		return noop
@@ -73,8 +73,10 @@ func (g *Guard) beginLog(
 
 	logResult := g.Log.Begin(entry)
 	return func(resp any, err error) {
-		switch warnings := warningsOf(resp); {
+		warnings := warningsOf(resp)
+		switch {
 		case err == nil && len(warnings) > 0:
+			// An entry has one message, so each further warning gets an entry of its own.
 			logResult(calls.Done, warnings[0])
 			entry.Action += " continued"
 			entry.Result = calls.Done
@@ -94,6 +96,24 @@ func (g *Guard) beginLog(
 			g.logKinds(entry, applied)
 		}
 	}
+}
+
+// originOf returns where a call came from, for the field From of its log entry.
+func (g *Guard) originOf(ctx context.Context) string {
+	var addr string
+	if p, ok := peer.FromContext(ctx); ok {
+		addr = p.Addr.String()
+	}
+
+	switch {
+	case g.EntryPoint == Tunnel: // a tunnel has no addresses
+		return grouppath.Parent(g.Group)
+	case g.EntryPoint == Socket && addr != "": // setup.SocketUsers has put the Unix user into the address
+		return "socket of " + addr
+	case addr == "":
+		return "socket"
+	}
+	return addr
 }
 
 // optionsAndReason returns the options of a request as words that are appended to the method's name in the
