@@ -26,15 +26,17 @@ import (
 )
 
 const (
-	// requestTimeout is how long a registry or a runtime may take for an answer.
+	// requestTimeout limits a request to a registry or a runtime.
 	requestTimeout = 10 * time.Second
-	// pullTimeout is how long a pull may take. It is enough for a runtime that skips a dead machine by dial_timeout.
+	// pullTimeout limits a pull. It is long enough for a runtime that waits for its dial_timeout before it
+	// skips a dead machine.
 	pullTimeout = 45 * time.Second
 )
 
-// Options say what is checked, and how.
+// Options are the parameters of Check.
 type Options struct {
-	// Runtime is one of mirror.Runtimes; empty: each one for which the node has files.
+	// Runtime is the runtime to check, one of mirror.Runtimes. If it is empty, every runtime for which the
+	// node has files is checked.
 	Runtime string
 	// Socket replaces the usual path of the runtime's CRI socket.
 	Socket string
@@ -49,7 +51,9 @@ type Options struct {
 	originalURL func(name string) string // the address of a registry without any mirror
 }
 
-// Check checks the runtimes of this machine.
+// Check checks the container runtimes of this machine. A failed check is part of the result, and not an error.
+// Check returns an error if the machine is not set up as a node, if a setup file can't be read, or if ctx
+// ends.
 func Check(ctx context.Context, opts Options) (*view.Node, error) {
 	opts.now = time.Now
 	opts.originalURL = func(name string) string { return "https://" + name }
@@ -58,6 +62,7 @@ func Check(ctx context.Context, opts Options) (*view.Node, error) {
 		if opts.Runtime != "" && opts.Runtime != name {
 			continue
 		}
+
 		setup, err := readSetup(filepath.Join(opts.root, mirror.SetupFile(name)))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
@@ -65,10 +70,12 @@ func Check(ctx context.Context, opts Options) (*view.Node, error) {
 		if err != nil {
 			return nil, &advice.Problem{What: err.Error(), Hint: "To repair it, " + setUpAgainHint + "."}
 		}
+
 		c := checker{Options: opts, name: name, setup: setup, runtime: newRuntime(name, opts)}
 		c.run(ctx)
 		result.Checks = append(result.Checks, c.results...)
 	}
+
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
@@ -78,16 +85,20 @@ func Check(ctx context.Context, opts Options) (*view.Node, error) {
 			Hint: "At headquarters, run: fanoutctl mirror SITE --runtime RUNTIME --script\nThen run that script here.",
 		}
 	}
+
 	return result, nil
 }
 
+// setUpAgainHint is the fix for files of the node that are missing, damaged or out of date.
 const setUpAgainHint = `run "fanoutctl mirror --script" again, and its script on this node; first move away a file that was edited`
 
+// readSetup reads the file in which "fanoutctl mirror" has described the node's setup.
 func readSetup(file string) (setup mirror.Setup, err error) {
 	data, err := files.ReadFile(file)
 	if err != nil {
 		return setup, err
 	}
+
 	if setup, err = parseSetup(data); err != nil {
 		return setup, fmt.Errorf("%s is damaged: %w", file, err)
 	}
@@ -98,20 +109,21 @@ func parseSetup(data []byte) (setup mirror.Setup, err error) {
 	if err := yaml.Unmarshal(data, &setup); err != nil {
 		return setup, err
 	}
+
 	if setup.Group == "" || len(setup.Names) == 0 || len(setup.Registries) == 0 {
 		return setup, errors.New("it needs a group, names and registries")
 	}
 	return setup, nil
 }
 
-// A problem is something that is wrong, with its fix.
+// A problem describes why a check did not pass, and how to fix that.
 type problem struct {
 	cause       string // a word for scripts; docs/reference/node-check.md lists them
 	detail, fix string
 	err         error // what a program has said; it is only shown
 }
 
-// checker checks one runtime.
+// checker checks one runtime and collects the results.
 type checker struct {
 	Options
 	name    string
@@ -120,10 +132,12 @@ type checker struct {
 	results []view.NodeCheck
 }
 
+// pass records a successful check.
 func (c *checker) pass(check, detail string) {
 	c.report(check, view.CheckOK, &problem{detail: detail})
 }
 
+// report records the result of a check. The state is a value such as view.CheckWarn.
 func (c *checker) report(check, state string, p *problem) {
 	result := view.Check{Name: check, State: state, Detail: p.detail, Mend: p.fix}
 	if p.err != nil {
@@ -132,12 +146,15 @@ func (c *checker) report(check, state string, p *problem) {
 	c.results = append(c.results, view.NodeCheck{Runtime: c.name, Check: result, Cause: p.cause})
 }
 
+// run performs the checks of the runtime, and skips those whose preconditions have failed.
 func (c *checker) run(ctx context.Context) {
 	if !c.checkFiles() {
 		return
 	}
+
 	c.checkRegistriesFile()
 	usable := c.checkRegistries(ctx)
+
 	inspectCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	badSetting, err := c.runtime.inspect(inspectCtx)
@@ -149,11 +166,14 @@ func (c *checker) run(ctx context.Context) {
 			err:    err,
 		})
 	}
+
+	// A test pull needs a runtime that answers, a usable registry and valid logins.
 	pullsFromSite := false
 	loginsWork := c.checkPasswords(ctx, usable)
 	if err == nil && len(usable) > 0 && loginsWork {
 		pullsFromSite = c.checkPulls(ctx, usable, badSetting)
 	}
+
 	if badSetting == nil {
 		return
 	}
@@ -180,7 +200,8 @@ func (c *checker) checkFiles() bool {
 	return len(missing) == 0
 }
 
-// checkRegistries returns the registries that the node can use. One is enough, so the others are only warnings then.
+// checkRegistries contacts the registries of the node's group, and returns the usable ones. The node needs
+// only one registry, so problems are only warnings if at least one is usable.
 func (c *checker) checkRegistries(ctx context.Context) (usable []mirror.Registry) {
 	contacts := c.contactAll(ctx)
 	for i, r := range c.setup.Registries {
@@ -188,6 +209,7 @@ func (c *checker) checkRegistries(ctx context.Context) (usable []mirror.Registry
 			usable = append(usable, r)
 		}
 	}
+
 	for i, r := range c.setup.Registries {
 		check := "site " + r.Site
 		p := contacts[i].problem

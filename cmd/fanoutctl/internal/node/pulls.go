@@ -16,15 +16,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// testImage is an image that only the node's group has: the probe, or the marker of a site.
+// testImage is an image that only the node's group has, so a successful pull proves that the runtime uses the
+// site. It is either the probe, which embedded registries serve for this purpose, or the marker, which every
+// agent keeps in its registry.
 type testImage struct {
 	refs   []string // its possible repositories, with the tag; the runtime must get it by one of them
 	source string   // the group or the site that has it
-	// isMarker is true for a marker. A node can't pull that under the name of a foreign registry.
+	// isMarker is true if the image is a marker. A node can't pull a marker under the name of a foreign
+	// registry, which is a registry other than headquarters.
 	isMarker bool
 }
 
-// checkPulls reports whether the runtime has pulled from the site, and no pull has gone wrong. badSetting may be nil.
+// checkPulls makes the test pulls. It reports whether the runtime has pulled the test image from the site and
+// has not fallen back to headquarters. badSetting is the result of runtime.inspect, and may be nil.
 func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badSetting *problem) bool {
 	image, noImage := c.findTestImage(ctx, usable)
 	if noImage != nil {
@@ -38,6 +42,7 @@ func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badS
 		c.checkFallback(ctx, badSetting)
 		return false
 	}
+
 	for _, name := range slices.Concat(c.setup.Names, c.setup.Foreign) {
 		check := "pull " + name
 		if image.isMarker && slices.Contains(c.setup.Foreign, name) {
@@ -47,17 +52,20 @@ func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badS
 			})
 			continue
 		}
+
 		if err := c.pullAny(ctx, name, image.refs); err != nil {
 			c.report(check, view.CheckFail, c.failedPullProblem(image, err, badSetting))
 			return false // the other names would fail in the same way, and may take as long
 		}
 		c.pass(check, "comes from "+image.source)
 	}
+
 	c.checkOwnPulls(ctx, usable[0], !image.isMarker)
 	return c.checkFallback(ctx, badSetting)
 }
 
-// failedPullProblem explains a pull that failed. It gives no fix if there is a bad setting, which is reported with its own.
+// failedPullProblem explains a failed pull. If there is a bad setting, the problem has no fix, because the
+// setting is reported separately with its own fix.
 func (c *checker) failedPullProblem(image testImage, err error, badSetting *problem) *problem {
 	const proxyHint = "if it uses an HTTP proxy, add the site to its NO_PROXY"
 	p := &problem{
@@ -73,6 +81,7 @@ func (c *checker) failedPullProblem(image testImage, err error, badSetting *prob
 			fix:    "the runtime waits for a machine that does not answer: start it, or set up the node without it; " + proxyHint,
 		}
 	}
+
 	if badSetting != nil {
 		p.fix = ""
 	}
@@ -81,9 +90,11 @@ func (c *checker) failedPullProblem(image testImage, err error, badSetting *prob
 
 var errPullTimeout = errors.New("the pull takes too long")
 
+// newProbeRef returns a new REPOSITORY:TAG of the probe that only the given group serves.
 func newProbeRef(group string) string { return probe.Repository + ":" + probe.NewTag(group) }
 
-// pullAny tries images until a pull succeeds. Otherwise it returns the first error.
+// pullAny pulls the images from the registry host name, one after another, until a pull succeeds. It removes
+// the pulled image again. If all pulls fail, it returns the first error.
 func (c *checker) pullAny(ctx context.Context, name string, images []string) (firstErr error) {
 	for _, image := range images {
 		err := c.pullAndRemove(ctx, name+"/"+image, c.givenLogin())
@@ -95,25 +106,29 @@ func (c *checker) pullAny(ctx context.Context, name string, images []string) (fi
 	return firstErr
 }
 
-// pull lets the runtime pull an image, with the login of a pod.
+// pull makes the runtime pull an image, and passes podLogin as the secret of a pod. It returns errPullTimeout
+// if the pull takes longer than pullTimeout.
 func (c *checker) pull(ctx context.Context, image string, podLogin login) error {
-	// The context has no deadline, because gRPC would send it to the runtime. The runtime might then fail first, and its
-	// error would hide errPullTimeout.
+	// The context has no deadline, because gRPC would send it to the runtime. The runtime might then fail
+	// first, and its error would hide errPullTimeout.
 	pullCtx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	timer := time.AfterFunc(pullTimeout, func() { stop(errPullTimeout) })
 	defer timer.Stop()
+
 	if err := c.runtime.pull(pullCtx, image, podLogin); err != nil {
 		return cmp.Or(context.Cause(pullCtx), err)
 	}
 	return nil
 }
 
-// pullAndRemove pulls an image, and removes it again.
+// pullAndRemove pulls an image and removes it again. It returns only the error of the pull. A failed removal
+// is recorded as a warning.
 func (c *checker) pullAndRemove(ctx context.Context, image string, podLogin login) error {
 	if err := c.pull(ctx, image, podLogin); err != nil {
 		return err
 	}
+
 	removeCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
 	defer cancel()
 	if err := c.runtime.remove(removeCtx, image); err != nil {
@@ -127,8 +142,8 @@ func (c *checker) pullAndRemove(ctx context.Context, image string, podLogin logi
 	return nil
 }
 
-// findTestImage returns the probe if a registry serves it, or else the marker of a site. The problem says why there is
-// neither.
+// findTestImage returns the probe if a registry serves it, or else the marker of a site. If it finds neither,
+// it returns a problem with the reason.
 func (c *checker) findTestImage(ctx context.Context, usable []mirror.Registry) (testImage, *problem) {
 	account := cmp.Or(c.givenLogin(), c.ownLogin())
 	for _, r := range usable {
@@ -136,11 +151,13 @@ func (c *checker) findTestImage(ctx context.Context, usable []mirror.Registry) (
 			return testImage{refs: []string{probe.Repository + ":" + tag}, source: c.setup.Group}, nil
 		}
 	}
+
 	noImage := &problem{cause: "unproven"}
 	if goruntime.GOARCH != "amd64" {
 		noImage.detail = "not tried, because the site's marker is an image for amd64"
 		return testImage{}, noImage
 	}
+
 	for _, r := range usable {
 		tag := registry.MarkerTag(r.Site)
 		if noImage.err = c.resolveTag(ctx, r, account, r.Marker, tag); noImage.err == nil {
@@ -148,6 +165,7 @@ func (c *checker) findTestImage(ctx context.Context, usable []mirror.Registry) (
 			refs := slices.Compact([]string{registry.MarkerRepository + ":" + tag, r.Marker + ":" + tag})
 			return testImage{refs: refs, source: r.Site, isMarker: true}, nil
 		}
+
 		noImage.detail = fmt.Sprintf("not tried, because %s does not serve the marker of %s", r.URL, r.Site)
 		noImage.fix = "check that this is the site's registry, and run: fanoutctl doctor " + r.Site
 		if isRefusal(noImage.err) {
@@ -158,7 +176,8 @@ func (c *checker) findTestImage(ctx context.Context, usable []mirror.Registry) (
 	return testImage{}, noImage
 }
 
-// resolveTag returns nil if a registry serves a tag.
+// resolveTag looks up a tag directly in a registry, without the runtime. It returns nil if the registry serves
+// the tag.
 func (c *checker) resolveTag(ctx context.Context, r mirror.Registry, account login, repository, tag string) error {
 	return c.withRegistryClient(ctx, r, account, func(ctx context.Context, client *registry.Client) error {
 		_, err := client.Resolve(ctx, repository, tag)
@@ -166,10 +185,12 @@ func (c *checker) resolveTag(ctx context.Context, r mirror.Registry, account log
 	})
 }
 
-// withRegistryClient calls a function with a client for a registry.
+// withRegistryClient calls f with a client for the registry and a context that ends after requestTimeout. The
+// client is anonymous if account has no user.
 func (c *checker) withRegistryClient(ctx context.Context, r mirror.Registry, account login, f func(context.Context, *registry.Client) error) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
+
 	config := registry.Config{URL: r.URL}
 	if r.CA != "" {
 		config.CAFile = filepath.Join(c.root, r.CA)
@@ -178,6 +199,7 @@ func (c *checker) withRegistryClient(ctx context.Context, r mirror.Registry, acc
 		config.Username = account.user
 		config.Password = func() (string, error) { return account.password, nil }
 	}
+
 	client, err := registry.New(config)
 	if err != nil {
 		return err

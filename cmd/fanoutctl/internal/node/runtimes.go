@@ -11,24 +11,29 @@ import (
 
 // runtime is a container runtime on this machine.
 type runtime interface {
-	// inspect returns a setting that keeps it from using the node's files, or nil. The error is set if it does not answer.
+	// inspect returns a setting that prevents the runtime from using the node's files, or nil if it finds
+	// none. It returns an error if the runtime does not answer.
 	inspect(ctx context.Context) (badSetting *problem, err error)
-	// pull asks a registry for an image, even if the node has it. Only runtimes for Kubernetes use the login of a pod.
+	// pull requests an image from a registry, even if the node already has the image. Only runtimes for
+	// Kubernetes use the login of the pod.
 	pull(ctx context.Context, image string, pod login) error
 	// pauseImage returns the image that each pod needs, or "" if that is not known.
 	pauseImage(ctx context.Context) string
+	// remove deletes an image from the node.
 	remove(ctx context.Context, image string) error
-	// startHint is the fix if it does not answer.
+	// startHint returns the advice for a runtime that does not answer.
 	startHint() string
-	// reloadHint says how to make it read its files again.
+	// reloadHint returns the advice on how to make the runtime read its files again.
 	reloadHint() string
 }
 
+// newRuntime returns the runtime with the given name, which is one of mirror.Runtimes.
 func newRuntime(name string, opts Options) runtime {
 	const rancherSocket = "/run/k3s/containerd/containerd.sock" // RKE2 uses it, too
 	criAt := func(socket, reload string) cri {
 		return cri{socket: cmp.Or(opts.Socket, socket), reload: reload}
 	}
+
 	switch name {
 	case "containerd":
 		return containerd{criAt("/run/containerd/containerd.sock", "restart containerd"), opts.ContainerdConfig}
@@ -44,7 +49,8 @@ func newRuntime(name string, opts Options) runtime {
 	return cliRuntime{name, "check that no other registries.conf of Podman replaces the one from fanout"}
 }
 
-// cliRuntime is a runtime that people use through its command, which also has their logins.
+// cliRuntime is a runtime that is used through its command, such as Docker or Podman. The command pulls with
+// the logins that the user has stored in it.
 type cliRuntime struct{ name, reload string }
 
 func (p cliRuntime) inspect(ctx context.Context) (*problem, error) {
@@ -70,16 +76,19 @@ func (p cliRuntime) startHint() string {
 
 func (p cliRuntime) reloadHint() string { return p.reload }
 
-// commandOutput runs a program, and returns what it prints.
+// commandOutput runs a command and returns its standard output. If the command fails, the error includes its
+// standard error output.
 func commandOutput(ctx context.Context, name string, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, name, args...)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	cmd.WaitDelay = time.Second
+
 	out, err := cmd.Output()
 	if err == nil {
 		return out, nil
 	}
+
 	err = fmt.Errorf("%s %s: %w", name, args[0], cmp.Or(ctx.Err(), err))
 	if message := bytes.TrimSpace(stderr.Bytes()); len(message) > 0 {
 		err = fmt.Errorf("%w: %s", err, message)
