@@ -45,10 +45,11 @@ type Options struct {
 	// User and Password are a login at the site's registry, if it needs one.
 	User, Password string
 
-	root string           // stands for / in tests
-	now  func() time.Time // the node's clock
+	// Tests replace the following fields.
 
-	originalURL func(name string) string // the address of a registry without any mirror
+	root        string                   // the directory that is used in place of /
+	now         func() time.Time         // the node's clock
+	originalURL func(name string) string // returns the address of a registry host without any mirror
 }
 
 // Check checks the container runtimes of this machine. A failed check is part of the result, and not an error.
@@ -118,15 +119,16 @@ func parseSetup(data []byte) (setup mirror.Setup, err error) {
 
 // A problem describes why a check did not pass, and how to fix that.
 type problem struct {
-	cause       string // a word for scripts; docs/reference/node-check.md lists them
-	detail, fix string
-	err         error // what a program has said; it is only shown
+	cause  string // a fixed word for scripts; docs/reference/node-check.md lists these words
+	detail string
+	fix    string
+	err    error // the error of a runtime or a registry, which is only displayed
 }
 
 // checker checks one runtime and collects the results.
 type checker struct {
 	Options
-	name    string
+	name    string // the runtime's name, such as "containerd"
 	setup   mirror.Setup
 	runtime runtime
 	results []view.NodeCheck
@@ -177,7 +179,8 @@ func (c *checker) run(ctx context.Context) {
 	if badSetting == nil {
 		return
 	}
-	if pullsFromSite { // this version is not affected, or it has not read the setting yet
+	if pullsFromSite {
+		// The setting does not affect this version of the runtime, or the runtime has not read it yet.
 		c.report("settings", view.CheckWarn, badSetting)
 	} else {
 		c.report("settings", view.CheckFail, badSetting)

@@ -20,8 +20,8 @@ import (
 // site. It is either the probe, which embedded registries serve for this purpose, or the marker, which every
 // agent keeps in its registry.
 type testImage struct {
-	refs   []string // its possible repositories, with the tag; the runtime must get it by one of them
-	source string   // the group or the site that has it
+	refs   []string // the possible names as REPOSITORY:TAG; the runtime must be able to pull one of them
+	source string   // the group or the site that has the image
 	// isMarker is true if the image is a marker. A node can't pull a marker under the name of a foreign
 	// registry, which is a registry other than headquarters.
 	isMarker bool
@@ -32,7 +32,8 @@ type testImage struct {
 func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badSetting *problem) bool {
 	image, noImage := c.findTestImage(ctx, usable)
 	if noImage != nil {
-		if c.User != "" && isRefusal(noImage.err) { // the user has asked for the test pull
+		if c.User != "" && isRefusal(noImage.err) {
+			// The user has passed a login in order to get the test pull, so a warning is not enough.
 			noImage.cause = "password"
 			c.report("pull", view.CheckFail, noImage)
 		} else {
@@ -147,7 +148,8 @@ func (c *checker) pullAndRemove(ctx context.Context, image string, podLogin logi
 func (c *checker) findTestImage(ctx context.Context, usable []mirror.Registry) (testImage, *problem) {
 	account := cmp.Or(c.givenLogin(), c.ownLogin())
 	for _, r := range usable {
-		if tag := probe.NewTag(c.setup.Group); c.resolveTag(ctx, r, account, probe.Repository, tag) == nil {
+		tag := probe.NewTag(c.setup.Group)
+		if c.resolveTag(ctx, r, account, probe.Repository, tag) == nil {
 			return testImage{refs: []string{probe.Repository + ":" + tag}, source: c.setup.Group}, nil
 		}
 	}
@@ -160,7 +162,8 @@ func (c *checker) findTestImage(ctx context.Context, usable []mirror.Registry) (
 
 	for _, r := range usable {
 		tag := registry.MarkerTag(r.Site)
-		if noImage.err = c.resolveTag(ctx, r, account, r.Marker, tag); noImage.err == nil {
+		noImage.err = c.resolveTag(ctx, r, account, r.Marker, tag)
+		if noImage.err == nil {
 			// If the site has renamed the repository, the node's files may or may not translate the name.
 			refs := slices.Compact([]string{registry.MarkerRepository + ":" + tag, r.Marker + ":" + tag})
 			return testImage{refs: refs, source: r.Site, isMarker: true}, nil
@@ -187,7 +190,9 @@ func (c *checker) resolveTag(ctx context.Context, r mirror.Registry, account log
 
 // withRegistryClient calls f with a client for the registry and a context that ends after requestTimeout. The
 // client is anonymous if account has no user.
-func (c *checker) withRegistryClient(ctx context.Context, r mirror.Registry, account login, f func(context.Context, *registry.Client) error) error {
+func (c *checker) withRegistryClient(
+	ctx context.Context, r mirror.Registry, account login, f func(context.Context, *registry.Client) error,
+) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 

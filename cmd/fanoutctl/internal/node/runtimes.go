@@ -51,7 +51,10 @@ func newRuntime(name string, opts Options) runtime {
 
 // cliRuntime is a runtime that is used through its command, such as Docker or Podman. The command pulls with
 // the logins that the user has stored in it.
-type cliRuntime struct{ name, reload string }
+type cliRuntime struct {
+	name   string // the name of the command
+	reload string // the result of reloadHint
+}
 
 func (p cliRuntime) inspect(ctx context.Context) (*problem, error) {
 	_, err := commandOutput(ctx, p.name, "images", "--quiet")
