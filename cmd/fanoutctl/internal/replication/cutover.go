@@ -53,7 +53,7 @@ func (m Migration) Cutover(ctx context.Context, req Request, force bool) ([]view
 func (m Migration) takeOver(ctx context.Context, s *state, all changes) (docs []view.Cutover, err error) {
 	var patterns []string
 	for _, c := range all {
-		if err := m.waitForRuns(ctx, c.rule); err != nil {
+		if err := m.waitForRuns(ctx, c.harborRule); err != nil {
 			return nil, err
 		}
 		patterns = append(patterns, c.patterns...)
@@ -71,7 +71,7 @@ func (m Migration) takeOver(ctx context.Context, s *state, all changes) (docs []
 	}
 	for _, c := range all {
 		doc := c.document()
-		doc.Masters, doc.Ended = s.masters(c.rule), s.leftOver(c.rule)
+		doc.Masters, doc.Ended = s.masters(c.harborRule), s.leftOver(c.harborRule)
 		doc.Waiting, err = m.waitForSites(ctx, c.affected, func(site member) bool {
 			return !inShadowMode(site) || slices.Contains(site.takeovers, c.name)
 		})
@@ -107,7 +107,7 @@ func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, 
 		if c.deleted {
 			doc.Deleted, doc.Waiting, doc.Live = true, waiting[c], s.fabric.live(c.affected)
 		} else {
-			doc.Ended = s.leftOver(c.rule)
+			doc.Ended = s.leftOver(c.harborRule)
 			doc.Disabled = c.wasDisabled
 			doc.Unchanged = len(c.ends) == 0
 		}
@@ -214,7 +214,7 @@ func (m Migration) publish(ctx context.Context, patterns []string) error {
 }
 
 // waitForRuns waits until no run of a rule can change the destination any more.
-func (m Migration) waitForRuns(ctx context.Context, x rule) error {
+func (m Migration) waitForRuns(ctx context.Context, x harborRule) error {
 	for first := true; ; first = false {
 		if writes, err := m.mayWrite(ctx, x); err != nil || !writes {
 			return err
@@ -228,7 +228,7 @@ func (m Migration) waitForRuns(ctx context.Context, x rule) error {
 	}
 }
 
-func (m Migration) mayWrite(ctx context.Context, x rule) (bool, error) {
+func (m Migration) mayWrite(ctx context.Context, x harborRule) (bool, error) {
 	for e, err := range m.Harbor.Executions(ctx, x.policy.ID) {
 		if err != nil || time.Since(e.Started) > 24*time.Hour && e.Status != "InProgress" { // the others are older
 			return false, err

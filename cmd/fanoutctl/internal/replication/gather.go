@@ -45,7 +45,7 @@ func (m Migration) read(ctx context.Context) (*state, error) {
 }
 
 // readSupply returns what headquarters would deliver in place of some rules.
-func (m Migration) readSupply(ctx context.Context, s *state, list []rule) (sup supply, err error) {
+func (m Migration) readSupply(ctx context.Context, s *state, list []harborRule) (sup supply, err error) {
 	hq := ""
 	groups := []string{}
 	for _, g := range s.fabric.groups {
@@ -53,7 +53,7 @@ func (m Migration) readSupply(ctx context.Context, s *state, list []rule) (sup s
 		case !isBelow(g):
 			hq = g.Group
 			groups = append(groups, g.Group)
-		case slices.ContainsFunc(list, func(x rule) bool { return x.reaches(g) || x.leaves(g) }):
+		case slices.ContainsFunc(list, func(x harborRule) bool { return x.reaches(g) || x.leaves(g) }):
 			groups = append(groups, g.Group)
 		}
 	}
@@ -183,7 +183,7 @@ func (m Migration) lookNow(ctx context.Context, site string, pending []*adminv1.
 }
 
 // readRuns returns the runs of a rule since a time, newest first.
-func (m Migration) readRuns(ctx context.Context, x rule, since time.Time) (runs []harbor.Execution, err error) {
+func (m Migration) readRuns(ctx context.Context, x harborRule, since time.Time) (runs []harbor.Execution, err error) {
 	for e, err := range m.Harbor.Executions(ctx, x.policy.ID) {
 		if err != nil || e.Started.Before(since) {
 			return runs, err
@@ -194,7 +194,7 @@ func (m Migration) readRuns(ctx context.Context, x rule, since time.Time) (runs 
 }
 
 // imageOf returns the image of a difference in the registry from which the rule sends.
-func (x rule) imageOf(d view.ShadowDifference) image {
+func (x harborRule) imageOf(d view.ShadowDifference) image {
 	ref, _ := catalog.ParseRef(d.Ref) // a rule selects only valid refs
 	return image{x.Source(ref.Repository), cmp.Or(d.Want, d.Digest, ref.Tag)}
 }

@@ -34,14 +34,14 @@ type supply struct {
 type review struct {
 	*state
 	supply supply
-	rule   rule
+	rule   harborRule
 
 	notes []string
 	// unseen means that the sites may show other images than they have reported.
 	unseen bool
 }
 
-func (s *state) review(x rule, sup supply) *review {
+func (s *state) review(x harborRule, sup supply) *review {
 	r := &review{state: s, supply: sup, rule: x, notes: []string{}}
 	r.checkSites()
 	r.checkSource()
@@ -209,7 +209,7 @@ func (r *review) checkGroups() {
 
 // outside returns what a group does not get of a rule: a pattern if it gets nothing of it or nothing new, and
 // otherwise repositories.
-func (x rule) outside(gets func(string) bool) (names []string) {
+func (x harborRule) outside(gets func(string) bool) (names []string) {
 	for _, p := range x.patterns {
 		all := filter(x.selected, func(name string) bool { return catalog.MatchPatterns([]string{p}, nil, name) })
 		lacks := filter(all, func(name string) bool { return !gets(name) })
@@ -246,7 +246,7 @@ func (r *review) checkUnpublished() {
 
 // unknownOf returns those repositories of Harbor that a rule sends, and that are not in the catalog. A rule that
 // pulls has none: its source is another Harbor, which may need another login.
-func (s *state) unknownOf(x rule, repositories []string) []string {
+func (s *state) unknownOf(x harborRule, repositories []string) []string {
 	if x.policy.Pulls() {
 		return nil
 	}

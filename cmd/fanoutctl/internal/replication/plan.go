@@ -19,7 +19,7 @@ type Request struct {
 
 // change is what a cutover or an undo does about one rule.
 type change struct {
-	rule
+	harborRule
 	// deleted means that Harbor does not have the rule. Only its names, sites and patterns are known.
 	deleted bool
 	// affected are the sites that begin or stop to deliver.
@@ -33,9 +33,9 @@ type change struct {
 // changes are carried out together.
 type changes []*change
 
-func (all changes) rules() (list []rule) {
+func (all changes) rules() (list []harborRule) {
 	for _, c := range all {
-		list = append(list, c.rule)
+		list = append(list, c.harborRule)
 	}
 	return list
 }
@@ -55,7 +55,7 @@ func (all changes) endsTakeover(t takeover) bool {
 func (s *state) find(req Request, undo bool) (all changes, err error) {
 	for _, name := range distinct(req.Rules) {
 		var c *change
-		if i := slices.IndexFunc(s.rules, func(x rule) bool { return x.policy.Name == name }); i >= 0 {
+		if i := slices.IndexFunc(s.rules, func(x harborRule) bool { return x.policy.Name == name }); i >= 0 {
 			c, err = s.changeAt(s.rules[i], req.Sites)
 		} else {
 			c, err = s.findDeleted(name, undo)
@@ -77,7 +77,7 @@ func (s *state) find(req Request, undo bool) (all changes, err error) {
 }
 
 // changeAt returns the change of a rule at the sites that a person has named, or else at its own.
-func (s *state) changeAt(x rule, sites []string) (*change, error) {
+func (s *state) changeAt(x harborRule, sites []string) (*change, error) {
 	for _, site := range sites {
 		if len(s.fabric.at([]string{site})) == 0 {
 			return nil, &advice.Problem{
@@ -89,7 +89,7 @@ func (s *state) changeAt(x rule, sites []string) (*change, error) {
 	if len(sites) > 0 {
 		x.sites = sites
 	}
-	return &change{rule: x}, nil
+	return &change{harborRule: x}, nil
 }
 
 // findDeleted returns the change that ends a takeover whose rule Harbor does not have.
@@ -105,8 +105,8 @@ func (s *state) findDeleted(name string, undo bool) (*change, error) {
 		case name != title && name != t.name:
 			others = append(others, title)
 		case undo:
-			x := rule{policy: &harbor.Policy{Name: name}, name: t.name, sites: t.sites, patterns: t.repositories}
-			return &change{rule: x, deleted: true}, nil
+			x := harborRule{policy: &harbor.Policy{Name: name}, name: t.name, sites: t.sites, patterns: t.repositories}
+			return &change{harborRule: x, deleted: true}, nil
 		case s.matters(t):
 			hint += "\nfanout still delivers in place of " + name + ". To end that, use --undo."
 		}
@@ -130,15 +130,15 @@ func (s *state) planCutover(req Request) (changes, error) {
 				Hint: "Name the site with --site. fanoutctl tree --wide shows the registries.",
 			}
 		}
-		if others := s.others(all, c.rule, rule.enabled); len(others) > 0 {
+		if others := s.others(all, c.harborRule, harborRule.enabled); len(others) > 0 {
 			return nil, &advice.Problem{
 				What: fmt.Sprintf("%s also sends repositories of %s to %s",
 					strings.Join(namesOf(others), ", "), c.policy.Name, c.destination),
 				Hint: "Harbor would still put older images there. Replace them together: " +
-					s.command(s.closure(all, others, rule.enabled)),
+					s.command(s.closure(all, others, harborRule.enabled)),
 			}
 		}
-		for _, t := range s.succeeded(c.rule) {
+		for _, t := range s.succeeded(c.harborRule) {
 			c.ends = append(c.ends, t.name)
 		}
 		c.wasDisabled = s.disabledByPerson(c)
@@ -147,7 +147,7 @@ func (s *state) planCutover(req Request) (changes, error) {
 }
 
 // checkSame returns an error if fanout would deliver more or less than the rules.
-func (s *state) checkSame(list []rule, sup supply) error {
+func (s *state) checkSame(list []harborRule, sup supply) error {
 	var refusals []string
 	for _, x := range list {
 		if notes := s.review(x, sup).notes; len(notes) > 0 {
@@ -179,7 +179,7 @@ func (s *state) planUndo(req Request) (changes, error) {
 	}
 	for _, c := range all {
 		if len(c.ends) == 0 && c.enabled() { // the takeovers of the other rules may deliver its images
-			for _, t := range s.delivering(c.rule) {
+			for _, t := range s.delivering(c.harborRule) {
 				if !s.isForeign(t) {
 					c.ends = append(c.ends, t.name)
 				}
@@ -205,7 +205,7 @@ func (s *state) takeoversFor(c *change) (names, sites []string) {
 	}
 	found := filter(s.takeovers, func(t takeover) bool { return t.name == c.name })
 	if !c.deleted {
-		found = append(found, s.succeeded(c.rule)...)
+		found = append(found, s.succeeded(c.harborRule)...)
 	}
 	for _, t := range found {
 		names = append(names, t.name)
@@ -238,7 +238,7 @@ func (s *state) disabledByPerson(c *change) bool {
 		return c.policy.DisabledBefore()
 	}
 	// Without a note, fanout has disabled the rule if sites deliver in its place, and it was not created again.
-	older := func(t takeover) bool { return t.of(c.rule) && !t.at.IsZero() && c.policy.Created.After(t.at) }
+	older := func(t takeover) bool { return t.of(c.harborRule) && !t.at.IsZero() && c.policy.Created.After(t.at) }
 	delivers := func(m member) bool { return len(c.reportedBy(m)) > 0 }
 	return slices.ContainsFunc(s.takeovers, older) || !slices.ContainsFunc(s.fabric.members, delivers)
 }
@@ -249,10 +249,10 @@ func (s *state) checkTogether(all changes, c *change) error {
 	if c.deleted || len(c.ends) == 0 && !c.enabled() {
 		return nil
 	}
-	others := s.others(all, c.rule, s.replaced)
+	others := s.others(all, c.harborRule, s.replaced)
 	names := namesOf(others)
 	var more []string
-	for _, t := range s.delivering(c.rule) {
+	for _, t := range s.delivering(c.harborRule) {
 		if name := s.title(t); !all.endsTakeover(t) && !s.isForeign(t) && !slices.Contains(names, name) {
 			more = append(more, name)
 		}
@@ -274,7 +274,7 @@ func (s *state) checkTogether(all changes, c *change) error {
 func (s *state) checkForeign(all changes) error {
 	var names, commands []string
 	for _, c := range all {
-		for _, t := range s.delivering(c.rule) {
+		for _, t := range s.delivering(c.harborRule) {
 			// A takeover also looks foreign if it was made by another address of this Harbor.
 			if s.isForeign(t) && !all.endsTakeover(t) && !slices.Contains(names, t.name) {
 				names, commands = append(names, t.name), append(commands, s.undoCommand(t))
@@ -293,16 +293,16 @@ func (s *state) checkForeign(all changes) error {
 }
 
 // others returns the rules beside those of the changes that match and overlap with a rule.
-func (s *state) others(all changes, x rule, match func(rule) bool) []rule {
+func (s *state) others(all changes, x harborRule, match func(harborRule) bool) []harborRule {
 	named := all.rules()
-	return s.overlapping(x, func(other rule) bool { return !slices.ContainsFunc(named, other.is) && match(other) })
+	return s.overlapping(x, func(other harborRule) bool { return !slices.ContainsFunc(named, other.is) && match(other) })
 }
 
 // closure returns the rules of the changes, some others, and all that match and overlap with one of the others.
-func (s *state) closure(all changes, others []rule, match func(rule) bool) []rule {
+func (s *state) closure(all changes, others []harborRule, match func(harborRule) bool) []harborRule {
 	list := append(all.rules(), others...)
 	for i := len(all); i < len(list); i++ { // the list grows
-		list = append(list, s.overlapping(list[i], func(x rule) bool {
+		list = append(list, s.overlapping(list[i], func(x harborRule) bool {
 			return !slices.ContainsFunc(list, x.is) && match(x)
 		})...)
 	}
@@ -310,7 +310,7 @@ func (s *state) closure(all changes, others []rule, match func(rule) bool) []rul
 }
 
 // command returns the command that replaces some rules of this Harbor, and takeovers with further names.
-func (s *state) command(list []rule, more ...string) string {
+func (s *state) command(list []harborRule, more ...string) string {
 	return cutoverCommand(strings.Join(append(namesOf(list), more...), " "), s.url)
 }
 

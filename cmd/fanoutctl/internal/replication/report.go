@@ -62,7 +62,7 @@ type labels struct {
 }
 
 // selected returns the differences at the sites of a rule whose repository and tag it selects.
-func (o observation) selected(x rule) []view.ShadowDifference {
+func (o observation) selected(x harborRule) []view.ShadowDifference {
 	found := []view.ShadowDifference{}
 	for _, site := range x.sites {
 		for _, d := range o.backlogs[site].differences {
@@ -107,7 +107,7 @@ func (s *state) report(sup supply, o observation) view.ShadowReport {
 	return doc
 }
 
-func (s *state) reportRule(x rule, sup supply, o observation) view.ShadowRule {
+func (s *state) reportRule(x harborRule, sup supply, o observation) view.ShadowRule {
 	out := view.ShadowRule{
 		Rule:         x.policy.Name,
 		Enabled:      x.enabled(),

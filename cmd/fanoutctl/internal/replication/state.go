@@ -14,7 +14,7 @@ import (
 // state is what Harbor and the fabric had when an operation began. It never changes.
 type state struct {
 	url          string // of Harbor
-	rules        []rule
+	rules        []harborRule
 	fabric       fabric
 	access       *catalogv1.Access
 	takeovers    []takeover    // for the rules of all Harbors
@@ -34,8 +34,8 @@ func newState(url string, policies []harbor.Policy, f fabric, images []catalog.R
 	return s
 }
 
-// rule is a replication rule, with what the fabric knows of its two ends.
-type rule struct {
+// harborRule is a replication rule, with what the fabric knows of its two ends.
+type harborRule struct {
 	*rules.Selection
 	policy      *harbor.Policy
 	name        string   // of its takeover
@@ -49,13 +49,13 @@ type rule struct {
 	patterns, beyond, alone []string
 }
 
-func (s *state) ruleOf(p *harbor.Policy) rule {
+func (s *state) ruleOf(p *harbor.Policy) harborRule {
 	source := harbor.Registry{URL: s.url}
 	destination := p.Destination
 	if p.Pulls() {
 		source, destination = p.Source, source
 	}
-	x := rule{
+	x := harborRule{
 		policy:      p,
 		name:        s.takeoverName(p),
 		from:        s.fabric.sitesAt(source),
@@ -82,23 +82,23 @@ func (s *state) ruleOf(p *harbor.Policy) rule {
 }
 
 // is reports whether both are the same rule of Harbor.
-func (x rule) is(other rule) bool { return x.policy.ID == other.policy.ID }
+func (x harborRule) is(other harborRule) bool { return x.policy.ID == other.policy.ID }
 
-func (x rule) enabled() bool { return x.policy.Enabled }
+func (x harborRule) enabled() bool { return x.policy.Enabled }
 
 // noted reports whether the rule has the note by which a cutover marks it.
-func (x rule) noted() bool { return x.policy.ReplacedAs() != "" }
+func (x harborRule) noted() bool { return x.policy.ReplacedAs() != "" }
 
 // sendsTo reports whether a site is beside the rule's destination.
-func (x rule) sendsTo(site string) bool { return slices.Contains(x.sites, site) }
+func (x harborRule) sendsTo(site string) bool { return slices.Contains(x.sites, site) }
 
 // reaches reports whether the rule sends to a member of a group.
-func (x rule) reaches(g view.Group) bool {
+func (x harborRule) reaches(g view.Group) bool {
 	return slices.ContainsFunc(g.Members, func(m view.Member) bool { return x.sendsTo(m.Site) })
 }
 
 // overlaps reports whether two rules send the same repositories to the same place, now or later.
-func (x rule) overlaps(other rule) bool {
+func (x harborRule) overlaps(other harborRule) bool {
 	if x.destination != other.destination {
 		return false
 	}
@@ -111,14 +111,14 @@ func (x rule) overlaps(other rule) bool {
 }
 
 // overlapping returns the other rules that match and overlap with a rule.
-func (s *state) overlapping(x rule, match func(rule) bool) []rule {
-	return filter(s.rules, func(other rule) bool { return !x.is(other) && x.overlaps(other) && match(other) })
+func (s *state) overlapping(x harborRule, match func(harborRule) bool) []harborRule {
+	return filter(s.rules, func(other harborRule) bool { return !x.is(other) && x.overlaps(other) && match(other) })
 }
 
 // masters returns the sites of a rule that belong to headquarters, so that users push there, too. Their Harbor
 // usually has a rule that sends images back, which can't be seen from here. There are no masters once fanout has
 // replaced a rule that sends to this Harbor.
-func (s *state) masters(x rule) []string {
+func (s *state) masters(x harborRule) []string {
 	for _, t := range catalog.Takeovers(s.access) {
 		if slices.ContainsFunc(x.from, func(site string) bool { return slices.Contains(t.Sites, site) }) {
 			return nil
@@ -128,7 +128,7 @@ func (s *state) masters(x rule) []string {
 }
 
 // namesOf returns the names that rules have in Harbor.
-func namesOf(list []rule) (names []string) {
+func namesOf(list []harborRule) (names []string) {
 	for _, x := range list {
 		names = append(names, x.policy.Name)
 	}

@@ -62,7 +62,7 @@ func (r *review) checkTags() {
 				extra = extra || !sends
 			case !catalog.IsRelease(ref.Tag): // it follows its image
 			case selects(ref.Tag):
-				extra = extra || !slices.ContainsFunc(r.rules, func(x rule) bool {
+				extra = extra || !slices.ContainsFunc(r.rules, func(x harborRule) bool {
 					return x.reaches(g) && x.Repository(ref.Repository) && x.Tag(ref.Tag)
 				})
 			case sends && atSource:
@@ -82,6 +82,6 @@ func (r *review) checkTags() {
 }
 
 // leaves reports whether a rule sends from a group.
-func (x rule) leaves(g view.Group) bool {
+func (x harborRule) leaves(g view.Group) bool {
 	return slices.ContainsFunc(g.Members, func(m view.Member) bool { return slices.Contains(x.from, m.Site) })
 }

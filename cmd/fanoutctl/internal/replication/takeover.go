@@ -61,10 +61,10 @@ func takeoversOf(table *catalogv1.Access, members []member) (all []takeover) {
 }
 
 // of reports whether a takeover has the name of a rule, in either form.
-func (t takeover) of(x rule) bool { return t.name == x.name || t.name == x.policy.Name }
+func (t takeover) of(x harborRule) bool { return t.name == x.name || t.name == x.policy.Name }
 
 // within reports whether a rule sends to all sites of a takeover.
-func (t takeover) within(x rule) bool { return len(filter(t.sites, x.sendsTo)) == len(t.sites) }
+func (t takeover) within(x harborRule) bool { return len(filter(t.sites, x.sendsTo)) == len(t.sites) }
 
 // takeover returns the takeover with a name.
 func (s *state) takeover(name string) (takeover, bool) {
@@ -111,14 +111,14 @@ func (s *state) orphans() []takeover {
 }
 
 // succeeded returns the takeovers of this Harbor's deleted rules whose images a rule sends completely.
-func (s *state) succeeded(x rule) []takeover {
+func (s *state) succeeded(x harborRule) []takeover {
 	return filter(s.orphans(), func(t takeover) bool {
 		return s.isOwn(t) && t.within(x) && len(t.repositories) > 0 && rules.CoverPatterns(x.patterns, t.repositories)
 	})
 }
 
 // delivering returns the takeovers that deliver images of a rule to its sites, whatever their names are.
-func (s *state) delivering(x rule) []takeover {
+func (s *state) delivering(x harborRule) []takeover {
 	return filter(s.takeovers, func(t takeover) bool {
 		i := slices.IndexFunc(t.sites, x.sendsTo)
 		switch {
@@ -138,7 +138,7 @@ func (s *state) delivering(x rule) []takeover {
 }
 
 // replaced reports whether fanout delivers in place of a rule.
-func (s *state) replaced(x rule) bool {
+func (s *state) replaced(x harborRule) bool {
 	if _, ok := s.takeover(x.name); ok && x.noted() {
 		return true
 	}
@@ -148,7 +148,7 @@ func (s *state) replaced(x rule) bool {
 
 // leftOver returns the patterns that fanout delivers under the name of a rule, although the rule does not send
 // them: somebody has changed the rule, or used its name again. Both a cutover and an undo end them.
-func (s *state) leftOver(x rule) []string {
+func (s *state) leftOver(x harborRule) []string {
 	t, _ := s.takeover(x.name)
 	elsewhere := !x.noted() && !t.within(x)
 	return filter(t.repositories, func(p string) bool {
