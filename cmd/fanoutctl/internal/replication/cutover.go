@@ -13,35 +13,35 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// poll is the time between two requests while an operation waits for Harbor or the sites.
-const poll = time.Second
+// pollInterval is the time between two requests while an operation waits for Harbor or the sites.
+const pollInterval = time.Second
 
 // Cutover replaces rules, and returns a document for each. Unless force is set, it changes nothing if fanout
 // would deliver more or less than a rule.
 //
 // First Harbor stops, then headquarters publishes what is newest, and then the sites begin. So no tag goes back.
 func (m Migration) Cutover(ctx context.Context, req Request, force bool) ([]view.Cutover, error) {
-	s, err := m.read(ctx)
+	current, err := m.readState(ctx)
 	if err != nil {
 		return nil, err
 	}
-	all, err := s.planCutover(req)
+	planned, err := current.planCutover(req)
 	if err != nil {
 		return nil, err
 	}
 	if !force {
-		sup, err := m.readSupply(ctx, s, all.rules())
+		sup, err := m.readSupply(ctx, current, planned.rules())
 		if err != nil {
 			return nil, err
 		}
-		if err := s.checkSame(all.rules(), sup); err != nil {
+		if err := current.checkSameDelivery(planned.rules(), sup); err != nil {
 			return nil, err
 		}
 	}
 	var docs []view.Cutover
-	disabled, err := m.disable(ctx, all)
+	disabled, err := m.disable(ctx, planned)
 	if err == nil {
-		docs, err = m.takeOver(ctx, s, all)
+		docs, err = m.takeOver(ctx, current, planned)
 	}
 	if err != nil {
 		m.reportUnfinished(disabled, "Run the command again, or with --undo to go back.")
@@ -50,9 +50,9 @@ func (m Migration) Cutover(ctx context.Context, req Request, force bool) ([]view
 }
 
 // takeOver lets the sites deliver in place of rules that are disabled.
-func (m Migration) takeOver(ctx context.Context, s *state, all changes) (docs []view.Cutover, err error) {
+func (m Migration) takeOver(ctx context.Context, s *state, planned changes) (docs []view.Cutover, err error) {
 	var patterns []string
-	for _, c := range all {
+	for _, c := range planned {
 		if err := m.waitForRuns(ctx, c.harborRule); err != nil {
 			return nil, err
 		}
@@ -61,19 +61,19 @@ func (m Migration) takeOver(ctx context.Context, s *state, all changes) (docs []
 	if err := m.publish(ctx, patterns); err != nil {
 		return nil, err
 	}
-	for _, c := range all {
-		if err := m.Fabric.TakeOver(ctx, c.name, c.affected, c.patterns); err != nil {
+	for _, c := range planned {
+		if err := m.Fabric.TakeOver(ctx, c.takeoverName, c.affectedSites, c.patterns); err != nil {
 			return nil, err
 		}
 	}
-	if err := m.endTakeovers(ctx, all); err != nil {
+	if err := m.endTakeovers(ctx, planned); err != nil {
 		return nil, err
 	}
-	for _, c := range all {
+	for _, c := range planned {
 		doc := c.document()
-		doc.Masters, doc.Ended = s.masters(c.harborRule), s.leftOver(c.harborRule)
-		doc.Waiting, err = m.waitForSites(ctx, c.affected, func(site member) bool {
-			return !inShadowMode(site) || slices.Contains(site.takeovers, c.name)
+		doc.Masters, doc.Ended = s.masters(c.harborRule), s.leftOverPatterns(c.harborRule)
+		doc.Waiting, err = m.waitForSites(ctx, c.affectedSites, func(site member) bool {
+			return !inShadowMode(site) || slices.Contains(site.takeovers, c.takeoverName)
 		})
 		if err != nil {
 			return nil, err
@@ -85,31 +85,31 @@ func (m Migration) takeOver(ctx context.Context, s *state, all changes) (docs []
 
 // Undo gives rules back to Harbor, and returns a document for each. First the sites stop, then Harbor begins.
 func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, err error) {
-	s, err := m.read(ctx)
+	current, err := m.readState(ctx)
 	if err != nil {
 		return nil, err
 	}
-	all, err := s.planUndo(req)
+	planned, err := current.planUndo(req)
 	if err != nil {
 		return nil, err
 	}
-	replaced := filter(all, func(c *change) bool { return len(c.ends) > 0 })
-	waiting, err := m.giveBack(ctx, s, replaced)
+	replaced := filter(planned, func(c *change) bool { return len(c.takeoversToEnd) > 0 })
+	waiting, err := m.giveBack(ctx, current, replaced)
 	if err != nil {
 		if !errors.As(err, new(*advice.Problem)) { // a problem says itself what is disabled
 			m.reportUnfinished(replaced.inHarbor(), "Run the command again.")
 		}
 		return nil, err
 	}
-	for _, c := range all {
+	for _, c := range planned {
 		doc := c.document()
 		doc.Undone = true
 		if c.deleted {
-			doc.Deleted, doc.Waiting, doc.Live = true, waiting[c], s.fabric.live(c.affected)
+			doc.Deleted, doc.Waiting, doc.Live = true, waiting[c], current.fabric.liveSites(c.affectedSites)
 		} else {
-			doc.Ended = s.leftOver(c.harborRule)
+			doc.Ended = current.leftOverPatterns(c.harborRule)
 			doc.Disabled = c.wasDisabled
-			doc.Unchanged = len(c.ends) == 0
+			doc.Unchanged = len(c.takeoversToEnd) == 0
 		}
 		docs = append(docs, doc)
 	}
@@ -118,18 +118,18 @@ func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, 
 
 // giveBack ends the takeovers, and then enables the rules. It returns the sites that can't be reached. These are
 // an error if there is a rule to enable.
-func (m Migration) giveBack(ctx context.Context, s *state, all changes) (waiting map[*change][]string, err error) {
-	inHarbor := all.inHarbor()
+func (m Migration) giveBack(ctx context.Context, s *state, planned changes) (waiting map[*change][]string, err error) {
+	inHarbor := planned.inHarbor()
 	if _, err := m.disable(ctx, inHarbor); err != nil { // somebody may have enabled a rule, or removed its note
 		return nil, err
 	}
-	if err := m.endTakeovers(ctx, all); err != nil {
+	if err := m.endTakeovers(ctx, planned); err != nil {
 		return nil, err
 	}
 	waiting = map[*change][]string{}
-	for _, c := range all {
-		waiting[c], err = m.waitForSites(ctx, c.affected, func(site member) bool {
-			return !slices.ContainsFunc(site.takeovers, func(name string) bool { return slices.Contains(c.ends, name) })
+	for _, c := range planned {
+		waiting[c], err = m.waitForSites(ctx, c.affectedSites, func(site member) bool {
+			return !slices.ContainsFunc(site.takeovers, func(name string) bool { return slices.Contains(c.takeoversToEnd, name) })
 		})
 		if err != nil {
 			return nil, err
@@ -142,7 +142,7 @@ func (m Migration) giveBack(ctx context.Context, s *state, all changes) (waiting
 			}
 		}
 	}
-	if err := s.checkForeign(inHarbor); err != nil {
+	if err := s.checkForeignTakeovers(inHarbor); err != nil {
 		return nil, err
 	}
 	for _, c := range inHarbor {
@@ -158,7 +158,7 @@ func (c *change) document() view.Cutover {
 		SchemaVersion: view.SchemaVersion,
 		Rule:          c.policy.Name,
 		Repositories:  c.patterns,
-		Sites:         c.affected,
+		Sites:         c.affectedSites,
 		Trigger:       c.policy.Trigger.Type,
 		Schedule:      c.policy.Trigger.Settings.Cron,
 	}
@@ -166,32 +166,32 @@ func (c *change) document() view.Cutover {
 
 // disable disables the rules, and returns those that may be disabled now. In the same request, Harbor stores the
 // name of the takeover and whether a person had disabled the rule. So both are known after an interruption.
-func (m Migration) disable(ctx context.Context, all changes) (disabled changes, err error) {
-	for i, c := range all {
+func (m Migration) disable(ctx context.Context, planned changes) (disabled changes, err error) {
+	for i, c := range planned {
 		replace := m.Harbor.Replace
 		if c.wasDisabled {
 			replace = m.Harbor.ReplaceDisabled
 		}
-		if err := replace(ctx, c.policy.ID, c.name); err != nil {
+		if err := replace(ctx, c.policy.ID, c.takeoverName); err != nil {
 			if ctx.Err() != nil { // an interrupted request may have arrived
 				i++
 			}
-			return all[:i], err
+			return planned[:i], err
 		}
 	}
-	return all, nil
+	return planned, nil
 }
 
 // reportUnfinished tells the user which rules an error has left disabled.
-func (m Migration) reportUnfinished(disabled changes, next string) {
+func (m Migration) reportUnfinished(disabled changes, nextStep string) {
 	if len(disabled) > 0 {
-		m.Notify("The change is not finished. Disabled in Harbor: " + disabled.names() + ". " + next)
+		m.Notify("The change is not finished. Disabled in Harbor: " + disabled.names() + ". " + nextStep)
 	}
 }
 
-func (m Migration) endTakeovers(ctx context.Context, all changes) error {
-	for _, c := range all {
-		for _, name := range c.ends {
+func (m Migration) endTakeovers(ctx context.Context, planned changes) error {
+	for _, c := range planned {
+		for _, name := range c.takeoversToEnd {
 			if err := m.Fabric.GiveBack(ctx, name); err != nil {
 				return err
 			}
@@ -207,33 +207,33 @@ func (m Migration) publish(ctx context.Context, patterns []string) error {
 		return err
 	}
 	refs = filter(refs, func(ref catalog.Ref) bool { return catalog.MatchPatterns(patterns, nil, ref.Repository) })
-	_, err = collect(ctx, refs, func(ctx context.Context, ref catalog.Ref) (struct{}, error) {
+	_, err = fetchAll(ctx, refs, func(ctx context.Context, ref catalog.Ref) (struct{}, error) {
 		return struct{}{}, m.Fabric.Publish(ctx, ref)
 	})
 	return err
 }
 
 // waitForRuns waits until no run of a rule can change the destination any more.
-func (m Migration) waitForRuns(ctx context.Context, x harborRule) error {
+func (m Migration) waitForRuns(ctx context.Context, rule harborRule) error {
 	for first := true; ; first = false {
-		if writes, err := m.mayWrite(ctx, x); err != nil || !writes {
+		if writes, err := m.mayWrite(ctx, rule); err != nil || !writes {
 			return err
 		}
 		if first {
 			m.Notify("The rule is disabled. Waiting for its last run; Harbor repeats a failed one for up to two minutes.")
 		}
-		if err := wait.For(ctx, poll); err != nil {
+		if err := wait.For(ctx, pollInterval); err != nil {
 			return err
 		}
 	}
 }
 
-func (m Migration) mayWrite(ctx context.Context, x harborRule) (bool, error) {
-	for e, err := range m.Harbor.Executions(ctx, x.policy.ID) {
-		if err != nil || time.Since(e.Started) > 24*time.Hour && e.Status != "InProgress" { // the others are older
+func (m Migration) mayWrite(ctx context.Context, rule harborRule) (bool, error) {
+	for run, err := range m.Harbor.Executions(ctx, rule.policy.ID) {
+		if err != nil || time.Since(run.Started) > 24*time.Hour && run.Status != "InProgress" { // the others are older
 			return false, err
 		}
-		if e.MayWrite(time.Now()) {
+		if run.MayWrite(time.Now()) {
 			return true, nil
 		}
 	}
@@ -241,25 +241,25 @@ func (m Migration) mayWrite(ctx context.Context, x harborRule) (bool, error) {
 }
 
 // waitForSites waits until each of some sites is ready or can't be reached. It returns the latter.
-func (m Migration) waitForSites(ctx context.Context, sites []string, ready func(member) bool) ([]string, error) {
+func (m Migration) waitForSites(ctx context.Context, sites []string, isReady func(member) bool) ([]string, error) {
 	for {
 		tree, err := m.Fabric.Tree(ctx)
 		if err != nil {
 			return nil, err
 		}
-		var away []string
+		var unreachableSites []string
 		done := true
-		for _, site := range fabricOf(tree).at(sites) {
-			if unreachable(site) {
-				away = append(away, site.Site)
-			} else if !ready(site) {
+		for _, site := range fabricOf(tree).membersNamed(sites) {
+			if isUnreachable(site) {
+				unreachableSites = append(unreachableSites, site.Site)
+			} else if !isReady(site) {
 				done = false
 			}
 		}
 		if done {
-			return away, nil
+			return unreachableSites, nil
 		}
-		if err := wait.For(ctx, poll); err != nil {
+		if err := wait.For(ctx, pollInterval); err != nil {
 			return nil, err
 		}
 	}

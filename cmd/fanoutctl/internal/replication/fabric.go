@@ -14,11 +14,11 @@ import (
 
 // fabric is the tree of sites at one moment.
 type fabric struct {
-	asOf    *time.Time
-	groups  []view.Group
-	members []member                 // of all groups
-	below   map[string]bool          // the sites below headquarters
-	names   map[string][]rename.Rule // registry.names by site
+	asOf                *time.Time
+	groups              []view.Group
+	members             []member                 // of all groups
+	isBelowHeadquarters map[string]bool          // the sites below headquarters
+	renameRules         map[string][]rename.Rule // registry.names by site
 }
 
 // member is a site of the tree.
@@ -27,46 +27,46 @@ type member struct {
 	takeovers []string // the names of those that it reports
 }
 
-func fabricOf(r *adminv1.TreeResponse) fabric {
-	tree := view.TreeOf(r)
-	f := fabric{asOf: tree.AsOf, groups: tree.Groups, below: map[string]bool{}, names: map[string][]rename.Rule{}}
+func fabricOf(resp *adminv1.TreeResponse) fabric {
+	tree := view.TreeOf(resp)
+	f := fabric{asOf: tree.AsOf, groups: tree.Groups, isBelowHeadquarters: map[string]bool{}, renameRules: map[string][]rename.Rule{}}
 	for i, g := range f.groups {
-		for j, m := range r.GetGroups()[i].GetMembers() { // TreeOf keeps the order
+		for j, m := range resp.GetGroups()[i].GetMembers() { // TreeOf keeps the order
 			f.members = append(f.members, member{Member: g.Members[j], takeovers: m.GetShadow().GetTakenOver()})
-			f.below[m.GetSite()] = f.below[m.GetSite()] || isBelow(g)
+			f.isBelowHeadquarters[m.GetSite()] = f.isBelowHeadquarters[m.GetSite()] || isBelowHeadquarters(g)
 			for _, n := range m.GetRegistryNames() {
-				f.names[m.GetSite()] = append(f.names[m.GetSite()], rename.Rule{Match: n.GetMatch(), As: n.GetAs()})
+				f.renameRules[m.GetSite()] = append(f.renameRules[m.GetSite()], rename.Rule{Match: n.GetMatch(), As: n.GetAs()})
 			}
 		}
 	}
 	return f
 }
 
-// isBelow reports whether a group is below headquarters.
-func isBelow(g view.Group) bool { return strings.Contains(g.Group, "/") }
+// isBelowHeadquarters reports whether a group is below headquarters.
+func isBelowHeadquarters(g view.Group) bool { return strings.Contains(g.Group, "/") }
 
 func inShadowMode(m member) bool { return m.Mode != "" }
 
-func unreachable(m member) bool { return states.Site(m.State) == states.Unreachable }
+func isUnreachable(m member) bool { return states.Site(m.State) == states.Unreachable }
 
-// at returns the members with some names, in the order of the tree.
-func (f fabric) at(sites []string) []member {
+// membersNamed returns the members with some names, in the order of the tree.
+func (f fabric) membersNamed(sites []string) []member {
 	return filter(f.members, func(m member) bool { return slices.Contains(sites, m.Site) })
 }
 
-// watching returns the sites that have a registry and are in shadow mode.
-func (f fabric) watching() []member {
+// shadowMembers returns the sites that have a registry and are in shadow mode.
+func (f fabric) shadowMembers() []member {
 	return filter(f.members, func(m member) bool { return inShadowMode(m) && m.RegistryType != "none" })
 }
 
-// live returns those of some sites that have a registry and are not in shadow mode.
-func (f fabric) live(sites []string) (live []string) {
-	for _, m := range f.at(sites) {
+// liveSites returns those of some sites that have a registry and are not in shadow mode.
+func (f fabric) liveSites(sites []string) (names []string) {
+	for _, m := range f.membersNamed(sites) {
 		if !inShadowMode(m) && m.Registry != "" {
-			live = append(live, m.Site)
+			names = append(names, m.Site)
 		}
 	}
-	return live
+	return names
 }
 
 // sitesAt returns the sites beside a registry of Harbor. It returns none if several registries may be meant.

@@ -23,8 +23,8 @@ const (
 	maxReceiptRefs = 1000
 )
 
-// read returns the rules of Harbor and what the fabric has taken over.
-func (m Migration) read(ctx context.Context) (*state, error) {
+// readState returns the rules of Harbor and what the fabric has taken over.
+func (m Migration) readState(ctx context.Context) (*state, error) {
 	policies, err := m.Harbor.Policies(ctx)
 	if err != nil {
 		return nil, err
@@ -46,28 +46,28 @@ func (m Migration) read(ctx context.Context) (*state, error) {
 
 // readSupply returns what headquarters would deliver in place of some rules.
 func (m Migration) readSupply(ctx context.Context, s *state, list []harborRule) (sup supply, err error) {
-	hq := ""
+	headquarters := ""
 	groups := []string{}
 	for _, g := range s.fabric.groups {
 		switch {
-		case !isBelow(g):
-			hq = g.Group
+		case !isBelowHeadquarters(g):
+			headquarters = g.Group
 			groups = append(groups, g.Group)
-		case slices.ContainsFunc(list, func(x harborRule) bool { return x.reaches(g) || x.leaves(g) }):
+		case slices.ContainsFunc(list, func(rule harborRule) bool { return rule.sendsToGroup(g) || rule.sendsFromGroup(g) }):
 			groups = append(groups, g.Group)
 		}
 	}
-	if sup.groups, err = collect(ctx, groups, m.Fabric.Group); err != nil {
+	if sup.groups, err = fetchAll(ctx, groups, m.Fabric.Group); err != nil {
 		return sup, err
 	}
-	sup.publish = sup.groups[hq].GetSettings().GetPublish()
-	here, err := m.readRepositories(ctx)
+	sup.publish = sup.groups[headquarters].GetSettings().GetPublish()
+	inHarbor, err := m.readRepositories(ctx)
 	if err != nil {
 		return sup, err
 	}
 	sup.unpublished = map[int64][]string{}
-	for _, x := range list {
-		if sup.unpublished[x.policy.ID], err = m.firstTagged(ctx, s.unknownOf(x, here)); err != nil {
+	for _, rule := range list {
+		if sup.unpublished[rule.policy.ID], err = m.firstWithTags(ctx, s.unpublishedRepositories(rule, inHarbor)); err != nil {
 			return sup, err
 		}
 	}
@@ -87,8 +87,8 @@ func (m Migration) readRepositories(ctx context.Context) ([]string, error) {
 	}), err
 }
 
-// firstTagged returns as many repositories with tags as a note names. Harbor also lists emptied repositories.
-func (m Migration) firstTagged(ctx context.Context, repositories []string) (found []string, err error) {
+// firstWithTags returns as many repositories with tags as a note names. Harbor also lists emptied repositories.
+func (m Migration) firstWithTags(ctx context.Context, repositories []string) (found []string, err error) {
 	for _, name := range repositories {
 		tagged, err := m.Harbor.HasTags(ctx, name)
 		if err != nil {
@@ -105,56 +105,56 @@ func (m Migration) firstTagged(ctx context.Context, repositories []string) (foun
 }
 
 // observe returns what the sites lack, and the runs of the rules since a time.
-func (m Migration) observe(ctx context.Context, s *state, since time.Time) (o observation, err error) {
+func (m Migration) observe(ctx context.Context, s *state, since time.Time) (observed observation, err error) {
 	var sites []string
-	for _, site := range s.fabric.watching() {
+	for _, site := range s.fabric.shadowMembers() {
 		sites = append(sites, site.Site)
 	}
-	for _, x := range s.rules {
-		sites = append(sites, x.sites...)
+	for _, rule := range s.rules {
+		sites = append(sites, rule.sites...)
 	}
-	if o.backlogs, err = collect(ctx, sites, m.readBacklog); err != nil {
-		return o, err
+	if observed.backlogs, err = fetchAll(ctx, sites, m.readBacklog); err != nil {
+		return observed, err
 	}
 	var labeled []image
-	o.runs = map[int64][]harbor.Execution{}
-	for _, x := range s.rules {
-		if o.runs[x.policy.ID], err = m.readRuns(ctx, x, since); err != nil {
-			return o, err
+	observed.runs = map[int64][]harbor.Execution{}
+	for _, rule := range s.rules {
+		if observed.runs[rule.policy.ID], err = m.readRuns(ctx, rule, since); err != nil {
+			return observed, err
 		}
-		if x.ByLabel() && !x.policy.Pulls() {
-			for _, d := range o.selected(x) {
-				labeled = append(labeled, x.imageOf(d))
+		if rule.ByLabel() && !rule.policy.Pulls() {
+			for _, d := range observed.differencesOf(rule) {
+				labeled = append(labeled, rule.imageOf(d))
 			}
 		}
 	}
-	o.labels, err = collect(ctx, labeled, func(ctx context.Context, i image) (labels, error) {
+	observed.labels, err = fetchAll(ctx, labeled, func(ctx context.Context, i image) (labels, error) {
 		names, err := m.Harbor.Labels(ctx, i.repository, i.reference)
 		if harbor.IsNotFound(err) {
 			return labels{missing: true}, nil
 		}
 		return labels{names: names}, err
 	})
-	return o, err
+	return observed, err
 }
 
 // readBacklog returns what a site does not show as the catalog says.
-func (m Migration) readBacklog(ctx context.Context, site string) (b backlog, err error) {
+func (m Migration) readBacklog(ctx context.Context, site string) (result backlog, err error) {
 	listed := uint64(0)
 	err = m.Fabric.Pending(ctx, site, func(page *adminv1.PendingResponse) {
 		listed += uint64(len(page.GetRefs()))
-		b.partial = page.GetRefsTotal() > listed
-		served := m.lookNow(ctx, site, page.GetRefs())
-		for _, x := range page.GetRefs() {
-			at := x.GetAt()
-			digest, asked := served[x.GetRef()]
-			if !asked {
+		result.partial = page.GetRefsTotal() > listed
+		served := m.readServedDigests(ctx, site, page.GetRefs())
+		for _, pending := range page.GetRefs() {
+			at := pending.GetAt()
+			digest, wasLookedUp := served[pending.GetRef()]
+			if !wasLookedUp {
 				digest = at.GetDigest()
 			} else if digest == at.GetWant() {
 				continue
 			}
-			b.differences = append(b.differences, view.ShadowDifference{
-				Ref:    x.GetRef(),
+			result.differences = append(result.differences, view.ShadowDifference{
+				Ref:    pending.GetRef(),
 				Site:   site,
 				Digest: digest,
 				Want:   at.GetWant(),
@@ -162,17 +162,17 @@ func (m Migration) readBacklog(ctx context.Context, site string) (b backlog, err
 			})
 		}
 	})
-	return b, err
+	return result, err
 }
 
-// lookNow returns what the registry of a site shows now. The site's own report is late, because nothing tells
+// readServedDigests returns what the registry of a site shows now. The site's own report is late, because nothing tells
 // it when a run of a rule has ended.
-func (m Migration) lookNow(ctx context.Context, site string, pending []*adminv1.PendingAtSite) map[string]string {
+func (m Migration) readServedDigests(ctx context.Context, site string, pending []*adminv1.PendingAtSite) map[string]string {
 	var refs []string
-	for _, x := range pending[:min(len(pending), maxReceiptRefs)] {
+	for _, entry := range pending[:min(len(pending), maxReceiptRefs)] {
 		// A site with very many pending refs does not report their digests.
-		if at := x.GetAt(); at.GetDigest() != at.GetWant() || at.GetDigest() == "" {
-			refs = append(refs, x.GetRef())
+		if at := entry.GetAt(); at.GetDigest() != at.GetWant() || at.GetDigest() == "" {
+			refs = append(refs, entry.GetRef())
 		}
 	}
 	if len(refs) == 0 {
@@ -183,12 +183,12 @@ func (m Migration) lookNow(ctx context.Context, site string, pending []*adminv1.
 }
 
 // readRuns returns the runs of a rule since a time, newest first.
-func (m Migration) readRuns(ctx context.Context, x harborRule, since time.Time) (runs []harbor.Execution, err error) {
-	for e, err := range m.Harbor.Executions(ctx, x.policy.ID) {
-		if err != nil || e.Started.Before(since) {
+func (m Migration) readRuns(ctx context.Context, rule harborRule, since time.Time) (runs []harbor.Execution, err error) {
+	for run, err := range m.Harbor.Executions(ctx, rule.policy.ID) {
+		if err != nil || run.Started.Before(since) {
 			return runs, err
 		}
-		runs = append(runs, e)
+		runs = append(runs, run)
 	}
 	return runs, nil
 }
@@ -199,20 +199,20 @@ func (x harborRule) imageOf(d view.ShadowDifference) image {
 	return image{x.Source(ref.Repository), cmp.Or(d.Want, d.Digest, ref.Tag)}
 }
 
-// collect calls get once for each distinct key, several at a time. It stops at the first error.
-func collect[K comparable, V any](ctx context.Context, keys []K, get func(context.Context, K) (V, error)) (
+// fetchAll calls get once for each distinct key, several at a time. It stops at the first error.
+func fetchAll[K comparable, V any](ctx context.Context, keys []K, get func(context.Context, K) (V, error)) (
 	map[K]V, error,
 ) {
 	var mu sync.Mutex
 	values := map[K]V{}
-	asked := map[K]bool{}
+	started := map[K]bool{}
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(parallelCalls)
 	for _, key := range keys {
-		if asked[key] {
+		if started[key] {
 			continue
 		}
-		asked[key] = true
+		started[key] = true
 		g.Go(func() error {
 			value, err := get(ctx, key)
 			mu.Lock()

@@ -20,7 +20,7 @@ import (
 // maxNamed is the number of names that a note lists.
 const maxNamed = 3
 
-func some(names []string) string { return phrase.List(names, maxNamed) }
+func shortList(names []string) string { return phrase.List(names, maxNamed) }
 
 // supply is what headquarters would deliver in place of some rules.
 type supply struct {
@@ -37,12 +37,12 @@ type review struct {
 	rule   harborRule
 
 	notes []string
-	// unseen means that the sites may show other images than they have reported.
-	unseen bool
+	// mayDiffer means that the sites may show other images than they have reported.
+	mayDiffer bool
 }
 
-func (s *state) review(x harborRule, sup supply) *review {
-	r := &review{state: s, supply: sup, rule: x, notes: []string{}}
+func (s *state) review(rule harborRule, sup supply) *review {
+	r := &review{state: s, supply: sup, rule: rule, notes: []string{}}
 	r.checkSites()
 	r.checkSource()
 	r.checkLeftOver()
@@ -62,26 +62,26 @@ func (r *review) note(format string, args ...any) {
 // noteList adds a note that begins its arguments with some names, unless there are none.
 func (r *review) noteList(format string, names []string, args ...any) {
 	if len(names) > 0 {
-		r.note(format, append([]any{some(names)}, args...)...)
+		r.note(format, append([]any{shortList(names)}, args...)...)
 	}
 }
 
-// fromHeadquarters reports whether the registry that sends is known to belong to headquarters.
-func (r *review) fromHeadquarters() bool {
-	return len(r.rule.from) > 0 && !r.fabric.below[r.rule.from[0]]
+// sendsFromHeadquarters reports whether the registry that sends is known to belong to headquarters.
+func (r *review) sendsFromHeadquarters() bool {
+	return len(r.rule.sourceSites) > 0 && !r.fabric.isBelowHeadquarters[r.rule.sourceSites[0]]
 }
 
 func (r *review) checkSites() {
-	for _, m := range r.fabric.at(r.rule.sites) {
-		if text := doubt(m); text != "" {
+	for _, m := range r.fabric.membersNamed(r.rule.sites) {
+		if text := whyUnreliable(m); text != "" {
 			r.notes = append(r.notes, text)
-			r.unseen = true
+			r.mayDiffer = true
 		}
 	}
 }
 
-// doubt returns why the report of a site can't be relied on, or "" if it can.
-func doubt(m member) string {
+// whyUnreliable returns why the report of a site can't be relied on, or "" if it can.
+func whyUnreliable(m member) string {
 	switch states.Site(m.State) {
 	case states.Unreachable:
 		since := ""
@@ -100,12 +100,12 @@ func doubt(m member) string {
 }
 
 func (r *review) checkSource() {
-	if len(r.rule.selected) > 0 || r.fromHeadquarters() {
+	if len(r.rule.selected) > 0 || r.sendsFromHeadquarters() {
 		return
 	}
 	r.note("headquarters has no image in %s, so fanout would deliver nothing",
 		strings.Join(rules.Repositories(r.rule.policy), ", "))
-	if len(r.rule.from) == 0 {
+	if len(r.rule.sourceSites) == 0 {
 		r.note("no site has the registry that sends, so its names for images are not known. " +
 			"fanoutctl tree --wide shows the addresses")
 	}
@@ -113,16 +113,16 @@ func (r *review) checkSource() {
 
 func (r *review) checkLeftOver() {
 	text := "fanout still delivers %s, which a rule of this name sent earlier, and a cutover of this rule ends that"
-	if !r.rule.noted() {
+	if !r.rule.hasCutoverNote() {
 		text += ". To keep it, give this rule another name in Harbor first"
 	}
-	r.noteList(text, r.leftOver(r.rule))
+	r.noteList(text, r.leftOverPatterns(r.rule))
 }
 
 // checkSettings notes filters and triggers that fanout does not have, and who propagates deletions.
 func (r *review) checkSettings() {
 	policy := *r.rule.policy
-	if r.tagsAgree() {
+	if r.tagFiltersAgree() {
 		policy.Filters = slices.DeleteFunc(slices.Clone(policy.Filters),
 			func(f harbor.Filter) bool { return f.Type == harbor.FilterTag })
 	}
@@ -149,75 +149,77 @@ func (r *review) checkMasters() {
 // checkSelection notes where the patterns of a takeover select more or less than the rule.
 func (r *review) checkSelection() {
 	r.checkTags()
-	r.noteList("fanout would also deliver %s, since no pattern leaves them out", r.rule.beyond)
-	r.noteList("of the repositories like %s, fanout would only deliver those that exist now", r.rule.alone)
+	r.noteList("fanout would also deliver %s, since no pattern leaves them out", r.rule.extraRepositories)
+	r.noteList("of the repositories like %s, fanout would only deliver those that exist now", r.rule.individualRepositories)
 }
 
 // checkNames notes one repository that would get another name at a site than it gets from the rule. A rule can
 // give two repositories the same name, and fanout can't.
 func (r *review) checkNames() {
-	mixed := ""
+	mixedNote := ""
 	for _, site := range r.rule.sites {
-		names, _ := rename.New(r.fabric.names[site])
+		renames, _ := rename.New(r.fabric.renameRules[site])
 		owners := map[string]string{} // the repositories on whose names both agree, by these names
 		for _, repository := range r.rule.selected {
-			if want, ok := r.rule.Destination(repository); ok && names.Name(repository) == want {
-				owners[want] = repository
+			if ruleName, ok := r.rule.Destination(repository); ok && renames.Name(repository) == ruleName {
+				owners[ruleName] = repository
 			}
 		}
 		for _, repository := range r.rule.selected {
-			want, ok := r.rule.Destination(repository)
-			switch have := names.Name(repository); {
-			case !ok || have == want:
-			case owners[want] != "":
-				mixed = fmt.Sprintf("the rule mixes %s and %s in %s; fanout does not: at %s, the first is %s",
-					repository, owners[want], want, site, have)
+			ruleName, ok := r.rule.Destination(repository)
+			switch fanoutName := renames.Name(repository); {
+			case !ok || fanoutName == ruleName:
+			case owners[ruleName] != "":
+				mixedNote = fmt.Sprintf("the rule mixes %s and %s in %s; fanout does not: at %s, the first is %s",
+					repository, owners[ruleName], ruleName, site, fanoutName)
 			default:
 				r.note("at %s, fanout names a repository %s, and the rule %s. "+
-					"Set registry.names there; fanoutctl harbor import-rules writes it", site, have, want)
+					"Set registry.names there; fanoutctl harbor import-rules writes it", site, fanoutName, ruleName)
 				return
 			}
 		}
 	}
-	if mixed != "" {
-		r.notes = append(r.notes, mixed)
+	if mixedNote != "" {
+		r.notes = append(r.notes, mixedNote)
 	}
 }
 
 // checkGroups notes what the rule's groups would not get. Headquarters gets everything.
 func (r *review) checkGroups() {
 	for _, g := range r.fabric.groups {
-		if !isBelow(g) || !r.rule.reaches(g) {
+		if !isBelowHeadquarters(g) || !r.rule.sendsToGroup(g) {
 			continue
 		}
-		d := r.supply.groups[g.Group]
-		granted := func(name string) bool { return catalog.MayHave(r.access, g.Group, name) }
-		subscribed := func(name string) bool { return d.GetDemand() == nil || catalog.MatchScope(d.GetDemand(), name) }
-		if slices.ContainsFunc(r.rule.selected, func(name string) bool { return !granted(name) || !subscribed(name) }) {
-			r.unseen = true
+		description := r.supply.groups[g.Group]
+		isGranted := func(name string) bool { return catalog.MayHave(r.access, g.Group, name) }
+		isSubscribed := func(name string) bool {
+			return description.GetDemand() == nil || catalog.MatchScope(description.GetDemand(), name)
+		}
+		if slices.ContainsFunc(r.rule.selected, func(name string) bool { return !isGranted(name) || !isSubscribed(name) }) {
+			r.mayDiffer = true
 		}
 		r.noteList("nobody would deliver %s to %s, since headquarters does not grant it: see fanoutctl get access -o yaml",
-			r.rule.outside(granted), g.Group)
+			r.rule.undelivered(isGranted), g.Group)
 		r.noteList("nobody would deliver %s to %s, which does not subscribe to it: "+
-			"add it to subscribe.repositories of all agents there, and restart them", r.rule.outside(subscribed), g.Group)
-		if keep := int(d.GetKeep()); keep > 0 && r.maxTagCount() > keep {
+			"add it to subscribe.repositories of all agents there, and restart them", r.rule.undelivered(isSubscribed), g.Group)
+		if keep := int(description.GetKeep()); keep > 0 && r.maxTagCount() > keep {
 			r.note("%s keeps only the newest tags of each repository (subscribe.keep: %d), and the rule sends all",
 				g.Group, keep)
 		}
 	}
 }
 
-// outside returns what a group does not get of a rule: a pattern if it gets nothing of it or nothing new, and
+// undelivered returns what a group does not get of a rule: a pattern if it gets nothing of it or nothing new, and
 // otherwise repositories.
-func (x harborRule) outside(gets func(string) bool) (names []string) {
-	for _, p := range x.patterns {
-		all := filter(x.selected, func(name string) bool { return catalog.MatchPatterns([]string{p}, nil, name) })
-		lacks := filter(all, func(name string) bool { return !gets(name) })
+func (x harborRule) undelivered(isDelivered func(string) bool) (names []string) {
+	for _, pattern := range x.patterns {
+		matching := filter(x.selected, func(name string) bool { return catalog.MatchPatterns([]string{pattern}, nil, name) })
+		missing := filter(matching, func(name string) bool { return !isDelivered(name) })
 		// A star matches itself, so a pattern without other wildcards can be compared like a name.
-		if !strings.ContainsAny(p, `{[?\`) && !gets(p) && (len(lacks) == len(all) || len(lacks) == 0) {
-			lacks = []string{p}
+		if !strings.ContainsAny(pattern, `{[?\`) && !isDelivered(pattern) && (len(missing) == len(matching) || len(missing) == 0) {
+			missing = []string{pattern}
 		}
-		names = append(names, lacks...)
+		names = append(names, missing...)
 	}
 	return distinct(names)
 }
@@ -236,44 +238,44 @@ func (r *review) maxTagCount() (maxCount int) {
 
 func (r *review) checkUnpublished() {
 	names := r.supply.unpublished[r.rule.policy.ID]
-	r.unseen = r.unseen || len(names) > 0
-	if r.fromHeadquarters() {
+	r.mayDiffer = r.mayDiffer || len(names) > 0
+	if r.sendsFromHeadquarters() {
 		r.noteList("nobody would deliver %s, which headquarters has not published: see fanoutctl publish --existing", names)
 	} else {
 		r.noteList("nobody would deliver %s, which headquarters does not have: push such images there", names)
 	}
 }
 
-// unknownOf returns those repositories of Harbor that a rule sends, and that are not in the catalog. A rule that
+// unpublishedRepositories returns those repositories of Harbor that a rule sends, and that are not in the catalog. A rule that
 // pulls has none: its source is another Harbor, which may need another login.
-func (s *state) unknownOf(x harborRule, repositories []string) []string {
-	if x.policy.Pulls() {
+func (s *state) unpublishedRepositories(rule harborRule, repositories []string) []string {
+	if rule.policy.Pulls() {
 		return nil
 	}
-	known := map[string]bool{x.Source(registry.MarkerRepository): true, x.Source(registry.ScratchRepository): true}
+	known := map[string]bool{rule.Source(registry.MarkerRepository): true, rule.Source(registry.ScratchRepository): true}
 	for _, repository := range s.repositories {
-		known[x.Source(repository)] = true
+		known[rule.Source(repository)] = true
 	}
-	return filter(repositories, func(name string) bool { return x.Sends(name) && !known[name] })
+	return filter(repositories, func(name string) bool { return rule.Sends(name) && !known[name] })
 }
 
 // The following checks are only in the report. A cutover ends what they find.
 
-// checkBoth notes why Harbor and fanout both deliver images of the rule.
-func (r *review) checkBoth() {
-	x := r.rule
-	switch live := r.fabric.live(x.sites); {
-	case !x.enabled():
-	case r.replaced(x):
+// checkDoubleDelivery notes why Harbor and fanout both deliver images of the rule.
+func (r *review) checkDoubleDelivery() {
+	rule := r.rule
+	switch live := r.fabric.liveSites(rule.sites); {
+	case !rule.isEnabled():
+	case r.isReplaced(rule):
 		r.note("the rule is enabled again, so Harbor and fanout both deliver, and tags may go back to older images: " +
 			"run the cutover again, or undo it")
 	case len(live) > 0:
 		r.noteList("Harbor and fanout both deliver, and tags may go back to older images, since these sites are not "+
 			`in shadow mode: %s. Set "mode: shadow" there and restart the agents, or replace the rule`, live)
 	default:
-		others := namesOf(r.overlapping(x, r.replaced))
-		for _, t := range r.delivering(x) {
-			if name := r.title(t); !slices.Contains(others, name) {
+		others := ruleNames(r.overlappingRules(rule, r.isReplaced))
+		for _, t := range r.overlappingTakeovers(rule) {
+			if name := r.displayName(t); !slices.Contains(others, name) {
 				others = append(others, name)
 			}
 		}
@@ -284,9 +286,9 @@ func (r *review) checkBoth() {
 
 // checkHolds notes that the rule copies the tags by which fanout keeps content in the registry that sends.
 func (r *review) checkHolds() {
-	holds := func(m member) bool { return !inShadowMode(m) || len(m.takeovers) > 0 }
-	x := r.rule
-	if x.enabled() && x.Tag(registry.HoldPrefix+"0123456789ab") && slices.ContainsFunc(r.fabric.at(x.from), holds) {
+	createsHolds := func(m member) bool { return !inShadowMode(m) || len(m.takeovers) > 0 }
+	rule := r.rule
+	if rule.isEnabled() && rule.Tag(registry.HoldPrefix+"0123456789ab") && slices.ContainsFunc(r.fabric.membersNamed(rule.sourceSites), createsHolds) {
 		r.note("the rule also copies the tags %s*, by which fanout keeps deleted images for some days. "+
 			"If the rule is to stay, let its tag filter exclude them", registry.HoldPrefix)
 	}

@@ -14,7 +14,7 @@ import (
 // Report compares the destinations of all rules with what fanout would deliver there. It lists the runs that
 // have failed since a time.
 func (m Migration) Report(ctx context.Context, since time.Time) (doc view.ShadowReport, err error) {
-	s, err := m.read(ctx)
+	s, err := m.readState(ctx)
 	if err != nil {
 		return doc, err
 	}
@@ -22,11 +22,11 @@ func (m Migration) Report(ctx context.Context, since time.Time) (doc view.Shadow
 	if err != nil {
 		return doc, err
 	}
-	o, err := m.observe(ctx, s, since)
+	observed, err := m.observe(ctx, s, since)
 	if err != nil {
 		return doc, err
 	}
-	return s.report(sup, o), nil
+	return s.report(sup, observed), nil
 }
 
 // Differs reports whether a report has images that differ at headquarters or at the destination of a rule.
@@ -61,12 +61,12 @@ type labels struct {
 	missing bool // Harbor does not have the image
 }
 
-// selected returns the differences at the sites of a rule whose repository and tag it selects.
-func (o observation) selected(x harborRule) []view.ShadowDifference {
+// differencesOf returns the differences at the sites of a rule whose repository and tag it selects.
+func (o observation) differencesOf(rule harborRule) []view.ShadowDifference {
 	found := []view.ShadowDifference{}
-	for _, site := range x.sites {
+	for _, site := range rule.sites {
 		for _, d := range o.backlogs[site].differences {
-			if ref, err := catalog.ParseRef(d.Ref); err == nil && x.Repository(ref.Repository) && x.Tag(ref.Tag) {
+			if ref, err := catalog.ParseRef(d.Ref); err == nil && rule.Repository(ref.Repository) && rule.Tag(ref.Tag) {
 				found = append(found, d)
 			}
 		}
@@ -74,76 +74,76 @@ func (o observation) selected(x harborRule) []view.ShadowDifference {
 	return found
 }
 
-func (s *state) report(sup supply, o observation) view.ShadowReport {
+func (s *state) report(sup supply, observed observation) view.ShadowReport {
 	doc := view.ShadowReport{SchemaVersion: view.SchemaVersion, AsOf: s.fabric.asOf, Rules: []view.ShadowRule{}}
 	listed := map[view.ShadowDifference]bool{}
-	for _, x := range s.rules {
-		part := s.reportRule(x, sup, o)
+	for _, rule := range s.rules {
+		part := s.reportRule(rule, sup, observed)
 		doc.Rules = append(doc.Rules, part)
 		for _, d := range part.Differences {
 			listed[d] = true
 		}
 	}
-	for _, t := range s.orphans() {
-		if s.isOwn(t) && s.matters(t) {
-			doc.Deleted = append(doc.Deleted, s.title(t))
+	for _, t := range s.orphanedTakeovers() {
+		if s.isOwn(t) && s.hasEffect(t) {
+			doc.Deleted = append(doc.Deleted, s.displayName(t))
 		}
 	}
-	for _, m := range s.fabric.watching() {
-		b := o.backlogs[m.Site]
-		rest := filter(b.differences, func(d view.ShadowDifference) bool { return !listed[d] })
-		if s.fabric.below[m.Site] {
-			doc.Others = append(doc.Others, rest...)
+	for _, m := range s.fabric.shadowMembers() {
+		siteBacklog := observed.backlogs[m.Site]
+		unlisted := filter(siteBacklog.differences, func(d view.ShadowDifference) bool { return !listed[d] })
+		if s.fabric.isBelowHeadquarters[m.Site] {
+			doc.Others = append(doc.Others, unlisted...)
 			continue
 		}
-		doc.Headquarters = append(doc.Headquarters, rest...)
-		if text := doubt(m); text != "" {
+		doc.Headquarters = append(doc.Headquarters, unlisted...)
+		if text := whyUnreliable(m); text != "" {
 			doc.Notes = append(doc.Notes, text)
 		}
-		if b.partial {
+		if siteBacklog.partial {
 			doc.Notes = append(doc.Notes, m.Site+" has more differences than it reports")
 		}
 	}
 	return doc
 }
 
-func (s *state) reportRule(x harborRule, sup supply, o observation) view.ShadowRule {
+func (s *state) reportRule(rule harborRule, sup supply, observed observation) view.ShadowRule {
 	out := view.ShadowRule{
-		Rule:         x.policy.Name,
-		Enabled:      x.enabled(),
-		Replaced:     s.replaced(x),
-		Repositories: rules.Repositories(x.policy),
-		Destination:  x.destination,
-		Sites:        append([]string{}, x.sites...),
-		Differences:  o.selected(x),
-		Partial:      slices.ContainsFunc(x.sites, func(site string) bool { return o.backlogs[site].partial }),
+		Rule:         rule.policy.Name,
+		Enabled:      rule.isEnabled(),
+		Replaced:     s.isReplaced(rule),
+		Repositories: rules.Repositories(rule.policy),
+		Destination:  rule.destination,
+		Sites:        append([]string{}, rule.sites...),
+		Differences:  observed.differencesOf(rule),
+		Partial:      slices.ContainsFunc(rule.sites, func(site string) bool { return observed.backlogs[site].partial }),
 	}
-	r := s.review(x, sup)
-	out.Unfinished = x.noted() && !out.Replaced && !out.Enabled
+	r := s.review(rule, sup)
+	out.Unfinished = rule.hasCutoverNote() && !out.Replaced && !out.Enabled
 	if out.Unfinished {
 		r.note("nobody delivers these images: run the cutover again, or undo it")
 	}
-	r.checkBoth()
+	r.checkDoubleDelivery()
 	r.checkHolds()
-	if x.ByLabel() && len(out.Differences) > 0 {
-		out.Differences = r.withLabels(out.Differences, o.labels)
+	if rule.ByLabel() && len(out.Differences) > 0 {
+		out.Differences = r.filterByLabels(out.Differences, observed.labels)
 	}
 	out.Notes = r.notes
-	out.Unknown = r.unseen
-	equal := len(out.Sites) > 0 && len(out.Differences) == 0 && !out.Partial && !out.Unknown
-	out.Failures = failedRuns(o.runs[x.policy.ID], equal)
+	out.Unknown = r.mayDiffer
+	isInSync := len(out.Sites) > 0 && len(out.Differences) == 0 && !out.Partial && !out.Unknown
+	out.Failures = failedRuns(observed.runs[rule.policy.ID], isInSync)
 	return out
 }
 
-// withLabels removes the differences whose labels the rule does not select. It notes where labels are unknown.
-func (r *review) withLabels(all []view.ShadowDifference, known map[image]labels) []view.ShadowDifference {
+// filterByLabels removes the differences whose labels the rule does not select. It notes where labels are unknown.
+func (r *review) filterByLabels(differences []view.ShadowDifference, labelsByImage map[image]labels) []view.ShadowDifference {
 	if r.rule.policy.Pulls() {
 		r.note("labels were not compared, since they are in another Harbor")
-		return all
+		return differences
 	}
 	missing := 0
-	all = slices.DeleteFunc(all, func(d view.ShadowDifference) bool {
-		l := known[r.rule.imageOf(d)]
+	differences = slices.DeleteFunc(differences, func(d view.ShadowDifference) bool {
+		l := labelsByImage[r.rule.imageOf(d)]
 		if l.missing {
 			missing++
 		}
@@ -152,23 +152,23 @@ func (r *review) withLabels(all []view.ShadowDifference, known map[image]labels)
 	if missing > 0 {
 		r.note("this Harbor does not have %d of the images below, so their labels were not compared", missing)
 	}
-	return all
+	return differences
 }
 
 // failedRuns returns the runs that have failed. repaired means that the destination lacks nothing now.
 func failedRuns(runs []harbor.Execution, repaired bool) []view.FailedRun {
 	failed := []view.FailedRun{}
-	for _, e := range runs {
+	for _, run := range runs {
 		switch {
-		case e.Status == "Failed":
+		case run.Status == "Failed":
 			failed = append(failed, view.FailedRun{
-				Started:  e.Started,
-				Tasks:    e.Total,
-				Failed:   e.Failed,
-				Message:  e.Message,
+				Started:  run.Started,
+				Tasks:    run.Total,
+				Failed:   run.Failed,
+				Message:  run.Message,
 				Repaired: repaired,
 			})
-		case e.Status == "Succeed" && e.Trigger != harbor.TriggerEvent: // it sent all that was missing, not one push
+		case run.Status == "Succeed" && run.Trigger != harbor.TriggerEvent: // it sent all that was missing, not one push
 			repaired = true
 		}
 	}

@@ -111,8 +111,8 @@ func TestReview(t *testing.T) {
 		images := []catalog.Ref{{Repository: "app/db", Tag: "1"}, {Repository: "app/web", Tag: "1"}, {Repository: "app/web", Tag: "2"}}
 		s := newState(hqURL, []harbor.Policy{f.policy}, tree, images, f.access)
 		r := s.review(s.rules[0], f.supply)
-		if len(r.notes) != min(len(tt.note), 1) || !strings.Contains(strings.Join(r.notes, ""), tt.note) || r.unseen != tt.unseen {
-			t.Errorf("got %q and unseen %v, want %q and %v", r.notes, r.unseen, tt.note, tt.unseen)
+		if len(r.notes) != min(len(tt.note), 1) || !strings.Contains(strings.Join(r.notes, ""), tt.note) || r.mayDiffer != tt.unseen {
+			t.Errorf("got %q and unseen %v, want %q and %v", r.notes, r.mayDiffer, tt.note, tt.unseen)
 		}
 	}
 }

@@ -37,63 +37,63 @@ func newState(url string, policies []harbor.Policy, f fabric, images []catalog.R
 // harborRule is a replication rule, with what the fabric knows of its two ends.
 type harborRule struct {
 	*rules.Selection
-	policy      *harbor.Policy
-	name        string   // of its takeover
-	from        []string // the sites beside the registry that sends
-	destination string   // the address of the registry that receives
-	sites       []string // the sites beside that registry
+	policy       *harbor.Policy
+	takeoverName string   // of its takeover
+	sourceSites  []string // the sites beside the registry that sends
+	destination  string   // the address of the registry that receives
+	sites        []string // the sites beside that registry
 
-	selected []string        // the repositories of headquarters that it sends
-	targets  map[string]bool // their names at the destination
+	selected         []string        // the repositories of headquarters that it sends
+	destinationNames map[string]bool // their names at the destination
 	// patterns are what fanout delivers in its place. See Selection.Patterns for beyond and alone.
-	patterns, beyond, alone []string
+	patterns, extraRepositories, individualRepositories []string
 }
 
-func (s *state) ruleOf(p *harbor.Policy) harborRule {
+func (s *state) ruleOf(policy *harbor.Policy) harborRule {
 	source := harbor.Registry{URL: s.url}
-	destination := p.Destination
-	if p.Pulls() {
-		source, destination = p.Source, source
+	destination := policy.Destination
+	if policy.Pulls() {
+		source, destination = policy.Source, source
 	}
-	x := harborRule{
-		policy:      p,
-		name:        s.takeoverName(p),
-		from:        s.fabric.sitesAt(source),
-		destination: cleanURL(destination.URL),
-		sites:       s.fabric.sitesAt(destination),
-		targets:     map[string]bool{},
+	rule := harborRule{
+		policy:           policy,
+		takeoverName:     s.takeoverName(policy),
+		sourceSites:      s.fabric.sitesAt(source),
+		destination:      cleanURL(destination.URL),
+		sites:            s.fabric.sitesAt(destination),
+		destinationNames: map[string]bool{},
 	}
-	if t, ok := s.takeover(x.name); ok && len(x.sites) == 0 { // a person has named them
-		x.sites = t.sites
+	if t, ok := s.findTakeover(rule.takeoverName); ok && len(rule.sites) == 0 { // a person has named them
+		rule.sites = t.sites
 	}
 	var names []rename.Rule
-	if len(x.from) > 0 {
-		names = s.fabric.names[x.from[0]]
+	if len(rule.sourceSites) > 0 {
+		names = s.fabric.renameRules[rule.sourceSites[0]]
 	}
-	x.Selection = rules.Select(p, names)
-	x.selected = filter(s.repositories, x.Repository)
-	x.patterns, x.beyond, x.alone = x.Patterns(s.repositories)
-	for _, repository := range x.selected {
-		if name, ok := x.Destination(repository); ok {
-			x.targets[name] = true
+	rule.Selection = rules.Select(policy, names)
+	rule.selected = filter(s.repositories, rule.Repository)
+	rule.patterns, rule.extraRepositories, rule.individualRepositories = rule.Patterns(s.repositories)
+	for _, repository := range rule.selected {
+		if name, ok := rule.Destination(repository); ok {
+			rule.destinationNames[name] = true
 		}
 	}
-	return x
+	return rule
 }
 
-// is reports whether both are the same rule of Harbor.
-func (x harborRule) is(other harborRule) bool { return x.policy.ID == other.policy.ID }
+// isSameRule reports whether both are the same rule of Harbor.
+func (x harborRule) isSameRule(other harborRule) bool { return x.policy.ID == other.policy.ID }
 
-func (x harborRule) enabled() bool { return x.policy.Enabled }
+func (x harborRule) isEnabled() bool { return x.policy.Enabled }
 
-// noted reports whether the rule has the note by which a cutover marks it.
-func (x harborRule) noted() bool { return x.policy.ReplacedAs() != "" }
+// hasCutoverNote reports whether the rule has the note by which a cutover marks it.
+func (x harborRule) hasCutoverNote() bool { return x.policy.ReplacedAs() != "" }
 
 // sendsTo reports whether a site is beside the rule's destination.
 func (x harborRule) sendsTo(site string) bool { return slices.Contains(x.sites, site) }
 
-// reaches reports whether the rule sends to a member of a group.
-func (x harborRule) reaches(g view.Group) bool {
+// sendsToGroup reports whether the rule sends to a member of a group.
+func (x harborRule) sendsToGroup(g view.Group) bool {
 	return slices.ContainsFunc(g.Members, func(m view.Member) bool { return x.sendsTo(m.Site) })
 }
 
@@ -102,17 +102,17 @@ func (x harborRule) overlaps(other harborRule) bool {
 	if x.destination != other.destination {
 		return false
 	}
-	for name := range x.targets {
-		if other.targets[name] {
+	for name := range x.destinationNames {
+		if other.destinationNames[name] {
 			return true
 		}
 	}
 	return rules.Overlap(x.policy, other.policy)
 }
 
-// overlapping returns the other rules that match and overlap with a rule.
-func (s *state) overlapping(x harborRule, match func(harborRule) bool) []harborRule {
-	return filter(s.rules, func(other harborRule) bool { return !x.is(other) && x.overlaps(other) && match(other) })
+// overlappingRules returns the other rules that match and overlap with a rule.
+func (s *state) overlappingRules(rule harborRule, match func(harborRule) bool) []harborRule {
+	return filter(s.rules, func(other harborRule) bool { return !rule.isSameRule(other) && rule.overlaps(other) && match(other) })
 }
 
 // masters returns the sites of a rule that belong to headquarters, so that users push there, too. Their Harbor
@@ -120,17 +120,17 @@ func (s *state) overlapping(x harborRule, match func(harborRule) bool) []harborR
 // replaced a rule that sends to this Harbor.
 func (s *state) masters(x harborRule) []string {
 	for _, t := range catalog.Takeovers(s.access) {
-		if slices.ContainsFunc(x.from, func(site string) bool { return slices.Contains(t.Sites, site) }) {
+		if slices.ContainsFunc(x.sourceSites, func(site string) bool { return slices.Contains(t.Sites, site) }) {
 			return nil
 		}
 	}
-	return filter(x.sites, func(site string) bool { return !s.fabric.below[site] })
+	return filter(x.sites, func(site string) bool { return !s.fabric.isBelowHeadquarters[site] })
 }
 
-// namesOf returns the names that rules have in Harbor.
-func namesOf(list []harborRule) (names []string) {
-	for _, x := range list {
-		names = append(names, x.policy.Name)
+// ruleNames returns the names that rules have in Harbor.
+func ruleNames(list []harborRule) (names []string) {
+	for _, rule := range list {
+		names = append(names, rule.policy.Name)
 	}
 	return names
 }

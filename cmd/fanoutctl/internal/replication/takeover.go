@@ -21,7 +21,7 @@ type takeover struct {
 	name         string
 	sites        []string
 	repositories []string  // patterns of names at headquarters; none: not known
-	at           time.Time // of the last change; zero: not known
+	changedAt    time.Time // of the last change; zero: not known
 }
 
 // takeoversOf returns the takeovers in the access table, and those that only sites report. Not every user may
@@ -38,8 +38,8 @@ func takeoversOf(table *catalogv1.Access, members []member) (all []takeover) {
 	for _, stored := range catalog.Takeovers(table) {
 		t := find(stored.Rule)
 		t.repositories = append(t.repositories, stored.Repository)
-		if stored.At.After(t.at) {
-			t.at = stored.At
+		if stored.At.After(t.changedAt) {
+			t.changedAt = stored.At
 		}
 		for _, site := range stored.Sites {
 			if !slices.Contains(t.sites, site) {
@@ -48,7 +48,7 @@ func takeoversOf(table *catalogv1.Access, members []member) (all []takeover) {
 		}
 	}
 	for _, m := range members {
-		if unreachable(m) {
+		if isUnreachable(m) {
 			continue
 		}
 		for _, name := range m.takeovers {
@@ -60,14 +60,18 @@ func takeoversOf(table *catalogv1.Access, members []member) (all []takeover) {
 	return all
 }
 
-// of reports whether a takeover has the name of a rule, in either form.
-func (t takeover) of(x harborRule) bool { return t.name == x.name || t.name == x.policy.Name }
+// isNamedAfter reports whether a takeover has the name of a rule, in either form.
+func (t takeover) isNamedAfter(rule harborRule) bool {
+	return t.name == rule.takeoverName || t.name == rule.policy.Name
+}
 
-// within reports whether a rule sends to all sites of a takeover.
-func (t takeover) within(x harborRule) bool { return len(filter(t.sites, x.sendsTo)) == len(t.sites) }
+// isWithinSitesOf reports whether a rule sends to all sites of a takeover.
+func (t takeover) isWithinSitesOf(rule harborRule) bool {
+	return len(filter(t.sites, rule.sendsTo)) == len(t.sites)
+}
 
-// takeover returns the takeover with a name.
-func (s *state) takeover(name string) (takeover, bool) {
+// findTakeover returns the takeover with a name.
+func (s *state) findTakeover(name string) (takeover, bool) {
 	if i := slices.IndexFunc(s.takeovers, func(t takeover) bool { return t.name == name }); i >= 0 {
 		return s.takeovers[i], true
 	}
@@ -80,79 +84,79 @@ func (s *state) takeoverName(p *harbor.Policy) string {
 		return name
 	}
 	// A bracket ends the name in Harbor's note, and a comma in the reports of sites.
-	return strings.NewReplacer("]", "", ",", "").Replace(p.Name) + s.suffix()
+	return strings.NewReplacer("]", "", ",", "").Replace(p.Name) + s.takeoverSuffix()
 }
 
-// suffix ends the names of the takeovers for this Harbor.
-func (s *state) suffix() string {
+// takeoverSuffix ends the names of the takeovers for this Harbor.
+func (s *state) takeoverSuffix() string {
 	_, host, _ := strings.Cut(s.url, "://")
 	return "@" + host
 }
 
 // isOwn and isForeign report whether a takeover is for a rule of this Harbor, or of another one. A name without
 // a host is neither.
-func (s *state) isOwn(t takeover) bool     { return strings.HasSuffix(t.name, s.suffix()) }
+func (s *state) isOwn(t takeover) bool     { return strings.HasSuffix(t.name, s.takeoverSuffix()) }
 func (s *state) isForeign(t takeover) bool { return strings.Contains(t.name, "@") && !s.isOwn(t) }
 
-// matters reports whether a site of a takeover is in shadow mode. Other sites deliver without a takeover.
-func (s *state) matters(t takeover) bool { return len(s.fabric.live(t.sites)) < len(t.sites) }
+// hasEffect reports whether a site of a takeover is in shadow mode. Other sites deliver without a takeover.
+func (s *state) hasEffect(t takeover) bool { return len(s.fabric.liveSites(t.sites)) < len(t.sites) }
 
-// title returns the name by which users refer to a takeover.
-func (s *state) title(t takeover) string {
-	if i := slices.IndexFunc(s.rules, t.of); i >= 0 {
+// displayName returns the name by which users refer to a takeover.
+func (s *state) displayName(t takeover) string {
+	if i := slices.IndexFunc(s.rules, t.isNamedAfter); i >= 0 {
 		return s.rules[i].policy.Name
 	}
-	return strings.TrimSuffix(t.name, s.suffix())
+	return strings.TrimSuffix(t.name, s.takeoverSuffix())
 }
 
-// orphans returns the takeovers whose rules this Harbor does not have.
-func (s *state) orphans() []takeover {
-	return filter(s.takeovers, func(t takeover) bool { return !slices.ContainsFunc(s.rules, t.of) })
+// orphanedTakeovers returns the takeovers whose rules this Harbor does not have.
+func (s *state) orphanedTakeovers() []takeover {
+	return filter(s.takeovers, func(t takeover) bool { return !slices.ContainsFunc(s.rules, t.isNamedAfter) })
 }
 
-// succeeded returns the takeovers of this Harbor's deleted rules whose images a rule sends completely.
-func (s *state) succeeded(x harborRule) []takeover {
-	return filter(s.orphans(), func(t takeover) bool {
-		return s.isOwn(t) && t.within(x) && len(t.repositories) > 0 && rules.CoverPatterns(x.patterns, t.repositories)
+// supersededTakeovers returns the takeovers of this Harbor's deleted rules whose images a rule sends completely.
+func (s *state) supersededTakeovers(rule harborRule) []takeover {
+	return filter(s.orphanedTakeovers(), func(t takeover) bool {
+		return s.isOwn(t) && t.isWithinSitesOf(rule) && len(t.repositories) > 0 && rules.CoverPatterns(rule.patterns, t.repositories)
 	})
 }
 
-// delivering returns the takeovers that deliver images of a rule to its sites, whatever their names are.
-func (s *state) delivering(x harborRule) []takeover {
+// overlappingTakeovers returns the takeovers that deliver images of a rule to its sites, whatever their names are.
+func (s *state) overlappingTakeovers(rule harborRule) []takeover {
 	return filter(s.takeovers, func(t takeover) bool {
-		i := slices.IndexFunc(t.sites, x.sendsTo)
+		i := slices.IndexFunc(t.sites, rule.sendsTo)
 		switch {
 		case i < 0:
 			return false
 		case len(t.repositories) == 0:
-			return t.of(x)
-		case rules.OverlapPatterns(t.repositories, x.patterns):
+			return t.isNamedAfter(rule)
+		case rules.OverlapPatterns(t.repositories, rule.patterns):
 			return true
 		}
 		// At the site, one of its repositories may have a name that the rule gives to another one.
-		names, _ := rename.New(s.fabric.names[t.sites[i]])
+		names, _ := rename.New(s.fabric.renameRules[t.sites[i]])
 		return slices.ContainsFunc(s.repositories, func(repository string) bool {
-			return catalog.MatchPatterns(t.repositories, nil, repository) && x.targets[names.Name(repository)]
+			return catalog.MatchPatterns(t.repositories, nil, repository) && rule.destinationNames[names.Name(repository)]
 		})
 	})
 }
 
-// replaced reports whether fanout delivers in place of a rule.
-func (s *state) replaced(x harborRule) bool {
-	if _, ok := s.takeover(x.name); ok && x.noted() {
+// isReplaced reports whether fanout delivers in place of a rule.
+func (s *state) isReplaced(rule harborRule) bool {
+	if _, ok := s.findTakeover(rule.takeoverName); ok && rule.hasCutoverNote() {
 		return true
 	}
 	// Somebody may have created a rule without the note again, and for other images.
-	return slices.ContainsFunc(s.delivering(x), func(t takeover) bool { return t.of(x) })
+	return slices.ContainsFunc(s.overlappingTakeovers(rule), func(t takeover) bool { return t.isNamedAfter(rule) })
 }
 
-// leftOver returns the patterns that fanout delivers under the name of a rule, although the rule does not send
+// leftOverPatterns returns the patterns that fanout delivers under the name of a rule, although the rule does not send
 // them: somebody has changed the rule, or used its name again. Both a cutover and an undo end them.
-func (s *state) leftOver(x harborRule) []string {
-	t, _ := s.takeover(x.name)
-	elsewhere := !x.noted() && !t.within(x)
+func (s *state) leftOverPatterns(rule harborRule) []string {
+	t, _ := s.findTakeover(rule.takeoverName)
+	elsewhere := !rule.hasCutoverNote() && !t.isWithinSitesOf(rule)
 	return filter(t.repositories, func(p string) bool {
 		exists := plan.IsPattern(p) || slices.Contains(s.repositories, p)
-		return exists && (elsewhere || !rules.CoverPatterns(x.patterns, []string{p}))
+		return exists && (elsewhere || !rules.CoverPatterns(rule.patterns, []string{p}))
 	})
 }
