@@ -194,9 +194,9 @@ func (m Migration) readRuns(ctx context.Context, rule harborRule, since time.Tim
 }
 
 // imageOf returns the image of a difference in the registry from which the rule sends.
-func (x harborRule) imageOf(d view.ShadowDifference) image {
+func (r harborRule) imageOf(d view.ShadowDifference) image {
 	ref, _ := catalog.ParseRef(d.Ref) // a rule selects only valid refs
-	return image{x.Source(ref.Repository), cmp.Or(d.Want, d.Digest, ref.Tag)}
+	return image{r.Source(ref.Repository), cmp.Or(d.Want, d.Digest, ref.Tag)}
 }
 
 // fetchAll calls get once for each distinct key, several at a time. It stops at the first error.

@@ -211,9 +211,9 @@ func (r *review) checkGroups() {
 
 // undelivered returns what a group does not get of a rule: a pattern if it gets nothing of it or nothing new, and
 // otherwise repositories.
-func (x harborRule) undelivered(isDelivered func(string) bool) (names []string) {
-	for _, pattern := range x.patterns {
-		matching := filter(x.selected, func(name string) bool { return catalog.MatchPatterns([]string{pattern}, nil, name) })
+func (r harborRule) undelivered(isDelivered func(string) bool) (names []string) {
+	for _, pattern := range r.patterns {
+		matching := filter(r.selected, func(name string) bool { return catalog.MatchPatterns([]string{pattern}, nil, name) })
 		missing := filter(matching, func(name string) bool { return !isDelivered(name) })
 		// A star matches itself, so a pattern without other wildcards can be compared like a name.
 		if !strings.ContainsAny(pattern, `{[?\`) && !isDelivered(pattern) && (len(missing) == len(matching) || len(missing) == 0) {

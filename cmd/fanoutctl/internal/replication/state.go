@@ -82,32 +82,32 @@ func (s *state) ruleOf(policy *harbor.Policy) harborRule {
 }
 
 // isSameRule reports whether both are the same rule of Harbor.
-func (x harborRule) isSameRule(other harborRule) bool { return x.policy.ID == other.policy.ID }
+func (r harborRule) isSameRule(other harborRule) bool { return r.policy.ID == other.policy.ID }
 
-func (x harborRule) isEnabled() bool { return x.policy.Enabled }
+func (r harborRule) isEnabled() bool { return r.policy.Enabled }
 
 // hasCutoverNote reports whether the rule has the note by which a cutover marks it.
-func (x harborRule) hasCutoverNote() bool { return x.policy.ReplacedAs() != "" }
+func (r harborRule) hasCutoverNote() bool { return r.policy.ReplacedAs() != "" }
 
 // sendsTo reports whether a site is beside the rule's destination.
-func (x harborRule) sendsTo(site string) bool { return slices.Contains(x.sites, site) }
+func (r harborRule) sendsTo(site string) bool { return slices.Contains(r.sites, site) }
 
 // sendsToGroup reports whether the rule sends to a member of a group.
-func (x harborRule) sendsToGroup(g view.Group) bool {
-	return slices.ContainsFunc(g.Members, func(m view.Member) bool { return x.sendsTo(m.Site) })
+func (r harborRule) sendsToGroup(g view.Group) bool {
+	return slices.ContainsFunc(g.Members, func(m view.Member) bool { return r.sendsTo(m.Site) })
 }
 
 // overlaps reports whether two rules send the same repositories to the same place, now or later.
-func (x harborRule) overlaps(other harborRule) bool {
-	if x.destination != other.destination {
+func (r harborRule) overlaps(other harborRule) bool {
+	if r.destination != other.destination {
 		return false
 	}
-	for name := range x.destinationNames {
+	for name := range r.destinationNames {
 		if other.destinationNames[name] {
 			return true
 		}
 	}
-	return rules.Overlap(x.policy, other.policy)
+	return rules.Overlap(r.policy, other.policy)
 }
 
 // overlappingRules returns the other rules that match and overlap with a rule.

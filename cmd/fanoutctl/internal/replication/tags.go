@@ -82,6 +82,6 @@ func (r *review) checkTags() {
 }
 
 // sendsFromGroup reports whether a rule sends from a group.
-func (x harborRule) sendsFromGroup(g view.Group) bool {
-	return slices.ContainsFunc(g.Members, func(m view.Member) bool { return slices.Contains(x.sourceSites, m.Site) })
+func (r harborRule) sendsFromGroup(g view.Group) bool {
+	return slices.ContainsFunc(g.Members, func(m view.Member) bool { return slices.Contains(r.sourceSites, m.Site) })
 }
