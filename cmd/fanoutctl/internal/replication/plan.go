@@ -33,22 +33,22 @@ type change struct {
 // changes are carried out together.
 type changes []*change
 
-func (all changes) rules() (list []harborRule) {
-	for _, c := range all {
+func (cs changes) rules() (list []harborRule) {
+	for _, c := range cs {
 		list = append(list, c.harborRule)
 	}
 	return list
 }
 
 // names lists the rules as Harbor names them.
-func (all changes) names() string { return strings.Join(ruleNames(all.rules()), ", ") }
+func (cs changes) names() string { return strings.Join(ruleNames(cs.rules()), ", ") }
 
 // inHarbor returns the changes whose rules Harbor has.
-func (all changes) inHarbor() changes { return filter(all, func(c *change) bool { return !c.deleted }) }
+func (cs changes) inHarbor() changes { return filter(cs, func(c *change) bool { return !c.deleted }) }
 
 // endsTakeover reports whether one of the changes ends a takeover.
-func (all changes) endsTakeover(t takeover) bool {
-	return slices.ContainsFunc(all, func(c *change) bool { return slices.Contains(c.takeoversToEnd, t.name) })
+func (cs changes) endsTakeover(t takeover) bool {
+	return slices.ContainsFunc(cs, func(c *change) bool { return slices.Contains(c.takeoversToEnd, t.name) })
 }
 
 // findChanges returns a change for each rule of a request. For an undo, Harbor need not have the rule.
