@@ -314,7 +314,7 @@ func testWhyInNoWave(t *testing.T) {
 		if !strings.Contains(w.GetAnswer(), "its group is in no wave of rollout r1") || !strings.HasPrefix(w.GetMend(), "add the group to a wave") {
 			return fmt.Errorf("%v", w)
 		}
-		if left := hq.overview.WithoutWave(hq.Node.Catalog().Rollout("r1")); !slices.Equal(left, []string{"hq/gd"}) {
+		if left := hq.overview.GroupsWithoutWave(hq.Node.Catalog().Rollout("r1")); !slices.Equal(left, []string{"hq/gd"}) {
 			return fmt.Errorf("the rollout leaves out %v", left)
 		}
 		return nil

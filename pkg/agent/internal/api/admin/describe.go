@@ -205,7 +205,7 @@ func (s *StatusHandlers) describe(
 // describeOutage adds a note if a group can't report because a group above it is down.
 func (s *StatusHandlers) describeOutage(resp *adminv1.DescribeResponse, group string) {
 	outages := s.Overview.Outages()
-	outage, hidden := outages.Hiding(group)
+	outage, hidden := outages.OutageAbove(group)
 	if !hidden {
 		return
 	}

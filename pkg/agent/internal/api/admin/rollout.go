@@ -98,7 +98,7 @@ func (s *RolloutHandlers) Rollouts(
 					Rollouts:    []*catalogv1.Rollout{r},
 					Sites:       s.Overview.RolloutSites(ctx, req.GetWatch(), r),
 					Shared:      s.Node.Catalog().Shared(r),
-					WithoutWave: s.Overview.WithoutWave(r),
+					WithoutWave: s.Overview.GroupsWithoutWave(r),
 					HalfWay:     s.Node.Catalog().HalfWay(r),
 				})
 			})

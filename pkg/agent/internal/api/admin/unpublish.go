@@ -158,7 +158,7 @@ func (s *RecordHandlers) undo(
 			Ref:        ref.String(),
 			Digest:     digest,
 			Revision:   got.GetRevision(),
-			Waiting:    s.Overview.Without(ref, got),
+			Waiting:    s.Overview.SitesWithoutImage(ref, got),
 			RolledBack: back,
 		}, nil
 	})

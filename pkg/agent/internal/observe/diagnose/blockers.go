@@ -131,7 +131,7 @@ func withSummary(t *treev1.Trouble, summary *sentence.Sentence) *treev1.Trouble 
 // if there was any.
 func unreachableSince(h *adminv1.WhyHop) *sentence.Sentence {
 	if h.GetLastContact() == nil {
-		return overview.IsUnreachable(h.GetGroup())
+		return overview.DescribeUnreachable(h.GetGroup())
 	}
 	return sentence.New("unreachable-since", "%s is unreachable since %s",
 		h.GetGroup(), overview.FormatTime(h.GetLastContact()))

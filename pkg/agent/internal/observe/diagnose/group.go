@@ -206,7 +206,7 @@ func (d *Doctor) checkWithoutLeader(ctx context.Context, numVoters int) Check {
 
 // MemberUnreachable returns a failed check with the given name, for a member whose request failed with err.
 func (d *Doctor) MemberUnreachable(name, site string, err error) Check {
-	if t := d.Overview.Refused(site); t != nil {
+	if t := d.Overview.ExclusionProblem(site); t != nil {
 		return Fail(name, "it can't be asked: "+t.GetSummary(), t.GetMend())
 	}
 	if detail, fix := peers.ExplainHandshake(err); detail != "" {
@@ -217,7 +217,7 @@ func (d *Doctor) MemberUnreachable(name, site string, err error) Check {
 
 // FixUnreachable returns what a person should do about a member that does not answer.
 func (d *Doctor) FixUnreachable(site string) string {
-	if t := d.Overview.Refused(site); t != nil {
+	if t := d.Overview.ExclusionProblem(site); t != nil {
 		return t.GetMend()
 	}
 	// Only the leader has this report.

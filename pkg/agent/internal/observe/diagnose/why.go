@@ -433,7 +433,7 @@ func (w *Why) ReportedHop(
 	}
 
 	pending := w.Overview.Fabric(view).At(best, ref, raw).Pending
-	setReported(hop, best, bestRef, pending, w.Overview.Away(best))
+	setReported(hop, best, bestRef, pending, w.Overview.UnreachableProblem(best))
 	return hop
 }
 

@@ -57,7 +57,7 @@ func (w *Why) Explain(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 			if h := overview.FindSite(view, site); h == nil || !overview.IsSilent(h) {
 				return nil
 			}
-			return w.Overview.Refused(site)
+			return w.Overview.ExclusionProblem(site)
 		},
 	}
 
@@ -134,7 +134,7 @@ func (w *Why) addWave(hop *adminv1.WhyHop, raw *catalogv1.Record) {
 	// The group may not be waiting for a wave at all, but may have missed the rollout.
 	labels := rollout.Labels(w.Node.Catalog(), w.Node.Health().Group(hop.GetGroup()))
 	_, missed := rollout.ExplainMissed(
-		w.Node.Catalog(), raw, storedRollout, hop.GetGroup(), labels, w.Overview.Again(raw))
+		w.Node.Catalog(), raw, storedRollout, hop.GetGroup(), labels, w.Overview.RepromotionAdvice(raw))
 	if missed != nil {
 		hop.Trouble = missed
 		return

@@ -32,7 +32,7 @@ func ParseRef(s string) (catalog.Ref, error) {
 func (o *Overview) RequireRecord(ref catalog.Ref) (*catalogv1.Record, error) {
 	rec, ok := o.Node.Catalog().Get(ref)
 	if !ok && catalog.PinnedDigest(ref.Tag) != "" {
-		return nil, o.notPinned(ref)
+		return nil, o.notPinnedError(ref)
 	}
 	if !ok {
 		return nil, status.Errorf(codes.NotFound, "%s is not in the catalog; 'fanoutctl images' lists what is%s",

@@ -183,7 +183,7 @@ func (o *Overview) UnknownRef(view tree.HealthView, ref catalog.Ref) error {
 // the ref, by site, as servedAtHeadquarters returns them. receipts may be nil.
 func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, receipts map[string]trust.Receipt) error {
 	if catalog.PinnedDigest(ref.Tag) != "" {
-		return o.notPinned(ref)
+		return o.notPinnedError(ref)
 	}
 
 	// "latest" is the default for a name without a tag. Such a name may be a site or a group.

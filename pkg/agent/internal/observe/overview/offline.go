@@ -20,9 +20,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// allowOffline marks the groups that are down for no longer than their key maxOffline allows. That changes only the severity
+// markAllowedOffline marks the groups that are down for no longer than their key maxOffline allows. That changes only the severity
 // of their problem. sites are the reports by group.
-func (o *Overview) allowOffline(groups []*adminv1.TreeGroup, sites map[string][]*treev1.SiteHealth) {
+func (o *Overview) markAllowedOffline(groups []*adminv1.TreeGroup, sites map[string][]*treev1.SiteHealth) {
 	snap := o.Node.Catalog()
 	recorded := sync.OnceValue(func() map[string]*timestamppb.Timestamp { return recordedOutages(snap) })
 	purges := sync.OnceValue(func() []*catalogv1.Record { return purgesIn(snap) })
@@ -82,28 +82,28 @@ const recentRevisions = 2000
 
 // missesRollbackByRecords is missesRollback below headquarters. A rollback takes its release out of a record. If the record
 // that the site had is no longer known, the site is assumed to have had that release.
-func (o *Overview) missesRollbackByRecords(h *treev1.SiteHealth, since time.Time) bool {
+func (o *Overview) missesRollbackByRecords(report *treev1.SiteHealth, since time.Time) bool {
 	if o.Config.Headquarters() {
 		return false
 	}
 	snap := o.Node.Catalog()
-	from := h.GetRevision()
-	if !status.HasReported(h) {
+	from := report.GetRevision()
+	if !status.HasReported(report) {
 		from = max(snap.Position().GetRevision(), recentRevisions) - recentRevisions
 	}
 	for rec := range snap.Since(from) {
-		id := desired.ChangedBy(rec)
-		if id == "" || !o.InScope(h.GetGroup(), rec.GetRepository()) {
+		rolloutID := desired.ChangedBy(rec)
+		if rolloutID == "" || !o.InScope(report.GetGroup(), rec.GetRepository()) {
 			continue
 		}
-		mayBeMissed := status.HasReported(h) || rec.GetPublishedAt().AsTime().After(since)
-		if then := o.recordAt(h, catalog.RefOf(rec)); then != nil {
-			had := desired.ReleaseFor(then, h.GetGroup())
-			hasBecomeBase := had.GetTarget().GetDigest() == catalog.TagDigest(rec)
-			id = had.GetRollout()
-			mayBeMissed = had.GetRollout() != "" && !hasBecomeBase
+		mayBeMissed := status.HasReported(report) || rec.GetPublishedAt().AsTime().After(since)
+		if recordAtSite := o.recordAt(report, catalog.RefOf(rec)); recordAtSite != nil {
+			releaseAtSite := desired.ReleaseFor(recordAtSite, report.GetGroup())
+			hasBecomeBase := releaseAtSite.GetTarget().GetDigest() == catalog.TagDigest(rec)
+			rolloutID = releaseAtSite.GetRollout()
+			mayBeMissed = releaseAtSite.GetRollout() != "" && !hasBecomeBase
 		}
-		if mayBeMissed && !slices.ContainsFunc(rec.GetReleases(), func(l *catalogv1.Release) bool { return l.GetRollout() == id }) {
+		if mayBeMissed && !slices.ContainsFunc(rec.GetReleases(), func(l *catalogv1.Release) bool { return l.GetRollout() == rolloutID }) {
 			return true
 		}
 	}

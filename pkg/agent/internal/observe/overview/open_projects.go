@@ -33,36 +33,36 @@ func (o *Overview) addOpenProjects(groups []*adminv1.TreeGroup, sites map[string
 	}
 
 	bySettings := map[string][]string{} // hundreds of groups have only a few different ones
-	for _, g := range groups {
-		below, _ := snap.Group(g.GetGroup())
-		wants := groupconfig.Subscription(nil)
-		if below.GetOwn() != nil {
-			wants = groupconfig.Subscription(groupconfig.Resolve(below.GetOwn(), snap.GroupConfigs(), g.GetGroup()))
+	for _, group := range groups {
+		stored, _ := snap.Group(group.GetGroup())
+		subscription := groupconfig.Subscription(nil)
+		if stored.GetOwn() != nil {
+			subscription = groupconfig.Subscription(groupconfig.Resolve(stored.GetOwn(), snap.GroupConfigs(), group.GetGroup()))
 		}
-		setting := pull.Setting(snap.GroupConfigs(), g.GetGroup())
+		setting := pull.Setting(snap.GroupConfigs(), group.GetGroup())
 		login := setting.GetLogin().GetPatterns()
-		meantOpen := setting.GetPrivate() == pull.PrivateOpen
-		key := fmt.Sprint(wants.GetRepositories(), wants.GetExclude(), below.GetDemand(), login, meantOpen)
+		isOpenOnPurpose := setting.GetPrivate() == pull.PrivateOpen
+		key := fmt.Sprint(subscription.GetRepositories(), subscription.GetExclude(), stored.GetDemand(), login, isOpenOnPurpose)
 		examples, known := bySettings[key]
 		if !known {
 			// A site may obey pull.login and serve the rest of a private project, so each kind needs its own examples.
-			examples = exampleRepositories(snap, login, nil, wants, below)
-			if !meantOpen {
-				examples = append(examples, exampleRepositories(snap, private, login, wants, below)...)
+			examples = exampleRepositories(snap, login, nil, subscription, stored)
+			if !isOpenOnPurpose {
+				examples = append(examples, exampleRepositories(snap, private, login, subscription, stored)...)
 			}
 			bySettings[key] = examples
 		}
 		for _, repo := range examples {
 			servesOpenly := func(h *treev1.SiteHealth) bool {
-				hasOwnProblem := isPublicInMixed(g, h.GetSite(), naming.ProjectOf(repo))
-				return !hasOwnProblem && servesWithoutLogin(h, g, repo)
+				hasOwnProblem := isPublicInMixed(group, h.GetSite(), naming.ProjectOf(repo))
+				return !hasOwnProblem && servesWithoutLogin(h, group, repo)
 			}
-			if slices.ContainsFunc(sites[g.GetGroup()], servesOpenly) {
-				g.OpenProjects = append(g.OpenProjects, naming.ProjectOf(repo))
+			if slices.ContainsFunc(sites[group.GetGroup()], servesOpenly) {
+				group.OpenProjects = append(group.OpenProjects, naming.ProjectOf(repo))
 			}
 		}
-		slices.Sort(g.OpenProjects)
-		g.OpenProjects = slices.Compact(g.OpenProjects)
+		slices.Sort(group.OpenProjects)
+		group.OpenProjects = slices.Compact(group.OpenProjects)
 	}
 }
 
@@ -70,20 +70,20 @@ func (o *Overview) addOpenProjects(groups []*adminv1.TreeGroup, sites map[string
 // image. The group is nil for headquarters. Its demand also has what only the groups below it want, but it lacks what no
 // grant allows.
 func exampleRepositories(
-	snap *catalog.Snapshot, patterns, except []string, wants *catalogv1.Subscription, g *catalogv1.Group,
+	snap *catalog.Snapshot, patterns, except []string, subscription *catalogv1.Subscription, group *catalogv1.Group,
 ) (repos []string) {
 	found := map[string]bool{} // by project
-	for _, p := range patterns {
-		for repo := range snap.Repositories(p) {
+	for _, pattern := range patterns {
+		for repo := range snap.Repositories(pattern) {
 			project := naming.ProjectOf(repo)
-			if found[project] && p == project+"/**" {
+			if found[project] && pattern == project+"/**" {
 				break
 			}
 			if found[project] || catalog.MatchPatterns(except, nil, repo) {
 				continue
 			}
-			demanded := g == nil || catalog.MatchScope(g.GetDemand(), repo)
-			if demanded && catalog.MatchPatterns(wants.GetRepositories(), wants.GetExclude(), repo) && hasImage(snap, repo) {
+			demanded := group == nil || catalog.MatchScope(group.GetDemand(), repo)
+			if demanded && catalog.MatchPatterns(subscription.GetRepositories(), subscription.GetExclude(), repo) && hasImage(snap, repo) {
 				repos = append(repos, repo)
 				found[project] = true
 			}

@@ -28,8 +28,8 @@ func (o *Overview) Outages() Outages {
 	})}
 }
 
-// Hiding returns the outage because of which a group can't report, if there is one.
-func (x Outages) Hiding(group string) (problem.Problem, bool) {
+// OutageAbove returns the outage because of which a group can't report, if there is one.
+func (x Outages) OutageAbove(group string) (problem.Problem, bool) {
 	p, hidden := x.byGroup()[group]
 	return p, hidden
 }
@@ -40,7 +40,7 @@ func (x Outages) Redirect(group string, t *treev1.Trouble) *treev1.Trouble {
 	if causes.Exact(t) != cause.Unreachable {
 		return t
 	}
-	outage, hidden := x.Hiding(group)
+	outage, hidden := x.OutageAbove(group)
 	if outage.Severity == problem.Advice { // the list has no fix for a group that may be offline
 		outage.Fix = problem.FixUnreachable(outage.Subject.Group)
 	}

@@ -100,8 +100,8 @@ func (o *Overview) Fabric(view tree.HealthView) status.Fabric {
 	return status.NewFabric(o.Config.Group, o.Desired, view, o.Node.OtherHistory)
 }
 
-// Without returns the sites that subscribe to a ref and are not to show the image that headquarters shows, sorted.
-func (o *Overview) Without(ref catalog.Ref, rec *catalogv1.Record) (sites []string) {
+// SitesWithoutImage returns the sites that subscribe to a ref and are not to show the image that headquarters shows, sorted.
+func (o *Overview) SitesWithoutImage(ref catalog.Ref, rec *catalogv1.Record) (sites []string) {
 	digest := catalog.ShownBy(rec, o.Config.Group)
 	for _, h := range o.Node.Health().Sites {
 		if h.GetRegistryType() != "none" && o.InScope(h.GetGroup(), ref.Repository) && catalog.ShownBy(rec, h.GetGroup()) != digest {

@@ -15,42 +15,42 @@ import (
 // Pending returns those of some refs that are still pending at a site, or nil if the site is not known.
 func (o *Overview) Pending(site string, refs []catalog.Ref) *adminv1.PendingResponse {
 	view := o.Node.Health(refs...)
-	h := FindSite(view, site)
-	if h == nil {
+	report := FindSite(view, site)
+	if report == nil {
 		return nil
 	}
 	out := &adminv1.PendingResponse{
 		Site:      site,
-		Group:     h.GetGroup(),
+		Group:     report.GetGroup(),
 		AsOf:      timestamppb.New(o.Env.Now()),
-		RefsTotal: max(h.GetPendingTotal(), uint64(len(refs))),
+		RefsTotal: max(report.GetPendingTotal(), uint64(len(refs))),
 	}
 	versions := o.Versions()
 	held := o.HeldTags()
 	outages := o.Outages()
 	for _, ref := range refs {
-		at, pending := &adminv1.SiteRef{Site: site, Group: h.GetGroup()}, view.Pending(site, ref)
+		siteRef, pending := &adminv1.SiteRef{Site: site, Group: report.GetGroup()}, view.Pending(site, ref)
 		switch rec, ok := o.Node.Catalog().Get(ref); {
 		case ok:
-			at = o.SiteRef(view, h, ref, rec)
-			if t := held.Explainer(rec)(at.GetTrouble()); t != at.GetTrouble() {
-				status.SetProblem(at, t)
+			siteRef = o.SiteRef(view, report, ref, rec)
+			if t := held.Explainer(rec)(siteRef.GetTrouble()); t != siteRef.GetTrouble() {
+				status.SetProblem(siteRef, t)
 			}
 		case tree.Unpublished(pending): // a first push has no record yet
-			status.FillReported(at, pending)
+			status.FillReported(siteRef, pending)
 		default:
 			continue
 		}
-		if states.Of(at) == states.Unsubscribed && causes.IsShadow(pending.GetTrouble()) { // newer tags are kept
-			status.FillReported(at, pending)
+		if states.Of(siteRef) == states.Unsubscribed && causes.IsShadow(pending.GetTrouble()) { // newer tags are kept
+			status.FillReported(siteRef, pending)
 		}
-		if s := states.Of(at); s.Missing() && s != states.Expired || pending.GetReferrers() {
-			versions.AddTo(ref, at)
-			problem := outages.Redirect(h.GetGroup(), at.GetTrouble()) // the site's own words may be out of date
+		if s := states.Of(siteRef); s.Missing() && s != states.Expired || pending.GetReferrers() {
+			versions.AddTo(ref, siteRef)
+			problem := outages.Redirect(report.GetGroup(), siteRef.GetTrouble()) // the site's own words may be out of date
 			if pending.GetReferrers() {
 				problem = pending.GetTrouble()
 			}
-			out.Refs = append(out.Refs, &adminv1.PendingAtSite{Ref: ref.String(), At: at, Trouble: problem})
+			out.Refs = append(out.Refs, &adminv1.PendingAtSite{Ref: ref.String(), At: siteRef, Trouble: problem})
 		}
 	}
 	return out

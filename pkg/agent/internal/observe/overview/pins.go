@@ -12,22 +12,22 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// notPinned explains that the catalog has no pin of a digest: which tags have or had the image, and how to pin it.
-func (o *Overview) notPinned(pin catalog.Ref) error {
+// notPinnedError explains that the catalog has no pin of a digest: which tags have or had the image, and how to pin it.
+func (o *Overview) notPinnedError(pin catalog.Ref) error {
 	digest := catalog.PinnedDigest(pin.Tag)
-	var have, had []string
+	var currentTags, formerTags []string
 	for rec := range o.Node.Catalog().Repository(pin.Repository) {
 		if name := catalog.RefOf(rec).String(); desired.HasContent(rec, digest) {
-			have = append(have, name)
+			currentTags = append(currentTags, name)
 		} else if rec.GetTarget().GetDigest() == digest || slices.Contains(rec.GetHistory(), digest) {
-			had = append(had, name)
+			formerTags = append(formerTags, name)
 		}
 	}
 	tags := "no tag has it"
-	if len(have) > 0 {
-		tags = "it is an image of " + phrase.List(have, maxListedNames)
-	} else if len(had) > 0 {
-		tags = fmt.Sprintf("no tag has it now (%s had it)", phrase.List(had, maxListedNames))
+	if len(currentTags) > 0 {
+		tags = "it is an image of " + phrase.List(currentTags, maxListedNames)
+	} else if len(formerTags) > 0 {
+		tags = fmt.Sprintf("no tag has it now (%s had it)", phrase.List(formerTags, maxListedNames))
 	}
 	return status.Errorf(codes.NotFound, "%s@%s is not pinned, and %s; to keep it at every site, run: "+
 		"fanoutctl publish %[1]s@%[2]s", pin.Repository, digest, tags)

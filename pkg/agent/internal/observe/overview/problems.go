@@ -38,12 +38,12 @@ func NoReport(who string, expected bool, fix *sentence.Sentence) *treev1.Trouble
 
 // Unreachable is the problem of a site that does not answer.
 func Unreachable(site string) *treev1.Trouble {
-	return causes.New(cause.Unreachable, IsUnreachable(site),
+	return causes.New(cause.Unreachable, DescribeUnreachable(site),
 		sentence.New("fix-unreachable", "start the agent of %s, or fix the network to it", site))
 }
 
-// IsUnreachable says that a site or a group does not answer.
-func IsUnreachable(who string) *sentence.Sentence {
+// DescribeUnreachable says that a site or a group does not answer.
+func DescribeUnreachable(who string) *sentence.Sentence {
 	return sentence.New("unreachable", "%s is unreachable", who)
 }
 
@@ -52,59 +52,59 @@ func UnreachableSite(h *treev1.SiteHealth) *treev1.Trouble {
 	if !tree.Diverged(h) {
 		return Unreachable(h.GetSite())
 	}
-	return causes.New(cause.StateDiffers, IsUnreachable(h.GetSite()),
+	return causes.New(cause.StateDiffers, DescribeUnreachable(h.GetSite()),
 		sentence.New("fix-diverged", "the state of %s differs from that of the other members: "+
 			"stop its agent, move 'raft' and 'store' out of its dataDir, and start it again", h.GetSite()))
 }
 
-// Away is the problem of a site that does not answer. The others may refuse it, though its agent runs.
-func (o *Overview) Away(h *treev1.SiteHealth) *treev1.Trouble {
-	if t := refused(h, o.Node.Catalog().Access(), o.Env.Now()); t != nil {
+// UnreachableProblem is the problem of a site that does not answer. The others may refuse it, though its agent runs.
+func (o *Overview) UnreachableProblem(h *treev1.SiteHealth) *treev1.Trouble {
+	if t := exclusionProblem(h, o.Node.Catalog().Access(), o.Env.Now()); t != nil {
 		return t
 	}
 	return UnreachableSite(h)
 }
 
-// Refused returns why a site takes no part, though its agent may run; nil: no reason is known.
-func (o *Overview) Refused(site string) *treev1.Trouble {
+// ExclusionProblem returns why a site takes no part, though its agent may run; nil: no reason is known.
+func (o *Overview) ExclusionProblem(site string) *treev1.Trouble {
 	h := o.Node.SiteHealth(site)
 	if h == nil { // only the root knows more
 		h = &treev1.SiteHealth{Site: site, Group: o.Config.Group}
 	}
-	return refused(h, o.Node.Catalog().Access(), o.Env.Now())
+	return exclusionProblem(h, o.Node.Catalog().Access(), o.Env.Now())
 }
 
-// revocationTakes is how long a site may still have contact after its certificate was revoked. A later contact was with
+// revocationDelay is how long a site may still have contact after its certificate was revoked. A later contact was with
 // a new certificate.
-const revocationTakes = time.Minute
+const revocationDelay = time.Minute
 
-// refused is Refused for a site that does not answer, by what is known of its certificate and its machine.
-func refused(h *treev1.SiteHealth, table *catalogv1.Access, now time.Time) *treev1.Trouble {
-	site := h.GetSite()
-	for _, r := range table.GetRevocations() {
-		if r.GetId() != (identity.ID{Group: h.GetGroup(), Site: site}).String() ||
-			h.GetLastContact().AsTime().After(r.GetAt().AsTime().Add(revocationTakes)) {
+// exclusionProblem is Refused for a site that does not answer, by what is known of its certificate and its machine.
+func exclusionProblem(report *treev1.SiteHealth, table *catalogv1.Access, now time.Time) *treev1.Trouble {
+	site := report.GetSite()
+	for _, revocation := range table.GetRevocations() {
+		if revocation.GetId() != (identity.ID{Group: report.GetGroup(), Site: site}).String() ||
+			report.GetLastContact().AsTime().After(revocation.GetAt().AsTime().Add(revocationDelay)) {
 			continue
 		}
-		if h.GetLastContact() == nil {
+		if report.GetLastContact() == nil {
 			// A new leader can't tell whether the machine was replaced. If it was, "ca unrevoke" would admit the old one.
 			return causes.New(cause.Revoked,
 				sentence.New("certificate-once-revoked",
 					"a certificate of %s was revoked by %s at %s, and the site may have got a new one since then",
-					site, r.GetBy(), FormatTime(r.GetAt())),
+					site, revocation.GetBy(), FormatTime(revocation.GetAt())),
 				sentence.New("fix-certificate-once-revoked",
 					"if %s has joined again, start its agent or fix the network to it; otherwise let it join with a new token", site))
 		}
 		return causes.New(cause.Revoked, sentence.New("certificate-revoked", "the certificate of %s was revoked by %s at %s",
-			site, r.GetBy(), FormatTime(r.GetAt())), FixRevoked(h.GetGroup(), site))
+			site, revocation.GetBy(), FormatTime(revocation.GetAt())), FixRevoked(report.GetGroup(), site))
 	}
-	if end := h.GetCertificateExpires(); end != nil && !end.AsTime().After(now) && !h.GetCertificateRenews() {
+	if end := report.GetCertificateExpires(); end != nil && !end.AsTime().After(now) && !report.GetCertificateRenews() {
 		return causes.New(cause.Ended,
 			sentence.New("certificate-ended", "the certificate of %s ended at %s", site, FormatTime(end)),
 			sentence.New("fix-certificate-ended", "issue a new certificate for %s, and put it into the file of tls.cert "+
 				"there; then start its agent if it does not run", site))
 	}
-	return proto.CloneOf(h.GetDown())
+	return proto.CloneOf(report.GetDown())
 }
 
 // FixRevoked returns what brings back a site whose certificate was revoked.
@@ -121,24 +121,24 @@ func OnlySource(site string) *treev1.Trouble {
 
 // NoPlatform explains why a site that has an index has none of its platforms. It returns nil if the site has one, or if
 // the index can't be read. The site counts as delivered all the same, since nothing is left to do.
-func NoPlatform(site string, wants registry.PlatformSelector, index func() (store.Manifest, error)) *treev1.Trouble {
-	if wants.All() {
+func NoPlatform(site string, selector registry.PlatformSelector, readIndex func() (store.Manifest, error)) *treev1.Trouble {
+	if selector.All() {
 		return nil
 	}
-	m, err := index()
-	if err != nil || !wants.SelectsNone(m.Content) {
+	m, err := readIndex()
+	if err != nil || !selector.SelectsNone(m.Content) {
 		return nil
 	}
-	platforms := strings.Join(strings.Fields(wants.String()), ", ")
+	platforms := strings.Join(strings.Fields(selector.String()), ", ")
 	return causes.New(cause.NoPlatform, sentence.New("no-platform",
 		"the image has none of the platforms that %s subscribes to (%s), so only its index is there", site, platforms), nil)
 }
 
 // noPlatformAt is NoPlatform for another site.
 func (o *Overview) noPlatformAt(h *treev1.SiteHealth, digest string) *treev1.Trouble {
-	wants, err := registry.ParsePlatforms(h.GetPlatforms())
+	selector, err := registry.ParsePlatforms(h.GetPlatforms())
 	if err != nil || digest == "" {
 		return nil
 	}
-	return NoPlatform(h.GetSite(), wants, func() (store.Manifest, error) { return o.Store.Manifest(digest) })
+	return NoPlatform(h.GetSite(), selector, func() (store.Manifest, error) { return o.Store.Manifest(digest) })
 }

@@ -50,7 +50,7 @@ func TestRefused(t *testing.T) {
 		"ended, but renews":       {&treev1.SiteHealth{Site: "gd-b", Group: "hq/gd", CertificateExpires: at(time.Hour), CertificateRenews: true}, ""},
 		"valid":                   {&treev1.SiteHealth{Site: "gd-b", Group: "hq/gd", CertificateExpires: at(3 * time.Hour)}, ""},
 	} {
-		got := refused(tt.h, table, noon.Add(2*time.Hour))
+		got := exclusionProblem(tt.h, table, noon.Add(2*time.Hour))
 		wantCause, fix, _ := strings.Cut(tt.want, " ")
 		if (got == nil) != (tt.want == "") || got != nil && (causes.Exact(got) != wantCause || got.GetCause() != cause.Unreachable ||
 			!strings.Contains(got.GetMend(), fix)) {

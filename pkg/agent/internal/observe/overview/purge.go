@@ -17,29 +17,29 @@ import (
 // Purge describes the purge of a record, or what a purge of it would be.
 func (o *Overview) Purge(rec *catalogv1.Record) *adminv1.PurgeResponse {
 	ref := catalog.RefOf(rec)
-	r := &adminv1.PurgeResponse{Purged: rec.GetLifecycle().GetPurged(), Deletion: &adminv1.UnpublishResponse{Ref: typed(ref)}}
-	if d := r.Deletion; catalog.IsPurge(rec) {
+	resp := &adminv1.PurgeResponse{Purged: rec.GetLifecycle().GetPurged(), Deletion: &adminv1.UnpublishResponse{Ref: displayRef(ref)}}
+	if d := resp.Deletion; catalog.IsPurge(rec) {
 		d.Digest = rec.GetTarget().GetDigest()
 		d.Revision = rec.GetRevision()
 		d.DeletedBy = rec.GetPublishedBy()
 		d.DeletedAt = rec.GetPublishedAt()
 	} else {
 		for _, image := range catalog.Images(rec) {
-			r.Purged = append(r.Purged, image.Descriptor.GetDigest())
+			resp.Purged = append(resp.Purged, image.Descriptor.GetDigest())
 		}
 	}
-	purged := func(l *catalogv1.Release) bool { return slices.Contains(r.Purged, l.GetTarget().GetDigest()) }
-	for other := range o.Node.Catalog().Mentioning(r.Purged...) {
-		if !slices.Contains(r.Purged, catalog.TagDigest(other)) && !slices.ContainsFunc(other.GetReleases(), purged) {
+	purged := func(l *catalogv1.Release) bool { return slices.Contains(resp.Purged, l.GetTarget().GetDigest()) }
+	for other := range o.Node.Catalog().Mentioning(resp.Purged...) {
+		if !slices.Contains(resp.Purged, catalog.TagDigest(other)) && !slices.ContainsFunc(other.GetReleases(), purged) {
 			continue
 		}
 		if other.GetRepository() != ref.Repository {
-			r.Elsewhere = append(r.Elsewhere, typed(catalog.RefOf(other)))
+			resp.Elsewhere = append(resp.Elsewhere, displayRef(catalog.RefOf(other)))
 		} else if other.GetTag() != ref.Tag {
-			r.KeptBy = append(r.KeptBy, typed(catalog.RefOf(other)))
+			resp.KeptBy = append(resp.KeptBy, displayRef(catalog.RefOf(other)))
 		}
 	}
-	return r
+	return resp
 }
 
 // SharedParts describes the other images that have a manifest of a record's images.
@@ -70,9 +70,9 @@ func (o *Overview) SharedParts(rec *catalogv1.Record) (shared SharedParts) {
 		switch {
 		case len(common) == 0:
 		case other.GetRepository() != rec.GetRepository():
-			shared.Elsewhere = append(shared.Elsewhere, typed(catalog.RefOf(other)))
+			shared.Elsewhere = append(shared.Elsewhere, displayRef(catalog.RefOf(other)))
 		default:
-			shared.Manifests, shared.With = append(shared.Manifests, common...), append(shared.With, typed(catalog.RefOf(other)))
+			shared.Manifests, shared.With = append(shared.Manifests, common...), append(shared.With, displayRef(catalog.RefOf(other)))
 		}
 	}
 	slices.Sort(shared.Manifests)
@@ -83,12 +83,12 @@ func (o *Overview) SharedParts(rec *catalogv1.Record) (shared SharedParts) {
 // manifestsAmong returns those of some digests that an image of a record has. It reads an index from the cache only if
 // the record does not list its children, which it does by the first digits of their digests.
 func (o *Overview) manifestsAmong(digests []string, rec *catalogv1.Record, image *catalogv1.Descriptor) (found []string) {
-	is := func(digest, short string) bool {
+	matches := func(digest, short string) bool {
 		return strings.HasPrefix(strings.TrimPrefix(digest, "sha256:"), strings.TrimPrefix(short, "sha256:"))
 	}
 	var children []string
 	for _, index := range rec.GetLifecycle().GetIndexes() {
-		if is(image.GetDigest(), index.GetDigest()) {
+		if matches(image.GetDigest(), index.GetDigest()) {
 			children = index.GetChildren()
 		}
 	}
@@ -96,15 +96,15 @@ func (o *Overview) manifestsAmong(digests []string, rec *catalogv1.Record, image
 		children = o.Refs.Children(image.GetDigest())
 	}
 	for _, d := range digests {
-		if d == image.GetDigest() || slices.ContainsFunc(children, func(child string) bool { return is(d, child) }) {
+		if d == image.GetDigest() || slices.ContainsFunc(children, func(child string) bool { return matches(d, child) }) {
 			found = append(found, d)
 		}
 	}
 	return found
 }
 
-// typed returns a ref as people write it.
-func typed(ref catalog.Ref) string { return pasted.Pins(ref.String()) }
+// displayRef returns a ref as people write it.
+func displayRef(ref catalog.Ref) string { return pasted.Pins(ref.String()) }
 
 // purgeNotes says what keeps the images of a purge. Of another record, it names the images that were purged.
 func (o *Overview) purgeNotes(rec *catalogv1.Record) (notes []string) {
@@ -125,7 +125,7 @@ func (o *Overview) purgeNotes(rec *catalogv1.Record) (notes []string) {
 				"fanoutctl unpublish %s --purge", digest, catalog.RefOf(rec)))
 		default:
 			notes = append(notes, fmt.Sprintf("an earlier image of it was purged; to see each site, run: fanoutctl where %s",
-				typed(catalog.RefOf(pin))))
+				displayRef(catalog.RefOf(pin))))
 		}
 	}
 	return notes

@@ -41,18 +41,18 @@ func (o *Overview) FindNewest(ctx context.Context, ref catalog.Ref) (rec *catalo
 	before := o.Node.Catalog()
 	receipts := o.servedAtHeadquarters(ctx, ref)
 	for _, r := range receipts {
-		if o.isPush(before, r) {
+		if o.isNewPush(before, r) {
 			o.awaitPublished(ctx, before, []catalog.Ref{ref})
 			break
 		}
 	}
-	now := o.Node.Catalog()
-	rec, ok := now.Get(ref)
+	after := o.Node.Catalog()
+	rec, ok := after.Get(ref)
 	if !ok {
 		return nil, "", o.unknownRef(o.Node.Health(), ref, receipts)
 	}
 	for site, r := range receipts {
-		if o.isPush(now, r) && o.whyNotInCatalog(ref) == "" {
+		if o.isNewPush(after, r) && o.whyNotInCatalog(ref) == "" {
 			note = fmt.Sprintf("the registry of %s shows %s now, which is not published yet", site, digests.Short(r.Shown))
 		}
 	}
@@ -62,31 +62,31 @@ func (o *Overview) FindNewest(ctx context.Context, ref catalog.Ref) (rec *catalo
 // FindPushes makes headquarters ask its registries for new pushes to a repository, and waits until they are published.
 func (o *Overview) FindPushes(ctx context.Context, repository string) {
 	before := o.Node.Catalog()
-	sites := o.askedForPushes()
+	sites := o.sitesToAskForPushes()
 	found := make([][]trust.Receipt, len(sites))
-	var all sync.WaitGroup
-	asking, cancel := context.WithTimeout(ctx, siteTimeout)
+	var wg sync.WaitGroup
+	askCtx, cancel := context.WithTimeout(ctx, siteTimeout)
 	defer cancel()
 	for i, h := range sites {
-		if !o.served.limit.Allow() {
+		if !o.served.limiter.Allow() {
 			break
 		}
-		all.Go(func() { found[i], _ = o.askServed(asking, h.GetGroup(), h.GetSite(), []string{repository}) }) // a site that can't be asked has no news
+		wg.Go(func() { found[i], _ = o.askServed(askCtx, h.GetGroup(), h.GetSite(), []string{repository}) }) // a site that can't be asked has no news
 	}
-	all.Wait()
+	wg.Wait()
 	var refs []catalog.Ref
 	for _, r := range slices.Concat(found...) {
-		if ref, err := catalog.ParseRef(r.Ref); err == nil && ref.Repository == repository && o.isPush(before, r) {
+		if ref, err := catalog.ParseRef(r.Ref); err == nil && ref.Repository == repository && o.isNewPush(before, r) {
 			refs = append(refs, ref)
 		}
 	}
 	o.awaitPublished(ctx, before, refs)
 }
 
-// isPush reports whether a registry of headquarters shows something new, and not what its agent delivered before.
-func (o *Overview) isPush(known *catalog.Snapshot, r trust.Receipt) bool {
+// isNewPush reports whether a registry of headquarters shows something new, and not what its agent delivered before.
+func (o *Overview) isNewPush(snap *catalog.Snapshot, r trust.Receipt) bool {
 	ref, err := catalog.ParseRef(r.Ref)
-	rec, _ := known.Get(ref)
+	rec, _ := snap.Get(ref)
 	return err == nil && r.Shown != "" && !r.Accepted && r.Shown != catalog.ShownBy(rec, o.Config.Group) &&
 		(r.Shown != r.Digest || r.Revision >= rec.GetRevision())
 }
@@ -99,12 +99,12 @@ func (o *Overview) awaitPublished(ctx context.Context, before *catalog.Snapshot,
 	defer stopReports()
 	ctx, cancel := context.WithTimeout(ctx, publishWait)
 	defer cancel()
-	isOpen := func(ref catalog.Ref) bool {
-		was, _ := before.Get(ref)
-		now, _ := o.Node.Catalog().Get(ref)
-		return now.GetRevision() == was.GetRevision() && o.whyNotInCatalog(ref) == ""
+	isAwaited := func(ref catalog.Ref) bool {
+		old, _ := before.Get(ref)
+		current, _ := o.Node.Catalog().Get(ref)
+		return current.GetRevision() == old.GetRevision() && o.whyNotInCatalog(ref) == ""
 	}
-	for ctx.Err() == nil && slices.ContainsFunc(refs, isOpen) {
+	for ctx.Err() == nil && slices.ContainsFunc(refs, isAwaited) {
 		select {
 		case <-ctx.Done():
 		case <-changed:
@@ -113,8 +113,8 @@ func (o *Overview) awaitPublished(ctx context.Context, before *catalog.Snapshot,
 	}
 }
 
-// askedForPushes returns the sites of headquarters that can be asked what their registries show; below headquarters, none.
-func (o *Overview) askedForPushes() (sites []*treev1.SiteHealth) {
+// sitesToAskForPushes returns the sites of headquarters that can be asked what their registries show; below headquarters, none.
+func (o *Overview) sitesToAskForPushes() (sites []*treev1.SiteHealth) {
 	if !o.Config.Headquarters() || o.Router.WhyNoLeader() != "" {
 		return nil
 	}
@@ -130,7 +130,7 @@ func (o *Overview) askedForPushes() (sites []*treev1.SiteHealth) {
 // site, without those of sites that can't be asked. An agent whose registry has something new compares it at once.
 func (o *Overview) servedAtHeadquarters(ctx context.Context, ref catalog.Ref) map[string]trust.Receipt {
 	var questions []question
-	for _, h := range o.askedForPushes() {
+	for _, h := range o.sitesToAskForPushes() {
 		// No registry shows this digest, so that the reply is soon out of date: the push may come now.
 		questions = append(questions, question{group: h.GetGroup(), site: h.GetSite(), ref: ref, digest: "pushed"})
 	}

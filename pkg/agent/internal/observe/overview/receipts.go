@@ -20,11 +20,11 @@ import (
 )
 
 const (
-	// nonceSize is the size of the nonces that this agent makes, and maxNonce bounds those that it signs.
-	nonceSize = 16
-	maxNonce  = 64
-	// lookTimeout bounds how long the registry is asked for all refs of one request.
-	lookTimeout = time.Second
+	// nonceSize is the size of the nonces that this agent makes, and maxNonceSize bounds those that it signs.
+	nonceSize    = 16
+	maxNonceSize = 64
+	// registryTimeout bounds how long the registry is asked for all refs of one request.
+	registryTimeout = time.Second
 )
 
 // AskReceipts asks another site for signed receipts of refs.
@@ -57,59 +57,59 @@ func (o *Overview) askServed(ctx context.Context, group, site string, refs []str
 func (o *Overview) SignReceipts(
 	ctx context.Context, req *adminv1.ReceiptsRequest,
 ) (*adminv1.ReceiptsResponse, error) {
-	now := len(req.GetNonce()) > 0
+	hasNonce := len(req.GetNonce()) > 0
 	switch {
-	case o.Identity == nil && !now:
+	case o.Identity == nil && !hasNonce:
 		return nil, status.Error(codes.FailedPrecondition, "without TLS, this site has no key to sign with")
-	case len(req.GetNonce()) > maxNonce:
-		return nil, status.Errorf(codes.InvalidArgument, "a nonce of %d bytes, at most %d", len(req.GetNonce()), maxNonce)
+	case len(req.GetNonce()) > maxNonceSize:
+		return nil, status.Errorf(codes.InvalidArgument, "a nonce of %d bytes, at most %d", len(req.GetNonce()), maxNonceSize)
 	}
-	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
 	defer cancel()
 	out := &adminv1.ReceiptsResponse{}
-	var list []trust.Receipt
-	refs, err := o.refsOf(ctx, req)
+	var receipts []trust.Receipt
+	refs, err := o.requestedRefs(ctx, req)
 	if err != nil {
 		return nil, err
 	}
 	for _, ref := range refs {
-		r, known, err := o.receipt(ref)
+		receipt, known, err := o.receipt(ref)
 		if err != nil {
 			return nil, err
 		}
-		if now {
-			o.look(ctx, ref, &r)
+		if hasNonce {
+			o.addServed(ctx, ref, &receipt)
 		} else if !known || o.Refs.Unserved(ref) != "" && states.Of(o.Refs.Pending(ref)) != states.Held {
 			continue
 		}
-		list = append(list, r)
+		receipts = append(receipts, receipt)
 		out.Receipts = append(out.Receipts, &adminv1.DeliveryReceipt{
-			Ref:           r.Ref,
-			Epoch:         r.Epoch,
-			Revision:      r.Revision,
-			Digest:        r.Digest,
-			Accepted:      r.Accepted,
-			Asked:         r.Asked,
-			Shown:         r.Shown,
-			BytesReceived: r.BytesReceived,
-			BytesSaved:    r.BytesSaved,
-			Refusal:       causes.PullRuleRefusal(r.Refusal, r.Fix),
+			Ref:           receipt.Ref,
+			Epoch:         receipt.Epoch,
+			Revision:      receipt.Revision,
+			Digest:        receipt.Digest,
+			Accepted:      receipt.Accepted,
+			Asked:         receipt.Asked,
+			Shown:         receipt.Shown,
+			BytesReceived: receipt.BytesReceived,
+			BytesSaved:    receipt.BytesSaved,
+			Refusal:       causes.PullRuleRefusal(receipt.Refusal, receipt.Fix),
 		})
 	}
 	if o.Identity == nil {
 		return out, nil
 	}
-	message := trust.ReceiptMessage(o.Config.Group, o.Config.Site, list)
-	if now {
-		message = trust.ShownMessage(req.GetNonce(), o.Config.Group, o.Config.Site, list)
+	message := trust.ReceiptMessage(o.Config.Group, o.Config.Site, receipts)
+	if hasNonce {
+		message = trust.ShownMessage(req.GetNonce(), o.Config.Group, o.Config.Site, receipts)
 	}
 	out.Signature, out.Certificates, err = o.Identity.Sign(message)
 	return out, err
 }
 
-// refsOf returns the refs that a request is about. With a nonce, one without a tag stands for all at which this site's
+// requestedRefs returns the refs that a request is about. With a nonce, one without a tag stands for all at which this site's
 // registry may have a new push.
-func (o *Overview) refsOf(ctx context.Context, req *adminv1.ReceiptsRequest) (refs []catalog.Ref, err error) {
+func (o *Overview) requestedRefs(ctx context.Context, req *adminv1.ReceiptsRequest) (refs []catalog.Ref, err error) {
 	for _, text := range req.GetRefs() {
 		if len(req.GetNonce()) > 0 && registry.ValidRepository(text) {
 			tags, err := o.tagsToAsk(ctx, text)
@@ -131,31 +131,31 @@ func (o *Overview) refsOf(ctx context.Context, req *adminv1.ReceiptsRequest) (re
 // receipt returns what this site did last with a ref. known is false if it never had to do with it.
 func (o *Overview) receipt(ref catalog.Ref) (r trust.Receipt, known bool, err error) {
 	snap := o.Node.Catalog()
-	st, err := o.Refs.Stored(ref)
+	stored, err := o.Refs.Stored(ref)
 	if err != nil {
 		return r, false, err
 	}
 	pending := o.Refs.Pending(ref)
-	st = st.InEpochOf(snap)
-	r = trust.Receipt{Ref: ref.String(), Epoch: snap.Position().GetEpoch(), Revision: st.BaseRevision, Digest: st.Base}
+	stored = stored.InEpochOf(snap)
+	r = trust.Receipt{Ref: ref.String(), Epoch: snap.Position().GetEpoch(), Revision: stored.BaseRevision, Digest: stored.Base}
 	if states.Of(pending) == states.Accepted {
 		r.Revision = pending.GetRevision()
 		r.Digest = pending.GetDigest()
 		r.Accepted = true
 	}
-	if x := st.Receipt; x != nil && x.Digest == r.Digest {
-		r.BytesReceived = x.Bytes
-		r.BytesSaved = x.Saved
+	if cost := stored.Receipt; cost != nil && cost.Digest == r.Digest {
+		r.BytesReceived = cost.Bytes
+		r.BytesSaved = cost.Saved
 	}
-	return r, st.Known || pending != nil, nil
+	return r, stored.Known || pending != nil, nil
 }
 
-// look adds to a receipt what the registry serves now. If the agent does not know that yet, it compares the ref at once.
-func (o *Overview) look(ctx context.Context, ref catalog.Ref, r *trust.Receipt) {
+// addServed adds to a receipt what the registry serves now. If the agent does not know that yet, it compares the ref at once.
+func (o *Overview) addServed(ctx context.Context, ref catalog.Ref, receipt *trust.Receipt) {
 	if o.Registry == nil || ctx.Err() != nil {
 		return
 	}
-	served, refusal, err := o.Registry.LookWithPlatforms(ctx, ref, r.Digest)
+	served, refusal, err := o.Registry.LookWithPlatforms(ctx, ref, receipt.Digest)
 	if err != nil {
 		return
 	}
@@ -164,15 +164,15 @@ func (o *Overview) look(ctx context.Context, ref catalog.Ref, r *trust.Receipt) 
 		o.Compare(ref)
 		return // nothing is confirmed, and the report names the refusal
 	}
-	r.Asked = true
-	r.Shown = served
+	receipt.Asked = true
+	receipt.Shown = served
 	if refusal != nil {
 		t := o.Explainer.Explain(ref, refusal)
-		r.Shown = ""
-		r.Refusal = t.GetSummary()
-		r.Fix = t.GetMend() // older agents read only what is shown
+		receipt.Shown = ""
+		receipt.Refusal = t.GetSummary()
+		receipt.Fix = t.GetMend() // older agents read only what is shown
 	}
-	if r.Shown != r.Digest && pending == nil {
+	if receipt.Shown != receipt.Digest && pending == nil {
 		o.Compare(ref)
 	}
 }

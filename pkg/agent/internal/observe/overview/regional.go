@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// maxRegional bounds the rollouts in one answer.
-	maxRegional = 200
+	// maxRegionalRollouts bounds the rollouts in one answer.
+	maxRegionalRollouts = 200
 	// superseded is the state of a group that has the release of a later rollout.
 	superseded states.Ref = "superseded"
 )
@@ -62,24 +62,24 @@ func (o *Overview) regionalRollouts(records []*catalogv1.Record) (list []*adminv
 			}
 			id := release.GetRollout()
 			digest := release.GetTarget().GetDigest()
-			r := byID[id]
-			if r == nil {
-				r = &adminv1.RegionalRollout{Id: id, Groups: map[string]string{}}
-				byID[id] = r
-				list = append(list, r)
+			entry := byID[id]
+			if entry == nil {
+				entry = &adminv1.RegionalRollout{Id: id, Groups: map[string]string{}}
+				byID[id] = entry
+				list = append(list, entry)
 			}
-			r.Refs = append(r.Refs,
+			entry.Refs = append(entry.Refs,
 				&adminv1.RegionalRollout_Ref{Ref: ref.String(), Digest: digest, Version: versions.Of(ref, digest)})
 			for _, s := range sites {
 				state := releaseState(s, release, rec.GetReleases()[i+1:])
-				soFar := states.Ref(r.Groups[s.GetGroup()])
+				soFar := states.Ref(entry.Groups[s.GetGroup()])
 				if slices.Index(regionalOrder, state) > slices.Index(regionalOrder, soFar) {
-					r.Groups[s.GetGroup()] = string(state)
+					entry.Groups[s.GetGroup()] = string(state)
 				}
 			}
 		}
 	}
-	return list[:min(len(list), maxRegional)]
+	return list[:min(len(list), maxRegionalRollouts)]
 }
 
 // releaseState returns how far a release is at a site. later has the releases of the record that follow it.

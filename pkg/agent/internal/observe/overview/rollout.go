@@ -11,9 +11,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// WithoutWave returns the groups that a rollout leaves out since they are in no wave of its plan; they may have joined later.
+// GroupsWithoutWave returns the groups that a rollout leaves out since they are in no wave of its plan; they may have joined later.
 // There are none once other releases may have replaced it.
-func (o *Overview) WithoutWave(r *catalogv1.Rollout) (out []string) {
+func (o *Overview) GroupsWithoutWave(r *catalogv1.Rollout) (out []string) {
 	if r.GetSettled() {
 		return nil
 	}
@@ -44,10 +44,10 @@ func (o *Overview) RolloutSites(ctx context.Context, watch bool, r *catalogv1.Ro
 	}
 	view := o.Node.Health(refs...)
 	versions := o.Versions()
-	got := o.askSites(ctx, watch, view, func(group string) bool { return groups[group] }, records...)
+	siteAnswers := o.askSites(ctx, watch, view, func(group string) bool { return groups[group] }, records...)
 	var out []*adminv1.RolloutSite
 	for i, ref := range refs {
-		sites := o.siteRefs(view, ref, records[i], got)
+		sites := o.siteRefs(view, ref, records[i], siteAnswers)
 		sites = slices.DeleteFunc(sites, func(s *adminv1.SiteRef) bool { return !groups[s.GetGroup()] })
 		versions.AddTo(ref, sites...)
 		for n, s := range sites { // all refs have the same sites, in the same order

@@ -77,8 +77,8 @@ type runningReply struct {
 	failure string
 }
 
-// holds returns for how long a reply can be used. A watch asks again sooner while a group deploys.
-func (r runningReply) holds(q runningQuestion, watch bool) time.Duration {
+// maxAge returns for how long a reply can be used. A watch asks again sooner while a group deploys.
+func (r runningReply) maxAge(q runningQuestion, watch bool) time.Duration {
 	deploys := func(x *catalogv1.Running) bool { return x.GetState() != running.Healthy || x.GetDigest() != q.digest }
 	switch {
 	case !watch:
@@ -94,7 +94,7 @@ type askRunning func(context.Context, *adminv1.RunningRequest) (*adminv1.Running
 // runningPoll asks groups what their clusters run, and remembers that for a while. It has the bounds of shown.
 type runningPoll struct {
 	ask     askRunning
-	limit   *rate.Limiter
+	limiter *rate.Limiter
 	poller  route.Poller
 	replies lru.Cache[runningQuestion, runningReply]
 }
@@ -102,7 +102,7 @@ type runningPoll struct {
 func newRunningPoll(ask askRunning) *runningPoll {
 	return &runningPoll{
 		ask:     ask,
-		limit:   rate.NewLimiter(askedPerSecond, askedBurst),
+		limiter: rate.NewLimiter(maxAsksPerSecond, maxAskBurst),
 		replies: lru.New[runningQuestion, runningReply](maxRunningReplies),
 	}
 }
@@ -110,24 +110,24 @@ func newRunningPoll(ask askRunning) *runningPoll {
 // get returns a reply for the group of each question.
 func (p *runningPoll) get(ctx context.Context, questions []runningQuestion, watch bool) map[string]runningReply {
 	replies := map[string]runningReply{}
-	var open []runningQuestion
+	var toAsk []runningQuestion
 	var groups []string
 	for _, q := range questions {
-		known, ok := p.replies.Get(q)
+		cached, ok := p.replies.Get(q)
 		switch {
-		case ok && time.Since(known.at) < known.holds(q, watch):
-			replies[q.group] = known
-		case !p.limit.Allow():
+		case ok && time.Since(cached.at) < cached.maxAge(q, watch):
+			replies[q.group] = cached
+		case !p.limiter.Allow():
 			replies[q.group] = runningReply{failure: reasons.TooManyQuestions().GetText()}
 		default:
-			open = append(open, q)
+			toAsk = append(toAsk, q)
 			groups = append(groups, q.group)
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, servedTimeout)
 	defer cancel()
 	answers := route.Poll(ctx, &p.poller, groups, siteTimeout, func(ctx context.Context, i int) (runningReply, error) {
-		return p.askGroup(ctx, open[i])
+		return p.askGroup(ctx, toAsk[i])
 	})
 	for i, a := range answers {
 		if !a.Done {

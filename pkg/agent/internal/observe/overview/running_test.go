@@ -55,11 +55,11 @@ func TestRunningPoll_Limit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var asked atomic.Int32
 		var questions []runningQuestion
-		for i := range askedBurst + 1 {
+		for i := range maxAskBurst + 1 {
 			questions = append(questions, runningQuestion{group: fmt.Sprint(i)})
 		}
-		last := countingPoll(&asked).get(t.Context(), questions, false)[fmt.Sprint(askedBurst)]
-		if asked.Load() != askedBurst || last.failure == "" {
+		last := countingPoll(&asked).get(t.Context(), questions, false)[fmt.Sprint(maxAskBurst)]
+		if asked.Load() != maxAskBurst || last.failure == "" {
 			t.Errorf("%d groups were asked, and the last one has %+v", asked.Load(), last)
 		}
 	})

@@ -18,11 +18,11 @@ const (
 	// servedTimeout bounds the wait for all sites of one answer, and siteTimeout the wait for one site.
 	servedTimeout = 3 * time.Second
 	siteTimeout   = 2 * time.Second
-	// askedPerSecond bounds the sites that are asked for all users together, of which askedBurst may come at once.
-	askedPerSecond = 50
-	askedBurst     = 1000
-	// refsAtOnce bounds the refs in one request.
-	refsAtOnce = 100
+	// maxAsksPerSecond bounds the sites that are asked for all users together, of which maxAskBurst may come at once.
+	maxAsksPerSecond = 50
+	maxAskBurst      = 1000
+	// maxRefsPerRequest bounds the refs in one request.
+	maxRefsPerRequest = 100
 	// maxCachedReplies bounds the replies in memory.
 	maxCachedReplies = 20_000
 )
@@ -42,8 +42,8 @@ type reply struct {
 	receipt trust.Receipt
 }
 
-// holds returns for how long a reply can be used. A watch asks again and again, so it uses replies for longer.
-func (r reply) holds(q question, watch bool) time.Duration {
+// maxAge returns for how long a reply can be used. A watch asks again and again, so it uses replies for longer.
+func (r reply) maxAge(q question, watch bool) time.Duration {
 	switch {
 	case r.failed && !watch:
 		return 10 * time.Second
@@ -62,19 +62,19 @@ func (r reply) holds(q question, watch bool) time.Duration {
 type servedCache struct {
 	ask func(ctx context.Context, group, site string, refs []string) ([]trust.Receipt, error)
 
-	turn    chan struct{} // whoever asks has it, so that the next one finds the replies
-	limit   *rate.Limiter
-	poller  route.Poller
-	replies lru.Cache[question, reply]
+	refreshLock chan struct{} // whoever asks has it, so that the next one finds the replies
+	limiter     *rate.Limiter
+	poller      route.Poller
+	replies     lru.Cache[question, reply]
 }
 
 func newServedCache(ask func(ctx context.Context, group, site string, refs []string) ([]trust.Receipt, error)) *servedCache {
 	replies := lru.New[question, reply](maxCachedReplies)
 	return &servedCache{
-		ask:     ask,
-		turn:    make(chan struct{}, 1),
-		limit:   rate.NewLimiter(askedPerSecond, askedBurst),
-		replies: replies,
+		ask:         ask,
+		refreshLock: make(chan struct{}, 1),
+		limiter:     rate.NewLimiter(maxAsksPerSecond, maxAskBurst),
+		replies:     replies,
 	}
 }
 
@@ -83,7 +83,7 @@ func (s *servedCache) get(ctx context.Context, questions []question, watch bool)
 	began := time.Now()
 	known := func(q question) (reply, bool) {
 		r, ok := s.replies.Get(q)
-		return r, ok && began.Sub(r.at) < r.holds(q, watch)
+		return r, ok && began.Sub(r.at) < r.maxAge(q, watch)
 	}
 	ctx, cancel := context.WithTimeout(ctx, servedTimeout)
 	defer cancel()
@@ -106,42 +106,42 @@ func (s *servedCache) get(ctx context.Context, questions []question, watch bool)
 }
 
 // refresh asks the sites for what is not known.
-func (s *servedCache) refresh(ctx context.Context, questions []question, known func(question) bool) {
+func (s *servedCache) refresh(ctx context.Context, questions []question, isCached func(question) bool) {
 	select {
-	case s.turn <- struct{}{}:
-		defer func() { <-s.turn }()
+	case s.refreshLock <- struct{}{}:
+		defer func() { <-s.refreshLock }()
 	case <-ctx.Done():
 		return
 	}
 	var sites []string
-	var asked [][]question
+	var bySite [][]question
 	for len(questions) > 0 {
 		n := 1
 		for n < len(questions) && questions[n].site == questions[0].site {
 			n++
 		}
-		var open []question
+		var toAsk []question
 		for _, q := range questions[:n] {
-			if !known(q) && len(open) < refsAtOnce {
-				open = append(open, q)
+			if !isCached(q) && len(toAsk) < maxRefsPerRequest {
+				toAsk = append(toAsk, q)
 			}
 		}
 		questions = questions[n:]
-		if len(open) == 0 {
+		if len(toAsk) == 0 {
 			continue
 		}
-		if ctx.Err() != nil || !s.limit.Allow() {
+		if ctx.Err() != nil || !s.limiter.Allow() {
 			break
 		}
-		sites = append(sites, open[0].site)
-		asked = append(asked, open)
+		sites = append(sites, toAsk[0].site)
+		bySite = append(bySite, toAsk)
 	}
 	answers := route.Poll(ctx, &s.poller, sites, siteTimeout, func(ctx context.Context, i int) (any, error) {
-		return nil, s.askSite(ctx, asked[i])
+		return nil, s.askSite(ctx, bySite[i])
 	})
 	for i, a := range answers {
-		for _, q := range asked[i] {
-			if !a.Done && ctx.Err() == nil && !known(q) { // so that nobody else waits for it
+		for _, q := range bySite[i] {
+			if !a.Done && ctx.Err() == nil && !isCached(q) { // so that nobody else waits for it
 				s.replies.Add(q, reply{at: time.Now(), failed: true})
 			}
 		}

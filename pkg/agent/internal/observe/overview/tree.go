@@ -26,7 +26,7 @@ import (
 
 // Tree returns what this root knows of a group and the groups below it, or of all groups if no group is given.
 func (o *Overview) Tree(top string) *adminv1.TreeResponse {
-	t := &adminv1.TreeResponse{
+	resp := &adminv1.TreeResponse{
 		AsOf:            timestamppb.New(o.Env.Now()),
 		CutOff:          o.CutOff(),
 		NoRoot:          o.Router.WhyNoLeader(),
@@ -34,42 +34,42 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 	}
 	view := o.Node.Health()
 	head := o.Node.Roster().Head
-	names := groupconfig.DisplayNames(o.Node.Catalog().GroupConfigs())
+	displayNames := groupconfig.DisplayNames(o.Node.Catalog().GroupConfigs())
 	sites := map[string][]*treev1.SiteHealth{}
 	for _, h := range view.Sites {
 		sites[h.GetGroup()] = append(sites[h.GetGroup()], h)
 	}
-	for _, g := range view.Groups {
-		path := g.GetGroup()
+	for _, report := range view.Groups {
+		path := report.GetGroup()
 		if top != "" && !grouppath.Within(path, top) {
 			continue
 		}
-		if path == o.Config.Group && t.GetNoRoot() != "" {
-			g = proto.CloneOf(g)
-			g.State, g.Reason, g.Position = string(states.Degraded), t.GetNoRoot(), o.Node.Catalog().Position()
+		if path == o.Config.Group && resp.GetNoRoot() != "" {
+			report = proto.CloneOf(report)
+			report.State, report.Reason, report.Position = string(states.Degraded), resp.GetNoRoot(), o.Node.Catalog().Position()
 		}
-		out := o.TreeGroup(g, sites[path], head)
-		out.NoFallback = o.lacksFallback(g)
-		o.addMisses(out, sites[path])
+		group := o.TreeGroup(report, sites[path], head)
+		group.NoFallback = o.lacksFallback(report)
+		o.addMisses(group, sites[path])
 		if path == o.Config.Group && o.Config.Headquarters() {
-			out.MixedProjects, out.LostTags = mixedProjects(sites[path]), lostTags(o.Node.Catalog())
-			out.MixedSettings = mixedSettings(sites[path])
+			group.MixedProjects, group.LostTags = mixedProjects(sites[path]), lostTags(o.Node.Catalog())
+			group.MixedSettings = mixedSettings(sites[path])
 		}
-		t.Groups = append(t.Groups, out)
-		out.DisplayName = names[path]
+		resp.Groups = append(resp.Groups, group)
+		group.DisplayName = displayNames[path]
 	}
-	o.addEstimates(t.GetGroups(), view.Groups)
-	o.addOpenProjects(t.GetGroups(), sites)
-	o.addLogins(t.GetGroups(), sites)
-	o.allowOffline(t.GetGroups(), sites)
-	setWorst(t.GetGroups())
+	o.addEstimates(resp.GetGroups(), view.Groups)
+	o.addOpenProjects(resp.GetGroups(), sites)
+	o.addLogins(resp.GetGroups(), sites)
+	o.markAllowedOffline(resp.GetGroups(), sites)
+	setWorst(resp.GetGroups())
 	if top != "" {
-		o.Outages().RedirectMembers(t.GetGroups()...)
+		o.Outages().RedirectMembers(resp.GetGroups()...)
 	}
-	t.Unpublished, t.UnpublishedTotal = o.UnpublishedPushes(view)
-	t.Unpublished = t.GetUnpublished()[:min(len(t.GetUnpublished()), maxUnpublished)]
-	t.Unread = o.UnreadRegistries()
-	return t
+	resp.Unpublished, resp.UnpublishedTotal = o.UnpublishedPushes(view)
+	resp.Unpublished = resp.GetUnpublished()[:min(len(resp.GetUnpublished()), maxUnpublished)]
+	resp.Unread = o.UnreadRegistries()
+	return resp
 }
 
 // lacksFallback reports whether a group could have a fallback parent, but has none. Its report decides, since a document
@@ -105,91 +105,91 @@ func setWorst(groups []*adminv1.TreeGroup) {
 		g.Worst = g.GetState()
 		g.WorstAt = g.GetGroup()
 	}
-	above := func(path string) string {
+	parentOf := func(path string) string {
 		if up := byPath[path].GetParent(); byPath[up] != nil {
 			return up
 		}
 		return grouppath.Parent(path)
 	}
 	for _, g := range groups {
-		path := above(g.GetGroup())
+		path := parentOf(g.GetGroup())
 		for steps := 0; path != "" && steps < len(groups); steps++ { // during a change, parents may form a circle
 			if up := byPath[path]; up != nil && states.OfSite(g).Worse(states.Site(up.GetWorst())) {
 				up.Worst = g.GetState()
 				up.WorstAt = g.GetGroup()
 			}
-			path = above(path)
+			path = parentOf(path)
 		}
 	}
 }
 
 // TreeGroup returns a group with its members. head is the newest revision that this agent knows.
-func (o *Overview) TreeGroup(g *treev1.GroupHealth, sites []*treev1.SiteHealth, head uint64) *adminv1.TreeGroup {
-	out := &adminv1.TreeGroup{
-		Group:         g.GetGroup(),
-		Parent:        g.GetParent(),
-		Tier:          uint32(strings.Count(g.GetGroup(), "/")),
-		Root:          g.GetRoot(),
-		Term:          g.GetTerm(),
-		State:         string(states.OfSite(g)),
-		Reason:        g.GetReason(),
-		Revision:      g.GetPosition().GetRevision(),
-		LastContact:   g.GetLastContact(),
-		Carrier:       g.GetCarrier(),
-		Labels:        g.GetLabels(),
-		DetachedSince: g.GetDetachedSince(),
-		Answers:       !g.GetLost() && g.GetRoot() != "",
+func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHealth, head uint64) *adminv1.TreeGroup {
+	group := &adminv1.TreeGroup{
+		Group:         report.GetGroup(),
+		Parent:        report.GetParent(),
+		Tier:          uint32(strings.Count(report.GetGroup(), "/")),
+		Root:          report.GetRoot(),
+		Term:          report.GetTerm(),
+		State:         string(states.OfSite(report)),
+		Reason:        report.GetReason(),
+		Revision:      report.GetPosition().GetRevision(),
+		LastContact:   report.GetLastContact(),
+		Carrier:       report.GetCarrier(),
+		Labels:        report.GetLabels(),
+		DetachedSince: report.GetDetachedSince(),
+		Answers:       !report.GetLost() && report.GetRoot() != "",
 	}
-	if out.Answers {
-		out.Troubles = g.GetTroubles()
+	if group.Answers {
+		group.Troubles = report.GetTroubles()
 	}
-	otherHistory := o.Node.OtherHistory(g)
-	isTooOldToFollow := g.FollowsSuccessors == nil && out.GetAnswers() && o.Node.Catalog().Recovery() != nil && otherHistory
+	otherHistory := o.Node.OtherHistory(report)
+	isTooOldToFollow := report.FollowsSuccessors == nil && group.GetAnswers() && o.Node.Catalog().Recovery() != nil && otherHistory
 	if isTooOldToFollow { // its own reason advises the command that moves its tags back
-		out.Reason = "foreign epoch: its agents are too old to keep newer tags; upgrade them"
-		out.Troubles = []*treev1.Trouble{{Cause: cause.Foreign, Summary: out.Reason}}
+		group.Reason = "foreign epoch: its agents are too old to keep newer tags; upgrade them"
+		group.Troubles = []*treev1.Trouble{{Cause: cause.Foreign, Summary: group.Reason}}
 	}
-	if head > out.GetRevision() && g.GetPosition() != nil {
-		out.Lag = head - out.GetRevision()
-		out.LagSeconds = o.recordLag(g.GetGroup(), out.GetRevision()).Seconds()
+	if head > group.GetRevision() && report.GetPosition() != nil {
+		group.Lag = head - group.GetRevision()
+		group.LagSeconds = o.recordLag(report.GetGroup(), group.GetRevision()).Seconds()
 	}
-	for _, h := range sites {
-		m := o.treeMember(h, head)
-		if otherHistory && states.OfSite(m) == states.Synced { // its revision stands for other changes
-			m.State = string(states.Behind)
-			m.Since = nil
+	for _, siteReport := range sites {
+		member := o.treeMember(siteReport, head)
+		if otherHistory && states.OfSite(member) == states.Synced { // its revision stands for other changes
+			member.State = string(states.Behind)
+			member.Since = nil
 		}
-		m.ExternalUrl = o.Node.Catalog().Member(h.GetSite()).GetExternalUrl()
-		m.Standby = o.Node.Catalog().Member(h.GetSite()).GetStandby()
-		for _, s := range g.GetSites() {
-			if s.GetSite() == h.GetSite() {
-				m.RegistryUrls = s.GetRegistryUrls()
+		member.ExternalUrl = o.Node.Catalog().Member(siteReport.GetSite()).GetExternalUrl()
+		member.Standby = o.Node.Catalog().Member(siteReport.GetSite()).GetStandby()
+		for _, s := range report.GetSites() {
+			if s.GetSite() == siteReport.GetSite() {
+				member.RegistryUrls = s.GetRegistryUrls()
 			}
 		}
-		out.LagSeconds = max(out.GetLagSeconds(), m.GetLagSeconds())
-		out.BytesLeft += m.GetBytesLeft()
-		out.Members = append(out.Members, m)
-		if states.OfSite(m).Worse(states.OfSite(out)) || refusedBy(m) && m.GetSite() == out.GetRoot() {
-			out.State = m.GetState()
-			out.Reason = m.GetReason()
+		group.LagSeconds = max(group.GetLagSeconds(), member.GetLagSeconds())
+		group.BytesLeft += member.GetBytesLeft()
+		group.Members = append(group.Members, member)
+		if states.OfSite(member).Worse(states.OfSite(group)) || isCertificateRefused(member) && member.GetSite() == group.GetRoot() {
+			group.State = member.GetState()
+			group.Reason = member.GetReason()
 		}
 	}
-	numberChecksums(out.GetMembers())
-	out.OwnReason = new(out.GetReason())
-	for _, m := range out.GetMembers() {
-		repeats := out.GetReason() == m.GetReason() || out.GetReason() == m.GetSite()+": "+m.GetReason()
+	numberChecksums(group.GetMembers())
+	group.OwnReason = new(group.GetReason())
+	for _, member := range group.GetMembers() {
+		repeats := group.GetReason() == member.GetReason() || group.GetReason() == member.GetSite()+": "+member.GetReason()
 		if repeats {
-			out.OwnReason = new("")
+			group.OwnReason = new("")
 		}
 	}
-	if x := g.GetRateOverride(); x.GetUntil().AsTime().After(o.Env.Now()) {
-		prependReason(out, budgets.DescribeOverride(x))
+	if x := report.GetRateOverride(); x.GetUntil().AsTime().After(o.Env.Now()) {
+		prependReason(group, budgets.DescribeOverride(x))
 	}
-	if f := g.GetFreeze(); f.GetUntil().AsTime().After(o.Env.Now()) {
-		out.Freeze = f
-		prependReason(out, causes.DescribeFrozen(f))
+	if f := report.GetFreeze(); f.GetUntil().AsTime().After(o.Env.Now()) {
+		group.Freeze = f
+		prependReason(group, causes.DescribeFrozen(f))
 	}
-	return out
+	return group
 }
 
 // prependReason adds a reason that concerns a whole group.
@@ -198,68 +198,68 @@ func prependReason(g *adminv1.TreeGroup, reason string) {
 	g.OwnReason = new(strings.TrimSuffix(reason+"; "+g.GetOwnReason(), "; "))
 }
 
-func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMember {
-	m := &adminv1.TreeMember{
-		Site:               h.GetSite(),
-		State:              string(status.OfSite(h, head)),
-		Reason:             h.GetReason(),
-		Trouble:            h.GetTrouble(),
-		Registry:           h.GetRegistry(),
-		RegistryType:       h.GetRegistryType(),
-		Revision:           h.GetRevision(),
-		BytesLeft:          h.GetBytesLeft(),
-		Rate:               h.GetRate(),
-		Pending:            OpenRefs(h),
-		LastContact:        h.GetLastContact(),
-		Version:            h.GetVersion(),
-		Disk:               h.GetDisk(),
-		RegistryDisk:       h.GetRegistryDisk(),
-		CertificateExpires: h.GetCertificateExpires(),
-		ExistingImages:     h.GetExistingImages(),
-		ExistingSince:      h.GetExistingSince(),
-		Platforms:          h.GetPlatforms(),
-		RegistryOpen:       h.GetRegistryOpen(),
-		SharesRegistryWith: h.GetSharesRegistryWith(),
-		CertificateRenews:  h.GetCertificateRenews(),
-		Shadow:             h.GetShadow(),
-		AcceptedMissing:    h.GetAcceptedMissing(),
-		AcceptedChanged:    h.GetAcceptedChanged(),
-		Since:              h.GetStateSince(),
-		RegistryNames:      h.GetRegistryNames(),
-		RegistryOpenSince:  h.GetRegistryOpenSince(),
-		Safekeeping:        proto.CloneOf(h.GetSafekeeping()),
-		Faults:             h.GetFaults(),
-		Expiries:           h.GetExpiries(),
-		ReasonSentence:     h.GetReasonSentence(),
-		Authorities:        h.GetAuthorities(),
-		CatchingUp:         h.GetCatchingUp(),
-		RegistryFails:      h.GetRegistryFailingSince() != nil,
-		ReadOnly:           h.GetReadOnlySince() != nil,
+func (o *Overview) treeMember(report *treev1.SiteHealth, head uint64) *adminv1.TreeMember {
+	member := &adminv1.TreeMember{
+		Site:               report.GetSite(),
+		State:              string(status.OfSite(report, head)),
+		Reason:             report.GetReason(),
+		Trouble:            report.GetTrouble(),
+		Registry:           report.GetRegistry(),
+		RegistryType:       report.GetRegistryType(),
+		Revision:           report.GetRevision(),
+		BytesLeft:          report.GetBytesLeft(),
+		Rate:               report.GetRate(),
+		Pending:            OpenRefs(report),
+		LastContact:        report.GetLastContact(),
+		Version:            report.GetVersion(),
+		Disk:               report.GetDisk(),
+		RegistryDisk:       report.GetRegistryDisk(),
+		CertificateExpires: report.GetCertificateExpires(),
+		ExistingImages:     report.GetExistingImages(),
+		ExistingSince:      report.GetExistingSince(),
+		Platforms:          report.GetPlatforms(),
+		RegistryOpen:       report.GetRegistryOpen(),
+		SharesRegistryWith: report.GetSharesRegistryWith(),
+		CertificateRenews:  report.GetCertificateRenews(),
+		Shadow:             report.GetShadow(),
+		AcceptedMissing:    report.GetAcceptedMissing(),
+		AcceptedChanged:    report.GetAcceptedChanged(),
+		Since:              report.GetStateSince(),
+		RegistryNames:      report.GetRegistryNames(),
+		RegistryOpenSince:  report.GetRegistryOpenSince(),
+		Safekeeping:        proto.CloneOf(report.GetSafekeeping()),
+		Faults:             report.GetFaults(),
+		Expiries:           report.GetExpiries(),
+		ReasonSentence:     report.GetReasonSentence(),
+		Authorities:        report.GetAuthorities(),
+		CatchingUp:         report.GetCatchingUp(),
+		RegistryFails:      report.GetRegistryFailingSince() != nil,
+		ReadOnly:           report.GetReadOnlySince() != nil,
 	}
-	if !states.OfSite(h).Silent() { // otherwise they are from before the site fell silent
-		m.OtherTroubles = h.GetOtherTroubles()
-		m.AllTroubles = h.GetAllTroubles()
+	if !states.OfSite(report).Silent() { // otherwise they are from before the site fell silent
+		member.OtherTroubles = report.GetOtherTroubles()
+		member.AllTroubles = report.GetAllTroubles()
 	}
-	if IsSilent(h) {
-		m.Since = h.GetLastContact()
+	if IsSilent(report) {
+		member.Since = report.GetLastContact()
 	}
-	if h.GetCloned() {
-		m.Trouble = causes.Cloned(h.GetReason())
-	} else if states.OfSite(h) == states.Unreachable {
-		m.Trouble = o.Away(h)
-		if refusedBy(m) {
-			m.Reason = m.GetTrouble().GetSummary()
+	if report.GetCloned() {
+		member.Trouble = causes.Cloned(report.GetReason())
+	} else if states.OfSite(report) == states.Unreachable {
+		member.Trouble = o.UnreachableProblem(report)
+		if isCertificateRefused(member) {
+			member.Reason = member.GetTrouble().GetSummary()
 		}
-	} else if h.GetStarting() && states.OfSite(h) == states.SiteUnknown && m.GetTrouble() == nil {
-		m.Trouble = &treev1.Trouble{Cause: cause.Unheard} // unlike a site that is only awaited, it says so itself
+	} else if report.GetStarting() && states.OfSite(report) == states.SiteUnknown && member.GetTrouble() == nil {
+		member.Trouble = &treev1.Trouble{Cause: cause.Unheard} // unlike a site that is only awaited, it says so itself
 	}
-	if h.GetRegistryType() != "none" && status.HasReported(h) {
-		m.Lag, m.LagSeconds = max(head, h.GetRevision())-h.GetRevision(), o.Lag(h).Seconds()
+	if report.GetRegistryType() != "none" && status.HasReported(report) {
+		member.Lag, member.LagSeconds = max(head, report.GetRevision())-report.GetRevision(), o.Lag(report).Seconds()
 	}
-	if states.OfSite(m) != states.OfSite(h) {
-		m.Since = nil
+	if states.OfSite(member) != states.OfSite(report) {
+		member.Since = nil
 	}
-	return m
+	return member
 }
 
 // numberChecksums replaces the checksums of members with numbers, which are equal where the checksums are. A reader could
@@ -277,8 +277,8 @@ func numberChecksums(members []*adminv1.TreeMember) {
 	}
 }
 
-// refusedBy reports whether the others refuse a site because of its certificate.
-func refusedBy(m *adminv1.TreeMember) bool {
+// isCertificateRefused reports whether the others refuse a site because of its certificate.
+func isCertificateRefused(m *adminv1.TreeMember) bool {
 	exact := causes.Exact(m.GetTrouble())
 	return exact == cause.Revoked || exact == cause.Ended
 }

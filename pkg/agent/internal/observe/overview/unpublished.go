@@ -28,10 +28,10 @@ const (
 
 // UnpublishedPushes returns the pushes that registries of headquarters have and that are not published yet, the oldest
 // first, and how many there are. Below headquarters these are the ones that the groups above pass on to this group.
-func (o *Overview) UnpublishedPushes(known tree.HealthView) (list []*treev1.PendingRef, total uint64) {
+func (o *Overview) UnpublishedPushes(health tree.HealthView) (list []*treev1.PendingRef, total uint64) {
 	if o.Config.Headquarters() {
-		for _, h := range known.Sites {
-			if h.GetUnpublished() == 0 || h.GetGroup() != o.Config.Group || status.ReportFor(known, h) != h {
+		for _, h := range health.Sites {
+			if h.GetUnpublished() == 0 || h.GetGroup() != o.Config.Group || status.ReportFor(health, h) != h {
 				continue
 			}
 			total += h.GetUnpublished()
@@ -52,10 +52,10 @@ func (o *Overview) UnpublishedPushes(known tree.HealthView) (list []*treev1.Pend
 
 // UnpublishedPushesOf returns the unpublished pushes of one ref, the newest first; known must be a view of that ref.
 // Below headquarters they include what the settings leave unpublished, since no site in the answer shows that.
-func (o *Overview) UnpublishedPushesOf(known tree.HealthView, ref catalog.Ref) (list []*treev1.PendingRef) {
+func (o *Overview) UnpublishedPushesOf(health tree.HealthView, ref catalog.Ref) (list []*treev1.PendingRef) {
 	if o.Config.Headquarters() {
-		for _, h := range known.Sites {
-			if p := known.Pending(h.GetSite(), ref); tree.Unpublished(p) && status.ReportFor(known, h) == h {
+		for _, h := range health.Sites {
+			if p := health.Pending(h.GetSite(), ref); tree.Unpublished(p) && status.ReportFor(health, h) == h {
 				list = append(list, p)
 			}
 		}
@@ -75,8 +75,8 @@ func (o *Overview) UnpublishedPushesOf(known tree.HealthView, ref catalog.Ref) (
 
 // UnlistedPushes returns a note if there are more unpublished pushes than are known by their refs: any ref may be one
 // of them.
-func (o *Overview) UnlistedPushes(known tree.HealthView) []string {
-	list, total := o.UnpublishedPushes(known)
+func (o *Overview) UnlistedPushes(health tree.HealthView) []string {
+	list, total := o.UnpublishedPushes(health)
 	if more := total - uint64(len(list)); more > 0 {
 		return []string{fmt.Sprintf("headquarters has %s, of refs that are not known here",
 			phrase.Count(more, "more unpublished push", "more unpublished pushes"))}

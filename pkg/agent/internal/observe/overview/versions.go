@@ -52,7 +52,7 @@ func (v *Versions) Of(ref catalog.Ref, digest string) string {
 		return ""
 	}
 	if v.repository != ref.Repository {
-		v.read(ref.Repository)
+		v.loadRepository(ref.Repository)
 	}
 	if version := v.byDigest[digest]; precision(version) > own {
 		return version
@@ -60,8 +60,8 @@ func (v *Versions) Of(ref catalog.Ref, digest string) string {
 	return ""
 }
 
-// read collects the numbered tags of a repository, and those from which images were promoted into it.
-func (v *Versions) read(repository string) {
+// loadRepository collects the numbered tags of a repository, and those from which images were promoted into it.
+func (v *Versions) loadRepository(repository string) {
 	v.repository = repository
 	v.byDigest = map[string]string{}
 	add := func(digest, tag string) { v.byDigest[digest] = betterVersion(v.byDigest[digest], tag) }

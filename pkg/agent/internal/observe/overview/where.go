@@ -28,26 +28,26 @@ func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereR
 
 // where is Where with the answers that ask gets from the sites.
 func (o *Overview) where(ref catalog.Ref, rec *catalogv1.Record, ask func(tree.HealthView) answers) *adminv1.WhereResponse {
-	w := &adminv1.WhereResponse{
+	resp := &adminv1.WhereResponse{
 		Ref:      ref.String(),
 		Revision: rec.GetRevision(),
 		AsOf:     timestamppb.New(o.Env.Now()),
 		CutOff:   o.CutOff(),
 		NoRoot:   o.Router.WhyNoLeader(),
 	}
-	w.Digest = catalog.TagDigest(o.Desired.Project(rec))
+	resp.Digest = catalog.TagDigest(o.Desired.Project(rec))
 	if !catalog.Expired(rec) && desired.HeldReason(rec, o.Desired.Project(rec)) != nil {
-		w.Held = newestRelease(rec)
+		resp.Held = newestRelease(rec)
 	}
 	view := o.Node.Health(ref)
-	w.Sites = o.siteRefs(view, ref, rec, ask(view))
-	w.Unpublished, w.Unread = o.UnpublishedPushesOf(view, ref), o.UnreadRegistries()
-	w.Notes = append(o.UnlistedPushes(view), o.LostPushes(ref)...)
-	w.Purged, w.Notes = rec.GetLifecycle().GetPurged(), append(w.Notes, o.purgeNotes(rec)...)
+	resp.Sites = o.siteRefs(view, ref, rec, ask(view))
+	resp.Unpublished, resp.Unread = o.UnpublishedPushesOf(view, ref), o.UnreadRegistries()
+	resp.Notes = append(o.UnlistedPushes(view), o.LostPushes(ref)...)
+	resp.Purged, resp.Notes = rec.GetLifecycle().GetPurged(), append(resp.Notes, o.purgeNotes(rec)...)
 	if until := catalog.PinnedUntil(rec); until != nil {
-		w.Notes = append(w.Notes, "it is pinned until "+until.AsTime().Format(time.RFC3339))
+		resp.Notes = append(resp.Notes, "it is pinned until "+until.AsTime().Format(time.RFC3339))
 	}
-	return w
+	return resp
 }
 
 func newestRelease(rec *catalogv1.Record) string {
@@ -55,16 +55,16 @@ func newestRelease(rec *catalogv1.Record) string {
 }
 
 // siteRefs returns the state of a ref at each site that has a registry.
-func (o *Overview) siteRefs(view tree.HealthView, ref catalog.Ref, rec *catalogv1.Record, got answers) (refs []*adminv1.SiteRef) {
-	again := o.Again(rec)
+func (o *Overview) siteRefs(view tree.HealthView, ref catalog.Ref, rec *catalogv1.Record, siteAnswers answers) (refs []*adminv1.SiteRef) {
+	advise := o.RepromotionAdvice(rec)
 	explainHeld := o.HeldTags().Explainer(rec)
 	for _, h := range view.Sites {
 		if h.GetRegistryType() == "none" {
 			continue
 		}
 		report := o.Fabric(view).ReportOf(status.ReportFor(view, h), ref)
-		report.Answer = got[refAtSite{ref, h.GetSite()}]
-		s := o.siteRef(view, report, ref, rec, again)
+		report.Answer = siteAnswers[refAtSite{ref, h.GetSite()}]
+		s := o.siteRef(view, report, ref, rec, advise)
 		s.Site, s.KeepsWhole = h.GetSite(), o.keepsWhole(h, rec)
 		if report.Site != h {
 			s.StandIn = report.Site.GetSite()
@@ -74,7 +74,7 @@ func (o *Overview) siteRefs(view tree.HealthView, ref catalog.Ref, rec *catalogv
 		}
 		refs = append(refs, s)
 	}
-	if !catalog.Tombstone(rec) && !catalog.Expired(rec) && onlyAtOrigin(refs, view.Sites, rec.GetOrigin()) {
+	if !catalog.Tombstone(rec) && !catalog.Expired(rec) && isOnlyAtSilentOrigin(refs, view.Sites, rec.GetOrigin()) {
 		explainOnlySource(refs, rec.GetOrigin())
 	}
 	return refs
@@ -97,15 +97,15 @@ func (o *Overview) keepsWhole(h *treev1.SiteHealth, rec *catalogv1.Record) *bool
 	return new(true)
 }
 
-// Again returns how the newest release of a record comes to groups that did not get it. It is found out when it is needed, and
+// RepromotionAdvice returns how the newest release of a record comes to groups that did not get it. It is found out when it is needed, and
 // once for all groups.
-func (o *Overview) Again(raw *catalogv1.Record) func() causes.Advice {
+func (o *Overview) RepromotionAdvice(raw *catalogv1.Record) func() causes.Advice {
 	return sync.OnceValue(func() causes.Advice { return rollout.AdviseRepromotion(o.Node.Catalog(), raw, o.Config.Group) })
 }
 
-// onlyAtOrigin reports whether the site where a ref was pushed does not answer, and no site that answers has the
+// isOnlyAtSilentOrigin reports whether the site where a ref was pushed does not answer, and no site that answers has the
 // content.
-func onlyAtOrigin(refs []*adminv1.SiteRef, sites []*treev1.SiteHealth, origin string) bool {
+func isOnlyAtSilentOrigin(refs []*adminv1.SiteRef, sites []*treev1.SiteHealth, origin string) bool {
 	answers := map[string]bool{}
 	for _, h := range sites {
 		answers[h.GetSite()] = !IsSilent(h)
@@ -144,7 +144,7 @@ func (o *Overview) OnlySite(ref catalog.Ref, rec *catalogv1.Record) string {
 		return ""
 	}
 	view := o.Node.Health(ref)
-	if !onlyAtOrigin(o.siteRefs(view, ref, rec, nil), view.Sites, rec.GetOrigin()) {
+	if !isOnlyAtSilentOrigin(o.siteRefs(view, ref, rec, nil), view.Sites, rec.GetOrigin()) {
 		return ""
 	}
 	return rec.GetOrigin()
@@ -154,49 +154,49 @@ func (o *Overview) OnlySite(ref catalog.Ref, rec *catalogv1.Record) string {
 func (o *Overview) SiteRef(
 	view tree.HealthView, h *treev1.SiteHealth, ref catalog.Ref, raw *catalogv1.Record,
 ) *adminv1.SiteRef {
-	return o.siteRef(view, o.Fabric(view).ReportOf(h, ref), ref, raw, o.Again(raw))
+	return o.siteRef(view, o.Fabric(view).ReportOf(h, ref), ref, raw, o.RepromotionAdvice(raw))
 }
 
 // siteRef copies the verdict, and adds the explanations that need more than the site's report.
 func (o *Overview) siteRef(
-	view tree.HealthView, report status.Report, ref catalog.Ref, raw *catalogv1.Record, again func() causes.Advice,
+	view tree.HealthView, report status.Report, ref catalog.Ref, raw *catalogv1.Record, advise func() causes.Advice,
 ) *adminv1.SiteRef {
-	h, v := report.Site, o.Fabric(view).AtWithReport(report, ref, raw)
-	s := v.SiteRef()
-	s.Offline = status.Offline(h, view.Sites, o.Env.Now())
-	s.Outage = status.Outage(h, view.Sites).GetText()
+	site, verdict := report.Site, o.Fabric(view).AtWithReport(report, ref, raw)
+	result := verdict.SiteRef()
+	result.Offline = status.Offline(site, view.Sites, o.Env.Now())
+	result.Outage = status.Outage(site, view.Sites).GetText()
 	switch {
-	case v.Cause == status.Listed && v.Pending.GetReferrers():
-		status.SetReason(s, DescribePush(v.Pending))
-	case v.Cause == status.Silent && v.Pending != nil:
-		reason := causes.ReasonField(s)
-		s.Trouble = o.Away(h)
-		s.Trouble.Summary, s.Trouble.SummarySentence = sentence.Fields(reason)
-	case v.State == states.Held && desired.HeldReason(raw, catalog.Project(raw, h.GetGroup())) != nil:
-		o.addRelease(s, view, raw, again)
+	case verdict.Cause == status.Listed && verdict.Pending.GetReferrers():
+		status.SetReason(result, DescribePush(verdict.Pending))
+	case verdict.Cause == status.Silent && verdict.Pending != nil:
+		reason := causes.ReasonField(result)
+		result.Trouble = o.UnreachableProblem(site)
+		result.Trouble.Summary, result.Trouble.SummarySentence = sentence.Fields(reason)
+	case verdict.State == states.Held && desired.HeldReason(raw, catalog.Project(raw, site.GetGroup())) != nil:
+		o.addHeldRelease(result, view, raw, advise)
 	}
-	if states.Of(s) != states.Unsubscribed {
-		s.RegistryRef = naming.RefAt(h, ref)
-		if IsSilent(h) {
-			o.addLastSeen(s, view, h, raw)
+	if states.Of(result) != states.Unsubscribed {
+		result.RegistryRef = naming.RefAt(site, ref)
+		if IsSilent(site) {
+			o.addLastSeen(result, view, site, raw)
 		}
 	}
-	if states.Of(s) == states.Delivered && s.GetTrouble() == nil {
-		s.Trouble = o.noPlatformAt(h, s.GetDigest())
+	if states.Of(result) == states.Delivered && result.GetTrouble() == nil {
+		result.Trouble = o.noPlatformAt(site, result.GetDigest())
 	}
-	return s
+	return result
 }
 
-// addRelease names the release that a site holds, and says so if its rollout will not come there. again is as in
+// addHeldRelease names the release that a site holds, and says so if its rollout will not come there. again is as in
 // rollout.Missed.
-func (o *Overview) addRelease(s *adminv1.SiteRef, view tree.HealthView, raw *catalogv1.Record, again func() causes.Advice) {
+func (o *Overview) addHeldRelease(s *adminv1.SiteRef, view tree.HealthView, raw *catalogv1.Record, advise func() causes.Advice) {
 	s.Held = newestRelease(raw)
 	snap := o.Node.Catalog()
 	r := snap.Rollout(raw.GetReleases()[len(raw.GetReleases())-1].GetRollout())
 	if r == nil && !o.Config.Headquarters() {
 		return
 	}
-	if here, t := rollout.ExplainMissed(snap, raw, r, s.GetGroup(), rollout.Labels(snap, view.Group(s.GetGroup())), again); t != nil {
+	if here, t := rollout.ExplainMissed(snap, raw, r, s.GetGroup(), rollout.Labels(snap, view.Group(s.GetGroup())), advise); t != nil {
 		s.Reason = here
 		s.Trouble = t
 	}

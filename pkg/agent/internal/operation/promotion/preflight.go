@@ -215,6 +215,6 @@ func (pl *Planner) unreachableCheck(site string, err error) diagnose.Check {
 		return diagnose.Fail("agent", fmt.Sprintf("it did not answer within %s", readyTimeout), pl.Doctor.FixUnreachable(site))
 	}
 	return diagnose.Fail("agent", "it can't be asked ("+wording.Of(err)+")",
-		cmp.Or(pl.Overview.Refused(site).GetMend(), "start its agent, or fix the network to it")+
+		cmp.Or(pl.Overview.ExclusionProblem(site).GetMend(), "start its agent, or fix the network to it")+
 			"; else the rollout waits for it or skips it, as onOffline says")
 }
