@@ -20,12 +20,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// markAllowedOffline marks the groups that are down for no longer than their key maxOffline allows. That changes only the severity
-// of their problem. sites are the reports by group.
+// markAllowedOffline sets MayBeOfflineUntil for each group that is down, but not yet for longer than its
+// setting maxOffline allows. That changes only the severity of the group's problem. A group that has missed a
+// purge or a rollback is not marked. sites contains the reports of each group's sites.
 func (o *Overview) markAllowedOffline(groups []*adminv1.TreeGroup, sites map[string][]*treev1.SiteHealth) {
 	snap := o.Node.Catalog()
 	recorded := sync.OnceValue(func() map[string]*timestamppb.Timestamp { return recordedOutages(snap) })
 	purges := sync.OnceValue(func() []*catalogv1.Record { return purgesIn(snap) })
+
 	for _, g := range groups {
 		if !problem.IsDown(g) {
 			continue
@@ -45,7 +47,8 @@ func (o *Overview) markAllowedOffline(groups []*adminv1.TreeGroup, sites map[str
 	}
 }
 
-// recordedOutages returns since when the history has each group as lost. A new leader has no last contact.
+// recordedOutages returns, by group, the start of each ongoing outage in the history of problems. A new leader
+// needs this, because it has no time of the last contact with a group that is down.
 func recordedOutages(snap *catalog.Snapshot) map[string]*timestamppb.Timestamp {
 	since := map[string]*timestamppb.Timestamp{}
 	for _, e := range snap.Episodes() {
@@ -58,6 +61,7 @@ func recordedOutages(snap *catalog.Snapshot) map[string]*timestamppb.Timestamp {
 	return since
 }
 
+// purgesIn returns the records that purge images.
 func purgesIn(snap *catalog.Snapshot) (purges []*catalogv1.Record) {
 	for rec := range snap.Marked() {
 		if catalog.IsPurge(rec) {
@@ -67,7 +71,8 @@ func purgesIn(snap *catalog.Snapshot) (purges []*catalogv1.Record) {
 	return purges
 }
 
-// missesRollback reports whether a group may still have a release that was rolled back. Only headquarters knows that.
+// missesRollback reports whether a group may still have a release that was rolled back. It reads the rollouts,
+// which only headquarters stores.
 func missesRollback(snap *catalog.Snapshot, group string) bool {
 	hasRelease := func(g *catalogv1.RolloutGroup) bool {
 		return g.GetGroup() == group && g.GetAttempts() > 0 && g.GetPhase() != catalog.GroupRolledBack
@@ -77,28 +82,37 @@ func missesRollback(snap *catalog.Snapshot, group string) bool {
 	})
 }
 
-// recentRevisions bounds the search for what a site has missed, if its last report is not known.
+// recentRevisions is the number of revisions that are searched for a missed rollback if a site's last report
+// is not known.
 const recentRevisions = 2000
 
-// missesRollbackByRecords is missesRollback below headquarters. A rollback takes its release out of a record. If the record
-// that the site had is no longer known, the site is assumed to have had that release.
+// missesRollbackByRecords is like missesRollback, for an agent below headquarters, which has only the records.
+// The site has been offline since the given time.
+//
+// A rollback removes its release from a record. So the site has missed a rollback if it had a release that the
+// current record lacks. If the record that the site had is no longer known, the site is assumed to have had
+// the release of the rollout that made the last change.
 func (o *Overview) missesRollbackByRecords(report *treev1.SiteHealth, since time.Time) bool {
 	if o.Config.Headquarters() {
 		return false
 	}
+
 	snap := o.Node.Catalog()
 	from := report.GetRevision()
 	if !status.HasReported(report) {
 		from = max(snap.Position().GetRevision(), recentRevisions) - recentRevisions
 	}
+
 	for rec := range snap.Since(from) {
 		rolloutID := desired.ChangedBy(rec)
 		if rolloutID == "" || !o.InScope(report.GetGroup(), rec.GetRepository()) {
 			continue
 		}
+
 		mayBeMissed := status.HasReported(report) || rec.GetPublishedAt().AsTime().After(since)
 		if recordAtSite := o.recordAt(report, catalog.RefOf(rec)); recordAtSite != nil {
 			releaseAtSite := desired.ReleaseFor(recordAtSite, report.GetGroup())
+			// A release also leaves the record when its image becomes the tag's image for all groups.
 			hasBecomeBase := releaseAtSite.GetTarget().GetDigest() == catalog.TagDigest(rec)
 			rolloutID = releaseAtSite.GetRollout()
 			mayBeMissed = releaseAtSite.GetRollout() != "" && !hasBecomeBase
@@ -113,7 +127,8 @@ func (o *Overview) missesRollbackByRecords(report *treev1.SiteHealth, since time
 // purgeTime is how long a purge is assumed to take at a site whose last report is not known.
 const purgeTime = time.Hour
 
-// missesPurge reports whether a site that has been offline since a time may still serve a purged image.
+// missesPurge reports whether a site that has been offline since the given time may still serve a purged
+// image. purges is the result of purgesIn.
 func (o *Overview) missesPurge(h *treev1.SiteHealth, purges []*catalogv1.Record, since time.Time) bool {
 	isUnfinished := func(p *treev1.OpenPurge) bool {
 		return p.GetState() == states.PurgeWaits || p.GetState() == states.PurgeRefused
@@ -127,5 +142,6 @@ func (o *Overview) missesPurge(h *treev1.SiteHealth, purges []*catalogv1.Record,
 		}
 		return rec.GetPublishedAt().AsTime().After(since.Add(-purgeTime))
 	}
+
 	return slices.ContainsFunc(h.GetPurges().GetOpen(), isUnfinished) || slices.ContainsFunc(purges, isMissed)
 }

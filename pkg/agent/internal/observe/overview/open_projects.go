@@ -15,11 +15,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// addOpenProjects adds to each group the projects that should need a login, and that one of its sites serves without one. These
-// are the projects that are private at headquarters, and those of the repositories in pull.login. sites are the reports by
-// group. Only the leader of headquarters has those that it takes.
+// addOpenProjects adds to each group its open projects: projects that should require a login, but that a site
+// of the group serves without a login. A login is expected for the projects that are private at headquarters,
+// and for the repositories in the setting pull.login.
+//
+// sites contains the reports of each group's sites. Only the leader of headquarters has all the reports that
+// this check needs.
 func (o *Overview) addOpenProjects(groups []*adminv1.TreeGroup, sites map[string][]*treev1.SiteHealth) {
-	var private []string // as patterns
+	// private contains a pattern for each private project.
+	var private []string
 	for _, h := range sites[o.Config.Group] {
 		for _, project := range h.GetProjects().GetPrivate() {
 			private = append(private, project+"/**")
@@ -27,18 +31,22 @@ func (o *Overview) addOpenProjects(groups []*adminv1.TreeGroup, sites map[string
 	}
 	slices.Sort(private)
 	private = slices.Compact(private)
+
 	snap := o.Node.Catalog()
 	if len(private) == 0 && !pull.AnyCloses(snap.GroupConfigs()) {
 		return
 	}
 
-	bySettings := map[string][]string{} // hundreds of groups have only a few different ones
+	// Each project is checked with an example repository. The examples are cached by the settings that select
+	// them, because hundreds of groups have only a few different settings.
+	bySettings := map[string][]string{}
 	for _, group := range groups {
 		stored, _ := snap.Group(group.GetGroup())
 		subscription := groupconfig.Subscription(nil)
 		if stored.GetOwn() != nil {
 			subscription = groupconfig.Subscription(groupconfig.Resolve(stored.GetOwn(), snap.GroupConfigs(), group.GetGroup()))
 		}
+
 		setting := pull.Setting(snap.GroupConfigs(), group.GetGroup())
 		login := setting.GetLogin().GetPatterns()
 		isOpenOnPurpose := setting.GetPrivate() == pull.PrivateOpen
@@ -52,8 +60,10 @@ func (o *Overview) addOpenProjects(groups []*adminv1.TreeGroup, sites map[string
 			}
 			bySettings[key] = examples
 		}
+
 		for _, repo := range examples {
 			servesOpenly := func(h *treev1.SiteHealth) bool {
+				// The public side of a mixed project is already listed as a problem of its own.
 				hasOwnProblem := isPublicInMixed(group, h.GetSite(), naming.ProjectOf(repo))
 				return !hasOwnProblem && servesWithoutLogin(h, group, repo)
 			}
@@ -61,14 +71,18 @@ func (o *Overview) addOpenProjects(groups []*adminv1.TreeGroup, sites map[string
 				group.OpenProjects = append(group.OpenProjects, naming.ProjectOf(repo))
 			}
 		}
+
 		slices.Sort(group.OpenProjects)
 		group.OpenProjects = slices.Compact(group.OpenProjects)
 	}
 }
 
-// exampleRepositories returns for each project one repository that some patterns select, and from which a group gets an
-// image. The group is nil for headquarters. Its demand also has what only the groups below it want, but it lacks what no
-// grant allows.
+// exampleRepositories returns at most one repository of each project. The repository matches patterns, does
+// not match except, and has an image that a group gets.
+//
+// group is the group's entry in the catalog, and is nil for headquarters. Both its demand and its subscription
+// must match. The demand also contains the repositories that only the groups below need, and the subscription
+// also contains the repositories that no grant allows.
 func exampleRepositories(
 	snap *catalog.Snapshot, patterns, except []string, subscription *catalogv1.Subscription, group *catalogv1.Group,
 ) (repos []string) {
@@ -82,6 +96,7 @@ func exampleRepositories(
 			if found[project] || catalog.MatchPatterns(except, nil, repo) {
 				continue
 			}
+
 			demanded := group == nil || catalog.MatchScope(group.GetDemand(), repo)
 			if demanded && catalog.MatchPatterns(subscription.GetRepositories(), subscription.GetExclude(), repo) && hasImage(snap, repo) {
 				repos = append(repos, repo)
@@ -92,6 +107,7 @@ func exampleRepositories(
 	return repos
 }
 
+// hasImage reports whether a repository has a tag that is not deleted.
 func hasImage(snap *catalog.Snapshot, repo string) bool {
 	for record := range snap.Repository(repo) {
 		if !record.GetDeleted() {
@@ -104,16 +120,21 @@ func hasImage(snap *catalog.Snapshot, repo string) bool {
 // servesWithoutLogin reports whether a site of a group is known to let everybody in its network pull a repository.
 func servesWithoutLogin(h *treev1.SiteHealth, g *adminv1.TreeGroup, repo string) bool {
 	if h.GetVersion() == "" {
-		return false // the site has been away since this leader was elected, so only its name and type are known
+		// The site has not reported since this leader was elected, so only its name and type are known.
+		return false
 	}
+
 	if h.GetRegistryType() == "embedded" {
 		servesNetwork := slices.ContainsFunc(g.GetMembers(), func(m *adminv1.TreeMember) bool {
 			return m.GetSite() == h.GetSite() && len(m.GetRegistryUrls()) > 0
 		})
-		// The repository needs a login in any project, or its own is private. So the public projects do not matter.
+		// A repository needs a login if it matches Login, or if its project is private. So the list of public
+		// projects does not matter here.
 		rules := pull.Rules{Private: h.GetPull().GetPrivate(), Login: h.GetPull().GetLogin()}
 		return servesNetwork && !h.GetPullNeedsLogin() && !rules.NeedsLogin(repo)
 	}
+
+	// Another registry serves the repository without a login if it is stored in a public project there.
 	var rules []rename.Rule
 	for _, r := range h.GetRegistryNames() {
 		rules = append(rules, rename.Rule{Match: r.GetMatch(), As: r.GetAs()})

@@ -14,32 +14,37 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 )
 
-// Outages explains the silence of the groups behind one that is down, for one answer. An answer that lacks the groups
-// above needs this, since its reader can't find the cause.
+// Outages finds the outage that explains why a group is silent: a group above it is down. A response that does
+// not contain the groups above needs this, since its reader could not find the cause. Outages caches its
+// result, so it must be used for one response only.
 type Outages struct {
-	// byGroup reads the whole tree, so it is called only for a site that is silent.
+	// byGroup maps each group that can't report to the problem of the group above it that is down. The first
+	// call reads the whole tree, so it is called only for a site that is silent.
 	byGroup func() map[string]problem.Problem
 }
 
-// Outages returns the outages in the list of problems.
+// Outages returns a new Outages, which computes the list of problems when it is first needed.
 func (o *Overview) Outages() Outages {
 	return Outages{sync.OnceValue(func() map[string]problem.Problem {
 		return problem.Outages(problem.List(problem.Facts{Tree: o.Tree("")}))
 	})}
 }
 
-// OutageAbove returns the outage because of which a group can't report, if there is one.
+// OutageAbove returns the outage of a higher group that prevents a group from reporting. The second result is
+// false if there is no such outage.
 func (x Outages) OutageAbove(group string) (problem.Problem, bool) {
 	p, hidden := x.byGroup()[group]
 	return p, hidden
 }
 
-// Redirect returns the problem of a site of a group. If the site is silent behind an outage, the result has the fix of
-// that outage, since the site's own agent may well run.
+// Redirect corrects the fix in the problem t of a site in the given group. If the site is unreachable because
+// a group above it is down, it returns a copy of t with the fix for that outage, since the site's own agent
+// may well be running. Otherwise it returns t.
 func (x Outages) Redirect(group string, t *treev1.Trouble) *treev1.Trouble {
 	if causes.Exact(t) != cause.Unreachable {
 		return t
 	}
+
 	outage, hidden := x.OutageAbove(group)
 	if outage.Severity == problem.Advice { // the list has no fix for a group that may be offline
 		outage.Fix = problem.FixUnreachable(outage.Subject.Group)
@@ -47,12 +52,13 @@ func (x Outages) Redirect(group string, t *treev1.Trouble) *treev1.Trouble {
 	if !hidden || outage.Fix == nil {
 		return t
 	}
+
 	t = proto.CloneOf(t)
 	t.Mend, t.MendSentence = sentence.Fields(outage.Fix)
 	return t
 }
 
-// RedirectMembers is Redirect for the members of some groups.
+// RedirectMembers applies Redirect to the problem of each member of the given groups.
 func (x Outages) RedirectMembers(groups ...*adminv1.TreeGroup) {
 	for _, g := range groups {
 		for _, m := range g.GetMembers() {

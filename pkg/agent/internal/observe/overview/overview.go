@@ -1,5 +1,6 @@
-// Package overview reports what is known of this site and of the sites below it, as commands and the web page show it:
-// the tree, where a ref is, and which pushes are not published. It also finds out what a person meant by a name.
+// Package overview builds the views of this site and of the sites below it that commands and the web page
+// display: the tree of groups, the state of a ref at each site, and the pushes that are not published. It also
+// resolves the names that a person has typed or pasted to the names in the catalog.
 package overview
 
 import (
@@ -29,7 +30,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Deps is what an Overview needs.
+// Deps contains the parts of the agent that an Overview uses.
 type Deps struct {
 	Config    *config.Config
 	Env       *env.Env
@@ -43,20 +44,26 @@ type Deps struct {
 	Explainer *causes.Explainer
 	History   *history.History
 	Clusters  *clusters.Reports
-	// Compare queues a ref whose tag was found to differ.
+
+	// Compare queues a ref, so that its tag in this site's registry is compared with the catalog. It is called
+	// when the tag was found to differ.
 	Compare func(catalog.Ref)
 }
 
-// Overview reports what this agent knows of its group and of the groups below.
+// Overview answers questions about this agent's group and the groups below it. Most answers are computed from
+// the catalog and from the last reports of the sites.
 type Overview struct {
 	Deps
 
 	// Ready asks sites whether they are ready for a rollout.
 	Ready route.Poller
 
-	served  *servedCache
+	// served caches the answers of sites about the images that their registries serve.
+	served *servedCache
+	// running caches the answers of groups about the images that their clusters run.
 	running *runningPoll
-	former  lru.Cache[catalog.Ref, []formerRecord]
+	// former contains records that were replaced recently. See former_records.go.
+	former lru.Cache[catalog.Ref, []formerRecord]
 }
 
 // New returns the overview of a site.
@@ -68,18 +75,19 @@ func New(deps Deps) *Overview {
 	return o
 }
 
-// CutOff returns the group, this one or one above it, that is attached to no parent; nil if none is, as far as is
-// known.
+// CutOff returns the group that is attached to no parent, if that is this group or a group above it. It
+// returns nil if no such group is known.
 func (o *Overview) CutOff() *treev1.CutOff { return o.Node.Roster().CutOff }
 
-// DescribeCutOff returns what it means for the groups below that a group is attached to no parent.
+// DescribeCutOff returns the text that explains a cut-off to the groups below it. The text follows the name of
+// the group that is cut off.
 func DescribeCutOff(c *treev1.CutOff) string {
 	return "is attached to no parent since " + FormatTime(c.GetSince()) +
 		": what headquarters has published since is not known here"
 }
 
-// WhyIncomplete returns why something that is not known here may exist, as the end of a sentence; empty if this agent
-// knows everything.
+// WhyIncomplete returns why this agent's catalog may be incomplete, as a text to append to a message that
+// something was not found. It returns "" if there is no such reason.
 func (o *Overview) WhyIncomplete() string {
 	if why := o.Router.WhyNoLeader(); why != "" {
 		return "; " + why + ", so " + o.Config.Site + " may know only a part of the catalog"
@@ -95,12 +103,13 @@ func (o *Overview) InScope(group, repository string) bool {
 	return o.Desired.SubscribedAt(group, repository)
 }
 
-// Fabric returns what decides about the state of refs at the sites of a view.
+// Fabric returns the status.Fabric that computes the state of refs at the sites of a view.
 func (o *Overview) Fabric(view tree.HealthView) status.Fabric {
 	return status.NewFabric(o.Config.Group, o.Desired, view, o.Node.OtherHistory)
 }
 
-// SitesWithoutImage returns the sites that subscribe to a ref and are not to show the image that headquarters shows, sorted.
+// SitesWithoutImage returns the sorted names of the sites that subscribe to a ref's repository, but whose
+// groups should not serve the same image under the tag as headquarters does.
 func (o *Overview) SitesWithoutImage(ref catalog.Ref, rec *catalogv1.Record) (sites []string) {
 	digest := catalog.ShownBy(rec, o.Config.Group)
 	for _, h := range o.Node.Health().Sites {
@@ -115,12 +124,13 @@ func (o *Overview) SitesWithoutImage(ref catalog.Ref, rec *catalogv1.Record) (si
 // IsSilent reports whether there is no contact with a site now.
 func IsSilent(h *treev1.SiteHealth) bool { return states.OfSite(h).Silent() }
 
-// OpenRefs returns how many refs a site does not show yet, without those that are left as they are on purpose.
+// OpenRefs returns the number of refs that are pending at a site. It does not count the accepted and the held
+// refs, which are left as they are on purpose.
 func OpenRefs(h *treev1.SiteHealth) uint64 {
 	return h.GetPendingTotal() - min(h.GetPendingAccepted()+h.GetPendingHeld(), h.GetPendingTotal())
 }
 
-// FormatTime returns a time as people read it.
+// FormatTime formats a time in UTC for a message to a person. t may be nil.
 func FormatTime(t *timestamppb.Timestamp) string {
 	if t == nil {
 		return "an unknown time"

@@ -12,19 +12,22 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Pending returns those of some refs that are still pending at a site, or nil if the site is not known.
+// Pending returns the state of each of the given refs that is still pending at a site. It returns nil if the
+// site is not known.
 func (o *Overview) Pending(site string, refs []catalog.Ref) *adminv1.PendingResponse {
 	view := o.Node.Health(refs...)
 	report := FindSite(view, site)
 	if report == nil {
 		return nil
 	}
+
 	out := &adminv1.PendingResponse{
 		Site:      site,
 		Group:     report.GetGroup(),
 		AsOf:      timestamppb.New(o.Env.Now()),
 		RefsTotal: max(report.GetPendingTotal(), uint64(len(refs))),
 	}
+
 	versions := o.Versions()
 	held := o.HeldTags()
 	outages := o.Outages()
@@ -41,6 +44,7 @@ func (o *Overview) Pending(site string, refs []catalog.Ref) *adminv1.PendingResp
 		default:
 			continue
 		}
+
 		if states.Of(siteRef) == states.Unsubscribed && causes.IsShadow(pending.GetTrouble()) { // newer tags are kept
 			status.FillReported(siteRef, pending)
 		}

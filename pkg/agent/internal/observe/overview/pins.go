@@ -12,7 +12,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// notPinnedError explains that the catalog has no pin of a digest: which tags have or had the image, and how to pin it.
+// notPinnedError returns the error for a digest that is not pinned. A pin publishes an image by its digest,
+// without a tag. The error names the tags that have or had the image, and the command that pins it.
 func (o *Overview) notPinnedError(pin catalog.Ref) error {
 	digest := catalog.PinnedDigest(pin.Tag)
 	var currentTags, formerTags []string
@@ -23,12 +24,14 @@ func (o *Overview) notPinnedError(pin catalog.Ref) error {
 			formerTags = append(formerTags, name)
 		}
 	}
+
 	tags := "no tag has it"
 	if len(currentTags) > 0 {
 		tags = "it is an image of " + phrase.List(currentTags, maxListedNames)
 	} else if len(formerTags) > 0 {
 		tags = fmt.Sprintf("no tag has it now (%s had it)", phrase.List(formerTags, maxListedNames))
 	}
+
 	return status.Errorf(codes.NotFound, "%s@%s is not pinned, and %s; to keep it at every site, run: "+
 		"fanoutctl publish %[1]s@%[2]s", pin.Repository, digest, tags)
 }

@@ -20,14 +20,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// ReportExpected reports whether a site or group has not reported yet to a root that was just elected. state and
-// lastContact are those of its health.
+// ReportExpected reports whether a site or a group is silent only because it has not reported yet to a newly
+// elected leader. state and lastContact are taken from its health.
 func ReportExpected(state string, lastContact *timestamppb.Timestamp) bool {
 	return states.Site(state) == states.SiteUnknown && lastContact == nil
 }
 
-// NoReport is the problem of a site or group that has never reported to the present root. expected is ReportExpected,
-// and fix what a person does otherwise.
+// NoReport returns the problem of a site or a group that has never reported to the current leader. who is its
+// name, and expected is the result of ReportExpected. fix is the advice that is given if expected is false.
 func NoReport(who string, expected bool, fix *sentence.Sentence) *treev1.Trouble {
 	if expected {
 		return causes.New(cause.Unheard, sentence.New("not-heard-of", "%s has not reported to the new root yet", who),
@@ -36,18 +36,19 @@ func NoReport(who string, expected bool, fix *sentence.Sentence) *treev1.Trouble
 	return causes.New(cause.Unheard, sentence.New("does-not-answer", "%s does not answer", who), fix)
 }
 
-// Unreachable is the problem of a site that does not answer.
+// Unreachable returns the problem of a site that does not answer.
 func Unreachable(site string) *treev1.Trouble {
 	return causes.New(cause.Unreachable, DescribeUnreachable(site),
 		sentence.New("fix-unreachable", "start the agent of %s, or fix the network to it", site))
 }
 
-// DescribeUnreachable says that a site or a group does not answer.
+// DescribeUnreachable returns the sentence that a site or a group is unreachable.
 func DescribeUnreachable(who string) *sentence.Sentence {
 	return sentence.New("unreachable", "%s is unreachable", who)
 }
 
-// UnreachableSite is Unreachable for a site that may have reported why its agent stopped.
+// UnreachableSite is like Unreachable, but has a specific fix if the site's agent has stopped because its
+// state differs from that of the other members.
 func UnreachableSite(h *treev1.SiteHealth) *treev1.Trouble {
 	if !tree.Diverged(h) {
 		return Unreachable(h.GetSite())
@@ -57,7 +58,8 @@ func UnreachableSite(h *treev1.SiteHealth) *treev1.Trouble {
 			"stop its agent, move 'raft' and 'store' out of its dataDir, and start it again", h.GetSite()))
 }
 
-// UnreachableProblem is the problem of a site that does not answer. The others may refuse it, though its agent runs.
+// UnreachableProblem returns the most specific problem of a site that does not answer. Its agent may be
+// running, and be refused by the other sites, for example because its certificate was revoked.
 func (o *Overview) UnreachableProblem(h *treev1.SiteHealth) *treev1.Trouble {
 	if t := exclusionProblem(h, o.Node.Catalog().Access(), o.Env.Now()); t != nil {
 		return t
@@ -65,7 +67,8 @@ func (o *Overview) UnreachableProblem(h *treev1.SiteHealth) *treev1.Trouble {
 	return UnreachableSite(h)
 }
 
-// ExclusionProblem returns why a site takes no part, though its agent may run; nil: no reason is known.
+// ExclusionProblem returns the problem that keeps a site out of its group although its agent may be running,
+// such as a revoked or expired certificate. It returns nil if no such problem is known.
 func (o *Overview) ExclusionProblem(site string) *treev1.Trouble {
 	h := o.Node.SiteHealth(site)
 	if h == nil { // only the root knows more
@@ -74,11 +77,13 @@ func (o *Overview) ExclusionProblem(site string) *treev1.Trouble {
 	return exclusionProblem(h, o.Node.Catalog().Access(), o.Env.Now())
 }
 
-// revocationDelay is how long a site may still have contact after its certificate was revoked. A later contact was with
-// a new certificate.
+// revocationDelay is how long a site may still have contact after its certificate was revoked. A later contact
+// must have used a new certificate.
 const revocationDelay = time.Minute
 
-// exclusionProblem is Refused for a site that does not answer, by what is known of its certificate and its machine.
+// exclusionProblem implements ExclusionProblem. It checks the revocations in the access table, then the expiry
+// of the site's certificate, and finally whether the site itself has reported why it takes no part in its
+// group.
 func exclusionProblem(report *treev1.SiteHealth, table *catalogv1.Access, now time.Time) *treev1.Trouble {
 	site := report.GetSite()
 	for _, revocation := range table.GetRevocations() {
@@ -87,7 +92,8 @@ func exclusionProblem(report *treev1.SiteHealth, table *catalogv1.Access, now ti
 			continue
 		}
 		if report.GetLastContact() == nil {
-			// A new leader can't tell whether the machine was replaced. If it was, "ca unrevoke" would admit the old one.
+			// A new leader can't determine whether the machine was replaced. If it was, "ca unrevoke" would
+			// admit the old machine, so the fix does not suggest that command.
 			return causes.New(cause.Revoked,
 				sentence.New("certificate-once-revoked",
 					"a certificate of %s was revoked by %s at %s, and the site may have got a new one since then",
@@ -104,37 +110,41 @@ func exclusionProblem(report *treev1.SiteHealth, table *catalogv1.Access, now ti
 			sentence.New("fix-certificate-ended", "issue a new certificate for %s, and put it into the file of tls.cert "+
 				"there; then start its agent if it does not run", site))
 	}
+
 	return proto.CloneOf(report.GetDown())
 }
 
-// FixRevoked returns what brings back a site whose certificate was revoked.
+// FixRevoked returns the advice on how to bring back a site whose certificate was revoked.
 func FixRevoked(group, site string) *sentence.Sentence {
 	return sentence.New("fix-certificate-revoked", "at headquarters, run fanoutctl token create --group %s --site %s, and "+
 		"let the site join again with it; or undo the revocation with fanoutctl ca unrevoke site %s", group, site, site)
 }
 
-// OnlySource is the problem of content that only one site has, which does not answer.
+// OnlySource returns the problem that the only site that has some content does not answer.
 func OnlySource(site string) *treev1.Trouble {
 	return causes.New(cause.OnlySource, sentence.New("only-source", "%s has it and does not answer", site),
 		causes.Fix(Unreachable(site)))
 }
 
-// NoPlatform explains why a site that has an index has none of its platforms. It returns nil if the site has one, or if
-// the index can't be read. The site counts as delivered all the same, since nothing is left to do.
+// NoPlatform returns the problem that a site has the index of an image, but subscribes to none of its
+// platforms. It returns nil if selector selects a platform of the image, or if readIndex fails. The image
+// still counts as delivered to the site, since nothing is left to do.
 func NoPlatform(site string, selector registry.PlatformSelector, readIndex func() (store.Manifest, error)) *treev1.Trouble {
 	if selector.All() {
 		return nil
 	}
+
 	m, err := readIndex()
 	if err != nil || !selector.SelectsNone(m.Content) {
 		return nil
 	}
+
 	platforms := strings.Join(strings.Fields(selector.String()), ", ")
 	return causes.New(cause.NoPlatform, sentence.New("no-platform",
 		"the image has none of the platforms that %s subscribes to (%s), so only its index is there", site, platforms), nil)
 }
 
-// noPlatformAt is NoPlatform for another site.
+// noPlatformAt calls NoPlatform with the platforms in a site's report.
 func (o *Overview) noPlatformAt(h *treev1.SiteHealth, digest string) *treev1.Trouble {
 	selector, err := registry.ParsePlatforms(h.GetPlatforms())
 	if err != nil || digest == "" {

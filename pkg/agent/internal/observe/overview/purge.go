@@ -14,7 +14,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// Purge describes the purge of a record, or what a purge of it would be.
+// Purge describes a purge, which removes images from all sites for good. If rec is the record of a purge, it
+// describes that purge. Otherwise it describes what a purge of the record's images would do. It changes
+// nothing.
 func (o *Overview) Purge(rec *catalogv1.Record) *adminv1.PurgeResponse {
 	ref := catalog.RefOf(rec)
 	resp := &adminv1.PurgeResponse{Purged: rec.GetLifecycle().GetPurged(), Deletion: &adminv1.UnpublishResponse{Ref: displayRef(ref)}}
@@ -42,27 +44,34 @@ func (o *Overview) Purge(rec *catalogv1.Record) *adminv1.PurgeResponse {
 	return resp
 }
 
-// SharedParts describes the other images that have a manifest of a record's images.
+// SharedParts describes the other images that share a manifest with the images of a record, such as the
+// manifest of one platform.
 type SharedParts struct {
-	Manifests []string // those that stay in the record's repository
-	With      []string // the refs that have them
-	Elsewhere []string // the refs of other repositories
+	// Manifests are the digests of the shared manifests that stay in the record's repository after a purge.
+	Manifests []string
+	// With are the refs of the same repository that have those manifests.
+	With []string
+	// Elsewhere are the refs of other repositories that share a manifest.
+	Elsewhere []string
 }
 
-// SharedParts leaves out the refs that have a whole image, which Purge names. It reads the whole catalog. A purge removes
-// the manifests from the cache, so ask before it.
+// SharedParts finds the refs that share a manifest with the images of a record. It leaves out the refs that
+// have a whole image, since Purge lists them. It reads the whole catalog. Call it before the purge, which
+// removes the manifests from the cache.
 func (o *Overview) SharedParts(rec *catalogv1.Record) (shared SharedParts) {
 	var images, parts []string
 	for _, t := range catalog.Images(rec) {
 		digest := t.Descriptor.GetDigest()
 		images, parts = append(images, digest), slices.Concat(parts, []string{digest}, o.Refs.Children(digest))
 	}
+
 	isImage := func(t catalog.Target) bool { return slices.Contains(images, t.Descriptor.GetDigest()) }
 	for other := range o.Node.Catalog().Records() {
 		content := catalog.Content(other)
 		if slices.ContainsFunc(content, isImage) {
 			continue
 		}
+
 		var common []string
 		for _, t := range content {
 			common = append(common, o.manifestsAmong(parts, other, t.Descriptor)...)
@@ -75,17 +84,20 @@ func (o *Overview) SharedParts(rec *catalogv1.Record) (shared SharedParts) {
 			shared.Manifests, shared.With = append(shared.Manifests, common...), append(shared.With, displayRef(catalog.RefOf(other)))
 		}
 	}
+
 	slices.Sort(shared.Manifests)
 	shared.Manifests = slices.Compact(shared.Manifests)
 	return shared
 }
 
-// manifestsAmong returns those of some digests that an image of a record has. It reads an index from the cache only if
-// the record does not list its children, which it does by the first digits of their digests.
+// manifestsAmong returns each of the given digests that is the digest of image, or of one of its children.
+// image is an image of rec. The index is read from the cache only if the record does not list its children.
 func (o *Overview) manifestsAmong(digests []string, rec *catalogv1.Record, image *catalogv1.Descriptor) (found []string) {
+	// A record stores only the first digits of these digests.
 	matches := func(digest, short string) bool {
 		return strings.HasPrefix(strings.TrimPrefix(digest, "sha256:"), strings.TrimPrefix(short, "sha256:"))
 	}
+
 	var children []string
 	for _, index := range rec.GetLifecycle().GetIndexes() {
 		if matches(image.GetDigest(), index.GetDigest()) {
@@ -95,6 +107,7 @@ func (o *Overview) manifestsAmong(digests []string, rec *catalogv1.Record, image
 	if children == nil && desired.IsIndex(image) {
 		children = o.Refs.Children(image.GetDigest())
 	}
+
 	for _, d := range digests {
 		if d == image.GetDigest() || slices.ContainsFunc(children, func(child string) bool { return matches(d, child) }) {
 			found = append(found, d)
@@ -103,20 +116,24 @@ func (o *Overview) manifestsAmong(digests []string, rec *catalogv1.Record, image
 	return found
 }
 
-// displayRef returns a ref as people write it.
+// displayRef returns a ref as people write it. A pin is written as REPOSITORY@DIGEST.
 func displayRef(ref catalog.Ref) string { return pasted.Pins(ref.String()) }
 
-// purgeNotes says what keeps the images of a purge. Of another record, it names the images that were purged.
+// purgeNotes returns the notes about purges for "fanoutctl where". For the record of a purge, they name the
+// refs that still have its images. For any other record, they mention its current and earlier images that were
+// purged.
 func (o *Overview) purgeNotes(rec *catalogv1.Record) (notes []string) {
 	if catalog.IsPurge(rec) {
 		r := o.Purge(rec)
 		return view.PurgeWarnings(r.GetKeptBy(), r.GetElsewhere())
 	}
+
 	snap := o.Node.Catalog()
 	digests := slices.Clone(rec.GetHistory())
 	for _, image := range catalog.Images(rec) {
 		digests = append(digests, image.Descriptor.GetDigest())
 	}
+
 	for _, digest := range digests {
 		switch pin, _ := snap.Get(catalog.PinRef(rec.GetRepository(), digest)); {
 		case !catalog.IsPurge(pin):

@@ -25,7 +25,8 @@ const (
 	maxKnownTags = 20
 )
 
-// Find returns the record of a ref. If there is none, it is FindNewest.
+// Find returns the record of a ref. If the catalog has no such record, it looks for a new push as FindNewest
+// does.
 func (o *Overview) Find(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, error) {
 	if rec, ok := o.Node.Catalog().Get(ref); ok {
 		return rec, nil
@@ -34,9 +35,12 @@ func (o *Overview) Find(ctx context.Context, ref catalog.Ref) (*catalogv1.Record
 	return rec, err
 }
 
-// FindNewest returns the record of a ref, after headquarters has asked its registries: one that sends no notifications may
-// have a new push. Its agent then publishes it at once, and not only after the next sweep. note names a push that is not
-// published yet; the error explains why there is no record.
+// FindNewest returns the record of a ref. At headquarters, it first asks the registries for the ref, because a
+// registry that sends no notifications may have a new push. The agent of that registry then publishes the push
+// at once, and not only after the next sweep. FindNewest waits briefly for that.
+//
+// note describes a push that is still not published, and is empty otherwise. If the ref has no record, the
+// error explains why.
 func (o *Overview) FindNewest(ctx context.Context, ref catalog.Ref) (rec *catalogv1.Record, note string, err error) {
 	before := o.Node.Catalog()
 	receipts := o.servedAtHeadquarters(ctx, ref)
@@ -46,11 +50,13 @@ func (o *Overview) FindNewest(ctx context.Context, ref catalog.Ref) (rec *catalo
 			break
 		}
 	}
+
 	after := o.Node.Catalog()
 	rec, ok := after.Get(ref)
 	if !ok {
 		return nil, "", o.unknownRef(o.Node.Health(), ref, receipts)
 	}
+
 	for site, r := range receipts {
 		if o.isNewPush(after, r) && o.whyNotInCatalog(ref) == "" {
 			note = fmt.Sprintf("the registry of %s shows %s now, which is not published yet", site, digests.Short(r.Shown))
@@ -59,7 +65,8 @@ func (o *Overview) FindNewest(ctx context.Context, ref catalog.Ref) (rec *catalo
 	return rec, note, nil
 }
 
-// FindPushes makes headquarters ask its registries for new pushes to a repository, and waits until they are published.
+// FindPushes asks the registries of headquarters for new pushes to a repository, and waits briefly until they
+// are published. Below headquarters, it finds nothing.
 func (o *Overview) FindPushes(ctx context.Context, repository string) {
 	before := o.Node.Catalog()
 	sites := o.sitesToAskForPushes()
@@ -67,6 +74,7 @@ func (o *Overview) FindPushes(ctx context.Context, repository string) {
 	var wg sync.WaitGroup
 	askCtx, cancel := context.WithTimeout(ctx, siteTimeout)
 	defer cancel()
+
 	for i, h := range sites {
 		if !o.served.limiter.Allow() {
 			break
@@ -74,6 +82,7 @@ func (o *Overview) FindPushes(ctx context.Context, repository string) {
 		wg.Go(func() { found[i], _ = o.askServed(askCtx, h.GetGroup(), h.GetSite(), []string{repository}) }) // a site that can't be asked has no news
 	}
 	wg.Wait()
+
 	var refs []catalog.Ref
 	for _, r := range slices.Concat(found...) {
 		if ref, err := catalog.ParseRef(r.Ref); err == nil && ref.Repository == repository && o.isNewPush(before, r) {
@@ -83,7 +92,7 @@ func (o *Overview) FindPushes(ctx context.Context, repository string) {
 	o.awaitPublished(ctx, before, refs)
 }
 
-// isNewPush reports whether a registry of headquarters shows something new, and not what its agent delivered before.
+// isNewPush reports whether a receipt from a site of headquarters reveals a push that is not in snap.
 func (o *Overview) isNewPush(snap *catalog.Snapshot, r trust.Receipt) bool {
 	ref, err := catalog.ParseRef(r.Ref)
 	rec, _ := snap.Get(ref)
@@ -91,7 +100,8 @@ func (o *Overview) isNewPush(snap *catalog.Snapshot, r trust.Receipt) bool {
 		(r.Shown != r.Digest || r.Revision >= rec.GetRevision())
 }
 
-// awaitPublished waits until refs have newer records than before, or it is known why they have none.
+// awaitPublished waits until each of the refs has a newer record than in the snapshot before, or until the
+// reason why it is not published is known. It waits for at most publishWait.
 func (o *Overview) awaitPublished(ctx context.Context, before *catalog.Snapshot, refs []catalog.Ref) {
 	changed, stop := o.Node.Watch()
 	defer stop()
@@ -99,6 +109,7 @@ func (o *Overview) awaitPublished(ctx context.Context, before *catalog.Snapshot,
 	defer stopReports()
 	ctx, cancel := context.WithTimeout(ctx, publishWait)
 	defer cancel()
+
 	isAwaited := func(ref catalog.Ref) bool {
 		old, _ := before.Get(ref)
 		current, _ := o.Node.Catalog().Get(ref)
@@ -113,11 +124,13 @@ func (o *Overview) awaitPublished(ctx context.Context, before *catalog.Snapshot,
 	}
 }
 
-// sitesToAskForPushes returns the sites of headquarters that can be asked what their registries show; below headquarters, none.
+// sitesToAskForPushes returns the sites of headquarters that have a registry and are reachable. It returns nil
+// below headquarters, and while the group has no leader.
 func (o *Overview) sitesToAskForPushes() (sites []*treev1.SiteHealth) {
 	if !o.Config.Headquarters() || o.Router.WhyNoLeader() != "" {
 		return nil
 	}
+
 	for _, h := range o.Node.Health().Sites {
 		if h.GetGroup() == o.Config.Group && h.GetRegistryType() != "none" && !IsSilent(h) {
 			sites = append(sites, h)
@@ -126,14 +139,17 @@ func (o *Overview) sitesToAskForPushes() (sites []*treev1.SiteHealth) {
 	return sites
 }
 
-// servedAtHeadquarters asks the sites of headquarters what their registries show for a ref now. It returns the answers by
-// site, without those of sites that can't be asked. An agent whose registry has something new compares it at once.
+// servedAtHeadquarters asks the sites of headquarters which image their registries serve for a ref now. It
+// returns the answers by site, and leaves out the sites that can't be asked. If a registry has a new image,
+// the question also makes its agent compare the ref with the catalog at once.
 func (o *Overview) servedAtHeadquarters(ctx context.Context, ref catalog.Ref) map[string]trust.Receipt {
 	var questions []question
 	for _, h := range o.sitesToAskForPushes() {
-		// No registry shows this digest, so that the reply is soon out of date: the push may come now.
+		// A reply that differs from the expected digest is cached only briefly. So expect a digest that no
+		// registry serves, because the push may arrive at any moment.
 		questions = append(questions, question{group: h.GetGroup(), site: h.GetSite(), ref: ref, digest: "pushed"})
 	}
+
 	out := map[string]trust.Receipt{}
 	for q, receipt := range o.served.get(ctx, questions, false) {
 		if receipt.Asked {
@@ -143,13 +159,16 @@ func (o *Overview) servedAtHeadquarters(ctx context.Context, ref catalog.Ref) ma
 	return out
 }
 
-// tagsToAsk returns refs of a repository at which this site's registry may have a new push: those that the catalog does not
-// have, and the newest ones that it has.
+// tagsToAsk returns the refs of a repository for which this site's registry may have a new push. These are the
+// registry's tags that are not in the catalog, and the newest tags that are. It returns nil below
+// headquarters, and at a witness.
 func (o *Overview) tagsToAsk(ctx context.Context, repository string) (refs []catalog.Ref, err error) {
 	if !o.Config.Headquarters() || o.Registry == nil {
 		return nil, nil
 	}
+
 	snap := o.Node.Catalog()
+
 	for tag, err := range o.Registry.Tags(ctx, repository) {
 		if errors.Is(err, registry.ErrNotFound) {
 			break
@@ -157,6 +176,7 @@ func (o *Overview) tagsToAsk(ctx context.Context, repository string) (refs []cat
 		if err != nil {
 			return nil, err
 		}
+
 		ref := catalog.Ref{Repository: repository, Tag: tag}
 		rec, _ := snap.Get(ref)
 		_, fallback := registry.IsFallbackTag(tag)

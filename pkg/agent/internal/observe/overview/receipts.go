@@ -1,5 +1,8 @@
 package overview
 
+// A receipt is a site's signed statement about the image that it has delivered for a ref. If the request has a
+// nonce, the site also asks its registry, and the receipt includes the image that the registry serves now.
+
 import (
 	"context"
 	"crypto/rand"
@@ -32,6 +35,7 @@ func (o *Overview) AskReceipts(ctx context.Context, site string, refs []string) 
 	return o.askReceipts(ctx, &adminv1.ReceiptsRequest{Site: site, Refs: refs})
 }
 
+// askReceipts sends a request to the site that it names, which may be this site.
 func (o *Overview) askReceipts(ctx context.Context, req *adminv1.ReceiptsRequest) (*adminv1.ReceiptsResponse, error) {
 	if req.GetSite() == o.Config.Site {
 		return o.SignReceipts(ctx, req)
@@ -39,7 +43,8 @@ func (o *Overview) askReceipts(ctx context.Context, req *adminv1.ReceiptsRequest
 	return o.Router.Site(ctx, req.GetSite()).Receipts(peers.OnBehalf(ctx, "site "+o.Config.Site), req)
 }
 
-// askServed asks a site what its registry shows now. With TLS, only the site itself can answer.
+// askServed asks a site which images its registry serves now for the given refs. With TLS, it verifies the
+// signature, so that no other site can forge the answer.
 func (o *Overview) askServed(ctx context.Context, group, site string, refs []string) ([]trust.Receipt, error) {
 	nonce := make([]byte, nonceSize)
 	_, _ = rand.Read(nonce) // it never fails
@@ -47,13 +52,16 @@ func (o *Overview) askServed(ctx context.Context, group, site string, refs []str
 	if err != nil {
 		return nil, err
 	}
+
 	if o.Identity == nil {
 		return rollout.Receipts(resp), nil
 	}
 	return rollout.ReadReceipts(o.Identity.VerifySigned, group, site, nonce, resp)
 }
 
-// SignReceipts signs what this site has delivered, and with a nonce also what its registry shows now.
+// SignReceipts returns this site's signed receipts for the refs in a request. If the request has a nonce, they
+// include what the registry serves now. Without TLS, only a request with a nonce is answered, and the answer
+// is not signed.
 func (o *Overview) SignReceipts(
 	ctx context.Context, req *adminv1.ReceiptsRequest,
 ) (*adminv1.ReceiptsResponse, error) {
@@ -64,6 +72,7 @@ func (o *Overview) SignReceipts(
 	case len(req.GetNonce()) > maxNonceSize:
 		return nil, status.Errorf(codes.InvalidArgument, "a nonce of %d bytes, at most %d", len(req.GetNonce()), maxNonceSize)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
 	defer cancel()
 	out := &adminv1.ReceiptsResponse{}
@@ -72,6 +81,7 @@ func (o *Overview) SignReceipts(
 	if err != nil {
 		return nil, err
 	}
+
 	for _, ref := range refs {
 		receipt, known, err := o.receipt(ref)
 		if err != nil {
@@ -82,6 +92,7 @@ func (o *Overview) SignReceipts(
 		} else if !known || o.Refs.Unserved(ref) != "" && states.Of(o.Refs.Pending(ref)) != states.Held {
 			continue
 		}
+
 		receipts = append(receipts, receipt)
 		out.Receipts = append(out.Receipts, &adminv1.DeliveryReceipt{
 			Ref:           receipt.Ref,
@@ -96,6 +107,7 @@ func (o *Overview) SignReceipts(
 			Refusal:       causes.PullRuleRefusal(receipt.Refusal, receipt.Fix),
 		})
 	}
+
 	if o.Identity == nil {
 		return out, nil
 	}
@@ -107,8 +119,8 @@ func (o *Overview) SignReceipts(
 	return out, err
 }
 
-// requestedRefs returns the refs that a request is about. With a nonce, one without a tag stands for all at which this site's
-// registry may have a new push.
+// requestedRefs returns the refs that a request is about. In a request with a nonce, a repository without a
+// tag stands for all its refs for which this site's registry may have a new push.
 func (o *Overview) requestedRefs(ctx context.Context, req *adminv1.ReceiptsRequest) (refs []catalog.Ref, err error) {
 	for _, text := range req.GetRefs() {
 		if len(req.GetNonce()) > 0 && registry.ValidRepository(text) {
@@ -119,6 +131,7 @@ func (o *Overview) requestedRefs(ctx context.Context, req *adminv1.ReceiptsReque
 			refs = append(refs, tags...)
 			continue
 		}
+
 		ref, err := catalog.ParseRef(text)
 		if err != nil {
 			return nil, status.Error(codes.InvalidArgument, err.Error())
@@ -128,13 +141,15 @@ func (o *Overview) requestedRefs(ctx context.Context, req *adminv1.ReceiptsReque
 	return refs, nil
 }
 
-// receipt returns what this site did last with a ref. known is false if it never had to do with it.
+// receipt returns the unsigned receipt for this site's last delivery of a ref, or for the difference that the
+// site has accepted. known is false if the site has never processed the ref.
 func (o *Overview) receipt(ref catalog.Ref) (r trust.Receipt, known bool, err error) {
 	snap := o.Node.Catalog()
 	stored, err := o.Refs.Stored(ref)
 	if err != nil {
 		return r, false, err
 	}
+
 	pending := o.Refs.Pending(ref)
 	stored = stored.InEpochOf(snap)
 	r = trust.Receipt{Ref: ref.String(), Epoch: snap.Position().GetEpoch(), Revision: stored.BaseRevision, Digest: stored.Base}
@@ -143,6 +158,7 @@ func (o *Overview) receipt(ref catalog.Ref) (r trust.Receipt, known bool, err er
 		r.Digest = pending.GetDigest()
 		r.Accepted = true
 	}
+
 	if cost := stored.Receipt; cost != nil && cost.Digest == r.Digest {
 		r.BytesReceived = cost.Bytes
 		r.BytesSaved = cost.Saved
@@ -150,20 +166,24 @@ func (o *Overview) receipt(ref catalog.Ref) (r trust.Receipt, known bool, err er
 	return r, stored.Known || pending != nil, nil
 }
 
-// addServed adds to a receipt what the registry serves now. If the agent does not know that yet, it compares the ref at once.
+// addServed asks the registry which image it serves now for a ref, and adds the answer to a receipt. It leaves
+// the receipt unchanged if the registry does not answer.
 func (o *Overview) addServed(ctx context.Context, ref catalog.Ref, receipt *trust.Receipt) {
 	if o.Registry == nil || ctx.Err() != nil {
 		return
 	}
+
 	served, refusal, err := o.Registry.LookWithPlatforms(ctx, ref, receipt.Digest)
 	if err != nil {
 		return
 	}
+
 	pending := o.Refs.Pending(ref)
 	if refusal != nil && states.Of(pending) == states.Held {
 		o.Compare(ref)
 		return // nothing is confirmed, and the report names the refusal
 	}
+
 	receipt.Asked = true
 	receipt.Shown = served
 	if refusal != nil {
@@ -172,6 +192,8 @@ func (o *Overview) addServed(ctx context.Context, ref catalog.Ref, receipt *trus
 		receipt.Refusal = t.GetSummary()
 		receipt.Fix = t.GetMend() // older agents read only what is shown
 	}
+
+	// If the agent has not noticed the difference yet, let it compare the ref at once.
 	if receipt.Shown != receipt.Digest && pending == nil {
 		o.Compare(ref)
 	}

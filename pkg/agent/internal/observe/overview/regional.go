@@ -1,8 +1,9 @@
 package overview
 
-// Only headquarters stores rollouts. But until a rollout is settled, the records of its refs name it, with its images and
-// the groups that should show them. From these, a group below tells how far each rollout is in its region, even while
-// headquarters is down. It can't tell the phase or the waves.
+// Only headquarters stores rollouts. But until a rollout is settled, the records of its refs contain its ID,
+// its images, and the groups that should serve them. From these records, a group below headquarters derives
+// the progress of each rollout in its region, even while headquarters is down. It can't derive the phase or
+// the waves.
 
 import (
 	"slices"
@@ -14,17 +15,19 @@ import (
 )
 
 const (
-	// maxRegionalRollouts bounds the rollouts in one answer.
+	// maxRegionalRollouts limits the number of rollouts in one response.
 	maxRegionalRollouts = 200
 	// superseded is the state of a group that has the release of a later rollout.
 	superseded states.Ref = "superseded"
 )
 
-// regionalOrder sorts the states of a group's refs and sites. The group has the last one that occurs.
+// regionalOrder ranks the states that a rollout's refs can have at the sites of a group. Of the states that
+// occur in a group, the last in this list is the state of the group.
 var regionalOrder = []states.Ref{superseded, states.Delivered, states.Held, states.Waiting}
 
-// RegionalRollouts returns a function that lists the rollouts that concern this group or one below it. A watch calls it
-// after each report, so it searches the catalog only if that has changed.
+// RegionalRollouts returns a function that lists the rollouts that concern this group or a group below it. A
+// request that watches the rollouts calls the function after each report, so the function searches the catalog
+// only if the catalog has changed.
 func (o *Overview) RegionalRollouts() func() []*adminv1.RegionalRollout {
 	var searched *catalog.Snapshot
 	var records []*catalogv1.Record
@@ -36,9 +39,11 @@ func (o *Overview) RegionalRollouts() func() []*adminv1.RegionalRollout {
 	}
 }
 
+// isPromotion reports whether a release was made by a rollout and has an image.
 func isPromotion(r *catalogv1.Release) bool { return r.GetRollout() != "" && r.GetTarget() != nil }
 
-// promotedRecords returns the records of images that name a rollout, newest first.
+// promotedRecords returns the records that have a release of a rollout, newest first. It leaves out signatures
+// and pins.
 func promotedRecords(snap *catalog.Snapshot) (records []*catalogv1.Record) {
 	for rec := range snap.Marked() {
 		if catalog.IsRelease(rec.GetTag()) && slices.ContainsFunc(rec.GetReleases(), isPromotion) {
@@ -49,17 +54,22 @@ func promotedRecords(snap *catalog.Snapshot) (records []*catalogv1.Record) {
 	return records
 }
 
+// regionalRollouts returns an entry for each rollout in the given records, with its refs and the state of each
+// group. It leaves out the records to which no site of this region subscribes.
 func (o *Overview) regionalRollouts(records []*catalogv1.Record) (list []*adminv1.RegionalRollout) {
 	byID := map[string]*adminv1.RegionalRollout{}
 	versions := o.Versions()
+
 	for _, rec := range records {
 		ref := catalog.RefOf(rec)
 		sites := o.siteRefs(o.Node.Health(ref), ref, rec, nil)
 		sites = slices.DeleteFunc(sites, func(s *adminv1.SiteRef) bool { return states.Of(s) == states.Unsubscribed })
+
 		for i, release := range slices.Backward(rec.GetReleases()) {
 			if len(sites) == 0 || !isPromotion(release) {
 				continue
 			}
+
 			id := release.GetRollout()
 			digest := release.GetTarget().GetDigest()
 			entry := byID[id]
@@ -70,6 +80,7 @@ func (o *Overview) regionalRollouts(records []*catalogv1.Record) (list []*adminv
 			}
 			entry.Refs = append(entry.Refs,
 				&adminv1.RegionalRollout_Ref{Ref: ref.String(), Digest: digest, Version: versions.Of(ref, digest)})
+
 			for _, s := range sites {
 				state := releaseState(s, release, rec.GetReleases()[i+1:])
 				soFar := states.Ref(entry.Groups[s.GetGroup()])
@@ -82,7 +93,7 @@ func (o *Overview) regionalRollouts(records []*catalogv1.Record) (list []*adminv
 	return list[:min(len(list), maxRegionalRollouts)]
 }
 
-// releaseState returns how far a release is at a site. later has the releases of the record that follow it.
+// releaseState returns the state of a release at a site. later contains the newer releases of the same record.
 func releaseState(s *adminv1.SiteRef, release *catalogv1.Release, later []*catalogv1.Release) states.Ref {
 	namesGroup := func(r *catalogv1.Release) bool { return slices.Contains(r.GetGroups(), s.GetGroup()) }
 	switch {

@@ -11,12 +11,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// GroupsWithoutWave returns the groups that a rollout leaves out since they are in no wave of its plan; they may have joined later.
-// There are none once other releases may have replaced it.
+// GroupsWithoutWave returns the groups that subscribe to a ref of a rollout, but are in no wave of its plan.
+// Such a group may have joined the tree after the rollout started. It returns nil for a settled rollout, since
+// other releases may have replaced it.
 func (o *Overview) GroupsWithoutWave(r *catalogv1.Rollout) (out []string) {
 	if r.GetSettled() {
 		return nil
 	}
+
 	snap := o.Node.Catalog()
 	for _, g := range o.Node.Health().Groups {
 		if rollout.LeavesOut(snap, r, g.GetGroup(), rollout.Labels(snap, g)) && slices.ContainsFunc(r.GetItems(), func(it *catalogv1.RolloutItem) bool {
@@ -28,12 +30,14 @@ func (o *Overview) GroupsWithoutWave(r *catalogv1.Rollout) (out []string) {
 	return out
 }
 
-// RolloutSites returns the state of a rollout's refs at every site of its groups.
+// RolloutSites returns the state of a rollout's refs at every site of its groups. It asks the sites what their
+// registries serve now. If watch is set, the caller repeats the call, and the sites are asked less often.
 func (o *Overview) RolloutSites(ctx context.Context, watch bool, r *catalogv1.Rollout) []*adminv1.RolloutSite {
 	groups := map[string]bool{}
 	for _, g := range r.GetGroups() {
 		groups[g.GetGroup()] = true
 	}
+
 	var refs []catalog.Ref
 	var records []*catalogv1.Record
 	for _, it := range slices.Concat(r.GetItems(), r.GetUnchanged()) {
@@ -42,9 +46,11 @@ func (o *Overview) RolloutSites(ctx context.Context, watch bool, r *catalogv1.Ro
 		refs = append(refs, ref)
 		records = append(records, rec)
 	}
+
 	view := o.Node.Health(refs...)
 	versions := o.Versions()
 	siteAnswers := o.askSites(ctx, watch, view, func(group string) bool { return groups[group] }, records...)
+
 	var out []*adminv1.RolloutSite
 	for i, ref := range refs {
 		sites := o.siteRefs(view, ref, records[i], siteAnswers)

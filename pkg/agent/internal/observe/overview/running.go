@@ -19,10 +19,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// maxRunningReplies bounds the replies in memory.
+// maxRunningReplies limits the number of cached replies.
 const maxRunningReplies = 2000
 
-// runningAt returns what the clusters in the groups of some sites run of a ref's repository.
+// runningAt asks the groups of the given sites which images of a ref's repository run in their clusters. It
+// leaves out the groups that have no clusters. If watch is set, cached replies are used for longer.
 func (o *Overview) runningAt(
 	ctx context.Context, sites []*adminv1.SiteRef, ref catalog.Ref, rec *catalogv1.Record, watch bool,
 ) (groups []*adminv1.GroupRunning) {
@@ -32,6 +33,7 @@ func (o *Overview) runningAt(
 		hasClusters[h.GetGroup()] = hasClusters[h.GetGroup()] || h.GetHasClusters()
 		reachable[h.GetGroup()] = reachable[h.GetGroup()] || !IsSilent(h)
 	}
+
 	var questions []runningQuestion
 	for _, s := range sites {
 		group := s.GetGroup()
@@ -44,6 +46,7 @@ func (o *Overview) runningAt(
 			questions = append(questions, runningQuestion{group: group, ref: ref, digest: catalog.ShownBy(rec, group)})
 		}
 	}
+
 	replies := o.running.get(ctx, questions, watch)
 	versions := o.Versions()
 	for _, g := range groups {
@@ -53,6 +56,7 @@ func (o *Overview) runningAt(
 		}
 		g.Running = reply.details
 		g.Error = reply.failure
+
 		g.Versions = map[string]string{}
 		for _, r := range reply.details {
 			if version := versions.Of(catalog.Ref{Repository: ref.Repository}, r.GetDigest()); version != "" {
@@ -63,21 +67,23 @@ func (o *Overview) runningAt(
 	return groups
 }
 
-// runningQuestion asks what a group runs while it should show a digest under a ref.
+// runningQuestion asks a group which images of a ref's repository run in its clusters. digest is the image
+// that the group should serve for the ref.
 type runningQuestion struct {
 	group  string
 	ref    catalog.Ref
 	digest string
 }
 
-// runningReply is what a group answered, or why it did not.
+// runningReply contains the answer of a group or, in failure, the reason why there is no answer.
 type runningReply struct {
 	at      time.Time
 	details []*catalogv1.Running
 	failure string
 }
 
-// maxAge returns for how long a reply can be used. A watch asks again sooner while a group deploys.
+// maxAge returns how long a cached reply can be used. A request that watches uses it for longer, but asks
+// again sooner while the group is still deploying the image.
 func (r runningReply) maxAge(q runningQuestion, watch bool) time.Duration {
 	deploys := func(x *catalogv1.Running) bool { return x.GetState() != running.Healthy || x.GetDigest() != q.digest }
 	switch {
@@ -89,9 +95,11 @@ func (r runningReply) maxAge(q runningQuestion, watch bool) time.Duration {
 	return 30 * time.Second
 }
 
+// askRunning sends a request to the group that it names.
 type askRunning func(context.Context, *adminv1.RunningRequest) (*adminv1.RunningAnswer, error)
 
-// runningPoll asks groups what their clusters run, and remembers that for a while. It has the bounds of shown.
+// runningPoll asks groups which images their clusters run, and caches the replies for a short time. It uses
+// the same rate limit and timeouts as servedCache.
 type runningPoll struct {
 	ask     askRunning
 	limiter *rate.Limiter
@@ -107,7 +115,8 @@ func newRunningPoll(ask askRunning) *runningPoll {
 	}
 }
 
-// get returns a reply for the group of each question.
+// get returns a reply for each question, by group. It asks only the groups for which no recent reply is
+// cached.
 func (p *runningPoll) get(ctx context.Context, questions []runningQuestion, watch bool) map[string]runningReply {
 	replies := map[string]runningReply{}
 	var toAsk []runningQuestion
@@ -124,6 +133,7 @@ func (p *runningPoll) get(ctx context.Context, questions []runningQuestion, watc
 			groups = append(groups, q.group)
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, servedTimeout)
 	defer cancel()
 	answers := route.Poll(ctx, &p.poller, groups, siteTimeout, func(ctx context.Context, i int) (runningReply, error) {
@@ -138,7 +148,7 @@ func (p *runningPoll) get(ctx context.Context, questions []runningQuestion, watc
 	return replies
 }
 
-// askGroup asks one group, and stores its reply.
+// askGroup asks one group, and caches the reply.
 func (p *runningPoll) askGroup(ctx context.Context, q runningQuestion) (runningReply, error) {
 	subject := &adminv1.RunningSubject{Repository: q.ref.Repository, Tag: q.ref.Tag, Digest: q.digest}
 	answer, err := p.ask(ctx, &adminv1.RunningRequest{
@@ -146,6 +156,7 @@ func (p *runningPoll) askGroup(ctx context.Context, q runningQuestion) (runningR
 		Subjects: []*adminv1.RunningSubject{subject},
 		Details:  true,
 	})
+
 	reply := runningReply{at: time.Now()}
 	switch {
 	case err == nil:
@@ -155,6 +166,7 @@ func (p *runningPoll) askGroup(ctx context.Context, q runningQuestion) (runningR
 	default:
 		reply.failure = wording.Of(err)
 	}
+
 	if !errors.Is(ctx.Err(), context.Canceled) { // else the user has left
 		p.replies.Add(q, reply)
 	}

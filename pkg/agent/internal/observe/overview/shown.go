@@ -27,7 +27,8 @@ const (
 	maxCachedReplies = 20_000
 )
 
-// question asks whether a site shows what it should by a revision of the catalog.
+// question asks a site which image its registry serves for a ref. It is also the key of the cache, so a reply
+// is not used again after the ref's record has changed.
 type question struct {
 	group, site string
 	ref         catalog.Ref
@@ -35,14 +36,15 @@ type question struct {
 	digest      string // that it should show
 }
 
-// reply is what a site answered. If it did not answer, failed is set.
+// reply is a site's answer to a question. If the site did not answer, failed is set.
 type reply struct {
 	at      time.Time
 	failed  bool
 	receipt trust.Receipt
 }
 
-// maxAge returns for how long a reply can be used. A watch asks again and again, so it uses replies for longer.
+// maxAge returns how long a cached reply can be used. A request that watches is repeated all the time, so it
+// uses replies for longer.
 func (r reply) maxAge(q question, watch bool) time.Duration {
 	switch {
 	case r.failed && !watch:
@@ -55,11 +57,12 @@ func (r reply) maxAge(q question, watch bool) time.Duration {
 	return 3 * time.Second
 }
 
-// servedCache asks sites what they show, and remembers that for a while.
+// servedCache asks sites which images their registries serve, and caches the replies for a short time.
 //
-// Sites report only the refs that they do not show as they should, and the reports pass through the groups above them.
-// So only the site itself knows what it shows.
+// The reports can't replace these questions. A report lists only the refs that differ from the catalog, and it
+// passes through the groups above the site. So only the site itself can confirm what it serves.
 type servedCache struct {
+	// ask sends one request to a site.
 	ask func(ctx context.Context, group, site string, refs []string) ([]trust.Receipt, error)
 
 	refreshLock chan struct{} // whoever asks has it, so that the next one finds the replies
@@ -78,7 +81,8 @@ func newServedCache(ask func(ctx context.Context, group, site string, refs []str
 	}
 }
 
-// get returns the receipts for those questions that have one. Questions about a site must follow each other.
+// get returns a receipt for each question that was answered, from the cache or from the site. The questions
+// about one site must be adjacent in the list.
 func (s *servedCache) get(ctx context.Context, questions []question, watch bool) map[question]trust.Receipt {
 	began := time.Now()
 	known := func(q question) (reply, bool) {
@@ -105,7 +109,8 @@ func (s *servedCache) get(ctx context.Context, questions []question, watch bool)
 	return out
 }
 
-// refresh asks the sites for what is not known.
+// refresh sends the questions that have no cached reply, in one request for each site. It skips the remaining
+// sites when the rate limit is reached.
 func (s *servedCache) refresh(ctx context.Context, questions []question, isCached func(question) bool) {
 	select {
 	case s.refreshLock <- struct{}{}:
@@ -113,6 +118,8 @@ func (s *servedCache) refresh(ctx context.Context, questions []question, isCache
 	case <-ctx.Done():
 		return
 	}
+
+	// Divide the questions by site. Each round takes the first n questions, which are about the same site.
 	var sites []string
 	var bySite [][]question
 	for len(questions) > 0 {
@@ -127,6 +134,7 @@ func (s *servedCache) refresh(ctx context.Context, questions []question, isCache
 			}
 		}
 		questions = questions[n:]
+
 		if len(toAsk) == 0 {
 			continue
 		}
@@ -136,9 +144,13 @@ func (s *servedCache) refresh(ctx context.Context, questions []question, isCache
 		sites = append(sites, toAsk[0].site)
 		bySite = append(bySite, toAsk)
 	}
+
 	answers := route.Poll(ctx, &s.poller, sites, siteTimeout, func(ctx context.Context, i int) (any, error) {
 		return nil, s.askSite(ctx, bySite[i])
 	})
+
+	// Cache a failure for the sites that have not answered yet, so that the next caller does not wait for
+	// them.
 	for i, a := range answers {
 		for _, q := range bySite[i] {
 			if !a.Done && ctx.Err() == nil && !isCached(q) { // so that nobody else waits for it
@@ -148,16 +160,18 @@ func (s *servedCache) refresh(ctx context.Context, questions []question, isCache
 	}
 }
 
-// askSite asks one site, and stores its replies.
+// askSite sends questions that are all about the same site, and caches the replies.
 func (s *servedCache) askSite(ctx context.Context, questions []question) error {
 	refs := make([]string, len(questions))
 	for i, q := range questions {
 		refs[i] = q.ref.String()
 	}
+
 	receipts, err := s.ask(ctx, questions[0].group, questions[0].site, refs)
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return ctx.Err() // the user has left
 	}
+
 	byRef := map[string]trust.Receipt{}
 	for _, r := range receipts {
 		byRef[r.Ref] = r

@@ -24,7 +24,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Tree returns what this root knows of a group and the groups below it, or of all groups if no group is given.
+// Tree returns the state of the group top and of all groups below it, according to the last reports. If top is
+// empty, it returns all groups that are known here.
 func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 	resp := &adminv1.TreeResponse{
 		AsOf:            timestamppb.New(o.Env.Now()),
@@ -32,6 +33,7 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 		NoRoot:          o.Router.WhyNoLeader(),
 		AccessOpenSince: wording.Timestamp(o.Node.AccessOpenSince(o.Identity)),
 	}
+
 	view := o.Node.Health()
 	head := o.Node.Roster().Head
 	displayNames := groupconfig.DisplayNames(o.Node.Catalog().GroupConfigs())
@@ -39,15 +41,18 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 	for _, h := range view.Sites {
 		sites[h.GetGroup()] = append(sites[h.GetGroup()], h)
 	}
+
 	for _, report := range view.Groups {
 		path := report.GetGroup()
 		if top != "" && !grouppath.Within(path, top) {
 			continue
 		}
+
 		if path == o.Config.Group && resp.GetNoRoot() != "" {
 			report = proto.CloneOf(report)
 			report.State, report.Reason, report.Position = string(states.Degraded), resp.GetNoRoot(), o.Node.Catalog().Position()
 		}
+
 		group := o.TreeGroup(report, sites[path], head)
 		group.NoFallback = o.lacksFallback(report)
 		o.addMisses(group, sites[path])
@@ -58,22 +63,26 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 		resp.Groups = append(resp.Groups, group)
 		group.DisplayName = displayNames[path]
 	}
+
 	o.addEstimates(resp.GetGroups(), view.Groups)
 	o.addOpenProjects(resp.GetGroups(), sites)
 	o.addLogins(resp.GetGroups(), sites)
 	o.markAllowedOffline(resp.GetGroups(), sites)
 	setWorst(resp.GetGroups())
 	if top != "" {
+		// The response lacks the groups above top, so its reader could not see an outage there.
 		o.Outages().RedirectMembers(resp.GetGroups()...)
 	}
+
 	resp.Unpublished, resp.UnpublishedTotal = o.UnpublishedPushes(view)
 	resp.Unpublished = resp.GetUnpublished()[:min(len(resp.GetUnpublished()), maxUnpublished)]
 	resp.Unread = o.UnreadRegistries()
 	return resp
 }
 
-// lacksFallback reports whether a group could have a fallback parent, but has none. Its report decides, since a document
-// may not have reached it. A new leader has no report of a group that is cut off, and goes by the documents.
+// lacksFallback reports whether a group could have a fallback parent, but has none. The group's report
+// decides, since the settings may not have reached the group. But a new leader has no report of a group that
+// is cut off, and then uses the settings.
 func (o *Overview) lacksFallback(g *treev1.GroupHealth) bool {
 	if !groupconfig.HasGrandparent(g.GetGroup()) || len(g.GetFallbackParents()) > 0 {
 		return false
@@ -84,7 +93,7 @@ func (o *Overview) lacksFallback(g *treev1.GroupHealth) bool {
 	return !groupconfig.Fallback(o.Node.Catalog().GroupConfigs(), g.GetGroup())
 }
 
-// Members returns a tree that has only the members of this root's own group.
+// Members returns a tree that contains only this agent's own group, with its members.
 func (o *Overview) Members() *adminv1.TreeResponse {
 	own, head := &adminv1.TreeGroup{Group: o.Config.Group}, o.Node.Roster().Head
 	for _, h := range o.Node.Health().Sites {
@@ -96,8 +105,9 @@ func (o *Overview) Members() *adminv1.TreeResponse {
 	return &adminv1.TreeResponse{Groups: []*adminv1.TreeGroup{own}, NoRoot: o.Router.WhyNoLeader()}
 }
 
-// setWorst sets for each group the worst state at and below it. A group counts where it is attached now, which may be a
-// fallback parent. If that parent is not in the list, it counts by its path.
+// setWorst sets, for each group, the worst state of the group and all groups below it, and the group that has
+// this state. A group counts for the parent to which it is attached now, which may be a fallback parent. If
+// that parent is not in the list, the group counts for the parent in its path.
 func setWorst(groups []*adminv1.TreeGroup) {
 	byPath := map[string]*adminv1.TreeGroup{}
 	for _, g := range groups {
@@ -105,12 +115,16 @@ func setWorst(groups []*adminv1.TreeGroup) {
 		g.Worst = g.GetState()
 		g.WorstAt = g.GetGroup()
 	}
+
 	parentOf := func(path string) string {
 		if up := byPath[path].GetParent(); byPath[up] != nil {
 			return up
 		}
 		return grouppath.Parent(path)
 	}
+
+	// Pass the state of each group up to all its ancestors. The number of steps is limited, because parents
+	// may form a cycle while groups change their parents.
 	for _, g := range groups {
 		path := parentOf(g.GetGroup())
 		for steps := 0; path != "" && steps < len(groups); steps++ { // during a change, parents may form a circle
@@ -123,7 +137,8 @@ func setWorst(groups []*adminv1.TreeGroup) {
 	}
 }
 
-// TreeGroup returns a group with its members. head is the newest revision that this agent knows.
+// TreeGroup converts the reports of a group and of its sites to an entry of the tree. head is the newest
+// revision that this agent has.
 func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHealth, head uint64) *adminv1.TreeGroup {
 	group := &adminv1.TreeGroup{
 		Group:         report.GetGroup(),
@@ -149,10 +164,12 @@ func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHea
 		group.Reason = "foreign epoch: its agents are too old to keep newer tags; upgrade them"
 		group.Troubles = []*treev1.Trouble{{Cause: cause.Foreign, Summary: group.Reason}}
 	}
+
 	if head > group.GetRevision() && report.GetPosition() != nil {
 		group.Lag = head - group.GetRevision()
 		group.LagSeconds = o.recordLag(report.GetGroup(), group.GetRevision()).Seconds()
 	}
+
 	for _, siteReport := range sites {
 		member := o.treeMember(siteReport, head)
 		if otherHistory && states.OfSite(member) == states.Synced { // its revision stands for other changes
@@ -166,6 +183,7 @@ func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHea
 				member.RegistryUrls = s.GetRegistryUrls()
 			}
 		}
+
 		group.LagSeconds = max(group.GetLagSeconds(), member.GetLagSeconds())
 		group.BytesLeft += member.GetBytesLeft()
 		group.Members = append(group.Members, member)
@@ -175,6 +193,8 @@ func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHea
 		}
 	}
 	numberChecksums(group.GetMembers())
+
+	// OwnReason is the part of the reason that does not repeat the reason of a member.
 	group.OwnReason = new(group.GetReason())
 	for _, member := range group.GetMembers() {
 		repeats := group.GetReason() == member.GetReason() || group.GetReason() == member.GetSite()+": "+member.GetReason()
@@ -198,6 +218,8 @@ func prependReason(g *adminv1.TreeGroup, reason string) {
 	g.OwnReason = new(strings.TrimSuffix(reason+"; "+g.GetOwnReason(), "; "))
 }
 
+// treeMember converts the report of a site to an entry of the tree. head is the newest revision that this
+// agent has.
 func (o *Overview) treeMember(report *treev1.SiteHealth, head uint64) *adminv1.TreeMember {
 	member := &adminv1.TreeMember{
 		Site:               report.GetSite(),
@@ -243,6 +265,7 @@ func (o *Overview) treeMember(report *treev1.SiteHealth, head uint64) *adminv1.T
 	if IsSilent(report) {
 		member.Since = report.GetLastContact()
 	}
+
 	if report.GetCloned() {
 		member.Trouble = causes.Cloned(report.GetReason())
 	} else if states.OfSite(report) == states.Unreachable {
@@ -253,17 +276,21 @@ func (o *Overview) treeMember(report *treev1.SiteHealth, head uint64) *adminv1.T
 	} else if report.GetStarting() && states.OfSite(report) == states.SiteUnknown && member.GetTrouble() == nil {
 		member.Trouble = &treev1.Trouble{Cause: cause.Unheard} // unlike a site that is only awaited, it says so itself
 	}
+
 	if report.GetRegistryType() != "none" && status.HasReported(report) {
 		member.Lag, member.LagSeconds = max(head, report.GetRevision())-report.GetRevision(), o.Lag(report).Seconds()
 	}
+
+	// The reported time belongs to the reported state, so it does not apply if that state was replaced.
 	if states.OfSite(member) != states.OfSite(report) {
 		member.Since = nil
 	}
 	return member
 }
 
-// numberChecksums replaces the checksums of members with numbers, which are equal where the checksums are. A reader could
-// test guessed secrets against a checksum.
+// numberChecksums replaces the checksums of the members' settings with small numbers, which are equal where
+// the checksums are equal. The checksums must not be returned, because a reader could test guessed secrets
+// against them.
 func numberChecksums(members []*adminv1.TreeMember) {
 	seen := map[string][]string{} // the different checksums of each key
 	for _, m := range members {
@@ -277,18 +304,21 @@ func numberChecksums(members []*adminv1.TreeMember) {
 	}
 }
 
-// isCertificateRefused reports whether the others refuse a site because of its certificate.
+// isCertificateRefused reports whether the other sites refuse a member because its certificate was revoked or
+// has expired.
 func isCertificateRefused(m *adminv1.TreeMember) bool {
 	exact := causes.Exact(m.GetTrouble())
 	return exact == cause.Revoked || exact == cause.Ended
 }
 
-// Lag returns for how long a site has lacked the oldest record or ref that it should have.
+// Lag returns for how long a site has been waiting for its oldest missing record or pending ref. Refs that
+// wait for a person or a rollout do not count.
 func (o *Overview) Lag(h *treev1.SiteHealth) time.Duration {
 	longest := o.recordLag(h.GetGroup(), status.FollowedRevision(h))
 	if h.GetPendingTotal() == 0 {
 		return longest
 	}
+
 	for _, p := range o.Node.PendingAt(h.GetSite()) {
 		if !states.Of(p).Left() && p.GetSince().IsValid() {
 			longest = max(longest, o.Env.Since(p.GetSince().AsTime()))
@@ -297,20 +327,23 @@ func (o *Overview) Lag(h *treev1.SiteHealth) time.Duration {
 	return longest
 }
 
-// maxLagRecords bounds the records that are searched for a lag. A group that lacks more is far behind in any case.
+// maxLagRecords limits the number of records that recordLag searches. A group that lacks more records is far
+// behind in any case.
 const maxLagRecords = 2000
 
-// recordLag returns how long ago headquarters committed the first record after a revision that a group subscribes to,
-// or 0 if there is none.
+// recordLag finds the first record after the given revision to which a group subscribes, and returns how long
+// ago headquarters committed it. It returns 0 if there is no such record.
 func (o *Overview) recordLag(group string, revision uint64) time.Duration {
 	snap := o.Node.Catalog()
 	if revision >= snap.Position().GetRevision() {
 		return 0
 	}
+
 	demand := audit.WholeCatalog()
 	if g, ok := snap.Group(group); ok && group != o.Config.Group {
 		demand = g.GetDemand()
 	}
+
 	read := 0
 	for rec := range snap.Since(revision) { // in the order of revisions
 		read++

@@ -20,14 +20,15 @@ import (
 )
 
 const (
-	// maxUnpublished bounds the unpublished pushes that a status of the tree lists.
+	// maxUnpublished limits the number of unpublished pushes in the result of Tree.
 	maxUnpublished = 20
-	// MaxPushesNamed bounds the unpublished pushes that doctor names.
+	// MaxPushesNamed limits the number of unpublished pushes that "fanoutctl doctor" names.
 	MaxPushesNamed = 5
 )
 
-// UnpublishedPushes returns the pushes that registries of headquarters have and that are not published yet, the oldest
-// first, and how many there are. Below headquarters these are the ones that the groups above pass on to this group.
+// UnpublishedPushes returns the pushes to the registries of headquarters that are not published yet, oldest
+// first. total is their number, which may be larger than the list. Below headquarters, it returns the pushes
+// that the groups above have announced to this group.
 func (o *Overview) UnpublishedPushes(health tree.HealthView) (list []*treev1.PendingRef, total uint64) {
 	if o.Config.Headquarters() {
 		for _, h := range health.Sites {
@@ -42,6 +43,7 @@ func (o *Overview) UnpublishedPushes(health tree.HealthView) (list []*treev1.Pen
 		list = slices.Clone(received.GetRefs())
 		total = received.GetTotal()
 	}
+
 	list = slices.DeleteFunc(list, func(p *treev1.PendingRef) bool { return !tree.Unpublished(p) })
 	slices.SortStableFunc(list, func(x,
 		y *treev1.PendingRef) int {
@@ -50,8 +52,9 @@ func (o *Overview) UnpublishedPushes(health tree.HealthView) (list []*treev1.Pen
 	return list, max(total, uint64(len(list)))
 }
 
-// UnpublishedPushesOf returns the unpublished pushes of one ref, the newest first; known must be a view of that ref.
-// Below headquarters they include what the settings leave unpublished, since no site in the answer shows that.
+// UnpublishedPushesOf returns the unpublished pushes of one ref, newest first. health must have been requested
+// for that ref. Below headquarters, the result includes the pushes that the settings leave unpublished, since
+// no site in the response would reveal them.
 func (o *Overview) UnpublishedPushesOf(health tree.HealthView, ref catalog.Ref) (list []*treev1.PendingRef) {
 	if o.Config.Headquarters() {
 		for _, h := range health.Sites {
@@ -73,8 +76,8 @@ func (o *Overview) UnpublishedPushesOf(health tree.HealthView, ref catalog.Ref) 
 	return list
 }
 
-// UnlistedPushes returns a note if there are more unpublished pushes than are known by their refs: any ref may be one
-// of them.
+// UnlistedPushes returns a note if headquarters has more unpublished pushes than are listed by their refs. Any
+// ref may be among them. It returns nil if all pushes are listed.
 func (o *Overview) UnlistedPushes(health tree.HealthView) []string {
 	list, total := o.UnpublishedPushes(health)
 	if more := total - uint64(len(list)); more > 0 {
@@ -84,8 +87,8 @@ func (o *Overview) UnlistedPushes(health tree.HealthView) []string {
 	return nil
 }
 
-// UnreadRegistries returns the registries of headquarters that can't be read now, so that newer pushes there are not
-// known.
+// UnreadRegistries returns the registries of headquarters that can't be read now. They may have newer pushes
+// that are not known.
 func (o *Overview) UnreadRegistries() []*treev1.UnreadRegistry {
 	return remote.Unread(o.Router)
 }
@@ -98,7 +101,8 @@ func DescribeUnread(list []*treev1.UnreadRegistry) (texts []string) {
 	return texts
 }
 
-// DescribePush returns what a registry of headquarters has of a ref that is not published, and why it is not.
+// DescribePush returns a sentence that describes an unpublished change in a registry of headquarters, and the
+// reason why it is not published.
 func DescribePush(p *treev1.PendingRef) *sentence.Sentence {
 	var what *sentence.Sentence
 	switch since := FormatTime(p.GetSince()); {
@@ -115,11 +119,12 @@ func DescribePush(p *treev1.PendingRef) *sentence.Sentence {
 		what = sentence.New("push", "%s shows %s since %s, which is not published",
 			p.GetSite(), digests.Short(p.GetDigest()), since)
 	}
+
 	return sentence.Colon(what, causes.Reason(p))
 }
 
-// LostPushes returns a note if pushes of a ref lost a conflict that is not resolved: their authors ask why they are not
-// published.
+// LostPushes returns a note if a push of a ref has lost a conflict that is not resolved yet, and nil
+// otherwise. The note is for the author of that push, who wonders why it is not published.
 func (o *Overview) LostPushes(ref catalog.Ref) []string {
 	var sites []string
 	for c := range o.Node.Catalog().Conflicts(ref) {
@@ -128,13 +133,14 @@ func (o *Overview) LostPushes(ref catalog.Ref) []string {
 	if len(sites) == 0 {
 		return nil
 	}
+
 	slices.Sort(sites)
 	return []string{fmt.Sprintf("another push of it, at %s, lost a conflict that is not resolved: "+
 		"'fanoutctl conflicts' shows both, and 'fanoutctl conflicts settle %s --keep DIGEST' resolves it",
 		strings.Join(slices.Compact(sites), ", "), ref)}
 }
 
-// whyNotInCatalog returns why a ref has no record; empty if that is not known.
+// whyNotInCatalog returns why a push of a ref is not published, or "" if no reason is known.
 func (o *Overview) whyNotInCatalog(ref catalog.Ref) string {
 	if list := o.UnpublishedPushesOf(o.Node.Health(ref), ref); len(list) > 0 {
 		p := list[0]
@@ -152,5 +158,6 @@ func (o *Overview) whyNotInCatalog(ref catalog.Ref) string {
 		return ref.Repository + " is not published: see publish.repositories and publish.exclude in the " +
 			"configuration of " + o.Config.Group
 	}
+
 	return o.History.DescribeExisting(ref)
 }

@@ -10,13 +10,13 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// versionTag matches tags such as 7, v2.5 and 2.5.0-rc.1. Its group has the numbers.
+// versionTag matches tags such as 7, v2.5 and 2.5.0-rc.1. Its first submatch contains the numbers.
 var versionTag = regexp.MustCompile(`^v?(\d+(?:\.\d+)*)(?:[-_].*)?$`)
 
-// fullVersion is the precision of a tag that needs no other name.
+// fullVersion is the precision of a complete version such as 2.5.0. Such a tag needs no other name.
 const fullVersion = 3
 
-// precision returns how many numbers the version in a tag has. It is 0 if the tag is no version.
+// precision returns how many numbers the version in a tag has. It returns 0 if the tag is not a version.
 func precision(tag string) int {
 	found := versionTag.FindStringSubmatch(tag)
 	if found == nil {
@@ -25,7 +25,8 @@ func precision(tag string) int {
 	return strings.Count(found[1], ".") + 1
 }
 
-// betterVersion returns the better name for an image with both tags: 2.5.0 is better than 2.5 and than 2.5.0-rc.1.
+// betterVersion returns the better of two tags of an image: the tag with more numbers, or else the shorter
+// tag. So 2.5.0 is better than 2.5, and better than 2.5.0-rc.1.
 func betterVersion(a, b string) string {
 	if cmp.Or(precision(a)-precision(b), len(b)-len(a)) >= 0 {
 		return a
@@ -33,8 +34,8 @@ func betterVersion(a, b string) string {
 	return b
 }
 
-// Versions names the images behind tags such as "live", for one answer. It reads only the catalog, and remembers the
-// last repository.
+// Versions finds the version number of the image behind a tag such as "live". It reads one snapshot of the
+// catalog, and caches the last repository that it was asked about. So it must be used for one response only.
 type Versions struct {
 	snap       *catalog.Snapshot
 	repository string
@@ -42,15 +43,17 @@ type Versions struct {
 	promoted   map[string][]*catalogv1.RolloutItem // by repository; nil until it is needed
 }
 
-// Versions returns the versions in the current catalog.
+// Versions returns a new Versions that reads the current catalog.
 func (o *Overview) Versions() *Versions { return &Versions{snap: o.Node.Catalog()} }
 
-// Of returns the version of an image of a ref. It is empty if no tag says more than the ref's own.
+// Of returns the version tag of the image with the given digest in a ref's repository. It returns "" if no tag
+// is more precise than the ref's own tag.
 func (v *Versions) Of(ref catalog.Ref, digest string) string {
 	own := precision(ref.Tag)
 	if digest == "" || own >= fullVersion {
 		return ""
 	}
+
 	if v.repository != ref.Repository {
 		v.loadRepository(ref.Repository)
 	}
@@ -60,11 +63,13 @@ func (v *Versions) Of(ref catalog.Ref, digest string) string {
 	return ""
 }
 
-// loadRepository collects the numbered tags of a repository, and those from which images were promoted into it.
+// loadRepository fills byDigest with the version tags of a repository, and with the tags from which images
+// were promoted into it.
 func (v *Versions) loadRepository(repository string) {
 	v.repository = repository
 	v.byDigest = map[string]string{}
 	add := func(digest, tag string) { v.byDigest[digest] = betterVersion(v.byDigest[digest], tag) }
+
 	for ref := range v.snap.Refs(repository) {
 		if precision(ref.Tag) == 0 {
 			continue
@@ -74,12 +79,13 @@ func (v *Versions) loadRepository(repository string) {
 			add(image.Descriptor.GetDigest(), ref.Tag)
 		}
 	}
+
 	for _, it := range v.promotedInto(repository) {
 		add(it.GetTarget().GetDigest(), it.GetSourceTag())
 	}
 }
 
-// promotedInto returns what all rollouts have promoted into a repository.
+// promotedInto returns the items that all rollouts have promoted into a repository.
 func (v *Versions) promotedInto(repository string) []*catalogv1.RolloutItem {
 	if v.promoted == nil {
 		v.promoted = map[string][]*catalogv1.RolloutItem{}
@@ -92,7 +98,7 @@ func (v *Versions) promotedInto(repository string) []*catalogv1.RolloutItem {
 	return v.promoted[repository]
 }
 
-// AddTo names the image that each site shows, or last showed.
+// AddTo sets, for each site, the version of the image that it serves for a ref, or that it served last.
 func (v *Versions) AddTo(ref catalog.Ref, sites ...*adminv1.SiteRef) {
 	for _, s := range sites {
 		s.Version = v.Of(ref, cmp.Or(s.GetDigest(), s.GetLastDigest()))

@@ -21,7 +21,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Where returns the state of a ref at every site that this root knows, by their reports.
+// Where returns the state of a ref at every site that is known here, according to the sites' last reports.
 func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereResponse {
 	return o.where(ref, rec, func(tree.HealthView) answers { return nil })
 }
@@ -35,10 +35,12 @@ func (o *Overview) where(ref catalog.Ref, rec *catalogv1.Record, ask func(tree.H
 		CutOff:   o.CutOff(),
 		NoRoot:   o.Router.WhyNoLeader(),
 	}
+
 	resp.Digest = catalog.TagDigest(o.Desired.Project(rec))
 	if !catalog.Expired(rec) && desired.HeldReason(rec, o.Desired.Project(rec)) != nil {
 		resp.Held = newestRelease(rec)
 	}
+
 	view := o.Node.Health(ref)
 	resp.Sites = o.siteRefs(view, ref, rec, ask(view))
 	resp.Unpublished, resp.Unread = o.UnpublishedPushesOf(view, ref), o.UnreadRegistries()
@@ -50,6 +52,7 @@ func (o *Overview) where(ref catalog.Ref, rec *catalogv1.Record, ask func(tree.H
 	return resp
 }
 
+// newestRelease returns the digest of a record's newest release. The record must have a release.
 func newestRelease(rec *catalogv1.Record) string {
 	return rec.GetReleases()[len(rec.GetReleases())-1].GetTarget().GetDigest()
 }
@@ -62,6 +65,8 @@ func (o *Overview) siteRefs(view tree.HealthView, ref catalog.Ref, rec *catalogv
 		if h.GetRegistryType() == "none" {
 			continue
 		}
+
+		// Another member may report for this site's registry. It is then named as the stand-in.
 		report := o.Fabric(view).ReportOf(status.ReportFor(view, h), ref)
 		report.Answer = siteAnswers[refAtSite{ref, h.GetSite()}]
 		s := o.siteRef(view, report, ref, rec, advise)
@@ -69,6 +74,7 @@ func (o *Overview) siteRefs(view tree.HealthView, ref catalog.Ref, rec *catalogv
 		if report.Site != h {
 			s.StandIn = report.Site.GetSite()
 		}
+
 		if t := explainHeld(s.GetTrouble()); t != s.GetTrouble() {
 			status.SetProblem(s, t)
 		}
@@ -80,14 +86,16 @@ func (o *Overview) siteRefs(view tree.HealthView, ref catalog.Ref, rec *catalogv
 	return refs
 }
 
-// keepsWhole reports whether headquarters could get all of a record's image back from a site, also after further pushes.
-// It returns nil if the site has not reported.
+// keepsWhole reports whether a site keeps a record's image with all its platforms, also after newer images are
+// pushed. Headquarters could then get the image back from that site. It returns nil if that is not known
+// because the site has not reported.
 func (o *Overview) keepsWhole(h *treev1.SiteHealth, rec *catalogv1.Record) *bool {
 	group, _ := o.Node.Catalog().Group(h.GetGroup())
 	removesOlder := group.GetKeep() > 0 && !catalog.IsPin(rec)
 	omitsPlatforms := len(h.GetPlatforms()) > 0 && desired.IsIndex(o.Desired.Project(rec).GetTarget())
 	onlyCompares := h.GetShadow() != nil &&
 		rollout.OnlyWatches(catalog.Takeovers(o.Node.Catalog().Access()), h, rec.GetRepository())
+
 	switch {
 	case removesOlder, omitsPlatforms, onlyCompares:
 		return new(false)
@@ -97,14 +105,14 @@ func (o *Overview) keepsWhole(h *treev1.SiteHealth, rec *catalogv1.Record) *bool
 	return new(true)
 }
 
-// RepromotionAdvice returns how the newest release of a record comes to groups that did not get it. It is found out when it is needed, and
-// once for all groups.
+// RepromotionAdvice returns a function that returns advice on how to bring the newest release of a record to
+// the groups that did not get it. The advice is computed at the first call, and is then reused for all groups.
 func (o *Overview) RepromotionAdvice(raw *catalogv1.Record) func() causes.Advice {
 	return sync.OnceValue(func() causes.Advice { return rollout.AdviseRepromotion(o.Node.Catalog(), raw, o.Config.Group) })
 }
 
-// isOnlyAtSilentOrigin reports whether the site where a ref was pushed does not answer, and no site that answers has the
-// content.
+// isOnlyAtSilentOrigin reports whether origin, the site where a ref was pushed, does not answer, and no site
+// that answers has the content.
 func isOnlyAtSilentOrigin(refs []*adminv1.SiteRef, sites []*treev1.SiteHealth, origin string) bool {
 	answers := map[string]bool{}
 	for _, h := range sites {
@@ -122,7 +130,8 @@ func isOnlyAtSilentOrigin(refs []*adminv1.SiteRef, sites []*treev1.SiteHealth, o
 	return known
 }
 
-// explainOnlySource explains at each site that waits that only the site of the push has the content.
+// explainOnlySource sets the problem that only origin, the site of the push, has the content. It does so for
+// origin itself, and for each site that lacks the ref and has no unrelated problem.
 func explainOnlySource(refs []*adminv1.SiteRef, origin string) {
 	for _, s := range refs {
 		switch t := s.GetTrouble(); {
@@ -137,8 +146,8 @@ func explainOnlySource(refs []*adminv1.SiteRef, origin string) {
 	}
 }
 
-// OnlySite returns the only site that has the content of a ref, if that site does not answer. It is empty if there is
-// another, or if that is not known.
+// OnlySite returns the only site that has the content of a ref, if that site does not answer. It returns "" if
+// a site that answers has the content, or if that is not known.
 func (o *Overview) OnlySite(ref catalog.Ref, rec *catalogv1.Record) string {
 	if rec == nil || catalog.Tombstone(rec) || o.Router.WhyNoLeader() != "" {
 		return ""
@@ -150,14 +159,16 @@ func (o *Overview) OnlySite(ref catalog.Ref, rec *catalogv1.Record) string {
 	return rec.GetOrigin()
 }
 
-// SiteRef returns the state of a ref at a site, compared with what the site's group should show.
+// SiteRef returns the state of a ref at a site, compared with the image that the site's group should serve.
+// raw is the record with the releases for all groups.
 func (o *Overview) SiteRef(
 	view tree.HealthView, h *treev1.SiteHealth, ref catalog.Ref, raw *catalogv1.Record,
 ) *adminv1.SiteRef {
 	return o.siteRef(view, o.Fabric(view).ReportOf(h, ref), ref, raw, o.RepromotionAdvice(raw))
 }
 
-// siteRef copies the verdict, and adds the explanations that need more than the site's report.
+// siteRef converts the verdict of package status about a ref at a site to a SiteRef. It adds the explanations
+// that need more than the site's report. advise is the result of RepromotionAdvice.
 func (o *Overview) siteRef(
 	view tree.HealthView, report status.Report, ref catalog.Ref, raw *catalogv1.Record, advise func() causes.Advice,
 ) *adminv1.SiteRef {
@@ -165,16 +176,19 @@ func (o *Overview) siteRef(
 	result := verdict.SiteRef()
 	result.Offline = status.Offline(site, view.Sites, o.Env.Now())
 	result.Outage = status.Outage(site, view.Sites).GetText()
+
 	switch {
 	case verdict.Cause == status.Listed && verdict.Pending.GetReferrers():
 		status.SetReason(result, DescribePush(verdict.Pending))
 	case verdict.Cause == status.Silent && verdict.Pending != nil:
+		// Use the cause and the fix of the unreachable site, but keep the ref's reason as the summary.
 		reason := causes.ReasonField(result)
 		result.Trouble = o.UnreachableProblem(site)
 		result.Trouble.Summary, result.Trouble.SummarySentence = sentence.Fields(reason)
 	case verdict.State == states.Held && desired.HeldReason(raw, catalog.Project(raw, site.GetGroup())) != nil:
 		o.addHeldRelease(result, view, raw, advise)
 	}
+
 	if states.Of(result) != states.Unsubscribed {
 		result.RegistryRef = naming.RefAt(site, ref)
 		if IsSilent(site) {
@@ -187,10 +201,11 @@ func (o *Overview) siteRef(
 	return result
 }
 
-// addHeldRelease names the release that a site holds, and says so if its rollout will not come there. again is as in
-// rollout.Missed.
+// addHeldRelease adds the digest of the release that a site holds. If the rollout of that release will not
+// reach the site's group, it also adds the explanation. advise is the result of RepromotionAdvice.
 func (o *Overview) addHeldRelease(s *adminv1.SiteRef, view tree.HealthView, raw *catalogv1.Record, advise func() causes.Advice) {
 	s.Held = newestRelease(raw)
+
 	snap := o.Node.Catalog()
 	r := snap.Rollout(raw.GetReleases()[len(raw.GetReleases())-1].GetRollout())
 	if r == nil && !o.Config.Headquarters() {
