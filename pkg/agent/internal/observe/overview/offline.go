@@ -36,12 +36,18 @@ func (o *Overview) markAllowedOffline(groups []*adminv1.TreeGroup, sites map[str
 		if allowed == 0 {
 			continue
 		}
-		since := cmp.Or(g.LastContact, recorded()[g.Group]).AsTime() // an unknown start counts as long ago
+
+		// If the start of the outage is not known, since is the year 1970, so the allowed time has passed.
+		since := cmp.Or(g.LastContact, recorded()[g.Group]).AsTime()
 		until := since.Add(allowed)
-		missesOrder := func(h *treev1.SiteHealth) bool {
+		if !until.After(o.Env.Now()) || missesRollback(snap, g.Group) {
+			continue
+		}
+
+		missesPurgeOrRollback := func(h *treev1.SiteHealth) bool {
 			return o.missesPurge(h, purges(), since) || o.missesRollbackByRecords(h, since)
 		}
-		if until.After(o.Env.Now()) && !missesRollback(snap, g.Group) && !slices.ContainsFunc(sites[g.Group], missesOrder) {
+		if !slices.ContainsFunc(sites[g.Group], missesPurgeOrRollback) {
 			g.MayBeOfflineUntil = timestamppb.New(until)
 		}
 	}
@@ -117,7 +123,9 @@ func (o *Overview) missesRollbackByRecords(report *treev1.SiteHealth, since time
 			rolloutID = releaseAtSite.GetRollout()
 			mayBeMissed = releaseAtSite.GetRollout() != "" && !hasBecomeBase
 		}
-		if mayBeMissed && !slices.ContainsFunc(rec.GetReleases(), func(l *catalogv1.Release) bool { return l.GetRollout() == rolloutID }) {
+
+		isOfRollout := func(release *catalogv1.Release) bool { return release.GetRollout() == rolloutID }
+		if mayBeMissed && !slices.ContainsFunc(rec.GetReleases(), isOfRollout) {
 			return true
 		}
 	}

@@ -44,7 +44,8 @@ func (o *Overview) addOpenProjects(groups []*adminv1.TreeGroup, sites map[string
 		stored, _ := snap.Group(group.GetGroup())
 		subscription := groupconfig.Subscription(nil)
 		if stored.GetOwn() != nil {
-			subscription = groupconfig.Subscription(groupconfig.Resolve(stored.GetOwn(), snap.GroupConfigs(), group.GetGroup()))
+			resolved := groupconfig.Resolve(stored.GetOwn(), snap.GroupConfigs(), group.GetGroup())
+			subscription = groupconfig.Subscription(resolved)
 		}
 
 		setting := pull.Setting(snap.GroupConfigs(), group.GetGroup())
@@ -91,14 +92,17 @@ func exampleRepositories(
 		for repo := range snap.Repositories(pattern) {
 			project := naming.ProjectOf(repo)
 			if found[project] && pattern == project+"/**" {
-				break
+				break // all further matches of this pattern are in the same project
 			}
 			if found[project] || catalog.MatchPatterns(except, nil, repo) {
 				continue
 			}
 
 			demanded := group == nil || catalog.MatchScope(group.GetDemand(), repo)
-			if demanded && catalog.MatchPatterns(subscription.GetRepositories(), subscription.GetExclude(), repo) && hasImage(snap, repo) {
+			if !demanded || !catalog.MatchPatterns(subscription.GetRepositories(), subscription.GetExclude(), repo) {
+				continue
+			}
+			if hasImage(snap, repo) {
 				repos = append(repos, repo)
 				found[project] = true
 			}
@@ -139,6 +143,6 @@ func servesWithoutLogin(h *treev1.SiteHealth, g *adminv1.TreeGroup, repo string)
 	for _, r := range h.GetRegistryNames() {
 		rules = append(rules, rename.Rule{Match: r.GetMatch(), As: r.GetAs()})
 	}
-	names, _ := rename.New(rules) // the site does not start with wrong ones
+	names, _ := rename.New(rules) // a site does not start with invalid rules
 	return slices.Contains(h.GetProjects().GetPublic(), naming.ProjectOf(names.Name(repo)))
 }

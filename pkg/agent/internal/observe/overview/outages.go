@@ -26,7 +26,8 @@ type Outages struct {
 // Outages returns a new Outages, which computes the list of problems when it is first needed.
 func (o *Overview) Outages() Outages {
 	return Outages{sync.OnceValue(func() map[string]problem.Problem {
-		return problem.Outages(problem.List(problem.Facts{Tree: o.Tree("")}))
+		problems := problem.List(problem.Facts{Tree: o.Tree("")})
+		return problem.Outages(problems)
 	})}
 }
 
@@ -46,7 +47,8 @@ func (x Outages) Redirect(group string, t *treev1.Trouble) *treev1.Trouble {
 	}
 
 	outage, hidden := x.OutageAbove(group)
-	if outage.Severity == problem.Advice { // the list has no fix for a group that may be offline
+	if outage.Severity == problem.Advice {
+		// The list of problems has no fix for a group that is allowed to be offline.
 		outage.Fix = problem.FixUnreachable(outage.Subject.Group)
 	}
 	if !hidden || outage.Fix == nil {

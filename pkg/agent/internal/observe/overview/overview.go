@@ -113,7 +113,10 @@ func (o *Overview) Fabric(view tree.HealthView) status.Fabric {
 func (o *Overview) SitesWithoutImage(ref catalog.Ref, rec *catalogv1.Record) (sites []string) {
 	digest := catalog.ShownBy(rec, o.Config.Group)
 	for _, h := range o.Node.Health().Sites {
-		if h.GetRegistryType() != "none" && o.InScope(h.GetGroup(), ref.Repository) && catalog.ShownBy(rec, h.GetGroup()) != digest {
+		if h.GetRegistryType() == "none" || !o.InScope(h.GetGroup(), ref.Repository) {
+			continue
+		}
+		if catalog.ShownBy(rec, h.GetGroup()) != digest {
 			sites = append(sites, h.GetSite())
 		}
 	}

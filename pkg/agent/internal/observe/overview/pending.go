@@ -32,12 +32,15 @@ func (o *Overview) Pending(site string, refs []catalog.Ref) *adminv1.PendingResp
 	held := o.HeldTags()
 	outages := o.Outages()
 	for _, ref := range refs {
-		siteRef, pending := &adminv1.SiteRef{Site: site, Group: report.GetGroup()}, view.Pending(site, ref)
-		switch rec, ok := o.Node.Catalog().Get(ref); {
-		case ok:
+		pending := view.Pending(site, ref)
+		siteRef := &adminv1.SiteRef{Site: site, Group: report.GetGroup()}
+		rec, hasRecord := o.Node.Catalog().Get(ref)
+		switch {
+		case hasRecord:
 			siteRef = o.SiteRef(view, report, ref, rec)
-			if t := held.Explainer(rec)(siteRef.GetTrouble()); t != siteRef.GetTrouble() {
-				status.SetProblem(siteRef, t)
+			reported := siteRef.GetTrouble()
+			if refined := held.Explainer(rec)(reported); refined != reported {
+				status.SetProblem(siteRef, refined)
 			}
 		case tree.Unpublished(pending): // a first push has no record yet
 			status.FillReported(siteRef, pending)
@@ -45,17 +48,25 @@ func (o *Overview) Pending(site string, refs []catalog.Ref) *adminv1.PendingResp
 			continue
 		}
 
-		if states.Of(siteRef) == states.Unsubscribed && causes.IsShadow(pending.GetTrouble()) { // newer tags are kept
+		// A site in shadow mode may report a tag that the subscription leaves out in favor of newer tags.
+		if states.Of(siteRef) == states.Unsubscribed && causes.IsShadow(pending.GetTrouble()) {
 			status.FillReported(siteRef, pending)
 		}
-		if s := states.Of(siteRef); s.Missing() && s != states.Expired || pending.GetReferrers() {
-			versions.AddTo(ref, siteRef)
-			problem := outages.Redirect(report.GetGroup(), siteRef.GetTrouble()) // the site's own words may be out of date
-			if pending.GetReferrers() {
-				problem = pending.GetTrouble()
-			}
-			out.Refs = append(out.Refs, &adminv1.PendingAtSite{Ref: ref.String(), At: siteRef, Trouble: problem})
+
+		// A ref whose image is delivered is still pending if new referrers of it are not published.
+		state := states.Of(siteRef)
+		isMissing := state.Missing() && state != states.Expired
+		if !isMissing && !pending.GetReferrers() {
+			continue
 		}
+
+		// Use the problem that was computed here, because the problem in the site's report may be out of date.
+		versions.AddTo(ref, siteRef)
+		problem := outages.Redirect(report.GetGroup(), siteRef.GetTrouble())
+		if pending.GetReferrers() {
+			problem = pending.GetTrouble()
+		}
+		out.Refs = append(out.Refs, &adminv1.PendingAtSite{Ref: ref.String(), At: siteRef, Trouble: problem})
 	}
 	return out
 }

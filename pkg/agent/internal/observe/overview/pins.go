@@ -18,7 +18,8 @@ func (o *Overview) notPinnedError(pin catalog.Ref) error {
 	digest := catalog.PinnedDigest(pin.Tag)
 	var currentTags, formerTags []string
 	for rec := range o.Node.Catalog().Repository(pin.Repository) {
-		if name := catalog.RefOf(rec).String(); desired.HasContent(rec, digest) {
+		name := catalog.RefOf(rec).String()
+		if desired.HasContent(rec, digest) {
 			currentTags = append(currentTags, name)
 		} else if rec.GetTarget().GetDigest() == digest || slices.Contains(rec.GetHistory(), digest) {
 			formerTags = append(formerTags, name)

@@ -71,7 +71,8 @@ func (o *Overview) UnreachableProblem(h *treev1.SiteHealth) *treev1.Trouble {
 // such as a revoked or expired certificate. It returns nil if no such problem is known.
 func (o *Overview) ExclusionProblem(site string) *treev1.Trouble {
 	h := o.Node.SiteHealth(site)
-	if h == nil { // only the root knows more
+	if h == nil {
+		// Only the leader has the reports of the other sites.
 		h = &treev1.SiteHealth{Site: site, Group: o.Config.Group}
 	}
 	return exclusionProblem(h, o.Node.Catalog().Access(), o.Env.Now())
@@ -87,10 +88,15 @@ const revocationDelay = time.Minute
 func exclusionProblem(report *treev1.SiteHealth, table *catalogv1.Access, now time.Time) *treev1.Trouble {
 	site := report.GetSite()
 	for _, revocation := range table.GetRevocations() {
-		if revocation.GetId() != (identity.ID{Group: report.GetGroup(), Site: site}).String() ||
-			report.GetLastContact().AsTime().After(revocation.GetAt().AsTime().Add(revocationDelay)) {
+		id := identity.ID{Group: report.GetGroup(), Site: site}
+		if revocation.GetId() != id.String() {
 			continue
 		}
+		hasNewCertificate := report.GetLastContact().AsTime().After(revocation.GetAt().AsTime().Add(revocationDelay))
+		if hasNewCertificate {
+			continue
+		}
+
 		if report.GetLastContact() == nil {
 			// A new leader can't determine whether the machine was replaced. If it was, "ca unrevoke" would
 			// admit the old machine, so the fix does not suggest that command.
@@ -104,7 +110,10 @@ func exclusionProblem(report *treev1.SiteHealth, table *catalogv1.Access, now ti
 		return causes.New(cause.Revoked, sentence.New("certificate-revoked", "the certificate of %s was revoked by %s at %s",
 			site, revocation.GetBy(), FormatTime(revocation.GetAt())), FixRevoked(report.GetGroup(), site))
 	}
-	if end := report.GetCertificateExpires(); end != nil && !end.AsTime().After(now) && !report.GetCertificateRenews() {
+
+	end := report.GetCertificateExpires()
+	hasExpired := end != nil && !end.AsTime().After(now)
+	if hasExpired && !report.GetCertificateRenews() {
 		return causes.New(cause.Ended,
 			sentence.New("certificate-ended", "the certificate of %s ended at %s", site, FormatTime(end)),
 			sentence.New("fix-certificate-ended", "issue a new certificate for %s, and put it into the file of tls.cert "+

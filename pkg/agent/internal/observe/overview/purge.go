@@ -19,20 +19,29 @@ import (
 // nothing.
 func (o *Overview) Purge(rec *catalogv1.Record) *adminv1.PurgeResponse {
 	ref := catalog.RefOf(rec)
-	resp := &adminv1.PurgeResponse{Purged: rec.GetLifecycle().GetPurged(), Deletion: &adminv1.UnpublishResponse{Ref: displayRef(ref)}}
-	if d := resp.Deletion; catalog.IsPurge(rec) {
-		d.Digest = rec.GetTarget().GetDigest()
-		d.Revision = rec.GetRevision()
-		d.DeletedBy = rec.GetPublishedBy()
-		d.DeletedAt = rec.GetPublishedAt()
+	resp := &adminv1.PurgeResponse{
+		Purged:   rec.GetLifecycle().GetPurged(),
+		Deletion: &adminv1.UnpublishResponse{Ref: displayRef(ref)},
+	}
+	if catalog.IsPurge(rec) {
+		resp.Deletion.Digest = rec.GetTarget().GetDigest()
+		resp.Deletion.Revision = rec.GetRevision()
+		resp.Deletion.DeletedBy = rec.GetPublishedBy()
+		resp.Deletion.DeletedAt = rec.GetPublishedAt()
 	} else {
 		for _, image := range catalog.Images(rec) {
 			resp.Purged = append(resp.Purged, image.Descriptor.GetDigest())
 		}
 	}
-	purged := func(l *catalogv1.Release) bool { return slices.Contains(resp.Purged, l.GetTarget().GetDigest()) }
+
+	// List the other refs that still have one of the images.
+	isPurged := func(release *catalogv1.Release) bool {
+		return slices.Contains(resp.Purged, release.GetTarget().GetDigest())
+	}
 	for other := range o.Node.Catalog().Mentioning(resp.Purged...) {
-		if !slices.Contains(resp.Purged, catalog.TagDigest(other)) && !slices.ContainsFunc(other.GetReleases(), purged) {
+		hasPurgedImage := slices.Contains(resp.Purged, catalog.TagDigest(other)) ||
+			slices.ContainsFunc(other.GetReleases(), isPurged)
+		if !hasPurgedImage {
 			continue
 		}
 		if other.GetRepository() != ref.Repository {
@@ -62,7 +71,8 @@ func (o *Overview) SharedParts(rec *catalogv1.Record) (shared SharedParts) {
 	var images, parts []string
 	for _, t := range catalog.Images(rec) {
 		digest := t.Descriptor.GetDigest()
-		images, parts = append(images, digest), slices.Concat(parts, []string{digest}, o.Refs.Children(digest))
+		images = append(images, digest)
+		parts = slices.Concat(parts, []string{digest}, o.Refs.Children(digest))
 	}
 
 	isImage := func(t catalog.Target) bool { return slices.Contains(images, t.Descriptor.GetDigest()) }
@@ -81,7 +91,8 @@ func (o *Overview) SharedParts(rec *catalogv1.Record) (shared SharedParts) {
 		case other.GetRepository() != rec.GetRepository():
 			shared.Elsewhere = append(shared.Elsewhere, displayRef(catalog.RefOf(other)))
 		default:
-			shared.Manifests, shared.With = append(shared.Manifests, common...), append(shared.With, displayRef(catalog.RefOf(other)))
+			shared.Manifests = append(shared.Manifests, common...)
+			shared.With = append(shared.With, displayRef(catalog.RefOf(other)))
 		}
 	}
 
@@ -135,8 +146,11 @@ func (o *Overview) purgeNotes(rec *catalogv1.Record) (notes []string) {
 	}
 
 	for _, digest := range digests {
-		switch pin, _ := snap.Get(catalog.PinRef(rec.GetRepository(), digest)); {
+		// The record of a purge is stored under the ref of the image's pin.
+		pin, _ := snap.Get(catalog.PinRef(rec.GetRepository(), digest))
+		switch {
 		case !catalog.IsPurge(pin):
+			// The image was not purged.
 		case desired.HasContent(rec, digest):
 			notes = append(notes, fmt.Sprintf("%s was purged, but stays as long as this tag has it; to remove it, run: "+
 				"fanoutctl unpublish %s --purge", digest, catalog.RefOf(rec)))

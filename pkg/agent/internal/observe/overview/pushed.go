@@ -17,11 +17,12 @@ import (
 )
 
 const (
-	// publishWait bounds the wait for pushes that were found in a registry to be published.
+	// publishWait limits the wait for the publication of pushes that were found in a registry.
 	publishWait = 3 * time.Second
-	// maxNewTags bounds the tags of one repository that the catalog does not have and that a registry is asked for, and
-	// maxKnownTags those that it has, the newest first.
-	maxNewTags   = 100
+
+	// maxNewTags limits how many tags of a repository are checked for a push, of the tags that are not in the catalog.
+	maxNewTags = 100
+	// maxKnownTags is the same limit for the tags that are in the catalog. The newest tags are checked.
 	maxKnownTags = 20
 )
 
@@ -79,13 +80,17 @@ func (o *Overview) FindPushes(ctx context.Context, repository string) {
 		if !o.served.limiter.Allow() {
 			break
 		}
-		wg.Go(func() { found[i], _ = o.askServed(askCtx, h.GetGroup(), h.GetSite(), []string{repository}) }) // a site that can't be asked has no news
+		wg.Go(func() {
+			// The error is ignored: a site that can't be asked contributes no pushes.
+			found[i], _ = o.askServed(askCtx, h.GetGroup(), h.GetSite(), []string{repository})
+		})
 	}
 	wg.Wait()
 
 	var refs []catalog.Ref
 	for _, r := range slices.Concat(found...) {
-		if ref, err := catalog.ParseRef(r.Ref); err == nil && ref.Repository == repository && o.isNewPush(before, r) {
+		ref, err := catalog.ParseRef(r.Ref)
+		if err == nil && ref.Repository == repository && o.isNewPush(before, r) {
 			refs = append(refs, ref)
 		}
 	}
@@ -95,9 +100,19 @@ func (o *Overview) FindPushes(ctx context.Context, repository string) {
 // isNewPush reports whether a receipt from a site of headquarters reveals a push that is not in snap.
 func (o *Overview) isNewPush(snap *catalog.Snapshot, r trust.Receipt) bool {
 	ref, err := catalog.ParseRef(r.Ref)
+	if err != nil || r.Shown == "" || r.Accepted {
+		return false
+	}
+
 	rec, _ := snap.Get(ref)
-	return err == nil && r.Shown != "" && !r.Accepted && r.Shown != catalog.ShownBy(rec, o.Config.Group) &&
-		(r.Shown != r.Digest || r.Revision >= rec.GetRevision())
+	if r.Shown == catalog.ShownBy(rec, o.Config.Group) {
+		return false
+	}
+
+	// The registry also differs from the catalog while it serves the image that its agent delivered for an earlier
+	// record. That is no push.
+	isEarlierDelivery := r.Shown == r.Digest && r.Revision < rec.GetRevision()
+	return !isEarlierDelivery
 }
 
 // awaitPublished waits until each of the refs has a newer record than in the snapshot before, or until the
@@ -179,12 +194,20 @@ func (o *Overview) tagsToAsk(ctx context.Context, repository string) (refs []cat
 
 		ref := catalog.Ref{Repository: repository, Tag: tag}
 		rec, _ := snap.Get(ref)
-		_, fallback := registry.IsFallbackTag(tag)
-		if catalog.TagDigest(rec) == "" && !fallback && !registry.IsHoldTag(tag) && catalog.PinnedDigest(tag) == "" && o.History.DescribeExisting(ref) == "" {
+		_, isFallback := registry.IsFallbackTag(tag)
+		isSpecialTag := isFallback || registry.IsHoldTag(tag) || catalog.PinnedDigest(tag) != ""
+		if catalog.TagDigest(rec) != "" || isSpecialTag {
+			continue
+		}
+		existedBeforeAgent := o.History.DescribeExisting(ref) != ""
+		if !existedBeforeAgent {
 			refs = append(refs, ref)
 		}
 	}
-	refs = refs[max(0, len(refs)-maxNewTags):] // lists are sorted, so the last ones are often the newest
+
+	// Registries sort their tags by name, so the last tags are often the newest.
+	refs = refs[max(0, len(refs)-maxNewTags):]
+
 	known := Newest(snap.Repository(repository))
 	for _, rec := range known[:min(len(known), maxKnownTags)] {
 		if ref := catalog.RefOf(rec); !slices.Contains(refs, ref) {

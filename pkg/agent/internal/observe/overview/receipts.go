@@ -23,10 +23,12 @@ import (
 )
 
 const (
-	// nonceSize is the size of the nonces that this agent makes, and maxNonceSize bounds those that it signs.
-	nonceSize    = 16
+	// nonceSize is the size in bytes of the nonces that this agent creates.
+	nonceSize = 16
+	// maxNonceSize is the size of the largest nonce that this agent signs.
 	maxNonceSize = 64
-	// registryTimeout bounds how long the registry is asked for all refs of one request.
+
+	// registryTimeout limits the total time for which the registry is asked about the refs of one request.
 	registryTimeout = time.Second
 )
 
@@ -89,7 +91,7 @@ func (o *Overview) SignReceipts(
 		}
 		if hasNonce {
 			o.addServed(ctx, ref, &receipt)
-		} else if !known || o.Refs.Unserved(ref) != "" && states.Of(o.Refs.Pending(ref)) != states.Held {
+		} else if !known || o.isUnconfirmed(ref) {
 			continue
 		}
 
@@ -117,6 +119,11 @@ func (o *Overview) SignReceipts(
 	}
 	out.Signature, out.Certificates, err = o.Identity.Sign(message)
 	return out, err
+}
+
+// isUnconfirmed reports whether this site's registry was not seen to serve the image of a ref that is not held.
+func (o *Overview) isUnconfirmed(ref catalog.Ref) bool {
+	return o.Refs.Unserved(ref) != "" && states.Of(o.Refs.Pending(ref)) != states.Held
 }
 
 // requestedRefs returns the refs that a request is about. In a request with a nonce, a repository without a
@@ -181,16 +188,16 @@ func (o *Overview) addServed(ctx context.Context, ref catalog.Ref, receipt *trus
 	pending := o.Refs.Pending(ref)
 	if refusal != nil && states.Of(pending) == states.Held {
 		o.Compare(ref)
-		return // nothing is confirmed, and the report names the refusal
+		return // the receipt confirms nothing, and the site's report names the refusal
 	}
 
 	receipt.Asked = true
 	receipt.Shown = served
 	if refusal != nil {
 		t := o.Explainer.Explain(ref, refusal)
-		receipt.Shown = ""
+		receipt.Shown = "" // older agents read only this field, and not the refusal
 		receipt.Refusal = t.GetSummary()
-		receipt.Fix = t.GetMend() // older agents read only what is shown
+		receipt.Fix = t.GetMend()
 	}
 
 	// If the agent has not noticed the difference yet, let it compare the ref at once.

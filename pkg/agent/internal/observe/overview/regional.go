@@ -33,7 +33,8 @@ func (o *Overview) RegionalRollouts() func() []*adminv1.RegionalRollout {
 	var records []*catalogv1.Record
 	return func() []*adminv1.RegionalRollout {
 		if snap := o.Node.Catalog(); snap != searched {
-			searched, records = snap, promotedRecords(snap)
+			records = promotedRecords(snap)
+			searched = snap
 		}
 		return o.regionalRollouts(records)
 	}
@@ -78,8 +79,11 @@ func (o *Overview) regionalRollouts(records []*catalogv1.Record) (list []*adminv
 				byID[id] = entry
 				list = append(list, entry)
 			}
-			entry.Refs = append(entry.Refs,
-				&adminv1.RegionalRollout_Ref{Ref: ref.String(), Digest: digest, Version: versions.Of(ref, digest)})
+			entry.Refs = append(entry.Refs, &adminv1.RegionalRollout_Ref{
+				Ref:     ref.String(),
+				Digest:  digest,
+				Version: versions.Of(ref, digest),
+			})
 
 			for _, s := range sites {
 				state := releaseState(s, release, rec.GetReleases()[i+1:])

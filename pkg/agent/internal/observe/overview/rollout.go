@@ -21,9 +21,11 @@ func (o *Overview) GroupsWithoutWave(r *catalogv1.Rollout) (out []string) {
 
 	snap := o.Node.Catalog()
 	for _, g := range o.Node.Health().Groups {
-		if rollout.LeavesOut(snap, r, g.GetGroup(), rollout.Labels(snap, g)) && slices.ContainsFunc(r.GetItems(), func(it *catalogv1.RolloutItem) bool {
-			return o.InScope(g.GetGroup(), it.GetRepository())
-		}) {
+		if !rollout.LeavesOut(snap, r, g.GetGroup(), rollout.Labels(snap, g)) {
+			continue
+		}
+		isSubscribed := func(item *catalogv1.RolloutItem) bool { return o.InScope(g.GetGroup(), item.GetRepository()) }
+		if slices.ContainsFunc(r.GetItems(), isSubscribed) {
 			out = append(out, g.GetGroup())
 		}
 	}
@@ -56,7 +58,9 @@ func (o *Overview) RolloutSites(ctx context.Context, watch bool, r *catalogv1.Ro
 		sites := o.siteRefs(view, ref, records[i], siteAnswers)
 		sites = slices.DeleteFunc(sites, func(s *adminv1.SiteRef) bool { return !groups[s.GetGroup()] })
 		versions.AddTo(ref, sites...)
-		for n, s := range sites { // all refs have the same sites, in the same order
+
+		// All refs have the same sites in the same order, so the first ref creates the entries.
+		for n, s := range sites {
 			if i == 0 {
 				out = append(out, &adminv1.RolloutSite{Site: s.GetSite(), Group: s.GetGroup()})
 			}

@@ -37,10 +37,11 @@ func (o *Overview) runningAt(
 	var questions []runningQuestion
 	for _, s := range sites {
 		group := s.GetGroup()
-		if !hasClusters[group] || !o.InScope(group, ref.Repository) { // a group must not learn the names of other images
+		// A group must not learn the names of images to which it does not subscribe.
+		if !hasClusters[group] || !o.InScope(group, ref.Repository) {
 			continue
 		}
-		delete(hasClusters, group)
+		delete(hasClusters, group) // so that the other sites of the group are skipped
 		groups = append(groups, &adminv1.GroupRunning{Group: group})
 		if reachable[group] {
 			questions = append(questions, runningQuestion{group: group, ref: ref, digest: catalog.ShownBy(rec, group)})
@@ -85,11 +86,14 @@ type runningReply struct {
 // maxAge returns how long a cached reply can be used. A request that watches uses it for longer, but asks
 // again sooner while the group is still deploying the image.
 func (r runningReply) maxAge(q runningQuestion, watch bool) time.Duration {
-	deploys := func(x *catalogv1.Running) bool { return x.GetState() != running.Healthy || x.GetDigest() != q.digest }
+	isDeploying := func(r *catalogv1.Running) bool {
+		return r.GetState() != running.Healthy || r.GetDigest() != q.digest
+	}
+
 	switch {
 	case !watch:
 		return time.Second
-	case slices.ContainsFunc(r.details, deploys):
+	case slices.ContainsFunc(r.details, isDeploying):
 		return 10 * time.Second
 	}
 	return 30 * time.Second
@@ -167,7 +171,8 @@ func (p *runningPoll) askGroup(ctx context.Context, q runningQuestion) (runningR
 		reply.failure = wording.Of(err)
 	}
 
-	if !errors.Is(ctx.Err(), context.Canceled) { // else the user has left
+	// If the caller has canceled the request, the failure is not the group's, so it is not cached.
+	if !errors.Is(ctx.Err(), context.Canceled) {
 		p.replies.Add(q, reply)
 	}
 	return reply, err

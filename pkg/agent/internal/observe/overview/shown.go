@@ -15,15 +15,19 @@ import (
 )
 
 const (
-	// servedTimeout bounds the wait for all sites of one answer, and siteTimeout the wait for one site.
+	// servedTimeout limits the wait for all sites that are asked for one response.
 	servedTimeout = 3 * time.Second
-	siteTimeout   = 2 * time.Second
-	// maxAsksPerSecond bounds the sites that are asked for all users together, of which maxAskBurst may come at once.
+	// siteTimeout limits the wait for one site.
+	siteTimeout = 2 * time.Second
+
+	// maxAsksPerSecond limits the rate of requests to sites, for all users together.
 	maxAsksPerSecond = 50
-	maxAskBurst      = 1000
-	// maxRefsPerRequest bounds the refs in one request.
+	// maxAskBurst is the number of such requests that may be sent at once.
+	maxAskBurst = 1000
+
+	// maxRefsPerRequest limits the number of refs in one request to a site.
 	maxRefsPerRequest = 100
-	// maxCachedReplies bounds the replies in memory.
+	// maxCachedReplies limits the number of cached replies.
 	maxCachedReplies = 20_000
 )
 
@@ -32,8 +36,8 @@ const (
 type question struct {
 	group, site string
 	ref         catalog.Ref
-	revision    uint64
-	digest      string // that it should show
+	revision    uint64 // the revision of the ref's record
+	digest      string // the image that the site should serve
 }
 
 // reply is a site's answer to a question. If the site did not answer, failed is set.
@@ -65,13 +69,18 @@ type servedCache struct {
 	// ask sends one request to a site.
 	ask func(ctx context.Context, group, site string, refs []string) ([]trust.Receipt, error)
 
-	refreshLock chan struct{} // whoever asks has it, so that the next one finds the replies
-	limiter     *rate.Limiter
-	poller      route.Poller
-	replies     lru.Cache[question, reply]
+	// refreshLock is held while sites are asked, so that the next caller finds the replies in the cache. It is a
+	// channel because the wait for it must end with the caller's context.
+	refreshLock chan struct{}
+
+	limiter *rate.Limiter
+	poller  route.Poller
+	replies lru.Cache[question, reply]
 }
 
-func newServedCache(ask func(ctx context.Context, group, site string, refs []string) ([]trust.Receipt, error)) *servedCache {
+func newServedCache(
+	ask func(ctx context.Context, group, site string, refs []string) ([]trust.Receipt, error),
+) *servedCache {
 	replies := lru.New[question, reply](maxCachedReplies)
 	return &servedCache{
 		ask:         ask,
@@ -85,24 +94,27 @@ func newServedCache(ask func(ctx context.Context, group, site string, refs []str
 // about one site must be adjacent in the list.
 func (s *servedCache) get(ctx context.Context, questions []question, watch bool) map[question]trust.Receipt {
 	began := time.Now()
-	known := func(q question) (reply, bool) {
+	cached := func(q question) (reply, bool) {
 		r, ok := s.replies.Get(q)
 		return r, ok && began.Sub(r.at) < r.maxAge(q, watch)
 	}
+	isCached := func(q question) bool {
+		_, ok := cached(q)
+		return ok
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, servedTimeout)
 	defer cancel()
 	for _, q := range questions {
-		if _, ok := known(q); !ok {
-			s.refresh(ctx, questions, func(q question) bool {
-				_, ok := known(q)
-				return ok
-			})
+		if !isCached(q) {
+			s.refresh(ctx, questions, isCached)
 			break
 		}
 	}
+
 	out := map[question]trust.Receipt{}
 	for _, q := range questions {
-		if r, ok := known(q); ok && !r.failed {
+		if r, ok := cached(q); ok && !r.failed {
 			out[q] = r.receipt
 		}
 	}
@@ -153,7 +165,7 @@ func (s *servedCache) refresh(ctx context.Context, questions []question, isCache
 	// them.
 	for i, a := range answers {
 		for _, q := range bySite[i] {
-			if !a.Done && ctx.Err() == nil && !isCached(q) { // so that nobody else waits for it
+			if !a.Done && ctx.Err() == nil && !isCached(q) {
 				s.replies.Add(q, reply{at: time.Now(), failed: true})
 			}
 		}
@@ -169,7 +181,7 @@ func (s *servedCache) askSite(ctx context.Context, questions []question) error {
 
 	receipts, err := s.ask(ctx, questions[0].group, questions[0].site, refs)
 	if errors.Is(ctx.Err(), context.Canceled) {
-		return ctx.Err() // the user has left
+		return ctx.Err() // the caller has canceled the request, so no failure of the site is cached
 	}
 
 	byRef := map[string]trust.Receipt{}

@@ -49,19 +49,23 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 		}
 
 		if path == o.Config.Group && resp.GetNoRoot() != "" {
+			// This group has no leader, so report it as degraded, at the position of the local catalog.
 			report = proto.CloneOf(report)
-			report.State, report.Reason, report.Position = string(states.Degraded), resp.GetNoRoot(), o.Node.Catalog().Position()
+			report.State = string(states.Degraded)
+			report.Reason = resp.GetNoRoot()
+			report.Position = o.Node.Catalog().Position()
 		}
 
 		group := o.TreeGroup(report, sites[path], head)
 		group.NoFallback = o.lacksFallback(report)
 		o.addMisses(group, sites[path])
 		if path == o.Config.Group && o.Config.Headquarters() {
-			group.MixedProjects, group.LostTags = mixedProjects(sites[path]), lostTags(o.Node.Catalog())
+			group.MixedProjects = mixedProjects(sites[path])
+			group.LostTags = lostTags(o.Node.Catalog())
 			group.MixedSettings = mixedSettings(sites[path])
 		}
-		resp.Groups = append(resp.Groups, group)
 		group.DisplayName = displayNames[path]
+		resp.Groups = append(resp.Groups, group)
 	}
 
 	o.addEstimates(resp.GetGroups(), view.Groups)
@@ -95,7 +99,8 @@ func (o *Overview) lacksFallback(g *treev1.GroupHealth) bool {
 
 // Members returns a tree that contains only this agent's own group, with its members.
 func (o *Overview) Members() *adminv1.TreeResponse {
-	own, head := &adminv1.TreeGroup{Group: o.Config.Group}, o.Node.Roster().Head
+	own := &adminv1.TreeGroup{Group: o.Config.Group}
+	head := o.Node.Roster().Head
 	for _, h := range o.Node.Health().Sites {
 		if h.GetGroup() == o.Config.Group {
 			own.Members = append(own.Members, o.treeMember(h, head))
@@ -127,7 +132,7 @@ func setWorst(groups []*adminv1.TreeGroup) {
 	// may form a cycle while groups change their parents.
 	for _, g := range groups {
 		path := parentOf(g.GetGroup())
-		for steps := 0; path != "" && steps < len(groups); steps++ { // during a change, parents may form a circle
+		for steps := 0; path != "" && steps < len(groups); steps++ {
 			if up := byPath[path]; up != nil && states.OfSite(g).Worse(states.Site(up.GetWorst())) {
 				up.Worst = g.GetState()
 				up.WorstAt = g.GetGroup()
@@ -158,9 +163,13 @@ func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHea
 	if group.Answers {
 		group.Troubles = report.GetTroubles()
 	}
+
+	// A group with old agents can't follow a headquarters that was restored from a backup. Replace the group's own
+	// reason, because that advises a command that would move its tags back.
 	otherHistory := o.Node.OtherHistory(report)
-	isTooOldToFollow := report.FollowsSuccessors == nil && group.GetAnswers() && o.Node.Catalog().Recovery() != nil && otherHistory
-	if isTooOldToFollow { // its own reason advises the command that moves its tags back
+	hasOldAgents := report.FollowsSuccessors == nil && group.GetAnswers()
+	isTooOldToFollow := hasOldAgents && o.Node.Catalog().Recovery() != nil && otherHistory
+	if isTooOldToFollow {
 		group.Reason = "foreign epoch: its agents are too old to keep newer tags; upgrade them"
 		group.Troubles = []*treev1.Trouble{{Cause: cause.Foreign, Summary: group.Reason}}
 	}
@@ -172,7 +181,8 @@ func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHea
 
 	for _, siteReport := range sites {
 		member := o.treeMember(siteReport, head)
-		if otherHistory && states.OfSite(member) == states.Synced { // its revision stands for other changes
+		if otherHistory && states.OfSite(member) == states.Synced {
+			// In another history, the site's revision stands for other changes.
 			member.State = string(states.Behind)
 			member.Since = nil
 		}
@@ -187,7 +197,11 @@ func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHea
 		group.LagSeconds = max(group.GetLagSeconds(), member.GetLagSeconds())
 		group.BytesLeft += member.GetBytesLeft()
 		group.Members = append(group.Members, member)
-		if states.OfSite(member).Worse(states.OfSite(group)) || isCertificateRefused(member) && member.GetSite() == group.GetRoot() {
+
+		// The group takes the state of its worst member, or of its leader if the others refuse that leader.
+		isWorse := states.OfSite(member).Worse(states.OfSite(group))
+		isRefusedLeader := isCertificateRefused(member) && member.GetSite() == group.GetRoot()
+		if isWorse || isRefusedLeader {
 			group.State = member.GetState()
 			group.Reason = member.GetReason()
 		}
@@ -197,17 +211,19 @@ func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHea
 	// OwnReason is the part of the reason that does not repeat the reason of a member.
 	group.OwnReason = new(group.GetReason())
 	for _, member := range group.GetMembers() {
-		repeats := group.GetReason() == member.GetReason() || group.GetReason() == member.GetSite()+": "+member.GetReason()
-		if repeats {
+		reason := group.GetReason()
+		repeatsMember := reason == member.GetReason() || reason == member.GetSite()+": "+member.GetReason()
+		if repeatsMember {
 			group.OwnReason = new("")
 		}
 	}
-	if x := report.GetRateOverride(); x.GetUntil().AsTime().After(o.Env.Now()) {
-		prependReason(group, budgets.DescribeOverride(x))
+
+	if override := report.GetRateOverride(); override.GetUntil().AsTime().After(o.Env.Now()) {
+		prependReason(group, budgets.DescribeOverride(override))
 	}
-	if f := report.GetFreeze(); f.GetUntil().AsTime().After(o.Env.Now()) {
-		group.Freeze = f
-		prependReason(group, causes.DescribeFrozen(f))
+	if freeze := report.GetFreeze(); freeze.GetUntil().AsTime().After(o.Env.Now()) {
+		group.Freeze = freeze
+		prependReason(group, causes.DescribeFrozen(freeze))
 	}
 	return group
 }
@@ -258,7 +274,9 @@ func (o *Overview) treeMember(report *treev1.SiteHealth, head uint64) *adminv1.T
 		RegistryFails:      report.GetRegistryFailingSince() != nil,
 		ReadOnly:           report.GetReadOnlySince() != nil,
 	}
-	if !states.OfSite(report).Silent() { // otherwise they are from before the site fell silent
+
+	// The conditions of a silent site are left out, because they may be out of date.
+	if !states.OfSite(report).Silent() {
 		member.OtherTroubles = report.GetOtherTroubles()
 		member.AllTroubles = report.GetAllTroubles()
 	}
@@ -274,11 +292,13 @@ func (o *Overview) treeMember(report *treev1.SiteHealth, head uint64) *adminv1.T
 			member.Reason = member.GetTrouble().GetSummary()
 		}
 	} else if report.GetStarting() && states.OfSite(report) == states.SiteUnknown && member.GetTrouble() == nil {
-		member.Trouble = &treev1.Trouble{Cause: cause.Unheard} // unlike a site that is only awaited, it says so itself
+		// Unlike a site whose first report is only awaited, this site has itself reported that it is starting.
+		member.Trouble = &treev1.Trouble{Cause: cause.Unheard}
 	}
 
 	if report.GetRegistryType() != "none" && status.HasReported(report) {
-		member.Lag, member.LagSeconds = max(head, report.GetRevision())-report.GetRevision(), o.Lag(report).Seconds()
+		member.Lag = max(head, report.GetRevision()) - report.GetRevision()
+		member.LagSeconds = o.Lag(report).Seconds()
 	}
 
 	// The reported time belongs to the reported state, so it does not apply if that state was replaced.
@@ -347,8 +367,12 @@ func (o *Overview) recordLag(group string, revision uint64) time.Duration {
 	read := 0
 	for rec := range snap.Since(revision) { // in the order of revisions
 		read++
-		if at := rec.GetPublishedAt(); at.IsValid() && (read > maxLagRecords || catalog.MatchScope(demand, rec.GetRepository())) {
-			return max(0, o.Env.Since(at.AsTime()))
+		publishedAt := rec.GetPublishedAt()
+		if !publishedAt.IsValid() {
+			continue
+		}
+		if read > maxLagRecords || catalog.MatchScope(demand, rec.GetRepository()) {
+			return max(0, o.Env.Since(publishedAt.AsTime()))
 		}
 	}
 	return 0

@@ -32,8 +32,11 @@ const (
 func (o *Overview) UnpublishedPushes(health tree.HealthView) (list []*treev1.PendingRef, total uint64) {
 	if o.Config.Headquarters() {
 		for _, h := range health.Sites {
-			if h.GetUnpublished() == 0 || h.GetGroup() != o.Config.Group || status.ReportFor(health, h) != h {
+			if h.GetUnpublished() == 0 || h.GetGroup() != o.Config.Group {
 				continue
+			}
+			if status.ReportFor(health, h) != h {
+				continue // another member reports for this site's registry
 			}
 			total += h.GetUnpublished()
 			list = append(list, o.Node.PendingAt(h.GetSite())...)
@@ -45,8 +48,7 @@ func (o *Overview) UnpublishedPushes(health tree.HealthView) (list []*treev1.Pen
 	}
 
 	list = slices.DeleteFunc(list, func(p *treev1.PendingRef) bool { return !tree.Unpublished(p) })
-	slices.SortStableFunc(list, func(x,
-		y *treev1.PendingRef) int {
+	slices.SortStableFunc(list, func(x, y *treev1.PendingRef) int {
 		return x.GetSince().AsTime().Compare(y.GetSince().AsTime())
 	})
 	return list, max(total, uint64(len(list)))
@@ -69,8 +71,8 @@ func (o *Overview) UnpublishedPushesOf(health tree.HealthView, ref catalog.Ref) 
 			}
 		}
 	}
-	slices.SortStableFunc(list, func(x,
-		y *treev1.PendingRef) int {
+
+	slices.SortStableFunc(list, func(x, y *treev1.PendingRef) int {
 		return y.GetSince().AsTime().Compare(x.GetSince().AsTime())
 	})
 	return list
@@ -105,7 +107,8 @@ func DescribeUnread(list []*treev1.UnreadRegistry) (texts []string) {
 // reason why it is not published.
 func DescribePush(p *treev1.PendingRef) *sentence.Sentence {
 	var what *sentence.Sentence
-	switch since := FormatTime(p.GetSince()); {
+	since := FormatTime(p.GetSince())
+	switch {
 	case p.GetUnread():
 		what = sentence.New("push-unread", "%s can't read it since %s, so newer pushes are not known", p.GetSite(), since)
 	case p.GetReferrers():
@@ -153,8 +156,10 @@ func (o *Overview) whyNotInCatalog(ref catalog.Ref) string {
 		}
 		return text
 	}
-	if set := o.Node.Catalog().Settings(); o.Config.Headquarters() && set != nil &&
-		!desired.Publishable(set.GetPublish(), ref) {
+
+	settings := o.Node.Catalog().Settings()
+	canCheckSettings := o.Config.Headquarters() && settings != nil
+	if canCheckSettings && !desired.Publishable(settings.GetPublish(), ref) {
 		return ref.Repository + " is not published: see publish.repositories and publish.exclude in the " +
 			"configuration of " + o.Config.Group
 	}

@@ -37,10 +37,15 @@ func betterVersion(a, b string) string {
 // Versions finds the version number of the image behind a tag such as "live". It reads one snapshot of the
 // catalog, and caches the last repository that it was asked about. So it must be used for one response only.
 type Versions struct {
-	snap       *catalog.Snapshot
+	snap *catalog.Snapshot
+
+	// repository is the repository that byDigest describes.
 	repository string
-	byDigest   map[string]string
-	promoted   map[string][]*catalogv1.RolloutItem // by repository; nil until it is needed
+	// byDigest maps the digest of an image to its best version tag.
+	byDigest map[string]string
+
+	// promoted maps a repository to the items that rollouts have promoted into it. It is nil until it is needed.
+	promoted map[string][]*catalogv1.RolloutItem
 }
 
 // Versions returns a new Versions that reads the current catalog.

@@ -26,8 +26,11 @@ func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereR
 	return o.where(ref, rec, func(tree.HealthView) answers { return nil })
 }
 
-// where is Where with the answers that ask gets from the sites.
-func (o *Overview) where(ref catalog.Ref, rec *catalogv1.Record, ask func(tree.HealthView) answers) *adminv1.WhereResponse {
+// where implements Where and WhereNow. ask returns the sites' current answers, which are used in addition to their
+// reports. It may return nil.
+func (o *Overview) where(
+	ref catalog.Ref, rec *catalogv1.Record, ask func(tree.HealthView) answers,
+) *adminv1.WhereResponse {
 	resp := &adminv1.WhereResponse{
 		Ref:      ref.String(),
 		Revision: rec.GetRevision(),
@@ -43,9 +46,12 @@ func (o *Overview) where(ref catalog.Ref, rec *catalogv1.Record, ask func(tree.H
 
 	view := o.Node.Health(ref)
 	resp.Sites = o.siteRefs(view, ref, rec, ask(view))
-	resp.Unpublished, resp.Unread = o.UnpublishedPushesOf(view, ref), o.UnreadRegistries()
+	resp.Unpublished = o.UnpublishedPushesOf(view, ref)
+	resp.Unread = o.UnreadRegistries()
+	resp.Purged = rec.GetLifecycle().GetPurged()
+
 	resp.Notes = append(o.UnlistedPushes(view), o.LostPushes(ref)...)
-	resp.Purged, resp.Notes = rec.GetLifecycle().GetPurged(), append(resp.Notes, o.purgeNotes(rec)...)
+	resp.Notes = append(resp.Notes, o.purgeNotes(rec)...)
 	if until := catalog.PinnedUntil(rec); until != nil {
 		resp.Notes = append(resp.Notes, "it is pinned until "+until.AsTime().Format(time.RFC3339))
 	}
@@ -57,8 +63,10 @@ func newestRelease(rec *catalogv1.Record) string {
 	return rec.GetReleases()[len(rec.GetReleases())-1].GetTarget().GetDigest()
 }
 
-// siteRefs returns the state of a ref at each site that has a registry.
-func (o *Overview) siteRefs(view tree.HealthView, ref catalog.Ref, rec *catalogv1.Record, siteAnswers answers) (refs []*adminv1.SiteRef) {
+// siteRefs returns the state of a ref at each site that has a registry. siteAnswers may be nil.
+func (o *Overview) siteRefs(
+	view tree.HealthView, ref catalog.Ref, rec *catalogv1.Record, siteAnswers answers,
+) (refs []*adminv1.SiteRef) {
 	advise := o.RepromotionAdvice(rec)
 	explainHeld := o.HeldTags().Explainer(rec)
 	for _, h := range view.Sites {
@@ -70,7 +78,8 @@ func (o *Overview) siteRefs(view tree.HealthView, ref catalog.Ref, rec *catalogv
 		report := o.Fabric(view).ReportOf(status.ReportFor(view, h), ref)
 		report.Answer = siteAnswers[refAtSite{ref, h.GetSite()}]
 		s := o.siteRef(view, report, ref, rec, advise)
-		s.Site, s.KeepsWhole = h.GetSite(), o.keepsWhole(h, rec)
+		s.Site = h.GetSite()
+		s.KeepsWhole = o.keepsWhole(h, rec)
 		if report.Site != h {
 			s.StandIn = report.Site.GetSite()
 		}
@@ -80,7 +89,9 @@ func (o *Overview) siteRefs(view tree.HealthView, ref catalog.Ref, rec *catalogv
 		}
 		refs = append(refs, s)
 	}
-	if !catalog.Tombstone(rec) && !catalog.Expired(rec) && isOnlyAtSilentOrigin(refs, view.Sites, rec.GetOrigin()) {
+
+	isActive := !catalog.Tombstone(rec) && !catalog.Expired(rec)
+	if isActive && isOnlyAtSilentOrigin(refs, view.Sites, rec.GetOrigin()) {
 		explainOnlySource(refs, rec.GetOrigin())
 	}
 	return refs
@@ -108,36 +119,44 @@ func (o *Overview) keepsWhole(h *treev1.SiteHealth, rec *catalogv1.Record) *bool
 // RepromotionAdvice returns a function that returns advice on how to bring the newest release of a record to
 // the groups that did not get it. The advice is computed at the first call, and is then reused for all groups.
 func (o *Overview) RepromotionAdvice(raw *catalogv1.Record) func() causes.Advice {
-	return sync.OnceValue(func() causes.Advice { return rollout.AdviseRepromotion(o.Node.Catalog(), raw, o.Config.Group) })
+	return sync.OnceValue(func() causes.Advice {
+		return rollout.AdviseRepromotion(o.Node.Catalog(), raw, o.Config.Group)
+	})
 }
 
 // isOnlyAtSilentOrigin reports whether origin, the site where a ref was pushed, does not answer, and no site
 // that answers has the content.
 func isOnlyAtSilentOrigin(refs []*adminv1.SiteRef, sites []*treev1.SiteHealth, origin string) bool {
-	answers := map[string]bool{}
+	isReachable := map[string]bool{}
 	for _, h := range sites {
-		answers[h.GetSite()] = !IsSilent(h)
+		isReachable[h.GetSite()] = !IsSilent(h)
 	}
-	known := false // else a person published it, or the site was removed
+
+	// The origin is not among the sites if a person has published the ref, or if the site was removed.
+	isOriginListed := false
 	for _, s := range refs {
-		has := states.Of(s).HasContent()
-		known = known || s.GetSite() == origin
-		if has && answers[s.GetSite()] || s.GetSite() == origin &&
-			answers[origin] {
+		isOrigin := s.GetSite() == origin
+		if isOrigin {
+			isOriginListed = true
+		}
+		isSource := isOrigin || states.Of(s).HasContent()
+		if isSource && isReachable[s.GetSite()] {
 			return false
 		}
 	}
-	return known
+	return isOriginListed
 }
 
 // explainOnlySource sets the problem that only origin, the site of the push, has the content. It does so for
 // origin itself, and for each site that lacks the ref and has no unrelated problem.
 func explainOnlySource(refs []*adminv1.SiteRef, origin string) {
 	for _, s := range refs {
-		switch t := s.GetTrouble(); {
+		t := s.GetTrouble()
+		hasOtherProblem := t != nil && !causes.IsSourceProblem(t)
+		switch {
 		case s.GetSite() == origin:
 			status.SetReason(s, sentence.New("only-here", "only this site is known to have the content, and it does not answer"))
-		case states.Of(s).Missing() && (t == nil || causes.IsSourceProblem(t)):
+		case states.Of(s).Missing() && !hasOtherProblem:
 			status.SetReason(s, sentence.New("only-at", "only at %s, which does not answer", origin))
 		default:
 			continue
@@ -172,7 +191,8 @@ func (o *Overview) SiteRef(
 func (o *Overview) siteRef(
 	view tree.HealthView, report status.Report, ref catalog.Ref, raw *catalogv1.Record, advise func() causes.Advice,
 ) *adminv1.SiteRef {
-	site, verdict := report.Site, o.Fabric(view).AtWithReport(report, ref, raw)
+	site := report.Site
+	verdict := o.Fabric(view).AtWithReport(report, ref, raw)
 	result := verdict.SiteRef()
 	result.Offline = status.Offline(site, view.Sites, o.Env.Now())
 	result.Outage = status.Outage(site, view.Sites).GetText()
@@ -211,8 +231,11 @@ func (o *Overview) addHeldRelease(s *adminv1.SiteRef, view tree.HealthView, raw 
 	if r == nil && !o.Config.Headquarters() {
 		return
 	}
-	if here, t := rollout.ExplainMissed(snap, raw, r, s.GetGroup(), rollout.Labels(snap, view.Group(s.GetGroup())), advise); t != nil {
-		s.Reason = here
+
+	labels := rollout.Labels(snap, view.Group(s.GetGroup()))
+	reason, t := rollout.ExplainMissed(snap, raw, r, s.GetGroup(), labels, advise)
+	if t != nil {
+		s.Reason = reason
 		s.Trouble = t
 	}
 }
