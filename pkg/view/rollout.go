@@ -25,45 +25,59 @@ type Rollouts struct {
 	Rollouts      []RolloutSummary `json:"rollouts"`
 }
 
-// RolloutSummary is a rollout without its groups.
+// RolloutSummary is a rollout without the details of its waves and groups. A rollout moves some tags to new
+// images, in one wave of groups after another. These images together are its release.
 type RolloutSummary struct {
 	ID    string       `json:"id"`
 	Refs  []RolloutRef `json:"refs"`
 	Phase string       `json:"phase"`
-	// Wave is the name of the current or next wave; empty after the last one.
-	Wave         string     `json:"wave"`
-	WaveNumber   int        `json:"waveNumber"` // starts with 1; the last wave if all are complete
-	WaveCount    int        `json:"waveCount"`
-	Started      *time.Time `json:"started"`
-	Ended        *time.Time `json:"ended,omitempty"`
-	Plan         string     `json:"plan"`
-	Actor        string     `json:"actor"`
-	Reason       string     `json:"reason"`
-	ResumePhase  string     `json:"resumePhase,omitempty"`
-	SupersededBy string     `json:"supersededBy,omitempty"`
-	// Since is when Phase began; absent if that is not known.
+
+	// Wave is the name of the current or next wave. It is empty after the last wave.
+	Wave string `json:"wave"`
+	// WaveNumber is the number of that wave, starting at 1. If all waves are complete, it is the number of the
+	// last one.
+	WaveNumber int `json:"waveNumber"`
+	WaveCount  int `json:"waveCount"`
+
+	Started *time.Time `json:"started"`
+	Ended   *time.Time `json:"ended,omitempty"`
+	Plan    string     `json:"plan"`
+	// Actor is the user who started the rollout.
+	Actor  string `json:"actor"`
+	Reason string `json:"reason"`
+	// ResumePhase is the phase to which a paused rollout returns.
+	ResumePhase string `json:"resumePhase,omitempty"`
+	// SupersededBy is the ID of the rollout that replaced this one.
+	SupersededBy string `json:"supersededBy,omitempty"`
+	// Since is when Phase began. It is nil if that is not known.
 	Since *time.Time `json:"since,omitempty"`
-	// Release is the release file from which the rollout was started; absent if there was none.
+
+	// Release is the release file from which the rollout was started. It is nil if there was none.
 	Release *Release `json:"release,omitempty"`
-	// Unchanged are refs that were promoted together with Refs, but which all groups showed already.
+	// Unchanged are the refs that were promoted together with Refs, but that all groups already served.
 	Unchanged []RolloutRef `json:"unchanged,omitempty"`
-	// Awaited has the groups that the wave waits for, because no group has tested the release.
+
+	// Awaited has the groups that can't get the release now, and that the wave waits for because no group has
+	// tested the release yet.
 	Awaited []string `json:"awaited,omitempty"`
 	// LeftBehind has the groups that a rollback no longer waits for, and that may still have the release.
 	LeftBehind []string `json:"leftBehind,omitempty"`
-	// KeptBy has the groups that serve the release after its rollback, since they had it before the rollout. KeptFix is the
-	// command that takes it back there.
+	// KeptBy has the groups that still serve the release after its rollback, since they had it before the
+	// rollout. KeptFix is the command that removes it there.
 	KeptBy  []string `json:"keptBy,omitempty"`
 	KeptFix string   `json:"keptFix,omitempty"`
-	// StillRunning has the groups whose clusters run the release although it was rolled back. MayStillRun has those that ran
-	// it, and have no current report.
+	// StillRunning has the groups whose clusters run the release although it was rolled back. MayStillRun has
+	// the groups that ran it, and have no current report.
 	StillRunning []string `json:"stillRunning,omitempty"`
 	MayStillRun  []string `json:"mayStillRun,omitempty"`
-	// WithoutTag has some workloads that name a tag which the rollback has removed, each with its group.
+	// WithoutTag lists some of the workloads that use a tag which the rollback has removed, each with its
+	// group.
 	WithoutTag []string `json:"withoutTag,omitempty"`
-	// Untested has the refs that no group ran in the first wave which awaits health.
+	// Untested has the refs that passed the first wave that awaits health, although none of its groups ran
+	// them.
 	Untested []string `json:"untested,omitempty"`
-	// Sentences has Reason for translations.
+
+	// Sentences contains Reason in a form that can be translated.
 	Sentences Sentences `json:"sentences,omitzero"`
 
 	unknownHealth []problem.UnknownHealth
@@ -74,13 +88,16 @@ type RolloutSummary struct {
 type RolloutRef struct {
 	Ref    string `json:"ref"`
 	Digest string `json:"digest"`
-	Source string `json:"source"` // the ref that the digest is from
+	// Source is the ref from which the digest was promoted.
+	Source string `json:"source"`
 	// SupersededBy is the ID of the rollout that took over this ref.
 	SupersededBy string `json:"supersededBy,omitempty"`
 	// Shared is set if the ref stayed in a rollback, since SupersededBy needs the same image.
 	Shared bool `json:"shared,omitempty"`
 
-	supersededAfterEnd bool // SupersededBy came after the end of the rollout
+	// supersededAfterEnd means that this rollout has ended, and that SupersededBy did not take over the ref
+	// while this rollout was running.
+	supersededAfterEnd bool
 }
 
 // Rollout is the document of `rollout show`.
@@ -89,34 +106,41 @@ type Rollout struct {
 	AsOf          *time.Time `json:"asOf,omitempty"`
 	RolloutSummary
 	Waves []RolloutWave `json:"waves"`
-	Sites []RolloutSite `json:"sites"` // the delivery receipt
+	// Sites has a line for each ref at each site, as proof of delivery.
+	Sites []RolloutSite `json:"sites"`
+	// Steps is the history of the rollout, oldest first.
 	Steps []RolloutStep `json:"steps"`
-	// SharedWith has the refs that stay if the rollout is rolled back now, and the rollout that needs each.
+
+	// SharedWith has the refs that would stay if the rollout were rolled back now. It maps each of them to the
+	// ID of the later rollout that needs the same image.
 	SharedWith map[string]string `json:"sharedWith,omitempty"`
 	// WithoutWave has the groups that don't get the release, since they are in no wave of the plan.
 	WithoutWave []string `json:"withoutWave,omitempty"`
-	// HalfWay has rollouts that did not reach all groups. Those that had them return to their images in a rollback.
+	// HalfWay has the IDs of other rollouts that reached only some groups. If this rollout is rolled back,
+	// those groups return to the images of these rollouts.
 	HalfWay []string `json:"halfWay,omitempty"`
 	// Settled means that the rollout can't be rolled back any more.
 	Settled bool `json:"settled"`
-	// Undone describes who rolled it back; absent if nobody did.
+	// Undone describes who rolled the rollout back. It is nil if nobody did.
 	Undone *RolloutDecision `json:"undone,omitempty"`
-	// PastFreezes describes who had frozen groups go back, too; absent if they keep their tags.
+	// PastFreezes describes who extended the rollback to frozen groups. It is nil if frozen groups keep their
+	// tags.
 	PastFreezes *RolloutDecision `json:"pastFreezes,omitempty"`
 
 	timezone string
 }
 
-// RolloutDecision is what somebody decided about a rollout, and why.
+// RolloutDecision records who decided to roll a rollout back or to ignore one of its rules, and why.
 type RolloutDecision struct {
-	// Past is what the rollout ignores: window, failures or freezes. Empty: it was rolled back.
+	// Past is the rule that the rollout ignores: "window", "failures" or "freezes". It is empty for the
+	// decision to roll back.
 	Past   string     `json:"past,omitempty"`
 	By     string     `json:"by"`
 	At     *time.Time `json:"at"`
 	Reason string     `json:"reason"`
 }
 
-// RolloutWave is one wave of a Rollout.
+// RolloutWave is one wave of a Rollout: its state, and its settings from the plan.
 type RolloutWave struct {
 	Name   string         `json:"name"`
 	Phase  string         `json:"phase"`
@@ -126,28 +150,34 @@ type RolloutWave struct {
 	Opened *time.Time     `json:"opened,omitempty"`
 	Closed *time.Time     `json:"closed,omitempty"`
 
-	MaxConcurrent   uint32   `json:"maxConcurrent"`
-	MaxFailures     uint32   `json:"maxFailures"`
-	SoakSeconds     float64  `json:"soakSeconds"`
-	SoakedSeconds   float64  `json:"soakedSeconds"`
-	DeadlineSeconds float64  `json:"deadlineSeconds"` // 0 means none
-	Window          []string `json:"window,omitempty"`
-	OnFailure       string   `json:"onFailure"`
-	OnOffline       string   `json:"onOffline"`
-	// NeedsCanary means that the wave does not skip all its groups while no group has tested the release.
+	MaxConcurrent uint32 `json:"maxConcurrent"`
+	MaxFailures   uint32 `json:"maxFailures"`
+	// SoakSeconds is how long the rollout waits after the wave, and SoakedSeconds is how much of that has
+	// passed.
+	SoakSeconds   float64 `json:"soakSeconds"`
+	SoakedSeconds float64 `json:"soakedSeconds"`
+	// DeadlineSeconds limits how long a group may take. It is 0 if there is no limit.
+	DeadlineSeconds float64 `json:"deadlineSeconds"`
+	// Window lists the time spans in which the wave may move tags. If it is empty, any time is allowed.
+	Window    []string `json:"window,omitempty"`
+	OnFailure string   `json:"onFailure"`
+	OnOffline string   `json:"onOffline"`
+	// NeedsCanary means that the wave must not skip all its groups as long as no group has tested the release.
 	NeedsCanary bool `json:"needsCanary,omitempty"`
-	// AwaitHealthy means that a group counts only while its clusters report the release as healthy.
+	// AwaitHealthy means that a group counts as done only while its clusters report the release as healthy.
 	AwaitHealthy bool `json:"awaitHealthy,omitempty"`
-	// SoakStopped means that the wave soaks, but that the time does not count now.
+
+	// SoakStopped means that the wave is soaking, but that the soak time does not advance now.
 	SoakStopped bool `json:"soakStopped,omitempty"`
-	// WindowNext is when the window opens next, or now if it is open. It is absent if there is no window or
-	// it never opens.
+	// WindowNext is when the window opens next, or the time of the document if the window is open. It is nil
+	// if there is no window, or if it never opens.
 	WindowNext *time.Time `json:"windowNext,omitempty"`
-	// Exceptions are what a person decided to ignore.
+	// Exceptions are the decisions of people to ignore a rule in this wave.
 	Exceptions []RolloutDecision `json:"exceptions,omitempty"`
-	// Sentences has Reason for translations.
+	// Sentences contains Reason in a form that can be translated.
 	Sentences Sentences `json:"sentences,omitzero"`
 
+	// isCurrent means that this is the open wave, or the next one to open.
 	isCurrent bool
 	// WindowZone is the time zone of Window.
 	WindowZone string `json:"windowZone,omitempty"`
@@ -158,28 +188,33 @@ type RolloutGroup struct {
 	Group  string `json:"group"`
 	Phase  string `json:"phase"`
 	Reason string `json:"reason"`
-	// Before has the previous digest of each ref, in the order of the refs; empty means none.
-	Before   []string   `json:"before"`
+	// Before has the digest of each ref before the rollout, in the order of the refs. A digest is empty if the
+	// tag did not exist.
+	Before []string `json:"before"`
+	// Released is when the group got the release, and Since is when it entered Phase.
 	Released *time.Time `json:"released,omitempty"`
 	Since    *time.Time `json:"since,omitempty"`
-	Attempts uint32     `json:"attempts"`
-	// WaitedSeconds is the time that counts for the deadline. It is updated only from time to time.
+	// Attempts is how often the group got the release, including retries.
+	Attempts uint32 `json:"attempts"`
+	// WaitedSeconds is the time that counts against the wave's deadline. It is updated only from time to time.
 	WaitedSeconds float64 `json:"waitedSeconds,omitempty"`
-	// Running is what the group's clusters have reported of the release, at the latest when the rollout ended. After a
-	// rollback, it is present while the release may still run there.
+	// Running is the latest report of the group's clusters about the release, up to the end of the rollout.
+	// After a rollback, it is set as long as the release may still run there.
 	Running *workloads `json:"running,omitempty"`
-	// Sentences has Reason for translations.
+	// Sentences contains Reason in a form that can be translated.
 	Sentences Sentences `json:"sentences,omitzero"`
 
 	isFrozen bool // a freeze keeps the rollout from changing the group
 }
 
-// RolloutGate is one gate of a wave.
+// RolloutGate is an approval or an automatic check before or after a wave.
 type RolloutGate struct {
-	When string `json:"when"` // before or after
-	// Kind is approval, check, or baseline: the answer before the release, with which later checks compare theirs.
+	// When is "before" or "after".
+	When string `json:"when"`
+	// Kind is "approval", "check" or "baseline". A baseline gate records the answer of a URL before the
+	// release, so that later checks can compare their answers with it.
 	Kind string `json:"kind"`
-	// Result is waiting, passed, failed, or pending before the rollout gets there.
+	// Result is "waiting", "passed" or "failed". It is "pending" until the rollout reaches the gate.
 	Result         string     `json:"result"`
 	URL            string     `json:"url,omitempty"`
 	By             string     `json:"by,omitempty"`
@@ -191,27 +226,28 @@ type RolloutGate struct {
 	At             *time.Time `json:"at,omitempty"`
 	// Metric is set for checks with conditions.
 	Metric *GateMetric `json:"metric,omitempty"`
-	// Skipped is why a person continued without the check.
+	// Skipped is the reason that a person gave for continuing without the check.
 	Skipped string `json:"skipped,omitempty"`
 
 	baseline string // the value that a gate of that kind has measured
 }
 
-// RolloutSite is one ref at one site: one line of the delivery receipt.
+// RolloutSite is the state of one ref at one site, as a line in the proof of delivery.
 type RolloutSite struct {
-	Site   string `json:"site"`
-	Group  string `json:"group"`
-	Ref    string `json:"ref"`
-	State  string `json:"state"`
+	Site  string `json:"site"`
+	Group string `json:"group"`
+	Ref   string `json:"ref"`
+	State string `json:"state"`
+	// Digest is the image that the site has in that state, and Want is the image that it should have.
 	Digest string `json:"digest"`
 	Want   string `json:"want"`
-	// Time is when the state was reached. For completed sites whose time is unknown, it is when their group
-	// was complete.
+	// Time is when the site reached the state. If that is not known for a delivered ref, it is when the site's
+	// group was complete.
 	Time   *time.Time `json:"time"`
 	Reason string     `json:"reason"`
-	// Got is when the site had got the release, if it has returned since.
+	// Got is when the site got the release. It is set only if the site has been rolled back since.
 	Got *time.Time `json:"got,omitempty"`
-	// Version names Digest, as in a Where.
+	// Version is the version of Digest, such as "2.5.0", as in a Where.
 	Version string `json:"version,omitempty"`
 }
 
@@ -220,11 +256,11 @@ type RolloutStep struct {
 	At    *time.Time `json:"at"`
 	Actor string     `json:"actor"`
 	Text  string     `json:"text"`
-	// Sentences has Text for translations.
+	// Sentences contains Text in a form that can be translated.
 	Sentences Sentences `json:"sentences,omitzero"`
 }
 
-// RolloutsOf converts a response.
+// RolloutsOf converts the response of Rollouts to the document with the list of rollouts.
 func RolloutsOf(resp *adminv1.RolloutsResponse) Rollouts {
 	doc := Rollouts{SchemaVersion: SchemaVersion, AsOf: timeOrNil(resp.GetAsOf()), Rollouts: []RolloutSummary{}}
 	for _, x := range resp.GetRollouts() {
@@ -233,6 +269,7 @@ func RolloutsOf(resp *adminv1.RolloutsResponse) Rollouts {
 	return doc
 }
 
+// summaryOf converts a rollout without the details of its waves and groups.
 func summaryOf(rollout *catalogv1.Rollout) RolloutSummary {
 	summary := RolloutSummary{
 		ID:           rollout.GetId(),
@@ -253,6 +290,7 @@ func summaryOf(rollout *catalogv1.Rollout) RolloutSummary {
 	if i := int(rollout.GetWave()); i < len(rollout.GetWaves()) {
 		summary.Wave = rollout.GetWaves()[i].GetName()
 	}
+
 	for _, item := range rollout.GetItems() {
 		ref := rolloutRefOf(item)
 		if ref.SupersededBy != "" && catalog.Ended(rollout) {
@@ -264,6 +302,7 @@ func summaryOf(rollout *catalogv1.Rollout) RolloutSummary {
 	for _, item := range rollout.GetUnchanged() {
 		summary.Unchanged = append(summary.Unchanged, rolloutRefOf(item))
 	}
+
 	facts := problem.RolloutOf(rollout)
 	summary.Since = facts.Since
 	summary.Awaited = facts.Awaited
@@ -276,6 +315,7 @@ func summaryOf(rollout *catalogv1.Rollout) RolloutSummary {
 	summary.failedGroups = facts.Failed
 	summary.KeptBy = facts.KeptBy
 	summary.KeptFix = facts.KeptFix
+
 	return summary
 }
 
@@ -289,7 +329,8 @@ func rolloutRefOf(item *catalogv1.RolloutItem) RolloutRef {
 	}
 }
 
-// RolloutOf converts one rollout. sites and asOf can be nil.
+// RolloutOf converts one rollout to its document. sites has the current state of the refs at each site, and
+// asOf is the time of the response. Both can be nil.
 func RolloutOf(rollout *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *time.Time) Rollout {
 	rollout = skipUnreachedGroups(rollout)
 	doc := Rollout{
@@ -302,6 +343,7 @@ func RolloutOf(rollout *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *t
 		Settled:        rollout.GetSettled(),
 		timezone:       rollout.GetPlan().GetTimezone(),
 	}
+
 	if u := rollout.GetUndone(); u != nil {
 		doc.Undone = &RolloutDecision{By: u.GetBy(), At: timeOrNil(u.GetAt()), Reason: u.GetReason()}
 		if x := u.GetFrozen(); x != nil {
@@ -313,6 +355,7 @@ func RolloutOf(rollout *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *t
 			}
 		}
 	}
+
 	for i, w := range rollout.GetWaves() {
 		doc.Waves = append(doc.Waves, waveOf(rollout, i, w, asOf))
 	}
@@ -358,6 +401,7 @@ func RolloutOf(rollout *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *t
 			Sentences: Sentences{Text: sentenceOf(s.GetText(), sentence.Stored(s.GetText(), s.GetWhat()))},
 		})
 	}
+
 	return doc
 }
 
@@ -369,6 +413,7 @@ func skipUnreachedGroups(rollout *catalogv1.Rollout) *catalogv1.Rollout {
 	if !catalog.Ended(rollout) || !slices.ContainsFunc(rollout.GetGroups(), isUnreached) {
 		return rollout
 	}
+
 	rollout = proto.CloneOf(rollout)
 	for _, g := range rollout.GetGroups() {
 		if isUnreached(g) {
@@ -380,7 +425,9 @@ func skipUnreachedGroups(rollout *catalogv1.Rollout) *catalogv1.Rollout {
 	return rollout
 }
 
-// servedSince returns when a group was complete, if its sites then had a digest for a ref; nil: that is not known.
+// servedSince estimates since when the sites of a group serve a digest for the ref at refIndex. It returns the
+// time at which the group completed the rollout or its rollback, if that step brought the digest. Otherwise it
+// returns nil.
 func servedSince(rollout *catalogv1.Rollout, group string, refIndex int, digest string) *time.Time {
 	for _, g := range rollout.GetGroups() {
 		if g.GetGroup() != group || refIndex >= len(rollout.GetItems()) || refIndex >= len(g.GetBefore()) {
@@ -394,8 +441,9 @@ func servedSince(rollout *catalogv1.Rollout, group string, refIndex int, digest 
 	return nil
 }
 
-// takenOverReceipt returns the line for a ref that another rollout took over: what the site had until then. x is the stored
-// receipt of the site; nil if there is none.
+// takenOverReceipt completes the line for a ref that another rollout took over, with the image that the site
+// had until then. before is the group's digest before the rollout. receipt is the stored receipt of the site,
+// or nil if there is none.
 func takenOverReceipt(rollout *catalogv1.Rollout, item *catalogv1.RolloutItem, before string, receipt *catalogv1.RolloutReceipt, line RolloutSite) RolloutSite {
 	takenBy, takenAt := catalog.TakenOver(rollout, item)
 	gotAt := receipt.GetAt()
@@ -408,6 +456,7 @@ func takenOverReceipt(rollout *catalogv1.Rollout, item *catalogv1.RolloutItem, b
 		line.Reason = "until rollout " + takenBy + " took it over"
 		return line
 	}
+
 	line.State = catalog.GroupSkipped
 	line.Digest = before
 	line.Want = before
@@ -418,9 +467,11 @@ func takenOverReceipt(rollout *catalogv1.Rollout, item *catalogv1.RolloutItem, b
 	return line
 }
 
-// receiptOf returns the line that the rollout has stored for a ref at a site: for a site that got its
-// release, and after the end of the rollout also for a site that didn't. ok is false if the current state
-// counts instead.
+// receiptOf returns the line for one ref at one site from the data that the rollout has stored. The rollout
+// stores a receipt when a site gets the release or is rolled back. After the end of the rollout, a site
+// without a receipt gets the outcome of its group.
+//
+// ok is false if the caller must use the site's current state instead.
 func receiptOf(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIndex int) (line RolloutSite, ok bool) {
 	at := slices.IndexFunc(rollout.GetGroups(), func(group *catalogv1.RolloutGroup) bool { return group.GetGroup() == site.GetGroup() })
 	if at < 0 || refIndex >= len(rollout.GetItems()) || refIndex >= len(rollout.GetGroups()[at].GetBefore()) {
@@ -471,11 +522,13 @@ func receiptOf(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIndex i
 	return RolloutSite{}, false
 }
 
-// receiptsOfUnknownSites returns the stored lines of sites that are no longer known.
+// receiptsOfUnknownSites returns the lines for the sites that have a stored receipt, but that are missing in
+// sites because they are no longer known.
 func receiptsOfUnknownSites(rollout *catalogv1.Rollout, sites []*adminv1.RolloutSite) (out []RolloutSite) {
 	if len(sites) == 0 {
 		return nil // the response has no sites
 	}
+
 	for _, g := range rollout.GetGroups() {
 		for _, x := range g.GetReceipts() {
 			if slices.ContainsFunc(sites, func(s *adminv1.RolloutSite) bool { return s.GetSite() == x.GetSite() }) {
@@ -495,11 +548,13 @@ func receiptsOfUnknownSites(rollout *catalogv1.Rollout, sites []*adminv1.Rollout
 	return out
 }
 
+// waveOf combines the state of the wave at index with its settings from the plan. The caller adds the groups.
 func waveOf(rollout *catalogv1.Rollout, index int, wave *catalogv1.RolloutWave, asOf *time.Time) RolloutWave {
 	plan := &catalogv1.Wave{}
 	if index < len(rollout.GetPlan().GetWaves()) {
 		plan = rollout.GetPlan().GetWaves()[index]
 	}
+
 	doc := RolloutWave{
 		Name:            wave.GetName(),
 		Phase:           wave.GetPhase(),
@@ -522,6 +577,7 @@ func waveOf(rollout *catalogv1.Rollout, index int, wave *catalogv1.RolloutWave, 
 		isCurrent:       index == int(rollout.GetWave()),
 	}
 	doc.SoakStopped = doc.isCurrent && doc.Phase == catalog.WaveSoaking && running.SoakIsStopped(rollout)
+
 	for _, x := range wave.GetExceptions() {
 		doc.Exceptions = append(doc.Exceptions, RolloutDecision{
 			Past:   x.GetPast(),
@@ -530,6 +586,7 @@ func waveOf(rollout *catalogv1.Rollout, index int, wave *catalogv1.RolloutWave, 
 			Reason: x.GetReason(),
 		})
 	}
+
 	if len(doc.Window) > 0 {
 		doc.WindowZone = cmp.Or(rollout.GetPlan().GetTimezone(), "UTC")
 	}
@@ -538,12 +595,14 @@ func waveOf(rollout *catalogv1.Rollout, index int, wave *catalogv1.RolloutWave, 
 	return doc
 }
 
-// gatesOf combines the gates of the plan with their results.
+// gatesOf combines the gates that the plan has before or after a wave with their results. It never returns
+// nil.
 func gatesOf(rollout *catalogv1.Rollout, wave *catalogv1.RolloutWave, plan []*catalogv1.Gate, isAfterWave bool) []RolloutGate {
 	when := "before"
 	if isAfterWave {
 		when = "after"
 	}
+
 	out := []RolloutGate{}
 	for i, planned := range plan {
 		gate := RolloutGate{When: when, Kind: "approval", Result: "pending"}
@@ -557,6 +616,8 @@ func gatesOf(rollout *catalogv1.Rollout, wave *catalogv1.RolloutWave, plan []*ca
 			}
 			gate.Detail = missingBaselineText(rollout, c)
 		}
+
+		// The wave has results only for the gates that the rollout has reached.
 		for _, result := range wave.GetGates() {
 			if result.GetAfter() == isAfterWave && int(result.GetIndex()) == i {
 				gate.Result = result.GetResult()
@@ -578,8 +639,9 @@ func gatesOf(rollout *catalogv1.Rollout, wave *catalogv1.RolloutWave, plan []*ca
 	return out
 }
 
-// missingBaselineText returns what happens to a later check because its baseline could not be measured; "" if it could, or if
-// that is not known yet.
+// missingBaselineText describes what will happen to a check that compares with a baseline, if the baseline
+// could not be measured. It returns "" if the check needs no baseline, if the baseline was measured, or if
+// that was not tried yet.
 func missingBaselineText(rollout *catalogv1.Rollout, check *catalogv1.Check) string {
 	if check.GetBaseline() != catalog.BaselineCompare || catalog.Ended(rollout) {
 		return ""
@@ -604,6 +666,7 @@ func missingBaselineText(rollout *catalogv1.Rollout, check *catalogv1.Check) str
 	return ""
 }
 
+// rolloutGroupOf converts the state of one group in a rollout.
 func rolloutGroupOf(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup) RolloutGroup {
 	before := group.GetBefore()
 	reason := group.GetReason()
@@ -617,6 +680,7 @@ func rolloutGroupOf(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup) R
 	if reason == "" && len(kept) > 0 {
 		reason = "keeps this image of " + kept[0] + ", which it had before the rollout"
 	}
+
 	return RolloutGroup{
 		Group:         group.GetGroup(),
 		Phase:         group.GetPhase(),
@@ -632,6 +696,7 @@ func rolloutGroupOf(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup) R
 	}
 }
 
+// secondsOf converts a duration to seconds. It returns 0 if d is nil or invalid.
 func secondsOf(d *durationpb.Duration) float64 {
 	if d == nil || !d.IsValid() {
 		return 0
@@ -642,8 +707,8 @@ func secondsOf(d *durationpb.Duration) float64 {
 // Over reports whether the rollout has ended.
 func (r RolloutSummary) Over() bool { return catalog.Ended(&catalogv1.Rollout{Phase: r.Phase}) }
 
-// Partial returns the groups that a successful rollout skipped or did not complete, and those that were to be healthy
-// and fail.
+// Partial returns the groups in which a successful rollout fell short: the groups that it skipped or did not
+// complete, and the groups in which the release is failing although their wave awaits health.
 func (r Rollout) Partial() (groups []string) {
 	for _, w := range r.Waves {
 		for _, g := range w.Groups {

@@ -10,19 +10,21 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// The texts here say "workloads", because "running" is a phase of rollouts, waves and groups.
+// This file describes how a release runs in the clusters of a group. Its texts use the word "workloads",
+// because "running" is also a phase of rollouts, waves and groups.
 
 const (
 	awaitsHealthText = "waits until the release is healthy"
 	soakStoppedText  = "the soak is stopped"
 )
 
-// releaseFailsIn reports whether a wave awaits health, and the release fails in one of its groups. That can begin after the wave.
+// releaseFailsIn reports whether the wave awaits health, and the release is failing in its group g. The
+// failure can begin after the wave has ended.
 func (w RolloutWave) releaseFailsIn(g RolloutGroup) bool {
 	return w.AwaitHealthy && g.Running.state() == running.Failing
 }
 
-// ownReason returns the reason of a group without the words about its workloads.
+// ownReason returns the group's reason without the summary of its workloads, with which the reason may end.
 func (g RolloutGroup) ownReason() string {
 	if g.Running == nil {
 		return g.Reason
@@ -30,7 +32,8 @@ func (g RolloutGroup) ownReason() string {
 	return strings.TrimSuffix(strings.TrimSuffix(g.Reason, g.Running.Summary), ": ")
 }
 
-// sharedText returns the words that the workloads of several groups can share.
+// sharedText describes the state of the workloads without the cluster and the counts, so that the text can be
+// equal for several groups. It returns "" if w is nil.
 func (w *workloads) sharedText() string {
 	if w == nil {
 		return ""
@@ -38,7 +41,8 @@ func (w *workloads) sharedText() string {
 	return reasons.Running(&catalogv1.Running{State: w.State, Reason: w.Reason}).GetText()
 }
 
-// workloadsLabel says what the reports in a rollout are about.
+// workloadsLabel returns the label for the reports of clusters. It depends on the rollout, because the reports
+// mean something else after a rollback or after the end.
 func (r Rollout) workloadsLabel() string {
 	switch {
 	case r.Undone != nil:
@@ -49,7 +53,8 @@ func (r Rollout) workloadsLabel() string {
 	return "workloads"
 }
 
-// workloadsNote says how the release runs in groups that share a line. It is empty if they have reported nothing.
+// workloadsNote describes how the release runs in the groups that share a row of the table. There must be at
+// least one group. It returns "" if their clusters have reported nothing.
 func (r Rollout) workloadsNote(groups ...RolloutGroup) string {
 	first := groups[0].Running
 	switch {
@@ -61,7 +66,8 @@ func (r Rollout) workloadsNote(groups ...RolloutGroup) string {
 	return r.workloadsLabel() + ": " + first.Summary
 }
 
-// groupChange describes a group that has changed. It is empty if only the counts of its workloads have.
+// groupChange describes how a group has changed between two documents. It returns "" if nothing has changed,
+// or only the counts of its workloads.
 func (r Rollout) groupChange(old, current RolloutGroup) string {
 	hasNewReason := current.ownReason() != "" && current.ownReason() != old.ownReason()
 	hasNewHealth := current.Running != nil && current.Running.sharedText() != old.Running.sharedText()
@@ -71,7 +77,8 @@ func (r Rollout) groupChange(old, current RolloutGroup) string {
 	return nonEmptyJoin(nonEmptyJoin(current.Phase, ": ", current.ownReason()), "; ", r.workloadsNote(current))
 }
 
-// soakChange says that the clock of a soak has stopped or started again. It is empty if neither happened.
+// soakChange reports that the soak time of a wave has stopped or continued between two documents. It returns
+// "" if neither happened.
 func soakChange(old, current RolloutWave) string {
 	switch {
 	case current.SoakStopped && !old.SoakStopped:
@@ -82,13 +89,15 @@ func soakChange(old, current RolloutWave) string {
 	return ""
 }
 
-// workloadsReport returns a section for the groups whose clusters have reported, if there are any.
+// workloadsReport returns the section of the audit report that lists the groups whose clusters have reported.
+// It returns nil if there are no such groups.
 func (r Rollout) workloadsReport() []reportTable {
 	label := r.workloadsLabel()
 	section := reportTable{
 		Title: strings.ToUpper(label[:1]) + label[1:],
 		Head:  []string{"Wave", "Group", "Awaited", "Health", "Ready", "Cluster", "Reason"},
 	}
+
 	for _, w := range r.Waves {
 		awaited := "no"
 		if w.AwaitHealthy {
@@ -100,6 +109,7 @@ func (r Rollout) workloadsReport() []reportTable {
 			}
 		}
 	}
+
 	if len(section.Rows) == 0 {
 		return nil
 	}

@@ -22,14 +22,15 @@ import (
 const (
 	// textWidth is the width to which notes are wrapped.
 	textWidth = 80
-	// maxAlikeRows is how many groups with the same phase and reason get their own lines. More are combined.
+	// maxAlikeRows is how many groups or sites with the same state and reason get rows of their own. If there
+	// are more, they are combined or hidden.
 	maxAlikeRows = 4
 	// maxNoteLines is how many lines of release notes are shown with a rollout. The report has all.
 	maxNoteLines = 6
 )
 
-// phaseColor returns the color for a phase of a rollout, wave or group. The name of the phase is always shown
-// too.
+// phaseColor returns the color for a phase of a rollout, a wave or a group. The color is only an aid: the name
+// of the phase is always displayed too.
 func phaseColor(phase string) string {
 	switch phase {
 	case catalog.RolloutSucceeded:
@@ -47,6 +48,7 @@ func phaseColor(phase string) string {
 	}
 }
 
+// phaseCell returns a table cell with a phase in its color.
 func phaseCell(text string) cell { return cell{text: text, color: phaseColor(text)} }
 
 // Text lists the rollouts.
@@ -54,6 +56,7 @@ func (d Rollouts) Text(style Style) string {
 	if len(d.Rollouts) == 0 {
 		return "No rollouts.\n"
 	}
+
 	rows := make([][]cell, 0, len(d.Rollouts))
 	for _, r := range d.Rollouts {
 		rows = append(rows, []cell{plain(r.ID), phaseCell(r.Phase), plain(r.waveText()), plain(ago(d.AsOf, r.Started)), plain(r.title())})
@@ -61,7 +64,8 @@ func (d Rollouts) Text(style Style) string {
 	return table(style, []string{"ROLLOUT", "PHASE", "WAVE", "STARTED", "REFS"}, rows)
 }
 
-// waveText returns the current wave.
+// waveText returns the number and the name of the current wave, such as "2/3 cities". It returns "" after the
+// last wave.
 func (r RolloutSummary) waveText() string {
 	if r.Wave == "" {
 		return ""
@@ -69,12 +73,13 @@ func (r RolloutSummary) waveText() string {
 	return fmt.Sprintf("%d/%d %s", r.WaveNumber, r.WaveCount, r.Wave)
 }
 
-// Text returns the refs of the rollout, and the state of each wave.
+// Text returns the refs of the rollout, the state of each wave, and the commands that the user can run next.
 func (r Rollout) Text(style Style) string {
 	var b strings.Builder
 	b.WriteString(r.headerText(style))
 	b.WriteString("\n")
 	b.WriteString(r.wavesText(style))
+
 	if n := len(r.WithoutWave); n > 0 {
 		b.WriteString(wrap(fmt.Sprintf("%s in no wave, so without this release: %s", Plural(n, "group"), shortList(r.WithoutWave, 3)), 0, textWidth))
 	}
@@ -87,6 +92,8 @@ func (r Rollout) Text(style Style) string {
 	return b.String()
 }
 
+// headerText returns the lines above the table of waves: the phase, the release, the refs, and the start and
+// end.
 func (r Rollout) headerText(style Style) string {
 	parts := []string{fmt.Sprintf("rollout %s  %s", style.paint(bold, Clean(r.ID)), style.paint(phaseColor(r.Phase), Clean(r.Phase)))}
 	if wave := r.waveText(); wave != "" && !r.Over() {
@@ -103,6 +110,7 @@ func (r Rollout) headerText(style Style) string {
 		text += "  release " + style.paint(bold, Clean(r.Release.String())) + "\n" + r.notesText()
 	}
 	text += refsText(style, r.Refs, r.Unchanged)
+
 	started := "started " + cmp.Or(stamp(r.Started), "at an unknown time")
 	if r.Actor != "" {
 		started += " by " + Clean(r.Actor)
@@ -127,6 +135,7 @@ func (r Rollout) notesText() string {
 	return strings.Join(lines[:maxNoteLines-1], "") + "    … (all notes: fanoutctl rollout report " + Clean(r.ID) + ")\n"
 }
 
+// refsText returns a line for each of refs, and then for each of the unchanged refs.
 func refsText(style Style, refs, unchanged []RolloutRef) string {
 	var b strings.Builder
 	for i, x := range slices.Concat(refs, unchanged) {
@@ -134,6 +143,7 @@ func refsText(style Style, refs, unchanged []RolloutRef) string {
 		if x.Source != "" && x.Source != ":" && x.Source != x.Ref {
 			parts = append(parts, "from "+Clean(x.Source))
 		}
+
 		switch {
 		case x.Shared:
 			parts = append(parts, "stayed for "+Clean(x.SupersededBy))
@@ -145,17 +155,19 @@ func refsText(style Style, refs, unchanged []RolloutRef) string {
 		if i >= len(refs) {
 			parts = append(parts, "unchanged")
 		}
+
 		b.WriteString(joinWrapped(2, "  ", parts))
 	}
 	return b.String()
 }
 
-// hintText returns the command that the rollout waits for.
+// hintText returns the commands with which the user can move the rollout on, or "" if there is nothing to do.
 func (r Rollout) hintText() string {
 	id := Clean(r.ID)
 	if len(r.Awaited) > 0 {
 		return fmt.Sprintf("To stop waiting, run: fanoutctl rollout skip %s %s", id, Clean(r.Awaited[0]))
 	}
+
 	switch r.Phase {
 	case catalog.RolloutAwaitingApproval:
 		return fmt.Sprintf("To continue, run: fanoutctl rollout approve %s (or reject)", id)
@@ -171,11 +183,13 @@ func (r Rollout) hintText() string {
 	return ""
 }
 
-// rollbackHints returns what still differs from the time before a rollout that was rolled back.
+// rollbackHints returns lines about the groups and refs that a rollback does not return to a common earlier
+// state, with a command for each. id is the ID of the rollout, made safe to print.
 func (r Rollout) rollbackHints(id string) (lines []string) {
 	if r.PastFreezes == nil && slices.ContainsFunc(r.Waves, func(w RolloutWave) bool { return slices.ContainsFunc(w.Groups, keepsReleaseByFreeze) }) {
 		lines = append(lines, fmt.Sprintf("To take back frozen groups, too, run: fanoutctl rollout rollback %s --frozen", id))
 	}
+
 	if len(r.HalfWay) > 0 {
 		lines = append(lines, fmt.Sprintf("Groups that had rollout %s show its images again.", Clean(r.HalfWay[0])),
 			"To take them back, too, run: fanoutctl rollout rollback "+Clean(r.HalfWay[0]))
@@ -186,17 +200,18 @@ func (r Rollout) rollbackHints(id string) (lines []string) {
 	return lines
 }
 
-// isFailedCheck reports whether a check failed, and not a person's approval.
+// isFailedCheck reports whether the gate is an automatic check that has failed. A rejected approval does not
+// count.
 func isFailedCheck(g RolloutGate) bool {
 	return g.Result == catalog.GateFailed && g.Kind != "approval"
 }
 
-// keepsReleaseByFreeze reports whether a group keeps a release that was rolled back, because of a freeze.
+// keepsReleaseByFreeze reports whether a freeze makes a group keep a release that was rolled back.
 func keepsReleaseByFreeze(g RolloutGroup) bool {
 	return g.Attempts > 0 && g.Phase == catalog.GroupOffline && g.isFrozen
 }
 
-// text says who decided it, and why.
+// text describes who made the decision, and why.
 func (d RolloutDecision) text() string {
 	return strings.TrimSuffix("by "+cmp.Or(d.By, "an unknown user")+": "+d.Reason, ": ")
 }
@@ -220,6 +235,8 @@ func (r Rollout) wavesText(style Style) string {
 	return insertNotes(table(style.unlimited(), []string{"WAVE / GROUP", "PHASE", "SINCE", "NOTE"}, rows), notes)
 }
 
+// insertNotes inserts each note below the row of the table that has the same index. The table must have one
+// line for its head, and exactly one line for each note. A note is empty or ends with a newline.
 func insertNotes(table string, notes []string) string {
 	lines := strings.SplitAfter(table, "\n")
 	var b strings.Builder
@@ -250,7 +267,7 @@ func (r Rollout) foldedRow(w RolloutWave, f groupRow) []cell {
 	return []cell{plain("  " + g.Group), phaseCell(g.Phase), plain(ago(r.AsOf, g.Since)), plain(note)}
 }
 
-// countdownText returns how long it takes until something, or that it has passed.
+// countdownText describes the time that is left until an event, such as "deadline in 5m" or "deadline passed".
 func countdownText(what string, left time.Duration) string {
 	if left <= 0 {
 		return what + " passed"
@@ -258,7 +275,7 @@ func countdownText(what string, left time.Duration) string {
 	return what + " in " + span(left)
 }
 
-// progressText returns the number of completed and failed groups.
+// progressText counts the groups of the wave that are done or rolled back, and the groups that have failed.
 func (w RolloutWave) progressText() string {
 	done := 0
 	failed := 0
@@ -273,6 +290,7 @@ func (w RolloutWave) progressText() string {
 			rolledBack++
 		}
 	}
+
 	text := fmt.Sprintf("%d of %s done", done, Plural(len(w.Groups), "group"))
 	if rolledBack > 0 {
 		text = fmt.Sprintf("%d of %s rolled back", rolledBack, Plural(len(w.Groups), "group"))
@@ -283,7 +301,8 @@ func (w RolloutWave) progressText() string {
 	return text
 }
 
-// waveNotes returns what a wave waits for, and its next steps.
+// waveNotes returns the notes below the row of a wave: its reason, its exceptions, its gates, its window and
+// its soak time.
 func (r Rollout) waveNotes(wave RolloutWave) (notes []string) {
 	hasEnded := slices.Contains([]string{catalog.WaveSucceeded, catalog.WaveFailed, catalog.WaveSkipped}, wave.Phase) || r.Over()
 	inHeader := r.Reason == wave.Reason || r.Reason == "wave "+wave.Name+": "+wave.Reason
@@ -308,7 +327,8 @@ func (r Rollout) waveNotes(wave RolloutWave) (notes []string) {
 	return notes
 }
 
-// windowAndSoakNotes returns the notes about the window, the health and the soak time of an active wave.
+// windowAndSoakNotes returns the notes about the window, the health and the soak time of a wave that has not
+// ended.
 func (r Rollout) windowAndSoakNotes(wave RolloutWave) (notes []string) {
 	switch {
 	case len(wave.Window) == 0:
@@ -319,11 +339,13 @@ func (r Rollout) windowAndSoakNotes(wave RolloutWave) (notes []string) {
 	default:
 		notes = append(notes, "window opens "+wave.windowText(r.timezone, r.AsOf))
 	}
+
 	if wave.AwaitHealthy && wave.Phase == catalog.WaveSoaking {
 		notes = append(notes, "the release must be healthy during the soak")
 	} else if wave.AwaitHealthy {
 		notes = append(notes, awaitsHealthText)
 	}
+
 	switch {
 	case wave.SoakSeconds <= 0:
 	case wave.SoakStopped:
@@ -337,11 +359,14 @@ func (r Rollout) windowAndSoakNotes(wave RolloutWave) (notes []string) {
 	return notes
 }
 
+// windowText returns when the window opens next, in the given time zone if this machine has its data.
+// w.WindowNext must not be nil. If now is not nil, it adds the time until then.
 func (w RolloutWave) windowText(zone string, now *time.Time) string {
 	at := *w.WindowNext
 	if tz, err := time.LoadLocation(zone); err == nil {
 		at = at.In(tz)
 	}
+
 	text := at.Format("2006-01-02 15:04 MST")
 	if now != nil {
 		text += ", in " + span(at.Sub(*now))
@@ -349,7 +374,8 @@ func (w RolloutWave) windowText(zone string, now *time.Time) string {
 	return text
 }
 
-// windowNext returns when a window is open next.
+// windowNext returns the next time at which a window is open, which is now if it is open already. It returns
+// nil if there is no window, if it never opens, or if the time can't be computed.
 func windowNext(w *catalogv1.Window, zone string, now *time.Time) *time.Time {
 	if w == nil || now == nil {
 		return nil
@@ -358,6 +384,7 @@ func windowNext(w *catalogv1.Window, zone string, now *time.Time) *time.Time {
 	if err != nil {
 		return nil // this machine doesn't know the time zone
 	}
+
 	next := plan.Next(w, tz, *now)
 	if next.IsZero() {
 		return nil
@@ -394,6 +421,7 @@ func (g RolloutGate) text() string {
 	if g.Kind == "baseline" && g.Result == catalog.GatePassed {
 		return text + ": " + cmp.Or(g.baseline, g.Detail)
 	}
+
 	text += ": " + g.Result
 	if g.Attempts > 0 {
 		text += ", called " + Times(g.Attempts)
@@ -417,11 +445,13 @@ type groupRow struct {
 	groups        []RolloutGroup
 }
 
-// note returns the reason. For several groups, it starts with some of their names.
+// note returns the lines below the row, with the reason. If the row has several groups, some of their names
+// come first.
 func (f groupRow) note(indent int) string {
 	if len(f.groups) == 1 {
 		return wrap(f.reason, indent, textWidth)
 	}
+
 	names := make([]string, 0, len(f.groups))
 	for _, g := range f.groups {
 		names = append(names, g.Group)
@@ -429,7 +459,8 @@ func (f groupRow) note(indent int) string {
 	return wrap(shortList(names, 3), indent, textWidth) + wrap(f.reason, indent, textWidth)
 }
 
-// shortList joins names, and shortens a long list.
+// shortList joins names with commas. Of a long list, it keeps the first limit names and counts the others. If
+// only one name would be left out, it lists all.
 func shortList(names []string, limit int) string {
 	if len(names) <= limit+1 {
 		return strings.Join(names, ", ")
@@ -437,8 +468,8 @@ func shortList(names []string, limit int) string {
 	return phrase.List(names, limit)
 }
 
-// foldGroups combines groups with the same phase, reason and health if there are many. They take the place of the first
-// one.
+// foldGroups returns the rows for the groups of a wave. If more than maxAlikeRows groups have the same phase,
+// reason and health, they share one row, at the position of the first of them.
 func foldGroups(groups []RolloutGroup) (out []groupRow) {
 	type key struct{ phase, reason, workloads string }
 	keyOf := func(g RolloutGroup) key { return key{g.Phase, g.ownReason(), g.Running.sharedText()} }
@@ -446,6 +477,7 @@ func foldGroups(groups []RolloutGroup) (out []groupRow) {
 	for _, g := range groups {
 		counts[keyOf(g)]++
 	}
+
 	rowIndex := map[key]int{}
 	for _, g := range groups {
 		k := keyOf(g)
@@ -459,7 +491,9 @@ func foldGroups(groups []RolloutGroup) (out []groupRow) {
 	return out
 }
 
-// joinWrapped joins parts, which may have colors. What does not fit into a line begins another one, with a deeper indent.
+// joinWrapped joins parts with a separator, in lines of at most textWidth columns. A part that does not fit
+// begins a new line, with a deeper indent. Unlike wrap, it does not clean or split the parts, so they may have
+// colors. There must be at least one part.
 func joinWrapped(indent int, separator string, parts []string) string {
 	text := ""
 	line := strings.Repeat(" ", indent) + parts[0]
@@ -474,7 +508,8 @@ func joinWrapped(indent int, separator string, parts []string) string {
 	return text + line + "\n"
 }
 
-// wrap breaks an untrusted text into indented lines. It returns "" for an empty text.
+// wrap makes an untrusted text safe to print, and breaks it at spaces into indented lines of the given width.
+// It returns "" for an empty text.
 func wrap(text string, indent, width int) string {
 	var b strings.Builder
 	line := ""
@@ -483,6 +518,7 @@ func wrap(text string, indent, width int) string {
 			b.WriteString(strings.Repeat(" ", indent) + line + "\n")
 		}
 	}
+
 	for word := range strings.FieldsSeq(Clean(text)) {
 		if line != "" && indent+pb.CellCount(line)+1+pb.CellCount(word) > width {
 			flush()
@@ -497,11 +533,13 @@ func wrap(text string, indent, width int) string {
 	return b.String()
 }
 
+// durationOf converts seconds to a duration. It limits huge values, so that they don't overflow.
 func durationOf(seconds float64) time.Duration {
 	return time.Duration(min(seconds, math.MaxInt64/2e9) * float64(time.Second))
 }
 
-// Changes returns a line for each change since an earlier document, or since the start if old is nil.
+// Changes returns a line for each change since the earlier document old. If old is nil, it returns the changes
+// since the start of the rollout.
 func (r Rollout) Changes(old *Rollout) (lines []string) {
 	add := func(format string, args ...any) {
 		at := ""
@@ -516,6 +554,7 @@ func (r Rollout) Changes(old *Rollout) (lines []string) {
 		}
 		return ": " + reason
 	}
+
 	oldWaves := map[string]RolloutWave{}
 	oldGroups := map[string]RolloutGroup{}
 	if old != nil {
@@ -550,7 +589,8 @@ func (r Rollout) Changes(old *Rollout) (lines []string) {
 	return lines
 }
 
-// title names a rollout by its first ref, and by the version that it brings there.
+// title returns a short name for the rollout, made of its release, its first ref, and the version that it
+// brings to that ref.
 func (r RolloutSummary) title() string {
 	all := slices.Concat(r.Refs, r.Unchanged)
 	if len(all) == 0 {
