@@ -80,8 +80,9 @@ type RolloutSummary struct {
 	// Sentences contains Reason in a form that can be translated.
 	Sentences Sentences `json:"sentences,omitzero"`
 
+	// These fields are needed only to derive the rollout's problems.
 	unknownHealth []problem.UnknownHealth
-	failedGroups  []string // the groups for which it is paused
+	failedGroups  []string // the groups whose failure has paused the rollout
 }
 
 // RolloutRef is a ref that the rollout updates.
@@ -127,7 +128,7 @@ type Rollout struct {
 	// tags.
 	PastFreezes *RolloutDecision `json:"pastFreezes,omitempty"`
 
-	timezone string
+	timezone string // the time zone of the plan, in which Text displays windows
 }
 
 // RolloutDecision records who decided to roll a rollout back or to ignore one of its rules, and why.
@@ -229,7 +230,7 @@ type RolloutGate struct {
 	// Skipped is the reason that a person gave for continuing without the check.
 	Skipped string `json:"skipped,omitempty"`
 
-	baseline string // the value that a gate of that kind has measured
+	baseline string // the value that a baseline gate has measured
 }
 
 // RolloutSite is the state of one ref at one site, as a line in the proof of delivery.
@@ -294,8 +295,8 @@ func summaryOf(rollout *catalogv1.Rollout) RolloutSummary {
 	for _, item := range rollout.GetItems() {
 		ref := rolloutRefOf(item)
 		if ref.SupersededBy != "" && catalog.Ended(rollout) {
-			_, at := catalog.TakenOver(rollout, item)
-			ref.supersededAfterEnd = at.IsZero()
+			_, takenAt := catalog.TakenOver(rollout, item)
+			ref.supersededAfterEnd = takenAt.IsZero()
 		}
 		summary.Refs = append(summary.Refs, ref)
 	}
@@ -364,35 +365,14 @@ func RolloutOf(rollout *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *t
 			doc.Waves[i].Groups = append(doc.Waves[i].Groups, rolloutGroupOf(rollout, g))
 		}
 	}
-	for _, s := range sites {
-		for i, ref := range s.GetRefs() {
-			if line, ok := receiptOf(rollout, s, i); ok {
-				if line.Digest != "" && line.Digest == ref.GetDigest() {
-					line.Version = ref.GetVersion()
-				}
-				doc.Sites = append(doc.Sites, line)
-				continue
-			}
-			line := RolloutSite{
-				Site:    s.GetSite(),
-				Group:   s.GetGroup(),
-				State:   ref.GetState(),
-				Digest:  ref.GetDigest(),
-				Want:    ref.GetWant(),
-				Time:    timeOrNil(ref.GetSince()),
-				Reason:  ref.GetReason(),
-				Version: ref.GetVersion(),
-			}
-			if refs := slices.Concat(doc.Refs, doc.Unchanged); i < len(refs) {
-				line.Ref = refs[i].Ref
-			}
-			if line.Time == nil && states.Ref(line.State) == states.Delivered {
-				line.Time = servedSince(rollout, s.GetGroup(), i, line.Digest)
-			}
-			doc.Sites = append(doc.Sites, line)
+
+	for _, site := range sites {
+		for i := range site.GetRefs() {
+			doc.Sites = append(doc.Sites, siteLineOf(rollout, doc.RolloutSummary, site, i))
 		}
 	}
 	doc.Sites = append(doc.Sites, receiptsOfUnknownSites(rollout, sites)...)
+
 	for _, s := range rollout.GetSteps() {
 		doc.Steps = append(doc.Steps, RolloutStep{
 			At:        timeOrNil(s.GetAt()),
@@ -405,10 +385,45 @@ func RolloutOf(rollout *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *t
 	return doc
 }
 
-// skipUnreachedGroups returns a rollout in which no group waits for its turn after the end.
+// siteLineOf returns the line for one ref at one site. It prefers the outcome that the rollout has stored, because the
+// tag may have changed since. Otherwise it uses the site's current state. refIndex is an index into the summary's
+// Refs, followed by its Unchanged.
+func siteLineOf(
+	rollout *catalogv1.Rollout, summary RolloutSummary, site *adminv1.RolloutSite, refIndex int,
+) RolloutSite {
+	current := site.GetRefs()[refIndex]
+	if line, ok := receiptOf(rollout, site, refIndex); ok {
+		if line.Digest != "" && line.Digest == current.GetDigest() {
+			line.Version = current.GetVersion()
+		}
+		return line
+	}
+
+	line := RolloutSite{
+		Site:    site.GetSite(),
+		Group:   site.GetGroup(),
+		State:   current.GetState(),
+		Digest:  current.GetDigest(),
+		Want:    current.GetWant(),
+		Time:    timeOrNil(current.GetSince()),
+		Reason:  current.GetReason(),
+		Version: current.GetVersion(),
+	}
+	if refs := slices.Concat(summary.Refs, summary.Unchanged); refIndex < len(refs) {
+		line.Ref = refs[refIndex].Ref
+	}
+	if line.Time == nil && states.Ref(line.State) == states.Delivered {
+		line.Time = servedSince(rollout, site.GetGroup(), refIndex, line.Digest)
+	}
+	return line
+}
+
+// skipUnreachedGroups marks the groups as skipped that were still waiting for their turn when the rollout ended. It
+// does not modify its argument, and returns a copy if there are such groups.
 func skipUnreachedGroups(rollout *catalogv1.Rollout) *catalogv1.Rollout {
+	waitingPhases := []string{catalog.GroupPending, catalog.GroupStaging, catalog.GroupStaged}
 	isUnreached := func(g *catalogv1.RolloutGroup) bool {
-		return g.GetAttempts() == 0 && slices.Contains([]string{catalog.GroupPending, catalog.GroupStaging, catalog.GroupStaged}, g.GetPhase())
+		return g.GetAttempts() == 0 && slices.Contains(waitingPhases, g.GetPhase())
 	}
 	if !catalog.Ended(rollout) || !slices.ContainsFunc(rollout.GetGroups(), isUnreached) {
 		return rollout
@@ -433,8 +448,11 @@ func servedSince(rollout *catalogv1.Rollout, group string, refIndex int, digest 
 		if g.GetGroup() != group || refIndex >= len(rollout.GetItems()) || refIndex >= len(g.GetBefore()) {
 			continue
 		}
-		if g.GetPhase() == catalog.GroupSucceeded && digest == rollout.GetItems()[refIndex].GetTarget().GetDigest() ||
-			g.GetPhase() == catalog.GroupRolledBack && digest == g.GetBefore()[refIndex] {
+
+		gotByRollout := g.GetPhase() == catalog.GroupSucceeded &&
+			digest == rollout.GetItems()[refIndex].GetTarget().GetDigest()
+		gotByRollback := g.GetPhase() == catalog.GroupRolledBack && digest == g.GetBefore()[refIndex]
+		if gotByRollout || gotByRollback {
 			return timeOrNil(g.GetSince())
 		}
 	}
@@ -444,14 +462,25 @@ func servedSince(rollout *catalogv1.Rollout, group string, refIndex int, digest 
 // takenOverReceipt completes the line for a ref that another rollout took over, with the image that the site
 // had until then. before is the group's digest before the rollout. receipt is the stored receipt of the site,
 // or nil if there is none.
-func takenOverReceipt(rollout *catalogv1.Rollout, item *catalogv1.RolloutItem, before string, receipt *catalogv1.RolloutReceipt, line RolloutSite) RolloutSite {
+func takenOverReceipt(
+	rollout *catalogv1.Rollout, item *catalogv1.RolloutItem, before string, receipt *catalogv1.RolloutReceipt,
+	line RolloutSite,
+) RolloutSite {
 	takenBy, takenAt := catalog.TakenOver(rollout, item)
 	gotAt := receipt.GetAt()
 	if receipt.GetBack() {
 		gotAt = receipt.GetGot()
 	}
-	if gotAt != nil && (takenAt.IsZero() || gotAt.AsTime().Before(takenAt.Truncate(time.Second))) { // archived receipts have whole seconds
-		line.State, line.Digest, line.Want = string(states.Delivered), item.GetTarget().GetDigest(), item.GetTarget().GetDigest()
+
+	// Archived receipts have whole seconds, so the time of the takeover is truncated too.
+	gotBeforeTakeover := false
+	if gotAt != nil {
+		gotBeforeTakeover = takenAt.IsZero() || gotAt.AsTime().Before(takenAt.Truncate(time.Second))
+	}
+	if gotBeforeTakeover {
+		line.State = string(states.Delivered)
+		line.Digest = item.GetTarget().GetDigest()
+		line.Want = line.Digest
 		line.Time = timeOrNil(gotAt)
 		line.Reason = "until rollout " + takenBy + " took it over"
 		return line
@@ -473,68 +502,105 @@ func takenOverReceipt(rollout *catalogv1.Rollout, item *catalogv1.RolloutItem, b
 //
 // ok is false if the caller must use the site's current state instead.
 func receiptOf(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIndex int) (line RolloutSite, ok bool) {
-	at := slices.IndexFunc(rollout.GetGroups(), func(group *catalogv1.RolloutGroup) bool { return group.GetGroup() == site.GetGroup() })
-	if at < 0 || refIndex >= len(rollout.GetItems()) || refIndex >= len(rollout.GetGroups()[at].GetBefore()) {
+	groupIndex := slices.IndexFunc(rollout.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
+		return g.GetGroup() == site.GetGroup()
+	})
+	if groupIndex < 0 {
 		return RolloutSite{}, false
 	}
-	group, item, current, hasEnded := rollout.GetGroups()[at], rollout.GetItems()[refIndex], site.GetRefs()[refIndex], catalog.Ended(rollout)
-	var x *catalogv1.RolloutReceipt
-	if n := slices.IndexFunc(group.GetReceipts(), func(x *catalogv1.RolloutReceipt) bool { return x.GetSite() == site.GetSite() }); n >= 0 {
-		x = group.GetReceipts()[n]
+	group := rollout.GetGroups()[groupIndex]
+	if refIndex >= len(rollout.GetItems()) || refIndex >= len(group.GetBefore()) {
+		return RolloutSite{}, false
 	}
-	unsubscribed := states.Of(current) == states.Unsubscribed // also if the site keeps only newer tags
+
+	item := rollout.GetItems()[refIndex]
+	before := group.GetBefore()[refIndex]
+	current := site.GetRefs()[refIndex]
+	hasEnded := catalog.Ended(rollout)
+	receipt := findReceipt(group, site.GetSite())
 	line = RolloutSite{Site: site.GetSite(), Group: site.GetGroup(), Ref: item.GetRepository() + ":" + item.GetTag()}
-	_, takenAt := catalog.TakenOver(rollout, item)
-	switch {
-	case x == nil && unsubscribed:
+
+	// A site is also unsubscribed if it keeps only newer tags.
+	isUnsubscribed := states.Of(current) == states.Unsubscribed
+	if receipt == nil && isUnsubscribed {
 		return RolloutSite{}, false
-	case item.GetSupersededBy() != "" && !item.GetShared() && (x == nil || !takenAt.IsZero() || x.GetBack()): // else it came after the end
-		return takenOverReceipt(rollout, item, group.GetBefore()[refIndex], x, line), true
-	case x != nil:
+	}
+
+	// If the other rollout came only after the end of this one, a receipt for the release is still valid as it is.
+	_, takenAt := catalog.TakenOver(rollout, item)
+	isSuperseded := item.GetSupersededBy() != "" && !item.GetShared()
+	hadReleaseUntilEnd := receipt != nil && takenAt.IsZero() && !receipt.GetBack()
+	if isSuperseded && !hadReleaseUntilEnd {
+		return takenOverReceipt(rollout, item, before, receipt, line), true
+	}
+
+	if receipt != nil {
 		line.State = string(states.Delivered)
 		line.Digest = item.GetTarget().GetDigest()
-		line.Time = timeOrNil(x.GetAt())
+		line.Time = timeOrNil(receipt.GetAt())
 		switch {
-		case x.GetBack() && item.GetShared(): // the other refs went back
-			line.Time = timeOrNil(x.GetGot())
-		case x.GetBack():
+		case receipt.GetBack() && item.GetShared():
+			// Only the other refs were rolled back. This one stayed, because a later rollout needs it.
+			line.Time = timeOrNil(receipt.GetGot())
+		case receipt.GetBack():
 			line.State = catalog.GroupRolledBack
-			line.Digest = group.GetBefore()[refIndex]
-			line.Got = timeOrNil(x.GetGot())
+			line.Digest = before
+			line.Got = timeOrNil(receipt.GetGot())
 		}
 		line.Want = line.Digest
-		// Otherwise the tag changed since, or has to change again.
-		return line, hasEnded || unsubscribed ||
-			current.GetDigest() == line.Digest && states.Of(current).Is(states.Delivered, states.Held, states.Accepted)
+
+		// While the rollout runs, the receipt is out of date if the tag has changed since, or has to change again.
+		isUpToDate := current.GetDigest() == line.Digest &&
+			states.Of(current).Is(states.Delivered, states.Held, states.Accepted)
+		return line, hasEnded || isUnsubscribed || isUpToDate
 	}
-	done := group.GetPhase() == catalog.GroupSucceeded || group.GetPhase() == catalog.GroupRolledBack // versions that stored no receipts
-	asked := group.GetPhase() == catalog.GroupFailed || group.GetPhase() == catalog.GroupRunning
-	if hasEnded && !done && !(asked && current.GetWant() == item.GetTarget().GetDigest()) {
-		line.State = group.GetPhase()
-		line.Time = timeOrNil(group.GetSince())
-		line.Reason = group.GetReason()
-		line.Digest, line.Want = group.GetBefore()[refIndex], item.GetTarget().GetDigest()
-		if group.GetAttempts() == 0 {
-			line.Want = line.Digest // the rollout never reached it
+
+	// Without a receipt, the current state counts until the rollout ends. It also counts in a complete group, since
+	// older versions stored no receipts, and at a site that is still trying to get the release.
+	isGroupComplete := group.GetPhase() == catalog.GroupSucceeded || group.GetPhase() == catalog.GroupRolledBack
+	wasReleased := group.GetPhase() == catalog.GroupFailed || group.GetPhase() == catalog.GroupRunning
+	stillWantsRelease := wasReleased && current.GetWant() == item.GetTarget().GetDigest()
+	if !hasEnded || isGroupComplete || stillWantsRelease {
+		return RolloutSite{}, false
+	}
+
+	line.State = group.GetPhase()
+	line.Time = timeOrNil(group.GetSince())
+	line.Reason = group.GetReason()
+	line.Digest = before
+	line.Want = item.GetTarget().GetDigest()
+	if group.GetAttempts() == 0 {
+		line.Want = line.Digest // The rollout never reached the group.
+	}
+	return line, true
+}
+
+// findReceipt returns the receipt that a group has stored for a site, or nil if there is none.
+func findReceipt(group *catalogv1.RolloutGroup, site string) *catalogv1.RolloutReceipt {
+	for _, receipt := range group.GetReceipts() {
+		if receipt.GetSite() == site {
+			return receipt
 		}
-		return line, true
 	}
-	return RolloutSite{}, false
+	return nil
 }
 
 // receiptsOfUnknownSites returns the lines for the sites that have a stored receipt, but that are missing in
 // sites because they are no longer known.
 func receiptsOfUnknownSites(rollout *catalogv1.Rollout, sites []*adminv1.RolloutSite) (out []RolloutSite) {
 	if len(sites) == 0 {
-		return nil // the response has no sites
+		return nil // The response lists no sites at all, so none counts as missing.
 	}
 
 	for _, g := range rollout.GetGroups() {
-		for _, x := range g.GetReceipts() {
-			if slices.ContainsFunc(sites, func(s *adminv1.RolloutSite) bool { return s.GetSite() == x.GetSite() }) {
+		for _, receipt := range g.GetReceipts() {
+			isSameSite := func(s *adminv1.RolloutSite) bool { return s.GetSite() == receipt.GetSite() }
+			if slices.ContainsFunc(sites, isSameSite) {
 				continue
 			}
-			gone := &adminv1.RolloutSite{Site: x.GetSite(), Group: g.GetGroup()}
+
+			// receiptOf needs a current state, so give it a site at which all refs are unknown.
+			gone := &adminv1.RolloutSite{Site: receipt.GetSite(), Group: g.GetGroup()}
 			for range rollout.GetItems() {
 				gone.Refs = append(gone.Refs, &adminv1.SiteRef{State: string(states.Unknown)})
 			}
@@ -591,7 +657,10 @@ func waveOf(rollout *catalogv1.Rollout, index int, wave *catalogv1.RolloutWave, 
 		doc.WindowZone = cmp.Or(rollout.GetPlan().GetTimezone(), "UTC")
 	}
 	doc.WindowNext = windowNext(plan.GetWindow(), rollout.GetPlan().GetTimezone(), asOf)
-	doc.Gates = append(gatesOf(rollout, wave, plan.GetBefore(), false), gatesOf(rollout, wave, plan.GetAfter(), true)...)
+
+	gatesBefore := gatesOf(rollout, wave, plan.GetBefore(), false)
+	gatesAfter := gatesOf(rollout, wave, plan.GetAfter(), true)
+	doc.Gates = append(gatesBefore, gatesAfter...)
 	return doc
 }
 
@@ -619,19 +688,20 @@ func gatesOf(rollout *catalogv1.Rollout, wave *catalogv1.RolloutWave, plan []*ca
 
 		// The wave has results only for the gates that the rollout has reached.
 		for _, result := range wave.GetGates() {
-			if result.GetAfter() == isAfterWave && int(result.GetIndex()) == i {
-				gate.Result = result.GetResult()
-				gate.By = result.GetBy()
-				gate.Detail = result.GetDetail()
-				gate.Attempts = result.GetAttempts()
-				gate.TookSeconds = secondsOf(result.GetTook())
-				gate.WaitedSeconds = secondsOf(result.GetWaited())
-				gate.At = timeOrNil(result.GetAt())
-				gate.Metric = metricOf(planned.GetCheck(), result)
-				gate.Skipped = result.GetSkipped()
-				if answers := result.GetAnswers(); gate.Kind == "baseline" && len(answers) > 0 {
-					gate.baseline = answers[len(answers)-1].GetValue()
-				}
+			if result.GetAfter() != isAfterWave || int(result.GetIndex()) != i {
+				continue
+			}
+			gate.Result = result.GetResult()
+			gate.By = result.GetBy()
+			gate.Detail = result.GetDetail()
+			gate.Attempts = result.GetAttempts()
+			gate.TookSeconds = secondsOf(result.GetTook())
+			gate.WaitedSeconds = secondsOf(result.GetWaited())
+			gate.At = timeOrNil(result.GetAt())
+			gate.Metric = metricOf(planned.GetCheck(), result)
+			gate.Skipped = result.GetSkipped()
+			if answers := result.GetAnswers(); gate.Kind == "baseline" && len(answers) > 0 {
+				gate.baseline = answers[len(answers)-1].GetValue()
 			}
 		}
 		out = append(out, gate)
@@ -646,19 +716,29 @@ func missingBaselineText(rollout *catalogv1.Rollout, check *catalogv1.Check) str
 	if check.GetBaseline() != catalog.BaselineCompare || catalog.Ended(rollout) {
 		return ""
 	}
-	if b := catalog.Baseline(rollout, check.GetUrl()); b.GetSkipped() != "" {
+
+	baseline := catalog.Baseline(rollout, check.GetUrl())
+	if baseline.GetSkipped() != "" {
 		return "will be skipped, since there is no baseline"
-	} else if b != nil {
+	}
+	if baseline != nil {
 		return ""
 	}
-	for i, w := range rollout.GetWaves()[:min(len(rollout.GetWaves()), len(rollout.GetPlan().GetWaves()))] {
-		before := rollout.GetPlan().GetWaves()[i].GetBefore()
-		for _, x := range w.GetGates() {
-			at := int(x.GetIndex())
-			if x.GetAfter() || at >= len(before) || x.GetAttempts() == 0 && x.GetResult() != catalog.GateFailed {
+
+	// There is no baseline yet. Look for a gate that has tried to measure it.
+	plannedWaves := rollout.GetPlan().GetWaves()
+	waveCount := min(len(rollout.GetWaves()), len(plannedWaves))
+	for i, wave := range rollout.GetWaves()[:waveCount] {
+		gatesBefore := plannedWaves[i].GetBefore()
+		for _, gate := range wave.GetGates() {
+			index := int(gate.GetIndex())
+			if gate.GetAfter() || index >= len(gatesBefore) {
 				continue
 			}
-			if m := before[at].GetCheck(); m.GetBaseline() == catalog.BaselineMeasure && m.GetUrl() == check.GetUrl() {
+			wasTried := gate.GetAttempts() > 0 || gate.GetResult() == catalog.GateFailed
+			planned := gatesBefore[index].GetCheck()
+			measuresBaseline := planned.GetBaseline() == catalog.BaselineMeasure && planned.GetUrl() == check.GetUrl()
+			if wasTried && measuresBaseline {
 				return "will be skipped, too, if you continue without the baseline"
 			}
 		}
@@ -669,10 +749,12 @@ func missingBaselineText(rollout *catalogv1.Rollout, check *catalogv1.Check) str
 // rolloutGroupOf converts the state of one group in a rollout.
 func rolloutGroupOf(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup) RolloutGroup {
 	before := group.GetBefore()
-	reason := group.GetReason()
 	if before == nil {
 		before = []string{}
 	}
+
+	// A group that had the image before the rollout keeps it after a rollback. Explain that, if it has no other reason.
+	reason := group.GetReason()
 	kept := catalog.Kept(rollout, group)
 	if group.GetKeepsRelease() && len(rollout.GetKept()) > 0 {
 		kept = append(kept, rollout.GetKept()[0].GetRef())

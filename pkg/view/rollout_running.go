@@ -74,7 +74,9 @@ func (r Rollout) groupChange(old, current RolloutGroup) string {
 	if old.Phase == current.Phase && !hasNewReason && !hasNewHealth {
 		return ""
 	}
-	return nonEmptyJoin(nonEmptyJoin(current.Phase, ": ", current.ownReason()), "; ", r.workloadsNote(current))
+
+	phaseAndReason := nonEmptyJoin(current.Phase, ": ", current.ownReason())
+	return nonEmptyJoin(phaseAndReason, "; ", r.workloadsNote(current))
 }
 
 // soakChange reports that the soak time of a wave has stopped or continued between two documents. It returns
@@ -105,7 +107,8 @@ func (r Rollout) workloadsReport() []reportTable {
 		}
 		for _, g := range w.Groups {
 			if x := g.Running; x != nil {
-				section.Rows = append(section.Rows, []string{w.Name, g.Group, awaited, x.State, x.readyText(), x.Cluster, x.Reason})
+				row := []string{w.Name, g.Group, awaited, x.State, x.readyText(), x.Cluster, x.Reason}
+				section.Rows = append(section.Rows, row)
 			}
 		}
 	}

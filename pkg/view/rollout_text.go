@@ -25,8 +25,10 @@ const (
 	// maxAlikeRows is how many groups or sites with the same state and reason get rows of their own. If there
 	// are more, they are combined or hidden.
 	maxAlikeRows = 4
-	// maxNoteLines is how many lines of release notes are shown with a rollout. The report has all.
+	// maxNoteLines is how many lines of release notes the text of a rollout has. The audit report has all of them.
 	maxNoteLines = 6
+	// maxExampleGroups is how many groups are named as examples of a longer list.
+	maxExampleGroups = 3
 )
 
 // phaseColor returns the color for a phase of a rollout, a wave or a group. The color is only an aid: the name
@@ -59,7 +61,13 @@ func (d Rollouts) Text(style Style) string {
 
 	rows := make([][]cell, 0, len(d.Rollouts))
 	for _, r := range d.Rollouts {
-		rows = append(rows, []cell{plain(r.ID), phaseCell(r.Phase), plain(r.waveText()), plain(ago(d.AsOf, r.Started)), plain(r.title())})
+		rows = append(rows, []cell{
+			plain(r.ID),
+			phaseCell(r.Phase),
+			plain(r.waveText()),
+			plain(ago(d.AsOf, r.Started)),
+			plain(r.title()),
+		})
 	}
 	return table(style, []string{"ROLLOUT", "PHASE", "WAVE", "STARTED", "REFS"}, rows)
 }
@@ -81,7 +89,9 @@ func (r Rollout) Text(style Style) string {
 	b.WriteString(r.wavesText(style))
 
 	if n := len(r.WithoutWave); n > 0 {
-		b.WriteString(wrap(fmt.Sprintf("%s in no wave, so without this release: %s", Plural(n, "group"), shortList(r.WithoutWave, 3)), 0, textWidth))
+		note := fmt.Sprintf("%s in no wave, so without this release: %s",
+			Plural(n, "group"), shortList(r.WithoutWave, maxExampleGroups))
+		b.WriteString(wrap(note, 0, textWidth))
 	}
 	if len(r.Untested) > 0 && r.Undone == nil {
 		b.WriteString(wrap("No canary ran: "+shortList(r.Untested, foldRefsAbove), 0, textWidth))
@@ -95,14 +105,17 @@ func (r Rollout) Text(style Style) string {
 // headerText returns the lines above the table of waves: the phase, the release, the refs, and the start and
 // end.
 func (r Rollout) headerText(style Style) string {
-	parts := []string{fmt.Sprintf("rollout %s  %s", style.paint(bold, Clean(r.ID)), style.paint(phaseColor(r.Phase), Clean(r.Phase)))}
+	id := style.paint(bold, Clean(r.ID))
+	phase := style.paint(phaseColor(r.Phase), Clean(r.Phase))
+	titleParts := []string{fmt.Sprintf("rollout %s  %s", id, phase)}
 	if wave := r.waveText(); wave != "" && !r.Over() {
-		parts = append(parts, "wave "+Clean(wave))
+		titleParts = append(titleParts, "wave "+Clean(wave))
 	}
 	if r.Plan != "" {
-		parts = append(parts, "plan "+Clean(r.Plan))
+		titleParts = append(titleParts, "plan "+Clean(r.Plan))
 	}
-	text := joinWrapped(0, ", ", parts) + wrap(r.Reason, 2, textWidth)
+
+	text := joinWrapped(0, ", ", titleParts) + wrap(r.Reason, 2, textWidth)
 	if r.PastFreezes != nil {
 		text += wrap("also frozen groups, "+r.PastFreezes.text(), 2, textWidth)
 	}
@@ -115,11 +128,11 @@ func (r Rollout) headerText(style Style) string {
 	if r.Actor != "" {
 		started += " by " + Clean(r.Actor)
 	}
-	parts = []string{started}
+	timeParts := []string{started}
 	if r.Ended != nil {
-		parts = append(parts, "ended "+stamp(r.Ended))
+		timeParts = append(timeParts, "ended "+stamp(r.Ended))
 	}
-	return text + joinWrapped(2, ", ", parts)
+	return text + joinWrapped(2, ", ", timeParts)
 }
 
 // notesText returns the first lines of the release notes.
@@ -128,7 +141,8 @@ func (r Rollout) notesText() string {
 	for _, line := range r.Release.noteLines() {
 		text += wrap(line, 4, textWidth)
 	}
-	lines := strings.SplitAfter(text, "\n") // the last one is empty
+
+	lines := strings.SplitAfter(text, "\n") // The last element is empty.
 	if len(lines)-1 <= maxNoteLines {
 		return text
 	}
@@ -140,7 +154,9 @@ func refsText(style Style, refs, unchanged []RolloutRef) string {
 	var b strings.Builder
 	for i, x := range slices.Concat(refs, unchanged) {
 		parts := []string{style.paint(bold, Clean(x.Ref)), Clean(digests.Short(x.Digest))}
-		if x.Source != "" && x.Source != ":" && x.Source != x.Ref {
+		// The source is ":" if the rollout has neither a source repository nor a source tag.
+		hasSource := x.Source != "" && x.Source != ":"
+		if hasSource && x.Source != x.Ref {
 			parts = append(parts, "from "+Clean(x.Source))
 		}
 
@@ -172,7 +188,8 @@ func (r Rollout) hintText() string {
 	case catalog.RolloutAwaitingApproval:
 		return fmt.Sprintf("To continue, run: fanoutctl rollout approve %s (or reject)", id)
 	case catalog.RolloutPaused:
-		if slices.ContainsFunc(r.Waves, func(w RolloutWave) bool { return slices.ContainsFunc(w.Gates, isFailedCheck) }) {
+		hasFailedCheck := func(w RolloutWave) bool { return slices.ContainsFunc(w.Gates, isFailedCheck) }
+		if slices.ContainsFunc(r.Waves, hasFailedCheck) {
 			return fmt.Sprintf("To repeat the check, run: fanoutctl rollout resume %s (or abort, rollback)\n"+
 				"To continue without it, run: fanoutctl rollout continue %s --past check --reason WHY", id, id)
 		}
@@ -186,7 +203,8 @@ func (r Rollout) hintText() string {
 // rollbackHints returns lines about the groups and refs that a rollback does not return to a common earlier
 // state, with a command for each. id is the ID of the rollout, made safe to print.
 func (r Rollout) rollbackHints(id string) (lines []string) {
-	if r.PastFreezes == nil && slices.ContainsFunc(r.Waves, func(w RolloutWave) bool { return slices.ContainsFunc(w.Groups, keepsReleaseByFreeze) }) {
+	hasFrozenGroup := func(w RolloutWave) bool { return slices.ContainsFunc(w.Groups, keepsReleaseByFreeze) }
+	if r.PastFreezes == nil && slices.ContainsFunc(r.Waves, hasFrozenGroup) {
 		lines = append(lines, fmt.Sprintf("To take back frozen groups, too, run: fanoutctl rollout rollback %s --frozen", id))
 	}
 
@@ -194,8 +212,11 @@ func (r Rollout) rollbackHints(id string) (lines []string) {
 		lines = append(lines, fmt.Sprintf("Groups that had rollout %s show its images again.", Clean(r.HalfWay[0])),
 			"To take them back, too, run: fanoutctl rollout rollback "+Clean(r.HalfWay[0]))
 	}
-	if i := slices.IndexFunc(r.Refs, func(x RolloutRef) bool { return x.SupersededBy != "" && !x.Shared }); i >= 0 {
-		lines = append(lines, fmt.Sprintf("%s stayed as rollout %s had left it: fanoutctl rollout show %[2]s", Clean(r.Refs[i].Ref), Clean(r.Refs[i].SupersededBy)))
+
+	isTakenOver := func(ref RolloutRef) bool { return ref.SupersededBy != "" && !ref.Shared }
+	if i := slices.IndexFunc(r.Refs, isTakenOver); i >= 0 {
+		lines = append(lines, fmt.Sprintf("%s stayed as rollout %s had left it: fanoutctl rollout show %[2]s",
+			Clean(r.Refs[i].Ref), Clean(r.Refs[i].SupersededBy)))
 	}
 	return lines
 }
@@ -227,11 +248,13 @@ func (r Rollout) wavesText(style Style) string {
 			note += wrap(n, 4, textWidth)
 		}
 		notes = append(notes, note)
-		for _, f := range foldGroups(w.Groups) {
-			rows = append(rows, r.foldedRow(w, f))
-			notes = append(notes, f.note(6)+wrap(r.workloadsNote(f.groups...), 6, textWidth))
+
+		for _, row := range foldGroups(w.Groups) {
+			rows = append(rows, r.groupCells(w, row))
+			notes = append(notes, row.note(6)+wrap(r.workloadsNote(row.groups...), 6, textWidth))
 		}
 	}
+
 	return insertNotes(table(style.unlimited(), []string{"WAVE / GROUP", "PHASE", "SINCE", "NOTE"}, rows), notes)
 }
 
@@ -247,24 +270,28 @@ func insertNotes(table string, notes []string) string {
 	return b.String()
 }
 
-func (r Rollout) foldedRow(w RolloutWave, f groupRow) []cell {
-	if len(f.groups) > 1 {
-		return []cell{plain("  " + Plural(len(f.groups), "group")), phaseCell(f.phase), plain(""), plain("")}
+// groupCells returns the cells of a row for one group of a wave, or for several groups that are combined.
+func (r Rollout) groupCells(wave RolloutWave, row groupRow) []cell {
+	if len(row.groups) > 1 {
+		return []cell{plain("  " + Plural(len(row.groups), "group")), phaseCell(row.phase), plain(""), plain("")}
 	}
-	g := f.groups[0]
+
+	group := row.groups[0]
 	note := ""
 	switch {
-	case slices.Contains(r.Awaited, g.Group):
+	case slices.Contains(r.Awaited, group.Group):
 		note = "the wave waits for it"
-	case g.Phase == catalog.GroupRunning || g.Phase == catalog.GroupStaging:
-		waits := r.Phase == catalog.RolloutPaused && g.Phase == catalog.GroupStaging // its deadline starts again when the rollout is resumed
-		if w.DeadlineSeconds > 0 && !waits {
-			note = countdownText("deadline", durationOf(w.DeadlineSeconds-g.WaitedSeconds))
+	case group.Phase == catalog.GroupRunning || group.Phase == catalog.GroupStaging:
+		// The deadline of a staging group starts again when a paused rollout is resumed.
+		isDeadlineSuspended := r.Phase == catalog.RolloutPaused && group.Phase == catalog.GroupStaging
+		if wave.DeadlineSeconds > 0 && !isDeadlineSuspended {
+			note = countdownText("deadline", durationOf(wave.DeadlineSeconds-group.WaitedSeconds))
 		}
-	case g.Attempts > 1:
-		note = fmt.Sprintf("released %s", Times(g.Attempts))
+	case group.Attempts > 1:
+		note = fmt.Sprintf("released %s", Times(group.Attempts))
 	}
-	return []cell{plain("  " + g.Group), phaseCell(g.Phase), plain(ago(r.AsOf, g.Since)), plain(note)}
+
+	return []cell{plain("  " + group.Group), phaseCell(group.Phase), plain(ago(r.AsOf, group.Since)), plain(note)}
 }
 
 // countdownText describes the time that is left until an event, such as "deadline in 5m" or "deadline passed".
@@ -304,22 +331,29 @@ func (w RolloutWave) progressText() string {
 // waveNotes returns the notes below the row of a wave: its reason, its exceptions, its gates, its window and
 // its soak time.
 func (r Rollout) waveNotes(wave RolloutWave) (notes []string) {
-	hasEnded := slices.Contains([]string{catalog.WaveSucceeded, catalog.WaveFailed, catalog.WaveSkipped}, wave.Phase) || r.Over()
-	inHeader := r.Reason == wave.Reason || r.Reason == "wave "+wave.Name+": "+wave.Reason
-	if wave.Reason != "" && !inHeader {
-		notes = append(notes, wave.Reason)
-	}
+	endPhases := []string{catalog.WaveSucceeded, catalog.WaveFailed, catalog.WaveSkipped}
+	hasEnded := slices.Contains(endPhases, wave.Phase) || r.Over()
 	addGates := func(when string) {
 		for _, g := range wave.Gates {
-			if g.When == when && (!hasEnded || g.Result != "pending") {
+			isNeverReached := hasEnded && g.Result == "pending"
+			if g.When == when && !isNeverReached {
 				notes = append(notes, g.text())
 			}
 		}
 	}
-	for _, x := range wave.Exceptions {
-		notes = append(notes, fmt.Sprintf("continues past %s, by %s: %s", x.Past, cmp.Or(x.By, "an unknown user"), x.Reason))
+
+	// The header already has the wave's reason if that is also the reason of the rollout.
+	inHeader := r.Reason == wave.Reason || r.Reason == "wave "+wave.Name+": "+wave.Reason
+	if wave.Reason != "" && !inHeader {
+		notes = append(notes, wave.Reason)
 	}
-	addGates("before") // the notes are in the order in which things happen
+	for _, x := range wave.Exceptions {
+		notes = append(notes, fmt.Sprintf("continues past %s, by %s: %s",
+			x.Past, cmp.Or(x.By, "an unknown user"), x.Reason))
+	}
+
+	// The other notes are in the order in which the steps happen.
+	addGates("before")
 	if !hasEnded {
 		notes = append(notes, r.windowAndSoakNotes(wave)...)
 	}
@@ -332,6 +366,7 @@ func (r Rollout) waveNotes(wave RolloutWave) (notes []string) {
 func (r Rollout) windowAndSoakNotes(wave RolloutWave) (notes []string) {
 	switch {
 	case len(wave.Window) == 0:
+		// The wave has no window.
 	case wave.WindowNext == nil:
 		notes = append(notes, "window "+strings.Join(wave.Window, ", ")+" never opens")
 	case r.AsOf != nil && !wave.WindowNext.After(*r.AsOf):
@@ -348,8 +383,10 @@ func (r Rollout) windowAndSoakNotes(wave RolloutWave) (notes []string) {
 
 	switch {
 	case wave.SoakSeconds <= 0:
+	// The wave has no soak time.
 	case wave.SoakStopped:
-		notes = append(notes, fmt.Sprintf("%s after %s of %s", soakStoppedText, span(durationOf(wave.SoakedSeconds)), span(durationOf(wave.SoakSeconds))))
+		notes = append(notes, fmt.Sprintf("%s after %s of %s", soakStoppedText,
+			span(durationOf(wave.SoakedSeconds)), span(durationOf(wave.SoakSeconds))))
 	case wave.Phase == catalog.WaveSoaking:
 		notes = append(notes, fmt.Sprintf("soak time %s, %s left", span(durationOf(wave.SoakSeconds)),
 			span(durationOf(max(wave.SoakSeconds-wave.SoakedSeconds, 0)))))
@@ -382,7 +419,7 @@ func windowNext(w *catalogv1.Window, zone string, now *time.Time) *time.Time {
 	}
 	tz, err := time.LoadLocation(zone)
 	if err != nil {
-		return nil // this machine doesn't know the time zone
+		return nil // This machine has no data for the time zone.
 	}
 
 	next := plan.Next(w, tz, *now)
@@ -393,24 +430,13 @@ func windowNext(w *catalogv1.Window, zone string, now *time.Time) *time.Time {
 	return &next
 }
 
+// text describes the gate and its state in one line.
 func (g RolloutGate) text() string {
 	text := g.When + " the wave: "
 	if g.Kind == "approval" {
-		switch g.Result {
-		case "waiting":
-			text += "waiting for approval"
-		case "passed":
-			text += "approved by " + cmp.Or(g.By, "an unknown user")
-		case "failed":
-			text += "rejected by " + cmp.Or(g.By, "an unknown user")
-		default:
-			text += "approval"
-		}
-		if g.Detail != "" {
-			text += ": " + g.Detail
-		}
-		return text
+		return text + g.approvalText()
 	}
+
 	text += g.title()
 	if g.Result == "pending" {
 		return strings.TrimSuffix(text+": "+g.Detail, ": ")
@@ -429,7 +455,8 @@ func (g RolloutGate) text() string {
 	text += g.Metric.progressText(g.Detail)
 	if g.Detail != "" {
 		text += ", last response: " + g.Detail
-		if g.TookSeconds > 0 && g.Metric == nil { // an answer matters, not its delay
+		// For a check with conditions, the answer matters and not how long it took.
+		if g.TookSeconds > 0 && g.Metric == nil {
 			text += " in " + durationOf(g.TookSeconds).Round(time.Millisecond).String()
 		}
 	}
@@ -439,7 +466,25 @@ func (g RolloutGate) text() string {
 	return text
 }
 
-// groupRow are groups that share a line.
+// approvalText describes the state of a gate of the kind "approval".
+func (g RolloutGate) approvalText() string {
+	text := "approval"
+	switch g.Result {
+	case "waiting":
+		text = "waiting for approval"
+	case "passed":
+		text = "approved by " + cmp.Or(g.By, "an unknown user")
+	case "failed":
+		text = "rejected by " + cmp.Or(g.By, "an unknown user")
+	}
+
+	if g.Detail != "" {
+		text += ": " + g.Detail
+	}
+	return text
+}
+
+// groupRow is a row in the table of waves. It has one group, or many groups with the same phase, reason and health.
 type groupRow struct {
 	phase, reason string
 	groups        []RolloutGroup
@@ -456,7 +501,7 @@ func (f groupRow) note(indent int) string {
 	for _, g := range f.groups {
 		names = append(names, g.Group)
 	}
-	return wrap(shortList(names, 3), indent, textWidth) + wrap(f.reason, indent, textWidth)
+	return wrap(shortList(names, maxExampleGroups), indent, textWidth) + wrap(f.reason, indent, textWidth)
 }
 
 // shortList joins names with commas. Of a long list, it keeps the first limit names and counts the others. If
@@ -565,21 +610,31 @@ func (r Rollout) Changes(old *Rollout) (lines []string) {
 			}
 		}
 	}
+
+	// A wave or a group that appears for the first time is not worth a line while it is still pending.
 	for _, w := range r.Waves {
-		if was, ok := oldWaves[w.Name]; was.Phase != w.Phase && (ok || w.Phase != catalog.WavePending) {
+		oldWave, isKnownWave := oldWaves[w.Name]
+		isNewPendingWave := !isKnownWave && w.Phase == catalog.WavePending
+		if oldWave.Phase != w.Phase && !isNewPendingWave {
 			add("wave %s: %s%s", w.Name, w.Phase, reasonSuffix(w.Reason))
 		}
+
 		for _, g := range w.Groups {
-			was, known := oldGroups[g.Group]
-			if change := r.groupChange(was, g); change != "" && (known || g.Phase != catalog.GroupPending) {
+			oldGroup, isKnownGroup := oldGroups[g.Group]
+			isNewPendingGroup := !isKnownGroup && g.Phase == catalog.GroupPending
+			if change := r.groupChange(oldGroup, g); change != "" && !isNewPendingGroup {
 				add("%s: %s", g.Group, change)
 			}
 		}
-		if change := soakChange(oldWaves[w.Name], w); change != "" && r.Phase != catalog.RolloutPaused {
+
+		if change := soakChange(oldWave, w); change != "" && r.Phase != catalog.RolloutPaused {
 			add("wave %s: %s", w.Name, change)
 		}
 	}
-	if old == nil || old.Phase != r.Phase || old.Reason != r.Reason && r.Reason != "" {
+
+	hasNewPhase := old == nil || old.Phase != r.Phase
+	hasNewReason := old != nil && old.Reason != r.Reason && r.Reason != ""
+	if hasNewPhase || hasNewReason {
 		text := r.Phase
 		if wave := r.waveText(); wave != "" && !r.Over() {
 			text += ", wave " + wave
