@@ -99,82 +99,82 @@ func (c *Client) newCall(ctx context.Context, method string, req any) (_ *routed
 	return call, nil
 }
 
-func (k *routedCall) member() *member {
-	if k.choice == nil {
-		return k.client.first
+func (c *routedCall) member() *member {
+	if c.choice == nil {
+		return c.client.first
 	}
-	return k.choice.member
+	return c.choice.member
 }
 
-func (k *routedCall) request() any {
-	if k.member() == k.client.first {
-		return k.req
+func (c *routedCall) request() any {
+	if c.member() == c.client.first {
+		return c.req
 	}
-	return withFailover(k.req)
+	return withFailover(c.req)
 }
 
 // startAttempt returns the context of the next attempt. A repeatable call ends when its member is replaced. Any other keeps
 // waiting, since only that member's answer can tell what has happened.
-func (k *routedCall) startAttempt(ctx context.Context) (_ context.Context, done func()) {
-	k.attempts++
+func (c *routedCall) startAttempt(ctx context.Context) (_ context.Context, done func()) {
+	c.attempts++
 	ctx, cancel := context.WithCancel(ctx)
-	if k.choice != nil && k.repeatable {
-		stop := context.AfterFunc(k.choice.tenure, cancel)
+	if c.choice != nil && c.repeatable {
+		stop := context.AfterFunc(c.choice.tenure, cancel)
 		context.AfterFunc(ctx, func() { stop() })
 	}
 	return ctx, cancel
 }
 
 // attemptError returns the error of an attempt as the caller gets it.
-func (k *routedCall) attemptError(ctx context.Context, err error) error {
-	replaced := k.choice != nil && k.choice.tenure.Err() != nil
+func (c *routedCall) attemptError(ctx context.Context, err error) error {
+	replaced := c.choice != nil && c.choice.tenure.Err() != nil
 	if replaced && ctx.Err() == nil && status.Code(err) == codes.Canceled {
 		err = errReplaced
 	}
-	err = k.member().wrapError(err)
-	if isAboutOneAgent(k.req) && IsUnavailable(err) && k.client.hasSeveralMembers() {
-		return k.client.suggestOtherMembers(err)
+	err = c.member().wrapError(err)
+	if isAboutOneAgent(c.req) && IsUnavailable(err) && c.client.hasSeveralMembers() {
+		return c.client.suggestOtherMembers(err)
 	}
 	return err
 }
 
 // prepareRetry chooses the member for another attempt. If there is to be none, it returns the error of the call.
-func (k *routedCall) prepareRetry(ctx context.Context, err error) error {
-	err = k.attemptError(ctx, err)
-	if k.choice == nil || !IsUnavailable(err) || !k.client.hasSeveralMembers() {
+func (c *routedCall) prepareRetry(ctx context.Context, err error) error {
+	err = c.attemptError(ctx, err)
+	if c.choice == nil || !IsUnavailable(err) || !c.client.hasSeveralMembers() {
 		return err
 	}
 	if isAgentAnswer(err) {
 		// A ready member gets a second attempt, since its leader may just have failed. If it refuses again, something
 		// else is unavailable, such as a site. One that is not ready was chosen because none is.
-		if k.lastRefusedBy == k.choice.member || k.choice.err != nil {
+		if c.lastRefusedBy == c.choice.member || c.choice.err != nil {
 			return err
 		}
-		k.lastRefusedBy = k.choice.member
+		c.lastRefusedBy = c.choice.member
 	}
-	if k.attempts == maxAttempts {
+	if c.attempts == maxAttempts {
 		return err
 	}
-	next, err := k.client.choose(ctx, k.choice)
+	next, err := c.client.choose(ctx, c.choice)
 	if err == nil {
-		k.choice = next
+		c.choice = next
 	}
 	return err
 }
 
 // unknownOutcomeError returns the error of a change that was sent. Unless the agent has refused it, it may have been made.
-func (k *routedCall) unknownOutcomeError(ctx context.Context, err error) error {
+func (c *routedCall) unknownOutcomeError(ctx context.Context, err error) error {
 	if errors.Is(context.Cause(ctx), ErrNoAnswer) {
 		err = errNoResponse
 	}
-	err = k.member().wrapError(err)
+	err = c.member().wrapError(err)
 	if !IsUnavailable(err) {
 		return err
 	}
 	return &advice.Problem{
-		What: k.client.Explain(err).Error(),
+		What: c.client.Explain(err).Error(),
 		Err:  err,
-		Hint: "The change may have been made anyway, so it was not sent again. To check, run: " + checkCommand(k.method),
+		Hint: "The change may have been made anyway, so it was not sent again. To check, run: " + checkCommand(c.method),
 	}
 }
 
