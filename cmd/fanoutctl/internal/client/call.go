@@ -17,31 +17,34 @@ const ResponseTimeout = 30 * time.Second
 // ErrNoAnswer means that an agent is connected but doesn't respond.
 var ErrNoAnswer = errors.New("no answer")
 
-// Call calls a method of the agent. It returns ErrNoAnswer if the answer takes longer than Silence.
+// Call calls a unary method of the agent. It returns ErrNoAnswer if the answer takes longer than
+// ResponseTimeout.
 func Call[Req, Resp any](ctx context.Context,
 	method func(context.Context, *Req, ...grpc.CallOption) (*Resp, error), req *Req,
 ) (*Resp, error) {
 	return CallWithin(ctx, ResponseTimeout, method, req)
 }
 
-// CallWithin is Call with another limit.
+// CallWithin is like Call, but waits for the given timeout instead of ResponseTimeout.
 func CallWithin[Req, Resp any](ctx context.Context, timeout time.Duration,
 	method func(context.Context, *Req, ...grpc.CallOption) (*Resp, error), req *Req,
 ) (*Resp, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, ErrNoAnswer)
 	defer cancel()
+
 	resp, err := method(ctx, req)
 	return resp, mapNoAnswer(ctx, err)
 }
 
-// Invoke is Call for a method that is given by its full name.
+// Invoke is like Call, but takes the full gRPC name of the method, and decodes the answer into resp.
 func (c *Client) Invoke(ctx context.Context, method string, req, resp any) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, ResponseTimeout, ErrNoAnswer)
 	defer cancel()
 	return mapNoAnswer(ctx, router{c}.Invoke(ctx, method, req, resp))
 }
 
-// ReceiveOne returns the answer of a method that can watch, for a request that does not.
+// ReceiveOne calls a streaming method and returns its last message. It is meant for a method that can watch
+// for changes, with a request that asks for no watch and so gets a single answer.
 func ReceiveOne[Req, Resp any](ctx context.Context,
 	method func(context.Context, *Req, ...grpc.CallOption) (grpc.ServerStreamingClient[Resp], error), req *Req,
 ) (answer *Resp, err error) {
@@ -52,14 +55,16 @@ func ReceiveOne[Req, Resp any](ctx context.Context,
 	return answer, err
 }
 
-// ReceiveEach calls a method that answers with a stream, and calls f for each message. It returns ErrNoAnswer if a
-// message takes longer than limit; 0 means no limit.
+// ReceiveEach calls a streaming method, and passes each message to handle. It stops at the first error of
+// handle, and returns that error. It returns ErrNoAnswer if a message takes longer than timeout. A timeout of
+// 0 means no limit.
 func ReceiveEach[Req, Resp any](ctx context.Context, timeout time.Duration,
 	method func(context.Context, *Req, ...grpc.CallOption) (grpc.ServerStreamingClient[Resp], error), req *Req,
 	handle func(*Resp) error,
 ) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	if timeout > 0 {
 		timer := time.AfterFunc(timeout, func() { cancel(ErrNoAnswer) })
 		defer timer.Stop()
@@ -70,10 +75,12 @@ func ReceiveEach[Req, Resp any](ctx context.Context, timeout time.Duration,
 			return inner(msg)
 		}
 	}
+
 	stream, err := method(ctx, req)
 	if err != nil {
 		return mapNoAnswer(ctx, err)
 	}
+
 	for {
 		msg, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
@@ -88,7 +95,8 @@ func ReceiveEach[Req, Resp any](ctx context.Context, timeout time.Duration,
 	}
 }
 
-// mapNoAnswer replaces the error of a call that was canceled because the agent did not respond.
+// mapNoAnswer returns ErrNoAnswer in place of err if the call was canceled because the agent did not respond.
+// An error that already has an explanation for the user is returned unchanged.
 func mapNoAnswer(ctx context.Context, err error) error {
 	explained := errors.As(err, new(*advice.Problem))
 	if err != nil && !explained && errors.Is(context.Cause(ctx), ErrNoAnswer) {

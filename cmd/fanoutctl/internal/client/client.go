@@ -26,15 +26,15 @@ import (
 )
 
 const (
-	// ConnectTimeout is the time limit for a connection.
+	// ConnectTimeout is the default time limit for establishing a connection.
 	ConnectTimeout = 5 * time.Second
 	// tlsCheckTimeout is the time limit of the check whether an agent requires TLS.
 	tlsCheckTimeout = 2 * time.Second
-	// maxMessageSize is enough for a tree with about 10,000 sites.
+	// maxMessageSize is the limit for a response, in bytes. It is enough for a tree with about 10,000 sites.
 	maxMessageSize = 64 << 20
 )
 
-// Address is the address of an agent: HOST:PORT or the path of a unix socket.
+// Address is the address of an agent: HOST:PORT or the path of a unix socket. Exactly one field is set.
 type Address struct {
 	HostPort string
 	Socket   string
@@ -53,6 +53,7 @@ func ParseAddress(text string) (Address, error) {
 		}
 		return Address{Socket: abs}, nil
 	}
+
 	if strings.Contains(text, "/") {
 		return Address{}, fmt.Errorf("server %q is not valid; use HOST:PORT, or unix:PATH for a socket", text)
 	}
@@ -66,10 +67,10 @@ func ParseAddress(text string) (Address, error) {
 	return Address{HostPort: text}, nil
 }
 
-// Addresses are those of a group's members, the preferred one first.
+// Addresses lists the addresses of a group's members. The preferred member comes first.
 type Addresses []Address
 
-// ParseAddresses parses unix:PATH, or a comma-separated list of HOST:PORT.
+// ParseAddresses parses unix:PATH, or a comma-separated list of HOST:PORT. It drops duplicates.
 func ParseAddresses(list string) (all Addresses, err error) {
 	for _, text := range userconf.SplitServers(list) {
 		if text == "" {
@@ -82,6 +83,7 @@ func ParseAddresses(list string) (all Addresses, err error) {
 		if addr.Socket != "" && len(all) > 0 {
 			return nil, fmt.Errorf("server %q has a socket in a list; use unix:PATH alone, or HOST:PORT,HOST:PORT", list)
 		}
+
 		if !slices.Contains(all, addr) {
 			all = append(all, addr)
 		}
@@ -144,8 +146,9 @@ type DialFunc func(ctx context.Context, network, addr string) (net.Conn, error)
 
 // Login identifies the user by a token.
 type Login struct {
-	CAFile, TrustDomain string // of the agents that may get the token
-	// Token returns a valid token, or "" to find out where to log in.
+	// CAFile and TrustDomain identify the agents to which the token may be sent.
+	CAFile, TrustDomain string
+	// Token returns a valid token. It returns "" if the caller only wants to ask the agent where to log in.
 	Token func(context.Context) (string, error)
 }
 
@@ -161,7 +164,7 @@ func (l *Login) GetRequestMetadata(ctx context.Context, _ ...string) (map[string
 // RequireTransportSecurity implements credentials.PerRPCCredentials.
 func (l *Login) RequireTransportSecurity() bool { return true }
 
-// isPlaintext reports whether the connection has no TLS.
+// isPlaintext reports whether the connections are made without TLS.
 func (c *Config) isPlaintext() bool { return c.Identity == nil && c.Login == nil && c.Reporter == "" }
 
 // Client is a client of a group. It connects with the first call, and is safe for concurrent use.
@@ -177,8 +180,12 @@ type Client struct {
 	choosing wait.Lock              // held to change current
 	current  atomic.Pointer[choice] // nil until a member is chosen
 
-	mu      sync.Mutex
-	members map[Address]*member // also those that are forgotten, since calls may still use them
+	// mu guards the fields below.
+	mu sync.Mutex
+	// members has the member at each address. It keeps the members whose addresses were dropped from learned,
+	// since calls may still use their connections.
+	members map[Address]*member
+	// learned has the addresses that the group has reported last.
 	learned Addresses
 }
 
@@ -196,21 +203,25 @@ func New(cfg Config) (*Client, error) {
 	if cfg.isPlaintext() {
 		cfg.Proxy = nil
 	}
+
 	c := &Client{cfg: cfg, members: map[Address]*member{}}
 	c.AdminServiceClient = adminv1.NewAdminServiceClient(router{c})
 	c.lifetime, c.endLifetime = context.WithCancel(context.Background())
+
 	for _, addr := range cfg.Servers {
 		if err := c.addMember(addr); err != nil {
 			_ = c.Close()
 			return nil, err
 		}
 	}
+
 	c.first = c.members[cfg.Servers[0]]
 	c.setLearned(cfg.Known.Addresses)
 	return c, nil
 }
 
-// addMember adds the member at an address, unless it is there. After New, the caller holds c.mu.
+// addMember creates the member for an address, unless it exists. Once New has returned, the caller must hold
+// c.mu.
 func (c *Client) addMember(addr Address) error {
 	if c.members[addr] != nil {
 		return nil
@@ -222,8 +233,9 @@ func (c *Client) addMember(addr Address) error {
 	return err
 }
 
-// checkAgent decides about the certificate that answers at a member's address. At a learned address, any member of the
-// group may answer, since the group may replace its machines.
+// checkAgent returns an error if id, the identity in the certificate at a member's address, is not acceptable.
+// Config.Allow applies only to the configured addresses. At a learned address, any member of the group may
+// answer, since the group may replace its machines.
 func (c *Client) checkAgent(m *member, id identity.ID) error {
 	if !id.IsSite() {
 		return fmt.Errorf("%s is not an agent", id)
@@ -243,6 +255,7 @@ func (c *Client) Seed() seedv1.SeedServiceClient { return seedv1.NewSeedServiceC
 func (c *Client) Close() (err error) {
 	c.endLifetime()
 	c.monitoring.Wait()
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, m := range c.members {
@@ -254,6 +267,7 @@ func (c *Client) Close() (err error) {
 // Server returns the address of the agent that gets the calls.
 func (c *Client) Server() Address { return c.currentMember().addr }
 
+// currentMember returns the member that gets the calls, or the first configured member if none is chosen yet.
 func (c *Client) currentMember() *member {
 	if current := c.current.Load(); current != nil {
 		return current.member

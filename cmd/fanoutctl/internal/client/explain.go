@@ -23,12 +23,14 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
+// errNotLoopback means that a connection without TLS has reached another machine.
 var errNotLoopback = errors.New("not a loopback address")
 
-// IsUnavailable reports whether the connection was lost or failed, so that a retry may help.
+// IsUnavailable reports whether err has the gRPC code UNAVAILABLE. The connection was then lost or has failed,
+// or the agent can't answer now, so a retry may help.
 func IsUnavailable(err error) bool { return status.Code(unwrapStatus(err)) == codes.Unavailable }
 
-// unwrapStatus returns the gRPC error in a Problem.
+// unwrapStatus returns the gRPC error that an advice.Problem wraps. It returns any other error unchanged.
 func unwrapStatus(err error) error {
 	var p *advice.Problem
 	if errors.As(err, &p) && p.Err != nil {
@@ -37,7 +39,8 @@ func unwrapStatus(err error) error {
 	return err
 }
 
-// Explain converts the error of a call to a Problem. Other errors are returned unchanged.
+// Explain converts the gRPC error of a call to an advice.Problem, which describes what has happened and what
+// the user can do. Other errors are returned unchanged.
 func (c *Client) Explain(err error) error {
 	var p *advice.Problem
 	if err == nil || errors.As(err, &p) {
@@ -47,11 +50,14 @@ func (c *Client) Explain(err error) error {
 	if !ok {
 		return err
 	}
+
+	// The error may come from a member other than the current one.
 	target := c.currentMember()
 	if failed, ok := errors.AsType[*memberError](err); ok {
 		target = failed.member
 		err = failed.error
 	}
+
 	server := target.addr.String()
 	message := screen.Clean(callStatus.Message())
 	problem := func(what, hint string) error { return &advice.Problem{What: what, Hint: hint, Err: err} }
@@ -60,6 +66,7 @@ func (c *Client) Explain(err error) error {
 			return problem(message, "What to do: "+screen.Clean(t.GetMend())) // the agent knows what to do
 		}
 	}
+
 	switch callStatus.Code() {
 	case codes.Unavailable:
 		return target.explainUnavailable(server, err)
@@ -87,7 +94,8 @@ func (c *Client) Explain(err error) error {
 	return problem("the agent at "+server+" failed ("+callStatus.Code().String()+"): "+message, "Check its log.")
 }
 
-// explainUnavailable describes a call that got no answer, or that the agent can't answer now.
+// explainUnavailable explains an error with the code UNAVAILABLE: either the agent can't answer now, or the
+// connection has failed. server is the member's address as the user sees it.
 func (m *member) explainUnavailable(server string, err error) error {
 	problem := func(what, hint string) error { return &advice.Problem{What: what, Hint: hint, Err: err} }
 	message := screen.Clean(wording.Of(err))
@@ -105,6 +113,8 @@ func (m *member) explainUnavailable(server string, err error) error {
 		otherGroup   *otherGroupError
 	)
 	handshakeFailed := errors.Is(cause, callerr.ErrClosed) || errors.Is(cause, callerr.ErrProtocol)
+
+	// A cause may match several cases, so the more specific cases come first.
 	switch {
 	case errors.Is(cause, reporter.ErrUnknownToken):
 		return problem("the agent at "+server+" does not know this token", unknownTokenHint)
@@ -157,17 +167,19 @@ func (m *member) explainUnavailable(server string, err error) error {
 	return problem("can't reach the agent at "+server+": "+message, "Check that fanoutd is running there and that no other program uses that address.")
 }
 
-// speaksTLS reports whether the server responds to a TLS handshake with TLS. There is no other way to find
-// out: an agent that requires TLS closes other connections, but so does a proxy without its agent. Nothing
-// else is sent on this connection.
+// speaksTLS reports whether the server responds to a TLS handshake with TLS. There is no other way to find out
+// whether it requires TLS: an agent that requires TLS closes other connections, but so does a proxy whose
+// agent is down. Only the handshake is sent on this connection.
 func (m *member) speaksTLS() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), tlsCheckTimeout)
 	defer cancel()
+
 	raw, err := m.dialOnce(ctx)
 	if err != nil {
 		return false
 	}
 	defer raw.Close()
+
 	// The certificate doesn't matter, because no data is sent.
 	conn := tls.Client(raw, &tls.Config{
 		InsecureSkipVerify: true,
@@ -185,8 +197,10 @@ func isTimeout(err error) bool {
 	return errors.As(err, &n) && n.Timeout()
 }
 
-// readyCheckHint follows the advice for an agent that does not listen.
+// readyCheckHint is appended to the hint for an agent that does not listen, since the agent may still be
+// starting.
 const readyCheckHint = " If it runs, 'fanoutd --config FILE --ready' says what it waits for."
 
+// unknownTokenHint is the hint for a reporter whose token the agent has rejected.
 const unknownTokenHint = "It was deleted, or is for another group, or the group has lost its data. Compare it with " +
 	"reporter.tokenFile of the agent, or create a new one: fanoutctl token create --reporter NAME --group GROUP"

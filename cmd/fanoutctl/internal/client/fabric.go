@@ -14,7 +14,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// PartialAnswerError returns an error if the agent has answered without the root of its group. noRoot is its reason.
+// PartialAnswerError returns the error for an answer that the agent has given without the leader of its group,
+// and that may therefore be incomplete. noLeaderReason is the reason from that answer. If it is empty, the
+// answer is complete, and the result is nil.
 func PartialAnswerError(noLeaderReason string) error {
 	if noLeaderReason == "" {
 		return nil
@@ -22,9 +24,10 @@ func PartialAnswerError(noLeaderReason string) error {
 	return errors.New("the output shows only what this agent knows itself: " + screen.Clean(noLeaderReason))
 }
 
-// Fabric implements replication.Fabric with calls to an agent. That interface describes the methods.
+// Fabric implements replication.Fabric with calls to an agent.
 type Fabric struct{ Agent *Client }
 
+// Tree returns all groups and sites. It fails if the agent can't reach the leader of its group.
 func (f Fabric) Tree(ctx context.Context) (tree *adminv1.TreeResponse, err error) {
 	err = ReceiveEach(ctx, ResponseTimeout, f.Agent.Tree, &adminv1.TreeRequest{}, func(r *adminv1.TreeResponse) error {
 		tree = r
@@ -33,10 +36,12 @@ func (f Fabric) Tree(ctx context.Context) (tree *adminv1.TreeResponse, err error
 	return tree, err
 }
 
+// Group returns the settings and subscriptions of the group with the given path.
 func (f Fabric) Group(ctx context.Context, path string) (*adminv1.DescribeResponse, error) {
 	return Call(ctx, f.Agent.Describe, &adminv1.DescribeRequest{Name: "group/" + path})
 }
 
+// Images returns the refs of the images in the catalog.
 func (f Fabric) Images(ctx context.Context) (refs []catalog.Ref, err error) {
 	err = ReceiveEach(ctx, ResponseTimeout, f.Agent.Images, &adminv1.ImagesRequest{}, func(r *adminv1.ImagesResponse) error {
 		ref, err := catalog.ParseRef(r.GetRef())
@@ -46,11 +51,13 @@ func (f Fabric) Images(ctx context.Context) (refs []catalog.Ref, err error) {
 	return refs, err
 }
 
+// Access returns the table with the grants and takeovers.
 func (f Fabric) Access(ctx context.Context) (*catalogv1.Access, error) {
 	r, err := Call(ctx, f.Agent.Access, &adminv1.AccessRequest{})
 	return r.GetAccess(), err
 }
 
+// Pending calls handlePage with each page of the refs that a site has reported as different from the catalog.
 func (f Fabric) Pending(ctx context.Context, site string, handlePage func(*adminv1.PendingResponse)) error {
 	req := &adminv1.PendingRequest{Site: site, All: true}
 	return ReceiveEach(ctx, ResponseTimeout, f.Agent.Pending, req, func(r *adminv1.PendingResponse) error {
@@ -59,9 +66,12 @@ func (f Fabric) Pending(ctx context.Context, site string, handlePage func(*admin
 	})
 }
 
+// ServedDigests returns the digest that the registry of a site serves now for each ref. It omits the refs that
+// were not looked up in the registry.
 func (f Fabric) ServedDigests(ctx context.Context, site string, refs []string) (map[string]string, error) {
 	// With a nonce, the site asks its registry.
 	resp, err := Call(ctx, f.Agent.Receipts, &adminv1.ReceiptsRequest{Site: site, Refs: refs, Nonce: []byte(rand.Text())})
+
 	served := map[string]string{}
 	for _, receipt := range resp.GetReceipts() {
 		if receipt.GetAsked() {
@@ -71,9 +81,12 @@ func (f Fabric) ServedDigests(ctx context.Context, site string, refs []string) (
 	return served, err
 }
 
+// Publish publishes the image that the registries of headquarters serve for a ref. It does not wait for the
+// delivery. A ref that is deleted or in a rollout is skipped without an error.
 func (f Fabric) Publish(ctx context.Context, ref catalog.Ref) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	stream, err := f.Agent.Publish(ctx, &adminv1.PublishRequest{Ref: ref.String()})
 	if err == nil {
 		_, err = stream.Recv() // now it is published; later messages are about its copies
@@ -84,11 +97,14 @@ func (f Fabric) Publish(ctx context.Context, ref catalog.Ref) error {
 	return err
 }
 
+// TakeOver lets sites in shadow mode deliver repositories, in place of Harbor's replication rule with the
+// given name.
 func (f Fabric) TakeOver(ctx context.Context, name string, sites, repositories []string) error {
 	_, err := Call(ctx, f.Agent.TakeOver, &adminv1.TakeOverRequest{Rule: name, Sites: sites, Repositories: repositories})
 	return err
 }
 
+// GiveBack ends the takeover of the replication rule with the given name.
 func (f Fabric) GiveBack(ctx context.Context, name string) error {
 	_, err := Call(ctx, f.Agent.TakeOver, &adminv1.TakeOverRequest{Rule: name, Undo: true})
 	return err

@@ -21,7 +21,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// member is the connection to one address. It connects with the first call.
+// member is the connection to the agent at one address. It connects with the first call.
 type member struct {
 	addr      Address
 	cfg       *Config
@@ -29,8 +29,9 @@ type member struct {
 	tcpDialer *proxydial.Dialer
 }
 
-// newMember rejects an address that requires TLS if there is no identity. allow decides about the agent that answers,
-// before anything is sent to it.
+// newMember returns the member for an address. It rejects an address that requires TLS if cfg has no identity.
+// allow is called during the TLS handshake with the identity of the agent, and can reject that agent before
+// anything is sent to it.
 func newMember(cfg *Config, addr Address, allow func(*member, identity.ID) error) (*member, error) {
 	if cfg.isPlaintext() && !addr.Loopback() {
 		return nil, &advice.Problem{
@@ -39,6 +40,7 @@ func newMember(cfg *Config, addr Address, allow func(*member, identity.ID) error
 			Usage: true,
 		}
 	}
+
 	m := &member{addr: addr, cfg: cfg, tcpDialer: proxydial.New(cfg.Proxy, cfg.Dial)}
 	accept := func(id identity.ID) error { return allow(m, id) }
 	creds := insecure.NewCredentials()
@@ -79,7 +81,7 @@ func newMember(cfg *Config, addr Address, allow func(*member, identity.ID) error
 	return m, nil
 }
 
-// memberError is the error of a call, with the member to which it went.
+// memberError is the error of a call, together with the member that the call was sent to.
 type memberError struct {
 	error
 	member *member
@@ -90,8 +92,11 @@ func (e *memberError) Unwrap() error { return e.error }
 // GRPCStatus returns the status of the call, for package status.
 func (e *memberError) GRPCStatus() *status.Status { return status.Convert(e.error) }
 
+// wrapError records in err that the call was sent to this member.
 func (m *member) wrapError(err error) error { return &memberError{err, m} }
 
+// targetName returns the name of the server for gRPC. The name does not decide where the connection goes:
+// member.dial does.
 func targetName(a Address) string {
 	if a.Socket != "" {
 		return "localhost"
@@ -99,20 +104,26 @@ func targetName(a Address) string {
 	return a.HostPort
 }
 
+// dial is the dialer for gRPC. It connects to the member's address within the configured timeout.
 func (m *member) dial(ctx context.Context, _ string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, m.cfg.ConnectTimeout)
 	defer cancel()
 	return m.dialOnce(ctx)
 }
 
+// dialOnce connects to the member's address. Without TLS, it rejects a connection that has reached another
+// machine.
 func (m *member) dialOnce(ctx context.Context) (net.Conn, error) {
 	if path := m.addr.Socket; path != "" {
 		return m.cfg.Dial(ctx, "unix", path)
 	}
+
 	conn, err := m.tcpDialer.Connect(ctx, m.addr.HostPort)
 	if err != nil || !m.cfg.isPlaintext() {
 		return conn, err
 	}
+
+	// newMember has checked only the text of the address, and a name may resolve to another machine.
 	if tcp, ok := conn.RemoteAddr().(*net.TCPAddr); !ok || !tcp.IP.IsLoopback() {
 		conn.Close()
 		return nil, fmt.Errorf("%s resolves to %s, which is not on this machine: %w", m.addr, conn.RemoteAddr(), errNotLoopback)
@@ -120,12 +131,14 @@ func (m *member) dialOnce(ctx context.Context) (net.Conn, error) {
 	return conn, nil
 }
 
-// awaitReroute reports whether a call failed because a firewall cut the direct connection at once. The call was not sent
-// then, so it can be repeated. rerouted first waits for the next connection, which uses the proxy.
+// awaitReroute reports whether a call has failed because a firewall cut the direct connection at once. Such a
+// call was not sent, so it can be repeated. Before it returns true, awaitReroute waits up to ConnectTimeout
+// for the next connection, which goes through the proxy.
 func (m *member) awaitReroute(ctx context.Context, err error) bool {
 	if status.Code(err) != codes.Unavailable || !m.tcpDialer.LastRoute(m.addr.HostPort).Cut() {
 		return false
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, m.cfg.ConnectTimeout)
 	defer cancel()
 	for state := m.conn.GetState(); state != connectivity.Ready && m.conn.WaitForStateChange(ctx, state); {

@@ -15,7 +15,8 @@ import (
 // rolloutIDLength is the length that StartRolloutRequest.rollout_id requires.
 const rolloutIDLength = 10
 
-// isAboutOneAgent reports whether a request would mean something else at another member.
+// isAboutOneAgent reports whether a request is about the agent that receives it, rather than about its group.
+// Such a request never fails over, since it would mean something else at another member.
 func isAboutOneAgent(req any) bool {
 	switch req := req.(type) {
 	case *adminv1.AcceptClockRequest:
@@ -28,9 +29,12 @@ func isAboutOneAgent(req any) bool {
 	return false
 }
 
-// isRepeatable reports whether a request may be sent again after an agent may have acted on it. A change is not, unless
-// it is listed here. A second approval could pass the next gate, and a second "member lead" could move the leader
-// again. Others would undo what a colleague did meanwhile, or report a failure although they have succeeded.
+// isRepeatable reports whether a request may be sent again after an agent may have acted on it. Requests that
+// only read are repeatable. A request that changes something is repeatable only if it is listed here.
+//
+// For example, a second approval could pass the next gate, and a second "member lead" could move the
+// leadership again. Other changes would undo what a colleague has done in the meantime, or report a failure
+// although their first attempt has succeeded.
 func isRepeatable(method string, req any) bool {
 	switch req := req.(type) {
 	case *adminv1.PublishRequest: // an image that is published gets no second revision
@@ -48,18 +52,22 @@ func isRepeatable(method string, req any) bool {
 	case *adminv1.SteerRolloutRequest: // a rollback is final, and a second one changes nothing
 		return req.GetVerb() == catalog.SteerRollback
 	}
+
+	// The permission that a method requires shows whether the method only reads.
 	permission := access.Methods[method]
 	return permission.Anybody || permission.Reads || permission.VerbFor(req) == access.View
 }
 
-// isResumable reports whether a stream may begin again after some of its messages have arrived. Those of a publish
-// describe a state, so it does no harm to get them twice. Watches connect again by themselves.
+// isResumable reports whether a stream may be restarted after some of its messages have arrived. That is true
+// for a publish: its messages describe a state, so it does no harm to receive them twice. Watches are not
+// resumed here, because they reconnect by themselves.
 func isResumable(req any) bool {
 	publish, ok := req.(*adminv1.PublishRequest)
 	return ok && !publish.GetExisting()
 }
 
-// withRolloutID makes the start of a rollout repeatable. Other requests stay as they are.
+// withRolloutID returns a copy of a StartRolloutRequest with a random rollout ID, which makes the request
+// repeatable. It returns dry runs and other requests unchanged.
 func withRolloutID(req any) any {
 	start, ok := req.(*adminv1.StartRolloutRequest)
 	if !ok || start.GetDryRun() {
@@ -70,7 +78,9 @@ func withRolloutID(req any) any {
 	return start
 }
 
-// withFailover marks a publish that does not go to the first member. Other requests stay as they are.
+// withFailover returns a copy of a PublishRequest with Failover set, for a member other than the first
+// configured one. The image may have been pushed to another member's registry, so the agent then asks the
+// other members first. It returns other requests unchanged.
 func withFailover(req any) any {
 	publish, ok := req.(*adminv1.PublishRequest)
 	if !ok {
@@ -81,7 +91,8 @@ func withFailover(req any) any {
 	return publish
 }
 
-// checkCommand returns the command that shows whether a call that is not repeatable has taken effect.
+// checkCommand returns the command with which the user can check whether a call of the method has taken
+// effect. It is needed for calls that are not repeatable.
 func checkCommand(method string) string {
 	switch path.Base(method) {
 	case "StartRollout", "SteerRollout":
