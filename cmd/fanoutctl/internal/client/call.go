@@ -68,11 +68,13 @@ func ReceiveEach[Req, Resp any](ctx context.Context, timeout time.Duration,
 	if timeout > 0 {
 		timer := time.AfterFunc(timeout, func() { cancel(ErrNoAnswer) })
 		defer timer.Stop()
-		inner := handle
+
+		// The timeout applies to each message, and the time that handle takes does not count.
+		callerHandle := handle
 		handle = func(msg *Resp) error {
-			timer.Stop() // don't count the time that f takes
+			timer.Stop()
 			defer timer.Reset(timeout)
-			return inner(msg)
+			return callerHandle(msg)
 		}
 	}
 

@@ -122,22 +122,34 @@ func (a Address) Loopback() bool {
 
 // Config has the agents' addresses and the user's identity.
 type Config struct {
-	Servers        Addresses        // at least one
-	Identity       *identity.Source // nil: no certificate
-	Login          *Login           // used instead of a certificate
-	Reporter       reporter.Token   // used instead of either; without any of them, there is no TLS
-	ConnectTimeout time.Duration    // 0 means the default
-	// Known are the members that earlier commands have learned. They are asked after Servers.
+	// Servers are the configured addresses. There must be at least one.
+	Servers Addresses
+
+	// Identity provides the user's certificate. It is nil if the user has none.
+	Identity *identity.Source
+	// Login identifies the user by a token instead of a certificate.
+	Login *Login
+	// Reporter is the token of a reporter, which is used instead of Identity and Login. If none of the three is
+	// set, the client does not use TLS.
+	Reporter reporter.Token
+
+	// ConnectTimeout is the time limit for establishing a connection. If it is 0, the default is used.
+	ConnectTimeout time.Duration
+
+	// Known are the members that earlier commands have learned. They are probed after Servers.
 	Known userconf.Members
-	// Learn is called with the members each time that an agent names them; nil: the client learns none.
+	// Learn is called with the group's members each time that an agent reports them. If it is nil, the client
+	// learns no members.
 	Learn func(userconf.Members)
-	// Note tells the user that another member gets the calls; nil: nobody is told.
+	// Note is called with a message for the user when another member gets the calls. It may be nil.
 	Note func(string)
-	// Allow returns an error if the agent at one of Servers is not the expected one; nil: every agent is.
+	// Allow returns an error if the agent at one of Servers is not the expected agent. If it is nil, that is
+	// not checked.
 	Allow func(Address, identity.ID) error
-	// Proxy returns the HTTP proxy for a connection with TLS that fails without it; nil: there is none.
+
+	// Proxy returns the HTTP proxy to use when a direct connection with TLS fails. If it is nil, no proxy is used.
 	Proxy func(*http.Request) (*url.URL, error)
-	// Dial makes the connections; nil: real ones.
+	// Dial opens the connections. If it is nil, a net.Dialer is used.
 	Dial DialFunc
 }
 
@@ -171,13 +183,13 @@ func (c *Config) isPlaintext() bool { return c.Identity == nil && c.Login == nil
 type Client struct {
 	adminv1.AdminServiceClient
 	cfg   Config
-	first *member // at the first configured address
+	first *member // the member at the first configured address
 
-	lifetime    context.Context // ends with Close
+	lifetime    context.Context // canceled by Close
 	endLifetime context.CancelFunc
-	monitoring  sync.WaitGroup
+	monitoring  sync.WaitGroup // waits for the goroutine that runs monitor
 
-	choosing wait.Lock              // held to change current
+	choosing wait.Lock              // must be held to change current
 	current  atomic.Pointer[choice] // nil until a member is chosen
 
 	// mu guards the fields below.

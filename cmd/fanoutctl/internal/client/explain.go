@@ -61,9 +61,11 @@ func (c *Client) Explain(err error) error {
 	server := target.addr.String()
 	message := screen.Clean(callStatus.Message())
 	problem := func(what, hint string) error { return &advice.Problem{What: what, Hint: hint, Err: err} }
-	for _, d := range callStatus.Details() {
-		if t, ok := d.(*treev1.Trouble); ok && t.GetMend() != "" {
-			return problem(message, "What to do: "+screen.Clean(t.GetMend())) // the agent knows what to do
+
+	// If the agent has sent its own advice, that is better than the general hints below.
+	for _, detail := range callStatus.Details() {
+		if condition, ok := detail.(*treev1.Trouble); ok && condition.GetMend() != "" {
+			return problem(message, "What to do: "+screen.Clean(condition.GetMend()))
 		}
 	}
 
@@ -71,11 +73,18 @@ func (c *Client) Explain(err error) error {
 	case codes.Unavailable:
 		return target.explainUnavailable(server, err)
 	case codes.Canceled:
-		return &advice.Problem{What: "the agent at " + server + " canceled the request: " + message, Err: errors.Join(context.Canceled, err)}
+		return &advice.Problem{
+			What: "the agent at " + server + " canceled the request: " + message,
+			Err:  errors.Join(context.Canceled, err),
+		}
 	case codes.DeadlineExceeded:
-		return &advice.Problem{What: "the agent at " + server + " timed out: " + message, Err: errors.Join(context.DeadlineExceeded, err)}
+		return &advice.Problem{
+			What: "the agent at " + server + " timed out: " + message,
+			Err:  errors.Join(context.DeadlineExceeded, err),
+		}
 	case codes.Unimplemented:
-		return problem("the agent at "+server+" does not support this command: "+message, "It may be older than fanoutctl; to compare the versions, run: fanoutctl version")
+		return problem("the agent at "+server+" does not support this command: "+message,
+			"It may be older than fanoutctl; to compare the versions, run: fanoutctl version")
 	case codes.Unauthenticated:
 		if c.cfg.Reporter != "" {
 			return problem(message, unknownTokenHint)
@@ -83,13 +92,16 @@ func (c *Client) Explain(err error) error {
 		if c.cfg.Login != nil {
 			return problem(message, "Run: fanoutctl login")
 		}
-		return problem("the agent at "+server+" requires a client certificate: "+message, "Set --tls-cert, --tls-key and --tls-ca.")
+		return problem("the agent at "+server+" requires a client certificate: "+message,
+			"Set --tls-cert, --tls-key and --tls-ca.")
 	case codes.PermissionDenied:
-		return problem("permission denied: "+message, "Use the certificate of a user who has this permission, or ask an administrator of the fabric.")
+		return problem("permission denied: "+message,
+			"Use the certificate of a user who has this permission, or ask an administrator of the fabric.")
 	case codes.ResourceExhausted:
 		return problem("the agent at "+server+" refused the request because a limit is reached: "+message, "")
-	case codes.NotFound, codes.FailedPrecondition, codes.InvalidArgument, codes.AlreadyExists, codes.Aborted, codes.OutOfRange:
-		return problem(message, "") // the message says what to do
+	case codes.NotFound, codes.FailedPrecondition, codes.InvalidArgument, codes.AlreadyExists, codes.Aborted,
+		codes.OutOfRange:
+		return problem(message, "") // the agent's message already includes what to do
 	}
 	return problem("the agent at "+server+" failed ("+callStatus.Code().String()+"): "+message, "Check its log.")
 }
@@ -99,13 +111,18 @@ func (c *Client) Explain(err error) error {
 func (m *member) explainUnavailable(server string, err error) error {
 	problem := func(what, hint string) error { return &advice.Problem{What: what, Hint: hint, Err: err} }
 	message := screen.Clean(wording.Of(err))
+
 	var callErr *callerr.Error
-	if !errors.As(err, &callErr) || callErr.Answered() || errors.Is(callErr.Cause(), callerr.ErrLost) {
+	connectFailed := errors.As(err, &callErr) && !callErr.Answered() && !errors.Is(callErr.Cause(), callerr.ErrLost)
+	if !connectFailed {
 		return problem("the agent at "+server+" can't answer now: "+message,
 			"It may be starting or stopping, or its group may have no root. Try again, or run: fanoutctl tree\n"+
 				"If machines are lost, see docs/emergencies.md.")
 	}
-	cause, tcp, plain := callErr.Cause(), m.addr.Socket == "", m.cfg.isPlaintext() && m.addr.Socket == ""
+
+	cause := callErr.Cause()
+	isTCP := m.addr.Socket == ""
+	isPlaintextTCP := m.cfg.isPlaintext() && isTCP
 	var (
 		handshakeErr *callerr.HandshakeError
 		dnsErr       *net.DNSError
@@ -119,43 +136,61 @@ func (m *member) explainUnavailable(server string, err error) error {
 	case errors.Is(cause, reporter.ErrUnknownToken):
 		return problem("the agent at "+server+" does not know this token", unknownTokenHint)
 	case errors.Is(cause, reporter.ErrNoReporters):
-		return problem(server+" takes no tokens of reporters", "Upgrade its agent. If a proxy is in front of it, that must pass TLS through.")
+		return problem(server+" takes no tokens of reporters",
+			"Upgrade its agent. If a proxy is in front of it, that must pass TLS through.")
 	case errors.As(cause, &otherGroup):
 		return problem(otherGroup.Error(), "All addresses must be those of one group's members.")
 	case errors.As(cause, &otherAgent):
 		return problem(otherAgent.Error(), otherAgent.Fix())
 	case errors.Is(cause, proxydial.ErrProxy):
-		return problem("can't reach the agent at "+server+": "+message, "Check the address, and HTTPS_PROXY and NO_PROXY. The proxy must allow CONNECT to that port.")
-	case plain && handshakeFailed && m.speaksTLS():
-		return problem("the agent at "+server+" requires TLS", "Set --tls-cert, --tls-key and --tls-ca, or use a context that has them (fanoutctl config set).")
+		return problem("can't reach the agent at "+server+": "+message,
+			"Check the address, and HTTPS_PROXY and NO_PROXY. The proxy must allow CONNECT to that port.")
+
+	// The server has accepted the connection, but has not responded like an agent.
+	case isPlaintextTCP && handshakeFailed && m.speaksTLS():
+		return problem("the agent at "+server+" requires TLS",
+			"Set --tls-cert, --tls-key and --tls-ca, or use a context that has them (fanoutctl config set).")
 	case errors.Is(cause, callerr.ErrSilent):
-		return problem(fmt.Sprintf("%s accepts connections, but did not respond like an agent within %s", server, m.cfg.ConnectTimeout), "Check that this is the fabric.listen address of fanoutd. If it is, fanoutd may be stuck.")
-	case errors.Is(cause, callerr.ErrClosed) && tcp:
-		return problem(server+" accepts connections but closes them without a response", "The agent, or the agent behind a proxy at that address, may be down or starting. Or another program uses that address.")
+		return problem(fmt.Sprintf("%s accepts connections, but did not respond like an agent within %s", server, m.cfg.ConnectTimeout),
+			"Check that this is the fabric.listen address of fanoutd. If it is, fanoutd may be stuck.")
+	case errors.Is(cause, callerr.ErrClosed) && isTCP:
+		return problem(server+" accepts connections but closes them without a response",
+			"The agent, or the agent behind a proxy at that address, may be down or starting. Or another program uses that address.")
 	case errors.Is(cause, callerr.ErrProtocol):
 		return problem(server+" is not a fanout agent", "Check that this is the fabric.listen address of fanoutd.")
+
+	// TLS has failed.
 	case errors.Is(cause, identity.ErrNoLogin):
-		return problem("the agent at "+server+" takes no logins", "Set oidc in its configuration, or use a certificate: --tls-cert and --tls-key.")
+		return problem("the agent at "+server+" takes no logins",
+			"Set oidc in its configuration, or use a certificate: --tls-cert and --tls-key.")
 	case callerr.CertificateRefused(cause):
-		return problem("the agent at "+server+" rejected your certificate", "The certificate in --tls-cert was revoked, or has ended, or is not from the agent's certificate authority and trust domain. An administrator can give you another one with 'fanoutctl token create --user NAME', or from the files of the CA: fanoutctl ca issue")
+		return problem("the agent at "+server+" rejected your certificate",
+			"The certificate in --tls-cert was revoked, or has ended, or is not from the agent's certificate authority and trust domain. An administrator can give you another one with 'fanoutctl token create --user NAME', or from the files of the CA: fanoutctl ca issue")
 	case callerr.Terminated(cause):
 		return problem("can't reach the agent at "+server+": "+message, "What to do: "+callerr.TerminatedFix)
-	case errors.As(cause, &handshakeErr) &&
-		(errors.Is(cause, identity.ErrUntrusted) || errors.Is(cause, identity.ErrTrustDomain) ||
-			errors.Is(cause, identity.ErrExpired)):
-		return problem("the agent at "+server+" is not trusted: "+message, "Check --tls-ca and --trust-domain, and the agent's certificate.")
+	case errors.As(cause, &handshakeErr) && isUntrustedCertificate(cause):
+		return problem("the agent at "+server+" is not trusted: "+message,
+			"Check --tls-ca and --trust-domain, and the agent's certificate.")
 	case errors.As(cause, &handshakeErr):
-		return problem("TLS handshake with "+server+" failed: "+message, "The agent may not use TLS, or another program uses that address.")
-	case errors.Is(cause, fs.ErrNotExist) && !tcp:
-		return problem("can't reach the agent at "+server+": the socket does not exist", "Check that fanoutd is running on this machine. To use another agent, set --server HOST:PORT or unix:PATH, or run: fanoutctl config use NAME"+readyCheckHint)
-	case errors.Is(cause, fs.ErrPermission) && !tcp:
-		return problem("can't reach the agent at "+server+": permission denied", "Only root, the user of fanoutd and the members of fabric.socketGroup may use its socket. Run the command with sudo, or use --server HOST:PORT with a certificate.")
+		return problem("TLS handshake with "+server+" failed: "+message,
+			"The agent may not use TLS, or another program uses that address.")
+
+	// No usable connection was established.
+	case errors.Is(cause, fs.ErrNotExist) && !isTCP:
+		return problem("can't reach the agent at "+server+": the socket does not exist",
+			"Check that fanoutd is running on this machine. To use another agent, set --server HOST:PORT or unix:PATH, or run: fanoutctl config use NAME"+readyCheckHint)
+	case errors.Is(cause, fs.ErrPermission) && !isTCP:
+		return problem("can't reach the agent at "+server+": permission denied",
+			"Only root, the user of fanoutd and the members of fabric.socketGroup may use its socket. Run the command with sudo, or use --server HOST:PORT with a certificate.")
 	case errors.Is(cause, syscall.ECONNREFUSED):
-		return problem("can't reach the agent at "+server+": connection refused", "Check that fanoutd is running there and that this is its fabric.listen address."+readyCheckHint)
+		return problem("can't reach the agent at "+server+": connection refused",
+			"Check that fanoutd is running there and that this is its fabric.listen address."+readyCheckHint)
 	case errors.As(cause, &dnsErr):
-		return problem("can't reach the agent at "+server+": "+message, "Check the host name in --server, or use an IP address.")
+		return problem("can't reach the agent at "+server+": "+message,
+			"Check the host name in --server, or use an IP address.")
 	case isTimeout(cause):
-		return problem(fmt.Sprintf("can't reach the agent at %s: no response within %s", server, m.cfg.ConnectTimeout), "Check the address, and that no firewall blocks the connection.")
+		return problem(fmt.Sprintf("can't reach the agent at %s: no response within %s", server, m.cfg.ConnectTimeout),
+			"Check the address, and that no firewall blocks the connection.")
 	case errors.Is(cause, errNotLoopback):
 		return &advice.Problem{
 			What:  cause.Error(),
@@ -164,7 +199,15 @@ func (m *member) explainUnavailable(server string, err error) error {
 			Err:   err,
 		}
 	}
-	return problem("can't reach the agent at "+server+": "+message, "Check that fanoutd is running there and that no other program uses that address.")
+	return problem("can't reach the agent at "+server+": "+message,
+		"Check that fanoutd is running there and that no other program uses that address.")
+}
+
+// isUntrustedCertificate reports whether err means that this client has rejected the agent's certificate.
+func isUntrustedCertificate(err error) bool {
+	return errors.Is(err, identity.ErrUntrusted) ||
+		errors.Is(err, identity.ErrTrustDomain) ||
+		errors.Is(err, identity.ErrExpired)
 }
 
 // speaksTLS reports whether the server responds to a TLS handshake with TLS. There is no other way to find out
@@ -187,9 +230,14 @@ func (m *member) speaksTLS() bool {
 		NextProtos:         []string{"h2"},
 	})
 	err = conn.HandshakeContext(ctx)
+
+	// A server that rejects the handshake with an alert speaks TLS, too.
 	var alert tls.AlertError
-	var remote *net.OpError
-	return err == nil || errors.As(err, &alert) || errors.As(err, &remote) && remote.Op == "remote error"
+	if err == nil || errors.As(err, &alert) {
+		return true
+	}
+	var opErr *net.OpError
+	return errors.As(err, &opErr) && opErr.Op == "remote error"
 }
 
 func isTimeout(err error) bool {

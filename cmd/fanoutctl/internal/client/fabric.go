@@ -69,8 +69,9 @@ func (f Fabric) Pending(ctx context.Context, site string, handlePage func(*admin
 // ServedDigests returns the digest that the registry of a site serves now for each ref. It omits the refs that
 // were not looked up in the registry.
 func (f Fabric) ServedDigests(ctx context.Context, site string, refs []string) (map[string]string, error) {
-	// With a nonce, the site asks its registry.
-	resp, err := Call(ctx, f.Agent.Receipts, &adminv1.ReceiptsRequest{Site: site, Refs: refs, Nonce: []byte(rand.Text())})
+	// The nonce makes the site look the refs up in its registry now.
+	req := &adminv1.ReceiptsRequest{Site: site, Refs: refs, Nonce: []byte(rand.Text())}
+	resp, err := Call(ctx, f.Agent.Receipts, req)
 
 	served := map[string]string{}
 	for _, receipt := range resp.GetReceipts() {
@@ -89,7 +90,7 @@ func (f Fabric) Publish(ctx context.Context, ref catalog.Ref) error {
 
 	stream, err := f.Agent.Publish(ctx, &adminv1.PublishRequest{Ref: ref.String()})
 	if err == nil {
-		_, err = stream.Recv() // now it is published; later messages are about its copies
+		_, err = stream.Recv() // the first message confirms the publish; later messages are about the delivery
 	}
 	if code := status.Code(err); code == codes.NotFound || code == codes.FailedPrecondition {
 		return nil

@@ -44,9 +44,13 @@ func newMember(cfg *Config, addr Address, allow func(*member, identity.ID) error
 	m := &member{addr: addr, cfg: cfg, tcpDialer: proxydial.New(cfg.Proxy, cfg.Dial)}
 	accept := func(id identity.ID) error { return allow(m, id) }
 	creds := insecure.NewCredentials()
-	options := []grpc.DialOption{grpc.WithChainUnaryInterceptor(m.interceptUnary), grpc.WithChainStreamInterceptor(m.interceptStream)}
+
+	options := []grpc.DialOption{
+		grpc.WithChainUnaryInterceptor(m.interceptUnary),
+		grpc.WithChainStreamInterceptor(m.interceptStream),
+	}
 	switch {
-	case addr.Socket != "":
+	case addr.Socket != "": // a unix socket needs no TLS
 	case cfg.Reporter != "":
 		creds = credentials.NewTLS(cfg.Reporter.ClientTLS())
 	case cfg.Identity != nil:
@@ -59,8 +63,9 @@ func newMember(cfg *Config, addr Address, allow func(*member, identity.ID) error
 		creds = credentials.NewTLS(conf)
 		options = append(options, grpc.WithPerRPCCredentials(cfg.Login))
 	}
-	conn, err := grpc.NewClient("passthrough:///"+targetName(addr), append(append(options,
-		callerr.Options(m.dial, creds)...),
+
+	options = append(options, callerr.Options(m.dial, creds)...)
+	options = append(options,
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff: backoff.Config{
 				BaseDelay:  500 * time.Millisecond,
@@ -73,7 +78,9 @@ func newMember(cfg *Config, addr Address, allow func(*member, identity.ID) error
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessageSize)),
 		grpc.WithDisableServiceConfig(),
 		grpc.WithUserAgent("fanoutctl"),
-	)...)
+	)
+
+	conn, err := grpc.NewClient("passthrough:///"+targetName(addr), options...)
 	if err != nil {
 		return nil, fmt.Errorf("connecting to %s: %w", addr, err)
 	}
@@ -141,14 +148,20 @@ func (m *member) awaitReroute(ctx context.Context, err error) bool {
 
 	ctx, cancel := context.WithTimeout(ctx, m.cfg.ConnectTimeout)
 	defer cancel()
-	for state := m.conn.GetState(); state != connectivity.Ready && m.conn.WaitForStateChange(ctx, state); {
+	state := m.conn.GetState()
+	for state != connectivity.Ready {
+		if !m.conn.WaitForStateChange(ctx, state) {
+			break
+		}
 		state = m.conn.GetState()
 	}
 	return true
 }
 
+// interceptUnary is a gRPC interceptor. It repeats a call once through the proxy if the direct connection was cut.
 func (m *member) interceptUnary(
-	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+	ctx context.Context, method string, req, reply any,
+	cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 ) error {
 	err := invoke(ctx, method, req, reply, cc, opts...)
 	if m.awaitReroute(ctx, err) {
@@ -157,8 +170,10 @@ func (m *member) interceptUnary(
 	return err
 }
 
+// interceptStream is like interceptUnary, for opening a stream.
 func (m *member) interceptStream(
-	ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption,
+	ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn,
+	method string, open grpc.Streamer, opts ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
 	s, err := open(ctx, desc, cc, method, opts...)
 	if m.awaitReroute(ctx, err) {

@@ -37,19 +37,26 @@ func isAboutOneAgent(req any) bool {
 // although their first attempt has succeeded.
 func isRepeatable(method string, req any) bool {
 	switch req := req.(type) {
-	case *adminv1.PublishRequest: // an image that is published gets no second revision
+	case *adminv1.PublishRequest:
+		// An image that is already published gets no second revision.
 		return true
-	case *adminv1.CreateTokenRequest: // the client makes the token, and the catalog stores it once
+	case *adminv1.CreateTokenRequest:
+		// The client generates the token, and the catalog stores it only once.
 		return true
-	case *adminv1.ChangePullAccountRequest: // the client makes the hash, and an account gets it once
+	case *adminv1.ChangePullAccountRequest:
+		// The client computes the hash, and an account stores the same hash only once.
 		return req.GetHash() != nil
-	case *adminv1.ReportClusterRequest: // a report replaces the last one
+	case *adminv1.ReportClusterRequest:
+		// A report replaces the cluster's previous report.
 		return !req.GetRetire()
-	case *adminv1.VerifyRequest: // a repair writes only what is still wrong
+	case *adminv1.VerifyRequest:
+		// A repair writes only the content that is still damaged.
 		return true
 	case *adminv1.StartRolloutRequest:
+		// A second request with the same ID returns the rollout that the first has started.
 		return req.GetDryRun() || req.GetRolloutId() != ""
-	case *adminv1.SteerRolloutRequest: // a rollback is final, and a second one changes nothing
+	case *adminv1.SteerRolloutRequest:
+		// A rollback is final, so a second rollback changes nothing.
 		return req.GetVerb() == catalog.SteerRollback
 	}
 
