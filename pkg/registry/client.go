@@ -9,13 +9,13 @@ import (
 
 // This file exports the client. Package internal/registry describes each name in full.
 
-// Types of registry.
+// These are the values of Config.Type.
 const (
 	TypeOCI    = registry.TypeOCI
 	TypeHarbor = registry.TypeHarbor
 )
 
-// Defaults and limits.
+// These are the defaults and limits of a Client.
 const (
 	DefaultChunkBytes    = registry.DefaultChunkBytes
 	MaxManifestBytes     = registry.MaxManifestBytes
@@ -26,14 +26,14 @@ const (
 	HarborUserAgent      = registry.HarborUserAgent
 )
 
-// Bounds of a closure.
+// These limits bound the depth and the size of a Closure.
 const (
 	MaxDepth            = registry.MaxDepth
 	MaxClosureManifests = registry.MaxClosureManifests
 	MaxClosureBytes     = registry.MaxClosureBytes
 )
 
-// Media types of manifests.
+// These are the media types of manifests.
 const (
 	MediaTypeOCIManifest    = registry.MediaTypeOCIManifest
 	MediaTypeOCIIndex       = registry.MediaTypeOCIIndex
@@ -45,17 +45,17 @@ const (
 // MaxEntries is the maximum number of entries in one manifest.
 const MaxEntries = registry.MaxEntries
 
-// Repositories that agents use for themselves, by their names at headquarters.
+// These are the repositories that agents use for their own purposes, by their names at headquarters.
 const (
 	MarkerRepository  = registry.MarkerRepository
 	ScratchRepository = registry.ScratchRepository
 	HeldRepository    = registry.HeldRepository
 )
 
-// HoldPrefix is the prefix of every hold tag.
+// HoldPrefix is the prefix of every hold tag. See [IsHoldTag].
 const HoldPrefix = registry.HoldPrefix
 
-// The operations.
+// These are the values of Operation.
 const (
 	OpPing             = registry.OpPing
 	OpLogin            = registry.OpLogin
@@ -82,21 +82,22 @@ const (
 	OpNotify           = registry.OpNotify
 )
 
-// PartBytes is the unit of an upload's parts, if the registry accepts parts of that size.
+// PartBytes is the unit in which the client uploads a blob. The size of a part is a multiple of it, if the
+// registry accepts parts of that size.
 const PartBytes = registry.PartBytes
 
-// Bounds of a webhook.
+// MaxHookBytes limits the size of a webhook's body.
 const (
 	MaxHookBytes = registry.MaxHookBytes
 )
 
-// Actions of an Event.
+// These are the values of Event.Action.
 const (
 	ActionPush   = registry.ActionPush
 	ActionDelete = registry.ActionDelete
 )
 
-// Kinds of errors, for errors.Is.
+// These errors classify the failures of a Client. Test for them with errors.Is.
 var (
 	ErrNotFound           = registry.ErrNotFound
 	ErrUnauthorized       = registry.ErrUnauthorized
@@ -129,7 +130,7 @@ var (
 	ErrInvalid            = registry.ErrInvalid
 )
 
-// ErrNoList means that the fallback tag of a manifest has something other than a list of referrers.
+// ErrNoList means that the fallback tag of a manifest points to something other than a list of referrers.
 var ErrNoList = registry.ErrNoList
 
 // ErrEvent means that an event of a webhook has an invalid name.
@@ -141,16 +142,16 @@ type BlobSource = registry.BlobSource
 // Client sends requests to one registry.
 type Client = registry.Client
 
-// Closure is everything below a manifest, without its referrers.
+// Closure is a manifest together with all manifests and blobs below it. It does not include referrers.
 type Closure = registry.Closure
 
-// Config of a Client. Type and URL are required.
+// Config is the configuration of a Client. Type and URL are required.
 type Config = registry.Config
 
-// Descriptor names content: media type, digest, size, artifact type.
+// Descriptor identifies content by its media type, digest, size and artifact type.
 type Descriptor = registry.Descriptor
 
-// Error is a response of the registry other than success, or a missing response.
+// Error describes a request that the registry has refused or has not answered.
 type Error = registry.Error
 
 // Event is a change reported by a webhook.
@@ -159,7 +160,7 @@ type Event = registry.Event
 // GetFunc returns a manifest by digest.
 type GetFunc = registry.GetFunc
 
-// Identity is what a registry reveals about itself without a login.
+// Identity contains the facts that a registry reveals about itself without a login.
 type Identity = registry.Identity
 
 // Manifest is an image manifest, an index, or another manifest, with the bytes that were pushed.
@@ -168,7 +169,7 @@ type Manifest = registry.Manifest
 // Operation is the purpose of a request to a registry.
 type Operation = registry.Operation
 
-// Parsed is the content of a manifest.
+// Parsed is the decoded content of a manifest.
 type Parsed = registry.Parsed
 
 // PassingSource is a BlobSource that can't hold the whole blob at once.
@@ -186,10 +187,11 @@ type PullRules = registry.PullRules
 // Quota is the storage quota of a project, in bytes.
 type Quota = registry.Quota
 
-// QuotaRefusal is Harbor's description of a quota that a push would exceed, in Harbor's units, such as "2.9 GiB".
+// QuotaRefusal is Harbor's description of a quota that a push would exceed. Its sizes are in Harbor's
+// notation, such as "2.9 GiB".
 type QuotaRefusal = registry.QuotaRefusal
 
-// RecentRepository is a repository of a Harbor.
+// RecentRepository is an entry in Harbor's list of repositories.
 type RecentRepository = registry.RecentRepository
 
 // RedirectError is a failure of a host to which the registry redirects, such as its blob storage.
@@ -204,7 +206,7 @@ type TokenServiceError = registry.TokenServiceError
 // VisitFunc is called for a manifest after all its children.
 type VisitFunc = registry.VisitFunc
 
-// Collect returns the closure of root.
+// Collect returns the Closure of the manifest root. It reads the manifests with get.
 func Collect(ctx context.Context, get GetFunc, root *Descriptor) (Closure, error) {
 	return registry.Collect(ctx, get, root)
 }
@@ -212,28 +214,32 @@ func Collect(ctx context.Context, get GetFunc, root *Descriptor) (Closure, error
 // DigestOf returns the SHA-256 digest of content.
 func DigestOf(content []byte) string { return registry.DigestOf(content) }
 
-// FallbackTag returns the tag at which registries without the referrers API have the list of a digest's referrers.
+// FallbackTag returns the tag under which a registry without the referrers API stores the list of a digest's
+// referrers.
 func FallbackTag(digest string) string { return registry.FallbackTag(digest) }
 
-// ForCleanup returns a context whose requests skip the check of Config.MayWrite.
+// ForCleanup returns a context whose requests skip the check of Config.MayWrite. An agent uses it to remove
+// its own tags from a repository that it may no longer change.
 func ForCleanup(ctx context.Context) context.Context { return registry.ForCleanup(ctx) }
 
-// IsCosignTag reports whether tag is that of a signature, an attestation or an SBOM in cosign's tag scheme, and
-// returns the digest of its subject.
+// IsCosignTag reports whether tag names a signature, an attestation or an SBOM in cosign's tag scheme. If so,
+// it returns the digest of the subject.
 func IsCosignTag(tag string) (digest string, ok bool) { return registry.IsCosignTag(tag) }
 
-// IsFallbackTag reports whether tag is a fallback referrers tag, and returns its digest; for SHA-512, only the
-// first half is known.
+// IsFallbackTag reports whether tag is a fallback referrers tag (see [FallbackTag]), and returns the digest
+// whose referrers it lists. The tag contains only the first half of a SHA-512 digest.
 func IsFallbackTag(tag string) (digest string, ok bool) { return registry.IsFallbackTag(tag) }
 
 // IsHoldTag reports whether tag is a hold tag, with which a site protects content from its registry's garbage
 // collection.
 func IsHoldTag(tag string) bool { return registry.IsHoldTag(tag) }
 
-// IsPlaceholder reports whether a digest is that of a tag's placeholder.
+// IsPlaceholder reports whether digest identifies the placeholder of a tag. A placeholder is an empty index to
+// which the client moves a tag in order to delete it, in a registry that can only delete whole manifests.
 func IsPlaceholder(repo, tag, digest string) bool { return registry.IsPlaceholder(repo, tag, digest) }
 
-// MarkerTag returns the tag of a site's marker in MarkerRepository.
+// MarkerTag returns the tag of a site's marker in MarkerRepository. A marker is a small image with which an
+// agent notices that its registry was wiped or restored.
 func MarkerTag(site string) string { return registry.MarkerTag(site) }
 
 // MayBeHost reports whether the first part of a repository could be a registry's host: it contains a dot, and more
@@ -249,28 +255,29 @@ func ParseDistribution(body []byte) ([]Event, error) { return registry.ParseDist
 // ParseHarbor parses a webhook of Harbor, in its Default or its CloudEvents format.
 func ParseHarbor(body []byte) ([]Event, error) { return registry.ParseHarbor(body) }
 
-// ParseManifest returns the content of a manifest.
+// ParseManifest decodes the content of a manifest.
 func ParseManifest(m Manifest) (Parsed, error) { return registry.ParseManifest(m) }
 
-// ParsePlatforms reads platforms as OS/ARCHITECTURE[/VARIANT].
+// ParsePlatforms parses platforms of the form OS/ARCHITECTURE[/VARIANT].
 func ParsePlatforms(names []string) (PlatformSelector, error) { return registry.ParsePlatforms(names) }
 
-// ParseRef parses "REPOSITORY[:TAG]" as people write it; the default tag is "latest".
+// ParseRef parses "REPOSITORY[:TAG]" as people write it. The default tag is "latest".
 func ParseRef(s string) (repository, tag string, err error) { return registry.ParseRef(s) }
 
-// PlatformOf returns the platform of an entry of an index in the same form; empty if it has none.
+// PlatformOf returns the platform of the index entry with the digest, as OS/ARCHITECTURE[/VARIANT]. It returns
+// "" if there is no such entry, or if the entry has no platform.
 func PlatformOf(index []byte, digest string) string { return registry.PlatformOf(index, digest) }
 
-// Platforms returns the platforms of an index as OS/ARCHITECTURE[/VARIANT], each once.
+// Platforms returns the platforms of an index as OS/ARCHITECTURE[/VARIANT], without duplicates.
 func Platforms(index []byte) (out []string) { return registry.Platforms(index) }
 
-// QuotaOf returns the figures of an ErrQuota; false if err is another error.
+// QuotaOf returns the details of an ErrQuota. The second result is false if err is another error.
 func QuotaOf(err error) (QuotaRefusal, bool) { return registry.QuotaOf(err) }
 
-// RetryAfter returns the registry's Retry-After in err, or 0.
+// RetryAfter returns the wait that the registry has requested with Retry-After, or 0 if err contains none.
 func RetryAfter(err error) time.Duration { return registry.RetryAfter(err) }
 
-// ValidDigest reports whether s is a SHA-256 digest, as images and referrers have.
+// ValidDigest reports whether s is a SHA-256 digest, the kind that identifies images and referrers.
 func ValidDigest(s string) bool { return registry.ValidDigest(s) }
 
 // ValidRepository reports whether s is a repository name by the OCI distribution specification.

@@ -17,74 +17,90 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry/internal/embedded"
 )
 
-// EmbeddedConfig of an Embedded registry.
+// EmbeddedConfig is the configuration of an Embedded registry.
 type EmbeddedConfig struct {
-	// Dir holds its data.
+	// Dir is the directory in which the registry stores its data.
 	Dir string
-	// Listen as HOST:PORT; not used when Listener is set.
+	// Listen is the address to serve on, as HOST:PORT. It is ignored if Listener is set.
 	Listen string
-	// Listener to serve on. Run or Close closes it.
+	// Listener, if set, is the listener to serve on. Run or Close closes it.
 	Listener net.Listener
-	// HookURL receives notifications in the format of the distribution registry; empty: none are sent.
+
+	// HookURL, if set, receives notifications of pushes and deletions, in the format of the distribution
+	// registry.
 	HookURL string
-	// Notify, if set, receives the same bodies instead of HookURL. It is called by one goroutine.
+	// Notify, if set, receives the bodies of the notifications instead of HookURL. It is called by one
+	// goroutine.
 	Notify func(ctx context.Context, body []byte) error
-	// HookSecret is sent as the header Authorization of notifications.
+	// HookSecret is sent in the Authorization header of notifications.
 	HookSecret string
-	// Collect is the interval of garbage collections during Run; 0: none. If several registries serve one
-	// folder, one of them collects at a time.
+
+	// Collect is the interval between garbage collections during Run. If it is 0, Run collects no garbage. If
+	// several registries serve one folder, only one of them collects at a time.
 	Collect time.Duration
 	// Grace is how long unneeded content must be unused before it is removed. All registries that serve one
 	// folder must have the same value, an hour or more.
 	Grace time.Duration
-	// Keep, if set, returns the digests that must stay in a repository in addition to those of its tags. A
-	// collection calls it once per repository. If it fails, the collection ends, and is repeated soon.
+	// Keep, if set, returns the digests that must stay in a repository in addition to those that its tags
+	// need. A collection calls it once per repository. If it fails, the collection ends, and is repeated soon.
 	Keep func(repo string) (map[string]bool, error)
-	// KeepPrevious, if set, returns how long an image stays after a tag has moved away from it. That ends if the
-	// tag or the image is deleted. A collection calls it after Keep.
+	// KeepPrevious, if set, returns how long an image is kept after a tag has moved away from it. This
+	// protection ends if the tag or the image is deleted. A collection calls KeepPrevious after Keep.
 	KeepPrevious func() time.Duration
-	// Private, if set, is a repository that only clients of Embedded.Client can see and use. Other clients then
-	// also don't see hold tags in the lists of other repositories.
+
+	// Private, if set, is a repository that only clients from Embedded.Client can see and use. Hold tags (see
+	// [IsHoldTag]) are then also hidden from other clients, in the tag lists of all repositories.
 	Private string
-	// Group, if set, is the group of the registry's site. The registry then serves that group's probe. That is an
-	// empty image, which a node pulls to find out where its pulls go.
+	// Group, if set, is the group of the registry's site. The registry then serves that group's probe, an
+	// empty image that a node pulls to find out where its pulls go.
 	Group string
-	// WhyMissing, if set, returns why the registry lacks a tag, in one line, or "". Every client that may pull from
-	// the repository gets that text in its error. It must not block.
+	// WhyMissing, if set, returns one line that explains why the registry lacks a tag, or "" if it has no
+	// explanation. Every client that may pull from the repository gets that text in its error. WhyMissing must
+	// not block.
 	WhyMissing func(repo, tag string) string
-	// Missing, if set, is asked before WhyMissing, and may serve what the registry lacks. Only the agent can implement it.
+
+	// Missing, if set, may serve content that the registry lacks. It is asked before WhyMissing. Only the
+	// agent can implement it.
 	Missing registry.Missing
-	// Forget, if set, is called before content of a repository is removed. If it fails, the collection ends.
+	// Forget, if set, is called before a collection removes content from a repository. If it fails, the
+	// collection ends.
 	Forget func(repo string, digests ...string) error
+
 	// Collected, if set, is called with the result of each collection.
 	Collected func(Collection, error)
-	// Admit, if set, returns an error if the disk has no space for some more bytes of an upload. The client gets its text
-	// with status 507. own is true for clients of Embedded.Client.
+
+	// Admit, if set, returns an error if the disk has no space for the given number of further bytes of an
+	// upload. The client gets the text of the error with status 507. own is true for clients from
+	// Embedded.Client.
 	Admit func(ctx context.Context, bytes int64, own bool) error
-	// Platforms that an index must have; the zero value: all that it names.
+	// Platforms selects the entries of an index that the repository must have before it accepts the index. The
+	// zero value requires all entries.
 	Platforms PlatformSelector
-	// TLS, if set, makes it serve HTTPS.
+
+	// TLS, if set, makes the registry serve HTTPS.
 	TLS *tls.Config
-	// Auth decides who may use it; nil: everybody may push, pull and delete.
+	// Auth defines who may use the registry. If it is nil, everybody may push, pull and delete.
 	Auth *EmbeddedAuth
-	// Pulls, if set, returns the current restrictions of pulls, or nil if there are none. It is called before each
-	// request, also of Embedded.Client, and must return the same pointer until something changes.
+	// Pulls, if set, returns the current restrictions of pulls, or nil if there are none. It is called before
+	// each request, including the requests of Embedded.Client. It must return the same pointer until something
+	// changes.
 	Pulls func() *EmbeddedPulls
-	// Logger; nil: no logs.
+
+	// Logger receives the registry's logs. If it is nil, nothing is logged.
 	Logger *slog.Logger
-	// Env has the network and the time of day; nil: those of the machine.
+	// Env provides the network and the time of day. If it is nil, the registry uses the machine's own.
 	Env *env.Env
 }
 
-// EmbeddedAuth decides who may use an Embedded registry. Clients of Embedded.Client need no login.
+// EmbeddedAuth defines who may use an Embedded registry. Clients from Embedded.Client need no login.
 type EmbeddedAuth = registry.EmbeddedAuth
 
-// EmbeddedPulls restricts who may pull from an Embedded registry, and has accounts that may only pull.
+// EmbeddedPulls restricts who may pull from an Embedded registry, and defines accounts that may only pull.
 type EmbeddedPulls = registry.EmbeddedPulls
 
-// Embedded is a distribution registry in this process. It has no referrers API, so the fallback tag is used.
-// Several can run in one process, even with the same folder. It removes its own garbage while requests
-// continue.
+// Embedded is a distribution registry that runs in this process. It has no referrers API, so clients use the
+// fallback tag (see [FallbackTag]). Several registries can run in one process, even with the same folder. The
+// registry collects its own garbage while it serves requests.
 //
 // The distribution registry logs to the standard logrus logger, which is therefore disabled for the process.
 type Embedded struct {
@@ -100,6 +116,7 @@ func NewEmbedded(cfg EmbeddedConfig) (*Embedded, error) {
 	if cfg.Dir == "" {
 		return nil, fmt.Errorf("embedded registry: no directory: %w", ErrInvalid)
 	}
+
 	inner := embedded.Config{
 		Dir:          cfg.Dir,
 		Listen:       cfg.Listen,
@@ -131,6 +148,7 @@ func NewEmbedded(cfg EmbeddedConfig) (*Embedded, error) {
 	if cfg.Collected != nil {
 		inner.Collected = func(c embedded.Collection, err error) { cfg.Collected(Collection(c), err) }
 	}
+
 	r, err := embedded.New(inner)
 	if err != nil {
 		return nil, err
@@ -144,17 +162,21 @@ func (e *Embedded) Addr() net.Addr { return e.server.Addr() }
 // URL returns the address at which this machine reaches the registry, as http(s)://HOST:PORT.
 func (e *Embedded) URL() string { return e.server.URL() }
 
-// Client returns a client in this process, which may do everything without a login. It ignores the URL and the
-// Env of cfg, and the Transport too unless the registry is open to everybody. A client that uses its own
-// Transport does not see holds.
+// Client returns a client that connects within this process, and may do everything without a login. It ignores
+// cfg.URL and cfg.Env.
+//
+// cfg.Transport is used only if the registry has neither TLS nor an Auth. The registry treats a client with
+// its own Transport like any client from outside, so that client does not see hold tags.
 func (e *Embedded) Client(cfg Config) (*Client, error) {
 	cfg.URL = e.URL()
 	cfg.Env = e.env
 	if e.server.Open() && cfg.Transport != nil {
 		return New(cfg)
 	}
+
 	_, addr, _ := strings.Cut(cfg.URL, "://")
-	cfg.URL = "http://" + addr // in memory there is no TLS
+	// The connection is a pipe in memory, which has no TLS.
+	cfg.URL = "http://" + addr
 	cfg.Transport = redial.New(nil, nil, registry.ForBlobs, func(t *http.Transport) {
 		t.Proxy = nil
 		t.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) { return e.server.Dial(ctx) }
@@ -165,41 +187,44 @@ func (e *Embedded) Client(cfg Config) (*Client, error) {
 // Close closes the listener of a registry that was never run.
 func (e *Embedded) Close() error { return e.server.Close() }
 
-// Run serves until ctx ends, and then lets running requests finish for a few seconds. It returns nil if ctx
-// ended it.
+// Run serves until ctx ends, and then gives running requests a few seconds to finish. It returns nil if it
+// stopped because ctx ended.
 func (e *Embedded) Run(ctx context.Context) error { return e.server.Run(ctx) }
 
-// Collect removes what nothing needs and what was not used for the grace period. Requests may continue, but a
-// push is refused and must be repeated if its content was uploaded longer ago than that and not requested
-// since. Anything unreadable is reported as an error, and only stops the collection of its repository.
+// Collect removes the content that nothing needs and that was not used during the grace period. The registry
+// may serve requests meanwhile. But a push is refused, and must be repeated, if its content was uploaded
+// before the grace period and not requested since.
+//
+// If a file is unreadable, Collect returns an error, but skips only the repository of that file.
 func (e *Embedded) Collect(ctx context.Context) (Collection, error) {
 	c, err := e.server.Collect(ctx)
 	return Collection(c), err
 }
 
-// ReclaimOptions describes a collection for a disk that is short of space.
+// ReclaimOptions configures Reclaim, which is a garbage collection for a disk that is short of space.
 type ReclaimOptions = registry.ReclaimOptions
 
-// Reclaim removes the uploads that nobody continues, and collects garbage now, unless EmbeddedConfig.Collect is 0. It spares
-// the unfinished pushes of other clients than those of Embedded.Client.
+// Reclaim frees disk space now. It removes the uploads that nobody continues, and then collects garbage,
+// unless EmbeddedConfig.Collect is 0. It spares the unfinished pushes of all clients except those from
+// Embedded.Client.
 func (e *Embedded) Reclaim(ctx context.Context, opts ReclaimOptions) error {
 	return e.server.Reclaim(ctx, embedded.ReclaimOptions(opts))
 }
 
-// Reclaimable says how many bytes Reclaim could free.
+// Reclaimable contains the numbers of bytes that Reclaim could free.
 type Reclaimable = registry.Reclaimable
 
-// Reclaimable measures what could be removed, and removes nothing. expendable selects the tags that the caller is willing
-// to delete.
+// Reclaimable measures how much space Reclaim could free, and removes nothing. expendable selects the tags
+// that the caller is willing to delete.
 func (e *Embedded) Reclaimable(ctx context.Context, opts ReclaimOptions, expendable func(repo, tag string) bool) (Reclaimable, error) {
 	r, err := e.server.Reclaimable(ctx, embedded.ReclaimOptions(opts), expendable)
 	return Reclaimable(r), err
 }
 
-// DropDamaged removes the content of a digest, blob or manifest, from the registry's storage if its bytes
-// don't match the digest. From then on the registry reports it as missing in all repositories, and accepts it
-// again. It returns false if there is no such content, or if it is intact. The file is read completely; the
-// registry may serve meanwhile.
+// DropDamaged removes a blob or a manifest from the registry's storage if its bytes don't match its digest.
+// From then on the registry reports it as missing in all repositories, and accepts it again. DropDamaged
+// returns false if there is no such content, or if it is intact. It reads the whole file, and the registry may
+// serve requests meanwhile.
 func (e *Embedded) DropDamaged(ctx context.Context, digest string) (bool, error) {
 	if !oci.KnownDigest(digest) {
 		return false, fmt.Errorf("%q is not a digest by SHA-256 or SHA-512: %w", digest, ErrInvalid)

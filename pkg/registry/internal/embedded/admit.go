@@ -13,8 +13,9 @@ import (
 // admitStep is how many bytes of an upload are written between two checks of the disk.
 const admitStep = 1 << 20
 
-// admit wraps a handler, and refuses the uploads for which the disk has no space. It asks before the first byte, and again
-// while they arrive: many clients don't announce a length, and others write to the disk, too.
+// admit wraps a handler, and refuses an upload with status 507 if the disk has no space for it. It calls
+// Config.Admit before the first byte, and again while the bytes arrive, because many clients don't announce a
+// length, and other writers also use the disk.
 func (e *Registry) admit(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		repo := repositoryOf(r)
@@ -25,10 +26,12 @@ func (e *Registry) admit(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
+
 		body := &admittedBody{
 			ReadCloser: r.Body,
 			remaining:  r.ContentLength,
 			admit: func(bytes int64) error {
+				// Admit may call Reclaim, which must not remove this upload.
 				if !inProcess && uploadID.MatchString(id) {
 					e.collector.pushes.record(repo, id, true)
 				}
@@ -43,8 +46,10 @@ func (e *Registry) admit(next http.Handler) http.Handler {
 		if body.refusal == nil {
 			return
 		}
+
 		e.collector.pushes.forget(repo, id)
-		_, _ = io.Copy(io.Discard, r.Body) // a client that is still sending would only see a broken connection
+		// Read the rest of the body, or a client that is still sending would only see a broken connection.
+		_, _ = io.Copy(io.Discard, r.Body)
 		w.Header().Set("Content-Type", "application/json")
 		w.WriteHeader(http.StatusInsufficientStorage)
 		_ = json.NewEncoder(w).Encode(errcode.Errors{errcode.ErrorCodeUnknown.WithMessage(body.refusal.Error())})
@@ -60,10 +65,12 @@ type admittedBody struct {
 	refusal        error
 }
 
+// checkSpace calls admit if a check is due. It returns the refusal, or nil if the upload may continue.
 func (b *admittedBody) checkSpace() error {
 	if b.refusal != nil || b.untilNextCheck > 0 || b.remaining == 0 {
 		return b.refusal
 	}
+
 	need := b.remaining
 	if need < 0 { // the length is unknown
 		need = admitStep
@@ -82,7 +89,8 @@ func (b *admittedBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// discardIfRefusedWriter discards the response to an upload whose body was refused, since it would not give the reason.
+// discardIfRefusedWriter discards the response of the distribution registry if the body of the upload was
+// refused. That response would not contain the reason, so Registry.admit writes another one.
 type discardIfRefusedWriter struct {
 	http.ResponseWriter
 	body *admittedBody

@@ -16,17 +16,19 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
-// errCollecting: another process is collecting garbage in the same storage.
+// errCollecting means that another process is collecting garbage in the same storage.
 var errCollecting = errors.New("another registry with the same folder is collecting garbage")
 
 // Collection is the result of one garbage collection.
 type Collection struct {
-	// Manifests that were removed, and Links of repositories to blobs.
+	// Manifests is the number of removed manifests. Links is the number of removed links from repositories to
+	// blobs.
 	Manifests, Links int
-	// Blobs that no repository had any more, and their total size in Bytes.
+	// Blobs is the number of blobs that were removed because no repository had them any more. Bytes is their
+	// total size.
 	Blobs int
 	Bytes int64
-	// Took is the duration.
+	// Took is how long the collection ran.
 	Took time.Duration
 }
 
@@ -37,10 +39,13 @@ func (c *Collection) add(other Collection) {
 	c.Bytes += other.Bytes
 }
 
-// collector removes what nothing in the storage needs and what was not used for the grace period, while
-// requests continue: see usage. It works on one repository after another. In each it removes manifests before
-// the links to their blobs, and it removes blobs when no repository has them. So the storage is consistent
-// whenever the collector is interrupted.
+// collector is the garbage collector. It removes the content that nothing needs and that was not used during
+// the grace period. The registry serves requests meanwhile: the comment of usage explains why that is safe.
+//
+// The storage has each blob once, and a repository has a link, which is a small file, to each of its blobs and
+// manifests. The collector works on one repository after another. In each, it removes the manifests before the
+// links to their blobs. At the end, it removes the blobs to which no repository links. So the storage is
+// consistent whenever the collector is interrupted.
 type collector struct {
 	*usage
 	dir    string // of the embedded registry
@@ -61,9 +66,11 @@ const (
 	lastRunFileName = "collect.last"
 )
 
-// collectedDir contains what was moved out of its place and not checked yet, with its original path.
+// collectedDir is the directory in the storage into which the collector moves an object before it checks the
+// object for the last time. The object keeps its original path below that directory.
 const collectedDir = "collected"
 
+// atStep calls the tests' function for the step op, if there is one.
 func (c *collector) atStep(op string) error {
 	if c.beforeStep == nil {
 		return nil
@@ -71,11 +78,14 @@ func (c *collector) atStep(op string) error {
 	return c.beforeStep(op)
 }
 
-// run collects garbage once. An unreadable repository only stops its own collection.
+// run collects garbage once. If a repository is unreadable, run continues with the others and returns the
+// error at the end. It returns errCollecting if another process is collecting.
 func (c *collector) run(ctx context.Context) (sum Collection, err error) {
-	if c.env.ClockDoubt() != nil { // the times of files say nothing then
+	// The times of files mean nothing while the machine's clock may be wrong.
+	if c.env.ClockDoubt() != nil {
 		return sum, fmt.Errorf("%w: the clock of this machine is not believed", errKeepUnknown)
 	}
+
 	began := time.Now()
 	unlock, err := lockFile(filepath.Join(c.dir, lockFileName))
 	if err != nil {
@@ -85,12 +95,14 @@ func (c *collector) run(ctx context.Context) (sum Collection, err error) {
 	if err := c.restoreAll(); err != nil {
 		return sum, err
 	}
+
 	cutoff := c.cutoff(c.grace)
 	repos, err := c.repositories()
 	if err != nil {
 		return sum, fmt.Errorf("listing repositories: %w", err)
 	}
 	unrepaired := c.repairLongLinks(repos)
+
 	var errs []error
 	for _, repo := range repos {
 		removed, err := c.collectRepository(ctx, repo, unrepaired, cutoff)
@@ -105,19 +117,23 @@ func (c *collector) run(ctx context.Context) (sum Collection, err error) {
 			errs = append(errs, fmt.Errorf("repository %s: %w", repo, err))
 		}
 	}
+
 	removed, err := c.collectBlobs(ctx, cutoff)
 	sum.add(removed)
 	sum.Took = time.Since(began)
 	if err == nil {
-		err = c.restoreAll() // nothing is there any more: this removes the empty directories
+		// Nothing is left to restore, so this only removes the empty directories below collectedDir.
+		err = c.restoreAll()
 	}
 	return sum, errors.Join(append(errs, err)...)
 }
 
-// errRemoving marks an error that ends the collection, since something may not be in its place.
+// errRemoving marks an error that ends the whole collection, since a file may have been moved aside and not
+// restored.
 var errRemoving = errors.New("removing unneeded content")
 
-// errKeepUnknown: it is not known what must stay.
+// errKeepUnknown marks an error that ends the collection, since the collector cannot determine which content
+// must stay.
 var errKeepUnknown = errors.New("finding out what must be kept")
 
 // repositories lists all repositories, including those without manifests.
@@ -129,6 +145,9 @@ func (u *usage) repositories() (repos []string, err error) {
 		if !d.IsDir() || !strings.HasPrefix(d.Name(), "_") {
 			return nil
 		}
+
+		// A directory such as _manifests or _layers shows that its parent is a repository. The walk visits
+		// those of one repository in a row.
 		repo, err := filepath.Rel(u.repositoriesPath(), filepath.Dir(path))
 		if err != nil {
 			return err
@@ -141,6 +160,7 @@ func (u *usage) repositories() (repos []string, err error) {
 	return repos, err
 }
 
+// ignoreNotExist returns nil if err means that a file does not exist, and otherwise err.
 func ignoreNotExist(err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -151,18 +171,20 @@ func ignoreNotExist(err error) error {
 // entry is the directory of a link or a blob in the storage.
 type entry struct {
 	digest string
-	// exists: the entry has the link or blob. Otherwise it was deleted by a request, or its write was
-	// interrupted or is in progress.
+	// exists is true if the directory contains the link or the blob. Otherwise a request has deleted the file,
+	// or its write was interrupted or is in progress.
 	exists   bool
 	lastUsed time.Time
 }
 
-// listEntries lists the entries ALGORITHM/HEX/stamp of a directory.
+// listEntries lists the directories ALGORITHM/HEX below dir. stampFile is the name of the file in each of them
+// whose modification time is the time of the last use.
 func listEntries(dir, stampFile string) (list []entry, err error) {
 	algorithms, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, ignoreNotExist(err)
 	}
+
 	for _, algorithm := range algorithms {
 		sums, err := os.ReadDir(filepath.Join(dir, algorithm.Name()))
 		if err != nil {
@@ -185,7 +207,8 @@ func listEntries(dir, stampFile string) (list []entry, err error) {
 	return list, nil
 }
 
-// usedAt returns when a stamp was last used; if it doesn't exist, when its directory was changed.
+// usedAt returns when the object in dir was last used, which is the modification time of stampFile. If that
+// file does not exist, it returns the modification time of dir, and exists is false.
 func usedAt(dir, stampFile string) (used time.Time, exists bool, err error) {
 	fi, err := os.Stat(filepath.Join(dir, stampFile))
 	exists = err == nil
@@ -198,7 +221,7 @@ func usedAt(dir, stampFile string) (used time.Time, exists bool, err error) {
 	return fi.ModTime(), exists, nil
 }
 
-// readReferences returns what a manifest names.
+// readReferences reads a stored manifest, and returns the digests to which it refers.
 func (c *collector) readReferences(digest string) (references, error) {
 	content, err := os.ReadFile(filepath.Join(c.blobPath(digest), dataFile))
 	if err != nil {
@@ -208,13 +231,14 @@ func (c *collector) readReferences(digest string) (references, error) {
 	if err != nil {
 		return refs, fmt.Errorf("manifest %s: %w", digest, err)
 	}
+
 	long, half := digests.LongNames(content)
 	refs.aliases = []string{long, half}
 	return refs, nil
 }
 
-// removeIfUnused removes a directory unless it was used after the cutoff. The directory is first moved out of its
-// place, then checked again, and restored if it was used in that moment.
+// removeIfUnused removes the directory of an object if the object was last used before the cutoff. stampFile
+// is the file in dir that has the time of the last use.
 func (c *collector) removeIfUnused(dir, stampFile string, cutoff time.Time) (removed bool, err error) {
 	used, _, err := usedAt(dir, stampFile)
 	if err != nil || !used.Before(cutoff) {
@@ -226,6 +250,9 @@ func (c *collector) removeIfUnused(dir, stampFile string, cutoff time.Time) (rem
 	return removed, err
 }
 
+// moveAndRemove removes dir safely while requests may use it. It first moves dir into collectedDir, where no
+// request finds it, and then checks the time of the last use again. If a request has used the object just
+// before the move, it restores dir.
 func (c *collector) moveAndRemove(dir, stampFile string, cutoff time.Time) (removed bool, err error) {
 	rel, err := filepath.Rel(c.root, dir)
 	if err != nil {
@@ -237,12 +264,14 @@ func (c *collector) moveAndRemove(dir, stampFile string, cutoff time.Time) (remo
 	} else if err != nil {
 		return false, err
 	}
+
 	if err := c.atStep("take"); err != nil {
 		return false, err
 	}
 	if err := os.Rename(dir, movedDir); err != nil {
 		return false, ignoreNotExist(err)
 	}
+
 	if err := c.atStep("judge"); err != nil {
 		return false, err
 	}
@@ -253,14 +282,15 @@ func (c *collector) moveAndRemove(dir, stampFile string, cutoff time.Time) (remo
 	if !used.Before(cutoff) {
 		return false, c.restore(movedDir)
 	}
+
 	if err := c.atStep("remove"); err != nil {
 		return false, err
 	}
 	return true, os.RemoveAll(movedDir)
 }
 
-// restoreAll restores what an interrupted collection had not checked. The next collection may remove it
-// again.
+// restoreAll restores the objects that an interrupted collection has left in collectedDir. The next collection
+// may remove them again.
 func (c *collector) restoreAll() error {
 	movedDir := filepath.Join(c.root, collectedDir)
 	if _, err := os.Stat(movedDir); err != nil {
@@ -269,13 +299,14 @@ func (c *collector) restoreAll() error {
 	return c.restore(movedDir)
 }
 
-// restore moves files back to their place. A file that was created there in the meantime stays, since it is
-// newer.
+// restore moves the files below movedDir back to their original paths, and removes movedDir. A file that was
+// created at such a path in the meantime stays, since it is newer.
 func (c *collector) restore(movedDir string) error {
 	err := filepath.WalkDir(movedDir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err
 		}
+
 		rel, err := filepath.Rel(filepath.Join(c.root, collectedDir), path)
 		if err != nil {
 			return err
@@ -284,6 +315,8 @@ func (c *collector) restore(movedDir string) error {
 		if err := os.MkdirAll(filepath.Dir(original), 0o777); err != nil {
 			return err
 		}
+
+		// Unlike a rename, a hard link does not replace an existing file.
 		err = os.Link(path, original)
 		if errors.Is(err, fs.ErrExist) {
 			return nil
@@ -299,8 +332,8 @@ func (c *collector) restore(movedDir string) error {
 	return os.RemoveAll(movedDir)
 }
 
-// recoverInterrupted restores the files of an interrupted collection at the start, unless another registry with the same
-// folder is collecting.
+// recoverInterrupted restores the files of an interrupted collection when the registry starts. It does nothing
+// if another registry with the same folder is collecting.
 func (c *collector) recoverInterrupted() error {
 	unlock, err := lockFile(filepath.Join(c.dir, lockFileName))
 	if errors.Is(err, errCollecting) {
@@ -317,17 +350,20 @@ func (c *collector) recoverInterrupted() error {
 // collection.
 func (e *Registry) BeforeStep(step func(op string) error) { e.collector.beforeStep = step }
 
-// Collect removes what nothing needs and what was not used for the grace period. Requests may continue, but a
-// push is refused and must be repeated if its content was uploaded longer ago than that and not requested
-// since. Anything unreadable is reported as an error, and only stops the collection of its repository.
+// Collect removes the content that nothing needs and that was not used during the grace period. The registry
+// may serve requests meanwhile. But a push is refused, and must be repeated, if its content was uploaded
+// before the grace period and not requested since.
+//
+// If a file is unreadable, Collect returns an error, but skips only the repository of that file.
 func (e *Registry) Collect(ctx context.Context) (Collection, error) { return e.collector.run(ctx) }
 
-// collectForever collects garbage at intervals. They are counted from the last collection of this folder by
-// any process.
+// collectForever collects garbage at intervals until ctx ends. An interval is counted from the last collection
+// of this folder by any process.
 func (e *Registry) collectForever(ctx context.Context) {
 	if e.cfg.Collect <= 0 {
 		return
 	}
+
 	for {
 		last, err := e.collector.lastRun()
 		if err != nil {
@@ -340,6 +376,7 @@ func (e *Registry) collectForever(ctx context.Context) {
 			}
 			continue
 		}
+
 		result, err := e.Collect(ctx)
 		if ctx.Err() != nil {
 			return
@@ -351,6 +388,7 @@ func (e *Registry) collectForever(ctx context.Context) {
 			}
 			continue
 		}
+
 		if err := e.collector.recordRun(); err != nil {
 			e.log.Warn("recording the time of the garbage collection failed", "error", err)
 			if wait.For(ctx, e.cfg.Collect) != nil {
@@ -361,22 +399,26 @@ func (e *Registry) collectForever(ctx context.Context) {
 	}
 }
 
+// reportCollection logs the result of a collection, and passes it to Config.Collected.
 func (e *Registry) reportCollection(result Collection, err error) {
 	if err != nil {
 		e.log.Warn("garbage collection is incomplete", "error", err)
 	}
+
 	level := slog.LevelInfo
 	if result.Blobs+result.Links+result.Manifests == 0 {
 		level = slog.LevelDebug
 	}
 	e.log.Log(context.Background(), level, "garbage was collected", "blobs", result.Blobs, "bytes", result.Bytes,
 		"manifests", result.Manifests, "took", result.Took)
+
 	if e.cfg.Collected != nil {
 		e.cfg.Collected(result, err)
 	}
 }
 
-// lastRun returns when this folder was last collected; if it never was, the time of the first call.
+// lastRun returns when this folder was last collected. If it never was, lastRun records and returns the
+// current time, so that the first interval begins.
 func (c *collector) lastRun() (time.Time, error) {
 	fi, err := os.Stat(filepath.Join(c.dir, lastRunFileName))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -388,6 +430,7 @@ func (c *collector) lastRun() (time.Time, error) {
 	return fi.ModTime(), nil
 }
 
+// recordRun stores the current time as the time of the last collection.
 func (c *collector) recordRun() error {
 	path := filepath.Join(c.dir, lastRunFileName)
 	now := time.Now()

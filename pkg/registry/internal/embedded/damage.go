@@ -12,16 +12,18 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
-// DropDamaged removes the content of a digest, blob or manifest, from the registry's storage if its bytes
-// don't match the digest. From then on the registry reports it as missing in all repositories, and accepts it
-// again. Without this the registry would keep the damaged file and discard every new upload. It returns false
-// if there is no such content, or if it is intact. The file is read completely; the registry may serve
-// meanwhile.
+// DropDamaged removes a blob or a manifest from the registry's storage if its bytes don't match its digest.
+// From then on the registry reports it as missing in all repositories, and accepts it again. Otherwise the
+// registry would keep the damaged file, and discard every new upload of it.
+//
+// DropDamaged returns false if there is no such content, or if it is intact. It reads the whole file, and the
+// registry may serve requests meanwhile.
 func (e *Registry) DropDamaged(ctx context.Context, digest string) (bool, error) {
 	stored, err := e.collector.storedAs(digest)
 	if err != nil || stored == "" {
 		return false, err
 	}
+
 	path := filepath.Join(e.collector.blobPath(stored), dataFile)
 	f, err := os.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -31,22 +33,24 @@ func (e *Registry) DropDamaged(ctx context.Context, digest string) (bool, error)
 		return false, fmt.Errorf("checking %s: %w", digest, err)
 	}
 	defer f.Close()
+
 	h := digests.New(digest)
 	_, err = io.Copy(h, contextReader{ctx, f})
 	if ctx.Err() != nil {
 		return false, ctx.Err()
 	}
-	// A disk that can no longer read the file has lost it as well.
+	// A read error counts as damage, since a file that the disk cannot read is lost as well.
 	if err == nil && digests.Sum(h) == digest {
 		return false, nil
 	}
+
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return false, fmt.Errorf("removing damaged content: %w", err)
 	}
 	return true, nil
 }
 
-// contextReader returns an error when its context ends.
+// contextReader is a reader that fails once its context has ended.
 type contextReader struct {
 	ctx    context.Context
 	reader io.Reader

@@ -57,19 +57,23 @@ type Config struct {
 	Env     *env.Env
 }
 
-// Registry is a distribution registry in this process. It has no referrers API, so the fallback tag is used.
-// Several can run in one process, even with the same folder. It removes its own garbage while requests
-// continue, and caches nothing about its content, which a collection would make wrong.
+// Registry is a distribution registry that runs in this process. It has no referrers API, so clients use the
+// fallback tag. Several registries can run in one process, even with the same folder. The registry collects
+// its own garbage while it serves requests. It caches nothing about its content, because a collection would
+// make such a cache wrong.
 //
 // The distribution registry logs to the standard logrus logger, which is therefore disabled for the process.
 type Registry struct {
-	cfg       Config
-	ln        net.Listener
-	log       *slog.Logger
-	secret    string
+	cfg Config
+	ln  net.Listener
+	log *slog.Logger
+	// secret signs the state of uploads. The key for tokens is derived from it.
+	secret string
+
 	collector *collector
 	gate      *gate
-	inProcess *memoryListener // for clients in this process
+	// inProcess is the listener for clients in this process.
+	inProcess *memoryListener
 }
 
 var silenceLogrus = sync.OnceFunc(func() { logrus.SetOutput(io.Discard) })
@@ -77,22 +81,26 @@ var silenceLogrus = sync.OnceFunc(func() { logrus.SetOutput(io.Discard) })
 // New prepares Dir and binds the address, so that the address is known before Run.
 func New(cfg Config) (*Registry, error) {
 	silenceLogrus()
+
 	if cfg.Dir == "" {
 		return nil, errors.New("embedded registry: no directory")
 	}
 	if err := os.MkdirAll(filepath.Join(cfg.Dir, "data"), 0o750); err != nil {
 		return nil, fmt.Errorf("embedded registry: %w", err)
 	}
+
 	secret, err := persistentSecret(filepath.Join(cfg.Dir, "http-secret"))
 	if files.IsDiskError(err) {
 		secret = rand.Text() // uploads and tokens then end with this process
 	} else if err != nil {
 		return nil, fmt.Errorf("embedded registry: %w", err)
 	}
+
 	e := &Registry{cfg: cfg, ln: cfg.Listener, log: cfg.Logger, secret: secret}
 	if e.log == nil {
 		e.log = slog.New(slog.DiscardHandler)
 	}
+
 	e.collector = &collector{
 		usage:        newUsage(filepath.Join(cfg.Dir, "data", "docker", "registry", "v2"), cfg.Grace),
 		dir:          cfg.Dir,
@@ -105,12 +113,15 @@ func New(cfg Config) (*Registry, error) {
 	if cfg.LeftOut != nil {
 		e.collector.usage.leftOut = cfg.LeftOut
 	}
+
 	if e.gate, err = newGate(e); err != nil {
 		return nil, fmt.Errorf("users of the embedded registry: %w", err)
 	}
-	if err := e.collector.recoverInterrupted(); err != nil && !files.IsDiskError(err) { // else the next collection does it
+	// After a disk error, the next collection restores the files instead.
+	if err := e.collector.recoverInterrupted(); err != nil && !files.IsDiskError(err) {
 		return nil, fmt.Errorf("embedded registry: %w", err)
 	}
+
 	if e.ln == nil {
 		if e.ln, err = cfg.Env.OrReal().Listen("tcp", cfg.Listen); err != nil {
 			return nil, fmt.Errorf("embedded registry: %w", err)
@@ -120,8 +131,8 @@ func New(cfg Config) (*Registry, error) {
 	return e, nil
 }
 
-// persistentSecret returns the secret that signs the state of uploads. It is stored, so that uploads survive
-// a restart.
+// persistentSecret returns the secret that signs the state of uploads, and creates it if necessary. It is
+// stored at path, so that uploads survive a restart.
 func persistentSecret(path string) (string, error) {
 	content, err := os.ReadFile(path)
 	if err == nil && len(strings.TrimSpace(string(content))) == 64 {
@@ -143,6 +154,9 @@ func persistentSecret(path string) (string, error) {
 	if err == nil { // the write was interrupted
 		return secret, os.Rename(temp, path)
 	}
+
+	// Unlike a rename, a hard link does not replace the secret of another registry that starts at the same
+	// time.
 	err = os.Link(temp, path)
 	if errors.Is(err, os.ErrExist) {
 		if _, err := os.Stat(path); err != nil {
@@ -165,6 +179,7 @@ func (e *Registry) URL() string {
 	if e.cfg.TLS != nil {
 		scheme = "https://"
 	}
+
 	host, port, err := net.SplitHostPort(e.ln.Addr().String())
 	if err != nil {
 		return scheme + e.ln.Addr().String()
@@ -178,20 +193,22 @@ func (e *Registry) URL() string {
 // Open reports whether the registry has neither TLS nor an Auth.
 func (e *Registry) Open() bool { return e.cfg.TLS == nil && e.gate.isOpen }
 
-// Dial connects a client in this process. It speaks HTTP without TLS, and needs no login.
+// Dial returns a connection for a client in this process. The connection carries HTTP without TLS, and its
+// requests need no login.
 func (e *Registry) Dial(ctx context.Context) (net.Conn, error) { return e.inProcess.dial(ctx) }
 
 // Close closes the listener of a registry that was never run.
 func (e *Registry) Close() error { return errors.Join(e.inProcess.Close(), e.ln.Close()) }
 
-// Run serves until ctx ends, and then lets running requests finish for a few seconds. It returns nil if ctx
-// ended it.
+// Run serves until ctx ends, and then gives running requests a few seconds to finish. It returns nil if it
+// stopped because ctx ended.
 func (e *Registry) Run(ctx context.Context) error {
 	app, stopApp, err := startDistribution(ctx, e)
 	if err != nil {
 		e.ln.Close()
 		return fmt.Errorf("embedded registry: %w", err)
 	}
+
 	hooks := newHookSender(e.cfg, e.log)
 	hooksDone := make(chan struct{})
 	hookCtx, stopHooks := context.WithCancel(context.WithoutCancel(ctx))
@@ -205,6 +222,7 @@ func (e *Registry) Run(ctx context.Context) error {
 	if wrap := e.cfg.Env.OrReal().WrapRegistry; wrap != nil {
 		handler = wrap(handler)
 	}
+
 	server := &http.Server{
 		Handler:           handler,
 		ConnContext:       markInProcess,
@@ -213,14 +231,17 @@ func (e *Registry) Run(ctx context.Context) error {
 		ErrorLog:          slog.NewLogLogger(e.log.Handler(), slog.LevelDebug),
 	}
 	halfopen.CloseUnused(server)
+
 	collectCtx, stopCollecting := context.WithCancel(ctx)
 	var collecting sync.WaitGroup
 	collecting.Go(func() { e.collectForever(collectCtx) })
 	collecting.Go(func() { e.expireUploads(collectCtx) })
+
 	served := make(chan error, 2)
 	go func() { served <- server.Serve(e.listener()) }()
 	go func() { served <- server.Serve(e.inProcess) }()
 	e.log.Info("the embedded registry is serving", "address", e.URL())
+
 	select {
 	case err = <-served:
 		err = fmt.Errorf("embedded registry: %w", err)
@@ -242,7 +263,7 @@ func (e *Registry) Run(ctx context.Context) error {
 	return errors.Join(err, stopApp())
 }
 
-// listener returns the listener for clients elsewhere.
+// listener returns the listener for clients outside this process, with TLS if that is configured.
 func (e *Registry) listener() net.Listener {
 	if e.cfg.TLS == nil {
 		return e.ln
@@ -273,6 +294,7 @@ func startDistribution(ctx context.Context, e *Registry) (app http.Handler, stop
 			}},
 		},
 	}
+
 	conf.HTTP.Secret = e.secret
 	conf.HTTP.Addr = e.ln.Addr().String()
 	conf.Log.AccessLog.Disabled = true
@@ -281,5 +303,6 @@ func startDistribution(ctx context.Context, e *Registry) (app http.Handler, stop
 	// Without a rule the registry refuses all layers that name URLs, as in Windows images.
 	conf.Validation.Manifests.URLs.Allow = []string{"^https?://"}
 	conf.Validation.Manifests.Indexes.Platforms = "none" // see checkIndex
+
 	return distribution.Start(context.WithoutCancel(ctx), conf)
 }
