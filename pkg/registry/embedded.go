@@ -153,7 +153,7 @@ func NewEmbedded(cfg EmbeddedConfig) (*Embedded, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Embedded{r, inner.Env}, nil
+	return &Embedded{server: r, env: inner.Env}, nil
 }
 
 // Addr returns the address of the listener.

@@ -56,13 +56,17 @@ func (e *Registry) admit(next http.Handler) http.Handler {
 	})
 }
 
-// admittedBody is the body of an upload. It fails as soon as the rest does not fit.
+// admittedBody is the body of an upload. Read fails as soon as the rest of the body does not fit on the disk.
 type admittedBody struct {
 	io.ReadCloser
-	admit          func(bytes int64) error
-	remaining      int64 // negative: the length is unknown
-	untilNextCheck int64 // bytes until the next check
-	refusal        error
+	// admit returns an error if the disk has no space for that many more bytes.
+	admit func(bytes int64) error
+	// remaining is the number of unread bytes. It is negative if the length is unknown.
+	remaining int64
+	// untilNextCheck is the number of bytes that may be read before admit is called again.
+	untilNextCheck int64
+	// refusal is the error of admit, once it has failed.
+	refusal error
 }
 
 // checkSpace calls admit if a check is due. It returns the refusal, or nil if the upload may continue.
@@ -75,7 +79,8 @@ func (b *admittedBody) checkSpace() error {
 	if need < 0 { // the length is unknown
 		need = admitStep
 	}
-	b.untilNextCheck, b.refusal = admitStep, b.admit(need)
+	b.refusal = b.admit(need)
+	b.untilNextCheck = admitStep
 	return b.refusal
 }
 

@@ -48,21 +48,30 @@ func (c *Collection) add(other Collection) {
 // consistent whenever the collector is interrupted.
 type collector struct {
 	*usage
-	dir    string // of the embedded registry
-	grace  time.Duration
-	keep   func(repo string) (map[string]bool, error)
+	// dir is the directory of the embedded registry.
+	dir string
+	// grace is how long unneeded content must be unused before it is removed.
+	grace time.Duration
+
+	// keep returns the digests that must stay in a repository although no tag needs them. It may be nil.
+	keep func(repo string) (map[string]bool, error)
+	// forget is called before content is removed from a repository. It may be nil.
 	forget func(repo string, digests ...string) error
+
 	// keepPrevious returns how long a manifest stays after a tag has moved away from it. It may be nil.
 	keepPrevious func() time.Duration
-	// previousUntil ends that time early for the manifests that tags have left until then.
+	// previousUntil overrides keepPrevious: a manifest does not stay if its tag moved away at or before this time.
 	previousUntil time.Time
-	beforeStep    func(op string) error // set by tests to stop it at a step
+
+	// beforeStep is set by tests, to stop a collection at a certain step.
+	beforeStep func(op string) error
 }
 
+// These files are in the directory of the embedded registry.
 const (
-	// lockFileName is locked during a collection; lastRunFileName has the time of the last one. Both are in the
-	// directory of the embedded registry.
-	lockFileName    = "collect.lock"
+	// lockFileName is locked during a collection.
+	lockFileName = "collect.lock"
+	// lastRunFileName has the time of the last collection as its modification time.
 	lastRunFileName = "collect.last"
 )
 
@@ -195,10 +204,12 @@ func listEntries(dir, stampFile string) (list []entry, err error) {
 			if !anyDigest.MatchString(e.digest) {
 				continue
 			}
-			if e.lastUsed, e.exists, err = usedAt(filepath.Join(dir, algorithm.Name(), sum.Name()), stampFile); err != nil {
-				if ignoreNotExist(err) == nil {
-					continue
-				}
+
+			e.lastUsed, e.exists, err = usedAt(filepath.Join(dir, algorithm.Name(), sum.Name()), stampFile)
+			if errors.Is(err, fs.ErrNotExist) {
+				continue
+			}
+			if err != nil {
 				return nil, err
 			}
 			list = append(list, e)
@@ -244,7 +255,9 @@ func (c *collector) removeIfUnused(dir, stampFile string, cutoff time.Time) (rem
 	if err != nil || !used.Before(cutoff) {
 		return false, ignoreNotExist(err)
 	}
-	if removed, err = c.moveAndRemove(dir, stampFile, cutoff); err != nil {
+
+	removed, err = c.moveAndRemove(dir, stampFile, cutoff)
+	if err != nil {
 		err = fmt.Errorf("%w: %w", errRemoving, err)
 	}
 	return removed, err
@@ -259,9 +272,12 @@ func (c *collector) moveAndRemove(dir, stampFile string, cutoff time.Time) (remo
 		return false, err
 	}
 	movedDir := filepath.Join(c.root, collectedDir, rel)
-	if err := os.MkdirAll(filepath.Dir(movedDir), 0o777); errors.Is(err, syscall.ENOSPC) {
-		return true, os.RemoveAll(dir) // a full disk could never be freed otherwise, and no push succeeds on it
-	} else if err != nil {
+	err = os.MkdirAll(filepath.Dir(movedDir), 0o777)
+	if errors.Is(err, syscall.ENOSPC) {
+		// Remove dir in place. A full disk could never be freed otherwise, and no push succeeds on it anyway.
+		return true, os.RemoveAll(dir)
+	}
+	if err != nil {
 		return false, err
 	}
 
@@ -383,7 +399,8 @@ func (e *Registry) collectForever(ctx context.Context) {
 		}
 		if errors.Is(err, errCollecting) || errors.Is(err, errKeepUnknown) {
 			e.log.Debug("garbage is collected later", "error", err)
-			if wait.For(ctx, e.cfg.Collect/10+time.Millisecond) != nil {
+			retryDelay := e.cfg.Collect/10 + time.Millisecond
+			if wait.For(ctx, retryDelay) != nil {
 				return
 			}
 			continue

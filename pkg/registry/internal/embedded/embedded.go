@@ -28,33 +28,46 @@ import (
 	"github.com/fanout-io/fanout/internal/transport/halfopen"
 )
 
-const shutdownTimeout = 5 * time.Second
+const (
+	// shutdownTimeout is how long running requests may take to finish when the registry stops.
+	shutdownTimeout = 5 * time.Second
+	// secretBytes is the length of the registry's secret. Its file contains two hex digits for each byte.
+	secretBytes = 32
+)
 
-// Config of a Registry. registry.EmbeddedConfig describes the fields.
+// Config is the configuration of a Registry. EmbeddedConfig in pkg/registry describes the fields.
 type Config struct {
-	Dir            string
-	Listen         string
-	Listener       net.Listener
-	HookURL        string
-	Notify         func(ctx context.Context, body []byte) error
-	HookSecret     string
+	Dir      string
+	Listen   string
+	Listener net.Listener
+
+	// These fields configure the notifications of pushes and deletions.
+	HookURL    string
+	Notify     func(ctx context.Context, body []byte) error
+	HookSecret string
+
+	// These fields configure the garbage collection.
 	Collect, Grace time.Duration
 	Keep           func(repo string) (map[string]bool, error)
 	Forget         func(repo string, digests ...string) error
 	Collected      func(Collection, error)
 	KeepPrevious   func() time.Duration
-	Private        string
-	Group          string
-	WhyMissing     func(repo, tag string) string
-	Missing        registry.Missing
-	Admit          func(ctx context.Context, bytes int64, own bool) error
-	// LeftOut returns the digests in an index that a repository need not have. It may be nil.
+
+	// These fields control what the registry serves and accepts.
+	Private    string
+	Group      string
+	WhyMissing func(repo, tag string) string
+	Missing    registry.Missing
+	Admit      func(ctx context.Context, bytes int64, own bool) error
+	// LeftOut returns the entries of an index that a repository need not have. It may be nil.
 	LeftOut func(index []byte) map[string]bool
-	TLS     *tls.Config
-	Auth    *Auth
-	Pulls   func() *Pulls
-	Logger  *slog.Logger
-	Env     *env.Env
+
+	TLS   *tls.Config
+	Auth  *Auth
+	Pulls func() *Pulls
+
+	Logger *slog.Logger
+	Env    *env.Env
 }
 
 // Registry is a distribution registry that runs in this process. It has no referrers API, so clients use the
@@ -91,7 +104,8 @@ func New(cfg Config) (*Registry, error) {
 
 	secret, err := persistentSecret(filepath.Join(cfg.Dir, "http-secret"))
 	if files.IsDiskError(err) {
-		secret = rand.Text() // uploads and tokens then end with this process
+		// Serve with a secret that is not stored. Uploads and tokens are then valid only until this process ends.
+		secret = rand.Text()
 	} else if err != nil {
 		return nil, fmt.Errorf("embedded registry: %w", err)
 	}
@@ -135,13 +149,15 @@ func New(cfg Config) (*Registry, error) {
 // stored at path, so that uploads survive a restart.
 func persistentSecret(path string) (string, error) {
 	content, err := os.ReadFile(path)
-	if err == nil && len(strings.TrimSpace(string(content))) == 64 {
+	if err == nil && len(strings.TrimSpace(string(content))) == 2*secretBytes {
 		return strings.TrimSpace(string(content)), nil
 	}
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return "", err
 	}
-	var b [32]byte
+	fileIsIncomplete := err == nil
+
+	var b [secretBytes]byte
 	if _, err := rand.Read(b[:]); err != nil {
 		return "", err
 	}
@@ -151,7 +167,8 @@ func persistentSecret(path string) (string, error) {
 		return "", err
 	}
 	defer os.Remove(temp)
-	if err == nil { // the write was interrupted
+
+	if fileIsIncomplete { // an earlier write was interrupted
 		return secret, os.Rename(temp, path)
 	}
 
@@ -162,7 +179,7 @@ func persistentSecret(path string) (string, error) {
 		if _, err := os.Stat(path); err != nil {
 			return "", fmt.Errorf("%s is a broken link, so remove it: %w", path, err)
 		}
-		return persistentSecret(path) // another registry with this folder was first
+		return persistentSecret(path) // another registry with this folder has created the secret first
 	}
 	if err != nil { // a file system without hard links
 		err = os.Rename(temp, path)
@@ -216,9 +233,18 @@ func (e *Registry) Run(ctx context.Context) error {
 		defer close(hooksDone)
 		hooks.run(hookCtx)
 	}()
-	app = keepLongDigest(app)
-	handler := privateRepository(e.cfg.Private).guard(e.admit(e.answerMisses(e.heal(e.collector.renewOnUse(hooks.watch(app))))))
-	handler = e.gate.wrap(e.serveProbe(keepClientPort(handler)))
+
+	// Wrap the distribution registry from the inside out. A request passes these handlers in the reverse order.
+	handler := keepLongDigest(app)
+	handler = hooks.watch(handler)
+	handler = e.collector.renewOnUse(handler)
+	handler = e.heal(handler)
+	handler = e.answerMisses(handler)
+	handler = e.admit(handler)
+	handler = privateRepository(e.cfg.Private).guard(handler)
+	handler = keepClientPort(handler)
+	handler = e.serveProbe(handler)
+	handler = e.gate.wrap(handler)
 	if wrap := e.cfg.Env.OrReal().WrapRegistry; wrap != nil {
 		handler = wrap(handler)
 	}
@@ -255,7 +281,8 @@ func (e *Registry) Run(ctx context.Context) error {
 		<-served
 		err = nil
 	}
-	<-served
+	<-served // the second listener
+
 	stopCollecting()
 	collecting.Wait()
 	stopHooks()
@@ -302,7 +329,8 @@ func startDistribution(ctx context.Context, e *Registry) (app http.Handler, stop
 	conf.Tags.MaxTags = 1000
 	// Without a rule the registry refuses all layers that name URLs, as in Windows images.
 	conf.Validation.Manifests.URLs.Allow = []string{"^https?://"}
-	conf.Validation.Manifests.Indexes.Platforms = "none" // see checkIndex
+	// usage.checkIndex replaces the registry's own check of an index's entries.
+	conf.Validation.Manifests.Indexes.Platforms = "none"
 
 	return distribution.Start(context.WithoutCancel(ctx), conf)
 }
