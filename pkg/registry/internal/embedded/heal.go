@@ -11,15 +11,18 @@ import (
 	"github.com/fanout-io/fanout/internal/registry/oci"
 )
 
-// The registry replaces its files atomically. So a link without a digest, or a manifest that does not match its digest, is
-// damage, as after a power cut. The registry would fail on it for ever. Once it is removed, the content is only missing,
-// and can be put again.
+// This file removes damaged files when a request runs into them.
+//
+// The registry replaces its files atomically. So a link file that contains no digest, or a manifest that does
+// not match its digest, cannot be a write in progress. It is damage, for example from a power cut, and the
+// registry would fail on it forever. Once the file is removed, the content is only missing, and can be pushed
+// again.
 
-// errBadLink means that a link has no digest.
+// errBadLink means that a link file does not contain a digest.
 var errBadLink = errors.New("not a digest")
 
-// heal wraps a handler. If a request for a manifest or a HEAD request for a blob fails, it removes the damaged files that
-// the request has used.
+// heal wraps a handler. If a request for a manifest or a HEAD request for a blob fails with a server error,
+// heal removes the damaged files that the request has used.
 func (e *Registry) heal(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		parts := strings.Split(strings.TrimPrefix(r.URL.Path, "/v2/"), "/")
@@ -41,7 +44,8 @@ func (e *Registry) heal(next http.Handler) http.Handler {
 	})
 }
 
-// healReference removes what is damaged of a tag or a digest. A tag stays listed, so that it is not taken for deleted.
+// healReference removes the damaged files that belong to a tag or a digest: its links and, for a manifest, its
+// content. The directory of a tag stays, so that the tag is still listed and does not look deleted.
 func (e *Registry) healReference(ctx context.Context, repo, reference string) {
 	u := e.collector.usage
 	if oci.ValidTag(reference) {
@@ -50,6 +54,7 @@ func (e *Registry) healReference(ctx context.Context, repo, reference string) {
 	if !oci.KnownDigest(reference) {
 		return
 	}
+
 	u.dropBadLink(filepath.Join(u.layerPath(repo, reference), linkFile))
 	if u.dropBadLink(filepath.Join(u.revisionPath(repo, reference), linkFile)) == "" {
 		return
@@ -59,7 +64,8 @@ func (e *Registry) healReference(ctx context.Context, repo, reference string) {
 	}
 }
 
-// dropBadLink returns the digest in a link, or "". It removes a link that has none.
+// dropBadLink returns the digest in a link file, or "" if it cannot read one. It removes a link file that
+// contains no digest.
 func (u *usage) dropBadLink(path string) string {
 	digest, err := readLink(path)
 	if errors.Is(err, errBadLink) {
@@ -72,8 +78,8 @@ func (u *usage) dropBadLink(path string) string {
 	return digest
 }
 
-// healBeforePut removes the damaged files that would outlast the put of a manifest: a copy of it with another size,
-// and the links to what it names.
+// healBeforePut removes the damaged files that the put of a manifest would not replace: a stored copy of the
+// manifest with another size, and bad links to the referenced digests.
 func (u *usage) healBeforePut(repo string, content []byte, referenced []string) {
 	path := filepath.Join(u.blobPath(oci.DigestOf(content)), dataFile)
 	if fi, err := os.Stat(path); err == nil && fi.Size() != int64(len(content)) {
@@ -84,7 +90,7 @@ func (u *usage) healBeforePut(repo string, content []byte, referenced []string) 
 	}
 }
 
-// serverErrorWriter calls a function before an error of the server is answered.
+// serverErrorWriter calls onError before it sends a status of 500 or above.
 type serverErrorWriter struct {
 	http.ResponseWriter
 	onError func()

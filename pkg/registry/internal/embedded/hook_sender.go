@@ -24,19 +24,21 @@ const (
 	hookTimeout     = 5 * time.Second
 )
 
-// hookSender sends notifications when manifests are pushed to the embedded registry, or tags, manifests and blobs
-// are deleted, in the format of the distribution registry. (The distribution registry's own sender can't be
-// stopped, and retries an event forever.) Undeliverable notifications are dropped, since a webhook only
-// makes others check sooner.
+// hookSender sends a notification when a manifest is pushed to the embedded registry, or when a tag, a
+// manifest or a blob is deleted. It uses the format of the distribution registry, whose own sender can't be
+// stopped, and retries an event forever. hookSender drops a notification that it cannot deliver, since a
+// webhook only makes the receiver notice a change sooner.
 type hookSender struct {
 	env         *env.Env
 	url, secret string
-	notify      func(ctx context.Context, body []byte) error // nil: post to url
-	log         *slog.Logger
-	queue       chan hookEvent
-	client      *http.Client
+	// notify, if set, receives the notifications instead of url.
+	notify func(ctx context.Context, body []byte) error
+	log    *slog.Logger
+	queue  chan hookEvent
+	client *http.Client
 }
 
+// hookEvent is one event in the notification format of the distribution registry.
 type hookEvent struct {
 	ID        string      `json:"id"`
 	Timestamp time.Time   `json:"timestamp"`
@@ -72,6 +74,7 @@ func newHookSender(cfg Config, log *slog.Logger) *hookSender {
 	}
 }
 
+// run delivers the queued events one after another, until ctx ends.
 func (s *hookSender) run(ctx context.Context) {
 	defer s.client.CloseIdleConnections()
 	for {
@@ -84,11 +87,13 @@ func (s *hookSender) run(ctx context.Context) {
 	}
 }
 
+// deliver sends one event. It gives up after maxHookAttempts.
 func (s *hookSender) deliver(ctx context.Context, event hookEvent) {
 	body, err := json.Marshal(map[string]any{"events": []hookEvent{event}})
 	if err != nil {
 		return
 	}
+
 	for attempt := 1; ; attempt++ {
 		if err = s.post(ctx, body); err == nil || ctx.Err() != nil {
 			return
@@ -100,10 +105,12 @@ func (s *hookSender) deliver(ctx context.Context, event hookEvent) {
 	}
 }
 
+// post makes one attempt to deliver a notification.
 func (s *hookSender) post(ctx context.Context, body []byte) error {
 	if s.notify != nil {
 		return s.notify(ctx, body)
 	}
+
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, s.url, bytes.NewReader(body))
 	if err != nil {
 		return err
@@ -112,6 +119,7 @@ func (s *hookSender) post(ctx context.Context, body []byte) error {
 	if s.secret != "" {
 		req.Header.Set("Authorization", s.secret)
 	}
+
 	resp, err := s.client.Do(req)
 	if err != nil {
 		return err
@@ -124,7 +132,8 @@ func (s *hookSender) post(ctx context.Context, body []byte) error {
 	return nil
 }
 
-// watch wraps a handler, and queues a notification for each change of a manifest, and each deleted blob.
+// watch wraps a handler, and queues a notification after each successful put or deletion of a manifest or a
+// tag, and after each deletion of a blob.
 func (s *hookSender) watch(next http.Handler) http.Handler {
 	if s.url == "" && s.notify == nil {
 		return next
@@ -135,11 +144,13 @@ func (s *hookSender) watch(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
+
 		recorder := &statusWriter{ResponseWriter: w}
 		next.ServeHTTP(recorder, r)
 		if recorder.status/100 != 2 {
 			return
 		}
+
 		event := hookEvent{
 			ID:        rand.Text(),
 			Timestamp: s.env.Now().UTC(),
@@ -158,6 +169,7 @@ func (s *hookSender) watch(next http.Handler) http.Handler {
 			event.Target.Digest = w.Header().Get("Docker-Content-Digest")
 			event.Target.MediaType = oci.MediaType(r.Header)
 		}
+
 		select {
 		case s.queue <- event:
 		default:
@@ -166,7 +178,8 @@ func (s *hookSender) watch(next http.Handler) http.Handler {
 	})
 }
 
-// changedBy returns the manifest that a request puts or deletes, or the blob that it deletes.
+// changedBy returns the manifest that a request puts or deletes, or the blob that it deletes. ok is false for
+// all other requests.
 func changedBy(r *http.Request) (repo, reference string, ok bool) {
 	if r.Method != http.MethodPut && r.Method != http.MethodDelete {
 		return "", "", false
@@ -177,6 +190,7 @@ func changedBy(r *http.Request) (repo, reference string, ok bool) {
 	return repo, reference, kind == "manifests" || deletesBlob
 }
 
+// statusWriter records the status of a response.
 type statusWriter struct {
 	http.ResponseWriter
 	status int

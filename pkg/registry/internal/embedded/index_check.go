@@ -8,18 +8,18 @@ import (
 	"path/filepath"
 )
 
-// The distribution registry accepts an index only if all its entries are manifests. In a build cache they are
-// layers. So the embedded registry disables that check and has its own.
+// The distribution registry accepts an index only if all its entries are manifests. But the entries of a build
+// cache are layers. So the embedded registry disables that check, and uses the check in this file.
 
-// missingEntriesError lists what a repository lacks of an index that is being put.
+// missingEntriesError lists the entries of a pushed index that the repository does not have.
 type missingEntriesError []string
 
 func (e missingEntriesError) Error() string {
 	return fmt.Sprintf("the repository lacks %q", []string(e))
 }
 
-// checkIndex returns a missingEntriesError if an index names something that the repository has neither as a manifest
-// nor as a blob.
+// checkIndex returns a missingEntriesError if the repository has some entries of an index neither as a
+// manifest nor as a blob.
 func (u *usage) checkIndex(repo string, entries []string) error {
 	var missing missingEntriesError
 	for _, d := range entries {
@@ -33,7 +33,7 @@ func (u *usage) checkIndex(repo string, entries []string) error {
 	return nil
 }
 
-// hasLinkedContent reports whether a directory has a link to existing content.
+// hasLinkedContent reports whether dir contains a link file, and the blob to which it links exists.
 func (u *usage) hasLinkedContent(dir string) bool {
 	target, err := readLink(filepath.Join(dir, linkFile))
 	if err != nil {
@@ -43,7 +43,7 @@ func (u *usage) hasLinkedContent(dir string) bool {
 	return err == nil
 }
 
-// writeResponse refuses the index in the same way as the distribution registry.
+// writeResponse refuses the index with the same response as the distribution registry.
 func (e missingEntriesError) writeResponse(w http.ResponseWriter) {
 	type refusal struct {
 		Code    string `json:"code"`
@@ -54,6 +54,7 @@ func (e missingEntriesError) writeResponse(w http.ResponseWriter) {
 	for _, d := range e {
 		all = append(all, refusal{"MANIFEST_BLOB_UNKNOWN", "blob unknown to registry", d})
 	}
+
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(http.StatusBadRequest)
 	_ = json.NewEncoder(w).Encode(map[string]any{"errors": all})

@@ -2,5 +2,6 @@
 
 package embedded
 
-// lockFile takes no lock on this system: only one registry per folder may collect garbage.
+// lockFile takes no lock on this operating system. So only one of the registries that share a folder may be
+// configured to collect garbage.
 func lockFile(string) (unlock func(), err error) { return func() {}, nil }

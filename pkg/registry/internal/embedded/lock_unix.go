@@ -8,7 +8,8 @@ import (
 	"syscall"
 )
 
-// lockFile takes a lock that ends with the process. errCollecting: another process has it.
+// lockFile locks the file at path, until unlock is called or the process ends. It does not wait: if another
+// process holds the lock, it returns errCollecting.
 func lockFile(path string) (unlock func(), err error) {
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {

@@ -19,7 +19,8 @@ type client struct {
 	hasAnonymousToken bool   // it has a token that was given without a password
 }
 
-// authenticate checks the password or the token of a request.
+// authenticate identifies a client by the password or the token in its request. It returns the zero client if
+// the request has neither, and an error if they are invalid.
 func (g *gate) authenticate(r *http.Request, rules *pullRules) (client, error) {
 	if !g.checksPasswords(rules) {
 		return client{}, nil
@@ -28,6 +29,7 @@ func (g *gate) authenticate(r *http.Request, rules *pullRules) (client, error) {
 		c, _, err := g.verifyPassword(r.Context(), rules, name, password)
 		return c, err
 	}
+
 	token, ok := bearerToken(r)
 	switch {
 	case !ok:
@@ -35,6 +37,8 @@ func (g *gate) authenticate(r *http.Request, rules *pullRules) (client, error) {
 	case token == anonymousToken:
 		return client{hasAnonymousToken: true}, nil
 	}
+
+	// A token does not contain the kind of its owner, so try the users and then the pull accounts.
 	if g.users != nil {
 		if _, ok := g.tokens.owner(token, g.users.Get(), g.env.Now()); ok {
 			return client{isUser: true}, nil
@@ -46,7 +50,9 @@ func (g *gate) authenticate(r *http.Request, rules *pullRules) (client, error) {
 	return client{}, errToken
 }
 
-// verifyPassword checks a password, and returns its hash. A user and a pull account may have the same name.
+// verifyPassword checks a name and a password, and returns the client and the stored hash that the password
+// matches. A user and a pull account may have the same name. The password then decides which of them has
+// logged in.
 func (g *gate) verifyPassword(ctx context.Context, rules *pullRules, name, password string) (_ client, hash []byte, err error) {
 	isAccount := rules.accounts.Has(name)
 	if g.users != nil && (g.users.Get().Has(name) || !isAccount) {
@@ -65,7 +71,8 @@ func (g *gate) verifyPassword(ctx context.Context, rules *pullRules, name, passw
 	return client{account: name}, hash, nil
 }
 
-// refuse answers as the OCI distribution specification says, so that clients know how to log in.
+// refuse sends the response to a request that is refused with err. The response follows the OCI distribution
+// specification. If a login could help, it has a challenge that tells the client how to log in.
 func (g *gate) refuse(w http.ResponseWriter, r *http.Request, rules *pullRules, err error) {
 	isWrite := isPush(r) && r.URL.Path != tokenPath
 	passwordHelps := g.users != nil || rules.restrictsPulls() && !isWrite
@@ -89,6 +96,7 @@ func (g *gate) refuse(w http.ResponseWriter, r *http.Request, rules *pullRules, 
 	default:
 		w.Header().Set("WWW-Authenticate", `Basic realm="fanout"`)
 	}
+
 	w.Header().Set("Docker-Distribution-Api-Version", "registry/2.0")
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
@@ -99,7 +107,8 @@ func (g *gate) refuse(w http.ResponseWriter, r *http.Request, rules *pullRules, 
 	_ = json.NewEncoder(w).Encode(map[string]any{"errors": []refusal{{code, err.Error()}}})
 }
 
-// expectsToken reports whether a refused client has a token already, or is asking how to log in.
+// expectsToken reports whether a refused client should get a bearer challenge. That is the case if it has
+// already sent a token, or if it is finding out how to log in, with a request that names no repository.
 func expectsToken(r *http.Request) bool {
 	_, hasToken := bearerToken(r)
 	return r.URL.Path != tokenPath && (hasToken || repositoryOf(r) == "")
@@ -110,7 +119,8 @@ func bearerToken(r *http.Request) (token string, ok bool) {
 	return token, strings.EqualFold(kind, "Bearer")
 }
 
-// bearerChallenge says where to get a token, and for what.
+// bearerChallenge returns the value of the WWW-Authenticate header that tells a client where to get a token,
+// and for which scope.
 func bearerChallenge(r *http.Request, err error) string {
 	address := addressOf(r)
 	text := fmt.Sprintf("Bearer realm=%q,service=%q", address.String()+tokenPath, address.Host)

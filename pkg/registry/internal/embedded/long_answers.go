@@ -9,8 +9,9 @@ import (
 
 const digestHeader = "Docker-Content-Digest"
 
-// keepLongDigest wraps a handler. If a request names a blob by SHA-512, so does the response. The distribution
-// registry would answer with the SHA-256 digest, which fails clients that compare the two.
+// keepLongDigest wraps a handler. If a request names a blob by its SHA-512 digest (a "long" digest), it makes
+// the response use that digest too. The distribution registry would answer with the SHA-256 digest, and
+// clients that compare the two would fail.
 func keepLongDigest(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if digest := requestedBlob(r); digests.Long(digest) && digests.Valid(digest) {
@@ -20,8 +21,8 @@ func keepLongDigest(next http.Handler) http.Handler {
 	})
 }
 
-// requestedBlob returns the name of the blob that a request reads, or whose upload it completes. The name may be
-// empty or invalid.
+// requestedBlob returns the digest of the blob that a request reads, or whose upload it completes. The result
+// may be empty or invalid.
 func requestedBlob(r *http.Request) string {
 	name, isBlob := strings.CutPrefix(r.URL.Path, "/v2/"+rawRepositoryOf(r)+"/blobs/")
 	switch {
@@ -34,7 +35,7 @@ func requestedBlob(r *http.Request) string {
 	}
 }
 
-// digestWriter replaces the digest by which a response names its blob.
+// digestWriter replaces the digest in the headers Docker-Content-Digest and Location of a response.
 type digestWriter struct {
 	http.ResponseWriter
 	digest string

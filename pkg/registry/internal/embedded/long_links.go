@@ -18,22 +18,25 @@ import (
 	"github.com/fanout-io/fanout/internal/registry/oci"
 )
 
-// Blobs are stored by SHA-256. A long link is a repository's link to a blob by its SHA-512 digest. It must contain
-// the SHA-256 digest, and the repository needs a link by that digest, too. So a link is followed for one step only.
+// Blobs are stored by their SHA-256 digests. A "long link" is a repository's link file for the SHA-512 digest
+// of a blob. It must contain the SHA-256 digest, and the repository also needs a link for that digest. So a
+// link is followed for one step only.
 //
-// When the distribution registry mounts a blob, it writes the requested digest into the link. A long link then
-// points to itself. linkingDriver prevents that, but existing storage may have such unresolved links.
+// When the distribution registry mounts a blob from another repository, it writes the requested digest into
+// the link. A long link then points to itself, and is called "unresolved". linkingDriver prevents that, but an
+// existing storage may still contain such links.
 
-// errUnresolved means that a long link contains another digest than one by SHA-256.
+// errUnresolved means that a long link does not contain a SHA-256 digest.
 var errUnresolved = errors.New("the link does not name a stored blob")
 
-// linkingDriver is a storage in which a mount leaves the same links as an upload.
+// linkingDriver is a storage driver with which a mount creates the same links as an upload.
 type linkingDriver struct {
 	driver.StorageDriver
 	usage *usage
 }
 
-// PutContent implements driver.StorageDriver. If it fails for a mount, the registry begins an upload.
+// PutContent implements driver.StorageDriver. Instead of a long link that would point to itself, it writes a
+// resolved link. If that fails, the registry begins an upload instead of the mount.
 func (d linkingDriver) PutContent(ctx context.Context, path string, content []byte) error {
 	repo, link, isLongLink := strings.Cut(strings.TrimPrefix(path, repositoriesInDriver), "/_layers/sha512/")
 	pointsToItself := isLongLink && link == digests.Hex(string(content))+"/"+linkFile
@@ -43,7 +46,7 @@ func (d linkingDriver) PutContent(ctx context.Context, path string, content []by
 	return d.usage.resolveLongLink(repo, string(content))
 }
 
-// longLinks returns the digests of a repository's long links.
+// longLinks returns the SHA-512 digests for which a repository has links.
 func (u *usage) longLinks(repo string) (links []string, err error) {
 	sums, err := os.ReadDir(filepath.Join(u.layersPath(repo), "sha512"))
 	for _, sum := range sums {
@@ -52,7 +55,8 @@ func (u *usage) longLinks(repo string) (links []string, err error) {
 	return links, ignoreNotExist(err)
 }
 
-// readLongLink returns the SHA-256 digest in a long link.
+// readLongLink returns the SHA-256 digest in a long link. It returns errUnresolved if the link contains
+// another kind of digest.
 func (u *usage) readLongLink(repo, digest string) (string, error) {
 	stored, err := readLink(filepath.Join(u.layerPath(repo, digest), linkFile))
 	if err == nil && !oci.ValidDigest(stored) {
@@ -67,6 +71,7 @@ func (u *usage) storedAs(digest string) (string, error) {
 	if !digests.Long(digest) {
 		return digest, nil
 	}
+
 	repos, err := u.repositories()
 	if err != nil {
 		return "", fmt.Errorf("looking for %s: %w", digest, err)
@@ -81,7 +86,8 @@ func (u *usage) storedAs(digest string) (string, error) {
 	return "", nil
 }
 
-// resolveLongLink copies an intact long link from any repository. It returns errUnresolved if there is none.
+// resolveLongLink writes the long link of repo with the SHA-256 digest from an intact link of any repository.
+// It returns errUnresolved if no repository has one.
 func (u *usage) resolveLongLink(repo, digest string) error {
 	stored, err := u.storedAs(digest)
 	if err != nil {
@@ -93,7 +99,8 @@ func (u *usage) resolveLongLink(repo, digest string) error {
 	return u.writeLongLink(repo, digest, stored)
 }
 
-// writeLongLink renews a blob, and links a repository to it by both of its digests.
+// writeLongLink marks a blob as used, and links a repository to it by both of its digests. digest is the
+// SHA-512 digest, and stored is the SHA-256 digest.
 func (u *usage) writeLongLink(repo, digest, stored string) error {
 	if err := u.renew(filepath.Join(u.blobPath(stored), dataFile)); err != nil {
 		return err
@@ -114,6 +121,7 @@ func writeLink(dir, target string) error {
 		return err
 	}
 	defer os.Remove(temp.Name())
+
 	_, err = temp.WriteString(target)
 	if err := errors.Join(err, temp.Sync(), temp.Close()); err != nil {
 		return err
@@ -121,8 +129,9 @@ func writeLink(dir, target string) error {
 	return os.Rename(temp.Name(), filepath.Join(dir, linkFile))
 }
 
-// repairLongLinks resolves long links before a collection, which may remove the last intact one. It returns the
-// digests whose repair has failed, as on a full disk. Their links must stay in all repositories.
+// repairLongLinks resolves the unresolved long links. It runs before a collection, because that may remove the
+// last intact link to a blob. It returns the digests whose repair has failed, for example on a full disk. The
+// links for these digests must stay in all repositories.
 func (c *collector) repairLongLinks(repos []string) (unrepaired map[string]bool) {
 	unrepaired = map[string]bool{}
 	for _, repo := range repos {
@@ -139,13 +148,15 @@ func (c *collector) repairLongLinks(repos []string) (unrepaired map[string]bool)
 	return unrepaired
 }
 
-// resolveByContent looks for the blobs of unresolved links among those that the repository is about to lose, and
-// returns the others. If mounts have overwritten all intact links to a blob, only its content identifies it.
+// resolveByContent resolves long links by hashing the unneeded blobs, whose links the repository is about to
+// lose. If mounts have overwritten all intact long links to a blob, only its content can identify it.
+// resolveByContent returns the unneeded digests that belong to no unresolved link, and may be removed.
 func (v *repositoryView) resolveByContent(ctx context.Context, unresolved map[string]bool,
 	unneeded []string) (rest []string, err error) {
 	if len(unresolved) == 0 {
 		return unneeded, nil
 	}
+
 	for _, stored := range unneeded {
 		digest, err := v.collector.longDigestOf(ctx, stored)
 		if ignoreNotExist(err) != nil {
@@ -167,6 +178,7 @@ func (u *usage) longDigestOf(ctx context.Context, stored string) (string, error)
 		return "", err
 	}
 	defer f.Close()
+
 	h := sha512.New()
 	if _, err := io.Copy(h, contextReader{ctx, f}); err != nil {
 		return "", err

@@ -19,9 +19,10 @@ type memoryListener struct {
 // inProcessConn is the server's end of a connection in memory.
 type inProcessConn struct{ net.Conn }
 
+// inProcessKey is set in the context of a request that has arrived on an inProcessConn.
 type inProcessKey struct{}
 
-// markInProcess marks the requests of connections in memory. It is the ConnContext of the server.
+// markInProcess is the ConnContext of the server. It marks the requests that arrive on a connection in memory.
 func markInProcess(ctx context.Context, c net.Conn) context.Context {
 	if _, own := c.(inProcessConn); own {
 		return context.WithValue(ctx, inProcessKey{}, true)
@@ -29,6 +30,7 @@ func markInProcess(ctx context.Context, c net.Conn) context.Context {
 	return ctx
 }
 
+// isInProcess reports whether ctx belongs to a request from a client in this process.
 func isInProcess(ctx context.Context) bool { return ctx.Value(inProcessKey{}) != nil }
 
 func newMemoryListener(addr net.Addr) *memoryListener {
@@ -37,7 +39,8 @@ func newMemoryListener(addr net.Addr) *memoryListener {
 	return m
 }
 
-// dial connects to the listener. It waits until the registry runs, and fails after its end.
+// dial connects to the listener. It blocks until the registry runs, and fails like a refused TCP connection
+// after the listener is closed.
 func (m *memoryListener) dial(ctx context.Context) (net.Conn, error) {
 	clientEnd, serverEnd := net.Pipe()
 	select {

@@ -16,11 +16,13 @@ import (
 	"github.com/fanout-io/fanout/internal/registry/oci"
 )
 
-// stalledClientTimeout is how long a client may leave a blob unread. Meanwhile the agent can't free its space.
+// stalledClientTimeout is how long a client may stop reading a blob before the registry gives up on it. While
+// the blob is open, the agent can't free its space.
 const stalledClientTimeout = time.Minute
 
-// answerMisses wraps a handler. If a client outside this process pulls something that the registry lacks, it gets that from
-// Config.Missing, or else the reason.
+// answerMisses wraps a handler, and replaces its 404 responses to pulls from outside this process. The client
+// gets the content from Config.Missing if that can provide it, or else the reason why it is missing. If there
+// is neither, it gets the original response.
 func (e *Registry) answerMisses(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		repo := repositoryOf(r)
@@ -47,7 +49,8 @@ func (e *Registry) answerMisses(next http.Handler) http.Handler {
 	})
 }
 
-// answerManifest reports whether it has sent a manifest, or the reason for its absence.
+// answerManifest responds to the pull of a manifest that the registry lacks, with the manifest from
+// Config.Missing or with the reason for its absence. It returns false, and writes nothing, if it has neither.
 func (e *Registry) answerManifest(w http.ResponseWriter, r *http.Request, repo, reference string) bool {
 	miss := &registry.Miss{}
 	if e.cfg.Missing != nil {
@@ -58,6 +61,7 @@ func (e *Registry) answerManifest(w http.ResponseWriter, r *http.Request, repo, 
 		}
 		errors.As(err, &miss)
 	}
+
 	isImageTag := oci.ValidTag(reference) && !oci.IsDigestTag(reference)
 	if miss.Reason == "" && isImageTag && e.cfg.WhyMissing != nil {
 		miss = &registry.Miss{Reason: e.cfg.WhyMissing(repo, reference)}
@@ -68,6 +72,7 @@ func (e *Registry) answerManifest(w http.ResponseWriter, r *http.Request, repo, 
 	if resolvesAtMirror(r) && writeStatusLine(w, miss.Reason) {
 		return true
 	}
+
 	detail := "unknown tag=" + reference
 	if !oci.ValidTag(reference) {
 		detail = "unknown manifest name=" + repo + " revision=" + reference
@@ -76,11 +81,12 @@ func (e *Registry) answerManifest(w http.ResponseWriter, r *http.Request, repo, 
 	return true
 }
 
-// answerBlob is like answerManifest.
+// answerBlob is like answerManifest, for a blob.
 func (e *Registry) answerBlob(w http.ResponseWriter, r *http.Request, repo, digest string) bool {
 	if e.cfg.Missing == nil {
 		return false
 	}
+
 	blob, err := e.cfg.Missing.Blob(r.Context(), repo, digest)
 	if miss, explained := errors.AsType[*registry.Miss](err); explained {
 		serveMiss(w, errcode.ErrorCodeBlobUnknown, miss, digest)
@@ -90,6 +96,8 @@ func (e *Registry) answerBlob(w http.ResponseWriter, r *http.Request, repo, dige
 		return false
 	}
 	defer blob.Close()
+
+	// net/http would read multiple ranges after the blob is closed, so such a request gets the whole blob.
 	if strings.Contains(r.Header.Get("Range"), ",") { // net/http would read these ranges after the blob is closed
 		r.Header.Del("Range")
 	}
@@ -103,7 +111,8 @@ func serveContent(w http.ResponseWriter, r *http.Request, mediaType, digest stri
 	http.ServeContent(w, r, "", time.Time{}, content)
 }
 
-// serveMiss sends an error. Its message begins with the usual one, for which scripts search.
+// serveMiss sends an error response with the reason of a miss. The message begins with the usual text for the
+// error code, because scripts search for that text.
 func serveMiss(w http.ResponseWriter, code errcode.ErrorCode, miss *registry.Miss, detail string) {
 	if miss.Temporary {
 		code = errcode.ErrorCodeUnavailable
@@ -111,8 +120,8 @@ func serveMiss(w http.ResponseWriter, code errcode.ErrorCode, miss *registry.Mis
 	_ = errcode.ServeJSON(w, code.WithMessage(code.Message()+": "+miss.Reason).WithDetail(detail))
 }
 
-// resolvesAtMirror reports whether containerd resolves a tag of another registry here, with no proxy in between. Docker
-// uses the same code if it has containerd's image store. Before a push, both accept only the type that they push.
+// resolvesAtMirror reports whether the request comes from containerd, which resolves a tag of another registry
+// at this mirror, with no proxy in between. Docker uses the same code if it has containerd's image store.
 func resolvesAtMirror(r *http.Request) bool {
 	h, accept, agent := r.Header, r.Header.Get("Accept"), r.UserAgent()
 	isDocker := strings.HasPrefix(agent, "docker/") && strings.Contains(agent, " containerd-client/")
@@ -123,20 +132,24 @@ func resolvesAtMirror(r *http.Request) bool {
 	return usesContainerd && asksMirror && isPull && isDirect
 }
 
-// writeStatusLine responds with a reason in the status line, and reports whether the connection allows that. containerd
-// prints nothing else of a response to HEAD, and nothing at all of a 404.
+// writeStatusLine responds with status 409, and with reason as the text of the status line. Of a response to
+// HEAD, containerd prints only the status line, and of a 404 not even that. writeStatusLine returns false if
+// it cannot take over the connection.
 func writeStatusLine(w http.ResponseWriter, reason string) bool {
-	conn, _, err := http.NewResponseController(w).Hijack() // net/http writes only the standard texts
+	// net/http itself writes only the standard texts in a status line.
+	conn, _, err := http.NewResponseController(w).Hijack()
 	if err != nil {
 		return false
 	}
 	defer conn.Close()
+
 	_, _ = fmt.Fprintf(conn, "HTTP/1.1 %d %s\r\nConnection: close\r\nContent-Length: 0\r\n\r\n",
 		http.StatusConflict, strings.Join(strings.Fields(reason), " "))
 	return true
 }
 
-// notFoundRecorder holds back a response with the status 404.
+// notFoundRecorder records a response with the status 404 instead of sending it. It passes all other responses
+// on.
 type notFoundRecorder struct {
 	http.ResponseWriter
 	notFound bool
@@ -158,10 +171,11 @@ func (w *notFoundRecorder) Write(p []byte) (int, error) {
 	return w.ResponseWriter.Write(p)
 }
 
-// Unwrap is for http.ResponseController.
+// Unwrap lets http.ResponseController reach the underlying writer.
 func (w *notFoundRecorder) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
-// streamingWriter sends the headers at once, since clients wait for those only briefly. It gives up on a client that stalls.
+// streamingWriter sends a blob that may still be arriving. It flushes the headers at once, since clients wait
+// only briefly for them. A write fails if the client does not read for stalledClientTimeout.
 type streamingWriter struct{ http.ResponseWriter }
 
 func (w streamingWriter) WriteHeader(status int) {

@@ -15,18 +15,23 @@ import (
 	"github.com/fanout-io/fanout/internal/registry/oci"
 )
 
-// Holds are private to clients in this process. Other clients can't use the private repository, and their lists
-// have neither that nor hold tags. The repositories that a client may not read are hidden in the same way.
+// This file hides the agent's holds from clients outside this process. A hold is an extra tag that protects an
+// image from garbage collection. Such clients can't use the private repository, and their lists contain
+// neither that repository nor any hold tag. The repositories that a client may not read are hidden from its
+// lists in the same way.
 
-// privateRepository is the name of the private repository. Those below it are private too. Empty: nothing is hidden.
+// privateRepository is the name of the repository that only clients in this process may use. The repositories
+// below it are private too. If the name is empty, neither a repository nor the hold tags are hidden.
 type privateRepository string
 
-// contains reports whether a path begins with the private repository. Some file systems ignore case.
+// contains reports whether name is the private repository or a path below it. It ignores the case of name,
+// because some file systems do.
 func (p privateRepository) contains(name string) bool {
 	return p != "" && strings.HasPrefix(strings.ToLower(name)+"/", string(p)+"/")
 }
 
-// guard keeps clients outside this process from the private repository, and from mounting what they may not read.
+// guard wraps a handler, and restricts clients outside this process. It refuses their requests to the private
+// repository, and does not let them mount a blob from a repository that they may not read.
 func (p privateRepository) guard(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		isHidden := func(repo string) bool { return p.contains(repo) || !isReadable(r.Context(), repo) }
@@ -42,24 +47,28 @@ func (p privateRepository) guard(next http.Handler) http.Handler {
 		case outside && r.Method == http.MethodPost && slices.ContainsFunc(r.URL.Query()["from"], isHidden):
 			r = r.Clone(r.Context())
 			query := r.URL.Query()
-			query.Del("from") // an upload begins, as for any blob that can't be mounted
+			// Without "from", the registry begins an upload, as for any blob that can't be mounted.
+			query.Del("from")
 			r.URL.RawQuery = query.Encode()
 		case outside && r.Method == http.MethodGet:
+			// This makes hidingDriver.List filter the tags.
 			r = r.WithContext(context.WithValue(r.Context(), readOnlyKey{}, true))
 		}
 		next.ServeHTTP(w, r)
 	})
 }
 
-// middlewareName is the name of hiding among the storage middleware of the distribution registry.
+// middlewareName is the name of hidingDriver among the storage middleware of the distribution registry. It is
+// also the key of the option that contains the privateRepository.
 const middlewareName = "fanout-private"
 
-// usageOption is the option of the middleware that has the usage for its linkingDriver.
+// usageOption is the key of the middleware's option that contains the *usage for the linkingDriver.
 const usageOption = "usage"
 
-// registerMiddleware makes the middleware known to the distribution registry.
+// registerMiddleware registers hidingDriver, around a linkingDriver, as a storage middleware of the
+// distribution registry.
 var registerMiddleware = sync.OnceFunc(func() {
-	// It fails only if the name is taken.
+	// Register fails only if the name is taken.
 	_ = middleware.Register(middlewareName, func(_ context.Context, d driver.StorageDriver,
 		options map[string]any) (driver.StorageDriver, error) {
 		p, _ := options[middlewareName].(privateRepository)
@@ -68,14 +77,15 @@ var registerMiddleware = sync.OnceFunc(func() {
 	})
 })
 
-// hidingDriver is a storage whose lists leave out holds, and unreadable repositories. Since this happens before a list is
-// cut into pages, the pages are full.
+// hidingDriver is a storage driver whose lists omit hold tags, the private repository, and the repositories
+// that the client may not read. It filters a list before the registry divides it into pages, so the pages are
+// full.
 type hidingDriver struct {
 	driver.StorageDriver
 	private privateRepository
 }
 
-// hides reports whether a client's lists leave out a path of the storage.
+// hides reports whether a path in the storage must be omitted from the lists for the client of ctx.
 func (h hidingDriver) hides(ctx context.Context, file string) bool {
 	name := strings.TrimPrefix(file, repositoriesInDriver)
 	dir, tag := path.Split(name)
@@ -97,8 +107,9 @@ func (h hidingDriver) Walk(ctx context.Context, root string, f driver.WalkFn, op
 	}, options...)
 }
 
-// List implements driver.StorageDriver. The registry uses it for whole lists of tags. It also looks up the tags of a
-// manifest that way, to remove them with it, so only requests that read get shorter lists.
+// List implements driver.StorageDriver. The registry uses it for whole lists of tags. It also uses it to find
+// the tags of a manifest that is being deleted, and must find all of them then. So List filters only for
+// requests that read.
 func (h hidingDriver) List(ctx context.Context, dir string) ([]string, error) {
 	files, err := h.StorageDriver.List(ctx, dir)
 	if ctx.Value(readOnlyKey{}) == nil {
@@ -107,5 +118,5 @@ func (h hidingDriver) List(ctx context.Context, dir string) ([]string, error) {
 	return slices.DeleteFunc(files, func(file string) bool { return h.hides(ctx, file) }), err
 }
 
-// readOnlyKey is set in the context of a request that only reads.
+// readOnlyKey is set in the context of a GET request from outside this process.
 type readOnlyKey struct{}

@@ -22,17 +22,22 @@ func addressOf(r *http.Request) *url.URL {
 	if r.TLS != nil {
 		address.Scheme = "https"
 	}
-	// A proxy in front says which address the client used, as the distribution registry expects it.
+
+	// A proxy in front of the registry reports the client's address in these headers. The distribution
+	// registry reads the same headers.
 	if p := r.Header.Get("X-Forwarded-Proto"); p == "http" || p == "https" {
 		address.Scheme = p
 	}
 	if h, _, _ := strings.Cut(r.Header.Get("X-Forwarded-Host"), ","); h != "" {
 		address.Host = strings.TrimSpace(h)
 	}
+
+	// After a redirect by askForPort, Referer contains the URL that the client has used, including its port.
 	referer, err := url.Parse(r.Referer())
 	if err != nil || r.URL.RawQuery != askedForPort {
 		return address
 	}
+
 	// The client sends its password to this address, so Referer may neither change the host nor turn TLS off.
 	sameHost := strings.EqualFold(referer.Hostname(), address.Hostname())
 	keepsTLS := referer.Scheme == "https" || referer.Scheme == address.Scheme
@@ -51,19 +56,21 @@ const askedForPort = "redirected=1"
 var sendsReferer = regexp.MustCompile(
 	`(?i)^(docker|containers|libpod|buildah|skopeo|cri-o|helm|oras|go-http-client)/|\bgo-containerregistry\b`)
 
-// shouldAskForPort reports whether a client wants to know how to log in, and can tell the port that its request lacks.
+// shouldAskForPort reports whether a client is finding out how to log in, its request has no port, and a
+// redirect would make it send the port in Referer.
 func shouldAskForPort(r *http.Request) bool {
 	isFirstRequest := r.URL.RequestURI() == "/v2/" && r.Referer() == ""
 	return isFirstRequest && addressOf(r).Port() == "" && sendsReferer.MatchString(r.UserAgent())
 }
 
-// askForPort redirects a client to the same path. Its next request has in Referer the whole URL that it has used.
+// askForPort redirects a client to the same path. The Referer header of its next request contains the whole
+// URL that it has used.
 func askForPort(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, "/v2/?"+askedForPort, http.StatusTemporaryRedirect)
 }
 
-// keepClientPort wraps a handler, and makes each Location without a port relative. One with a port stays absolute,
-// because scripts use it as it is.
+// keepClientPort wraps a handler, and makes each Location without a port relative. A Location with a port
+// stays absolute, because scripts use it as it is.
 func keepClientPort(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if isPush(r) || strings.Contains(r.URL.Path, "/blobs/uploads/") { // a pull gets no Location

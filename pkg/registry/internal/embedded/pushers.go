@@ -5,15 +5,18 @@ import (
 	"strings"
 )
 
-// isCheckBeforePush reports whether a client may be asking if it can skip the push of a manifest. Nodes begin their pulls
-// with the same request, so only the habits of each client tell.
+// isCheckBeforePush reports whether a request for a manifest may come from a client that checks whether it can
+// skip pushing that manifest. Nodes begin their pulls with the same HEAD request, so the two can only be
+// distinguished by the known behaviour of each client.
 func (g *gate) isCheckBeforePush(r *http.Request) bool {
 	if r.Method != http.MethodHead {
 		return false
 	}
+
 	agent := r.UserAgent()
 	accepted := strings.Split(strings.Join(r.Header.Values("Accept"), ","), ",")
 	isFrom := func(product string) bool { return strings.HasPrefix(agent, product) }
+
 	switch {
 	case strings.TrimSpace(accepted[len(accepted)-1]) == "*/*":
 		return len(accepted) == 2 // containerd, Docker and BuildKit name only the type that they push

@@ -7,11 +7,12 @@ import (
 )
 
 const (
-	// minPartProtection is how long a part of a push is spared in any case.
+	// minPartProtection is how long a part of a push is always protected after its last use.
 	minPartProtection = time.Hour
-	// maxPushPause is the longest pause of a push that takes longer than that.
+	// maxPushPause is the longest pause between the writes of a push that takes longer than minPartProtection.
+	// As long as the writes to a repository continue, its older parts stay protected.
 	maxPushPause = 5 * time.Minute
-	// maxParts bounds the parts that are remembered.
+	// maxParts is the largest number of parts that are tracked.
 	maxParts = 10_000
 )
 
@@ -24,19 +25,24 @@ type pushTracker struct {
 	lastPruned time.Time
 }
 
-// pushPart is a digest or the ID of an upload, in a repository.
+// pushPart identifies a part of a push. name is a digest or the ID of an upload.
 type pushPart struct{ repo, name string }
 
-// record records that a client has written a part, or has asked whether the registry has it.
+// record records that a client has written a part or, if isWrite is false, has asked whether the registry has
+// it.
 func (p *pushTracker) record(repo, name string, isWrite bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.parts == nil {
 		p.parts = map[pushPart]time.Time{}
 		p.lastWrite = map[string]time.Time{}
 	}
 	p.prune()
-	limit := maxParts / 2 // those who may only pull must not displace the parts of a push
+
+	// Reads may fill only half of the map, so that clients that may only pull cannot displace the parts of a
+	// push.
+	limit := maxParts / 2
 	if isWrite {
 		p.lastWrite[repo] = time.Now()
 		limit = maxParts
@@ -46,12 +52,14 @@ func (p *pushTracker) record(repo, name string, isWrite bool) {
 	}
 }
 
-// prune forgets the pushes that were abandoned. The caller holds mu.
+// prune forgets the pushes that were abandoned. It does its work at most once a second. The caller must hold
+// mu.
 func (p *pushTracker) prune() {
 	if time.Since(p.lastPruned) < time.Second {
 		return
 	}
 	p.lastPruned = time.Now()
+
 	maps.DeleteFunc(p.lastWrite, func(_ string, at time.Time) bool { return time.Since(at) > minPartProtection })
 	maps.DeleteFunc(p.parts, func(x pushPart, at time.Time) bool {
 		continues := time.Since(p.lastWrite[x.repo]) < maxPushPause && time.Since(at) < abandonedAfter
@@ -68,10 +76,12 @@ func (p *pushTracker) forget(repo string, names ...string) {
 	}
 }
 
-// partsIn returns the names of the parts in a repository. It has none if clients have only asked.
+// partsIn returns the names of the protected parts in a repository. The result is empty if no client has
+// written to the repository recently, since reads alone are no push.
 func (p *pushTracker) partsIn(repo string) map[string]bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.prune()
 	names := map[string]bool{}
 	if p.lastWrite[repo].IsZero() {

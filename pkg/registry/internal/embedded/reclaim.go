@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// ReclaimOptions describes a collection for a disk that is short of space. registry.ReclaimOptions describes the fields.
+// ReclaimOptions configures Reclaim, which is a garbage collection for a disk that is short of space.
+// registry.ReclaimOptions describes the fields.
 type ReclaimOptions struct {
 	Grace         time.Duration
 	PreviousUntil time.Time
@@ -18,11 +19,13 @@ type ReclaimOptions struct {
 	IgnoreKeep    bool
 }
 
-// forReclaim returns a collector that follows some options, and spares the unfinished pushes of clients.
+// forReclaim returns a copy of the collector that applies opts. Its grace period may be too short to protect
+// the unfinished pushes of clients, so it keeps their parts explicitly.
 func (c *collector) forReclaim(opts ReclaimOptions) *collector {
 	reclaiming := *c
 	reclaiming.grace = min(c.grace, opts.Grace)
 	reclaiming.previousUntil = opts.PreviousUntil
+
 	reclaiming.keep = func(repo string) (map[string]bool, error) {
 		keep := c.pushes.partsIn(repo)
 		if c.keep == nil || opts.IgnoreKeep {
@@ -32,16 +35,19 @@ func (c *collector) forReclaim(opts ReclaimOptions) *collector {
 		maps.Copy(keep, needed)
 		return keep, err
 	}
+
 	if opts.IgnoreKeep && c.forget != nil {
 		reclaiming.forget = func(repo string, digests ...string) error {
-			_ = c.forget(repo, digests...) // on a full disk it can't be stored
+			// Ignore the error, since forget cannot store anything on a full disk.
+			_ = c.forget(repo, digests...)
 			return nil
 		}
 	}
 	return &reclaiming
 }
 
-// Reclaim removes the uploads that nobody continues, and collects garbage unless collections are off.
+// Reclaim frees disk space now. It removes the uploads that nobody continues, and then collects garbage,
+// unless Config.Collect disables collections.
 func (e *Registry) Reclaim(ctx context.Context, opts ReclaimOptions) error {
 	c := e.collector.forReclaim(opts)
 	uploadsErr := c.removeUploads(c.cutoff(opts.Grace), func(repo, id string) bool {
@@ -51,9 +57,11 @@ func (e *Registry) Reclaim(ctx context.Context, opts ReclaimOptions) error {
 		}
 		return c.pushes.partsIn(repo)[id] || opts.Uploading != nil && opts.Uploading(repo, id)
 	})
+
 	if e.cfg.Collect <= 0 {
 		return uploadsErr
 	}
+
 	result, err := c.run(ctx)
 	postponed := ctx.Err() != nil || errors.Is(err, errCollecting) || errors.Is(err, errKeepUnknown)
 	if !postponed {
@@ -62,19 +70,22 @@ func (e *Registry) Reclaim(ctx context.Context, opts ReclaimOptions) error {
 	return errors.Join(uploadsErr, err)
 }
 
-// Reclaimable says how many bytes Reclaim could free. registry.Reclaimable describes the fields.
+// Reclaimable contains the numbers of bytes that Reclaim could free. registry.Reclaimable describes the
+// fields.
 type Reclaimable struct {
 	Garbage, Expendable int64
 	Previous            map[time.Time]int64
 }
 
-// Reclaimable measures what could be removed. expendable selects the tags that the caller is willing to delete.
+// Reclaimable measures how much space Reclaim could free, and removes nothing. expendable selects the tags
+// that the caller is willing to delete.
 func (e *Registry) Reclaimable(ctx context.Context, opts ReclaimOptions,
 	expendable func(repo, tag string) bool) (Reclaimable, error) {
 	sum := Reclaimable{Previous: map[time.Time]int64{}}
 	if e.cfg.Collect <= 0 {
 		return sum, nil
 	}
+
 	c := e.collector.forReclaim(opts)
 	repos, err := c.repositories()
 	if err != nil {
@@ -89,6 +100,8 @@ func (e *Registry) Reclaimable(ctx context.Context, opts ReclaimOptions,
 	for _, repo := range repos {
 		survey.followLongLinks(c, repo)
 	}
+
+	// Add the size of each blob that need not stay to one of the three sums.
 	linked, err := c.linkedDigests(ctx)
 	for digest := range linked {
 		if survey.needed[digest] {
@@ -115,6 +128,7 @@ type retentionSurvey struct {
 	lastServed map[string]time.Time // when a tag last showed a previous image that has it
 }
 
+// addRepository adds the content of one repository to the survey.
 func (s retentionSurvey) addRepository(c *collector, repo string, expendable func(repo, tag string) bool) error {
 	needed, err := c.keep(repo)
 	if err != nil {
@@ -124,7 +138,8 @@ func (s retentionSurvey) addRepository(c *collector, repo string, expendable fun
 	if s.markRepository(c, repo, needed, expendable) == nil {
 		return nil
 	}
-	// A collection removes nothing from a repository that it can't read.
+
+	// A collection removes nothing from a repository that it can't read, so all its blobs must stay.
 	layers, err := listEntries(c.layersPath(repo), linkFile)
 	for _, l := range layers {
 		s.needed[l.digest] = true
@@ -132,7 +147,8 @@ func (s retentionSurvey) addRepository(c *collector, repo string, expendable fun
 	return err
 }
 
-// followLongLinks notes that what keeps a SHA-512 digest also keeps the stored blob.
+// followLongLinks copies the survey's results for each SHA-512 digest in a repository to the SHA-256 digest
+// under which the blob is stored.
 func (s retentionSurvey) followLongLinks(c *collector, repo string) {
 	links, _ := c.longLinks(repo) // collector.linked reports the error
 	for _, digest := range links {
@@ -148,25 +164,33 @@ func (s retentionSurvey) followLongLinks(c *collector, repo string) {
 	}
 }
 
-// markRepository follows the tags of a repository as a collection would after the grace period.
+// markRepository marks the content of a repository as a collection would after the grace period, and records
+// the results in the survey.
 func (s retentionSurvey) markRepository(c *collector, repo string, needed map[string]bool, expendable func(repo, tag string) bool) error {
 	view := &repositoryView{collector: c, repo: repo, references: map[string]references{}, kept: map[string]bool{}}
+	// With a cutoff in the future, no content stays merely because it was used recently.
 	cutoff := time.Now().Add(clockSlack)
 	if err := view.read(cutoff); err != nil {
 		return err
 	}
+
+	// Content that is marked without the expendable tags must stay.
 	allTags := view.tags
 	view.tags = slices.DeleteFunc(slices.Clone(allTags), func(t tagLink) bool { return expendable(repo, t.name) })
 	if _, err := view.mark(needed, cutoff); err != nil {
 		return err
 	}
 	maps.Copy(s.needed, view.kept)
+
+	// Mark the content of the expendable tags as well.
 	for _, t := range allTags {
 		if err := view.markKept(t.digest); err != nil {
 			return err
 		}
 	}
 	maps.Copy(s.expendable, view.kept)
+
+	// Mark each previous image separately, to find the content that belongs to it.
 	return view.eachPrevious(func(image entry) error {
 		view.kept = map[string]bool{}
 		err := view.markKept(image.digest)

@@ -22,14 +22,15 @@ const (
 	tokenPath = "/token"
 	// tokenLifetime is how long a token is valid, unless the user's password changes.
 	tokenLifetime = 15 * time.Minute
-	// anonymousToken is given without a password, and is as good as none.
+	// anonymousToken is issued to clients without a password. It grants no more rights than a request without
+	// credentials has.
 	anonymousToken = "anonymous"
 	// maxTokenRequestBytes is the limit for the body of an OAuth request, in bytes.
 	maxTokenRequestBytes = 64 << 10
 )
 
-// tokenSigner signs tokens of users. The key comes from the registry's storage, so a token is also valid at other
-// registries with the same storage.
+// tokenSigner issues and verifies the bearer tokens of users and pull accounts. Its key is derived from the
+// secret in the registry's storage, so a token is also valid at other registries with the same storage.
 type tokenSigner struct{ key []byte }
 
 func newTokenSigner(secret string) tokenSigner {
@@ -38,7 +39,8 @@ func newTokenSigner(secret string) tokenSigner {
 	return tokenSigner{mac.Sum(nil)}
 }
 
-// issue returns a token, as USER.EXPIRY.SIGNATURE. hash is that of the password for which it is given.
+// issue returns a token of the form USER.EXPIRY.SIGNATURE. hash is the stored hash of the user's password. The
+// signature covers it, so the token becomes invalid when the password changes.
 func (t tokenSigner) issue(user string, hash []byte, now time.Time) string {
 	text := base64.RawURLEncoding.EncodeToString([]byte(user)) + "." +
 		strconv.FormatInt(now.Add(tokenLifetime).Unix(), 10)
@@ -52,7 +54,8 @@ func (t tokenSigner) sign(text string, hash []byte) string {
 	return base64.RawURLEncoding.EncodeToString(mac.Sum(nil))
 }
 
-// owner returns the user of a token, if it is valid and that user still has the password for which it was given.
+// owner returns the user to whom a token was issued. valid is true if the token has not expired, and the user
+// is in users and still has the password for which it was issued.
 func (t tokenSigner) owner(token string, users *htpasswd.Users, now time.Time) (user string, valid bool) {
 	lastDot := strings.LastIndex(token, ".")
 	encoded, expiry, ok := strings.Cut(token[:max(lastDot, 0)], ".")
@@ -60,6 +63,7 @@ func (t tokenSigner) owner(token string, users *htpasswd.Users, now time.Time) (
 	if !ok || err != nil {
 		return "", false
 	}
+
 	signed := slices.ContainsFunc(users.Hashes(string(name)), func(hash []byte) bool {
 		return hmac.Equal([]byte(token[lastDot+1:]), []byte(t.sign(token[:lastDot], hash)))
 	})
@@ -67,16 +71,18 @@ func (t tokenSigner) owner(token string, users *htpasswd.Users, now time.Time) (
 	return string(name), signed && err == nil && now.Before(time.Unix(until, 0))
 }
 
+// scopesOf returns the scopes in a request for a token, such as "repository:shop/web:pull".
 func scopesOf(form url.Values) []string { return strings.Fields(strings.Join(form["scope"], " ")) }
 
-// requestsOnlyPulls reports whether a token is requested for pulls and nothing else. "docker login" names no scope.
+// requestsOnlyPulls reports whether a token is requested for pulls and nothing else. It returns false for a
+// request without a scope, which "docker login" sends.
 func requestsOnlyPulls(form url.Values) bool {
 	scopes := scopesOf(form)
 	return len(scopes) > 0 && !slices.ContainsFunc(scopes, func(s string) bool { return !strings.HasSuffix(s, ":pull") })
 }
 
-// scopesNeedLogin reports whether a token is requested for something that not everybody may do. Everybody may pull
-// the probe.
+// scopesNeedLogin reports whether a token is requested for something that not everybody may do. Everybody may
+// pull the probe image (see serveProbe).
 func scopesNeedLogin(form url.Values, rules *pullRules) bool {
 	return !requestsOnlyPulls(form) || slices.ContainsFunc(scopesOf(form), func(scope string) bool {
 		repo := strings.TrimSuffix(strings.TrimPrefix(scope, "repository:"), ":pull")
@@ -84,8 +90,9 @@ func scopesNeedLogin(form url.Values, rules *pullRules) bool {
 	})
 }
 
-// serveToken gives a token for a password, and everybody else one that is as good as none. It refuses a wrong login,
-// unless the client wants only what everybody may do.
+// serveToken is the token endpoint. A client with a correct password gets a signed token, and a client without
+// a password gets anonymousToken. A wrong password is refused, unless the client requests only what everybody
+// may do.
 func (g *gate) serveToken(w http.ResponseWriter, r *http.Request, rules *pullRules) {
 	r.Body = http.MaxBytesReader(w, r.Body, maxTokenRequestBytes)
 	_ = r.ParseForm() // what can't be read counts as missing
@@ -95,6 +102,7 @@ func (g *gate) serveToken(w http.ResponseWriter, r *http.Request, rules *pullRul
 		http.Error(w, "use GET", http.StatusMethodNotAllowed)
 		return
 	}
+
 	token := anonymousToken
 	now := g.env.Now()
 	name, password, hasLogin := r.BasicAuth()
@@ -103,6 +111,7 @@ func (g *gate) serveToken(w http.ResponseWriter, r *http.Request, rules *pullRul
 		password = r.PostForm.Get("password")
 		hasLogin = true
 	}
+
 	if hasLogin {
 		if _, hash, err := g.verifyPassword(r.Context(), rules, name, password); err == nil {
 			token = g.tokens.issue(name, hash, now)
@@ -111,6 +120,7 @@ func (g *gate) serveToken(w http.ResponseWriter, r *http.Request, rules *pullRul
 			return
 		}
 	}
+
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
 	_ = json.NewEncoder(w).Encode(map[string]any{

@@ -10,13 +10,15 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
-// An upload is abandoned when nothing has been written to it for two days. The distribution registry would count from
-// its start instead, and delete a large layer that is still arriving over a slow link.
+// An upload counts as abandoned when nothing has been written to it for two days. The distribution registry's
+// own cleanup counts from the start of an upload instead, and would delete a large layer that is still
+// arriving over a slow link.
 
 const (
 	// abandonedAfter is the time without a write after which an upload is removed.
 	abandonedAfter = 48 * time.Hour
-	// firstUploadCheckDelay lets clients resume their uploads after the registry was down for days.
+	// firstUploadCheckDelay is the time from the start to the first check. It lets clients resume their
+	// uploads after the registry was down for days.
 	firstUploadCheckDelay = time.Hour
 	// uploadCheckInterval is the time between the later checks.
 	uploadCheckInterval = 6 * time.Hour
@@ -25,7 +27,8 @@ const (
 // expireUploads removes abandoned uploads until ctx ends. It also runs if garbage collection is off.
 func (e *Registry) expireUploads(ctx context.Context) {
 	for pause := firstUploadCheckDelay; wait.Sleep(ctx, pause); pause = uploadCheckInterval {
-		if e.cfg.Env.ClockDoubt() != nil { // the times of files say nothing then
+		// The times of files mean nothing while the machine's clock may be wrong.
+		if e.cfg.Env.ClockDoubt() != nil {
 			continue
 		}
 		if err := e.collector.removeUploads(time.Now().Add(-abandonedAfter), func(_, _ string) bool { return false }); err != nil {
@@ -34,7 +37,8 @@ func (e *Registry) expireUploads(ctx context.Context) {
 	}
 }
 
-// removeUploads removes the uploads of all repositories whose last write was before the cutoff, unless they are spared.
+// removeUploads removes the uploads of all repositories whose last write was before the cutoff, unless
+// isSpared returns true for them. It continues after an error, and returns all errors.
 func (c *collector) removeUploads(cutoff time.Time, isSpared func(repo, id string) bool) error {
 	repos, err := c.repositories()
 	errs := []error{err}
@@ -42,6 +46,7 @@ func (c *collector) removeUploads(cutoff time.Time, isSpared func(repo, id strin
 		parent := filepath.Join(c.repositoryPath(repo), "_uploads")
 		uploads, err := os.ReadDir(parent)
 		errs = append(errs, ignoreNotExist(err))
+
 		for _, upload := range uploads {
 			dir := filepath.Join(parent, upload.Name())
 			written, _, err := usedAt(dir, dataFile)

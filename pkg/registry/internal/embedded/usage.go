@@ -23,22 +23,24 @@ import (
 )
 
 const (
-	// maxRenewAfter is the maximum age of a time of use before the next use renews it. It must be well below the
-	// grace period of Reclaim.
+	// maxRenewAfter is the upper limit of usage.renewAfter. It must be well below the grace period of Reclaim.
 	maxRenewAfter = time.Second
-	// clockSlack is how much the times that the file system sets may be behind the clock.
+	// clockSlack is how far the modification times that the file system sets may lag behind the clock.
 	clockSlack = 100 * time.Millisecond
 )
 
-// usage records in the storage of an embedded registry when each object was last used. It uses the
-// modification times of blobs, and of the links of repositories to blobs and manifests. Before a request is
-// processed that relies on an object, the object's time is renewed: requests that check whether it exists,
-// mount it, upload it again, or name it in a manifest. The manifest that a tag moves away from is renewed as
-// well. Since the times are in the storage, they survive the process and apply to every registry that serves
-// the same storage.
+// usage records when each object in the registry's storage was last used, so that the garbage collector can
+// run while the registry serves. An object is a blob, or a repository's link file for a blob or a manifest.
+// The time of its last use is the modification time of its file, and to "renew" an object means to set that
+// time to now. Since the times are in the storage, they survive a restart, and apply to every registry that
+// serves the same storage.
 //
-// Invariant: before a client learns that an object exists, its time has been renewed. The collector moves an
-// object out of its place before it checks the time again. So either it sees the new time and restores the
+// An object is renewed before the registry processes a request that relies on it. Such a request checks
+// whether the object exists, mounts it, uploads it again, or refers to it in a manifest. The manifest from
+// which a tag moves away is renewed as well.
+//
+// The invariant is that an object has been renewed before a client learns that it exists. The collector moves
+// an object aside before it checks the time again. So either the collector sees the new time and restores the
 // object, or the request finds nothing.
 type usage struct {
 	env  *env.Env // may be nil
@@ -63,13 +65,15 @@ func newUsage(root string, grace time.Duration) *usage {
 	}
 }
 
-// trackWrite records a write request, until done is called.
+// trackWrite records that a write request is running, until the caller calls done.
 func (u *usage) trackWrite() (done func()) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	u.lastWriteID++
 	id := u.lastWriteID
 	u.runningWrites[id] = time.Now()
+
 	return func() {
 		u.mu.Lock()
 		defer u.mu.Unlock()
@@ -77,11 +81,13 @@ func (u *usage) trackWrite() (done func()) {
 	}
 }
 
-// cutoff returns the time of last use before which objects may be removed: the grace period ago, and before
-// the start of any running write, which may have checked objects that it has not named yet.
+// cutoff returns the time before which an object must have been last used in order to be removed. That is the
+// grace period ago, or the start of the oldest running write if that is earlier. Such a write may have checked
+// objects to which it has not yet written a reference.
 func (u *usage) cutoff(grace time.Duration) time.Time {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	t := time.Now().Add(-grace)
 	for _, began := range u.runningWrites {
 		if began.Before(t) {
@@ -91,7 +97,8 @@ func (u *usage) cutoff(grace time.Duration) time.Time {
 	return t.Add(-clockSlack)
 }
 
-// renewOnUse wraps a handler: it renews the objects on which a request relies before the request is processed.
+// renewOnUse wraps a handler, and renews the objects on which a request relies before the handler processes
+// it. It also refuses an index whose entries are missing.
 func (u *usage) renewOnUse(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPut || r.Method == http.MethodPost || r.Method == http.MethodDelete {
@@ -112,9 +119,10 @@ func (u *usage) renewOnUse(next http.Handler) http.Handler {
 	})
 }
 
-// uploadID is the format of the distribution registry's upload sessions.
+// uploadID matches the ID of an upload session of the distribution registry.
 var uploadID = regexp.MustCompile(`^[a-f0-9-]{36}$`)
 
+// renewForRequest renews the objects on which a request relies.
 func (u *usage) renewForRequest(r *http.Request) error {
 	path, ok := strings.CutPrefix(r.URL.Path, "/v2/")
 	if !ok {
@@ -138,13 +146,14 @@ func (u *usage) renewForRequest(r *http.Request) error {
 	return nil
 }
 
-// recordPushPart notes content that a client's push may rely on.
+// recordPushPart protects content on which the push of an outside client may rely from Reclaim.
 func (u *usage) recordPushPart(r *http.Request, repo, digest string) {
 	if !isInProcess(r.Context()) {
 		u.pushes.record(repo, digest, isPush(r))
 	}
 }
 
+// renewForManifest renews the objects for a request to a manifest. reference is a tag or a digest.
 func (u *usage) renewForManifest(r *http.Request, repo, reference string) error {
 	switch {
 	case r.Method == http.MethodPut:
@@ -163,6 +172,7 @@ func (u *usage) renewOldTarget(repo, tag string) error {
 	if !oci.ValidTag(tag) {
 		return nil
 	}
+
 	target, err := readLink(filepath.Join(u.tagPath(repo, tag), currentLink))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -173,7 +183,9 @@ func (u *usage) renewOldTarget(repo, tag string) error {
 	return errors.Join(u.renewManifest(repo, target), u.recordPreviousTarget(repo, tag, target))
 }
 
-// prepareManifestPut renews a manifest that is being put, and everything that it names.
+// prepareManifestPut renews a manifest that is being put, and all content to which it refers. It also updates
+// the tracked parts of the push, and returns a missingEntriesError for an index whose entries are missing. The
+// body of r can be read again afterwards.
 func (u *usage) prepareManifestPut(r *http.Request, repo, reference string) error {
 	content, err := io.ReadAll(io.LimitReader(r.Body, oci.MaxManifestBytes+1))
 	if err != nil {
@@ -201,25 +213,33 @@ func (u *usage) prepareManifestPut(r *http.Request, repo, reference string) erro
 	} else {
 		u.recordPushPart(r, repo, oci.DigestOf(content))
 	}
+
+	// Check the entries of an index only after they were renewed, so that the collector cannot remove them
+	// after the check.
 	optional := u.leftOut(content)
 	entries := slices.DeleteFunc(refs.indexEntries, func(d string) bool { return optional[d] })
 	return u.checkIndex(repo, entries) // after renewing what exists, so that it stays
 }
 
+// replayedBody is a request body that returns the bytes that were already read, and then the rest.
 type replayedBody struct {
 	io.Reader
 	io.Closer
 }
 
+// renewForUpload renews the objects for a request that starts or completes an upload, or mounts a blob. id is
+// the ID of the upload session, if the request has one.
 func (u *usage) renewForUpload(r *http.Request, repo, id string) error {
 	if r.Method != http.MethodPut && r.Method != http.MethodPost {
 		return nil
 	}
+
 	errs := []error{u.renewRepository(repo)}
 	if uploadID.MatchString(id) {
 		// The blob keeps this time when it is moved to its place.
 		errs = append(errs, u.renew(filepath.Join(u.repositoryPath(repo), "_uploads", id, "data")))
 	}
+
 	query := r.URL.Query()
 	if d := query.Get("digest"); oci.KnownDigest(d) {
 		u.recordPushPart(r, repo, d)
@@ -237,6 +257,8 @@ func (u *usage) renewBlob(repo, digest string) error {
 	if !digests.Long(digest) {
 		return u.renewStored(repo, digest)
 	}
+
+	// For a SHA-512 digest, the link contains the SHA-256 digest under which the blob is stored.
 	stored, err := u.readLongLink(repo, digest)
 	if errors.Is(err, errUnresolved) {
 		err = u.resolveLongLink(repo, digest) // this renews the blob and its links
@@ -251,12 +273,13 @@ func (u *usage) renewBlob(repo, digest string) error {
 	return errors.Join(u.renewStored(repo, stored), u.renew(filepath.Join(u.layerPath(repo, digest), linkFile)))
 }
 
-// renewStored is renewBlob for the digest under which a blob is stored.
+// renewStored is like renewBlob, for the SHA-256 digest under which a blob is stored.
 func (u *usage) renewStored(repo, digest string) error {
 	return errors.Join(u.renew(filepath.Join(u.blobPath(digest), dataFile)),
 		u.renew(filepath.Join(u.layerPath(repo, digest), linkFile)))
 }
 
+// renewManifest renews the content of a manifest, and then a repository's link to it.
 func (u *usage) renewManifest(repo, digest string) error {
 	return errors.Join(u.renew(filepath.Join(u.blobPath(digest), dataFile)),
 		u.renew(filepath.Join(u.revisionPath(repo, digest), linkFile)))
@@ -265,7 +288,8 @@ func (u *usage) renewManifest(repo, digest string) error {
 // renewRepository prevents an empty repository from being removed while something is written to it.
 func (u *usage) renewRepository(repo string) error { return u.renew(u.repositoryPath(repo)) }
 
-// renew sets the time of an existing file.
+// renew sets the modification time of a file to now, unless it was set less than renewAfter ago. It is no
+// error if the file does not exist.
 func (u *usage) renew(path string) error {
 	now := time.Now()
 	if fi, err := os.Stat(path); err == nil && now.Sub(fi.ModTime()) < u.renewAfter && !fi.ModTime().After(now) {
@@ -278,30 +302,46 @@ func (u *usage) renew(path string) error {
 	return err
 }
 
-// The storage layout of the distribution registry, version 2.
+// These names and the following functions describe the storage layout of the distribution registry, version 2:
+//
+//	blobs/sha256/PREFIX/HEX/data                                 the content of a blob or a manifest
+//	repositories/REPO/_layers/ALGORITHM/HEX/link                 the repository has this blob
+//	repositories/REPO/_manifests/revisions/ALGORITHM/HEX/link    the repository has this manifest
+//	repositories/REPO/_manifests/tags/TAG/current/link           the manifest to which the tag points
+//	repositories/REPO/_uploads/ID/data                           an unfinished upload
+//
+// Each link file contains a digest.
 const (
 	linkFile    = "link"
 	dataFile    = "data"
 	currentLink = "current/link"
 
-	repositoriesInDriver = "/docker/registry/v2/repositories/" // as a storage driver sees it
+	// repositoriesInDriver is the directory of the repositories in the paths that a storage driver gets.
+	repositoriesInDriver = "/docker/registry/v2/repositories/"
 )
 
-func (u *usage) repositoriesPath() string          { return filepath.Join(u.root, "repositories") }
+func (u *usage) repositoriesPath() string { return filepath.Join(u.root, "repositories") }
+
 func (u *usage) repositoryPath(repo string) string { return filepath.Join(u.repositoriesPath(), repo) }
+
 func (u *usage) tagsPath(repo string) string {
 	return filepath.Join(u.repositoryPath(repo), "_manifests", "tags")
 }
+
 func (u *usage) tagPath(repo, tag string) string { return filepath.Join(u.tagsPath(repo), tag) }
+
 func (u *usage) revisionsPath(repo string) string {
 	return filepath.Join(u.repositoryPath(repo), "_manifests", "revisions")
 }
+
 func (u *usage) revisionPath(repo, digest string) string {
 	return filepath.Join(u.revisionsPath(repo), digestPath(digest))
 }
+
 func (u *usage) layersPath(repo string) string {
 	return filepath.Join(u.repositoryPath(repo), "_layers")
 }
+
 func (u *usage) layerPath(repo, digest string) string {
 	return filepath.Join(u.layersPath(repo), digestPath(digest))
 }
@@ -311,11 +351,12 @@ func (u *usage) blobPath(digest string) string {
 	return filepath.Join(u.root, "blobs", algorithm, sum[:min(2, len(sum))], sum)
 }
 
+// digestPath converts ALGORITHM:HEX into the relative path ALGORITHM/HEX.
 func digestPath(digest string) string {
 	return strings.Replace(digest, ":", string(filepath.Separator), 1)
 }
 
-// readLink returns the digest in a link file.
+// readLink returns the digest in a link file. The error wraps errBadLink if the file contains something else.
 func readLink(path string) (string, error) {
 	b, err := os.ReadFile(path)
 	if err != nil {
@@ -328,7 +369,7 @@ func readLink(path string) (string, error) {
 	return d, nil
 }
 
-// anyDigest is a digest of any algorithm. Its parts are safe in paths.
+// anyDigest matches a digest of any algorithm. The parts of such a digest are safe to use in paths.
 var anyDigest = regexp.MustCompile(`^[a-z0-9]+([+._-][a-z0-9]+)*:[a-f0-9]{32,}$`)
 
 // references is what a manifest names.
@@ -339,8 +380,8 @@ type references struct {
 	aliases      []string // other digests by which referrers may name the manifest
 }
 
-// parseReferences returns what a manifest of any kind names. It skips fields of a wrong type, since the distribution
-// registry may ignore them.
+// parseReferences returns the digests to which a manifest of any kind refers. It skips fields of a wrong type,
+// since the distribution registry may ignore them.
 func parseReferences(content []byte) (refs references, err error) {
 	type target struct {
 		Digest string   `json:"digest"`
@@ -356,6 +397,7 @@ func parseReferences(content []byte) (refs references, err error) {
 	if err := json.Unmarshal(content, &manifest); err != nil && !errors.As(err, new(*json.UnmarshalTypeError)) {
 		return refs, err
 	}
+
 	for _, list := range [][]target{{manifest.Config}, manifest.Layers, manifest.Blobs, manifest.Manifests} {
 		for _, t := range list {
 			if anyDigest.MatchString(t.Digest) {
