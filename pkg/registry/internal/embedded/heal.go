@@ -27,10 +27,13 @@ func (e *Registry) heal(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		parts := strings.Split(strings.TrimPrefix(r.URL.Path, "/v2/"), "/")
 		n := len(parts)
-		if n < 3 || parts[n-2] != "manifests" && (parts[n-2] != "blobs" || r.Method != http.MethodHead) {
+		isManifest := n >= 3 && parts[n-2] == "manifests"
+		isBlobHead := n >= 3 && parts[n-2] == "blobs" && r.Method == http.MethodHead
+		if !isManifest && !isBlobHead {
 			next.ServeHTTP(w, r)
 			return
 		}
+
 		repo := strings.Join(parts[:n-2], "/")
 		reference := parts[n-1]
 		next.ServeHTTP(&serverErrorWriter{
@@ -71,8 +74,11 @@ func (u *usage) dropBadLink(path string) string {
 	if errors.Is(err, errBadLink) {
 		u.mu.Lock()
 		defer u.mu.Unlock()
-		if digest, err = readLink(path); errors.Is(err, errBadLink) { // else it was put again meanwhile
-			_ = os.Remove(path) // otherwise the next request fails, too
+
+		// Read the link again, since a request may have rewritten it in the meantime.
+		digest, err = readLink(path)
+		if errors.Is(err, errBadLink) {
+			_ = os.Remove(path) // if this fails, the next request fails too
 		}
 	}
 	return digest
@@ -83,7 +89,7 @@ func (u *usage) dropBadLink(path string) string {
 func (u *usage) healBeforePut(repo string, content []byte, referenced []string) {
 	path := filepath.Join(u.blobPath(oci.DigestOf(content)), dataFile)
 	if fi, err := os.Stat(path); err == nil && fi.Size() != int64(len(content)) {
-		_ = os.Remove(path) // otherwise the next read fails, and tries it again
+		_ = os.Remove(path) // if this fails, the next read fails and tries the removal again
 	}
 	for _, digest := range referenced {
 		u.dropBadLink(filepath.Join(u.layerPath(repo, digest), linkFile))

@@ -19,9 +19,15 @@ import (
 )
 
 const (
+	// hookQueueSize is the number of notifications that may wait. Further ones are dropped.
 	hookQueueSize   = 1024
 	maxHookAttempts = 5
-	hookTimeout     = 5 * time.Second
+	// hookTimeout limits one attempt.
+	hookTimeout = 5 * time.Second
+	// hookRetryDelay is the pause after the first failed attempt. It grows with the square of the attempts.
+	hookRetryDelay = 200 * time.Millisecond
+	// maxHookResponseBytes is how much of a response body is read before it is closed.
+	maxHookResponseBytes = 4 << 10
 )
 
 // hookSender sends a notification when a manifest is pushed to the embedded registry, or when a tag, a
@@ -95,10 +101,13 @@ func (s *hookSender) deliver(ctx context.Context, event hookEvent) {
 	}
 
 	for attempt := 1; ; attempt++ {
-		if err = s.post(ctx, body); err == nil || ctx.Err() != nil {
+		err = s.post(ctx, body)
+		if err == nil || ctx.Err() != nil {
 			return
 		}
-		if attempt == maxHookAttempts || wait.For(ctx, time.Duration(attempt*attempt)*200*time.Millisecond) != nil {
+
+		pause := time.Duration(attempt*attempt) * hookRetryDelay
+		if attempt == maxHookAttempts || wait.For(ctx, pause) != nil {
 			s.log.Warn("notification of the embedded registry not delivered", "error", err)
 			return
 		}
@@ -125,7 +134,8 @@ func (s *hookSender) post(ctx context.Context, body []byte) error {
 		return err
 	}
 	defer resp.Body.Close()
-	_, _ = io.CopyN(io.Discard, resp.Body, 4<<10)
+
+	_, _ = io.CopyN(io.Discard, resp.Body, maxHookResponseBytes)
 	if resp.StatusCode/100 != 2 {
 		return fmt.Errorf("the response is %d %s", resp.StatusCode, http.StatusText(resp.StatusCode))
 	}
@@ -156,7 +166,12 @@ func (s *hookSender) watch(next http.Handler) http.Handler {
 			Timestamp: s.env.Now().UTC(),
 			Action:    "push",
 			Target:    hookTarget{Repository: repo},
-			Request:   hookRequest{Addr: r.RemoteAddr, Host: r.Host, Method: r.Method, UserAgent: r.UserAgent()},
+			Request: hookRequest{
+				Addr:      r.RemoteAddr,
+				Host:      r.Host,
+				Method:    r.Method,
+				UserAgent: r.UserAgent(),
+			},
 		}
 		if oci.ValidDigest(reference) {
 			event.Target.Digest = reference

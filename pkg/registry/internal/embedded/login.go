@@ -12,11 +12,14 @@ import (
 	"github.com/fanout-io/fanout/internal/probe"
 )
 
-// client is who has sent a request. The zero value has shown no login.
+// client identifies the sender of a request. The zero value is a client that has presented no credentials.
 type client struct {
-	isUser            bool   // a user of the htpasswd file, or one with a certificate
-	account           string // the name of a pull account
-	hasAnonymousToken bool   // it has a token that was given without a password
+	// isUser is true for a user of the htpasswd file, and for a client with an accepted certificate.
+	isUser bool
+	// account is the name of the client's pull account, if it has one.
+	account string
+	// hasAnonymousToken is true if the client has sent the token that is issued without a password.
+	hasAnonymousToken bool
 }
 
 // authenticate identifies a client by the password or the token in its request. It returns the zero client if
@@ -55,11 +58,16 @@ func (g *gate) authenticate(r *http.Request, rules *pullRules) (client, error) {
 // logged in.
 func (g *gate) verifyPassword(ctx context.Context, rules *pullRules, name, password string) (_ client, hash []byte, err error) {
 	isAccount := rules.accounts.Has(name)
-	if g.users != nil && (g.users.Get().Has(name) || !isAccount) {
-		if hash, err = g.users.Get().Verify(ctx, name, password); hash != nil || err != nil {
-			return client{isUser: hash != nil}, hash, err
+	if g.users != nil {
+		mayBeUser := g.users.Get().Has(name) || !isAccount
+		if mayBeUser {
+			hash, err = g.users.Get().Verify(ctx, name, password)
+			if hash != nil || err != nil {
+				return client{isUser: hash != nil}, hash, err
+			}
 		}
 	}
+
 	if isAccount || g.users == nil {
 		if hash, err = rules.accounts.Verify(ctx, name, password); err != nil {
 			return client{}, nil, err
@@ -75,8 +83,13 @@ func (g *gate) verifyPassword(ctx context.Context, rules *pullRules, name, passw
 // specification. If a login could help, it has a challenge that tells the client how to log in.
 func (g *gate) refuse(w http.ResponseWriter, r *http.Request, rules *pullRules, err error) {
 	isWrite := isPush(r) && r.URL.Path != tokenPath
-	passwordHelps := g.users != nil || rules.restrictsPulls() && !isWrite
+	pullAccountHelps := rules.restrictsPulls() && !isWrite
+	passwordHelps := g.users != nil || pullAccountHelps
+
+	// If a node's own login does not suffice, a challenge makes its runtime try the pull secret of the pod.
 	mayHavePodSecret := r.Header.Get(probe.NodeLoginHeader) != ""
+	isFinallyOutOfScope := errors.Is(err, errAccountScope) && !mayHavePodSecret
+
 	status := http.StatusUnauthorized
 	code := "UNAUTHORIZED"
 	switch {
@@ -84,7 +97,7 @@ func (g *gate) refuse(w http.ResponseWriter, r *http.Request, rules *pullRules, 
 		status = http.StatusTooManyRequests
 		code = "TOOMANYREQUESTS"
 		w.Header().Set("Retry-After", "5")
-	case !passwordHelps, errors.Is(err, errAccountPushes), errors.Is(err, errAccountScope) && !mayHavePodSecret:
+	case !passwordHelps, errors.Is(err, errAccountPushes), isFinallyOutOfScope:
 		status = http.StatusForbidden
 		code = "DENIED"
 	case g.issuesTokens(rules) && expectsToken(r):
@@ -110,8 +123,11 @@ func (g *gate) refuse(w http.ResponseWriter, r *http.Request, rules *pullRules, 
 // expectsToken reports whether a refused client should get a bearer challenge. That is the case if it has
 // already sent a token, or if it is finding out how to log in, with a request that names no repository.
 func expectsToken(r *http.Request) bool {
+	if r.URL.Path == tokenPath {
+		return false
+	}
 	_, hasToken := bearerToken(r)
-	return r.URL.Path != tokenPath && (hasToken || repositoryOf(r) == "")
+	return hasToken || repositoryOf(r) == ""
 }
 
 func bearerToken(r *http.Request) (token string, ok bool) {

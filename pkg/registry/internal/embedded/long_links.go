@@ -163,7 +163,7 @@ func (v *repositoryView) resolveByContent(ctx context.Context, unresolved map[st
 			return nil, err
 		}
 		if unresolved[digest] {
-			_ = v.collector.writeLongLink(v.repo, digest, stored) // otherwise the next collection tries again
+			_ = v.collector.writeLongLink(v.repo, digest, stored) // if this fails, the next collection tries again
 		} else {
 			rest = append(rest, stored)
 		}

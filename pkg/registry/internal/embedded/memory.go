@@ -8,12 +8,16 @@ import (
 	"syscall"
 )
 
-// memoryListener is a listener for clients in this process. Since nobody else can reach it, its requests need no login.
+// memoryListener is a net.Listener for clients in this process, whose connections are pipes in memory. Since no other
+// process can reach it, requests on these connections need no login.
 type memoryListener struct {
-	addr   net.Addr // that clients outside use
+	// addr is the address that clients outside this process use.
+	addr net.Addr
+	// dialed passes the server's end of each new connection to Accept.
 	dialed chan net.Conn
 	closed chan struct{}
-	close  func()
+	// close closes the channel closed. It may be called more than once.
+	close func()
 }
 
 // inProcessConn is the server's end of a connection in memory.
@@ -24,7 +28,7 @@ type inProcessKey struct{}
 
 // markInProcess is the ConnContext of the server. It marks the requests that arrive on a connection in memory.
 func markInProcess(ctx context.Context, c net.Conn) context.Context {
-	if _, own := c.(inProcessConn); own {
+	if _, ok := c.(inProcessConn); ok {
 		return context.WithValue(ctx, inProcessKey{}, true)
 	}
 	return ctx

@@ -27,22 +27,34 @@ func (e *Registry) answerMisses(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		repo := repositoryOf(r)
 		kind, reference, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/v2/"+repo+"/"), "/")
+
 		var answer func(w http.ResponseWriter, r *http.Request, repo, reference string) bool
 		switch {
 		case repo == "", isInProcess(r.Context()), isPush(r):
-		case kind == "manifests" && e.gate.isCheckBeforePush(r): // the client would skip its upload
-		case kind == "manifests" && (oci.ValidTag(reference) || digests.Valid(reference)):
-			answer = e.answerManifest
+		// This is no pull from outside.
+		case kind == "manifests" && e.gate.isCheckBeforePush(r):
+		// The client must get the 404, or it would skip its upload.
+		case kind == "manifests":
+			if oci.ValidTag(reference) || digests.Valid(reference) {
+				answer = e.answerManifest
+			}
 		case kind == "blobs" && digests.Valid(reference) && r.Method == http.MethodGet:
-			answer = e.answerBlob // a client that pushes asks with HEAD, and must upload what the registry itself lacks
+			// HEAD is excluded, because a pushing client uses it to find the blobs that it must upload.
+			answer = e.answerBlob
 		}
 		if answer == nil {
 			next.ServeHTTP(w, r)
 			return
 		}
+
 		recorder := &notFoundRecorder{ResponseWriter: w}
 		next.ServeHTTP(recorder, r)
-		if recorder.notFound && !answer(w, r, repo, reference) {
+		if !recorder.notFound {
+			return
+		}
+
+		answered := answer(w, r, repo, reference)
+		if !answered {
 			w.WriteHeader(http.StatusNotFound)
 			_, _ = w.Write(recorder.body)
 		}
@@ -69,8 +81,11 @@ func (e *Registry) answerManifest(w http.ResponseWriter, r *http.Request, repo, 
 	if miss.Reason == "" {
 		return false
 	}
-	if resolvesAtMirror(r) && writeStatusLine(w, miss.Reason) {
-		return true
+
+	if resolvesAtMirror(r) {
+		if written := writeStatusLine(w, miss.Reason); written {
+			return true
+		}
 	}
 
 	detail := "unknown tag=" + reference
@@ -98,7 +113,7 @@ func (e *Registry) answerBlob(w http.ResponseWriter, r *http.Request, repo, dige
 	defer blob.Close()
 
 	// net/http would read multiple ranges after the blob is closed, so such a request gets the whole blob.
-	if strings.Contains(r.Header.Get("Range"), ",") { // net/http would read these ranges after the blob is closed
+	if strings.Contains(r.Header.Get("Range"), ",") {
 		r.Header.Del("Range")
 	}
 	serveContent(streamingWriter{w}, r, "application/octet-stream", digest, blob)
@@ -123,12 +138,16 @@ func serveMiss(w http.ResponseWriter, code errcode.ErrorCode, miss *registry.Mis
 // resolvesAtMirror reports whether the request comes from containerd, which resolves a tag of another registry
 // at this mirror, with no proxy in between. Docker uses the same code if it has containerd's image store.
 func resolvesAtMirror(r *http.Request) bool {
-	h, accept, agent := r.Header, r.Header.Get("Accept"), r.UserAgent()
+	header := r.Header
+	accept := header.Get("Accept")
+	agent := r.UserAgent()
+
 	isDocker := strings.HasPrefix(agent, "docker/") && strings.Contains(agent, " containerd-client/")
 	usesContainerd := isDocker || strings.HasPrefix(agent, "containerd/")
 	asksMirror := r.Method == http.MethodHead && r.URL.Query().Has("ns")
+	// Before a push, both clients accept only the media type that they push.
 	isPull := strings.Contains(accept, "oci.image.manifest") && strings.Contains(accept, "oci.image.index")
-	isDirect := h.Get("Via")+h.Get("Forwarded")+h.Get("X-Forwarded-For")+h.Get("X-Forwarded-Proto") == ""
+	isDirect := header.Get("Via")+header.Get("Forwarded")+header.Get("X-Forwarded-For")+header.Get("X-Forwarded-Proto") == ""
 	return usesContainerd && asksMirror && isPull && isDirect
 }
 

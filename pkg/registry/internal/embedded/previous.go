@@ -45,8 +45,9 @@ func (v *repositoryView) eachPrevious(visit func(entry) error) error {
 			return err
 		}
 		for _, e := range history {
-			ended := e.lastUsed.Before(since) || !e.lastUsed.After(v.collector.previousUntil)
-			if _, there := v.revisions[e.digest]; !there || !e.exists || ended {
+			_, manifestExists := v.revisions[e.digest]
+			isExpired := e.lastUsed.Before(since) || !e.lastUsed.After(v.collector.previousUntil)
+			if !manifestExists || !e.exists || isExpired {
 				continue
 			}
 			if err := visit(e); err != nil {

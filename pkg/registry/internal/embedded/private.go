@@ -35,7 +35,9 @@ func (p privateRepository) contains(name string) bool {
 func (p privateRepository) guard(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		isHidden := func(repo string) bool { return p.contains(repo) || !isReadable(r.Context(), repo) }
-		switch outside := !isInProcess(r.Context()); {
+		outside := !isInProcess(r.Context())
+
+		switch {
 		case outside && p.contains(strings.TrimPrefix(r.URL.Path, "/v2/")):
 			refusal := errcode.ErrorCodeNameUnknown.WithDetail(nil)
 			if isPush(r) {
@@ -73,7 +75,8 @@ var registerMiddleware = sync.OnceFunc(func() {
 		options map[string]any) (driver.StorageDriver, error) {
 		p, _ := options[middlewareName].(privateRepository)
 		u, _ := options[usageOption].(*usage)
-		return hidingDriver{linkingDriver{d, u}, p}, nil
+		linking := linkingDriver{StorageDriver: d, usage: u}
+		return hidingDriver{StorageDriver: linking, private: p}, nil
 	})
 })
 
@@ -88,13 +91,19 @@ type hidingDriver struct {
 // hides reports whether a path in the storage must be omitted from the lists for the client of ctx.
 func (h hidingDriver) hides(ctx context.Context, file string) bool {
 	name := strings.TrimPrefix(file, repositoriesInDriver)
-	dir, tag := path.Split(name)
-	isHold := strings.HasSuffix(dir, "/_manifests/tags/") && oci.IsHoldTag(tag)
-	// The catalog lists a repository for its folder of manifests. The repositories below it may be readable.
+
+	// The registry lists a repository if it finds its folder _manifests. Only that folder is hidden, because the
+	// client may be allowed to read the repositories below this one.
 	if repo, ok := strings.CutSuffix(name, "/_manifests"); ok && !isReadable(ctx, repo) {
 		return true
 	}
-	return h.private != "" && !isInProcess(ctx) && (isHold || h.private.contains(name))
+
+	if h.private == "" || isInProcess(ctx) {
+		return false
+	}
+	dir, tag := path.Split(name)
+	isHold := strings.HasSuffix(dir, "/_manifests/tags/") && oci.IsHoldTag(tag)
+	return isHold || h.private.contains(name)
 }
 
 // Walk implements driver.StorageDriver. The registry uses it for lists of repositories, and for pages of tags.

@@ -19,11 +19,18 @@ func (g *gate) isCheckBeforePush(r *http.Request) bool {
 
 	switch {
 	case strings.TrimSpace(accepted[len(accepted)-1]) == "*/*":
-		return len(accepted) == 2 // containerd, Docker and BuildKit name only the type that they push
-	case strings.Contains(agent, "go-containerregistry"): // it logs in first, and crane uses GET if a HEAD finds nothing
+		// containerd, Docker and BuildKit end the list with */*. Before a push, they add only the type that they push.
+		return len(accepted) == 2
+	case strings.Contains(agent, "go-containerregistry"):
+		// This library logs in first, so the request shows whether the client may push. crane needs no login at an
+		// open registry, but when it pulls, it tries GET after a HEAD that finds nothing.
 		caller, _ := g.authenticate(r, g.currentRules())
-		return caller.isUser || g.isOpen && isFrom("crane")
-	case isFrom("oras/"), isFrom("regclient/"), isFrom("Helm/"): // they log in only after a refusal
+		if caller.isUser {
+			return true
+		}
+		return g.isOpen && isFrom("crane")
+	case isFrom("oras/"), isFrom("regclient/"), isFrom("Helm/"):
+		// These clients log in only after a refusal, so any of them may be about to push.
 		return g.isOpen || g.users != nil
 	}
 	return false

@@ -16,12 +16,16 @@ const (
 	maxParts = 10_000
 )
 
-// pushTracker remembers the parts of clients' unfinished pushes, which Reclaim spares. A part is an upload, or content that no
-// manifest or tag names yet. After a restart Reclaim may remove such a part, and the client must then push again.
+// pushTracker tracks the parts of clients' unfinished pushes, so that Reclaim spares them despite its short grace
+// period. A part is an upload, or content to which no manifest or tag refers yet.
+//
+// The state is only in memory. After a restart, Reclaim may remove such a part, and the client must then push again.
 type pushTracker struct {
-	mu         sync.Mutex
-	parts      map[pushPart]time.Time // when a client last used each
-	lastWrite  map[string]time.Time   // when a client last wrote to each repository
+	mu sync.Mutex
+	// parts contains the time at which a client last used each part.
+	parts map[pushPart]time.Time
+	// lastWrite contains the time at which a client last wrote to each repository.
+	lastWrite  map[string]time.Time
 	lastPruned time.Time
 }
 
@@ -61,9 +65,9 @@ func (p *pushTracker) prune() {
 	p.lastPruned = time.Now()
 
 	maps.DeleteFunc(p.lastWrite, func(_ string, at time.Time) bool { return time.Since(at) > minPartProtection })
-	maps.DeleteFunc(p.parts, func(x pushPart, at time.Time) bool {
-		continues := time.Since(p.lastWrite[x.repo]) < maxPushPause && time.Since(at) < abandonedAfter
-		return time.Since(at) > minPartProtection && !continues
+	maps.DeleteFunc(p.parts, func(part pushPart, at time.Time) bool {
+		pushContinues := time.Since(p.lastWrite[part.repo]) < maxPushPause && time.Since(at) < abandonedAfter
+		return time.Since(at) > minPartProtection && !pushContinues
 	})
 }
 
@@ -87,9 +91,9 @@ func (p *pushTracker) partsIn(repo string) map[string]bool {
 	if p.lastWrite[repo].IsZero() {
 		return names
 	}
-	for x := range p.parts {
-		if x.repo == repo {
-			names[x.name] = true
+	for part := range p.parts {
+		if part.repo == repo {
+			names[part.name] = true
 		}
 	}
 	return names

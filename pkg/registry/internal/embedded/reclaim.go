@@ -50,13 +50,19 @@ func (c *collector) forReclaim(opts ReclaimOptions) *collector {
 // unless Config.Collect disables collections.
 func (e *Registry) Reclaim(ctx context.Context, opts ReclaimOptions) error {
 	c := e.collector.forReclaim(opts)
-	uploadsErr := c.removeUploads(c.cutoff(opts.Grace), func(repo, id string) bool {
+
+	isSpared := func(repo, id string) bool {
+		// An empty upload takes no space, and its owner is not known before the first write.
 		data, err := os.Stat(filepath.Join(c.repositoryPath(repo), "_uploads", id, dataFile))
-		if err != nil || data.Size() == 0 { // it takes no space, and its owner is not known before the first write
+		if err != nil || data.Size() == 0 {
 			return true
 		}
-		return c.pushes.partsIn(repo)[id] || opts.Uploading != nil && opts.Uploading(repo, id)
-	})
+		if c.pushes.partsIn(repo)[id] {
+			return true
+		}
+		return opts.Uploading != nil && opts.Uploading(repo, id)
+	}
+	uploadsErr := c.removeUploads(c.cutoff(opts.Grace), isSpared)
 
 	if e.cfg.Collect <= 0 {
 		return uploadsErr
@@ -91,7 +97,13 @@ func (e *Registry) Reclaimable(ctx context.Context, opts ReclaimOptions,
 	if err != nil {
 		return sum, err
 	}
-	survey := retentionSurvey{needed: map[string]bool{}, expendable: map[string]bool{}, lastServed: map[string]time.Time{}}
+
+	// Repositories share blobs, so first find out what keeps each digest in any of them.
+	survey := retentionSurvey{
+		needed:     map[string]bool{},
+		expendable: map[string]bool{},
+		lastServed: map[string]time.Time{},
+	}
 	for _, repo := range repos {
 		if err := errors.Join(ctx.Err(), survey.addRepository(c, repo, expendable)); err != nil {
 			return sum, err
@@ -108,8 +120,12 @@ func (e *Registry) Reclaimable(ctx context.Context, opts ReclaimOptions,
 			continue
 		}
 		blob, err := os.Stat(filepath.Join(c.blobPath(digest), dataFile))
-		switch lastServed := survey.lastServed[digest]; {
-		case err != nil:
+		if err != nil {
+			continue
+		}
+
+		lastServed := survey.lastServed[digest]
+		switch {
 		case !lastServed.IsZero():
 			sum.Previous[lastServed] += blob.Size()
 		case survey.expendable[digest]:
@@ -121,11 +137,15 @@ func (e *Registry) Reclaimable(ctx context.Context, opts ReclaimOptions,
 	return sum, err
 }
 
-// retentionSurvey says what keeps each digest, in all repositories together.
+// retentionSurvey records, for all repositories together, why the storage keeps each digest.
 type retentionSurvey struct {
-	needed     map[string]bool      // it must stay
-	expendable map[string]bool      // an expendable tag leads to it
-	lastServed map[string]time.Time // when a tag last showed a previous image that has it
+	// needed contains the digests that must stay.
+	needed map[string]bool
+	// expendable contains the digests that stay if the expendable tags are not deleted. They may also be needed.
+	expendable map[string]bool
+	// lastServed contains the digests of previous images, each with the last time at which a tag moved away from an
+	// image that contains the digest.
+	lastServed map[string]time.Time
 }
 
 // addRepository adds the content of one repository to the survey.
@@ -135,7 +155,8 @@ func (s retentionSurvey) addRepository(c *collector, repo string, expendable fun
 		return err
 	}
 	maps.Copy(s.needed, needed)
-	if s.markRepository(c, repo, needed, expendable) == nil {
+
+	if err := s.markRepository(c, repo, needed, expendable); err == nil {
 		return nil
 	}
 
@@ -150,7 +171,7 @@ func (s retentionSurvey) addRepository(c *collector, repo string, expendable fun
 // followLongLinks copies the survey's results for each SHA-512 digest in a repository to the SHA-256 digest
 // under which the blob is stored.
 func (s retentionSurvey) followLongLinks(c *collector, repo string) {
-	links, _ := c.longLinks(repo) // collector.linked reports the error
+	links, _ := c.longLinks(repo) // collector.linkedDigests reports the error
 	for _, digest := range links {
 		stored, err := c.readLongLink(repo, digest)
 		if err != nil {

@@ -78,7 +78,8 @@ func scopesOf(form url.Values) []string { return strings.Fields(strings.Join(for
 // request without a scope, which "docker login" sends.
 func requestsOnlyPulls(form url.Values) bool {
 	scopes := scopesOf(form)
-	return len(scopes) > 0 && !slices.ContainsFunc(scopes, func(s string) bool { return !strings.HasSuffix(s, ":pull") })
+	isNoPull := func(scope string) bool { return !strings.HasSuffix(scope, ":pull") }
+	return len(scopes) > 0 && !slices.ContainsFunc(scopes, isNoPull)
 }
 
 // scopesNeedLogin reports whether a token is requested for something that not everybody may do. Everybody may
@@ -95,9 +96,11 @@ func scopesNeedLogin(form url.Values, rules *pullRules) bool {
 // may do.
 func (g *gate) serveToken(w http.ResponseWriter, r *http.Request, rules *pullRules) {
 	r.Body = http.MaxBytesReader(w, r.Body, maxTokenRequestBytes)
-	_ = r.ParseForm() // what can't be read counts as missing
-	// An OAuth client that wants more than pulls continues with GET.
-	if r.Method != http.MethodGet && (r.Method != http.MethodPost || !requestsOnlyPulls(r.Form)) {
+	_ = r.ParseForm() // values that can't be parsed count as missing
+
+	// OAuth clients use POST, which is accepted only for pulls. If they need more, they try again with GET.
+	isOAuthPull := r.Method == http.MethodPost && requestsOnlyPulls(r.Form)
+	if r.Method != http.MethodGet && !isOAuthPull {
 		w.Header().Set("Allow", http.MethodGet)
 		http.Error(w, "use GET", http.StatusMethodNotAllowed)
 		return

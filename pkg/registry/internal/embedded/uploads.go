@@ -31,7 +31,10 @@ func (e *Registry) expireUploads(ctx context.Context) {
 		if e.cfg.Env.ClockDoubt() != nil {
 			continue
 		}
-		if err := e.collector.removeUploads(time.Now().Add(-abandonedAfter), func(_, _ string) bool { return false }); err != nil {
+
+		cutoff := time.Now().Add(-abandonedAfter)
+		spareNone := func(_, _ string) bool { return false }
+		if err := e.collector.removeUploads(cutoff, spareNone); err != nil {
 			e.log.Warn("some abandoned uploads were not removed", "error", err)
 		}
 	}

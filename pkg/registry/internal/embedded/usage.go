@@ -43,16 +43,18 @@ const (
 // an object aside before it checks the time again. So either the collector sees the new time and restores the
 // object, or the request finds nothing.
 type usage struct {
-	env  *env.Env // may be nil
-	root string   // .../docker/registry/v2
-	// renewAfter is the age at which a time of use is renewed.
+	env *env.Env // may be nil
+	// root is the top directory of the storage, .../docker/registry/v2.
+	root string
+	// renewAfter is the minimum age at which a modification time is renewed. A newer time is left as it is.
 	renewAfter time.Duration
-	// leftOut returns the digests in an index that a repository need not have.
+	// leftOut returns the entries of an index that a repository need not have.
 	leftOut func(index []byte) map[string]bool
 	pushes  pushTracker
 
-	mu            sync.Mutex
-	runningWrites map[uint64]time.Time // start times of the running write requests
+	mu sync.Mutex
+	// runningWrites contains the start time of each running write request, by an ID that trackWrite assigns.
+	runningWrites map[uint64]time.Time
 	lastWriteID   uint64
 }
 
@@ -102,20 +104,26 @@ func (u *usage) cutoff(grace time.Duration) time.Time {
 func (u *usage) renewOnUse(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPut || r.Method == http.MethodPost || r.Method == http.MethodDelete {
-			defer u.trackWrite()()
+			done := u.trackWrite()
+			defer done()
 		}
+
 		// A disk that can't be written must still serve pulls.
-		if err := u.renewForRequest(r); err != nil && (isPush(r) || !files.IsDiskError(err)) {
-			var missing missingEntriesError
-			if errors.As(err, &missing) {
-				missing.writeResponse(w)
-				return
-			}
-			// Otherwise the response could promise an object that is being removed.
-			http.Error(w, "recording the use of content: "+err.Error(), http.StatusServiceUnavailable)
+		err := u.renewForRequest(r)
+		isPullFromBadDisk := err != nil && !isPush(r) && files.IsDiskError(err)
+		if err == nil || isPullFromBadDisk {
+			next.ServeHTTP(w, r)
 			return
 		}
-		next.ServeHTTP(w, r)
+
+		var missing missingEntriesError
+		if errors.As(err, &missing) {
+			missing.writeResponse(w)
+			return
+		}
+
+		// Without the renewal, a response could promise an object that the collector is removing.
+		http.Error(w, "recording the use of content: "+err.Error(), http.StatusServiceUnavailable)
 	})
 }
 
@@ -128,20 +136,31 @@ func (u *usage) renewForRequest(r *http.Request) error {
 	if !ok {
 		return nil
 	}
+
+	// A repository name may contain slashes, so the path is read from its end. repo returns the name that is
+	// followed by tail more parts.
 	parts := strings.Split(path, "/")
 	n := len(parts)
+	last := parts[n-1]
 	repo := func(tail int) string { return strings.Join(parts[:max(0, n-tail)], "/") }
+	isManifest := n >= 3 && parts[n-2] == "manifests"
+	isUpload := n >= 4 && parts[n-3] == "blobs" && parts[n-2] == "uploads"
+	isBlob := n >= 3 && parts[n-2] == "blobs"
+
 	switch {
-	case n >= 3 && parts[n-2] == "manifests" && oci.ValidRepository(repo(2)):
-		return u.renewForManifest(r, repo(2), parts[n-1])
-	case n >= 4 && parts[n-3] == "blobs" && parts[n-2] == "uploads" && oci.ValidRepository(repo(3)):
-		return u.renewForUpload(r, repo(3), parts[n-1])
-	case n >= 3 && parts[n-2] == "blobs" && oci.ValidRepository(repo(2)) && oci.KnownDigest(parts[n-1]) &&
-		r.Method != http.MethodDelete:
-		if r.Method == http.MethodHead { // a push leaves out what the registry has
-			u.recordPushPart(r, repo(2), parts[n-1])
+	case isManifest && oci.ValidRepository(repo(2)):
+		return u.renewForManifest(r, repo(2), last)
+	case isUpload && oci.ValidRepository(repo(3)):
+		return u.renewForUpload(r, repo(3), last)
+	case isBlob && oci.ValidRepository(repo(2)) && oci.KnownDigest(last):
+		if r.Method == http.MethodDelete {
+			return nil
 		}
-		return u.renewBlob(repo(2), parts[n-1])
+		// A pushing client asks with HEAD, and does not upload a blob that the registry already has.
+		if r.Method == http.MethodHead {
+			u.recordPushPart(r, repo(2), last)
+		}
+		return u.renewBlob(repo(2), last)
 	}
 	return nil
 }
@@ -157,7 +176,11 @@ func (u *usage) recordPushPart(r *http.Request, repo, digest string) {
 func (u *usage) renewForManifest(r *http.Request, repo, reference string) error {
 	switch {
 	case r.Method == http.MethodPut:
-		return errors.Join(u.renewRepository(repo), u.renewOldTarget(repo, reference), u.prepareManifestPut(r, repo, reference))
+		return errors.Join(
+			u.renewRepository(repo),
+			u.renewOldTarget(repo, reference),
+			u.prepareManifestPut(r, repo, reference),
+		)
 	case r.Method == http.MethodDelete:
 		return u.renewOldTarget(repo, reference)
 	case oci.ValidDigest(reference):
@@ -191,14 +214,17 @@ func (u *usage) prepareManifestPut(r *http.Request, repo, reference string) erro
 	if err != nil {
 		return fmt.Errorf("reading a manifest: %w", err)
 	}
-	r.Body = &replayedBody{io.MultiReader(bytes.NewReader(content), r.Body), r.Body}
+	r.Body = &replayedBody{Reader: io.MultiReader(bytes.NewReader(content), r.Body), Closer: r.Body}
+
+	// The distribution registry refuses a manifest that is too large or invalid, so there is nothing to renew.
 	if len(content) > oci.MaxManifestBytes {
-		return nil // it will be refused
+		return nil
 	}
 	refs, err := parseReferences(content)
 	if err != nil {
-		return nil // likewise
+		return nil
 	}
+
 	u.healBeforePut(repo, content, refs.all)
 	errs := []error{u.renewManifest(repo, oci.DigestOf(content))}
 	for _, d := range refs.all {
@@ -207,7 +233,10 @@ func (u *usage) prepareManifestPut(r *http.Request, repo, reference string) erro
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}
-	u.pushes.forget(repo, refs.all...) // the manifest keeps them from now on
+
+	// From now on the manifest protects its content. The manifest itself is a part of an unfinished push until a tag
+	// or an index refers to it.
+	u.pushes.forget(repo, refs.all...)
 	if oci.ValidTag(reference) {
 		u.pushes.forget(repo, oci.DigestOf(content))
 	} else {
@@ -218,7 +247,7 @@ func (u *usage) prepareManifestPut(r *http.Request, repo, reference string) erro
 	// after the check.
 	optional := u.leftOut(content)
 	entries := slices.DeleteFunc(refs.indexEntries, func(d string) bool { return optional[d] })
-	return u.checkIndex(repo, entries) // after renewing what exists, so that it stays
+	return u.checkIndex(repo, entries)
 }
 
 // replayedBody is a request body that returns the bytes that were already read, and then the rest.
@@ -245,9 +274,12 @@ func (u *usage) renewForUpload(r *http.Request, repo, id string) error {
 		u.recordPushPart(r, repo, d)
 		errs = append(errs, u.renewBlob(repo, d))
 	}
-	if d, from := query.Get("mount"), query.Get("from"); oci.KnownDigest(d) && oci.ValidRepository(from) {
-		u.recordPushPart(r, repo, d)
-		errs = append(errs, u.renewBlob(from, d), u.renewBlob(repo, d))
+
+	mounted := query.Get("mount")
+	from := query.Get("from")
+	if oci.KnownDigest(mounted) && oci.ValidRepository(from) {
+		u.recordPushPart(r, repo, mounted)
+		errs = append(errs, u.renewBlob(from, mounted), u.renewBlob(repo, mounted))
 	}
 	return errors.Join(errs...)
 }
@@ -292,9 +324,14 @@ func (u *usage) renewRepository(repo string) error { return u.renew(u.repository
 // error if the file does not exist.
 func (u *usage) renew(path string) error {
 	now := time.Now()
-	if fi, err := os.Stat(path); err == nil && now.Sub(fi.ModTime()) < u.renewAfter && !fi.ModTime().After(now) {
-		return nil
+	if fi, err := os.Stat(path); err == nil {
+		age := now.Sub(fi.ModTime())
+		isInFuture := fi.ModTime().After(now)
+		if age < u.renewAfter && !isInFuture {
+			return nil
+		}
 	}
+
 	err := os.Chtimes(path, time.Time{}, now)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -372,12 +409,16 @@ func readLink(path string) (string, error) {
 // anyDigest matches a digest of any algorithm. The parts of such a digest are safe to use in paths.
 var anyDigest = regexp.MustCompile(`^[a-z0-9]+([+._-][a-z0-9]+)*:[a-f0-9]{32,}$`)
 
-// references is what a manifest names.
+// references contains the digests to which a manifest refers.
 type references struct {
-	all          []string // blobs and manifests, without the subject
-	indexEntries []string // of an index, without those that name URLs
-	subject      string
-	aliases      []string // other digests by which referrers may name the manifest
+	// all contains the blobs and the manifests below the manifest. It does not include the subject.
+	all []string
+	// indexEntries contains the entries of an index, except those that have URLs of their own.
+	indexEntries []string
+	// subject is the manifest to which this one is attached as a referrer. It is empty if there is none.
+	subject string
+	// aliases are other digests by which referrers may refer to this manifest. Only collector.readReferences sets them.
+	aliases []string
 }
 
 // parseReferences returns the digests to which a manifest of any kind refers. It skips fields of a wrong type,
