@@ -385,9 +385,9 @@ func RolloutOf(rollout *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *t
 	return doc
 }
 
-// siteLineOf returns the line for one ref at one site. It prefers the outcome that the rollout has stored, because the
-// tag may have changed since. Otherwise it uses the site's current state. refIndex is an index into the summary's
-// Refs, followed by its Unchanged.
+// siteLineOf returns the line for one ref at one site. It prefers the outcome that the rollout has stored,
+// because the tag may have changed since. Otherwise it uses the site's current state. refIndex is an index
+// into summary.Refs followed by summary.Unchanged.
 func siteLineOf(
 	rollout *catalogv1.Rollout, summary RolloutSummary, site *adminv1.RolloutSite, refIndex int,
 ) RolloutSite {
@@ -418,8 +418,8 @@ func siteLineOf(
 	return line
 }
 
-// skipUnreachedGroups marks the groups as skipped that were still waiting for their turn when the rollout ended. It
-// does not modify its argument, and returns a copy if there are such groups.
+// skipUnreachedGroups returns the rollout with all groups marked as skipped that were still waiting for their
+// turn when it ended. If there are such groups, it modifies a copy.
 func skipUnreachedGroups(rollout *catalogv1.Rollout) *catalogv1.Rollout {
 	waitingPhases := []string{catalog.GroupPending, catalog.GroupStaging, catalog.GroupStaged}
 	isUnreached := func(g *catalogv1.RolloutGroup) bool {
@@ -526,7 +526,8 @@ func receiptOf(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIndex i
 		return RolloutSite{}, false
 	}
 
-	// If the other rollout came only after the end of this one, a receipt for the release is still valid as it is.
+	// If a later rollout has changed the ref, the line describes the time before that. A receipt for the
+	// release stays valid as it is if the later rollout came only after the end of this one.
 	_, takenAt := catalog.TakenOver(rollout, item)
 	isSuperseded := item.GetSupersededBy() != "" && !item.GetShared()
 	hadReleaseUntilEnd := receipt != nil && takenAt.IsZero() && !receipt.GetBack()
@@ -753,7 +754,8 @@ func rolloutGroupOf(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup) R
 		before = []string{}
 	}
 
-	// A group that had the image before the rollout keeps it after a rollback. Explain that, if it has no other reason.
+	// A group that had the image before the rollout keeps it after a rollback. That becomes the reason, unless
+	// the group already has one.
 	reason := group.GetReason()
 	kept := catalog.Kept(rollout, group)
 	if group.GetKeepsRelease() && len(rollout.GetKept()) > 0 {

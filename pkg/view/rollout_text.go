@@ -200,8 +200,9 @@ func (r Rollout) hintText() string {
 	return ""
 }
 
-// rollbackHints returns lines about the groups and refs that a rollback does not return to a common earlier
-// state, with a command for each. id is the ID of the rollout, made safe to print.
+// rollbackHints returns notes about what a rollback leaves behind: frozen groups, the images of an unfinished
+// earlier rollout, and refs that another rollout took over. Each note has a command. id is the ID of the
+// rollout, made safe to print.
 func (r Rollout) rollbackHints(id string) (lines []string) {
 	hasFrozenGroup := func(w RolloutWave) bool { return slices.ContainsFunc(w.Groups, keepsReleaseByFreeze) }
 	if r.PastFreezes == nil && slices.ContainsFunc(r.Waves, hasFrozenGroup) {
@@ -611,7 +612,7 @@ func (r Rollout) Changes(old *Rollout) (lines []string) {
 		}
 	}
 
-	// A wave or a group that appears for the first time is not worth a line while it is still pending.
+	// A wave or a group that appears for the first time gets no line while it is still pending.
 	for _, w := range r.Waves {
 		oldWave, isKnownWave := oldWaves[w.Name]
 		isNewPendingWave := !isKnownWave && w.Phase == catalog.WavePending
