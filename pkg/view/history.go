@@ -138,8 +138,7 @@ func (c *HistoryCursor) Events(resp *adminv1.EpisodesResponse) (out []Event) {
 
 		previous := c.transitions[key]
 		switch {
-		case previous == current:
-		// The episode has not changed.
+		case previous == current: // The episode has not changed.
 		case previous == current-1 && episode.End != nil:
 			// Only the end is new.
 			out = append(out, episode.endEvent(resp.GetSite()))

@@ -104,7 +104,12 @@ type linkSample struct {
 
 // LinksOf converts the response of Links to its document.
 func LinksOf(resp *adminv1.LinksResponse) Links {
-	doc := Links{SchemaVersion: SchemaVersion, AsOf: timeOrNil(resp.GetAsOf()), Links: []groupLink{}, Absent: []Absent{}}
+	doc := Links{
+		SchemaVersion: SchemaVersion,
+		AsOf:          timeOrNil(resp.GetAsOf()),
+		Links:         []groupLink{},
+		Absent:        []Absent{},
+	}
 
 	for _, reported := range resp.GetLinks() {
 		link := groupLink{
@@ -130,17 +135,26 @@ func LinksOf(resp *adminv1.LinksResponse) Links {
 
 		for _, c := range reported.GetBacklog() {
 			class := strings.ToLower(strings.TrimPrefix(c.GetPriority().String(), "PRIORITY_"))
-			link.Backlog = append(link.Backlog, linkBacklog{class, c.GetRefs(), c.GetBytes(), timeOrNil(c.GetDoneAt())})
+			link.Backlog = append(link.Backlog, linkBacklog{
+				Class:  class,
+				Refs:   c.GetRefs(),
+				Bytes:  c.GetBytes(),
+				DoneAt: timeOrNil(c.GetDoneAt()),
+			})
 		}
 		for _, s := range reported.GetDay() {
-			link.Day = append(link.Day, linkSample{timeOrNil(s.GetStart()), s.GetBytes(), limitOrNil(s.GetBudget())})
+			link.Day = append(link.Day, linkSample{
+				Start:  timeOrNil(s.GetStart()),
+				Bytes:  s.GetBytes(),
+				Budget: limitOrNil(s.GetBudget()),
+			})
 		}
 
 		doc.Links = append(doc.Links, link)
 	}
 
 	for _, a := range resp.GetAbsent() {
-		doc.Absent = append(doc.Absent, Absent{a.GetGroup(), a.GetSite(), a.GetReason()})
+		doc.Absent = append(doc.Absent, Absent{Group: a.GetGroup(), Site: a.GetSite(), Reason: a.GetReason()})
 	}
 	return doc
 }
@@ -166,10 +180,10 @@ func linkBudgetOf(x *adminv1.LinkBudget) *linkBudget {
 		Configured:    x.GetConfigured(),
 	}
 	if x.GetNextChange() != nil {
-		b.Next = &linkChange{timeOrNil(x.GetNextChange()), limitOrNil(x.GetNextRate())}
+		b.Next = &linkChange{At: timeOrNil(x.GetNextChange()), Rate: limitOrNil(x.GetNextRate())}
 	}
 	if o := x.GetOverride(); o != nil {
-		b.Override = &linkOverride{timeOrNil(o.GetUntil()), o.GetBy(), o.GetReason()}
+		b.Override = &linkOverride{Until: timeOrNil(o.GetUntil()), By: o.GetBy(), Reason: o.GetReason()}
 	}
 	return b
 }
@@ -200,7 +214,9 @@ func (d Links) Text(style Style) string {
 	}
 
 	for _, a := range d.Absent {
-		if !slices.ContainsFunc(d.Links, func(l groupLink) bool { return l.Group == a.Group && l.Unknown != "" }) {
+		// If the group's link is marked as unknown, its row already reports that.
+		isUnknownLink := func(l groupLink) bool { return l.Group == a.Group && l.Unknown != "" }
+		if !slices.ContainsFunc(d.Links, isUnknownLink) {
 			notes = append(notes, fmt.Sprintf("%s did not respond, so bytes are missing above: %s\n",
 				style.paint(yellow, Clean(cmp.Or(a.Site, a.Group))), Clean(a.Reason)))
 		}
@@ -226,33 +242,50 @@ func (l groupLink) row(now *time.Time) []cell {
 			limit = cell{text: limit.text + " (override)", color: yellow}
 		}
 	}
+
 	if l.Unknown != "" {
+		// Only the columns GROUP, BUDGET, NEXT and NOTE are filled.
 		return []cell{plain(l.Group), {}, limit, plain(next), {}, {}, {}, {}, {}, {}, {text: l.Unknown, color: red}}
 	}
-	var left int64
-	var done, saved, last string
+
+	var lastMonth, saved string
 	if l.BytesLastMonth != nil {
-		last = Bytes(*l.BytesLastMonth)
+		lastMonth = Bytes(*l.BytesLastMonth)
 	}
 	if l.SavedMonth > 0 {
 		saved = Bytes(l.SavedToday) + " / " + Bytes(l.SavedMonth)
 	}
+
+	var bytesLeft int64
+	var eta string
 	var classes []string
 	for _, c := range l.Backlog {
-		left, done = left+c.Bytes, c.etaText(now)
+		bytesLeft += c.Bytes
+		eta = c.etaText(now) // The estimate of the last class includes all earlier classes.
 		classes = append(classes, c.Class+" "+Bytes(c.Bytes))
 	}
+
 	return []cell{
-		plain(l.Group), number(measuredRateText(l.Rate)), limit, plain(next), number(Bytes(left)), number(done),
-		number(Bytes(l.BytesToday)), labeledNumber(Bytes(l.BytesMonth)), labeledNumber(last), labeledNumber(saved), plain(strings.Join(classes, ", ")),
+		plain(l.Group),
+		number(measuredRateText(l.Rate)),
+		limit,
+		plain(next),
+		number(Bytes(bytesLeft)),
+		number(eta),
+		number(Bytes(l.BytesToday)),
+		labeledNumber(Bytes(l.BytesMonth)),
+		labeledNumber(lastMonth),
+		labeledNumber(saved),
+		plain(strings.Join(classes, ", ")),
 	}
 }
 
 // detailsText describes one link with a line for each fact, followed by a table of its backlog.
 func (l groupLink) detailsText(style Style, now *time.Time) string {
+	const labelWidth = 12
 	var out strings.Builder
-	writeLine := func(name, format string, args ...any) {
-		fmt.Fprintf(&out, "%s%s\n", pad(name, 12), Clean(fmt.Sprintf(format, args...)))
+	writeLine := func(label, format string, args ...any) {
+		fmt.Fprintf(&out, "%s%s\n", pad(label, labelWidth), Clean(fmt.Sprintf(format, args...)))
 	}
 
 	writeLine("Link:", "%s → %s", l.Parent, l.Group)
@@ -268,7 +301,8 @@ func (l groupLink) detailsText(style Style, now *time.Time) string {
 	writeLine("Budget:", "%s", l.Budget.text(now))
 	if x := l.Budget; x != nil {
 		if o := x.Override; o != nil {
-			writeLine("", "%s", strings.TrimSuffix(fmt.Sprintf("override by %s until %s: %s", o.By, stamp(o.Until), o.Reason), ": "))
+			override := fmt.Sprintf("override by %s until %s: %s", o.By, stamp(o.Until), o.Reason)
+			writeLine("", "%s", strings.TrimSuffix(override, ": "))
 		}
 		if x.Configured > 0 {
 			writeLine("", "limits.download is %s", measuredRateText(x.Configured))
@@ -308,19 +342,23 @@ func (l groupLink) detailsText(style Style, now *time.Time) string {
 
 // lastDayText returns a bar chart of the bytes that arrived in each hour, oldest first, followed by their sum.
 func (l groupLink) lastDayText() string {
+	const samplesPerHour = 4
 	var hours []int64
 	var total int64
-	for quarters := range slices.Chunk(l.Day, 4) {
+	for quarters := range slices.Chunk(l.Day, samplesPerHour) {
 		before := total
 		for _, q := range quarters {
 			total += max(q.Bytes, 0)
 		}
 		hours = append(hours, total-before)
 	}
+
+	// The busiest hour gets the highest bar.
 	levels := []rune("▁▂▃▄▅▆▇█")
 	bars := ""
-	for _, n := range hours {
-		bars += string(levels[n*int64(len(levels)-1)/max(slices.Max(hours), 1)])
+	for _, bytes := range hours {
+		level := bytes * int64(len(levels)-1) / max(slices.Max(hours), 1)
+		bars += string(levels[level])
 	}
 	return bars + " " + Bytes(total) + " received"
 }

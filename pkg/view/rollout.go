@@ -667,7 +667,9 @@ func waveOf(rollout *catalogv1.Rollout, index int, wave *catalogv1.RolloutWave, 
 
 // gatesOf combines the gates that the plan has before or after a wave with their results. It never returns
 // nil.
-func gatesOf(rollout *catalogv1.Rollout, wave *catalogv1.RolloutWave, plan []*catalogv1.Gate, isAfterWave bool) []RolloutGate {
+func gatesOf(
+	rollout *catalogv1.Rollout, wave *catalogv1.RolloutWave, plan []*catalogv1.Gate, isAfterWave bool,
+) []RolloutGate {
 	when := "before"
 	if isAfterWave {
 		when = "after"

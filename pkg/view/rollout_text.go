@@ -240,19 +240,26 @@ func (d RolloutDecision) text() string {
 
 // wavesText returns a table of waves and groups, with notes below the rows.
 func (r Rollout) wavesText(style Style) string {
+	// A note is indented more than the name in its row, and the names of groups are indented below their wave.
+	const (
+		waveNoteIndent  = 4
+		groupNoteIndent = 6
+	)
+
 	var rows [][]cell
 	var notes []string
 	for _, w := range r.Waves {
 		rows = append(rows, []cell{{text: w.Name, color: bold}, phaseCell(w.Phase), plain(""), plain(w.progressText())})
 		note := ""
 		for _, n := range r.waveNotes(w) {
-			note += wrap(n, 4, textWidth)
+			note += wrap(n, waveNoteIndent, textWidth)
 		}
 		notes = append(notes, note)
 
 		for _, row := range foldGroups(w.Groups) {
 			rows = append(rows, r.groupCells(w, row))
-			notes = append(notes, row.note(6)+wrap(r.workloadsNote(row.groups...), 6, textWidth))
+			workloadsNote := wrap(r.workloadsNote(row.groups...), groupNoteIndent, textWidth)
+			notes = append(notes, row.note(groupNoteIndent)+workloadsNote)
 		}
 	}
 
@@ -366,8 +373,7 @@ func (r Rollout) waveNotes(wave RolloutWave) (notes []string) {
 // ended.
 func (r Rollout) windowAndSoakNotes(wave RolloutWave) (notes []string) {
 	switch {
-	case len(wave.Window) == 0:
-		// The wave has no window.
+	case len(wave.Window) == 0: // The wave has no window.
 	case wave.WindowNext == nil:
 		notes = append(notes, "window "+strings.Join(wave.Window, ", ")+" never opens")
 	case r.AsOf != nil && !wave.WindowNext.After(*r.AsOf):
@@ -383,8 +389,7 @@ func (r Rollout) windowAndSoakNotes(wave RolloutWave) (notes []string) {
 	}
 
 	switch {
-	case wave.SoakSeconds <= 0:
-	// The wave has no soak time.
+	case wave.SoakSeconds <= 0: // The wave has no soak time.
 	case wave.SoakStopped:
 		notes = append(notes, fmt.Sprintf("%s after %s of %s", soakStoppedText,
 			span(durationOf(wave.SoakedSeconds)), span(durationOf(wave.SoakSeconds))))
@@ -566,7 +571,8 @@ func wrap(text string, indent, width int) string {
 	}
 
 	for word := range strings.FieldsSeq(Clean(text)) {
-		if line != "" && indent+pb.CellCount(line)+1+pb.CellCount(word) > width {
+		widthWithWord := indent + pb.CellCount(line) + 1 + pb.CellCount(word)
+		if line != "" && widthWithWord > width {
 			flush()
 			line = ""
 		}
