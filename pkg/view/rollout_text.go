@@ -152,21 +152,21 @@ func (r Rollout) notesText() string {
 // refsText returns a line for each of refs, and then for each of the unchanged refs.
 func refsText(style Style, refs, unchanged []RolloutRef) string {
 	var b strings.Builder
-	for i, x := range slices.Concat(refs, unchanged) {
-		parts := []string{style.paint(bold, Clean(x.Ref)), Clean(digests.Short(x.Digest))}
+	for i, ref := range slices.Concat(refs, unchanged) {
+		parts := []string{style.paint(bold, Clean(ref.Ref)), Clean(digests.Short(ref.Digest))}
 		// The source is ":" if the rollout has neither a source repository nor a source tag.
-		hasSource := x.Source != "" && x.Source != ":"
-		if hasSource && x.Source != x.Ref {
-			parts = append(parts, "from "+Clean(x.Source))
+		hasSource := ref.Source != "" && ref.Source != ":"
+		if hasSource && ref.Source != ref.Ref {
+			parts = append(parts, "from "+Clean(ref.Source))
 		}
 
 		switch {
-		case x.Shared:
-			parts = append(parts, "stayed for "+Clean(x.SupersededBy))
-		case x.supersededAfterEnd:
-			parts = append(parts, "until "+Clean(x.SupersededBy))
-		case x.SupersededBy != "":
-			parts = append(parts, "taken over by "+Clean(x.SupersededBy))
+		case ref.Shared:
+			parts = append(parts, "stayed for "+Clean(ref.SupersededBy))
+		case ref.supersededAfterEnd:
+			parts = append(parts, "until "+Clean(ref.SupersededBy))
+		case ref.SupersededBy != "":
+			parts = append(parts, "taken over by "+Clean(ref.SupersededBy))
 		}
 		if i >= len(refs) {
 			parts = append(parts, "unchanged")
@@ -498,16 +498,16 @@ type groupRow struct {
 
 // note returns the lines below the row, with the reason. If the row has several groups, some of their names
 // come first.
-func (f groupRow) note(indent int) string {
-	if len(f.groups) == 1 {
-		return wrap(f.reason, indent, textWidth)
+func (row groupRow) note(indent int) string {
+	if len(row.groups) == 1 {
+		return wrap(row.reason, indent, textWidth)
 	}
 
-	names := make([]string, 0, len(f.groups))
-	for _, g := range f.groups {
+	names := make([]string, 0, len(row.groups))
+	for _, g := range row.groups {
 		names = append(names, g.Group)
 	}
-	return wrap(shortList(names, maxExampleGroups), indent, textWidth) + wrap(f.reason, indent, textWidth)
+	return wrap(shortList(names, maxExampleGroups), indent, textWidth) + wrap(row.reason, indent, textWidth)
 }
 
 // shortList joins names with commas. Of a long list, it keeps the first limit names and counts the others. If
@@ -610,23 +610,23 @@ func (r Rollout) Changes(old *Rollout) (lines []string) {
 	oldWaves := map[string]RolloutWave{}
 	oldGroups := map[string]RolloutGroup{}
 	if old != nil {
-		for _, w := range old.Waves {
-			oldWaves[w.Name] = w
-			for _, g := range w.Groups {
+		for _, wave2 := range old.Waves {
+			oldWaves[wave2.Name] = wave2
+			for _, g := range wave2.Groups {
 				oldGroups[g.Group] = g
 			}
 		}
 	}
 
 	// A wave or a group that appears for the first time gets no line while it is still pending.
-	for _, w := range r.Waves {
-		oldWave, isKnownWave := oldWaves[w.Name]
-		isNewPendingWave := !isKnownWave && w.Phase == catalog.WavePending
-		if oldWave.Phase != w.Phase && !isNewPendingWave {
-			add("wave %s: %s%s", w.Name, w.Phase, reasonSuffix(w.Reason))
+	for _, wave2 := range r.Waves {
+		oldWave, isKnownWave := oldWaves[wave2.Name]
+		isNewPendingWave := !isKnownWave && wave2.Phase == catalog.WavePending
+		if oldWave.Phase != wave2.Phase && !isNewPendingWave {
+			add("wave %s: %s%s", wave2.Name, wave2.Phase, reasonSuffix(wave2.Reason))
 		}
 
-		for _, g := range w.Groups {
+		for _, g := range wave2.Groups {
 			oldGroup, isKnownGroup := oldGroups[g.Group]
 			isNewPendingGroup := !isKnownGroup && g.Phase == catalog.GroupPending
 			if change := r.groupChange(oldGroup, g); change != "" && !isNewPendingGroup {
@@ -634,8 +634,8 @@ func (r Rollout) Changes(old *Rollout) (lines []string) {
 			}
 		}
 
-		if change := soakChange(oldWave, w); change != "" && r.Phase != catalog.RolloutPaused {
-			add("wave %s: %s", w.Name, change)
+		if change := soakChange(oldWave, wave2); change != "" && r.Phase != catalog.RolloutPaused {
+			add("wave %s: %s", wave2.Name, change)
 		}
 	}
 
