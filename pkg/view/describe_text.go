@@ -89,7 +89,7 @@ func (d Describe) Text(style Style) string {
 func (w *detailsWriter) writeState(state, reason string, revision, lag uint64, lagSeconds float64) {
 	fmt.Fprintf(w, "%s  %s\n", pad("State:", nameWidth), w.style.paint(stateColor(state), Clean(cmp.Or(state, "unknown"))))
 	w.writeLine("Reason", reason)
-	if !unheard(state, revision) {
+	if !hasNeverReported(state, revision) {
 		w.writeLine("Revision", count(revision))
 	}
 	if lag > 0 || lagSeconds >= 1 {
@@ -403,7 +403,7 @@ func (d Describe) writePending(out *detailsWriter, member Member) {
 func (m Member) nothingPendingText() string {
 	silent := states.Site(m.State).Silent()
 	switch {
-	case unheard(m.State, m.Revision):
+	case hasNeverReported(m.State, m.Revision):
 		return "Unknown: the site has not reported yet."
 	case m.Lag > 0:
 		return "None up to the revision above. " + m.unreceivedText()

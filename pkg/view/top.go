@@ -57,7 +57,7 @@ type Absent struct {
 
 // TopOf converts a response.
 func TopOf(r *adminv1.TopResponse) Top {
-	d := Top{
+	doc := Top{
 		SchemaVersion: SchemaVersion,
 		AsOf:          timeOrNil(r.GetAsOf()),
 		Transfers:     []Transfer{},
@@ -66,7 +66,7 @@ func TopOf(r *adminv1.TopResponse) Top {
 		Absent:        []Absent{},
 	}
 	for _, t := range r.GetTransfers() {
-		d.Transfers = append(d.Transfers, Transfer{
+		doc.Transfers = append(doc.Transfers, Transfer{
 			Ref:        t.GetRef(),
 			Blob:       t.GetDigest(),
 			Group:      t.GetGroup(),
@@ -83,34 +83,34 @@ func TopOf(r *adminv1.TopResponse) Top {
 			Error:      t.GetError(),
 		})
 	}
-	slices.SortStableFunc(d.Transfers, func(x, y Transfer) int {
+	slices.SortStableFunc(doc.Transfers, func(x, y Transfer) int {
 		return cmp.Or(strings.Compare(x.Group, y.Group), strings.Compare(x.Site, y.Site))
 	})
 	for _, a := range r.GetAbsent() {
-		d.Absent = append(d.Absent, Absent{a.GetGroup(), a.GetSite(), a.GetReason()})
+		doc.Absent = append(doc.Absent, Absent{a.GetGroup(), a.GetSite(), a.GetReason()})
 	}
-	d.sum()
-	return d
+	doc.computeLinks()
+	return doc
 }
 
-// sum computes the links. It ignores transfers without a source.
-func (d *Top) sum() {
-	at := map[[2]string]int{}
+// computeLinks computes the links. It ignores transfers without a source.
+func (d *Top) computeLinks() {
+	linkIndex := map[[2]string]int{}
 	for _, t := range d.Transfers {
 		if t.From == "" {
 			continue
 		}
-		k := [2]string{t.FromGroup, t.Group}
-		i, ok := at[k]
+		key := [2]string{t.FromGroup, t.Group}
+		i, ok := linkIndex[key]
 		if !ok {
 			i = len(d.Links)
-			at[k] = i
-			d.Links = append(d.Links, Link{From: k[0], To: k[1]})
+			linkIndex[key] = i
+			d.Links = append(d.Links, Link{From: key[0], To: key[1]})
 		}
-		l := &d.Links[i]
-		l.Transfers++
-		l.BytesLeft += max(0, t.BytesTotal-t.BytesDone)
-		l.Rate += t.Rate
+		link := &d.Links[i]
+		link.Transfers++
+		link.BytesLeft += max(0, t.BytesTotal-t.BytesDone)
+		link.Rate += t.Rate
 	}
 	slices.SortFunc(d.Links, func(x, y Link) int { return cmp.Or(strings.Compare(x.To, y.To), strings.Compare(x.From, y.From)) })
 }
@@ -128,7 +128,7 @@ func (d Top) Text(s Style) string {
 		for _, l := range d.Links {
 			rows = append(rows, []cell{plain(cmp.Or(l.From, "?") + " → " + l.To),
 				number(count(uint64(l.Transfers))), number(cmp.Or(rate(l.Rate), "0 B/s")),
-				number(bytesText(l.BytesLeft)), number(eta(l.BytesLeft, l.Rate))})
+				number(bytesText(l.BytesLeft)), number(timeLeftText(l.BytesLeft, l.Rate))})
 		}
 		if len(rows) > 0 {
 			b.WriteString(table(s, []string{"LINK", "BLOBS", "RATE", "BYTES LEFT", "ETA"}, rows) + "\n")
@@ -149,29 +149,29 @@ func (d Top) Text(s Style) string {
 }
 
 func (t Transfer) row(now *time.Time) []cell {
-	state := cell{text: "receiving", color: cyan}
+	stateText := cell{text: "receiving", color: cyan}
 	switch {
 	case t.Queued:
-		state = cell{text: "queued", color: dim}
+		stateText = cell{text: "queued", color: dim}
 	case t.Error != "":
-		state = cell{text: t.Error, color: red}
+		stateText = cell{text: t.Error, color: red}
 	case t.From == "":
-		state = cell{text: "finding a source", color: yellow}
+		stateText = cell{text: "finding a source", color: yellow}
 	case t.Rate == 0:
-		state = cell{text: "requested", color: yellow}
+		stateText = cell{text: "requested", color: yellow}
 	}
 	done := fmt.Sprintf("%d%%", 100*t.BytesDone/max(t.BytesTotal, 1))
 	return []cell{
 		plain(t.Site), plain(t.From), plain(t.Ref), plain(digests.Short(t.Blob)), number(done),
 		number(Bytes(t.BytesTotal)), number(count(t.PiecesDone) + "/" + count(t.Pieces)),
-		number(rate(t.Rate)), number(elapsed(now, t.Since)), state,
+		number(rate(t.Rate)), number(elapsed(now, t.Since)), stateText,
 	}
 }
 
-// eta returns how long the rest takes, or "" if it can't be estimated.
-func eta(left, rate int64) string {
-	if left <= 0 || rate <= 0 {
+// timeLeftText returns how long the rest takes, or "" if it can't be estimated.
+func timeLeftText(bytesLeft, bytesPerSecond int64) string {
+	if bytesLeft <= 0 || bytesPerSecond <= 0 {
 		return ""
 	}
-	return span(time.Duration(min(float64(left)/float64(rate), 1e9)) * time.Second)
+	return span(time.Duration(min(float64(bytesLeft)/float64(bytesPerSecond), 1e9)) * time.Second)
 }

@@ -36,22 +36,22 @@ func (p Picture) Text(s Style) string {
 // todos returns what to do about the problems, and about what sites wait for.
 func (p Picture) todos() *todos {
 	var out todos
-	for _, x := range p.Problems() {
-		kind := problem.KindOf(x.Cause)
+	for _, prob := range p.Problems() {
+		kind := problem.KindOf(prob.Cause)
 		isNotice := kind.StatusHasFix && kind.Severity != problem.Error
-		needsSummary := x.Subject.Site == "" || isNotice // no row may show it
+		needsSummary := prob.Subject.Site == "" || isNotice // no row may show it
 		switch {
-		case x.State != "":
-			out.add(x.Subject.name(), x.Fix)
+		case prob.State != "":
+			out.add(prob.Subject.name(), prob.Fix)
 		case kind.NotInTree:
-		case x.concernsOnlyAffected():
-			for _, group := range x.Affected {
-				out.add(group, x.Summary+"; "+x.Fix)
+		case prob.concernsOnlyAffected():
+			for _, group := range prob.Affected {
+				out.add(group, prob.Summary+"; "+prob.Fix)
 			}
-		case needsSummary && x.Fix != "":
-			out.add(x.Subject.name(), x.Summary+"; "+x.Fix)
-		case x.Severity != SeverityDecision: // decisions have paragraphs of their own
-			out.add(x.Subject.name(), x.Fix)
+		case needsSummary && prob.Fix != "":
+			out.add(prob.Subject.name(), prob.Summary+"; "+prob.Fix)
+		case prob.Severity != SeverityDecision: // decisions have paragraphs of their own
+			out.add(prob.Subject.name(), prob.Fix)
 		}
 	}
 	for _, g := range p.Groups {
@@ -71,36 +71,36 @@ func (p Picture) table(s Style) string {
 	}
 	head = append(head, "CONTACT", "REASON")
 	rows := p.rows()
-	healthy := 0
+	hiddenHealthy := 0
 	if s.folds(len(rows)) {
-		p, healthy = p.problemsFirst()
+		p, hiddenHealthy = p.problemsFirst()
 		rows = p.rows()
 	}
 	if !p.Wide {
-		head, rows = narrowed(s.Width, head, rows)
+		head, rows = dropOptionalColumns(s.Width, head, rows)
 	}
-	return table(s, head, rows) + foldedText("hidden group", slices.Repeat([]string{"healthy"}, healthy), false)
+	return table(s, head, rows) + foldedText("hidden group", slices.Repeat([]string{"healthy"}, hiddenHealthy), false)
 }
 
 // problemsFirst returns a folded picture in which the groups on the path to a problem come before their siblings.
 // healthy is the number of groups that only this folding hides.
-func (p Picture) problemsFirst() (_ Picture, healthy int) {
+func (p Picture) problemsFirst() (_ Picture, hiddenHealthy int) {
 	all := p.arrange()
 	concerns := map[string]concern{}
-	for i, at := range all {
-		if !p.allWell(all[i:subtree(all, i)]) {
-			concerns[at.group.Group] = concernWarning
+	for i, placed := range all {
+		if !p.allHealthy(all[i:subtreeEnd(all, i)]) {
+			concerns[placed.group.Group] = concernWarning
 			continue
 		}
-		concerns[at.group.Group] = concernNone
-		if !p.Unhealthy && at.depth > 0 && (p.Depth == 0 || at.depth < p.Depth) {
-			healthy++
+		concerns[placed.group.Group] = concernNone
+		if !p.Unhealthy && placed.depth > 0 && (p.Depth == 0 || placed.depth < p.Depth) {
+			hiddenHealthy++
 		}
 	}
 	displayed, hidden := triage(p.Groups, func(g Group) concern { return concerns[g.Group] })
 	p.Groups = slices.Concat(displayed, hidden)
 	p.Fold = true
-	return p, healthy
+	return p, hiddenHealthy
 }
 
 func (p Picture) rows() (rows [][]cell) {
@@ -113,30 +113,30 @@ func (p Picture) rows() (rows [][]cell) {
 		folded = foldedGroups{}
 	}
 	for i := 0; i < len(all); {
-		at, end := all[i], subtree(all, i)
-		hide := p.Depth > 0 && at.depth >= p.Depth || (p.Fold || p.Unhealthy) && at.depth > 0 && p.allWell(all[i:end])
+		at, end := all[i], subtreeEnd(all, i)
+		hide := p.Depth > 0 && at.depth >= p.Depth || (p.Fold || p.Unhealthy) && at.depth > 0 && p.allHealthy(all[i:end])
 		if folded.groups > 0 && (!hide || folded.depth != at.depth) {
 			flush()
 		}
 		if hide {
 			folded.depth = at.depth
 			for _, x := range all[i:end] {
-				folded.add(x.group)
+				folded.addGroup(x.group)
 			}
 			i = end
 			continue
 		}
 		rows = append(rows, p.groupRow(at))
-		well := foldedGroups{depth: at.depth + 1} // the hidden sites of a group that is shown
+		healthySites := foldedGroups{depth: at.depth + 1} // the hidden sites of a group that is shown
 		for _, m := range at.group.Members {
 			if p.Unhealthy && problem.SiteIsHealthy(m.facts(), p.AsOf) {
-				well.site(m)
+				healthySites.addSite(m)
 			} else {
 				rows = append(rows, p.memberRow(at, m))
 			}
 		}
-		if well.sites > 0 {
-			rows = append(rows, well.row())
+		if healthySites.sites > 0 {
+			rows = append(rows, healthySites.row())
 		}
 		i++
 	}
@@ -144,8 +144,8 @@ func (p Picture) rows() (rows [][]cell) {
 	return rows
 }
 
-// subtree returns the end of the groups below the i-th.
-func subtree(all []placed, i int) int {
+// subtreeEnd returns the end of the groups below the i-th.
+func subtreeEnd(all []placedGroup, i int) int {
 	end := i + 1
 	for end < len(all) && all[end].depth > all[i].depth {
 		end++
@@ -153,37 +153,37 @@ func subtree(all []placed, i int) int {
 	return end
 }
 
-func (p Picture) allWell(all []placed) bool {
-	return !slices.ContainsFunc(all, func(x placed) bool { return !problem.GroupIsHealthy(x.group.facts(), p.AsOf) })
+func (p Picture) allHealthy(groups []placedGroup) bool {
+	return !slices.ContainsFunc(groups, func(x placedGroup) bool { return !problem.GroupIsHealthy(x.group.facts(), p.AsOf) })
 }
 
 // foldedGroups summarizes hidden groups, or hidden sites of a group.
 type foldedGroups struct {
 	depth, groups, sites int
-	left                 int64 // in bytes
-	accepted             accepted
-	order                []string
-	counts               map[string]int
+	bytesLeft            int64 // in bytes
+	accepted             acceptedTags
+	stateOrder           []string
+	sitesByState         map[string]int
 }
 
-func (f *foldedGroups) add(g Group) {
+func (f *foldedGroups) addGroup(g Group) {
 	f.groups++
 	for _, m := range g.Members {
-		f.site(m)
+		f.addSite(m)
 	}
 }
 
-func (f *foldedGroups) site(m Member) {
+func (f *foldedGroups) addSite(m Member) {
 	f.sites++
-	f.left += m.BytesLeft
-	f.accepted = f.accepted.with(m)
-	if f.counts == nil {
-		f.counts = map[string]int{}
+	f.bytesLeft += m.BytesLeft
+	f.accepted = f.accepted.plus(m)
+	if f.sitesByState == nil {
+		f.sitesByState = map[string]int{}
 	}
-	if f.counts[m.State] == 0 {
-		f.order = append(f.order, m.State)
+	if f.sitesByState[m.State] == 0 {
+		f.stateOrder = append(f.stateOrder, m.State)
 	}
-	f.counts[m.State]++
+	f.sitesByState[m.State]++
 }
 
 func (f *foldedGroups) row() []cell {
@@ -197,14 +197,14 @@ func (f *foldedGroups) text() string {
 	}
 	text += Plural(f.sites, "site")
 	var parts []string
-	for _, st := range f.order {
-		parts = append(parts, fmt.Sprintf("%d %s", f.counts[st], st))
-		if len(f.order) == 1 {
+	for _, st := range f.stateOrder {
+		parts = append(parts, fmt.Sprintf("%d %s", f.sitesByState[st], st))
+		if len(f.stateOrder) == 1 {
 			parts = []string{st}
 		}
 	}
-	if f.left > 0 {
-		parts = append(parts, Bytes(f.left)+" left")
+	if f.bytesLeft > 0 {
+		parts = append(parts, Bytes(f.bytesLeft)+" left")
 	}
 	parts = append(parts, f.accepted.text()...)
 	if len(parts) == 0 {
@@ -213,48 +213,48 @@ func (f *foldedGroups) text() string {
 	return text + ": " + strings.Join(parts, ", ")
 }
 
-func (p Picture) groupRow(at placed) []cell {
-	g := at.group
-	name := nonEmptyJoin(g.Group, " ", g.DisplayName)
-	if up := parentPath(g.Group); g.Parent != "" && g.Parent != up {
-		name += " (attached to " + g.Parent + ")"
+func (p Picture) groupRow(at placedGroup) []cell {
+	group := at.group
+	name := nonEmptyJoin(group.Group, " ", group.DisplayName)
+	if up := parentPath(group.Group); group.Parent != "" && group.Parent != up {
+		name += " (attached to " + group.Parent + ")"
 	}
-	st := state(g.State)
-	if g.Worst != "" && g.Worst != g.State && g.WorstAt != g.Group {
-		st = cell{text: g.State + ", below: " + g.Worst, color: stateColor(g.Worst)}
+	groupState := state(group.State)
+	if group.Worst != "" && group.Worst != group.State && group.WorstAt != group.Group {
+		groupState = cell{text: group.State + ", below: " + group.Worst, color: stateColor(group.Worst)}
 	}
-	revision := count(g.Revision)
-	lag := lagText(g.Lag, g.LagSeconds)
-	if unheard(g.State, g.Revision) {
+	revision := count(group.Revision)
+	lag := lagText(group.Lag, group.LagSeconds)
+	if hasNeverReported(group.State, group.Revision) {
 		revision = ""
 		lag = ""
 	}
 	row := []cell{
-		{text: strings.Repeat("  ", at.depth) + name, color: bold}, st, number(revision), number(lag),
-		plain(""), number(bytesText(g.BytesLeft)), plain(""), number(etaText(g.EtaSeconds)),
+		{text: strings.Repeat("  ", at.depth) + name, color: bold}, groupState, number(revision), number(lag),
+		plain(""), number(bytesText(group.BytesLeft)), plain(""), number(etaText(group.EtaSeconds)),
 	}
 	if p.Wide {
 		row = append(row, plain(""), plain(""), plain(""), plain(""))
 	}
-	reason := g.reasonWithoutMember()                            // that of a site is in its row
-	if states.Site(g.State) == states.Unreachable && g.Answers { // a group has the state of its worst site
-		reason = nonEmptyJoin("root "+g.Root+" answers", "; ", reason)
+	reason := group.reasonWithoutMember()                                // that of a site is in its row
+	if states.Site(group.State) == states.Unreachable && group.Answers { // a group has the state of its worst site
+		reason = nonEmptyJoin("root "+group.Root+" answers", "; ", reason)
 	}
-	return append(row, plain(ago(p.AsOf, g.LastContact)), plain(reason))
+	return append(row, plain(ago(p.AsOf, group.LastContact)), plain(reason))
 }
 
-// unheard reports whether a group or site has never reported, so that its revision is unknown and not 0.
-func unheard(state string, revision uint64) bool {
+// hasNeverReported reports whether a group or site has never reported, so that its revision is unknown and not 0.
+func hasNeverReported(state string, revision uint64) bool {
 	return revision == 0 && states.Site(state).Silent()
 }
 
-func (p Picture) memberRow(at placed, m Member) []cell {
-	g := at.group
+func (p Picture) memberRow(at placedGroup, m Member) []cell {
+	group := at.group
 	name := m.Site
-	if m.Site == g.Root {
+	if m.Site == group.Root {
 		name += " (root)"
 	}
-	if m.Site == g.Carrier && g.Carrier != g.Root {
+	if m.Site == group.Carrier && group.Carrier != group.Root {
 		name += " (carrier)"
 	}
 	if m.Standby {
@@ -267,7 +267,7 @@ func (p Picture) memberRow(at placed, m Member) []cell {
 		lag = lagText(m.Lag, m.LagSeconds)
 	}
 	revision := count(m.Revision)
-	if unheard(m.State, m.Revision) {
+	if hasNeverReported(m.State, m.Revision) {
 		revision = ""
 	}
 	row := []cell{
@@ -277,14 +277,14 @@ func (p Picture) memberRow(at placed, m Member) []cell {
 	if p.Wide {
 		row = append(row, plain(m.Registry), plain(disksText(m)), plain(untilText(p.AsOf, m.CertificateExpires)), plain(m.Version))
 	}
-	why := m.remarks(p.AsOf)
+	remarks := m.remarks(p.AsOf)
 	if m.Platforms != "" {
-		why = append(why, "receives only "+m.Platforms)
+		remarks = append(remarks, "receives only "+m.Platforms)
 	}
 	if m.Mode != "" {
-		why = append(why, nonEmptyJoin(m.Mode+" mode", ", except for the rules ", m.TakenOver))
+		remarks = append(remarks, nonEmptyJoin(m.Mode+" mode", ", except for the rules ", m.TakenOver))
 	}
-	return append(row, plain(ago(p.AsOf, m.LastContact)), plain(strings.Join(why, "; ")))
+	return append(row, plain(ago(p.AsOf, m.LastContact)), plain(strings.Join(remarks, "; ")))
 }
 
 // nonEmptyJoin returns a text, and another one behind a separator if there is one.
@@ -295,15 +295,15 @@ func nonEmptyJoin(text, separator, more string) string {
 	return text + separator + more
 }
 
-// accepted counts the tags that differ from the catalog and are left like that.
-type accepted struct{ missing, changed uint64 }
+// acceptedTags counts the tags that differ from the catalog and are left like that.
+type acceptedTags struct{ missing, changed uint64 }
 
-func (a accepted) with(m Member) accepted {
-	return accepted{a.missing + m.AcceptedMissing, a.changed + m.AcceptedChanged}
+func (a acceptedTags) plus(m Member) acceptedTags {
+	return acceptedTags{a.missing + m.AcceptedMissing, a.changed + m.AcceptedChanged}
 }
 
 // text returns one text, or none if no tag differs.
-func (a accepted) text() []string {
+func (a acceptedTags) text() []string {
 	var parts []string
 	if a.missing > 0 {
 		parts = append(parts, Plural(int(a.missing), "tag")+" missing")
@@ -330,7 +330,7 @@ func (m Member) remarks(now *time.Time) []string {
 			reasons = append(reasons, summary)
 		}
 	}
-	return slices.Concat(warnings, reasons, accepted{}.with(m).text())
+	return slices.Concat(warnings, reasons, acceptedTags{}.plus(m).text())
 }
 
 func disksText(m Member) string {
@@ -383,25 +383,25 @@ func nonEmpty(s string) []string {
 
 // Summary counts the sites by state.
 func (t Tree) Summary() string {
-	var order []string
+	var stateOrder []string
 	counts := map[string]int{}
 	sites := 0
-	left := accepted{}
+	accepted := acceptedTags{}
 	for _, g := range t.Groups {
 		for _, m := range g.Members {
 			sites++
-			left = left.with(m)
+			accepted = accepted.plus(m)
 			if counts[m.State] == 0 {
-				order = append(order, m.State)
+				stateOrder = append(stateOrder, m.State)
 			}
 			counts[m.State]++
 		}
 	}
-	parts := make([]string, 0, len(order))
-	for _, st := range order {
+	parts := make([]string, 0, len(stateOrder))
+	for _, st := range stateOrder {
 		parts = append(parts, fmt.Sprintf("%d %s", counts[st], Clean(st)))
 	}
-	parts = append(parts, left.text()...)
+	parts = append(parts, accepted.text()...)
 	text := Plural(len(t.Groups), "group") + ", " + Plural(sites, "site")
 	if len(parts) > 0 {
 		text += ": " + strings.Join(parts, ", ")
@@ -409,14 +409,14 @@ func (t Tree) Summary() string {
 	return text + asOf(t.AsOf)
 }
 
-type placed struct {
+type placedGroup struct {
 	group Group
 	depth int
 }
 
 // arrange puts each group below its parent, in any order of the input. Groups without a known parent are at
 // the top level, and so are groups that name each other as parents, which can happen during a change.
-func (t Tree) arrange() []placed {
+func (t Tree) arrange() []placedGroup {
 	known := map[string]bool{}
 	for _, g := range t.Groups {
 		known[g.Group] = true
@@ -424,17 +424,17 @@ func (t Tree) arrange() []placed {
 	children := map[string][]Group{}
 	var tops []Group
 	for _, g := range t.Groups {
-		up := g.Parent
-		if up == "" && !g.Answers {
-			up = parentPath(g.Group) // it may still be attached, but its root doesn't respond
+		parent := g.Parent
+		if parent == "" && !g.Answers {
+			parent = parentPath(g.Group) // it may still be attached, but its root doesn't respond
 		}
-		if up == "" || !known[up] || up == g.Group {
+		if parent == "" || !known[parent] || parent == g.Group {
 			tops = append(tops, g)
 			continue
 		}
-		children[up] = append(children[up], g)
+		children[parent] = append(children[parent], g)
 	}
-	var out []placed
+	var out []placedGroup
 	seen := map[string]bool{}
 	var walk func(g Group, depth int)
 	walk = func(g Group, depth int) {
@@ -442,7 +442,7 @@ func (t Tree) arrange() []placed {
 			return
 		}
 		seen[g.Group] = true
-		out = append(out, placed{g, depth})
+		out = append(out, placedGroup{g, depth})
 		for _, child := range children[g.Group] {
 			walk(child, depth+1)
 		}

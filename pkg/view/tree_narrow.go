@@ -5,15 +5,15 @@ import "slices"
 // optionalColumns are the columns that a tree leaves out on a narrow terminal, the least useful one first.
 var optionalColumns = []string{"REVISION", "RATE", "REFS LEFT", "CONTACT", "ETA", "BYTES LEFT", "LAG"}
 
-// narrowed leaves out columns until each row fits into one line. Only a reason may continue below its row.
-func narrowed(width int, head []string, rows [][]cell) ([]string, [][]cell) {
+// dropOptionalColumns leaves out columns until each row fits into one line. Only a reason may continue below its row.
+func dropOptionalColumns(width int, head []string, rows [][]cell) ([]string, [][]cell) {
 	if countFittingColumns(columnWidths(head, rows, width), width) == len(head) {
 		return head, rows
 	}
 	for _, name := range optionalColumns {
 		head, rows, _ = withoutEmptyColumns(head, rows)
-		fits := countFittingColumns(columnWidths(head, rows, width), width)
-		if fits == len(head) || head[fits] == "REASON" {
+		fitCount := countFittingColumns(columnWidths(head, rows, width), width)
+		if fitCount == len(head) || head[fitCount] == "REASON" {
 			break
 		}
 		column := slices.Index(head, name)

@@ -37,7 +37,7 @@ type Unpublished struct {
 
 func unpublishedOf(list []*treev1.PendingRef) (out []Unpublished) {
 	for _, p := range list {
-		t := p.GetTrouble()
+		condition := p.GetTrouble()
 		out = append(out, Unpublished{
 			Ref:         p.GetRepository() + ":" + p.GetTag(),
 			Site:        p.GetSite(),
@@ -46,13 +46,13 @@ func unpublishedOf(list []*treev1.PendingRef) (out []Unpublished) {
 			Unread:      p.GetUnread(),
 			Since:       timeOrNil(p.GetSince()),
 			Reason:      p.GetReason(),
-			Cause:       t.GetCause(),
-			ExactCause:  t.GetExactCause(),
-			Summary:     t.GetSummary(),
-			Mend:        t.GetMend(),
+			Cause:       condition.GetCause(),
+			ExactCause:  condition.GetExactCause(),
+			Summary:     condition.GetSummary(),
+			Mend:        condition.GetMend(),
 			Attempts:    p.GetAttempts(),
 			NextAttempt: timeOrNil(p.GetNextAttempt()),
-			Sentences:   sentencesOf(p, t),
+			Sentences:   sentencesOf(p, condition),
 		})
 	}
 	return out
@@ -60,20 +60,20 @@ func unpublishedOf(list []*treev1.PendingRef) (out []Unpublished) {
 
 // text returns what was pushed where, and when.
 func (u Unpublished) text(now *time.Time) string {
-	what := u.Site + " shows " + digests.Short(u.Digest)
+	description := u.Site + " shows " + digests.Short(u.Digest)
 	switch {
 	case u.Unread:
-		what = u.Site + " can't read it"
+		description = u.Site + " can't read it"
 	case u.Referrers:
-		what = u.Site + " has new referrers of " + digests.Short(u.Digest)
+		description = u.Site + " has new referrers of " + digests.Short(u.Digest)
 	case u.Digest == "":
-		what = "the deletion at " + u.Site
+		description = "the deletion at " + u.Site
 	}
-	return what + sinceText(now, u.Since)
+	return description + sinceText(now, u.Since)
 }
 
-// why returns the reason and the next attempt.
-func (u Unpublished) why(now *time.Time) string {
+// reasonText returns the reason and the next attempt.
+func (u Unpublished) reasonText(now *time.Time) string {
 	return Site{
 		State:       string(states.Unpublished),
 		Reason:      cmp.Or(u.Summary, u.Reason),
@@ -91,7 +91,7 @@ func unpublishedText(s Style, list []Unpublished, sites []Site, now *time.Time) 
 			line = "Newer pushes are not known: " + u.text(now)
 		}
 		if !slices.ContainsFunc(sites, func(x Site) bool { return x.Site == u.Site && x.Reason != "" }) {
-			line += ": " + u.why(now)
+			line += ": " + u.reasonText(now)
 		}
 		b.WriteString(s.paint(yellow, Clean(line)) + "\n")
 		if u.Mend != "" {
@@ -101,8 +101,8 @@ func unpublishedText(s Style, list []Unpublished, sites []Site, now *time.Time) 
 	return b.String()
 }
 
-// maxNamed is the largest number of pushes that a tree names.
-const maxNamed = 3
+// maxNamedPushes is the largest number of pushes that a tree names.
+const maxNamedPushes = 3
 
 // unpublishedSummary returns one line about all unpublished pushes, or "".
 func unpublishedSummary(s Style, list []Unpublished, total uint64) string {
@@ -110,7 +110,7 @@ func unpublishedSummary(s Style, list []Unpublished, total uint64) string {
 		return ""
 	}
 	var names []string
-	for _, u := range list[:min(len(list), maxNamed)] {
+	for _, u := range list[:min(len(list), maxNamedPushes)] {
 		name := u.Ref + " at " + u.Site
 		switch {
 		case u.Unread:

@@ -33,15 +33,15 @@ func UnreadOf(list []*treev1.UnreadRegistry) (out []UnreadRegistry) {
 
 // Text explains why pushes may be unknown. Ages are relative to now, which can be nil.
 func (r UnreadRegistry) Text(now *time.Time) string {
-	when := sinceText(now, r.Since)
-	why := "its registry can't be read" + when
+	since := sinceText(now, r.Since)
+	reason := "its registry can't be read" + since
 	switch {
 	case r.Polled:
-		why = "its registry was last read" + timeWithAgeText(" at ", now, r.Since) + ", and no notification has arrived since"
+		reason = "its registry was last read" + timeWithAgeText(" at ", now, r.Since) + ", and no notification has arrived since"
 	case r.Silent:
-		why = "it doesn't respond" + when
+		reason = "it doesn't respond" + since
 	}
-	return "newer pushes to " + r.Site + " are not known: " + why
+	return "newer pushes to " + r.Site + " are not known: " + reason
 }
 
 // unreadText returns a line for each registry that can't be read.

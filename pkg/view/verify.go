@@ -62,7 +62,7 @@ type Difference struct {
 
 // Add adds a message. Messages of several sites can be mixed.
 func (v *Verify) Add(m *adminv1.VerifyResponse) {
-	i := slices.IndexFunc(v.Sites, func(s VerifiedSite) bool { return s.Site == m.GetSite() })
+	i := slices.IndexFunc(v.Sites, func(site VerifiedSite) bool { return site.Site == m.GetSite() })
 	if i < 0 {
 		i = len(v.Sites)
 		v.Sites = append(v.Sites, VerifiedSite{
@@ -72,13 +72,13 @@ func (v *Verify) Add(m *adminv1.VerifyResponse) {
 			Differences: []Difference{},
 		})
 	}
-	s := &v.Sites[i]
+	site := &v.Sites[i]
 	switch {
 	case m.GetRef() != nil:
-		s.refs = append(s.refs, m.GetRef())
+		site.refs = append(site.refs, m.GetRef())
 	case m.GetDifference() != nil:
 		d := m.GetDifference()
-		s.Differences = append(s.Differences, Difference{
+		site.Differences = append(site.Differences, Difference{
 			Ref:      d.GetRef(),
 			Kind:     d.GetKind(),
 			Digest:   d.GetDigest(),
@@ -89,17 +89,17 @@ func (v *Verify) Add(m *adminv1.VerifyResponse) {
 		})
 	case m.GetDone() != nil:
 		d := m.GetDone()
-		s.State = d.GetState()
-		s.Reason = d.GetReason()
-		s.Epoch = d.GetEpoch()
-		s.Revision = d.GetRevision()
-		s.View = d.GetView()
-		s.Shown = d.GetShown()
-		s.Refs = d.GetRefs()
-		s.Manifests = d.GetManifests()
-		s.Blobs = d.GetBlobs()
-		s.Bytes = d.GetBytes()
-		s.Repaired = d.GetRepaired()
+		site.State = d.GetState()
+		site.Reason = d.GetReason()
+		site.Epoch = d.GetEpoch()
+		site.Revision = d.GetRevision()
+		site.View = d.GetView()
+		site.Shown = d.GetShown()
+		site.Refs = d.GetRefs()
+		site.Manifests = d.GetManifests()
+		site.Blobs = d.GetBlobs()
+		site.Bytes = d.GetBytes()
+		site.Repaired = d.GetRepaired()
 	}
 }
 
@@ -136,16 +136,16 @@ func verifyColor(state string) string {
 func (v *Verify) Text(s Style) string {
 	var rows, diffs [][]cell
 	for i := range v.Sites {
-		x := &v.Sites[i]
+		site := &v.Sites[i]
 		rows = append(rows, []cell{
-			plain(x.Site), plain(x.Group), {text: x.State, color: verifyColor(x.State)},
-			number(count(x.Revision)), number(count(x.Refs)), number(count(x.Manifests)),
-			number(count(x.Blobs)), number(bytesText(x.Bytes)),
-			number(nonzero(uint64(len(x.Differences)))),
-			number(nonzero(x.Repaired)), plain(x.Reason),
+			plain(site.Site), plain(site.Group), {text: site.State, color: verifyColor(site.State)},
+			number(count(site.Revision)), number(count(site.Refs)), number(count(site.Manifests)),
+			number(count(site.Blobs)), number(bytesText(site.Bytes)),
+			number(nonzero(uint64(len(site.Differences)))),
+			number(nonzero(site.Repaired)), plain(site.Reason),
 		})
-		for _, d := range x.Differences {
-			diffs = append(diffs, []cell{plain(x.Site), plain(cmp.Or(d.Ref, "(the site)")), plain(d.Kind),
+		for _, d := range site.Differences {
+			diffs = append(diffs, []cell{plain(site.Site), plain(cmp.Or(d.Ref, "(the site)")), plain(d.Kind),
 				plain(d.Digest), plain(d.Reason)})
 		}
 	}
@@ -197,7 +197,7 @@ type DiffAtSite struct {
 
 // DiffOf compares two verified sites, and their refs if they are listed.
 func DiffOf(a, b VerifiedSite) Diff {
-	side := func(x VerifiedSite) DiffSide {
+	sideOf := func(x VerifiedSite) DiffSide {
 		return DiffSide{
 			Site:     x.Site,
 			Group:    x.Group,
@@ -209,18 +209,18 @@ func DiffOf(a, b VerifiedSite) Diff {
 			Witness:  x.State == VerifyWitness,
 		}
 	}
-	d := Diff{
+	diff := Diff{
 		SchemaVersion: SchemaVersion,
-		A:             side(a),
-		B:             side(b),
+		A:             sideOf(a),
+		B:             sideOf(b),
 		Equal:         a.View == b.View && a.Shown == b.Shown,
 		Compared:      []string{"catalog", "tags", "referrers"},
 		Refs:          []DiffRef{},
 	}
-	catalogs := len(d.witnesses()) > 0
-	if catalogs {
-		d.Equal = a.View == b.View
-		d.Compared = []string{"catalog"}
+	onlyCatalogs := len(diff.witnesses()) > 0
+	if onlyCatalogs {
+		diff.Equal = a.View == b.View
+		diff.Compared = []string{"catalog"}
 	}
 	refs := map[string]*DiffRef{}
 	for _, x := range []struct {
@@ -243,12 +243,12 @@ func DiffOf(a, b VerifiedSite) Diff {
 	}
 	for _, e := range refs {
 		// Revisions can differ for the same digest, depending on how a group caught up.
-		if e.A.Digest != e.B.Digest || !catalogs && (e.A.Shown != e.B.Shown || e.A.Referrers != e.B.Referrers) {
-			d.Refs = append(d.Refs, *e)
+		if e.A.Digest != e.B.Digest || !onlyCatalogs && (e.A.Shown != e.B.Shown || e.A.Referrers != e.B.Referrers) {
+			diff.Refs = append(diff.Refs, *e)
 		}
 	}
-	slices.SortFunc(d.Refs, func(x, y DiffRef) int { return strings.Compare(x.Ref, y.Ref) })
-	return d
+	slices.SortFunc(diff.Refs, func(x, y DiffRef) int { return strings.Compare(x.Ref, y.Ref) })
+	return diff
 }
 
 // witnesses returns the sites that have no registry.
@@ -276,29 +276,29 @@ func (d Diff) catalogsText(a, b string, witnesses []string) string {
 
 // Text returns one line if the sites are equal, and otherwise two lines for each ref that differs.
 func (d Diff) Text(s Style) string {
-	what := func(x DiffSide) string { return fmt.Sprintf("%s (revision %d)", Clean(x.Site), x.Revision) }
+	label := func(x DiffSide) string { return fmt.Sprintf("%s (revision %d)", Clean(x.Site), x.Revision) }
 	witnesses := d.witnesses()
 	if len(witnesses) > 0 && (d.Equal || len(d.Refs) == 0) {
-		return d.catalogsText(what(d.A), what(d.B), witnesses)
+		return d.catalogsText(label(d.A), label(d.B), witnesses)
 	}
 	if d.Equal {
 		return fmt.Sprintf("%s and %s are equal: %s compared, with the same digests and referrers in both catalogs and registries\n",
-			what(d.A), what(d.B), Plural(int(d.A.Refs), "ref")) +
+			label(d.A), label(d.B), Plural(int(d.A.Refs), "ref")) +
 			"Manifests and blobs were not checked; to check them, run: fanoutctl verify SITE\n"
 	}
-	say := func(what string, equal bool) string {
+	verdict := func(label string, equal bool) string {
 		if equal {
-			return what + " are equal"
+			return label + " are equal"
 		}
-		return what + " differ"
+		return label + " differ"
 	}
-	text := fmt.Sprintf("%s and %s differ: %s, %s\n", what(d.A), what(d.B),
-		say("their catalogs", d.A.View == d.B.View), say("the tags and referrers in their registries", d.A.Shown == d.B.Shown))
+	text := fmt.Sprintf("%s and %s differ: %s, %s\n", label(d.A), label(d.B),
+		verdict("their catalogs", d.A.View == d.B.View), verdict("the tags and referrers in their registries", d.A.Shown == d.B.Shown))
 	if len(d.Refs) == 0 {
 		return text
 	}
 	if len(witnesses) > 0 {
-		text = d.catalogsText(what(d.A), what(d.B), witnesses)
+		text = d.catalogsText(label(d.A), label(d.B), witnesses)
 	}
 	return text + "\n" + d.table(s)
 }

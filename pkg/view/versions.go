@@ -77,7 +77,7 @@ type ImageVersion struct {
 }
 
 func versionsOf(list []*adminv1.VersionChange) (out []VersionChange) {
-	image := func(v *adminv1.ImageVersion) ImageVersion {
+	imageOf := func(v *adminv1.ImageVersion) ImageVersion {
 		return ImageVersion{
 			Digest:   v.GetDigest(),
 			Version:  v.GetVersion(),
@@ -86,17 +86,17 @@ func versionsOf(list []*adminv1.VersionChange) (out []VersionChange) {
 		}
 	}
 	for _, c := range list {
-		x := VersionChange{Ref: c.GetRef(), To: image(c.GetTo()), Now: []VersionNow{}}
+		change := VersionChange{Ref: c.GetRef(), To: imageOf(c.GetTo()), Now: []VersionNow{}}
 		for _, n := range c.GetNow() {
-			x.Now = append(x.Now, VersionNow{
+			change.Now = append(change.Now, VersionNow{
 				Waves:     n.GetWaves(),
 				Groups:    n.GetGroups(),
-				Image:     image(n.GetImage()),
+				Image:     imageOf(n.GetImage()),
 				Tag:       n.GetTag(),
 				Backwards: n.GetBackwards(),
 			})
 		}
-		out = append(out, x)
+		out = append(out, change)
 	}
 	return out
 }
@@ -106,13 +106,13 @@ func (n VersionNow) Same(to ImageVersion) bool { return n.Tag == "" && n.Image.D
 
 // text returns the version or else the digest, and the day of the build. beside is the image in the other column: if
 // both have the same version, the digests tell them apart.
-func (v ImageVersion) text(beside ImageVersion) string {
+func (v ImageVersion) text(other ImageVersion) string {
 	if v.Digest == "" {
 		return "none"
 	}
 	digest := strings.TrimPrefix(digests.Short(v.Digest), "sha256:")
 	text := v.Version
-	if text == "" || v.Version == beside.Version && v.Digest != beside.Digest {
+	if text == "" || v.Version == other.Version && v.Digest != other.Digest {
 		text = strings.TrimPrefix(text+" "+digest, " ")
 	}
 	if v.Created != nil {
@@ -178,7 +178,7 @@ func ChangedSince(r *adminv1.RolloutsResponse) (refs []string) {
 	for i, it := range slices.Concat(x.GetItems(), x.GetUnchanged()) {
 		if slices.ContainsFunc(r.GetSites(), func(s *adminv1.RolloutSite) bool {
 			return i < len(s.GetRefs()) && !states.Of(s.GetRefs()[i]).Is(states.Unsubscribed, states.Unknown) &&
-				s.GetRefs()[i].GetWant() != it.GetTarget().GetDigest() && had(x, s.GetGroup(), i)
+				s.GetRefs()[i].GetWant() != it.GetTarget().GetDigest() && groupHadImage(x, s.GetGroup(), i)
 		}) {
 			refs = append(refs, it.GetRepository()+":"+it.GetTag())
 		}
@@ -186,9 +186,9 @@ func ChangedSince(r *adminv1.RolloutsResponse) (refs []string) {
 	return refs
 }
 
-// had reports whether a group had an image of a rollout: it got the release, or showed the image before. i is the index of the
+// groupHadImage reports whether a group had an image of a rollout: it got the release, or showed the image before. i is the index of the
 // image among the items and the unchanged refs.
-func had(r *catalogv1.Rollout, group string, i int) bool {
+func groupHadImage(r *catalogv1.Rollout, group string, i int) bool {
 	if i >= len(r.GetItems()) { // only groups that joined later may lack it
 		return !slices.ContainsFunc(r.GetSteps(), func(s *catalogv1.RolloutStep) bool {
 			return catalog.TypedStep(s).GetJoined() == group
@@ -219,14 +219,14 @@ func (d ReleaseDiff) Text(s Style) string {
 		text += "\n" + versionsText(s, changes, "-o json")
 	}
 	if len(changes) > 0 && d.Phase == catalog.RolloutSucceeded {
-		why := ""
+		reasons := ""
 		if len(d.LeftOut) > 0 {
-			why = "The rollout left out " + shortList(d.LeftOut, 3) + ". "
+			reasons = "The rollout left out " + shortList(d.LeftOut, 3) + ". "
 		}
 		if len(d.ChangedSince) > 0 {
-			why += "Other images replaced " + shortList(d.ChangedSince, 3) + " since. "
+			reasons += "Other images replaced " + shortList(d.ChangedSince, 3) + " since. "
 		}
-		text += "\n" + wrap(why+"To release the file again, run release apply with --again.", 0, textWidth)
+		text += "\n" + wrap(reasons+"To release the file again, run release apply with --again.", 0, textWidth)
 	}
 	if same := len(d.Versions) - len(changes); same > 0 {
 		text += fmt.Sprintf("\nNo difference: %s.\n", Plural(same, "image"))

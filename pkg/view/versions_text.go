@@ -16,73 +16,73 @@ const (
 // versionsText lists what each wave shows before and after the promotion. Waves that show the same share a row.
 // A row that names no wave is about all waves. If there are many refs, those that need attention come first, and
 // those that change in the same way share their rows. all is the option that lists every ref.
-func versionsText(s Style, list []VersionChange, all string) string {
-	alike := make([][]VersionChange, 0, len(list))
+func versionsText(s Style, list []VersionChange, showAllOption string) string {
+	sets := make([][]VersionChange, 0, len(list))
 	if len(list) > foldRefsAbove && !s.All {
-		alike = foldVersions(list)
+		sets = foldVersions(list)
 	} else {
 		for _, c := range list {
-			alike = append(alike, []VersionChange{c})
+			sets = append(sets, []VersionChange{c})
 		}
 	}
 	var rows [][]cell
-	more := 0
-	for i, refs := range alike {
+	omitted := 0
+	for i, refs := range sets {
 		if i >= foldRefsAbove && !s.All {
-			more += len(refs)
+			omitted += len(refs)
 			continue
 		}
-		part := versionRows(refs)
+		setRows := versionRows(refs)
 		if n := len(refs) - 1; n > 0 {
-			if len(part) == 1 {
-				part = append(part, []cell{{}})
+			if len(setRows) == 1 {
+				setRows = append(setRows, []cell{{}})
 			}
-			part[1][0] = plain(fmt.Sprintf("  and %d more", n))
+			setRows[1][0] = plain(fmt.Sprintf("  and %d more", n))
 		}
-		rows = append(rows, part...)
+		rows = append(rows, setRows...)
 	}
 	text := table(s, []string{"REF", "NOW", "THEN", "WAVES"}, rows)
 	switch {
-	case more > 0:
-		text += fmt.Sprintf("… and %d more; to see all of them, use %s\n", more, all)
-	case len(alike) < len(list):
-		text += fmt.Sprintf("To see all %d refs, use %s\n", len(list), all)
+	case omitted > 0:
+		text += fmt.Sprintf("… and %d more; to see all of them, use %s\n", omitted, showAllOption)
+	case len(sets) < len(list):
+		text += fmt.Sprintf("To see all %d refs, use %s\n", len(list), showAllOption)
 	}
 	return text
 }
 
 // versionRows returns the rows about refs that change alike. Texts that differ between them are replaced.
 func versionRows(refs []VersionChange) (rows [][]cell) {
-	c := refs[0]
-	for i, n := range c.Now {
-		now, then := n.texts(c.To)
+	first := refs[0]
+	for i, current := range first.Now {
+		now, then := current.texts(first.To)
 		for _, other := range refs[1:] {
 			otherNow, otherThen := other.Now[i].texts(other.To)
 			if otherNow != now {
-				now = cmp.Or(n.Image.Version, "various images")
+				now = cmp.Or(current.Image.Version, "various images")
 			}
 			if otherThen != then {
-				then = cmp.Or(c.To.Version, "various images")
+				then = cmp.Or(first.To.Version, "various images")
 			}
 		}
 		color := ""
 		switch {
-		case n.Same(c.To):
+		case current.Same(first.To):
 			color = dim
-		case n.Backwards:
+		case current.Backwards:
 			then += " (older)"
 			color = yellow
 		}
 		waves := ""
-		if len(c.Now) > 1 {
-			waves = shortList(n.Waves, 3)
+		if len(first.Now) > 1 {
+			waves = shortList(current.Waves, 3)
 		}
 		rows = append(rows, []cell{plain(""), plain(now), {text: then, color: color}, plain(waves)})
 	}
-	if len(c.Now) == 0 {
-		rows = append(rows, []cell{plain(""), plain("in no group"), plain(c.To.text(ImageVersion{}))})
+	if len(first.Now) == 0 {
+		rows = append(rows, []cell{plain(""), plain("in no group"), plain(first.To.text(ImageVersion{}))})
 	}
-	rows[0][0] = cell{text: c.Ref, color: bold}
+	rows[0][0] = cell{text: first.Ref, color: bold}
 	return rows
 }
 
@@ -106,13 +106,13 @@ func (n VersionNow) texts(to ImageVersion) (now, then string) {
 // foldVersions combines refs that change alike: between the same versions, in the same waves. First come those that go back to an
 // older image, then new ones, and those that differ between waves; last those that don't change.
 func foldVersions(list []VersionChange) (out [][]VersionChange) {
-	at := map[string]int{}
+	setIndex := map[string]int{}
 	for _, c := range list {
-		key := c.alike()
-		i, ok := at[key]
+		key := c.foldKey()
+		i, ok := setIndex[key]
 		if !ok {
 			i = len(out)
-			at[key] = i
+			setIndex[key] = i
 			out = append(out, nil)
 		}
 		out[i] = append(out[i], c)
@@ -121,8 +121,8 @@ func foldVersions(list []VersionChange) (out [][]VersionChange) {
 	return out
 }
 
-// alike returns a text that is equal for refs that change alike.
-func (c VersionChange) alike() string {
+// foldKey returns a text that is equal for refs that change alike.
+func (c VersionChange) foldKey() string {
 	key := fmt.Sprintf("%q", c.To.Version)
 	for _, n := range c.Now {
 		key += fmt.Sprintf(" %q %q %t %t %t %t", n.Waves, n.Image.Version, n.Same(c.To), n.Image.Digest == "", n.Tag != "", n.Backwards)
@@ -132,15 +132,15 @@ func (c VersionChange) alike() string {
 
 // rank orders changes by how much they need attention.
 func (c VersionChange) rank() int {
-	has := func(f func(VersionNow) bool) bool { return slices.ContainsFunc(c.Now, f) }
+	anyWaves := func(f func(VersionNow) bool) bool { return slices.ContainsFunc(c.Now, f) }
 	switch {
-	case has(func(n VersionNow) bool { return n.Backwards }):
+	case anyWaves(func(n VersionNow) bool { return n.Backwards }):
 		return 0
-	case has(func(n VersionNow) bool { return n.Image.Digest == "" || n.Tag != "" }):
+	case anyWaves(func(n VersionNow) bool { return n.Image.Digest == "" || n.Tag != "" }):
 		return 1
 	case len(c.Now) > 1:
 		return 2
-	case has(func(n VersionNow) bool { return !n.Same(c.To) }):
+	case anyWaves(func(n VersionNow) bool { return !n.Same(c.To) }):
 		return 3
 	}
 	return 4

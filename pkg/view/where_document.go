@@ -165,16 +165,16 @@ func PendingOf(r *adminv1.PendingResponse) Pending {
 		RefsTotal:     r.GetRefsTotal(),
 	}
 	for _, p := range r.GetRefs() {
-		t := p.GetTrouble()
-		at := SitesOf([]*adminv1.SiteRef{p.GetAt()})[0]
-		at.ExactCause = t.GetExactCause()
-		at.Sentences = sentencesOf(p.GetAt(), t)
+		condition := p.GetTrouble()
+		site := SitesOf([]*adminv1.SiteRef{p.GetAt()})[0]
+		site.ExactCause = condition.GetExactCause()
+		site.Sentences = sentencesOf(p.GetAt(), condition)
 		doc.Refs = append(doc.Refs, PendingRef{
 			Ref:     p.GetRef(),
-			Site:    at,
-			Cause:   t.GetCause(),
-			Summary: t.GetSummary(),
-			Mend:    t.GetMend(),
+			Site:    site,
+			Cause:   condition.GetCause(),
+			Summary: condition.GetSummary(),
+			Mend:    condition.GetMend(),
 		})
 	}
 	return doc

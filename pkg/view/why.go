@@ -90,7 +90,7 @@ type Receipt struct {
 
 // WhyOf converts a response.
 func WhyOf(r *adminv1.WhyResponse) Why {
-	w := Why{
+	doc := Why{
 		SchemaVersion: SchemaVersion,
 		Ref:           r.GetRef(),
 		Site:          r.GetSite(),
@@ -112,14 +112,14 @@ func WhyOf(r *adminv1.WhyResponse) Why {
 		},
 	}
 	for _, h := range r.GetHops() {
-		w.Hops = append(w.Hops, hopOf(h))
+		doc.Hops = append(doc.Hops, hopOf(h))
 	}
-	return w
+	return doc
 }
 
 func hopOf(h *adminv1.WhyHop) Hop {
-	t := h.GetTrouble()
-	b := h.GetBlob()
+	condition := h.GetTrouble()
+	blob := h.GetBlob()
 	doc := Hop{
 		Group:         h.GetGroup(),
 		Root:          h.GetRoot(),
@@ -134,28 +134,28 @@ func hopOf(h *adminv1.WhyHop) Hop {
 		Want:          h.GetWant(),
 		Digest:        h.GetDigest(),
 		Reason:        h.GetReason(),
-		Cause:         t.GetCause(),
-		ExactCause:    t.GetExactCause(),
-		Mend:          t.GetMend(),
-		Status:        t.GetStatus(),
-		Code:          t.GetCode(),
-		Message:       t.GetMessage(),
-		Summary:       t.GetSummary(),
+		Cause:         condition.GetCause(),
+		ExactCause:    condition.GetExactCause(),
+		Mend:          condition.GetMend(),
+		Status:        condition.GetStatus(),
+		Code:          condition.GetCode(),
+		Message:       condition.GetMessage(),
+		Summary:       condition.GetSummary(),
 		Since:         timeOrNil(h.GetSince()),
-		Source:        b.GetSource(),
-		Blob:          b.GetDigest(),
-		BytesDone:     b.GetHave(),
-		BytesTotal:    b.GetSize(),
+		Source:        blob.GetSource(),
+		Blob:          blob.GetDigest(),
+		BytesDone:     blob.GetHave(),
+		BytesTotal:    blob.GetSize(),
 		BytesLeft:     h.GetBytesLeft(),
-		Rate:          b.GetRate(),
-		DeltaStep:     states.DeltaSteps[b.GetDeltaStep()].Name,
-		BlobSince:     timeOrNil(b.GetSince()),
+		Rate:          blob.GetRate(),
+		DeltaStep:     states.DeltaSteps[blob.GetDeltaStep()].Name,
+		BlobSince:     timeOrNil(blob.GetSince()),
 		Attempts:      h.GetAttempts(),
 		NextAttempt:   timeOrNil(h.GetNextAttempt()),
 		LastContact:   timeOrNil(h.GetLastContact()),
 		Live:          h.GetLive(),
 		Away:          h.GetAway(),
-		Sentences:     sentencesOf(h, t),
+		Sentences:     sentencesOf(h, condition),
 	}
 	if r := h.GetReceipt(); r != nil {
 		doc.Receipt = &Receipt{
@@ -185,14 +185,14 @@ func (w Why) Text(s Style) string {
 }
 
 // write writes a line for the hop, and its details below.
-func (h Hop) write(b *strings.Builder, s Style, now *time.Time, last bool) {
-	who := h.Group
+func (h Hop) write(b *strings.Builder, s Style, now *time.Time, isLast bool) {
+	name := h.Group
 	if h.Site != "" {
-		who += "  " + h.Site
+		name += "  " + h.Site
 	}
-	at := fmt.Sprintf("revision %s of %s", count(h.Revision), count(h.Want))
+	revision := fmt.Sprintf("revision %s of %s", count(h.Revision), count(h.Want))
 	if h.Revision >= h.Want {
-		at = "revision " + count(h.Revision)
+		revision = "revision " + count(h.Revision)
 	}
 	mark := "·"
 	color := stateColor(h.State)
@@ -206,18 +206,18 @@ func (h Hop) write(b *strings.Builder, s Style, now *time.Time, last bool) {
 	case states.Held:
 		mark = "⏸"
 	}
-	fmt.Fprintf(b, "%s %s  %s  %s\n", s.paint(color, mark), s.paint(bold, Clean(who)), s.paint(color, Clean(h.State)), at)
-	for _, line := range h.details(now, last) {
+	fmt.Fprintf(b, "%s %s  %s  %s\n", s.paint(color, mark), s.paint(bold, Clean(name)), s.paint(color, Clean(h.State)), revision)
+	for _, line := range h.details(now, isLast) {
 		b.WriteString("    " + Clean(line) + "\n")
 	}
 }
 
-// onlyAway reports whether the only problem of the hop is that it doesn't respond, which Away says.
-func (h Hop) onlyAway() bool {
+// isOnlySilent reports whether the only problem of the hop is that it doesn't respond, which Away says.
+func (h Hop) isOnlySilent() bool {
 	return h.Away != "" && (h.Cause == cause.Unreachable || h.Cause == cause.Unheard)
 }
 
-func (h Hop) details(now *time.Time, last bool) (lines []string) {
+func (h Hop) details(now *time.Time, isLast bool) (lines []string) {
 	add := func(format string, args ...any) { lines = append(lines, fmt.Sprintf(format, args...)) }
 	var group []string
 	if h.Root != "" {
@@ -248,16 +248,16 @@ func (h Hop) details(now *time.Time, last bool) (lines []string) {
 	if h.Away != "" {
 		add("no response: %s", h.Away)
 	}
-	if r := h.Receipt; r != nil && last {
-		add("delivered %s, %s%s", ago(now, r.At), Bytes(r.Bytes), from(r.Sources))
+	if r := h.Receipt; r != nil && isLast {
+		add("delivered %s, %s%s", ago(now, r.At), Bytes(r.Bytes), sourcesText(r.Sources))
 		if r.BytesSaved > 0 {
 			add("deltas saved %s", Bytes(r.BytesSaved))
 		}
 	}
-	if states.Ref(h.State) != states.Delivered && h.Summary != "" && !h.onlyAway() {
+	if states.Ref(h.State) != states.Delivered && h.Summary != "" && !h.isOnlySilent() {
 		add("%s", h.Summary)
 	}
-	if h.Reason != "" && h.Summary == "" && !h.onlyAway() { // otherwise it is the full error
+	if h.Reason != "" && h.Summary == "" && !h.isOnlySilent() { // otherwise it is the full error
 		add("%s", h.Reason)
 	}
 	if h.Attempts > 0 {
@@ -270,7 +270,7 @@ func (h Hop) details(now *time.Time, last bool) (lines []string) {
 			line += " from " + h.Source
 		}
 		still := "no data received"
-		if now != nil && h.BlobSince != nil && now.Sub(*h.BlobSince) < justAsked {
+		if now != nil && h.BlobSince != nil && now.Sub(*h.BlobSince) < blobRequestGrace {
 			still = "just requested"
 		}
 		for _, step := range states.DeltaSteps {
@@ -286,10 +286,10 @@ func (h Hop) details(now *time.Time, last bool) (lines []string) {
 	return lines
 }
 
-// justAsked is how long a requested blob can have no data without a remark.
-const justAsked = 5 * time.Second
+// blobRequestGrace is how long a requested blob can have no data without a remark.
+const blobRequestGrace = 5 * time.Second
 
-func from(sources []string) string {
+func sourcesText(sources []string) string {
 	if len(sources) == 0 {
 		return ""
 	}
