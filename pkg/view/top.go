@@ -11,32 +11,43 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// Top is the document of `top`.
+// Top is the document of `top`, which lists the transfers in progress.
 type Top struct {
 	SchemaVersion int        `json:"schemaVersion"`
 	AsOf          *time.Time `json:"asOf,omitempty"`
 	Transfers     []Transfer `json:"transfers"`
-	Links         []Link     `json:"links"`
-	LeftOut       uint64     `json:"leftOut"`
-	Absent        []Absent   `json:"absent"`
+	// Links sums up Transfers for each pair of groups.
+	Links []Link `json:"links"`
+	// LeftOut is the number of transfers that are not listed, because the length of the list is limited.
+	LeftOut uint64   `json:"leftOut"`
+	Absent  []Absent `json:"absent"`
 }
 
-// Transfer is a blob that a site is receiving.
+// Ref is the ref that needs the blob, and Blob is the blob's digest.
 type Transfer struct {
-	Ref        string     `json:"ref"`
-	Blob       string     `json:"blob"`
-	Group      string     `json:"group"`
-	Site       string     `json:"site"`
-	FromGroup  string     `json:"fromGroup"`
-	From       string     `json:"from"`
-	BytesDone  int64      `json:"bytesDone"`
-	BytesTotal int64      `json:"bytesTotal"`
-	Rate       int64      `json:"rate"`
-	PiecesDone uint64     `json:"piecesDone"`
-	Pieces     uint64     `json:"pieces"`
-	Since      *time.Time `json:"since"`
-	Queued     bool       `json:"queued"`
-	Error      string     `json:"error"`
+	Ref  string `json:"ref"`
+	Blob string `json:"blob"`
+	// Group and Site name the receiver.
+	Group string `json:"group"`
+	Site  string `json:"site"`
+	// FromGroup and From name the group and the site that send the blob. From is empty while there is no
+	// source.
+	FromGroup string `json:"fromGroup"`
+	From      string `json:"from"`
+
+	BytesDone  int64 `json:"bytesDone"`
+	BytesTotal int64 `json:"bytesTotal"`
+	// Rate is in bytes per second.
+	Rate       int64  `json:"rate"`
+	PiecesDone uint64 `json:"piecesDone"`
+	Pieces     uint64 `json:"pieces"`
+
+	// Since is when the transfer started.
+	Since *time.Time `json:"since"`
+	// Queued means that the transfer waits for its turn.
+	Queued bool `json:"queued"`
+	// Error is the error of the last source that was tried, if no data has arrived since.
+	Error string `json:"error"`
 }
 
 // Link sums up the transfers from one group to another, or within a group.
@@ -48,14 +59,14 @@ type Link struct {
 	Rate      int64  `json:"rate"`
 }
 
-// Absent is an agent that didn't respond.
+// Absent describes a site or a group that did not respond.
 type Absent struct {
 	Group  string `json:"group"`
 	Site   string `json:"site"`
 	Reason string `json:"reason"`
 }
 
-// TopOf converts a response.
+// TopOf converts a response. It sorts the transfers by the group and the site that receive them.
 func TopOf(r *adminv1.TopResponse) Top {
 	doc := Top{
 		SchemaVersion: SchemaVersion,
@@ -65,6 +76,7 @@ func TopOf(r *adminv1.TopResponse) Top {
 		LeftOut:       r.GetLeftOut(),
 		Absent:        []Absent{},
 	}
+
 	for _, t := range r.GetTransfers() {
 		doc.Transfers = append(doc.Transfers, Transfer{
 			Ref:        t.GetRef(),
@@ -86,20 +98,23 @@ func TopOf(r *adminv1.TopResponse) Top {
 	slices.SortStableFunc(doc.Transfers, func(x, y Transfer) int {
 		return cmp.Or(strings.Compare(x.Group, y.Group), strings.Compare(x.Site, y.Site))
 	})
+
 	for _, a := range r.GetAbsent() {
 		doc.Absent = append(doc.Absent, Absent{a.GetGroup(), a.GetSite(), a.GetReason()})
 	}
+
 	doc.computeLinks()
 	return doc
 }
 
-// computeLinks computes the links. It ignores transfers without a source.
+// computeLinks fills d.Links from d.Transfers. It ignores transfers without a source.
 func (d *Top) computeLinks() {
 	linkIndex := map[[2]string]int{}
 	for _, t := range d.Transfers {
 		if t.From == "" {
 			continue
 		}
+
 		key := [2]string{t.FromGroup, t.Group}
 		i, ok := linkIndex[key]
 		if !ok {
@@ -107,6 +122,7 @@ func (d *Top) computeLinks() {
 			linkIndex[key] = i
 			d.Links = append(d.Links, Link{From: key[0], To: key[1]})
 		}
+
 		link := &d.Links[i]
 		link.Transfers++
 		link.BytesLeft += max(0, t.BytesTotal-t.BytesDone)
@@ -115,7 +131,7 @@ func (d *Top) computeLinks() {
 	slices.SortFunc(d.Links, func(x, y Link) int { return cmp.Or(strings.Compare(x.To, y.To), strings.Compare(x.From, y.From)) })
 }
 
-// Text returns a line for each link and for each transfer.
+// Text returns a table of the links and a table of the transfers, and names the agents that did not respond.
 func (d Top) Text(s Style) string {
 	var b strings.Builder
 	switch {
@@ -133,12 +149,14 @@ func (d Top) Text(s Style) string {
 		if len(rows) > 0 {
 			b.WriteString(table(s, []string{"LINK", "BLOBS", "RATE", "BYTES LEFT", "ETA"}, rows) + "\n")
 		}
+
 		rows = nil
 		for _, t := range d.Transfers {
 			rows = append(rows, t.row(d.AsOf))
 		}
 		b.WriteString(table(s, []string{"SITE", "FROM", "REF", "BLOB", "DONE", "OF", "PIECES", "RATE", "FOR", "STATE"}, rows))
 	}
+
 	if d.LeftOut > 0 {
 		fmt.Fprintf(&b, "%s more transfers are not listed\n", count(d.LeftOut))
 	}
@@ -148,6 +166,7 @@ func (d Top) Text(s Style) string {
 	return b.String()
 }
 
+// row returns the cells of the transfer. Its duration is measured up to now.
 func (t Transfer) row(now *time.Time) []cell {
 	stateText := cell{text: "receiving", color: cyan}
 	switch {
@@ -160,6 +179,7 @@ func (t Transfer) row(now *time.Time) []cell {
 	case t.Rate == 0:
 		stateText = cell{text: "requested", color: yellow}
 	}
+
 	done := fmt.Sprintf("%d%%", 100*t.BytesDone/max(t.BytesTotal, 1))
 	return []cell{
 		plain(t.Site), plain(t.From), plain(t.Ref), plain(digests.Short(t.Blob)), number(done),
@@ -168,7 +188,7 @@ func (t Transfer) row(now *time.Time) []cell {
 	}
 }
 
-// timeLeftText returns how long the rest takes, or "" if it can't be estimated.
+// timeLeftText returns how long the remaining bytes take at the given rate, or "" if that can't be estimated.
 func timeLeftText(bytesLeft, bytesPerSecond int64) string {
 	if bytesLeft <= 0 || bytesPerSecond <= 0 {
 		return ""

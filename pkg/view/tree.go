@@ -11,29 +11,32 @@ import (
 	"github.com/fanout-io/fanout/internal/names/states"
 )
 
-// Picture is a Tree with the options for its text. As a document, it is the whole tree.
+// Picture is a Tree with the options for its text. The options do not affect JSON and YAML, which contain the
+// whole tree.
 type Picture struct {
 	Tree
-	// Depth is the number of levels to show; 0 means all. Hidden subtrees are summarized in one line.
+	// Depth is the number of levels to display, or 0 for all levels. Hidden subtrees are summarized in one
+	// line.
 	Depth int `json:"-"`
-	// Fold hides healthy subtrees; Unhealthy also hides healthy sites. Sites that are syncing count as
-	// healthy.
+	// Fold hides healthy subtrees. Unhealthy hides them too, and also hides the healthy sites of the other
+	// groups. Sites that are syncing count as healthy.
 	Fold, Unhealthy bool `json:"-"`
-	// Wide also shows registries, disks, certificates and versions.
+	// Wide adds columns for registries, disks, certificates and versions.
 	Wide bool `json:"-"`
 }
 
-// Text returns a table of groups below their parents, with their sites.
+// Text returns a table in which each group is listed below its parent, with its sites.
 func (t Tree) Text(s Style) string { return Picture{Tree: t}.Text(s) }
 
-// Text returns the table.
+// Text returns the table of groups and sites, followed by the fixes for their problems, a summary and
+// warnings.
 func (p Picture) Text(s Style) string {
 	return p.table(s) + p.todos().text(s, maxTodos) + "\n" +
 		p.Summary() + "\n" + unpublishedSummary(s, p.Unpublished, p.UnpublishedTotal) +
 		p.existingImagesText() + p.openRegistriesText(s) + p.faultsText(s) + p.Limits.text(s, p.AsOf) + unreadText(s, p.Unread, p.AsOf)
 }
 
-// todos returns what to do about the problems, and about what sites wait for.
+// todos returns the fixes for the problems in the tree, and for the reasons why sites wait.
 func (p Picture) todos() *todos {
 	var out todos
 	for _, prob := range p.Problems() {
@@ -54,6 +57,8 @@ func (p Picture) todos() *todos {
 			out.add(prob.Subject.name(), prob.Fix)
 		}
 	}
+
+	// A site may report a fix without having a problem, for example while it waits.
 	for _, g := range p.Groups {
 		for _, m := range g.Members {
 			if listed := slices.Contains(out.subjectsByFix[m.Mend], Clean(m.Site)); !listed && !states.Site(m.State).Silent() {
@@ -64,26 +69,31 @@ func (p Picture) todos() *todos {
 	return &out
 }
 
+// table returns the table of groups and sites. If the style folds long tables, healthy groups may only be
+// counted.
 func (p Picture) table(s Style) string {
 	head := []string{"GROUP / SITE", "STATE", "REVISION", "LAG", "REFS LEFT", "BYTES LEFT", "RATE", "ETA"}
 	if p.Wide {
 		head = append(head, "REGISTRY", "DISK", "CERTIFICATE", "VERSION")
 	}
 	head = append(head, "CONTACT", "REASON")
+
 	rows := p.rows()
 	hiddenHealthy := 0
 	if s.folds(len(rows)) {
 		p, hiddenHealthy = p.problemsFirst()
 		rows = p.rows()
 	}
+
 	if !p.Wide {
 		head, rows = dropOptionalColumns(s.Width, head, rows)
 	}
 	return table(s, head, rows) + foldedText("hidden group", slices.Repeat([]string{"healthy"}, hiddenHealthy), false)
 }
 
-// problemsFirst returns a folded picture in which the groups on the path to a problem come before their siblings.
-// healthy is the number of groups that only this folding hides.
+// problemsFirst returns a copy of p that hides healthy subtrees, and in which the groups on the path to a
+// problem come before their siblings. hiddenHealthy is the number of groups that the copy hides, and that the
+// options Depth and Unhealthy would not have hidden anyway.
 func (p Picture) problemsFirst() (_ Picture, hiddenHealthy int) {
 	all := p.arrange()
 	concerns := map[string]concern{}
@@ -92,17 +102,21 @@ func (p Picture) problemsFirst() (_ Picture, hiddenHealthy int) {
 			concerns[placed.group.Group] = concernWarning
 			continue
 		}
+
 		concerns[placed.group.Group] = concernNone
 		if !p.Unhealthy && placed.depth > 0 && (p.Depth == 0 || placed.depth < p.Depth) {
 			hiddenHealthy++
 		}
 	}
+
 	displayed, hidden := triage(p.Groups, func(g Group) concern { return concerns[g.Group] })
 	p.Groups = slices.Concat(displayed, hidden)
 	p.Fold = true
 	return p, hiddenHealthy
 }
 
+// rows returns a row for each displayed group and site. Hidden subtrees that follow each other at the same
+// depth share one summary row.
 func (p Picture) rows() (rows [][]cell) {
 	all := p.arrange()
 	var folded foldedGroups
@@ -112,12 +126,14 @@ func (p Picture) rows() (rows [][]cell) {
 		}
 		folded = foldedGroups{}
 	}
+
 	for i := 0; i < len(all); {
 		at, end := all[i], subtreeEnd(all, i)
 		hide := p.Depth > 0 && at.depth >= p.Depth || (p.Fold || p.Unhealthy) && at.depth > 0 && p.allHealthy(all[i:end])
 		if folded.groups > 0 && (!hide || folded.depth != at.depth) {
 			flush()
 		}
+
 		if hide {
 			folded.depth = at.depth
 			for _, x := range all[i:end] {
@@ -126,6 +142,7 @@ func (p Picture) rows() (rows [][]cell) {
 			i = end
 			continue
 		}
+
 		rows = append(rows, p.groupRow(at))
 		healthySites := foldedGroups{depth: at.depth + 1} // the hidden sites of a group that is shown
 		for _, m := range at.group.Members {
@@ -140,11 +157,13 @@ func (p Picture) rows() (rows [][]cell) {
 		}
 		i++
 	}
+
 	flush()
 	return rows
 }
 
-// subtreeEnd returns the end of the groups below the i-th.
+// subtreeEnd returns the index after the last group below all[i], so that all[i:end] is the subtree of that
+// group. The groups must be in the order that Tree.arrange returns.
 func subtreeEnd(all []placedGroup, i int) int {
 	end := i + 1
 	for end < len(all) && all[end].depth > all[i].depth {
@@ -153,11 +172,13 @@ func subtreeEnd(all []placedGroup, i int) int {
 	return end
 }
 
+// allHealthy reports whether all of the groups and their sites are healthy.
 func (p Picture) allHealthy(groups []placedGroup) bool {
 	return !slices.ContainsFunc(groups, func(x placedGroup) bool { return !problem.GroupIsHealthy(x.group.facts(), p.AsOf) })
 }
 
-// foldedGroups summarizes hidden groups, or hidden sites of a group.
+// foldedGroups collects the numbers for a summary row, which stands for hidden groups or for the hidden sites
+// of one group.
 type foldedGroups struct {
 	depth, groups, sites int
 	bytesLeft            int64 // in bytes
@@ -177,6 +198,7 @@ func (f *foldedGroups) addSite(m Member) {
 	f.sites++
 	f.bytesLeft += m.BytesLeft
 	f.accepted = f.accepted.plus(m)
+
 	if f.sitesByState == nil {
 		f.sitesByState = map[string]int{}
 	}
@@ -186,16 +208,20 @@ func (f *foldedGroups) addSite(m Member) {
 	f.sitesByState[m.State]++
 }
 
+// row returns the summary row. It has a single cell, which spans all columns on a terminal.
 func (f *foldedGroups) row() []cell {
 	return []cell{{text: strings.Repeat("  ", f.depth) + f.text(), color: dim}}
 }
 
+// text returns a summary such as "… 2 groups, 3 sites: 2 synced, 1 syncing". If all sites are in the same
+// state, it names the state without a number.
 func (f *foldedGroups) text() string {
 	text := "… "
 	if f.groups > 0 {
 		text += Plural(f.groups, "group") + ", "
 	}
 	text += Plural(f.sites, "site")
+
 	var parts []string
 	for _, st := range f.stateOrder {
 		parts = append(parts, fmt.Sprintf("%d %s", f.sitesByState[st], st))
@@ -207,28 +233,33 @@ func (f *foldedGroups) text() string {
 		parts = append(parts, Bytes(f.bytesLeft)+" left")
 	}
 	parts = append(parts, f.accepted.text()...)
+
 	if len(parts) == 0 {
 		return text
 	}
 	return text + ": " + strings.Join(parts, ", ")
 }
 
+// groupRow returns the row of a group. The columns that apply only to sites are empty.
 func (p Picture) groupRow(at placedGroup) []cell {
 	group := at.group
 	name := nonEmptyJoin(group.Group, " ", group.DisplayName)
 	if up := parentPath(group.Group); group.Parent != "" && group.Parent != up {
 		name += " (attached to " + group.Parent + ")"
 	}
+
 	groupState := state(group.State)
 	if group.Worst != "" && group.Worst != group.State && group.WorstAt != group.Group {
 		groupState = cell{text: group.State + ", below: " + group.Worst, color: stateColor(group.Worst)}
 	}
+
 	revision := count(group.Revision)
 	lag := lagText(group.Lag, group.LagSeconds)
 	if hasNeverReported(group.State, group.Revision) {
 		revision = ""
 		lag = ""
 	}
+
 	row := []cell{
 		{text: strings.Repeat("  ", at.depth) + name, color: bold}, groupState, number(revision), number(lag),
 		plain(""), number(bytesText(group.BytesLeft)), plain(""), number(etaText(group.EtaSeconds)),
@@ -243,11 +274,13 @@ func (p Picture) groupRow(at placedGroup) []cell {
 	return append(row, plain(ago(p.AsOf, group.LastContact)), plain(reason))
 }
 
-// hasNeverReported reports whether a group or site has never reported, so that its revision is unknown and not 0.
+// hasNeverReported reports whether a group or a site has never sent a report. Its revision is then unknown
+// rather than 0.
 func hasNeverReported(state string, revision uint64) bool {
 	return revision == 0 && states.Site(state).Silent()
 }
 
+// memberRow returns the row of the site m, which is a member of the group in at.
 func (p Picture) memberRow(at placedGroup, m Member) []cell {
 	group := at.group
 	name := m.Site
@@ -262,6 +295,7 @@ func (p Picture) memberRow(at placedGroup, m Member) []cell {
 	} else if m.RegistryType == "none" && states.Site(m.State) != states.Witness {
 		name += " (witness)"
 	}
+
 	lag := ""
 	if m.Lag > 0 || m.LagSeconds >= 1 {
 		lag = lagText(m.Lag, m.LagSeconds)
@@ -270,6 +304,7 @@ func (p Picture) memberRow(at placedGroup, m Member) []cell {
 	if hasNeverReported(m.State, m.Revision) {
 		revision = ""
 	}
+
 	row := []cell{
 		plain(strings.Repeat("  ", at.depth+1) + name), state(m.State), number(revision), number(lag), number(nonzero(m.Pending)),
 		number(bytesText(m.BytesLeft)), number(rate(m.Rate)), number(etaText(m.EtaSeconds)),
@@ -277,6 +312,7 @@ func (p Picture) memberRow(at placedGroup, m Member) []cell {
 	if p.Wide {
 		row = append(row, plain(m.Registry), plain(disksText(m)), plain(untilText(p.AsOf, m.CertificateExpires)), plain(m.Version))
 	}
+
 	remarks := m.remarks(p.AsOf)
 	if m.Platforms != "" {
 		remarks = append(remarks, "receives only "+m.Platforms)
@@ -287,7 +323,7 @@ func (p Picture) memberRow(at placedGroup, m Member) []cell {
 	return append(row, plain(ago(p.AsOf, m.LastContact)), plain(strings.Join(remarks, "; ")))
 }
 
-// nonEmptyJoin returns a text, and another one behind a separator if there is one.
+// nonEmptyJoin joins text and more with the separator. If more is empty, it returns only text.
 func nonEmptyJoin(text, separator, more string) string {
 	if more == "" {
 		return text
@@ -295,14 +331,17 @@ func nonEmptyJoin(text, separator, more string) string {
 	return text + separator + more
 }
 
-// acceptedTags counts the tags that differ from the catalog and are left like that.
+// acceptedTags counts the tags that differ from the catalog, and that the settings or the shadow mode leave as
+// they are.
 type acceptedTags struct{ missing, changed uint64 }
 
+// plus returns the sum of a and the accepted tags of a site.
 func (a acceptedTags) plus(m Member) acceptedTags {
 	return acceptedTags{a.missing + m.AcceptedMissing, a.changed + m.AcceptedChanged}
 }
 
-// text returns one text, or none if no tag differs.
+// text describes the accepted tags. The result is a slice, so that callers can append it to a list: it has one
+// element, or none if no tag differs.
 func (a acceptedTags) text() []string {
 	var parts []string
 	if a.missing > 0 {
@@ -311,13 +350,15 @@ func (a acceptedTags) text() []string {
 	if a.changed > 0 {
 		parts = append(parts, Plural(int(a.changed), "tag")+" changed")
 	}
+
 	if len(parts) == 0 {
 		return nil
 	}
 	return []string{strings.Join(parts, " and ") + " (accepted)"}
 }
 
-// remarks returns what is shown beside the state of a site.
+// remarks returns the texts for the column REASON of a site: warnings first, then the reasons for its state,
+// and then the accepted tags.
 func (m Member) remarks(now *time.Time) []string {
 	var warnings []string
 	reasons := nonEmpty(m.Reason)
@@ -333,6 +374,8 @@ func (m Member) remarks(now *time.Time) []string {
 	return slices.Concat(warnings, reasons, acceptedTags{}.plus(m).text())
 }
 
+// disksText returns the free and total space on the disk of the spool, and on the disk of an embedded
+// registry. The second disk is left out if its text is the same.
 func disksText(m Member) string {
 	var out []string
 	for _, d := range []*Disk{m.Disk, m.RegistryDisk} {
@@ -346,7 +389,8 @@ func disksText(m Member) string {
 	return strings.Join(out, ", registry ")
 }
 
-// untilText returns how long it is until then.
+// untilText describes an expiry time relative to now. It returns the time itself if now is nil, and "" if then
+// is nil.
 func untilText(now, then *time.Time) string {
 	switch {
 	case then == nil:
@@ -359,6 +403,8 @@ func untilText(now, then *time.Time) string {
 	return "expires in " + span(then.Sub(*now))
 }
 
+// lagText returns the number of revisions by which a group or a site is behind, followed by the lag in time. A
+// time below one second is displayed only if revisions are missing.
 func lagText(lag uint64, seconds float64) string {
 	text := count(lag)
 	if seconds >= 1 || lag > 0 && seconds > 0 {
@@ -367,6 +413,7 @@ func lagText(lag uint64, seconds float64) string {
 	return text
 }
 
+// etaText formats the estimated time until all content has arrived. It returns "" if there is no estimate.
 func etaText(seconds float64) string {
 	if seconds <= 0 {
 		return ""
@@ -374,6 +421,7 @@ func etaText(seconds float64) string {
 	return span(time.Duration(min(seconds, math.MaxInt64/2e9) * float64(time.Second)))
 }
 
+// nonEmpty returns a slice that contains s, or nil if s is empty.
 func nonEmpty(s string) []string {
 	if s == "" {
 		return nil
@@ -381,7 +429,7 @@ func nonEmpty(s string) []string {
 	return []string{s}
 }
 
-// Summary counts the sites by state.
+// Summary returns one line with the numbers of groups and sites, and the number of sites in each state.
 func (t Tree) Summary() string {
 	var stateOrder []string
 	counts := map[string]int{}
@@ -397,11 +445,13 @@ func (t Tree) Summary() string {
 			counts[m.State]++
 		}
 	}
+
 	parts := make([]string, 0, len(stateOrder))
 	for _, st := range stateOrder {
 		parts = append(parts, fmt.Sprintf("%d %s", counts[st], Clean(st)))
 	}
 	parts = append(parts, accepted.text()...)
+
 	text := Plural(len(t.Groups), "group") + ", " + Plural(sites, "site")
 	if len(parts) > 0 {
 		text += ": " + strings.Join(parts, ", ")
@@ -409,18 +459,23 @@ func (t Tree) Summary() string {
 	return text + asOf(t.AsOf)
 }
 
+// placedGroup is a group with its level in the displayed tree. The top level has the depth 0.
 type placedGroup struct {
 	group Group
 	depth int
 }
 
-// arrange puts each group below its parent, in any order of the input. Groups without a known parent are at
-// the top level, and so are groups that name each other as parents, which can happen during a change.
+// arrange returns the groups in depth-first order, so that each group is followed by the groups below it.
+// t.Groups may be in any order.
+//
+// A group without a known parent is at the top level. Groups can name each other as parents while the tree
+// changes. The first of them is then at the top level, too.
 func (t Tree) arrange() []placedGroup {
 	known := map[string]bool{}
 	for _, g := range t.Groups {
 		known[g.Group] = true
 	}
+
 	children := map[string][]Group{}
 	var tops []Group
 	for _, g := range t.Groups {
@@ -434,6 +489,7 @@ func (t Tree) arrange() []placedGroup {
 		}
 		children[parent] = append(children[parent], g)
 	}
+
 	var out []placedGroup
 	seen := map[string]bool{}
 	var walk func(g Group, depth int)
@@ -447,15 +503,19 @@ func (t Tree) arrange() []placedGroup {
 			walk(child, depth+1)
 		}
 	}
+
 	for _, g := range tops {
 		walk(g, 0)
 	}
+
+	// Groups whose parents form a cycle can't be reached from a top group.
 	for _, g := range t.Groups {
 		walk(g, 0)
 	}
 	return out
 }
 
+// parentPath returns the path of a group without its last element. It returns "" for headquarters.
 func parentPath(group string) string {
 	i := strings.LastIndexByte(group, '/')
 	return group[:max(i, 0)]

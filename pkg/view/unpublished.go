@@ -12,29 +12,34 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// Unpublished is a push to a registry at headquarters that is not published yet, so that no other site gets
-// it.
+// Unpublished is a push to a registry at headquarters that is not published yet. No other site gets the image
+// until it is published.
 type Unpublished struct {
 	Ref  string `json:"ref"`
 	Site string `json:"site"`
-	// Digest that was pushed; empty if the tag was deleted.
+	// Digest is the digest that was pushed. It is empty if the tag was deleted.
 	Digest string `json:"digest"`
-	// Referrers means that only new referrers of a published digest are missing.
+	// Referrers means that the digest itself is published, and that only its new referrers are not.
 	Referrers bool `json:"referrers,omitempty"`
 	// Unread means that the agent can't read the ref in the registry, so newer pushes are not known.
-	Unread      bool       `json:"unread,omitempty"`
-	Since       *time.Time `json:"since,omitempty"`
-	Reason      string     `json:"reason"`
-	Cause       string     `json:"cause"`
-	ExactCause  string     `json:"exactCause,omitempty"`
-	Summary     string     `json:"summary"`
-	Mend        string     `json:"mend"`
+	Unread bool       `json:"unread,omitempty"`
+	Since  *time.Time `json:"since,omitempty"`
+
+	// Reason explains why the push is not published. Cause, ExactCause, Summary and Mend describe the
+	// condition behind it and its fix, as in a Site.
+	Reason     string `json:"reason"`
+	Cause      string `json:"cause"`
+	ExactCause string `json:"exactCause,omitempty"`
+	Summary    string `json:"summary"`
+	Mend       string `json:"mend"`
+	// Attempts is the number of consecutive failed attempts to publish.
 	Attempts    uint32     `json:"attempts"`
 	NextAttempt *time.Time `json:"nextAttempt,omitempty"`
-	// Sentences are the texts above, for translations.
+	// Sentences contains the texts above in a form that can be translated.
 	Sentences Sentences `json:"sentences,omitzero"`
 }
 
+// unpublishedOf converts a list of unpublished pushes.
 func unpublishedOf(list []*treev1.PendingRef) (out []Unpublished) {
 	for _, p := range list {
 		condition := p.GetTrouble()
@@ -58,7 +63,7 @@ func unpublishedOf(list []*treev1.PendingRef) (out []Unpublished) {
 	return out
 }
 
-// text returns what was pushed where, and when.
+// text describes what was pushed, to which site, and when.
 func (u Unpublished) text(now *time.Time) string {
 	description := u.Site + " shows " + digests.Short(u.Digest)
 	switch {
@@ -72,7 +77,7 @@ func (u Unpublished) text(now *time.Time) string {
 	return description + sinceText(now, u.Since)
 }
 
-// reasonText returns the reason and the next attempt.
+// reasonText returns the reason and the time of the next attempt, in the same words as the table of sites.
 func (u Unpublished) reasonText(now *time.Time) string {
 	return Site{
 		State:       string(states.Unpublished),
@@ -82,7 +87,8 @@ func (u Unpublished) reasonText(now *time.Time) string {
 	}.reasonText(now)
 }
 
-// unpublishedText lists the unpublished pushes of a ref. It omits the reason if the table of sites has it.
+// unpublishedText lists the unpublished pushes of a ref, with their fixes. It omits the reason of a push if
+// the table of sites already displays a reason for that site.
 func unpublishedText(s Style, list []Unpublished, sites []Site, now *time.Time) string {
 	var b strings.Builder
 	for _, u := range list {
@@ -93,6 +99,7 @@ func unpublishedText(s Style, list []Unpublished, sites []Site, now *time.Time) 
 		if !slices.ContainsFunc(sites, func(x Site) bool { return x.Site == u.Site && x.Reason != "" }) {
 			line += ": " + u.reasonText(now)
 		}
+
 		b.WriteString(s.paint(yellow, Clean(line)) + "\n")
 		if u.Mend != "" {
 			b.WriteString(s.paint(bold, "What to do") + "  " + Clean(u.Mend) + "\n")
@@ -101,14 +108,16 @@ func unpublishedText(s Style, list []Unpublished, sites []Site, now *time.Time) 
 	return b.String()
 }
 
-// maxNamedPushes is the largest number of pushes that a tree names.
+// maxNamedPushes is the maximum number of unpublished pushes that the text of a tree names.
 const maxNamedPushes = 3
 
-// unpublishedSummary returns one line about all unpublished pushes, or "".
+// unpublishedSummary returns one line about all unpublished pushes, or "" if there are none. total is their
+// number, which may be greater than the length of the list.
 func unpublishedSummary(s Style, list []Unpublished, total uint64) string {
 	if total == 0 {
 		return ""
 	}
+
 	var names []string
 	for _, u := range list[:min(len(list), maxNamedPushes)] {
 		name := u.Ref + " at " + u.Site

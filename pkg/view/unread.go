@@ -8,17 +8,20 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// UnreadRegistry is a registry at headquarters that may have pushes which its agent has not seen.
+// UnreadRegistry is a registry at headquarters that may have received pushes that its agent has not seen. If
+// neither Silent nor Polled is set, the agent can't read the registry.
 type UnreadRegistry struct {
-	Site  string     `json:"site"`
+	Site string `json:"site"`
+	// Since is the time after which pushes may be unknown.
 	Since *time.Time `json:"since,omitempty"`
 	// Silent means that the site's agent doesn't respond.
 	Silent bool `json:"silent,omitempty"`
-	// Polled means that no notification has arrived since the registry was last compared with the catalog, at Since.
+	// Polled means that the registry can be read, but that no notification has arrived since it was last
+	// compared with the catalog. Since is the time of that comparison.
 	Polled bool `json:"polled,omitempty"`
 }
 
-// UnreadOf converts registries.
+// UnreadOf converts the unread registries of a response.
 func UnreadOf(list []*treev1.UnreadRegistry) (out []UnreadRegistry) {
 	for _, r := range list {
 		out = append(out, UnreadRegistry{
@@ -44,7 +47,7 @@ func (r UnreadRegistry) Text(now *time.Time) string {
 	return "newer pushes to " + r.Site + " are not known: " + reason
 }
 
-// unreadText returns a line for each registry that can't be read.
+// unreadText returns a sentence for each unread registry, each on its own line.
 func unreadText(s Style, unread []UnreadRegistry, asOf *time.Time) string {
 	var b strings.Builder
 	for _, r := range unread {

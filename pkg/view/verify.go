@@ -9,7 +9,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// States of a verified site. More may be added.
+// These are the values of VerifiedSite.State. Later versions may add more.
 const (
 	VerifyEqual       = "equal"
 	VerifyDifferent   = "different"
@@ -21,7 +21,7 @@ const (
 	VerifyAccepted = "accepted"
 )
 
-// Verify is the document of `verify`.
+// Verify is the document of `verify`, which compares the registries of sites with the catalog.
 type Verify struct {
 	SchemaVersion int            `json:"schemaVersion"`
 	Sites         []VerifiedSite `json:"sites"`
@@ -29,38 +29,52 @@ type Verify struct {
 
 // VerifiedSite is the result for one site.
 type VerifiedSite struct {
-	Site        string       `json:"site"`
-	Group       string       `json:"group"`
-	State       string       `json:"state"`
-	Reason      string       `json:"reason"`
-	Epoch       string       `json:"epoch"`
-	Revision    uint64       `json:"revision"`
-	View        string       `json:"view"`
-	Shown       string       `json:"shown"`
-	Refs        uint64       `json:"refs"`
-	Manifests   uint64       `json:"manifests"`
-	Blobs       uint64       `json:"blobs"`
-	Bytes       int64        `json:"bytes"`
+	Site  string `json:"site"`
+	Group string `json:"group"`
+	State string `json:"state"`
+	// Reason explains why the state is unreachable or unknown.
+	Reason string `json:"reason"`
+
+	// Epoch and Revision identify the version of the catalog that the site has.
+	Epoch    string `json:"epoch"`
+	Revision uint64 `json:"revision"`
+	// View is a digest over the site's catalog. Shown is a digest over what its registry serves, computed in
+	// the same way.
+	View  string `json:"view"`
+	Shown string `json:"shown"`
+
+	// Refs, Manifests and Blobs count what was checked. Bytes is the amount of data that was read and hashed.
+	Refs      uint64 `json:"refs"`
+	Manifests uint64 `json:"manifests"`
+	Blobs     uint64 `json:"blobs"`
+	Bytes     int64  `json:"bytes"`
+
+	// Repaired is the number of refs that were fixed. Differences lists the differences that remain.
 	Repaired    uint64       `json:"repaired"`
 	Differences []Difference `json:"differences"`
 
+	// refs has the state of each ref, if the request asked for that list. DiffOf compares these lists.
 	refs []*adminv1.VerifiedRef
 }
 
-// Difference is a difference between a site and the catalog. Without a ref it is about the whole site.
+// Difference is a difference between a site and the catalog. If Ref is empty, it concerns the whole site.
 type Difference struct {
-	Ref    string `json:"ref"`
-	Kind   string `json:"kind"`
+	Ref string `json:"ref"`
+	// Kind is a fixed word such as "missing-tag" or "wrong-bytes".
+	Kind string `json:"kind"`
+	// Digest identifies the content that is missing or wrong. Shown is what the registry serves instead, if
+	// anything.
 	Digest string `json:"digest"`
 	Shown  string `json:"shown"`
 	Reason string `json:"reason"`
-	// Accepted means that it is a local change that the configuration accepts.
+	// Accepted means that the difference is a local change that the configuration accepts.
 	Accepted bool `json:"accepted"`
-	// Error is the full error, if the reason summarizes one.
+	// Error is the full error, if Reason is only a summary of it.
 	Error string `json:"error,omitempty"`
 }
 
-// Add adds a message. Messages of several sites can be mixed.
+// Add adds one message of the response stream to the document. The messages of several sites may be
+// interleaved.
 func (v *Verify) Add(m *adminv1.VerifyResponse) {
 	i := slices.IndexFunc(v.Sites, func(site VerifiedSite) bool { return site.Site == m.GetSite() })
 	if i < 0 {
@@ -72,6 +86,7 @@ func (v *Verify) Add(m *adminv1.VerifyResponse) {
 			Differences: []Difference{},
 		})
 	}
+
 	site := &v.Sites[i]
 	switch {
 	case m.GetRef() != nil:
@@ -132,7 +147,7 @@ func verifyColor(state string) string {
 	return dim
 }
 
-// Text returns a line for each site, and then the differences.
+// Text returns a table of the sites, and a table of the differences if there are any.
 func (v *Verify) Text(s Style) string {
 	var rows, diffs [][]cell
 	for i := range v.Sites {
@@ -156,38 +171,42 @@ func (v *Verify) Text(s Style) string {
 	return text
 }
 
-// Diff is the document of `diff`.
+// Diff is the document of `diff`, which compares two sites with each other.
 type Diff struct {
 	SchemaVersion int  `json:"schemaVersion"`
 	Equal         bool `json:"equal"`
-	// Compared lists what was compared. More may be added.
+	// Compared lists what was compared: "catalog", "tags" and "referrers". Later versions may add more.
 	Compared []string  `json:"compared"`
 	A        DiffSide  `json:"a"`
 	B        DiffSide  `json:"b"`
 	Refs     []DiffRef `json:"refs"`
 }
 
-// DiffSide is one of the two sites. View and Shown are digests over the repositories that both subscribe to.
+// DiffSide is one of the two sites in a Diff.
 type DiffSide struct {
 	Site     string `json:"site"`
 	Group    string `json:"group"`
 	Epoch    string `json:"epoch"`
 	Revision uint64 `json:"revision"`
-	View     string `json:"view"`
-	Shown    string `json:"shown"`
-	Refs     uint64 `json:"refs"` // that were compared
+	// View is a digest over the site's catalog, and Shown is a digest over what its registry serves. Both
+	// cover only the repositories to which both sites subscribe.
+	View  string `json:"view"`
+	Shown string `json:"shown"`
+	// Refs is the number of refs that were compared.
+	Refs uint64 `json:"refs"`
 	// Witness means that the site has no registry, so only its catalog is compared.
 	Witness bool `json:"witness"`
 }
 
-// DiffRef is a ref that differs.
+// DiffRef is a ref that differs between the two sites.
 type DiffRef struct {
 	Ref string     `json:"ref"`
 	A   DiffAtSite `json:"a"`
 	B   DiffAtSite `json:"b"`
 }
 
-// DiffAtSite is a ref at one site: the digest in its catalog and in its registry; empty means none.
+// DiffAtSite is the state of a ref at one site. Digest is the digest in the site's catalog, and Shown is the
+// digest in its registry. Each is empty if there is none.
 type DiffAtSite struct {
 	Digest    string `json:"digest"`
 	Revision  uint64 `json:"revision"`
@@ -195,7 +214,8 @@ type DiffAtSite struct {
 	Referrers uint32 `json:"referrers"`
 }
 
-// DiffOf compares two verified sites, and their refs if they are listed.
+// DiffOf compares two verified sites. It also compares their individual refs, if the responses have listed
+// them.
 func DiffOf(a, b VerifiedSite) Diff {
 	sideOf := func(x VerifiedSite) DiffSide {
 		return DiffSide{
@@ -217,6 +237,8 @@ func DiffOf(a, b VerifiedSite) Diff {
 		Compared:      []string{"catalog", "tags", "referrers"},
 		Refs:          []DiffRef{},
 	}
+
+	// A witness has no registry, so only the catalogs can be compared.
 	onlyCatalogs := len(diff.witnesses()) > 0
 	if onlyCatalogs {
 		diff.Equal = a.View == b.View
@@ -251,7 +273,7 @@ func DiffOf(a, b VerifiedSite) Diff {
 	return diff
 }
 
-// witnesses returns the sites that have no registry.
+// witnesses returns the names of the compared sites that have no registry.
 func (d Diff) witnesses() (names []string) {
 	for _, x := range []DiffSide{d.A, d.B} {
 		if x.Witness && !slices.Contains(names, Clean(x.Site)) {
@@ -261,7 +283,8 @@ func (d Diff) witnesses() (names []string) {
 	return names
 }
 
-// catalogsText compares two sites of which at least one is a witness.
+// catalogsText describes the result for two sites of which at least one is a witness. a and b are the labels
+// of the sites.
 func (d Diff) catalogsText(a, b string, witnesses []string) string {
 	outcome := "are equal"
 	if !d.Equal {
@@ -274,7 +297,8 @@ func (d Diff) catalogsText(a, b string, witnesses []string) string {
 	return text
 }
 
-// Text returns one line if the sites are equal, and otherwise two lines for each ref that differs.
+// Text reports whether the sites are equal. If they are not, it adds a table with two rows for each ref that
+// differs.
 func (d Diff) Text(s Style) string {
 	label := func(x DiffSide) string { return fmt.Sprintf("%s (revision %d)", Clean(x.Site), x.Revision) }
 	witnesses := d.witnesses()
@@ -297,12 +321,14 @@ func (d Diff) Text(s Style) string {
 	if len(d.Refs) == 0 {
 		return text
 	}
+
 	if len(witnesses) > 0 {
 		text = d.catalogsText(label(d.A), label(d.B), witnesses)
 	}
 	return text + "\n" + d.table(s)
 }
 
+// table returns a table with two rows for each ref that differs, one for each site.
 func (d Diff) table(s Style) string {
 	var rows [][]cell
 	for _, r := range d.Refs {

@@ -13,7 +13,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Release is the release file of a rollout.
+// Release describes the release file from which a rollout was started.
 type Release struct {
 	Name    string `json:"name"`
 	Version string `json:"version"`
@@ -21,6 +21,7 @@ type Release struct {
 	Notes   string `json:"notes"`
 }
 
+// releaseOf converts a release file. It returns nil if f is nil.
 func releaseOf(f *catalogv1.ReleaseFile) *Release {
 	if f == nil {
 		return nil
@@ -28,7 +29,7 @@ func releaseOf(f *catalogv1.ReleaseFile) *Release {
 	return &Release{Name: f.GetName(), Version: f.GetVersion(), SHA256: f.GetSha256(), Notes: f.GetNotes()}
 }
 
-// String returns the name and the version; "" for nil.
+// String returns the name and the version, or "" if r is nil.
 func (r *Release) String() string {
 	if r == nil {
 		return ""
@@ -36,11 +37,12 @@ func (r *Release) String() string {
 	return r.Name + " " + r.Version
 }
 
-// noteLines returns the lines of the notes that are not empty.
+// noteLines returns the non-empty lines of the release notes. It returns nil if r is nil.
 func (r *Release) noteLines() (out []string) {
 	if r == nil {
 		return nil
 	}
+
 	for line := range strings.SplitSeq(r.Notes, "\n") {
 		line = strings.TrimSpace(line)
 		if line != "" {
@@ -50,32 +52,39 @@ func (r *Release) noteLines() (out []string) {
 	return out
 }
 
-// VersionChange is how a rollout changes one ref.
+// VersionChange describes how a rollout changes one ref.
 type VersionChange struct {
-	Ref string       `json:"ref"`
-	To  ImageVersion `json:"to"`
+	Ref string `json:"ref"`
+	// To is the image that is promoted.
+	To ImageVersion `json:"to"`
+	// Now describes the images that the waves serve before the rollout, in the order of the waves.
 	Now []VersionNow `json:"now"`
 }
 
-// VersionNow is what some waves show of a ref.
+// VersionNow describes the image that some waves currently serve for a ref.
 type VersionNow struct {
-	Waves  []string     `json:"waves"`
+	Waves []string `json:"waves"`
+	// Groups is the number of groups in these waves that serve Image.
 	Groups uint32       `json:"groups"`
 	Image  ImageVersion `json:"image"`
-	// Tag is set if the ref is new there: the newest tag of the repository, which shows Image.
+	// Tag is set if the ref does not exist in these groups yet. It is then the newest tag of the repository,
+	// and Image is the image of that tag.
 	Tag string `json:"tag"`
-	// Backwards means that the promoted image is older.
+	// Backwards means that the promoted image is older than Image.
 	Backwards bool `json:"backwards"`
 }
 
-// ImageVersion describes an image. Digest is empty if there is none.
+// ImageVersion describes an image. Digest is empty if there is no image.
 type ImageVersion struct {
-	Digest   string     `json:"digest"`
-	Version  string     `json:"version"`
-	Revision string     `json:"revision"`
-	Created  *time.Time `json:"created,omitempty"`
+	Digest  string `json:"digest"`
+	Version string `json:"version"`
+	// Revision is the value of the image's label org.opencontainers.image.revision.
+	Revision string `json:"revision"`
+	// Created is when the image was built. It is nil if that is not known.
+	Created *time.Time `json:"created,omitempty"`
 }
 
+// versionsOf converts the changes that a rollout makes to its refs.
 func versionsOf(list []*adminv1.VersionChange) (out []VersionChange) {
 	imageOf := func(v *adminv1.ImageVersion) ImageVersion {
 		return ImageVersion{
@@ -85,6 +94,7 @@ func versionsOf(list []*adminv1.VersionChange) (out []VersionChange) {
 			Created:  timeOrNil(v.GetCreated()),
 		}
 	}
+
 	for _, c := range list {
 		change := VersionChange{Ref: c.GetRef(), To: imageOf(c.GetTo()), Now: []VersionNow{}}
 		for _, n := range c.GetNow() {
@@ -101,35 +111,42 @@ func versionsOf(list []*adminv1.VersionChange) (out []VersionChange) {
 	return out
 }
 
-// Same reports whether the waves show the promoted image already.
+// Same reports whether the waves already serve the promoted image under this ref.
 func (n VersionNow) Same(to ImageVersion) bool { return n.Tag == "" && n.Image.Digest == to.Digest }
 
-// text returns the version or else the digest, and the day of the build. beside is the image in the other column: if
-// both have the same version, the digests tell them apart.
+// text returns the version of the image, or its digest if it has no version, followed by the day of its build.
+// other is the image that is displayed next to it. If they are different images with the same version, the
+// digest is added to distinguish them.
 func (v ImageVersion) text(other ImageVersion) string {
 	if v.Digest == "" {
 		return "none"
 	}
+
 	digest := strings.TrimPrefix(digests.Short(v.Digest), "sha256:")
 	text := v.Version
 	if text == "" || v.Version == other.Version && v.Digest != other.Digest {
 		text = strings.TrimPrefix(text+" "+digest, " ")
 	}
+
 	if v.Created != nil {
 		text += ", " + v.Created.In(Zone).Format("2006-01-02")
 	}
 	return text
 }
 
-// ReleaseDiff is the document of `release diff`.
+// ReleaseDiff is the document of `release diff`, which compares a release file with the images that the waves
+// serve.
 type ReleaseDiff struct {
 	SchemaVersion int     `json:"schemaVersion"`
 	Release       Release `json:"release"`
-	Rollout       string  `json:"rollout,omitempty"` // that was started from this file; empty: none was
-	Phase         string  `json:"phase,omitempty"`   // of the rollout
-	Different     bool    `json:"different"`         // some wave shows another image
-	// ChangedSince has the refs whose images were replaced somewhere after the rollout. LeftOut has the groups that did not get
-	// the release.
+	// Rollout is the ID of the rollout that was started from this file. It is empty if none was started.
+	Rollout string `json:"rollout,omitempty"`
+	// Phase is the phase of that rollout.
+	Phase string `json:"phase,omitempty"`
+	// Different means that some wave serves another image than the file names.
+	Different bool `json:"different"`
+	// ChangedSince lists the refs whose images were replaced somewhere after the rollout. LeftOut lists the
+	// groups that did not get the release.
 	ChangedSince []string `json:"changedSince,omitempty"`
 	LeftOut      []string `json:"leftOut,omitempty"`
 
@@ -137,7 +154,7 @@ type ReleaseDiff struct {
 	Warnings []string        `json:"warnings"`
 }
 
-// ReleaseDiffOf converts the response to a dry run.
+// ReleaseDiffOf builds the document from a release file and the response to a dry run of its rollout.
 func ReleaseDiffOf(f *catalogv1.ReleaseFile, r *adminv1.StartRolloutResponse) ReleaseDiff {
 	doc := ReleaseDiff{
 		SchemaVersion: SchemaVersion,
@@ -146,10 +163,12 @@ func ReleaseDiffOf(f *catalogv1.ReleaseFile, r *adminv1.StartRolloutResponse) Re
 		Warnings:      []string{},
 	}
 	doc.Warnings = append(doc.Warnings, r.GetWarnings()...)
+
 	if r.GetExisting() {
 		doc.Rollout, doc.Phase = r.GetRollout().GetId(), r.GetRollout().GetPhase()
 		doc.LeftOut = LeftOut(r.GetRollout())
 	}
+
 	for _, c := range doc.Versions {
 		for _, n := range c.Now {
 			doc.Different = doc.Different || !n.Same(c.To)
@@ -168,8 +187,10 @@ func LeftOut(r *catalogv1.Rollout) (groups []string) {
 	return groups
 }
 
-// ChangedSince returns the refs of a successful rollout, the first of a response, for which some site should have another
-// image by now, although its group had the rollout's.
+// ChangedSince returns the refs whose images were replaced after a rollout. These are the refs for which some
+// site should serve another image by now, although its group had the image of the rollout.
+//
+// It uses the first rollout of the response, and returns nil unless that rollout has succeeded.
 func ChangedSince(r *adminv1.RolloutsResponse) (refs []string) {
 	if len(r.GetRollouts()) == 0 || r.GetRollouts()[0].GetPhase() != catalog.RolloutSucceeded {
 		return nil
@@ -186,25 +207,27 @@ func ChangedSince(r *adminv1.RolloutsResponse) (refs []string) {
 	return refs
 }
 
-// groupHadImage reports whether a group had an image of a rollout: it got the release, or showed the image before. i is the index of the
-// image among the items and the unchanged refs.
+// groupHadImage reports whether a group had an image of a rollout, because it got the release or already
+// served the image before. i is the index of the image in the rollout's items, followed by its unchanged refs.
 func groupHadImage(r *catalogv1.Rollout, group string, i int) bool {
 	if i >= len(r.GetItems()) { // only groups that joined later may lack it
 		return !slices.ContainsFunc(r.GetSteps(), func(s *catalogv1.RolloutStep) bool {
 			return catalog.TypedStep(s).GetJoined() == group
 		})
 	}
+
 	return slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
 		return g.GetGroup() == group && g.GetAttempts() > 0
 	})
 }
 
-// Text lists the versions that differ. Images that every wave has are only counted.
+// Text lists the versions that differ. It only counts the images that all waves already serve.
 func (d ReleaseDiff) Text(s Style) string {
 	head := "release " + s.paint(bold, Clean(d.Release.String()))
 	if d.Rollout != "" {
 		head += fmt.Sprintf(", rollout %s: %s", Clean(d.Rollout), s.paint(phaseColor(d.Phase), Clean(d.Phase)))
 	}
+
 	var changes []VersionChange
 	for _, c := range d.Versions {
 		for _, n := range c.Now {
@@ -214,10 +237,13 @@ func (d ReleaseDiff) Text(s Style) string {
 			}
 		}
 	}
+
 	text := head + "\n"
 	if len(changes) > 0 {
 		text += "\n" + versionsText(s, changes, "-o json")
 	}
+
+	// If the rollout has succeeded and images still differ, explain why.
 	if len(changes) > 0 && d.Phase == catalog.RolloutSucceeded {
 		reasons := ""
 		if len(d.LeftOut) > 0 {
@@ -228,13 +254,14 @@ func (d ReleaseDiff) Text(s Style) string {
 		}
 		text += "\n" + wrap(reasons+"To release the file again, run release apply with --again.", 0, textWidth)
 	}
+
 	if same := len(d.Versions) - len(changes); same > 0 {
 		text += fmt.Sprintf("\nNo difference: %s.\n", Plural(same, "image"))
 	}
 	return text + warningsText(s, d.Warnings)
 }
 
-// warningsText returns the warnings after an empty line.
+// warningsText returns an empty line followed by the warnings, or "" if there are none.
 func warningsText(s Style, warnings []string) string {
 	text := ""
 	for _, w := range warnings {

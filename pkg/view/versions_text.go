@@ -7,16 +7,20 @@ import (
 )
 
 const (
-	// foldRefsAbove is how many refs a preview lists one by one. If there are more, it combines those that change alike.
+	// foldRefsAbove is the number of refs that the preview of a promotion lists individually. If there are
+	// more, it combines the refs that change in the same way.
 	foldRefsAbove = 20
 	// fewRefs is how many refs of many a preview names before it describes the changes.
 	fewRefs = 5
 )
 
-// versionsText lists what each wave shows before and after the promotion. Waves that show the same share a row.
-// A row that names no wave is about all waves. If there are many refs, those that need attention come first, and
-// those that change in the same way share their rows. all is the option that lists every ref.
+// versionsText returns a table of the images that each wave serves before and after a promotion. Waves that
+// serve the same image share a row. A row that names no wave applies to all waves.
+//
+// If there are many refs, the refs that need attention come first, and refs that change in the same way share
+// their rows. showAllOption is the command-line option that lists every ref, for the hint below the table.
 func versionsText(s Style, list []VersionChange, showAllOption string) string {
+	// The refs in each set share their rows.
 	sets := make([][]VersionChange, 0, len(list))
 	if len(list) > foldRefsAbove && !s.All {
 		sets = foldVersions(list)
@@ -25,6 +29,7 @@ func versionsText(s Style, list []VersionChange, showAllOption string) string {
 			sets = append(sets, []VersionChange{c})
 		}
 	}
+
 	var rows [][]cell
 	omitted := 0
 	for i, refs := range sets {
@@ -32,6 +37,8 @@ func versionsText(s Style, list []VersionChange, showAllOption string) string {
 			omitted += len(refs)
 			continue
 		}
+
+		// The first row names the first ref of the set, and the second row counts the other refs.
 		setRows := versionRows(refs)
 		if n := len(refs) - 1; n > 0 {
 			if len(setRows) == 1 {
@@ -41,6 +48,7 @@ func versionsText(s Style, list []VersionChange, showAllOption string) string {
 		}
 		rows = append(rows, setRows...)
 	}
+
 	text := table(s, []string{"REF", "NOW", "THEN", "WAVES"}, rows)
 	switch {
 	case omitted > 0:
@@ -51,7 +59,8 @@ func versionsText(s Style, list []VersionChange, showAllOption string) string {
 	return text
 }
 
-// versionRows returns the rows about refs that change alike. Texts that differ between them are replaced.
+// versionRows returns the rows for a set of refs that change in the same way. The first row names the first
+// ref. Where the descriptions of their images differ, a row has only the common version, or "various images".
 func versionRows(refs []VersionChange) (rows [][]cell) {
 	first := refs[0]
 	for i, current := range first.Now {
@@ -65,6 +74,7 @@ func versionRows(refs []VersionChange) (rows [][]cell) {
 				then = cmp.Or(first.To.Version, "various images")
 			}
 		}
+
 		color := ""
 		switch {
 		case current.Same(first.To):
@@ -73,12 +83,14 @@ func versionRows(refs []VersionChange) (rows [][]cell) {
 			then += " (older)"
 			color = yellow
 		}
+
 		waves := ""
 		if len(first.Now) > 1 {
 			waves = shortList(current.Waves, 3)
 		}
 		rows = append(rows, []cell{plain(""), plain(now), {text: then, color: color}, plain(waves)})
 	}
+
 	if len(first.Now) == 0 {
 		rows = append(rows, []cell{plain(""), plain("in no group"), plain(first.To.text(ImageVersion{}))})
 	}
@@ -86,13 +98,15 @@ func versionRows(refs []VersionChange) (rows [][]cell) {
 	return rows
 }
 
-// texts describes what some waves show before and after the promotion.
+// texts describes the images that the waves serve before and after the promotion of the image to.
 func (n VersionNow) texts(to ImageVersion) (now, then string) {
 	now = n.Image.text(to)
 	then = to.text(n.Image)
 	if n.Same(to) {
 		then = "the same"
 	}
+
+	// If the ref is new, the current image belongs to another tag, so name that tag.
 	switch n.Tag {
 	case "":
 	case n.Image.Version: // the text begins with it
@@ -103,8 +117,8 @@ func (n VersionNow) texts(to ImageVersion) (now, then string) {
 	return now, then
 }
 
-// foldVersions combines refs that change alike: between the same versions, in the same waves. First come those that go back to an
-// older image, then new ones, and those that differ between waves; last those that don't change.
+// foldVersions divides refs into sets that change in the same way: between the same versions, and in the same
+// waves. The sets are sorted by VersionChange.rank.
 func foldVersions(list []VersionChange) (out [][]VersionChange) {
 	setIndex := map[string]int{}
 	for _, c := range list {
@@ -117,11 +131,12 @@ func foldVersions(list []VersionChange) (out [][]VersionChange) {
 		}
 		out[i] = append(out[i], c)
 	}
+
 	slices.SortStableFunc(out, func(a, b []VersionChange) int { return a[0].rank() - b[0].rank() })
 	return out
 }
 
-// foldKey returns a text that is equal for refs that change alike.
+// foldKey returns a key that is equal for refs that change in the same way.
 func (c VersionChange) foldKey() string {
 	key := fmt.Sprintf("%q", c.To.Version)
 	for _, n := range c.Now {
@@ -130,7 +145,8 @@ func (c VersionChange) foldKey() string {
 	return key
 }
 
-// rank orders changes by how much they need attention.
+// rank returns a lower number for a change that needs more attention. The order is: refs that go back to an
+// older image, new refs, refs that differ between waves, other refs that change, and refs that don't change.
 func (c VersionChange) rank() int {
 	anyWaves := func(f func(VersionNow) bool) bool { return slices.ContainsFunc(c.Now, f) }
 	switch {

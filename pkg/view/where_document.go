@@ -6,84 +6,104 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// Where is the document of `where`.
+// Where is the document of `where`. It describes the state of one ref at every site.
 type Where struct {
 	SchemaVersion int    `json:"schemaVersion"`
 	Ref           string `json:"ref"`
-	Revision      uint64 `json:"revision"`
-	Digest        string `json:"digest"`
-	// Held is the digest that waits for a promotion or a wave, if the group of the responding agent has
-	// another digest or none.
+	// Revision is the revision of the ref's record in the catalog. Digest is the image that the record names,
+	// or empty if the ref is deleted.
+	Revision uint64 `json:"revision"`
+	Digest   string `json:"digest"`
+	// Held is the digest that waits for a promotion or a wave. It is set if the group of the responding agent
+	// still has another digest, or none.
 	Held  string     `json:"held,omitempty"`
 	AsOf  *time.Time `json:"asOf,omitempty"`
 	Sites []Site     `json:"sites"`
-	// Unpublished are pushes of the ref to headquarters that are not published yet, newest first.
+
+	// Unpublished lists the pushes of the ref to headquarters that are not published yet, newest first.
 	Unpublished []Unpublished `json:"unpublished,omitempty"`
 	// Notes are additional explanations.
 	Notes []string `json:"notes,omitempty"`
 	Limits
-	// Unread registries of headquarters, as in a Tree.
+	// Unread lists the registries at headquarters whose newer pushes are not known, as in a Tree.
 	Unread []UnreadRegistry `json:"unread,omitempty"`
-	// Size of the image in bytes; absent if it is not known.
+
+	// Size is the size of the image in bytes, or 0 if it is not known.
 	Size int64 `json:"size,omitempty"`
-	// Purged are the digests of the images, if the ref was purged.
+	// Purged lists the digests of the purged images, if the ref was purged.
 	Purged []string `json:"purged,omitempty"`
-	// Tags are all tags of the repository, the newest first, if no tag was given. The rest of the document is then
-	// about the tag "latest", and empty if there is none.
+	// Tags lists all tags of the repository, newest first, if the request had no tag. The rest of the document
+	// then describes the tag "latest", and is empty if there is no such tag.
 	Tags []Image `json:"tags,omitempty"`
-	// Version and HeldVersion name Digest and Held, such as "2.5.0". They are absent if no other tag tells that.
+	// Version and HeldVersion are the versions of Digest and Held, such as "2.5.0". They are taken from other
+	// tags of the same image, and are empty if there is no such tag.
 	Version     string `json:"version,omitempty"`
 	HeldVersion string `json:"heldVersion,omitempty"`
-	// Running has the groups whose clusters report what they run.
+	// Running lists the groups whose clusters report which images they run.
 	Running []groupWorkloads `json:"running,omitempty"`
 }
 
 // Site is the state of one ref at one site.
 type Site struct {
-	Site        string     `json:"site"`
-	Group       string     `json:"group"`
-	State       string     `json:"state"`
-	Digest      string     `json:"digest"`
-	Want        string     `json:"want"`
-	Reason      string     `json:"reason"`
-	Since       *time.Time `json:"since"` // null if unknown, for example if the ref is delivered
+	Site  string `json:"site"`
+	Group string `json:"group"`
+	State string `json:"state"`
+	// Digest is the digest that the site serves, and Want is the digest that it should serve. Reason explains
+	// a difference.
+	Digest string `json:"digest"`
+	Want   string `json:"want"`
+	Reason string `json:"reason"`
+	// Since is when State began. It is nil if that is not known, for example if the ref is delivered.
+	Since       *time.Time `json:"since"`
 	BytesLeft   int64      `json:"bytesLeft"`
 	NextAttempt *time.Time `json:"nextAttempt,omitempty"`
-	Attempts    uint32     `json:"attempts"`
-	Cause       string     `json:"cause,omitempty"`
-	ExactCause  string     `json:"exactCause,omitempty"`
-	Summary     string     `json:"summary,omitempty"` // the cause in one sentence; reason has the full error
-	Mend        string     `json:"mend,omitempty"`
-	Held        string     `json:"held,omitempty"` // the digest that waits for a promotion or a wave there
+	// Attempts is the number of consecutive failed attempts.
+	Attempts uint32 `json:"attempts"`
+
+	// Cause is the fixed word for Reason. If the more precise ExactCause is set, Cause has the more general
+	// cause that earlier versions returned.
+	Cause      string `json:"cause,omitempty"`
+	ExactCause string `json:"exactCause,omitempty"`
+	// Summary describes the cause in one sentence, while Reason has the full error.
+	Summary string `json:"summary,omitempty"`
+	// Mend describes the fix.
+	Mend string `json:"mend,omitempty"`
+
+	// Held is the digest that waits for a promotion or a wave at this site.
+	Held string `json:"held,omitempty"`
 	// RegistryRef is the ref in the site's registry, if the repository has another name there.
 	RegistryRef string `json:"registryRef,omitempty"`
-	// Purge is the state of the purge at the site, if the ref was purged: see Purged.
+	// Purge is the state of the purge at the site, if the ref was purged. See the constant Purged for its
+	// values.
 	Purge string `json:"purge,omitempty"`
-	// Confirmed means that the site has just asked its registry for Digest, instead of a report from which it follows.
+	// Confirmed means that the site has just read Digest from its registry. Otherwise Digest is derived from
+	// the site's reports.
 	Confirmed bool `json:"confirmed,omitempty"`
-	// BytesReceived is what the site fetched for Digest, and BytesSaved how much more that would have been without
-	// deltas. Only a site that was asked has them.
+	// BytesReceived is how much the site fetched for Digest, and BytesSaved is how much more it would have
+	// fetched without deltas. They are set only if the site itself was asked.
 	BytesReceived int64 `json:"bytesReceived,omitempty"`
 	BytesSaved    int64 `json:"bytesSaved,omitempty"`
-	// Version names Digest, or else LastDigest, as in a Where.
+	// Version is the version of Digest, or of LastDigest if Digest is empty. See Where.Version.
 	Version string `json:"version,omitempty"`
-	// LastSeen is the time of the last report of a site that does not answer, and LastDigest what its tag showed then.
-	// Without LastDigest, the site did not have the tag, unless LastUnknown is set.
+
+	// LastSeen is the time of the last report from a site that does not answer, and LastDigest is the digest
+	// that its tag pointed to at that time. An empty LastDigest means that the site did not have the tag,
+	// unless LastUnknown is set.
 	LastSeen    *time.Time `json:"lastSeen,omitempty"`
 	LastDigest  string     `json:"lastDigest,omitempty"`
 	LastUnknown bool       `json:"lastUnknown,omitempty"`
-	// Sentences are the texts above, for translations.
+	// Sentences contains the texts above in a form that can be translated.
 	Sentences Sentences `json:"sentences,omitzero"`
 }
 
-// Pending is the document of /api/v1/pending.
+// Pending is the document of /api/v1/pending. It lists the refs that one site does not serve as it should.
 type Pending struct {
 	SchemaVersion int          `json:"schemaVersion"`
 	Site          string       `json:"site"`
 	Group         string       `json:"group"`
 	AsOf          *time.Time   `json:"asOf,omitempty"`
 	Refs          []PendingRef `json:"refs"`
-	// RefsTotal is the full number; Refs can be shorter.
+	// RefsTotal is the number of all pending refs. The list in Refs may be shortened.
 	RefsTotal uint64 `json:"refsTotal"`
 }
 
@@ -92,12 +112,14 @@ type Pending struct {
 type PendingRef struct {
 	Ref string `json:"ref"`
 	Site
-	Cause   string `json:"cause"` // present even if empty
+	// Cause, Summary and Mend hide the fields of Site, so that their keys are present in JSON even if they are
+	// empty.
+	Cause   string `json:"cause"`
 	Summary string `json:"summary"`
 	Mend    string `json:"mend"`
 }
 
-// WhereOf converts a response.
+// WhereOf converts a response to the document of `where`.
 func WhereOf(r *adminv1.WhereResponse) Where {
 	return Where{
 		SchemaVersion: SchemaVersion,
@@ -119,7 +141,7 @@ func WhereOf(r *adminv1.WhereResponse) Where {
 	}
 }
 
-// SitesOf converts the states of a ref.
+// SitesOf converts the states of a ref at several sites. The result is never nil.
 func SitesOf(refs []*adminv1.SiteRef) []Site {
 	sites := []Site{}
 	for _, s := range refs {
@@ -154,7 +176,7 @@ func SitesOf(refs []*adminv1.SiteRef) []Site {
 	return sites
 }
 
-// PendingOf converts a response.
+// PendingOf converts a response to the document of /api/v1/pending.
 func PendingOf(r *adminv1.PendingResponse) Pending {
 	doc := Pending{
 		SchemaVersion: SchemaVersion,
@@ -164,11 +186,13 @@ func PendingOf(r *adminv1.PendingResponse) Pending {
 		Refs:          []PendingRef{},
 		RefsTotal:     r.GetRefsTotal(),
 	}
+
 	for _, p := range r.GetRefs() {
 		condition := p.GetTrouble()
 		site := SitesOf([]*adminv1.SiteRef{p.GetAt()})[0]
 		site.ExactCause = condition.GetExactCause()
 		site.Sentences = sentencesOf(p.GetAt(), condition)
+
 		doc.Refs = append(doc.Refs, PendingRef{
 			Ref:     p.GetRef(),
 			Site:    site,

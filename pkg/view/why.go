@@ -12,83 +12,120 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// Why is the document of `why`.
+// Why is the document of `why`. It follows a ref on its route to one site, and explains why the ref is not
+// delivered there.
 type Why struct {
 	SchemaVersion int    `json:"schemaVersion"`
 	Ref           string `json:"ref"`
 	Site          string `json:"site"`
-	Digest        string `json:"digest"`
-	Revision      uint64 `json:"revision"`
-	State         string `json:"state"`
-	Answer        string `json:"answer"`
-	Cause         string `json:"cause"`
-	// ExactCause is set if Cause is the more general cause that earlier versions returned.
-	ExactCause string     `json:"exactCause,omitempty"`
-	Mend       string     `json:"mend"`
-	AsOf       *time.Time `json:"asOf,omitempty"`
-	Notes      []string   `json:"notes"`
-	Hops       []Hop      `json:"hops"`
-	// Unpublished are pushes of the ref to headquarters that are not published yet, newest first.
+	// Digest is the digest that the site should serve, and Revision is the revision of the record that it
+	// should have.
+	Digest   string `json:"digest"`
+	Revision uint64 `json:"revision"`
+
+	State string `json:"state"`
+	// Answer is the explanation in one sentence.
+	Answer string `json:"answer"`
+	// Cause is the fixed word for the problem. It is empty if there is no problem.
+	Cause string `json:"cause"`
+	// ExactCause is a more precise cause. If it is set, Cause has the more general cause that earlier versions
+	// returned.
+	ExactCause string `json:"exactCause,omitempty"`
+	// Mend describes the fix. It is empty if there is nothing to do.
+	Mend string `json:"mend"`
+
+	AsOf  *time.Time `json:"asOf,omitempty"`
+	Notes []string   `json:"notes"`
+	// Hops lists the groups on the route, from the top down. The last hop is the site.
+	Hops []Hop `json:"hops"`
+	// Unpublished lists the pushes of the ref to headquarters that are not published yet, newest first.
 	Unpublished []Unpublished `json:"unpublished,omitempty"`
-	// Version names Digest, as in a Where.
+	// Version is the version of Digest. See Where.Version.
 	Version string `json:"version,omitempty"`
-	// Sentences are the texts above, for translations.
+	// Sentences contains the texts above in a form that can be translated.
 	Sentences Sentences `json:"sentences,omitzero"`
 }
 
-// Hop is a group on the route, or at its end the site.
+// Hop is a group on the route of a ref. The last hop is the site that the request names.
 type Hop struct {
-	Group         string     `json:"group"`
-	Root          string     `json:"root"`
+	Group string `json:"group"`
+	// Root is the site that leads the group.
+	Root string `json:"root"`
+	// Parent is the group to which this group is attached. DetachedSince is set while it is attached to no
+	// parent.
 	Parent        string     `json:"parent"`
 	DetachedSince *time.Time `json:"detachedSince,omitempty"`
-	Link          string     `json:"link"`
-	Carrier       string     `json:"carrier"`
-	Site          string     `json:"site"`
-	Registry      string     `json:"registry"`
-	State         string     `json:"state"`
-	Revision      uint64     `json:"revision"`
-	Want          uint64     `json:"want"`
-	Digest        string     `json:"digest"`
-	Reason        string     `json:"reason"`
-	Cause         string     `json:"cause"`
-	ExactCause    string     `json:"exactCause,omitempty"`
-	Mend          string     `json:"mend"`
-	Status        uint32     `json:"status"`
-	Code          string     `json:"code"`
-	Message       string     `json:"message"`
-	Since         *time.Time `json:"since"`
-	Source        string     `json:"source"`
-	Blob          string     `json:"blob"`
-	// DeltaStep is "base", "make" or "rebuild" while the blob waits for the work on a delta.
-	DeltaStep   string     `json:"deltaStep,omitempty"`
-	BytesDone   int64      `json:"bytesDone"`
-	BytesTotal  int64      `json:"bytesTotal"`
-	BytesLeft   int64      `json:"bytesLeft"`
-	Rate        int64      `json:"rate"`
+	// Link describes a problem with the connection to the parent, if one is known.
+	Link string `json:"link"`
+	// Carrier is the member that fetches content from the parent group.
+	Carrier string `json:"carrier"`
+
+	// Site is the member whose state of the ref the hop describes, and Registry is the address of its
+	// registry.
+	Site     string `json:"site"`
+	Registry string `json:"registry"`
+	State    string `json:"state"`
+	// Revision is the latest revision of the catalog that the group has. Want is the revision of the ref's
+	// record, which the group has to reach.
+	Revision uint64 `json:"revision"`
+	Want     uint64 `json:"want"`
+	// Digest is the digest that the site serves.
+	Digest string `json:"digest"`
+
+	// Reason explains why the ref is not delivered. Cause, ExactCause and Mend are as in Why.
+	Reason     string `json:"reason"`
+	Cause      string `json:"cause"`
+	ExactCause string `json:"exactCause,omitempty"`
+	Mend       string `json:"mend"`
+	// Status, Code and Message are the HTTP status, the error code and the message with which the registry
+	// answered.
+	Status  uint32 `json:"status"`
+	Code    string `json:"code"`
+	Message string `json:"message"`
+	// Since is when State began.
+	Since *time.Time `json:"since"`
+
+	// Source is the site that sends Blob, which is the digest of the blob that the site waits for.
+	Source string `json:"source"`
+	Blob   string `json:"blob"`
+	// DeltaStep is "base", "make" or "rebuild" while the blob waits for that step of the work on a delta.
+	DeltaStep string `json:"deltaStep,omitempty"`
+	// BytesDone, BytesTotal and Rate describe the transfer of Blob. BytesLeft is how much the site still has
+	// to fetch for the whole ref.
+	BytesDone  int64 `json:"bytesDone"`
+	BytesTotal int64 `json:"bytesTotal"`
+	BytesLeft  int64 `json:"bytesLeft"`
+	Rate       int64 `json:"rate"`
+
+	// Attempts is the number of consecutive failed attempts.
 	Attempts    uint32     `json:"attempts"`
 	NextAttempt *time.Time `json:"nextAttempt,omitempty"`
 	LastContact *time.Time `json:"lastContact,omitempty"`
-	Live        bool       `json:"live"`
-	Away        string     `json:"away"`
-	Receipt     *Receipt   `json:"receipt,omitempty"`
-	Summary     string     `json:"summary"`
+	// Live means that the hop has answered just now. Otherwise the fields are from its report at LastContact,
+	// and Away may explain why it could not be asked.
+	Live bool   `json:"live"`
+	Away string `json:"away"`
+
+	Receipt *Receipt `json:"receipt,omitempty"`
+	// Summary describes the cause in words.
+	Summary string `json:"summary"`
 	// BlobSince is when the blob was requested.
 	BlobSince *time.Time `json:"blobSince,omitempty"`
-	// Sentences are the texts above, for translations.
+	// Sentences contains the texts above in a form that can be translated.
 	Sentences Sentences `json:"sentences,omitzero"`
 }
 
 // Receipt describes the delivery of a ref to a site.
 type Receipt struct {
-	At      *time.Time `json:"at,omitempty"`
-	Bytes   int64      `json:"bytes"`
-	Sources []string   `json:"sources"`
-	// BytesSaved is how many more bytes it would have been without deltas.
+	At *time.Time `json:"at,omitempty"`
+	// Bytes is how much the site fetched from other sites, and Sources lists these sites.
+	Bytes   int64    `json:"bytes"`
+	Sources []string `json:"sources"`
+	// BytesSaved is how many more bytes the site would have fetched without deltas.
 	BytesSaved int64 `json:"bytesSaved,omitempty"`
 }
 
-// WhyOf converts a response.
+// WhyOf converts a response to the document of `why`.
 func WhyOf(r *adminv1.WhyResponse) Why {
 	doc := Why{
 		SchemaVersion: SchemaVersion,
@@ -111,6 +148,7 @@ func WhyOf(r *adminv1.WhyResponse) Why {
 			Mend:   sentenceOf(r.GetMend(), r.GetMendSentence()),
 		},
 	}
+
 	for _, h := range r.GetHops() {
 		doc.Hops = append(doc.Hops, hopOf(h))
 	}
@@ -157,6 +195,7 @@ func hopOf(h *adminv1.WhyHop) Hop {
 		Away:          h.GetAway(),
 		Sentences:     sentencesOf(h, condition),
 	}
+
 	if r := h.GetReceipt(); r != nil {
 		doc.Receipt = &Receipt{
 			At:         timeOrNil(r.GetAt()),
@@ -168,13 +207,14 @@ func hopOf(h *adminv1.WhyHop) Hop {
 	return doc
 }
 
-// Text returns the answer, the route from the top, and what to do.
+// Text returns the answer, the route from the top down, the notes and the fix.
 func (w Why) Text(s Style) string {
 	var b strings.Builder
 	b.WriteString(s.paint(bold, Clean(w.Answer)) + "\n\n")
 	for i, h := range w.Hops {
 		h.write(&b, s, w.AsOf, i == len(w.Hops)-1)
 	}
+
 	for _, n := range w.Notes {
 		b.WriteString("\n" + Clean(n) + "\n")
 	}
@@ -184,7 +224,8 @@ func (w Why) Text(s Style) string {
 	return b.String()
 }
 
-// write writes a line for the hop, and its details below.
+// write writes a line for the hop to b, followed by its details. isLast means that the hop is the end of the
+// route.
 func (h Hop) write(b *strings.Builder, s Style, now *time.Time, isLast bool) {
 	name := h.Group
 	if h.Site != "" {
@@ -194,6 +235,7 @@ func (h Hop) write(b *strings.Builder, s Style, now *time.Time, isLast bool) {
 	if h.Revision >= h.Want {
 		revision = "revision " + count(h.Revision)
 	}
+
 	mark := "·"
 	color := stateColor(h.State)
 	switch states.Ref(h.State) {
@@ -206,17 +248,21 @@ func (h Hop) write(b *strings.Builder, s Style, now *time.Time, isLast bool) {
 	case states.Held:
 		mark = "⏸"
 	}
+
 	fmt.Fprintf(b, "%s %s  %s  %s\n", s.paint(color, mark), s.paint(bold, Clean(name)), s.paint(color, Clean(h.State)), revision)
 	for _, line := range h.details(now, isLast) {
 		b.WriteString("    " + Clean(line) + "\n")
 	}
 }
 
-// isOnlySilent reports whether the only problem of the hop is that it doesn't respond, which Away says.
+// isOnlySilent reports whether the only problem of the hop is that it does not respond. Away already describes
+// that problem.
 func (h Hop) isOnlySilent() bool {
 	return h.Away != "" && (h.Cause == cause.Unreachable || h.Cause == cause.Unheard)
 }
 
+// details returns the lines that are displayed below the line of the hop. Only the last hop displays its
+// receipt.
 func (h Hop) details(now *time.Time, isLast bool) (lines []string) {
 	add := func(format string, args ...any) { lines = append(lines, fmt.Sprintf(format, args...)) }
 	var group []string
@@ -248,12 +294,14 @@ func (h Hop) details(now *time.Time, isLast bool) (lines []string) {
 	if h.Away != "" {
 		add("no response: %s", h.Away)
 	}
+
 	if r := h.Receipt; r != nil && isLast {
 		add("delivered %s, %s%s", ago(now, r.At), Bytes(r.Bytes), sourcesText(r.Sources))
 		if r.BytesSaved > 0 {
 			add("deltas saved %s", Bytes(r.BytesSaved))
 		}
 	}
+
 	if states.Ref(h.State) != states.Delivered && h.Summary != "" && !h.isOnlySilent() {
 		add("%s", h.Summary)
 	}
@@ -264,6 +312,7 @@ func (h Hop) details(now *time.Time, isLast bool) (lines []string) {
 		x := Site{Attempts: h.Attempts, NextAttempt: h.NextAttempt}
 		add("%s, since %s", x.reasonText(now), cmp.Or(ago(now, h.Since), "an unknown time"))
 	}
+
 	if h.Blob != "" {
 		line := fmt.Sprintf("blob %s: %s of %s", digests.Short(h.Blob), Bytes(h.BytesDone), Bytes(h.BytesTotal))
 		if h.Source != "" {
@@ -286,9 +335,11 @@ func (h Hop) details(now *time.Time, isLast bool) (lines []string) {
 	return lines
 }
 
-// blobRequestGrace is how long a requested blob can have no data without a remark.
+// blobRequestGrace is how long a blob without data is described as "just requested" instead of "no data
+// received".
 const blobRequestGrace = 5 * time.Second
 
+// sourcesText returns " from " followed by the sources, or "" if there are none.
 func sourcesText(sources []string) string {
 	if len(sources) == 0 {
 		return ""
