@@ -100,7 +100,7 @@ func TopOf(r *adminv1.TopResponse) Top {
 	})
 
 	for _, a := range r.GetAbsent() {
-		doc.Absent = append(doc.Absent, Absent{a.GetGroup(), a.GetSite(), a.GetReason()})
+		doc.Absent = append(doc.Absent, Absent{Group: a.GetGroup(), Site: a.GetSite(), Reason: a.GetReason()})
 	}
 
 	doc.computeLinks()
@@ -128,7 +128,10 @@ func (d *Top) computeLinks() {
 		link.BytesLeft += max(0, t.BytesTotal-t.BytesDone)
 		link.Rate += t.Rate
 	}
-	slices.SortFunc(d.Links, func(x, y Link) int { return cmp.Or(strings.Compare(x.To, y.To), strings.Compare(x.From, y.From)) })
+
+	slices.SortFunc(d.Links, func(x, y Link) int {
+		return cmp.Or(strings.Compare(x.To, y.To), strings.Compare(x.From, y.From))
+	})
 }
 
 // Text returns a table of the links and a table of the transfers, and names the agents that did not respond.
@@ -142,9 +145,13 @@ func (d Top) Text(s Style) string {
 	default:
 		var rows [][]cell
 		for _, l := range d.Links {
-			rows = append(rows, []cell{plain(cmp.Or(l.From, "?") + " → " + l.To),
-				number(count(uint64(l.Transfers))), number(cmp.Or(rate(l.Rate), "0 B/s")),
-				number(bytesText(l.BytesLeft)), number(timeLeftText(l.BytesLeft, l.Rate))})
+			rows = append(rows, []cell{
+				plain(cmp.Or(l.From, "?") + " → " + l.To),
+				number(count(uint64(l.Transfers))),
+				number(cmp.Or(rate(l.Rate), "0 B/s")),
+				number(bytesText(l.BytesLeft)),
+				number(timeLeftText(l.BytesLeft, l.Rate)),
+			})
 		}
 		if len(rows) > 0 {
 			b.WriteString(table(s, []string{"LINK", "BLOBS", "RATE", "BYTES LEFT", "ETA"}, rows) + "\n")
@@ -154,7 +161,8 @@ func (d Top) Text(s Style) string {
 		for _, t := range d.Transfers {
 			rows = append(rows, t.row(d.AsOf))
 		}
-		b.WriteString(table(s, []string{"SITE", "FROM", "REF", "BLOB", "DONE", "OF", "PIECES", "RATE", "FOR", "STATE"}, rows))
+		head := []string{"SITE", "FROM", "REF", "BLOB", "DONE", "OF", "PIECES", "RATE", "FOR", "STATE"}
+		b.WriteString(table(s, head, rows))
 	}
 
 	if d.LeftOut > 0 {
@@ -182,9 +190,16 @@ func (t Transfer) row(now *time.Time) []cell {
 
 	done := fmt.Sprintf("%d%%", 100*t.BytesDone/max(t.BytesTotal, 1))
 	return []cell{
-		plain(t.Site), plain(t.From), plain(t.Ref), plain(digests.Short(t.Blob)), number(done),
-		number(Bytes(t.BytesTotal)), number(count(t.PiecesDone) + "/" + count(t.Pieces)),
-		number(rate(t.Rate)), number(elapsed(now, t.Since)), stateText,
+		plain(t.Site),
+		plain(t.From),
+		plain(t.Ref),
+		plain(digests.Short(t.Blob)),
+		number(done),
+		number(Bytes(t.BytesTotal)),
+		number(count(t.PiecesDone) + "/" + count(t.Pieces)),
+		number(rate(t.Rate)),
+		number(elapsed(now, t.Since)),
+		stateText,
 	}
 }
 
@@ -193,5 +208,8 @@ func timeLeftText(bytesLeft, bytesPerSecond int64) string {
 	if bytesLeft <= 0 || bytesPerSecond <= 0 {
 		return ""
 	}
-	return span(time.Duration(min(float64(bytesLeft)/float64(bytesPerSecond), 1e9)) * time.Second)
+
+	const maxSeconds = 1e9 // This limit keeps the Duration from overflowing.
+	seconds := min(float64(bytesLeft)/float64(bytesPerSecond), maxSeconds)
+	return span(time.Duration(seconds) * time.Second)
 }

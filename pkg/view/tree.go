@@ -31,9 +31,15 @@ func (t Tree) Text(s Style) string { return Picture{Tree: t}.Text(s) }
 // Text returns the table of groups and sites, followed by the fixes for their problems, a summary and
 // warnings.
 func (p Picture) Text(s Style) string {
-	return p.table(s) + p.todos().text(s, maxTodos) + "\n" +
-		p.Summary() + "\n" + unpublishedSummary(s, p.Unpublished, p.UnpublishedTotal) +
-		p.existingImagesText() + p.openRegistriesText(s) + p.faultsText(s) + p.Limits.text(s, p.AsOf) + unreadText(s, p.Unread, p.AsOf)
+	return p.table(s) +
+		p.todos().text(s, maxTodos) + "\n" +
+		p.Summary() + "\n" +
+		unpublishedSummary(s, p.Unpublished, p.UnpublishedTotal) +
+		p.existingImagesText() +
+		p.openRegistriesText(s) +
+		p.faultsText(s) +
+		p.Limits.text(s, p.AsOf) +
+		unreadText(s, p.Unread, p.AsOf)
 }
 
 // todos returns the fixes for the problems in the tree, and for the reasons why sites wait.
@@ -42,18 +48,21 @@ func (p Picture) todos() *todos {
 	for _, prob := range p.Problems() {
 		kind := problem.KindOf(prob.Cause)
 		isNotice := kind.StatusHasFix && kind.Severity != problem.Error
-		needsSummary := prob.Subject.Site == "" || isNotice // no row may show it
+		// The table may have no row that describes such a problem, so its summary is printed before its fix.
+		needsSummary := prob.Subject.Site == "" || isNotice
+
 		switch {
 		case prob.State != "":
 			out.add(prob.Subject.name(), prob.Fix)
 		case kind.NotInTree:
+			// The problem does not concern delivery, so the tree leaves it out.
 		case prob.concernsOnlyAffected():
 			for _, group := range prob.Affected {
 				out.add(group, prob.Summary+"; "+prob.Fix)
 			}
 		case needsSummary && prob.Fix != "":
 			out.add(prob.Subject.name(), prob.Summary+"; "+prob.Fix)
-		case prob.Severity != SeverityDecision: // decisions have paragraphs of their own
+		case prob.Severity != SeverityDecision: // Decisions are printed in paragraphs of their own.
 			out.add(prob.Subject.name(), prob.Fix)
 		}
 	}
@@ -61,7 +70,8 @@ func (p Picture) todos() *todos {
 	// A site may report a fix without having a problem, for example while it waits.
 	for _, g := range p.Groups {
 		for _, m := range g.Members {
-			if listed := slices.Contains(out.subjectsByFix[m.Mend], Clean(m.Site)); !listed && !states.Site(m.State).Silent() {
+			isListed := slices.Contains(out.subjectsByFix[m.Mend], Clean(m.Site))
+			if !isListed && !states.Site(m.State).Silent() {
 				out.add(m.Site, m.Mend)
 			}
 		}
@@ -88,7 +98,9 @@ func (p Picture) table(s Style) string {
 	if !p.Wide {
 		head, rows = dropOptionalColumns(s.Width, head, rows)
 	}
-	return table(s, head, rows) + foldedText("hidden group", slices.Repeat([]string{"healthy"}, hiddenHealthy), false)
+
+	hiddenStates := slices.Repeat([]string{"healthy"}, hiddenHealthy)
+	return table(s, head, rows) + foldedText("hidden group", hiddenStates, false)
 }
 
 // problemsFirst returns a copy of p that hides healthy subtrees, and in which the groups on the path to a
@@ -104,7 +116,8 @@ func (p Picture) problemsFirst() (_ Picture, hiddenHealthy int) {
 		}
 
 		concerns[placed.group.Group] = concernNone
-		if !p.Unhealthy && placed.depth > 0 && (p.Depth == 0 || placed.depth < p.Depth) {
+		isWithinDepth := p.Depth == 0 || placed.depth < p.Depth
+		if !p.Unhealthy && placed.depth > 0 && isWithinDepth {
 			hiddenHealthy++
 		}
 	}
@@ -128,14 +141,17 @@ func (p Picture) rows() (rows [][]cell) {
 	}
 
 	for i := 0; i < len(all); {
-		at, end := all[i], subtreeEnd(all, i)
-		hide := p.Depth > 0 && at.depth >= p.Depth || (p.Fold || p.Unhealthy) && at.depth > 0 && p.allHealthy(all[i:end])
-		if folded.groups > 0 && (!hide || folded.depth != at.depth) {
+		placed := all[i]
+		end := subtreeEnd(all, i)
+		hide := p.hidesSubtree(all[i:end])
+
+		continuesFold := hide && folded.depth == placed.depth
+		if folded.groups > 0 && !continuesFold {
 			flush()
 		}
 
 		if hide {
-			folded.depth = at.depth
+			folded.depth = placed.depth
 			for _, x := range all[i:end] {
 				folded.addGroup(x.group)
 			}
@@ -143,13 +159,13 @@ func (p Picture) rows() (rows [][]cell) {
 			continue
 		}
 
-		rows = append(rows, p.groupRow(at))
-		healthySites := foldedGroups{depth: at.depth + 1} // the hidden sites of a group that is shown
-		for _, m := range at.group.Members {
+		rows = append(rows, p.groupRow(placed))
+		healthySites := foldedGroups{depth: placed.depth + 1} // The option Unhealthy hides these sites.
+		for _, m := range placed.group.Members {
 			if p.Unhealthy && problem.SiteIsHealthy(m.facts(), p.AsOf) {
 				healthySites.addSite(m)
 			} else {
-				rows = append(rows, p.memberRow(at, m))
+				rows = append(rows, p.memberRow(placed, m))
 			}
 		}
 		if healthySites.sites > 0 {
@@ -160,6 +176,18 @@ func (p Picture) rows() (rows [][]cell) {
 
 	flush()
 	return rows
+}
+
+// hidesSubtree reports whether the options hide a subtree, which is given as its top group followed by all groups below
+// it. A group at the top level is never hidden.
+func (p Picture) hidesSubtree(subtree []placedGroup) bool {
+	depth := subtree[0].depth
+	if p.Depth > 0 && depth >= p.Depth {
+		return true
+	}
+
+	hidesHealthy := p.Fold || p.Unhealthy
+	return hidesHealthy && depth > 0 && p.allHealthy(subtree)
 }
 
 // subtreeEnd returns the index after the last group below all[i], so that all[i:end] is the subtree of that
@@ -174,17 +202,24 @@ func subtreeEnd(all []placedGroup, i int) int {
 
 // allHealthy reports whether all of the groups and their sites are healthy.
 func (p Picture) allHealthy(groups []placedGroup) bool {
-	return !slices.ContainsFunc(groups, func(x placedGroup) bool { return !problem.GroupIsHealthy(x.group.facts(), p.AsOf) })
+	isUnhealthy := func(x placedGroup) bool { return !problem.GroupIsHealthy(x.group.facts(), p.AsOf) }
+	return !slices.ContainsFunc(groups, isUnhealthy)
 }
 
 // foldedGroups collects the numbers for a summary row, which stands for hidden groups or for the hidden sites
 // of one group.
 type foldedGroups struct {
-	depth, groups, sites int
-	bytesLeft            int64 // in bytes
-	accepted             acceptedTags
-	stateOrder           []string
-	sitesByState         map[string]int
+	// depth is the level to which the row is indented.
+	depth int
+
+	groups    int
+	sites     int
+	bytesLeft int64
+	accepted  acceptedTags
+
+	// stateOrder has the keys of sitesByState in the order of their first appearance.
+	stateOrder   []string
+	sitesByState map[string]int
 }
 
 func (f *foldedGroups) addGroup(g Group) {
@@ -244,12 +279,13 @@ func (f *foldedGroups) text() string {
 func (p Picture) groupRow(at placedGroup) []cell {
 	group := at.group
 	name := nonEmptyJoin(group.Group, " ", group.DisplayName)
-	if up := parentPath(group.Group); group.Parent != "" && group.Parent != up {
+	if pathParent := parentPath(group.Group); group.Parent != "" && group.Parent != pathParent {
 		name += " (attached to " + group.Parent + ")"
 	}
 
 	groupState := state(group.State)
-	if group.Worst != "" && group.Worst != group.State && group.WorstAt != group.Group {
+	isWorseBelow := group.Worst != "" && group.Worst != group.State && group.WorstAt != group.Group
+	if isWorseBelow {
 		groupState = cell{text: group.State + ", below: " + group.Worst, color: stateColor(group.Worst)}
 	}
 
@@ -261,14 +297,23 @@ func (p Picture) groupRow(at placedGroup) []cell {
 	}
 
 	row := []cell{
-		{text: strings.Repeat("  ", at.depth) + name, color: bold}, groupState, number(revision), number(lag),
-		plain(""), number(bytesText(group.BytesLeft)), plain(""), number(etaText(group.EtaSeconds)),
+		{text: strings.Repeat("  ", at.depth) + name, color: bold},
+		groupState,
+		number(revision),
+		number(lag),
+		plain(""), // REFS LEFT
+		number(bytesText(group.BytesLeft)),
+		plain(""), // RATE
+		number(etaText(group.EtaSeconds)),
 	}
 	if p.Wide {
 		row = append(row, plain(""), plain(""), plain(""), plain(""))
 	}
-	reason := group.reasonWithoutMember()                                // that of a site is in its row
-	if states.Site(group.State) == states.Unreachable && group.Answers { // a group has the state of its worst site
+
+	// The reason of a site is displayed in the row of that site.
+	reason := group.reasonWithoutMember()
+	// A group has the state of its worst site, so it can be unreachable although its leader answers.
+	if states.Site(group.State) == states.Unreachable && group.Answers {
 		reason = nonEmptyJoin("root "+group.Root+" answers", "; ", reason)
 	}
 	return append(row, plain(ago(p.AsOf, group.LastContact)), plain(reason))
@@ -306,11 +351,18 @@ func (p Picture) memberRow(at placedGroup, m Member) []cell {
 	}
 
 	row := []cell{
-		plain(strings.Repeat("  ", at.depth+1) + name), state(m.State), number(revision), number(lag), number(nonzero(m.Pending)),
-		number(bytesText(m.BytesLeft)), number(rate(m.Rate)), number(etaText(m.EtaSeconds)),
+		plain(strings.Repeat("  ", at.depth+1) + name),
+		state(m.State),
+		number(revision),
+		number(lag),
+		number(nonzero(m.Pending)),
+		number(bytesText(m.BytesLeft)),
+		number(rate(m.Rate)),
+		number(etaText(m.EtaSeconds)),
 	}
 	if p.Wide {
-		row = append(row, plain(m.Registry), plain(disksText(m)), plain(untilText(p.AsOf, m.CertificateExpires)), plain(m.Version))
+		certificate := untilText(p.AsOf, m.CertificateExpires)
+		row = append(row, plain(m.Registry), plain(disksText(m)), plain(certificate), plain(m.Version))
 	}
 
 	remarks := m.remarks(p.AsOf)
@@ -337,7 +389,7 @@ type acceptedTags struct{ missing, changed uint64 }
 
 // plus returns the sum of a and the accepted tags of a site.
 func (a acceptedTags) plus(m Member) acceptedTags {
-	return acceptedTags{a.missing + m.AcceptedMissing, a.changed + m.AcceptedChanged}
+	return acceptedTags{missing: a.missing + m.AcceptedMissing, changed: a.changed + m.AcceptedChanged}
 }
 
 // text describes the accepted tags. The result is a slice, so that callers can append it to a list: it has one
@@ -363,8 +415,10 @@ func (m Member) remarks(now *time.Time) []string {
 	var warnings []string
 	reasons := nonEmpty(m.Reason)
 	for _, p := range problem.OfSite(m.facts(), "", now) {
-		switch summary := p.Summary.GetText(); {
-		case summary == m.Reason, p.Severity == problem.Decision: // decisions are below the table
+		summary := p.Summary.GetText()
+		switch {
+		case summary == m.Reason, p.Severity == problem.Decision:
+			// The reason is already in the list, and decisions are printed below the table.
 		case p.State == "":
 			warnings = append(warnings, summary)
 		default:
@@ -403,12 +457,22 @@ func untilText(now, then *time.Time) string {
 	return "expires in " + span(then.Sub(*now))
 }
 
+// maxDurationSeconds limits a number of seconds to half of what a Duration can hold, so that the conversion can't
+// overflow.
+const maxDurationSeconds = math.MaxInt64 / 2e9
+
+// secondsText formats a number of seconds as a duration.
+func secondsText(seconds float64) string {
+	return span(time.Duration(min(seconds, maxDurationSeconds) * float64(time.Second)))
+}
+
 // lagText returns the number of revisions by which a group or a site is behind, followed by the lag in time. A
 // time below one second is displayed only if revisions are missing.
 func lagText(lag uint64, seconds float64) string {
 	text := count(lag)
-	if seconds >= 1 || lag > 0 && seconds > 0 {
-		text += " (" + span(time.Duration(min(seconds, math.MaxInt64/2e9)*float64(time.Second))) + ")"
+	isBehind := lag > 0 && seconds > 0
+	if seconds >= 1 || isBehind {
+		text += " (" + secondsText(seconds) + ")"
 	}
 	return text
 }
@@ -418,7 +482,7 @@ func etaText(seconds float64) string {
 	if seconds <= 0 {
 		return ""
 	}
-	return span(time.Duration(min(seconds, math.MaxInt64/2e9) * float64(time.Second)))
+	return secondsText(seconds)
 }
 
 // nonEmpty returns a slice that contains s, or nil if s is empty.
@@ -481,7 +545,8 @@ func (t Tree) arrange() []placedGroup {
 	for _, g := range t.Groups {
 		parent := g.Parent
 		if parent == "" && !g.Answers {
-			parent = parentPath(g.Group) // it may still be attached, but its root doesn't respond
+			// The group may still be attached, but its leader does not respond and so can't report the parent.
+			parent = parentPath(g.Group)
 		}
 		if parent == "" || !known[parent] || parent == g.Group {
 			tops = append(tops, g)
@@ -498,7 +563,7 @@ func (t Tree) arrange() []placedGroup {
 			return
 		}
 		seen[g.Group] = true
-		out = append(out, placedGroup{g, depth})
+		out = append(out, placedGroup{group: g, depth: depth})
 		for _, child := range children[g.Group] {
 			walk(child, depth+1)
 		}

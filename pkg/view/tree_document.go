@@ -255,105 +255,118 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 	}
 	t.Unpublished = unpublishedOf(r.GetUnpublished())
 	t.UnpublishedTotal = r.GetUnpublishedTotal()
+
 	for _, g := range r.GetGroups() {
-		doc := Group{
-			Group:             g.GetGroup(),
-			Parent:            g.GetParent(),
-			Tier:              g.GetTier(),
-			Root:              g.GetRoot(),
-			Term:              g.GetTerm(),
-			State:             g.GetState(),
-			Revision:          g.GetRevision(),
-			Lag:               g.GetLag(),
-			LagSeconds:        finiteOrZero(g.GetLagSeconds()),
-			Reason:            g.GetReason(),
-			ownReason:         g.OwnReason,
-			Carrier:           g.GetCarrier(),
-			Labels:            g.GetLabels(),
-			LastContact:       timeOrNil(g.GetLastContact()),
-			Members:           []Member{},
-			Worst:             g.GetWorst(),
-			WorstAt:           g.GetWorstAt(),
-			BytesLeft:         g.GetBytesLeft(),
-			EtaSeconds:        finiteOrZero(g.GetEtaSeconds()),
-			DetachedSince:     timeOrNil(g.GetDetachedSince()),
-			Answers:           g.GetAnswers(),
-			DisplayName:       g.GetDisplayName(),
-			Sentences:         groupSentences(g),
-			OpenProjects:      g.GetOpenProjects(),
-			MixedProjects:     mixedProjectsOf(g),
-			MixedSettings:     mixedSettingsOf(g),
-			LostTags:          lostTagsOf(g),
-			Robots:            robotsOf(g),
-			IgnoredLogins:     g.GetIgnoredLogins(),
-			UnlistedProjects:  g.GetUnlistedProjects(),
-			MissedImages:      g.GetMissedImages(),
-			OnDemand:          g.GetOnDemand(),
-			NoFallback:        g.GetNoFallback(),
-			Causes:            otherCausesOf(g.GetTroubles()),
-			MayBeOfflineUntil: timeOrNil(g.GetMayBeOfflineUntil()),
-		}
-		if doc.Labels == nil {
-			doc.Labels = map[string]string{}
-		}
-		if f := g.GetFreeze(); f != nil {
-			doc.Freeze = &GroupFreeze{
-				Reason: f.GetReason(),
-				By:     f.GetBy(),
-				Since:  timeOrNil(f.GetSince()),
-				Until:  timeOrNil(f.GetUntil()),
-			}
-		}
-		for _, m := range g.GetMembers() {
-			doc.Members = append(doc.Members, Member{
-				Site:                  m.GetSite(),
-				State:                 m.GetState(),
-				Reason:                m.GetReason(),
-				Version:               m.GetVersion(),
-				Registry:              m.GetRegistry(),
-				RegistryType:          m.GetRegistryType(),
-				Revision:              m.GetRevision(),
-				Lag:                   m.GetLag(),
-				LagSeconds:            finiteOrZero(m.GetLagSeconds()),
-				Pending:               m.GetPending(),
-				BytesLeft:             m.GetBytesLeft(),
-				Rate:                  m.GetRate(),
-				EtaSeconds:            finiteOrZero(m.GetEtaSeconds()),
-				LastContact:           timeOrNil(m.GetLastContact()),
-				Disk:                  diskOf(m.GetDisk()),
-				RegistryDisk:          diskOf(m.GetRegistryDisk()),
-				CertificateExpires:    timeOrNil(m.GetCertificateExpires()),
-				ExistingImages:        m.GetExistingImages(),
-				Cause:                 m.GetTrouble().GetCause(),
-				ExactCause:            m.GetTrouble().GetExactCause(),
-				Mend:                  m.GetTrouble().GetMend(),
-				Error:                 m.GetTrouble().GetError(),
-				Platforms:             strings.Join(m.GetPlatforms(), ", "),
-				RegistryOpen:          m.GetRegistryOpen(),
-				Standby:               m.GetStandby(),
-				Stale:                 states.OfSite(m).Silent(),
-				SharesRegistryWith:    strings.Join(m.GetSharesRegistryWith(), ", "),
-				RegistryOpenSince:     timeOrNil(m.GetRegistryOpenSince()),
-				Safekeeping:           safekeepingOf(m.GetSafekeeping()),
-				Faults:                strings.Join(m.GetFaults(), "\n"),
-				ExistingSince:         timeOrNil(m.GetExistingSince()),
-				Since:                 timeOrNil(m.GetSince()),
-				Expiries:              expiriesOf(m.GetExpiries()),
-				CertificateRenews:     m.GetCertificateRenews(),
-				AcceptedMissing:       m.GetAcceptedMissing(),
-				AcceptedChanged:       m.GetAcceptedChanged(),
-				Mode:                  modeOf(m),
-				TakenOver:             strings.Join(m.GetShadow().GetTakenOver(), ", "),
-				CauseSince:            timeOrNil(m.GetTrouble().GetSince()),
-				OtherCauses:           otherCausesOf(m.GetOtherTroubles()),
-				Sentences:             memberSentences(m),
-				TakenOverRepositories: takenOverRepositoriesOf(m),
-			})
-		}
-		t.Groups = append(t.Groups, doc)
+		t.Groups = append(t.Groups, treeGroupOf(g))
 	}
 	t.redirectFixes()
 	return t
+}
+
+// treeGroupOf converts a group and its members.
+func treeGroupOf(g *adminv1.TreeGroup) Group {
+	doc := Group{
+		Group:             g.GetGroup(),
+		Parent:            g.GetParent(),
+		Tier:              g.GetTier(),
+		Root:              g.GetRoot(),
+		Term:              g.GetTerm(),
+		State:             g.GetState(),
+		Revision:          g.GetRevision(),
+		Lag:               g.GetLag(),
+		LagSeconds:        finiteOrZero(g.GetLagSeconds()),
+		Reason:            g.GetReason(),
+		ownReason:         g.OwnReason,
+		Carrier:           g.GetCarrier(),
+		Labels:            g.GetLabels(),
+		LastContact:       timeOrNil(g.GetLastContact()),
+		Members:           []Member{},
+		Worst:             g.GetWorst(),
+		WorstAt:           g.GetWorstAt(),
+		BytesLeft:         g.GetBytesLeft(),
+		EtaSeconds:        finiteOrZero(g.GetEtaSeconds()),
+		DetachedSince:     timeOrNil(g.GetDetachedSince()),
+		Answers:           g.GetAnswers(),
+		DisplayName:       g.GetDisplayName(),
+		Sentences:         groupSentences(g),
+		OpenProjects:      g.GetOpenProjects(),
+		MixedProjects:     mixedProjectsOf(g),
+		MixedSettings:     mixedSettingsOf(g),
+		LostTags:          lostTagsOf(g),
+		Robots:            robotsOf(g),
+		IgnoredLogins:     g.GetIgnoredLogins(),
+		UnlistedProjects:  g.GetUnlistedProjects(),
+		MissedImages:      g.GetMissedImages(),
+		OnDemand:          g.GetOnDemand(),
+		NoFallback:        g.GetNoFallback(),
+		Causes:            otherCausesOf(g.GetTroubles()),
+		MayBeOfflineUntil: timeOrNil(g.GetMayBeOfflineUntil()),
+	}
+
+	if doc.Labels == nil {
+		doc.Labels = map[string]string{}
+	}
+	if f := g.GetFreeze(); f != nil {
+		doc.Freeze = &GroupFreeze{
+			Reason: f.GetReason(),
+			By:     f.GetBy(),
+			Since:  timeOrNil(f.GetSince()),
+			Until:  timeOrNil(f.GetUntil()),
+		}
+	}
+
+	for _, m := range g.GetMembers() {
+		doc.Members = append(doc.Members, treeMemberOf(m))
+	}
+	return doc
+}
+
+// treeMemberOf converts a site of a group.
+func treeMemberOf(m *adminv1.TreeMember) Member {
+	return Member{
+		Site:                  m.GetSite(),
+		State:                 m.GetState(),
+		Reason:                m.GetReason(),
+		Version:               m.GetVersion(),
+		Registry:              m.GetRegistry(),
+		RegistryType:          m.GetRegistryType(),
+		Revision:              m.GetRevision(),
+		Lag:                   m.GetLag(),
+		LagSeconds:            finiteOrZero(m.GetLagSeconds()),
+		Pending:               m.GetPending(),
+		BytesLeft:             m.GetBytesLeft(),
+		Rate:                  m.GetRate(),
+		EtaSeconds:            finiteOrZero(m.GetEtaSeconds()),
+		LastContact:           timeOrNil(m.GetLastContact()),
+		Disk:                  diskOf(m.GetDisk()),
+		RegistryDisk:          diskOf(m.GetRegistryDisk()),
+		CertificateExpires:    timeOrNil(m.GetCertificateExpires()),
+		ExistingImages:        m.GetExistingImages(),
+		Cause:                 m.GetTrouble().GetCause(),
+		ExactCause:            m.GetTrouble().GetExactCause(),
+		Mend:                  m.GetTrouble().GetMend(),
+		Error:                 m.GetTrouble().GetError(),
+		Platforms:             strings.Join(m.GetPlatforms(), ", "),
+		RegistryOpen:          m.GetRegistryOpen(),
+		Standby:               m.GetStandby(),
+		Stale:                 states.OfSite(m).Silent(),
+		SharesRegistryWith:    strings.Join(m.GetSharesRegistryWith(), ", "),
+		RegistryOpenSince:     timeOrNil(m.GetRegistryOpenSince()),
+		Safekeeping:           safekeepingOf(m.GetSafekeeping()),
+		Faults:                strings.Join(m.GetFaults(), "\n"),
+		ExistingSince:         timeOrNil(m.GetExistingSince()),
+		Since:                 timeOrNil(m.GetSince()),
+		Expiries:              expiriesOf(m.GetExpiries()),
+		CertificateRenews:     m.GetCertificateRenews(),
+		AcceptedMissing:       m.GetAcceptedMissing(),
+		AcceptedChanged:       m.GetAcceptedChanged(),
+		Mode:                  modeOf(m),
+		TakenOver:             strings.Join(m.GetShadow().GetTakenOver(), ", "),
+		CauseSince:            timeOrNil(m.GetTrouble().GetSince()),
+		OtherCauses:           otherCausesOf(m.GetOtherTroubles()),
+		Sentences:             memberSentences(m),
+		TakenOverRepositories: takenOverRepositoriesOf(m),
+	}
 }
 
 // takenOverRepositoriesOf returns the value of Member.TakenOverRepositories, which is nil if there are no

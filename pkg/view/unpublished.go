@@ -96,7 +96,8 @@ func unpublishedText(s Style, list []Unpublished, sites []Site, now *time.Time) 
 		if u.Unread {
 			line = "Newer pushes are not known: " + u.text(now)
 		}
-		if !slices.ContainsFunc(sites, func(x Site) bool { return x.Site == u.Site && x.Reason != "" }) {
+		hasReasonInTable := slices.ContainsFunc(sites, func(x Site) bool { return x.Site == u.Site && x.Reason != "" })
+		if !hasReasonInTable {
 			line += ": " + u.reasonText(now)
 		}
 
@@ -132,6 +133,8 @@ func unpublishedSummary(s Style, list []Unpublished, total uint64) string {
 	if int(total) > len(names) {
 		names = append(names, fmt.Sprintf("%d more", int(total)-len(names)))
 	}
-	text := fmt.Sprintf("Not published at headquarters: %s (%s). For details, run: fanoutctl where REF", Plural(int(total), "push", "pushes"), strings.Join(names, ", "))
+
+	text := fmt.Sprintf("Not published at headquarters: %s (%s). For details, run: fanoutctl where REF",
+		Plural(int(total), "push", "pushes"), strings.Join(names, ", "))
 	return s.paint(yellow, Clean(text)) + "\n"
 }

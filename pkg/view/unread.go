@@ -40,7 +40,8 @@ func (r UnreadRegistry) Text(now *time.Time) string {
 	reason := "its registry can't be read" + since
 	switch {
 	case r.Polled:
-		reason = "its registry was last read" + timeWithAgeText(" at ", now, r.Since) + ", and no notification has arrived since"
+		reason = "its registry was last read" + timeWithAgeText(" at ", now, r.Since) +
+			", and no notification has arrived since"
 	case r.Silent:
 		reason = "it doesn't respond" + since
 	}
@@ -52,7 +53,8 @@ func unreadText(s Style, unread []UnreadRegistry, asOf *time.Time) string {
 	var b strings.Builder
 	for _, r := range unread {
 		text := r.Text(asOf)
-		fmt.Fprintln(&b, s.paint(yellow, Clean(strings.ToUpper(text[:1])+text[1:]+".")))
+		capitalized := strings.ToUpper(text[:1]) + text[1:]
+		fmt.Fprintln(&b, s.paint(yellow, Clean(capitalized+".")))
 	}
 	return b.String()
 }

@@ -121,7 +121,8 @@ func (v *Verify) Add(m *adminv1.VerifyResponse) {
 // Sort sorts the sites, with parents before children.
 func (v *Verify) Sort() {
 	slices.SortStableFunc(v.Sites, func(a, b VerifiedSite) int {
-		return cmp.Or(slices.Compare(strings.Split(a.Group, "/"), strings.Split(b.Group, "/")), strings.Compare(a.Site, b.Site))
+		byPath := slices.Compare(strings.Split(a.Group, "/"), strings.Split(b.Group, "/"))
+		return cmp.Or(byPath, strings.Compare(a.Site, b.Site))
 	})
 }
 
@@ -153,18 +154,29 @@ func (v *Verify) Text(s Style) string {
 	for i := range v.Sites {
 		site := &v.Sites[i]
 		rows = append(rows, []cell{
-			plain(site.Site), plain(site.Group), {text: site.State, color: verifyColor(site.State)},
-			number(count(site.Revision)), number(count(site.Refs)), number(count(site.Manifests)),
-			number(count(site.Blobs)), number(bytesText(site.Bytes)),
+			plain(site.Site),
+			plain(site.Group),
+			{text: site.State, color: verifyColor(site.State)},
+			number(count(site.Revision)),
+			number(count(site.Refs)),
+			number(count(site.Manifests)),
+			number(count(site.Blobs)),
+			number(bytesText(site.Bytes)),
 			number(nonzero(uint64(len(site.Differences)))),
-			number(nonzero(site.Repaired)), plain(site.Reason),
+			number(nonzero(site.Repaired)),
+			plain(site.Reason),
 		})
 		for _, d := range site.Differences {
-			diffs = append(diffs, []cell{plain(site.Site), plain(cmp.Or(d.Ref, "(the site)")), plain(d.Kind),
-				plain(d.Digest), plain(d.Reason)})
+			diffs = append(diffs, []cell{
+				plain(site.Site), plain(cmp.Or(d.Ref, "(the site)")), plain(d.Kind), plain(d.Digest), plain(d.Reason),
+			})
 		}
 	}
-	text := table(s, []string{"SITE", "GROUP", "STATE", "REVISION", "REFS", "MANIFESTS", "BLOBS", "READ", "DIFFERENCES", "REPAIRED", "REASON"}, rows)
+
+	head := []string{
+		"SITE", "GROUP", "STATE", "REVISION", "REFS", "MANIFESTS", "BLOBS", "READ", "DIFFERENCES", "REPAIRED", "REASON",
+	}
+	text := table(s, head, rows)
 	if len(diffs) > 0 {
 		text += "\n" + table(s, []string{"SITE", "REF", "KIND", "DIGEST", "REASON"}, diffs)
 	}
@@ -244,33 +256,51 @@ func DiffOf(a, b VerifiedSite) Diff {
 		diff.Equal = a.View == b.View
 		diff.Compared = []string{"catalog"}
 	}
-	refs := map[string]*DiffRef{}
-	for _, x := range []struct {
-		refs []*adminv1.VerifiedRef
-		at   func(*DiffRef) *DiffAtSite
-	}{{a.refs, func(r *DiffRef) *DiffAtSite { return &r.A }}, {b.refs, func(r *DiffRef) *DiffAtSite { return &r.B }}} {
-		for _, r := range x.refs {
-			e := refs[r.GetRef()]
-			if e == nil {
-				e = &DiffRef{Ref: r.GetRef()}
-				refs[r.GetRef()] = e
-			}
-			*x.at(e) = DiffAtSite{
-				Digest:    r.GetWant(),
-				Revision:  r.GetRevision(),
-				Shown:     r.GetShown(),
-				Referrers: r.GetReferrers(),
-			}
-		}
-	}
-	for _, e := range refs {
-		// Revisions can differ for the same digest, depending on how a group caught up.
-		if e.A.Digest != e.B.Digest || !onlyCatalogs && (e.A.Shown != e.B.Shown || e.A.Referrers != e.B.Referrers) {
-			diff.Refs = append(diff.Refs, *e)
-		}
-	}
-	slices.SortFunc(diff.Refs, func(x, y DiffRef) int { return strings.Compare(x.Ref, y.Ref) })
+
+	diff.Refs = append(diff.Refs, differingRefs(a.refs, b.refs, onlyCatalogs)...)
 	return diff
+}
+
+// differingRefs returns the refs that differ between two sites, sorted by name. If onlyCatalogs is set, it ignores what
+// the registries serve.
+func differingRefs(refsA, refsB []*adminv1.VerifiedRef, onlyCatalogs bool) []DiffRef {
+	byName := map[string]*DiffRef{}
+	entryFor := func(ref string) *DiffRef {
+		if byName[ref] == nil {
+			byName[ref] = &DiffRef{Ref: ref}
+		}
+		return byName[ref]
+	}
+	for _, r := range refsA {
+		entryFor(r.GetRef()).A = diffAtSiteOf(r)
+	}
+	for _, r := range refsB {
+		entryFor(r.GetRef()).B = diffAtSiteOf(r)
+	}
+
+	var differing []DiffRef
+	for _, entry := range byName {
+		// Revisions are not compared. They can differ for the same digest, depending on how a group caught up.
+		catalogsDiffer := entry.A.Digest != entry.B.Digest
+		registriesDiffer := entry.A.Shown != entry.B.Shown || entry.A.Referrers != entry.B.Referrers
+		registriesCount := !onlyCatalogs && registriesDiffer
+		if catalogsDiffer || registriesCount {
+			differing = append(differing, *entry)
+		}
+	}
+
+	slices.SortFunc(differing, func(x, y DiffRef) int { return strings.Compare(x.Ref, y.Ref) })
+	return differing
+}
+
+// diffAtSiteOf converts the state of a ref at one site.
+func diffAtSiteOf(r *adminv1.VerifiedRef) DiffAtSite {
+	return DiffAtSite{
+		Digest:    r.GetWant(),
+		Revision:  r.GetRevision(),
+		Shown:     r.GetShown(),
+		Referrers: r.GetReferrers(),
+	}
 }
 
 // witnesses returns the names of the compared sites that have no registry.
@@ -302,7 +332,9 @@ func (d Diff) catalogsText(a, b string, witnesses []string) string {
 func (d Diff) Text(s Style) string {
 	label := func(x DiffSide) string { return fmt.Sprintf("%s (revision %d)", Clean(x.Site), x.Revision) }
 	witnesses := d.witnesses()
-	if len(witnesses) > 0 && (d.Equal || len(d.Refs) == 0) {
+
+	hasRefsToList := !d.Equal && len(d.Refs) > 0
+	if len(witnesses) > 0 && !hasRefsToList {
 		return d.catalogsText(label(d.A), label(d.B), witnesses)
 	}
 	if d.Equal {
@@ -310,14 +342,16 @@ func (d Diff) Text(s Style) string {
 			label(d.A), label(d.B), Plural(int(d.A.Refs), "ref")) +
 			"Manifests and blobs were not checked; to check them, run: fanoutctl verify SITE\n"
 	}
-	verdict := func(label string, equal bool) string {
+
+	verdict := func(subject string, equal bool) string {
 		if equal {
-			return label + " are equal"
+			return subject + " are equal"
 		}
-		return label + " differ"
+		return subject + " differ"
 	}
 	text := fmt.Sprintf("%s and %s differ: %s, %s\n", label(d.A), label(d.B),
-		verdict("their catalogs", d.A.View == d.B.View), verdict("the tags and referrers in their registries", d.A.Shown == d.B.Shown))
+		verdict("their catalogs", d.A.View == d.B.View),
+		verdict("the tags and referrers in their registries", d.A.Shown == d.B.Shown))
 	if len(d.Refs) == 0 {
 		return text
 	}
@@ -332,19 +366,24 @@ func (d Diff) Text(s Style) string {
 func (d Diff) table(s Style) string {
 	var rows [][]cell
 	for _, r := range d.Refs {
-		for _, x := range []struct {
-			side DiffSide
-			at   DiffAtSite
-		}{{d.A, r.A}, {d.B, r.B}} {
-			none := "(none)"
-			if x.side.Witness {
-				none = "(no registry)"
-			}
-			rows = append(rows, []cell{
-				plain(r.Ref), plain(x.side.Site), number(nonzero(x.at.Revision)), plain(cmp.Or(x.at.Digest, "(none)")),
-				plain(cmp.Or(x.at.Shown, none)), number(nonzero(uint64(x.at.Referrers))),
-			})
-		}
+		rows = append(rows, d.A.row(r.Ref, r.A), d.B.row(r.Ref, r.B))
 	}
 	return table(s, []string{"REF", "SITE", "REVISION", "CATALOG", "REGISTRY", "REFERRERS"}, rows)
+}
+
+// row returns the row that displays the state of a ref at this site.
+func (side DiffSide) row(ref string, atSite DiffAtSite) []cell {
+	notServed := "(none)"
+	if side.Witness {
+		notServed = "(no registry)"
+	}
+
+	return []cell{
+		plain(ref),
+		plain(side.Site),
+		number(nonzero(atSite.Revision)),
+		plain(cmp.Or(atSite.Digest, "(none)")),
+		plain(cmp.Or(atSite.Shown, notServed)),
+		number(nonzero(uint64(atSite.Referrers))),
+	}
 }

@@ -124,7 +124,8 @@ func (v ImageVersion) text(other ImageVersion) string {
 
 	digest := strings.TrimPrefix(digests.Short(v.Digest), "sha256:")
 	text := v.Version
-	if text == "" || v.Version == other.Version && v.Digest != other.Digest {
+	isAmbiguous := v.Version == other.Version && v.Digest != other.Digest
+	if text == "" || isAmbiguous {
 		text = strings.TrimPrefix(text+" "+digest, " ")
 	}
 
@@ -165,7 +166,8 @@ func ReleaseDiffOf(f *catalogv1.ReleaseFile, r *adminv1.StartRolloutResponse) Re
 	doc.Warnings = append(doc.Warnings, r.GetWarnings()...)
 
 	if r.GetExisting() {
-		doc.Rollout, doc.Phase = r.GetRollout().GetId(), r.GetRollout().GetPhase()
+		doc.Rollout = r.GetRollout().GetId()
+		doc.Phase = r.GetRollout().GetPhase()
 		doc.LeftOut = LeftOut(r.GetRollout())
 	}
 
@@ -195,13 +197,23 @@ func ChangedSince(r *adminv1.RolloutsResponse) (refs []string) {
 	if len(r.GetRollouts()) == 0 || r.GetRollouts()[0].GetPhase() != catalog.RolloutSucceeded {
 		return nil
 	}
-	x := r.GetRollouts()[0]
-	for i, it := range slices.Concat(x.GetItems(), x.GetUnchanged()) {
-		if slices.ContainsFunc(r.GetSites(), func(s *adminv1.RolloutSite) bool {
-			return i < len(s.GetRefs()) && !states.Of(s.GetRefs()[i]).Is(states.Unsubscribed, states.Unknown) &&
-				s.GetRefs()[i].GetWant() != it.GetTarget().GetDigest() && groupHadImage(x, s.GetGroup(), i)
-		}) {
-			refs = append(refs, it.GetRepository()+":"+it.GetTag())
+
+	// Each site lists its refs in the same order: first the items of the rollout, and then its unchanged refs.
+	rollout := r.GetRollouts()[0]
+	for i, item := range slices.Concat(rollout.GetItems(), rollout.GetUnchanged()) {
+		isReplacedAt := func(site *adminv1.RolloutSite) bool {
+			if i >= len(site.GetRefs()) {
+				return false
+			}
+			ref := site.GetRefs()[i]
+			if states.Of(ref).Is(states.Unsubscribed, states.Unknown) {
+				return false
+			}
+			return ref.GetWant() != item.GetTarget().GetDigest() && groupHadImage(rollout, site.GetGroup(), i)
+		}
+
+		if slices.ContainsFunc(r.GetSites(), isReplacedAt) {
+			refs = append(refs, item.GetRepository()+":"+item.GetTag())
 		}
 	}
 	return refs
@@ -210,7 +222,8 @@ func ChangedSince(r *adminv1.RolloutsResponse) (refs []string) {
 // groupHadImage reports whether a group had an image of a rollout, because it got the release or already
 // served the image before. i is the index of the image in the rollout's items, followed by its unchanged refs.
 func groupHadImage(r *catalogv1.Rollout, group string, i int) bool {
-	if i >= len(r.GetItems()) { // only groups that joined later may lack it
+	if i >= len(r.GetItems()) {
+		// All groups served an unchanged ref when the rollout started, so only a group that joined later may lack it.
 		return !slices.ContainsFunc(r.GetSteps(), func(s *catalogv1.RolloutStep) bool {
 			return catalog.TypedStep(s).GetJoined() == group
 		})
@@ -220,6 +233,9 @@ func groupHadImage(r *catalogv1.Rollout, group string, i int) bool {
 		return g.GetGroup() == group && g.GetAttempts() > 0
 	})
 }
+
+// maxNamesInNote is the number of names to which a list in the note of a ReleaseDiff is shortened.
+const maxNamesInNote = 3
 
 // Text lists the versions that differ. It only counts the images that all waves already serve.
 func (d ReleaseDiff) Text(s Style) string {
@@ -247,10 +263,10 @@ func (d ReleaseDiff) Text(s Style) string {
 	if len(changes) > 0 && d.Phase == catalog.RolloutSucceeded {
 		reasons := ""
 		if len(d.LeftOut) > 0 {
-			reasons = "The rollout left out " + shortList(d.LeftOut, 3) + ". "
+			reasons = "The rollout left out " + shortList(d.LeftOut, maxNamesInNote) + ". "
 		}
 		if len(d.ChangedSince) > 0 {
-			reasons += "Other images replaced " + shortList(d.ChangedSince, 3) + " since. "
+			reasons += "Other images replaced " + shortList(d.ChangedSince, maxNamesInNote) + " since. "
 		}
 		text += "\n" + wrap(reasons+"To release the file again, run release apply with --again.", 0, textWidth)
 	}
@@ -265,7 +281,8 @@ func (d ReleaseDiff) Text(s Style) string {
 func warningsText(s Style, warnings []string) string {
 	text := ""
 	for _, w := range warnings {
-		text += s.paint(yellow, strings.TrimSuffix(wrap("Warning: "+w, 0, textWidth), "\n")) + "\n"
+		lines := strings.TrimSuffix(wrap("Warning: "+w, 0, textWidth), "\n")
+		text += s.paint(yellow, lines) + "\n"
 	}
 	if text != "" {
 		text = "\n" + text

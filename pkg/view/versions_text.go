@@ -10,8 +10,10 @@ const (
 	// foldRefsAbove is the number of refs that the preview of a promotion lists individually. If there are
 	// more, it combines the refs that change in the same way.
 	foldRefsAbove = 20
-	// fewRefs is how many refs of many a preview names before it describes the changes.
+	// fewRefs is the number of refs that a preview with many refs names before it describes the changes.
 	fewRefs = 5
+	// maxWaveNames is the number of names to which the list in the column WAVES is shortened.
+	maxWaveNames = 3
 )
 
 // versionsText returns a table of the images that each wave serves before and after a promotion. Waves that
@@ -86,7 +88,7 @@ func versionRows(refs []VersionChange) (rows [][]cell) {
 
 		waves := ""
 		if len(first.Now) > 1 {
-			waves = shortList(current.Waves, 3)
+			waves = shortList(current.Waves, maxWaveNames)
 		}
 		rows = append(rows, []cell{plain(""), plain(now), {text: then, color: color}, plain(waves)})
 	}
@@ -109,7 +111,7 @@ func (n VersionNow) texts(to ImageVersion) (now, then string) {
 	// If the ref is new, the current image belongs to another tag, so name that tag.
 	switch n.Tag {
 	case "":
-	case n.Image.Version: // the text begins with it
+	case n.Image.Version: // The text already begins with the name of the tag.
 		now = "tag " + now
 	default:
 		now = "tag " + n.Tag + ", " + now
@@ -140,7 +142,8 @@ func foldVersions(list []VersionChange) (out [][]VersionChange) {
 func (c VersionChange) foldKey() string {
 	key := fmt.Sprintf("%q", c.To.Version)
 	for _, n := range c.Now {
-		key += fmt.Sprintf(" %q %q %t %t %t %t", n.Waves, n.Image.Version, n.Same(c.To), n.Image.Digest == "", n.Tag != "", n.Backwards)
+		key += fmt.Sprintf(" %q %q %t %t %t %t",
+			n.Waves, n.Image.Version, n.Same(c.To), n.Image.Digest == "", n.Tag != "", n.Backwards)
 	}
 	return key
 }

@@ -258,35 +258,44 @@ func (h Hop) write(b *strings.Builder, s Style, now *time.Time, isLast bool) {
 // isOnlySilent reports whether the only problem of the hop is that it does not respond. Away already describes
 // that problem.
 func (h Hop) isOnlySilent() bool {
-	return h.Away != "" && (h.Cause == cause.Unreachable || h.Cause == cause.Unheard)
+	isSilenceCause := h.Cause == cause.Unreachable || h.Cause == cause.Unheard
+	return h.Away != "" && isSilenceCause
+}
+
+// groupFacts describes the group of the hop in short phrases: its leader, its carrier, its parent and its last report.
+func (h Hop) groupFacts(now *time.Time) (facts []string) {
+	if h.Root != "" {
+		facts = append(facts, "root "+h.Root)
+	}
+	if h.Carrier != "" && h.Carrier != h.Root {
+		facts = append(facts, "carrier "+h.Carrier)
+	}
+
+	switch {
+	case h.DetachedSince != nil:
+		facts = append(facts, "not attached to a parent for "+elapsed(now, h.DetachedSince))
+	case h.Parent != "":
+		facts = append(facts, "attached to "+h.Parent)
+	}
+
+	switch {
+	case h.Live:
+	// The hop has just answered, so the time of its last report does not matter.
+	case h.LastContact != nil:
+		facts = append(facts, "last report "+ago(now, h.LastContact))
+	case h.Away == "": // Otherwise the text in Away contains the time.
+		facts = append(facts, "no report yet")
+	}
+	return facts
 }
 
 // details returns the lines that are displayed below the line of the hop. Only the last hop displays its
 // receipt.
 func (h Hop) details(now *time.Time, isLast bool) (lines []string) {
 	add := func(format string, args ...any) { lines = append(lines, fmt.Sprintf(format, args...)) }
-	var group []string
-	if h.Root != "" {
-		group = append(group, "root "+h.Root)
-	}
-	if h.Carrier != "" && h.Carrier != h.Root {
-		group = append(group, "carrier "+h.Carrier)
-	}
-	switch {
-	case h.DetachedSince != nil:
-		group = append(group, "not attached to a parent for "+elapsed(now, h.DetachedSince))
-	case h.Parent != "":
-		group = append(group, "attached to "+h.Parent)
-	}
-	switch {
-	case h.Live:
-	case h.LastContact != nil:
-		group = append(group, "last report "+ago(now, h.LastContact))
-	case h.Away == "": // otherwise Away has the time
-		group = append(group, "no report yet")
-	}
-	if len(group) > 0 {
-		add("%s", strings.Join(group, ", "))
+
+	if facts := h.groupFacts(now); len(facts) > 0 {
+		add("%s", strings.Join(facts, ", "))
 	}
 	if h.Link != "" {
 		add("link: %s", h.Link)
@@ -305,12 +314,13 @@ func (h Hop) details(now *time.Time, isLast bool) (lines []string) {
 	if states.Ref(h.State) != states.Delivered && h.Summary != "" && !h.isOnlySilent() {
 		add("%s", h.Summary)
 	}
-	if h.Reason != "" && h.Summary == "" && !h.isOnlySilent() { // otherwise it is the full error
+	// If there is a summary, Reason is the full error, which the text leaves out.
+	if h.Reason != "" && h.Summary == "" && !h.isOnlySilent() {
 		add("%s", h.Reason)
 	}
 	if h.Attempts > 0 {
-		x := Site{Attempts: h.Attempts, NextAttempt: h.NextAttempt}
-		add("%s, since %s", x.reasonText(now), cmp.Or(ago(now, h.Since), "an unknown time"))
+		attempts := Site{Attempts: h.Attempts, NextAttempt: h.NextAttempt}.reasonText(now)
+		add("%s, since %s", attempts, cmp.Or(ago(now, h.Since), "an unknown time"))
 	}
 
 	if h.Blob != "" {
@@ -318,21 +328,27 @@ func (h Hop) details(now *time.Time, isLast bool) (lines []string) {
 		if h.Source != "" {
 			line += " from " + h.Source
 		}
-		still := "no data received"
-		if now != nil && h.BlobSince != nil && now.Sub(*h.BlobSince) < blobRequestGrace {
-			still = "just requested"
-		}
-		for _, step := range states.DeltaSteps {
-			if step.Name == h.DeltaStep {
-				still = step.Sentence.GetText()
-			}
-		}
-		add("%s, %s", line, cmp.Or(rate(h.Rate), still))
+		add("%s, %s", line, cmp.Or(rate(h.Rate), h.blobWaitText(now)))
 	}
 	if h.BytesLeft > 0 {
 		add("%s left in total", Bytes(h.BytesLeft))
 	}
 	return lines
+}
+
+// blobWaitText describes the state of the blob for the case that no data is arriving.
+func (h Hop) blobWaitText(now *time.Time) string {
+	text := "no data received"
+	if now != nil && h.BlobSince != nil && now.Sub(*h.BlobSince) < blobRequestGrace {
+		text = "just requested"
+	}
+
+	for _, step := range states.DeltaSteps {
+		if step.Name == h.DeltaStep {
+			text = step.Sentence.GetText()
+		}
+	}
+	return text
 }
 
 // blobRequestGrace is how long a blob without data is described as "just requested" instead of "no data
