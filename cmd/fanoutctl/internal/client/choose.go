@@ -30,23 +30,28 @@ const (
 	maxMembers = 32
 )
 
-// probeResult is a member's answer to the question whether it can answer for its group.
+// probeResult is the result of asking a member whether it is ready to answer for its group. A member can be up
+// without being ready, for example while its group elects a leader.
 type probeResult struct {
-	member  *member
-	version *adminv1.VersionResponse // nil if it sent none
-	isUp    bool                     // an agent of the group has answered
-	err     error                    // why it is not ready; nil: it is
+	member *member
+	// version is the member's response. It is nil if the member sent none.
+	version *adminv1.VersionResponse
+	// isUp is true if an agent of the group has answered, whether it is ready or not.
+	isUp bool
+	// err is why the member is not ready. It is nil if the member is ready.
+	err error
 }
 
-// choice is the member that gets the calls.
+// choice is the member that was chosen to get the calls, with the result of the probe that led to the choice.
 type choice struct {
 	probeResult
-	// tenure ends when another member is chosen.
+	// tenure is canceled when a different member is chosen, or the client is closed.
 	tenure    context.Context
 	endTenure context.CancelFunc
 }
 
-// probe asks one member. With confirm, that member checks its leader first.
+// probe asks one member whether it is ready to answer for its group. If confirm is true, the member first
+// checks that it still reaches its leader.
 func (c *Client) probe(ctx context.Context, m *member, confirm bool) probeResult {
 	version, err := adminv1.NewAdminServiceClient(m.conn).Version(ctx, &adminv1.VersionRequest{Members: true, Confirm: confirm})
 	switch status.Code(err) {
@@ -56,6 +61,7 @@ func (c *Client) probe(ctx context.Context, m *member, confirm bool) probeResult
 	default:
 		return probeResult{member: m, isUp: isAgentAnswer(err), err: m.wrapError(err)}
 	}
+
 	if err := c.checkGroup(m, version.GetGroup()); err != nil {
 		return probeResult{member: m, err: err}
 	}
@@ -65,8 +71,12 @@ func (c *Client) probe(ctx context.Context, m *member, confirm bool) probeResult
 	return probeResult{member: m, version: version, isUp: true}
 }
 
-// probeUntilReady asks members until one is ready. It returns what is known of each of them by then, in their order. While none
-// is ready but some are up, it keeps asking for the time of patience, since they may be electing a leader.
+// probeUntilReady probes the members until one is ready, and returns the latest result of each, in the order
+// of members. It starts with the first member, and adds the next whenever headStart has passed or a member has
+// failed for the first time.
+//
+// It gives up when all members have turned out to be down. While some members are up but none is ready, it
+// continues until electionTimeout has passed, since they may be electing a leader.
 func (c *Client) probeUntilReady(ctx context.Context, members []*member, electionTimeout time.Duration) []probeResult {
 	var probing sync.WaitGroup
 	defer probing.Wait()
@@ -77,6 +87,7 @@ func (c *Client) probeUntilReady(ctx context.Context, members []*member, electio
 	for i, m := range members {
 		results[i] = probeResult{member: m, err: m.wrapError(errNoResponse)}
 	}
+
 	answers := make(chan probeResult)
 	hasAnswered := map[*member]bool{}
 	startNext := time.After(0)
@@ -112,16 +123,18 @@ func (c *Client) probeUntilReady(ctx context.Context, members []*member, electio
 	}
 }
 
-// keepProbing sends the answers of a member until ctx ends.
+// keepProbing probes a member repeatedly and sends each result to answers, until ctx ends.
 func (c *Client) keepProbing(ctx context.Context, m *member, answers chan<- probeResult) {
 	for {
-		// A connection that fails has its own, shorter limit, and a better error.
+		// The limit is longer than ConnectTimeout, so that a failing connection reports its own, better error
+		// first.
 		probeCtx, cancel := context.WithTimeout(ctx, 2*c.cfg.ConnectTimeout)
 		result := c.probe(probeCtx, m, true)
 		cancel()
 		if status.Code(result.err) == codes.DeadlineExceeded {
 			result = probeResult{member: m, err: m.wrapError(errNoResponse)}
 		}
+
 		select {
 		case answers <- result:
 		case <-ctx.Done():
@@ -132,7 +145,7 @@ func (c *Client) keepProbing(ctx context.Context, m *member, answers chan<- prob
 	}
 }
 
-// currentChoice returns the current member, and chooses one for the first call.
+// currentChoice returns the choice of the current member. If there is none yet, it chooses a member.
 func (c *Client) currentChoice(ctx context.Context) (*choice, error) {
 	if current := c.current.Load(); current != nil {
 		return current, nil
@@ -140,13 +153,16 @@ func (c *Client) currentChoice(ctx context.Context) (*choice, error) {
 	return c.choose(ctx, nil)
 }
 
-// choose replaces a choice that is in doubt, possibly by the same member. If no member is ready, it takes one that is
-// up, since that can still tell what it knows itself.
+// choose probes the members and makes the first ready member current. previous is the choice that the caller
+// wants to replace, or nil for the first choice. The same member may be chosen again.
+//
+// If no member is ready, choose takes a member that is up, since that member can still report its own state.
 func (c *Client) choose(ctx context.Context, previous *choice) (*choice, error) {
 	if c.choosing.Lock(ctx) != nil {
 		return nil, status.FromContextError(ctx.Err()).Err()
 	}
 	defer c.choosing.Unlock()
+
 	if current := c.current.Load(); current != previous {
 		return current, nil // another call has chosen meanwhile
 	}
@@ -166,6 +182,7 @@ func (c *Client) choose(ctx context.Context, previous *choice) (*choice, error) 
 	if ctx.Err() != nil {
 		return nil, status.FromContextError(ctx.Err()).Err()
 	}
+
 	best := slices.IndexFunc(results, func(p probeResult) bool { return p.err == nil })
 	if best < 0 {
 		best = slices.IndexFunc(results, func(p probeResult) bool { return p.isUp })
@@ -181,17 +198,21 @@ func (c *Client) choose(ctx context.Context, previous *choice) (*choice, error) 
 	return c.setCurrent(results[best]), nil
 }
 
-// setCurrent makes a member the current one. The caller holds c.choosing.
+// setCurrent makes the member of a probe's result current, and returns the new choice. The first choice starts
+// the monitor. The caller must hold c.choosing.
 func (c *Client) setCurrent(result probeResult) *choice {
 	c.learnMembers(result)
+
 	old := c.current.Load()
 	next := &choice{probeResult: result}
+	// If the member stays the same, its tenure continues, so that its calls are not canceled.
 	if old != nil && old.member == result.member {
 		next.tenure = old.tenure
 		next.endTenure = old.endTenure
 		c.current.Store(next)
 		return next
 	}
+
 	next.tenure, next.endTenure = context.WithCancel(c.lifetime)
 	c.current.Store(next)
 	if old == nil {
@@ -202,8 +223,9 @@ func (c *Client) setCurrent(result probeResult) *choice {
 	return next
 }
 
-// renewLogin renews the user's token before members are asked. Those questions are canceled at any moment, and a
-// canceled renewal would lose the refresh token, which works only once.
+// renewLogin renews the user's token, if necessary. It must be called before members are probed. A probe may
+// be canceled at any time, and a renewal that is canceled with it would lose the refresh token, which works
+// only once.
 func (c *Client) renewLogin(ctx context.Context) error {
 	if c.cfg.Login == nil {
 		return nil
@@ -212,12 +234,14 @@ func (c *Client) renewLogin(ctx context.Context) error {
 	return err
 }
 
-// monitor replaces the current member if it stops being ready, until the client is closed.
+// monitor probes the current member regularly, and chooses again if that member is not ready. It runs until
+// the client is closed.
 func (c *Client) monitor() {
 	for wait.Sleep(c.lifetime, heartbeatInterval) {
 		if c.renewLogin(c.lifetime) != nil {
 			continue // the next call reports it
 		}
+
 		current := c.current.Load()
 		ctx, cancel := context.WithTimeout(c.lifetime, heartbeatTimeout)
 		result := c.probe(ctx, current.member, false)
@@ -229,12 +253,13 @@ func (c *Client) monitor() {
 	}
 }
 
-// candidates returns the members in the order in which they are asked. The current one comes first, so that a command
-// does not move back and forth.
+// candidates returns the members in the order in which they are probed. The current member comes first, so
+// that a command does not switch back and forth between members.
 func (c *Client) candidates() (members []*member) {
 	if current := c.current.Load(); current != nil {
 		members = append(members, current.member)
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, addr := range slices.Concat(c.cfg.Servers, c.learned) {
@@ -245,11 +270,14 @@ func (c *Client) candidates() (members []*member) {
 	return members
 }
 
-// hasSeveralMembers reports whether there is another member to turn to.
+// hasSeveralMembers reports whether the client has more than one member, so that it can fail over.
 func (c *Client) hasSeveralMembers() bool { return len(c.candidates()) > 1 }
 
-// checkGroup refuses an agent of another group, where a command such as "freeze" would mean something else. At the
-// start of a command, the first address decides which group is meant.
+// checkGroup returns an error if group, which the agent at m has reported, is not the client's group. A
+// command such as "freeze" would mean something else in another group.
+//
+// Until a member is chosen, the agent at the first configured address may belong to any group: that address
+// decides which group the user means.
 func (c *Client) checkGroup(m *member, group string) error {
 	want := c.cfg.Known.Group
 	if current := c.current.Load(); current != nil {
@@ -257,6 +285,7 @@ func (c *Client) checkGroup(m *member, group string) error {
 	} else if m == c.first {
 		return nil
 	}
+
 	if want != "" && group != want {
 		return &otherGroupError{m.addr, group, want}
 	}
@@ -273,25 +302,30 @@ func (e *otherGroupError) Error() string {
 	return fmt.Sprintf("the agent at %s belongs to group %s, not to %s", e.addr, e.group, e.want)
 }
 
-// learnMembers replaces the learned addresses by those that a ready member has named.
+// learnMembers replaces the learned addresses by the addresses that a ready member has reported, and passes
+// them to Config.Learn.
 func (c *Client) learnMembers(result probeResult) {
 	addresses := result.version.GetMemberAddresses()
 	if c.cfg.Learn == nil || len(addresses) == 0 {
 		return
 	}
-	// Behind a tunnel, the loopback addresses of another machine would lead to strangers here. Only TLS can tell.
+
+	// If the member was not reached at its own address, a tunnel may lead to it. The loopback addresses of its
+	// machine would then lead to unrelated programs on this machine, and only TLS could detect that.
 	if c.cfg.isPlaintext() && result.member.addr.HostPort != result.version.GetFabricAddress() {
 		return
 	}
+
 	addresses = addresses[:min(len(addresses), maxMembers)]
 	c.setLearned(addresses)
 	c.cfg.Learn(userconf.Members{Group: result.version.GetGroup(), Addresses: addresses})
 }
 
-// setLearned keeps those of some addresses that this client can use.
+// setLearned replaces the learned addresses. It skips addresses that this client can't use.
 func (c *Client) setLearned(addresses []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.learned = nil
 	for _, text := range addresses {
 		addr, err := ParseAddress(text)
@@ -304,11 +338,13 @@ func (c *Client) setLearned(addresses []string) {
 	}
 }
 
-// allDownError returns the error for members of which none is up, with one line for each.
+// allDownError returns the error for the case that no member is up. It has one line for each member, and the
+// hint of the first member's error.
 func (c *Client) allDownError(results []probeResult) error {
 	if len(results) == 1 {
 		return results[0].err
 	}
+
 	var lines []error
 	for _, p := range results {
 		lines = append(lines, c.Explain(p.err))

@@ -15,7 +15,7 @@ import (
 	"github.com/fanout-io/fanout/internal/transport/callerr"
 )
 
-// maxAttempts bounds how often one call is sent.
+// maxAttempts limits how often one call is sent.
 const maxAttempts = 5
 
 var (
@@ -23,7 +23,8 @@ var (
 	errReplaced   = status.Error(codes.Unavailable, "another member has taken over")
 )
 
-// router implements grpc.ClientConnInterface. It sends each call to the right member.
+// router implements grpc.ClientConnInterface. It sends each call to the client's current member. If that
+// member is unavailable and the call is safe to repeat, it sends the call to another member.
 type router struct{ client *Client }
 
 // Invoke implements grpc.ClientConnInterface.
@@ -32,6 +33,7 @@ func (r router) Invoke(ctx context.Context, method string, req, reply any, opts 
 	if err != nil {
 		return err
 	}
+
 	for {
 		var reached peer.Peer // gRPC sets it as soon as the call has a connection
 		attemptCtx, done := call.startAttempt(ctx)
@@ -40,6 +42,8 @@ func (r router) Invoke(ctx context.Context, method string, req, reply any, opts 
 		if err == nil {
 			return nil
 		}
+
+		// A call that had no connection was not sent, so it can always be retried.
 		if reached.Addr != nil && !call.repeatable {
 			return call.unknownOutcomeError(ctx, err)
 		}
@@ -56,7 +60,8 @@ func (r router) NewStream(
 	if !desc.ClientStreams {
 		return &answerStream{client: r.client, ctx: ctx, desc: desc, method: method, opts: opts}, nil
 	}
-	// An upload stays with its member, since what it has sent is not kept.
+
+	// An upload is never repeated at another member, since the client does not keep the data that it has sent.
 	call, err := r.client.newCall(ctx, method, nil)
 	if err != nil {
 		return nil, err
@@ -64,28 +69,35 @@ func (r router) NewStream(
 	return call.member().conn.NewStream(ctx, desc, method, opts...)
 }
 
-// routedCall is a request on its way through its attempts.
+// routedCall is the state of one call across all its attempts.
 type routedCall struct {
-	client     *Client
-	method     string
-	req        any
+	client *Client
+	method string
+	req    any
+	// repeatable is true if the request may be sent again after an agent may have acted on it.
 	repeatable bool
 
-	choice        *choice // nil: the call goes to the first address only
-	attempts      int
-	lastRefusedBy *member // the last one that has answered with UNAVAILABLE
+	// choice has the member that gets the next attempt. It is nil if the call has no failover, and goes only
+	// to the first configured address.
+	choice *choice
+	// attempts counts the attempts that were started.
+	attempts int
+	// lastRefusedBy is the last member that has itself answered with UNAVAILABLE.
+	lastRefusedBy *member
 }
 
-// newCall finds the member for the first attempt of a call.
+// newCall prepares a call, and chooses the member for its first attempt.
 func (c *Client) newCall(ctx context.Context, method string, req any) (_ *routedCall, err error) {
 	call := &routedCall{client: c, method: method, req: req, repeatable: isRepeatable(method, req)}
 	if isAboutOneAgent(req) || c.cfg.Learn == nil && !c.hasSeveralMembers() {
 		return call, nil
 	}
+
 	if call.repeatable {
 		call.choice, err = c.currentChoice(ctx)
 	} else {
-		// This call may have only one attempt, and the member may have failed while the user read a question.
+		// This call may get only one attempt, so the members are probed again first. The current member may
+		// have failed while the user was reading a prompt.
 		call.choice, err = c.choose(ctx, c.current.Load())
 	}
 	if err != nil {
@@ -99,6 +111,7 @@ func (c *Client) newCall(ctx context.Context, method string, req any) (_ *routed
 	return call, nil
 }
 
+// member returns the member that gets the current attempt.
 func (c *routedCall) member() *member {
 	if c.choice == nil {
 		return c.client.first
@@ -106,6 +119,8 @@ func (c *routedCall) member() *member {
 	return c.choice.member
 }
 
+// request returns the request for the current attempt. It is marked as a failover if the attempt does not go
+// to the first configured member.
 func (c *routedCall) request() any {
 	if c.member() == c.client.first {
 		return c.req
@@ -113,8 +128,9 @@ func (c *routedCall) request() any {
 	return withFailover(c.req)
 }
 
-// startAttempt returns the context of the next attempt. A repeatable call ends when its member is replaced. Any other keeps
-// waiting, since only that member's answer can tell what has happened.
+// startAttempt counts a new attempt, and returns its context and the function that ends it. The context of a
+// repeatable call is canceled when another member becomes current. Any other call keeps waiting for its
+// member, since only that member's answer shows whether the change was made.
 func (c *routedCall) startAttempt(ctx context.Context) (_ context.Context, done func()) {
 	c.attempts++
 	ctx, cancel := context.WithCancel(ctx)
@@ -125,12 +141,16 @@ func (c *routedCall) startAttempt(ctx context.Context) (_ context.Context, done 
 	return ctx, cancel
 }
 
-// attemptError returns the error of an attempt as the caller gets it.
+// attemptError converts the error of an attempt to the error that the caller gets. ctx is the caller's
+// context.
 func (c *routedCall) attemptError(ctx context.Context, err error) error {
+	// An attempt that was canceled by a change of the current member, and not by the caller, counts as
+	// UNAVAILABLE.
 	replaced := c.choice != nil && c.choice.tenure.Err() != nil
 	if replaced && ctx.Err() == nil && status.Code(err) == codes.Canceled {
 		err = errReplaced
 	}
+
 	err = c.member().wrapError(err)
 	if isAboutOneAgent(c.req) && IsUnavailable(err) && c.client.hasSeveralMembers() {
 		return c.client.suggestOtherMembers(err)
@@ -138,15 +158,18 @@ func (c *routedCall) attemptError(ctx context.Context, err error) error {
 	return err
 }
 
-// prepareRetry chooses the member for another attempt. If there is to be none, it returns the error of the call.
+// prepareRetry decides whether the call is sent again after an attempt has failed with err. If so, it chooses
+// the member for the next attempt, and returns nil. Otherwise it returns the final error of the call.
 func (c *routedCall) prepareRetry(ctx context.Context, err error) error {
 	err = c.attemptError(ctx, err)
 	if c.choice == nil || !IsUnavailable(err) || !c.client.hasSeveralMembers() {
 		return err
 	}
+
 	if isAgentAnswer(err) {
-		// A ready member gets a second attempt, since its leader may just have failed. If it refuses again, something
-		// else is unavailable, such as a site. One that is not ready was chosen because none is.
+		// A member that was ready gets a second attempt, since its leader may just have failed. If it refuses
+		// again, something else is unavailable, such as a site. A member that was not ready gets no second
+		// attempt, since it was chosen only because no member is ready.
 		if c.lastRefusedBy == c.choice.member || c.choice.err != nil {
 			return err
 		}
@@ -155,6 +178,7 @@ func (c *routedCall) prepareRetry(ctx context.Context, err error) error {
 	if c.attempts == maxAttempts {
 		return err
 	}
+
 	next, err := c.client.choose(ctx, c.choice)
 	if err == nil {
 		c.choice = next
@@ -162,7 +186,8 @@ func (c *routedCall) prepareRetry(ctx context.Context, err error) error {
 	return err
 }
 
-// unknownOutcomeError returns the error of a change that was sent. Unless the agent has refused it, it may have been made.
+// unknownOutcomeError returns the error of a call that was sent and must not be repeated. If the member was
+// unavailable or silent, the change may have been made anyway, and the error explains how to check that.
 func (c *routedCall) unknownOutcomeError(ctx context.Context, err error) error {
 	if errors.Is(context.Cause(ctx), ErrNoAnswer) {
 		err = errNoResponse
@@ -171,6 +196,7 @@ func (c *routedCall) unknownOutcomeError(ctx context.Context, err error) error {
 	if !IsUnavailable(err) {
 		return err
 	}
+
 	return &advice.Problem{
 		What: c.client.Explain(err).Error(),
 		Err:  err,
@@ -178,7 +204,8 @@ func (c *routedCall) unknownOutcomeError(ctx context.Context, err error) error {
 	}
 }
 
-// suggestOtherMembers explains why a call about one agent did not go to another member.
+// suggestOtherMembers adds a hint to the error of a call that is about one agent. The hint explains why the
+// call did not fail over, and lists the addresses of the other members.
 func (c *Client) suggestOtherMembers(err error) error {
 	var others []string
 	for _, m := range c.candidates() {
@@ -186,6 +213,7 @@ func (c *Client) suggestOtherMembers(err error) error {
 			others = append(others, m.addr.String())
 		}
 	}
+
 	return &advice.Problem{
 		What: c.Explain(err).Error(),
 		Err:  err,
@@ -193,18 +221,21 @@ func (c *Client) suggestOtherMembers(err error) error {
 	}
 }
 
-// isAgentAnswer reports whether an error is the answer of an agent, and not that of a failed connection.
+// isAgentAnswer reports whether err was sent by an agent, rather than caused by a failed connection.
 func isAgentAnswer(err error) bool {
 	callErr, ok := errors.AsType[*callerr.Error](err)
 	return ok && callErr.Answered()
 }
 
-// answerStream is a call with one request and a stream of answers. It opens when the request is sent, since that
-// decides where the call may go.
+// answerStream is a call with one request and a stream of answers, which can fail over to another member. The
+// gRPC stream is opened only when the request is sent, since the request decides which members may get the
+// call.
 type answerStream struct {
 	grpc.ClientStream // of the latest attempt
 
 	client *Client
+
+	// These fields are the arguments of NewStream, which each attempt needs.
 	ctx    context.Context
 	desc   *grpc.StreamDesc
 	method string
@@ -223,9 +254,12 @@ func (s *answerStream) SendMsg(req any) (err error) {
 	return s.open()
 }
 
-// CloseSend implements grpc.ClientStream. gRPC closes the sending side with the only request.
+// CloseSend implements grpc.ClientStream. It does nothing, because gRPC closes the sending side when the only
+// request is sent.
 func (s *answerStream) CloseSend() error { return nil }
 
+// open opens the stream and sends the request. If the stream can't be opened, it retries as far as the call
+// allows.
 func (s *answerStream) open() error {
 	for {
 		attemptCtx, done := s.call.startAttempt(s.ctx)
@@ -235,6 +269,7 @@ func (s *answerStream) open() error {
 			s.endAttempt = done
 			return stream.SendMsg(s.call.request()) // a broken connection shows only in RecvMsg
 		}
+
 		done()
 		if err := s.call.prepareRetry(s.ctx, err); err != nil {
 			return err
@@ -242,7 +277,8 @@ func (s *answerStream) open() error {
 	}
 }
 
-// RecvMsg implements grpc.ClientStream.
+// RecvMsg implements grpc.ClientStream. If the member becomes unavailable and the call is safe to repeat, it
+// opens the stream again, and continues to receive from the new stream.
 func (s *answerStream) RecvMsg(m any) error {
 	for {
 		err := s.ClientStream.RecvMsg(m)
@@ -250,6 +286,7 @@ func (s *answerStream) RecvMsg(m any) error {
 			s.hasReceived = true
 			return nil
 		}
+
 		s.endAttempt()
 		switch {
 		case errors.Is(err, io.EOF):
@@ -259,6 +296,7 @@ func (s *answerStream) RecvMsg(m any) error {
 		case s.hasReceived && !isResumable(s.call.req):
 			return s.call.attemptError(s.ctx, err)
 		}
+
 		if err := s.call.prepareRetry(s.ctx, err); err != nil {
 			return err
 		}
