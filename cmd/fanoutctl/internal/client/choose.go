@@ -19,14 +19,18 @@ import (
 )
 
 const (
-	// headStart is how long a member may be silent before the next one is asked, too.
+	// headStart is how long a member may be silent before the next member is probed, too. It is also the pause
+	// between two probes of the same member.
 	headStart = 500 * time.Millisecond
-	// maxElectionWait is how long a call waits for a ready member while some are up.
+	// maxElectionWait is how long a call waits for a ready member while some members are up but none is ready.
 	maxElectionWait = 10 * time.Second
-	// heartbeatInterval is the time between two questions to the current member, and heartbeatTimeout the limit of each.
+
+	// heartbeatInterval is the time between two probes of the current member.
 	heartbeatInterval = 2 * time.Second
-	heartbeatTimeout  = 3 * time.Second
-	// maxMembers bounds the addresses that are learned.
+	// heartbeatTimeout is the time limit of each probe of the current member.
+	heartbeatTimeout = 3 * time.Second
+
+	// maxMembers limits the number of addresses that the client learns from the group.
 	maxMembers = 32
 )
 
@@ -53,11 +57,13 @@ type choice struct {
 // probe asks one member whether it is ready to answer for its group. If confirm is true, the member first
 // checks that it still reaches its leader.
 func (c *Client) probe(ctx context.Context, m *member, confirm bool) probeResult {
-	version, err := adminv1.NewAdminServiceClient(m.conn).Version(ctx, &adminv1.VersionRequest{Members: true, Confirm: confirm})
+	req := &adminv1.VersionRequest{Members: true, Confirm: confirm}
+	version, err := adminv1.NewAdminServiceClient(m.conn).Version(ctx, req)
 	switch status.Code(err) {
 	case codes.OK:
 	case codes.Unauthenticated, codes.PermissionDenied, codes.Unimplemented:
-		return probeResult{member: m, isUp: true} // no other member would help, and the call itself gets the better error
+		// The member counts as ready. No other member would help, and the actual call will get a better error.
+		return probeResult{member: m, isUp: true}
 	default:
 		return probeResult{member: m, isUp: isAgentAnswer(err), err: m.wrapError(err)}
 	}
@@ -65,8 +71,9 @@ func (c *Client) probe(ctx context.Context, m *member, confirm bool) probeResult
 	if err := c.checkGroup(m, version.GetGroup()); err != nil {
 		return probeResult{member: m, err: err}
 	}
-	if why := version.GetUnavailable(); why != "" {
-		return probeResult{member: m, version: version, isUp: true, err: m.wrapError(status.Error(codes.Unavailable, why))}
+	if reason := version.GetUnavailable(); reason != "" {
+		notReady := m.wrapError(status.Error(codes.Unavailable, reason))
+		return probeResult{member: m, version: version, isUp: true, err: notReady}
 	}
 	return probeResult{member: m, version: version, isUp: true}
 }
@@ -92,12 +99,14 @@ func (c *Client) probeUntilReady(ctx context.Context, members []*member, electio
 	hasAnswered := map[*member]bool{}
 	startNext := time.After(0)
 	electionDeadline := time.After(electionTimeout)
-	for started, patient := 0, true; ; {
+	started := 0
+	mayWaitForElection := true
+	for {
 		select {
 		case <-ctx.Done():
 			return results
 		case <-electionDeadline:
-			patient = false
+			mayWaitForElection = false
 		case <-startNext:
 			if started < len(members) {
 				m := members[started]
@@ -105,19 +114,21 @@ func (c *Client) probeUntilReady(ctx context.Context, members []*member, electio
 				started++
 				startNext = time.After(headStart)
 			}
-		case p := <-answers:
-			results[slices.Index(members, p.member)] = p
-			if p.err == nil {
+		case result := <-answers:
+			results[slices.Index(members, result.member)] = result
+			if result.err == nil {
 				return results
 			}
-			if !hasAnswered[p.member] {
-				startNext = time.After(0)
+			if !hasAnswered[result.member] {
+				startNext = time.After(0) // a member that has failed needs no head start
 			}
-			hasAnswered[p.member] = true
+			hasAnswered[result.member] = true
 		}
+
 		someUp := slices.ContainsFunc(results, func(p probeResult) bool { return p.isUp })
 		allDown := !someUp && len(hasAnswered) == len(members)
-		if allDown || someUp && !patient {
+		electionTimedOut := someUp && !mayWaitForElection
+		if allDown || electionTimedOut {
 			return results
 		}
 	}
@@ -190,10 +201,11 @@ func (c *Client) choose(ctx context.Context, previous *choice) (*choice, error) 
 	if best < 0 {
 		return nil, c.allDownError(results)
 	}
+
 	if best > 0 && c.cfg.Note != nil {
-		now := results[best]
-		c.cfg.Note(fmt.Sprintf("Using %s at %s instead: %v", cmp.Or(now.version.GetSite(), "the agent"), now.member.addr,
-			c.Explain(results[0].err)))
+		chosen := results[best]
+		site := cmp.Or(chosen.version.GetSite(), "the agent")
+		c.cfg.Note(fmt.Sprintf("Using %s at %s instead: %v", site, chosen.member.addr, c.Explain(results[0].err)))
 	}
 	return c.setCurrent(results[best]), nil
 }
@@ -239,7 +251,7 @@ func (c *Client) renewLogin(ctx context.Context) error {
 func (c *Client) monitor() {
 	for wait.Sleep(c.lifetime, heartbeatInterval) {
 		if c.renewLogin(c.lifetime) != nil {
-			continue // the next call reports it
+			continue // the next call will report the error
 		}
 
 		current := c.current.Load()
@@ -247,8 +259,11 @@ func (c *Client) monitor() {
 		result := c.probe(ctx, current.member, false)
 		cancel()
 		c.learnMembers(result)
-		if cmp.Or(result.err, current.err) != nil && c.hasSeveralMembers() {
-			_, _ = c.choose(c.lifetime, current) // if none answers, the calls stay where they are
+
+		// A member that was not ready when it was chosen was only a makeshift, so it is reconsidered, too.
+		shouldReconsider := result.err != nil || current.err != nil
+		if shouldReconsider && c.hasSeveralMembers() {
+			_, _ = c.choose(c.lifetime, current) // if no member answers, the current member keeps getting the calls
 		}
 	}
 }

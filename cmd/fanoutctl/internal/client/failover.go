@@ -35,7 +35,7 @@ func (r router) Invoke(ctx context.Context, method string, req, reply any, opts 
 	}
 
 	for {
-		var reached peer.Peer // gRPC sets it as soon as the call has a connection
+		var reached peer.Peer // gRPC sets its address as soon as the call has a connection
 		attemptCtx, done := call.startAttempt(ctx)
 		err := call.member().conn.Invoke(attemptCtx, method, call.request(), reply, append(opts, grpc.Peer(&reached))...)
 		done()
@@ -89,8 +89,11 @@ type routedCall struct {
 // newCall prepares a call, and chooses the member for its first attempt.
 func (c *Client) newCall(ctx context.Context, method string, req any) (_ *routedCall, err error) {
 	call := &routedCall{client: c, method: method, req: req, repeatable: isRepeatable(method, req)}
-	if isAboutOneAgent(req) || c.cfg.Learn == nil && !c.hasSeveralMembers() {
+	if isAboutOneAgent(req) {
 		return call, nil
+	}
+	if c.cfg.Learn == nil && !c.hasSeveralMembers() {
+		return call, nil // there is no other member, and the client won't learn of any
 	}
 
 	if call.repeatable {
@@ -103,8 +106,11 @@ func (c *Client) newCall(ctx context.Context, method string, req any) (_ *routed
 	if err != nil {
 		return nil, err
 	}
-	knowsRolloutIDs := len(call.choice.version.GetMemberAddresses()) > 0 // older agents know neither
-	if knowsRolloutIDs && c.hasSeveralMembers() {
+
+	// With an ID from the client, the start of a rollout becomes repeatable. Older agents support neither such IDs
+	// nor member addresses, so the addresses show whether the agent is new enough.
+	supportsRolloutIDs := len(call.choice.version.GetMemberAddresses()) > 0
+	if supportsRolloutIDs && c.hasSeveralMembers() {
 		call.req = withRolloutID(req)
 		call.repeatable = isRepeatable(method, call.req)
 	}
@@ -231,7 +237,7 @@ func isAgentAnswer(err error) bool {
 // gRPC stream is opened only when the request is sent, since the request decides which members may get the
 // call.
 type answerStream struct {
-	grpc.ClientStream // of the latest attempt
+	grpc.ClientStream // the stream of the latest attempt
 
 	client *Client
 
@@ -241,14 +247,15 @@ type answerStream struct {
 	method string
 	opts   []grpc.CallOption
 
-	call        *routedCall
-	endAttempt  func() // ends the latest attempt
-	hasReceived bool
+	call        *routedCall // nil until the request is sent
+	endAttempt  func()      // ends the latest attempt
+	hasReceived bool        // whether any attempt has received a message
 }
 
 // SendMsg implements grpc.ClientStream.
 func (s *answerStream) SendMsg(req any) (err error) {
-	if s.call, err = s.client.newCall(s.ctx, s.method, req); err != nil {
+	s.call, err = s.client.newCall(s.ctx, s.method, req)
+	if err != nil {
 		return err
 	}
 	return s.open()
@@ -267,7 +274,7 @@ func (s *answerStream) open() error {
 		if err == nil {
 			s.ClientStream = stream
 			s.endAttempt = done
-			return stream.SendMsg(s.call.request()) // a broken connection shows only in RecvMsg
+			return stream.SendMsg(s.call.request()) // a broken connection is reported only by RecvMsg
 		}
 
 		done()
