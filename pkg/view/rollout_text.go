@@ -643,8 +643,8 @@ func (r Rollout) Changes(old *Rollout) (lines []string) {
 	hasNewReason := old != nil && old.Reason != r.Reason && r.Reason != ""
 	if hasNewPhase || hasNewReason {
 		text := r.Phase
-		if wave := r.waveText(); wave != "" && !r.Over() {
-			text += ", wave " + wave
+		if waveText := r.waveText(); waveText != "" && !r.Over() {
+			text += ", wave " + waveText
 		}
 		add("rollout %s: %s%s", r.ID, text, reasonSuffix(r.Reason))
 	}
