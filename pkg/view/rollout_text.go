@@ -610,23 +610,23 @@ func (r Rollout) Changes(old *Rollout) (lines []string) {
 	oldWaves := map[string]RolloutWave{}
 	oldGroups := map[string]RolloutGroup{}
 	if old != nil {
-		for _, wave2 := range old.Waves {
-			oldWaves[wave2.Name] = wave2
-			for _, g := range wave2.Groups {
+		for _, wave := range old.Waves {
+			oldWaves[wave.Name] = wave
+			for _, g := range wave.Groups {
 				oldGroups[g.Group] = g
 			}
 		}
 	}
 
 	// A wave or a group that appears for the first time gets no line while it is still pending.
-	for _, wave2 := range r.Waves {
-		oldWave, isKnownWave := oldWaves[wave2.Name]
-		isNewPendingWave := !isKnownWave && wave2.Phase == catalog.WavePending
-		if oldWave.Phase != wave2.Phase && !isNewPendingWave {
-			add("wave %s: %s%s", wave2.Name, wave2.Phase, reasonSuffix(wave2.Reason))
+	for _, wave := range r.Waves {
+		oldWave, isKnownWave := oldWaves[wave.Name]
+		isNewPendingWave := !isKnownWave && wave.Phase == catalog.WavePending
+		if oldWave.Phase != wave.Phase && !isNewPendingWave {
+			add("wave %s: %s%s", wave.Name, wave.Phase, reasonSuffix(wave.Reason))
 		}
 
-		for _, g := range wave2.Groups {
+		for _, g := range wave.Groups {
 			oldGroup, isKnownGroup := oldGroups[g.Group]
 			isNewPendingGroup := !isKnownGroup && g.Phase == catalog.GroupPending
 			if change := r.groupChange(oldGroup, g); change != "" && !isNewPendingGroup {
@@ -634,8 +634,8 @@ func (r Rollout) Changes(old *Rollout) (lines []string) {
 			}
 		}
 
-		if change := soakChange(oldWave, wave2); change != "" && r.Phase != catalog.RolloutPaused {
-			add("wave %s: %s", wave2.Name, change)
+		if change := soakChange(oldWave, wave); change != "" && r.Phase != catalog.RolloutPaused {
+			add("wave %s: %s", wave.Name, change)
 		}
 	}
 
