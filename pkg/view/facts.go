@@ -13,9 +13,9 @@ import (
 	"github.com/fanout-io/fanout/internal/domain/problem"
 )
 
-// Package problem derives the list of problems from the agent's protobuf responses. But a document may have
-// been read from a file, and then there is no response. So the functions in this file convert documents back
-// to protobuf messages. They set only the fields that package problem needs.
+// The list of problems is derived from the agent's protobuf responses, by package problem. But a document may
+// have been read from a file, and then there is no response. So the functions in this file convert documents
+// back to protobuf messages. They set only the fields that package problem needs.
 
 // factsOf converts documents to the input of problem.List.
 func factsOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletions) problem.Facts {
