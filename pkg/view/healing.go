@@ -280,8 +280,7 @@ func (c Conflicts) Text(style Style) string {
 		nextHasSameWinner := !isLastOfRef && c.Conflicts[i+1].Winner.Digest == conflict.Winner.Digest
 		winnerIsCurrent := conflict.Winner.Digest == conflict.Now.Digest
 		switch {
-		case nextHasSameWinner:
-		// A winner is displayed only once, after the last push that lost to it.
+		case nextHasSameWinner: // A winner is displayed only once, after the last push that lost to it.
 		case winnerIsCurrent:
 			addRow(conflict.Ref, "won, current", conflict.Winner)
 		default:

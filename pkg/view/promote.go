@@ -232,8 +232,7 @@ func (p Promotion) waveRow(wave RolloutWave) []cell {
 		sites++
 		missingBytes += max(site.BytesMissing, 0)
 		switch {
-		case site.BytesMissing <= 0:
-		// The site needs no time.
+		case site.BytesMissing <= 0: // The site needs no time.
 		case site.Seconds == nil:
 			isTimeKnown = false
 		default:
