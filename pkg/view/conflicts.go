@@ -1,0 +1,148 @@
+package view
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+// Conflicts is the document of `conflicts`.
+type Conflicts struct {
+	SchemaVersion int        `json:"schemaVersion"`
+	Conflicts     []Conflict `json:"conflicts"`
+	// Undecided is the number of tags that are undecided or in conflict since a restore of headquarters.
+	Undecided int `json:"undecided,omitempty"`
+}
+
+// Conflict describes a push that lost to another push of the same ref, at a different registry of
+// headquarters.
+type Conflict struct {
+	Ref string `json:"ref"`
+	// Winner is the push that the ref pointed to when the conflict was found. It may have been replaced since.
+	Winner Push `json:"winner"`
+	Loser  Push `json:"loser"`
+	// Now is the push that the ref points to now.
+	Now     Push       `json:"now"`
+	NotedAt *time.Time `json:"notedAt,omitempty"`
+	Reason  string     `json:"reason"`
+}
+
+// hasVersion reports whether a version is known for any image of the conflict.
+func (c Conflict) hasVersion() bool {
+	return cmp.Or(c.Winner.Version, c.Loser.Version, c.Now.Version) != ""
+}
+
+// Push is one side of a Conflict. An empty digest means that the tag was deleted.
+type Push struct {
+	Digest   string     `json:"digest"`
+	Site     string     `json:"site"`
+	PushedAt *time.Time `json:"pushedAt,omitempty"`
+	// PushedBy is the user who pushed, if the registry reported that.
+	PushedBy    string `json:"pushedBy,omitempty"`
+	PublishedBy string `json:"publishedBy,omitempty"`
+	Revision    uint64 `json:"revision,omitempty"`
+	// Version is a numbered tag of the same image, such as "2.5.0". It is empty if the ref's own tag is the
+	// version, or if none is known.
+	Version string `json:"version,omitempty"`
+}
+
+// author returns who made the push, as far as that is known. "webhook" and "sweep" in PublishedBy are not
+// users, but the ways in which the agent found the push.
+func (p Push) author() string {
+	switch {
+	case p.PushedBy != "":
+		return p.PushedBy
+	case p.PublishedBy != "" && p.PublishedBy != "webhook" && p.PublishedBy != "sweep":
+		return p.PublishedBy
+	case p.Site != "":
+		return "push at " + p.Site
+	}
+	return "unknown"
+}
+
+// ConflictsOf converts the response of Conflicts to its document.
+func ConflictsOf(resp *adminv1.ConflictsResponse) Conflicts {
+	pushOf := func(x *adminv1.ConflictSide) Push {
+		return Push{
+			Digest:      x.GetDigest(),
+			Version:     x.GetVersion(),
+			Site:        x.GetSite(),
+			PushedAt:    timeOrNil(x.GetPushedAt()),
+			PushedBy:    x.GetPushedBy(),
+			PublishedBy: x.GetPublishedBy(),
+			Revision:    x.GetRevision(),
+		}
+	}
+
+	doc := Conflicts{SchemaVersion: SchemaVersion, Conflicts: []Conflict{}}
+	doc.Undecided = int(resp.GetUndecided())
+	for _, c := range resp.GetConflicts() {
+		doc.Conflicts = append(doc.Conflicts, Conflict{
+			Ref:     c.GetRef(),
+			Winner:  pushOf(c.GetWinner()),
+			Loser:   pushOf(c.GetLoser()),
+			Now:     pushOf(c.GetNow()),
+			NotedAt: timeOrNil(c.GetNotedAt()),
+			Reason:  c.GetReason(),
+		})
+	}
+	return doc
+}
+
+// Text returns a line for each push. The digests are complete, because the user needs one of them to resolve
+// the conflict. The conflicts of a ref are listed together, followed by the ref's current digest if that is
+// not the winner's.
+func (c Conflicts) Text(style Style) string {
+	if len(c.Conflicts) == 0 && c.Undecided > 0 {
+		return "Undecided or in conflict since a restore: " + Plural(c.Undecided, "tag") +
+			". See: fanoutctl restore --finish --dry-run\n"
+	}
+	if len(c.Conflicts) == 0 {
+		return "No conflicts.\n"
+	}
+
+	head := []string{"REF", "WHAT", "DIGEST", "SITE", "PUSHED", "BY"}
+	withVersions := slices.ContainsFunc(c.Conflicts, Conflict.hasVersion)
+	if withVersions {
+		head = append(head, "VERSION")
+	}
+
+	var rows [][]cell
+	addRow := func(ref, what string, p Push) {
+		cells := []cell{
+			plain(ref),
+			plain(what),
+			plain(cmp.Or(p.Digest, "(deleted)")),
+			plain(p.Site),
+			plain(stamp(p.PushedAt)),
+			plain(p.author()),
+		}
+		if withVersions {
+			cells = append(cells, plain(p.Version))
+		}
+		rows = append(rows, cells)
+	}
+
+	for i, conflict := range c.Conflicts {
+		addRow(conflict.Ref, "lost", conflict.Loser)
+
+		isLastOfRef := i+1 == len(c.Conflicts) || c.Conflicts[i+1].Ref != conflict.Ref
+		nextHasSameWinner := !isLastOfRef && c.Conflicts[i+1].Winner.Digest == conflict.Winner.Digest
+		winnerIsCurrent := conflict.Winner.Digest == conflict.Now.Digest
+		switch {
+		case nextHasSameWinner: // A winner is displayed only once, after the last push that lost to it.
+		case winnerIsCurrent:
+			addRow(conflict.Ref, "won, current", conflict.Winner)
+		default:
+			addRow(conflict.Ref, "won", conflict.Winner)
+		}
+
+		if isLastOfRef && !winnerIsCurrent && conflict.Now.Revision > 0 {
+			addRow(conflict.Ref, "current", conflict.Now)
+		}
+	}
+
+	return table(style, head, rows) + "\nTo resolve a conflict, run: fanoutctl conflicts settle REF --keep DIGEST\n"
+}
