@@ -18,16 +18,16 @@ import (
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
 )
 
-// certificate is the verified certificate in an answer.
-type certificate struct {
+// issuedCertificate is the verified certificate in an answer.
+type issuedCertificate struct {
 	chain       []*x509.Certificate
 	received    []*x509.Certificate // the authorities in the answer
 	trusted     []*x509.Certificate // those of them that the token vouches for
 	trustDomain string
 }
 
-// verify returns the certificate in an answer, if it is for an identity and a key.
-func (e *Enrollment) verify(res *joinv1.JoinResponse, want identity.ID, key crypto.Signer) (*certificate, error) {
+// verifyCertificate returns the certificate in an answer, if it is for an identity and a key.
+func (e *Enrollment) verifyCertificate(res *joinv1.JoinResponse, want identity.ID, key crypto.Signer) (*issuedCertificate, error) {
 	chain, err := ParseChain(res.GetChain())
 	if err != nil {
 		return nil, fmt.Errorf("reading the certificate: %w", err)
@@ -37,7 +37,7 @@ func (e *Enrollment) verify(res *joinv1.JoinResponse, want identity.ID, key cryp
 		return nil, fmt.Errorf("reading the authorities: %w", err)
 	}
 	// The answer came through other agents: it counts only if an authority that the token names has signed it.
-	id, td, err := identity.VerifyPinned(slices.Concat(chain, received), e.Authorities)
+	id, trustDomain, err := identity.VerifyPinned(slices.Concat(chain, received), e.Authorities)
 	if err != nil {
 		return nil, fmt.Errorf("the certificate in the answer can't be used: %w", err)
 	}
@@ -50,18 +50,18 @@ func (e *Enrollment) verify(res *joinv1.JoinResponse, want identity.ID, key cryp
 	trusted := identity.Adopt(received, slices.DeleteFunc(slices.Clone(received), func(c *x509.Certificate) bool {
 		return !slices.ContainsFunc(e.Authorities, func(sum []byte) bool { return bytes.Equal(sum, identity.KeySum(c)) })
 	}))
-	return &certificate{chain, received, trusted, td}, nil
+	return &issuedCertificate{chain, received, trusted, trustDomain}, nil
 }
 
-func (c *certificate) write(dir string) error {
+func (c *issuedCertificate) write(dir string) error {
 	if err := atomicfile.Replace(filepath.Join(dir, identity.CACertFile), identity.EncodePEM(c.trusted), 0o600); err != nil {
 		return err
 	}
 	return atomicfile.Replace(filepath.Join(dir, identity.CertFile), identity.EncodePEM(c.chain), 0o600)
 }
 
-// checkDir returns an error if a directory has the certificate of somebody else.
-func checkDir(dir string, want identity.ID) error {
+// checkDirOwner returns an error if a directory has the certificate of somebody else.
+func checkDirOwner(dir string, want identity.ID) error {
 	certs, err := serving.ReadCertificates(filepath.Join(dir, identity.CertFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err

@@ -81,10 +81,10 @@ func Related(group string) func(identity.ID) error {
 	}
 }
 
-// untrusted reports whether the server at an address has another authority than those that are trusted.
-func untrusted(err error) bool {
-	var call *callerr.Error
-	return errors.As(err, &call) && errors.Is(call.Cause(), identity.ErrUntrusted)
+// isUntrusted reports whether the server at an address has another authority than those that are trusted.
+func isUntrusted(err error) bool {
+	var callErr *callerr.Error
+	return errors.As(err, &callErr) && errors.Is(callErr.Cause(), identity.ErrUntrusted)
 }
 
 // Apply sends a new site's request to the first of some agents that answers. sums are the checksums of the keys
@@ -92,21 +92,21 @@ func untrusted(err error) bool {
 func Apply(
 	ctx context.Context, dial Dialer, addrs []string, sums [][]byte, group string, req *joinv1.JoinRequest,
 ) (*joinv1.JoinResponse, error) {
-	res, _, err := apply(ctx, dial, addrs, sums, Related(group), req)
+	res, _, err := sendRequest(ctx, dial, addrs, sums, Related(group), req)
 	return res, err
 }
 
-// apply is Apply, and also returns who has answered.
-func apply(
+// sendRequest is Apply, and also returns who has answered.
+func sendRequest(
 	ctx context.Context, dial Dialer, addrs []string, sums [][]byte, accept func(identity.ID) error,
 	req *joinv1.JoinRequest,
 ) (*joinv1.JoinResponse, contact, error) {
 	var errs []error
-	foreign := 0
+	untrustedCount := 0
 	for _, addr := range addrs {
-		var agent atomic.Pointer[identity.ID]
+		var agentID atomic.Pointer[identity.ID]
 		allow := func(id identity.ID) error {
-			agent.Store(&id)
+			agentID.Store(&id)
 			return accept(id)
 		}
 		res, err := Ask(ctx, dial, addr, identity.PinnedTLS(Protocol, sums, allow),
@@ -114,25 +114,25 @@ func apply(
 				return c.Join(ctx, req)
 			})
 		if err == nil {
-			return res, contact{addr, *agent.Load()}, nil
+			return res, contact{addr, *agentID.Load()}, nil
 		}
-		why := errors.New(wording.Of(fmt.Errorf("%s: %w", addr, err)))
-		if untrusted(err) {
-			foreign++
-			why = fmt.Errorf("%s shows no authority with the checksum that you gave", addr)
+		reason := errors.New(wording.Of(fmt.Errorf("%s: %w", addr, err)))
+		if isUntrusted(err) {
+			untrustedCount++
+			reason = fmt.Errorf("%s shows no authority with the checksum that you gave", addr)
 		}
 		if call := new(callerr.Error); errors.As(err, &call) && callerr.Terminated(call.Cause()) {
-			why = fmt.Errorf("%w; %s", why, callerr.TerminatedFix)
+			reason = fmt.Errorf("%w; %s", reason, callerr.TerminatedFix)
 		}
 		if !Transient(err) {
-			return nil, contact{}, why
+			return nil, contact{}, reason
 		}
-		errs = append(errs, why)
+		errs = append(errs, reason)
 	}
 	if len(errs) == 0 {
 		return nil, contact{}, errors.New("no address of an agent was given")
 	}
-	if foreign == len(errs) {
+	if untrustedCount == len(errs) {
 		return nil, contact{}, fmt.Errorf("%w; copy the whole line that 'fanoutctl token create' printed", errors.Join(errs...))
 	}
 	return nil, contact{}, fmt.Errorf("%w: %w", ErrNoAnswer, errors.Join(errs...))

@@ -14,9 +14,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// takeCommonKeys takes the keys that all members of headquarters have in common from an answer, and writes their files. They
+// receiveCommonKeys takes the keys that all members of headquarters have in common from an answer, and writes their files. They
 // are signed, since an agent that forwards the answer could otherwise name a login server of its own.
-func (s *Site) takeCommonKeys(key crypto.Signer, certs []*x509.Certificate, res *joinv1.JoinResponse) error {
+func (s *Site) receiveCommonKeys(key crypto.Signer, certs []*x509.Certificate, res *joinv1.JoinResponse) error {
 	sealed := res.GetCommonKeys()
 	if len(sealed) == 0 {
 		return nil
@@ -28,38 +28,38 @@ func (s *Site) takeCommonKeys(key crypto.Signer, certs []*x509.Certificate, res 
 	if err != nil {
 		return err
 	}
-	if s.common, err = commonkeys.Decode(data); err != nil {
+	if s.commonKeys, err = commonkeys.Decode(data); err != nil {
 		return err
 	}
-	return s.common.WriteFiles(s.Dir)
+	return s.commonKeys.WriteFiles(s.Dir)
 }
 
 // addCommonKeys adds those keys to a configuration, unless it has them.
 func (s *Site) addCommonKeys(node *yaml.Node) error {
-	k := s.common
-	if k == nil {
+	common := s.commonKeys
+	if common == nil {
 		return nil
 	}
-	keys := []entry{{"notify", k.Notify}, {"oidc", k.OIDC}}
+	entries := []entry{{"notify", common.Notify}, {"oidc", common.OIDC}}
 	if !s.hasExtra("rollouts") { // the logins need the checks that come with them
-		keys = append(keys, entry{"rollouts", []entry{{"logins", k.Logins}}})
+		entries = append(entries, entry{"rollouts", []entry{{"logins", common.Logins}}})
 	}
-	if s.Registry.Type == k.RegistryType {
-		registry := []entry{{"repositories", k.Repositories}}
-		if k.Projects != (config.Projects{Visibility: config.Same, Quota: config.Same, Metadata: config.Same}) {
-			registry = append(registry, entry{"projects", k.Projects})
+	if s.Registry.Type == common.RegistryType {
+		registry := []entry{{"repositories", common.Repositories}}
+		if common.Projects != (config.Projects{Visibility: config.Same, Quota: config.Same, Metadata: config.Same}) {
+			registry = append(registry, entry{"projects", common.Projects})
 		}
-		keys = append(keys, entry{"mode", k.Mode}, entry{"registry", registry})
+		entries = append(entries, entry{"mode", common.Mode}, entry{"registry", registry})
 	}
-	from, err := mapping(keys)
+	commonNode, err := toMapping(entries)
 	if err != nil {
 		return err
 	}
-	removeEmpty(from)
-	complete(node, from, false)
+	removeEmpty(commonNode)
+	mergeMapping(node, commonNode, false)
 	for _, key := range []string{"oidc", "rollouts", "registry"} {
-		if own := lookup(node, key); own != nil && lookup(own, "issuer") == nil { // another login server gets no secret of ours
-			complete(own, lookup(from, key), false)
+		if own := mappingValue(node, key); own != nil && mappingValue(own, "issuer") == nil { // another login server gets no secret of ours
+			mergeMapping(own, mappingValue(commonNode, key), false)
 		}
 	}
 	return nil
@@ -68,7 +68,7 @@ func (s *Site) addCommonKeys(node *yaml.Node) error {
 // hasExtra reports whether the further keys have a key.
 func (s *Site) hasExtra(key string) bool {
 	doc, err := parseExtra(s.Extra)
-	return err == nil && lookup(doc.Content[0], key) != nil
+	return err == nil && mappingValue(doc.Content[0], key) != nil
 }
 
 // removeEmpty removes the keys without a value, at any depth.

@@ -79,7 +79,7 @@ func sendKeys(t *testing.T, from *config.Config, to *Site, forged bool) error {
 		res.CommonKeys, err = Seal(key.Public(), []byte("{}"))
 		must(t, err)
 	}
-	return to.takeCommonKeys(key, append([]*x509.Certificate{chain[0]}, authority.Certificates()...), res)
+	return to.receiveCommonKeys(key, append([]*x509.Certificate{chain[0]}, authority.Certificates()...), res)
 }
 
 func TestCommonKeys_MembersAgree(t *testing.T) {

@@ -95,8 +95,8 @@ type Site struct {
 	Lifetime time.Duration
 	// Checks are the addresses that the checks of rollouts may ask, at headquarters; nil: none, until a plan needs one.
 	Checks *joinv1.RolloutChecks
-	// common are the keys that a member of headquarters has got from another one. Extra comes first.
-	common *commonkeys.Keys
+	// commonKeys are the keys that a member of headquarters has got from another one. Extra comes first.
+	commonKeys *commonkeys.Keys
 	// Extra has further keys, as YAML. They replace those that would follow from Settings. The others are completed by what
 	// is known besides, such as Registry: see addExtra.
 	Extra []byte
@@ -110,20 +110,20 @@ func (s *Site) FabricAddress() string { return net.JoinHostPort(s.Host, s.Ports.
 
 // httpAddress returns the address of the web page.
 func (s *Site) httpAddress() string {
-	return cmp.Or(s.HTTPListen, net.JoinHostPort(s.local(), s.Ports.http()))
+	return cmp.Or(s.HTTPListen, net.JoinHostPort(s.loopbackHost(), s.Ports.http()))
 }
 
-// httpListen returns the key with the address of the web page, unless that is the default.
-func (s *Site) httpListen() []entry {
+// httpListenEntries returns the key with the address of the web page, unless that is the default.
+func (s *Site) httpListenEntries() []entry {
 	if page := s.httpAddress(); page != net.JoinHostPort("127.0.0.1", HTTPPort) {
 		return []entry{{"listen", page}}
 	}
 	return nil
 }
 
-// httpHosts returns the keys that keep other web sites from reading the page: it answers only under the names that
+// httpHostsEntries returns the keys that keep other web sites from reading the page: it answers only under the names that
 // are known here. It returns none if the further keys list the names themselves.
-func (s *Site) httpHosts() []entry {
+func (s *Site) httpHostsEntries() []entry {
 	var extra struct {
 		HTTP struct{ Hosts yaml.Node }
 		OIDC struct {
@@ -158,12 +158,12 @@ type entry struct {
 
 // Config returns the configuration file.
 func (s *Site) Config() ([]byte, error) {
-	if err := s.checkHosts(); err != nil {
+	if err := s.normalizeRegistryHosts(); err != nil {
 		return nil, err
 	}
 	file := func(name string) string { return filepath.Join(s.Dir, name) }
-	fabric := []entry{{"listen", s.listen(s.Ports.fabric())}}
-	if s.onAll() {
+	fabric := []entry{{"listen", s.listenAddress(s.Ports.fabric())}}
+	if s.listensOnAllAddresses() {
 		fabric = append(fabric, entry{"advertise", s.FabricAddress()})
 	}
 	if len(s.Parents) > 0 {
@@ -174,10 +174,10 @@ func (s *Site) Config() ([]byte, error) {
 	}
 	doc := []entry{
 		{"site", s.Name}, {"group", s.Group}, {"dataDir", cmp.Or(s.DataDir, defaultDataDir)},
-		{"raft", s.raft()}, {"fabric", fabric},
+		{"raft", s.raftEntries()}, {"fabric", fabric},
 	}
-	doc = append(doc, entry{"http", append(s.httpListen(), s.httpHosts()...)})
-	doc = append(doc, entry{"registry", s.registry()}, entry{"tls", []entry{
+	doc = append(doc, entry{"http", append(s.httpListenEntries(), s.httpHostsEntries()...)})
+	doc = append(doc, entry{"registry", s.registryEntries()}, entry{"tls", []entry{
 		{"cert", file(identity.CertFile)}, {"key", file(identity.KeyFile)}, {"ca", file(identity.CACertFile)},
 		{"trustDomain", s.TrustDomain}, {"renew", true}}})
 	if s.Authority != "" {
@@ -200,7 +200,7 @@ func (s *Site) Config() ([]byte, error) {
 	if len(s.Parents) == 0 && !s.Checks.GetAny() {
 		doc = append(doc, entry{"rollouts", []entry{{"checks", append([]string{}, s.Checks.GetOrigins()...)}}})
 	}
-	node, err := mapping(append(doc, s.settings()...))
+	node, err := toMapping(append(doc, s.settingsEntries()...))
 	if err != nil {
 		return nil, err
 	}
@@ -234,9 +234,9 @@ func (s *Site) Config() ([]byte, error) {
 	return b.Bytes(), nil
 }
 
-func (s *Site) raft() []entry {
-	out := []entry{{"listen", s.listen(s.Ports.raft())}}
-	if s.onAll() {
+func (s *Site) raftEntries() []entry {
+	out := []entry{{"listen", s.listenAddress(s.Ports.raft())}}
+	if s.listensOnAllAddresses() {
 		out = append(out, entry{"advertise", s.RaftAddress()})
 	}
 	if s.standby {
@@ -249,13 +249,13 @@ func (s *Site) raft() []entry {
 	return append(out, entry{"members", members})
 }
 
-// onAll reports whether the agent listens on all addresses of its machine, because Host is none of them.
-func (s *Site) onAll() bool { return s.Forwarded || net.ParseIP(s.Host) == nil }
+// listensOnAllAddresses reports whether the agent listens on all addresses of its machine, because Host is none of them.
+func (s *Site) listensOnAllAddresses() bool { return s.Forwarded || net.ParseIP(s.Host) == nil }
 
-// listen returns the address to listen on.
-func (s *Site) listen(port string) string {
+// listenAddress returns the address to listen on.
+func (s *Site) listenAddress(port string) string {
 	switch {
-	case !s.onAll():
+	case !s.listensOnAllAddresses():
 		return net.JoinHostPort(s.Host, port)
 	case strings.Contains(s.Host, ":"):
 		return net.JoinHostPort("::", port)
@@ -263,8 +263,8 @@ func (s *Site) listen(port string) string {
 	return net.JoinHostPort("0.0.0.0", port)
 }
 
-// local returns the address that only this machine reaches.
-func (s *Site) local() string {
+// loopbackHost returns the address that only this machine reaches.
+func (s *Site) loopbackHost() string {
 	if ip := net.ParseIP(s.Host); ip != nil && ip.IsLoopback() {
 		return s.Host
 	}
@@ -273,7 +273,7 @@ func (s *Site) local() string {
 
 // RegistryAddress returns where clients on the site's machine push images, or "" if it has no registry.
 func (s *Site) RegistryAddress() string {
-	if !s.embedded() {
+	if !s.hasEmbeddedRegistry() {
 		return s.Registry.URL
 	}
 	host, port, err := net.SplitHostPort(s.registryListen())
@@ -281,26 +281,28 @@ func (s *Site) RegistryAddress() string {
 		return strings.TrimSuffix(net.JoinHostPort(s.RegistryHosts[0], port), ":443")
 	}
 	if ip := net.ParseIP(host); err == nil && (host == "" || ip != nil && ip.IsUnspecified()) { // it listens on all addresses
-		return net.JoinHostPort(s.local(), port)
+		return net.JoinHostPort(s.loopbackHost(), port)
 	}
 	return s.registryListen()
 }
 
-// embedded reports whether the agent has a registry of its own.
-func (s *Site) embedded() bool { return s.Registry.Type == "" || s.Registry.Type == "embedded" }
+// hasEmbeddedRegistry reports whether the agent has a registry of its own.
+func (s *Site) hasEmbeddedRegistry() bool {
+	return s.Registry.Type == "" || s.Registry.Type == "embedded"
+}
 
 // registryListen returns the address on which the agent's own registry listens.
 func (s *Site) registryListen() string {
-	host := s.local()
+	host := s.loopbackHost()
 	if slices.ContainsFunc(s.RegistryHosts, hosts.Remote) {
 		host = "0.0.0.0" // and IPv6; the nodes may be in another network than the other agents
 	}
 	return cmp.Or(s.Registry.Listen, net.JoinHostPort(host, RegistryPort))
 }
 
-// checkHosts checks RegistryHosts, and spells them as certificates do.
-func (s *Site) checkHosts() (err error) {
-	if len(s.RegistryHosts) > 0 && !s.embedded() {
+// normalizeRegistryHosts checks RegistryHosts, and spells them as certificates do.
+func (s *Site) normalizeRegistryHosts() (err error) {
+	if len(s.RegistryHosts) > 0 && !s.hasEmbeddedRegistry() {
 		return errors.New("--registry-host is only for the agent's own registry, and this site has another one or none; leave it out")
 	}
 	if s.RegistryHosts, err = hosts.Parse(s.RegistryHosts); err != nil {
@@ -309,25 +311,25 @@ func (s *Site) checkHosts() (err error) {
 	return nil
 }
 
-func (s *Site) registry() []entry {
-	r := s.Registry
-	if s.embedded() {
+func (s *Site) registryEntries() []entry {
+	registry := s.Registry
+	if s.hasEmbeddedRegistry() {
 		out := []entry{{"type", "embedded"}, {"listen", s.registryListen()}}
-		if r.Data != "" {
-			out = append(out, entry{"data", r.Data})
+		if registry.Data != "" {
+			out = append(out, entry{"data", registry.Data})
 		}
 		if len(s.RegistryHosts) > 0 {
 			auth := []entry{{"anonymousPull", true}}
-			if r.Auth.Htpasswd != "" {
-				auth = append(auth, entry{"htpasswd", r.Auth.Htpasswd})
+			if registry.Auth.Htpasswd != "" {
+				auth = append(auth, entry{"htpasswd", registry.Auth.Htpasswd})
 			}
 			out = append(out, entry{"auth", auth})
 		}
 		return out
 	}
-	out := []entry{{"type", r.Type}}
-	for _, e := range []struct{ key, value string }{{"url", r.URL}, {"username", r.Username},
-		{"passwordFile", r.PasswordFile}, {"caFile", r.CAFile}} {
+	out := []entry{{"type", registry.Type}}
+	for _, e := range []struct{ key, value string }{{"url", registry.URL}, {"username", registry.Username},
+		{"passwordFile", registry.PasswordFile}, {"caFile", registry.CAFile}} {
 		if e.value != "" {
 			out = append(out, entry{e.key, e.value})
 		}
@@ -335,26 +337,26 @@ func (s *Site) registry() []entry {
 	return out
 }
 
-// settings returns the keys on which all members of the group must agree, and how content is held.
-func (s *Site) settings() (out []entry) {
-	in := s.Settings
-	if len(in.GetLabels()) > 0 {
-		out = append(out, entry{"labels", in.GetLabels()})
+// settingsEntries returns the keys on which all members of the group must agree, and how content is held.
+func (s *Site) settingsEntries() (out []entry) {
+	settings := s.Settings
+	if len(settings.GetLabels()) > 0 {
+		out = append(out, entry{"labels", settings.GetLabels()})
 	}
 	// A list that is empty means something else than one that is missing.
 	list := func(key string, l []string) entry { return entry{key, append([]string{}, l...)} }
-	if p := in.GetPublish(); p != nil && len(s.Parents) == 0 {
-		keys := []entry{list("repositories", p.GetRepositories()), list("exclude", p.GetExclude()),
-			{"existing", p.GetExisting()}, {"deletes", p.GetDeletes()}, {"copies", p.GetCopies()}}
-		if n := p.GetDeleteLimit(); n > 0 {
+	if publish := settings.GetPublish(); publish != nil && len(s.Parents) == 0 {
+		keys := []entry{list("repositories", publish.GetRepositories()), list("exclude", publish.GetExclude()),
+			{"existing", publish.GetExisting()}, {"deletes", publish.GetDeletes()}, {"copies", publish.GetCopies()}}
+		if n := publish.GetDeleteLimit(); n > 0 {
 			keys = append(keys, entry{"deleteLimit", n})
 		}
-		if len(p.GetDigests()) > 0 {
-			keys = append(keys, list("digests", p.GetDigests()))
+		if len(publish.GetDigests()) > 0 {
+			keys = append(keys, list("digests", publish.GetDigests()))
 		}
 		out = append(out, entry{"publish", keys})
 	}
-	own := groupconfig.SpecOf(groupconfig.Own(in)) // a key that has its default is left to headquarters
+	own := groupconfig.SpecOf(groupconfig.Own(settings)) // a key that has its default is left to headquarters
 	if own.Subscribe != nil {
 		out = append(out, entry{"subscribe", own.Subscribe})
 	}
@@ -362,20 +364,20 @@ func (s *Site) settings() (out []entry) {
 		out = append(out, entry{"drift", own.Drift})
 	}
 	holds := []entry{{"staged", "private"}}
-	if d := in.GetHoldTime(); d != nil {
+	if d := settings.GetHoldTime(); d != nil {
 		holds = append(holds, entry{"duration", d.AsDuration().String()})
 	}
 	return append(out, entry{"holds", holds})
 }
 
-// mapping returns the keys as YAML, in their order.
-func mapping(entries []entry) (*yaml.Node, error) {
+// toMapping returns the keys as YAML, in their order.
+func toMapping(entries []entry) (*yaml.Node, error) {
 	out := &yaml.Node{Kind: yaml.MappingNode}
 	for _, e := range entries {
 		value := &yaml.Node{}
 		if nested, ok := e.value.([]entry); ok {
 			var err error
-			if value, err = mapping(nested); err != nil {
+			if value, err = toMapping(nested); err != nil {
 				return nil, err
 			}
 		} else if err := value.Encode(e.value); err != nil {

@@ -26,8 +26,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// retryEvery is how long Enroll waits before it asks all agents again.
-const retryEvery = 3 * time.Second
+// retryInterval is how long Enroll waits before it asks all agents again.
+const retryInterval = 3 * time.Second
 
 // Enrollment is how a new site joins.
 type Enrollment struct {
@@ -72,38 +72,38 @@ func (e *Enrollment) ParseFlags(token string, authorities []string) (err error) 
 // never leaves the machine. After an interruption it continues where it was. Unless Again is set, it
 // overwrites no file, and does nothing if the site has its configuration already.
 func (e *Enrollment) Enroll(ctx context.Context) (file string, err error) {
-	s := &e.Site
-	if s.Dir, err = filepath.Abs(s.Dir); err != nil {
+	site := &e.Site
+	if site.Dir, err = filepath.Abs(site.Dir); err != nil {
 		return "", err
 	}
-	file = filepath.Join(s.Dir, ConfigFile)
+	file = filepath.Join(site.Dir, ConfigFile)
 	if !e.Again {
-		if done, err := e.joined(file); done || err != nil {
+		if done, err := e.hasJoined(file); done || err != nil {
 			return file, err
 		}
 	}
-	if err := s.checkHosts(); err != nil {
+	if err := site.normalizeRegistryHosts(); err != nil {
 		return "", err
 	}
-	if e.Addresses, err = withPorts(e.Addresses); err != nil {
+	if e.Addresses, err = withDefaultPorts(e.Addresses); err != nil {
 		return "", err
 	}
-	if err := os.MkdirAll(s.Dir, 0o700); err != nil {
+	if err := os.MkdirAll(site.Dir, 0o700); err != nil {
 		return "", err
 	}
-	if err := checkDir(s.Dir, identity.ID{Group: s.Group, Site: s.Name}); err != nil {
+	if err := checkDirOwner(site.Dir, identity.ID{Group: site.Group, Site: site.Name}); err != nil {
 		return "", fmt.Errorf("%w; choose another directory with --dir", err)
 	}
-	key, err := identity.OwnKey(filepath.Join(s.Dir, identity.KeyFile))
+	key, err := identity.OwnKey(filepath.Join(site.Dir, identity.KeyFile))
 	if err != nil {
 		return "", err
 	}
-	if s.Host == "" {
-		if s.Host, err = again(ctx, e, e.ownAddress); err != nil {
+	if site.Host == "" {
+		if site.Host, err = retryUntilAnswered(ctx, e, e.ownAddress); err != nil {
 			return "", err
 		}
 	}
-	notes, err := s.FindPorts()
+	notes, err := site.FindPorts()
 	if err != nil {
 		return "", err
 	}
@@ -112,24 +112,24 @@ func (e *Enrollment) Enroll(ctx context.Context) (file string, err error) {
 			e.Found(note)
 		}
 	}
-	req, err := NewRequest(e.Token, key, s.Group, s.Name, s.RaftAddress())
+	req, err := NewRequest(e.Token, key, site.Group, site.Name, site.RaftAddress())
 	if err != nil {
 		return "", err
 	}
-	var joined contact
-	res, err := again(ctx, e, func(ctx context.Context) (res *joinv1.JoinResponse, err error) {
-		res, joined, err = apply(ctx, e.Dial, e.Addresses, e.Authorities, Related(s.Group), req)
+	var responder contact
+	res, err := retryUntilAnswered(ctx, e, func(ctx context.Context) (res *joinv1.JoinResponse, err error) {
+		res, responder, err = sendRequest(ctx, e.Dial, e.Addresses, e.Authorities, Related(site.Group), req)
 		return res, err
 	})
 	if err != nil {
 		return "", err
 	}
-	s.Parents, s.fallbackParents = e.parents(ctx, joined, res.GetParents())
-	return file, e.write(file, key, res)
+	site.Parents, site.fallbackParents = e.chooseParents(ctx, responder, res.GetParents())
+	return file, e.writeFiles(file, key, res)
 }
 
-// joined reports whether the site has its configuration.
-func (e *Enrollment) joined(file string) (bool, error) {
+// hasJoined reports whether the site has its configuration.
+func (e *Enrollment) hasJoined(file string) (bool, error) {
 	data, err := files.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
@@ -137,7 +137,7 @@ func (e *Enrollment) joined(file string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	cfg, err := config.Parse(file, data, e.lookup)
+	cfg, err := config.Parse(file, data, e.lookupEnv)
 	if err != nil {
 		return false, fmt.Errorf("%s exists and is not overwritten, but is not valid: %w", file, err)
 	}
@@ -148,7 +148,7 @@ func (e *Enrollment) joined(file string) (bool, error) {
 	return true, nil
 }
 
-func (e *Enrollment) lookup(name string) (string, bool) {
+func (e *Enrollment) lookupEnv(name string) (string, bool) {
 	if e.Lookup == nil {
 		return "", false
 	}
@@ -168,17 +168,17 @@ func (e *Enrollment) ownAddress(ctx context.Context) (string, error) {
 		host, _, err := net.SplitHostPort(conn.LocalAddr().String())
 		return host, err
 	}
-	why := errors.Join(errs...)
+	reason := errors.Join(errs...)
 	for _, name := range []string{"HTTPS_PROXY", "https_proxy"} {
-		if proxy, _ := e.lookup(name); proxy != "" { // it hides from where this machine connects
-			return "", fmt.Errorf("finding out the address of this machine; behind a proxy, set it with --host: %w", why)
+		if proxy, _ := e.lookupEnv(name); proxy != "" { // it hides from where this machine connects
+			return "", fmt.Errorf("finding out the address of this machine; behind a proxy, set it with --host: %w", reason)
 		}
 	}
-	return "", fmt.Errorf("%w: %w", ErrNoAnswer, why)
+	return "", fmt.Errorf("%w: %w", ErrNoAnswer, reason)
 }
 
-// withPorts adds the usual port to addresses that have none.
-func withPorts(addrs []string) ([]string, error) {
+// withDefaultPorts adds the usual port to addresses that have none.
+func withDefaultPorts(addrs []string) ([]string, error) {
 	out := make([]string, 0, len(addrs))
 	for _, addr := range addrs {
 		host, port, err := net.SplitHostPort(addr)
@@ -194,8 +194,8 @@ func withPorts(addrs []string) ([]string, error) {
 	return out, nil
 }
 
-// again asks until an agent gives an answer.
-func again[T any](ctx context.Context, e *Enrollment, ask func(context.Context) (T, error)) (T, error) {
+// retryUntilAnswered asks until an agent gives an answer.
+func retryUntilAnswered[T any](ctx context.Context, e *Enrollment, ask func(context.Context) (T, error)) (T, error) {
 	for {
 		res, err := ask(ctx)
 		if !errors.Is(err, ErrNoAnswer) {
@@ -204,68 +204,68 @@ func again[T any](ctx context.Context, e *Enrollment, ask func(context.Context) 
 		if e.Waiting != nil {
 			e.Waiting(err)
 		}
-		if wait.For(ctx, retryEvery) != nil {
+		if wait.For(ctx, retryInterval) != nil {
 			return res, err
 		}
 	}
 }
 
-// write checks an answer, and writes the certificate and the configuration, which comes last.
-func (e *Enrollment) write(file string, key crypto.Signer, res *joinv1.JoinResponse) error {
-	s := &e.Site
-	cert, err := e.verify(res, identity.ID{Group: s.Group, Site: s.Name}, key)
+// writeFiles checks an answer, and writes the certificate and the configuration, which comes last.
+func (e *Enrollment) writeFiles(file string, key crypto.Signer, res *joinv1.JoinResponse) error {
+	site := &e.Site
+	cert, err := e.verifyCertificate(res, identity.ID{Group: site.Group, Site: site.Name}, key)
 	if err != nil {
 		return err
 	}
-	for _, host := range s.RegistryHosts {
+	for _, host := range site.RegistryHosts {
 		if cert.chain[0].VerifyHostname(host) != nil {
 			return fmt.Errorf("headquarters did not give %s to this site; create its token with --registry-host %[1]s, "+
 				"after all agents of headquarters are upgraded", host)
 		}
 	}
-	s.TrustDomain = cert.trustDomain
-	s.Members = res.GetMembers()
-	s.Settings = res.GetSettings()
-	s.standby = res.GetStandby()
-	if s.standby && s.Registry.Type == "" {
-		s.Registry.Type = "none"
+	site.TrustDomain = cert.trustDomain
+	site.Members = res.GetMembers()
+	site.Settings = res.GetSettings()
+	site.standby = res.GetStandby()
+	if site.standby && site.Registry.Type == "" {
+		site.Registry.Type = "none"
 	}
-	s.Checks = res.GetRolloutChecks()
+	site.Checks = res.GetRolloutChecks()
 	e.NewMember = res.GetNewMember()
-	if s.Group == grouppath.Headquarters(s.Group) {
-		s.Authority = filepath.Join(s.Dir, AuthorityDir) // the agent gets it from another member
-		s.Lifetime = res.GetCertificateLifetime().AsDuration()
+	if site.Group == grouppath.Headquarters(site.Group) {
+		site.Authority = filepath.Join(site.Dir, AuthorityDir) // the agent gets it from another member
+		site.Lifetime = res.GetCertificateLifetime().AsDuration()
 	}
 	if rootKey := res.GetTrustRoot(); len(rootKey) > 0 {
 		if err := identity.VerifySigned(slices.Concat(cert.chain, cert.received), rootKey, res.GetTrustSignature()); err != nil {
 			return fmt.Errorf("the root key for signed records: %w", err)
 		}
-		s.Trust = TrustRootFile
-		if err := atomicfile.Replace(filepath.Join(s.Dir, TrustRootFile), rootKey, 0o600); err != nil {
+		site.Trust = TrustRootFile
+		if err := atomicfile.Replace(filepath.Join(site.Dir, TrustRootFile), rootKey, 0o600); err != nil {
 			return err
 		}
 	}
 	if sealed := res.GetTrustKey(); len(sealed) > 0 {
-		signing, err := unseal(key, sealed)
+		signingKey, err := unseal(key, sealed)
 		if err != nil {
 			return fmt.Errorf("the signing key of headquarters: %w", err)
 		}
-		s.TrustKey = filepath.Join(s.Dir, SigningKeyFile)
-		if err := atomicfile.Replace(s.TrustKey, signing, 0o600); err != nil {
+		site.TrustKey = filepath.Join(site.Dir, SigningKeyFile)
+		if err := atomicfile.Replace(site.TrustKey, signingKey, 0o600); err != nil {
 			return err
 		}
 	}
-	if err := s.writePushPasswords(key, res); err != nil {
+	if err := site.writePushPasswords(key, res); err != nil {
 		return fmt.Errorf("the passwords for pushes: %w", err)
 	}
-	if err := cert.write(s.Dir); err != nil {
+	if err := cert.write(site.Dir); err != nil {
 		return err
 	}
 	// Their files come after the site's own, since they take only names that are free.
-	if err := s.takeCommonKeys(key, slices.Concat(cert.chain, cert.received), res); err != nil {
+	if err := site.receiveCommonKeys(key, slices.Concat(cert.chain, cert.received), res); err != nil {
 		return fmt.Errorf("the configuration that the members of headquarters have in common: %w", err)
 	}
-	text, err := s.Config()
+	text, err := site.Config()
 	if err != nil {
 		return err
 	}

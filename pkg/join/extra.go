@@ -28,7 +28,7 @@ func (s *Site) ReadSettings(file string) error {
 		return fmt.Errorf("%s: %w", file, err)
 	}
 	// These are all texts. Only config.Parse knows each spelling of the other values, and checks them later.
-	var known struct {
+	var parsed struct {
 		DataDir  string `yaml:"dataDir"`
 		HTTP     struct{ Listen string }
 		Registry struct {
@@ -39,28 +39,28 @@ func (s *Site) ReadSettings(file string) error {
 			Auth         map[string]string
 		}
 	}
-	if err := doc.Decode(&known); err != nil {
+	if err := doc.Decode(&parsed); err != nil {
 		return fmt.Errorf("%s: %w", file, textfile.Shorten(err))
 	}
-	if dir := known.DataDir; dir != "" {
+	if dir := parsed.DataDir; dir != "" {
 		if s.DataDir != "" && s.DataDir != defaultDataDir && s.DataDir != dir {
 			return fmt.Errorf("%s: dataDir is %s, but --data-dir is %s; remove one of them", file, dir, s.DataDir)
 		}
 		s.DataDir = dir
 	}
-	s.HTTPListen = cmp.Or(s.HTTPListen, known.HTTP.Listen)
-	r := &s.Registry
-	if r.URL == "" && r.Type == "" {
-		r.URL = known.Registry.URL
-		r.Type = known.Registry.Type
+	s.HTTPListen = cmp.Or(s.HTTPListen, parsed.HTTP.Listen)
+	registry := &s.Registry
+	if registry.URL == "" && registry.Type == "" {
+		registry.URL = parsed.Registry.URL
+		registry.Type = parsed.Registry.Type
 	}
-	r.Username = cmp.Or(r.Username, known.Registry.Username)
-	r.PasswordFile = cmp.Or(r.PasswordFile, known.Registry.PasswordFile)
-	r.CAFile = cmp.Or(r.CAFile, known.Registry.CAFile)
-	r.Listen = cmp.Or(r.Listen, known.Registry.Listen)
-	r.Data = cmp.Or(r.Data, known.Registry.Data)
-	anonymousPull, _ := textfile.Boolean(known.Registry.Auth["anonymousPull"])
-	r.Auth = cmp.Or(r.Auth, config.RegistryAuth{Htpasswd: known.Registry.Auth["htpasswd"], AnonymousPull: anonymousPull})
+	registry.Username = cmp.Or(registry.Username, parsed.Registry.Username)
+	registry.PasswordFile = cmp.Or(registry.PasswordFile, parsed.Registry.PasswordFile)
+	registry.CAFile = cmp.Or(registry.CAFile, parsed.Registry.CAFile)
+	registry.Listen = cmp.Or(registry.Listen, parsed.Registry.Listen)
+	registry.Data = cmp.Or(registry.Data, parsed.Registry.Data)
+	anonymousPull, _ := textfile.Boolean(parsed.Registry.Auth["anonymousPull"])
+	registry.Auth = cmp.Or(registry.Auth, config.RegistryAuth{Htpasswd: parsed.Registry.Auth["htpasswd"], AnonymousPull: anonymousPull})
 	s.Extra = data
 	return nil
 }
@@ -98,51 +98,51 @@ func (s *Site) addExtra(node *yaml.Node) error {
 	for i := 0; i < len(extra); i += 2 {
 		key := extra[i]
 		value := extra[i+1]
-		have := lookup(node, key.Value)
+		generated := mappingValue(node, key.Value)
 		switch key.Value {
 		case "dataDir": // its path may have become absolute
-			if s.DataDir != "" && have.Value != value.Value {
-				value = have
+			if s.DataDir != "" && generated.Value != value.Value {
+				value = generated
 			}
 		case "registry": // what was found out here, such as the account or a free port
-			known := *s
-			if kind := lookup(value, "type"); known.Registry.Type == "" && kind != nil {
-				known.Registry.Type = kind.Value
+			site := *s
+			if kind := mappingValue(value, "type"); site.Registry.Type == "" && kind != nil {
+				site.Registry.Type = kind.Value
 			}
-			if have, err = mapping(known.registry()); err != nil {
+			if generated, err = toMapping(site.registryEntries()); err != nil {
 				return err
 			}
-			complete(value, have, true)
+			mergeMapping(value, generated, true)
 		case "http":
-			complete(value, have, false)
-			if have, err = mapping(s.httpListen()); err != nil { // a free port
+			mergeMapping(value, generated, false)
+			if generated, err = toMapping(s.httpListenEntries()); err != nil { // a free port
 				return err
 			}
-			complete(value, have, true)
+			mergeMapping(value, generated, true)
 		case "authority", "trust", "holds": // what was created or chosen here
-			complete(value, have, false)
+			mergeMapping(value, generated, false)
 		}
-		set(node, key, value)
+		setMappingValue(node, key, value)
 	}
 	return nil
 }
 
-// complete adds the keys of a mapping to another one. With replace, it also changes those that are there.
-func complete(node, from *yaml.Node, replace bool) {
-	if from == nil || node.Kind != yaml.MappingNode || from.Kind != yaml.MappingNode {
+// mergeMapping adds the keys of a mapping to another one. With replace, it also changes those that are there.
+func mergeMapping(dst, src *yaml.Node, replace bool) {
+	if src == nil || dst.Kind != yaml.MappingNode || src.Kind != yaml.MappingNode {
 		return
 	}
-	for i := 0; i < len(from.Content); i += 2 {
-		key := from.Content[i]
-		value := from.Content[i+1]
-		if have := lookup(node, key.Value); have == nil || replace && have.Value != value.Value {
-			set(node, key, value)
+	for i := 0; i < len(src.Content); i += 2 {
+		key := src.Content[i]
+		value := src.Content[i+1]
+		if have := mappingValue(dst, key.Value); have == nil || replace && have.Value != value.Value {
+			setMappingValue(dst, key, value)
 		}
 	}
 }
 
-// lookup returns the value of a key of a mapping; nil: it has none.
-func lookup(node *yaml.Node, key string) *yaml.Node {
+// mappingValue returns the value of a key of a mapping; nil: it has none.
+func mappingValue(node *yaml.Node, key string) *yaml.Node {
 	for i := 0; i < len(node.Content); i += 2 {
 		if node.Content[i].Value == key {
 			return node.Content[i+1]
@@ -151,8 +151,8 @@ func lookup(node *yaml.Node, key string) *yaml.Node {
 	return nil
 }
 
-// set sets a key of a mapping.
-func set(node, key, value *yaml.Node) {
+// setMappingValue sets a key of a mapping.
+func setMappingValue(node, key, value *yaml.Node) {
 	for i := 0; i < len(node.Content); i += 2 {
 		if node.Content[i].Value == key.Value {
 			node.Content[i], node.Content[i+1] = key, value

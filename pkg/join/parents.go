@@ -20,43 +20,43 @@ type contact struct {
 	id   identity.ID
 }
 
-// parents returns the addresses for fabric.parents and fabric.fallbackParents. advertised are those of the group above,
+// chooseParents returns the addresses for fabric.parents and fabric.fallbackParents. advertised are those of the group above,
 // as headquarters knows them. They may be private ones, so the address at which the site has joined counts first.
-func (e *Enrollment) parents(ctx context.Context, joined contact, advertised []string) (parents, fallback []string) {
-	above := grouppath.Parent(e.Site.Group)
+func (e *Enrollment) chooseParents(ctx context.Context, responder contact, advertised []string) (parents, fallback []string) {
+	parentGroup := grouppath.Parent(e.Site.Group)
 	switch {
-	case above == "":
+	case parentGroup == "":
 		return nil, nil
 	case len(advertised) == 0:
 		return e.Addresses, nil
-	case slices.Contains(advertised, joined.addr):
+	case slices.Contains(advertised, responder.addr):
 		return advertised, nil
 	}
 	var sites []string
-	for _, c := range e.probe(ctx, joined, advertised) {
+	for _, c := range e.probe(ctx, responder, advertised) {
 		switch {
-		case c.id.Group == above && !slices.Contains(sites, c.id.Site):
+		case c.id.Group == parentGroup && !slices.Contains(sites, c.id.Site):
 			parents = append(parents, c.addr)
 			sites = append(sites, c.id.Site)
-		case c.id.Site == "" && joined.id.Group == above && !slices.Contains(advertised, c.addr):
+		case c.id.Site == "" && responder.id.Group == parentGroup && !slices.Contains(advertised, c.addr):
 			parents = append(parents, c.addr) // the user has named it; its agent may be down
 		}
 	}
 	switch {
 	case len(parents) > 0:
 		return parents, nil
-	case grouppath.Below(above, joined.id.Group):
-		return advertised, []string{joined.addr}
+	case grouppath.Below(parentGroup, responder.id.Group):
+		return advertised, []string{responder.addr}
 	}
 	return advertised, nil
 }
 
 // probe returns who answers at the addresses that the user gave and at the advertised ones, after the contact that is
 // known. Where no agent answers, the ID is empty.
-func (e *Enrollment) probe(ctx context.Context, known contact, advertised []string) []contact {
+func (e *Enrollment) probe(ctx context.Context, responder contact, advertised []string) []contact {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	contacts := []contact{known}
+	contacts := []contact{responder}
 	for _, addr := range slices.Concat(e.Addresses, advertised) {
 		if !slices.ContainsFunc(contacts, func(c contact) bool { return c.addr == addr }) {
 			contacts = append(contacts, contact{addr: addr})
@@ -72,8 +72,8 @@ func (e *Enrollment) probe(ctx context.Context, known contact, advertised []stri
 			}
 			defer conn.Close()
 			var id identity.ID
-			conf := identity.PinnedTLS(Protocol, e.Authorities, func(of identity.ID) error {
-				id = of
+			conf := identity.PinnedTLS(Protocol, e.Authorities, func(peerID identity.ID) error {
+				id = peerID
 				return nil
 			})
 			if tls.Client(conn, conf).HandshakeContext(ctx) == nil {

@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// portSets is how many sets of ports FindPorts tries.
-	portSets = 100
+	// maxPortAttempts is how many sets of ports FindPorts tries.
+	maxPortAttempts = 100
 	// portStep is the distance between two of them.
 	portStep = 10
 )
@@ -37,33 +37,33 @@ func (s *Site) FindPorts() (notes []string, err error) {
 
 // findPorts does the work of FindPorts. listen tries to listen on an address.
 func (s *Site) findPorts(listen func(address string) error) (notes []string, err error) {
-	taken := func(address string) bool { return errors.Is(listen(address), syscall.EADDRINUSE) }
+	isTaken := func(address string) bool { return errors.Is(listen(address), syscall.EADDRINUSE) }
 	if net.ParseIP(s.Host) != nil {
 		s.Forwarded = errors.Is(listen(net.JoinHostPort(s.Host, "0")), syscall.EADDRNOTAVAIL)
 	}
-	usual := s.Ports
-	for n := 0; taken(s.listen(s.Ports.fabric())) || taken(s.listen(s.Ports.raft())) || s.HTTPListen == "" && taken(s.httpAddress()); {
+	initial := s.Ports
+	for n := 0; isTaken(s.listenAddress(s.Ports.fabric())) || isTaken(s.listenAddress(s.Ports.raft())) || s.HTTPListen == "" && isTaken(s.httpAddress()); {
 		n++
-		if n == portSets {
+		if n == maxPortAttempts {
 			return nil, fmt.Errorf("the ports %s, %s and %s are taken, and so are the next ones up to %s; stop what uses them",
-				usual.fabric(), usual.raft(), usual.http(), s.Ports.http())
+				initial.fabric(), initial.raft(), initial.http(), s.Ports.http())
 		}
-		s.Ports = Ports{after(usual.fabric(), n*portStep), after(usual.raft(), n*portStep), after(usual.http(), n*portStep)}
+		s.Ports = Ports{addToPort(initial.fabric(), n*portStep), addToPort(initial.raft(), n*portStep), addToPort(initial.http(), n*portStep)}
 	}
-	if s.Ports != usual {
+	if s.Ports != initial {
 		notes = append(notes, fmt.Sprintf("One of the ports %s, %s and %s is taken, so the agent uses %s, %s and %s.",
-			usual.fabric(), usual.raft(), usual.http(), s.Ports.fabric(), s.Ports.raft(), s.Ports.http()))
+			initial.fabric(), initial.raft(), initial.http(), s.Ports.fabric(), s.Ports.raft(), s.Ports.http()))
 	}
 	for _, x := range []struct {
 		what    string
 		address string
 		chosen  *string
 		listens bool
-	}{{"web page", s.HTTPListen, &s.HTTPListen, s.HTTPListen != ""}, {"registry", s.registryListen(), &s.Registry.Listen, s.embedded()}} {
+	}{{"web page", s.HTTPListen, &s.HTTPListen, s.HTTPListen != ""}, {"registry", s.registryListen(), &s.Registry.Listen, s.hasEmbeddedRegistry()}} {
 		if !x.listens {
 			continue
 		}
-		free, err := nextFree(x.address, taken)
+		free, err := nextFreeAddress(x.address, isTaken)
 		if err != nil {
 			return nil, fmt.Errorf("the agent's %s: %w", x.what, err)
 		}
@@ -75,18 +75,18 @@ func (s *Site) findPorts(listen func(address string) error) (notes []string, err
 	return notes, nil
 }
 
-// nextFree returns an address with the first free port from its own on. An address that is not valid is returned as it is.
-func nextFree(address string, taken func(string) bool) (string, error) {
+// nextFreeAddress returns an address with the first free port from its own on. An address that is not valid is returned as it is.
+func nextFreeAddress(address string, isTaken func(string) bool) (string, error) {
 	host, first, err := net.SplitHostPort(address)
 	if err != nil {
 		return address, nil
 	}
 	port := first
-	for n := 1; taken(net.JoinHostPort(host, port)); n++ {
-		if n == portSets {
+	for n := 1; isTaken(net.JoinHostPort(host, port)); n++ {
+		if n == maxPortAttempts {
 			return "", fmt.Errorf("the ports %s to %s are taken; stop what uses them", first, port)
 		}
-		port = after(first, n)
+		port = addToPort(first, n)
 	}
 	return net.JoinHostPort(host, port), nil
 }
@@ -96,8 +96,8 @@ func portOf(address string) string {
 	return port
 }
 
-// after returns the n-th port after another.
-func after(port string, n int) string {
+// addToPort returns the n-th port after another.
+func addToPort(port string, n int) string {
 	first, _ := strconv.Atoi(port)
 	return strconv.Itoa(first + n)
 }

@@ -21,8 +21,8 @@ import (
 
 // Bounds of a chain of certificates.
 const (
-	maxChain       = 32
-	maxCertificate = 16 << 10
+	maxChainLength     = 32
+	maxCertificateSize = 16 << 10
 )
 
 // What a signature is for, so that it can't be used for anything else.
@@ -44,20 +44,20 @@ func NewRequest(t Token, key crypto.Signer, group, site, raftAddress string) (*j
 	})
 }
 
-func newRequest(t Token, key crypto.Signer, a *joinv1.Application) (_ *joinv1.JoinRequest, err error) {
-	a.Request, err = x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
+func newRequest(t Token, key crypto.Signer, app *joinv1.Application) (_ *joinv1.JoinRequest, err error) {
+	app.Request, err = x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
 	if err != nil {
 		return nil, err
 	}
-	application, err := proto.Marshal(a)
+	encoded, err := proto.Marshal(app)
 	if err != nil {
 		return nil, err
 	}
 	return &joinv1.JoinRequest{
-		Application: application,
+		Application: encoded,
 		Token:       t.Key(),
 		Time:        timestamppb.Now(),
-		Signature:   ed25519.Sign(t.private(), append([]byte(joinPurpose), application...)),
+		Signature:   ed25519.Sign(t.privateKey(), append([]byte(joinPurpose), encoded...)),
 	}, nil
 }
 
@@ -76,15 +76,15 @@ func CheckRequest(req *joinv1.JoinRequest) (*Application, error) {
 		!ed25519.Verify(req.GetToken(), append([]byte(joinPurpose), req.GetApplication()...), req.GetSignature()) {
 		return nil, fmt.Errorf("%w: it is not signed with its token", ErrRequest)
 	}
-	a := &Application{Application: &joinv1.Application{}}
-	if err := proto.Unmarshal(req.GetApplication(), a.Application); err != nil {
+	app := &Application{Application: &joinv1.Application{}}
+	if err := proto.Unmarshal(req.GetApplication(), app.Application); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRequest, err)
 	}
-	a.ID = identity.ID{Group: a.GetGroup(), Site: a.GetSite(), User: a.GetUser()}
-	if err := a.ID.Validate(); err != nil {
+	app.ID = identity.ID{Group: app.GetGroup(), Site: app.GetSite(), User: app.GetUser()}
+	if err := app.ID.Validate(); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRequest, err)
 	}
-	csr, err := x509.ParseCertificateRequest(a.GetRequest())
+	csr, err := x509.ParseCertificateRequest(app.GetRequest())
 	if err == nil {
 		err = csr.CheckSignature()
 	}
@@ -92,9 +92,9 @@ func CheckRequest(req *joinv1.JoinRequest) (*Application, error) {
 		return nil, fmt.Errorf("%w: %w", ErrRequest, err)
 	}
 	sum := sha256.Sum256(csr.RawSubjectPublicKeyInfo)
-	a.Key = csr.PublicKey
-	a.KeySum = sum[:]
-	return a, nil
+	app.Key = csr.PublicKey
+	app.KeySum = sum[:]
+	return app, nil
 }
 
 // NewRenewal returns the request for a new certificate in place of one that a site has.
@@ -137,8 +137,8 @@ func CheckRenewal(req *joinv1.RenewRequest) ([]*x509.Certificate, error) {
 
 // ParseChain parses a chain of certificates, at least one.
 func ParseChain(chain [][]byte) ([]*x509.Certificate, error) {
-	if len(chain) == 0 || len(chain) > maxChain ||
-		slices.ContainsFunc(chain, func(der []byte) bool { return len(der) > maxCertificate }) {
+	if len(chain) == 0 || len(chain) > maxChainLength ||
+		slices.ContainsFunc(chain, func(der []byte) bool { return len(der) > maxCertificateSize }) {
 		return nil, fmt.Errorf("a chain of %d certificates, or one that is too large", len(chain))
 	}
 	var out []*x509.Certificate

@@ -12,34 +12,34 @@ const sealPurpose = "fanout join: signing key"
 
 // Seal encrypts a secret for the key of a site, since other agents may forward the answer.
 func Seal(key crypto.PublicKey, secret []byte) ([]byte, error) {
-	own, ok := key.(*ecdsa.PublicKey)
+	ecdsaKey, ok := key.(*ecdsa.PublicKey)
 	if !ok {
 		return nil, fmt.Errorf("encrypting for a site: its key is a %T", key)
 	}
-	public, err := own.ECDH()
+	public, err := ecdsaKey.ECDH()
 	if err != nil {
 		return nil, err
 	}
-	to, err := hpke.NewDHKEMPublicKey(public)
+	recipient, err := hpke.NewDHKEMPublicKey(public)
 	if err != nil {
 		return nil, err
 	}
-	return hpke.Seal(to, hpke.HKDFSHA256(), hpke.AES256GCM(), []byte(sealPurpose), secret)
+	return hpke.Seal(recipient, hpke.HKDFSHA256(), hpke.AES256GCM(), []byte(sealPurpose), secret)
 }
 
 // unseal is the reverse of Seal.
 func unseal(key crypto.Signer, sealed []byte) ([]byte, error) {
-	own, ok := key.(*ecdsa.PrivateKey)
+	ecdsaKey, ok := key.(*ecdsa.PrivateKey)
 	if !ok {
 		return nil, fmt.Errorf("decrypting: the key of this site is a %T", key)
 	}
-	private, err := own.ECDH()
+	private, err := ecdsaKey.ECDH()
 	if err != nil {
 		return nil, err
 	}
-	from, err := hpke.NewDHKEMPrivateKey(private)
+	recipient, err := hpke.NewDHKEMPrivateKey(private)
 	if err != nil {
 		return nil, err
 	}
-	return hpke.Open(from, hpke.HKDFSHA256(), hpke.AES256GCM(), []byte(sealPurpose), sealed)
+	return hpke.Open(recipient, hpke.HKDFSHA256(), hpke.AES256GCM(), []byte(sealPurpose), sealed)
 }

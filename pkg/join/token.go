@@ -32,9 +32,9 @@ func ParseToken(s string) (Token, error) {
 }
 
 // Key returns the public key of the token, which headquarters stores.
-func (t Token) Key() []byte { return t.private().Public().(ed25519.PublicKey) }
+func (t Token) Key() []byte { return t.privateKey().Public().(ed25519.PublicKey) }
 
-func (t Token) private() ed25519.PrivateKey {
+func (t Token) privateKey() ed25519.PrivateKey {
 	seed := sha256.Sum256([]byte("fanout join token " + string(t)))
 	return ed25519.NewKeyFromSeed(seed[:])
 }

@@ -18,7 +18,7 @@ func (e *Enrollment) EnrollUser(ctx context.Context, user, dir string) (address 
 	if err := id.Validate(); err != nil {
 		return "", err
 	}
-	if e.Addresses, err = withPorts(e.Addresses); err != nil {
+	if e.Addresses, err = withDefaultPorts(e.Addresses); err != nil {
 		return "", err
 	}
 	// Each token gets a new key, since the earlier one may have been stolen.
@@ -27,7 +27,7 @@ func (e *Enrollment) EnrollUser(ctx context.Context, user, dir string) (address 
 		_, err := os.Lstat(filepath.Join(dir, name))
 		return err == nil
 	}
-	if err = checkDir(dir, id); !has(identity.CertFile) && !has(next) && (has(identity.KeyFile) || has(identity.CACertFile)) {
+	if err = checkDirOwner(dir, id); !has(identity.CertFile) && !has(next) && (has(identity.KeyFile) || has(identity.CACertFile)) {
 		err = fmt.Errorf("%s has another %s or %s, which is not overwritten", dir, identity.KeyFile, identity.CACertFile)
 	}
 	if err != nil {
@@ -46,19 +46,19 @@ func (e *Enrollment) EnrollUser(ctx context.Context, user, dir string) (address 
 		return "", err
 	}
 	anySite := func(agent identity.ID) error { return Related(agent.Group)(agent) }
-	res, joined, err := apply(ctx, e.Dial, e.Addresses, e.Authorities, anySite, req)
+	res, responder, err := sendRequest(ctx, e.Dial, e.Addresses, e.Authorities, anySite, req)
 	if err != nil && !errors.Is(err, ErrNoAnswer) { // otherwise the token may belong to this key now
 		err = errors.Join(err, os.Remove(next))
 	}
 	if err != nil {
 		return "", err
 	}
-	cert, err := e.verify(res, id, key)
+	cert, err := e.verifyCertificate(res, id, key)
 	if err != nil {
 		return "", err
 	}
 	if err := cert.write(dir); err != nil {
 		return "", err
 	}
-	return joined.addr, os.Rename(next, filepath.Join(dir, identity.KeyFile))
+	return responder.addr, os.Rename(next, filepath.Join(dir, identity.KeyFile))
 }

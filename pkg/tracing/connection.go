@@ -27,44 +27,44 @@ func openExporter(ctx context.Context, lookup func(string) (string, bool)) (sdkt
 	return autoexport.NewSpanExporter(ctx)
 }
 
-// reopening replaces an exporter that has failed. Its connection may have died without being closed, and HTTP/2 and
+// reopeningExporter replaces an exporter that has failed. Its connection may have died without being closed, and HTTP/2 and
 // gRPC would keep using it. It is safe for concurrent use.
-type reopening struct {
+type reopeningExporter struct {
 	open func() (sdktrace.SpanExporter, error)
 
-	mu     wait.Lock
-	to     sdktrace.SpanExporter
-	closed bool
+	mu      wait.Lock
+	current sdktrace.SpanExporter
+	closed  bool
 }
 
 // ExportSpans implements sdktrace.SpanExporter.
-func (r *reopening) ExportSpans(ctx context.Context, spans []sdktrace.ReadOnlySpan) error {
+func (r *reopeningExporter) ExportSpans(ctx context.Context, spans []sdktrace.ReadOnlySpan) error {
 	r.mu.Hold()
-	to := r.to
+	current := r.current
 	r.mu.Unlock()
-	err := to.ExportSpans(ctx, spans)
+	err := current.ExportSpans(ctx, spans)
 	if err != nil {
 		r.reopen(ctx)
 	}
 	return err
 }
 
-func (r *reopening) reopen(ctx context.Context) {
+func (r *reopeningExporter) reopen(ctx context.Context) {
 	r.mu.Hold()
 	defer r.mu.Unlock()
 	if r.closed {
 		return
 	}
 	if next, err := r.open(); err == nil { // otherwise the old one is better than none
-		_ = r.to.Shutdown(ctx) // it has nothing left to send
-		r.to = next
+		_ = r.current.Shutdown(ctx) // it has nothing left to send
+		r.current = next
 	}
 }
 
 // Shutdown implements sdktrace.SpanExporter.
-func (r *reopening) Shutdown(ctx context.Context) error {
+func (r *reopeningExporter) Shutdown(ctx context.Context) error {
 	r.mu.Hold()
 	defer r.mu.Unlock()
 	r.closed = true
-	return r.to.Shutdown(ctx)
+	return r.current.Shutdown(ctx)
 }

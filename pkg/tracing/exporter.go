@@ -13,20 +13,20 @@ import (
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 )
 
-// counter counts the sampled spans that have ended, including those for which the queue has no space.
-type counter struct{ *counts }
+// endedCounter counts the sampled spans that have ended, including those for which the queue has no space.
+type endedCounter struct{ *counts }
 
-func (c counter) OnStart(context.Context, sdktrace.ReadWriteSpan) {}
-func (c counter) OnEnd(s sdktrace.ReadOnlySpan) {
+func (c endedCounter) OnStart(context.Context, sdktrace.ReadWriteSpan) {}
+func (c endedCounter) OnEnd(s sdktrace.ReadOnlySpan) {
 	if s.SpanContext().IsSampled() {
 		c.ended.Add(1)
 	}
 }
-func (c counter) Shutdown(context.Context) error   { return nil }
-func (c counter) ForceFlush(context.Context) error { return nil }
+func (c endedCounter) Shutdown(context.Context) error   { return nil }
+func (c endedCounter) ForceFlush(context.Context) error { return nil }
 
-// exporter logs once when spans are lost, and once when the collector accepts them again.
-type exporter struct {
+// loggingExporter logs once when spans are lost, and once when the collector accepts them again.
+type loggingExporter struct {
 	sdktrace.SpanExporter
 	counts  *counts
 	logger  *slog.Logger
@@ -37,14 +37,14 @@ type exporter struct {
 }
 
 // ExportSpans implements sdktrace.SpanExporter. It returns no error, because it has logged it.
-func (e *exporter) ExportSpans(ctx context.Context, spans []sdktrace.ReadOnlySpan) error {
+func (e *loggingExporter) ExportSpans(ctx context.Context, spans []sdktrace.ReadOnlySpan) error {
 	err := e.SpanExporter.ExportSpans(ctx, spans)
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if err != nil {
 		if e.lost == 0 {
 			e.logger.Warn("spans are lost: the collector does not take them",
-				"error", hide(plain(err), e.secrets))
+				"error", redact(errorWithoutURL(err), e.secrets))
 		}
 		e.lost += len(spans)
 		return nil
@@ -57,18 +57,18 @@ func (e *exporter) ExportSpans(ctx context.Context, spans []sdktrace.ReadOnlySpa
 	return nil
 }
 
-// plain returns the text of an error without the URL, which may contain a secret.
-func plain(err error) string {
-	var ue *url.Error
-	if errors.As(err, &ue) {
-		return ue.Op + ": " + ue.Err.Error()
+// errorWithoutURL returns the text of an error without the URL, which may contain a secret.
+func errorWithoutURL(err error) string {
+	var urlErr *url.Error
+	if errors.As(err, &urlErr) {
+		return urlErr.Op + ": " + urlErr.Err.Error()
 	}
 	return err.Error()
 }
 
-// secrets returns the secrets in the variables that configure the exporter: values of headers, and the user,
+// findSecrets returns the secrets in the variables that configure the exporter: values of headers, and the user,
 // password and query of a URL.
-func secrets(lookup func(string) (string, bool)) []string {
+func findSecrets(lookup func(string) (string, bool)) []string {
 	var out []string
 	add := func(s string) {
 		s = strings.TrimSpace(s)
@@ -77,11 +77,11 @@ func secrets(lookup func(string) (string, bool)) []string {
 		}
 	}
 	for _, key := range []string{"OTEL_EXPORTER_OTLP_HEADERS", "OTEL_EXPORTER_OTLP_TRACES_HEADERS"} {
-		all, _ := lookup(key)
-		for header := range strings.SplitSeq(all, ",") {
-			_, v, _ := strings.Cut(header, "=")
-			add(v)
-			if decoded, err := url.PathUnescape(v); err == nil {
+		headers, _ := lookup(key)
+		for header := range strings.SplitSeq(headers, ",") {
+			_, value, _ := strings.Cut(header, "=")
+			add(value)
+			if decoded, err := url.PathUnescape(value); err == nil {
 				add(decoded)
 				_, token, _ := strings.Cut(strings.TrimSpace(decoded), " ") // Bearer TOKEN
 				add(token)
@@ -89,10 +89,10 @@ func secrets(lookup func(string) (string, bool)) []string {
 		}
 	}
 	for _, key := range []string{"OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"} {
-		text, _ := lookup(key)
-		_, query, _ := strings.Cut(text, "?")
+		endpoint, _ := lookup(key)
+		_, query, _ := strings.Cut(endpoint, "?")
 		add(query)
-		if u, err := url.Parse(text); err == nil {
+		if u, err := url.Parse(endpoint); err == nil {
 			password, _ := u.User.Password()
 			add(password)
 			add(u.User.String())
@@ -101,7 +101,7 @@ func secrets(lookup func(string) (string, bool)) []string {
 	return out
 }
 
-func hide(text string, secrets []string) string {
+func redact(text string, secrets []string) string {
 	for _, s := range secrets {
 		text = strings.ReplaceAll(text, s, "…")
 	}
@@ -111,20 +111,20 @@ func hide(text string, secrets []string) string {
 // LogTo sends the messages of the OpenTelemetry library to a logger. It applies to the whole process and must
 // be called before New.
 func LogTo(logger *slog.Logger) {
-	otel.SetLogger(logr.New(sink{logger}))
-	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { sink{logger}.Error(err, "tracing") }))
+	otel.SetLogger(logr.New(logSink{logger}))
+	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { logSink{logger}.Error(err, "tracing") }))
 }
 
-// sink forwards the library's messages. It drops their values, because these include headers.
-type sink struct{ logger *slog.Logger }
+// logSink forwards the library's messages. It drops their values, because these include headers.
+type logSink struct{ logger *slog.Logger }
 
-func (s sink) Init(logr.RuntimeInfo) {}
-func (s sink) Enabled(int) bool      { return true }
-func (s sink) Info(_ int, text string, _ ...any) {
+func (s logSink) Init(logr.RuntimeInfo) {}
+func (s logSink) Enabled(int) bool      { return true }
+func (s logSink) Info(_ int, text string, _ ...any) {
 	s.logger.Debug("otel", "part", "otel", "text", text)
 }
-func (s sink) Error(err error, text string, _ ...any) {
-	s.logger.Warn("otel", "part", "otel", "text", text, "error", plain(err))
+func (s logSink) Error(err error, text string, _ ...any) {
+	s.logger.Warn("otel", "part", "otel", "text", text, "error", errorWithoutURL(err))
 }
-func (s sink) WithValues(...any) logr.LogSink { return s }
-func (s sink) WithName(string) logr.LogSink   { return s }
+func (s logSink) WithValues(...any) logr.LogSink { return s }
+func (s logSink) WithName(string) logr.LogSink   { return s }

@@ -35,45 +35,45 @@ const (
 )
 
 // Span is an operation in a trace. A nil Span has no effect.
-type Span struct{ s trace.Span }
+type Span struct{ otelSpan trace.Span }
 
 // Text sets an attribute.
 func (s *Span) Text(k Key, v string) {
 	if s != nil {
-		s.s.SetAttributes(attribute.String(string(k), v))
+		s.otelSpan.SetAttributes(attribute.String(string(k), v))
 	}
 }
 
 // Texts sets an attribute to a list.
 func (s *Span) Texts(k Key, v []string) {
 	if s != nil {
-		s.s.SetAttributes(attribute.StringSlice(string(k), v))
+		s.otelSpan.SetAttributes(attribute.StringSlice(string(k), v))
 	}
 }
 
 // Number sets an attribute.
 func (s *Span) Number(k Key, v int64) {
 	if s != nil {
-		s.s.SetAttributes(attribute.Int64(string(k), v))
+		s.otelSpan.SetAttributes(attribute.Int64(string(k), v))
 	}
 }
 
 // Numbers sets an attribute to a list.
 func (s *Span) Numbers(k Key, v []int64) {
 	if s != nil {
-		s.s.SetAttributes(attribute.Int64Slice(string(k), v))
+		s.otelSpan.SetAttributes(attribute.Int64Slice(string(k), v))
 	}
 }
 
 // Recorded reports whether attributes are recorded: tracing is on, and the span is sampled.
-func (s *Span) Recorded() bool { return s != nil && s.s.IsRecording() }
+func (s *Span) Recorded() bool { return s != nil && s.otelSpan.IsRecording() }
 
 // Fail marks the span as failed. kind is one of a fixed list of words. words are for people and must not
 // contain secrets.
-func (s *Span) Fail(kind, words string) {
+func (s *Span) Fail(kind, message string) {
 	if s != nil {
-		s.s.SetAttributes(attribute.String(string(ErrorType), kind))
-		s.s.SetStatus(codes.Error, words)
+		s.otelSpan.SetAttributes(attribute.String(string(ErrorType), kind))
+		s.otelSpan.SetStatus(codes.Error, message)
 	}
 }
 
@@ -81,14 +81,14 @@ func (s *Span) Fail(kind, words string) {
 // without a result can be left out.
 func (s *Span) End() {
 	if s != nil {
-		s.s.End()
+		s.otelSpan.End()
 	}
 }
 
 // EndAt is End for an operation that ended at t.
 func (s *Span) EndAt(t time.Time) {
 	if s != nil {
-		s.s.End(trace.WithTimestamp(t))
+		s.otelSpan.End(trace.WithTimestamp(t))
 	}
 }
 
@@ -98,11 +98,11 @@ func (s *Span) Traceparent() string {
 	if s == nil {
 		return ""
 	}
-	return write(s.s.SpanContext())
+	return formatTraceparent(s.otelSpan.SpanContext())
 }
 
-func write(sc trace.SpanContext) string {
-	c := propagation.MapCarrier{}
-	propagation.TraceContext{}.Inject(trace.ContextWithSpanContext(context.Background(), sc), c)
-	return c["traceparent"]
+func formatTraceparent(sc trace.SpanContext) string {
+	carrier := propagation.MapCarrier{}
+	propagation.TraceContext{}.Inject(trace.ContextWithSpanContext(context.Background(), sc), carrier)
+	return carrier["traceparent"]
 }

@@ -18,8 +18,8 @@ import (
 // FlushTime bounds how long Close waits for a collector.
 const FlushTime = 5 * time.Second
 
-// scope is the name of the instrumentation.
-const scope = "github.com/fanout-io/fanout"
+// instrumentationScope is the name of the instrumentation.
+const instrumentationScope = "github.com/fanout-io/fanout"
 
 // Config configures a Tracer.
 type Config struct {
@@ -73,31 +73,31 @@ func New(ctx context.Context, cfg Config) (*Tracer, error) {
 		return nil, nil
 	}
 	open := func() (sdktrace.SpanExporter, error) { return openExporter(context.WithoutCancel(ctx), cfg.Lookup) }
-	to, err := open()
+	first, err := open()
 	if err != nil {
 		return nil, fmt.Errorf("setting up traces: %w", err)
 	}
-	return newTracer(ctx, cfg, &reopening{open: open, to: to}), nil
+	return newTracer(ctx, cfg, &reopeningExporter{open: open, current: first}), nil
 }
 
-func newTracer(ctx context.Context, cfg Config, to sdktrace.SpanExporter) *Tracer {
+func newTracer(ctx context.Context, cfg Config, exporter sdktrace.SpanExporter) *Tracer {
 	t := &Tracer{logger: cfg.Logger}
 	if t.logger == nil {
 		t.logger = slog.New(slog.DiscardHandler)
 	}
-	e := &exporter{SpanExporter: to, counts: &t.counts, logger: t.logger, secrets: secrets(cfg.Lookup)}
+	logging := &loggingExporter{SpanExporter: exporter, counts: &t.counts, logger: t.logger, secrets: findSecrets(cfg.Lookup)}
 	t.provider = sdktrace.NewTracerProvider(
-		sdktrace.WithResource(describe(ctx, cfg, t.logger)),
-		sdktrace.WithSpanProcessor(counter{&t.counts}),
-		sdktrace.WithSpanProcessor(sdktrace.NewBatchSpanProcessor(e)),
+		sdktrace.WithResource(newResource(ctx, cfg, t.logger)),
+		sdktrace.WithSpanProcessor(endedCounter{&t.counts}),
+		sdktrace.WithSpanProcessor(sdktrace.NewBatchSpanProcessor(logging)),
 	)
-	t.tracer = t.provider.Tracer(scope, trace.WithInstrumentationVersion(cfg.Version))
+	t.tracer = t.provider.Tracer(instrumentationScope, trace.WithInstrumentationVersion(cfg.Version))
 	return t
 }
 
-// describe returns the attributes that all spans of an agent share. OTEL_RESOURCE_ATTRIBUTES and
+// newResource returns the attributes that all spans of an agent share. OTEL_RESOURCE_ATTRIBUTES and
 // OTEL_SERVICE_NAME take precedence.
-func describe(ctx context.Context, cfg Config, logger *slog.Logger) *resource.Resource {
+func newResource(ctx context.Context, cfg Config, logger *slog.Logger) *resource.Resource {
 	own := resource.NewSchemaless(
 		attribute.String("service.name", "fanoutd"),
 		attribute.String("service.version", cfg.Version),
@@ -125,7 +125,7 @@ func (t *Tracer) Close() {
 	ctx, cancel := context.WithTimeout(context.Background(), FlushTime)
 	defer cancel()
 	if err := t.provider.Shutdown(ctx); err != nil {
-		t.logger.Debug("the last spans were not handed over", "error", plain(err))
+		t.logger.Debug("the last spans were not handed over", "error", errorWithoutURL(err))
 	}
 }
 
@@ -166,13 +166,13 @@ func (t *Tracer) StartFrom(ctx context.Context, name string, from From) (context
 		return ctx, nil
 	}
 	var opts []trace.SpanStartOption
-	if link := parse(from.Link); link.IsValid() {
+	if link := parseTraceparent(from.Link); link.IsValid() {
 		opts = append(opts, trace.WithLinks(trace.Link{SpanContext: link}))
 	}
 	if !from.At.IsZero() {
 		opts = append(opts, trace.WithTimestamp(from.At))
 	}
-	if parent := parse(from.Parent); parent.IsValid() {
+	if parent := parseTraceparent(from.Parent); parent.IsValid() {
 		ctx = trace.ContextWithRemoteSpanContext(ctx, parent)
 	} else if from.Anew {
 		opts = append(opts, trace.WithNewRoot())
@@ -187,7 +187,7 @@ func (t *Tracer) Join(ctx context.Context, traceparent string) context.Context {
 	if t == nil {
 		return ctx
 	}
-	if sc := parse(traceparent); sc.IsValid() {
+	if sc := parseTraceparent(traceparent); sc.IsValid() {
 		return trace.ContextWithRemoteSpanContext(ctx, sc)
 	}
 	return ctx
@@ -198,20 +198,20 @@ func (t *Tracer) Traceparent(ctx context.Context) string {
 	if t == nil {
 		return ""
 	}
-	return write(trace.SpanContextFromContext(ctx))
+	return formatTraceparent(trace.SpanContextFromContext(ctx))
 }
 
 // Same reports whether two traceparents belong to the same trace.
 func Same(x, y string) bool {
-	sx := parse(x)
-	sy := parse(y)
+	sx := parseTraceparent(x)
+	sy := parseTraceparent(y)
 	return sx.IsValid() && sx.TraceID() == sy.TraceID()
 }
 
 // Valid reports whether a traceparent is valid according to W3C Trace Context.
-func Valid(traceparent string) bool { return parse(traceparent).IsValid() }
+func Valid(traceparent string) bool { return parseTraceparent(traceparent).IsValid() }
 
-func parse(traceparent string) trace.SpanContext {
+func parseTraceparent(traceparent string) trace.SpanContext {
 	if traceparent == "" {
 		return trace.SpanContext{}
 	}

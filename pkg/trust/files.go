@@ -93,13 +93,13 @@ func DecodeSigning(rootKeys []ed25519.PublicKey, data []byte) (*Signer, []byte, 
 	if signed == nil {
 		return nil, nil, nil, errors.New("it has no list of signing keys; is it the root key?")
 	}
-	d, err := OpenDocument(rootKeys, signed)
+	doc, err := OpenDocument(rootKeys, signed)
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	s := NewSigner(key)
-	if !d.Names(s.ID()) {
-		return nil, nil, nil, fmt.Errorf("its list of signing keys does not name its key %s", s.ID())
+	signer := NewSigner(key)
+	if !doc.Names(signer.ID()) {
+		return nil, nil, nil, fmt.Errorf("its list of signing keys does not name its key %s", signer.ID())
 	}
-	return s, signed, d, nil
+	return signer, signed, doc, nil
 }

@@ -34,8 +34,8 @@ type Epoch struct {
 }
 
 // NewestOf returns the newest revision of a catalog.
-func NewestOf(p *catalogv1.Position, ancestors []*catalogv1.Ancestor, at time.Time, valid time.Duration) *Newest {
-	n := &Newest{Epoch: p.GetEpoch(), Revision: p.GetRevision(), At: at.UTC(), Ends: at.Add(valid).UTC()}
+func NewestOf(position *catalogv1.Position, ancestors []*catalogv1.Ancestor, at time.Time, validFor time.Duration) *Newest {
+	n := &Newest{Epoch: position.GetEpoch(), Revision: position.GetRevision(), At: at.UTC(), Ends: at.Add(validFor).UTC()}
 	for _, a := range ancestors {
 		n.Earlier = append(n.Earlier, Epoch{a.GetPosition().GetEpoch(), a.GetPosition().GetRevision()})
 	}
@@ -60,26 +60,26 @@ func (n *Newest) Has(epoch string, revision uint64) (has, known bool) {
 }
 
 // Sign returns the signed revision.
-func (n *Newest) Sign(s *Signer) ([]byte, error) { return seal(s, newestType, n) }
+func (n *Newest) Sign(s *Signer) ([]byte, error) { return signEnvelope(s, newestType, n) }
 
 // OpenNewest decodes and verifies a signed revision. One that has ended is returned without an error: the
 // caller decides what that means.
 func (d *Document) OpenNewest(data []byte, now time.Time) (*Newest, error) {
-	n := &Newest{}
-	payload, e, err := decode(newestType, data, n)
+	newest := &Newest{}
+	payload, envelope, err := decodeEnvelope(newestType, data, newest)
 	if err != nil {
 		return nil, fmt.Errorf("the newest revision: %w", err)
 	}
-	if len(e.Signatures) == 0 {
+	if len(envelope.Signatures) == 0 {
 		return nil, fmt.Errorf("the newest revision: %w", ErrUnsigned)
 	}
-	for _, s := range e.Signatures {
+	for _, s := range envelope.Signatures {
 		var sig []byte
 		if sig, err = base64.StdEncoding.DecodeString(s.Sig); err == nil {
 			err = d.verify(newestType, payload, s.KeyID, sig, now)
 		}
 		if err == nil {
-			return n, nil
+			return newest, nil
 		}
 	}
 	return nil, fmt.Errorf("the newest revision: %w", err)

@@ -16,8 +16,8 @@ const (
 	accessType    = "application/vnd.fanout.access.v1"
 	groupsType    = "application/vnd.fanout.group-configs.v1"
 	pullType      = "application/vnd.fanout.pull-access.v1"
-	// pathSum is the length of the hash of a group's path.
-	pathSum = 8
+	// groupHashSize is the length of the hash of a group's path.
+	groupHashSize = 8
 )
 
 // SignRecord signs a record as a child receives it. The groups below the child remove from the releases what
@@ -27,7 +27,7 @@ func (s *Signer) SignRecord(rec *catalogv1.Record, epoch string) *catalogv1.Sign
 	for i, r := range rec.GetReleases() {
 		released[i] = []byte{}
 		for _, g := range r.GetGroups() {
-			released[i] = append(released[i], sumPath(g)...)
+			released[i] = append(released[i], groupHash(g)...)
 		}
 	}
 	sig := s.signature(recordType, recordPayload(rec, epoch, released))
@@ -55,21 +55,21 @@ func (d *Document) VerifyRecord(rec *catalogv1.Record, group string, now time.Ti
 		return fmt.Errorf("%w: its lifecycle was changed", ErrForged)
 	}
 	for i, r := range rec.GetReleases() { // as many as sig.Released, since the payload has both
-		if slices.Contains(r.GetGroups(), group) != hasPath(sig.Released[i], group) {
+		if slices.Contains(r.GetGroups(), group) != containsGroupHash(sig.Released[i], group) {
 			return fmt.Errorf("%w: release %d of %d names other groups", ErrForged, i+1, len(rec.Releases))
 		}
 	}
 	return nil
 }
 
-func sumPath(group string) []byte {
+func groupHash(group string) []byte {
 	sum := sha256.Sum256([]byte(group))
-	return sum[:pathSum]
+	return sum[:groupHashSize]
 }
 
-func hasPath(sums []byte, group string) bool {
-	for own := sumPath(group); len(sums) >= pathSum; sums = sums[pathSum:] {
-		if bytes.Equal(sums[:pathSum], own) {
+func containsGroupHash(hashes []byte, group string) bool {
+	for want := groupHash(group); len(hashes) >= groupHashSize; hashes = hashes[groupHashSize:] {
+		if bytes.Equal(hashes[:groupHashSize], want) {
 			return true
 		}
 	}
@@ -98,8 +98,8 @@ func recordPayload(rec *catalogv1.Record, epoch string, released [][]byte) []byt
 		e.text(r.GetRollout())
 	}
 	e.number(uint64(len(released)))
-	for _, sums := range released {
-		e.bytes(sums)
+	for _, hashes := range released {
+		e.bytes(hashes)
 	}
 	return e.Bytes()
 }
@@ -107,45 +107,45 @@ func recordPayload(rec *catalogv1.Record, epoch string, released [][]byte) []byt
 // lifecyclePayload returns the lifecycle of a record. The signature of the rest binds it to that record.
 func lifecyclePayload(rec *catalogv1.Record, sig *catalogv1.Signature) []byte {
 	var e encoder
-	l := rec.GetLifecycle()
+	lifecycle := rec.GetLifecycle()
 	e.bytes(sig.GetValue())
-	e.time(l.GetOrderedAt())
-	e.time(l.GetExpiredAt())
-	e.list(l.GetPurged())
-	e.time(l.GetPinnedUntil())
-	e.number(uint64(len(l.GetIndexes())))
-	for _, x := range l.GetIndexes() {
-		e.text(x.GetDigest())
-		e.list(x.GetChildren())
+	e.time(lifecycle.GetOrderedAt())
+	e.time(lifecycle.GetExpiredAt())
+	e.list(lifecycle.GetPurged())
+	e.time(lifecycle.GetPinnedUntil())
+	e.number(uint64(len(lifecycle.GetIndexes())))
+	for _, index := range lifecycle.GetIndexes() {
+		e.text(index.GetDigest())
+		e.list(index.GetChildren())
 	}
-	e.time(l.GetUrgentUntil())
+	e.time(lifecycle.GetUrgentUntil())
 	return e.Bytes()
 }
 
 // SignAccess signs the table of who may do what.
-func (s *Signer) SignAccess(a *catalogv1.Access) *catalogv1.Signature {
-	sig := s.signature(accessType, accessPayload(a))
-	sig.GroupConfigs = s.signature(groupsType, partPayload(a.GetGroupConfigs(), sig)).Value
-	if len(a.GetPull()) > 0 {
-		sig.Pull = s.signature(pullType, partPayload(a.GetPull(), sig)).Value
+func (s *Signer) SignAccess(table *catalogv1.Access) *catalogv1.Signature {
+	sig := s.signature(accessType, accessPayload(table))
+	sig.GroupConfigs = s.signature(groupsType, partPayload(table.GetGroupConfigs(), sig)).Value
+	if len(table.GetPull()) > 0 {
+		sig.Pull = s.signature(pullType, partPayload(table.GetPull(), sig)).Value
 	}
 	return sig
 }
 
 // VerifyAccess verifies the table of who may do what.
-func (d *Document) VerifyAccess(a *catalogv1.Access, now time.Time) error {
-	sig := a.GetSignature()
-	if err := d.verify(accessType, accessPayload(a), sig.GetKeyId(), sig.GetValue(), now); err != nil {
+func (d *Document) VerifyAccess(table *catalogv1.Access, now time.Time) error {
+	sig := table.GetSignature()
+	if err := d.verify(accessType, accessPayload(table), sig.GetKeyId(), sig.GetValue(), now); err != nil {
 		return err
 	}
 	// An older headquarters has neither the settings of groups nor their signature.
-	if len(a.GetGroupConfigs())+len(sig.GetGroupConfigs()) > 0 &&
-		d.verify(groupsType, partPayload(a.GetGroupConfigs(), sig), sig.GetKeyId(), sig.GetGroupConfigs(), now) != nil {
+	if len(table.GetGroupConfigs())+len(sig.GetGroupConfigs()) > 0 &&
+		d.verify(groupsType, partPayload(table.GetGroupConfigs(), sig), sig.GetKeyId(), sig.GetGroupConfigs(), now) != nil {
 		return fmt.Errorf("%w: the settings of groups were changed", ErrForged)
 	}
 	// A group that leaves out this part opens nothing: without it, no project is public and no account is valid.
-	if len(a.GetPull())+len(sig.GetPull()) > 0 &&
-		d.verify(pullType, partPayload(a.GetPull(), sig), sig.GetKeyId(), sig.GetPull(), now) != nil {
+	if len(table.GetPull())+len(sig.GetPull()) > 0 &&
+		d.verify(pullType, partPayload(table.GetPull(), sig), sig.GetKeyId(), sig.GetPull(), now) != nil {
 		return fmt.Errorf("%w: the pull accounts were changed", ErrForged)
 	}
 	return nil
@@ -159,35 +159,35 @@ func partPayload(part []byte, sig *catalogv1.Signature) []byte {
 	return e.Bytes()
 }
 
-func accessPayload(a *catalogv1.Access) []byte {
+func accessPayload(table *catalogv1.Access) []byte {
 	var e encoder
-	e.text(a.GetEpoch(), a.GetChangedBy())
-	e.number(a.GetVersion())
-	e.time(a.GetChangedAt())
-	e.flag(a.GetAllowSelfApproval())
-	e.flag(a.GetDecided())
-	e.number(uint64(len(a.GetBindings())))
-	for _, b := range a.GetBindings() {
+	e.text(table.GetEpoch(), table.GetChangedBy())
+	e.number(table.GetVersion())
+	e.time(table.GetChangedAt())
+	e.flag(table.GetAllowSelfApproval())
+	e.flag(table.GetDecided())
+	e.number(uint64(len(table.GetBindings())))
+	for _, b := range table.GetBindings() {
 		e.text(b.GetRole())
 		e.list(b.GetUsers())
 		e.list(b.GetTeams())
 		e.list(b.GetGroups())
 		e.list(b.GetRepositories())
 	}
-	e.number(uint64(len(a.GetGrants())))
-	for _, g := range a.GetGrants() {
+	e.number(uint64(len(table.GetGrants())))
+	for _, g := range table.GetGrants() {
 		e.list(g.GetGroups())
 		e.list(g.GetRepositories())
 	}
-	e.number(uint64(len(a.GetRevocations())))
-	for _, r := range a.GetRevocations() {
+	e.number(uint64(len(table.GetRevocations())))
+	for _, r := range table.GetRevocations() {
 		e.text(r.GetId(), r.GetBy())
 		e.time(r.GetAt())
 	}
-	e.bytes(a.GetAuthority().GetKey())
-	e.time(a.GetAuthority().GetChangedAt())
-	e.number(uint64(len(a.GetAuthority().GetTrusted())))
-	for _, sum := range a.GetAuthority().GetTrusted() {
+	e.bytes(table.GetAuthority().GetKey())
+	e.time(table.GetAuthority().GetChangedAt())
+	e.number(uint64(len(table.GetAuthority().GetTrusted())))
+	for _, sum := range table.GetAuthority().GetTrusted() {
 		e.bytes(sum)
 	}
 	return e.Bytes()

@@ -50,20 +50,20 @@ func NewSigner(key ed25519.PrivateKey) *Signer {
 // ID returns the ID of the key.
 func (s *Signer) ID() string { return s.id }
 
-func (s *Signer) sign(kind string, payload []byte) []byte {
-	return ed25519.Sign(s.key, dsse.PAE(kind, payload))
+func (s *Signer) sign(payloadType string, payload []byte) []byte {
+	return ed25519.Sign(s.key, dsse.PAE(payloadType, payload))
 }
 
 // verify checks a signature over a payload.
-func (d *Document) verify(kind string, payload []byte, keyID string, signature []byte, now time.Time) error {
+func (d *Document) verify(payloadType string, payload []byte, keyID string, signature []byte, now time.Time) error {
 	if len(signature) == 0 {
 		return ErrUnsigned
 	}
-	key := d.key(keyID)
+	key := d.findKey(keyID)
 	switch {
 	case key == nil:
 		return fmt.Errorf("%w: key %.16q is not one of its signing keys", ErrUnsigned, keyID)
-	case !ed25519.Verify(key, dsse.PAE(kind, payload), signature):
+	case !ed25519.Verify(key, dsse.PAE(payloadType, payload), signature):
 		return ErrForged
 	case now.After(d.Ends):
 		return fmt.Errorf("%w: its signing keys ended on %s", ErrUnsigned, d.Ends.Format(time.DateOnly))
@@ -72,6 +72,6 @@ func (d *Document) verify(kind string, payload []byte, keyID string, signature [
 }
 
 // signature returns a signature over a payload.
-func (s *Signer) signature(kind string, payload []byte) *catalogv1.Signature {
-	return &catalogv1.Signature{KeyId: s.id, Value: s.sign(kind, payload)}
+func (s *Signer) signature(payloadType string, payload []byte) *catalogv1.Signature {
+	return &catalogv1.Signature{KeyId: s.id, Value: s.sign(payloadType, payload)}
 }
