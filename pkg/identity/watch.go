@@ -57,8 +57,8 @@ type watchedConn struct {
 	state  tls.ConnectionState
 	allow  func(ID) error // checks the peer's ID; it may be nil
 
-	// expiryTimer aborts the connection when the peer's certificate expires. It is nil unless Files.Renews is set,
-	// and then the connection may outlive the certificate.
+	// expiryTimer aborts the connection when the peer's certificate expires. Without Files.Renews it is nil,
+	// and the connection may outlive the certificate.
 	expiryTimer *time.Timer
 }
 

@@ -26,7 +26,9 @@ type issuedCertificate struct {
 	trustDomain string
 }
 
-// verifyCertificate returns the certificate in an answer, if it is for an identity and a key.
+// verifyCertificate verifies the certificate in a response, and returns it. The certificate must be for the
+// identity want and for key, and come from a pinned authority, which is one whose checksum is in
+// e.Authorities.
 func (e *Enrollment) verifyCertificate(res *joinv1.JoinResponse, want identity.ID, key crypto.Signer) (*issuedCertificate, error) {
 	chain, err := ParseChain(res.GetChain())
 	if err != nil {
@@ -36,7 +38,9 @@ func (e *Enrollment) verifyCertificate(res *joinv1.JoinResponse, want identity.I
 	if err != nil {
 		return nil, fmt.Errorf("reading the authorities: %w", err)
 	}
-	// The answer came through other agents: it counts only if an authority that the token names has signed it.
+
+	// The response has passed through other agents, so it is accepted only if a pinned authority signed the
+	// certificate.
 	id, trustDomain, err := identity.VerifyPinned(slices.Concat(chain, received), e.Authorities)
 	if err != nil {
 		return nil, fmt.Errorf("the certificate in the answer can't be used: %w", err)
@@ -53,6 +57,7 @@ func (e *Enrollment) verifyCertificate(res *joinv1.JoinResponse, want identity.I
 	return &issuedCertificate{chain, received, trusted, trustDomain}, nil
 }
 
+// write writes the trusted authorities and the certificate to their files in dir.
 func (c *issuedCertificate) write(dir string) error {
 	if err := atomicfile.Replace(filepath.Join(dir, identity.CACertFile), identity.EncodePEM(c.trusted), 0o600); err != nil {
 		return err
@@ -60,12 +65,13 @@ func (c *issuedCertificate) write(dir string) error {
 	return atomicfile.Replace(filepath.Join(dir, identity.CertFile), identity.EncodePEM(c.chain), 0o600)
 }
 
-// checkDirOwner returns an error if a directory has the certificate of somebody else.
+// checkDirOwner returns an error if dir contains a certificate for an identity other than want.
 func checkDirOwner(dir string, want identity.ID) error {
 	certs, err := serving.ReadCertificates(filepath.Join(dir, identity.CertFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	if len(certs) == 0 {
 		return nil
 	}

@@ -25,11 +25,12 @@ import (
 const (
 	// Protocol is the TLS protocol (ALPN) of sites without a valid certificate.
 	Protocol = "fanout-join"
-	// AskTimeout bounds one request at one agent. It may have to forward the request through several groups.
+	// AskTimeout limits one request to one agent. It allows for the agent forwarding the request through
+	// several groups.
 	AskTimeout = 20 * time.Second
 )
 
-// ErrNoAnswer means that no agent could answer a request now.
+// ErrNoAnswer means that no agent could answer a request. A later attempt may succeed.
 var ErrNoAnswer = errors.New("no agent can answer now")
 
 // Dialer opens a connection to an address.
@@ -45,7 +46,9 @@ func orDirect(dial Dialer) Dialer {
 	}
 }
 
-// Ask calls the join service at an address without showing a certificate. conf is from package identity.
+// Ask connects to the join service at addr without presenting a certificate, and runs call with a timeout of
+// AskTimeout. conf comes from identity.PinnedTLS or Source.OpenClientTLS. If dial is nil, Ask connects
+// directly.
 func Ask[Res any](
 	ctx context.Context, dial Dialer, addr string, conf *tls.Config,
 	call func(context.Context, joinv1.JoinServiceClient) (*Res, error),
@@ -56,12 +59,14 @@ func Ask[Res any](
 		return nil, err
 	}
 	defer conn.Close()
+
 	ctx, cancel := context.WithTimeout(ctx, AskTimeout)
 	defer cancel()
 	return call(ctx, joinv1.NewJoinServiceClient(conn))
 }
 
-// Transient reports whether another agent, or the same one later, may give another answer.
+// Transient reports whether a request that failed with err may succeed at another agent, or at the same agent
+// later.
 func Transient(err error) bool {
 	switch status.Code(err) {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.ResourceExhausted, codes.Unimplemented, codes.Canceled,
@@ -71,7 +76,7 @@ func Transient(err error) bool {
 	return false
 }
 
-// Related returns a function that accepts sites of a group, and of those above it.
+// Related returns a function that accepts only the IDs of sites in the given group or in a group above it.
 func Related(group string) func(identity.ID) error {
 	return func(id identity.ID) error {
 		if !id.IsSite() || !grouppath.Within(group, id.Group) {
@@ -81,14 +86,18 @@ func Related(group string) func(identity.ID) error {
 	}
 }
 
-// isUntrusted reports whether the server at an address has another authority than those that are trusted.
+// isUntrusted reports whether a call failed because the server's certificate is not from a trusted authority.
 func isUntrusted(err error) bool {
 	var callErr *callerr.Error
 	return errors.As(err, &callErr) && errors.Is(callErr.Cause(), identity.ErrUntrusted)
 }
 
-// Apply sends a new site's request to the first of some agents that answers. sums are the checksums of the keys
-// of the authorities that the site may trust.
+// Apply sends the join request of a new site to the agents at addrs, one after another, and returns the first
+// response. sums are the checksums of the keys of the authorities that the site trusts. The agent must belong
+// to the site's group or to a group above it.
+//
+// An error that is not Transient ends the attempts. If no agent answers, the error wraps ErrNoAnswer, unless
+// all agents presented an authority that does not match sums.
 func Apply(
 	ctx context.Context, dial Dialer, addrs []string, sums [][]byte, group string, req *joinv1.JoinRequest,
 ) (*joinv1.JoinResponse, error) {
@@ -96,7 +105,7 @@ func Apply(
 	return res, err
 }
 
-// sendRequest is Apply, and also returns who has answered.
+// sendRequest implements Apply, and also returns the agent that answered. accept checks the ID of each agent.
 func sendRequest(
 	ctx context.Context, dial Dialer, addrs []string, sums [][]byte, accept func(identity.ID) error,
 	req *joinv1.JoinRequest,
@@ -104,11 +113,13 @@ func sendRequest(
 	var errs []error
 	untrustedCount := 0
 	for _, addr := range addrs {
+		// The TLS handshake runs in another goroutine, and records the agent's ID here.
 		var agentID atomic.Pointer[identity.ID]
 		allow := func(id identity.ID) error {
 			agentID.Store(&id)
 			return accept(id)
 		}
+
 		res, err := Ask(ctx, dial, addr, identity.PinnedTLS(Protocol, sums, allow),
 			func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.JoinResponse, error) {
 				return c.Join(ctx, req)
@@ -116,6 +127,8 @@ func sendRequest(
 		if err == nil {
 			return res, contact{addr, *agentID.Load()}, nil
 		}
+
+		// Describe the failure for a person.
 		reason := errors.New(wording.Of(fmt.Errorf("%s: %w", addr, err)))
 		if isUntrusted(err) {
 			untrustedCount++
@@ -124,11 +137,13 @@ func sendRequest(
 		if call := new(callerr.Error); errors.As(err, &call) && callerr.Terminated(call.Cause()) {
 			reason = fmt.Errorf("%w; %s", reason, callerr.TerminatedFix)
 		}
+
 		if !Transient(err) {
 			return nil, contact{}, reason
 		}
 		errs = append(errs, reason)
 	}
+
 	if len(errs) == 0 {
 		return nil, contact{}, errors.New("no address of an agent was given")
 	}

@@ -14,13 +14,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// receiveCommonKeys takes the keys that all members of headquarters have in common from an answer, and writes their files. They
-// are signed, since an agent that forwards the answer could otherwise name a login server of its own.
+// receiveCommonKeys reads the common keys from the response to a join request, and writes the files that they
+// refer to. The common keys are the keys of the configuration that all members of headquarters share, such as
+// oidc and notify. key is the site's private key, and certs are its certificate followed by the authorities.
 func (s *Site) receiveCommonKeys(key crypto.Signer, certs []*x509.Certificate, res *joinv1.JoinResponse) error {
 	sealed := res.GetCommonKeys()
 	if len(sealed) == 0 {
 		return nil
 	}
+
+	// The keys are signed, since an agent that forwards the response could otherwise insert its own login
+	// server.
 	if err := identity.VerifySigned(certs, sealed, res.GetCommonKeysSignature()); err != nil {
 		return err
 	}
@@ -28,18 +32,21 @@ func (s *Site) receiveCommonKeys(key crypto.Signer, certs []*x509.Certificate, r
 	if err != nil {
 		return err
 	}
+
 	if s.commonKeys, err = commonkeys.Decode(data); err != nil {
 		return err
 	}
 	return s.commonKeys.WriteFiles(s.Dir)
 }
 
-// addCommonKeys adds those keys to a configuration, unless it has them.
+// addCommonKeys adds the common keys to the configuration in node. Values that the configuration has already
+// take precedence.
 func (s *Site) addCommonKeys(node *yaml.Node) error {
 	common := s.commonKeys
 	if common == nil {
 		return nil
 	}
+
 	entries := []entry{{"notify", common.Notify}, {"oidc", common.OIDC}}
 	if !s.hasExtra("rollouts") { // the logins need the checks that come with them
 		entries = append(entries, entry{"rollouts", []entry{{"logins", common.Logins}}})
@@ -51,11 +58,15 @@ func (s *Site) addCommonKeys(node *yaml.Node) error {
 		}
 		entries = append(entries, entry{"mode", common.Mode}, entry{"registry", registry})
 	}
+
 	commonNode, err := toMapping(entries)
 	if err != nil {
 		return err
 	}
 	removeEmpty(commonNode)
+
+	// Add the sections that are missing, and then the missing keys within the sections that exist already. A
+	// section that names its own issuer is left alone, so that another login server does not get our secret.
 	mergeMapping(node, commonNode, false)
 	for _, key := range []string{"oidc", "rollouts", "registry"} {
 		if own := mappingValue(node, key); own != nil && mappingValue(own, "issuer") == nil { // another login server gets no secret of ours
@@ -65,13 +76,13 @@ func (s *Site) addCommonKeys(node *yaml.Node) error {
 	return nil
 }
 
-// hasExtra reports whether the further keys have a key.
+// hasExtra reports whether s.Extra contains the given top-level key.
 func (s *Site) hasExtra(key string) bool {
 	doc, err := parseExtra(s.Extra)
 	return err == nil && mappingValue(doc.Content[0], key) != nil
 }
 
-// removeEmpty removes the keys without a value, at any depth.
+// removeEmpty removes the keys without a value from a YAML node, at any depth.
 func removeEmpty(node *yaml.Node) {
 	for _, child := range node.Content {
 		removeEmpty(child)
@@ -79,6 +90,7 @@ func removeEmpty(node *yaml.Node) {
 	if node.Kind != yaml.MappingNode {
 		return
 	}
+
 	var kept []*yaml.Node
 	for pair := range slices.Chunk(node.Content, 2) {
 		if value := pair[1]; value.Value != "" || len(value.Content) > 0 {

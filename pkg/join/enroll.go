@@ -29,27 +29,34 @@ import (
 // retryInterval is how long Enroll waits before it asks all agents again.
 const retryInterval = 3 * time.Second
 
-// Enrollment is how a new site joins.
+// Enrollment contains the parameters with which a new site or user joins a fabric.
 type Enrollment struct {
-	// Site describes the site as far as it is known: the rest follows from the answer. An empty Host means the
-	// address from which this machine reaches the agents.
+	// Site describes the site as far as it is known before it joins. Enroll fills in the rest from the
+	// response. If Host is empty, Enroll uses the address from which this machine reaches the agents.
 	Site Site
-	// Token and Authorities (checksums of keys) are from 'fanoutctl token create', with the Addresses to ask.
+	// Token is the join token. Authorities are the checksums of the keys of the trusted authorities. Addresses
+	// are the addresses of the agents to ask. 'fanoutctl token create' prints all three.
 	Token       Token
 	Authorities [][]byte
 	Addresses   []string
-	// Dial connects to agents; nil means directly.
+
+	// Dial connects to an agent. If it is nil, the connection is direct.
 	Dial Dialer
-	// Lookup returns the value of an environment variable, for a configuration that exists; nil: there are none.
+	// Lookup returns the value of an environment variable. It is used to parse an existing configuration, and
+	// to detect a proxy. If it is nil, no variable is set.
 	Lookup func(string) (string, bool)
-	// Waiting is called with the reason when no agent could answer and Enroll tries again; it may be nil.
+	// Waiting is called with the reason each time that no agent could answer, before Enroll tries again. It
+	// may be nil.
 	Waiting func(error)
-	// Found is called with each thing on this machine that changes the usual configuration, such as a port that is
-	// taken; it may be nil.
+	// Found is called with a sentence for each fact about this machine that changes the usual configuration,
+	// such as a port that is taken. It may be nil.
 	Found func(string)
-	// Again lets a site join although it has a configuration. The file is replaced, and the site keeps its key.
+
+	// Again lets a site join although it has a configuration already. The file is replaced, and the site keeps
+	// its key.
 	Again bool
-	// NewMember is set by Enroll if the group is known not to count on a raft log of this site.
+	// NewMember is a result. Enroll sets it if the response confirms that the group does not rely on an
+	// existing raft log of this site.
 	NewMember bool
 }
 
@@ -58,6 +65,7 @@ func (e *Enrollment) ParseFlags(token string, authorities []string) (err error) 
 	if e.Token, err = ParseToken(token); err != nil {
 		return err
 	}
+
 	for _, text := range authorities {
 		sum, err := ParseChecksum(text)
 		if err != nil {
@@ -68,9 +76,11 @@ func (e *Enrollment) ParseFlags(token string, authorities []string) (err error) 
 	return nil
 }
 
-// Enroll gets a certificate for a new site and writes its configuration, whose path it returns. The private key
-// never leaves the machine. After an interruption it continues where it was. Unless Again is set, it
-// overwrites no file, and does nothing if the site has its configuration already.
+// Enroll obtains a certificate for a new site, writes the site's configuration, and returns the path of that
+// file. The private key never leaves the machine.
+//
+// After an interruption, call Enroll again, and it continues. Unless Again is set, it does not overwrite the
+// configuration, and does nothing if the site has its configuration already.
 func (e *Enrollment) Enroll(ctx context.Context) (file string, err error) {
 	site := &e.Site
 	if site.Dir, err = filepath.Abs(site.Dir); err != nil {
@@ -82,12 +92,14 @@ func (e *Enrollment) Enroll(ctx context.Context) (file string, err error) {
 			return file, err
 		}
 	}
+
 	if err := site.normalizeRegistryHosts(); err != nil {
 		return "", err
 	}
 	if e.Addresses, err = withDefaultPorts(e.Addresses); err != nil {
 		return "", err
 	}
+
 	if err := os.MkdirAll(site.Dir, 0o700); err != nil {
 		return "", err
 	}
@@ -98,6 +110,7 @@ func (e *Enrollment) Enroll(ctx context.Context) (file string, err error) {
 	if err != nil {
 		return "", err
 	}
+
 	if site.Host == "" {
 		if site.Host, err = retryUntilAnswered(ctx, e, e.ownAddress); err != nil {
 			return "", err
@@ -112,6 +125,7 @@ func (e *Enrollment) Enroll(ctx context.Context) (file string, err error) {
 			e.Found(note)
 		}
 	}
+
 	req, err := NewRequest(e.Token, key, site.Group, site.Name, site.RaftAddress())
 	if err != nil {
 		return "", err
@@ -124,11 +138,13 @@ func (e *Enrollment) Enroll(ctx context.Context) (file string, err error) {
 	if err != nil {
 		return "", err
 	}
+
 	site.Parents, site.fallbackParents = e.chooseParents(ctx, responder, res.GetParents())
 	return file, e.writeFiles(file, key, res)
 }
 
-// hasJoined reports whether the site has its configuration.
+// hasJoined reports whether file already contains the configuration of this site. It returns an error if the
+// file is not valid, or belongs to another site.
 func (e *Enrollment) hasJoined(file string) (bool, error) {
 	data, err := files.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -137,6 +153,7 @@ func (e *Enrollment) hasJoined(file string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
+
 	cfg, err := config.Parse(file, data, e.lookupEnv)
 	if err != nil {
 		return false, fmt.Errorf("%s exists and is not overwritten, but is not valid: %w", file, err)
@@ -155,7 +172,8 @@ func (e *Enrollment) lookupEnv(name string) (string, bool) {
 	return e.Lookup(name)
 }
 
-// ownAddress returns the address from which this machine reaches the first agent that answers.
+// ownAddress returns the IP address of this machine in a direct connection to the first agent that accepts
+// one.
 func (e *Enrollment) ownAddress(ctx context.Context) (string, error) {
 	var errs []error
 	for _, addr := range e.Addresses {
@@ -168,6 +186,9 @@ func (e *Enrollment) ownAddress(ctx context.Context) (string, error) {
 		host, _, err := net.SplitHostPort(conn.LocalAddr().String())
 		return host, err
 	}
+
+	// No direct connection works. If there is a proxy, it hides the address of this machine, so the person
+	// must provide the address.
 	reason := errors.Join(errs...)
 	for _, name := range []string{"HTTPS_PROXY", "https_proxy"} {
 		if proxy, _ := e.lookupEnv(name); proxy != "" { // it hides from where this machine connects
@@ -177,7 +198,7 @@ func (e *Enrollment) ownAddress(ctx context.Context) (string, error) {
 	return "", fmt.Errorf("%w: %w", ErrNoAnswer, reason)
 }
 
-// withDefaultPorts adds the usual port to addresses that have none.
+// withDefaultPorts validates the addresses of agents, and adds FabricPort to those that have no port.
 func withDefaultPorts(addrs []string) ([]string, error) {
 	out := make([]string, 0, len(addrs))
 	for _, addr := range addrs {
@@ -194,13 +215,15 @@ func withDefaultPorts(addrs []string) ([]string, error) {
 	return out, nil
 }
 
-// retryUntilAnswered asks until an agent gives an answer.
+// retryUntilAnswered calls ask repeatedly for as long as it fails with ErrNoAnswer. If ctx ends, it returns
+// the result of the last call.
 func retryUntilAnswered[T any](ctx context.Context, e *Enrollment, ask func(context.Context) (T, error)) (T, error) {
 	for {
 		res, err := ask(ctx)
 		if !errors.Is(err, ErrNoAnswer) {
 			return res, err
 		}
+
 		if e.Waiting != nil {
 			e.Waiting(err)
 		}
@@ -210,7 +233,9 @@ func retryUntilAnswered[T any](ctx context.Context, e *Enrollment, ask func(cont
 	}
 }
 
-// writeFiles checks an answer, and writes the certificate and the configuration, which comes last.
+// writeFiles verifies the response to a join request, completes e.Site from it, and writes the site's
+// certificate, keys and configuration. The configuration comes last, since its existence means that the site
+// has joined.
 func (e *Enrollment) writeFiles(file string, key crypto.Signer, res *joinv1.JoinResponse) error {
 	site := &e.Site
 	cert, err := e.verifyCertificate(res, identity.ID{Group: site.Group, Site: site.Name}, key)
@@ -223,6 +248,7 @@ func (e *Enrollment) writeFiles(file string, key crypto.Signer, res *joinv1.Join
 				"after all agents of headquarters are upgraded", host)
 		}
 	}
+
 	site.TrustDomain = cert.trustDomain
 	site.Members = res.GetMembers()
 	site.Settings = res.GetSettings()
@@ -245,6 +271,7 @@ func (e *Enrollment) writeFiles(file string, key crypto.Signer, res *joinv1.Join
 			return err
 		}
 	}
+
 	if sealed := res.GetTrustKey(); len(sealed) > 0 {
 		signingKey, err := unseal(key, sealed)
 		if err != nil {
@@ -255,16 +282,20 @@ func (e *Enrollment) writeFiles(file string, key crypto.Signer, res *joinv1.Join
 			return err
 		}
 	}
+
 	if err := site.writePushPasswords(key, res); err != nil {
 		return fmt.Errorf("the passwords for pushes: %w", err)
 	}
 	if err := cert.write(site.Dir); err != nil {
 		return err
 	}
-	// Their files come after the site's own, since they take only names that are free.
+
+	// The files of the common keys are written after the site's own files, since they use only names that are
+	// still free.
 	if err := site.receiveCommonKeys(key, slices.Concat(cert.chain, cert.received), res); err != nil {
 		return fmt.Errorf("the configuration that the members of headquarters have in common: %w", err)
 	}
+
 	text, err := site.Config()
 	if err != nil {
 		return err
@@ -275,14 +306,16 @@ func (e *Enrollment) writeFiles(file string, key crypto.Signer, res *joinv1.Join
 	return atomicfile.Create(file, text, 0o600)
 }
 
-// writePushPasswords gives a new member of headquarters the users of the other members' registries, unless its own
-// settings say who may push. A file that exists stays as it is.
+// writePushPasswords writes the htpasswd file that a new member of headquarters has received, so that the same
+// users may push to its embedded registry as to those of the other members. It does nothing if the site's own
+// settings configure who may push. An existing file stays unchanged.
 func (s *Site) writePushPasswords(key crypto.Signer, res *joinv1.JoinResponse) error {
 	sealed := res.GetHtpasswd()
 	headquarters := s.Group == grouppath.Headquarters(s.Group)
 	if len(sealed) == 0 || !headquarters || len(s.RegistryHosts) == 0 && !s.standby || s.Registry.Auth.Enabled() {
 		return nil
 	}
+
 	users, err := unseal(key, sealed)
 	if err != nil {
 		return err
@@ -291,6 +324,7 @@ func (s *Site) writePushPasswords(key crypto.Signer, res *joinv1.JoinResponse) e
 	if !s.standby { // which has no registry until it takes over
 		s.Registry.Auth.Htpasswd = file
 	}
+
 	err = atomicfile.Create(file, users, 0o600)
 	switch {
 	case errors.Is(err, fs.ErrExist):
@@ -298,5 +332,7 @@ func (s *Site) writePushPasswords(key crypto.Signer, res *joinv1.JoinResponse) e
 	case err != nil || res.GetHtpasswdChangedAt() == nil:
 		return err
 	}
+
+	// Keep the time of the original, so that the copy does not count as a newer version.
 	return os.Chtimes(file, time.Time{}, res.GetHtpasswdChangedAt().AsTime())
 }

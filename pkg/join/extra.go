@@ -13,11 +13,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// identityKeys follow from how the site joins.
+// identityKeys are the top-level keys that are determined by how the site joins. Site.Extra must not contain
+// them.
 var identityKeys = []string{"site", "group", "tls", "raft", "fabric"}
 
-// ReadSettings reads further keys of the configuration from a file. What the file says about directories, addresses to
-// listen on and the registry counts if nothing else is known.
+// ReadSettings reads additional keys of the configuration from a YAML file, and stores them in Extra. The
+// file's values for the data directory, the addresses to listen on and the registry also fill those fields of
+// s that are still empty.
 func (s *Site) ReadSettings(file string) error {
 	data, err := files.ReadFile(file)
 	if err != nil {
@@ -27,7 +29,9 @@ func (s *Site) ReadSettings(file string) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", file, err)
 	}
-	// These are all texts. Only config.Parse knows each spelling of the other values, and checks them later.
+
+	// All these fields are strings, because only config.Parse accepts every spelling of booleans and other
+	// values. It checks them later.
 	var parsed struct {
 		DataDir  string `yaml:"dataDir"`
 		HTTP     struct{ Listen string }
@@ -42,6 +46,7 @@ func (s *Site) ReadSettings(file string) error {
 	if err := doc.Decode(&parsed); err != nil {
 		return fmt.Errorf("%s: %w", file, textfile.Shorten(err))
 	}
+
 	if dir := parsed.DataDir; dir != "" {
 		if s.DataDir != "" && s.DataDir != defaultDataDir && s.DataDir != dir {
 			return fmt.Errorf("%s: dataDir is %s, but --data-dir is %s; remove one of them", file, dir, s.DataDir)
@@ -49,6 +54,7 @@ func (s *Site) ReadSettings(file string) error {
 		s.DataDir = dir
 	}
 	s.HTTPListen = cmp.Or(s.HTTPListen, parsed.HTTP.Listen)
+
 	registry := &s.Registry
 	if registry.URL == "" && registry.Type == "" {
 		registry.URL = parsed.Registry.URL
@@ -65,7 +71,8 @@ func (s *Site) ReadSettings(file string) error {
 	return nil
 }
 
-// parseExtra parses further keys.
+// parseExtra parses the content of Site.Extra, and returns the YAML document, whose first child is a mapping.
+// It rejects identityKeys.
 func parseExtra(data []byte) (*yaml.Node, error) {
 	_, doc, err := textfile.ParseYAML(data)
 	if err != nil {
@@ -74,6 +81,8 @@ func parseExtra(data []byte) (*yaml.Node, error) {
 	if len(doc.Content) == 0 || doc.Content[0].Kind != yaml.MappingNode {
 		return nil, errors.New("has no keys with values, as a configuration has")
 	}
+
+	// The content of a mapping alternates between keys and values.
 	for i, key := range doc.Content[0].Content {
 		if i%2 == 0 && slices.Contains(identityKeys, key.Value) {
 			return nil, fmt.Errorf("line %d: %s follows from how the site joins; remove it", key.Line, key.Value)
@@ -82,7 +91,8 @@ func parseExtra(data []byte) (*yaml.Node, error) {
 	return doc, nil
 }
 
-// addExtra adds the further keys to a configuration, with their comments.
+// addExtra adds the keys of Extra, with their comments, to the generated configuration in node. A top-level
+// key of Extra replaces the generated one, except for the sections that are merged below.
 func (s *Site) addExtra(node *yaml.Node) error {
 	if len(s.Extra) == 0 {
 		return nil
@@ -91,10 +101,12 @@ func (s *Site) addExtra(node *yaml.Node) error {
 	if err != nil {
 		return err
 	}
+
 	extra := doc.Content[0].Content
 	if doc.HeadComment != "" {
 		extra[0].HeadComment = doc.HeadComment
 	}
+
 	for i := 0; i < len(extra); i += 2 {
 		key := extra[i]
 		value := extra[i+1]
@@ -127,11 +139,14 @@ func (s *Site) addExtra(node *yaml.Node) error {
 	return nil
 }
 
-// mergeMapping adds the keys of a mapping to another one. With replace, it also changes those that are there.
+// mergeMapping copies to dst the keys of src that dst lacks. If replace is set, it also overwrites the keys
+// whose scalar values differ. It does nothing unless both nodes are mappings, and does not descend into nested
+// mappings.
 func mergeMapping(dst, src *yaml.Node, replace bool) {
 	if src == nil || dst.Kind != yaml.MappingNode || src.Kind != yaml.MappingNode {
 		return
 	}
+
 	for i := 0; i < len(src.Content); i += 2 {
 		key := src.Content[i]
 		value := src.Content[i+1]
@@ -141,7 +156,7 @@ func mergeMapping(dst, src *yaml.Node, replace bool) {
 	}
 }
 
-// mappingValue returns the value of a key of a mapping; nil: it has none.
+// mappingValue returns the value of a key in a YAML mapping, or nil if the mapping does not have the key.
 func mappingValue(node *yaml.Node, key string) *yaml.Node {
 	for i := 0; i < len(node.Content); i += 2 {
 		if node.Content[i].Value == key {
@@ -151,7 +166,7 @@ func mappingValue(node *yaml.Node, key string) *yaml.Node {
 	return nil
 }
 
-// setMappingValue sets a key of a mapping.
+// setMappingValue sets a key in a YAML mapping. An existing key keeps its position, and a new key is appended.
 func setMappingValue(node, key, value *yaml.Node) {
 	for i := 0; i < len(node.Content); i += 2 {
 		if node.Content[i].Value == key.Value {

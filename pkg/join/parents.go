@@ -11,17 +11,22 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// probeTimeout bounds the test whether an agent answers at an address.
+// probeTimeout limits how long probe waits for agents to answer.
 const probeTimeout = 3 * time.Second
 
-// contact is an agent, and the address at which it has answered.
+// contact is an address together with the ID of the agent that answered there. The ID is empty if no agent
+// answered.
 type contact struct {
 	addr string
 	id   identity.ID
 }
 
-// chooseParents returns the addresses for fabric.parents and fabric.fallbackParents. advertised are those of the group above,
-// as headquarters knows them. They may be private ones, so the address at which the site has joined counts first.
+// chooseParents returns the addresses for the keys fabric.parents and fabric.fallbackParents. responder is the
+// agent that answered the join request.
+//
+// advertised are the addresses of the parent group that headquarters has on record. They may be private
+// addresses that this site can't reach, so addresses that are known to work are preferred, beginning with the
+// responder's.
 func (e *Enrollment) chooseParents(ctx context.Context, responder contact, advertised []string) (parents, fallback []string) {
 	parentGroup := grouppath.Parent(e.Site.Group)
 	switch {
@@ -32,6 +37,8 @@ func (e *Enrollment) chooseParents(ctx context.Context, responder contact, adver
 	case slices.Contains(advertised, responder.addr):
 		return advertised, nil
 	}
+
+	// Keep one address for each site of the parent group that answers.
 	var sites []string
 	for _, c := range e.probe(ctx, responder, advertised) {
 		switch {
@@ -42,6 +49,7 @@ func (e *Enrollment) chooseParents(ctx context.Context, responder contact, adver
 			parents = append(parents, c.addr) // the user has named it; its agent may be down
 		}
 	}
+
 	switch {
 	case len(parents) > 0:
 		return parents, nil
@@ -51,17 +59,19 @@ func (e *Enrollment) chooseParents(ctx context.Context, responder contact, adver
 	return advertised, nil
 }
 
-// probe returns who answers at the addresses that the user gave and at the advertised ones, after the contact that is
-// known. Where no agent answers, the ID is empty.
+// probe finds out with a TLS handshake which agent answers at each address in e.Addresses and advertised. The
+// result begins with responder, which is not probed again, and contains each address once.
 func (e *Enrollment) probe(ctx context.Context, responder contact, advertised []string) []contact {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
+
 	contacts := []contact{responder}
 	for _, addr := range slices.Concat(e.Addresses, advertised) {
 		if !slices.ContainsFunc(contacts, func(c contact) bool { return c.addr == addr }) {
 			contacts = append(contacts, contact{addr: addr})
 		}
 	}
+
 	var wg sync.WaitGroup
 	for i := range contacts[1:] {
 		c := &contacts[i+1]
@@ -71,6 +81,7 @@ func (e *Enrollment) probe(ctx context.Context, responder contact, advertised []
 				return
 			}
 			defer conn.Close()
+
 			var id identity.ID
 			conf := identity.PinnedTLS(Protocol, e.Authorities, func(peerID identity.ID) error {
 				id = peerID
@@ -81,6 +92,7 @@ func (e *Enrollment) probe(ctx context.Context, responder contact, advertised []
 			}
 		})
 	}
+
 	wg.Wait()
 	return contacts
 }

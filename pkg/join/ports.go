@@ -10,21 +10,22 @@ import (
 )
 
 const (
-	// maxPortAttempts is how many sets of ports FindPorts tries.
+	// maxPortAttempts is how many ports, or sets of ports, FindPorts tries before it gives up.
 	maxPortAttempts = 100
-	// portStep is the distance between two of them.
+	// portStep is added to each of the agent's three ports to get the next set.
 	portStep = 10
 )
 
-// Ports of an agent; "" means the usual one.
+// Ports are the ports of an agent. An empty field means the default port.
 type Ports struct{ Fabric, Raft, HTTP string }
 
 func (p Ports) fabric() string { return cmp.Or(p.Fabric, FabricPort) }
 func (p Ports) raft() string   { return cmp.Or(p.Raft, RaftPort) }
 func (p Ports) http() string   { return cmp.Or(p.HTTP, HTTPPort) }
 
-// FindPorts chooses the next free ports on this machine if others use the usual or configured ones, and finds out whether
-// Host is an address of this machine. Host must be known. It returns a sentence for each change.
+// FindPorts replaces the default or configured ports of the site with the next free ones, if other programs on
+// this machine use them. It also sets Forwarded if Host, which must be set, is an IP address that does not
+// belong to this machine. It returns a sentence for each change of ports, to be displayed to the user.
 func (s *Site) FindPorts() (notes []string, err error) {
 	return s.findPorts(func(address string) error {
 		l, err := net.Listen("tcp", address)
@@ -35,7 +36,8 @@ func (s *Site) FindPorts() (notes []string, err error) {
 	})
 }
 
-// findPorts does the work of FindPorts. listen tries to listen on an address.
+// findPorts implements FindPorts. listen tries to listen on an address and returns the error, so that tests
+// can replace it.
 func (s *Site) findPorts(listen func(address string) error) (notes []string, err error) {
 	isTaken := func(address string) bool { return errors.Is(listen(address), syscall.EADDRINUSE) }
 	if net.ParseIP(s.Host) != nil {
@@ -75,12 +77,14 @@ func (s *Site) findPorts(listen func(address string) error) (notes []string, err
 	return notes, nil
 }
 
-// nextFreeAddress returns an address with the first free port from its own on. An address that is not valid is returned as it is.
+// nextFreeAddress returns address if its port is free, and otherwise the same host with the next free port. An
+// address that is not valid is returned unchanged.
 func nextFreeAddress(address string, isTaken func(string) bool) (string, error) {
 	host, first, err := net.SplitHostPort(address)
 	if err != nil {
 		return address, nil
 	}
+
 	port := first
 	for n := 1; isTaken(net.JoinHostPort(host, port)); n++ {
 		if n == maxPortAttempts {
@@ -96,7 +100,7 @@ func portOf(address string) string {
 	return port
 }
 
-// addToPort returns the n-th port after another.
+// addToPort returns the port whose number is higher by n.
 func addToPort(port string, n int) string {
 	first, _ := strconv.Atoi(port)
 	return strconv.Itoa(first + n)

@@ -19,22 +19,25 @@ import (
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
 )
 
-// Bounds of a chain of certificates.
+// These constants limit a chain of certificates from a peer: the number of certificates, and the bytes in each
+// one.
 const (
 	maxChainLength     = 32
 	maxCertificateSize = 16 << 10
 )
 
-// What a signature is for, so that it can't be used for anything else.
+// These prefixes begin the signed messages, so that a signature can't be used for another purpose.
 const (
 	joinPurpose  = "fanout join\n"
 	renewPurpose = "fanout renew\n"
 )
 
-// ErrRequest means that a request for a certificate is malformed, or not signed by whom it names.
+// ErrRequest means that a request for a certificate is malformed, or is not signed with the token or the
+// certificate that it contains.
 var ErrRequest = errors.New("not a valid request for a certificate")
 
-// NewRequest returns the request of a new site, signed with its token. key is the site's own.
+// NewRequest returns the join request of a new site, signed with its token. key is the site's private key, for
+// which the certificate is requested.
 func NewRequest(t Token, key crypto.Signer, group, site, raftAddress string) (*joinv1.JoinRequest, error) {
 	return newRequest(t, key, &joinv1.Application{
 		Group:       group,
@@ -44,6 +47,8 @@ func NewRequest(t Token, key crypto.Signer, group, site, raftAddress string) (*j
 	})
 }
 
+// newRequest adds a certificate signing request for key to an application, and signs the application with the
+// token.
 func newRequest(t Token, key crypto.Signer, app *joinv1.Application) (_ *joinv1.JoinRequest, err error) {
 	app.Request, err = x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
 	if err != nil {
@@ -53,6 +58,7 @@ func newRequest(t Token, key crypto.Signer, app *joinv1.Application) (_ *joinv1.
 	if err != nil {
 		return nil, err
 	}
+
 	return &joinv1.JoinRequest{
 		Application: encoded,
 		Token:       t.Key(),
@@ -61,21 +67,25 @@ func newRequest(t Token, key crypto.Signer, app *joinv1.Application) (_ *joinv1.
 	}, nil
 }
 
-// Application is a checked request of a new site.
+// Application is the content of a join request that CheckRequest has verified.
 type Application struct {
 	*joinv1.Application
-	ID  identity.ID
+	// ID is the identity for which a certificate is requested.
+	ID identity.ID
+	// Key is the public key for the certificate.
 	Key crypto.PublicKey
 	// KeySum is the SHA-256 checksum of Key (SubjectPublicKeyInfo).
 	KeySum []byte
 }
 
-// CheckRequest checks all of a new site's request that is known without the list of tokens.
+// CheckRequest verifies the form and the signatures of a join request, and returns its content. The caller
+// must still check that the request's token is in the list of valid tokens.
 func CheckRequest(req *joinv1.JoinRequest) (*Application, error) {
 	if len(req.GetToken()) != ed25519.PublicKeySize ||
 		!ed25519.Verify(req.GetToken(), append([]byte(joinPurpose), req.GetApplication()...), req.GetSignature()) {
 		return nil, fmt.Errorf("%w: it is not signed with its token", ErrRequest)
 	}
+
 	app := &Application{Application: &joinv1.Application{}}
 	if err := proto.Unmarshal(req.GetApplication(), app.Application); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRequest, err)
@@ -84,6 +94,7 @@ func CheckRequest(req *joinv1.JoinRequest) (*Application, error) {
 	if err := app.ID.Validate(); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRequest, err)
 	}
+
 	csr, err := x509.ParseCertificateRequest(app.GetRequest())
 	if err == nil {
 		err = csr.CheckSignature()
@@ -91,13 +102,14 @@ func CheckRequest(req *joinv1.JoinRequest) (*Application, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRequest, err)
 	}
+
 	sum := sha256.Sum256(csr.RawSubjectPublicKeyInfo)
 	app.Key = csr.PublicKey
 	app.KeySum = sum[:]
 	return app, nil
 }
 
-// NewRenewal returns the request for a new certificate in place of one that a site has.
+// NewRenewal returns the request to renew a site's certificate. It is signed with the key of that certificate.
 func NewRenewal(cert tls.Certificate) (*joinv1.RenewRequest, error) {
 	key, ok := cert.PrivateKey.(crypto.Signer)
 	if !ok {
@@ -117,13 +129,15 @@ func NewRenewal(cert tls.Certificate) (*joinv1.RenewRequest, error) {
 	return &joinv1.RenewRequest{Chain: cert.Certificate, Signature: signature}, nil
 }
 
-// CheckRenewal returns the certificates of a request for a new one. They may have ended, and the authority must
-// still verify them.
+// CheckRenewal verifies that a request for a renewal is signed with the key of its certificate, and returns
+// the certificate chain. The certificate may have expired. The caller must still verify the chain with the
+// authority.
 func CheckRenewal(req *joinv1.RenewRequest) ([]*x509.Certificate, error) {
 	chain, err := ParseChain(req.GetChain())
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRequest, err)
 	}
+
 	algorithm := map[x509.PublicKeyAlgorithm]x509.SignatureAlgorithm{
 		x509.ECDSA:   x509.ECDSAWithSHA256,
 		x509.RSA:     x509.SHA256WithRSA,
@@ -135,12 +149,13 @@ func CheckRenewal(req *joinv1.RenewRequest) ([]*x509.Certificate, error) {
 	return chain, nil
 }
 
-// ParseChain parses a chain of certificates, at least one.
+// ParseChain parses a chain of certificates in DER. It returns an error if the chain is empty or too large.
 func ParseChain(chain [][]byte) ([]*x509.Certificate, error) {
 	if len(chain) == 0 || len(chain) > maxChainLength ||
 		slices.ContainsFunc(chain, func(der []byte) bool { return len(der) > maxCertificateSize }) {
 		return nil, fmt.Errorf("a chain of %d certificates, or one that is too large", len(chain))
 	}
+
 	var out []*x509.Certificate
 	for _, der := range chain {
 		c, err := x509.ParseCertificate(der)

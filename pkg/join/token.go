@@ -9,10 +9,10 @@ import (
 	"strings"
 )
 
-// tokenBytes is the length of a token, which is written as hexadecimal digits.
+// tokenBytes is the number of random bytes in a token. The token is their hexadecimal encoding.
 const tokenBytes = 16
 
-// Token is a secret with which one site can get a certificate.
+// Token is a join token: a secret with which one site or user can get a certificate.
 type Token string
 
 // NewToken returns a random token.
@@ -22,7 +22,8 @@ func NewToken() Token {
 	return Token(hex.EncodeToString(b))
 }
 
-// ParseToken checks the form of a token.
+// ParseToken checks the form of a token that a person has entered, and returns it in lower case without
+// surrounding spaces.
 func ParseToken(s string) (Token, error) {
 	s = strings.ToLower(strings.TrimSpace(s))
 	if b, err := hex.DecodeString(s); err != nil || len(b) != tokenBytes {
@@ -34,12 +35,13 @@ func ParseToken(s string) (Token, error) {
 // Key returns the public key of the token, which headquarters stores.
 func (t Token) Key() []byte { return t.privateKey().Public().(ed25519.PublicKey) }
 
+// privateKey derives the key that signs a join request.
 func (t Token) privateKey() ed25519.PrivateKey {
 	seed := sha256.Sum256([]byte("fanout join token " + string(t)))
 	return ed25519.NewKeyFromSeed(seed[:])
 }
 
-// TokenID returns a short name for a token in lists.
+// TokenID returns a short name for the token with the given public key, for use in lists.
 func TokenID(key []byte) string {
 	sum := sha256.Sum256(key)
 	return hex.EncodeToString(sum[:5])
@@ -48,10 +50,11 @@ func TokenID(key []byte) string {
 // checksumPrefix begins the checksum of an authority's key on a command line.
 const checksumPrefix = "sha256:"
 
-// FormatChecksum writes the checksum of an authority's key as ParseChecksum reads it.
+// FormatChecksum formats the checksum of an authority's key for a command line, as "sha256:" and hexadecimal
+// digits.
 func FormatChecksum(sum []byte) string { return checksumPrefix + hex.EncodeToString(sum) }
 
-// ParseChecksum reads the checksum of an authority's key.
+// ParseChecksum parses the result of FormatChecksum.
 func ParseChecksum(s string) ([]byte, error) {
 	digits, found := strings.CutPrefix(s, checksumPrefix)
 	sum, err := hex.DecodeString(digits)

@@ -11,8 +11,9 @@ import (
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
 )
 
-// EnrollUser gets a certificate for a user instead of Site, and returns the address that has answered. It writes the
-// files that identity.Issue writes, in place of the user's earlier ones. After an interruption, call it again.
+// EnrollUser obtains a certificate for a user, and returns the address of the agent that answered. It ignores
+// e.Site. It writes the same files to dir as identity.Issue, and replaces the user's earlier files. After an
+// interruption, call it again.
 func (e *Enrollment) EnrollUser(ctx context.Context, user, dir string) (address string, err error) {
 	id := identity.ID{User: user}
 	if err := id.Validate(); err != nil {
@@ -41,6 +42,7 @@ func (e *Enrollment) EnrollUser(ctx context.Context, user, dir string) (address 
 	if err != nil {
 		return "", err
 	}
+
 	req, err := newRequest(e.Token, key, &joinv1.Application{User: user})
 	if err != nil {
 		return "", err
@@ -53,6 +55,7 @@ func (e *Enrollment) EnrollUser(ctx context.Context, user, dir string) (address 
 	if err != nil {
 		return "", err
 	}
+
 	cert, err := e.verifyCertificate(res, id, key)
 	if err != nil {
 		return "", err

@@ -12,7 +12,8 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
-// openExporter returns the exporter that the environment selects, with connections of its own.
+// openExporter returns the exporter that the environment variables select. It shares no connections with other
+// exporters.
 func openExporter(ctx context.Context, lookup func(string) (string, bool)) (sdktrace.SpanExporter, error) {
 	get := func(key string) string {
 		v, _ := lookup(key)
@@ -27,11 +28,13 @@ func openExporter(ctx context.Context, lookup func(string) (string, bool)) (sdkt
 	return autoexport.NewSpanExporter(ctx)
 }
 
-// reopeningExporter replaces an exporter that has failed. Its connection may have died without being closed, and HTTP/2 and
-// gRPC would keep using it. It is safe for concurrent use.
+// reopeningExporter wraps an exporter, and replaces it with a new one after each failed export. The old
+// exporter's connection may have died without being closed, and HTTP/2 and gRPC would keep using it. It is
+// safe for concurrent use.
 type reopeningExporter struct {
 	open func() (sdktrace.SpanExporter, error)
 
+	// mu guards the fields below.
 	mu      wait.Lock
 	current sdktrace.SpanExporter
 	closed  bool
@@ -42,6 +45,7 @@ func (r *reopeningExporter) ExportSpans(ctx context.Context, spans []sdktrace.Re
 	r.mu.Hold()
 	current := r.current
 	r.mu.Unlock()
+
 	err := current.ExportSpans(ctx, spans)
 	if err != nil {
 		r.reopen(ctx)
@@ -49,6 +53,7 @@ func (r *reopeningExporter) ExportSpans(ctx context.Context, spans []sdktrace.Re
 	return err
 }
 
+// reopen replaces the current exporter with a new one, unless Shutdown was called.
 func (r *reopeningExporter) reopen(ctx context.Context) {
 	r.mu.Hold()
 	defer r.mu.Unlock()

@@ -13,19 +13,23 @@ import (
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 )
 
-// endedCounter counts the sampled spans that have ended, including those for which the queue has no space.
+// endedCounter is a span processor that counts the sampled spans that have ended, including those that do not
+// fit into the queue.
 type endedCounter struct{ *counts }
 
 func (c endedCounter) OnStart(context.Context, sdktrace.ReadWriteSpan) {}
+
 func (c endedCounter) OnEnd(s sdktrace.ReadOnlySpan) {
 	if s.SpanContext().IsSampled() {
 		c.ended.Add(1)
 	}
 }
+
 func (c endedCounter) Shutdown(context.Context) error   { return nil }
 func (c endedCounter) ForceFlush(context.Context) error { return nil }
 
-// loggingExporter logs once when spans are lost, and once when the collector accepts them again.
+// loggingExporter wraps an exporter, and counts the spans that the collector accepts. It logs once when spans
+// begin to be lost, and once when the collector accepts them again.
 type loggingExporter struct {
 	sdktrace.SpanExporter
 	counts  *counts
@@ -36,9 +40,10 @@ type loggingExporter struct {
 	lost int
 }
 
-// ExportSpans implements sdktrace.SpanExporter. It returns no error, because it has logged it.
+// ExportSpans implements sdktrace.SpanExporter. It always returns nil, because it logs failures itself.
 func (e *loggingExporter) ExportSpans(ctx context.Context, spans []sdktrace.ReadOnlySpan) error {
 	err := e.SpanExporter.ExportSpans(ctx, spans)
+
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if err != nil {
@@ -49,6 +54,7 @@ func (e *loggingExporter) ExportSpans(ctx context.Context, spans []sdktrace.Read
 		e.lost += len(spans)
 		return nil
 	}
+
 	if e.lost > 0 {
 		e.logger.Info("the collector takes spans again", "count", e.lost)
 	}
@@ -57,7 +63,7 @@ func (e *loggingExporter) ExportSpans(ctx context.Context, spans []sdktrace.Read
 	return nil
 }
 
-// errorWithoutURL returns the text of an error without the URL, which may contain a secret.
+// errorWithoutURL returns the text of an error without the URL of the request, which may contain a secret.
 func errorWithoutURL(err error) string {
 	var urlErr *url.Error
 	if errors.As(err, &urlErr) {
@@ -76,6 +82,7 @@ func findSecrets(lookup func(string) (string, bool)) []string {
 			out = append(out, s)
 		}
 	}
+
 	for _, key := range []string{"OTEL_EXPORTER_OTLP_HEADERS", "OTEL_EXPORTER_OTLP_TRACES_HEADERS"} {
 		headers, _ := lookup(key)
 		for header := range strings.SplitSeq(headers, ",") {
@@ -88,6 +95,7 @@ func findSecrets(lookup func(string) (string, bool)) []string {
 			}
 		}
 	}
+
 	for _, key := range []string{"OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"} {
 		endpoint, _ := lookup(key)
 		_, query, _ := strings.Cut(endpoint, "?")
@@ -101,6 +109,7 @@ func findSecrets(lookup func(string) (string, bool)) []string {
 	return out
 }
 
+// redact replaces each secret in text with an ellipsis.
 func redact(text string, secrets []string) string {
 	for _, s := range secrets {
 		text = strings.ReplaceAll(text, s, "…")
@@ -115,16 +124,20 @@ func LogTo(logger *slog.Logger) {
 	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { logSink{logger}.Error(err, "tracing") }))
 }
 
-// logSink forwards the library's messages. It drops their values, because these include headers.
+// logSink is a logr.LogSink that forwards the messages of the OpenTelemetry library to a logger. It drops
+// their key-value pairs, because these include headers, which may contain secrets.
 type logSink struct{ logger *slog.Logger }
 
 func (s logSink) Init(logr.RuntimeInfo) {}
 func (s logSink) Enabled(int) bool      { return true }
+
 func (s logSink) Info(_ int, text string, _ ...any) {
 	s.logger.Debug("otel", "part", "otel", "text", text)
 }
+
 func (s logSink) Error(err error, text string, _ ...any) {
 	s.logger.Warn("otel", "part", "otel", "text", text, "error", errorWithoutURL(err))
 }
+
 func (s logSink) WithValues(...any) logr.LogSink { return s }
 func (s logSink) WithName(string) logr.LogSink   { return s }

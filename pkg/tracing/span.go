@@ -10,10 +10,11 @@ import (
 	"go.opentelemetry.io/otel/trace"
 )
 
-// Key of an attribute.
+// Key is the name of a span's attribute.
 type Key string
 
-// Keys of attributes. Those without the prefix "fanout." are OpenTelemetry conventions.
+// These are the keys of attributes. Those without the prefix "fanout." follow the conventions of
+// OpenTelemetry.
 const (
 	Digest    Key = "oci.manifest.digest"
 	ErrorType Key = "error.type"
@@ -34,31 +35,31 @@ const (
 	Bytes     Key = "fanout.source.bytes"
 )
 
-// Span is an operation in a trace. A nil Span has no effect.
+// Span is an operation in a trace. The methods of a nil Span have no effect.
 type Span struct{ otelSpan trace.Span }
 
-// Text sets an attribute.
+// Text sets an attribute to a string.
 func (s *Span) Text(k Key, v string) {
 	if s != nil {
 		s.otelSpan.SetAttributes(attribute.String(string(k), v))
 	}
 }
 
-// Texts sets an attribute to a list.
+// Texts sets an attribute to a list of strings.
 func (s *Span) Texts(k Key, v []string) {
 	if s != nil {
 		s.otelSpan.SetAttributes(attribute.StringSlice(string(k), v))
 	}
 }
 
-// Number sets an attribute.
+// Number sets an attribute to a number.
 func (s *Span) Number(k Key, v int64) {
 	if s != nil {
 		s.otelSpan.SetAttributes(attribute.Int64(string(k), v))
 	}
 }
 
-// Numbers sets an attribute to a list.
+// Numbers sets an attribute to a list of numbers.
 func (s *Span) Numbers(k Key, v []int64) {
 	if s != nil {
 		s.otelSpan.SetAttributes(attribute.Int64Slice(string(k), v))
@@ -68,8 +69,8 @@ func (s *Span) Numbers(k Key, v []int64) {
 // Recorded reports whether attributes are recorded: tracing is on, and the span is sampled.
 func (s *Span) Recorded() bool { return s != nil && s.otelSpan.IsRecording() }
 
-// Fail marks the span as failed. kind is one of a fixed list of words. words are for people and must not
-// contain secrets.
+// Fail marks the span as failed. kind is a word from a fixed set, and becomes the attribute ErrorType. message
+// is for people, and must not contain secrets.
 func (s *Span) Fail(kind, message string) {
 	if s != nil {
 		s.otelSpan.SetAttributes(attribute.String(string(ErrorType), kind))
@@ -77,15 +78,15 @@ func (s *Span) Fail(kind, message string) {
 	}
 }
 
-// End ends the span and sends it. A span that never ends is never sent and costs nothing more, so operations
-// without a result can be left out.
+// End ends the span and queues it for sending. A span that is never ended is never sent and needs no cleanup,
+// so a caller can omit an operation that had no result by not ending its span.
 func (s *Span) End() {
 	if s != nil {
 		s.otelSpan.End()
 	}
 }
 
-// EndAt is End for an operation that ended at t.
+// EndAt is like End, for an operation that ended at t.
 func (s *Span) EndAt(t time.Time) {
 	if s != nil {
 		s.otelSpan.End(trace.WithTimestamp(t))
@@ -101,6 +102,7 @@ func (s *Span) Traceparent() string {
 	return formatTraceparent(s.otelSpan.SpanContext())
 }
 
+// formatTraceparent returns the W3C traceparent of a span context, or "" if the context is not valid.
 func formatTraceparent(sc trace.SpanContext) string {
 	carrier := propagation.MapCarrier{}
 	propagation.TraceContext{}.Inject(trace.ContextWithSpanContext(context.Background(), sc), carrier)

@@ -15,10 +15,10 @@ import (
 	"go.opentelemetry.io/otel/trace"
 )
 
-// FlushTime bounds how long Close waits for a collector.
+// FlushTime limits how long Close waits for a collector.
 const FlushTime = 5 * time.Second
 
-// instrumentationScope is the name of the instrumentation.
+// instrumentationScope is the name by which OpenTelemetry identifies the code that created a span.
 const instrumentationScope = "github.com/fanout-io/fanout"
 
 // Config configures a Tracer.
@@ -26,16 +26,16 @@ type Config struct {
 	// Lookup reads an environment variable. The exporter reads its own variables directly from the
 	// environment of the process.
 	Lookup func(string) (string, bool)
-	// Site and Group of the agent.
+	// Site and Group identify the agent.
 	Site, Group string
-	// Version of the software.
+	// Version is the version of fanout.
 	Version string
 	// Logger gets a message when a collector stops accepting spans and when it accepts them again. It may be
 	// nil.
 	Logger *slog.Logger
 }
 
-// Tracer starts spans. A nil Tracer has no effect.
+// Tracer starts spans. The methods of a nil Tracer have no effect.
 type Tracer struct {
 	tracer   trace.Tracer
 	provider *sdktrace.TracerProvider
@@ -43,7 +43,7 @@ type Tracer struct {
 	counts
 }
 
-// counts counts spans since the start.
+// counts contains the numbers of spans since the tracer was created.
 type counts struct{ ended, sent atomic.Uint64 }
 
 // Wanted reports whether the environment enables tracing: it sets the URL of a collector or an exporter other
@@ -53,6 +53,7 @@ func Wanted(lookup func(string) (string, bool)) bool {
 		v, _ := lookup(key)
 		return strings.TrimSpace(v)
 	}
+
 	if strings.EqualFold(get("OTEL_SDK_DISABLED"), "true") {
 		return false
 	}
@@ -66,12 +67,13 @@ func Wanted(lookup func(string) (string, bool)) bool {
 }
 
 // New returns a tracer, or nil if the environment does not enable tracing. It does not contact the collector
-// yet, so a missing collector is not an error. An error means that a variable of the environment is invalid.
-// Call Close at the end.
+// yet, so a missing collector is not an error. An error means that an environment variable is invalid. The
+// caller must call Close when it is done.
 func New(ctx context.Context, cfg Config) (*Tracer, error) {
 	if !Wanted(cfg.Lookup) {
 		return nil, nil
 	}
+
 	open := func() (sdktrace.SpanExporter, error) { return openExporter(context.WithoutCancel(ctx), cfg.Lookup) }
 	first, err := open()
 	if err != nil {
@@ -80,11 +82,13 @@ func New(ctx context.Context, cfg Config) (*Tracer, error) {
 	return newTracer(ctx, cfg, &reopeningExporter{open: open, current: first}), nil
 }
 
+// newTracer returns a tracer that sends its spans to exporter in batches.
 func newTracer(ctx context.Context, cfg Config, exporter sdktrace.SpanExporter) *Tracer {
 	t := &Tracer{logger: cfg.Logger}
 	if t.logger == nil {
 		t.logger = slog.New(slog.DiscardHandler)
 	}
+
 	logging := &loggingExporter{SpanExporter: exporter, counts: &t.counts, logger: t.logger, secrets: findSecrets(cfg.Lookup)}
 	t.provider = sdktrace.NewTracerProvider(
 		sdktrace.WithResource(newResource(ctx, cfg, t.logger)),
@@ -95,8 +99,8 @@ func newTracer(ctx context.Context, cfg Config, exporter sdktrace.SpanExporter) 
 	return t
 }
 
-// newResource returns the attributes that all spans of an agent share. OTEL_RESOURCE_ATTRIBUTES and
-// OTEL_SERVICE_NAME take precedence.
+// newResource returns the OpenTelemetry resource, which has the attributes that all spans of an agent share.
+// OTEL_RESOURCE_ATTRIBUTES and OTEL_SERVICE_NAME take precedence over the agent's own values.
 func newResource(ctx context.Context, cfg Config, logger *slog.Logger) *resource.Resource {
 	own := resource.NewSchemaless(
 		attribute.String("service.name", "fanoutd"),
@@ -105,19 +109,21 @@ func newResource(ctx context.Context, cfg Config, logger *slog.Logger) *resource
 		attribute.String("fanout.site", cfg.Site),
 		attribute.String("fanout.group", cfg.Group),
 	)
+
 	env, err := resource.New(ctx, resource.WithTelemetrySDK(), resource.WithFromEnv())
 	if err == nil {
 		if env, err = resource.Merge(own, env); err == nil {
 			return env
 		}
 	}
+
 	// Spans without these attributes are better than no spans.
 	logger.Warn("spans go without the attributes that OTEL_RESOURCE_ATTRIBUTES names", "error", err)
 	return own
 }
 
-// Close sends the spans that have ended, for at most FlushTime, and stops the tracer. Spans that end later
-// are lost.
+// Close sends the spans that have ended, and stops the tracer. It waits for at most FlushTime. Spans that end
+// later are lost.
 func (t *Tracer) Close() {
 	if t == nil {
 		return
@@ -138,7 +144,7 @@ func (t *Tracer) Counts() (ended, sent uint64) {
 	return t.ended.Load(), t.sent.Load()
 }
 
-// From defines the place of a span in its trace.
+// From contains the options of StartFrom, which place a span in a trace.
 type From struct {
 	// Parent is the traceparent of the parent span. If it is empty or malformed, the parent is the span of
 	// the context, or the span starts a new trace.
@@ -147,11 +153,11 @@ type From struct {
 	Link string
 	// At is the start time. Zero means now.
 	At time.Time
-	// Anew starts a new trace, whatever the context contains.
+	// Anew starts a new trace even if the context contains a span. A valid Parent takes precedence.
 	Anew bool
 }
 
-// Start starts a span as a child of that of ctx.
+// Start starts a span as a child of the span in ctx. It returns a context that contains the new span.
 func (t *Tracer) Start(ctx context.Context, name string) (context.Context, *Span) {
 	if t == nil {
 		return ctx, nil
@@ -160,11 +166,12 @@ func (t *Tracer) Start(ctx context.Context, name string) (context.Context, *Span
 	return ctx, &Span{s}
 }
 
-// StartFrom starts a span at the place that from defines.
+// StartFrom is like Start, but takes the span's parent, link and start time from the options in from.
 func (t *Tracer) StartFrom(ctx context.Context, name string, from From) (context.Context, *Span) {
 	if t == nil {
 		return ctx, nil
 	}
+
 	var opts []trace.SpanStartOption
 	if link := parseTraceparent(from.Link); link.IsValid() {
 		opts = append(opts, trace.WithLinks(trace.Link{SpanContext: link}))
@@ -177,6 +184,7 @@ func (t *Tracer) StartFrom(ctx context.Context, name string, from From) (context
 	} else if from.Anew {
 		opts = append(opts, trace.WithNewRoot())
 	}
+
 	ctx, s := t.tracer.Start(ctx, name, opts...)
 	return ctx, &Span{s}
 }
@@ -211,6 +219,7 @@ func Same(x, y string) bool {
 // Valid reports whether a traceparent is valid according to W3C Trace Context.
 func Valid(traceparent string) bool { return parseTraceparent(traceparent).IsValid() }
 
+// parseTraceparent parses a W3C traceparent. If it is empty or malformed, the result's IsValid returns false.
 func parseTraceparent(traceparent string) trace.SpanContext {
 	if traceparent == "" {
 		return trace.SpanContext{}

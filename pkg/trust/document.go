@@ -18,19 +18,20 @@ const (
 	maxEnvelopeSize = 64 << 10
 )
 
-// Document names the signing keys of headquarters. It is signed by the root key.
+// Document is the list of headquarters' signing keys. It is signed by the root key.
 type Document struct {
 	// Version is higher than that of every earlier document. A site never goes back to a lower one.
 	Version uint64 `json:"version"`
-	// Ends is when the keys stop being valid.
+	// Ends is when the keys expire.
 	Ends time.Time `json:"ends"`
-	// Keys are the public keys.
+	// Keys are the public signing keys.
 	Keys []ed25519.PublicKey `json:"keys"`
 }
 
-// Names reports whether a key is one of the signing keys.
+// Names reports whether the document lists the signing key with the given ID.
 func (d *Document) Names(keyID string) bool { return d.findKey(keyID) != nil }
 
+// findKey returns the signing key with the given ID. It returns nil if there is none, or if d is nil.
 func (d *Document) findKey(id string) ed25519.PublicKey {
 	if d == nil {
 		return nil
@@ -42,19 +43,21 @@ func (d *Document) findKey(id string) ed25519.PublicKey {
 	return d.Keys[i]
 }
 
-// Sign returns the signed document.
+// Sign signs the document with the root key, and returns it as a DSSE envelope.
 func (d *Document) Sign(rootKey ed25519.PrivateKey) ([]byte, error) {
 	return signEnvelope(NewSigner(rootKey), documentType, d)
 }
 
-// OpenDocument decodes a signed document. One of the root keys must have signed it. Without root keys nothing
-// is verified: a group that does not verify still passes the document on.
+// OpenDocument decodes the result of Document.Sign, and verifies that one of the root keys has signed it. If
+// rootKeys is empty, the signature is not verified: a group that does not verify signatures still passes the
+// document on to the groups below.
 func OpenDocument(rootKeys []ed25519.PublicKey, data []byte) (*Document, error) {
 	doc := &Document{}
 	payload, envelope, err := decodeEnvelope(documentType, data, doc)
 	if err != nil {
 		return nil, fmt.Errorf("the list of signing keys: %w", err)
 	}
+
 	for _, k := range doc.Keys {
 		if len(k) != ed25519.PublicKeySize {
 			return nil, fmt.Errorf("the list of signing keys has a key of %d bytes", len(k))
@@ -63,6 +66,7 @@ func OpenDocument(rootKeys []ed25519.PublicKey, data []byte) (*Document, error) 
 	if len(doc.Keys) == 0 || len(doc.Keys) > maxKeys || doc.Version == 0 {
 		return nil, fmt.Errorf("the list of signing keys has version %d and %d keys", doc.Version, len(doc.Keys))
 	}
+
 	isSignedBy := func(rootKey ed25519.PublicKey) bool {
 		return slices.ContainsFunc(envelope.Signatures, func(s dsse.Signature) bool {
 			sig, err := base64.StdEncoding.DecodeString(s.Sig)
@@ -76,7 +80,7 @@ func OpenDocument(rootKeys []ed25519.PublicKey, data []byte) (*Document, error) 
 	return doc, nil
 }
 
-// signEnvelope returns an envelope with a JSON payload.
+// signEnvelope encodes v as JSON, signs it, and returns the DSSE envelope.
 func signEnvelope(s *Signer, payloadType string, v any) ([]byte, error) {
 	payload, err := json.Marshal(v)
 	if err != nil {
@@ -89,17 +93,21 @@ func signEnvelope(s *Signer, payloadType string, v any) ([]byte, error) {
 	})
 }
 
-// decodeEnvelope decodes an envelope without verifying it.
+// decodeEnvelope decodes a DSSE envelope of the given payload type, and unmarshals its JSON payload into v. It
+// does not verify the signatures. It returns the raw payload and the envelope, so that the caller can verify
+// them.
 func decodeEnvelope(payloadType string, data []byte, v any) (payload []byte, envelope dsse.Envelope, err error) {
 	if len(data) > maxEnvelopeSize {
 		return nil, envelope, fmt.Errorf("an envelope of %d bytes, at most %d", len(data), maxEnvelopeSize)
 	}
+
 	if err := json.Unmarshal(data, &envelope); err != nil {
 		return nil, envelope, fmt.Errorf("it is not a DSSE envelope: %w", err)
 	}
 	if envelope.PayloadType != payloadType || len(envelope.Signatures) > maxKeys {
 		return nil, envelope, fmt.Errorf("an envelope of type %.80q with %d signatures", envelope.PayloadType, len(envelope.Signatures))
 	}
+
 	if payload, err = envelope.DecodeB64Payload(); err != nil {
 		return nil, envelope, err
 	}

@@ -10,8 +10,11 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// encoder writes values such that different sequences of values have different encodings. Protobuf's own
-// encoding may differ between versions of its library.
+// encoder builds the payloads that are signed. Each method appends a value, either with a fixed size or
+// preceded by its length, so that different sequences of values have different encodings.
+//
+// Signer and verifier must compute exactly the same bytes. Protobuf's own encoding is not suitable, since it
+// may differ between versions of its library.
 type encoder struct{ bytes.Buffer }
 
 func (e *encoder) number(n uint64) { e.Write(binary.BigEndian.AppendUint64(nil, n)) }
@@ -29,6 +32,7 @@ func (e *encoder) bytes(b []byte) {
 	e.Write(b)
 }
 
+// text appends strings, but not their number. Use list if that number varies.
 func (e *encoder) text(values ...string) {
 	for _, s := range values {
 		e.number(uint64(len(s)))
@@ -36,6 +40,7 @@ func (e *encoder) text(values ...string) {
 	}
 }
 
+// list appends the number of strings, and then the strings.
 func (e *encoder) list(values []string) {
 	e.number(uint64(len(values)))
 	e.text(values...)
@@ -53,12 +58,14 @@ func (e *encoder) descriptor(d *catalogv1.Descriptor) {
 	e.number(uint64(d.GetSize()))
 }
 
+// time appends a timestamp. A missing timestamp is encoded differently from a zero one.
 func (e *encoder) time(t *timestamppb.Timestamp) {
 	e.flag(t != nil)
 	e.number(uint64(t.GetSeconds()))
 	e.number(uint64(t.GetNanos()))
 }
 
+// duration appends a duration. A missing duration is encoded differently from a zero one.
 func (e *encoder) duration(d *durationpb.Duration) {
 	e.flag(d != nil)
 	e.number(uint64(d.GetSeconds()))

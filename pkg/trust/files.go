@@ -8,14 +8,14 @@ import (
 	"fmt"
 )
 
-// Types of the PEM blocks in key files.
+// These are the types of the PEM blocks in key files.
 const (
 	privateBlock  = "PRIVATE KEY"
 	publicBlock   = "PUBLIC KEY"
 	documentBlock = "FANOUT SIGNING KEYS"
 )
 
-// EncodePublic returns the file of a public root key.
+// EncodePublic returns the content of the PEM file for a public root key.
 func EncodePublic(key ed25519.PublicKey) ([]byte, error) {
 	der, err := x509.MarshalPKIXPublicKey(key)
 	if err != nil {
@@ -24,7 +24,8 @@ func EncodePublic(key ed25519.PublicKey) ([]byte, error) {
 	return pem.EncodeToMemory(&pem.Block{Type: publicBlock, Bytes: der}), nil
 }
 
-// DecodePublic returns the public keys in a file: several while the root key is replaced.
+// DecodePublic returns the public root keys in a PEM file. The file has several keys while the root key is
+// being replaced.
 func DecodePublic(data []byte) ([]ed25519.PublicKey, error) {
 	var keys []ed25519.PublicKey
 	for block, rest := pem.Decode(data); block != nil; block, rest = pem.Decode(rest) {
@@ -41,19 +42,21 @@ func DecodePublic(data []byte) ([]ed25519.PublicKey, error) {
 		}
 		keys = append(keys, public)
 	}
+
 	if len(keys) == 0 {
 		return nil, errors.New("it has no public key in PEM format")
 	}
 	return keys, nil
 }
 
-// EncodePrivate returns the file of a private key. For a signing key, document is the signed list that names
-// it; for the root key it is nil.
+// EncodePrivate returns the content of the PEM file for a private key. For a signing key, document is the
+// signed Document that lists the key. For the root key, document is nil.
 func EncodePrivate(key ed25519.PrivateKey, document []byte) ([]byte, error) {
 	der, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		return nil, err
 	}
+
 	out := pem.EncodeToMemory(&pem.Block{Type: privateBlock, Bytes: der})
 	if document != nil {
 		out = append(out, pem.EncodeToMemory(&pem.Block{Type: documentBlock, Bytes: document})...)
@@ -61,7 +64,7 @@ func EncodePrivate(key ed25519.PrivateKey, document []byte) ([]byte, error) {
 	return out, nil
 }
 
-// DecodePrivate returns the private key in a file, and the signed list of signing keys, if there is one.
+// DecodePrivate parses the result of EncodePrivate. document is nil if the file contains no signed Document.
 func DecodePrivate(data []byte) (key ed25519.PrivateKey, document []byte, err error) {
 	for block, rest := pem.Decode(data); block != nil; block, rest = pem.Decode(rest) {
 		switch block.Type {
@@ -78,13 +81,16 @@ func DecodePrivate(data []byte) (key ed25519.PrivateKey, document []byte, err er
 			}
 		}
 	}
+
 	if key == nil {
 		return nil, nil, errors.New("it has no private key in PEM format")
 	}
 	return key, document, nil
 }
 
-// DecodeSigning returns the signer in the file of a signing key, with the signed list that names it.
+// DecodeSigning parses the file of a signing key. It returns a signer for the key, and the file's Document in
+// both signed and decoded form. The document must list the key, and is verified with rootKeys as in
+// OpenDocument.
 func DecodeSigning(rootKeys []ed25519.PublicKey, data []byte) (*Signer, []byte, *Document, error) {
 	key, signed, err := DecodePrivate(data)
 	if err != nil {
@@ -93,10 +99,12 @@ func DecodeSigning(rootKeys []ed25519.PublicKey, data []byte) (*Signer, []byte, 
 	if signed == nil {
 		return nil, nil, nil, errors.New("it has no list of signing keys; is it the root key?")
 	}
+
 	doc, err := OpenDocument(rootKeys, signed)
 	if err != nil {
 		return nil, nil, nil, err
 	}
+
 	signer := NewSigner(key)
 	if !doc.Names(signer.ID()) {
 		return nil, nil, nil, fmt.Errorf("its list of signing keys does not name its key %s", signer.ID())

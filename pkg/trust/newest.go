@@ -8,32 +8,39 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// newestType is the DSSE payload type of a Newest.
 const newestType = "application/vnd.fanout.newest.v1+json"
 
-// Newest is the newest revision of headquarters at one moment. Headquarters renews it regularly. A group that
-// has no valid one is not told what is new.
+// Newest is headquarters' signed statement of the newest revision of its catalog. Headquarters signs a new
+// statement regularly. A group that has no valid statement can't be sure that it is receiving the latest
+// changes.
 type Newest struct {
+	// Epoch is the ID of the catalog's current history. A restore from a backup starts a new epoch.
 	Epoch    string `json:"epoch"`
 	Revision uint64 `json:"revision"`
-	// Earlier are the epochs that this one continues, with their last revisions.
+
+	// Earlier lists the epochs that this epoch continues, each with its last revision.
 	Earlier []Epoch `json:"earlier,omitempty"`
-	// Succession counts the finished restores that have led to this epoch. If it is set, groups that are beyond the last
-	// revision of an earlier epoch may follow.
+	// Succession counts the finished restores that have led to this epoch. If it is not zero, a group may
+	// follow this epoch even if it has revisions of an earlier epoch beyond the last one in Earlier.
 	Succession uint32 `json:"succession,omitempty"`
-	// Replaces are the epochs of other successors, whose groups may follow, too.
+	// Replaces lists the epochs of rival headquarters, which came from other restores. Groups that have
+	// followed one of them may follow this epoch, too.
 	Replaces []string `json:"replaces,omitempty"`
-	// At is when it was signed, by the clock of headquarters, and Ends until when it is valid.
+
+	// At is when the statement was signed, by the clock of headquarters. Ends is when it expires.
 	At   time.Time `json:"at"`
 	Ends time.Time `json:"ends"`
 }
 
-// Epoch is an earlier epoch of headquarters' catalog.
+// Epoch is an earlier epoch of headquarters' catalog, with its last revision.
 type Epoch struct {
 	Epoch    string `json:"epoch"`
 	Revision uint64 `json:"revision"`
 }
 
-// NewestOf returns the newest revision of a catalog.
+// NewestOf returns the statement for a catalog that is at position and continues the epochs in ancestors. at
+// is the time of signing.
 func NewestOf(position *catalogv1.Position, ancestors []*catalogv1.Ancestor, at time.Time, validFor time.Duration) *Newest {
 	n := &Newest{Epoch: position.GetEpoch(), Revision: position.GetRevision(), At: at.UTC(), Ends: at.Add(validFor).UTC()}
 	for _, a := range ancestors {
@@ -42,8 +49,8 @@ func NewestOf(position *catalogv1.Position, ancestors []*catalogv1.Ancestor, at 
 	return n
 }
 
-// Has reports whether a revision of an epoch belongs to the history of headquarters. known is false for an
-// epoch that is not in that history at all.
+// Has reports whether a revision of an epoch belongs to the history of headquarters. Every revision of the
+// current epoch does. known is false if the epoch is not in that history at all, or if n is nil.
 func (n *Newest) Has(epoch string, revision uint64) (has, known bool) {
 	if n == nil {
 		return false, false
@@ -51,6 +58,7 @@ func (n *Newest) Has(epoch string, revision uint64) (has, known bool) {
 	if epoch == n.Epoch {
 		return true, true
 	}
+
 	for _, e := range n.Earlier {
 		if e.Epoch == epoch {
 			return revision <= e.Revision, true
@@ -59,20 +67,22 @@ func (n *Newest) Has(epoch string, revision uint64) (has, known bool) {
 	return false, false
 }
 
-// Sign returns the signed revision.
+// Sign signs the statement, and returns it as a DSSE envelope.
 func (n *Newest) Sign(s *Signer) ([]byte, error) { return signEnvelope(s, newestType, n) }
 
-// OpenNewest decodes and verifies a signed revision. One that has ended is returned without an error: the
-// caller decides what that means.
+// OpenNewest decodes the result of Newest.Sign, and verifies that a signing key of the document has signed it.
+// A statement that has expired is returned without an error: the caller decides what that means.
 func (d *Document) OpenNewest(data []byte, now time.Time) (*Newest, error) {
 	newest := &Newest{}
 	payload, envelope, err := decodeEnvelope(newestType, data, newest)
 	if err != nil {
 		return nil, fmt.Errorf("the newest revision: %w", err)
 	}
+
 	if len(envelope.Signatures) == 0 {
 		return nil, fmt.Errorf("the newest revision: %w", ErrUnsigned)
 	}
+
 	for _, s := range envelope.Signatures {
 		var sig []byte
 		if sig, err = base64.StdEncoding.DecodeString(s.Sig); err == nil {

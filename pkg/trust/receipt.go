@@ -2,29 +2,35 @@ package trust
 
 import "github.com/secure-systems-lab/go-securesystemslib/dsse"
 
+// These are the DSSE payload types of ReceiptMessage and ShownMessage.
 const (
 	receiptType = "application/vnd.fanout.receipts.v1"
 	servedType  = "application/vnd.fanout.shown.v1"
 )
 
-// Receipt is what a site says that its registry shows for a ref.
+// Receipt is a site's statement about the image that its registry serves for a ref.
 type Receipt struct {
 	Ref, Epoch string
 	Revision   uint64
 	Digest     string
 	Accepted   bool
-	// Asked means that the registry has answered now, with Shown.
+
+	// Asked means that the registry was queried for this request, and has answered. Shown is then the digest
+	// that it serves.
 	Asked bool
 	Shown string
-	// BytesReceived and BytesSaved are what the delivery cost, and what deltas saved. They are only shown to people,
-	// and are not signed, so that older agents can verify the rest.
+
+	// BytesReceived is how much the delivery transferred, and BytesSaved is how much deltas saved. They are
+	// only displayed to people. They are not signed, so that older agents can verify the other fields.
 	BytesReceived, BytesSaved int64
-	// Refusal says why the registry does not serve the image of the tag, and Fix what a person does about it. Then Shown
-	// is empty. They are not signed either.
+
+	// Refusal explains why the registry refuses to serve the tag's image, and Fix is what a person can do
+	// about it. If they are set, Shown is empty. They are not signed either.
 	Refusal, Fix string
 }
 
-// ReceiptMessage returns what a site signs with the key of its certificate.
+// ReceiptMessage returns the message that a site signs, with the key of its certificate, to vouch for its
+// receipts.
 func ReceiptMessage(group, site string, receipts []Receipt) []byte {
 	var e encoder
 	e.text(group, site)
@@ -37,8 +43,9 @@ func ReceiptMessage(group, site string, receipts []Receipt) []byte {
 	return dsse.PAE(receiptType, e.Bytes())
 }
 
-// ShownMessage returns what a site signs with its certificate's key if it is asked what its registry shows now. The
-// nonce is that of the request, so that the answer can't be used again.
+// ShownMessage returns the message that a site signs, with the key of its certificate, when it is asked what
+// its registry serves now. Unlike ReceiptMessage, it also covers Asked and Shown. nonce comes from the
+// request, so that the answer can't be replayed.
 func ShownMessage(nonce []byte, group, site string, receipts []Receipt) []byte {
 	var e encoder
 	e.bytes(nonce)

@@ -20,8 +20,12 @@ const (
 	groupHashSize = 8
 )
 
-// SignRecord signs a record as a child receives it. The groups below the child remove from the releases what
-// is not below them. So the names are signed as hashes, which stay.
+// SignRecord signs a record in the form in which a child group of headquarters receives it. epoch is the
+// current epoch of the catalog.
+//
+// Each release of a record lists the groups that it applies to. On the way down the tree, these lists are
+// reduced to the groups in each branch, so the lists themselves can't be signed. The signature instead
+// contains and covers a hash of each listed group, and these hashes reach every group unchanged.
 func (s *Signer) SignRecord(rec *catalogv1.Record, epoch string) *catalogv1.Signature {
 	released := make([][]byte, len(rec.GetReleases()))
 	for i, r := range rec.GetReleases() {
@@ -30,6 +34,7 @@ func (s *Signer) SignRecord(rec *catalogv1.Record, epoch string) *catalogv1.Sign
 			released[i] = append(released[i], groupHash(g)...)
 		}
 	}
+
 	sig := s.signature(recordType, recordPayload(rec, epoch, released))
 	sig.Epoch = epoch
 	sig.Released = released
@@ -39,18 +44,24 @@ func (s *Signer) SignRecord(rec *catalogv1.Record, epoch string) *catalogv1.Sign
 	return sig
 }
 
-// VerifyRecord verifies what a record says to a group. ErrForged: a group above has changed it. The caller
-// checks that the epoch in the signature belongs to the history of headquarters.
+// VerifyRecord verifies the signature of a record that the given group has received. It also verifies that
+// each release lists this group if and only if headquarters listed it. An error that wraps ErrForged means
+// that a group above has changed the record.
+//
+// The caller must check that the epoch in the signature belongs to the history of headquarters.
 func (d *Document) VerifyRecord(rec *catalogv1.Record, group string, now time.Time) error {
 	sig := rec.GetSignature()
 	if sig == nil {
 		return ErrUnsigned
 	}
+
 	err := d.verify(recordType, recordPayload(rec, sig.Epoch, sig.Released), sig.KeyId, sig.Value, now)
 	if err != nil {
 		return err
 	}
-	// An older agent above may have left the lifecycle out, but nobody may add one.
+
+	// The lifecycle has a separate signature. An older agent above may have dropped the lifecycle, but nobody
+	// may add or change one.
 	if rec.GetLifecycle() != nil && d.verify(lifecycleType, lifecyclePayload(rec, sig), sig.KeyId, sig.Lifecycle, now) != nil {
 		return fmt.Errorf("%w: its lifecycle was changed", ErrForged)
 	}
@@ -62,11 +73,14 @@ func (d *Document) VerifyRecord(rec *catalogv1.Record, group string, now time.Ti
 	return nil
 }
 
+// groupHash returns the shortened SHA-256 hash of a group's path.
 func groupHash(group string) []byte {
 	sum := sha256.Sum256([]byte(group))
 	return sum[:groupHashSize]
 }
 
+// containsGroupHash reports whether hashes, a concatenation of results of groupHash, contains the hash of
+// group.
 func containsGroupHash(hashes []byte, group string) bool {
 	for want := groupHash(group); len(hashes) >= groupHashSize; hashes = hashes[groupHashSize:] {
 		if bytes.Equal(hashes[:groupHashSize], want) {
@@ -76,8 +90,11 @@ func containsGroupHash(hashes []byte, group string) bool {
 	return false
 }
 
-// recordPayload returns everything in a record that reaches every group unchanged. Traces are left out, since
-// older agents drop some of them. A further field needs a further type of payload.
+// recordPayload returns the payload that is signed for a record. It contains everything in the record that
+// reaches every group unchanged. released has the concatenated hashes of the groups of each release.
+//
+// Traces are left out, since older agents drop some of them. Agents of all versions must compute the same
+// bytes, so a new field needs its own payload type, as the lifecycle has.
 func recordPayload(rec *catalogv1.Record, epoch string, released [][]byte) []byte {
 	var e encoder
 	e.text(epoch, rec.GetRepository(), rec.GetTag(), rec.GetPublishedBy(), rec.GetOrigin())
@@ -90,6 +107,7 @@ func recordPayload(rec *catalogv1.Record, epoch string, released [][]byte) []byt
 	e.time(rec.GetPushedAt())
 	e.bytes(rec.GetSum())
 	e.duration(rec.GetMaxFreeze())
+
 	e.number(uint64(len(rec.GetReleases())))
 	for _, r := range rec.GetReleases() {
 		e.flag(r.GetTarget() != nil)
@@ -97,6 +115,7 @@ func recordPayload(rec *catalogv1.Record, epoch string, released [][]byte) []byt
 		e.descriptors(r.GetReferrers())
 		e.text(r.GetRollout())
 	}
+
 	e.number(uint64(len(released)))
 	for _, hashes := range released {
 		e.bytes(hashes)
@@ -104,7 +123,8 @@ func recordPayload(rec *catalogv1.Record, epoch string, released [][]byte) []byt
 	return e.Bytes()
 }
 
-// lifecyclePayload returns the lifecycle of a record. The signature of the rest binds it to that record.
+// lifecyclePayload returns the payload that is signed for the lifecycle of a record. It contains the record's
+// main signature, which binds the lifecycle to that record.
 func lifecyclePayload(rec *catalogv1.Record, sig *catalogv1.Signature) []byte {
 	var e encoder
 	lifecycle := rec.GetLifecycle()
@@ -113,16 +133,19 @@ func lifecyclePayload(rec *catalogv1.Record, sig *catalogv1.Signature) []byte {
 	e.time(lifecycle.GetExpiredAt())
 	e.list(lifecycle.GetPurged())
 	e.time(lifecycle.GetPinnedUntil())
+
 	e.number(uint64(len(lifecycle.GetIndexes())))
 	for _, index := range lifecycle.GetIndexes() {
 		e.text(index.GetDigest())
 		e.list(index.GetChildren())
 	}
+
 	e.time(lifecycle.GetUrgentUntil())
 	return e.Bytes()
 }
 
-// SignAccess signs the table of who may do what.
+// SignAccess signs the access table. The table's settings of groups and its rules for pulls each get a
+// separate signature within the result.
 func (s *Signer) SignAccess(table *catalogv1.Access) *catalogv1.Signature {
 	sig := s.signature(accessType, accessPayload(table))
 	sig.GroupConfigs = s.signature(groupsType, partPayload(table.GetGroupConfigs(), sig)).Value
@@ -132,18 +155,21 @@ func (s *Signer) SignAccess(table *catalogv1.Access) *catalogv1.Signature {
 	return sig
 }
 
-// VerifyAccess verifies the table of who may do what.
+// VerifyAccess verifies all signatures of the access table.
 func (d *Document) VerifyAccess(table *catalogv1.Access, now time.Time) error {
 	sig := table.GetSignature()
 	if err := d.verify(accessType, accessPayload(table), sig.GetKeyId(), sig.GetValue(), now); err != nil {
 		return err
 	}
-	// An older headquarters has neither the settings of groups nor their signature.
+
+	// A table from an older headquarters has neither the settings of groups nor their signature.
 	if len(table.GetGroupConfigs())+len(sig.GetGroupConfigs()) > 0 &&
 		d.verify(groupsType, partPayload(table.GetGroupConfigs(), sig), sig.GetKeyId(), sig.GetGroupConfigs(), now) != nil {
 		return fmt.Errorf("%w: the settings of groups were changed", ErrForged)
 	}
-	// A group that leaves out this part opens nothing: without it, no project is public and no account is valid.
+
+	// A group above may drop the rules for pulls together with their signature. That grants no access: without
+	// the rules, no project is public and no pull account is valid.
 	if len(table.GetPull())+len(sig.GetPull()) > 0 &&
 		d.verify(pullType, partPayload(table.GetPull(), sig), sig.GetKeyId(), sig.GetPull(), now) != nil {
 		return fmt.Errorf("%w: the pull accounts were changed", ErrForged)
@@ -151,7 +177,8 @@ func (d *Document) VerifyAccess(table *catalogv1.Access, now time.Time) error {
 	return nil
 }
 
-// partPayload returns an encoded part of an access table. The signature of the rest binds it to that version of the table.
+// partPayload returns the payload for a separately signed part of the access table. It contains the table's
+// main signature, which binds the part to that version of the table.
 func partPayload(part []byte, sig *catalogv1.Signature) []byte {
 	var e encoder
 	e.bytes(sig.GetValue())
@@ -159,6 +186,7 @@ func partPayload(part []byte, sig *catalogv1.Signature) []byte {
 	return e.Bytes()
 }
 
+// accessPayload returns the payload of the access table's main signature.
 func accessPayload(table *catalogv1.Access) []byte {
 	var e encoder
 	e.text(table.GetEpoch(), table.GetChangedBy())
@@ -166,6 +194,7 @@ func accessPayload(table *catalogv1.Access) []byte {
 	e.time(table.GetChangedAt())
 	e.flag(table.GetAllowSelfApproval())
 	e.flag(table.GetDecided())
+
 	e.number(uint64(len(table.GetBindings())))
 	for _, b := range table.GetBindings() {
 		e.text(b.GetRole())
@@ -174,16 +203,19 @@ func accessPayload(table *catalogv1.Access) []byte {
 		e.list(b.GetGroups())
 		e.list(b.GetRepositories())
 	}
+
 	e.number(uint64(len(table.GetGrants())))
 	for _, g := range table.GetGrants() {
 		e.list(g.GetGroups())
 		e.list(g.GetRepositories())
 	}
+
 	e.number(uint64(len(table.GetRevocations())))
 	for _, r := range table.GetRevocations() {
 		e.text(r.GetId(), r.GetBy())
 		e.time(r.GetAt())
 	}
+
 	e.bytes(table.GetAuthority().GetKey())
 	e.time(table.GetAuthority().GetChangedAt())
 	e.number(uint64(len(table.GetAuthority().GetTrusted())))

@@ -1,11 +1,14 @@
-// Package trust signs what headquarters decides, and verifies it at the sites, so that no group between them
-// can change it.
+// Package trust signs the decisions of headquarters, and verifies them at the sites, so that no group in
+// between can change them.
 //
-// An offline root key signs a [Document], which names the signing keys. A signing key signs records, the access
-// table and the newest revision. Everything is signed as a DSSE envelope with Ed25519. Where the receiver has the
-// content anyway, only the signature travels, and the payload is computed from the content.
+// An offline root key signs a [Document], which lists the signing keys. A signing key signs the records of the
+// catalog, the access table, and the statement of the newest revision ([Newest]).
 //
-// The package is pure: callers pass the time and the keys.
+// All signatures use Ed25519 and the DSSE format (Dead Simple Signing Envelope), which signs a payload
+// together with its type. Where the receiver has the content anyway, only the signature is sent, and the
+// receiver computes the payload from the content.
+//
+// The package does no I/O: callers pass the time and the keys.
 package trust
 
 import (
@@ -30,7 +33,7 @@ var (
 	ErrOutdated = errors.New("older than what is known")
 )
 
-// KeyID returns the ID of a public key.
+// KeyID returns the ID of a public key, which is the beginning of its SHA-256 hash in hexadecimal.
 func KeyID(key ed25519.PublicKey) string {
 	sum := sha256.Sum256(key)
 	return hex.EncodeToString(sum[:8])
@@ -50,15 +53,19 @@ func NewSigner(key ed25519.PrivateKey) *Signer {
 // ID returns the ID of the key.
 func (s *Signer) ID() string { return s.id }
 
+// sign returns the raw signature of a payload and its type, in the pre-authentication encoding (PAE) of DSSE.
 func (s *Signer) sign(payloadType string, payload []byte) []byte {
 	return ed25519.Sign(s.key, dsse.PAE(payloadType, payload))
 }
 
-// verify checks a signature over a payload.
+// verify checks that the document's signing key with the ID keyID has signed a payload. It returns ErrForged
+// if the signature does not match. The error wraps ErrUnsigned if the signature is missing, the key is not
+// listed, or the document has expired.
 func (d *Document) verify(payloadType string, payload []byte, keyID string, signature []byte, now time.Time) error {
 	if len(signature) == 0 {
 		return ErrUnsigned
 	}
+
 	key := d.findKey(keyID)
 	switch {
 	case key == nil:
@@ -71,7 +78,7 @@ func (d *Document) verify(payloadType string, payload []byte, keyID string, sign
 	return nil
 }
 
-// signature returns a signature over a payload.
+// signature signs a payload, and returns the signature together with the ID of the key.
 func (s *Signer) signature(payloadType string, payload []byte) *catalogv1.Signature {
 	return &catalogv1.Signature{KeyId: s.id, Value: s.sign(payloadType, payload)}
 }

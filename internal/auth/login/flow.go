@@ -61,11 +61,11 @@ func (p *Provider) Begin(ctx context.Context, redirectURL string) (*Attempt, err
 	return a, nil
 }
 
-// Encode returns the random values of the attempt as one string. The browser keeps this string until the
-// issuer sends the browser back, and Resume decodes it.
+// Saved returns the random values of the attempt as one string. The browser keeps this string until the issuer
+// sends the browser back, and Resume decodes it.
 func (a *Attempt) Saved() string { return strings.Join([]string{a.State, a.nonce, a.verifier}, ".") }
 
-// Resume restores an attempt from the result of Attempt.Encode. redirectURL must be the same as for Begin.
+// Resume restores an attempt from the result of Attempt.Saved. redirectURL must be the same as for Begin.
 func (p *Provider) Resume(ctx context.Context, redirectURL, encoded string) (*Attempt, error) {
 	parts := strings.Split(encoded, ".")
 	if len(parts) != 3 || slices.Contains(parts, "") {
