@@ -18,11 +18,11 @@ import (
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
 )
 
-// issuedCertificate is the verified certificate in an answer.
+// issuedCertificate is the verified certificate from the response to a join request.
 type issuedCertificate struct {
-	chain       []*x509.Certificate
-	received    []*x509.Certificate // the authorities in the answer
-	trusted     []*x509.Certificate // those of them that the token vouches for
+	chain       []*x509.Certificate // the certificate, followed by the intermediate authorities
+	received    []*x509.Certificate // all authorities in the response
+	trusted     []*x509.Certificate // the received authorities that are pinned, or that a pinned one has signed
 	trustDomain string
 }
 
@@ -48,18 +48,29 @@ func (e *Enrollment) verifyCertificate(res *joinv1.JoinResponse, want identity.I
 	if id != want {
 		return nil, fmt.Errorf("the certificate in the answer is for %s, not for %s", id, want)
 	}
-	if own, ok := key.Public().(*ecdsa.PublicKey); !ok || !own.Equal(chain[0].PublicKey) {
+	ownKey, ok := key.Public().(*ecdsa.PublicKey)
+	if !ok || !ownKey.Equal(chain[0].PublicKey) {
 		return nil, errors.New("the certificate in the answer is for another key")
 	}
-	trusted := identity.Adopt(received, slices.DeleteFunc(slices.Clone(received), func(c *x509.Certificate) bool {
-		return !slices.ContainsFunc(e.Authorities, func(sum []byte) bool { return bytes.Equal(sum, identity.KeySum(c)) })
-	}))
-	return &issuedCertificate{chain, received, trusted, trustDomain}, nil
+
+	pinned := slices.DeleteFunc(slices.Clone(received), func(c *x509.Certificate) bool { return !e.isPinned(c) })
+	return &issuedCertificate{
+		chain:       chain,
+		received:    received,
+		trusted:     identity.Adopt(received, pinned),
+		trustDomain: trustDomain,
+	}, nil
+}
+
+// isPinned reports whether the checksum of an authority's key is in e.Authorities.
+func (e *Enrollment) isPinned(ca *x509.Certificate) bool {
+	return slices.ContainsFunc(e.Authorities, func(sum []byte) bool { return bytes.Equal(sum, identity.KeySum(ca)) })
 }
 
 // write writes the trusted authorities and the certificate to their files in dir.
 func (c *issuedCertificate) write(dir string) error {
-	if err := atomicfile.Replace(filepath.Join(dir, identity.CACertFile), identity.EncodePEM(c.trusted), 0o600); err != nil {
+	caFile := filepath.Join(dir, identity.CACertFile)
+	if err := atomicfile.Replace(caFile, identity.EncodePEM(c.trusted), 0o600); err != nil {
 		return err
 	}
 	return atomicfile.Replace(filepath.Join(dir, identity.CertFile), identity.EncodePEM(c.chain), 0o600)
@@ -75,8 +86,11 @@ func checkDirOwner(dir string, want identity.ID) error {
 	if len(certs) == 0 {
 		return nil
 	}
-	if id, _, err := identity.CertID(certs[0]); err != nil || id != want {
-		return fmt.Errorf("%s has the certificate of %s, which is not overwritten", dir, cmp.Or(id.String(), "something else"))
+
+	id, _, err := identity.CertID(certs[0])
+	if err != nil || id != want {
+		return fmt.Errorf("%s has the certificate of %s, which is not overwritten",
+			dir, cmp.Or(id.String(), "something else"))
 	}
 	return nil
 }

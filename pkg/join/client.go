@@ -53,8 +53,8 @@ func Ask[Res any](
 	ctx context.Context, dial Dialer, addr string, conf *tls.Config,
 	call func(context.Context, joinv1.JoinServiceClient) (*Res, error),
 ) (*Res, error) {
-	conn, err := grpc.NewClient("passthrough:///"+addr,
-		append(callerr.Options(orDirect(dial), credentials.NewTLS(conf)), grpc.WithDisableServiceConfig())...)
+	options := append(callerr.Options(orDirect(dial), credentials.NewTLS(conf)), grpc.WithDisableServiceConfig())
+	conn, err := grpc.NewClient("passthrough:///"+addr, options...)
 	if err != nil {
 		return nil, err
 	}
@@ -125,7 +125,7 @@ func sendRequest(
 				return c.Join(ctx, req)
 			})
 		if err == nil {
-			return res, contact{addr, *agentID.Load()}, nil
+			return res, contact{addr: addr, id: *agentID.Load()}, nil
 		}
 
 		// Describe the failure for a person.
@@ -134,7 +134,9 @@ func sendRequest(
 			untrustedCount++
 			reason = fmt.Errorf("%s shows no authority with the checksum that you gave", addr)
 		}
-		if call := new(callerr.Error); errors.As(err, &call) && callerr.Terminated(call.Cause()) {
+		var callErr *callerr.Error
+		if errors.As(err, &callErr) && callerr.Terminated(callErr.Cause()) {
+			// Another TLS server, such as a proxy, has answered in place of the agent.
 			reason = fmt.Errorf("%w; %s", reason, callerr.TerminatedFix)
 		}
 
@@ -148,7 +150,9 @@ func sendRequest(
 		return nil, contact{}, errors.New("no address of an agent was given")
 	}
 	if untrustedCount == len(errs) {
-		return nil, contact{}, fmt.Errorf("%w; copy the whole line that 'fanoutctl token create' printed", errors.Join(errs...))
+		// Every agent has another authority, so the checksum is probably wrong, and trying again would not help.
+		return nil, contact{}, fmt.Errorf("%w; copy the whole line that 'fanoutctl token create' printed",
+			errors.Join(errs...))
 	}
 	return nil, contact{}, fmt.Errorf("%w: %w", ErrNoAnswer, errors.Join(errs...))
 }

@@ -48,12 +48,14 @@ func (s *Site) addCommonKeys(node *yaml.Node) error {
 	}
 
 	entries := []entry{{"notify", common.Notify}, {"oidc", common.OIDC}}
-	if !s.hasExtra("rollouts") { // the logins need the checks that come with them
+	if !s.hasExtra("rollouts") {
+		// The logins are valid only with the checks that came with them, and Extra would replace those checks.
 		entries = append(entries, entry{"rollouts", []entry{{"logins", common.Logins}}})
 	}
 	if s.Registry.Type == common.RegistryType {
 		registry := []entry{{"repositories", common.Repositories}}
-		if common.Projects != (config.Projects{Visibility: config.Same, Quota: config.Same, Metadata: config.Same}) {
+		defaultProjects := config.Projects{Visibility: config.Same, Quota: config.Same, Metadata: config.Same}
+		if common.Projects != defaultProjects {
 			registry = append(registry, entry{"projects", common.Projects})
 		}
 		entries = append(entries, entry{"mode", common.Mode}, entry{"registry", registry})
@@ -69,8 +71,9 @@ func (s *Site) addCommonKeys(node *yaml.Node) error {
 	// section that names its own issuer is left alone, so that another login server does not get our secret.
 	mergeMapping(node, commonNode, false)
 	for _, key := range []string{"oidc", "rollouts", "registry"} {
-		if own := mappingValue(node, key); own != nil && mappingValue(own, "issuer") == nil { // another login server gets no secret of ours
-			mergeMapping(own, mappingValue(commonNode, key), false)
+		section := mappingValue(node, key)
+		if section != nil && mappingValue(section, "issuer") == nil {
+			mergeMapping(section, mappingValue(commonNode, key), false)
 		}
 	}
 	return nil

@@ -26,8 +26,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// retryInterval is how long Enroll waits before it asks all agents again.
-const retryInterval = 3 * time.Second
+const (
+	// retryInterval is how long Enroll waits before it asks all agents again.
+	retryInterval = 3 * time.Second
+	// dialTimeout limits a connection that only serves to find this machine's own address.
+	dialTimeout = 5 * time.Second
+)
 
 // Enrollment contains the parameters with which a new site or user joins a fabric.
 type Enrollment struct {
@@ -88,7 +92,8 @@ func (e *Enrollment) Enroll(ctx context.Context) (file string, err error) {
 	}
 	file = filepath.Join(site.Dir, ConfigFile)
 	if !e.Again {
-		if done, err := e.hasJoined(file); done || err != nil {
+		done, err := e.hasJoined(file)
+		if done || err != nil {
 			return file, err
 		}
 	}
@@ -177,7 +182,8 @@ func (e *Enrollment) lookupEnv(name string) (string, bool) {
 func (e *Enrollment) ownAddress(ctx context.Context) (string, error) {
 	var errs []error
 	for _, addr := range e.Addresses {
-		conn, err := (&net.Dialer{Timeout: 5 * time.Second}).DialContext(ctx, "tcp", addr)
+		dialer := &net.Dialer{Timeout: dialTimeout}
+		conn, err := dialer.DialContext(ctx, "tcp", addr)
 		if err != nil {
 			errs = append(errs, errors.New(wording.Of(fmt.Errorf("%s: %w", addr, err))))
 			continue
@@ -191,7 +197,7 @@ func (e *Enrollment) ownAddress(ctx context.Context) (string, error) {
 	// must provide the address.
 	reason := errors.Join(errs...)
 	for _, name := range []string{"HTTPS_PROXY", "https_proxy"} {
-		if proxy, _ := e.lookupEnv(name); proxy != "" { // it hides from where this machine connects
+		if proxy, _ := e.lookupEnv(name); proxy != "" {
 			return "", fmt.Errorf("finding out the address of this machine; behind a proxy, set it with --host: %w", reason)
 		}
 	}
@@ -207,8 +213,13 @@ func withDefaultPorts(addrs []string) ([]string, error) {
 			host = strings.Trim(addr, "[]")
 			port = FabricPort
 		}
-		if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 || host == "" || strings.ContainsAny(host, "/[] ") {
-			return nil, fmt.Errorf("%q is not the address of an agent; write HOST:PORT, such as hq-a.example.com:%s", addr, FabricPort)
+
+		number, err := strconv.ParseUint(port, 10, 16)
+		isPortValid := err == nil && number != 0
+		isHostValid := host != "" && !strings.ContainsAny(host, "/[] ")
+		if !isPortValid || !isHostValid {
+			return nil, fmt.Errorf("%q is not the address of an agent; write HOST:PORT, such as hq-a.example.com:%s",
+				addr, FabricPort)
 		}
 		out = append(out, net.JoinHostPort(host, port))
 	}
@@ -259,11 +270,13 @@ func (e *Enrollment) writeFiles(file string, key crypto.Signer, res *joinv1.Join
 	site.Checks = res.GetRolloutChecks()
 	e.NewMember = res.GetNewMember()
 	if site.Group == grouppath.Headquarters(site.Group) {
-		site.Authority = filepath.Join(site.Dir, AuthorityDir) // the agent gets it from another member
+		site.Authority = filepath.Join(site.Dir, AuthorityDir) // the agent copies the CA from another member
 		site.Lifetime = res.GetCertificateLifetime().AsDuration()
 	}
+
+	certs := slices.Concat(cert.chain, cert.received)
 	if rootKey := res.GetTrustRoot(); len(rootKey) > 0 {
-		if err := identity.VerifySigned(slices.Concat(cert.chain, cert.received), rootKey, res.GetTrustSignature()); err != nil {
+		if err := identity.VerifySigned(certs, rootKey, res.GetTrustSignature()); err != nil {
 			return fmt.Errorf("the root key for signed records: %w", err)
 		}
 		site.Trust = TrustRootFile
@@ -292,7 +305,7 @@ func (e *Enrollment) writeFiles(file string, key crypto.Signer, res *joinv1.Join
 
 	// The files of the common keys are written after the site's own files, since they use only names that are
 	// still free.
-	if err := site.receiveCommonKeys(key, slices.Concat(cert.chain, cert.received), res); err != nil {
+	if err := site.receiveCommonKeys(key, certs, res); err != nil {
 		return fmt.Errorf("the configuration that the members of headquarters have in common: %w", err)
 	}
 
@@ -311,8 +324,12 @@ func (e *Enrollment) writeFiles(file string, key crypto.Signer, res *joinv1.Join
 // settings configure who may push. An existing file stays unchanged.
 func (s *Site) writePushPasswords(key crypto.Signer, res *joinv1.JoinResponse) error {
 	sealed := res.GetHtpasswd()
-	headquarters := s.Group == grouppath.Headquarters(s.Group)
-	if len(sealed) == 0 || !headquarters || len(s.RegistryHosts) == 0 && !s.standby || s.Registry.Auth.Enabled() {
+	isHeadquarters := s.Group == grouppath.Headquarters(s.Group)
+	if len(sealed) == 0 || !isHeadquarters {
+		return nil
+	}
+	needsPasswords := len(s.RegistryHosts) > 0 || s.standby
+	if !needsPasswords || s.Registry.Auth.Enabled() {
 		return nil
 	}
 
@@ -321,7 +338,9 @@ func (s *Site) writePushPasswords(key crypto.Signer, res *joinv1.JoinResponse) e
 		return err
 	}
 	file := filepath.Join(s.Dir, htpasswd.FileName)
-	if !s.standby { // which has no registry until it takes over
+
+	// A standby only stores the file, since it has no registry until it takes over.
+	if !s.standby {
 		s.Registry.Auth.Htpasswd = file
 	}
 

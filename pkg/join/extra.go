@@ -48,7 +48,8 @@ func (s *Site) ReadSettings(file string) error {
 	}
 
 	if dir := parsed.DataDir; dir != "" {
-		if s.DataDir != "" && s.DataDir != defaultDataDir && s.DataDir != dir {
+		isChosen := s.DataDir != "" && s.DataDir != defaultDataDir
+		if isChosen && s.DataDir != dir {
 			return fmt.Errorf("%s: dataDir is %s, but --data-dir is %s; remove one of them", file, dir, s.DataDir)
 		}
 		s.DataDir = dir
@@ -66,7 +67,11 @@ func (s *Site) ReadSettings(file string) error {
 	registry.Listen = cmp.Or(registry.Listen, parsed.Registry.Listen)
 	registry.Data = cmp.Or(registry.Data, parsed.Registry.Data)
 	anonymousPull, _ := textfile.Boolean(parsed.Registry.Auth["anonymousPull"])
-	registry.Auth = cmp.Or(registry.Auth, config.RegistryAuth{Htpasswd: parsed.Registry.Auth["htpasswd"], AnonymousPull: anonymousPull})
+	registry.Auth = cmp.Or(registry.Auth, config.RegistryAuth{
+		Htpasswd:      parsed.Registry.Auth["htpasswd"],
+		AnonymousPull: anonymousPull,
+	})
+
 	s.Extra = data
 	return nil
 }
@@ -112,13 +117,16 @@ func (s *Site) addExtra(node *yaml.Node) error {
 		value := extra[i+1]
 		generated := mappingValue(node, key.Value)
 		switch key.Value {
-		case "dataDir": // its path may have become absolute
+		case "dataDir":
+			// Prefer the generated value, since the path may have been made absolute.
 			if s.DataDir != "" && generated.Value != value.Value {
 				value = generated
 			}
-		case "registry": // what was found out here, such as the account or a free port
+		case "registry":
+			// Values that were determined here, such as the account or a free port, replace those of Extra.
 			site := *s
-			if kind := mappingValue(value, "type"); site.Registry.Type == "" && kind != nil {
+			kind := mappingValue(value, "type")
+			if site.Registry.Type == "" && kind != nil {
 				site.Registry.Type = kind.Value
 			}
 			if generated, err = toMapping(site.registryEntries()); err != nil {
@@ -126,12 +134,14 @@ func (s *Site) addExtra(node *yaml.Node) error {
 			}
 			mergeMapping(value, generated, true)
 		case "http":
+			// Extra takes precedence, except for the address, whose port may have been replaced with a free one.
 			mergeMapping(value, generated, false)
-			if generated, err = toMapping(s.httpListenEntries()); err != nil { // a free port
+			if generated, err = toMapping(s.httpListenEntries()); err != nil {
 				return err
 			}
 			mergeMapping(value, generated, true)
-		case "authority", "trust", "holds": // what was created or chosen here
+		case "authority", "trust", "holds":
+			// Keep the keys for what was created or chosen here, unless Extra sets them.
 			mergeMapping(value, generated, false)
 		}
 		setMappingValue(node, key, value)
@@ -150,7 +160,9 @@ func mergeMapping(dst, src *yaml.Node, replace bool) {
 	for i := 0; i < len(src.Content); i += 2 {
 		key := src.Content[i]
 		value := src.Content[i+1]
-		if have := mappingValue(dst, key.Value); have == nil || replace && have.Value != value.Value {
+		existing := mappingValue(dst, key.Value)
+		isOverwritten := replace && existing != nil && existing.Value != value.Value
+		if existing == nil || isOverwritten {
 			setMappingValue(dst, key, value)
 		}
 	}
@@ -170,7 +182,8 @@ func mappingValue(node *yaml.Node, key string) *yaml.Node {
 func setMappingValue(node, key, value *yaml.Node) {
 	for i := 0; i < len(node.Content); i += 2 {
 		if node.Content[i].Value == key.Value {
-			node.Content[i], node.Content[i+1] = key, value
+			node.Content[i] = key
+			node.Content[i+1] = value
 			return
 		}
 	}

@@ -30,7 +30,7 @@ type contact struct {
 func (e *Enrollment) chooseParents(ctx context.Context, responder contact, advertised []string) (parents, fallback []string) {
 	parentGroup := grouppath.Parent(e.Site.Group)
 	switch {
-	case parentGroup == "":
+	case parentGroup == "": // headquarters has no parent
 		return nil, nil
 	case len(advertised) == 0:
 		return e.Addresses, nil
@@ -41,12 +41,15 @@ func (e *Enrollment) chooseParents(ctx context.Context, responder contact, adver
 	// Keep one address for each site of the parent group that answers.
 	var sites []string
 	for _, c := range e.probe(ctx, responder, advertised) {
+		isNewParent := c.id.Group == parentGroup && !slices.Contains(sites, c.id.Site)
+		isSilent := c.id.Site == ""
 		switch {
-		case c.id.Group == parentGroup && !slices.Contains(sites, c.id.Site):
+		case isNewParent:
 			parents = append(parents, c.addr)
 			sites = append(sites, c.id.Site)
-		case c.id.Site == "" && responder.id.Group == parentGroup && !slices.Contains(advertised, c.addr):
-			parents = append(parents, c.addr) // the user has named it; its agent may be down
+		case isSilent && responder.id.Group == parentGroup && !slices.Contains(advertised, c.addr):
+			// The user gave this address along with that of a parent, so keep it: its agent may only be down.
+			parents = append(parents, c.addr)
 		}
 	}
 
@@ -54,6 +57,7 @@ func (e *Enrollment) chooseParents(ctx context.Context, responder contact, adver
 	case len(parents) > 0:
 		return parents, nil
 	case grouppath.Below(parentGroup, responder.id.Group):
+		// No parent answers, but the responder is in a group further up, and can serve as a fallback.
 		return advertised, []string{responder.addr}
 	}
 	return advertised, nil

@@ -43,35 +43,53 @@ func (s *Site) findPorts(listen func(address string) error) (notes []string, err
 	if net.ParseIP(s.Host) != nil {
 		s.Forwarded = errors.Is(listen(net.JoinHostPort(s.Host, "0")), syscall.EADDRNOTAVAIL)
 	}
+
+	// The ports for the fabric, raft and the web page move together. A web page with its own address is handled below.
+	isAnyTaken := func() bool {
+		if isTaken(s.listenAddress(s.Ports.fabric())) || isTaken(s.listenAddress(s.Ports.raft())) {
+			return true
+		}
+		return s.HTTPListen == "" && isTaken(s.httpAddress())
+	}
 	initial := s.Ports
-	for n := 0; isTaken(s.listenAddress(s.Ports.fabric())) || isTaken(s.listenAddress(s.Ports.raft())) || s.HTTPListen == "" && isTaken(s.httpAddress()); {
-		n++
+	for n := 1; isAnyTaken(); n++ {
 		if n == maxPortAttempts {
 			return nil, fmt.Errorf("the ports %s, %s and %s are taken, and so are the next ones up to %s; stop what uses them",
 				initial.fabric(), initial.raft(), initial.http(), s.Ports.http())
 		}
-		s.Ports = Ports{addToPort(initial.fabric(), n*portStep), addToPort(initial.raft(), n*portStep), addToPort(initial.http(), n*portStep)}
+		s.Ports = Ports{
+			Fabric: addToPort(initial.fabric(), n*portStep),
+			Raft:   addToPort(initial.raft(), n*portStep),
+			HTTP:   addToPort(initial.http(), n*portStep),
+		}
 	}
 	if s.Ports != initial {
 		notes = append(notes, fmt.Sprintf("One of the ports %s, %s and %s is taken, so the agent uses %s, %s and %s.",
 			initial.fabric(), initial.raft(), initial.http(), s.Ports.fabric(), s.Ports.raft(), s.Ports.http()))
 	}
-	for _, x := range []struct {
+
+	// Each of these listeners moves to the next free port on its own.
+	listeners := []struct {
 		what    string
 		address string
-		chosen  *string
-		listens bool
-	}{{"web page", s.HTTPListen, &s.HTTPListen, s.HTTPListen != ""}, {"registry", s.registryListen(), &s.Registry.Listen, s.hasEmbeddedRegistry()}} {
-		if !x.listens {
+		setting *string // receives the new address
+		enabled bool
+	}{
+		{"web page", s.HTTPListen, &s.HTTPListen, s.HTTPListen != ""},
+		{"registry", s.registryListen(), &s.Registry.Listen, s.hasEmbeddedRegistry()},
+	}
+	for _, listener := range listeners {
+		if !listener.enabled {
 			continue
 		}
-		free, err := nextFreeAddress(x.address, isTaken)
+		free, err := nextFreeAddress(listener.address, isTaken)
 		if err != nil {
-			return nil, fmt.Errorf("the agent's %s: %w", x.what, err)
+			return nil, fmt.Errorf("the agent's %s: %w", listener.what, err)
 		}
-		if free != x.address {
-			*x.chosen = free
-			notes = append(notes, fmt.Sprintf("Port %s is taken, so the agent's %s uses %s.", portOf(x.address), x.what, portOf(free)))
+		if free != listener.address {
+			*listener.setting = free
+			notes = append(notes, fmt.Sprintf("Port %s is taken, so the agent's %s uses %s.",
+				portOf(listener.address), listener.what, portOf(free)))
 		}
 	}
 	return notes, nil

@@ -81,8 +81,9 @@ type Application struct {
 // CheckRequest verifies the form and the signatures of a join request, and returns its content. The caller
 // must still check that the request's token is in the list of valid tokens.
 func CheckRequest(req *joinv1.JoinRequest) (*Application, error) {
-	if len(req.GetToken()) != ed25519.PublicKeySize ||
-		!ed25519.Verify(req.GetToken(), append([]byte(joinPurpose), req.GetApplication()...), req.GetSignature()) {
+	tokenKey := req.GetToken()
+	message := append([]byte(joinPurpose), req.GetApplication()...)
+	if len(tokenKey) != ed25519.PublicKeySize || !ed25519.Verify(tokenKey, message, req.GetSignature()) {
 		return nil, fmt.Errorf("%w: it is not signed with its token", ErrRequest)
 	}
 
@@ -115,13 +116,17 @@ func NewRenewal(cert tls.Certificate) (*joinv1.RenewRequest, error) {
 	if !ok {
 		return nil, errors.New("the key of the certificate can't sign")
 	}
-	sum := sha256.Sum256(append([]byte(renewPurpose), cert.Certificate[0]...))
+
+	// Ed25519 signs the message itself. The other algorithms sign its hash.
+	message := append([]byte(renewPurpose), cert.Certificate[0]...)
+	sum := sha256.Sum256(message)
 	opts := crypto.SignerOpts(crypto.SHA256)
 	digest := sum[:]
-	if _, is := key.Public().(ed25519.PublicKey); is { // it signs the message itself
+	if _, isEd25519 := key.Public().(ed25519.PublicKey); isEd25519 {
 		opts = crypto.Hash(0)
-		digest = append([]byte(renewPurpose), cert.Certificate[0]...)
+		digest = message
 	}
+
 	signature, err := key.Sign(rand.Reader, digest, opts)
 	if err != nil {
 		return nil, err
@@ -143,7 +148,8 @@ func CheckRenewal(req *joinv1.RenewRequest) ([]*x509.Certificate, error) {
 		x509.RSA:     x509.SHA256WithRSA,
 		x509.Ed25519: x509.PureEd25519,
 	}[chain[0].PublicKeyAlgorithm]
-	if err := chain[0].CheckSignature(algorithm, append([]byte(renewPurpose), chain[0].Raw...), req.GetSignature()); err != nil {
+	message := append([]byte(renewPurpose), chain[0].Raw...)
+	if err := chain[0].CheckSignature(algorithm, message, req.GetSignature()); err != nil {
 		return nil, fmt.Errorf("%w: it is not signed with the key of its certificate", ErrRequest)
 	}
 	return chain, nil
@@ -151,8 +157,8 @@ func CheckRenewal(req *joinv1.RenewRequest) ([]*x509.Certificate, error) {
 
 // ParseChain parses a chain of certificates in DER. It returns an error if the chain is empty or too large.
 func ParseChain(chain [][]byte) ([]*x509.Certificate, error) {
-	if len(chain) == 0 || len(chain) > maxChainLength ||
-		slices.ContainsFunc(chain, func(der []byte) bool { return len(der) > maxCertificateSize }) {
+	isTooLarge := func(der []byte) bool { return len(der) > maxCertificateSize }
+	if len(chain) == 0 || len(chain) > maxChainLength || slices.ContainsFunc(chain, isTooLarge) {
 		return nil, fmt.Errorf("a chain of %d certificates, or one that is too large", len(chain))
 	}
 

@@ -22,23 +22,31 @@ func (e *Enrollment) EnrollUser(ctx context.Context, user, dir string) (address 
 	if e.Addresses, err = withDefaultPorts(e.Addresses); err != nil {
 		return "", err
 	}
-	// Each token gets a new key, since the earlier one may have been stolen.
-	next := identity.KeyFile + "." + TokenID(e.Token.Key())
-	has := func(name string) bool {
+
+	// Each token gets a new key, since the earlier key may have been stolen. The new key has a temporary name until
+	// its certificate is written.
+	newKeyName := identity.KeyFile + "." + TokenID(e.Token.Key())
+	exists := func(name string) bool {
 		_, err := os.Lstat(filepath.Join(dir, name))
 		return err == nil
 	}
-	if err = checkDirOwner(dir, id); !has(identity.CertFile) && !has(next) && (has(identity.KeyFile) || has(identity.CACertFile)) {
-		err = fmt.Errorf("%s has another %s or %s, which is not overwritten", dir, identity.KeyFile, identity.CACertFile)
+
+	// Without a certificate or an interrupted attempt, nothing shows that files in the directory belong to this user.
+	err = checkDirOwner(dir, id)
+	if !exists(identity.CertFile) && !exists(newKeyName) {
+		if exists(identity.KeyFile) || exists(identity.CACertFile) {
+			err = fmt.Errorf("%s has another %s or %s, which is not overwritten", dir, identity.KeyFile, identity.CACertFile)
+		}
 	}
 	if err != nil {
 		return "", fmt.Errorf("%w; choose another directory with --out", err)
 	}
+
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", err
 	}
-	next = filepath.Join(dir, next)
-	key, err := identity.OwnKey(next)
+	newKeyPath := filepath.Join(dir, newKeyName)
+	key, err := identity.OwnKey(newKeyPath)
 	if err != nil {
 		return "", err
 	}
@@ -49,8 +57,10 @@ func (e *Enrollment) EnrollUser(ctx context.Context, user, dir string) (address 
 	}
 	anySite := func(agent identity.ID) error { return Related(agent.Group)(agent) }
 	res, responder, err := sendRequest(ctx, e.Dial, e.Addresses, e.Authorities, anySite, req)
-	if err != nil && !errors.Is(err, ErrNoAnswer) { // otherwise the token may belong to this key now
-		err = errors.Join(err, os.Remove(next))
+	if err != nil && !errors.Is(err, ErrNoAnswer) {
+		// The request was refused, so the key is useless. Without an answer, the key stays for the next attempt,
+		// since headquarters may have bound the token to it.
+		err = errors.Join(err, os.Remove(newKeyPath))
 	}
 	if err != nil {
 		return "", err
@@ -63,5 +73,5 @@ func (e *Enrollment) EnrollUser(ctx context.Context, user, dir string) (address 
 	if err := cert.write(dir); err != nil {
 		return "", err
 	}
-	return responder.addr, os.Rename(next, filepath.Join(dir, identity.KeyFile))
+	return responder.addr, os.Rename(newKeyPath, filepath.Join(dir, identity.KeyFile))
 }

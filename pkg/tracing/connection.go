@@ -19,9 +19,10 @@ func openExporter(ctx context.Context, lookup func(string) (string, bool)) (sdkt
 		v, _ := lookup(key)
 		return v
 	}
+
 	const overHTTP = "http/protobuf"
-	if cmp.Or(get("OTEL_TRACES_EXPORTER"), "otlp") == "otlp" &&
-		cmp.Or(get("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL"), get("OTEL_EXPORTER_OTLP_PROTOCOL"), overHTTP) == overHTTP {
+	isOTLP := cmp.Or(get("OTEL_TRACES_EXPORTER"), "otlp") == "otlp"
+	if isOTLP && cmp.Or(get("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL"), get("OTEL_EXPORTER_OTLP_PROTOCOL"), overHTTP) == overHTTP {
 		// Without this option, all exporters of the process share their connections.
 		return otlptracehttp.New(ctx, otlptracehttp.WithProxy(http.ProxyFromEnvironment))
 	}
@@ -60,10 +61,13 @@ func (r *reopeningExporter) reopen(ctx context.Context) {
 	if r.closed {
 		return
 	}
-	if next, err := r.open(); err == nil { // otherwise the old one is better than none
-		_ = r.current.Shutdown(ctx) // it has nothing left to send
-		r.current = next
+
+	next, err := r.open()
+	if err != nil {
+		return // keep the old exporter, which is better than none
 	}
+	_ = r.current.Shutdown(ctx) // it has nothing left to send
+	r.current = next
 }
 
 // Shutdown implements sdktrace.SpanExporter.

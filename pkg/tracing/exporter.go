@@ -34,10 +34,10 @@ type loggingExporter struct {
 	sdktrace.SpanExporter
 	counts  *counts
 	logger  *slog.Logger
-	secrets []string
+	secrets []string // are removed from logged errors
 
-	mu   sync.Mutex
-	lost int
+	mu   sync.Mutex // guards lost
+	lost int        // the number of spans that were lost since the last successful export
 }
 
 // ExportSpans implements sdktrace.SpanExporter. It always returns nil, because it logs failures itself.
@@ -72,13 +72,17 @@ func errorWithoutURL(err error) string {
 	return err.Error()
 }
 
-// findSecrets returns the secrets in the variables that configure the exporter: values of headers, and the user,
-// password and query of a URL.
+// minSecretLength is the length of the shortest secret that is redacted. Shorter ones would match parts of
+// ordinary words.
+const minSecretLength = 4
+
+// findSecrets returns the secrets in the environment variables that configure the exporter. These are the values
+// of headers, and the user, password and query of a URL.
 func findSecrets(lookup func(string) (string, bool)) []string {
 	var out []string
 	add := func(s string) {
 		s = strings.TrimSpace(s)
-		if len(s) >= 4 { // shorter ones would hide parts of words
+		if len(s) >= minSecretLength {
 			out = append(out, s)
 		}
 	}

@@ -44,7 +44,10 @@ type Tracer struct {
 }
 
 // counts contains the numbers of spans since the tracer was created.
-type counts struct{ ended, sent atomic.Uint64 }
+type counts struct {
+	ended atomic.Uint64 // sampled spans that have ended
+	sent  atomic.Uint64 // spans that the collector has accepted
+}
 
 // Wanted reports whether the environment enables tracing: it sets the URL of a collector or an exporter other
 // than "none", and does not disable OpenTelemetry.
@@ -57,7 +60,7 @@ func Wanted(lookup func(string) (string, bool)) bool {
 	if strings.EqualFold(get("OTEL_SDK_DISABLED"), "true") {
 		return false
 	}
-	switch exporter := get("OTEL_TRACES_EXPORTER"); exporter {
+	switch get("OTEL_TRACES_EXPORTER") {
 	case "none":
 		return false
 	case "":

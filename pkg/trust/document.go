@@ -12,9 +12,11 @@ import (
 )
 
 const (
+	// documentType is the DSSE payload type of a Document.
 	documentType = "application/vnd.fanout.keys.v1+json"
-	maxKeys      = 16
-	// maxEnvelopeSize bounds what is decoded, in bytes.
+	// maxKeys limits the number of keys in a Document, and the number of signatures in an envelope.
+	maxKeys = 16
+	// maxEnvelopeSize is the size of the largest envelope that is decoded, in bytes.
 	maxEnvelopeSize = 64 << 10
 )
 
@@ -86,10 +88,12 @@ func signEnvelope(s *Signer, payloadType string, v any) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	signature := base64.StdEncoding.EncodeToString(s.sign(payloadType, payload))
 	return json.Marshal(dsse.Envelope{
 		PayloadType: payloadType,
 		Payload:     base64.StdEncoding.EncodeToString(payload),
-		Signatures:  []dsse.Signature{{KeyID: s.id, Sig: base64.StdEncoding.EncodeToString(s.sign(payloadType, payload))}},
+		Signatures:  []dsse.Signature{{KeyID: s.id, Sig: signature}},
 	})
 }
 
@@ -105,7 +109,8 @@ func decodeEnvelope(payloadType string, data []byte, v any) (payload []byte, env
 		return nil, envelope, fmt.Errorf("it is not a DSSE envelope: %w", err)
 	}
 	if envelope.PayloadType != payloadType || len(envelope.Signatures) > maxKeys {
-		return nil, envelope, fmt.Errorf("an envelope of type %.80q with %d signatures", envelope.PayloadType, len(envelope.Signatures))
+		return nil, envelope, fmt.Errorf("an envelope of type %.80q with %d signatures",
+			envelope.PayloadType, len(envelope.Signatures))
 	}
 
 	if payload, err = envelope.DecodeB64Payload(); err != nil {

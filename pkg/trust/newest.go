@@ -42,9 +42,15 @@ type Epoch struct {
 // NewestOf returns the statement for a catalog that is at position and continues the epochs in ancestors. at
 // is the time of signing.
 func NewestOf(position *catalogv1.Position, ancestors []*catalogv1.Ancestor, at time.Time, validFor time.Duration) *Newest {
-	n := &Newest{Epoch: position.GetEpoch(), Revision: position.GetRevision(), At: at.UTC(), Ends: at.Add(validFor).UTC()}
-	for _, a := range ancestors {
-		n.Earlier = append(n.Earlier, Epoch{a.GetPosition().GetEpoch(), a.GetPosition().GetRevision()})
+	n := &Newest{
+		Epoch:    position.GetEpoch(),
+		Revision: position.GetRevision(),
+		At:       at.UTC(),
+		Ends:     at.Add(validFor).UTC(),
+	}
+	for _, ancestor := range ancestors {
+		last := ancestor.GetPosition()
+		n.Earlier = append(n.Earlier, Epoch{Epoch: last.GetEpoch(), Revision: last.GetRevision()})
 	}
 	return n
 }

@@ -10,15 +10,17 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// These are the DSSE payload types of the signed parts of records and of the access table.
 const (
 	recordType    = "application/vnd.fanout.record.v1"
 	lifecycleType = "application/vnd.fanout.lifecycle.v1"
 	accessType    = "application/vnd.fanout.access.v1"
 	groupsType    = "application/vnd.fanout.group-configs.v1"
 	pullType      = "application/vnd.fanout.pull-access.v1"
-	// groupHashSize is the length of the hash of a group's path.
-	groupHashSize = 8
 )
+
+// groupHashSize is the length of the hash of a group's path, in bytes.
+const groupHashSize = 8
 
 // SignRecord signs a record in the form in which a child group of headquarters receives it. epoch is the
 // current epoch of the catalog.
@@ -62,11 +64,15 @@ func (d *Document) VerifyRecord(rec *catalogv1.Record, group string, now time.Ti
 
 	// The lifecycle has a separate signature. An older agent above may have dropped the lifecycle, but nobody
 	// may add or change one.
-	if rec.GetLifecycle() != nil && d.verify(lifecycleType, lifecyclePayload(rec, sig), sig.KeyId, sig.Lifecycle, now) != nil {
-		return fmt.Errorf("%w: its lifecycle was changed", ErrForged)
+	if rec.GetLifecycle() != nil {
+		if err := d.verify(lifecycleType, lifecyclePayload(rec, sig), sig.KeyId, sig.Lifecycle, now); err != nil {
+			return fmt.Errorf("%w: its lifecycle was changed", ErrForged)
+		}
 	}
-	for i, r := range rec.GetReleases() { // as many as sig.Released, since the payload has both
-		if slices.Contains(r.GetGroups(), group) != containsGroupHash(sig.Released[i], group) {
+
+	// sig.Released has an element for each release, since the verified payload contains the lengths of both lists.
+	for i, release := range rec.GetReleases() {
+		if slices.Contains(release.GetGroups(), group) != containsGroupHash(sig.Released[i], group) {
 			return fmt.Errorf("%w: release %d of %d names other groups", ErrForged, i+1, len(rec.Releases))
 		}
 	}
@@ -163,16 +169,20 @@ func (d *Document) VerifyAccess(table *catalogv1.Access, now time.Time) error {
 	}
 
 	// A table from an older headquarters has neither the settings of groups nor their signature.
-	if len(table.GetGroupConfigs())+len(sig.GetGroupConfigs()) > 0 &&
-		d.verify(groupsType, partPayload(table.GetGroupConfigs(), sig), sig.GetKeyId(), sig.GetGroupConfigs(), now) != nil {
-		return fmt.Errorf("%w: the settings of groups were changed", ErrForged)
+	if len(table.GetGroupConfigs()) > 0 || len(sig.GetGroupConfigs()) > 0 {
+		payload := partPayload(table.GetGroupConfigs(), sig)
+		if err := d.verify(groupsType, payload, sig.GetKeyId(), sig.GetGroupConfigs(), now); err != nil {
+			return fmt.Errorf("%w: the settings of groups were changed", ErrForged)
+		}
 	}
 
 	// A group above may drop the rules for pulls together with their signature. That grants no access: without
 	// the rules, no project is public and no pull account is valid.
-	if len(table.GetPull())+len(sig.GetPull()) > 0 &&
-		d.verify(pullType, partPayload(table.GetPull(), sig), sig.GetKeyId(), sig.GetPull(), now) != nil {
-		return fmt.Errorf("%w: the pull accounts were changed", ErrForged)
+	if len(table.GetPull()) > 0 || len(sig.GetPull()) > 0 {
+		payload := partPayload(table.GetPull(), sig)
+		if err := d.verify(pullType, payload, sig.GetKeyId(), sig.GetPull(), now); err != nil {
+			return fmt.Errorf("%w: the pull accounts were changed", ErrForged)
+		}
 	}
 	return nil
 }
