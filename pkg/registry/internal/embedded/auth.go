@@ -15,21 +15,22 @@ import (
 	"github.com/fanout-io/fanout/internal/probe"
 )
 
-// Auth decides who may use a Registry. registry.EmbeddedAuth describes the fields.
+// Auth defines who may use a Registry. registry.EmbeddedAuth describes the fields.
 type Auth struct {
 	Htpasswd      string
 	AnonymousPull bool
 	Certificate   func(cs tls.ConnectionState, repository string, push bool) error
 }
 
-// Pulls restricts pulls, and has the accounts that may only pull. registry.EmbeddedPulls describes the fields.
+// Pulls restricts pulls, and defines the accounts that may only pull. registry.EmbeddedPulls describes the
+// fields.
 type Pulls struct {
 	NeedsLogin func(repository string) bool
 	Accounts   map[string][][]byte
 	MayPull    func(account, repository string) bool
 }
 
-// gate lets in the requests that Auth and Pulls allow. There are four kinds of clients:
+// gate authorizes requests according to Auth and Pulls. There are four kinds of clients:
 //
 //	a user of the htpasswd file   may do everything
 //	a user with a certificate     may do what Auth.Certificate allows
@@ -37,13 +38,14 @@ type Pulls struct {
 //	anybody                       may read with AnonymousPull, and do everything without an Auth,
 //	                              but not in repositories that need a login
 //
-// With passwords alone it asks for Basic authentication. After that, docker refuses to pull without a password.
-// Without being asked, it never sends one. So if some requests need a password and others do not, clients are asked for
-// a token, which they also get without a password.
+// If every request needs a password, the gate asks for Basic authentication. That does not work if only some
+// requests need one: after a Basic challenge, docker refuses to pull without a password, and without a challenge it
+// never sends a password. So in that case the gate asks for a bearer token, and also issues tokens to clients that
+// have no password.
 //
-// That concerns only clients that begin at /v2/. Others, such as containerd, begin at a repository, and send a
-// password when a request is refused. They are not asked for a token. Docker with containerd's image store could
-// fail to fetch one, because some versions ignore the CA in certs.d for that request.
+// This concerns only clients whose first request is to /v2/. Others, such as containerd, begin with a request to a
+// repository, and send a password when it is refused. The gate does not ask them for a token. Docker with
+// containerd's image store could fail to fetch one, because some versions ignore the CA in certs.d for that request.
 type gate struct {
 	Auth
 	isOpen  bool                             // there is no Auth
@@ -75,6 +77,7 @@ func newGate(e *Registry) (*gate, error) {
 	if g.Htpasswd == "" {
 		return g, nil
 	}
+
 	var err error
 	g.users, err = files.NewReloaded(e.log, func(contents [][]byte) (*htpasswd.Users, error) {
 		return htpasswd.Parse(g.Htpasswd, contents[0])
@@ -82,24 +85,29 @@ func newGate(e *Registry) (*gate, error) {
 	return g, err
 }
 
-// pullRules are the Pulls that apply to a request.
+// pullRules is a copy of one result of Config.Pulls, prepared for checking requests.
 type pullRules struct {
 	Pulls
-	source   *Pulls
-	accounts *htpasswd.Users // remembers the secrets that it has verified
+	// source is the pointer that Config.Pulls has returned. Another pointer means that the rules have changed.
+	source *Pulls
+	// accounts verifies the secrets of the pull accounts, and caches the secrets that it has verified.
+	accounts *htpasswd.Users
 }
 
-// currentRules returns the current rules. All requests share them until they change, so a secret is hashed only once.
+// currentRules returns the current pull rules. All requests share them until they change, so a secret is
+// hashed only once.
 func (g *gate) currentRules() *pullRules {
 	var source *Pulls
 	if g.pulls != nil {
 		source = g.pulls()
 	}
+
 	for {
 		old := g.cachedRules.Load()
 		if old != nil && old.source == source {
 			return old
 		}
+
 		next := &pullRules{source: source}
 		if source != nil {
 			next.Pulls = *source
@@ -114,26 +122,32 @@ func (g *gate) currentRules() *pullRules {
 // restrictsPulls reports whether some repositories need a login.
 func (p *pullRules) restrictsPulls() bool { return p.NeedsLogin != nil }
 
-// needsLogin reports whether a repository needs a login. Some file systems ignore case.
+// needsLogin reports whether a repository is closed to clients without a login. It ignores the case of the
+// name, because some file systems do.
 func (p *pullRules) needsLogin(repo string) bool {
 	return p.restrictsPulls() && p.NeedsLogin(strings.ToLower(repo))
 }
 
+// These are the reasons for which the gate refuses a request. The client gets their text.
 var (
 	errLogin    = errors.New("log in first")
 	errPassword = errors.New("the user name or the password is wrong")
 	errToken    = errors.New("the token is not valid any more")
 	errPullOnly = errors.New("only pulls are allowed here")
 	errNoPusher = errors.New("this repository needs a login, and nobody has one that may push; set registry.auth.htpasswd")
-	// errAccountPushes and errAccountScope are for clients whose login is right.
+
+	// errAccountPushes and errAccountScope refuse a pull account whose login is correct.
 	errAccountPushes = errors.New("this account may only pull")
 	errAccountScope  = errors.New("this account may not pull from this repository")
 )
 
-// wrap returns a handler that refuses what is not allowed. Requests of this process are always allowed.
+// wrap returns a handler that refuses unauthorized requests, and serves the token endpoint. Requests from
+// clients in this process are always allowed.
 func (g *gate) wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		rules := g.currentRules() // also for this process, which must not put an image before the rules for it are stored
+		// Get the rules even for a client in this process, which must not put an image before the rules for
+		// that image are stored.
+		rules := g.currentRules()
 		if isInProcess(r.Context()) {
 			next.ServeHTTP(w, r)
 			return
@@ -142,6 +156,7 @@ func (g *gate) wrap(next http.Handler) http.Handler {
 			g.serveToken(w, r, rules)
 			return
 		}
+
 		caller, err := g.authorize(r, rules)
 		if err != nil {
 			g.log.Debug("the embedded registry refused a client", "address", r.RemoteAddr, "op", r.Method,
@@ -149,38 +164,43 @@ func (g *gate) wrap(next http.Handler) http.Handler {
 			g.refuse(w, r, rules, err)
 			return
 		}
+
 		mayRead := func(repo string) bool { return g.mayRead(caller, repo, rules) }
 		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), readableKey{}, mayRead)))
 	})
 }
 
-// readableKey has a function in the context of a request that reports whether its client may read a repository.
+// readableKey is a key in the context of a request. Its value is a function that reports whether the client
+// may read a repository.
 type readableKey struct{}
 
-// isReadable reports whether the client of a request may read a repository. The gate has checked the one that the request
-// is about. This is for the others that it may reveal: those in the catalog, and the source of a mount.
+// isReadable reports whether the client of a request may read a repository. The gate has already checked the
+// repository that the request names. This function is for the other repositories that a response can reveal:
+// the entries of the list of repositories, and the source of a mount.
 func isReadable(ctx context.Context, repo string) bool {
 	mayRead, ok := ctx.Value(readableKey{}).(func(string) bool)
 	return !ok || mayRead(repo)
 }
 
+// mayRead reports whether the caller may pull from a repository.
 func (g *gate) mayRead(caller client, repo string, rules *pullRules) bool {
 	return caller.isUser || g.allowsAnonymousPull() && !rules.needsLogin(repo) || caller.account != "" && rules.MayPull(caller.account, repo)
 }
 
 func (g *gate) allowsAnonymousPull() bool { return g.isOpen || g.AnonymousPull }
 
-// checksPasswords reports whether a password can allow more than anybody may do.
+// checksPasswords reports whether a client with a password can have more rights than a client without one.
 func (g *gate) checksPasswords(rules *pullRules) bool {
 	return g.users != nil || rules.restrictsPulls()
 }
 
-// issuesTokens reports whether clients log in with tokens.
+// issuesTokens reports whether clients log in with tokens. That is the case if some requests need a password
+// and others do not.
 func (g *gate) issuesTokens(rules *pullRules) bool {
 	return g.checksPasswords(rules) && g.allowsAnonymousPull()
 }
 
-// authorize returns the client of a request, or why the request is not allowed.
+// authorize identifies the client of a request. If the request is not allowed, the error is the reason.
 func (g *gate) authorize(r *http.Request, rules *pullRules) (client, error) {
 	repo := rawRepositoryOf(r)
 	push := isPush(r)
@@ -200,6 +220,7 @@ func (g *gate) authorize(r *http.Request, rules *pullRules) (client, error) {
 	if caller.isUser || err != nil {
 		return caller, err
 	}
+
 	var certErr error
 	if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 && g.Certificate != nil {
 		certErr = g.Certificate(*r.TLS, repositoryOf(r), push)
@@ -224,4 +245,5 @@ func (g *gate) authorize(r *http.Request, rules *pullRules) (client, error) {
 	return caller, errLogin
 }
 
+// isPush reports whether a request may change the registry. That includes deletions.
 func isPush(r *http.Request) bool { return r.Method != http.MethodGet && r.Method != http.MethodHead }

@@ -16,7 +16,7 @@ import (
 	"github.com/fanout-io/fanout/internal/registry/oci"
 )
 
-// tagLink is a tag with its digest.
+// tagLink is a tag, with the digest to which it points and the time at which it was last moved.
 type tagLink struct {
 	name, digest string
 	movedAt      time.Time
@@ -33,18 +33,23 @@ type repositoryView struct {
 	kept       map[string]bool // manifests
 }
 
+// collectRepository collects the garbage of one repository by mark and sweep. It marks the manifests that must
+// stay, and removes the other manifests and then the links to blobs that no manifest needs. It removes nothing
+// that was used at or after the cutoff, and none of the links in unrepaired (see repairLongLinks).
 func (c *collector) collectRepository(ctx context.Context, repo string, unrepaired map[string]bool,
 	cutoff time.Time) (sum Collection, err error) {
 	view := &repositoryView{collector: c, repo: repo, references: map[string]references{}, kept: map[string]bool{}}
 	if err := view.read(cutoff); err != nil {
 		return sum, err
 	}
+
 	needed := map[string]bool{}
 	if c.keep != nil {
 		if needed, err = c.keep(repo); err != nil {
 			return sum, fmt.Errorf("%w: %w", errKeepUnknown, err)
 		}
 	}
+
 	if err := view.eachPrevious(func(image entry) error { return view.markKept(image.digest) }); err != nil {
 		return sum, err
 	}
@@ -52,6 +57,7 @@ func (c *collector) collectRepository(ctx context.Context, repo string, unrepair
 	if err != nil {
 		return sum, err
 	}
+
 	if err := view.removeTags(orphanedTags, cutoff); err != nil {
 		return sum, err
 	}
@@ -66,6 +72,7 @@ func (c *collector) collectRepository(ctx context.Context, repo string, unrepair
 	return sum, c.removeEmptyRepository(repo, cutoff)
 }
 
+// read loads the manifests and the tags of the repository from the storage.
 func (v *repositoryView) read(cutoff time.Time) error {
 	list, err := listEntries(v.collector.revisionsPath(v.repo), linkFile)
 	if err != nil {
@@ -79,6 +86,7 @@ func (v *repositoryView) read(cutoff time.Time) error {
 			v.leftovers = append(v.leftovers, e.digest)
 		}
 	}
+
 	tagDirs, err := os.ReadDir(v.collector.tagsPath(v.repo))
 	if err != nil {
 		return ignoreNotExist(err)
@@ -104,9 +112,12 @@ func (v *repositoryView) read(cutoff time.Time) error {
 	return nil
 }
 
-// mark finds the manifests that stay: those that tags name, that are needed otherwise, or that were used
-// recently, all below these, and their referrers. A fallback tag alone keeps nothing: it stays with the
-// manifest whose referrers it lists. mark returns the fallback tags that don't stay.
+// mark marks the manifests that must stay: the targets of tags, the digests in needed, and the manifests that
+// were used at or after the cutoff. It also marks all content below a marked manifest, and its referrers, such
+// as signatures.
+//
+// A fallback tag points to the list of a manifest's referrers. Unless it has moved recently, it stays only if
+// that manifest, its subject, stays. mark returns the fallback tags that do not stay.
 func (v *repositoryView) mark(needed map[string]bool, cutoff time.Time) (fallbackTags []tagLink, err error) {
 	for _, t := range v.tags {
 		if _, fallback := oci.IsFallbackTag(t.name); fallback && t.movedAt.Before(cutoff) {
@@ -115,6 +126,7 @@ func (v *repositoryView) mark(needed map[string]bool, cutoff time.Time) (fallbac
 			return nil, fmt.Errorf("tag %s: %w", t.name, err)
 		}
 	}
+
 	for digest, used := range v.revisions {
 		if needed[digest] || !used.Before(cutoff) {
 			if err := v.markKept(digest); err != nil {
@@ -122,8 +134,13 @@ func (v *repositoryView) mark(needed map[string]bool, cutoff time.Time) (fallbac
 			}
 		}
 	}
+
+	// Mark the referrers of the marked manifests. A referrer can have referrers itself, so repeat this until a
+	// round marks nothing new.
 	for markedMore := true; markedMore; {
 		markedMore = false
+
+		// Find referrers through the fallback tags.
 		rest := fallbackTags[:0:0]
 		for _, t := range fallbackTags {
 			if subject, _ := oci.IsFallbackTag(t.name); !v.kept[subject] {
@@ -136,6 +153,8 @@ func (v *repositoryView) mark(needed map[string]bool, cutoff time.Time) (fallbac
 			}
 		}
 		fallbackTags = rest
+
+		// Find referrers through the subject field of each unmarked manifest.
 		for digest := range v.revisions {
 			if v.kept[digest] {
 				continue
@@ -153,6 +172,7 @@ func (v *repositoryView) mark(needed map[string]bool, cutoff time.Time) (fallbac
 	return fallbackTags, nil
 }
 
+// referencesOf returns the digests to which a manifest refers. It caches the result.
 func (v *repositoryView) referencesOf(digest string) (references, error) {
 	refs, ok := v.references[digest]
 	if ok {
@@ -165,9 +185,9 @@ func (v *repositoryView) referencesOf(digest string) (references, error) {
 	return refs, err
 }
 
-// markKept marks a manifest and those below it. It also marks a manifest that the repository lacks: an index may
-// be present without some of its platforms, and the referrers of these stay with it. An unreadable manifest
-// is an error, as it may name anything.
+// markKept marks a manifest and all content below it. It also marks a manifest that the repository lacks,
+// because an index may be present without some of its platforms, and the referrers of those platforms stay
+// with the index. It returns an error for an unreadable manifest, which could refer to anything.
 func (v *repositoryView) markKept(root string) error {
 	// Clients can nest indexes to any depth, so this does not recurse.
 	for queue := []string{root}; len(queue) > 0; queue = queue[1:] {
@@ -179,6 +199,7 @@ func (v *repositoryView) markKept(root string) error {
 		if _, there := v.revisions[digest]; !there {
 			continue
 		}
+
 		refs, err := v.referencesOf(digest)
 		if err != nil {
 			return err
@@ -191,7 +212,7 @@ func (v *repositoryView) markKept(root string) error {
 	return nil
 }
 
-// removeTags removes fallback tags of manifests that no longer exist.
+// removeTags removes the given fallback tags, whose subjects do not stay.
 func (v *repositoryView) removeTags(orphanedTags []tagLink, cutoff time.Time) error {
 	for _, t := range orphanedTags {
 		if _, err := v.collector.removeIfUnused(v.collector.tagPath(v.repo, t.name), currentLink, cutoff); err != nil {
@@ -201,6 +222,8 @@ func (v *repositoryView) removeTags(orphanedTags []tagLink, cutoff time.Time) er
 	return nil
 }
 
+// removeManifests removes the unmarked manifests that were last used before the cutoff, and returns their
+// number.
 func (v *repositoryView) removeManifests(ctx context.Context, cutoff time.Time) (n int, err error) {
 	unneeded := v.leftovers
 	for digest, used := range v.revisions {
@@ -208,19 +231,21 @@ func (v *repositoryView) removeManifests(ctx context.Context, cutoff time.Time) 
 			unneeded = append(unneeded, digest)
 		}
 	}
+
 	if n, err = v.removeLinks(ctx, unneeded, v.collector.revisionPath, cutoff); err != nil {
 		return n, err
 	}
 	return n, v.pruneTagHistory(cutoff)
 }
 
-// removeLinks removes the links to some content of the repository that have not been used since cutoff, and
-// returns how many these were. path returns the directory of a link.
+// removeLinks removes the repository's links to the unneeded digests, unless they were used at or after the
+// cutoff. It returns the number of removed links. path returns the directory of a link.
 func (v *repositoryView) removeLinks(ctx context.Context, unneeded []string, path func(repo, digest string) string,
 	cutoff time.Time) (n int, err error) {
 	if err := v.forget(unneeded); err != nil {
 		return 0, err
 	}
+
 	for _, digest := range unneeded {
 		if ctx.Err() != nil {
 			return n, ctx.Err()
@@ -236,8 +261,9 @@ func (v *repositoryView) removeLinks(ctx context.Context, unneeded []string, pat
 	return n, nil
 }
 
-// forget notifies those that cache what this registry has, before it is removed: to forget too much costs a
-// request, to remember too much a failed delivery.
+// forget calls Config.Forget before content is removed, so that caches of the registry's content drop these
+// digests. Some of them may stay after all, but that is the lesser harm: a cache that forgets too much costs
+// one request, while a cache that remembers too much makes a delivery fail.
 func (v *repositoryView) forget(digests []string) error {
 	if len(digests) == 0 || v.collector.forget == nil {
 		return nil
@@ -248,7 +274,7 @@ func (v *repositoryView) forget(digests []string) error {
 	return nil
 }
 
-// pruneTagHistory removes a tag's history of manifests that no longer exist.
+// pruneTagHistory removes the manifests that no longer exist from the history of each tag.
 func (v *repositoryView) pruneTagHistory(cutoff time.Time) error {
 	for _, t := range v.tags {
 		historyDir := v.collector.historyPath(v.repo, t.name)
@@ -256,6 +282,7 @@ func (v *repositoryView) pruneTagHistory(cutoff time.Time) error {
 		if err != nil {
 			return ignoreNotExist(err)
 		}
+
 		for _, e := range list {
 			if e.digest == t.digest || !e.lastUsed.Before(cutoff) {
 				continue
@@ -271,15 +298,17 @@ func (v *repositoryView) pruneTagHistory(cutoff time.Time) error {
 	return nil
 }
 
-// removeLayers removes the links to blobs that no manifest of the repository names. It reads the manifests
-// again, since some that were selected for removal may have been used in the meantime. A manifest that is put
-// later has renewed what it names.
+// removeLayers removes the links to the blobs that no manifest of the repository refers to, and returns their
+// number. It lists the manifests again, because some that were selected for removal may have been used and
+// kept in the meantime. A manifest that is put after this listing is safe too, since its put renews the blobs
+// to which it refers.
 func (v *repositoryView) removeLayers(ctx context.Context, needed, unrepaired map[string]bool,
 	cutoff time.Time) (n int, err error) {
 	manifests, err := listEntries(v.collector.revisionsPath(v.repo), linkFile)
 	if err != nil {
 		return 0, err
 	}
+
 	used := map[string]bool{}
 	maps.Copy(used, unrepaired)
 	for _, m := range manifests {
@@ -294,6 +323,7 @@ func (v *repositoryView) removeLayers(ctx context.Context, needed, unrepaired ma
 			used[d] = true
 		}
 	}
+
 	layers, err := listEntries(v.collector.layersPath(v.repo), linkFile)
 	if err != nil {
 		return 0, err
@@ -316,6 +346,7 @@ func (v *repositoryView) removeLayers(ctx context.Context, needed, unrepaired ma
 			return 0, err
 		}
 	}
+
 	var unneeded []string
 	for _, l := range layers {
 		if !mustStay(l) && oci.KnownDigest(l.digest) {
@@ -329,7 +360,8 @@ func (v *repositoryView) removeLayers(ctx context.Context, needed, unrepaired ma
 	return v.removeLinks(ctx, unneeded, v.collector.layerPath, cutoff)
 }
 
-// removeEmptyRepository removes the directories of a repository that has had no file for the grace period.
+// removeEmptyRepository removes the directories of a repository if they contain no file and have not changed
+// since the cutoff.
 func (c *collector) removeEmptyRepository(repo string, cutoff time.Time) error {
 	var dirs []string
 	root := c.repositoryPath(repo)
@@ -358,12 +390,16 @@ func (c *collector) removeEmptyRepository(repo string, cutoff time.Time) error {
 	if fi, err := os.Stat(root); err != nil || !fi.ModTime().Before(cutoff) {
 		return ignoreNotExist(err)
 	}
+
+	// Remove children before their parents. os.Remove fails for a directory into which a request has written
+	// meanwhile.
 	for i := len(dirs) - 1; i >= 0; i-- {
 		if os.Remove(dirs[i]) != nil {
 			return nil // something was written
 		}
 	}
-	// The repository's own directory, and those above it that are now empty.
+
+	// Remove the repository's own directory, and the directories above it that are now empty.
 	for dir := root; dir != c.repositoriesPath(); dir = filepath.Dir(dir) {
 		if os.Remove(dir) != nil {
 			return nil
@@ -372,14 +408,17 @@ func (c *collector) removeEmptyRepository(repo string, cutoff time.Time) error {
 	return nil
 }
 
+// errInUse stops the walk in removeEmptyRepository at a file or at a recently changed directory.
 var errInUse = errors.New("in use")
 
-// collectBlobs removes the blobs that no repository has.
+// collectBlobs removes the blobs to which no repository links, and that were last used before the cutoff.
 func (c *collector) collectBlobs(ctx context.Context, cutoff time.Time) (sum Collection, err error) {
 	linked, err := c.linkedDigests(ctx)
 	if err != nil {
 		return sum, fmt.Errorf("listing the content of repositories: %w", err)
 	}
+
+	// The blobs are in the directories blobs/sha256/PREFIX/HEX, where PREFIX is the first two digits of HEX.
 	prefixes, err := os.ReadDir(filepath.Join(c.root, "blobs", "sha256"))
 	if err != nil {
 		return sum, ignoreNotExist(err)
@@ -390,6 +429,7 @@ func (c *collector) collectBlobs(ctx context.Context, cutoff time.Time) (sum Col
 		if err != nil {
 			return sum, err
 		}
+
 		for _, blob := range blobs {
 			if ctx.Err() != nil {
 				return sum, ctx.Err()
@@ -397,6 +437,7 @@ func (c *collector) collectBlobs(ctx context.Context, cutoff time.Time) (sum Col
 			if digest := "sha256:" + blob.Name(); linked[digest] || !oci.ValidDigest(digest) {
 				continue
 			}
+
 			var size int64
 			if fi, err := os.Stat(filepath.Join(dir, blob.Name(), dataFile)); err == nil {
 				size = fi.Size()
@@ -414,12 +455,13 @@ func (c *collector) collectBlobs(ctx context.Context, cutoff time.Time) (sum Col
 	return sum, nil
 }
 
-// linkedDigests returns all digests that any repository has, as a blob or as a manifest.
+// linkedDigests returns all digests to which any repository links, as a blob or as a manifest.
 func (c *collector) linkedDigests(ctx context.Context) (map[string]bool, error) {
 	repos, err := c.repositories()
 	if err != nil {
 		return nil, err
 	}
+
 	linked := map[string]bool{}
 	for _, repo := range repos {
 		for _, dir := range []string{c.layersPath(repo), c.revisionsPath(repo)} {
@@ -430,6 +472,7 @@ func (c *collector) linkedDigests(ctx context.Context) (map[string]bool, error) 
 			if err != nil {
 				return nil, err
 			}
+
 			for _, e := range list {
 				if !e.exists {
 					continue
@@ -438,7 +481,8 @@ func (c *collector) linkedDigests(ctx context.Context) (map[string]bool, error) 
 				if strings.HasPrefix(e.digest, "sha256:") {
 					continue
 				}
-				// A link by another algorithm contains the digest by SHA-256.
+
+				// A link by another algorithm contains the SHA-256 digest under which the blob is stored.
 				target, err := readLink(filepath.Join(dir, digestPath(e.digest), linkFile))
 				if err == nil {
 					linked[target] = true
