@@ -48,14 +48,21 @@ type Pulls struct {
 // containerd's image store could fail to fetch one, because some versions ignore the CA in certs.d for that request.
 type gate struct {
 	Auth
-	isOpen  bool                             // there is no Auth
-	users   *files.Reloaded[*htpasswd.Users] // nil: there is no htpasswd file
-	pulls   func() *Pulls                    // may be nil
+	// isOpen is true if the registry has no Auth.
+	isOpen bool
+	// users are the users of the htpasswd file. It is nil if there is no such file.
+	users *files.Reloaded[*htpasswd.Users]
+	// pulls is Config.Pulls, and may be nil.
+	pulls func() *Pulls
+	// isProbe reports whether a request pulls the probe image (see serveProbe), and is therefore exempt from the
+	// rules of its repository. The probe's guarded tags are not exempt.
 	isProbe func(*http.Request) bool
-	env     *env.Env
-	tokens  tokenSigner
-	log     *slog.Logger
 
+	env    *env.Env
+	tokens tokenSigner
+	log    *slog.Logger
+
+	// cachedRules is the last result of currentRules.
 	cachedRules atomic.Pointer[pullRules]
 }
 
@@ -184,7 +191,13 @@ func isReadable(ctx context.Context, repo string) bool {
 
 // mayRead reports whether the caller may pull from a repository.
 func (g *gate) mayRead(caller client, repo string, rules *pullRules) bool {
-	return caller.isUser || g.allowsAnonymousPull() && !rules.needsLogin(repo) || caller.account != "" && rules.MayPull(caller.account, repo)
+	if caller.isUser {
+		return true
+	}
+	if g.allowsAnonymousPull() && !rules.needsLogin(repo) {
+		return true
+	}
+	return caller.account != "" && rules.MayPull(caller.account, repo)
 }
 
 func (g *gate) allowsAnonymousPull() bool { return g.isOpen || g.AnonymousPull }
@@ -205,17 +218,24 @@ func (g *gate) authorize(r *http.Request, rules *pullRules) (client, error) {
 	repo := rawRepositoryOf(r)
 	push := isPush(r)
 	repoNeedsLogin := repo != "" && rules.needsLogin(repo) && !g.isProbe(r)
-	isAllowedAnonymously := !repoNeedsLogin && (g.isOpen || g.AnonymousPull && !push)
-	// A node's login is checked before any repository needs it, so that a wrong one is found in time.
+	isAnonymousPull := g.AnonymousPull && !push
+	authAllowsAnybody := g.isOpen || isAnonymousPull
+	isAllowedAnonymously := !repoNeedsLogin && authAllowsAnybody
+
+	// A node's login is checked even before any repository needs it, so that a wrong login is found in time.
 	testsNodeLogin := r.URL.Path == "/v2/" && r.Header.Get(probe.NodeLoginHeader) != "" && len(rules.Accounts) > 0
 	if name, password, ok := r.BasicAuth(); ok && testsNodeLogin {
 		caller, _, err := g.verifyPassword(r.Context(), rules, name, password)
 		return caller, err
 	}
-	// A node sends the login of headquarters to its mirror, too. Clients test a login at /v2/, so it counts there.
-	if isAllowedAnonymously && (repo != "" || !g.checksPasswords(rules)) {
+
+	// If anybody may send the request, its credentials are ignored, because a node also sends its login for
+	// headquarters to a mirror. But clients test a login at /v2/, so credentials are checked if no repository is named.
+	mayTestLogin := repo == "" && g.checksPasswords(rules)
+	if isAllowedAnonymously && !mayTestLogin {
 		return client{}, nil
 	}
+
 	caller, err := g.authenticate(r, rules)
 	if caller.isUser || err != nil {
 		return caller, err
@@ -228,13 +248,22 @@ func (g *gate) authorize(r *http.Request, rules *pullRules) (client, error) {
 			return client{isUser: true}, nil
 		}
 	}
-	switch {
-	case caller.account != "" && push:
-		return caller, errAccountPushes
-	case caller.account != "" && repo != "" && !rules.MayPull(caller.account, repo) && !g.isProbe(r):
-		return caller, errAccountScope
-	case caller.account != "", isAllowedAnonymously && caller.hasAnonymousToken:
+
+	if caller.account != "" {
+		switch {
+		case push:
+			return caller, errAccountPushes
+		case repo != "" && !rules.MayPull(caller.account, repo) && !g.isProbe(r):
+			return caller, errAccountScope
+		}
 		return caller, nil
+	}
+	if isAllowedAnonymously && caller.hasAnonymousToken {
+		return caller, nil
+	}
+
+	// The request is refused. Choose the most specific reason.
+	switch {
 	case certErr != nil:
 		return caller, certErr
 	case push && g.isOpen:

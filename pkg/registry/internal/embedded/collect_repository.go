@@ -22,15 +22,21 @@ type tagLink struct {
 	movedAt      time.Time
 }
 
-// repositoryView is the state of a repository at the beginning of its collection.
+// repositoryView is the state of a repository at the beginning of its collection, and the result of marking it.
 type repositoryView struct {
-	collector  *collector
-	repo       string
-	revisions  map[string]time.Time
-	leftovers  []string // directories of deleted manifests
-	tags       []tagLink
+	collector *collector
+	repo      string
+
+	// revisions contains the digests of the repository's manifests, each with the time of its last use.
+	revisions map[string]time.Time
+	// leftovers are the digests of deleted manifests whose directories still exist.
+	leftovers []string
+	tags      []tagLink
+
+	// references caches the results of referencesOf.
 	references map[string]references
-	kept       map[string]bool // manifests
+	// kept contains the digests that markKept has marked.
+	kept map[string]bool
 }
 
 // collectRepository collects the garbage of one repository by mark and sweep. It marks the manifests that must
@@ -95,19 +101,20 @@ func (v *repositoryView) read(cutoff time.Time) error {
 		path := filepath.Join(v.collector.tagPath(v.repo, tagDir.Name()), currentLink)
 		digest, err := readLink(path)
 		if errors.Is(err, fs.ErrNotExist) {
-			continue // deleted, or a put that was cut off
+			continue // the tag was deleted, or its put was interrupted
 		}
 		if err != nil {
 			return err
 		}
+
 		fi, err := os.Stat(path)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
 		if err != nil {
-			if ignoreNotExist(err) == nil {
-				continue
-			}
 			return err
 		}
-		v.tags = append(v.tags, tagLink{tagDir.Name(), digest, fi.ModTime()})
+		v.tags = append(v.tags, tagLink{name: tagDir.Name(), digest: digest, movedAt: fi.ModTime()})
 	}
 	return nil
 }
@@ -120,9 +127,12 @@ func (v *repositoryView) read(cutoff time.Time) error {
 // that manifest, its subject, stays. mark returns the fallback tags that do not stay.
 func (v *repositoryView) mark(needed map[string]bool, cutoff time.Time) (fallbackTags []tagLink, err error) {
 	for _, t := range v.tags {
-		if _, fallback := oci.IsFallbackTag(t.name); fallback && t.movedAt.Before(cutoff) {
+		_, isFallback := oci.IsFallbackTag(t.name)
+		if isFallback && t.movedAt.Before(cutoff) {
 			fallbackTags = append(fallbackTags, t)
-		} else if err := v.markKept(t.digest); err != nil {
+			continue
+		}
+		if err := v.markKept(t.digest); err != nil {
 			return nil, fmt.Errorf("tag %s: %w", t.name, err)
 		}
 	}
@@ -196,7 +206,7 @@ func (v *repositoryView) markKept(root string) error {
 			continue
 		}
 		v.kept[digest] = true
-		if _, there := v.revisions[digest]; !there {
+		if _, exists := v.revisions[digest]; !exists {
 			continue
 		}
 
@@ -313,13 +323,13 @@ func (v *repositoryView) removeLayers(ctx context.Context, needed, unrepaired ma
 	maps.Copy(used, unrepaired)
 	for _, m := range manifests {
 		if !m.exists {
-			continue // deleted, or not written yet
+			continue // the manifest was deleted, or is not written yet
 		}
-		n, err := v.referencesOf(m.digest)
+		refs, err := v.referencesOf(m.digest)
 		if err != nil {
 			return 0, err
 		}
-		for _, d := range n.all {
+		for _, d := range refs.all {
 			used[d] = true
 		}
 	}
@@ -328,8 +338,9 @@ func (v *repositoryView) removeLayers(ctx context.Context, needed, unrepaired ma
 	if err != nil {
 		return 0, err
 	}
-	// The registry finds a blob that is requested by its SHA-512 through the link by SHA-256, so that link
-	// must stay as long.
+
+	// The registry finds a blob that is requested by its SHA-512 digest through the link by SHA-256. So that link must
+	// stay as long as the link by SHA-512 (the "long link") does. In descending order, long links are removed first.
 	slices.SortStableFunc(layers, func(a, b entry) int { return strings.Compare(b.digest, a.digest) })
 	mustStay := func(l entry) bool { return used[l.digest] || needed[l.digest] || !l.lastUsed.Before(cutoff) }
 	unresolved := map[string]bool{}
@@ -337,7 +348,8 @@ func (v *repositoryView) removeLayers(ctx context.Context, needed, unrepaired ma
 		if !digests.Long(l.digest) || !l.exists || !mustStay(l) {
 			continue
 		}
-		switch stored, err := v.collector.readLongLink(v.repo, l.digest); {
+		stored, err := v.collector.readLongLink(v.repo, l.digest)
+		switch {
 		case err == nil:
 			used[stored] = true
 		case errors.Is(err, errUnresolved):
@@ -380,10 +392,10 @@ func (c *collector) removeEmptyRepository(repo string, cutoff time.Time) error {
 			dirs = append(dirs, path)
 			return nil
 		})
+		if errors.Is(err, errInUse) {
+			return nil
+		}
 		if err != nil {
-			if errors.Is(err, errInUse) {
-				err = nil
-			}
 			return ignoreNotExist(err)
 		}
 	}
@@ -395,7 +407,7 @@ func (c *collector) removeEmptyRepository(repo string, cutoff time.Time) error {
 	// meanwhile.
 	for i := len(dirs) - 1; i >= 0; i-- {
 		if os.Remove(dirs[i]) != nil {
-			return nil // something was written
+			return nil
 		}
 	}
 
@@ -434,7 +446,8 @@ func (c *collector) collectBlobs(ctx context.Context, cutoff time.Time) (sum Col
 			if ctx.Err() != nil {
 				return sum, ctx.Err()
 			}
-			if digest := "sha256:" + blob.Name(); linked[digest] || !oci.ValidDigest(digest) {
+			digest := "sha256:" + blob.Name()
+			if linked[digest] || !oci.ValidDigest(digest) {
 				continue
 			}
 
