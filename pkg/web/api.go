@@ -18,8 +18,8 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// errEnough ends a response after the requested number of entries.
-var errEnough = errors.New("enough")
+// errLimitReached ends a response after the requested number of entries.
+var errLimitReached = errors.New("enough")
 
 // Trouble is the error document.
 type Trouble struct {
@@ -79,30 +79,30 @@ type EventList struct {
 // routes returns the handlers of the page and the documents by pattern.
 func (s *Server) routes() map[string]http.HandlerFunc {
 	routes := map[string]http.HandlerFunc{
-		"GET /{$}":           func(w http.ResponseWriter, r *http.Request) { s.serveFile(w, r, s.page(r)) },
+		"GET /{$}":           func(w http.ResponseWriter, r *http.Request) { s.serveFile(w, r, s.indexFile(r)) },
 		"GET /assets/{name}": func(w http.ResponseWriter, r *http.Request) { s.serveFile(w, r, r.PathValue("name")) },
 		"GET /api/v1/watch":  s.watch,
 	}
 	get := func(pattern string, answer func(*http.Request, Fabric) (any, error)) {
-		routes["GET /api/v1/"+pattern] = s.answer(func(r *http.Request, who *Reader) (any, error) { return answer(r, who.Fabric) })
+		routes["GET /api/v1/"+pattern] = s.documentHandler(func(r *http.Request, who *Reader) (any, error) { return answer(r, who.Fabric) })
 	}
 	if s.cfg.Readers != nil {
 		for pattern, answer := range s.readerRoutes() {
-			routes[pattern] = s.answer(answer)
+			routes[pattern] = s.documentHandler(answer)
 		}
 	}
 	get("tree", func(r *http.Request, f Fabric) (any, error) {
-		return last(view.TreeOf, func(keep func(*adminv1.TreeResponse) error) error {
+		return lastDocument(view.TreeOf, func(keep func(*adminv1.TreeResponse) error) error {
 			return f.Tree(r.Context(), &adminv1.TreeRequest{Group: r.FormValue("group")}, keep)
 		})
 	})
 	get("where", func(r *http.Request, f Fabric) (any, error) {
-		return last(view.WhereOf, func(keep func(*adminv1.WhereResponse) error) error {
+		return lastDocument(view.WhereOf, func(keep func(*adminv1.WhereResponse) error) error {
 			return f.Where(r.Context(), &adminv1.WhereRequest{Ref: r.FormValue("ref"), Running: true}, keep)
 		})
 	})
 	get("pending", func(r *http.Request, f Fabric) (any, error) {
-		return last(view.PendingOf, func(keep func(*adminv1.PendingResponse) error) error {
+		return lastDocument(view.PendingOf, func(keep func(*adminv1.PendingResponse) error) error {
 			return f.Pending(r.Context(), &adminv1.PendingRequest{Site: r.FormValue("site")}, keep)
 		})
 	})
@@ -114,17 +114,17 @@ func (s *Server) routes() map[string]http.HandlerFunc {
 		return view.WhyOf(w), nil
 	})
 	get("rollouts", func(r *http.Request, f Fabric) (any, error) {
-		return last(view.RolloutsOf, func(keep func(*adminv1.RolloutsResponse) error) error {
+		return lastDocument(view.RolloutsOf, func(keep func(*adminv1.RolloutsResponse) error) error {
 			return f.Rollouts(r.Context(), &adminv1.RolloutsRequest{}, keep)
 		})
 	})
 	get("rollouts/{id}", func(r *http.Request, f Fabric) (any, error) {
-		return last(rolloutOf, func(keep func(*adminv1.RolloutsResponse) error) error {
+		return lastDocument(rolloutOf, func(keep func(*adminv1.RolloutsResponse) error) error {
 			return f.Rollouts(r.Context(), &adminv1.RolloutsRequest{Id: r.PathValue("id")}, keep)
 		})
 	})
-	get("links", func(r *http.Request, f Fabric) (any, error) { return askLinks(r.Context(), f, r.FormValue("group")) })
-	get("images", images)
+	get("links", func(r *http.Request, f Fabric) (any, error) { return fetchLinks(r.Context(), f, r.FormValue("group")) })
+	get("images", listImages)
 	get("events", func(r *http.Request, f Fabric) (any, error) {
 		doc := EventList{SchemaVersion: view.SchemaVersion, Events: []view.Event{}}
 		err := f.Events(r.Context(), &adminv1.EventsRequest{}, func(e *adminv1.EventsResponse) error {
@@ -148,16 +148,16 @@ func (s *Server) routes() map[string]http.HandlerFunc {
 	return routes
 }
 
-// answer returns the handler for a document.
-func (s *Server) answer(document func(*http.Request, *Reader) (any, error)) http.HandlerFunc {
+// documentHandler returns the handler for a document.
+func (s *Server) documentHandler(document func(*http.Request, *Reader) (any, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var doc any
-		who, err := s.reader(r)
+		reader, err := s.readerOf(r)
 		if err == nil {
-			doc, err = document(r, who)
+			doc, err = document(r, reader)
 		}
 		switch {
-		case errors.Is(err, errLogin):
+		case errors.Is(err, errNotLoggedIn):
 			writeJSON(w, r, http.StatusUnauthorized, errorDocument(err))
 		case err != nil:
 			writeJSON(w, r, httpStatus(status.Code(err)), errorDocument(err))
@@ -167,19 +167,19 @@ func (s *Server) answer(document func(*http.Request, *Reader) (any, error)) http
 	}
 }
 
-// last converts the last message of a response.
-func last[M, D any](doc func(*M) D, ask func(keep func(*M) error) error) (any, error) {
-	var m *M
-	if err := ask(func(x *M) error {
-		m = x
+// lastDocument converts the last message of a response.
+func lastDocument[M, D any](convert func(*M) D, request func(keep func(*M) error) error) (any, error) {
+	var lastMessage *M
+	if err := request(func(x *M) error {
+		lastMessage = x
 		return nil
 	}); err != nil {
 		return nil, err
 	}
-	if m == nil {
+	if lastMessage == nil {
 		return nil, status.Error(codes.Internal, "the response was empty")
 	}
-	return doc(m), nil
+	return convert(lastMessage), nil
 }
 
 func rolloutOf(r *adminv1.RolloutsResponse) view.Rollout {
@@ -193,35 +193,35 @@ func rolloutOf(r *adminv1.RolloutsResponse) view.Rollout {
 	return doc
 }
 
-// images lists the images whose name contains a text, up to a limit.
-func images(r *http.Request, f Fabric) (any, error) {
+// listImages lists the images whose name contains a text, up to a limit.
+func listImages(r *http.Request, f Fabric) (any, error) {
 	all, _ := strconv.ParseBool(r.FormValue("all"))
 	limit, err := strconv.Atoi(r.FormValue("limit"))
 	if r.FormValue("limit") != "" && (err != nil || limit < 1) {
 		return nil, status.Error(codes.InvalidArgument, "limit is not a positive number")
 	}
-	newest := r.FormValue("sort") == "newest" // else by name
+	sortByNewest := r.FormValue("sort") == "newest" // else by name
 	req := &adminv1.ImagesRequest{Repository: r.FormValue("repository"), All: all, Contains: r.FormValue("contains")}
-	if newest && limit > 0 && limit < math.MaxInt32 {
+	if sortByNewest && limit > 0 && limit < math.MaxInt32 {
 		req.Newest = uint32(limit) + 1 // one more shows that there are more
 	}
-	found := pasted.Finder(req.Contains) // an older root sends all images
+	matches := pasted.Finder(req.Contains) // an older root sends all images
 	doc := ImageList{Images: view.Images{SchemaVersion: view.SchemaVersion, Images: []view.Image{}}}
 	err = f.Images(r.Context(), req, func(m *adminv1.ImagesResponse) error {
-		if !found(m.GetRef(), m.GetDigest()) {
+		if !matches(m.GetRef(), m.GetDigest()) {
 			return nil
 		}
-		if limit > 0 && len(doc.Images.Images) == limit && !newest {
+		if limit > 0 && len(doc.Images.Images) == limit && !sortByNewest {
 			doc.More = true
-			return errEnough
+			return errLimitReached
 		}
 		doc.Images.Images = append(doc.Images.Images, view.ImageOf(m))
 		return nil
 	})
-	if errors.Is(err, errEnough) {
+	if errors.Is(err, errLimitReached) {
 		err = nil
 	}
-	if newest {
+	if sortByNewest {
 		doc.Sort()
 		doc.More = limit > 0 && len(doc.Images.Images) > limit
 		if doc.More {
@@ -245,10 +245,10 @@ func writeJSON(w http.ResponseWriter, r *http.Request, code int, doc any) {
 	h.Set("Cache-Control", "no-store")
 	h.Set("Vary", "Accept-Encoding")
 	body := []byte(pasted.Pins(b.String()))
-	if takesGzip(r) {
-		if packed, err := pack(body); err == nil && packed != nil {
+	if acceptsGzip(r) {
+		if compressed, err := compress(body); err == nil && compressed != nil {
 			h.Set("Content-Encoding", "gzip")
-			body = packed
+			body = compressed
 		}
 	}
 	h.Set("Content-Length", strconv.Itoa(len(body)))

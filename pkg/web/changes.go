@@ -46,7 +46,7 @@ var (
 	errNoAction = status.Error(codes.NotFound, "the page has no such action")
 )
 
-func steer(verb string, form url.Values) Change {
+func steerChange(verb string, form url.Values) Change {
 	req := &adminv1.SteerRolloutRequest{
 		Id:     form.Get("rollout"),
 		Verb:   verb,
@@ -82,14 +82,14 @@ func changeOf(verb string, form url.Values) (Change, error) {
 		var err error
 		req := &adminv1.SetFreezeRequest{Group: group, Thaw: verb == "thaw", Reason: reason}
 		if verb == "freeze" {
-			req.Until, err = endOf(form)
+			req.Until, err = endTimeOf(form)
 		}
 		return Change{verb, adminv1.AdminService_SetFreeze_FullMethodName, req, &adminv1.SetFreezeResponse{}}, err
 	}
 	if !slices.Contains(allVerbs, verb) {
 		return Change{}, errNoAction
 	}
-	return steer(verb, form), nil
+	return steerChange(verb, form), nil
 }
 
 func overrideOf(form url.Values) (*catalogv1.RateOverride, error) {
@@ -97,12 +97,12 @@ func overrideOf(form url.Values) (*catalogv1.RateOverride, error) {
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, "the rate is not valid; write one such as 10Mbps, 0 or unlimited")
 	}
-	until, err := endOf(form)
+	until, err := endTimeOf(form)
 	return &catalogv1.RateOverride{Rate: rate, Until: until, Reason: form.Get("reason")}, err
 }
 
-// endOf returns when an override or a freeze ends. The agent knows the upper limits.
-func endOf(form url.Values) (*timestamppb.Timestamp, error) {
+// endTimeOf returns when an override or a freeze ends. The agent knows the upper limits.
+func endTimeOf(form url.Values) (*timestamppb.Timestamp, error) {
 	d, err := duration.Parse(form.Get("for"))
 	if err != nil || d < time.Second {
 		return nil, status.Error(codes.InvalidArgument, "the duration is not valid; write one such as 2h")
@@ -110,31 +110,31 @@ func endOf(form url.Values) (*timestamppb.Timestamp, error) {
 	return timestamppb.New(time.Now().Add(d)), nil
 }
 
-// allowed returns the verbs that a reader may use for the rollout, the refs or the group in a form.
-func allowed(ctx context.Context, who *Reader, verbs []string, form url.Values) RolloutActions {
+// allowedActions returns the verbs that a reader may use for the rollout, the refs or the group in a form.
+func allowedActions(ctx context.Context, reader *Reader, verbs []string, form url.Values) RolloutActions {
 	changes := make([]Change, len(verbs))
 	for i, verb := range verbs {
 		changes[i], _ = changeOf(verb, form) // roles do not depend on the values that may be missing
 	}
 	doc := RolloutActions{SchemaVersion: view.SchemaVersion, Actions: []string{}}
-	for _, c := range who.changes().Allowed(ctx, changes) {
+	for _, c := range reader.changes().Allowed(ctx, changes) {
 		doc.Actions = append(doc.Actions, c.Verb)
 	}
 	return doc
 }
 
-// act makes a change for a reader.
-func (s *Server) act(r *http.Request, who *Reader, c Change) (any, error) {
+// applyChange makes a change for a reader.
+func (s *Server) applyChange(r *http.Request, reader *Reader, change Change) (any, error) {
 	// Other web sites could make the browser send this request, with the cookie of the reader.
-	if err := s.origin.Check(r); err != nil {
+	if err := s.crossOrigin.Check(r); err != nil {
 		return nil, status.Error(codes.PermissionDenied, "this request comes from another web site")
 	}
-	if err := who.changes().Make(r.Context(), c); err != nil {
+	if err := reader.changes().Make(r.Context(), change); err != nil {
 		return nil, err
 	}
 	s.hub.refresh()
 	doc := RolloutAction{SchemaVersion: view.SchemaVersion}
-	switch resp := c.Response.(type) {
+	switch resp := change.Response.(type) {
 	case *adminv1.SteerRolloutResponse:
 		doc.Phase = resp.GetRollout().GetPhase()
 		doc.Unchanged = view.Clean(resp.GetUnchanged())
@@ -152,5 +152,5 @@ func (r *Reader) changes() Changes {
 	if r.Changes != nil {
 		return r.Changes
 	}
-	return onlySteering{r.Steering}
+	return steeringAdapter{r.Steering}
 }

@@ -9,26 +9,26 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// onlySteering is the Changes of a reader who has at most a Steering.
-type onlySteering struct{ steering Steering }
+// steeringAdapter is the Changes of a reader who has at most a Steering.
+type steeringAdapter struct{ steering Steering }
 
-// request returns the request of a change, or nil if Steering can't make it.
-func (s onlySteering) request(c Change) *adminv1.SteerRolloutRequest {
+// steerRequest returns the request of a change, or nil if Steering can't make it.
+func (s steeringAdapter) steerRequest(c Change) *adminv1.SteerRolloutRequest {
 	if req, ok := c.Request.(*adminv1.SteerRolloutRequest); ok && s.steering != nil && req.GetGroup() == "" {
 		return req
 	}
 	return nil
 }
 
-func (s onlySteering) Allowed(ctx context.Context, changes []Change) []Change {
+func (s steeringAdapter) Allowed(ctx context.Context, changes []Change) []Change {
 	return slices.DeleteFunc(changes, func(c Change) bool {
-		req := s.request(c)
+		req := s.steerRequest(c)
 		return req.GetId() == "" || !slices.Contains(s.steering.Verbs(ctx, req.GetId()), c.Verb)
 	})
 }
 
-func (s onlySteering) Make(ctx context.Context, c Change) error {
-	req := s.request(c)
+func (s steeringAdapter) Make(ctx context.Context, c Change) error {
+	req := s.steerRequest(c)
 	if req == nil {
 		return errNoAction
 	}

@@ -16,11 +16,11 @@ import (
 const (
 	// maxFeeds is the largest number of feeds for all watchers.
 	maxFeeds = 128
-	// maxFeedsEach is the largest number of feeds for one watcher.
-	maxFeedsEach = 8
-	// maxGone is the largest number of deleted parts that a feed remembers. A watcher that missed more gets
+	// maxFeedsPerWatcher is the largest number of feeds for one watcher.
+	maxFeedsPerWatcher = 8
+	// maxDeletedParts is the largest number of deleted parts that a feed remembers. A watcher that missed more gets
 	// the whole document.
-	maxGone = 1000
+	maxDeletedParts = 1000
 )
 
 // errorKey is the part with the current error of a feed.
@@ -39,15 +39,15 @@ type feed struct {
 
 	stale chan struct{} // has one slot: a reader has changed something
 
-	mu        sync.Mutex
-	parts     map[string]part
-	gone      int    // number of deleted parts
-	seq       uint64 // number of the last change
-	floor     uint64 // deleted parts up to this change are forgotten
-	hasResult bool   // there was a document or an error
-	watchers  map[*watcher]bool
-	cancel    context.CancelFunc
-	idle      *time.Timer
+	mu            sync.Mutex
+	parts         map[string]part
+	deletedCount  int    // number of deleted parts
+	seq           uint64 // number of the last change
+	forgottenUpTo uint64 // deleted parts up to this change are forgotten
+	hasResult     bool   // there was a document or an error
+	watchers      map[*watcher]bool
+	cancel        context.CancelFunc
+	idleTimer     *time.Timer
 
 	// The last frame is reused, because most watchers need the same one.
 	frame     []byte
@@ -55,33 +55,33 @@ type feed struct {
 	frameTo   uint64
 }
 
-// change updates parts, and with whole deletes all others. It ignores parts that are unchanged.
-func (f *feed) change(parts map[string][]byte, whole bool) {
+// update updates parts, and with whole deletes all others. It ignores parts that are unchanged.
+func (f *feed) update(parts map[string][]byte, replaceAll bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	changed := !f.hasResult
 	f.hasResult = true
 	next := f.seq + 1
-	for key, b := range parts {
-		old, known := f.parts[key]
-		if known && old.json != nil && bytes.Equal(old.json, b) {
+	for key, data := range parts {
+		old, exists := f.parts[key]
+		if exists && old.json != nil && bytes.Equal(old.json, data) {
 			continue
 		}
-		if known && old.json == nil {
-			f.gone--
+		if exists && old.json == nil {
+			f.deletedCount--
 		}
-		f.parts[key] = part{next, b}
+		f.parts[key] = part{next, data}
 		changed = true
 	}
-	if whole {
+	if replaceAll {
 		for key, p := range f.parts {
 			if _, there := parts[key]; !there && p.json != nil {
-				f.drop(key, next)
+				f.markDeleted(key, next)
 				changed = true
 			}
 		}
 	}
-	f.changed(changed, next)
+	f.commitIfChanged(changed, next)
 }
 
 // remove deletes parts.
@@ -91,25 +91,25 @@ func (f *feed) remove(keys ...string) {
 	changed := false
 	for _, key := range keys {
 		if f.parts[key].json != nil {
-			f.drop(key, f.seq+1)
+			f.markDeleted(key, f.seq+1)
 			changed = true
 		}
 	}
-	f.changed(changed, f.seq+1)
+	f.commitIfChanged(changed, f.seq+1)
 }
 
-func (f *feed) drop(key string, seq uint64) {
+func (f *feed) markDeleted(key string, seq uint64) {
 	f.parts[key] = part{seq: seq}
-	f.gone++
-	if f.gone > maxGone {
-		f.gone = 0
-		f.floor = seq
+	f.deletedCount++
+	if f.deletedCount > maxDeletedParts {
+		f.deletedCount = 0
+		f.forgottenUpTo = seq
 		maps.DeleteFunc(f.parts, func(_ string, p part) bool { return p.json == nil })
 	}
 }
 
-func (f *feed) changed(yes bool, seq uint64) {
-	if !yes {
+func (f *feed) commitIfChanged(changed bool, seq uint64) {
+	if !changed {
 		return
 	}
 	f.seq = seq
@@ -118,40 +118,40 @@ func (f *feed) changed(yes bool, seq uint64) {
 	}
 }
 
-// fail stores why the document can't be updated now. The old parts stay.
-func (f *feed) fail(t Trouble) {
-	b, err := json.Marshal(t)
+// setError stores why the document can't be updated now. The old parts stay.
+func (f *feed) setError(doc Trouble) {
+	b, err := json.Marshal(doc)
 	if err != nil {
 		return
 	}
-	f.change(map[string][]byte{errorKey: b}, false)
+	f.update(map[string][]byte{errorKey: b}, false)
 }
 
-// since returns the message for a watcher that knows all changes up to n:
+// frameSince returns the message for a watcher that knows all changes up to n:
 // {"feed","at","whole","set":{…},"gone":[…]}. It returns nil if there is nothing new.
-func (f *feed) since(n uint64) (frame []byte, next uint64) {
+func (f *feed) frameSince(after uint64) (frame []byte, next uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if !f.hasResult || n == f.seq {
-		return nil, n
+	if !f.hasResult || after == f.seq {
+		return nil, after
 	}
-	whole := n == 0 || n < f.floor || n > f.seq
+	whole := after == 0 || after < f.forgottenUpTo || after > f.seq
 	if whole {
-		n = 0
+		after = 0
 	}
-	if f.frame == nil || f.frameFrom != n || f.frameTo != f.seq {
-		f.frame = f.compose(n, whole)
-		f.frameFrom = n
+	if f.frame == nil || f.frameFrom != after || f.frameTo != f.seq {
+		f.frame = f.encodeFrame(after, whole)
+		f.frameFrom = after
 		f.frameTo = f.seq
 	}
 	return f.frame, f.seq
 }
 
-func (f *feed) compose(n uint64, whole bool) []byte {
+func (f *feed) encodeFrame(after uint64, whole bool) []byte {
 	var set, gone []string
 	for key, p := range f.parts {
 		switch {
-		case p.seq <= n:
+		case p.seq <= after:
 		case p.json != nil:
 			set = append(set, key)
 		case !whole:
@@ -161,7 +161,7 @@ func (f *feed) compose(n uint64, whole bool) []byte {
 	slices.Sort(set)
 	slices.Sort(gone)
 	var b bytes.Buffer
-	b.WriteString(`{"feed":` + quote(f.name) + `,"at":` + quote(f.id+"."+strconv.FormatUint(f.seq, 10)))
+	b.WriteString(`{"feed":` + quoteJSON(f.name) + `,"at":` + quoteJSON(f.id+"."+strconv.FormatUint(f.seq, 10)))
 	if whole {
 		b.WriteString(`,"whole":true`)
 	}
@@ -170,12 +170,12 @@ func (f *feed) compose(n uint64, whole bool) []byte {
 		if i > 0 {
 			b.WriteByte(',')
 		}
-		b.WriteString(quote(key) + ":")
+		b.WriteString(quoteJSON(key) + ":")
 		b.Write(f.parts[key].json)
 	}
 	b.WriteByte('}')
 	for i, key := range gone {
-		b.WriteString(map[bool]string{true: `,"gone":[`, false: `,`}[i == 0] + quote(key))
+		b.WriteString(map[bool]string{true: `,"gone":[`, false: `,`}[i == 0] + quoteJSON(key))
 	}
 	if len(gone) > 0 {
 		b.WriteByte(']')
@@ -184,7 +184,7 @@ func (f *feed) compose(n uint64, whole bool) []byte {
 	return b.Bytes()
 }
 
-func quote(s string) string {
+func quoteJSON(s string) string {
 	b, err := json.Marshal(s)
 	if err != nil { // never for a string
 		return `""`
@@ -196,11 +196,11 @@ func quote(s string) string {
 type hub struct {
 	cfg Config
 
-	mu    sync.Mutex
-	feeds map[string]*feed
-	ctx   context.Context // nil if it isn't running
-	group sync.WaitGroup
-	count int // number of watchers
+	mu           sync.Mutex
+	feeds        map[string]*feed
+	ctx          context.Context // nil if it isn't running
+	running      sync.WaitGroup
+	watcherCount int // number of watchers
 }
 
 func newHub(cfg Config) *hub { return &hub{cfg: cfg, feeds: map[string]*feed{}} }
@@ -213,19 +213,19 @@ func (h *hub) run(ctx context.Context) {
 	h.mu.Lock()
 	h.ctx = nil
 	for _, f := range h.feeds {
-		if f.idle != nil {
-			f.idle.Stop()
+		if f.idleTimer != nil {
+			f.idleTimer.Stop()
 		}
 	}
 	h.feeds = map[string]*feed{}
 	h.mu.Unlock()
-	h.group.Wait()
+	h.running.Wait()
 }
 
-func (h *hub) watching() int {
+func (h *hub) countWatchers() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.count
+	return h.watcherCount
 }
 
 // refresh makes the feeds that ask rarely ask again soon.
@@ -240,35 +240,35 @@ func (h *hub) refresh() {
 	}
 }
 
-// enter registers a watcher. It returns false if there are too many, or the hub isn't running.
-func (h *hub) enter() (<-chan struct{}, bool) {
+// addWatcher registers a watcher. It returns false if there are too many, or the hub isn't running.
+func (h *hub) addWatcher() (<-chan struct{}, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.ctx == nil || h.count >= h.cfg.MaxWatchers {
+	if h.ctx == nil || h.watcherCount >= h.cfg.MaxWatchers {
 		return nil, false
 	}
-	h.count++
+	h.watcherCount++
 	return h.ctx.Done(), true
 }
 
-func (h *hub) leave(w *watcher) {
+func (h *hub) removeWatcher(w *watcher) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.count--
-	for _, s := range w.seen {
-		f := s.feed
+	h.watcherCount--
+	for _, sub := range w.subscriptions {
+		f := sub.feed
 		f.mu.Lock()
 		delete(f.watchers, w)
-		left := len(f.watchers)
+		remaining := len(f.watchers)
 		f.mu.Unlock()
-		if left == 0 && h.feeds[f.key] == f {
-			f.idle = time.AfterFunc(h.cfg.Linger, func() { h.stop(f) })
+		if remaining == 0 && h.feeds[f.key] == f {
+			f.idleTimer = time.AfterFunc(h.cfg.Linger, func() { h.stopIfIdle(f) })
 		}
 	}
 }
 
-// stop ends a feed without watchers.
-func (h *hub) stop(f *feed) {
+// stopIfIdle ends a feed without watchers.
+func (h *hub) stopIfIdle(f *feed) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	f.mu.Lock()
@@ -279,15 +279,15 @@ func (h *hub) stop(f *feed) {
 	}
 }
 
-// join subscribes a watcher to a feed, and starts the feed if necessary. after is the position from the
+// subscribe subscribes a watcher to a feed, and starts the feed if necessary. after is the position from the
 // watcher's last message, or "". Readers who see the same share a feed.
-func (h *hub) join(w *watcher, who *Reader, name, after string) bool {
+func (h *hub) subscribe(w *watcher, reader *Reader, name, position string) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	key := who.Sees + "\n" + name
+	key := reader.Sees + "\n" + name
 	f := h.feeds[key]
 	if f == nil {
-		source := sourceOf(name, who.Fabric)
+		source := sourceOf(name, reader.Fabric)
 		if source == nil || h.ctx == nil || len(h.feeds) >= maxFeeds {
 			return false
 		}
@@ -302,39 +302,39 @@ func (h *hub) join(w *watcher, who *Reader, name, after string) bool {
 			stale:    make(chan struct{}, 1),
 		}
 		h.feeds[key] = f
-		h.group.Go(func() {
+		h.running.Go(func() {
 			defer cancel()
-			h.feedOn(ctx, f, source)
+			h.runFeed(ctx, f, source)
 		})
 	}
-	if f.idle != nil {
-		f.idle.Stop()
-		f.idle = nil
+	if f.idleTimer != nil {
+		f.idleTimer.Stop()
+		f.idleTimer = nil
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.watchers[w] = true
-	var n uint64
-	if id, seq, ok := strings.Cut(after, "."); ok && id == f.id {
-		n, _ = strconv.ParseUint(seq, 10, 64)
+	var receivedSeq uint64
+	if id, seq, ok := strings.Cut(position, "."); ok && id == f.id {
+		receivedSeq, _ = strconv.ParseUint(seq, 10, 64)
 	}
-	w.seen = append(w.seen, &seen{feed: f, upTo: n})
+	w.subscriptions = append(w.subscriptions, &subscription{feed: f, receivedSeq: receivedSeq})
 	return true
 }
 
-// feedOn keeps a feed up to date until ctx ends.
-func (h *hub) feedOn(ctx context.Context, f *feed, source source) {
-	t := time.NewTimer(0)
-	defer t.Stop()
+// runFeed keeps a feed up to date until ctx ends.
+func (h *hub) runFeed(ctx context.Context, f *feed, source source) {
+	timer := time.NewTimer(0)
+	defer timer.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-t.C:
+		case <-timer.C:
 		}
 		if err := source(ctx, f); err != nil && ctx.Err() == nil {
-			f.fail(errorDocument(err))
+			f.setError(errorDocument(err))
 		}
-		t.Reset(h.cfg.Retry)
+		timer.Reset(h.cfg.Retry)
 	}
 }

@@ -7,24 +7,24 @@ import (
 	"strings"
 )
 
-// worthPacking is the smallest size in bytes that is compressed.
-const worthPacking = 1 << 10
+// minGzipSize is the smallest size in bytes that is compressed.
+const minGzipSize = 1 << 10
 
-// takesGzip reports whether a client accepts gzip.
-func takesGzip(r *http.Request) bool {
+// acceptsGzip reports whether a client accepts gzip.
+func acceptsGzip(r *http.Request) bool {
 	for part := range strings.SplitSeq(r.Header.Get("Accept-Encoding"), ",") {
-		name, rest, _ := strings.Cut(strings.TrimSpace(part), ";")
+		name, params, _ := strings.Cut(strings.TrimSpace(part), ";")
 		if name == "gzip" {
-			q := strings.ReplaceAll(rest, " ", "")
+			q := strings.ReplaceAll(params, " ", "")
 			return q != "q=0" && q != "q=0.0" && q != "q=0.00" && q != "q=0.000"
 		}
 	}
 	return false
 }
 
-// pack compresses b. It returns nil if that saves nothing.
-func pack(b []byte) ([]byte, error) {
-	if len(b) < worthPacking {
+// compress compresses b. It returns nil if that saves nothing.
+func compress(b []byte) ([]byte, error) {
+	if len(b) < minGzipSize {
 		return nil, nil
 	}
 	var out bytes.Buffer

@@ -13,11 +13,11 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// The page gets the episodes of historyWindow, and their changes after historyEvery.
-const historyWindow, historyEvery = 7 * 24 * time.Hour, 10 * time.Second
+// The page gets the episodes of historyWindow, and their changes after historyInterval.
+const historyWindow, historyInterval = 7 * 24 * time.Hour, 10 * time.Second
 
-// historian is a Fabric that also has the history of problems.
-type historian interface {
+// historyFabric is a Fabric that also has the history of problems.
+type historyFabric interface {
 	Episodes(context.Context, *adminv1.EpisodesRequest) (*adminv1.EpisodesResponse, error)
 }
 
@@ -25,7 +25,7 @@ type historian interface {
 // of the document. Only that one changes with each answer.
 func historySource(fabric Fabric) source {
 	return func(ctx context.Context, f *feed) error {
-		h, ok := fabric.(historian)
+		h, ok := fabric.(historyFabric)
 		if !ok {
 			return status.Error(codes.Unimplemented, "this server has no history")
 		}
@@ -42,9 +42,9 @@ func historySource(fabric Fabric) source {
 		doc.Episodes = nil
 		doc.GroupRecordedSince = nil
 		p.put("history", doc)
-		if err := p.into(f); err != nil {
+		if err := p.storeIn(f); err != nil {
 			return err
 		}
-		return wait.For(ctx, historyEvery)
+		return wait.For(ctx, historyInterval)
 	}
 }

@@ -12,20 +12,20 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// linksEvery is the time between two questions for links. Each one crosses the links that it is about.
-const linksEvery = 30 * time.Second
+// linksInterval is the time between two questions for links. Each one crosses the links that it is about.
+const linksInterval = 30 * time.Second
 
-// linksShared is how long an agent repeats an answer about links. A change shows only after that.
-const linksShared = 5 * time.Second
+// linksCacheTime is how long an agent repeats an answer about links. A change shows only after that.
+const linksCacheTime = 5 * time.Second
 
-// linker is a Fabric that also describes links.
-type linker interface {
+// linksFabric is a Fabric that also describes links.
+type linksFabric interface {
 	Links(context.Context, *adminv1.LinksRequest) (*adminv1.LinksResponse, error)
 }
 
-// askLinks returns all links, or those of a group and below, with the last day of that group's link.
-func askLinks(ctx context.Context, fabric Fabric, group string) (view.Links, error) {
-	l, ok := fabric.(linker)
+// fetchLinks returns all links, or those of a group and below, with the last day of that group's link.
+func fetchLinks(ctx context.Context, fabric Fabric, group string) (view.Links, error) {
+	l, ok := fabric.(linksFabric)
 	if !ok {
 		return view.Links{}, status.Error(codes.NotFound, "this server does not describe links")
 	}
@@ -36,7 +36,7 @@ func askLinks(ctx context.Context, fabric Fabric, group string) (view.Links, err
 // linkSource has a part for each link, and one for the rest of the document.
 func linkSource(fabric Fabric, group string) source {
 	return func(ctx context.Context, f *feed) error {
-		doc, err := askLinks(ctx, fabric, group)
+		doc, err := fetchLinks(ctx, fabric, group)
 		if err != nil {
 			return err
 		}
@@ -46,14 +46,14 @@ func linkSource(fabric Fabric, group string) source {
 		}
 		doc.Links = nil
 		p.put("links", doc)
-		if err := p.into(f); err != nil {
+		if err := p.storeIn(f); err != nil {
 			return err
 		}
 		select {
 		case <-ctx.Done():
 		case <-f.stale:
-			return wait.For(ctx, linksShared)
-		case <-time.After(linksEvery):
+			return wait.For(ctx, linksCacheTime)
+		case <-time.After(linksInterval):
 		}
 		return ctx.Err()
 	}

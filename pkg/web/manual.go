@@ -24,9 +24,9 @@ var linkToOtherPage = regexp.MustCompile(`\[([^]]+)\]\(([^#)][^)]*)\)`)
 func manualPage(frame []byte) []byte {
 	// The programs have no other page of the manual, so a link to one becomes the name of its file.
 	source := linkToOtherPage.ReplaceAllStringFunc(reference.Causes, func(link string) string {
-		found := linkToOtherPage.FindStringSubmatch(link)
-		text := found[1]
-		target := found[2]
+		match := linkToOtherPage.FindStringSubmatch(link)
+		text := match[1]
+		target := match[2]
 		if !strings.Contains(target, "://") {
 			target = path.Join("docs/reference", target)
 		}

@@ -39,7 +39,7 @@ func problemSource(fabric Fabric) source {
 		for _, problem := range view.ProblemsOf(tree, rollouts, view.ConflictsOf(conflicts), view.DeletionsOf(deletions)) {
 			p.put(problem.ID, problem)
 		}
-		if err := p.into(f); err != nil {
+		if err := p.storeIn(f); err != nil {
 			return err
 		}
 		select {

@@ -66,43 +66,43 @@ type RolloutAction struct {
 	Except uint64 `json:"except,omitempty"`
 }
 
-var errLogin = status.Error(codes.Unauthenticated, "you are not logged in; open the page in a browser, and log in there")
+var errNotLoggedIn = status.Error(codes.Unauthenticated, "you are not logged in; open the page in a browser, and log in there")
 
-// reader returns who sent a request. Without logins, everybody sees everything, and changes nothing.
-func (s *Server) reader(r *http.Request) (*Reader, error) {
+// readerOf returns who sent a request. Without logins, everybody sees everything, and changes nothing.
+func (s *Server) readerOf(r *http.Request) (*Reader, error) {
 	if s.cfg.Readers == nil {
 		return &Reader{Fabric: s.cfg.Fabric}, nil
 	}
-	if who := s.cfg.Readers.Reader(r); who != nil {
-		return who, nil
+	if reader := s.cfg.Readers.Reader(r); reader != nil {
+		return reader, nil
 	}
-	return nil, errLogin
+	return nil, errNotLoggedIn
 }
 
-// page returns the name of the file for GET /. The page learns from it whether it has to log in.
-func (s *Server) page(r *http.Request) string {
+// indexFile returns the name of the file for GET /. The page learns from it whether it has to log in.
+func (s *Server) indexFile(r *http.Request) string {
 	if s.cfg.Readers == nil {
 		return "index.html"
 	}
 	if s.cfg.KeyLogin {
-		return withKey
+		return indexKeyLogin
 	}
 	if s.cfg.Readers.Reader(r) == nil {
-		return loggedOut
+		return indexLoggedOut
 	}
-	return loggedIn
+	return indexLoggedIn
 }
 
 // readerRoutes returns the routes that exist where readers log in.
 func (s *Server) readerRoutes() map[string]func(*http.Request, *Reader) (any, error) {
 	return map[string]func(*http.Request, *Reader) (any, error){
-		"GET /api/v1/session": func(_ *http.Request, who *Reader) (any, error) {
-			return Session{SchemaVersion: view.SchemaVersion, User: who.User, TeamsOmitted: who.TeamsOmitted}, nil
+		"GET /api/v1/session": func(_ *http.Request, reader *Reader) (any, error) {
+			return Session{SchemaVersion: view.SchemaVersion, User: reader.User, TeamsOmitted: reader.TeamsOmitted}, nil
 		},
-		"GET /api/v1/actions": func(r *http.Request, who *Reader) (any, error) {
-			return allowed(r.Context(), who, allVerbs, r.URL.Query()), nil
+		"GET /api/v1/actions": func(r *http.Request, reader *Reader) (any, error) {
+			return allowedActions(r.Context(), reader, allVerbs, r.URL.Query()), nil
 		},
-		"POST /api/v1/actions/{verb}": func(r *http.Request, who *Reader) (any, error) {
+		"POST /api/v1/actions/{verb}": func(r *http.Request, reader *Reader) (any, error) {
 			if err := r.ParseForm(); err != nil {
 				return nil, status.Error(codes.InvalidArgument, err.Error())
 			}
@@ -110,13 +110,13 @@ func (s *Server) readerRoutes() map[string]func(*http.Request, *Reader) (any, er
 			if err != nil {
 				return nil, err
 			}
-			return s.act(r, who, c)
+			return s.applyChange(r, reader, c)
 		},
-		"GET /api/v1/rollouts/{id}/actions": func(r *http.Request, who *Reader) (any, error) {
-			return allowed(r.Context(), who, rolloutVerbs, url.Values{"rollout": {r.PathValue("id")}}), nil
+		"GET /api/v1/rollouts/{id}/actions": func(r *http.Request, reader *Reader) (any, error) {
+			return allowedActions(r.Context(), reader, rolloutVerbs, url.Values{"rollout": {r.PathValue("id")}}), nil
 		},
-		"POST /api/v1/rollouts/{id}/{verb}": func(r *http.Request, who *Reader) (any, error) {
-			return s.act(r, who, steer(r.PathValue("verb"), url.Values{"rollout": {r.PathValue("id")}}))
+		"POST /api/v1/rollouts/{id}/{verb}": func(r *http.Request, reader *Reader) (any, error) {
+			return s.applyChange(r, reader, steerChange(r.PathValue("verb"), url.Values{"rollout": {r.PathValue("id")}}))
 		},
 	}
 }

@@ -20,10 +20,10 @@ import (
 type source func(ctx context.Context, f *feed) error
 
 const (
-	// contactEvery is how much newer the last contact must be to send a part that is otherwise unchanged.
-	contactEvery = 30 * time.Second
-	// lagEvery is the same for a lag.
-	lagEvery = 5 * time.Second
+	// contactTolerance is how much newer the last contact must be to send a part that is otherwise unchanged.
+	contactTolerance = 30 * time.Second
+	// lagTolerance is the same for a lag.
+	lagTolerance = 5 * time.Second
 	// maxFeedEvents is the largest number of events in a feed.
 	maxFeedEvents = 300
 )
@@ -48,13 +48,13 @@ func sourceOf(name string, fabric Fabric) source {
 				for i, x := range view.RolloutsOf(r).Rollouts {
 					p.put(x.ID, listedRollout{x, progressOf(r.GetRollouts()[i])})
 				}
-				return p.into(f)
+				return p.storeIn(f)
 			})
 		}
 	case kind == "rollout" && named:
 		return func(ctx context.Context, f *feed) error {
 			return fabric.Rollouts(ctx, &adminv1.RolloutsRequest{Id: of, Watch: true}, func(r *adminv1.RolloutsResponse) error {
-				return rolloutParts(rolloutOf(r)).into(f)
+				return rolloutParts(rolloutOf(r)).storeIn(f)
 			})
 		}
 	case kind == "where" && named:
@@ -72,7 +72,7 @@ func sourceOf(name string, fabric Fabric) source {
 				doc.Running = nil
 				doc.AsOf = nil
 				p.put("ref", doc)
-				return p.into(f)
+				return p.storeIn(f)
 			})
 		}
 	case kind == "pending" && named:
@@ -82,7 +82,7 @@ func sourceOf(name string, fabric Fabric) source {
 				for _, x := range view.PendingOf(r).Refs {
 					p.put(x.Ref, x)
 				}
-				return p.into(f)
+				return p.storeIn(f)
 			})
 		}
 	case kind == "why" && named:
@@ -110,12 +110,12 @@ type parts map[string]any
 
 func (p parts) put(key string, doc any) { p[key] = doc }
 
-// into replaces all parts of a feed.
-func (p parts) into(f *feed) error {
+// storeIn replaces all parts of a feed.
+func (p parts) storeIn(f *feed) error {
 	out := make(map[string][]byte, len(p))
 	for key, doc := range p {
-		b, encoded := doc.([]byte)
-		if !encoded {
+		b, isEncoded := doc.([]byte)
+		if !isEncoded {
 			var err error
 			if b, err = marshal(doc); err != nil {
 				return err
@@ -123,7 +123,7 @@ func (p parts) into(f *feed) error {
 		}
 		out[key] = b
 	}
-	f.change(out, true)
+	f.update(out, true)
 	return nil
 }
 
@@ -156,28 +156,28 @@ type accessPart struct {
 // treeSource has a part for each group.
 func treeSource(fabric Fabric) source {
 	return func(ctx context.Context, f *feed) error {
-		type sent struct {
+		type encodedGroup struct {
 			group view.Group
 			json  []byte
 		}
-		held := map[string]sent{}
+		previous := map[string]encodedGroup{}
 		return fabric.Tree(ctx, &adminv1.TreeRequest{Watch: true}, func(r *adminv1.TreeResponse) error {
 			doc := view.TreeOf(r)
 			p := parts{}
-			next := make(map[string]sent, len(doc.Groups))
+			next := make(map[string]encodedGroup, len(doc.Groups))
 			for _, g := range doc.Groups {
-				part, ok := held[g.Group]
-				if !ok || !sameButContact(part.group, g) {
+				part, ok := previous[g.Group]
+				if !ok || !nearlySameGroup(part.group, g) {
 					b, err := marshal(g)
 					if err != nil {
 						return err
 					}
-					part = sent{g, b}
+					part = encodedGroup{g, b}
 				}
 				next[g.Group] = part
 				p.put(g.Group, part.json)
 			}
-			held = next
+			previous = next
 			if doc.Limits != (view.Limits{}) || len(doc.Unread) > 0 {
 				p.put(limitsKey, limitsPart{doc.Limits, doc.Unread})
 			}
@@ -187,18 +187,18 @@ func treeSource(fabric Fabric) source {
 			if doc.UnpublishedTotal > 0 {
 				p.put(unpublishedKey, unpublishedPart{append([]view.Unpublished{}, doc.Unpublished...), doc.UnpublishedTotal})
 			}
-			return p.into(f)
+			return p.storeIn(f)
 		})
 	}
 }
 
-// sameButContact reports whether two states of a group are equal, except for small changes of times that
+// nearlySameGroup reports whether two states of a group are equal, except for small changes of times that
 // always advance.
-func sameButContact(old, new view.Group) bool {
+func nearlySameGroup(old, new view.Group) bool {
 	near := func(a, b *time.Time) bool {
-		return a == nil && b == nil || a != nil && b != nil && b.Sub(*a).Abs() < contactEvery
+		return a == nil && b == nil || a != nil && b != nil && b.Sub(*a).Abs() < contactTolerance
 	}
-	nearLag := func(a, b float64) bool { return math.Abs(a-b) < lagEvery.Seconds() && (a > 0) == (b > 0) }
+	nearLag := func(a, b float64) bool { return math.Abs(a-b) < lagTolerance.Seconds() && (a > 0) == (b > 0) }
 	if !near(old.LastContact, new.LastContact) || !nearLag(old.LagSeconds, new.LagSeconds) ||
 		len(old.Members) != len(new.Members) {
 		return false
@@ -209,7 +209,7 @@ func sameButContact(old, new view.Group) bool {
 		if !near(x.LastContact, y.LastContact) || !nearLag(x.LagSeconds, y.LagSeconds) ||
 			!sameTime(x.CertificateExpires, y.CertificateExpires) || !sameTime(x.Since, y.Since) ||
 			!sameTime(x.RegistryOpenSince, y.RegistryOpenSince) || !sameTime(x.ExistingSince, y.ExistingSince) ||
-			!sameDisk(x.Disk, y.Disk) || !sameDisk(x.RegistryDisk, y.RegistryDisk) {
+			!nearlySameDisk(x.Disk, y.Disk) || !nearlySameDisk(x.RegistryDisk, y.RegistryDisk) {
 			return false
 		}
 		for _, m := range []*view.Member{&x, &y} { // the pointers are compared already
@@ -226,21 +226,21 @@ func sameButContact(old, new view.Group) bool {
 			return false
 		}
 	}
-	return reflect.DeepEqual(steady(old), steady(new))
+	return reflect.DeepEqual(stableGroupFields(old), stableGroupFields(new))
 }
 
 func sameTime(a, b *time.Time) bool {
 	return a == nil && b == nil || a != nil && b != nil && a.Equal(*b)
 }
 
-// sameDisk reports whether the free space changed by at most a thousandth of the disk, as it always does
+// nearlySameDisk reports whether the free space changed by at most a thousandth of the disk, as it always does
 // because of logs.
-func sameDisk(a, b *view.Disk) bool {
+func nearlySameDisk(a, b *view.Disk) bool {
 	return a == nil && b == nil || a != nil && b != nil && a.Total == b.Total && max(a.Free-b.Free, b.Free-a.Free) <= a.Total/1000
 }
 
-// steady returns a group without its members and without times that always advance.
-func steady(g view.Group) view.Group {
+// stableGroupFields returns a group without its members and without times that always advance.
+func stableGroupFields(g view.Group) view.Group {
 	g.LastContact = nil
 	g.LagSeconds = 0
 	g.Members = nil
@@ -248,31 +248,31 @@ func steady(g view.Group) view.Group {
 }
 
 // rolloutParts splits a rollout, so that the progress of one group doesn't resend all others.
-func rolloutParts(r view.Rollout) parts {
+func rolloutParts(rollout view.Rollout) parts {
 	p := parts{}
-	asOf := r.AsOf
-	for i, w := range r.Waves {
-		for _, g := range w.Groups {
+	asOf := rollout.AsOf
+	for i, wave := range rollout.Waves {
+		for _, g := range wave.Groups {
 			p.put(fmt.Sprintf("g/%03d/%s", i, g.Group), g)
 		}
-		w.Groups = nil
-		if w.WindowNext != nil && asOf != nil && !w.WindowNext.After(*asOf) {
-			open := w.WindowNext.Truncate(time.Minute) // the window is open, so the time is that of the response
-			w.WindowNext = &open
+		wave.Groups = nil
+		if wave.WindowNext != nil && asOf != nil && !wave.WindowNext.After(*asOf) {
+			open := wave.WindowNext.Truncate(time.Minute) // the window is open, so the time is that of the response
+			wave.WindowNext = &open
 		}
-		p.put(fmt.Sprintf("w/%03d", i), w)
+		p.put(fmt.Sprintf("w/%03d", i), wave)
 	}
-	for _, s := range r.Sites {
+	for _, s := range rollout.Sites {
 		p.put("s/"+s.Site+"/"+s.Ref, s)
 	}
-	for i, s := range r.Steps {
+	for i, s := range rollout.Steps {
 		p.put(fmt.Sprintf("t/%05d", i), s)
 	}
-	r.Waves = nil
-	r.Sites = nil
-	r.Steps = nil
-	r.AsOf = nil
-	p.put("rollout", r)
+	rollout.Waves = nil
+	rollout.Sites = nil
+	rollout.Steps = nil
+	rollout.AsOf = nil
+	p.put("rollout", rollout)
 	return p
 }
 
@@ -290,7 +290,7 @@ func whySource(fabric Fabric, site, ref string) source {
 				doc.Hops[i].LastContact = nil // it is always now
 			}
 		}
-		return parts{"why": doc}.into(f)
+		return parts{"why": doc}.storeIn(f)
 	}
 }
 
@@ -313,36 +313,36 @@ func conflictSource(fabric Fabric) source {
 		for _, d := range view.DeletionsOf(deletions).Deletions {
 			p.put("d/"+d.Ref+"/"+d.Site, d)
 		}
-		return p.into(f)
+		return p.storeIn(f)
 	}
 }
 
 // eventSource has a part for each of the latest events. A repeated event replaces the earlier one.
 func eventSource(fabric Fabric) source {
 	return func(ctx context.Context, f *feed) error {
-		var order []string
-		if err := (parts{}).into(f); err != nil { // events have no IDs, so those of an earlier response can't be matched
+		var keys []string
+		if err := (parts{}).storeIn(f); err != nil { // events have no IDs, so those of an earlier response can't be matched
 			return err
 		}
 		return fabric.Events(ctx, &adminv1.EventsRequest{Follow: true}, func(r *adminv1.EventsResponse) error {
-			e := view.EventOf(r)
+			event := view.EventOf(r)
 			var first int64
-			if e.First != nil {
-				first = e.First.UnixNano()
+			if event.First != nil {
+				first = event.First.UnixNano()
 			}
-			key := fmt.Sprintf("%d/%s/%s/%s", first, e.Reason, e.Ref, e.Message)
-			b, err := marshal(e)
+			key := fmt.Sprintf("%d/%s/%s/%s", first, event.Reason, event.Ref, event.Message)
+			b, err := marshal(event)
 			if err != nil {
 				return err
 			}
-			if i := slices.Index(order, key); i >= 0 {
-				order = slices.Delete(order, i, i+1)
+			if i := slices.Index(keys, key); i >= 0 {
+				keys = slices.Delete(keys, i, i+1)
 			}
-			order = append(order, key)
-			f.change(map[string][]byte{key: b}, false)
-			if n := len(order) - maxFeedEvents; n > 0 {
-				f.remove(order[:n]...)
-				order = slices.Clone(order[n:])
+			keys = append(keys, key)
+			f.update(map[string][]byte{key: b}, false)
+			if n := len(keys) - maxFeedEvents; n > 0 {
+				f.remove(keys[:n]...)
+				keys = slices.Clone(keys[n:])
 			}
 			return nil
 		})

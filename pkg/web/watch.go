@@ -16,14 +16,14 @@ import (
 
 // watcher is one client of /api/v1/watch.
 type watcher struct {
-	seen  []*seen
-	ready chan struct{} // has one slot: something changed
+	subscriptions []*subscription
+	ready         chan struct{} // has one slot: something changed
 }
 
-// seen is the last change of a feed that a watcher received.
-type seen struct {
-	feed *feed
-	upTo uint64
+// subscription is the last change of a feed that a watcher received.
+type subscription struct {
+	feed        *feed
+	receivedSeq uint64
 }
 
 // wake never blocks.
@@ -41,55 +41,55 @@ func (s *Server) watch(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Retry-After", "5")
 		writeJSON(w, r, code, Trouble{Code: name.String(), Message: why})
 	}
-	who, err := s.reader(r)
+	reader, err := s.readerOf(r)
 	if err != nil {
 		refuse(http.StatusUnauthorized, codes.Unauthenticated, status.Convert(err).Message())
 		return
 	}
 	names := r.URL.Query()["feed"]
-	if len(names) == 0 || len(names) > maxFeedsEach {
+	if len(names) == 0 || len(names) > maxFeedsPerWatcher {
 		refuse(http.StatusBadRequest, codes.InvalidArgument, "request one to eight feeds: feed=tree, rollouts, rollout:ID, where:REF, pending:SITE, links, links:GROUP, conflicts, problems or events")
 		return
 	}
-	stopped, ok := s.hub.enter()
+	stopped, ok := s.hub.addWatcher()
 	if !ok {
 		refuse(http.StatusServiceUnavailable, codes.ResourceExhausted, "too many clients are watching this agent")
 		return
 	}
-	me := &watcher{ready: make(chan struct{}, 1)}
-	defer s.hub.leave(me)
+	client := &watcher{ready: make(chan struct{}, 1)}
+	defer s.hub.removeWatcher(client)
 	for _, name := range names {
 		name, after, _ := strings.Cut(name, "@")
-		if !s.hub.join(me, who, name, after) {
+		if !s.hub.subscribe(client, reader, name, after) {
 			refuse(http.StatusBadRequest, codes.InvalidArgument, "feed "+name+" does not exist, or too many feeds are active")
 			return
 		}
 	}
-	out := s.stream(w, r)
-	same := func() bool {
-		now, err := s.reader(r)
-		return err == nil && now.Sees == who.Sees
+	out := s.startStream(w, r)
+	hasSameAccess := func() bool {
+		now, err := s.readerOf(r)
+		return err == nil && now.Sees == reader.Sees
 	}
-	if err := s.sendChanges(r.Context(), stopped, same, me, out); err != nil && r.Context().Err() == nil {
-		s.dropAt.Inc()
+	if err := s.sendChanges(r.Context(), stopped, hasSameAccess, client, out); err != nil && r.Context().Err() == nil {
+		s.droppedWatchers.Inc()
 		s.cfg.Logger.Info("a client of the web page was disconnected", "error", err)
 	}
 }
 
 // sendChanges sends changes until the client disconnects, the server stops, or the client doesn't read. Only the
 // last one is an error. It also ends when the reader may no longer see the same; the page then connects again.
-func (s *Server) sendChanges(ctx context.Context, stopped <-chan struct{}, same func() bool, me *watcher, out *eventStream) error {
+func (s *Server) sendChanges(ctx context.Context, stopped <-chan struct{}, hasSameAccess func() bool, client *watcher, out *eventStream) error {
 	tick := time.NewTicker(s.cfg.Tick)
 	defer tick.Stop()
 	pause := time.NewTimer(0)
 	defer pause.Stop()
-	if err := out.tick(); err != nil {
+	if err := out.sendTick(); err != nil {
 		return err
 	}
 	for {
 		// Wait until the pause is over and there is something to send. Ticks are sent in the meantime.
 		for over, ready := false, false; !over || !ready; {
-			wake := me.ready
+			wake := client.ready
 			if ready {
 				wake = nil
 			}
@@ -99,22 +99,22 @@ func (s *Server) sendChanges(ctx context.Context, stopped <-chan struct{}, same 
 			case <-stopped:
 				return nil
 			case <-tick.C:
-				if !same() {
+				if !hasSameAccess() {
 					return nil
 				}
-				if err := out.tick(); err != nil {
+				if err := out.sendTick(); err != nil {
 					return err
 				}
 			case <-pause.C:
 				over = true
-				ready = ready || me.first()
+				ready = ready || client.hasChanges()
 			case <-wake:
 				ready = true
 			}
 		}
-		for _, x := range me.seen {
-			frame, next := x.feed.since(x.upTo)
-			x.upTo = next
+		for _, sub := range client.subscriptions {
+			frame, next := sub.feed.frameSince(sub.receivedSeq)
+			sub.receivedSeq = next
 			if frame != nil {
 				if err := out.send("part", frame); err != nil {
 					return err
@@ -128,13 +128,13 @@ func (s *Server) sendChanges(ctx context.Context, stopped <-chan struct{}, same 
 	}
 }
 
-// first reports whether there are changes that the watcher hasn't received.
-func (w *watcher) first() bool {
-	for _, x := range w.seen {
-		x.feed.mu.Lock()
-		news := x.feed.hasResult && x.feed.seq != x.upTo
-		x.feed.mu.Unlock()
-		if news {
+// hasChanges reports whether there are changes that the watcher hasn't received.
+func (w *watcher) hasChanges() bool {
+	for _, sub := range w.subscriptions {
+		sub.feed.mu.Lock()
+		isBehind := sub.feed.hasResult && sub.feed.seq != sub.receivedSeq
+		sub.feed.mu.Unlock()
+		if isBehind {
 			return true
 		}
 	}
@@ -143,31 +143,31 @@ func (w *watcher) first() bool {
 
 // eventStream writes server-sent events to one client.
 type eventStream struct {
-	w       io.Writer
-	flush   func() error
-	control *http.ResponseController
-	timeout time.Duration
+	writer     io.Writer
+	flush      func() error
+	controller *http.ResponseController
+	timeout    time.Duration
 }
 
-// stream starts the response. The time limit of the server for requests doesn't apply; each message has its
+// startStream starts the response. The time limit of the server for requests doesn't apply; each message has its
 // own.
-func (s *Server) stream(w http.ResponseWriter, r *http.Request) *eventStream {
+func (s *Server) startStream(w http.ResponseWriter, r *http.Request) *eventStream {
 	h := w.Header()
 	h.Set("Content-Type", "text/event-stream; charset=utf-8")
 	h.Set("Cache-Control", "no-store")
 	h.Set("X-Accel-Buffering", "no") // proxies must not buffer the events
-	out := &eventStream{w: w, control: http.NewResponseController(w), timeout: s.cfg.WriteTimeout}
-	_ = out.control.SetReadDeadline(time.Time{})
-	out.flush = out.control.Flush
-	if takesGzip(r) {
+	out := &eventStream{writer: w, controller: http.NewResponseController(w), timeout: s.cfg.WriteTimeout}
+	_ = out.controller.SetReadDeadline(time.Time{})
+	out.flush = out.controller.Flush
+	if acceptsGzip(r) {
 		h.Set("Content-Encoding", "gzip")
 		z, _ := gzip.NewWriterLevel(w, gzip.BestSpeed) // the level is valid
-		out.w = z
+		out.writer = z
 		out.flush = func() error {
 			if err := z.Flush(); err != nil {
 				return err
 			}
-			return out.control.Flush()
+			return out.controller.Flush()
 		}
 	}
 	w.WriteHeader(http.StatusOK)
@@ -176,18 +176,18 @@ func (s *Server) stream(w http.ResponseWriter, r *http.Request) *eventStream {
 
 // send writes one event, which is sent with the next flush.
 func (o *eventStream) send(event string, data []byte) error {
-	_ = o.control.SetWriteDeadline(time.Now().Add(o.timeout))
+	_ = o.controller.SetWriteDeadline(time.Now().Add(o.timeout))
 	var b bytes.Buffer
 	b.Grow(len(data) + len(event) + 16)
 	b.WriteString("event: " + event + "\ndata: ")
 	b.Write(data) // encoded JSON has no line breaks
 	b.WriteString("\n\n")
-	_, err := o.w.Write(b.Bytes())
+	_, err := o.writer.Write(b.Bytes())
 	return err
 }
 
-// tick sends the server's time, and shows that the connection works.
-func (o *eventStream) tick() error {
+// sendTick sends the server's time, and shows that the connection works.
+func (o *eventStream) sendTick() error {
 	data, err := json.Marshal(map[string]time.Time{"now": time.Now().UTC()})
 	if err != nil {
 		return err

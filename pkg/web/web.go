@@ -78,18 +78,18 @@ type Config struct {
 
 // Server serves GET / and everything below it. Watchers are served only while Run is running.
 type Server struct {
-	cfg    Config
-	mux    *http.ServeMux
-	hub    *hub
-	origin *http.CrossOriginProtection
-	dropAt prometheus.Counter
+	cfg             Config
+	mux             *http.ServeMux
+	hub             *hub
+	crossOrigin     *http.CrossOriginProtection
+	droppedWatchers prometheus.Counter
 }
 
 // file of the page.
 type file struct {
-	body       []byte
-	packed     func() []byte // returns the body in gzip, or nil if that saves nothing
-	kind, etag string
+	body              []byte
+	gzipped           func() []byte // returns the body in gzip, or nil if that saves nothing
+	contentType, etag string
 }
 
 //go:embed assets
@@ -120,8 +120,8 @@ func New(cfg Config) (*Server, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	s := &Server{cfg: cfg, mux: http.NewServeMux(), hub: newHub(cfg), origin: http.NewCrossOriginProtection()}
-	if err := s.meters(cfg.Registerer); err != nil {
+	s := &Server{cfg: cfg, mux: http.NewServeMux(), hub: newHub(cfg), crossOrigin: http.NewCrossOriginProtection()}
+	if err := s.registerMetrics(cfg.Registerer); err != nil {
 		return nil, err
 	}
 	for pattern, handler := range s.routes() {
@@ -136,8 +136,8 @@ func (s *Server) Run(ctx context.Context) error {
 	return nil
 }
 
-func (s *Server) meters(r prometheus.Registerer) error {
-	s.dropAt = prometheus.NewCounter(prometheus.CounterOpts{
+func (s *Server) registerMetrics(r prometheus.Registerer) error {
+	s.droppedWatchers = prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "fanout_web_watchers_dropped_total",
 		Help: "Clients of the web page that were disconnected because they did not read in time.",
 	})
@@ -147,8 +147,8 @@ func (s *Server) meters(r prometheus.Registerer) error {
 	watching := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "fanout_web_watchers",
 		Help: "Connected clients of the web page.",
-	}, func() float64 { return float64(s.hub.watching()) })
-	for _, c := range []prometheus.Collector{s.dropAt, watching} {
+	}, func() float64 { return float64(s.hub.countWatchers()) })
+	for _, c := range []prometheus.Collector{s.droppedWatchers, watching} {
 		if err := r.Register(c); err != nil {
 			return err
 		}
@@ -166,7 +166,7 @@ var files = sync.OnceValue(func() map[string]file {
 	}
 	all[manualFile] = newFile(manualFile, manualPage(all[manualFile].body))
 	index := all["index.html"].body
-	for name, state := range map[string]string{loggedIn: "in", loggedOut: "out", withKey: "key"} {
+	for name, state := range map[string]string{indexLoggedIn: "in", indexLoggedOut: "out", indexKeyLogin: "key"} {
 		all[name] = newFile(name, bytes.Replace(index, []byte("<html "), []byte(`<html data-login="`+state+`" `), 1))
 	}
 	return all
@@ -174,27 +174,27 @@ var files = sync.OnceValue(func() map[string]file {
 
 // Variants of index.html where readers log in. They can't be requested by name.
 const (
-	loggedIn  = "in/index.html"
-	loggedOut = "out/index.html"
-	withKey   = "key/index.html"
+	indexLoggedIn  = "in/index.html"
+	indexLoggedOut = "out/index.html"
+	indexKeyLogin  = "key/index.html"
 )
 
 func newFile(name string, body []byte) file {
 	sum := sha256.Sum256(body)
-	f := file{body: body, etag: `"` + hex.EncodeToString(sum[:8]) + `"`, kind: mime.TypeByExtension(path.Ext(name))}
+	f := file{body: body, etag: `"` + hex.EncodeToString(sum[:8]) + `"`, contentType: mime.TypeByExtension(path.Ext(name))}
 	switch path.Ext(name) { // the MIME types of the machine can differ
 	case ".js":
-		f.kind = "text/javascript; charset=utf-8"
+		f.contentType = "text/javascript; charset=utf-8"
 	case ".css":
-		f.kind = "text/css; charset=utf-8"
+		f.contentType = "text/css; charset=utf-8"
 	case ".html":
-		f.kind = "text/html; charset=utf-8"
+		f.contentType = "text/html; charset=utf-8"
 	case ".svg":
-		f.kind = "image/svg+xml"
+		f.contentType = "image/svg+xml"
 	}
-	f.packed = sync.OnceValue(func() []byte {
-		packed, _ := pack(body) // writing to memory never fails
-		return packed
+	f.gzipped = sync.OnceValue(func() []byte {
+		compressed, _ := compress(body) // writing to memory never fails
+		return compressed
 	})
 	return f
 }
@@ -223,16 +223,16 @@ func (s *Server) serveFile(w http.ResponseWriter, r *http.Request, name string) 
 	h.Set("Cache-Control", "no-cache")
 	h.Set("ETag", f.etag)
 	h.Set("Vary", "Accept-Encoding")
-	h.Set("Content-Type", f.kind)
+	h.Set("Content-Type", f.contentType)
 	if strings.Contains(r.Header.Get("If-None-Match"), f.etag) {
 		w.WriteHeader(http.StatusNotModified)
 		return
 	}
 	body := f.body
-	if takesGzip(r) {
-		if packed := f.packed(); packed != nil {
+	if acceptsGzip(r) {
+		if compressed := f.gzipped(); compressed != nil {
 			h.Set("Content-Encoding", "gzip")
-			body = packed
+			body = compressed
 		}
 	}
 	h.Set("Content-Length", fmt.Sprint(len(body)))
