@@ -70,7 +70,7 @@ func (s *BugReportHandlers) BugReport(
 		err = route.StreamAtLeader(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.BugReport, forward)
 	}
 
-	if unanswered(err) && !route.IsNoLeader(err) {
+	if isUnanswered(err) && !route.IsNoLeader(err) {
 		why, fix := s.whyUnanswered(site, err)
 		return status.Errorf(codes.FailedPrecondition, "%s can't be asked: %s; %s", site, why, fix)
 	}

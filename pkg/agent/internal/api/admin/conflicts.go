@@ -111,7 +111,7 @@ func (s *RecordHandlers) SettleConflict(
 		return nil, err
 	}
 
-	return retryChanged(ctx, s.Env, ref, func() (*adminv1.SettleConflictResponse, error) {
+	return retryWhileChanged(ctx, s.Env, ref, func() (*adminv1.SettleConflictResponse, error) {
 		if err := s.Router.Sync(ctx); err != nil {
 			return nil, err
 		}

@@ -90,7 +90,7 @@ func (s *SiteHandlers) Examine(ctx context.Context, req *adminv1.ExamineRequest)
 			defer cancel()
 			return s.Router.Site(ctx, site).Examine(peers.OnBehalf(ctx, actor), req)
 		})
-	if unanswered(err) && !route.IsNoLeader(err) {
+	if isUnanswered(err) && !route.IsNoLeader(err) {
 		return s.unexaminedResponse(req, err), nil
 	}
 	return resp, err

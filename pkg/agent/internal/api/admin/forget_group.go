@@ -130,7 +130,7 @@ func (s *GroupHandlers) forgetGroup(
 
 // revokeSites revokes all certificates that have been issued to the given sites so far.
 func (s *GroupHandlers) revokeSites(ctx context.Context, sites []identity.ID, actor string) error {
-	if err := s.mayRevoke(ctx); err != nil {
+	if err := s.checkMayRevoke(ctx); err != nil {
 		return err
 	}
 

@@ -40,7 +40,7 @@ func (s *PublishHandlers) followPublish(
 	}
 
 	if req.GetUrgent() {
-		raised, err := s.raise(ctx, rec)
+		raised, err := s.makeUrgent(ctx, rec)
 		if err != nil {
 			return err
 		}

@@ -39,7 +39,7 @@ func (s *RecordHandlers) purge(
 	}
 
 	ctx = s.Tracer.Join(ctx, peers.CallerTrace(ctx))
-	return retryChanged(ctx, s.Env, ref, func() (*adminv1.PurgeResponse, error) {
+	return retryWhileChanged(ctx, s.Env, ref, func() (*adminv1.PurgeResponse, error) {
 		rec, err := s.Overview.RequireRecord(ref)
 		if err != nil && catalog.PinnedDigest(ref.Tag) != "" {
 			// An image can be purged by its digest even if the catalog has no pin for it.
@@ -57,7 +57,7 @@ func (s *RecordHandlers) purge(
 			rec, err = s.Publisher.Purge(ctx, rec, actor)
 		}
 		if errors.Is(err, causes.ErrChanged) {
-			return nil, err // retryChanged makes another attempt.
+			return nil, err // retryWhileChanged makes another attempt.
 		}
 		if err != nil {
 			return nil, s.Explainer.CallerError(ctx, ref, err)

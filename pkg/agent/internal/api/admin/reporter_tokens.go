@@ -26,8 +26,8 @@ import (
 
 // atReportersGroup answers a call at the root of the group that has the tokens: this one, or one below it.
 func atReportersGroup[Req, Res any](
-	ctx context.Context, s *Base, group string, how route.Call, req *Req, call route.Method[Req, Res],
-	here func(ctx context.Context, req *Req, actor string) (*Res, error),
+	ctx context.Context, s *Base, group string, kind route.Call, req *Req, call route.Method[Req, Res],
+	handle func(ctx context.Context, req *Req, actor string) (*Res, error),
 ) (*Res, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
@@ -36,7 +36,7 @@ func atReportersGroup[Req, Res any](
 	if group != "" && group != s.Config.Group {
 		return atGroupBelow(ctx, s, actor, "manage the reporters of", group, req, call, func(*Res) {})
 	}
-	return route.AtLeader(ctx, s.Router, actor, how, req, call, func(ctx context.Context) (*Res, error) { return here(ctx, req, actor) })
+	return route.AtLeader(ctx, s.Router, actor, kind, req, call, func(ctx context.Context) (*Res, error) { return handle(ctx, req, actor) })
 }
 
 func (s *AccessHandlers) createReporterToken(
@@ -51,20 +51,20 @@ func (s *AccessHandlers) createReporterToken(
 	case !s.Node.WaitForLevel(ctx, feature.Clusters):
 		return nil, status.Errorf(codes.FailedPrecondition, "group %s takes no reports yet: upgrade all its agents", group)
 	}
-	asked := req.GetReporter()
-	t := &catalogv1.ReporterToken{
-		Name:      asked.GetName(),
-		Key:       asked.GetKey(),
-		AgentSeed: asked.GetAgentSeed(),
+	requested := req.GetReporter()
+	token := &catalogv1.ReporterToken{
+		Name:      requested.GetName(),
+		Key:       requested.GetKey(),
+		AgentSeed: requested.GetAgentSeed(),
 		CreatedBy: actor,
 		CreatedAt: timestamppb.New(s.Env.Now()),
 	}
-	if err := s.setReporterToken(ctx, &catalogv1.SetReporterToken{Token: t}, actor); err != nil {
+	if err := s.setReporterToken(ctx, &catalogv1.SetReporterToken{Token: token}, actor); err != nil {
 		return nil, err
 	}
-	s.Events.Normal("TokenCreated", "", s.describeReporterToken(t, actor))
+	s.Events.Normal("TokenCreated", "", s.describeReporterToken(token, actor))
 
-	resp := &adminv1.CreateTokenResponse{Token: &catalogv1.JoinToken{Key: t.Key, Group: group}}
+	resp := &adminv1.CreateTokenResponse{Token: &catalogv1.JoinToken{Key: token.Key, Group: group}}
 	for _, m := range s.Node.Catalog().Members() {
 		if addr := m.GetFabricAddress(); addr != "" {
 			resp.Addresses = append(resp.Addresses, addr)

@@ -29,7 +29,7 @@ func (s *AccessHandlers) Revoke(ctx context.Context, req *adminv1.RevokeRequest)
 func (s *AccessHandlers) revoke(
 	ctx context.Context, req *adminv1.RevokeRequest, actor string,
 ) (*adminv1.RevokeResponse, error) {
-	id, err := s.owner(req)
+	id, err := s.certificateOwner(req)
 	if err != nil {
 		return nil, err
 	}
@@ -37,7 +37,7 @@ func (s *AccessHandlers) revoke(
 		return nil, status.Errorf(codes.FailedPrecondition, "%s leads headquarters, and all sites would refuse it; let another "+
 			"member lead first, with 'fanoutctl member lead'", id.Site)
 	}
-	if err := s.mayRevoke(ctx); err != nil {
+	if err := s.checkMayRevoke(ctx); err != nil {
 		return nil, err
 	}
 	before := s.Node.Catalog()
@@ -66,17 +66,17 @@ func (s *AccessHandlers) revoke(
 	return resp, nil
 }
 
-// mayRevoke returns an error if a revocation would make the caller an admin. It changes the table, and one with only
+// checkMayRevoke returns an error if a revocation would make the caller an admin. It changes the table, and one with only
 // grants is administered by the person who last changed it.
-func (s *Base) mayRevoke(ctx context.Context) error {
+func (s *Base) checkMayRevoke(ctx context.Context) error {
 	if faults.GrantsOnly(s.Node.Catalog().Access()) == nil {
 		return nil
 	}
 	return guard.Allow(ctx, access.Action{Verb: access.Administer, Group: s.Config.Group})
 }
 
-// owner returns whose certificates a request is about.
-func (s *AccessHandlers) owner(req *adminv1.RevokeRequest) (identity.ID, error) {
+// certificateOwner returns whose certificates a request is about.
+func (s *AccessHandlers) certificateOwner(req *adminv1.RevokeRequest) (identity.ID, error) {
 	id := identity.ID{Group: req.GetGroup(), Site: req.GetSite()}
 	if strings.HasPrefix(req.GetUser(), access.OIDC) {
 		return id, status.Errorf(codes.InvalidArgument, "%s logs in and has no certificate; remove their roles with "+

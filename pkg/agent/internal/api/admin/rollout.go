@@ -53,7 +53,7 @@ func changeStatus(err error) error {
 
 // asStatus is changeStatus for an error that may be a status already.
 func asStatus(err error) error {
-	if _, is := status.FromError(err); is {
+	if _, isStatus := status.FromError(err); isStatus {
 		return err
 	}
 	return changeStatus(err)
@@ -69,11 +69,11 @@ func (s *RolloutHandlers) Rollouts(
 		return err
 	}
 	if req.GetRegional() && req.GetId() == "" && !s.Config.Headquarters() {
-		list := s.Overview.RegionalRollouts()
+		listRegional := s.Overview.RegionalRollouts()
 		return route.WatchAtLeader(s.Router, actor, route.ReadStatus, req, req.GetWatch(), stream,
 			adminv1.AdminServiceClient.Rollouts,
 			func(string) error {
-				return stream.Send(&adminv1.RolloutsResponse{AsOf: timestamppb.New(s.Env.Now()), Regional: list()})
+				return stream.Send(&adminv1.RolloutsResponse{AsOf: timestamppb.New(s.Env.Now()), Regional: listRegional()})
 			})
 	}
 	if err := s.requireHeadquarters("ask for rollouts"); err != nil {
@@ -90,7 +90,7 @@ func (s *RolloutHandlers) Rollouts(
 					return status.Error(codes.Internal, wording.Error(err))
 				}
 				if r == nil {
-					return noRollout(req.GetId())
+					return rolloutNotFound(req.GetId())
 				}
 				r = rollout.WithKept(s.Node.Catalog(), r)
 				return stream.Send(&adminv1.RolloutsResponse{
@@ -105,7 +105,7 @@ func (s *RolloutHandlers) Rollouts(
 		})
 }
 
-func noRollout(id string) error {
+func rolloutNotFound(id string) error {
 	return status.Errorf(codes.NotFound, "no rollout %q is kept; 'fanoutctl rollout list --all' lists those that are", id)
 }
 
@@ -127,29 +127,29 @@ func (s *RolloutHandlers) SteerRollout(
 func (s *RolloutHandlers) steerRollout(
 	ctx context.Context, req *adminv1.SteerRolloutRequest, actor string,
 ) (*adminv1.SteerRolloutResponse, error) {
-	r := s.Node.Catalog().Rollout(req.GetId())
-	if r == nil {
+	current := s.Node.Catalog().Rollout(req.GetId())
+	if current == nil {
 		return s.steerArchived(req)
 	}
 	if req.GetVerb() == catalog.SteerContinue && s.Node.Catalog().Level() < feature.FlexibleRollouts {
 		return nil, promotion.UpgradeRequired("continue past a check, a window or failures")
 	}
 	if req.GetVerb() == catalog.SteerApprove || req.GetVerb() == catalog.SteerContinue {
-		if err := guard.AllowApproval(ctx, r); err != nil {
+		if err := guard.AllowApproval(ctx, current); err != nil {
 			return nil, err
 		}
 	}
 	if req.GetVerb() == catalog.SteerRollback && req.GetPast() == catalog.PastFreezes {
-		if err := s.mayPassFreezes(ctx, r); err != nil {
+		if err := s.checkMayPassFreezes(ctx, current); err != nil {
 			return nil, err
 		}
 	}
-	if req.GetVerb() == catalog.SteerRollback && catalog.UndoneOf(r) == nil {
-		if err := s.checkNoLostRelease(r); err != nil {
+	if req.GetVerb() == catalog.SteerRollback && catalog.UndoneOf(current) == nil {
+		if err := s.checkNoLostRelease(current); err != nil {
 			return nil, err
 		}
 	}
-	verb, err := s.verbAfterLostApproval(ctx, r, req.GetVerb())
+	verb, err := s.verbAfterLostApproval(ctx, current, req.GetVerb())
 	if err != nil {
 		return nil, err
 	}
@@ -195,7 +195,7 @@ func (s *RolloutHandlers) steerArchived(req *adminv1.SteerRolloutRequest) (*admi
 	case err != nil:
 		return nil, status.Error(codes.Internal, wording.Error(err))
 	case r == nil:
-		return nil, noRollout(req.GetId())
+		return nil, rolloutNotFound(req.GetId())
 	case back && r.GetPhase() == catalog.RolloutRolledBack, req.GetVerb() == catalog.SteerAbort && r.GetPhase() == catalog.RolloutAborted:
 		return &adminv1.SteerRolloutResponse{Rollout: r, Unchanged: fmt.Sprintf("rollout %s is %s", r.GetId(), r.GetPhase())}, nil
 	case back:
@@ -204,9 +204,9 @@ func (s *RolloutHandlers) steerArchived(req *adminv1.SteerRolloutRequest) (*admi
 	return nil, status.Errorf(codes.FailedPrecondition, "rollout %s has ended: it is %s", r.GetId(), r.GetPhase())
 }
 
-// mayPassFreezes returns an error unless the caller could thaw every group of a rollout, and the groups above them.
+// checkMayPassFreezes returns an error unless the caller could thaw every group of a rollout, and the groups above them.
 // A freeze of any of these could stop the rollback.
-func (s *RolloutHandlers) mayPassFreezes(ctx context.Context, r *catalogv1.Rollout) error {
+func (s *RolloutHandlers) checkMayPassFreezes(ctx context.Context, r *catalogv1.Rollout) error {
 	if s.Node.Catalog().Level() < feature.FreezeExceptions {
 		return promotion.UpgradeRequired("take back groups that are frozen")
 	}

@@ -46,7 +46,7 @@ func (s *SettingsHandlers) applySettings(
 		run = s.prepare
 	}
 	var resp *adminv1.ApplySettingsResponse
-	c, err := run(ctx, actor, func(snap *catalog.Snapshot) (*adminv1.CheckSettingsRequest, error) {
+	change, err := run(ctx, actor, func(snap *catalog.Snapshot) (*adminv1.CheckSettingsRequest, error) {
 		merged, err := settings.Merge(settings.Stored(snap), req)
 		if err != nil {
 			return nil, err
@@ -58,13 +58,13 @@ func (s *SettingsHandlers) applySettings(
 		return nil, err
 	}
 	if !req.GetDryRun() {
-		if err := s.confirm(ctx, req); err != nil {
+		if err := s.confirmAfterRestore(ctx, req); err != nil {
 			return nil, changeStatus(err)
 		}
 	}
-	resp.Warnings = c.warnings
-	resp.RemovedProtections = c.removed
-	resp.Effects = c.effects
+	resp.Warnings = change.warnings
+	resp.RemovedProtections = change.removedProtections
+	resp.Effects = change.effects
 	return resp, nil
 }
 
@@ -74,7 +74,7 @@ func (s *SettingsHandlers) CheckSettings(
 ) (*adminv1.CheckSettingsResponse, error) {
 	return atHeadquarters(ctx, s.Base, "apply settings", route.ChangeCatalog, req, adminv1.AdminServiceClient.CheckSettings,
 		func(ctx context.Context, req *adminv1.CheckSettingsRequest, actor string) (*adminv1.CheckSettingsResponse, error) {
-			c, err := s.prepare(ctx, actor, always(req))
+			c, err := s.prepare(ctx, actor, fixedEdit(req))
 			if err != nil {
 				return nil, err
 			}
@@ -88,14 +88,14 @@ func (s *SettingsHandlers) SetBudgets(
 ) (*adminv1.SetBudgetsResponse, error) {
 	return atHeadquarters(ctx, s.Base, "set budgets", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetBudgets,
 		func(ctx context.Context, req *adminv1.SetBudgetsRequest, actor string) (*adminv1.SetBudgetsResponse, error) {
-			c, err := s.commit(ctx, actor, always(&adminv1.CheckSettingsRequest{Budgets: req}))
+			c, err := s.commit(ctx, actor, fixedEdit(&adminv1.CheckSettingsRequest{Budgets: req}))
 			if err != nil {
 				return nil, err
 			}
 			return &adminv1.SetBudgetsResponse{
 				Budgets:            c.draft.Result().Budgets(),
 				Warnings:           c.warnings,
-				RemovedProtections: c.removed,
+				RemovedProtections: c.removedProtections,
 			}, nil
 		})
 }
@@ -106,14 +106,14 @@ func (s *SettingsHandlers) SetPolicies(
 ) (*adminv1.SetPoliciesResponse, error) {
 	return atHeadquarters(ctx, s.Base, "set policies", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetPolicies,
 		func(ctx context.Context, req *adminv1.SetPoliciesRequest, actor string) (*adminv1.SetPoliciesResponse, error) {
-			c, err := s.commit(ctx, actor, always(&adminv1.CheckSettingsRequest{Policies: req}))
+			c, err := s.commit(ctx, actor, fixedEdit(&adminv1.CheckSettingsRequest{Policies: req}))
 			if err != nil {
 				return nil, err
 			}
 			return &adminv1.SetPoliciesResponse{
 				Policies:           c.draft.Result().Policies(),
 				Warnings:           c.warnings,
-				RemovedProtections: c.removed,
+				RemovedProtections: c.removedProtections,
 			}, nil
 		})
 }
@@ -124,7 +124,7 @@ func (s *SettingsHandlers) SetPlan(
 ) (*adminv1.SetPlanResponse, error) {
 	return atHeadquarters(ctx, s.Base, "store plans", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetPlan,
 		func(ctx context.Context, req *adminv1.SetPlanRequest, actor string) (*adminv1.SetPlanResponse, error) {
-			c, err := s.commit(ctx, actor, always(&adminv1.CheckSettingsRequest{Plans: []*adminv1.SetPlanRequest{req}}))
+			c, err := s.commit(ctx, actor, fixedEdit(&adminv1.CheckSettingsRequest{Plans: []*adminv1.SetPlanRequest{req}}))
 			if err != nil {
 				return nil, err
 			}
@@ -132,7 +132,7 @@ func (s *SettingsHandlers) SetPlan(
 				Plans:              s.Node.Catalog().Plans(),
 				Unchanged:          len(req.GetFile()) > 0 && len(c.draft.Changes()) == 0,
 				Warnings:           c.warnings,
-				RemovedProtections: c.removed,
+				RemovedProtections: c.removedProtections,
 			}, nil
 		})
 }
@@ -143,11 +143,11 @@ func (s *SettingsHandlers) SetGroupConfigs(
 ) (*adminv1.SetGroupConfigsResponse, error) {
 	return atHeadquarters(ctx, s.Base, "apply the settings of groups", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetGroupConfigs,
 		func(ctx context.Context, req *adminv1.SetGroupConfigsRequest, actor string) (*adminv1.SetGroupConfigsResponse, error) {
-			c, err := s.commit(ctx, actor, always(&adminv1.CheckSettingsRequest{Groups: req}))
+			c, err := s.commit(ctx, actor, fixedEdit(&adminv1.CheckSettingsRequest{Groups: req}))
 			if err != nil {
 				return nil, err
 			}
-			return &adminv1.SetGroupConfigsResponse{RemovedProtections: c.removed}, nil
+			return &adminv1.SetGroupConfigsResponse{RemovedProtections: c.removedProtections}, nil
 		})
 }
 
@@ -157,14 +157,14 @@ func (s *SettingsHandlers) SetAccess(
 ) (*adminv1.SetAccessResponse, error) {
 	return atHeadquarters(ctx, s.Base, "decide who may do what", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetAccess,
 		func(ctx context.Context, req *adminv1.SetAccessRequest, actor string) (*adminv1.SetAccessResponse, error) {
-			c, err := s.commit(ctx, actor, always(&adminv1.CheckSettingsRequest{Access: req}))
+			c, err := s.commit(ctx, actor, fixedEdit(&adminv1.CheckSettingsRequest{Access: req}))
 			if err != nil {
 				return nil, err
 			}
 			return &adminv1.SetAccessResponse{
 				Access:             pull.Without(s.Node.Catalog().Access()),
 				Warnings:           c.warnings,
-				RemovedProtections: c.removed,
+				RemovedProtections: c.removedProtections,
 			}, nil
 		})
 }

@@ -32,25 +32,25 @@ func (s *SettingsHandlers) commit(ctx context.Context, actor string, edit settin
 		if err := guard.Allow(ctx, access.Action{Verb: access.Administer}); err != nil {
 			return nil, err
 		}
-		c, err := s.prepare(ctx, actor, edit)
+		change, err := s.prepare(ctx, actor, edit)
 		if err != nil {
 			return nil, err
 		}
-		_, err = s.Node.ChangeOrReason(ctx, actor, c.draft.Proposal()...)
+		_, err = s.Node.ChangeOrReason(ctx, actor, change.draft.Proposal()...)
 		if errors.Is(err, catalog.ErrConflict) && wait.Sleep(ctx, reconciler.ChangedWait(s.Env, tries)) {
 			continue
 		}
 		if err != nil {
 			return nil, changeStatus(err)
 		}
-		s.announce(c.draft, actor)
-		return c, nil
+		s.recordEvents(change.draft, actor)
+		return change, nil
 	}
 }
 
-// confirm makes the applied documents replace those that groups have kept since a restore, even if they have not changed
+// confirmAfterRestore makes the applied documents replace those that groups have kept since a restore, even if they have not changed
 // at headquarters. If it fails, the groups keep theirs until the call is repeated.
-func (s *SettingsHandlers) confirm(ctx context.Context, req *adminv1.ApplySettingsRequest) error {
+func (s *SettingsHandlers) confirmAfterRestore(ctx context.Context, req *adminv1.ApplySettingsRequest) error {
 	for tries := 0; ; tries++ {
 		before := s.Node.Catalog().Access()
 		next := proto.CloneOf(before)
@@ -74,8 +74,8 @@ func (s *SettingsHandlers) confirm(ctx context.Context, req *adminv1.ApplySettin
 	}
 }
 
-// announce records an event for each change of a draft that was committed.
-func (s *SettingsHandlers) announce(draft *catalog.SettingsDraft, actor string) {
+// recordEvents records an event for each change of a draft that was committed.
+func (s *SettingsHandlers) recordEvents(draft *catalog.SettingsDraft, actor string) {
 	after := draft.Result()
 	for _, change := range draft.Changes() {
 		switch k := change.GetKind().(type) {

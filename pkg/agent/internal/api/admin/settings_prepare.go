@@ -31,18 +31,18 @@ import (
 // settingsEdit returns what a call wants of each kind of settings, given the current ones.
 type settingsEdit func(*catalog.Snapshot) (*adminv1.CheckSettingsRequest, error)
 
-// always returns an edit that does not depend on the current settings.
-func always(req *adminv1.CheckSettingsRequest) settingsEdit {
+// fixedEdit returns an edit that does not depend on the current settings.
+func fixedEdit(req *adminv1.CheckSettingsRequest) settingsEdit {
 	return func(*catalog.Snapshot) (*adminv1.CheckSettingsRequest, error) { return req, nil }
 }
 
 // settingsChange is a change of settings with its warnings and its effects on the registries.
 type settingsChange struct {
-	before   *catalog.Snapshot
-	draft    *catalog.SettingsDraft
-	warnings []string
-	removed  []string // the warnings about removed protections
-	effects  []*adminv1.GroupEffect
+	before             *catalog.Snapshot
+	draft              *catalog.SettingsDraft
+	warnings           []string
+	removedProtections []string // the warnings about removed protections
+	effects            []*adminv1.GroupEffect
 }
 
 func (c *settingsChange) warn(warnings ...string) { c.warnings = append(c.warnings, warnings...) }
@@ -54,37 +54,37 @@ func (s *SettingsHandlers) prepare(ctx context.Context, actor string, edit setti
 	if err != nil {
 		return nil, err
 	}
-	if level, what := levelFor(req); snap.Level() < level {
+	if level, what := requiredLevel(req); snap.Level() < level {
 		if !s.Node.WaitForLevel(ctx, level) {
 			return nil, status.Errorf(codes.FailedPrecondition, "%s can't be stored yet: upgrade all members of %s first",
 				what, s.Config.Group)
 		}
 		return s.prepare(ctx, actor, edit)
 	}
-	c := &settingsChange{before: snap, draft: snap.DraftSettings(actor)}
+	change := &settingsChange{before: snap, draft: snap.DraftSettings(actor)}
 	// Budgets and plans select groups by their labels, so they are checked with the new Group documents.
 	var groups *catalogv1.GroupConfigs
 	if req.GetGroups() != nil {
 		groups = cmp.Or(req.GetGroups().GetConfigs(), &catalogv1.GroupConfigs{})
 	}
 	for _, step := range []func() error{
-		func() error { return s.draftGroups(c, groups) },
-		func() error { return s.draftProjects(ctx, c, groups) },
-		func() error { return s.draftBudgets(c, req.GetBudgets(), groups) },
-		func() error { return s.draftPolicies(c, req.GetPolicies()) },
-		func() error { return s.draftPlans(c, req.GetPlans(), groups) },
-		func() error { return s.draftAccess(ctx, c, req.GetAccess(), actor) },
+		func() error { return s.draftGroups(change, groups) },
+		func() error { return s.draftProjects(ctx, change, groups) },
+		func() error { return s.draftBudgets(change, req.GetBudgets(), groups) },
+		func() error { return s.draftPolicies(change, req.GetPolicies()) },
+		func() error { return s.draftPlans(change, req.GetPlans(), groups) },
+		func() error { return s.draftAccess(ctx, change, req.GetAccess(), actor) },
 	} {
 		if err := step(); err != nil {
 			return nil, asStatus(err)
 		}
 	}
 	if groups != nil {
-		s.previewGroupConfigs(ctx, c, groups)
-		c.warn(rollout.LabelWarnings(snap, s.Config.Group, groups)...)
+		s.previewGroupConfigs(ctx, change, groups)
+		change.warn(rollout.LabelWarnings(snap, s.Config.Group, groups)...)
 	}
-	s.warnOfRemovedProtections(c)
-	return c, nil
+	s.warnOfRemovedProtections(change)
+	return change, nil
 }
 
 // warnOfRemovedProtections adds a warning for each protection that a change removes.
@@ -92,12 +92,12 @@ func (s *SettingsHandlers) warnOfRemovedProtections(c *settingsChange) {
 	before, after := c.before, c.draft.Result()
 	headquarters := &catalogv1.Group{Path: s.Config.Group, Own: groupconfig.Own(before.Settings())}
 	groups := slices.AppendSeq([]*catalogv1.Group{headquarters}, before.Groups())
-	c.removed = settings.RemovedProtections(settings.Stored(before), settings.Stored(after), groups)
-	c.warn(c.removed...)
+	c.removedProtections = settings.RemovedProtections(settings.Stored(before), settings.Stored(after), groups)
+	c.warn(c.removedProtections...)
 }
 
-// levelFor returns the highest feature level that some requests need, and what needs it.
-func levelFor(req *adminv1.CheckSettingsRequest) (level uint32, what string) {
+// requiredLevel returns the highest feature level that some requests need, and what needs it.
+func requiredLevel(req *adminv1.CheckSettingsRequest) (level uint32, neededFor string) {
 	switch {
 	case pull.AnyCloses(req.GetGroups().GetConfigs()):
 		return feature.PullAccounts, "settings that require a login for pulls"
@@ -113,15 +113,15 @@ func levelFor(req *adminv1.CheckSettingsRequest) (level uint32, what string) {
 	return feature.FirstRelease, ""
 }
 
-func (s *SettingsHandlers) draftGroups(c *settingsChange, all *catalogv1.GroupConfigs) error {
-	if all == nil {
+func (s *SettingsHandlers) draftGroups(c *settingsChange, groups *catalogv1.GroupConfigs) error {
+	if groups == nil {
 		return nil
 	}
-	change, err := catalog.GroupConfigsChange(all)
+	change, err := catalog.GroupConfigsChange(groups)
 	if err != nil {
 		return status.Error(codes.InvalidArgument, err.Error())
 	}
-	for _, doc := range all.GetConfigs() {
+	for _, doc := range groups.GetConfigs() {
 		for _, p := range doc.GetGroups() {
 			if err := pattern.Groups(s.Config.Group).Check(p); err != nil {
 				return status.Errorf(codes.InvalidArgument, "Group %s: groups: %v", doc.GetName(), err)
@@ -160,11 +160,11 @@ func (s *SettingsHandlers) draftProjects(ctx context.Context, c *settingsChange,
 
 // awaitProjects reports whether the projects of headquarters' Harbor are known. It waits for an agent that has just started.
 func (s *SettingsHandlers) awaitProjects(ctx context.Context) bool {
-	const longest, poll = 5 * time.Second, 200 * time.Millisecond
-	ctx, cancel := context.WithTimeout(ctx, longest)
+	const timeout, pollInterval = 5 * time.Second, 200 * time.Millisecond
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for projects.AwaitsHarbor(s.Config.Group, s.Node.Health().Sites) {
-		if !wait.Sleep(ctx, poll) {
+		if !wait.Sleep(ctx, pollInterval) {
 			return false
 		}
 	}
@@ -175,19 +175,19 @@ func (s *SettingsHandlers) draftBudgets(c *settingsChange, req *adminv1.SetBudge
 	if req == nil {
 		return nil
 	}
-	all, err := budgets.Merge(c.before.Budgets(), req)
+	merged, err := budgets.Merge(c.before.Budgets(), req)
 	if err != nil {
 		return err
 	}
 	// The draft comes first, since it refuses too many budgets before each is compared with all others.
-	set := &catalogv1.SetBudgets{Budgets: all}
+	set := &catalogv1.SetBudgets{Budgets: merged}
 	if err := c.draft.Add(&catalogv1.Change{Kind: &catalogv1.Change_SetBudgets{SetBudgets: set}}); err != nil {
 		return err
 	}
-	if err := budgets.Check(all, req.GetBudgets(), s.Config.Group); err != nil {
+	if err := budgets.Check(merged, req.GetBudgets(), s.Config.Group); err != nil {
 		return status.Error(codes.InvalidArgument, err.Error())
 	}
-	c.warn(s.Commands.Warnings(all, groups)...)
+	c.warn(s.Commands.Warnings(merged, groups)...)
 	return nil
 }
 
@@ -229,36 +229,36 @@ func (s *SettingsHandlers) draftAccess(ctx context.Context, c *settingsChange, r
 	if req == nil {
 		return nil
 	}
-	now := c.draft.Result().Access()
+	current := c.draft.Result().Access()
 	next := req.GetAccess()
 	if found := faults.Patterns(next, s.Config.Group); len(found) > 0 {
 		return status.Error(codes.InvalidArgument, faults.Join(found))
 	}
 	if !req.GetForce() {
-		if err := s.checkRoles(ctx, now, next, actor); err != nil {
+		if err := s.checkRoles(ctx, current, next, actor); err != nil {
 			return err
 		}
 	}
-	for _, change := range catalog.AccessChanges(now, next) {
+	for _, change := range catalog.AccessChanges(current, next) {
 		if err := c.draft.Add(change); err != nil {
 			return err
 		}
 	}
 	c.warn(faults.FabricOf(c.draft.Result(), s.Config.Group).Access()...)
-	c.warn(settings.LostRoles(now, next)...)
+	c.warn(settings.LostRoles(current, next)...)
 	return nil
 }
 
 // checkRoles refuses a table that drops all roles by mistake, or that would lock its author out.
-func (s *SettingsHandlers) checkRoles(ctx context.Context, now, next *catalogv1.Access, actor string) error {
-	if faults.GrantsOnly(next) != nil && !access.Open(now) {
+func (s *SettingsHandlers) checkRoles(ctx context.Context, current, next *catalogv1.Access, actor string) error {
+	if faults.GrantsOnly(next) != nil && !access.Open(current) {
 		return status.Errorf(codes.FailedPrecondition, "the file has grants but no bindings, and it replaces the whole "+
 			"table, so everybody with a user certificate would have every role; add the %s that "+
-			"'fanoutctl get access -o yaml' shows, or use --force", phrase.Count(len(now.GetBindings()), "binding"))
+			"'fanoutctl get access -o yaml' shows, or use --force", phrase.Count(len(current.GetBindings()), "binding"))
 	}
 	isAdmin := guard.Allow(ctx, access.Action{Verb: access.Administer}) == nil
 	if !isAdmin { // this is a viewer's dry run, and some admin will apply the change
-		return s.checkAnAdminStays(now, next)
+		return s.checkAnAdminStays(current, next)
 	}
 	person := access.Person{Name: actor}
 	if c, ok := guard.From(ctx); ok {
@@ -273,10 +273,10 @@ func (s *SettingsHandlers) checkRoles(ctx context.Context, now, next *catalogv1.
 
 // checkAnAdminStays refuses a table that would lock out whichever admin applies it. The members of teams are not known
 // here, so it assumes that everybody is in all teams.
-func (s *SettingsHandlers) checkAnAdminStays(now, next *catalogv1.Access) error {
+func (s *SettingsHandlers) checkAnAdminStays(current, next *catalogv1.Access) error {
 	names := []string{access.Everybody}
 	teams := []string{}
-	for _, b := range slices.Concat(now.GetBindings(), next.GetBindings()) {
+	for _, b := range slices.Concat(current.GetBindings(), next.GetBindings()) {
 		names = append(names, b.GetUsers()...)
 		teams = append(teams, b.GetTeams()...)
 	}
@@ -284,7 +284,7 @@ func (s *SettingsHandlers) checkAnAdminStays(now, next *catalogv1.Access) error 
 	hasAdmin := false
 	for _, name := range names {
 		person := access.Person{Name: name, Teams: teams}
-		if access.Check(now, person, administer) != nil {
+		if access.Check(current, person, administer) != nil {
 			continue
 		}
 		if access.Check(next, person, administer) == nil {

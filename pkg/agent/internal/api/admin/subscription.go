@@ -23,9 +23,9 @@ import (
 
 // atSubscriber answers a call at the root of a group below headquarters. An empty group is this agent's own.
 func atSubscriber[Req, Res any](
-	ctx context.Context, s *Base, group string, how route.Call, req *Req,
+	ctx context.Context, s *Base, group string, kind route.Call, req *Req,
 	call route.Method[Req, Res],
-	here func(ctx context.Context, req *Req, actor string) (*Res, error),
+	handle func(ctx context.Context, req *Req, actor string) (*Res, error),
 ) (*Res, error) {
 	actor, err := s.actor(ctx)
 	switch group = strings.TrimRight(group, "/"); {
@@ -37,16 +37,16 @@ func atSubscriber[Req, Res any](
 		return nil, status.Errorf(codes.InvalidArgument, "%s is headquarters, and keeps all tags; name a group below it, "+
 			"or leave out --group", group)
 	}
-	return route.AtLeader(ctx, s.Router, actor, how, req, call,
-		func(ctx context.Context) (*Res, error) { return here(ctx, req, actor) })
+	return route.AtLeader(ctx, s.Router, actor, kind, req, call,
+		func(ctx context.Context) (*Res, error) { return handle(ctx, req, actor) })
 }
 
 // waitingSubscriptions returns the waiting changes of this group and, as far as they have reported them, of those below.
-func (s *CatalogHandlers) waitingSubscriptions() (out []*adminv1.WaitingSubscription) {
-	add := func(group string, t *treev1.Trouble) {
-		if causes.Exact(t) == cause.Subscription &&
-			!slices.ContainsFunc(out, func(w *adminv1.WaitingSubscription) bool { return w.GetGroup() == group }) {
-			out = append(out, &adminv1.WaitingSubscription{Group: group, Summary: t.GetSummary(), Mend: t.GetMend()})
+func (s *CatalogHandlers) waitingSubscriptions() (waiting []*adminv1.WaitingSubscription) {
+	add := func(group string, condition *treev1.Trouble) {
+		if causes.Exact(condition) == cause.Subscription &&
+			!slices.ContainsFunc(waiting, func(w *adminv1.WaitingSubscription) bool { return w.GetGroup() == group }) {
+			waiting = append(waiting, &adminv1.WaitingSubscription{Group: group, Summary: condition.GetSummary(), Mend: condition.GetMend()})
 		}
 	}
 	add(s.Config.Group, causes.SubscriptionWaits(s.Desired.SubscriptionLoss()))
@@ -55,7 +55,7 @@ func (s *CatalogHandlers) waitingSubscriptions() (out []*adminv1.WaitingSubscrip
 			add(h.GetGroup(), problem.Condition(h, cause.Subscription))
 		}
 	}
-	return out
+	return waiting
 }
 
 // subscriptionDeletions lists the tags that the waiting change would remove.
@@ -63,9 +63,9 @@ func (s *CatalogHandlers) subscriptionDeletions(
 	_ context.Context, req *adminv1.DeletionsRequest, _ string,
 ) (*adminv1.DeletionsResponse, error) {
 	group, snap := s.Config.Group, s.Node.Catalog()
-	waits := s.Desired.HoldsSubscription(snap) // first, since it renews what waitingSubscriptions reads
+	isWaiting := s.Desired.HoldsSubscription(snap) // first, since it renews what waitingSubscriptions reads
 	resp := &adminv1.DeletionsResponse{Group: group, Subscriptions: s.waitingSubscriptions()}
-	if !waits {
+	if !isWaiting {
 		return resp, nil
 	}
 	var last catalog.Ref

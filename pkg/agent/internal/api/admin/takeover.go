@@ -25,7 +25,7 @@ func (s *CatalogHandlers) TakeOver(ctx context.Context, req *adminv1.TakeOverReq
 // takeOver lets sites in shadow mode change what a replication rule of Harbor filled before, or takes that back. It can
 // be repeated, and a repetition replaces what the rule had before.
 func (s *CatalogHandlers) takeOver(ctx context.Context, req *adminv1.TakeOverRequest, actor string) error {
-	var next []catalog.Takeover
+	var wanted []catalog.Takeover
 	if !req.GetUndo() {
 		if len(req.GetRepositories()) == 0 {
 			return catalog.Takeover{Rule: req.GetRule(), Sites: req.GetSites()}.Validate()
@@ -35,29 +35,29 @@ func (s *CatalogHandlers) takeOver(ctx context.Context, req *adminv1.TakeOverReq
 			if err := t.Validate(); err != nil {
 				return err
 			}
-			next = append(next, t)
+			wanted = append(wanted, t)
 		}
 	}
-	has := func(list []catalog.Takeover, id string) bool {
+	contains := func(list []catalog.Takeover, id string) bool {
 		return slices.ContainsFunc(list, func(t catalog.Takeover) bool { return t.ID() == id })
 	}
 	current := catalog.Takeovers(s.Node.Catalog().Access())
-	change := func(t catalog.Takeover, undo bool) error {
+	propose := func(t catalog.Takeover, undo bool) error {
 		return s.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{SetRevocation: &catalogv1.SetRevocation{
 			Revocation: &catalogv1.Revocation{Id: t.ID()},
 			Undo:       undo,
 		}}})
 	}
-	for _, t := range next {
-		if !has(current, t.ID()) {
-			if err := change(t, false); err != nil {
+	for _, t := range wanted {
+		if !contains(current, t.ID()) {
+			if err := propose(t, false); err != nil {
 				return err
 			}
 		}
 	}
 	for _, t := range current {
-		if t.Rule == req.GetRule() && !has(next, t.ID()) {
-			if err := change(t, true); err != nil {
+		if t.Rule == req.GetRule() && !contains(wanted, t.ID()) {
+			if err := propose(t, true); err != nil {
 				return err
 			}
 		}

@@ -26,8 +26,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// tokenValid is how long a token can be used if nothing else is asked for.
-const tokenValid = 24 * time.Hour
+// defaultTokenLifetime is how long a token can be used if nothing else is asked for.
+const defaultTokenLifetime = 24 * time.Hour
 
 // CreateToken implements adminv1.AdminServiceServer.
 func (s *AccessHandlers) CreateToken(
@@ -55,49 +55,49 @@ func (s *AccessHandlers) createToken(
 		return nil, status.Error(codes.FailedPrecondition, "no agent of headquarters has an authority: set authority.dir in the "+
 			"configuration of one, to the directory of 'fanoutctl ca init'")
 	}
-	valid := tokenValid
+	lifetime := defaultTokenLifetime
 	if req.GetValid() != nil {
-		valid = req.GetValid().AsDuration()
+		lifetime = req.GetValid().AsDuration()
 	}
-	if valid <= 0 || valid > issuer.MaxTokenValid {
+	if lifetime <= 0 || lifetime > issuer.MaxTokenValid {
 		return nil, status.Errorf(codes.InvalidArgument, "a token can be valid for %s at most, not for %s",
-			issuer.MaxTokenValid, valid)
+			issuer.MaxTokenValid, lifetime)
 	}
 	if req.GetStandby() {
 		s.Node.WaitForLevel(ctx, feature.Recovery)
 	}
-	t, err := s.Issuer.NewToken(req)
+	token, err := s.Issuer.NewToken(req)
 	if err != nil {
 		return nil, err
 	}
 	resp := &adminv1.CreateTokenResponse{
-		Token:       t,
+		Token:       token,
 		Authorities: s.Issuer.AuthoritySums(ctx),
-		Addresses:   s.awaitAddressesAbove(ctx, t.GetGroup()),
+		Addresses:   s.awaitAddressesAbove(ctx, token.GetGroup()),
 	}
 	if len(resp.GetAddresses()) == 0 {
 		return nil, status.Errorf(codes.FailedPrecondition, "no agent of %s is known, which the new site would ask; let one join first",
 			grouppath.Parent(req.GetGroup()))
 	}
-	t.Key = req.GetKey()
-	t.CreatedBy = actor
-	t.EndsAt = timestamppb.New(s.Env.Now().Add(valid))
+	token.Key = req.GetKey()
+	token.CreatedBy = actor
+	token.EndsAt = timestamppb.New(s.Env.Now().Add(lifetime))
 	table := s.Node.Catalog().Access()
-	issuer.Stamp(ctx, table, t, s.Env.Now())
-	if why := issuer.VoidReason(table, t); why != "" { // the member that forwarded the call did not know yet
+	issuer.Stamp(ctx, table, token, s.Env.Now())
+	if why := issuer.VoidReason(table, token); why != "" { // the member that forwarded the call did not know yet
 		return nil, status.Error(codes.PermissionDenied, "the token would not be valid: "+why)
 	}
 	s.Node.WaitForLevel(ctx, feature.Access)
 	if err := s.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_AddToken{
-		AddToken: &catalogv1.AddToken{Token: t}}}); err != nil && !errors.Is(err, catalog.ErrUnchanged) {
+		AddToken: &catalogv1.AddToken{Token: token}}}); err != nil && !errors.Is(err, catalog.ErrUnchanged) {
 		return nil, changeStatus(err)
 	}
-	s.Events.Normal("TokenCreated", "", fmt.Sprintf("%s may join %s, by %s", t.GetSite(), t.GetGroup(), actor))
-	if t.GetStandby() {
-		resp.Warnings = []string{t.GetSite() + " gets the keys of headquarters: its certificate authority and its signing key. " +
+	s.Events.Normal("TokenCreated", "", fmt.Sprintf("%s may join %s, by %s", token.GetSite(), token.GetGroup(), actor))
+	if token.GetStandby() {
+		resp.Warnings = []string{token.GetSite() + " gets the keys of headquarters: its certificate authority and its signing key. " +
 			"Protect that machine as you protect headquarters."}
 	}
-	if user := t.GetUser(); user != "" {
+	if user := token.GetUser(); user != "" {
 		if groups, all := access.Views(table, access.Person{Name: user}); access.Open(table) {
 			resp.Warnings = []string{"No roles apply, so " + user + " may do everything. See docs/security.md."}
 		} else if !all && len(groups) == 0 {
@@ -110,18 +110,18 @@ func (s *AccessHandlers) createToken(
 // awaitAddressesAbove returns the addresses at which a new site of a group joins. A script creates the token of a city
 // right after its province has joined, so it waits a little for a parent that has used its token and not connected yet.
 func (s *AccessHandlers) awaitAddressesAbove(ctx context.Context, group string) []string {
-	const timeout, askEvery = 10 * time.Second, 250 * time.Millisecond
+	const timeout, pollInterval = 10 * time.Second, 250 * time.Millisecond
 	parentHasJoined := slices.ContainsFunc(s.Node.Catalog().Tokens(), func(t *catalogv1.JoinToken) bool {
 		return t.GetGroup() == grouppath.Parent(group) && len(t.GetUsedBy()) > 0
 	})
-	waiting, cancel := context.WithTimeout(ctx, timeout)
+	waitCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for {
 		addresses := s.Issuer.AddressesAbove(ctx, s.Groups, group)
 		if len(addresses) > 0 || !parentHasJoined {
 			return addresses
 		}
-		if !wait.Sleep(waiting, askEvery) {
+		if !wait.Sleep(waitCtx, pollInterval) {
 			return nil
 		}
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
 )
 
-// unanswered reports whether a call has failed because the next agent on its route is unreachable or too old.
-func unanswered(err error) bool {
+// isUnanswered reports whether a call has failed because the next agent on its route is unreachable or too old.
+func isUnanswered(err error) bool {
 	code := status.Code(err)
 	return code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.Unimplemented
 }
@@ -20,23 +20,23 @@ func unanswered(err error) bool {
 // whyUnanswered explains such an error of a call for a site. The last agent that the call has reached does that, since
 // only it knows where the route ends. The agents above pass its explanation on.
 func (s *Base) whyUnanswered(site string, err error) (why, fix string) {
-	h := s.Node.SiteHealth(site)
-	next, connected := s.nextOnRoute(site, h.GetGroup())
+	health := s.Node.SiteHealth(site)
+	next, connected := s.nextOnRoute(site, health.GetGroup())
 	switch {
 	case status.Code(err) == codes.Unimplemented:
 		return next + " runs version 0.4.0 or older",
 			fmt.Sprintf("upgrade %s; until then, run fanoutctl doctor on the machine of %s", next, site)
-	case h.GetDown() != nil:
-		return h.GetDown().GetSummary(), h.GetDown().GetMend()
+	case health.GetDown() != nil:
+		return health.GetDown().GetSummary(), health.GetDown().GetMend()
 	case connected:
 		why = fmt.Sprintf("%s does not answer (%s)", next, wording.Of(err))
 	default:
 		why = next + " is not connected"
 	}
-	if h.GetLastContact() != nil {
-		why += "; the last contact was at " + overview.FormatTime(h.GetLastContact())
+	if health.GetLastContact() != nil {
+		why += "; the last contact was at " + overview.FormatTime(health.GetLastContact())
 	}
-	if connected && !overview.IsSilent(h) {
+	if connected && !overview.IsSilent(health) {
 		return why, "it still reports, so check the network to " + next + "; fanoutctl doctor on that machine shows more"
 	}
 	return why, "start " + next + ", or fix the network to it; fanoutctl doctor on that machine shows more"
@@ -45,18 +45,18 @@ func (s *Base) whyUnanswered(site string, err error) (why, fix string) {
 // nextOnRoute names the agent to which this one passes a call for a site. connected is false if that agent belongs to
 // a group below that has no link to this one now.
 func (s *Base) nextOnRoute(site, group string) (name string, connected bool) {
-	own := s.Config.Group
+	ownGroup := s.Config.Group
 	switch {
-	case group == own:
+	case group == ownGroup:
 		return "the agent of " + site, true
 	case !s.Node.IsRoot():
-		return "the leader of " + own, true
+		return "the leader of " + ownGroup, true
 	}
 	tunnel, connected := s.Node.Toward(group)
 	if connected {
 		group = tunnel.Group
 	}
-	for !connected && grouppath.Below(grouppath.Parent(group), own) {
+	for !connected && grouppath.Below(grouppath.Parent(group), ownGroup) {
 		group = grouppath.Parent(group)
 	}
 	if sites := overview.SiteNames(s.Node.Health(), group); len(sites) == 1 {

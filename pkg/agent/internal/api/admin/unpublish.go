@@ -48,8 +48,8 @@ type RecordHandlers struct {
 	Tracer    telemetry.Tracer
 }
 
-// retryChanged repeats an attempt while the ref changes during it.
-func retryChanged[T any](ctx context.Context, e *env.Env, ref catalog.Ref, attempt func() (*T, error)) (*T, error) {
+// retryWhileChanged repeats an attempt while the ref changes during it.
+func retryWhileChanged[T any](ctx context.Context, e *env.Env, ref catalog.Ref, attempt func() (*T, error)) (*T, error) {
 	for tries := range member.ChangeTries {
 		if tries > 0 && !wait.Sleep(ctx, reconciler.ChangedWait(e, tries)) {
 			return nil, ctx.Err()
@@ -77,13 +77,13 @@ func (s *RecordHandlers) unpublish(
 		return nil, err
 	}
 	ctx = s.Tracer.Join(ctx, peers.CallerTrace(ctx))
-	return retryChanged(ctx, s.Env, ref, func() (*adminv1.UnpublishResponse, error) {
+	return retryWhileChanged(ctx, s.Env, ref, func() (*adminv1.UnpublishResponse, error) {
 		rec, err := s.Overview.RequireRecord(ref)
 		if err != nil {
 			return nil, err
 		}
-		already := catalog.Tombstone(rec)
-		if !already {
+		wasDeleted := catalog.Tombstone(rec)
+		if !wasDeleted {
 			if rec, err = s.Publisher.Unpublish(ctx, ref, rec, "", actor); errors.Is(err, causes.ErrChanged) {
 				return nil, err
 			} else if err != nil {
@@ -95,7 +95,7 @@ func (s *RecordHandlers) unpublish(
 			Digest:    rec.GetTarget().GetDigest(),
 			Revision:  rec.GetRevision(),
 			UndoUntil: timestamppb.New(s.Desired.UndoUntil(rec)),
-			Already:   already,
+			Already:   wasDeleted,
 			DeletedBy: rec.GetPublishedBy(),
 			DeletedAt: rec.GetPublishedAt(),
 		}
@@ -118,7 +118,7 @@ func (s *RecordHandlers) undo(
 	if err != nil {
 		return nil, err
 	}
-	return retryChanged(ctx, s.Env, ref, func() (*adminv1.UndoResponse, error) {
+	return retryWhileChanged(ctx, s.Env, ref, func() (*adminv1.UndoResponse, error) {
 		rec, ok := s.Node.Catalog().Get(ref)
 		if !ok {
 			return nil, status.Errorf(codes.NotFound,
@@ -135,12 +135,12 @@ func (s *RecordHandlers) undo(
 			return nil, status.Errorf(codes.FailedPrecondition, "the image of %s was purged, which can't be undone; "+
 				"push another image", ref)
 		}
-		if err := s.findContent(ctx, ref, rec.GetTarget().GetDigest()); err != nil {
+		if err := s.checkContentExists(ctx, ref, rec.GetTarget().GetDigest()); err != nil {
 			return nil, err
 		}
 		s.undoSignatures(ctx, rec, actor)
-		tctx := s.Tracer.Join(ctx, peers.CallerTrace(ctx))
-		got, err := s.Tracer.TracePublish(tctx, telemetry.SpanUndo, ref, "", actor,
+		traceCtx := s.Tracer.Join(ctx, peers.CallerTrace(ctx))
+		restored, err := s.Tracer.TracePublish(traceCtx, telemetry.SpanUndo, ref, "", actor,
 			func(ctx context.Context) (*catalogv1.Record, error) {
 				return s.Publisher.Undo(ctx, rec, actor)
 			})
@@ -151,22 +151,22 @@ func (s *RecordHandlers) undo(
 			return nil, s.Explainer.CallerError(ctx, ref, err)
 		}
 		s.Events.Normal("Undone", ref.String(), fmt.Sprintf("%s as revision %d, by %s",
-			got.GetTarget().GetDigest(), got.GetRevision(), actor))
-		digest := got.GetTarget().GetDigest()
-		back := promotion.DescribeRolledBack(s.Node.Catalog().RolledBack(digest), ref.String(), digest)
+			restored.GetTarget().GetDigest(), restored.GetRevision(), actor))
+		digest := restored.GetTarget().GetDigest()
+		rolledBack := promotion.DescribeRolledBack(s.Node.Catalog().RolledBack(digest), ref.String(), digest)
 		return &adminv1.UndoResponse{
 			Ref:        ref.String(),
 			Digest:     digest,
-			Revision:   got.GetRevision(),
-			Waiting:    s.Overview.SitesWithoutImage(ref, got),
-			RolledBack: back,
+			Revision:   restored.GetRevision(),
+			Waiting:    s.Overview.SitesWithoutImage(ref, restored),
+			RolledBack: rolledBack,
 		}, nil
 	})
 }
 
-// deletedTogether is the longest time from the deletion of a signature to that of its image. Within it, a registry is
+// jointDeletionWindow is the longest time from the deletion of a signature to that of its image. Within it, a registry is
 // assumed to have deleted both at once.
-const deletedTogether = time.Minute
+const jointDeletionWindow = time.Minute
 
 // undoSignatures publishes the signatures of an image again that have expired, or that a registry has deleted with it.
 // One that a person has unpublished stays deleted.
@@ -174,13 +174,13 @@ func (s *RecordHandlers) undoSignatures(ctx context.Context, image *catalogv1.Re
 	manifests := s.Content.Manifests(image.GetTarget().GetDigest())
 	for _, rec := range desired.Signatures(s.Node.Catalog(), image.GetRepository(), manifests...) {
 		together := catalog.Tombstone(rec) && rec.GetOrigin() != "" &&
-			image.GetPublishedAt().AsTime().Sub(rec.GetPublishedAt().AsTime()) < deletedTogether
+			image.GetPublishedAt().AsTime().Sub(rec.GetPublishedAt().AsTime()) < jointDeletionWindow
 		if !together && !catalog.Expired(rec) {
 			continue
 		}
 		ref := catalog.RefOf(rec)
 		rec := s.Desired.Project(rec)
-		err := s.findContent(ctx, ref, rec.GetTarget().GetDigest())
+		err := s.checkContentExists(ctx, ref, rec.GetTarget().GetDigest())
 		if err == nil {
 			_, err = s.Publisher.Undo(ctx, rec, actor)
 		}
@@ -190,14 +190,14 @@ func (s *RecordHandlers) undoSignatures(ctx context.Context, image *catalogv1.Re
 	}
 }
 
-// findContent makes sure that some registry still has an image, so that it can be published again.
-func (s *RecordHandlers) findContent(ctx context.Context, ref catalog.Ref, digest string) error {
+// checkContentExists makes sure that some registry still has an image, so that it can be published again.
+func (s *RecordHandlers) checkContentExists(ctx context.Context, ref catalog.Ref, digest string) error {
 	var failures []string
 	if s.Registry != nil {
-		at := catalog.Ref{Repository: s.Registry.LocationOf(ref.Repository, digest), Tag: ref.Tag}
-		target, _, err := s.Content.ReadClosure(ctx, at.Repository, digest)
+		location := catalog.Ref{Repository: s.Registry.LocationOf(ref.Repository, digest), Tag: ref.Tag}
+		target, _, err := s.Content.ReadClosure(ctx, location.Repository, digest)
 		if err == nil {
-			err = s.Auditor.CheckContent(ctx, at, target)
+			err = s.Auditor.CheckContent(ctx, location, target)
 		}
 		if err == nil {
 			return nil

@@ -10,8 +10,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// raise makes a published image urgent, and returns its new record. Below the feature level nothing changes.
-func (s *PublishHandlers) raise(ctx context.Context, rec *catalogv1.Record) (*catalogv1.Record, error) {
+// makeUrgent makes a published image urgent, and returns its new record. Below the feature level nothing changes.
+func (s *PublishHandlers) makeUrgent(ctx context.Context, rec *catalogv1.Record) (*catalogv1.Record, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err

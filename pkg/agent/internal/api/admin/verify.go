@@ -31,8 +31,8 @@ const (
 	viewsEqualTimeout = 5 * time.Second
 	// viewTimeout bounds one question for a view.
 	viewTimeout = 10 * time.Second
-	// sitesAtOnce bounds the sites that are verified at the same time.
-	sitesAtOnce = 4
+	// maxConcurrentVerifies bounds the sites that are verified at the same time.
+	maxConcurrentVerifies = 4
 )
 
 // sendVerify sends a part of the result of a verify.
@@ -92,19 +92,19 @@ func (s *SiteHandlers) verifyHere(ctx context.Context, req *adminv1.VerifyReques
 }
 
 // withDifference adds a difference to the result of a site, before the last message.
-func withDifference(d *adminv1.Difference, send sendVerify) sendVerify {
+func withDifference(difference *adminv1.Difference, send sendVerify) sendVerify {
 	return func(m *adminv1.VerifyResponse) error {
 		if done := m.GetDone(); done != nil {
 			if err := send(&adminv1.VerifyResponse{
 				Site:  m.GetSite(),
 				Group: m.GetGroup(),
-				What:  &adminv1.VerifyResponse_Difference{Difference: d},
+				What:  &adminv1.VerifyResponse_Difference{Difference: difference},
 			}); err != nil {
 				return err
 			}
-			var o audit.Outcome
-			o.Add(d)
-			o.ApplyTo(done)
+			var outcome audit.Outcome
+			outcome.Add(difference)
+			outcome.ApplyTo(done)
 		}
 		return send(m)
 	}
@@ -113,24 +113,24 @@ func withDifference(d *adminv1.Difference, send sendVerify) sendVerify {
 // verifyAll verifies all sites that are known here, some at a time.
 func (s *SiteHandlers) verifyAll(ctx context.Context, req *adminv1.VerifyRequest, actor string, send sendVerify) error {
 	var mu sync.Mutex
-	sendOne := func(m *adminv1.VerifyResponse) error {
+	sendLocked := func(m *adminv1.VerifyResponse) error {
 		mu.Lock()
 		defer mu.Unlock()
 		return send(m)
 	}
 	g, gctx := errgroup.WithContext(ctx)
-	g.SetLimit(sitesAtOnce)
-	for _, h := range s.Node.Health().Sites {
+	g.SetLimit(maxConcurrentVerifies)
+	for _, health := range s.Node.Health().Sites {
 		g.Go(func() error {
-			r := &adminv1.VerifyRequest{
-				Site:     h.GetSite(),
+			siteReq := &adminv1.VerifyRequest{
+				Site:     health.GetSite(),
 				Deep:     req.GetDeep(),
 				Repair:   req.GetRepair(),
 				TagsOnly: req.GetTagsOnly(),
 				List:     req.GetList(),
 				Within:   req.GetWithin(),
 			}
-			return s.verifyKnown(gctx, h, r, actor, sendOne)
+			return s.verifyKnown(gctx, health, siteReq, actor, sendLocked)
 		})
 	}
 	return g.Wait()
@@ -138,11 +138,11 @@ func (s *SiteHandlers) verifyAll(ctx context.Context, req *adminv1.VerifyRequest
 
 // verifyKnown verifies a site that is known here. If the site can't be asked, that is its result, and no error.
 func (s *SiteHandlers) verifyKnown(
-	ctx context.Context, h *treev1.SiteHealth, req *adminv1.VerifyRequest, actor string, send sendVerify,
+	ctx context.Context, health *treev1.SiteHealth, req *adminv1.VerifyRequest, actor string, send sendVerify,
 ) error {
 	var err error
 	if req.GetRepair() { // the request may name no site
-		err = guard.Allow(ctx, access.Action{Verb: access.Operate, Group: h.GetGroup()})
+		err = guard.Allow(ctx, access.Action{Verb: access.Operate, Group: health.GetGroup()})
 	}
 	if err == nil {
 		err = s.verifySite(ctx, req, actor, send)
@@ -151,8 +151,8 @@ func (s *SiteHandlers) verifyKnown(
 	case codes.Unavailable, codes.NotFound, codes.Unimplemented, codes.FailedPrecondition, codes.PermissionDenied:
 		done := &adminv1.VerifyDone{State: "unreachable", Reason: wording.Of(err)}
 		return send(&adminv1.VerifyResponse{
-			Site:  h.GetSite(),
-			Group: h.GetGroup(),
+			Site:  health.GetSite(),
+			Group: health.GetGroup(),
 			What:  &adminv1.VerifyResponse_Done{Done: done},
 		})
 	}
@@ -186,8 +186,8 @@ func (s *SiteHandlers) compareViews(
 ) (*adminv1.Difference, error) {
 	begin := time.Now()
 	for {
-		vctx, cancel := context.WithTimeout(ctx, viewTimeout)
-		theirs, err := client.View(vctx, &adminv1.ViewRequest{Site: req.GetSite(), Within: req.GetWithin()})
+		viewCtx, cancel := context.WithTimeout(ctx, viewTimeout)
+		siteView, err := client.View(viewCtx, &adminv1.ViewRequest{Site: req.GetSite(), Within: req.GetWithin()})
 		cancel()
 		if status.Code(err) == codes.DeadlineExceeded && ctx.Err() == nil {
 			err = status.Errorf(codes.Unavailable, "%s does not answer within %s", req.GetSite(), viewTimeout)
@@ -197,7 +197,7 @@ func (s *SiteHandlers) compareViews(
 		}
 		snap := s.Node.Catalog()
 		scope := audit.WholeCatalog()
-		if group := theirs.GetGroup(); group != s.Config.Group {
+		if group := siteView.GetGroup(); group != s.Config.Group {
 			g, ok := snap.Group(group)
 			if !ok {
 				return &adminv1.Difference{
@@ -207,14 +207,14 @@ func (s *SiteHandlers) compareViews(
 			}
 			scope = g.GetDemand()
 		}
-		if audit.ViewDigest(snap, theirs.GetGroup(), scope, theirs.GetPartial(), req.GetWithin()) == theirs.GetView() {
+		if audit.ViewDigest(snap, siteView.GetGroup(), scope, siteView.GetPartial(), req.GetWithin()) == siteView.GetView() {
 			return nil, nil
 		}
 		if time.Since(begin) > viewsEqualTimeout {
 			return &adminv1.Difference{
 				Kind:   local.KindCatalogBehind,
-				Shown:  theirs.GetView(),
-				Reason: describeViews(snap.Position(), theirs),
+				Shown:  siteView.GetView(),
+				Reason: describeViews(snap.Position(), siteView),
 			}, nil
 		}
 		if !wait.Sleep(ctx, route.WatchInterval) {
@@ -223,12 +223,12 @@ func (s *SiteHandlers) compareViews(
 	}
 }
 
-func describeViews(own *catalogv1.Position, theirs *adminv1.ViewResponse) string {
+func describeViews(own *catalogv1.Position, siteView *adminv1.ViewResponse) string {
 	switch {
-	case own.GetEpoch() != theirs.GetEpoch():
-		return fmt.Sprintf("its catalog is of epoch %s, this one of %s", theirs.GetEpoch(), own.GetEpoch())
-	case own.GetRevision() != theirs.GetRevision():
-		return fmt.Sprintf("its catalog is at revision %d, this one at %d", theirs.GetRevision(), own.GetRevision())
+	case own.GetEpoch() != siteView.GetEpoch():
+		return fmt.Sprintf("its catalog is of epoch %s, this one of %s", siteView.GetEpoch(), own.GetEpoch())
+	case own.GetRevision() != siteView.GetRevision():
+		return fmt.Sprintf("its catalog is at revision %d, this one at %d", siteView.GetRevision(), own.GetRevision())
 	}
 	return fmt.Sprintf("its catalog differs from this one, both at revision %d", own.GetRevision())
 }

@@ -52,7 +52,7 @@ func (s *StatusHandlers) Where(
 	if err != nil {
 		return err
 	}
-	var sent *adminv1.WhereResponse
+	var lastSent *adminv1.WhereResponse
 	return route.WatchAtLeader(s.Router, actor, route.ReadSites, req, req.GetWatch(), stream,
 		adminv1.AdminServiceClient.Where,
 		func(noLeaderReason string) error {
@@ -60,22 +60,22 @@ func (s *StatusHandlers) Where(
 			if err != nil {
 				return err
 			}
-			w := s.Overview.WhereNow(stream.Context(), req, ref, rec)
-			if req.GetGroup() != "" && len(w.GetSites()) == 0 && len(s.Overview.Tree(req.GetGroup()).GetGroups()) == 0 {
+			resp := s.Overview.WhereNow(stream.Context(), req, ref, rec)
+			if req.GetGroup() != "" && len(resp.GetSites()) == 0 && len(s.Overview.Tree(req.GetGroup()).GetGroups()) == 0 {
 				return s.Overview.UnknownGroup(s.Node.Health(), req.GetGroup())
 			}
-			w.NoRoot, w.Size = cmp.Or(noLeaderReason, w.GetNoRoot()), s.Content.ClosureSize(rec)
+			resp.NoRoot, resp.Size = cmp.Or(noLeaderReason, resp.GetNoRoot()), s.Content.ClosureSize(rec)
 			versions := s.Overview.Versions()
-			w.Version, w.HeldVersion = versions.Of(ref, w.GetDigest()), versions.Of(ref, w.GetHeld())
-			versions.AddTo(ref, w.GetSites()...)
-			asOf := w.AsOf
-			w.AsOf = nil
-			if proto.Equal(w, sent) {
+			resp.Version, resp.HeldVersion = versions.Of(ref, resp.GetDigest()), versions.Of(ref, resp.GetHeld())
+			versions.AddTo(ref, resp.GetSites()...)
+			asOf := resp.AsOf
+			resp.AsOf = nil
+			if proto.Equal(resp, lastSent) {
 				return nil // another ref has changed
 			}
-			sent = proto.CloneOf(w)
-			w.AsOf = asOf
-			return stream.Send(w)
+			lastSent = proto.CloneOf(resp)
+			resp.AsOf = asOf
+			return stream.Send(resp)
 		})
 }
 
@@ -131,29 +131,29 @@ func (s *StatusHandlers) Images(
 	if err != nil {
 		return err
 	}
-	wanted := cmp.Or(req.GetRepository(), "**")
-	if err := pattern.Repositories.Check(wanted); err != nil {
+	repositoryPattern := cmp.Or(req.GetRepository(), "**")
+	if err := pattern.Repositories.Check(repositoryPattern); err != nil {
 		return status.Error(codes.InvalidArgument, err.Error())
 	}
 	if s.Node.Catalog().Partial() != nil {
 		// An empty list has no message that could say it. This fails only for the web page, which does not use gRPC.
 		_ = grpc.SetTrailer(stream.Context(), metadata.Pairs("fanout-partial-catalog", "1"))
 	}
-	show := func() error {
+	sendImages := func() error {
 		return s.Overview.Images(stream.Context(), req, guard.RegionOf(stream.Context()), s.Content.ClosureSize, stream.Send)
 	}
 	if req.GetLocal() {
 		if err := s.Node.CheckReplayed(); err != nil {
 			return err
 		}
-		return show()
+		return sendImages()
 	}
 	err = route.StreamAtLeader(s.Router, actor, route.ReadCatalog, req, stream, adminv1.AdminServiceClient.Images,
 		func() error {
-			if registry.ValidRepository(wanted) { // a person asks for this one
-				s.Overview.FindPushes(stream.Context(), wanted)
+			if registry.ValidRepository(repositoryPattern) { // a person asks for this one
+				s.Overview.FindPushes(stream.Context(), repositoryPattern)
 			}
-			return show()
+			return sendImages()
 		})
 	if route.IsNoLeader(err) {
 		st := status.Convert(err)

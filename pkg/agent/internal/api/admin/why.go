@@ -50,7 +50,7 @@ func (s *StatusHandlers) Why(ctx context.Context, req *adminv1.WhyRequest) (*adm
 	}
 	resp, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Why,
 		func(ctx context.Context) (*adminv1.WhyResponse, error) {
-			return s.why(ctx, ref, req.GetSite(), actor)
+			return s.whyAtLeader(ctx, ref, req.GetSite(), actor)
 		})
 	if noLeaderReason := s.Router.WhyNoLeader(); noLeaderReason != "" && route.IsNoLeader(err) && !peers.Forwarded(ctx) {
 		return s.WhyWithoutLeader(ctx, ref, req.GetSite(), noLeaderReason)
@@ -90,53 +90,53 @@ func (s *StatusHandlers) WhyWithoutLeader(
 		return resp, nil
 	}
 	view := s.Node.Health(ref)
-	sh := overview.FindSite(view, site)
+	siteHealth := overview.FindSite(view, site)
 	switch {
-	case sh == nil:
+	case siteHealth == nil:
 		return nil, s.Overview.UnknownSite(view, site, "why "+ref.String())
 	case record == nil: // it may be in the catalog all the same
 		return nil, status.Error(codes.Unavailable, status.Convert(s.Overview.UnknownRef(view, ref)).Message())
 	}
 	unknown := causes.New(cause.NoLeader,
 		sentence.New("only-root-knows", "only the root of %s would know", s.Config.Group), fix)
-	for _, g := range s.Diagnosis.Route(view, sh.GetGroup())[1:] {
+	for _, g := range s.Diagnosis.Route(view, siteHealth.GetGroup())[1:] {
 		resp.Hops = append(resp.Hops, &adminv1.WhyHop{Group: g.GetGroup(), State: string(states.Unknown), Trouble: unknown})
 	}
-	resp.Hops = withSite(resp.Hops, &adminv1.WhyHop{
-		Group:   sh.GetGroup(),
+	resp.Hops = withSiteHop(resp.Hops, &adminv1.WhyHop{
+		Group:   siteHealth.GetGroup(),
 		Site:    site,
 		State:   string(states.Unknown),
 		Trouble: unknown,
 	})
-	s.Diagnosis.Explain(resp, record, catalog.Project(record, sh.GetGroup()))
+	s.Diagnosis.Explain(resp, record, catalog.Project(record, siteHealth.GetGroup()))
 	diagnose.SetAnswer(resp, sentence.New("answer-unknown-here", "it is not known here whether %s is at %s: %s",
 		ref, site, sentence.Quote(noLeaderReason)), unknown)
 	return resp, nil
 }
 
-// why is the answer of the root. It begins with its own group.
-func (s *StatusHandlers) why(ctx context.Context, ref catalog.Ref, site, actor string) (*adminv1.WhyResponse, error) {
+// whyAtLeader is the answer of the root. It begins with its own group.
+func (s *StatusHandlers) whyAtLeader(ctx context.Context, ref catalog.Ref, site, actor string) (*adminv1.WhyResponse, error) {
 	record, _ := s.Node.Catalog().Get(ref)
 	view := s.Node.Health(ref)
-	sh := overview.FindSite(view, site)
-	if sh == nil {
+	siteHealth := overview.FindSite(view, site)
+	if siteHealth == nil {
 		if err := s.Overview.CheckArgumentOrder(view, ref, site); err != nil {
 			return nil, err
 		}
 		return nil, s.Overview.UnknownSite(view, site, "why "+ref.String())
 	}
-	push := "" // that is not published yet
+	unpublishedNote := "" // that is not published yet
 	if !s.Tunnel {
 		var err error
-		if record, push, err = s.Overview.FindNewest(ctx, ref); err != nil {
+		if record, unpublishedNote, err = s.Overview.FindNewest(ctx, ref); err != nil {
 			return nil, err
 		}
 		view = s.Node.Health(ref)
 	}
 	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.New(s.Env.Now())}
-	sh = sitestatus.ReportFor(view, sh)
-	groups := s.Diagnosis.Route(view, sh.GetGroup())
-	resp.Hops, resp.Notes = s.hops(ctx, view, groups, sh, ref, record, actor)
+	siteHealth = sitestatus.ReportFor(view, siteHealth)
+	groups := s.Diagnosis.Route(view, siteHealth.GetGroup())
+	resp.Hops, resp.Notes = s.collectHops(ctx, view, groups, siteHealth, ref, record, actor)
 	s.addTransfer(resp.Hops)
 	if s.Tunnel {
 		return resp, nil // the group above makes the answer
@@ -144,17 +144,17 @@ func (s *StatusHandlers) why(ctx context.Context, ref catalog.Ref, site, actor s
 	if !s.Config.Headquarters() {
 		resp.Notes = append(resp.Notes, s.noteAbove(resp.Hops[0]))
 	}
-	if slices.Contains(sh.GetPull().GetAwaited(), ref.String()) && !overview.IsSilent(sh) {
-		resp.Notes = append(resp.Notes, "a client waits for this image at "+sh.GetSite()+", so it goes before pushes on each link")
+	if slices.Contains(siteHealth.GetPull().GetAwaited(), ref.String()) && !overview.IsSilent(siteHealth) {
+		resp.Notes = append(resp.Notes, "a client waits for this image at "+siteHealth.GetSite()+", so it goes before pushes on each link")
 	}
-	if push != "" {
-		resp.Notes = append(resp.Notes, push)
+	if unpublishedNote != "" {
+		resp.Notes = append(resp.Notes, unpublishedNote)
 	}
 	resp.Notes = slices.Concat(resp.Notes, s.Overview.LostPushes(ref),
 		overview.DescribeUnread(s.Overview.UnreadRegistries()), s.Overview.UnlistedPushes(view))
 	resp.Unpublished = slices.DeleteFunc(s.Overview.UnpublishedPushesOf(view, ref),
 		func(p *treev1.PendingRef) bool { return !tree.Unpublished(p) })
-	s.Diagnosis.Explain(resp, record, catalog.Project(record, sh.GetGroup()))
+	s.Diagnosis.Explain(resp, record, catalog.Project(record, siteHealth.GetGroup()))
 	s.Diagnosis.NameProblem(resp)
 	return resp, nil
 }
@@ -172,28 +172,28 @@ func (s *StatusHandlers) noteAbove(own *adminv1.WhyHop) string {
 	return fmt.Sprintf("asked at %s: the groups above are not in the answer; for all of the route, ask an agent of %s", group, grouppath.Parent(group))
 }
 
-// hops returns the hops from this group down to the site.
-func (s *StatusHandlers) hops(
-	ctx context.Context, view tree.HealthView, groups []*treev1.GroupHealth, sh *treev1.SiteHealth, ref catalog.Ref,
+// collectHops returns the hops from this group down to the site.
+func (s *StatusHandlers) collectHops(
+	ctx context.Context, view tree.HealthView, groups []*treev1.GroupHealth, siteHealth *treev1.SiteHealth, ref catalog.Ref,
 	record *catalogv1.Record, actor string,
 ) (hops []*adminv1.WhyHop, notes []string) {
-	d := s.Diagnosis
-	reported := func(from int) {
+	diagnosis := s.Diagnosis
+	addReportedHops := func(from int) {
 		for _, g := range groups[from:] {
-			hops = append(hops, d.ReportedHop(view, g, "", ref, record))
+			hops = append(hops, diagnosis.ReportedHop(view, g, "", ref, record))
 		}
-		hops = withSite(hops, d.ReportedHop(view, groups[len(groups)-1], sh.GetSite(), ref, record))
+		hops = withSiteHop(hops, diagnosis.ReportedHop(view, groups[len(groups)-1], siteHealth.GetSite(), ref, record))
 	}
 	// The site is not asked, since it must learn nothing about a repository that it does not get.
-	if v := s.Overview.Fabric(view).TagAt(sh, ref, record); record != nil && v.State == states.Unsubscribed {
-		reported(0)
-		hops[len(hops)-1].Trouble = cmp.Or(v.LeftoverProblem(), d.WhyUnsubscribed(groups, ref))
+	if v := s.Overview.Fabric(view).TagAt(siteHealth, ref, record); record != nil && v.State == states.Unsubscribed {
+		addReportedHops(0)
+		hops[len(hops)-1].Trouble = cmp.Or(v.LeftoverProblem(), diagnosis.WhyUnsubscribed(groups, ref))
 		return hops, nil
 	}
 	if len(groups) == 1 {
-		hop, err := s.askMember(ctx, sh.GetSite(), ref, actor)
+		hop, err := s.askMember(ctx, siteHealth.GetSite(), ref, actor)
 		if err != nil {
-			reported(0)
+			addReportedHops(0)
 			hops[len(hops)-1].Away = wording.Of(err)
 			return hops, nil
 		}
@@ -208,14 +208,14 @@ func (s *StatusHandlers) hops(
 		if g.GetDetachedSince() != nil {
 			hop.Link = g.GetReason()
 		}
-		return withSite([]*adminv1.WhyHop{s.ownHop(view, groups[0], ref, record)}, hop), nil
+		return withSiteHop([]*adminv1.WhyHop{s.ownHop(view, groups[0], ref, record)}, hop), nil
 	}
 	hops = append(hops, s.ownHop(view, groups[0], ref, record))
-	below, err := s.askBelow(ctx, groups[1].GetGroup(), ref, sh.GetSite(), actor)
+	below, err := s.askBelow(ctx, groups[1].GetGroup(), ref, siteHealth.GetSite(), actor)
 	if err == nil && len(below.GetHops()) > 0 {
-		return append(hops, s.fillUnknown(view, groups, sh, ref, record, below.GetHops())...), below.GetNotes()
+		return append(hops, s.fillUnknown(view, groups, siteHealth, ref, record, below.GetHops())...), below.GetNotes()
 	}
-	reported(1)
+	addReportedHops(1)
 	if err != nil && hops[1].GetAway() == "" {
 		hops[1].Away = wording.Of(err)
 	}
@@ -236,29 +236,29 @@ func (s *StatusHandlers) ownHop(
 // fillUnknown replaces hops that the group below does not know by what is known here: a root that was elected just now
 // knows less than the one above.
 func (s *StatusHandlers) fillUnknown(
-	view tree.HealthView, groups []*treev1.GroupHealth, sh *treev1.SiteHealth, ref catalog.Ref,
+	view tree.HealthView, groups []*treev1.GroupHealth, siteHealth *treev1.SiteHealth, ref catalog.Ref,
 	record *catalogv1.Record, hops []*adminv1.WhyHop,
 ) []*adminv1.WhyHop {
-	for i, h := range hops {
-		at := slices.IndexFunc(groups, func(g *treev1.GroupHealth) bool { return g.GetGroup() == h.GetGroup() })
-		if h.GetLive() || states.Of(h) != states.Unknown || at < 0 || record == nil {
+	for i, hop := range hops {
+		groupIndex := slices.IndexFunc(groups, func(g *treev1.GroupHealth) bool { return g.GetGroup() == hop.GetGroup() })
+		if hop.GetLive() || states.Of(hop) != states.Unknown || groupIndex < 0 || record == nil {
 			continue
 		}
 		site := ""
 		if i == len(hops)-1 {
-			site = sh.GetSite()
+			site = siteHealth.GetSite()
 		}
-		if known := s.Diagnosis.ReportedHop(view, groups[at], site, ref, record); states.Of(known) != states.Unknown {
+		if known := s.Diagnosis.ReportedHop(view, groups[groupIndex], site, ref, record); states.Of(known) != states.Unknown {
 			known.Live = false
-			known.Away = cmp.Or(known.GetAway(), h.GetAway())
+			known.Away = cmp.Or(known.GetAway(), hop.GetAway())
 			hops[i] = known
 		}
 	}
 	return hops
 }
 
-// withSite adds the hop of the site. If the hop of its group describes the same site, it takes its place.
-func withSite(hops []*adminv1.WhyHop, site *adminv1.WhyHop) []*adminv1.WhyHop {
+// withSiteHop adds the hop of the site. If the hop of its group describes the same site, it takes its place.
+func withSiteHop(hops []*adminv1.WhyHop, site *adminv1.WhyHop) []*adminv1.WhyHop {
 	if last := len(hops) - 1; hops[last].GetSite() == site.GetSite() || hops[last].GetSite() == "" {
 		hops[last] = site
 		return hops
@@ -299,17 +299,17 @@ func (s *StatusHandlers) askBelow(
 // addTransfer adds to this group's hop the progress of a blob that a group further down waits for. It may pass
 // through here though this site does not need it for the ref.
 func (s *StatusHandlers) addTransfer(hops []*adminv1.WhyHop) {
-	wanted := ""
+	awaitedDigest := ""
 	for _, h := range hops {
 		if b := h.GetBlob(); b != nil {
-			wanted = b.GetDigest()
+			awaitedDigest = b.GetDigest()
 		}
 	}
-	if hops[0].GetBlob() != nil || wanted == "" || hops[0].GetSite() != s.Config.Site {
+	if hops[0].GetBlob() != nil || awaitedDigest == "" || hops[0].GetSite() != s.Config.Site {
 		return
 	}
 	for _, f := range source.Transfers(s.Fetcher.Active()) {
-		if f.Digest == wanted || hops[0].GetBlob() == nil && f.Request.Delta.Target == wanted {
+		if f.Digest == awaitedDigest || hops[0].GetBlob() == nil && f.Request.Delta.Target == awaitedDigest {
 			hops[0].Blob = source.BlobProgress(f)
 		}
 	}
