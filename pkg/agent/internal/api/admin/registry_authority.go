@@ -13,7 +13,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/join"
 )
 
-// RegistryAuthority implements adminv1.AdminServiceServer.
+// RegistryAuthority implements adminv1.AdminServiceServer. It returns the certificate authorities that clients
+// of a site's registry must trust. If the request names no site, it returns the authorities of the fabric.
 func (s *SiteHandlers) RegistryAuthority(
 	ctx context.Context, req *adminv1.RegistryAuthorityRequest,
 ) (*adminv1.RegistryAuthorityResponse, error) {
@@ -30,13 +31,15 @@ func (s *SiteHandlers) RegistryAuthority(
 		})
 }
 
-// nodeLogins says which of some projects need a login at this site, and what an account may pull here.
+// nodeLogins returns which of the request's projects need a login at this site, and which repositories the
+// request's pull account may pull here.
 func (s *SiteHandlers) nodeLogins(ctx context.Context, req *adminv1.RegistryAuthorityRequest) *adminv1.NodeLogins {
 	snap := s.Node.Catalog()
 	logins := &adminv1.NodeLogins{}
 	if account := pull.TableOf(snap.Access()).Account(req.GetPullAccount()); pull.ValidAt(account, s.Config.Group) {
 		logins.AccountRepositories = account.GetRepositories()
 	}
+
 	rules := pull.For(snap, s.Config.Group)
 	auth := s.Config.Registry.Auth
 	closesAll := auth.Enabled() && !auth.AnonymousPull

@@ -24,7 +24,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/join"
 )
 
-// atReportersGroup answers a call at the root of the group that has the tokens: this one, or one below it.
+// atReportersGroup runs handle at the leader of a group, because each group stores the tokens of its own
+// reporters. group is this agent's group, which is also the default, or a group below it. The request is
+// forwarded with the client method call.
 func atReportersGroup[Req, Res any](
 	ctx context.Context, s *Base, group string, kind route.Call, req *Req, call route.Method[Req, Res],
 	handle func(ctx context.Context, req *Req, actor string) (*Res, error),
@@ -39,6 +41,8 @@ func atReportersGroup[Req, Res any](
 	return route.AtLeader(ctx, s.Router, actor, kind, req, call, func(ctx context.Context) (*Res, error) { return handle(ctx, req, actor) })
 }
 
+// createReporterToken stores the token of a reporter in this group's catalog. The response contains the
+// addresses of the members, to which the reporter connects. It runs at the leader.
 func (s *AccessHandlers) createReporterToken(
 	ctx context.Context, req *adminv1.CreateTokenRequest, actor string,
 ) (*adminv1.CreateTokenResponse, error) {
@@ -51,6 +55,7 @@ func (s *AccessHandlers) createReporterToken(
 	case !s.Node.WaitForLevel(ctx, feature.Clusters):
 		return nil, status.Errorf(codes.FailedPrecondition, "group %s takes no reports yet: upgrade all its agents", group)
 	}
+
 	requested := req.GetReporter()
 	token := &catalogv1.ReporterToken{
 		Name:      requested.GetName(),
@@ -73,6 +78,8 @@ func (s *AccessHandlers) createReporterToken(
 	return resp, nil
 }
 
+// deleteReporterToken removes the token with the request's key from this group's catalog. It runs at the
+// leader.
 func (s *AccessHandlers) deleteReporterToken(
 	ctx context.Context, req *adminv1.DeleteTokenRequest, actor string,
 ) (*adminv1.DeleteTokenResponse, error) {
@@ -88,6 +95,7 @@ func (s *AccessHandlers) deleteReporterToken(
 	return &adminv1.DeleteTokenResponse{}, nil
 }
 
+// setReporterToken commits a change of a reporter's token. A change that has no effect is not an error.
 func (s *AccessHandlers) setReporterToken(ctx context.Context, set *catalogv1.SetReporterToken, actor string) error {
 	err := s.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetReporterToken{SetReporterToken: set}})
 	if errors.Is(err, catalog.ErrUnchanged) {
@@ -96,17 +104,20 @@ func (s *AccessHandlers) setReporterToken(ctx context.Context, set *catalogv1.Se
 	return changeStatus(err)
 }
 
+// describeReporterToken returns the text of the event for a token that actor has created or deleted.
 func (s *AccessHandlers) describeReporterToken(t *catalogv1.ReporterToken, actor string) string {
 	return fmt.Sprintf("%s for the reporter %s of %s, by %s", join.TokenID(t.GetKey()), t.GetName(), s.Config.Group, actor)
 }
 
-// listReporterTokens answers a request that is not about join tokens.
+// listReporterTokens answers a Tokens request that is only about the reporters of a group, and not about join
+// tokens.
 func (s *AccessHandlers) listReporterTokens(ctx context.Context, req *adminv1.TokensRequest) (*adminv1.TokensResponse, error) {
 	group := cmp.Or(req.GetGroup(), s.Config.Group)
-	// The guard admits everybody who may view some group.
+	// The guard admits everybody who may view any group, so the role for this group is checked here.
 	if err := guard.Allow(ctx, access.Action{Verb: access.View, Group: group}); err != nil {
 		return nil, err
 	}
+
 	return atReportersGroup(ctx, s.Base, group, route.ReadCatalog, req, adminv1.AdminServiceClient.Tokens,
 		func(context.Context, *adminv1.TokensRequest, string) (*adminv1.TokensResponse, error) {
 			return &adminv1.TokensResponse{Group: group, Reporters: s.reporterTokens()}, nil

@@ -26,6 +26,8 @@ func (s *AccessHandlers) Revoke(ctx context.Context, req *adminv1.RevokeRequest)
 		adminv1.AdminServiceClient.Revoke, s.revoke)
 }
 
+// revoke revokes the certificates of a site or a user, or undoes such a revocation. It runs at the leader of
+// headquarters.
 func (s *AccessHandlers) revoke(
 	ctx context.Context, req *adminv1.RevokeRequest, actor string,
 ) (*adminv1.RevokeResponse, error) {
@@ -53,10 +55,14 @@ func (s *AccessHandlers) revoke(
 	default:
 		s.Events.Warning("CertificateRevoked", "", fmt.Sprintf("%s, by %s", id, actor))
 	}
+
+	// A revocation covers the certificates that were issued before its time. If the clock may be wrong, some
+	// certificates may therefore have been missed.
 	if s.Env.ClockDoubt() != nil && !req.GetUndo() {
 		return nil, status.Errorf(codes.FailedPrecondition, "only the certificates of %s from before %s are revoked, since %s does not "+
 			"believe its clock; see 'fanoutctl doctor', and repeat this command afterwards", id, s.Env.Now().UTC().Format(time.RFC3339), s.Config.Site)
 	}
+
 	resp := &adminv1.RevokeResponse{Id: id.String()}
 	if req.GetUndo() {
 		resp.Warnings = undoWarnings(before, id)
@@ -66,8 +72,9 @@ func (s *AccessHandlers) revoke(
 	return resp, nil
 }
 
-// checkMayRevoke returns an error if a revocation would make the caller an admin. It changes the table, and one with only
-// grants is administered by the person who last changed it.
+// checkMayRevoke returns an error if a revocation would make the caller an admin. A revocation changes the
+// access table, and a table that has grants but no roles is administered by the person who last changed it. So
+// with such a table, only an admin may revoke.
 func (s *Base) checkMayRevoke(ctx context.Context) error {
 	if faults.GrantsOnly(s.Node.Catalog().Access()) == nil {
 		return nil
@@ -75,7 +82,7 @@ func (s *Base) checkMayRevoke(ctx context.Context) error {
 	return guard.Allow(ctx, access.Action{Verb: access.Administer, Group: s.Config.Group})
 }
 
-// certificateOwner returns whose certificates a request is about.
+// certificateOwner returns the identity of the site or user whose certificates a request is about.
 func (s *AccessHandlers) certificateOwner(req *adminv1.RevokeRequest) (identity.ID, error) {
 	id := identity.ID{Group: req.GetGroup(), Site: req.GetSite()}
 	if strings.HasPrefix(req.GetUser(), access.OIDC) {
@@ -86,6 +93,8 @@ func (s *AccessHandlers) certificateOwner(req *adminv1.RevokeRequest) (identity.
 	if name := req.GetUser(); name != "" { // as roles name them: hq/guangdong/bob
 		id = identity.ID{Group: strings.TrimSuffix(path.Dir(name), "."), User: path.Base(name)}
 	}
+
+	// If the request names a site without its group, look the group up in the sites' reports.
 	if id.Site != "" && id.Group == "" {
 		for _, h := range s.Node.Health().Sites {
 			if h.GetSite() == id.Site {
@@ -96,6 +105,7 @@ func (s *AccessHandlers) certificateOwner(req *adminv1.RevokeRequest) (identity.
 			return id, status.Errorf(codes.NotFound, "no site %s is known; name its group with --group if it existed", id.Site)
 		}
 	}
+
 	if err := id.Validate(); err != nil {
 		return id, status.Error(codes.InvalidArgument, err.Error())
 	}

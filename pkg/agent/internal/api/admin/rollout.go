@@ -26,18 +26,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// RolloutHandlers store plans, and start, show and steer rollouts.
+// RolloutHandlers implement the methods that list plans, and that start, list and steer rollouts.
 type RolloutHandlers struct {
 	*Base
 	Planner    *promotion.Planner
 	Releases   *promotion.Turns
 	Publishing *PublishHandlers
 	Tracer     telemetry.Tracer
-	// CheckProject returns an error while the groups would let too many pull a repository.
+	// CheckProject returns an error while the groups would treat the private project of a repository as
+	// public, and so would let too many clients pull it.
 	CheckProject func(ctx context.Context, repo string) error
 }
 
-// changeStatus converts the error of a proposed change for the user who asked for it.
+// changeStatus converts the error of a proposed change of the catalog into a gRPC status for the user. It
+// returns nil for nil.
 func changeStatus(err error) error {
 	var refusal *catalog.Refusal
 	switch {
@@ -51,7 +53,7 @@ func changeStatus(err error) error {
 	return status.Error(codes.FailedPrecondition, refusal.Message)
 }
 
-// asStatus is changeStatus for an error that may be a status already.
+// asStatus is like changeStatus, but returns an error that is already a gRPC status unchanged.
 func asStatus(err error) error {
 	if _, isStatus := status.FromError(err); isStatus {
 		return err
@@ -59,7 +61,8 @@ func asStatus(err error) error {
 	return changeStatus(err)
 }
 
-// Rollouts implements adminv1.AdminServiceServer.
+// Rollouts implements adminv1.AdminServiceServer. It sends the list of rollouts, or the details of one
+// rollout.
 func (s *RolloutHandlers) Rollouts(
 	req *adminv1.RolloutsRequest, stream grpc.ServerStreamingServer[adminv1.RolloutsResponse],
 ) error {
@@ -68,6 +71,9 @@ func (s *RolloutHandlers) Rollouts(
 	if err != nil {
 		return err
 	}
+
+	// Only headquarters stores the rollouts. A group below can derive a regional list from its records and its
+	// sites' reports.
 	if req.GetRegional() && req.GetId() == "" && !s.Config.Headquarters() {
 		listRegional := s.Overview.RegionalRollouts()
 		return route.WatchAtLeader(s.Router, actor, route.ReadStatus, req, req.GetWatch(), stream,
@@ -76,6 +82,7 @@ func (s *RolloutHandlers) Rollouts(
 				return stream.Send(&adminv1.RolloutsResponse{AsOf: timestamppb.New(s.Env.Now()), Regional: listRegional()})
 			})
 	}
+
 	if err := s.requireHeadquarters("ask for rollouts"); err != nil {
 		return err
 	}
@@ -109,7 +116,7 @@ func rolloutNotFound(id string) error {
 	return status.Errorf(codes.NotFound, "no rollout %q is kept; 'fanoutctl rollout list --all' lists those that are", id)
 }
 
-// steerVerbs are the verbs that fanoutctl knows.
+// steerVerbs are the verbs with which fanoutctl steers a rollout.
 var steerVerbs = []string{
 	catalog.SteerPause, catalog.SteerResume, catalog.SteerApprove, catalog.SteerReject, catalog.SteerSkip,
 	catalog.SteerRetry, catalog.SteerAbort, catalog.SteerRollback, catalog.SteerContinue,
@@ -123,7 +130,8 @@ func (s *RolloutHandlers) SteerRollout(
 		adminv1.AdminServiceClient.SteerRollout, s.steerRollout)
 }
 
-// steerRollout changes nothing, and is no error, if the rollout is already as the request wants it.
+// steerRollout applies a verb, such as pause or approve, to a rollout. It runs at the leader of headquarters.
+// If the rollout is already in the requested state, it changes nothing and returns no error.
 func (s *RolloutHandlers) steerRollout(
 	ctx context.Context, req *adminv1.SteerRolloutRequest, actor string,
 ) (*adminv1.SteerRolloutResponse, error) {
@@ -131,6 +139,8 @@ func (s *RolloutHandlers) steerRollout(
 	if current == nil {
 		return s.steerArchived(req)
 	}
+
+	// Some verbs have requirements that the guard does not check.
 	if req.GetVerb() == catalog.SteerContinue && s.Node.Catalog().Level() < feature.FlexibleRollouts {
 		return nil, promotion.UpgradeRequired("continue past a check, a window or failures")
 	}
@@ -149,6 +159,7 @@ func (s *RolloutHandlers) steerRollout(
 			return nil, err
 		}
 	}
+
 	verb, err := s.verbAfterLostApproval(ctx, current, req.GetVerb())
 	if err != nil {
 		return nil, err
@@ -167,19 +178,24 @@ func (s *RolloutHandlers) steerRollout(
 	if err != nil {
 		return nil, changeStatus(err)
 	}
+
 	s.Logger.Info("a rollout was steered", "rollout", req.GetId(), "verb", req.GetVerb(), "rollout_group",
 		req.GetGroup(), "actor", actor)
 	snap := s.Node.Catalog()
 	return &adminv1.SteerRolloutResponse{Rollout: rollout.WithKept(snap, snap.Rollout(req.GetId())), Unchanged: unchanged}, nil
 }
 
-// verbAfterLostApproval returns the verb for the catalog. A paused rollout whose approver has lost the role continues
-// only with a new approval. The catalog records that as a resume.
+// verbAfterLostApproval returns the verb to propose to the catalog, which is usually verb itself.
+//
+// The exception is a paused rollout whose approver has lost the role. It continues only with a new approval.
+// So both approve and resume then require a caller who may approve, and the catalog records either as a
+// resume.
 func (s *RolloutHandlers) verbAfterLostApproval(ctx context.Context, r *catalogv1.Rollout, verb string) (string, error) {
 	why := rollout.LostApproval(s.Node.Catalog().Access(), s.Config.Group, r)
 	if why == "" || r.GetPhase() != catalog.RolloutPaused || verb != catalog.SteerApprove && verb != catalog.SteerResume {
 		return verb, nil
 	}
+
 	if guard.Allow(ctx, rollout.Action(access.Approve, r.GetItems())) != nil ||
 		guard.AllowApproval(ctx, r) != nil {
 		return "", status.Errorf(codes.PermissionDenied, "rollout %s: %s", r.GetId(), why)
@@ -187,7 +203,8 @@ func (s *RolloutHandlers) verbAfterLostApproval(ctx context.Context, r *catalogv
 	return catalog.SteerResume, nil
 }
 
-// steerArchived answers a request about a rollout that is archived: nothing can change it.
+// steerArchived answers a request to steer a rollout that is archived or unknown. An archived rollout can't
+// change, so the request succeeds only if it asks for the state in which the rollout has ended.
 func (s *RolloutHandlers) steerArchived(req *adminv1.SteerRolloutRequest) (*adminv1.SteerRolloutResponse, error) {
 	snap := s.Node.Catalog()
 	r, err := snap.FindRollout(req.GetId())
@@ -204,12 +221,14 @@ func (s *RolloutHandlers) steerArchived(req *adminv1.SteerRolloutRequest) (*admi
 	return nil, status.Errorf(codes.FailedPrecondition, "rollout %s has ended: it is %s", r.GetId(), r.GetPhase())
 }
 
-// checkMayPassFreezes returns an error unless the caller could thaw every group of a rollout, and the groups above them.
-// A freeze of any of these could stop the rollback.
+// checkMayPassFreezes returns an error unless the caller may roll a rollout back despite freezes. That
+// requires the role to thaw every group of the rollout and the groups above them, because a freeze of any of
+// these could stop the rollback.
 func (s *RolloutHandlers) checkMayPassFreezes(ctx context.Context, r *catalogv1.Rollout) error {
 	if s.Node.Catalog().Level() < feature.FreezeExceptions {
 		return promotion.UpgradeRequired("take back groups that are frozen")
 	}
+
 	checked := map[string]bool{}
 	for _, g := range r.GetGroups() {
 		for path := g.GetGroup(); path != "" && !checked[path]; path = grouppath.Parent(path) {

@@ -16,14 +16,21 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// SettingsHandlers change the budgets, policies, plans, settings of groups and roles, at the root of headquarters.
+// SettingsHandlers implement the methods that change the settings: budgets, policies, plans, the settings of
+// groups, and roles. They run at the leader of headquarters.
 //
-// All methods take the same two steps. prepare computes a change from one snapshot, with all errors and warnings, and
-// a dry run ends there. commit proposes it as one raft entry, which is refused if the settings are no longer those of
-// the snapshot. Then it prepares the change again. Nothing else is durable, so a crash leaves all of a change or none.
+// All methods take the same two steps:
+//
+//  1. prepare computes the change from one snapshot of the catalog, with all errors and warnings. A dry run ends
+//     here.
+//  2. commit proposes the change as one raft entry. The catalog refuses the entry if the settings have changed
+//     since the snapshot, and commit then prepares the change again.
+//
+// Only the raft entry is durable, so after a crash either all of a change is applied or none of it.
 type SettingsHandlers struct {
 	*Base
-	Turn       *wait.Lock // held by commit
+	// Turn serializes the changes. commit holds it.
+	Turn       *wait.Lock
 	Faults     *faults.Known
 	Commands   *budgets.Commands
 	Promotions *promotion.Planner
@@ -38,6 +45,8 @@ func (s *SettingsHandlers) ApplySettings(
 		adminv1.AdminServiceClient.ApplySettings, s.applySettings)
 }
 
+// applySettings merges the request's documents with the stored settings, and commits the result unless the
+// request is a dry run.
 func (s *SettingsHandlers) applySettings(
 	ctx context.Context, req *adminv1.ApplySettingsRequest, actor string,
 ) (*adminv1.ApplySettingsResponse, error) {
@@ -45,6 +54,8 @@ func (s *SettingsHandlers) applySettings(
 	if req.GetDryRun() {
 		run = s.prepare
 	}
+
+	// The edit runs again for each attempt, so resp always belongs to the last one.
 	var resp *adminv1.ApplySettingsResponse
 	change, err := run(ctx, actor, func(snap *catalog.Snapshot) (*adminv1.CheckSettingsRequest, error) {
 		merged, err := settings.Merge(settings.Stored(snap), req)
@@ -57,18 +68,21 @@ func (s *SettingsHandlers) applySettings(
 	if err != nil {
 		return nil, err
 	}
+
 	if !req.GetDryRun() {
 		if err := s.confirmAfterRestore(ctx, req); err != nil {
 			return nil, changeStatus(err)
 		}
 	}
+
 	resp.Warnings = change.warnings
 	resp.RemovedProtections = change.removedProtections
 	resp.Effects = change.effects
 	return resp, nil
 }
 
-// CheckSettings implements adminv1.AdminServiceServer.
+// CheckSettings implements adminv1.AdminServiceServer. It returns the warnings and effects of a change without
+// making it.
 func (s *SettingsHandlers) CheckSettings(
 	ctx context.Context, req *adminv1.CheckSettingsRequest,
 ) (*adminv1.CheckSettingsResponse, error) {

@@ -20,22 +20,28 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// commit prepares a change and makes it. Calls take turns, so that they don't make each other start again, and so that
-// none is lost below feature.ApplySettings. A conflict then comes from another root, or from a revocation.
+// commit prepares a change of the settings and proposes it to the catalog. It starts again after a conflict.
+//
+// Calls of commit are serialized, so that they don't force each other to start again. That also prevents lost
+// changes below the level feature.ApplySettings, where the catalog does not detect conflicts. A conflict can
+// thus only come from another leader, or from a revocation.
 func (s *SettingsHandlers) commit(ctx context.Context, actor string, edit settingsEdit) (*settingsChange, error) {
 	if err := s.Turn.Lock(ctx); err != nil {
 		return nil, status.FromContextError(err).Err()
 	}
 	defer s.Turn.Unlock()
+
 	for tries := 0; ; tries++ {
-		// The change before this one may have taken the role from the caller.
+		// The previous change may have removed the caller's role, so check it again.
 		if err := guard.Allow(ctx, access.Action{Verb: access.Administer}); err != nil {
 			return nil, err
 		}
+
 		change, err := s.prepare(ctx, actor, edit)
 		if err != nil {
 			return nil, err
 		}
+
 		_, err = s.Node.ChangeOrReason(ctx, actor, change.draft.Proposal()...)
 		if errors.Is(err, catalog.ErrConflict) && wait.Sleep(ctx, reconciler.ChangedWait(s.Env, tries)) {
 			continue
@@ -43,13 +49,17 @@ func (s *SettingsHandlers) commit(ctx context.Context, actor string, edit settin
 		if err != nil {
 			return nil, changeStatus(err)
 		}
+
 		s.recordEvents(change.draft, actor)
 		return change, nil
 	}
 }
 
-// confirmAfterRestore makes the applied documents replace those that groups have kept since a restore, even if they have not changed
-// at headquarters. If it fails, the groups keep theirs until the call is repeated.
+// confirmAfterRestore marks the documents of a request as confirmed by a person.
+//
+// After headquarters was restored, groups keep their own copies of the roles and of the settings of groups.
+// The mark makes the applied documents replace those copies, even if the documents have not changed at
+// headquarters. If confirmAfterRestore fails, the groups keep their copies until the call is repeated.
 func (s *SettingsHandlers) confirmAfterRestore(ctx context.Context, req *adminv1.ApplySettingsRequest) error {
 	for tries := 0; ; tries++ {
 		before := s.Node.Catalog().Access()

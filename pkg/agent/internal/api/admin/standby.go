@@ -19,10 +19,12 @@ func (s *AccessHandlers) CheckStandby(ctx context.Context, _ *adminv1.CheckStand
 	if !s.Config.Raft.Standby {
 		return nil, status.Errorf(codes.FailedPrecondition, "%s does not run as a standby", s.Config.Site)
 	}
+
 	found, err := s.Node.FindHeadquarters(ctx)
 	if err != nil {
 		return nil, catalogStatus(err)
 	}
+
 	problem, _ := sentence.Fields(s.Issuer.StandbyProblem())
 	return &adminv1.CheckStandbyResponse{Headquarters: found, Problem: problem}, nil
 }

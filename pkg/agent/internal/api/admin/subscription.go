@@ -19,9 +19,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Below headquarters, the deletions that wait are those of a changed subscription. The root's configuration counts.
+// This file handles "fanoutctl deletions" for a group below headquarters. There, deletions wait for approval only
+// when a change of the group's subscription would remove tags. The subscription in the configuration of the group's
+// leader is the one that counts, so the leader answers these calls.
 
-// atSubscriber answers a call at the root of a group below headquarters. An empty group is this agent's own.
+// atSubscriber runs handle at the leader of a group below headquarters. group is this agent's group, which is
+// also the default, or a group below it. The request is forwarded with the client method call.
 func atSubscriber[Req, Res any](
 	ctx context.Context, s *Base, group string, kind route.Call, req *Req,
 	call route.Method[Req, Res],
@@ -37,11 +40,13 @@ func atSubscriber[Req, Res any](
 		return nil, status.Errorf(codes.InvalidArgument, "%s is headquarters, and keeps all tags; name a group below it, "+
 			"or leave out --group", group)
 	}
+
 	return route.AtLeader(ctx, s.Router, actor, kind, req, call,
 		func(ctx context.Context) (*Res, error) { return handle(ctx, req, actor) })
 }
 
-// waitingSubscriptions returns the waiting changes of this group and, as far as they have reported them, of those below.
+// waitingSubscriptions returns the changes of subscriptions that wait for approval, in this group and in the
+// groups below that have reported one. It lists each group at most once.
 func (s *CatalogHandlers) waitingSubscriptions() (waiting []*adminv1.WaitingSubscription) {
 	add := func(group string, condition *treev1.Trouble) {
 		if causes.Exact(condition) == cause.Subscription &&
@@ -49,6 +54,7 @@ func (s *CatalogHandlers) waitingSubscriptions() (waiting []*adminv1.WaitingSubs
 			waiting = append(waiting, &adminv1.WaitingSubscription{Group: group, Summary: condition.GetSummary(), Mend: condition.GetMend()})
 		}
 	}
+
 	add(s.Config.Group, causes.SubscriptionWaits(s.Desired.SubscriptionLoss()))
 	for _, h := range s.Node.Health().Sites {
 		if h.GetGroup() != s.Config.Group {
@@ -58,7 +64,8 @@ func (s *CatalogHandlers) waitingSubscriptions() (waiting []*adminv1.WaitingSubs
 	return waiting
 }
 
-// subscriptionDeletions lists the tags that the waiting change would remove.
+// subscriptionDeletions returns one page of the tags that the waiting change of this group's subscription
+// would remove.
 func (s *CatalogHandlers) subscriptionDeletions(
 	_ context.Context, req *adminv1.DeletionsRequest, _ string,
 ) (*adminv1.DeletionsResponse, error) {
@@ -68,6 +75,7 @@ func (s *CatalogHandlers) subscriptionDeletions(
 	if !isWaiting {
 		return resp, nil
 	}
+
 	var last catalog.Ref
 	last.Repository, last.Tag, _ = strings.Cut(req.GetAfter(), ":")
 	for record := range s.Desired.WouldRemove(snap, last) {
@@ -86,7 +94,8 @@ func (s *CatalogHandlers) subscriptionDeletions(
 	return resp, nil
 }
 
-// allowSubscription makes the waiting change the group's setting.
+// allowSubscription approves the waiting change of this group's subscription, by storing the leader's
+// configured subscription in the catalog. The response counts the tags that are removed as a result.
 func (s *CatalogHandlers) allowSubscription(
 	ctx context.Context, req *adminv1.AllowDeletionsRequest, actor string,
 ) (*adminv1.AllowDeletionsResponse, error) {
@@ -100,10 +109,12 @@ func (s *CatalogHandlers) allowSubscription(
 		return nil, status.Errorf(codes.FailedPrecondition, "no change of the subscription waits at %s, the root of %s; "+
 			"change subscribe with fanoutctl apply, or in the configuration of all members", s.Config.Site, group)
 	}
+
 	resp := &adminv1.AllowDeletionsResponse{Group: group}
 	for range s.Desired.WouldRemove(snap, catalog.Ref{}) {
 		resp.Settled++
 	}
+
 	if err := s.Node.Change(ctx, actor, s.Node.OwnSettings()); err != nil {
 		return nil, changeStatus(err)
 	}

@@ -22,8 +22,10 @@ func (s *CatalogHandlers) TakeOver(ctx context.Context, req *adminv1.TakeOverReq
 		})
 }
 
-// takeOver lets sites in shadow mode change what a replication rule of Harbor filled before, or takes that back. It can
-// be repeated, and a repetition replaces what the rule had before.
+// takeOver allows sites in shadow mode to change the repositories that a replication rule of Harbor has filled
+// so far. If the request is an undo, it gives the repositories back to the rule.
+//
+// The call can be repeated. Each call replaces all earlier takeovers of the same rule.
 func (s *CatalogHandlers) takeOver(ctx context.Context, req *adminv1.TakeOverRequest, actor string) error {
 	var wanted []catalog.Takeover
 	if !req.GetUndo() {
@@ -38,6 +40,7 @@ func (s *CatalogHandlers) takeOver(ctx context.Context, req *adminv1.TakeOverReq
 			wanted = append(wanted, t)
 		}
 	}
+
 	contains := func(list []catalog.Takeover, id string) bool {
 		return slices.ContainsFunc(list, func(t catalog.Takeover) bool { return t.ID() == id })
 	}
@@ -62,6 +65,7 @@ func (s *CatalogHandlers) takeOver(ctx context.Context, req *adminv1.TakeOverReq
 			}
 		}
 	}
+
 	if req.GetUndo() {
 		s.Events.Normal("GivenBack", "", fmt.Sprintf("to Harbor's replication (rule %s), by %s", req.GetRule(), actor))
 		return nil

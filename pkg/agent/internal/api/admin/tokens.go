@@ -26,10 +26,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// defaultTokenLifetime is how long a token can be used if nothing else is asked for.
+// defaultTokenLifetime is how long a join token is valid if the request does not specify a time.
 const defaultTokenLifetime = 24 * time.Hour
 
-// CreateToken implements adminv1.AdminServiceServer.
+// CreateToken implements adminv1.AdminServiceServer. Headquarters creates join tokens, and each group creates
+// the tokens of its own reporters.
 func (s *AccessHandlers) CreateToken(
 	ctx context.Context, req *adminv1.CreateTokenRequest,
 ) (*adminv1.CreateTokenResponse, error) {
@@ -41,12 +42,15 @@ func (s *AccessHandlers) CreateToken(
 		s.createToken)
 }
 
+// createToken stores a join token, with which one new site or user gets a certificate. It runs at the leader
+// of headquarters.
 func (s *AccessHandlers) createToken(
 	ctx context.Context, req *adminv1.CreateTokenRequest, actor string,
 ) (*adminv1.CreateTokenResponse, error) {
 	if s.Identity == nil {
 		return nil, status.Errorf(codes.FailedPrecondition, "%s uses no TLS, so new sites need no certificate", s.Config.Group)
 	}
+
 	_, err := s.Issuer.Authority(ctx)
 	if errors.Is(err, identity.ErrNotYetValid) && s.Env.ClockDoubt() == nil {
 		return nil, status.Errorf(codes.FailedPrecondition, "no site can join yet (%v); %s", err, setup.FixEarlyAuthority)
@@ -55,6 +59,7 @@ func (s *AccessHandlers) createToken(
 		return nil, status.Error(codes.FailedPrecondition, "no agent of headquarters has an authority: set authority.dir in the "+
 			"configuration of one, to the directory of 'fanoutctl ca init'")
 	}
+
 	lifetime := defaultTokenLifetime
 	if req.GetValid() != nil {
 		lifetime = req.GetValid().AsDuration()
@@ -63,6 +68,7 @@ func (s *AccessHandlers) createToken(
 		return nil, status.Errorf(codes.InvalidArgument, "a token can be valid for %s at most, not for %s",
 			issuer.MaxTokenValid, lifetime)
 	}
+
 	if req.GetStandby() {
 		s.Node.WaitForLevel(ctx, feature.Recovery)
 	}
@@ -79,6 +85,7 @@ func (s *AccessHandlers) createToken(
 		return nil, status.Errorf(codes.FailedPrecondition, "no agent of %s is known, which the new site would ask; let one join first",
 			grouppath.Parent(req.GetGroup()))
 	}
+
 	token.Key = req.GetKey()
 	token.CreatedBy = actor
 	token.EndsAt = timestamppb.New(s.Env.Now().Add(lifetime))
@@ -93,6 +100,7 @@ func (s *AccessHandlers) createToken(
 		return nil, changeStatus(err)
 	}
 	s.Events.Normal("TokenCreated", "", fmt.Sprintf("%s may join %s, by %s", token.GetSite(), token.GetGroup(), actor))
+
 	if token.GetStandby() {
 		resp.Warnings = []string{token.GetSite() + " gets the keys of headquarters: its certificate authority and its signing key. " +
 			"Protect that machine as you protect headquarters."}
@@ -107,13 +115,17 @@ func (s *AccessHandlers) createToken(
 	return resp, nil
 }
 
-// awaitAddressesAbove returns the addresses at which a new site of a group joins. A script creates the token of a city
-// right after its province has joined, so it waits a little for a parent that has used its token and not connected yet.
+// awaitAddressesAbove returns the addresses of the agents at which a new site of a group joins. It returns nil
+// if none is known.
+//
+// A script may create the token of a city right after its province has joined. So if the parent group has used
+// a token but has not connected yet, awaitAddressesAbove waits a few seconds for it.
 func (s *AccessHandlers) awaitAddressesAbove(ctx context.Context, group string) []string {
 	const timeout, pollInterval = 10 * time.Second, 250 * time.Millisecond
 	parentHasJoined := slices.ContainsFunc(s.Node.Catalog().Tokens(), func(t *catalogv1.JoinToken) bool {
 		return t.GetGroup() == grouppath.Parent(group) && len(t.GetUsedBy()) > 0
 	})
+
 	waitCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for {
@@ -127,20 +139,24 @@ func (s *AccessHandlers) awaitAddressesAbove(ctx context.Context, group string) 
 	}
 }
 
-// Tokens implements adminv1.AdminServiceServer. People see the tokens of the groups that they may view.
+// Tokens implements adminv1.AdminServiceServer. It lists the valid tokens of the groups that the caller may
+// view. Join tokens are listed only at headquarters, and only if the request names no group.
 func (s *AccessHandlers) Tokens(ctx context.Context, req *adminv1.TokensRequest) (*adminv1.TokensResponse, error) {
 	if req.GetGroup() != "" || !s.Config.Headquarters() {
 		return s.listReporterTokens(ctx, req)
 	}
+
 	return atHeadquarters(ctx, s.Base, "list tokens", route.ReadCatalog, req, adminv1.AdminServiceClient.Tokens,
 		func(ctx context.Context, _ *adminv1.TokensRequest, _ string) (*adminv1.TokensResponse, error) {
 			now := s.Env.Now()
 			snap := s.Node.Catalog()
 			resp := &adminv1.TokensResponse{Group: s.Config.Group}
+
 			resp.Tokens = slices.DeleteFunc(snap.Tokens(), func(t *catalogv1.JoinToken) bool {
 				return !t.GetEndsAt().AsTime().After(now) || issuer.VoidReason(snap.Access(), t) != "" ||
 					guard.Allow(ctx, access.Action{Verb: access.View, Group: t.GetGroup()}) != nil
 			})
+
 			if guard.Allow(ctx, access.Action{Verb: access.View}) == nil {
 				resp.Reporters = s.reporterTokens()
 			}
@@ -156,6 +172,7 @@ func (s *AccessHandlers) DeleteToken(
 		return atReportersGroup(ctx, s.Base, req.GetGroup(), route.ChangeCatalog, req, adminv1.AdminServiceClient.DeleteToken,
 			s.deleteReporterToken)
 	}
+
 	return atHeadquarters(ctx, s.Base, "delete tokens", route.ChangeCatalog, req, adminv1.AdminServiceClient.DeleteToken,
 		func(ctx context.Context, req *adminv1.DeleteTokenRequest, actor string) (*adminv1.DeleteTokenResponse, error) {
 			tokens := s.Node.Catalog().Tokens()

@@ -23,15 +23,17 @@ import (
 )
 
 const (
-	// topTimeout bounds a question to all agents below; each tier has a little less time than the one above.
+	// topTimeout bounds the time for collecting the transfers of all agents below. Each tier of the tree gets
+	// a little less time than the tier above.
 	topTimeout = 8 * time.Second
-	// maxTransfersPerAgent and maxTransfersTotal bound the transfers in an answer.
+	// maxTransfersPerAgent and maxTransfersTotal bound the number of transfers in an answer.
 	maxTransfersPerAgent = 100
 	maxTransfersTotal    = 2000
 )
 
-// Top implements adminv1.AdminServiceServer. The root asks the members of its group, and the roots of the groups
-// below it.
+// Top implements adminv1.AdminServiceServer. It lists the transfers of blobs that are in progress. The leader
+// collects them from the members of its group, and from the leaders of the groups below. If there is no
+// leader, the answer has only the transfers of this site.
 func (s *StatusHandlers) Top(ctx context.Context, req *adminv1.TopRequest) (*adminv1.TopResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
@@ -40,6 +42,7 @@ func (s *StatusHandlers) Top(ctx context.Context, req *adminv1.TopRequest) (*adm
 	if req.GetHere() {
 		return s.ownTransfers(), nil
 	}
+
 	resp, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Top,
 		func(ctx context.Context) (*adminv1.TopResponse, error) {
 			return s.gatherTop(ctx, actor, topScope{}), nil
@@ -80,9 +83,11 @@ func (s *StatusHandlers) transferOf(progress transfer.Progress, roster tree.Rost
 		Pieces:     uint64((progress.Size + store.PieceSize - 1) / store.PieceSize),
 		PiecesHave: uint64(progress.Have / store.PieceSize),
 	}
+
 	if progress.Have >= progress.Size {
 		result.PiecesHave = result.Pieces
 	}
+
 	below, isBelow := strings.CutPrefix(progress.Source.Addr, source.BelowScheme)
 	switch {
 	case progress.Source.Site == "":
@@ -93,13 +98,15 @@ func (s *StatusHandlers) transferOf(progress transfer.Progress, roster tree.Rost
 	default:
 		result.FromGroup = s.Config.Group
 	}
+
 	if progress.Err != nil {
 		result.Error = s.Explainer.Summarize(progress.Err)
 	}
 	return result
 }
 
-// limitTop keeps the transfers that began first, up to a limit.
+// limitTop sorts the transfers of an answer by their start, and keeps the first limit of them. It adds the
+// number of the others to LeftOut.
 func limitTop(resp *adminv1.TopResponse, limit int) {
 	slices.SortStableFunc(resp.Transfers, func(x, y *adminv1.Transfer) int {
 		return cmp.Or(x.GetSince().AsTime().Compare(y.GetSince().AsTime()), cmp.Compare(x.GetSite(), y.GetSite()),
@@ -111,11 +118,12 @@ func limitTop(resp *adminv1.TopResponse, limit int) {
 	}
 }
 
-// topScope says whose transfers are wanted: those of a site, of a group, or of all if both are empty. Only agents on
-// the route to it are asked, so that a silent one elsewhere does not delay the answer.
+// topScope selects the transfers to collect: those of one site in a group, those of a group, or all if both
+// fields are empty. Only the agents on the route to the scope are asked, so that a silent agent elsewhere does
+// not delay the answer.
 type topScope struct{ group, site string }
 
-// includesMember reports whether a member of this agent's own group must be asked.
+// includesMember reports whether site, which is a member of this agent's group ownGroup, must be asked.
 func (p topScope) includesMember(ownGroup, site string) bool {
 	return p.group == "" || p.group == ownGroup && (p.site == "" || p.site == site)
 }
@@ -125,11 +133,13 @@ func (p topScope) includesGroup(group string) bool {
 	return p.group == "" || grouppath.Within(p.group, group)
 }
 
-// gatherTop asks all agents on the route to a scope for their transfers. The answer lists those that did not answer.
+// gatherTop collects the transfers of this site and of all agents on the route to a scope. The result also
+// lists the agents that did not answer.
 func (s *StatusHandlers) gatherTop(ctx context.Context, actor string, scope topScope) *adminv1.TopResponse {
 	resp := s.ownTransfers()
 	ctx, cancel := route.WithTierTimeout(ctx, topTimeout)
 	defer cancel()
+
 	callerRegion := guard.RegionOf(ctx)
 	asksGroup := func(group string) bool { return scope.includesGroup(group) && callerRegion.IsOnRoute(group) }
 	answers, absent := route.Each(ctx, s.Router, actor, func(h *treev1.SiteHealth) bool {
@@ -137,12 +147,14 @@ func (s *StatusHandlers) gatherTop(ctx context.Context, actor string, scope topS
 	}, asksGroup, func(ctx context.Context, c adminv1.AdminServiceClient, group string) (*adminv1.TopResponse, error) {
 		return c.Top(ctx, &adminv1.TopRequest{Here: group == s.Config.Group})
 	})
+
 	resp.Absent = absent
 	for _, answer := range answers {
 		resp.Transfers = append(resp.Transfers, answer.GetTransfers()...)
 		resp.Absent = append(resp.Absent, answer.GetAbsent()...)
 		resp.LeftOut += answer.GetLeftOut()
 	}
+
 	limitTop(resp, maxTransfersTotal)
 	route.SortAbsent(resp.Absent)
 	return resp

@@ -17,11 +17,15 @@ func isUnanswered(err error) bool {
 	return code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.Unimplemented
 }
 
-// whyUnanswered explains such an error of a call for a site. The last agent that the call has reached does that, since
-// only it knows where the route ends. The agents above pass its explanation on.
+// whyUnanswered explains why a call for a site has failed, and how to fix that. err is an error for which
+// isUnanswered is true.
+//
+// The last agent that the call has reached produces the explanation, because only that agent can see where the
+// route ends. The agents above pass the explanation on.
 func (s *Base) whyUnanswered(site string, err error) (why, fix string) {
 	health := s.Node.SiteHealth(site)
 	next, connected := s.nextOnRoute(site, health.GetGroup())
+
 	switch {
 	case status.Code(err) == codes.Unimplemented:
 		return next + " runs version 0.4.0 or older",
@@ -33,17 +37,19 @@ func (s *Base) whyUnanswered(site string, err error) (why, fix string) {
 	default:
 		why = next + " is not connected"
 	}
+
 	if health.GetLastContact() != nil {
 		why += "; the last contact was at " + overview.FormatTime(health.GetLastContact())
 	}
+
 	if connected && !overview.IsSilent(health) {
 		return why, "it still reports, so check the network to " + next + "; fanoutctl doctor on that machine shows more"
 	}
 	return why, "start " + next + ", or fix the network to it; fanoutctl doctor on that machine shows more"
 }
 
-// nextOnRoute names the agent to which this one passes a call for a site. connected is false if that agent belongs to
-// a group below that has no link to this one now.
+// nextOnRoute describes the agent to which this agent passes a call for a site in a group, such as "the leader
+// of hq/guangdong". connected is false if that agent belongs to a group below that is not attached here now.
 func (s *Base) nextOnRoute(site, group string) (name string, connected bool) {
 	ownGroup := s.Config.Group
 	switch {
@@ -52,6 +58,9 @@ func (s *Base) nextOnRoute(site, group string) (name string, connected bool) {
 	case !s.Node.IsRoot():
 		return "the leader of " + ownGroup, true
 	}
+
+	// The next group is the one at the other end of the tunnel. Without a tunnel, it is the direct child on
+	// the way to the site.
 	tunnel, connected := s.Node.Toward(group)
 	if connected {
 		group = tunnel.Group
@@ -59,6 +68,7 @@ func (s *Base) nextOnRoute(site, group string) (name string, connected bool) {
 	for !connected && grouppath.Below(grouppath.Parent(group), ownGroup) {
 		group = grouppath.Parent(group)
 	}
+
 	if sites := overview.SiteNames(s.Node.Health(), group); len(sites) == 1 {
 		return "the agent of " + sites[0], connected
 	}

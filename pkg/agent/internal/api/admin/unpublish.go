@@ -35,7 +35,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// RecordHandlers change published records: they unpublish, undo, purge, and resolve conflicts.
+// RecordHandlers implement the methods that change published records: they unpublish refs, undo deletions,
+// purge images, and resolve conflicts.
 type RecordHandlers struct {
 	*Base
 	Registry  *local.Registry // nil at a witness
@@ -48,7 +49,8 @@ type RecordHandlers struct {
 	Tracer    telemetry.Tracer
 }
 
-// retryWhileChanged repeats an attempt while the ref changes during it.
+// retryWhileChanged runs attempt again as long as it fails with causes.ErrChanged, which means that the ref's
+// record changed during the attempt. It gives up after member.ChangeTries attempts.
 func retryWhileChanged[T any](ctx context.Context, e *env.Env, ref catalog.Ref, attempt func() (*T, error)) (*T, error) {
 	for tries := range member.ChangeTries {
 		if tries > 0 && !wait.Sleep(ctx, reconciler.ChangedWait(e, tries)) {
@@ -69,6 +71,8 @@ func (s *RecordHandlers) Unpublish(
 		adminv1.AdminServiceClient.Unpublish, s.unpublish)
 }
 
+// unpublish deletes a ref from the catalog. It also succeeds if the ref is already deleted. It runs at the
+// leader of headquarters.
 func (s *RecordHandlers) unpublish(
 	ctx context.Context, req *adminv1.UnpublishRequest, actor string,
 ) (*adminv1.UnpublishResponse, error) {
@@ -76,12 +80,14 @@ func (s *RecordHandlers) unpublish(
 	if err != nil {
 		return nil, err
 	}
+
 	ctx = s.Tracer.Join(ctx, peers.CallerTrace(ctx))
 	return retryWhileChanged(ctx, s.Env, ref, func() (*adminv1.UnpublishResponse, error) {
 		rec, err := s.Overview.RequireRecord(ref)
 		if err != nil {
 			return nil, err
 		}
+
 		wasDeleted := catalog.Tombstone(rec)
 		if !wasDeleted {
 			if rec, err = s.Publisher.Unpublish(ctx, ref, rec, "", actor); errors.Is(err, causes.ErrChanged) {
@@ -90,6 +96,7 @@ func (s *RecordHandlers) unpublish(
 				return nil, s.Explainer.CallerError(ctx, ref, err)
 			}
 		}
+
 		resp := &adminv1.UnpublishResponse{
 			Ref:       ref.String(),
 			Digest:    rec.GetTarget().GetDigest(),
@@ -111,6 +118,8 @@ func (s *RecordHandlers) Undo(ctx context.Context, req *adminv1.UndoRequest) (*a
 	return atHeadquarters(ctx, s.Base, "undo", route.ChangeCatalog, req, adminv1.AdminServiceClient.Undo, s.undo)
 }
 
+// undo publishes a deleted or expired ref again, together with the signatures of its image. It runs at the
+// leader of headquarters.
 func (s *RecordHandlers) undo(
 	ctx context.Context, req *adminv1.UndoRequest, actor string,
 ) (*adminv1.UndoResponse, error) {
@@ -118,6 +127,7 @@ func (s *RecordHandlers) undo(
 	if err != nil {
 		return nil, err
 	}
+
 	return retryWhileChanged(ctx, s.Env, ref, func() (*adminv1.UndoResponse, error) {
 		rec, ok := s.Node.Catalog().Get(ref)
 		if !ok {
@@ -130,6 +140,7 @@ func (s *RecordHandlers) undo(
 				"there is nothing to undo: %s is not deleted; it shows %s since revision %d",
 				ref, s.Desired.Project(rec).GetTarget().GetDigest(), rec.GetRevision())
 		}
+
 		rec = s.Desired.Project(rec) // an expired record may have releases
 		if catalog.IsPurge(rec) || s.Node.Catalog().Purged(ref.Repository, rec.GetTarget().GetDigest()) {
 			return nil, status.Errorf(codes.FailedPrecondition, "the image of %s was purged, which can't be undone; "+
@@ -138,6 +149,7 @@ func (s *RecordHandlers) undo(
 		if err := s.checkContentExists(ctx, ref, rec.GetTarget().GetDigest()); err != nil {
 			return nil, err
 		}
+
 		s.undoSignatures(ctx, rec, actor)
 		traceCtx := s.Tracer.Join(ctx, peers.CallerTrace(ctx))
 		restored, err := s.Tracer.TracePublish(traceCtx, telemetry.SpanUndo, ref, "", actor,
@@ -150,8 +162,10 @@ func (s *RecordHandlers) undo(
 		if err != nil {
 			return nil, s.Explainer.CallerError(ctx, ref, err)
 		}
+
 		s.Events.Normal("Undone", ref.String(), fmt.Sprintf("%s as revision %d, by %s",
 			restored.GetTarget().GetDigest(), restored.GetRevision(), actor))
+
 		digest := restored.GetTarget().GetDigest()
 		rolledBack := promotion.DescribeRolledBack(s.Node.Catalog().RolledBack(digest), ref.String(), digest)
 		return &adminv1.UndoResponse{
@@ -164,12 +178,13 @@ func (s *RecordHandlers) undo(
 	})
 }
 
-// jointDeletionWindow is the longest time from the deletion of a signature to that of its image. Within it, a registry is
-// assumed to have deleted both at once.
+// jointDeletionWindow is the longest time between the deletion of a signature and the deletion of its image
+// for which a registry is assumed to have deleted both at once.
 const jointDeletionWindow = time.Minute
 
-// undoSignatures publishes the signatures of an image again that have expired, or that a registry has deleted with it.
-// One that a person has unpublished stays deleted.
+// undoSignatures publishes the signatures of an image again if they have expired, or if a registry has deleted
+// them together with the image. A signature that a person has unpublished stays deleted. A failure is only
+// reported as an event.
 func (s *RecordHandlers) undoSignatures(ctx context.Context, image *catalogv1.Record, actor string) {
 	manifests := s.Content.Manifests(image.GetTarget().GetDigest())
 	for _, rec := range desired.Signatures(s.Node.Catalog(), image.GetRepository(), manifests...) {
@@ -178,6 +193,7 @@ func (s *RecordHandlers) undoSignatures(ctx context.Context, image *catalogv1.Re
 		if !together && !catalog.Expired(rec) {
 			continue
 		}
+
 		ref := catalog.RefOf(rec)
 		rec := s.Desired.Project(rec)
 		err := s.checkContentExists(ctx, ref, rec.GetTarget().GetDigest())
@@ -190,7 +206,9 @@ func (s *RecordHandlers) undoSignatures(ctx context.Context, image *catalogv1.Re
 	}
 }
 
-// checkContentExists makes sure that some registry still has an image, so that it can be published again.
+// checkContentExists returns an error unless some registry still has an image, so that it can be published
+// again. It checks this site's registry first, then the other members of headquarters, and then the groups
+// below.
 func (s *RecordHandlers) checkContentExists(ctx context.Context, ref catalog.Ref, digest string) error {
 	var failures []string
 	if s.Registry != nil {
@@ -204,6 +222,7 @@ func (s *RecordHandlers) checkContentExists(ctx context.Context, ref catalog.Ref
 		}
 		failures = append(failures, s.Config.Site+": "+wording.Error(err))
 	}
+
 	rec, _ := s.Node.Catalog().Get(ref)
 	purpose := &transferv1.Purpose{
 		Repository: ref.Repository,
@@ -222,6 +241,7 @@ func (s *RecordHandlers) checkContentExists(ctx context.Context, ref catalog.Ref
 		false); err == nil {
 		return nil // headquarters fetches it from there
 	}
+
 	return status.Errorf(codes.FailedPrecondition,
 		"no registry that answers, at headquarters or below, still has %s of %s (%s); push it again",
 		digest, ref, strings.Join(failures, "; "))

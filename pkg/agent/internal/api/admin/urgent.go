@@ -10,12 +10,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// makeUrgent makes a published image urgent, and returns its new record. Below the feature level nothing changes.
+// makeUrgent makes a published image urgent, so that it is sent before all others, and returns its new record.
+// It changes nothing if the group's feature level is too low for urgent images.
 func (s *PublishHandlers) makeUrgent(ctx context.Context, rec *catalogv1.Record) (*catalogv1.Record, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	ref := catalog.RefOf(rec)
 	raised, err := reconciler.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (*catalogv1.Record, error) {
 		return s.Publisher.MakeUrgent(ctx, s.Desired.Project(rec), actor)
@@ -23,7 +25,8 @@ func (s *PublishHandlers) makeUrgent(ctx context.Context, rec *catalogv1.Record)
 	return s.Desired.Project(raised), s.Explainer.CallerError(ctx, ref, err)
 }
 
-// urgentNote says until when a record is urgent; "" if it is not. An older fanoutctl reads its first words.
+// urgentNote returns a note that states until when a record is urgent, or "" if the record is not urgent.
+// Older versions of fanoutctl recognize the note by its first words, so these must not change.
 func urgentNote(rec *catalogv1.Record, now time.Time) string {
 	if !catalog.Urgent(rec, now) {
 		return ""

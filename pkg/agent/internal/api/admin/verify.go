@@ -27,26 +27,28 @@ import (
 )
 
 const (
-	// viewsEqualTimeout is how long the catalog of a site may differ from this one: records are under way all the time.
+	// viewsEqualTimeout is how long the catalog of a site may differ from this one before that is reported.
+	// Short differences are normal, because records are in transit all the time.
 	viewsEqualTimeout = 5 * time.Second
-	// viewTimeout bounds one question for a view.
+	// viewTimeout bounds one call of View.
 	viewTimeout = 10 * time.Second
-	// maxConcurrentVerifies bounds the sites that are verified at the same time.
+	// maxConcurrentVerifies bounds the number of sites that are verified at the same time.
 	maxConcurrentVerifies = 4
 )
 
-// sendVerify sends a part of the result of a verify.
+// sendVerify sends one message of the result of Verify.
 type sendVerify func(*adminv1.VerifyResponse) error
 
-// View implements adminv1.AdminServiceServer.
+// View implements adminv1.AdminServiceServer. It returns a site's view, which is a digest of its catalog, with
+// the catalog's epoch and revision.
 func (s *SiteHandlers) View(ctx context.Context, req *adminv1.ViewRequest) (*adminv1.ViewResponse, error) {
 	return atSite(ctx, s.Base, req.GetSite(), req, adminv1.AdminServiceClient.View, func() (*adminv1.ViewResponse, error) {
 		return s.Auditor.OwnView(req.GetWithin()), nil
 	})
 }
 
-// Verify implements adminv1.AdminServiceServer. The root compares the catalog of a site with its own, and the site
-// compares its registry with its catalog.
+// Verify implements adminv1.AdminServiceServer. It verifies one site, or all sites if the request names none.
+// The leader compares the site's catalog with its own, and the site compares its registry with its catalog.
 func (s *SiteHandlers) Verify(
 	req *adminv1.VerifyRequest, stream grpc.ServerStreamingServer[adminv1.VerifyResponse],
 ) error {
@@ -55,12 +57,15 @@ func (s *SiteHandlers) Verify(
 	if err != nil {
 		return err
 	}
+
 	if req.GetRepair() && isAgent(actor) {
 		return status.Errorf(codes.PermissionDenied, "%s is an agent, and only users may ask for a repair", actor)
 	}
+
 	if req.GetSite() == s.Config.Site && peers.Forwarded(ctx) {
 		return s.verifyHere(ctx, req, actor, stream.Send)
 	}
+
 	err = route.StreamAtLeader(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.Verify, func() error {
 		if h := s.Node.SiteHealth(req.GetSite()); h != nil {
 			return s.verifyKnown(ctx, h, req, actor, stream.Send)
@@ -71,7 +76,7 @@ func (s *SiteHandlers) Verify(
 		return s.verifyAll(ctx, req, actor, stream.Send)
 	})
 	if route.IsNoLeader(err) && !peers.Forwarded(ctx) && s.isOwnSite(req.GetSite()) {
-		// This site can still compare its registry with its own catalog.
+		// Without a leader, this site can still compare its registry with its own catalog.
 		note := &adminv1.Difference{
 			Kind:   local.KindCatalogUnknown,
 			Reason: "this site may not have the newest catalog: " + wording.Of(err),
@@ -81,17 +86,20 @@ func (s *SiteHandlers) Verify(
 	return err
 }
 
+// verifyHere compares the registry of this site with its catalog, and repairs it if the request asks for that.
 func (s *SiteHandlers) verifyHere(ctx context.Context, req *adminv1.VerifyRequest, actor string, send sendVerify) error {
 	if err := s.Node.CheckReplayed(); err != nil { // else it would check no tag, or repair to an old one
 		return err
 	}
+
 	if req.GetRepair() {
 		s.Logger.Info("verifying and repairing the registry", "actor", actor, "deep", req.GetDeep())
 	}
 	return s.Auditor.Verify(ctx, req, actor, send)
 }
 
-// withDifference adds a difference to the result of a site, before the last message.
+// withDifference wraps send, so that the result of a site includes one more difference. The difference is sent
+// just before the site's final message, and is counted in that message.
 func withDifference(difference *adminv1.Difference, send sendVerify) sendVerify {
 	return func(m *adminv1.VerifyResponse) error {
 		if done := m.GetDone(); done != nil {
@@ -110,7 +118,7 @@ func withDifference(difference *adminv1.Difference, send sendVerify) sendVerify 
 	}
 }
 
-// verifyAll verifies all sites that are known here, some at a time.
+// verifyAll verifies all sites that are known here, several at a time.
 func (s *SiteHandlers) verifyAll(ctx context.Context, req *adminv1.VerifyRequest, actor string, send sendVerify) error {
 	var mu sync.Mutex
 	sendLocked := func(m *adminv1.VerifyResponse) error {
@@ -118,6 +126,7 @@ func (s *SiteHandlers) verifyAll(ctx context.Context, req *adminv1.VerifyRequest
 		defer mu.Unlock()
 		return send(m)
 	}
+
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(maxConcurrentVerifies)
 	for _, health := range s.Node.Health().Sites {
@@ -136,7 +145,8 @@ func (s *SiteHandlers) verifyAll(ctx context.Context, req *adminv1.VerifyRequest
 	return g.Wait()
 }
 
-// verifyKnown verifies a site that is known here. If the site can't be asked, that is its result, and no error.
+// verifyKnown verifies a site that is known here. If the site can't be asked, or the caller may not repair it,
+// verifyKnown sends the result "unreachable" for the site, and does not return that error.
 func (s *SiteHandlers) verifyKnown(
 	ctx context.Context, health *treev1.SiteHealth, req *adminv1.VerifyRequest, actor string, send sendVerify,
 ) error {
@@ -147,6 +157,7 @@ func (s *SiteHandlers) verifyKnown(
 	if err == nil {
 		err = s.verifySite(ctx, req, actor, send)
 	}
+
 	switch status.Code(err) {
 	case codes.Unavailable, codes.NotFound, codes.Unimplemented, codes.FailedPrecondition, codes.PermissionDenied:
 		done := &adminv1.VerifyDone{State: "unreachable", Reason: wording.Of(err)}
@@ -159,8 +170,8 @@ func (s *SiteHandlers) verifyKnown(
 	return err
 }
 
-// verifySite compares the catalog of a site with this one, which takes one round trip if they are equal, and asks the
-// site to verify its registry.
+// verifySite compares the catalog of a site with this one, and then asks the site to verify its registry. The
+// comparison takes one round trip if the catalogs are equal.
 func (s *SiteHandlers) verifySite(ctx context.Context, req *adminv1.VerifyRequest, actor string, send sendVerify) error {
 	if req.GetSite() == s.Config.Site {
 		return s.verifyHere(ctx, req, actor, send)
@@ -168,6 +179,7 @@ func (s *SiteHandlers) verifySite(ctx context.Context, req *adminv1.VerifyReques
 	if err := s.checkSite(req.GetSite()); err != nil {
 		return err
 	}
+
 	client := s.Router.Site(ctx, req.GetSite())
 	difference, err := s.compareViews(peers.OnBehalf(ctx, actor), client, req)
 	if err != nil {
@@ -176,11 +188,13 @@ func (s *SiteHandlers) verifySite(ctx context.Context, req *adminv1.VerifyReques
 	if difference != nil {
 		send = withDifference(difference, send)
 	}
+
 	from, err := client.Verify(peers.OnBehalf(ctx, actor), req)
 	return route.Relay(from, err, send)
 }
 
-// compareViews returns how the catalog of a site differs from what this one has for its group, or nil.
+// compareViews returns how the catalog of a site differs from the records that this catalog has for the site's
+// group. It returns nil if the two become equal within viewsEqualTimeout.
 func (s *SiteHandlers) compareViews(
 	ctx context.Context, client adminv1.AdminServiceClient, req *adminv1.VerifyRequest,
 ) (*adminv1.Difference, error) {
@@ -195,6 +209,8 @@ func (s *SiteHandlers) compareViews(
 		if err != nil {
 			return nil, err
 		}
+
+		// A site in a group below has only the records that its group subscribes to.
 		snap := s.Node.Catalog()
 		scope := audit.WholeCatalog()
 		if group := siteView.GetGroup(); group != s.Config.Group {
@@ -210,6 +226,7 @@ func (s *SiteHandlers) compareViews(
 		if audit.ViewDigest(snap, siteView.GetGroup(), scope, siteView.GetPartial(), req.GetWithin()) == siteView.GetView() {
 			return nil, nil
 		}
+
 		if time.Since(begin) > viewsEqualTimeout {
 			return &adminv1.Difference{
 				Kind:   local.KindCatalogBehind,
@@ -223,6 +240,7 @@ func (s *SiteHandlers) compareViews(
 	}
 }
 
+// describeViews describes how the catalog of a site differs from this one, whose position is own.
 func describeViews(own *catalogv1.Position, siteView *adminv1.ViewResponse) string {
 	switch {
 	case own.GetEpoch() != siteView.GetEpoch():
@@ -233,5 +251,6 @@ func describeViews(own *catalogv1.Position, siteView *adminv1.ViewResponse) stri
 	return fmt.Sprintf("its catalog differs from this one, both at revision %d", own.GetRevision())
 }
 
-// isAgent reports whether an actor is an agent, which may not ask for everything that a user may.
+// isAgent reports whether the caller named actor is an agent. Agents may not ask for everything that users
+// may.
 func isAgent(actor string) bool { return strings.HasPrefix(actor, "site ") }

@@ -26,7 +26,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// StatusHandlers show where images are, and why they have not arrived.
+// StatusHandlers implement the methods that report where images are, and why they have not arrived.
 type StatusHandlers struct {
 	*Base
 	Desired   *desired.View
@@ -37,10 +37,11 @@ type StatusHandlers struct {
 	Explainer *causes.Explainer
 }
 
-// maxPendingRefs bounds the refs in one answer of Pending.
+// maxPendingRefs bounds the number of refs in one answer of Pending.
 const maxPendingRefs = 1000
 
-// Where implements adminv1.AdminServiceServer.
+// Where implements adminv1.AdminServiceServer. It sends the state of a ref at each site. A watch sends the
+// state again whenever it changes.
 func (s *StatusHandlers) Where(
 	req *adminv1.WhereRequest, stream grpc.ServerStreamingServer[adminv1.WhereResponse],
 ) error {
@@ -52,6 +53,7 @@ func (s *StatusHandlers) Where(
 	if err != nil {
 		return err
 	}
+
 	var lastSent *adminv1.WhereResponse
 	return route.WatchAtLeader(s.Router, actor, route.ReadSites, req, req.GetWatch(), stream,
 		adminv1.AdminServiceClient.Where,
@@ -60,6 +62,7 @@ func (s *StatusHandlers) Where(
 			if err != nil {
 				return err
 			}
+
 			resp := s.Overview.WhereNow(stream.Context(), req, ref, rec)
 			if req.GetGroup() != "" && len(resp.GetSites()) == 0 && len(s.Overview.Tree(req.GetGroup()).GetGroups()) == 0 {
 				return s.Overview.UnknownGroup(s.Node.Health(), req.GetGroup())
@@ -68,6 +71,9 @@ func (s *StatusHandlers) Where(
 			versions := s.Overview.Versions()
 			resp.Version, resp.HeldVersion = versions.Of(ref, resp.GetDigest()), versions.Of(ref, resp.GetHeld())
 			versions.AddTo(ref, resp.GetSites()...)
+
+			// A watch also wakes up when another ref changes. So send the answer only if it differs from the
+			// last one in more than its time.
 			asOf := resp.AsOf
 			resp.AsOf = nil
 			if proto.Equal(resp, lastSent) {
@@ -79,7 +85,7 @@ func (s *StatusHandlers) Where(
 		})
 }
 
-// Pending implements adminv1.AdminServiceServer.
+// Pending implements adminv1.AdminServiceServer. It sends the refs that are not yet delivered at a site.
 func (s *StatusHandlers) Pending(
 	req *adminv1.PendingRequest, stream grpc.ServerStreamingServer[adminv1.PendingResponse],
 ) error {
@@ -87,6 +93,7 @@ func (s *StatusHandlers) Pending(
 	if err != nil {
 		return err
 	}
+
 	return route.WatchAtLeader(s.Router, actor, route.ReadStatus, req, req.GetWatch(), stream,
 		adminv1.AdminServiceClient.Pending,
 		func(string) error {
@@ -109,7 +116,8 @@ func (s *StatusHandlers) Pending(
 		})
 }
 
-// PendingAt returns refs that a site does not show as it should, or nil if the site is not known.
+// PendingAt returns up to maxPendingRefs refs that a site does not yet serve as it should. It returns nil if
+// the site is not known.
 func (s *StatusHandlers) PendingAt(site string) *adminv1.PendingResponse {
 	return s.Overview.Pending(site, s.pendingRefs(site, maxPendingRefs))
 }
@@ -123,7 +131,8 @@ func (s *StatusHandlers) pendingRefs(site string, limit int) []catalog.Ref {
 	return refs
 }
 
-// Images implements adminv1.AdminServiceServer.
+// Images implements adminv1.AdminServiceServer. It lists the images in the leader's catalog, or in this site's
+// catalog if the request is local.
 func (s *StatusHandlers) Images(
 	req *adminv1.ImagesRequest, stream grpc.ServerStreamingServer[adminv1.ImagesResponse],
 ) error {
@@ -131,14 +140,18 @@ func (s *StatusHandlers) Images(
 	if err != nil {
 		return err
 	}
+
 	repositoryPattern := cmp.Or(req.GetRepository(), "**")
 	if err := pattern.Repositories.Check(repositoryPattern); err != nil {
 		return status.Error(codes.InvalidArgument, err.Error())
 	}
+
 	if s.Node.Catalog().Partial() != nil {
-		// An empty list has no message that could say it. This fails only for the web page, which does not use gRPC.
+		// Report in a trailer that the catalog is partial, because an empty list has no message that could
+		// carry this. SetTrailer fails only for the web page, which does not use gRPC.
 		_ = grpc.SetTrailer(stream.Context(), metadata.Pairs("fanout-partial-catalog", "1"))
 	}
+
 	sendImages := func() error {
 		return s.Overview.Images(stream.Context(), req, guard.RegionOf(stream.Context()), s.Content.ClosureSize, stream.Send)
 	}
@@ -148,6 +161,7 @@ func (s *StatusHandlers) Images(
 		}
 		return sendImages()
 	}
+
 	err = route.StreamAtLeader(s.Router, actor, route.ReadCatalog, req, stream, adminv1.AdminServiceClient.Images,
 		func() error {
 			if registry.ValidRepository(repositoryPattern) { // a person asks for this one

@@ -34,8 +34,11 @@ import (
 // whyTimeout bounds the call to the next group on the route.
 const whyTimeout = 10 * time.Second
 
-// Why implements adminv1.AdminServiceServer. The root answers for its group. It asks the root of the next group on
-// the route, and the last one asks the site itself.
+// Why implements adminv1.AdminServiceServer. It explains why a ref has or has not arrived at a site. The
+// answer has one hop for each group on the route to the site, and the last hop is the site itself.
+//
+// The leader produces the hop of its own group, and asks the leader of the next group on the route for the
+// rest. The last leader asks the site.
 func (s *StatusHandlers) Why(ctx context.Context, req *adminv1.WhyRequest) (*adminv1.WhyResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
@@ -45,9 +48,12 @@ func (s *StatusHandlers) Why(ctx context.Context, req *adminv1.WhyRequest) (*adm
 	if err != nil {
 		return nil, err
 	}
+
+	// The leader asks this member about its own state. See askMember.
 	if req.GetHere() && peers.Forwarded(ctx) {
 		return &adminv1.WhyResponse{Hops: []*adminv1.WhyHop{s.Diagnosis.LocalHop(ctx, ref)}}, nil
 	}
+
 	resp, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Why,
 		func(ctx context.Context) (*adminv1.WhyResponse, error) {
 			return s.whyAtLeader(ctx, ref, req.GetSite(), actor)
@@ -58,11 +64,13 @@ func (s *StatusHandlers) Why(ctx context.Context, req *adminv1.WhyRequest) (*adm
 	if err != nil {
 		return nil, err
 	}
+
 	resp.Version = s.Overview.Versions().Of(ref, resp.GetDigest())
 	return resp, nil
 }
 
-// WhyWithoutLeader answers with what this agent knows itself, while its group has no root.
+// WhyWithoutLeader answers Why from this agent's own state, while its group has no leader. noLeaderReason
+// explains why there is no leader.
 func (s *StatusHandlers) WhyWithoutLeader(
 	ctx context.Context, ref catalog.Ref, site, noLeaderReason string,
 ) (*adminv1.WhyResponse, error) {
@@ -74,12 +82,15 @@ func (s *StatusHandlers) WhyWithoutLeader(
 		Hops: []*adminv1.WhyHop{s.Diagnosis.LocalHop(ctx, ref)},
 	}
 	fix := sentence.New("fix-no-root", "start the members of %s that are down", s.Config.Group)
+
+	// If the question is about this site, the site can answer it, provided that it has replayed its raft log.
 	if site == s.Config.Site {
 		resp.Notes = append(resp.Notes, noLeaderReason+": nothing is known of the groups above; "+fix.GetText())
 		if s.Node.Replayed() {
 			s.Diagnosis.Explain(resp, record, desired)
 			return resp, nil
 		}
+
 		starting := causes.New(cause.NoLeader,
 			sentence.New("log-unconfirmed", "the agent has just started, and a root must confirm its log first"), fix)
 		resp.Hops[0].State = string(states.Unknown)
@@ -89,6 +100,8 @@ func (s *StatusHandlers) WhyWithoutLeader(
 			ref, site, causes.Summary(starting)), starting)
 		return resp, nil
 	}
+
+	// The question is about another site, whose state only the leader has. So all further hops are unknown.
 	view := s.Node.Health(ref)
 	siteHealth := overview.FindSite(view, site)
 	switch {
@@ -97,6 +110,7 @@ func (s *StatusHandlers) WhyWithoutLeader(
 	case record == nil: // it may be in the catalog all the same
 		return nil, status.Error(codes.Unavailable, status.Convert(s.Overview.UnknownRef(view, ref)).Message())
 	}
+
 	unknown := causes.New(cause.NoLeader,
 		sentence.New("only-root-knows", "only the root of %s would know", s.Config.Group), fix)
 	for _, g := range s.Diagnosis.Route(view, siteHealth.GetGroup())[1:] {
@@ -108,13 +122,14 @@ func (s *StatusHandlers) WhyWithoutLeader(
 		State:   string(states.Unknown),
 		Trouble: unknown,
 	})
+
 	s.Diagnosis.Explain(resp, record, catalog.Project(record, siteHealth.GetGroup()))
 	diagnose.SetAnswer(resp, sentence.New("answer-unknown-here", "it is not known here whether %s is at %s: %s",
 		ref, site, sentence.Quote(noLeaderReason)), unknown)
 	return resp, nil
 }
 
-// whyAtLeader is the answer of the root. It begins with its own group.
+// whyAtLeader answers Why at the leader. The hops begin with the leader's own group.
 func (s *StatusHandlers) whyAtLeader(ctx context.Context, ref catalog.Ref, site, actor string) (*adminv1.WhyResponse, error) {
 	record, _ := s.Node.Catalog().Get(ref)
 	view := s.Node.Health(ref)
@@ -133,6 +148,7 @@ func (s *StatusHandlers) whyAtLeader(ctx context.Context, ref catalog.Ref, site,
 		}
 		view = s.Node.Health(ref)
 	}
+
 	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.New(s.Env.Now())}
 	siteHealth = sitestatus.ReportFor(view, siteHealth)
 	groups := s.Diagnosis.Route(view, siteHealth.GetGroup())
@@ -141,6 +157,7 @@ func (s *StatusHandlers) whyAtLeader(ctx context.Context, ref catalog.Ref, site,
 	if s.Tunnel {
 		return resp, nil // the group above makes the answer
 	}
+
 	if !s.Config.Headquarters() {
 		resp.Notes = append(resp.Notes, s.noteAbove(resp.Hops[0]))
 	}
@@ -154,12 +171,14 @@ func (s *StatusHandlers) whyAtLeader(ctx context.Context, ref catalog.Ref, site,
 		overview.DescribeUnread(s.Overview.UnreadRegistries()), s.Overview.UnlistedPushes(view))
 	resp.Unpublished = slices.DeleteFunc(s.Overview.UnpublishedPushesOf(view, ref),
 		func(p *treev1.PendingRef) bool { return !tree.Unpublished(p) })
+
 	s.Diagnosis.Explain(resp, record, catalog.Project(record, siteHealth.GetGroup()))
 	s.Diagnosis.NameProblem(resp)
 	return resp, nil
 }
 
-// noteAbove describes what an answer that begins below headquarters lacks.
+// noteAbove returns a note about the information that is missing from an answer which begins below
+// headquarters. own is the hop of this group.
 func (s *StatusHandlers) noteAbove(own *adminv1.WhyHop) string {
 	group := s.Config.Group
 	if own.GetDetachedSince() != nil {
@@ -172,12 +191,17 @@ func (s *StatusHandlers) noteAbove(own *adminv1.WhyHop) string {
 	return fmt.Sprintf("asked at %s: the groups above are not in the answer; for all of the route, ask an agent of %s", group, grouppath.Parent(group))
 }
 
-// collectHops returns the hops from this group down to the site.
+// collectHops returns the hops from this group down to a site, and the notes of the group below. groups is the
+// route, and begins with this group.
+//
+// It asks the site or the next group for their current state. If they do not answer, it derives their hops
+// from their last reports.
 func (s *StatusHandlers) collectHops(
 	ctx context.Context, view tree.HealthView, groups []*treev1.GroupHealth, siteHealth *treev1.SiteHealth, ref catalog.Ref,
 	record *catalogv1.Record, actor string,
 ) (hops []*adminv1.WhyHop, notes []string) {
 	diagnosis := s.Diagnosis
+	// addReportedHops adds the hops of groups[from:] and of the site, from their last reports.
 	addReportedHops := func(from int) {
 		for _, g := range groups[from:] {
 			hops = append(hops, diagnosis.ReportedHop(view, g, "", ref, record))
@@ -190,6 +214,8 @@ func (s *StatusHandlers) collectHops(
 		hops[len(hops)-1].Trouble = cmp.Or(v.LeftoverProblem(), diagnosis.WhyUnsubscribed(groups, ref))
 		return hops, nil
 	}
+
+	// The site is a member of this group.
 	if len(groups) == 1 {
 		hop, err := s.askMember(ctx, siteHealth.GetSite(), ref, actor)
 		if err != nil {
@@ -202,6 +228,7 @@ func (s *StatusHandlers) collectHops(
 			hop.Trouble = p.GetTrouble()
 			hop.NextAttempt = p.GetNextAttempt()
 		}
+
 		g := groups[0]
 		hop.DetachedSince = g.GetDetachedSince()
 		hop.Parent = g.GetParent()
@@ -210,11 +237,15 @@ func (s *StatusHandlers) collectHops(
 		}
 		return withSiteHop([]*adminv1.WhyHop{s.ownHop(view, groups[0], ref, record)}, hop), nil
 	}
+
+	// The site is in a group below.
 	hops = append(hops, s.ownHop(view, groups[0], ref, record))
 	below, err := s.askBelow(ctx, groups[1].GetGroup(), ref, siteHealth.GetSite(), actor)
 	if err == nil && len(below.GetHops()) > 0 {
 		return append(hops, s.fillUnknown(view, groups, siteHealth, ref, record, below.GetHops())...), below.GetNotes()
 	}
+
+	// The next group has not provided any hops, so use the last reports.
 	addReportedHops(1)
 	if err != nil && hops[1].GetAway() == "" {
 		hops[1].Away = wording.Of(err)
@@ -225,6 +256,7 @@ func (s *StatusHandlers) collectHops(
 	return hops, nil
 }
 
+// ownHop returns the hop of the leader's own group, updated with the current state of this site.
 func (s *StatusHandlers) ownHop(
 	view tree.HealthView, own *treev1.GroupHealth, ref catalog.Ref, record *catalogv1.Record,
 ) *adminv1.WhyHop {
@@ -233,8 +265,8 @@ func (s *StatusHandlers) ownHop(
 	return h
 }
 
-// fillUnknown replaces hops that the group below does not know by what is known here: a root that was elected just now
-// knows less than the one above.
+// fillUnknown replaces the hops whose state the group below does not know with hops from the reports that this
+// agent has. A newly elected leader below has less information than the leader above it.
 func (s *StatusHandlers) fillUnknown(
 	view tree.HealthView, groups []*treev1.GroupHealth, siteHealth *treev1.SiteHealth, ref catalog.Ref,
 	record *catalogv1.Record, hops []*adminv1.WhyHop,
@@ -257,7 +289,8 @@ func (s *StatusHandlers) fillUnknown(
 	return hops
 }
 
-// withSiteHop adds the hop of the site. If the hop of its group describes the same site, it takes its place.
+// withSiteHop appends the hop of the site to the hops of the groups. If the last group's hop describes the
+// same site, or no site, the site's hop replaces it instead.
 func withSiteHop(hops []*adminv1.WhyHop, site *adminv1.WhyHop) []*adminv1.WhyHop {
 	if last := len(hops) - 1; hops[last].GetSite() == site.GetSite() || hops[last].GetSite() == "" {
 		hops[last] = site
@@ -266,13 +299,14 @@ func withSiteHop(hops []*adminv1.WhyHop, site *adminv1.WhyHop) []*adminv1.WhyHop
 	return append(hops, site)
 }
 
-// askMember asks a member of this group about itself.
+// askMember asks a member of this group for its own hop.
 func (s *StatusHandlers) askMember(
 	ctx context.Context, site string, ref catalog.Ref, actor string,
 ) (*adminv1.WhyHop, error) {
 	if site == s.Config.Site {
 		return s.Diagnosis.LocalHop(ctx, ref), nil
 	}
+
 	ctx, cancel := route.WithTierTimeout(ctx, whyTimeout)
 	defer cancel()
 	resp, err := s.Router.Site(ctx, site).Why(peers.OnBehalf(ctx, actor),
@@ -280,13 +314,14 @@ func (s *StatusHandlers) askMember(
 	if err != nil {
 		return nil, err
 	}
+
 	if len(resp.GetHops()) != 1 {
 		return nil, status.Error(codes.Internal, site+" sent no answer of its own")
 	}
 	return resp.GetHops()[0], nil
 }
 
-// askBelow asks the root of the next group on the route, through its tunnel.
+// askBelow asks the leader of the next group on the route for the remaining hops, through its tunnel.
 func (s *StatusHandlers) askBelow(
 	ctx context.Context, group string, ref catalog.Ref, site, actor string,
 ) (*adminv1.WhyResponse, error) {
@@ -296,8 +331,8 @@ func (s *StatusHandlers) askBelow(
 		&adminv1.WhyRequest{Ref: ref.String(), Site: site})
 }
 
-// addTransfer adds to this group's hop the progress of a blob that a group further down waits for. It may pass
-// through here though this site does not need it for the ref.
+// addTransfer adds to this group's hop the progress of a blob that a group further down waits for. Such a blob
+// may pass through this site even if the site does not need it for the ref.
 func (s *StatusHandlers) addTransfer(hops []*adminv1.WhyHop) {
 	awaitedDigest := ""
 	for _, h := range hops {
@@ -308,6 +343,8 @@ func (s *StatusHandlers) addTransfer(hops []*adminv1.WhyHop) {
 	if hops[0].GetBlob() != nil || awaitedDigest == "" || hops[0].GetSite() != s.Config.Site {
 		return
 	}
+
+	// Prefer a transfer of the blob itself to a transfer of a delta for it.
 	for _, f := range source.Transfers(s.Fetcher.Active()) {
 		if f.Digest == awaitedDigest || hops[0].GetBlob() == nil && f.Request.Delta.Target == awaitedDigest {
 			hops[0].Blob = source.BlobProgress(f)

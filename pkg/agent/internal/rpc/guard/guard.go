@@ -422,7 +422,8 @@ func (g *Guard) admit(ctx context.Context, rules access.Method, caller Caller, r
 	return resolveErr
 }
 
-// checkRole refuses a person without the role for a request. req is nil if it is not known yet.
+// checkRole returns an error if the caller is a person without the role that a request requires. req is nil if
+// the request is not known yet.
 func (g *Guard) checkRole(rules access.Method, caller Caller, req any) error {
 	return g.newRoleCheck(rules, caller, req)()
 }
