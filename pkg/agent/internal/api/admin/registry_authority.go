@@ -27,7 +27,11 @@ func (s *SiteHandlers) RegistryAuthority(
 			if err != nil {
 				return nil, status.Error(codes.FailedPrecondition, err.Error())
 			}
-			return &adminv1.RegistryAuthorityResponse{Certificates: join.EncodeChain(certs), Logins: s.nodeLogins(ctx, req)}, nil
+
+			return &adminv1.RegistryAuthorityResponse{
+				Certificates: join.EncodeChain(certs),
+				Logins:       s.nodeLogins(ctx, req),
+			}, nil
 		})
 }
 
@@ -36,7 +40,8 @@ func (s *SiteHandlers) RegistryAuthority(
 func (s *SiteHandlers) nodeLogins(ctx context.Context, req *adminv1.RegistryAuthorityRequest) *adminv1.NodeLogins {
 	snap := s.Node.Catalog()
 	logins := &adminv1.NodeLogins{}
-	if account := pull.TableOf(snap.Access()).Account(req.GetPullAccount()); pull.ValidAt(account, s.Config.Group) {
+	account := pull.TableOf(snap.Access()).Account(req.GetPullAccount())
+	if pull.ValidAt(account, s.Config.Group) {
 		logins.AccountRepositories = account.GetRepositories()
 	}
 

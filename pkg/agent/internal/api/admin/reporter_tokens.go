@@ -38,7 +38,9 @@ func atReportersGroup[Req, Res any](
 	if group != "" && group != s.Config.Group {
 		return atGroupBelow(ctx, s, actor, "manage the reporters of", group, req, call, func(*Res) {})
 	}
-	return route.AtLeader(ctx, s.Router, actor, kind, req, call, func(ctx context.Context) (*Res, error) { return handle(ctx, req, actor) })
+
+	return route.AtLeader(ctx, s.Router, actor, kind, req, call,
+		func(ctx context.Context) (*Res, error) { return handle(ctx, req, actor) })
 }
 
 // createReporterToken stores the token of a reporter in this group's catalog. The response contains the
@@ -48,7 +50,8 @@ func (s *AccessHandlers) createReporterToken(
 ) (*adminv1.CreateTokenResponse, error) {
 	group := s.Config.Group
 	switch {
-	case req.GetSite() != "" || req.GetUser() != "": // the guard has checked the role for the group of that site
+	case req.GetSite() != "" || req.GetUser() != "":
+		// With a site in the request, the guard has checked the role for that site's group, and not for this group.
 		return nil, status.Error(codes.InvalidArgument, "the token of a reporter names no site and no user")
 	case s.Identity == nil:
 		return nil, status.Errorf(codes.FailedPrecondition, "%s uses no TLS, so a reporter on its machine needs no token", group)
@@ -88,7 +91,9 @@ func (s *AccessHandlers) deleteReporterToken(
 	if i < 0 {
 		return nil, status.Errorf(codes.NotFound, "no reporter of %s has this token", s.Config.Group)
 	}
-	if err := s.setReporterToken(ctx, &catalogv1.SetReporterToken{Token: tokens[i], Delete: true}, actor); err != nil {
+
+	deletion := &catalogv1.SetReporterToken{Token: tokens[i], Delete: true}
+	if err := s.setReporterToken(ctx, deletion, actor); err != nil {
 		return nil, err
 	}
 	s.Events.Normal("TokenDeleted", "", s.describeReporterToken(tokens[i], actor))

@@ -35,16 +35,20 @@ func (s *AccessHandlers) revoke(
 	if err != nil {
 		return nil, err
 	}
-	if id == (identity.ID{Group: s.Config.Group, Site: s.Config.Site}) && !req.GetUndo() {
+
+	isThisSite := id == identity.ID{Group: s.Config.Group, Site: s.Config.Site}
+	if isThisSite && !req.GetUndo() {
 		return nil, status.Errorf(codes.FailedPrecondition, "%s leads headquarters, and all sites would refuse it; let another "+
 			"member lead first, with 'fanoutctl member lead'", id.Site)
 	}
 	if err := s.checkMayRevoke(ctx); err != nil {
 		return nil, err
 	}
+
 	before := s.Node.Catalog()
-	unchanged, err := s.Node.ChangeOrReason(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{
-		SetRevocation: &catalogv1.SetRevocation{Revocation: &catalogv1.Revocation{Id: id.String()}, Undo: req.GetUndo()}}})
+	set := &catalogv1.SetRevocation{Revocation: &catalogv1.Revocation{Id: id.String()}, Undo: req.GetUndo()}
+	change := &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{SetRevocation: set}}
+	unchanged, err := s.Node.ChangeOrReason(ctx, actor, change)
 	switch {
 	case err != nil:
 		return nil, changeStatus(err)
@@ -60,7 +64,8 @@ func (s *AccessHandlers) revoke(
 	// certificates may therefore have been missed.
 	if s.Env.ClockDoubt() != nil && !req.GetUndo() {
 		return nil, status.Errorf(codes.FailedPrecondition, "only the certificates of %s from before %s are revoked, since %s does not "+
-			"believe its clock; see 'fanoutctl doctor', and repeat this command afterwards", id, s.Env.Now().UTC().Format(time.RFC3339), s.Config.Site)
+			"believe its clock; see 'fanoutctl doctor', and repeat this command afterwards",
+			id, s.Env.Now().UTC().Format(time.RFC3339), s.Config.Site)
 	}
 
 	resp := &adminv1.RevokeResponse{Id: id.String()}
@@ -90,7 +95,9 @@ func (s *AccessHandlers) certificateOwner(req *adminv1.RevokeRequest) (identity.
 			"'fanoutctl apply -f FILE', and disable them at the login server. If they had a role through a team, their join "+
 			"tokens stay valid: find them with 'fanoutctl token list', and delete them", req.GetUser())
 	}
-	if name := req.GetUser(); name != "" { // as roles name them: hq/guangdong/bob
+
+	// A user is named as in the roles, such as hq/guangdong/bob.
+	if name := req.GetUser(); name != "" {
 		id = identity.ID{Group: strings.TrimSuffix(path.Dir(name), "."), User: path.Base(name)}
 	}
 

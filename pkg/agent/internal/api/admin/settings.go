@@ -155,7 +155,8 @@ func (s *SettingsHandlers) SetPlan(
 func (s *SettingsHandlers) SetGroupConfigs(
 	ctx context.Context, req *adminv1.SetGroupConfigsRequest,
 ) (*adminv1.SetGroupConfigsResponse, error) {
-	return atHeadquarters(ctx, s.Base, "apply the settings of groups", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetGroupConfigs,
+	return atHeadquarters(ctx, s.Base, "apply the settings of groups", route.ChangeCatalog, req,
+		adminv1.AdminServiceClient.SetGroupConfigs,
 		func(ctx context.Context, req *adminv1.SetGroupConfigsRequest, actor string) (*adminv1.SetGroupConfigsResponse, error) {
 			c, err := s.commit(ctx, actor, fixedEdit(&adminv1.CheckSettingsRequest{Groups: req}))
 			if err != nil {
@@ -169,7 +170,8 @@ func (s *SettingsHandlers) SetGroupConfigs(
 func (s *SettingsHandlers) SetAccess(
 	ctx context.Context, req *adminv1.SetAccessRequest,
 ) (*adminv1.SetAccessResponse, error) {
-	return atHeadquarters(ctx, s.Base, "decide who may do what", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetAccess,
+	return atHeadquarters(ctx, s.Base, "decide who may do what", route.ChangeCatalog, req,
+		adminv1.AdminServiceClient.SetAccess,
 		func(ctx context.Context, req *adminv1.SetAccessRequest, actor string) (*adminv1.SetAccessResponse, error) {
 			c, err := s.commit(ctx, actor, fixedEdit(&adminv1.CheckSettingsRequest{Access: req}))
 			if err != nil {

@@ -67,8 +67,9 @@ func (s *SettingsHandlers) confirmAfterRestore(ctx context.Context, req *adminv1
 		if req.GetAccess() != nil {
 			recovery.Confirm(next, recovery.Roles, "")
 		}
-		if req.GetPruneAll() || req.GetPrune() && len(req.GetGroups()) > 0 {
-			recovery.Confirm(next, recovery.Groups, "")
+		prunesGivenGroups := req.GetPrune() && len(req.GetGroups()) > 0
+		if req.GetPruneAll() || prunesGivenGroups {
+			recovery.Confirm(next, recovery.Groups, "") // the empty name confirms the whole kind
 		}
 		for _, doc := range req.GetGroups() {
 			recovery.Confirm(next, recovery.Groups, doc.GetName())
@@ -76,9 +77,14 @@ func (s *SettingsHandlers) confirmAfterRestore(ctx context.Context, req *adminv1
 		if proto.Equal(before, next) {
 			return nil
 		}
-		err := s.Node.Change(ctx, before.GetChangedBy(), &catalogv1.Change{Kind: &catalogv1.Change_RestoreAccess{
-			RestoreAccess: &catalogv1.RestoreAccess{Access: next, Expect: before.GetVersion()}}})
-		if !errors.Is(err, catalog.ErrConflict) || !wait.Sleep(ctx, reconciler.ChangedWait(s.Env, tries)) {
+
+		restore := &catalogv1.RestoreAccess{Access: next, Expect: before.GetVersion()}
+		change := &catalogv1.Change{Kind: &catalogv1.Change_RestoreAccess{RestoreAccess: restore}}
+		err := s.Node.Change(ctx, before.GetChangedBy(), change)
+		if !errors.Is(err, catalog.ErrConflict) {
+			return err
+		}
+		if !wait.Sleep(ctx, reconciler.ChangedWait(s.Env, tries)) {
 			return err
 		}
 	}
@@ -104,7 +110,7 @@ func (s *SettingsHandlers) recordEvents(draft *catalog.SettingsDraft, actor stri
 		case *catalogv1.Change_SetAccess:
 			s.Events.Normal("AccessSet", "", phrase.Count(len(after.Access().GetBindings()), "binding")+" and "+
 				phrase.Count(len(after.Access().GetGrants()), "grant")+", by "+actor)
-			return // the roles come last, and may take two changes
+			return // the roles come last, and get only one event even if they take two changes
 		}
 	}
 }

@@ -11,8 +11,11 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
-// CheckStandby implements adminv1.AdminServiceServer.
-func (s *AccessHandlers) CheckStandby(ctx context.Context, _ *adminv1.CheckStandbyRequest) (*adminv1.CheckStandbyResponse, error) {
+// CheckStandby implements adminv1.AdminServiceServer. It runs at a standby, which is a witness of headquarters that
+// can take its place. It returns what the standby finds of headquarters, and any problem of the standby itself.
+func (s *AccessHandlers) CheckStandby(
+	ctx context.Context, _ *adminv1.CheckStandbyRequest,
+) (*adminv1.CheckStandbyResponse, error) {
 	if _, err := s.actor(ctx); err != nil {
 		return nil, err
 	}

@@ -31,9 +31,12 @@ func atSubscriber[Req, Res any](
 	handle func(ctx context.Context, req *Req, actor string) (*Res, error),
 ) (*Res, error) {
 	actor, err := s.actor(ctx)
-	switch group = strings.TrimRight(group, "/"); {
-	case err != nil:
+	if err != nil {
 		return nil, err
+	}
+
+	group = strings.TrimRight(group, "/")
+	switch {
 	case group != "" && group != s.Config.Group:
 		return atGroupBelow(ctx, s, actor, "decide about the deletions of", group, req, call, func(*Res) {})
 	case s.Config.Headquarters():
@@ -49,10 +52,17 @@ func atSubscriber[Req, Res any](
 // groups below that have reported one. It lists each group at most once.
 func (s *CatalogHandlers) waitingSubscriptions() (waiting []*adminv1.WaitingSubscription) {
 	add := func(group string, condition *treev1.Trouble) {
-		if causes.Exact(condition) == cause.Subscription &&
-			!slices.ContainsFunc(waiting, func(w *adminv1.WaitingSubscription) bool { return w.GetGroup() == group }) {
-			waiting = append(waiting, &adminv1.WaitingSubscription{Group: group, Summary: condition.GetSummary(), Mend: condition.GetMend()})
+		if causes.Exact(condition) != cause.Subscription {
+			return
 		}
+		if slices.ContainsFunc(waiting, func(w *adminv1.WaitingSubscription) bool { return w.GetGroup() == group }) {
+			return
+		}
+		waiting = append(waiting, &adminv1.WaitingSubscription{
+			Group:   group,
+			Summary: condition.GetSummary(),
+			Mend:    condition.GetMend(),
+		})
 	}
 
 	add(s.Config.Group, causes.SubscriptionWaits(s.Desired.SubscriptionLoss()))
@@ -69,8 +79,11 @@ func (s *CatalogHandlers) waitingSubscriptions() (waiting []*adminv1.WaitingSubs
 func (s *CatalogHandlers) subscriptionDeletions(
 	_ context.Context, req *adminv1.DeletionsRequest, _ string,
 ) (*adminv1.DeletionsResponse, error) {
-	group, snap := s.Config.Group, s.Node.Catalog()
-	isWaiting := s.Desired.HoldsSubscription(snap) // first, since it renews what waitingSubscriptions reads
+	group := s.Config.Group
+	snap := s.Node.Catalog()
+
+	// HoldsSubscription must come first, because it refreshes the cached result that waitingSubscriptions reads.
+	isWaiting := s.Desired.HoldsSubscription(snap)
 	resp := &adminv1.DeletionsResponse{Group: group, Subscriptions: s.waitingSubscriptions()}
 	if !isWaiting {
 		return resp, nil
@@ -99,9 +112,12 @@ func (s *CatalogHandlers) subscriptionDeletions(
 func (s *CatalogHandlers) allowSubscription(
 	ctx context.Context, req *adminv1.AllowDeletionsRequest, actor string,
 ) (*adminv1.AllowDeletionsResponse, error) {
-	group, snap := s.Config.Group, s.Node.Catalog()
+	group := s.Config.Group
+	snap := s.Node.Catalog()
+
+	coversWholeGroup := req.GetAll() || req.GetGroup() != ""
 	switch {
-	case len(req.GetRefs()) > 0 || !req.GetAll() && req.GetGroup() == "":
+	case len(req.GetRefs()) > 0 || !coversWholeGroup:
 		return nil, status.Errorf(codes.FailedPrecondition, "group %s is not headquarters, so only its changed subscription "+
 			"can be allowed here, and only as a whole; run fanoutctl deletions allow --group %[1]s, or name the refs at "+
 			"an agent of headquarters", group)

@@ -44,13 +44,15 @@ func (s *CatalogHandlers) takeOver(ctx context.Context, req *adminv1.TakeOverReq
 	contains := func(list []catalog.Takeover, id string) bool {
 		return slices.ContainsFunc(list, func(t catalog.Takeover) bool { return t.ID() == id })
 	}
-	current := catalog.Takeovers(s.Node.Catalog().Access())
+
+	// The catalog stores a takeover as a revocation. See catalog.Takeover.
 	propose := func(t catalog.Takeover, undo bool) error {
-		return s.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{SetRevocation: &catalogv1.SetRevocation{
-			Revocation: &catalogv1.Revocation{Id: t.ID()},
-			Undo:       undo,
-		}}})
+		set := &catalogv1.SetRevocation{Revocation: &catalogv1.Revocation{Id: t.ID()}, Undo: undo}
+		return s.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{SetRevocation: set}})
 	}
+
+	// Add the missing takeovers, and then remove the rule's takeovers that are no longer wanted.
+	current := catalog.Takeovers(s.Node.Catalog().Access())
 	for _, t := range wanted {
 		if !contains(current, t.ID()) {
 			if err := propose(t, false); err != nil {

@@ -91,12 +91,15 @@ func (s *AccessHandlers) createToken(
 	token.EndsAt = timestamppb.New(s.Env.Now().Add(lifetime))
 	table := s.Node.Catalog().Access()
 	issuer.Stamp(ctx, table, token, s.Env.Now())
-	if why := issuer.VoidReason(table, token); why != "" { // the member that forwarded the call did not know yet
+
+	// The member that forwarded the call may have checked it against an outdated access table.
+	if why := issuer.VoidReason(table, token); why != "" {
 		return nil, status.Error(codes.PermissionDenied, "the token would not be valid: "+why)
 	}
+
 	s.Node.WaitForLevel(ctx, feature.Access)
-	if err := s.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_AddToken{
-		AddToken: &catalogv1.AddToken{Token: token}}}); err != nil && !errors.Is(err, catalog.ErrUnchanged) {
+	change := &catalogv1.Change{Kind: &catalogv1.Change_AddToken{AddToken: &catalogv1.AddToken{Token: token}}}
+	if err := s.Node.Change(ctx, actor, change); err != nil && !errors.Is(err, catalog.ErrUnchanged) {
 		return nil, changeStatus(err)
 	}
 	s.Events.Normal("TokenCreated", "", fmt.Sprintf("%s may join %s, by %s", token.GetSite(), token.GetGroup(), actor))
@@ -106,9 +109,10 @@ func (s *AccessHandlers) createToken(
 			"Protect that machine as you protect headquarters."}
 	}
 	if user := token.GetUser(); user != "" {
-		if groups, all := access.Views(table, access.Person{Name: user}); access.Open(table) {
+		groups, viewsAll := access.Views(table, access.Person{Name: user})
+		if access.Open(table) {
 			resp.Warnings = []string{"No roles apply, so " + user + " may do everything. See docs/security.md."}
-		} else if !all && len(groups) == 0 {
+		} else if !viewsAll && len(groups) == 0 {
 			resp.Warnings = []string{user + " has no role yet. Add one to the access file, and run 'fanoutctl apply -f FILE'."}
 		}
 	}
@@ -121,7 +125,10 @@ func (s *AccessHandlers) createToken(
 // A script may create the token of a city right after its province has joined. So if the parent group has used
 // a token but has not connected yet, awaitAddressesAbove waits a few seconds for it.
 func (s *AccessHandlers) awaitAddressesAbove(ctx context.Context, group string) []string {
-	const timeout, pollInterval = 10 * time.Second, 250 * time.Millisecond
+	const (
+		timeout      = 10 * time.Second
+		pollInterval = 250 * time.Millisecond
+	)
 	parentHasJoined := slices.ContainsFunc(s.Node.Catalog().Tokens(), func(t *catalogv1.JoinToken) bool {
 		return t.GetGroup() == grouppath.Parent(group) && len(t.GetUsedBy()) > 0
 	})
@@ -153,8 +160,11 @@ func (s *AccessHandlers) Tokens(ctx context.Context, req *adminv1.TokensRequest)
 			resp := &adminv1.TokensResponse{Group: s.Config.Group}
 
 			resp.Tokens = slices.DeleteFunc(snap.Tokens(), func(t *catalogv1.JoinToken) bool {
-				return !t.GetEndsAt().AsTime().After(now) || issuer.VoidReason(snap.Access(), t) != "" ||
-					guard.Allow(ctx, access.Action{Verb: access.View, Group: t.GetGroup()}) != nil
+				isExpired := !t.GetEndsAt().AsTime().After(now)
+				if isExpired || issuer.VoidReason(snap.Access(), t) != "" {
+					return true
+				}
+				return guard.Allow(ctx, access.Action{Verb: access.View, Group: t.GetGroup()}) != nil
 			})
 
 			if guard.Allow(ctx, access.Action{Verb: access.View}) == nil {
@@ -175,14 +185,16 @@ func (s *AccessHandlers) DeleteToken(
 
 	return atHeadquarters(ctx, s.Base, "delete tokens", route.ChangeCatalog, req, adminv1.AdminServiceClient.DeleteToken,
 		func(ctx context.Context, req *adminv1.DeleteTokenRequest, actor string) (*adminv1.DeleteTokenResponse, error) {
-			tokens := s.Node.Catalog().Tokens()
-			if !slices.ContainsFunc(tokens, func(t *catalogv1.JoinToken) bool {
+			exists := slices.ContainsFunc(s.Node.Catalog().Tokens(), func(t *catalogv1.JoinToken) bool {
 				return slices.Equal(t.GetKey(), req.GetKey()) && t.GetGroup() == req.GetGroup()
-			}) {
+			})
+			if !exists {
 				return nil, status.Error(codes.NotFound, "there is no such token; it may have ended")
 			}
-			if err := s.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_DeleteToken{
-				DeleteToken: &catalogv1.DeleteToken{Key: req.GetKey()}}}); err != nil {
+
+			deletion := &catalogv1.DeleteToken{Key: req.GetKey()}
+			change := &catalogv1.Change{Kind: &catalogv1.Change_DeleteToken{DeleteToken: deletion}}
+			if err := s.Node.Change(ctx, actor, change); err != nil {
 				return nil, changeStatus(err)
 			}
 			s.Events.Normal("TokenDeleted", "", "of "+req.GetGroup()+", by "+actor)

@@ -69,11 +69,10 @@ func (s *StatusHandlers) ownTransfers() *adminv1.TopResponse {
 // transferOf describes a blob that this site fetches.
 func (s *StatusHandlers) transferOf(progress transfer.Progress, roster tree.Roster) *adminv1.Transfer {
 	result := &adminv1.Transfer{
-		Group: s.Config.Group,
-		Site:  s.Config.Site,
-		From:  progress.Source.Site,
-		Ref: progress.Request.Repository + ":" +
-			progress.Request.Tag,
+		Group:      s.Config.Group,
+		Site:       s.Config.Site,
+		From:       progress.Source.Site,
+		Ref:        progress.Request.Repository + ":" + progress.Request.Tag,
 		Digest:     progress.Digest,
 		Size:       progress.Size,
 		Have:       progress.Have,
@@ -90,7 +89,7 @@ func (s *StatusHandlers) transferOf(progress transfer.Progress, roster tree.Rost
 
 	below, isBelow := strings.CutPrefix(progress.Source.Addr, source.BelowScheme)
 	switch {
-	case progress.Source.Site == "":
+	case progress.Source.Site == "": // the transfer has no source site, and so no source group
 	case isBelow:
 		result.FromGroup = below
 	case progress.Source.Upstream:
@@ -125,7 +124,11 @@ type topScope struct{ group, site string }
 
 // includesMember reports whether site, which is a member of this agent's group ownGroup, must be asked.
 func (p topScope) includesMember(ownGroup, site string) bool {
-	return p.group == "" || p.group == ownGroup && (p.site == "" || p.site == site)
+	if p.group == "" {
+		return true
+	}
+	includesSite := p.site == "" || p.site == site
+	return p.group == ownGroup && includesSite
 }
 
 // includesGroup reports whether a group below must be asked.
@@ -142,11 +145,15 @@ func (s *StatusHandlers) gatherTop(ctx context.Context, actor string, scope topS
 
 	callerRegion := guard.RegionOf(ctx)
 	asksGroup := func(group string) bool { return scope.includesGroup(group) && callerRegion.IsOnRoute(group) }
-	answers, absent := route.Each(ctx, s.Router, actor, func(h *treev1.SiteHealth) bool {
+	asksMember := func(h *treev1.SiteHealth) bool {
+		// A witness has no registry, and therefore no transfers.
 		return h.GetRegistryType() != "none" && scope.includesMember(s.Config.Group, h.GetSite())
-	}, asksGroup, func(ctx context.Context, c adminv1.AdminServiceClient, group string) (*adminv1.TopResponse, error) {
+	}
+	ask := func(ctx context.Context, c adminv1.AdminServiceClient, group string) (*adminv1.TopResponse, error) {
+		// A member answers only for itself. A child group also answers for the groups below it.
 		return c.Top(ctx, &adminv1.TopRequest{Here: group == s.Config.Group})
-	})
+	}
+	answers, absent := route.Each(ctx, s.Router, actor, asksMember, asksGroup, ask)
 
 	resp.Absent = absent
 	for _, answer := range answers {

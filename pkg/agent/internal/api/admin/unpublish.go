@@ -90,9 +90,11 @@ func (s *RecordHandlers) unpublish(
 
 		wasDeleted := catalog.Tombstone(rec)
 		if !wasDeleted {
-			if rec, err = s.Publisher.Unpublish(ctx, ref, rec, "", actor); errors.Is(err, causes.ErrChanged) {
+			rec, err = s.Publisher.Unpublish(ctx, ref, rec, "", actor)
+			if errors.Is(err, causes.ErrChanged) {
 				return nil, err
-			} else if err != nil {
+			}
+			if err != nil {
 				return nil, s.Explainer.CallerError(ctx, ref, err)
 			}
 		}
@@ -107,7 +109,7 @@ func (s *RecordHandlers) unpublish(
 			DeletedAt: rec.GetPublishedAt(),
 		}
 		if catalog.IsPurge(rec) {
-			resp.UndoUntil = nil
+			resp.UndoUntil = nil // a purge can't be undone
 		}
 		return resp, nil
 	})
@@ -188,9 +190,10 @@ const jointDeletionWindow = time.Minute
 func (s *RecordHandlers) undoSignatures(ctx context.Context, image *catalogv1.Record, actor string) {
 	manifests := s.Content.Manifests(image.GetTarget().GetDigest())
 	for _, rec := range desired.Signatures(s.Node.Catalog(), image.GetRepository(), manifests...) {
-		together := catalog.Tombstone(rec) && rec.GetOrigin() != "" &&
+		isDeletedByRegistry := catalog.Tombstone(rec) && rec.GetOrigin() != ""
+		isDeletedWithImage := isDeletedByRegistry &&
 			image.GetPublishedAt().AsTime().Sub(rec.GetPublishedAt().AsTime()) < jointDeletionWindow
-		if !together && !catalog.Expired(rec) {
+		if !isDeletedWithImage && !catalog.Expired(rec) {
 			continue
 		}
 
@@ -237,9 +240,11 @@ func (s *RecordHandlers) checkContentExists(ctx context.Context, ref catalog.Ref
 		}
 		failures = append(failures, m.Site+": "+wording.Error(err))
 	}
-	if _, err := s.Sites.AskManifests(ctx, s.Sites.ChildrenWith(ref.Repository), purpose, digest,
-		false); err == nil {
-		return nil // headquarters fetches it from there
+
+	// If a group below still has the image, headquarters fetches it from there.
+	children := s.Sites.ChildrenWith(ref.Repository)
+	if _, err := s.Sites.AskManifests(ctx, children, purpose, digest, false); err == nil {
+		return nil
 	}
 
 	return status.Errorf(codes.FailedPrecondition,

@@ -88,7 +88,8 @@ func (s *SiteHandlers) Verify(
 
 // verifyHere compares the registry of this site with its catalog, and repairs it if the request asks for that.
 func (s *SiteHandlers) verifyHere(ctx context.Context, req *adminv1.VerifyRequest, actor string, send sendVerify) error {
-	if err := s.Node.CheckReplayed(); err != nil { // else it would check no tag, or repair to an old one
+	// Before the raft log is replayed, the auditor would check no tag, or repair a tag to an old image.
+	if err := s.Node.CheckReplayed(); err != nil {
 		return err
 	}
 
@@ -103,13 +104,15 @@ func (s *SiteHandlers) verifyHere(ctx context.Context, req *adminv1.VerifyReques
 func withDifference(difference *adminv1.Difference, send sendVerify) sendVerify {
 	return func(m *adminv1.VerifyResponse) error {
 		if done := m.GetDone(); done != nil {
-			if err := send(&adminv1.VerifyResponse{
+			extra := &adminv1.VerifyResponse{
 				Site:  m.GetSite(),
 				Group: m.GetGroup(),
 				What:  &adminv1.VerifyResponse_Difference{Difference: difference},
-			}); err != nil {
+			}
+			if err := send(extra); err != nil {
 				return err
 			}
+
 			var outcome audit.Outcome
 			outcome.Add(difference)
 			outcome.ApplyTo(done)
@@ -151,7 +154,8 @@ func (s *SiteHandlers) verifyKnown(
 	ctx context.Context, health *treev1.SiteHealth, req *adminv1.VerifyRequest, actor string, send sendVerify,
 ) error {
 	var err error
-	if req.GetRepair() { // the request may name no site
+	if req.GetRepair() {
+		// The original request may name no site, so the guard has not checked the role for this site's group.
 		err = guard.Allow(ctx, access.Action{Verb: access.Operate, Group: health.GetGroup()})
 	}
 	if err == nil {
@@ -223,7 +227,9 @@ func (s *SiteHandlers) compareViews(
 			}
 			scope = g.GetDemand()
 		}
-		if audit.ViewDigest(snap, siteView.GetGroup(), scope, siteView.GetPartial(), req.GetWithin()) == siteView.GetView() {
+
+		ownDigest := audit.ViewDigest(snap, siteView.GetGroup(), scope, siteView.GetPartial(), req.GetWithin())
+		if ownDigest == siteView.GetView() {
 			return nil, nil
 		}
 

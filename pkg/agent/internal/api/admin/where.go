@@ -64,12 +64,16 @@ func (s *StatusHandlers) Where(
 			}
 
 			resp := s.Overview.WhereNow(stream.Context(), req, ref, rec)
-			if req.GetGroup() != "" && len(resp.GetSites()) == 0 && len(s.Overview.Tree(req.GetGroup()).GetGroups()) == 0 {
+			hasNoSitesInGroup := req.GetGroup() != "" && len(resp.GetSites()) == 0
+			if hasNoSitesInGroup && len(s.Overview.Tree(req.GetGroup()).GetGroups()) == 0 {
 				return s.Overview.UnknownGroup(s.Node.Health(), req.GetGroup())
 			}
-			resp.NoRoot, resp.Size = cmp.Or(noLeaderReason, resp.GetNoRoot()), s.Content.ClosureSize(rec)
+
+			resp.NoRoot = cmp.Or(noLeaderReason, resp.GetNoRoot())
+			resp.Size = s.Content.ClosureSize(rec)
 			versions := s.Overview.Versions()
-			resp.Version, resp.HeldVersion = versions.Of(ref, resp.GetDigest()), versions.Of(ref, resp.GetHeld())
+			resp.Version = versions.Of(ref, resp.GetDigest())
+			resp.HeldVersion = versions.Of(ref, resp.GetHeld())
 			versions.AddTo(ref, resp.GetSites()...)
 
 			// A watch also wakes up when another ref changes. So send the answer only if it differs from the
@@ -77,7 +81,7 @@ func (s *StatusHandlers) Where(
 			asOf := resp.AsOf
 			resp.AsOf = nil
 			if proto.Equal(resp, lastSent) {
-				return nil // another ref has changed
+				return nil
 			}
 			lastSent = proto.CloneOf(resp)
 			resp.AsOf = asOf
@@ -101,14 +105,17 @@ func (s *StatusHandlers) Pending(
 			if req.GetAll() && !req.GetWatch() {
 				limit = math.MaxInt
 			}
-			for refs := s.pendingRefs(req.GetSite(), limit); ; {
+			refs := s.pendingRefs(req.GetSite(), limit)
+
+			// Send the refs in batches. An empty list still gets one answer.
+			for {
 				n := min(len(refs), maxPendingRefs)
-				p := s.Overview.Pending(req.GetSite(), refs[:n])
-				if p == nil {
+				resp := s.Overview.Pending(req.GetSite(), refs[:n])
+				if resp == nil {
 					return status.Errorf(codes.NotFound, "no site %q is known here; 'fanoutctl tree' lists them",
 						req.GetSite())
 				}
-				if err := stream.Send(p); err != nil || n == len(refs) {
+				if err := stream.Send(resp); err != nil || n == len(refs) {
 					return err
 				}
 				refs = refs[n:]
@@ -153,7 +160,8 @@ func (s *StatusHandlers) Images(
 	}
 
 	sendImages := func() error {
-		return s.Overview.Images(stream.Context(), req, guard.RegionOf(stream.Context()), s.Content.ClosureSize, stream.Send)
+		region := guard.RegionOf(stream.Context())
+		return s.Overview.Images(stream.Context(), req, region, s.Content.ClosureSize, stream.Send)
 	}
 	if req.GetLocal() {
 		if err := s.Node.CheckReplayed(); err != nil {
@@ -164,7 +172,8 @@ func (s *StatusHandlers) Images(
 
 	err = route.StreamAtLeader(s.Router, actor, route.ReadCatalog, req, stream, adminv1.AdminServiceClient.Images,
 		func() error {
-			if registry.ValidRepository(repositoryPattern) { // a person asks for this one
+			// If a person asks for one repository by its name, look for pushes to it that are not published yet.
+			if registry.ValidRepository(repositoryPattern) {
 				s.Overview.FindPushes(stream.Context(), repositoryPattern)
 			}
 			return sendImages()

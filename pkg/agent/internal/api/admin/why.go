@@ -58,7 +58,8 @@ func (s *StatusHandlers) Why(ctx context.Context, req *adminv1.WhyRequest) (*adm
 		func(ctx context.Context) (*adminv1.WhyResponse, error) {
 			return s.whyAtLeader(ctx, ref, req.GetSite(), actor)
 		})
-	if noLeaderReason := s.Router.WhyNoLeader(); noLeaderReason != "" && route.IsNoLeader(err) && !peers.Forwarded(ctx) {
+	noLeaderReason := s.Router.WhyNoLeader()
+	if noLeaderReason != "" && route.IsNoLeader(err) && !peers.Forwarded(ctx) {
 		return s.WhyWithoutLeader(ctx, ref, req.GetSite(), noLeaderReason)
 	}
 	if err != nil {
@@ -107,14 +108,18 @@ func (s *StatusHandlers) WhyWithoutLeader(
 	switch {
 	case siteHealth == nil:
 		return nil, s.Overview.UnknownSite(view, site, "why "+ref.String())
-	case record == nil: // it may be in the catalog all the same
+	case record == nil: // the ref may exist although this member's catalog lacks it
 		return nil, status.Error(codes.Unavailable, status.Convert(s.Overview.UnknownRef(view, ref)).Message())
 	}
 
 	unknown := causes.New(cause.NoLeader,
 		sentence.New("only-root-knows", "only the root of %s would know", s.Config.Group), fix)
 	for _, g := range s.Diagnosis.Route(view, siteHealth.GetGroup())[1:] {
-		resp.Hops = append(resp.Hops, &adminv1.WhyHop{Group: g.GetGroup(), State: string(states.Unknown), Trouble: unknown})
+		resp.Hops = append(resp.Hops, &adminv1.WhyHop{
+			Group:   g.GetGroup(),
+			State:   string(states.Unknown),
+			Trouble: unknown,
+		})
 	}
 	resp.Hops = withSiteHop(resp.Hops, &adminv1.WhyHop{
 		Group:   siteHealth.GetGroup(),
@@ -140,10 +145,13 @@ func (s *StatusHandlers) whyAtLeader(ctx context.Context, ref catalog.Ref, site,
 		}
 		return nil, s.Overview.UnknownSite(view, site, "why "+ref.String())
 	}
-	unpublishedNote := "" // that is not published yet
+
+	// If a person asks, and not the group above, look for a push that is not published yet.
+	unpublishedNote := ""
 	if !s.Tunnel {
 		var err error
-		if record, unpublishedNote, err = s.Overview.FindNewest(ctx, ref); err != nil {
+		record, unpublishedNote, err = s.Overview.FindNewest(ctx, ref)
+		if err != nil {
 			return nil, err
 		}
 		view = s.Node.Health(ref)
@@ -155,7 +163,7 @@ func (s *StatusHandlers) whyAtLeader(ctx context.Context, ref catalog.Ref, site,
 	resp.Hops, resp.Notes = s.collectHops(ctx, view, groups, siteHealth, ref, record, actor)
 	s.addTransfer(resp.Hops)
 	if s.Tunnel {
-		return resp, nil // the group above makes the answer
+		return resp, nil // the group above adds the notes and the conclusion
 	}
 
 	if !s.Config.Headquarters() {
@@ -188,7 +196,8 @@ func (s *StatusHandlers) noteAbove(own *adminv1.WhyHop) string {
 	if cut := s.Overview.CutOff(); cut != nil {
 		return fmt.Sprintf("asked at %s; %s %s", group, cut.GetGroup(), overview.DescribeCutOff(cut))
 	}
-	return fmt.Sprintf("asked at %s: the groups above are not in the answer; for all of the route, ask an agent of %s", group, grouppath.Parent(group))
+	return fmt.Sprintf("asked at %s: the groups above are not in the answer; for all of the route, ask an agent of %s",
+		group, grouppath.Parent(group))
 }
 
 // collectHops returns the hops from this group down to a site, and the notes of the group below. groups is the
@@ -208,10 +217,13 @@ func (s *StatusHandlers) collectHops(
 		}
 		hops = withSiteHop(hops, diagnosis.ReportedHop(view, groups[len(groups)-1], siteHealth.GetSite(), ref, record))
 	}
-	// The site is not asked, since it must learn nothing about a repository that it does not get.
-	if v := s.Overview.Fabric(view).TagAt(siteHealth, ref, record); record != nil && v.State == states.Unsubscribed {
+
+	// A site that does not subscribe to the ref is not asked, because it must learn nothing about a repository that
+	// it does not get.
+	verdict := s.Overview.Fabric(view).TagAt(siteHealth, ref, record)
+	if record != nil && verdict.State == states.Unsubscribed {
 		addReportedHops(0)
-		hops[len(hops)-1].Trouble = cmp.Or(v.LeftoverProblem(), diagnosis.WhyUnsubscribed(groups, ref))
+		hops[len(hops)-1].Trouble = cmp.Or(verdict.LeftoverProblem(), diagnosis.WhyUnsubscribed(groups, ref))
 		return hops, nil
 	}
 
@@ -223,7 +235,10 @@ func (s *StatusHandlers) collectHops(
 			hops[len(hops)-1].Away = wording.Of(err)
 			return hops, nil
 		}
-		if p := s.Overview.Fabric(view).DelivererProblem(hop.GetTrouble(), ref); p != nil { // only the root has that report
+
+		// The site may wait for another member that delivers to their shared storage. Only the leader has the report
+		// of that member.
+		if p := s.Overview.Fabric(view).DelivererProblem(hop.GetTrouble(), ref); p != nil {
 			hop.Reason = p.GetReason()
 			hop.Trouble = p.GetTrouble()
 			hop.NextAttempt = p.GetNextAttempt()
@@ -273,14 +288,17 @@ func (s *StatusHandlers) fillUnknown(
 ) []*adminv1.WhyHop {
 	for i, hop := range hops {
 		groupIndex := slices.IndexFunc(groups, func(g *treev1.GroupHealth) bool { return g.GetGroup() == hop.GetGroup() })
-		if hop.GetLive() || states.Of(hop) != states.Unknown || groupIndex < 0 || record == nil {
+		isUnknown := !hop.GetLive() && states.Of(hop) == states.Unknown
+		if !isUnknown || groupIndex < 0 || record == nil {
 			continue
 		}
-		site := ""
+
+		site := "" // only the last hop describes a particular site
 		if i == len(hops)-1 {
 			site = siteHealth.GetSite()
 		}
-		if known := s.Diagnosis.ReportedHop(view, groups[groupIndex], site, ref, record); states.Of(known) != states.Unknown {
+		known := s.Diagnosis.ReportedHop(view, groups[groupIndex], site, ref, record)
+		if states.Of(known) != states.Unknown {
 			known.Live = false
 			known.Away = cmp.Or(known.GetAway(), hop.GetAway())
 			hops[i] = known
@@ -292,7 +310,8 @@ func (s *StatusHandlers) fillUnknown(
 // withSiteHop appends the hop of the site to the hops of the groups. If the last group's hop describes the
 // same site, or no site, the site's hop replaces it instead.
 func withSiteHop(hops []*adminv1.WhyHop, site *adminv1.WhyHop) []*adminv1.WhyHop {
-	if last := len(hops) - 1; hops[last].GetSite() == site.GetSite() || hops[last].GetSite() == "" {
+	last := len(hops) - 1
+	if hops[last].GetSite() == site.GetSite() || hops[last].GetSite() == "" {
 		hops[last] = site
 		return hops
 	}
@@ -346,7 +365,8 @@ func (s *StatusHandlers) addTransfer(hops []*adminv1.WhyHop) {
 
 	// Prefer a transfer of the blob itself to a transfer of a delta for it.
 	for _, f := range source.Transfers(s.Fetcher.Active()) {
-		if f.Digest == awaitedDigest || hops[0].GetBlob() == nil && f.Request.Delta.Target == awaitedDigest {
+		isDeltaForBlob := hops[0].GetBlob() == nil && f.Request.Delta.Target == awaitedDigest
+		if f.Digest == awaitedDigest || isDeltaForBlob {
 			hops[0].Blob = source.BlobProgress(f)
 		}
 	}
