@@ -16,10 +16,11 @@ import (
 // pollInterval is the time between two requests while an operation waits for Harbor or the sites.
 const pollInterval = time.Second
 
-// Cutover replaces rules, and returns a document for each. Unless force is set, it changes nothing if fanout
-// would deliver more or less than a rule.
+// Cutover replaces Harbor's replication rules with fanout, and returns one document for each rule. Unless
+// force is set, it changes nothing if fanout would deliver more or less than a rule does.
 //
-// First Harbor stops, then headquarters publishes what is newest, and then the sites begin. So no tag goes back.
+// The order of the steps ensures that no tag moves back to an older image: first Harbor stops replicating,
+// then headquarters publishes its newest images, and only then do the sites start to deliver.
 func (m Migration) Cutover(ctx context.Context, req Request, force bool) ([]view.Cutover, error) {
 	current, err := m.readState(ctx)
 	if err != nil {
@@ -29,6 +30,7 @@ func (m Migration) Cutover(ctx context.Context, req Request, force bool) ([]view
 	if err != nil {
 		return nil, err
 	}
+
 	if !force {
 		sup, err := m.readSupply(ctx, current, planned.rules())
 		if err != nil {
@@ -38,6 +40,7 @@ func (m Migration) Cutover(ctx context.Context, req Request, force bool) ([]view
 			return nil, err
 		}
 	}
+
 	var docs []view.Cutover
 	disabled, err := m.disable(ctx, planned)
 	if err == nil {
@@ -49,7 +52,8 @@ func (m Migration) Cutover(ctx context.Context, req Request, force bool) ([]view
 	return docs, err
 }
 
-// takeOver lets the sites deliver in place of rules that are disabled.
+// takeOver makes the sites deliver in place of the rules, which the caller has disabled. It returns one
+// document for each rule.
 func (m Migration) takeOver(ctx context.Context, s *state, planned changes) (docs []view.Cutover, err error) {
 	var patterns []string
 	for _, c := range planned {
@@ -61,6 +65,7 @@ func (m Migration) takeOver(ctx context.Context, s *state, planned changes) (doc
 	if err := m.publish(ctx, patterns); err != nil {
 		return nil, err
 	}
+
 	for _, c := range planned {
 		if err := m.Fabric.TakeOver(ctx, c.takeoverName, c.affectedSites, c.patterns); err != nil {
 			return nil, err
@@ -69,6 +74,7 @@ func (m Migration) takeOver(ctx context.Context, s *state, planned changes) (doc
 	if err := m.endTakeovers(ctx, planned); err != nil {
 		return nil, err
 	}
+
 	for _, c := range planned {
 		doc := c.document()
 		doc.Masters, doc.Ended = s.masters(c.harborRule), s.leftOverPatterns(c.harborRule)
@@ -83,7 +89,8 @@ func (m Migration) takeOver(ctx context.Context, s *state, planned changes) (doc
 	return docs, nil
 }
 
-// Undo gives rules back to Harbor, and returns a document for each. First the sites stop, then Harbor begins.
+// Undo gives replaced rules back to Harbor, and returns one document for each rule. The sites stop delivering
+// before Harbor starts to replicate again.
 func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, err error) {
 	current, err := m.readState(ctx)
 	if err != nil {
@@ -93,6 +100,7 @@ func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, 
 	if err != nil {
 		return nil, err
 	}
+
 	replaced := filter(planned, func(c *change) bool { return len(c.takeoversToEnd) > 0 })
 	waiting, err := m.giveBack(ctx, current, replaced)
 	if err != nil {
@@ -101,6 +109,7 @@ func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, 
 		}
 		return nil, err
 	}
+
 	for _, c := range planned {
 		doc := c.document()
 		doc.Undone = true
@@ -116,16 +125,19 @@ func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, 
 	return docs, nil
 }
 
-// giveBack ends the takeovers, and then enables the rules. It returns the sites that can't be reached. These are
-// an error if there is a rule to enable.
+// giveBack ends the takeovers, waits until the sites have stopped delivering, and then enables the rules. It
+// returns the unreachable sites of each change. If there is a rule to enable, an unreachable site is an error,
+// because that site may still deliver.
 func (m Migration) giveBack(ctx context.Context, s *state, planned changes) (waiting map[*change][]string, err error) {
 	inHarbor := planned.inHarbor()
 	if _, err := m.disable(ctx, inHarbor); err != nil { // somebody may have enabled a rule, or removed its note
 		return nil, err
 	}
+
 	if err := m.endTakeovers(ctx, planned); err != nil {
 		return nil, err
 	}
+
 	waiting = map[*change][]string{}
 	for _, c := range planned {
 		waiting[c], err = m.waitForSites(ctx, c.affectedSites, func(site member) bool {
@@ -134,6 +146,7 @@ func (m Migration) giveBack(ctx context.Context, s *state, planned changes) (wai
 		if err != nil {
 			return nil, err
 		}
+
 		if len(waiting[c]) > 0 && len(inHarbor) > 0 {
 			return nil, &advice.Problem{
 				What: strings.Join(waiting[c], ", ") + " can't be reached, and may not know yet that Harbor has these " +
@@ -142,6 +155,7 @@ func (m Migration) giveBack(ctx context.Context, s *state, planned changes) (wai
 			}
 		}
 	}
+
 	if err := s.checkForeignTakeovers(inHarbor); err != nil {
 		return nil, err
 	}
@@ -153,6 +167,7 @@ func (m Migration) giveBack(ctx context.Context, s *state, planned changes) (wai
 	return waiting, nil
 }
 
+// document returns the part of the result that a cutover and an undo have in common.
 func (c *change) document() view.Cutover {
 	return view.Cutover{
 		SchemaVersion: view.SchemaVersion,
@@ -164,14 +179,18 @@ func (c *change) document() view.Cutover {
 	}
 }
 
-// disable disables the rules, and returns those that may be disabled now. In the same request, Harbor stores the
-// name of the takeover and whether a person had disabled the rule. So both are known after an interruption.
+// disable disables the rules in Harbor. It returns the changes whose rules may now be disabled, even if it
+// also returns an error.
+//
+// The request that disables a rule also stores the name of the takeover, and whether a person had already
+// disabled the rule. So both facts survive an interruption.
 func (m Migration) disable(ctx context.Context, planned changes) (disabled changes, err error) {
 	for i, c := range planned {
 		replace := m.Harbor.Replace
 		if c.wasDisabled {
 			replace = m.Harbor.ReplaceDisabled
 		}
+
 		if err := replace(ctx, c.policy.ID, c.takeoverName); err != nil {
 			if ctx.Err() != nil { // an interrupted request may have arrived
 				i++
@@ -182,7 +201,7 @@ func (m Migration) disable(ctx context.Context, planned changes) (disabled chang
 	return planned, nil
 }
 
-// reportUnfinished tells the user which rules an error has left disabled.
+// reportUnfinished notifies the user of the rules that an error has left disabled.
 func (m Migration) reportUnfinished(disabled changes, nextStep string) {
 	if len(disabled) > 0 {
 		m.Notify("The change is not finished. Disabled in Harbor: " + disabled.names() + ". " + nextStep)
@@ -200,12 +219,14 @@ func (m Migration) endTakeovers(ctx context.Context, planned changes) error {
 	return nil
 }
 
-// publish makes headquarters publish what its registries show of some repositories.
+// publish makes headquarters publish the images that its registries currently serve, for all refs in the
+// catalog whose repository matches one of the patterns.
 func (m Migration) publish(ctx context.Context, patterns []string) error {
 	refs, err := m.Fabric.Images(ctx)
 	if err != nil {
 		return err
 	}
+
 	refs = filter(refs, func(ref catalog.Ref) bool { return catalog.MatchPatterns(patterns, nil, ref.Repository) })
 	_, err = fetchAll(ctx, refs, func(ctx context.Context, ref catalog.Ref) (struct{}, error) {
 		return struct{}{}, m.Fabric.Publish(ctx, ref)
@@ -219,6 +240,7 @@ func (m Migration) waitForRuns(ctx context.Context, rule harborRule) error {
 		if writes, err := m.mayWrite(ctx, rule); err != nil || !writes {
 			return err
 		}
+
 		if first {
 			m.Notify("The rule is disabled. Waiting for its last run; Harbor repeats a failed one for up to two minutes.")
 		}
@@ -240,13 +262,14 @@ func (m Migration) mayWrite(ctx context.Context, rule harborRule) (bool, error) 
 	return false, nil
 }
 
-// waitForSites waits until each of some sites is ready or can't be reached. It returns the latter.
+// waitForSites waits until each of the given sites is ready or unreachable. It returns the unreachable sites.
 func (m Migration) waitForSites(ctx context.Context, sites []string, isReady func(member) bool) ([]string, error) {
 	for {
 		tree, err := m.Fabric.Tree(ctx)
 		if err != nil {
 			return nil, err
 		}
+
 		var unreachableSites []string
 		done := true
 		for _, site := range fabricOf(tree).membersNamed(sites) {
@@ -256,6 +279,7 @@ func (m Migration) waitForSites(ctx context.Context, sites []string, isReady fun
 				done = false
 			}
 		}
+
 		if done {
 			return unreachableSites, nil
 		}

@@ -12,7 +12,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// fabric is the tree of sites at one moment.
+// fabric is a snapshot of the tree of groups and sites.
 type fabric struct {
 	asOf                *time.Time
 	groups              []view.Group
@@ -27,6 +27,7 @@ type member struct {
 	takeovers []string // the names of those that it reports
 }
 
+// fabricOf converts an agent's description of the tree.
 func fabricOf(resp *adminv1.TreeResponse) fabric {
 	tree := view.TreeOf(resp)
 	f := fabric{asOf: tree.AsOf, groups: tree.Groups, isBelowHeadquarters: map[string]bool{}, renameRules: map[string][]rename.Rule{}}
@@ -45,11 +46,13 @@ func fabricOf(resp *adminv1.TreeResponse) fabric {
 // isBelowHeadquarters reports whether a group is below headquarters.
 func isBelowHeadquarters(g view.Group) bool { return strings.Contains(g.Group, "/") }
 
+// inShadowMode reports whether a site only compares and reports. Such a site delivers nothing but the
+// repositories of its takeovers.
 func inShadowMode(m member) bool { return m.Mode != "" }
 
 func isUnreachable(m member) bool { return states.Site(m.State) == states.Unreachable }
 
-// membersNamed returns the members with some names, in the order of the tree.
+// membersNamed returns the members with the given site names, in the order of the tree.
 func (f fabric) membersNamed(sites []string) []member {
 	return filter(f.members, func(m member) bool { return slices.Contains(sites, m.Site) })
 }
@@ -59,7 +62,7 @@ func (f fabric) shadowMembers() []member {
 	return filter(f.members, func(m member) bool { return inShadowMode(m) && m.RegistryType != "none" })
 }
 
-// liveSites returns those of some sites that have a registry and are not in shadow mode.
+// liveSites filters sites, and keeps the sites that have a registry and are not in shadow mode.
 func (f fabric) liveSites(sites []string) (names []string) {
 	for _, m := range f.membersNamed(sites) {
 		if !inShadowMode(m) && m.Registry != "" {
@@ -69,7 +72,8 @@ func (f fabric) liveSites(sites []string) (names []string) {
 	return names
 }
 
-// sitesAt returns the sites beside a registry of Harbor. It returns none if several registries may be meant.
+// sitesAt returns the sites whose registry is r, an endpoint of a rule. It returns nil if r matches several
+// different registries.
 func (f fabric) sitesAt(r harbor.Registry) (sites []string) {
 	found := filter(f.members, func(m member) bool { return r.MayBeAt(m.Registry) })
 	for _, m := range found {
@@ -81,7 +85,7 @@ func (f fabric) sitesAt(r harbor.Registry) (sites []string) {
 	return sites
 }
 
-// cleanURL returns an address in a form that can be compared. It returns other text as it is.
+// cleanURL normalizes an address, so that it can be compared. It returns an invalid address unchanged.
 func cleanURL(address string) string {
 	if clean, err := harbor.CleanURL(address); err == nil {
 		return clean
@@ -99,5 +103,5 @@ func filter[S ~[]E, E any](list S, keep func(E) bool) (kept S) {
 	return kept
 }
 
-// distinct returns the elements of a list in order, each once.
+// distinct returns a sorted copy of list without duplicates.
 func distinct(list []string) []string { return slices.Compact(slices.Sorted(slices.Values(list))) }

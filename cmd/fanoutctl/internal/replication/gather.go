@@ -19,16 +19,18 @@ import (
 const (
 	// parallelCalls is the number of requests that are sent at the same time.
 	parallelCalls = 16
-	// maxReceiptRefs is the number of refs that one request for receipts may have.
+	// maxReceiptRefs is the maximum number of refs in one call of Fabric.ServedDigests, which requests
+	// receipts from a site.
 	maxReceiptRefs = 1000
 )
 
-// readState returns the rules of Harbor and what the fabric has taken over.
+// readState reads Harbor's rules, and the fabric's tree, images and takeovers.
 func (m Migration) readState(ctx context.Context) (*state, error) {
 	policies, err := m.Harbor.Policies(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	tree, err := m.Fabric.Tree(ctx)
 	if err != nil {
 		return nil, err
@@ -41,11 +43,14 @@ func (m Migration) readState(ctx context.Context) (*state, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return newState(m.Harbor.URL(), policies, fabricOf(tree), images, access), nil
 }
 
-// readSupply returns what headquarters would deliver in place of some rules.
+// readSupply reads the settings and other facts that determine what headquarters would deliver in place of the
+// listed rules.
 func (m Migration) readSupply(ctx context.Context, s *state, list []harborRule) (sup supply, err error) {
+	// Only headquarters and the groups at either end of a rule are needed.
 	headquarters := ""
 	groups := []string{}
 	for _, g := range s.fabric.groups {
@@ -57,10 +62,12 @@ func (m Migration) readSupply(ctx context.Context, s *state, list []harborRule) 
 			groups = append(groups, g.Group)
 		}
 	}
+
 	if sup.groups, err = fetchAll(ctx, groups, m.Fabric.Group); err != nil {
 		return sup, err
 	}
 	sup.publish = sup.groups[headquarters].GetSettings().GetPublish()
+
 	inHarbor, err := m.readRepositories(ctx)
 	if err != nil {
 		return sup, err
@@ -80,6 +87,7 @@ func (m Migration) readRepositories(ctx context.Context) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	names, err := m.Harbor.Repositories(ctx)
 	return slices.DeleteFunc(names, func(name string) bool {
 		project, _, _ := strings.Cut(name, "/")
@@ -87,7 +95,8 @@ func (m Migration) readRepositories(ctx context.Context) ([]string, error) {
 	}), err
 }
 
-// firstWithTags returns as many repositories with tags as a note names. Harbor also lists emptied repositories.
+// firstWithTags returns the first maxNamed repositories that have tags, which is as many as a note lists. The
+// check is needed because Harbor also lists repositories whose tags have all been deleted.
 func (m Migration) firstWithTags(ctx context.Context, repositories []string) (found []string, err error) {
 	for _, name := range repositories {
 		tagged, err := m.Harbor.HasTags(ctx, name)
@@ -104,7 +113,8 @@ func (m Migration) firstWithTags(ctx context.Context, repositories []string) (fo
 	return found, nil
 }
 
-// observe returns what the sites lack, and the runs of the rules since a time.
+// observe reads the backlogs of the sites, the runs of the rules since the given time, and the labels of the
+// differing images that a rule may select by label.
 func (m Migration) observe(ctx context.Context, s *state, since time.Time) (observed observation, err error) {
 	var sites []string
 	for _, site := range s.fabric.shadowMembers() {
@@ -116,6 +126,7 @@ func (m Migration) observe(ctx context.Context, s *state, since time.Time) (obse
 	if observed.backlogs, err = fetchAll(ctx, sites, m.readBacklog); err != nil {
 		return observed, err
 	}
+
 	var labeled []image
 	observed.runs = map[int64][]harbor.Execution{}
 	for _, rule := range s.rules {
@@ -128,6 +139,7 @@ func (m Migration) observe(ctx context.Context, s *state, since time.Time) (obse
 			}
 		}
 	}
+
 	observed.labels, err = fetchAll(ctx, labeled, func(ctx context.Context, i image) (labels, error) {
 		names, err := m.Harbor.Labels(ctx, i.repository, i.reference)
 		if harbor.IsNotFound(err) {
@@ -138,12 +150,14 @@ func (m Migration) observe(ctx context.Context, s *state, since time.Time) (obse
 	return observed, err
 }
 
-// readBacklog returns what a site does not show as the catalog says.
+// readBacklog returns the refs for which a site's registry differs from the catalog.
 func (m Migration) readBacklog(ctx context.Context, site string) (result backlog, err error) {
 	listed := uint64(0)
 	err = m.Fabric.Pending(ctx, site, func(page *adminv1.PendingResponse) {
 		listed += uint64(len(page.GetRefs()))
 		result.partial = page.GetRefsTotal() > listed
+
+		// Prefer the digest that the registry serves now to the one that the site has reported.
 		served := m.readServedDigests(ctx, site, page.GetRefs())
 		for _, pending := range page.GetRefs() {
 			at := pending.GetAt()
@@ -153,6 +167,7 @@ func (m Migration) readBacklog(ctx context.Context, site string) (result backlog
 			} else if digest == at.GetWant() {
 				continue
 			}
+
 			result.differences = append(result.differences, view.ShadowDifference{
 				Ref:    pending.GetRef(),
 				Site:   site,
@@ -165,8 +180,9 @@ func (m Migration) readBacklog(ctx context.Context, site string) (result backlog
 	return result, err
 }
 
-// readServedDigests returns what the registry of a site shows now. The site's own report is late, because nothing tells
-// it when a run of a rule has ended.
+// readServedDigests returns the digests that a site's registry serves now for the pending refs, by ref. The
+// site's own report lags behind, because the site is not notified when a run of a rule ends. The result omits
+// refs that were not looked up.
 func (m Migration) readServedDigests(ctx context.Context, site string, pending []*adminv1.PendingAtSite) map[string]string {
 	var refs []string
 	for _, entry := range pending[:min(len(pending), maxReceiptRefs)] {
@@ -175,6 +191,7 @@ func (m Migration) readServedDigests(ctx context.Context, site string, pending [
 			refs = append(refs, entry.GetRef())
 		}
 	}
+
 	if len(refs) == 0 {
 		return nil
 	}
@@ -182,7 +199,7 @@ func (m Migration) readServedDigests(ctx context.Context, site string, pending [
 	return served
 }
 
-// readRuns returns the runs of a rule since a time, newest first.
+// readRuns returns the runs of a rule that have started since the given time, newest first.
 func (m Migration) readRuns(ctx context.Context, rule harborRule, since time.Time) (runs []harbor.Execution, err error) {
 	for run, err := range m.Harbor.Executions(ctx, rule.policy.ID) {
 		if err != nil || run.Started.Before(since) {
@@ -193,13 +210,14 @@ func (m Migration) readRuns(ctx context.Context, rule harborRule, since time.Tim
 	return runs, nil
 }
 
-// imageOf returns the image of a difference in the registry from which the rule sends.
+// imageOf returns the image in the rule's source registry to which a difference refers.
 func (r harborRule) imageOf(d view.ShadowDifference) image {
 	ref, _ := catalog.ParseRef(d.Ref) // a rule selects only valid refs
 	return image{r.Source(ref.Repository), cmp.Or(d.Want, d.Digest, ref.Tag)}
 }
 
-// fetchAll calls get once for each distinct key, several at a time. It stops at the first error.
+// fetchAll calls get once for each distinct key, with at most parallelCalls calls at a time, and returns the
+// results by key. The first error cancels the context of the other calls, and is returned.
 func fetchAll[K comparable, V any](ctx context.Context, keys []K, get func(context.Context, K) (V, error)) (
 	map[K]V, error,
 ) {
@@ -208,11 +226,13 @@ func fetchAll[K comparable, V any](ctx context.Context, keys []K, get func(conte
 	started := map[K]bool{}
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(parallelCalls)
+
 	for _, key := range keys {
 		if started[key] {
 			continue
 		}
 		started[key] = true
+
 		g.Go(func() error {
 			value, err := get(ctx, key)
 			mu.Lock()

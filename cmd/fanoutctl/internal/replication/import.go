@@ -23,8 +23,8 @@ type RuleSource interface {
 	Repositories(ctx context.Context) ([]string, error)
 }
 
-// Import writes the settings that replace the rules of some Harbors: one file for each site. If one of the files
-// exists, it writes none.
+// Import converts the replication rules of one or more Harbors into fanout's settings, and writes one file for
+// each site into dir. If any of these files already exists, it writes nothing.
 func Import[S RuleSource](ctx context.Context, dir string, sources []S) (doc view.ImportedRules, err error) {
 	harbors := make([]rules.Harbor, len(sources))
 	for i, source := range sources {
@@ -47,9 +47,11 @@ func Import[S RuleSource](ctx context.Context, dir string, sources []S) (doc vie
 	if err != nil {
 		return doc, err
 	}
+
 	return writeRules(dir, files)
 }
 
+// readRules reads everything from a Harbor that the conversion of its rules needs.
 func readRules(ctx context.Context, source RuleSource) (h rules.Harbor, err error) {
 	h.URL = source.URL()
 	if h.Policies, err = source.Policies(ctx); err != nil {
@@ -65,6 +67,7 @@ func readRules(ctx context.Context, source RuleSource) (h rules.Harbor, err erro
 	return h, err
 }
 
+// writeRules writes the files into dir, after it has checked that none of them exists.
 func writeRules(dir string, files []rules.File) (view.ImportedRules, error) {
 	doc := view.ImportedRules{SchemaVersion: view.SchemaVersion}
 	for _, f := range files {
@@ -76,6 +79,7 @@ func writeRules(dir string, files []rules.File) (view.ImportedRules, error) {
 				Err:  err,
 			}
 		}
+
 		doc.Files = append(doc.Files, view.ImportedFile{
 			File:     path,
 			Site:     f.Site,
@@ -85,6 +89,7 @@ func writeRules(dir string, files []rules.File) (view.ImportedRules, error) {
 			Notes:    f.Notes,
 		})
 	}
+
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return doc, err
 	}

@@ -17,30 +17,34 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// maxNamed is the number of names that a note lists.
+// maxNamed is the maximum number of names that a note lists.
 const maxNamed = 3
 
+// shortList formats names for a sentence, and lists at most maxNamed of them.
 func shortList(names []string) string { return phrase.List(names, maxNamed) }
 
-// supply is what headquarters would deliver in place of some rules.
+// supply contains the facts that determine what headquarters would deliver in place of a set of rules.
 type supply struct {
 	publish     *catalogv1.PublishSettings           // of headquarters; nil: not known
 	groups      map[string]*adminv1.DescribeResponse // the groups that the rules connect
 	unpublished map[int64][]string                   // by rule: some repositories that only Harbor has
 }
 
-// review finds what fanout would do differently from a rule. The report shows its notes, and a cutover is
-// refused because of them.
+// review compares one rule with what fanout would do in its place. Each check adds a note, which is a sentence
+// for the user, for each difference that it finds. The report displays the notes. A cutover is refused if
+// there are any, unless it is forced.
 type review struct {
 	*state
 	supply supply
 	rule   harborRule
 
 	notes []string
-	// mayDiffer means that the sites may show other images than they have reported.
+	// mayDiffer means that the sites may serve other images than their reports indicate, so the list of
+	// differences may be incomplete.
 	mayDiffer bool
 }
 
+// review runs the checks that a report and a cutover have in common.
 func (s *state) review(rule harborRule, sup supply) *review {
 	r := &review{state: s, supply: sup, rule: rule, notes: []string{}}
 	r.checkSites()
@@ -59,18 +63,20 @@ func (r *review) note(format string, args ...any) {
 	r.notes = append(r.notes, fmt.Sprintf(format, args...))
 }
 
-// noteList adds a note that begins its arguments with some names, unless there are none.
+// noteList adds a note about names, unless names is empty. The list of names is the first argument for format,
+// and args follow it.
 func (r *review) noteList(format string, names []string, args ...any) {
 	if len(names) > 0 {
 		r.note(format, append([]any{shortList(names)}, args...)...)
 	}
 }
 
-// sendsFromHeadquarters reports whether the registry that sends is known to belong to headquarters.
+// sendsFromHeadquarters reports whether the rule's source registry is known to belong to headquarters.
 func (r *review) sendsFromHeadquarters() bool {
 	return len(r.rule.sourceSites) > 0 && !r.fabric.isBelowHeadquarters[r.rule.sourceSites[0]]
 }
 
+// checkSites adds a note for each destination site whose report is unreliable.
 func (r *review) checkSites() {
 	for _, m := range r.fabric.membersNamed(r.rule.sites) {
 		if text := whyUnreliable(m); text != "" {
@@ -99,6 +105,8 @@ func whyUnreliable(m member) string {
 	return ""
 }
 
+// checkSource adds a note if the rule selects no repository of headquarters, and its source is not known to be
+// headquarters.
 func (r *review) checkSource() {
 	if len(r.rule.selected) > 0 || r.sendsFromHeadquarters() {
 		return
@@ -111,6 +119,7 @@ func (r *review) checkSource() {
 	}
 }
 
+// checkLeftOver adds a note if fanout delivers repositories under the rule's name that the rule does not send.
 func (r *review) checkLeftOver() {
 	text := "fanout still delivers %s, which a rule of this name sent earlier, and a cutover of this rule ends that"
 	if !r.rule.hasCutoverNote() {
@@ -119,8 +128,10 @@ func (r *review) checkLeftOver() {
 	r.noteList(text, r.leftOverPatterns(r.rule))
 }
 
-// checkSettings notes filters and triggers that fanout does not have, and who propagates deletions.
+// checkSettings adds notes for the rule's filters and triggers that fanout does not have, and if only one of
+// the rule and fanout propagates deletions.
 func (r *review) checkSettings() {
+	// Tag filters make no difference if the destination groups have the same filters.
 	policy := *r.rule.policy
 	if r.tagFiltersAgree() {
 		policy.Filters = slices.DeleteFunc(slices.Clone(policy.Filters),
@@ -139,6 +150,7 @@ func (r *review) checkSettings() {
 	}
 }
 
+// checkMasters adds a note if the rule sends to another registry of headquarters.
 func (r *review) checkMasters() {
 	if masters := r.masters(r.rule); len(masters) > 0 {
 		r.note("users also push to %s. If that Harbor has a rule that sends images back, "+
@@ -146,15 +158,18 @@ func (r *review) checkMasters() {
 	}
 }
 
-// checkSelection notes where the patterns of a takeover select more or less than the rule.
+// checkSelection adds notes if fanout would select more or fewer images than the rule does.
 func (r *review) checkSelection() {
 	r.checkTags()
 	r.noteList("fanout would also deliver %s, since no pattern leaves them out", r.rule.extraRepositories)
 	r.noteList("of the repositories like %s, fanout would only deliver those that exist now", r.rule.individualRepositories)
 }
 
-// checkNames notes one repository that would get another name at a site than it gets from the rule. A rule can
-// give two repositories the same name, and fanout can't.
+// checkNames adds at most one note, about a repository to which fanout would give another name at a site than
+// the rule does.
+//
+// Usually the site's setting registry.names can fix that. It can't if the rule gives two repositories the same
+// name, which fanout never does. That case is only noted if no other case is found.
 func (r *review) checkNames() {
 	mixedNote := ""
 	for _, site := range r.rule.sites {
@@ -165,6 +180,7 @@ func (r *review) checkNames() {
 				owners[ruleName] = repository
 			}
 		}
+
 		for _, repository := range r.rule.selected {
 			ruleName, ok := r.rule.Destination(repository)
 			switch fanoutName := renames.Name(repository); {
@@ -179,17 +195,20 @@ func (r *review) checkNames() {
 			}
 		}
 	}
+
 	if mixedNote != "" {
 		r.notes = append(r.notes, mixedNote)
 	}
 }
 
-// checkGroups notes what the rule's groups would not get. Headquarters gets everything.
+// checkGroups adds notes for the images that a destination group would not get because of its grant or its
+// subscription. It skips headquarters, which gets everything.
 func (r *review) checkGroups() {
 	for _, g := range r.fabric.groups {
 		if !isBelowHeadquarters(g) || !r.rule.sendsToGroup(g) {
 			continue
 		}
+
 		description := r.supply.groups[g.Group]
 		isGranted := func(name string) bool { return catalog.MayHave(r.access, g.Group, name) }
 		isSubscribed := func(name string) bool {
@@ -198,6 +217,7 @@ func (r *review) checkGroups() {
 		if slices.ContainsFunc(r.rule.selected, func(name string) bool { return !isGranted(name) || !isSubscribed(name) }) {
 			r.mayDiffer = true
 		}
+
 		r.noteList("nobody would deliver %s to %s, since headquarters does not grant it: see fanoutctl get access -o yaml",
 			r.rule.undelivered(isGranted), g.Group)
 		r.noteList("nobody would deliver %s to %s, which does not subscribe to it: "+
@@ -209,8 +229,11 @@ func (r *review) checkGroups() {
 	}
 }
 
-// undelivered returns what a group does not get of a rule: a pattern if it gets nothing of it or nothing new, and
-// otherwise repositories.
+// undelivered returns the repositories of the rule that a group does not get. isDelivered reports whether the
+// group gets a repository.
+//
+// The result contains a whole pattern in place of its repositories if the group gets none of them, or if it
+// gets all existing ones but would not get new ones.
 func (r harborRule) undelivered(isDelivered func(string) bool) (names []string) {
 	for _, pattern := range r.patterns {
 		matching := filter(r.selected, func(name string) bool { return catalog.MatchPatterns([]string{pattern}, nil, name) })
@@ -236,6 +259,7 @@ func (r *review) maxTagCount() (maxCount int) {
 	return maxCount
 }
 
+// checkUnpublished adds a note if the rule sends repositories that are not in the catalog.
 func (r *review) checkUnpublished() {
 	names := r.supply.unpublished[r.rule.policy.ID]
 	r.mayDiffer = r.mayDiffer || len(names) > 0
@@ -246,8 +270,9 @@ func (r *review) checkUnpublished() {
 	}
 }
 
-// unpublishedRepositories returns those repositories of Harbor that a rule sends, and that are not in the catalog. A rule that
-// pulls has none: its source is another Harbor, which may need another login.
+// unpublishedRepositories filters Harbor's repositories, and keeps those that the rule sends and that are not
+// in the catalog. It returns nil for a rule that pulls, because its source is another Harbor, which may need
+// another login.
 func (s *state) unpublishedRepositories(rule harborRule, repositories []string) []string {
 	if rule.policy.Pulls() {
 		return nil
@@ -259,9 +284,9 @@ func (s *state) unpublishedRepositories(rule harborRule, repositories []string) 
 	return filter(repositories, func(name string) bool { return rule.Sends(name) && !known[name] })
 }
 
-// The following checks are only in the report. A cutover ends what they find.
+// Only the report runs the following checks, because a cutover resolves what they find.
 
-// checkDoubleDelivery notes why Harbor and fanout both deliver images of the rule.
+// checkDoubleDelivery adds a note if both Harbor and fanout deliver images of the rule.
 func (r *review) checkDoubleDelivery() {
 	rule := r.rule
 	switch live := r.fabric.liveSites(rule.sites); {
@@ -284,7 +309,8 @@ func (r *review) checkDoubleDelivery() {
 	}
 }
 
-// checkHolds notes that the rule copies the tags by which fanout keeps content in the registry that sends.
+// checkHolds adds a note if the rule copies holds. These are the extra tags with which the agent of the source
+// registry protects images from garbage collection.
 func (r *review) checkHolds() {
 	createsHolds := func(m member) bool { return !inShadowMode(m) || len(m.takeovers) > 0 }
 	rule := r.rule

@@ -12,25 +12,29 @@ import (
 
 // Request names the rules that are replaced or given back together.
 type Request struct {
+	// Rules are the names of the rules in Harbor.
 	Rules []string
-	// Sites are those to which the rules send. Without any, they follow from the rules' destination.
+	// Sites are the sites to which the rules send. If Sites is empty, they are derived from the destinations
+	// of the rules.
 	Sites []string
 }
 
-// change is what a cutover or an undo does about one rule.
+// change is the part of a plan for a cutover or an undo that concerns one rule. A cutover starts a takeover,
+// under which sites deliver in place of the rule, and an undo ends it.
 type change struct {
 	harborRule
-	// deleted means that Harbor does not have the rule. Only its names, sites and patterns are known.
+	// deleted means that the rule no longer exists in Harbor. Only its names, sites and patterns are then
+	// known.
 	deleted bool
-	// affectedSites are the sites that begin or stop to deliver.
+	// affectedSites are the sites that start or stop delivering.
 	affectedSites []string
-	// takeoversToEnd are the takeovers that end.
+	// takeoversToEnd are the names of the takeovers that the change ends.
 	takeoversToEnd []string
 	// wasDisabled means that a person, not fanout, has disabled the rule. An undo leaves it disabled.
 	wasDisabled bool
 }
 
-// changes are carried out together.
+// changes is a plan: a list of changes that are carried out together.
 type changes []*change
 
 func (cs changes) rules() (list []harborRule) {
@@ -40,10 +44,10 @@ func (cs changes) rules() (list []harborRule) {
 	return list
 }
 
-// names lists the rules as Harbor names them.
+// names returns the names of the rules in Harbor, separated by commas.
 func (cs changes) names() string { return strings.Join(ruleNames(cs.rules()), ", ") }
 
-// inHarbor returns the changes whose rules Harbor has.
+// inHarbor returns the changes whose rules still exist in Harbor.
 func (cs changes) inHarbor() changes { return filter(cs, func(c *change) bool { return !c.deleted }) }
 
 // endsTakeover reports whether one of the changes ends a takeover.
@@ -51,7 +55,8 @@ func (cs changes) endsTakeover(t takeover) bool {
 	return slices.ContainsFunc(cs, func(c *change) bool { return slices.Contains(c.takeoversToEnd, t.name) })
 }
 
-// findChanges returns a change for each rule of a request. For an undo, Harbor need not have the rule.
+// findChanges returns a change for each rule that the request names. For an undo, the rule may have been
+// deleted in Harbor.
 func (s *state) findChanges(req Request, undo bool) (planned changes, err error) {
 	for _, name := range distinct(req.Rules) {
 		var c *change
@@ -63,6 +68,7 @@ func (s *state) findChanges(req Request, undo bool) (planned changes, err error)
 		if err != nil {
 			return nil, err
 		}
+
 		c.affectedSites = c.sites
 		planned = append(planned, c)
 		if len(req.Sites) > 0 && c.destination != planned[0].destination {
@@ -76,7 +82,8 @@ func (s *state) findChanges(req Request, undo bool) (planned changes, err error)
 	return planned, nil
 }
 
-// newChange returns the change of a rule at the sites that a person has named, or else at its own.
+// newChange returns the change for a rule that exists in Harbor. If the user has named sites, they replace the
+// rule's own sites.
 func (s *state) newChange(rule harborRule, sites []string) (*change, error) {
 	for _, site := range sites {
 		if len(s.fabric.membersNamed([]string{site})) == 0 {
@@ -86,18 +93,22 @@ func (s *state) newChange(rule harborRule, sites []string) (*change, error) {
 			}
 		}
 	}
+
 	if len(sites) > 0 {
 		rule.sites = sites
 	}
 	return &change{harborRule: rule}, nil
 }
 
-// changeForDeletedRule returns the change that ends a takeover whose rule Harbor does not have.
+// changeForDeletedRule handles a name that no rule in Harbor has. For an undo, it returns the change that ends
+// the takeover of that name. For a cutover, or if there is no such takeover, it returns an error that lists
+// what exists.
 func (s *state) changeForDeletedRule(name string, undo bool) (*change, error) {
 	hint := "It has no rules."
 	if len(s.rules) > 0 {
 		hint = "It has: " + strings.Join(ruleNames(s.rules), ", ")
 	}
+
 	var otherOrphans []string
 	for _, t := range s.orphanedTakeovers() {
 		switch title := s.displayName(t); {
@@ -111,18 +122,21 @@ func (s *state) changeForDeletedRule(name string, undo bool) (*change, error) {
 			hint += "\nfanout still delivers in place of " + name + ". To end that, use --undo."
 		}
 	}
+
 	if undo && len(otherOrphans) > 0 {
 		hint += "\nfanout also delivers in place of rules that it does not have: " + shortList(otherOrphans)
 	}
 	return nil, &advice.Problem{What: fmt.Sprintf("%s has no replication rule %q", s.url, name), Hint: hint}
 }
 
-// planCutover returns the changes that replace some rules, or why they can't be replaced.
+// planCutover returns the changes that replace the requested rules. Its error explains why they can't be
+// replaced.
 func (s *state) planCutover(req Request) (changes, error) {
 	planned, err := s.findChanges(req, false)
 	if err != nil {
 		return nil, err
 	}
+
 	for _, c := range planned {
 		if len(c.sites) == 0 {
 			return nil, &advice.Problem{
@@ -130,6 +144,7 @@ func (s *state) planCutover(req Request) (changes, error) {
 				Hint: "Name the site with --site. fanoutctl tree --wide shows the registries.",
 			}
 		}
+
 		if others := s.unplannedOverlaps(planned, c.harborRule, harborRule.isEnabled); len(others) > 0 {
 			return nil, &advice.Problem{
 				What: fmt.Sprintf("%s also sends repositories of %s to %s",
@@ -138,6 +153,7 @@ func (s *state) planCutover(req Request) (changes, error) {
 					s.commandFor(s.overlapClosure(planned, others, harborRule.isEnabled)),
 			}
 		}
+
 		for _, t := range s.supersededTakeovers(c.harborRule) {
 			c.takeoversToEnd = append(c.takeoversToEnd, t.name)
 		}
@@ -155,19 +171,21 @@ func (s *state) checkSameDelivery(list []harborRule, sup supply) error {
 				"fanout would not do the same as "+rule.policy.Name+":\n  - "+strings.Join(notes, "\n  - "))
 		}
 	}
+
 	if len(refusals) == 0 {
 		return nil
 	}
 	return &advice.Problem{What: strings.Join(refusals, "\n"), Hint: "Nothing was changed. To continue anyway, use --yes."}
 }
 
-// planUndo returns the changes that give some rules back, or why they can't be given back. A change without
-// takeovers to end has nothing to do.
+// planUndo returns the changes that give the requested rules back to Harbor. Its error explains why they can't
+// be given back. A change with an empty takeoversToEnd has nothing to do.
 func (s *state) planUndo(req Request) (changes, error) {
 	planned, err := s.findChanges(req, true)
 	if err != nil {
 		return nil, err
 	}
+
 	for _, c := range planned {
 		c.takeoversToEnd, c.affectedSites = s.takeoversFor(c)
 		c.wasDisabled = s.wasDisabledByPerson(c)
@@ -177,6 +195,9 @@ func (s *state) planUndo(req Request) (changes, error) {
 			return nil, err
 		}
 	}
+
+	// A rule that is enabled and was never replaced has no takeover of its own. But the takeovers of other
+	// rules may deliver its images.
 	for _, c := range planned {
 		if len(c.takeoversToEnd) == 0 && c.isEnabled() { // the takeovers of the other rules may deliver its images
 			for _, t := range s.overlappingTakeovers(c.harborRule) {
@@ -186,6 +207,8 @@ func (s *state) planUndo(req Request) (changes, error) {
 			}
 		}
 	}
+
+	// Only a site in shadow mode stops delivering when its takeover ends.
 	for _, m := range s.fabric.members {
 		stops := func(c *change) bool { return len(c.takeoversToEnd) > 0 && slices.Contains(c.affectedSites, m.Site) }
 		if !inShadowMode(m) && slices.ContainsFunc(planned.inHarbor(), stops) {
@@ -198,19 +221,24 @@ func (s *state) planUndo(req Request) (changes, error) {
 	return planned, nil
 }
 
-// takeoversFor returns the names under which fanout has replaced a rule, or was about to, and at which sites.
+// takeoversFor returns the names of the takeovers under which fanout has replaced the rule of c, or has begun
+// to replace it, and the sites that they affect. It combines Harbor's cutover note, the known takeovers and
+// the reports of the sites.
 func (s *state) takeoversFor(c *change) (names, sites []string) {
 	if c.hasCutoverNote() {
 		names = []string{c.takeoverName}
 	}
+
 	found := filter(s.takeovers, func(t takeover) bool { return t.name == c.takeoverName })
 	if !c.deleted {
 		found = append(found, s.supersededTakeovers(c.harborRule)...)
 	}
+
 	for _, t := range found {
 		names = append(names, t.name)
 		sites = append(sites, t.sites...)
 	}
+
 	for _, m := range s.fabric.members {
 		if reported := c.takeoversReportedBy(m); len(reported) > 0 {
 			names = append(names, reported...)
@@ -220,8 +248,7 @@ func (s *state) takeoversFor(c *change) (names, sites []string) {
 	return distinct(names), distinct(append(sites, c.sites...))
 }
 
-// takeoversReportedBy returns the takeovers for the rule that a site reports. A name without a host may be that of
-// another Harbor's rule, so it only counts at the rule's own sites.
+// takeoversReportedBy returns the names of the takeovers for the rule that a site reports.
 func (c *change) takeoversReportedBy(m member) []string {
 	return filter(m.takeovers, func(name string) bool {
 		return name == c.takeoverName || name == c.policy.Name && slices.Contains(c.affectedSites, m.Site)
@@ -237,7 +264,9 @@ func (s *state) wasDisabledByPerson(c *change) bool {
 	case c.hasCutoverNote():
 		return c.policy.DisabledBefore()
 	}
-	// Without a note, fanout has disabled the rule if sites deliver in its place, and it was not created again.
+
+	// The rule is disabled and has no cutover note. It counts as disabled by fanout only if sites deliver in its
+	// place, and it was not created again after the takeover.
 	predatesRule := func(t takeover) bool {
 		return t.isNamedAfter(c.harborRule) && !t.changedAt.IsZero() && c.policy.Created.After(t.changedAt)
 	}
@@ -245,12 +274,13 @@ func (s *state) wasDisabledByPerson(c *change) bool {
 	return slices.ContainsFunc(s.takeovers, predatesRule) || !slices.ContainsFunc(s.fabric.members, delivers)
 }
 
-// checkUndoIsComplete returns an error if fanout would still deliver images of a rule after the undo, in place of
-// other rules of this Harbor.
+// checkUndoIsComplete returns an error if, after the planned undo, fanout would still deliver images of c's
+// rule in place of other rules of this Harbor.
 func (s *state) checkUndoIsComplete(planned changes, c *change) error {
 	if c.deleted || len(c.takeoversToEnd) == 0 && !c.isEnabled() {
 		return nil
 	}
+
 	others := s.unplannedOverlaps(planned, c.harborRule, s.isReplaced)
 	names := ruleNames(others)
 	var takeoverNames []string
@@ -260,6 +290,7 @@ func (s *state) checkUndoIsComplete(planned changes, c *change) error {
 		}
 	}
 	names = append(names, takeoverNames...)
+
 	if len(names) == 0 {
 		return nil
 	}
@@ -271,18 +302,21 @@ func (s *state) checkUndoIsComplete(planned changes, c *change) error {
 	}
 }
 
-// checkForeignTakeovers returns an error if fanout still delivers images of the rules in place of other Harbors' rules.
-// Only those Harbors can enable them.
+// checkForeignTakeovers returns an error if fanout still delivers images of the planned rules in place of
+// rules of other Harbors. This command can't give those rules back, because only their own Harbors can enable
+// them.
 func (s *state) checkForeignTakeovers(planned changes) error {
 	var names, commands []string
 	for _, c := range planned {
 		for _, t := range s.overlappingTakeovers(c.harborRule) {
-			// A takeover also looks foreign if it was made by another address of this Harbor.
+			// A takeover also looks foreign if its cutover used another address of this Harbor. The plan may
+			// end such a takeover.
 			if s.isForeign(t) && !planned.endsTakeover(t) && !slices.Contains(names, t.name) {
 				names, commands = append(names, t.name), append(commands, s.undoCommand(t))
 			}
 		}
 	}
+
 	if len(names) == 0 {
 		return nil
 	}
@@ -294,13 +328,15 @@ func (s *state) checkForeignTakeovers(planned changes) error {
 	}
 }
 
-// unplannedOverlaps returns the rules beside those of the changes that match and overlap with a rule.
+// unplannedOverlaps returns the rules that overlap with the given rule, satisfy match, and are not part of the
+// plan.
 func (s *state) unplannedOverlaps(planned changes, rule harborRule, match func(harborRule) bool) []harborRule {
 	named := planned.rules()
 	return s.overlappingRules(rule, func(other harborRule) bool { return !slices.ContainsFunc(named, other.isSameRule) && match(other) })
 }
 
-// overlapClosure returns the rules of the changes, some others, and all that match and overlap with one of the others.
+// overlapClosure returns all rules that must be handled together: the planned rules, the rules in others, and
+// every rule that satisfies match and overlaps with a rule in others, directly or through further rules.
 func (s *state) overlapClosure(planned changes, others []harborRule, match func(harborRule) bool) []harborRule {
 	list := append(planned.rules(), others...)
 	for i := len(planned); i < len(list); i++ { // the list grows
@@ -311,7 +347,7 @@ func (s *state) overlapClosure(planned changes, others []harborRule, match func(
 	return list
 }
 
-// commandFor returns the command that replaces some rules of this Harbor, and takeovers with further names.
+// commandFor returns the cutover command for the listed rules of this Harbor, and for additional takeovers.
 func (s *state) commandFor(list []harborRule, takeoverNames ...string) string {
 	return cutoverCommand(strings.Join(append(ruleNames(list), takeoverNames...), " "), s.url)
 }
@@ -319,8 +355,12 @@ func (s *state) commandFor(list []harborRule, takeoverNames ...string) string {
 // undoCommand returns the command that ends the takeover of another Harbor's rule.
 func (s *state) undoCommand(t takeover) string {
 	at := strings.LastIndexByte(t.name, '@')
+
 	name := t.name[:at]
 	host := t.name[at+1:]
+
+	// The name of the takeover contains only the host. Take the scheme from a site with that registry, if
+	// there is one.
 	url := "https://" + host
 	for _, m := range s.fabric.members {
 		if address := cleanURL(m.Registry); strings.HasSuffix(address, "://"+host) {

@@ -1,15 +1,19 @@
-// Package replication moves a company from Harbor's replication rules to fanout. It imports the rules,
-// compares them with what fanout would deliver, replaces them, and gives them back.
+// Package replication migrates a company from Harbor's replication rules to fanout. It imports the rules,
+// compares them with what fanout would deliver, replaces them (a cutover), and gives them back (an undo).
+//
+// During the migration, the sites run in shadow mode: they only compare and report. A cutover disables a rule
+// and creates a takeover, which makes the sites deliver the rule's repositories although they are in shadow mode.
 //
 // Each operation has three steps:
 //
 //  1. Gather (gather.go): read Harbor and the fabric into a state, and change nothing.
-//  2. Decide (state.go, takeover.go, notes.go, report.go, plan.go): functions of that state, without I/O.
+//  2. Decide (state.go, takeover.go, notes.go, tags.go, report.go, plan.go): compute a report or a plan from
+//     that state, without I/O.
 //  3. Act (cutover.go): carry out a plan, in an order that never lets Harbor and fanout write at the same time.
 //
-// The results are documents of pkg/view. The package stores nothing. What has been done is in a note in the
-// description of Harbor's rule, and in the takeovers of the fabric. So an interrupted operation is simply
-// run again.
+// The results are documents of pkg/view. The package stores nothing itself. The progress is recorded in the
+// cutover note, which is a remark in the description of Harbor's rule, and in the takeovers of the fabric. So an
+// interrupted operation can simply be run again.
 package replication
 
 import (
@@ -22,11 +26,11 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Migration works on the rules of one Harbor, beside a fabric.
+// Migration performs the operations on the rules of one Harbor.
 type Migration struct {
 	Harbor Harbor
 	Fabric Fabric
-	// Notify gets sentences for the user while Cutover or Undo runs.
+	// Notify receives messages for the user while Cutover or Undo runs.
 	Notify func(text string)
 }
 
@@ -46,7 +50,7 @@ type Harbor interface {
 	Restore(ctx context.Context, policy int64) error
 }
 
-// Fabric is an agent at headquarters.
+// Fabric is the part of the API of an agent at headquarters that a migration uses.
 type Fabric interface {
 	// Tree returns all groups and sites.
 	Tree(ctx context.Context) (*adminv1.TreeResponse, error)
@@ -58,13 +62,16 @@ type Fabric interface {
 	Access(ctx context.Context) (*catalogv1.Access, error)
 	// Pending calls f with each page of the refs that a site has reported as different from the catalog.
 	Pending(ctx context.Context, site string, f func(*adminv1.PendingResponse)) error
-	// ServedDigests returns the digests that the registry of a site shows now. It omits refs that were not looked up.
+	// ServedDigests returns the digests that the registry of a site serves now, by ref. It omits refs that
+	// were not looked up.
 	ServedDigests(ctx context.Context, site string, refs []string) (map[string]string, error)
 
-	// Publish publishes what headquarters' registries show of a ref, unless it is deleted or in a rollout.
+	// Publish publishes the image that headquarters' registries serve for a ref, unless the ref is deleted or
+	// in a rollout.
 	Publish(ctx context.Context, ref catalog.Ref) error
-	// TakeOver lets sites in shadow mode deliver repositories, in place of the rule with a name.
+	// TakeOver creates the named takeover. The sites then deliver the repositories although they are in shadow
+	// mode.
 	TakeOver(ctx context.Context, name string, sites, repositories []string) error
-	// GiveBack ends the takeover with a name.
+	// GiveBack ends the named takeover.
 	GiveBack(ctx context.Context, name string) error
 }

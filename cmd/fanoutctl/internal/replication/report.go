@@ -11,8 +11,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// Report compares the destinations of all rules with what fanout would deliver there. It lists the runs that
-// have failed since a time.
+// Report compares the destinations of all rules with what fanout would deliver there. It also lists the runs
+// of the rules that have failed since the given time.
 func (m Migration) Report(ctx context.Context, since time.Time) (doc view.ShadowReport, err error) {
 	s, err := m.readState(ctx)
 	if err != nil {
@@ -26,6 +26,7 @@ func (m Migration) Report(ctx context.Context, since time.Time) (doc view.Shadow
 	if err != nil {
 		return doc, err
 	}
+
 	return s.report(sup, observed), nil
 }
 
@@ -40,28 +41,30 @@ func Incomplete(doc view.ShadowReport) bool {
 	return len(doc.Notes) > 0 || slices.ContainsFunc(doc.Rules, func(r view.ShadowRule) bool { return r.Unknown })
 }
 
-// observation is what a report needs beyond the state and the supply.
+// observation contains the facts that only a report needs, in addition to the state and the supply.
 type observation struct {
 	backlogs map[string]backlog           // by site
 	runs     map[int64][]harbor.Execution // by rule, newest first
 	labels   map[image]labels             // of the images that differ, if a rule selects by label
 }
 
-// backlog is what a site does not show as the catalog says.
+// backlog lists the refs for which a site's registry differs from the catalog.
 type backlog struct {
 	differences []view.ShadowDifference
 	partial     bool // the site has more than it reports
 }
 
-// image is one in Harbor. Its reference is a tag or a digest.
+// image identifies an image in Harbor. The reference is a tag or a digest.
 type image struct{ repository, reference string }
 
+// labels is the result of looking up the labels of an image in Harbor.
 type labels struct {
 	names   []string
 	missing bool // Harbor does not have the image
 }
 
-// differencesOf returns the differences at the sites of a rule whose repository and tag it selects.
+// differencesOf returns the differences at the rule's sites for the refs whose repository and tag the rule
+// selects.
 func (o observation) differencesOf(rule harborRule) []view.ShadowDifference {
 	found := []view.ShadowDifference{}
 	for _, site := range rule.sites {
@@ -74,6 +77,7 @@ func (o observation) differencesOf(rule harborRule) []view.ShadowDifference {
 	return found
 }
 
+// report builds the report from the gathered facts.
 func (s *state) report(sup supply, observed observation) view.ShadowReport {
 	doc := view.ShadowReport{SchemaVersion: view.SchemaVersion, AsOf: s.fabric.asOf, Rules: []view.ShadowRule{}}
 	listed := map[view.ShadowDifference]bool{}
@@ -84,11 +88,15 @@ func (s *state) report(sup supply, observed observation) view.ShadowReport {
 			listed[d] = true
 		}
 	}
+
+	// List the deleted rules in whose place fanout still delivers.
 	for _, t := range s.orphanedTakeovers() {
 		if s.isOwn(t) && s.hasEffect(t) {
 			doc.Deleted = append(doc.Deleted, s.displayName(t))
 		}
 	}
+
+	// List the differences that belong to no rule.
 	for _, m := range s.fabric.shadowMembers() {
 		siteBacklog := observed.backlogs[m.Site]
 		unlisted := filter(siteBacklog.differences, func(d view.ShadowDifference) bool { return !listed[d] })
@@ -96,6 +104,7 @@ func (s *state) report(sup supply, observed observation) view.ShadowReport {
 			doc.Others = append(doc.Others, unlisted...)
 			continue
 		}
+
 		doc.Headquarters = append(doc.Headquarters, unlisted...)
 		if text := whyUnreliable(m); text != "" {
 			doc.Notes = append(doc.Notes, text)
@@ -107,6 +116,7 @@ func (s *state) report(sup supply, observed observation) view.ShadowReport {
 	return doc
 }
 
+// reportRule builds the part of the report about one rule.
 func (s *state) reportRule(rule harborRule, sup supply, observed observation) view.ShadowRule {
 	out := view.ShadowRule{
 		Rule:         rule.policy.Name,
@@ -118,6 +128,7 @@ func (s *state) reportRule(rule harborRule, sup supply, observed observation) vi
 		Differences:  observed.differencesOf(rule),
 		Partial:      slices.ContainsFunc(rule.sites, func(site string) bool { return observed.backlogs[site].partial }),
 	}
+
 	r := s.review(rule, sup)
 	out.Unfinished = rule.hasCutoverNote() && !out.Replaced && !out.Enabled
 	if out.Unfinished {
@@ -128,6 +139,7 @@ func (s *state) reportRule(rule harborRule, sup supply, observed observation) vi
 	if rule.ByLabel() && len(out.Differences) > 0 {
 		out.Differences = r.filterByLabels(out.Differences, observed.labels)
 	}
+
 	out.Notes = r.notes
 	out.Unknown = r.mayDiffer
 	isInSync := len(out.Sites) > 0 && len(out.Differences) == 0 && !out.Partial && !out.Unknown
@@ -135,12 +147,14 @@ func (s *state) reportRule(rule harborRule, sup supply, observed observation) vi
 	return out
 }
 
-// filterByLabels removes the differences whose labels the rule does not select. It notes where labels are unknown.
+// filterByLabels removes the differences for images whose labels the rule does not select. If the labels of an
+// image are unknown, it keeps the difference and adds a note.
 func (r *review) filterByLabels(differences []view.ShadowDifference, labelsByImage map[image]labels) []view.ShadowDifference {
 	if r.rule.policy.Pulls() {
 		r.note("labels were not compared, since they are in another Harbor")
 		return differences
 	}
+
 	missing := 0
 	differences = slices.DeleteFunc(differences, func(d view.ShadowDifference) bool {
 		l := labelsByImage[r.rule.imageOf(d)]
@@ -149,13 +163,16 @@ func (r *review) filterByLabels(differences []view.ShadowDifference, labelsByIma
 		}
 		return !l.missing && !r.rule.Labels(l.names)
 	})
+
 	if missing > 0 {
 		r.note("this Harbor does not have %d of the images below, so their labels were not compared", missing)
 	}
 	return differences
 }
 
-// failedRuns returns the runs that have failed. repaired means that the destination lacks nothing now.
+// failedRuns returns the failed runs among runs, which are ordered newest first. The caller sets repaired if
+// the destination lacks nothing now. Otherwise a failed run counts as repaired only if a later complete run
+// has succeeded.
 func failedRuns(runs []harbor.Execution, repaired bool) []view.FailedRun {
 	failed := []view.FailedRun{}
 	for _, run := range runs {

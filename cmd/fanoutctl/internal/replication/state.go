@@ -11,7 +11,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// state is what Harbor and the fabric had when an operation began. It never changes.
+// state is a snapshot of Harbor and the fabric from the start of an operation. It never changes.
 type state struct {
 	url          string // of Harbor
 	rules        []harborRule
@@ -28,13 +28,15 @@ func newState(url string, policies []harbor.Policy, f fabric, images []catalog.R
 		s.repositories = append(s.repositories, ref.Repository)
 	}
 	s.repositories = distinct(s.repositories)
+
 	for i := range policies {
 		s.rules = append(s.rules, s.ruleOf(&policies[i]))
 	}
 	return s
 }
 
-// harborRule is a replication rule, with what the fabric knows of its two ends.
+// harborRule is a replication rule of Harbor, together with the sites at its two ends and the repositories
+// that it selects.
 type harborRule struct {
 	*rules.Selection
 	policy       *harbor.Policy
@@ -49,12 +51,14 @@ type harborRule struct {
 	patterns, extraRepositories, individualRepositories []string
 }
 
+// ruleOf relates a rule of Harbor to the fabric. The takeovers and repositories of s must already be set.
 func (s *state) ruleOf(policy *harbor.Policy) harborRule {
 	source := harbor.Registry{URL: s.url}
 	destination := policy.Destination
 	if policy.Pulls() {
 		source, destination = policy.Source, source
 	}
+
 	rule := harborRule{
 		policy:           policy,
 		takeoverName:     s.takeoverName(policy),
@@ -66,6 +70,7 @@ func (s *state) ruleOf(policy *harbor.Policy) harborRule {
 	if t, ok := s.findTakeover(rule.takeoverName); ok && len(rule.sites) == 0 { // a person has named them
 		rule.sites = t.sites
 	}
+
 	var names []rename.Rule
 	if len(rule.sourceSites) > 0 {
 		names = s.fabric.renameRules[rule.sourceSites[0]]
@@ -73,6 +78,7 @@ func (s *state) ruleOf(policy *harbor.Policy) harborRule {
 	rule.Selection = rules.Select(policy, names)
 	rule.selected = filter(s.repositories, rule.Repository)
 	rule.patterns, rule.extraRepositories, rule.individualRepositories = rule.Patterns(s.repositories)
+
 	for _, repository := range rule.selected {
 		if name, ok := rule.Destination(repository); ok {
 			rule.destinationNames[name] = true
@@ -81,15 +87,15 @@ func (s *state) ruleOf(policy *harbor.Policy) harborRule {
 	return rule
 }
 
-// isSameRule reports whether both are the same rule of Harbor.
+// isSameRule reports whether r and other are the same rule in Harbor.
 func (r harborRule) isSameRule(other harborRule) bool { return r.policy.ID == other.policy.ID }
 
 func (r harborRule) isEnabled() bool { return r.policy.Enabled }
 
-// hasCutoverNote reports whether the rule has the note by which a cutover marks it.
+// hasCutoverNote reports whether the rule's description has the remark with which a cutover marks it.
 func (r harborRule) hasCutoverNote() bool { return r.policy.ReplacedAs() != "" }
 
-// sendsTo reports whether a site is beside the rule's destination.
+// sendsTo reports whether the rule sends to the registry of a site.
 func (r harborRule) sendsTo(site string) bool { return slices.Contains(r.sites, site) }
 
 // sendsToGroup reports whether the rule sends to a member of a group.
@@ -97,7 +103,8 @@ func (r harborRule) sendsToGroup(g view.Group) bool {
 	return slices.ContainsFunc(g.Members, func(m view.Member) bool { return r.sendsTo(m.Site) })
 }
 
-// overlaps reports whether two rules send the same repositories to the same place, now or later.
+// overlaps reports whether two rules send the same repositories to the same registry. That includes
+// repositories that do not exist yet.
 func (r harborRule) overlaps(other harborRule) bool {
 	if r.destination != other.destination {
 		return false
@@ -110,14 +117,14 @@ func (r harborRule) overlaps(other harborRule) bool {
 	return rules.Overlap(r.policy, other.policy)
 }
 
-// overlappingRules returns the other rules that match and overlap with a rule.
+// overlappingRules returns the other rules that overlap with the given rule and satisfy match.
 func (s *state) overlappingRules(rule harborRule, match func(harborRule) bool) []harborRule {
 	return filter(s.rules, func(other harborRule) bool { return !rule.isSameRule(other) && rule.overlaps(other) && match(other) })
 }
 
-// masters returns the sites of a rule that belong to headquarters, so that users push there, too. Their Harbor
-// usually has a rule that sends images back, which can't be seen from here. There are no masters once fanout has
-// replaced a rule that sends to this Harbor.
+// masters returns the rule's destination sites that belong to headquarters, so that users push there, too.
+// Their Harbor usually has a rule that sends images back, which can't be seen from this Harbor. masters
+// returns nil once fanout has replaced a rule that sends to the source of this rule.
 func (s *state) masters(x harborRule) []string {
 	for _, t := range catalog.Takeovers(s.access) {
 		if slices.ContainsFunc(x.sourceSites, func(site string) bool { return slices.Contains(t.Sites, site) }) {

@@ -10,12 +10,13 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// tagFilterOf returns subscribe.tags of a group; nil: it shows all tags.
+// tagFilterOf returns a group's setting subscribe.tags. It returns nil if the group gets all tags.
 func (r *review) tagFilterOf(g view.Group) *catalogv1.TagFilter {
 	return r.supply.groups[g.Group].GetKeepRule().GetTags()
 }
 
-// tagFiltersAgree reports whether every group of the rule has the rule's tag filters in subscribe.tags.
+// tagFiltersAgree reports whether every destination group of the rule has the rule's tag filters in its
+// setting subscribe.tags.
 func (r *review) tagFiltersAgree() bool {
 	include, exclude, ok := rules.Tags(r.rule.policy)
 	reached := filter(r.fabric.groups, r.rule.sendsToGroup)
@@ -31,10 +32,15 @@ func (r *review) tagFiltersAgree() bool {
 	})
 }
 
-// checkTags notes the images that only one of fanout and the rule would deliver because of their tags.
+// checkTags compares the rule's tag filters with subscribe.tags of its destination groups, for every image at
+// headquarters. It adds notes for the images that only fanout would deliver, and for those that only the rule
+// delivers.
 func (r *review) checkTags() {
 	destinations := filter(r.fabric.groups, r.rule.sendsToGroup)
 	sources := filter(r.fabric.groups, r.rule.sendsFromGroup)
+
+	// filterAt returns the tag filter of a group for a repository, or nil if the group gets all tags of that
+	// repository. It caches the filters.
 	type key struct{ group, repository string }
 	filters := map[key]func(string) bool{}
 	filterAt := func(g view.Group, repository string) func(string) bool {
@@ -50,11 +56,14 @@ func (r *review) checkTags() {
 		if !r.rule.Repository(ref.Repository) {
 			continue
 		}
+
+		// The rule can only send a tag that passes its own filters, and that its source has subscribed to.
 		ruleSends := r.rule.Tag(ref.Tag)
 		atSource := !slices.ContainsFunc(sources, func(g view.Group) bool {
 			selects := filterAt(g, ref.Repository)
 			return selects != nil && !selects(ref.Tag)
 		})
+
 		isExtra := !ruleSends && len(destinations) == 0
 		for _, g := range destinations {
 			switch selects := filterAt(g, ref.Repository); {
@@ -73,6 +82,7 @@ func (r *review) checkTags() {
 			extraRefs = append(extraRefs, ref.String())
 		}
 	}
+
 	r.noteList("fanout would also deliver %s", extraRefs)
 	r.mayDiffer = r.mayDiffer || len(missingRefs) > 0
 	for _, g := range destinations {
@@ -81,7 +91,7 @@ func (r *review) checkTags() {
 	}
 }
 
-// sendsFromGroup reports whether a rule sends from a group.
+// sendsFromGroup reports whether the rule's source registry belongs to a member of the group.
 func (r harborRule) sendsFromGroup(g view.Group) bool {
 	return slices.ContainsFunc(g.Members, func(m view.Member) bool { return slices.Contains(r.sourceSites, m.Site) })
 }

@@ -13,10 +13,12 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// takeover is what fanout delivers in place of a replication rule. Since the cutover, somebody may have deleted
-// the rule in Harbor, or created it again with another name or without fanout's note.
+// A takeover makes sites in shadow mode deliver repositories in place of one of Harbor's replication rules. A
+// cutover creates it. Since then, somebody may have deleted the rule in Harbor, or created it again with
+// another name or without the cutover note that fanout adds to its description.
 //
-// Its name is RULE@HOST, because several Harbors may have a rule of the same name. Earlier versions used RULE.
+// The name of a takeover is RULE@HOST, because several Harbors may have rules of the same name. Earlier
+// versions used only RULE.
 type takeover struct {
 	name         string
 	sites        []string
@@ -24,8 +26,9 @@ type takeover struct {
 	changedAt    time.Time // of the last change; zero: not known
 }
 
-// takeoversOf returns the takeovers in the access table, and those that only sites report. Not every user may
-// see the whole table, and a site needs a moment to stop.
+// takeoversOf returns the takeovers in the access table, and also those that only sites report. A takeover can
+// be missing from the table because the user may not see the whole table, or because it has just ended and a
+// site has not stopped yet.
 func takeoversOf(table *catalogv1.Access, members []member) (all []takeover) {
 	find := func(name string) *takeover {
 		i := slices.IndexFunc(all, func(t takeover) bool { return t.name == name })
@@ -47,6 +50,7 @@ func takeoversOf(table *catalogv1.Access, members []member) (all []takeover) {
 			}
 		}
 	}
+
 	for _, m := range members {
 		if isUnreachable(m) {
 			continue
@@ -60,17 +64,17 @@ func takeoversOf(table *catalogv1.Access, members []member) (all []takeover) {
 	return all
 }
 
-// isNamedAfter reports whether a takeover has the name of a rule, in either form.
+// isNamedAfter reports whether the takeover has the name of the rule, with or without a host.
 func (t takeover) isNamedAfter(rule harborRule) bool {
 	return t.name == rule.takeoverName || t.name == rule.policy.Name
 }
 
-// isWithinSitesOf reports whether a rule sends to all sites of a takeover.
+// isWithinSitesOf reports whether the rule sends to all sites of the takeover.
 func (t takeover) isWithinSitesOf(rule harborRule) bool {
 	return len(filter(t.sites, rule.sendsTo)) == len(t.sites)
 }
 
-// findTakeover returns the takeover with a name.
+// findTakeover returns the takeover with the given name, and reports whether it exists.
 func (s *state) findTakeover(name string) (takeover, bool) {
 	if i := slices.IndexFunc(s.takeovers, func(t takeover) bool { return t.name == name }); i >= 0 {
 		return s.takeovers[i], true
@@ -78,16 +82,17 @@ func (s *state) findTakeover(name string) (takeover, bool) {
 	return takeover{}, false
 }
 
-// takeoverName returns the name under which fanout replaces a rule, or would.
+// takeoverName returns the name under which fanout has replaced a rule, or would replace it.
 func (s *state) takeoverName(p *harbor.Policy) string {
 	if name := p.ReplacedAs(); name != "" {
 		return name
 	}
-	// A bracket ends the name in Harbor's note, and a comma in the reports of sites.
+	// Remove the separators: a bracket ends the name in the cutover note, and a comma ends it in the reports
+	// of sites.
 	return strings.NewReplacer("]", "", ",", "").Replace(p.Name) + s.takeoverSuffix()
 }
 
-// takeoverSuffix ends the names of the takeovers for this Harbor.
+// takeoverSuffix returns "@HOST", the suffix of the names of all takeovers for this Harbor.
 func (s *state) takeoverSuffix() string {
 	_, host, _ := strings.Cut(s.url, "://")
 	return "@" + host
@@ -98,7 +103,8 @@ func (s *state) takeoverSuffix() string {
 func (s *state) isOwn(t takeover) bool     { return strings.HasSuffix(t.name, s.takeoverSuffix()) }
 func (s *state) isForeign(t takeover) bool { return strings.Contains(t.name, "@") && !s.isOwn(t) }
 
-// hasEffect reports whether a site of a takeover is in shadow mode. Other sites deliver without a takeover.
+// hasEffect reports whether a takeover still has a site that is not live, which is normally a site in shadow
+// mode. Live sites deliver without a takeover.
 func (s *state) hasEffect(t takeover) bool { return len(s.fabric.liveSites(t.sites)) < len(t.sites) }
 
 // displayName returns the name by which users refer to a takeover.
@@ -109,19 +115,21 @@ func (s *state) displayName(t takeover) string {
 	return strings.TrimSuffix(t.name, s.takeoverSuffix())
 }
 
-// orphanedTakeovers returns the takeovers whose rules this Harbor does not have.
+// orphanedTakeovers returns the takeovers that are not named after any rule of this Harbor.
 func (s *state) orphanedTakeovers() []takeover {
 	return filter(s.takeovers, func(t takeover) bool { return !slices.ContainsFunc(s.rules, t.isNamedAfter) })
 }
 
-// supersededTakeovers returns the takeovers of this Harbor's deleted rules whose images a rule sends completely.
+// supersededTakeovers returns the takeovers for deleted rules of this Harbor whose sites and repositories are
+// all covered by the given rule.
 func (s *state) supersededTakeovers(rule harborRule) []takeover {
 	return filter(s.orphanedTakeovers(), func(t takeover) bool {
 		return s.isOwn(t) && t.isWithinSitesOf(rule) && len(t.repositories) > 0 && rules.CoverPatterns(rule.patterns, t.repositories)
 	})
 }
 
-// overlappingTakeovers returns the takeovers that deliver images of a rule to its sites, whatever their names are.
+// overlappingTakeovers returns the takeovers that deliver images of the rule to its sites, whatever their
+// names are.
 func (s *state) overlappingTakeovers(rule harborRule) []takeover {
 	return filter(s.takeovers, func(t takeover) bool {
 		i := slices.IndexFunc(t.sites, rule.sendsTo)
@@ -146,12 +154,14 @@ func (s *state) isReplaced(rule harborRule) bool {
 	if _, ok := s.findTakeover(rule.takeoverName); ok && rule.hasCutoverNote() {
 		return true
 	}
-	// Somebody may have created a rule without the note again, and for other images.
+	// The name alone is not enough without the cutover note, because somebody may have created a new rule of
+	// that name for other images.
 	return slices.ContainsFunc(s.overlappingTakeovers(rule), func(t takeover) bool { return t.isNamedAfter(rule) })
 }
 
-// leftOverPatterns returns the patterns that fanout delivers under the name of a rule, although the rule does not send
-// them: somebody has changed the rule, or used its name again. Both a cutover and an undo end them.
+// leftOverPatterns returns the patterns that fanout delivers under the name of a rule, although the rule does
+// not send them. That happens if somebody has changed the rule or reused its name. Both a cutover and an undo
+// end the delivery of these patterns.
 func (s *state) leftOverPatterns(rule harborRule) []string {
 	t, _ := s.findTakeover(rule.takeoverName)
 	elsewhere := !rule.hasCutoverNote() && !t.isWithinSitesOf(rule)
