@@ -77,7 +77,8 @@ func (m Migration) takeOver(ctx context.Context, s *state, planned changes) (doc
 
 	for _, c := range planned {
 		doc := c.document()
-		doc.Masters, doc.Ended = s.masters(c.harborRule), s.leftOverPatterns(c.harborRule)
+		doc.Masters = s.masters(c.harborRule)
+		doc.Ended = s.leftOverPatterns(c.harborRule)
 		doc.Waiting, err = m.waitForSites(ctx, c.affectedSites, func(site member) bool {
 			return !inShadowMode(site) || slices.Contains(site.takeovers, c.takeoverName)
 		})
@@ -104,7 +105,8 @@ func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, 
 	replaced := filter(planned, func(c *change) bool { return len(c.takeoversToEnd) > 0 })
 	waiting, err := m.giveBack(ctx, current, replaced)
 	if err != nil {
-		if !errors.As(err, new(*advice.Problem)) { // a problem says itself what is disabled
+		// The text of an advice.Problem already lists the disabled rules.
+		if !errors.As(err, new(*advice.Problem)) {
 			m.reportUnfinished(replaced.inHarbor(), "Run the command again.")
 		}
 		return nil, err
@@ -114,7 +116,9 @@ func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, 
 		doc := c.document()
 		doc.Undone = true
 		if c.deleted {
-			doc.Deleted, doc.Waiting, doc.Live = true, waiting[c], current.fabric.liveSites(c.affectedSites)
+			doc.Deleted = true
+			doc.Waiting = waiting[c]
+			doc.Live = current.fabric.liveSites(c.affectedSites)
 		} else {
 			doc.Ended = current.leftOverPatterns(c.harborRule)
 			doc.Disabled = c.wasDisabled
@@ -129,8 +133,9 @@ func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, 
 // returns the unreachable sites of each change. If there is a rule to enable, an unreachable site is an error,
 // because that site may still deliver.
 func (m Migration) giveBack(ctx context.Context, s *state, planned changes) (waiting map[*change][]string, err error) {
+	// Disable the rules first, because somebody may have enabled a rule or removed its cutover note.
 	inHarbor := planned.inHarbor()
-	if _, err := m.disable(ctx, inHarbor); err != nil { // somebody may have enabled a rule, or removed its note
+	if _, err := m.disable(ctx, inHarbor); err != nil {
 		return nil, err
 	}
 
@@ -140,8 +145,9 @@ func (m Migration) giveBack(ctx context.Context, s *state, planned changes) (wai
 
 	waiting = map[*change][]string{}
 	for _, c := range planned {
+		isEnding := func(name string) bool { return slices.Contains(c.takeoversToEnd, name) }
 		waiting[c], err = m.waitForSites(ctx, c.affectedSites, func(site member) bool {
-			return !slices.ContainsFunc(site.takeovers, func(name string) bool { return slices.Contains(c.takeoversToEnd, name) })
+			return !slices.ContainsFunc(site.takeovers, isEnding)
 		})
 		if err != nil {
 			return nil, err
@@ -192,7 +198,8 @@ func (m Migration) disable(ctx context.Context, planned changes) (disabled chang
 		}
 
 		if err := replace(ctx, c.policy.ID, c.takeoverName); err != nil {
-			if ctx.Err() != nil { // an interrupted request may have arrived
+			if ctx.Err() != nil {
+				// Harbor may have received the interrupted request, so include this rule.
 				i++
 			}
 			return planned[:i], err
@@ -237,7 +244,8 @@ func (m Migration) publish(ctx context.Context, patterns []string) error {
 // waitForRuns waits until no run of a rule can change the destination any more.
 func (m Migration) waitForRuns(ctx context.Context, rule harborRule) error {
 	for first := true; ; first = false {
-		if writes, err := m.mayWrite(ctx, rule); err != nil || !writes {
+		mayWrite, err := m.mayWrite(ctx, rule)
+		if err != nil || !mayWrite {
 			return err
 		}
 
@@ -250,10 +258,17 @@ func (m Migration) waitForRuns(ctx context.Context, rule harborRule) error {
 	}
 }
 
+// mayWrite reports whether any run of the rule may still change the destination.
 func (m Migration) mayWrite(ctx context.Context, rule harborRule) (bool, error) {
+	const maxRunAge = 24 * time.Hour
+
 	for run, err := range m.Harbor.Executions(ctx, rule.policy.ID) {
-		if err != nil || time.Since(run.Started) > 24*time.Hour && run.Status != "InProgress" { // the others are older
+		if err != nil {
 			return false, err
+		}
+		// The runs are listed newest first, so the search ends at the first old run that is over.
+		if time.Since(run.Started) > maxRunAge && run.Status != "InProgress" {
+			return false, nil
 		}
 		if run.MayWrite(time.Now()) {
 			return true, nil

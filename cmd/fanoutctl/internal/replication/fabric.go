@@ -16,27 +16,35 @@ import (
 type fabric struct {
 	asOf                *time.Time
 	groups              []view.Group
-	members             []member                 // of all groups
-	isBelowHeadquarters map[string]bool          // the sites below headquarters
-	renameRules         map[string][]rename.Rule // registry.names by site
+	members             []member                 // the sites of all groups
+	isBelowHeadquarters map[string]bool          // by site
+	renameRules         map[string][]rename.Rule // the setting registry.names, by site
 }
 
 // member is a site of the tree.
 type member struct {
 	view.Member
-	takeovers []string // the names of those that it reports
+	takeovers []string // the names of the takeovers that the site reports as active
 }
 
 // fabricOf converts an agent's description of the tree.
 func fabricOf(resp *adminv1.TreeResponse) fabric {
 	tree := view.TreeOf(resp)
-	f := fabric{asOf: tree.AsOf, groups: tree.Groups, isBelowHeadquarters: map[string]bool{}, renameRules: map[string][]rename.Rule{}}
+	f := fabric{
+		asOf:                tree.AsOf,
+		groups:              tree.Groups,
+		isBelowHeadquarters: map[string]bool{},
+		renameRules:         map[string][]rename.Rule{},
+	}
+
+	// TreeOf keeps the order of groups and members, so the same indexes are valid in resp and in tree.
 	for i, g := range f.groups {
-		for j, m := range resp.GetGroups()[i].GetMembers() { // TreeOf keeps the order
+		for j, m := range resp.GetGroups()[i].GetMembers() {
+			site := m.GetSite()
 			f.members = append(f.members, member{Member: g.Members[j], takeovers: m.GetShadow().GetTakenOver()})
-			f.isBelowHeadquarters[m.GetSite()] = f.isBelowHeadquarters[m.GetSite()] || isBelowHeadquarters(g)
+			f.isBelowHeadquarters[site] = f.isBelowHeadquarters[site] || isBelowHeadquarters(g)
 			for _, n := range m.GetRegistryNames() {
-				f.renameRules[m.GetSite()] = append(f.renameRules[m.GetSite()], rename.Rule{Match: n.GetMatch(), As: n.GetAs()})
+				f.renameRules[site] = append(f.renameRules[site], rename.Rule{Match: n.GetMatch(), As: n.GetAs()})
 			}
 		}
 	}

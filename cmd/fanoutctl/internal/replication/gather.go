@@ -54,11 +54,12 @@ func (m Migration) readSupply(ctx context.Context, s *state, list []harborRule) 
 	headquarters := ""
 	groups := []string{}
 	for _, g := range s.fabric.groups {
+		isEndOfRule := func(rule harborRule) bool { return rule.sendsToGroup(g) || rule.sendsFromGroup(g) }
 		switch {
 		case !isBelowHeadquarters(g):
 			headquarters = g.Group
 			groups = append(groups, g.Group)
-		case slices.ContainsFunc(list, func(rule harborRule) bool { return rule.sendsToGroup(g) || rule.sendsFromGroup(g) }):
+		case slices.ContainsFunc(list, isEndOfRule):
 			groups = append(groups, g.Group)
 		}
 	}
@@ -74,7 +75,9 @@ func (m Migration) readSupply(ctx context.Context, s *state, list []harborRule) 
 	}
 	sup.unpublished = map[int64][]string{}
 	for _, rule := range list {
-		if sup.unpublished[rule.policy.ID], err = m.firstWithTags(ctx, s.unpublishedRepositories(rule, inHarbor)); err != nil {
+		unpublished := s.unpublishedRepositories(rule, inHarbor)
+		sup.unpublished[rule.policy.ID], err = m.firstWithTags(ctx, unpublished)
+		if err != nil {
 			return sup, err
 		}
 	}
@@ -89,10 +92,12 @@ func (m Migration) readRepositories(ctx context.Context) ([]string, error) {
 	}
 
 	names, err := m.Harbor.Repositories(ctx)
-	return slices.DeleteFunc(names, func(name string) bool {
+	isProxyCache := func(name string) bool {
+		// Harbor.Projects omits proxy caches.
 		project, _, _ := strings.Cut(name, "/")
 		return !slices.ContainsFunc(projects, func(p harbor.Project) bool { return p.Name == project })
-	}), err
+	}
+	return slices.DeleteFunc(names, isProxyCache), err
 }
 
 // firstWithTags returns the first maxNamed repositories that have tags, which is as many as a note lists. The
@@ -187,7 +192,8 @@ func (m Migration) readServedDigests(ctx context.Context, site string, pending [
 	var refs []string
 	for _, entry := range pending[:min(len(pending), maxReceiptRefs)] {
 		// A site with very many pending refs does not report their digests.
-		if at := entry.GetAt(); at.GetDigest() != at.GetWant() || at.GetDigest() == "" {
+		at := entry.GetAt()
+		if at.GetDigest() != at.GetWant() || at.GetDigest() == "" {
 			refs = append(refs, entry.GetRef())
 		}
 	}
@@ -195,7 +201,9 @@ func (m Migration) readServedDigests(ctx context.Context, site string, pending [
 	if len(refs) == 0 {
 		return nil
 	}
-	served, _ := m.Fabric.ServedDigests(ctx, site, refs) // if the site can't be asked, its report counts
+
+	// If the site can't be asked, the caller uses the site's report instead.
+	served, _ := m.Fabric.ServedDigests(ctx, site, refs)
 	return served
 }
 

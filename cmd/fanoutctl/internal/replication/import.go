@@ -32,7 +32,9 @@ func Import[S RuleSource](ctx context.Context, dir string, sources []S) (doc vie
 			return doc, err
 		}
 	}
-	absolute, err := filepath.Abs(dir) // the files are read later, perhaps from another directory
+
+	// The files are read later, perhaps from another working directory, so they need absolute paths.
+	absolute, err := filepath.Abs(dir)
 	if err != nil {
 		return doc, err
 	}

@@ -25,9 +25,12 @@ func shortList(names []string) string { return phrase.List(names, maxNamed) }
 
 // supply contains the facts that determine what headquarters would deliver in place of a set of rules.
 type supply struct {
-	publish     *catalogv1.PublishSettings           // of headquarters; nil: not known
-	groups      map[string]*adminv1.DescribeResponse // the groups that the rules connect
-	unpublished map[int64][]string                   // by rule: some repositories that only Harbor has
+	// publish contains the publish settings of headquarters. It is nil if they are not known.
+	publish *catalogv1.PublishSettings
+	// groups describes headquarters and the groups at either end of a rule, by path.
+	groups map[string]*adminv1.DescribeResponse
+	// unpublished lists, by rule ID, up to maxNamed repositories that the rule sends and that the catalog lacks.
+	unpublished map[int64][]string
 }
 
 // review compares one rule with what fanout would do in its place. Each check adds a note, which is a sentence
@@ -140,9 +143,12 @@ func (r *review) checkSettings() {
 	for _, text := range rules.Differences(&policy) {
 		r.note("the rule %s", text)
 	}
-	switch everywhere := r.supply.publish.GetDeletes() == "propagate"; {
-	case r.supply.publish == nil || everywhere == r.rule.policy.Deletes():
-	case everywhere:
+
+	fanoutDeletes := r.supply.publish.GetDeletes() == "propagate"
+	switch {
+	case r.supply.publish == nil || fanoutDeletes == r.rule.policy.Deletes():
+	// No difference is known.
+	case fanoutDeletes:
 		r.note("the rule keeps what headquarters deletes, and fanout deletes it everywhere: see publish.deletes")
 	default:
 		r.note("the rule deletes what headquarters deletes, and fanout keeps it, " +
@@ -174,17 +180,22 @@ func (r *review) checkNames() {
 	mixedNote := ""
 	for _, site := range r.rule.sites {
 		renames, _ := rename.New(r.fabric.renameRules[site])
-		owners := map[string]string{} // the repositories on whose names both agree, by these names
+
+		// owners maps a name at the site to the repository for which both fanout and the rule use that name.
+		owners := map[string]string{}
 		for _, repository := range r.rule.selected {
-			if ruleName, ok := r.rule.Destination(repository); ok && renames.Name(repository) == ruleName {
+			ruleName, ok := r.rule.Destination(repository)
+			if ok && renames.Name(repository) == ruleName {
 				owners[ruleName] = repository
 			}
 		}
 
 		for _, repository := range r.rule.selected {
 			ruleName, ok := r.rule.Destination(repository)
-			switch fanoutName := renames.Name(repository); {
+			fanoutName := renames.Name(repository)
+			switch {
 			case !ok || fanoutName == ruleName:
+				// The rule does not send the repository, or the names agree.
 			case owners[ruleName] != "":
 				mixedNote = fmt.Sprintf("the rule mixes %s and %s in %s; fanout does not: at %s, the first is %s",
 					repository, owners[ruleName], ruleName, site, fanoutName)
@@ -214,7 +225,8 @@ func (r *review) checkGroups() {
 		isSubscribed := func(name string) bool {
 			return description.GetDemand() == nil || catalog.MatchScope(description.GetDemand(), name)
 		}
-		if slices.ContainsFunc(r.rule.selected, func(name string) bool { return !isGranted(name) || !isSubscribed(name) }) {
+		isWithheld := func(name string) bool { return !isGranted(name) || !isSubscribed(name) }
+		if slices.ContainsFunc(r.rule.selected, isWithheld) {
 			r.mayDiffer = true
 		}
 
@@ -238,8 +250,12 @@ func (r harborRule) undelivered(isDelivered func(string) bool) (names []string) 
 	for _, pattern := range r.patterns {
 		matching := filter(r.selected, func(name string) bool { return catalog.MatchPatterns([]string{pattern}, nil, name) })
 		missing := filter(matching, func(name string) bool { return !isDelivered(name) })
-		// A star matches itself, so a pattern without other wildcards can be compared like a name.
-		if !strings.ContainsAny(pattern, `{[?\`) && !isDelivered(pattern) && (len(missing) == len(matching) || len(missing) == 0) {
+
+		// A star in a pattern also matches a literal star. So a pattern without other wildcards can be passed to
+		// isDelivered like the name of a repository.
+		isPatternUndelivered := !strings.ContainsAny(pattern, `{[?\`) && !isDelivered(pattern)
+		missesAllOrNone := len(missing) == len(matching) || len(missing) == 0
+		if isPatternUndelivered && missesAllOrNone {
 			missing = []string{pattern}
 		}
 		names = append(names, missing...)
@@ -277,7 +293,12 @@ func (s *state) unpublishedRepositories(rule harborRule, repositories []string) 
 	if rule.policy.Pulls() {
 		return nil
 	}
-	known := map[string]bool{rule.Source(registry.MarkerRepository): true, rule.Source(registry.ScratchRepository): true}
+
+	// The agent's own repositories count as known, although they are not in the catalog.
+	known := map[string]bool{
+		rule.Source(registry.MarkerRepository):  true,
+		rule.Source(registry.ScratchRepository): true,
+	}
 	for _, repository := range s.repositories {
 		known[rule.Source(repository)] = true
 	}
@@ -289,8 +310,11 @@ func (s *state) unpublishedRepositories(rule harborRule, repositories []string) 
 // checkDoubleDelivery adds a note if both Harbor and fanout deliver images of the rule.
 func (r *review) checkDoubleDelivery() {
 	rule := r.rule
-	switch live := r.fabric.liveSites(rule.sites); {
+	live := r.fabric.liveSites(rule.sites)
+
+	switch {
 	case !rule.isEnabled():
+		// Harbor delivers nothing.
 	case r.isReplaced(rule):
 		r.note("the rule is enabled again, so Harbor and fanout both deliver, and tags may go back to older images: " +
 			"run the cutover again, or undo it")
@@ -312,9 +336,13 @@ func (r *review) checkDoubleDelivery() {
 // checkHolds adds a note if the rule copies holds. These are the extra tags with which the agent of the source
 // registry protects images from garbage collection.
 func (r *review) checkHolds() {
+	const sampleHoldTag = registry.HoldPrefix + "0123456789ab"
+	if !r.rule.isEnabled() || !r.rule.Tag(sampleHoldTag) {
+		return
+	}
+
 	createsHolds := func(m member) bool { return !inShadowMode(m) || len(m.takeovers) > 0 }
-	rule := r.rule
-	if rule.isEnabled() && rule.Tag(registry.HoldPrefix+"0123456789ab") && slices.ContainsFunc(r.fabric.membersNamed(rule.sourceSites), createsHolds) {
+	if slices.ContainsFunc(r.fabric.membersNamed(r.rule.sourceSites), createsHolds) {
 		r.note("the rule also copies the tags %s*, by which fanout keeps deleted images for some days. "+
 			"If the rule is to stay, let its tag filter exclude them", registry.HoldPrefix)
 	}

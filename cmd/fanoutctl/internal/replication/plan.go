@@ -60,7 +60,8 @@ func (cs changes) endsTakeover(t takeover) bool {
 func (s *state) findChanges(req Request, undo bool) (planned changes, err error) {
 	for _, name := range distinct(req.Rules) {
 		var c *change
-		if i := slices.IndexFunc(s.rules, func(x harborRule) bool { return x.policy.Name == name }); i >= 0 {
+		i := slices.IndexFunc(s.rules, func(rule harborRule) bool { return rule.policy.Name == name })
+		if i >= 0 {
 			c, err = s.newChange(s.rules[i], req.Sites)
 		} else {
 			c, err = s.changeForDeletedRule(name, undo)
@@ -111,12 +112,19 @@ func (s *state) changeForDeletedRule(name string, undo bool) (*change, error) {
 
 	var otherOrphans []string
 	for _, t := range s.orphanedTakeovers() {
-		switch title := s.displayName(t); {
+		title := s.displayName(t)
+		switch {
 		case s.isForeign(t):
+			// The takeover belongs to another Harbor.
 		case name != title && name != t.name:
 			otherOrphans = append(otherOrphans, title)
 		case undo:
-			rule := harborRule{policy: &harbor.Policy{Name: name}, takeoverName: t.name, sites: t.sites, patterns: t.repositories}
+			rule := harborRule{
+				policy:       &harbor.Policy{Name: name},
+				takeoverName: t.name,
+				sites:        t.sites,
+				patterns:     t.repositories,
+			}
 			return &change{harborRule: rule, deleted: true}, nil
 		case s.hasEffect(t):
 			hint += "\nfanout still delivers in place of " + name + ". To end that, use --undo."
@@ -199,7 +207,7 @@ func (s *state) planUndo(req Request) (changes, error) {
 	// A rule that is enabled and was never replaced has no takeover of its own. But the takeovers of other
 	// rules may deliver its images.
 	for _, c := range planned {
-		if len(c.takeoversToEnd) == 0 && c.isEnabled() { // the takeovers of the other rules may deliver its images
+		if len(c.takeoversToEnd) == 0 && c.isEnabled() {
 			for _, t := range s.overlappingTakeovers(c.harborRule) {
 				if !s.isForeign(t) {
 					c.takeoversToEnd = append(c.takeoversToEnd, t.name)
@@ -210,8 +218,10 @@ func (s *state) planUndo(req Request) (changes, error) {
 
 	// Only a site in shadow mode stops delivering when its takeover ends.
 	for _, m := range s.fabric.members {
-		stops := func(c *change) bool { return len(c.takeoversToEnd) > 0 && slices.Contains(c.affectedSites, m.Site) }
-		if !inShadowMode(m) && slices.ContainsFunc(planned.inHarbor(), stops) {
+		stopsAtSite := func(c *change) bool {
+			return len(c.takeoversToEnd) > 0 && slices.Contains(c.affectedSites, m.Site)
+		}
+		if !inShadowMode(m) && slices.ContainsFunc(planned.inHarbor(), stopsAtSite) {
 			return nil, &advice.Problem{
 				What: m.Site + " is not in shadow mode, and would deliver beside Harbor",
 				Hint: `Set "mode: shadow" in its configuration, restart its agent, and run the command again.`,
@@ -251,7 +261,11 @@ func (s *state) takeoversFor(c *change) (names, sites []string) {
 // takeoversReportedBy returns the names of the takeovers for the rule that a site reports.
 func (c *change) takeoversReportedBy(m member) []string {
 	return filter(m.takeovers, func(name string) bool {
-		return name == c.takeoverName || name == c.policy.Name && slices.Contains(c.affectedSites, m.Site)
+		if name == c.takeoverName {
+			return true
+		}
+		// A name without a host may belong to a rule of another Harbor, so it only counts at this rule's sites.
+		return name == c.policy.Name && slices.Contains(c.affectedSites, m.Site)
 	})
 }
 
@@ -277,7 +291,8 @@ func (s *state) wasDisabledByPerson(c *change) bool {
 // checkUndoIsComplete returns an error if, after the planned undo, fanout would still deliver images of c's
 // rule in place of other rules of this Harbor.
 func (s *state) checkUndoIsComplete(planned changes, c *change) error {
-	if c.deleted || len(c.takeoversToEnd) == 0 && !c.isEnabled() {
+	hasNothingToDo := len(c.takeoversToEnd) == 0 && !c.isEnabled()
+	if c.deleted || hasNothingToDo {
 		return nil
 	}
 
@@ -285,7 +300,8 @@ func (s *state) checkUndoIsComplete(planned changes, c *change) error {
 	names := ruleNames(others)
 	var takeoverNames []string
 	for _, t := range s.overlappingTakeovers(c.harborRule) {
-		if name := s.displayName(t); !planned.endsTakeover(t) && !s.isForeign(t) && !slices.Contains(names, name) {
+		name := s.displayName(t)
+		if !planned.endsTakeover(t) && !s.isForeign(t) && !slices.Contains(names, name) {
 			takeoverNames = append(takeoverNames, name)
 		}
 	}
@@ -312,7 +328,8 @@ func (s *state) checkForeignTakeovers(planned changes) error {
 			// A takeover also looks foreign if its cutover used another address of this Harbor. The plan may
 			// end such a takeover.
 			if s.isForeign(t) && !planned.endsTakeover(t) && !slices.Contains(names, t.name) {
-				names, commands = append(names, t.name), append(commands, s.undoCommand(t))
+				names = append(names, t.name)
+				commands = append(commands, s.undoCommand(t))
 			}
 		}
 	}
@@ -331,25 +348,30 @@ func (s *state) checkForeignTakeovers(planned changes) error {
 // unplannedOverlaps returns the rules that overlap with the given rule, satisfy match, and are not part of the
 // plan.
 func (s *state) unplannedOverlaps(planned changes, rule harborRule, match func(harborRule) bool) []harborRule {
-	named := planned.rules()
-	return s.overlappingRules(rule, func(other harborRule) bool { return !slices.ContainsFunc(named, other.isSameRule) && match(other) })
+	plannedRules := planned.rules()
+	return s.overlappingRules(rule, func(other harborRule) bool {
+		return !slices.ContainsFunc(plannedRules, other.isSameRule) && match(other)
+	})
 }
 
 // overlapClosure returns all rules that must be handled together: the planned rules, the rules in others, and
 // every rule that satisfies match and overlaps with a rule in others, directly or through further rules.
 func (s *state) overlapClosure(planned changes, others []harborRule, match func(harborRule) bool) []harborRule {
 	list := append(planned.rules(), others...)
-	for i := len(planned); i < len(list); i++ { // the list grows
-		list = append(list, s.overlappingRules(list[i], func(rule harborRule) bool {
-			return !slices.ContainsFunc(list, rule.isSameRule) && match(rule)
-		})...)
+	isNewMatch := func(rule harborRule) bool { return !slices.ContainsFunc(list, rule.isSameRule) && match(rule) }
+
+	// The list grows during the loop, so the added rules are visited, too.
+	for i := len(planned); i < len(list); i++ {
+		found := s.overlappingRules(list[i], isNewMatch)
+		list = append(list, found...)
 	}
 	return list
 }
 
 // commandFor returns the cutover command for the listed rules of this Harbor, and for additional takeovers.
 func (s *state) commandFor(list []harborRule, takeoverNames ...string) string {
-	return cutoverCommand(strings.Join(append(ruleNames(list), takeoverNames...), " "), s.url)
+	names := append(ruleNames(list), takeoverNames...)
+	return cutoverCommand(strings.Join(names, " "), s.url)
 }
 
 // undoCommand returns the command that ends the takeover of another Harbor's rule.

@@ -44,14 +44,14 @@ func Incomplete(doc view.ShadowReport) bool {
 // observation contains the facts that only a report needs, in addition to the state and the supply.
 type observation struct {
 	backlogs map[string]backlog           // by site
-	runs     map[int64][]harbor.Execution // by rule, newest first
-	labels   map[image]labels             // of the images that differ, if a rule selects by label
+	runs     map[int64][]harbor.Execution // by rule ID, newest first
+	labels   map[image]labels             // only for differing images of rules that select by label
 }
 
 // backlog lists the refs for which a site's registry differs from the catalog.
 type backlog struct {
 	differences []view.ShadowDifference
-	partial     bool // the site has more than it reports
+	partial     bool // the site has more differences than it reports
 }
 
 // image identifies an image in Harbor. The reference is a tag or a digest.
@@ -69,7 +69,8 @@ func (o observation) differencesOf(rule harborRule) []view.ShadowDifference {
 	found := []view.ShadowDifference{}
 	for _, site := range rule.sites {
 		for _, d := range o.backlogs[site].differences {
-			if ref, err := catalog.ParseRef(d.Ref); err == nil && rule.Repository(ref.Repository) && rule.Tag(ref.Tag) {
+			ref, err := catalog.ParseRef(d.Ref)
+			if err == nil && rule.Repository(ref.Repository) && rule.Tag(ref.Tag) {
 				found = append(found, d)
 			}
 		}
@@ -118,6 +119,7 @@ func (s *state) report(sup supply, observed observation) view.ShadowReport {
 
 // reportRule builds the part of the report about one rule.
 func (s *state) reportRule(rule harborRule, sup supply, observed observation) view.ShadowRule {
+	isPartial := func(site string) bool { return observed.backlogs[site].partial }
 	out := view.ShadowRule{
 		Rule:         rule.policy.Name,
 		Enabled:      rule.isEnabled(),
@@ -126,7 +128,7 @@ func (s *state) reportRule(rule harborRule, sup supply, observed observation) vi
 		Destination:  rule.destination,
 		Sites:        append([]string{}, rule.sites...),
 		Differences:  observed.differencesOf(rule),
-		Partial:      slices.ContainsFunc(rule.sites, func(site string) bool { return observed.backlogs[site].partial }),
+		Partial:      slices.ContainsFunc(rule.sites, isPartial),
 	}
 
 	r := s.review(rule, sup)
@@ -149,7 +151,9 @@ func (s *state) reportRule(rule harborRule, sup supply, observed observation) vi
 
 // filterByLabels removes the differences for images whose labels the rule does not select. If the labels of an
 // image are unknown, it keeps the difference and adds a note.
-func (r *review) filterByLabels(differences []view.ShadowDifference, labelsByImage map[image]labels) []view.ShadowDifference {
+func (r *review) filterByLabels(
+	differences []view.ShadowDifference, labelsByImage map[image]labels,
+) []view.ShadowDifference {
 	if r.rule.policy.Pulls() {
 		r.note("labels were not compared, since they are in another Harbor")
 		return differences
@@ -185,7 +189,8 @@ func failedRuns(runs []harbor.Execution, repaired bool) []view.FailedRun {
 				Message:  run.Message,
 				Repaired: repaired,
 			})
-		case run.Status == "Succeed" && run.Trigger != harbor.TriggerEvent: // it sent all that was missing, not one push
+		case run.Status == "Succeed" && run.Trigger != harbor.TriggerEvent:
+			// A run that an event has triggered sends only one push. Any other run sends everything that is missing.
 			repaired = true
 		}
 	}

@@ -13,13 +13,14 @@ import (
 
 // state is a snapshot of Harbor and the fabric from the start of an operation. It never changes.
 type state struct {
-	url          string // of Harbor
-	rules        []harborRule
+	url   string // the address of Harbor
+	rules []harborRule
+
 	fabric       fabric
 	access       *catalogv1.Access
-	takeovers    []takeover    // for the rules of all Harbors
-	images       []catalog.Ref // at headquarters
-	repositories []string      // of these images, sorted
+	takeovers    []takeover    // the takeovers for the rules of all Harbors
+	images       []catalog.Ref // the images in the catalog of headquarters
+	repositories []string      // the repositories of these images, sorted
 }
 
 func newState(url string, policies []harbor.Policy, f fabric, images []catalog.Ref, access *catalogv1.Access) *state {
@@ -40,15 +41,20 @@ func newState(url string, policies []harbor.Policy, f fabric, images []catalog.R
 type harborRule struct {
 	*rules.Selection
 	policy       *harbor.Policy
-	takeoverName string   // of its takeover
-	sourceSites  []string // the sites beside the registry that sends
-	destination  string   // the address of the registry that receives
-	sites        []string // the sites beside that registry
+	takeoverName string // the name under which fanout replaces the rule, or would replace it
 
-	selected         []string        // the repositories of headquarters that it sends
-	destinationNames map[string]bool // their names at the destination
-	// patterns are what fanout delivers in its place. See Selection.Patterns for beyond and alone.
-	patterns, extraRepositories, individualRepositories []string
+	sourceSites []string // the sites of the sending registry
+	destination string   // the address of the receiving registry
+	sites       []string // the sites of the receiving registry
+
+	selected         []string        // the repositories of headquarters that the rule sends
+	destinationNames map[string]bool // the names of these repositories at the destination
+
+	// The following fields are the results of Selection.Patterns.
+
+	patterns               []string // the patterns of the repositories that fanout delivers in place of the rule
+	extraRepositories      []string // repositories that the patterns select although the rule does not
+	individualRepositories []string // repositories that are listed by name, because no pattern describes them
 }
 
 // ruleOf relates a rule of Harbor to the fabric. The takeovers and repositories of s must already be set.
@@ -56,7 +62,8 @@ func (s *state) ruleOf(policy *harbor.Policy) harborRule {
 	source := harbor.Registry{URL: s.url}
 	destination := policy.Destination
 	if policy.Pulls() {
-		source, destination = policy.Source, source
+		destination = source
+		source = policy.Source
 	}
 
 	rule := harborRule{
@@ -67,7 +74,9 @@ func (s *state) ruleOf(policy *harbor.Policy) harborRule {
 		sites:            s.fabric.sitesAt(destination),
 		destinationNames: map[string]bool{},
 	}
-	if t, ok := s.findTakeover(rule.takeoverName); ok && len(rule.sites) == 0 { // a person has named them
+
+	// If no site has the destination's address, the user has named the sites for the cutover.
+	if t, ok := s.findTakeover(rule.takeoverName); ok && len(rule.sites) == 0 {
 		rule.sites = t.sites
 	}
 
@@ -119,7 +128,9 @@ func (r harborRule) overlaps(other harborRule) bool {
 
 // overlappingRules returns the other rules that overlap with the given rule and satisfy match.
 func (s *state) overlappingRules(rule harborRule, match func(harborRule) bool) []harborRule {
-	return filter(s.rules, func(other harborRule) bool { return !rule.isSameRule(other) && rule.overlaps(other) && match(other) })
+	return filter(s.rules, func(other harborRule) bool {
+		return !rule.isSameRule(other) && rule.overlaps(other) && match(other)
+	})
 }
 
 // masters returns the rule's destination sites that belong to headquarters, so that users push there, too.

@@ -19,17 +19,34 @@ func (r *review) tagFilterOf(g view.Group) *catalogv1.TagFilter {
 // setting subscribe.tags.
 func (r *review) tagFiltersAgree() bool {
 	include, exclude, ok := rules.Tags(r.rule.policy)
-	reached := filter(r.fabric.groups, r.rule.sendsToGroup)
-	return ok && len(reached) > 0 && !slices.ContainsFunc(reached, func(g view.Group) bool {
-		f := r.tagFilterOf(g)
-		has := func(in, out []string) bool {
-			return len(filter(include, func(e string) bool { return !slices.Contains(in, e) })) == 0 &&
-				len(filter(exclude, func(e string) bool { return !slices.Contains(slices.Concat(out, f.GetExclude()), e) })) == 0
+	destinations := filter(r.fabric.groups, r.rule.sendsToGroup)
+	if !ok || len(destinations) == 0 {
+		return false
+	}
+
+	for _, g := range destinations {
+		if !hasTagPatterns(r.tagFilterOf(g), include, exclude) {
+			return false
 		}
-		return !has(f.GetInclude(), nil) && !slices.ContainsFunc(f.GetRules(), func(x *catalogv1.TagRule) bool {
-			return has(x.GetInclude(), x.GetExclude())
-		})
+	}
+	return true
+}
+
+// hasTagPatterns reports whether a filter contains all given include and exclude patterns, either at its top level
+// or in one of its rules. The top-level exclude patterns also count for each rule.
+func hasTagPatterns(f *catalogv1.TagFilter, include, exclude []string) bool {
+	if containsAll(f.GetInclude(), include) && containsAll(f.GetExclude(), exclude) {
+		return true
+	}
+	return slices.ContainsFunc(f.GetRules(), func(tagRule *catalogv1.TagRule) bool {
+		excluded := slices.Concat(tagRule.GetExclude(), f.GetExclude())
+		return containsAll(tagRule.GetInclude(), include) && containsAll(excluded, exclude)
 	})
+}
+
+// containsAll reports whether list contains every element of wanted.
+func containsAll(list, wanted []string) bool {
+	return !slices.ContainsFunc(wanted, func(e string) bool { return !slices.Contains(list, e) })
 }
 
 // checkTags compares the rule's tag filters with subscribe.tags of its destination groups, for every image at
@@ -50,8 +67,9 @@ func (r *review) checkTags() {
 		}
 		return filters[k]
 	}
-	var extraRefs []string
-	missingRefs := map[string][]string{} // by group
+
+	var extraRefs []string               // the images that only fanout would deliver
+	missingRefs := map[string][]string{} // the images that only the rule delivers, by group
 	for _, ref := range r.images {
 		if !r.rule.Repository(ref.Repository) {
 			continue
@@ -66,14 +84,19 @@ func (r *review) checkTags() {
 
 		isExtra := !ruleSends && len(destinations) == 0
 		for _, g := range destinations {
-			switch selects := filterAt(g, ref.Repository); {
+			selects := filterAt(g, ref.Repository)
+			switch {
 			case selects == nil:
+				// The group gets all tags.
 				isExtra = isExtra || !ruleSends
-			case !catalog.IsRelease(ref.Tag): // it follows its image
+			case !catalog.IsRelease(ref.Tag):
+			// A signature or a pin follows its image, whatever the filter is.
 			case selects(ref.Tag):
-				isExtra = isExtra || !slices.ContainsFunc(r.rules, func(other harborRule) bool {
+				// The group's filter may combine several rules, so the tag is only extra if none of them sends it.
+				sendsRef := func(other harborRule) bool {
 					return other.sendsToGroup(g) && other.Repository(ref.Repository) && other.Tag(ref.Tag)
-				})
+				}
+				isExtra = isExtra || !slices.ContainsFunc(r.rules, sendsRef)
 			case ruleSends && atSource:
 				missingRefs[g.Group] = append(missingRefs[g.Group], ref.String())
 			}

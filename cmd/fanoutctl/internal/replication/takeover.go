@@ -20,17 +20,19 @@ import (
 // The name of a takeover is RULE@HOST, because several Harbors may have rules of the same name. Earlier
 // versions used only RULE.
 type takeover struct {
-	name         string
-	sites        []string
-	repositories []string  // patterns of names at headquarters; none: not known
-	changedAt    time.Time // of the last change; zero: not known
+	name  string
+	sites []string
+	// repositories are patterns of names at headquarters. The list is empty if they are not known.
+	repositories []string
+	// changedAt is the time of the last change. It is zero if that is not known.
+	changedAt time.Time
 }
 
 // takeoversOf returns the takeovers in the access table, and also those that only sites report. A takeover can
 // be missing from the table because the user may not see the whole table, or because it has just ended and a
 // site has not stopped yet.
 func takeoversOf(table *catalogv1.Access, members []member) (all []takeover) {
-	find := func(name string) *takeover {
+	findOrAdd := func(name string) *takeover {
 		i := slices.IndexFunc(all, func(t takeover) bool { return t.name == name })
 		if i < 0 {
 			i = len(all)
@@ -38,8 +40,9 @@ func takeoversOf(table *catalogv1.Access, members []member) (all []takeover) {
 		}
 		return &all[i]
 	}
+
 	for _, stored := range catalog.Takeovers(table) {
-		t := find(stored.Rule)
+		t := findOrAdd(stored.Rule)
 		t.repositories = append(t.repositories, stored.Repository)
 		if stored.At.After(t.changedAt) {
 			t.changedAt = stored.At
@@ -56,7 +59,9 @@ func takeoversOf(table *catalogv1.Access, members []member) (all []takeover) {
 			continue
 		}
 		for _, name := range m.takeovers {
-			if t := find(name); len(t.repositories) == 0 {
+			t := findOrAdd(name)
+			isInTable := len(t.repositories) > 0
+			if !isInTable {
 				t.sites = append(t.sites, m.Site)
 			}
 		}
@@ -98,9 +103,10 @@ func (s *state) takeoverSuffix() string {
 	return "@" + host
 }
 
-// isOwn and isForeign report whether a takeover is for a rule of this Harbor, or of another one. A name without
-// a host is neither.
-func (s *state) isOwn(t takeover) bool     { return strings.HasSuffix(t.name, s.takeoverSuffix()) }
+// isOwn reports whether a takeover is for a rule of this Harbor. It returns false for a name without a host.
+func (s *state) isOwn(t takeover) bool { return strings.HasSuffix(t.name, s.takeoverSuffix()) }
+
+// isForeign reports whether a takeover is for a rule of another Harbor. It returns false for a name without a host.
 func (s *state) isForeign(t takeover) bool { return strings.Contains(t.name, "@") && !s.isOwn(t) }
 
 // hasEffect reports whether a takeover still has a site that is not live, which is normally a site in shadow
@@ -124,7 +130,10 @@ func (s *state) orphanedTakeovers() []takeover {
 // all covered by the given rule.
 func (s *state) supersededTakeovers(rule harborRule) []takeover {
 	return filter(s.orphanedTakeovers(), func(t takeover) bool {
-		return s.isOwn(t) && t.isWithinSitesOf(rule) && len(t.repositories) > 0 && rules.CoverPatterns(rule.patterns, t.repositories)
+		if !s.isOwn(t) || !t.isWithinSitesOf(rule) {
+			return false
+		}
+		return len(t.repositories) > 0 && rules.CoverPatterns(rule.patterns, t.repositories)
 	})
 }
 
@@ -137,14 +146,17 @@ func (s *state) overlappingTakeovers(rule harborRule) []takeover {
 		case i < 0:
 			return false
 		case len(t.repositories) == 0:
+			// The takeover's repositories are not known, so only its name can be compared.
 			return t.isNamedAfter(rule)
 		case rules.OverlapPatterns(t.repositories, rule.patterns):
 			return true
 		}
-		// At the site, one of its repositories may have a name that the rule gives to another one.
-		names, _ := rename.New(s.fabric.renameRules[t.sites[i]])
+
+		// The site may rename a repository of the takeover to a name that the rule gives to another repository.
+		renames, _ := rename.New(s.fabric.renameRules[t.sites[i]])
 		return slices.ContainsFunc(s.repositories, func(repository string) bool {
-			return catalog.MatchPatterns(t.repositories, nil, repository) && rule.destinationNames[names.Name(repository)]
+			isTakenOver := catalog.MatchPatterns(t.repositories, nil, repository)
+			return isTakenOver && rule.destinationNames[renames.Name(repository)]
 		})
 	})
 }
@@ -164,9 +176,13 @@ func (s *state) isReplaced(rule harborRule) bool {
 // end the delivery of these patterns.
 func (s *state) leftOverPatterns(rule harborRule) []string {
 	t, _ := s.findTakeover(rule.takeoverName)
-	elsewhere := !rule.hasCutoverNote() && !t.isWithinSitesOf(rule)
-	return filter(t.repositories, func(p string) bool {
-		exists := plan.IsPattern(p) || slices.Contains(s.repositories, p)
-		return exists && (elsewhere || !rules.CoverPatterns(rule.patterns, []string{p}))
+	sendsElsewhere := !rule.hasCutoverNote() && !t.isWithinSitesOf(rule)
+
+	return filter(t.repositories, func(pattern string) bool {
+		mayMatch := plan.IsPattern(pattern) || slices.Contains(s.repositories, pattern)
+		if !mayMatch {
+			return false
+		}
+		return sendsElsewhere || !rules.CoverPatterns(rule.patterns, []string{pattern})
 	})
 }
