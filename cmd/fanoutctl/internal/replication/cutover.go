@@ -235,7 +235,7 @@ func (m Migration) publish(ctx context.Context, patterns []string) error {
 	}
 
 	refs = filter(refs, func(ref catalog.Ref) bool { return catalog.MatchPatterns(patterns, nil, ref.Repository) })
-	_, err = fetchAll(ctx, refs, func(ctx context.Context, ref catalog.Ref) (struct{}, error) {
+	_, err = callForEach(ctx, refs, func(ctx context.Context, ref catalog.Ref) (struct{}, error) {
 		return struct{}{}, m.Fabric.Publish(ctx, ref)
 	})
 	return err

@@ -64,7 +64,7 @@ func (m Migration) readSupply(ctx context.Context, s *state, list []harborRule) 
 		}
 	}
 
-	if sup.groups, err = fetchAll(ctx, groups, m.Fabric.Group); err != nil {
+	if sup.groups, err = callForEach(ctx, groups, m.Fabric.Group); err != nil {
 		return sup, err
 	}
 	sup.publish = sup.groups[headquarters].GetSettings().GetPublish()
@@ -128,7 +128,7 @@ func (m Migration) observe(ctx context.Context, s *state, since time.Time) (obse
 	for _, rule := range s.rules {
 		sites = append(sites, rule.sites...)
 	}
-	if observed.backlogs, err = fetchAll(ctx, sites, m.readBacklog); err != nil {
+	if observed.backlogs, err = callForEach(ctx, sites, m.readBacklog); err != nil {
 		return observed, err
 	}
 
@@ -145,7 +145,7 @@ func (m Migration) observe(ctx context.Context, s *state, since time.Time) (obse
 		}
 	}
 
-	observed.labels, err = fetchAll(ctx, labeled, func(ctx context.Context, i image) (labels, error) {
+	observed.labels, err = callForEach(ctx, labeled, func(ctx context.Context, i image) (labels, error) {
 		names, err := m.Harbor.Labels(ctx, i.repository, i.reference)
 		if harbor.IsNotFound(err) {
 			return labels{missing: true}, nil
@@ -224,9 +224,9 @@ func (r harborRule) imageOf(d view.ShadowDifference) image {
 	return image{r.Source(ref.Repository), cmp.Or(d.Want, d.Digest, ref.Tag)}
 }
 
-// fetchAll calls get once for each distinct key, with at most parallelCalls calls at a time, and returns the
+// callForEach calls get once for each distinct key, with at most parallelCalls calls at a time, and returns the
 // results by key. The first error cancels the context of the other calls, and is returned.
-func fetchAll[K comparable, V any](ctx context.Context, keys []K, get func(context.Context, K) (V, error)) (
+func callForEach[K comparable, V any](ctx context.Context, keys []K, get func(context.Context, K) (V, error)) (
 	map[K]V, error,
 ) {
 	var mu sync.Mutex

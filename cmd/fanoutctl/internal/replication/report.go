@@ -161,11 +161,11 @@ func (r *review) filterByLabels(
 
 	missing := 0
 	differences = slices.DeleteFunc(differences, func(d view.ShadowDifference) bool {
-		l := labelsByImage[r.rule.imageOf(d)]
-		if l.missing {
+		imageLabels := labelsByImage[r.rule.imageOf(d)]
+		if imageLabels.missing {
 			missing++
 		}
-		return !l.missing && !r.rule.Labels(l.names)
+		return !imageLabels.missing && !r.rule.Labels(imageLabels.names)
 	})
 
 	if missing > 0 {

@@ -136,13 +136,13 @@ func (s *state) overlappingRules(rule harborRule, match func(harborRule) bool) [
 // masters returns the rule's destination sites that belong to headquarters, so that users push there, too.
 // Their Harbor usually has a rule that sends images back, which can't be seen from this Harbor. masters
 // returns nil once fanout has replaced a rule that sends to the source of this rule.
-func (s *state) masters(x harborRule) []string {
+func (s *state) masters(rule harborRule) []string {
 	for _, t := range catalog.Takeovers(s.access) {
-		if slices.ContainsFunc(x.sourceSites, func(site string) bool { return slices.Contains(t.Sites, site) }) {
+		if slices.ContainsFunc(rule.sourceSites, func(site string) bool { return slices.Contains(t.Sites, site) }) {
 			return nil
 		}
 	}
-	return filter(x.sites, func(site string) bool { return !s.fabric.isBelowHeadquarters[site] })
+	return filter(rule.sites, func(site string) bool { return !s.fabric.isBelowHeadquarters[site] })
 }
 
 // ruleNames returns the names that rules have in Harbor.
