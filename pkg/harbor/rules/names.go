@@ -13,9 +13,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// A Harbor rule can give a repository another name at its destination. fanout identifies a repository by its name at
-// headquarters, and each site has rename rules (the key registry.names) for the names that differ in its own
-// registry. This file derives those rename rules, so that the repositories keep the names that Harbor gave them.
+// A Harbor rule can give a repository another name at its destination. fanout identifies a repository by its
+// name at headquarters, and each site has rename rules (the key registry.names) for the names that differ in
+// its own registry. This file derives those rename rules, so that the repositories keep the names that Harbor
+// gave them.
+//
+// A place is a registry that takes part in replication, and a link is a Harbor rule between two places.
 
 // maxNames is the largest number of rules in registry.names.
 const maxNames = 64
@@ -110,7 +113,7 @@ func (p *place) patternsAtHeadquarters(pattern string) []string {
 }
 
 // covers reports whether pattern certainly selects every name that other selects. It compares only the texts,
-// so it can return false although that is the case.
+// so it misses some patterns that do cover the other.
 func covers(pattern, other string) bool {
 	if pattern == other {
 		return true

@@ -18,8 +18,9 @@ func OverlapPatterns(a, b []string) bool {
 	})
 }
 
-// CoverPatterns reports whether each pattern in others is covered by one of patterns, which then selects every
-// name that it selects. It compares only the texts, so it can return false although that is the case.
+// CoverPatterns reports whether each pattern in others is covered by one of patterns. A pattern covers another
+// if it selects every name that the other selects. CoverPatterns compares only the texts, so it misses some
+// patterns that do cover another.
 func CoverPatterns(patterns, others []string) bool {
 	return !slices.ContainsFunc(others, func(other string) bool {
 		return !slices.ContainsFunc(patterns, func(p string) bool { return covers(p, other) })

@@ -13,9 +13,9 @@ import (
 // This file converts the tag filters of Harbor's rules into the key subscribe.tags.
 //
 // In a chain of registries, Harbor's filters add up, because a registry can pass on only the tags that it has
-// received. In fanout, a group passes on all tags to the groups below it, whatever its own filter is. So that
-// a group gets the same tags as before, its filter must include the filters of all rules upstream, which are
-// the rules between headquarters and the group's sender.
+// received. In fanout, a group passes on all tags to the groups below it, whatever its own filter is. To get
+// the same tags as before, a group therefore also needs the filters of the "upstream" rules, which are the
+// rules between headquarters and the group's sender.
 
 // tagRule is one entry of subscribe.tags. It describes which tags a Harbor rule delivers to a group, in the
 // repositories that match one pattern.

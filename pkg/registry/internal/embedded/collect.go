@@ -155,8 +155,8 @@ func (u *usage) repositories() (repos []string, err error) {
 			return nil
 		}
 
-		// A directory such as _manifests or _layers shows that its parent is a repository. The walk visits
-		// those of one repository in a row.
+		// A directory such as _manifests or _layers shows that its parent is a repository. A repository can
+		// have several such directories, so skip it if it was just added.
 		repo, err := filepath.Rel(u.repositoriesPath(), filepath.Dir(path))
 		if err != nil {
 			return err

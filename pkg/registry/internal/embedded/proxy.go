@@ -23,8 +23,8 @@ func addressOf(r *http.Request) *url.URL {
 		address.Scheme = "https"
 	}
 
-	// A proxy in front of the registry reports the client's address in these headers. The distribution
-	// registry reads the same headers.
+	// A proxy in front of the registry reports in these headers which address the client has used. The
+	// distribution registry reads the same headers.
 	if p := r.Header.Get("X-Forwarded-Proto"); p == "http" || p == "https" {
 		address.Scheme = p
 	}

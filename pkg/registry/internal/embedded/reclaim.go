@@ -85,6 +85,9 @@ type Reclaimable struct {
 
 // Reclaimable measures how much space Reclaim could free, and removes nothing. expendable selects the tags
 // that the caller is willing to delete.
+//
+// It divides the blobs that need not stay into three sums: the blobs of previous images (to which a tag
+// pointed until recently), the blobs that only expendable tags need, and garbage.
 func (e *Registry) Reclaimable(ctx context.Context, opts ReclaimOptions,
 	expendable func(repo, tag string) bool) (Reclaimable, error) {
 	sum := Reclaimable{Previous: map[time.Time]int64{}}
