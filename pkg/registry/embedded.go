@@ -216,7 +216,8 @@ type Reclaimable = registry.Reclaimable
 
 // Reclaimable measures how much space Reclaim could free, and removes nothing. expendable selects the tags
 // that the caller is willing to delete.
-func (e *Embedded) Reclaimable(ctx context.Context, opts ReclaimOptions, expendable func(repo, tag string) bool) (Reclaimable, error) {
+func (e *Embedded) Reclaimable(ctx context.Context, opts ReclaimOptions,
+	expendable func(repo, tag string) bool) (Reclaimable, error) {
 	r, err := e.server.Reclaimable(ctx, embedded.ReclaimOptions(opts), expendable)
 	return Reclaimable(r), err
 }

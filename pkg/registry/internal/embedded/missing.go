@@ -31,9 +31,9 @@ func (e *Registry) answerMisses(next http.Handler) http.Handler {
 		var answer func(w http.ResponseWriter, r *http.Request, repo, reference string) bool
 		switch {
 		case repo == "", isInProcess(r.Context()), isPush(r):
-		// This is no pull from outside.
+			// This is not a pull from outside.
 		case kind == "manifests" && e.gate.isCheckBeforePush(r):
-		// The client must get the 404, or it would skip its upload.
+			// The client must get the 404, or it would skip its upload.
 		case kind == "manifests":
 			if oci.ValidTag(reference) || digests.Valid(reference) {
 				answer = e.answerManifest

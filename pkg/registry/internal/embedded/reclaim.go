@@ -190,7 +190,8 @@ func (s retentionSurvey) followLongLinks(c *collector, repo string) {
 
 // markRepository marks the content of a repository as a collection would after the grace period, and records
 // the results in the survey.
-func (s retentionSurvey) markRepository(c *collector, repo string, needed map[string]bool, expendable func(repo, tag string) bool) error {
+func (s retentionSurvey) markRepository(c *collector, repo string, needed map[string]bool,
+	expendable func(repo, tag string) bool) error {
 	view := &repositoryView{collector: c, repo: repo, references: map[string]references{}, kept: map[string]bool{}}
 	// With a cutoff in the future, no content stays merely because it was used recently.
 	cutoff := time.Now().Add(clockSlack)
