@@ -91,8 +91,7 @@ func (c *Client) Close() { c.http.CloseIdleConnections() }
 // be compared. That form is in lower case, and has neither a path nor the default port.
 func CleanURL(address string) (string, error) {
 	u, err := url.Parse(strings.TrimSpace(address))
-	isHTTP := err == nil && (u.Scheme == "http" || u.Scheme == "https")
-	if !isHTTP || u.Host == "" {
+	if err != nil || u.Host == "" || !isHTTPScheme(u.Scheme) {
 		return "", fmt.Errorf("%q is not the address of a Harbor; write https://HOST[:PORT]", address)
 	}
 	if u.User != nil {
@@ -107,6 +106,8 @@ func CleanURL(address string) (string, error) {
 	}
 	return u.Scheme + "://" + host, nil
 }
+
+func isHTTPScheme(scheme string) bool { return scheme == "http" || scheme == "https" }
 
 // Error describes a response of Harbor whose status is not 2xx.
 type Error struct {

@@ -121,7 +121,7 @@ func (r tagRule) intersect(upstreamRules []tagRule) (out []tagRule) {
 		// Intersect the repositories: use the narrower of the two patterns.
 		switch {
 		case covers(upstream.repositories, r.repositories):
-		// The pattern of r is the narrower one, and combined has it already.
+			// The pattern of r is the narrower one, and combined already has it.
 		case covers(r.repositories, upstream.repositories):
 			combined.repositories = upstream.repositories
 		case upstream.hasFilter():
