@@ -26,7 +26,7 @@ import (
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
 )
 
-// Ports of an agent, if nothing else is chosen.
+// These are the default ports of an agent.
 const (
 	FabricPort   = "7400"
 	RaftPort     = "7401"
@@ -40,65 +40,77 @@ const TrustRootFile = "trust.pub"
 // SigningKeyFile is the name of the signing key in the directory of a member of headquarters.
 const SigningKeyFile = "signing.key"
 
-// AuthorityDir is the name of the authority's directory in that of a member of headquarters.
+// AuthorityDir is the name of the CA's subdirectory in the directory of a member of headquarters.
 const AuthorityDir = "ca"
 
-// defaultDataDir is the directory for the catalog and for content, if nothing else is chosen.
+// defaultDataDir is the default directory for the catalog and for content.
 const defaultDataDir = "/var/lib/fanoutd"
 
-// ConfigFile is the name of the configuration in a site's directory.
+// ConfigFile is the name of the configuration file in a site's directory.
 const ConfigFile = "fanoutd.yaml"
 
-// Site is what the configuration of a site follows from. Its certificate is in the same directory, under the
-// names that identity.Issue uses, and renews itself.
+// Site contains the facts from which Config generates the configuration of a site. The configuration expects
+// the site's certificate in Dir, under the file names that identity.Issue uses, and lets the agent renew it.
 type Site struct {
-	// Dir has the configuration, the certificate and the key.
+	// Dir is the directory with the configuration, the certificate and the key.
 	Dir string
-	// DataDir is for the catalog and for content; "" means /var/lib/fanoutd.
+	// DataDir is the directory for the catalog and for content. The default is /var/lib/fanoutd.
 	DataDir string
 	// Group and Name identify the site.
 	Group, Name string
-	// TrustDomain of the fabric.
+	// TrustDomain is the trust domain of the fabric.
 	TrustDomain string
+
 	// Host is the name or IP address at which other machines reach this one.
 	Host string
-	// Forwarded says that Host is the address of a gateway, which forwards connections to this machine.
+	// Forwarded means that Host is the address of a gateway, which forwards connections to this machine.
 	Forwarded bool
-	// Ports on which the agent listens.
+	// Ports are the ports on which the agent listens.
 	Ports Ports
-	// HTTPListen is the address of the web page; "" means Ports.HTTP, for this machine only.
+	// HTTPListen is the address of the web page. If it is empty, the page is served on Ports.HTTP, to this
+	// machine only.
 	HTTPListen string
-	// Parents are the fabric addresses of the agents above; none at headquarters.
+
+	// Parents are the fabric addresses of the agents in the parent group. The list is empty at headquarters.
 	Parents []string
-	// fallbackParents are fabric addresses of agents further up.
+	// fallbackParents are the fabric addresses of agents in groups above the parent group.
 	fallbackParents []string
-	// Members are the raft addresses of the group's members by name, including this one; nil: it is alone.
+	// Members maps the name of each member of the group, including this site, to its raft address. It is nil
+	// if the site is the only member.
 	Members map[string]string
-	// standby says that the site is a standby of headquarters.
+	// standby means that the site is a standby of headquarters.
 	standby bool
-	// Registry of the site. Without a type, the agent has one of its own.
+
+	// Registry describes the registry of the site. If it has no type, the site uses the embedded registry.
 	Registry config.Registry
-	// RegistryHosts are the names and IP addresses under which the agent's own registry serves its network. The
-	// certificate must have them.
+	// RegistryHosts are the names and IP addresses under which clients in the network reach the embedded
+	// registry. The site's certificate must contain them.
 	RegistryHosts []string
-	// Settings of the group; nil means the defaults.
+
+	// Settings are the settings of the group. If they are nil, the defaults apply.
 	Settings *catalogv1.GroupSettings
-	// Trust is the file of the public root key in Dir, if the site applies only signed records.
+	// Trust is the name of the file in Dir with the public root key. It is set if the site accepts only signed
+	// records.
 	Trust string
-	// TrustKey is the file with the signing key, at headquarters.
+	// TrustKey is the path of the file with the signing key. It is set only at headquarters.
 	TrustKey string
-	// Access is the file with who may do what from the start, at headquarters.
+	// Access is the path of the access file with the initial roles. It is set only at headquarters.
 	Access string
-	// Authority is the directory of the authority from which all sites get their certificates, at headquarters.
+	// Authority is the directory of the CA that issues the certificates of all sites. It is set only at
+	// headquarters.
 	Authority string
-	// Lifetime of the certificates that it issues; 0 means the default.
+	// Lifetime is the lifetime of the certificates that the CA issues. 0 means the default.
 	Lifetime time.Duration
-	// Checks are the addresses that the checks of rollouts may ask, at headquarters; nil: none, until a plan needs one.
+	// Checks lists the addresses that the checks of rollouts may query. It applies only at headquarters. If it
+	// is nil, no address is allowed until somebody adds one that a plan needs.
 	Checks *joinv1.RolloutChecks
-	// commonKeys are the keys that a member of headquarters has got from another one. Extra comes first.
+
+	// commonKeys are the keys of the configuration that a new member of headquarters has received from another
+	// member. Extra takes precedence over them.
 	commonKeys *commonkeys.Keys
-	// Extra has further keys, as YAML. They replace those that would follow from Settings. The others are completed by what
-	// is known besides, such as Registry: see addExtra.
+	// Extra contains additional keys of the configuration, as YAML. They replace the keys that would be
+	// generated from Settings. Other sections, such as registry, are merged with the generated ones: see
+	// addExtra.
 	Extra []byte
 }
 
@@ -113,7 +125,7 @@ func (s *Site) httpAddress() string {
 	return cmp.Or(s.HTTPListen, net.JoinHostPort(s.loopbackHost(), s.Ports.http()))
 }
 
-// httpListenEntries returns the key with the address of the web page, unless that is the default.
+// httpListenEntries returns the key http.listen, or nil if the web page has the default address.
 func (s *Site) httpListenEntries() []entry {
 	if page := s.httpAddress(); page != net.JoinHostPort("127.0.0.1", HTTPPort) {
 		return []entry{{"listen", page}}
@@ -121,8 +133,8 @@ func (s *Site) httpListenEntries() []entry {
 	return nil
 }
 
-// httpHostsEntries returns the keys that keep other web sites from reading the page: it answers only under the names that
-// are known here. It returns none if the further keys list the names themselves.
+// httpHostsEntries returns the keys that restrict the web page to the host names of this site, which keeps
+// other web sites from reading the page. It returns nil if Extra sets http.hosts itself.
 func (s *Site) httpHostsEntries() []entry {
 	var extra struct {
 		HTTP struct{ Hosts yaml.Node }
@@ -136,11 +148,15 @@ func (s *Site) httpHostsEntries() []entry {
 	if !extra.HTTP.Hosts.IsZero() {
 		return nil
 	}
+
+	// Collect the names under which people may open the page. With logins, that includes the host of the
+	// redirect URL.
 	listen, _, _ := net.SplitHostPort(s.httpAddress())
 	names := []string{s.Host, listen}
 	if proxy, err := url.Parse(extra.OIDC.RedirectURL); err == nil {
 		names = append(names, proxy.Hostname())
 	}
+
 	var hosts []string
 	for _, name := range append(names, "localhost") {
 		if _, err := netip.ParseAddr(name); err != nil && origin.Host(name) != "" && !slices.Contains(hosts, name) {
@@ -150,7 +166,8 @@ func (s *Site) httpHostsEntries() []entry {
 	return []entry{{"hosts", hosts}, {"hostsOnlyForPage", true}}
 }
 
-// entry is a key of the configuration with its value.
+// entry is a key of the configuration with its value. A value of type []entry is a nested section. Unlike a
+// map, a list of entries keeps the order of the keys.
 type entry struct {
 	key   string
 	value any
@@ -234,6 +251,7 @@ func (s *Site) Config() ([]byte, error) {
 	return b.Bytes(), nil
 }
 
+// raftEntries returns the keys of the section "raft".
 func (s *Site) raftEntries() []entry {
 	out := []entry{{"listen", s.listenAddress(s.Ports.raft())}}
 	if s.listensOnAllAddresses() {
@@ -242,6 +260,7 @@ func (s *Site) raftEntries() []entry {
 	if s.standby {
 		out = append(out, entry{"standby", true})
 	}
+
 	members := s.Members
 	if members == nil {
 		members = map[string]string{s.Name: s.RaftAddress()}
@@ -249,10 +268,11 @@ func (s *Site) raftEntries() []entry {
 	return append(out, entry{"members", members})
 }
 
-// listensOnAllAddresses reports whether the agent listens on all addresses of its machine, because Host is none of them.
+// listensOnAllAddresses reports whether the agent must listen on all addresses of its machine. That is so if
+// Host is a name or the address of a gateway, and not an IP address of this machine.
 func (s *Site) listensOnAllAddresses() bool { return s.Forwarded || net.ParseIP(s.Host) == nil }
 
-// listenAddress returns the address to listen on.
+// listenAddress returns the address on which the agent listens for other agents at the given port.
 func (s *Site) listenAddress(port string) string {
 	switch {
 	case !s.listensOnAllAddresses():
@@ -263,7 +283,7 @@ func (s *Site) listenAddress(port string) string {
 	return net.JoinHostPort("0.0.0.0", port)
 }
 
-// loopbackHost returns the address that only this machine reaches.
+// loopbackHost returns the IP address for listeners that only this machine may reach.
 func (s *Site) loopbackHost() string {
 	if ip := net.ParseIP(s.Host); ip != nil && ip.IsLoopback() {
 		return s.Host
@@ -271,11 +291,13 @@ func (s *Site) loopbackHost() string {
 	return "127.0.0.1"
 }
 
-// RegistryAddress returns where clients on the site's machine push images, or "" if it has no registry.
+// RegistryAddress returns the address to which clients on the site's machine push images, or "" if the site
+// has no registry.
 func (s *Site) RegistryAddress() string {
 	if !s.hasEmbeddedRegistry() {
 		return s.Registry.URL
 	}
+
 	host, port, err := net.SplitHostPort(s.registryListen())
 	if len(s.RegistryHosts) > 0 {
 		return strings.TrimSuffix(net.JoinHostPort(s.RegistryHosts[0], port), ":443")
@@ -286,21 +308,23 @@ func (s *Site) RegistryAddress() string {
 	return s.registryListen()
 }
 
-// hasEmbeddedRegistry reports whether the agent has a registry of its own.
+// hasEmbeddedRegistry reports whether the site uses the registry that is embedded in the agent.
 func (s *Site) hasEmbeddedRegistry() bool {
 	return s.Registry.Type == "" || s.Registry.Type == "embedded"
 }
 
-// registryListen returns the address on which the agent's own registry listens.
+// registryListen returns the address on which the embedded registry listens.
 func (s *Site) registryListen() string {
 	host := s.loopbackHost()
 	if slices.ContainsFunc(s.RegistryHosts, hosts.Remote) {
-		host = "0.0.0.0" // and IPv6; the nodes may be in another network than the other agents
+		// Listen on all addresses, since the nodes that pull may be in another network than the other agents.
+		// This address includes IPv6.
+		host = "0.0.0.0"
 	}
 	return cmp.Or(s.Registry.Listen, net.JoinHostPort(host, RegistryPort))
 }
 
-// normalizeRegistryHosts checks RegistryHosts, and spells them as certificates do.
+// normalizeRegistryHosts checks RegistryHosts, and converts them to the spelling that certificates use.
 func (s *Site) normalizeRegistryHosts() (err error) {
 	if len(s.RegistryHosts) > 0 && !s.hasEmbeddedRegistry() {
 		return errors.New("--registry-host is only for the agent's own registry, and this site has another one or none; leave it out")
@@ -311,6 +335,7 @@ func (s *Site) normalizeRegistryHosts() (err error) {
 	return nil
 }
 
+// registryEntries returns the keys of the section "registry".
 func (s *Site) registryEntries() []entry {
 	registry := s.Registry
 	if s.hasEmbeddedRegistry() {
@@ -327,6 +352,7 @@ func (s *Site) registryEntries() []entry {
 		}
 		return out
 	}
+
 	out := []entry{{"type", registry.Type}}
 	for _, e := range []struct{ key, value string }{{"url", registry.URL}, {"username", registry.Username},
 		{"passwordFile", registry.PasswordFile}, {"caFile", registry.CAFile}} {
@@ -337,13 +363,17 @@ func (s *Site) registryEntries() []entry {
 	return out
 }
 
-// settingsEntries returns the keys on which all members of the group must agree, and how content is held.
+// settingsEntries returns the top-level keys that are generated from Settings, on which all members of the
+// group must agree. It also returns the section "holds", which configures the tags that protect content from
+// garbage collection.
 func (s *Site) settingsEntries() (out []entry) {
 	settings := s.Settings
 	if len(settings.GetLabels()) > 0 {
 		out = append(out, entry{"labels", settings.GetLabels()})
 	}
-	// A list that is empty means something else than one that is missing.
+
+	// An empty list and a missing list have different meanings, so these lists are written even if they are
+	// empty.
 	list := func(key string, l []string) entry { return entry{key, append([]string{}, l...)} }
 	if publish := settings.GetPublish(); publish != nil && len(s.Parents) == 0 {
 		keys := []entry{list("repositories", publish.GetRepositories()), list("exclude", publish.GetExclude()),
@@ -363,6 +393,7 @@ func (s *Site) settingsEntries() (out []entry) {
 	if own.Drift != nil {
 		out = append(out, entry{"drift", own.Drift})
 	}
+
 	holds := []entry{{"staged", "private"}}
 	if d := settings.GetHoldTime(); d != nil {
 		holds = append(holds, entry{"duration", d.AsDuration().String()})
@@ -370,7 +401,7 @@ func (s *Site) settingsEntries() (out []entry) {
 	return append(out, entry{"holds", holds})
 }
 
-// toMapping returns the keys as YAML, in their order.
+// toMapping converts entries to a YAML mapping with the keys in the same order. It writes lists on one line.
 func toMapping(entries []entry) (*yaml.Node, error) {
 	out := &yaml.Node{Kind: yaml.MappingNode}
 	for _, e := range entries {
@@ -383,6 +414,7 @@ func toMapping(entries []entry) (*yaml.Node, error) {
 		} else if err := value.Encode(e.value); err != nil {
 			return nil, err
 		}
+
 		if value.Kind == yaml.SequenceNode {
 			value.Style = yaml.FlowStyle
 		}
