@@ -159,7 +159,9 @@ func (s *Site) httpHostsEntries() []entry {
 
 	var hosts []string
 	for _, name := range append(names, "localhost") {
-		if _, err := netip.ParseAddr(name); err != nil && origin.Host(name) != "" && !slices.Contains(hosts, name) {
+		_, err := netip.ParseAddr(name)
+		isHostName := err != nil && origin.Host(name) != ""
+		if isHostName && !slices.Contains(hosts, name) {
 			hosts = append(hosts, name)
 		}
 	}
@@ -173,12 +175,106 @@ type entry struct {
 	value any
 }
 
-// Config returns the configuration file.
+// Config generates the content of the site's configuration file. It returns an error if the result would not be
+// a valid configuration.
 func (s *Site) Config() ([]byte, error) {
 	if err := s.normalizeRegistryHosts(); err != nil {
 		return nil, err
 	}
-	file := func(name string) string { return filepath.Join(s.Dir, name) }
+
+	node, err := toMapping(s.entries())
+	if err != nil {
+		return nil, err
+	}
+	if err := s.addExtra(node); err != nil {
+		return nil, err
+	}
+	if err := s.addCommonKeys(node); err != nil {
+		return nil, err
+	}
+
+	var text bytes.Buffer
+	text.WriteString("# docs/configuration.md explains every key. Check the file after a change:\n# fanoutd --config " +
+		phrase.ShellQuote(s.path(ConfigFile)) + " --check\n")
+	enc := yaml.NewEncoder(&text)
+	enc.SetIndent(2)
+	if err := enc.Encode(node); err != nil {
+		return nil, err
+	}
+
+	noEnv := func(string) (string, bool) { return "", false }
+	cfg, err := config.Parse(s.path(ConfigFile), text.Bytes(), noEnv)
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("the configuration would not be valid: %w", err)
+	case len(cfg.Faults) > 0 && s.Settings == nil:
+		return nil, fmt.Errorf("the configuration would not be valid: %s", strings.Join(cfg.Faults, "\n"))
+	case len(cfg.Faults) > 0:
+		// Faults in the settings of the group must not keep a new member out. So fail only if the configuration
+		// also has faults without these settings.
+		withoutSettings := *s
+		withoutSettings.Settings = nil
+		if _, err := withoutSettings.Config(); err != nil {
+			return nil, err
+		}
+	}
+	return text.Bytes(), nil
+}
+
+// path returns the path of a file in the site's directory.
+func (s *Site) path(name string) string { return filepath.Join(s.Dir, name) }
+
+// entries returns the top-level keys of the configuration, without Extra and the common keys.
+func (s *Site) entries() []entry {
+	doc := []entry{
+		{"site", s.Name},
+		{"group", s.Group},
+		{"dataDir", cmp.Or(s.DataDir, defaultDataDir)},
+		{"raft", s.raftEntries()},
+		{"fabric", s.fabricEntries()},
+		{"http", append(s.httpListenEntries(), s.httpHostsEntries()...)},
+		{"registry", s.registryEntries()},
+		{"tls", []entry{
+			{"cert", s.path(identity.CertFile)},
+			{"key", s.path(identity.KeyFile)},
+			{"ca", s.path(identity.CACertFile)},
+			{"trustDomain", s.TrustDomain},
+			{"renew", true},
+		}},
+	}
+
+	if s.Authority != "" {
+		authority := []entry{{"dir", s.Authority}}
+		if s.Lifetime > 0 && s.Lifetime != config.DefaultCertificate {
+			authority = append(authority, entry{"lifetime", s.Lifetime.String()})
+		}
+		doc = append(doc, entry{"authority", authority})
+	}
+
+	if s.Trust != "" {
+		trust := []entry{{"root", s.path(s.Trust)}, {"records", "signed"}}
+		if s.TrustKey != "" {
+			trust = append(trust, entry{"key", s.TrustKey})
+		}
+		doc = append(doc, entry{"trust", trust})
+	}
+
+	if s.Access != "" {
+		doc = append(doc, entry{"access", []entry{{"initial", s.Access}}})
+	}
+
+	isHeadquarters := len(s.Parents) == 0
+	if isHeadquarters && !s.Checks.GetAny() {
+		// The list is written even if it is empty, since a missing list would allow all addresses.
+		origins := append([]string{}, s.Checks.GetOrigins()...)
+		doc = append(doc, entry{"rollouts", []entry{{"checks", origins}}})
+	}
+
+	return append(doc, s.settingsEntries()...)
+}
+
+// fabricEntries returns the keys of the section "fabric".
+func (s *Site) fabricEntries() []entry {
 	fabric := []entry{{"listen", s.listenAddress(s.Ports.fabric())}}
 	if s.listensOnAllAddresses() {
 		fabric = append(fabric, entry{"advertise", s.FabricAddress()})
@@ -189,66 +285,7 @@ func (s *Site) Config() ([]byte, error) {
 	if len(s.fallbackParents) > 0 {
 		fabric = append(fabric, entry{"fallbackParents", s.fallbackParents})
 	}
-	doc := []entry{
-		{"site", s.Name}, {"group", s.Group}, {"dataDir", cmp.Or(s.DataDir, defaultDataDir)},
-		{"raft", s.raftEntries()}, {"fabric", fabric},
-	}
-	doc = append(doc, entry{"http", append(s.httpListenEntries(), s.httpHostsEntries()...)})
-	doc = append(doc, entry{"registry", s.registryEntries()}, entry{"tls", []entry{
-		{"cert", file(identity.CertFile)}, {"key", file(identity.KeyFile)}, {"ca", file(identity.CACertFile)},
-		{"trustDomain", s.TrustDomain}, {"renew", true}}})
-	if s.Authority != "" {
-		authority := []entry{{"dir", s.Authority}}
-		if s.Lifetime > 0 && s.Lifetime != config.DefaultCertificate {
-			authority = append(authority, entry{"lifetime", s.Lifetime.String()})
-		}
-		doc = append(doc, entry{"authority", authority})
-	}
-	if s.Trust != "" {
-		trust := []entry{{"root", file(s.Trust)}, {"records", "signed"}}
-		if s.TrustKey != "" {
-			trust = append(trust, entry{"key", s.TrustKey})
-		}
-		doc = append(doc, entry{"trust", trust})
-	}
-	if s.Access != "" {
-		doc = append(doc, entry{"access", []entry{{"initial", s.Access}}})
-	}
-	if len(s.Parents) == 0 && !s.Checks.GetAny() {
-		doc = append(doc, entry{"rollouts", []entry{{"checks", append([]string{}, s.Checks.GetOrigins()...)}}})
-	}
-	node, err := toMapping(append(doc, s.settingsEntries()...))
-	if err != nil {
-		return nil, err
-	}
-	if err := s.addExtra(node); err != nil {
-		return nil, err
-	}
-	if err := s.addCommonKeys(node); err != nil {
-		return nil, err
-	}
-	var b bytes.Buffer
-	b.WriteString("# docs/configuration.md explains every key. Check the file after a change:\n# fanoutd --config " +
-		phrase.ShellQuote(file(ConfigFile)) + " --check\n")
-	enc := yaml.NewEncoder(&b)
-	enc.SetIndent(2)
-	if err := enc.Encode(node); err != nil {
-		return nil, err
-	}
-	cfg, err := config.Parse(file(ConfigFile), b.Bytes(), func(string) (string, bool) { return "", false })
-	switch {
-	case err != nil:
-		return nil, fmt.Errorf("the configuration would not be valid: %w", err)
-	case len(cfg.Faults) > 0 && s.Settings == nil:
-		return nil, fmt.Errorf("the configuration would not be valid: %s", strings.Join(cfg.Faults, "\n"))
-	case len(cfg.Faults) > 0: // faults in the settings of the group must not keep a new member out
-		own := *s
-		own.Settings = nil
-		if _, err := own.Config(); err != nil {
-			return nil, err
-		}
-	}
-	return b.Bytes(), nil
+	return fabric
 }
 
 // raftEntries returns the keys of the section "raft".
@@ -277,7 +314,7 @@ func (s *Site) listenAddress(port string) string {
 	switch {
 	case !s.listensOnAllAddresses():
 		return net.JoinHostPort(s.Host, port)
-	case strings.Contains(s.Host, ":"):
+	case strings.Contains(s.Host, ":"): // an IPv6 address
 		return net.JoinHostPort("::", port)
 	}
 	return net.JoinHostPort("0.0.0.0", port)
@@ -302,7 +339,9 @@ func (s *Site) RegistryAddress() string {
 	if len(s.RegistryHosts) > 0 {
 		return strings.TrimSuffix(net.JoinHostPort(s.RegistryHosts[0], port), ":443")
 	}
-	if ip := net.ParseIP(host); err == nil && (host == "" || ip != nil && ip.IsUnspecified()) { // it listens on all addresses
+
+	listensOnAll := host == "" || net.ParseIP(host).IsUnspecified()
+	if err == nil && listensOnAll {
 		return net.JoinHostPort(s.loopbackHost(), port)
 	}
 	return s.registryListen()
@@ -354,8 +393,13 @@ func (s *Site) registryEntries() []entry {
 	}
 
 	out := []entry{{"type", registry.Type}}
-	for _, e := range []struct{ key, value string }{{"url", registry.URL}, {"username", registry.Username},
-		{"passwordFile", registry.PasswordFile}, {"caFile", registry.CAFile}} {
+	optional := []struct{ key, value string }{
+		{"url", registry.URL},
+		{"username", registry.Username},
+		{"passwordFile", registry.PasswordFile},
+		{"caFile", registry.CAFile},
+	}
+	for _, e := range optional {
 		if e.value != "" {
 			out = append(out, entry{e.key, e.value})
 		}
@@ -375,9 +419,16 @@ func (s *Site) settingsEntries() (out []entry) {
 	// An empty list and a missing list have different meanings, so these lists are written even if they are
 	// empty.
 	list := func(key string, l []string) entry { return entry{key, append([]string{}, l...)} }
-	if publish := settings.GetPublish(); publish != nil && len(s.Parents) == 0 {
-		keys := []entry{list("repositories", publish.GetRepositories()), list("exclude", publish.GetExclude()),
-			{"existing", publish.GetExisting()}, {"deletes", publish.GetDeletes()}, {"copies", publish.GetCopies()}}
+	publish := settings.GetPublish()
+	isHeadquarters := len(s.Parents) == 0
+	if publish != nil && isHeadquarters {
+		keys := []entry{
+			list("repositories", publish.GetRepositories()),
+			list("exclude", publish.GetExclude()),
+			{"existing", publish.GetExisting()},
+			{"deletes", publish.GetDeletes()},
+			{"copies", publish.GetCopies()},
+		}
 		if n := publish.GetDeleteLimit(); n > 0 {
 			keys = append(keys, entry{"deleteLimit", n})
 		}
@@ -386,7 +437,9 @@ func (s *Site) settingsEntries() (out []entry) {
 		}
 		out = append(out, entry{"publish", keys})
 	}
-	own := groupconfig.SpecOf(groupconfig.Own(settings)) // a key that has its default is left to headquarters
+
+	// Keys that have their default value are left out, so that headquarters decides them.
+	own := groupconfig.SpecOf(groupconfig.Own(settings))
 	if own.Subscribe != nil {
 		out = append(out, entry{"subscribe", own.Subscribe})
 	}

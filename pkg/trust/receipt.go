@@ -10,10 +10,14 @@ const (
 
 // Receipt is a site's statement about the image that its registry serves for a ref.
 type Receipt struct {
+	// Ref is the repository and tag. Epoch is the epoch of the catalog to which Revision belongs.
 	Ref, Epoch string
-	Revision   uint64
-	Digest     string
-	Accepted   bool
+	// Revision is the revision of the record that was delivered.
+	Revision uint64
+	// Digest is the image that the tag points to. It is empty if the tag does not exist.
+	Digest string
+	// Accepted means that somebody set the tag to Digest at the site, and that the site's settings accept this.
+	Accepted bool
 
 	// Asked means that the registry was queried for this request, and has answered. Shown is then the digest
 	// that it serves.
