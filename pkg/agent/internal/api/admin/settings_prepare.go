@@ -28,10 +28,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// settingsEdit returns what a call wants of each kind of settings, given the current ones.
+// settingsEdit returns the requested change of each kind of settings, given a snapshot with the current
+// settings. It is called again whenever a change is prepared again.
 type settingsEdit func(*catalog.Snapshot) (*adminv1.CheckSettingsRequest, error)
 
-// fixedEdit returns an edit that does not depend on the current settings.
+// fixedEdit returns an edit that always yields req, whatever the current settings are.
 func fixedEdit(req *adminv1.CheckSettingsRequest) settingsEdit {
 	return func(*catalog.Snapshot) (*adminv1.CheckSettingsRequest, error) { return req, nil }
 }
@@ -47,7 +48,8 @@ type settingsChange struct {
 
 func (c *settingsChange) warn(warnings ...string) { c.warnings = append(c.warnings, warnings...) }
 
-// prepare computes a change, or returns the status with which it is refused. It changes nothing.
+// prepare computes and validates a change, without committing it. If the change is refused, the error is a
+// gRPC status.
 func (s *SettingsHandlers) prepare(ctx context.Context, actor string, edit settingsEdit) (*settingsChange, error) {
 	snap := s.Node.Catalog()
 	req, err := edit(snap)
@@ -61,7 +63,9 @@ func (s *SettingsHandlers) prepare(ctx context.Context, actor string, edit setti
 		}
 		return s.prepare(ctx, actor, edit)
 	}
+
 	change := &settingsChange{before: snap, draft: snap.DraftSettings(actor)}
+
 	// Budgets and plans select groups by their labels, so they are checked with the new Group documents.
 	var groups *catalogv1.GroupConfigs
 	if req.GetGroups() != nil {
@@ -79,6 +83,7 @@ func (s *SettingsHandlers) prepare(ctx context.Context, actor string, edit setti
 			return nil, asStatus(err)
 		}
 	}
+
 	if groups != nil {
 		s.previewGroupConfigs(ctx, change, groups)
 		change.warn(rollout.LabelWarnings(snap, s.Config.Group, groups)...)
@@ -92,11 +97,13 @@ func (s *SettingsHandlers) warnOfRemovedProtections(c *settingsChange) {
 	before, after := c.before, c.draft.Result()
 	headquarters := &catalogv1.Group{Path: s.Config.Group, Own: groupconfig.Own(before.Settings())}
 	groups := slices.AppendSeq([]*catalogv1.Group{headquarters}, before.Groups())
+
 	c.removedProtections = settings.RemovedProtections(settings.Stored(before), settings.Stored(after), groups)
 	c.warn(c.removedProtections...)
 }
 
-// requiredLevel returns the highest feature level that some requests need, and what needs it.
+// requiredLevel returns the highest feature level that the parts of a request need. neededFor names the part
+// that needs it, for an error message.
 func requiredLevel(req *adminv1.CheckSettingsRequest) (level uint32, neededFor string) {
 	switch {
 	case pull.AnyCloses(req.GetGroups().GetConfigs()):
@@ -113,14 +120,17 @@ func requiredLevel(req *adminv1.CheckSettingsRequest) (level uint32, neededFor s
 	return feature.FirstRelease, ""
 }
 
+// draftGroups validates the Group documents and adds them to the draft. groups is nil if they do not change.
 func (s *SettingsHandlers) draftGroups(c *settingsChange, groups *catalogv1.GroupConfigs) error {
 	if groups == nil {
 		return nil
 	}
+
 	change, err := catalog.GroupConfigsChange(groups)
 	if err != nil {
 		return status.Error(codes.InvalidArgument, err.Error())
 	}
+
 	for _, doc := range groups.GetConfigs() {
 		for _, p := range doc.GetGroups() {
 			if err := pattern.Groups(s.Config.Group).Check(p); err != nil {
@@ -133,11 +143,13 @@ func (s *SettingsHandlers) draftGroups(c *settingsChange, groups *catalogv1.Grou
 			}
 		}
 	}
+
 	return c.draft.Add(change)
 }
 
-// draftProjects stores the public projects together with the documents that need them. Otherwise public images would
-// need a login for a moment.
+// draftProjects adds the list of public projects to the draft if any Group document requires a login for
+// pulls. The list must be stored together with those documents. Otherwise public images would need a login for
+// a moment.
 func (s *SettingsHandlers) draftProjects(ctx context.Context, c *settingsChange, groups *catalogv1.GroupConfigs) error {
 	if !pull.AnyCloses(groups) {
 		return nil
@@ -146,23 +158,27 @@ func (s *SettingsHandlers) draftProjects(ctx context.Context, c *settingsChange,
 		return status.Errorf(codes.FailedPrecondition, "pull.private: the Harbor of %s has not listed its projects since its agents "+
 			"started, so public images would need a login, too; see 'fanoutctl doctor', and try again", s.Config.Group)
 	}
+
 	sites := s.Node.Health().Sites
 	if table, _ := projects.WantedTable(c.draft.Result(), s.Config.Group, sites); !table.StoredIn(c.draft.Result().Access()) {
 		if err := c.draft.Add(table.Change()); err != nil {
 			return err
 		}
 	}
+
 	fabric := faults.FabricOf(c.draft.Result(), s.Config.Group)
 	c.warn(fabric.NewLogins(c.before, sites)...)
 	c.warn(fabric.PullRules(sites)...)
 	return nil
 }
 
-// awaitProjects reports whether the projects of headquarters' Harbor are known. It waits for an agent that has just started.
+// awaitProjects reports whether the projects of headquarters' Harbor are known. It waits a few seconds for
+// them, because an agent that has just started may not have listed them yet.
 func (s *SettingsHandlers) awaitProjects(ctx context.Context) bool {
 	const timeout, pollInterval = 5 * time.Second, 200 * time.Millisecond
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	for projects.AwaitsHarbor(s.Config.Group, s.Node.Health().Sites) {
 		if !wait.Sleep(ctx, pollInterval) {
 			return false
@@ -175,11 +191,14 @@ func (s *SettingsHandlers) draftBudgets(c *settingsChange, req *adminv1.SetBudge
 	if req == nil {
 		return nil
 	}
+
 	merged, err := budgets.Merge(c.before.Budgets(), req)
 	if err != nil {
 		return err
 	}
-	// The draft comes first, since it refuses too many budgets before each is compared with all others.
+
+	// Add the budgets to the draft before the check. The draft refuses too many budgets, and the check
+	// compares each budget with all others.
 	set := &catalogv1.SetBudgets{Budgets: merged}
 	if err := c.draft.Add(&catalogv1.Change{Kind: &catalogv1.Change_SetBudgets{SetBudgets: set}}); err != nil {
 		return err
@@ -187,14 +206,17 @@ func (s *SettingsHandlers) draftBudgets(c *settingsChange, req *adminv1.SetBudge
 	if err := budgets.Check(merged, req.GetBudgets(), s.Config.Group); err != nil {
 		return status.Error(codes.InvalidArgument, err.Error())
 	}
+
 	c.warn(s.Commands.Warnings(merged, groups)...)
 	return nil
 }
 
+// draftPolicies adds the changed policies to the draft. It refuses the faults that the request itself causes.
 func (s *SettingsHandlers) draftPolicies(c *settingsChange, req *adminv1.SetPoliciesRequest) error {
 	if req == nil {
 		return nil
 	}
+
 	set, err := newPolicies(req, c.before.Policies())
 	if err != nil {
 		return err
@@ -229,6 +251,7 @@ func (s *SettingsHandlers) draftAccess(ctx context.Context, c *settingsChange, r
 	if req == nil {
 		return nil
 	}
+
 	current := c.draft.Result().Access()
 	next := req.GetAccess()
 	if found := faults.Patterns(next, s.Config.Group); len(found) > 0 {
@@ -239,17 +262,20 @@ func (s *SettingsHandlers) draftAccess(ctx context.Context, c *settingsChange, r
 			return err
 		}
 	}
+
 	for _, change := range catalog.AccessChanges(current, next) {
 		if err := c.draft.Add(change); err != nil {
 			return err
 		}
 	}
+
 	c.warn(faults.FabricOf(c.draft.Result(), s.Config.Group).Access()...)
 	c.warn(settings.LostRoles(current, next)...)
 	return nil
 }
 
-// checkRoles refuses a table that drops all roles by mistake, or that would lock its author out.
+// checkRoles refuses the access table next if it drops all roles, probably by mistake, or if its author would
+// no longer be an admin.
 func (s *SettingsHandlers) checkRoles(ctx context.Context, current, next *catalogv1.Access, actor string) error {
 	if faults.GrantsOnly(next) != nil && !access.Open(current) {
 		return status.Errorf(codes.FailedPrecondition, "the file has grants but no bindings, and it replaces the whole "+
@@ -260,6 +286,7 @@ func (s *SettingsHandlers) checkRoles(ctx context.Context, current, next *catalo
 	if !isAdmin { // this is a viewer's dry run, and some admin will apply the change
 		return s.checkAnAdminStays(current, next)
 	}
+
 	person := access.Person{Name: actor}
 	if c, ok := guard.From(ctx); ok {
 		person = c.Person
@@ -271,8 +298,8 @@ func (s *SettingsHandlers) checkRoles(ctx context.Context, current, next *catalo
 	return nil
 }
 
-// checkAnAdminStays refuses a table that would lock out whichever admin applies it. The members of teams are not known
-// here, so it assumes that everybody is in all teams.
+// checkAnAdminStays refuses the access table next if every current admin would lose that role, so that none of
+// them could apply it. The members of teams are not known here, so it assumes that everybody is in all teams.
 func (s *SettingsHandlers) checkAnAdminStays(current, next *catalogv1.Access) error {
 	names := []string{access.Everybody}
 	teams := []string{}
@@ -280,6 +307,7 @@ func (s *SettingsHandlers) checkAnAdminStays(current, next *catalogv1.Access) er
 		names = append(names, b.GetUsers()...)
 		teams = append(teams, b.GetTeams()...)
 	}
+
 	administer := access.Action{Verb: access.Administer, Group: s.Config.Group}
 	hasAdmin := false
 	for _, name := range names {
