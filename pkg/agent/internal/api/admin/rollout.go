@@ -92,24 +92,32 @@ func (s *RolloutHandlers) Rollouts(
 				if req.GetId() == "" {
 					return rollout.List(s.Node.Catalog(), req, s.Env.Now(), s.Logger, stream.Send)
 				}
-				r, err := s.Node.Catalog().FindRollout(req.GetId())
-				if err != nil {
-					return status.Error(codes.Internal, wording.Error(err))
-				}
-				if r == nil {
-					return rolloutNotFound(req.GetId())
-				}
-				r = rollout.WithKept(s.Node.Catalog(), r)
-				return stream.Send(&adminv1.RolloutsResponse{
-					AsOf:        timestamppb.New(s.Env.Now()),
-					Rollouts:    []*catalogv1.Rollout{r},
-					Sites:       s.Overview.RolloutSites(ctx, req.GetWatch(), r),
-					Shared:      s.Node.Catalog().Shared(r),
-					WithoutWave: s.Overview.GroupsWithoutWave(r),
-					HalfWay:     s.Node.Catalog().HalfWay(r),
-				})
+				return s.sendRollout(ctx, req, stream)
 			})
 		})
+}
+
+// sendRollout sends the current details of the rollout whose ID is in the request.
+func (s *RolloutHandlers) sendRollout(
+	ctx context.Context, req *adminv1.RolloutsRequest, stream grpc.ServerStreamingServer[adminv1.RolloutsResponse],
+) error {
+	r, err := s.Node.Catalog().FindRollout(req.GetId())
+	if err != nil {
+		return status.Error(codes.Internal, wording.Error(err))
+	}
+	if r == nil {
+		return rolloutNotFound(req.GetId())
+	}
+
+	r = rollout.WithKept(s.Node.Catalog(), r)
+	return stream.Send(&adminv1.RolloutsResponse{
+		AsOf:        timestamppb.New(s.Env.Now()),
+		Rollouts:    []*catalogv1.Rollout{r},
+		Sites:       s.Overview.RolloutSites(ctx, req.GetWatch(), r),
+		Shared:      s.Node.Catalog().Shared(r),
+		WithoutWave: s.Overview.GroupsWithoutWave(r),
+		HalfWay:     s.Node.Catalog().HalfWay(r),
+	})
 }
 
 func rolloutNotFound(id string) error {
@@ -164,15 +172,18 @@ func (s *RolloutHandlers) steerRollout(
 	if err != nil {
 		return nil, err
 	}
-	unchanged, err := s.Node.ChangeOrReason(ctx, actor,
-		&catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
-			Id:     req.GetId(),
-			Verb:   verb,
-			Group:  req.GetGroup(),
-			Reason: req.GetReason(),
-			Past:   req.GetPast(),
-		}}})
+
+	steer := &catalogv1.SteerRollout{
+		Id:     req.GetId(),
+		Verb:   verb,
+		Group:  req.GetGroup(),
+		Reason: req.GetReason(),
+		Past:   req.GetPast(),
+	}
+	change := &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: steer}}
+	unchanged, err := s.Node.ChangeOrReason(ctx, actor, change)
 	if errors.Is(err, catalog.ErrInvalid) && slices.Contains(steerVerbs, req.GetVerb()) {
+		// Only an unknown verb is reported as an invalid argument.
 		return nil, status.Error(codes.FailedPrecondition, status.Convert(changeStatus(err)).Message())
 	}
 	if err != nil {
@@ -182,7 +193,10 @@ func (s *RolloutHandlers) steerRollout(
 	s.Logger.Info("a rollout was steered", "rollout", req.GetId(), "verb", req.GetVerb(), "rollout_group",
 		req.GetGroup(), "actor", actor)
 	snap := s.Node.Catalog()
-	return &adminv1.SteerRolloutResponse{Rollout: rollout.WithKept(snap, snap.Rollout(req.GetId())), Unchanged: unchanged}, nil
+	return &adminv1.SteerRolloutResponse{
+		Rollout:   rollout.WithKept(snap, snap.Rollout(req.GetId())),
+		Unchanged: unchanged,
+	}, nil
 }
 
 // verbAfterLostApproval returns the verb to propose to the catalog, which is usually verb itself.
@@ -192,7 +206,9 @@ func (s *RolloutHandlers) steerRollout(
 // resume.
 func (s *RolloutHandlers) verbAfterLostApproval(ctx context.Context, r *catalogv1.Rollout, verb string) (string, error) {
 	why := rollout.LostApproval(s.Node.Catalog().Access(), s.Config.Group, r)
-	if why == "" || r.GetPhase() != catalog.RolloutPaused || verb != catalog.SteerApprove && verb != catalog.SteerResume {
+	needsNewApproval := why != "" && r.GetPhase() == catalog.RolloutPaused
+	continuesRollout := verb == catalog.SteerApprove || verb == catalog.SteerResume
+	if !needsNewApproval || !continuesRollout {
 		return verb, nil
 	}
 
@@ -208,14 +224,23 @@ func (s *RolloutHandlers) verbAfterLostApproval(ctx context.Context, r *catalogv
 func (s *RolloutHandlers) steerArchived(req *adminv1.SteerRolloutRequest) (*adminv1.SteerRolloutResponse, error) {
 	snap := s.Node.Catalog()
 	r, err := snap.FindRollout(req.GetId())
-	switch back := req.GetVerb() == catalog.SteerRollback; {
-	case err != nil:
+	if err != nil {
 		return nil, status.Error(codes.Internal, wording.Error(err))
-	case r == nil:
+	}
+	if r == nil {
 		return nil, rolloutNotFound(req.GetId())
-	case back && r.GetPhase() == catalog.RolloutRolledBack, req.GetVerb() == catalog.SteerAbort && r.GetPhase() == catalog.RolloutAborted:
-		return &adminv1.SteerRolloutResponse{Rollout: r, Unchanged: fmt.Sprintf("rollout %s is %s", r.GetId(), r.GetPhase())}, nil
-	case back:
+	}
+
+	isRollback := req.GetVerb() == catalog.SteerRollback
+	isRepeatedRollback := isRollback && r.GetPhase() == catalog.RolloutRolledBack
+	isRepeatedAbort := req.GetVerb() == catalog.SteerAbort && r.GetPhase() == catalog.RolloutAborted
+	switch {
+	case isRepeatedRollback || isRepeatedAbort:
+		return &adminv1.SteerRolloutResponse{
+			Rollout:   r,
+			Unchanged: fmt.Sprintf("rollout %s is %s", r.GetId(), r.GetPhase()),
+		}, nil
+	case isRollback:
 		return nil, status.Errorf(codes.FailedPrecondition, "rollout %s can't be rolled back: %s", r.GetId(), snap.WhyFinal(r))
 	}
 	return nil, status.Errorf(codes.FailedPrecondition, "rollout %s has ended: it is %s", r.GetId(), r.GetPhase())

@@ -39,11 +39,16 @@ func fixedEdit(req *adminv1.CheckSettingsRequest) settingsEdit {
 
 // settingsChange is a change of settings with its warnings and its effects on the registries.
 type settingsChange struct {
-	before             *catalog.Snapshot
-	draft              *catalog.SettingsDraft
-	warnings           []string
-	removedProtections []string // the warnings about removed protections
-	effects            []*adminv1.GroupEffect
+	// before is the snapshot from which the change was computed.
+	before *catalog.Snapshot
+	// draft collects the changes of the catalog.
+	draft *catalog.SettingsDraft
+
+	warnings []string
+	// removedProtections is the subset of warnings that is about protections which the change removes.
+	removedProtections []string
+	// effects describes how the change affects each group.
+	effects []*adminv1.GroupEffect
 }
 
 func (c *settingsChange) warn(warnings ...string) { c.warnings = append(c.warnings, warnings...) }
@@ -56,10 +61,13 @@ func (s *SettingsHandlers) prepare(ctx context.Context, actor string, edit setti
 	if err != nil {
 		return nil, err
 	}
-	if level, what := requiredLevel(req); snap.Level() < level {
+
+	// If the change needs a higher feature level, wait for that level and start again with a new snapshot.
+	level, neededFor := requiredLevel(req)
+	if snap.Level() < level {
 		if !s.Node.WaitForLevel(ctx, level) {
 			return nil, status.Errorf(codes.FailedPrecondition, "%s can't be stored yet: upgrade all members of %s first",
-				what, s.Config.Group)
+				neededFor, s.Config.Group)
 		}
 		return s.prepare(ctx, actor, edit)
 	}
@@ -71,14 +79,17 @@ func (s *SettingsHandlers) prepare(ctx context.Context, actor string, edit setti
 	if req.GetGroups() != nil {
 		groups = cmp.Or(req.GetGroups().GetConfigs(), &catalogv1.GroupConfigs{})
 	}
-	for _, step := range []func() error{
+
+	// Each step adds one kind of settings to the draft, and does nothing if the request does not change that kind.
+	steps := []func() error{
 		func() error { return s.draftGroups(change, groups) },
 		func() error { return s.draftProjects(ctx, change, groups) },
 		func() error { return s.draftBudgets(change, req.GetBudgets(), groups) },
 		func() error { return s.draftPolicies(change, req.GetPolicies()) },
 		func() error { return s.draftPlans(change, req.GetPlans(), groups) },
 		func() error { return s.draftAccess(ctx, change, req.GetAccess(), actor) },
-	} {
+	}
+	for _, step := range steps {
 		if err := step(); err != nil {
 			return nil, asStatus(err)
 		}
@@ -94,7 +105,8 @@ func (s *SettingsHandlers) prepare(ctx context.Context, actor string, edit setti
 
 // warnOfRemovedProtections adds a warning for each protection that a change removes.
 func (s *SettingsHandlers) warnOfRemovedProtections(c *settingsChange) {
-	before, after := c.before, c.draft.Result()
+	before := c.before
+	after := c.draft.Result()
 	headquarters := &catalogv1.Group{Path: s.Config.Group, Own: groupconfig.Own(before.Settings())}
 	groups := slices.AppendSeq([]*catalogv1.Group{headquarters}, before.Groups())
 
@@ -154,13 +166,16 @@ func (s *SettingsHandlers) draftProjects(ctx context.Context, c *settingsChange,
 	if !pull.AnyCloses(groups) {
 		return nil
 	}
-	if pull.NeedsProjects(groups) && !pull.NeedsProjects(c.before.GroupConfigs()) && !s.awaitProjects(ctx) {
+
+	startsToNeedProjects := pull.NeedsProjects(groups) && !pull.NeedsProjects(c.before.GroupConfigs())
+	if startsToNeedProjects && !s.awaitProjects(ctx) {
 		return status.Errorf(codes.FailedPrecondition, "pull.private: the Harbor of %s has not listed its projects since its agents "+
 			"started, so public images would need a login, too; see 'fanoutctl doctor', and try again", s.Config.Group)
 	}
 
 	sites := s.Node.Health().Sites
-	if table, _ := projects.WantedTable(c.draft.Result(), s.Config.Group, sites); !table.StoredIn(c.draft.Result().Access()) {
+	table, _ := projects.WantedTable(c.draft.Result(), s.Config.Group, sites)
+	if !table.StoredIn(c.draft.Result().Access()) {
 		if err := c.draft.Add(table.Change()); err != nil {
 			return err
 		}
@@ -175,7 +190,10 @@ func (s *SettingsHandlers) draftProjects(ctx context.Context, c *settingsChange,
 // awaitProjects reports whether the projects of headquarters' Harbor are known. It waits a few seconds for
 // them, because an agent that has just started may not have listed them yet.
 func (s *SettingsHandlers) awaitProjects(ctx context.Context) bool {
-	const timeout, pollInterval = 5 * time.Second, 200 * time.Millisecond
+	const (
+		timeout      = 5 * time.Second
+		pollInterval = 200 * time.Millisecond
+	)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
@@ -187,7 +205,11 @@ func (s *SettingsHandlers) awaitProjects(ctx context.Context) bool {
 	return true
 }
 
-func (s *SettingsHandlers) draftBudgets(c *settingsChange, req *adminv1.SetBudgetsRequest, groups *catalogv1.GroupConfigs) error {
+// draftBudgets merges the request with the stored budgets, validates the result, and adds it to the draft. groups
+// are the new Group documents, or nil if they do not change.
+func (s *SettingsHandlers) draftBudgets(
+	c *settingsChange, req *adminv1.SetBudgetsRequest, groups *catalogv1.GroupConfigs,
+) error {
 	if req == nil {
 		return nil
 	}
@@ -224,14 +246,20 @@ func (s *SettingsHandlers) draftPolicies(c *settingsChange, req *adminv1.SetPoli
 	if err := c.draft.Add(&catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: set}}); err != nil {
 		return err
 	}
-	if found := faults.OfPolicies(set.GetPolicies()).CausedBy(req.GetPolicies(), s.Faults.Policies()); len(found) > 0 {
+
+	found := faults.OfPolicies(set.GetPolicies()).CausedBy(req.GetPolicies(), s.Faults.Policies())
+	if len(found) > 0 {
 		return status.Error(codes.InvalidArgument, faults.Join(found))
 	}
 	c.warn(faults.FabricOf(c.draft.Result(), s.Config.Group).Policies()...)
 	return nil
 }
 
-func (s *SettingsHandlers) draftPlans(c *settingsChange, reqs []*adminv1.SetPlanRequest, groups *catalogv1.GroupConfigs) error {
+// draftPlans validates each request to store or remove plans, and adds its changes to the draft. groups are the new
+// Group documents, or nil if they do not change.
+func (s *SettingsHandlers) draftPlans(
+	c *settingsChange, reqs []*adminv1.SetPlanRequest, groups *catalogv1.GroupConfigs,
+) error {
 	for _, req := range reqs {
 		warnings, sets, err := s.Promotions.CheckPlan(c.before, req, groups)
 		if err != nil {
@@ -247,7 +275,10 @@ func (s *SettingsHandlers) draftPlans(c *settingsChange, reqs []*adminv1.SetPlan
 	return nil
 }
 
-func (s *SettingsHandlers) draftAccess(ctx context.Context, c *settingsChange, req *adminv1.SetAccessRequest, actor string) error {
+// draftAccess validates a new access table and adds it to the draft.
+func (s *SettingsHandlers) draftAccess(
+	ctx context.Context, c *settingsChange, req *adminv1.SetAccessRequest, actor string,
+) error {
 	if req == nil {
 		return nil
 	}
@@ -282,8 +313,10 @@ func (s *SettingsHandlers) checkRoles(ctx context.Context, current, next *catalo
 			"table, so everybody with a user certificate would have every role; add the %s that "+
 			"'fanoutctl get access -o yaml' shows, or use --force", phrase.Count(len(current.GetBindings()), "binding"))
 	}
+
 	isAdmin := guard.Allow(ctx, access.Action{Verb: access.Administer}) == nil
-	if !isAdmin { // this is a viewer's dry run, and some admin will apply the change
+	if !isAdmin {
+		// This is a viewer's dry run. It is not known which admin will apply the change.
 		return s.checkAnAdminStays(current, next)
 	}
 
@@ -320,7 +353,9 @@ func (s *SettingsHandlers) checkAnAdminStays(current, next *catalogv1.Access) er
 		}
 		hasAdmin = true
 	}
-	if !hasAdmin { // the roles are applied through the socket, which needs none
+
+	// Without any current admin, the roles are applied through the socket, which needs no role.
+	if !hasAdmin {
 		return nil
 	}
 	return status.Error(codes.FailedPrecondition, "all current admins would lose that role, so none of them can apply "+

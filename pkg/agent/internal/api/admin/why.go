@@ -170,7 +170,8 @@ func (s *StatusHandlers) whyAtLeader(ctx context.Context, ref catalog.Ref, site,
 		resp.Notes = append(resp.Notes, s.noteAbove(resp.Hops[0]))
 	}
 	if slices.Contains(siteHealth.GetPull().GetAwaited(), ref.String()) && !overview.IsSilent(siteHealth) {
-		resp.Notes = append(resp.Notes, "a client waits for this image at "+siteHealth.GetSite()+", so it goes before pushes on each link")
+		resp.Notes = append(resp.Notes,
+			"a client waits for this image at "+siteHealth.GetSite()+", so it goes before pushes on each link")
 	}
 	if unpublishedNote != "" {
 		resp.Notes = append(resp.Notes, unpublishedNote)
