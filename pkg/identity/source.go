@@ -172,14 +172,14 @@ func (s *Source) Renew(chain, received []*x509.Certificate) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	id, td, err := CertID(chain[0])
+	id, trustDomain, err := CertID(chain[0])
 	if err != nil {
 		return fmt.Errorf("renewing certificate: %w", err)
 	}
 	publicKey, ok := chain[0].PublicKey.(interface{ Equal(crypto.PublicKey) bool })
-	isSameName := id == s.loaded.id && td == s.loaded.trustDomain.Name()
+	isSameName := id == s.loaded.id && trustDomain == s.loaded.trustDomain.Name()
 	if !isSameName || !ok || !publicKey.Equal(s.loaded.cert.Leaf.PublicKey) {
-		return fmt.Errorf("renewing certificate: the new one, for %s of %s, has another name or key", id, td)
+		return fmt.Errorf("renewing certificate: the new one, for %s of %s, has another name or key", id, trustDomain)
 	}
 
 	// The new certificate must be valid with both the current and the adopted authorities.
@@ -311,64 +311,64 @@ func (s *Source) reload() (changed bool, err error) {
 }
 
 // load reads and verifies the files of an identity, as Load describes.
-func load(paths Files) (*loadedIdentity, error) {
-	certPEM, err := readPEM("certificate", paths.Cert)
+func load(source Files) (*loadedIdentity, error) {
+	certPEM, err := readPEM("certificate", source.Cert)
 	if err != nil {
 		return nil, err
 	}
-	keyPEM, err := readPEM("key", paths.Key)
+	keyPEM, err := readPEM("key", source.Key)
 	if err != nil {
 		return nil, err
 	}
-	caPEM, err := readPEM("CA", paths.CA)
+	caPEM, err := readPEM("CA", source.CA)
 	if err != nil {
 		return nil, err
 	}
 
 	chain, err := parseCerts(certPEM)
 	if err != nil {
-		return nil, fmt.Errorf("loading identity: certificate %s: %w", paths.Cert, err)
+		return nil, fmt.Errorf("loading identity: certificate %s: %w", source.Cert, err)
 	}
 	leaf := chain[0]
 	id, tdName, err := CertID(leaf)
 	if err != nil {
-		return nil, fmt.Errorf("loading identity: certificate %s: %w", paths.Cert, err)
+		return nil, fmt.Errorf("loading identity: certificate %s: %w", source.Cert, err)
 	}
 	td, err := parseTrustDomain(tdName)
 	if err != nil {
-		return nil, fmt.Errorf("loading identity: certificate %s: %w", paths.Cert, err)
+		return nil, fmt.Errorf("loading identity: certificate %s: %w", source.Cert, err)
 	}
-	if paths.TrustDomain != "" && paths.TrustDomain != tdName {
-		return nil, fmt.Errorf("loading identity: certificate %s is of trust domain %q, want %q: %w", paths.Cert,
-			tdName, paths.TrustDomain, ErrTrustDomain)
+	if source.TrustDomain != "" && source.TrustDomain != tdName {
+		return nil, fmt.Errorf("loading identity: certificate %s is of trust domain %q, want %q: %w", source.Cert,
+			tdName, source.TrustDomain, ErrTrustDomain)
 	}
 
 	// If a certificate is acceptable outside its period of validity, verify it at a time within that period.
-	now := verificationTime(paths.Env, leaf)
-	if paths.AnyTime && checkTimes(leaf, now) != nil {
+	now := verificationTime(source.Env, leaf)
+	if source.AnyTime && checkTimes(leaf, now) != nil {
 		now = leaf.NotBefore
 	}
-	if paths.Renews || paths.AnyTime {
+	if source.Renews || source.AnyTime {
 		now = capAtExpiry(leaf, now)
 	}
 	if err := checkTimes(leaf, now); err != nil {
-		return nil, fmt.Errorf("loading identity: certificate %s of %s: %w", paths.Cert, id, err)
+		return nil, fmt.Errorf("loading identity: certificate %s of %s: %w", source.Cert, id, err)
 	}
 
 	pair, err := tls.X509KeyPair(certPEM, keyPEM)
 	if err != nil {
-		return nil, fmt.Errorf("loading identity: key %s for certificate %s: %w: %w", paths.Key, paths.Cert,
+		return nil, fmt.Errorf("loading identity: key %s for certificate %s: %w: %w", source.Key, source.Cert,
 			ErrKeyMismatch, err)
 	}
 	pair.Leaf = leaf
 
 	roots, err := parseCerts(caPEM)
 	if err != nil {
-		return nil, fmt.Errorf("loading identity: CA %s: %w", paths.CA, err)
+		return nil, fmt.Errorf("loading identity: CA %s: %w", source.CA, err)
 	}
 	bundle := x509bundle.FromX509Authorities(td, roots)
 	if err := verifyChain(chain, bundle, now); err != nil {
-		return nil, fmt.Errorf("loading identity: certificate %s against CA %s: %w", paths.Cert, paths.CA, err)
+		return nil, fmt.Errorf("loading identity: certificate %s against CA %s: %w", source.Cert, source.CA, err)
 	}
 	return &loadedIdentity{cert: pair, id: id, trustDomain: td, bundle: bundle, notAfter: leaf.NotAfter}, nil
 }
