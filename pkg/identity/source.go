@@ -311,64 +311,64 @@ func (s *Source) reload() (changed bool, err error) {
 }
 
 // load reads and verifies the files of an identity, as Load describes.
-func load(source Files) (*loadedIdentity, error) {
-	certPEM, err := readPEM("certificate", source.Cert)
+func load(idFiles Files) (*loadedIdentity, error) {
+	certPEM, err := readPEM("certificate", idFiles.Cert)
 	if err != nil {
 		return nil, err
 	}
-	keyPEM, err := readPEM("key", source.Key)
+	keyPEM, err := readPEM("key", idFiles.Key)
 	if err != nil {
 		return nil, err
 	}
-	caPEM, err := readPEM("CA", source.CA)
+	caPEM, err := readPEM("CA", idFiles.CA)
 	if err != nil {
 		return nil, err
 	}
 
 	chain, err := parseCerts(certPEM)
 	if err != nil {
-		return nil, fmt.Errorf("loading identity: certificate %s: %w", source.Cert, err)
+		return nil, fmt.Errorf("loading identity: certificate %s: %w", idFiles.Cert, err)
 	}
 	leaf := chain[0]
 	id, tdName, err := CertID(leaf)
 	if err != nil {
-		return nil, fmt.Errorf("loading identity: certificate %s: %w", source.Cert, err)
+		return nil, fmt.Errorf("loading identity: certificate %s: %w", idFiles.Cert, err)
 	}
 	td, err := parseTrustDomain(tdName)
 	if err != nil {
-		return nil, fmt.Errorf("loading identity: certificate %s: %w", source.Cert, err)
+		return nil, fmt.Errorf("loading identity: certificate %s: %w", idFiles.Cert, err)
 	}
-	if source.TrustDomain != "" && source.TrustDomain != tdName {
-		return nil, fmt.Errorf("loading identity: certificate %s is of trust domain %q, want %q: %w", source.Cert,
-			tdName, source.TrustDomain, ErrTrustDomain)
+	if idFiles.TrustDomain != "" && idFiles.TrustDomain != tdName {
+		return nil, fmt.Errorf("loading identity: certificate %s is of trust domain %q, want %q: %w", idFiles.Cert,
+			tdName, idFiles.TrustDomain, ErrTrustDomain)
 	}
 
 	// If a certificate is acceptable outside its period of validity, verify it at a time within that period.
-	now := verificationTime(source.Env, leaf)
-	if source.AnyTime && checkTimes(leaf, now) != nil {
+	now := verificationTime(idFiles.Env, leaf)
+	if idFiles.AnyTime && checkTimes(leaf, now) != nil {
 		now = leaf.NotBefore
 	}
-	if source.Renews || source.AnyTime {
+	if idFiles.Renews || idFiles.AnyTime {
 		now = capAtExpiry(leaf, now)
 	}
 	if err := checkTimes(leaf, now); err != nil {
-		return nil, fmt.Errorf("loading identity: certificate %s of %s: %w", source.Cert, id, err)
+		return nil, fmt.Errorf("loading identity: certificate %s of %s: %w", idFiles.Cert, id, err)
 	}
 
 	pair, err := tls.X509KeyPair(certPEM, keyPEM)
 	if err != nil {
-		return nil, fmt.Errorf("loading identity: key %s for certificate %s: %w: %w", source.Key, source.Cert,
+		return nil, fmt.Errorf("loading identity: key %s for certificate %s: %w: %w", idFiles.Key, idFiles.Cert,
 			ErrKeyMismatch, err)
 	}
 	pair.Leaf = leaf
 
 	roots, err := parseCerts(caPEM)
 	if err != nil {
-		return nil, fmt.Errorf("loading identity: CA %s: %w", source.CA, err)
+		return nil, fmt.Errorf("loading identity: CA %s: %w", idFiles.CA, err)
 	}
 	bundle := x509bundle.FromX509Authorities(td, roots)
 	if err := verifyChain(chain, bundle, now); err != nil {
-		return nil, fmt.Errorf("loading identity: certificate %s against CA %s: %w", source.Cert, source.CA, err)
+		return nil, fmt.Errorf("loading identity: certificate %s against CA %s: %w", idFiles.Cert, idFiles.CA, err)
 	}
 	return &loadedIdentity{cert: pair, id: id, trustDomain: td, bundle: bundle, notAfter: leaf.NotAfter}, nil
 }
