@@ -22,8 +22,8 @@ import (
 const (
 	// CheckInterval is the minimum time between two checks for changed files. Handshakes trigger the checks.
 	CheckInterval = time.Second
-	// racyWindow is how long after its modification time a file may change again without getting a new time or
-	// size. A file that was this young when it was read is read again at the next check.
+	// racyWindow covers the coarse timestamps of file systems: a file that is younger than this may change
+	// again without getting a new time or size. Such a file is read again at the next check.
 	racyWindow = 2 * time.Second
 )
 
@@ -52,7 +52,7 @@ type Source struct {
 	files  Files
 	logger *slog.Logger
 
-	// mu guards the fields of this group.
+	// mu guards the fields from loaded to lastError.
 	mu          sync.Mutex
 	loaded      *loadedIdentity // the last valid content of the files
 	fileInfos   [3]os.FileInfo  // the state of the files before the last attempt to read them; see paths
@@ -255,6 +255,7 @@ func (s *Source) current() *loadedIdentity {
 	return s.loaded
 }
 
+// paths returns the files that are checked for changes, in the order of s.fileInfos.
 func (s *Source) paths() [3]string { return [3]string{s.files.Cert, s.files.Key, s.files.CA} }
 
 // filesUnchanged reports whether all files are the same, with the same time and size, as before the last
@@ -390,8 +391,8 @@ func innermost(err error) error {
 func verificationTime(e *env.Env, cert *x509.Certificate) time.Time {
 	now := e.Now()
 
-	// A certificate that had expired at the latest time that the agent trusted stays expired if the clock goes
-	// back.
+	// Believed is the latest time that the agent has accepted as true. A certificate that had expired by then
+	// stays expired, even if the clock goes back.
 	if believed := e.Believed(); believed.After(cert.NotAfter) && believed.After(now) {
 		return believed
 	}

@@ -177,8 +177,8 @@ func (e *Enrollment) lookupEnv(name string) (string, bool) {
 	return e.Lookup(name)
 }
 
-// ownAddress returns the IP address of this machine in a direct connection to the first agent that accepts
-// one.
+// ownAddress connects directly to the first reachable agent, and returns the local IP address of that
+// connection.
 func (e *Enrollment) ownAddress(ctx context.Context) (string, error) {
 	var errs []error
 	for _, addr := range e.Addresses {
@@ -319,9 +319,9 @@ func (e *Enrollment) writeFiles(file string, key crypto.Signer, res *joinv1.Join
 	return atomicfile.Create(file, text, 0o600)
 }
 
-// writePushPasswords writes the htpasswd file that a new member of headquarters has received, so that the same
-// users may push to its embedded registry as to those of the other members. It does nothing if the site's own
-// settings configure who may push. An existing file stays unchanged.
+// writePushPasswords writes the htpasswd file that a new member of headquarters has received. Its embedded
+// registry then accepts pushes from the same users as the registries of the other members. It does nothing if
+// the site's own settings configure who may push. An existing file stays unchanged.
 func (s *Site) writePushPasswords(key crypto.Signer, res *joinv1.JoinResponse) error {
 	sealed := res.GetHtpasswd()
 	isHeadquarters := s.Group == grouppath.Headquarters(s.Group)
