@@ -29,7 +29,9 @@ type issuedCertificate struct {
 // verifyCertificate verifies the certificate in a response, and returns it. The certificate must be for the
 // identity want and for key, and come from a pinned authority, which is one whose checksum is in
 // e.Authorities.
-func (e *Enrollment) verifyCertificate(res *joinv1.JoinResponse, want identity.ID, key crypto.Signer) (*issuedCertificate, error) {
+func (e *Enrollment) verifyCertificate(
+	res *joinv1.JoinResponse, want identity.ID, key crypto.Signer,
+) (*issuedCertificate, error) {
 	chain, err := ParseChain(res.GetChain())
 	if err != nil {
 		return nil, fmt.Errorf("reading the certificate: %w", err)

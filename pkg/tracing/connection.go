@@ -21,10 +21,12 @@ func openExporter(ctx context.Context, lookup func(string) (string, bool)) (sdkt
 	}
 
 	const overHTTP = "http/protobuf"
-	isOTLP := cmp.Or(get("OTEL_TRACES_EXPORTER"), "otlp") == "otlp"
-	if isOTLP && cmp.Or(get("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL"), get("OTEL_EXPORTER_OTLP_PROTOCOL"), overHTTP) == overHTTP {
-		// Without this option, all exporters of the process share their connections.
-		return otlptracehttp.New(ctx, otlptracehttp.WithProxy(http.ProxyFromEnvironment))
+	if cmp.Or(get("OTEL_TRACES_EXPORTER"), "otlp") == "otlp" {
+		protocol := cmp.Or(get("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL"), get("OTEL_EXPORTER_OTLP_PROTOCOL"), overHTTP)
+		if protocol == overHTTP {
+			// Without the option WithProxy, all exporters of the process share their connections.
+			return otlptracehttp.New(ctx, otlptracehttp.WithProxy(http.ProxyFromEnvironment))
+		}
 	}
 	return autoexport.NewSpanExporter(ctx)
 }
