@@ -8,18 +8,20 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
-// crashing is the version that the played cluster reports as failing.
-const crashing = 3
+// crashingVersion is the version that the played cluster reports as failing.
+const crashingVersion = 3
 
-// playCluster stands in for the cluster of a site, until stop is called. It starts no container. It takes the image that
+// simulateCluster stands in for the cluster of a site, until stop is called. It starts no container. It takes the image that
 // the site's registry has as "stable" for the running one, and reports it with the real command.
-func (s *stage) playCluster(site Site) (stop func()) {
-	atSite := *s
-	atSite.target = "--server " + site.Fabric
-	send := func(flags ...string) { atSite.quietly(append([]string{"report", "--cluster", "shops"}, flags...)...) }
+func (s *stage) simulateCluster(site Site) (stop func()) {
+	siteStage := *s
+	siteStage.targetFlag = "--server " + site.Fabric
+	send := func(flags ...string) {
+		siteStage.runQuietly(append([]string{"report", "--cluster", "shops"}, flags...)...)
+	}
 	report := func() {
 		digest := s.digestAt(site, "stable")
-		if digest == s.digestAt(site, tag(crashing)) {
+		if digest == s.digestAt(site, tag(crashingVersion)) {
 			send("--failing", repository+"@"+digest, "--reason", "it exits with code 1")
 		} else {
 			send("--healthy", repository+"@"+digest)

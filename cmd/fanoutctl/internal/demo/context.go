@@ -18,33 +18,33 @@ func addContext(path, server string) (name string, remove func() error, err erro
 		return "", nil, err
 	}
 	name = "demo"
-	ours := userconf.Context{Server: server}
+	demoContext := userconf.Context{Server: server}
 	for n := 2; conf.Contexts[name].Server != ""; n++ {
-		if conf.Contexts[name] == ours { // the user or a killed demo has added it
+		if conf.Contexts[name] == demoContext { // the user or a killed demo has added it
 			return name, func() error { return nil }, nil
 		}
 		name = fmt.Sprintf("demo-%d", n)
 	}
-	before, readErr := os.ReadFile(path)
-	current := conf.Current
-	conf.Contexts[name] = ours
-	written, _ := conf.Marshal() // Save reports the error
+	originalFile, readErr := os.ReadFile(path)
+	originalCurrent := conf.Current
+	conf.Contexts[name] = demoContext
+	writtenFile, _ := conf.Marshal() // Save reports the error
 	return name, func() error {
-		userconf.MembersOf(path, name, ours).Forget()
-		if now, _ := os.ReadFile(path); bytes.Equal(now, written) {
+		userconf.MembersOf(path, name, demoContext).Forget()
+		if now, _ := os.ReadFile(path); bytes.Equal(now, writtenFile) {
 			if errors.Is(readErr, fs.ErrNotExist) {
 				return os.Remove(path)
 			}
-			return os.WriteFile(path, before, 0o600) // with the user's comments
+			return os.WriteFile(path, originalFile, 0o600) // with the user's comments
 		}
 		conf, err := userconf.Load(path)
-		if err != nil || conf.Contexts[name] != ours {
+		if err != nil || conf.Contexts[name] != demoContext {
 			return err
 		}
 		delete(conf.Contexts, name)
 		if conf.Current == name {
-			conf.Current = current
-			if conf.Contexts[current].Server == "" {
+			conf.Current = originalCurrent
+			if conf.Contexts[originalCurrent].Server == "" {
 				conf.Current = ""
 			}
 		}

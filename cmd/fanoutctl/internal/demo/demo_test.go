@@ -75,7 +75,7 @@ func TestSavingsAreTruthful(t *testing.T) {
 		"No site reports a delta": {hq, whole},
 		"On 1 of 2 links, a delta of 20 B replaced 1000 B: that is 2.0 %": {hq, whole, delta},
 	} {
-		if got := savings(1000, sites); !strings.HasPrefix(got, want) {
+		if got := describeSavings(1000, sites); !strings.HasPrefix(got, want) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
@@ -84,9 +84,11 @@ func TestSavingsAreTruthful(t *testing.T) {
 // memory is a layerdelta.File.
 type memory struct{ bytes.Buffer }
 
-func (m *memory) Close() error                            { return nil }
-func (m *memory) Size() int64                             { return int64(m.Len()) }
-func (m *memory) ReadAt(p []byte, off int64) (int, error) { return content(m.Bytes()).ReadAt(p, off) }
+func (m *memory) Close() error { return nil }
+func (m *memory) Size() int64  { return int64(m.Len()) }
+func (m *memory) ReadAt(p []byte, off int64) (int, error) {
+	return memoryBlob(m.Bytes()).ReadAt(p, off)
+}
 
 // TestUpdateHasASmallDelta needs no agents, so a busy machine does not change its result.
 func TestUpdateHasASmallDelta(t *testing.T) {

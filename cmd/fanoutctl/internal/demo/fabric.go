@@ -33,7 +33,7 @@ type Fabric struct {
 	Sites         []Site `json:"sites"`
 }
 
-var plan = []struct{ name, group, displayName string }{
+var demoSites = []struct{ name, group, displayName string }{
 	{"hq-a", "hq", "总部"},
 	{"hq-b", "hq", ""},
 	{"hq-c", "hq", ""},
@@ -46,56 +46,56 @@ var plan = []struct{ name, group, displayName string }{
 }
 
 // These are positions in plan.
-const headquarters, guangdong, shenzhen = 0, 3, 5
+const headquartersIndex, guangdongIndex, shenzhenIndex = 0, 3, 5
 
-// open reads the fabric in a directory, or creates a new one. The addresses never change, because they are in
+// openFabric reads the fabric in a directory, or creates a new one. The addresses never change, because they are in
 // the agents' raft logs.
-func open(dir string) (*Fabric, error) {
+func openFabric(dir string) (*Fabric, error) {
 	file := filepath.Join(dir, "fabric.json")
 	data, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
-		return create(dir, file)
+		return createFabric(dir, file)
 	}
 	if err != nil {
 		return nil, err
 	}
-	f := &Fabric{}
-	if err := json.Unmarshal(data, f); err != nil || f.SchemaVersion != 1 || len(f.Sites) != len(plan) {
+	fabric := &Fabric{}
+	if err := json.Unmarshal(data, fabric); err != nil || fabric.SchemaVersion != 1 || len(fabric.Sites) != len(demoSites) {
 		return nil, fmt.Errorf("%s was not written by this version of the demo (%v); use another directory with --dir, or delete this one", file, err)
 	}
-	for _, s := range f.Sites {
+	for _, s := range fabric.Sites {
 		for _, addr := range []string{s.Registry, s.Fabric, s.HTTP, s.Raft} {
-			if !free(addr) {
+			if !isFree(addr) {
 				return nil, fmt.Errorf("address %s of site %s is in use; stop the program that uses it (another demo?), or use another directory with --dir", addr, s.Name)
 			}
 		}
 	}
-	return f, nil
+	return fabric, nil
 }
 
-func create(dir, file string) (*Fabric, error) {
-	f, err := layout(dir)
+func createFabric(dir, file string) (*Fabric, error) {
+	fabric, err := newFabric(dir)
 	if err != nil {
 		return nil, err
 	}
 	if err := os.MkdirAll(dir, 0o750); err != nil {
 		return nil, err
 	}
-	data, err := json.MarshalIndent(f, "", "  ")
+	data, err := json.MarshalIndent(fabric, "", "  ")
 	if err != nil {
 		return nil, err
 	}
-	return f, os.WriteFile(file, append(data, '\n'), 0o600)
+	return fabric, os.WriteFile(file, append(data, '\n'), 0o600)
 }
 
-// layout gives each site its own address in 127.0.0.0/8 with the usual ports. The registries use ports of
+// newFabric gives each site its own address in 127.0.0.0/8 with the usual ports. The registries use ports of
 // 127.0.0.1, the only address to which all clients push without TLS by default. If the system has only
 // 127.0.0.1, or all ports are taken, it uses free ports.
-func layout(dir string) (*Fabric, error) {
+func newFabric(dir string) (*Fabric, error) {
 	for net3 := 1; net3 <= 250; net3++ {
 		f := &Fabric{SchemaVersion: 1}
 		ok := true
-		for i, p := range plan {
+		for i, p := range demoSites {
 			host := fmt.Sprintf("127.0.%d.%d", net3, i+1)
 			registry := fmt.Sprintf("127.0.0.1:%d", 5000+10*(net3-1)+i+1)
 			s := Site{
@@ -106,15 +106,15 @@ func layout(dir string) (*Fabric, error) {
 				Raft:     host + ":7401",
 				HTTP:     host + ":7402",
 			}
-			ok = ok && free(s.Registry) && free(s.Fabric) && free(s.Raft) && free(s.HTTP)
+			ok = ok && isFree(s.Registry) && isFree(s.Fabric) && isFree(s.Raft) && isFree(s.HTTP)
 			f.Sites = append(f.Sites, s)
 		}
 		if ok {
-			return f, f.paths(dir)
+			return f, f.setPaths(dir)
 		}
 	}
 	f := &Fabric{SchemaVersion: 1}
-	for _, p := range plan {
+	for _, p := range demoSites {
 		s := Site{Name: p.name, Group: p.group}
 		for _, addr := range []*string{&s.Registry, &s.Fabric, &s.Raft, &s.HTTP} {
 			l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -126,10 +126,10 @@ func layout(dir string) (*Fabric, error) {
 		}
 		f.Sites = append(f.Sites, s)
 	}
-	return f, f.paths(dir)
+	return f, f.setPaths(dir)
 }
 
-func (f *Fabric) paths(dir string) error {
+func (f *Fabric) setPaths(dir string) error {
 	abs, err := filepath.Abs(dir)
 	if err != nil {
 		return err
@@ -145,7 +145,7 @@ func (f *Fabric) paths(dir string) error {
 	return nil
 }
 
-func free(addr string) bool {
+func isFree(addr string) bool {
 	l, err := net.Listen("tcp", addr)
 	if err != nil {
 		return false

@@ -9,25 +9,25 @@ import (
 
 // link is the connection of a site to its parent. Only the site dials it, so the site's dialer can break it.
 type link struct {
-	parent string // the address
+	parentAddr string // the address
 
-	mu  sync.Mutex
-	up  context.Context // ends when the link breaks
-	end context.CancelFunc
+	mu       sync.Mutex
+	up       context.Context // ends when the link breaks
+	markDown context.CancelFunc
 }
 
 // restore lets the link carry new connections. A new link needs it, too.
 func (l *link) restore() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.up, l.end = context.WithCancel(context.Background())
+	l.up, l.markDown = context.WithCancel(context.Background())
 }
 
 // cut closes the connections of the link, and refuses new ones.
 func (l *link) cut() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.end()
+	l.markDown()
 }
 
 // dial implements env.Env.Dial.
@@ -35,11 +35,11 @@ func (l *link) dial(ctx context.Context, network, address string) (net.Conn, err
 	l.mu.Lock()
 	up := l.up
 	l.mu.Unlock()
-	if address == l.parent && up.Err() != nil {
+	if address == l.parentAddr && up.Err() != nil {
 		return nil, &net.OpError{Op: "dial", Net: network, Err: syscall.ENETUNREACH}
 	}
 	conn, err := new(net.Dialer).DialContext(ctx, network, address)
-	if address == l.parent && err == nil {
+	if address == l.parentAddr && err == nil {
 		context.AfterFunc(up, func() { _ = conn.Close() })
 	}
 	return conn, err

@@ -46,66 +46,66 @@ type Options struct {
 // Options.Dir.
 func Run(ctx context.Context, opts Options) (err error) {
 	dir := opts.Dir
-	failed := false // then the log is kept
+	keepDir := false // then the log is kept
 	if dir == "" {
 		if dir, err = os.MkdirTemp("", "fanout-demo-"); err != nil {
 			return err
 		}
 		defer func() {
-			if !failed {
+			if !keepDir {
 				err = errors.Join(err, os.RemoveAll(dir))
 			}
 		}()
 	}
-	fabric, err := open(dir)
+	fabric, err := openFabric(dir)
 	if err != nil {
 		return err
 	}
-	log, err := os.OpenFile(filepath.Join(dir, "demo.log"), os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
+	logFile, err := os.OpenFile(filepath.Join(dir, "demo.log"), os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
-	defer log.Close()
-	logger := slog.New(slog.NewTextHandler(log, nil))
+	defer logFile.Close()
+	logger := slog.New(slog.NewTextHandler(logFile, nil))
 
-	server := fabric.Sites[headquarters].Fabric
-	st := &stage{
-		Options: opts,
-		Fabric:  fabric,
-		target:  "--server " + server,
-		link:    &link{parent: fabric.Sites[guangdong].Fabric},
+	server := fabric.Sites[headquartersIndex].Fabric
+	story := &stage{
+		Options:    opts,
+		Fabric:     fabric,
+		targetFlag: "--server " + server,
+		link:       &link{parentAddr: fabric.Sites[guangdongIndex].Fabric},
 	}
-	st.Dir = dir
-	st.link.restore()
+	story.Dir = dir
+	story.link.restore()
 	if name, remove, failure := addContext(opts.Contexts, server); failure == nil { // a home may be missing or read-only
-		st.target = "--context " + name
+		story.targetFlag = "--context " + name
 		defer func() { err = errors.Join(err, remove()) }()
 	}
 
-	g, gctx := errgroup.WithContext(ctx)
+	group, groupCtx := errgroup.WithContext(ctx)
 	for i, s := range fabric.Sites {
 		machine := env.Real()
-		if i == shenzhen {
-			machine.Dial = st.link.dial
+		if i == shenzhenIndex {
+			machine.Dial = story.link.dial
 		}
-		g.Go(func() error {
-			if err := s.run(gctx, fabric, agent.Options{Version: opts.Version, Logger: logger, Env: machine}); err != nil {
+		group.Go(func() error {
+			if err := s.run(groupCtx, fabric, agent.Options{Version: opts.Version, Logger: logger, Env: machine}); err != nil {
 				return fmt.Errorf("site %s: %w", s.Name, err)
 			}
 			return nil
 		})
 	}
-	g.Go(func() error { return st.tour(gctx) })
-	if err := g.Wait(); err != nil && !errors.Is(err, syscall.EPIPE) && ctx.Err() == nil {
-		failed = true
-		return fmt.Errorf("%w; see the log in %s", err, log.Name())
+	group.Go(func() error { return story.tell(groupCtx) })
+	if err := group.Wait(); err != nil && !errors.Is(err, syscall.EPIPE) && ctx.Err() == nil {
+		keepDir = true
+		return fmt.Errorf("%w; see the log in %s", err, logFile.Name())
 	}
 	return nil
 }
 
 // run runs one agent until ctx ends.
-func (s Site) run(ctx context.Context, f *Fabric, opts agent.Options) error {
-	cfg, err := s.config(f)
+func (s Site) run(ctx context.Context, fabric *Fabric, opts agent.Options) error {
+	cfg, err := s.writeConfig(fabric)
 	if err != nil {
 		return err
 	}
@@ -148,11 +148,11 @@ func (f *Fabric) waitReady(ctx context.Context) error {
 	return nil
 }
 
-// config writes the site's configuration file and parses it.
-func (s Site) config(f *Fabric) (*config.Config, error) {
+// writeConfig writes the site's configuration file and parses it.
+func (s Site) writeConfig(fabric *Fabric) (*config.Config, error) {
 	members := ""
 	parents := ""
-	for _, other := range f.Sites {
+	for _, other := range fabric.Sites {
 		if other.Group == s.Group {
 			members += fmt.Sprintf("    %s: %s\n", other.Name, other.Raft)
 		}

@@ -26,14 +26,18 @@ const repository = "demo/hello"
 func tag(version int) string { return fmt.Sprintf("1.%d", version) }
 func ref(version int) string { return repository + ":" + tag(version) }
 
-// content is a blob in memory for the registry client.
-type content []byte
+// memoryBlob is a blob in memory for the registry client.
+type memoryBlob []byte
 
-func (c content) Size() int64 { return int64(len(c)) }
+func (c memoryBlob) Size() int64 { return int64(len(c)) }
 
-func (c content) Wait(_ context.Context, off int64) (int64, error) { return int64(len(c)) - off, nil }
+func (c memoryBlob) Wait(_ context.Context, off int64) (int64, error) {
+	return int64(len(c)) - off, nil
+}
 
-func (c content) ReadAt(p []byte, off int64) (int, error) { return bytes.NewReader(c).ReadAt(p, off) }
+func (c memoryBlob) ReadAt(p []byte, off int64) (int, error) {
+	return bytes.NewReader(c).ReadAt(p, off)
+}
 
 // pushSample builds and pushes a version of the image, and returns the size of its blobs.
 func pushSample(ctx context.Context, client *registry.Client, version int) (size int64, err error) {
@@ -52,7 +56,7 @@ func pushSample(ctx context.Context, client *registry.Client, version int) (size
 		d := v1.Descriptor{MediaType: mediaType, Digest: digest.FromBytes(blob), Size: int64(len(blob))}
 		size += d.Size
 		if err == nil {
-			_, err = client.PushBlob(ctx, repository, d.Digest.String(), content(blob))
+			_, err = client.PushBlob(ctx, repository, d.Digest.String(), memoryBlob(blob))
 		}
 		return d
 	}
@@ -77,14 +81,14 @@ func pushSample(ctx context.Context, client *registry.Client, version int) (size
 // picture, and gives all files a new time. The layer is small, so that a busy machine makes its deltas in time.
 func sampleLayer(version int) (layer []byte, diffID digest.Digest, err error) {
 	var zipped bytes.Buffer
-	zw := gzip.NewWriter(&zipped)
-	sum := digest.Canonical.Digester()
-	tw := tar.NewWriter(io.MultiWriter(zw, sum.Hash()))
-	add := func(name string, data []byte) {
+	gzipWriter := gzip.NewWriter(&zipped)
+	digester := digest.Canonical.Digester()
+	tarWriter := tar.NewWriter(io.MultiWriter(gzipWriter, digester.Hash()))
+	addFile := func(name string, data []byte) {
 		built := time.Date(2026, 1, 1+version, 0, 0, 0, 0, time.UTC)
-		_ = tw.WriteHeader(&tar.Header{Name: name, Mode: 0o644, Size: int64(len(data)), ModTime: built}) // Write fails, too
-		_, failed := tw.Write(data)
-		err = errors.Join(err, failed)
+		_ = tarWriter.WriteHeader(&tar.Header{Name: name, Mode: 0o644, Size: int64(len(data)), ModTime: built}) // Write fails, too
+		_, writeErr := tarWriter.Write(data)
+		err = errors.Join(err, writeErr)
 	}
 	for product := range 120 {
 		var prices []byte
@@ -102,9 +106,9 @@ func sampleLayer(version int) (layer []byte, diffID digest.Digest, err error) {
 			seed[1]++
 		}
 		_, _ = rand.NewChaCha8(seed).Read(picture) // it never fails
-		add(fmt.Sprintf("shop/%03d/prices.json", product), prices)
-		add(fmt.Sprintf("shop/%03d/picture.jpg", product), picture)
+		addFile(fmt.Sprintf("shop/%03d/prices.json", product), prices)
+		addFile(fmt.Sprintf("shop/%03d/picture.jpg", product), picture)
 	}
-	err = errors.Join(err, tw.Close(), zw.Close())
-	return zipped.Bytes(), sum.Digest(), err
+	err = errors.Join(err, tarWriter.Close(), gzipWriter.Close())
+	return zipped.Bytes(), digester.Digest(), err
 }

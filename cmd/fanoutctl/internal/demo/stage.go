@@ -19,18 +19,18 @@ import (
 
 const (
 	columns = 80
-	// attempts is how often a command is tried. On a busy machine, one may meet an election.
-	attempts = 5
+	// maxAttempts is how often a command is tried. On a busy machine, one may meet an election.
+	maxAttempts = 5
 )
 
 // stage prints texts and runs commands. After the first error its methods do nothing, so a story needs no checks.
 type stage struct {
 	Options
 	*Fabric
-	ctx    context.Context
-	fail   context.CancelCauseFunc // ends ctx
-	target string                  // the flag that names the demo's agent
-	link   *link                   // of Shenzhen
+	ctx        context.Context
+	fail       context.CancelCauseFunc // ends ctx
+	targetFlag string                  // the flag that names the demo's agent
+	link       *link                   // of Shenzhen
 }
 
 func (s *stage) check(err error) {
@@ -52,15 +52,15 @@ func (s *stage) print(text string) {
 	}
 }
 
-// fill breaks a text into lines, and puts a separator between them. It may add two columns to a line.
-func fill(text, separator string) string {
+// wrapText breaks a text into lines, and puts a separator between them. It may add two columns to a line.
+func wrapText(text, separator string) string {
 	return strings.ReplaceAll(view.Fit(text, columns-2), "\n    ", separator)
 }
 
 // say prints a paragraph, and gives the user time to read it.
 func (s *stage) say(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
-	s.print("\n" + fill(text, "\n") + "\n")
+	s.print("\n" + wrapText(text, "\n") + "\n")
 	s.pause(time.Duration(len(text)) * 35 * time.Millisecond)
 }
 
@@ -81,19 +81,19 @@ func (s *stage) chapter(title string) {
 	s.print("\n\n" + s.bold(title) + "\n" + strings.Repeat("=", len(title)) + "\n")
 }
 
-// show prints a command, and runs it with its output. It returns how long the command took.
-func (s *stage) show(command string) time.Duration {
-	out, caps := s.prompt(command)
+// showCommand prints a command, and runs it with its output. It returns how long the command took.
+func (s *stage) showCommand(command string) time.Duration {
+	out, caps := s.printPrompt(command)
 	began := time.Now()
-	s.run(out, caps, strings.Fields(command))
+	s.runWithRetries(out, caps, strings.Fields(command))
 	defer s.pause(3 * time.Second)
 	return time.Since(began)
 }
 
-// showFailure is show for a command that must fail. It prints the error, too.
-func (s *stage) showFailure(command string) {
-	out, caps := s.prompt(command)
-	err := s.Run(s.ctx, out, caps, strings.Fields(s.target+" "+command))
+// showFailingCommand is show for a command that must fail. It prints the error, too.
+func (s *stage) showFailingCommand(command string) {
+	out, caps := s.printPrompt(command)
+	err := s.Run(s.ctx, out, caps, strings.Fields(s.targetFlag+" "+command))
 	if err == nil {
 		s.fail(fmt.Errorf("fanoutctl %s has succeeded, but should have failed", command))
 	}
@@ -101,9 +101,9 @@ func (s *stage) showFailure(command string) {
 	s.pause(3 * time.Second)
 }
 
-// prompt prints a command, and returns where its output goes.
-func (s *stage) prompt(command string) (io.Writer, screen.Caps) {
-	s.print("\n" + s.bold(fill("$ fanoutctl "+s.target+" "+command, " \\\n    ")) + "\n")
+// printPrompt prints a command, and returns where its output goes.
+func (s *stage) printPrompt(command string) (io.Writer, screen.Caps) {
+	s.print("\n" + s.bold(wrapText("$ fanoutctl "+s.targetFlag+" "+command, " \\\n    ")) + "\n")
 	if s.Screen.Terminal {
 		return s.Out, s.Screen
 	}
@@ -112,13 +112,13 @@ func (s *stage) prompt(command string) (io.Writer, screen.Caps) {
 	return s, caps
 }
 
-// quietly runs a command without showing it.
-func (s *stage) quietly(args ...string) { s.run(io.Discard, screen.Caps{}, args) }
+// runQuietly runs a command without showing it.
+func (s *stage) runQuietly(args ...string) { s.runWithRetries(io.Discard, screen.Caps{}, args) }
 
-// ask decodes the document that a command prints.
-func ask[T any](s *stage, args ...string) (doc T) {
+// runJSON decodes the document that a command prints.
+func runJSON[T any](s *stage, args ...string) (doc T) {
 	var out bytes.Buffer
-	s.run(&out, screen.Caps{}, append(args, "-o", "json"))
+	s.runWithRetries(&out, screen.Caps{}, append(args, "-o", "json"))
 	for docs := json.NewDecoder(&out); s.ctx.Err() == nil && docs.More(); { // each attempt may have printed one
 		doc = *new(T)
 		s.check(docs.Decode(&doc))
@@ -126,27 +126,27 @@ func ask[T any](s *stage, args ...string) (doc T) {
 	return doc
 }
 
-func (s *stage) run(out io.Writer, caps screen.Caps, args []string) {
-	for n := 1; s.ctx.Err() == nil; n++ {
-		err := s.Run(s.ctx, out, caps, append(strings.Fields(s.target), args...))
+func (s *stage) runWithRetries(out io.Writer, caps screen.Caps, args []string) {
+	for attempt := 1; s.ctx.Err() == nil; attempt++ {
+		err := s.Run(s.ctx, out, caps, append(strings.Fields(s.targetFlag), args...))
 		if err == nil {
 			return
 		}
-		if n == attempts {
+		if attempt == maxAttempts {
 			s.fail(fmt.Errorf("fanoutctl %s: %w", strings.Join(args, " "), err))
 		}
-		_ = wait.For(s.ctx, time.Second<<n) // the loop checks ctx
+		_ = wait.For(s.ctx, time.Second<<attempt) // the loop checks ctx
 	}
 }
 
-// until waits for a condition.
-func (s *stage) until(done func() bool) {
+// waitUntil waits for a condition.
+func (s *stage) waitUntil(done func() bool) {
 	for !done() && wait.For(s.ctx, 200*time.Millisecond) == nil {
 	}
 }
 
-// program returns how a shell in any directory calls this program.
-func program() string {
+// programCommand returns how a shell in any directory calls this program.
+func programCommand() string {
 	path, err := os.Executable()
 	if err != nil {
 		return os.Args[0]

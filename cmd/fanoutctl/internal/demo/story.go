@@ -32,21 +32,21 @@ spec:
   - {name: rest, groups: ['**']}
 `
 
-// tour is the part that the user sees. It returns when ctx ends, or with an error.
-func (s *stage) tour(ctx context.Context) error {
+// tell is the part that the user sees. It returns when ctx ends, or with an error.
+func (s *stage) tell(ctx context.Context) error {
 	bounded, cancel := s.Bound(ctx)
 	defer cancel()
 	s.ctx, s.fail = context.WithCancelCause(bounded)
 	s.print(fmt.Sprintf("Starting %d sites with data in %s …\n", len(s.Sites), s.Dir))
 	s.check(s.waitReady(s.ctx))
-	switch fresh := s.digestAt(s.Sites[headquarters], tag(0)) == ""; {
+	switch fresh := s.digestAt(s.Sites[headquartersIndex], tag(0)) == ""; {
 	case fresh && s.Story:
-		s.introduce()
-		s.deliver()
-		s.update()
-		s.outage()
-		s.releases()
-		s.quietly("budget", "delete", "slow")
+		s.showIntroduction()
+		s.showDelivery()
+		s.showUpdate()
+		s.showOutage()
+		s.showReleases()
+		s.runQuietly("budget", "delete", "slow")
 		s.chapter("Your turn")
 		s.say("The sites keep running, and their links have no limit now.")
 	case fresh:
@@ -54,8 +54,8 @@ func (s *stage) tour(ctx context.Context) error {
 	case s.Story:
 		s.say("This directory has the data of an earlier run, so the story is skipped.")
 	}
-	s.quietly("publish", ref(0), "--wait")
-	s.invite()
+	s.runQuietly("publish", ref(0), "--wait")
+	s.printInvitation()
 	if err := context.Cause(s.ctx); err != nil {
 		return err
 	}
@@ -63,52 +63,52 @@ func (s *stage) tour(ctx context.Context) error {
 	return ctx.Err()
 }
 
-func (s *stage) introduce() {
+func (s *stage) showIntroduction() {
 	text := settings
 	file := filepath.Join(s.Dir, "settings.yaml")
-	for _, p := range plan {
+	for _, p := range demoSites {
 		if p.displayName != "" {
 			text += fmt.Sprintf("---\napiVersion: fanout/v1\nkind: Group\nmetadata: {name: %s}\nspec: {groups: [%s], displayName: %s}\n",
 				filepath.Base(p.group), p.group, p.displayName)
 		}
 	}
 	s.check(os.WriteFile(file, []byte(text), 0o600))
-	s.synced()
-	s.quietly("apply", "-f", file)
+	s.waitSynced()
+	s.runQuietly("apply", "-f", file)
 	s.say("This is a company with headquarters, two provinces and four cities. Each site has a real agent and its "+
 		"own registry, and each link between them is limited to %s. All figures are measured now.", linkRate)
-	s.synced()
-	s.show("tree")
+	s.waitSynced()
+	s.showCommand("tree")
 }
 
-func (s *stage) deliver() {
+func (s *stage) showDelivery() {
 	s.chapter("1. One push reaches all sites")
 	s.say("We push the image of a small web shop to headquarters. fanout takes it to the provinces, and from there to the cities.")
 	size := s.push(0)
-	took := s.show("publish " + ref(0) + " --wait")
-	s.say("%s reached all sites in %.1f s. %s", view.Bytes(size), took.Seconds(), s.count(tag(0), 0))
+	took := s.showCommand("publish " + ref(0) + " --wait")
+	s.say("%s reached all sites in %.1f s. %s", view.Bytes(size), took.Seconds(), s.describeServing(tag(0), 0))
 }
 
-func (s *stage) update() {
+func (s *stage) showUpdate() {
 	s.chapter("2. An update costs only what has changed")
 	s.say("Version %s has one new picture and some new prices. Its layer has a new digest, so a plain copy would "+
 		"send all of it again.", tag(1))
 	size := s.push(1)
-	s.show("publish " + ref(1) + " --wait")
+	s.showCommand("publish " + ref(1) + " --wait")
 	var sites []view.Site
-	s.until(func() bool { // only a site that has answered reports its bytes
-		sites = ask[view.Where](s, "where", ref(1)).Sites
+	s.waitUntil(func() bool { // only a site that has answered reports its bytes
+		sites = runJSON[view.Where](s, "where", ref(1)).Sites
 		return !slices.ContainsFunc(sites, func(site view.Site) bool { return !site.Confirmed })
 	})
-	s.show("where " + ref(1))
-	s.say("%s", savings(size, sites))
+	s.showCommand("where " + ref(1))
+	s.say("%s", describeSavings(size, sites))
 }
 
-// savings describes what the links have carried for an image, as the sites report it.
-func savings(size int64, sites []view.Site) string {
+// describeSavings describes what the links have carried for an image, as the sites report it.
+func describeSavings(size int64, sites []view.Site) string {
 	var links, deltas, received int64
 	for _, site := range sites {
-		if site.Group != plan[headquarters].group {
+		if site.Group != demoSites[headquartersIndex].group {
 			links++
 			if site.BytesSaved > 0 {
 				deltas++
@@ -124,36 +124,36 @@ func savings(size int64, sites []view.Site) string {
 		deltas, links, view.Bytes(received/deltas), view.Bytes(size), 100*float64(received/deltas)/float64(size))
 }
 
-func (s *stage) outage() {
-	city := s.Sites[shenzhen]
+func (s *stage) showOutage() {
+	city := s.Sites[shenzhenIndex]
 	s.chapter("3. A city is cut off, and catches up by itself")
 	s.say("We break the link to Shenzhen, and push version %s. The city's agent and registry keep running.", tag(2))
 	s.link.cut()
-	s.until(func() bool {
-		return slices.ContainsFunc(ask[view.Tree](s, "tree", city.Group).Groups, func(g view.Group) bool {
+	s.waitUntil(func() bool {
+		return slices.ContainsFunc(runJSON[view.Tree](s, "tree", city.Group).Groups, func(g view.Group) bool {
 			return states.Site(g.State) == states.Unreachable
 		})
 	})
 	s.push(2)
-	s.quietly("publish", ref(2), "--wait", "--min", fmt.Sprint(len(s.Sites)-1))
-	s.show("why " + ref(2) + " shenzhen")
+	s.runQuietly("publish", ref(2), "--wait", "--min", fmt.Sprint(len(s.Sites)-1))
+	s.showCommand("why " + ref(2) + " shenzhen")
 	s.pause(3 * time.Second)
 	if s.digestAt(city, tag(1)) != "" {
-		s.say("%s Shenzhen's registry still serves %s.", s.count(tag(2), 2), tag(1))
+		s.say("%s Shenzhen's registry still serves %s.", s.describeServing(tag(2), 2), tag(1))
 	}
 	s.say("Now the link comes back. Nobody repairs or restarts anything.")
 	s.link.restore()
 	began := time.Now()
-	s.until(func() bool { return s.digestAt(city, tag(2)) != "" })
+	s.waitUntil(func() bool { return s.digestAt(city, tag(2)) != "" })
 	took := time.Since(began)
-	s.quietly("publish", ref(2), "--wait")
-	s.show("why " + ref(2) + " shenzhen")
-	s.say("Shenzhen caught up in %.1f s. %s", took.Seconds(), s.count(tag(2), 2))
+	s.runQuietly("publish", ref(2), "--wait")
+	s.showCommand("why " + ref(2) + " shenzhen")
+	s.say("Shenzhen caught up in %.1f s. %s", took.Seconds(), s.describeServing(tag(2), 2))
 }
 
-func (s *stage) releases() {
-	s.quietly("promote", ref(1), "--as", "stable", "--yes", "--wait")
-	stop := s.playCluster(s.Sites[shenzhen])
+func (s *stage) showReleases() {
+	s.runQuietly("promote", ref(1), "--as", "stable", "--yes", "--wait")
+	stop := s.simulateCluster(s.Sites[shenzhenIndex])
 	defer stop()
 	promote := func(version int) string { return "promote " + ref(version) + " --as stable --plan waves --yes --wait" }
 
@@ -161,26 +161,28 @@ func (s *stage) releases() {
 	s.say("The shops run the tag \"stable\", which is version %s. We move it to %s in three waves. The first is "+
 		"Shenzhen, the canary, where it must run healthy.", tag(1), tag(2))
 	s.say("No container runs in this demo. A loop plays Shenzhen's cluster: it reads the tag there, and calls \"fanoutctl report\".")
-	s.quietly("promote", ref(2), "--as", "stable", "--plan", "waves", "--dry-run") // it fails until headquarters knows the cluster
-	s.show(promote(2))
-	s.synced()
-	s.say("%s", s.count("stable", 2))
+	s.runQuietly("promote", ref(2), "--as", "stable", "--plan", "waves", "--dry-run") // it fails until headquarters knows the cluster
+	s.showCommand(promote(2))
+	s.waitSynced()
+	s.say("%s", s.describeServing("stable", 2))
 
 	s.chapter("5. A release that crashes stops at the canary")
-	s.say("The loop will report that version %s crashes. The plan says \"await: healthy\" and \"onFailure: rollback\".", tag(crashing))
-	s.push(crashing)
-	s.quietly("publish", ref(crashing), "--wait")
-	s.showFailure(promote(crashing))
-	s.until(func() bool { return s.digestAt(s.Sites[shenzhen], "stable") == s.digestAt(s.Sites[shenzhen], tag(2)) })
-	s.say("Nobody had to act. %s", s.count("stable", 2))
+	s.say("The loop will report that version %s crashes. The plan says \"await: healthy\" and \"onFailure: rollback\".", tag(crashingVersion))
+	s.push(crashingVersion)
+	s.runQuietly("publish", ref(crashingVersion), "--wait")
+	s.showFailingCommand(promote(crashingVersion))
+	s.waitUntil(func() bool {
+		return s.digestAt(s.Sites[shenzhenIndex], "stable") == s.digestAt(s.Sites[shenzhenIndex], tag(2))
+	})
+	s.say("Nobody had to act. %s", s.describeServing("stable", 2))
 }
 
-// invite prints the addresses, and commands to try. Scripts wait for its last line.
-func (s *stage) invite() {
-	first := s.Sites[headquarters]
-	self := program()
-	command := func(args string) string { return "  " + fill(self+" "+args, " \\\n      ") + "\n" }
-	s.print(fmt.Sprintf("\n%s\nEvery registry has %s:\n", s.synced().Summary(), ref(0)))
+// printInvitation prints the addresses, and commands to try. Scripts wait for its last line.
+func (s *stage) printInvitation() {
+	headquartersSite := s.Sites[headquartersIndex]
+	self := programCommand()
+	command := func(args string) string { return "  " + wrapText(self+" "+args, " \\\n      ") + "\n" }
+	s.print(fmt.Sprintf("\n%s\nEvery registry has %s:\n", s.waitSynced().Summary(), ref(0)))
 	for _, site := range s.Sites {
 		fmt.Fprintf(s, "  %-6s %-24s http://%s\n", site.Name, site.Group, site.Registry)
 	}
@@ -194,58 +196,58 @@ In another terminal, see whether all is well, and open the web page:
 %[6]s  http://%[2]s/ in a browser
 
 Press Ctrl-C to stop the demo.
-`, first.Registry, first.HTTP, command(s.target+" status"), command(s.target+" ui"),
-		command(s.target+" where my/app:1.0"), command("--server "+first.Fabric+" tree")))
+`, headquartersSite.Registry, headquartersSite.HTTP, command(s.targetFlag+" status"), command(s.targetFlag+" ui"),
+		command(s.targetFlag+" where my/app:1.0"), command("--server "+headquartersSite.Fabric+" tree")))
 }
 
-// synced waits until all groups and sites are synced, and returns that tree.
-func (s *stage) synced() (tree view.Tree) {
-	s.until(func() bool {
-		tree = ask[view.Tree](s, "tree")
-		left := len(s.Sites)
+// waitSynced waits until all groups and sites are synced, and returns that tree.
+func (s *stage) waitSynced() (tree view.Tree) {
+	s.waitUntil(func() bool {
+		tree = runJSON[view.Tree](s, "tree")
+		unsynced := len(s.Sites)
 		for _, g := range tree.Groups {
 			if states.Site(g.State) != states.Synced { // its sites can be synced before it has reached its parent
 				return false
 			}
 			for _, m := range g.Members {
 				if states.Site(m.State) == states.Synced {
-					left--
+					unsynced--
 				}
 			}
 		}
-		return left == 0
+		return unsynced == 0
 	})
 	return tree
 }
 
 func (s *stage) push(version int) (size int64) {
-	first := s.Sites[headquarters]
-	fmt.Fprintf(s, "\nPushing %s to %s …\n", ref(version), first.Registry)
-	s.atRegistry(first, func(c *registry.Client) (err error) {
+	headquartersSite := s.Sites[headquartersIndex]
+	fmt.Fprintf(s, "\nPushing %s to %s …\n", ref(version), headquartersSite.Registry)
+	s.withRegistryClient(headquartersSite, func(c *registry.Client) (err error) {
 		size, err = pushSample(s.ctx, c, version)
 		return err
 	})
 	return size
 }
 
-// count asks the registries themselves, and says how many have a version under a name.
-func (s *stage) count(name string, version int) string {
-	want := s.digestAt(s.Sites[headquarters], tag(version))
-	n := 0
+// describeServing asks the registries themselves, and says how many have a version under a name.
+func (s *stage) describeServing(name string, version int) string {
+	want := s.digestAt(s.Sites[headquartersIndex], tag(version))
+	serving := 0
 	for _, site := range s.Sites {
 		if s.digestAt(site, name) == want {
-			n++
+			serving++
 		}
 	}
 	if name != tag(version) {
-		return fmt.Sprintf("%d of %d registries serve %s as %q.", n, len(s.Sites), tag(version), name)
+		return fmt.Sprintf("%d of %d registries serve %s as %q.", serving, len(s.Sites), tag(version), name)
 	}
-	return fmt.Sprintf("%d of %d registries serve %s.", n, len(s.Sites), name)
+	return fmt.Sprintf("%d of %d registries serve %s.", serving, len(s.Sites), name)
 }
 
 // digestAt returns the digest of a tag in the registry of a site, or "" if it lacks the tag.
 func (s *stage) digestAt(site Site, tag string) (digest string) {
-	s.atRegistry(site, func(c *registry.Client) error {
+	s.withRegistryClient(site, func(c *registry.Client) error {
 		m, err := c.Manifest(s.ctx, repository, tag)
 		digest = m.Digest
 		if errors.Is(err, registry.ErrNotFound) {
@@ -256,11 +258,11 @@ func (s *stage) digestAt(site Site, tag string) (digest string) {
 	return digest
 }
 
-func (s *stage) atRegistry(site Site, f func(*registry.Client) error) {
+func (s *stage) withRegistryClient(site Site, use func(*registry.Client) error) {
 	c, err := registry.New(registry.Config{URL: "http://" + site.Registry})
 	if err == nil {
 		defer c.CloseIdle()
-		err = f(c)
+		err = use(c)
 	}
 	s.check(err)
 }
