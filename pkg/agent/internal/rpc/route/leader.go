@@ -100,8 +100,8 @@ func StreamAtLeader[Req, Res any](
 		}
 
 		answered := false
-		from, err := call(leader, peers.OnBehalf(ctx, actor), req)
-		err = Relay(from, err, func(m *Res) error {
+		upstream, err := call(leader, peers.OnBehalf(ctx, actor), req)
+		err = Relay(upstream, err, func(m *Res) error {
 			answered = true
 			return stream.Send(m)
 		})
@@ -191,8 +191,8 @@ func relayStatus[Req, Res any](
 		}
 	}()
 
-	from, err := call(leader, peers.OnBehalf(ctx, actor), req)
-	err = Relay(from, err, func(m *Res) error {
+	upstream, err := call(leader, peers.OnBehalf(ctx, actor), req)
+	err = Relay(upstream, err, func(m *Res) error {
 		stopLeaderWatch()
 		answered = true
 		return stream.Send(m)
@@ -222,13 +222,13 @@ func (r *Router) awaitOtherLeader(ctx context.Context, site string) bool {
 
 // Relay passes each answer of the stream from to send, until the stream ends or fails. err is the error of
 // opening the stream. If it is not nil, Relay only returns it.
-func Relay[T any](from grpc.ServerStreamingClient[T], err error, send func(*T) error) error {
+func Relay[T any](upstream grpc.ServerStreamingClient[T], err error, send func(*T) error) error {
 	if err != nil {
 		return err
 	}
 
 	for {
-		m, err := from.Recv()
+		m, err := upstream.Recv()
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
@@ -244,13 +244,13 @@ func Relay[T any](from grpc.ServerStreamingClient[T], err error, send func(*T) e
 // RelayUp forwards the requests of the stream from to the stream to, and then sends the single answer back.
 // err is the error of opening the stream to.
 func RelayUp[Req, Res any](
-	from grpc.ClientStreamingServer[Req, Res], to grpc.ClientStreamingClient[Req, Res], err error,
+	incoming grpc.ClientStreamingServer[Req, Res], outgoing grpc.ClientStreamingClient[Req, Res], err error,
 ) error {
 	for err == nil {
 		var m *Req
-		m, err = from.Recv()
+		m, err = incoming.Recv()
 		if err == nil {
-			err = to.Send(m)
+			err = outgoing.Send(m)
 		} else if !errors.Is(err, io.EOF) {
 			return err
 		}
@@ -262,11 +262,11 @@ func RelayUp[Req, Res any](
 		return err
 	}
 
-	res, err := to.CloseAndRecv()
+	res, err := outgoing.CloseAndRecv()
 	if err != nil {
 		return err
 	}
-	return from.SendAndClose(res)
+	return incoming.SendAndClose(res)
 }
 
 // Leader returns a client of the group's leader, or nil if this member is the leader. IsNoLeader reports true
