@@ -95,7 +95,7 @@ func Run(ctx context.Context, opts Options) (err error) {
 			return nil
 		})
 	}
-	group.Go(func() error { return story.tell(groupCtx) })
+	group.Go(func() error { return story.runStory(groupCtx) })
 	if err := group.Wait(); err != nil && !errors.Is(err, syscall.EPIPE) && ctx.Err() == nil {
 		keepDir = true
 		return fmt.Errorf("%w; see the log in %s", err, logFile.Name())

@@ -32,8 +32,8 @@ spec:
   - {name: rest, groups: ['**']}
 `
 
-// tell is the part that the user sees. It returns when ctx ends, or with an error.
-func (s *stage) tell(ctx context.Context) error {
+// runStory is the part that the user sees. It returns when ctx ends, or with an error.
+func (s *stage) runStory(ctx context.Context) error {
 	bounded, cancel := s.Bound(ctx)
 	defer cancel()
 	s.ctx, s.fail = context.WithCancelCause(bounded)
