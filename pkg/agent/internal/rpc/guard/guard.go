@@ -431,6 +431,7 @@ func (g *Guard) checkRole(rules access.Method, caller Caller, req any) error {
 // newRoleCheck returns a function that checks a request against the caller's roles. The function reads the
 // roles each time it runs, so a stream can use it to notice that a role was removed.
 func (g *Guard) newRoleCheck(rules access.Method, caller Caller, req any) func() error {
+	// A method without a verb is only for agents, and for the user of the agent's own machine.
 	isAgentMethod := rules.Verb == ""
 	isExempt := caller.Agent.Site != "" || caller.isTrusted || rules.Anybody
 	switch {

@@ -56,7 +56,8 @@ var (
 // pauses before it returns. began is the time of the first attempt, and sentToLeader reports whether the last
 // attempt was forwarded to another member.
 func (c Call) awaitRetry(ctx context.Context, began time.Time, sentToLeader bool, err error) bool {
-	// The member that forwarded a call looks for the next root itself.
+	// A forwarded call is not retried here, because the member that forwarded it looks for the next leader
+	// itself.
 	if status.Code(err) != codes.Unavailable || peers.Forwarded(ctx) {
 		return false
 	}

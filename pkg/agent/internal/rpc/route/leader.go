@@ -220,8 +220,8 @@ func (r *Router) awaitOtherLeader(ctx context.Context, site string) bool {
 	return ctx.Err() == nil
 }
 
-// Relay passes each answer of the stream from to send, until the stream ends or fails. err is the error of
-// opening the stream. If it is not nil, Relay only returns it.
+// Relay passes each answer of upstream to send, until the stream ends or fails. err is the error of opening
+// upstream. If err is not nil, Relay only returns it.
 func Relay[T any](upstream grpc.ServerStreamingClient[T], err error, send func(*T) error) error {
 	if err != nil {
 		return err
@@ -241,8 +241,8 @@ func Relay[T any](upstream grpc.ServerStreamingClient[T], err error, send func(*
 	}
 }
 
-// RelayUp forwards the requests of the stream from to the stream to, and then sends the single answer back.
-// err is the error of opening the stream to.
+// RelayUp forwards the requests of the incoming stream to the outgoing stream, and then sends the single
+// answer back. err is the error of opening the outgoing stream.
 func RelayUp[Req, Res any](
 	incoming grpc.ClientStreamingServer[Req, Res], outgoing grpc.ClientStreamingClient[Req, Res], err error,
 ) error {
@@ -269,8 +269,8 @@ func RelayUp[Req, Res any](
 	return incoming.SendAndClose(res)
 }
 
-// Leader returns a client of the group's leader, or nil if this member is the leader. IsNoLeader reports true
-// for all of its errors.
+// Leader returns a client of the group's leader, or nil if this member is the leader. Every error that it
+// returns satisfies IsNoLeader.
 func (r *Router) Leader(ctx context.Context, kind Call) (adminv1.AdminServiceClient, error) {
 	begin := time.Now()
 	for {
