@@ -141,7 +141,10 @@ func AllowApproval(ctx context.Context, r *catalogv1.Rollout) error {
 
 // Options returns the options that install the guard in a gRPC server.
 func (g *Guard) Options() []grpc.ServerOption {
-	return []grpc.ServerOption{grpc.ChainUnaryInterceptor(g.interceptUnary), grpc.ChainStreamInterceptor(g.interceptStream)}
+	return []grpc.ServerOption{
+		grpc.ChainUnaryInterceptor(g.interceptUnary),
+		grpc.ChainStreamInterceptor(g.interceptStream),
+	}
 }
 
 // interceptUnary checks and logs a call with one answer, and limits the answer to what the caller may view.
