@@ -20,7 +20,7 @@ import (
 // one line of one file is replaced for this build.
 func unsteady(t *testing.T) (binary string) {
 	t.Helper()
-	const now = "Time: timestamppb.New(l.n.cfg.Env.Now())"
+	const now = "timestamppb.New(l.node.cfg.Env.Now())"
 	dir := t.TempDir()
 	root, err := filepath.Abs("..")
 	if err != nil {
@@ -42,7 +42,7 @@ func unsteady(t *testing.T) (binary string) {
 		return path
 	}
 	replace := map[string]string{
-		file: write("propose.go", strings.Replace(string(src), now, "Time: timestamppb.New(wrongTime())", 1)),
+		file: write("propose.go", strings.Replace(string(src), now, "timestamppb.New(wrongTime())", 1)),
 		filepath.Join(root, "pkg/tree/wrongtime.go"): write("wrongtime.go", `package tree
 
 import (

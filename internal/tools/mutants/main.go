@@ -69,7 +69,7 @@ var mutants = []mutant{
 	{
 		guarantee: "a rollback names the sites that keep the release: ignore those that no longer subscribe",
 		file:      "pkg/agent/internal/rollout/leftovers.go",
-		old:       "if !watched && v.State != states.Unsubscribed {",
+		old:       "if !watched && verdict.State != states.Unsubscribed {",
 		broken:    "if !watched {",
 		sim:       "TestDroppedRepository", simSays: "explained: the rollback",
 	},
@@ -178,15 +178,15 @@ var mutants = []mutant{
 	{
 		guarantee: "a tag moves only with its signatures: leave them out",
 		file:      "pkg/reconcile/plan.go",
-		old:       "!p.named || p.done(digest) {",
-		broken:    "!p.named || p.done(digest) || p.referrers[digest] {",
+		old:       "isPutWithTag || p.isPresent(digest) {",
+		broken:    "isPutWithTag || p.isPresent(digest) || p.referrers[digest] {",
 		sim:       "TestThreeTiers", simSays: "complete: ",
 	},
 	{
 		guarantee: "publish succeeds only with enough copies: don't wait for them",
 		file:      "pkg/agent/internal/api/admin/publish_follow.go",
-		old:       "p.Done = ended && p.GetCopies() >= p.GetCopiesWanted()",
-		broken:    "p.Done = ended && p.GetRevision() > 0",
+		old:       "progress.Done = ended && progress.GetCopies() >= progress.GetCopiesWanted()",
+		broken:    "progress.Done = ended && progress.GetRevision() > 0",
 		sim:       "TestPublishWaitsForTheSecondCopy", simSays: "durable: publish has succeeded, but only 1",
 	},
 	{
