@@ -10,13 +10,15 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
 )
 
-// addContext adds a context for a server to the user's file. It changes neither the current context nor any other.
-// Its name is "demo" if that is free. remove undoes the change.
+// addContext adds a context for server to the user's configuration file at path. It changes neither the
+// current context nor any other. The new context is named "demo", or "demo-2" and so on if that name is taken.
+// The returned function remove undoes the change.
 func addContext(path, server string) (name string, remove func() error, err error) {
 	conf, err := userconf.Load(path)
 	if err != nil {
 		return "", nil, err
 	}
+
 	name = "demo"
 	demoContext := userconf.Context{Server: server}
 	for n := 2; conf.Contexts[name].Server != ""; n++ {
@@ -25,6 +27,7 @@ func addContext(path, server string) (name string, remove func() error, err erro
 		}
 		name = fmt.Sprintf("demo-%d", n)
 	}
+
 	originalFile, readErr := os.ReadFile(path)
 	originalCurrent := conf.Current
 	conf.Contexts[name] = demoContext
@@ -37,6 +40,8 @@ func addContext(path, server string) (name string, remove func() error, err erro
 			}
 			return os.WriteFile(path, originalFile, 0o600) // with the user's comments
 		}
+
+		// Otherwise only the demo's context is removed, unless the user has changed that, too.
 		conf, err := userconf.Load(path)
 		if err != nil || conf.Contexts[name] != demoContext {
 			return err

@@ -1,8 +1,9 @@
 // Package demo runs a fabric in one process: nine agents, each with an embedded registry on its own loopback
 // address.
 //
-// For the demo alone fanoutctl contains the whole agent, and is about 70 % larger for it. So people who have only this
-// one file can try the whole product, as with each released version.
+// The demo is the only reason why fanoutctl contains the whole agent, which makes it about 70 % larger. In
+// return, people who have only this one file can try the whole product, as they could with every released
+// version.
 package demo
 
 import (
@@ -15,7 +16,8 @@ import (
 	"path/filepath"
 )
 
-// Site is an agent with its addresses.
+// Site describes one agent of the demo. Registry, Fabric, HTTP and Raft are its listen addresses, as
+// HOST:PORT.
 type Site struct {
 	Name     string `json:"name"`
 	Group    string `json:"group"`
@@ -33,6 +35,7 @@ type Fabric struct {
 	Sites         []Site `json:"sites"`
 }
 
+// demoSites lists the sites of the demo. The first site of each group has the group's display name.
 var demoSites = []struct{ name, group, displayName string }{
 	{"hq-a", "hq", "总部"},
 	{"hq-b", "hq", ""},
@@ -48,8 +51,8 @@ var demoSites = []struct{ name, group, displayName string }{
 // These are positions in plan.
 const headquartersIndex, guangdongIndex, shenzhenIndex = 0, 3, 5
 
-// openFabric reads the fabric in a directory, or creates a new one. The addresses never change, because they are in
-// the agents' raft logs.
+// openFabric reads fabric.json in dir, or creates a new fabric if the file does not exist. The addresses of an
+// existing fabric can't change, because they are in the agents' raft logs. So it is an error if one is in use.
 func openFabric(dir string) (*Fabric, error) {
 	file := filepath.Join(dir, "fabric.json")
 	data, err := os.ReadFile(file)
@@ -63,6 +66,7 @@ func openFabric(dir string) (*Fabric, error) {
 	if err := json.Unmarshal(data, fabric); err != nil || fabric.SchemaVersion != 1 || len(fabric.Sites) != len(demoSites) {
 		return nil, fmt.Errorf("%s was not written by this version of the demo (%v); use another directory with --dir, or delete this one", file, err)
 	}
+
 	for _, s := range fabric.Sites {
 		for _, addr := range []string{s.Registry, s.Fabric, s.HTTP, s.Raft} {
 			if !isFree(addr) {
@@ -73,11 +77,13 @@ func openFabric(dir string) (*Fabric, error) {
 	return fabric, nil
 }
 
+// createFabric lays out a new fabric in dir, and writes its description to file.
 func createFabric(dir, file string) (*Fabric, error) {
 	fabric, err := newFabric(dir)
 	if err != nil {
 		return nil, err
 	}
+
 	if err := os.MkdirAll(dir, 0o750); err != nil {
 		return nil, err
 	}
@@ -129,11 +135,14 @@ func newFabric(dir string) (*Fabric, error) {
 	return f, f.setPaths(dir)
 }
 
+// setPaths gives each site a data directory below dir, and the path of its socket. If that path would be too
+// long, the socket is put into the system's temporary directory.
 func (f *Fabric) setPaths(dir string) error {
 	abs, err := filepath.Abs(dir)
 	if err != nil {
 		return err
 	}
+
 	for i := range f.Sites {
 		s := &f.Sites[i]
 		s.DataDir = filepath.Join(abs, s.Name)
@@ -145,6 +154,7 @@ func (f *Fabric) setPaths(dir string) error {
 	return nil
 }
 
+// isFree reports whether this process can listen on a TCP address.
 func isFree(addr string) bool {
 	l, err := net.Listen("tcp", addr)
 	if err != nil {

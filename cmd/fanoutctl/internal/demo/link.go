@@ -7,7 +7,8 @@ import (
 	"syscall"
 )
 
-// link is the connection of a site to its parent. Only the site dials it, so the site's dialer can break it.
+// link simulates the network link between a site and its parent, so that the demo can break it. Connections
+// are only opened from the site to the parent, so it is enough to control the site's dialer.
 type link struct {
 	parentAddr string // the address
 
@@ -16,7 +17,7 @@ type link struct {
 	markDown context.CancelFunc
 }
 
-// restore lets the link carry new connections. A new link needs it, too.
+// restore lets the link carry new connections. It must also be called before a new link is used.
 func (l *link) restore() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -30,14 +31,17 @@ func (l *link) cut() {
 	l.markDown()
 }
 
-// dial implements env.Env.Dial.
+// dial implements env.Env.Dial. It refuses connections to the parent while the link is cut, and closes them
+// when it gets cut. Connections to other addresses are not affected.
 func (l *link) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	l.mu.Lock()
 	up := l.up
 	l.mu.Unlock()
+
 	if address == l.parentAddr && up.Err() != nil {
 		return nil, &net.OpError{Op: "dial", Net: network, Err: syscall.ENETUNREACH}
 	}
+
 	conn, err := new(net.Dialer).DialContext(ctx, network, address)
 	if address == l.parentAddr && err == nil {
 		context.AfterFunc(up, func() { _ = conn.Close() })

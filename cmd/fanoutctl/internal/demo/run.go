@@ -22,23 +22,26 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Options of a demo.
+// Options configures a demo.
 type Options struct {
 	// Dir is the directory for the data. If it is empty, the demo uses a temporary directory and deletes it
 	// at the end.
 	Dir string
-	// Version of the agents.
+	// Version is the version that the agents report.
 	Version string
-	// Story selects the whole story. Without it, the demo only delivers the sample image.
+	// Story selects the whole story, a guided tour in five chapters. If it is false, the demo only delivers
+	// the sample image.
 	Story bool
-	// Contexts is the file with the user's contexts.
+
+	// Contexts is the path of the file with the user's contexts. The demo adds a context to it while it runs.
 	Contexts string
-	// Out is where messages are printed, and Screen describes it.
+	// Out is where messages are printed. Screen describes its capabilities, such as colors.
 	Out    io.Writer
 	Screen screen.Caps
-	// Bound limits the time until the demo is ready for the user.
+
+	// WithTimeout returns a context that limits the time until the demo is ready for the user.
 	Bound func(context.Context) (context.Context, context.CancelFunc)
-	// Run runs a command of fanoutctl.
+	// Run runs a command of fanoutctl in this process, and writes its output to out.
 	Run func(ctx context.Context, out io.Writer, caps screen.Caps, args []string) error
 }
 
@@ -57,6 +60,7 @@ func Run(ctx context.Context, opts Options) (err error) {
 			}
 		}()
 	}
+
 	fabric, err := openFabric(dir)
 	if err != nil {
 		return err
@@ -96,6 +100,8 @@ func Run(ctx context.Context, opts Options) (err error) {
 		})
 	}
 	group.Go(func() error { return story.runStory(groupCtx) })
+
+	// It is no failure if the user has stopped the demo, or if the reader of its output has gone.
 	if err := group.Wait(); err != nil && !errors.Is(err, syscall.EPIPE) && ctx.Err() == nil {
 		keepDir = true
 		return fmt.Errorf("%w; see the log in %s", err, logFile.Name())
@@ -103,12 +109,13 @@ func Run(ctx context.Context, opts Options) (err error) {
 	return nil
 }
 
-// run runs one agent until ctx ends.
+// run runs the site's agent until ctx ends.
 func (s Site) run(ctx context.Context, fabric *Fabric, opts agent.Options) error {
 	cfg, err := s.writeConfig(fabric)
 	if err != nil {
 		return err
 	}
+
 	// Nine agents share this machine, so they get more time to respond to each other.
 	opts.Timeouts = tree.Timeouts{Grace: 5 * time.Second}
 	a, err := agent.New(cfg, opts)
@@ -126,6 +133,7 @@ func (f *Fabric) waitReady(ctx context.Context) error {
 	}
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
+
 	for _, s := range f.Sites {
 		for {
 			req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+s.HTTP+"/readyz", nil)
@@ -148,8 +156,9 @@ func (f *Fabric) waitReady(ctx context.Context) error {
 	return nil
 }
 
-// writeConfig writes the site's configuration file and parses it.
+// writeConfig writes the site's fanoutd.yaml into its data directory, and returns the parsed configuration.
 func (s Site) writeConfig(fabric *Fabric) (*config.Config, error) {
+	// members and parents are lines of YAML, which are already indented for their places in the text below.
 	members := ""
 	parents := ""
 	for _, other := range fabric.Sites {
@@ -163,6 +172,7 @@ func (s Site) writeConfig(fabric *Fabric) (*config.Config, error) {
 	if parents != "" {
 		parents = "  parents:\n" + parents
 	}
+
 	text := fmt.Sprintf(`site: %s
 group: %s
 dataDir: %q
@@ -178,6 +188,7 @@ registry:
   type: embedded
   listen: %s
 `, s.Name, s.Group, s.DataDir, s.Raft, members, s.Fabric, s.Socket, parents, s.HTTP, s.Registry)
+
 	if err := os.MkdirAll(s.DataDir, 0o750); err != nil {
 		return nil, err
 	}

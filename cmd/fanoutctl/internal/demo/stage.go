@@ -23,7 +23,8 @@ const (
 	maxAttempts = 5
 )
 
-// stage prints texts and runs commands. After the first error its methods do nothing, so a story needs no checks.
+// stage prints the texts of the demo and runs its commands. The first error cancels ctx, and after that the
+// methods do nothing. So the code of the story needs no error checks.
 type stage struct {
 	Options
 	*Fabric
@@ -33,13 +34,14 @@ type stage struct {
 	link       *link                   // of Shenzhen
 }
 
+// check ends the story if err is not nil.
 func (s *stage) check(err error) {
 	if err != nil {
 		s.fail(err)
 	}
 }
 
-// Write prints whole lines, and breaks those that are too long.
+// Write implements io.Writer. It breaks lines that are too long, so p must consist of whole lines.
 func (s *stage) Write(p []byte) (int, error) {
 	s.print(view.Fit(string(p), columns))
 	return len(p), nil
@@ -52,7 +54,8 @@ func (s *stage) print(text string) {
 	}
 }
 
-// wrapText breaks a text into lines, and puts a separator between them. It may add two columns to a line.
+// wrapText breaks a text into lines, and joins them with separator. It leaves two columns free at the end of
+// each line, so that the separator can add a backslash there.
 func wrapText(text, separator string) string {
 	return strings.ReplaceAll(view.Fit(text, columns-2), "\n    ", separator)
 }
@@ -64,6 +67,7 @@ func (s *stage) say(format string, args ...any) {
 	s.pause(time.Duration(len(text)) * 35 * time.Millisecond)
 }
 
+// pause gives the user time to read. It waits only if the story is displayed on a terminal.
 func (s *stage) pause(d time.Duration) {
 	if s.Story && s.Screen.Terminal {
 		_ = wait.For(s.ctx, d) // the end of ctx is reported at the end of the story
@@ -77,11 +81,13 @@ func (s *stage) bold(text string) string {
 	return text
 }
 
+// chapter prints the heading of a chapter.
 func (s *stage) chapter(title string) {
 	s.print("\n\n" + s.bold(title) + "\n" + strings.Repeat("=", len(title)) + "\n")
 }
 
-// showCommand prints a command, and runs it with its output. It returns how long the command took.
+// showCommand prints a command of fanoutctl, runs it, and prints its output. It returns how long the command
+// took, without the pause that follows it.
 func (s *stage) showCommand(command string) time.Duration {
 	out, caps := s.printPrompt(command)
 	began := time.Now()
@@ -90,7 +96,8 @@ func (s *stage) showCommand(command string) time.Duration {
 	return time.Since(began)
 }
 
-// showFailingCommand is show for a command that must fail. It prints the error, too.
+// showFailingCommand is like showCommand, for a command that must fail. It runs the command only once, and
+// also prints its error.
 func (s *stage) showFailingCommand(command string) {
 	out, caps := s.printPrompt(command)
 	err := s.Run(s.ctx, out, caps, strings.Fields(s.targetFlag+" "+command))
@@ -101,7 +108,9 @@ func (s *stage) showFailingCommand(command string) {
 	s.pause(3 * time.Second)
 }
 
-// printPrompt prints a command, and returns where its output goes.
+// printPrompt prints a command as if the user had typed it. It returns the writer for the command's output,
+// and the capabilities of that writer. Without a terminal, the writer is the stage itself, which breaks long
+// lines.
 func (s *stage) printPrompt(command string) (io.Writer, screen.Caps) {
 	s.print("\n" + s.bold(wrapText("$ fanoutctl "+s.targetFlag+" "+command, " \\\n    ")) + "\n")
 	if s.Screen.Terminal {
@@ -112,10 +121,10 @@ func (s *stage) printPrompt(command string) (io.Writer, screen.Caps) {
 	return s, caps
 }
 
-// runQuietly runs a command without showing it.
+// runQuietly runs a command of fanoutctl, and prints neither the command nor its output.
 func (s *stage) runQuietly(args ...string) { s.runWithRetries(io.Discard, screen.Caps{}, args) }
 
-// runJSON decodes the document that a command prints.
+// runJSON runs a command of fanoutctl with "-o json", and returns the decoded output.
 func runJSON[T any](s *stage, args ...string) (doc T) {
 	var out bytes.Buffer
 	s.runWithRetries(&out, screen.Caps{}, append(args, "-o", "json"))
@@ -126,6 +135,8 @@ func runJSON[T any](s *stage, args ...string) (doc T) {
 	return doc
 }
 
+// runWithRetries runs a command of fanoutctl at the demo's agent until it succeeds, with growing pauses
+// between the attempts. After maxAttempts failures, it ends the story.
 func (s *stage) runWithRetries(out io.Writer, caps screen.Caps, args []string) {
 	for attempt := 1; s.ctx.Err() == nil; attempt++ {
 		err := s.Run(s.ctx, out, caps, append(strings.Fields(s.targetFlag), args...))
@@ -145,12 +156,15 @@ func (s *stage) waitUntil(done func() bool) {
 	}
 }
 
-// programCommand returns how a shell in any directory calls this program.
+// programCommand returns the word with which a shell in any directory calls this program. That is "fanoutctl"
+// if PATH leads to this program. Otherwise it is the program's path, with backslashes before special
+// characters.
 func programCommand() string {
 	path, err := os.Executable()
 	if err != nil {
 		return os.Args[0]
 	}
+
 	found, _ := exec.LookPath("fanoutctl")
 	self, _ := os.Stat(path)
 	if other, err := os.Stat(found); err == nil && os.SameFile(self, other) {
