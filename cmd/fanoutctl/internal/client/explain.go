@@ -125,7 +125,6 @@ func (m *member) explainUnavailable(server string, err error) error {
 	isPlaintextTCP := m.cfg.isPlaintext() && isTCP
 	var (
 		handshakeErr *callerr.HandshakeError
-		dnsErr       *net.DNSError
 		otherAgent   *userconf.OtherAgentError
 		otherGroup   *otherGroupError
 	)
@@ -174,12 +173,22 @@ func (m *member) explainUnavailable(server string, err error) error {
 	case errors.As(cause, &handshakeErr):
 		return problem("TLS handshake with "+server+" failed: "+message,
 			"The agent may not use TLS, or another program uses that address.")
+	}
+	return m.explainDialFailure(server, message, cause, err)
+}
 
-	// No usable connection was established.
-	case errors.Is(cause, fs.ErrNotExist) && !isTCP:
+// explainDialFailure is the last part of explainUnavailable. It explains why no usable connection was established.
+// err is the error of the call, message is its text, and cause is the error of the connection.
+func (m *member) explainDialFailure(server, message string, cause, err error) error {
+	problem := func(what, hint string) error { return &advice.Problem{What: what, Hint: hint, Err: err} }
+	isSocket := m.addr.Socket != ""
+	var dnsErr *net.DNSError
+
+	switch {
+	case errors.Is(cause, fs.ErrNotExist) && isSocket:
 		return problem("can't reach the agent at "+server+": the socket does not exist",
 			"Check that fanoutd is running on this machine. To use another agent, set --server HOST:PORT or unix:PATH, or run: fanoutctl config use NAME"+readyCheckHint)
-	case errors.Is(cause, fs.ErrPermission) && !isTCP:
+	case errors.Is(cause, fs.ErrPermission) && isSocket:
 		return problem("can't reach the agent at "+server+": permission denied",
 			"Only root, the user of fanoutd and the members of fabric.socketGroup may use its socket. Run the command with sudo, or use --server HOST:PORT with a certificate.")
 	case errors.Is(cause, syscall.ECONNREFUSED):

@@ -22,7 +22,8 @@ func addContext(path, server string) (name string, remove func() error, err erro
 	name = "demo"
 	demoContext := userconf.Context{Server: server}
 	for n := 2; conf.Contexts[name].Server != ""; n++ {
-		if conf.Contexts[name] == demoContext { // the user or a killed demo has added it
+		if conf.Contexts[name] == demoContext {
+			// The user has added this context, or an earlier demo that was killed. It is used, and left in place.
 			return name, func() error { return nil }, nil
 		}
 		name = fmt.Sprintf("demo-%d", n)
@@ -31,14 +32,18 @@ func addContext(path, server string) (name string, remove func() error, err erro
 	originalFile, readErr := os.ReadFile(path)
 	originalCurrent := conf.Current
 	conf.Contexts[name] = demoContext
-	writtenFile, _ := conf.Marshal() // Save reports the error
-	return name, func() error {
+	writtenFile, _ := conf.Marshal() // if this fails, Save below returns the error
+
+	remove = func() error {
 		userconf.MembersOf(path, name, demoContext).Forget()
-		if now, _ := os.ReadFile(path); bytes.Equal(now, writtenFile) {
+
+		// If nobody has changed the file since, it is restored byte for byte, which keeps the user's comments.
+		currentFile, _ := os.ReadFile(path)
+		if bytes.Equal(currentFile, writtenFile) {
 			if errors.Is(readErr, fs.ErrNotExist) {
 				return os.Remove(path)
 			}
-			return os.WriteFile(path, originalFile, 0o600) // with the user's comments
+			return os.WriteFile(path, originalFile, 0o600)
 		}
 
 		// Otherwise only the demo's context is removed, unless the user has changed that, too.
@@ -54,5 +59,6 @@ func addContext(path, server string) (name string, remove func() error, err erro
 			}
 		}
 		return conf.Save(path)
-	}, conf.Save(path)
+	}
+	return name, remove, conf.Save(path)
 }

@@ -48,8 +48,21 @@ var demoSites = []struct{ name, group, displayName string }{
 	{"zz-a", "hq/hunan/zhuzhou", "株洲"},
 }
 
-// These are positions in plan.
-const headquartersIndex, guangdongIndex, shenzhenIndex = 0, 3, 5
+// These are the indexes of some sites in demoSites and in Fabric.Sites.
+const (
+	headquartersIndex = 0
+	guangdongIndex    = 3
+	shenzhenIndex     = 5
+)
+
+const (
+	// schemaVersion is the version of the format of fabric.json.
+	schemaVersion = 1
+	// maxSubnets is the number of subnets 127.0.N.0/24 in which newFabric looks for free addresses.
+	maxSubnets = 250
+	// maxSocketPath is the longest path that is used for a unix socket. Operating systems allow little more.
+	maxSocketPath = 100
+)
 
 // openFabric reads fabric.json in dir, or creates a new fabric if the file does not exist. The addresses of an
 // existing fabric can't change, because they are in the agents' raft logs. So it is an error if one is in use.
@@ -62,8 +75,10 @@ func openFabric(dir string) (*Fabric, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	fabric := &Fabric{}
-	if err := json.Unmarshal(data, fabric); err != nil || fabric.SchemaVersion != 1 || len(fabric.Sites) != len(demoSites) {
+	err = json.Unmarshal(data, fabric)
+	if err != nil || fabric.SchemaVersion != schemaVersion || len(fabric.Sites) != len(demoSites) {
 		return nil, fmt.Errorf("%s was not written by this version of the demo (%v); use another directory with --dir, or delete this one", file, err)
 	}
 
@@ -94,45 +109,57 @@ func createFabric(dir, file string) (*Fabric, error) {
 	return fabric, os.WriteFile(file, append(data, '\n'), 0o600)
 }
 
-// newFabric gives each site its own address in 127.0.0.0/8 with the usual ports. The registries use ports of
-// 127.0.0.1, the only address to which all clients push without TLS by default. If the system has only
-// 127.0.0.1, or all ports are taken, it uses free ports.
+// newFabric chooses the addresses and the paths of all sites. It prefers the usual ports in the first subnet of
+// 127.0.0.0/8 in which they are free. If there is none, for example because the system has only 127.0.0.1, it uses
+// any free ports.
 func newFabric(dir string) (*Fabric, error) {
-	for net3 := 1; net3 <= 250; net3++ {
-		f := &Fabric{SchemaVersion: 1}
-		ok := true
-		for i, p := range demoSites {
-			host := fmt.Sprintf("127.0.%d.%d", net3, i+1)
-			registry := fmt.Sprintf("127.0.0.1:%d", 5000+10*(net3-1)+i+1)
-			s := Site{
-				Name:     p.name,
-				Group:    p.group,
-				Registry: registry,
-				Fabric:   host + ":7400",
-				Raft:     host + ":7401",
-				HTTP:     host + ":7402",
-			}
-			ok = ok && isFree(s.Registry) && isFree(s.Fabric) && isFree(s.Raft) && isFree(s.HTTP)
-			f.Sites = append(f.Sites, s)
-		}
-		if ok {
-			return f, f.setPaths(dir)
+	for subnet := 1; subnet <= maxSubnets; subnet++ {
+		if sites, ok := sitesInSubnet(subnet); ok {
+			fabric := &Fabric{SchemaVersion: schemaVersion, Sites: sites}
+			return fabric, fabric.setPaths(dir)
 		}
 	}
-	f := &Fabric{SchemaVersion: 1}
-	for _, p := range demoSites {
-		s := Site{Name: p.name, Group: p.group}
-		for _, addr := range []*string{&s.Registry, &s.Fabric, &s.Raft, &s.HTTP} {
-			l, err := net.Listen("tcp", "127.0.0.1:0")
+
+	fabric := &Fabric{SchemaVersion: schemaVersion}
+	for _, planned := range demoSites {
+		site := Site{Name: planned.name, Group: planned.group}
+		for _, addr := range []*string{&site.Registry, &site.Fabric, &site.Raft, &site.HTTP} {
+			listener, err := net.Listen("tcp", "127.0.0.1:0")
 			if err != nil {
 				return nil, err
 			}
-			defer l.Close() // only after all are chosen, so that they are different
-			*addr = l.Addr().String()
+			defer listener.Close() // it stays open until all ports are chosen, so that they differ
+			*addr = listener.Addr().String()
 		}
-		f.Sites = append(f.Sites, s)
+		fabric.Sites = append(fabric.Sites, site)
 	}
-	return f, f.setPaths(dir)
+	return fabric, fabric.setPaths(dir)
+}
+
+// sitesInSubnet gives each site its own address in 127.0.SUBNET.0/24, with the usual ports. It returns false if an
+// address is not free. The registries get ports of 127.0.0.1 instead, which is the only address to which all clients
+// push without TLS by default.
+func sitesInSubnet(subnet int) (sites []Site, ok bool) {
+	for i, planned := range demoSites {
+		host := fmt.Sprintf("127.0.%d.%d", subnet, i+1)
+		registryPort := 5000 + 10*(subnet-1) + i + 1 // 5001 to 5009 for the first subnet
+		site := Site{
+			Name:     planned.name,
+			Group:    planned.group,
+			Registry: fmt.Sprintf("127.0.0.1:%d", registryPort),
+			Fabric:   host + ":7400",
+			Raft:     host + ":7401",
+			HTTP:     host + ":7402",
+		}
+
+		for _, addr := range []string{site.Registry, site.Fabric, site.Raft, site.HTTP} {
+			if !isFree(addr) {
+				return nil, false
+			}
+		}
+		sites = append(sites, site)
+	}
+	return sites, true
 }
 
 // setPaths gives each site a data directory below dir, and the path of its socket. If that path would be too
@@ -147,7 +174,7 @@ func (f *Fabric) setPaths(dir string) error {
 		s := &f.Sites[i]
 		s.DataDir = filepath.Join(abs, s.Name)
 		s.Socket = filepath.Join(s.DataDir, "fanoutd.sock")
-		if len(s.Socket) > 100 {
+		if len(s.Socket) > maxSocketPath {
 			s.Socket = filepath.Join(os.TempDir(), fmt.Sprintf("fanout-demo-%d-%s.sock", os.Getpid(), s.Name))
 		}
 	}

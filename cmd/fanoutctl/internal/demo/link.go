@@ -10,10 +10,10 @@ import (
 // link simulates the network link between a site and its parent, so that the demo can break it. Connections
 // are only opened from the site to the parent, so it is enough to control the site's dialer.
 type link struct {
-	parentAddr string // the address
+	parentAddr string // the fabric address of the parent
 
 	mu       sync.Mutex
-	up       context.Context // ends when the link breaks
+	up       context.Context // canceled when the link is cut
 	markDown context.CancelFunc
 }
 

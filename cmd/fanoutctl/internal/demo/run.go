@@ -49,9 +49,10 @@ type Options struct {
 // Options.Dir.
 func Run(ctx context.Context, opts Options) (err error) {
 	dir := opts.Dir
-	keepDir := false // then the log is kept
+	keepDir := false // set after a failure, so that the user can read the log
 	if dir == "" {
-		if dir, err = os.MkdirTemp("", "fanout-demo-"); err != nil {
+		dir, err = os.MkdirTemp("", "fanout-demo-")
+		if err != nil {
 			return err
 		}
 		defer func() {
@@ -81,20 +82,24 @@ func Run(ctx context.Context, opts Options) (err error) {
 	}
 	story.Dir = dir
 	story.link.restore()
-	if name, remove, failure := addContext(opts.Contexts, server); failure == nil { // a home may be missing or read-only
+
+	// If no context can be added, the commands use --server. The home directory may be missing or read-only.
+	name, remove, contextErr := addContext(opts.Contexts, server)
+	if contextErr == nil {
 		story.targetFlag = "--context " + name
 		defer func() { err = errors.Join(err, remove()) }()
 	}
 
 	group, groupCtx := errgroup.WithContext(ctx)
-	for i, s := range fabric.Sites {
+	for i, site := range fabric.Sites {
 		machine := env.Real()
 		if i == shenzhenIndex {
 			machine.Dial = story.link.dial
 		}
 		group.Go(func() error {
-			if err := s.run(groupCtx, fabric, agent.Options{Version: opts.Version, Logger: logger, Env: machine}); err != nil {
-				return fmt.Errorf("site %s: %w", s.Name, err)
+			agentOpts := agent.Options{Version: opts.Version, Logger: logger, Env: machine}
+			if err := site.run(groupCtx, fabric, agentOpts); err != nil {
+				return fmt.Errorf("site %s: %w", site.Name, err)
 			}
 			return nil
 		})
@@ -136,16 +141,14 @@ func (f *Fabric) waitReady(ctx context.Context) error {
 
 	for _, s := range f.Sites {
 		for {
-			req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+s.HTTP+"/readyz", nil)
+			ready, err := isReady(ctx, client, s)
 			if err != nil {
 				return err
 			}
-			if resp, err := client.Do(req); err == nil {
-				resp.Body.Close()
-				if resp.StatusCode == http.StatusOK {
-					break
-				}
+			if ready {
+				break
 			}
+
 			select {
 			case <-ctx.Done():
 				return ctx.Err()
@@ -154,6 +157,22 @@ func (f *Fabric) waitReady(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// isReady reports whether the agent of a site answers that it is ready. An agent that can't be reached is not
+// ready, and causes no error.
+func isReady(ctx context.Context, client *http.Client, site Site) (bool, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+site.HTTP+"/readyz", nil)
+	if err != nil {
+		return false, err
+	}
+
+	resp, err := client.Do(req)
+	if err != nil {
+		return false, nil
+	}
+	resp.Body.Close()
+	return resp.StatusCode == http.StatusOK, nil
 }
 
 // writeConfig writes the site's fanoutd.yaml into its data directory, and returns the parsed configuration.

@@ -18,9 +18,17 @@ import (
 )
 
 const (
+	// columns is the width of the demo's text.
 	columns = 80
-	// maxAttempts is how often a command is tried. On a busy machine, one may meet an election.
+	// maxAttempts is how often a command is tried. On a busy machine, a command may fail because of an election.
 	maxAttempts = 5
+
+	// readingTimePerChar is the time that the user gets to read each character of a paragraph.
+	readingTimePerChar = 35 * time.Millisecond
+	// outputPause is the time that the user gets to read the output of a command.
+	outputPause = 3 * time.Second
+	// pollInterval is the time between two checks of waitUntil.
+	pollInterval = 200 * time.Millisecond
 )
 
 // stage prints the texts of the demo and runs its commands. The first error cancels ctx, and after that the
@@ -28,10 +36,12 @@ const (
 type stage struct {
 	Options
 	*Fabric
-	ctx        context.Context
-	fail       context.CancelCauseFunc // ends ctx
-	targetFlag string                  // the flag that names the demo's agent
-	link       *link                   // of Shenzhen
+
+	ctx  context.Context
+	fail context.CancelCauseFunc // cancels ctx with an error
+
+	targetFlag string // the flag --context or --server, with which commands reach the demo's agent
+	link       *link  // the link between Shenzhen and its parent
 }
 
 // check ends the story if err is not nil.
@@ -64,13 +74,13 @@ func wrapText(text, separator string) string {
 func (s *stage) say(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	s.print("\n" + wrapText(text, "\n") + "\n")
-	s.pause(time.Duration(len(text)) * 35 * time.Millisecond)
+	s.pause(time.Duration(len(text)) * readingTimePerChar)
 }
 
 // pause gives the user time to read. It waits only if the story is displayed on a terminal.
 func (s *stage) pause(d time.Duration) {
 	if s.Story && s.Screen.Terminal {
-		_ = wait.For(s.ctx, d) // the end of ctx is reported at the end of the story
+		_ = wait.For(s.ctx, d) // runStory reports it if ctx has ended
 	}
 }
 
@@ -92,7 +102,7 @@ func (s *stage) showCommand(command string) time.Duration {
 	out, caps := s.printPrompt(command)
 	began := time.Now()
 	s.runWithRetries(out, caps, strings.Fields(command))
-	defer s.pause(3 * time.Second)
+	defer s.pause(outputPause)
 	return time.Since(began)
 }
 
@@ -105,7 +115,7 @@ func (s *stage) showFailingCommand(command string) {
 		s.fail(fmt.Errorf("fanoutctl %s has succeeded, but should have failed", command))
 	}
 	fmt.Fprintf(s, "Error: %v\n", err)
-	s.pause(3 * time.Second)
+	s.pause(outputPause)
 }
 
 // printPrompt prints a command as if the user had typed it. It returns the writer for the command's output,
@@ -128,9 +138,12 @@ func (s *stage) runQuietly(args ...string) { s.runWithRetries(io.Discard, screen
 func runJSON[T any](s *stage, args ...string) (doc T) {
 	var out bytes.Buffer
 	s.runWithRetries(&out, screen.Caps{}, append(args, "-o", "json"))
-	for docs := json.NewDecoder(&out); s.ctx.Err() == nil && docs.More(); { // each attempt may have printed one
+
+	// Each attempt may have printed a document. The last document counts.
+	decoder := json.NewDecoder(&out)
+	for s.ctx.Err() == nil && decoder.More() {
 		doc = *new(T)
-		s.check(docs.Decode(&doc))
+		s.check(decoder.Decode(&doc))
 	}
 	return doc
 }
@@ -150,9 +163,12 @@ func (s *stage) runWithRetries(out io.Writer, caps screen.Caps, args []string) {
 	}
 }
 
-// waitUntil waits for a condition.
+// waitUntil waits until done returns true, or the story has ended.
 func (s *stage) waitUntil(done func() bool) {
-	for !done() && wait.For(s.ctx, 200*time.Millisecond) == nil {
+	for !done() {
+		if wait.For(s.ctx, pollInterval) != nil {
+			return
+		}
 	}
 }
 
