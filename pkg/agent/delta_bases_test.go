@@ -277,7 +277,7 @@ func testDeltaCountsBytes(t *testing.T) {
 	publish("app/web:3", append([]byte("newer"), old...))
 	publish("app/web:4", registrytest.Bytes(2, mib))
 	time.Sleep(5 * time.Second)
-	if n := gd.agent.links.Own(false).GetBacklog()[0].GetBytes(); n <= mib || n > mib+mib/4 {
+	if n := gd.agent.links.OwnLink(false).GetBacklog()[0].GetBytes(); n <= mib || n > mib+mib/4 {
 		t.Errorf("the backlog of an update and of a new layer is %d bytes", n)
 	}
 }

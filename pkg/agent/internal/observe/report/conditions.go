@@ -69,8 +69,8 @@ func (r *Health) conditions(h *treev1.SiteHealth, pending *Tally) (c conditions)
 		c.add(causes.New(cause.NoClients, sentence.New("no-clients", "the load balancer sends it no clients: %s", why),
 			sentence.New("fix-no-clients", "remove that reason; the master then gets clients again by itself")))
 	}
-	if doubt := r.Env.ClockDoubt(); doubt != nil {
-		c.add(causes.Clock(r.Config.Site, doubt))
+	if clockError := r.Env.ClockDoubt(); clockError != nil {
+		c.add(causes.Clock(r.Config.Site, clockError))
 	}
 	if failures := r.Notify.Failures(); failures != nil {
 		c.add(causes.New(cause.NotifyFails, failures, notify.FailureFix))
@@ -85,8 +85,8 @@ func (r *Health) conditions(h *treev1.SiteHealth, pending *Tally) (c conditions)
 	return c
 }
 
-// findsAll reports whether the site can tell all its conditions now.
-func (r *Health) findsAll(h *treev1.SiteHealth) bool {
+// canFindAllConditions reports whether the site can tell all its conditions now.
+func (r *Health) canFindAllConditions(h *treev1.SiteHealth) bool {
 	return !h.GetStarting() && !r.Node.Unofficial() && r.Checks.State().Err == nil
 }
 
@@ -110,7 +110,7 @@ func (r *Health) addStorage(c *conditions) {
 		t := r.Explainer.ExplainWithError(err)
 		retry := sentence.New("asked-each-second", "asked again every second")
 		if e, ok := errors.AsType[*registry.Error](err); ok && !e.NextLogin.IsZero() {
-			retry = sentence.New("next-login", "next try at %s", clock(e.NextLogin))
+			retry = sentence.New("next-login", "next try at %s", formatClock(e.NextLogin))
 		}
 		c.addDetailed(t, sentence.Join(causes.Summary(t), retry))
 	}
@@ -151,16 +151,16 @@ func (r *Health) addSettings(c *conditions) {
 // fails, most of them only repeat that in other words.
 func (r *Health) addFailures(c *conditions, h *treev1.SiteHealth, pending *Tally) {
 	checked := r.Checks.State()
-	isOwn := func(t *treev1.Trouble) bool { return checked.Err == nil || causes.LastsForImage(t) }
+	isIndependent := func(t *treev1.Trouble) bool { return checked.Err == nil || causes.LastsForImage(t) }
 	for _, p := range h.GetPurges().GetOpen() {
-		if t := p.GetTrouble(); p.GetState() != states.PurgeKept && isOwn(t) { // a site must keep what a published tag needs
+		if t := p.GetTrouble(); p.GetState() != states.PurgeKept && isIndependent(t) { // a site must keep what a published tag needs
 			c.addDetailed(t, sentence.New("purged-image-stays", "a purged image is still here: %s", causes.Summary(t)))
 		}
 	}
 	for _, refs := range pending.failed.sorted() {
 		ref, p, _ := refs.Min()
 		switch {
-		case !isOwn(p.GetTrouble()):
+		case !isIndependent(p.GetTrouble()):
 		case states.Of(p) == states.Unpublished:
 			c.addRef(p, describeUnpublished(ref, p, refs.Len()))
 		case r.Config.Headquarters() && cause.IsContentLost(causes.Exact(p.GetTrouble())):
@@ -171,7 +171,7 @@ func (r *Health) addFailures(c *conditions, h *treev1.SiteHealth, pending *Tally
 	}
 	if err := checked.SweepErr; err != nil && checked.Err == nil {
 		c.addDetailed(r.Explainer.ExplainWithError(err),
-			sentence.New("sweep-fails", "sweep: %s; next attempt at %s", r.Explainer.Describe(err), clock(checked.NextSweep)))
+			sentence.New("sweep-fails", "sweep: %s; next attempt at %s", r.Explainer.Describe(err), formatClock(checked.NextSweep)))
 	}
 }
 
@@ -209,12 +209,12 @@ func (c conditions) fill(h *treev1.SiteHealth, complete bool) {
 	}
 }
 
-// starts has the time at which each cause in the last report began. A site can stay degraded while its causes change.
-type starts map[string]*timestamppb.Timestamp
+// conditionStarts has the time at which each cause in the last report began. A site can stay degraded while its causes change.
+type conditionStarts map[string]*timestamppb.Timestamp
 
-// date sets the start of each condition of a report, and returns the starts for the next one.
-func (earlier starts) date(h *treev1.SiteHealth, now time.Time) starts {
-	current := starts{}
+// setSince sets the start of each condition of a report, and returns the starts for the next one.
+func (earlier conditionStarts) setSince(h *treev1.SiteHealth, now time.Time) conditionStarts {
+	current := conditionStarts{}
 	for _, t := range append([]*treev1.Trouble{h.GetTrouble()}, h.GetOtherTroubles()...) {
 		if t != nil {
 			t.Since = cmp.Or(earlier[causes.Exact(t)], timestamppb.New(now))

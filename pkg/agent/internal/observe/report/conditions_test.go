@@ -49,10 +49,10 @@ func TestConditions_Pairs(t *testing.T) {
 			if lasting == brief {
 				continue
 			}
-			var began starts
+			var began conditionStarts
 			for step, list := range [][]string{{lasting}, {brief, lasting}, {lasting, brief}, {lasting}} {
 				h := reportOf(list...)
-				began = began.date(h, time.Unix(int64(100+step), 0))
+				began = began.setSince(h, time.Unix(int64(100+step), 0))
 				want := map[string]int64{lasting: 100}
 				if len(list) == 2 {
 					want[brief] = 101

@@ -17,8 +17,8 @@ import (
 // repeats what it has reported until it can afford to update them. So a few refs are current, and hundreds cost little.
 
 const (
-	// siteBytes is about the size of a report without refs.
-	siteBytes = 600
+	// baseReportBytes is about the size of a report without refs.
+	baseReportBytes = 600
 	// watchedFailures is how many failures of a rollout's ref are news. Headquarters fails a group after five, and
 	// may begin to count a little later than the site.
 	watchedFailures = 8
@@ -28,36 +28,36 @@ const (
 type allowance struct {
 	rate    int64         // bytes a second, before compression
 	burst   int64         // bytes that may be spent in advance
-	longest time.Duration // no update waits longer, whatever it costs
+	maxWait time.Duration // no update waits longer, whatever it costs
 }
 
 var (
-	forProgress = allowance{rate: 500, burst: 8 << 10, longest: 10 * time.Second}
-	forRetries  = allowance{rate: 20, burst: 64 << 10, longest: 10 * time.Minute}
+	progressAllowance = allowance{rate: 500, burst: 8 << 10, maxWait: 10 * time.Second}
+	retryAllowance    = allowance{rate: 20, burst: 64 << 10, maxWait: 10 * time.Minute}
 )
 
 // spend calls update if an update may be sent now, and reports whether it did. update returns its size in bytes, by
 // which the time moves from which the next one may be sent.
-func (a allowance) spend(from *time.Time, update func() int) bool {
+func (a allowance) spend(notBefore *time.Time, update func() int) bool {
 	now := time.Now()
-	if now.Before(*from) {
+	if now.Before(*notBefore) {
 		return false
 	}
-	takes := func(bytes int64) time.Duration { return time.Duration(bytes) * time.Second / time.Duration(a.rate) }
-	wait := max(from.Sub(now), -takes(a.burst)) + takes(int64(siteBytes+update()))
-	*from = now.Add(min(wait, a.longest))
+	costOf := func(bytes int64) time.Duration { return time.Duration(bytes) * time.Second / time.Duration(a.rate) }
+	wait := max(notBefore.Sub(now), -costOf(a.burst)) + costOf(int64(baseReportBytes+update()))
+	*notBefore = now.Add(min(wait, a.maxWait))
 	return true
 }
 
-// details holds back the details of one site's reports.
-type details struct {
-	// watched reports whether a rollout counts the failures of a ref.
-	watched func(*treev1.PendingRef) bool
+// detailThrottle holds back the details of one site's reports.
+type detailThrottle struct {
+	// isWatched reports whether a rollout counts the failures of a ref.
+	isWatched func(*treev1.PendingRef) bool
 
-	reported          map[catalog.Ref]reportedRef // the refs that have details
-	moved, retried    changes                     // held back
-	rate              int64                       // as reported
-	progress, retries time.Time                   // from when each may be updated
+	reported                  map[catalog.Ref]reportedRef // the refs that have details
+	heldProgress, heldRetries changes                     // held back
+	rate                      int64                       // as reported
+	nextProgress, nextRetries time.Time                   // from when each may be updated
 }
 
 // changes has the new reports of some refs. nil is a synced ref.
@@ -69,35 +69,35 @@ type reportedRef struct {
 	watchedUntil uint32 // up to this number of attempts, each failure is news
 }
 
-// hold takes those changes out whose details must wait, and adds those that have waited. It returns the site's rate to
+// holdBack takes those changes out whose details must wait, and adds those that have waited. It returns the site's rate to
 // report.
-func (d *details) hold(pending changes, rate int64) int64 {
+func (d *detailThrottle) holdBack(pending changes, rate int64) int64 {
 	if d.reported == nil {
 		d.reported = map[catalog.Ref]reportedRef{}
-		d.moved = changes{}
-		d.retried = changes{}
+		d.heldProgress = changes{}
+		d.heldRetries = changes{}
 	}
 	for ref, p := range pending {
-		delete(d.moved, ref)
-		delete(d.retried, ref)
+		delete(d.heldProgress, ref)
+		delete(d.heldRetries, ref)
 		switch reported := d.reported[ref]; {
 		case !hasDetails(p):
 			delete(d.reported, ref)
 		case p == reported.PendingRef:
 		case reported.PendingRef == nil || p.GetRevision() != reported.GetRevision() || p.GetAttempts() < reported.GetAttempts():
 			reported = (reportedRef{PendingRef: p})
-			if d.watched(p) {
+			if d.isWatched(p) {
 				reported.watchedUntil = p.GetAttempts() + watchedFailures
 			}
 			d.reported[ref] = reported
-		case isNews(p, reported):
+		case isSignificantChange(p, reported):
 			d.reported[ref] = reportedRef{p, reported.watchedUntil}
 		default:
 			delete(pending, ref)
 			if p.GetAttempts() > 0 && p.GetBytesLeft() >= reported.GetBytesLeft() {
-				d.retried[ref] = p
+				d.heldRetries[ref] = p
 			} else if !proto.Equal(p, reported.PendingRef) {
-				d.moved[ref] = p
+				d.heldProgress[ref] = p
 			}
 		}
 	}
@@ -112,11 +112,11 @@ func (d *details) hold(pending changes, rate int64) int64 {
 			return bytes
 		}
 	}
-	if (len(d.moved) > 0 || rate != d.rate) && forProgress.spend(&d.progress, release(d.moved)) || rate == 0 {
+	if (len(d.heldProgress) > 0 || rate != d.rate) && progressAllowance.spend(&d.nextProgress, release(d.heldProgress)) || rate == 0 {
 		d.rate = rate
 	}
-	if len(d.retried) > 0 {
-		forRetries.spend(&d.retries, release(d.retried))
+	if len(d.heldRetries) > 0 {
+		retryAllowance.spend(&d.nextRetries, release(d.heldRetries))
 	}
 	return d.rate
 }
@@ -125,15 +125,15 @@ func hasDetails(p *treev1.PendingRef) bool {
 	return p.GetAttempts() > 0 || p.GetState() == refs.Delivering || p.GetBlob() != nil
 }
 
-// isNews reports whether a ref differs from its last report in more than details.
-func isNews(p *treev1.PendingRef, reported reportedRef) bool {
-	now := p.GetTrouble()
-	was := reported.GetTrouble()
+// isSignificantChange reports whether a ref differs from its last report in more than details.
+func isSignificantChange(p *treev1.PendingRef, reported reportedRef) bool {
+	current := p.GetTrouble()
+	previous := reported.GetTrouble()
 	switch {
 	case p.GetDigest() != reported.GetDigest(), p.GetAhead() != reported.GetAhead(), p.GetPushed() != reported.GetPushed(),
-		causes.Exact(now) != causes.Exact(was), now.GetMend() != was.GetMend():
+		causes.Exact(current) != causes.Exact(previous), current.GetMend() != previous.GetMend():
 		return true
-	case reported.GetAttempts() == 0 || !isTried(p) || !isTried(reported.PendingRef):
+	case reported.GetAttempts() == 0 || !isRetryState(p) || !isRetryState(reported.PendingRef):
 		return p.GetState() != reported.GetState() || p.GetReason() != reported.GetReason()
 	case p.GetState() == refs.Failed && reported.GetState() == refs.Delivering: // the last update was made during an attempt
 		return true
@@ -141,7 +141,7 @@ func isNews(p *treev1.PendingRef, reported reportedRef) bool {
 	return p.GetState() == refs.Failed && p.GetAttempts() > reported.GetAttempts() && reported.GetAttempts() < reported.watchedUntil
 }
 
-// isTried reports whether a ref is in one of the states between which each retry moves it.
-func isTried(p *treev1.PendingRef) bool {
+// isRetryState reports whether a ref is in one of the states between which each retry moves it.
+func isRetryState(p *treev1.PendingRef) bool {
 	return p.GetState() == refs.Failed || p.GetState() == refs.Delivering
 }

@@ -14,11 +14,11 @@ import (
 
 // everySecond reports refs once a second for a time. It returns how often the report of the first ref changed, and
 // its last report.
-func everySecond(d *details, n int, length time.Duration,
+func everySecond(d *detailThrottle, n int, length time.Duration,
 	at func(second int) *treev1.PendingRef) (changes int, last *treev1.PendingRef) {
 	for second := range int(length.Seconds()) {
 		pending, p := all(n, at(second)), last
-		if d.hold(pending, 0); pending[catalog.Ref{Tag: "0"}] != nil {
+		if d.holdBack(pending, 0); pending[catalog.Ref{Tag: "0"}] != nil {
 			last = pending[catalog.Ref{Tag: "0"}]
 		}
 		if p != last {
@@ -68,11 +68,11 @@ func TestDetails(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				d := &details{watched: func(*treev1.PendingRef) bool { return c.watched }}
+				d := &detailThrottle{isWatched: func(*treev1.PendingRef) bool { return c.watched }}
 				if n, last := everySecond(d, c.refs, c.length, c.at); n < c.least || n > c.most {
 					t.Errorf("%d changes, want %d to %d; the last is %v", n, c.least, c.most, last)
 				}
-				if d.hold(all(c.refs, nil), 0); len(d.reported)+len(d.moved)+len(d.retried) > 0 {
+				if d.holdBack(all(c.refs, nil), 0); len(d.reported)+len(d.heldProgress)+len(d.heldRetries) > 0 {
 					t.Errorf("it remembers %d refs that are not pending", len(d.reported))
 				}
 			})
@@ -99,7 +99,7 @@ func TestSteadyDisk(t *testing.T) {
 // An update may be made during an attempt. The end of that attempt does not wait for the next update.
 func TestDetails_AttemptEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := &details{watched: func(*treev1.PendingRef) bool { return false }}
+		d := &detailThrottle{isWatched: func(*treev1.PendingRef) bool { return false }}
 		everySecond(d, 300, time.Minute, retrying)
 		if _, last := everySecond(d, 300, 11*time.Minute, func(int) *treev1.PendingRef { return retrying(101) }); last.GetState() != "delivering" {
 			t.Fatalf("during a long attempt: %v", last)

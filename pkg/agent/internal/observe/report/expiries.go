@@ -39,7 +39,7 @@ type Expiring struct {
 	authority *treev1.Expiry // only Health.Run uses it
 }
 
-func expiry(kind notice.Kind, end time.Time, lifetime time.Duration) *treev1.Expiry {
+func newExpiry(kind notice.Kind, end time.Time, lifetime time.Duration) *treev1.Expiry {
 	return &treev1.Expiry{Kind: string(kind), NotAfter: timestamppb.New(end), LifetimeSeconds: int64(lifetime.Seconds())}
 }
 
@@ -50,7 +50,7 @@ func (r *Health) expiries() (out []*treev1.Expiry) {
 		if r.Config.TLS.Renew && r.Issuer.Problem() != "" {
 			lifetime = 0 // a short lifetime must not delay the warning about a renewal that has already failed
 		}
-		out = append(out, expiry(notice.Fabric, r.Identity.NotAfter(), lifetime), r.authorityExpiry())
+		out = append(out, newExpiry(notice.Fabric, r.Identity.NotAfter(), lifetime), r.authorityExpiry())
 	}
 	for _, kind := range []notice.Kind{notice.HTTP, notice.Registry} {
 		load := r.Expiring.Certificates[string(kind)]
@@ -58,11 +58,11 @@ func (r *Health) expiries() (out []*treev1.Expiry) {
 			continue
 		}
 		if c := load(); c != nil && c.Leaf != nil {
-			out = append(out, expiry(kind, c.Leaf.NotAfter, c.Leaf.NotAfter.Sub(c.Leaf.NotBefore)))
+			out = append(out, newExpiry(kind, c.Leaf.NotAfter, c.Leaf.NotAfter.Sub(c.Leaf.NotBefore)))
 		}
 	}
 	if keys := r.Node.TrustStatus(); keys.Version > 0 {
-		out = append(out, expiry(notice.SigningKey, keys.Ends, 0))
+		out = append(out, newExpiry(notice.SigningKey, keys.Ends, 0))
 	}
 	if account := r.Expiring.account.Load(); account != nil {
 		out = append(out, account)
@@ -76,7 +76,7 @@ func (r *Health) authorityExpiry() *treev1.Expiry {
 	if known := r.Expiring.authority; known != nil && known.GetNotAfter().AsTime().Equal(end) {
 		return known
 	}
-	r.Expiring.authority = expiry(notice.Authority, end, authorityLifetime(r.Config.TLS.CA, end))
+	r.Expiring.authority = newExpiry(notice.Authority, end, authorityLifetime(r.Config.TLS.CA, end))
 	return r.Expiring.authority
 }
 
@@ -134,5 +134,5 @@ func (r *Health) accountExpiry(ctx context.Context, client *harbor.Client) (*tre
 	if robot.Expiry().IsZero() {
 		return nil, nil
 	}
-	return expiry(notice.Account, robot.Expiry(), notice.AccountLifetime(robot.Duration, time.Until(robot.Expiry()))), nil
+	return newExpiry(notice.Account, robot.Expiry(), notice.AccountLifetime(robot.Duration, time.Until(robot.Expiry()))), nil
 }

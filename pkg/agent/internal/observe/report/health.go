@@ -44,10 +44,10 @@ import (
 )
 
 const (
-	// reportEvery is the shortest time between two health reports.
-	reportEvery = 200 * time.Millisecond
-	// repeatAfter is the time after which a report is sent although it has not changed.
-	repeatAfter = 5 * time.Second
+	// minReportInterval is the shortest time between two health reports.
+	minReportInterval = 200 * time.Millisecond
+	// repeatInterval is the time after which a report is sent although it has not changed.
+	repeatInterval = 5 * time.Second
 	// diskInterval is the time between two measurements of the free space.
 	diskInterval = 10 * time.Second
 )
@@ -88,14 +88,14 @@ type Health struct {
 	backupFailure atomic.Pointer[string] // read with the disks
 
 	// Only Run uses the rest.
-	measured               time.Time
+	measuredAt             time.Time
 	dataDisk, registryDisk *treev1.Disk
 	safekeeping            *treev1.Safekeeping
 	issuedLeaf             *x509.Certificate // the certificate for which issuers was computed
 	issuers                []uint32
-	starts                 starts
+	starts                 conditionStarts
 	last                   sentReport
-	held                   details
+	detailThrottle         detailThrottle
 	ledger                 *tree.Ledger  // the pending refs as they are reported
 	tally                  Tally         // of the ledger
 	fetching               []catalog.Ref // those that may be reported with a blob
@@ -117,21 +117,21 @@ func (r *Health) Run(ctx context.Context) {
 	defer tick.Stop()
 	state := ""
 	since := timestamppb.New(r.Env.Now())
-	r.held, r.ledger = details{watched: r.inRollout}, tree.NewLedger(r.Config.Group)
+	r.detailThrottle, r.ledger = detailThrottle{isWatched: r.inRollout}, tree.NewLedger(r.Config.Group)
 	for {
 		began := time.Now()
 		// These come before the refs that they are about.
-		starting := r.starting()
+		starting := r.isStarting()
 		comparing := r.Sweeper.Comparing()
 		covered := r.Refs.Coverage()
 		probe := r.Refs.LinkProbe()
-		pending, revision := r.changes()
+		pending, revision := r.takeChanges()
 		if p := pending[probe]; p.GetState() == refs.Delivering && p.GetBlob().GetHave() == 0 {
 			delete(pending, probe) // it will probably wait again at once, and both reports would cross the stopped link
 		}
 		rate := r.rate()
 		if !r.Config.Headquarters() { // its reports cross no link
-			rate = r.held.hold(pending, rate)
+			rate = r.detailThrottle.holdBack(pending, rate)
 		}
 		snap := r.Node.Catalog()
 		changed := false
@@ -156,13 +156,13 @@ func (r *Health) Run(ctx context.Context) {
 			since = timestamppb.New(r.Env.Now())
 		}
 		health.StateSince = since
-		r.starts = r.starts.date(health, r.Env.Now())
+		r.starts = r.starts.setSince(health, r.Env.Now())
 		r.addResources(health)
-		if l := r.last; changed || snap != l.catalog || time.Since(l.at) >= repeatAfter || !proto.Equal(health, l.health) {
+		if l := r.last; changed || snap != l.catalog || time.Since(l.at) >= repeatInterval || !proto.Equal(health, l.health) {
 			r.last = sentReport{health, snap, time.Now()}
 			r.Node.ReportLedger(health, r.ledger)
 		}
-		next := time.Now().Add(max(reportEvery, 4*time.Since(began))) // very many changes take time
+		next := time.Now().Add(max(minReportInterval, 4*time.Since(began))) // very many changes take time
 		select {
 		case <-ctx.Done():
 			return
@@ -189,16 +189,16 @@ func (r *Health) rate() int64 {
 	return r.Fetcher.Rate()
 }
 
-// changes returns the refs that may have changed, and the revision that was reached. It adds to each delivery the blob
+// takeChanges returns the refs that may have changed, and the revision that was reached. It adds to each delivery the blob
 // that it waits for. Those refs are cloned, since others read them.
-func (r *Health) changes() (changes, uint64) {
+func (r *Health) takeChanges() (changes, uint64) {
 	transfers := source.Transfers(r.Fetcher.Active())
-	before := r.fetching
+	fetchingBefore := r.fetching
 	r.fetching = nil
 	for _, f := range transfers {
 		r.fetching = append(r.fetching, catalog.Ref{Repository: f.Request.Repository, Tag: f.Request.Tag})
 	}
-	pending, revision := r.Refs.TakeChanges(append(before, r.fetching...)...)
+	pending, revision := r.Refs.TakeChanges(append(fetchingBefore, r.fetching...)...)
 	for i, ref := range r.fetching {
 		p := pending[ref]
 		if p == nil || p.GetBlob() != nil || !states.Of(p).Is(states.Delivering, states.Waiting) {
@@ -211,9 +211,9 @@ func (r *Health) changes() (changes, uint64) {
 	return pending, revision
 }
 
-// starting reports whether this site has not yet processed what it knew before it was started. It never becomes true
+// isStarting reports whether this site has not yet processed what it knew before it was started. It never becomes true
 // again.
-func (r *Health) starting() bool {
+func (r *Health) isStarting() bool {
 	if r.started.Load() {
 		return false
 	}
@@ -230,13 +230,13 @@ func (r *Health) starting() bool {
 
 // Describe returns the state of this site, given its pending refs.
 func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev1.SiteHealth {
-	state := r.Checks.State()
-	h := &treev1.SiteHealth{
+	checked := r.Checks.State()
+	health := &treev1.SiteHealth{
 		Site:               r.Config.Site,
 		Group:              r.Config.Group,
 		Registry:           r.Explainer.Address,
 		RegistryType:       r.Config.Registry.Type,
-		RegistryOk:         !r.Config.Witness() && state.Err == nil,
+		RegistryOk:         !r.Config.Witness() && checked.Err == nil,
 		Revision:           revision,
 		Rate:               r.rate(),
 		FabricAddress:      r.Config.Fabric.Advertise,
@@ -252,31 +252,31 @@ func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev
 		Compared:           wording.Timestamp(r.Publisher.PolledAt()),
 		Shadow:             r.Desired.Shadow(),
 	}
-	if state.Err != nil {
-		h.RegistryFailingSince = wording.Timestamp(state.Since)
+	if checked.Err != nil {
+		health.RegistryFailingSince = wording.Timestamp(checked.Since)
 	}
-	h.Purges, h.Sending = r.Purger.Report(), r.Throttle.Sending()
-	h.Projects = r.Projects()
-	h.PullNeedsLogin = r.Config.Registry.Auth.Enabled() && !r.Config.Registry.Auth.AnonymousPull
-	h.Pull = r.Pull()
-	h.Leftovers = r.Leftovers()
-	h.HasClusters = len(r.Node.Catalog().Clusters()) > 0
-	h.CatchingUp = r.CatchingUp()
-	h.ReadOnlySince = wording.Timestamp(state.ReadOnlySince)
-	r.Publisher.ReportWebhooks(h)
-	AddNames(h, r.Config)
+	health.Purges, health.Sending = r.Purger.Report(), r.Throttle.Sending()
+	health.Projects = r.Projects()
+	health.PullNeedsLogin = r.Config.Registry.Auth.Enabled() && !r.Config.Registry.Auth.AnonymousPull
+	health.Pull = r.Pull()
+	health.Leftovers = r.Leftovers()
+	health.HasClusters = len(r.Node.Catalog().Clusters()) > 0
+	health.CatchingUp = r.CatchingUp()
+	health.ReadOnlySince = wording.Timestamp(checked.ReadOnlySince)
+	r.Publisher.ReportWebhooks(health)
+	AddNames(health, r.Config)
 	for _, f := range r.Faults.All() {
-		h.Faults = append(h.Faults, f.Text)
+		health.Faults = append(health.Faults, f.Text)
 	}
-	h.BytesLeft = pending.bytesLeft
-	h.Unpublished = uint64(pending.unpublished)
-	h.AcceptedMissing = uint64(pending.acceptedMissing)
-	h.AcceptedChanged = uint64(pending.acceptedChanged)
-	r.conditions(h, pending).fill(h, r.findsAll(h))
-	if h.GetState() == "" {
-		r.setProgress(h, pending)
+	health.BytesLeft = pending.bytesLeft
+	health.Unpublished = uint64(pending.unpublished)
+	health.AcceptedMissing = uint64(pending.acceptedMissing)
+	health.AcceptedChanged = uint64(pending.acceptedChanged)
+	r.conditions(health, pending).fill(health, r.canFindAllConditions(health))
+	if health.GetState() == "" {
+		r.setProgress(health, pending)
 	}
-	return h
+	return health
 }
 
 // Conditions returns those that the site has now, without those of its refs.

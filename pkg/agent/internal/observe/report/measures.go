@@ -49,7 +49,7 @@ type Measures struct {
 
 // Register registers these metrics, the counts of the other parts, and the metrics of the process.
 func (m *Measures) Register(to prometheus.Registerer, counts *telemetry.Counts) error {
-	if err := m.rememberSuccess(counts.LastSuccess); err != nil {
+	if err := m.restoreLastSuccess(counts.LastSuccess); err != nil {
 		return err
 	}
 	all := append(counts.Collectors(), collectors.NewGoCollector(),
@@ -62,8 +62,8 @@ func (m *Measures) Register(to prometheus.Registerer, counts *telemetry.Counts) 
 	return nil
 }
 
-// rememberSuccess sets the time of the last delivery, from before this start.
-func (m *Measures) rememberSuccess(lastSuccess prometheus.Gauge) error {
+// restoreLastSuccess sets the time of the last delivery, from before this start.
+func (m *Measures) restoreLastSuccess(lastSuccess prometheus.Gauge) error {
 	last, err := m.Refs.LastReceipt()
 	if !last.IsZero() {
 		lastSuccess.Set(float64(last.UnixNano()) / float64(time.Second))
@@ -155,10 +155,10 @@ func (m *Measures) Describe(ch chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector.
 func (m *Measures) Collect(ch chan<- prometheus.Metric) {
-	m.own(ch)
+	m.collectOwn(ch)
 	if m.Node.IsRoot() {
-		m.below(ch)
-		sendProblems(ch, m.Overview.Problems())
+		m.collectSites(ch)
+		collectProblems(ch, m.Overview.Problems())
 	}
 }
 
@@ -166,34 +166,34 @@ func gauge(ch chan<- prometheus.Metric, d *prometheus.Desc, v float64, labels ..
 	ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 }
 
-func flag(yes bool) float64 {
+func boolToFloat(yes bool) float64 {
 	if yes {
 		return 1
 	}
 	return 0
 }
 
-// disk sends the metrics of the disk that has a directory.
-func (m *Measures) disk(ch chan<- prometheus.Metric, name, dir string) {
+// collectDisk sends the metrics of the disk that has a directory.
+func (m *Measures) collectDisk(ch chan<- prometheus.Metric, name, dir string) {
 	if free, total, ok := m.Env.DiskSpace(dir); ok {
 		gauge(ch, descDiskFree, float64(free), name)
 		gauge(ch, descDiskSize, float64(total), name)
 	}
 }
 
-// own sends the metrics of this agent.
-func (m *Measures) own(ch chan<- prometheus.Metric) {
+// collectOwn sends the metrics of this agent.
+func (m *Measures) collectOwn(ch chan<- prometheus.Metric) {
 	used, limit := m.Spool.Usage()
 	gauge(ch, descSpoolUsed, float64(used))
 	gauge(ch, descSpoolLimit, float64(limit))
 	ch <- prometheus.MustNewConstMetric(descSpoolEvicted, prometheus.CounterValue,
 		float64(m.Spool.Counters().EvictedBytes))
-	m.disk(ch, "data", m.Config.DataDir)
+	m.collectDisk(ch, "data", m.Config.DataDir)
 	if m.Config.Registry.Type == "embedded" {
-		m.disk(ch, "registry", m.Config.Registry.Data)
+		m.collectDisk(ch, "registry", m.Config.Registry.Data)
 	}
 	if !m.Config.Witness() {
-		gauge(ch, descRegistryUp, flag(m.Checks.State().Err == nil))
+		gauge(ch, descRegistryUp, boolToFloat(m.Checks.State().Err == nil))
 	}
 	if m.Identity != nil {
 		gauge(ch, descCertificate, float64(m.Identity.NotAfter().Unix()), "fabric")
@@ -233,7 +233,7 @@ func (m *Measures) own(ch chan<- prometheus.Metric) {
 	ch <- prometheus.MustNewConstMetric(descSpans, prometheus.CounterValue, float64(ended))
 	ch <- prometheus.MustNewConstMetric(descSpansSent, prometheus.CounterValue, float64(sent))
 	gauge(ch, descTerm, float64(m.Node.Term()))
-	gauge(ch, descHasLeader, flag(m.Node.Roster().Root != ""))
+	gauge(ch, descHasLeader, boolToFloat(m.Node.Roster().Root != ""))
 	if m.Config.Headquarters() && m.Node.Replayed() { // else a restart would end alerts
 		snap := m.Node.Catalog()
 		gauge(ch, descConflicts, float64(len(slices.Collect(snap.AllConflicts()))))
@@ -242,38 +242,38 @@ func (m *Measures) own(ch chan<- prometheus.Metric) {
 	}
 }
 
-// below sends what a root knows of the sites of its group and below.
-func (m *Measures) below(ch chan<- prometheus.Metric) {
+// collectSites sends what a root knows of the sites of its group and below.
+func (m *Measures) collectSites(ch chan<- prometheus.Metric) {
 	head := m.Node.Roster().Head
 	view := m.Node.Health()
-	for _, h := range view.Sites {
-		group := h.GetGroup()
-		site := h.GetSite()
-		gauge(ch, descSiteState, 1, group, site, string(states.OfSite(h)))
-		if version := h.GetVersion(); version != "" {
+	for _, report := range view.Sites {
+		group := report.GetGroup()
+		site := report.GetSite()
+		gauge(ch, descSiteState, 1, group, site, string(states.OfSite(report)))
+		if version := report.GetVersion(); version != "" {
 			gauge(ch, descSiteBuild, 1, group, site, version)
 		}
-		if t := h.GetLastContact(); t.IsValid() {
+		if t := report.GetLastContact(); t.IsValid() {
 			gauge(ch, descSiteContact, float64(t.AsTime().UnixMilli())/1000, group, site)
 		}
-		if h.GetRegistryType() == "none" || !status.HasReported(h) {
+		if report.GetRegistryType() == "none" || !status.HasReported(report) {
 			continue
 		}
 		lag := uint64(0)
-		if head > h.GetRevision() {
-			lag = head - h.GetRevision()
+		if head > report.GetRevision() {
+			lag = head - report.GetRevision()
 		}
 		gauge(ch, descSiteLag, float64(lag), group, site)
-		gauge(ch, descSiteLagTime, m.Overview.Overdue(h).Seconds(), group, site)
-		gauge(ch, descSiteLeft, float64(h.GetBytesLeft()), group, site)
-		gauge(ch, descSitePending, float64(overview.OpenRefs(h)+h.GetPendingAccepted()), group, site)
-		gauge(ch, descSiteAccepted, float64(h.GetAcceptedMissing()), group, site, "missing")
-		gauge(ch, descSiteAccepted, float64(h.GetAcceptedChanged()), group, site, "changed")
+		gauge(ch, descSiteLagTime, m.Overview.Overdue(report).Seconds(), group, site)
+		gauge(ch, descSiteLeft, float64(report.GetBytesLeft()), group, site)
+		gauge(ch, descSitePending, float64(overview.OpenRefs(report)+report.GetPendingAccepted()), group, site)
+		gauge(ch, descSiteAccepted, float64(report.GetAcceptedMissing()), group, site, "missing")
+		gauge(ch, descSiteAccepted, float64(report.GetAcceptedChanged()), group, site, "changed")
 	}
 }
 
-// sendProblems sends the list of problems. Those of refs and rollouts are only counted, since their number has no bound.
-func sendProblems(ch chan<- prometheus.Metric, problems []problem.Problem) {
+// collectProblems sends the list of problems. Those of refs and rollouts are only counted, since their number has no bound.
+func collectProblems(ch chan<- prometheus.Metric, problems []problem.Problem) {
 	counts := map[[4]string]int{}
 	mayBeOffline := map[string]bool{}
 	for _, p := range problems {

@@ -13,7 +13,7 @@ import (
 func TestProblems_EachCauseInTheMetric(t *testing.T) {
 	for _, c := range problemtest.Cases(t, "../../../../..") {
 		problems, registry := c.Problems(), prometheus.NewRegistry()
-		registry.MustRegister(prometheus.CollectorFunc(func(ch chan<- prometheus.Metric) { sendProblems(ch, problems) }))
+		registry.MustRegister(prometheus.CollectorFunc(func(ch chan<- prometheus.Metric) { collectProblems(ch, problems) }))
 		families, err := registry.Gather()
 		if err != nil || len(families) != 1 || families[0].GetName() != "fanout_problems" || len(families[0].GetMetric()) != 1 {
 			t.Fatalf("%s: got %v, %v", c.Cause, families, err)

@@ -20,10 +20,10 @@ import (
 
 // addResources adds the disks, and all that expires, to a report.
 func (r *Health) addResources(h *treev1.SiteHealth) {
-	if now := time.Now(); now.Sub(r.measured) >= diskInterval {
-		r.measured, r.dataDisk = now, r.measure(r.dataDisk, r.Config.DataDir)
+	if now := time.Now(); now.Sub(r.measuredAt) >= diskInterval {
+		r.measuredAt, r.dataDisk = now, r.measureDisk(r.dataDisk, r.Config.DataDir)
 		if r.Config.Registry.Type == "embedded" {
-			r.registryDisk = r.measure(r.registryDisk, r.Config.Registry.Data)
+			r.registryDisk = r.measureDisk(r.registryDisk, r.Config.Registry.Data)
 		}
 		r.safekeeping = r.readSafekeeping()
 		r.backupFailure.Store(new(backup.RepeatedFailure(r.Config.DataDir)))
@@ -63,8 +63,8 @@ func (r *Health) readSafekeeping() *treev1.Safekeeping {
 	return s
 }
 
-// measure returns what to report of the disk of a folder. told is what was reported before.
-func (r *Health) measure(reported *treev1.Disk, dir string) *treev1.Disk {
+// measureDisk returns what to report of the disk of a folder. told is what was reported before.
+func (r *Health) measureDisk(reported *treev1.Disk, dir string) *treev1.Disk {
 	return steadyDisk(reported, local.DiskOf(r.Env, dir), r.Env.Now())
 }
 

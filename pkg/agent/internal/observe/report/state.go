@@ -27,8 +27,8 @@ func (r *Health) setProgress(h *treev1.SiteHealth, pending *Tally) {
 		setState(h, states.Witness, nil)
 	case h.GetStarting():
 		setState(h, states.SiteUnknown, sentence.New("starting", "the agent has just started, and reads the log of its group"))
-	case pending.todo > 0:
-		reason := sentence.New("refs-to-deliver", "refs to deliver: %s", pending.todo)
+	case pending.toDeliver > 0:
+		reason := sentence.New("refs-to-deliver", "refs to deliver: %s", pending.toDeliver)
 		if _, p, ok := pending.forbidden.Min(); ok {
 			reason = sentence.Join(reason, causes.Reason(p))
 			h.Trouble = proto.CloneOf(p.GetTrouble())
@@ -83,7 +83,7 @@ func nextAttempt(p *treev1.PendingRef) *sentence.Sentence {
 	if p.GetNextAttempt() == nil {
 		return nil
 	}
-	return sentence.New("next-attempt", "next attempt at %s", clock(p.GetNextAttempt().AsTime()))
+	return sentence.New("next-attempt", "next attempt at %s", formatClock(p.GetNextAttempt().AsTime()))
 }
 
 func describeDrift(first string, p *treev1.PendingRef, n int) *sentence.Sentence {
@@ -110,4 +110,4 @@ func describeLost(n int) *sentence.Sentence {
 	return sentence.New("pushes-lost", "%s pushes here lost conflicts that are not resolved: see 'fanoutctl conflicts'", n)
 }
 
-func clock(t time.Time) string { return t.UTC().Format(time.TimeOnly) + " UTC" }
+func formatClock(t time.Time) string { return t.UTC().Format(time.TimeOnly) + " UTC" }

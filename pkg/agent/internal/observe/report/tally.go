@@ -17,30 +17,30 @@ import (
 
 // Tally counts the refs that a site reports. It follows their changes, so no report has to read them all.
 type Tally struct {
-	bytesLeft, unpublished, acceptedMissing, acceptedChanged, todo int64
+	bytesLeft, unpublished, acceptedMissing, acceptedChanged, toDeliver int64
 
-	publishing, forbidden selection
-	failed, drifted       byCause
+	publishing, forbidden refSet
+	failed, drifted       refsByCause
 }
 
-// selection is some refs by name.
-type selection = btree.Map[string, *treev1.PendingRef]
+// refSet is some refs by name.
+type refSet = btree.Map[string, *treev1.PendingRef]
 
 // replace counts another report of a ref. nil is a synced ref.
-func (t *Tally) replace(was, now *treev1.PendingRef) {
-	t.add(was, -1)
-	t.add(now, 1)
+func (t *Tally) replace(previous, current *treev1.PendingRef) {
+	t.add(previous, -1)
+	t.add(current, 1)
 
-	p := cmp.Or(now, was)
+	p := cmp.Or(current, previous)
 	ref := p.GetRepository() + ":" + p.GetTag()
-	t.drifted.set(ref, now, now.GetState() == refs.Drifted)
+	t.drifted.set(ref, current, current.GetState() == refs.Drifted)
 	// A quota does not end because the next attempt fails earlier, at the link or at a registry that is down.
-	gotNoFurther := now.GetAttempts() > 0 && !causes.LastsForImage(now.GetTrouble()) && now.GetBytesLeft() >= was.GetBytesLeft()
-	lasting := t.failed.lasting(ref)
-	t.failed.set(ref, now, isFailing(now))
+	gotNoFurther := current.GetAttempts() > 0 && !causes.LastsForImage(current.GetTrouble()) && current.GetBytesLeft() >= previous.GetBytesLeft()
+	lasting := t.failed.lastingFailure(ref)
+	t.failed.set(ref, current, isFailing(current))
 	if lasting != nil && gotNoFurther {
 		lasting = proto.CloneOf(lasting)
-		lasting.NextAttempt = now.GetNextAttempt()
+		lasting.NextAttempt = current.GetNextAttempt()
 		t.failed.add(ref, lasting)
 	}
 }
@@ -59,7 +59,7 @@ func (t *Tally) add(p *treev1.PendingRef, n int64) {
 	if p == nil {
 		return
 	}
-	keep := func(s *selection, member bool) {
+	keep := func(s *refSet, member bool) {
 		if member && n > 0 {
 			s.Set(p.GetRepository()+":"+p.GetTag(), p)
 		} else if member {
@@ -79,15 +79,15 @@ func (t *Tally) add(p *treev1.PendingRef, n int64) {
 	case state == refs.Accepted:
 		t.acceptedChanged += n
 	case state != refs.Unpublished && state != refs.Drifted && state != refs.Held:
-		t.todo += n
+		t.toDeliver += n
 	}
 }
 
-// byCause has some refs by their exact causes. No selection is empty.
-type byCause map[string]*selection
+// refsByCause has some refs by their exact causes. No selection is empty.
+type refsByCause map[string]*refSet
 
 // set removes a ref, and adds it again if it is a member.
-func (b *byCause) set(ref string, p *treev1.PendingRef, isMember bool) {
+func (b *refsByCause) set(ref string, p *treev1.PendingRef, isMember bool) {
 	for cause, refs := range *b {
 		refs.Delete(ref)
 		if refs.Len() == 0 {
@@ -99,17 +99,17 @@ func (b *byCause) set(ref string, p *treev1.PendingRef, isMember bool) {
 	}
 }
 
-func (b *byCause) add(ref string, p *treev1.PendingRef) {
+func (b *refsByCause) add(ref string, p *treev1.PendingRef) {
 	if *b == nil {
-		*b = byCause{}
+		*b = refsByCause{}
 	}
 	cause := causes.Exact(p.GetTrouble())
-	(*b)[cause] = cmp.Or((*b)[cause], &selection{})
+	(*b)[cause] = cmp.Or((*b)[cause], &refSet{})
 	(*b)[cause].Set(ref, p)
 }
 
-// lasting returns the report of a ref whose cause only a person can remove, or nil.
-func (b byCause) lasting(ref string) *treev1.PendingRef {
+// lastingFailure returns the report of a ref whose cause only a person can remove, or nil.
+func (b refsByCause) lastingFailure(ref string) *treev1.PendingRef {
 	for _, refs := range b {
 		if p, _ := refs.Get(ref); causes.LastsForImage(p.GetTrouble()) {
 			return p
@@ -119,7 +119,7 @@ func (b byCause) lasting(ref string) *treev1.PendingRef {
 }
 
 // sorted returns the selections in the order of their causes.
-func (b byCause) sorted() (all []*selection) {
+func (b refsByCause) sorted() (all []*refSet) {
 	for _, cause := range slices.Sorted(maps.Keys(b)) {
 		all = append(all, b[cause])
 	}

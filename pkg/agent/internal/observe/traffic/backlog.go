@@ -19,10 +19,10 @@ import (
 )
 
 const (
-	// sampleImages bounds the images of a class whose manifests are read. The size of the others is estimated.
-	sampleImages = 1000
-	// keepPerRef is how long a count is used again, for each pending ref: a minute for 100,000 refs.
-	keepPerRef = 600 * time.Microsecond
+	// maxSampleImages bounds the images of a class whose manifests are read. The size of the others is estimated.
+	maxSampleImages = 1000
+	// cacheTimePerRef is how long a count is used again, for each pending ref: a minute for 100,000 refs.
+	cacheTimePerRef = 600 * time.Microsecond
 )
 
 // Backlog counts the content that this site lacks. A ref knows its bytes only while it is delivered, and refs share
@@ -34,9 +34,9 @@ type Backlog struct {
 	// Saving returns how many of a blob's missing bytes a delta is expected to save.
 	Saving func(repo, digest string, size int64) int64
 
-	mu      sync.Mutex
-	classes []class
-	until   time.Time // when classes is out of date
+	mu         sync.Mutex
+	classes    []class
+	validUntil time.Time // when classes is out of date
 }
 
 // image is an image or a referrer of a pending ref.
@@ -56,10 +56,10 @@ type class struct {
 func (b *Backlog) count(now time.Time) (out []*adminv1.LinkBacklog) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if !now.Before(b.until) {
+	if !now.Before(b.validUntil) {
 		var pending int
 		b.classes, pending = b.recount()
-		b.until = now.Add(time.Duration(pending) * keepPerRef)
+		b.validUntil = now.Add(time.Duration(pending) * cacheTimePerRef)
 	}
 	for _, c := range b.classes {
 		out = append(out, &adminv1.LinkBacklog{Priority: c.priority, Refs: c.refs, Bytes: c.bytes})
@@ -90,47 +90,47 @@ func (b *Backlog) recount() (classes []class, pending int) {
 	}
 	seen := map[string]bool{}
 	for _, priority := range slices.Backward(slices.Sorted(maps.Keys(counts))) {
-		classes = append(classes, class{priority, counts[priority], b.lacking(images[priority], seen)})
+		classes = append(classes, class{priority, counts[priority], b.missingBytes(images[priority], seen)})
 	}
 	return classes, pending
 }
 
-// lacking returns the bytes of some images that are neither here nor seen, and adds their blobs to seen.
+// missingBytes returns the bytes of some images that are neither here nor seen, and adds their blobs to seen.
 //
 // Digests are evenly distributed, so the first ones are a fair sample that changes little between two counts. A blob
 // that only one image of the sample has is taken to be its own, and the other images have as much of their own.
-func (b *Backlog) lacking(images []image, seen map[string]bool) int64 {
+func (b *Backlog) missingBytes(images []image, seen map[string]bool) int64 {
 	slices.SortFunc(images, func(x, y image) int { return strings.Compare(x.GetDigest(), y.GetDigest()) })
 	images = slices.CompactFunc(images, func(x, y image) bool { return x.GetDigest() == y.GetDigest() })
 	cached := func(_ context.Context, digest string) (registry.Manifest, error) {
 		m, err := b.Store.Manifest(digest)
 		return registry.Manifest(m), err
 	}
-	var bytes, ownBytes, read int64
-	own := map[string]int64{}
-	for _, image := range images[:min(len(images), sampleImages)] {
+	var bytes, uniqueBytes, numRead int64
+	uniqueBlobs := map[string]int64{}
+	for _, image := range images[:min(len(images), maxSampleImages)] {
 		closure, err := b.Desired.Platforms.Survey(context.Background(), cached, image.Descriptor)
 		if err != nil {
 			continue // its manifests are not here yet, so it is estimated
 		}
-		read++
+		numRead++
 		for _, blob := range closure.Blobs {
 			if digest := blob.GetDigest(); seen[digest] {
-				delete(own, digest)
+				delete(uniqueBlobs, digest)
 			} else {
-				seen[digest], own[digest] = true, b.left(image.repository, blob)
-				bytes += own[digest]
+				seen[digest], uniqueBlobs[digest] = true, b.missingBlobBytes(image.repository, blob)
+				bytes += uniqueBlobs[digest]
 			}
 		}
 	}
-	for _, n := range own {
-		ownBytes += n
+	for _, n := range uniqueBlobs {
+		uniqueBytes += n
 	}
-	return bytes + ownBytes/max(read, 1)*(int64(len(images))-read)
+	return bytes + uniqueBytes/max(numRead, 1)*(int64(len(images))-numRead)
 }
 
-// left returns the bytes of a blob that are neither in the registry nor in the spool, and that no delta will save.
-func (b *Backlog) left(repo string, blob *registry.Descriptor) int64 {
+// missingBlobBytes returns the bytes of a blob that are neither in the registry nor in the spool, and that no delta will save.
+func (b *Backlog) missingBlobBytes(repo string, blob *registry.Descriptor) int64 {
 	if repos, _ := b.Store.BlobRepositories(blob.GetDigest()); len(repos) > 0 {
 		return 0
 	}

@@ -20,7 +20,7 @@ import (
 func (s *Site) Part(req *adminv1.LinksRequest) *adminv1.LinksResponse {
 	r := &adminv1.LinksResponse{AsOf: timestamppb.New(s.Env.Now())}
 	if group := cmp.Or(req.GetGroup(), s.Config.Group); grouppath.Within(s.Config.Group, group) {
-		r.Links = append(r.Links, s.Own(req.GetDay() && group == s.Config.Group))
+		r.Links = append(r.Links, s.OwnLink(req.GetDay() && group == s.Config.Group))
 	}
 	return r
 }
@@ -47,7 +47,7 @@ func (s *Site) Merge(
 		var link *adminv1.Link
 		switch i := slices.IndexFunc(parts[group], func(l *adminv1.Link) bool { return l.GetUnknown() == "" }); {
 		case group == s.Config.Group && i >= 0:
-			link = sum(parts[group], g.GetCarrier(), absent)
+			link = sumParts(parts[group], g.GetCarrier(), absent)
 		case len(parts[group]) > 0: // several if it has moved to a fallback parent
 			link = parts[group][max(i, 0)]
 		default:
@@ -60,9 +60,9 @@ func (s *Site) Merge(
 	return out
 }
 
-// sum returns the link of a group from the parts of its members. The first part is the root's. The rates and bytes
+// sumParts returns the link of a group from the parts of its members. The first part is the root's. The rates and bytes
 // are sums. The rest is the carrier's, since each blob crosses the link once, however many members lack it.
-func sum(parts []*adminv1.Link, carrier string, absent []*adminv1.Absent) *adminv1.Link {
+func sumParts(parts []*adminv1.Link, carrier string, absent []*adminv1.Absent) *adminv1.Link {
 	link := parts[0]
 	for _, part := range parts {
 		if part.GetCarrier() != "" {
@@ -115,16 +115,16 @@ func whyUnknown(group string, absent []*adminv1.Absent) string {
 }
 
 const (
-	// shareFor is how long an answer is given to all who ask the same.
-	shareFor = 5 * time.Second
+	// answerMaxAge is how long an answer is given to all who ask the same.
+	answerMaxAge = 5 * time.Second
 	// maxQuestions bounds the answers that are kept.
 	maxQuestions = 64
 )
 
-// answers has the last answer to each question.
-type answers struct {
+// answerCache has the last answer to each question.
+type answerCache struct {
 	mu   sync.Mutex
-	last map[question]*answer
+	last map[question]*cachedAnswer
 }
 
 type question struct {
@@ -132,10 +132,10 @@ type question struct {
 	day   bool
 }
 
-type answer struct {
-	asking   wait.Lock
-	response *adminv1.LinksResponse
-	at       time.Time
+type cachedAnswer struct {
+	refreshLock wait.Lock
+	response    *adminv1.LinksResponse
+	at          time.Time
 }
 
 // Share returns a recent answer to a request, or else that of ask. So many readers cost the links no more than one
@@ -144,27 +144,27 @@ func (s *Site) Share(
 	ctx context.Context, req *adminv1.LinksRequest, ask func() *adminv1.LinksResponse,
 ) (*adminv1.LinksResponse, error) {
 	q := question{req.GetGroup(), req.GetDay()}
-	s.shared.mu.Lock()
-	a := s.shared.last[q]
-	if a == nil {
-		a = new(answer)
-		if s.shared.last == nil || len(s.shared.last) >= maxQuestions {
-			s.shared.last = map[question]*answer{}
+	s.cache.mu.Lock()
+	entry := s.cache.last[q]
+	if entry == nil {
+		entry = new(cachedAnswer)
+		if s.cache.last == nil || len(s.cache.last) >= maxQuestions {
+			s.cache.last = map[question]*cachedAnswer{}
 		}
-		s.shared.last[q] = a
+		s.cache.last[q] = entry
 	}
-	s.shared.mu.Unlock()
-	if err := a.asking.Lock(ctx); err != nil {
+	s.cache.mu.Unlock()
+	if err := entry.refreshLock.Lock(ctx); err != nil {
 		return nil, err
 	}
-	defer a.asking.Unlock()
-	if time.Since(a.at) >= shareFor {
+	defer entry.refreshLock.Unlock()
+	if time.Since(entry.at) >= answerMaxAge {
 		response := ask()
 		if err := ctx.Err(); err != nil { // then agents are absent only because the caller has left
 			return nil, err
 		}
-		a.response = response
-		a.at = time.Now()
+		entry.response = response
+		entry.at = time.Now()
 	}
-	return a.response, nil
+	return entry.response, nil
 }

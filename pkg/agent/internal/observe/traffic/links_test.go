@@ -113,7 +113,7 @@ func TestSavings(t *testing.T) {
 		time.Sleep(48 * time.Hour)
 		s.Meter.AddSaved(20)
 		must(t, s.Meter.save())
-		l := sum([]*adminv1.Link{s.Own(false), newSite(t, state, new(int64)).Own(false)}, "gd-a", nil)
+		l := sumParts([]*adminv1.Link{s.OwnLink(false), newSite(t, state, new(int64)).OwnLink(false)}, "gd-a", nil)
 		if l.GetSavedToday() != 40 || l.GetSavedMonth() != 240 || l.GetBytesMonth() != 0 {
 			t.Errorf("got %v, want 40 bytes saved today and 240 this month", l)
 		}
@@ -140,7 +140,7 @@ func TestLastMonth(t *testing.T) {
 		for ago := tt.older + tt.own - 1; ago >= 0; ago-- {
 			at := now.AddDate(0, 0, -ago)
 			m.add(at, 1, 0)
-			d, i := m.edit(at)
+			d, i := m.dayForUpdate(at)
 			d.Saved[i], d.Long = 2, ago < tt.own
 		}
 		part := func() (l *adminv1.Link) {
@@ -148,12 +148,12 @@ func TestLastMonth(t *testing.T) {
 			l.BytesLastMonth, l.SavedLastMonth = m.lastMonth(now)
 			return l
 		}
-		l := sum([]*adminv1.Link{part(), part()}, "", nil)
+		l := sumParts([]*adminv1.Link{part(), part()}, "", nil)
 		if (l.BytesLastMonth == nil) != (tt.want == nil) || tt.want != nil && l.GetBytesLastMonth() != 2**tt.want ||
 			l.GetSavedLastMonth() != 2*l.GetBytesLastMonth() {
 			t.Errorf("%s: two members have %v", tt.name, l)
 		}
-		if l := sum([]*adminv1.Link{part(), {}, part()}, "", nil); l.BytesLastMonth != nil || l.GetSavedLastMonth() != 0 {
+		if l := sumParts([]*adminv1.Link{part(), {}, part()}, "", nil); l.BytesLastMonth != nil || l.GetSavedLastMonth() != 0 {
 			t.Errorf("%s: with a member that does not know the month: %v", tt.name, l)
 		}
 	}
@@ -216,7 +216,7 @@ func TestMeter_Count(t *testing.T) {
 			must(t, err)
 			time.Sleep(time.Second)
 		}
-		if in, out, _ := m.at(time.Now()); in != 20_000 || out != 20_000 || m.rate(time.Now()) != 0 {
+		if in, out, _ := m.countsAt(time.Now()); in != 20_000 || out != 20_000 || m.rate(time.Now()) != 0 {
 			t.Errorf("%d bytes in, %d out, at a rate of %d", in, out, m.rate(time.Now()))
 		}
 	})
@@ -237,7 +237,7 @@ func TestSamples(t *testing.T) {
 		download = 1e6
 		time.Sleep(15 * time.Minute)
 		synctest.Wait()
-		day := s.Own(true).GetDay()
+		day := s.OwnLink(true).GetDay()
 		if len(day) != 96 || day[93].GetBytes() != 500 || day[93].GetBudget() != 2e6 || day[94].GetBudget() != 2e6 ||
 			day[95].GetBudget() != 1e6 {
 			t.Errorf("%d samples, which end with %v", len(day), day[len(day)-3:])
@@ -252,7 +252,7 @@ func TestLimit(t *testing.T) {
 	b := budget.Of([]*catalogv1.Budget{{Name: "office", UrgentExceeds: true, Link: []*catalogv1.RatePeriod{
 		{Days: 127, From: 8 * 60, To: 12 * 60}, {Days: 127, From: 12 * 60, To: 19 * 60, Rate: 50e6},
 	}}}, "hq/gd", nil, nil)
-	l := limit{budget: b, schedule: b.Link, configured: 8e6}
+	l := linkLimit{budget: b, schedule: b.Link, configured: 8e6}
 	if got := l.describe(at(13)); got.GetRate() != 8e6 || got.GetNextRate() != 0 || !got.GetNextChange().AsTime().Equal(at(32)) {
 		t.Errorf("at 13:00 the limit is %v, want 8 Mbit/s until 8:00", got)
 	}
@@ -270,7 +270,7 @@ func TestLimit(t *testing.T) {
 // TestBacklog: a layer that all images share counts once, also if only a sample of the images is read. What the
 // registry has does not count.
 func TestBacklog(t *testing.T) {
-	const images = 2 * sampleImages
+	const images = 2 * maxSampleImages
 	state, base, here := newState(t), registrytest.Bytes(1, 9000), registrytest.Bytes(2, 700)
 	im := &catalogv1.Import{Position: &catalogv1.Position{Epoch: "e", Revision: images, Sum: make([]byte, 16), Scope: "s"}}
 	var manifests []store.Manifest
@@ -333,7 +333,7 @@ func TestShare(t *testing.T) {
 		for range 5 {
 			go share()
 		}
-		time.Sleep(2 * shareFor)
+		time.Sleep(2 * answerMaxAge)
 		if share(); asked != 2 {
 			t.Errorf("the agents were asked %d times, want 2", asked)
 		}

@@ -24,8 +24,8 @@ const (
 	quartersPerDay = int64(24 * time.Hour / quarter)
 	// maxDays bounds the days that are kept. The longest two months touch 63 days of UTC.
 	maxDays = 66
-	// shortDays is how many days agents up to 0.3.0 keep.
-	shortDays = 35
+	// oldMaxDays is how many days agents up to 0.3.0 keep.
+	oldMaxDays = 35
 	// rateSeconds is the time over which the rate is a mean. A slow link needs some seconds for one piece.
 	rateSeconds = 10
 	// dayPrefix is followed by the number of a day in the keys of the store.
@@ -84,24 +84,24 @@ func OpenMeter(e *env.Env, store Values, logger *slog.Logger) (*Meter, error) {
 	return m, nil
 }
 
-// slot returns the number of a time's day, and of its quarter within that day.
-func slot(t time.Time) (n, i int64) {
+// dayAndQuarter returns the number of a time's day, and of its quarter within that day.
+func dayAndQuarter(t time.Time) (n, i int64) {
 	q := max(t.Unix(), 0) / int64(quarter/time.Second)
 	return q / quartersPerDay, q % quartersPerDay
 }
 
-// edit returns the day and the quarter of a time, for a change. m.mu is held.
-func (m *Meter) edit(t time.Time) (*day, int64) {
-	n, i := slot(t)
+// dayForUpdate returns the day and the quarter of a time, for a change. m.mu is held.
+func (m *Meter) dayForUpdate(t time.Time) (*day, int64) {
+	n, i := dayAndQuarter(t)
 	if m.days[n] == nil {
 		if len(m.days) >= maxDays { // the farthest day goes, which lies ahead if the clock was wrong
 			kept := slices.Sorted(maps.Keys(m.days))
-			far := kept[0]
-			if last := kept[len(kept)-1]; last-n > n-far {
-				far = last
+			farthest := kept[0]
+			if last := kept[len(kept)-1]; last-n > n-farthest {
+				farthest = last
 			}
-			delete(m.days, far)
-			m.unsaved[far] = true
+			delete(m.days, farthest)
+			m.unsaved[farthest] = true
 		}
 		m.days[n] = &day{Long: true}
 	}
@@ -113,7 +113,7 @@ func (m *Meter) edit(t time.Time) (*day, int64) {
 func (m *Meter) add(now time.Time, in, out int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	d, i := m.edit(now)
+	d, i := m.dayForUpdate(now)
 	d.In[i] += int64(in)
 	d.Out[i] += int64(out)
 	r := &m.recent[uint64(now.Unix())%uint64(len(m.recent))]
@@ -128,7 +128,7 @@ func (m *Meter) add(now time.Time, in, out int) {
 func (m *Meter) AddSaved(bytes int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	d, i := m.edit(m.env.Now())
+	d, i := m.dayForUpdate(m.env.Now())
 	d.Saved[i] += bytes
 }
 
@@ -136,8 +136,8 @@ func (m *Meter) AddSaved(bytes int64) {
 func (m *Meter) noteLimit(now time.Time, rate int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	d, i := m.edit(now)
-	if was := d.Limit[i]; was == nil || budget.Lower(*was, rate) == *was {
+	d, i := m.dayForUpdate(now)
+	if noted := d.Limit[i]; noted == nil || budget.Lower(*noted, rate) == *noted {
 		d.Limit[i] = &rate
 	}
 }
@@ -154,11 +154,11 @@ func (m *Meter) rate(now time.Time) (bits int64) {
 	return bits / rateSeconds
 }
 
-// at returns the counts of the quarter that has a time.
-func (m *Meter) at(t time.Time) (in, out int64, limit *int64) {
+// countsAt returns the counts of the quarter that has a time.
+func (m *Meter) countsAt(t time.Time) (in, out int64, limit *int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if n, i := slot(t); m.days[n] != nil {
+	if n, i := dayAndQuarter(t); m.days[n] != nil {
 		return m.days[n].In[i], m.days[n].Out[i], m.days[n].Limit[i]
 	}
 	return 0, 0, nil
@@ -178,7 +178,7 @@ func (m *Meter) savings(now time.Time) (today, month int64) {
 // removed days of that month.
 func (m *Meter) lastMonth(now time.Time) (bytes *int64, saved int64) {
 	begin := time.Date(now.Year(), now.Month()-1, 1, 0, 0, 0, 0, now.Location())
-	if m.lacks(begin) {
+	if m.mayHaveDropped(begin) {
 		return nil, 0
 	}
 	end := begin.AddDate(0, 1, 0).Add(-time.Second)
@@ -187,28 +187,28 @@ func (m *Meter) lastMonth(now time.Time) (bytes *int64, saved int64) {
 	return &total, saved
 }
 
-// lacks reports whether an older agent had reached its limit of days, and none of them reaches back to a time.
-func (m *Meter) lacks(t time.Time) bool {
+// mayHaveDropped reports whether an older agent had reached its limit of days, and none of them reaches back to a time.
+func (m *Meter) mayHaveDropped(t time.Time) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	first, _ := slot(t)
-	short := 0
+	first, _ := dayAndQuarter(t)
+	oldAgentDays := 0
 	for n, d := range m.days {
 		if n <= first {
 			return false
 		}
 		if !d.Long {
-			short++
+			oldAgentDays++
 		}
 	}
-	return short >= shortDays
+	return oldAgentDays >= oldMaxDays
 }
 
 func (m *Meter) sums(now time.Time, count func(d *day, i int64) int64) (today, month int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for t := now; t.Month() == now.Month(); t = t.Add(-quarter) {
-		if n, i := slot(t); m.days[n] != nil {
+		if n, i := dayAndQuarter(t); m.days[n] != nil {
 			month += count(m.days[n], i)
 		}
 		if t.Day() == now.Day() {
@@ -247,42 +247,42 @@ func (m *Meter) save() error {
 // Count returns a connection whose bytes are counted, unless it leads to a member of the group. A member that has
 // just joined may not be known yet, so isMember is asked once a second until it returns true.
 func (m *Meter) Count(c net.Conn, isMember func() bool) net.Conn {
-	return &conn{Conn: c, meter: m, isMember: isMember}
+	return &countingConn{Conn: c, meter: m, isMember: isMember}
 }
 
-type conn struct {
+type countingConn struct {
 	net.Conn
-	meter    *Meter
-	isMember func() bool
-	member   atomic.Bool
-	asked    atomic.Int64 // the second in which isMember was last called
+	meter         *Meter
+	isMember      func() bool
+	isKnownMember atomic.Bool
+	checkedAt     atomic.Int64 // the second in which isMember was last called
 }
 
 // Read implements net.Conn.
-func (c *conn) Read(p []byte) (int, error) {
+func (c *countingConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	c.count(n, 0)
 	return n, err
 }
 
 // Write implements net.Conn.
-func (c *conn) Write(p []byte) (int, error) {
+func (c *countingConn) Write(p []byte) (int, error) {
 	n, err := c.Conn.Write(p)
 	c.count(0, n)
 	return n, err
 }
 
-func (c *conn) count(in, out int) {
-	if in+out == 0 || c.member.Load() {
+func (c *countingConn) count(in, out int) {
+	if in+out == 0 || c.isKnownMember.Load() {
 		return
 	}
 	now := c.meter.env.Now()
-	if c.asked.Load() != now.Unix() {
+	if c.checkedAt.Load() != now.Unix() {
 		if c.isMember() {
-			c.member.Store(true)
+			c.isKnownMember.Store(true)
 			return
 		}
-		c.asked.Store(now.Unix())
+		c.checkedAt.Store(now.Unix())
 	}
 	c.meter.add(now, in, out)
 }

@@ -42,7 +42,7 @@ func (s *Site) Collect(ch chan<- prometheus.Metric) {
 	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}
-	link := s.Own(false)
+	link := s.OwnLink(false)
 	for name, b := range map[string]*adminv1.LinkBudget{"parent": link.GetBudget(), "children": link.GetChildren()} {
 		switch {
 		case b == nil:

@@ -23,7 +23,7 @@ func AddRoutes(links []*adminv1.Link, limits *budgets.Limits, fetching map[strin
 			backlogs[link.GetGroup()] += c.GetBytes()
 		}
 	}
-	above := func(group string) status.Link {
+	linkAbove := func(group string) status.Link {
 		if !fetching[group] {
 			return status.Link{}
 		}
@@ -33,7 +33,7 @@ func AddRoutes(links []*adminv1.Link, limits *budgets.Limits, fetching map[strin
 		own := status.Link{Capacity: status.FastLink} // its site has counted its speed
 		for _, c := range link.GetBacklog() {
 			own.Bytes += c.GetBytes()
-			route, _ := status.Route(limits, link.GetGroup(), c.GetPriority() == transferv1.Priority_PRIORITY_URGENT, own, above)
+			route, _ := status.Route(limits, link.GetGroup(), c.GetPriority() == transferv1.Priority_PRIORITY_URGENT, own, linkAbove)
 			if end, known := status.Finish(now, route...); !known {
 				c.DoneAt = nil
 			} else if c.DoneAt != nil && end.After(c.DoneAt.AsTime()) {

@@ -47,7 +47,7 @@ type Site struct {
 	Stored   *StoredRate
 	Logger   *slog.Logger
 
-	shared answers
+	cache answerCache
 }
 
 // Run notes the limit every minute and stores the counts, until ctx ends.
@@ -55,7 +55,7 @@ func (s *Site) Run(ctx context.Context) {
 	for minutes, alive := 1, true; alive; minutes++ {
 		alive = wait.Sleep(ctx, time.Minute)
 		if now := s.Env.Now(); s.Node.Replayed() {
-			s.Meter.noteLimit(now, s.limit().rates().At(now))
+			s.Meter.noteLimit(now, s.currentLimit().rates().At(now))
 		}
 		if err := s.Stored.save(); err != nil {
 			s.Logger.Debug("the rate of the link was not stored", "error", err) // the byte counts report a disk that fails
@@ -69,19 +69,19 @@ func (s *Site) Run(ctx context.Context) {
 	}
 }
 
-// limit is all that limits the link of a group.
-type limit struct {
+// linkLimit is all that limits the link of a group.
+type linkLimit struct {
 	budget     budget.Group
 	schedule   budget.Schedule // one of the budget's
 	configured int64           // 0: none
 }
 
-func limitOf(snap *catalog.Snapshot, group string, labels map[string]string, o *catalogv1.RateOverride) limit {
-	b := budget.Of(snap.Budgets(), group, labels, o)
-	return limit{budget: b, schedule: b.Link}
+func limitOf(snap *catalog.Snapshot, group string, labels map[string]string, override *catalogv1.RateOverride) linkLimit {
+	b := budget.Of(snap.Budgets(), group, labels, override)
+	return linkLimit{budget: b, schedule: b.Link}
 }
 
-func (s *Site) limit() limit {
+func (s *Site) currentLimit() linkLimit {
 	snap := s.Node.Catalog()
 	l := limitOf(snap, s.Config.Group, snap.Settings().GetLabels(), snap.RateOverride())
 	l.configured, _ = s.Limits()
@@ -89,12 +89,12 @@ func (s *Site) limit() limit {
 }
 
 // rates returns the schedule together with the configured limit.
-func (l limit) rates() budget.Series {
+func (l linkLimit) rates() budget.Series {
 	return budget.Series{l.schedule, budget.Always(cmp.Or(l.configured, budget.Unlimited))}
 }
 
 // describe returns the limit at a time, or nil if there never is one.
-func (l limit) describe(now time.Time) *adminv1.LinkBudget {
+func (l linkLimit) describe(now time.Time) *adminv1.LinkBudget {
 	overridden := l.schedule.Overridden(now)
 	if len(l.schedule.Periods) == 0 && !overridden && l.configured == 0 {
 		return nil
@@ -115,11 +115,11 @@ func (l limit) describe(now time.Time) *adminv1.LinkBudget {
 }
 
 // link returns what the catalog says about the link of a group.
-func (l limit) link(group string, now time.Time) *adminv1.Link {
+func (l linkLimit) link(group string, now time.Time) *adminv1.Link {
 	link := &adminv1.Link{
 		Group:    group,
 		Parent:   grouppath.Parent(group),
-		Children: limit{budget: l.budget, schedule: l.budget.Children}.describe(now),
+		Children: linkLimit{budget: l.budget, schedule: l.budget.Children}.describe(now),
 	}
 	if link.Parent != "" {
 		link.Budget = l.describe(now)
@@ -130,21 +130,21 @@ func (l limit) link(group string, now time.Time) *adminv1.Link {
 	return link
 }
 
-// Own returns this site's part of its group's link. Only the carrier's part names it and has the backlog, or the root's
+// OwnLink returns this site's part of its group's link. Only the carrier's part names it and has the backlog, or the root's
 // if there is no carrier. day adds the samples of the last day.
-func (s *Site) Own(day bool) *adminv1.Link {
+func (s *Site) OwnLink(withSamples bool) *adminv1.Link {
 	now := s.Env.Now()
-	l := s.limit()
+	limit := s.currentLimit()
 	roster := s.Node.Roster()
-	link := l.link(s.Config.Group, now)
+	link := limit.link(s.Config.Group, now)
 	if link.Children != nil {
 		_, link.Children.Configured = s.Limits()
 	}
 	if link.Parent == "" {
 		return link
 	}
-	if l.budget.Name != "" {
-		now = now.In(l.schedule.Zone)
+	if limit.budget.Name != "" {
+		now = now.In(limit.schedule.Zone)
 	} else {
 		link.Timezone, _ = now.Zone()
 	}
@@ -156,16 +156,16 @@ func (s *Site) Own(day bool) *adminv1.Link {
 	}
 	if roster.IsCarrier || roster.Carrier == "" && roster.IsRoot {
 		link.Carrier, link.Capacity, link.Backlog = roster.Carrier, 8*s.Capacity(), s.Backlog.count(now)
-		l.estimate(link, now)
+		limit.estimate(link, now)
 	}
-	if day {
-		link.Day = s.samples(l, now)
+	if withSamples {
+		link.Day = s.samples(limit, now)
 	}
 	return link
 }
 
 // estimate sets when each class of the backlog has arrived.
-func (l limit) estimate(link *adminv1.Link, now time.Time) {
+func (l linkLimit) estimate(link *adminv1.Link, now time.Time) {
 	for _, c := range link.GetBacklog() {
 		class := l
 		known := false
@@ -182,11 +182,11 @@ func (l limit) estimate(link *adminv1.Link, now time.Time) {
 }
 
 // samples returns the last day, up to the quarter that has begun.
-func (s *Site) samples(l limit, now time.Time) (day []*adminv1.LinkSample) {
+func (s *Site) samples(l linkLimit, now time.Time) (day []*adminv1.LinkSample) {
 	current := l.rates().At(now)
 	l.schedule.Override = nil // when it began is not known
 	for t := now.Truncate(quarter).Add(quarter - 24*time.Hour); !t.After(now); t = t.Add(quarter) {
-		in, _, noted := s.Meter.at(t)
+		in, _, noted := s.Meter.countsAt(t)
 		sample := &adminv1.LinkSample{Start: timestamppb.New(t), Bytes: in, Budget: l.rates().At(t)}
 		if noted != nil {
 			sample.Budget = *noted
