@@ -15,7 +15,7 @@ import (
 )
 
 func (a *app) demoCommand() *cobra.Command {
-	opts := demo.Options{Version: clientVersion(), Out: a.stdout, Screen: a.stdoutCaps, Bound: a.withTimeout, Run: a.runInDemo}
+	opts := demo.Options{Version: clientVersion(), Out: a.stdout, Screen: a.stdoutCaps, WithTimeout: a.withTimeout, Run: a.runInDemo}
 	cmd := &cobra.Command{
 		Use:   "demo",
 		Short: "Run a demo fabric on this machine",

@@ -40,7 +40,7 @@ type Options struct {
 	Screen screen.Caps
 
 	// WithTimeout returns a context that limits the time until the demo is ready for the user.
-	Bound func(context.Context) (context.Context, context.CancelFunc)
+	WithTimeout func(context.Context) (context.Context, context.CancelFunc)
 	// Run runs a command of fanoutctl in this process, and writes its output to out.
 	Run func(ctx context.Context, out io.Writer, caps screen.Caps, args []string) error
 }

@@ -34,7 +34,7 @@ spec:
 
 // runStory is the part that the user sees. It returns when ctx ends, or with an error.
 func (s *stage) runStory(ctx context.Context) error {
-	bounded, cancel := s.Bound(ctx)
+	bounded, cancel := s.WithTimeout(ctx)
 	defer cancel()
 	s.ctx, s.fail = context.WithCancelCause(bounded)
 	s.print(fmt.Sprintf("Starting %d sites with data in %s …\n", len(s.Sites), s.Dir))
