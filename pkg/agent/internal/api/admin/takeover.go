@@ -30,6 +30,7 @@ func (s *CatalogHandlers) takeOver(ctx context.Context, req *adminv1.TakeOverReq
 	var wanted []catalog.Takeover
 	if !req.GetUndo() {
 		if len(req.GetRepositories()) == 0 {
+			// Validate always refuses a takeover without a repository, so this returns an error.
 			return catalog.Takeover{Rule: req.GetRule(), Sites: req.GetSites()}.Validate()
 		}
 		for _, r := range req.GetRepositories() {
