@@ -9,7 +9,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/join"
 )
 
-// authorityKeys returns the authorities that have issued the site's certificate, and those that it trusts.
+// authorityKeys returns the key IDs of the certificate authorities that have issued this site's certificate,
+// and of the authorities that the site trusts.
 func (r *Health) authorityKeys() *treev1.AuthorityKeys {
 	if cert := r.Identity.Certificate(); cert.Leaf != r.issuedLeaf { // the chain is parsed once, not for each report
 		chain, err := join.ParseChain(cert.Certificate)
@@ -19,5 +20,6 @@ func (r *Health) authorityKeys() *treev1.AuthorityKeys {
 		r.issuedLeaf = cert.Leaf
 		r.issuers = keyid.Issuers(chain)
 	}
+
 	return &treev1.AuthorityKeys{Issuers: r.issuers, Trusted: keyid.Subjects(r.Identity.Authorities())}
 }

@@ -21,23 +21,28 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/setup"
 )
 
-// A condition is something that is wrong at this site now. Each has its own cause, and is found whatever the others are.
-// Nothing is stored: after a restart, the site finds them again. DESIGN.md of package status says how to add one.
+// A condition is something that is wrong at this site now. Each condition has its own cause, and is detected
+// independently of the others. Nothing is stored: after a restart, the site detects its conditions again.
+// DESIGN.md of package status explains how to add a condition.
 
-// maxConditions bounds the list. Leaders keep no more.
+// maxConditions limits the number of conditions in a report. Leaders do not keep more than that.
 const maxConditions = 8
 
-// conditions has each cause once, the most basic one first.
+// conditions is the list of a site's conditions. It contains each cause once, and begins with the most basic
+// cause.
 type conditions []condition
 
+// condition is an entry in that list.
 type condition struct {
 	*treev1.Trouble
 	reason *sentence.Sentence // the summary with details, such as the ref and the next attempt
 }
 
-// add adds a condition, unless t is nil.
+// add adds a condition whose reason is the summary of t. It does nothing if t is nil.
 func (c *conditions) add(t *treev1.Trouble) { c.addDetailed(t, causes.Summary(t)) }
 
+// addDetailed adds a condition with the given reason. It does nothing if t is nil, or if its cause is already
+// listed.
 func (c *conditions) addDetailed(t *treev1.Trouble, reason *sentence.Sentence) {
 	isListed := slices.ContainsFunc(*c, func(x condition) bool { return causes.Exact(x.Trouble) == causes.Exact(t) })
 	if t != nil && !isListed {
@@ -45,15 +50,18 @@ func (c *conditions) addDetailed(t *treev1.Trouble, reason *sentence.Sentence) {
 	}
 }
 
-// addRef adds the condition of a pending ref.
+// addRef adds the condition of a pending ref. If the ref has no problem of its own, the cause is "degraded".
 func (c *conditions) addRef(p *treev1.PendingRef, reason *sentence.Sentence) {
 	c.addDetailed(cmp.Or(causes.PendingProblem(p), causes.New(string(states.Degraded), reason, nil)), reason)
 }
 
-// conditions finds those of this site. While it starts, its catalog may be out of date.
+// conditions detects the conditions of this site. h is the report that is being built, and pending counts the
+// site's pending refs.
 func (r *Health) conditions(h *treev1.SiteHealth, pending *Tally) (c conditions) {
 	r.addMembership(&c)
 	r.addStorage(&c)
+
+	// While the site is starting, its catalog may be out of date, so the checks that depend on it are skipped.
 	delivers := !r.Config.Witness() && !r.Node.Unofficial()
 	if delivers && !h.GetStarting() {
 		r.addSettings(&c)
@@ -64,6 +72,7 @@ func (r *Health) conditions(h *treev1.SiteHealth, pending *Tally) (c conditions)
 	if delivers && !h.GetStarting() {
 		r.addDecisions(&c, pending)
 	}
+
 	r.addUploadFailure(&c)
 	if why := r.NoClients(); why != nil {
 		c.add(causes.New(cause.NoClients, sentence.New("no-clients", "the load balancer sends it no clients: %s", why),
@@ -79,17 +88,20 @@ func (r *Health) conditions(h *treev1.SiteHealth, pending *Tally) (c conditions)
 		c.add(causes.New(cause.BackupFails, sentence.New("backup-fails", "its backups keep failing: %s", sentence.Quote(*why)),
 			sentence.New("fix-backup-fails", "fix that, and make a backup there; journalctl -u fanout-backup has the timer's output")))
 	}
+
 	for _, t := range r.Boot.Notices() {
 		c.add(t)
 	}
 	return c
 }
 
-// canFindAllConditions reports whether the site can tell all its conditions now.
+// canFindAllConditions reports whether the site can run all its checks now. Otherwise it may have conditions
+// that it does not list.
 func (r *Health) canFindAllConditions(h *treev1.SiteHealth) bool {
 	return !h.GetStarting() && !r.Node.Unofficial() && r.Checks.State().Err == nil
 }
 
+// addMembership adds the conditions that keep this site from taking its part in its group.
 func (r *Health) addMembership(c *conditions) {
 	if r.Node.Removed() {
 		c.add(causes.New(cause.NotMember, sentence.Quote(r.Node.RemovedReason()),
@@ -99,12 +111,14 @@ func (r *Health) addMembership(c *conditions) {
 		c.add(causes.New(cause.NotMember, sentence.Quote(why),
 			sentence.New("fix-estranged", "check raft.members in the configuration of all members")))
 	}
+
 	c.add(r.Boot.Problem())
 	if r.Config.Raft.Standby && r.Issuer.StandbyProblem() != nil {
 		c.add(causes.New(cause.StandbyNotReady, r.Issuer.StandbyProblem(), nil))
 	}
 }
 
+// addStorage adds the conditions that the registry fails, and that the raft log can't be written.
 func (r *Health) addStorage(c *conditions) {
 	if err := r.Checks.State().Err; err != nil && !r.Config.Witness() {
 		t := r.Explainer.ExplainWithError(err)
@@ -114,14 +128,15 @@ func (r *Health) addStorage(c *conditions) {
 		}
 		c.addDetailed(t, sentence.Join(causes.Summary(t), retry))
 	}
+
 	if err := r.Node.DiskTrouble(); err != nil {
 		t := r.Explainer.ExplainWithError(err)
 		c.addDetailed(t, sentence.New("raft-log-fails", "raft log: %s; written again every second", causes.Summary(t)))
 	}
 }
 
-// addUploadFailure says why the registry can store nothing, unless a failed delivery or a load balancer's check has said so.
-// The site counts as offline for that reason.
+// addUploadFailure adds the reason why the registry can't store anything, for which the site counts as
+// offline. It adds nothing if a failed delivery or a load balancer's check already reports that.
 func (r *Health) addUploadFailure(c *conditions) {
 	checked := r.Checks.State()
 	if checked.UploadErr == nil || checked.Err != nil || r.NoClients() != nil {
@@ -133,11 +148,14 @@ func (r *Health) addUploadFailure(c *conditions) {
 	}
 }
 
+// addSettings adds the conditions that concern differences between this site's configuration and the settings
+// of its group.
 func (r *Health) addSettings(c *conditions) {
 	if site := setup.MemberIgnoringTags(r.Config, r.Desired); site != "" {
 		c.add(causes.New(cause.ConfigurationDiffers, sentence.New("tags-ignored", "subscribe.tags is set, but the agent of %s "+
 			"is too old for it, so the group may get all tags; upgrade that agent", site), causes.Upgrade(site)))
 	}
+
 	waits := causes.SubscriptionWaits(r.Desired.SubscriptionLoss())
 	c.add(waits)
 	if key := setup.DifferentSetting(r.Config, r.Desired); key != "" && waits == nil { // a change that waits differs, too
@@ -147,20 +165,23 @@ func (r *Health) addSettings(c *conditions) {
 	}
 }
 
-// addFailures adds a condition for each cause for which purges, deliveries, pushes or sweeps fail. While the whole registry
-// fails, most of them only repeat that in other words.
+// addFailures adds a condition for each cause of failing purges, deliveries, pushes or sweeps.
 func (r *Health) addFailures(c *conditions, h *treev1.SiteHealth, pending *Tally) {
+	// While the whole registry fails, most failures only repeat that in other words, so they are left out.
 	checked := r.Checks.State()
 	isIndependent := func(t *treev1.Trouble) bool { return checked.Err == nil || causes.LastsForImage(t) }
+
 	for _, p := range h.GetPurges().GetOpen() {
 		if t := p.GetTrouble(); p.GetState() != states.PurgeKept && isIndependent(t) { // a site must keep what a published tag needs
 			c.addDetailed(t, sentence.New("purged-image-stays", "a purged image is still here: %s", causes.Summary(t)))
 		}
 	}
+
 	for _, refs := range pending.failed.sorted() {
 		ref, p, _ := refs.Min()
 		switch {
 		case !isIndependent(p.GetTrouble()):
+			// The condition of the registry covers this failure.
 		case states.Of(p) == states.Unpublished:
 			c.addRef(p, describeUnpublished(ref, p, refs.Len()))
 		case r.Config.Headquarters() && cause.IsContentLost(causes.Exact(p.GetTrouble())):
@@ -169,13 +190,14 @@ func (r *Health) addFailures(c *conditions, h *treev1.SiteHealth, pending *Tally
 			c.addRef(p, describeFailure(ref, p, refs.Len()))
 		}
 	}
+
 	if err := checked.SweepErr; err != nil && checked.Err == nil {
 		c.addDetailed(r.Explainer.ExplainWithError(err),
 			sentence.New("sweep-fails", "sweep: %s; next attempt at %s", r.Explainer.Describe(err), formatClock(checked.NextSweep)))
 	}
 }
 
-// addDecisions adds what stays as it is until a person acts.
+// addDecisions adds the conditions that last until a person makes a decision.
 func (r *Health) addDecisions(c *conditions, pending *Tally) {
 	if n := r.Publisher.HeldDeletions(); n > 0 {
 		c.add(causes.New(cause.Deletion, sentence.New("deletions-wait",
@@ -185,22 +207,27 @@ func (r *Health) addDecisions(c *conditions, pending *Tally) {
 		c.add(causes.New(cause.Conflict, describeLost(n), nil))
 	}
 	c.add(causes.Undecided(r.Node.Catalog()))
+
 	for _, refs := range pending.drifted.sorted() {
 		ref, p, _ := refs.Min()
 		c.addRef(p, describeDrift(ref, p, refs.Len()))
 	}
+
 	c.add(causes.NewerSettings(r.Node.Catalog(), r.Config.Group))
 }
 
-// fill puts the conditions into a report. The first error gives the site its state.
+// fill writes the conditions into a report. The first condition with the severity of an error determines the
+// site's state, and all others are listed in OtherTroubles. complete is the result of canFindAllConditions.
 func (c conditions) fill(h *treev1.SiteHealth, complete bool) {
 	h.AllTroubles = complete && len(c) <= maxConditions
+
 	for _, x := range c[:min(len(c), maxConditions)] {
 		exact := causes.Exact(x.Trouble)
 		if h.Trouble != nil || problem.KindOf(exact).Severity != problem.Error {
 			h.OtherTroubles = append(h.OtherTroubles, causes.New(exact, x.reason, causes.Fix(x.Trouble)))
 			continue
 		}
+
 		h.Trouble = x.Trouble
 		setState(h, states.Degraded, x.reason)
 		if exact == cause.Conflict {
@@ -209,10 +236,12 @@ func (c conditions) fill(h *treev1.SiteHealth, complete bool) {
 	}
 }
 
-// conditionStarts has the time at which each cause in the last report began. A site can stay degraded while its causes change.
+// conditionStarts maps each cause in the last report to the time at which it began. The time of the site's
+// state is not enough, because a site can stay degraded while its causes change.
 type conditionStarts map[string]*timestamppb.Timestamp
 
-// setSince sets the start of each condition of a report, and returns the starts for the next one.
+// setSince sets the start time of each condition in a report, and returns the start times to use for the next
+// report.
 func (earlier conditionStarts) setSince(h *treev1.SiteHealth, now time.Time) conditionStarts {
 	current := conditionStarts{}
 	for _, t := range append([]*treev1.Trouble{h.GetTrouble()}, h.GetOtherTroubles()...) {

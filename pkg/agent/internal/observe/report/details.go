@@ -12,15 +12,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A report crosses every link up to headquarters. News, such as another state or cause, is reported at once. Details
-// that change all the time are not: the progress of a transfer, and the retries of a ref that keeps failing. The site
-// repeats what it has reported until it can afford to update them. So a few refs are current, and hundreds cost little.
+// A report crosses every link up to headquarters, so its traffic must stay small. A significant change of a
+// ref, such as a new state or cause, is reported at once. But two kinds of details change all the time: the
+// progress of a transfer, and the retries of a ref that keeps failing. Each kind has an allowance of bytes per
+// second, and the site keeps reporting the old details until the allowance permits an update. So the details
+// of a few refs are always current, and those of hundreds of refs still cost little.
 
 const (
-	// baseReportBytes is about the size of a report without refs.
+	// baseReportBytes is the approximate size of a report without refs.
 	baseReportBytes = 600
-	// watchedFailures is how many failures of a rollout's ref are news. Headquarters fails a group after five, and
-	// may begin to count a little later than the site.
+	// watchedFailures is the number of failures that are reported at once for a ref of a rollout. Headquarters
+	// fails a group after five failures, and may begin to count a little later than the site.
 	watchedFailures = 8
 )
 
@@ -36,8 +38,8 @@ var (
 	retryAllowance    = allowance{rate: 20, burst: 64 << 10, maxWait: 10 * time.Minute}
 )
 
-// spend calls update if an update may be sent now, and reports whether it did. update returns its size in bytes, by
-// which the time moves from which the next one may be sent.
+// spend calls update if the time *notBefore has come, and reports whether it did. update returns its size in
+// bytes. spend then moves *notBefore forward by the time that the allowance needs for so many bytes.
 func (a allowance) spend(notBefore *time.Time, update func() int) bool {
 	now := time.Now()
 	if now.Before(*notBefore) {
@@ -49,7 +51,7 @@ func (a allowance) spend(notBefore *time.Time, update func() int) bool {
 	return true
 }
 
-// detailThrottle holds back the details of one site's reports.
+// detailThrottle holds back the changes of details in one site's reports.
 type detailThrottle struct {
 	// isWatched reports whether a rollout counts the failures of a ref.
 	isWatched func(*treev1.PendingRef) bool
@@ -60,7 +62,7 @@ type detailThrottle struct {
 	nextProgress, nextRetries time.Time                   // from when each may be updated
 }
 
-// changes has the new reports of some refs. nil is a synced ref.
+// changes maps refs to their new reports. A nil report means that the ref is synced.
 type changes = map[catalog.Ref]*treev1.PendingRef
 
 // reportedRef is a ref as it was reported.
@@ -69,8 +71,9 @@ type reportedRef struct {
 	watchedUntil uint32 // up to this number of attempts, each failure is news
 }
 
-// holdBack takes those changes out whose details must wait, and adds those that have waited. It returns the site's rate to
-// report.
+// holdBack modifies pending, the changes for the next report. It removes the changes that concern only
+// details, and adds the held changes that may be sent now. rate is the site's current transfer rate, and the
+// result is the rate to report.
 func (d *detailThrottle) holdBack(pending changes, rate int64) int64 {
 	if d.reported == nil {
 		d.reported = map[catalog.Ref]reportedRef{}
@@ -121,6 +124,7 @@ func (d *detailThrottle) holdBack(pending changes, rate int64) int64 {
 	return d.rate
 }
 
+// hasDetails reports whether the report of a ref contains progress or retries.
 func hasDetails(p *treev1.PendingRef) bool {
 	return p.GetAttempts() > 0 || p.GetState() == refs.Delivering || p.GetBlob() != nil
 }
@@ -141,7 +145,8 @@ func isSignificantChange(p *treev1.PendingRef, reported reportedRef) bool {
 	return p.GetState() == refs.Failed && p.GetAttempts() > reported.GetAttempts() && reported.GetAttempts() < reported.watchedUntil
 }
 
-// isRetryState reports whether a ref is in one of the states between which each retry moves it.
+// isRetryState reports whether a ref is in one of the two states between which it alternates while it is
+// retried.
 func isRetryState(p *treev1.PendingRef) bool {
 	return p.GetState() == refs.Failed || p.GetState() == refs.Delivering
 }

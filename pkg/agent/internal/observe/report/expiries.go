@@ -19,31 +19,38 @@ import (
 )
 
 const (
-	// accountInterval is how often Harbor is asked when the robot account ends.
+	// accountInterval is how often Harbor is asked when the agent's robot account expires.
 	accountInterval = time.Hour
-	// accountRetry replaces it while the end is announced, so that a renewal shows soon, and while Harbor is down.
+	// accountRetry replaces accountInterval while Harbor is down, and while there is a warning about the
+	// expiry, so that a renewal is noticed soon.
 	accountRetry = time.Minute
-	// accountTimeout bounds the requests.
+	// accountTimeout limits the time for the requests of one check.
 	accountTimeout = 30 * time.Second
 )
 
-// Expiring is what Health needs to report the things that end. Readers of the report judge them.
+// Expiring contains what Health needs in order to report the certificates, keys and accounts that expire. The
+// report contains only their dates. Its readers decide when to warn.
 type Expiring struct {
-	// Certificates returns those of the other listeners, by their kind. A function or its result may be nil.
+	// Certificates maps the kind of a listener, such as the web page or the embedded registry, to a function
+	// that returns its certificate. A function or its result may be nil.
 	Certificates map[string]func() *tls.Certificate
-	Harbor       func() (*harbor.Client, error)
-	// NoteRobot is called with the agent's account whenever that was read.
+	// Harbor returns the client for the site's Harbor. The client is nil if the registry is not a Harbor.
+	Harbor func() (*harbor.Client, error)
+	// NoteRobot is called with the agent's robot account whenever that account was read.
 	NoteRobot func(*harbor.Robot)
 
-	account   atomic.Pointer[treev1.Expiry]
-	authority *treev1.Expiry // only Health.Run uses it
+	// account is the expiry of the robot account. It is nil if no expiry is known.
+	account atomic.Pointer[treev1.Expiry]
+	// authority caches the result of authorityExpiry. Only Health.Run uses it.
+	authority *treev1.Expiry
 }
 
+// newExpiry returns an entry for a report. lifetime is the total time of validity, or 0 if that is not known.
 func newExpiry(kind notice.Kind, end time.Time, lifetime time.Duration) *treev1.Expiry {
 	return &treev1.Expiry{Kind: string(kind), NotAfter: timestamppb.New(end), LifetimeSeconds: int64(lifetime.Seconds())}
 }
 
-// expiries returns what ends at this site, in a fixed order.
+// expiries returns everything that expires at this site, in a fixed order.
 func (r *Health) expiries() (out []*treev1.Expiry) {
 	if r.Identity != nil {
 		lifetime := r.Identity.Lifetime()
@@ -52,6 +59,7 @@ func (r *Health) expiries() (out []*treev1.Expiry) {
 		}
 		out = append(out, newExpiry(notice.Fabric, r.Identity.NotAfter(), lifetime), r.authorityExpiry())
 	}
+
 	for _, kind := range []notice.Kind{notice.HTTP, notice.Registry} {
 		load := r.Expiring.Certificates[string(kind)]
 		if load == nil {
@@ -61,6 +69,7 @@ func (r *Health) expiries() (out []*treev1.Expiry) {
 			out = append(out, newExpiry(kind, c.Leaf.NotAfter, c.Leaf.NotAfter.Sub(c.Leaf.NotBefore)))
 		}
 	}
+
 	if keys := r.Node.TrustStatus(); keys.Version > 0 {
 		out = append(out, newExpiry(notice.SigningKey, keys.Ends, 0))
 	}
@@ -70,17 +79,20 @@ func (r *Health) expiries() (out []*treev1.Expiry) {
 	return out
 }
 
-// authorityExpiry reads the file for the lifetime only when the authority has changed.
+// authorityExpiry returns the expiry of the certificate authority. It reads the authority's file, which has
+// the lifetime, only when the authority has changed.
 func (r *Health) authorityExpiry() *treev1.Expiry {
 	end := r.Identity.AuthorityNotAfter()
 	if known := r.Expiring.authority; known != nil && known.GetNotAfter().AsTime().Equal(end) {
 		return known
 	}
+
 	r.Expiring.authority = newExpiry(notice.Authority, end, authorityLifetime(r.Config.TLS.CA, end))
 	return r.Expiring.authority
 }
 
-// authorityLifetime returns the lifetime of the authority in a file that ends at a time, or 0 if it is not known.
+// authorityLifetime returns the lifetime of the certificate in a file that expires at the time end. It returns
+// 0 if it finds no such certificate.
 func authorityLifetime(file string, end time.Time) (lifetime time.Duration) {
 	certs, _ := serving.ReadCertificates(file) // doctor reports a file that can't be read
 	for _, c := range certs {
@@ -91,17 +103,19 @@ func authorityLifetime(file string, end time.Time) (lifetime time.Duration) {
 	return lifetime
 }
 
-// WatchAccount keeps asking Harbor when the agent's robot account ends, until ctx ends.
+// WatchAccount regularly asks Harbor when the agent's robot account expires, until ctx ends.
 func (r *Health) WatchAccount(ctx context.Context) {
 	client, err := r.Expiring.Harbor()
 	if client == nil || err != nil {
 		return // the registry is no Harbor, or its checks report the error
 	}
+
 	for pause := accountRetry; wait.Sleep(ctx, pause); {
 		if r.Checks.State().Err != nil {
 			pause = accountRetry
 			continue
 		}
+
 		pause = accountInterval
 		account, err := r.accountExpiry(ctx, client)
 		if err != nil {
@@ -115,10 +129,12 @@ func (r *Health) WatchAccount(ctx context.Context) {
 	}
 }
 
-// accountExpiry returns nil if the account does not expire, or if this version of Harbor does not tell.
+// accountExpiry asks Harbor when the agent's robot account expires. It returns nil if the account does not
+// expire, or if this version of Harbor does not let the agent read its account.
 func (r *Health) accountExpiry(ctx context.Context, client *harbor.Client) (*treev1.Expiry, error) {
 	ctx, cancel := context.WithTimeout(ctx, accountTimeout)
 	defer cancel()
+
 	version, err := client.Version(ctx)
 	if err != nil {
 		return nil, err
@@ -126,10 +142,12 @@ func (r *Health) accountExpiry(ctx context.Context, client *harbor.Client) (*tre
 	if !slices.ContainsFunc(harborrights.For(version, false), func(r harbor.Right) bool { return r.Resource == "robot" }) {
 		return nil, nil
 	}
+
 	robot, err := client.OwnRobot(ctx)
 	if err != nil || robot == nil {
 		return nil, err
 	}
+
 	r.Expiring.NoteRobot(robot)
 	if robot.Expiry().IsZero() {
 		return nil, nil

@@ -29,7 +29,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/tracing"
 )
 
-// Measures collects the metrics that are computed when they are read.
+// Measures is a Prometheus collector for the metrics that are computed at each scrape.
 type Measures struct {
 	Version  string // of the software
 	Config   *config.Config
@@ -43,15 +43,18 @@ type Measures struct {
 	Overview *overview.Overview
 	Spool    *store.Spool
 
-	// Certificates returns those of the other listeners, by their label. A function or its result may be nil.
+	// Certificates maps the label of a listener, such as the web page or the embedded registry, to a function
+	// that returns its certificate. A function or its result may be nil.
 	Certificates map[string]func() *tls.Certificate
 }
 
-// Register registers these metrics, the counts of the other parts, and the metrics of the process.
+// Register registers these metrics, the counters that the other parts of the agent update, and the metrics of
+// the process.
 func (m *Measures) Register(to prometheus.Registerer, counts *telemetry.Counts) error {
 	if err := m.restoreLastSuccess(counts.LastSuccess); err != nil {
 		return err
 	}
+
 	all := append(counts.Collectors(), collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), m.buildInfo(), m)
 	for _, c := range all {
@@ -62,7 +65,7 @@ func (m *Measures) Register(to prometheus.Registerer, counts *telemetry.Counts) 
 	return nil
 }
 
-// restoreLastSuccess sets the time of the last delivery, from before this start.
+// restoreLastSuccess sets a gauge to the time of the last delivery before this start of the agent.
 func (m *Measures) restoreLastSuccess(lastSuccess prometheus.Gauge) error {
 	last, err := m.Refs.LastReceipt()
 	if !last.IsZero() {
@@ -136,7 +139,8 @@ var (
 		"Last heartbeat of a site. Only at roots.", []string{"group", "site"}, nil)
 )
 
-// pendingStates are reported even if they are 0, so that rates and alerts work from the start.
+// pendingStates are the states whose gauges are exported even if they are 0, so that rates and alerts work
+// from the start.
 var pendingStates = []string{refs.Waiting, refs.Delivering, refs.Failed, refs.Held, refs.Drifted, refs.Accepted,
 	refs.Unpublished}
 
@@ -162,6 +166,7 @@ func (m *Measures) Collect(ch chan<- prometheus.Metric) {
 	}
 }
 
+// gauge sends the value of a gauge.
 func gauge(ch chan<- prometheus.Metric, d *prometheus.Desc, v float64, labels ...string) {
 	ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 }
@@ -173,7 +178,7 @@ func boolToFloat(yes bool) float64 {
 	return 0
 }
 
-// collectDisk sends the metrics of the disk that has a directory.
+// collectDisk sends the metrics of the disk that contains dir, with name as their label.
 func (m *Measures) collectDisk(ch chan<- prometheus.Metric, name, dir string) {
 	if free, total, ok := m.Env.DiskSpace(dir); ok {
 		gauge(ch, descDiskFree, float64(free), name)
@@ -188,6 +193,7 @@ func (m *Measures) collectOwn(ch chan<- prometheus.Metric) {
 	gauge(ch, descSpoolLimit, float64(limit))
 	ch <- prometheus.MustNewConstMetric(descSpoolEvicted, prometheus.CounterValue,
 		float64(m.Spool.Counters().EvictedBytes))
+
 	m.collectDisk(ch, "data", m.Config.DataDir)
 	if m.Config.Registry.Type == "embedded" {
 		m.collectDisk(ch, "registry", m.Config.Registry.Data)
@@ -212,12 +218,14 @@ func (m *Measures) collectOwn(ch chan<- prometheus.Metric) {
 			gauge(ch, descCertLifetime, c.Leaf.NotAfter.Sub(c.Leaf.NotBefore).Seconds(), name)
 		}
 	}
+
 	if m.Config.Headquarters() {
 		gauge(ch, descBackup, float64(max(backup.LastTime(m.Config.DataDir).Unix(), 0)))
 	}
 	if keys := m.Node.TrustStatus(); keys.Version > 0 {
 		gauge(ch, descSigningKey, float64(keys.Ends.Unix()))
 	}
+
 	byState, unpublished := m.Refs.Counts()
 	byCause := map[string]int{}
 	for _, p := range unpublished {
@@ -229,9 +237,11 @@ func (m *Measures) collectOwn(ch chan<- prometheus.Metric) {
 	for cause, n := range byCause {
 		gauge(ch, descUnpublished, float64(n), cause)
 	}
+
 	ended, sent := m.Tracer.Counts()
 	ch <- prometheus.MustNewConstMetric(descSpans, prometheus.CounterValue, float64(ended))
 	ch <- prometheus.MustNewConstMetric(descSpansSent, prometheus.CounterValue, float64(sent))
+
 	gauge(ch, descTerm, float64(m.Node.Term()))
 	gauge(ch, descHasLeader, boolToFloat(m.Node.Roster().Root != ""))
 	if m.Config.Headquarters() && m.Node.Replayed() { // else a restart would end alerts
@@ -242,7 +252,8 @@ func (m *Measures) collectOwn(ch chan<- prometheus.Metric) {
 	}
 }
 
-// collectSites sends what a root knows of the sites of its group and below.
+// collectSites sends the metrics of the sites in this group and below it, from their last reports. It is
+// called only at the leader.
 func (m *Measures) collectSites(ch chan<- prometheus.Metric) {
 	head := m.Node.Roster().Head
 	view := m.Node.Health()
@@ -256,9 +267,12 @@ func (m *Measures) collectSites(ch chan<- prometheus.Metric) {
 		if t := report.GetLastContact(); t.IsValid() {
 			gauge(ch, descSiteContact, float64(t.AsTime().UnixMilli())/1000, group, site)
 		}
+
+		// The remaining metrics need a registry, and a report of the records that the site has.
 		if report.GetRegistryType() == "none" || !status.HasReported(report) {
 			continue
 		}
+
 		lag := uint64(0)
 		if head > report.GetRevision() {
 			lag = head - report.GetRevision()
@@ -272,7 +286,8 @@ func (m *Measures) collectSites(ch chan<- prometheus.Metric) {
 	}
 }
 
-// collectProblems sends the list of problems. Those of refs and rollouts are only counted, since their number has no bound.
+// collectProblems sends the metrics for the list of problems. Problems of refs and rollouts are only counted,
+// and get no label with their name, since their number has no limit.
 func collectProblems(ch chan<- prometheus.Metric, problems []problem.Problem) {
 	counts := map[[4]string]int{}
 	mayBeOffline := map[string]bool{}
@@ -284,6 +299,7 @@ func collectProblems(ch chan<- prometheus.Metric, problems []problem.Problem) {
 			}
 		}
 	}
+
 	for group := range mayBeOffline {
 		gauge(ch, descMayBeOffline, 1, group)
 	}
@@ -292,6 +308,7 @@ func collectProblems(ch chan<- prometheus.Metric, problems []problem.Problem) {
 	}
 }
 
+// buildInfo returns the metric that has the agent's version as a label.
 func (m *Measures) buildInfo() prometheus.Collector {
 	info := prometheus.NewGauge(prometheus.GaugeOpts{
 		Name:        "fanout_build_info",

@@ -18,19 +18,22 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 )
 
-// addResources adds the disks, and all that expires, to a report.
+// addResources adds to a report the free space of the disks, the state of the backups, and everything that
+// expires. The disks and the backups are read at most once in diskInterval.
 func (r *Health) addResources(h *treev1.SiteHealth) {
 	if now := time.Now(); now.Sub(r.measuredAt) >= diskInterval {
 		r.measuredAt, r.dataDisk = now, r.measureDisk(r.dataDisk, r.Config.DataDir)
 		if r.Config.Registry.Type == "embedded" {
 			r.registryDisk = r.measureDisk(r.registryDisk, r.Config.Registry.Data)
 		}
+
 		r.safekeeping = r.readSafekeeping()
 		r.backupFailure.Store(new(backup.RepeatedFailure(r.Config.DataDir)))
 		if r.Identity != nil && !r.Config.TLS.Renew {
 			r.Identity.Refresh() // a site with lasting connections has no handshake that would notice new files
 		}
 	}
+
 	h.Disk = r.dataDisk
 	h.RegistryDisk = r.registryDisk
 	h.Expiries = r.expiries()
@@ -42,12 +45,14 @@ func (r *Health) addResources(h *treev1.SiteHealth) {
 	}
 }
 
-// readSafekeeping returns nil below headquarters, and without TLS. A fabric without TLS, such as the demo, is a trial on
-// one machine.
+// readSafekeeping returns how well this member of headquarters is prepared for the loss of a machine: the time
+// of its last backup, and checksums of the settings and keys that all members need. It returns nil below
+// headquarters, and without TLS. A fabric without TLS, such as the demo, is only a trial on one machine.
 func (r *Health) readSafekeeping() *treev1.Safekeeping {
 	if !r.Config.Headquarters() || r.Identity == nil {
 		return nil
 	}
+
 	s := &treev1.Safekeeping{
 		LastBackup: wording.Timestamp(backup.LastTime(r.Config.DataDir)),
 		HasRootKey: backup.RootKeyFile(r.Config) != "",
@@ -63,18 +68,22 @@ func (r *Health) readSafekeeping() *treev1.Safekeeping {
 	return s
 }
 
-// measureDisk returns what to report of the disk of a folder. told is what was reported before.
+// measureDisk measures the disk that contains dir, and returns the value to report. reported is the value in
+// the last report.
 func (r *Health) measureDisk(reported *treev1.Disk, dir string) *treev1.Disk {
 	return steadyDisk(reported, local.DiskOf(r.Env, dir), r.Env.Now())
 }
 
-// steadyDisk returns what to report of a disk. Less free space is reported at once, and more only if it is two steps.
-// Otherwise a disk at the edge of a step would be reported again and again. A low disk keeps the time at which it
-// became low, so that time causes no report of its own.
+// steadyDisk returns the value to report for a disk, given the last reported value and a new measurement.
+//
+// Free space is reported in steps. A decrease is reported at once, but an increase only if it is at least two
+// steps. Otherwise a disk at the edge of a step would cause one report after another. A disk that is low on
+// space keeps the time at which it became low, so that this time causes no report of its own.
 func steadyDisk(reported, measured *treev1.Disk, now time.Time) *treev1.Disk {
 	if measured == nil {
 		return nil
 	}
+
 	free := measured.GetFree()
 	total := measured.GetTotal()
 	gain := free - reported.GetFree()
@@ -82,6 +91,7 @@ func steadyDisk(reported, measured *treev1.Disk, now time.Time) *treev1.Disk {
 	if smallGain && total == reported.GetTotal() && reported.GetFree() > 0 {
 		return reported
 	}
+
 	if notice.ReportedDisk(free, total) != notice.None {
 		measured.LowSince = cmp.Or(reported.GetLowSince(), timestamppb.New(now))
 	}

@@ -12,14 +12,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 )
 
-// This file has the state of a site without errors, and the words for its refs.
+// This file determines the state of a site that has no errors, and contains the texts about its pending refs.
 
+// setState sets the state of a site in its report. reason may be nil.
 func setState(h *treev1.SiteHealth, state states.Site, reason *sentence.Sentence) {
 	h.State = string(state)
 	h.Reason, h.ReasonSentence = sentence.Fields(reason)
 }
 
-// setProgress sets the state if nothing is wrong.
+// setProgress sets the state of a site that has no errors, according to the work that it still has to do.
 func (r *Health) setProgress(h *treev1.SiteHealth, pending *Tally) {
 	head := r.Node.Roster().Head
 	switch {
@@ -46,12 +47,14 @@ func (r *Health) setProgress(h *treev1.SiteHealth, pending *Tally) {
 	}
 }
 
-// describeFailure describes the first of n refs that fail.
+// describeFailure describes n refs whose deliveries fail. first is the name of the first ref, and p is its
+// report.
 func describeFailure(first string, p *treev1.PendingRef, n int) *sentence.Sentence {
 	retry := nextAttempt(p)
 	if retry == nil && states.Of(p) == states.Delivering {
 		retry = sentence.New("tried-now", "tried again now")
 	}
+
 	var others *sentence.Sentence
 	if n > 1 {
 		others = sentence.New("more-fail", "%s more fail", n-1)
@@ -59,7 +62,8 @@ func describeFailure(first string, p *treev1.PendingRef, n int) *sentence.Senten
 	return sentence.Join(sentence.Colon(first, causes.Reason(p)), retry, others)
 }
 
-// describeUnpublished describes the first of n pushes that are not published.
+// describeUnpublished describes n pushes that are not published. first is the name of the first ref, and p is
+// its report.
 func describeUnpublished(first string, p *treev1.PendingRef, n int) *sentence.Sentence {
 	var what, others *sentence.Sentence
 	switch {
@@ -72,13 +76,15 @@ func describeUnpublished(first string, p *treev1.PendingRef, n int) *sentence.Se
 	default:
 		what = sentence.New("unpublished-push", "a push to %s is not published", first)
 	}
+
 	if n > 1 {
 		others = sentence.New("more", "%s more", n-1)
 	}
 	return sentence.Join(sentence.Colon(what, causes.Reason(p)), nextAttempt(p), others)
 }
 
-// nextAttempt says when a ref is tried again. It returns nil while an attempt is running.
+// nextAttempt returns a sentence with the time at which a ref is tried again. It returns nil while an attempt
+// is running.
 func nextAttempt(p *treev1.PendingRef) *sentence.Sentence {
 	if p.GetNextAttempt() == nil {
 		return nil
@@ -86,6 +92,8 @@ func nextAttempt(p *treev1.PendingRef) *sentence.Sentence {
 	return sentence.New("next-attempt", "next attempt at %s", formatClock(p.GetNextAttempt().AsTime()))
 }
 
+// describeDrift describes n tags that somebody has changed or deleted at this site. first is the name of the
+// first ref, and p is its report.
 func describeDrift(first string, p *treev1.PendingRef, n int) *sentence.Sentence {
 	if n == 1 {
 		return sentence.New("ref-differs", "%s differs: %s", first, causes.Reason(p))
@@ -103,6 +111,7 @@ func (r *Health) lostPushes() (n int) {
 	return n
 }
 
+// describeLost describes n pushes to this site that have lost a conflict.
 func describeLost(n int) *sentence.Sentence {
 	if n == 1 {
 		return sentence.New("push-lost", "a push here lost a conflict that is not resolved: see 'fanoutctl conflicts'")
@@ -110,4 +119,5 @@ func describeLost(n int) *sentence.Sentence {
 	return sentence.New("pushes-lost", "%s pushes here lost conflicts that are not resolved: see 'fanoutctl conflicts'", n)
 }
 
+// formatClock formats the time of day in UTC.
 func formatClock(t time.Time) string { return t.UTC().Format(time.TimeOnly) + " UTC" }

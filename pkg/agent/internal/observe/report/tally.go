@@ -15,7 +15,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Tally counts the refs that a site reports. It follows their changes, so no report has to read them all.
+// Tally counts the pending refs that a site reports. It is updated with each change of a ref, so that building
+// a report does not have to read all refs. The zero value is an empty tally.
 type Tally struct {
 	bytesLeft, unpublished, acceptedMissing, acceptedChanged, toDeliver int64
 
@@ -23,10 +24,11 @@ type Tally struct {
 	failed, drifted       refsByCause
 }
 
-// refSet is some refs by name.
+// refSet maps the names of refs, as REPOSITORY:TAG, to their reports. It is sorted by name.
 type refSet = btree.Map[string, *treev1.PendingRef]
 
-// replace counts another report of a ref. nil is a synced ref.
+// replace updates the tally when the report of a ref changes from previous to current. A nil report means that
+// the ref is synced. At most one of the two may be nil.
 func (t *Tally) replace(previous, current *treev1.PendingRef) {
 	t.add(previous, -1)
 	t.add(current, 1)
@@ -45,6 +47,7 @@ func (t *Tally) replace(previous, current *treev1.PendingRef) {
 	}
 }
 
+// isFailing reports whether a ref counts as a failure of the site.
 func isFailing(p *treev1.PendingRef) bool {
 	switch p.GetState() {
 	case refs.Delivering: // an attempt may last half a minute, and the wait for it a part of a second
@@ -55,6 +58,8 @@ func isFailing(p *treev1.PendingRef) bool {
 	return p.GetState() == refs.Failed
 }
 
+// add adds the report of a ref to the counts if n is 1, and removes it if n is -1. It does not update failed
+// and drifted.
 func (t *Tally) add(p *treev1.PendingRef, n int64) {
 	if p == nil {
 		return
@@ -83,10 +88,10 @@ func (t *Tally) add(p *treev1.PendingRef, n int64) {
 	}
 }
 
-// refsByCause has some refs by their exact causes. No selection is empty.
+// refsByCause groups refs by their exact causes. It contains no empty set.
 type refsByCause map[string]*refSet
 
-// set removes a ref, and adds it again if it is a member.
+// set removes a ref from all causes. If isMember is true, it then adds the ref under the cause in p.
 func (b *refsByCause) set(ref string, p *treev1.PendingRef, isMember bool) {
 	for cause, refs := range *b {
 		refs.Delete(ref)
@@ -99,6 +104,7 @@ func (b *refsByCause) set(ref string, p *treev1.PendingRef, isMember bool) {
 	}
 }
 
+// add adds a ref under the cause in p.
 func (b *refsByCause) add(ref string, p *treev1.PendingRef) {
 	if *b == nil {
 		*b = refsByCause{}
@@ -108,7 +114,8 @@ func (b *refsByCause) add(ref string, p *treev1.PendingRef) {
 	(*b)[cause].Set(ref, p)
 }
 
-// lastingFailure returns the report of a ref whose cause only a person can remove, or nil.
+// lastingFailure returns the report of a ref if its cause is one that only a person can remove. Otherwise it
+// returns nil.
 func (b refsByCause) lastingFailure(ref string) *treev1.PendingRef {
 	for _, refs := range b {
 		if p, _ := refs.Get(ref); causes.LastsForImage(p.GetTrouble()) {
@@ -118,7 +125,7 @@ func (b refsByCause) lastingFailure(ref string) *treev1.PendingRef {
 	return nil
 }
 
-// sorted returns the selections in the order of their causes.
+// sorted returns the sets of refs in the order of their causes.
 func (b refsByCause) sorted() (all []*refSet) {
 	for _, cause := range slices.Sorted(maps.Keys(b)) {
 		all = append(all, b[cause])

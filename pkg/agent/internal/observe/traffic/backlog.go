@@ -19,14 +19,17 @@ import (
 )
 
 const (
-	// maxSampleImages bounds the images of a class whose manifests are read. The size of the others is estimated.
+	// maxSampleImages limits the number of images in a class whose manifests are read. The size of the other
+	// images is estimated.
 	maxSampleImages = 1000
-	// cacheTimePerRef is how long a count is used again, for each pending ref: a minute for 100,000 refs.
+	// cacheTimePerRef determines how long a result is cached. It is multiplied by the number of pending refs,
+	// which gives a minute for 100,000 refs.
 	cacheTimePerRef = 600 * time.Microsecond
 )
 
-// Backlog counts the content that this site lacks. A ref knows its bytes only while it is delivered, and refs share
-// blobs, so it reads the manifests. It is safe for concurrent use.
+// Backlog counts the bytes that this site has not received yet, for each class of priority. It has to read the
+// manifests for that, because the size of a ref is known only while it is being delivered, and because refs
+// share blobs. It is safe for concurrent use.
 type Backlog struct {
 	Refs    *refs.Table
 	Desired *desired.View
@@ -52,24 +55,30 @@ type class struct {
 	bytes    int64
 }
 
-// count returns the classes that have pending refs, the highest first.
+// count returns the backlog of each class that has pending refs, the highest priority first. It uses the
+// cached result while that is valid.
 func (b *Backlog) count(now time.Time) (out []*adminv1.LinkBacklog) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if !now.Before(b.validUntil) {
 		var pending int
 		b.classes, pending = b.recount()
 		b.validUntil = now.Add(time.Duration(pending) * cacheTimePerRef)
 	}
+
 	for _, c := range b.classes {
 		out = append(out, &adminv1.LinkBacklog{Priority: c.priority, Refs: c.refs, Bytes: c.bytes})
 	}
 	return out
 }
 
+// recount computes the backlog of each class, the highest priority first. It also returns the number of all
+// pending refs.
 func (b *Backlog) recount() (classes []class, pending int) {
 	all, _ := b.Refs.PendingRefs()
 	snap := b.Desired.Catalog()
+
 	counts := map[transferv1.Priority]uint64{}
 	images := map[transferv1.Priority][]image{}
 	for p := range all {
@@ -80,6 +89,7 @@ func (b *Backlog) recount() (classes []class, pending int) {
 		if s := p.GetState(); len(content) == 0 || s != refs.Waiting && s != refs.Delivering && s != refs.Failed {
 			continue
 		}
+
 		priority, _ := b.Refs.Priority(ref)
 		counts[priority]++
 		for _, t := range content {
@@ -88,6 +98,8 @@ func (b *Backlog) recount() (classes []class, pending int) {
 			}
 		}
 	}
+
+	// A blob that several classes need is counted only for the highest class.
 	seen := map[string]bool{}
 	for _, priority := range slices.Backward(slices.Sorted(maps.Keys(counts))) {
 		classes = append(classes, class{priority, counts[priority], b.missingBytes(images[priority], seen)})
@@ -95,17 +107,22 @@ func (b *Backlog) recount() (classes []class, pending int) {
 	return classes, pending
 }
 
-// missingBytes returns the bytes of some images that are neither here nor seen, and adds their blobs to seen.
+// missingBytes estimates how many bytes of the given images this site lacks. It skips the blobs in seen, and
+// adds the blobs that it counts to seen.
 //
-// Digests are evenly distributed, so the first ones are a fair sample that changes little between two counts. A blob
-// that only one image of the sample has is taken to be its own, and the other images have as much of their own.
+// It reads only a sample of the images. Digests are evenly distributed, so the images with the lowest digests
+// are a fair sample, which changes little between two counts. A blob that only one image of the sample has is
+// treated as unique to that image. Each image outside the sample is assumed to have the average number of
+// unique bytes.
 func (b *Backlog) missingBytes(images []image, seen map[string]bool) int64 {
 	slices.SortFunc(images, func(x, y image) int { return strings.Compare(x.GetDigest(), y.GetDigest()) })
 	images = slices.CompactFunc(images, func(x, y image) bool { return x.GetDigest() == y.GetDigest() })
+
 	cached := func(_ context.Context, digest string) (registry.Manifest, error) {
 		m, err := b.Store.Manifest(digest)
 		return registry.Manifest(m), err
 	}
+
 	var bytes, uniqueBytes, numRead int64
 	uniqueBlobs := map[string]int64{}
 	for _, image := range images[:min(len(images), maxSampleImages)] {
@@ -113,6 +130,7 @@ func (b *Backlog) missingBytes(images []image, seen map[string]bool) int64 {
 		if err != nil {
 			continue // its manifests are not here yet, so it is estimated
 		}
+
 		numRead++
 		for _, blob := range closure.Blobs {
 			if digest := blob.GetDigest(); seen[digest] {
@@ -123,13 +141,15 @@ func (b *Backlog) missingBytes(images []image, seen map[string]bool) int64 {
 			}
 		}
 	}
+
 	for _, n := range uniqueBlobs {
 		uniqueBytes += n
 	}
 	return bytes + uniqueBytes/max(numRead, 1)*(int64(len(images))-numRead)
 }
 
-// missingBlobBytes returns the bytes of a blob that are neither in the registry nor in the spool, and that no delta will save.
+// missingBlobBytes returns the number of a blob's bytes that are neither in the registry nor in the spool, and
+// that no delta will save.
 func (b *Backlog) missingBlobBytes(repo string, blob *registry.Descriptor) int64 {
 	if repos, _ := b.Store.BlobRepositories(blob.GetDigest()); len(repos) > 0 {
 		return 0

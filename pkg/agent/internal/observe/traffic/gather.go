@@ -16,7 +16,8 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
-// Part answers a request with what this site has counted.
+// Part answers a request with only this site's part of its group's link. The response has no link if this
+// group is outside the requested part of the tree.
 func (s *Site) Part(req *adminv1.LinksRequest) *adminv1.LinksResponse {
 	r := &adminv1.LinksResponse{AsOf: timestamppb.New(s.Env.Now())}
 	if group := cmp.Or(req.GetGroup(), s.Config.Group); grouppath.Within(s.Config.Group, group) {
@@ -25,8 +26,9 @@ func (s *Site) Part(req *adminv1.LinksRequest) *adminv1.LinksResponse {
 	return r
 }
 
-// Merge makes one answer of those of this site, the other members and the groups below. It has a link for each of
-// the groups that is within the group top.
+// Merge combines the answers of this site, of the other members and of the groups below into one response. The
+// response has a link for each of the given groups that is the group top or is below it. absent lists the
+// sites and groups that did not answer.
 func (s *Site) Merge(
 	top string, groups []*treev1.GroupHealth, answers []*adminv1.LinksResponse, absent []*adminv1.Absent,
 ) *adminv1.LinksResponse {
@@ -38,12 +40,14 @@ func (s *Site) Merge(
 			parts[l.GetGroup()] = append(parts[l.GetGroup()], l)
 		}
 	}
+
 	out := &adminv1.LinksResponse{AsOf: timestamppb.New(now)}
 	for _, g := range groups {
 		group := g.GetGroup()
 		if !grouppath.Within(group, top) {
 			continue
 		}
+
 		var link *adminv1.Link
 		switch i := slices.IndexFunc(parts[group], func(l *adminv1.Link) bool { return l.GetUnknown() == "" }); {
 		case group == s.Config.Group && i >= 0:
@@ -56,12 +60,16 @@ func (s *Site) Merge(
 		}
 		out.Links = append(out.Links, link)
 	}
+
 	out.Absent = slices.DeleteFunc(absent, func(a *adminv1.Absent) bool { return !grouppath.Within(a.GetGroup(), top) })
 	return out
 }
 
-// sumParts returns the link of a group from the parts of its members. The first part is the root's. The rates and bytes
-// are sums. The rest is the carrier's, since each blob crosses the link once, however many members lack it.
+// sumParts combines the parts of a group's members into the link of the group. The first part is the leader's.
+// It modifies one of the parts, and returns it.
+//
+// The rates and the bytes are added up. Everything else is taken from the carrier, the member that fetches
+// content over the link, since each blob crosses the link once, however many members lack it.
 func sumParts(parts []*adminv1.Link, carrier string, absent []*adminv1.Absent) *adminv1.Link {
 	link := parts[0]
 	for _, part := range parts {
@@ -69,6 +77,7 @@ func sumParts(parts []*adminv1.Link, carrier string, absent []*adminv1.Absent) *
 			link = part
 		}
 	}
+
 	for _, part := range parts {
 		if part == link {
 			continue
@@ -78,6 +87,8 @@ func sumParts(parts []*adminv1.Link, carrier string, absent []*adminv1.Absent) *
 		link.BytesMonth += part.GetBytesMonth()
 		link.SavedToday += part.GetSavedToday()
 		link.SavedMonth += part.GetSavedMonth()
+
+		// The total of the last month is known only if it is known for every member.
 		if link.BytesLastMonth == nil || part.BytesLastMonth == nil {
 			link.BytesLastMonth = nil
 			link.SavedLastMonth = 0
@@ -93,6 +104,8 @@ func sumParts(parts []*adminv1.Link, carrier string, absent []*adminv1.Absent) *
 			}
 		}
 	}
+
+	// If the carrier has not answered, mark the figures as unknown.
 	for _, a := range absent {
 		if link.GetCarrier() == "" && carrier != "" && a.GetSite() == carrier {
 			link.Unknown = carrier + ": " + a.GetReason()
@@ -101,7 +114,8 @@ func sumParts(parts []*adminv1.Link, carrier string, absent []*adminv1.Absent) *
 	return link
 }
 
-// whyUnknown returns why a group has not answered: the reason of the nearest group on the route to it.
+// whyUnknown returns why a group has not answered. If the group itself is not listed in absent, it returns the
+// reason of the nearest group above it that is listed.
 func whyUnknown(group string, absent []*adminv1.Absent) string {
 	for g := group; g != ""; g = grouppath.Parent(g) {
 		switch i := slices.IndexFunc(absent, func(a *adminv1.Absent) bool { return a.GetGroup() == g && a.GetSite() == "" }); {
@@ -115,35 +129,40 @@ func whyUnknown(group string, absent []*adminv1.Absent) string {
 }
 
 const (
-	// answerMaxAge is how long an answer is given to all who ask the same.
+	// answerMaxAge is how long an answer is reused for callers with the same question.
 	answerMaxAge = 5 * time.Second
-	// maxQuestions bounds the answers that are kept.
+	// maxQuestions limits the number of cached answers.
 	maxQuestions = 64
 )
 
-// answerCache has the last answer to each question.
+// answerCache contains the last answer to each question.
 type answerCache struct {
 	mu   sync.Mutex
 	last map[question]*cachedAnswer
 }
 
+// question contains the fields of a request on which the answer depends.
 type question struct {
 	group string
 	day   bool
 }
 
+// cachedAnswer is the last answer to a question.
 type cachedAnswer struct {
+	// refreshLock guards the other fields. It is held while the sites are asked, so that other callers wait
+	// for the result.
 	refreshLock wait.Lock
 	response    *adminv1.LinksResponse
 	at          time.Time
 }
 
-// Share returns a recent answer to a request, or else that of ask. So many readers cost the links no more than one
-// does. The result is read only.
+// Share returns a recent answer to a request from the cache, or else calls ask and caches its result. So many
+// readers cause no more traffic on the links than one reader does. The caller must not modify the result.
 func (s *Site) Share(
 	ctx context.Context, req *adminv1.LinksRequest, ask func() *adminv1.LinksResponse,
 ) (*adminv1.LinksResponse, error) {
 	q := question{req.GetGroup(), req.GetDay()}
+
 	s.cache.mu.Lock()
 	entry := s.cache.last[q]
 	if entry == nil {
@@ -154,10 +173,12 @@ func (s *Site) Share(
 		s.cache.last[q] = entry
 	}
 	s.cache.mu.Unlock()
+
 	if err := entry.refreshLock.Lock(ctx); err != nil {
 		return nil, err
 	}
 	defer entry.refreshLock.Unlock()
+
 	if time.Since(entry.at) >= answerMaxAge {
 		response := ask()
 		if err := ctx.Err(); err != nil { // then agents are absent only because the caller has left

@@ -1,6 +1,8 @@
-// Package traffic says what the link from a group to its parent carries, may carry, and still has to carry. Each member
-// counts its own bytes, and the figures of a link are the sum of its members'. Nothing is reported: the root asks
-// when a person does.
+// Package traffic measures the link from a group to its parent: the bytes that have crossed it, its bandwidth
+// limit, and the backlog that still has to cross it.
+//
+// Each member counts its own bytes, and the figures of a link are the sums over the group's members. They are
+// not part of the health reports. The leader asks the members for them when a person requests them.
 package traffic
 
 import (
@@ -19,39 +21,44 @@ import (
 )
 
 const (
-	// quarter is the unit of the counts. In every time zone, a day begins with a quarter of an hour of UTC.
+	// quarter is the period for which bytes are counted together. In every time zone, a day begins at a full
+	// quarter of an hour of UTC.
 	quarter        = 15 * time.Minute
 	quartersPerDay = int64(24 * time.Hour / quarter)
-	// maxDays bounds the days that are kept. The longest two months touch 63 days of UTC.
+
+	// maxDays limits the number of days that are kept. The longest two months touch 63 days of UTC.
 	maxDays = 66
-	// oldMaxDays is how many days agents up to 0.3.0 keep.
+	// oldMaxDays is the number of days that agents up to version 0.3.0 keep.
 	oldMaxDays = 35
-	// rateSeconds is the time over which the rate is a mean. A slow link needs some seconds for one piece.
+
+	// rateSeconds is the number of seconds over which the rate is averaged. A slow link needs several seconds
+	// for one piece of a blob.
 	rateSeconds = 10
-	// dayPrefix is followed by the number of a day in the keys of the store.
+	// dayPrefix is the prefix of the keys in the store. The number of the day follows it.
 	dayPrefix = "link/"
 )
 
-// Values keeps the counts across restarts. It is a *store.Store.
+// Values stores the counts across restarts. *store.Store implements it.
 type Values interface {
 	Values(prefix string) (map[string][]byte, error)
 	PutValues(map[string][]byte) error
 }
 
-// day has the counts of one day of UTC, by quarter of an hour. It is stored as JSON.
+// day contains the counts of one day of UTC, for each quarter of an hour. It is stored as JSON.
 type day struct {
+	// In and Out are the bytes that were received and sent.
 	In  [quartersPerDay]int64 `json:"in"`
 	Out [quartersPerDay]int64 `json:"out"`
-	// Limit is the highest rate that was allowed; nil: it was not noted.
+	// Limit is the highest rate that was allowed. It is nil if no rate was recorded.
 	Limit [quartersPerDay]*int64 `json:"limit"`
-	// Saved is what deltas have kept off the link.
+	// Saved is the number of bytes that did not have to cross the link because of deltas.
 	Saved [quartersPerDay]int64 `json:"saved,omitzero"`
-	// Long is set if the day was begun by an agent that keeps maxDays.
+	// Long is set if the day was created by an agent that keeps maxDays days, and not only oldMaxDays.
 	Long bool `json:"long,omitempty"`
 }
 
-// Meter counts the bytes that this site exchanges with the groups above. It knows no time zone, so its counts stay
-// right when the zone of the budget changes. It is safe for concurrent use.
+// Meter counts the bytes that this site exchanges with the groups above. It stores the counts in UTC, so they
+// stay correct when the time zone of the budget changes. It is safe for concurrent use.
 type Meter struct {
 	store Values
 	env   *env.Env
@@ -62,12 +69,13 @@ type Meter struct {
 	recent  [rateSeconds + 1]struct{ second, bytes int64 }
 }
 
-// OpenMeter returns a meter with the counts of a store.
+// OpenMeter returns a meter that continues with the counts in a store.
 func OpenMeter(e *env.Env, store Values, logger *slog.Logger) (*Meter, error) {
 	values, err := store.Values(dayPrefix)
 	if err != nil {
 		return nil, err
 	}
+
 	m := &Meter{env: e, store: store, days: map[int64]*day{}, unsaved: map[int64]bool{}}
 	for key, value := range values {
 		n, err := strconv.ParseInt(key, 10, 64)
@@ -84,15 +92,18 @@ func OpenMeter(e *env.Env, store Values, logger *slog.Logger) (*Meter, error) {
 	return m, nil
 }
 
-// dayAndQuarter returns the number of a time's day, and of its quarter within that day.
+// dayAndQuarter returns the number n of the day that contains t, counted from 1970, and the index i of the
+// quarter of an hour within that day.
 func dayAndQuarter(t time.Time) (n, i int64) {
 	q := max(t.Unix(), 0) / int64(quarter/time.Second)
 	return q / quartersPerDay, q % quartersPerDay
 }
 
-// dayForUpdate returns the day and the quarter of a time, for a change. m.mu is held.
+// dayForUpdate returns the day that contains t, and the index of the quarter within it. It creates the day if
+// necessary, and marks it as unsaved. m.mu must be held.
 func (m *Meter) dayForUpdate(t time.Time) (*day, int64) {
 	n, i := dayAndQuarter(t)
+
 	if m.days[n] == nil {
 		if len(m.days) >= maxDays { // the farthest day goes, which lies ahead if the clock was wrong
 			kept := slices.Sorted(maps.Keys(m.days))
@@ -105,17 +116,19 @@ func (m *Meter) dayForUpdate(t time.Time) (*day, int64) {
 		}
 		m.days[n] = &day{Long: true}
 	}
+
 	m.unsaved[n] = true
 	return m.days[n], i
 }
 
-// add counts bytes that have arrived, and bytes that were sent.
+// add counts the bytes that were received and sent at the time now.
 func (m *Meter) add(now time.Time, in, out int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	d, i := m.dayForUpdate(now)
 	d.In[i] += int64(in)
 	d.Out[i] += int64(out)
+
 	r := &m.recent[uint64(now.Unix())%uint64(len(m.recent))]
 	if r.second != now.Unix() {
 		r.second = now.Unix()
@@ -132,7 +145,8 @@ func (m *Meter) AddSaved(bytes int64) {
 	d.Saved[i] += bytes
 }
 
-// noteLimit records a rate that is allowed now. A later change of the budget thus leaves the past as it was.
+// noteLimit records the rate that is allowed now, unless a higher rate was already recorded for this quarter
+// of an hour. So a later change of the budget does not change the limits that are displayed for the past.
 func (m *Meter) noteLimit(now time.Time, rate int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -142,7 +156,7 @@ func (m *Meter) noteLimit(now time.Time, rate int64) {
 	}
 }
 
-// rate returns the bits per second that have arrived in the last whole seconds.
+// rate returns the average bits per second that were received in the last rateSeconds complete seconds.
 func (m *Meter) rate(now time.Time) (bits int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -154,7 +168,7 @@ func (m *Meter) rate(now time.Time) (bits int64) {
 	return bits / rateSeconds
 }
 
-// countsAt returns the counts of the quarter that has a time.
+// countsAt returns the counts of the quarter of an hour that contains t. limit is nil if no rate was recorded.
 func (m *Meter) countsAt(t time.Time) (in, out int64, limit *int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -164,33 +178,37 @@ func (m *Meter) countsAt(t time.Time) (in, out int64, limit *int64) {
 	return 0, 0, nil
 }
 
-// totals returns the bytes in both directions on the day and in the month of a time, in its zone.
+// totals returns the bytes that were sent and received on the day and in the month of now, up to that time. It
+// uses the time zone of now.
 func (m *Meter) totals(now time.Time) (today, month int64) {
 	return m.sums(now, func(d *day, i int64) int64 { return d.In[i] + d.Out[i] })
 }
 
-// savings is like totals for the bytes that deltas have saved.
+// savings is like totals, for the bytes that deltas have saved.
 func (m *Meter) savings(now time.Time) (today, month int64) {
 	return m.sums(now, func(d *day, i int64) int64 { return d.Saved[i] })
 }
 
-// lastMonth returns the bytes and the savings of the month before that of a time. bytes is nil if an older agent may have
+// lastMonth returns the bytes and the savings of the month before now. bytes is nil if an older agent may have
 // removed days of that month.
 func (m *Meter) lastMonth(now time.Time) (bytes *int64, saved int64) {
 	begin := time.Date(now.Year(), now.Month()-1, 1, 0, 0, 0, 0, now.Location())
 	if m.mayHaveDropped(begin) {
 		return nil, 0
 	}
+
 	end := begin.AddDate(0, 1, 0).Add(-time.Second)
 	_, total := m.totals(end)
 	_, saved = m.savings(end)
 	return &total, saved
 }
 
-// mayHaveDropped reports whether an older agent had reached its limit of days, and none of them reaches back to a time.
+// mayHaveDropped reports whether an older agent may have removed days since t. That is the case if it had
+// reached its limit of days, and all remaining days are later than t.
 func (m *Meter) mayHaveDropped(t time.Time) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	first, _ := dayAndQuarter(t)
 	oldAgentDays := 0
 	for n, d := range m.days {
@@ -204,9 +222,13 @@ func (m *Meter) mayHaveDropped(t time.Time) bool {
 	return oldAgentDays >= oldMaxDays
 }
 
+// sums adds up a count over the quarters from the start of the day, and from the start of the month, until
+// now. It uses the time zone of now.
 func (m *Meter) sums(now time.Time, count func(d *day, i int64) int64) (today, month int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
+	// Go back from now. While t is still on the same day, the sum so far is also the sum of the day.
 	for t := now; t.Month() == now.Month(); t = t.Add(-quarter) {
 		if n, i := dayAndQuarter(t); m.days[n] != nil {
 			month += count(m.days[n], i)
@@ -218,7 +240,7 @@ func (m *Meter) sums(now time.Time, count func(d *day, i int64) int64) (today, m
 	return today, month
 }
 
-// save stores the days that have changed. If that fails, the next call stores them.
+// save stores the days that have changed. If that fails, the next call tries them again.
 func (m *Meter) save() error {
 	m.mu.Lock()
 	unsaved := m.unsaved
@@ -232,6 +254,7 @@ func (m *Meter) save() error {
 		values[dayPrefix+strconv.FormatInt(n, 10)] = value
 	}
 	m.mu.Unlock()
+
 	if len(values) == 0 {
 		return nil
 	}
@@ -244,12 +267,14 @@ func (m *Meter) save() error {
 	return err
 }
 
-// Count returns a connection whose bytes are counted, unless it leads to a member of the group. A member that has
-// just joined may not be known yet, so isMember is asked once a second until it returns true.
+// Count wraps a connection so that its bytes are counted, unless it leads to a member of this group. A member
+// that has just joined may not be known yet, so isMember is called again, at most once a second, until it
+// returns true.
 func (m *Meter) Count(c net.Conn, isMember func() bool) net.Conn {
 	return &countingConn{Conn: c, meter: m, isMember: isMember}
 }
 
+// countingConn is the connection that Count returns.
 type countingConn struct {
 	net.Conn
 	meter         *Meter
@@ -272,10 +297,12 @@ func (c *countingConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
+// count adds received and sent bytes to the meter, unless the other side is a member of this group.
 func (c *countingConn) count(in, out int) {
 	if in+out == 0 || c.isKnownMember.Load() {
 		return
 	}
+
 	now := c.meter.env.Now()
 	if c.checkedAt.Load() != now.Unix() {
 		if c.isMember() {
@@ -284,5 +311,6 @@ func (c *countingConn) count(in, out int) {
 		}
 		c.checkedAt.Store(now.Unix())
 	}
+
 	c.meter.add(now, in, out)
 }

@@ -39,13 +39,16 @@ func (s *Site) Collect(ch chan<- prometheus.Metric) {
 	if !s.Node.Replayed() { // the budget and its zone are not known yet
 		return
 	}
+
 	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}
+
 	link := s.OwnLink(false)
 	for name, b := range map[string]*adminv1.LinkBudget{"parent": link.GetBudget(), "children": link.GetChildren()} {
 		switch {
 		case b == nil:
+			// The link has no budget.
 		case b.GetRate() < 0:
 			gauge(descBudget, math.Inf(1), name)
 		default:
@@ -55,12 +58,15 @@ func (s *Site) Collect(ch chan<- prometheus.Metric) {
 			gauge(descChange, float64(t.GetSeconds()), name)
 		}
 	}
+
+	// Headquarters has no link to a parent.
 	if link.GetParent() == "" {
 		return
 	}
 	gauge(descRate, float64(link.GetRate())/8)
 	gauge(descUsed, float64(link.GetBytesToday()), "today")
 	gauge(descUsed, float64(link.GetBytesMonth()), "month")
+
 	classes := map[transferv1.Priority]*adminv1.LinkBacklog{}
 	for _, c := range link.GetBacklog() {
 		classes[c.GetPriority()] = c

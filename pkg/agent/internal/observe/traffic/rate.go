@@ -17,23 +17,25 @@ type StoredRate struct {
 	Store   naming.Store
 	Env     *env.Env
 
+	// stored is the measurement that was last read from the store or written to it.
 	stored measurement
 }
 
-// measurement is stored as JSON.
+// measurement is a measured rate with its time. It is stored as JSON.
 type measurement struct {
 	BytesPerSecond int64     `json:"bytesPerSecond"`
 	At             time.Time `json:"at"`
 }
 
-// Restore gives the stored rate to the Fetcher, if there is one.
+// Restore passes the stored rate to the Fetcher, if a rate is stored.
 func (r *StoredRate) Restore() {
 	if r.Store.ReadValue(rateKey, &r.stored) == nil && r.stored.BytesPerSecond > 0 {
 		r.Fetcher.SetMeasurement(r.stored.BytesPerSecond, max(r.Env.Now().Sub(r.stored.At), 0))
 	}
 }
 
-// save stores the rate if it has changed by a tenth, or was confirmed much later.
+// save stores the Fetcher's measurement if it differs from the stored rate by at least a tenth, or if it is at
+// least an hour newer.
 func (r *StoredRate) save() error {
 	rate, age := r.Fetcher.Measurement()
 	m := measurement{rate, r.Env.Now().Add(-age)}

@@ -14,8 +14,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/status"
 )
 
-// AddRoutes delays the estimates of links by the limits further up: the total of the parent, and the links of the groups
-// above that lack content. fetching has those groups. No more than the parent's backlog has to cross their links.
+// AddRoutes corrects the estimated times at which the backlogs of links are done. A site estimates them from
+// its own link alone. But limits further up can delay the content: the parent's total limit for all its
+// children, and the links of the groups above that are still fetching content themselves. fetching contains
+// those groups.
 func AddRoutes(links []*adminv1.Link, limits *budgets.Limits, fetching map[string]bool, now time.Time) {
 	backlogs := map[string]int64{}
 	for _, link := range links {
@@ -23,12 +25,16 @@ func AddRoutes(links []*adminv1.Link, limits *budgets.Limits, fetching map[strin
 			backlogs[link.GetGroup()] += c.GetBytes()
 		}
 	}
+
+	// No more than a group's own backlog has to cross its link. If that backlog is not known, it sets no
+	// limit.
 	linkAbove := func(group string) status.Link {
 		if !fetching[group] {
 			return status.Link{}
 		}
 		return status.Link{Bytes: cmp.Or(backlogs[group], math.MaxInt64), Capacity: status.FastLink}
 	}
+
 	for _, link := range links {
 		own := status.Link{Capacity: status.FastLink} // its site has counted its speed
 		for _, c := range link.GetBacklog() {

@@ -23,7 +23,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// saveMinutes is the time between two writes of the counts. A crash loses at most that much of them.
+// saveMinutes is the number of minutes between two writes of the counts. A crash loses at most the counts of
+// that time.
 const saveMinutes = 5
 
 // Node is this site's member of its group. *member.Member implements it.
@@ -33,24 +34,30 @@ type Node interface {
 	Replayed() bool
 }
 
-// Site describes this site's part of the link.
+// Site describes this site's part of the link between its group and the parent group. It is also a Prometheus
+// collector.
 type Site struct {
 	Config  *config.Config
 	Env     *env.Env
 	Node    Node
 	Meter   *Meter
 	Backlog *Backlog
-	// Limits returns limits.download and limits.upload as they are now, in bits per second; 0: none.
+
+	// Limits returns the current values of limits.download and limits.upload in the site's configuration, in
+	// bits per second. 0 means that there is no limit.
 	Limits func() (download, upload int64)
-	// Capacity returns the bytes per second at which the link was last seen full, or 0.
+	// Capacity returns the bytes per second that the link carried when it was last fully used, or 0 if that is
+	// not known.
 	Capacity func() int64
-	Stored   *StoredRate
-	Logger   *slog.Logger
+
+	Stored *StoredRate
+	Logger *slog.Logger
 
 	cache answerCache
 }
 
-// Run notes the limit every minute and stores the counts, until ctx ends.
+// Run records the current limit every minute, and regularly stores the counts, until ctx ends. It stores them
+// once more before it returns.
 func (s *Site) Run(ctx context.Context) {
 	for minutes, alive := 1, true; alive; minutes++ {
 		alive = wait.Sleep(ctx, time.Minute)
@@ -60,6 +67,7 @@ func (s *Site) Run(ctx context.Context) {
 		if err := s.Stored.save(); err != nil {
 			s.Logger.Debug("the rate of the link was not stored", "error", err) // the byte counts report a disk that fails
 		}
+
 		if alive && minutes%saveMinutes != 0 {
 			continue
 		}
@@ -69,18 +77,21 @@ func (s *Site) Run(ctx context.Context) {
 	}
 }
 
-// linkLimit is all that limits the link of a group.
+// linkLimit contains everything that limits the bandwidth of a group's link.
 type linkLimit struct {
 	budget     budget.Group
 	schedule   budget.Schedule // one of the budget's
 	configured int64           // 0: none
 }
 
+// limitOf returns the limit of a group's link according to the budgets in the catalog, without a configured
+// limit.
 func limitOf(snap *catalog.Snapshot, group string, labels map[string]string, override *catalogv1.RateOverride) linkLimit {
 	b := budget.Of(snap.Budgets(), group, labels, override)
 	return linkLimit{budget: b, schedule: b.Link}
 }
 
+// currentLimit returns the limit of this group's link, including this site's limits.download.
 func (s *Site) currentLimit() linkLimit {
 	snap := s.Node.Catalog()
 	l := limitOf(snap, s.Config.Group, snap.Settings().GetLabels(), snap.RateOverride())
@@ -88,17 +99,19 @@ func (s *Site) currentLimit() linkLimit {
 	return l
 }
 
-// rates returns the schedule together with the configured limit.
+// rates returns the allowed rate over time, which follows from the schedule and the configured limit.
 func (l linkLimit) rates() budget.Series {
 	return budget.Series{l.schedule, budget.Always(cmp.Or(l.configured, budget.Unlimited))}
 }
 
-// describe returns the limit at a time, or nil if there never is one.
+// describe returns the limit that applies now, and its next change. It returns nil if the link is never
+// limited.
 func (l linkLimit) describe(now time.Time) *adminv1.LinkBudget {
 	overridden := l.schedule.Overridden(now)
 	if len(l.schedule.Periods) == 0 && !overridden && l.configured == 0 {
 		return nil
 	}
+
 	b := &adminv1.LinkBudget{
 		Name:          l.budget.Name,
 		Rate:          l.rates().At(now),
@@ -114,13 +127,14 @@ func (l linkLimit) describe(now time.Time) *adminv1.LinkBudget {
 	return b
 }
 
-// link returns what the catalog says about the link of a group.
+// link returns the description of a group's link with only its limits, and without any measurements.
 func (l linkLimit) link(group string, now time.Time) *adminv1.Link {
 	link := &adminv1.Link{
 		Group:    group,
 		Parent:   grouppath.Parent(group),
 		Children: linkLimit{budget: l.budget, schedule: l.budget.Children}.describe(now),
 	}
+
 	if link.Parent != "" {
 		link.Budget = l.describe(now)
 	}
@@ -130,24 +144,28 @@ func (l linkLimit) link(group string, now time.Time) *adminv1.Link {
 	return link
 }
 
-// OwnLink returns this site's part of its group's link. Only the carrier's part names it and has the backlog, or the root's
-// if there is no carrier. day adds the samples of the last day.
+// OwnLink returns this site's part of its group's link. If withSamples is set, it includes the samples of the
+// last 24 hours.
 func (s *Site) OwnLink(withSamples bool) *adminv1.Link {
 	now := s.Env.Now()
 	limit := s.currentLimit()
 	roster := s.Node.Roster()
 	link := limit.link(s.Config.Group, now)
+
 	if link.Children != nil {
 		_, link.Children.Configured = s.Limits()
 	}
 	if link.Parent == "" {
 		return link
 	}
+
+	// Days and months are counted in the time zone of the budget, if there is a budget.
 	if limit.budget.Name != "" {
 		now = now.In(limit.schedule.Zone)
 	} else {
 		link.Timezone, _ = now.Zone()
 	}
+
 	link.Parent, link.Rate = cmp.Or(roster.Parent, link.Parent), s.Meter.rate(now)
 	link.BytesToday, link.BytesMonth = s.Meter.totals(now)
 	link.SavedToday, link.SavedMonth = s.Meter.savings(now)
@@ -158,13 +176,15 @@ func (s *Site) OwnLink(withSamples bool) *adminv1.Link {
 		link.Carrier, link.Capacity, link.Backlog = roster.Carrier, 8*s.Capacity(), s.Backlog.count(now)
 		limit.estimate(link, now)
 	}
+
 	if withSamples {
 		link.Day = s.samples(limit, now)
 	}
 	return link
 }
 
-// estimate sets when each class of the backlog has arrived.
+// estimate sets the time at which each class of a link's backlog will have arrived. The classes are sent one
+// after another, so it stops at the first class whose end can't be estimated.
 func (l linkLimit) estimate(link *adminv1.Link, now time.Time) {
 	for _, c := range link.GetBacklog() {
 		class := l
@@ -181,7 +201,8 @@ func (l linkLimit) estimate(link *adminv1.Link, now time.Time) {
 	}
 }
 
-// samples returns the last day, up to the quarter that has begun.
+// samples returns the received bytes and the limit for each quarter of an hour in the last 24 hours, including
+// the current quarter.
 func (s *Site) samples(l linkLimit, now time.Time) (day []*adminv1.LinkSample) {
 	current := l.rates().At(now)
 	l.schedule.Override = nil // when it began is not known
