@@ -12,7 +12,9 @@ import (
 // authorityKeys returns the key IDs of the certificate authorities that have issued this site's certificate,
 // and of the authorities that the site trusts.
 func (r *Health) authorityKeys() *treev1.AuthorityKeys {
-	if cert := r.Identity.Certificate(); cert.Leaf != r.issuedLeaf { // the chain is parsed once, not for each report
+	// Parse the chain only when the certificate has changed, and not for each report.
+	cert := r.Identity.Certificate()
+	if cert.Leaf != r.issuedLeaf {
 		chain, err := join.ParseChain(cert.Certificate)
 		if err != nil {
 			chain = []*x509.Certificate{cert.Leaf}

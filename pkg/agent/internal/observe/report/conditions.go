@@ -46,13 +46,14 @@ func (c *conditions) add(t *treev1.Trouble) { c.addDetailed(t, causes.Summary(t)
 func (c *conditions) addDetailed(t *treev1.Trouble, reason *sentence.Sentence) {
 	isListed := slices.ContainsFunc(*c, func(x condition) bool { return causes.Exact(x.Trouble) == causes.Exact(t) })
 	if t != nil && !isListed {
-		*c = append(*c, condition{proto.CloneOf(t), reason}) // other parts may share t
+		*c = append(*c, condition{proto.CloneOf(t), reason}) // other parts of the agent may also use t
 	}
 }
 
 // addRef adds the condition of a pending ref. If the ref has no problem of its own, the cause is "degraded".
 func (c *conditions) addRef(p *treev1.PendingRef, reason *sentence.Sentence) {
-	c.addDetailed(cmp.Or(causes.PendingProblem(p), causes.New(string(states.Degraded), reason, nil)), reason)
+	fallback := causes.New(string(states.Degraded), reason, nil)
+	c.addDetailed(cmp.Or(causes.PendingProblem(p), fallback), reason)
 }
 
 // conditions detects the conditions of this site. h is the report that is being built, and pending counts the
@@ -158,7 +159,10 @@ func (r *Health) addSettings(c *conditions) {
 
 	waits := causes.SubscriptionWaits(r.Desired.SubscriptionLoss())
 	c.add(waits)
-	if key := setup.DifferentSetting(r.Config, r.Desired); key != "" && waits == nil { // a change that waits differs, too
+
+	// A change of the subscription that waits for approval is also a difference, but it is reported only once.
+	key := setup.DifferentSetting(r.Config, r.Desired)
+	if key != "" && waits == nil {
 		c.add(causes.New(cause.ConfigurationDiffers,
 			sentence.New("setting-differs", "the configuration differs from the group's settings in %s", key),
 			sentence.New("fix-setting-differs", "set %s to the same in the configuration of all members, and restart them", key)))
@@ -172,7 +176,9 @@ func (r *Health) addFailures(c *conditions, h *treev1.SiteHealth, pending *Tally
 	isIndependent := func(t *treev1.Trouble) bool { return checked.Err == nil || causes.LastsForImage(t) }
 
 	for _, p := range h.GetPurges().GetOpen() {
-		if t := p.GetTrouble(); p.GetState() != states.PurgeKept && isIndependent(t) { // a site must keep what a published tag needs
+		// PurgeKept is no failure: a site must keep the content that a published tag needs.
+		t := p.GetTrouble()
+		if p.GetState() != states.PurgeKept && isIndependent(t) {
 			c.addDetailed(t, sentence.New("purged-image-stays", "a purged image is still here: %s", causes.Summary(t)))
 		}
 	}

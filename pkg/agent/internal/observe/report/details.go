@@ -28,9 +28,9 @@ const (
 
 // allowance limits how often one kind of detail is updated.
 type allowance struct {
-	rate    int64         // bytes a second, before compression
+	rate    int64         // bytes per second, before compression
 	burst   int64         // bytes that may be spent in advance
-	maxWait time.Duration // no update waits longer, whatever it costs
+	maxWait time.Duration // the longest wait for an update, whatever its size
 }
 
 var (
@@ -45,8 +45,13 @@ func (a allowance) spend(notBefore *time.Time, update func() int) bool {
 	if now.Before(*notBefore) {
 		return false
 	}
+
 	costOf := func(bytes int64) time.Duration { return time.Duration(bytes) * time.Second / time.Duration(a.rate) }
-	wait := max(notBefore.Sub(now), -costOf(a.burst)) + costOf(int64(baseReportBytes+update()))
+
+	// The time without updates is credited, up to the burst.
+	credit := min(now.Sub(*notBefore), costOf(a.burst))
+	size := baseReportBytes + update()
+	wait := costOf(int64(size)) - credit
 	*notBefore = now.Add(min(wait, a.maxWait))
 	return true
 }
@@ -56,10 +61,15 @@ type detailThrottle struct {
 	// isWatched reports whether a rollout counts the failures of a ref.
 	isWatched func(*treev1.PendingRef) bool
 
-	reported                  map[catalog.Ref]reportedRef // the refs that have details
-	heldProgress, heldRetries changes                     // held back
-	rate                      int64                       // as reported
-	nextProgress, nextRetries time.Time                   // from when each may be updated
+	// reported contains the last report of each ref that has details.
+	reported map[catalog.Ref]reportedRef
+	// rate is the site's transfer rate as it was last reported.
+	rate int64
+
+	// heldProgress and heldRetries contain the changes that are held back.
+	heldProgress, heldRetries changes
+	// nextProgress and nextRetries are the earliest times at which those changes may be sent.
+	nextProgress, nextRetries time.Time
 }
 
 // changes maps refs to their new reports. A nil report means that the ref is synced.
@@ -68,7 +78,8 @@ type changes = map[catalog.Ref]*treev1.PendingRef
 // reportedRef is a ref as it was reported.
 type reportedRef struct {
 	*treev1.PendingRef
-	watchedUntil uint32 // up to this number of attempts, each failure is news
+	// watchedUntil is the number of attempts up to which each failure is reported at once.
+	watchedUntil uint32
 }
 
 // holdBack modifies pending, the changes for the next report. It removes the changes that concern only
@@ -80,15 +91,19 @@ func (d *detailThrottle) holdBack(pending changes, rate int64) int64 {
 		d.heldProgress = changes{}
 		d.heldRetries = changes{}
 	}
+
 	for ref, p := range pending {
 		delete(d.heldProgress, ref)
 		delete(d.heldRetries, ref)
-		switch reported := d.reported[ref]; {
+
+		reported := d.reported[ref]
+		switch {
 		case !hasDetails(p):
 			delete(d.reported, ref)
 		case p == reported.PendingRef:
-		case reported.PendingRef == nil || p.GetRevision() != reported.GetRevision() || p.GetAttempts() < reported.GetAttempts():
-			reported = (reportedRef{PendingRef: p})
+		// Nothing has changed.
+		case isNewDelivery(p, reported):
+			reported = reportedRef{PendingRef: p}
 			if d.isWatched(p) {
 				reported.watchedUntil = p.GetAttempts() + watchedFailures
 			}
@@ -97,31 +112,47 @@ func (d *detailThrottle) holdBack(pending changes, rate int64) int64 {
 			d.reported[ref] = reportedRef{p, reported.watchedUntil}
 		default:
 			delete(pending, ref)
-			if p.GetAttempts() > 0 && p.GetBytesLeft() >= reported.GetBytesLeft() {
+			isRetryWithoutProgress := p.GetAttempts() > 0 && p.GetBytesLeft() >= reported.GetBytesLeft()
+			if isRetryWithoutProgress {
 				d.heldRetries[ref] = p
 			} else if !proto.Equal(p, reported.PendingRef) {
 				d.heldProgress[ref] = p
 			}
 		}
 	}
-	release := func(held changes) func() int {
-		return func() (bytes int) {
-			for ref, p := range held {
-				pending[ref] = p
-				d.reported[ref] = reportedRef{p, d.reported[ref].watchedUntil}
-				bytes += proto.Size(p)
-			}
-			clear(held)
-			return bytes
-		}
+
+	// The rate is updated together with the progress, except that a rate of 0 is reported at once.
+	sentProgress := false
+	if len(d.heldProgress) > 0 || rate != d.rate {
+		sentProgress = progressAllowance.spend(&d.nextProgress, func() int { return d.release(d.heldProgress, pending) })
 	}
-	if (len(d.heldProgress) > 0 || rate != d.rate) && progressAllowance.spend(&d.nextProgress, release(d.heldProgress)) || rate == 0 {
+	if sentProgress || rate == 0 {
 		d.rate = rate
 	}
+
 	if len(d.heldRetries) > 0 {
-		retryAllowance.spend(&d.nextRetries, release(d.heldRetries))
+		retryAllowance.spend(&d.nextRetries, func() int { return d.release(d.heldRetries, pending) })
 	}
 	return d.rate
+}
+
+// release moves the held changes to pending, and returns their size in bytes.
+func (d *detailThrottle) release(held, pending changes) (bytes int) {
+	for ref, p := range held {
+		pending[ref] = p
+		d.reported[ref] = reportedRef{p, d.reported[ref].watchedUntil}
+		bytes += proto.Size(p)
+	}
+	clear(held)
+	return bytes
+}
+
+// isNewDelivery reports whether p does not continue the delivery that was last reported: there was no such report,
+// the record has changed, or the attempts are counted from the start again.
+func isNewDelivery(p *treev1.PendingRef, reported reportedRef) bool {
+	return reported.PendingRef == nil ||
+		p.GetRevision() != reported.GetRevision() ||
+		p.GetAttempts() < reported.GetAttempts()
 }
 
 // hasDetails reports whether the report of a ref contains progress or retries.
@@ -134,15 +165,30 @@ func isSignificantChange(p *treev1.PendingRef, reported reportedRef) bool {
 	current := p.GetTrouble()
 	previous := reported.GetTrouble()
 	switch {
-	case p.GetDigest() != reported.GetDigest(), p.GetAhead() != reported.GetAhead(), p.GetPushed() != reported.GetPushed(),
-		causes.Exact(current) != causes.Exact(previous), current.GetMend() != previous.GetMend():
-		return true
-	case reported.GetAttempts() == 0 || !isRetryState(p) || !isRetryState(reported.PendingRef):
-		return p.GetState() != reported.GetState() || p.GetReason() != reported.GetReason()
-	case p.GetState() == refs.Failed && reported.GetState() == refs.Delivering: // the last update was made during an attempt
+	case p.GetDigest() != reported.GetDigest(),
+		p.GetAhead() != reported.GetAhead(),
+		p.GetPushed() != reported.GetPushed(),
+		causes.Exact(current) != causes.Exact(previous),
+		current.GetMend() != previous.GetMend():
 		return true
 	}
-	return p.GetState() == refs.Failed && p.GetAttempts() > reported.GetAttempts() && reported.GetAttempts() < reported.watchedUntil
+
+	// The state and the reason are details only while a ref is being retried.
+	isRetrying := reported.GetAttempts() != 0 && isRetryState(p) && isRetryState(reported.PendingRef)
+	if !isRetrying {
+		return p.GetState() != reported.GetState() || p.GetReason() != reported.GetReason()
+	}
+	if p.GetState() != refs.Failed {
+		return false
+	}
+
+	// If the last update was made during an attempt, report that the attempt has failed.
+	if reported.GetState() == refs.Delivering {
+		return true
+	}
+
+	// A rollout must learn of each of the first failures.
+	return p.GetAttempts() > reported.GetAttempts() && reported.GetAttempts() < reported.watchedUntil
 }
 
 // isRetryState reports whether a ref is in one of the two states between which it alternates while it is

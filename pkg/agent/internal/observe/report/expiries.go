@@ -107,7 +107,7 @@ func authorityLifetime(file string, end time.Time) (lifetime time.Duration) {
 func (r *Health) WatchAccount(ctx context.Context) {
 	client, err := r.Expiring.Harbor()
 	if client == nil || err != nil {
-		return // the registry is no Harbor, or its checks report the error
+		return // the registry is not a Harbor, or the registry's checks report the error
 	}
 
 	for pause := accountRetry; wait.Sleep(ctx, pause); {
@@ -119,11 +119,14 @@ func (r *Health) WatchAccount(ctx context.Context) {
 		pause = accountInterval
 		account, err := r.accountExpiry(ctx, client)
 		if err != nil {
-			continue // the last answer stays, and doctor says why Harbor gives none
+			continue // keep the last answer; doctor explains why Harbor does not answer
 		}
 		r.Expiring.account.Store(account)
+
+		// Ask more often during the period in which the expiry causes a warning.
 		left := -r.Env.Since(account.GetNotAfter().AsTime())
-		if account != nil && left < notice.Account.Period(time.Duration(account.GetLifetimeSeconds())*time.Second) {
+		lifetime := time.Duration(account.GetLifetimeSeconds()) * time.Second
+		if account != nil && left < notice.Account.Period(lifetime) {
 			pause = accountRetry
 		}
 	}
@@ -139,7 +142,8 @@ func (r *Health) accountExpiry(ctx context.Context, client *harbor.Client) (*tre
 	if err != nil {
 		return nil, err
 	}
-	if !slices.ContainsFunc(harborrights.For(version, false), func(r harbor.Right) bool { return r.Resource == "robot" }) {
+	isAboutRobots := func(right harbor.Right) bool { return right.Resource == "robot" }
+	if !slices.ContainsFunc(harborrights.For(version, false), isAboutRobots) {
 		return nil, nil
 	}
 
@@ -152,5 +156,6 @@ func (r *Health) accountExpiry(ctx context.Context, client *harbor.Client) (*tre
 	if robot.Expiry().IsZero() {
 		return nil, nil
 	}
-	return newExpiry(notice.Account, robot.Expiry(), notice.AccountLifetime(robot.Duration, time.Until(robot.Expiry()))), nil
+	lifetime := notice.AccountLifetime(robot.Duration, time.Until(robot.Expiry()))
+	return newExpiry(notice.Account, robot.Expiry(), lifetime), nil
 }

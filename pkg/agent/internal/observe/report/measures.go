@@ -31,7 +31,7 @@ import (
 
 // Measures is a Prometheus collector for the metrics that are computed at each scrape.
 type Measures struct {
-	Version  string // of the software
+	Version  string // the version of the software
 	Config   *config.Config
 	Env      *env.Env
 	Identity *identity.Source // nil without TLS
@@ -201,23 +201,8 @@ func (m *Measures) collectOwn(ch chan<- prometheus.Metric) {
 	if !m.Config.Witness() {
 		gauge(ch, descRegistryUp, boolToFloat(m.Checks.State().Err == nil))
 	}
-	if m.Identity != nil {
-		gauge(ch, descCertificate, float64(m.Identity.NotAfter().Unix()), "fabric")
-		gauge(ch, descCertificate, float64(m.Identity.AuthorityNotAfter().Unix()), "authority")
-		gauge(ch, descCertLifetime, m.Identity.Lifetime().Seconds(), "fabric")
-		if lifetime := authorityLifetime(m.Config.TLS.CA, m.Identity.AuthorityNotAfter()); lifetime > 0 {
-			gauge(ch, descCertLifetime, lifetime.Seconds(), "authority")
-		}
-	}
-	for name, cert := range m.Certificates {
-		if cert == nil {
-			continue
-		}
-		if c := cert(); c != nil && c.Leaf != nil {
-			gauge(ch, descCertificate, float64(c.Leaf.NotAfter.Unix()), name)
-			gauge(ch, descCertLifetime, c.Leaf.NotAfter.Sub(c.Leaf.NotBefore).Seconds(), name)
-		}
-	}
+
+	m.collectCertificates(ch)
 
 	if m.Config.Headquarters() {
 		gauge(ch, descBackup, float64(max(backup.LastTime(m.Config.DataDir).Unix(), 0)))
@@ -244,11 +229,35 @@ func (m *Measures) collectOwn(ch chan<- prometheus.Metric) {
 
 	gauge(ch, descTerm, float64(m.Node.Term()))
 	gauge(ch, descHasLeader, boolToFloat(m.Node.Roster().Root != ""))
-	if m.Config.Headquarters() && m.Node.Replayed() { // else a restart would end alerts
+
+	// Until the log is replayed, these counts would be too low, so a restart would end alerts.
+	if m.Config.Headquarters() && m.Node.Replayed() {
 		snap := m.Node.Catalog()
 		gauge(ch, descConflicts, float64(len(slices.Collect(snap.AllConflicts()))))
 		gauge(ch, descExisting, float64(m.Existing.Images.Load()))
 		gauge(ch, descDeletions, float64(snap.CountDeletions((*catalogv1.Deletion).GetHeld)))
+	}
+}
+
+// collectCertificates sends the expiry times and the lifetimes of this agent's certificates.
+func (m *Measures) collectCertificates(ch chan<- prometheus.Metric) {
+	if m.Identity != nil {
+		gauge(ch, descCertificate, float64(m.Identity.NotAfter().Unix()), "fabric")
+		gauge(ch, descCertificate, float64(m.Identity.AuthorityNotAfter().Unix()), "authority")
+		gauge(ch, descCertLifetime, m.Identity.Lifetime().Seconds(), "fabric")
+		if lifetime := authorityLifetime(m.Config.TLS.CA, m.Identity.AuthorityNotAfter()); lifetime > 0 {
+			gauge(ch, descCertLifetime, lifetime.Seconds(), "authority")
+		}
+	}
+
+	for name, cert := range m.Certificates {
+		if cert == nil {
+			continue
+		}
+		if c := cert(); c != nil && c.Leaf != nil {
+			gauge(ch, descCertificate, float64(c.Leaf.NotAfter.Unix()), name)
+			gauge(ch, descCertLifetime, c.Leaf.NotAfter.Sub(c.Leaf.NotBefore).Seconds(), name)
+		}
 	}
 }
 

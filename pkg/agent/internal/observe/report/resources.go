@@ -21,8 +21,10 @@ import (
 // addResources adds to a report the free space of the disks, the state of the backups, and everything that
 // expires. The disks and the backups are read at most once in diskInterval.
 func (r *Health) addResources(h *treev1.SiteHealth) {
-	if now := time.Now(); now.Sub(r.measuredAt) >= diskInterval {
-		r.measuredAt, r.dataDisk = now, r.measureDisk(r.dataDisk, r.Config.DataDir)
+	now := time.Now()
+	if now.Sub(r.measuredAt) >= diskInterval {
+		r.measuredAt = now
+		r.dataDisk = r.measureDisk(r.dataDisk, r.Config.DataDir)
 		if r.Config.Registry.Type == "embedded" {
 			r.registryDisk = r.measureDisk(r.registryDisk, r.Config.Registry.Data)
 		}
@@ -30,7 +32,8 @@ func (r *Health) addResources(h *treev1.SiteHealth) {
 		r.safekeeping = r.readSafekeeping()
 		r.backupFailure.Store(new(backup.RepeatedFailure(r.Config.DataDir)))
 		if r.Identity != nil && !r.Config.TLS.Renew {
-			r.Identity.Refresh() // a site with lasting connections has no handshake that would notice new files
+			// A site whose connections stay open has no TLS handshake that would notice new certificate files.
+			r.Identity.Refresh()
 		}
 	}
 

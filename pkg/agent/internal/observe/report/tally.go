@@ -18,10 +18,23 @@ import (
 // Tally counts the pending refs that a site reports. It is updated with each change of a ref, so that building
 // a report does not have to read all refs. The zero value is an empty tally.
 type Tally struct {
-	bytesLeft, unpublished, acceptedMissing, acceptedChanged, toDeliver int64
+	// bytesLeft is the sum of the bytes that the refs still have to fetch.
+	bytesLeft int64
+	// toDeliver counts the refs that still have to be delivered.
+	toDeliver int64
+	// unpublished counts the refs that are, or may be, unpublished pushes or deletions.
+	unpublished int64
+	// acceptedMissing and acceptedChanged count the tags that are left missing or changed on purpose.
+	acceptedMissing, acceptedChanged int64
 
-	publishing, forbidden refSet
-	failed, drifted       refsByCause
+	// publishing contains the refs in the state "unpublished".
+	publishing refSet
+	// forbidden contains the refs that wait because a rule of a registry forbids pulling their image.
+	forbidden refSet
+	// failed contains the refs whose delivery or publication fails.
+	failed refsByCause
+	// drifted contains the tags that somebody has changed or deleted at this site.
+	drifted refsByCause
 }
 
 // refSet maps the names of refs, as REPOSITORY:TAG, to their reports. It is sorted by name.
@@ -36,8 +49,11 @@ func (t *Tally) replace(previous, current *treev1.PendingRef) {
 	p := cmp.Or(current, previous)
 	ref := p.GetRepository() + ":" + p.GetTag()
 	t.drifted.set(ref, current, current.GetState() == refs.Drifted)
-	// A quota does not end because the next attempt fails earlier, at the link or at a registry that is down.
-	gotNoFurther := current.GetAttempts() > 0 && !causes.LastsForImage(current.GetTrouble()) && current.GetBytesLeft() >= previous.GetBytesLeft()
+
+	// Keep a cause that only a person can remove, such as a quota, if the next attempt gets no further. That
+	// attempt may only have failed at an earlier step, for example at the link or at a registry that is down.
+	hasOtherFailure := current.GetAttempts() > 0 && !causes.LastsForImage(current.GetTrouble())
+	gotNoFurther := hasOtherFailure && current.GetBytesLeft() >= previous.GetBytesLeft()
 	lasting := t.failed.lastingFailure(ref)
 	t.failed.set(ref, current, isFailing(current))
 	if lasting != nil && gotNoFurther {
@@ -50,9 +66,12 @@ func (t *Tally) replace(previous, current *treev1.PendingRef) {
 // isFailing reports whether a ref counts as a failure of the site.
 func isFailing(p *treev1.PendingRef) bool {
 	switch p.GetState() {
-	case refs.Delivering: // an attempt may last half a minute, and the wait for it a part of a second
+	case refs.Delivering:
+		// A ref that the registry has refused also counts during its next attempt. An attempt may last half a
+		// minute, and the pause before it only a fraction of a second.
 		return p.GetRefused()
-	case refs.Unpublished: // a push that Harbor blocks until it is scanned or signed only waits
+	case refs.Unpublished:
+		// A push that Harbor blocks until it is scanned or signed is only waiting.
 		return p.GetAttempts() > 0 && !causes.IsPullRule(p.GetTrouble())
 	}
 	return p.GetState() == refs.Failed
@@ -64,16 +83,23 @@ func (t *Tally) add(p *treev1.PendingRef, n int64) {
 	if p == nil {
 		return
 	}
-	keep := func(s *refSet, member bool) {
-		if member && n > 0 {
-			s.Set(p.GetRepository()+":"+p.GetTag(), p)
-		} else if member {
-			s.Delete(p.GetRepository() + ":" + p.GetTag())
+
+	updateSet := func(set *refSet) {
+		ref := p.GetRepository() + ":" + p.GetTag()
+		if n > 0 {
+			set.Set(ref, p)
+		} else {
+			set.Delete(ref)
 		}
 	}
 	state := p.GetState()
-	keep(&t.publishing, state == refs.Unpublished)
-	keep(&t.forbidden, state == refs.Waiting && causes.IsPullRule(p.GetTrouble()))
+	if state == refs.Unpublished {
+		updateSet(&t.publishing)
+	}
+	if state == refs.Waiting && causes.IsPullRule(p.GetTrouble()) {
+		updateSet(&t.forbidden)
+	}
+
 	t.bytesLeft += n * p.GetBytesLeft()
 	if tree.Unpublished(p) {
 		t.unpublished += n

@@ -38,8 +38,8 @@ type Backlog struct {
 	Saving func(repo, digest string, size int64) int64
 
 	mu         sync.Mutex
-	classes    []class
-	validUntil time.Time // when classes is out of date
+	classes    []class   // the cached result
+	validUntil time.Time // when classes becomes out of date
 }
 
 // image is an image or a referrer of a pending ref.
@@ -86,7 +86,9 @@ func (b *Backlog) recount() (classes []class, pending int) {
 		ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
 		raw, _ := snap.Get(ref)
 		content := b.Desired.Needed(raw)
-		if s := p.GetState(); len(content) == 0 || s != refs.Waiting && s != refs.Delivering && s != refs.Failed {
+		state := p.GetState()
+		isBeingDelivered := state == refs.Waiting || state == refs.Delivering || state == refs.Failed
+		if len(content) == 0 || !isBeingDelivered {
 			continue
 		}
 
@@ -102,7 +104,8 @@ func (b *Backlog) recount() (classes []class, pending int) {
 	// A blob that several classes need is counted only for the highest class.
 	seen := map[string]bool{}
 	for _, priority := range slices.Backward(slices.Sorted(maps.Keys(counts))) {
-		classes = append(classes, class{priority, counts[priority], b.missingBytes(images[priority], seen)})
+		bytes := b.missingBytes(images[priority], seen)
+		classes = append(classes, class{priority, counts[priority], bytes})
 	}
 	return classes, pending
 }
@@ -128,24 +131,28 @@ func (b *Backlog) missingBytes(images []image, seen map[string]bool) int64 {
 	for _, image := range images[:min(len(images), maxSampleImages)] {
 		closure, err := b.Desired.Platforms.Survey(context.Background(), cached, image.Descriptor)
 		if err != nil {
-			continue // its manifests are not here yet, so it is estimated
+			continue // the image's manifests have not arrived yet, so its size is estimated
 		}
 
 		numRead++
 		for _, blob := range closure.Blobs {
-			if digest := blob.GetDigest(); seen[digest] {
+			digest := blob.GetDigest()
+			if seen[digest] {
 				delete(uniqueBlobs, digest)
-			} else {
-				seen[digest], uniqueBlobs[digest] = true, b.missingBlobBytes(image.repository, blob)
-				bytes += uniqueBlobs[digest]
+				continue
 			}
+			seen[digest] = true
+			uniqueBlobs[digest] = b.missingBlobBytes(image.repository, blob)
+			bytes += uniqueBlobs[digest]
 		}
 	}
 
 	for _, n := range uniqueBlobs {
 		uniqueBytes += n
 	}
-	return bytes + uniqueBytes/max(numRead, 1)*(int64(len(images))-numRead)
+	uniqueBytesPerImage := uniqueBytes / max(numRead, 1)
+	numUnread := int64(len(images)) - numRead
+	return bytes + uniqueBytesPerImage*numUnread
 }
 
 // missingBlobBytes returns the number of a blob's bytes that are neither in the registry nor in the spool, and

@@ -20,8 +20,10 @@ import (
 // group is outside the requested part of the tree.
 func (s *Site) Part(req *adminv1.LinksRequest) *adminv1.LinksResponse {
 	r := &adminv1.LinksResponse{AsOf: timestamppb.New(s.Env.Now())}
-	if group := cmp.Or(req.GetGroup(), s.Config.Group); grouppath.Within(s.Config.Group, group) {
-		r.Links = append(r.Links, s.OwnLink(req.GetDay() && group == s.Config.Group))
+	group := cmp.Or(req.GetGroup(), s.Config.Group)
+	if grouppath.Within(s.Config.Group, group) {
+		withSamples := req.GetDay() && group == s.Config.Group
+		r.Links = append(r.Links, s.OwnLink(withSamples))
 	}
 	return r
 }
@@ -49,13 +51,17 @@ func (s *Site) Merge(
 		}
 
 		var link *adminv1.Link
-		switch i := slices.IndexFunc(parts[group], func(l *adminv1.Link) bool { return l.GetUnknown() == "" }); {
-		case group == s.Config.Group && i >= 0:
+		known := slices.IndexFunc(parts[group], func(l *adminv1.Link) bool { return l.GetUnknown() == "" })
+		switch {
+		case group == s.Config.Group && known >= 0:
 			link = sumParts(parts[group], g.GetCarrier(), absent)
-		case len(parts[group]) > 0: // several if it has moved to a fallback parent
-			link = parts[group][max(i, 0)]
+		case len(parts[group]) > 0:
+			// A group that has moved to a fallback parent appears in several answers. Prefer an answer with figures.
+			link = parts[group][max(known, 0)]
 		default:
-			link = limitOf(s.Node.Catalog(), group, g.GetLabels(), g.GetRateOverride()).link(group, now)
+			// The group has not answered, so only its budget is known.
+			limit := limitOf(s.Node.Catalog(), group, g.GetLabels(), g.GetRateOverride())
+			link = limit.link(group, now)
 			link.Unknown = whyUnknown(group, absent)
 		}
 		out.Links = append(out.Links, link)
@@ -96,11 +102,14 @@ func sumParts(parts []*adminv1.Link, carrier string, absent []*adminv1.Absent) *
 			link.BytesLastMonth = new(link.GetBytesLastMonth() + part.GetBytesLastMonth())
 			link.SavedLastMonth += part.GetSavedLastMonth()
 		}
-		for _, x := range part.GetDay() { // the members' clocks may be in different quarters
-			if i := slices.IndexFunc(link.GetDay(), func(y *adminv1.LinkSample) bool {
-				return y.GetStart().GetSeconds() == x.GetStart().GetSeconds()
-			}); i >= 0 {
-				link.Day[i].Bytes += x.GetBytes()
+
+		// Match the samples by their start, because the members' clocks may be in different quarters of an hour.
+		for _, sample := range part.GetDay() {
+			i := slices.IndexFunc(link.GetDay(), func(other *adminv1.LinkSample) bool {
+				return other.GetStart().GetSeconds() == sample.GetStart().GetSeconds()
+			})
+			if i >= 0 {
+				link.Day[i].Bytes += sample.GetBytes()
 			}
 		}
 	}
@@ -118,7 +127,8 @@ func sumParts(parts []*adminv1.Link, carrier string, absent []*adminv1.Absent) *
 // reason of the nearest group above it that is listed.
 func whyUnknown(group string, absent []*adminv1.Absent) string {
 	for g := group; g != ""; g = grouppath.Parent(g) {
-		switch i := slices.IndexFunc(absent, func(a *adminv1.Absent) bool { return a.GetGroup() == g && a.GetSite() == "" }); {
+		i := slices.IndexFunc(absent, func(a *adminv1.Absent) bool { return a.GetGroup() == g && a.GetSite() == "" })
+		switch {
 		case i >= 0 && g == group:
 			return absent[i].GetReason()
 		case i >= 0:
@@ -181,7 +191,8 @@ func (s *Site) Share(
 
 	if time.Since(entry.at) >= answerMaxAge {
 		response := ask()
-		if err := ctx.Err(); err != nil { // then agents are absent only because the caller has left
+		if err := ctx.Err(); err != nil {
+			// Agents may be absent only because the caller has canceled the request, so do not cache the response.
 			return nil, err
 		}
 		entry.response = response

@@ -34,6 +34,9 @@ const (
 	// rateSeconds is the number of seconds over which the rate is averaged. A slow link needs several seconds
 	// for one piece of a blob.
 	rateSeconds = 10
+	// bitsPerByte converts between bytes and bits. The rates of links and budgets are in bits per second.
+	bitsPerByte = 8
+
 	// dayPrefix is the prefix of the keys in the store. The number of the day follows it.
 	dayPrefix = "link/"
 )
@@ -63,10 +66,13 @@ type Meter struct {
 	store Values
 	env   *env.Env
 
-	mu      sync.Mutex
-	days    map[int64]*day // by the number of days since 1970
+	mu sync.Mutex
+	// days contains the counts, by the number of days since 1970.
+	days map[int64]*day
+	// unsaved contains the numbers of the days that have changed, or were removed, since the last save.
 	unsaved map[int64]bool
-	recent  [rateSeconds + 1]struct{ second, bytes int64 }
+	// recent is a ring buffer with the bytes that were received in each of the last seconds.
+	recent [rateSeconds + 1]struct{ second, bytes int64 }
 }
 
 // OpenMeter returns a meter that continues with the counts in a store.
@@ -105,7 +111,8 @@ func (m *Meter) dayForUpdate(t time.Time) (*day, int64) {
 	n, i := dayAndQuarter(t)
 
 	if m.days[n] == nil {
-		if len(m.days) >= maxDays { // the farthest day goes, which lies ahead if the clock was wrong
+		if len(m.days) >= maxDays {
+			// Remove the day that is farthest from t. It may be in the future, if the clock was wrong earlier.
 			kept := slices.Sorted(maps.Keys(m.days))
 			farthest := kept[0]
 			if last := kept[len(kept)-1]; last-n > n-farthest {
@@ -162,7 +169,7 @@ func (m *Meter) rate(now time.Time) (bits int64) {
 	defer m.mu.Unlock()
 	for _, r := range m.recent {
 		if age := now.Unix() - r.second; age >= 1 && age <= rateSeconds {
-			bits += 8 * r.bytes
+			bits += bitsPerByte * r.bytes
 		}
 	}
 	return bits / rateSeconds
@@ -249,7 +256,7 @@ func (m *Meter) save() error {
 	for n := range unsaved {
 		var value []byte // nil removes the day
 		if d := m.days[n]; d != nil {
-			value, _ = json.Marshal(d) // it has only numbers
+			value, _ = json.Marshal(d) // this can't fail for a day
 		}
 		values[dayPrefix+strconv.FormatInt(n, 10)] = value
 	}
@@ -277,10 +284,11 @@ func (m *Meter) Count(c net.Conn, isMember func() bool) net.Conn {
 // countingConn is the connection that Count returns.
 type countingConn struct {
 	net.Conn
-	meter         *Meter
-	isMember      func() bool
-	isKnownMember atomic.Bool
-	checkedAt     atomic.Int64 // the second in which isMember was last called
+	meter    *Meter
+	isMember func() bool
+
+	isKnownMember atomic.Bool  // whether isMember has returned true
+	checkedAt     atomic.Int64 // the Unix time in seconds at which isMember was last called
 }
 
 // Read implements net.Conn.

@@ -36,7 +36,7 @@ func (s *Site) Describe(ch chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector.
 func (s *Site) Collect(ch chan<- prometheus.Metric) {
-	if !s.Node.Replayed() { // the budget and its zone are not known yet
+	if !s.Node.Replayed() { // the budget and its time zone are not known yet
 		return
 	}
 
@@ -45,14 +45,15 @@ func (s *Site) Collect(ch chan<- prometheus.Metric) {
 	}
 
 	link := s.OwnLink(false)
-	for name, b := range map[string]*adminv1.LinkBudget{"parent": link.GetBudget(), "children": link.GetChildren()} {
+	budgetByLink := map[string]*adminv1.LinkBudget{"parent": link.GetBudget(), "children": link.GetChildren()}
+	for name, b := range budgetByLink {
 		switch {
 		case b == nil:
 			// The link has no budget.
 		case b.GetRate() < 0:
 			gauge(descBudget, math.Inf(1), name)
 		default:
-			gauge(descBudget, float64(b.GetRate())/8, name)
+			gauge(descBudget, float64(b.GetRate())/bitsPerByte, name)
 		}
 		if t := b.GetNextChange(); t != nil {
 			gauge(descChange, float64(t.GetSeconds()), name)
@@ -63,7 +64,7 @@ func (s *Site) Collect(ch chan<- prometheus.Metric) {
 	if link.GetParent() == "" {
 		return
 	}
-	gauge(descRate, float64(link.GetRate())/8)
+	gauge(descRate, float64(link.GetRate())/bitsPerByte)
 	gauge(descUsed, float64(link.GetBytesToday()), "today")
 	gauge(descUsed, float64(link.GetBytesMonth()), "month")
 

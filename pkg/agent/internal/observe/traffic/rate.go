@@ -29,9 +29,12 @@ type measurement struct {
 
 // Restore passes the stored rate to the Fetcher, if a rate is stored.
 func (r *StoredRate) Restore() {
-	if r.Store.ReadValue(rateKey, &r.stored) == nil && r.stored.BytesPerSecond > 0 {
-		r.Fetcher.SetMeasurement(r.stored.BytesPerSecond, max(r.Env.Now().Sub(r.stored.At), 0))
+	err := r.Store.ReadValue(rateKey, &r.stored)
+	if err != nil || r.stored.BytesPerSecond <= 0 {
+		return
 	}
+	age := max(r.Env.Now().Sub(r.stored.At), 0)
+	r.Fetcher.SetMeasurement(r.stored.BytesPerSecond, age)
 }
 
 // save stores the Fetcher's measurement if it differs from the stored rate by at least a tenth, or if it is at
@@ -39,9 +42,17 @@ func (r *StoredRate) Restore() {
 func (r *StoredRate) save() error {
 	rate, age := r.Fetcher.Measurement()
 	m := measurement{rate, r.Env.Now().Add(-age)}
-	if change := rate - r.stored.BytesPerSecond; rate == 0 || max(change, -change) < rate/10 && m.At.Sub(r.stored.At) < time.Hour {
+	if rate == 0 {
 		return nil
 	}
+
+	change := rate - r.stored.BytesPerSecond
+	isSimilar := max(change, -change) < rate/10
+	isStoredRecent := m.At.Sub(r.stored.At) < time.Hour
+	if isSimilar && isStoredRecent {
+		return nil
+	}
+
 	err := r.Store.WriteValue(rateKey, m)
 	if err == nil {
 		r.stored = m

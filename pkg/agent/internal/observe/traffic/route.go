@@ -36,11 +36,15 @@ func AddRoutes(links []*adminv1.Link, limits *budgets.Limits, fetching map[strin
 	}
 
 	for _, link := range links {
-		own := status.Link{Capacity: status.FastLink} // its site has counted its speed
+		// The site's own estimate already includes the speed of its link.
+		own := status.Link{Capacity: status.FastLink}
 		for _, c := range link.GetBacklog() {
-			own.Bytes += c.GetBytes()
-			route, _ := status.Route(limits, link.GetGroup(), c.GetPriority() == transferv1.Priority_PRIORITY_URGENT, own, linkAbove)
-			if end, known := status.Finish(now, route...); !known {
+			own.Bytes += c.GetBytes() // a class waits for the higher classes, which come first in the list
+			isUrgent := c.GetPriority() == transferv1.Priority_PRIORITY_URGENT
+			route, _ := status.Route(limits, link.GetGroup(), isUrgent, own, linkAbove)
+
+			end, known := status.Finish(now, route...)
+			if !known {
 				c.DoneAt = nil
 			} else if c.DoneAt != nil && end.After(c.DoneAt.AsTime()) {
 				c.DoneAt = timestamppb.New(end)

@@ -61,11 +61,14 @@ type Site struct {
 func (s *Site) Run(ctx context.Context) {
 	for minutes, alive := 1, true; alive; minutes++ {
 		alive = wait.Sleep(ctx, time.Minute)
-		if now := s.Env.Now(); s.Node.Replayed() {
+
+		now := s.Env.Now()
+		if s.Node.Replayed() {
 			s.Meter.noteLimit(now, s.currentLimit().rates().At(now))
 		}
 		if err := s.Stored.save(); err != nil {
-			s.Logger.Debug("the rate of the link was not stored", "error", err) // the byte counts report a disk that fails
+			// If the disk fails, the warning below about the byte counts reports that.
+			s.Logger.Debug("the rate of the link was not stored", "error", err)
 		}
 
 		if alive && minutes%saveMinutes != 0 {
@@ -79,9 +82,11 @@ func (s *Site) Run(ctx context.Context) {
 
 // linkLimit contains everything that limits the bandwidth of a group's link.
 type linkLimit struct {
-	budget     budget.Group
-	schedule   budget.Schedule // one of the budget's
-	configured int64           // 0: none
+	budget budget.Group
+	// schedule is the budget's schedule for the link to the parent, or its schedule for the links to the children.
+	schedule budget.Schedule
+	// configured is the limit in the site's configuration, in bits per second. It is 0 if there is none.
+	configured int64
 }
 
 // limitOf returns the limit of a group's link according to the budgets in the catalog, without a configured
@@ -122,17 +127,19 @@ func (l linkLimit) describe(now time.Time) *adminv1.LinkBudget {
 		b.Override = l.schedule.Override
 	}
 	if t := l.rates().Next(now); !t.IsZero() {
-		b.NextChange, b.NextRate = timestamppb.New(t), l.rates().At(t)
+		b.NextChange = timestamppb.New(t)
+		b.NextRate = l.rates().At(t)
 	}
 	return b
 }
 
 // link returns the description of a group's link with only its limits, and without any measurements.
 func (l linkLimit) link(group string, now time.Time) *adminv1.Link {
+	childrenLimit := linkLimit{budget: l.budget, schedule: l.budget.Children}
 	link := &adminv1.Link{
 		Group:    group,
 		Parent:   grouppath.Parent(group),
-		Children: linkLimit{budget: l.budget, schedule: l.budget.Children}.describe(now),
+		Children: childrenLimit.describe(now),
 	}
 
 	if link.Parent != "" {
@@ -156,7 +163,7 @@ func (s *Site) OwnLink(withSamples bool) *adminv1.Link {
 		_, link.Children.Configured = s.Limits()
 	}
 	if link.Parent == "" {
-		return link
+		return link // headquarters has no link to a parent
 	}
 
 	// Days and months are counted in the time zone of the budget, if there is a budget.
@@ -166,14 +173,21 @@ func (s *Site) OwnLink(withSamples bool) *adminv1.Link {
 		link.Timezone, _ = now.Zone()
 	}
 
-	link.Parent, link.Rate = cmp.Or(roster.Parent, link.Parent), s.Meter.rate(now)
+	link.Parent = cmp.Or(roster.Parent, link.Parent)
+	link.Rate = s.Meter.rate(now)
 	link.BytesToday, link.BytesMonth = s.Meter.totals(now)
 	link.SavedToday, link.SavedMonth = s.Meter.savings(now)
 	if s.Node.Catalog().Level() >= feature.LastMonthTraffic {
 		link.BytesLastMonth, link.SavedLastMonth = s.Meter.lastMonth(now)
 	}
-	if roster.IsCarrier || roster.Carrier == "" && roster.IsRoot {
-		link.Carrier, link.Capacity, link.Backlog = roster.Carrier, 8*s.Capacity(), s.Backlog.count(now)
+
+	// Only the carrier, the member that fetches content over the link, adds its name and the backlog. If there is
+	// no carrier, the leader adds the backlog.
+	replacesCarrier := roster.Carrier == "" && roster.IsRoot
+	if roster.IsCarrier || replacesCarrier {
+		link.Carrier = roster.Carrier
+		link.Capacity = bitsPerByte * s.Capacity()
+		link.Backlog = s.Backlog.count(now)
 		limit.estimate(link, now)
 	}
 
@@ -186,18 +200,24 @@ func (s *Site) OwnLink(withSamples bool) *adminv1.Link {
 // estimate sets the time at which each class of a link's backlog will have arrived. The classes are sent one
 // after another, so it stops at the first class whose end can't be estimated.
 func (l linkLimit) estimate(link *adminv1.Link, now time.Time) {
-	for _, c := range link.GetBacklog() {
-		class := l
-		known := false
-		if c.GetPriority() == transferv1.Priority_PRIORITY_URGENT && l.budget.UrgentExceeds {
-			class.schedule = budget.Schedule{}
+	start := now
+	for _, class := range link.GetBacklog() {
+		classLimit := l
+		if class.GetPriority() == transferv1.Priority_PRIORITY_URGENT && l.budget.UrgentExceeds {
+			classLimit.schedule = budget.Schedule{} // the budget does not apply to urgent images
 		}
-		own := status.Link{Bytes: c.GetBytes(), Capacity: link.GetCapacity() / 8, Limits: class.rates()}
-		now, known = status.Finish(now, own)
+
+		own := status.Link{
+			Bytes:    class.GetBytes(),
+			Capacity: link.GetCapacity() / bitsPerByte,
+			Limits:   classLimit.rates(),
+		}
+		end, known := status.Finish(start, own)
 		if !known {
 			return
 		}
-		c.DoneAt = timestamppb.New(now)
+		class.DoneAt = timestamppb.New(end)
+		start = end
 	}
 }
 
@@ -205,8 +225,13 @@ func (l linkLimit) estimate(link *adminv1.Link, now time.Time) {
 // the current quarter.
 func (s *Site) samples(l linkLimit, now time.Time) (day []*adminv1.LinkSample) {
 	current := l.rates().At(now)
-	l.schedule.Override = nil // when it began is not known
-	for t := now.Truncate(quarter).Add(quarter - 24*time.Hour); !t.After(now); t = t.Add(quarter) {
+
+	// For an earlier quarter without a recorded limit, use the schedule alone, since it is not known when an
+	// override began.
+	l.schedule.Override = nil
+
+	first := now.Truncate(quarter).Add(quarter - 24*time.Hour)
+	for t := first; !t.After(now); t = t.Add(quarter) {
 		in, _, noted := s.Meter.countsAt(t)
 		sample := &adminv1.LinkSample{Start: timestamppb.New(t), Bytes: in, Budget: l.rates().At(t)}
 		if noted != nil {
