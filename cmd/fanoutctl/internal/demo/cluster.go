@@ -8,17 +8,19 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
-// crashingVersion is the version that the played cluster reports as failing.
+// crashingVersion is the version of the sample image that the simulated cluster reports as failing.
 const crashingVersion = 3
 
-// simulateCluster stands in for the cluster of a site, until stop is called. It starts no container. It takes the image that
-// the site's registry has as "stable" for the running one, and reports it with the real command.
+// simulateCluster simulates the cluster of a site until stop is called. It starts no container. It treats the
+// image that has the tag "stable" in the site's registry as the running image, and reports it every second
+// with the real command "fanoutctl report".
 func (s *stage) simulateCluster(site Site) (stop func()) {
 	siteStage := *s
 	siteStage.targetFlag = "--server " + site.Fabric
 	send := func(flags ...string) {
 		siteStage.runQuietly(append([]string{"report", "--cluster", "shops"}, flags...)...)
 	}
+
 	report := func() {
 		digest := s.digestAt(site, "stable")
 		if digest == s.digestAt(site, tag(crashingVersion)) {
@@ -36,6 +38,7 @@ func (s *stage) simulateCluster(site Site) (stop func()) {
 			report()
 		}
 	})
+
 	return func() {
 		cancel()
 		loop.Wait()

@@ -26,7 +26,7 @@ const repository = "demo/hello"
 func tag(version int) string { return fmt.Sprintf("1.%d", version) }
 func ref(version int) string { return repository + ":" + tag(version) }
 
-// memoryBlob is a blob in memory for the registry client.
+// memoryBlob implements registry.BlobSource for a blob that is completely in memory.
 type memoryBlob []byte
 
 func (c memoryBlob) Size() int64 { return int64(len(c)) }
@@ -39,7 +39,7 @@ func (c memoryBlob) ReadAt(p []byte, off int64) (int, error) {
 	return bytes.NewReader(c).ReadAt(p, off)
 }
 
-// pushSample builds and pushes a version of the image, and returns the size of its blobs.
+// pushSample builds and pushes a version of the sample image, and returns the total size of its blobs.
 func pushSample(ctx context.Context, client *registry.Client, version int) (size int64, err error) {
 	layer, diffID, err := sampleLayer(version)
 	if err != nil {
@@ -52,6 +52,9 @@ func pushSample(ctx context.Context, client *registry.Client, version int) (size
 	if err != nil {
 		return 0, err
 	}
+
+	// push uploads a blob and returns its descriptor. After an error, it uploads nothing more, and err keeps
+	// that error.
 	push := func(mediaType string, blob []byte) v1.Descriptor {
 		d := v1.Descriptor{MediaType: mediaType, Digest: digest.FromBytes(blob), Size: int64(len(blob))}
 		size += d.Size
@@ -69,6 +72,7 @@ func pushSample(ctx context.Context, client *registry.Client, version int) (size
 	if err != nil {
 		return 0, err
 	}
+
 	raw, err := json.Marshal(manifest)
 	if err != nil {
 		return 0, err
@@ -77,8 +81,9 @@ func pushSample(ctx context.Context, client *registry.Client, version int) (size
 	return size, client.PutManifest(ctx, repository, tag(version), m)
 }
 
-// sampleLayer returns the layer of a web shop, compressed as Docker does. Each version changes some prices, replaces one
-// picture, and gives all files a new time. The layer is small, so that a busy machine makes its deltas in time.
+// sampleLayer returns the layer of a web shop, compressed as Docker does, and the digest of the uncompressed
+// layer. Each version changes some prices, replaces one picture, and gives all files a new modification time.
+// The layer is small, so that even a busy machine computes its deltas in time.
 func sampleLayer(version int) (layer []byte, diffID digest.Digest, err error) {
 	var zipped bytes.Buffer
 	gzipWriter := gzip.NewWriter(&zipped)
@@ -109,6 +114,7 @@ func sampleLayer(version int) (layer []byte, diffID digest.Digest, err error) {
 		addFile(fmt.Sprintf("shop/%03d/prices.json", product), prices)
 		addFile(fmt.Sprintf("shop/%03d/picture.jpg", product), picture)
 	}
+
 	err = errors.Join(err, tarWriter.Close(), gzipWriter.Close())
 	return zipped.Bytes(), digester.Digest(), err
 }

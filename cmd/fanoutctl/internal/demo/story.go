@@ -14,8 +14,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
+// linkRate is the bandwidth limit of each link during the story.
 const linkRate = "4 Mbit/s"
 
+// settings are the documents that the story applies at headquarters: a budget for all links, and a plan with
+// three waves.
 const settings = `apiVersion: fanout/v1
 kind: Budget
 metadata: {name: slow}
@@ -32,11 +35,14 @@ spec:
   - {name: rest, groups: ['**']}
 `
 
-// runStory is the part that the user sees. It returns when ctx ends, or with an error.
+// runStory runs the part of the demo that the user sees. It waits for the agents, plays the chapters of the
+// story if Options.Story is set, and prints commands that the user can try. It then blocks until ctx ends. It
+// returns earlier only after an error.
 func (s *stage) runStory(ctx context.Context) error {
 	bounded, cancel := s.WithTimeout(ctx)
 	defer cancel()
 	s.ctx, s.fail = context.WithCancelCause(bounded)
+
 	s.print(fmt.Sprintf("Starting %d sites with data in %s …\n", len(s.Sites), s.Dir))
 	s.check(s.waitReady(s.ctx))
 	switch fresh := s.digestAt(s.Sites[headquartersIndex], tag(0)) == ""; {
@@ -54,15 +60,18 @@ func (s *stage) runStory(ctx context.Context) error {
 	case s.Story:
 		s.say("This directory has the data of an earlier run, so the story is skipped.")
 	}
+
 	s.runQuietly("publish", ref(0), "--wait")
 	s.printInvitation()
 	if err := context.Cause(s.ctx); err != nil {
 		return err
 	}
+
 	<-ctx.Done()
 	return ctx.Err()
 }
 
+// showIntroduction applies the settings and the display names of the groups, and shows the tree.
 func (s *stage) showIntroduction() {
 	text := settings
 	file := filepath.Join(s.Dir, "settings.yaml")
@@ -73,14 +82,17 @@ func (s *stage) showIntroduction() {
 		}
 	}
 	s.check(os.WriteFile(file, []byte(text), 0o600))
+
 	s.waitSynced()
 	s.runQuietly("apply", "-f", file)
+
 	s.say("This is a company with headquarters, two provinces and four cities. Each site has a real agent and its "+
 		"own registry, and each link between them is limited to %s. All figures are measured now.", linkRate)
 	s.waitSynced()
 	s.showCommand("tree")
 }
 
+// showDelivery is chapter 1: it pushes the first version, and waits until all sites have it.
 func (s *stage) showDelivery() {
 	s.chapter("1. One push reaches all sites")
 	s.say("We push the image of a small web shop to headquarters. fanout takes it to the provinces, and from there to the cities.")
@@ -89,6 +101,7 @@ func (s *stage) showDelivery() {
 	s.say("%s reached all sites in %.1f s. %s", view.Bytes(size), took.Seconds(), s.describeServing(tag(0), 0))
 }
 
+// showUpdate is chapter 2: it pushes the second version, and shows how much the deltas have saved.
 func (s *stage) showUpdate() {
 	s.chapter("2. An update costs only what has changed")
 	s.say("Version %s has one new picture and some new prices. Its layer has a new digest, so a plain copy would "+
@@ -104,7 +117,8 @@ func (s *stage) showUpdate() {
 	s.say("%s", describeSavings(size, sites))
 }
 
-// describeSavings describes what the links have carried for an image, as the sites report it.
+// describeSavings returns a paragraph about the bytes that deltas have saved on the links, according to the
+// reports of the sites. size is the size of the whole image.
 func describeSavings(size int64, sites []view.Site) string {
 	var links, deltas, received int64
 	for _, site := range sites {
@@ -116,6 +130,7 @@ func describeSavings(size int64, sites []view.Site) string {
 			}
 		}
 	}
+
 	if deltas == 0 {
 		return fmt.Sprintf("No site reports a delta for the %s of this image. The machine may be too busy to make one.", view.Bytes(size))
 	}
@@ -124,6 +139,8 @@ func describeSavings(size int64, sites []view.Site) string {
 		deltas, links, view.Bytes(received/deltas), view.Bytes(size), 100*float64(received/deltas)/float64(size))
 }
 
+// showOutage is chapter 3: it cuts the link to Shenzhen, pushes a version, and shows that the city catches up
+// when the link is back.
 func (s *stage) showOutage() {
 	city := s.Sites[shenzhenIndex]
 	s.chapter("3. A city is cut off, and catches up by itself")
@@ -134,6 +151,7 @@ func (s *stage) showOutage() {
 			return states.Site(g.State) == states.Unreachable
 		})
 	})
+
 	s.push(2)
 	s.runQuietly("publish", ref(2), "--wait", "--min", fmt.Sprint(len(s.Sites)-1))
 	s.showCommand("why " + ref(2) + " shenzhen")
@@ -141,16 +159,20 @@ func (s *stage) showOutage() {
 	if s.digestAt(city, tag(1)) != "" {
 		s.say("%s Shenzhen's registry still serves %s.", s.describeServing(tag(2), 2), tag(1))
 	}
+
 	s.say("Now the link comes back. Nobody repairs or restarts anything.")
 	s.link.restore()
 	began := time.Now()
 	s.waitUntil(func() bool { return s.digestAt(city, tag(2)) != "" })
 	took := time.Since(began)
+
 	s.runQuietly("publish", ref(2), "--wait")
 	s.showCommand("why " + ref(2) + " shenzhen")
 	s.say("Shenzhen caught up in %.1f s. %s", took.Seconds(), s.describeServing(tag(2), 2))
 }
 
+// showReleases is chapters 4 and 5: a release that goes out in waves, and a release that crashes at the canary
+// and is rolled back.
 func (s *stage) showReleases() {
 	s.runQuietly("promote", ref(1), "--as", "stable", "--yes", "--wait")
 	stop := s.simulateCluster(s.Sites[shenzhenIndex])
@@ -161,7 +183,8 @@ func (s *stage) showReleases() {
 	s.say("The shops run the tag \"stable\", which is version %s. We move it to %s in three waves. The first is "+
 		"Shenzhen, the canary, where it must run healthy.", tag(1), tag(2))
 	s.say("No container runs in this demo. A loop plays Shenzhen's cluster: it reads the tag there, and calls \"fanoutctl report\".")
-	s.runQuietly("promote", ref(2), "--as", "stable", "--plan", "waves", "--dry-run") // it fails until headquarters knows the cluster
+	// The dry run fails, and is retried, until headquarters has learned of the cluster.
+	s.runQuietly("promote", ref(2), "--as", "stable", "--plan", "waves", "--dry-run")
 	s.showCommand(promote(2))
 	s.waitSynced()
 	s.say("%s", s.describeServing("stable", 2))
@@ -177,15 +200,18 @@ func (s *stage) showReleases() {
 	s.say("Nobody had to act. %s", s.describeServing("stable", 2))
 }
 
-// printInvitation prints the addresses, and commands to try. Scripts wait for its last line.
+// printInvitation prints the addresses of the sites, and commands that the user can try. Scripts wait for its
+// last line.
 func (s *stage) printInvitation() {
 	headquartersSite := s.Sites[headquartersIndex]
 	self := programCommand()
 	command := func(args string) string { return "  " + wrapText(self+" "+args, " \\\n      ") + "\n" }
+
 	s.print(fmt.Sprintf("\n%s\nEvery registry has %s:\n", s.waitSynced().Summary(), ref(0)))
 	for _, site := range s.Sites {
 		fmt.Fprintf(s, "  %-6s %-24s http://%s\n", site.Name, site.Group, site.Registry)
 	}
+
 	s.print(fmt.Sprintf(`
 In another terminal, see whether all is well, and open the web page:
 %[3]s%[4]sPush your own image to headquarters, and see where it is:
@@ -200,13 +226,14 @@ Press Ctrl-C to stop the demo.
 		command(s.targetFlag+" where my/app:1.0"), command("--server "+headquartersSite.Fabric+" tree")))
 }
 
-// waitSynced waits until all groups and sites are synced, and returns that tree.
+// waitSynced waits until all groups and sites are synced, and returns the tree in that state.
 func (s *stage) waitSynced() (tree view.Tree) {
 	s.waitUntil(func() bool {
 		tree = runJSON[view.Tree](s, "tree")
 		unsynced := len(s.Sites)
 		for _, g := range tree.Groups {
-			if states.Site(g.State) != states.Synced { // its sites can be synced before it has reached its parent
+			// The sites of a group can be synced before the group has reached its parent, so both are checked.
+			if states.Site(g.State) != states.Synced {
 				return false
 			}
 			for _, m := range g.Members {
@@ -220,6 +247,7 @@ func (s *stage) waitSynced() (tree view.Tree) {
 	return tree
 }
 
+// push pushes a version of the sample image to headquarters, and returns the size of its blobs.
 func (s *stage) push(version int) (size int64) {
 	headquartersSite := s.Sites[headquartersIndex]
 	fmt.Fprintf(s, "\nPushing %s to %s …\n", ref(version), headquartersSite.Registry)
@@ -230,7 +258,8 @@ func (s *stage) push(version int) (size int64) {
 	return size
 }
 
-// describeServing asks the registries themselves, and says how many have a version under a name.
+// describeServing returns a sentence about how many registries serve a version under the tag name. It asks the
+// registries themselves, not the agents.
 func (s *stage) describeServing(name string, version int) string {
 	want := s.digestAt(s.Sites[headquartersIndex], tag(version))
 	serving := 0
@@ -239,6 +268,7 @@ func (s *stage) describeServing(name string, version int) string {
 			serving++
 		}
 	}
+
 	if name != tag(version) {
 		return fmt.Sprintf("%d of %d registries serve %s as %q.", serving, len(s.Sites), tag(version), name)
 	}
@@ -258,6 +288,7 @@ func (s *stage) digestAt(site Site, tag string) (digest string) {
 	return digest
 }
 
+// withRegistryClient calls use with a client for the registry of a site. An error ends the story.
 func (s *stage) withRegistryClient(site Site, use func(*registry.Client) error) {
 	c, err := registry.New(registry.Config{URL: "http://" + site.Registry})
 	if err == nil {
