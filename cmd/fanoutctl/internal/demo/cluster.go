@@ -15,6 +15,7 @@ const crashingVersion = 3
 // image that has the tag "stable" in the site's registry as the running image, and reports it every second
 // with the real command "fanoutctl report".
 func (s *stage) simulateCluster(site Site) (stop func()) {
+	// The reports must go to the site's own agent, so they use a copy of the stage with another target.
 	siteStage := *s
 	siteStage.targetFlag = "--server " + site.Fabric
 	send := func(flags ...string) {

@@ -20,10 +20,20 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 )
 
+// repository is the repository of the sample image.
 const repository = "demo/hello"
 
-// tag and ref name a version of the sample image. The first version is 0.
+// These constants determine the size of the sample image's layer.
+const (
+	sampleProducts = 120
+	sampleShops    = 200 // each shop has its own price for each product
+	pictureSize    = 24 << 10
+)
+
+// tag returns the tag of a version of the sample image. The first version is 0.
 func tag(version int) string { return fmt.Sprintf("1.%d", version) }
+
+// ref returns the repository and the tag of a version of the sample image.
 func ref(version int) string { return repository + ":" + tag(version) }
 
 // memoryBlob implements registry.BlobSource for a blob that is completely in memory.
@@ -91,26 +101,33 @@ func sampleLayer(version int) (layer []byte, diffID digest.Digest, err error) {
 	tarWriter := tar.NewWriter(io.MultiWriter(gzipWriter, digester.Hash()))
 	addFile := func(name string, data []byte) {
 		built := time.Date(2026, 1, 1+version, 0, 0, 0, 0, time.UTC)
-		_ = tarWriter.WriteHeader(&tar.Header{Name: name, Mode: 0o644, Size: int64(len(data)), ModTime: built}) // Write fails, too
+		header := &tar.Header{Name: name, Mode: 0o644, Size: int64(len(data)), ModTime: built}
+		_ = tarWriter.WriteHeader(header) // if this fails, Write fails too
 		_, writeErr := tarWriter.Write(data)
 		err = errors.Join(err, writeErr)
 	}
-	for product := range 120 {
+
+	for product := range sampleProducts {
+		// The seed does not depend on the version, so most prices stay the same. Each version gives a discount
+		// on about another 1 % of them.
 		var prices []byte
 		numbers := rand.New(rand.NewPCG(uint64(product), 0))
-		for shop := range 200 {
+		for shop := range sampleShops {
 			price := numbers.IntN(10000)
 			if numbers.IntN(100) < version {
 				price -= price / 10
 			}
 			prices = fmt.Appendf(prices, `{"product": %d, "shop": %d, "price": %d}`+"\n", product, shop, price)
 		}
-		picture := make([]byte, 24<<10)
+
+		// A picture consists of random bytes. Version N has new pictures for the first N products.
+		picture := make([]byte, pictureSize)
 		seed := [32]byte{byte(product)}
 		if product < version {
 			seed[1]++
 		}
 		_, _ = rand.NewChaCha8(seed).Read(picture) // it never fails
+
 		addFile(fmt.Sprintf("shop/%03d/prices.json", product), prices)
 		addFile(fmt.Sprintf("shop/%03d/picture.jpg", product), picture)
 	}

@@ -45,8 +45,11 @@ func (s *stage) runStory(ctx context.Context) error {
 
 	s.print(fmt.Sprintf("Starting %d sites with data in %s …\n", len(s.Sites), s.Dir))
 	s.check(s.waitReady(s.ctx))
-	switch fresh := s.digestAt(s.Sites[headquartersIndex], tag(0)) == ""; {
-	case fresh && s.Story:
+
+	// If headquarters already has the sample image, the directory is from an earlier run.
+	isFirstRun := s.digestAt(s.Sites[headquartersIndex], tag(0)) == ""
+	switch {
+	case isFirstRun && s.Story:
 		s.showIntroduction()
 		s.showDelivery()
 		s.showUpdate()
@@ -55,7 +58,7 @@ func (s *stage) runStory(ctx context.Context) error {
 		s.runQuietly("budget", "delete", "slow")
 		s.chapter("Your turn")
 		s.say("The sites keep running, and their links have no limit now.")
-	case fresh:
+	case isFirstRun:
 		s.push(0)
 	case s.Story:
 		s.say("This directory has the data of an earlier run, so the story is skipped.")
@@ -108,8 +111,10 @@ func (s *stage) showUpdate() {
 		"send all of it again.", tag(1))
 	size := s.push(1)
 	s.showCommand("publish " + ref(1) + " --wait")
+
+	// The numbers of bytes are known only for the sites that have confirmed the image.
 	var sites []view.Site
-	s.waitUntil(func() bool { // only a site that has answered reports its bytes
+	s.waitUntil(func() bool {
 		sites = runJSON[view.Where](s, "where", ref(1)).Sites
 		return !slices.ContainsFunc(sites, func(site view.Site) bool { return !site.Confirmed })
 	})
@@ -134,9 +139,10 @@ func describeSavings(size int64, sites []view.Site) string {
 	if deltas == 0 {
 		return fmt.Sprintf("No site reports a delta for the %s of this image. The machine may be too busy to make one.", view.Bytes(size))
 	}
+	averageDelta := received / deltas
 	return fmt.Sprintf("On %d of %d links, a delta of %s replaced %s: that is %.1f %%. Those sites rebuilt the layer "+
 		"with the same digest. Inside headquarters, it travels whole.",
-		deltas, links, view.Bytes(received/deltas), view.Bytes(size), 100*float64(received/deltas)/float64(size))
+		deltas, links, view.Bytes(averageDelta), view.Bytes(size), 100*float64(averageDelta)/float64(size))
 }
 
 // showOutage is chapter 3: it cuts the link to Shenzhen, pushes a version, and shows that the city catches up
@@ -147,7 +153,8 @@ func (s *stage) showOutage() {
 	s.say("We break the link to Shenzhen, and push version %s. The city's agent and registry keep running.", tag(2))
 	s.link.cut()
 	s.waitUntil(func() bool {
-		return slices.ContainsFunc(runJSON[view.Tree](s, "tree", city.Group).Groups, func(g view.Group) bool {
+		groups := runJSON[view.Tree](s, "tree", city.Group).Groups
+		return slices.ContainsFunc(groups, func(g view.Group) bool {
 			return states.Site(g.State) == states.Unreachable
 		})
 	})
@@ -155,7 +162,7 @@ func (s *stage) showOutage() {
 	s.push(2)
 	s.runQuietly("publish", ref(2), "--wait", "--min", fmt.Sprint(len(s.Sites)-1))
 	s.showCommand("why " + ref(2) + " shenzhen")
-	s.pause(3 * time.Second)
+	s.pause(outputPause)
 	if s.digestAt(city, tag(1)) != "" {
 		s.say("%s Shenzhen's registry still serves %s.", s.describeServing(tag(2), 2), tag(1))
 	}
@@ -177,7 +184,9 @@ func (s *stage) showReleases() {
 	s.runQuietly("promote", ref(1), "--as", "stable", "--yes", "--wait")
 	stop := s.simulateCluster(s.Sites[shenzhenIndex])
 	defer stop()
-	promote := func(version int) string { return "promote " + ref(version) + " --as stable --plan waves --yes --wait" }
+	promote := func(version int) string {
+		return "promote " + ref(version) + " --as stable --plan waves --yes --wait"
+	}
 
 	s.chapter("4. A release goes out in waves")
 	s.say("The shops run the tag \"stable\", which is version %s. We move it to %s in three waves. The first is "+
@@ -194,9 +203,8 @@ func (s *stage) showReleases() {
 	s.push(crashingVersion)
 	s.runQuietly("publish", ref(crashingVersion), "--wait")
 	s.showFailingCommand(promote(crashingVersion))
-	s.waitUntil(func() bool {
-		return s.digestAt(s.Sites[shenzhenIndex], "stable") == s.digestAt(s.Sites[shenzhenIndex], tag(2))
-	})
+	canary := s.Sites[shenzhenIndex]
+	s.waitUntil(func() bool { return s.digestAt(canary, "stable") == s.digestAt(canary, tag(2)) })
 	s.say("Nobody had to act. %s", s.describeServing("stable", 2))
 }
 
