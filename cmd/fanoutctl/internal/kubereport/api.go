@@ -19,8 +19,8 @@ import (
 	"strings"
 )
 
-// accountDir is where Kubernetes mounts the service account of a pod.
-const accountDir = "/var/run/secrets/kubernetes.io/serviceaccount"
+// serviceAccountDir is where Kubernetes mounts the service account of a pod.
+const serviceAccountDir = "/var/run/secrets/kubernetes.io/serviceaccount"
 
 // The limits of one list.
 const (
@@ -36,12 +36,12 @@ type Cluster struct {
 	namespaces []string
 }
 
-var namespaceName = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
+var namespacePattern = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 
 // InPod returns the cluster in which this process runs.
 func InPod(namespaces []string, getenv func(string) string) (*Cluster, error) {
 	for _, name := range namespaces {
-		if !namespaceName.MatchString(name) {
+		if !namespacePattern.MatchString(name) {
 			return nil, fmt.Errorf("%.80q is not a valid namespace: write up to 63 lowercase letters, digits and hyphens", name)
 		}
 	}
@@ -52,70 +52,70 @@ func InPod(namespaces []string, getenv func(string) string) (*Cluster, error) {
 	}
 	return &Cluster{
 		url:        "https://" + net.JoinHostPort(host, port),
-		accountDir: accountDir,
+		accountDir: serviceAccountDir,
 		namespaces: slices.Compact(slices.Sorted(slices.Values(namespaces))),
 	}, nil
 }
 
 // resource is a kind of object that the API server lists.
 type resource struct {
-	kind, api, name string
-	optional        bool // the cluster may not know the kind
-	onlyMetadata    bool
+	kind, apiPath, name string
+	optional            bool // the cluster may not know the kind
+	onlyMetadata        bool
 }
 
 var (
 	sourceResource = resource{
 		kind:     kindOCIRepository,
-		api:      "apis/source.toolkit.fluxcd.io/v1",
+		apiPath:  "apis/source.toolkit.fluxcd.io/v1",
 		name:     "ocirepositories",
 		optional: true,
 	}
 	applierResources = []resource{
-		{kind: kindKustomization, api: "apis/kustomize.toolkit.fluxcd.io/v1", name: "kustomizations", optional: true},
-		{kind: kindHelmRelease, api: "apis/helm.toolkit.fluxcd.io/v2", name: "helmreleases", optional: true},
+		{kind: kindKustomization, apiPath: "apis/kustomize.toolkit.fluxcd.io/v1", name: "kustomizations", optional: true},
+		{kind: kindHelmRelease, apiPath: "apis/helm.toolkit.fluxcd.io/v2", name: "helmreleases", optional: true},
 	}
 	controllerResources = []resource{
-		{kind: kindDeployment, api: "apis/apps/v1", name: "deployments"},
-		{kind: kindStatefulSet, api: "apis/apps/v1", name: "statefulsets"},
-		{kind: kindDaemonSet, api: "apis/apps/v1", name: "daemonsets"},
-		{kind: kindJob, api: "apis/batch/v1", name: "jobs"},
+		{kind: kindDeployment, apiPath: "apis/apps/v1", name: "deployments"},
+		{kind: kindStatefulSet, apiPath: "apis/apps/v1", name: "statefulsets"},
+		{kind: kindDaemonSet, apiPath: "apis/apps/v1", name: "daemonsets"},
+		{kind: kindJob, apiPath: "apis/batch/v1", name: "jobs"},
 	}
-	cronJobResource    = resource{kind: kindCronJob, api: "apis/batch/v1", name: "cronjobs", optional: true}
-	replicaSetResource = resource{kind: kindReplicaSet, api: "apis/apps/v1", name: "replicasets", onlyMetadata: true}
-	podResource        = resource{kind: kindPod, api: "api/v1", name: "pods"}
+	cronJobResource    = resource{kind: kindCronJob, apiPath: "apis/batch/v1", name: "cronjobs", optional: true}
+	replicaSetResource = resource{kind: kindReplicaSet, apiPath: "apis/apps/v1", name: "replicasets", onlyMetadata: true}
+	podResource        = resource{kind: kindPod, apiPath: "api/v1", name: "pods"}
 )
 
 // read lists all objects. Owners come before what they own, so a pod is never older than the status of its owner.
 func (c *Cluster) read(ctx context.Context) (*objects, error) {
-	s, err := c.open()
+	sess, err := c.openSession()
 	if err != nil {
 		return nil, fmt.Errorf("the pod's service account can't be read: %w; set automountServiceAccountToken to true", err)
 	}
-	defer s.client.CloseIdleConnections()
+	defer sess.client.CloseIdleConnections()
 
 	all := &objects{}
-	if all.sources, err = list[source](ctx, s, sourceResource); err != nil {
+	if all.sources, err = list[source](ctx, sess, sourceResource); err != nil {
 		return nil, err
 	}
 	if len(all.sources) > 0 {
-		if all.appliers, err = list[applier](ctx, s, applierResources...); err != nil {
+		if all.appliers, err = list[applier](ctx, sess, applierResources...); err != nil {
 			return nil, err
 		}
 	}
-	all.cronJobs, err = list[cronJob](ctx, s, cronJobResource)
+	all.cronJobs, err = list[cronJob](ctx, sess, cronJobResource)
 	if errors.Is(err, errForbidden) { // the Role of an older chart lacks them
-		all.unlisted = err
+		all.listErr = err
 	} else if err != nil {
 		return nil, err
 	}
-	if all.controllers, err = list[controller](ctx, s, controllerResources...); err != nil {
+	if all.controllers, err = list[controller](ctx, sess, controllerResources...); err != nil {
 		return nil, err
 	}
-	if all.replicaSets, err = list[object](ctx, s, replicaSetResource); err != nil {
+	if all.replicaSets, err = list[object](ctx, sess, replicaSetResource); err != nil {
 		return nil, err
 	}
-	if all.pods, err = list[pod](ctx, s, podResource); err != nil {
+	if all.pods, err = list[pod](ctx, sess, podResource); err != nil {
 		return nil, err
 	}
 	return all, nil
@@ -128,7 +128,7 @@ type session struct {
 	token  string
 }
 
-func (c *Cluster) open() (*session, error) {
+func (c *Cluster) openSession() (*session, error) {
 	token, err := os.ReadFile(filepath.Join(c.accountDir, "token"))
 	if err != nil {
 		return nil, err
@@ -145,25 +145,25 @@ func (c *Cluster) open() (*session, error) {
 	return &session{Cluster: c, client: &http.Client{Transport: transport}, token: strings.TrimSpace(string(token))}, nil
 }
 
-// kinded is a pointer to an object. The items of a list come without their kind.
-type kinded[T any] interface {
+// kindSetter is a pointer to an object. The items of a list come without their kind.
+type kindSetter[T any] interface {
 	*T
 	setKind(string)
 }
 
 // list returns the objects of some resources in all namespaces.
-func list[T any, P kinded[T]](ctx context.Context, s *session, resources ...resource) (all []T, _ error) {
-	for _, r := range resources {
+func list[T any, P kindSetter[T]](ctx context.Context, s *session, resources ...resource) (all []T, _ error) {
+	for _, res := range resources {
 		for _, namespace := range s.namespaces {
-			items, err := listPages[T](ctx, s, r, namespace)
-			if r.optional && errors.Is(err, errUnknownKind) {
+			items, err := listPages[T](ctx, s, res, namespace)
+			if res.optional && errors.Is(err, errUnknownKind) {
 				break
 			}
 			if err != nil {
-				return nil, fmt.Errorf("listing %s in namespace %s: %w", r.name, namespace, err)
+				return nil, fmt.Errorf("listing %s in namespace %s: %w", res.name, namespace, err)
 			}
 			for i := range items {
-				P(&items[i]).setKind(r.kind)
+				P(&items[i]).setKind(res.kind)
 			}
 			all = append(all, items...)
 		}
@@ -171,15 +171,15 @@ func list[T any, P kinded[T]](ctx context.Context, s *session, resources ...reso
 	return all, nil
 }
 
-func listPages[T any](ctx context.Context, s *session, r resource, namespace string) (all []T, _ error) {
+func listPages[T any](ctx context.Context, s *session, res resource, namespace string) (all []T, _ error) {
 	query := url.Values{"limit": {strconv.Itoa(pageSize)}}
 	for range maxPages {
 		var page struct {
 			Metadata *struct{ Continue string }
 			Items    []T
 		}
-		address := fmt.Sprintf("%s/%s/namespaces/%s/%s?%s", s.url, r.api, namespace, r.name, query.Encode())
-		if err := s.get(ctx, address, r.onlyMetadata, &page); err != nil {
+		address := fmt.Sprintf("%s/%s/namespaces/%s/%s?%s", s.url, res.apiPath, namespace, res.name, query.Encode())
+		if err := s.get(ctx, address, res.onlyMetadata, &page); err != nil {
 			return nil, err
 		}
 		if page.Metadata == nil {

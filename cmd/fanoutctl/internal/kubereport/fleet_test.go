@@ -115,7 +115,7 @@ var defects = map[string]defect{
 // city is a group with a cluster, and perhaps with a kiosk that is switched off.
 type city struct {
 	objects
-	memory        *memory
+	memory        *tracker
 	stored        []*catalogv1.ClusterWorkload
 	now, deployed time.Time
 
@@ -125,7 +125,7 @@ type city struct {
 
 func drawCity(r *rand.Rand, isCanary bool) *city {
 	within := func(d time.Duration) time.Duration { return time.Duration(r.Int64N(int64(d))) }
-	c := &city{memory: newMemory(DefaultGrace), hasKiosk: r.IntN(5) == 0, scalesAt: within(time.Hour), restartsAt: within(2 * time.Hour)}
+	c := &city{memory: newTracker(DefaultGrace), hasKiosk: r.IntN(5) == 0, scalesAt: within(time.Hour), restartsAt: within(2 * time.Hour)}
 	if !isCanary {
 		c.lacksProduct, c.isOff = r.IntN(10) == 0, r.IntN(30) == 0
 	}
@@ -213,7 +213,7 @@ func (c *city) answer(t *testing.T, at time.Time, released uint64, bad defect) *
 	}
 	shown := func(_, _ string) string { return digestB }
 	clusters := []running.Cluster{{Name: "east", CatalogDigest: shown}}
-	for _, entry := range c.memory.judge(&c.objects, at).Workloads {
+	for _, entry := range c.memory.buildReport(&c.objects, at).Workloads {
 		im, err := running.ReadImage(entry)
 		if err != nil {
 			t.Fatal(err)

@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// recheckGrace is how long Flux may take to apply a revision again, which it does at each interval.
-	recheckGrace = 30 * time.Second
+	// reapplyGrace is how long Flux may take to apply a revision again, which it does at each interval.
+	reapplyGrace = 30 * time.Second
 	// repairGrace is how long new manifests get to repair a pod that failed before them. The kubelet retries within five minutes.
 	repairGrace = 6 * time.Minute
 )
@@ -27,33 +27,33 @@ var (
 	}
 )
 
-// flux judges the artifacts that Flux applies.
-type flux struct {
+// fluxEvaluator judges the artifacts that Flux applies.
+type fluxEvaluator struct {
 	now      time.Time
 	appliers []applier
 	sources  map[ref]source
-	seen     map[ref]bool
+	listed   map[ref]bool
 	// observations and children are those of what an applier has applied.
 	observations map[ref][]observation
 	children     map[ref][]*applier
 }
 
-func newFlux(all *objects, workloads []*workload, now time.Time) *flux {
-	x := &flux{
+func newFluxEvaluator(all *objects, workloads []*workload, now time.Time) *fluxEvaluator {
+	eval := &fluxEvaluator{
 		now:          now,
 		appliers:     all.appliers,
 		sources:      map[ref]source{},
-		seen:         map[ref]bool{},
+		listed:       map[ref]bool{},
 		observations: map[ref][]observation{},
 		children:     map[ref][]*applier{},
 	}
 	for _, s := range all.sources {
-		x.sources[s.ref()] = s
+		eval.sources[s.ref()] = s
 	}
-	listedBy := map[ref]ref{}
+	inventoryOwner := map[ref]ref{}
 	for _, a := range all.appliers {
 		for _, r := range a.inventory() {
-			listedBy[r] = a.ref()
+			inventoryOwner[r] = a.ref()
 		}
 	}
 	for _, w := range workloads {
@@ -62,23 +62,23 @@ func newFlux(all *objects, workloads []*workload, now time.Time) *flux {
 		if w.controller != nil && top.Kind != kindJob {
 			top = w.controller.owner()
 		}
-		by := appliedBy(w.labels)
+		by := applierFromLabels(w.labels)
 		if by.Name == "" {
-			by = listedBy[top]
+			by = inventoryOwner[top]
 		}
-		x.seen[w.ref] = true
-		x.observations[by] = append(x.observations[by], w.observations...)
+		eval.listed[w.ref] = true
+		eval.observations[by] = append(eval.observations[by], w.observations...)
 	}
 	for _, a := range all.appliers {
-		by := appliedBy(a.Metadata.Labels)
-		x.seen[a.ref()] = true
-		x.children[by] = append(x.children[by], &a)
+		by := applierFromLabels(a.Metadata.Labels)
+		eval.listed[a.ref()] = true
+		eval.children[by] = append(eval.children[by], &a)
 	}
-	return x
+	return eval
 }
 
-// appliedBy reads the labels that Flux gives to what it applies.
-func appliedBy(labels map[string]string) ref {
+// applierFromLabels reads the labels that Flux gives to what it applies.
+func applierFromLabels(labels map[string]string) ref {
 	if name := labels["helm.toolkit.fluxcd.io/name"]; name != "" {
 		return ref{kindHelmRelease, labels["helm.toolkit.fluxcd.io/namespace"], name}
 	}
@@ -90,7 +90,7 @@ func revisionDigest(revision string) string {
 	return cmp.Or(digestOf(revision), digestOf("@"+revision))
 }
 
-func (a *applier) source() ref {
+func (a *applier) sourceRef() ref {
 	r := cmp.Or(a.Spec.SourceRef, a.Spec.ChartRef)
 	r.Namespace = cmp.Or(r.Namespace, a.Metadata.Namespace)
 	return r
@@ -103,40 +103,40 @@ func (a *applier) lastAttempt() attempt {
 	return a.Status.History[0]
 }
 
-func (a *applier) attempted() string {
+func (a *applier) attemptedDigest() string {
 	return revisionDigest(cmp.Or(a.Status.LastAttemptedRevisionDigest, a.Status.LastAttemptedRevision))
 }
 
-func (a *applier) applied() string {
+func (a *applier) appliedDigest() string {
 	return revisionDigest(cmp.Or(a.lastAttempt().OCIDigest, a.Status.LastAppliedRevision))
 }
 
-// fetched returns the digest that an applier should apply, or "" if it has no OCIRepository with an artifact.
-func (x *flux) fetched(a *applier) string {
-	return revisionDigest(x.sources[a.source()].Status.Artifact.Revision)
+// fetchedDigest returns the digest that an applier should apply, or "" if it has no OCIRepository with an artifact.
+func (x *fluxEvaluator) fetchedDigest(a *applier) string {
+	return revisionDigest(x.sources[a.sourceRef()].Status.Artifact.Revision)
 }
 
-func (x *flux) judge() (found []observation) {
+func (x *fluxEvaluator) evaluate() (observations []observation) {
 	for _, a := range x.appliers {
-		s, ok := x.sources[a.source()]
+		repo, ok := x.sources[a.sourceRef()]
 		if !ok {
 			continue
 		}
-		name := strings.TrimPrefix(s.Spec.URL, "oci://")
-		if digest := x.fetched(&a); digest != "" {
+		name := strings.TrimPrefix(repo.Spec.URL, "oci://")
+		if digest := x.fetchedDigest(&a); digest != "" {
 			visited := map[ref]bool{}
-			v := x.state(&a, visited)
-			found = append(found, observation{
+			v := x.evaluateApplier(&a, visited)
+			observations = append(observations, observation{
 				image:    image{name, digest},
 				verdict:  v,
 				workload: a.ref(),
 				lastLoss: x.lastLoss(visited),
 			})
 		}
-		for _, digest := range []string{a.attempted(), a.applied()} {
+		for _, digest := range []string{a.attemptedDigest(), a.appliedDigest()} {
 			if digest != "" {
 				outdated := starting("%s has not replaced these manifests yet", a.ref())
-				found = append(found, observation{
+				observations = append(observations, observation{
 					image:    image{name, digest},
 					verdict:  outdated,
 					workload: a.ref(),
@@ -145,15 +145,15 @@ func (x *flux) judge() (found []observation) {
 			}
 		}
 	}
-	return found
+	return observations
 }
 
 // lastLoss returns the latest loss in the workloads of some appliers.
-func (x *flux) lastLoss(appliers map[ref]bool) (last time.Time) {
+func (x *fluxEvaluator) lastLoss(appliers map[ref]bool) (last time.Time) {
 	for r := range appliers {
-		for _, f := range x.observations[r] {
-			if f.lastLoss.After(last) {
-				last = f.lastLoss
+		for _, obs := range x.observations[r] {
+			if obs.lastLoss.After(last) {
+				last = obs.lastLoss
 			}
 		}
 	}
@@ -170,19 +170,19 @@ func (a *applier) inventory() (all []ref) {
 	return all
 }
 
-// state judges an applier with all that it has applied. That may include the applier itself.
-func (x *flux) state(a *applier, visited map[ref]bool) verdict {
+// evaluateApplier judges an applier with all that it has applied. That may include the applier itself.
+func (x *fluxEvaluator) evaluateApplier(a *applier, visited map[ref]bool) verdict {
 	visited[a.ref()] = true
-	v, appliedAt := x.progress(a)
+	result, appliedAt := x.ownVerdict(a)
 	if appliedAt.IsZero() { // the workloads may still be those of the revision before
-		return v
+		return result
 	}
 	add := func(part verdict) {
-		failedBefore := part.fails() && !part.since.IsZero() && appliedAt.Sub(part.since) > statusLag
+		failedBefore := part.isFailing() && !part.since.IsZero() && appliedAt.Sub(part.since) > statusLag
 		if failedBefore && x.now.Sub(appliedAt) < repairGrace {
 			part = starting("since before these manifests, %s", part.reason)
 		}
-		v = worse(v, part)
+		result = worse(result, part)
 	}
 	for _, f := range x.observations[a.ref()] {
 		if f.role != running.Present {
@@ -191,49 +191,49 @@ func (x *flux) state(a *applier, visited map[ref]bool) verdict {
 	}
 	for _, child := range x.children[a.ref()] {
 		if !visited[child.ref()] {
-			add(x.state(child, visited))
+			add(x.evaluateApplier(child, visited))
 		}
 	}
-	return worse(v, x.seesAll(a))
+	return worse(result, x.checkCoverage(a))
 }
 
-// progress returns what Flux itself says. appliedAt is zero unless the cluster has the objects of the newest revision.
-func (x *flux) progress(a *applier) (_ verdict, appliedAt time.Time) {
+// ownVerdict returns what Flux itself says. appliedAt is zero unless the cluster has the objects of the newest revision.
+func (x *fluxEvaluator) ownVerdict(a *applier) (_ verdict, appliedAt time.Time) {
 	ready := a.Status.Conditions.get("Ready")
-	checked := a.Status.Conditions.get("Healthy")
-	says := explain(a.ref().String(), explain(ready.Reason, ready.Message))
-	isBehind := x.fetched(a) != "" && x.fetched(a) != a.attempted() || ready.ObservedGeneration != a.Metadata.Generation
-	wasApplied := a.applied() == a.attempted() && a.Status.ObservedGeneration == a.Metadata.Generation
+	healthCheck := a.Status.Conditions.get("Healthy")
+	readyText := joinReason(a.ref().String(), joinReason(ready.Reason, ready.Message))
+	isBehind := x.fetchedDigest(a) != "" && x.fetchedDigest(a) != a.attemptedDigest() || ready.ObservedGeneration != a.Metadata.Generation
+	wasApplied := a.appliedDigest() == a.attemptedDigest() && a.Status.ObservedGeneration == a.Metadata.Generation
 	last := a.lastAttempt()
 	succeededLast := last.LastReconciledStatus == "ReconciliationSucceeded" && last.Metadata.Revision == a.Status.LastAttemptedRevision
-	rechecks := succeededLast && ready.isUnknown() && x.now.Sub(ready.LastTransitionTime) < recheckGrace
+	rechecks := succeededLast && ready.isUnknown() && x.now.Sub(ready.LastTransitionTime) < reapplyGrace
 	hasError := slices.Contains(releaseErrors, ready.Reason) || !wasApplied && slices.Contains(applyErrors, ready.Reason)
 
 	switch {
 	case isBehind && a.Spec.Suspend:
 		return starting("%s is suspended", a.ref()), time.Time{}
 	case isBehind && ready.isFalse():
-		return starting("not applied yet by %s", says), time.Time{}
+		return starting("not applied yet by %s", readyText), time.Time{}
 	case isBehind:
 		return starting("not applied yet by %s", a.ref()), time.Time{}
 	case ready.isFalse() && hasError:
-		return failing(ready.LastTransitionTime, "%s", says), time.Time{}
+		return failing(ready.LastTransitionTime, "%s", readyText), time.Time{}
 	case wasApplied && (ready.isTrue() || rechecks):
 		return healthy, cmp.Or(last.FirstReconciled, ready.LastTransitionTime)
-	case ready.isUnknown() && checked.isUnknown() && !checked.LastTransitionTime.Before(ready.LastTransitionTime):
-		return starting("%s runs its health checks", a.ref()), checked.LastTransitionTime
+	case ready.isUnknown() && healthCheck.isUnknown() && !healthCheck.LastTransitionTime.Before(ready.LastTransitionTime):
+		return starting("%s runs its health checks", a.ref()), healthCheck.LastTransitionTime
 	}
-	return starting("%s", says), time.Time{}
+	return starting("%s", readyText), time.Time{}
 }
 
-// seesAll is healthy if the reporter or Flux has checked the workloads that an applier has applied.
-func (x *flux) seesAll(a *applier) verdict {
+// checkCoverage is healthy if the reporter or Flux has checked the workloads that an applier has applied.
+func (x *fluxEvaluator) checkCoverage(a *applier) verdict {
 	if a.Spec.Wait {
 		return healthy
 	}
 	kinds := []string{kindDeployment, kindStatefulSet, kindDaemonSet, kindKustomization, kindHelmRelease}
 	for _, r := range a.inventory() {
-		if slices.Contains(kinds, r.Kind) && !x.seen[r] {
+		if slices.Contains(kinds, r.Kind) && !x.listed[r] {
 			return starting("the reporter does not see %s: check that reporter.namespaces has its namespace", r)
 		}
 	}

@@ -40,12 +40,12 @@ type scene struct {
 	owner  *controller
 	pod    *pod
 	status *containerStatus
-	memory *memory
+	memory *tracker
 }
 
 func newScene() *scene {
 	s := &scene{objects: objects{controllers: make([]controller, 1, 4), replicaSets: make([]object, 2), pods: make([]pod, 0, 4)}}
-	s.memory = newMemory(DefaultGrace)
+	s.memory = newTracker(DefaultGrace)
 	s.owner = &s.controllers[0]
 	set(s.owner, `{'kind': 'Deployment', 'metadata': {'namespace': 'shop', 'name': 'web', 'generation': 2,
 		'annotations': {'deployment.kubernetes.io/revision': '2', 'deprecated.daemonset.template.generation': '2'}},
@@ -100,7 +100,7 @@ func (s *scene) restarted(lasted, age int) {
 }
 
 // wasSeen lets the reporter see the scene as it is, some seconds ago.
-func (s *scene) wasSeen(age int) { s.memory.judge(&s.objects, ago(age)) }
+func (s *scene) wasSeen(age int) { s.memory.buildReport(&s.objects, ago(age)) }
 
 // crashed lets the container wait in a loop of crashes that has lasted for long, and of which the last was some seconds ago.
 func (s *scene) crashed(age int) {
@@ -123,7 +123,7 @@ func requireReports(t *testing.T, begin func() *scene, examples []example) {
 			s := begin()
 			e.change(s)
 			var states, reasons []string
-			for _, entry := range s.memory.judge(&s.objects, now).Images {
+			for _, entry := range s.memory.buildReport(&s.objects, now).Images {
 				if _, err := running.ReadImage(entry); err != nil {
 					t.Error(err)
 				}

@@ -17,70 +17,70 @@ const (
 	incidentsPerPod = 3
 )
 
-// memory has what Kubernetes does not keep: a pod shows only its last crash, and a workload only its present state.
-type memory struct {
+// tracker has what Kubernetes does not keep: a pod shows only its last crash, and a workload only its present state.
+type tracker struct {
 	grace     time.Duration
 	histories map[ref]*history
 }
 
-func newMemory(grace time.Duration) *memory {
-	return &memory{grace: grace, histories: map[ref]*history{}}
+func newTracker(grace time.Duration) *tracker {
+	return &tracker{grace: grace, histories: map[ref]*history{}}
 }
 
 // history is what has happened to a workload since it got its template.
 type history struct {
-	grace    time.Duration
-	template string
-	// seen and seenBefore are the last two rounds that had the workload.
-	seen, seenBefore time.Time
-	// finished means that its update has finished once.
-	finished bool
+	grace      time.Duration
+	templateID string
+	// lastSeen and previouslySeen are the last two rounds that had the workload.
+	lastSeen, previouslySeen time.Time
+	// updateFinished means that its update has finished once.
+	updateFinished bool
 	// unproven has its images until then, and during an incident.
 	unproven []observation
 	// incidents are by container, and by the workload as a whole for lost pods.
-	incidents map[culprit]*incident
-	// starts are the times at which the recent incidents of each image began.
-	starts map[image][]time.Time
+	incidents map[incidentKey]*incident
+	// incidentStarts are the times at which the recent incidents of each image began.
+	incidentStarts map[image][]time.Time
 	// lastLoss is when the workload last did something that must restart a soak.
 	lastLoss time.Time
 }
 
-type culprit struct {
+type incidentKey struct {
 	pod, container string
 	image
 	cannotStart bool
 }
 
 // incident is a series of failures. It is over when there was none for a grace period.
-type incident struct{ first, last, seen time.Time }
+type incident struct{ firstFailure, lastFailure, lastSeen time.Time }
 
-func (m *memory) historyOf(w *workload, now time.Time) *history {
+func (m *tracker) historyOf(w *workload, now time.Time) *history {
 	h, template := m.histories[w.ref], w.templateID()
-	if h == nil || template != "" && template != h.template {
+	if h == nil || template != "" && template != h.templateID {
 		h = &history{
-			grace:     m.grace,
-			template:  template,
-			incidents: map[culprit]*incident{},
-			starts:    map[image][]time.Time{},
+			grace:          m.grace,
+			templateID:     template,
+			incidents:      map[incidentKey]*incident{},
+			incidentStarts: map[image][]time.Time{},
 		}
 		m.histories[w.ref] = h
 	}
-	h.seen, h.seenBefore = now, h.seen
+	h.lastSeen, h.previouslySeen = now, h.lastSeen
 	return h
 }
 
 // endRound forgets what is over. It returns the findings on the services that were deleted before they became ready, as Helm
 // does with a failed install.
-func (m *memory) endRound(now time.Time) (deleted []observation) {
+func (m *tracker) endRound(now time.Time) (deleted []observation) {
 	for r, h := range m.histories {
-		maps.DeleteFunc(h.incidents, func(_ culprit, x *incident) bool { return x.seen.Before(now) })
-		for im, starts := range h.starts {
-			h.starts[im] = slices.DeleteFunc(starts, func(t time.Time) bool { return now.Sub(t) >= incidentWindow })
+		maps.DeleteFunc(h.incidents, func(_ incidentKey, x *incident) bool { return x.lastSeen.Before(now) })
+		for im, starts := range h.incidentStarts {
+			h.incidentStarts[im] = slices.DeleteFunc(starts, func(t time.Time) bool { return now.Sub(t) >= incidentWindow })
 		}
-		maps.DeleteFunc(h.starts, func(_ image, starts []time.Time) bool { return len(starts) == 0 })
+		maps.DeleteFunc(h.incidentStarts, func(_ image, starts []time.Time) bool { return len(starts) == 0 })
 		switch {
-		case h.seen.Equal(now):
-		case h.unproven == nil || now.Sub(h.seen) >= failureCounts:
+		case h.lastSeen.Equal(now):
+		case h.unproven == nil || now.Sub(h.lastSeen) >= failureLifetime:
 			delete(m.histories, r)
 		default:
 			deleted = append(deleted, h.unproven...)
@@ -89,80 +89,80 @@ func (m *memory) endRound(now time.Time) (deleted []observation) {
 	return deleted
 }
 
-// startError judges a container that the kubelet can't start. Its status does not say since when.
-func (h *history) startError(in instance, now time.Time) verdict {
-	waiting := in.State.Waiting
-	status := in.pod.Status
+// checkStartError judges a container that the kubelet can't start. Its status does not say since when.
+func (h *history) checkStartError(ctr podContainer, now time.Time) verdict {
+	waiting := ctr.State.Waiting
+	status := ctr.pod.Status
 	if !slices.Contains(startErrors, waiting.Reason) {
 		return healthy
 	}
-	key := culprit{pod: in.pod.Metadata.Name, container: in.Name, cannotStart: true}
-	x := cmp.Or(h.incidents[key], &incident{first: h.seenBefore})
-	x.seen, h.incidents[key] = now, x
-	steps := []time.Time{x.first, status.StartTime, in.pod.sandboxAt(), status.Conditions.get("Initialized").LastTransitionTime}
+	key := incidentKey{pod: ctr.pod.Metadata.Name, container: ctr.Name, cannotStart: true}
+	inc := cmp.Or(h.incidents[key], &incident{firstFailure: h.previouslySeen})
+	inc.lastSeen, h.incidents[key] = now, inc
+	steps := []time.Time{inc.firstFailure, status.StartTime, ctr.pod.sandboxChangedAt(), status.Conditions.get("Initialized").LastTransitionTime}
 	since := slices.MaxFunc(steps, time.Time.Compare)
 
-	v := failing(since, "%s: %s", in.pod.ref(), explain(waiting.Reason, waiting.Message))
+	result := failing(since, "%s: %s", ctr.pod.ref(), joinReason(waiting.Reason, waiting.Message))
 	if now.Sub(since) < h.grace {
-		v = starting("%s", v.reason)
+		result = starting("%s", result.reason)
 	}
-	v.cannotPull = slices.Contains(pullErrors, waiting.Reason)
-	return v
+	result.cannotPull = slices.Contains(pullErrors, waiting.Reason)
+	return result
 }
 
-// crashes judges a container of a workload with some pods. It is starting until it has run for a grace period.
-func (h *history) crashes(in instance, pods int, now time.Time) verdict {
-	end := in.lastCrash(now)
-	runs := in.State.Running
-	if end == nil || runs != nil && now.Sub(runs.StartedAt) >= h.grace {
+// checkCrashes judges a container of a workload with some pods. It is starting until it has run for a grace period.
+func (h *history) checkCrashes(ctr podContainer, podCount int, now time.Time) verdict {
+	crash := ctr.lastCrash(now)
+	currentRun := ctr.State.Running
+	if crash == nil || currentRun != nil && now.Sub(currentRun.StartedAt) >= h.grace {
 		return healthy
 	}
-	key := culprit{pod: in.pod.Metadata.Name, container: in.Name, image: in.image()}
-	x := h.incidents[key]
-	hadRecovered := x != nil && end.FinishedAt.After(x.last) && end.lasted() >= h.grace
-	if x == nil || hadRecovered {
-		x = &incident{first: end.FinishedAt}
-		if runs != nil { // the crash may be that of the image which the tag had before
-			x.first = runs.StartedAt
+	key := incidentKey{pod: ctr.pod.Metadata.Name, container: ctr.Name, image: ctr.image()}
+	inc := h.incidents[key]
+	hadRecovered := inc != nil && crash.FinishedAt.After(inc.lastFailure) && crash.duration() >= h.grace
+	if inc == nil || hadRecovered {
+		inc = &incident{firstFailure: crash.FinishedAt}
+		if currentRun != nil { // the crash may be that of the image which the tag had before
+			inc.firstFailure = currentRun.StartedAt
 		}
-		h.incidents[key] = x
-		h.starts[key.image] = append(h.starts[key.image], now)
-		if isPattern := len(h.starts[key.image]) > max(1, pods/2); isPattern {
+		h.incidents[key] = inc
+		h.incidentStarts[key.image] = append(h.incidentStarts[key.image], now)
+		if isPattern := len(h.incidentStarts[key.image]) > max(1, podCount/2); isPattern {
 			h.lastLoss = now
 		}
 	}
-	x.last = end.FinishedAt
-	x.seen = now
+	inc.lastFailure = crash.FinishedAt
+	inc.lastSeen = now
 	downUntil := now
-	if runs != nil {
-		downUntil = end.FinishedAt
+	if currentRun != nil {
+		downUntil = crash.FinishedAt
 	}
-	reason := fmt.Sprintf("%s has crashed: %s, exit code %d", in.pod.ref(), end.Reason, end.ExitCode)
-	if downUntil.Sub(x.first) >= h.grace || len(h.starts[key.image]) >= incidentsPerPod*pods {
-		return failing(end.StartedAt, "%s", reason)
+	reason := fmt.Sprintf("%s has crashed: %s, exit code %d", ctr.pod.ref(), crash.Reason, crash.ExitCode)
+	if downUntil.Sub(inc.firstFailure) >= h.grace || len(h.incidentStarts[key.image]) >= incidentsPerPod*podCount {
+		return failing(crash.StartedAt, "%s", reason)
 	}
 	return starting("%s", reason)
 }
 
-// losses judges a workload by the pods that it has lost through their own fault.
-func (h *history) losses(ended []*pod, now time.Time) verdict {
-	lost := slices.DeleteFunc(slices.Clone(ended), func(p *pod) bool { return !p.isLost(ended) })
+// checkLostPods judges a workload by the pods that it has lost through their own fault.
+func (h *history) checkLostPods(ended []*pod, now time.Time) verdict {
+	lost := slices.DeleteFunc(slices.Clone(ended), func(latest *pod) bool { return !latest.isLost(ended) })
 	if len(lost) == 0 {
 		return healthy
 	}
-	p := slices.MaxFunc(lost, func(a, b *pod) int { return a.readyChanged().Compare(b.readyChanged()) })
-	at := p.readyChanged()
-	if at.After(h.lastLoss) {
-		h.lastLoss = at
+	latest := slices.MaxFunc(lost, func(a, b *pod) int { return a.readyChangedAt().Compare(b.readyChangedAt()) })
+	lostAt := latest.readyChangedAt()
+	if lostAt.After(h.lastLoss) {
+		h.lastLoss = lostAt
 	}
-	if now.Sub(at) >= h.grace {
+	if now.Sub(lostAt) >= h.grace {
 		return healthy
 	}
-	x := cmp.Or(h.incidents[culprit{}], &incident{first: at})
-	x.seen, h.incidents[culprit{}] = now, x
-	reason := explain(p.ref().String()+" was lost", p.Status.Message)
-	if at.Sub(x.first) >= h.grace {
-		return failing(p.Status.StartTime, "%s", reason)
+	inc := cmp.Or(h.incidents[incidentKey{}], &incident{firstFailure: lostAt})
+	inc.lastSeen, h.incidents[incidentKey{}] = now, inc
+	reason := joinReason(latest.ref().String()+" was lost", latest.Status.Message)
+	if lostAt.Sub(inc.firstFailure) >= h.grace {
+		return failing(latest.Status.StartTime, "%s", reason)
 	}
 	return starting("%s", reason)
 }

@@ -9,16 +9,16 @@ import (
 
 // Kubernetes may keep what has ended indefinitely, but it no longer runs. So its result counts only for some time.
 const (
-	successCounts = time.Hour
-	failureCounts = 24 * time.Hour
+	successLifetime = time.Hour
+	failureLifetime = 24 * time.Hour
 )
 
-func stillCounts(result verdict, age time.Duration) bool {
-	return age < successCounts || result.fails() && age < failureCounts
+func isResultCurrent(result verdict, age time.Duration) bool {
+	return age < successLifetime || result.isFailing() && age < failureLifetime
 }
 
-// result returns how and when a Job has ended. The time is zero if it has not.
-func (c *controller) result() (verdict, time.Time) {
+// jobResult returns how and when a Job has ended. The time is zero if it has not.
+func (c *controller) jobResult() (verdict, time.Time) {
 	if failed := c.Status.Conditions.get("Failed"); failed.isTrue() {
 		return failing(time.Time{}, "%s has failed: %s", c.ref(), failed.Reason), failed.LastTransitionTime
 	}
@@ -33,79 +33,79 @@ func markSuperseded(workloads []*workload) {
 	last := map[ref]time.Time{}
 	for _, w := range workloads {
 		owner := w.controller.owner()
-		if _, at := w.controller.result(); owner.Kind == kindCronJob && at.After(last[owner]) {
+		if _, at := w.controller.jobResult(); owner.Kind == kindCronJob && at.After(last[owner]) {
 			last[owner] = at
 		}
 	}
 	for _, w := range workloads {
-		_, at := w.controller.result()
+		_, at := w.controller.jobResult()
 		w.superseded = !at.IsZero() && at.Before(last[w.controller.owner()])
 	}
 }
 
-// judgeJob leaves crashes to the Job, whose backoffLimit says how many are too many.
-func (w *workload) judgeJob(now time.Time) (found []observation) {
-	result, endedAt := w.controller.result()
+// evaluateJob leaves crashes to the Job, whose backoffLimit says how many are too many.
+func (w *workload) evaluateJob(now time.Time) (observations []observation) {
+	result, endedAt := w.controller.jobResult()
 	hasEnded := !endedAt.IsZero()
-	isOutdated := hasEnded && !stillCounts(result, now.Sub(endedAt))
+	isOutdated := hasEnded && !isResultCurrent(result, now.Sub(endedAt))
 	if w.superseded || w.controller.Spec.Suspend || isOutdated {
 		return nil
 	}
 	pods := slices.Concat(w.current, w.ended)
 	if len(pods) == 0 {
-		pods = []*pod{w.template()}
+		pods = []*pod{w.templatePod()}
 	}
 	for _, p := range pods {
-		found = append(found, judgePod(p, 0, func(in instance) verdict {
+		observations = append(observations, observePod(p, 0, func(in podContainer) verdict {
 			if p.hasEnded() {
 				return result
 			}
-			return worse(w.history.startError(in, now), result)
+			return worse(w.history.checkStartError(in, now), result)
 		})...)
 	}
 	annotations := w.controller.Metadata.Annotations
 	isRegularRun := !hasEnded && w.controller.owner().Kind == kindCronJob
-	for i := range found {
-		found[i].role = running.Job
-		found[i].hook = annotations.HelmHook != "" || annotations.ArgoHook != ""
-		if isRegularRun && !found[i].fails() { // otherwise each run would interrupt the soak
-			found[i].role = running.Present
+	for i := range observations {
+		observations[i].role = running.Job
+		observations[i].isHook = annotations.HelmHook != "" || annotations.ArgoHook != ""
+		if isRegularRun && !observations[i].isFailing() { // otherwise each run would interrupt the soak
+			observations[i].role = running.Present
 		}
 	}
-	return found
+	return observations
 }
 
-// judgeCronJobs returns the images of their next runs.
-func judgeCronJobs(all []cronJob) (found []observation) {
-	for _, c := range all {
+// evaluateCronJobs returns the images of their next runs.
+func evaluateCronJobs(cronJobs []cronJob) (observations []observation) {
+	for _, c := range cronJobs {
 		if c.Spec.Suspend {
 			continue
 		}
 		template := &pod{Spec: c.Spec.JobTemplate.Spec.Template.Spec}
-		for _, f := range judgePod(template, 0, func(instance) verdict { return healthy }) {
-			f.workload = c.ref()
-			f.role = running.Scheduled
-			found = append(found, f)
+		for _, obs := range observePod(template, 0, func(podContainer) verdict { return healthy }) {
+			obs.workload = c.ref()
+			obs.role = running.Scheduled
+			observations = append(observations, obs)
 		}
 	}
-	return found
+	return observations
 }
 
-// judgeEndedPod judges a pod without an owner like a Job.
-func judgeEndedPod(p *pod, now time.Time) (found []observation) {
-	for _, in := range p.instances() {
-		end := in.State.Terminated
+// evaluateEndedPod judges a pod without an owner like a Job.
+func evaluateEndedPod(p *pod, now time.Time) (observations []observation) {
+	for _, ctr := range p.containers() {
+		end := ctr.State.Terminated
 		wasStopped := p.wasDisrupted() || p.isDeleted()
-		if end == nil || wasStopped || in.endedWithNode(end) {
+		if end == nil || wasStopped || ctr.endedWithNode(end) {
 			continue
 		}
 		result := healthy
 		if p.Status.Phase == "Failed" {
 			result = failing(end.StartedAt, "%s has failed", p.ref())
 		}
-		if stillCounts(result, now.Sub(end.FinishedAt)) {
-			found = append(found, in.observation(result))
+		if isResultCurrent(result, now.Sub(end.FinishedAt)) {
+			observations = append(observations, ctr.observation(result))
 		}
 	}
-	return found
+	return observations
 }

@@ -35,7 +35,7 @@ func failing(since time.Time, format string, args ...any) verdict {
 	return verdict{state: running.Failing, reason: fmt.Sprintf(format, args...), since: since}
 }
 
-func (v verdict) fails() bool { return v.state == running.Failing }
+func (v verdict) isFailing() bool { return v.state == running.Failing }
 
 // worse returns the worse verdict, or the first of two equal ones. A failed pull is the least of failures, since the
 // registry may be its cause.
@@ -43,17 +43,17 @@ func worse(a, b verdict) verdict {
 	if a.state == running.Healthy {
 		return b
 	}
-	if b.fails() && !a.fails() {
+	if b.isFailing() && !a.isFailing() {
 		return b
 	}
-	if b.fails() && a.cannotPull && !b.cannotPull {
+	if b.isFailing() && a.cannotPull && !b.cannotPull {
 		return b
 	}
 	return a
 }
 
-// explain joins the reason and the message that Kubernetes gives for something.
-func explain(reason, message string) string { return strings.TrimSuffix(reason+": "+message, ": ") }
+// joinReason joins the reason and the message that Kubernetes gives for something.
+func joinReason(reason, message string) string { return strings.TrimSuffix(reason+": "+message, ": ") }
 
 // image is a name without a digest, and the digest if it is known.
 type image struct{ name, digest string }
@@ -73,44 +73,44 @@ type observation struct {
 	ready, total uint32
 	workload     ref
 	role         catalogv1.WorkloadRole
-	hook         bool
+	isHook       bool
 	byDigest     bool // the pod names the digest, so its tag does not matter
 	lastLoss     time.Time
 }
 
-// as gives some findings a role.
-func as(role catalogv1.WorkloadRole, found []observation) []observation {
-	for i := range found {
-		found[i].role = role
+// withRole gives some findings a role.
+func withRole(role catalogv1.WorkloadRole, observations []observation) []observation {
+	for i := range observations {
+		observations[i].role = role
 	}
-	return found
+	return observations
 }
 
-// judge returns the report on some objects.
-func (m *memory) judge(all *objects, now time.Time) *adminv1.ReportClusterRequest {
-	var found []observation
+// buildReport returns the report on some objects.
+func (m *tracker) buildReport(all *objects, now time.Time) *adminv1.ReportClusterRequest {
+	var observations []observation
 	workloads := findWorkloads(all)
 	for _, w := range workloads {
 		w.history = m.historyOf(w, now)
-		w.observations = w.judge(now)
+		w.observations = w.evaluate(now)
 		for i := range w.observations {
 			w.observations[i].workload = w.ref
 		}
-		found = append(found, w.observations...)
+		observations = append(observations, w.observations...)
 	}
-	found = slices.Concat(found, m.endRound(now), judgeCronJobs(all.cronJobs), newFlux(all, workloads, now).judge())
-	return &adminv1.ReportClusterRequest{Images: entries(byImage(found)), Workloads: entries(byWorkload(found))}
+	observations = slices.Concat(observations, m.endRound(now), evaluateCronJobs(all.cronJobs), newFluxEvaluator(all, workloads, now).evaluate())
+	return &adminv1.ReportClusterRequest{Images: reportEntries(byImage(observations)), Workloads: reportEntries(byWorkload(observations))}
 }
 
 // byImage returns what runs, without its workloads. An image that is only present is left out if another finding judges it.
-func byImage(found []observation) (out []observation) {
+func byImage(observations []observation) (out []observation) {
 	judged := map[string]bool{}
-	for _, f := range found {
+	for _, f := range observations {
 		if f.role != running.Present && !running.IsTemplate(f.role) {
 			judged[f.name], judged[f.digest] = true, true
 		}
 	}
-	for _, f := range found {
+	for _, f := range observations {
 		isReplaced := f.role == running.Present && judged[cmp.Or(f.digest, f.name)]
 		if !isReplaced && !running.IsTemplate(f.role) {
 			out = append(out, observation{image: f.image, verdict: f.verdict, ready: f.ready, total: f.total})
@@ -120,61 +120,61 @@ func byImage(found []observation) (out []observation) {
 }
 
 // byWorkload returns the findings for the report by workload. It removes the tag of an image that a pod names by digest.
-func byWorkload(found []observation) (out []observation) {
-	for _, f := range found {
-		if colon := strings.LastIndex(f.name, ":"); f.byDigest && colon > strings.LastIndex(f.name, "/") {
-			f.name = f.name[:colon]
+func byWorkload(observations []observation) (out []observation) {
+	for _, obs := range observations {
+		if colon := strings.LastIndex(obs.name, ":"); obs.byDigest && colon > strings.LastIndex(obs.name, "/") {
+			obs.name = obs.name[:colon]
 		}
-		out = append(out, f)
+		out = append(out, obs)
 	}
 	return out
 }
 
-// oddName replaces a name that a site would refuse. A digest counts under any name.
-const oddName = "invalid-name"
+// placeholderName replaces a name that a site would refuse. A digest counts under any name.
+const placeholderName = "invalid-name"
 
-// entries returns one valid entry for each image, workload and role.
-func entries(found []observation) (report []*adminv1.ReportedImage) {
-	for _, f := range sumUp(found) {
+// reportEntries returns one valid entry for each image, workload and role.
+func reportEntries(observations []observation) (report []*adminv1.ReportedImage) {
+	for _, obs := range mergeObservations(observations) {
 		entry := &adminv1.ReportedImage{
-			Name:   f.name,
-			Digest: f.digest,
-			State:  f.state,
-			Ready:  f.ready,
-			Total:  f.total,
-			Reason: running.ShortText(f.reason),
-			Role:   f.role,
+			Name:   obs.name,
+			Digest: obs.digest,
+			State:  obs.state,
+			Ready:  obs.ready,
+			Total:  obs.total,
+			Reason: running.ShortText(obs.reason),
+			Role:   obs.role,
 		}
-		entry.CannotPull = f.cannotPull
-		if f.workload != (ref{}) {
-			entry.Workload = f.workload.String()
-			entry.Hook = f.hook
+		entry.CannotPull = obs.cannotPull
+		if obs.workload != (ref{}) {
+			entry.Workload = obs.workload.String()
+			entry.Hook = obs.isHook
 		}
-		if !f.lastLoss.IsZero() {
-			entry.LastLoss = timestamppb.New(f.lastLoss)
+		if !obs.lastLoss.IsZero() {
+			entry.LastLoss = timestamppb.New(obs.lastLoss)
 		}
 		if _, err := running.ReadImage(entry); err != nil {
 			if entry.Digest == "" {
 				continue
 			}
-			entry.Name = oddName
+			entry.Name = placeholderName
 		}
 		report = append(report, entry)
 	}
 	return report
 }
 
-func sumUp(found []observation) (sums []observation) {
-	slices.SortStableFunc(found, compareObservations)
-	for _, f := range found {
-		if len(sums) == 0 || compareObservations(sums[len(sums)-1], f) != 0 {
-			sums = append(sums, f)
+func mergeObservations(observations []observation) (sums []observation) {
+	slices.SortStableFunc(observations, compareObservations)
+	for _, obs := range observations {
+		if len(sums) == 0 || compareObservations(sums[len(sums)-1], obs) != 0 {
+			sums = append(sums, obs)
 			continue
 		}
 		sum := &sums[len(sums)-1]
-		sum.verdict = worse(sum.verdict, f.verdict)
-		sum.ready += f.ready
-		sum.total += f.total
+		sum.verdict = worse(sum.verdict, obs.verdict)
+		sum.ready += obs.ready
+		sum.total += obs.total
 	}
 	return sums
 }

@@ -116,7 +116,7 @@ func TestJudge_CannotPull(t *testing.T) {
 		s.pod.waits("ImagePullBackOff")
 		s.addPod(2, digestB).waits(other)
 
-		report := s.memory.judge(&s.objects, now)
+		report := s.memory.buildReport(&s.objects, now)
 		for _, entry := range []*adminv1.ReportedImage{report.Images[0], report.Workloads[0]} {
 			if entry.State != running.Failing || entry.CannotPull != want {
 				t.Errorf("beside %s: %v", other, entry)
@@ -268,7 +268,7 @@ func FuzzJudge(f *testing.F) {
 			if json.Unmarshal([]byte(change), into) != nil {
 				return
 			}
-			report := s.memory.judge(&s.objects, now)
+			report := s.memory.buildReport(&s.objects, now)
 			for _, entry := range append(report.Images, report.Workloads...) {
 				if _, err := running.ReadImage(entry); err != nil {
 					t.Fatal(err)

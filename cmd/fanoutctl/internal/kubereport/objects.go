@@ -12,8 +12,8 @@ type objects struct {
 	replicaSets []object
 	pods        []pod
 	cronJobs    []cronJob
-	// unlisted says what the reporter may not list, although it can report without that.
-	unlisted error
+	// listErr says what the reporter may not list, although it can report without that.
+	listErr error
 }
 
 // The kinds of objects.

@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// minReady is how long a pod must be ready. Without a probe, it is ready even in the moment before its first crash.
-	minReady = 10 * time.Second
+	// minReadyDuration is how long a pod must be ready. Without a probe, it is ready even in the moment before its first crash.
+	minReadyDuration = 10 * time.Second
 	// newPodTimeout is how long a further pod of a healthy workload may take to become ready.
 	newPodTimeout = 10 * time.Minute
 	// statusLag is how much later than an event its condition may be written.
@@ -32,19 +32,19 @@ func (p *pod) wasDisrupted() bool {
 	return p.Status.Reason != "" || p.Status.Conditions.get("DisruptionTarget").isTrue()
 }
 
-// keepsRunning reports whether the pod belongs to a service.
-func (p *pod) keepsRunning() bool { return cmp.Or(p.Spec.RestartPolicy, "Always") == "Always" }
+// belongsToService reports whether the pod belongs to a service.
+func (p *pod) belongsToService() bool { return cmp.Or(p.Spec.RestartPolicy, "Always") == "Always" }
 
 // isLost reports whether a pod of a service has ended through its own fault, such as a full volume. Kubernetes marks those that
 // it ends for the sake of their node. But if the replacement is evicted, too, the workload probably uses the nodes up.
 func (p *pod) isLost(siblings []*pod) bool {
 	wasRefused := len(p.Status.ContainerStatuses) == 0
 	switch {
-	case !p.keepsRunning() || wasRefused:
+	case !p.belongsToService() || wasRefused:
 		return false
 	case p.Status.Conditions.get("DisruptionTarget").isTrue():
 		return p.isEvicted() && slices.ContainsFunc(siblings, func(other *pod) bool {
-			return other != p && other.isEvicted() && p.Status.StartTime.Sub(other.readyChanged()).Abs() < time.Minute
+			return other != p && other.isEvicted() && p.Status.StartTime.Sub(other.readyChangedAt()).Abs() < time.Minute
 		})
 	}
 	return p.isEvicted() || p.Status.Reason == "" && !p.isDeleted()
@@ -52,50 +52,50 @@ func (p *pod) isLost(siblings []*pod) bool {
 
 func (p *pod) isEvicted() bool { return p.Status.Reason == "Evicted" }
 
-func (p *pod) readyChanged() time.Time { return p.Status.Conditions.get("Ready").LastTransitionTime }
+func (p *pod) readyChangedAt() time.Time { return p.Status.Conditions.get("Ready").LastTransitionTime }
 
 // isNew reports whether a pod is still in its first start, or waits for a node.
 func (p *pod) isNew(now time.Time) bool {
 	began := p.Status.StartTime
-	wasReady := !p.Status.Conditions.get("Ready").isTrue() && p.readyChanged().Sub(began) > statusLag
+	wasReady := !p.Status.Conditions.get("Ready").isTrue() && p.readyChangedAt().Sub(began) > statusLag
 	return began.IsZero() || now.Sub(began) < newPodTimeout && !wasReady
 }
 
-// sandboxAt returns when the pod last got or lost its network, which a reboot of its node renews.
-func (p *pod) sandboxAt() time.Time {
+// sandboxChangedAt returns when the pod last got or lost its network, which a reboot of its node renews.
+func (p *pod) sandboxChangedAt() time.Time {
 	return p.Status.Conditions.get("PodReadyToStartContainers").LastTransitionTime
 }
 
-// readiness is healthy if the pod has been ready for some time.
-func (p *pod) readiness(now time.Time, atLeast time.Duration) verdict {
+// checkReadiness is healthy if the pod has been ready for some time.
+func (p *pod) checkReadiness(now time.Time, minReadyTime time.Duration) verdict {
 	ready := p.Status.Conditions.get("Ready")
 	scheduled := p.Status.Conditions.get("PodScheduled")
 	switch {
 	case scheduled.isFalse():
-		return starting("%s: %s", p.ref(), explain(scheduled.Reason, scheduled.Message))
+		return starting("%s: %s", p.ref(), joinReason(scheduled.Reason, scheduled.Message))
 	case !ready.isTrue():
 		return starting("%s is not ready", p.ref())
-	case now.Sub(ready.LastTransitionTime) < max(minReady, atLeast):
+	case now.Sub(ready.LastTransitionTime) < max(minReadyDuration, minReadyTime):
 		return starting("%s has only just become ready", p.ref())
 	}
 	return healthy
 }
 
-// instance is a container of a pod.
-type instance struct {
+// podContainer is a container of a pod.
+type podContainer struct {
 	containerStatus
-	pod   *pod
-	named string // the image, as the pod names it
+	pod       *pod
+	specImage string // the image, as the pod names it
 	// mayEnd means that the container is not restarted after it has succeeded.
 	mayEnd bool
 	// isServer means that a liveness probe connects to it. When that kills it, it may end with 0.
 	isServer bool
 }
 
-func (p *pod) instances() (all []instance) {
+func (p *pod) containers() (all []podContainer) {
 	statuses := slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses)
 	add := func(c container, policy string) {
-		in := instance{pod: p, named: c.Image, mayEnd: cmp.Or(c.RestartPolicy, policy, "Always") != "Always"}
+		in := podContainer{pod: p, specImage: c.Image, mayEnd: cmp.Or(c.RestartPolicy, policy, "Always") != "Always"}
 		in.isServer = c.LivenessProbe != nil && c.LivenessProbe.Exec == nil
 		if i := slices.IndexFunc(statuses, func(s containerStatus) bool { return s.Name == c.Name }); i >= 0 {
 			in.containerStatus = statuses[i]
@@ -113,25 +113,25 @@ func (p *pod) instances() (all []instance) {
 
 // image trusts only the digest of ImageID. Its name may be any under which the node has the image, and an ID without a
 // name is the digest of a configuration.
-func (in instance) image() image {
-	name, _, _ := strings.Cut(in.named, "@")
-	return image{name, cmp.Or(digestOf(in.named), digestOf(in.ImageID))}
+func (in podContainer) image() image {
+	name, _, _ := strings.Cut(in.specImage, "@")
+	return image{name, cmp.Or(digestOf(in.specImage), digestOf(in.ImageID))}
 }
 
 // observation returns a verdict as one on the container's image.
-func (in instance) observation(v verdict) observation {
+func (in podContainer) observation(v verdict) observation {
 	im := in.image()
 	if im.digest == "" && in.ImageID != "" { // the site would take this for the image that the tag has now
 		v = starting("the node of %s knows no digest of the image: name the image by its digest", in.pod.ref())
 	}
-	return observation{image: im, verdict: v, byDigest: digestOf(in.named) != ""}
+	return observation{image: im, verdict: v, byDigest: digestOf(in.specImage) != ""}
 }
 
 // lastCrash returns how the container last ended, or nil if that was no crash. A worker may end with 0 after some work.
-func (in instance) lastCrash(now time.Time) *termination {
+func (in podContainer) lastCrash(now time.Time) *termination {
 	end := cmp.Or(in.State.Terminated, in.LastState.Terminated)
 	switch {
-	case end == nil && in.backsOff():
+	case end == nil && in.isBackingOff():
 		return &termination{Reason: in.State.Waiting.Reason, StartedAt: now, FinishedAt: now}
 	case end == nil, in.endedWithNode(end), in.endedAsDesigned(end):
 		return nil
@@ -139,36 +139,36 @@ func (in instance) lastCrash(now time.Time) *termination {
 	return end
 }
 
-func (in instance) endedAsDesigned(end *termination) bool {
-	isWorkerDone := !in.isServer && end.lasted() >= minReady
+func (in podContainer) endedAsDesigned(end *termination) bool {
+	isWorkerDone := !in.isServer && end.duration() >= minReadyDuration
 	return end.ExitCode == 0 && (in.mayEnd || isWorkerDone)
 }
 
-func (in instance) backsOff() bool { return in.State.Waiting.Reason == "CrashLoopBackOff" }
+func (in podContainer) isBackingOff() bool { return in.State.Waiting.Reason == "CrashLoopBackOff" }
 
-// lasted is 0 for a container that could not start.
-func (t *termination) lasted() time.Duration {
+// duration is 0 for a container that could not start.
+func (t *termination) duration() time.Duration {
 	if t.StartedAt.Unix() <= 0 {
 		return 0
 	}
 	return t.FinishedAt.Sub(t.StartedAt)
 }
 
-func (in instance) endedWithNode(end *termination) bool {
+func (in podContainer) endedWithNode(end *termination) bool {
 	wasLost := end.Reason == "Unknown" || end.Reason == "ContainerStatusUnknown"
-	return wasLost || in.pod.sandboxAt().Sub(end.FinishedAt) > statusLag
+	return wasLost || in.pod.sandboxChangedAt().Sub(end.FinishedAt) > statusLag
 }
 
-// lostReadiness fails a container that was ready, and has not been for some time. It ignores a node that is down, because that
+// checkLostReadiness fails a container that was ready, and has not been for some time. It ignores a node that is down, because that
 // changes only the condition Ready of its pods.
-func (in instance) lostReadiness(now time.Time, limit time.Duration) verdict {
+func (in podContainer) checkLostReadiness(now time.Time, limit time.Duration) verdict {
 	ready := in.pod.Status.Conditions.get("ContainersReady")
-	runs := in.State.Running
+	currentRun := in.State.Running
 	if in.Ready || !ready.isFalse() || now.Sub(ready.LastTransitionTime) < limit {
 		return healthy
 	}
-	failsProbe := runs != nil && ready.LastTransitionTime.Sub(runs.StartedAt) > statusLag
-	if failsProbe || in.backsOff() {
+	failsProbe := currentRun != nil && ready.LastTransitionTime.Sub(currentRun.StartedAt) > statusLag
+	if failsProbe || in.isBackingOff() {
 		return failing(ready.LastTransitionTime, "%s is no longer ready", in.pod.ref())
 	}
 	return healthy

@@ -25,8 +25,8 @@ const (
 	pauseFactor = 4
 	// ttlFactor lets a report outlast a few rounds that fail.
 	ttlFactor = 6
-	// repeatLog is how often an error that lasts is logged.
-	repeatLog = time.Minute
+	// logInterval is how often an error that lasts is logged.
+	logInterval = time.Minute
 )
 
 var errSiteSilent = errors.New("the site has not answered in time: check that the pod can reach its agents, and that they have a leader")
@@ -36,33 +36,33 @@ type Send func(ctx context.Context, report *adminv1.ReportClusterRequest) error
 
 // Report sends reports until ctx ends. It sends none while it can't read everything, so the last one expires.
 func (c *Cluster) Report(ctx context.Context, grace time.Duration, send Send, log *slog.Logger) {
-	r := &reporter{read: c.read, send: send, log: log, memory: newMemory(grace)}
+	r := &reporter{read: c.read, send: send, log: log, tracker: newTracker(grace)}
 	r.run(ctx)
 }
 
 type reporter struct {
-	read        func(context.Context) (*objects, error)
-	send        Send
-	log         *slog.Logger
-	memory      *memory
-	warnedOfGap time.Time
+	read               func(context.Context) (*objects, error)
+	send               Send
+	log                *slog.Logger
+	tracker            *tracker
+	warnedIncompleteAt time.Time
 }
 
 func (r *reporter) run(ctx context.Context) {
-	var worked bool
+	var lastSucceeded bool
 	var warnedAt time.Time
 	for {
 		pause, err := r.round(ctx)
 		switch {
 		case ctx.Err() != nil:
 			return
-		case err == nil && !worked:
+		case err == nil && !lastSucceeded:
 			r.log.Info("the site takes the reports")
-		case err != nil && (worked || time.Since(warnedAt) >= repeatLog):
+		case err != nil && (lastSucceeded || time.Since(warnedAt) >= logInterval):
 			r.log.Warn("nothing was reported", "error", err, "retry_in", pause)
 			warnedAt = time.Now()
 		}
-		worked = err == nil
+		lastSucceeded = err == nil
 		select {
 		case <-ctx.Done():
 			return
@@ -74,31 +74,31 @@ func (r *reporter) run(ctx context.Context) {
 // round sends one report, and returns the time until the next one.
 func (r *reporter) round(ctx context.Context) (pause time.Duration, _ error) {
 	start := time.Now()
-	reading, stopReading := context.WithTimeout(ctx, readTimeout)
-	defer stopReading()
-	all, err := r.read(reading)
+	readCtx, cancelRead := context.WithTimeout(ctx, readTimeout)
+	defer cancelRead()
+	all, err := r.read(readCtx)
 	pause = min(max(minPause, pauseFactor*time.Since(start)), maxPause)
 	if err != nil {
 		return max(pause, 2*minPause), err
 	}
 
-	report := r.memory.judge(all, start)
+	report := r.tracker.buildReport(all, start)
 	if len(report.Images) > running.MaxImages {
 		return maxPause, fmt.Errorf("the namespaces run %d images, and the limit is %d: divide them among several reporters",
 			len(report.Images), running.MaxImages)
 	}
-	gap := all.unlisted
+	incompleteErr := all.listErr
 	if n := len(report.Workloads); n > running.MaxWorkloads {
 		report.Workloads = nil
-		gap = fmt.Errorf("the workloads have %d images, and only %d can be told apart: divide the namespaces among several reporters",
+		incompleteErr = fmt.Errorf("the workloads have %d images, and only %d can be told apart: divide the namespaces among several reporters",
 			n, running.MaxWorkloads)
 	}
-	if gap != nil && time.Since(r.warnedOfGap) >= repeatLog {
-		r.log.Warn("the reports are incomplete, so waves do not wait for all workloads", "error", gap)
-		r.warnedOfGap = time.Now()
+	if incompleteErr != nil && time.Since(r.warnedIncompleteAt) >= logInterval {
+		r.log.Warn("the reports are incomplete, so waves do not wait for all workloads", "error", incompleteErr)
+		r.warnedIncompleteAt = time.Now()
 	}
 	report.Ttl = durationpb.New(ttlFactor * pause)
-	sending, stopSending := context.WithTimeoutCause(ctx, sendTimeout, errSiteSilent)
-	defer stopSending()
-	return pause, r.send(sending, report)
+	sendCtx, cancelSend := context.WithTimeoutCause(ctx, sendTimeout, errSiteSilent)
+	defer cancelSend()
+	return pause, r.send(sendCtx, report)
 }

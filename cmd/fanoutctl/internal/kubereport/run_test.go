@@ -36,7 +36,7 @@ func TestRun(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		var log strings.Builder
-		r := reporter{read: read, send: send, log: slog.New(slog.NewTextHandler(&log, nil)), memory: newMemory(DefaultGrace)}
+		r := reporter{read: read, send: send, log: slog.New(slog.NewTextHandler(&log, nil)), tracker: newTracker(DefaultGrace)}
 		r.run(ctx)
 
 		if want := []string{"1 at 0s for 30s", "1 at 5s for 30s", "1 at 43s for 1m12s", "1 at 58s for 1m12s"}; !slices.Equal(sent, want) {
@@ -53,7 +53,7 @@ func TestRound_TooManyImages(t *testing.T) {
 	for i := range running.MaxImages {
 		s.addPod(2, fmt.Sprintf("sha256:%064d", i))
 	}
-	r := reporter{memory: s.memory, read: func(context.Context) (*objects, error) { return &s.objects, nil }}
+	r := reporter{tracker: s.memory, read: func(context.Context) (*objects, error) { return &s.objects, nil }}
 	if _, err := r.round(t.Context()); err == nil || !strings.Contains(err.Error(), "several reporters") {
 		t.Errorf("got %v", err)
 	}

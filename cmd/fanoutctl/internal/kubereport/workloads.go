@@ -16,7 +16,7 @@ type workload struct {
 	controller *controller
 	labels     map[string]string
 	// current pods have the newest template, and old ones an earlier one. leaving pods were deleted, but still run.
-	current, old, leaving, ended []*pod
+	current, old, terminating, ended []*pod
 	// endedCurrent are the ended pods of the newest template.
 	endedCurrent []*pod
 	history      *history
@@ -26,16 +26,16 @@ type workload struct {
 }
 
 // findWorkloads gives each pod to its owner.
-func findWorkloads(all *objects) (list []*workload) {
+func findWorkloads(all *objects) (workloads []*workload) {
 	byRef := map[ref]*workload{}
 	add := func(w *workload) {
 		byRef[w.ref] = w
-		list = append(list, w)
+		workloads = append(workloads, w)
 	}
 	for _, c := range all.controllers {
 		add(&workload{ref: c.ref(), controller: &c, labels: c.Metadata.Labels})
 	}
-	markSuperseded(list)
+	markSuperseded(workloads)
 	replicaSets := map[ref]object{}
 	for _, set := range all.replicaSets {
 		replicaSets[set.ref()] = set
@@ -59,14 +59,14 @@ func findWorkloads(all *objects) (list []*workload) {
 		case p.hasEnded():
 			w.ended = append(w.ended, &p)
 		case p.isDeleted():
-			w.leaving = append(w.leaving, &p)
+			w.terminating = append(w.terminating, &p)
 		case isCurrent:
 			w.current = append(w.current, &p)
 		default:
 			w.old = append(w.old, &p)
 		}
 	}
-	return list
+	return workloads
 }
 
 // isObserved reports whether the status is about the newest specification.
@@ -89,22 +89,22 @@ func (c *controller) isCurrent(p *pod, replicaSet object) bool {
 		c.Status.UpdatedNumberScheduled >= c.Status.DesiredNumberScheduled
 }
 
-// missing returns how many current pods the workload lacks.
-func (w *workload) missing() int {
+// missingPods returns how many current pods the workload lacks.
+func (w *workload) missingPods() int {
 	c := w.controller
 	switch {
 	case c == nil || c.isDeleted():
 		return 0
 	case c.Kind != kindDaemonSet:
-		return max(0, c.Spec.Replicas-len(w.current)-w.keptOld())
+		return max(0, c.Spec.Replicas-len(w.current)-w.keptOldPods())
 	case !c.isObserved():
 		return max(1, c.Status.DesiredNumberScheduled)
 	}
-	return max(0, c.Status.DesiredNumberScheduled-len(w.current)-w.keptOld())
+	return max(0, c.Status.DesiredNumberScheduled-len(w.current)-w.keptOldPods())
 }
 
-// keptOld returns how many old pods the strategy leaves as they are. Kubernetes' own tools call such an update finished.
-func (w *workload) keptOld() int {
+// keptOldPods returns how many old pods the strategy leaves as they are. Kubernetes' own tools call such an update finished.
+func (w *workload) keptOldPods() int {
 	switch strategy := w.controller.Spec.UpdateStrategy; {
 	case !w.controller.isObserved():
 		return 0
@@ -128,39 +128,39 @@ func (w *workload) templateID() string {
 	return strings.Join(slices.Compact(parts), " ")
 }
 
-func (w *workload) judge(now time.Time) (found []observation) {
-	for _, p := range slices.Concat(w.old, w.leaving) {
-		for _, in := range p.instances() {
-			f := in.observation(starting("%s", explain(p.ref().String()+" is outdated", in.State.Waiting.Reason)))
+func (w *workload) evaluate(now time.Time) (observations []observation) {
+	for _, p := range slices.Concat(w.old, w.terminating) {
+		for _, in := range p.containers() {
+			f := in.observation(starting("%s", joinReason(p.ref().String()+" is outdated", in.State.Waiting.Reason)))
 			f.role = running.Present
-			found = append(found, f)
+			observations = append(observations, f)
 		}
 	}
 	switch {
 	case w.controller != nil && w.ref.Kind == kindJob:
-		return append(found, w.judgeJob(now)...)
+		return append(observations, w.evaluateJob(now)...)
 	case w.ref.Kind == kindPod && len(w.ended) > 0:
-		return as(running.Job, judgeEndedPod(w.ended[0], now))
-	case len(w.current) > 0 && !slices.ContainsFunc(w.current, (*pod).keepsRunning): // such as the steps of a workflow
-		return append(found, as(running.Job, w.judgeService(now))...)
+		return withRole(running.Job, evaluateEndedPod(w.ended[0], now))
+	case len(w.current) > 0 && !slices.ContainsFunc(w.current, (*pod).belongsToService): // such as the steps of a workflow
+		return append(observations, withRole(running.Job, w.evaluateService(now))...)
 	}
-	return append(found, w.judgeService(now)...)
+	return append(observations, w.evaluateService(now)...)
 }
 
-// template returns a pod that stands for those which the workload has not created.
-func (w *workload) template() *pod { return &pod{Spec: w.controller.Spec.Template.Spec} }
+// templatePod returns a pod that stands for those which the workload has not created.
+func (w *workload) templatePod() *pod { return &pod{Spec: w.controller.Spec.Template.Spec} }
 
-// judgePod returns a finding for each container. The pod stands for total pods, once for each of its images.
-func judgePod(p *pod, total int, judge func(instance) verdict) (found []observation) {
-	for _, in := range p.instances() {
-		f := in.observation(judge(in))
-		if !slices.ContainsFunc(found, func(other observation) bool { return other.image == f.image }) {
-			f.total = uint32(total)
+// observePod returns a finding for each container. The pod stands for total pods, once for each of its images.
+func observePod(p *pod, total int, check func(podContainer) verdict) (observations []observation) {
+	for _, ctr := range p.containers() {
+		obs := ctr.observation(check(ctr))
+		if !slices.ContainsFunc(observations, func(other observation) bool { return other.image == obs.image }) {
+			obs.total = uint32(total)
 		}
-		if f.total > 0 && p.Status.Conditions.get("Ready").isTrue() {
-			f.ready = 1
+		if obs.total > 0 && p.Status.Conditions.get("Ready").isTrue() {
+			obs.ready = 1
 		}
-		found = append(found, f)
+		observations = append(observations, obs)
 	}
-	return found
+	return observations
 }
