@@ -112,25 +112,25 @@ func (a *applier) appliedDigest() string {
 }
 
 // fetchedDigest returns the digest that an applier should apply, or "" if it has no OCIRepository with an artifact.
-func (x *fluxEvaluator) fetchedDigest(a *applier) string {
-	return revisionDigest(x.sources[a.sourceRef()].Status.Artifact.Revision)
+func (e *fluxEvaluator) fetchedDigest(a *applier) string {
+	return revisionDigest(e.sources[a.sourceRef()].Status.Artifact.Revision)
 }
 
-func (x *fluxEvaluator) evaluate() (observations []observation) {
-	for _, a := range x.appliers {
-		repo, ok := x.sources[a.sourceRef()]
+func (e *fluxEvaluator) evaluate() (observations []observation) {
+	for _, a := range e.appliers {
+		repo, ok := e.sources[a.sourceRef()]
 		if !ok {
 			continue
 		}
 		name := strings.TrimPrefix(repo.Spec.URL, "oci://")
-		if digest := x.fetchedDigest(&a); digest != "" {
+		if digest := e.fetchedDigest(&a); digest != "" {
 			visited := map[ref]bool{}
-			v := x.evaluateApplier(&a, visited)
+			v := e.evaluateApplier(&a, visited)
 			observations = append(observations, observation{
 				image:    image{name, digest},
 				verdict:  v,
 				workload: a.ref(),
-				lastLoss: x.lastLoss(visited),
+				lastLoss: e.lastLoss(visited),
 			})
 		}
 		for _, digest := range []string{a.attemptedDigest(), a.appliedDigest()} {
@@ -149,9 +149,9 @@ func (x *fluxEvaluator) evaluate() (observations []observation) {
 }
 
 // lastLoss returns the latest loss in the workloads of some appliers.
-func (x *fluxEvaluator) lastLoss(appliers map[ref]bool) (last time.Time) {
+func (e *fluxEvaluator) lastLoss(appliers map[ref]bool) (last time.Time) {
 	for r := range appliers {
-		for _, obs := range x.observations[r] {
+		for _, obs := range e.observations[r] {
 			if obs.lastLoss.After(last) {
 				last = obs.lastLoss
 			}
@@ -171,42 +171,42 @@ func (a *applier) inventory() (all []ref) {
 }
 
 // evaluateApplier judges an applier with all that it has applied. That may include the applier itself.
-func (x *fluxEvaluator) evaluateApplier(a *applier, visited map[ref]bool) verdict {
+func (e *fluxEvaluator) evaluateApplier(a *applier, visited map[ref]bool) verdict {
 	visited[a.ref()] = true
-	result, appliedAt := x.ownVerdict(a)
+	result, appliedAt := e.ownVerdict(a)
 	if appliedAt.IsZero() { // the workloads may still be those of the revision before
 		return result
 	}
 	add := func(part verdict) {
 		failedBefore := part.isFailing() && !part.since.IsZero() && appliedAt.Sub(part.since) > statusLag
-		if failedBefore && x.now.Sub(appliedAt) < repairGrace {
+		if failedBefore && e.now.Sub(appliedAt) < repairGrace {
 			part = starting("since before these manifests, %s", part.reason)
 		}
 		result = worse(result, part)
 	}
-	for _, f := range x.observations[a.ref()] {
+	for _, f := range e.observations[a.ref()] {
 		if f.role != running.Present {
 			add(f.verdict)
 		}
 	}
-	for _, child := range x.children[a.ref()] {
+	for _, child := range e.children[a.ref()] {
 		if !visited[child.ref()] {
-			add(x.evaluateApplier(child, visited))
+			add(e.evaluateApplier(child, visited))
 		}
 	}
-	return worse(result, x.checkCoverage(a))
+	return worse(result, e.checkCoverage(a))
 }
 
 // ownVerdict returns what Flux itself says. appliedAt is zero unless the cluster has the objects of the newest revision.
-func (x *fluxEvaluator) ownVerdict(a *applier) (_ verdict, appliedAt time.Time) {
+func (e *fluxEvaluator) ownVerdict(a *applier) (_ verdict, appliedAt time.Time) {
 	ready := a.Status.Conditions.get("Ready")
 	healthCheck := a.Status.Conditions.get("Healthy")
 	readyText := joinReason(a.ref().String(), joinReason(ready.Reason, ready.Message))
-	isBehind := x.fetchedDigest(a) != "" && x.fetchedDigest(a) != a.attemptedDigest() || ready.ObservedGeneration != a.Metadata.Generation
+	isBehind := e.fetchedDigest(a) != "" && e.fetchedDigest(a) != a.attemptedDigest() || ready.ObservedGeneration != a.Metadata.Generation
 	wasApplied := a.appliedDigest() == a.attemptedDigest() && a.Status.ObservedGeneration == a.Metadata.Generation
 	last := a.lastAttempt()
 	succeededLast := last.LastReconciledStatus == "ReconciliationSucceeded" && last.Metadata.Revision == a.Status.LastAttemptedRevision
-	rechecks := succeededLast && ready.isUnknown() && x.now.Sub(ready.LastTransitionTime) < reapplyGrace
+	rechecks := succeededLast && ready.isUnknown() && e.now.Sub(ready.LastTransitionTime) < reapplyGrace
 	hasError := slices.Contains(releaseErrors, ready.Reason) || !wasApplied && slices.Contains(applyErrors, ready.Reason)
 
 	switch {
@@ -227,13 +227,13 @@ func (x *fluxEvaluator) ownVerdict(a *applier) (_ verdict, appliedAt time.Time) 
 }
 
 // checkCoverage is healthy if the reporter or Flux has checked the workloads that an applier has applied.
-func (x *fluxEvaluator) checkCoverage(a *applier) verdict {
+func (e *fluxEvaluator) checkCoverage(a *applier) verdict {
 	if a.Spec.Wait {
 		return healthy
 	}
 	kinds := []string{kindDeployment, kindStatefulSet, kindDaemonSet, kindKustomization, kindHelmRelease}
 	for _, r := range a.inventory() {
-		if slices.Contains(kinds, r.Kind) && !x.listed[r] {
+		if slices.Contains(kinds, r.Kind) && !e.listed[r] {
 			return starting("the reporter does not see %s: check that reporter.namespaces has its namespace", r)
 		}
 	}

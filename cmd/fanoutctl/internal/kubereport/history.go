@@ -54,16 +54,16 @@ type incidentKey struct {
 // incident is a series of failures. It is over when there was none for a grace period.
 type incident struct{ firstFailure, lastFailure, lastSeen time.Time }
 
-func (m *tracker) historyOf(w *workload, now time.Time) *history {
-	h, template := m.histories[w.ref], w.templateID()
+func (t *tracker) historyOf(w *workload, now time.Time) *history {
+	h, template := t.histories[w.ref], w.templateID()
 	if h == nil || template != "" && template != h.templateID {
 		h = &history{
-			grace:          m.grace,
+			grace:          t.grace,
 			templateID:     template,
 			incidents:      map[incidentKey]*incident{},
 			incidentStarts: map[image][]time.Time{},
 		}
-		m.histories[w.ref] = h
+		t.histories[w.ref] = h
 	}
 	h.lastSeen, h.previouslySeen = now, h.lastSeen
 	return h
@@ -71,8 +71,8 @@ func (m *tracker) historyOf(w *workload, now time.Time) *history {
 
 // endRound forgets what is over. It returns the findings on the services that were deleted before they became ready, as Helm
 // does with a failed install.
-func (m *tracker) endRound(now time.Time) (deleted []observation) {
-	for r, h := range m.histories {
+func (t *tracker) endRound(now time.Time) (deleted []observation) {
+	for r, h := range t.histories {
 		maps.DeleteFunc(h.incidents, func(_ incidentKey, x *incident) bool { return x.lastSeen.Before(now) })
 		for im, starts := range h.incidentStarts {
 			h.incidentStarts[im] = slices.DeleteFunc(starts, func(t time.Time) bool { return now.Sub(t) >= incidentWindow })
@@ -81,7 +81,7 @@ func (m *tracker) endRound(now time.Time) (deleted []observation) {
 		switch {
 		case h.lastSeen.Equal(now):
 		case h.unproven == nil || now.Sub(h.lastSeen) >= failureLifetime:
-			delete(m.histories, r)
+			delete(t.histories, r)
 		default:
 			deleted = append(deleted, h.unproven...)
 		}

@@ -87,18 +87,18 @@ func withRole(role catalogv1.WorkloadRole, observations []observation) []observa
 }
 
 // buildReport returns the report on some objects.
-func (m *tracker) buildReport(all *objects, now time.Time) *adminv1.ReportClusterRequest {
+func (t *tracker) buildReport(all *objects, now time.Time) *adminv1.ReportClusterRequest {
 	var observations []observation
 	workloads := findWorkloads(all)
 	for _, w := range workloads {
-		w.history = m.historyOf(w, now)
+		w.history = t.historyOf(w, now)
 		w.observations = w.evaluate(now)
 		for i := range w.observations {
 			w.observations[i].workload = w.ref
 		}
 		observations = append(observations, w.observations...)
 	}
-	observations = slices.Concat(observations, m.endRound(now), evaluateCronJobs(all.cronJobs), newFluxEvaluator(all, workloads, now).evaluate())
+	observations = slices.Concat(observations, t.endRound(now), evaluateCronJobs(all.cronJobs), newFluxEvaluator(all, workloads, now).evaluate())
 	return &adminv1.ReportClusterRequest{Images: reportEntries(byImage(observations)), Workloads: reportEntries(byWorkload(observations))}
 }
 

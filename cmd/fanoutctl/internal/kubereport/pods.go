@@ -113,38 +113,38 @@ func (p *pod) containers() (all []podContainer) {
 
 // image trusts only the digest of ImageID. Its name may be any under which the node has the image, and an ID without a
 // name is the digest of a configuration.
-func (in podContainer) image() image {
-	name, _, _ := strings.Cut(in.specImage, "@")
-	return image{name, cmp.Or(digestOf(in.specImage), digestOf(in.ImageID))}
+func (c podContainer) image() image {
+	name, _, _ := strings.Cut(c.specImage, "@")
+	return image{name, cmp.Or(digestOf(c.specImage), digestOf(c.ImageID))}
 }
 
 // observation returns a verdict as one on the container's image.
-func (in podContainer) observation(v verdict) observation {
-	im := in.image()
-	if im.digest == "" && in.ImageID != "" { // the site would take this for the image that the tag has now
-		v = starting("the node of %s knows no digest of the image: name the image by its digest", in.pod.ref())
+func (c podContainer) observation(v verdict) observation {
+	im := c.image()
+	if im.digest == "" && c.ImageID != "" { // the site would take this for the image that the tag has now
+		v = starting("the node of %s knows no digest of the image: name the image by its digest", c.pod.ref())
 	}
-	return observation{image: im, verdict: v, byDigest: digestOf(in.specImage) != ""}
+	return observation{image: im, verdict: v, byDigest: digestOf(c.specImage) != ""}
 }
 
 // lastCrash returns how the container last ended, or nil if that was no crash. A worker may end with 0 after some work.
-func (in podContainer) lastCrash(now time.Time) *termination {
-	end := cmp.Or(in.State.Terminated, in.LastState.Terminated)
+func (c podContainer) lastCrash(now time.Time) *termination {
+	end := cmp.Or(c.State.Terminated, c.LastState.Terminated)
 	switch {
-	case end == nil && in.isBackingOff():
-		return &termination{Reason: in.State.Waiting.Reason, StartedAt: now, FinishedAt: now}
-	case end == nil, in.endedWithNode(end), in.endedAsDesigned(end):
+	case end == nil && c.isBackingOff():
+		return &termination{Reason: c.State.Waiting.Reason, StartedAt: now, FinishedAt: now}
+	case end == nil, c.endedWithNode(end), c.endedAsDesigned(end):
 		return nil
 	}
 	return end
 }
 
-func (in podContainer) endedAsDesigned(end *termination) bool {
-	isWorkerDone := !in.isServer && end.duration() >= minReadyDuration
-	return end.ExitCode == 0 && (in.mayEnd || isWorkerDone)
+func (c podContainer) endedAsDesigned(end *termination) bool {
+	isWorkerDone := !c.isServer && end.duration() >= minReadyDuration
+	return end.ExitCode == 0 && (c.mayEnd || isWorkerDone)
 }
 
-func (in podContainer) isBackingOff() bool { return in.State.Waiting.Reason == "CrashLoopBackOff" }
+func (c podContainer) isBackingOff() bool { return c.State.Waiting.Reason == "CrashLoopBackOff" }
 
 // duration is 0 for a container that could not start.
 func (t *termination) duration() time.Duration {
@@ -154,22 +154,22 @@ func (t *termination) duration() time.Duration {
 	return t.FinishedAt.Sub(t.StartedAt)
 }
 
-func (in podContainer) endedWithNode(end *termination) bool {
+func (c podContainer) endedWithNode(end *termination) bool {
 	wasLost := end.Reason == "Unknown" || end.Reason == "ContainerStatusUnknown"
-	return wasLost || in.pod.sandboxChangedAt().Sub(end.FinishedAt) > statusLag
+	return wasLost || c.pod.sandboxChangedAt().Sub(end.FinishedAt) > statusLag
 }
 
 // checkLostReadiness fails a container that was ready, and has not been for some time. It ignores a node that is down, because that
 // changes only the condition Ready of its pods.
-func (in podContainer) checkLostReadiness(now time.Time, limit time.Duration) verdict {
-	ready := in.pod.Status.Conditions.get("ContainersReady")
-	currentRun := in.State.Running
-	if in.Ready || !ready.isFalse() || now.Sub(ready.LastTransitionTime) < limit {
+func (c podContainer) checkLostReadiness(now time.Time, limit time.Duration) verdict {
+	ready := c.pod.Status.Conditions.get("ContainersReady")
+	currentRun := c.State.Running
+	if c.Ready || !ready.isFalse() || now.Sub(ready.LastTransitionTime) < limit {
 		return healthy
 	}
 	failsProbe := currentRun != nil && ready.LastTransitionTime.Sub(currentRun.StartedAt) > statusLag
-	if failsProbe || in.isBackingOff() {
-		return failing(ready.LastTransitionTime, "%s is no longer ready", in.pod.ref())
+	if failsProbe || c.isBackingOff() {
+		return failing(ready.LastTransitionTime, "%s is no longer ready", c.pod.ref())
 	}
 	return healthy
 }
