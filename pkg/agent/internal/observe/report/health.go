@@ -1,5 +1,5 @@
-// Package report says how this site is: to its group in a health report, and to Prometheus in metrics. It only reads
-// the other parts.
+// Package report publishes the state of this site: to its group in a health report, and to Prometheus as
+// metrics. It only reads the other parts of the agent.
 package report
 
 import (
@@ -120,11 +120,13 @@ func (r *Health) Run(ctx context.Context) {
 	r.detailThrottle, r.ledger = detailThrottle{isWatched: r.inRollout}, tree.NewLedger(r.Config.Group)
 	for {
 		began := time.Now()
-		// These come before the refs that they are about.
+
+		// These facts describe the pending refs, so they must be read before the refs.
 		starting := r.isStarting()
 		comparing := r.Sweeper.Comparing()
 		covered := r.Refs.Coverage()
 		probe := r.Refs.LinkProbe()
+
 		pending, revision := r.takeChanges()
 		if p := pending[probe]; p.GetState() == refs.Delivering && p.GetBlob().GetHave() == 0 {
 			delete(pending, probe) // it will probably wait again at once, and both reports would cross the stopped link
@@ -133,17 +135,20 @@ func (r *Health) Run(ctx context.Context) {
 		if !r.Config.Headquarters() { // its reports cross no link
 			rate = r.detailThrottle.holdBack(pending, rate)
 		}
+
 		snap := r.Node.Catalog()
 		changed := false
 		r.ledger.Update(snap, pending, func(was, now *treev1.PendingRef) {
 			r.tally.replace(was, now)
 			changed = true
 		})
+
 		health := r.Describe(&r.tally, revision, starting)
 		health.Rate = rate
 		health.Deferred = covered.GetDeferred()
 		health.EpochChecksum = covered.GetEpochChecksum()
 		health.Received = covered.GetReceived()
+
 		if states.OfSite(health) == states.Synced && r.Node.ExpectsMore(health.Received) {
 			setState(health, states.Behind, sentence.New("subscription-grows",
 				"the group subscribes to more repositories, and has not received all their records yet"))
@@ -151,6 +156,7 @@ func (r *Health) Run(ctx context.Context) {
 		if comparing && states.OfSite(health) == states.Synced {
 			setState(health, states.Syncing, sentence.New("comparing", "the registry is being compared with the catalog"))
 		}
+
 		if health.GetState() != state {
 			state = health.GetState()
 			since = timestamppb.New(r.Env.Now())
@@ -181,7 +187,7 @@ func (r *Health) inRollout(p *treev1.PendingRef) bool {
 	return len(rec.GetReleases()) > 0
 }
 
-// rate returns the bytes a second at which this site receives content.
+// rate returns the bytes per second at which this site receives content.
 func (r *Health) rate() int64 {
 	if len(r.Fetcher.Active()) == 0 {
 		return 0 // the fetcher's rate is a mean of the last seconds
@@ -189,8 +195,8 @@ func (r *Health) rate() int64 {
 	return r.Fetcher.Rate()
 }
 
-// takeChanges returns the refs that may have changed, and the revision that was reached. It adds to each delivery the blob
-// that it waits for. Those refs are cloned, since others read them.
+// takeChanges returns the reports of the refs that may have changed since the last call, and the revision that
+// the site has reached. It adds to each delivery the progress of the blob that it is waiting for.
 func (r *Health) takeChanges() (changes, uint64) {
 	transfers := source.Transfers(r.Fetcher.Active())
 	fetchingBefore := r.fetching
@@ -198,7 +204,11 @@ func (r *Health) takeChanges() (changes, uint64) {
 	for _, f := range transfers {
 		r.fetching = append(r.fetching, catalog.Ref{Repository: f.Request.Repository, Tag: f.Request.Tag})
 	}
+
+	// Include the refs that are being fetched, or were at the last call, since their progress may have
+	// changed.
 	pending, revision := r.Refs.TakeChanges(append(fetchingBefore, r.fetching...)...)
+
 	for i, ref := range r.fetching {
 		p := pending[ref]
 		if p == nil || p.GetBlob() != nil || !states.Of(p).Is(states.Delivering, states.Waiting) {
@@ -211,8 +221,8 @@ func (r *Health) takeChanges() (changes, uint64) {
 	return pending, revision
 }
 
-// isStarting reports whether this site has not yet processed what it knew before it was started. It never becomes true
-// again.
+// isStarting reports whether this site is still processing the records that it had before it was started. Once
+// it has returned false, it never returns true again.
 func (r *Health) isStarting() bool {
 	if r.started.Load() {
 		return false
@@ -224,11 +234,13 @@ func (r *Health) isStarting() bool {
 	if snap.Resyncing() == "" && r.Refs.Reached() < snap.Position().GetRevision() && !r.Refs.HasDeferred() {
 		return true
 	}
+
 	r.started.Store(true)
 	return false
 }
 
-// Describe returns the state of this site, given its pending refs.
+// Describe builds a report of this site. pending counts its pending refs, revision is the revision that it has
+// reached, and starting is the result of isStarting.
 func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev1.SiteHealth {
 	checked := r.Checks.State()
 	health := &treev1.SiteHealth{
@@ -268,6 +280,7 @@ func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev
 	for _, f := range r.Faults.All() {
 		health.Faults = append(health.Faults, f.Text)
 	}
+
 	health.BytesLeft = pending.bytesLeft
 	health.Unpublished = uint64(pending.unpublished)
 	health.AcceptedMissing = uint64(pending.acceptedMissing)
@@ -279,10 +292,11 @@ func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev
 	return health
 }
 
-// Conditions returns those that the site has now, without those of its refs.
+// Conditions returns a report with the site's current conditions, except for the conditions of its pending
+// refs.
 func (r *Health) Conditions() problem.Report { return r.Describe(&Tally{}, 0, !r.Node.Replayed()) }
 
-// AddNames adds registry.names to a report.
+// AddNames adds to a report the rules by which the site renames repositories in its registry (registry.names).
 func AddNames(h *treev1.SiteHealth, cfg *config.Config) {
 	for _, r := range cfg.Registry.Names.List() {
 		h.RegistryNames = append(h.RegistryNames, &treev1.RegistryName{Match: r.Match, As: r.As})
