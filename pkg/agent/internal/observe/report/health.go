@@ -46,7 +46,9 @@ import (
 const (
 	// minReportInterval is the shortest time between two health reports.
 	minReportInterval = 200 * time.Millisecond
-	// repeatInterval is the time after which a report is sent although it has not changed.
+	// pauseFactor is the minimum pause after a report, as a multiple of the time that it took to build the report.
+	pauseFactor = 4
+	// repeatInterval is the time after which a report is sent again although it has not changed.
 	repeatInterval = 5 * time.Second
 	// diskInterval is the time between two measurements of the free space.
 	diskInterval = 10 * time.Second
@@ -54,51 +56,71 @@ const (
 
 // Health reports the state of this site to its group.
 type Health struct {
-	Version     string    // of the software
-	Incarnation string    // of the store
-	OpenSince   time.Time // since when everybody can push to the embedded registry; zero: a push needs a login
-	Config      *config.Config
-	Env         *env.Env
-	Identity    *identity.Source // nil without TLS
-	Node        *member.Member
-	Boot        *boot.Loader
-	Fetcher     *transfer.Fetcher
-	Publisher   *publish.Publisher
-	Desired     *desired.View
-	Refs        *refs.Table
-	Checks      *local.Checks
-	Existing    *history.Existing
-	Sweeper     *sweep.Sweeper
-	Faults      *faults.Known
-	Purger      *purge.Purger
-	Throttle    *budgets.Throttle
-	Issuer      *issuer.Service
-	Explainer   *causes.Explainer
-	Notify      *notify.Targets
-	Expiring    Expiring
-	Projects    func() *treev1.HarborProjects
-	Pull        func() *treev1.PullState
-	CatchingUp  func() bool
-	NoClients   func() *sentence.Sentence // why a load balancer sends none, or nil
-	Leftovers   func() *treev1.Leftovers
-	Logger      *slog.Logger
-	Changed     wait.Notifier // set when the site has something new to report
+	// Version is the version of the software.
+	Version string
+	// Incarnation identifies this site's store.
+	Incarnation string
+	// OpenSince is the time since which everybody can push to the embedded registry. It is zero if a push needs a
+	// login.
+	OpenSince time.Time
 
-	started       atomic.Bool
-	backupFailure atomic.Pointer[string] // read with the disks
+	Config    *config.Config
+	Env       *env.Env
+	Identity  *identity.Source // nil without TLS
+	Node      *member.Member
+	Boot      *boot.Loader
+	Fetcher   *transfer.Fetcher
+	Publisher *publish.Publisher
+	Desired   *desired.View
+	Refs      *refs.Table
+	Checks    *local.Checks
+	Existing  *history.Existing
+	Sweeper   *sweep.Sweeper
+	Faults    *faults.Known
+	Purger    *purge.Purger
+	Throttle  *budgets.Throttle
+	Issuer    *issuer.Service
+	Explainer *causes.Explainer
+	Notify    *notify.Targets
+	Expiring  Expiring
 
-	// Only Run uses the rest.
+	// These functions return the values for the report's fields of the same names.
+	Projects   func() *treev1.HarborProjects
+	Pull       func() *treev1.PullState
+	CatchingUp func() bool
+	Leftovers  func() *treev1.Leftovers
+
+	// NoClients returns why a load balancer sends no clients to this site, or nil if there is no such reason.
+	NoClients func() *sentence.Sentence
+
+	Logger *slog.Logger
+	// Changed is notified when the site has something new to report.
+	Changed wait.Notifier
+
+	started atomic.Bool
+	// backupFailure is the reason why backups keep failing, if they do. It is updated when the disks are measured.
+	backupFailure atomic.Pointer[string]
+
+	// Only Run uses the remaining fields.
+
+	// measuredAt is when the disks and safekeeping were last read.
 	measuredAt             time.Time
 	dataDisk, registryDisk *treev1.Disk
 	safekeeping            *treev1.Safekeeping
-	issuedLeaf             *x509.Certificate // the certificate for which issuers was computed
-	issuers                []uint32
-	starts                 conditionStarts
-	last                   sentReport
-	detailThrottle         detailThrottle
-	ledger                 *tree.Ledger  // the pending refs as they are reported
-	tally                  Tally         // of the ledger
-	fetching               []catalog.Ref // those that may be reported with a blob
+
+	// issuedLeaf is the certificate for which issuers, the key IDs of its authorities, was computed.
+	issuedLeaf *x509.Certificate
+	issuers    []uint32
+
+	starts         conditionStarts
+	last           sentReport
+	detailThrottle detailThrottle
+
+	// ledger contains the pending refs as they are reported, and tally counts them.
+	ledger *tree.Ledger
+	tally  Tally
+	// fetching contains the refs for which a blob was being fetched at the last report.
+	fetching []catalog.Ref
 }
 
 // sentReport is a report, with the catalog and the time at which it was sent.
@@ -108,16 +130,24 @@ type sentReport struct {
 	at      time.Time
 }
 
-// Started reports whether this site has processed what it knew before it was started.
+// isOutdated reports whether a new report must be sent, given the current health and catalog.
+func (s sentReport) isOutdated(health *treev1.SiteHealth, snap *catalog.Snapshot) bool {
+	return snap != s.catalog || time.Since(s.at) >= repeatInterval || !proto.Equal(health, s.health)
+}
+
+// Started reports whether this site has processed the records that it had before it was started.
 func (r *Health) Started() bool { return r.started.Load() }
 
 // Run reports the state of this site to the group whenever it changes, until ctx ends.
 func (r *Health) Run(ctx context.Context) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
+
+	r.detailThrottle = detailThrottle{isWatched: r.inRollout}
+	r.ledger = tree.NewLedger(r.Config.Group)
 	state := ""
 	since := timestamppb.New(r.Env.Now())
-	r.detailThrottle, r.ledger = detailThrottle{isWatched: r.inRollout}, tree.NewLedger(r.Config.Group)
+
 	for {
 		began := time.Now()
 
@@ -129,17 +159,19 @@ func (r *Health) Run(ctx context.Context) {
 
 		pending, revision := r.takeChanges()
 		if p := pending[probe]; p.GetState() == refs.Delivering && p.GetBlob().GetHave() == 0 {
-			delete(pending, probe) // it will probably wait again at once, and both reports would cross the stopped link
+			// This attempt only tests whether a budget still stops the link. The ref will probably wait again at
+			// once, and both reports would cross the stopped link.
+			delete(pending, probe)
 		}
 		rate := r.rate()
-		if !r.Config.Headquarters() { // its reports cross no link
+		if !r.Config.Headquarters() { // the reports of headquarters cross no link
 			rate = r.detailThrottle.holdBack(pending, rate)
 		}
 
 		snap := r.Node.Catalog()
 		changed := false
-		r.ledger.Update(snap, pending, func(was, now *treev1.PendingRef) {
-			r.tally.replace(was, now)
+		r.ledger.Update(snap, pending, func(previous, current *treev1.PendingRef) {
+			r.tally.replace(previous, current)
 			changed = true
 		})
 
@@ -164,11 +196,14 @@ func (r *Health) Run(ctx context.Context) {
 		health.StateSince = since
 		r.starts = r.starts.setSince(health, r.Env.Now())
 		r.addResources(health)
-		if l := r.last; changed || snap != l.catalog || time.Since(l.at) >= repeatInterval || !proto.Equal(health, l.health) {
+
+		if changed || r.last.isOutdated(health, snap) {
 			r.last = sentReport{health, snap, time.Now()}
 			r.Node.ReportLedger(health, r.ledger)
 		}
-		next := time.Now().Add(max(minReportInterval, 4*time.Since(began))) // very many changes take time
+
+		// Pause for longer if the report took long to build, which happens with very many changes.
+		next := time.Now().Add(max(minReportInterval, pauseFactor*time.Since(began)))
 		select {
 		case <-ctx.Done():
 			return
@@ -190,7 +225,7 @@ func (r *Health) inRollout(p *treev1.PendingRef) bool {
 // rate returns the bytes per second at which this site receives content.
 func (r *Health) rate() int64 {
 	if len(r.Fetcher.Active()) == 0 {
-		return 0 // the fetcher's rate is a mean of the last seconds
+		return 0 // the fetcher's rate is an average of the last seconds, so it may not be 0 yet
 	}
 	return r.Fetcher.Rate()
 }
@@ -214,7 +249,7 @@ func (r *Health) takeChanges() (changes, uint64) {
 		if p == nil || p.GetBlob() != nil || !states.Of(p).Is(states.Delivering, states.Waiting) {
 			continue
 		}
-		p = proto.CloneOf(p)
+		p = proto.CloneOf(p) // other goroutines read the original
 		p.Blob = source.BlobProgress(transfers[i])
 		pending[ref] = p
 	}
@@ -230,8 +265,11 @@ func (r *Health) isStarting() bool {
 	if !r.Node.Replayed() {
 		return true
 	}
-	snap := r.Node.Catalog() // after the log was read
-	if snap.Resyncing() == "" && r.Refs.Reached() < snap.Position().GetRevision() && !r.Refs.HasDeferred() {
+
+	// Get the catalog only now, after the log was replayed.
+	snap := r.Node.Catalog()
+	hasUnprocessedRecords := snap.Resyncing() == "" && r.Refs.Reached() < snap.Position().GetRevision()
+	if hasUnprocessedRecords && !r.Refs.HasDeferred() {
 		return true
 	}
 
@@ -267,7 +305,9 @@ func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev
 	if checked.Err != nil {
 		health.RegistryFailingSince = wording.Timestamp(checked.Since)
 	}
-	health.Purges, health.Sending = r.Purger.Report(), r.Throttle.Sending()
+
+	health.Purges = r.Purger.Report()
+	health.Sending = r.Throttle.Sending()
 	health.Projects = r.Projects()
 	health.PullNeedsLogin = r.Config.Registry.Auth.Enabled() && !r.Config.Registry.Auth.AnonymousPull
 	health.Pull = r.Pull()
@@ -285,7 +325,10 @@ func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev
 	health.Unpublished = uint64(pending.unpublished)
 	health.AcceptedMissing = uint64(pending.acceptedMissing)
 	health.AcceptedChanged = uint64(pending.acceptedChanged)
-	r.conditions(health, pending).fill(health, r.canFindAllConditions(health))
+
+	// A condition with the severity of an error sets the state. Otherwise the progress of the deliveries does.
+	found := r.conditions(health, pending)
+	found.fill(health, r.canFindAllConditions(health))
 	if health.GetState() == "" {
 		r.setProgress(health, pending)
 	}
