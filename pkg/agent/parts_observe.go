@@ -74,10 +74,10 @@ func (a *Agent) buildLinks() error {
 			Store:   a.Store.Store,
 			Saving:  a.deltas.Saving,
 		},
-		Stored: &traffic.StoredRate{Fetcher: a.sites.Fetcher, Store: a.Store, Env: a.env},
-		Limits: func() (download, upload int64) { return bitsPerSecond(a.download), bitsPerSecond(a.upload) },
+		StoredRate: &traffic.StoredRate{Fetcher: a.sites.Fetcher, Store: a.Store, Env: a.env},
+		Limits:     func() (download, upload int64) { return bitsPerSecond(a.download), bitsPerSecond(a.upload) },
 	}
-	a.links.Stored.Restore()
+	a.links.StoredRate.Restore()
 	return a.Metrics.Register(a.links)
 }
 

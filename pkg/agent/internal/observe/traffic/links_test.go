@@ -52,9 +52,9 @@ func newSite(t *testing.T, s *parttest.State, download *int64) *Site {
 	must(t, err)
 	return &Site{
 		Config: s.Config, Node: node{s}, Meter: meter, Logger: s.Logger, Capacity: func() int64 { return 0 },
-		Backlog: &Backlog{Refs: s.Refs, Desired: s.Desired, Store: s.Store.Store, Saving: func(string, string, int64) int64 { return 0 }},
-		Stored:  &StoredRate{Fetcher: new(transfer.Fetcher), Store: s.Store},
-		Limits:  func() (int64, int64) { return *download, 0 },
+		Backlog:    &Backlog{Refs: s.Refs, Desired: s.Desired, Store: s.Store.Store, Saving: func(string, string, int64) int64 { return 0 }},
+		StoredRate: &StoredRate{Fetcher: new(transfer.Fetcher), Store: s.Store},
+		Limits:     func() (int64, int64) { return *download, 0 },
 	}
 }
 

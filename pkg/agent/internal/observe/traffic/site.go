@@ -50,8 +50,8 @@ type Site struct {
 	// not known.
 	Capacity func() int64
 
-	Stored *StoredRate
-	Logger *slog.Logger
+	StoredRate *StoredRate
+	Logger     *slog.Logger
 
 	cache answerCache
 }
@@ -66,7 +66,7 @@ func (s *Site) Run(ctx context.Context) {
 		if s.Node.Replayed() {
 			s.Meter.noteLimit(now, s.currentLimit().rates().At(now))
 		}
-		if err := s.Stored.save(); err != nil {
+		if err := s.StoredRate.save(); err != nil {
 			// If the disk fails, the warning below about the byte counts reports that.
 			s.Logger.Debug("the rate of the link was not stored", "error", err)
 		}
