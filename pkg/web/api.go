@@ -18,24 +18,27 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// errLimitReached ends a response after the requested number of entries.
+// errLimitReached stops a stream of responses once the requested number of entries has arrived. It is not
+// reported to the client.
 var errLimitReached = errors.New("enough")
 
-// Trouble is the error document.
+// Trouble is the document that the API returns for an error.
 type Trouble struct {
 	// Code is the gRPC code, such as "NotFound".
 	Code string `json:"code"`
 	// Message describes the error.
 	Message string `json:"message"`
-	// Sentences has Message for translations.
+	// Sentences contains Message in a form that can be translated.
 	Sentences view.Sentences `json:"sentences,omitzero"`
 }
 
+// errorDocument converts an error, which is usually a gRPC status, to its document.
 func errorDocument(err error) Trouble {
 	st, ok := status.FromError(err)
 	if !ok && errors.Is(err, context.DeadlineExceeded) {
 		st = status.FromContextError(err)
 	}
+
 	doc := Trouble{Code: st.Code().String(), Message: view.Clean(st.Message())}
 	for _, detail := range st.Details() {
 		if s, ok := detail.(*sentence.Sentence); ok {
@@ -45,6 +48,7 @@ func errorDocument(err error) Trouble {
 	return doc
 }
 
+// httpStatus returns the HTTP status code for a gRPC error code.
 func httpStatus(c codes.Code) int {
 	switch c {
 	case codes.NotFound:
@@ -76,7 +80,7 @@ type EventList struct {
 	Events        []view.Event `json:"events"`
 }
 
-// routes returns the handlers of the page and the documents by pattern.
+// routes returns the handlers for the page and for the documents, keyed by their patterns for http.ServeMux.
 func (s *Server) routes() map[string]http.HandlerFunc {
 	routes := map[string]http.HandlerFunc{
 		"GET /{$}":           func(w http.ResponseWriter, r *http.Request) { s.serveFile(w, r, s.indexFile(r)) },
@@ -86,11 +90,13 @@ func (s *Server) routes() map[string]http.HandlerFunc {
 	get := func(pattern string, answer func(*http.Request, Fabric) (any, error)) {
 		routes["GET /api/v1/"+pattern] = s.documentHandler(func(r *http.Request, who *Reader) (any, error) { return answer(r, who.Fabric) })
 	}
+
 	if s.cfg.Readers != nil {
 		for pattern, answer := range s.readerRoutes() {
 			routes[pattern] = s.documentHandler(answer)
 		}
 	}
+
 	get("tree", func(r *http.Request, f Fabric) (any, error) {
 		return lastDocument(view.TreeOf, func(keep func(*adminv1.TreeResponse) error) error {
 			return f.Tree(r.Context(), &adminv1.TreeRequest{Group: r.FormValue("group")}, keep)
@@ -113,6 +119,7 @@ func (s *Server) routes() map[string]http.HandlerFunc {
 		}
 		return view.WhyOf(w), nil
 	})
+
 	get("rollouts", func(r *http.Request, f Fabric) (any, error) {
 		return lastDocument(view.RolloutsOf, func(keep func(*adminv1.RolloutsResponse) error) error {
 			return f.Rollouts(r.Context(), &adminv1.RolloutsRequest{}, keep)
@@ -133,6 +140,7 @@ func (s *Server) routes() map[string]http.HandlerFunc {
 		})
 		return doc, err
 	})
+
 	get("conflicts", func(r *http.Request, f Fabric) (any, error) {
 		resp, err := f.Conflicts(r.Context())
 		return view.ConflictsOf(resp), err
@@ -145,10 +153,12 @@ func (s *Server) routes() map[string]http.HandlerFunc {
 		v, err := f.Version(r.Context())
 		return view.ServerVersion{Version: v.GetVersion(), Site: v.GetSite(), Group: v.GetGroup()}, err
 	})
+
 	return routes
 }
 
-// documentHandler returns the handler for a document.
+// documentHandler returns a handler that identifies the reader, calls document, and writes the result or the
+// error as JSON.
 func (s *Server) documentHandler(document func(*http.Request, *Reader) (any, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var doc any
@@ -156,6 +166,7 @@ func (s *Server) documentHandler(document func(*http.Request, *Reader) (any, err
 		if err == nil {
 			doc, err = document(r, reader)
 		}
+
 		switch {
 		case errors.Is(err, errNotLoggedIn):
 			writeJSON(w, r, http.StatusUnauthorized, errorDocument(err))
@@ -167,7 +178,8 @@ func (s *Server) documentHandler(document func(*http.Request, *Reader) (any, err
 	}
 }
 
-// lastDocument converts the last message of a response.
+// lastDocument runs a streaming request, and converts its last message to a document. request must pass each
+// message to keep. It is an error if there is no message.
 func lastDocument[M, D any](convert func(*M) D, request func(keep func(*M) error) error) (any, error) {
 	var lastMessage *M
 	if err := request(func(x *M) error {
@@ -176,16 +188,20 @@ func lastDocument[M, D any](convert func(*M) D, request func(keep func(*M) error
 	}); err != nil {
 		return nil, err
 	}
+
 	if lastMessage == nil {
 		return nil, status.Error(codes.Internal, "the response was empty")
 	}
 	return convert(lastMessage), nil
 }
 
+// rolloutOf converts the response to a request for one rollout. It returns an empty document unless the
+// response has exactly one rollout.
 func rolloutOf(r *adminv1.RolloutsResponse) view.Rollout {
 	if len(r.GetRollouts()) != 1 {
 		return view.Rollout{}
 	}
+
 	doc := view.RolloutOf(r.GetRollouts()[0], r.GetSites(), view.RolloutsOf(r).AsOf)
 	doc.SharedWith = r.GetShared()
 	doc.WithoutWave = r.GetWithoutWave()
@@ -193,7 +209,8 @@ func rolloutOf(r *adminv1.RolloutsResponse) view.Rollout {
 	return doc
 }
 
-// listImages lists the images whose name contains a text, up to a limit.
+// listImages returns the document of /api/v1/images. The parameter "contains" filters the images, and "limit"
+// limits their number. They are sorted by name, unless "sort" is "newest".
 func listImages(r *http.Request, f Fabric) (any, error) {
 	all, _ := strconv.ParseBool(r.FormValue("all"))
 	limit, err := strconv.Atoi(r.FormValue("limit"))
@@ -221,6 +238,8 @@ func listImages(r *http.Request, f Fabric) (any, error) {
 	if errors.Is(err, errLimitReached) {
 		err = nil
 	}
+
+	// The newest images are known only after the whole stream, so the limit is applied after sorting.
 	if sortByNewest {
 		doc.Sort()
 		doc.More = limit > 0 && len(doc.Images.Images) > limit
@@ -231,7 +250,8 @@ func listImages(r *http.Request, f Fabric) (any, error) {
 	return doc, err
 }
 
-// writeJSON writes a document.
+// writeJSON writes doc as the response, with the HTTP status code. It writes the refs of pins as
+// REPOSITORY@DIGEST, and compresses the body if the client accepts gzip.
 func writeJSON(w http.ResponseWriter, r *http.Request, code int, doc any) {
 	var b bytes.Buffer
 	enc := json.NewEncoder(&b)
@@ -240,10 +260,12 @@ func writeJSON(w http.ResponseWriter, r *http.Request, code int, doc any) {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
 	}
+
 	h := w.Header()
 	h.Set("Content-Type", "application/json; charset=utf-8")
 	h.Set("Cache-Control", "no-store")
 	h.Set("Vary", "Accept-Encoding")
+
 	body := []byte(pasted.Pins(b.String()))
 	if acceptsGzip(r) {
 		if compressed, err := compress(body); err == nil && compressed != nil {
@@ -251,6 +273,7 @@ func writeJSON(w http.ResponseWriter, r *http.Request, code int, doc any) {
 			body = compressed
 		}
 	}
+
 	h.Set("Content-Length", strconv.Itoa(len(body)))
 	w.WriteHeader(code)
 	_, _ = w.Write(body)

@@ -21,20 +21,24 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Changes calls AdminService in the name of a reader. The agent checks and logs these calls like all others.
+// Changes makes the calls of AdminService that change something, on behalf of a reader. The agent checks and
+// logs these calls like all others.
 type Changes interface {
-	// Allowed returns the changes that the reader's roles allow, so that the page can hide the other buttons.
+	// Allowed returns the subset of changes that the reader's roles allow, so that the page can hide the other
+	// buttons.
 	Allowed(ctx context.Context, changes []Change) []Change
-	// Make makes a change, and fills its Response. Errors are gRPC statuses.
+	// Make performs the call of a change, and fills in its Response. Errors are gRPC statuses.
 	Make(ctx context.Context, c Change) error
 }
 
-// Change is the call behind a button.
+// Change is the call of AdminService behind a button of the page.
 type Change struct {
 	// Verb names the button, such as "approve".
 	Verb string
 	// Method is the full name of a method of AdminService.
-	Method            string
+	Method string
+	// Request is the request to send. Response is an empty message of the method's response type, for
+	// Changes.Make to fill in.
 	Request, Response proto.Message
 }
 
@@ -46,6 +50,7 @@ var (
 	errNoAction = status.Error(codes.NotFound, "the page has no such action")
 )
 
+// steerChange returns the change that applies a verb, such as "approve", to the rollout in a form.
 func steerChange(verb string, form url.Values) Change {
 	req := &adminv1.SteerRolloutRequest{
 		Id:     form.Get("rollout"),
@@ -56,11 +61,13 @@ func steerChange(verb string, form url.Values) Change {
 	return Change{verb, adminv1.AdminService_SteerRollout_FullMethodName, req, &adminv1.SteerRolloutResponse{}}
 }
 
-// changeOf returns the change that a form asks for. If a value is not valid, it returns an error, too, and the change is
-// only good for checking roles.
+// changeOf returns the change that a verb and a form ask for. It returns errNoAction for an unknown verb. If a
+// value in the form is invalid, it returns both a change and an error. That change may only be used to check
+// roles.
 func changeOf(verb string, form url.Values) (Change, error) {
 	group := form.Get("group")
 	reason := form.Get("reason")
+
 	switch verb {
 	case "settle":
 		req := &adminv1.SettleConflictRequest{Ref: form.Get("ref"), Keep: form.Get("keep")}
@@ -86,12 +93,15 @@ func changeOf(verb string, form url.Values) (Change, error) {
 		}
 		return Change{verb, adminv1.AdminService_SetFreeze_FullMethodName, req, &adminv1.SetFreezeResponse{}}, err
 	}
+
+	// All other known verbs apply to a rollout.
 	if !slices.Contains(allVerbs, verb) {
 		return Change{}, errNoAction
 	}
 	return steerChange(verb, form), nil
 }
 
+// overrideOf parses the form for an override, which replaces the bandwidth limit of a link for a limited time.
 func overrideOf(form url.Values) (*catalogv1.RateOverride, error) {
 	rate, err := budget.ParseRate(strings.TrimSpace(form.Get("rate")))
 	if err != nil {
@@ -101,7 +111,8 @@ func overrideOf(form url.Values) (*catalogv1.RateOverride, error) {
 	return &catalogv1.RateOverride{Rate: rate, Until: until, Reason: form.Get("reason")}, err
 }
 
-// endTimeOf returns when an override or a freeze ends. The agent knows the upper limits.
+// endTimeOf returns when an override or a freeze ends, from the duration in the form's field "for". It does
+// not check the upper limits of the duration, which are left to the agent.
 func endTimeOf(form url.Values) (*timestamppb.Timestamp, error) {
 	d, err := duration.Parse(form.Get("for"))
 	if err != nil || d < time.Second {
@@ -110,12 +121,14 @@ func endTimeOf(form url.Values) (*timestamppb.Timestamp, error) {
 	return timestamppb.New(time.Now().Add(d)), nil
 }
 
-// allowedActions returns the verbs that a reader may use for the rollout, the refs or the group in a form.
+// allowedActions returns the subset of verbs that a reader may use for the rollout, the refs or the group in a
+// form.
 func allowedActions(ctx context.Context, reader *Reader, verbs []string, form url.Values) RolloutActions {
 	changes := make([]Change, len(verbs))
 	for i, verb := range verbs {
 		changes[i], _ = changeOf(verb, form) // roles do not depend on the values that may be missing
 	}
+
 	doc := RolloutActions{SchemaVersion: view.SchemaVersion, Actions: []string{}}
 	for _, c := range reader.changes().Allowed(ctx, changes) {
 		doc.Actions = append(doc.Actions, c.Verb)
@@ -123,16 +136,18 @@ func allowedActions(ctx context.Context, reader *Reader, verbs []string, form ur
 	return doc
 }
 
-// applyChange makes a change for a reader.
+// applyChange makes a change on behalf of a reader, and returns the document that describes the result.
 func (s *Server) applyChange(r *http.Request, reader *Reader, change Change) (any, error) {
-	// Other web sites could make the browser send this request, with the cookie of the reader.
+	// Another web site could make the browser send this request, with the reader's cookie.
 	if err := s.crossOrigin.Check(r); err != nil {
 		return nil, status.Error(codes.PermissionDenied, "this request comes from another web site")
 	}
+
 	if err := reader.changes().Make(r.Context(), change); err != nil {
 		return nil, err
 	}
 	s.hub.refresh()
+
 	doc := RolloutAction{SchemaVersion: view.SchemaVersion}
 	switch resp := change.Response.(type) {
 	case *adminv1.SteerRolloutResponse:
@@ -148,6 +163,8 @@ func (s *Server) applyChange(r *http.Request, reader *Reader, change Change) (an
 	return doc, nil
 }
 
+// changes returns the reader's Changes. If the reader has none, it returns an adapter for the older interface
+// Steering.
 func (r *Reader) changes() Changes {
 	if r.Changes != nil {
 		return r.Changes

@@ -9,10 +9,11 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// steeringAdapter is the Changes of a reader who has at most a Steering.
+// steeringAdapter implements Changes for a Reader whose field Changes is nil. It uses the older interface
+// Steering, which can only change whole rollouts. If steering is nil too, it allows nothing.
 type steeringAdapter struct{ steering Steering }
 
-// steerRequest returns the request of a change, or nil if Steering can't make it.
+// steerRequest returns the request of a change, or nil if the change can't be made through Steering.
 func (s steeringAdapter) steerRequest(c Change) *adminv1.SteerRolloutRequest {
 	if req, ok := c.Request.(*adminv1.SteerRolloutRequest); ok && s.steering != nil && req.GetGroup() == "" {
 		return req
@@ -20,6 +21,7 @@ func (s steeringAdapter) steerRequest(c Change) *adminv1.SteerRolloutRequest {
 	return nil
 }
 
+// Allowed implements Changes. It modifies the slice that it is given.
 func (s steeringAdapter) Allowed(ctx context.Context, changes []Change) []Change {
 	return slices.DeleteFunc(changes, func(c Change) bool {
 		req := s.steerRequest(c)
@@ -27,11 +29,13 @@ func (s steeringAdapter) Allowed(ctx context.Context, changes []Change) []Change
 	})
 }
 
+// Make implements Changes.
 func (s steeringAdapter) Make(ctx context.Context, c Change) error {
 	req := s.steerRequest(c)
 	if req == nil {
 		return errNoAction
 	}
+
 	resp, err := s.steering.Steer(ctx, req.GetId(), c.Verb)
 	if err == nil {
 		proto.Merge(c.Response, resp)

@@ -14,25 +14,34 @@ import (
 )
 
 const (
-	// maxFeeds is the largest number of feeds for all watchers.
+	// maxFeeds is the maximum number of feeds for all watchers together.
 	maxFeeds = 128
-	// maxFeedsPerWatcher is the largest number of feeds for one watcher.
+	// maxFeedsPerWatcher is the maximum number of feeds to which one watcher may subscribe.
 	maxFeedsPerWatcher = 8
 	// maxDeletedParts is the largest number of deleted parts that a feed remembers. A watcher that missed more gets
 	// the whole document.
 	maxDeletedParts = 1000
 )
 
-// errorKey is the part with the current error of a feed.
+// errorKey is the key of the part that contains the current error of a feed.
 const errorKey = "!"
 
-// part of a document.
+// part is a piece of a document that is sent to watchers on its own, such as one group of the tree.
 type part struct {
-	seq  uint64 // the change that it is from
-	json []byte // nil if the part was deleted
+	// seq is the number of the change that last set or deleted the part.
+	seq uint64
+	// json is the content. It is nil if the part was deleted. Such a part stays in the feed, so that watchers
+	// can be notified of the deletion.
+	json []byte
 }
 
-// feed is a watched document in parts, with its watchers. It is safe for concurrent use.
+// feed holds the latest version of a watched document, divided into parts. A source updates it, and watchers
+// (the clients of /api/v1/watch) read it.
+//
+// The changes of a feed are numbered, and each part has the number of its last change. A watcher remembers
+// only the last number that it has received, and asks for the parts with higher numbers.
+//
+// A feed is safe for concurrent use.
 type feed struct {
 	name, id string // id is different after a restart
 	key      string // in hub.feeds
@@ -55,13 +64,17 @@ type feed struct {
 	frameTo   uint64
 }
 
-// update updates parts, and with whole deletes all others. It ignores parts that are unchanged.
+// update stores parts as one change, and wakes the watchers. It ignores the parts whose content is unchanged.
+// If replaceAll is set, it also deletes all parts that are not in the argument.
 func (f *feed) update(parts map[string][]byte, replaceAll bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
+	// The first result counts as a change even if it is empty, so that the watchers get a first message.
 	changed := !f.hasResult
 	f.hasResult = true
 	next := f.seq + 1
+
 	for key, data := range parts {
 		old, exists := f.parts[key]
 		if exists && old.json != nil && bytes.Equal(old.json, data) {
@@ -73,6 +86,7 @@ func (f *feed) update(parts map[string][]byte, replaceAll bool) {
 		f.parts[key] = part{next, data}
 		changed = true
 	}
+
 	if replaceAll {
 		for key, p := range f.parts {
 			if _, there := parts[key]; !there && p.json != nil {
@@ -81,13 +95,15 @@ func (f *feed) update(parts map[string][]byte, replaceAll bool) {
 			}
 		}
 	}
+
 	f.commitIfChanged(changed, next)
 }
 
-// remove deletes parts.
+// remove deletes the parts with these keys as one change, and wakes the watchers.
 func (f *feed) remove(keys ...string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	changed := false
 	for _, key := range keys {
 		if f.parts[key].json != nil {
@@ -98,6 +114,8 @@ func (f *feed) remove(keys ...string) {
 	f.commitIfChanged(changed, f.seq+1)
 }
 
+// markDeleted records that change seq deletes a part. If there are too many deleted parts, it forgets all of
+// them. The caller must hold f.mu.
 func (f *feed) markDeleted(key string, seq uint64) {
 	f.parts[key] = part{seq: seq}
 	f.deletedCount++
@@ -108,6 +126,8 @@ func (f *feed) markDeleted(key string, seq uint64) {
 	}
 }
 
+// commitIfChanged makes seq the number of the last change and wakes the watchers. It does nothing unless
+// changed is set. The caller must hold f.mu.
 func (f *feed) commitIfChanged(changed bool, seq uint64) {
 	if !changed {
 		return
@@ -118,7 +138,8 @@ func (f *feed) commitIfChanged(changed bool, seq uint64) {
 	}
 }
 
-// setError stores why the document can't be updated now. The old parts stay.
+// setError stores the reason why the document can't be updated now, as the part errorKey. The other parts
+// stay.
 func (f *feed) setError(doc Trouble) {
 	b, err := json.Marshal(doc)
 	if err != nil {
@@ -127,18 +148,23 @@ func (f *feed) setError(doc Trouble) {
 	f.update(map[string][]byte{errorKey: b}, false)
 }
 
-// frameSince returns the message for a watcher that knows all changes up to n:
-// {"feed","at","whole","set":{…},"gone":[…]}. It returns nil if there is nothing new.
+// frameSince returns the message for a watcher that has received all changes up to the number after. next is
+// the number that the watcher has reached with this message. frame is nil if there is nothing new. It is
+// shared, and must not be modified.
 func (f *feed) frameSince(after uint64) (frame []byte, next uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if !f.hasResult || after == f.seq {
 		return nil, after
 	}
+
+	// The watcher needs the whole document if it has nothing yet, if it may have missed a deletion that the
+	// feed has forgotten, or if its number is invalid.
 	whole := after == 0 || after < f.forgottenUpTo || after > f.seq
 	if whole {
 		after = 0
 	}
+
 	if f.frame == nil || f.frameFrom != after || f.frameTo != f.seq {
 		f.frame = f.encodeFrame(after, whole)
 		f.frameFrom = after
@@ -147,6 +173,15 @@ func (f *feed) frameSince(after uint64) (frame []byte, next uint64) {
 	return f.frame, f.seq
 }
 
+// encodeFrame returns the changes with numbers higher than after, as a JSON object with these keys:
+//
+//   - "feed" is the name of the feed.
+//   - "at" is the position "ID.NUMBER", which the client sends back when it reconnects.
+//   - "whole" is present if the message contains the whole document.
+//   - "set" maps the keys of new and changed parts to their content.
+//   - "gone" lists the keys of deleted parts, if there are any.
+//
+// The caller must hold f.mu.
 func (f *feed) encodeFrame(after uint64, whole bool) []byte {
 	var set, gone []string
 	for key, p := range f.parts {
@@ -165,6 +200,7 @@ func (f *feed) encodeFrame(after uint64, whole bool) []byte {
 	if whole {
 		b.WriteString(`,"whole":true`)
 	}
+
 	b.WriteString(`,"set":{`)
 	for i, key := range set {
 		if i > 0 {
@@ -180,10 +216,12 @@ func (f *feed) encodeFrame(after uint64, whole bool) []byte {
 	if len(gone) > 0 {
 		b.WriteByte(']')
 	}
+
 	b.WriteByte('}')
 	return b.Bytes()
 }
 
+// quoteJSON returns s as a JSON string.
 func quoteJSON(s string) string {
 	b, err := json.Marshal(s)
 	if err != nil { // never for a string
@@ -192,24 +230,32 @@ func quoteJSON(s string) string {
 	return string(b)
 }
 
-// hub runs the feeds that have watchers. It is safe for concurrent use.
+// hub starts a feed when its first watcher subscribes, and stops it some time after its last watcher has left.
+// It is safe for concurrent use.
 type hub struct {
 	cfg Config
 
-	mu           sync.Mutex
-	feeds        map[string]*feed
-	ctx          context.Context // nil if it isn't running
+	// mu guards the fields below. It is locked before the mutex of a feed.
+	mu    sync.Mutex
+	feeds map[string]*feed
+	// ctx is the context of run, from which the feeds derive their contexts. It is nil while the hub is not
+	// running.
+	ctx context.Context
+	// running tracks the goroutines of the feeds.
 	running      sync.WaitGroup
 	watcherCount int // number of watchers
 }
 
 func newHub(cfg Config) *hub { return &hub{cfg: cfg, feeds: map[string]*feed{}} }
 
+// run lets the hub accept watchers until ctx ends. It returns when the goroutines of all feeds have ended.
 func (h *hub) run(ctx context.Context) {
 	h.mu.Lock()
 	h.ctx = ctx
 	h.mu.Unlock()
+
 	<-ctx.Done()
+
 	h.mu.Lock()
 	h.ctx = nil
 	for _, f := range h.feeds {
@@ -219,6 +265,7 @@ func (h *hub) run(ctx context.Context) {
 	}
 	h.feeds = map[string]*feed{}
 	h.mu.Unlock()
+
 	h.running.Wait()
 }
 
@@ -228,7 +275,8 @@ func (h *hub) countWatchers() int {
 	return h.watcherCount
 }
 
-// refresh makes the feeds that ask rarely ask again soon.
+// refresh signals to all feeds that their documents may be out of date. The sources that poll rarely then poll
+// again soon.
 func (h *hub) refresh() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -240,7 +288,9 @@ func (h *hub) refresh() {
 	}
 }
 
-// addWatcher registers a watcher. It returns false if there are too many, or the hub isn't running.
+// addWatcher counts a new watcher, and returns a channel that is closed when the hub stops. It returns false
+// if there are too many watchers, or if the hub is not running. After a success, the caller must call
+// removeWatcher.
 func (h *hub) addWatcher() (<-chan struct{}, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -251,9 +301,12 @@ func (h *hub) addWatcher() (<-chan struct{}, bool) {
 	return h.ctx.Done(), true
 }
 
+// removeWatcher ends all subscriptions of a watcher. A feed that has no watchers left is stopped after
+// Config.Linger, unless it gets a new watcher.
 func (h *hub) removeWatcher(w *watcher) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	h.watcherCount--
 	for _, sub := range w.subscriptions {
 		f := sub.feed
@@ -261,13 +314,14 @@ func (h *hub) removeWatcher(w *watcher) {
 		delete(f.watchers, w)
 		remaining := len(f.watchers)
 		f.mu.Unlock()
+
 		if remaining == 0 && h.feeds[f.key] == f {
 			f.idleTimer = time.AfterFunc(h.cfg.Linger, func() { h.stopIfIdle(f) })
 		}
 	}
 }
 
-// stopIfIdle ends a feed without watchers.
+// stopIfIdle stops a feed and removes it from the hub, unless it has watchers again.
 func (h *hub) stopIfIdle(f *feed) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -279,11 +333,15 @@ func (h *hub) stopIfIdle(f *feed) {
 	}
 }
 
-// subscribe subscribes a watcher to a feed, and starts the feed if necessary. after is the position from the
-// watcher's last message, or "". Readers who see the same share a feed.
+// subscribe adds a watcher to the feed with this name, and starts the feed if necessary. Readers who may view
+// the same data share a feed. position is the value of "at" in the last message that the client received, or
+// "" if there was none.
+//
+// It returns false if the name is invalid, if there are too many feeds, or if the hub is not running.
 func (h *hub) subscribe(w *watcher, reader *Reader, name, position string) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	key := reader.Sees + "\n" + name
 	f := h.feeds[key]
 	if f == nil {
@@ -291,6 +349,7 @@ func (h *hub) subscribe(w *watcher, reader *Reader, name, position string) bool 
 		if source == nil || h.ctx == nil || len(h.feeds) >= maxFeeds {
 			return false
 		}
+
 		ctx, cancel := context.WithCancel(h.ctx)
 		f = &feed{
 			name:     name,
@@ -307,13 +366,18 @@ func (h *hub) subscribe(w *watcher, reader *Reader, name, position string) bool 
 			h.runFeed(ctx, f, source)
 		})
 	}
+
 	if f.idleTimer != nil {
 		f.idleTimer.Stop()
 		f.idleTimer = nil
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.watchers[w] = true
+
+	// A position counts only if it is from this instance of the feed. Otherwise the watcher gets the whole
+	// document.
 	var receivedSeq uint64
 	if id, seq, ok := strings.Cut(position, "."); ok && id == f.id {
 		receivedSeq, _ = strconv.ParseUint(seq, 10, 64)
@@ -322,16 +386,19 @@ func (h *hub) subscribe(w *watcher, reader *Reader, name, position string) bool 
 	return true
 }
 
-// runFeed keeps a feed up to date until ctx ends.
+// runFeed keeps a feed up to date until ctx ends. Whenever the source returns, it is called again after
+// Config.Retry. An error of the source is stored in the feed.
 func (h *hub) runFeed(ctx context.Context, f *feed, source source) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
+
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-timer.C:
 		}
+
 		if err := source(ctx, f); err != nil && ctx.Err() == nil {
 			f.setError(errorDocument(err))
 		}

@@ -7,10 +7,10 @@ import (
 	"strings"
 )
 
-// minGzipSize is the smallest size in bytes that is compressed.
+// minGzipSize is the size in bytes below which a body is not worth compressing.
 const minGzipSize = 1 << 10
 
-// acceptsGzip reports whether a client accepts gzip.
+// acceptsGzip reports whether the client accepts responses that are compressed with gzip.
 func acceptsGzip(r *http.Request) bool {
 	for part := range strings.SplitSeq(r.Header.Get("Accept-Encoding"), ",") {
 		name, params, _ := strings.Cut(strings.TrimSpace(part), ";")
@@ -22,11 +22,13 @@ func acceptsGzip(r *http.Request) bool {
 	return false
 }
 
-// compress compresses b. It returns nil if that saves nothing.
+// compress returns b compressed with gzip. It returns nil if b is small, or if compression would not make it
+// smaller.
 func compress(b []byte) ([]byte, error) {
 	if len(b) < minGzipSize {
 		return nil, nil
 	}
+
 	var out bytes.Buffer
 	z := gzip.NewWriter(&out)
 	if _, err := z.Write(b); err != nil {
@@ -35,6 +37,7 @@ func compress(b []byte) ([]byte, error) {
 	if err := z.Close(); err != nil {
 		return nil, err
 	}
+
 	if out.Len() >= len(b) {
 		return nil, nil
 	}

@@ -16,23 +16,27 @@ import (
 // The page gets the episodes of historyWindow, and their changes after historyInterval.
 const historyWindow, historyInterval = 7 * 24 * time.Hour, 10 * time.Second
 
-// historyFabric is a Fabric that also has the history of problems.
+// historyFabric is an optional interface of a Fabric that can also return the history of problems. An episode
+// is a period during which one problem lasted.
 type historyFabric interface {
 	Episodes(context.Context, *adminv1.EpisodesRequest) (*adminv1.EpisodesResponse, error)
 }
 
-// historySource has a part for each episode, one for the times since which the groups are recorded, and one for the rest
-// of the document. Only that one changes with each answer.
+// historySource returns the source of the feed "history". The feed has a part for each episode, a part with
+// the times since which the groups are recorded, and a part for the rest of the document. Only that last part
+// changes with every response.
 func historySource(fabric Fabric) source {
 	return func(ctx context.Context, f *feed) error {
 		h, ok := fabric.(historyFabric)
 		if !ok {
 			return status.Error(codes.Unimplemented, "this server has no history")
 		}
+
 		r, err := h.Episodes(ctx, &adminv1.EpisodesRequest{Last: durationpb.New(historyWindow)})
 		if err != nil {
 			return err
 		}
+
 		doc := view.HistoryOf(r)
 		p := parts{}
 		for _, e := range doc.Episodes {
@@ -45,6 +49,7 @@ func historySource(fabric Fabric) source {
 		if err := p.storeIn(f); err != nil {
 			return err
 		}
+
 		return wait.For(ctx, historyInterval)
 	}
 }

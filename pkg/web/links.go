@@ -12,18 +12,21 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// linksInterval is the time between two questions for links. Each one crosses the links that it is about.
+// linksInterval is the time between two requests for the state of links, which are the network connections
+// between groups. It is long because each request itself travels over the links that it asks about.
 const linksInterval = 30 * time.Second
 
-// linksCacheTime is how long an agent repeats an answer about links. A change shows only after that.
+// linksCacheTime is how long an agent reuses its response about links. A change becomes visible only after
+// this time.
 const linksCacheTime = 5 * time.Second
 
-// linksFabric is a Fabric that also describes links.
+// linksFabric is an optional interface of a Fabric that can also describe links.
 type linksFabric interface {
 	Links(context.Context, *adminv1.LinksRequest) (*adminv1.LinksResponse, error)
 }
 
-// fetchLinks returns all links, or those of a group and below, with the last day of that group's link.
+// fetchLinks returns all links if group is empty. Otherwise it returns the links of that group and the groups
+// below it, together with the history of the last day for the group's own link.
 func fetchLinks(ctx context.Context, fabric Fabric, group string) (view.Links, error) {
 	l, ok := fabric.(linksFabric)
 	if !ok {
@@ -33,13 +36,15 @@ func fetchLinks(ctx context.Context, fabric Fabric, group string) (view.Links, e
 	return view.LinksOf(r), err
 }
 
-// linkSource has a part for each link, and one for the rest of the document.
+// linkSource returns the source of the feeds "links" and "links:GROUP". The feed has a part for each link, and
+// a part for the rest of the document.
 func linkSource(fabric Fabric, group string) source {
 	return func(ctx context.Context, f *feed) error {
 		doc, err := fetchLinks(ctx, fabric, group)
 		if err != nil {
 			return err
 		}
+
 		p := parts{}
 		for _, l := range doc.Links {
 			p.put("l/"+l.Group, l)
@@ -49,6 +54,9 @@ func linkSource(fabric Fabric, group string) source {
 		if err := p.storeIn(f); err != nil {
 			return err
 		}
+
+		// Wait before the next request. After a reader's change, wait only until the agent's cached response
+		// has expired.
 		select {
 		case <-ctx.Done():
 		case <-f.stale:

@@ -14,15 +14,18 @@ import (
 	"github.com/fanout-io/fanout/docs/reference"
 )
 
-// manualFile is the page to which each problem links. The file in assets is only its frame.
+// manualFile is the page that explains the causes of problems, and to which each problem links. The file in
+// assets is only a frame, into which manualPage inserts the text.
 const manualFile = "causes.html"
 
-// linkToOtherPage matches a link in Markdown that leaves the page. Its groups are the text and the target.
+// linkToOtherPage matches a Markdown link to another page. Its submatches are the text and the target of the
+// link.
 var linkToOtherPage = regexp.MustCompile(`\[([^]]+)\]\(([^#)][^)]*)\)`)
 
-// manualPage returns docs/reference/causes.md as HTML, within a frame.
+// manualPage converts docs/reference/causes.md to HTML, and inserts it into the frame.
 func manualPage(frame []byte) []byte {
-	// The programs have no other page of the manual, so a link to one becomes the name of its file.
+	// No other page of the manual is embedded in the programs, so a link to such a page is replaced by its
+	// text and the name of its file.
 	source := linkToOtherPage.ReplaceAllStringFunc(reference.Causes, func(link string) string {
 		match := linkToOtherPage.FindStringSubmatch(link)
 		text := match[1]

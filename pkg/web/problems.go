@@ -8,10 +8,12 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// pausePerGroup slows the polls of a large tree, since each one reads all its groups and rollouts.
+// pausePerGroup is how much longer the pause between two polls gets for each group. A large tree is polled
+// less often, because each poll reads all its groups and rollouts.
 const pausePerGroup = 15 * time.Millisecond
 
-// problemSource has a part for each problem. It is polled, since problems also begin by the passing of time.
+// problemSource returns the source of the feed "problems", which has a part for each problem. It polls instead
+// of watching, because a problem can also begin only because time has passed.
 func problemSource(fabric Fabric) source {
 	return func(ctx context.Context, f *feed) error {
 		var tree view.Tree
@@ -22,11 +24,13 @@ func problemSource(fabric Fabric) source {
 		if err != nil {
 			return err
 		}
+
 		var rollouts view.Rollouts
 		var conflicts *adminv1.ConflictsResponse
 		var deletions *adminv1.DeletionsResponse
 		if tree.NoRoot == "" {
-			// Only headquarters answers these, and not to each reader. The problems of sites are shown in any case.
+			// Errors are ignored here, because only headquarters answers these requests, and not for every
+			// reader. The problems of sites are displayed in any case.
 			_ = fabric.Rollouts(ctx, &adminv1.RolloutsRequest{}, func(r *adminv1.RolloutsResponse) error {
 				rollouts.Rollouts = append(rollouts.Rollouts, view.RolloutsOf(r).Rollouts...)
 				return nil
@@ -35,6 +39,7 @@ func problemSource(fabric Fabric) source {
 				deletions, _ = fabric.Deletions(ctx)
 			}
 		}
+
 		p := parts{}
 		for _, problem := range view.ProblemsOf(tree, rollouts, view.ConflictsOf(conflicts), view.DeletionsOf(deletions)) {
 			p.put(problem.ID, problem)
@@ -42,6 +47,8 @@ func problemSource(fabric Fabric) source {
 		if err := p.storeIn(f); err != nil {
 			return err
 		}
+
+		// Wait before the next poll, unless a reader changes something.
 		select {
 		case <-ctx.Done():
 		case <-f.stale:

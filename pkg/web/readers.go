@@ -12,33 +12,36 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// Readers identifies the readers of the page, who log in.
+// Readers identifies the people who use the page, on a server where they have to log in.
 type Readers interface {
-	// Reader returns who sent a request, or nil if they are not logged in.
+	// Reader returns the person who sent a request, or nil if that person is not logged in.
 	Reader(r *http.Request) *Reader
 }
 
-// Reader is a person who reads the page.
+// Reader is a person who uses the page.
 type Reader struct {
-	// User is their name.
+	// User is the name of the person.
 	User string
-	// Sees is the same for readers who see the same.
+	// Sees is a key for what the reader may view. Readers with the same key share their feeds, so it may be
+	// equal only for readers who may view the same data.
 	Sees string
-	// Fabric answers only what they may view.
+	// Fabric returns only the data that the reader may view.
 	Fabric Fabric
-	// Steering changes rollouts in their name. It is used only if Changes is nil.
+	// Steering changes rollouts on behalf of the reader. It is used only if Changes is nil.
 	Steering Steering
-	// TeamsOmitted means that the login server left out their groups, so the roles of those do not apply.
+	// TeamsOmitted means that the login server left out the teams to which the reader belongs, so the roles of
+	// these teams do not apply.
 	TeamsOmitted bool
-	// Changes makes changes in their name.
+	// Changes makes changes on behalf of the reader.
 	Changes Changes
 }
 
-// Steering changes rollouts. Errors are gRPC statuses.
+// Steering changes rollouts on behalf of a reader. Errors are gRPC statuses.
 type Steering interface {
-	// Verbs returns what the reader may do with a rollout, in whatever state it is.
+	// Verbs returns the verbs, such as "approve", that the reader may apply to a rollout, regardless of its
+	// state.
 	Verbs(ctx context.Context, id string) []string
-	// Steer does it.
+	// Steer applies a verb to a rollout.
 	Steer(ctx context.Context, id, verb string) (*adminv1.SteerRolloutResponse, error)
 }
 
@@ -46,29 +49,34 @@ type Steering interface {
 type Session struct {
 	SchemaVersion int    `json:"schemaVersion"`
 	User          string `json:"user"`
-	// TeamsOmitted is that of the Reader.
+	// TeamsOmitted has the value of Reader.TeamsOmitted.
 	TeamsOmitted bool `json:"teamsOmitted,omitempty"`
 }
 
-// RolloutActions is the document of /api/v1/actions and /api/v1/rollouts/ID/actions.
+// RolloutActions is the document of /api/v1/actions and /api/v1/rollouts/ID/actions. It lists the verbs that
+// the reader may use.
 type RolloutActions struct {
 	SchemaVersion int      `json:"schemaVersion"`
 	Actions       []string `json:"actions"`
 }
 
-// RolloutAction is the answer to a change. Phase is empty unless it changed a rollout.
+// RolloutAction is the response to any change that a reader makes. Phase is the new phase of the rollout, or
+// empty if the change does not concern a rollout.
 type RolloutAction struct {
 	SchemaVersion int    `json:"schemaVersion"`
 	Phase         string `json:"phase"`
-	// Unchanged is the reason why nothing was changed; empty: something was.
+	// Unchanged is the reason why nothing was changed. It is empty if something was changed.
 	Unchanged string `json:"unchanged,omitempty"`
-	// Except counts the refs that were not deleted because they have changed, or whose policy shortens a freeze.
+	// Except counts the refs to which the change does not fully apply. After deletions were allowed, these are
+	// the refs that were not deleted because they have changed. After a freeze, these are the refs whose
+	// policy shortens it.
 	Except uint64 `json:"except,omitempty"`
 }
 
 var errNotLoggedIn = status.Error(codes.Unauthenticated, "you are not logged in; open the page in a browser, and log in there")
 
-// readerOf returns who sent a request. Without logins, everybody sees everything, and changes nothing.
+// readerOf returns the person who sent a request, or errNotLoggedIn. On a server without logins, it returns an
+// anonymous reader who may view everything and change nothing.
 func (s *Server) readerOf(r *http.Request) (*Reader, error) {
 	if s.cfg.Readers == nil {
 		return &Reader{Fabric: s.cfg.Fabric}, nil
@@ -79,7 +87,8 @@ func (s *Server) readerOf(r *http.Request) (*Reader, error) {
 	return nil, errNotLoggedIn
 }
 
-// indexFile returns the name of the file for GET /. The page learns from it whether it has to log in.
+// indexFile returns the name of the file to serve for GET /. The variant of the file indicates to the page's
+// scripts whether the user has to log in.
 func (s *Server) indexFile(r *http.Request) string {
 	if s.cfg.Readers == nil {
 		return "index.html"
@@ -93,12 +102,14 @@ func (s *Server) indexFile(r *http.Request) string {
 	return indexLoggedIn
 }
 
-// readerRoutes returns the routes that exist where readers log in.
+// readerRoutes returns the routes that exist only on a server with logins: the session of the reader, and the
+// actions behind the buttons.
 func (s *Server) readerRoutes() map[string]func(*http.Request, *Reader) (any, error) {
 	return map[string]func(*http.Request, *Reader) (any, error){
 		"GET /api/v1/session": func(_ *http.Request, reader *Reader) (any, error) {
 			return Session{SchemaVersion: view.SchemaVersion, User: reader.User, TeamsOmitted: reader.TeamsOmitted}, nil
 		},
+
 		"GET /api/v1/actions": func(r *http.Request, reader *Reader) (any, error) {
 			return allowedActions(r.Context(), reader, allVerbs, r.URL.Query()), nil
 		},
@@ -112,6 +123,7 @@ func (s *Server) readerRoutes() map[string]func(*http.Request, *Reader) (any, er
 			}
 			return s.applyChange(r, reader, c)
 		},
+
 		"GET /api/v1/rollouts/{id}/actions": func(r *http.Request, reader *Reader) (any, error) {
 			return allowedActions(r.Context(), reader, rolloutVerbs, url.Values{"rollout": {r.PathValue("id")}}), nil
 		},

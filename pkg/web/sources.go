@@ -15,16 +15,18 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// source updates a feed until ctx ends or an error occurs. If it returns earlier without an error, it is
-// called again after a while.
+// source fills a feed with the parts of a document. A source that watches the fabric runs until ctx ends or an
+// error occurs. A source that polls returns after each poll. In both cases, the hub calls it again after
+// Config.Retry, unless ctx has ended.
 type source func(ctx context.Context, f *feed) error
 
 const (
-	// contactTolerance is how much newer the last contact must be to send a part that is otherwise unchanged.
+	// contactTolerance is how much the time of the last contact must change before a group that is otherwise
+	// unchanged is sent again.
 	contactTolerance = 30 * time.Second
-	// lagTolerance is the same for a lag.
+	// lagTolerance is how much a lag must change before a group that is otherwise unchanged is sent again.
 	lagTolerance = 5 * time.Second
-	// maxFeedEvents is the largest number of events in a feed.
+	// maxFeedEvents is the maximum number of events in a feed.
 	maxFeedEvents = 300
 )
 
@@ -105,12 +107,13 @@ func sourceOf(name string, fabric Fabric) source {
 	return nil
 }
 
-// parts of a document by key. A []byte is JSON already.
+// parts collects the parts of a document by their keys, before they are encoded. A value of the type []byte is
+// already encoded as JSON.
 type parts map[string]any
 
 func (p parts) put(key string, doc any) { p[key] = doc }
 
-// storeIn replaces all parts of a feed.
+// storeIn encodes the parts, and replaces all parts of the feed with them.
 func (p parts) storeIn(f *feed) error {
 	out := make(map[string][]byte, len(p))
 	for key, doc := range p {
@@ -123,37 +126,44 @@ func (p parts) storeIn(f *feed) error {
 		}
 		out[key] = b
 	}
+
 	f.update(out, true)
 	return nil
 }
 
-// limitsKey is the part of the tree feed with its limits. No group has such a path.
+// limitsKey is the key of the part in the feed "tree" that explains why the tree may be incomplete. The other
+// keys are paths of groups, and no group has this path.
 const limitsKey = "!limits"
 
-// limitsPart is the content of that part.
+// limitsPart is the content of the part limitsKey.
 type limitsPart struct {
 	view.Limits
 	Unread []view.UnreadRegistry `json:"unread,omitempty"`
 }
 
-// unpublishedKey is the part of the tree feed with the unpublished pushes.
+// unpublishedKey is the key of the part in the feed "tree" that lists the unpublished pushes.
 const unpublishedKey = "!unpublished"
 
-// unpublishedPart is the content of that part.
+// unpublishedPart is the content of the part unpublishedKey.
 type unpublishedPart struct {
 	Pushes []view.Unpublished `json:"pushes"`
 	Total  uint64             `json:"total"`
 }
 
-// accessKey is the part of the tree feed that exists while no roles limit what people may do.
+// accessKey is the key of the part in the feed "tree" that exists while no roles limit what people may do.
 const accessKey = "!access"
 
-// accessPart is the content of that part.
+// accessPart is the content of the part accessKey.
 type accessPart struct {
 	Since *time.Time `json:"since"`
 }
 
-// treeSource has a part for each group.
+// treeSource returns the source of the feed "tree". The feed has a part for each group, and the parts
+// limitsKey, accessKey and unpublishedKey if they have content.
+//
+// Some values, such as the time of the last contact, change in almost every response. The source keeps the
+// previous part of a group while only such values have changed a little, so that the group is not sent to the
+// watchers again.
 func treeSource(fabric Fabric) source {
 	return func(ctx context.Context, f *feed) error {
 		type encodedGroup struct {
@@ -161,9 +171,11 @@ func treeSource(fabric Fabric) source {
 			json  []byte
 		}
 		previous := map[string]encodedGroup{}
+
 		return fabric.Tree(ctx, &adminv1.TreeRequest{Watch: true}, func(r *adminv1.TreeResponse) error {
 			doc := view.TreeOf(r)
 			p := parts{}
+
 			next := make(map[string]encodedGroup, len(doc.Groups))
 			for _, g := range doc.Groups {
 				part, ok := previous[g.Group]
@@ -178,6 +190,7 @@ func treeSource(fabric Fabric) source {
 				p.put(g.Group, part.json)
 			}
 			previous = next
+
 			if doc.Limits != (view.Limits{}) || len(doc.Unread) > 0 {
 				p.put(limitsKey, limitsPart{doc.Limits, doc.Unread})
 			}
@@ -239,7 +252,8 @@ func nearlySameDisk(a, b *view.Disk) bool {
 	return a == nil && b == nil || a != nil && b != nil && a.Total == b.Total && max(a.Free-b.Free, b.Free-a.Free) <= a.Total/1000
 }
 
-// stableGroupFields returns a group without its members and without times that always advance.
+// stableGroupFields returns a copy of a group without its members, and without the times that change all the
+// time.
 func stableGroupFields(g view.Group) view.Group {
 	g.LastContact = nil
 	g.LagSeconds = 0
@@ -247,7 +261,9 @@ func stableGroupFields(g view.Group) view.Group {
 	return g
 }
 
-// rolloutParts splits a rollout, so that the progress of one group doesn't resend all others.
+// rolloutParts splits a rollout into parts, so that the progress of one group does not cause all other groups
+// to be sent again. There is a part for each group ("g/"), wave ("w/"), ref at a site ("s/") and step ("t/"),
+// and the part "rollout" for the rest.
 func rolloutParts(rollout view.Rollout) parts {
 	p := parts{}
 	asOf := rollout.AsOf
@@ -262,12 +278,14 @@ func rolloutParts(rollout view.Rollout) parts {
 		}
 		p.put(fmt.Sprintf("w/%03d", i), wave)
 	}
+
 	for _, s := range rollout.Sites {
 		p.put("s/"+s.Site+"/"+s.Ref, s)
 	}
 	for i, s := range rollout.Steps {
 		p.put(fmt.Sprintf("t/%05d", i), s)
 	}
+
 	rollout.Waves = nil
 	rollout.Sites = nil
 	rollout.Steps = nil
@@ -276,13 +294,16 @@ func rolloutParts(rollout view.Rollout) parts {
 	return p
 }
 
-// whySource has one part. Why can't be watched, so it is polled.
+// whySource returns the source of the feed "why:SITE REF", which has a single part. It polls, because the call
+// Why can't be watched.
 func whySource(fabric Fabric, site, ref string) source {
 	return func(ctx context.Context, f *feed) error {
 		resp, err := fabric.Why(ctx, &adminv1.WhyRequest{Ref: ref, Site: site})
 		if err != nil {
 			return err
 		}
+
+		// Remove the times that are always the current time, so that the part changes only if the answer does.
 		doc := view.WhyOf(resp)
 		doc.AsOf = nil
 		for i := range doc.Hops {
@@ -294,8 +315,8 @@ func whySource(fabric Fabric, site, ref string) source {
 	}
 }
 
-// conflictSource has a part for each conflict and each pending deletion. They can't be watched, so they are
-// polled.
+// conflictSource returns the source of the feed "conflicts", which has a part for each conflict and each
+// pending deletion. It polls, because these lists can't be watched.
 func conflictSource(fabric Fabric) source {
 	return func(ctx context.Context, f *feed) error {
 		conflicts, err := fabric.Conflicts(ctx)
@@ -306,6 +327,7 @@ func conflictSource(fabric Fabric) source {
 		if err != nil {
 			return err
 		}
+
 		p := parts{}
 		for _, c := range view.ConflictsOf(conflicts).Conflicts {
 			p.put("c/"+c.Ref+"/"+c.Loser.Digest+"/"+c.Loser.Site, c)
@@ -317,7 +339,8 @@ func conflictSource(fabric Fabric) source {
 	}
 }
 
-// eventSource has a part for each of the latest events. A repeated event replaces the earlier one.
+// eventSource returns the source of the feed "events", which has a part for each of the latest events. A
+// repeated event replaces its earlier part.
 func eventSource(fabric Fabric) source {
 	return func(ctx context.Context, f *feed) error {
 		var keys []string
@@ -335,11 +358,13 @@ func eventSource(fabric Fabric) source {
 			if err != nil {
 				return err
 			}
+
 			if i := slices.Index(keys, key); i >= 0 {
 				keys = slices.Delete(keys, i, i+1)
 			}
 			keys = append(keys, key)
 			f.update(map[string][]byte{key: b}, false)
+
 			if n := len(keys) - maxFeedEvents; n > 0 {
 				f.remove(keys[:n]...)
 				keys = slices.Clone(keys[n:])
@@ -349,7 +374,8 @@ func eventSource(fabric Fabric) source {
 	}
 }
 
-// marshal returns a document as JSON, with the refs of pins as people write them.
+// marshal encodes a document as JSON. It writes the refs of pins, which are images that are published by their
+// digest, in the form that people use: REPOSITORY@DIGEST.
 func marshal(doc any) ([]byte, error) {
 	b, err := json.Marshal(doc)
 	return []byte(pasted.Pins(string(b))), err

@@ -16,17 +16,21 @@ import (
 
 // watcher is one client of /api/v1/watch.
 type watcher struct {
+	// subscriptions has an entry for each feed that the client has requested.
 	subscriptions []*subscription
-	ready         chan struct{} // has one slot: something changed
+	// ready signals that one of these feeds has changed. It has a buffer of one.
+	ready chan struct{}
 }
 
-// subscription is the last change of a feed that a watcher received.
+// subscription is the position of a watcher in one feed.
 type subscription struct {
-	feed        *feed
+	feed *feed
+	// receivedSeq is the number of the last change that the watcher has received, or 0 if it has received
+	// nothing.
 	receivedSeq uint64
 }
 
-// wake never blocks.
+// wake signals to the watcher that a feed has changed. It never blocks.
 func (w *watcher) wake() {
 	select {
 	case w.ready <- struct{}{}:
@@ -34,13 +38,17 @@ func (w *watcher) wake() {
 	}
 }
 
-// watch sends each feed as a whole, or what changed since the position that the client gives, and then all
-// changes. There is at most one message per feed in each cfg.Pause.
+// watch serves /api/v1/watch, which streams feeds as server-sent events. Each query parameter "feed" is the
+// name of a feed, optionally followed by "@" and the position that the client has reached in it.
+//
+// The first message of a feed contains its whole document, or the changes since that position. Later messages
+// contain further changes. At most one message is sent for each feed in each Config.Pause.
 func (s *Server) watch(w http.ResponseWriter, r *http.Request) {
 	refuse := func(code int, name codes.Code, why string) {
 		w.Header().Set("Retry-After", "5")
 		writeJSON(w, r, code, Trouble{Code: name.String(), Message: why})
 	}
+
 	reader, err := s.readerOf(r)
 	if err != nil {
 		refuse(http.StatusUnauthorized, codes.Unauthenticated, status.Convert(err).Message())
@@ -51,6 +59,7 @@ func (s *Server) watch(w http.ResponseWriter, r *http.Request) {
 		refuse(http.StatusBadRequest, codes.InvalidArgument, "request one to eight feeds: feed=tree, rollouts, rollout:ID, where:REF, pending:SITE, links, links:GROUP, conflicts, problems or events")
 		return
 	}
+
 	stopped, ok := s.hub.addWatcher()
 	if !ok {
 		refuse(http.StatusServiceUnavailable, codes.ResourceExhausted, "too many clients are watching this agent")
@@ -58,6 +67,7 @@ func (s *Server) watch(w http.ResponseWriter, r *http.Request) {
 	}
 	client := &watcher{ready: make(chan struct{}, 1)}
 	defer s.hub.removeWatcher(client)
+
 	for _, name := range names {
 		name, after, _ := strings.Cut(name, "@")
 		if !s.hub.subscribe(client, reader, name, after) {
@@ -65,6 +75,7 @@ func (s *Server) watch(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
+
 	out := s.startStream(w, r)
 	hasSameAccess := func() bool {
 		now, err := s.readerOf(r)
@@ -83,9 +94,11 @@ func (s *Server) sendChanges(ctx context.Context, stopped <-chan struct{}, hasSa
 	defer tick.Stop()
 	pause := time.NewTimer(0)
 	defer pause.Stop()
+
 	if err := out.sendTick(); err != nil {
 		return err
 	}
+
 	for {
 		// Wait until the pause is over and there is something to send. Ticks are sent in the meantime.
 		for over, ready := false, false; !over || !ready; {
@@ -93,6 +106,7 @@ func (s *Server) sendChanges(ctx context.Context, stopped <-chan struct{}, hasSa
 			if ready {
 				wake = nil
 			}
+
 			select {
 			case <-ctx.Done():
 				return nil
@@ -112,6 +126,7 @@ func (s *Server) sendChanges(ctx context.Context, stopped <-chan struct{}, hasSa
 				ready = true
 			}
 		}
+
 		for _, sub := range client.subscriptions {
 			frame, next := sub.feed.frameSince(sub.receivedSeq)
 			sub.receivedSeq = next
@@ -128,7 +143,7 @@ func (s *Server) sendChanges(ctx context.Context, stopped <-chan struct{}, hasSa
 	}
 }
 
-// hasChanges reports whether there are changes that the watcher hasn't received.
+// hasChanges reports whether any feed has changes that the watcher has not received.
 func (w *watcher) hasChanges() bool {
 	for _, sub := range w.subscriptions {
 		sub.feed.mu.Lock()
@@ -143,22 +158,26 @@ func (w *watcher) hasChanges() bool {
 
 // eventStream writes server-sent events to one client.
 type eventStream struct {
+	// writer is the response, or a gzip writer on top of it. flush sends the buffered data to the client.
 	writer     io.Writer
 	flush      func() error
 	controller *http.ResponseController
-	timeout    time.Duration
+	// timeout limits the time for writing each event.
+	timeout time.Duration
 }
 
-// startStream starts the response. The time limit of the server for requests doesn't apply; each message has its
-// own.
+// startStream writes the header of the response, and returns the stream for its events. The HTTP server's time
+// limits for a request do not apply to the stream. Instead, each event has its own write deadline.
 func (s *Server) startStream(w http.ResponseWriter, r *http.Request) *eventStream {
 	h := w.Header()
 	h.Set("Content-Type", "text/event-stream; charset=utf-8")
 	h.Set("Cache-Control", "no-store")
 	h.Set("X-Accel-Buffering", "no") // proxies must not buffer the events
+
 	out := &eventStream{writer: w, controller: http.NewResponseController(w), timeout: s.cfg.WriteTimeout}
 	_ = out.controller.SetReadDeadline(time.Time{})
 	out.flush = out.controller.Flush
+
 	if acceptsGzip(r) {
 		h.Set("Content-Encoding", "gzip")
 		z, _ := gzip.NewWriterLevel(w, gzip.BestSpeed) // the level is valid
@@ -170,11 +189,12 @@ func (s *Server) startStream(w http.ResponseWriter, r *http.Request) *eventStrea
 			return out.controller.Flush()
 		}
 	}
+
 	w.WriteHeader(http.StatusOK)
 	return out
 }
 
-// send writes one event, which is sent with the next flush.
+// send writes one event. The client may not receive it before the next flush.
 func (o *eventStream) send(event string, data []byte) error {
 	_ = o.controller.SetWriteDeadline(time.Now().Add(o.timeout))
 	var b bytes.Buffer
@@ -186,7 +206,8 @@ func (o *eventStream) send(event string, data []byte) error {
 	return err
 }
 
-// sendTick sends the server's time, and shows that the connection works.
+// sendTick sends the server's time and flushes the stream. The event also proves to the client that the
+// connection works.
 func (o *eventStream) sendTick() error {
 	data, err := json.Marshal(map[string]time.Time{"now": time.Now().UTC()})
 	if err != nil {

@@ -21,8 +21,9 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// Fabric answers requests like AdminService. It calls send for each message in order, until send fails, the
-// response is complete, or ctx ends. Errors are gRPC statuses.
+// Fabric provides the data for the page. It answers requests like the agent's AdminService. A method with the
+// parameter send calls it for each message in order, until send fails, the response is complete, or ctx ends.
+// Errors are gRPC statuses.
 type Fabric interface {
 	Tree(ctx context.Context, req *adminv1.TreeRequest, send func(*adminv1.TreeResponse) error) error
 	Where(ctx context.Context, req *adminv1.WhereRequest, send func(*adminv1.WhereResponse) error) error
@@ -32,7 +33,7 @@ type Fabric interface {
 	Lists
 }
 
-// Lists are the requests whose responses are lists.
+// Lists is the part of Fabric that returns lists, such as those of images and events, and the agent's version.
 type Lists interface {
 	Images(ctx context.Context, req *adminv1.ImagesRequest, send func(*adminv1.ImagesResponse) error) error
 	Events(ctx context.Context, req *adminv1.EventsRequest, send func(*adminv1.EventsResponse) error) error
@@ -41,25 +42,26 @@ type Lists interface {
 	Version(ctx context.Context) (*adminv1.VersionResponse, error)
 }
 
-// Defaults of Config.
+// These are the defaults for the fields of Config. A watcher is a client of /api/v1/watch, and a feed is a
+// document that such clients watch.
 const (
-	// DefaultMaxWatchers is the largest number of watchers.
+	// DefaultMaxWatchers is the maximum number of watchers.
 	DefaultMaxWatchers = 64
 	// DefaultWriteTimeout is how long a watcher may take to read a message.
 	DefaultWriteTimeout = 10 * time.Second
-	// DefaultPause is the time between two changes that are sent to a watcher.
+	// DefaultPause is the minimum time between two changes of a feed that are sent to a watcher.
 	DefaultPause = 250 * time.Millisecond
 	// DefaultTick is the interval at which watchers get the server's time.
 	DefaultTick = 5 * time.Second
 	// DefaultLinger is how long a feed runs after its last watcher has left, so that it still runs when the
 	// user returns to a page.
 	DefaultLinger = 10 * time.Second
-	// DefaultRetry is how soon a response that ended is requested again, and how often documents are polled
-	// that can't be watched.
+	// DefaultRetry is how soon a stream from the Fabric is requested again after it has ended. It is also the
+	// interval for polling the documents that can't be watched.
 	DefaultRetry = time.Second
 )
 
-// Config of a Server. Zero values mean the defaults; Fabric is required.
+// Config is the configuration of a Server. Only Fabric is required.
 type Config struct {
 	Fabric       Fabric
 	Readers      Readers // nil: everybody sees everything, and changes nothing
@@ -71,21 +73,25 @@ type Config struct {
 	Retry        time.Duration
 	Logger       *slog.Logger          // nil: none
 	Registerer   prometheus.Registerer // nil: none
-	// KeyLogin makes the page log in as "fanoutctl ui" needs it. The page sends the secret from its address to POST /login,
-	// and the key in the answer with each later request. The caller serves that route, and Readers checks the key.
+	// KeyLogin makes the page log in the way that "fanoutctl ui" requires. The page sends the secret from its
+	// URL to POST /login, and then sends the key from that response with each later request. The caller must
+	// serve that route, and Readers must check the key.
 	KeyLogin bool
 }
 
-// Server serves GET / and everything below it. Watchers are served only while Run is running.
+// Server is an http.Handler that serves the page and its API, at / and all paths below it. It serves
+// /api/v1/watch only while Run is running.
 type Server struct {
-	cfg             Config
-	mux             *http.ServeMux
-	hub             *hub
-	crossOrigin     *http.CrossOriginProtection
+	cfg Config
+	mux *http.ServeMux
+	hub *hub
+	// crossOrigin rejects the changes that other web sites request.
+	crossOrigin *http.CrossOriginProtection
+	// droppedWatchers counts the watchers that were disconnected because they did not read in time.
 	droppedWatchers prometheus.Counter
 }
 
-// file of the page.
+// file is a static file of the page, such as a script.
 type file struct {
 	body              []byte
 	gzipped           func() []byte // returns the body in gzip, or nil if that saves nothing
@@ -98,11 +104,12 @@ var assets embed.FS
 // Files returns the scripts and styles of the page. Their names and contents may change in any version.
 func Files() (fs.FS, error) { return fs.Sub(assets, "assets") }
 
-// New returns a Server. It sends no requests yet.
+// New returns a Server. It sends no requests to the Fabric yet.
 func New(cfg Config) (*Server, error) {
 	if cfg.Fabric == nil {
 		return nil, fmt.Errorf("web: no fabric to show")
 	}
+
 	if cfg.MaxWatchers <= 0 {
 		cfg.MaxWatchers = DefaultMaxWatchers
 	}
@@ -120,6 +127,7 @@ func New(cfg Config) (*Server, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
+
 	s := &Server{cfg: cfg, mux: http.NewServeMux(), hub: newHub(cfg), crossOrigin: http.NewCrossOriginProtection()}
 	if err := s.registerMetrics(cfg.Registerer); err != nil {
 		return nil, err
@@ -136,6 +144,7 @@ func (s *Server) Run(ctx context.Context) error {
 	return nil
 }
 
+// registerMetrics creates the metrics of the server, and registers them with r unless r is nil.
 func (s *Server) registerMetrics(r prometheus.Registerer) error {
 	s.droppedWatchers = prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "fanout_web_watchers_dropped_total",
@@ -144,6 +153,7 @@ func (s *Server) registerMetrics(r prometheus.Registerer) error {
 	if r == nil {
 		return nil
 	}
+
 	watching := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "fanout_web_watchers",
 		Help: "Connected clients of the web page.",
@@ -156,7 +166,8 @@ func (s *Server) registerMetrics(r prometheus.Registerer) error {
 	return nil
 }
 
-// files returns the files of the page by name. Most agents never serve them, so they are read on the first request.
+// files returns the files of the page by name. Most agents never serve them, so they are read only on the
+// first request.
 var files = sync.OnceValue(func() map[string]file {
 	all := map[string]file{}
 	list, _ := assets.ReadDir("assets") // embedded files can always be read
@@ -164,6 +175,7 @@ var files = sync.OnceValue(func() map[string]file {
 		body, _ := assets.ReadFile(path.Join("assets", e.Name()))
 		all[e.Name()] = newFile(e.Name(), body)
 	}
+
 	all[manualFile] = newFile(manualFile, manualPage(all[manualFile].body))
 	index := all["index.html"].body
 	for name, state := range map[string]string{indexLoggedIn: "in", indexLoggedOut: "out", indexKeyLogin: "key"} {
@@ -172,13 +184,15 @@ var files = sync.OnceValue(func() map[string]file {
 	return all
 })
 
-// Variants of index.html where readers log in. They can't be requested by name.
+// These are the names of the variants of index.html for a server with logins. Clients can't request them by
+// name.
 const (
 	indexLoggedIn  = "in/index.html"
 	indexLoggedOut = "out/index.html"
 	indexKeyLogin  = "key/index.html"
 )
 
+// newFile prepares a file for serving. The extension of name determines its content type.
 func newFile(name string, body []byte) file {
 	sum := sha256.Sum256(body)
 	f := file{body: body, etag: `"` + hex.EncodeToString(sum[:8]) + `"`, contentType: mime.TypeByExtension(path.Ext(name))}
@@ -192,6 +206,7 @@ func newFile(name string, body []byte) file {
 	case ".svg":
 		f.contentType = "image/svg+xml"
 	}
+
 	f.gzipped = sync.OnceValue(func() []byte {
 		compressed, _ := compress(body) // writing to memory never fails
 		return compressed
@@ -199,7 +214,7 @@ func newFile(name string, body []byte) file {
 	return f
 }
 
-// ServeHTTP implements http.Handler.
+// ServeHTTP implements http.Handler. It adds security headers to every response.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h := w.Header()
 	h.Set("Content-Security-Policy", "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; object-src 'none'")
@@ -211,14 +226,15 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.mux.ServeHTTP(w, r)
 }
 
-// serveFile serves a file of the page. The browser checks each time if it has changed, so that after an
-// upgrade no old script gets new documents.
+// serveFile serves a file of the page. The browser has to check on each use whether the file has changed, so
+// that an old script never gets new documents after an upgrade.
 func (s *Server) serveFile(w http.ResponseWriter, r *http.Request, name string) {
 	f, ok := files()[name]
 	if !ok {
 		http.NotFound(w, r)
 		return
 	}
+
 	h := w.Header()
 	h.Set("Cache-Control", "no-cache")
 	h.Set("ETag", f.etag)
@@ -228,6 +244,7 @@ func (s *Server) serveFile(w http.ResponseWriter, r *http.Request, name string) 
 		w.WriteHeader(http.StatusNotModified)
 		return
 	}
+
 	body := f.body
 	if acceptsGzip(r) {
 		if compressed := f.gzipped(); compressed != nil {
