@@ -83,12 +83,20 @@ type EventList struct {
 // routes returns the handlers for the page and for the documents, keyed by their patterns for http.ServeMux.
 func (s *Server) routes() map[string]http.HandlerFunc {
 	routes := map[string]http.HandlerFunc{
-		"GET /{$}":           func(w http.ResponseWriter, r *http.Request) { s.serveFile(w, r, s.indexFile(r)) },
-		"GET /assets/{name}": func(w http.ResponseWriter, r *http.Request) { s.serveFile(w, r, r.PathValue("name")) },
-		"GET /api/v1/watch":  s.watch,
+		"GET /{$}": func(w http.ResponseWriter, r *http.Request) {
+			s.serveFile(w, r, s.indexFile(r))
+		},
+		"GET /assets/{name}": func(w http.ResponseWriter, r *http.Request) {
+			s.serveFile(w, r, r.PathValue("name"))
+		},
+		"GET /api/v1/watch": s.watch,
 	}
+
+	// get adds the route of a document. It passes the reader's own Fabric, which returns only what that reader may view.
 	get := func(pattern string, answer func(*http.Request, Fabric) (any, error)) {
-		routes["GET /api/v1/"+pattern] = s.documentHandler(func(r *http.Request, who *Reader) (any, error) { return answer(r, who.Fabric) })
+		routes["GET /api/v1/"+pattern] = s.documentHandler(func(r *http.Request, reader *Reader) (any, error) {
+			return answer(r, reader.Fabric)
+		})
 	}
 
 	if s.cfg.Readers != nil {
@@ -130,7 +138,10 @@ func (s *Server) routes() map[string]http.HandlerFunc {
 			return f.Rollouts(r.Context(), &adminv1.RolloutsRequest{Id: r.PathValue("id")}, keep)
 		})
 	})
-	get("links", func(r *http.Request, f Fabric) (any, error) { return fetchLinks(r.Context(), f, r.FormValue("group")) })
+
+	get("links", func(r *http.Request, f Fabric) (any, error) {
+		return fetchLinks(r.Context(), f, r.FormValue("group"))
+	})
 	get("images", listImages)
 	get("events", func(r *http.Request, f Fabric) (any, error) {
 		doc := EventList{SchemaVersion: view.SchemaVersion, Events: []view.Event{}}
@@ -182,10 +193,11 @@ func (s *Server) documentHandler(document func(*http.Request, *Reader) (any, err
 // message to keep. It is an error if there is no message.
 func lastDocument[M, D any](convert func(*M) D, request func(keep func(*M) error) error) (any, error) {
 	var lastMessage *M
-	if err := request(func(x *M) error {
-		lastMessage = x
+	keep := func(message *M) error {
+		lastMessage = message
 		return nil
-	}); err != nil {
+	}
+	if err := request(keep); err != nil {
 		return nil, err
 	}
 
@@ -214,21 +226,28 @@ func rolloutOf(r *adminv1.RolloutsResponse) view.Rollout {
 func listImages(r *http.Request, f Fabric) (any, error) {
 	all, _ := strconv.ParseBool(r.FormValue("all"))
 	limit, err := strconv.Atoi(r.FormValue("limit"))
-	if r.FormValue("limit") != "" && (err != nil || limit < 1) {
+	hasValidLimit := err == nil && limit >= 1
+	if r.FormValue("limit") != "" && !hasValidLimit {
 		return nil, status.Error(codes.InvalidArgument, "limit is not a positive number")
 	}
-	sortByNewest := r.FormValue("sort") == "newest" // else by name
+
+	sortByNewest := r.FormValue("sort") == "newest"
 	req := &adminv1.ImagesRequest{Repository: r.FormValue("repository"), All: all, Contains: r.FormValue("contains")}
 	if sortByNewest && limit > 0 && limit < math.MaxInt32 {
-		req.Newest = uint32(limit) + 1 // one more shows that there are more
+		// Request one extra image, to find out whether there are more.
+		req.Newest = uint32(limit) + 1
 	}
-	matches := pasted.Finder(req.Contains) // an older root sends all images
+
+	// A leader of an older version ignores the filter and sends all images, so they are filtered here, too.
+	matches := pasted.Finder(req.Contains)
 	doc := ImageList{Images: view.Images{SchemaVersion: view.SchemaVersion, Images: []view.Image{}}}
 	err = f.Images(r.Context(), req, func(m *adminv1.ImagesResponse) error {
 		if !matches(m.GetRef(), m.GetDigest()) {
 			return nil
 		}
-		if limit > 0 && len(doc.Images.Images) == limit && !sortByNewest {
+		// In the order by name, the stream can be stopped at the limit.
+		isFull := limit > 0 && len(doc.Images.Images) == limit
+		if isFull && !sortByNewest {
 			doc.More = true
 			return errLimitReached
 		}

@@ -43,8 +43,12 @@ type Change struct {
 }
 
 var (
-	rolloutVerbs = []string{catalog.SteerApprove, catalog.SteerReject, catalog.SteerPause, catalog.SteerResume, catalog.SteerRollback}
-	allVerbs     = append(slices.Clone(rolloutVerbs), catalog.SteerRetry, catalog.SteerSkip, catalog.SteerAbort,
+	// rolloutVerbs are the verbs that /api/v1/rollouts/ID/actions can list.
+	rolloutVerbs = []string{
+		catalog.SteerApprove, catalog.SteerReject, catalog.SteerPause, catalog.SteerResume, catalog.SteerRollback,
+	}
+	// allVerbs are the verbs of all buttons.
+	allVerbs = append(slices.Clone(rolloutVerbs), catalog.SteerRetry, catalog.SteerSkip, catalog.SteerAbort,
 		"settle", "allow", "restore", "override", "end-override", "freeze", "thaw")
 
 	errNoAction = status.Error(codes.NotFound, "the page has no such action")
@@ -71,27 +75,32 @@ func changeOf(verb string, form url.Values) (Change, error) {
 	switch verb {
 	case "settle":
 		req := &adminv1.SettleConflictRequest{Ref: form.Get("ref"), Keep: form.Get("keep")}
-		return Change{verb, adminv1.AdminService_SettleConflict_FullMethodName, req, &adminv1.SettleConflictResponse{}}, nil
+		method := adminv1.AdminService_SettleConflict_FullMethodName
+		return Change{verb, method, req, &adminv1.SettleConflictResponse{}}, nil
 	case "allow":
 		req := &adminv1.AllowDeletionsRequest{Refs: strings.Fields(form.Get("ref"))}
-		return Change{verb, adminv1.AdminService_AllowDeletions_FullMethodName, req, &adminv1.AllowDeletionsResponse{}}, nil
+		method := adminv1.AdminService_AllowDeletions_FullMethodName
+		return Change{verb, method, req, &adminv1.AllowDeletionsResponse{}}, nil
 	case "restore":
 		req := &adminv1.RestoreDeletionsRequest{Refs: strings.Fields(form.Get("ref"))}
-		return Change{verb, adminv1.AdminService_RestoreDeletions_FullMethodName, req, &adminv1.RestoreDeletionsResponse{}}, nil
+		method := adminv1.AdminService_RestoreDeletions_FullMethodName
+		return Change{verb, method, req, &adminv1.RestoreDeletionsResponse{}}, nil
 	case "override", "end-override":
 		var err error
 		req := &adminv1.OverrideRateRequest{Group: group}
 		if verb == "override" {
 			req.Override, err = overrideOf(form)
 		}
-		return Change{verb, adminv1.AdminService_OverrideRate_FullMethodName, req, &adminv1.OverrideRateResponse{}}, err
+		method := adminv1.AdminService_OverrideRate_FullMethodName
+		return Change{verb, method, req, &adminv1.OverrideRateResponse{}}, err
 	case "freeze", "thaw":
 		var err error
 		req := &adminv1.SetFreezeRequest{Group: group, Thaw: verb == "thaw", Reason: reason}
 		if verb == "freeze" {
 			req.Until, err = endTimeOf(form)
 		}
-		return Change{verb, adminv1.AdminService_SetFreeze_FullMethodName, req, &adminv1.SetFreezeResponse{}}, err
+		method := adminv1.AdminService_SetFreeze_FullMethodName
+		return Change{verb, method, req, &adminv1.SetFreezeResponse{}}, err
 	}
 
 	// All other known verbs apply to a rollout.
@@ -126,7 +135,8 @@ func endTimeOf(form url.Values) (*timestamppb.Timestamp, error) {
 func allowedActions(ctx context.Context, reader *Reader, verbs []string, form url.Values) RolloutActions {
 	changes := make([]Change, len(verbs))
 	for i, verb := range verbs {
-		changes[i], _ = changeOf(verb, form) // roles do not depend on the values that may be missing
+		// The error is ignored, because roles do not depend on the values that may be missing from the form.
+		changes[i], _ = changeOf(verb, form)
 	}
 
 	doc := RolloutActions{SchemaVersion: view.SchemaVersion, Actions: []string{}}

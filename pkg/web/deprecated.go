@@ -15,10 +15,14 @@ type steeringAdapter struct{ steering Steering }
 
 // steerRequest returns the request of a change, or nil if the change can't be made through Steering.
 func (s steeringAdapter) steerRequest(c Change) *adminv1.SteerRolloutRequest {
-	if req, ok := c.Request.(*adminv1.SteerRolloutRequest); ok && s.steering != nil && req.GetGroup() == "" {
-		return req
+	req, ok := c.Request.(*adminv1.SteerRolloutRequest)
+	if !ok || s.steering == nil {
+		return nil
 	}
-	return nil
+	if req.GetGroup() != "" {
+		return nil // Steering has no parameter for a group.
+	}
+	return req
 }
 
 // Allowed implements Changes. It modifies the slice that it is given.

@@ -18,9 +18,11 @@ const (
 	maxFeeds = 128
 	// maxFeedsPerWatcher is the maximum number of feeds to which one watcher may subscribe.
 	maxFeedsPerWatcher = 8
-	// maxDeletedParts is the largest number of deleted parts that a feed remembers. A watcher that missed more gets
-	// the whole document.
+	// maxDeletedParts is the maximum number of deleted parts that a feed remembers. A watcher that has missed a
+	// deletion that the feed has forgotten gets the whole document again.
 	maxDeletedParts = 1000
+	// feedIDLength is the number of random characters in the ID of a feed.
+	feedIDLength = 8
 )
 
 // errorKey is the key of the part that contains the current error of a feed.
@@ -43,22 +45,37 @@ type part struct {
 //
 // A feed is safe for concurrent use.
 type feed struct {
-	name, id string // id is different after a restart
-	key      string // in hub.feeds
+	// name is the name by which clients request the feed, such as "tree" or "where:REF".
+	name string
+	// id is random. It is different after a restart of the feed, when the numbers of changes begin again.
+	id string
+	// key is the key of the feed in hub.feeds.
+	key string
 
-	stale chan struct{} // has one slot: a reader has changed something
+	// stale signals to the source that a reader has changed something, so that the document may be out of date. It
+	// has a buffer of one.
+	stale chan struct{}
 
-	mu            sync.Mutex
-	parts         map[string]part
-	deletedCount  int    // number of deleted parts
-	seq           uint64 // number of the last change
-	forgottenUpTo uint64 // deleted parts up to this change are forgotten
-	hasResult     bool   // there was a document or an error
-	watchers      map[*watcher]bool
-	cancel        context.CancelFunc
-	idleTimer     *time.Timer
+	// cancel stops the source.
+	cancel context.CancelFunc
+	// idleTimer stops the feed some time after its last watcher has left. It is guarded by hub.mu.
+	idleTimer *time.Timer
 
-	// The last frame is reused, because most watchers need the same one.
+	// mu guards the fields below.
+	mu    sync.Mutex
+	parts map[string]part
+	// deletedCount is the number of deleted parts in parts.
+	deletedCount int
+	// seq is the number of the last change.
+	seq uint64
+	// forgottenUpTo is the number of the last change whose deleted parts may have been removed from parts.
+	forgottenUpTo uint64
+	// hasResult means that the source has provided a document or an error.
+	hasResult bool
+	watchers  map[*watcher]bool
+
+	// frame caches the last message for a watcher, because most watchers need the same message. It contains the
+	// changes after frameFrom, up to and including frameTo.
 	frame     []byte
 	frameFrom uint64
 	frameTo   uint64
@@ -83,13 +100,13 @@ func (f *feed) update(parts map[string][]byte, replaceAll bool) {
 		if exists && old.json == nil {
 			f.deletedCount--
 		}
-		f.parts[key] = part{next, data}
+		f.parts[key] = part{seq: next, json: data}
 		changed = true
 	}
 
 	if replaceAll {
 		for key, p := range f.parts {
-			if _, there := parts[key]; !there && p.json != nil {
+			if _, isKept := parts[key]; !isKept && p.json != nil {
 				f.markDeleted(key, next)
 				changed = true
 			}
@@ -187,6 +204,7 @@ func (f *feed) encodeFrame(after uint64, whole bool) []byte {
 	for key, p := range f.parts {
 		switch {
 		case p.seq <= after:
+			// The watcher already has this change.
 		case p.json != nil:
 			set = append(set, key)
 		case !whole:
@@ -195,8 +213,10 @@ func (f *feed) encodeFrame(after uint64, whole bool) []byte {
 	}
 	slices.Sort(set)
 	slices.Sort(gone)
+
 	var b bytes.Buffer
-	b.WriteString(`{"feed":` + quoteJSON(f.name) + `,"at":` + quoteJSON(f.id+"."+strconv.FormatUint(f.seq, 10)))
+	position := f.id + "." + strconv.FormatUint(f.seq, 10)
+	b.WriteString(`{"feed":` + quoteJSON(f.name) + `,"at":` + quoteJSON(position))
 	if whole {
 		b.WriteString(`,"whole":true`)
 	}
@@ -210,10 +230,15 @@ func (f *feed) encodeFrame(after uint64, whole bool) []byte {
 		b.Write(f.parts[key].json)
 	}
 	b.WriteByte('}')
-	for i, key := range gone {
-		b.WriteString(map[bool]string{true: `,"gone":[`, false: `,`}[i == 0] + quoteJSON(key))
-	}
+
 	if len(gone) > 0 {
+		b.WriteString(`,"gone":[`)
+		for i, key := range gone {
+			if i > 0 {
+				b.WriteByte(',')
+			}
+			b.WriteString(quoteJSON(key))
+		}
 		b.WriteByte(']')
 	}
 
@@ -224,7 +249,7 @@ func (f *feed) encodeFrame(after uint64, whole bool) []byte {
 // quoteJSON returns s as a JSON string.
 func quoteJSON(s string) string {
 	b, err := json.Marshal(s)
-	if err != nil { // never for a string
+	if err != nil { // Encoding a string never fails.
 		return `""`
 	}
 	return string(b)
@@ -243,7 +268,7 @@ type hub struct {
 	ctx context.Context
 	// running tracks the goroutines of the feeds.
 	running      sync.WaitGroup
-	watcherCount int // number of watchers
+	watcherCount int
 }
 
 func newHub(cfg Config) *hub { return &hub{cfg: cfg, feeds: map[string]*feed{}} }
@@ -354,7 +379,7 @@ func (h *hub) subscribe(w *watcher, reader *Reader, name, position string) bool 
 		f = &feed{
 			name:     name,
 			key:      key,
-			id:       rand.Text()[:8],
+			id:       rand.Text()[:feedIDLength],
 			parts:    map[string]part{},
 			watchers: map[*watcher]bool{},
 			cancel:   cancel,
@@ -379,7 +404,8 @@ func (h *hub) subscribe(w *watcher, reader *Reader, name, position string) bool 
 	// A position counts only if it is from this instance of the feed. Otherwise the watcher gets the whole
 	// document.
 	var receivedSeq uint64
-	if id, seq, ok := strings.Cut(position, "."); ok && id == f.id {
+	id, seq, ok := strings.Cut(position, ".")
+	if ok && id == f.id {
 		receivedSeq, _ = strconv.ParseUint(seq, 10, 64)
 	}
 	w.subscriptions = append(w.subscriptions, &subscription{feed: f, receivedSeq: receivedSeq})

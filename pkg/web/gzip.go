@@ -15,8 +15,12 @@ func acceptsGzip(r *http.Request) bool {
 	for part := range strings.SplitSeq(r.Header.Get("Accept-Encoding"), ",") {
 		name, params, _ := strings.Cut(strings.TrimSpace(part), ";")
 		if name == "gzip" {
-			q := strings.ReplaceAll(params, " ", "")
-			return q != "q=0" && q != "q=0.0" && q != "q=0.00" && q != "q=0.000"
+			// A quality of 0 means that the client refuses the encoding.
+			switch strings.ReplaceAll(params, " ", "") {
+			case "q=0", "q=0.0", "q=0.00", "q=0.000":
+				return false
+			}
+			return true
 		}
 	}
 	return false

@@ -13,8 +13,12 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// The page gets the episodes of historyWindow, and their changes after historyInterval.
-const historyWindow, historyInterval = 7 * 24 * time.Hour, 10 * time.Second
+const (
+	// historyWindow is how far back the history on the page reaches.
+	historyWindow = 7 * 24 * time.Hour
+	// historyInterval is the time that the source of the history waits after each request.
+	historyInterval = 10 * time.Second
+)
 
 // historyFabric is an optional interface of a Fabric that can also return the history of problems. An episode
 // is a period during which one problem lasted.

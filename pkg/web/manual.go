@@ -35,11 +35,18 @@ func manualPage(frame []byte) []byte {
 		}
 		return text + " (`" + target + "`)"
 	})
-	// The anchors are HTML, which is safe to keep: the source is part of the program, and has no data of users.
-	markdown := goldmark.New(goldmark.WithExtensions(extension.Table),
-		goldmark.WithParserOptions(parser.WithAutoHeadingID()), goldmark.WithRendererOptions(html.WithUnsafe()))
+
+	// WithUnsafe keeps raw HTML, which the source uses for anchors. This is safe, because the source is part of the
+	// program and contains no data from users.
+	markdown := goldmark.New(
+		goldmark.WithExtensions(extension.Table),
+		goldmark.WithParserOptions(parser.WithAutoHeadingID()),
+		goldmark.WithRendererOptions(html.WithUnsafe()),
+	)
 	var body bytes.Buffer
-	_ = markdown.Convert([]byte(source), &body)                           // writing to memory never fails
-	text := strings.ReplaceAll(body.String(), "<th>", `<th scope="col">`) // for screen readers
+	_ = markdown.Convert([]byte(source), &body) // Writing to memory never fails.
+
+	// Screen readers need the scope of table headings.
+	text := strings.ReplaceAll(body.String(), "<th>", `<th scope="col">`)
 	return bytes.Replace(frame, []byte("<!-- causes.md -->"), []byte(text), 1)
 }

@@ -41,7 +41,8 @@ func problemSource(fabric Fabric) source {
 		}
 
 		p := parts{}
-		for _, problem := range view.ProblemsOf(tree, rollouts, view.ConflictsOf(conflicts), view.DeletionsOf(deletions)) {
+		problems := view.ProblemsOf(tree, rollouts, view.ConflictsOf(conflicts), view.DeletionsOf(deletions))
+		for _, problem := range problems {
 			p.put(problem.ID, problem)
 		}
 		if err := p.storeIn(f); err != nil {

@@ -125,10 +125,12 @@ func (s *Server) readerRoutes() map[string]func(*http.Request, *Reader) (any, er
 		},
 
 		"GET /api/v1/rollouts/{id}/actions": func(r *http.Request, reader *Reader) (any, error) {
-			return allowedActions(r.Context(), reader, rolloutVerbs, url.Values{"rollout": {r.PathValue("id")}}), nil
+			form := url.Values{"rollout": {r.PathValue("id")}}
+			return allowedActions(r.Context(), reader, rolloutVerbs, form), nil
 		},
 		"POST /api/v1/rollouts/{id}/{verb}": func(r *http.Request, reader *Reader) (any, error) {
-			return s.applyChange(r, reader, steerChange(r.PathValue("verb"), url.Values{"rollout": {r.PathValue("id")}}))
+			form := url.Values{"rollout": {r.PathValue("id")}}
+			return s.applyChange(r, reader, steerChange(r.PathValue("verb"), form))
 		},
 	}
 }

@@ -27,8 +27,12 @@ type regionalRef struct {
 func regionalPart(rollouts []*adminv1.RegionalRollout) (part []regionalRollout) {
 	for _, r := range rollouts {
 		entry := regionalRollout{ID: r.GetId(), Groups: r.GetGroups()}
-		for _, x := range r.GetRefs() {
-			entry.Refs = append(entry.Refs, regionalRef{x.GetRef(), x.GetDigest(), x.GetVersion()})
+		for _, ref := range r.GetRefs() {
+			entry.Refs = append(entry.Refs, regionalRef{
+				Ref:     ref.GetRef(),
+				Digest:  ref.GetDigest(),
+				Version: ref.GetVersion(),
+			})
 		}
 		part = append(part, entry)
 	}

@@ -30,81 +30,110 @@ const (
 	maxFeedEvents = 300
 )
 
-// sourceOf returns the source of a feed by its name, or nil if there is none.
+// sourceOf returns the source of the feed with this name, or nil if there is no such feed. A name has the form KIND
+// or KIND:ARGUMENT.
 func sourceOf(name string, fabric Fabric) source {
-	kind, of, named := strings.Cut(name, ":")
-	if named == (of == "") {
+	kind, arg, hasArg := strings.Cut(name, ":")
+	if hasArg && arg == "" {
 		return nil
 	}
+
 	switch {
-	case kind == "tree" && !named:
+	case kind == "tree" && !hasArg:
 		return treeSource(fabric)
-	case kind == "rollouts" && !named:
-		return func(ctx context.Context, f *feed) error {
-			req := &adminv1.RolloutsRequest{Watch: true, Regional: true}
-			return fabric.Rollouts(ctx, req, func(r *adminv1.RolloutsResponse) error {
-				p := parts{}
-				if len(r.GetRegional()) > 0 {
-					p.put(regionalKey, regionalPart(r.GetRegional()))
-				}
-				for i, x := range view.RolloutsOf(r).Rollouts {
-					p.put(x.ID, listedRollout{x, progressOf(r.GetRollouts()[i])})
-				}
-				return p.storeIn(f)
-			})
-		}
-	case kind == "rollout" && named:
-		return func(ctx context.Context, f *feed) error {
-			return fabric.Rollouts(ctx, &adminv1.RolloutsRequest{Id: of, Watch: true}, func(r *adminv1.RolloutsResponse) error {
-				return rolloutParts(rolloutOf(r)).storeIn(f)
-			})
-		}
-	case kind == "where" && named:
-		return func(ctx context.Context, f *feed) error {
-			return fabric.Where(ctx, &adminv1.WhereRequest{Ref: of, Watch: true, Running: true}, func(r *adminv1.WhereResponse) error {
-				doc := view.WhereOf(r)
-				p := parts{}
-				for _, s := range doc.Sites {
-					p.put("s/"+s.Site, s)
-				}
-				for _, g := range doc.Running {
-					p.put("r/"+g.Group, g)
-				}
-				doc.Sites = nil
-				doc.Running = nil
-				doc.AsOf = nil
-				p.put("ref", doc)
-				return p.storeIn(f)
-			})
-		}
-	case kind == "pending" && named:
-		return func(ctx context.Context, f *feed) error {
-			return fabric.Pending(ctx, &adminv1.PendingRequest{Site: of, Watch: true}, func(r *adminv1.PendingResponse) error {
-				p := parts{}
-				for _, x := range view.PendingOf(r).Refs {
-					p.put(x.Ref, x)
-				}
-				return p.storeIn(f)
-			})
-		}
-	case kind == "why" && named:
-		site, ref, ok := strings.Cut(of, " ")
+	case kind == "rollouts" && !hasArg:
+		return rolloutListSource(fabric)
+	case kind == "rollout" && hasArg:
+		return rolloutSource(fabric, arg)
+	case kind == "where" && hasArg:
+		return whereSource(fabric, arg)
+	case kind == "pending" && hasArg:
+		return pendingSource(fabric, arg)
+	case kind == "why" && hasArg:
+		site, ref, ok := strings.Cut(arg, " ")
 		if !ok {
 			return nil
 		}
 		return whySource(fabric, site, ref)
 	case kind == "links":
-		return linkSource(fabric, of)
-	case kind == "conflicts" && !named:
+		return linkSource(fabric, arg)
+	case kind == "conflicts" && !hasArg:
 		return conflictSource(fabric)
-	case kind == "problems" && !named:
+	case kind == "problems" && !hasArg:
 		return problemSource(fabric)
-	case kind == "history" && !named:
+	case kind == "history" && !hasArg:
 		return historySource(fabric)
-	case kind == "events" && !named:
+	case kind == "events" && !hasArg:
 		return eventSource(fabric)
 	}
 	return nil
+}
+
+// rolloutListSource returns the source of the feed "rollouts", which has a part for each rollout. Below headquarters,
+// it has the part regionalKey instead.
+func rolloutListSource(fabric Fabric) source {
+	return func(ctx context.Context, f *feed) error {
+		req := &adminv1.RolloutsRequest{Watch: true, Regional: true}
+		return fabric.Rollouts(ctx, req, func(r *adminv1.RolloutsResponse) error {
+			p := parts{}
+			if len(r.GetRegional()) > 0 {
+				p.put(regionalKey, regionalPart(r.GetRegional()))
+			}
+
+			for i, summary := range view.RolloutsOf(r).Rollouts {
+				p.put(summary.ID, listedRollout{RolloutSummary: summary, Progress: progressOf(r.GetRollouts()[i])})
+			}
+			return p.storeIn(f)
+		})
+	}
+}
+
+// rolloutSource returns the source of the feed "rollout:ID". See rolloutParts for its parts.
+func rolloutSource(fabric Fabric, id string) source {
+	return func(ctx context.Context, f *feed) error {
+		req := &adminv1.RolloutsRequest{Id: id, Watch: true}
+		return fabric.Rollouts(ctx, req, func(r *adminv1.RolloutsResponse) error {
+			return rolloutParts(rolloutOf(r)).storeIn(f)
+		})
+	}
+}
+
+// whereSource returns the source of the feed "where:REF". The feed has a part for each site, a part for each group
+// whose clusters report, and a part for the rest of the document.
+func whereSource(fabric Fabric, ref string) source {
+	return func(ctx context.Context, f *feed) error {
+		req := &adminv1.WhereRequest{Ref: ref, Watch: true, Running: true}
+		return fabric.Where(ctx, req, func(r *adminv1.WhereResponse) error {
+			doc := view.WhereOf(r)
+			p := parts{}
+			for _, s := range doc.Sites {
+				p.put("s/"+s.Site, s)
+			}
+			for _, g := range doc.Running {
+				p.put("r/"+g.Group, g)
+			}
+
+			doc.Sites = nil
+			doc.Running = nil
+			doc.AsOf = nil // This time would change the part with every response.
+			p.put("ref", doc)
+			return p.storeIn(f)
+		})
+	}
+}
+
+// pendingSource returns the source of the feed "pending:SITE", which has a part for each ref that is pending at the site.
+func pendingSource(fabric Fabric, site string) source {
+	return func(ctx context.Context, f *feed) error {
+		req := &adminv1.PendingRequest{Site: site, Watch: true}
+		return fabric.Pending(ctx, req, func(r *adminv1.PendingResponse) error {
+			p := parts{}
+			for _, pending := range view.PendingOf(r).Refs {
+				p.put(pending.Ref, pending)
+			}
+			return p.storeIn(f)
+		})
+	}
 }
 
 // parts collects the parts of a document by their keys, before they are encoded. A value of the type []byte is
@@ -184,7 +213,7 @@ func treeSource(fabric Fabric) source {
 					if err != nil {
 						return err
 					}
-					part = encodedGroup{g, b}
+					part = encodedGroup{group: g, json: b}
 				}
 				next[g.Group] = part
 				p.put(g.Group, part.json)
@@ -192,64 +221,93 @@ func treeSource(fabric Fabric) source {
 			previous = next
 
 			if doc.Limits != (view.Limits{}) || len(doc.Unread) > 0 {
-				p.put(limitsKey, limitsPart{doc.Limits, doc.Unread})
+				p.put(limitsKey, limitsPart{Limits: doc.Limits, Unread: doc.Unread})
 			}
 			if doc.AccessOpenSince != nil {
-				p.put(accessKey, accessPart{doc.AccessOpenSince})
+				p.put(accessKey, accessPart{Since: doc.AccessOpenSince})
 			}
 			if doc.UnpublishedTotal > 0 {
-				p.put(unpublishedKey, unpublishedPart{append([]view.Unpublished{}, doc.Unpublished...), doc.UnpublishedTotal})
+				pushes := append([]view.Unpublished{}, doc.Unpublished...)
+				p.put(unpublishedKey, unpublishedPart{Pushes: pushes, Total: doc.UnpublishedTotal})
 			}
 			return p.storeIn(f)
 		})
 	}
 }
 
-// nearlySameGroup reports whether two states of a group are equal, except for small changes of times that
-// always advance.
-func nearlySameGroup(old, new view.Group) bool {
-	near := func(a, b *time.Time) bool {
-		return a == nil && b == nil || a != nil && b != nil && b.Sub(*a).Abs() < contactTolerance
-	}
-	nearLag := func(a, b float64) bool { return math.Abs(a-b) < lagTolerance.Seconds() && (a > 0) == (b > 0) }
-	if !near(old.LastContact, new.LastContact) || !nearLag(old.LagSeconds, new.LagSeconds) ||
-		len(old.Members) != len(new.Members) {
+// nearlySameGroup reports whether two states of a group are equal, except for small changes of the values that change
+// all the time: the last contact, the lag and the free disk space.
+func nearlySameGroup(a, b view.Group) bool {
+	if !nearlySameContact(a.LastContact, b.LastContact) || !nearlySameLag(a.LagSeconds, b.LagSeconds) {
 		return false
 	}
-	for i := range old.Members {
-		x := old.Members[i]
-		y := new.Members[i]
-		if !near(x.LastContact, y.LastContact) || !nearLag(x.LagSeconds, y.LagSeconds) ||
-			!sameTime(x.CertificateExpires, y.CertificateExpires) || !sameTime(x.Since, y.Since) ||
-			!sameTime(x.RegistryOpenSince, y.RegistryOpenSince) || !sameTime(x.ExistingSince, y.ExistingSince) ||
-			!nearlySameDisk(x.Disk, y.Disk) || !nearlySameDisk(x.RegistryDisk, y.RegistryDisk) {
-			return false
-		}
-		for _, m := range []*view.Member{&x, &y} { // the pointers are compared already
-			m.LastContact = nil
-			m.CertificateExpires = nil
-			m.Disk = nil
-			m.RegistryDisk = nil
-			m.LagSeconds = 0
-			m.Since = nil
-			m.RegistryOpenSince = nil
-			m.ExistingSince = nil
-		}
-		if x != y {
-			return false
-		}
+
+	if !slices.EqualFunc(a.Members, b.Members, nearlySameMember) {
+		return false
 	}
-	return reflect.DeepEqual(stableGroupFields(old), stableGroupFields(new))
+	return reflect.DeepEqual(stableGroupFields(a), stableGroupFields(b))
 }
 
+// nearlySameMember is like nearlySameGroup, for one site.
+func nearlySameMember(a, b view.Member) bool {
+	if !nearlySameContact(a.LastContact, b.LastContact) || !nearlySameLag(a.LagSeconds, b.LagSeconds) {
+		return false
+	}
+	if !sameTime(a.CertificateExpires, b.CertificateExpires) || !sameTime(a.Since, b.Since) {
+		return false
+	}
+	if !sameTime(a.RegistryOpenSince, b.RegistryOpenSince) || !sameTime(a.ExistingSince, b.ExistingSince) {
+		return false
+	}
+	if !nearlySameDisk(a.Disk, b.Disk) || !nearlySameDisk(a.RegistryDisk, b.RegistryDisk) {
+		return false
+	}
+
+	// Clear the fields that were compared above, so that == compares only the others.
+	for _, m := range []*view.Member{&a, &b} {
+		m.LastContact = nil
+		m.CertificateExpires = nil
+		m.Disk = nil
+		m.RegistryDisk = nil
+		m.LagSeconds = 0
+		m.Since = nil
+		m.RegistryOpenSince = nil
+		m.ExistingSince = nil
+	}
+	return a == b
+}
+
+// nearlySameContact reports whether two times are both nil, or differ by less than contactTolerance.
+func nearlySameContact(a, b *time.Time) bool {
+	if a == nil || b == nil {
+		return a == b
+	}
+	return b.Sub(*a).Abs() < contactTolerance
+}
+
+// nearlySameLag reports whether two lags in seconds differ by less than lagTolerance. The start or the end of a lag
+// always counts as a difference.
+func nearlySameLag(a, b float64) bool {
+	return math.Abs(a-b) < lagTolerance.Seconds() && (a > 0) == (b > 0)
+}
+
+// sameTime reports whether two times are both nil, or equal.
 func sameTime(a, b *time.Time) bool {
-	return a == nil && b == nil || a != nil && b != nil && a.Equal(*b)
+	if a == nil || b == nil {
+		return a == b
+	}
+	return a.Equal(*b)
 }
 
-// nearlySameDisk reports whether the free space changed by at most a thousandth of the disk, as it always does
-// because of logs.
+// nearlySameDisk reports whether two disks are both nil, or have the same size and free space that differs by at most a
+// thousandth of that size. Such small changes happen all the time, because logs are written.
 func nearlySameDisk(a, b *view.Disk) bool {
-	return a == nil && b == nil || a != nil && b != nil && a.Total == b.Total && max(a.Free-b.Free, b.Free-a.Free) <= a.Total/1000
+	if a == nil || b == nil {
+		return a == b
+	}
+
+	freeChange := max(a.Free-b.Free, b.Free-a.Free)
+	return a.Total == b.Total && freeChange <= a.Total/1000
 }
 
 // stableGroupFields returns a copy of a group without its members, and without the times that change all the
@@ -272,9 +330,13 @@ func rolloutParts(rollout view.Rollout) parts {
 			p.put(fmt.Sprintf("g/%03d/%s", i, g.Group), g)
 		}
 		wave.Groups = nil
-		if wave.WindowNext != nil && asOf != nil && !wave.WindowNext.After(*asOf) {
-			open := wave.WindowNext.Truncate(time.Minute) // the window is open, so the time is that of the response
-			wave.WindowNext = &open
+
+		// While a window is open, WindowNext is the time of the response. Truncate it, so that the part does not change
+		// with every response.
+		isWindowOpen := wave.WindowNext != nil && asOf != nil && !wave.WindowNext.After(*asOf)
+		if isWindowOpen {
+			truncated := wave.WindowNext.Truncate(time.Minute)
+			wave.WindowNext = &truncated
 		}
 		p.put(fmt.Sprintf("w/%03d", i), wave)
 	}
@@ -308,7 +370,7 @@ func whySource(fabric Fabric, site, ref string) source {
 		doc.AsOf = nil
 		for i := range doc.Hops {
 			if doc.Hops[i].Live {
-				doc.Hops[i].LastContact = nil // it is always now
+				doc.Hops[i].LastContact = nil
 			}
 		}
 		return parts{"why": doc}.storeIn(f)
@@ -343,10 +405,12 @@ func conflictSource(fabric Fabric) source {
 // repeated event replaces its earlier part.
 func eventSource(fabric Fabric) source {
 	return func(ctx context.Context, f *feed) error {
-		var keys []string
-		if err := (parts{}).storeIn(f); err != nil { // events have no IDs, so those of an earlier response can't be matched
+		// Start with an empty feed. Events have no IDs, so the events of an earlier stream can't be matched with new ones.
+		if err := (parts{}).storeIn(f); err != nil {
 			return err
 		}
+
+		var keys []string // These are the keys of the parts, with the least recently updated part first.
 		return fabric.Events(ctx, &adminv1.EventsRequest{Follow: true}, func(r *adminv1.EventsResponse) error {
 			event := view.EventOf(r)
 			var first int64

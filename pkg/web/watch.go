@@ -68,9 +68,9 @@ func (s *Server) watch(w http.ResponseWriter, r *http.Request) {
 	client := &watcher{ready: make(chan struct{}, 1)}
 	defer s.hub.removeWatcher(client)
 
-	for _, name := range names {
-		name, after, _ := strings.Cut(name, "@")
-		if !s.hub.subscribe(client, reader, name, after) {
+	for _, param := range names {
+		name, position, _ := strings.Cut(param, "@")
+		if !s.hub.subscribe(client, reader, name, position) {
 			refuse(http.StatusBadRequest, codes.InvalidArgument, "feed "+name+" does not exist, or too many feeds are active")
 			return
 		}
@@ -78,18 +78,25 @@ func (s *Server) watch(w http.ResponseWriter, r *http.Request) {
 
 	out := s.startStream(w, r)
 	hasSameAccess := func() bool {
-		now, err := s.readerOf(r)
-		return err == nil && now.Sees == reader.Sees
+		current, err := s.readerOf(r)
+		return err == nil && current.Sees == reader.Sees
 	}
-	if err := s.sendChanges(r.Context(), stopped, hasSameAccess, client, out); err != nil && r.Context().Err() == nil {
+	err = s.sendChanges(r.Context(), stopped, hasSameAccess, client, out)
+	if err != nil && r.Context().Err() == nil {
 		s.droppedWatchers.Inc()
 		s.cfg.Logger.Info("a client of the web page was disconnected", "error", err)
 	}
 }
 
-// sendChanges sends changes until the client disconnects, the server stops, or the client doesn't read. Only the
-// last one is an error. It also ends when the reader may no longer see the same; the page then connects again.
-func (s *Server) sendChanges(ctx context.Context, stopped <-chan struct{}, hasSameAccess func() bool, client *watcher, out *eventStream) error {
+// sendChanges sends the changes of the client's feeds, and a tick in each Config.Tick. It returns an error if a write
+// fails, for example because the client does not read.
+//
+// It returns nil when the client disconnects (ctx ends) or the hub stops (stopped is closed). It also returns nil when
+// hasSameAccess, which is called at each tick, reports that what the reader may view has changed. The page then
+// connects again.
+func (s *Server) sendChanges(
+	ctx context.Context, stopped <-chan struct{}, hasSameAccess func() bool, client *watcher, out *eventStream,
+) error {
 	tick := time.NewTicker(s.cfg.Tick)
 	defer tick.Stop()
 	pause := time.NewTimer(0)
@@ -101,9 +108,12 @@ func (s *Server) sendChanges(ctx context.Context, stopped <-chan struct{}, hasSa
 
 	for {
 		// Wait until the pause is over and there is something to send. Ticks are sent in the meantime.
-		for over, ready := false, false; !over || !ready; {
+		pauseIsOver := false
+		hasChanges := false
+		for !pauseIsOver || !hasChanges {
+			// Once a change is known, further signals stay in the channel. Receiving from a nil channel blocks.
 			wake := client.ready
-			if ready {
+			if hasChanges {
 				wake = nil
 			}
 
@@ -120,10 +130,11 @@ func (s *Server) sendChanges(ctx context.Context, stopped <-chan struct{}, hasSa
 					return err
 				}
 			case <-pause.C:
-				over = true
-				ready = ready || client.hasChanges()
+				pauseIsOver = true
+				// The changes that a feed had before the subscription are not signaled, so check the feeds, too.
+				hasChanges = hasChanges || client.hasChanges()
 			case <-wake:
-				ready = true
+				hasChanges = true
 			}
 		}
 
@@ -172,7 +183,7 @@ func (s *Server) startStream(w http.ResponseWriter, r *http.Request) *eventStrea
 	h := w.Header()
 	h.Set("Content-Type", "text/event-stream; charset=utf-8")
 	h.Set("Cache-Control", "no-store")
-	h.Set("X-Accel-Buffering", "no") // proxies must not buffer the events
+	h.Set("X-Accel-Buffering", "no") // Proxies must not buffer the events.
 
 	out := &eventStream{writer: w, controller: http.NewResponseController(w), timeout: s.cfg.WriteTimeout}
 	_ = out.controller.SetReadDeadline(time.Time{})
@@ -180,7 +191,7 @@ func (s *Server) startStream(w http.ResponseWriter, r *http.Request) *eventStrea
 
 	if acceptsGzip(r) {
 		h.Set("Content-Encoding", "gzip")
-		z, _ := gzip.NewWriterLevel(w, gzip.BestSpeed) // the level is valid
+		z, _ := gzip.NewWriterLevel(w, gzip.BestSpeed) // It fails only for an invalid level.
 		out.writer = z
 		out.flush = func() error {
 			if err := z.Flush(); err != nil {
@@ -197,10 +208,12 @@ func (s *Server) startStream(w http.ResponseWriter, r *http.Request) *eventStrea
 // send writes one event. The client may not receive it before the next flush.
 func (o *eventStream) send(event string, data []byte) error {
 	_ = o.controller.SetWriteDeadline(time.Now().Add(o.timeout))
+
+	const framingSize = len("event: \ndata: \n\n")
 	var b bytes.Buffer
-	b.Grow(len(data) + len(event) + 16)
+	b.Grow(len(data) + len(event) + framingSize)
 	b.WriteString("event: " + event + "\ndata: ")
-	b.Write(data) // encoded JSON has no line breaks
+	b.Write(data) // Encoded JSON has no line breaks, so one data line is enough.
 	b.WriteString("\n\n")
 	_, err := o.writer.Write(b.Bytes())
 	return err

@@ -63,16 +63,25 @@ const (
 
 // Config is the configuration of a Server. Only Fabric is required.
 type Config struct {
-	Fabric       Fabric
-	Readers      Readers // nil: everybody sees everything, and changes nothing
+	// Fabric provides the data if Readers is nil. Otherwise each Reader has its own Fabric.
+	Fabric Fabric
+	// Readers identifies the people who log in. If it is nil, everybody may view everything and change nothing.
+	Readers Readers
+
+	// The following limits and intervals are described at their defaults, such as DefaultMaxWatchers. A zero value
+	// selects the default.
 	MaxWatchers  int
 	WriteTimeout time.Duration
 	Pause        time.Duration
 	Tick         time.Duration
 	Linger       time.Duration
 	Retry        time.Duration
-	Logger       *slog.Logger          // nil: none
-	Registerer   prometheus.Registerer // nil: none
+
+	// Logger receives the log. If it is nil, nothing is logged.
+	Logger *slog.Logger
+	// Registerer registers the metrics. If it is nil, they are not registered.
+	Registerer prometheus.Registerer
+
 	// KeyLogin makes the page log in the way that "fanoutctl ui" requires. The page sends the secret from its
 	// URL to POST /login, and then sends the key from that response with each later request. The caller must
 	// serve that route, and Readers must check the key.
@@ -93,9 +102,11 @@ type Server struct {
 
 // file is a static file of the page, such as a script.
 type file struct {
-	body              []byte
-	gzipped           func() []byte // returns the body in gzip, or nil if that saves nothing
-	contentType, etag string
+	body []byte
+	// gzipped returns the body compressed with gzip, or nil if that is not worthwhile. The result is cached.
+	gzipped     func() []byte
+	contentType string
+	etag        string
 }
 
 //go:embed assets
@@ -113,17 +124,16 @@ func New(cfg Config) (*Server, error) {
 	if cfg.MaxWatchers <= 0 {
 		cfg.MaxWatchers = DefaultMaxWatchers
 	}
-	for _, d := range []struct {
-		at *time.Duration
-		by time.Duration
-	}{
-		{&cfg.WriteTimeout, DefaultWriteTimeout}, {&cfg.Pause, DefaultPause}, {&cfg.Tick, DefaultTick},
-		{&cfg.Linger, DefaultLinger}, {&cfg.Retry, DefaultRetry},
-	} {
-		if *d.at <= 0 {
-			*d.at = d.by
+	setDefault := func(field *time.Duration, value time.Duration) {
+		if *field <= 0 {
+			*field = value
 		}
 	}
+	setDefault(&cfg.WriteTimeout, DefaultWriteTimeout)
+	setDefault(&cfg.Pause, DefaultPause)
+	setDefault(&cfg.Tick, DefaultTick)
+	setDefault(&cfg.Linger, DefaultLinger)
+	setDefault(&cfg.Retry, DefaultRetry)
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -170,16 +180,20 @@ func (s *Server) registerMetrics(r prometheus.Registerer) error {
 // first request.
 var files = sync.OnceValue(func() map[string]file {
 	all := map[string]file{}
-	list, _ := assets.ReadDir("assets") // embedded files can always be read
+	list, _ := assets.ReadDir("assets") // Embedded files can always be read.
 	for _, e := range list {
 		body, _ := assets.ReadFile(path.Join("assets", e.Name()))
 		all[e.Name()] = newFile(e.Name(), body)
 	}
 
 	all[manualFile] = newFile(manualFile, manualPage(all[manualFile].body))
+
+	// The variants of index.html differ only in the attribute data-login, which the scripts read.
 	index := all["index.html"].body
-	for name, state := range map[string]string{indexLoggedIn: "in", indexLoggedOut: "out", indexKeyLogin: "key"} {
-		all[name] = newFile(name, bytes.Replace(index, []byte("<html "), []byte(`<html data-login="`+state+`" `), 1))
+	loginStates := map[string]string{indexLoggedIn: "in", indexLoggedOut: "out", indexKeyLogin: "key"}
+	for name, state := range loginStates {
+		body := bytes.Replace(index, []byte("<html "), []byte(`<html data-login="`+state+`" `), 1)
+		all[name] = newFile(name, body)
 	}
 	return all
 })
@@ -195,8 +209,14 @@ const (
 // newFile prepares a file for serving. The extension of name determines its content type.
 func newFile(name string, body []byte) file {
 	sum := sha256.Sum256(body)
-	f := file{body: body, etag: `"` + hex.EncodeToString(sum[:8]) + `"`, contentType: mime.TypeByExtension(path.Ext(name))}
-	switch path.Ext(name) { // the MIME types of the machine can differ
+	f := file{
+		body:        body,
+		etag:        `"` + hex.EncodeToString(sum[:8]) + `"`,
+		contentType: mime.TypeByExtension(path.Ext(name)),
+	}
+
+	// Package mime also uses the tables of the machine, which can differ, so the important types are fixed here.
+	switch path.Ext(name) {
 	case ".js":
 		f.contentType = "text/javascript; charset=utf-8"
 	case ".css":
@@ -208,7 +228,7 @@ func newFile(name string, body []byte) file {
 	}
 
 	f.gzipped = sync.OnceValue(func() []byte {
-		compressed, _ := compress(body) // writing to memory never fails
+		compressed, _ := compress(body) // Writing to memory never fails.
 		return compressed
 	})
 	return f
