@@ -263,6 +263,7 @@ func (n nameResolver) resolveRef(text string) (string, error) {
 		return catalog.PinRef(repository, digest).String(), nil
 	}
 
+	// In all other requests, a digest selects an existing tag. Only a promotion keeps the digest in the name.
 	if n.use != usePublish && registry.ValidDigest(digest) {
 		if repository, tag, err = n.resolveDigest(repository, tag, digest); err != nil {
 			return "", err
@@ -556,7 +557,8 @@ func (n nameResolver) withMissingTag(text, place string) string {
 		return text
 	}
 
-	// Only the leader has the reports of the sites. So another member leaves the choice to the leader, if there is one.
+	// Only the leader has the reports of the sites. So another member leaves the choice to the leader, if the
+	// group has a leader.
 	if !n.overview.Node.IsRoot() {
 		if n.overview.Router.WhyNoLeader() != "" {
 			return n.withDefaultTag(text)
