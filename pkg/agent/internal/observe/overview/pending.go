@@ -60,8 +60,9 @@ func (o *Overview) Pending(site string, refs []catalog.Ref) *adminv1.PendingResp
 			continue
 		}
 
-		// Use the problem that was computed here, because the problem in the site's report may be out of date.
 		versions.AddTo(ref, siteRef)
+
+		// Use the problem that was computed here, because the problem in the site's report may be out of date.
 		problem := outages.Redirect(report.GetGroup(), siteRef.GetTrouble())
 		if pending.GetReferrers() {
 			problem = pending.GetTrouble()

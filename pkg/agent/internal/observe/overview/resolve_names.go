@@ -259,7 +259,10 @@ func (n nameResolver) resolveRef(text string) (string, error) {
 
 	tag := p.Tag
 	digest := p.Digest
-	if n.use == usePublish && repository != "" && tag == "" && registry.ValidDigest(digest) {
+
+	// To publish REPOSITORY@DIGEST means to pin that image.
+	isPinName := repository != "" && tag == "" && registry.ValidDigest(digest)
+	if n.use == usePublish && isPinName {
 		return catalog.PinRef(repository, digest).String(), nil
 	}
 
@@ -500,7 +503,7 @@ func (n nameResolver) refsWithDigest(repository, digest string) []string {
 				pins = append(pins, catalog.RefOf(rec).String())
 			}
 		case isSignature:
-		// A digest never stands for the tag of a signature.
+			continue // a digest never stands for the tag of a signature
 		case catalog.TagDigest(rec) == digest, n.use == usePromote && hasOrHadDigest(rec, digest):
 			tags = append(tags, catalog.RefOf(rec).String())
 		}
@@ -664,11 +667,11 @@ func (n nameResolver) resolveWhySite(req *adminv1.WhyRequest) error {
 		if s.GetGroup() != group {
 			continue
 		}
-		hasChosenSite := FindSite(n.view(), req.GetSite()) != nil
 		if states.Of(s) != states.Delivered {
 			req.Site = s.GetSite()
 			return nil
 		}
+		hasChosenSite := FindSite(n.view(), req.GetSite()) != nil
 		if !hasChosenSite {
 			req.Site = s.GetSite()
 		}

@@ -101,7 +101,7 @@ func (d *detailThrottle) holdBack(pending changes, rate int64) int64 {
 		case !hasDetails(p):
 			delete(d.reported, ref)
 		case p == reported.PendingRef:
-		// Nothing has changed.
+			continue // nothing has changed
 		case isNewDelivery(p, reported):
 			reported = reportedRef{PendingRef: p}
 			if d.isWatched(p) {
