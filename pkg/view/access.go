@@ -148,7 +148,7 @@ func (d Access) Text(style Style) string {
 	if len(d.Revoked) > 0 {
 		rows := make([][]cell, 0, len(d.Revoked))
 		for _, r := range d.Revoked {
-			rows = append(rows, []cell{plain(r.ID), plain(stamp(r.Before)), plain(r.By)})
+			rows = append(rows, []cell{plain(r.ID), plain(timeText(r.Before)), plain(r.By)})
 		}
 		out.WriteString("\n" + table(style, []string{"REVOKED", "CERTIFICATES BEFORE", "BY"}, rows))
 	}

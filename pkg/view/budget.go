@@ -145,5 +145,5 @@ func (o BudgetOverride) Text(style Style) string {
 		return "The link to " + group + " has no override, and follows its budget\n"
 	}
 	return fmt.Sprintf("The rate of the link to %s is %s until %s\nTo end that early, run: fanoutctl budget override %s --end\n",
-		group, o.Rate, stamp(o.Until), Clean(o.Group))
+		group, o.Rate, timeText(o.Until), Clean(o.Group))
 }

@@ -73,7 +73,7 @@ func (d *Calls) Text(style Style) string {
 				result += ": " + c.Message
 			}
 			rows = append(rows, []cell{
-				plain(stamp(c.Time)),
+				plain(timeText(c.Time)),
 				plain(c.User),
 				plain(c.Action),
 				plain(strings.Join(c.Subjects, ", ")),

@@ -116,7 +116,7 @@ func (c Conflicts) Text(style Style) string {
 			plain(what),
 			plain(cmp.Or(p.Digest, "(deleted)")),
 			plain(p.Site),
-			plain(stamp(p.PushedAt)),
+			plain(timeText(p.PushedAt)),
 			plain(p.author()),
 		}
 		if withVersions {

@@ -113,7 +113,7 @@ func (d Deletions) headquartersText(style Style) string {
 			state += " (lost)"
 			lost++
 		}
-		rows = append(rows, []cell{plain(x.Ref), plain(x.Site), plain(state), plain(stamp(x.NotedAt)), plain(x.Digest)})
+		rows = append(rows, []cell{plain(x.Ref), plain(x.Site), plain(state), plain(timeText(x.NotedAt)), plain(x.Digest)})
 		if x.State == "held" {
 			held++
 		}

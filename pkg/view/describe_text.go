@@ -54,7 +54,7 @@ var kindTitles = map[string]string{"group": "Group", "site": "Site", "ref": "Ref
 func (d Describe) Text(style Style) string {
 	out := &detailsWriter{style: style}
 	kind := cmp.Or(kindTitles[d.Kind], Clean(d.Kind))
-	fmt.Fprintf(out, "%s %s%s\n\n", style.paint(bold, kind), style.paint(bold, Clean(d.Name)), asOf(d.AsOf))
+	fmt.Fprintf(out, "%s %s%s\n\n", style.paint(bold, kind), style.paint(bold, Clean(d.Name)), asOfSuffix(d.AsOf))
 
 	switch {
 	case d.Record != nil:
@@ -90,7 +90,7 @@ func (w *detailsWriter) writeState(state, reason string, revision, lag uint64, l
 	fmt.Fprintf(w, "%s  %s\n", pad("State:", nameWidth), w.style.paint(stateColor(state), Clean(cmp.Or(state, "unknown"))))
 	w.writeLine("Reason", reason)
 	if !hasNeverReported(state, revision) {
-		w.writeLine("Revision", count(revision))
+		w.writeLine("Revision", countText(revision))
 	}
 	if lag > 0 || lagSeconds >= 1 {
 		w.writeLine("Lag", lagText(lag, lagSeconds))
@@ -108,7 +108,7 @@ func (d Describe) writeGroup(out *detailsWriter) {
 	}
 
 	out.writeLine("Root", cmp.Or(group.Root, "unknown"))
-	out.writeLine("Term", nonzero(group.Term))
+	out.writeLine("Term", nonzeroText(group.Term))
 	out.writeLine("Carrier", group.Carrier)
 	for _, members := range d.sharedRegistries {
 		out.writeLine("Shared registry", members)
@@ -123,7 +123,7 @@ func (d Describe) writeGroup(out *detailsWriter) {
 		}
 		out.writeLine(attached, group.Parent)
 	case group.DetachedSince != nil:
-		out.writeLine("Attached to", "no parent since "+stamp(group.DetachedSince))
+		out.writeLine("Attached to", "no parent since "+timeText(group.DetachedSince))
 	}
 	if d.Parents != nil {
 		out.writeList("Parents:", *d.Parents)
@@ -149,7 +149,7 @@ func (d Describe) writeGroup(out *detailsWriter) {
 	}
 	out.writeLine("Labels", strings.Join(labels, ", "))
 	if f := group.Freeze; f != nil {
-		out.writeLine("Frozen", fmt.Sprintf("until %s by %s: %s", stamp(f.Until), f.By, f.Reason))
+		out.writeLine("Frozen", fmt.Sprintf("until %s by %s: %s", timeText(f.Until), f.By, f.Reason))
 	}
 
 	d.writeSettings(out)
@@ -335,7 +335,7 @@ func (d Describe) writeSite(out *detailsWriter) {
 
 	out.writeLine("Last contact", ago(d.AsOf, member.LastContact))
 	if member.Stale && member.LastContact != nil {
-		out.writeLine("Known from", "its last report, at "+stamp(member.LastContact))
+		out.writeLine("Known from", "its last report, at "+timeText(member.LastContact))
 	}
 	out.writeLine("Certificate", untilText(d.AsOf, member.CertificateExpires))
 	out.writeLine("Agent disk", disksText(member))
@@ -343,7 +343,7 @@ func (d Describe) writeSite(out *detailsWriter) {
 	case member.Stale && member.BytesLeft > 0:
 		out.writeLine("Bytes left", "unknown; "+Bytes(member.BytesLeft)+" in its last report")
 	case member.BytesLeft > 0:
-		left := append([]string{Bytes(member.BytesLeft)}, nonEmpty(rate(member.Rate))...)
+		left := append([]string{Bytes(member.BytesLeft)}, nonEmpty(rateText(member.Rate))...)
 		left = append(left, nonEmpty(etaText(member.EtaSeconds))...)
 		out.writeLine("Bytes left", strings.TrimSpace(strings.Join(left, ", ")))
 	}
@@ -374,7 +374,7 @@ func (d Describe) writePending(out *detailsWriter, member Member) {
 		}
 		rows = append(rows, []cell{
 			plain(p.Ref),
-			state(p.State),
+			stateCell(p.State),
 			plain(digests.Short(p.Want)),
 			number(bytesText(p.BytesLeft)),
 			plain(ago(d.AsOf, p.Since)),
@@ -455,14 +455,14 @@ func (d Describe) writeRef(out *detailsWriter) {
 	}
 	out.writeLine("Platforms", strings.Join(d.Platforms, ", "))
 
-	out.writeLine("Revision", count(rec.Revision))
-	published := strings.TrimSpace(stamp(rec.PublishedAt) + " by " + cmp.Or(rec.PublishedBy, "an unknown user"))
+	out.writeLine("Revision", countText(rec.Revision))
+	published := strings.TrimSpace(timeText(rec.PublishedAt) + " by " + cmp.Or(rec.PublishedBy, "an unknown user"))
 	// A record that a rollout published has no origin site, so none is reported as unknown.
 	if rec.Origin != "" || catalog.RolloutOfPublisher(rec.PublishedBy) == "" {
 		published += " at " + cmp.Or(rec.Origin, "an unknown site")
 	}
 	out.writeLine("Published", published)
-	out.writeLine("Pushed", stamp(rec.PushedAt))
+	out.writeLine("Pushed", timeText(rec.PushedAt))
 
 	policy := "none; a push is delivered to every site (cascade)"
 	if !d.Headquarters {

@@ -28,7 +28,7 @@ func ExistingText(n uint64) string {
 	if n == 1 {
 		text = " image was here before fanout and is not published"
 	}
-	return count(n) + text + "; to publish, run: fanoutctl publish --existing"
+	return countText(n) + text + "; to publish, run: fanoutctl publish --existing"
 }
 
 // existingImagesText returns a line for each site that has unpublished images from before fanout was

@@ -78,14 +78,14 @@ func (f Freeze) Text(style Style) string {
 		return group + " is not frozen\n"
 	}
 
-	text := fmt.Sprintf("%s is frozen until %s", group, stamp(f.Until))
+	text := fmt.Sprintf("%s is frozen until %s", group, timeText(f.Until))
 	if f.Since != nil && f.Until != nil {
-		text += " (" + span(f.Until.Sub(*f.Since).Round(time.Minute)) + ")"
+		text += " (" + durationText(f.Until.Sub(*f.Since).Round(time.Minute)) + ")"
 	}
 	text += "\n" + wrap(f.Reason, 2, textWidth)
 	for _, x := range f.Shorter {
 		text += fmt.Sprintf("Only until %s by policy: %s, such as %s\n",
-			stamp(x.Until), Plural(int(x.Refs), "ref"), Clean(x.Example))
+			timeText(x.Until), Plural(int(x.Refs), "ref"), Clean(x.Example))
 	}
 
 	return text + "Tags in this group and below don't change; content is still copied.\n" +

@@ -257,7 +257,7 @@ func (e Episode) eventSite(reporter string) string {
 
 // durationText formats how long all occurrences have lasted together.
 func (e Episode) durationText() string {
-	return span(time.Duration(e.Seconds * float64(time.Second)))
+	return durationText(time.Duration(e.Seconds * float64(time.Second)))
 }
 
 // maxDisplayedAffected is the maximum number of affected groups that an event names.
@@ -278,7 +278,7 @@ func (e Episode) startEvent(site string) Event {
 	case e.End == nil:
 		text += "; ongoing, " + e.durationText() + " so far"
 	case e.Count > 1:
-		text += "; " + e.durationText() + " in total, ended " + stamp(e.End)
+		text += "; " + e.durationText() + " in total, ended " + timeText(e.End)
 	}
 
 	reason, _ := e.eventReasons()
@@ -300,7 +300,7 @@ func (e Episode) startEvent(site string) Event {
 // agent sent the history.
 func (e Episode) endEvent(site string) Event {
 	_, reason := e.eventReasons()
-	text := e.subjectText() + ": " + e.Cause + " ended after " + span(e.End.Sub(e.lastStart))
+	text := e.subjectText() + ": " + e.Cause + " ended after " + durationText(e.End.Sub(e.lastStart))
 
 	return Event{
 		SchemaVersion: SchemaVersion,

@@ -27,9 +27,9 @@ func timeWithAgeText(preposition string, now, t *time.Time) string {
 	case t == nil:
 		return ""
 	case now == nil:
-		return preposition + stamp(t)
+		return preposition + timeText(t)
 	}
-	return preposition + stamp(t) + " (" + ago(now, t) + ")"
+	return preposition + timeText(t) + " (" + ago(now, t) + ")"
 }
 
 // CutOff is a group without a connection to headquarters.

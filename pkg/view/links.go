@@ -301,7 +301,7 @@ func (l groupLink) detailsText(style Style, now *time.Time) string {
 	writeLine("Budget:", "%s", l.Budget.text(now))
 	if x := l.Budget; x != nil {
 		if o := x.Override; o != nil {
-			override := fmt.Sprintf("override by %s until %s: %s", o.By, stamp(o.Until), o.Reason)
+			override := fmt.Sprintf("override by %s until %s: %s", o.By, timeText(o.Until), o.Reason)
 			writeLine("", "%s", strings.TrimSuffix(override, ": "))
 		}
 		if x.Configured > 0 {
@@ -330,7 +330,7 @@ func (l groupLink) detailsText(style Style, now *time.Time) string {
 
 	var rows [][]cell
 	for _, c := range l.Backlog {
-		rows = append(rows, []cell{plain(c.Class), number(count(c.Refs)), number(Bytes(c.Bytes)), number(c.etaText(now))})
+		rows = append(rows, []cell{plain(c.Class), number(countText(c.Refs)), number(Bytes(c.Bytes)), number(c.etaText(now))})
 	}
 	if len(rows) > 0 {
 		out.WriteString("\n" + table(style, []string{"CLASS", "REFS", "BYTES LEFT", "ETA"}, rows))
@@ -384,7 +384,7 @@ func (c *linkChange) text(now *time.Time) string {
 	if c == nil || c.At == nil || now == nil {
 		return ""
 	}
-	return limitText(c.Rate) + " in " + span(c.At.Sub(*now))
+	return limitText(c.Rate) + " in " + durationText(c.At.Sub(*now))
 }
 
 // etaText returns the estimated time until the content has arrived.
@@ -392,7 +392,7 @@ func (c linkBacklog) etaText(now *time.Time) string {
 	if c.DoneAt == nil || now == nil {
 		return "unknown"
 	}
-	return span(c.DoneAt.Sub(*now))
+	return durationText(c.DoneAt.Sub(*now))
 }
 
 // limitText formats a rate limit, in bits per second. A nil rate means no limit.

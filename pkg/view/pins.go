@@ -52,5 +52,5 @@ func pinnedUntilText(t *time.Time) string {
 	if t == nil {
 		return ""
 	}
-	return "  until " + stamp(t)
+	return "  until " + timeText(t)
 }

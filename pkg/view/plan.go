@@ -44,7 +44,7 @@ func (d Plans) Text(style Style) string {
 
 	rows := make([][]cell, 0, len(d.Plans))
 	for _, p := range d.Plans {
-		rows = append(rows, []cell{plain(p.Name), plain(stamp(p.At)), plain(p.By)})
+		rows = append(rows, []cell{plain(p.Name), plain(timeText(p.At)), plain(p.By)})
 	}
 	return table(style, []string{"PLAN", "STORED", "BY"}, rows)
 }

@@ -80,7 +80,7 @@ func (d Policies) Text(style Style) string {
 	for _, p := range d.Policies {
 		freeze := ""
 		if p.MaxFreezeSeconds > 0 {
-			freeze = span(durationOf(p.MaxFreezeSeconds))
+			freeze = durationText(durationOf(p.MaxFreezeSeconds))
 		}
 		row := []cell{plain(p.Name), plain(p.Delivery), plain(freeze)}
 		for _, c := range optional {

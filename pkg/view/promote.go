@@ -246,7 +246,7 @@ func (p Promotion) waveRow(wave RolloutWave) []cell {
 		fetchText = Bytes(missingBytes)
 		timeText = "unknown"
 		if isTimeKnown {
-			timeText = span(durationOf(longestSeconds))
+			timeText = durationText(durationOf(longestSeconds))
 		}
 	}
 
@@ -298,10 +298,10 @@ func (w RolloutWave) settingsText(zone string, now *time.Time) string {
 		parts = append(parts, "waits until a group has tested the release")
 	}
 	if w.DeadlineSeconds > 0 {
-		parts = append(parts, "deadline "+span(durationOf(w.DeadlineSeconds)))
+		parts = append(parts, "deadline "+durationText(durationOf(w.DeadlineSeconds)))
 	}
 	if w.SoakSeconds > 0 {
-		parts = append(parts, "then soak time "+span(durationOf(w.SoakSeconds)))
+		parts = append(parts, "then soak time "+durationText(durationOf(w.SoakSeconds)))
 	}
 
 	for _, g := range w.Gates {
@@ -348,7 +348,7 @@ func (p Promotion) preflightText(style Style, title string, sites []PreflightSit
 	var rows [][]cell
 	var notes []string
 	for _, site := range sites {
-		rows = append(rows, []cell{plain(site.Site), plain(site.Group), state(site.State)})
+		rows = append(rows, []cell{plain(site.Site), plain(site.Group), stateCell(site.State)})
 		note := wrap(site.Reason, 4, textWidth)
 		for _, c := range site.Checks {
 			// If the agent does not respond, the site's reason already reports that.
@@ -391,7 +391,7 @@ func (p Promotion) mixedTagsText() string {
 	}
 
 	return fmt.Sprintf("Each site changes its %d tags within about %s; %s takes longest.\n",
-		len(p.Refs), span(durationOf(longest)), Clean(slowestSite))
+		len(p.Refs), durationText(durationOf(longest)), Clean(slowestSite))
 }
 
 // countByDigest counts the sites by the digest that they serve for the i-th ref, and lists the most common
@@ -441,7 +441,7 @@ func (b RolledBack) Text() string {
 		text = b.Ref + " was refused by a gate"
 	}
 	if b.At != nil {
-		text += " at " + stamp(b.At)
+		text += " at " + timeText(b.At)
 	}
 	if b.Reason != "" {
 		text += ": " + b.Reason

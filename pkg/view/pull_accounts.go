@@ -72,7 +72,7 @@ func (d PullAccounts) Text(style Style) string {
 		for _, a := range d.Accounts {
 			var since []string
 			for _, secret := range a.Secrets {
-				since = append(since, stamp(secret.CreatedAt))
+				since = append(since, timeText(secret.CreatedAt))
 			}
 			rows = append(rows, []cell{
 				plain(a.Name),

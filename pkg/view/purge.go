@@ -74,10 +74,10 @@ func (p PurgedImages) Warnings() (lines []string) {
 func (u Unpublish) purgeText(style Style) string {
 	ref := style.paint(bold, Clean(u.Ref))
 	images := Clean(strings.Join(u.Purged, ", "))
-	text := fmt.Sprintf("The purge of %s was recorded as revision %s, and can't be undone.", ref, count(u.Revision))
+	text := fmt.Sprintf("The purge of %s was recorded as revision %s, and can't be undone.", ref, countText(u.Revision))
 	if u.Already {
 		text = fmt.Sprintf("The purge of %s was already recorded as revision %s, by %s at %s; nothing was changed.", ref,
-			count(u.Revision), Clean(u.DeletedBy), stamp(u.DeletedAt))
+			countText(u.Revision), Clean(u.DeletedBy), timeText(u.DeletedAt))
 	}
 
 	text += "\nImages: " + images + "\n"

@@ -42,17 +42,17 @@ func (r Rollout) auditReport() auditReport {
 	if r.Release != nil {
 		addFact("Release", r.Release.String())
 	}
-	addFact("Started", strings.TrimSuffix(stamp(r.Started)+" by "+r.Actor, " by "))
-	addFact("Ended", stamp(r.Ended))
+	addFact("Started", strings.TrimSuffix(timeText(r.Started)+" by "+r.Actor, " by "))
+	addFact("Ended", timeText(r.Ended))
 	addFact("Plan", r.Plan)
 	addFact("Reason", r.Reason)
 	if u := r.Undone; u != nil {
-		addFact("Rolled back", strings.TrimSuffix(stamp(u.At)+" by "+u.By+": "+u.Reason, ": "))
+		addFact("Rolled back", strings.TrimSuffix(timeText(u.At)+" by "+u.By+": "+u.Reason, ": "))
 	}
 	if r.PastFreezes != nil {
-		addFact("Also frozen groups", stamp(r.PastFreezes.At)+" "+r.PastFreezes.text())
+		addFact("Also frozen groups", timeText(r.PastFreezes.At)+" "+r.PastFreezes.text())
 	}
-	addFact("As of", stamp(r.AsOf))
+	addFact("As of", timeText(r.AsOf))
 
 	images := reportTable{Title: "Images", Head: []string{"Ref", "Digest", "From"}}
 	for _, x := range r.Refs {
@@ -97,7 +97,7 @@ func (r Rollout) gatesReport() reportTable {
 			if g.Metric != nil {
 				detail += " " + g.Metric.Query
 				for _, a := range g.Metric.Answers {
-					detail += fmt.Sprintf("; %s: %s", stamp(a.At), a.text())
+					detail += fmt.Sprintf("; %s: %s", timeText(a.At), a.text())
 				}
 			}
 
@@ -108,7 +108,7 @@ func (r Rollout) gatesReport() reportTable {
 			}
 
 			gate := g.When + " the wave: " + g.Kind
-			row := []string{w.Name, gate, result, g.By, stamp(g.At), strings.Trim(detail, "; ")}
+			row := []string{w.Name, gate, result, g.By, timeText(g.At), strings.Trim(detail, "; ")}
 			section.Rows = append(section.Rows, row)
 		}
 	}
@@ -125,7 +125,7 @@ func (r Rollout) exceptionsReport() reportTable {
 		Head:  []string{"Wave", "Group", "State", "Since", "Reason"},
 	}
 	addForAllGroups := func(wave, state string, at *time.Time, reason string) {
-		section.Rows = append(section.Rows, []string{wave, "all", state, stamp(at), reason})
+		section.Rows = append(section.Rows, []string{wave, "all", state, timeText(at), reason})
 	}
 
 	for _, x := range r.Refs {
@@ -159,7 +159,7 @@ func (r Rollout) exceptionsReport() reportTable {
 			if g.Attempts > 1 {
 				reason = strings.TrimPrefix(fmt.Sprintf("%s; got the release %s", reason, Times(g.Attempts)), "; ")
 			}
-			section.Rows = append(section.Rows, []string{w.Name, g.Group, g.Phase, stamp(g.Since), reason})
+			section.Rows = append(section.Rows, []string{w.Name, g.Group, g.Phase, timeText(g.Since), reason})
 		}
 	}
 
@@ -184,11 +184,11 @@ func (r Rollout) sitesReport() reportTable {
 		if s.Got != nil {
 			digest := cmp.Or(releasedDigests[s.Ref], "none")
 			section.Rows = append(section.Rows, []string{
-				s.Site, s.Group, s.Ref, string(states.Delivered), digest, stamp(s.Got), "until it was rolled back",
+				s.Site, s.Group, s.Ref, string(states.Delivered), digest, timeText(s.Got), "until it was rolled back",
 			})
 		}
 		section.Rows = append(section.Rows, []string{
-			s.Site, s.Group, s.Ref, s.State, cmp.Or(s.Digest, "none"), stamp(s.Time), s.Reason,
+			s.Site, s.Group, s.Ref, s.State, cmp.Or(s.Digest, "none"), timeText(s.Time), s.Reason,
 		})
 	}
 	return section
@@ -198,7 +198,7 @@ func (r Rollout) sitesReport() reportTable {
 func (r Rollout) stepsReport() reportTable {
 	section := reportTable{Title: "History", None: "No steps are stored.", Head: []string{"Time", "By", "Step"}}
 	for _, s := range r.Steps {
-		section.Rows = append(section.Rows, []string{stamp(s.At), s.Actor, s.Text})
+		section.Rows = append(section.Rows, []string{timeText(s.At), s.Actor, s.Text})
 	}
 	return section
 }

@@ -124,13 +124,13 @@ func (r Rollout) headerText(style Style) string {
 	}
 	text += refsText(style, r.Refs, r.Unchanged)
 
-	started := "started " + cmp.Or(stamp(r.Started), "at an unknown time")
+	started := "started " + cmp.Or(timeText(r.Started), "at an unknown time")
 	if r.Actor != "" {
 		started += " by " + Clean(r.Actor)
 	}
 	timeParts := []string{started}
 	if r.Ended != nil {
-		timeParts = append(timeParts, "ended "+stamp(r.Ended))
+		timeParts = append(timeParts, "ended "+timeText(r.Ended))
 	}
 	return text + joinWrapped(2, ", ", timeParts)
 }
@@ -307,7 +307,7 @@ func countdownText(what string, left time.Duration) string {
 	if left <= 0 {
 		return what + " passed"
 	}
-	return what + " in " + span(left)
+	return what + " in " + durationText(left)
 }
 
 // progressText counts the groups of the wave that are done or rolled back, and the groups that have failed.
@@ -392,12 +392,12 @@ func (r Rollout) windowAndSoakNotes(wave RolloutWave) (notes []string) {
 	case wave.SoakSeconds <= 0: // The wave has no soak time.
 	case wave.SoakStopped:
 		notes = append(notes, fmt.Sprintf("%s after %s of %s", soakStoppedText,
-			span(durationOf(wave.SoakedSeconds)), span(durationOf(wave.SoakSeconds))))
+			durationText(durationOf(wave.SoakedSeconds)), durationText(durationOf(wave.SoakSeconds))))
 	case wave.Phase == catalog.WaveSoaking:
-		notes = append(notes, fmt.Sprintf("soak time %s, %s left", span(durationOf(wave.SoakSeconds)),
-			span(durationOf(max(wave.SoakSeconds-wave.SoakedSeconds, 0)))))
+		notes = append(notes, fmt.Sprintf("soak time %s, %s left", durationText(durationOf(wave.SoakSeconds)),
+			durationText(durationOf(max(wave.SoakSeconds-wave.SoakedSeconds, 0)))))
 	case wave.SoakedSeconds < wave.SoakSeconds:
-		notes = append(notes, "then soak time "+span(durationOf(wave.SoakSeconds)))
+		notes = append(notes, "then soak time "+durationText(durationOf(wave.SoakSeconds)))
 	}
 	return notes
 }
@@ -412,7 +412,7 @@ func (w RolloutWave) windowText(zone string, now *time.Time) string {
 
 	text := at.Format("2006-01-02 15:04 MST")
 	if now != nil {
-		text += ", in " + span(at.Sub(*now))
+		text += ", in " + durationText(at.Sub(*now))
 	}
 	return text
 }
@@ -467,7 +467,7 @@ func (g RolloutGate) text() string {
 		}
 	}
 	if left := g.TimeoutSeconds - g.WaitedSeconds; g.Result == "waiting" && left > 0 {
-		text += ", " + span(durationOf(left)) + " left"
+		text += ", " + durationText(durationOf(left)) + " left"
 	}
 	return text
 }
@@ -596,7 +596,7 @@ func (r Rollout) Changes(old *Rollout) (lines []string) {
 	add := func(format string, args ...any) {
 		at := ""
 		if r.AsOf != nil {
-			at = stamp(r.AsOf) + "  "
+			at = timeText(r.AsOf) + "  "
 		}
 		lines = append(lines, at+Clean(fmt.Sprintf(format, args...)))
 	}

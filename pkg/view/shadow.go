@@ -271,7 +271,7 @@ func (r ShadowRule) text(s Style) string {
 	for _, f := range r.Failures {
 		if !f.Repaired {
 			failedTasks := fmt.Sprintf("%d of %d", f.Failed, f.Tasks)
-			rows = append(rows, []cell{plain(stamp(&f.Started)), number(failedTasks), plain(f.Message)})
+			rows = append(rows, []cell{plain(timeText(&f.Started)), number(failedTasks), plain(f.Message)})
 		}
 	}
 	if len(rows) > 0 {

@@ -83,8 +83,8 @@ func plain(text string) cell { return cell{text: text} }
 // number returns a right-aligned cell.
 func number(text string) cell { return cell{text: text, alignRight: true} }
 
-// state returns a cell that displays the state of a site or a ref in its color.
-func state(text string) cell { return cell{text: text, color: stateColor(text)} }
+// stateCell returns a cell that displays the state of a site or a ref in its color.
+func stateCell(text string) cell { return cell{text: text, color: stateColor(text)} }
 
 // labeledNumber returns a right-aligned cell that keeps the name of its column if it is moved below its row.
 func labeledNumber(text string) cell { return cell{text: text, alignRight: true, alwaysLabeled: true} }

@@ -36,7 +36,7 @@ func (w Where) Text(s Style) string {
 		target = "deleted"
 		summary = fmt.Sprintf("deleted at %d of %s", delivered, Plural(total, "site"))
 	}
-	head := fmt.Sprintf("%s  %s  revision %s\n\n", s.paint(bold, Clean(w.Ref)), Clean(target), count(w.Revision))
+	head := fmt.Sprintf("%s  %s  revision %s\n\n", s.paint(bold, Clean(w.Ref)), Clean(target), countText(w.Revision))
 
 	displayed := w.Sites
 	hidden := []Site(nil)
@@ -54,7 +54,7 @@ func (w Where) Text(s Style) string {
 	}
 
 	text := head + w.sitesText(s, displayed, hidden) + todo.text(s, maxTodos) + "\n"
-	text += summary + asOf(w.AsOf) + "\n"
+	text += summary + asOfSuffix(w.AsOf) + "\n"
 	text += unconfirmedText(s, w.Sites)
 	text += unpublishedText(s, w.Unpublished, w.Sites, w.AsOf)
 	for _, note := range w.Notes {
@@ -156,7 +156,7 @@ func SitesText(s Style, sites []Site, now *time.Time) string {
 		row := []cell{
 			plain(site.Site),
 			plain(site.Group),
-			state(cmp.Or(site.Purge, site.State)),
+			stateCell(cmp.Or(site.Purge, site.State)),
 			plain(site.digestText()),
 			number(bytesText(site.BytesLeft)),
 			plain(elapsed(now, site.Since)),
@@ -207,14 +207,14 @@ func (x Site) reasonText(now *time.Time) string {
 	summary := cmp.Or(x.Summary, x.Reason)
 	var details []string
 	if x.LastSeen != nil && x.LastDigest != "" {
-		details = append(details, "had "+cmp.Or(x.Version, digests.Short(x.LastDigest))+" at "+stamp(x.LastSeen))
+		details = append(details, "had "+cmp.Or(x.Version, digests.Short(x.LastDigest))+" at "+timeText(x.LastSeen))
 	}
 	if x.Attempts > 0 {
 		details = append(details, "failed "+Times(x.Attempts))
 	}
 	if x.NextAttempt != nil && now != nil {
 		if d := x.NextAttempt.Sub(*now); d > 0 {
-			details = append(details, "next attempt in "+span(d))
+			details = append(details, "next attempt in "+durationText(d))
 		} else {
 			details = append(details, "next attempt now")
 		}
@@ -273,9 +273,9 @@ func (d Images) Text(s Style) string {
 			{text: digest, color: color},
 			number(sites),
 			number(size),
-			number(count(image.Revision)),
-			number(nonzero(uint64(image.Referrers))),
-			plain(stamp(image.PublishedAt)),
+			number(countText(image.Revision)),
+			number(nonzeroText(uint64(image.Referrers))),
+			plain(timeText(image.PublishedAt)),
 			plain(image.PublishedBy),
 			plain(image.Origin),
 		})
@@ -295,7 +295,7 @@ func (e Event) Text(s Style) string {
 
 	const typeWidth, reasonWidth, siteWidth = 7, 18, 10
 	line := fmt.Sprintf("%-20s  %s  %s  %s",
-		stamp(e.Time), s.paint(color, pad(e.Type, typeWidth)), pad(e.Reason, reasonWidth), pad(e.Site, siteWidth))
+		timeText(e.Time), s.paint(color, pad(e.Type, typeWidth)), pad(e.Reason, reasonWidth), pad(e.Site, siteWidth))
 	if e.Ref != "" {
 		line += "  " + Clean(e.Ref)
 	}
@@ -303,7 +303,7 @@ func (e Event) Text(s Style) string {
 		line += "  " + Clean(e.Message)
 	}
 	if e.Count > 1 {
-		line += fmt.Sprintf("  (%s since %s)", Times(e.Count), cmp.Or(stamp(e.First), "an unknown time"))
+		line += fmt.Sprintf("  (%s since %s)", Times(e.Count), cmp.Or(timeText(e.First), "an unknown time"))
 	}
 	return strings.TrimRight(line, " ") + "\n"
 }
@@ -316,7 +316,7 @@ func (d Members) Text(s Style) string {
 			plain(m.Site),
 			plain(cmp.Or(m.Role, "unknown")),
 			plain(voteText(m.Voter)),
-			state(m.State),
+			stateCell(m.State),
 			plain(m.RegistryType),
 			plain(m.RaftAddress),
 			plain(m.FabricAddress),
@@ -331,31 +331,31 @@ func (d Members) Text(s Style) string {
 // Text reports in one line what was saved, and to which file.
 func (c SavedCatalog) Text(Style) string {
 	return fmt.Sprintf("saved %s of epoch %s, up to revision %s, to %s\n",
-		records(c.Records), Clean(c.Epoch), count(c.Revision), Clean(c.File))
+		recordsText(c.Records), Clean(c.Epoch), countText(c.Revision), Clean(c.File))
 }
 
 // Text reports in one line what was restored, and where the catalog continues.
 func (c RestoredCatalog) Text(Style) string {
 	return fmt.Sprintf("restored %s of epoch %s; the catalog continues from revision %s in epoch %s\n",
-		records(c.Records), Clean(c.From), count(c.Revision), Clean(c.Epoch))
+		recordsText(c.Records), Clean(c.From), countText(c.Revision), Clean(c.Epoch))
 }
 
 // Text names the accepted epoch and the epoch that it replaces, and describes the data that the group loses.
 func (e AcceptedEpoch) Text(Style) string {
 	text := fmt.Sprintf("accepted epoch %s; it replaces epoch %s at revision %s\n",
-		Clean(e.Epoch), Clean(cmp.Or(e.Held, "(none)")), count(e.HeldRevision))
+		Clean(e.Epoch), Clean(cmp.Or(e.Held, "(none)")), countText(e.HeldRevision))
 	if e.Loses != "" {
 		text += "The group loses " + Clean(e.Loses) + ".\nRepeat at headquarters what you still need.\n"
 	}
 	return text
 }
 
-// records formats a number of catalog records, such as "3 records".
-func records(n uint64) string {
+// recordsText formats a number of catalog records, such as "3 records".
+func recordsText(n uint64) string {
 	if n == 1 {
 		return "1 record"
 	}
-	return count(n) + " records"
+	return countText(n) + " records"
 }
 
 // Text explains how to start the new member, or reports that the site is already a member.
@@ -389,7 +389,7 @@ func (v Version) Text(Style) string {
 // Text lists the identity, the files and the expiry time of the certificate.
 func (c Certificate) Text(Style) string {
 	return fmt.Sprintf("%s\n  certificate  %s\n  key          %s\n  CA           %s\n  valid until  %s\n",
-		c.ID, c.Cert, c.Key, c.CA, stamp(c.NotAfter))
+		c.ID, c.Cert, c.Key, c.CA, timeText(c.NotAfter))
 }
 
 // Text returns a table of the contexts. An asterisk marks the current context.
@@ -409,7 +409,7 @@ func (d Contexts) Text(s Style) string {
 // follow.
 func (p Publish) Text(s Style) string {
 	line := fmt.Sprintf("%s  %s  revision %s  %s", s.paint(bold, Clean(p.Ref)), Clean(cmp.Or(p.Digest, "unknown digest")),
-		count(p.Revision), Plural(int(p.Copies), "copy", "copies")) + pinnedUntilText(p.PinnedUntil)
+		countText(p.Revision), Plural(int(p.Copies), "copy", "copies")) + pinnedUntilText(p.PinnedUntil)
 	if p.PinnedUntil == nil && strings.Contains(Clean(p.Ref), "@") {
 		line += "  pinned without an end"
 	}
@@ -429,15 +429,15 @@ func (p Publish) Text(s Style) string {
 	return line + "\n" + details
 }
 
-// count formats n as a decimal number.
-func count(n uint64) string { return strconv.FormatUint(n, 10) }
+// countText formats n as a decimal number.
+func countText(n uint64) string { return strconv.FormatUint(n, 10) }
 
-// nonzero formats n as a decimal number. It returns "" for 0.
-func nonzero(n uint64) string {
+// nonzeroText formats n as a decimal number. It returns "" for 0.
+func nonzeroText(n uint64) string {
 	if n == 0 {
 		return ""
 	}
-	return count(n)
+	return countText(n)
 }
 
 // bytesText formats a size. It returns "" unless the size is positive.
@@ -451,8 +451,8 @@ func bytesText(n int64) string {
 // Bytes formats a size, such as "1.5 GiB".
 func Bytes(n int64) string { return phrase.Bytes(n) }
 
-// rate formats a number of bytes per second. It returns "" unless the rate is positive.
-func rate(n int64) string {
+// rateText formats a number of bytes per second. It returns "" unless the rate is positive.
+func rateText(n int64) string {
 	if n <= 0 {
 		return ""
 	}
@@ -475,20 +475,20 @@ func Times(n uint32) string {
 // when it starts. Agents do not change it, because their texts are read at other places.
 var Zone = time.UTC
 
-// stamp formats a time in Zone. It returns "" if t is nil.
-func stamp(t *time.Time) string {
+// timeText formats a time in Zone. It returns "" if t is nil.
+func timeText(t *time.Time) string {
 	if t == nil {
 		return ""
 	}
 	return t.In(Zone).Format("2006-01-02 15:04:05Z07:00")
 }
 
-// asOf returns the suffix ", as of TIME" for a summary line. It returns "" if t is nil.
-func asOf(t *time.Time) string {
+// asOfSuffix returns the suffix ", as of TIME" for a summary line. It returns "" if t is nil.
+func asOfSuffix(t *time.Time) string {
 	if t == nil {
 		return ""
 	}
-	return ", as of " + stamp(t)
+	return ", as of " + timeText(t)
 }
 
 // ago returns the time between then and now, followed by "ago". It returns "now" for less than a second, the
@@ -498,14 +498,14 @@ func ago(now, then *time.Time) string {
 	case then == nil:
 		return ""
 	case now == nil:
-		return stamp(then)
+		return timeText(then)
 	}
 
 	d := now.Sub(*then)
 	if d < time.Second {
 		return "now"
 	}
-	return span(d) + " ago"
+	return durationText(d) + " ago"
 }
 
 // elapsed is like ago, but leaves out the word "ago".
@@ -513,11 +513,11 @@ func elapsed(now, then *time.Time) string {
 	if now == nil || then == nil || now.Sub(*then) < time.Second {
 		return ago(now, then)
 	}
-	return span(now.Sub(*then))
+	return durationText(now.Sub(*then))
 }
 
-// span formats a duration for people.
-func span(d time.Duration) string { return phrase.Span(d) }
+// durationText formats a duration for people.
+func durationText(d time.Duration) string { return phrase.Span(d) }
 
 // pad makes s safe to print, and appends spaces until it has the given width.
 func pad(s string, width int) string { return fmt.Sprintf("%-*s", width, Clean(s)) }

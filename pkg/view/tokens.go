@@ -116,7 +116,7 @@ func (d Tokens) Text(s Style) string {
 	rows := make([][]cell, 0, len(d.Tokens))
 	for _, t := range d.Tokens {
 		used := "no"
-		ends := stamp(t.EndsAt)
+		ends := timeText(t.EndsAt)
 		if t.Used {
 			used = "yes"
 		}

@@ -147,8 +147,8 @@ func (d Top) Text(s Style) string {
 		for _, l := range d.Links {
 			rows = append(rows, []cell{
 				plain(cmp.Or(l.From, "?") + " → " + l.To),
-				number(count(uint64(l.Transfers))),
-				number(cmp.Or(rate(l.Rate), "0 B/s")),
+				number(countText(uint64(l.Transfers))),
+				number(cmp.Or(rateText(l.Rate), "0 B/s")),
 				number(bytesText(l.BytesLeft)),
 				number(timeLeftText(l.BytesLeft, l.Rate)),
 			})
@@ -166,7 +166,7 @@ func (d Top) Text(s Style) string {
 	}
 
 	if d.LeftOut > 0 {
-		fmt.Fprintf(&b, "%s more transfers are not listed\n", count(d.LeftOut))
+		fmt.Fprintf(&b, "%s more transfers are not listed\n", countText(d.LeftOut))
 	}
 	for _, a := range d.Absent {
 		fmt.Fprintf(&b, "%s did not respond: %s\n", s.paint(yellow, Clean(cmp.Or(a.Site, a.Group))), Clean(a.Reason))
@@ -176,16 +176,16 @@ func (d Top) Text(s Style) string {
 
 // row returns the cells of the transfer. Its duration is measured up to now.
 func (t Transfer) row(now *time.Time) []cell {
-	stateText := cell{text: "receiving", color: cyan}
+	progress := cell{text: "receiving", color: cyan}
 	switch {
 	case t.Queued:
-		stateText = cell{text: "queued", color: dim}
+		progress = cell{text: "queued", color: dim}
 	case t.Error != "":
-		stateText = cell{text: t.Error, color: red}
+		progress = cell{text: t.Error, color: red}
 	case t.From == "":
-		stateText = cell{text: "finding a source", color: yellow}
+		progress = cell{text: "finding a source", color: yellow}
 	case t.Rate == 0:
-		stateText = cell{text: "requested", color: yellow}
+		progress = cell{text: "requested", color: yellow}
 	}
 
 	done := fmt.Sprintf("%d%%", 100*t.BytesDone/max(t.BytesTotal, 1))
@@ -196,10 +196,10 @@ func (t Transfer) row(now *time.Time) []cell {
 		plain(digests.Short(t.Blob)),
 		number(done),
 		number(Bytes(t.BytesTotal)),
-		number(count(t.PiecesDone) + "/" + count(t.Pieces)),
-		number(rate(t.Rate)),
+		number(countText(t.PiecesDone) + "/" + countText(t.Pieces)),
+		number(rateText(t.Rate)),
 		number(elapsed(now, t.Since)),
-		stateText,
+		progress,
 	}
 }
 
@@ -211,5 +211,5 @@ func timeLeftText(bytesLeft, bytesPerSecond int64) string {
 
 	const maxSeconds = 1e9 // This limit keeps the Duration from overflowing.
 	seconds := min(float64(bytesLeft)/float64(bytesPerSecond), maxSeconds)
-	return span(time.Duration(seconds) * time.Second)
+	return durationText(time.Duration(seconds) * time.Second)
 }

@@ -283,13 +283,13 @@ func (p Picture) groupRow(at placedGroup) []cell {
 		name += " (attached to " + group.Parent + ")"
 	}
 
-	groupState := state(group.State)
+	groupState := stateCell(group.State)
 	isWorseBelow := group.Worst != "" && group.Worst != group.State && group.WorstAt != group.Group
 	if isWorseBelow {
 		groupState = cell{text: group.State + ", below: " + group.Worst, color: stateColor(group.Worst)}
 	}
 
-	revision := count(group.Revision)
+	revision := countText(group.Revision)
 	lag := lagText(group.Lag, group.LagSeconds)
 	if hasNeverReported(group.State, group.Revision) {
 		revision = ""
@@ -345,19 +345,19 @@ func (p Picture) memberRow(at placedGroup, m Member) []cell {
 	if m.Lag > 0 || m.LagSeconds >= 1 {
 		lag = lagText(m.Lag, m.LagSeconds)
 	}
-	revision := count(m.Revision)
+	revision := countText(m.Revision)
 	if hasNeverReported(m.State, m.Revision) {
 		revision = ""
 	}
 
 	row := []cell{
 		plain(strings.Repeat("  ", at.depth+1) + name),
-		state(m.State),
+		stateCell(m.State),
 		number(revision),
 		number(lag),
-		number(nonzero(m.Pending)),
+		number(nonzeroText(m.Pending)),
 		number(bytesText(m.BytesLeft)),
-		number(rate(m.Rate)),
+		number(rateText(m.Rate)),
 		number(etaText(m.EtaSeconds)),
 	}
 	if p.Wide {
@@ -450,11 +450,11 @@ func untilText(now, then *time.Time) string {
 	case then == nil:
 		return ""
 	case now == nil:
-		return stamp(then)
+		return timeText(then)
 	case !then.After(*now):
 		return "expired"
 	}
-	return "expires in " + span(then.Sub(*now))
+	return "expires in " + durationText(then.Sub(*now))
 }
 
 // maxDurationSeconds limits a number of seconds to half of what a Duration can hold, so that the conversion can't
@@ -463,13 +463,13 @@ const maxDurationSeconds = math.MaxInt64 / 2e9
 
 // secondsText formats a number of seconds as a duration.
 func secondsText(seconds float64) string {
-	return span(time.Duration(min(seconds, maxDurationSeconds) * float64(time.Second)))
+	return durationText(time.Duration(min(seconds, maxDurationSeconds) * float64(time.Second)))
 }
 
 // lagText returns the number of revisions by which a group or a site is behind, followed by the lag in time. A
 // time below one second is displayed only if revisions are missing.
 func lagText(lag uint64, seconds float64) string {
-	text := count(lag)
+	text := countText(lag)
 	isBehind := lag > 0 && seconds > 0
 	if seconds >= 1 || isBehind {
 		text += " (" + secondsText(seconds) + ")"
@@ -520,7 +520,7 @@ func (t Tree) Summary() string {
 	if len(parts) > 0 {
 		text += ": " + strings.Join(parts, ", ")
 	}
-	return text + asOf(t.AsOf)
+	return text + asOfSuffix(t.AsOf)
 }
 
 // placedGroup is a group with its level in the displayed tree. The top level has the depth 0.

@@ -70,14 +70,14 @@ func (u Unpublish) Text(style Style) string {
 
 	ref := style.paint(bold, Clean(u.Ref))
 	text := fmt.Sprintf("%s was deleted as revision %s; all sites will delete the tag. Previous digest: %s",
-		ref, count(u.Revision), Clean(u.Digest))
+		ref, countText(u.Revision), Clean(u.Digest))
 	if u.Already {
-		text = fmt.Sprintf("%s is already deleted, as revision %s", ref, count(u.Revision))
+		text = fmt.Sprintf("%s is already deleted, as revision %s", ref, countText(u.Revision))
 		if u.DeletedBy != "" {
 			text += " by " + Clean(u.DeletedBy)
 		}
 		if u.DeletedAt != nil {
-			text += " at " + stamp(u.DeletedAt)
+			text += " at " + timeText(u.DeletedAt)
 		}
 		text += "; nothing was changed. Previous digest: " + Clean(u.Digest)
 	}
@@ -87,7 +87,7 @@ func (u Unpublish) Text(style Style) string {
 		text += fmt.Sprintf("\nDeleted at %d of %s", gone, Plural(total, "site"))
 	}
 	if u.UndoUntil != nil {
-		text += "\nTo restore it until " + stamp(u.UndoUntil) + ", run: fanoutctl undo " + Clean(u.Ref)
+		text += "\nTo restore it until " + timeText(u.UndoUntil) + ", run: fanoutctl undo " + Clean(u.Ref)
 	}
 	return text + "\n"
 }
@@ -137,7 +137,7 @@ func UndoneOf(resp *adminv1.UndoResponse) Changed {
 
 // Text returns the new digest, and the sites that still need a promotion.
 func (c Changed) Text(style Style) string {
-	text := fmt.Sprintf("%s now has %s, as revision %s", style.paint(bold, Clean(c.Ref)), Clean(c.Digest), count(c.Revision))
+	text := fmt.Sprintf("%s now has %s, as revision %s", style.paint(bold, Clean(c.Ref)), Clean(c.Digest), countText(c.Revision))
 	if c.Settled > 0 {
 		text += "; " + Plural(int(c.Settled), "conflict") + " resolved"
 	}

@@ -157,13 +157,13 @@ func (v *Verify) Text(s Style) string {
 			plain(site.Site),
 			plain(site.Group),
 			{text: site.State, color: verifyColor(site.State)},
-			number(count(site.Revision)),
-			number(count(site.Refs)),
-			number(count(site.Manifests)),
-			number(count(site.Blobs)),
+			number(countText(site.Revision)),
+			number(countText(site.Refs)),
+			number(countText(site.Manifests)),
+			number(countText(site.Blobs)),
 			number(bytesText(site.Bytes)),
-			number(nonzero(uint64(len(site.Differences)))),
-			number(nonzero(site.Repaired)),
+			number(nonzeroText(uint64(len(site.Differences)))),
+			number(nonzeroText(site.Repaired)),
 			plain(site.Reason),
 		})
 		for _, d := range site.Differences {
@@ -381,9 +381,9 @@ func (side DiffSide) row(ref string, atSite DiffAtSite) []cell {
 	return []cell{
 		plain(ref),
 		plain(side.Site),
-		number(nonzero(atSite.Revision)),
+		number(nonzeroText(atSite.Revision)),
 		plain(cmp.Or(atSite.Digest, "(none)")),
 		plain(cmp.Or(atSite.Shown, notServed)),
-		number(nonzero(uint64(atSite.Referrers))),
+		number(nonzeroText(uint64(atSite.Referrers))),
 	}
 }

@@ -231,9 +231,9 @@ func (h Hop) write(b *strings.Builder, s Style, now *time.Time, isLast bool) {
 	if h.Site != "" {
 		name += "  " + h.Site
 	}
-	revision := fmt.Sprintf("revision %s of %s", count(h.Revision), count(h.Want))
+	revision := fmt.Sprintf("revision %s of %s", countText(h.Revision), countText(h.Want))
 	if h.Revision >= h.Want {
-		revision = "revision " + count(h.Revision)
+		revision = "revision " + countText(h.Revision)
 	}
 
 	mark := "·"
@@ -328,7 +328,7 @@ func (h Hop) details(now *time.Time, isLast bool) (lines []string) {
 		if h.Source != "" {
 			line += " from " + h.Source
 		}
-		add("%s, %s", line, cmp.Or(rate(h.Rate), h.blobWaitText(now)))
+		add("%s, %s", line, cmp.Or(rateText(h.Rate), h.blobWaitText(now)))
 	}
 	if h.BytesLeft > 0 {
 		add("%s left in total", Bytes(h.BytesLeft))
