@@ -253,8 +253,8 @@ func (d Status) itemOf(problems []Problem) statusItem {
 	if problem.KindOf(first.Cause).StatusHasFix {
 		item.Summary += "; " + first.Fix
 	}
-	namesSetting := func(p Problem) bool { return p.Args[problem.SettingArg] != "" }
-	if i := slices.IndexFunc(problems, namesSetting); i >= 0 {
+	hasSettingArg := func(p Problem) bool { return p.Args[problem.SettingArg] != "" }
+	if i := slices.IndexFunc(problems, hasSettingArg); i >= 0 {
 		item.Summary += "; " + problems[i].Fix
 	}
 

@@ -283,8 +283,8 @@ func differingRefs(refsA, refsB []*adminv1.VerifiedRef, onlyCatalogs bool) []Dif
 		// Revisions are not compared. They can differ for the same digest, depending on how a group caught up.
 		catalogsDiffer := entry.A.Digest != entry.B.Digest
 		registriesDiffer := entry.A.Shown != entry.B.Shown || entry.A.Referrers != entry.B.Referrers
-		registriesCount := !onlyCatalogs && registriesDiffer
-		if catalogsDiffer || registriesCount {
+		comparedRegistriesDiffer := !onlyCatalogs && registriesDiffer
+		if catalogsDiffer || comparedRegistriesDiffer {
 			differing = append(differing, *entry)
 		}
 	}

@@ -44,9 +44,9 @@ func (w *watcher) wake() {
 // The first message of a feed contains its whole document, or the changes since that position. Later messages
 // contain further changes. At most one message is sent for each feed in each Config.Pause.
 func (s *Server) watch(w http.ResponseWriter, r *http.Request) {
-	refuse := func(code int, name codes.Code, why string) {
+	refuse := func(code int, name codes.Code, message string) {
 		w.Header().Set("Retry-After", "5")
-		writeJSON(w, r, code, Trouble{Code: name.String(), Message: why})
+		writeJSON(w, r, code, Trouble{Code: name.String(), Message: message})
 	}
 
 	reader, err := s.readerOf(r)
