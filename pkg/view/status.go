@@ -236,6 +236,7 @@ func (d Status) itemOf(problems []Problem) statusItem {
 		return item
 	}
 
+	// Otherwise the item is about the subjects of all problems.
 	var affected []string
 	for _, p := range problems {
 		item.About = append(item.About, cmp.Or(p.Subject.name(), "all users"))
@@ -250,6 +251,9 @@ func (d Status) itemOf(problems []Problem) statusItem {
 	if len(affected) > 0 {
 		item.Summary += "; this also affects " + phrase.List(affected, maxStatusNames)
 	}
+
+	// Add the fix if the command alone is not enough, or if a setting would have limited the effects of a
+	// problem.
 	if problem.KindOf(first.Cause).StatusHasFix {
 		item.Summary += "; " + first.Fix
 	}
