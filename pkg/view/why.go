@@ -249,7 +249,8 @@ func (h Hop) write(b *strings.Builder, s Style, now *time.Time, isLast bool) {
 		mark = "⏸"
 	}
 
-	fmt.Fprintf(b, "%s %s  %s  %s\n", s.paint(color, mark), s.paint(bold, Clean(name)), s.paint(color, Clean(h.State)), revision)
+	fmt.Fprintf(b, "%s %s  %s  %s\n",
+		s.paint(color, mark), s.paint(bold, Clean(name)), s.paint(color, Clean(h.State)), revision)
 	for _, line := range h.details(now, isLast) {
 		b.WriteString("    " + Clean(line) + "\n")
 	}
