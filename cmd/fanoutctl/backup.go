@@ -49,7 +49,7 @@ user. To restore, run "fanoutctl restore FILE" on the new machine, start the age
 // agent's data directory, so that the agent can report it.
 func (a *app) backUp(ctx context.Context, configFile, name string) error {
 	const whereHint = "Run the command on a machine of headquarters, as root or as the agent's user. --config names the agent's file."
-	if name == "-" && screen.Keyboard(a.stdout) {
+	if name == "-" && screen.IsTerminal(a.stdout) {
 		return wrongUsage("a backup is not written to a terminal", `Add "> FILE". With kubectl exec, leave out -t.`)
 	}
 

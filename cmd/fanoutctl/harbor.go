@@ -171,6 +171,6 @@ func (a *app) harborPassword(username, file, url string, number int, previous st
 	if previous != "" {
 		reuseHint = " (empty: the same)"
 	}
-	p, err := screen.Password(a.stdin, a.stderr, fmt.Sprintf("Password of %s at %s%s: ", username, url, reuseHint))
+	p, err := screen.ReadPassword(a.stdin, a.stderr, fmt.Sprintf("Password of %s at %s%s: ", username, url, reuseHint))
 	return cmp.Or(p, previous), err
 }

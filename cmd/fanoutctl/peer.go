@@ -55,7 +55,7 @@ func (all peers) allow(addr client.Address, id identity.ID) error {
 // group. It does nothing if that is already recorded. It ignores errors, so the next command tries again.
 func (all peers) learn(ctx context.Context, c *client.Client) {
 	p := all[c.Server()]
-	if p == nil || p.lastID.Load() == nil || p.known.Complete(p.addr) {
+	if p == nil || p.lastID.Load() == nil || p.known.IsComplete(p.addr) {
 		return
 	}
 

@@ -320,7 +320,7 @@ func (a *app) openBackup(name string) (io.ReadCloser, error) {
 	}
 
 	const hint = `Give the file with "< FILE". kubectl exec needs -i for that, and no -t.`
-	if screen.Keyboard(a.stdin) {
+	if screen.IsTerminal(a.stdin) {
 		return nil, wrongUsage("stdin is a terminal", hint)
 	}
 

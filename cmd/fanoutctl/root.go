@@ -78,7 +78,7 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer, env func(string) string) 
 		stdoutCaps: stdoutCaps,
 		stderrCaps: stderrCaps,
 		// A terminal without any capabilities (TERM=dumb) is enough for questions.
-		canAsk: screen.Keyboard(stdin) && screen.Keyboard(stderr),
+		canAsk: screen.IsTerminal(stdin) && screen.IsTerminal(stderr),
 	}
 }
 

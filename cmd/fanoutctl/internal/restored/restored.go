@@ -89,17 +89,17 @@ func refsOf(list []*treev1.NewerRef) (refs []Ref) {
 	return refs
 }
 
-// lines collects the text. All names come from other machines, so it cleans each line.
-type lines struct{ strings.Builder }
+// textBuilder collects the text. All names come from other machines, so it cleans each line.
+type textBuilder struct{ strings.Builder }
 
-func (l *lines) add(format string, args ...any) {
+func (l *textBuilder) add(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	words := strings.TrimLeft(text, " ")
 	l.WriteString(text[:len(text)-len(words)] + view.Clean(words) + "\n")
 }
 
 // addNames adds a line about some names, if there are any.
-func (l *lines) addNames(format string, names []string) {
+func (l *textBuilder) addNames(format string, names []string) {
 	if len(names) > 0 {
 		l.add(format, phrase.List(names, maxNames))
 	}
@@ -107,86 +107,86 @@ func (l *lines) addNames(format string, names []string) {
 
 // Text returns the report for a terminal.
 func (r Report) Text(view.Style) string {
-	var l lines
-	l.addNames("Answered: %s.", r.Answered)
-	l.addNames("No answer from %s. What is newer there stays there, and status will list it.", r.Missing)
-	r.addTaken(&l)
-	r.addUndecided(&l)
+	var out textBuilder
+	out.addNames("Answered: %s.", r.Answered)
+	out.addNames("No answer from %s. What is newer there stays there, and status will list it.", r.Missing)
+	r.addTaken(&out)
+	r.addUndecided(&out)
 	if r.Unverified > 0 {
-		l.add("Ignored %s without a valid signature. The sites keep those tags.", phrase.Count(r.Unverified, "record"))
+		out.add("Ignored %s without a valid signature. The sites keep those tags.", phrase.Count(r.Unverified, "record"))
 	}
-	l.addNames("Pushes to %s wait, since a policy may be lost. Apply it, or run: fanoutctl restore --finish --without-policies", r.Held)
-	l.addNames("These groups follow when you have upgraded their agents: %s.", r.TooOld)
-	l.addNames("These groups can't verify this headquarters: %s. Run this at each, from the top down: fanoutctl epoch accept", r.Unsigned)
-	l.addNames("Warning: the groups had other budgets than this headquarters: %s.", r.LostBudgets)
-	l.add("Policies, plans and budgets are those of the backup. To apply later ones, run: fanoutctl apply -f DIR")
+	out.addNames("Pushes to %s wait, since a policy may be lost. Apply it, or run: fanoutctl restore --finish --without-policies", r.Held)
+	out.addNames("These groups follow when you have upgraded their agents: %s.", r.TooOld)
+	out.addNames("These groups can't verify this headquarters: %s. Run this at each, from the top down: fanoutctl epoch accept", r.Unsigned)
+	out.addNames("Warning: the groups had other budgets than this headquarters: %s.", r.LostBudgets)
+	out.add("Policies, plans and budgets are those of the backup. To apply later ones, run: fanoutctl apply -f DIR")
 	if r.Unfollowed {
-		l.add("No group has followed yet. Until one does, this headquarters changes no registry but an embedded one, and it " +
+		out.add("No group has followed yet. Until one does, this headquarters changes no registry but an embedded one, and it " +
 			"suspends itself if the old one answers.")
 	}
 	if r.Finished {
-		l.add("The restore is finished, as succession %d. To see the groups follow, run: fanoutctl status", r.Succession)
-		return l.String()
+		out.add("The restore is finished, as succession %d. To see the groups follow, run: fanoutctl status", r.Succession)
+		return out.String()
 	}
-	l.addNames("Some groups follow another restored headquarters. To replace it, add --replace for: %s", r.Rivals)
+	out.addNames("Some groups follow another restored headquarters. To replace it, add --replace for: %s", r.Rivals)
 	if r.Former != "" {
-		l.add("The old headquarters still answers at %s, so this one can't take its place.", r.Former)
+		out.add("The old headquarters still answers at %s, so this one can't take its place.", r.Former)
 	}
-	l.add("The restore is not finished, so nothing is published.")
-	return l.String()
+	out.add("The restore is not finished, so nothing is published.")
+	return out.String()
 }
 
-func (r Report) addTaken(l *lines) {
+func (r Report) addTaken(out *textBuilder) {
 	verb := "takes"
 	if r.Finished {
 		verb = "has taken"
 	}
-	l.addNames("Headquarters "+verb+" back newer settings: %s.", r.Settings)
+	out.addNames("Headquarters "+verb+" back newer settings: %s.", r.Settings)
 	if r.TakenTotal == 0 {
 		return
 	}
-	l.add("Headquarters %s back %s:", verb, phrase.Count(r.TakenTotal, "newer ref"))
+	out.add("Headquarters %s back %s:", verb, phrase.Count(r.TakenTotal, "newer ref"))
 	listed := r.Taken[:min(len(r.Taken), maxTaken)]
 	for _, ref := range listed {
 		var images []string
 		for _, image := range ref.Images {
 			images = append(images, image.String())
 		}
-		l.add("  %s: %s", ref.Ref, strings.Join(images, "; "))
+		out.add("  %s: %s", ref.Ref, strings.Join(images, "; "))
 	}
 	if more := r.TakenTotal - len(listed); more > 0 {
-		l.add("  and %d more", more)
+		out.add("  and %d more", more)
 	}
 }
 
-func (r Report) addUndecided(l *lines) {
+func (r Report) addUndecided(out *textBuilder) {
 	if r.UndecidedTotal == 0 {
 		return
 	}
-	l.add("For %s, the groups differ or some have not answered. Each keeps its image until you choose one:",
+	out.add("For %s, the groups differ or some have not answered. Each keeps its image until you choose one:",
 		phrase.Count(r.UndecidedTotal, "ref"))
 	if !r.Finished {
-		l.add("  These commands work once the restore is finished.")
+		out.add("  These commands work once the restore is finished.")
 	}
 	for _, ref := range r.Undecided {
 		for _, image := range ref.Images {
-			l.add("  %s: %s", ref.Ref, image)
+			out.add("  %s: %s", ref.Ref, image)
 			if ref.Rollout == "" {
-				l.add("    %s", ref.choose(image))
+				out.add("    %s", ref.commandToChoose(image))
 			}
 		}
 		if ref.Rollout != "" {
-			l.add("    fanoutctl rollout resume %s", ref.Rollout)
-			l.add("    fanoutctl rollout rollback %s", ref.Rollout)
+			out.add("    fanoutctl rollout resume %s", ref.Rollout)
+			out.add("    fanoutctl rollout rollback %s", ref.Rollout)
 		}
 	}
 	if more := r.UndecidedTotal - len(r.Undecided); more > 0 {
-		l.add("  and %d more, which this command lists after those", more)
+		out.add("  and %d more, which this command lists after those", more)
 	}
 }
 
-// choose returns the command that gives all groups an image, with a comment unless it has waves.
-func (r Ref) choose(image Image) string {
+// commandToChoose returns the command that gives all groups an image, with a comment unless it has waves.
+func (r Ref) commandToChoose(image Image) string {
 	repository, tag, _ := strings.Cut(r.Ref, ":")
 	promote := fmt.Sprintf("fanoutctl promote %s@%s --as %s", repository, image.Digest, tag)
 	switch {

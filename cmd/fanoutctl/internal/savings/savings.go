@@ -28,22 +28,22 @@ type Job struct {
 	// Progress gets the part of the work that is done, from 0 to 1. Its calls do not overlap.
 	Progress func(done float64, text string)
 
-	old, next *source
-	sketches  map[layerdelta.Blob]layerdelta.Sketch
+	oldSource, newSource *source
+	sketches             map[layerdelta.Blob]layerdelta.Sketch
 
-	mu          sync.Mutex
-	read, total int64 // bytes of downloads: so far, and about all
+	mu                        sync.Mutex
+	bytesRead, estimatedBytes int64 // bytes of downloads: so far, and about all
 }
 
-// task is a layer that may get a delta.
-type task struct {
+// deltaTask is a layer that may get a delta.
+type deltaTask struct {
 	row   *view.SavingsLayer
 	image layerdelta.Image
 	bases []layerdelta.Blob // the likeliest first
 }
 
 // Run compares two references.
-func (j *Job) Run(ctx context.Context, old, next string) (doc view.Savings, err error) {
+func (j *Job) Run(ctx context.Context, oldRef, newRef string) (doc view.Savings, err error) {
 	var platforms registry.PlatformSelector
 	if j.Platform != "all" {
 		if platforms, err = registry.ParsePlatforms([]string{j.Platform}); err != nil {
@@ -53,13 +53,13 @@ func (j *Job) Run(ctx context.Context, old, next string) (doc view.Savings, err 
 			}
 		}
 	}
-	if j.old, err = parse(old); err != nil {
+	if j.oldSource, err = parseSource(oldRef); err != nil {
 		return doc, err
 	}
-	if j.next, err = parse(next); err != nil {
+	if j.newSource, err = parseSource(newRef); err != nil {
 		return doc, err
 	}
-	for _, s := range []*source{j.old, j.next} {
+	for _, s := range []*source{j.oldSource, j.newSource} {
 		err := s.load(ctx, j, platforms)
 		if s.client != nil {
 			defer s.client.CloseIdleConnections()
@@ -72,7 +72,7 @@ func (j *Job) Run(ctx context.Context, old, next string) (doc view.Savings, err 
 	doc, tasks := j.plan()
 	if len(doc.Images) == 0 {
 		return doc, fmt.Errorf("the images have no platform in common: the old one is for %s, and the new one for %s",
-			j.old.images[0].Platform, j.next.images[0].Platform)
+			j.oldSource.images[0].Platform, j.newSource.images[0].Platform)
 	}
 	for _, t := range tasks {
 		if err := j.measure(ctx, t); err != nil {
@@ -86,53 +86,53 @@ func (j *Job) Run(ctx context.Context, old, next string) (doc view.Savings, err 
 }
 
 // plan returns the document as it is without deltas, and the deltas to try.
-func (j *Job) plan() (doc view.Savings, tasks []task) {
+func (j *Job) plan() (doc view.Savings, tasks []deltaTask) {
 	doc = view.Savings{
 		SchemaVersion: view.SchemaVersion,
-		Old:           j.old.String(),
-		New:           j.next.String(),
+		Old:           j.oldSource.String(),
+		New:           j.newSource.String(),
 		NewPlatforms:  []string{},
 		Factor:        1,
 	}
-	known := map[layerdelta.Blob]string{} // the reasons why layers are not sent
-	for _, old := range j.old.images {
-		for _, layer := range old.Layers {
-			known[layer] = view.NoDeltaUnchanged
+	skipReasons := map[layerdelta.Blob]string{} // the reasons why layers are not sent
+	for _, oldImage := range j.oldSource.images {
+		for _, layer := range oldImage.Layers {
+			skipReasons[layer] = view.NoDeltaUnchanged
 		}
 	}
-	for _, next := range j.next.images {
-		at := slices.IndexFunc(j.old.images, next.Fits)
-		if at < 0 {
-			doc.NewPlatforms = append(doc.NewPlatforms, next.Platform)
+	for _, newImage := range j.newSource.images {
+		oldIndex := slices.IndexFunc(j.oldSource.images, newImage.Fits)
+		if oldIndex < 0 {
+			doc.NewPlatforms = append(doc.NewPlatforms, newImage.Platform)
 			continue
 		}
-		rows := make([]view.SavingsLayer, len(next.Layers))
-		for i, layer := range next.Layers {
+		rows := make([]view.SavingsLayer, len(newImage.Layers))
+		for i, layer := range newImage.Layers {
 			row := &rows[i]
-			*row = (view.SavingsLayer{Digest: layer.Digest, Bytes: layer.Size, Reason: known[layer]})
+			*row = (view.SavingsLayer{Digest: layer.Digest, Bytes: layer.Size, Reason: skipReasons[layer]})
 			if row.Reason != "" {
 				continue
 			}
-			known[layer] = view.NoDeltaShared
+			skipReasons[layer] = view.NoDeltaShared
 			row.SentBytes = layer.Size
 			doc.ChangedBytes += layer.Size
 			if layer.Size < layerdelta.MinLayerSize {
 				row.Reason = view.NoDeltaSmall
-			} else if bases := layerdelta.Candidates(j.old.images[at], next, i); len(bases) == 0 {
+			} else if bases := layerdelta.Candidates(j.oldSource.images[oldIndex], newImage, i); len(bases) == 0 {
 				row.Reason = view.NoDeltaBase
 			} else {
-				tasks = append(tasks, task{row, next, bases})
-				j.total += 4 * layer.Size // both layers are read for their sketches, and for the delta
+				tasks = append(tasks, deltaTask{row, newImage, bases})
+				j.estimatedBytes += 4 * layer.Size // both layers are read for their sketches, and for the delta
 			}
 		}
-		doc.Images = append(doc.Images, view.SavingsImage{Platform: next.Platform, Layers: rows})
+		doc.Images = append(doc.Images, view.SavingsImage{Platform: newImage.Platform, Layers: rows})
 	}
 	doc.SentBytes = doc.ChangedBytes
 	return doc, tasks
 }
 
-// mostSimilar returns the base that an agent chooses.
-func (j *Job) mostSimilar(ctx context.Context, target layerdelta.Blob, bases []layerdelta.Blob) layerdelta.Blob {
+// mostSimilarBase returns the base that an agent chooses.
+func (j *Job) mostSimilarBase(ctx context.Context, target layerdelta.Blob, bases []layerdelta.Blob) layerdelta.Blob {
 	if len(bases) == 1 {
 		return bases[0]
 	}
@@ -145,7 +145,7 @@ func (j *Job) mostSimilar(ctx context.Context, target layerdelta.Blob, bases []l
 	best := bases[0]
 	bestShare := -1.0
 	for _, b := range bases {
-		if share, unrelated := sketchOf(j.next, target).Similarity(sketchOf(j.old, b)); share > bestShare && !unrelated {
+		if share, unrelated := sketchOf(j.newSource, target).Similarity(sketchOf(j.oldSource, b)); share > bestShare && !unrelated {
 			best = b
 			bestShare = share
 		}
@@ -157,26 +157,26 @@ func (j *Job) mostSimilar(ctx context.Context, target layerdelta.Blob, bases []l
 }
 
 // measure makes the delta of a layer, within the default limits of an agent, and completes its row.
-func (j *Job) measure(ctx context.Context, t task) error {
-	row := t.row
-	target := layerdelta.Blob{Digest: t.row.Digest, Size: t.row.Bytes}
-	base := j.mostSimilar(ctx, target, t.bases)
+func (j *Job) measure(ctx context.Context, task deltaTask) error {
+	row := task.row
+	target := layerdelta.Blob{Digest: task.row.Digest, Size: task.row.Bytes}
+	base := j.mostSimilarBase(ctx, target, task.bases)
 	row.Base = base.Digest
 	scratch := layerdelta.Scratch{Limit: int64(config.DefaultDeltaScratch)}
-	tar, err := scratch.File()
+	baseTar, err := scratch.File()
 	if err != nil {
-		return j.old.explain(err)
+		return j.oldSource.explain(err)
 	}
-	defer tar.Close()
-	blob, err := j.opener(ctx, j.old, base)()
+	defer baseTar.Close()
+	blob, err := j.opener(ctx, j.oldSource, base)()
 	if err == nil {
-		err = layerdelta.Unpack(ctx, blob, base.Digest, tar)
+		err = layerdelta.Unpack(ctx, blob, base.Digest, baseTar)
 		blob.Close()
 	}
 	if err != nil {
-		return j.old.explain(fmt.Errorf("layer %s: %w", digests.Short(base.Digest), err))
+		return j.oldSource.explain(fmt.Errorf("layer %s: %w", digests.Short(base.Digest), err))
 	}
-	delta, err := layerdelta.Make(ctx, tar, j.opener(ctx, j.next, target), layerdelta.Options{
+	delta, err := layerdelta.Make(ctx, baseTar, j.opener(ctx, j.newSource, target), layerdelta.Options{
 		Libraries: layerdelta.Libraries(),
 		Workers:   min(runtime.GOMAXPROCS(0), 4),
 		Scratch:   scratch.File,
@@ -186,7 +186,7 @@ func (j *Job) measure(ctx context.Context, t task) error {
 		row.Reason = view.NoDeltaCompression
 		return nil
 	} else if err != nil {
-		return j.next.explain(fmt.Errorf("layer %s: %w", digests.Short(row.Digest), err))
+		return j.newSource.explain(fmt.Errorf("layer %s: %w", digests.Short(row.Digest), err))
 	}
 	row.Builder = delta.Builder
 	row.DeltaBytes = delta.Size
@@ -195,7 +195,7 @@ func (j *Job) measure(ctx context.Context, t task) error {
 	case float64(delta.Size) < layerdelta.MaxDeltaShare*float64(row.Bytes):
 		row.SentBytes = delta.Size
 		row.RebuildSeconds = delta.Rebuild.Seconds()
-	case slices.Contains(t.image.Layers, base): // the new image still has the base, so it is not an earlier version
+	case slices.Contains(task.image.Layers, base): // the new image still has the base, so it is not an earlier version
 		row.Reason = view.NoDeltaBase
 	default:
 		row.Reason = view.NoDeltaDifferent
@@ -207,21 +207,21 @@ func (j *Job) measure(ctx context.Context, t task) error {
 func (j *Job) opener(ctx context.Context, s *source, b layerdelta.Blob) layerdelta.Opener {
 	return func() (io.ReadCloser, error) {
 		r, err := s.client.OpenBlob(ctx, s.Repository, b.Digest, 0, b.Size)
-		return &counted{r, j, "layer " + digests.Short(b.Digest)}, err
+		return &progressReader{r, j, "layer " + digests.Short(b.Digest)}, err
 	}
 }
 
-type counted struct {
+type progressReader struct {
 	io.ReadCloser
-	j    *Job
+	job  *Job
 	text string
 }
 
-func (c *counted) Read(p []byte) (int, error) {
+func (c *progressReader) Read(p []byte) (int, error) {
 	n, err := c.ReadCloser.Read(p)
-	c.j.mu.Lock()
-	defer c.j.mu.Unlock()
-	c.j.read += int64(n)
-	c.j.Progress(1-math.Exp(-2*float64(c.j.read)/float64(c.j.total)), c.text) // how often a layer is read is not known
+	c.job.mu.Lock()
+	defer c.job.mu.Unlock()
+	c.job.bytesRead += int64(n)
+	c.job.Progress(1-math.Exp(-2*float64(c.job.bytesRead)/float64(c.job.estimatedBytes)), c.text) // how often a layer is read is not known
 	return n, err
 }

@@ -21,8 +21,8 @@ import (
 	"github.com/fanout-io/fanout/internal/text/wording"
 )
 
-// maxConfig bounds the configs that are read.
-const maxConfig = 1 << 20
+// maxConfigBytes bounds the configs that are read.
+const maxConfigBytes = 1 << 20
 
 // source is an image or an index in a registry.
 type source struct {
@@ -31,32 +31,32 @@ type source struct {
 	images []layerdelta.Image
 }
 
-// parse reads a reference with the defaults of Docker.
-func parse(text string) (*source, error) {
-	n := pasted.Parse(text)
-	if n.Page || !registry.ValidRepository(n.Repository) || n.Tag != "" && !registry.ValidTag(n.Tag) ||
-		strings.Contains(text, "@") && !registry.ValidDigest(n.Digest) {
+// parseSource reads a reference with the defaults of Docker.
+func parseSource(text string) (*source, error) {
+	name := pasted.Parse(text)
+	if name.Page || !registry.ValidRepository(name.Repository) || name.Tag != "" && !registry.ValidTag(name.Tag) ||
+		strings.Contains(text, "@") && !registry.ValidDigest(name.Digest) {
 		return nil, &advice.Problem{
 			What:  fmt.Sprintf("%q is not the name of an image", text),
 			Usage: true,
 			Hint:  "Write HOST/REPOSITORY:TAG or HOST/REPOSITORY@sha256:DIGEST.",
 		}
 	}
-	if n.Host == "" || n.Host == "index.docker.io" {
-		n.Host = "docker.io"
+	if name.Host == "" || name.Host == "index.docker.io" {
+		name.Host = "docker.io"
 	}
-	if n.Host == "docker.io" && !strings.Contains(n.Repository, "/") {
-		n.Repository = "library/" + n.Repository
+	if name.Host == "docker.io" && !strings.Contains(name.Repository, "/") {
+		name.Repository = "library/" + name.Repository
 	}
-	if n.Tag == "" && n.Digest == "" {
-		n.Tag = "latest"
+	if name.Tag == "" && name.Digest == "" {
+		name.Tag = "latest"
 	}
-	return &source{Name: n}, nil
+	return &source{Name: name}, nil
 }
 
 func (s *source) String() string { return pasted.Join(s.Host+"/"+s.Repository, s.Tag, s.Digest) }
 
-func isLocal(host string) bool {
+func isLoopback(host string) bool {
 	name := (&url.URL{Host: host}).Hostname()
 	return strings.HasSuffix("."+name, ".localhost") || net.ParseIP(name).IsLoopback()
 }
@@ -75,7 +75,7 @@ func (s *source) connect(ctx context.Context, j *Job) (m registry.Manifest, err 
 		}
 		m, err = s.client.Manifest(ctx, s.Repository, cmp.Or(s.Digest, s.Tag))
 		e, _ := errors.AsType[*registry.Error](err)
-		if e == nil || e.Status != 0 || isUntrusted(err) || !j.Insecure && !isLocal(s.Host) {
+		if e == nil || e.Status != 0 || isUntrusted(err) || !j.Insecure && !isLoopback(s.Host) {
 			break
 		}
 	}
@@ -106,8 +106,8 @@ func (s *source) load(ctx context.Context, j *Job, platforms registry.PlatformSe
 	if err != nil {
 		return err
 	}
-	all, err := layerdelta.Images(target.Digest, "", func(digest string) ([]byte, error) { return manifests[digest], nil })
-	for _, m := range all {
+	images, err := layerdelta.Images(target.Digest, "", func(digest string) ([]byte, error) { return manifests[digest], nil })
+	for _, m := range images {
 		if m.Platform == "unknown/unknown" { // an attestation
 			continue
 		}
@@ -129,7 +129,7 @@ func (s *source) load(ctx context.Context, j *Job, platforms registry.PlatformSe
 
 // platformOf returns the platform that a config names, if it does.
 func (s *source) platformOf(ctx context.Context, config layerdelta.Blob) (string, error) {
-	r, err := s.client.OpenBlob(ctx, s.Repository, config.Digest, 0, min(config.Size, maxConfig))
+	r, err := s.client.OpenBlob(ctx, s.Repository, config.Digest, 0, min(config.Size, maxConfigBytes))
 	if err != nil {
 		return "", err
 	}

@@ -14,7 +14,7 @@ func TestParse(t *testing.T) {
 		"": "", "App": "", "app:": "", "app:-": "", "app@": "", "app@sha256:ab": "", digest[1:]: "",
 	} {
 		got := ""
-		if s, err := parse(text); err == nil {
+		if s, err := parseSource(text); err == nil {
 			got = s.String()
 		}
 		if got != want {
@@ -28,7 +28,7 @@ func TestIsLocal(t *testing.T) {
 		"localhost": true, "a.localhost:5000": true, "127.0.0.1:5000": true, "[::1]:5000": true,
 		"notlocalhost": false, "localhost.example.com": false, "10.0.0.1:5000": false,
 	} {
-		if isLocal(host) != want {
+		if isLoopback(host) != want {
 			t.Errorf("%s: want %t", host, want)
 		}
 	}

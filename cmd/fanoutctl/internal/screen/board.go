@@ -9,26 +9,26 @@ import (
 	"github.com/cheggaaa/pb/v3"
 )
 
-// refresh is the shortest time between two updates.
-const refresh = 100 * time.Millisecond
+// refreshInterval is the shortest time between two updates.
+const refreshInterval = 100 * time.Millisecond
 
 const barTemplate = pb.ProgressBarTemplate(`{{string . "name"}} {{bar . "[" "=" ">" " " "]"}} {{percent .}} {{string . "text"}}`)
 
 // Board shows several progress bars until Close. It is safe for concurrent use.
 type Board struct {
-	frame *Frame
-	mu    sync.Mutex
-	bars  []*pb.ProgressBar
-	dirty bool
-	err   error
-	stop  chan struct{}
-	ended chan struct{}
-	once  sync.Once
+	frame    *Frame
+	mu       sync.Mutex
+	bars     []*pb.ProgressBar
+	dirty    bool
+	err      error
+	stop     chan struct{}
+	stopped  chan struct{}
+	stopOnce sync.Once
 }
 
 // NewBoard returns a board with a bar for each name.
 func NewBoard(w io.Writer, caps Caps, names []string) *Board {
-	b := &Board{frame: NewFrame(w, caps), stop: make(chan struct{}), ended: make(chan struct{}), dirty: true}
+	b := &Board{frame: NewFrame(w, caps), stop: make(chan struct{}), stopped: make(chan struct{}), dirty: true}
 	widest := 0
 	for _, name := range names {
 		widest = max(widest, pb.CellCount(name))
@@ -54,14 +54,14 @@ func (b *Board) Set(i int, done float64, text string) {
 
 // Close draws the final state.
 func (b *Board) Close() error {
-	b.once.Do(func() { close(b.stop) })
-	<-b.ended
+	b.stopOnce.Do(func() { close(b.stop) })
+	<-b.stopped
 	return b.err
 }
 
 func (b *Board) run() {
-	defer close(b.ended)
-	tick := time.NewTicker(refresh)
+	defer close(b.stopped)
+	tick := time.NewTicker(refreshInterval)
 	defer tick.Stop()
 	for {
 		b.draw()

@@ -46,14 +46,14 @@ func Of(w io.Writer, env func(string) string) Caps {
 	}
 }
 
-// Keyboard reports whether an input or output is a terminal, so that a user can read a question and answer it.
-func Keyboard(stream any) bool {
+// IsTerminal reports whether an input or output is a terminal, so that a user can read a question and answer it.
+func IsTerminal(stream any) bool {
 	f, ok := stream.(*os.File)
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// Password asks for a password, without showing what is typed. The input must be a terminal.
-func Password(r io.Reader, w io.Writer, question string) (string, error) {
+// ReadPassword asks for a password, without showing what is typed. The input must be a terminal.
+func ReadPassword(r io.Reader, w io.Writer, question string) (string, error) {
 	fmt.Fprint(w, question)
 	defer fmt.Fprintln(w)
 	b, err := term.ReadPassword(int(r.(*os.File).Fd()))
@@ -75,15 +75,15 @@ func (c Caps) Size() (width, height int) {
 
 // Frame replaces a text on the terminal by the next one.
 type Frame struct {
-	w     io.Writer
-	caps  Caps
-	drawn int
-	last  []string // the lines on the terminal
-	width int      // the width when they were drawn
+	out       io.Writer
+	caps      Caps
+	lineCount int
+	lastLines []string // the lines on the terminal
+	width     int      // the width when they were drawn
 }
 
 // NewFrame returns a frame on w, which must be a terminal.
-func NewFrame(w io.Writer, caps Caps) *Frame { return &Frame{w: w, caps: caps} }
+func NewFrame(w io.Writer, caps Caps) *Frame { return &Frame{out: w, caps: caps} }
 
 // Draw replaces the text. It writes only changed lines, to avoid flicker. Lines that are too long are cut,
 // because a wrapped line would take more than one line on the terminal.
@@ -97,27 +97,27 @@ func (f *Frame) Draw(text string) error {
 	for i := range lines {
 		lines[i] = Clip(lines[i], width)
 	}
-	if f.drawn > 0 && width == f.width && slices.Equal(lines, f.last) {
+	if f.lineCount > 0 && width == f.width && slices.Equal(lines, f.lastLines) {
 		return nil
 	}
-	var b strings.Builder
-	if f.drawn > 0 {
-		fmt.Fprintf(&b, "\x1b[%dA", f.drawn)
+	var buf strings.Builder
+	if f.lineCount > 0 {
+		fmt.Fprintf(&buf, "\x1b[%dA", f.lineCount)
 	}
 	for i, line := range lines {
-		if width == f.width && i < f.drawn && line == f.last[i] {
-			b.WriteByte('\n')
+		if width == f.width && i < f.lineCount && line == f.lastLines[i] {
+			buf.WriteByte('\n')
 			continue
 		}
-		b.WriteString("\r\x1b[K" + line + "\n") // erasing after a full line would erase its last character
+		buf.WriteString("\r\x1b[K" + line + "\n") // erasing after a full line would erase its last character
 	}
-	if len(lines) < f.drawn {
-		b.WriteString("\x1b[J")
+	if len(lines) < f.lineCount {
+		buf.WriteString("\x1b[J")
 	}
-	f.drawn = len(lines)
-	f.last = lines
+	f.lineCount = len(lines)
+	f.lastLines = lines
 	f.width = width
-	_, err := io.WriteString(f.w, b.String())
+	_, err := io.WriteString(f.out, buf.String())
 	return err
 }
 

@@ -30,8 +30,8 @@ import (
 const reserveFile = tempDir + "/reserve"
 
 var (
-	errFull   = errors.New("the disk is full")
-	errDigest = errors.New("the agent sent content that does not match its digest; 'fanoutctl verify' checks its registry")
+	errDiskFull       = errors.New("the disk is full")
+	errDigestMismatch = errors.New("the agent sent content that does not match its digest; 'fanoutctl verify' checks its registry")
 )
 
 // Job is an export or an import.
@@ -43,11 +43,11 @@ type Job struct {
 	// Progress is called with the bytes that are done, and all bytes to do.
 	Progress func(done, total int64)
 
-	write       func(*os.File, []byte) (int, error) // nil: the method of the file
-	disk        layout
-	doc         view.Seed
-	done, total int64
-	room        int64 // the most that can still fit on the disk
+	write        func(*os.File, []byte) (int, error) // nil: the method of the file
+	disk         layout
+	doc          view.Seed
+	done, total  int64
+	maxFreeBytes int64 // the most that can still fit on the disk
 }
 
 func (j *Job) advance(n int64) {
@@ -65,29 +65,29 @@ func newDoc(dir, group string) view.Seed {
 	}
 }
 
-func count(b *view.SeedBlobs, size int64) {
+func countBlob(b *view.SeedBlobs, size int64) {
 	b.Blobs++
 	b.Bytes += size
 }
 
-func (j *Job) note(ref, blob, reason string) {
+func (j *Job) addProblem(ref, blob, reason string) {
 	j.doc.Problems = append(j.doc.Problems, view.SeedProblem{Ref: ref, Blob: blob, Reason: reason})
 }
 
-func (j *Job) remark(format string, args ...any) {
+func (j *Job) addNote(format string, args ...any) {
 	j.doc.Notes = append(j.doc.Notes, fmt.Sprintf(format, args...))
 }
 
-// leave counts a blob that is left. The blobs of a ref must follow each other.
-func (j *Job) leave(ref string, size int64) {
-	count(&j.doc.Left, size)
+// countLeft counts a blob that is left. The blobs of a ref must follow each other.
+func (j *Job) countLeft(ref string, size int64) {
+	countBlob(&j.doc.Left, size)
 	if refs := j.doc.LeftRefs; len(refs) == 0 || refs[len(refs)-1] != ref {
 		j.doc.LeftRefs = append(refs, ref)
 	}
 }
 
-// list returns the images that a group lacks; "" is the agent's own.
-func (j *Job) list(ctx context.Context, group string) (images []*seedv1.ListSeedResponse, err error) {
+// listMissing returns the images that a group lacks; "" is the agent's own.
+func (j *Job) listMissing(ctx context.Context, group string) (images []*seedv1.ListSeedResponse, err error) {
 	err = client.ReceiveEach(ctx, 0, j.Agent.ListSeed, &seedv1.ListSeedRequest{Group: group}, func(image *seedv1.ListSeedResponse) error {
 		for _, b := range slices.Concat(image.GetManifests(), image.GetBlobs()) {
 			if !digests.Valid(b.GetDigest()) {
@@ -101,20 +101,20 @@ func (j *Job) list(ctx context.Context, group string) (images []*seedv1.ListSeed
 }
 
 // Export writes what a group lacks, without what earlier disks have. Each of those is a directory or an inventory.
-func (j *Job) Export(ctx context.Context, group string, earlier []string) (view.Seed, error) {
+func (j *Job) Export(ctx context.Context, group string, earlierDisks []string) (view.Seed, error) {
 	group = strings.TrimRight(group, "/")
 	j.doc = newDoc(j.Dir, group)
-	j.room = math.MaxInt64
-	images, err := j.list(ctx, group)
+	j.maxFreeBytes = math.MaxInt64
+	images, err := j.listMissing(ctx, group)
 	if err != nil {
 		return j.doc, err
 	}
-	for _, name := range earlier {
-		if err := j.leaveOut(ctx, images, name); err != nil {
+	for _, name := range earlierDisks {
+		if err := j.omitEarlierDisk(ctx, images, name); err != nil {
 			return j.doc, fmt.Errorf("--after: %w", err)
 		}
 	}
-	if err := j.create(ctx); err != nil {
+	if err := j.createLayout(ctx); err != nil {
 		return j.doc, err
 	}
 	defer j.disk.Close()
@@ -125,8 +125,8 @@ func (j *Job) Export(ctx context.Context, group string, earlier []string) (view.
 			j.total += b.GetSize()
 		}
 	}
-	if err = j.label(group); err == nil {
-		err = j.reserve(reserve)
+	if err = j.addGroup(group); err == nil {
+		err = j.reserveSpace(reserve)
 	}
 	for _, image := range images {
 		if err == nil {
@@ -134,7 +134,7 @@ func (j *Job) Export(ctx context.Context, group string, earlier []string) (view.
 		}
 	}
 	_ = j.disk.Remove(reserveFile) // if it stays, the next step says what is wrong
-	if described := j.disk.describe(ctx, images); err == nil {
+	if described := j.disk.writeMetadata(ctx, images); err == nil {
 		if err = cmp.Or(described, ctx.Err()); err == nil {
 			err = j.disk.RemoveAll(tempDir)
 		}
@@ -142,9 +142,9 @@ func (j *Job) Export(ctx context.Context, group string, earlier []string) (view.
 	return j.doc, err
 }
 
-// leaveOut removes from a list what an earlier disk has. name is its inventory, or its directory, whose files are checked.
-func (j *Job) leaveOut(ctx context.Context, images []*seedv1.ListSeedResponse, name string) error {
-	var has func(*catalogv1.Descriptor) bool
+// omitEarlierDisk removes from a list what an earlier disk has. name is its inventory, or its directory, whose files are checked.
+func (j *Job) omitEarlierDisk(ctx context.Context, images []*seedv1.ListSeedResponse, name string) error {
+	var diskHas func(*catalogv1.Descriptor) bool
 	if fi, err := os.Stat(name); err != nil {
 		return err
 	} else if fi.IsDir() {
@@ -153,56 +153,56 @@ func (j *Job) leaveOut(ctx context.Context, images []*seedv1.ListSeedResponse, n
 			return err
 		}
 		defer disk.Close()
-		if groups := disk.groups(); !serves(groups, j.doc.Group) {
-			j.remark("%s was written for %s. Its content is left out here, so %s needs that disk too.", name,
+		if groups := disk.groups(); !isMeantFor(groups, j.doc.Group) {
+			j.addNote("%s was written for %s. Its content is left out here, so %s needs that disk too.", name,
 				strings.Join(groups, ", "), j.doc.Group)
 		}
-		has = func(b *catalogv1.Descriptor) bool { return j.check(ctx, disk, b, func(int64) {}) }
+		diskHas = func(b *catalogv1.Descriptor) bool { return j.checkBlob(ctx, disk, b, func(int64) {}) }
 	} else {
 		found, err := readInventory(name)
 		if err != nil {
 			return err
 		}
-		has = func(b *catalogv1.Descriptor) bool { return found[b.GetDigest()] }
+		diskHas = func(b *catalogv1.Descriptor) bool { return found[b.GetDigest()] }
 	}
 	for _, image := range images {
-		had := len(image.GetBlobs())
-		image.Blobs = slices.DeleteFunc(image.Blobs, has)
-		if had > 0 && len(image.GetBlobs()) == 0 {
+		blobsBefore := len(image.GetBlobs())
+		image.Blobs = slices.DeleteFunc(image.Blobs, diskHas)
+		if blobsBefore > 0 && len(image.GetBlobs()) == 0 {
 			image.Manifests = nil
 		}
 	}
 	return ctx.Err()
 }
 
-// check reports whether a disk has a blob with the right content, and names a file that is damaged.
-func (j *Job) check(ctx context.Context, disk layout, b *catalogv1.Descriptor, progress func(int64)) bool {
-	ok := disk.intact(ctx, b, progress)
-	if _, err := disk.Stat(fileOf(b.GetDigest())); !ok && err == nil && ctx.Err() == nil {
-		j.remark("%s was damaged, so it counts as missing.", filepath.Join(disk.Name(), fileOf(b.GetDigest())))
+// checkBlob reports whether a disk has a blob with the right content, and names a file that is damaged.
+func (j *Job) checkBlob(ctx context.Context, disk layout, b *catalogv1.Descriptor, progress func(int64)) bool {
+	ok := disk.isIntact(ctx, b, progress)
+	if _, err := disk.Stat(blobPath(b.GetDigest())); !ok && err == nil && ctx.Err() == nil {
+		j.addNote("%s was damaged, so it counts as missing.", filepath.Join(disk.Name(), blobPath(b.GetDigest())))
 	}
 	return ok
 }
 
-// label adds a group to those that the disk is for.
-func (j *Job) label(group string) error {
+// addGroup adds a group to those that the disk is for.
+func (j *Job) addGroup(group string) error {
 	groups := j.disk.groups()
-	if !serves(groups, group) {
-		j.remark("The disk also has content that was written for %s.", strings.Join(groups, ", "))
+	if !isMeantFor(groups, group) {
+		j.addNote("The disk also has content that was written for %s.", strings.Join(groups, ", "))
 	}
 	if slices.Contains(groups, group) {
 		return nil
 	}
-	err := j.disk.replace(groupsFile, []byte(strings.Join(append(groups, group), "\n")+"\n"))
-	if isFull(err) {
+	err := j.disk.replaceFile(groupsFile, []byte(strings.Join(append(groups, group), "\n")+"\n"))
+	if isDiskFull(err) {
 		return nil // the export reports what does not fit
 	}
 	return err
 }
 
-// create makes the directory a layout, unless an earlier export has done that. It creates no parents, because a missing
+// createLayout makes the directory a layout, unless an earlier export has done that. It creates no parents, because a missing
 // one usually means that the disk is not mounted.
-func (j *Job) create(ctx context.Context) (err error) {
+func (j *Job) createLayout(ctx context.Context) (err error) {
 	if err := os.Mkdir(j.Dir, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("%w; check that the disk is mounted, and that you may write to it", err)
 	}
@@ -215,7 +215,7 @@ func (j *Job) create(ctx context.Context) (err error) {
 	if other == nil && own != nil {
 		err = fmt.Errorf("%s has an %s that fanoutctl did not write; use another directory", j.Dir, v1.ImageIndexFile)
 	} else if err = errors.Join(j.disk.MkdirAll(tempDir, 0o755), j.disk.MkdirAll(v1.ImageBlobsDir, 0o755)); err == nil && other != nil {
-		err = j.disk.describe(ctx, nil)
+		err = j.disk.writeMetadata(ctx, nil)
 	}
 	if err != nil {
 		j.disk.Close()
@@ -223,52 +223,54 @@ func (j *Job) create(ctx context.Context) (err error) {
 	return err
 }
 
-func (j *Job) reserve(size int64) error {
+func (j *Job) reserveSpace(size int64) error {
 	f, err := j.disk.Create(reserveFile)
 	if err == nil {
-		_, err = io.CopyN(f, zeros{}, size)
+		_, err = io.CopyN(f, zeroReader{}, size)
 		err = errors.Join(err, f.Sync(), f.Close())
 	}
-	if isFull(err) {
-		j.room = -1
+	if isDiskFull(err) {
+		j.maxFreeBytes = -1
 		err = nil
 	}
 	return err
 }
 
-type zeros struct{}
+type zeroReader struct{}
 
-func (zeros) Read(p []byte) (int, error) {
+func (zeroReader) Read(p []byte) (int, error) {
 	clear(p)
 	return len(p), nil
 }
 
-func isFull(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
+func isDiskFull(err error) bool {
+	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
+}
 
 // exportImage writes the blobs of an image, the smallest first, and then its manifests. Once the free space is known, it
 // writes only images that fit, so that few images are split between disks.
 func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) error {
 	if image.GetProblem() != "" {
-		j.note(image.GetRef(), "", image.GetProblem())
+		j.addProblem(image.GetRef(), "", image.GetProblem())
 	}
 	slices.SortStableFunc(image.Blobs, func(a, b *catalogv1.Descriptor) int { return cmp.Compare(a.GetSize(), b.GetSize()) })
 	var needed int64
 	for i, b := range slices.Concat(image.GetBlobs(), image.GetManifests()) {
 		done := j.done
-		switch ok := j.check(ctx, j.disk, b, j.advance); {
+		switch ok := j.checkBlob(ctx, j.disk, b, j.advance); {
 		case ok && i < len(image.GetBlobs()):
 			done += b.GetSize()
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case !ok:
-			_ = j.disk.Remove(fileOf(b.GetDigest())) // a damaged file, if there is one, takes space
+			_ = j.disk.Remove(blobPath(b.GetDigest())) // a damaged file, if there is one, takes space
 			if i < len(image.GetBlobs()) {
 				needed += b.GetSize()
 			}
 		}
 		j.done = done
 	}
-	full := needed > j.room
+	full := needed > j.maxFreeBytes
 	for i, b := range slices.Concat(image.GetBlobs(), image.GetManifests()) {
 		req := &seedv1.ReadSeedRequest{Ref: image.GetRef(), Digest: b.GetDigest(), Manifest: i >= len(image.GetBlobs())}
 		had := j.disk.verified[b.GetDigest()]
@@ -277,25 +279,25 @@ func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) e
 		switch {
 		case had:
 		case full:
-			err = errFull
+			err = errDiskFull
 		default:
 			err = j.exportFile(ctx, req, b.GetSize())
 		}
-		full = full || errors.Is(err, errFull)
+		full = full || errors.Is(err, errDiskFull)
 		switch code := status.Code(err); {
 		case errors.Is(err, syscall.EFBIG):
-			j.note(image.GetRef(), b.GetDigest(), "the file system takes no file of "+view.Bytes(b.GetSize())+"; use exFAT instead of FAT32")
-		case code == codes.NotFound, code == codes.PermissionDenied, errors.Is(err, errDigest):
-			j.note(image.GetRef(), b.GetDigest(), status.Convert(err).Message())
-		case err != nil && !errors.Is(err, errFull):
+			j.addProblem(image.GetRef(), b.GetDigest(), "the file system takes no file of "+view.Bytes(b.GetSize())+"; use exFAT instead of FAT32")
+		case code == codes.NotFound, code == codes.PermissionDenied, errors.Is(err, errDigestMismatch):
+			j.addProblem(image.GetRef(), b.GetDigest(), status.Convert(err).Message())
+		case err != nil && !errors.Is(err, errDiskFull):
 			return err
 		case req.GetManifest(): // an import does not need them, so they are not counted
 		case err != nil:
-			j.leave(image.GetRef(), b.GetSize())
+			j.countLeft(image.GetRef(), b.GetSize())
 		case had:
-			count(&j.doc.Present, b.GetSize())
+			countBlob(&j.doc.Present, b.GetSize())
 		default:
-			count(&j.doc.Copied, b.GetSize())
+			countBlob(&j.doc.Copied, b.GetSize())
 		}
 		j.done = done
 		if !req.GetManifest() && !had {
@@ -311,13 +313,13 @@ func (j *Job) exportWrapper(ctx context.Context, image *seedv1.ListSeedResponse)
 	if !image.GetTagged() || len(list) == 0 || !j.disk.verified[list[len(list)-1].GetDigest()] {
 		return nil
 	}
-	w, content := j.disk.wrapper(list[len(list)-1])
-	if w == nil || j.disk.intact(ctx, w, func(int64) {}) {
+	wrapper, content := j.disk.wrapper(list[len(list)-1])
+	if wrapper == nil || j.disk.isIntact(ctx, wrapper, func(int64) {}) {
 		return nil
 	}
-	err := j.disk.replace(fileOf(w.GetDigest()), content)
-	j.disk.verified[w.GetDigest()] = err == nil
-	if isFull(err) {
+	err := j.disk.replaceFile(blobPath(wrapper.GetDigest()), content)
+	j.disk.verified[wrapper.GetDigest()] = err == nil
+	if isDiskFull(err) {
 		return nil
 	}
 	return err
@@ -326,11 +328,11 @@ func (j *Job) exportWrapper(ctx context.Context, image *seedv1.ListSeedResponse)
 // exportFile writes one file. It continues a partial file, and keeps that if the export is interrupted.
 func (j *Job) exportFile(ctx context.Context, req *seedv1.ReadSeedRequest, size int64) error {
 	temp := path.Join(tempDir, digests.Hex(req.GetDigest()))
-	name := fileOf(req.GetDigest())
+	name := blobPath(req.GetDigest())
 	var written int64
 	f, err := j.disk.OpenFile(temp, os.O_RDWR|os.O_CREATE, 0o644)
 	if err == nil {
-		written, err = j.fill(ctx, f, req, size)
+		written, err = j.completeFile(ctx, f, req, size)
 		err = cmp.Or(err, f.Close())
 	}
 	if err == nil {
@@ -339,38 +341,38 @@ func (j *Job) exportFile(ctx context.Context, req *seedv1.ReadSeedRequest, size 
 	if err == nil {
 		err = j.disk.Rename(temp, name)
 	}
-	if isFull(err) || errors.Is(err, errDigest) || errors.Is(err, syscall.EFBIG) {
+	if isDiskFull(err) || errors.Is(err, errDigestMismatch) || errors.Is(err, syscall.EFBIG) {
 		_ = j.disk.Remove(temp) // the end of the export removes it, too
 	}
 	switch {
-	case errors.Is(err, errDigest) && req.GetOffset() > 0: // a power failure may have damaged the partial file
+	case errors.Is(err, errDigestMismatch) && req.GetOffset() > 0: // a power failure may have damaged the partial file
 		return j.exportFile(ctx, req, size)
-	case isFull(err):
-		j.room = min(written, size-1)
-		return errFull
+	case isDiskFull(err):
+		j.maxFreeBytes = min(written, size-1)
+		return errDiskFull
 	case err == nil:
-		j.room -= size
+		j.maxFreeBytes -= size
 		j.disk.verified[req.GetDigest()] = true
 	}
 	return err
 }
 
-// fill completes a partial file, verifies it, and returns its size.
-func (j *Job) fill(ctx context.Context, f *os.File, req *seedv1.ReadSeedRequest, size int64) (int64, error) {
+// completeFile completes a partial file, verifies it, and returns its size.
+func (j *Job) completeFile(ctx context.Context, file *os.File, req *seedv1.ReadSeedRequest, size int64) (int64, error) {
 	hash := digests.New(req.GetDigest())
 	write := j.write
 	if write == nil {
 		write = (*os.File).Write
 	}
-	written, err := io.Copy(hash, f)
+	written, err := io.Copy(hash, file)
 	req.Offset = written
 	if err == nil && written < size {
 		j.advance(written)
 		err = client.ReceiveEach(ctx, 0, j.Agent.ReadSeed, req, func(part *seedv1.ReadSeedResponse) error {
 			if written+int64(len(part.GetData())) > size {
-				return errDigest
+				return errDigestMismatch
 			}
-			n, err := write(f, part.GetData())
+			n, err := write(file, part.GetData())
 			hash.Write(part.GetData()[:n])
 			written += int64(n)
 			j.advance(int64(n))
@@ -381,7 +383,7 @@ func (j *Job) fill(ctx context.Context, f *os.File, req *seedv1.ReadSeedRequest,
 	case err != nil:
 		return written, err
 	case digests.Sum(hash) != req.GetDigest():
-		return written, errDigest
+		return written, errDigestMismatch
 	}
-	return written, f.Sync()
+	return written, file.Sync()
 }

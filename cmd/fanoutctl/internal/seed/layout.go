@@ -35,12 +35,12 @@ const (
 	// InventoryFile lists the digests that were written to a disk, one on each line.
 	InventoryFile = "fanout-blobs.txt"
 	// groupsFile lists the groups that a disk was written for, one on each line. Older disks have none.
-	groupsFile = "fanout-groups.txt"
-	maxGroups  = 64 << 10 // bytes of that file
+	groupsFile     = "fanout-groups.txt"
+	maxGroupsBytes = 64 << 10 // bytes of that file
 	// tempDir has the files that are not complete.
 	tempDir = ".fanout-partial"
-	// maxInventory bounds the size of an inventory. It is enough for three million blobs.
-	maxInventory = 256 << 20
+	// maxInventoryBytes bounds the size of an inventory. It is enough for three million blobs.
+	maxInventoryBytes = 256 << 20
 )
 
 // layout is the directory of an OCI layout. Symbolic links can't lead out of it.
@@ -49,24 +49,24 @@ type layout struct {
 	verified map[string]bool // by digest: whether the content of its file is right
 }
 
-// fileOf returns the path of a blob in a layout.
-func fileOf(digest string) string {
+// blobPath returns the path of a blob in a layout.
+func blobPath(digest string) string {
 	return path.Join(v1.ImageBlobsDir, strings.Replace(digest, ":", "/", 1))
 }
 
-// has reports whether a blob has a file of the right size.
-func (l layout) has(b *catalogv1.Descriptor) bool {
-	fi, err := l.Stat(fileOf(b.GetDigest()))
+// hasFile reports whether a blob has a file of the right size.
+func (l layout) hasFile(b *catalogv1.Descriptor) bool {
+	fi, err := l.Stat(blobPath(b.GetDigest()))
 	return err == nil && fi.Mode().IsRegular() && fi.Size() == b.GetSize()
 }
 
-// intact reports whether a blob has a file with the right content. It reads each file once, and calls progress with the
+// isIntact reports whether a blob has a file with the right content. It reads each file once, and calls progress with the
 // bytes that it has read. After ctx has ended, no further file is intact.
-func (l layout) intact(ctx context.Context, b *catalogv1.Descriptor, progress func(int64)) bool {
-	if ok, known := l.verified[b.GetDigest()]; known || !l.has(b) {
+func (l layout) isIntact(ctx context.Context, b *catalogv1.Descriptor, progress func(int64)) bool {
+	if ok, known := l.verified[b.GetDigest()]; known || !l.hasFile(b) {
 		return ok
 	}
-	f, err := l.Open(fileOf(b.GetDigest()))
+	f, err := l.Open(blobPath(b.GetDigest()))
 	if err != nil {
 		return false
 	}
@@ -74,7 +74,7 @@ func (l layout) intact(ctx context.Context, b *catalogv1.Descriptor, progress fu
 	hash := digests.New(b.GetDigest())
 	for err == nil && ctx.Err() == nil {
 		var n int64
-		n, err = io.CopyN(hash, f, maxRead)
+		n, err = io.CopyN(hash, f, maxReadBytes)
 		progress(n)
 	}
 	l.verified[b.GetDigest()] = errors.Is(err, io.EOF) && digests.Sum(hash) == b.GetDigest()
@@ -83,16 +83,16 @@ func (l layout) intact(ctx context.Context, b *catalogv1.Descriptor, progress fu
 
 // groups returns the groups that the disk was written for, as far as it says so.
 func (l layout) groups() []string {
-	if fi, err := l.Stat(groupsFile); err != nil || !fi.Mode().IsRegular() || fi.Size() > maxGroups {
+	if fi, err := l.Stat(groupsFile); err != nil || !fi.Mode().IsRegular() || fi.Size() > maxGroupsBytes {
 		return nil
 	}
 	data, _ := l.ReadFile(groupsFile)
 	return strings.Fields(textfile.Value(data))
 }
 
-// serves reports whether a disk for some groups is meant for a group: for one of them, or for a group below. Each may
+// isMeantFor reports whether a disk for some groups is meant for a group: for one of them, or for a group below. Each may
 // be given by the last parts of its path. A disk that names no group is meant for any.
-func serves(groups []string, group string) bool {
+func isMeantFor(groups []string, group string) bool {
 	return len(groups) == 0 || slices.ContainsFunc(groups, func(g string) bool {
 		return strings.Contains("/"+group+"/", "/"+g+"/") || strings.HasSuffix(g, "/"+group)
 	})
@@ -130,9 +130,9 @@ func openLayout(dir string) (layout, error) {
 }
 
 func readInventory(name string) (map[string]bool, error) {
-	wrong := fmt.Errorf("%s is not a list of blobs; name the directory of an earlier disk, or its file %s", name, InventoryFile)
-	if fi, err := os.Stat(name); err == nil && (!fi.Mode().IsRegular() || fi.Size() > maxInventory) {
-		return nil, wrong
+	errInvalid := fmt.Errorf("%s is not a list of blobs; name the directory of an earlier disk, or its file %s", name, InventoryFile)
+	if fi, err := os.Stat(name); err == nil && (!fi.Mode().IsRegular() || fi.Size() > maxInventoryBytes) {
+		return nil, errInvalid
 	}
 	data, err := os.ReadFile(name)
 	if err != nil {
@@ -141,15 +141,15 @@ func readInventory(name string) (map[string]bool, error) {
 	found := map[string]bool{}
 	for word := range strings.FieldsSeq(textfile.Value(data)) {
 		if !digests.Valid(word) {
-			return nil, wrong
+			return nil, errInvalid
 		}
 		found[word] = true
 	}
 	return found, nil
 }
 
-// describe writes the files that describe the blobs.
-func (l layout) describe(ctx context.Context, images []*seedv1.ListSeedResponse) error {
+// writeMetadata writes the files that describe the blobs.
+func (l layout) writeMetadata(ctx context.Context, images []*seedv1.ListSeedResponse) error {
 	found, err := l.digests()
 	if err != nil {
 		return err
@@ -166,7 +166,7 @@ func (l layout) describe(ctx context.Context, images []*seedv1.ListSeedResponse)
 	if err != nil {
 		return err
 	}
-	return errors.Join(l.replace(InventoryFile, inventory), l.replace(v1.ImageLayoutFile, version), l.replace(v1.ImageIndexFile, index))
+	return errors.Join(l.replaceFile(InventoryFile, inventory), l.replaceFile(v1.ImageLayoutFile, version), l.replaceFile(v1.ImageIndexFile, index))
 }
 
 // index lists the images that are complete here. Of an index that is not, it lists the complete platforms.
@@ -177,25 +177,25 @@ func (l layout) index(ctx context.Context, images []*seedv1.ListSeedResponse) v1
 		Manifests: []v1.Descriptor{},
 	}
 	for _, image := range images {
-		list := image.GetManifests()
-		types := map[string]string{}
-		for _, m := range list {
-			types[m.GetDigest()] = m.GetMediaType()
+		manifests := image.GetManifests()
+		mediaTypes := map[string]string{}
+		for _, manifest := range manifests {
+			mediaTypes[manifest.GetDigest()] = manifest.GetMediaType()
 		}
-		whole := len(list) > 0 && l.isComplete(ctx, list[len(list)-1], types) // the root is the last one
-		if whole {
-			list = list[len(list)-1:]
+		isWhole := len(manifests) > 0 && l.isComplete(ctx, manifests[len(manifests)-1], mediaTypes) // the root is the last one
+		if isWhole {
+			manifests = manifests[len(manifests)-1:]
 		}
-		for _, m := range list {
-			if !whole && !l.isComplete(ctx, m, types) {
+		for _, manifest := range manifests {
+			if !isWhole && !l.isComplete(ctx, manifest, mediaTypes) {
 				continue
 			}
-			entry := v1.Descriptor{MediaType: m.GetMediaType(), Digest: digest.Digest(m.GetDigest()), Size: m.GetSize()}
-			if whole && image.GetTagged() {
+			entry := v1.Descriptor{MediaType: manifest.GetMediaType(), Digest: digest.Digest(manifest.GetDigest()), Size: manifest.GetSize()}
+			if isWhole && image.GetTagged() {
 				entry.Annotations = map[string]string{v1.AnnotationRefName: image.GetRef()}
 			}
 			index.Manifests = append(index.Manifests, entry)
-			if w, _ := l.wrapper(m); w != nil && entry.Annotations != nil && l.verified[w.GetDigest()] {
+			if w, _ := l.wrapper(manifest); w != nil && entry.Annotations != nil && l.verified[w.GetDigest()] {
 				entry.MediaType = w.GetMediaType()
 				entry.Digest = digest.Digest(w.GetDigest())
 				entry.Size = w.GetSize()
@@ -214,7 +214,7 @@ func (l layout) wrapper(m *catalogv1.Descriptor) (*catalogv1.Descriptor, []byte)
 	case registry.MediaTypeDockerManifest:
 		index.Manifests = []v1.Descriptor{{MediaType: m.GetMediaType(), Digest: digest.Digest(m.GetDigest()), Size: m.GetSize()}}
 	case registry.MediaTypeDockerList:
-		if content, err := l.ReadFile(fileOf(m.GetDigest())); err != nil || json.Unmarshal(content, &index) != nil {
+		if content, err := l.ReadFile(blobPath(m.GetDigest())); err != nil || json.Unmarshal(content, &index) != nil {
 			return nil, nil
 		}
 	default:
@@ -232,20 +232,20 @@ func (l layout) wrapper(m *catalogv1.Descriptor) (*catalogv1.Descriptor, []byte)
 
 // isComplete reports whether everything under a manifest is intact. types has the media types of manifests by
 // their digests, since a manifest need not state its own.
-func (l layout) isComplete(ctx context.Context, root *catalogv1.Descriptor, types map[string]string) bool {
+func (l layout) isComplete(ctx context.Context, root *catalogv1.Descriptor, mediaTypes map[string]string) bool {
 	get := func(_ context.Context, digest string) (registry.Manifest, error) {
 		if !l.verified[digest] { // the export has looked at all manifests that it lists
 			return registry.Manifest{}, fs.ErrNotExist
 		}
-		content, err := l.ReadFile(fileOf(digest))
-		return registry.Manifest{MediaType: types[digest], Digest: digest, Content: content}, err
+		content, err := l.ReadFile(blobPath(digest))
+		return registry.Manifest{MediaType: mediaTypes[digest], Digest: digest, Content: content}, err
 	}
 	c, err := registry.PlatformSelector{}.Survey(context.Background(), get, root)
-	return err == nil && !slices.ContainsFunc(c.Blobs, func(b *catalogv1.Descriptor) bool { return !l.intact(ctx, b, func(int64) {}) })
+	return err == nil && !slices.ContainsFunc(c.Blobs, func(b *catalogv1.Descriptor) bool { return !l.isIntact(ctx, b, func(int64) {}) })
 }
 
-// replace writes a file of which a reader sees everything or nothing.
-func (l layout) replace(name string, data []byte) error {
+// replaceFile writes a file of which a reader sees everything or nothing.
+func (l layout) replaceFile(name string, data []byte) error {
 	temp := path.Join(tempDir, path.Base(name))
 	f, err := l.Create(temp)
 	if err != nil {

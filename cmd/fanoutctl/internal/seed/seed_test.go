@@ -302,7 +302,7 @@ func TestExport_SomePlatforms(t *testing.T) {
 func TestImport_NamesDamagedFiles(t *testing.T) {
 	a, dir := newAgent("app/a:1", "app/b:1", "app/c:1"), t.TempDir()
 	_, err := a.job(dir).Export(t.Context(), "hq/gd", nil)
-	file := func(image, n int) string { return filepath.Join(dir, fileOf(a.layer(image, n))) }
+	file := func(image, n int) string { return filepath.Join(dir, blobPath(a.layer(image, n))) }
 	elsewhere := filepath.Join(t.TempDir(), "layer")
 	must(t, errors.Join(err,
 		os.WriteFile(file(0, 0), make([]byte, layerSize), 0o644), os.Truncate(file(0, 1), 100), os.Remove(file(1, 0)),
@@ -369,8 +369,8 @@ func TestExport_ReplacesDamagedFiles(t *testing.T) {
 	a, dir := newAgent("app/web:2", "app/web:1"), t.TempDir()
 	_, err := a.job(dir).Export(t.Context(), "hq/gd", nil)
 	must(t, err)
-	flip(t, filepath.Join(dir, fileOf(a.layer(0, 1))))
-	flip(t, filepath.Join(dir, fileOf(a.images[1].Manifest.Digest)))
+	flip(t, filepath.Join(dir, blobPath(a.layer(0, 1))))
+	flip(t, filepath.Join(dir, blobPath(a.images[1].Manifest.Digest)))
 	for _, after := range [][]string{{dir}, nil} {
 		to := dir
 		if after != nil {

@@ -87,12 +87,12 @@ func (a Agent) Allowed(ctx context.Context, changes []web.Change) []web.Change {
 		if req, _ := c.Request.(*adminv1.SteerRolloutRequest); err == nil && req.GetId() != "" && req.GetId() != rollout.GetId() {
 			err = client.ReceiveEach(ctx, client.ResponseTimeout, a.Client.Rollouts, &adminv1.RolloutsRequest{Id: req.GetId()}, keep)
 		}
-		return err != nil || !may(roles, a.Group, rollout, c)
+		return err != nil || !isAllowed(roles, a.Group, rollout, c)
 	})
 }
 
-// may reports whether the caller's roles allow a change at an agent of a group.
-func may(roles *adminv1.AccessResponse, group string, rollout *catalogv1.Rollout, c web.Change) bool {
+// isAllowed reports whether the caller's roles allow a change at an agent of a group.
+func isAllowed(roles *adminv1.AccessResponse, group string, rollout *catalogv1.Rollout, change web.Change) bool {
 	table := roles.GetAccess()
 	person := access.Person{Name: roles.GetCaller()}
 	if strings.HasPrefix(person.Name, access.OIDC) { // only the agent knows their teams, so assume all
@@ -100,9 +100,9 @@ func may(roles *adminv1.AccessResponse, group string, rollout *catalogv1.Rollout
 			person.Teams = append(person.Teams, b.GetTeams()...)
 		}
 	}
-	action := access.Action{Verb: access.Methods[c.Method].VerbFor(c.Request), Group: group}
+	action := access.Action{Verb: access.Methods[change.Method].VerbFor(change.Request), Group: group}
 	var refs []string
-	switch req := c.Request.(type) {
+	switch req := change.Request.(type) {
 	case *adminv1.SteerRolloutRequest:
 		for _, item := range rollout.GetItems() {
 			refs = append(refs, item.GetRepository())
@@ -119,7 +119,7 @@ func may(roles *adminv1.AccessResponse, group string, rollout *catalogv1.Rollout
 		action.Repositories = append(action.Repositories, repository)
 	}
 	return access.Check(table, person, action) == nil &&
-		(c.Verb != catalog.SteerApprove || access.MayApprove(table, person, rollout.GetActor()) == nil)
+		(change.Verb != catalog.SteerApprove || access.MayApprove(table, person, rollout.GetActor()) == nil)
 }
 
 // Episodes answers the page of the history.

@@ -30,7 +30,7 @@ type Server struct {
 	page        *web.Server
 	user        *web.Reader
 	secret, key string
-	used        atomic.Bool // the secret was traded for the key
+	secretUsed  atomic.Bool // the secret was traded for the key
 }
 
 // New returns the page of a user.
@@ -44,17 +44,17 @@ func New(user *web.Reader) (s *Server, err error) {
 func (s *Server) URL(at net.Addr) string { return "http://" + at.String() + "/#login=" + s.secret }
 
 // Serve serves the page until ctx ends.
-func (s *Server) Serve(ctx context.Context, l net.Listener) error {
+func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
 	ctx, cancel := context.WithCancel(ctx)
 	server := &http.Server{Handler: s, ReadHeaderTimeout: 10 * time.Second}
-	failed := make(chan error, 1)
+	serveErr := make(chan error, 1)
 	go func() {
 		defer cancel()
-		failed <- server.Serve(l)
+		serveErr <- server.Serve(listener)
 	}()
 	_ = s.page.Run(ctx) // it returns no error
 	_ = server.Close()
-	if err := <-failed; err != http.ErrServerClosed {
+	if err := <-serveErr; err != http.ErrServerClosed {
 		return err
 	}
 	return nil
@@ -65,11 +65,11 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch host := (&url.URL{Host: r.Host}).Hostname(); {
 	case host != "127.0.0.1" && host != "localhost": // a web site can point its own name at this machine
 		http.Error(w, "open the address that fanoutctl ui printed", http.StatusMisdirectedRequest)
-	case foreign(r) && r.URL.Path != "/": // the empty page has no data, and a link may lead to it
+	case isCrossOrigin(r) && r.URL.Path != "/": // the empty page has no data, and a link may lead to it
 		http.Error(w, "this request comes from another web site", http.StatusForbidden)
 	case r.Method != http.MethodPost || r.URL.Path != "/login":
 		s.page.ServeHTTP(w, r)
-	case equal(r.Header.Get(keyHeader), s.secret) && s.used.CompareAndSwap(false, true):
+	case constantTimeEqual(r.Header.Get(keyHeader), s.secret) && s.secretUsed.CompareAndSwap(false, true):
 		w.Header().Set("Cache-Control", "no-store")
 		_, _ = io.WriteString(w, s.key)
 	default:
@@ -83,14 +83,14 @@ func (s *Server) Reader(r *http.Request) *web.Reader {
 	if r.URL.Path == "/api/v1/watch" { // an EventSource can't set headers
 		key = r.URL.Query().Get("key")
 	}
-	if !equal(key, s.key) {
+	if !constantTimeEqual(key, s.key) {
 		return nil
 	}
 	return s.user
 }
 
-// foreign reports whether a page of another origin sent a request. Another port of this machine is another origin.
-func foreign(r *http.Request) bool {
+// isCrossOrigin reports whether a page of another origin sent a request. Another port of this machine is another origin.
+func isCrossOrigin(r *http.Request) bool {
 	if site := r.Header.Get("Sec-Fetch-Site"); site != "" {
 		return site != "same-origin" && site != "none"
 	}
@@ -98,4 +98,6 @@ func foreign(r *http.Request) bool {
 	return origin != "" && origin != "http://"+r.Host
 }
 
-func equal(a, b string) bool { return subtle.ConstantTimeCompare([]byte(a), []byte(b)) == 1 }
+func constantTimeEqual(a, b string) bool {
+	return subtle.ConstantTimeCompare([]byte(a), []byte(b)) == 1
+}

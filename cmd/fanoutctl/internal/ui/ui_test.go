@@ -101,7 +101,7 @@ func TestMay(t *testing.T) {
 		{"ci", settle("app/web:1"), true}, {"ci", settle("base/os:1"), false},
 		{"bob", override("hq/gd/sz"), true}, {"bob", override("hq/hn"), false}, {"bob", steer("approve"), false},
 	} {
-		if got := may(&adminv1.AccessResponse{Access: table, Caller: c.user}, "hq", rollout, c.change); got != c.want {
+		if got := isAllowed(&adminv1.AccessResponse{Access: table, Caller: c.user}, "hq", rollout, c.change); got != c.want {
 			t.Errorf("%s, %v: %t", c.user, c.change.Request, got)
 		}
 	}

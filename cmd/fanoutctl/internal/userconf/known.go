@@ -54,36 +54,36 @@ func (k Known) Check(addr, group, site string) error {
 	if k.Path == "" {
 		return nil
 	}
-	wasGroup, wasSite, err := k.find(addr)
+	knownGroup, knownSite, err := k.find(addr)
 	switch {
 	case err != nil:
 		return fmt.Errorf("reading %s: %w", k.Path, err)
-	case wasGroup == "":
-		k.add(addr, group)
-	case wasGroup != group:
-		return &OtherAgentError{Addr: addr, Now: "of group " + group, Before: "of " + wasGroup, Path: k.Path}
-	case wasSite != "" && wasSite != anySite && wasSite != site:
-		return &OtherAgentError{Addr: addr, Now: site, Before: wasSite, Path: k.Path}
+	case knownGroup == "":
+		k.appendLine(addr, group)
+	case knownGroup != group:
+		return &OtherAgentError{Addr: addr, Now: "of group " + group, Before: "of " + knownGroup, Path: k.Path}
+	case knownSite != "" && knownSite != anySite && knownSite != site:
+		return &OtherAgentError{Addr: addr, Now: site, Before: knownSite, Path: k.Path}
 	}
 	return nil
 }
 
-// Complete reports whether it is known if an address is that of one site.
-func (k Known) Complete(addr string) bool {
+// IsComplete reports whether it is known if an address is that of one site.
+func (k Known) IsComplete(addr string) bool {
 	_, site, err := k.find(addr)
 	return k.Path == "" || err != nil || site != ""
 }
 
 // Learn remembers whether an address is that of one site. own is the address that the site names as its own.
-func (k Known) Learn(addr, group, site, own string) {
-	host, port, err := net.SplitHostPort(own)
+func (k Known) Learn(addr, group, site, ownAddr string) {
+	host, port, err := net.SplitHostPort(ownAddr)
 	if ip, _ := netip.ParseAddr(host); err != nil || ip.IsUnspecified() {
 		return // an older agent, or one that does not know its address
 	}
 	if h, p, err := net.SplitHostPort(addr); err != nil || p != port || !sameHost(h, host) {
 		site = anySite
 	}
-	k.add(addr, group, site)
+	k.appendLine(addr, group, site)
 }
 
 // sameHost reports whether two names or IP addresses are written for the same host.
@@ -96,8 +96,8 @@ func sameHost(a, b string) bool {
 	return strings.EqualFold(strings.TrimSuffix(a, "."), strings.TrimSuffix(b, "."))
 }
 
-// add adds a line. If that fails, the next call tries it again.
-func (k Known) add(words ...string) {
+// appendLine adds a line. If that fails, the next call tries it again.
+func (k Known) appendLine(words ...string) {
 	if err := os.MkdirAll(filepath.Dir(k.Path), 0o700); err != nil {
 		return
 	}
@@ -116,14 +116,14 @@ func (k Known) Forget(addr string) {
 	if err != nil {
 		return
 	}
-	var left strings.Builder
+	var kept strings.Builder
 	for line := range strings.Lines(string(data)) {
 		if words := strings.Fields(line); len(words) == 0 || words[0] != addr {
-			left.WriteString(line)
+			kept.WriteString(line)
 		}
 	}
-	if left.Len() < len(data) {
-		_ = replace(k.Path, []byte(left.String()))
+	if kept.Len() < len(data) {
+		_ = replaceFile(k.Path, []byte(kept.String()))
 	}
 }
 

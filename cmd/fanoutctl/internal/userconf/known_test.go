@@ -29,7 +29,7 @@ func TestKnown(t *testing.T) {
 			err != nil && !strings.Contains(err.Error(), tt.refused) {
 			t.Errorf("%s, %s: %v", tt.addr, tt.site, err)
 		}
-		if err == nil && !k.Complete(tt.addr) {
+		if err == nil && !k.IsComplete(tt.addr) {
 			k.Learn(tt.addr, tt.group, tt.site, tt.site+".Example.com.:7400")
 		}
 	}
@@ -48,11 +48,11 @@ func TestKnown_Earlier(t *testing.T) {
 	if err := os.WriteFile(k.Path, []byte("10.0.0.1:7400 hq\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := k.Check("10.0.0.1:7400", "hq", "hq-b"); err != nil || k.Complete("10.0.0.1:7400") {
+	if err := k.Check("10.0.0.1:7400", "hq", "hq-b"); err != nil || k.IsComplete("10.0.0.1:7400") {
 		t.Errorf("an address with a group: %v", err)
 	}
 	for _, unknown := range []string{"", "0.0.0.0:7400"} { // an agent of an earlier version, or without an address
-		if k.Learn("10.0.0.1:7400", "hq", "hq-b", unknown); k.Complete("10.0.0.1:7400") {
+		if k.Learn("10.0.0.1:7400", "hq", "hq-b", unknown); k.IsComplete("10.0.0.1:7400") {
 			t.Errorf("it learned from %q", unknown)
 		}
 	}

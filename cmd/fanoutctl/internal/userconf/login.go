@@ -53,7 +53,7 @@ func (l *Login) Save(path string) error {
 	}
 	b, err := json.MarshalIndent(l, "", "  ")
 	if err == nil {
-		err = replace(path, append(b, '\n'))
+		err = replaceFile(path, append(b, '\n'))
 	}
 	if err != nil {
 		return fmt.Errorf("writing the login: %w", err)

@@ -54,7 +54,7 @@ func (c *MemberCache) Store(m Members) {
 		return
 	}
 	if b, err := json.Marshal(cachedMembers{c.context.Server, c.context.TLS.CA, m}); err == nil {
-		_ = replace(c.path, append(b, '\n'))
+		_ = replaceFile(c.path, append(b, '\n'))
 	}
 }
 

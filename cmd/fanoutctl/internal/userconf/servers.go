@@ -55,21 +55,21 @@ func (f *File) loadServers(config string) error {
 
 // saveServers writes the lists, and returns the configuration with only the first address of each context.
 func (f *File) saveServers(config string) (*File, error) {
-	rest := &File{Version: f.Version, Current: f.Current, Contexts: map[string]Context{}}
+	stripped := &File{Version: f.Version, Current: f.Current, Contexts: map[string]Context{}}
 	lists := map[string]string{}
 	for name, c := range f.Contexts {
 		if servers := SplitServers(c.Server); len(servers) > 1 {
 			lists[name] = c.Server
 			c.Server = servers[0]
 		}
-		rest.Contexts[name] = c
+		stripped.Contexts[name] = c
 	}
 	if _, err := os.Stat(serversPath(config)); err != nil && len(lists) == 0 {
-		return rest, nil
+		return stripped, nil
 	}
 	b, err := json.MarshalIndent(lists, "", "  ")
 	if err != nil {
 		return nil, err
 	}
-	return rest, replace(serversPath(config), append(b, '\n'))
+	return stripped, replaceFile(serversPath(config), append(b, '\n'))
 }

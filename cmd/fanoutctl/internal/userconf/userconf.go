@@ -69,57 +69,57 @@ func Load(path string) (*File, error) {
 	if path == "" {
 		return empty, nil
 	}
-	b, err := files.ReadFile(path)
+	data, err := files.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return empty, nil
 	}
 	if err != nil {
 		return nil, fmt.Errorf("reading configuration: %w", err)
 	}
-	c, err := Parse(b)
+	file, err := Parse(data)
 	if err != nil {
 		return nil, fmt.Errorf("reading configuration %s: %w", path, err)
 	}
-	if err := c.loadServers(path); err != nil {
+	if err := file.loadServers(path); err != nil {
 		return nil, err
 	}
 	dir := filepath.Dir(path)
-	for name, ctx := range c.Contexts {
+	for name, ctx := range file.Contexts {
 		for _, p := range []*string{&ctx.TLS.Cert, &ctx.TLS.Key, &ctx.TLS.CA} {
 			if *p != "" && !filepath.IsAbs(*p) {
 				*p = filepath.Join(dir, *p)
 			}
 		}
-		c.Contexts[name] = ctx
+		file.Contexts[name] = ctx
 	}
-	return c, nil
+	return file, nil
 }
 
 // Parse parses a configuration. Unknown keys are errors.
-func Parse(b []byte) (*File, error) {
-	text, _, err := textfile.ParseYAML(b)
+func Parse(data []byte) (*File, error) {
+	text, _, err := textfile.ParseYAML(data)
 	if err != nil {
 		return nil, err
 	}
-	c := &File{}
+	file := &File{}
 	dec := yaml.NewDecoder(bytes.NewReader(text))
 	dec.KnownFields(true)
-	if err := dec.Decode(c); err != nil && !errors.Is(err, io.EOF) {
+	if err := dec.Decode(file); err != nil && !errors.Is(err, io.EOF) {
 		return nil, textfile.Shorten(err)
 	}
 	if err := dec.Decode(new(yaml.Node)); !errors.Is(err, io.EOF) {
 		return nil, errors.New("the file has more than one YAML document; keep only one")
 	}
-	if c.Version == 0 {
-		c.Version = 1
+	if file.Version == 0 {
+		file.Version = 1
 	}
-	if c.Version != 1 {
-		return nil, fmt.Errorf("version %d is not supported by this fanoutctl, which supports version 1", c.Version)
+	if file.Version != 1 {
+		return nil, fmt.Errorf("version %d is not supported by this fanoutctl, which supports version 1", file.Version)
 	}
-	if c.Contexts == nil {
-		c.Contexts = map[string]Context{}
+	if file.Contexts == nil {
+		file.Contexts = map[string]Context{}
 	}
-	for name, ctx := range c.Contexts {
+	for name, ctx := range file.Contexts {
 		if err := ValidName(name); err != nil {
 			return nil, err
 		}
@@ -127,10 +127,10 @@ func Parse(b []byte) (*File, error) {
 			return nil, fmt.Errorf("context %s has no server", name)
 		}
 	}
-	if _, ok := c.Contexts[c.Current]; c.Current != "" && !ok {
-		return nil, fmt.Errorf("current: %w: %q", ErrNoContext, c.Current)
+	if _, ok := file.Contexts[file.Current]; file.Current != "" && !ok {
+		return nil, fmt.Errorf("current: %w: %q", ErrNoContext, file.Current)
 	}
-	return c, nil
+	return file, nil
 }
 
 // MaxName is the maximum length of the name of a context.
@@ -172,25 +172,25 @@ func (f *File) Save(path string) error {
 	if path == "" {
 		return errors.New("writing configuration: neither XDG_CONFIG_HOME nor HOME is set")
 	}
-	rest, err := f.saveServers(path)
+	stripped, err := f.saveServers(path)
 	if err != nil {
 		return fmt.Errorf("writing configuration: %w", err)
 	}
-	b, err := rest.Marshal()
+	b, err := stripped.Marshal()
 	if err != nil {
 		return fmt.Errorf("writing configuration: %w", err)
 	}
-	if err := replace(path, b); err != nil {
+	if err := replaceFile(path, b); err != nil {
 		return fmt.Errorf("writing configuration: %w", err)
 	}
 	return nil
 }
 
-// replace replaces a file atomically. Only its owner can read it.
-func replace(path string, b []byte) error {
+// replaceFile replaces a file atomically. Only its owner can read it.
+func replaceFile(path string, data []byte) error {
 	// If the file is a symbolic link, replace its target.
-	if real, err := filepath.EvalSymlinks(path); err == nil {
-		path = real
+	if target, err := filepath.EvalSymlinks(path); err == nil {
+		path = target
 	}
 	dir := filepath.Dir(path)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -201,12 +201,12 @@ func replace(path string, b []byte) error {
 		return err
 	}
 	defer os.Remove(tmp.Name())
-	_, err = tmp.Write(b)
+	_, err = tmp.Write(data)
 	if err == nil {
 		err = tmp.Sync()
 	}
-	if cerr := tmp.Close(); err == nil {
-		err = cerr
+	if closeErr := tmp.Close(); err == nil {
+		err = closeErr
 	}
 	if err == nil {
 		err = os.Rename(tmp.Name(), path)
