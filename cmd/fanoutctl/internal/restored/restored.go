@@ -1,4 +1,6 @@
-// Package restored presents what the tree knows beyond the backup of a restored headquarters.
+// Package restored formats the report of "fanoutctl restore --finish". After headquarters was restored from a
+// backup, the groups may have newer tags and settings than the backup. The report lists what headquarters
+// takes back from them, and what a person must decide.
 package restored
 
 import (
@@ -17,7 +19,8 @@ const (
 	maxTaken = 20
 )
 
-// Report is the document of "restore --finish". Its fields are those of treev1.RecoveryReport.
+// Report is the result of "restore --finish". It mirrors treev1.RecoveryReport, which describes the fields in
+// full.
 type Report struct {
 	SchemaVersion  int      `json:"schemaVersion"`
 	Finished       bool     `json:"finished"`
@@ -48,13 +51,14 @@ type Ref struct {
 	NeedsApproval bool    `json:"needsApproval,omitempty"`
 }
 
-// Image is what some groups show by a ref. Without groups, all do. Without a digest, they lack the tag.
+// Image is the image that some groups serve for a ref. Empty Groups stand for all groups. An empty Digest
+// means that the groups do not have the tag.
 type Image struct {
 	Digest string   `json:"digest,omitempty"`
 	Groups []string `json:"groups,omitempty"`
 }
 
-// Of returns the document for a report.
+// Of converts the report that an agent has sent.
 func Of(r *treev1.RecoveryReport) Report {
 	return Report{
 		SchemaVersion:  view.SchemaVersion,
@@ -89,16 +93,18 @@ func refsOf(list []*treev1.NewerRef) (refs []Ref) {
 	return refs
 }
 
-// textBuilder collects the text. All names come from other machines, so it cleans each line.
+// textBuilder collects the lines of the report's text. All names come from other machines, so it makes each
+// line safe to print.
 type textBuilder struct{ strings.Builder }
 
+// add appends a formatted line, and keeps its indentation.
 func (l *textBuilder) add(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	words := strings.TrimLeft(text, " ")
 	l.WriteString(text[:len(text)-len(words)] + view.Clean(words) + "\n")
 }
 
-// addNames adds a line about some names, if there are any.
+// addNames appends a line with names as the only argument for format. It does nothing if names is empty.
 func (l *textBuilder) addNames(format string, names []string) {
 	if len(names) > 0 {
 		l.add(format, phrase.List(names, maxNames))
@@ -112,6 +118,7 @@ func (r Report) Text(view.Style) string {
 	out.addNames("No answer from %s. What is newer there stays there, and status will list it.", r.Missing)
 	r.addTaken(&out)
 	r.addUndecided(&out)
+
 	if r.Unverified > 0 {
 		out.add("Ignored %s without a valid signature. The sites keep those tags.", phrase.Count(r.Unverified, "record"))
 	}
@@ -119,15 +126,18 @@ func (r Report) Text(view.Style) string {
 	out.addNames("These groups follow when you have upgraded their agents: %s.", r.TooOld)
 	out.addNames("These groups can't verify this headquarters: %s. Run this at each, from the top down: fanoutctl epoch accept", r.Unsigned)
 	out.addNames("Warning: the groups had other budgets than this headquarters: %s.", r.LostBudgets)
+
 	out.add("Policies, plans and budgets are those of the backup. To apply later ones, run: fanoutctl apply -f DIR")
 	if r.Unfollowed {
 		out.add("No group has followed yet. Until one does, this headquarters changes no registry but an embedded one, and it " +
 			"suspends itself if the old one answers.")
 	}
+
 	if r.Finished {
 		out.add("The restore is finished, as succession %d. To see the groups follow, run: fanoutctl status", r.Succession)
 		return out.String()
 	}
+
 	out.addNames("Some groups follow another restored headquarters. To replace it, add --replace for: %s", r.Rivals)
 	if r.Former != "" {
 		out.add("The old headquarters still answers at %s, so this one can't take its place.", r.Former)
@@ -136,15 +146,18 @@ func (r Report) Text(view.Style) string {
 	return out.String()
 }
 
+// addTaken appends the settings and refs that headquarters takes back from the groups.
 func (r Report) addTaken(out *textBuilder) {
 	verb := "takes"
 	if r.Finished {
 		verb = "has taken"
 	}
 	out.addNames("Headquarters "+verb+" back newer settings: %s.", r.Settings)
+
 	if r.TakenTotal == 0 {
 		return
 	}
+
 	out.add("Headquarters %s back %s:", verb, phrase.Count(r.TakenTotal, "newer ref"))
 	listed := r.Taken[:min(len(r.Taken), maxTaken)]
 	for _, ref := range listed {
@@ -159,6 +172,7 @@ func (r Report) addTaken(out *textBuilder) {
 	}
 }
 
+// addUndecided appends the refs for which a person must choose an image, with the commands for each choice.
 func (r Report) addUndecided(out *textBuilder) {
 	if r.UndecidedTotal == 0 {
 		return
@@ -168,6 +182,7 @@ func (r Report) addUndecided(out *textBuilder) {
 	if !r.Finished {
 		out.add("  These commands work once the restore is finished.")
 	}
+
 	for _, ref := range r.Undecided {
 		for _, image := range ref.Images {
 			out.add("  %s: %s", ref.Ref, image)
@@ -180,12 +195,14 @@ func (r Report) addUndecided(out *textBuilder) {
 			out.add("    fanoutctl rollout rollback %s", ref.Rollout)
 		}
 	}
+
 	if more := r.UndecidedTotal - len(r.Undecided); more > 0 {
 		out.add("  and %d more, which this command lists after those", more)
 	}
 }
 
-// commandToChoose returns the command that gives all groups an image, with a comment unless it has waves.
+// commandToChoose returns the command that gives the image to all groups. Unless the ref's policy names a
+// plan, the command ends with a shell comment that explains its effect or what it still needs.
 func (r Ref) commandToChoose(image Image) string {
 	repository, tag, _ := strings.Cut(r.Ref, ":")
 	promote := fmt.Sprintf("fanoutctl promote %s@%s --as %s", repository, image.Digest, tag)
@@ -200,6 +217,7 @@ func (r Ref) commandToChoose(image Image) string {
 	return promote + "  # to all groups at once, unless you add --plan"
 }
 
+// String returns the short digest of the image, and the groups that serve it.
 func (i Image) String() string {
 	text := digests.Short(i.Digest)
 	if i.Digest == "" {

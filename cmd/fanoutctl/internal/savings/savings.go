@@ -1,5 +1,5 @@
-// Package savings finds out what an update costs. It reads two images from registries, and makes the deltas of their
-// layers as an agent does.
+// Package savings computes how many bytes an update of an image sends over a link. It reads the old and the
+// new image from registries, and makes the deltas of their layers in the same way as an agent.
 package savings
 
 import (
@@ -20,7 +20,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// Job is one comparison.
+// Job compares two images. Set the exported fields, and call Run once.
 type Job struct {
 	Platform string // or "all"
 	Insecure bool
@@ -35,14 +35,14 @@ type Job struct {
 	bytesRead, estimatedBytes int64 // bytes of downloads: so far, and about all
 }
 
-// deltaTask is a layer that may get a delta.
+// deltaTask is a new layer for which a delta is tried.
 type deltaTask struct {
 	row   *view.SavingsLayer
 	image layerdelta.Image
 	bases []layerdelta.Blob // the likeliest first
 }
 
-// Run compares two references.
+// Run computes the cost of an update from the image oldRef to the image newRef.
 func (j *Job) Run(ctx context.Context, oldRef, newRef string) (doc view.Savings, err error) {
 	var platforms registry.PlatformSelector
 	if j.Platform != "all" {
@@ -53,6 +53,7 @@ func (j *Job) Run(ctx context.Context, oldRef, newRef string) (doc view.Savings,
 			}
 		}
 	}
+
 	if j.oldSource, err = parseSource(oldRef); err != nil {
 		return doc, err
 	}
@@ -68,12 +69,14 @@ func (j *Job) Run(ctx context.Context, oldRef, newRef string) (doc view.Savings,
 			return doc, s.explain(err)
 		}
 	}
+
 	j.sketches = map[layerdelta.Blob]layerdelta.Sketch{}
 	doc, tasks := j.plan()
 	if len(doc.Images) == 0 {
 		return doc, fmt.Errorf("the images have no platform in common: the old one is for %s, and the new one for %s",
 			j.oldSource.images[0].Platform, j.newSource.images[0].Platform)
 	}
+
 	for _, t := range tasks {
 		if err := j.measure(ctx, t); err != nil {
 			return doc, err
@@ -85,7 +88,8 @@ func (j *Job) Run(ctx context.Context, oldRef, newRef string) (doc view.Savings,
 	return doc, nil
 }
 
-// plan returns the document as it is without deltas, and the deltas to try.
+// plan returns the result as it would be without any deltas, and the deltas to try. The tasks point into the
+// result.
 func (j *Job) plan() (doc view.Savings, tasks []deltaTask) {
 	doc = view.Savings{
 		SchemaVersion: view.SchemaVersion,
@@ -100,12 +104,14 @@ func (j *Job) plan() (doc view.Savings, tasks []deltaTask) {
 			skipReasons[layer] = view.NoDeltaUnchanged
 		}
 	}
+
 	for _, newImage := range j.newSource.images {
 		oldIndex := slices.IndexFunc(j.oldSource.images, newImage.Fits)
 		if oldIndex < 0 {
 			doc.NewPlatforms = append(doc.NewPlatforms, newImage.Platform)
 			continue
 		}
+
 		rows := make([]view.SavingsLayer, len(newImage.Layers))
 		for i, layer := range newImage.Layers {
 			row := &rows[i]
@@ -113,6 +119,8 @@ func (j *Job) plan() (doc view.Savings, tasks []deltaTask) {
 			if row.Reason != "" {
 				continue
 			}
+
+			// The layer is sent only once, even if other platforms have it, too.
 			skipReasons[layer] = view.NoDeltaShared
 			row.SentBytes = layer.Size
 			doc.ChangedBytes += layer.Size
@@ -127,11 +135,12 @@ func (j *Job) plan() (doc view.Savings, tasks []deltaTask) {
 		}
 		doc.Images = append(doc.Images, view.SavingsImage{Platform: newImage.Platform, Layers: rows})
 	}
+
 	doc.SentBytes = doc.ChangedBytes
 	return doc, tasks
 }
 
-// mostSimilarBase returns the base that an agent chooses.
+// mostSimilarBase returns the base that an agent would choose for the target layer. bases must not be empty.
 func (j *Job) mostSimilarBase(ctx context.Context, target layerdelta.Blob, bases []layerdelta.Blob) layerdelta.Blob {
 	if len(bases) == 1 {
 		return bases[0]
@@ -142,6 +151,7 @@ func (j *Job) mostSimilarBase(ctx context.Context, target layerdelta.Blob, bases
 		}
 		return j.sketches[b]
 	}
+
 	best := bases[0]
 	bestShare := -1.0
 	for _, b := range bases {
@@ -156,12 +166,15 @@ func (j *Job) mostSimilarBase(ctx context.Context, target layerdelta.Blob, bases
 	return best
 }
 
-// measure makes the delta of a layer, within the default limits of an agent, and completes its row.
+// measure makes the delta of a layer within the default limits of an agent, and writes the outcome into
+// task.row.
 func (j *Job) measure(ctx context.Context, task deltaTask) error {
 	row := task.row
 	target := layerdelta.Blob{Digest: task.row.Digest, Size: task.row.Bytes}
 	base := j.mostSimilarBase(ctx, target, task.bases)
 	row.Base = base.Digest
+
+	// Unpack the base into a temporary file.
 	scratch := layerdelta.Scratch{Limit: int64(config.DefaultDeltaScratch)}
 	baseTar, err := scratch.File()
 	if err != nil {
@@ -176,6 +189,7 @@ func (j *Job) measure(ctx context.Context, task deltaTask) error {
 	if err != nil {
 		return j.oldSource.explain(fmt.Errorf("layer %s: %w", digests.Short(base.Digest), err))
 	}
+
 	delta, err := layerdelta.Make(ctx, baseTar, j.opener(ctx, j.newSource, target), layerdelta.Options{
 		Libraries: layerdelta.Libraries(),
 		Workers:   min(runtime.GOMAXPROCS(0), 4),
@@ -188,6 +202,7 @@ func (j *Job) measure(ctx context.Context, task deltaTask) error {
 	} else if err != nil {
 		return j.newSource.explain(fmt.Errorf("layer %s: %w", digests.Short(row.Digest), err))
 	}
+
 	row.Builder = delta.Builder
 	row.DeltaBytes = delta.Size
 	row.RecipeBytes = delta.Recipe
@@ -203,7 +218,7 @@ func (j *Job) measure(ctx context.Context, task deltaTask) error {
 	return delta.Close()
 }
 
-// opener opens a layer, and reports the progress while it is read.
+// opener returns a function that opens a layer. Reading from the layer reports the progress of the job.
 func (j *Job) opener(ctx context.Context, s *source, b layerdelta.Blob) layerdelta.Opener {
 	return func() (io.ReadCloser, error) {
 		r, err := s.client.OpenBlob(ctx, s.Repository, b.Digest, 0, b.Size)
@@ -211,6 +226,7 @@ func (j *Job) opener(ctx context.Context, s *source, b layerdelta.Blob) layerdel
 	}
 }
 
+// progressReader reports the progress of a job while a layer is read.
 type progressReader struct {
 	io.ReadCloser
 	job  *Job

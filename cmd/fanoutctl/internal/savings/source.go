@@ -21,7 +21,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/wording"
 )
 
-// maxConfigBytes bounds the configs that are read.
+// maxConfigBytes is the maximum number of bytes that are read from the config of an image.
 const maxConfigBytes = 1 << 20
 
 // source is an image or an index in a registry.
@@ -31,7 +31,7 @@ type source struct {
 	images []layerdelta.Image
 }
 
-// parseSource reads a reference with the defaults of Docker.
+// parseSource parses the name of an image, and completes it with Docker's defaults.
 func parseSource(text string) (*source, error) {
 	name := pasted.Parse(text)
 	if name.Page || !registry.ValidRepository(name.Repository) || name.Tag != "" && !registry.ValidTag(name.Tag) ||
@@ -42,6 +42,7 @@ func parseSource(text string) (*source, error) {
 			Hint:  "Write HOST/REPOSITORY:TAG or HOST/REPOSITORY@sha256:DIGEST.",
 		}
 	}
+
 	if name.Host == "" || name.Host == "index.docker.io" {
 		name.Host = "docker.io"
 	}
@@ -56,12 +57,14 @@ func parseSource(text string) (*source, error) {
 
 func (s *source) String() string { return pasted.Join(s.Host+"/"+s.Repository, s.Tag, s.Digest) }
 
+// isLoopback reports whether a host, which may have a port, is a loopback name or address.
 func isLoopback(host string) bool {
 	name := (&url.URL{Host: host}).Hostname()
 	return strings.HasSuffix("."+name, ".localhost") || net.ParseIP(name).IsLoopback()
 }
 
-// connect returns the manifest of the reference. It tries plain HTTP only where that is allowed and TLS gets no answer.
+// connect creates the registry client, and returns the manifest of the source. It falls back to plain HTTP
+// only if TLS gets no answer, and only for a loopback host or an insecure job.
 func (s *source) connect(ctx context.Context, j *Job) (m registry.Manifest, err error) {
 	for _, scheme := range []string{"https://", "http://"} {
 		s.client, err = registry.New(registry.Config{
@@ -73,6 +76,7 @@ func (s *source) connect(ctx context.Context, j *Job) (m registry.Manifest, err 
 		if err != nil {
 			return m, err
 		}
+
 		m, err = s.client.Manifest(ctx, s.Repository, cmp.Or(s.Digest, s.Tag))
 		e, _ := errors.AsType[*registry.Error](err)
 		if e == nil || e.Status != 0 || isUntrusted(err) || !j.Insecure && !isLoopback(s.Host) {
@@ -82,6 +86,7 @@ func (s *source) connect(ctx context.Context, j *Job) (m registry.Manifest, err 
 	return m, err
 }
 
+// isUntrusted reports whether err is a failed verification of the registry's certificate.
 func isUntrusted(err error) bool { return errors.As(err, new(*tls.CertificateVerificationError)) }
 
 // load reads the images of the selected platforms.
@@ -93,6 +98,7 @@ func (s *source) load(ctx context.Context, j *Job, platforms registry.PlatformSe
 	if platforms.SelectsNone(target.Content) {
 		return fmt.Errorf("it has no image for %s, only for %s", platforms, strings.Join(registry.Platforms(target.Content), ", "))
 	}
+
 	manifests := map[string][]byte{}
 	err = platforms.Walk(ctx, func(ctx context.Context, digest string) (registry.Manifest, error) {
 		if digest == target.Digest {
@@ -116,31 +122,34 @@ func (s *source) load(ctx context.Context, j *Job, platforms registry.PlatformSe
 				return err
 			}
 		}
+		// Normalize the name of the platform.
 		if p, err := registry.ParsePlatforms([]string{m.Platform}); err == nil {
 			m.Platform = p.String()
 		}
 		s.images = append(s.images, m)
 	}
+
 	if err == nil && len(s.images) == 0 {
 		return errors.New("it has no layers")
 	}
 	return err
 }
 
-// platformOf returns the platform that a config names, if it does.
+// platformOf returns the platform that the config of an image names, or "" if it names none.
 func (s *source) platformOf(ctx context.Context, config layerdelta.Blob) (string, error) {
 	r, err := s.client.OpenBlob(ctx, s.Repository, config.Digest, 0, min(config.Size, maxConfigBytes))
 	if err != nil {
 		return "", err
 	}
 	defer r.Close()
+
 	content, err := io.ReadAll(r)
 	var c struct{ OS, Architecture, Variant string }
 	_ = json.Unmarshal(content, &c)
 	return path.Join(c.OS, c.Architecture, c.Variant), err
 }
 
-// explain adds the reference and a hint to an error.
+// explain returns err with the name of the source in front, and with a hint if there is one.
 func (s *source) explain(err error) error {
 	p := &advice.Problem{What: s.String() + ": " + wording.Of(err), Err: err}
 	switch {

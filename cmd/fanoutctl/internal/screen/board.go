@@ -14,7 +14,7 @@ const refreshInterval = 100 * time.Millisecond
 
 const barTemplate = pb.ProgressBarTemplate(`{{string . "name"}} {{bar . "[" "=" ">" " " "]"}} {{percent .}} {{string . "text"}}`)
 
-// Board shows several progress bars until Close. It is safe for concurrent use.
+// Board displays several progress bars until it is closed. It is safe for concurrent use.
 type Board struct {
 	frame    *Frame
 	mu       sync.Mutex
@@ -26,9 +26,10 @@ type Board struct {
 	stopOnce sync.Once
 }
 
-// NewBoard returns a board with a bar for each name.
+// NewBoard returns a board with one bar for each name, and starts to draw it. The caller must call Close.
 func NewBoard(w io.Writer, caps Caps, names []string) *Board {
 	b := &Board{frame: NewFrame(w, caps), stop: make(chan struct{}), stopped: make(chan struct{}), dirty: true}
+
 	widest := 0
 	for _, name := range names {
 		widest = max(widest, pb.CellCount(name))
@@ -40,6 +41,7 @@ func NewBoard(w io.Writer, caps Caps, names []string) *Board {
 		bar.Set("name", name+strings.Repeat(" ", widest-pb.CellCount(name))).Set("text", "")
 		b.bars = append(b.bars, bar)
 	}
+
 	go b.run()
 	return b
 }
@@ -52,7 +54,7 @@ func (b *Board) Set(i int, done float64, text string) {
 	b.dirty = true
 }
 
-// Close draws the final state.
+// Close draws the final state and stops the updates. It returns the first error from drawing.
 func (b *Board) Close() error {
 	b.stopOnce.Do(func() { close(b.stop) })
 	<-b.stopped
@@ -63,6 +65,7 @@ func (b *Board) run() {
 	defer close(b.stopped)
 	tick := time.NewTicker(refreshInterval)
 	defer tick.Stop()
+
 	for {
 		b.draw()
 		select {
@@ -81,6 +84,7 @@ func (b *Board) draw() {
 		return
 	}
 	b.dirty = false
+
 	width, _ := b.frame.caps.Size()
 	if width <= 0 {
 		width = 80

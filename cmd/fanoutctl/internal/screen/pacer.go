@@ -8,8 +8,11 @@ import (
 // firstPause is the time between the first two lines of a Pacer.
 const firstPause = 10 * time.Second
 
-// Pacer keeps progress in a log short. It prints the first state at once, and then the newest one after pauses that
-// double: at most 9 lines in an hour, and 14 in a day. The zero value is ready. It is safe for concurrent use.
+// Pacer limits the number of progress lines in a log. It prints the first state at once. After that it prints
+// the newest state after each pause, and each pause is twice as long as the one before. That makes at most 9
+// lines in an hour, and 14 in a day.
+//
+// The zero value is ready to use. A Pacer is safe for concurrent use.
 type Pacer struct {
 	mu    sync.Mutex
 	state string
@@ -18,13 +21,14 @@ type Pacer struct {
 	timer *time.Timer // nil: the next state is printed at once
 }
 
-// Set notes a state, and how to print it. It ignores a state that has not changed.
+// Set records a new state, and the function that prints it. It ignores a state that has not changed.
 func (p *Pacer) Set(state string, print func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if state == p.state {
 		return
 	}
+
 	p.state = state
 	p.print = print
 	if p.timer == nil {
@@ -32,11 +36,14 @@ func (p *Pacer) Set(state string, print func()) {
 	}
 }
 
+// flush ends the current pause. If a state is waiting, it prints that state and starts the next pause. The
+// caller must hold p.mu.
 func (p *Pacer) flush() {
 	p.timer = nil
 	if p.print == nil {
 		return
 	}
+
 	p.print()
 	p.print = nil
 	p.pause = max(2*p.pause, firstPause)
@@ -47,7 +54,7 @@ func (p *Pacer) flush() {
 	})
 }
 
-// Stop drops the state that is not printed yet. Call it before you print the result.
+// Stop drops a state that has not been printed yet. Call it before you print the final result.
 func (p *Pacer) Stop() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

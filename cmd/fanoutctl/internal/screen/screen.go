@@ -33,6 +33,7 @@ func Of(w io.Writer, env func(string) string) Caps {
 	if runtime.GOOS == "windows" && env("WT_SESSION") == "" { // outside Windows Terminal, escape sequences may show as text
 		return Caps{}
 	}
+
 	return Caps{
 		Terminal: true,
 		Color:    env("NO_COLOR") == "",
@@ -52,7 +53,7 @@ func IsTerminal(stream any) bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// ReadPassword asks for a password, without showing what is typed. The input must be a terminal.
+// ReadPassword prints a question to w, and reads a password from r without echo. r must be a terminal.
 func ReadPassword(r io.Reader, w io.Writer, question string) (string, error) {
 	fmt.Fprint(w, question)
 	defer fmt.Fprintln(w)
@@ -60,12 +61,12 @@ func ReadPassword(r io.Reader, w io.Writer, question string) (string, error) {
 	return string(b), err
 }
 
-// Fixed returns a terminal of a fixed size, for tests.
+// Fixed returns the capabilities of a terminal with a fixed size. It is for tests.
 func Fixed(width, height int, color bool) Caps {
 	return Caps{Terminal: true, Color: color, size: func() (int, int) { return width, height }}
 }
 
-// Size returns the columns and lines; 0 if they are unknown.
+// Size returns the number of columns and lines. Both are 0 if the size is unknown.
 func (c Caps) Size() (width, height int) {
 	if c.size == nil {
 		return 0, 0
@@ -73,7 +74,7 @@ func (c Caps) Size() (width, height int) {
 	return c.size()
 }
 
-// Frame replaces a text on the terminal by the next one.
+// Frame is an area of a terminal whose text can be replaced.
 type Frame struct {
 	out       io.Writer
 	caps      Caps
@@ -90,6 +91,9 @@ func NewFrame(w io.Writer, caps Caps) *Frame { return &Frame{out: w, caps: caps}
 func (f *Frame) Draw(text string) error {
 	width, height := f.caps.Size()
 	lines := strings.Split(strings.TrimSuffix(text, "\n"), "\n")
+
+	// The text must fit on the screen, with one line left for the cursor. If it does not, a notice replaces
+	// its end.
 	if height > 2 && len(lines) > height-1 {
 		hidden := len(lines) - (height - 2)
 		lines = append(lines[:height-2:height-2], fmt.Sprintf("… %d more lines; enlarge the window to see them", hidden))
@@ -100,6 +104,7 @@ func (f *Frame) Draw(text string) error {
 	if f.lineCount > 0 && width == f.width && slices.Equal(lines, f.lastLines) {
 		return nil
 	}
+
 	var buf strings.Builder
 	if f.lineCount > 0 {
 		fmt.Fprintf(&buf, "\x1b[%dA", f.lineCount)
@@ -114,6 +119,7 @@ func (f *Frame) Draw(text string) error {
 	if len(lines) < f.lineCount {
 		buf.WriteString("\x1b[J")
 	}
+
 	f.lineCount = len(lines)
 	f.lastLines = lines
 	f.width = width
@@ -121,7 +127,7 @@ func (f *Frame) Draw(text string) error {
 	return err
 }
 
-// Clip cuts a line to a width in columns, not counting escape sequences; 0 means no limit.
+// Clip cuts a line to a width in columns. Escape sequences do not count. A width of 0 means no limit.
 func Clip(line string, width int) string {
 	if width <= 0 || pb.CellCount(line) <= width {
 		return line

@@ -26,7 +26,8 @@ import (
 	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
 )
 
-// reserveFile takes the space that the index and the inventory need when the disk is full.
+// reserveFile is a placeholder that occupies space while an export writes blobs. It is removed at the end, so
+// that the index and the inventory fit even if the blobs have filled the disk.
 const reserveFile = tempDir + "/reserve"
 
 var (
@@ -34,13 +35,13 @@ var (
 	errDigestMismatch = errors.New("the agent sent content that does not match its digest; 'fanoutctl verify' checks its registry")
 )
 
-// Job is an export or an import.
+// Job is an export to a seed disk, or an import from one.
 type Job struct {
 	Agent seedv1.SeedServiceClient
 	Dir   string
 	// Group is the agent's group. Only an import needs it.
 	Group string
-	// Progress is called with the bytes that are done, and all bytes to do.
+	// Progress is called with the number of bytes that are done, and the total number of bytes.
 	Progress func(done, total int64)
 
 	write        func(*os.File, []byte) (int, error) // nil: the method of the file
@@ -50,6 +51,7 @@ type Job struct {
 	maxFreeBytes int64 // the most that can still fit on the disk
 }
 
+// advance adds n bytes to the progress, and reports it.
 func (j *Job) advance(n int64) {
 	j.done += n
 	j.Progress(min(j.done, j.total), j.total)
@@ -78,7 +80,8 @@ func (j *Job) addNote(format string, args ...any) {
 	j.doc.Notes = append(j.doc.Notes, fmt.Sprintf(format, args...))
 }
 
-// countLeft counts a blob that is left. The blobs of a ref must follow each other.
+// countLeft counts a blob that the job has not transferred, and lists its ref. The calls for the blobs of one
+// ref must be consecutive.
 func (j *Job) countLeft(ref string, size int64) {
 	countBlob(&j.doc.Left, size)
 	if refs := j.doc.LeftRefs; len(refs) == 0 || refs[len(refs)-1] != ref {
@@ -86,7 +89,7 @@ func (j *Job) countLeft(ref string, size int64) {
 	}
 }
 
-// listMissing returns the images that a group lacks; "" is the agent's own.
+// listMissing returns the images that a group lacks. An empty group stands for the agent's own group.
 func (j *Job) listMissing(ctx context.Context, group string) (images []*seedv1.ListSeedResponse, err error) {
 	err = client.ReceiveEach(ctx, 0, j.Agent.ListSeed, &seedv1.ListSeedRequest{Group: group}, func(image *seedv1.ListSeedResponse) error {
 		for _, b := range slices.Concat(image.GetManifests(), image.GetBlobs()) {
@@ -100,11 +103,13 @@ func (j *Job) listMissing(ctx context.Context, group string) (images []*seedv1.L
 	return images, err
 }
 
-// Export writes what a group lacks, without what earlier disks have. Each of those is a directory or an inventory.
+// Export writes the content that a group lacks to the disk. It omits the content of earlierDisks. Each of
+// these is either the directory of a disk or its inventory file.
 func (j *Job) Export(ctx context.Context, group string, earlierDisks []string) (view.Seed, error) {
 	group = strings.TrimRight(group, "/")
 	j.doc = newDoc(j.Dir, group)
 	j.maxFreeBytes = math.MaxInt64
+
 	images, err := j.listMissing(ctx, group)
 	if err != nil {
 		return j.doc, err
@@ -114,6 +119,7 @@ func (j *Job) Export(ctx context.Context, group string, earlierDisks []string) (
 			return j.doc, fmt.Errorf("--after: %w", err)
 		}
 	}
+
 	if err := j.createLayout(ctx); err != nil {
 		return j.doc, err
 	}
@@ -142,7 +148,8 @@ func (j *Job) Export(ctx context.Context, group string, earlierDisks []string) (
 	return j.doc, err
 }
 
-// omitEarlierDisk removes from a list what an earlier disk has. name is its inventory, or its directory, whose files are checked.
+// omitEarlierDisk removes the blobs that an earlier disk has from images. name is either the disk's inventory
+// file, which is trusted, or its directory, whose files are verified.
 func (j *Job) omitEarlierDisk(ctx context.Context, images []*seedv1.ListSeedResponse, name string) error {
 	var diskHas func(*catalogv1.Descriptor) bool
 	if fi, err := os.Stat(name); err != nil {
@@ -165,6 +172,8 @@ func (j *Job) omitEarlierDisk(ctx context.Context, images []*seedv1.ListSeedResp
 		}
 		diskHas = func(b *catalogv1.Descriptor) bool { return found[b.GetDigest()] }
 	}
+
+	// An image whose blobs are all on the earlier disk needs no manifests on this disk either.
 	for _, image := range images {
 		blobsBefore := len(image.GetBlobs())
 		image.Blobs = slices.DeleteFunc(image.Blobs, diskHas)
@@ -175,7 +184,8 @@ func (j *Job) omitEarlierDisk(ctx context.Context, images []*seedv1.ListSeedResp
 	return ctx.Err()
 }
 
-// checkBlob reports whether a disk has a blob with the right content, and names a file that is damaged.
+// checkBlob reports whether a disk has a blob with the right content. If the file exists but is damaged, it
+// adds a note to the result.
 func (j *Job) checkBlob(ctx context.Context, disk layout, b *catalogv1.Descriptor, progress func(int64)) bool {
 	ok := disk.isIntact(ctx, b, progress)
 	if _, err := disk.Stat(blobPath(b.GetDigest())); !ok && err == nil && ctx.Err() == nil {
@@ -184,7 +194,7 @@ func (j *Job) checkBlob(ctx context.Context, disk layout, b *catalogv1.Descripto
 	return ok
 }
 
-// addGroup adds a group to those that the disk is for.
+// addGroup adds a group to the list of groups for which the disk was written.
 func (j *Job) addGroup(group string) error {
 	groups := j.disk.groups()
 	if !isMeantFor(groups, group) {
@@ -200,8 +210,8 @@ func (j *Job) addGroup(group string) error {
 	return err
 }
 
-// createLayout makes the directory a layout, unless an earlier export has done that. It creates no parents, because a missing
-// one usually means that the disk is not mounted.
+// createLayout opens j.disk, and makes the directory an OCI layout unless an earlier export has done that. It
+// creates no parent directories, because a missing parent usually means that the disk is not mounted.
 func (j *Job) createLayout(ctx context.Context) (err error) {
 	if err := os.Mkdir(j.Dir, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("%w; check that the disk is mounted, and that you may write to it", err)
@@ -223,6 +233,8 @@ func (j *Job) createLayout(ctx context.Context) (err error) {
 	return err
 }
 
+// reserveSpace writes reserveFile with the given size. If that does not fit, it records that no blob fits
+// either, and returns nil.
 func (j *Job) reserveSpace(size int64) error {
 	f, err := j.disk.Create(reserveFile)
 	if err == nil {
@@ -236,6 +248,7 @@ func (j *Job) reserveSpace(size int64) error {
 	return err
 }
 
+// zeroReader is an endless stream of zeros.
 type zeroReader struct{}
 
 func (zeroReader) Read(p []byte) (int, error) {
@@ -247,8 +260,8 @@ func isDiskFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
-// exportImage writes the blobs of an image, the smallest first, and then its manifests. Once the free space is known, it
-// writes only images that fit, so that few images are split between disks.
+// exportImage writes the blobs of an image, the smallest first, and then its manifests. Once the free space is
+// known, it writes an image only if all its blobs fit, so that few images are split between disks.
 func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) error {
 	if image.GetProblem() != "" {
 		j.addProblem(image.GetRef(), "", image.GetProblem())
@@ -307,7 +320,8 @@ func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) e
 	return j.exportWrapper(ctx, image)
 }
 
-// exportWrapper writes the index by which other programs find an image in Docker's format. An import does not need it.
+// exportWrapper writes the OCI index through which other programs find an image in Docker's format; see
+// layout.wrapper. An import does not need that index, so a full disk is not an error.
 func (j *Job) exportWrapper(ctx context.Context, image *seedv1.ListSeedResponse) error {
 	list := image.GetManifests()
 	if !image.GetTagged() || len(list) == 0 || !j.disk.verified[list[len(list)-1].GetDigest()] {
@@ -317,6 +331,7 @@ func (j *Job) exportWrapper(ctx context.Context, image *seedv1.ListSeedResponse)
 	if wrapper == nil || j.disk.isIntact(ctx, wrapper, func(int64) {}) {
 		return nil
 	}
+
 	err := j.disk.replaceFile(blobPath(wrapper.GetDigest()), content)
 	j.disk.verified[wrapper.GetDigest()] = err == nil
 	if isDiskFull(err) {
@@ -325,10 +340,13 @@ func (j *Job) exportWrapper(ctx context.Context, image *seedv1.ListSeedResponse)
 	return err
 }
 
-// exportFile writes one file. It continues a partial file, and keeps that if the export is interrupted.
+// exportFile writes one blob or manifest to a partial file, and renames that file once it is complete and
+// verified. It continues an existing partial file, and keeps the partial file if the export is interrupted. It
+// returns errDiskFull if the file does not fit.
 func (j *Job) exportFile(ctx context.Context, req *seedv1.ReadSeedRequest, size int64) error {
 	temp := path.Join(tempDir, digests.Hex(req.GetDigest()))
 	name := blobPath(req.GetDigest())
+
 	var written int64
 	f, err := j.disk.OpenFile(temp, os.O_RDWR|os.O_CREATE, 0o644)
 	if err == nil {
@@ -357,13 +375,15 @@ func (j *Job) exportFile(ctx context.Context, req *seedv1.ReadSeedRequest, size 
 	return err
 }
 
-// completeFile completes a partial file, verifies it, and returns its size.
+// completeFile downloads the rest of a partial file, verifies the whole content and syncs it. It sets
+// req.Offset to the size that the file had before, and returns the size that it has now.
 func (j *Job) completeFile(ctx context.Context, file *os.File, req *seedv1.ReadSeedRequest, size int64) (int64, error) {
 	hash := digests.New(req.GetDigest())
 	write := j.write
 	if write == nil {
 		write = (*os.File).Write
 	}
+
 	written, err := io.Copy(hash, file)
 	req.Offset = written
 	if err == nil && written < size {
@@ -379,6 +399,7 @@ func (j *Job) completeFile(ctx context.Context, file *os.File, req *seedv1.ReadS
 			return err
 		})
 	}
+
 	switch {
 	case err != nil:
 		return written, err

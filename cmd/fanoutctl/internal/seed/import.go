@@ -13,10 +13,11 @@ import (
 	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
 )
 
-// maxReadBytes bounds what an agent may ask for at a time.
+// maxReadBytes is the maximum number of bytes that an agent may request at a time.
 const maxReadBytes = 4 << 20
 
-// Import gives an agent the blobs of the disk that it lacks. refused means that its registry did not take all of them.
+// Import sends an agent the blobs on the disk that it lacks. refused is true if the agent's registry did not
+// accept all of them.
 func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error) {
 	j.doc = newDoc(j.Dir, "")
 	if j.disk, err = openLayout(j.Dir); err != nil {
@@ -25,6 +26,8 @@ func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error)
 	defer j.disk.Close()
 	j.doc.ImportedAt, j.doc.WrittenFor = j.Group, j.disk.groups()
 	j.doc.OtherGroup = !isMeantFor(j.doc.WrittenFor, j.Group)
+
+	// The total for the progress is the size of the missing blobs that the disk has.
 	images, err := j.listMissing(ctx, "")
 	if err != nil {
 		return j.doc, false, err
@@ -36,10 +39,13 @@ func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error)
 			}
 		}
 	}
+
 	if refused, err = j.serveImport(ctx); err != nil {
 		return j.doc, refused, err
 	}
 	j.advance(j.total)
+
+	// Report what the agent still lacks.
 	images, err = j.listMissing(ctx, "")
 	for _, image := range images {
 		if image.GetProblem() != "" {
@@ -52,10 +58,13 @@ func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error)
 	return j.doc, refused, err
 }
 
-// serveImport answers the agent until it needs nothing more.
+// serveImport runs the stream of an import until the agent ends it. The agent drives the import: it requests
+// ranges of blobs, and reports the outcome for each blob.
 func (j *Job) serveImport(ctx context.Context) (refused bool, _ error) {
-	// Without an inventory, a file that is missing looks like one that is on another disk.
+	// The inventory lists the blobs that this disk should have. Without it, a missing file can't be told apart
+	// from a blob that is on another disk.
 	expected, _ := readInventory(filepath.Join(j.Dir, InventoryFile))
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := j.Agent.ImportSeed(ctx)
@@ -64,6 +73,7 @@ func (j *Job) serveImport(ctx context.Context) (refused bool, _ error) {
 		if msg, err = stream.Recv(); err != nil {
 			break
 		}
+
 		digest := msg.GetBlob().GetDigest()
 		addFileProblem := func(reason string) { j.addProblem(msg.GetRef(), filepath.Join(j.Dir, blobPath(digest)), reason) }
 		switch msg.GetKind() {
@@ -90,13 +100,14 @@ func (j *Job) serveImport(ctx context.Context) (refused bool, _ error) {
 			}
 		}
 	}
+
 	if errors.Is(err, io.EOF) {
 		return refused, nil
 	}
 	return refused, err
 }
 
-// readRange reads the range of a blob that the agent asks for.
+// readRange reads the range of a blob that the agent requests.
 func (j *Job) readRange(msg *seedv1.ImportSeedResponse) ([]byte, error) {
 	name := blobPath(msg.GetBlob().GetDigest())
 	switch fi, err := j.disk.Stat(name); {
@@ -107,6 +118,7 @@ func (j *Job) readRange(msg *seedv1.ImportSeedResponse) ([]byte, error) {
 	case fi.Size() != msg.GetBlob().GetSize() && msg.GetBlob().GetSize() > 0: // else the agent may not know it
 		return nil, fmt.Errorf("the file has %d bytes instead of %d", fi.Size(), msg.GetBlob().GetSize())
 	}
+
 	f, err := j.disk.Open(name)
 	if err != nil {
 		return nil, unreadableError(err)
@@ -119,6 +131,7 @@ func (j *Job) readRange(msg *seedv1.ImportSeedResponse) ([]byte, error) {
 	return data, nil
 }
 
+// unreadableError describes a failed read. It omits the path, which is displayed beside the message.
 func unreadableError(err error) error {
 	if p := new(fs.PathError); errors.As(err, &p) {
 		err = p.Err // the name of the file is shown beside it

@@ -1,8 +1,11 @@
-// Package seed writes the content that a group lacks to a disk, and gives the content of a disk to an agent.
+// Package seed writes and reads seed disks, which a person carries to a site in place of using its link. An
+// export writes the content that a group lacks to a disk, and an import sends the content of a disk to an
+// agent.
 //
-// A disk is an OCI layout. A file in blobs gets its name only after it was verified and synced, and an export reads
-// it again before it relies on it. index.json lists the images that are complete on this disk, for other programs.
-// An import does not read it: it opens the files that the agent asks for, and so it ignores all others.
+// A disk is an OCI layout. A file in the directory blobs gets its final name only after it was verified and
+// synced, and a later export verifies it again before relying on it. index.json lists the images that are
+// complete on this disk, for other programs. An import does not read index.json. It opens only the files that
+// the agent requests, and ignores all others.
 //
 // Disks are often exFAT or NTFS, so nothing here needs links, owners or permissions.
 package seed
@@ -60,8 +63,9 @@ func (l layout) hasFile(b *catalogv1.Descriptor) bool {
 	return err == nil && fi.Mode().IsRegular() && fi.Size() == b.GetSize()
 }
 
-// isIntact reports whether a blob has a file with the right content. It reads each file once, and calls progress with the
-// bytes that it has read. After ctx has ended, no further file is intact.
+// isIntact reports whether a blob has a file with the right content. It reads each file only once, and calls
+// progress with the size of each part that it reads. After ctx has ended, it returns false for files that were
+// not verified before.
 func (l layout) isIntact(ctx context.Context, b *catalogv1.Descriptor, progress func(int64)) bool {
 	if ok, known := l.verified[b.GetDigest()]; known || !l.hasFile(b) {
 		return ok
@@ -71,6 +75,7 @@ func (l layout) isIntact(ctx context.Context, b *catalogv1.Descriptor, progress 
 		return false
 	}
 	defer f.Close()
+
 	hash := digests.New(b.GetDigest())
 	for err == nil && ctx.Err() == nil {
 		var n int64
@@ -81,7 +86,8 @@ func (l layout) isIntact(ctx context.Context, b *catalogv1.Descriptor, progress 
 	return l.verified[b.GetDigest()]
 }
 
-// groups returns the groups that the disk was written for, as far as it says so.
+// groups returns the groups for which the disk was written. It returns no groups if the disk has no valid list
+// of them.
 func (l layout) groups() []string {
 	if fi, err := l.Stat(groupsFile); err != nil || !fi.Mode().IsRegular() || fi.Size() > maxGroupsBytes {
 		return nil
@@ -90,15 +96,16 @@ func (l layout) groups() []string {
 	return strings.Fields(textfile.Value(data))
 }
 
-// isMeantFor reports whether a disk for some groups is meant for a group: for one of them, or for a group below. Each may
-// be given by the last parts of its path. A disk that names no group is meant for any.
+// isMeantFor reports whether a disk that was written for groups is meant for group. That is the case if group
+// is one of these groups, or is below one of them. Any group may be given by only the last parts of its path.
+// A disk that names no groups is meant for every group.
 func isMeantFor(groups []string, group string) bool {
 	return len(groups) == 0 || slices.ContainsFunc(groups, func(g string) bool {
 		return strings.Contains("/"+group+"/", "/"+g+"/") || strings.HasSuffix(g, "/"+group)
 	})
 }
 
-// digests returns the digests that have a file.
+// digests returns the digests of all blobs that have a file, without verifying the files.
 func (l layout) digests() (map[string]bool, error) {
 	found := map[string]bool{}
 	for _, algorithm := range []string{"sha256", "sha512"} {
@@ -129,6 +136,7 @@ func openLayout(dir string) (layout, error) {
 	return layout{root, map[string]bool{}}, nil
 }
 
+// readInventory reads an inventory file, and returns the set of its digests.
 func readInventory(name string) (map[string]bool, error) {
 	errInvalid := fmt.Errorf("%s is not a list of blobs; name the directory of an earlier disk, or its file %s", name, InventoryFile)
 	if fi, err := os.Stat(name); err == nil && (!fi.Mode().IsRegular() || fi.Size() > maxInventoryBytes) {
@@ -138,6 +146,7 @@ func readInventory(name string) (map[string]bool, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	found := map[string]bool{}
 	for word := range strings.FieldsSeq(textfile.Value(data)) {
 		if !digests.Valid(word) {
@@ -148,16 +157,18 @@ func readInventory(name string) (map[string]bool, error) {
 	return found, nil
 }
 
-// writeMetadata writes the files that describe the blobs.
+// writeMetadata writes the files that describe the blobs: the inventory, oci-layout and index.json.
 func (l layout) writeMetadata(ctx context.Context, images []*seedv1.ListSeedResponse) error {
 	found, err := l.digests()
 	if err != nil {
 		return err
 	}
+
 	var inventory []byte
 	for _, digest := range slices.Sorted(maps.Keys(found)) {
 		inventory = append(append(inventory, digest...), '\n')
 	}
+
 	index, err := json.Marshal(l.index(ctx, images))
 	if err != nil {
 		return err
@@ -169,13 +180,15 @@ func (l layout) writeMetadata(ctx context.Context, images []*seedv1.ListSeedResp
 	return errors.Join(l.replaceFile(InventoryFile, inventory), l.replaceFile(v1.ImageLayoutFile, version), l.replaceFile(v1.ImageIndexFile, index))
 }
 
-// index lists the images that are complete here. Of an index that is not, it lists the complete platforms.
+// index returns the content of index.json, which lists the images that are complete on this disk. For an
+// incomplete multi-platform image, it lists the complete platforms, without a tag.
 func (l layout) index(ctx context.Context, images []*seedv1.ListSeedResponse) v1.Index {
 	index := v1.Index{
 		Versioned: specs.Versioned{SchemaVersion: 2},
 		MediaType: v1.MediaTypeImageIndex,
 		Manifests: []v1.Descriptor{},
 	}
+
 	for _, image := range images {
 		manifests := image.GetManifests()
 		mediaTypes := map[string]string{}
@@ -186,6 +199,7 @@ func (l layout) index(ctx context.Context, images []*seedv1.ListSeedResponse) v1
 		if isWhole {
 			manifests = manifests[len(manifests)-1:]
 		}
+
 		for _, manifest := range manifests {
 			if !isWhole && !l.isComplete(ctx, manifest, mediaTypes) {
 				continue
@@ -206,8 +220,11 @@ func (l layout) index(ctx context.Context, images []*seedv1.ListSeedResponse) v1
 	return index
 }
 
-// wrapper returns an OCI index with the image, or the images, of a manifest in Docker's format. It returns nil for other
-// manifests. skopeo ignores entries of index.json in that format, but reads them in an index, with their own digests.
+// wrapper returns the descriptor and the content of an OCI index that lists the images of a manifest in
+// Docker's format. It returns nil for other manifests.
+//
+// skopeo ignores entries of index.json that are in Docker's format. But it reads such images from an OCI
+// index, and they keep their own digests there.
 func (l layout) wrapper(m *catalogv1.Descriptor) (*catalogv1.Descriptor, []byte) {
 	var index v1.Index
 	switch m.GetMediaType() {
@@ -220,6 +237,7 @@ func (l layout) wrapper(m *catalogv1.Descriptor) (*catalogv1.Descriptor, []byte)
 	default:
 		return nil, nil
 	}
+
 	index.SchemaVersion = 2
 	index.MediaType = v1.MediaTypeImageIndex
 	content, _ := json.Marshal(index) // it has only strings and numbers
@@ -230,8 +248,8 @@ func (l layout) wrapper(m *catalogv1.Descriptor) (*catalogv1.Descriptor, []byte)
 	}, content
 }
 
-// isComplete reports whether everything under a manifest is intact. types has the media types of manifests by
-// their digests, since a manifest need not state its own.
+// isComplete reports whether a manifest and everything that it refers to are intact. mediaTypes contains the
+// media types of manifests by digest, because a manifest need not state its own type.
 func (l layout) isComplete(ctx context.Context, root *catalogv1.Descriptor, mediaTypes map[string]string) bool {
 	get := func(_ context.Context, digest string) (registry.Manifest, error) {
 		if !l.verified[digest] { // the export has looked at all manifests that it lists
@@ -244,13 +262,14 @@ func (l layout) isComplete(ctx context.Context, root *catalogv1.Descriptor, medi
 	return err == nil && !slices.ContainsFunc(c.Blobs, func(b *catalogv1.Descriptor) bool { return !l.isIntact(ctx, b, func(int64) {}) })
 }
 
-// replaceFile writes a file of which a reader sees everything or nothing.
+// replaceFile writes a file atomically, through a temporary file.
 func (l layout) replaceFile(name string, data []byte) error {
 	temp := path.Join(tempDir, path.Base(name))
 	f, err := l.Create(temp)
 	if err != nil {
 		return err
 	}
+
 	_, err = f.Write(data)
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err

@@ -73,7 +73,9 @@ func (a Agent) Make(ctx context.Context, c web.Change) error {
 	return a.Client.Invoke(ctx, c.Method, c.Request, c.Response)
 }
 
-// Allowed applies the agent's roles here, as "fanoutctl access can" does.
+// Allowed returns the changes that the user's roles allow. It reads the roles from the agent and evaluates
+// them locally, as "fanoutctl access can" does. Once a call to the agent has failed, it allows no further
+// change.
 func (a Agent) Allowed(ctx context.Context, changes []web.Change) []web.Change {
 	roles, err := client.Call(ctx, a.Client.Access, &adminv1.AccessRequest{})
 	var rollout *catalogv1.Rollout
@@ -91,7 +93,8 @@ func (a Agent) Allowed(ctx context.Context, changes []web.Change) []web.Change {
 	})
 }
 
-// isAllowed reports whether the caller's roles allow a change at an agent of a group.
+// isAllowed reports whether the caller's roles allow a change at an agent of the given group. If the change
+// steers a rollout, rollout must be that rollout.
 func isAllowed(roles *adminv1.AccessResponse, group string, rollout *catalogv1.Rollout, change web.Change) bool {
 	table := roles.GetAccess()
 	person := access.Person{Name: roles.GetCaller()}
@@ -100,6 +103,8 @@ func isAllowed(roles *adminv1.AccessResponse, group string, rollout *catalogv1.R
 			person.Teams = append(person.Teams, b.GetTeams()...)
 		}
 	}
+
+	// Find the group and the repositories that the change affects.
 	action := access.Action{Verb: access.Methods[change.Method].VerbFor(change.Request), Group: group}
 	var refs []string
 	switch req := change.Request.(type) {
@@ -122,7 +127,7 @@ func isAllowed(roles *adminv1.AccessResponse, group string, rollout *catalogv1.R
 		(change.Verb != catalog.SteerApprove || access.MayApprove(table, person, rollout.GetActor()) == nil)
 }
 
-// Episodes answers the page of the history.
+// Episodes returns the data for the history page.
 func (a Agent) Episodes(ctx context.Context, req *adminv1.EpisodesRequest) (*adminv1.EpisodesResponse, error) {
 	req.Of = cmp.Or(req.GetOf(), a.Region)
 	return client.Call(ctx, a.Client.Episodes, req)

@@ -1,11 +1,12 @@
 // Package ui serves the web page on this machine, with the rights of the user of fanoutctl.
 //
-// Anybody who can use this server acts as that user, so it admits one browser only. The printed address has a secret in
-// its fragment. The page trades that secret, once, for a key, and sends the key with each request to the API.
+// Anybody who can use this server acts as that user, so it admits only one browser. The printed address has a
+// secret in its fragment. The page exchanges that secret for a key, which works only once, and then sends the
+// key with each request to the API.
 //
-// The key is not a cookie, because a browser sends the cookies of 127.0.0.1 to all its ports, and so to every other
-// local server. The page keeps the key in localStorage, which is separate for each port. A browser never adds the
-// key to a request by itself, so other web sites can't make it act.
+// The key is not a cookie, because a browser sends the cookies of 127.0.0.1 to all its ports, and so to every
+// other local server. The page keeps the key in localStorage, which is separate for each port. A browser never
+// adds the key to a request by itself, so other web sites can't forge requests.
 package ui
 
 import (
@@ -22,10 +23,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/web"
 )
 
-// keyHeader carries the secret to POST /login, and the key to the API.
+// keyHeader is the HTTP header that carries the secret in POST /login, and the key in requests to the API.
 const keyHeader = "Fanout-Key"
 
-// Server is the page for one browser. It is safe for concurrent use.
+// Server serves the page to one browser. It is safe for concurrent use.
 type Server struct {
 	page        *web.Server
 	user        *web.Reader
@@ -33,7 +34,7 @@ type Server struct {
 	secretUsed  atomic.Bool // the secret was traded for the key
 }
 
-// New returns the page of a user.
+// New returns a server whose page acts as the given user.
 func New(user *web.Reader) (s *Server, err error) {
 	s = &Server{user: user, secret: rand.Text(), key: rand.Text()}
 	s.page, err = web.New(web.Config{Fabric: user.Fabric, Readers: s, KeyLogin: true})
@@ -52,6 +53,7 @@ func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
 		defer cancel()
 		serveErr <- server.Serve(listener)
 	}()
+
 	_ = s.page.Run(ctx) // it returns no error
 	_ = server.Close()
 	if err := <-serveErr; err != http.ErrServerClosed {
@@ -77,7 +79,6 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// Reader implements web.Readers.
 func (s *Server) Reader(r *http.Request) *web.Reader {
 	key := r.Header.Get(keyHeader)
 	if r.URL.Path == "/api/v1/watch" { // an EventSource can't set headers

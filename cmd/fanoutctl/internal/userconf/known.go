@@ -12,35 +12,35 @@ import (
 	"strings"
 )
 
-// Known remembers which agent answered at an address, like the known hosts of SSH. Any agent of a fabric has a
-// certificate that fanoutctl trusts, so without this a stolen site could answer in place of headquarters, and a command
-// could reach another site than the user named.
+// Known is a file that records which agent has answered at an address, like the known_hosts of SSH. fanoutctl
+// trusts the certificate of every agent of a fabric. So without this file, a stolen site could answer in place
+// of headquarters, and a command could reach another site than the user has named.
 //
-// A line has an address and the group of its agents. A third word is the site, if the address is its own, or * if any
-// member of the group may answer there, as behind a load balancer.
+// Each line has the form "ADDRESS GROUP [SITE]". SITE is the name of a site if the address is that site's own.
+// It is * if any member of the group may answer there, as behind a load balancer.
 type Known struct {
-	// Path of the file; empty: nothing is remembered.
+	// Path is the path of the file. If it is empty, nothing is recorded.
 	Path string
 }
 
 // anySite stands for all members of a group.
 const anySite = "*"
 
-// OtherAgentError means that an agent of another group answers at an address than before, or another site at the
-// address of one.
+// OtherAgentError means that the agent at an address is not the one that answered there before. It belongs to
+// another group, or it is another site although the address belongs to one site.
 type OtherAgentError struct{ Addr, Now, Before, Path string }
 
-// Error names both.
+// Error names the current and the earlier agent.
 func (e *OtherAgentError) Error() string {
 	return fmt.Sprintf("the agent at %s is %s, and the one before was %s", e.Addr, e.Now, e.Before)
 }
 
-// Fix is what to do if the change is right.
+// Fix returns the advice for the case that the other agent is expected.
 func (e *OtherAgentError) Fix() string {
 	return fmt.Sprintf("If that is right, remove the lines of %s from %s.", e.Addr, e.Path)
 }
 
-// KnownIn returns the file beside a configuration file.
+// KnownIn returns the Known whose file is in the same directory as the configuration file config.
 func KnownIn(config string) Known {
 	if config == "" {
 		return Known{}
@@ -48,12 +48,13 @@ func KnownIn(config string) Known {
 	return Known{filepath.Join(filepath.Dir(config), "known_agents")}
 }
 
-// Check returns an error if another agent than before answers at an address. It remembers the group of the first one;
-// if it can't, the next call is like the first.
+// Check returns an OtherAgentError if the agent at addr is not the one that answered there before. For a new
+// address it records the group. If that fails, the next call treats the address as new again.
 func (k Known) Check(addr, group, site string) error {
 	if k.Path == "" {
 		return nil
 	}
+
 	knownGroup, knownSite, err := k.find(addr)
 	switch {
 	case err != nil:
@@ -68,13 +69,15 @@ func (k Known) Check(addr, group, site string) error {
 	return nil
 }
 
-// IsComplete reports whether it is known if an address is that of one site.
+// IsComplete reports whether Learn is unnecessary for an address. That is the case if the file already has a
+// site or * for the address, or if there is no usable file.
 func (k Known) IsComplete(addr string) bool {
 	_, site, err := k.find(addr)
 	return k.Path == "" || err != nil || site != ""
 }
 
-// Learn remembers whether an address is that of one site. own is the address that the site names as its own.
+// Learn records whether addr belongs to the one site that has answered there, or to any member of its group.
+// ownAddr is the address that the site reports as its own.
 func (k Known) Learn(addr, group, site, ownAddr string) {
 	host, port, err := net.SplitHostPort(ownAddr)
 	if ip, _ := netip.ParseAddr(host); err != nil || ip.IsUnspecified() {
@@ -86,7 +89,8 @@ func (k Known) Learn(addr, group, site, ownAddr string) {
 	k.appendLine(addr, group, site)
 }
 
-// sameHost reports whether two names or IP addresses are written for the same host.
+// sameHost reports whether a and b are spellings of the same host name or IP address. It does not resolve
+// names.
 func sameHost(a, b string) bool {
 	x, errX := netip.ParseAddr(a)
 	y, errY := netip.ParseAddr(b)
@@ -96,7 +100,7 @@ func sameHost(a, b string) bool {
 	return strings.EqualFold(strings.TrimSuffix(a, "."), strings.TrimSuffix(b, "."))
 }
 
-// appendLine adds a line. If that fails, the next call tries it again.
+// appendLine appends a line to the file. It ignores errors, because the next command tries again.
 func (k Known) appendLine(words ...string) {
 	if err := os.MkdirAll(filepath.Dir(k.Path), 0o700); err != nil {
 		return
@@ -109,13 +113,14 @@ func (k Known) appendLine(words ...string) {
 	_ = f.Close()
 }
 
-// Forget removes what is known of an address, because a new agent will answer there. If that fails, the next call names the
-// file.
+// Forget removes the lines of an address, because a new agent will answer there. It ignores errors. If the
+// lines stay, the next Check returns an error that names the file.
 func (k Known) Forget(addr string) {
 	data, err := os.ReadFile(k.Path)
 	if err != nil {
 		return
 	}
+
 	var kept strings.Builder
 	for line := range strings.Lines(string(data)) {
 		if words := strings.Fields(line); len(words) == 0 || words[0] != addr {
@@ -127,7 +132,10 @@ func (k Known) Forget(addr string) {
 	}
 }
 
-// find returns what is known of an address; "": nothing. Earlier versions read and write only lines with two words.
+// find returns the group and the site that are recorded for an address. Each is "" if it is not recorded.
+//
+// An address can have a line with two words and another line with three, because earlier versions read and
+// write only lines with two words.
 func (k Known) find(addr string) (group, site string, err error) {
 	f, err := os.Open(k.Path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -137,6 +145,7 @@ func (k Known) find(addr string) (group, site string, err error) {
 		return "", "", err
 	}
 	defer f.Close()
+
 	lines := bufio.NewScanner(f)
 	for lines.Scan() {
 		words := strings.Fields(lines.Text())

@@ -7,5 +7,5 @@ import (
 	"syscall"
 )
 
-// lockFile waits for an exclusive lock, which ends when the file is closed.
+// lockFile blocks until it has an exclusive lock on f. Closing the file releases the lock.
 func lockFile(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_EX) }

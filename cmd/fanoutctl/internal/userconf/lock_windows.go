@@ -6,7 +6,7 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// lockFile waits for an exclusive lock on the first byte, which ends when the file is closed.
+// lockFile blocks until it has an exclusive lock on the first byte of f. Closing the file releases the lock.
 func lockFile(f *os.File) error {
 	return windows.LockFileEx(windows.Handle(f.Fd()), windows.LOCKFILE_EXCLUSIVE_LOCK, 0, 1, 0, &windows.Overlapped{})
 }

@@ -11,7 +11,8 @@ import (
 	"github.com/fanout-io/fanout/internal/files"
 )
 
-// Login is a login with OpenID Connect. It is good for the agents of one trust domain, and no others get its tokens.
+// Login contains the tokens of a login with OpenID Connect, and the settings to renew them. It is valid for
+// the agents of one trust domain, and its tokens are sent to no other agents.
 type Login struct {
 	Issuer       string `json:"issuer"`
 	ClientID     string `json:"clientID"`
@@ -21,7 +22,8 @@ type Login struct {
 	RefreshToken string `json:"refreshToken,omitempty"`
 }
 
-// LoginPath returns the path of the file with the login for a trust domain, or "" if there is no directory for it.
+// LoginPath returns the path of the file with the login for a trust domain. It returns "" if there is no
+// configuration directory, or if trustDomain can't be part of a file name.
 func LoginPath(env func(string) string, trustDomain string) string {
 	path := Path(env)
 	if path == "" || trustDomain == "" || filepath.Base(trustDomain) != trustDomain {
@@ -30,7 +32,7 @@ func LoginPath(env func(string) string, trustDomain string) string {
 	return filepath.Join(filepath.Dir(path), "login-"+trustDomain+".json")
 }
 
-// LoadLogin reads a login; nil: there is none.
+// LoadLogin reads a login from a file. It returns nil and no error if there is no login.
 func LoadLogin(path string) (*Login, error) {
 	b, err := files.ReadFile(path)
 	if path == "" || errors.Is(err, fs.ErrNotExist) {
@@ -39,6 +41,7 @@ func LoadLogin(path string) (*Login, error) {
 	if err != nil {
 		return nil, fmt.Errorf("reading the login: %w", err)
 	}
+
 	l := &Login{}
 	if err := json.Unmarshal(b, l); err != nil {
 		return nil, fmt.Errorf("reading the login: %s is damaged: %w", path, err)
@@ -46,11 +49,12 @@ func LoadLogin(path string) (*Login, error) {
 	return l, nil
 }
 
-// Save replaces the file, which only its owner can read.
+// Save writes the login atomically to a file that only its owner can read.
 func (l *Login) Save(path string) error {
 	if path == "" {
 		return errors.New("writing the login: neither XDG_CONFIG_HOME nor HOME is set")
 	}
+
 	b, err := json.MarshalIndent(l, "", "  ")
 	if err == nil {
 		err = replaceFile(path, append(b, '\n'))
@@ -61,7 +65,8 @@ func (l *Login) Save(path string) error {
 	return nil
 }
 
-// LockLogin keeps other processes from renewing a login at the same time, since its refresh token is good only once.
+// LockLogin blocks until no other process renews the login, and takes the lock. The lock is needed because a
+// refresh token can be used only once.
 func LockLogin(path string) (unlock func(), err error) {
 	f, err := os.OpenFile(path+".lock", os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {

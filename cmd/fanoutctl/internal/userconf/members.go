@@ -9,33 +9,36 @@ import (
 	"github.com/fanout-io/fanout/internal/files"
 )
 
-// Members are the fabric addresses of a group's members.
+// Members contains the addresses of a group's members.
 type Members struct {
 	Group     string   `json:"group"`
 	Addresses []string `json:"addresses"`
 }
 
-// MemberCache has the members that a context has learned. Each context has its own file, so commands never write the
-// configuration, and can't undo each other's changes of it. The file may be lost or read-only: the next command
-// learns the members again.
+// MemberCache stores the members that fanoutctl has discovered through one context. Each context has its own
+// cache file. So commands need not write the configuration file, where they could undo each other's changes.
+// It does no harm if the cache file is lost or read-only, because the next command discovers the members
+// again.
 type MemberCache struct {
 	path    string
 	context Context
 }
 
-// cachedMembers is the content of the file. It counts only while the context has the same addresses and CA.
+// cachedMembers is the content of a cache file. It is valid only while the context still has the same Server
+// and CA.
 type cachedMembers struct {
 	Server string `json:"server"`
 	CA     string `json:"ca"`
 	Members
 }
 
-// MembersOf returns the cache of a context in a configuration file.
+// MembersOf returns the cache for the context c, which has the given name in the configuration file config.
 func MembersOf(config, name string, c Context) *MemberCache {
 	return &MemberCache{filepath.Join(filepath.Dir(config), "members", name+".json"), c}
 }
 
-// Load returns what was learned, which may be nothing.
+// Load returns the cached members. It returns the zero value if the cache is missing, unreadable or out of
+// date.
 func (c *MemberCache) Load() Members {
 	var cached cachedMembers
 	b, err := files.ReadFile(c.path)
@@ -48,7 +51,7 @@ func (c *MemberCache) Load() Members {
 	return cached.Members
 }
 
-// Store replaces what was learned, if it can.
+// Store replaces the cached members. It ignores errors.
 func (c *MemberCache) Store(m Members) {
 	if old := c.Load(); old.Group == m.Group && slices.Equal(old.Addresses, m.Addresses) {
 		return
@@ -58,7 +61,7 @@ func (c *MemberCache) Store(m Members) {
 	}
 }
 
-// Forget removes what was learned, if it can.
+// Forget removes the cache file. It ignores errors.
 func (c *MemberCache) Forget() {
 	_ = os.Remove(c.path)
 	_ = os.Remove(filepath.Dir(c.path)) // only if no other context has a file there

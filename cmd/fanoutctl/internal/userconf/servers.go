@@ -12,9 +12,10 @@ import (
 	"github.com/fanout-io/fanout/internal/files"
 )
 
-// Older versions of fanoutctl refuse unknown keys, and take a list of addresses for one. So Save writes only the first
-// address of a context to the configuration, and the whole list to a file beside it. That list counts only while it
-// starts with the address in the configuration, which an older version or a person may change.
+// A context may have several addresses. But older versions of fanoutctl refuse unknown keys, and treat a list
+// of addresses as a single address. So Save writes only the first address of a context to the configuration
+// file, and the whole list to servers.json in the same directory. A list is used only while it starts with the
+// address in the configuration file, because an older version or a person may change that address.
 
 func serversPath(config string) string { return filepath.Join(filepath.Dir(config), "servers.json") }
 
@@ -31,7 +32,8 @@ func SplitServers(list string) []string {
 	return servers
 }
 
-// loadServers gives the contexts their whole lists.
+// loadServers replaces the single address of each context with its whole list from servers.json, if that list
+// is still valid.
 func (f *File) loadServers(config string) error {
 	b, err := files.ReadFile(serversPath(config))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -44,6 +46,7 @@ func (f *File) loadServers(config string) error {
 	if err != nil {
 		return fmt.Errorf("reading configuration %s: %w", serversPath(config), err)
 	}
+
 	for name, c := range f.Contexts {
 		if SplitServers(lists[name])[0] == c.Server {
 			c.Server = lists[name]
@@ -53,7 +56,8 @@ func (f *File) loadServers(config string) error {
 	return nil
 }
 
-// saveServers writes the lists, and returns the configuration with only the first address of each context.
+// saveServers writes the lists of addresses to servers.json. It returns a copy of f in which each context has
+// only its first address.
 func (f *File) saveServers(config string) (*File, error) {
 	stripped := &File{Version: f.Version, Current: f.Current, Contexts: map[string]Context{}}
 	lists := map[string]string{}
@@ -64,6 +68,8 @@ func (f *File) saveServers(config string) (*File, error) {
 		}
 		stripped.Contexts[name] = c
 	}
+
+	// Do not create the file if there is nothing to store.
 	if _, err := os.Stat(serversPath(config)); err != nil && len(lists) == 0 {
 		return stripped, nil
 	}

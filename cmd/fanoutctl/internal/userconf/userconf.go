@@ -1,8 +1,8 @@
-// Package userconf reads and writes the configuration file of fanoutctl: named contexts with the addresses of
-// agents and the certificate to use.
+// Package userconf reads and writes the configuration file of fanoutctl, which contains named contexts. A
+// context has the addresses of agents and the certificate to use. The package also manages the files in the
+// same directory: logins, known agents and cached members. The configuration of agents is in pkg/config.
 //
-// It is not the configuration of agents. Files are replaced atomically, but there is no locking between
-// processes.
+// Files are replaced atomically, but only the renewal of a login takes a lock between processes.
 package userconf
 
 import (
@@ -26,14 +26,14 @@ import (
 // ErrNoContext means that there is no context with that name.
 var ErrNoContext = errors.New("no such context")
 
-// File is the content of the file.
+// File is the content of the configuration file.
 type File struct {
 	Version  int                `yaml:"version"`
 	Current  string             `yaml:"current,omitempty"`
 	Contexts map[string]Context `yaml:"contexts,omitempty"`
 }
 
-// Context says how to reach one group. Load makes its paths absolute.
+// Context describes how to reach one group. Load makes its paths absolute.
 type Context struct {
 	Server string `yaml:"server"` // see SplitServers
 	TLS    TLS    `yaml:"tls,omitempty"`
@@ -47,7 +47,8 @@ type TLS struct {
 	TrustDomain string `yaml:"trustDomain,omitempty"`
 }
 
-// Path returns the path of the file from XDG_CONFIG_HOME or HOME, or "" if neither is set.
+// Path returns the path of the configuration file, which is below XDG_CONFIG_HOME or HOME. It returns "" if
+// neither is set.
 func Path(env func(string) string) string {
 	dir := env("XDG_CONFIG_HOME")
 	if !filepath.IsAbs(dir) { // as the XDG specification requires
@@ -63,12 +64,13 @@ func Path(env func(string) string) string {
 	return filepath.Join(dir, "fanout", "config.yaml")
 }
 
-// Load reads the file. If it doesn't exist, the configuration is empty.
+// Load reads the configuration file. If the file does not exist, it returns an empty configuration.
 func Load(path string) (*File, error) {
 	empty := &File{Version: 1, Contexts: map[string]Context{}}
 	if path == "" {
 		return empty, nil
 	}
+
 	data, err := files.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return empty, nil
@@ -76,6 +78,7 @@ func Load(path string) (*File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("reading configuration: %w", err)
 	}
+
 	file, err := Parse(data)
 	if err != nil {
 		return nil, fmt.Errorf("reading configuration %s: %w", path, err)
@@ -83,6 +86,8 @@ func Load(path string) (*File, error) {
 	if err := file.loadServers(path); err != nil {
 		return nil, err
 	}
+
+	// Relative paths are relative to the directory of the file.
 	dir := filepath.Dir(path)
 	for name, ctx := range file.Contexts {
 		for _, p := range []*string{&ctx.TLS.Cert, &ctx.TLS.Key, &ctx.TLS.CA} {
@@ -101,6 +106,7 @@ func Parse(data []byte) (*File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	file := &File{}
 	dec := yaml.NewDecoder(bytes.NewReader(text))
 	dec.KnownFields(true)
@@ -110,6 +116,7 @@ func Parse(data []byte) (*File, error) {
 	if err := dec.Decode(new(yaml.Node)); !errors.Is(err, io.EOF) {
 		return nil, errors.New("the file has more than one YAML document; keep only one")
 	}
+
 	if file.Version == 0 {
 		file.Version = 1
 	}
@@ -119,6 +126,7 @@ func Parse(data []byte) (*File, error) {
 	if file.Contexts == nil {
 		file.Contexts = map[string]Context{}
 	}
+
 	for name, ctx := range file.Contexts {
 		if err := ValidName(name); err != nil {
 			return nil, err
@@ -138,7 +146,7 @@ const MaxName = 63
 
 var namePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
-// ValidName returns an error if a context can't have the name.
+// ValidName returns an error if name is not a valid name for a context.
 func ValidName(name string) error {
 	if !namePattern.MatchString(name) {
 		return fmt.Errorf("context name %q is not valid: use at most 63 letters, digits, and . _ -", name)
@@ -172,6 +180,7 @@ func (f *File) Save(path string) error {
 	if path == "" {
 		return errors.New("writing configuration: neither XDG_CONFIG_HOME nor HOME is set")
 	}
+
 	stripped, err := f.saveServers(path)
 	if err != nil {
 		return fmt.Errorf("writing configuration: %w", err)
@@ -186,12 +195,14 @@ func (f *File) Save(path string) error {
 	return nil
 }
 
-// replaceFile replaces a file atomically. Only its owner can read it.
+// replaceFile replaces a file atomically, and creates its directory if necessary. Only the owner can read the
+// new file.
 func replaceFile(path string, data []byte) error {
 	// If the file is a symbolic link, replace its target.
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target
 	}
+
 	dir := filepath.Dir(path)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
@@ -201,6 +212,7 @@ func replaceFile(path string, data []byte) error {
 		return err
 	}
 	defer os.Remove(tmp.Name())
+
 	_, err = tmp.Write(data)
 	if err == nil {
 		err = tmp.Sync()
