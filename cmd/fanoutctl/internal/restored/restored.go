@@ -13,42 +13,48 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// The most names and refs that one list of the text has.
+// Limits for the lists in the text of a report.
 const (
-	maxNames = 10
-	maxTaken = 20
+	maxNames = 10 // names in one sentence
+	maxTaken = 20 // refs that headquarters takes back
 )
 
 // Report is the result of "restore --finish". It mirrors treev1.RecoveryReport, which describes the fields in
 // full.
 type Report struct {
-	SchemaVersion  int      `json:"schemaVersion"`
-	Finished       bool     `json:"finished"`
-	Succession     uint32   `json:"succession"`
-	Answered       []string `json:"answered,omitempty"`
-	Missing        []string `json:"missing,omitempty"`
-	Taken          []Ref    `json:"taken,omitempty"`
-	TakenTotal     int      `json:"takenTotal"`
-	Undecided      []Ref    `json:"undecided,omitempty"`
-	UndecidedTotal int      `json:"undecidedTotal"`
-	Settings       []string `json:"settings,omitempty"`
-	Held           []string `json:"held,omitempty"`
-	TooOld         []string `json:"tooOld,omitempty"`
-	Unsigned       []string `json:"unsigned,omitempty"`
-	Unverified     int      `json:"unverified,omitempty"`
-	Former         string   `json:"former,omitempty"`
-	Rivals         []string `json:"rivals,omitempty"`
-	Unfollowed     bool     `json:"unfollowed,omitempty"`
-	LostBudgets    []string `json:"lostBudgets,omitempty"`
+	SchemaVersion int    `json:"schemaVersion"`
+	Finished      bool   `json:"finished"`   // headquarters publishes, and serves its groups
+	Succession    uint32 `json:"succession"` // the number of this headquarters; a restore increases it
+
+	Answered []string `json:"answered,omitempty"` // the groups that have reported
+	Missing  []string `json:"missing,omitempty"`  // the groups directly below headquarters that have not reported
+
+	// Taken lists some of the refs that headquarters takes back from the groups. TakenTotal counts all of them.
+	Taken      []Ref `json:"taken,omitempty"`
+	TakenTotal int   `json:"takenTotal"`
+	// Undecided lists some of the refs for which a person must choose an image. UndecidedTotal counts all of them.
+	Undecided      []Ref `json:"undecided,omitempty"`
+	UndecidedTotal int   `json:"undecidedTotal"`
+	// Settings lists the kinds of settings that were newer in the groups, and are taken back.
+	Settings []string `json:"settings,omitempty"`
+
+	Held        []string `json:"held,omitempty"`        // the repositories whose pushes wait for a policy
+	TooOld      []string `json:"tooOld,omitempty"`      // the groups that follow only after an upgrade
+	Unsigned    []string `json:"unsigned,omitempty"`    // the groups that can't verify this headquarters
+	Unverified  int      `json:"unverified,omitempty"`  // the number of records without a valid signature
+	Former      string   `json:"former,omitempty"`      // an address at which the old headquarters still answers
+	Rivals      []string `json:"rivals,omitempty"`      // the epochs of other restores that groups follow
+	Unfollowed  bool     `json:"unfollowed,omitempty"`  // the restore is finished, but no group has followed
+	LostBudgets []string `json:"lostBudgets,omitempty"` // the budgets that differ between groups and backup
 }
 
 // Ref is a ref that has changed since the backup.
 type Ref struct {
 	Ref           string  `json:"ref"`
 	Images        []Image `json:"images"`
-	Rollout       string  `json:"rollout,omitempty"`
-	Plan          string  `json:"plan,omitempty"`
-	NeedsApproval bool    `json:"needsApproval,omitempty"`
+	Rollout       string  `json:"rollout,omitempty"`       // the restored rollout that decides an undecided ref
+	Plan          string  `json:"plan,omitempty"`          // the plan that the ref's policy names
+	NeedsApproval bool    `json:"needsApproval,omitempty"` // the policy refuses a plan without an approval
 }
 
 // Image is the image that some groups serve for a ref. Empty Groups stand for all groups. An empty Digest

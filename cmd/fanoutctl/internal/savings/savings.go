@@ -22,24 +22,27 @@ import (
 
 // Job compares two images. Set the exported fields, and call Run once.
 type Job struct {
-	Platform string // or "all"
-	Insecure bool
-	CAFile   string
-	// Progress gets the part of the work that is done, from 0 to 1. Its calls do not overlap.
+	Platform string // the platform to compare, such as "linux/amd64", or "all"
+	Insecure bool   // accept any certificate, and allow plain HTTP
+	CAFile   string // the CA of the registries' certificates
+	// Progress receives the fraction of the work that is done, from 0 to 1. Its calls do not overlap.
 	Progress func(done float64, text string)
 
-	oldSource, newSource *source
-	sketches             map[layerdelta.Blob]layerdelta.Sketch
+	oldSource *source
+	newSource *source
+	// sketches caches the sketch of each layer, a small sample by which similar layers are recognized.
+	sketches map[layerdelta.Blob]layerdelta.Sketch
 
-	mu                        sync.Mutex
-	bytesRead, estimatedBytes int64 // bytes of downloads: so far, and about all
+	mu             sync.Mutex // protects bytesRead, and serializes the calls of Progress
+	bytesRead      int64      // the bytes that were downloaded so far
+	estimatedBytes int64      // an estimate of all bytes to download
 }
 
 // deltaTask is a new layer for which a delta is tried.
 type deltaTask struct {
-	row   *view.SavingsLayer
-	image layerdelta.Image
-	bases []layerdelta.Blob // the likeliest first
+	row   *view.SavingsLayer // the layer's entry in the result
+	image layerdelta.Image   // the new image that contains the layer
+	bases []layerdelta.Blob  // the old layers that could be the delta's base, the likeliest first
 }
 
 // Run computes the cost of an update from the image oldRef to the image newRef.
@@ -98,7 +101,9 @@ func (j *Job) plan() (doc view.Savings, tasks []deltaTask) {
 		NewPlatforms:  []string{},
 		Factor:        1,
 	}
-	skipReasons := map[layerdelta.Blob]string{} // the reasons why layers are not sent
+
+	// skipReasons contains the layers that need not be sent, each with its reason.
+	skipReasons := map[layerdelta.Blob]string{}
 	for _, oldImage := range j.oldSource.images {
 		for _, layer := range oldImage.Layers {
 			skipReasons[layer] = view.NoDeltaUnchanged
@@ -115,7 +120,7 @@ func (j *Job) plan() (doc view.Savings, tasks []deltaTask) {
 		rows := make([]view.SavingsLayer, len(newImage.Layers))
 		for i, layer := range newImage.Layers {
 			row := &rows[i]
-			*row = (view.SavingsLayer{Digest: layer.Digest, Bytes: layer.Size, Reason: skipReasons[layer]})
+			*row = view.SavingsLayer{Digest: layer.Digest, Bytes: layer.Size, Reason: skipReasons[layer]}
 			if row.Reason != "" {
 				continue
 			}
@@ -126,12 +131,17 @@ func (j *Job) plan() (doc view.Savings, tasks []deltaTask) {
 			doc.ChangedBytes += layer.Size
 			if layer.Size < layerdelta.MinLayerSize {
 				row.Reason = view.NoDeltaSmall
-			} else if bases := layerdelta.Candidates(j.oldSource.images[oldIndex], newImage, i); len(bases) == 0 {
-				row.Reason = view.NoDeltaBase
-			} else {
-				tasks = append(tasks, deltaTask{row, newImage, bases})
-				j.estimatedBytes += 4 * layer.Size // both layers are read for their sketches, and for the delta
+				continue
 			}
+
+			bases := layerdelta.Candidates(j.oldSource.images[oldIndex], newImage, i)
+			if len(bases) == 0 {
+				row.Reason = view.NoDeltaBase
+				continue
+			}
+			tasks = append(tasks, deltaTask{row: row, image: newImage, bases: bases})
+			// Both the layer and its base are read twice: for their sketches, and for the delta.
+			j.estimatedBytes += 4 * layer.Size
 		}
 		doc.Images = append(doc.Images, view.SavingsImage{Platform: newImage.Platform, Layers: rows})
 	}
@@ -142,12 +152,17 @@ func (j *Job) plan() (doc view.Savings, tasks []deltaTask) {
 
 // mostSimilarBase returns the base that an agent would choose for the target layer. bases must not be empty.
 func (j *Job) mostSimilarBase(ctx context.Context, target layerdelta.Blob, bases []layerdelta.Blob) layerdelta.Blob {
+	// A base with this similarity is good enough, and the other bases need not be downloaded.
+	const sufficientShare = 0.95
+
 	if len(bases) == 1 {
 		return bases[0]
 	}
+
 	sketchOf := func(s *source, b layerdelta.Blob) layerdelta.Sketch {
 		if _, known := j.sketches[b]; !known {
-			j.sketches[b], _ = layerdelta.SketchOf(ctx, j.opener(ctx, s, b)) // making the delta reports an error
+			// An error is ignored here, because making the delta reports it.
+			j.sketches[b], _ = layerdelta.SketchOf(ctx, j.opener(ctx, s, b))
 		}
 		return j.sketches[b]
 	}
@@ -155,12 +170,14 @@ func (j *Job) mostSimilarBase(ctx context.Context, target layerdelta.Blob, bases
 	best := bases[0]
 	bestShare := -1.0
 	for _, b := range bases {
-		if share, unrelated := sketchOf(j.newSource, target).Similarity(sketchOf(j.oldSource, b)); share > bestShare && !unrelated {
+		targetSketch := sketchOf(j.newSource, target)
+		share, unrelated := targetSketch.Similarity(sketchOf(j.oldSource, b))
+		if share > bestShare && !unrelated {
 			best = b
 			bestShare = share
 		}
-		if bestShare > 0.95 {
-			break // save the download of the others
+		if bestShare > sufficientShare {
+			break
 		}
 	}
 	return best
@@ -169,6 +186,8 @@ func (j *Job) mostSimilarBase(ctx context.Context, target layerdelta.Blob, bases
 // measure makes the delta of a layer within the default limits of an agent, and writes the outcome into
 // task.row.
 func (j *Job) measure(ctx context.Context, task deltaTask) error {
+	const maxWorkers = 4
+
 	row := task.row
 	target := layerdelta.Blob{Digest: task.row.Digest, Size: task.row.Bytes}
 	base := j.mostSimilarBase(ctx, target, task.bases)
@@ -192,14 +211,15 @@ func (j *Job) measure(ctx context.Context, task deltaTask) error {
 
 	delta, err := layerdelta.Make(ctx, baseTar, j.opener(ctx, j.newSource, target), layerdelta.Options{
 		Libraries: layerdelta.Libraries(),
-		Workers:   min(runtime.GOMAXPROCS(0), 4),
+		Workers:   min(runtime.GOMAXPROCS(0), maxWorkers),
 		Scratch:   scratch.File,
 		Memory:    int64(2 * config.LeastDeltaMemory),
 	})
 	if errors.Is(err, layerdelta.ErrNoRecipe) {
 		row.Reason = view.NoDeltaCompression
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return j.newSource.explain(fmt.Errorf("layer %s: %w", digests.Short(row.Digest), err))
 	}
 
@@ -210,7 +230,8 @@ func (j *Job) measure(ctx context.Context, task deltaTask) error {
 	case float64(delta.Size) < layerdelta.MaxDeltaShare*float64(row.Bytes):
 		row.SentBytes = delta.Size
 		row.RebuildSeconds = delta.Rebuild.Seconds()
-	case slices.Contains(task.image.Layers, base): // the new image still has the base, so it is not an earlier version
+	case slices.Contains(task.image.Layers, base):
+		// The new image still contains the base, so the base is not an earlier version of this layer.
 		row.Reason = view.NoDeltaBase
 	default:
 		row.Reason = view.NoDeltaDifferent
@@ -222,7 +243,7 @@ func (j *Job) measure(ctx context.Context, task deltaTask) error {
 func (j *Job) opener(ctx context.Context, s *source, b layerdelta.Blob) layerdelta.Opener {
 	return func() (io.ReadCloser, error) {
 		r, err := s.client.OpenBlob(ctx, s.Repository, b.Digest, 0, b.Size)
-		return &progressReader{r, j, "layer " + digests.Short(b.Digest)}, err
+		return &progressReader{ReadCloser: r, job: j, text: "layer " + digests.Short(b.Digest)}, err
 	}
 }
 
@@ -235,9 +256,14 @@ type progressReader struct {
 
 func (c *progressReader) Read(p []byte) (int, error) {
 	n, err := c.ReadCloser.Read(p)
+
 	c.job.mu.Lock()
 	defer c.job.mu.Unlock()
 	c.job.bytesRead += int64(n)
-	c.job.Progress(1-math.Exp(-2*float64(c.job.bytesRead)/float64(c.job.estimatedBytes)), c.text) // how often a layer is read is not known
+
+	// It is not known how often a layer is read, so the downloads may exceed the estimate. This curve approaches 1
+	// without passing it.
+	done := 1 - math.Exp(-2*float64(c.job.bytesRead)/float64(c.job.estimatedBytes))
+	c.job.Progress(done, c.text)
 	return n, err
 }

@@ -27,15 +27,16 @@ const maxConfigBytes = 1 << 20
 // source is an image or an index in a registry.
 type source struct {
 	pasted.Name
-	client *registry.Client
-	images []layerdelta.Image
+	client *registry.Client   // set by connect
+	images []layerdelta.Image // one image for each selected platform, set by load
 }
 
 // parseSource parses the name of an image, and completes it with Docker's defaults.
 func parseSource(text string) (*source, error) {
 	name := pasted.Parse(text)
-	if name.Page || !registry.ValidRepository(name.Repository) || name.Tag != "" && !registry.ValidTag(name.Tag) ||
-		strings.Contains(text, "@") && !registry.ValidDigest(name.Digest) {
+	hasBadTag := name.Tag != "" && !registry.ValidTag(name.Tag)
+	hasBadDigest := strings.Contains(text, "@") && !registry.ValidDigest(name.Digest)
+	if name.Page || !registry.ValidRepository(name.Repository) || hasBadTag || hasBadDigest {
 		return nil, &advice.Problem{
 			What:  fmt.Sprintf("%q is not the name of an image", text),
 			Usage: true,
@@ -66,6 +67,7 @@ func isLoopback(host string) bool {
 // connect creates the registry client, and returns the manifest of the source. It falls back to plain HTTP
 // only if TLS gets no answer, and only for a loopback host or an insecure job.
 func (s *source) connect(ctx context.Context, j *Job) (m registry.Manifest, err error) {
+	allowsPlainHTTP := j.Insecure || isLoopback(s.Host)
 	for _, scheme := range []string{"https://", "http://"} {
 		s.client, err = registry.New(registry.Config{
 			URL:                scheme + s.Host,
@@ -78,8 +80,9 @@ func (s *source) connect(ctx context.Context, j *Job) (m registry.Manifest, err 
 		}
 
 		m, err = s.client.Manifest(ctx, s.Repository, cmp.Or(s.Digest, s.Tag))
-		e, _ := errors.AsType[*registry.Error](err)
-		if e == nil || e.Status != 0 || isUntrusted(err) || !j.Insecure && !isLoopback(s.Host) {
+		registryErr, _ := errors.AsType[*registry.Error](err)
+		gotNoAnswer := registryErr != nil && registryErr.Status == 0 && !isUntrusted(err)
+		if !gotNoAnswer || !allowsPlainHTTP {
 			break
 		}
 	}
@@ -96,28 +99,35 @@ func (s *source) load(ctx context.Context, j *Job, platforms registry.PlatformSe
 		return err
 	}
 	if platforms.SelectsNone(target.Content) {
-		return fmt.Errorf("it has no image for %s, only for %s", platforms, strings.Join(registry.Platforms(target.Content), ", "))
+		available := strings.Join(registry.Platforms(target.Content), ", ")
+		return fmt.Errorf("it has no image for %s, only for %s", platforms, available)
 	}
 
 	manifests := map[string][]byte{}
-	err = platforms.Walk(ctx, func(ctx context.Context, digest string) (registry.Manifest, error) {
+	getManifest := func(ctx context.Context, digest string) (registry.Manifest, error) {
 		if digest == target.Digest {
 			return target, nil
 		}
 		return s.client.Manifest(ctx, s.Repository, digest)
-	}, &registry.Descriptor{Digest: target.Digest}, func(_ *registry.Descriptor, m registry.Manifest, _ registry.Parsed) error {
+	}
+	storeManifest := func(_ *registry.Descriptor, m registry.Manifest, _ registry.Parsed) error {
 		manifests[m.Digest] = m.Content
 		return nil
-	})
+	}
+	err = platforms.Walk(ctx, getManifest, &registry.Descriptor{Digest: target.Digest}, storeManifest)
 	if err != nil {
 		return err
 	}
-	images, err := layerdelta.Images(target.Digest, "", func(digest string) ([]byte, error) { return manifests[digest], nil })
+
+	storedManifest := func(digest string) ([]byte, error) { return manifests[digest], nil }
+	images, err := layerdelta.Images(target.Digest, "", storedManifest)
 	for _, m := range images {
-		if m.Platform == "unknown/unknown" { // an attestation
+		if m.Platform == "unknown/unknown" {
+			// This is an attestation, and not an image.
 			continue
 		}
-		if m.Platform == "" { // or it would be compared with all images of an index
+		if m.Platform == "" {
+			// Without a platform, the image would be compared with every image of an index.
 			if m.Platform, err = s.platformOf(ctx, m.Config); err != nil {
 				return err
 			}

@@ -9,20 +9,30 @@ import (
 	"github.com/cheggaaa/pb/v3"
 )
 
-// refreshInterval is the shortest time between two updates.
-const refreshInterval = 100 * time.Millisecond
+const (
+	// refreshInterval is the shortest time between two updates.
+	refreshInterval = 100 * time.Millisecond
+	// barSteps is the number of steps between an empty and a full bar.
+	barSteps = 1000
+	// defaultWidth is the width that is assumed for a terminal of unknown size, in columns.
+	defaultWidth = 80
+	// maxBarWidth is the maximum width of a bar with its name and text, in columns.
+	maxBarWidth = 120
+)
 
 const barTemplate = pb.ProgressBarTemplate(`{{string . "name"}} {{bar . "[" "=" ">" " " "]"}} {{percent .}} {{string . "text"}}`)
 
 // Board displays several progress bars until it is closed. It is safe for concurrent use.
 type Board struct {
-	frame    *Frame
-	mu       sync.Mutex
-	bars     []*pb.ProgressBar
-	dirty    bool
-	err      error
-	stop     chan struct{}
-	stopped  chan struct{}
+	frame *Frame
+
+	mu    sync.Mutex
+	bars  []*pb.ProgressBar
+	dirty bool  // the bars have changed since they were last drawn
+	err   error // the first error from drawing; nothing is drawn after it
+
+	stop     chan struct{} // closed to end run
+	stopped  chan struct{} // closed when run has returned
 	stopOnce sync.Once
 }
 
@@ -35,10 +45,11 @@ func NewBoard(w io.Writer, caps Caps, names []string) *Board {
 		widest = max(widest, pb.CellCount(name))
 	}
 	for _, name := range names {
-		bar := pb.New(1000).SetTemplate(barTemplate).SetWriter(io.Discard)
+		bar := pb.New(barSteps).SetTemplate(barTemplate).SetWriter(io.Discard)
 		// The board draws the bars itself, so they need no goroutines.
 		bar.Set(pb.Static, true).Set(pb.Terminal, true).Set(pb.Color, caps.Color)
-		bar.Set("name", name+strings.Repeat(" ", widest-pb.CellCount(name))).Set("text", "")
+		paddedName := name + strings.Repeat(" ", widest-pb.CellCount(name))
+		bar.Set("name", paddedName).Set("text", "")
 		b.bars = append(b.bars, bar)
 	}
 
@@ -50,7 +61,9 @@ func NewBoard(w io.Writer, caps Caps, names []string) *Board {
 func (b *Board) Set(i int, done float64, text string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.bars[i].SetCurrent(int64(1000*min(max(done, 0), 1))).Set("text", Clean(text))
+
+	fraction := min(max(done, 0), 1)
+	b.bars[i].SetCurrent(int64(barSteps*fraction)).Set("text", Clean(text))
 	b.dirty = true
 }
 
@@ -87,11 +100,13 @@ func (b *Board) draw() {
 
 	width, _ := b.frame.caps.Size()
 	if width <= 0 {
-		width = 80
+		width = defaultWidth
 	}
+
 	var lines strings.Builder
 	for _, bar := range b.bars {
-		lines.WriteString(bar.SetWidth(min(width-1, 120)).String() + "\n")
+		bar.SetWidth(min(width-1, maxBarWidth))
+		lines.WriteString(bar.String() + "\n")
 	}
 	b.err = b.frame.Draw(lines.String())
 }

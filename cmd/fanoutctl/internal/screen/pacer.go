@@ -15,10 +15,10 @@ const firstPause = 10 * time.Second
 // The zero value is ready to use. A Pacer is safe for concurrent use.
 type Pacer struct {
 	mu    sync.Mutex
-	state string
-	print func() // nil: the state is printed
-	pause time.Duration
-	timer *time.Timer // nil: the next state is printed at once
+	state string        // the newest state
+	print func()        // prints the newest state; it is nil once that state has been printed
+	pause time.Duration // the length of the latest pause
+	timer *time.Timer   // ends the current pause; if it is nil, the next state is printed at once
 }
 
 // Set records a new state, and the function that prints it. It ignores a state that has not changed.

@@ -19,7 +19,7 @@ import (
 
 // Caps are the capabilities of an output.
 type Caps struct {
-	Terminal bool // lines can be overwritten
+	Terminal bool // the output is a terminal on which lines can be overwritten
 	Color    bool
 	size     func() (width, height int)
 }
@@ -30,7 +30,8 @@ func Of(w io.Writer, env func(string) string) Caps {
 	if !ok || !term.IsTerminal(int(f.Fd())) || env("TERM") == "dumb" {
 		return Caps{}
 	}
-	if runtime.GOOS == "windows" && env("WT_SESSION") == "" { // outside Windows Terminal, escape sequences may show as text
+	// Outside of Windows Terminal, escape sequences may be displayed as text.
+	if runtime.GOOS == "windows" && env("WT_SESSION") == "" {
 		return Caps{}
 	}
 
@@ -74,13 +75,24 @@ func (c Caps) Size() (width, height int) {
 	return c.size()
 }
 
+// ANSI escape sequences.
+const (
+	cursorUpFormat = "\x1b[%dA" // moves the cursor up by a number of lines
+	eraseLine      = "\r\x1b[K" // moves the cursor to the start of its line, and erases the line
+	eraseBelow     = "\x1b[J"   // erases everything after the cursor
+	resetStyle     = "\x1b[0m"
+)
+
 // Frame is an area of a terminal whose text can be replaced.
 type Frame struct {
-	out       io.Writer
-	caps      Caps
+	out  io.Writer
+	caps Caps
+
+	// The following fields describe the text that was drawn last.
+
 	lineCount int
-	lastLines []string // the lines on the terminal
-	width     int      // the width when they were drawn
+	lastLines []string
+	width     int // the width of the terminal at that time
 }
 
 // NewFrame returns a frame on w, which must be a terminal.
@@ -107,17 +119,19 @@ func (f *Frame) Draw(text string) error {
 
 	var buf strings.Builder
 	if f.lineCount > 0 {
-		fmt.Fprintf(&buf, "\x1b[%dA", f.lineCount)
+		fmt.Fprintf(&buf, cursorUpFormat, f.lineCount)
 	}
 	for i, line := range lines {
-		if width == f.width && i < f.lineCount && line == f.lastLines[i] {
+		isUnchanged := width == f.width && i < f.lineCount && line == f.lastLines[i]
+		if isUnchanged {
 			buf.WriteByte('\n')
 			continue
 		}
-		buf.WriteString("\r\x1b[K" + line + "\n") // erasing after a full line would erase its last character
+		// Erase first. Erasing after a line of full width would remove its last character.
+		buf.WriteString(eraseLine + line + "\n")
 	}
 	if len(lines) < f.lineCount {
-		buf.WriteString("\x1b[J")
+		buf.WriteString(eraseBelow)
 	}
 
 	f.lineCount = len(lines)
@@ -134,7 +148,7 @@ func Clip(line string, width int) string {
 	}
 	cut := pb.StripString(line, width)
 	if strings.Contains(line, "\x1b[") {
-		cut += "\x1b[0m"
+		cut += resetStyle
 	}
 	return cut
 }

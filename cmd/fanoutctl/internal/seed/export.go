@@ -38,17 +38,21 @@ var (
 // Job is an export to a seed disk, or an import from one.
 type Job struct {
 	Agent seedv1.SeedServiceClient
-	Dir   string
+	// Dir is the directory on the disk.
+	Dir string
 	// Group is the agent's group. Only an import needs it.
 	Group string
 	// Progress is called with the number of bytes that are done, and the total number of bytes.
 	Progress func(done, total int64)
 
-	write        func(*os.File, []byte) (int, error) // nil: the method of the file
-	disk         layout
-	doc          view.Seed
-	done, total  int64
-	maxFreeBytes int64 // the most that can still fit on the disk
+	// write writes to the file of a blob. If it is nil, os.File.Write is used. Tests set it.
+	write func(*os.File, []byte) (int, error)
+
+	disk        layout
+	doc         view.Seed // the result so far
+	done, total int64     // the progress in bytes
+	// maxFreeBytes is an upper bound for the free space on the disk. It is huge until a write finds the disk full.
+	maxFreeBytes int64
 }
 
 // advance adds n bytes to the progress, and reports it.
@@ -84,14 +88,15 @@ func (j *Job) addNote(format string, args ...any) {
 // ref must be consecutive.
 func (j *Job) countLeft(ref string, size int64) {
 	countBlob(&j.doc.Left, size)
-	if refs := j.doc.LeftRefs; len(refs) == 0 || refs[len(refs)-1] != ref {
+	refs := j.doc.LeftRefs
+	if len(refs) == 0 || refs[len(refs)-1] != ref {
 		j.doc.LeftRefs = append(refs, ref)
 	}
 }
 
 // listMissing returns the images that a group lacks. An empty group stands for the agent's own group.
 func (j *Job) listMissing(ctx context.Context, group string) (images []*seedv1.ListSeedResponse, err error) {
-	err = client.ReceiveEach(ctx, 0, j.Agent.ListSeed, &seedv1.ListSeedRequest{Group: group}, func(image *seedv1.ListSeedResponse) error {
+	collect := func(image *seedv1.ListSeedResponse) error {
 		for _, b := range slices.Concat(image.GetManifests(), image.GetBlobs()) {
 			if !digests.Valid(b.GetDigest()) {
 				return fmt.Errorf("the agent lists %q, which is not a digest", b.GetDigest())
@@ -99,7 +104,9 @@ func (j *Job) listMissing(ctx context.Context, group string) (images []*seedv1.L
 		}
 		images = append(images, image)
 		return nil
-	})
+	}
+
+	err = client.ReceiveEach(ctx, 0, j.Agent.ListSeed, &seedv1.ListSeedRequest{Group: group}, collect)
 	return images, err
 }
 
@@ -124,37 +131,61 @@ func (j *Job) Export(ctx context.Context, group string, earlierDisks []string) (
 		return j.doc, err
 	}
 	defer j.disk.Close()
-	reserve := int64(512 << 10) // it is twice what is needed, so that a second run finds enough on a full disk
+
+	exportErr := j.exportImages(ctx, group, images)
+
+	// Write the metadata even after an error, so that it describes the blobs that are on the disk. If the reserve
+	// can't be removed, writing the metadata reports what is wrong.
+	_ = j.disk.Remove(reserveFile)
+	metadataErr := j.disk.writeMetadata(ctx, images)
+	if err := cmp.Or(exportErr, metadataErr, ctx.Err()); err != nil {
+		return j.doc, err
+	}
+	return j.doc, j.disk.RemoveAll(tempDir)
+}
+
+// exportImages records the group on the disk, reserves space for the metadata, and writes the images. It stops at the
+// first error. A full disk is not an error.
+func (j *Job) exportImages(ctx context.Context, group string, images []*seedv1.ListSeedResponse) error {
+	// The reserve is twice as large as the metadata, so that a second run finds enough space on a full disk.
+	const (
+		reserveBase        = 512 << 10
+		reservePerManifest = 1024
+		reservePerBlob     = 160
+	)
+	reserve := int64(reserveBase)
 	for _, image := range images {
-		reserve += 1024*int64(len(image.GetManifests())) + 160*int64(len(image.GetBlobs()))
+		reserve += reservePerManifest*int64(len(image.GetManifests())) + reservePerBlob*int64(len(image.GetBlobs()))
 		for _, b := range image.GetBlobs() {
 			j.total += b.GetSize()
 		}
 	}
-	if err = j.addGroup(group); err == nil {
-		err = j.reserveSpace(reserve)
+
+	if err := j.addGroup(group); err != nil {
+		return err
 	}
+	if err := j.reserveSpace(reserve); err != nil {
+		return err
+	}
+
 	for _, image := range images {
-		if err == nil {
-			err = j.exportImage(ctx, image)
+		if err := j.exportImage(ctx, image); err != nil {
+			return err
 		}
 	}
-	_ = j.disk.Remove(reserveFile) // if it stays, the next step says what is wrong
-	if described := j.disk.writeMetadata(ctx, images); err == nil {
-		if err = cmp.Or(described, ctx.Err()); err == nil {
-			err = j.disk.RemoveAll(tempDir)
-		}
-	}
-	return j.doc, err
+	return nil
 }
 
 // omitEarlierDisk removes the blobs that an earlier disk has from images. name is either the disk's inventory
 // file, which is trusted, or its directory, whose files are verified.
 func (j *Job) omitEarlierDisk(ctx context.Context, images []*seedv1.ListSeedResponse, name string) error {
-	var diskHas func(*catalogv1.Descriptor) bool
-	if fi, err := os.Stat(name); err != nil {
+	info, err := os.Stat(name)
+	if err != nil {
 		return err
-	} else if fi.IsDir() {
+	}
+
+	var diskHas func(*catalogv1.Descriptor) bool
+	if info.IsDir() {
 		disk, err := openLayout(name)
 		if err != nil {
 			return err
@@ -188,7 +219,9 @@ func (j *Job) omitEarlierDisk(ctx context.Context, images []*seedv1.ListSeedResp
 // adds a note to the result.
 func (j *Job) checkBlob(ctx context.Context, disk layout, b *catalogv1.Descriptor, progress func(int64)) bool {
 	ok := disk.isIntact(ctx, b, progress)
-	if _, err := disk.Stat(blobPath(b.GetDigest())); !ok && err == nil && ctx.Err() == nil {
+	_, statErr := disk.Stat(blobPath(b.GetDigest()))
+	isDamaged := !ok && statErr == nil && ctx.Err() == nil
+	if isDamaged {
 		j.addNote("%s was damaged, so it counts as missing.", filepath.Join(disk.Name(), blobPath(b.GetDigest())))
 	}
 	return ok
@@ -203,9 +236,11 @@ func (j *Job) addGroup(group string) error {
 	if slices.Contains(groups, group) {
 		return nil
 	}
-	err := j.disk.replaceFile(groupsFile, []byte(strings.Join(append(groups, group), "\n")+"\n"))
+
+	content := strings.Join(append(groups, group), "\n") + "\n"
+	err := j.disk.replaceFile(groupsFile, []byte(content))
 	if isDiskFull(err) {
-		return nil // the export reports what does not fit
+		return nil // the export reports the blobs that do not fit
 	}
 	return err
 }
@@ -220,11 +255,18 @@ func (j *Job) createLayout(ctx context.Context) (err error) {
 	if j.disk.Root, err = os.OpenRoot(j.Dir); err != nil {
 		return err
 	}
-	_, other := j.disk.Stat(v1.ImageIndexFile)
-	_, own := j.disk.Stat(InventoryFile)
-	if other == nil && own != nil {
-		err = fmt.Errorf("%s has an %s that fanoutctl did not write; use another directory", j.Dir, v1.ImageIndexFile)
-	} else if err = errors.Join(j.disk.MkdirAll(tempDir, 0o755), j.disk.MkdirAll(v1.ImageBlobsDir, 0o755)); err == nil && other != nil {
+
+	_, indexErr := j.disk.Stat(v1.ImageIndexFile)
+	_, inventoryErr := j.disk.Stat(InventoryFile)
+	hasIndex := indexErr == nil
+	hasInventory := inventoryErr == nil
+	if hasIndex && !hasInventory {
+		j.disk.Close()
+		return fmt.Errorf("%s has an %s that fanoutctl did not write; use another directory", j.Dir, v1.ImageIndexFile)
+	}
+
+	err = errors.Join(j.disk.MkdirAll(tempDir, 0o755), j.disk.MkdirAll(v1.ImageBlobsDir, 0o755))
+	if err == nil && !hasIndex {
 		err = j.disk.writeMetadata(ctx, nil)
 	}
 	if err != nil {
@@ -266,68 +308,103 @@ func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) e
 	if image.GetProblem() != "" {
 		j.addProblem(image.GetRef(), "", image.GetProblem())
 	}
-	slices.SortStableFunc(image.Blobs, func(a, b *catalogv1.Descriptor) int { return cmp.Compare(a.GetSize(), b.GetSize()) })
-	var needed int64
-	for i, b := range slices.Concat(image.GetBlobs(), image.GetManifests()) {
-		done := j.done
-		switch ok := j.checkBlob(ctx, j.disk, b, j.advance); {
-		case ok && i < len(image.GetBlobs()):
-			done += b.GetSize()
-		case ctx.Err() != nil:
-			return ctx.Err()
-		case !ok:
-			_ = j.disk.Remove(blobPath(b.GetDigest())) // a damaged file, if there is one, takes space
-			if i < len(image.GetBlobs()) {
-				needed += b.GetSize()
-			}
-		}
-		j.done = done
+
+	slices.SortStableFunc(image.Blobs, func(a, b *catalogv1.Descriptor) int {
+		return cmp.Compare(a.GetSize(), b.GetSize())
+	})
+	neededBytes, err := j.checkImage(ctx, image)
+	if err != nil {
+		return err
 	}
-	full := needed > j.maxFreeBytes
+
+	isFull := neededBytes > j.maxFreeBytes
 	for i, b := range slices.Concat(image.GetBlobs(), image.GetManifests()) {
-		req := &seedv1.ReadSeedRequest{Ref: image.GetRef(), Digest: b.GetDigest(), Manifest: i >= len(image.GetBlobs())}
-		had := j.disk.verified[b.GetDigest()]
-		done := j.done
+		isManifest := i >= len(image.GetBlobs())
+		wasPresent := j.disk.verified[b.GetDigest()]
+		doneBefore := j.done
+
 		var err error
 		switch {
-		case had:
-		case full:
+		case wasPresent:
+		// There is nothing to write.
+		case isFull:
 			err = errDiskFull
 		default:
+			req := &seedv1.ReadSeedRequest{Ref: image.GetRef(), Digest: b.GetDigest(), Manifest: isManifest}
 			err = j.exportFile(ctx, req, b.GetSize())
 		}
-		full = full || errors.Is(err, errDiskFull)
-		switch code := status.Code(err); {
+		isFull = isFull || errors.Is(err, errDiskFull)
+
+		// Record the outcome. A problem with this file alone does not end the export.
+		code := status.Code(err)
+		switch {
 		case errors.Is(err, syscall.EFBIG):
-			j.addProblem(image.GetRef(), b.GetDigest(), "the file system takes no file of "+view.Bytes(b.GetSize())+"; use exFAT instead of FAT32")
+			reason := "the file system takes no file of " + view.Bytes(b.GetSize()) + "; use exFAT instead of FAT32"
+			j.addProblem(image.GetRef(), b.GetDigest(), reason)
 		case code == codes.NotFound, code == codes.PermissionDenied, errors.Is(err, errDigestMismatch):
 			j.addProblem(image.GetRef(), b.GetDigest(), status.Convert(err).Message())
 		case err != nil && !errors.Is(err, errDiskFull):
 			return err
-		case req.GetManifest(): // an import does not need them, so they are not counted
+		case isManifest:
+		// An import does not need manifests, so they are not counted.
 		case err != nil:
 			j.countLeft(image.GetRef(), b.GetSize())
-		case had:
+		case wasPresent:
 			countBlob(&j.doc.Present, b.GetSize())
 		default:
 			countBlob(&j.doc.Copied, b.GetSize())
 		}
-		j.done = done
-		if !req.GetManifest() && !had {
+
+		// Each blob adds exactly its size to the progress, however much of it was written. checkImage has already
+		// added the blobs that were present.
+		j.done = doneBefore
+		if !isManifest && !wasPresent {
 			j.advance(b.GetSize())
 		}
 	}
+
 	return j.exportWrapper(ctx, image)
+}
+
+// checkImage verifies the files of an image that are already on the disk, and removes the damaged ones. It adds the
+// intact blobs to the progress, and returns the total size of the blobs that must still be written.
+func (j *Job) checkImage(ctx context.Context, image *seedv1.ListSeedResponse) (neededBytes int64, _ error) {
+	for i, b := range slices.Concat(image.GetBlobs(), image.GetManifests()) {
+		isBlob := i < len(image.GetBlobs())
+
+		// The progress moves while the file is read, but only an intact blob counts afterwards.
+		done := j.done
+		isIntact := j.checkBlob(ctx, j.disk, b, j.advance)
+		switch {
+		case isIntact && isBlob:
+			done += b.GetSize()
+		case ctx.Err() != nil:
+			return 0, ctx.Err()
+		case !isIntact:
+			// If there is a damaged file, it only wastes space.
+			_ = j.disk.Remove(blobPath(b.GetDigest()))
+			if isBlob {
+				neededBytes += b.GetSize()
+			}
+		}
+		j.done = done
+	}
+	return neededBytes, nil
 }
 
 // exportWrapper writes the OCI index through which other programs find an image in Docker's format; see
 // layout.wrapper. An import does not need that index, so a full disk is not an error.
 func (j *Job) exportWrapper(ctx context.Context, image *seedv1.ListSeedResponse) error {
-	list := image.GetManifests()
-	if !image.GetTagged() || len(list) == 0 || !j.disk.verified[list[len(list)-1].GetDigest()] {
+	manifests := image.GetManifests()
+	if !image.GetTagged() || len(manifests) == 0 {
 		return nil
 	}
-	wrapper, content := j.disk.wrapper(list[len(list)-1])
+	top := manifests[len(manifests)-1] // children are listed before their parents
+	if !j.disk.verified[top.GetDigest()] {
+		return nil
+	}
+
+	wrapper, content := j.disk.wrapper(top)
 	if wrapper == nil || j.disk.isIntact(ctx, wrapper, func(int64) {}) {
 		return nil
 	}
@@ -359,11 +436,14 @@ func (j *Job) exportFile(ctx context.Context, req *seedv1.ReadSeedRequest, size 
 	if err == nil {
 		err = j.disk.Rename(temp, name)
 	}
+
 	if isDiskFull(err) || errors.Is(err, errDigestMismatch) || errors.Is(err, syscall.EFBIG) {
-		_ = j.disk.Remove(temp) // the end of the export removes it, too
+		// The partial file is useless. If it can't be removed now, the end of the export removes it.
+		_ = j.disk.Remove(temp)
 	}
 	switch {
-	case errors.Is(err, errDigestMismatch) && req.GetOffset() > 0: // a power failure may have damaged the partial file
+	case errors.Is(err, errDigestMismatch) && req.GetOffset() > 0:
+		// A power failure may have damaged the partial file that was continued, so start again without it.
 		return j.exportFile(ctx, req, size)
 	case isDiskFull(err):
 		j.maxFreeBytes = min(written, size-1)

@@ -24,7 +24,8 @@ func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error)
 		return j.doc, false, err
 	}
 	defer j.disk.Close()
-	j.doc.ImportedAt, j.doc.WrittenFor = j.Group, j.disk.groups()
+	j.doc.ImportedAt = j.Group
+	j.doc.WrittenFor = j.disk.groups()
 	j.doc.OtherGroup = !isMeantFor(j.doc.WrittenFor, j.Group)
 
 	// The total for the progress is the size of the missing blobs that the disk has.
@@ -75,7 +76,9 @@ func (j *Job) serveImport(ctx context.Context) (refused bool, _ error) {
 		}
 
 		digest := msg.GetBlob().GetDigest()
-		addFileProblem := func(reason string) { j.addProblem(msg.GetRef(), filepath.Join(j.Dir, blobPath(digest)), reason) }
+		addFileProblem := func(reason string) {
+			j.addProblem(msg.GetRef(), filepath.Join(j.Dir, blobPath(digest)), reason)
+		}
 		switch msg.GetKind() {
 		case seedv1.ImportSeedResponse_KIND_IMPORTED:
 			countBlob(&j.doc.Copied, msg.GetBlob().GetSize())
@@ -88,15 +91,20 @@ func (j *Job) serveImport(ctx context.Context) (refused bool, _ error) {
 			if !digests.Valid(digest) || msg.GetLength() < 0 || msg.GetLength() > maxReadBytes {
 				return refused, fmt.Errorf("the agent asks for %d bytes of %q, which is not valid", msg.GetLength(), digest)
 			}
+
 			data, readErr := j.readRange(msg)
-			if !errors.Is(readErr, fs.ErrNotExist) && readErr != nil {
+			if errors.Is(readErr, fs.ErrNotExist) {
+				if expected[digest] {
+					addFileProblem("the file is missing")
+				}
+			} else if readErr != nil {
 				addFileProblem(readErr.Error())
-			} else if readErr != nil && expected[digest] {
-				addFileProblem("the file is missing")
 			}
 			j.advance(int64(len(data)))
-			if err = stream.Send(&seedv1.ImportSeedRequest{Data: data, Absent: readErr != nil}); errors.Is(err, io.EOF) {
-				err = nil // Recv has the reason
+
+			err = stream.Send(&seedv1.ImportSeedRequest{Data: data, Absent: readErr != nil})
+			if errors.Is(err, io.EOF) {
+				err = nil // the stream has ended, and the next Recv returns the reason
 			}
 		}
 	}
@@ -110,13 +118,16 @@ func (j *Job) serveImport(ctx context.Context) (refused bool, _ error) {
 // readRange reads the range of a blob that the agent requests.
 func (j *Job) readRange(msg *seedv1.ImportSeedResponse) ([]byte, error) {
 	name := blobPath(msg.GetBlob().GetDigest())
-	switch fi, err := j.disk.Stat(name); {
+	wantSize := msg.GetBlob().GetSize() // 0 may mean that the agent does not know the size
+
+	info, err := j.disk.Stat(name)
+	switch {
 	case err != nil:
 		return nil, unreadableError(err)
-	case !fi.Mode().IsRegular():
+	case !info.Mode().IsRegular():
 		return nil, errors.New("it is not a regular file")
-	case fi.Size() != msg.GetBlob().GetSize() && msg.GetBlob().GetSize() > 0: // else the agent may not know it
-		return nil, fmt.Errorf("the file has %d bytes instead of %d", fi.Size(), msg.GetBlob().GetSize())
+	case wantSize > 0 && info.Size() != wantSize:
+		return nil, fmt.Errorf("the file has %d bytes instead of %d", info.Size(), wantSize)
 	}
 
 	f, err := j.disk.Open(name)
@@ -133,8 +144,9 @@ func (j *Job) readRange(msg *seedv1.ImportSeedResponse) ([]byte, error) {
 
 // unreadableError describes a failed read. It omits the path, which is displayed beside the message.
 func unreadableError(err error) error {
-	if p := new(fs.PathError); errors.As(err, &p) {
-		err = p.Err // the name of the file is shown beside it
+	var pathErr *fs.PathError
+	if errors.As(err, &pathErr) {
+		err = pathErr.Err
 	}
 	return fmt.Errorf("the file can't be read: %w", err)
 }

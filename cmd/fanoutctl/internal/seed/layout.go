@@ -38,18 +38,21 @@ const (
 	// InventoryFile lists the digests that were written to a disk, one on each line.
 	InventoryFile = "fanout-blobs.txt"
 	// groupsFile lists the groups that a disk was written for, one on each line. Older disks have none.
-	groupsFile     = "fanout-groups.txt"
-	maxGroupsBytes = 64 << 10 // bytes of that file
-	// tempDir has the files that are not complete.
+	groupsFile = "fanout-groups.txt"
+	// tempDir contains the files that are not complete yet.
 	tempDir = ".fanout-partial"
-	// maxInventoryBytes bounds the size of an inventory. It is enough for three million blobs.
+
+	// maxGroupsBytes is the maximum size of groupsFile.
+	maxGroupsBytes = 64 << 10
+	// maxInventoryBytes is the maximum size of an inventory. It is enough for three million blobs.
 	maxInventoryBytes = 256 << 20
 )
 
 // layout is the directory of an OCI layout. Symbolic links can't lead out of it.
 type layout struct {
 	*os.Root
-	verified map[string]bool // by digest: whether the content of its file is right
+	// verified records, by digest, whether a file has the right content. It has no entry for unchecked files.
+	verified map[string]bool
 }
 
 // blobPath returns the path of a blob in a layout.
@@ -67,9 +70,13 @@ func (l layout) hasFile(b *catalogv1.Descriptor) bool {
 // progress with the size of each part that it reads. After ctx has ended, it returns false for files that were
 // not verified before.
 func (l layout) isIntact(ctx context.Context, b *catalogv1.Descriptor, progress func(int64)) bool {
-	if ok, known := l.verified[b.GetDigest()]; known || !l.hasFile(b) {
+	if ok, known := l.verified[b.GetDigest()]; known {
 		return ok
 	}
+	if !l.hasFile(b) {
+		return false
+	}
+
 	f, err := l.Open(blobPath(b.GetDigest()))
 	if err != nil {
 		return false
@@ -139,9 +146,12 @@ func openLayout(dir string) (layout, error) {
 // readInventory reads an inventory file, and returns the set of its digests.
 func readInventory(name string) (map[string]bool, error) {
 	errInvalid := fmt.Errorf("%s is not a list of blobs; name the directory of an earlier disk, or its file %s", name, InventoryFile)
-	if fi, err := os.Stat(name); err == nil && (!fi.Mode().IsRegular() || fi.Size() > maxInventoryBytes) {
-		return nil, errInvalid
+	if info, err := os.Stat(name); err == nil {
+		if !info.Mode().IsRegular() || info.Size() > maxInventoryBytes {
+			return nil, errInvalid
+		}
 	}
+
 	data, err := os.ReadFile(name)
 	if err != nil {
 		return nil, err
@@ -166,7 +176,8 @@ func (l layout) writeMetadata(ctx context.Context, images []*seedv1.ListSeedResp
 
 	var inventory []byte
 	for _, digest := range slices.Sorted(maps.Keys(found)) {
-		inventory = append(append(inventory, digest...), '\n')
+		inventory = append(inventory, digest...)
+		inventory = append(inventory, '\n')
 	}
 
 	index, err := json.Marshal(l.index(ctx, images))
@@ -177,7 +188,12 @@ func (l layout) writeMetadata(ctx context.Context, images []*seedv1.ListSeedResp
 	if err != nil {
 		return err
 	}
-	return errors.Join(l.replaceFile(InventoryFile, inventory), l.replaceFile(v1.ImageLayoutFile, version), l.replaceFile(v1.ImageIndexFile, index))
+
+	return errors.Join(
+		l.replaceFile(InventoryFile, inventory),
+		l.replaceFile(v1.ImageLayoutFile, version),
+		l.replaceFile(v1.ImageIndexFile, index),
+	)
 }
 
 // index returns the content of index.json, which lists the images that are complete on this disk. For an
@@ -195,7 +211,9 @@ func (l layout) index(ctx context.Context, images []*seedv1.ListSeedResponse) v1
 		for _, manifest := range manifests {
 			mediaTypes[manifest.GetDigest()] = manifest.GetMediaType()
 		}
-		isWhole := len(manifests) > 0 && l.isComplete(ctx, manifests[len(manifests)-1], mediaTypes) // the root is the last one
+
+		// The top manifest is the last one. If it is complete, it is the only one to list.
+		isWhole := len(manifests) > 0 && l.isComplete(ctx, manifests[len(manifests)-1], mediaTypes)
 		if isWhole {
 			manifests = manifests[len(manifests)-1:]
 		}
@@ -204,15 +222,23 @@ func (l layout) index(ctx context.Context, images []*seedv1.ListSeedResponse) v1
 			if !isWhole && !l.isComplete(ctx, manifest, mediaTypes) {
 				continue
 			}
-			entry := v1.Descriptor{MediaType: manifest.GetMediaType(), Digest: digest.Digest(manifest.GetDigest()), Size: manifest.GetSize()}
-			if isWhole && image.GetTagged() {
+			entry := v1.Descriptor{
+				MediaType: manifest.GetMediaType(),
+				Digest:    digest.Digest(manifest.GetDigest()),
+				Size:      manifest.GetSize(),
+			}
+			isTagged := isWhole && image.GetTagged()
+			if isTagged {
 				entry.Annotations = map[string]string{v1.AnnotationRefName: image.GetRef()}
 			}
 			index.Manifests = append(index.Manifests, entry)
-			if w, _ := l.wrapper(manifest); w != nil && entry.Annotations != nil && l.verified[w.GetDigest()] {
-				entry.MediaType = w.GetMediaType()
-				entry.Digest = digest.Digest(w.GetDigest())
-				entry.Size = w.GetSize()
+
+			// A tagged image in Docker's format gets a second entry with the same tag, for its wrapper.
+			wrapper, _ := l.wrapper(manifest)
+			if wrapper != nil && isTagged && l.verified[wrapper.GetDigest()] {
+				entry.MediaType = wrapper.GetMediaType()
+				entry.Digest = digest.Digest(wrapper.GetDigest())
+				entry.Size = wrapper.GetSize()
 				index.Manifests = append(index.Manifests, entry)
 			}
 		}
@@ -229,9 +255,14 @@ func (l layout) wrapper(m *catalogv1.Descriptor) (*catalogv1.Descriptor, []byte)
 	var index v1.Index
 	switch m.GetMediaType() {
 	case registry.MediaTypeDockerManifest:
-		index.Manifests = []v1.Descriptor{{MediaType: m.GetMediaType(), Digest: digest.Digest(m.GetDigest()), Size: m.GetSize()}}
+		index.Manifests = []v1.Descriptor{{
+			MediaType: m.GetMediaType(),
+			Digest:    digest.Digest(m.GetDigest()),
+			Size:      m.GetSize(),
+		}}
 	case registry.MediaTypeDockerList:
-		if content, err := l.ReadFile(blobPath(m.GetDigest())); err != nil || json.Unmarshal(content, &index) != nil {
+		content, err := l.ReadFile(blobPath(m.GetDigest()))
+		if err != nil || json.Unmarshal(content, &index) != nil {
 			return nil, nil
 		}
 	default:
@@ -240,7 +271,7 @@ func (l layout) wrapper(m *catalogv1.Descriptor) (*catalogv1.Descriptor, []byte)
 
 	index.SchemaVersion = 2
 	index.MediaType = v1.MediaTypeImageIndex
-	content, _ := json.Marshal(index) // it has only strings and numbers
+	content, _ := json.Marshal(index) // it can't fail, because the index has only strings and numbers
 	return &catalogv1.Descriptor{
 		MediaType: index.MediaType,
 		Digest:    registry.DigestOf(content),
@@ -252,14 +283,24 @@ func (l layout) wrapper(m *catalogv1.Descriptor) (*catalogv1.Descriptor, []byte)
 // media types of manifests by digest, because a manifest need not state its own type.
 func (l layout) isComplete(ctx context.Context, root *catalogv1.Descriptor, mediaTypes map[string]string) bool {
 	get := func(_ context.Context, digest string) (registry.Manifest, error) {
-		if !l.verified[digest] { // the export has looked at all manifests that it lists
+		// The export has checked every manifest that it lists, so any other manifest counts as missing.
+		if !l.verified[digest] {
 			return registry.Manifest{}, fs.ErrNotExist
 		}
 		content, err := l.ReadFile(blobPath(digest))
 		return registry.Manifest{MediaType: mediaTypes[digest], Digest: digest, Content: content}, err
 	}
-	c, err := registry.PlatformSelector{}.Survey(context.Background(), get, root)
-	return err == nil && !slices.ContainsFunc(c.Blobs, func(b *catalogv1.Descriptor) bool { return !l.isIntact(ctx, b, func(int64) {}) })
+	content, err := registry.PlatformSelector{}.Survey(context.Background(), get, root)
+	if err != nil {
+		return false
+	}
+
+	for _, b := range content.Blobs {
+		if !l.isIntact(ctx, b, func(int64) {}) {
+			return false
+		}
+	}
+	return true
 }
 
 // replaceFile writes a file atomically, through a temporary file.

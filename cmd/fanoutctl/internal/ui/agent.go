@@ -17,8 +17,10 @@ import (
 // Agent implements web.Fabric and web.Changes with calls to an agent. Those interfaces describe the methods.
 type Agent struct {
 	Client *client.Client
-	Group  string // of the agent
-	Region string // the top group on the page; empty: the agent's group
+	// Group is the agent's group.
+	Group string
+	// Region is the top group on the page. If it is empty, that is the agent's group.
+	Region string
 }
 
 func (a Agent) Tree(ctx context.Context, req *adminv1.TreeRequest, send func(*adminv1.TreeResponse) error) error {
@@ -31,11 +33,15 @@ func (a Agent) Where(ctx context.Context, req *adminv1.WhereRequest, send func(*
 	return client.ReceiveEach(ctx, 0, a.Client.Where, req, send)
 }
 
-func (a Agent) Pending(ctx context.Context, req *adminv1.PendingRequest, send func(*adminv1.PendingResponse) error) error {
+func (a Agent) Pending(
+	ctx context.Context, req *adminv1.PendingRequest, send func(*adminv1.PendingResponse) error,
+) error {
 	return client.ReceiveEach(ctx, 0, a.Client.Pending, req, send)
 }
 
-func (a Agent) Rollouts(ctx context.Context, req *adminv1.RolloutsRequest, send func(*adminv1.RolloutsResponse) error) error {
+func (a Agent) Rollouts(
+	ctx context.Context, req *adminv1.RolloutsRequest, send func(*adminv1.RolloutsResponse) error,
+) error {
 	return client.ReceiveEach(ctx, 0, a.Client.Rollouts, req, send)
 }
 
@@ -78,16 +84,22 @@ func (a Agent) Make(ctx context.Context, c web.Change) error {
 // change.
 func (a Agent) Allowed(ctx context.Context, changes []web.Change) []web.Change {
 	roles, err := client.Call(ctx, a.Client.Access, &adminv1.AccessRequest{})
+
+	// The right to steer a rollout depends on that rollout. It is read again only if a change has another ID.
 	var rollout *catalogv1.Rollout
-	keep := func(r *adminv1.RolloutsResponse) error {
+	storeRollout := func(r *adminv1.RolloutsResponse) error {
 		if list := r.GetRollouts(); len(list) > 0 {
 			rollout = list[0]
 		}
 		return nil
 	}
+
 	return slices.DeleteFunc(changes, func(c web.Change) bool {
-		if req, _ := c.Request.(*adminv1.SteerRolloutRequest); err == nil && req.GetId() != "" && req.GetId() != rollout.GetId() {
-			err = client.ReceiveEach(ctx, client.ResponseTimeout, a.Client.Rollouts, &adminv1.RolloutsRequest{Id: req.GetId()}, keep)
+		steer, _ := c.Request.(*adminv1.SteerRolloutRequest)
+		needsOtherRollout := steer.GetId() != "" && steer.GetId() != rollout.GetId()
+		if err == nil && needsOtherRollout {
+			req := &adminv1.RolloutsRequest{Id: steer.GetId()}
+			err = client.ReceiveEach(ctx, client.ResponseTimeout, a.Client.Rollouts, req, storeRollout)
 		}
 		return err != nil || !isAllowed(roles, a.Group, rollout, c)
 	})
@@ -98,7 +110,8 @@ func (a Agent) Allowed(ctx context.Context, changes []web.Change) []web.Change {
 func isAllowed(roles *adminv1.AccessResponse, group string, rollout *catalogv1.Rollout, change web.Change) bool {
 	table := roles.GetAccess()
 	person := access.Person{Name: roles.GetCaller()}
-	if strings.HasPrefix(person.Name, access.OIDC) { // only the agent knows their teams, so assume all
+	if strings.HasPrefix(person.Name, access.OIDC) {
+		// Only the agent has the teams of a user who logs in with OpenID Connect, so assume all teams.
 		for _, b := range table.GetBindings() {
 			person.Teams = append(person.Teams, b.GetTeams()...)
 		}
@@ -123,8 +136,14 @@ func isAllowed(roles *adminv1.AccessResponse, group string, rollout *catalogv1.R
 		repository, _, _ := strings.Cut(ref, ":")
 		action.Repositories = append(action.Repositories, repository)
 	}
-	return access.Check(table, person, action) == nil &&
-		(change.Verb != catalog.SteerApprove || access.MayApprove(table, person, rollout.GetActor()) == nil)
+
+	if access.Check(table, person, action) != nil {
+		return false
+	}
+	if change.Verb == catalog.SteerApprove {
+		return access.MayApprove(table, person, rollout.GetActor()) == nil
+	}
+	return true
 }
 
 // Episodes returns the data for the history page.

@@ -28,10 +28,12 @@ const keyHeader = "Fanout-Key"
 
 // Server serves the page to one browser. It is safe for concurrent use.
 type Server struct {
-	page        *web.Server
-	user        *web.Reader
-	secret, key string
-	secretUsed  atomic.Bool // the secret was traded for the key
+	page *web.Server
+	user *web.Reader
+
+	secret     string      // part of the printed address
+	key        string      // authenticates requests to the API
+	secretUsed atomic.Bool // the secret was exchanged for the key
 }
 
 // New returns a server whose page acts as the given user.
@@ -64,14 +66,17 @@ func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
 
 // ServeHTTP implements http.Handler.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	switch host := (&url.URL{Host: r.Host}).Hostname(); {
-	case host != "127.0.0.1" && host != "localhost": // a web site can point its own name at this machine
+	host := (&url.URL{Host: r.Host}).Hostname()
+	switch {
+	case host != "127.0.0.1" && host != "localhost":
+		// A web site can point its own DNS name at this machine, so other names are refused.
 		http.Error(w, "open the address that fanoutctl ui printed", http.StatusMisdirectedRequest)
-	case isCrossOrigin(r) && r.URL.Path != "/": // the empty page has no data, and a link may lead to it
+	case isCrossOrigin(r) && r.URL.Path != "/":
+		// Only the start page is exempt: it contains no data, and a link on another site may lead to it.
 		http.Error(w, "this request comes from another web site", http.StatusForbidden)
 	case r.Method != http.MethodPost || r.URL.Path != "/login":
 		s.page.ServeHTTP(w, r)
-	case constantTimeEqual(r.Header.Get(keyHeader), s.secret) && s.secretUsed.CompareAndSwap(false, true):
+	case s.redeemSecret(r.Header.Get(keyHeader)):
 		w.Header().Set("Cache-Control", "no-store")
 		_, _ = io.WriteString(w, s.key)
 	default:
@@ -79,6 +84,12 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
+// redeemSecret reports whether secret is right and has not been used yet. If so, it marks the secret as used.
+func (s *Server) redeemSecret(secret string) bool {
+	return constantTimeEqual(secret, s.secret) && s.secretUsed.CompareAndSwap(false, true)
+}
+
+// Reader implements web.Readers. It returns the user if the request has the key, and otherwise nil.
 func (s *Server) Reader(r *http.Request) *web.Reader {
 	key := r.Header.Get(keyHeader)
 	if r.URL.Path == "/api/v1/watch" { // an EventSource can't set headers

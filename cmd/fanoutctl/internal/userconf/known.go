@@ -28,7 +28,11 @@ const anySite = "*"
 
 // OtherAgentError means that the agent at an address is not the one that answered there before. It belongs to
 // another group, or it is another site although the address belongs to one site.
-type OtherAgentError struct{ Addr, Now, Before, Path string }
+type OtherAgentError struct {
+	Addr        string
+	Now, Before string // describe the two agents
+	Path        string // the file that records the earlier agent
+}
 
 // Error names the current and the earlier agent.
 func (e *OtherAgentError) Error() string {
@@ -80,10 +84,16 @@ func (k Known) IsComplete(addr string) bool {
 // ownAddr is the address that the site reports as its own.
 func (k Known) Learn(addr, group, site, ownAddr string) {
 	host, port, err := net.SplitHostPort(ownAddr)
-	if ip, _ := netip.ParseAddr(host); err != nil || ip.IsUnspecified() {
-		return // an older agent, or one that does not know its address
+	if err != nil {
+		return // an older agent reports no address
 	}
-	if h, p, err := net.SplitHostPort(addr); err != nil || p != port || !sameHost(h, host) {
+	if ip, _ := netip.ParseAddr(host); ip.IsUnspecified() {
+		return // the agent does not know its address
+	}
+
+	usedHost, usedPort, err := net.SplitHostPort(addr)
+	isOwnAddress := err == nil && usedPort == port && sameHost(usedHost, host)
+	if !isOwnAddress {
 		site = anySite
 	}
 	k.appendLine(addr, group, site)
@@ -123,7 +133,8 @@ func (k Known) Forget(addr string) {
 
 	var kept strings.Builder
 	for line := range strings.Lines(string(data)) {
-		if words := strings.Fields(line); len(words) == 0 || words[0] != addr {
+		words := strings.Fields(line)
+		if len(words) == 0 || words[0] != addr {
 			kept.WriteString(line)
 		}
 	}

@@ -34,7 +34,8 @@ type cachedMembers struct {
 
 // MembersOf returns the cache for the context c, which has the given name in the configuration file config.
 func MembersOf(config, name string, c Context) *MemberCache {
-	return &MemberCache{filepath.Join(filepath.Dir(config), "members", name+".json"), c}
+	path := filepath.Join(filepath.Dir(config), "members", name+".json")
+	return &MemberCache{path: path, context: c}
 }
 
 // Load returns the cached members. It returns the zero value if the cache is missing, unreadable or out of
@@ -56,7 +57,9 @@ func (c *MemberCache) Store(m Members) {
 	if old := c.Load(); old.Group == m.Group && slices.Equal(old.Addresses, m.Addresses) {
 		return
 	}
-	if b, err := json.Marshal(cachedMembers{c.context.Server, c.context.TLS.CA, m}); err == nil {
+
+	cached := cachedMembers{Server: c.context.Server, CA: c.context.TLS.CA, Members: m}
+	if b, err := json.Marshal(cached); err == nil {
 		_ = replaceFile(c.path, append(b, '\n'))
 	}
 }
@@ -64,5 +67,5 @@ func (c *MemberCache) Store(m Members) {
 // Forget removes the cache file. It ignores errors.
 func (c *MemberCache) Forget() {
 	_ = os.Remove(c.path)
-	_ = os.Remove(filepath.Dir(c.path)) // only if no other context has a file there
+	_ = os.Remove(filepath.Dir(c.path)) // succeeds only if no other context has a file there
 }

@@ -29,13 +29,13 @@ var ErrNoContext = errors.New("no such context")
 // File is the content of the configuration file.
 type File struct {
 	Version  int                `yaml:"version"`
-	Current  string             `yaml:"current,omitempty"`
+	Current  string             `yaml:"current,omitempty"` // the name of the default context
 	Contexts map[string]Context `yaml:"contexts,omitempty"`
 }
 
 // Context describes how to reach one group. Load makes its paths absolute.
 type Context struct {
-	Server string `yaml:"server"` // see SplitServers
+	Server string `yaml:"server"` // one or more addresses; see SplitServers
 	TLS    TLS    `yaml:"tls,omitempty"`
 }
 
@@ -51,7 +51,8 @@ type TLS struct {
 // neither is set.
 func Path(env func(string) string) string {
 	dir := env("XDG_CONFIG_HOME")
-	if !filepath.IsAbs(dir) { // as the XDG specification requires
+	// The XDG specification requires that a relative path is ignored.
+	if !filepath.IsAbs(dir) {
 		home := env("HOME")
 		if home == "" && runtime.GOOS == "windows" {
 			home = env("USERPROFILE")
