@@ -32,7 +32,7 @@ func (a *app) applyByKind(
 
 	// Newer sites would enforce a login for pulls, but this headquarters can't have any pull account to log in
 	// with.
-	if pull.AnyCloses(merged.Requests.GetGroups().GetConfigs()) {
+	if pull.AnyRequiresLogin(merged.Requests.GetGroups().GetConfigs()) {
 		return nil, status.Error(codes.FailedPrecondition, "settings that require a login for pulls can't be stored yet: "+
 			"upgrade all members of headquarters first")
 	}

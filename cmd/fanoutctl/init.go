@@ -283,7 +283,7 @@ func (s *firstSite) describe() view.FirstSite {
 		Changed:       true,
 	}
 
-	doc.Clients = serving.Clients(s.config)
+	doc.Clients = serving.DescribeClients(s.config)
 	doc.PasswordFile = s.pushPasswordFile
 	doc.Harbor = s.harborResult
 	doc.HarborCommand = harborsetup.NextCommand(s.configFile(), s.config.Registry)

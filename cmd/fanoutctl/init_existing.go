@@ -53,7 +53,7 @@ func (a *app) resumeFirstSite(ctx context.Context, s *firstSite, site *existing.
 		Address:       s.Host,
 		Registry:      s.RegistryAddress(),
 		RegistryType:  cfg.Registry.Type,
-		Clients:       serving.Clients(cfg),
+		Clients:       serving.DescribeClients(cfg),
 		Existed:       true,
 	}
 	doc.Harbor = setup

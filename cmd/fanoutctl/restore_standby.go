@@ -373,7 +373,7 @@ func (s *standbySite) changesForPipelines() []string {
 	}
 	lines = append(lines, "  fanoutctl:  --server "+cfg.Fabric.Advertise+", with the same certificates")
 
-	if clients := serving.Clients(cfg); clients != "" {
+	if clients := serving.DescribeClients(cfg); clients != "" {
 		lines = append(lines, "Registry: "+clients+".")
 	}
 	if cfg.Registry.Type == registry.TypeHarbor {

@@ -294,8 +294,8 @@ func (n *newcomer) enroll(ctx context.Context, systemd *service.Systemd, site *e
 	if !isNew && !n.ifMissing {
 		fmt.Fprintf(n.stderr, "This site joined before: %s is used, and not the token. To join again, remove that file first.\n", file)
 	}
-	if cfg, err := load(file, nil); err == nil && serving.Clients(cfg) != "" {
-		n.Found("Registry: " + serving.Clients(cfg) + ". The settings of headquarters can require a login for pulls.")
+	if cfg, err := load(file, nil); err == nil && serving.DescribeClients(cfg) != "" {
+		n.Found("Registry: " + serving.DescribeClients(cfg) + ". The settings of headquarters can require a login for pulls.")
 	}
 	return file, nil
 }

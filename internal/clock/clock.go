@@ -24,17 +24,17 @@ const maxDrift = time.Hour
 
 // Clock is safe for concurrent use.
 type Clock struct {
-	machine func() time.Time
-	path    string
-	stored  bool // the file had a time at the start
+	machineTime   func() time.Time
+	path          string
+	hadStoredTime bool // the file had a time at the start
 
-	mu       sync.Mutex
-	time     time.Time // the result of Now, when it was last asked for
-	asked    time.Time // when that was; only its monotonic reading is used
-	believed time.Time
-	saved    time.Time
-	doubt    *Doubt
-	borrowed bool // time comes from another agent or from Assume, and not from this machine
+	mu         sync.Mutex
+	current    time.Time // the result of Now, when it was last asked for
+	advancedAt time.Time // when that was; only its monotonic reading is used
+	believed   time.Time
+	saved      time.Time
+	doubt      *Doubt
+	isBorrowed bool // time comes from another agent or from Assume, and not from this machine
 }
 
 // Doubt says why a clock is not believed. It is replaced, never modified.
@@ -55,15 +55,15 @@ type Doubt struct {
 
 // Open returns the clock whose time is stored in a file. If that is missing or damaged, the machine's clock is believed
 // until Assume.
-func Open(path string, machine func() time.Time) *Clock {
-	c := &Clock{machine: machine, path: path, asked: time.Now(), time: machine().Round(0)}
+func Open(path string, machineTime func() time.Time) *Clock {
+	c := &Clock{machineTime: machineTime, path: path, advancedAt: time.Now(), current: machineTime().Round(0)}
 	text, _ := os.ReadFile(path)
 	if t, err := time.Parse(time.RFC3339Nano, strings.TrimSpace(string(text))); err == nil {
-		c.time = t
+		c.current = t
 		c.saved = t
-		c.stored = true
+		c.hadStoredTime = true
 	}
-	c.believed = c.time
+	c.believed = c.current
 	return c
 }
 
@@ -71,12 +71,12 @@ func Open(path string, machine func() time.Time) *Clock {
 func (c *Clock) Assume(t time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.stored {
-		c.time = t.Round(0)
-		c.asked = time.Now()
+	if !c.hadStoredTime {
+		c.current = t.Round(0)
+		c.advancedAt = time.Now()
 		c.believed = t.Round(0)
 		c.doubt = nil
-		c.borrowed = true
+		c.isBorrowed = true
 	}
 }
 
@@ -105,17 +105,17 @@ func (c *Clock) Saved() time.Time {
 
 // advance judges the machine's clock, and returns its time. The caller holds mu.
 func (c *Clock) advance() time.Time {
-	machine := c.machine()
+	machine := c.machineTime()
 	now := time.Now()
-	c.time = c.time.Add(now.Sub(c.asked))
-	c.asked = now
-	switch offset := machine.Sub(c.time); {
+	c.current = c.current.Add(now.Sub(c.advancedAt))
+	c.advancedAt = now
+	switch offset := machine.Sub(c.current); {
 	case offset.Abs() <= Tolerance:
-		c.time = machine.Round(0)
+		c.current = machine.Round(0)
 		c.doubt = nil
-		c.borrowed = false
-		if c.time.After(c.believed) {
-			c.believed = c.time
+		c.isBorrowed = false
+		if c.current.After(c.believed) {
+			c.believed = c.current
 		}
 	case c.doubt == nil || (offset-c.doubt.Offset).Abs() > Tolerance:
 		c.doubt = &Doubt{Offset: offset, Began: now}
@@ -130,7 +130,7 @@ func (c *Clock) Now() time.Time {
 	if machine := c.advance(); c.doubt == nil {
 		return machine
 	}
-	return c.time
+	return c.current
 }
 
 // Believed returns the latest time that was believed. It stands still during a doubt.
@@ -160,7 +160,7 @@ func (c *Clock) Accept() {
 }
 
 func (c *Clock) accept(machine time.Time) {
-	c.time = machine.Round(0)
+	c.current = machine.Round(0)
 	c.believed = machine.Round(0)
 	c.doubt = nil
 }
@@ -190,60 +190,60 @@ func (c *Clock) Compare(readings ...Reading) {
 		return
 	}
 	votes := 0
-	var against Reading
+	var opponent Reading
 	for _, r := range readings {
-		switch agrees := agree(r.Time, machine); {
+		switch agrees := timesAgree(r.Time, machine); {
 		case agrees && (!r.Doubted || c.doubt.Offset > 0 && c.doubt.RefutedBy == ""):
 			votes++
 		case !agrees && !r.Doubted:
 			votes--
-			if against.Site == "" || against.Below && (!r.Below || r.Time.Before(against.Time)) {
-				against = r
+			if opponent.Site == "" || opponent.Below && (!r.Below || r.Time.Before(opponent.Time)) {
+				opponent = r
 			}
 		}
 	}
 	if votes > 0 {
 		c.accept(machine)
 	} else if votes < 0 {
-		c.refute(machine, against, c.doubt.Blamed || c.jumped(against) || seconded(against, readings))
+		c.refute(machine, opponent, c.doubt.Blamed || c.hasJumped(opponent) || isConfirmedElsewhere(opponent, readings))
 	}
 }
 
 // refute notes that another agent believes another time. The caller holds mu.
-func (c *Clock) refute(machine time.Time, by Reading, blamed bool) {
-	mayFollow := !by.Below || c.doubt.Offset < 0 || by.Time.Before(machine)
-	if mayFollow && by.Time.After(c.time) {
-		c.time = by.Time
-		c.borrowed = true
+func (c *Clock) refute(machine time.Time, other Reading, blamed bool) {
+	mayFollow := !other.Below || c.doubt.Offset < 0 || other.Time.Before(machine)
+	if mayFollow && other.Time.After(c.current) {
+		c.current = other.Time
+		c.isBorrowed = true
 	}
-	was := c.doubt
-	now := &Doubt{
-		Offset:     machine.Sub(c.time),
-		RefutedBy:  by.Site,
-		Difference: machine.Sub(by.Time),
+	previous := c.doubt
+	next := &Doubt{
+		Offset:     machine.Sub(c.current),
+		RefutedBy:  other.Site,
+		Difference: machine.Sub(other.Time),
 		Blamed:     blamed,
-		Corrected:  agree(by.Time, c.time),
-		Began:      was.Began,
+		Corrected:  timesAgree(other.Time, c.current),
+		Began:      previous.Began,
 	}
-	sameVerdict := was.RefutedBy != "" && now.Corrected == was.Corrected && now.Blamed == was.Blamed
-	if !sameVerdict || (now.Offset-was.Offset).Abs() > Tolerance {
-		c.doubt = now
+	sameVerdict := previous.RefutedBy != "" && next.Corrected == previous.Corrected && next.Blamed == previous.Blamed
+	if !sameVerdict || (next.Offset-previous.Offset).Abs() > Tolerance {
+		c.doubt = next
 	}
 }
 
-// jumped reports whether the machine's clock has left a time that it shared with another agent. A small offset does not
+// hasJumped reports whether the machine's clock has left a time that it shared with another agent. A small offset does not
 // show that: the other clock may have drifted back by about the time for which this machine was off.
-func (c *Clock) jumped(other Reading) bool {
-	return !c.borrowed && agree(other.Time, c.time) && c.doubt.Offset.Abs() > maxDrift
+func (c *Clock) hasJumped(other Reading) bool {
+	return !c.isBorrowed && timesAgree(other.Time, c.current) && c.doubt.Offset.Abs() > maxDrift
 }
 
-// seconded reports whether an agent at another place has the same time as a reading. Only a group below is known to
+// isConfirmedElsewhere reports whether an agent at another place has the same time as a reading. Only a group below is known to
 // be at another place. The members of one group are often wrong together.
-func seconded(first Reading, readings []Reading) bool {
+func isConfirmedElsewhere(reading Reading, readings []Reading) bool {
 	return slices.ContainsFunc(readings, func(r Reading) bool {
-		elsewhere := r.Below && r.Site != first.Site
-		return elsewhere && !r.Doubted && agree(r.Time, first.Time)
+		elsewhere := r.Below && r.Site != reading.Site
+		return elsewhere && !r.Doubted && timesAgree(r.Time, reading.Time)
 	})
 }
 
-func agree(a, b time.Time) bool { return a.Sub(b).Abs() <= Tolerance }
+func timesAgree(a, b time.Time) bool { return a.Sub(b).Abs() <= Tolerance }

@@ -33,7 +33,7 @@ func (m *machine) restart(off, wrong time.Duration) {
 	}
 	time.Sleep(off)
 	m.wrong = wrong
-	m.Clock = Open(m.path, m.machine)
+	m.Clock = Open(m.path, m.machineTime)
 }
 
 // is checks whether the clock is in doubt, and how far Now is behind the true time.
@@ -126,7 +126,7 @@ func TestAssume(t *testing.T) {
 			m.t.Fatal(err)
 		}
 		m.wrong = -365 * day
-		m.Clock = Open(m.path, m.machine)
+		m.Clock = Open(m.path, m.machineTime)
 		m.Assume(time.Now().Add(-day))
 		m.is(true, day)
 	})

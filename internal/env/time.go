@@ -11,14 +11,14 @@ import (
 // An agent reads the time of day only here: for what it stores or tells others, and for what it compares with that.
 // time.Now is for measuring how long something takes. The two must not be mixed, since they differ during a doubt.
 
-// doubtPause is the longest result of Pause during a doubt.
-const doubtPause = time.Minute
+// maxPauseInDoubt is the longest result of Pause during a doubt.
+const maxPauseInDoubt = time.Minute
 
 // WithClock returns a copy of e that judges the machine's clock, and stores the time in a file.
 func (e *Env) WithClock(path string) *Env {
-	judged := *e.OrReal()
-	judged.Clock = clock.Open(path, e.Machine)
-	return &judged
+	withClock := *e.OrReal()
+	withClock.Clock = clock.Open(path, e.Machine)
+	return &withClock
 }
 
 // Now returns the time of day that the agent goes by. It can jump.
@@ -62,8 +62,8 @@ func (e *Env) ClockDoubt() *clock.Doubt {
 // Pause is Until for a caller that looks at the time again afterwards. The end of a doubt can make the time jump.
 func (e *Env) Pause(t time.Time) time.Duration {
 	d := e.Until(t)
-	if e.ClockDoubt() != nil && (d <= 0 || d > doubtPause) {
-		return doubtPause
+	if e.ClockDoubt() != nil && (d <= 0 || d > maxPauseInDoubt) {
+		return maxPauseInDoubt
 	}
 	return d
 }

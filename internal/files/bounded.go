@@ -31,7 +31,7 @@ func ReadFileUpTo(name string, limit int) ([]byte, error) {
 		return Read(name, f, limit)
 	}
 	if info.Size() > int64(limit) {
-		return nil, tooLarge(name, limit)
+		return nil, tooLargeError(name, limit)
 	}
 	// A buffer that grows would need twice the memory.
 	data := bytes.NewBuffer(make([]byte, 0, info.Size()+bytes.MinRead))
@@ -39,7 +39,7 @@ func ReadFileUpTo(name string, limit int) ([]byte, error) {
 		return nil, err
 	}
 	if data.Len() > limit { // the file has grown
-		return nil, tooLarge(name, limit)
+		return nil, tooLargeError(name, limit)
 	}
 	return data.Bytes(), nil
 }
@@ -51,11 +51,11 @@ func Read(name string, r io.Reader, limit int) ([]byte, error) {
 	case err != nil:
 		return nil, err
 	case len(data) > limit:
-		return nil, tooLarge(name, limit)
+		return nil, tooLargeError(name, limit)
 	}
 	return data, nil
 }
 
-func tooLarge(name string, limit int) error {
+func tooLargeError(name string, limit int) error {
 	return fmt.Errorf("%s is larger than %d MiB; check that this is the right file", name, limit>>20)
 }

@@ -277,7 +277,7 @@ func (e *hostedRegistry) persistRoles(ctx context.Context, groupMember *member.M
 	for {
 		var retry <-chan time.Time
 		areRolesKnown := groupMember.CheckRoles() == nil
-		table := cmp.Or(pull.Without(groupMember.Catalog().Access()), emptyTable)
+		table := cmp.Or(pull.WithoutAccounts(groupMember.Catalog().Access()), emptyTable)
 		if areRolesKnown && !proto.Equal(table, stored) {
 			e.lastRoles.Store(table)
 			stored = table

@@ -68,7 +68,7 @@ func (n *Node) demands(snap *catalog.Snapshot) demands {
 	settings := n.allSettings(snap)
 	// If headquarters sets a part of the settings, a change of the subscription may be held back (see
 	// Config.HoldsSubscription). The settings in the catalog then count, and not the wanted ones.
-	if settings == nil || groupconfig.Involved(settings, snap.Settings()) {
+	if settings == nil || groupconfig.InvolvesHeadquarters(settings, snap.Settings()) {
 		settings = cmp.Or(snap.Settings(), settings)
 	}
 

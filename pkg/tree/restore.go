@@ -306,7 +306,7 @@ func (n *Node) restoredSettings(l *leadership, saved *catalog.Snapshot) (parts [
 		parts = append(parts, change)
 	}
 
-	if change := pull.Restored(saved); change != nil {
+	if change := pull.RestoreChange(saved); change != nil {
 		parts = append(parts, change)
 	}
 	for _, p := range saved.Plans() {

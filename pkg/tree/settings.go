@@ -19,7 +19,7 @@ import (
 func (n *Node) wantedSettings(snap *catalog.Snapshot) *catalogv1.GroupSettings {
 	s := n.allSettings(snap)
 	if s.GetSubscribe() != nil && n.cfg.HoldsSubscription != nil && n.cfg.HoldsSubscription(snap) {
-		return groupconfig.Hold(s, snap.Settings())
+		return groupconfig.HoldSubscription(s, snap.Settings())
 	}
 	return s
 }

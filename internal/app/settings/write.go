@@ -92,7 +92,7 @@ func groupSpec(g *catalogv1.GroupConfig) any {
 
 	keys := map[string]any{}
 	for _, key := range groupconfig.Keys {
-		if value := key.In(g); value != nil {
+		if value := key.ValueIn(g); value != nil {
 			keys[key.Name] = value
 		}
 	}

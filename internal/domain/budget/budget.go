@@ -23,7 +23,7 @@ func Lower(a, b int64) int64 {
 // Selects reports whether a budget selects a group with some labels.
 func Selects(b *catalogv1.Budget, group string, labels map[string]string) bool {
 	for key, want := range b.GetMatchLabels() {
-		if has, ok := labels[key]; !ok || has != want {
+		if value, ok := labels[key]; !ok || value != want {
 			return false
 		}
 	}
@@ -49,29 +49,29 @@ type Schedule struct {
 
 // Always returns the schedule of a rate that never changes.
 func Always(rate int64) Schedule {
-	return Schedule{Periods: []*catalogv1.RatePeriod{{Days: 1<<7 - 1, To: minutesOfDay, Rate: rate}}}
+	return Schedule{Periods: []*catalogv1.RatePeriod{{Days: 1<<7 - 1, To: minutesPerDay, Rate: rate}}}
 }
 
 // zoneOf returns UTC for a zone that this version does not know. Headquarters refuses those that it does not know.
 func zoneOf(b *catalogv1.Budget) *time.Location {
-	if zone, ok := zones.Load(b.GetTimezone()); ok {
+	if zone, ok := zoneCache.Load(b.GetTimezone()); ok {
 		return zone.(*time.Location)
 	}
 	zone, err := time.LoadLocation(b.GetTimezone())
 	if err != nil {
 		return time.UTC
 	}
-	zones.Store(b.GetTimezone(), zone)
+	zoneCache.Store(b.GetTimezone(), zone)
 	return zone
 }
 
-// zones keeps the zones by name, since loading one reads a file.
-var zones sync.Map
+// zoneCache keeps the zones by name, since loading one reads a file.
+var zoneCache sync.Map
 
-const minutesOfDay = 24 * 60
+const minutesPerDay = 24 * 60
 
-// local returns a time in the zone of the schedule, and its minute of the day.
-func (s Schedule) local(t time.Time) (_ time.Time, minute uint32) {
+// localTime returns a time in the zone of the schedule, and its minute of the day.
+func (s Schedule) localTime(t time.Time) (_ time.Time, minute uint32) {
 	t = t.UTC()
 	if s.Zone != nil {
 		t = t.In(s.Zone)
@@ -89,7 +89,7 @@ func (s Schedule) At(t time.Time) int64 {
 	if s.Overridden(t) {
 		return max(s.Override.GetRate(), Unlimited)
 	}
-	t, minute := s.local(t)
+	t, minute := s.localTime(t)
 	today := uint32(1) << t.Weekday()
 	yesterday := uint32(1) << ((t.Weekday() + 6) % 7)
 	for _, p := range s.Periods {
@@ -113,7 +113,7 @@ func (s Schedule) Next(t time.Time) time.Time {
 	}
 	// A change of the clock can skip a period in one week, but not in two.
 	for end := t.Add(15 * 24 * time.Hour); t.Before(end); {
-		t = s.edge(t)
+		t = s.nextBoundary(t)
 		if s.At(t) != rate {
 			return t
 		}
@@ -121,22 +121,22 @@ func (s Schedule) Next(t time.Time) time.Time {
 	return time.Time{}
 }
 
-// edge returns the next time at which a period or a day begins or ends, or the clock changes.
-func (s Schedule) edge(t time.Time) time.Time {
-	t, minute := s.local(t)
-	next := uint32(minutesOfDay)
+// nextBoundary returns the next time at which a period or a day begins or ends, or the clock changes.
+func (s Schedule) nextBoundary(t time.Time) time.Time {
+	t, minute := s.localTime(t)
+	nextMinute := uint32(minutesPerDay)
 	for _, p := range s.Periods {
 		for _, m := range []uint32{p.GetFrom(), p.GetTo()} {
 			if m > minute {
-				next = min(next, m)
+				nextMinute = min(nextMinute, m)
 			}
 		}
 	}
-	edge := t.Truncate(time.Minute).Add(time.Duration(next-minute) * time.Minute)
-	if _, change := t.ZoneBounds(); change.After(t) && change.Before(edge) {
+	boundary := t.Truncate(time.Minute).Add(time.Duration(nextMinute-minute) * time.Minute)
+	if _, change := t.ZoneBounds(); change.After(t) && change.Before(boundary) {
 		return change
 	}
-	return edge
+	return boundary
 }
 
 // Series is the schedules of links that content crosses one after the other. The lowest rate counts.
@@ -145,19 +145,19 @@ type Series []Schedule
 // At returns the rate at a time.
 func (s Series) At(t time.Time) int64 {
 	rate := Unlimited
-	for _, one := range s {
-		rate = Lower(rate, one.At(t))
+	for _, schedule := range s {
+		rate = Lower(rate, schedule.At(t))
 	}
 	return rate
 }
 
 // Next is like Schedule.Next.
 func (s Series) Next(t time.Time) time.Time {
-	for rate, end := s.At(t), t.Add(longestWait); t.Before(end); {
+	for rate, end := s.At(t), t.Add(seriesHorizon); t.Before(end); {
 		next := end
-		for _, one := range s {
-			if n := one.Next(t); !n.IsZero() && n.Before(next) {
-				next = n
+		for _, schedule := range s {
+			if change := schedule.Next(t); !change.IsZero() && change.Before(next) {
+				next = change
 			}
 		}
 		t = next
@@ -168,13 +168,13 @@ func (s Series) Next(t time.Time) time.Time {
 	return time.Time{}
 }
 
-// longestWait is the time within which a rate changes, if it ever does: an override, and two weeks.
-const longestWait = catalog.MaxRateOverride + 15*24*time.Hour
+// seriesHorizon is the time within which a rate changes, if it ever does: an override, and two weeks.
+const seriesHorizon = catalog.MaxRateOverride + 15*24*time.Hour
 
-// Stopped returns for how long the rate is 0 between two times. It looks back a year at most.
-func (s Series) Stopped(from, to time.Time) (sum time.Duration) {
-	if year := to.AddDate(-1, 0, 0); from.Before(year) {
-		from = year
+// StoppedDuration returns for how long the rate is 0 between two times. It looks back a year at most.
+func (s Series) StoppedDuration(from, to time.Time) (sum time.Duration) {
+	if yearAgo := to.AddDate(-1, 0, 0); from.Before(yearAgo) {
+		from = yearAgo
 	}
 	for from.Before(to) {
 		next := s.Next(from)
@@ -189,9 +189,9 @@ func (s Series) Stopped(from, to time.Time) (sum time.Duration) {
 	return sum
 }
 
-// Finish returns when some bytes have crossed the links, if they begin at t and carry at most capacity. It returns
+// FinishTime returns when some bytes have crossed the links, if they begin at t and carry at most capacity. It returns
 // false if that takes more than a year, or depends on a capacity that is not known, which is 0.
-func (s Series) Finish(t time.Time, bytes, capacity int64) (time.Time, bool) {
+func (s Series) FinishTime(t time.Time, bytes, capacity int64) (time.Time, bool) {
 	if capacity <= 0 {
 		capacity = Unlimited
 	}

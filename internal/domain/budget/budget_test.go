@@ -78,14 +78,14 @@ func TestAt(t *testing.T) {
 func TestFinish(t *testing.T) {
 	s, evening := budget.Series{link(nil)}, at(t, "2027-03-26T18:00:00+01:00")
 	const hourAt2Mbit = 2e6 / 8 * 3600
-	if got, ok := s.Finish(evening, 6*hourAt2Mbit, 10e6); !ok || !got.Equal(evening.Add(2*time.Hour)) {
+	if got, ok := s.FinishTime(evening, 6*hourAt2Mbit, 10e6); !ok || !got.Equal(evening.Add(2*time.Hour)) {
 		t.Errorf("one hour at 2 Mbit/s and one at 10 end at %s, %v", got, ok)
 	}
-	if _, ok := s.Finish(evening, 6*hourAt2Mbit, 0); ok {
+	if _, ok := s.FinishTime(evening, 6*hourAt2Mbit, 0); ok {
 		t.Error("an estimate needs the capacity when the limit ends")
 	}
 	closed := budget.Series{budget.Always(0)}
-	if _, ok := closed.Finish(evening, 1, 10e6); ok {
+	if _, ok := closed.FinishTime(evening, 1, 10e6); ok {
 		t.Error("content crosses a link that is always stopped")
 	}
 }
@@ -111,10 +111,10 @@ func TestSeries(t *testing.T) {
 	if got := s.Next(at(9)); !got.Equal(at(19)) {
 		t.Errorf("the stop ends at %v", got)
 	}
-	if got := s.Stopped(at(0), at(24+10)); got != 13*time.Hour {
+	if got := s.StoppedDuration(at(0), at(24+10)); got != 13*time.Hour {
 		t.Errorf("it is stopped for %v", got)
 	}
-	if got, ok := s.Finish(at(7), 2*3600, 8); !ok || !got.Equal(at(20)) {
+	if got, ok := s.FinishTime(at(7), 2*3600, 8); !ok || !got.Equal(at(20)) {
 		t.Errorf("two hours of content arrive at %v", got)
 	}
 	if got := (budget.Series{stop(8, 20), stop(20, 8)}).Next(at(9)); !got.IsZero() {

@@ -9,14 +9,14 @@ import (
 
 // FormatDays returns days such as Mon-Wed and Sun. Bit 0 is Sunday.
 func FormatDays(bits uint32) (ranges []string) {
-	has := func(day int) bool { return day <= 7 && bits>>(day%7)&1 == 1 }
+	hasDay := func(day int) bool { return day <= 7 && bits>>(day%7)&1 == 1 }
 	name := func(day int) string { return time.Weekday(day % 7).String()[:3] }
 	for day := 1; day <= 7; day++ {
-		if !has(day) {
+		if !hasDay(day) {
 			continue
 		}
 		first := day
-		for has(day + 1) {
+		for hasDay(day + 1) {
 			day++
 		}
 		ranges = append(ranges, strings.Join(slices.Compact([]string{name(first), name(day)}), "-"))

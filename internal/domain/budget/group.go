@@ -23,8 +23,8 @@ type Group struct {
 // Of returns the limits of a group with some labels. override is the group's own, and may be nil.
 func Of(budgets []*catalogv1.Budget, group string, labels map[string]string, override *catalogv1.RateOverride) Group {
 	b := For(budgets, group, labels)
-	zone := Schedule{Zone: zoneOf(b)}
-	g := Group{Name: b.GetName(), Link: zone, Children: zone, UrgentExceeds: b.GetUrgentExceeds()}
+	empty := Schedule{Zone: zoneOf(b)}
+	g := Group{Name: b.GetName(), Link: empty, Children: empty, UrgentExceeds: b.GetUrgentExceeds()}
 	g.Children.Periods = b.GetChildren()
 	if grouppath.Parent(group) != "" { // headquarters has no link
 		g.Link.Periods = b.GetLink()
@@ -34,18 +34,18 @@ func Of(budgets []*catalogv1.Budget, group string, labels map[string]string, ove
 }
 
 var (
-	zero    = regexp.MustCompile(`^0 ?([kMG]?(bps|bit/s))?$`)
-	inBytes = regexp.MustCompile(`^[0-9.]+ ?[kKMG]?Bps$`)
+	zeroRate    = regexp.MustCompile(`^0 ?([kMG]?(bps|bit/s))?$`)
+	rateInBytes = regexp.MustCompile(`^[0-9.]+ ?[kKMG]?Bps$`)
 )
 
 // ParseRate reads a rate as the configuration writes it, or 0.
 func ParseRate(text string) (int64, error) {
-	if zero.MatchString(text) {
+	if zeroRate.MatchString(text) {
 		return 0, nil
 	}
 	rate, err := config.ParseRate(text)
 	switch {
-	case err != nil && inBytes.MatchString(text):
+	case err != nil && rateInBytes.MatchString(text):
 		return 0, err // it names the rate in bits
 	case err != nil || text == "":
 		return 0, fmt.Errorf("%q is not a rate; write a number with bps, kbps, Mbps or Gbps, such as 2Mbps, 0 to stop "+

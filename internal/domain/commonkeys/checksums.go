@@ -20,7 +20,7 @@ import (
 // Checksums returns a checksum for each key that applies to a member, and should be equal at the other members of its group.
 // Members of different versions compare them. So a checksum never changes, and a new detail gets a key of its own.
 func Checksums(c *config.Config) map[string]string {
-	v := values{"trust.records": {c.Trust.Records}}
+	v := linesByKey{"trust.records": {c.Trust.Records}}
 	v.addOIDC(c)
 	v.addNotify(c.Notify)
 	if c.Headquarters() {
@@ -42,30 +42,30 @@ func Checksum(lines ...string) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// values has the lines of each key.
-type values map[string][]string
+// linesByKey has the lines of each key.
+type linesByKey map[string][]string
 
 // add adds a key, or more lines to it.
-func (v values) add(key string, lines ...string) { v[key] = append(v[key], lines...) }
+func (v linesByKey) add(key string, lines ...string) { v[key] = append(v[key], lines...) }
 
-func (v values) addOIDC(c *config.Config) {
+func (v linesByKey) addOIDC(c *config.Config) {
 	v.add("oidc", c.OIDC.Issuer, c.OIDC.ClientID, c.OIDC.UsernameClaim, c.OIDC.TeamsClaim)
 	if c.Headquarters() {
 		v.add("oidc", slices.Sorted(strings.FieldsSeq(c.OIDC.Scopes))...)
 	}
 	if c.OIDC.Enabled() {
-		v.add("oidc.clientSecretFile", secretIn(c.OIDC.ClientSecretFile))
+		v.add("oidc.clientSecretFile", readSecret(c.OIDC.ClientSecretFile))
 	}
 }
 
-func (v values) addNotify(targets []config.Notify) {
+func (v linesByKey) addNotify(targets []config.Notify) {
 	byTarget := func(a, b config.Notify) int { return strings.Compare(targetLine(a), targetLine(b)) }
 	v.add("notify")
 	for _, n := range slices.SortedFunc(slices.Values(targets), byTarget) {
 		v.add("notify", targetLine(n))
 		v.add("notify.format", cmp.Or(n.Format, "cloudevents"))
 		v.add("notify.language", cmp.Or(n.Language, "en"))
-		v.add("notify.secretFile", secretIn(n.SecretFile))
+		v.add("notify.secretFile", readSecret(n.SecretFile))
 	}
 }
 
@@ -77,13 +77,13 @@ func targetLine(n config.Notify) string {
 	return line
 }
 
-// secretIn returns the content of a file, or "" if there is none.
-func secretIn(file string) string {
+// readSecret returns the content of a file, or "" if there is none.
+func readSecret(file string) string {
 	data, _ := files.ReadFile(file)
 	return textfile.Value(data)
 }
 
-func (v values) addHeadquarters(c *config.Config) {
+func (v linesByKey) addHeadquarters(c *config.Config) {
 	v.add("rollouts.checks", slices.Sorted(slices.Values(c.Rollouts.Checks))...)
 	if c.Rollouts.Checks == nil {
 		v.add("rollouts.checks", "any")
@@ -98,7 +98,7 @@ func (v values) addHeadquarters(c *config.Config) {
 	}
 }
 
-func (v values) addRegistry(c *config.Config) {
+func (v linesByKey) addRegistry(c *config.Config) {
 	v.add("mode", strconv.FormatBool(c.Mode == config.ModeShadow))
 	switch r := c.Registry; {
 	case r.Type == "harbor":

@@ -33,12 +33,12 @@ type Keys struct {
 	Files map[string][]byte
 }
 
-// maxBytes keeps the answer to a join below the limit of a gRPC message.
-const maxBytes = 2 << 20
+// maxEncodedBytes keeps the answer to a join below the limit of a gRPC message.
+const maxEncodedBytes = 2 << 20
 
 // Encode returns the keys of a member, with their files.
 func Encode(c *config.Config) ([]byte, error) {
-	k := &Keys{
+	keys := &Keys{
 		Notify:       c.Notify,
 		OIDC:         c.OIDC,
 		RegistryType: c.Registry.Type,
@@ -47,19 +47,19 @@ func Encode(c *config.Config) ([]byte, error) {
 		Repositories: c.Registry.Repositories.List(),
 		Files:        map[string][]byte{},
 	}
-	k.OIDC.RedirectURL = "" // it leads to this machine
+	keys.OIDC.RedirectURL = "" // it leads to this machine
 	usesRegistryAccount := func(l config.CheckLogin) bool { return isSameFile(l.PasswordFile, c.Registry.PasswordFile) }
-	k.Logins = slices.DeleteFunc(slices.Clone(c.Rollouts.Logins), usesRegistryAccount)
-	for _, path := range k.paths() {
+	keys.Logins = slices.DeleteFunc(slices.Clone(c.Rollouts.Logins), usesRegistryAccount)
+	for _, path := range keys.filePaths() {
 		content, err := files.ReadFile(*path)
 		if err != nil {
 			return nil, err
 		}
-		k.Files[*path] = content
+		keys.Files[*path] = content
 	}
-	data, err := json.Marshal(k)
-	if len(data) > maxBytes {
-		return nil, fmt.Errorf("their files take more than %d bytes; keep only the needed certificates in each caFile", maxBytes)
+	data, err := json.Marshal(keys)
+	if len(data) > maxEncodedBytes {
+		return nil, fmt.Errorf("their files take more than %d bytes; keep only the needed certificates in each caFile", maxEncodedBytes)
 	}
 	return data, err
 }
@@ -76,8 +76,8 @@ func Decode(data []byte) (*Keys, error) {
 	return k, json.Unmarshal(data, k)
 }
 
-// paths returns the values that name a file.
-func (k *Keys) paths() []*string {
+// filePaths returns the values that name a file.
+func (k *Keys) filePaths() []*string {
 	paths := []*string{&k.OIDC.ClientSecretFile, &k.OIDC.CAFile}
 	for i := range k.Notify {
 		paths = append(paths, &k.Notify[i].URLFile, &k.Notify[i].SecretFile)
@@ -91,22 +91,22 @@ func (k *Keys) paths() []*string {
 // WriteFiles writes the files into a directory, and lets the values name them there. A file keeps its name, unless that is
 // taken. Nothing is overwritten, and a join that is repeated writes no second copy.
 func (k *Keys) WriteFiles(dir string) error {
-	written := map[string]string{} // by the path at the sender
-	taken := map[string]int{}      // by name
-	for _, path := range k.paths() {
-		if written[*path] == "" {
+	localPaths := map[string]string{} // by the path at the sender
+	nameCount := map[string]int{}     // by name
+	for _, path := range k.filePaths() {
+		if localPaths[*path] == "" {
 			name := filepath.Base(*path)
-			taken[name]++
-			if n := taken[name]; n > 1 { // two targets of notify may not name one file, even if their contents are equal
+			nameCount[name]++
+			if n := nameCount[name]; n > 1 { // two targets of notify may not name one file, even if their contents are equal
 				name = fmt.Sprintf("%d-%s", n, name)
 			}
 			file, err := atomicfile.CreateBeside(filepath.Join(dir, name), k.Files[*path], 0o600)
 			if err != nil {
 				return err
 			}
-			written[*path] = file
+			localPaths[*path] = file
 		}
-		*path = written[*path]
+		*path = localPaths[*path]
 	}
 	return nil
 }

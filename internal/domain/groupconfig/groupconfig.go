@@ -26,28 +26,28 @@ import (
 const everything, repair = "**", "repair"
 
 // Own returns the values that a configuration sets. The settings are those of the configuration, or the active ones.
-func Own(s *catalogv1.GroupSettings) *catalogv1.GroupValues {
-	if s.GetOwn() != nil {
-		return s.GetOwn()
+func Own(settings *catalogv1.GroupSettings) *catalogv1.GroupValues {
+	if settings.GetOwn() != nil {
+		return settings.GetOwn()
 	}
-	v := &catalogv1.GroupValues{Labels: s.GetLabels(), Tags: s.GetSubscribe().GetTags()}
-	sub := s.GetSubscribe()
+	values := &catalogv1.GroupValues{Labels: settings.GetLabels(), Tags: settings.GetSubscribe().GetTags()}
+	sub := settings.GetSubscribe()
 	if sub != nil && !slices.Equal(sub.GetRepositories(), []string{everything}) {
-		v.Repositories = &catalogv1.Patterns{Patterns: sub.GetRepositories()}
+		values.Repositories = &catalogv1.Patterns{Patterns: sub.GetRepositories()}
 	}
 	if len(sub.GetExclude()) > 0 {
-		v.Exclude = &catalogv1.Patterns{Patterns: sub.GetExclude()}
+		values.Exclude = &catalogv1.Patterns{Patterns: sub.GetExclude()}
 	}
 	if sub.GetKeep() > 0 {
-		v.Keep = proto.Uint32(sub.GetKeep())
+		values.Keep = proto.Uint32(sub.GetKeep())
 	}
-	if d := s.GetDrift().GetChanged(); d != repair {
-		v.DriftChanged = d
+	if d := settings.GetDrift().GetChanged(); d != repair {
+		values.DriftChanged = d
 	}
-	if d := s.GetDrift().GetDeleted(); d != repair {
-		v.DriftDeleted = d
+	if d := settings.GetDrift().GetDeleted(); d != repair {
+		values.DriftDeleted = d
 	}
-	return v
+	return values
 }
 
 // Selecting returns the names and values of the documents that select a group. Headquarters takes only labels.
@@ -71,15 +71,15 @@ func Selecting(all *catalogv1.GroupConfigs, group string) iter.Seq2[string, *cat
 // Resolve returns the values of a group whose configuration sets own.
 func Resolve(own *catalogv1.GroupValues, all *catalogv1.GroupConfigs, group string) *catalogv1.GroupValues {
 	v := &catalogv1.GroupValues{Labels: map[string]string{}}
-	fill(v, own)
+	fillUnset(v, own)
 	for _, from := range Selecting(all, group) {
-		fill(v, from)
+		fillUnset(v, from)
 	}
 	return v
 }
 
-// fill gives v the keys of from that it lacks.
-func fill(v, from *catalogv1.GroupValues) {
+// fillUnset gives v the keys of from that it lacks.
+func fillUnset(v, from *catalogv1.GroupValues) {
 	labels := map[string]string{}
 	maps.Copy(labels, from.GetLabels())
 	maps.Copy(labels, v.Labels)
@@ -108,8 +108,8 @@ func Subscription(v *catalogv1.GroupValues) *catalogv1.Subscription {
 	return s
 }
 
-// with returns settings that have some values, and the defaults for the other keys.
-func with(s *catalogv1.GroupSettings, v *catalogv1.GroupValues) *catalogv1.GroupSettings {
+// withValues returns settings that have some values, and the defaults for the other keys.
+func withValues(s *catalogv1.GroupSettings, v *catalogv1.GroupValues) *catalogv1.GroupSettings {
 	s = proto.CloneOf(s)
 	s.Labels = v.GetLabels()
 	s.Subscribe = Subscription(v)
@@ -128,15 +128,15 @@ func withOwn(s *catalogv1.GroupSettings, own *catalogv1.GroupValues) *catalogv1.
 }
 
 // Wanted returns the settings that a group should have. file has those of its configuration, and may be nil.
-func Wanted(file *catalogv1.GroupSettings, snap *catalog.Snapshot, group string) *catalogv1.GroupSettings {
-	if file == nil || snap.GroupConfigs() == nil || snap.Level() < feature.GroupConfigs {
-		return file
+func Wanted(configured *catalogv1.GroupSettings, snap *catalog.Snapshot, group string) *catalogv1.GroupSettings {
+	if configured == nil || snap.GroupConfigs() == nil || snap.Level() < feature.GroupConfigs {
+		return configured
 	}
-	own := Own(file)
-	if s := withOwn(with(file, Resolve(own, snap.GroupConfigs(), group)), own); s.Own != nil {
+	own := Own(configured)
+	if s := withOwn(withValues(configured, Resolve(own, snap.GroupConfigs(), group)), own); s.Own != nil {
 		return s
 	}
-	return file
+	return configured
 }
 
 // Configured returns active settings without what headquarters has set in them.
@@ -144,14 +144,14 @@ func Configured(active *catalogv1.GroupSettings) *catalogv1.GroupSettings {
 	if active.GetOwn() == nil {
 		return active
 	}
-	return with(active, active.GetOwn())
+	return withValues(active, active.GetOwn())
 }
 
-// Hold returns the settings while a change of subscribe.keep or subscribe.tags waits. If headquarters has made it, the
+// HoldSubscription returns the settings while a change of subscribe.keep or subscribe.tags waits. If headquarters has made it, the
 // repositories wait, too. Otherwise the group would fetch all tags of new ones, and lose sight of those that leave.
-func Hold(wanted, active *catalogv1.GroupSettings) *catalogv1.GroupSettings {
+func HoldSubscription(wanted, active *catalogv1.GroupSettings) *catalogv1.GroupSettings {
 	s := proto.CloneOf(wanted)
-	if ByHeadquarters(wanted, active) {
+	if ChangedByHeadquarters(wanted, active) {
 		s.Subscribe = active.GetSubscribe()
 		return withOwn(s, Own(wanted))
 	}
@@ -160,25 +160,25 @@ func Hold(wanted, active *catalogv1.GroupSettings) *catalogv1.GroupSettings {
 	return s
 }
 
-// Involved reports whether headquarters sets a key of the wanted or the active settings.
-func Involved(wanted, active *catalogv1.GroupSettings) bool {
+// InvolvesHeadquarters reports whether headquarters sets a key of the wanted or the active settings.
+func InvolvesHeadquarters(wanted, active *catalogv1.GroupSettings) bool {
 	return wanted.GetOwn() != nil || active.GetOwn() != nil
 }
 
-// ByHeadquarters reports whether no new value of subscribe.keep or subscribe.tags is one of the configuration.
-func ByHeadquarters(wanted, active *catalogv1.GroupSettings) bool {
+// ChangedByHeadquarters reports whether no new value of subscribe.keep or subscribe.tags is one of the configuration.
+func ChangedByHeadquarters(wanted, active *catalogv1.GroupSettings) bool {
 	own := Own(wanted)
-	was := active.GetSubscribe()
-	return Involved(wanted, active) && (own.Keep == nil || own.GetKeep() == was.GetKeep()) &&
-		(own.Tags == nil || proto.Equal(own.Tags, was.GetTags()))
+	current := active.GetSubscribe()
+	return InvolvesHeadquarters(wanted, active) && (own.Keep == nil || own.GetKeep() == current.GetKeep()) &&
+		(own.Tags == nil || proto.Equal(own.Tags, current.GetTags()))
 }
 
 // Labels returns the labels of a group and of those below it, by path: as they would be under some documents, or under
 // the stored ones if next is nil. It does not matter whether a group has received the documents.
-func Labels(snap *catalog.Snapshot, own string, next *catalogv1.GroupConfigs) map[string]map[string]string {
+func Labels(snap *catalog.Snapshot, ownGroup string, next *catalogv1.GroupConfigs) map[string]map[string]string {
 	next = cmp.Or(next, snap.GroupConfigs())
 	labels := map[string]map[string]string{}
-	top := &catalogv1.Group{Path: own, Labels: snap.Settings().GetLabels(), Own: Own(snap.Settings())}
+	top := &catalogv1.Group{Path: ownGroup, Labels: snap.Settings().GetLabels(), Own: Own(snap.Settings())}
 	for _, g := range slices.AppendSeq([]*catalogv1.Group{top}, snap.Groups()) {
 		labels[g.GetPath()] = g.GetLabels()
 		if g.GetOwn() != nil {

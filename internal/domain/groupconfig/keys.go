@@ -35,8 +35,8 @@ func (k Key) Field() protoreflect.FieldDescriptor {
 	return (*catalogv1.GroupConfig)(nil).ProtoReflect().Descriptor().Fields().ByJSONName(k.Name)
 }
 
-// In returns the value in a document as people write it, or nil if the document does not set the key.
-func (k Key) In(c *catalogv1.GroupConfig) any {
+// ValueIn returns the value in a document as people write it, or nil if the document does not set the key.
+func (k Key) ValueIn(c *catalogv1.GroupConfig) any {
 	m := c.ProtoReflect()
 	field := k.Field()
 	switch {
@@ -48,8 +48,8 @@ func (k Key) In(c *catalogv1.GroupConfig) any {
 	return m.Get(field).Message().Interface().(*durationpb.Duration).AsDuration().String()
 }
 
-// Deciding returns the first document that sets the key for a group, or nil.
-func (k Key) Deciding(all *catalogv1.GroupConfigs, group string) *catalogv1.GroupConfig {
+// DecidingDocument returns the first document that sets the key for a group, or nil.
+func (k Key) DecidingDocument(all *catalogv1.GroupConfigs, group string) *catalogv1.GroupConfig {
 	if strings.Count(group, "/") < k.Tier {
 		return nil
 	}
@@ -64,15 +64,15 @@ func (k Key) Deciding(all *catalogv1.GroupConfigs, group string) *catalogv1.Grou
 
 // OnDemand reports whether a group fetches images on demand.
 func OnDemand(all *catalogv1.GroupConfigs, group string) bool {
-	return onDemand.Deciding(all, group).GetOnDemand()
+	return onDemand.DecidingDocument(all, group).GetOnDemand()
 }
 
 // Fallback reports whether a group may use the group above its parent.
 func Fallback(all *catalogv1.GroupConfigs, group string) bool {
-	return fallback.Deciding(all, group).GetFallback()
+	return fallback.DecidingDocument(all, group).GetFallback()
 }
 
 // MaxOffline returns how long a group may be offline before that is a problem.
 func MaxOffline(all *catalogv1.GroupConfigs, group string) time.Duration {
-	return maxOffline.Deciding(all, group).GetMaxOffline().AsDuration()
+	return maxOffline.DecidingDocument(all, group).GetMaxOffline().AsDuration()
 }

@@ -22,23 +22,23 @@ type Value struct {
 // Values returns the settings of a group whose configuration sets own, each with its source, sorted by key.
 func Values(own *catalogv1.GroupValues, all *catalogv1.GroupConfigs, group string) []Value {
 	values := map[string]Value{}
-	decided := map[string]bool{}
-	for key, text := range texts(defaults) {
+	setByEarlierDocument := map[string]bool{}
+	for key, text := range formatValues(defaults) {
 		values[key] = Value{Key: key, Text: text}
 	}
-	for key, text := range texts(own) {
+	for key, text := range formatValues(own) {
 		values[key] = Value{Key: key, Text: text, Own: true}
 	}
-	for name, set := range Selecting(all, group) {
-		for key, text := range texts(set) {
+	for name, documentValues := range Selecting(all, group) {
+		for key, text := range formatValues(documentValues) {
 			switch v := values[key]; {
-			case decided[key]:
+			case setByEarlierDocument[key]:
 			case !v.Own:
 				values[key] = Value{Key: key, Text: text, Document: name}
 			case v.Text != text:
 				values[key] = Value{Key: key, Text: v.Text, Own: true, Document: name}
 			}
-			decided[key] = true
+			setByEarlierDocument[key] = true
 		}
 	}
 	return slices.SortedFunc(maps.Values(values), func(a, b Value) int { return strings.Compare(a.Key, b.Key) })
@@ -53,32 +53,34 @@ var defaults = &catalogv1.GroupValues{
 	DriftDeleted: repair,
 }
 
-// texts returns the keys that are set, with their values for people.
-func texts(v *catalogv1.GroupValues) map[string]string {
+// formatValues returns the keys that are set, with their values for people.
+func formatValues(v *catalogv1.GroupValues) map[string]string {
 	out := map[string]string{}
-	add := func(key string, set bool, text string) {
-		if set {
+	add := func(key string, isSet bool, text string) {
+		if isSet {
 			out[key] = text
 		}
 	}
 	for key, value := range v.GetLabels() {
 		out["labels."+key] = value
 	}
-	add("subscribe.repositories", v.GetRepositories() != nil, list(v.GetRepositories().GetPatterns(), "none"))
-	add("subscribe.exclude", v.GetExclude() != nil, list(v.GetExclude().GetPatterns(), "none"))
+	add("subscribe.repositories", v.GetRepositories() != nil, formatList(v.GetRepositories().GetPatterns(), "none"))
+	add("subscribe.exclude", v.GetExclude() != nil, formatList(v.GetExclude().GetPatterns(), "none"))
 	add("subscribe.keep", v != nil && v.Keep != nil, fmt.Sprint(v.GetKeep()))
 	add("drift.changed", v.GetDriftChanged() != "", v.GetDriftChanged())
 	add("drift.deleted", v.GetDriftDeleted() != "", v.GetDriftDeleted())
-	tags := []string{filter(v.GetTags().GetInclude(), v.GetTags().GetExclude())}
+	tags := []string{formatFilter(v.GetTags().GetInclude(), v.GetTags().GetExclude())}
 	for _, r := range v.GetTags().GetRules() {
-		tags = append(tags, "in "+list(r.GetRepositories(), "")+": "+filter(r.GetInclude(), r.GetExclude()))
+		tags = append(tags, "in "+formatList(r.GetRepositories(), "")+": "+formatFilter(r.GetInclude(), r.GetExclude()))
 	}
 	add("subscribe.tags", v.GetTags() != nil, strings.Join(tags, "; "))
 	return out
 }
 
-func list(items []string, empty string) string { return cmp.Or(strings.Join(items, ", "), empty) }
+func formatList(items []string, ifEmpty string) string {
+	return cmp.Or(strings.Join(items, ", "), ifEmpty)
+}
 
-func filter(include, exclude []string) string {
-	return strings.TrimSuffix(list(include, "all")+" except "+list(exclude, ""), " except ")
+func formatFilter(include, exclude []string) string {
+	return strings.TrimSuffix(formatList(include, "all")+" except "+formatList(exclude, ""), " except ")
 }

@@ -23,20 +23,20 @@ func SpecOf(v *catalogv1.GroupValues) Spec {
 	for _, r := range v.GetTags().GetRules() {
 		tags.Rules = append(tags.Rules, tagRule{r.GetRepositories(), r.GetInclude(), r.GetExclude(), nil})
 	}
-	put(&s.Subscribe, "repositories", v.GetRepositories() != nil, any(v.GetRepositories().GetPatterns()))
-	put(&s.Subscribe, "exclude", v.GetExclude() != nil, any(v.GetExclude().GetPatterns()))
-	put(&s.Subscribe, "keep", v != nil && v.Keep != nil, any(v.GetKeep()))
-	put(&s.Subscribe, "tags", v.GetTags() != nil, any(tags))
-	put(&s.Drift, "changed", v.GetDriftChanged() != "", v.GetDriftChanged())
-	put(&s.Drift, "deleted", v.GetDriftDeleted() != "", v.GetDriftDeleted())
+	putIfSet(&s.Subscribe, "repositories", v.GetRepositories() != nil, any(v.GetRepositories().GetPatterns()))
+	putIfSet(&s.Subscribe, "exclude", v.GetExclude() != nil, any(v.GetExclude().GetPatterns()))
+	putIfSet(&s.Subscribe, "keep", v != nil && v.Keep != nil, any(v.GetKeep()))
+	putIfSet(&s.Subscribe, "tags", v.GetTags() != nil, any(tags))
+	putIfSet(&s.Drift, "changed", v.GetDriftChanged() != "", v.GetDriftChanged())
+	putIfSet(&s.Drift, "deleted", v.GetDriftDeleted() != "", v.GetDriftDeleted())
 	return s
 }
 
-func put[T any](m *map[string]T, key string, set bool, value T) {
-	if set && *m == nil {
+func putIfSet[T any](m *map[string]T, key string, isSet bool, value T) {
+	if isSet && *m == nil {
 		*m = map[string]T{}
 	}
-	if set {
+	if isSet {
 		(*m)[key] = value
 	}
 }

@@ -48,15 +48,15 @@ type Edit struct {
 // Apply returns the change that an edit makes to a table, or nil if the table already has its result. So a request can be
 // repeated if its answer was lost. Its errors are gRPC statuses.
 func (e Edit) Apply(t Table) (*catalogv1.Change, error) {
-	if err := e.check(); err != nil {
+	if err := e.validate(); err != nil {
 		return nil, err
 	}
 	name := e.Request.GetName()
 	verb := e.Request.GetVerb()
 	account := proto.CloneOf(t.Account(name))
-	_, wasRevoked := t.revoked[name]
+	_, wasRevoked := t.revokedUntil[name]
 	switch {
-	case account != nil && e.hasAdded(account):
+	case account != nil && e.isSecretIn(account):
 		return nil, nil
 	case account == nil && verb == Revoke && wasRevoked:
 		return nil, nil
@@ -71,17 +71,17 @@ func (e Edit) Apply(t Table) (*catalogv1.Change, error) {
 	case (verb == Finish || verb == Abort) && len(account.GetSecrets()) == 1:
 		return nil, nil
 	case verb == Finish:
-		return e.revocation(account.GetSecrets()[0].GetCreatedAt().AsTime()), nil
+		return e.revocationChange(account.GetSecrets()[0].GetCreatedAt().AsTime()), nil
 	case verb == Abort: // a revocation would also end the older secret
 		account.Secrets = account.Secrets[:1]
 	case verb == Revoke:
-		return e.revocation(e.nextTime(t)), nil
+		return e.revocationChange(e.nextTime(t)), nil
 	}
-	return e.store(t, account)
+	return e.storeChange(t, account)
 }
 
-// check refuses a request that is wrong whatever the table has.
-func (e Edit) check() error {
+// validate refuses a request that is wrong whatever the table has.
+func (e Edit) validate() error {
 	invalid := func(format string, args ...any) error { return status.Errorf(codes.InvalidArgument, format, args...) }
 	req := e.Request
 	switch verb := req.GetVerb(); {
@@ -114,9 +114,9 @@ func (e Edit) addsSecret() bool {
 	return e.Request.GetVerb() == Create || e.Request.GetVerb() == Rotate
 }
 
-// hasAdded reports whether an account has the secret that the edit adds. Each hash has its own salt, so that is the
+// isSecretIn reports whether an account has the secret that the edit adds. Each hash has its own salt, so that is the
 // result of the same request.
-func (e Edit) hasAdded(a *catalogv1.PullAccount) bool {
+func (e Edit) isSecretIn(a *catalogv1.PullAccount) bool {
 	sum := sha256.Sum256(e.Request.GetHash())
 	return e.addsSecret() && slices.ContainsFunc(a.GetSecrets(), func(s *catalogv1.PullSecret) bool {
 		return bytes.Equal(s.GetHashSum(), sum[:])
@@ -126,7 +126,7 @@ func (e Edit) hasAdded(a *catalogv1.PullAccount) bool {
 // nextTime returns the time of the edit. It is later than all times of the account, even if the clock has gone back.
 // So a revocation covers all its secrets, and a new secret is not covered by an earlier revocation.
 func (e Edit) nextTime(t Table) time.Time {
-	latest := t.revoked[e.Request.GetName()]
+	latest := t.revokedUntil[e.Request.GetName()]
 	if secrets := t.Account(e.Request.GetName()).GetSecrets(); len(secrets) > 0 {
 		latest = secrets[len(secrets)-1].GetCreatedAt().AsTime()
 	}
@@ -136,14 +136,14 @@ func (e Edit) nextTime(t Table) time.Time {
 	return latest.Add(time.Millisecond)
 }
 
-// revocation returns the change that ends the secrets of the account that were created until a time.
-func (e Edit) revocation(until time.Time) *catalogv1.Change {
+// revocationChange returns the change that ends the secrets of the account that were created until a time.
+func (e Edit) revocationChange(until time.Time) *catalogv1.Change {
 	r := &catalogv1.Revocation{Id: revocationPrefix + e.Request.GetName(), At: timestamppb.New(until), By: e.Actor}
 	return &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{SetRevocation: &catalogv1.SetRevocation{Revocation: r}}}
 }
 
-// store returns the change that stores an account with the patterns and the secret of the edit. account is nil for a new one.
-func (e Edit) store(t Table, account *catalogv1.PullAccount) (*catalogv1.Change, error) {
+// storeChange returns the change that stores an account with the patterns and the secret of the edit. account is nil for a new one.
+func (e Edit) storeChange(t Table, account *catalogv1.PullAccount) (*catalogv1.Change, error) {
 	req := e.Request
 	if account == nil {
 		account = &catalogv1.PullAccount{Name: req.GetName()}

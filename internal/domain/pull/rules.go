@@ -55,7 +55,7 @@ func Setting(all *catalogv1.GroupConfigs, group string) *catalogv1.PullRules {
 // IgnoredLogins returns the documents that require a login at a group for repositories that an earlier list leaves open.
 // first is the document with that list. An empty list exempts the group on purpose, so it does not count.
 func IgnoredLogins(all *catalogv1.GroupConfigs, group string) (first string, ignored []string) {
-	var used []string
+	var activePatterns []string
 	for _, c := range all.GetConfigs() {
 		login := c.GetPull().GetLogin()
 		if login == nil || !catalog.MatchPatterns(c.GetGroups(), nil, group) {
@@ -64,22 +64,22 @@ func IgnoredLogins(all *catalogv1.GroupConfigs, group string) (first string, ign
 		switch {
 		case first == "":
 			first = c.GetName()
-			used = login.GetPatterns()
-		case len(used) > 0 && !pattern.Covers(used, login.GetPatterns()):
+			activePatterns = login.GetPatterns()
+		case len(activePatterns) > 0 && !pattern.Covers(activePatterns, login.GetPatterns()):
 			ignored = append(ignored, c.GetName())
 		}
 	}
 	return first, ignored
 }
 
-// Closes reports whether a setting requires a login for some repository.
-func Closes(s *catalogv1.PullRules) bool {
+// RequiresLogin reports whether a setting requires a login for some repository.
+func RequiresLogin(s *catalogv1.PullRules) bool {
 	return s.GetPrivate() == PrivateLogin || len(s.GetLogin().GetPatterns()) > 0
 }
 
-// AnyCloses reports whether one of the documents requires a login for some repository.
-func AnyCloses(all *catalogv1.GroupConfigs) bool {
-	return slices.ContainsFunc(all.GetConfigs(), func(c *catalogv1.GroupConfig) bool { return Closes(c.GetPull()) })
+// AnyRequiresLogin reports whether one of the documents requires a login for some repository.
+func AnyRequiresLogin(all *catalogv1.GroupConfigs) bool {
+	return slices.ContainsFunc(all.GetConfigs(), func(c *catalogv1.GroupConfig) bool { return RequiresLogin(c.GetPull()) })
 }
 
 // NeedsProjects reports whether one of the documents depends on which projects are public at headquarters.
@@ -92,14 +92,14 @@ func NeedsProjects(all *catalogv1.GroupConfigs) bool {
 // LosesLogins reports whether an access table has a document that requires a login, and the next one lacks it or has it
 // with other groups or another key pull.
 func LosesLogins(old, next *catalogv1.Access) bool {
-	var was, is catalogv1.GroupConfigs
-	_ = proto.Unmarshal(old.GetGroupConfigs(), &was) // what can't be decoded does not apply
-	_ = proto.Unmarshal(next.GetGroupConfigs(), &is)
-	return slices.ContainsFunc(was.GetConfigs(), func(c *catalogv1.GroupConfig) bool {
-		same := func(other *catalogv1.GroupConfig) bool {
+	var oldConfigs, nextConfigs catalogv1.GroupConfigs
+	_ = proto.Unmarshal(old.GetGroupConfigs(), &oldConfigs) // what can't be decoded does not apply
+	_ = proto.Unmarshal(next.GetGroupConfigs(), &nextConfigs)
+	return slices.ContainsFunc(oldConfigs.GetConfigs(), func(c *catalogv1.GroupConfig) bool {
+		isSame := func(other *catalogv1.GroupConfig) bool {
 			return slices.Equal(c.GetGroups(), other.GetGroups()) && proto.Equal(c.GetPull(), other.GetPull())
 		}
-		return Closes(c.GetPull()) && !slices.ContainsFunc(is.GetConfigs(), same)
+		return RequiresLogin(c.GetPull()) && !slices.ContainsFunc(nextConfigs.GetConfigs(), isSame)
 	})
 }
 
@@ -128,9 +128,9 @@ type Account struct {
 // For returns the rules of a group.
 func (t Table) For(all *catalogv1.GroupConfigs, group string) Rules {
 	setting := Setting(all, group)
-	r := Rules{Private: setting.GetPrivate() == PrivateLogin, Login: setting.GetLogin().GetPatterns()}
-	if r.Private {
-		r.PublicProjects = t.PublicProjects
+	rules := Rules{Private: setting.GetPrivate() == PrivateLogin, Login: setting.GetLogin().GetPatterns()}
+	if rules.Private {
+		rules.PublicProjects = t.PublicProjects
 	}
 	for _, a := range t.Accounts {
 		if !ValidAt(a, group) {
@@ -141,10 +141,10 @@ func (t Table) For(all *catalogv1.GroupConfigs, group string) Rules {
 			account.Hashes = append(account.Hashes, string(hash))
 		}
 		if len(account.Hashes) > 0 {
-			r.Accounts = append(r.Accounts, account)
+			rules.Accounts = append(rules.Accounts, account)
 		}
 	}
-	return r
+	return rules
 }
 
 // For returns the rules of a group in a catalog.
@@ -152,24 +152,24 @@ func For(snap *catalog.Snapshot, group string) Rules {
 	return TableOf(snap.Access()).For(snap.GroupConfigs(), group)
 }
 
-// Closes reports whether some repository needs a login.
-func (r Rules) Closes() bool { return r.Private || len(r.Login) > 0 }
+// RequiresLogin reports whether some repository needs a login.
+func (r Rules) RequiresLogin() bool { return r.Private || len(r.Login) > 0 }
 
 // Empty reports whether the rules neither require a login nor allow one.
-func (r Rules) Empty() bool { return !r.Closes() && len(r.Accounts) == 0 }
+func (r Rules) Empty() bool { return !r.RequiresLogin() && len(r.Accounts) == 0 }
 
 // NeedsLogin reports whether a repository can't be pulled without a login.
 func (r Rules) NeedsLogin(repository string) bool {
 	project, _, inProject := strings.Cut(repository, "/")
 	_, listed := slices.BinarySearch(r.PublicProjects, project)
-	public := inProject && listed
-	return r.Private && !public || r.AlwaysNeedsLogin(repository)
+	isPublic := inProject && listed
+	return r.Private && !isPublic || r.AlwaysNeedsLogin(repository)
 }
 
-// ClosesProject reports whether some repositories of a project need a login, including later ones.
-func (r Rules) ClosesProject(project string) bool {
+// RequiresLoginInProject reports whether some repositories of a project need a login, including later ones.
+func (r Rules) RequiresLoginInProject(project string) bool {
 	reachesProject := func(p string) bool {
-		return slices.ContainsFunc(pattern.Alternatives(p), func(one string) bool { return pattern.Overlap(one, project+"/**") })
+		return slices.ContainsFunc(pattern.Alternatives(p), func(alternative string) bool { return pattern.Overlap(alternative, project+"/**") })
 	}
 	isPrivate := r.Private && !slices.Contains(r.PublicProjects, project)
 	return isPrivate || slices.ContainsFunc(r.Login, reachesProject)

@@ -40,20 +40,20 @@ type Table struct {
 	// Accounts are sorted by name. Each has at least one secret.
 	Accounts []*catalogv1.PullAccount
 
-	hashes  map[[sha256.Size]byte][]byte // by their checksums
-	revoked map[string]time.Time         // by name; the secrets that were created until then are not valid
-	version uint64                       // of the access table
+	hashes       map[[sha256.Size]byte][]byte // by their checksums
+	revokedUntil map[string]time.Time         // by name; the secrets that were created until then are not valid
+	version      uint64                       // of the access table
 }
 
 // TableOf reads an access table, which may be nil. A part that can't be decoded has no accounts and no public projects.
 func TableOf(access *catalogv1.Access) Table {
-	t := Table{hashes: map[[sha256.Size]byte][]byte{}, revoked: map[string]time.Time{}, version: access.GetVersion()}
+	t := Table{hashes: map[[sha256.Size]byte][]byte{}, revokedUntil: map[string]time.Time{}, version: access.GetVersion()}
 	for _, hash := range access.GetPullHashes() {
 		t.hashes[sha256.Sum256(hash)] = hash
 	}
 	for _, r := range access.GetRevocations() {
 		if name, ok := strings.CutPrefix(r.GetId(), revocationPrefix); ok {
-			t.revoked[name] = r.GetAt().AsTime()
+			t.revokedUntil[name] = r.GetAt().AsTime()
 		}
 	}
 	stored := &catalogv1.PullAccess{}
@@ -67,7 +67,7 @@ func TableOf(access *catalogv1.Access) Table {
 	t.AbsentProjects = stored.GetAbsentProjects()
 	for _, a := range stored.GetAccounts() {
 		a.Secrets = slices.DeleteFunc(a.Secrets, func(s *catalogv1.PullSecret) bool {
-			return !s.GetCreatedAt().AsTime().After(t.revoked[a.GetName()])
+			return !s.GetCreatedAt().AsTime().After(t.revokedUntil[a.GetName()])
 		})
 		if len(a.Secrets) > 0 {
 			t.Accounts = append(t.Accounts, a)
@@ -92,7 +92,7 @@ func (t Table) find(name string) (int, bool) {
 
 // Revoked returns the sorted names of the accounts that were revoked, and not created again.
 func (t Table) Revoked() (names []string) {
-	for name := range t.revoked {
+	for name := range t.revokedUntil {
 		if t.Account(name) == nil {
 			names = append(names, name)
 		}
@@ -104,7 +104,7 @@ func (t Table) Revoked() (names []string) {
 // RevokedUntil returns a time for each account. Its secrets that were created up to that time are revoked.
 func (t Table) RevokedUntil() map[string]*timestamppb.Timestamp {
 	until := map[string]*timestamppb.Timestamp{}
-	for name, at := range t.revoked {
+	for name, at := range t.revokedUntil {
 		until[name] = timestamppb.New(at)
 	}
 	return until
@@ -156,7 +156,7 @@ func Narrow(access *catalogv1.Access, group string) *catalogv1.Access {
 		return access
 	}
 	reachesSubtree := func(p string) bool {
-		return slices.ContainsFunc(pattern.Alternatives(p), func(one string) bool { return pattern.Overlap(one, group+"/**") })
+		return slices.ContainsFunc(pattern.Alternatives(p), func(alternative string) bool { return pattern.Overlap(alternative, group+"/**") })
 	}
 	t := TableOf(access)
 	narrowed := proto.CloneOf(access)
@@ -169,8 +169,8 @@ func Narrow(access *catalogv1.Access, group string) *catalogv1.Access {
 	return narrowed
 }
 
-// Without returns an access table without the accounts and their hashes, for those who need only the roles.
-func Without(access *catalogv1.Access) *catalogv1.Access {
+// WithoutAccounts returns an access table without the accounts and their hashes, for those who need only the roles.
+func WithoutAccounts(access *catalogv1.Access) *catalogv1.Access {
 	if len(access.GetPull())+len(access.GetPullHashes()) == 0 {
 		return access
 	}
@@ -224,10 +224,10 @@ func RestoreProjects(access *catalogv1.Access, from Table) {
 	access.PullHashes = set.Hashes
 }
 
-// Restored returns the change that gives a new headquarters the accounts of a saved catalog, or nil if there is nothing to
+// RestoreChange returns the change that gives a new headquarters the accounts of a saved catalog, or nil if there is nothing to
 // store. It leaves out the public projects, since one may have become private. RestoreProjects adds them where the
 // groups can correct that.
-func Restored(saved *catalog.Snapshot) *catalogv1.Change {
+func RestoreChange(saved *catalog.Snapshot) *catalogv1.Change {
 	t := TableOf(saved.Access())
 	t.PublicProjects, t.ProjectsUnknown = nil, NeedsProjects(saved.GroupConfigs())
 	t.ProjectsRestored = false

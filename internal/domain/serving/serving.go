@@ -18,25 +18,25 @@ import (
 // URLs returns the addresses under which clients reach the site's registry. An embedded registry has none if
 // it serves plain HTTP to its own machine, or if its certificate names no host.
 func URLs(cfg *config.Config) (urls []string) {
-	r := cfg.Registry
-	if r.Type != "embedded" {
-		return strings.Fields(r.URL)
+	registry := cfg.Registry
+	if registry.Type != "embedded" {
+		return strings.Fields(registry.URL)
 	}
-	listen, port, _ := net.SplitHostPort(r.Listen)
-	machine, _, _ := net.SplitHostPort(cmp.Or(cfg.Fabric.Advertise, cfg.Fabric.Listen))
-	if hosts.Valid(origin.Host(listen)) { // otherwise it listens on all addresses
-		machine = listen
+	listenHost, port, _ := net.SplitHostPort(registry.Listen)
+	machineHost, _, _ := net.SplitHostPort(cmp.Or(cfg.Fabric.Advertise, cfg.Fabric.Listen))
+	if hosts.Valid(origin.Host(listenHost)) { // otherwise it listens on all addresses
+		machineHost = listenHost
 	}
 	certs, _ := ReadCertificates(CertFile(cfg)) // the agent does not start with a broken file
 	if len(certs) == 0 {
-		if !hosts.Remote(machine) {
+		if !hosts.Remote(machineHost) {
 			return nil
 		}
-		return []string{"http://" + net.JoinHostPort(machine, port)}
+		return []string{"http://" + net.JoinHostPort(machineHost, port)}
 	}
 	for _, host := range hosts.Of(certs[0]) {
-		if strings.HasPrefix(host, "*.") && certs[0].VerifyHostname(machine) == nil {
-			host = machine
+		if strings.HasPrefix(host, "*.") && certs[0].VerifyHostname(machineHost) == nil {
+			host = machineHost
 		}
 		host = origin.Host(host)
 		if hosts.Valid(host) {
@@ -56,8 +56,8 @@ func ClientURL(cfg *config.Config) string {
 	return ""
 }
 
-// Clients says who can pull from an embedded registry. It is empty for other registries, and if nobody can.
-func Clients(cfg *config.Config) string {
+// DescribeClients says who can pull from an embedded registry. It is empty for other registries, and if nobody can.
+func DescribeClients(cfg *config.Config) string {
 	r, urls := cfg.Registry, strings.Join(URLs(cfg), ", ")
 	switch listen, _, _ := net.SplitHostPort(r.Listen); {
 	case r.Type != "embedded":

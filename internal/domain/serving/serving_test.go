@@ -39,9 +39,9 @@ func TestURLs(t *testing.T) {
 		cfg := &config.Config{Registry: tt.registry, Fabric: config.Fabric{Advertise: "a.lan:7400"}}
 		cfg.TLS.Cert, cfg.TLS.CA = filepath.Join(dir, "tls.crt"), filepath.Join(dir, "ca.crt")
 		certs, err := Authorities(cfg)
-		clients, _, _ := strings.Cut(Clients(cfg), " ")
+		clients, _, _ := strings.Cut(DescribeClients(cfg), " ")
 		if urls := strings.Join(URLs(cfg), " "); urls != tt.urls || clients != tt.clients || len(certs) != tt.authorities || err != nil {
-			t.Errorf("%+v: %q, %q, %d authorities (%v)", tt.registry, urls, Clients(cfg), len(certs), err)
+			t.Errorf("%+v: %q, %q, %d authorities (%v)", tt.registry, urls, DescribeClients(cfg), len(certs), err)
 		}
 	}
 }

@@ -36,13 +36,15 @@ func (t *site) mayLackRecord(f *ref) bool {
 func (p *clientPull) forbids(snap *catalog.Snapshot) bool {
 	rules := pull.For(snap, p.group.path)
 	hasAccount := slices.ContainsFunc(rules.Accounts, func(a pull.Account) bool { return a.Name == p.login })
-	needsLogin := rules.Closes() && strings.HasPrefix(p.ref.repo, stagedProject)
+	needsLogin := rules.RequiresLogin() && strings.HasPrefix(p.ref.repo, stagedProject)
 	return needsLogin && (!hasAccount || p.login == appsLogin)
 }
 
 // knowsLogin reports whether the site has the settings, and they admit the client.
 func (p *clientPull) knowsLogin() bool {
-	return p.knows(func(snap *catalog.Snapshot) bool { return pull.For(snap, p.group.path).Closes() && !p.forbids(snap) })
+	return p.knows(func(snap *catalog.Snapshot) bool {
+		return pull.For(snap, p.group.path).RequiresLogin() && !p.forbids(snap)
+	})
 }
 
 func (p *clientPull) repositoryRefs() []*ref {

@@ -37,7 +37,7 @@ func (s *AccessHandlers) Access(ctx context.Context, _ *adminv1.AccessRequest) (
 	}
 
 	// The table also stores the pull accounts and their hashes, which are left out here.
-	table := pull.Without(s.Node.Catalog().Access())
+	table := pull.WithoutAccounts(s.Node.Catalog().Access())
 	if guard.Allow(ctx, access.Action{Verb: access.View}) != nil {
 		caller, _ := guard.From(ctx)
 		table = access.Shown(table, caller.Person)

@@ -319,10 +319,10 @@ func describeValues(resp *adminv1.DescribeResponse, group *treev1.GroupHealth, c
 // describeKeys adds the group's settings that only a Group document at headquarters can set.
 func describeKeys(resp *adminv1.DescribeResponse, group *treev1.GroupHealth, configs *catalogv1.GroupConfigs) {
 	for _, key := range groupconfig.Keys {
-		if c := key.Deciding(configs, group.GetGroup()); c != nil {
+		if c := key.DecidingDocument(configs, group.GetGroup()); c != nil {
 			resp.Values = append(resp.Values, &adminv1.GroupValue{
 				Key:      key.Name,
-				Value:    fmt.Sprint(key.In(c)),
+				Value:    fmt.Sprint(key.ValueIn(c)),
 				Document: c.GetName(),
 			})
 		}

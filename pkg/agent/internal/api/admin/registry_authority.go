@@ -49,7 +49,7 @@ func (s *SiteHandlers) nodeLogins(ctx context.Context, req *adminv1.RegistryAuth
 	auth := s.Config.Registry.Auth
 	closesAll := auth.Enabled() && !auth.AnonymousPull
 	for _, project := range req.GetProjects() {
-		if closesAll || rules.ClosesProject(project) || s.Checks.Guard.MayBePrivate(ctx, project) {
+		if closesAll || rules.RequiresLoginInProject(project) || s.Checks.Guard.MayBePrivate(ctx, project) {
 			logins.ClosedProjects = append(logins.ClosedProjects, project)
 		}
 	}

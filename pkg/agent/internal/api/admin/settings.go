@@ -178,7 +178,7 @@ func (s *SettingsHandlers) SetAccess(
 				return nil, err
 			}
 			return &adminv1.SetAccessResponse{
-				Access:             pull.Without(s.Node.Catalog().Access()),
+				Access:             pull.WithoutAccounts(s.Node.Catalog().Access()),
 				Warnings:           c.warnings,
 				RemovedProtections: c.removedProtections,
 			}, nil

@@ -118,7 +118,7 @@ func (s *SettingsHandlers) warnOfRemovedProtections(c *settingsChange) {
 // that needs it, for an error message.
 func requiredLevel(req *adminv1.CheckSettingsRequest) (level uint32, neededFor string) {
 	switch {
-	case pull.AnyCloses(req.GetGroups().GetConfigs()):
+	case pull.AnyRequiresLogin(req.GetGroups().GetConfigs()):
 		return feature.PullAccounts, "settings that require a login for pulls"
 	case req.GetGroups() != nil:
 		return feature.GroupConfigs, "the settings of groups"
@@ -163,7 +163,7 @@ func (s *SettingsHandlers) draftGroups(c *settingsChange, groups *catalogv1.Grou
 // pulls. The list must be stored together with those documents. Otherwise public images would need a login for
 // a moment.
 func (s *SettingsHandlers) draftProjects(ctx context.Context, c *settingsChange, groups *catalogv1.GroupConfigs) error {
-	if !pull.AnyCloses(groups) {
+	if !pull.AnyRequiresLogin(groups) {
 		return nil
 	}
 

@@ -77,7 +77,7 @@ func (v *View) checkLoss(snap *catalog.Snapshot, strict bool) *Loss {
 	if isUnchanged {
 		return nil
 	}
-	isApproved := snap.GroupConfigs().GetAllowRemovals() && groupconfig.ByHeadquarters(wanted, snap.Settings())
+	isApproved := snap.GroupConfigs().GetAllowRemovals() && groupconfig.ChangedByHeadquarters(wanted, snap.Settings())
 	if isApproved {
 		return nil
 	}
@@ -134,7 +134,7 @@ func (v *View) wantedKeepChange(snap *catalog.Snapshot) keepChange {
 
 	return keepChange{
 		group:          group,
-		byHeadquarters: groupconfig.ByHeadquarters(wanted, snap.Settings()),
+		byHeadquarters: groupconfig.ChangedByHeadquarters(wanted, snap.Settings()),
 		before:         v.keptSet(snap),
 		after:          snap.Newest(keep).For(group).Under(rule),
 	}

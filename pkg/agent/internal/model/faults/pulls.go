@@ -50,7 +50,7 @@ func (f Fabric) PullRules(sites []*treev1.SiteHealth) []string {
 		if site.GetGroup() == headquarters && registryType == registry.TypeHarbor {
 			hasHarbor = true
 		}
-		if !hasRegistry(site) || !pull.Closes(pull.Setting(configs, site.GetGroup())) {
+		if !hasRegistry(site) || !pull.RequiresLogin(pull.Setting(configs, site.GetGroup())) {
 			continue
 		}
 

@@ -16,7 +16,7 @@ const maxNamedAccounts = 5
 // rules, or if it requires a login that nobody has.
 func (d *Doctor) checkClients() []Check {
 	const name = "registry clients"
-	clients := serving.Clients(d.Config)
+	clients := serving.DescribeClients(d.Config)
 	if clients == "" {
 		return nil
 	}

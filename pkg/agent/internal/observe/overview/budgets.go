@@ -59,6 +59,6 @@ func (o *Overview) Overdue(h *treev1.SiteHealth) time.Duration {
 	// Assume that the content has to cross every link down to the site.
 	lacksContent := func(string) bool { return true }
 	route := budgets.NewLimits(o.Node.Catalog(), o.Config.Group, nil).To(h.GetGroup(), false, lacksContent)
-	stopped := route.Schedules().Stopped(now.Add(-lag), now)
+	stopped := route.Schedules().StoppedDuration(now.Add(-lag), now)
 	return max(lag-stopped, o.recordLag(h.GetGroup(), status.FollowedRevision(h)))
 }

@@ -33,7 +33,7 @@ func (o *Overview) addOpenProjects(groups []*adminv1.TreeGroup, sites map[string
 	private = slices.Compact(private)
 
 	snap := o.Node.Catalog()
-	if len(private) == 0 && !pull.AnyCloses(snap.GroupConfigs()) {
+	if len(private) == 0 && !pull.AnyRequiresLogin(snap.GroupConfigs()) {
 		return
 	}
 

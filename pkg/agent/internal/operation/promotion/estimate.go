@@ -99,7 +99,7 @@ func estimateTransferTimes(
 			continue
 		}
 		// The time in which a budget stops all content does not count for the deadline.
-		countedTime := end.Sub(now) - routeLimits.Schedules().Stopped(now, end)
+		countedTime := end.Sub(now) - routeLimits.Schedules().StoppedDuration(now, end)
 		if countedTime > deadline {
 			site.Checks = append(site.Checks, diagnose.Warn("budget", fmt.Sprintf("%s, which is too slow for the deadline of %v",
 				limit.GetSummary(), deadline), limit.GetMend()+"; or raise the deadline in the plan").Message())

@@ -52,7 +52,7 @@ func (g *Guard) mayChangeVisibility() bool {
 
 // Closes reports whether the settings ask this agent to make projects private.
 func (g *Guard) Closes() bool {
-	return g.mayChangeVisibility() && pull.Closes(pull.Setting(g.Node.Catalog().GroupConfigs(), g.Config.Group))
+	return g.mayChangeVisibility() && pull.RequiresLogin(pull.Setting(g.Node.Catalog().GroupConfigs(), g.Config.Group))
 }
 
 // NoteOwnRobot records from the agent's own robot account whether the agent may make projects private. It is

@@ -89,7 +89,7 @@ func (f rulesFile) needsLogin(name string) bool {
 		return true
 	}
 	isProbe := strings.HasSuffix(repo, "/"+probe.Repository)
-	return isProbe && f.ClosesProject(naming.ProjectOf(repo))
+	return isProbe && f.RequiresLoginInProject(naming.ProjectOf(repo))
 }
 
 // Store owns the rules and their file. It is safe for concurrent use.
@@ -261,7 +261,7 @@ func (s *Store) nextRules(snap *catalog.Snapshot) rulesFile {
 	hasSetting := proto.Size(pull.Setting(snap.GroupConfigs(), s.group)) > 0
 	// Rules without an epoch come from no table: Open sets them if the file is damaged.
 	wasDamaged := current.Epoch == ""
-	if sameEpoch || hasSetting || wasDamaged || !current.Closes() {
+	if sameEpoch || hasSetting || wasDamaged || !current.RequiresLogin() {
 		return next
 	}
 
@@ -290,7 +290,7 @@ func (s *Store) activate(f rulesFile) {
 		Accounts: map[string][][]byte{},
 		MayPull:  func(account, name string) bool { return f.MayPull(account, f.nameAtHeadquarters(name)) },
 	}
-	if f.Closes() {
+	if f.RequiresLogin() {
 		s.pulls.NeedsLogin = f.needsLogin
 	}
 	for _, a := range f.Accounts {
@@ -313,7 +313,7 @@ func (s *Store) persist() {
 	s.logger.Warn("the rules for pulls can't be stored; they apply while the agent runs", "path", s.path, "error", err)
 	// The old file may allow pulls that are refused now. An empty file is invalid, so that all repositories
 	// need a login, and it fits on a full disk.
-	if s.current.Closes() {
+	if s.current.RequiresLogin() {
 		_ = os.WriteFile(s.path, nil, 0o600)
 	} else {
 		_ = os.Remove(s.path)

@@ -158,7 +158,7 @@ func TestUpdate_Restored(t *testing.T) {
 
 	saved := catalogWith(t, "new", 2, "login")
 	access = proto.CloneOf(saved.Access())
-	access.Pull = pull.Restored(saved).GetSetPullAccess().GetPull()
+	access.Pull = pull.RestoreChange(saved).GetSetPullAccess().GetPull()
 	k.Update(catalogOf(t, access), names)
 	if closes(k, "shop/web") || !closes(k, "payroll/app") {
 		t.Errorf("before Harbor has answered, the rules are %+v", k.current)

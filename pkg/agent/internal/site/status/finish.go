@@ -46,7 +46,7 @@ func Finish(now time.Time, links ...Link) (end time.Time, known bool) {
 			speed = FastLink
 		}
 
-		linkEnd, ok := link.Limits.Finish(now, link.Bytes, bitsPerByte*speed)
+		linkEnd, ok := link.Limits.FinishTime(now, link.Bytes, bitsPerByte*speed)
 		if !ok {
 			return time.Time{}, false
 		}
