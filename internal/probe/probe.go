@@ -58,25 +58,25 @@ func Find(group, reference string) (Part, bool) {
 	return part, ok
 }
 
-type content struct {
+type imageContent struct {
 	index Part
 	parts map[string]Part // by digest
 }
 
-func (c *content) add(mediaType string, data []byte) oci.Descriptor {
+func (c *imageContent) add(mediaType string, data []byte) oci.Descriptor {
 	d := digest.FromBytes(data)
 	c.parts[d.String()] = Part{mediaType, d.String(), data}
 	return oci.Descriptor{MediaType: mediaType, Digest: d, Size: int64(len(data))}
 }
 
-func (c *content) addJSON(mediaType string, document any) oci.Descriptor {
+func (c *imageContent) addJSON(mediaType string, document any) oci.Descriptor {
 	data, _ := json.Marshal(document) // it has only strings and numbers
 	return c.add(mediaType, data)
 }
 
 // image has an empty layer, and a manifest for each architecture, because runtimes refuse those of others.
-var image = sync.OnceValue(func() *content {
-	c := &content{parts: map[string]Part{}}
+var image = sync.OnceValue(func() *imageContent {
+	c := &imageContent{parts: map[string]Part{}}
 	version := specs.Versioned{SchemaVersion: 2}
 	var empty bytes.Buffer
 	_ = tar.NewWriter(&empty).Close() // a buffer takes everything

@@ -156,7 +156,7 @@ func (s *Snapshot) recordsIn(repo string) []*catalogv1.Record {
 // of tags. The result includes the records that they need, too.
 func (s *Snapshot) neededRecords(p *catalogv1.Partial, records []*catalogv1.Record) []*catalogv1.Record {
 	list := s.neededWith(tagfilter.ForShort, p, records)
-	isLongVersion := func(rec *catalogv1.Record) bool { return tagfilter.IsLong(rec.Tag) }
+	isLongVersion := func(rec *catalogv1.Record) bool { return tagfilter.IsLongVersion(rec.Tag) }
 	if p.Tags == nil || !slices.ContainsFunc(records, isLongVersion) {
 		return list
 	}

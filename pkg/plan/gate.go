@@ -132,7 +132,7 @@ func (v value) httpCheck() *catalogv1.Check {
 
 	o.readConditions(c, func(text string) (string, error) {
 		parsed, err := condition.Parse(text, condition.Document)
-		if parsed.Baseline() {
+		if parsed.UsesBaseline() {
 			c.Baseline = catalog.BaselineCompare
 		}
 		return "result.errors == 0", err

@@ -12,51 +12,51 @@ import (
 	"github.com/fanout-io/fanout/internal/names/pattern"
 )
 
-// maxEntry is the largest length of an entry.
-const maxEntry = 512
+// maxEntryBytes is the largest length of an entry.
+const maxEntryBytes = 512
 
 var (
-	// class matches a class of characters in a pattern.
-	class = regexp.MustCompile(`\[[!^]?[\w.-]+\]`)
-	// foreign matches a character that is neither a wildcard nor allowed in tags.
-	foreign = regexp.MustCompile(`[^\w.*?-]`)
-	// wildVersion matches what other programs read as a range, such as 2.x.
-	wildVersion = regexp.MustCompile(`^(v?[0-9]+(?:\.[0-9]+)?)\.[xX](?:\.[xX])?$`)
-	// cosign matches the start of the tags that follow an image.
-	cosign     = regexp.MustCompile(`^(sha256-|fanout-pin\.)|^\*+\.(sig|att|sbom)$`)
-	number     = regexp.MustCompile(`[0-9]+(\.[0-9]+){0,2}`)
-	longNumber = regexp.MustCompile(`[0-9]+(\.[0-9]+){3}`)
-	suffix     = regexp.MustCompile(`[0-9][-+_]`)
+	// characterClass matches a class of characters in a pattern.
+	characterClass = regexp.MustCompile(`\[[!^]?[\w.-]+\]`)
+	// invalidCharacter matches a character that is neither a wildcard nor allowed in tags.
+	invalidCharacter = regexp.MustCompile(`[^\w.*?-]`)
+	// wildcardVersion matches what other programs read as a range, such as 2.x.
+	wildcardVersion = regexp.MustCompile(`^(v?[0-9]+(?:\.[0-9]+)?)\.[xX](?:\.[xX])?$`)
+	// followerTag matches the start of the tags that follow an image.
+	followerTag       = regexp.MustCompile(`^(sha256-|fanout-pin\.)|^\*+\.(sig|att|sbom)$`)
+	versionNumber     = regexp.MustCompile(`[0-9]+(\.[0-9]+){0,2}`)
+	longVersionNumber = regexp.MustCompile(`[0-9]+(\.[0-9]+){3}`)
+	versionSuffix     = regexp.MustCompile(`[0-9][-+_]`)
 )
 
 // Check returns an error, with the fix, if an entry can't do what its author meant.
 func Check(text string) error {
-	e, err := parse(text)
+	parsed, err := parse(text)
 	switch {
 	case text == "":
 		return errors.New("has an empty entry; write a pattern such as v*, or a range in quotes such as \">=2.0 <3\"")
-	case len(text) > maxEntry:
-		return fmt.Errorf("%.40q has %d bytes; write at most %d", text, len(text), maxEntry)
-	case err != nil && longNumber.MatchString(text):
+	case len(text) > maxEntryBytes:
+		return fmt.Errorf("%.40q has %d bytes; write at most %d", text, len(text), maxEntryBytes)
+	case err != nil && longVersionNumber.MatchString(text):
 		return fmt.Errorf("%q is not a range of versions; write at most three numbers in each bound", text)
 	case err != nil:
 		return fmt.Errorf("%q is not a range of versions; write one such as \">=2.0 <3\", or a pattern such as v2.*. "+
 			"Regular expressions are not supported", text)
-	case e.versions == nil:
+	case parsed.versions == nil:
 		if err := checkPattern(text); err != nil {
 			return fmt.Errorf("%w%s", err, pattern.RegexpHint(text))
 		}
 		return nil
-	case suffix.MatchString(e.bounds):
+	case versionSuffix.MatchString(parsed.bounds):
 		return fmt.Errorf("%q has a version with a suffix, but a range compares only numbers; write the suffix as a "+
 			"pattern after the range, as in \">=2.0 <3 *-alpine\"", text)
-	case e.pattern != "":
-		if err := checkPattern(e.pattern); err != nil {
+	case parsed.pattern != "":
+		if err := checkPattern(parsed.pattern); err != nil {
 			return err
 		}
 	}
-	for part := range strings.SplitSeq(e.bounds, "||") {
-		if c, err := semver.NewConstraint(part); err != nil || !slices.ContainsFunc(near(part), c.Check) {
+	for part := range strings.SplitSeq(parsed.bounds, "||") {
+		if c, err := semver.NewConstraint(part); err != nil || !slices.ContainsFunc(boundaryVersions(part), c.Check) {
 			return fmt.Errorf("no version is in %q, since all of its bounds must hold; correct them, or write "+
 				"alternatives as entries of their own", strings.TrimSpace(part))
 		}
@@ -68,10 +68,10 @@ func checkPattern(text string) error {
 	if err := pattern.Syntax(text); err != nil {
 		return fmt.Errorf("%w; in a pattern, * matches any text", err)
 	}
-	for _, one := range pattern.Alternatives(text) {
-		plain := class.ReplaceAllString(one, "?")
-		switch c := foreign.FindString(plain); {
-		case strings.HasPrefix(one, "!"):
+	for _, alternative := range pattern.Alternatives(text) {
+		withoutClasses := characterClass.ReplaceAllString(alternative, "?")
+		switch c := invalidCharacter.FindString(withoutClasses); {
+		case strings.HasPrefix(alternative, "!"):
 			return fmt.Errorf("%q has '!', but a pattern can't be negated; list it in exclude", text)
 		case c == ":" || c == "/":
 			return fmt.Errorf("no tag can match %q: it has %q; write only the tag, and name repositories in "+
@@ -79,13 +79,13 @@ func checkPattern(text string) error {
 		case c != "":
 			return fmt.Errorf("no tag can match %q: it has %q; write one pattern in each entry, with * for any text, "+
 				"or begin a range with an operator, as in \">=2.0 <3\"", text, c)
-		case plain == "" || plain[0] == '.' || plain[0] == '-':
+		case withoutClasses == "" || withoutClasses[0] == '.' || withoutClasses[0] == '-':
 			return fmt.Errorf("no tag can match %q: a tag begins with a letter, a digit or '_'; write * for any text", text)
-		case wildVersion.MatchString(one):
+		case wildcardVersion.MatchString(alternative):
 			return fmt.Errorf("%q matches only the tag of that name; write %s.* for its versions, or %s[%s] for that tag",
-				one, wildVersion.FindStringSubmatch(one)[1], one[:len(one)-1], one[len(one)-1:])
-		case cosign.MatchString(one):
-			return fmt.Errorf("%q has no effect, since signatures and pins follow their images; remove it", one)
+				alternative, wildcardVersion.FindStringSubmatch(alternative)[1], alternative[:len(alternative)-1], alternative[len(alternative)-1:])
+		case followerTag.MatchString(alternative):
+			return fmt.Errorf("%q has no effect, since signatures and pins follow their images; remove it", alternative)
 		}
 	}
 	return nil
@@ -102,7 +102,7 @@ func CheckTogether(list []string) error {
 			texts = append(texts, text)
 		}
 	}
-	versions := near(strings.Join(texts, " "))
+	versions := boundaryVersions(strings.Join(texts, " "))
 	covers := func(ranges ...*semver.Constraints) bool {
 		return !slices.ContainsFunc(versions, func(v *semver.Version) bool {
 			return !slices.ContainsFunc(ranges, func(c *semver.Constraints) bool { return c.Check(v) })
@@ -115,10 +115,10 @@ func CheckTogether(list []string) error {
 	return nil
 }
 
-// near returns the versions at which ranges with the numbers in a text can begin.
-func near(text string) []*semver.Version {
+// boundaryVersions returns the versions at which ranges with the numbers in a text can begin.
+func boundaryVersions(text string) []*semver.Version {
 	out := []*semver.Version{semver.New(0, 0, 0, "", "")}
-	for _, n := range number.FindAllString(text, -1) {
+	for _, n := range versionNumber.FindAllString(text, -1) {
 		if v, err := semver.NewVersion(n); err == nil {
 			patch := v.IncPatch()
 			minor := v.IncMinor()

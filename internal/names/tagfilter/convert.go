@@ -8,21 +8,21 @@ import (
 
 // FromPattern returns the entries that match the same tags as a doublestar pattern of another program; false: there
 // are none. Signatures need not be included, but they can't be excluded.
-func FromPattern(text string, excludes bool) (entries []string, ok bool) {
+func FromPattern(text string, isExclusion bool) (entries []string, ok bool) {
 	if checkPattern(text) == nil {
 		return []string{text}, true
 	}
 	if pattern.Syntax(text) != nil {
 		return nil, false
 	}
-	for _, one := range pattern.Alternatives(text) {
-		if wildVersion.MatchString(one) {
-			one = strings.NewReplacer("x", "[x]", "X", "[X]").Replace(one)
+	for _, alternative := range pattern.Alternatives(text) {
+		if wildcardVersion.MatchString(alternative) {
+			alternative = strings.NewReplacer("x", "[x]", "X", "[X]").Replace(alternative)
 		}
 		switch {
-		case checkPattern(one) == nil:
-			entries = append(entries, one)
-		case excludes || !cosign.MatchString(one):
+		case checkPattern(alternative) == nil:
+			entries = append(entries, alternative)
+		case isExclusion || !followerTag.MatchString(alternative):
 			return nil, false
 		}
 	}

@@ -25,22 +25,24 @@ const MaxBytes = 16 << 10
 // For returns the function that reports whether a filter selects a tag of a repository. It is nil if the filter
 // does not limit that repository.
 func For(f *catalogv1.TagFilter, repository string) func(tag string) bool {
-	return selecting(f, repository, false)
+	return newSelector(f, repository, false)
 }
 
-// ForShort is For as releases up to 0.3.0 have it: a tag for which IsLong holds is no version. The catalog's state
+// ForShort is For as releases up to 0.3.0 have it: a tag for which IsLongVersion holds is no version. The catalog's state
 // machine uses it, so it can't change.
 func ForShort(f *catalogv1.TagFilter, repository string) func(tag string) bool {
-	return selecting(f, repository, true)
+	return newSelector(f, repository, true)
 }
 
-// IsLong reports whether a tag is a version with more than three numbers, or with a suffix such as .Final.
-func IsLong(tag string) bool { return !versionTag.MatchString(tag) && longVersionTag.MatchString(tag) }
+// IsLongVersion reports whether a tag is a version with more than three numbers, or with a suffix such as .Final.
+func IsLongVersion(tag string) bool {
+	return !versionTag.MatchString(tag) && longVersionTag.MatchString(tag)
+}
 
-func selecting(f *catalogv1.TagFilter, repository string, short bool) func(tag string) bool {
+func newSelector(f *catalogv1.TagFilter, repository string, shortOnly bool) func(tag string) bool {
 	var rules []rule
 	for _, r := range f.GetRules() {
-		if slices.ContainsFunc(r.GetRepositories(), func(p string) bool { return matches(p, repository) }) {
+		if slices.ContainsFunc(r.GetRepositories(), func(p string) bool { return matchesPattern(p, repository) }) {
 			rules = append(rules, newRule(r.GetInclude(), slices.Concat(r.GetExclude(), f.GetExclude())))
 		}
 	}
@@ -51,7 +53,7 @@ func selecting(f *catalogv1.TagFilter, repository string, short bool) func(tag s
 		return nil
 	}
 	return func(tag string) bool {
-		return slices.ContainsFunc(rules, func(r rule) bool { return r.selects(tag, short) })
+		return slices.ContainsFunc(rules, func(r rule) bool { return r.selects(tag, shortOnly) })
 	}
 }
 
@@ -70,9 +72,9 @@ func newRule(include, exclude []string) (r rule) {
 	return r
 }
 
-func (r rule) selects(tag string, short bool) bool {
+func (r rule) selects(tag string, shortOnly bool) bool {
 	listed := func(list []entry, excludes bool) bool {
-		return slices.ContainsFunc(list, func(e entry) bool { return e.matches(tag, excludes, short) })
+		return slices.ContainsFunc(list, func(e entry) bool { return e.matches(tag, excludes, shortOnly) })
 	}
 	return (len(r.include) == 0 || listed(r.include, false)) && !listed(r.exclude, true)
 }
@@ -113,33 +115,33 @@ var (
 )
 
 // matches reports whether a tag matches. In an exclusion, a range without a pattern matches any suffix.
-func (e entry) matches(tag string, excludes, short bool) bool {
+func (e entry) matches(tag string, isExclusion, shortOnly bool) bool {
 	if e.versions == nil {
-		return matches(e.pattern, tag)
+		return matchesPattern(e.pattern, tag)
 	}
-	var numbers, further, suffix string
+	var numbers, extraNumbers, suffix string
 	if m := versionTag.FindStringSubmatch(tag); m != nil {
 		numbers = m[1]
 		suffix = m[2]
-	} else if m := longVersionTag.FindStringSubmatch(tag); m != nil && !short {
+	} else if m := longVersionTag.FindStringSubmatch(tag); m != nil && !shortOnly {
 		numbers = m[1]
-		further = m[2]
+		extraNumbers = m[2]
 		suffix = m[3]
 	}
 	v, err := semver.NewVersion(numbers)
-	if err != nil || e.pattern != "" && !matches(e.pattern, tag) || e.pattern == "" && suffix != "" && !excludes {
+	if err != nil || e.pattern != "" && !matchesPattern(e.pattern, tag) || e.pattern == "" && suffix != "" && !isExclusion {
 		return false
 	}
-	if strings.Trim(further, ".0") == "" {
+	if strings.Trim(extraNumbers, ".0") == "" {
 		return e.versions.Check(v)
 	}
 	// 2.1.0.345 lies between 2.1.0 and 2.1.1, as a prerelease of 2.1.1 does. An exclusion of 2.1.0 also means it.
 	between := *e.versions
 	between.IncludePrerelease = true
-	return between.Check(semver.New(v.Major(), v.Minor(), v.Patch()+1, "0", "")) || excludes && e.versions.Check(v)
+	return between.Check(semver.New(v.Major(), v.Minor(), v.Patch()+1, "0", "")) || isExclusion && e.versions.Check(v)
 }
 
-func matches(p, name string) bool {
+func matchesPattern(p, name string) bool {
 	return pattern.Syntax(p) == nil && doublestar.MatchUnvalidated(p, name)
 }
 

@@ -9,10 +9,10 @@ import (
 // Compare orders tags by version, the lowest first: 1.9, 1.10-rc2, 1.10-rc10, 1.10. Tags that are no version
 // are equal and below all versions, except that "latest" is above them.
 func Compare(a, b string) int {
-	x, xSuffix := splitVersion(a)
-	y, ySuffix := splitVersion(b)
-	return cmp.Or(compareBools(a == "latest", b == "latest"), compareNatural(x, y),
-		compareBools(xSuffix == "", ySuffix == ""), compareNatural(xSuffix, ySuffix))
+	aNumbers, aSuffix := splitVersion(a)
+	bNumbers, bSuffix := splitVersion(b)
+	return cmp.Or(compareBools(a == "latest", b == "latest"), compareNatural(aNumbers, bNumbers),
+		compareBools(aSuffix == "", bSuffix == ""), compareNatural(aSuffix, bSuffix))
 }
 
 // IsVersion reports whether Compare gives a tag a place of its own.
@@ -28,9 +28,9 @@ func splitVersion(tag string) (numbers, suffix string) {
 	prefix := strings.TrimSuffix(tag[:start], "v")
 	suffix = strings.TrimLeftFunc(tag[start:], func(r rune) bool { return isDigit(r) || r == '.' })
 	numbers = tag[start : len(tag)-len(suffix)]
-	separates := func(c byte) bool { return c == '-' || c == '_' || c == '.' }
-	if prefix != "" && !separates(prefix[len(prefix)-1]) ||
-		suffix != "" && !separates(suffix[0]) && !strings.Contains(numbers, ".") {
+	isSeparator := func(c byte) bool { return c == '-' || c == '_' || c == '.' }
+	if prefix != "" && !isSeparator(prefix[len(prefix)-1]) ||
+		suffix != "" && !isSeparator(suffix[0]) && !strings.Contains(numbers, ".") {
 		return "", ""
 	}
 	return numbers, suffix
@@ -41,18 +41,18 @@ func compareNatural(a, b string) int {
 	for a != "" && b != "" {
 		restA := strings.TrimLeftFunc(a, isDigit)
 		restB := strings.TrimLeftFunc(b, isDigit)
-		c := 0
+		order := 0
 		if len(restA) == len(a) || len(restB) == len(b) {
-			c = cmp.Compare(a[0], b[0])
+			order = cmp.Compare(a[0], b[0])
 			restA = a[1:]
 			restB = b[1:]
 		} else {
-			x := strings.TrimLeft(a[:len(a)-len(restA)], "0")
-			y := strings.TrimLeft(b[:len(b)-len(restB)], "0")
-			c = cmp.Or(cmp.Compare(len(x), len(y)), strings.Compare(x, y))
+			numberA := strings.TrimLeft(a[:len(a)-len(restA)], "0")
+			numberB := strings.TrimLeft(b[:len(b)-len(restB)], "0")
+			order = cmp.Or(cmp.Compare(len(numberA), len(numberB)), strings.Compare(numberA, numberB))
 		}
-		if c != 0 {
-			return c
+		if order != 0 {
+			return order
 		}
 		a = restA
 		b = restB

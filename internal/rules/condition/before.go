@@ -1,21 +1,21 @@
 package condition
 
-// Before returns the parts of a document that conditions name as the answer before the release. They judge these parts
+// BaselineParts returns the parts of a document that conditions name as the answer before the release. They judge these parts
 // like the whole document.
-func Before(document any, conditions ...*Condition) any {
+func BaselineParts(document any, conditions ...*Condition) any {
 	var paths [][]any
 	for _, c := range conditions {
 		for _, p := range c.paths {
-			if p.root == baseline {
+			if p.root == baselineName {
 				paths = append(paths, p.keys)
 			}
 		}
 	}
-	return partsOf(document, paths)
+	return prune(document, paths)
 }
 
-// partsOf returns a value with the parts to which paths lead. A path that leads nowhere still does.
-func partsOf(v any, paths [][]any) any {
+// prune returns a value with the parts to which paths lead. A path that leads nowhere still does.
+func prune(v any, paths [][]any) any {
 	for _, p := range paths {
 		if len(p) == 0 {
 			return v
@@ -23,31 +23,31 @@ func partsOf(v any, paths [][]any) any {
 	}
 	switch v := v.(type) {
 	case map[string]any:
-		below := map[string][][]any{}
+		pathsByKey := map[string][][]any{}
 		for _, p := range paths {
 			key, _ := p[0].(string) // another kind of key is an error, whatever the object has
-			below[key] = append(below[key], p[1:])
+			pathsByKey[key] = append(pathsByKey[key], p[1:])
 		}
 		out := map[string]any{}
-		for key, further := range below {
+		for key, subpaths := range pathsByKey {
 			if part, ok := v[key]; ok {
-				out[key] = partsOf(part, further)
+				out[key] = prune(part, subpaths)
 			}
 		}
 		return out
 	case []any:
-		return entriesOf(v, paths)
+		return pruneList(v, paths)
 	}
 	return v
 }
 
-// entriesOf is partsOf for a list. It has null for an entry that no path needs, and leaves out those between the ones
+// pruneList is prune for a list. It has null for an entry that no path needs, and leaves out those between the ones
 // that are counted from the start and from the end.
-func entriesOf(list []any, paths [][]any) any {
-	n := len(list)
+func pruneList(list []any, paths [][]any) any {
+	size := len(list)
 	head := 0
 	tail := 0
-	below := map[int][][]any{}
+	pathsByIndex := map[int][][]any{}
 	for _, p := range paths {
 		i, ok := p[0].(int)
 		if _, isKey := p[0].(string); isKey {
@@ -56,21 +56,21 @@ func entriesOf(list []any, paths [][]any) any {
 			return list
 		}
 		if i >= 0 {
-			head = max(head, min(i, n-1)+1)
+			head = max(head, min(i, size-1)+1)
 		} else {
-			tail = max(tail, min(-i, n))
-			i += n
+			tail = max(tail, min(-i, size))
+			i += size
 		}
-		below[i] = append(below[i], p[1:])
+		pathsByIndex[i] = append(pathsByIndex[i], p[1:])
 	}
-	out := make([]any, n)
+	out := make([]any, size)
 	for i := range list {
-		if further := below[i]; further != nil {
-			out[i] = partsOf(list[i], further)
+		if subpaths := pathsByIndex[i]; subpaths != nil {
+			out[i] = prune(list[i], subpaths)
 		}
 	}
-	if head+tail < n {
-		out = append(out[:head], out[n-tail:]...)
+	if head+tail < size {
+		out = append(out[:head], out[size-tail:]...)
 	}
 	return out
 }

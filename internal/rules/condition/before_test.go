@@ -38,7 +38,7 @@ func TestBefore(t *testing.T) {
 			t.Errorf("%s: %v", text, err)
 			continue
 		}
-		if got, err := json.Marshal(condition.Before(v, c)); err != nil || string(got) != want {
+		if got, err := json.Marshal(condition.BaselineParts(v, c)); err != nil || string(got) != want {
 			t.Errorf("%s: %s, %v, want %s", text, got, err, want)
 		}
 	}
@@ -84,7 +84,7 @@ func TestBefore_Judged(t *testing.T) {
 		}
 		for range 20 {
 			whole := value(4)
-			data, err := json.Marshal(condition.Before(whole, c))
+			data, err := json.Marshal(condition.BaselineParts(whole, c))
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -29,52 +29,52 @@ const (
 
 // Names by which a condition refers to the answer, and to the answer before the release.
 const (
-	result   = "result"
-	baseline = "baseline"
+	resultName   = "result"
+	baselineName = "baseline"
 )
 
 // Condition is a parsed condition.
 type Condition struct {
 	tree  ast.Node
-	about Answer
+	form  Answer
 	paths []path // that it names, of the answer and of the one before the release
 }
 
 // Parse parses a condition about an answer. Its errors have no advice, since that depends on where the text is from.
-func Parse(text string, about Answer) (*Condition, error) {
+func Parse(text string, form Answer) (*Condition, error) {
 	tree, err := parser.Parse(text)
 	if err != nil {
-		return nil, explain(err)
+		return nil, oneLineError(err)
 	}
-	c := &Condition{tree: tree.Node, about: about}
-	if err := c.inspect(tree.Node, about, false); err != nil {
+	c := &Condition{tree: tree.Node, form: form}
+	if err := c.inspect(tree.Node, form, false); err != nil {
 		return nil, err
 	}
 	// The library checks the types.
-	_, err = expr.Compile(text, append(functions, expr.Env(environments[about]), expr.AsBool())...)
+	_, err = expr.Compile(text, append(argoFunctions, expr.Env(environments[form]), expr.AsBool())...)
 	if err != nil {
-		return nil, explain(err)
+		return nil, oneLineError(err)
 	}
 	return c, nil
 }
 
 var environments = map[Answer]types.Map{
-	Values:   {result: types.TypeOf([]float64{}), baseline: types.TypeOf([]float64{})},
-	Number:   {result: types.Float64, baseline: types.Float64},
-	Document: {result: types.Any, baseline: types.Any},
+	Values:   {resultName: types.TypeOf([]float64{}), baselineName: types.TypeOf([]float64{})},
+	Number:   {resultName: types.Float64, baselineName: types.Float64},
+	Document: {resultName: types.Any, baselineName: types.Any},
 }
 
-// explain returns an error of the library as one line.
-func explain(err error) error {
+// oneLineError returns an error of the library as one line.
+func oneLineError(err error) error {
 	if e := new(file.Error); errors.As(err, &e) {
 		return fmt.Errorf("%s at character %d", e.Message, e.Column+1)
 	}
 	return err
 }
 
-// Baseline reports whether the condition needs the answer before the release. A nil condition doesn't.
-func (c *Condition) Baseline() bool {
-	return c != nil && slices.ContainsFunc(c.paths, func(p path) bool { return p.root == baseline })
+// UsesBaseline reports whether the condition needs the answer before the release. A nil condition doesn't.
+func (c *Condition) UsesBaseline() bool {
+	return c != nil && slices.ContainsFunc(c.paths, func(p path) bool { return p.root == baselineName })
 }
 
 // The parts of the language that conditions have. There is no range, no variable and no regular expression. A loop goes
@@ -88,18 +88,18 @@ var (
 
 // inspect refuses what conditions don't have, and notes which parts of the answer the condition uses. loop is true for
 // what is repeated for each entry of a list.
-func (c *Condition) inspect(node ast.Node, about Answer, loop bool) error {
+func (c *Condition) inspect(node ast.Node, form Answer, inLoop bool) error {
 	if p, ok := pathOf(node); ok {
-		if loop && (about == Document || about == Values && len(p.keys) == 0) {
-			instead := map[string]string{result: "use # for the entry", baseline: "compare the max, min or sum of the list"}
-			return fmt.Errorf("%s can't be used for each entry of a list; %s", p.root, instead[p.root])
+		if inLoop && (form == Document || form == Values && len(p.keys) == 0) {
+			advice := map[string]string{resultName: "use # for the entry", baselineName: "compare the max, min or sum of the list"}
+			return fmt.Errorf("%s can't be used for each entry of a list; %s", p.root, advice[p.root])
 		}
 		if !slices.ContainsFunc(c.paths, p.equal) {
 			c.paths = append(c.paths, p)
 		}
 		return nil
 	}
-	var below []ast.Node
+	var children []ast.Node
 	switch n := node.(type) {
 	case *ast.NilNode, *ast.BoolNode, *ast.IntegerNode, *ast.FloatNode, *ast.StringNode, *ast.PointerNode:
 	case *ast.IdentifierNode:
@@ -107,21 +107,21 @@ func (c *Condition) inspect(node ast.Node, about Answer, loop bool) error {
 			return errors.New("$env is not supported; use result")
 		}
 	case *ast.UnaryNode:
-		below = []ast.Node{n.Node}
+		children = []ast.Node{n.Node}
 	case *ast.ChainNode:
-		below = []ast.Node{n.Node}
+		children = []ast.Node{n.Node}
 	case *ast.MemberNode:
 		if _, ok := constant(n.Property); !ok {
 			return errors.New("a key or an index must be written as a constant")
 		}
-		below = []ast.Node{n.Node}
+		children = []ast.Node{n.Node}
 	case *ast.BinaryNode:
 		if !slices.Contains(operators, n.Operator) {
 			return fmt.Errorf("the operator %s is not supported", n.Operator)
 		}
-		below = []ast.Node{n.Left, n.Right}
+		children = []ast.Node{n.Left, n.Right}
 	case *ast.ConditionalNode:
-		below = []ast.Node{n.Cond, n.Exp1, n.Exp2}
+		children = []ast.Node{n.Cond, n.Exp1, n.Exp2}
 	case *ast.ArrayNode:
 		for _, x := range n.Nodes {
 			if _, ok := constant(x); !ok {
@@ -132,42 +132,42 @@ func (c *Condition) inspect(node ast.Node, about Answer, loop bool) error {
 		if _, ok := n.Callee.(*ast.IdentifierNode); !ok {
 			return errors.New("an answer has no functions")
 		}
-		below = n.Arguments
+		children = n.Arguments
 	case *ast.BuiltinNode:
 		if !slices.Contains(builtins, n.Name) {
 			return fmt.Errorf("the function %s is not supported", n.Name)
 		}
-		if last := n.Arguments[len(n.Arguments)-1]; isLoop(last) && !isPart(n.Arguments[0]) {
+		if last := n.Arguments[len(n.Arguments)-1]; isLoopBody(last) && !isPartOfAnswer(n.Arguments[0]) {
 			return fmt.Errorf("%s needs a list from the answer", n.Name)
 		}
-		below = n.Arguments
+		children = n.Arguments
 	case *ast.PredicateNode:
-		return c.inspect(n.Node, about, true)
+		return c.inspect(n.Node, form, true)
 	default:
 		return errors.New("only comparisons, arithmetic and functions are supported")
 	}
-	for _, n := range below {
-		if err := c.inspect(n, about, loop); err != nil {
+	for _, n := range children {
+		if err := c.inspect(n, form, inLoop); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func isLoop(argument ast.Node) bool {
+func isLoopBody(argument ast.Node) bool {
 	_, ok := argument.(*ast.PredicateNode)
 	return ok
 }
 
-// isPart reports whether a node is a part of the answer, or of the entry of a list.
-func isPart(node ast.Node) bool {
+// isPartOfAnswer reports whether a node is a part of the answer, or of the entry of a list.
+func isPartOfAnswer(node ast.Node) bool {
 	switch n := node.(type) {
 	case *ast.ChainNode:
-		return isPart(n.Node)
+		return isPartOfAnswer(n.Node)
 	case *ast.MemberNode:
-		return isPart(n.Node)
+		return isPartOfAnswer(n.Node)
 	case *ast.BuiltinNode:
-		return n.Name == "filter" && isPart(n.Arguments[0])
+		return n.Name == "filter" && isPartOfAnswer(n.Arguments[0])
 	case *ast.PointerNode:
 		return true
 	}

@@ -61,10 +61,10 @@ func TestHolds(t *testing.T) {
 		if err != nil {
 			got = err.Error()
 		}
-		if !strings.Contains(got, c.want) || strings.Contains(got, "ssss") || parsed.Baseline() != (c.before != nil) {
-			t.Errorf("%s: %s, want %s; needs a baseline: %v", c.text, got, c.want, parsed.Baseline())
+		if !strings.Contains(got, c.want) || strings.Contains(got, "ssss") || parsed.UsesBaseline() != (c.before != nil) {
+			t.Errorf("%s: %s, want %s; needs a baseline: %v", c.text, got, c.want, parsed.UsesBaseline())
 		}
-		if seen := condition.Seen(c.answer, parsed, parsed); seen != c.seen {
+		if seen := condition.Describe(c.answer, parsed, parsed); seen != c.seen {
 			t.Errorf("%s: people see %s, want %s", c.text, seen, c.seen)
 		}
 	}
@@ -117,8 +117,8 @@ func FuzzParse(f *testing.F) {
 		_ = json.Unmarshal([]byte(document), &v)
 		for about, answer := range map[condition.Answer]any{condition.Values: []float64{1, 2}, condition.Number: 1.0, condition.Document: v} {
 			if c, err := condition.Parse(text, about); err == nil {
-				_, _ = c.Holds(answer, condition.Before(answer, c))
-				if seen := condition.Seen(answer, c); len(seen) > 130 {
+				_, _ = c.Holds(answer, condition.BaselineParts(answer, c))
+				if seen := condition.Describe(answer, c); len(seen) > 130 {
 					t.Errorf("%d bytes are shown", len(seen))
 				}
 			}

@@ -77,7 +77,7 @@ func TestHolds_NoData(t *testing.T) {
 				}
 				holds, err := parsed.Holds(c.answer, c.before)
 				got := fmt.Sprint(holds)
-				if errors.As(err, new(*NoData)) {
+				if errors.As(err, new(*NoDataError)) {
 					got = "unknown"
 				} else if err != nil {
 					got = err.Error()
@@ -113,7 +113,7 @@ func TestHolds_LikeTheLibrary(t *testing.T) {
 		"pods":[{"n":1,"ok":false,"l":[1,2]},{"n":2,"ok":true,"l":[3]}]}`)
 	for range 1500 {
 		text := fmt.Sprintf(pick("%s && %s", "%s || %s", "not (%s) and %s", "%s or !(%s)", "(%s) == (%s)"), test(), test())
-		want, err := expr.Eval(text, map[string]any{result: answer})
+		want, err := expr.Eval(text, map[string]any{resultName: answer})
 		if err != nil {
 			t.Fatalf("%s: %v", text, err)
 		}

@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	// maxDisplayed bounds the text about an answer, in bytes, and maxString that of a string in it.
-	maxDisplayed = 120
-	maxString    = 32
+	// maxDescriptionBytes bounds the text about an answer, in bytes, and maxStringBytes that of a string in it.
+	maxDescriptionBytes = 120
+	maxStringBytes      = 32
 )
 
 // path is a part of an answer that a condition names, such as result.errors[0].
@@ -27,13 +27,13 @@ func (p path) equal(q path) bool { return p.root == q.root && slices.Equal(p.key
 func pathOf(node ast.Node) (path, bool) {
 	switch n := node.(type) {
 	case *ast.IdentifierNode:
-		return path{root: n.Value}, n.Value == result || n.Value == baseline
+		return path{root: n.Value}, n.Value == resultName || n.Value == baselineName
 	case *ast.ChainNode:
 		return pathOf(n.Node)
 	case *ast.MemberNode:
 		p, ok := pathOf(n.Node)
-		key, fixed := constant(n.Property)
-		if !ok || !fixed {
+		key, isConstant := constant(n.Property)
+		if !ok || !isConstant {
 			return path{}, false
 		}
 		p.keys = append(p.keys, key)
@@ -42,48 +42,50 @@ func pathOf(node ast.Node) (path, bool) {
 	return path{}, false
 }
 
-// Seen describes what conditions see of an answer: its numbers, or the parts of a document that they name. People may
+// Describe describes what conditions see of an answer: its numbers, or the parts of a document that they name. People may
 // read nothing else of an answer.
-func Seen(answer any, conditions ...*Condition) string { return seen(answer, result, conditions) }
-
-// SeenBefore is Seen for the answer before the release.
-func SeenBefore(answer any, conditions ...*Condition) string {
-	return seen(answer, baseline, conditions)
+func Describe(answer any, conditions ...*Condition) string {
+	return describe(answer, resultName, conditions)
 }
 
-func seen(answer any, root string, conditions []*Condition) string {
+// DescribeBaseline is Seen for the answer before the release.
+func DescribeBaseline(answer any, conditions ...*Condition) string {
+	return describe(answer, baselineName, conditions)
+}
+
+func describe(answer any, root string, conditions []*Condition) string {
 	var parts []string
 	switch answer := answer.(type) {
 	case float64:
-		return number(answer)
+		return formatNumber(answer)
 	case []float64:
 		if len(answer) == 0 {
 			return "no value"
 		}
 		for _, f := range answer {
-			parts = append(parts, number(f))
-			if len(parts) > maxDisplayed {
+			parts = append(parts, formatNumber(f))
+			if len(parts) > maxDescriptionBytes {
 				break
 			}
 		}
 	default:
-		var named []path
+		var described []path
 		for _, c := range conditions {
 			for _, p := range c.paths {
-				if p.root == root && !slices.ContainsFunc(named, p.equal) {
-					named = append(named, p)
-					parts = append(parts, strings.TrimPrefix(p.name()+"="+formatValue(p.in(answer)), "="))
+				if p.root == root && !slices.ContainsFunc(described, p.equal) {
+					described = append(described, p)
+					parts = append(parts, strings.TrimPrefix(p.name()+"="+formatValue(p.lookup(answer)), "="))
 				}
 			}
 		}
 	}
-	return join(parts)
+	return joinTruncated(parts)
 }
 
-// join joins as many parts as fit.
-func join(parts []string) string {
+// joinTruncated joins as many parts as fit.
+func joinTruncated(parts []string) string {
 	out := strings.Join(parts, ", ")
-	for n := len(parts); len(out) > maxDisplayed; n-- {
+	for n := len(parts); len(out) > maxDescriptionBytes; n-- {
 		out = strings.Join(append(parts[:n-1:n-1], "…"), ", ")
 	}
 	return out
@@ -102,8 +104,8 @@ func (p path) name() string {
 	return strings.TrimPrefix(out, ".")
 }
 
-// in returns the part of a document to which the path leads; nil if there is none.
-func (p path) in(answer any) any {
+// lookup returns the part of a document to which the path leads; nil if there is none.
+func (p path) lookup(answer any) any {
 	for _, k := range p.keys {
 		switch v := answer.(type) {
 		case map[string]any:
@@ -130,9 +132,9 @@ func formatValue(v any) string {
 	case nil:
 		return "nothing"
 	case float64:
-		return number(v)
+		return formatNumber(v)
 	case string:
-		if len(v) > maxString {
+		if len(v) > maxStringBytes {
 			return fmt.Sprintf("a string of %d bytes", len(v))
 		}
 		return strconv.Quote(v)
@@ -144,4 +146,4 @@ func formatValue(v any) string {
 	return fmt.Sprint(v) // a bool
 }
 
-func number(f float64) string { return strconv.FormatFloat(f, 'g', 6, 64) }
+func formatNumber(f float64) string { return strconv.FormatFloat(f, 'g', 6, 64) }

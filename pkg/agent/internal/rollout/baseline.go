@@ -109,12 +109,12 @@ func baselineFor(document any, checks ...*catalogv1.Check) (*catalogv1.GateAnswe
 		}
 	}
 
-	answer := &catalogv1.GateAnswer{Value: condition.SeenBefore(document, allConditions...), Verdict: catalog.AnswerGood}
+	answer := &catalogv1.GateAnswer{Value: condition.DescribeBaseline(document, allConditions...), Verdict: catalog.AnswerGood}
 	if evalErr != nil {
 		return nil, fmt.Errorf("baseline %s: %w", answer.Value, evalErr)
 	}
 
-	data, err := json.Marshal(condition.Before(document, allConditions...))
+	data, err := json.Marshal(condition.BaselineParts(document, allConditions...))
 	if err != nil {
 		return nil, err
 	}

@@ -53,11 +53,11 @@ func measure(
 	if err != nil {
 		return nil, err.Error()
 	}
-	answer = &catalogv1.GateAnswer{Value: condition.Seen(result, nonNil(success, failure)...)}
+	answer = &catalogv1.GateAnswer{Value: condition.Describe(result, nonNil(success, failure)...)}
 	detail = reasons.GateResult(answer.Value)
 
 	var baseline any
-	if success.Baseline() || failure.Baseline() {
+	if success.UsesBaseline() || failure.UsesBaseline() {
 		var baselineForm condition.Answer
 		baseline, baselineForm, err = loadBaseline(ctx, client, r, check, timeout)
 		if err != nil {
@@ -66,13 +66,13 @@ func measure(
 		if baselineForm != form {
 			return nil, "the baseline is not like the result"
 		}
-		answer.Baseline = condition.SeenBefore(baseline, nonNil(success, failure)...)
+		answer.Baseline = condition.DescribeBaseline(baseline, nonNil(success, failure)...)
 		detail += ", baseline " + answer.Baseline
 	}
 
 	verdict, why, err := evaluate(success, failure, result, baseline)
 	if err != nil {
-		if errors.As(err, new(*condition.NoData)) {
+		if errors.As(err, new(*condition.NoDataError)) {
 			// The error already names the missing value, so detail is left out.
 			return nil, oneLine(cmp.Or(describeEmptyAnswer(result, baseline), err.Error())) + inconclusive
 		}
@@ -117,7 +117,7 @@ func nonNil(list ...*condition.Condition) (out []*condition.Condition) {
 func evaluate(success, failure *condition.Condition, result, baseline any) (verdict, why string, err error) {
 	if failure != nil {
 		bad, err := failure.Holds(result, baseline)
-		var noData *condition.NoData
+		var noData *condition.NoDataError
 		// Missing data is no error if the success condition tests for it.
 		isExpected := errors.As(err, &noData) && success != nil && success.Expects(noData, result, baseline)
 		hasFailed := err != nil || bad
