@@ -1,9 +1,12 @@
-// Package clock decides whether the clock of a machine can be believed, and says which time it is if not.
+// Package clock decides whether the clock of a machine can be believed, and provides the time if it can't.
 //
-// A Clock knows the last time that it believed, and how long the process has run since. While the machine's clock agrees
-// with their sum, it is believed. Otherwise it is in doubt, and the sum counts. Only a time is stored. So a machine that was
-// off for long is in doubt, too: that looks the same as a clock that is ahead. The doubt ends when the machine's clock
-// returns, when other agents confirm it, or when a person does.
+// A Clock computes the expected time: the last time that it believed, plus how long the process has run since.
+// While the machine's clock agrees with the expected time, it is believed. Otherwise it is in doubt, and the
+// agent uses the expected time instead.
+//
+// Only a time is stored across restarts. So the clock of a machine that was off for long is in doubt, too,
+// because that looks the same as a clock that is ahead. The doubt ends when the machine's clock returns to the
+// expected time, or when other agents or a person confirm it.
 package clock
 
 import (
@@ -16,13 +19,15 @@ import (
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
 )
 
-// Tolerance is by how much two times may differ and still agree. Certificates begin at least that much too early.
+// Tolerance is the largest difference at which two times still agree. The validity of a certificate begins at
+// least this long before it is issued.
 const Tolerance = 5 * time.Minute
 
-// maxDrift is how far a clock without NTP may plausibly have drifted. No agent notices that of its own clock.
+// maxDrift is how far a clock without NTP may plausibly have drifted. An agent can't notice such a slow drift
+// of its own clock.
 const maxDrift = time.Hour
 
-// Clock is safe for concurrent use.
+// Clock provides the time of day, and checks the machine's clock at each use. It is safe for concurrent use.
 type Clock struct {
 	machineTime   func() time.Time
 	path          string
@@ -37,40 +42,46 @@ type Clock struct {
 	isBorrowed bool // time comes from another agent or from Assume, and not from this machine
 }
 
-// Doubt says why a clock is not believed. It is replaced, never modified.
+// Doubt describes why the machine's clock is not believed. A Clock replaces its Doubt, and never modifies it.
 type Doubt struct {
 	// Offset is how far the machine's clock is ahead of Now.
 	Offset time.Duration
-	// RefutedBy is a site that believes another time. If it is empty, the machine's clock may be right.
+	// RefutedBy is the name of a site that believes another time. If it is empty, the machine's clock may be
+	// right.
 	RefutedBy string
-	// Difference is how far the machine's clock is ahead of that site.
+	// Difference is how far the machine's clock is ahead of the time of the site in RefutedBy.
 	Difference time.Duration
-	// Blamed means that more than the word of that site speaks against this machine. Otherwise either may be wrong.
+	// Blamed is true if there is more evidence against the machine's clock than the time of the site in
+	// RefutedBy. Otherwise either of the two clocks may be wrong.
 	Blamed bool
-	// Corrected means that Now agrees with that site, so that others can go by it.
+	// Corrected is true if Now agrees with the site in RefutedBy, so that other agents can rely on Now.
 	Corrected bool
-	// Began is for time.Since.
+	// Began is when the doubt began. Use it only with time.Since, since it is no reliable time of day.
 	Began time.Time
 }
 
-// Open returns the clock whose time is stored in a file. If that is missing or damaged, the machine's clock is believed
-// until Assume.
+// Open returns a Clock that stores its time in the file at path. machineTime reads the machine's clock. If the
+// file is missing or damaged, the machine's clock is believed until Assume is called.
 func Open(path string, machineTime func() time.Time) *Clock {
 	c := &Clock{machineTime: machineTime, path: path, advancedAt: time.Now(), current: machineTime().Round(0)}
+
 	text, _ := os.ReadFile(path)
 	if t, err := time.Parse(time.RFC3339Nano, strings.TrimSpace(string(text))); err == nil {
 		c.current = t
 		c.saved = t
 		c.hadStoredTime = true
 	}
+
 	c.believed = c.current
 	return c
 }
 
-// Assume names the last time that is known to have passed. It counts only if no time was stored.
+// Assume starts the clock from t, which is the latest time that is known to have passed. It has no effect if
+// Open found a stored time.
 func (c *Clock) Assume(t time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if !c.hadStoredTime {
 		c.current = t.Round(0)
 		c.advancedAt = time.Now()
@@ -86,14 +97,15 @@ func (c *Clock) Save() error {
 	if err := atomicfile.Replace(c.path, []byte(now.UTC().Format(time.RFC3339Nano)+"\n"), 0o600); err != nil {
 		return err
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.saved = now
 	return nil
 }
 
-// Saved returns the time of the last Save, which may have been before a restart. It is zero if there was none, and for a
-// nil Clock.
+// Saved returns the time of the last Save, which may have been before a restart. It returns the zero time if
+// the clock was never saved, or if c is nil.
 func (c *Clock) Saved() time.Time {
 	if c == nil {
 		return time.Time{}
@@ -103,12 +115,14 @@ func (c *Clock) Saved() time.Time {
 	return c.saved
 }
 
-// advance judges the machine's clock, and returns its time. The caller holds mu.
+// advance adds the time that has passed to c.current, and compares the result with the machine's clock. That
+// may begin or end a doubt. It returns the machine's time. The caller must hold c.mu.
 func (c *Clock) advance() time.Time {
 	machine := c.machineTime()
 	now := time.Now()
 	c.current = c.current.Add(now.Sub(c.advancedAt))
 	c.advancedAt = now
+
 	switch offset := machine.Sub(c.current); {
 	case offset.Abs() <= Tolerance:
 		c.current = machine.Round(0)
@@ -118,12 +132,13 @@ func (c *Clock) advance() time.Time {
 			c.believed = c.current
 		}
 	case c.doubt == nil || (offset-c.doubt.Offset).Abs() > Tolerance:
+		// The machine's clock has left the expected time, or has jumped again during a doubt.
 		c.doubt = &Doubt{Offset: offset, Began: now}
 	}
 	return machine
 }
 
-// Now returns the time of day.
+// Now returns the time of day: the machine's time while it is believed, and otherwise the expected time.
 func (c *Clock) Now() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -141,7 +156,7 @@ func (c *Clock) Believed() time.Time {
 	return c.believed
 }
 
-// Doubt returns nil while the machine's clock is believed. A nil Clock has no doubt.
+// Doubt returns the current doubt. It returns nil while the machine's clock is believed, or if c is nil.
 func (c *Clock) Doubt() *Doubt {
 	if c == nil {
 		return nil
@@ -152,13 +167,14 @@ func (c *Clock) Doubt() *Doubt {
 	return c.doubt
 }
 
-// Accept believes the machine's clock, since a person says that it is right.
+// Accept ends a doubt, because a person has confirmed that the machine's clock is right.
 func (c *Clock) Accept() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.accept(c.advance())
 }
 
+// accept believes the given time of the machine's clock. The caller must hold c.mu.
 func (c *Clock) accept(machine time.Time) {
 	c.current = machine.Round(0)
 	c.believed = machine.Round(0)
@@ -169,26 +185,32 @@ func (c *Clock) accept(machine time.Time) {
 type Reading struct {
 	Site string
 	Time time.Time
-	// Doubted means that it is only what that agent's machine shows. It then confirms only that much time has passed, since
-	// two dead batteries show the same early date.
+	// Doubted is true if Time is only what the machine of that agent shows, and the agent may not believe it.
+	// Such a reading can only confirm a clock that is ahead of the expected time, since two machines with dead
+	// batteries show the same early date.
 	Doubted bool
-	// Below means that the agent is in a group below. This agent takes its time only if the own clock is behind, or shows an even
-	// later one. So a city can't send its province into the future at each boot.
+	// Below is true if the agent is in a group below this one. This agent adopts such a time only if its
+	// machine's clock is behind the expected time, or shows an even later time than the reading. So a city
+	// can't send its province into the future at each boot.
 	Below bool
 }
 
-// Compare lets other agents vote on a clock that is in doubt. If they refute it, Now moves on to their time. It never moves
-// back, since that would make expired credentials valid.
+// Compare lets the readings of other agents vote on a clock that is in doubt. If most votes confirm the
+// machine's clock, the doubt ends. If most refute it, Now moves forward to the time of those agents. Now never
+// moves back in that case, since that would make expired credentials valid again.
 func (c *Clock) Compare(readings ...Reading) {
 	if c == nil {
 		return
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	machine := c.advance()
 	if c.doubt == nil {
 		return
 	}
+
 	votes := 0
 	var opponent Reading
 	for _, r := range readings {
@@ -209,13 +231,15 @@ func (c *Clock) Compare(readings ...Reading) {
 	}
 }
 
-// refute notes that another agent believes another time. The caller holds mu.
+// refute records that another agent believes a different time than the machine's clock, and moves forward to
+// that time if Reading.Below allows it. The caller must hold c.mu, and the clock must be in doubt.
 func (c *Clock) refute(machine time.Time, other Reading, blamed bool) {
 	mayFollow := !other.Below || c.doubt.Offset < 0 || other.Time.Before(machine)
 	if mayFollow && other.Time.After(c.current) {
 		c.current = other.Time
 		c.isBorrowed = true
 	}
+
 	previous := c.doubt
 	next := &Doubt{
 		Offset:     machine.Sub(c.current),
@@ -225,20 +249,22 @@ func (c *Clock) refute(machine time.Time, other Reading, blamed bool) {
 		Corrected:  timesAgree(other.Time, c.current),
 		Began:      previous.Began,
 	}
+
 	sameVerdict := previous.RefutedBy != "" && next.Corrected == previous.Corrected && next.Blamed == previous.Blamed
 	if !sameVerdict || (next.Offset-previous.Offset).Abs() > Tolerance {
 		c.doubt = next
 	}
 }
 
-// hasJumped reports whether the machine's clock has left a time that it shared with another agent. A small offset does not
-// show that: the other clock may have drifted back by about the time for which this machine was off.
+// hasJumped reports whether the machine's clock has jumped away from a time that it shared with another agent.
+// A small offset is no proof of that: the other clock may have drifted back by about the time for which this
+// machine was off. The caller must hold c.mu, and the clock must be in doubt.
 func (c *Clock) hasJumped(other Reading) bool {
 	return !c.isBorrowed && timesAgree(other.Time, c.current) && c.doubt.Offset.Abs() > maxDrift
 }
 
-// isConfirmedElsewhere reports whether an agent at another place has the same time as a reading. Only a group below is known to
-// be at another place. The members of one group are often wrong together.
+// isConfirmedElsewhere reports whether an agent at another location has the same time as reading. The members
+// of one group are often wrong together, and only a group below is known to be at another location.
 func isConfirmedElsewhere(reading Reading, readings []Reading) bool {
 	return slices.ContainsFunc(readings, func(r Reading) bool {
 		elsewhere := r.Below && r.Site != reading.Site
@@ -246,4 +272,5 @@ func isConfirmedElsewhere(reading Reading, readings []Reading) bool {
 	})
 }
 
+// timesAgree reports whether two times differ by at most Tolerance.
 func timesAgree(a, b time.Time) bool { return a.Sub(b).Abs() <= Tolerance }

@@ -1,7 +1,8 @@
-// Package distribution starts and stops the HTTP handler of the distribution registry.
+// Package distribution starts and stops the HTTP handler of the CNCF distribution registry.
 //
-// Other packages, and their tests, use it instead of the library's package handlers. A handlers.App has a Redis client, whose
-// generic types take seconds to compile in each package that sees them. So nothing that is exported here may refer to an App.
+// Other packages and their tests use it instead of importing the library's package "handlers". A handlers.App
+// has a Redis client, whose generic types take seconds to compile in each package that sees them. So no
+// exported declaration of this package may refer to an App.
 package distribution
 
 import (
@@ -19,7 +20,7 @@ import (
 	_ "github.com/distribution/distribution/v3/registry/storage/driver/filesystem"
 )
 
-// Start returns the handler of a registry. Call stop after its last request.
+// Start creates a registry and returns its handler. The caller must call stop after the last request.
 func Start(ctx context.Context, conf *configuration.Configuration) (handler http.Handler, stop func() error, err error) {
 	// The registry panics if its configuration is wrong.
 	defer func() {
@@ -27,6 +28,7 @@ func Start(ctx context.Context, conf *configuration.Configuration) (handler http
 			err = fmt.Errorf("%v", r)
 		}
 	}()
+
 	app := handlers.NewApp(ctx, conf)
 	stop = func() error { return errors.Join(app.Shutdown(), closeEvents(app)) }
 	return app, stop, nil

@@ -2,7 +2,7 @@ package env
 
 import "syscall"
 
-// diskSpace is the real Env.DiskSpace.
+// diskSpace implements Env.DiskSpace for Real.
 func diskSpace(dir string) (free, total int64, ok bool) {
 	var st syscall.Statfs_t
 	if err := syscall.Statfs(dir, &st); err != nil {

@@ -2,5 +2,5 @@
 
 package env
 
-// diskSpace is the real Env.DiskSpace.
+// diskSpace implements Env.DiskSpace for Real. On systems other than Linux, the space is always unknown.
 func diskSpace(string) (free, total int64, ok bool) { return 0, 0, false }

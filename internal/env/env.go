@@ -1,10 +1,11 @@
-// Package env describes the surroundings of an agent: its network, its disks and its randomness.
+// Package env provides the environment of an agent: its network, its disks, its time of day and its
+// randomness.
 //
-// The agent and its libraries reach the network only through an Env. Production uses Real. Tests pass one whose
-// network is in memory, so that whole agents run in the virtual time of testing/synctest.
+// The agent and its libraries reach the network only through an Env. Production uses Real. Tests pass an Env
+// whose network is in memory, so that whole agents run in the virtual time of testing/synctest.
 //
-// An Env has no timers, because synctest replaces those of package time. It has no directory, because the
-// configuration names it. Keys and tokens use crypto/rand, never an Env.
+// An Env has no timers, because synctest replaces the timers of package time. It has no data directory,
+// because that is part of the configuration. Keys and tokens use crypto/rand, never an Env.
 package env
 
 import (
@@ -19,39 +20,46 @@ import (
 	"github.com/fanout-io/fanout/internal/clock"
 )
 
-// Env is what an agent needs from its machine. All fields must be safe for concurrent use, and must not change
-// once the Env is in use. Only Proxy, DiskFault, MachineTime, Clock, WrapRegistry and Applied may be nil. The methods
-// of a nil Env use the real surroundings.
+// Env provides an agent with the resources of its machine. All fields must be safe for concurrent use, and
+// must not change once the Env is in use. Only Proxy, DiskFault, MachineTime, Clock, WrapRegistry and Applied
+// may be nil. The methods of a nil Env use the real environment.
 type Env struct {
 	// Listen is like net.Listen, for the networks "tcp" and "unix".
 	Listen func(network, address string) (net.Listener, error)
 	// Dial is like net.Dialer.DialContext, for the same networks. It also resolves host names.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
-	// Proxy returns the proxy for a request, like http.Transport.Proxy. nil means that there is none.
+	// Proxy returns the proxy for a request, like http.Transport.Proxy. If it is nil, no proxy is used.
 	Proxy func(*http.Request) (*url.URL, error)
+
 	// DiskSpace returns the free and the total bytes of the disk that holds dir. ok is false if they are unknown.
 	DiskSpace func(dir string) (free, total int64, ok bool)
-	// DiskFault is called before operations on the store and on the raft log, with a label such as "meta.ref.put"
-	// or "raft.append". An error replaces the operation.
+	// DiskFault lets tests inject failures. It is called before operations on the store and on the raft log,
+	// with a label such as "meta.ref.put" or "raft.append". If it returns an error, the operation is skipped
+	// and fails with that error.
 	DiskFault func(op string) error
+
 	// MachineTime replaces the clock of the machine.
 	MachineTime func() time.Time
-	// Clock judges the clock of the machine. nil means that it is always believed. See Now.
+	// Clock decides whether the machine's clock can be believed. If it is nil, the machine's clock is always
+	// believed. See Now.
 	Clock *clock.Clock
 	// Rand is the source of jitter and shuffles. See Seeded.
 	Rand *rand.Rand
+
 	// NoSync turns fsync off. Data then survives a crash of the agent, but not one of the machine.
 	NoSync bool
-	// Shrink divides the bounds that only a large catalog reaches, so that a small one runs the same code. See Bound.
+	// Shrink lets tests divide the limits that only a large catalog reaches, so that a small catalog runs the
+	// same code. See Bound.
 	Shrink int
-	// WrapRegistry is put in front of the embedded registry, also for the agent's own requests.
+	// WrapRegistry wraps the handler of the embedded registry. The agent's own requests pass through it, too.
 	WrapRegistry func(http.Handler) http.Handler
-	// Applied is called after each command of the raft log, with its index and the resulting *catalog.Snapshot. Unlike a
-	// watcher, it misses no state.
+	// Applied is called after each command of the raft log, with its index and the resulting
+	// *catalog.Snapshot. Unlike a watcher of the catalog, it sees every state.
 	Applied func(index uint64, state any)
 }
 
-// Bound returns a bound of production, divided by Env.Shrink.
+// Bound returns a limit divided by e.Shrink, but at least 1. In production, where Shrink is 0, it returns the
+// limit unchanged.
 func Bound[T ~int | ~int64](e *Env, bound T) T {
 	if e == nil || e.Shrink == 0 {
 		return bound
@@ -59,7 +67,7 @@ func Bound[T ~int | ~int64](e *Env, bound T) T {
 	return max(1, bound/T(e.Shrink))
 }
 
-// Real returns the surroundings of this process.
+// Real returns the real environment of this process.
 func Real() *Env {
 	return &Env{
 		Listen:    net.Listen,
@@ -70,7 +78,7 @@ func Real() *Env {
 	}
 }
 
-// OrReal returns e, or the real surroundings if e is nil.
+// OrReal returns e, or the real environment if e is nil.
 func (e *Env) OrReal() *Env {
 	if e == nil {
 		return Real()
@@ -99,7 +107,7 @@ func (e *Env) Transport() *http.Transport {
 	}
 }
 
-// Between returns a random duration from least to most, both included.
+// Between returns a random duration from minDuration to maxDuration, both included.
 func (e *Env) Between(minDuration, maxDuration time.Duration) time.Duration {
 	return minDuration + time.Duration(e.OrReal().Rand.Int64N(int64(max(maxDuration-minDuration, 0))+1))
 }
@@ -107,7 +115,8 @@ func (e *Env) Between(minDuration, maxDuration time.Duration) time.Duration {
 // Seeded returns a generator that is safe for concurrent use. The same seed gives the same numbers.
 func Seeded(seed uint64) *rand.Rand { return rand.New(&lockedSource{source: rand.NewPCG(seed, 0)}) }
 
-// lockedSource makes a rand.Rand safe for concurrent use, since the source is its only state.
+// lockedSource is a rand.Source with a lock. It makes a rand.Rand safe for concurrent use, since the source is
+// the only state of a rand.Rand.
 type lockedSource struct {
 	mu     sync.Mutex
 	source rand.Source

@@ -8,20 +8,25 @@ import (
 	"github.com/fanout-io/fanout/internal/clock"
 )
 
-// An agent reads the time of day only here: for what it stores or tells others, and for what it compares with that.
-// time.Now is for measuring how long something takes. The two must not be mixed, since they differ during a doubt.
+// An agent reads the time of day only through the methods in this file. It uses them for each time that it
+// stores or sends to others, and for comparisons with such times. time.Now is only for measuring how long
+// something takes.
+//
+// The two must not be mixed, since they differ during a doubt, that is, while the agent does not believe the
+// machine's clock. See package clock.
 
 // maxPauseInDoubt is the longest result of Pause during a doubt.
 const maxPauseInDoubt = time.Minute
 
-// WithClock returns a copy of e that judges the machine's clock, and stores the time in a file.
+// WithClock returns a copy of e with a Clock, which checks the machine's clock and stores the time in the file
+// at path.
 func (e *Env) WithClock(path string) *Env {
 	withClock := *e.OrReal()
 	withClock.Clock = clock.Open(path, e.Machine)
 	return &withClock
 }
 
-// Now returns the time of day that the agent goes by. It can jump.
+// Now returns the time of day that the agent uses. It is not monotonic, and can jump.
 func (e *Env) Now() time.Time {
 	if e == nil || e.Clock == nil {
 		return e.Machine()
@@ -29,7 +34,7 @@ func (e *Env) Now() time.Time {
 	return e.Clock.Now()
 }
 
-// Machine returns what the clock of the machine shows, believed or not.
+// Machine returns the time of the machine's clock, whether it is believed or not.
 func (e *Env) Machine() time.Time {
 	if e == nil || e.MachineTime == nil {
 		return time.Now()
@@ -43,7 +48,8 @@ func (e *Env) Since(t time.Time) time.Duration { return e.Now().Sub(t) }
 // Until is time.Until for a time of day.
 func (e *Env) Until(t time.Time) time.Duration { return t.Sub(e.Now()) }
 
-// Believed is Now for what deletes something because its time has passed. It stands still during a doubt.
+// Believed returns the latest time that was believed. It stands still during a doubt. Use it instead of Now to
+// decide whether something has expired and may be deleted.
 func (e *Env) Believed() time.Time {
 	if e == nil || e.Clock == nil {
 		return e.Now()
@@ -51,7 +57,7 @@ func (e *Env) Believed() time.Time {
 	return e.Clock.Believed()
 }
 
-// ClockDoubt returns nil while the machine's clock is believed.
+// ClockDoubt returns the current doubt about the machine's clock, or nil while that clock is believed.
 func (e *Env) ClockDoubt() *clock.Doubt {
 	if e == nil {
 		return nil
@@ -59,7 +65,9 @@ func (e *Env) ClockDoubt() *clock.Doubt {
 	return e.Clock.Doubt()
 }
 
-// Pause is Until for a caller that looks at the time again afterwards. The end of a doubt can make the time jump.
+// Pause returns how long to wait for time t, for a caller that checks the time again afterwards. Normally it
+// equals Until. During a doubt, the result is positive and at most maxPauseInDoubt, because the time can jump
+// when the doubt ends.
 func (e *Env) Pause(t time.Time) time.Duration {
 	d := e.Until(t)
 	if e.ClockDoubt() != nil && (d <= 0 || d > maxPauseInDoubt) {
@@ -68,7 +76,9 @@ func (e *Env) Pause(t time.Time) time.Duration {
 	return d
 }
 
-// Latest is Now for the start of something that must last for some time. A clock that nobody has refuted may be right.
+// Latest returns the latest time that may be the true time. Use it instead of Now as the start of something
+// that must last for a minimum time. It differs from Now if the machine's clock is ahead and no site has
+// refuted it, since that clock may then be right.
 func (e *Env) Latest() time.Time {
 	if d := e.ClockDoubt(); d != nil && d.RefutedBy == "" && d.Offset > 0 {
 		return e.Machine()
@@ -76,7 +86,8 @@ func (e *Env) Latest() time.Time {
 	return e.Now()
 }
 
-// TLS returns a copy of a client's configuration that checks certificates by Now. conf may be nil.
+// TLS returns a copy of a client's TLS configuration that checks the validity of certificates against Now.
+// conf may be nil.
 func (e *Env) TLS(conf *tls.Config) *tls.Config {
 	conf = cmp.Or(conf.Clone(), &tls.Config{MinVersion: tls.VersionTLS12})
 	conf.Time = e.Now

@@ -1,2 +1,3 @@
-// Package files reads the files that people hand to the programs. The packages below it write and decode files.
+// Package files reads the files that users give to the programs, such as certificates and secrets. Its
+// subpackages write and decode files.
 package files

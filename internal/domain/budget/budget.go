@@ -1,4 +1,7 @@
-// Package budget says which rate a link may carry at a time. All rates are in bits per second. It has no clock.
+// Package budget computes the bandwidth limit of a link at a given time. A link is the connection between a
+// group and its parent, and a budget is a weekly schedule of limits for the links of some groups.
+//
+// All rates are in bits per second, and the rate 0 stops all content. The package never reads a clock.
 package budget
 
 import (
@@ -12,7 +15,7 @@ import (
 // Unlimited is the rate of a link without a limit.
 const Unlimited int64 = -1
 
-// Lower returns the lower of two rates.
+// Lower returns the stricter of two rates. A negative rate means Unlimited.
 func Lower(a, b int64) int64 {
 	if a < 0 || b < 0 {
 		return max(a, b, Unlimited)
@@ -20,7 +23,7 @@ func Lower(a, b int64) int64 {
 	return min(a, b)
 }
 
-// Selects reports whether a budget selects a group with some labels.
+// Selects reports whether a budget applies to the group with the given path and labels.
 func Selects(b *catalogv1.Budget, group string, labels map[string]string) bool {
 	for key, want := range b.GetMatchLabels() {
 		if value, ok := labels[key]; !ok || value != want {
@@ -30,7 +33,7 @@ func Selects(b *catalogv1.Budget, group string, labels map[string]string) bool {
 	return len(b.GetGroups()) == 0 || catalog.MatchPatterns(b.GetGroups(), nil, group)
 }
 
-// For returns the first budget that selects a group with some labels, or nil.
+// For returns the first budget that selects the group with the given path and labels, or nil if there is none.
 func For(budgets []*catalogv1.Budget, group string, labels map[string]string) *catalogv1.Budget {
 	for _, b := range budgets {
 		if Selects(b, group, labels) {
@@ -52,11 +55,13 @@ func Always(rate int64) Schedule {
 	return Schedule{Periods: []*catalogv1.RatePeriod{{Days: 1<<7 - 1, To: minutesPerDay, Rate: rate}}}
 }
 
-// zoneOf returns UTC for a zone that this version does not know. Headquarters refuses those that it does not know.
+// zoneOf returns the time zone of a budget, or UTC if this version does not know the zone. Headquarters
+// refuses a budget whose zone it does not know itself.
 func zoneOf(b *catalogv1.Budget) *time.Location {
 	if zone, ok := zoneCache.Load(b.GetTimezone()); ok {
 		return zone.(*time.Location)
 	}
+
 	zone, err := time.LoadLocation(b.GetTimezone())
 	if err != nil {
 		return time.UTC
@@ -65,12 +70,12 @@ func zoneOf(b *catalogv1.Budget) *time.Location {
 	return zone
 }
 
-// zoneCache keeps the zones by name, since loading one reads a file.
+// zoneCache maps the name of a time zone to its *time.Location, since loading a zone reads a file.
 var zoneCache sync.Map
 
 const minutesPerDay = 24 * 60
 
-// localTime returns a time in the zone of the schedule, and its minute of the day.
+// localTime returns t in the zone of the schedule, and the minute of the day in that zone.
 func (s Schedule) localTime(t time.Time) (_ time.Time, minute uint32) {
 	t = t.UTC()
 	if s.Zone != nil {
@@ -79,16 +84,18 @@ func (s Schedule) localTime(t time.Time) (_ time.Time, minute uint32) {
 	return t, uint32(t.Hour()*60 + t.Minute())
 }
 
-// Overridden reports whether the override applies at a time.
+// Overridden reports whether the override applies at time t.
 func (s Schedule) Overridden(t time.Time) bool {
 	return s.Override != nil && t.Before(s.Override.GetUntil().AsTime())
 }
 
-// At returns the rate at a time. Periods follow the clock on the wall, also when daylight saving time changes it.
+// At returns the rate at time t. Periods follow the local wall clock, also when daylight saving time shifts
+// it.
 func (s Schedule) At(t time.Time) int64 {
 	if s.Overridden(t) {
 		return max(s.Override.GetRate(), Unlimited)
 	}
+
 	t, minute := s.localTime(t)
 	today := uint32(1) << t.Weekday()
 	yesterday := uint32(1) << ((t.Weekday() + 6) % 7)
@@ -102,7 +109,7 @@ func (s Schedule) At(t time.Time) int64 {
 	return Unlimited
 }
 
-// Next returns the first time after t at which the rate is another one. It is zero if the rate never changes.
+// Next returns the first time after t at which the rate changes, or the zero time if it never changes.
 func (s Schedule) Next(t time.Time) time.Time {
 	rate := s.At(t)
 	if s.Overridden(t) {
@@ -111,6 +118,7 @@ func (s Schedule) Next(t time.Time) time.Time {
 			return t
 		}
 	}
+
 	// A change of the clock can skip a period in one week, but not in two.
 	for end := t.Add(15 * 24 * time.Hour); t.Before(end); {
 		t = s.nextBoundary(t)
@@ -121,9 +129,11 @@ func (s Schedule) Next(t time.Time) time.Time {
 	return time.Time{}
 }
 
-// nextBoundary returns the next time at which a period or a day begins or ends, or the clock changes.
+// nextBoundary returns the first time after t at which the rate can change: a period or a day begins or ends,
+// or the offset of the time zone changes.
 func (s Schedule) nextBoundary(t time.Time) time.Time {
 	t, minute := s.localTime(t)
+
 	nextMinute := uint32(minutesPerDay)
 	for _, p := range s.Periods {
 		for _, m := range []uint32{p.GetFrom(), p.GetTo()} {
@@ -132,6 +142,7 @@ func (s Schedule) nextBoundary(t time.Time) time.Time {
 			}
 		}
 	}
+
 	boundary := t.Truncate(time.Minute).Add(time.Duration(nextMinute-minute) * time.Minute)
 	if _, change := t.ZoneBounds(); change.After(t) && change.Before(boundary) {
 		return change
@@ -139,10 +150,11 @@ func (s Schedule) nextBoundary(t time.Time) time.Time {
 	return boundary
 }
 
-// Series is the schedules of links that content crosses one after the other. The lowest rate counts.
+// Series holds the schedules of several links that content crosses one after the other. Its rate is the lowest
+// of their rates.
 type Series []Schedule
 
-// At returns the rate at a time.
+// At returns the lowest rate of the schedules at time t.
 func (s Series) At(t time.Time) int64 {
 	rate := Unlimited
 	for _, schedule := range s {
@@ -151,7 +163,7 @@ func (s Series) At(t time.Time) int64 {
 	return rate
 }
 
-// Next is like Schedule.Next.
+// Next returns the first time after t at which the lowest rate changes, or the zero time if it never changes.
 func (s Series) Next(t time.Time) time.Time {
 	for rate, end := s.At(t), t.Add(seriesHorizon); t.Before(end); {
 		next := end
@@ -160,6 +172,7 @@ func (s Series) Next(t time.Time) time.Time {
 				next = change
 			}
 		}
+
 		t = next
 		if s.At(t) != rate {
 			return t
@@ -171,11 +184,13 @@ func (s Series) Next(t time.Time) time.Time {
 // seriesHorizon is the time within which a rate changes, if it ever does: an override, and two weeks.
 const seriesHorizon = catalog.MaxRateOverride + 15*24*time.Hour
 
-// StoppedDuration returns for how long the rate is 0 between two times. It looks back a year at most.
+// StoppedDuration returns for how long the rate is 0 between from and to. It considers at most the last year
+// before to.
 func (s Series) StoppedDuration(from, to time.Time) (sum time.Duration) {
 	if yearAgo := to.AddDate(-1, 0, 0); from.Before(yearAgo) {
 		from = yearAgo
 	}
+
 	for from.Before(to) {
 		next := s.Next(from)
 		if next.IsZero() || next.After(to) {
@@ -189,12 +204,14 @@ func (s Series) StoppedDuration(from, to time.Time) (sum time.Duration) {
 	return sum
 }
 
-// FinishTime returns when some bytes have crossed the links, if they begin at t and carry at most capacity. It returns
-// false if that takes more than a year, or depends on a capacity that is not known, which is 0.
+// FinishTime returns when a transfer of the given bytes ends if it begins at t. capacity is the highest rate
+// that the links can carry, or 0 if that is unknown. The result is false if the transfer takes more than a
+// year, or if it reaches a time without a limit while the capacity is unknown.
 func (s Series) FinishTime(t time.Time, bytes, capacity int64) (time.Time, bool) {
 	if capacity <= 0 {
 		capacity = Unlimited
 	}
+
 	bits := float64(bytes) * 8
 	for end := t.AddDate(1, 0, 0); bits > 0; {
 		rate := Lower(s.At(t), capacity)
@@ -205,6 +222,7 @@ func (s Series) FinishTime(t time.Time, bytes, capacity int64) (time.Time, bool)
 		if next.IsZero() {
 			next = end
 		}
+
 		if seconds := bits / float64(rate); seconds <= next.Sub(t).Seconds() {
 			return t.Add(time.Duration(seconds * float64(time.Second))), true
 		}

@@ -10,21 +10,23 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Group is what limits the links of one group.
+// Group holds the limits for the links of one group.
 type Group struct {
-	// Name is that of the budget that selects the group. Empty: none does.
+	// Name is the name of the budget that selects the group. It is empty if no budget does.
 	Name string
 	// Link limits the link from the parent, and Children all links to the children together.
 	Link, Children Schedule
-	// UrgentExceeds means that neither applies to urgent content.
+	// UrgentExceeds is true if neither limit applies to urgent content.
 	UrgentExceeds bool
 }
 
-// Of returns the limits of a group with some labels. override is the group's own, and may be nil.
+// Of returns the limits of the group with the given path and labels. override is the temporary limit of the
+// group's link to its parent, and may be nil.
 func Of(budgets []*catalogv1.Budget, group string, labels map[string]string, override *catalogv1.RateOverride) Group {
 	b := For(budgets, group, labels)
 	empty := Schedule{Zone: zoneOf(b)}
 	g := Group{Name: b.GetName(), Link: empty, Children: empty, UrgentExceeds: b.GetUrgentExceeds()}
+
 	g.Children.Periods = b.GetChildren()
 	if grouppath.Parent(group) != "" { // headquarters has no link
 		g.Link.Periods = b.GetLink()
@@ -38,11 +40,13 @@ var (
 	rateInBytes = regexp.MustCompile(`^[0-9.]+ ?[kKMG]?Bps$`)
 )
 
-// ParseRate reads a rate as the configuration writes it, or 0.
+// ParseRate parses a rate in the syntax of the configuration, such as "2Mbps" or "unlimited". It also accepts
+// "0", which stops all content.
 func ParseRate(text string) (int64, error) {
 	if zeroRate.MatchString(text) {
 		return 0, nil
 	}
+
 	rate, err := config.ParseRate(text)
 	switch {
 	case err != nil && rateInBytes.MatchString(text):
@@ -56,7 +60,7 @@ func ParseRate(text string) (int64, error) {
 	return int64(rate), nil
 }
 
-// FormatRate returns a rate as ParseRate reads it.
+// FormatRate formats a rate in the syntax that ParseRate accepts.
 func FormatRate(rate int64) string {
 	switch {
 	case rate < 0:
@@ -64,6 +68,7 @@ func FormatRate(rate int64) string {
 	case rate == 0:
 		return "0"
 	}
+
 	n := float64(rate)
 	units := []string{"bps", "kbps", "Mbps", "Gbps"}
 	for ; n >= 1000 && len(units) > 1; units = units[1:] {

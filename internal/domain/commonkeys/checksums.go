@@ -17,8 +17,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
-// Checksums returns a checksum for each key that applies to a member, and should be equal at the other members of its group.
-// Members of different versions compare them. So a checksum never changes, and a new detail gets a key of its own.
+// Checksums returns a checksum for each key of a member's configuration that should be equal at all members of
+// its group. It leaves out the keys that do not apply to this member.
+//
+// Members of different versions compare the checksums. So the way to compute one must never change, and a new
+// detail must get a key of its own.
 func Checksums(c *config.Config) map[string]string {
 	v := linesByKey{"trust.records": {c.Trust.Records}}
 	v.addOIDC(c)
@@ -29,6 +32,7 @@ func Checksums(c *config.Config) map[string]string {
 	if !c.Witness() {
 		v.addRegistry(c)
 	}
+
 	sums := map[string]string{}
 	for key, lines := range v {
 		sums[key] = Checksum(lines...)
@@ -36,16 +40,17 @@ func Checksums(c *config.Config) map[string]string {
 	return sums
 }
 
-// Checksum stands for a value, which may contain secrets.
+// Checksum returns a short checksum of a value that consists of lines. Members report it instead of the value,
+// which may contain secrets.
 func Checksum(lines ...string) string {
 	sum := sha256.Sum256([]byte(strings.Join(lines, "\n")))
 	return hex.EncodeToString(sum[:8])
 }
 
-// linesByKey has the lines of each key.
+// linesByKey maps each key of the configuration to the lines from which its checksum is computed.
 type linesByKey map[string][]string
 
-// add adds a key, or more lines to it.
+// add appends lines to a key. Without lines, it only makes sure that the key exists.
 func (v linesByKey) add(key string, lines ...string) { v[key] = append(v[key], lines...) }
 
 func (v linesByKey) addOIDC(c *config.Config) {
@@ -53,6 +58,7 @@ func (v linesByKey) addOIDC(c *config.Config) {
 	if c.Headquarters() {
 		v.add("oidc", slices.Sorted(strings.FieldsSeq(c.OIDC.Scopes))...)
 	}
+
 	if c.OIDC.Enabled() {
 		v.add("oidc.clientSecretFile", readSecret(c.OIDC.ClientSecretFile))
 	}
@@ -69,6 +75,7 @@ func (v linesByKey) addNotify(targets []config.Notify) {
 	}
 }
 
+// targetLine returns the line that identifies a target of notifications.
 func targetLine(n config.Notify) string {
 	line, _ := n.Address()              // doctor reports a file that can't be read
 	if n.About != "" || n.Group != "" { // without them, the line equals that of older versions
@@ -77,27 +84,32 @@ func targetLine(n config.Notify) string {
 	return line
 }
 
-// readSecret returns the content of a file, or "" if there is none.
+// readSecret returns the secret in a file, or "" if the file can't be read.
 func readSecret(file string) string {
 	data, _ := files.ReadFile(file)
 	return textfile.Value(data)
 }
 
+// addHeadquarters adds the keys that only the members of headquarters use.
 func (v linesByKey) addHeadquarters(c *config.Config) {
 	v.add("rollouts.checks", slices.Sorted(slices.Values(c.Rollouts.Checks))...)
 	if c.Rollouts.Checks == nil {
 		v.add("rollouts.checks", "any")
 	}
+
 	v.add("rollouts.logins")
-	for _, l := range c.Rollouts.Logins { // each member may have a token of its own
+	// The secrets are left out, since each member may have a token of its own.
+	for _, l := range c.Rollouts.Logins {
 		v.add("rollouts.logins", l.URL+" "+l.Username)
 	}
 	slices.Sort(v["rollouts.logins"])
+
 	if c.Authority.Dir != "" {
 		v.add("authority.lifetime", c.Authority.Lifetime.String())
 	}
 }
 
+// addRegistry adds the keys that only a member with a registry uses.
 func (v linesByKey) addRegistry(c *config.Config) {
 	v.add("mode", strconv.FormatBool(c.Mode == config.ModeShadow))
 	switch r := c.Registry; {
@@ -108,8 +120,9 @@ func (v linesByKey) addRegistry(c *config.Config) {
 	}
 }
 
-// PasswordFile returns where a member has the passwords for pushes, and whether it needs them. A standby has no registry yet,
-// so it keeps them where a takeover finds them.
+// PasswordFile returns the path of a member's file with the passwords for pushes, and whether the member needs
+// that file. A standby has no registry yet, so it keeps the file where it is found when the standby takes over
+// as headquarters.
 func PasswordFile(c *config.Config) (file string, needed bool) {
 	if c.Raft.Standby {
 		return filepath.Join(filepath.Dir(c.Authority.Dir), htpasswd.FileName), true
@@ -117,13 +130,15 @@ func PasswordFile(c *config.Config) (file string, needed bool) {
 	return c.Registry.Auth.Htpasswd, c.Registry.Auth.Enabled()
 }
 
-// SigningKeyVersion returns the version of the file in trust.key, or 0 if that can't be read. The keys that a member has
-// learned do not count, since it signs with its file while it leads.
+// SigningKeyVersion returns the version of the signing key in the file that trust.key names, or 0 if the file
+// can't be read. It ignores the keys that the member has learned from others, since a member signs with the
+// key in its own file while it is the leader.
 func SigningKeyVersion(c *config.Config) uint64 {
 	data, err := files.ReadFile(c.Trust.Key)
 	if err != nil {
 		return 0
 	}
+
 	_, _, keys, err := trust.DecodeSigning(nil, data) // doctor reports a wrong signature
 	if err != nil {
 		return 0

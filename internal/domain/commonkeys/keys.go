@@ -1,8 +1,10 @@
-// Package commonkeys has the keys of the configuration that all members of headquarters must have in common, and that are not in
-// the catalog. Whichever member leads uses its own values, and so does a standby after a takeover.
+// Package commonkeys handles the keys of the configuration that must be equal at all members of headquarters,
+// and that are not stored in the catalog. They must be equal because the current leader uses its own values,
+// and so does a standby after a takeover.
 //
-// The member that admits a new one sends its values once, with the files that they name. From then on each machine owns its
-// configuration, and no agent rewrites it. The members report checksums, so that status and doctor can name a difference.
+// When a member admits a new member, it sends its values once, together with the files that they refer to.
+// From then on each machine owns its configuration, and no agent rewrites it. The members report checksums of
+// the values, so that the commands status and doctor can point out a difference.
 package commonkeys
 
 import (
@@ -17,26 +19,27 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// Keys are the values that a new member gets. They travel as JSON, so the names of the fields must stay.
+// Keys holds the values that a new member receives. They are sent as JSON, so the fields must not be renamed.
 type Keys struct {
 	Notify []config.Notify
 	OIDC   config.OIDC
 	Logins []config.CheckLogin
 
-	// These apply only beside a registry of the same type.
+	// RegistryType is the type of the sender's registry. Mode, Projects and Repositories apply only to a
+	// member whose registry has the same type.
 	RegistryType string
 	Mode         string
 	Projects     config.Projects
 	Repositories []string
 
-	// Files has the content of the files that the values name, by their paths at the sender.
+	// Files holds the contents of the files that the values refer to, by their paths at the sender.
 	Files map[string][]byte
 }
 
-// maxEncodedBytes keeps the answer to a join below the limit of a gRPC message.
+// maxEncodedBytes keeps the response to a join request below the size limit of a gRPC message.
 const maxEncodedBytes = 2 << 20
 
-// Encode returns the keys of a member, with their files.
+// Encode returns the common keys of a member's configuration as JSON, with the contents of their files.
 func Encode(c *config.Config) ([]byte, error) {
 	keys := &Keys{
 		Notify:       c.Notify,
@@ -50,6 +53,7 @@ func Encode(c *config.Config) ([]byte, error) {
 	keys.OIDC.RedirectURL = "" // it leads to this machine
 	usesRegistryAccount := func(l config.CheckLogin) bool { return isSameFile(l.PasswordFile, c.Registry.PasswordFile) }
 	keys.Logins = slices.DeleteFunc(slices.Clone(c.Rollouts.Logins), usesRegistryAccount)
+
 	for _, path := range keys.filePaths() {
 		content, err := files.ReadFile(*path)
 		if err != nil {
@@ -57,6 +61,7 @@ func Encode(c *config.Config) ([]byte, error) {
 		}
 		keys.Files[*path] = content
 	}
+
 	data, err := json.Marshal(keys)
 	if len(data) > maxEncodedBytes {
 		return nil, fmt.Errorf("their files take more than %d bytes; keep only the needed certificates in each caFile", maxEncodedBytes)
@@ -64,6 +69,7 @@ func Encode(c *config.Config) ([]byte, error) {
 	return data, err
 }
 
+// isSameFile reports whether two paths lead to the same existing file.
 func isSameFile(a, b string) bool {
 	infoA, errA := os.Stat(a)
 	infoB, errB := os.Stat(b)
@@ -76,7 +82,7 @@ func Decode(data []byte) (*Keys, error) {
 	return k, json.Unmarshal(data, k)
 }
 
-// filePaths returns the values that name a file.
+// filePaths returns pointers to the values that are paths of files. It leaves out empty values.
 func (k *Keys) filePaths() []*string {
 	paths := []*string{&k.OIDC.ClientSecretFile, &k.OIDC.CAFile}
 	for i := range k.Notify {
@@ -88,18 +94,21 @@ func (k *Keys) filePaths() []*string {
 	return slices.DeleteFunc(paths, func(path *string) bool { return *path == "" })
 }
 
-// WriteFiles writes the files into a directory, and lets the values name them there. A file keeps its name, unless that is
-// taken. Nothing is overwritten, and a join that is repeated writes no second copy.
+// WriteFiles writes the received files into dir, and changes the paths in k to the new files. A file keeps its
+// name unless that name is taken. No existing file is overwritten, and a repeated join writes no second copy.
 func (k *Keys) WriteFiles(dir string) error {
 	localPaths := map[string]string{} // by the path at the sender
 	nameCount := map[string]int{}     // by name
+
 	for _, path := range k.filePaths() {
 		if localPaths[*path] == "" {
 			name := filepath.Base(*path)
 			nameCount[name]++
-			if n := nameCount[name]; n > 1 { // two targets of notify may not name one file, even if their contents are equal
+			// Two notify targets must not refer to the same file, even if their files have equal contents.
+			if n := nameCount[name]; n > 1 {
 				name = fmt.Sprintf("%d-%s", n, name)
 			}
+
 			file, err := atomicfile.CreateBeside(filepath.Join(dir, name), k.Files[*path], 0o600)
 			if err != nil {
 				return err

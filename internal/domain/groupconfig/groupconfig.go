@@ -1,10 +1,12 @@
-// Package groupconfig decides the settings of a group from its configuration and from the documents of headquarters.
-// For each key the configuration wins, unless it has the default value, and then the first document that selects the
-// group and sets the key.
+// Package groupconfig computes the settings of a group from two sources: the group's own configuration file,
+// and the Group documents that were applied at headquarters. For each key, the configuration wins unless it
+// has the default value. Otherwise the first document that selects the group and sets the key wins.
 //
-// Headquarters stores the documents in the access table, which reaches all groups. The root of each group computes its
-// settings from that and from its own configuration, and stores them with the values of the configuration. So all
-// members, and the groups above, know where each value comes from. A group obeys from feature.GroupConfigs on.
+// Headquarters stores the documents in the access table, a part of the catalog that reaches all groups. The
+// leader of each group computes the group's settings from the documents and its own configuration. It stores
+// them together with the values of the configuration, which are called the group's own values. So all members,
+// and the groups above, can see where each value comes from. A group applies the documents from the feature
+// level feature.GroupConfigs on.
 package groupconfig
 
 import (
@@ -25,11 +27,13 @@ import (
 
 const everything, repair = "**", "repair"
 
-// Own returns the values that a configuration sets. The settings are those of the configuration, or the active ones.
+// Own returns the values that a group's configuration sets to something other than the default. settings may
+// be the settings of the configuration, or the active settings in the catalog.
 func Own(settings *catalogv1.GroupSettings) *catalogv1.GroupValues {
 	if settings.GetOwn() != nil {
 		return settings.GetOwn()
 	}
+
 	values := &catalogv1.GroupValues{Labels: settings.GetLabels(), Tags: settings.GetSubscribe().GetTags()}
 	sub := settings.GetSubscribe()
 	if sub != nil && !slices.Equal(sub.GetRepositories(), []string{everything}) {
@@ -41,6 +45,7 @@ func Own(settings *catalogv1.GroupSettings) *catalogv1.GroupValues {
 	if sub.GetKeep() > 0 {
 		values.Keep = proto.Uint32(sub.GetKeep())
 	}
+
 	if d := settings.GetDrift().GetChanged(); d != repair {
 		values.DriftChanged = d
 	}
@@ -50,7 +55,8 @@ func Own(settings *catalogv1.GroupSettings) *catalogv1.GroupValues {
 	return values
 }
 
-// Selecting returns the names and values of the documents that select a group. Headquarters takes only labels.
+// Selecting yields the name and the values of each document that selects a group, in order. For headquarters
+// it yields only the labels, since the other values do not apply to it.
 func Selecting(all *catalogv1.GroupConfigs, group string) iter.Seq2[string, *catalogv1.GroupValues] {
 	return func(yield func(string, *catalogv1.GroupValues) bool) {
 		for _, c := range all.GetConfigs() {
@@ -58,6 +64,7 @@ func Selecting(all *catalogv1.GroupConfigs, group string) iter.Seq2[string, *cat
 			if v == nil || !catalog.MatchPatterns(c.GetGroups(), nil, group) {
 				continue
 			}
+
 			if grouppath.Parent(group) == "" {
 				v = &catalogv1.GroupValues{Labels: v.GetLabels()}
 			}
@@ -68,7 +75,8 @@ func Selecting(all *catalogv1.GroupConfigs, group string) iter.Seq2[string, *cat
 	}
 }
 
-// Resolve returns the values of a group whose configuration sets own.
+// Resolve returns the effective values of a group: own, which are the values of its configuration, completed
+// by the documents that select the group.
 func Resolve(own *catalogv1.GroupValues, all *catalogv1.GroupConfigs, group string) *catalogv1.GroupValues {
 	v := &catalogv1.GroupValues{Labels: map[string]string{}}
 	fillUnset(v, own)
@@ -78,11 +86,13 @@ func Resolve(own *catalogv1.GroupValues, all *catalogv1.GroupConfigs, group stri
 	return v
 }
 
-// fillUnset gives v the keys of from that it lacks.
+// fillUnset copies to v the fields and the labels of from that v does not have yet.
 func fillUnset(v, from *catalogv1.GroupValues) {
+	// The labels are merged one by one, and the labels of v win.
 	labels := map[string]string{}
 	maps.Copy(labels, from.GetLabels())
 	maps.Copy(labels, v.Labels)
+
 	from.ProtoReflect().Range(func(field protoreflect.FieldDescriptor, value protoreflect.Value) bool {
 		if to := v.ProtoReflect(); !to.Has(field) {
 			to.Set(field, value)
@@ -92,7 +102,7 @@ func fillUnset(v, from *catalogv1.GroupValues) {
 	v.Labels = labels
 }
 
-// Subscription returns the subscription that some values make.
+// Subscription returns the subscription that v describes. By default, it covers all repositories.
 func Subscription(v *catalogv1.GroupValues) *catalogv1.Subscription {
 	s := &catalogv1.Subscription{
 		Repositories: []string{everything},
@@ -108,7 +118,8 @@ func Subscription(v *catalogv1.GroupValues) *catalogv1.Subscription {
 	return s
 }
 
-// withValues returns settings that have some values, and the defaults for the other keys.
+// withValues returns a copy of s whose labels, subscription and drift settings come from v. Keys that v does
+// not set get their defaults.
 func withValues(s *catalogv1.GroupSettings, v *catalogv1.GroupValues) *catalogv1.GroupSettings {
 	s = proto.CloneOf(s)
 	s.Labels = v.GetLabels()
@@ -118,7 +129,8 @@ func withValues(s *catalogv1.GroupSettings, v *catalogv1.GroupValues) *catalogv1
 	return s
 }
 
-// withOwn notes in new settings what the configuration sets, unless that is all that they have.
+// withOwn records the values of the configuration in s.Own, and returns s, which it modifies. It leaves s.Own
+// nil if s has no other values than own, that is, if headquarters has changed nothing.
 func withOwn(s *catalogv1.GroupSettings, own *catalogv1.GroupValues) *catalogv1.GroupSettings {
 	s.Own = nil
 	if !proto.Equal(Own(s), own) {
@@ -127,11 +139,13 @@ func withOwn(s *catalogv1.GroupSettings, own *catalogv1.GroupValues) *catalogv1.
 	return s
 }
 
-// Wanted returns the settings that a group should have. file has those of its configuration, and may be nil.
+// Wanted returns the settings that a group should have. configured holds the settings of its configuration,
+// and may be nil. Wanted returns configured itself if the documents of headquarters change nothing.
 func Wanted(configured *catalogv1.GroupSettings, snap *catalog.Snapshot, group string) *catalogv1.GroupSettings {
 	if configured == nil || snap.GroupConfigs() == nil || snap.Level() < feature.GroupConfigs {
 		return configured
 	}
+
 	own := Own(configured)
 	if s := withOwn(withValues(configured, Resolve(own, snap.GroupConfigs(), group)), own); s.Own != nil {
 		return s
@@ -139,7 +153,7 @@ func Wanted(configured *catalogv1.GroupSettings, snap *catalog.Snapshot, group s
 	return configured
 }
 
-// Configured returns active settings without what headquarters has set in them.
+// Configured returns the active settings of a group without the values that headquarters has set.
 func Configured(active *catalogv1.GroupSettings) *catalogv1.GroupSettings {
 	if active.GetOwn() == nil {
 		return active
@@ -147,14 +161,19 @@ func Configured(active *catalogv1.GroupSettings) *catalogv1.GroupSettings {
 	return withValues(active, active.GetOwn())
 }
 
-// HoldSubscription returns the settings while a change of subscribe.keep or subscribe.tags waits. If headquarters has made it, the
-// repositories wait, too. Otherwise the group would fetch all tags of new ones, and lose sight of those that leave.
+// HoldSubscription returns the settings to use while a change of subscribe.keep or subscribe.tags has to wait.
+// They equal wanted, except that those two keys keep their active values.
+//
+// If headquarters has made the change, the whole subscription keeps its active value. Otherwise the group
+// would fetch all tags of newly subscribed repositories, and lose track of the repositories that leave the
+// subscription.
 func HoldSubscription(wanted, active *catalogv1.GroupSettings) *catalogv1.GroupSettings {
 	s := proto.CloneOf(wanted)
 	if ChangedByHeadquarters(wanted, active) {
 		s.Subscribe = active.GetSubscribe()
 		return withOwn(s, Own(wanted))
 	}
+
 	s.Subscribe.Keep = active.GetSubscribe().GetKeep()
 	s.Subscribe.Tags = active.GetSubscribe().GetTags()
 	return s
@@ -165,7 +184,8 @@ func InvolvesHeadquarters(wanted, active *catalogv1.GroupSettings) bool {
 	return wanted.GetOwn() != nil || active.GetOwn() != nil
 }
 
-// ChangedByHeadquarters reports whether no new value of subscribe.keep or subscribe.tags is one of the configuration.
+// ChangedByHeadquarters reports whether a change of subscribe.keep or subscribe.tags is due to headquarters
+// alone: headquarters is involved, and the group's configuration sets no new value for either key.
 func ChangedByHeadquarters(wanted, active *catalogv1.GroupSettings) bool {
 	own := Own(wanted)
 	current := active.GetSubscribe()
@@ -173,14 +193,17 @@ func ChangedByHeadquarters(wanted, active *catalogv1.GroupSettings) bool {
 		(own.Tags == nil || proto.Equal(own.Tags, current.GetTags()))
 }
 
-// Labels returns the labels of a group and of those below it, by path: as they would be under some documents, or under
-// the stored ones if next is nil. It does not matter whether a group has received the documents.
+// Labels returns the labels of ownGroup and of all groups below it, by path. snap is the catalog of ownGroup.
+// The labels are computed from the documents in next, or from the stored documents if next is nil. It does not
+// matter whether a group has received the documents yet.
 func Labels(snap *catalog.Snapshot, ownGroup string, next *catalogv1.GroupConfigs) map[string]map[string]string {
 	next = cmp.Or(next, snap.GroupConfigs())
 	labels := map[string]map[string]string{}
 	top := &catalogv1.Group{Path: ownGroup, Labels: snap.Settings().GetLabels(), Own: Own(snap.Settings())}
+
 	for _, g := range slices.AppendSeq([]*catalogv1.Group{top}, snap.Groups()) {
 		labels[g.GetPath()] = g.GetLabels()
+		// A group that reports no own values is too old to apply the documents.
 		if g.GetOwn() != nil {
 			labels[g.GetPath()] = Resolve(g.GetOwn(), next, g.GetPath()).GetLabels()
 		}
@@ -191,7 +214,8 @@ func Labels(snap *catalog.Snapshot, ownGroup string, next *catalogv1.GroupConfig
 // HasGrandparent reports whether there is a group above the parent of a group.
 func HasGrandparent(group string) bool { return grouppath.Parent(grouppath.Parent(group)) != "" }
 
-// DisplayNames returns the display names by the paths of their groups.
+// DisplayNames returns the display names that the documents give to groups, by path. Only a document with
+// exactly one entry in its groups counts, and the first document for a group wins.
 func DisplayNames(all *catalogv1.GroupConfigs) map[string]string {
 	names := map[string]string{}
 	for _, c := range all.GetConfigs() {

@@ -12,12 +12,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Key is a key of a Group document that has a single value, and that no configuration can override. The parser, the writer
-// and describe read this table. So a new key needs only a field in GroupConfig, a row here, and its line in the schema.
+// Key is a key of a Group document that has a single value, and that no configuration can override. The
+// parser, the writer and the command describe all read the table Keys. So a new key needs only a field in
+// GroupConfig, an entry in Keys, and a line in the schema.
 type Key struct {
-	// Name is the JSON name of its field, which is an optional bool or a duration.
+	// Name is the JSON name of the key's field in GroupConfig, which is an optional bool or a duration.
 	Name string
-	// Tier is the first one to which the key applies. Headquarters is 0.
+	// Tier is the depth in the tree from which on the key applies. Headquarters has the depth 0.
 	Tier int
 }
 
@@ -26,7 +27,7 @@ var (
 	maxOffline = Key{"maxOffline", 1}
 	onDemand   = Key{"onDemand", 1}
 
-	// Keys has all of them.
+	// Keys lists all values of type Key.
 	Keys = []Key{fallback, maxOffline, onDemand}
 )
 
@@ -35,7 +36,8 @@ func (k Key) Field() protoreflect.FieldDescriptor {
 	return (*catalogv1.GroupConfig)(nil).ProtoReflect().Descriptor().Fields().ByJSONName(k.Name)
 }
 
-// ValueIn returns the value in a document as people write it, or nil if the document does not set the key.
+// ValueIn returns the key's value in a document as people write it: a bool, or a duration as a string. It
+// returns nil if the document does not set the key.
 func (k Key) ValueIn(c *catalogv1.GroupConfig) any {
 	m := c.ProtoReflect()
 	field := k.Field()
@@ -48,11 +50,13 @@ func (k Key) ValueIn(c *catalogv1.GroupConfig) any {
 	return m.Get(field).Message().Interface().(*durationpb.Duration).AsDuration().String()
 }
 
-// DecidingDocument returns the first document that sets the key for a group, or nil.
+// DecidingDocument returns the first document that sets the key for a group. It returns nil if there is none,
+// or if the key does not apply to the group's tier.
 func (k Key) DecidingDocument(all *catalogv1.GroupConfigs, group string) *catalogv1.GroupConfig {
 	if strings.Count(group, "/") < k.Tier {
 		return nil
 	}
+
 	field := k.Field()
 	for _, c := range all.GetConfigs() {
 		if c.ProtoReflect().Has(field) && catalog.MatchPatterns(c.GetGroups(), nil, group) {
@@ -67,7 +71,7 @@ func OnDemand(all *catalogv1.GroupConfigs, group string) bool {
 	return onDemand.DecidingDocument(all, group).GetOnDemand()
 }
 
-// Fallback reports whether a group may use the group above its parent.
+// Fallback reports whether a group may connect to the group above its parent while the parent is down.
 func Fallback(all *catalogv1.GroupConfigs, group string) bool {
 	return fallback.DecidingDocument(all, group).GetFallback()
 }

@@ -30,11 +30,12 @@ const (
 	Revoke = "revoke"
 )
 
-// maxAccountBytes bounds the accounts with one hash each. That is enough for one in each of 300 groups.
+// maxAccountBytes limits the encoded size of all accounts, counted with one secret each. It leaves room for
+// one account in each of 300 groups.
 const maxAccountBytes = 64 << 10
 
-// validName matches the names of Harbor's robots, whatever their prefix, and other usual user names. Basic authentication
-// allows no colon.
+// validName matches the names of Harbor's robot accounts, whatever their prefix, and other usual user names.
+// It excludes the colon, which HTTP basic authentication does not allow in a name.
 var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._+$@#-]{0,127}$`)
 
 // Edit is one request to change an account.
@@ -45,12 +46,13 @@ type Edit struct {
 	Headquarters string // its path
 }
 
-// Apply returns the change that an edit makes to a table, or nil if the table already has its result. So a request can be
-// repeated if its answer was lost. Its errors are gRPC statuses.
+// Apply returns the change of the catalog that carries out the edit on t. It returns nil if t already contains
+// the result, so a client can repeat a request whose response was lost. The errors are gRPC statuses.
 func (e Edit) Apply(t Table) (*catalogv1.Change, error) {
 	if err := e.validate(); err != nil {
 		return nil, err
 	}
+
 	name := e.Request.GetName()
 	verb := e.Request.GetVerb()
 	account := proto.CloneOf(t.Account(name))
@@ -80,7 +82,7 @@ func (e Edit) Apply(t Table) (*catalogv1.Change, error) {
 	return e.storeChange(t, account)
 }
 
-// validate refuses a request that is wrong whatever the table has.
+// validate returns an error for a request that is invalid regardless of the contents of the table.
 func (e Edit) validate() error {
 	invalid := func(format string, args ...any) error { return status.Errorf(codes.InvalidArgument, format, args...) }
 	req := e.Request
@@ -97,6 +99,7 @@ func (e Edit) validate() error {
 			return invalid("the hash of the secret %v", err)
 		}
 	}
+
 	for _, p := range req.GetGroups() {
 		if err := pattern.Groups(e.Headquarters).Check(p); err != nil {
 			return invalid("groups: %v", err)
@@ -114,8 +117,8 @@ func (e Edit) addsSecret() bool {
 	return e.Request.GetVerb() == Create || e.Request.GetVerb() == Rotate
 }
 
-// isSecretIn reports whether an account has the secret that the edit adds. Each hash has its own salt, so that is the
-// result of the same request.
+// isSecretIn reports whether an account already has the secret that the edit adds. Each hash has its own salt,
+// so an equal hash can only come from an earlier attempt of the same request.
 func (e Edit) isSecretIn(a *catalogv1.PullAccount) bool {
 	sum := sha256.Sum256(e.Request.GetHash())
 	return e.addsSecret() && slices.ContainsFunc(a.GetSecrets(), func(s *catalogv1.PullSecret) bool {
@@ -123,8 +126,9 @@ func (e Edit) isSecretIn(a *catalogv1.PullAccount) bool {
 	})
 }
 
-// nextTime returns the time of the edit. It is later than all times of the account, even if the clock has gone back.
-// So a revocation covers all its secrets, and a new secret is not covered by an earlier revocation.
+// nextTime returns the timestamp for the edit. It is later than all timestamps of the account, even if the
+// clock has gone back. So a revocation covers all secrets of the account, and no earlier revocation covers a
+// new secret.
 func (e Edit) nextTime(t Table) time.Time {
 	latest := t.revokedUntil[e.Request.GetName()]
 	if secrets := t.Account(e.Request.GetName()).GetSecrets(); len(secrets) > 0 {
@@ -136,24 +140,27 @@ func (e Edit) nextTime(t Table) time.Time {
 	return latest.Add(time.Millisecond)
 }
 
-// revocationChange returns the change that ends the secrets of the account that were created until a time.
+// revocationChange returns the change that revokes the account's secrets that were created at or before until.
 func (e Edit) revocationChange(until time.Time) *catalogv1.Change {
 	r := &catalogv1.Revocation{Id: revocationPrefix + e.Request.GetName(), At: timestamppb.New(until), By: e.Actor}
 	return &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{SetRevocation: &catalogv1.SetRevocation{Revocation: r}}}
 }
 
-// storeChange returns the change that stores an account with the patterns and the secret of the edit. account is nil for a new one.
+// storeChange returns the change that stores an account with the patterns and the secret of the edit, or nil
+// if the account stays the same. account is a copy that it may modify, or nil for a new account.
 func (e Edit) storeChange(t Table, account *catalogv1.PullAccount) (*catalogv1.Change, error) {
 	req := e.Request
 	if account == nil {
 		account = &catalogv1.PullAccount{Name: req.GetName()}
 	}
+
 	if len(req.GetGroups()) > 0 {
 		account.Groups = req.GetGroups()
 	}
 	if len(req.GetRepositories()) > 0 {
 		account.Repositories = req.GetRepositories()
 	}
+
 	if e.addsSecret() {
 		sum := sha256.Sum256(req.GetHash())
 		account.Secrets = append(account.Secrets,
@@ -161,6 +168,7 @@ func (e Edit) storeChange(t Table, account *catalogv1.PullAccount) (*catalogv1.C
 		t.hashes = maps.Clone(t.hashes)
 		t.hashes[sum] = req.GetHash()
 	}
+
 	if proto.Equal(account, t.Account(req.GetName())) {
 		return nil, nil
 	}
@@ -172,6 +180,7 @@ func (e Edit) storeChange(t Table, account *catalogv1.PullAccount) (*catalogv1.C
 	} else {
 		t.Accounts = slices.Insert(t.Accounts, i, account)
 	}
+
 	if size := t.accountBytes(); size > maxAccountBytes {
 		return nil, status.Errorf(codes.InvalidArgument, "%d pull accounts take %d bytes, and at most %d are kept; revoke some, "+
 			"or select groups and repositories by fewer patterns", len(t.Accounts), size, maxAccountBytes)
@@ -179,8 +188,8 @@ func (e Edit) storeChange(t Table, account *catalogv1.PullAccount) (*catalogv1.C
 	return t.Change(), nil
 }
 
-// accountBytes returns the size of the accounts with one secret each. Second secrets do not count, since all accounts may
-// need one at once after a leak.
+// accountBytes returns the encoded size of the accounts with one secret each. Second secrets do not count,
+// since all accounts may need a rotation at the same time after a leak.
 func (t Table) accountBytes() int {
 	counted := Table{hashes: t.hashes}
 	for _, a := range t.Accounts {

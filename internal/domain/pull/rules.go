@@ -1,16 +1,19 @@
 // Package pull decides who may pull from the registries of a group. Its functions depend only on their arguments.
 //
-// Headquarters owns three things, and keeps all of them in the access table, which every group stores:
+// Headquarters owns three inputs. It keeps them in the access table, a part of the catalog that every group stores:
 //
-//   - The Group documents say which repositories need a login at which groups.
-//   - The list of public projects. All other projects count as private, so a group that lacks the list opens nothing.
-//   - The pull accounts, each with one or two secrets. Every group gets the signed accounts, which have only a checksum
-//     of each secret's hash. A hash itself goes only to the groups at which its account can be valid, and those above.
+//   - The Group documents define which repositories need a login at which groups.
+//   - The list of public projects. All other projects count as private, so a group that lacks the list exposes
+//     nothing by mistake.
+//   - The pull accounts, each with one or two secrets. Every group gets the signed accounts, which contain only a
+//     checksum of each secret's hash. The hash itself goes only to the groups at which its account can be valid,
+//     and to the groups above them.
 //
-// A secret ends by a revocation, like a certificate. The groups below return their revocations to a restored headquarters,
-// so a secret stays invalid even if the backup still has it.
+// A secret ends by a revocation, like a certificate. After headquarters is restored from a backup, the groups below
+// send their revocations back to it. So a secret stays invalid even if the backup still contains it.
 //
-// For makes the Rules of one group from all that. A site keeps them in a file beside its registry.
+// The function For computes the Rules of one group from these inputs. A site keeps the rules in a file beside its
+// registry.
 package pull
 
 import (
@@ -28,20 +31,23 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// The values of pull.private in a Group document.
+// The values of pull.private in a Group document. The key decides how a group treats the repositories of
+// projects that are private at headquarters.
 const (
 	PrivateReport = "report"
 	PrivateOpen   = "open"
 	PrivateLogin  = "login"
 )
 
-// Setting returns the key pull of a group. Each of its keys comes from the first document that selects the group and sets it.
+// Setting returns the effective value of the section "pull" for a group. Each key in the section comes from
+// the first document that selects the group and sets that key.
 func Setting(all *catalogv1.GroupConfigs, group string) *catalogv1.PullRules {
 	s := &catalogv1.PullRules{}
 	for _, c := range all.GetConfigs() {
 		if c.GetPull() == nil || !catalog.MatchPatterns(c.GetGroups(), nil, group) {
 			continue
 		}
+
 		if s.Private == "" {
 			s.Private = c.GetPull().GetPrivate()
 		}
@@ -52,8 +58,10 @@ func Setting(all *catalogv1.GroupConfigs, group string) *catalogv1.PullRules {
 	return s
 }
 
-// IgnoredLogins returns the documents that require a login at a group for repositories that an earlier list leaves open.
-// first is the document with that list. An empty list exempts the group on purpose, so it does not count.
+// IgnoredLogins finds the documents whose pull.login has no effect at a group, because only the first document
+// with that key counts. first is the name of that document. ignored lists the later documents that require a
+// login for repositories that first leaves open. If the list of first is empty, it exempts the group on
+// purpose, and nothing is reported as ignored.
 func IgnoredLogins(all *catalogv1.GroupConfigs, group string) (first string, ignored []string) {
 	var activePatterns []string
 	for _, c := range all.GetConfigs() {
@@ -61,6 +69,7 @@ func IgnoredLogins(all *catalogv1.GroupConfigs, group string) (first string, ign
 		if login == nil || !catalog.MatchPatterns(c.GetGroups(), nil, group) {
 			continue
 		}
+
 		switch {
 		case first == "":
 			first = c.GetName()
@@ -72,12 +81,12 @@ func IgnoredLogins(all *catalogv1.GroupConfigs, group string) (first string, ign
 	return first, ignored
 }
 
-// RequiresLogin reports whether a setting requires a login for some repository.
+// RequiresLogin reports whether a setting requires a login for at least one repository.
 func RequiresLogin(s *catalogv1.PullRules) bool {
 	return s.GetPrivate() == PrivateLogin || len(s.GetLogin().GetPatterns()) > 0
 }
 
-// AnyRequiresLogin reports whether one of the documents requires a login for some repository.
+// AnyRequiresLogin reports whether any of the documents requires a login for at least one repository.
 func AnyRequiresLogin(all *catalogv1.GroupConfigs) bool {
 	return slices.ContainsFunc(all.GetConfigs(), func(c *catalogv1.GroupConfig) bool { return RequiresLogin(c.GetPull()) })
 }
@@ -89,12 +98,14 @@ func NeedsProjects(all *catalogv1.GroupConfigs) bool {
 	})
 }
 
-// LosesLogins reports whether an access table has a document that requires a login, and the next one lacks it or has it
-// with other groups or another key pull.
+// LosesLogins reports whether replacing the access table old with next may drop a login requirement. That is
+// the case if old has a document that requires a login, and next has no document with the same groups and the
+// same section "pull".
 func LosesLogins(old, next *catalogv1.Access) bool {
 	var oldConfigs, nextConfigs catalogv1.GroupConfigs
 	_ = proto.Unmarshal(old.GetGroupConfigs(), &oldConfigs) // what can't be decoded does not apply
 	_ = proto.Unmarshal(next.GetGroupConfigs(), &nextConfigs)
+
 	return slices.ContainsFunc(oldConfigs.GetConfigs(), func(c *catalogv1.GroupConfig) bool {
 		isSame := func(other *catalogv1.GroupConfig) bool {
 			return slices.Equal(c.GetGroups(), other.GetGroups()) && proto.Equal(c.GetPull(), other.GetPull())
@@ -103,21 +114,22 @@ func LosesLogins(old, next *catalogv1.Access) bool {
 	})
 }
 
-// Rules say who may pull at one group. Repositories have their names of headquarters. The zero value requires no login.
+// Rules defines who may pull at one group. Repositories are named as at headquarters. The zero value requires
+// no login.
 //
-// The JSON form is a part of a file that later versions must read, and earlier ones, too. So a new field must not
-// restrict anything.
+// The JSON form is part of a file that both later and earlier versions must read. An earlier version ignores a
+// new field, so a new field must not restrict anything.
 type Rules struct {
-	// Private means that a repository needs a login unless its project is in PublicProjects, which is sorted.
+	// If Private is true, a repository needs a login unless its project is in PublicProjects, which is sorted.
 	Private        bool     `json:"private,omitempty"`
 	PublicProjects []string `json:"publicProjects,omitempty"`
-	// Login has the patterns of repositories that need a login in any case.
+	// Login holds the patterns of the repositories that need a login even if their project is public.
 	Login []string `json:"login,omitempty"`
-	// Accounts are those that are valid at the group.
+	// Accounts are the pull accounts that are valid at the group.
 	Accounts []Account `json:"accounts,omitempty"`
 }
 
-// Account is a pull account, as a registry checks it.
+// Account is a pull account in the form that a registry needs to check a login.
 type Account struct {
 	Name         string   `json:"name"`
 	Repositories []string `json:"repositories"`
@@ -125,17 +137,20 @@ type Account struct {
 	Hashes []string `json:"hashes"`
 }
 
-// For returns the rules of a group.
+// For returns the rules of a group under the documents in all. It leaves out accounts for which the table has
+// no hash.
 func (t Table) For(all *catalogv1.GroupConfigs, group string) Rules {
 	setting := Setting(all, group)
 	rules := Rules{Private: setting.GetPrivate() == PrivateLogin, Login: setting.GetLogin().GetPatterns()}
 	if rules.Private {
 		rules.PublicProjects = t.PublicProjects
 	}
+
 	for _, a := range t.Accounts {
 		if !ValidAt(a, group) {
 			continue
 		}
+
 		account := Account{Name: a.GetName(), Repositories: a.GetRepositories()}
 		for _, hash := range t.hashesOf(a) {
 			account.Hashes = append(account.Hashes, string(hash))
@@ -147,15 +162,15 @@ func (t Table) For(all *catalogv1.GroupConfigs, group string) Rules {
 	return rules
 }
 
-// For returns the rules of a group in a catalog.
+// For returns the rules of a group according to a snapshot of the catalog.
 func For(snap *catalog.Snapshot, group string) Rules {
 	return TableOf(snap.Access()).For(snap.GroupConfigs(), group)
 }
 
-// RequiresLogin reports whether some repository needs a login.
+// RequiresLogin reports whether at least one repository needs a login.
 func (r Rules) RequiresLogin() bool { return r.Private || len(r.Login) > 0 }
 
-// Empty reports whether the rules neither require a login nor allow one.
+// Empty reports whether the rules require no login and have no account.
 func (r Rules) Empty() bool { return !r.RequiresLogin() && len(r.Accounts) == 0 }
 
 // NeedsLogin reports whether a repository can't be pulled without a login.
@@ -166,7 +181,8 @@ func (r Rules) NeedsLogin(repository string) bool {
 	return r.Private && !isPublic || r.AlwaysNeedsLogin(repository)
 }
 
-// RequiresLoginInProject reports whether some repositories of a project need a login, including later ones.
+// RequiresLoginInProject reports whether any repository of a project needs a login, including repositories
+// that do not exist yet.
 func (r Rules) RequiresLoginInProject(project string) bool {
 	reachesProject := func(p string) bool {
 		return slices.ContainsFunc(pattern.Alternatives(p), func(alternative string) bool { return pattern.Overlap(alternative, project+"/**") })
@@ -180,20 +196,21 @@ func (r Rules) AlwaysNeedsLogin(repository string) bool {
 	return catalog.MatchPatterns(r.Login, nil, repository)
 }
 
-// MayPull reports whether a repository is one of those of an account.
+// MayPull reports whether the account with the given name may pull from a repository.
 func (r Rules) MayPull(account, repository string) bool {
 	return slices.ContainsFunc(r.Accounts, func(a Account) bool {
 		return a.Name == account && catalog.MatchPatterns(a.Repositories, nil, repository)
 	})
 }
 
-// State returns what a site reports about its rules. The groups above compare the checksum with the one that they
-// compute, so the way to compute it must not change.
+// State returns the summary of the rules that a site reports to the groups above. They compare its checksum
+// with a checksum that they compute themselves, so the way to compute it must not change.
 func (r Rules) State() *treev1.PullState {
 	state := &treev1.PullState{Private: r.Private, Login: r.Login}
 	if r.Empty() {
 		return state
 	}
+
 	sum := crc32.NewIEEE()
 	fmt.Fprintf(sum, "%t %q %q", r.Private, r.PublicProjects, r.Login)
 	for _, a := range r.Accounts {

@@ -19,24 +19,30 @@ import (
 )
 
 const (
-	// revocationPrefix begins the ID of the revocation of an account.
+	// revocationPrefix is followed by the name of an account in the ID of that account's revocation.
 	revocationPrefix = revocation.PullAccountPrefix
-	// maxProjectBytes bounds the list of public projects, so that it leaves room in the access table for all else.
+	// maxProjectBytes limits the size of the list of public projects, so that the access table has room for
+	// its other contents.
 	maxProjectBytes = 16 << 10
 )
 
-// Table is what an access table says about pulls, without the secrets and accounts that are revoked.
+// Table is the decoded part of an access table that concerns pulls. It leaves out revoked secrets and
+// accounts.
 type Table struct {
-	// PublicProjects is sorted.
+	// PublicProjects lists the projects that are public in the Harbor of headquarters. It is sorted.
 	PublicProjects []string
-	// ProjectsUnknown means that PublicProjects is empty only because headquarters has lost the list.
+	// ProjectsUnknown is true if PublicProjects is empty only because headquarters has lost the list in a
+	// restore.
 	ProjectsUnknown bool
-	// ProjectsRestored means that PublicProjects is from before a restore, and was not compared with Harbor since.
+	// ProjectsRestored is true if PublicProjects is from before a restore, and has not been compared with
+	// Harbor since.
 	ProjectsRestored bool
-	// WithheldProjects are public in Harbor, but count as private, as they were before a restore.
+	// WithheldProjects are public in Harbor, but count as private because they were private before a restore.
+	// Harbor may have been restored from an older backup.
 	WithheldProjects []string
 	// AbsentProjects are the public projects from before a restore that Harbor has not listed since.
 	AbsentProjects []string
+
 	// Accounts are sorted by name. Each has at least one secret.
 	Accounts []*catalogv1.PullAccount
 
@@ -45,26 +51,31 @@ type Table struct {
 	version      uint64                       // of the access table
 }
 
-// TableOf reads an access table, which may be nil. A part that can't be decoded has no accounts and no public projects.
+// TableOf decodes an access table, which may be nil. If the part about pulls can't be decoded, the result has
+// no accounts and no public projects.
 func TableOf(access *catalogv1.Access) Table {
 	t := Table{hashes: map[[sha256.Size]byte][]byte{}, revokedUntil: map[string]time.Time{}, version: access.GetVersion()}
 	for _, hash := range access.GetPullHashes() {
 		t.hashes[sha256.Sum256(hash)] = hash
 	}
+
 	for _, r := range access.GetRevocations() {
 		if name, ok := strings.CutPrefix(r.GetId(), revocationPrefix); ok {
 			t.revokedUntil[name] = r.GetAt().AsTime()
 		}
 	}
+
 	stored := &catalogv1.PullAccess{}
 	if proto.Unmarshal(access.GetPull(), stored) != nil {
 		return t
 	}
+
 	t.PublicProjects = stored.GetPublicProjects()
 	t.ProjectsUnknown = stored.GetProjectsUnknown()
 	t.ProjectsRestored = stored.GetProjectsRestored()
 	t.WithheldProjects = stored.GetWithheldProjects()
 	t.AbsentProjects = stored.GetAbsentProjects()
+
 	for _, a := range stored.GetAccounts() {
 		a.Secrets = slices.DeleteFunc(a.Secrets, func(s *catalogv1.PullSecret) bool {
 			return !s.GetCreatedAt().AsTime().After(t.revokedUntil[a.GetName()])
@@ -76,7 +87,7 @@ func TableOf(access *catalogv1.Access) Table {
 	return t
 }
 
-// Account returns the account with a name, or nil.
+// Account returns the account with the given name, or nil if there is none.
 func (t Table) Account(name string) *catalogv1.PullAccount {
 	if i, found := t.find(name); found {
 		return t.Accounts[i]
@@ -84,6 +95,7 @@ func (t Table) Account(name string) *catalogv1.PullAccount {
 	return nil
 }
 
+// find returns the index in t.Accounts at which the named account is or belongs, and whether it exists.
 func (t Table) find(name string) (int, bool) {
 	return slices.BinarySearchFunc(t.Accounts, name, func(a *catalogv1.PullAccount, name string) int {
 		return strings.Compare(a.GetName(), name)
@@ -101,7 +113,8 @@ func (t Table) Revoked() (names []string) {
 	return names
 }
 
-// RevokedUntil returns a time for each account. Its secrets that were created up to that time are revoked.
+// RevokedUntil returns a time for each account that has a revocation, by name. The account's secrets that were
+// created at or before that time are revoked.
 func (t Table) RevokedUntil() map[string]*timestamppb.Timestamp {
 	until := map[string]*timestamppb.Timestamp{}
 	for name, at := range t.revokedUntil {
@@ -110,14 +123,15 @@ func (t Table) RevokedUntil() map[string]*timestamppb.Timestamp {
 	return until
 }
 
-// FindSecret returns the newest valid secret of an account that equals a text, or nil. checked is false if the table lacks
-// the account's hashes.
+// FindSecret returns the newest valid secret of the named account that matches text, or nil if none does.
+// checked is false if the table lacks a hash of the account, so that text could not be compared.
 func (t Table) FindSecret(name, text string) (_ *catalogv1.PullSecret, checked bool) {
 	account := t.Account(name)
 	hashes := t.hashesOf(account)
 	if len(hashes) != len(account.GetSecrets()) {
 		return nil, false
 	}
+
 	for i, hash := range slices.Backward(hashes) {
 		if bcrypt.CompareHashAndPassword(hash, []byte(text)) == nil {
 			return account.GetSecrets()[i], true
@@ -136,7 +150,7 @@ func ValidAt(a *catalogv1.PullAccount, group string) bool {
 	return catalog.MatchPatterns(a.GetGroups(), nil, group)
 }
 
-// hashesOf returns the hashes of an account's secrets, as far as the table has them.
+// hashesOf returns the hashes of an account's secrets. It skips the hashes that the table does not have.
 func (t Table) hashesOf(a *catalogv1.PullAccount) (hashes [][]byte) {
 	for _, s := range a.GetSecrets() {
 		if len(s.GetHashSum()) != sha256.Size {
@@ -149,8 +163,9 @@ func (t Table) hashesOf(a *catalogv1.PullAccount) (hashes [][]byte) {
 	return hashes
 }
 
-// Narrow returns an access table with only the hashes of those accounts that can be valid at a group or below it. It goes
-// by the patterns, and not by the groups that exist, so a group that joins later finds its hashes at its parent.
+// Narrow returns an access table that has only the hashes of the accounts that can be valid at a group or
+// below it. It decides by the patterns of the accounts, and not by the groups that exist now. So a group that
+// joins later finds its hashes at its parent. The argument is not modified.
 func Narrow(access *catalogv1.Access, group string) *catalogv1.Access {
 	if len(access.GetPullHashes()) == 0 {
 		return access
@@ -158,6 +173,7 @@ func Narrow(access *catalogv1.Access, group string) *catalogv1.Access {
 	reachesSubtree := func(p string) bool {
 		return slices.ContainsFunc(pattern.Alternatives(p), func(alternative string) bool { return pattern.Overlap(alternative, group+"/**") })
 	}
+
 	t := TableOf(access)
 	narrowed := proto.CloneOf(access)
 	narrowed.PullHashes = nil
@@ -169,7 +185,8 @@ func Narrow(access *catalogv1.Access, group string) *catalogv1.Access {
 	return narrowed
 }
 
-// WithoutAccounts returns an access table without the accounts and their hashes, for those who need only the roles.
+// WithoutAccounts returns an access table without the part about pulls, which has the accounts, and without
+// their hashes. It is for callers that need only the roles. The argument is not modified.
 func WithoutAccounts(access *catalogv1.Access) *catalogv1.Access {
 	if len(access.GetPull())+len(access.GetPullHashes()) == 0 {
 		return access
@@ -180,8 +197,11 @@ func WithoutAccounts(access *catalogv1.Access) *catalogv1.Access {
 	return access
 }
 
-// WithProjects returns the table with other public projects. Those that do not fit are left out, and so count as private.
-// A project that was private before a restore is withheld until it has been missing from public once.
+// WithProjects returns a copy of the table with a new list of public projects. Projects that exceed
+// maxProjectBytes are returned in leftOut, and count as private.
+//
+// A project that was private before a restore is withheld: it counts as private until a call in which public
+// does not contain it.
 func (t Table) WithProjects(public []string) (_ Table, leftOut []string) {
 	public = slices.Compact(slices.Sorted(slices.Values(public)))
 	size := 0
@@ -192,11 +212,13 @@ func (t Table) WithProjects(public []string) (_ Table, leftOut []string) {
 			break
 		}
 	}
+
 	before := t
 	t.PublicProjects = nil
 	t.WithheldProjects = nil
 	t.ProjectsUnknown = false
 	t.ProjectsRestored = false
+
 	for _, project := range public {
 		wasPrivate := before.ProjectsRestored && !slices.Contains(before.PublicProjects, project)
 		if wasPrivate || slices.Contains(before.WithheldProjects, project) {
@@ -208,41 +230,48 @@ func (t Table) WithProjects(public []string) (_ Table, leftOut []string) {
 	return t, leftOut
 }
 
-// RestoreProjects stores the public projects of a table from before a restore in an access table, if its documents need them.
+// RestoreProjects copies the public projects of from, which is a table from before a restore, into access, and
+// marks them as restored. It does nothing if no document in access depends on the list, or if from has no
+// list.
 func RestoreProjects(access *catalogv1.Access, from Table) {
 	var all catalogv1.GroupConfigs
 	if proto.Unmarshal(access.GetGroupConfigs(), &all) != nil || !NeedsProjects(&all) || from.ProjectsUnknown {
 		return
 	}
+
 	t := TableOf(access)
 	t.PublicProjects = from.PublicProjects
 	t.WithheldProjects = nil
 	t.ProjectsUnknown = false
 	t.ProjectsRestored = true
+
 	set := t.Change().GetSetPullAccess()
 	access.Pull = set.Pull
 	access.PullHashes = set.Hashes
 }
 
-// RestoreChange returns the change that gives a new headquarters the accounts of a saved catalog, or nil if there is nothing to
-// store. It leaves out the public projects, since one may have become private. RestoreProjects adds them where the
-// groups can correct that.
+// RestoreChange returns the change that gives a new headquarters the accounts of a saved catalog, or nil if
+// there is nothing to store. It leaves out the public projects, since a project may have become private after
+// the backup. RestoreProjects adds them in the cases where the groups below can correct an outdated list.
 func RestoreChange(saved *catalog.Snapshot) *catalogv1.Change {
 	t := TableOf(saved.Access())
 	t.PublicProjects, t.ProjectsUnknown = nil, NeedsProjects(saved.GroupConfigs())
 	t.ProjectsRestored = false
 	t.AbsentProjects = nil
 	t.version = 0 // the new catalog counts its own versions
+
 	if len(t.Accounts) == 0 && !t.ProjectsUnknown {
 		return nil
 	}
 	return t.Change()
 }
 
-// Change returns the change that stores the table. It is refused if the access table has changed since it was read.
+// Change returns the change of the catalog that stores the table. The catalog refuses it if the access table
+// has changed since TableOf read it.
 func (t Table) Change() *catalogv1.Change {
 	set := &catalogv1.SetPullAccess{Expect: t.version}
-	// It fails only for text that is not UTF-8. All text is from other messages, or from JSON.
+	// Marshal fails only for strings that are not UTF-8. All these strings come from other messages or from
+	// JSON.
 	set.Pull, _ = proto.MarshalOptions{Deterministic: true}.Marshal(&catalogv1.PullAccess{
 		PublicProjects:   t.PublicProjects,
 		ProjectsUnknown:  t.ProjectsUnknown,
@@ -251,13 +280,14 @@ func (t Table) Change() *catalogv1.Change {
 		WithheldProjects: t.WithheldProjects,
 		AbsentProjects:   t.AbsentProjects,
 	})
+
 	for _, a := range t.Accounts {
 		set.Hashes = append(set.Hashes, t.hashesOf(a)...)
 	}
 	return &catalogv1.Change{Kind: &catalogv1.Change_SetPullAccess{SetPullAccess: set}}
 }
 
-// StoredIn reports whether an access table has exactly this table, and so no revoked secrets.
+// StoredIn reports whether access contains exactly this table. If so, it contains no revoked secrets either.
 func (t Table) StoredIn(access *catalogv1.Access) bool {
 	return bytes.Equal(t.Change().GetSetPullAccess().GetPull(), access.GetPull())
 }

@@ -1,4 +1,4 @@
-// Package serving reads from a site's configuration how clients reach its registry.
+// Package serving derives from a site's configuration how clients reach the site's registry.
 package serving
 
 import (
@@ -22,11 +22,14 @@ func URLs(cfg *config.Config) (urls []string) {
 	if registry.Type != "embedded" {
 		return strings.Fields(registry.URL)
 	}
+
 	listenHost, port, _ := net.SplitHostPort(registry.Listen)
 	machineHost, _, _ := net.SplitHostPort(cmp.Or(cfg.Fabric.Advertise, cfg.Fabric.Listen))
-	if hosts.Valid(origin.Host(listenHost)) { // otherwise it listens on all addresses
+	// If the registry listens on all addresses, listenHost is no valid host, and the fabric's host is used.
+	if hosts.Valid(origin.Host(listenHost)) {
 		machineHost = listenHost
 	}
+
 	certs, _ := ReadCertificates(CertFile(cfg)) // the agent does not start with a broken file
 	if len(certs) == 0 {
 		if !hosts.Remote(machineHost) {
@@ -34,7 +37,9 @@ func URLs(cfg *config.Config) (urls []string) {
 		}
 		return []string{"http://" + net.JoinHostPort(machineHost, port)}
 	}
+
 	for _, host := range hosts.Of(certs[0]) {
+		// A wildcard is no address. Use the machine's own host instead, if the certificate is valid for it.
 		if strings.HasPrefix(host, "*.") && certs[0].VerifyHostname(machineHost) == nil {
 			host = machineHost
 		}
@@ -46,7 +51,7 @@ func URLs(cfg *config.Config) (urls []string) {
 	return urls[:min(len(urls), hosts.Max)]
 }
 
-// ClientURL returns the first of URLs that other machines can use, or "".
+// ClientURL returns the first result of URLs that other machines can use, or "" if there is none.
 func ClientURL(cfg *config.Config) string {
 	for _, u := range URLs(cfg) {
 		if hosts.Remote(hosts.OfURL(u)) {
@@ -56,7 +61,8 @@ func ClientURL(cfg *config.Config) string {
 	return ""
 }
 
-// DescribeClients says who can pull from an embedded registry. It is empty for other registries, and if nobody can.
+// DescribeClients returns a sentence about who can pull from the embedded registry. It returns "" for other
+// registries, and if nobody can pull.
 func DescribeClients(cfg *config.Config) string {
 	r, urls := cfg.Registry, strings.Join(URLs(cfg), ", ")
 	switch listen, _, _ := net.SplitHostPort(r.Listen); {
@@ -73,8 +79,8 @@ func DescribeClients(cfg *config.Config) string {
 	return ""
 }
 
-// Authorities returns the authorities that clients of the site's registry must trust, as far as the
-// configuration names them.
+// Authorities returns the certificate authorities that clients of the site's registry must trust, as far as
+// the configuration contains them.
 func Authorities(cfg *config.Config) ([]*x509.Certificate, error) {
 	switch file := CertFile(cfg); {
 	case cfg.Registry.Type != "embedded":
@@ -87,7 +93,8 @@ func Authorities(cfg *config.Config) ([]*x509.Certificate, error) {
 	}
 }
 
-// CertFile returns the certificate that has the hosts of the embedded registry; "": it serves plain HTTP.
+// CertFile returns the path of the certificate that the embedded registry serves, which lists its hosts. It
+// returns "" if the registry serves plain HTTP.
 func CertFile(cfg *config.Config) string {
 	if cfg.Registry.Auth.Enabled() {
 		return cmp.Or(cfg.Registry.TLS.Cert, cfg.TLS.Cert)
@@ -95,11 +102,13 @@ func CertFile(cfg *config.Config) string {
 	return cfg.Registry.TLS.Cert
 }
 
-// ReadCertificates returns the certificates in a file, and skips everything else there. Without a name there are none.
+// ReadCertificates returns the certificates in a PEM file, and skips everything else in it. It returns nil if
+// file is empty.
 func ReadCertificates(file string) (certs []*x509.Certificate, err error) {
 	if file == "" {
 		return nil, nil
 	}
+
 	content, err := files.ReadFile(file)
 	for block, rest := pem.Decode(content); block != nil; block, rest = pem.Decode(rest) {
 		if cert, err := x509.ParseCertificate(block.Bytes); err == nil && block.Type == "CERTIFICATE" {
