@@ -29,17 +29,24 @@ const maxDrift = time.Hour
 
 // Clock provides the time of day, and checks the machine's clock at each use. It is safe for concurrent use.
 type Clock struct {
-	machineTime   func() time.Time
-	path          string
-	hadStoredTime bool // the file had a time at the start
+	machineTime   func() time.Time // reads the machine's clock
+	path          string           // the file in which Save stores the time
+	hadStoredTime bool             // whether Open found a time in the file
 
-	mu         sync.Mutex
-	current    time.Time // the result of Now, when it was last asked for
-	advancedAt time.Time // when that was; only its monotonic reading is used
-	believed   time.Time
-	saved      time.Time
-	doubt      *Doubt
-	isBorrowed bool // time comes from another agent or from Assume, and not from this machine
+	// mu guards the fields below.
+	mu sync.Mutex
+	// current is the time of day as of the last call of advance.
+	current time.Time
+	// advancedAt is when current was last advanced. Only its monotonic reading is used.
+	advancedAt time.Time
+	// believed is the latest time at which the machine's clock was believed.
+	believed time.Time
+	// saved is the time that the file contains.
+	saved time.Time
+	// doubt is nil while the machine's clock is believed.
+	doubt *Doubt
+	// isBorrowed is true if current comes from another agent or from Assume, and not from this machine.
+	isBorrowed bool
 }
 
 // Doubt describes why the machine's clock is not believed. A Clock replaces its Doubt, and never modifies it.
@@ -123,7 +130,8 @@ func (c *Clock) advance() time.Time {
 	c.current = c.current.Add(now.Sub(c.advancedAt))
 	c.advancedAt = now
 
-	switch offset := machine.Sub(c.current); {
+	offset := machine.Sub(c.current)
+	switch {
 	case offset.Abs() <= Tolerance:
 		c.current = machine.Round(0)
 		c.doubt = nil
@@ -142,7 +150,9 @@ func (c *Clock) advance() time.Time {
 func (c *Clock) Now() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if machine := c.advance(); c.doubt == nil {
+
+	machine := c.advance()
+	if c.doubt == nil {
 		return machine
 	}
 	return c.current
@@ -212,23 +222,45 @@ func (c *Clock) Compare(readings ...Reading) {
 	}
 
 	votes := 0
-	var opponent Reading
-	for _, r := range readings {
-		switch agrees := timesAgree(r.Time, machine); {
-		case agrees && (!r.Doubted || c.doubt.Offset > 0 && c.doubt.RefutedBy == ""):
+	var opponent Reading // the most reliable reading that contradicts the machine's clock
+	for _, reading := range readings {
+		agrees := timesAgree(reading.Time, machine)
+		switch {
+		case agrees && c.mayConfirm(reading):
 			votes++
-		case !agrees && !r.Doubted:
+		case !agrees && !reading.Doubted:
 			votes--
-			if opponent.Site == "" || opponent.Below && (!r.Below || r.Time.Before(opponent.Time)) {
-				opponent = r
+			if opponent.Site == "" || isMoreReliable(reading, opponent) {
+				opponent = reading
 			}
 		}
 	}
+
 	if votes > 0 {
 		c.accept(machine)
 	} else if votes < 0 {
-		c.refute(machine, opponent, c.doubt.Blamed || c.hasJumped(opponent) || isConfirmedElsewhere(opponent, readings))
+		blamed := c.doubt.Blamed || c.hasJumped(opponent) || isConfirmedElsewhere(opponent, readings)
+		c.refute(machine, opponent, blamed)
 	}
+}
+
+// mayConfirm reports whether a reading that agrees with the machine's clock counts as a vote for that clock.
+// A doubted reading counts only if the clock is ahead, and no site has refuted it. The caller must hold c.mu,
+// and the clock must be in doubt.
+func (c *Clock) mayConfirm(reading Reading) bool {
+	if !reading.Doubted {
+		return true
+	}
+	return c.doubt.Offset > 0 && c.doubt.RefutedBy == ""
+}
+
+// isMoreReliable reports whether reading should be preferred to other. A reading from a group below gives way
+// to a reading that is not from below, and to an earlier time.
+func isMoreReliable(reading, other Reading) bool {
+	if !other.Below {
+		return false
+	}
+	return !reading.Below || reading.Time.Before(other.Time)
 }
 
 // refute records that another agent believes a different time than the machine's clock, and moves forward to

@@ -45,7 +45,10 @@ func closeEvents(app *handlers.App) error {
 	if !field.IsValid() {
 		return nil
 	}
-	if sink, ok := reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem().Interface().(io.Closer); ok {
+
+	// Package reflect refuses to return the value of an unexported field, so read it through its address.
+	value := reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem()
+	if sink, ok := value.Interface().(io.Closer); ok {
 		return sink.Close()
 	}
 	return nil

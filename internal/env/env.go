@@ -95,21 +95,29 @@ func (e *Env) DialWithin(timeout time.Duration) func(ctx context.Context, networ
 	}
 }
 
+// The timeouts of the HTTP transport.
+const (
+	dialTimeout         = 10 * time.Second
+	tlsHandshakeTimeout = 10 * time.Second
+	idleConnTimeout     = 30 * time.Second
+)
+
 // Transport returns a new HTTP transport that uses Dial and Proxy. Its owner must close its idle connections.
 func (e *Env) Transport() *http.Transport {
 	return &http.Transport{
 		Proxy:               e.OrReal().Proxy,
-		DialContext:         e.DialWithin(10 * time.Second),
+		DialContext:         e.DialWithin(dialTimeout),
 		TLSClientConfig:     e.TLS(nil),
-		TLSHandshakeTimeout: 10 * time.Second,
-		IdleConnTimeout:     30 * time.Second,
+		TLSHandshakeTimeout: tlsHandshakeTimeout,
+		IdleConnTimeout:     idleConnTimeout,
 		ForceAttemptHTTP2:   true,
 	}
 }
 
 // Between returns a random duration from minDuration to maxDuration, both included.
 func (e *Env) Between(minDuration, maxDuration time.Duration) time.Duration {
-	return minDuration + time.Duration(e.OrReal().Rand.Int64N(int64(max(maxDuration-minDuration, 0))+1))
+	span := int64(max(maxDuration-minDuration, 0))
+	return minDuration + time.Duration(e.OrReal().Rand.Int64N(span+1))
 }
 
 // Seeded returns a generator that is safe for concurrent use. The same seed gives the same numbers.

@@ -70,7 +70,10 @@ func (e *Env) ClockDoubt() *clock.Doubt {
 // when the doubt ends.
 func (e *Env) Pause(t time.Time) time.Duration {
 	d := e.Until(t)
-	if e.ClockDoubt() != nil && (d <= 0 || d > maxPauseInDoubt) {
+	if e.ClockDoubt() == nil {
+		return d
+	}
+	if d <= 0 || d > maxPauseInDoubt {
 		return maxPauseInDoubt
 	}
 	return d

@@ -15,6 +15,14 @@ import (
 // Unlimited is the rate of a link without a limit.
 const Unlimited int64 = -1
 
+const (
+	// everyDay is the value of RatePeriod.Days that has the bits of all seven days.
+	everyDay = 1<<7 - 1
+	// scheduleHorizon is the time within which the periods of a schedule change its rate, if they ever do.
+	// Daylight saving time can skip a period in one week, but not in two.
+	scheduleHorizon = 15 * 24 * time.Hour
+)
+
 // Lower returns the stricter of two rates. A negative rate means Unlimited.
 func Lower(a, b int64) int64 {
 	if a < 0 || b < 0 {
@@ -45,14 +53,17 @@ func For(budgets []*catalogv1.Budget, group string, labels map[string]string) *c
 
 // Schedule is the rate of a link over time. The zero value has no limit.
 type Schedule struct {
-	Periods  []*catalogv1.RatePeriod
-	Zone     *time.Location // nil: UTC
+	// Periods are tried in order, and the first that covers a time decides. Other times have no limit.
+	Periods []*catalogv1.RatePeriod
+	// Zone is the time zone of the periods. If it is nil, they are in UTC.
+	Zone *time.Location
+	// Override replaces the periods until it ends. It may be nil.
 	Override *catalogv1.RateOverride
 }
 
 // Always returns the schedule of a rate that never changes.
 func Always(rate int64) Schedule {
-	return Schedule{Periods: []*catalogv1.RatePeriod{{Days: 1<<7 - 1, To: minutesPerDay, Rate: rate}}}
+	return Schedule{Periods: []*catalogv1.RatePeriod{{Days: everyDay, To: minutesPerDay, Rate: rate}}}
 }
 
 // zoneOf returns the time zone of a budget, or UTC if this version does not know the zone. Headquarters
@@ -100,9 +111,15 @@ func (s Schedule) At(t time.Time) int64 {
 	today := uint32(1) << t.Weekday()
 	yesterday := uint32(1) << ((t.Weekday() + 6) % 7)
 	for _, p := range s.Periods {
+		// A period that runs past midnight belongs to the day on which it begins.
 		overnight := p.GetTo() <= p.GetFrom()
-		if p.GetDays()&today != 0 && minute >= p.GetFrom() && (overnight || minute < p.GetTo()) ||
-			p.GetDays()&yesterday != 0 && overnight && minute < p.GetTo() {
+		beganToday := p.GetDays()&today != 0 && minute >= p.GetFrom()
+		beganYesterday := p.GetDays()&yesterday != 0
+		isBeforeEnd := minute < p.GetTo()
+
+		runsSinceToday := beganToday && (overnight || isBeforeEnd)
+		runsSinceYesterday := beganYesterday && overnight && isBeforeEnd
+		if runsSinceToday || runsSinceYesterday {
 			return max(p.GetRate(), Unlimited)
 		}
 	}
@@ -119,8 +136,8 @@ func (s Schedule) Next(t time.Time) time.Time {
 		}
 	}
 
-	// A change of the clock can skip a period in one week, but not in two.
-	for end := t.Add(15 * 24 * time.Hour); t.Before(end); {
+	end := t.Add(scheduleHorizon)
+	for t.Before(end) {
 		t = s.nextBoundary(t)
 		if s.At(t) != rate {
 			return t
@@ -165,7 +182,9 @@ func (s Series) At(t time.Time) int64 {
 
 // Next returns the first time after t at which the lowest rate changes, or the zero time if it never changes.
 func (s Series) Next(t time.Time) time.Time {
-	for rate, end := s.At(t), t.Add(seriesHorizon); t.Before(end); {
+	rate := s.At(t)
+	end := t.Add(seriesHorizon)
+	for t.Before(end) {
 		next := end
 		for _, schedule := range s {
 			if change := schedule.Next(t); !change.IsZero() && change.Before(next) {
@@ -181,8 +200,9 @@ func (s Series) Next(t time.Time) time.Time {
 	return time.Time{}
 }
 
-// seriesHorizon is the time within which a rate changes, if it ever does: an override, and two weeks.
-const seriesHorizon = catalog.MaxRateOverride + 15*24*time.Hour
+// seriesHorizon is the time within which the rate of a Series changes, if it ever does. An override may have
+// to end before the periods apply.
+const seriesHorizon = catalog.MaxRateOverride + scheduleHorizon
 
 // StoppedDuration returns for how long the rate is 0 between from and to. It considers at most the last year
 // before to.
@@ -213,7 +233,10 @@ func (s Series) FinishTime(t time.Time, bytes, capacity int64) (time.Time, bool)
 	}
 
 	bits := float64(bytes) * 8
-	for end := t.AddDate(1, 0, 0); bits > 0; {
+	end := t.AddDate(1, 0, 0)
+
+	// Each round covers one span of time with a constant rate.
+	for bits > 0 {
 		rate := Lower(s.At(t), capacity)
 		next := s.Next(t)
 		if rate == Unlimited || !t.Before(end) {

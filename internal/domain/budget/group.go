@@ -50,11 +50,11 @@ func ParseRate(text string) (int64, error) {
 	rate, err := config.ParseRate(text)
 	switch {
 	case err != nil && rateInBytes.MatchString(text):
-		return 0, err // it names the rate in bits
+		return 0, err // this error already suggests the right rate in bits
 	case err != nil || text == "":
 		return 0, fmt.Errorf("%q is not a rate; write a number with bps, kbps, Mbps or Gbps, such as 2Mbps, 0 to stop "+
 			"content, or unlimited", text)
-	case rate == 0:
+	case rate == 0: // config.ParseRate returns 0 for "unlimited"
 		return Unlimited, nil
 	}
 	return int64(rate), nil
@@ -71,8 +71,9 @@ func FormatRate(rate int64) string {
 
 	n := float64(rate)
 	units := []string{"bps", "kbps", "Mbps", "Gbps"}
-	for ; n >= 1000 && len(units) > 1; units = units[1:] {
+	for n >= 1000 && len(units) > 1 {
 		n /= 1000
+		units = units[1:]
 	}
 	return strconv.FormatFloat(n, 'f', -1, 32) + units[0]
 }

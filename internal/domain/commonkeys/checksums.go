@@ -77,8 +77,10 @@ func (v linesByKey) addNotify(targets []config.Notify) {
 
 // targetLine returns the line that identifies a target of notifications.
 func targetLine(n config.Notify) string {
-	line, _ := n.Address()              // doctor reports a file that can't be read
-	if n.About != "" || n.Group != "" { // without them, the line equals that of older versions
+	line, _ := n.Address() // doctor reports a file that can't be read
+
+	// A target without these two filters must have the same line as in older versions.
+	if n.About != "" || n.Group != "" {
 		line += " " + n.About + " " + n.Group
 	}
 	return line
@@ -112,11 +114,14 @@ func (v linesByKey) addHeadquarters(c *config.Config) {
 // addRegistry adds the keys that only a member with a registry uses.
 func (v linesByKey) addRegistry(c *config.Config) {
 	v.add("mode", strconv.FormatBool(c.Mode == config.ModeShadow))
-	switch r := c.Registry; {
-	case r.Type == "harbor":
-		v.add("registry.projects", fmt.Sprint(r.Projects))
-	case r.Type == "oci" && c.Headquarters():
-		v.add("registry.repositories", strings.Join(slices.Sorted(slices.Values(r.Repositories.List())), " "))
+
+	registry := c.Registry
+	switch {
+	case registry.Type == "harbor":
+		v.add("registry.projects", fmt.Sprint(registry.Projects))
+	case registry.Type == "oci" && c.Headquarters():
+		repositories := slices.Sorted(slices.Values(registry.Repositories.List()))
+		v.add("registry.repositories", strings.Join(repositories, " "))
 	}
 }
 

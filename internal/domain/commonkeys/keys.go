@@ -50,7 +50,9 @@ func Encode(c *config.Config) ([]byte, error) {
 		Repositories: c.Registry.Repositories.List(),
 		Files:        map[string][]byte{},
 	}
-	keys.OIDC.RedirectURL = "" // it leads to this machine
+
+	// Leave out the values that belong to this machine: its own address, and the account of its own registry.
+	keys.OIDC.RedirectURL = ""
 	usesRegistryAccount := func(l config.CheckLogin) bool { return isSameFile(l.PasswordFile, c.Registry.PasswordFile) }
 	keys.Logins = slices.DeleteFunc(slices.Clone(c.Rollouts.Logins), usesRegistryAccount)
 
@@ -97,8 +99,8 @@ func (k *Keys) filePaths() []*string {
 // WriteFiles writes the received files into dir, and changes the paths in k to the new files. A file keeps its
 // name unless that name is taken. No existing file is overwritten, and a repeated join writes no second copy.
 func (k *Keys) WriteFiles(dir string) error {
-	localPaths := map[string]string{} // by the path at the sender
-	nameCount := map[string]int{}     // by name
+	localPaths := map[string]string{} // from the path at the sender to the path in dir
+	nameCount := map[string]int{}     // how many files have had each base name
 
 	for _, path := range k.filePaths() {
 		if localPaths[*path] == "" {

@@ -25,7 +25,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-const everything, repair = "**", "repair"
+const (
+	everything = "**"     // the default of subscribe.repositories
+	repair     = "repair" // the default of drift.changed and drift.deleted
+)
 
 // Own returns the values that a group's configuration sets to something other than the default. settings may
 // be the settings of the configuration, or the active settings in the catalog.
@@ -125,7 +128,10 @@ func withValues(s *catalogv1.GroupSettings, v *catalogv1.GroupValues) *catalogv1
 	s.Labels = v.GetLabels()
 	s.Subscribe = Subscription(v)
 	s.Own = nil
-	s.Drift = &catalogv1.DriftSettings{Changed: cmp.Or(v.GetDriftChanged(), repair), Deleted: cmp.Or(v.GetDriftDeleted(), repair)}
+	s.Drift = &catalogv1.DriftSettings{
+		Changed: cmp.Or(v.GetDriftChanged(), repair),
+		Deleted: cmp.Or(v.GetDriftDeleted(), repair),
+	}
 	return s
 }
 
@@ -147,7 +153,9 @@ func Wanted(configured *catalogv1.GroupSettings, snap *catalog.Snapshot, group s
 	}
 
 	own := Own(configured)
-	if s := withOwn(withValues(configured, Resolve(own, snap.GroupConfigs(), group)), own); s.Own != nil {
+	resolved := Resolve(own, snap.GroupConfigs(), group)
+	s := withOwn(withValues(configured, resolved), own)
+	if s.Own != nil {
 		return s
 	}
 	return configured
@@ -187,10 +195,16 @@ func InvolvesHeadquarters(wanted, active *catalogv1.GroupSettings) bool {
 // ChangedByHeadquarters reports whether a change of subscribe.keep or subscribe.tags is due to headquarters
 // alone: headquarters is involved, and the group's configuration sets no new value for either key.
 func ChangedByHeadquarters(wanted, active *catalogv1.GroupSettings) bool {
+	if !InvolvesHeadquarters(wanted, active) {
+		return false
+	}
+
 	own := Own(wanted)
 	current := active.GetSubscribe()
-	return InvolvesHeadquarters(wanted, active) && (own.Keep == nil || own.GetKeep() == current.GetKeep()) &&
-		(own.Tags == nil || proto.Equal(own.Tags, current.GetTags()))
+	if own.Keep != nil && own.GetKeep() != current.GetKeep() {
+		return false
+	}
+	return own.Tags == nil || proto.Equal(own.Tags, current.GetTags())
 }
 
 // Labels returns the labels of ownGroup and of all groups below it, by path. snap is the catalog of ownGroup.

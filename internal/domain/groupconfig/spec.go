@@ -24,7 +24,8 @@ func SpecOf(v *catalogv1.GroupValues) Spec {
 
 	tags := tagRule{Include: v.GetTags().GetInclude(), Exclude: v.GetTags().GetExclude()}
 	for _, r := range v.GetTags().GetRules() {
-		tags.Rules = append(tags.Rules, tagRule{r.GetRepositories(), r.GetInclude(), r.GetExclude(), nil})
+		rule := tagRule{Repositories: r.GetRepositories(), Include: r.GetInclude(), Exclude: r.GetExclude()}
+		tags.Rules = append(tags.Rules, rule)
 	}
 
 	putIfSet(&s.Subscribe, "repositories", v.GetRepositories() != nil, any(v.GetRepositories().GetPatterns()))
@@ -38,10 +39,11 @@ func SpecOf(v *catalogv1.GroupValues) Spec {
 
 // putIfSet stores a value in *m if isSet is true. It creates the map if necessary.
 func putIfSet[T any](m *map[string]T, key string, isSet bool, value T) {
-	if isSet && *m == nil {
+	if !isSet {
+		return
+	}
+	if *m == nil {
 		*m = map[string]T{}
 	}
-	if isSet {
-		(*m)[key] = value
-	}
+	(*m)[key] = value
 }

@@ -22,12 +22,12 @@ import (
 
 // The verbs of a request that changes an account.
 const (
-	Create = "create"
-	Update = "update"
+	Create = "create" // adds an account with its first secret
+	Update = "update" // changes the groups or the repositories
 	Rotate = "rotate" // adds a second secret
 	Finish = "finish" // revokes the older of two secrets
-	Abort  = "abort"  // withdraws the newer one
-	Revoke = "revoke"
+	Abort  = "abort"  // withdraws the newer of two secrets
+	Revoke = "revoke" // revokes all secrets, and so the account
 )
 
 // maxAccountBytes limits the encoded size of all accounts, counted with one secret each. It leaves room for
@@ -41,9 +41,9 @@ var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._+$@#-]{0,127}$`)
 // Edit is one request to change an account.
 type Edit struct {
 	Request      *adminv1.ChangePullAccountRequest
-	Actor        string
+	Actor        string // the user who makes the change
 	Now          time.Time
-	Headquarters string // its path
+	Headquarters string // the path of the top group
 }
 
 // Apply returns the change of the catalog that carries out the edit on t. It returns nil if t already contains
@@ -57,6 +57,8 @@ func (e Edit) Apply(t Table) (*catalogv1.Change, error) {
 	verb := e.Request.GetVerb()
 	account := proto.CloneOf(t.Account(name))
 	_, wasRevoked := t.revokedUntil[name]
+	endsRotation := verb == Finish || verb == Abort
+
 	switch {
 	case account != nil && e.isSecretIn(account):
 		return nil, nil
@@ -70,11 +72,13 @@ func (e Edit) Apply(t Table) (*catalogv1.Change, error) {
 	case verb == Rotate && len(account.GetSecrets()) > 1:
 		return nil, status.Errorf(codes.FailedPrecondition, "%s has two secrets; when no client uses the older one any more, "+
 			"end it with 'fanoutctl pull-account rotate --finish'; if the newer one is lost, withdraw it with --abort", name)
-	case (verb == Finish || verb == Abort) && len(account.GetSecrets()) == 1:
+	case endsRotation && len(account.GetSecrets()) == 1:
 		return nil, nil
 	case verb == Finish:
-		return e.revocationChange(account.GetSecrets()[0].GetCreatedAt().AsTime()), nil
-	case verb == Abort: // a revocation would also end the older secret
+		olderSecret := account.GetSecrets()[0]
+		return e.revocationChange(olderSecret.GetCreatedAt().AsTime()), nil
+	case verb == Abort:
+		// Remove the newer secret from the list, since a revocation would also end the older secret.
 		account.Secrets = account.Secrets[:1]
 	case verb == Revoke:
 		return e.revocationChange(e.nextTime(t)), nil
@@ -86,13 +90,16 @@ func (e Edit) Apply(t Table) (*catalogv1.Change, error) {
 func (e Edit) validate() error {
 	invalid := func(format string, args ...any) error { return status.Errorf(codes.InvalidArgument, format, args...) }
 	req := e.Request
-	switch verb := req.GetVerb(); {
+	verb := req.GetVerb()
+	hasScope := len(req.GetGroups()) > 0 && len(req.GetRepositories()) > 0
+
+	switch {
 	case !slices.Contains([]string{Create, Update, Rotate, Finish, Abort, Revoke}, verb):
 		return invalid("%.40q is not a change of a pull account", verb)
 	case !validName.MatchString(req.GetName()):
 		return invalid("%.140q is not a name for an account; use up to 128 letters, digits and the characters . _ - + $ @ #, "+
 			"as in 'robot$clusters'", req.GetName())
-	case verb == Create && (len(req.GetGroups()) == 0 || len(req.GetRepositories()) == 0):
+	case verb == Create && !hasScope:
 		return invalid("a pull account needs groups and repositories; write '**' for all")
 	case e.addsSecret():
 		if err := htpasswd.CheckHash(req.GetHash()); err != nil {
@@ -142,8 +149,13 @@ func (e Edit) nextTime(t Table) time.Time {
 
 // revocationChange returns the change that revokes the account's secrets that were created at or before until.
 func (e Edit) revocationChange(until time.Time) *catalogv1.Change {
-	r := &catalogv1.Revocation{Id: revocationPrefix + e.Request.GetName(), At: timestamppb.New(until), By: e.Actor}
-	return &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{SetRevocation: &catalogv1.SetRevocation{Revocation: r}}}
+	revoked := &catalogv1.Revocation{
+		Id: revocationPrefix + e.Request.GetName(),
+		At: timestamppb.New(until),
+		By: e.Actor,
+	}
+	set := &catalogv1.SetRevocation{Revocation: revoked}
+	return &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{SetRevocation: set}}
 }
 
 // storeChange returns the change that stores an account with the patterns and the secret of the edit, or nil
@@ -163,9 +175,12 @@ func (e Edit) storeChange(t Table, account *catalogv1.PullAccount) (*catalogv1.C
 
 	if e.addsSecret() {
 		sum := sha256.Sum256(req.GetHash())
-		account.Secrets = append(account.Secrets,
-			&catalogv1.PullSecret{HashSum: sum[:], CreatedAt: timestamppb.New(e.nextTime(t)), CreatedBy: e.Actor})
-		t.hashes = maps.Clone(t.hashes)
+		account.Secrets = append(account.Secrets, &catalogv1.PullSecret{
+			HashSum:   sum[:],
+			CreatedAt: timestamppb.New(e.nextTime(t)),
+			CreatedBy: e.Actor,
+		})
+		t.hashes = maps.Clone(t.hashes) // the caller's table shares the map
 		t.hashes[sum] = req.GetHash()
 	}
 

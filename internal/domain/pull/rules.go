@@ -103,7 +103,8 @@ func NeedsProjects(all *catalogv1.GroupConfigs) bool {
 // same section "pull".
 func LosesLogins(old, next *catalogv1.Access) bool {
 	var oldConfigs, nextConfigs catalogv1.GroupConfigs
-	_ = proto.Unmarshal(old.GetGroupConfigs(), &oldConfigs) // what can't be decoded does not apply
+	// Documents that can't be decoded do not apply, so the errors are ignored.
+	_ = proto.Unmarshal(old.GetGroupConfigs(), &oldConfigs)
 	_ = proto.Unmarshal(next.GetGroupConfigs(), &nextConfigs)
 
 	return slices.ContainsFunc(oldConfigs.GetConfigs(), func(c *catalogv1.GroupConfig) bool {
@@ -178,14 +179,19 @@ func (r Rules) NeedsLogin(repository string) bool {
 	project, _, inProject := strings.Cut(repository, "/")
 	_, listed := slices.BinarySearch(r.PublicProjects, project)
 	isPublic := inProject && listed
-	return r.Private && !isPublic || r.AlwaysNeedsLogin(repository)
+	if r.Private && !isPublic {
+		return true
+	}
+	return r.AlwaysNeedsLogin(repository)
 }
 
 // RequiresLoginInProject reports whether any repository of a project needs a login, including repositories
 // that do not exist yet.
 func (r Rules) RequiresLoginInProject(project string) bool {
 	reachesProject := func(p string) bool {
-		return slices.ContainsFunc(pattern.Alternatives(p), func(alternative string) bool { return pattern.Overlap(alternative, project+"/**") })
+		return slices.ContainsFunc(pattern.Alternatives(p), func(alternative string) bool {
+			return pattern.Overlap(alternative, project+"/**")
+		})
 	}
 	isPrivate := r.Private && !slices.Contains(r.PublicProjects, project)
 	return isPrivate || slices.ContainsFunc(r.Login, reachesProject)

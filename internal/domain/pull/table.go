@@ -46,15 +46,23 @@ type Table struct {
 	// Accounts are sorted by name. Each has at least one secret.
 	Accounts []*catalogv1.PullAccount
 
-	hashes       map[[sha256.Size]byte][]byte // by their checksums
-	revokedUntil map[string]time.Time         // by name; the secrets that were created until then are not valid
-	version      uint64                       // of the access table
+	// hashes holds the bcrypt hashes of the secrets, by their SHA-256 checksums.
+	hashes map[[sha256.Size]byte][]byte
+	// revokedUntil holds a time for each account that has a revocation, by name. The account's secrets that were
+	// created at or before that time are invalid.
+	revokedUntil map[string]time.Time
+	// version is the version of the access table that was read.
+	version uint64
 }
 
 // TableOf decodes an access table, which may be nil. If the part about pulls can't be decoded, the result has
 // no accounts and no public projects.
 func TableOf(access *catalogv1.Access) Table {
-	t := Table{hashes: map[[sha256.Size]byte][]byte{}, revokedUntil: map[string]time.Time{}, version: access.GetVersion()}
+	t := Table{
+		hashes:       map[[sha256.Size]byte][]byte{},
+		revokedUntil: map[string]time.Time{},
+		version:      access.GetVersion(),
+	}
 	for _, hash := range access.GetPullHashes() {
 		t.hashes[sha256.Sum256(hash)] = hash
 	}
@@ -170,8 +178,11 @@ func Narrow(access *catalogv1.Access, group string) *catalogv1.Access {
 	if len(access.GetPullHashes()) == 0 {
 		return access
 	}
+
 	reachesSubtree := func(p string) bool {
-		return slices.ContainsFunc(pattern.Alternatives(p), func(alternative string) bool { return pattern.Overlap(alternative, group+"/**") })
+		return slices.ContainsFunc(pattern.Alternatives(p), func(alternative string) bool {
+			return pattern.Overlap(alternative, group+"/**")
+		})
 	}
 
 	t := TableOf(access)
@@ -206,9 +217,10 @@ func (t Table) WithProjects(public []string) (_ Table, leftOut []string) {
 	public = slices.Compact(slices.Sorted(slices.Values(public)))
 	size := 0
 	for i, project := range public {
-		size += len(project) + 2
+		size += len(project) + 2 // protobuf adds a tag and a length
 		if size > maxProjectBytes {
-			public, leftOut = public[:i], public[i:]
+			leftOut = public[i:]
+			public = public[:i]
 			break
 		}
 	}
@@ -235,7 +247,10 @@ func (t Table) WithProjects(public []string) (_ Table, leftOut []string) {
 // list.
 func RestoreProjects(access *catalogv1.Access, from Table) {
 	var all catalogv1.GroupConfigs
-	if proto.Unmarshal(access.GetGroupConfigs(), &all) != nil || !NeedsProjects(&all) || from.ProjectsUnknown {
+	if err := proto.Unmarshal(access.GetGroupConfigs(), &all); err != nil {
+		return
+	}
+	if !NeedsProjects(&all) || from.ProjectsUnknown {
 		return
 	}
 
@@ -255,7 +270,8 @@ func RestoreProjects(access *catalogv1.Access, from Table) {
 // the backup. RestoreProjects adds them in the cases where the groups below can correct an outdated list.
 func RestoreChange(saved *catalog.Snapshot) *catalogv1.Change {
 	t := TableOf(saved.Access())
-	t.PublicProjects, t.ProjectsUnknown = nil, NeedsProjects(saved.GroupConfigs())
+	t.PublicProjects = nil
+	t.ProjectsUnknown = NeedsProjects(saved.GroupConfigs())
 	t.ProjectsRestored = false
 	t.AbsentProjects = nil
 	t.version = 0 // the new catalog counts its own versions

@@ -45,7 +45,8 @@ func URLs(cfg *config.Config) (urls []string) {
 		}
 		host = origin.Host(host)
 		if hosts.Valid(host) {
-			urls = append(urls, "https://"+strings.TrimSuffix(net.JoinHostPort(host, port), ":443"))
+			address := strings.TrimSuffix(net.JoinHostPort(host, port), ":443")
+			urls = append(urls, "https://"+address)
 		}
 	}
 	return urls[:min(len(urls), hosts.Max)]
@@ -64,9 +65,13 @@ func ClientURL(cfg *config.Config) string {
 // DescribeClients returns a sentence about who can pull from the embedded registry. It returns "" for other
 // registries, and if nobody can pull.
 func DescribeClients(cfg *config.Config) string {
-	r, urls := cfg.Registry, strings.Join(URLs(cfg), ", ")
-	switch listen, _, _ := net.SplitHostPort(r.Listen); {
+	r := cfg.Registry
+	urls := strings.Join(URLs(cfg), ", ")
+	listen, _, _ := net.SplitHostPort(r.Listen)
+
+	switch {
 	case r.Type != "embedded":
+		return ""
 	case !hosts.Remote(listen):
 		return "only this machine can pull, from " + r.Listen + "; for clusters, see --registry-host in docs/embedded.md"
 	case urls != "" && r.Auth.Enabled() && !r.Auth.AnonymousPull:
@@ -82,14 +87,17 @@ func DescribeClients(cfg *config.Config) string {
 // Authorities returns the certificate authorities that clients of the site's registry must trust, as far as
 // the configuration contains them.
 func Authorities(cfg *config.Config) ([]*x509.Certificate, error) {
-	switch file := CertFile(cfg); {
+	file := CertFile(cfg)
+	switch {
 	case cfg.Registry.Type != "embedded":
 		return ReadCertificates(cfg.Registry.CAFile)
-	case file != "" && file == cfg.TLS.Cert:
+	case file != "" && file == cfg.TLS.Cert: // the registry uses the agent's own certificate
 		return ReadCertificates(cfg.TLS.CA)
 	default:
+		// The authorities are the self-signed certificates of the registry's chain.
 		chain, err := ReadCertificates(file)
-		return slices.DeleteFunc(chain, func(c *x509.Certificate) bool { return !slices.Equal(c.RawIssuer, c.RawSubject) }), err
+		hasOtherIssuer := func(c *x509.Certificate) bool { return !slices.Equal(c.RawIssuer, c.RawSubject) }
+		return slices.DeleteFunc(chain, hasOtherIssuer), err
 	}
 }
 
