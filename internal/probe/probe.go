@@ -1,7 +1,8 @@
-// Package probe defines the image with which a node finds out where its pulls go.
+// Package probe defines a test image. A node pulls it to find out which registry answers its pulls.
 //
-// The embedded registries of a group serve it under tags that name the group, and no other registry has these tags. It is
-// computed and never stored. So all members give the same answers, also if a load balancer spreads one pull over them.
+// The embedded registries of a group serve the image under tags that identify the group, and no other registry
+// has these tags. The image is computed and never stored. So all members of the group give the same answers, even
+// if a load balancer spreads the requests of one pull over several members.
 package probe
 
 import (
@@ -19,25 +20,29 @@ import (
 	oci "github.com/opencontainers/image-spec/specs-go/v1"
 )
 
-// Repository is the last part of the image's repository. A node's files may put any project before it.
+// Repository is the last path element of the image's repository. The configuration of a node may put any
+// project before it.
 const Repository = "fanout-probe"
 
-// NewTag returns a tag that only a group serves. It is new each time, so that no cache has it.
+// NewTag returns a tag that only the given group serves. The tag is random, so that no cache has it.
 func NewTag(group string) string { return tagPrefix(group) + rand.Text() }
 
-// guardedSuffix ends the tags of NewGuardedTag.
+// guardedSuffix is the suffix of the tags that NewGuardedTag returns.
 const guardedSuffix = ".guarded"
 
-// NewGuardedTag is like NewTag, but the tag needs the same login as other images of its project. Other tags need none.
+// NewGuardedTag is like NewTag, but a pull of the tag requires the same login as other images of its project.
+// The tags from NewTag require no login.
 func NewGuardedTag(group string) string { return NewTag(group) + guardedSuffix }
 
-// IsGuarded reports whether a reference ends with a tag of NewGuardedTag.
+// IsGuarded reports whether a reference ends with a tag from NewGuardedTag.
 func IsGuarded(reference string) bool { return strings.HasSuffix(reference, guardedSuffix) }
 
-// NodeLoginHeader is in the requests of a node that always sends its own login. If that does not suffice, the registry
-// asks for another one, so that the runtime tries the secret of the pod.
+// NodeLoginHeader is an HTTP header that marks the requests of a node which always sends its own login. If
+// that login does not grant access, the registry answers with a challenge, so that the container runtime tries
+// the pull secret of the pod.
 const NodeLoginHeader = "Fanout-Node-Login"
 
+// tagPrefix returns the prefix of all tags that a group serves.
 func tagPrefix(group string) string {
 	sum := sha256.Sum256([]byte(group))
 	return fmt.Sprintf("group-%x.", sum[:8])
@@ -49,7 +54,8 @@ type Part struct {
 	Content           []byte
 }
 
-// Find returns the part that a group serves under a tag or a digest.
+// Find returns the manifest or blob that a group serves under reference, which is a tag or a digest. It
+// returns false if the group serves nothing under that reference.
 func Find(group, reference string) (Part, bool) {
 	if strings.HasPrefix(reference, tagPrefix(group)) {
 		return image().index, true
@@ -58,35 +64,42 @@ func Find(group, reference string) (Part, bool) {
 	return part, ok
 }
 
+// imageContent holds all manifests and blobs of the image.
 type imageContent struct {
 	index Part
 	parts map[string]Part // by digest
 }
 
+// add stores data as a part of the image, and returns its descriptor.
 func (c *imageContent) add(mediaType string, data []byte) oci.Descriptor {
 	d := digest.FromBytes(data)
 	c.parts[d.String()] = Part{mediaType, d.String(), data}
 	return oci.Descriptor{MediaType: mediaType, Digest: d, Size: int64(len(data))}
 }
 
+// addJSON is like add, but encodes document as JSON first.
 func (c *imageContent) addJSON(mediaType string, document any) oci.Descriptor {
 	data, _ := json.Marshal(document) // it has only strings and numbers
 	return c.add(mediaType, data)
 }
 
-// image has an empty layer, and a manifest for each architecture, because runtimes refuse those of others.
+// image returns the content of the image, which it builds at the first call. The image has one empty layer. It
+// has a manifest for each architecture, because a runtime refuses a manifest for another architecture than its
+// own.
 var image = sync.OnceValue(func() *imageContent {
 	c := &imageContent{parts: map[string]Part{}}
 	version := specs.Versioned{SchemaVersion: 2}
 	var empty bytes.Buffer
 	_ = tar.NewWriter(&empty).Close() // a buffer takes everything
 	layer := c.add(oci.MediaTypeImageLayer, empty.Bytes())
+
 	index := oci.Index{Versioned: version, MediaType: oci.MediaTypeImageIndex}
 	for _, architecture := range []string{"amd64", "arm64", "arm", "loong64", "ppc64le", "riscv64", "s390x"} {
 		platform := oci.Platform{OS: "linux", Architecture: architecture}
 		config := c.addJSON(oci.MediaTypeImageConfig, oci.Image{
 			Platform: platform,
-			// Runtimes remove an image by its config, so no other image may have the same one.
+			// Runtimes remove an image by the digest of its config. The label ensures that no other image has
+			// the same config.
 			Config: oci.ImageConfig{Labels: map[string]string{"io.fanout.probe": "1"}},
 			RootFS: oci.RootFS{Type: "layers", DiffIDs: []digest.Digest{layer.Digest}},
 		})

@@ -12,7 +12,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/pattern"
 )
 
-// maxEntryBytes is the largest length of an entry.
+// maxEntryBytes is the maximum length of an entry.
 const maxEntryBytes = 512
 
 var (
@@ -29,7 +29,8 @@ var (
 	versionSuffix     = regexp.MustCompile(`[0-9][-+_]`)
 )
 
-// Check returns an error, with the fix, if an entry can't do what its author meant.
+// Check validates one entry of an include or exclude list. It returns an error if the entry is malformed or
+// can't do what its author meant, for example because no tag can match it. The error includes the fix.
 func Check(text string) error {
 	parsed, err := parse(text)
 	switch {
@@ -55,6 +56,8 @@ func Check(text string) error {
 			return err
 		}
 	}
+
+	// Each alternative of a range must contain at least one version.
 	for part := range strings.SplitSeq(parsed.bounds, "||") {
 		if c, err := semver.NewConstraint(part); err != nil || !slices.ContainsFunc(boundaryVersions(part), c.Check) {
 			return fmt.Errorf("no version is in %q, since all of its bounds must hold; correct them, or write "+
@@ -64,10 +67,12 @@ func Check(text string) error {
 	return nil
 }
 
+// checkPattern is like Check for an entry that is a pattern, or for the pattern at the end of a range.
 func checkPattern(text string) error {
 	if err := pattern.Syntax(text); err != nil {
 		return fmt.Errorf("%w; in a pattern, * matches any text", err)
 	}
+
 	for _, alternative := range pattern.Alternatives(text) {
 		withoutClasses := characterClass.ReplaceAllString(alternative, "?")
 		switch c := invalidCharacter.FindString(withoutClasses); {
@@ -91,8 +96,9 @@ func checkPattern(text string) error {
 	return nil
 }
 
-// CheckTogether returns an error if the ranges of a list match every version together, and none does alone. That
-// happens when the two bounds of one range are written as two entries.
+// CheckTogether returns an error if the ranges in a list together match every version, although no single
+// range does. That happens when the two bounds of one range are written as two entries, such as ">=2" and
+// "<3".
 func CheckTogether(list []string) error {
 	var ranges []*semver.Constraints
 	var texts []string
@@ -115,7 +121,9 @@ func CheckTogether(list []string) error {
 	return nil
 }
 
-// boundaryVersions returns the versions at which ranges with the numbers in a text can begin.
+// boundaryVersions returns the versions at which the ranges in text can begin or end: 0.0.0, each version in
+// text, and the next patch, minor and major version after it. Testing these samples replaces testing all
+// versions.
 func boundaryVersions(text string) []*semver.Version {
 	out := []*semver.Version{semver.New(0, 0, 0, "", "")}
 	for _, n := range versionNumber.FindAllString(text, -1) {

@@ -1,4 +1,5 @@
-// Package tagorder orders tags by their versions. The catalog uses this order, so a change needs a feature level.
+// Package tagorder orders tags by their versions. The catalog uses this order, and all members of a group must
+// agree on it. So a change of the order needs a new feature level.
 package tagorder
 
 import (
@@ -6,8 +7,9 @@ import (
 	"strings"
 )
 
-// Compare orders tags by version, the lowest first: 1.9, 1.10-rc2, 1.10-rc10, 1.10. Tags that are no version
-// are equal and below all versions, except that "latest" is above them.
+// Compare orders tags by version, the lowest first: 1.9, 1.10-rc2, 1.10-rc10, 1.10. Tags that are not versions
+// are equal to each other and lower than all versions. The exception is "latest", which is higher than all
+// versions.
 func Compare(a, b string) int {
 	aNumbers, aSuffix := splitVersion(a)
 	bNumbers, bSuffix := splitVersion(b)
@@ -15,7 +17,7 @@ func Compare(a, b string) int {
 		compareBools(aSuffix == "", bSuffix == ""), compareNatural(aSuffix, bSuffix))
 }
 
-// IsVersion reports whether Compare gives a tag a place of its own.
+// IsVersion reports whether Compare treats a tag as a version. That includes "latest".
 func IsVersion(tag string) bool { return Compare(tag, "") > 0 }
 
 // splitVersion returns the numbers and the suffix of a tag such as 1.2, v1.2.3-rc1 or build-17. Both are empty for other
@@ -25,6 +27,7 @@ func splitVersion(tag string) (numbers, suffix string) {
 	if start < 0 {
 		return "", ""
 	}
+
 	prefix := strings.TrimSuffix(tag[:start], "v")
 	suffix = strings.TrimLeftFunc(tag[start:], func(r rune) bool { return isDigit(r) || r == '.' })
 	numbers = tag[start : len(tag)-len(suffix)]
@@ -36,7 +39,8 @@ func splitVersion(tag string) (numbers, suffix string) {
 	return numbers, suffix
 }
 
-// compareNatural compares texts in which a run of digits counts as one number, of any length.
+// compareNatural compares two texts byte by byte, except that it compares runs of digits by their numeric
+// value. The numbers may have any length.
 func compareNatural(a, b string) int {
 	for a != "" && b != "" {
 		restA := strings.TrimLeftFunc(a, isDigit)
@@ -47,6 +51,7 @@ func compareNatural(a, b string) int {
 			restA = a[1:]
 			restB = b[1:]
 		} else {
+			// Without leading zeros, the longer number is the greater one.
 			numberA := strings.TrimLeft(a[:len(a)-len(restA)], "0")
 			numberB := strings.TrimLeft(b[:len(b)-len(restB)], "0")
 			order = cmp.Or(cmp.Compare(len(numberA), len(numberB)), strings.Compare(numberA, numberB))
@@ -54,6 +59,7 @@ func compareNatural(a, b string) int {
 		if order != 0 {
 			return order
 		}
+
 		a = restA
 		b = restB
 	}

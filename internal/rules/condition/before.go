@@ -1,7 +1,8 @@
 package condition
 
-// BaselineParts returns the parts of a document that conditions name as the answer before the release. They judge these parts
-// like the whole document.
+// BaselineParts returns a JSON document reduced to the parts that the conditions refer to under the name
+// "baseline". The conditions give the same results for the reduced document as for the whole one, so only the
+// reduced document needs to be stored.
 func BaselineParts(document any, conditions ...*Condition) any {
 	var paths [][]any
 	for _, c := range conditions {
@@ -14,13 +15,16 @@ func BaselineParts(document any, conditions ...*Condition) any {
 	return prune(document, paths)
 }
 
-// prune returns a value with the parts to which paths lead. A path that leads nowhere still does.
+// prune returns the JSON value v with only the parts to which the paths lead. A path is a list of keys and
+// indexes. A path that leads to nothing in v also leads to nothing in the result.
 func prune(v any, paths [][]any) any {
+	// An empty path refers to v as a whole.
 	for _, p := range paths {
 		if len(p) == 0 {
 			return v
 		}
 	}
+
 	switch v := v.(type) {
 	case map[string]any:
 		pathsByKey := map[string][][]any{}
@@ -28,6 +32,7 @@ func prune(v any, paths [][]any) any {
 			key, _ := p[0].(string) // another kind of key is an error, whatever the object has
 			pathsByKey[key] = append(pathsByKey[key], p[1:])
 		}
+
 		out := map[string]any{}
 		for key, subpaths := range pathsByKey {
 			if part, ok := v[key]; ok {
@@ -41,8 +46,10 @@ func prune(v any, paths [][]any) any {
 	return v
 }
 
-// pruneList is prune for a list. It has null for an entry that no path needs, and leaves out those between the ones
-// that are counted from the start and from the end.
+// pruneList is prune for a list. Paths count entries from the start of the list or, with a negative index,
+// from its end. The result has the head and the tail that these indexes reach, and omits the entries between
+// them. Within the head and the tail, an entry that no path needs is null, so that the other entries keep
+// their indexes.
 func pruneList(list []any, paths [][]any) any {
 	size := len(list)
 	head := 0
@@ -63,12 +70,14 @@ func pruneList(list []any, paths [][]any) any {
 		}
 		pathsByIndex[i] = append(pathsByIndex[i], p[1:])
 	}
+
 	out := make([]any, size)
 	for i := range list {
 		if subpaths := pathsByIndex[i]; subpaths != nil {
 			out[i] = prune(list[i], subpaths)
 		}
 	}
+
 	if head+tail < size {
 		out = append(out[:head], out[size-tail:]...)
 	}

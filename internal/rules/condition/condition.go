@@ -1,6 +1,12 @@
-// Package condition parses and evaluates the conditions of gates, such as result[0] < 0.01. A condition is an
-// expression of expr-lang, as in Argo Rollouts, without the parts that could need much time or memory: evaluating one
-// costs at most its length times the size of the answer.
+// Package condition parses and evaluates the conditions of gates, such as result[0] < 0.01.
+//
+// A gate is an automatic check of a rollout. It queries Prometheus or an HTTP address, and applies its conditions
+// to the answer. A condition calls that answer "result". It may compare it with "baseline", which is the answer
+// from before the release.
+//
+// A condition is an expression of expr-lang, as in Argo Rollouts. The features that could need much time or memory
+// are not supported, so the cost of an evaluation is at most the length of the condition times the size of the
+// answer.
 package condition
 
 import (
@@ -15,19 +21,20 @@ import (
 	"github.com/expr-lang/expr/types"
 )
 
-// Answer is the form of the answer that a condition is about.
+// Answer is the form of the answer to which a condition applies.
 type Answer int
 
 const (
-	// Values is a list of numbers, as most queries of Prometheus return it.
+	// Values is a list of numbers. Most Prometheus queries return this form.
 	Values Answer = iota
-	// Number is one number, as Prometheus returns for a scalar.
+	// Number is a single number. Prometheus returns this form for a scalar.
 	Number
-	// Document is any JSON.
+	// Document is any JSON value.
 	Document
 )
 
-// Names by which a condition refers to the answer, and to the answer before the release.
+// These are the names by which a condition refers to the current answer, and to the answer from before the
+// release.
 const (
 	resultName   = "result"
 	baselineName = "baseline"
@@ -40,12 +47,14 @@ type Condition struct {
 	paths []path // that it names, of the answer and of the one before the release
 }
 
-// Parse parses a condition about an answer. Its errors have no advice, since that depends on where the text is from.
+// Parse parses and validates a condition for answers of the given form. Its errors do not explain how to write
+// a valid condition. The caller adds that, because it depends on where the text comes from.
 func Parse(text string, form Answer) (*Condition, error) {
 	tree, err := parser.Parse(text)
 	if err != nil {
 		return nil, oneLineError(err)
 	}
+
 	c := &Condition{tree: tree.Node, form: form}
 	if err := c.inspect(tree.Node, form, false); err != nil {
 		return nil, err
@@ -58,13 +67,14 @@ func Parse(text string, form Answer) (*Condition, error) {
 	return c, nil
 }
 
+// environments has the types of "result" and "baseline" for each form of answer.
 var environments = map[Answer]types.Map{
 	Values:   {resultName: types.TypeOf([]float64{}), baselineName: types.TypeOf([]float64{})},
 	Number:   {resultName: types.Float64, baselineName: types.Float64},
 	Document: {resultName: types.Any, baselineName: types.Any},
 }
 
-// oneLineError returns an error of the library as one line.
+// oneLineError rewrites an error of expr-lang as one line, with the position in the condition.
 func oneLineError(err error) error {
 	if e := new(file.Error); errors.As(err, &e) {
 		return fmt.Errorf("%s at character %d", e.Message, e.Column+1)
@@ -72,13 +82,17 @@ func oneLineError(err error) error {
 	return err
 }
 
-// UsesBaseline reports whether the condition needs the answer before the release. A nil condition doesn't.
+// UsesBaseline reports whether the condition needs the answer from before the release. It returns false if c
+// is nil.
 func (c *Condition) UsesBaseline() bool {
 	return c != nil && slices.ContainsFunc(c.paths, func(p path) bool { return p.root == baselineName })
 }
 
-// The parts of the language that conditions have. There is no range, no variable and no regular expression. A loop goes
-// through a part of the answer, and a loop in it through a part of the entry, so loops can't multiply each other.
+// These are the binary operators and the built-in functions of expr-lang that a condition may use. Ranges,
+// variables and regular expressions are not supported.
+//
+// A loop, such as all or filter, may iterate only over a part of the answer, and a nested loop only over a
+// part of the current entry. So the costs of nested loops can't multiply.
 var (
 	operators = []string{"==", "!=", "<", "<=", ">", ">=", "&&", "||", "and", "or", "+", "-", "*", "/", "%", "**", "^", "??",
 		"in", "contains", "startsWith", "endsWith"}
@@ -86,19 +100,22 @@ var (
 		"last", "abs", "ceil", "floor", "round"}
 )
 
-// inspect refuses what conditions don't have, and notes which parts of the answer the condition uses. loop is true for
-// what is repeated for each entry of a list.
+// inspect walks the syntax tree from node down. It returns an error for any feature that conditions do not
+// support, and adds the parts of the answer that the condition uses to c.paths. inLoop is true within the body
+// of a loop, which is evaluated for each entry of a list.
 func (c *Condition) inspect(node ast.Node, form Answer, inLoop bool) error {
 	if p, ok := pathOf(node); ok {
 		if inLoop && (form == Document || form == Values && len(p.keys) == 0) {
 			advice := map[string]string{resultName: "use # for the entry", baselineName: "compare the max, min or sum of the list"}
 			return fmt.Errorf("%s can't be used for each entry of a list; %s", p.root, advice[p.root])
 		}
+
 		if !slices.ContainsFunc(c.paths, p.equal) {
 			c.paths = append(c.paths, p)
 		}
 		return nil
 	}
+
 	var children []ast.Node
 	switch n := node.(type) {
 	case *ast.NilNode, *ast.BoolNode, *ast.IntegerNode, *ast.FloatNode, *ast.StringNode, *ast.PointerNode:
@@ -146,6 +163,7 @@ func (c *Condition) inspect(node ast.Node, form Answer, inLoop bool) error {
 	default:
 		return errors.New("only comparisons, arithmetic and functions are supported")
 	}
+
 	for _, n := range children {
 		if err := c.inspect(n, form, inLoop); err != nil {
 			return err
@@ -154,12 +172,15 @@ func (c *Condition) inspect(node ast.Node, form Answer, inLoop bool) error {
 	return nil
 }
 
+// isLoopBody reports whether the argument of a function is a predicate that is evaluated for each entry of a
+// list.
 func isLoopBody(argument ast.Node) bool {
 	_, ok := argument.(*ast.PredicateNode)
 	return ok
 }
 
-// isPartOfAnswer reports whether a node is a part of the answer, or of the entry of a list.
+// isPartOfAnswer reports whether a node refers to a part of the answer, or to a part of the current entry of a
+// loop, which is written as #. A filtered list from the answer also counts.
 func isPartOfAnswer(node ast.Node) bool {
 	switch n := node.(type) {
 	case *ast.ChainNode:
@@ -171,11 +192,12 @@ func isPartOfAnswer(node ast.Node) bool {
 	case *ast.PointerNode:
 		return true
 	}
+
 	_, ok := pathOf(node)
 	return ok
 }
 
-// constant returns the value of a literal.
+// constant returns the value of a literal or of a negated integer. It returns false for any other node.
 func constant(node ast.Node) (any, bool) {
 	switch n := node.(type) {
 	case *ast.IntegerNode:

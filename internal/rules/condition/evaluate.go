@@ -11,16 +11,19 @@ import (
 	"github.com/expr-lang/expr/vm/runtime"
 )
 
-// The library's evaluator knows only true and false: all entries of an empty list are good, and neither NaN nor
-// a missing field is bad. So this file evaluates conditions, with the library's operators and a third result:
-// unknown. As in SQL, true || unknown is true, and false && unknown is false. This lets a condition test for
-// missing data itself.
+// The evaluator of expr-lang has only the results true and false, so missing data could pass a gate: all entries of
+// an empty list satisfy any test, and neither NaN nor a missing field counts as a failure.
+//
+// This file therefore has its own evaluator. It uses the operators of expr-lang, but has a third result, unknown,
+// which is returned as an error. As in SQL, true || unknown is true, and false && unknown is false. This lets a
+// condition test for missing data itself.
 
-// NoDataError means that a condition depends on data that the answer lacks.
+// NoDataError reports that a condition depends on data that the answer lacks.
 type NoDataError struct {
 	part    string // as the condition names it
 	message string
-	// isEmptyList is set for an empty list. Then a function of it has no value, like a missing field.
+	// isEmptyList is true if a function, such as max, got an empty list. Such a function has no value, so
+	// evalOptional treats it like a missing field.
 	isEmptyList bool
 }
 
@@ -28,8 +31,9 @@ func (e *NoDataError) Error() string { return e.message }
 
 var errIncompatibleValues = errors.New("the condition can't compare or compute these values")
 
-// Holds evaluates the condition. The answers must have the form for which it was parsed. The error is a *NoDataError if the
-// result depends on an empty list, NaN, null or a missing field.
+// Holds evaluates the condition for an answer and its baseline. Both must have the form for which the
+// condition was parsed. The error is a *NoDataError if the result depends on an empty list, NaN, null or a
+// missing field.
 func (c *Condition) Holds(answer, baseline any) (bool, error) {
 	return c.newEvaluation(answer, baseline).evalBool(c.tree)
 }
@@ -38,7 +42,8 @@ func (c *Condition) newEvaluation(answer, baseline any) *evaluation {
 	return &evaluation{form: c.form, answers: map[string]any{resultName: answer, baselineName: baseline}}
 }
 
-// Expects reports whether the condition tests for the data that another condition missed in the same answers.
+// Expects reports whether c explicitly tests for the missing data that noData describes, for example with
+// isNaN or len. noData is the error of another condition for the same answer and baseline.
 func (c *Condition) Expects(noData *NoDataError, answer, baseline any) bool {
 	e := c.newEvaluation(answer, baseline)
 	_, _ = e.evalBool(c.tree) // only its tests matter
@@ -48,14 +53,15 @@ func (c *Condition) Expects(noData *NoDataError, answer, baseline any) bool {
 	})
 }
 
-// value is a value, and the name of the part of the answer that it comes from. The name is taken from the
-// condition, so it reveals nothing about the answer.
+// value is the result of evaluating a node.
 type value struct {
 	data any
+	// part names the part of the answer that data comes from, for use in errors. The name is taken from the
+	// condition, so it reveals nothing about the answer.
 	part string
 }
 
-// checkPresent returns an error if the value is nil or NaN.
+// checkPresent returns a *NoDataError if the value is nil or NaN.
 func (x value) checkPresent() error {
 	if f, ok := x.data.(float64); ok && math.IsNaN(f) {
 		return &NoDataError{part: x.part, message: x.part + " has NaN; if that is expected, test for it with isNaN"}
@@ -66,7 +72,7 @@ func (x value) checkPresent() error {
 	return nil
 }
 
-// evaluation is one evaluation of a condition.
+// evaluation holds the state of one evaluation of a condition.
 type evaluation struct {
 	form            Answer
 	answers         map[string]any
@@ -74,7 +80,8 @@ type evaluation struct {
 	expectedMissing []string // the parts that the condition tested for, and found missing
 }
 
-// recordMissingTest notes a test for missing data.
+// recordMissingTest records that the condition has tested x for missing data, with the outcome isMissing. It
+// returns isMissing.
 func (e *evaluation) recordMissingTest(x value, isMissing bool) bool {
 	if isMissing && !slices.Contains(e.expectedMissing, x.part) {
 		e.expectedMissing = append(e.expectedMissing, x.part)
@@ -82,7 +89,7 @@ func (e *evaluation) recordMissingTest(x value, isMissing bool) bool {
 	return isMissing
 }
 
-// evalRequired evaluates a node whose value must be there.
+// evalRequired evaluates a node whose value must be present. It returns a *NoDataError for nil and NaN.
 func (e *evaluation) evalRequired(node ast.Node) (value, error) {
 	x, err := e.eval(node)
 	if err != nil {
@@ -91,7 +98,8 @@ func (e *evaluation) evalRequired(node ast.Node) (value, error) {
 	return x, x.checkPresent()
 }
 
-// evalOptional evaluates a node whose value may be missing, and then is nil.
+// evalOptional evaluates a node that the condition tests for missing data, such as the left side of ??. A
+// missing value is returned as nil, without an error.
 func (e *evaluation) evalOptional(node ast.Node) (value, error) {
 	x, err := e.eval(node)
 	if noData := new(NoDataError); errors.As(err, &noData) && noData.isEmptyList {
@@ -102,6 +110,7 @@ func (e *evaluation) evalOptional(node ast.Node) (value, error) {
 	return x, err
 }
 
+// evalBool evaluates a node whose value must be true or false.
 func (e *evaluation) evalBool(node ast.Node) (bool, error) {
 	x, err := e.evalRequired(node)
 	holds, ok := x.data.(bool)
@@ -111,15 +120,18 @@ func (e *evaluation) evalBool(node ast.Node) (bool, error) {
 	return holds, err
 }
 
+// eval evaluates any node. The value may be nil or NaN.
 func (e *evaluation) eval(node ast.Node) (x value, err error) {
 	defer func() {
 		if recover() != nil { // the library's operators panic for values of the wrong type
 			err = errIncompatibleValues
 		}
 	}()
+
 	if v, ok := constant(node); ok {
 		return value{v, "the condition"}, nil
 	}
+
 	switch n := node.(type) {
 	case *ast.IdentifierNode:
 		return value{e.answers[n.Value], n.Value}, nil
@@ -157,13 +169,15 @@ func (e *evaluation) eval(node ast.Node) (x value, err error) {
 	return x, errIncompatibleValues
 }
 
-// evalMember evaluates a chain of keys and indexes. ended is true if a ?. has ended it.
+// evalMember evaluates a chain of fields and indexes, such as result.pods[0]?.name. shortCircuited is true if
+// the operator ?. has met nil. The rest of the chain is then skipped, and the value is nil.
 func (e *evaluation) evalMember(node ast.Node) (x value, shortCircuited bool, err error) {
 	n, ok := node.(*ast.MemberNode)
 	if !ok {
 		x, err = e.eval(node)
 		return x, false, err
 	}
+
 	parent, shortCircuited, err := e.evalMember(n.Node)
 	key, _ := constant(n.Property)
 	x.part = parent.part + fmt.Sprintf("[%v]", key)
@@ -200,11 +214,13 @@ func (e *evaluation) evalMember(node ast.Node) (x value, shortCircuited bool, er
 	return x, false, err
 }
 
+// evalUnary evaluates a logical negation or the sign of a number.
 func (e *evaluation) evalUnary(n *ast.UnaryNode) (value, error) {
 	if n.Operator == "!" || n.Operator == "not" {
 		holds, err := e.evalBool(n.Node)
 		return value{data: !holds}, err
 	}
+
 	x, err := e.evalNonNil(n.Node)
 	if err == nil && n.Operator == "-" {
 		x.data = runtime.Negate(x.data)
@@ -212,7 +228,8 @@ func (e *evaluation) evalUnary(n *ast.UnaryNode) (value, error) {
 	return x, err
 }
 
-// evalNonNil evaluates an operand of arithmetic. NaN passes, so that a condition can test the result for it.
+// evalNonNil evaluates an operand of arithmetic or the argument of a function. It returns a *NoDataError for
+// nil. It accepts NaN, so that a condition can test the result of a computation with isNaN.
 func (e *evaluation) evalNonNil(node ast.Node) (value, error) {
 	x, err := e.eval(node)
 	if err == nil && x.data == nil {
@@ -266,13 +283,15 @@ func (e *evaluation) evalBinary(n *ast.BinaryNode) (value, error) {
 	return value{data: holds}, nil
 }
 
-// origin returns the part of the answer that the result of a computation comes from.
+// origin returns the name of the part of the answer for the result of a computation. That is the part of the
+// first operand that is nil or NaN, or else the part of the first operand.
 func origin(operands ...value) string {
 	i := slices.IndexFunc(operands, func(x value) bool { return x.checkPresent() != nil })
 	return operands[max(i, 0)].part
 }
 
-// anyTestReturns reports whether one of n tests has the wanted result. If none has, it returns the first error of a test.
+// anyTestReturns calls test for 0 to n-1, and reports whether a call returns want without an error. It stops
+// at that call, and ignores earlier errors. If no call returns want, it returns the first error.
 func anyTestReturns(n int, want bool, test func(i int) (bool, error)) (found bool, firstErr error) {
 	for i := range n {
 		got, err := test(i)
@@ -286,6 +305,7 @@ func anyTestReturns(n int, want bool, test func(i int) (bool, error)) (found boo
 	return false, firstErr
 }
 
+// arithmetic has the implementation of each arithmetic operator.
 var arithmetic = map[string]func(a, b any) any{
 	"+":  runtime.Add,
 	"-":  runtime.Subtract,
@@ -296,6 +316,7 @@ var arithmetic = map[string]func(a, b any) any{
 	"^":  func(a, b any) any { return runtime.Exponent(a, b) },
 }
 
+// comparisons has the implementation of each operator that compares two values.
 var comparisons = map[string]func(a, b any) bool{
 	"<":          runtime.Less,
 	"<=":         runtime.LessOrEqual,

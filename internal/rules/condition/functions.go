@@ -11,7 +11,8 @@ import (
 	"github.com/expr-lang/expr/vm/runtime"
 )
 
-// argoFunctions declares those that Argo Rollouts adds to the language, for the check of types.
+// argoFunctions declares the functions that Argo Rollouts adds to expr-lang, so that the type check accepts
+// them.
 var argoFunctions = []expr.Option{
 	expr.Function("isNaN", stubFunction, new(func(any) bool)),
 	expr.Function("isInf", stubFunction, new(func(any) bool)),
@@ -21,10 +22,11 @@ var argoFunctions = []expr.Option{
 	expr.Function("asFloat", stubFunction, new(func(any) float64)),
 }
 
-// stubFunction stands for a function in the library's program, which is never run: see evaluation.call.
+// stubFunction is a placeholder for the implementation of a function. It is never called, because the program
+// that expr-lang compiles is never run. evaluation.evalCall implements the functions.
 func stubFunction(...any) (any, error) { return nil, errors.ErrUnsupported }
 
-// evalCall evaluates a function.
+// evalCall evaluates a call of the named function.
 func (e *evaluation) evalCall(name string, args []ast.Node) (value, error) {
 	switch name {
 	case "isNil":
@@ -40,12 +42,16 @@ func (e *evaluation) evalCall(name string, args []ast.Node) (value, error) {
 	case "min", "max", "mean", "median":
 		return e.evalAggregate(name, args)
 	}
+
+	// The remaining functions have one argument. Each case replaces arg.data with its result, so the result
+	// keeps the name of the argument's part.
 	arg, err := e.evalNonNil(args[0])
 	if err != nil {
 		return arg, err
 	}
 	asNumber, _ := arg.data.(float64)
 	asString, _ := arg.data.(string)
+
 	switch name {
 	case "isNaN":
 		arg.data = e.recordMissingTest(arg, math.IsNaN(asNumber))
@@ -74,12 +80,13 @@ func (e *evaluation) evalCall(name string, args []ast.Node) (value, error) {
 	return arg, err
 }
 
-// callBuiltin calls a function of the library.
+// callBuiltin calls a built-in function of expr-lang.
 func callBuiltin(name string, args ...any) (any, error) {
 	f := builtin.Builtins[builtin.Index[name]]
 	if f.Fast != nil {
 		return f.Fast(args[0]), nil
 	}
+
 	v, err := f.Func(args...)
 	if err != nil {
 		return nil, errIncompatibleValues // its text names types of Go
@@ -87,8 +94,10 @@ func callBuiltin(name string, args ...any) (any, error) {
 	return v, nil
 }
 
-// evalAggregate evaluates a function of numbers and lists. The result is NaN if one of the numbers is.
+// evalAggregate evaluates min, max, mean or median. Each argument is a number or a list, and lists may be
+// nested. The result is NaN if one of the numbers is NaN.
 func (e *evaluation) evalAggregate(name string, args []ast.Node) (value, error) {
+	// add flattens a value into operands. It fails for nil and for an empty list.
 	var operands []value
 	var add func(x value) error
 	add = func(x value) error {
@@ -99,12 +108,14 @@ func (e *evaluation) evalAggregate(name string, args []ast.Node) (value, error) 
 			}
 			return nil
 		}
+
 		list, err := nonEmptyEntries(x)
 		for i := 0; err == nil && i < len(list); i++ {
 			err = add(value{list[i], x.part})
 		}
 		return err
 	}
+
 	for _, arg := range args {
 		x, err := e.eval(arg)
 		if err == nil {
@@ -114,6 +125,7 @@ func (e *evaluation) evalAggregate(name string, args []ast.Node) (value, error) 
 			return x, err
 		}
 	}
+
 	numbers := make([]any, len(operands))
 	for i, x := range operands {
 		numbers[i] = x.data
@@ -121,11 +133,14 @@ func (e *evaluation) evalAggregate(name string, args []ast.Node) (value, error) 
 			return x, nil
 		}
 	}
+
 	v, err := callBuiltin(name, numbers)
 	return value{v, operands[0].part}, err
 }
 
-// evalLoop evaluates a function that goes through a list. Without a second argument, the entries themselves count.
+// evalLoop evaluates a function that iterates over a list: all, any, none, one, count, filter or sum. The
+// second argument is the body, which is evaluated for each entry. Without a second argument, the body is the
+// entry itself.
 func (e *evaluation) evalLoop(name string, args []ast.Node) (value, error) {
 	source, err := e.evalNonNil(args[0])
 	if err != nil {
@@ -140,14 +155,18 @@ func (e *evaluation) evalLoop(name string, args []ast.Node) (value, error) {
 	if len(args) > 1 {
 		body = args[1]
 	}
+
+	// Loops can be nested, so the entry of the outer loop is restored at the end.
 	defer func(outer value) { e.entry = outer }(e.entry)
 	setEntry := func(i int) { e.entry = value{list[i], source.part} }
 	test := func(i int) (bool, error) {
 		setEntry(i)
 		return e.evalBool(body)
 	}
+
 	switch name {
 	case "all", "any", "none":
+		// One false entry decides "all", and one true entry decides "any" and "none".
 		found, err := anyTestReturns(len(list), name != "all", test)
 		return value{data: found == (name == "any")}, err
 	case "sum":
@@ -174,14 +193,15 @@ func (e *evaluation) evalLoop(name string, args []ast.Node) (value, error) {
 	return value{v, "filter(" + source.part + ")"}, nil
 }
 
-// isEmptyDocumentList reports whether a value is an empty list in a document. That is how a service says that it has no alerts or
-// errors, so a search in it finds nothing. An empty answer of Prometheus only says that nothing was measured.
+// isEmptyDocumentList reports whether x is an empty list in a JSON document. A service uses such a list to
+// report that it has no alerts or errors, so a search in it validly finds nothing. In contrast, an empty
+// answer of Prometheus means only that nothing was measured.
 func (e *evaluation) isEmptyDocumentList(x value) bool {
 	list, isList := entries(x.data)
 	return e.form == Document && isList && len(list) == 0
 }
 
-// entries returns the entries of a list.
+// entries returns the entries of v if v is a list, either of numbers from Prometheus or of JSON values.
 func entries(v any) (list []any, isList bool) {
 	if numbers, ok := v.([]float64); ok {
 		list = make([]any, len(numbers))
@@ -194,7 +214,8 @@ func entries(v any) (list []any, isList bool) {
 	return list, isList
 }
 
-// nonEmptyEntries returns the entries of a list that must have some.
+// nonEmptyEntries returns the entries of a list. It returns a *NoDataError if the list is empty, and
+// errIncompatibleValues if x is not a list.
 func nonEmptyEntries(x value) ([]any, error) {
 	switch list, isList := entries(x.data); {
 	case !isList:
@@ -206,7 +227,7 @@ func nonEmptyEntries(x value) ([]any, error) {
 	}
 }
 
-// checkComplete returns an error if a list is empty, or lacks the value of an entry.
+// checkComplete returns an error if a list is empty, or if one of its entries is nil or NaN.
 func checkComplete(x value) error {
 	list, err := nonEmptyEntries(x)
 	for i := 0; err == nil && i < len(list); i++ {
