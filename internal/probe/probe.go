@@ -73,13 +73,13 @@ type imageContent struct {
 // add stores data as a part of the image, and returns its descriptor.
 func (c *imageContent) add(mediaType string, data []byte) oci.Descriptor {
 	d := digest.FromBytes(data)
-	c.parts[d.String()] = Part{mediaType, d.String(), data}
+	c.parts[d.String()] = Part{MediaType: mediaType, Digest: d.String(), Content: data}
 	return oci.Descriptor{MediaType: mediaType, Digest: d, Size: int64(len(data))}
 }
 
 // addJSON is like add, but encodes document as JSON first.
 func (c *imageContent) addJSON(mediaType string, document any) oci.Descriptor {
-	data, _ := json.Marshal(document) // it has only strings and numbers
+	data, _ := json.Marshal(document) // This can't fail: the documents have only strings and numbers.
 	return c.add(mediaType, data)
 }
 
@@ -89,8 +89,9 @@ func (c *imageContent) addJSON(mediaType string, document any) oci.Descriptor {
 var image = sync.OnceValue(func() *imageContent {
 	c := &imageContent{parts: map[string]Part{}}
 	version := specs.Versioned{SchemaVersion: 2}
+
 	var empty bytes.Buffer
-	_ = tar.NewWriter(&empty).Close() // a buffer takes everything
+	_ = tar.NewWriter(&empty).Close() // Writing to a buffer can't fail.
 	layer := c.add(oci.MediaTypeImageLayer, empty.Bytes())
 
 	index := oci.Index{Versioned: version, MediaType: oci.MediaTypeImageIndex}
@@ -112,6 +113,8 @@ var image = sync.OnceValue(func() *imageContent {
 		manifest.Platform = &platform
 		index.Manifests = append(index.Manifests, manifest)
 	}
-	c.index = c.parts[c.addJSON(oci.MediaTypeImageIndex, index).Digest.String()]
+
+	indexDigest := c.addJSON(oci.MediaTypeImageIndex, index).Digest
+	c.index = c.parts[indexDigest.String()]
 	return c
 })

@@ -16,17 +16,22 @@ import (
 const maxEntryBytes = 512
 
 var (
-	// characterClass matches a class of characters in a pattern.
+	// characterClass matches a class of characters in a pattern, such as [0-9].
 	characterClass = regexp.MustCompile(`\[[!^]?[\w.-]+\]`)
 	// invalidCharacter matches a character that is neither a wildcard nor allowed in tags.
 	invalidCharacter = regexp.MustCompile(`[^\w.*?-]`)
-	// wildcardVersion matches what other programs read as a range, such as 2.x.
+	// wildcardVersion matches a text such as 2.x. Other programs read it as a range, but here it is a plain tag.
 	wildcardVersion = regexp.MustCompile(`^(v?[0-9]+(?:\.[0-9]+)?)\.[xX](?:\.[xX])?$`)
-	// followerTag matches the start of the tags that follow an image.
-	followerTag       = regexp.MustCompile(`^(sha256-|fanout-pin\.)|^\*+\.(sig|att|sbom)$`)
-	versionNumber     = regexp.MustCompile(`[0-9]+(\.[0-9]+){0,2}`)
+	// followerTag matches a pattern for the tags of cosign or of pins. Such tags follow their image, and a
+	// filter does not apply to them.
+	followerTag = regexp.MustCompile(`^(sha256-|fanout-pin\.)|^\*+\.(sig|att|sbom)$`)
+
+	// versionNumber matches a version of up to three numbers within a range.
+	versionNumber = regexp.MustCompile(`[0-9]+(\.[0-9]+){0,2}`)
+	// longVersionNumber matches a version of four numbers, which a range can't contain.
 	longVersionNumber = regexp.MustCompile(`[0-9]+(\.[0-9]+){3}`)
-	versionSuffix     = regexp.MustCompile(`[0-9][-+_]`)
+	// versionSuffix matches the place where the suffix of a version begins, as in 2.0-alpine.
+	versionSuffix = regexp.MustCompile(`[0-9][-+_]`)
 )
 
 // Check validates one entry of an include or exclude list. It returns an error if the entry is malformed or
@@ -59,7 +64,8 @@ func Check(text string) error {
 
 	// Each alternative of a range must contain at least one version.
 	for part := range strings.SplitSeq(parsed.bounds, "||") {
-		if c, err := semver.NewConstraint(part); err != nil || !slices.ContainsFunc(boundaryVersions(part), c.Check) {
+		constraint, err := semver.NewConstraint(part)
+		if err != nil || !slices.ContainsFunc(boundaryVersions(part), constraint.Check) {
 			return fmt.Errorf("no version is in %q, since all of its bounds must hold; correct them, or write "+
 				"alternatives as entries of their own", strings.TrimSpace(part))
 		}
@@ -75,20 +81,23 @@ func checkPattern(text string) error {
 
 	for _, alternative := range pattern.Alternatives(text) {
 		withoutClasses := characterClass.ReplaceAllString(alternative, "?")
-		switch c := invalidCharacter.FindString(withoutClasses); {
+		invalid := invalidCharacter.FindString(withoutClasses)
+		switch {
 		case strings.HasPrefix(alternative, "!"):
 			return fmt.Errorf("%q has '!', but a pattern can't be negated; list it in exclude", text)
-		case c == ":" || c == "/":
+		case invalid == ":" || invalid == "/":
 			return fmt.Errorf("no tag can match %q: it has %q; write only the tag, and name repositories in "+
-				"subscribe.tags.rules", text, c)
-		case c != "":
+				"subscribe.tags.rules", text, invalid)
+		case invalid != "":
 			return fmt.Errorf("no tag can match %q: it has %q; write one pattern in each entry, with * for any text, "+
-				"or begin a range with an operator, as in \">=2.0 <3\"", text, c)
+				"or begin a range with an operator, as in \">=2.0 <3\"", text, invalid)
 		case withoutClasses == "" || withoutClasses[0] == '.' || withoutClasses[0] == '-':
 			return fmt.Errorf("no tag can match %q: a tag begins with a letter, a digit or '_'; write * for any text", text)
 		case wildcardVersion.MatchString(alternative):
+			numbers := wildcardVersion.FindStringSubmatch(alternative)[1]
+			last := len(alternative) - 1
 			return fmt.Errorf("%q matches only the tag of that name; write %s.* for its versions, or %s[%s] for that tag",
-				alternative, wildcardVersion.FindStringSubmatch(alternative)[1], alternative[:len(alternative)-1], alternative[len(alternative)-1:])
+				alternative, numbers, alternative[:last], alternative[last:])
 		case followerTag.MatchString(alternative):
 			return fmt.Errorf("%q has no effect, since signatures and pins follow their images; remove it", alternative)
 		}
@@ -108,13 +117,20 @@ func CheckTogether(list []string) error {
 			texts = append(texts, text)
 		}
 	}
+
 	versions := boundaryVersions(strings.Join(texts, " "))
-	covers := func(ranges ...*semver.Constraints) bool {
-		return !slices.ContainsFunc(versions, func(v *semver.Version) bool {
-			return !slices.ContainsFunc(ranges, func(c *semver.Constraints) bool { return c.Check(v) })
-		})
+	coverAll := func(ranges ...*semver.Constraints) bool {
+		for _, version := range versions {
+			containsVersion := func(c *semver.Constraints) bool { return c.Check(version) }
+			if !slices.ContainsFunc(ranges, containsVersion) {
+				return false
+			}
+		}
+		return true
 	}
-	if covers(ranges...) && !slices.ContainsFunc(ranges, func(c *semver.Constraints) bool { return covers(c) }) {
+	coversAllAlone := func(c *semver.Constraints) bool { return coverAll(c) }
+
+	if coverAll(ranges...) && !slices.ContainsFunc(ranges, coversAllAlone) {
 		return fmt.Errorf("%q match every version together, since one matching entry is enough; write both bounds "+
 			"in one entry, as in \">=2.0 <3\"", texts)
 	}

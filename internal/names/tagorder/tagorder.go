@@ -13,8 +13,12 @@ import (
 func Compare(a, b string) int {
 	aNumbers, aSuffix := splitVersion(a)
 	bNumbers, bSuffix := splitVersion(b)
-	return cmp.Or(compareBools(a == "latest", b == "latest"), compareNatural(aNumbers, bNumbers),
-		compareBools(aSuffix == "", bSuffix == ""), compareNatural(aSuffix, bSuffix))
+	return cmp.Or(
+		compareBools(a == "latest", b == "latest"),
+		compareNatural(aNumbers, bNumbers),
+		compareBools(aSuffix == "", bSuffix == ""), // 1.10-rc2 is lower than 1.10
+		compareNatural(aSuffix, bSuffix),
+	)
 }
 
 // IsVersion reports whether Compare treats a tag as a version. That includes "latest".
@@ -31,9 +35,13 @@ func splitVersion(tag string) (numbers, suffix string) {
 	prefix := strings.TrimSuffix(tag[:start], "v")
 	suffix = strings.TrimLeftFunc(tag[start:], func(r rune) bool { return isDigit(r) || r == '.' })
 	numbers = tag[start : len(tag)-len(suffix)]
+
+	// Digits in the middle of a word, as in the hash of a commit, are not a version. Numbers with a dot are a
+	// version even if letters follow directly, as in 1.2rc1.
 	isSeparator := func(c byte) bool { return c == '-' || c == '_' || c == '.' }
-	if prefix != "" && !isSeparator(prefix[len(prefix)-1]) ||
-		suffix != "" && !isSeparator(suffix[0]) && !strings.Contains(numbers, ".") {
+	touchesPrefix := prefix != "" && !isSeparator(prefix[len(prefix)-1])
+	touchesSuffix := suffix != "" && !isSeparator(suffix[0]) && !strings.Contains(numbers, ".")
+	if touchesPrefix || touchesSuffix {
 		return "", ""
 	}
 	return numbers, suffix
@@ -45,8 +53,10 @@ func compareNatural(a, b string) int {
 	for a != "" && b != "" {
 		restA := strings.TrimLeftFunc(a, isDigit)
 		restB := strings.TrimLeftFunc(b, isDigit)
+		bothBeginWithDigit := len(restA) != len(a) && len(restB) != len(b)
+
 		order := 0
-		if len(restA) == len(a) || len(restB) == len(b) {
+		if !bothBeginWithDigit {
 			order = cmp.Compare(a[0], b[0])
 			restA = a[1:]
 			restB = b[1:]

@@ -29,7 +29,8 @@ func prune(v any, paths [][]any) any {
 	case map[string]any:
 		pathsByKey := map[string][][]any{}
 		for _, p := range paths {
-			key, _ := p[0].(string) // another kind of key is an error, whatever the object has
+			// A key that is not a string is an error in the evaluation, whatever the object contains.
+			key, _ := p[0].(string)
 			pathsByKey[key] = append(pathsByKey[key], p[1:])
 		}
 
@@ -52,16 +53,18 @@ func prune(v any, paths [][]any) any {
 // their indexes.
 func pruneList(list []any, paths [][]any) any {
 	size := len(list)
-	head := 0
-	tail := 0
+	head := 0 // the number of entries to keep at the start
+	tail := 0 // the number of entries to keep at the end
 	pathsByIndex := map[int][][]any{}
 	for _, p := range paths {
-		i, ok := p[0].(int)
 		if _, isKey := p[0].(string); isKey {
-			continue // an error, whatever the list has
-		} else if !ok {
+			continue // A field of a list is an error in the evaluation, whatever the list contains.
+		}
+		i, isIndex := p[0].(int)
+		if !isIndex {
 			return list
 		}
+
 		if i >= 0 {
 			head = max(head, min(i, size-1)+1)
 		} else {

@@ -44,7 +44,7 @@ const (
 type Condition struct {
 	tree  ast.Node
 	form  Answer
-	paths []path // that it names, of the answer and of the one before the release
+	paths []path // the parts of the result and of the baseline that the condition refers to
 }
 
 // Parse parses and validates a condition for answers of the given form. Its errors do not explain how to write
@@ -59,8 +59,10 @@ func Parse(text string, form Answer) (*Condition, error) {
 	if err := c.inspect(tree.Node, form, false); err != nil {
 		return nil, err
 	}
-	// The library checks the types.
-	_, err = expr.Compile(text, append(argoFunctions, expr.Env(environments[form]), expr.AsBool())...)
+
+	// The expression is compiled only so that expr-lang checks its types. The program is never run.
+	options := append(argoFunctions, expr.Env(environments[form]), expr.AsBool())
+	_, err = expr.Compile(text, options...)
 	if err != nil {
 		return nil, oneLineError(err)
 	}
@@ -76,8 +78,9 @@ var environments = map[Answer]types.Map{
 
 // oneLineError rewrites an error of expr-lang as one line, with the position in the condition.
 func oneLineError(err error) error {
-	if e := new(file.Error); errors.As(err, &e) {
-		return fmt.Errorf("%s at character %d", e.Message, e.Column+1)
+	var positioned *file.Error
+	if errors.As(err, &positioned) {
+		return fmt.Errorf("%s at character %d", positioned.Message, positioned.Column+1)
 	}
 	return err
 }
@@ -105,8 +108,14 @@ var (
 // of a loop, which is evaluated for each entry of a list.
 func (c *Condition) inspect(node ast.Node, form Answer, inLoop bool) error {
 	if p, ok := pathOf(node); ok {
-		if inLoop && (form == Document || form == Values && len(p.keys) == 0) {
-			advice := map[string]string{resultName: "use # for the entry", baselineName: "compare the max, min or sum of the list"}
+		// A loop must not use a value that can be as large as the answer, since the cost would be quadratic.
+		isWholeList := form == Values && len(p.keys) == 0
+		mayBeLarge := form == Document || isWholeList
+		if inLoop && mayBeLarge {
+			advice := map[string]string{
+				resultName:   "use # for the entry",
+				baselineName: "compare the max, min or sum of the list",
+			}
 			return fmt.Errorf("%s can't be used for each entry of a list; %s", p.root, advice[p.root])
 		}
 
@@ -154,7 +163,8 @@ func (c *Condition) inspect(node ast.Node, form Answer, inLoop bool) error {
 		if !slices.Contains(builtins, n.Name) {
 			return fmt.Errorf("the function %s is not supported", n.Name)
 		}
-		if last := n.Arguments[len(n.Arguments)-1]; isLoopBody(last) && !isPartOfAnswer(n.Arguments[0]) {
+		last := n.Arguments[len(n.Arguments)-1]
+		if isLoopBody(last) && !isPartOfAnswer(n.Arguments[0]) {
 			return fmt.Errorf("%s needs a list from the answer", n.Name)
 		}
 		children = n.Arguments

@@ -20,7 +20,7 @@ import (
 
 // NoDataError reports that a condition depends on data that the answer lacks.
 type NoDataError struct {
-	part    string // as the condition names it
+	part    string // the missing part as the condition names it, such as result.errors
 	message string
 	// isEmptyList is true if a function, such as max, got an empty list. Such a function has no value, so
 	// evalOptional treats it like a missing field.
@@ -46,8 +46,11 @@ func (c *Condition) newEvaluation(answer, baseline any) *evaluation {
 // isNaN or len. noData is the error of another condition for the same answer and baseline.
 func (c *Condition) Expects(noData *NoDataError, answer, baseline any) bool {
 	e := c.newEvaluation(answer, baseline)
-	_, _ = e.evalBool(c.tree) // only its tests matter
-	isWithin := func(a, b string) bool { return a == b || strings.HasPrefix(a, b+".") || strings.HasPrefix(a, b+"[") }
+	_, _ = e.evalBool(c.tree) // The evaluation is needed only to fill e.expectedMissing.
+
+	isWithin := func(inner, outer string) bool {
+		return inner == outer || strings.HasPrefix(inner, outer+".") || strings.HasPrefix(inner, outer+"[")
+	}
 	return slices.ContainsFunc(e.expectedMissing, func(part string) bool {
 		return isWithin(part, noData.part) || isWithin(noData.part, part)
 	})
@@ -64,20 +67,29 @@ type value struct {
 // checkPresent returns a *NoDataError if the value is nil or NaN.
 func (x value) checkPresent() error {
 	if f, ok := x.data.(float64); ok && math.IsNaN(f) {
-		return &NoDataError{part: x.part, message: x.part + " has NaN; if that is expected, test for it with isNaN"}
+		return &NoDataError{
+			part:    x.part,
+			message: x.part + " has NaN; if that is expected, test for it with isNaN",
+		}
 	}
 	if x.data == nil {
-		return &NoDataError{part: x.part, message: x.part + " is missing or null; if that is expected, give it a default with ??"}
+		return &NoDataError{
+			part:    x.part,
+			message: x.part + " is missing or null; if that is expected, give it a default with ??",
+		}
 	}
 	return nil
 }
 
 // evaluation holds the state of one evaluation of a condition.
 type evaluation struct {
-	form            Answer
-	answers         map[string]any
-	entry           value    // # in a loop
-	expectedMissing []string // the parts that the condition tested for, and found missing
+	form    Answer
+	answers map[string]any // by resultName and baselineName
+
+	// entry is the current entry of the innermost loop. A condition writes it as #.
+	entry value
+	// expectedMissing lists the parts that the condition has tested for missing data, and has found missing.
+	expectedMissing []string
 }
 
 // recordMissingTest records that the condition has tested x for missing data, with the outcome isMissing. It
@@ -102,7 +114,8 @@ func (e *evaluation) evalRequired(node ast.Node) (value, error) {
 // missing value is returned as nil, without an error.
 func (e *evaluation) evalOptional(node ast.Node) (value, error) {
 	x, err := e.eval(node)
-	if noData := new(NoDataError); errors.As(err, &noData) && noData.isEmptyList {
+	var noData *NoDataError
+	if errors.As(err, &noData) && noData.isEmptyList {
 		x = value{nil, noData.part}
 		err = nil
 	}
@@ -123,7 +136,8 @@ func (e *evaluation) evalBool(node ast.Node) (bool, error) {
 // eval evaluates any node. The value may be nil or NaN.
 func (e *evaluation) eval(node ast.Node) (x value, err error) {
 	defer func() {
-		if recover() != nil { // the library's operators panic for values of the wrong type
+		// The operators of expr-lang panic for values of the wrong type.
+		if recover() != nil {
 			err = errIncompatibleValues
 		}
 	}()
@@ -156,7 +170,10 @@ func (e *evaluation) eval(node ast.Node) (x value, err error) {
 		if err != nil {
 			return x, err
 		}
-		return e.eval(map[bool]ast.Node{true: n.Exp1, false: n.Exp2}[holds])
+		if holds {
+			return e.eval(n.Exp1)
+		}
+		return e.eval(n.Exp2)
 	case *ast.UnaryNode:
 		return e.evalUnary(n)
 	case *ast.BinaryNode:
@@ -185,22 +202,36 @@ func (e *evaluation) evalMember(node ast.Node) (x value, shortCircuited bool, er
 	if isField {
 		x.part = parent.part + "." + name
 	}
-	if err != nil || shortCircuited || n.Optional && parent.data == nil {
-		return x, err == nil, err
+	if err != nil {
+		return x, false, err
 	}
+	if shortCircuited {
+		return x, true, nil
+	}
+	if n.Optional && parent.data == nil {
+		return x, true, nil
+	}
+
 	object, isObject := parent.data.(map[string]any)
 	list, isList := parent.data.([]any)
 	numbers, isNumbers := parent.data.([]float64)
 	i, isIndex := key.(int)
 	size := len(list) + len(numbers)
+	isInRange := isIndex && -size <= i && i < size // A negative index counts from the end.
+
+	// parentName is the name of the parent in errors.
 	parentName := strings.TrimPrefix(parent.part, resultName+".")
-	if whole, ok := map[string]string{resultName: "the answer", baselineName: "the baseline"}[parent.part]; ok {
-		parentName = whole
+	switch parent.part {
+	case resultName:
+		parentName = "the answer"
+	case baselineName:
+		parentName = "the baseline"
 	}
+
 	switch {
 	case isObject && isField:
 		x.data = object[name]
-	case isIndex && -size <= i && i < size:
+	case isInRange:
 		x.data = runtime.Fetch(parent.data, i)
 	case isList && isField:
 		err = fmt.Errorf("%s is a list, and has no field %s", parentName, name)
@@ -238,49 +269,77 @@ func (e *evaluation) evalNonNil(node ast.Node) (value, error) {
 	return x, err
 }
 
+// evalBinary evaluates an operator with two operands.
 func (e *evaluation) evalBinary(n *ast.BinaryNode) (value, error) {
+	evalOperand := e.evalRequired
+	switch {
+	case n.Operator == "&&" || n.Operator == "and":
+		return e.evalLogical(n, false)
+	case n.Operator == "||" || n.Operator == "or":
+		return e.evalLogical(n, true)
+	case n.Operator == "??":
+		return e.evalCall("default", []ast.Node{n.Left, n.Right})
+	case arithmetic[n.Operator] != nil:
+		evalOperand = e.evalNonNil
+	case comparesWithNil(n):
+		evalOperand = e.evalOptional
+	}
+
+	left, err := evalOperand(n.Left)
+	if err != nil {
+		return left, err
+	}
+	right, err := evalOperand(n.Right)
+	if err != nil {
+		return right, err
+	}
+
+	if compute := arithmetic[n.Operator]; compute != nil {
+		return value{compute(left.data, right.data), origin(left, right)}, nil
+	}
+
+	// A comparison such as result == [] is a test for missing data.
+	literalList, _ := n.Right.(*ast.ArrayNode)
+	if literalList != nil && len(literalList.Nodes) == 0 {
+		list, isList := entries(left.data)
+		e.recordMissingTest(left, isList && len(list) == 0)
+	}
+
+	holds := comparisons[n.Operator](left.data, right.data)
+
+	// If "in" does not find a value in a list from the answer, the result is false only if the list lacks no data.
+	_, rightIsList := entries(right.data)
+	searchesAnswer := n.Operator == "in" && rightIsList && literalList == nil
+	if searchesAnswer && !holds && !e.isEmptyDocumentList(right) {
+		return value{data: false}, checkComplete(right)
+	}
+	return value{data: holds}, nil
+}
+
+// evalLogical evaluates && or ||. decisive is the value with which one operand decides the result, even if the
+// other operand is unknown. It is false for &&, and true for ||.
+func (e *evaluation) evalLogical(n *ast.BinaryNode, decisive bool) (value, error) {
+	operands := []ast.Node{n.Left, n.Right}
+	evalOperand := func(i int) (bool, error) { return e.evalBool(operands[i]) }
+	found, err := anyTestReturns(len(operands), decisive, evalOperand)
+	return value{data: found == decisive}, err
+}
+
+// comparesWithNil reports whether n is an explicit test for nil, such as x == nil or x in [nil, 0].
+func comparesWithNil(n *ast.BinaryNode) bool {
 	isNil := func(node ast.Node) bool {
 		_, ok := node.(*ast.NilNode)
 		return ok
 	}
-	list, _ := n.Right.(*ast.ArrayNode)
-	left := e.evalRequired
-	right := e.evalRequired
-	switch op := n.Operator; {
-	case op == "&&" || op == "and" || op == "||" || op == "or":
-		decisive := op == "||" || op == "or"
-		found, err := anyTestReturns(2, decisive, func(i int) (bool, error) { return e.evalBool([]ast.Node{n.Left, n.Right}[i]) })
-		return value{data: found == decisive}, err
-	case op == "??":
-		return e.evalCall("default", []ast.Node{n.Left, n.Right})
-	case arithmetic[op] != nil:
-		left = e.evalNonNil
-		right = e.evalNonNil
-	case (op == "==" || op == "!=") && (isNil(n.Left) || isNil(n.Right)),
-		op == "in" && list != nil && slices.ContainsFunc(list.Nodes, isNil):
-		left = e.evalOptional
-		right = e.evalOptional
+
+	switch n.Operator {
+	case "==", "!=":
+		return isNil(n.Left) || isNil(n.Right)
+	case "in":
+		list, _ := n.Right.(*ast.ArrayNode)
+		return list != nil && slices.ContainsFunc(list.Nodes, isNil)
 	}
-	a, err := left(n.Left)
-	if err != nil {
-		return a, err
-	}
-	b, err := right(n.Right)
-	if err != nil {
-		return b, err
-	}
-	if compute := arithmetic[n.Operator]; compute != nil {
-		return value{compute(a.data, b.data), origin(a, b)}, nil
-	}
-	if list != nil && len(list.Nodes) == 0 { // result == []
-		have, isList := entries(a.data)
-		e.recordMissingTest(a, isList && len(have) == 0)
-	}
-	holds := comparisons[n.Operator](a.data, b.data)
-	if _, isList := entries(b.data); n.Operator == "in" && isList && list == nil && !holds && !e.isEmptyDocumentList(b) {
-		return value{data: false}, checkComplete(b)
-	}
-	return value{data: holds}, nil
+	return false
 }
 
 // origin returns the name of the part of the answer for the result of a computation. That is the part of the

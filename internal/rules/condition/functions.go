@@ -56,9 +56,11 @@ func (e *evaluation) evalCall(name string, args []ast.Node) (value, error) {
 	case "isNaN":
 		arg.data = e.recordMissingTest(arg, math.IsNaN(asNumber))
 	case "isInf":
-		arg.data, err = math.IsInf(asNumber, 0), arg.checkPresent()
+		arg.data = math.IsInf(asNumber, 0)
+		err = arg.checkPresent()
 	case "asInt":
-		if arg.data, err = strconv.ParseInt(asString, 10, 64); err != nil { // without the string, which people may not read
+		// The errors of strconv quote the string. They are replaced, because users may not read the answer.
+		if arg.data, err = strconv.ParseInt(asString, 10, 64); err != nil {
 			err = errors.New("asInt needs a string with a whole number")
 		}
 	case "asFloat":
@@ -73,7 +75,11 @@ func (e *evaluation) evalCall(name string, args []ast.Node) (value, error) {
 		if err != nil {
 			return arg, err
 		}
-		arg.data = map[string]any{"first": list[0], "last": list[len(list)-1]}[name]
+		if name == "first" {
+			arg.data = list[0]
+		} else {
+			arg.data = list[len(list)-1]
+		}
 	default:
 		arg.data, err = callBuiltin(name, arg.data)
 	}
@@ -89,7 +95,7 @@ func callBuiltin(name string, args ...any) (any, error) {
 
 	v, err := f.Func(args...)
 	if err != nil {
-		return nil, errIncompatibleValues // its text names types of Go
+		return nil, errIncompatibleValues // The original error names Go types, which mean nothing to users.
 	}
 	return v, nil
 }
@@ -130,7 +136,7 @@ func (e *evaluation) evalAggregate(name string, args []ast.Node) (value, error) 
 	for i, x := range operands {
 		numbers[i] = x.data
 		if x.checkPresent() != nil {
-			return x, nil
+			return x, nil // x is NaN.
 		}
 	}
 
@@ -146,11 +152,16 @@ func (e *evaluation) evalLoop(name string, args []ast.Node) (value, error) {
 	if err != nil {
 		return source, err
 	}
+
+	// An empty list is missing data, except for a search in a document.
 	list, err := nonEmptyEntries(source)
-	isSearch := name == "none" || name == "count" || name == "filter"
-	if err != nil && (!isSearch || !e.isEmptyDocumentList(source)) {
-		return source, err
+	if err != nil {
+		isSearch := name == "none" || name == "count" || name == "filter"
+		if !isSearch || !e.isEmptyDocumentList(source) {
+			return source, err
+		}
 	}
+
 	var body ast.Node = &ast.PointerNode{}
 	if len(args) > 1 {
 		body = args[1]
@@ -181,16 +192,21 @@ func (e *evaluation) evalLoop(name string, args []ast.Node) (value, error) {
 		}
 		return sum, nil
 	}
+
+	// filter, count and one need the result of the body for every entry.
 	matching := []any{}
 	for i, entry := range list {
-		if holds, err := test(i); err != nil {
+		holds, err := test(i)
+		if err != nil {
 			return source, err
-		} else if holds {
+		}
+		if holds {
 			matching = append(matching, entry)
 		}
 	}
-	v := map[string]any{"filter": matching, "count": len(matching), "one": len(matching) == 1}[name]
-	return value{v, "filter(" + source.part + ")"}, nil
+
+	resultByName := map[string]any{"filter": matching, "count": len(matching), "one": len(matching) == 1}
+	return value{resultByName[name], "filter(" + source.part + ")"}, nil
 }
 
 // isEmptyDocumentList reports whether x is an empty list in a JSON document. A service uses such a list to
@@ -217,11 +233,16 @@ func entries(v any) (list []any, isList bool) {
 // nonEmptyEntries returns the entries of a list. It returns a *NoDataError if the list is empty, and
 // errIncompatibleValues if x is not a list.
 func nonEmptyEntries(x value) ([]any, error) {
-	switch list, isList := entries(x.data); {
+	list, isList := entries(x.data)
+	switch {
 	case !isList:
 		return nil, errIncompatibleValues
 	case len(list) == 0:
-		return nil, &NoDataError{part: x.part, message: x.part + " is empty; if that is expected, test for it with len", isEmptyList: true}
+		return nil, &NoDataError{
+			part:        x.part,
+			message:     x.part + " is empty; if that is expected, test for it with len",
+			isEmptyList: true,
+		}
 	default:
 		return list, nil
 	}
