@@ -40,7 +40,7 @@ func started(t *testing.T, file string) error {
 	ctx, cancel := context.WithTimeout(t.Context(), startTimeout)
 	defer cancel()
 	log := &startLog{up: make(chan struct{})}
-	cmd := command(log)
+	cmd := rootCommand(log)
 	cmd.SetArgs([]string{"--config", file})
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.ExecuteContext(ctx) }()

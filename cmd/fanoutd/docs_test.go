@@ -12,5 +12,5 @@ var update = flag.Bool("update", false, "write the help to docs/reference/comman
 
 // TestDocs_Reference: the reference of commands has the current help.
 func TestDocs_Reference(t *testing.T) {
-	manual.CheckCommands(t, command(io.Discard), *update)
+	manual.CheckCommands(t, rootCommand(io.Discard), *update)
 }

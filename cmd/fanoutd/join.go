@@ -25,13 +25,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// newcomer is a site that joins, with the flags of its user.
-type newcomer struct {
+// joiner is a site that joins, with the flags of its user.
+type joiner struct {
 	join.Enrollment
 	token, tokenFile string
-	level, output    string
-	settings         string // file with further keys of the configuration
-	sums             []string
+	logLevel, output string
+	settingsFile     string // file with further keys of the configuration
+	caChecksums      []string
 	noStart, service bool
 	ifMissing        bool // a site that exists needs no token, and must match the flags
 	stderr           io.Writer
@@ -42,7 +42,7 @@ type newcomer struct {
 
 // joinCommand makes this machine a site of a fabric.
 func joinCommand(stderr io.Writer) *cobra.Command {
-	n := &newcomer{Enrollment: join.Enrollment{Dial: agent.Dial(), Lookup: os.LookupEnv}, stderr: stderr}
+	n := &joiner{Enrollment: join.Enrollment{Dial: agent.Dial(), Lookup: os.LookupEnv}, stderr: stderr}
 	cmd := &cobra.Command{
 		Use:   "join ADDRESS... --group GROUP --site SITE --token TOKEN --authority CHECKSUM",
 		Short: "Make this machine a site of a fabric, and run its agent",
@@ -68,32 +68,32 @@ the site does not match the flags. With -o json, "changed" says whether the comm
 		SilenceErrors: true,
 		RunE:          n.run,
 	}
-	n.flags(cmd)
+	n.addFlags(cmd)
 	return cmd
 }
 
-func (n *newcomer) flags(cmd *cobra.Command) {
-	s := &n.Site
+func (n *joiner) addFlags(cmd *cobra.Command) {
+	site := &n.Site
 	f := cmd.Flags()
-	f.StringVar(&s.Group, "group", "", "path of the site's group (required)")
-	f.StringVar(&s.Name, "site", "", "name of the site (required)")
+	f.StringVar(&site.Group, "group", "", "path of the site's group (required)")
+	f.StringVar(&site.Name, "site", "", "name of the site (required)")
 	f.StringVar(&n.token, "token", "", "token for this site (required, or --token-file)")
 	f.StringVar(&n.tokenFile, "token-file", "", "file with the token, or - for stdin")
-	f.StringArrayVar(&n.sums, "authority", nil, "checksum of the fabric's CA (required)")
-	f.StringVar(&s.Dir, "dir", service.ConfigDir, "directory for the configuration, the certificate and the key")
-	f.StringVar(&s.DataDir, "data-dir", service.DataDir, "directory for the catalog and for content")
-	f.StringVar(&s.Host, "host", "", "name or IP address at which others reach this machine (default: the address from which it reaches them)")
-	f.StringVar(&s.Registry.URL, "registry", "", "address of the site's registry, such as https://harbor.example.com, or embedded for the agent's own (default: embedded)")
-	f.StringVar(&s.Registry.Type, "registry-type", "", "harbor, oci, embedded, or none for a witness (default: what the registry says)")
-	f.StringVar(&s.Registry.Username, "registry-username", "", "account at the registry")
-	f.StringVar(&s.Registry.PasswordFile, "registry-password-file", "", "file with the password of the account")
-	f.StringVar(&s.Registry.CAFile, "registry-ca-file", "", "CA of the registry's certificate, if this machine does not trust it")
+	f.StringArrayVar(&n.caChecksums, "authority", nil, "checksum of the fabric's CA (required)")
+	f.StringVar(&site.Dir, "dir", service.ConfigDir, "directory for the configuration, the certificate and the key")
+	f.StringVar(&site.DataDir, "data-dir", service.DataDir, "directory for the catalog and for content")
+	f.StringVar(&site.Host, "host", "", "name or IP address at which others reach this machine (default: the address from which it reaches them)")
+	f.StringVar(&site.Registry.URL, "registry", "", "address of the site's registry, such as https://harbor.example.com, or embedded for the agent's own (default: embedded)")
+	f.StringVar(&site.Registry.Type, "registry-type", "", "harbor, oci, embedded, or none for a witness (default: what the registry says)")
+	f.StringVar(&site.Registry.Username, "registry-username", "", "account at the registry")
+	f.StringVar(&site.Registry.PasswordFile, "registry-password-file", "", "file with the password of the account")
+	f.StringVar(&site.Registry.CAFile, "registry-ca-file", "", "CA of the registry's certificate, if this machine does not trust it")
 	n.harbor.AddFlags(f)
-	f.StringSliceVar(&s.RegistryHosts, "registry-host", nil, "name or IP address under which the embedded registry serves this network; the token must have it")
-	f.StringVar(&n.settings, "settings", "", `file with further keys of the configuration, such as one of "fanoutctl harbor import-rules"`)
+	f.StringSliceVar(&site.RegistryHosts, "registry-host", nil, "name or IP address under which the embedded registry serves this network; the token must have it")
+	f.StringVar(&n.settingsFile, "settings", "", `file with further keys of the configuration, such as one of "fanoutctl harbor import-rules"`)
 	f.BoolVar(&n.noStart, "no-start", false, "do not run the agent, but print how to start it")
 	f.BoolVar(&n.service, "service", false, "run the agent as a service of systemd, instead of here")
-	f.StringVar(&n.level, "log-level", "info", "log level: debug, info, warn or error")
+	f.StringVar(&n.logLevel, "log-level", "info", "log level: debug, info, warn or error")
 	f.BoolVar(&n.ifMissing, "if-missing", false, "succeed without a token if the site has joined already and matches the flags")
 	f.StringVarP(&n.output, "output", "o", "text", "format of the result: text or json")
 	cmd.MarkFlagsMutuallyExclusive("token", "token-file")
@@ -103,35 +103,35 @@ func (n *newcomer) flags(cmd *cobra.Command) {
 }
 
 // readFlags checks the flags, and completes them from the file of --settings.
-func (n *newcomer) readFlags(cmd *cobra.Command) error {
-	if _, err := newLogger(io.Discard, n.level); err != nil {
+func (n *joiner) readFlags(cmd *cobra.Command) error {
+	if _, err := newLogger(io.Discard, n.logLevel); err != nil {
 		return err
 	}
 	if n.output != "text" && n.output != "json" {
 		return fmt.Errorf("--output %q is not valid: use text or json", n.output)
 	}
-	if n.output == "json" && n.runsHere() {
+	if n.output == "json" && n.runsInForeground() {
 		return errors.New("--output json needs --service or --no-start, since the command does not end otherwise")
 	}
-	s := &n.Site
-	if s.Host != "" && !config.ValidHost(s.Host) {
-		return fmt.Errorf("--host %q is neither a host name nor an IP address; write it without a scheme and a port, such as gd-a.example.com", s.Host)
+	site := &n.Site
+	if site.Host != "" && !config.ValidHost(site.Host) {
+		return fmt.Errorf("--host %q is neither a host name nor an IP address; write it without a scheme and a port, such as gd-a.example.com", site.Host)
 	}
-	if n.settings != "" {
-		if err := s.ReadSettings(n.settings); err != nil {
+	if n.settingsFile != "" {
+		if err := site.ReadSettings(n.settingsFile); err != nil {
 			return err
 		}
 	}
-	if err := files.Abs(&s.Dir, &s.DataDir, &s.Registry.Data); err != nil {
+	if err := files.Abs(&site.Dir, &site.DataDir, &site.Registry.Data); err != nil {
 		return err
 	}
 
 	n.harbor.Env = os.Getenv
-	n.harbor.Ask = askSecret(cmd.InOrStdin())
-	return n.harbor.Check(s.Registry, cmd.Flags().Changed)
+	n.harbor.Ask = secretPrompter(cmd.InOrStdin())
+	return n.harbor.Check(site.Registry, cmd.Flags().Changed)
 }
 
-func (n *newcomer) run(cmd *cobra.Command, addresses []string) error {
+func (n *joiner) run(cmd *cobra.Command, addresses []string) error {
 	if err := n.readFlags(cmd); err != nil {
 		return err
 	}
@@ -140,21 +140,21 @@ func (n *newcomer) run(cmd *cobra.Command, addresses []string) error {
 	if n.service && systemd == nil {
 		return errors.New("--service needs systemd, root, and the usual --dir " + service.ConfigDir + "; run the command without it to run the agent here")
 	}
-	site, err := existing.Read(s.Dir, n.Lookup)
+	existingSite, err := existing.Read(s.Dir, n.Lookup)
 	if err != nil {
 		return err
 	}
-	if site != nil {
-		if err := n.compare(site, cmd.Flags().Changed); err != nil {
+	if existingSite != nil {
+		if err := n.checkExistingSite(existingSite, cmd.Flags().Changed); err != nil {
 			return err
 		}
 	}
-	if site == nil || !n.ifMissing {
+	if existingSite == nil || !n.ifMissing {
 		if err := n.readInvitation(addresses, cmd.InOrStdin()); err != nil {
 			return err
 		}
 	}
-	file, err := n.enroll(cmd.Context(), systemd, site)
+	file, err := n.enroll(cmd.Context(), systemd, existingSite)
 	if err != nil {
 		return err
 	}
@@ -165,14 +165,14 @@ func (n *newcomer) run(cmd *cobra.Command, addresses []string) error {
 		Group:         s.Group,
 		Config:        file,
 		Start:         "fanoutd --config " + phrase.ShellQuote(file),
-		Existed:       site != nil,
-		Changed:       site == nil,
+		Existed:       existingSite != nil,
+		Changed:       existingSite == nil,
 	}
 	if err := n.setUpHarbor(cmd.Context(), systemd, &doc); err != nil {
 		return err
 	}
 
-	if n.runsHere() {
+	if n.runsInForeground() {
 		if doc.Harbor != nil {
 			fmt.Fprint(n.stderr, doc.Harbor.Summary())
 		}
@@ -191,12 +191,12 @@ func (n *newcomer) run(cmd *cobra.Command, addresses []string) error {
 	return err
 }
 
-// runsHere reports whether this process becomes the agent.
-func (n *newcomer) runsHere() bool { return !n.service && !n.noStart }
+// runsInForeground reports whether this process becomes the agent.
+func (n *joiner) runsInForeground() bool { return !n.service && !n.noStart }
 
 // warnOfForeground says that nothing keeps the agent running, and how to change that. systemd is nil if --service can't
 // be used.
-func (n *newcomer) warnOfForeground(systemd *service.Systemd, file string) {
+func (n *joiner) warnOfForeground(systemd *service.Systemd, file string) {
 	fmt.Fprintln(n.stderr, "Warning: the agent runs in the foreground. It stops with its terminal, "+
 		"and does not start by itself after a reboot.")
 	if systemd == nil {
@@ -218,9 +218,9 @@ func (n *newcomer) warnOfForeground(systemd *service.Systemd, file string) {
 }
 
 // readInvitation takes the addresses, the token and the checksums that "fanoutctl token create" has printed.
-func (n *newcomer) readInvitation(addresses []string, stdin io.Reader) (err error) {
+func (n *joiner) readInvitation(addresses []string, stdin io.Reader) (err error) {
 	hasToken := n.token != "" || n.tokenFile != ""
-	if len(addresses) == 0 || !hasToken || len(n.sums) == 0 {
+	if len(addresses) == 0 || !hasToken || len(n.caChecksums) == 0 {
 		return errors.New("to join, a site needs an ADDRESS, --token or --token-file, and --authority; " +
 			"'fanoutctl token create' prints them")
 	}
@@ -234,28 +234,28 @@ func (n *newcomer) readInvitation(addresses []string, stdin io.Reader) (err erro
 		return fmt.Errorf("--token-file: %w", err)
 	}
 	n.Addresses = addresses
-	return n.ParseFlags(textfile.Value(token), n.sums)
+	return n.ParseFlags(textfile.Value(token), n.caChecksums)
 }
 
 // setUpService installs and starts the service, and notes in doc what was missing.
-func (n *newcomer) setUpService(ctx context.Context, systemd *service.Systemd, doc *view.JoinedSite) error {
+func (n *joiner) setUpService(ctx context.Context, systemd *service.Systemd, doc *view.JoinedSite) error {
 	if doc.Existed && !systemd.HasUnit(ctx) {
 		doc.Changed = true
 	}
 	if err := systemd.Install(ctx, n.Site.Dir, n.Site.DataDir, n.Site.Registry.Data); err != nil {
 		return err
 	}
-	complete := doc.Existed && systemd.IsStarted(ctx)
-	if !complete && grouppath.Parent(n.Site.Group) == "" && !isStandby(doc.Config) {
+	isRunning := doc.Existed && systemd.IsStarted(ctx)
+	if !isRunning && grouppath.Parent(n.Site.Group) == "" && !isStandby(doc.Config) {
 		if err := systemd.EnableBackups(ctx); err != nil {
 			fmt.Fprintf(n.stderr, "Warning: %v\n", err)
 		}
 	}
-	command, ready := systemd.StartCommand()
+	command, canStart := systemd.StartCommand()
 	switch {
-	case complete:
+	case isRunning:
 		doc.Start = ""
-	case n.noStart || !ready:
+	case n.noStart || !canStart:
 		doc.Start = command
 	default:
 		doc.Start = ""
@@ -267,11 +267,11 @@ func (n *newcomer) setUpService(ctx context.Context, systemd *service.Systemd, d
 
 // enroll gets the certificate and writes the configuration, unless the site has them. It returns the path of the
 // configuration. site is nil if there is none yet.
-func (n *newcomer) enroll(ctx context.Context, systemd *service.Systemd, site *existing.Site) (_ string, err error) {
-	said := ""
+func (n *joiner) enroll(ctx context.Context, systemd *service.Systemd, site *existing.Site) (_ string, err error) {
+	lastReason := ""
 	n.Waiting = func(why error) {
-		if text := why.Error(); text != said {
-			said = text
+		if text := why.Error(); text != lastReason {
+			lastReason = text
 			fmt.Fprintf(n.stderr, "Trying again until it works: %s\n", text)
 		}
 	}
@@ -294,14 +294,14 @@ func (n *newcomer) enroll(ctx context.Context, systemd *service.Systemd, site *e
 	if !isNew && !n.ifMissing {
 		fmt.Fprintf(n.stderr, "This site joined before: %s is used, and not the token. To join again, remove that file first.\n", file)
 	}
-	if cfg, err := load(file, nil); err == nil && serving.DescribeClients(cfg) != "" {
+	if cfg, err := loadConfig(file, nil); err == nil && serving.DescribeClients(cfg) != "" {
 		n.Found("Registry: " + serving.DescribeClients(cfg) + ". The settings of headquarters can require a login for pulls.")
 	}
 	return file, nil
 }
 
 // prepareNewSite checks the data directory and the registry, and gives the service its copy of the registry's login.
-func (n *newcomer) prepareNewSite(ctx context.Context, systemd *service.Systemd) error {
+func (n *joiner) prepareNewSite(ctx context.Context, systemd *service.Systemd) error {
 	if err := agent.CheckData(n.Site.DataDir, n.Site.Name, false); err != nil {
 		return err
 	}

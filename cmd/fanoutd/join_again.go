@@ -12,27 +12,27 @@ import (
 	"github.com/fanout-io/fanout/pkg/join"
 )
 
-// compare checks the flags against a site that has joined before. Without --if-missing, most differences are only a
+// checkExistingSite checks the flags against a site that has joined before. Without --if-missing, most differences are only a
 // warning: the command may be what starts the agent each time, and an edited configuration must not stop that.
-func (n *newcomer) compare(site *existing.Site, given func(flag string) bool) error {
+func (n *joiner) checkExistingSite(site *existing.Site, isFlagSet func(flag string) bool) error {
 	want := n.Site
-	if !given("data-dir") && want.DataDir == service.DataDir {
+	if !isFlagSet("data-dir") && want.DataDir == service.DataDir {
 		want.DataDir = ""
 	}
 	differences := site.Differences(want)
-	if ca := site.Config.TLS.CA; len(n.sums) > 0 && !hasAuthority(ca, n.sums) {
+	if ca := site.Config.TLS.CA; len(n.caChecksums) > 0 && !hasAuthority(ca, n.caChecksums) {
 		differences = append(differences, "--authority is not in "+ca+", so it is of another fabric or was replaced")
 	}
 
 	// The user would believe that the other Harbor was set up.
 	hint := site.RegistryHint(want.Registry)
-	otherHarbor := n.harbor.Wanted && hint != ""
-	if n.ifMissing || otherHarbor {
+	setsUpOtherHarbor := n.harbor.Wanted && hint != ""
+	if n.ifMissing || setsUpOtherHarbor {
 		return site.Conflict(differences, want.Registry)
 	}
 
-	sameSite := site.Config.Site == want.Name && site.Config.Group == want.Group // Enroll refuses another one
-	if sameSite && len(differences) > 0 {
+	isSameSite := site.Config.Site == want.Name && site.Config.Group == want.Group // Enroll refuses another one
+	if isSameSite && len(differences) > 0 {
 		fmt.Fprintf(n.stderr, "Warning: some flags have no effect, because %s exists: %s.\n",
 			site.File, strings.Join(differences, "; "))
 		if hint != "" {

@@ -15,8 +15,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// askSecret returns a function that asks for a password on the terminal, or nil if there is no terminal.
-func askSecret(stdin io.Reader) func(context.Context, string) (string, error) {
+// secretPrompter returns a function that asks for a password on the terminal, or nil if there is no terminal.
+func secretPrompter(stdin io.Reader) func(context.Context, string) (string, error) {
 	in, isFile := stdin.(*os.File)
 	if !isFile || !term.IsTerminal(int(in.Fd())) || !term.IsTerminal(int(os.Stderr.Fd())) {
 		return nil
@@ -29,9 +29,9 @@ func askSecret(stdin io.Reader) func(context.Context, string) (string, error) {
 }
 
 // setUpHarbor gives the site its account if the user wants that. Otherwise it notes the command that would.
-func (n *newcomer) setUpHarbor(ctx context.Context, systemd *service.Systemd, doc *view.JoinedSite) (err error) {
+func (n *joiner) setUpHarbor(ctx context.Context, systemd *service.Systemd, doc *view.JoinedSite) (err error) {
 	if n.installer == nil {
-		if cfg, err := load(doc.Config, nil); err == nil {
+		if cfg, err := loadConfig(doc.Config, nil); err == nil {
 			doc.HarborCommand = harborsetup.NextCommand(doc.Config, cfg.Registry)
 		}
 		return nil
@@ -51,9 +51,9 @@ func (n *newcomer) setUpHarbor(ctx context.Context, systemd *service.Systemd, do
 }
 
 // becomeAgent runs the agent in this process.
-func (n *newcomer) becomeAgent(ctx context.Context, file string) error {
+func (n *joiner) becomeAgent(ctx context.Context, file string) error {
 	if !n.harbor.Wanted || os.Getenv(harborsetup.PasswordVariable) == "" {
-		return runAgent(ctx, n.stderr, configFile(file), n.level)
+		return runAgent(ctx, n.stderr, configFile(file), n.logLevel)
 	}
 
 	// The kernel shows the environment with which a program has started, so only a new start removes the password.
@@ -67,5 +67,5 @@ func (n *newcomer) becomeAgent(ctx context.Context, file string) error {
 	if ctx.Err() != nil { // the new program would not know of the signal
 		return context.Cause(ctx)
 	}
-	return syscall.Exec(program, []string{os.Args[0], "--config", file, "--log-level", n.level}, os.Environ())
+	return syscall.Exec(program, []string{os.Args[0], "--config", file, "--log-level", n.logLevel}, os.Environ())
 }

@@ -8,9 +8,9 @@ import (
 	"syscall"
 )
 
-// journal writes each line with its level in front, so that "journalctl -p warning" finds it: see sd-daemon(3). The
+// journalWriter writes each line with its level in front, so that "journalctl -p warning" finds it: see sd-daemon(3). The
 // journal removes that again.
-type journal struct{ io.Writer }
+type journalWriter struct{ io.Writer }
 
 // headBytes are enough for the time and the level of a line in JSON, which come first.
 const headBytes = 80
@@ -22,12 +22,12 @@ func journalOf(f *os.File, env func(string) string) io.Writer {
 		return f
 	}
 	if s, ok := info.Sys().(*syscall.Stat_t); ok && env("JOURNAL_STREAM") == fmt.Sprintf("%d:%d", s.Dev, s.Ino) {
-		return journal{f}
+		return journalWriter{f}
 	}
 	return f
 }
 
-func (j journal) Write(line []byte) (int, error) {
+func (j journalWriter) Write(line []byte) (int, error) {
 	head := line[:min(len(line), headBytes)]
 	level := "<6>"
 	switch {

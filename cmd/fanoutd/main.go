@@ -67,7 +67,7 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	defer stop()
 	stderr := journalOf(os.Stderr, os.Getenv)
-	if err := command(stderr).ExecuteContext(ctx); err != nil {
+	if err := rootCommand(stderr).ExecuteContext(ctx); err != nil {
 		stop()
 		fmt.Fprintln(stderr, "Error:", err)
 		if problem, ok := errors.AsType[*advice.Problem](err); ok && problem.Hint != "" {
@@ -77,7 +77,7 @@ func main() {
 	}
 }
 
-func command(stderr io.Writer) *cobra.Command {
+func rootCommand(stderr io.Writer) *cobra.Command {
 	var file, level string
 	var check, ready bool
 	cmd := &cobra.Command{
@@ -110,7 +110,7 @@ func command(stderr io.Writer) *cobra.Command {
 
 // checkConfig checks a configuration file, and prints warnings.
 func checkConfig(cmd *cobra.Command, file, level string) error {
-	cfg, err := load(file, config.Readable)
+	cfg, err := loadConfig(file, config.Readable)
 	if err != nil {
 		return err
 	}
@@ -128,42 +128,42 @@ func checkConfig(cmd *cobra.Command, file, level string) error {
 	for _, key := range cfg.NotInForce() {
 		fmt.Fprintf(cmd.ErrOrStderr(), "%s: %s has no effect in this version\n", file, key)
 	}
-	for _, doubt := range agent.Doubts(cfg) {
-		fmt.Fprintf(cmd.ErrOrStderr(), "%s: %s\n", file, doubt)
+	for _, warning := range agent.Doubts(cfg) {
+		fmt.Fprintf(cmd.ErrOrStderr(), "%s: %s\n", file, warning)
 	}
 	_, err = fmt.Fprintf(cmd.OutOrStdout(), "%s: ok\n", file)
 	return err
 }
 
-// configuration is where the agent's configuration comes from. String returns the path of its file.
-type configuration interface {
+// configSource is where the agent's configuration comes from. String returns the path of its file.
+type configSource interface {
 	Load() (*config.Config, error)
 	fmt.Stringer
 }
 
-// grpcLogging sets the logger of gRPC, which must not change once gRPC was used.
-var grpcLogging sync.Once
+// grpcLoggerOnce sets the logger of gRPC, which must not change once gRPC was used.
+var grpcLoggerOnce sync.Once
 
 // runSupervisor runs the agent with one configuration until ctx ends.
-func runSupervisor(ctx context.Context, stderr io.Writer, source configuration, cfg *config.Config, level string) error {
+func runSupervisor(ctx context.Context, stderr io.Writer, source configSource, cfg *config.Config, level string) error {
 	logger, err := newLogger(stderr, level)
 	if err != nil {
 		return err
 	}
-	grpcLogging.Do(func() { grpclog.SetLoggerV2(grpcLogger{logger.With("site", cfg.Site, "group", cfg.Group)}) })
+	grpcLoggerOnce.Do(func() { grpclog.SetLoggerV2(grpcLogger{logger.With("site", cfg.Site, "group", cfg.Group)}) })
 	for _, key := range cfg.NotInForce() {
 		logger.Warn("this key has no effect in this version", "key", key)
 	}
-	for _, doubt := range agent.Doubts(cfg) {
-		logger.Warn("the configuration may have a problem", "reason", doubt)
+	for _, warning := range agent.Doubts(cfg) {
+		logger.Warn("the configuration may have a problem", "reason", warning)
 	}
 	tracer, err := newTracer(ctx, cfg, logger)
 	if err != nil {
 		return err
 	}
 	defer tracer.Close()
-	service := findSystemd(logger, "site "+cfg.Site+" of group "+cfg.Group)
-	a, err := agent.NewSupervisor(cfg, agent.Options{
+	notifier := newSystemdNotifier(logger, "site "+cfg.Site+" of group "+cfg.Group)
+	supervisor, err := agent.NewSupervisor(cfg, agent.Options{
 		Version:       version,
 		Logger:        logger,
 		Tracer:        tracer,
@@ -171,27 +171,27 @@ func runSupervisor(ctx context.Context, stderr io.Writer, source configuration, 
 		ProfileCPU:    true,
 	})
 	if err != nil {
-		return service.explain(err)
+		return notifier.explain(err)
 	}
 	hup := make(chan os.Signal, 1)
 	signal.Notify(hup, syscall.SIGHUP)
 	defer signal.Stop(hup)
 	go reloadOn(ctx, hup, func() {
-		service.reload(func() error {
+		notifier.reload(func() error {
 			cfg, err := source.Load()
 			if err != nil {
 				return err
 			}
-			return a.Reload(cfg)
+			return supervisor.Reload(cfg)
 		})
 	})
-	go service.follow(ctx, a.Serving(), a.Alive)
+	go notifier.reportHealth(ctx, supervisor.Serving(), supervisor.Alive)
 	defer context.AfterFunc(ctx, func() {
-		if !leavesStandby(ctx) { // systemd would wait for the process to end
-			service.stopping()
+		if !isLeavingStandby(ctx) { // systemd would wait for the process to end
+			notifier.notifyStopping()
 		}
 	})()
-	return service.explain(a.Run(ctx))
+	return notifier.explain(supervisor.Run(ctx))
 }
 
 // newTracer returns a tracer if the environment configures a collector, and otherwise nil.
@@ -221,14 +221,14 @@ func reloadOn(ctx context.Context, hup <-chan os.Signal, reload func()) {
 	}
 }
 
-// load reads a configuration. With read, it also checks that the files in it can be read.
-func load(file string, read func(string) error) (*config.Config, error) {
+// loadConfig reads a configuration. With read, it also checks that the files in it can be read.
+func loadConfig(file string, checkReadable func(string) error) (*config.Config, error) {
 	data, err := files.ReadFileUpTo(file, config.MaxBytes)
 	if err != nil {
 		return nil, fmt.Errorf("reading the configuration: %w", err)
 	}
-	if read != nil {
-		return config.Check(file, data, os.LookupEnv, read)
+	if checkReadable != nil {
+		return config.Check(file, data, os.LookupEnv, checkReadable)
 	}
 	return config.Parse(file, data, os.LookupEnv)
 }
@@ -236,7 +236,7 @@ func load(file string, read func(string) error) (*config.Config, error) {
 // configFile is the name of the configuration file. The agent uses it to read the file again.
 type configFile string
 
-func (f configFile) Load() (*config.Config, error) { return load(string(f), nil) }
+func (f configFile) Load() (*config.Config, error) { return loadConfig(string(f), nil) }
 
 // String returns the path, which works in every directory.
 func (f configFile) String() string {
@@ -248,11 +248,11 @@ func (f configFile) String() string {
 
 // newLogger returns a logger that writes text to a terminal, and otherwise JSON.
 func newLogger(w io.Writer, level string) (*slog.Logger, error) {
-	var l slog.Level
-	if err := l.UnmarshalText([]byte(level)); err != nil {
+	var minLevel slog.Level
+	if err := minLevel.UnmarshalText([]byte(level)); err != nil {
 		return nil, fmt.Errorf("--log-level %q is not valid: use debug, info, warn or error", level)
 	}
-	opts := &slog.HandlerOptions{Level: l, ReplaceAttr: plainAttr}
+	opts := &slog.HandlerOptions{Level: minLevel, ReplaceAttr: plainAttr}
 	if f, ok := w.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
 		return slog.New(slog.NewTextHandler(w, opts)), nil
 	}

@@ -19,7 +19,7 @@ func checked(t *testing.T, text string) (string, error) {
 		t.Fatal(err)
 	}
 	var out bytes.Buffer
-	cmd := command(&out)
+	cmd := rootCommand(&out)
 	cmd.SetOut(&out)
 	cmd.SetErr(&out)
 	cmd.SetArgs([]string{"--config", file, "--check"})

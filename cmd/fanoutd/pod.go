@@ -30,22 +30,22 @@ Without one it waits, and logs what it needs. Then the command runs the agent wi
 				<-ctx.Done()
 				return nil
 			}
-			own := pod.Find(os.Getenv)
-			if own == nil {
+			thisPod := pod.Find(os.Getenv)
+			if thisPod == nil {
 				return errors.New("this is not a pod of fanout's Helm chart; on a machine, run 'fanoutd --config FILE'")
 			}
 			logger, err := newLogger(stderr, level)
 			if err != nil {
 				return err
 			}
-			err = (&pod.Joiner{Pod: own, Dial: agent.Dial(), Logger: logger}).Run(ctx)
+			err = (&pod.Joiner{Pod: thisPod, Dial: agent.Dial(), Logger: logger}).Run(ctx)
 			if ctx.Err() != nil {
 				return nil
 			}
 			if err != nil {
 				return err
 			}
-			return runAgent(ctx, stderr, own, level)
+			return runAgent(ctx, stderr, thisPod, level)
 		},
 	}
 	cmd.Flags().StringVar(&level, "log-level", "info", "log level: debug, info, warn or error")

@@ -20,7 +20,7 @@ const readyTimeout = 10 * time.Second
 
 // checkReady asks the running agent with this configuration whether it is ready. The error names what it waits for.
 func checkReady(cmd *cobra.Command, file string) error {
-	cfg, err := load(file, nil)
+	cfg, err := loadConfig(file, nil)
 	if err != nil {
 		return err
 	}
@@ -34,8 +34,8 @@ func checkReady(cmd *cobra.Command, file string) error {
 	}
 	req.Host = "localhost" // http.hosts may not list its own address
 	// The certificate is for the names that others use.
-	own := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}
-	resp, err := (&http.Client{Transport: own, Timeout: readyTimeout}).Do(req)
+	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}
+	resp, err := (&http.Client{Transport: transport, Timeout: readyTimeout}).Do(req)
 	if err != nil {
 		return fmt.Errorf("the agent does not answer at http.listen: %w", err)
 	}

@@ -29,7 +29,7 @@ func TestReady(t *testing.T) {
 	}
 	ask := func(file string) string {
 		var out bytes.Buffer
-		cmd := command(io.Discard)
+		cmd := rootCommand(io.Discard)
 		cmd.SetOut(&out)
 		cmd.SetArgs([]string{"--config", file, "--ready"})
 		if err := cmd.ExecuteContext(t.Context()); err != nil {
@@ -51,7 +51,7 @@ func TestReady(t *testing.T) {
 		{alone, "hq-a: ready\n"},
 	} {
 		ctx, stop := context.WithTimeout(t.Context(), startTimeout)
-		cmd := command(io.Discard)
+		cmd := rootCommand(io.Discard)
 		cmd.SetArgs([]string{"--config", tt.file})
 		ended := make(chan error, 1)
 		go func() { ended <- cmd.ExecuteContext(ctx) }()

@@ -19,7 +19,7 @@ var errLeavesStandby = fmt.Errorf("%w: the standby becomes headquarters", contex
 
 // runAgent runs the agent until ctx ends. A standby that becomes headquarters starts again in the same process, so that
 // this needs no service manager.
-func runAgent(ctx context.Context, stderr io.Writer, source configuration, level string) error {
+func runAgent(ctx context.Context, stderr io.Writer, source configSource, level string) error {
 	for {
 		cfg, err := source.Load()
 		if err != nil {
@@ -34,13 +34,13 @@ func runAgent(ctx context.Context, stderr io.Writer, source configuration, level
 		}
 		err = runSupervisor(running, stderr, source, cfg, level)
 		stop(nil)
-		if err != nil || ctx.Err() != nil || !leavesStandby(running) {
+		if err != nil || ctx.Err() != nil || !isLeavingStandby(running) {
 			return err
 		}
 	}
 }
 
-func watchStandby(ctx context.Context, source configuration, stop context.CancelCauseFunc) {
+func watchStandby(ctx context.Context, source configSource, stop context.CancelCauseFunc) {
 	for wait.Sleep(ctx, time.Second) {
 		if cfg, err := source.Load(); err == nil && backup.IsLeavingStandby(cfg) {
 			stop(errLeavesStandby)
@@ -48,7 +48,9 @@ func watchStandby(ctx context.Context, source configuration, stop context.Cancel
 	}
 }
 
-func leavesStandby(ctx context.Context) bool { return errors.Is(context.Cause(ctx), errLeavesStandby) }
+func isLeavingStandby(ctx context.Context) bool {
+	return errors.Is(context.Cause(ctx), errLeavesStandby)
+}
 
 // isStandby reports whether a configuration file is that of a standby.
 func isStandby(file string) bool {

@@ -9,5 +9,5 @@ import (
 
 // TestSurface: the flags stay compatible with service units and manifests.
 func TestSurface(t *testing.T) {
-	surface.Check(t, "fanoutd", surface.Commands(command(io.Discard)))
+	surface.Check(t, "fanoutd", surface.Commands(rootCommand(io.Discard)))
 }

@@ -71,7 +71,7 @@ func TestSystemd(t *testing.T) { // sets the environment
 	write("")
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	cmd := command(io.Discard)
+	cmd := rootCommand(io.Discard)
 	cmd.SetArgs([]string{"--config", file})
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.ExecuteContext(ctx) }()
@@ -103,17 +103,17 @@ func TestSystemd(t *testing.T) { // sets the environment
 func TestSystemd_HangingAgent(t *testing.T) { // sets the environment
 	m := newManager(t)
 	t.Setenv("NOTIFY_SOCKET", m.socket.LocalAddr().String())
-	s := systemd{logger: slog.New(slog.DiscardHandler), watchdog: 4 * time.Millisecond}
+	s := systemdNotifier{logger: slog.New(slog.DiscardHandler), watchdogTimeout: 4 * time.Millisecond}
 	serving, asked := make(chan struct{}), 0
 	ctx, stop := context.WithCancel(t.Context())
 	close(serving)
-	s.follow(ctx, serving, func(context.Context) error {
+	s.reportHealth(ctx, serving, func(context.Context) error {
 		if asked++; asked == 3 {
 			stop()
 		}
 		return errors.New("no answer")
 	})
-	s.stopping()
+	s.notifyStopping()
 	for _, want := range []string{"READY=1", "STOPPING=1"} {
 		buf := make([]byte, 100)
 		if n, err := m.socket.Read(buf); err != nil || !strings.HasPrefix(string(buf[:n]), want) {
@@ -125,7 +125,7 @@ func TestSystemd_HangingAgent(t *testing.T) { // sets the environment
 // TestSystemd_Explain: under systemd, the error of a start on a file system that the unit protects says how to open it.
 func TestSystemd_Explain(t *testing.T) {
 	t.Parallel()
-	s := systemd{running: true}
+	s := systemdNotifier{isService: true}
 	err := fmt.Errorf("making dataDir: %w", &fs.PathError{Op: "mkdir", Path: "/data/fanout", Err: syscall.EROFS})
 	if got := s.explain(err); !errors.Is(got, syscall.EROFS) || !strings.Contains(got.Error(), `"ReadWritePaths=/data"`) {
 		t.Errorf("got %v", got)
@@ -134,7 +134,7 @@ func TestSystemd_Explain(t *testing.T) {
 	if got := s.explain(unreadable); !errors.Is(got, fs.ErrPermission) || !strings.Contains(got.Error(), "move the file to /etc/fanout") {
 		t.Errorf("got %v", got)
 	}
-	if got := (systemd{}).explain(err); got != err {
+	if got := (systemdNotifier{}).explain(err); got != err {
 		t.Errorf("without systemd: %v", got)
 	}
 }
@@ -148,13 +148,13 @@ func TestSystemd_Messages(t *testing.T) { // sets the environment
 		}
 		defer l.Close()
 		t.Setenv("NOTIFY_SOCKET", socket)
-		s := systemd{logger: slog.New(slog.DiscardHandler), status: "two\nlines", watchdog: time.Hour}
+		s := systemdNotifier{logger: slog.New(slog.DiscardHandler), status: "two\nlines", watchdogTimeout: time.Hour}
 		serving := make(chan struct{})
 		close(serving)
 		ctx, stop := context.WithCancel(t.Context())
-		s.follow(ctx, serving, func(context.Context) error { stop(); return nil })
+		s.reportHealth(ctx, serving, func(context.Context) error { stop(); return nil })
 		s.reload(func() error { return nil })
-		s.stopping()
+		s.notifyStopping()
 		const ready = `READY=1\nSTATUS=two lines`
 		for _, want := range []string{ready, `WATCHDOG=1`, `RELOADING=1\nMONOTONIC_USEC=[1-9][0-9]+`, ready, `STOPPING=1`} {
 			buf := make([]byte, 1000)
@@ -169,26 +169,26 @@ func TestSystemd_Messages(t *testing.T) { // sets the environment
 func TestFindSystemd(t *testing.T) { // sets the environment
 	for _, tt := range []struct {
 		socket, usec, pid string
-		want              systemd
+		want              systemdNotifier
 	}{
-		{"", "", "", systemd{}},
-		{"", "2000000", "", systemd{}},
-		{"/x", "", "", systemd{running: true}},
-		{"/x", "2000000", "", systemd{running: true, watchdog: 2 * time.Second}},
-		{"/x", "2000000", strconv.Itoa(os.Getpid()), systemd{running: true, watchdog: 2 * time.Second}},
-		{"/x", "2000000", strconv.Itoa(os.Getpid() + 1), systemd{running: true}},
-		{"/x", "soon", "", systemd{running: true}},
+		{"", "", "", systemdNotifier{}},
+		{"", "2000000", "", systemdNotifier{}},
+		{"/x", "", "", systemdNotifier{isService: true}},
+		{"/x", "2000000", "", systemdNotifier{isService: true, watchdogTimeout: 2 * time.Second}},
+		{"/x", "2000000", strconv.Itoa(os.Getpid()), systemdNotifier{isService: true, watchdogTimeout: 2 * time.Second}},
+		{"/x", "2000000", strconv.Itoa(os.Getpid() + 1), systemdNotifier{isService: true}},
+		{"/x", "soon", "", systemdNotifier{isService: true}},
 	} {
 		t.Setenv("NOTIFY_SOCKET", tt.socket)
 		t.Setenv("WATCHDOG_USEC", tt.usec)
 		t.Setenv("WATCHDOG_PID", tt.pid)
-		if got := findSystemd(nil, ""); got != tt.want {
+		if got := newSystemdNotifier(nil, ""); got != tt.want {
 			t.Errorf("%+v: got %+v", tt, got)
 		}
 	}
 	t.Setenv("NOTIFY_SOCKET", "")
 	var log strings.Builder
-	if findSystemd(slog.New(slog.NewTextHandler(&log, nil)), "").ready("up"); log.Len() > 0 {
+	if newSystemdNotifier(slog.New(slog.NewTextHandler(&log, nil)), "").notifyReady("up"); log.Len() > 0 {
 		t.Errorf("without systemd: %s", log.String())
 	}
 }
