@@ -25,7 +25,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// joiner is a site that joins, with the flags of its user.
+// joiner holds the flags and the state of "fanoutd join".
 type joiner struct {
 	join.Enrollment
 	token, tokenFile string
@@ -40,7 +40,7 @@ type joiner struct {
 	installer *harborsetup.Installer // it is nil unless Harbor is to be set up
 }
 
-// joinCommand makes this machine a site of a fabric.
+// joinCommand returns the command that makes this machine a site of a fabric.
 func joinCommand(stderr io.Writer) *cobra.Command {
 	n := &joiner{Enrollment: join.Enrollment{Dial: agent.Dial(), Lookup: os.LookupEnv}, stderr: stderr}
 	cmd := &cobra.Command{
@@ -75,14 +75,17 @@ the site does not match the flags. With -o json, "changed" says whether the comm
 func (n *joiner) addFlags(cmd *cobra.Command) {
 	site := &n.Site
 	f := cmd.Flags()
+
 	f.StringVar(&site.Group, "group", "", "path of the site's group (required)")
 	f.StringVar(&site.Name, "site", "", "name of the site (required)")
 	f.StringVar(&n.token, "token", "", "token for this site (required, or --token-file)")
 	f.StringVar(&n.tokenFile, "token-file", "", "file with the token, or - for stdin")
 	f.StringArrayVar(&n.caChecksums, "authority", nil, "checksum of the fabric's CA (required)")
+
 	f.StringVar(&site.Dir, "dir", service.ConfigDir, "directory for the configuration, the certificate and the key")
 	f.StringVar(&site.DataDir, "data-dir", service.DataDir, "directory for the catalog and for content")
 	f.StringVar(&site.Host, "host", "", "name or IP address at which others reach this machine (default: the address from which it reaches them)")
+
 	f.StringVar(&site.Registry.URL, "registry", "", "address of the site's registry, such as https://harbor.example.com, or embedded for the agent's own (default: embedded)")
 	f.StringVar(&site.Registry.Type, "registry-type", "", "harbor, oci, embedded, or none for a witness (default: what the registry says)")
 	f.StringVar(&site.Registry.Username, "registry-username", "", "account at the registry")
@@ -90,19 +93,21 @@ func (n *joiner) addFlags(cmd *cobra.Command) {
 	f.StringVar(&site.Registry.CAFile, "registry-ca-file", "", "CA of the registry's certificate, if this machine does not trust it")
 	n.harbor.AddFlags(f)
 	f.StringSliceVar(&site.RegistryHosts, "registry-host", nil, "name or IP address under which the embedded registry serves this network; the token must have it")
+
 	f.StringVar(&n.settingsFile, "settings", "", `file with further keys of the configuration, such as one of "fanoutctl harbor import-rules"`)
 	f.BoolVar(&n.noStart, "no-start", false, "do not run the agent, but print how to start it")
 	f.BoolVar(&n.service, "service", false, "run the agent as a service of systemd, instead of here")
 	f.StringVar(&n.logLevel, "log-level", "info", "log level: debug, info, warn or error")
 	f.BoolVar(&n.ifMissing, "if-missing", false, "succeed without a token if the site has joined already and matches the flags")
 	f.StringVarP(&n.output, "output", "o", "text", "format of the result: text or json")
+
 	cmd.MarkFlagsMutuallyExclusive("token", "token-file")
 	for _, name := range []string{"group", "site"} {
 		_ = cmd.MarkFlagRequired(name)
 	}
 }
 
-// readFlags checks the flags, and completes them from the file of --settings.
+// readFlags validates the flags, and adds the values from the file that --settings names.
 func (n *joiner) readFlags(cmd *cobra.Command) error {
 	if _, err := newLogger(io.Discard, n.logLevel); err != nil {
 		return err
@@ -113,6 +118,7 @@ func (n *joiner) readFlags(cmd *cobra.Command) error {
 	if n.output == "json" && n.runsInForeground() {
 		return errors.New("--output json needs --service or --no-start, since the command does not end otherwise")
 	}
+
 	site := &n.Site
 	if site.Host != "" && !config.ValidHost(site.Host) {
 		return fmt.Errorf("--host %q is neither a host name nor an IP address; write it without a scheme and a port, such as gd-a.example.com", site.Host)
@@ -131,15 +137,19 @@ func (n *joiner) readFlags(cmd *cobra.Command) error {
 	return n.harbor.Check(site.Registry, cmd.Flags().Changed)
 }
 
+// run joins the fabric unless the site has already joined, and sets up Harbor if that was requested. Then it
+// runs the agent in this process, installs it as a service, or prints how to start it.
 func (n *joiner) run(cmd *cobra.Command, addresses []string) error {
 	if err := n.readFlags(cmd); err != nil {
 		return err
 	}
+
 	s := &n.Site
 	systemd := service.Find(s.Dir)
 	if n.service && systemd == nil {
 		return errors.New("--service needs systemd, root, and the usual --dir " + service.ConfigDir + "; run the command without it to run the agent here")
 	}
+
 	existingSite, err := existing.Read(s.Dir, n.Lookup)
 	if err != nil {
 		return err
@@ -184,6 +194,7 @@ func (n *joiner) run(cmd *cobra.Command, addresses []string) error {
 			return err
 		}
 	}
+
 	if n.output == "json" {
 		return view.JSON(cmd.OutOrStdout(), doc, true)
 	}
@@ -191,11 +202,11 @@ func (n *joiner) run(cmd *cobra.Command, addresses []string) error {
 	return err
 }
 
-// runsInForeground reports whether this process becomes the agent.
+// runsInForeground reports whether this process becomes the agent after it has joined.
 func (n *joiner) runsInForeground() bool { return !n.service && !n.noStart }
 
-// warnOfForeground says that nothing keeps the agent running, and how to change that. systemd is nil if --service can't
-// be used.
+// warnOfForeground warns that nothing keeps the agent running, and explains how to change that. systemd is nil
+// if --service can't be used. file is the path of the configuration.
 func (n *joiner) warnOfForeground(systemd *service.Systemd, file string) {
 	fmt.Fprintln(n.stderr, "Warning: the agent runs in the foreground. It stops with its terminal, "+
 		"and does not start by itself after a reboot.")
@@ -203,6 +214,7 @@ func (n *joiner) warnOfForeground(systemd *service.Systemd, file string) {
 		fmt.Fprintln(n.stderr, "To keep it running, let a service manager run: fanoutd --config "+phrase.ShellQuote(file))
 		return
 	}
+
 	fmt.Fprintln(n.stderr, "To make it a service, press Ctrl-C, and run the same command with --service.")
 	for _, dir := range []string{n.Site.DataDir, n.Site.Registry.Data} {
 		if dir != "" && dir != service.DataDir { // systemd changes the owner of the usual directory
@@ -217,13 +229,15 @@ func (n *joiner) warnOfForeground(systemd *service.Systemd, file string) {
 	}
 }
 
-// readInvitation takes the addresses, the token and the checksums that "fanoutctl token create" has printed.
+// readInvitation parses the addresses, the token and the CA checksums that "fanoutctl token create" has
+// printed.
 func (n *joiner) readInvitation(addresses []string, stdin io.Reader) (err error) {
 	hasToken := n.token != "" || n.tokenFile != ""
 	if len(addresses) == 0 || !hasToken || len(n.caChecksums) == 0 {
 		return errors.New("to join, a site needs an ADDRESS, --token or --token-file, and --authority; " +
 			"'fanoutctl token create' prints them")
 	}
+
 	token := []byte(n.token)
 	if n.tokenFile == "-" {
 		token, err = files.Read("stdin", stdin, files.MaxBytes)
@@ -233,11 +247,13 @@ func (n *joiner) readInvitation(addresses []string, stdin io.Reader) (err error)
 	if err != nil {
 		return fmt.Errorf("--token-file: %w", err)
 	}
+
 	n.Addresses = addresses
 	return n.ParseFlags(textfile.Value(token), n.caChecksums)
 }
 
-// setUpService installs and starts the service, and notes in doc what was missing.
+// setUpService installs the service, and starts it if possible. It sets doc.Changed if it has changed
+// anything, and sets doc.Start to the command that the user must still run, if there is one.
 func (n *joiner) setUpService(ctx context.Context, systemd *service.Systemd, doc *view.JoinedSite) error {
 	if doc.Existed && !systemd.HasUnit(ctx) {
 		doc.Changed = true
@@ -245,12 +261,14 @@ func (n *joiner) setUpService(ctx context.Context, systemd *service.Systemd, doc
 	if err := systemd.Install(ctx, n.Site.Dir, n.Site.DataDir, n.Site.Registry.Data); err != nil {
 		return err
 	}
+
 	isRunning := doc.Existed && systemd.IsStarted(ctx)
 	if !isRunning && grouppath.Parent(n.Site.Group) == "" && !isStandby(doc.Config) {
 		if err := systemd.EnableBackups(ctx); err != nil {
 			fmt.Fprintf(n.stderr, "Warning: %v\n", err)
 		}
 	}
+
 	command, canStart := systemd.StartCommand()
 	switch {
 	case isRunning:
@@ -265,9 +283,10 @@ func (n *joiner) setUpService(ctx context.Context, systemd *service.Systemd, doc
 	return nil
 }
 
-// enroll gets the certificate and writes the configuration, unless the site has them. It returns the path of the
-// configuration. site is nil if there is none yet.
+// enroll gets the certificate and writes the configuration, unless the site already has them. It returns the
+// path of the configuration. site is nil if this machine has not joined yet.
 func (n *joiner) enroll(ctx context.Context, systemd *service.Systemd, site *existing.Site) (_ string, err error) {
+	// Print the reason for a retry only when it changes.
 	lastReason := ""
 	n.Waiting = func(why error) {
 		if text := why.Error(); text != lastReason {
@@ -291,6 +310,7 @@ func (n *joiner) enroll(ctx context.Context, systemd *service.Systemd, site *exi
 	if err != nil {
 		return "", err
 	}
+
 	if !isNew && !n.ifMissing {
 		fmt.Fprintf(n.stderr, "This site joined before: %s is used, and not the token. To join again, remove that file first.\n", file)
 	}
@@ -300,7 +320,8 @@ func (n *joiner) enroll(ctx context.Context, systemd *service.Systemd, site *exi
 	return file, nil
 }
 
-// prepareNewSite checks the data directory and the registry, and gives the service its copy of the registry's login.
+// prepareNewSite checks the data directory and the registry before the token is used. With --service, it also
+// copies the registry's password and CA files to a place where the service can read them.
 func (n *joiner) prepareNewSite(ctx context.Context, systemd *service.Systemd) error {
 	if err := agent.CheckData(n.Site.DataDir, n.Site.Name, false); err != nil {
 		return err

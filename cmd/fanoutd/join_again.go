@@ -12,8 +12,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/join"
 )
 
-// checkExistingSite checks the flags against a site that has joined before. Without --if-missing, most differences are only a
-// warning: the command may be what starts the agent each time, and an edited configuration must not stop that.
+// checkExistingSite compares the flags with a site that has joined before. Without --if-missing, most
+// differences cause only a warning. The reason is that this command may be used to start the agent every time,
+// and an edited configuration must not prevent that.
 func (n *joiner) checkExistingSite(site *existing.Site, isFlagSet func(flag string) bool) error {
 	want := n.Site
 	if !isFlagSet("data-dir") && want.DataDir == service.DataDir {
@@ -24,7 +25,8 @@ func (n *joiner) checkExistingSite(site *existing.Site, isFlagSet func(flag stri
 		differences = append(differences, "--authority is not in "+ca+", so it is of another fabric or was replaced")
 	}
 
-	// The user would believe that the other Harbor was set up.
+	// With --harbor-setup, another registry in the flags is always an error. Otherwise the user would believe
+	// that this other Harbor was set up.
 	hint := site.RegistryHint(want.Registry)
 	setsUpOtherHarbor := n.harbor.Wanted && hint != ""
 	if n.ifMissing || setsUpOtherHarbor {
@@ -42,7 +44,8 @@ func (n *joiner) checkExistingSite(site *existing.Site, isFlagSet func(flag stri
 	return nil
 }
 
-// hasAuthority reports whether a file has a CA with one of the checksums.
+// hasAuthority reports whether a file contains a CA certificate with one of the checksums. It returns false if
+// the file can't be read.
 func hasAuthority(file string, checksums []string) bool {
 	authorities, _ := serving.ReadCertificates(file) // a file that can't be read has none
 	for _, ca := range authorities {

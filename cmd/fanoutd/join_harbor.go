@@ -28,7 +28,8 @@ func secretPrompter(stdin io.Reader) func(context.Context, string) (string, erro
 	}
 }
 
-// setUpHarbor gives the site its account if the user wants that. Otherwise it notes the command that would.
+// setUpHarbor creates the site's account in Harbor if the user has asked for that. Otherwise it records in doc
+// the command with which the user can do it later.
 func (n *joiner) setUpHarbor(ctx context.Context, systemd *service.Systemd, doc *view.JoinedSite) (err error) {
 	if n.installer == nil {
 		if cfg, err := loadConfig(doc.Config, nil); err == nil {
@@ -50,13 +51,14 @@ func (n *joiner) setUpHarbor(ctx context.Context, systemd *service.Systemd, doc 
 	return nil
 }
 
-// becomeAgent runs the agent in this process.
+// becomeAgent runs the agent in this process, with the given configuration file.
 func (n *joiner) becomeAgent(ctx context.Context, file string) error {
 	if !n.harbor.Wanted || os.Getenv(harborsetup.PasswordVariable) == "" {
 		return runAgent(ctx, n.stderr, configFile(file), n.logLevel)
 	}
 
-	// The kernel shows the environment with which a program has started, so only a new start removes the password.
+	// The administrator's password is in the environment. The kernel keeps exposing the environment with which
+	// a program was started, so only executing the program again removes the password.
 	program, err := os.Executable()
 	if err != nil {
 		return err

@@ -8,14 +8,14 @@ import (
 	"syscall"
 )
 
-// journalWriter writes each line with its level in front, so that "journalctl -p warning" finds it: see sd-daemon(3). The
-// journal removes that again.
+// journalWriter writes log lines to systemd's journal. It puts the priority in front of each line, so that
+// filters such as "journalctl -p warning" work. The journal removes that prefix again; see sd-daemon(3).
 type journalWriter struct{ io.Writer }
 
-// headBytes are enough for the time and the level of a line in JSON, which come first.
+// headBytes is the length of the start of a JSON log line in which the level is searched. It is enough for the
+// time and the level, which come first.
 const headBytes = 80
 
-// journalOf returns the journal of systemd if an output leads there, and otherwise the output.
 func journalOf(f *os.File, env func(string) string) io.Writer {
 	info, err := f.Stat()
 	if err != nil {
@@ -27,6 +27,7 @@ func journalOf(f *os.File, env func(string) string) io.Writer {
 	return f
 }
 
+// Write writes one log line. The count that it returns does not include the prefix.
 func (j journalWriter) Write(line []byte) (int, error) {
 	head := line[:min(len(line), headBytes)]
 	level := "<6>"

@@ -1,4 +1,5 @@
-// Command fanoutd is the agent of a registry.
+// Command fanoutd is fanout's agent. It runs beside one registry, and keeps that registry in sync with the
+// images that headquarters publishes.
 package main
 
 import (
@@ -30,22 +31,25 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// version is set by the linker, or else by main to that of the source tree.
+// version is the version of this program. If the linker has not set it, main sets it to the version of the
+// source tree.
 var version = tree.Unversioned
 
-// gcPercent is the default of GOGC. Most of the heap is the catalog, which stays and has few pointers. So Go's
-// default of 100 would double it to save little work.
+// gcPercent is the value that is used if GOGC is not set. Most of the heap is the catalog, which is long-lived
+// and has few pointers. Go's default of 100 would double that memory, and would save only little work.
 const gcPercent = 50
 
-// A ballast makes the heap seem larger. A city's heap has only a few megabytes, so it would be collected many times a second
-// during a delivery. The ballast is never written, and takes no memory. It lets about half its size of garbage pile up.
+// The ballast is an unused allocation that makes the heap seem larger to the garbage collector. The heap of a
+// small site has only a few megabytes, so it would otherwise be collected many times a second during a
+// delivery. The ballast is never written, so it takes no physical memory. It allows additional garbage of
+// about half its size.
 const (
 	ballastSize  = 32 << 20
 	ballastPiece = 128 << 10
 )
 
-// newBallast allocates the ballast in pieces. If an allocation begins in memory that was used before, Go writes zeros to
-// all of it, so it takes memory after all.
+// newBallast allocates the ballast in small pieces. If an allocation begins in memory that was used before, Go
+// zeroes the whole allocation. So a single large allocation could take physical memory after all.
 func newBallast() [][]byte {
 	pieces := make([][]byte, ballastSize/ballastPiece)
 	for i := range pieces {
@@ -60,10 +64,12 @@ func main() {
 		defer runtime.KeepAlive(newBallast())
 		debug.SetGCPercent(gcPercent)
 	}
+
 	deflate.Register()
 	if version == tree.Unversioned {
 		version = buildversion.OfProgram()
 	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	defer stop()
 	stderr := journalOf(os.Stderr, os.Getenv)
@@ -77,6 +83,7 @@ func main() {
 	}
 }
 
+// rootCommand returns the command "fanoutd" with its subcommands.
 func rootCommand(stderr io.Writer) *cobra.Command {
 	var file, level string
 	var check, ready bool
@@ -98,11 +105,13 @@ func rootCommand(stderr io.Writer) *cobra.Command {
 			return runAgent(cmd.Context(), stderr, configFile(file), level)
 		},
 	}
+
 	cmd.Flags().StringVar(&file, "config", "", "configuration file (required)")
 	cmd.Flags().BoolVar(&check, "check", false, "check the configuration and exit")
 	cmd.Flags().BoolVar(&ready, "ready", false, "ask the running agent whether it is ready, and exit")
 	cmd.Flags().StringVar(&level, "log-level", "info", "log level: debug, info, warn or error")
 	_ = cmd.MarkFlagRequired("config")
+
 	cmd.AddCommand(joinCommand(stderr), podCommand(stderr))
 	cmd.CompletionOptions.DisableDefaultCmd = true
 	return cmd
@@ -120,11 +129,13 @@ func checkConfig(cmd *cobra.Command, file, level string) error {
 	if _, err := newLogger(io.Discard, level); err != nil {
 		return err
 	}
+
 	tracer, err := newTracer(cmd.Context(), cfg, slog.New(slog.DiscardHandler))
 	if err != nil {
 		return err
 	}
 	tracer.Close()
+
 	for _, key := range cfg.NotInForce() {
 		fmt.Fprintf(cmd.ErrOrStderr(), "%s: %s has no effect in this version\n", file, key)
 	}
@@ -135,16 +146,18 @@ func checkConfig(cmd *cobra.Command, file, level string) error {
 	return err
 }
 
-// configSource is where the agent's configuration comes from. String returns the path of its file.
+// configSource provides the agent's configuration. Load reads the current configuration, and String returns
+// the path of its file.
 type configSource interface {
 	Load() (*config.Config, error)
 	fmt.Stringer
 }
 
-// grpcLoggerOnce sets the logger of gRPC, which must not change once gRPC was used.
+// grpcLoggerOnce ensures that gRPC's logger is set only once, because it must not change after gRPC was used.
 var grpcLoggerOnce sync.Once
 
-// runSupervisor runs the agent with one configuration until ctx ends.
+// runSupervisor runs the agent with the configuration cfg until ctx ends. On SIGHUP it reloads the
+// configuration from source.
 func runSupervisor(ctx context.Context, stderr io.Writer, source configSource, cfg *config.Config, level string) error {
 	logger, err := newLogger(stderr, level)
 	if err != nil {
@@ -157,11 +170,13 @@ func runSupervisor(ctx context.Context, stderr io.Writer, source configSource, c
 	for _, warning := range agent.Doubts(cfg) {
 		logger.Warn("the configuration may have a problem", "reason", warning)
 	}
+
 	tracer, err := newTracer(ctx, cfg, logger)
 	if err != nil {
 		return err
 	}
 	defer tracer.Close()
+
 	notifier := newSystemdNotifier(logger, "site "+cfg.Site+" of group "+cfg.Group)
 	supervisor, err := agent.NewSupervisor(cfg, agent.Options{
 		Version:       version,
@@ -221,7 +236,8 @@ func reloadOn(ctx context.Context, hup <-chan os.Signal, reload func()) {
 	}
 }
 
-// loadConfig reads a configuration. With read, it also checks that the files in it can be read.
+// loadConfig reads and parses a configuration file. If checkReadable is not nil, it is used to check the files
+// that the configuration names.
 func loadConfig(file string, checkReadable func(string) error) (*config.Config, error) {
 	data, err := files.ReadFileUpTo(file, config.MaxBytes)
 	if err != nil {
@@ -233,12 +249,12 @@ func loadConfig(file string, checkReadable func(string) error) (*config.Config, 
 	return config.Parse(file, data, os.LookupEnv)
 }
 
-// configFile is the name of the configuration file. The agent uses it to read the file again.
+// configFile is the path of a configuration file. It implements configSource.
 type configFile string
 
 func (f configFile) Load() (*config.Config, error) { return loadConfig(string(f), nil) }
 
-// String returns the path, which works in every directory.
+// String returns the absolute path, so that it is valid in every working directory.
 func (f configFile) String() string {
 	if path, err := filepath.Abs(string(f)); err == nil {
 		return path
@@ -246,12 +262,13 @@ func (f configFile) String() string {
 	return string(f)
 }
 
-// newLogger returns a logger that writes text to a terminal, and otherwise JSON.
+// newLogger returns a logger that writes text if w is a terminal, and JSON otherwise.
 func newLogger(w io.Writer, level string) (*slog.Logger, error) {
 	var minLevel slog.Level
 	if err := minLevel.UnmarshalText([]byte(level)); err != nil {
 		return nil, fmt.Errorf("--log-level %q is not valid: use debug, info, warn or error", level)
 	}
+
 	opts := &slog.HandlerOptions{Level: minLevel, ReplaceAttr: plainAttr}
 	if f, ok := w.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
 		return slog.New(slog.NewTextHandler(w, opts)), nil

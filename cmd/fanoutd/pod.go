@@ -11,7 +11,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent"
 )
 
-// podCommand is what the containers of the Helm chart run.
+// podCommand returns the command that the containers of the Helm chart run.
 func podCommand(stderr io.Writer) *cobra.Command {
 	var level string
 	var idle bool
@@ -30,6 +30,7 @@ Without one it waits, and logs what it needs. Then the command runs the agent wi
 				<-ctx.Done()
 				return nil
 			}
+
 			thisPod := pod.Find(os.Getenv)
 			if thisPod == nil {
 				return errors.New("this is not a pod of fanout's Helm chart; on a machine, run 'fanoutd --config FILE'")
@@ -48,6 +49,7 @@ Without one it waits, and logs what it needs. Then the command runs the agent wi
 			return runAgent(ctx, stderr, thisPod, level)
 		},
 	}
+
 	cmd.Flags().StringVar(&level, "log-level", "info", "log level: debug, info, warn or error")
 	cmd.Flags().BoolVar(&idle, "idle", false, "run no agent, but wait to be stopped; that keeps the image on a node")
 	return cmd

@@ -18,12 +18,14 @@ import (
 // readyTimeout is how long the running agent may take to say whether it is ready.
 const readyTimeout = 10 * time.Second
 
-// checkReady asks the running agent with this configuration whether it is ready. The error names what it waits for.
+// checkReady asks the running agent with the given configuration file whether it is ready. If it is not, the
+// error lists the checks that have not passed.
 func checkReady(cmd *cobra.Command, file string) error {
 	cfg, err := loadConfig(file, nil)
 	if err != nil {
 		return err
 	}
+
 	scheme := "http"
 	if cfg.HTTP.TLS.Cert != "" {
 		scheme = "https"
@@ -48,6 +50,7 @@ func checkReady(cmd *cobra.Command, file string) error {
 		_, err := fmt.Fprintf(cmd.OutOrStdout(), "%s: ready\n", cfg.Site)
 		return err
 	}
+
 	var missing []string
 	for _, name := range slices.Sorted(maps.Keys(checks)) {
 		if why := checks[name]; why != "ok" {

@@ -15,8 +15,8 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 )
 
-// systemdNotifier reports to systemd what the agent does, as sd_notify(3) describes. It sends nothing if systemd has not
-// started the agent.
+// systemdNotifier reports the state of the agent to systemd, as sd_notify(3) describes. It sends nothing if
+// systemd has not started the agent.
 type systemdNotifier struct {
 	logger          *slog.Logger
 	status          string        // shown by "systemctl status"
@@ -40,14 +40,16 @@ func (s systemdNotifier) notify(lines ...string) {
 
 func (s systemdNotifier) warn(err error) { s.logger.Warn("systemd was not notified", "error", err) }
 
-// notifyReady reports that the agent has started, or was reloaded. A status has only one line.
+// notifyReady reports that the agent has started or was reloaded. It joins the lines of status, because
+// systemd's status has only one line.
 func (s systemdNotifier) notifyReady(status string) {
 	s.notify(daemon.SdNotifyReady, "STATUS="+strings.Join(strings.Fields(status), " "))
 }
 
 func (s systemdNotifier) notifyStopping() { s.notify(daemon.SdNotifyStopping) }
 
-// reload runs a function that reads the configuration again.
+// reload calls f, which reloads the configuration, and reports the start and the end of the reload. If f
+// fails, its error is logged and added to the status.
 func (s systemdNotifier) reload(f func() error) {
 	s.notify(daemon.SdNotifyReloading, daemon.SdNotifyMonotonicUsec())
 	status := s.status
@@ -58,8 +60,9 @@ func (s systemdNotifier) reload(f func() error) {
 	s.notifyReady(status)
 }
 
-// reportHealth reports when the agent serves, and from then on that it works, as often as systemd wants to hear that.
-// works returns an error, or never, if the agent hangs: systemd kills and restarts it then.
+// reportHealth reports readiness once serving is closed. If systemd has a watchdog, it then calls checkAlive
+// regularly until ctx ends, and notifies the watchdog after each success. If the agent hangs, checkAlive fails
+// or never returns, and systemd kills and restarts the agent.
 func (s systemdNotifier) reportHealth(ctx context.Context, serving <-chan struct{}, checkAlive func(context.Context) error) {
 	select {
 	case <-ctx.Done():
@@ -67,6 +70,7 @@ func (s systemdNotifier) reportHealth(ctx context.Context, serving <-chan struct
 	case <-serving:
 		s.notifyReady(s.status)
 	}
+
 	if s.watchdogTimeout == 0 {
 		return
 	}
@@ -78,6 +82,7 @@ func (s systemdNotifier) reportHealth(ctx context.Context, serving <-chan struct
 		} else if ctx.Err() == nil {
 			s.warn(err)
 		}
+
 		select {
 		case <-ctx.Done():
 			return
@@ -86,7 +91,8 @@ func (s systemdNotifier) reportHealth(ctx context.Context, serving <-chan struct
 	}
 }
 
-// explain adds to an error what to do if systemd does not let the service use a file or directory.
+// explain adds advice to err if systemd prevents the service from using a file or directory. It returns other
+// errors, and nil, unchanged.
 func (s systemdNotifier) explain(err error) error {
 	pathErr := new(fs.PathError)
 	switch {
