@@ -28,16 +28,22 @@ import (
 // joiner holds the flags and the state of "fanoutd join".
 type joiner struct {
 	join.Enrollment
-	token, tokenFile string
-	logLevel, output string
-	settingsFile     string // file with further keys of the configuration
-	caChecksums      []string
-	noStart, service bool
-	ifMissing        bool // a site that exists needs no token, and must match the flags
-	stderr           io.Writer
 
-	harbor    harborsetup.Request
-	installer *harborsetup.Installer // it is nil unless Harbor is to be set up
+	token        string
+	tokenFile    string
+	caChecksums  []string // the values of --authority
+	settingsFile string   // a file with further keys of the configuration
+	ifMissing    bool     // a site that has already joined needs no token, but must match the flags
+
+	noStart bool // print how to start the agent, but do not start it
+	service bool // run the agent as a service of systemd
+
+	logLevel string
+	output   string // "text" or "json"
+	stderr   io.Writer
+
+	harbor    harborsetup.Request    // the flags for the setup of Harbor
+	installer *harborsetup.Installer // nil unless Harbor is to be set up
 }
 
 // joinCommand returns the command that makes this machine a site of a fabric.
@@ -217,7 +223,8 @@ func (n *joiner) warnOfForeground(systemd *service.Systemd, file string) {
 
 	fmt.Fprintln(n.stderr, "To make it a service, press Ctrl-C, and run the same command with --service.")
 	for _, dir := range []string{n.Site.DataDir, n.Site.Registry.Data} {
-		if dir != "" && dir != service.DataDir { // systemd changes the owner of the usual directory
+		// systemd itself changes the owner of the default data directory.
+		if dir != "" && dir != service.DataDir {
 			fmt.Fprintln(n.stderr, "Then give the data to the user of the service: chown -R fanout: "+phrase.ShellQuote(dir))
 		}
 	}
@@ -263,7 +270,8 @@ func (n *joiner) setUpService(ctx context.Context, systemd *service.Systemd, doc
 	}
 
 	isRunning := doc.Existed && systemd.IsStarted(ctx)
-	if !isRunning && grouppath.Parent(n.Site.Group) == "" && !isStandby(doc.Config) {
+	isAtHeadquarters := grouppath.Parent(n.Site.Group) == ""
+	if !isRunning && isAtHeadquarters && !isStandby(doc.Config) {
 		if err := systemd.EnableBackups(ctx); err != nil {
 			fmt.Fprintf(n.stderr, "Warning: %v\n", err)
 		}
@@ -344,7 +352,8 @@ func (n *joiner) prepareNewSite(ctx context.Context, systemd *service.Systemd) e
 	if !n.service {
 		return nil
 	}
-	notes, err := systemd.Adopt(ctx, n.Site.Dir, service.LoginFiles(&n.Site.Registry.PasswordFile, &n.Site.Registry.CAFile))
+	loginFiles := service.LoginFiles(&n.Site.Registry.PasswordFile, &n.Site.Registry.CAFile)
+	notes, err := systemd.Adopt(ctx, n.Site.Dir, loginFiles)
 	for _, note := range notes {
 		n.Found(note)
 	}

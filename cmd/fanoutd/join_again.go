@@ -18,11 +18,12 @@ import (
 func (n *joiner) checkExistingSite(site *existing.Site, isFlagSet func(flag string) bool) error {
 	want := n.Site
 	if !isFlagSet("data-dir") && want.DataDir == service.DataDir {
-		want.DataDir = ""
+		want.DataDir = "" // the user has chosen no directory, and an empty field matches every value
 	}
 	differences := site.Differences(want)
-	if ca := site.Config.TLS.CA; len(n.caChecksums) > 0 && !hasAuthority(ca, n.caChecksums) {
-		differences = append(differences, "--authority is not in "+ca+", so it is of another fabric or was replaced")
+	caFile := site.Config.TLS.CA
+	if len(n.caChecksums) > 0 && !hasAuthority(caFile, n.caChecksums) {
+		differences = append(differences, "--authority is not in "+caFile+", so it is of another fabric or was replaced")
 	}
 
 	// With --harbor-setup, another registry in the flags is always an error. Otherwise the user would believe
@@ -33,7 +34,8 @@ func (n *joiner) checkExistingSite(site *existing.Site, isFlagSet func(flag stri
 		return site.Conflict(differences, want.Registry)
 	}
 
-	isSameSite := site.Config.Site == want.Name && site.Config.Group == want.Group // Enroll refuses another one
+	// Another name or group needs no warning, because Enroll refuses it.
+	isSameSite := site.Config.Site == want.Name && site.Config.Group == want.Group
 	if isSameSite && len(differences) > 0 {
 		fmt.Fprintf(n.stderr, "Warning: some flags have no effect, because %s exists: %s.\n",
 			site.File, strings.Join(differences, "; "))
@@ -47,7 +49,7 @@ func (n *joiner) checkExistingSite(site *existing.Site, isFlagSet func(flag stri
 // hasAuthority reports whether a file contains a CA certificate with one of the checksums. It returns false if
 // the file can't be read.
 func hasAuthority(file string, checksums []string) bool {
-	authorities, _ := serving.ReadCertificates(file) // a file that can't be read has none
+	authorities, _ := serving.ReadCertificates(file)
 	for _, ca := range authorities {
 		for _, text := range checksums {
 			if want, err := join.ParseChecksum(text); err == nil && bytes.Equal(want, identity.KeySum(ca)) {

@@ -46,7 +46,8 @@ func (n *joiner) setUpHarbor(ctx context.Context, systemd *service.Systemd, doc 
 		return fmt.Errorf("the site has joined, but this failed: %w", err)
 	}
 
-	n.installer = nil // it has the administrator's password, and this process may become the agent
+	// The installer holds the administrator's password, and this process may go on to run the agent.
+	n.installer = nil
 	doc.Changed = true
 	return nil
 }
@@ -66,7 +67,8 @@ func (n *joiner) becomeAgent(ctx context.Context, file string) error {
 	if err := os.Unsetenv(harborsetup.PasswordVariable); err != nil {
 		return err
 	}
-	if ctx.Err() != nil { // the new program would not know of the signal
+	if ctx.Err() != nil {
+		// A signal to stop has arrived, and the new program would miss it.
 		return context.Cause(ctx)
 	}
 	return syscall.Exec(program, []string{os.Args[0], "--config", file, "--log-level", n.logLevel}, os.Environ())

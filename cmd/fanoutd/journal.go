@@ -16,12 +16,24 @@ type journalWriter struct{ io.Writer }
 // time and the level, which come first.
 const headBytes = 80
 
+// The prefixes for the priorities of syslog.
+const (
+	priorityError   = "<3>"
+	priorityWarning = "<4>"
+	priorityInfo    = "<6>"
+	priorityDebug   = "<7>"
+)
+
+// journalOf returns a journalWriter if f is connected to systemd's journal, and otherwise f itself.
 func journalOf(f *os.File, env func(string) string) io.Writer {
 	info, err := f.Stat()
 	if err != nil {
 		return f
 	}
-	if s, ok := info.Sys().(*syscall.Stat_t); ok && env("JOURNAL_STREAM") == fmt.Sprintf("%d:%d", s.Dev, s.Ino) {
+
+	// systemd sets JOURNAL_STREAM to the device and inode of the journal's stream.
+	stat, ok := info.Sys().(*syscall.Stat_t)
+	if ok && env("JOURNAL_STREAM") == fmt.Sprintf("%d:%d", stat.Dev, stat.Ino) {
 		return journalWriter{f}
 	}
 	return f
@@ -30,15 +42,16 @@ func journalOf(f *os.File, env func(string) string) io.Writer {
 // Write writes one log line. The count that it returns does not include the prefix.
 func (j journalWriter) Write(line []byte) (int, error) {
 	head := line[:min(len(line), headBytes)]
-	level := "<6>"
+	priority := priorityInfo
 	switch {
 	case bytes.HasPrefix(line, []byte("Error: ")), bytes.Contains(head, []byte(`"level":"ERROR"`)):
-		level = "<3>"
+		priority = priorityError
 	case bytes.Contains(head, []byte(`"level":"WARN"`)):
-		level = "<4>"
+		priority = priorityWarning
 	case bytes.Contains(head, []byte(`"level":"DEBUG"`)):
-		level = "<7>"
+		priority = priorityDebug
 	}
-	n, err := j.Writer.Write(append([]byte(level), line...))
-	return max(0, n-len(level)), err
+
+	n, err := j.Writer.Write(append([]byte(priority), line...))
+	return max(0, n-len(priority)), err
 }

@@ -60,7 +60,8 @@ func newBallast() [][]byte {
 
 func main() {
 	if os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(-1) // or the growing ballast causes several collections
+		// Pause the garbage collector, or the growing ballast would cause several collections.
+		debug.SetGCPercent(-1)
 		defer runtime.KeepAlive(newBallast())
 		debug.SetGCPercent(gcPercent)
 	}
@@ -163,7 +164,9 @@ func runSupervisor(ctx context.Context, stderr io.Writer, source configSource, c
 	if err != nil {
 		return err
 	}
-	grpcLoggerOnce.Do(func() { grpclog.SetLoggerV2(grpcLogger{logger.With("site", cfg.Site, "group", cfg.Group)}) })
+	grpcLoggerOnce.Do(func() {
+		grpclog.SetLoggerV2(grpcLogger{log: logger.With("site", cfg.Site, "group", cfg.Group)})
+	})
 	for _, key := range cfg.NotInForce() {
 		logger.Warn("this key has no effect in this version", "key", key)
 	}
@@ -188,24 +191,28 @@ func runSupervisor(ctx context.Context, stderr io.Writer, source configSource, c
 	if err != nil {
 		return notifier.explain(err)
 	}
+
+	reloadConfig := func() error {
+		cfg, err := source.Load()
+		if err != nil {
+			return err
+		}
+		return supervisor.Reload(cfg)
+	}
 	hup := make(chan os.Signal, 1)
 	signal.Notify(hup, syscall.SIGHUP)
 	defer signal.Stop(hup)
-	go reloadOn(ctx, hup, func() {
-		notifier.reload(func() error {
-			cfg, err := source.Load()
-			if err != nil {
-				return err
-			}
-			return supervisor.Reload(cfg)
-		})
-	})
+	go reloadOn(ctx, hup, func() { notifier.reload(reloadConfig) })
+
 	go notifier.reportHealth(ctx, supervisor.Serving(), supervisor.Alive)
-	defer context.AfterFunc(ctx, func() {
-		if !isLeavingStandby(ctx) { // systemd would wait for the process to end
+	cancelNotification := context.AfterFunc(ctx, func() {
+		// A standby that becomes headquarters continues in this process, and systemd would wait for the process to end.
+		if !isLeavingStandby(ctx) {
 			notifier.notifyStopping()
 		}
-	})()
+	})
+	defer cancelNotification()
+
 	return notifier.explain(supervisor.Run(ctx))
 }
 

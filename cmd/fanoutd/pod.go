@@ -39,9 +39,11 @@ Without one it waits, and logs what it needs. Then the command runs the agent wi
 			if err != nil {
 				return err
 			}
-			err = (&pod.Joiner{Pod: thisPod, Dial: agent.Dial(), Logger: logger}).Run(ctx)
+
+			podJoiner := &pod.Joiner{Pod: thisPod, Dial: agent.Dial(), Logger: logger}
+			err = podJoiner.Run(ctx)
 			if ctx.Err() != nil {
-				return nil
+				return nil // the pod is being stopped, which is not an error
 			}
 			if err != nil {
 				return err

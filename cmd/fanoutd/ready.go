@@ -15,8 +15,12 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// readyTimeout is how long the running agent may take to say whether it is ready.
-const readyTimeout = 10 * time.Second
+const (
+	// readyTimeout limits the request to the running agent.
+	readyTimeout = 10 * time.Second
+	// maxReadyBytes is the maximum size of the agent's response.
+	maxReadyBytes = 1 << 20
+)
 
 // checkReady asks the running agent with the given configuration file whether it is ready. If it is not, the
 // error lists the checks that have not passed.
@@ -30,20 +34,24 @@ func checkReady(cmd *cobra.Command, file string) error {
 	if cfg.HTTP.TLS.Cert != "" {
 		scheme = "https"
 	}
-	req, err := http.NewRequestWithContext(cmd.Context(), http.MethodGet, scheme+"://"+cfg.HTTP.Listen+"/readyz?verbose", nil)
+	url := scheme + "://" + cfg.HTTP.Listen + "/readyz?verbose"
+	req, err := http.NewRequestWithContext(cmd.Context(), http.MethodGet, url, nil)
 	if err != nil {
 		return err
 	}
-	req.Host = "localhost" // http.hosts may not list its own address
-	// The certificate is for the names that others use.
+	req.Host = "localhost" // the setting http.hosts may not include the agent's listen address
+
+	// The certificate can't be verified, because it is for the names that other machines use.
 	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}
-	resp, err := (&http.Client{Transport: transport, Timeout: readyTimeout}).Do(req)
+	client := &http.Client{Transport: transport, Timeout: readyTimeout}
+	resp, err := client.Do(req)
 	if err != nil {
 		return fmt.Errorf("the agent does not answer at http.listen: %w", err)
 	}
 	defer resp.Body.Close()
-	checks := map[string]string{}
-	if err := json.NewDecoder(io.LimitReader(resp.Body, 1<<20)).Decode(&checks); err != nil {
+
+	checks := map[string]string{} // by name: "ok", or the reason why the check has not passed
+	if err := json.NewDecoder(io.LimitReader(resp.Body, maxReadyBytes)).Decode(&checks); err != nil {
 		return fmt.Errorf("%s answers at http.listen, which is not an agent: another program has this address", resp.Status)
 	}
 	if resp.StatusCode == http.StatusOK {

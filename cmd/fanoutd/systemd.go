@@ -18,10 +18,11 @@ import (
 // systemdNotifier reports the state of the agent to systemd, as sd_notify(3) describes. It sends nothing if
 // systemd has not started the agent.
 type systemdNotifier struct {
-	logger          *slog.Logger
-	status          string        // shown by "systemctl status"
-	isService       bool          // systemd has started the agent
-	watchdogTimeout time.Duration // how long the agent may be silent before systemd restarts it; 0: no limit
+	logger    *slog.Logger
+	status    string // the text that "systemctl status" displays
+	isService bool   // systemd has started the agent
+	// watchdogTimeout is how long the agent may be silent before systemd restarts it. It is 0 if there is no limit.
+	watchdogTimeout time.Duration
 }
 
 func newSystemdNotifier(logger *slog.Logger, status string) systemdNotifier {
@@ -74,7 +75,8 @@ func (s systemdNotifier) reportHealth(ctx context.Context, serving <-chan struct
 	if s.watchdogTimeout == 0 {
 		return
 	}
-	tick := time.NewTicker(s.watchdogTimeout / 4)
+	const notificationsPerTimeout = 4
+	tick := time.NewTicker(s.watchdogTimeout / notificationsPerTimeout)
 	defer tick.Stop()
 	for {
 		if err := checkAlive(ctx); err == nil {
@@ -94,9 +96,12 @@ func (s systemdNotifier) reportHealth(ctx context.Context, serving <-chan struct
 // explain adds advice to err if systemd prevents the service from using a file or directory. It returns other
 // errors, and nil, unchanged.
 func (s systemdNotifier) explain(err error) error {
-	pathErr := new(fs.PathError)
+	var pathErr *fs.PathError
+	if !s.isService || !errors.As(err, &pathErr) {
+		return err
+	}
+
 	switch {
-	case !s.isService || !errors.As(err, &pathErr):
 	case errors.Is(err, syscall.EROFS):
 		return fmt.Errorf(`%w; to let the service write there, run "systemctl edit fanoutd", and add the lines "[Service]" and "ReadWritePaths=%s"`,
 			err, filepath.Dir(pathErr.Path))
