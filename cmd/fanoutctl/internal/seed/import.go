@@ -62,8 +62,8 @@ func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error)
 // serveImport runs the stream of an import until the agent ends it. The agent drives the import: it requests
 // ranges of blobs, and reports the outcome for each blob.
 func (j *Job) serveImport(ctx context.Context) (refused bool, _ error) {
-	// The inventory lists the blobs that this disk should have. Without it, a missing file can't be told apart
-	// from a blob that is on another disk.
+	// The inventory lists the blobs that this disk should have. Without it, a missing file looks the same as a
+	// blob that is on another disk.
 	expected, _ := readInventory(filepath.Join(j.Dir, InventoryFile))
 
 	ctx, cancel := context.WithCancel(ctx)

@@ -1,8 +1,8 @@
 // Package ui serves the web page on this machine, with the rights of the user of fanoutctl.
 //
 // Anybody who can use this server acts as that user, so it admits only one browser. The printed address has a
-// secret in its fragment. The page exchanges that secret for a key, which works only once, and then sends the
-// key with each request to the API.
+// secret in its fragment, which can be used only once. The page exchanges that secret for a key, and then
+// sends the key with each request to the API.
 //
 // The key is not a cookie, because a browser sends the cookies of 127.0.0.1 to all its ports, and so to every
 // other local server. The page keeps the key in localStorage, which is separate for each port. A browser never
@@ -101,7 +101,8 @@ func (s *Server) Reader(r *http.Request) *web.Reader {
 	return s.user
 }
 
-// isCrossOrigin reports whether a page of another origin sent a request. Another port of this machine is another origin.
+// isCrossOrigin reports whether a page of another origin has sent a request. Another port of this machine
+// counts as another origin.
 func isCrossOrigin(r *http.Request) bool {
 	if site := r.Header.Get("Sec-Fetch-Site"); site != "" {
 		return site != "same-origin" && site != "none"
