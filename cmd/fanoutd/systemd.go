@@ -64,7 +64,9 @@ func (s systemdNotifier) reload(f func() error) {
 // reportHealth reports readiness once serving is closed. If systemd has a watchdog, it then calls checkAlive
 // regularly until ctx ends, and notifies the watchdog after each success. If the agent hangs, checkAlive fails
 // or never returns, and systemd kills and restarts the agent.
-func (s systemdNotifier) reportHealth(ctx context.Context, serving <-chan struct{}, checkAlive func(context.Context) error) {
+func (s systemdNotifier) reportHealth(
+	ctx context.Context, serving <-chan struct{}, checkAlive func(context.Context) error,
+) {
 	select {
 	case <-ctx.Done():
 		return

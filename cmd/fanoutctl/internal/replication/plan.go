@@ -377,7 +377,6 @@ func (s *state) commandFor(list []harborRule, takeoverNames ...string) string {
 // undoCommand returns the command that ends the takeover of another Harbor's rule.
 func (s *state) undoCommand(t takeover) string {
 	at := strings.LastIndexByte(t.name, '@')
-
 	name := t.name[:at]
 	host := t.name[at+1:]
 
