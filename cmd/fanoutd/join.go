@@ -48,7 +48,7 @@ type joiner struct {
 
 // joinCommand returns the command that makes this machine a site of a fabric.
 func joinCommand(stderr io.Writer) *cobra.Command {
-	n := &joiner{Enrollment: join.Enrollment{Dial: agent.Dial(), Lookup: os.LookupEnv}, stderr: stderr}
+	j := &joiner{Enrollment: join.Enrollment{Dial: agent.Dial(), Lookup: os.LookupEnv}, stderr: stderr}
 	cmd := &cobra.Command{
 		Use:   "join ADDRESS... --group GROUP --site SITE --token TOKEN --authority CHECKSUM",
 		Short: "Make this machine a site of a fabric, and run its agent",
@@ -72,21 +72,21 @@ the site does not match the flags. With -o json, "changed" says whether the comm
 		Args:          cobra.ArbitraryArgs,
 		SilenceUsage:  true,
 		SilenceErrors: true,
-		RunE:          n.run,
+		RunE:          j.run,
 	}
-	n.addFlags(cmd)
+	j.addFlags(cmd)
 	return cmd
 }
 
-func (n *joiner) addFlags(cmd *cobra.Command) {
-	site := &n.Site
+func (j *joiner) addFlags(cmd *cobra.Command) {
+	site := &j.Site
 	f := cmd.Flags()
 
 	f.StringVar(&site.Group, "group", "", "path of the site's group (required)")
 	f.StringVar(&site.Name, "site", "", "name of the site (required)")
-	f.StringVar(&n.token, "token", "", "token for this site (required, or --token-file)")
-	f.StringVar(&n.tokenFile, "token-file", "", "file with the token, or - for stdin")
-	f.StringArrayVar(&n.caChecksums, "authority", nil, "checksum of the fabric's CA (required)")
+	f.StringVar(&j.token, "token", "", "token for this site (required, or --token-file)")
+	f.StringVar(&j.tokenFile, "token-file", "", "file with the token, or - for stdin")
+	f.StringArrayVar(&j.caChecksums, "authority", nil, "checksum of the fabric's CA (required)")
 
 	f.StringVar(&site.Dir, "dir", service.ConfigDir, "directory for the configuration, the certificate and the key")
 	f.StringVar(&site.DataDir, "data-dir", service.DataDir, "directory for the catalog and for content")
@@ -97,15 +97,15 @@ func (n *joiner) addFlags(cmd *cobra.Command) {
 	f.StringVar(&site.Registry.Username, "registry-username", "", "account at the registry")
 	f.StringVar(&site.Registry.PasswordFile, "registry-password-file", "", "file with the password of the account")
 	f.StringVar(&site.Registry.CAFile, "registry-ca-file", "", "CA of the registry's certificate, if this machine does not trust it")
-	n.harbor.AddFlags(f)
+	j.harbor.AddFlags(f)
 	f.StringSliceVar(&site.RegistryHosts, "registry-host", nil, "name or IP address under which the embedded registry serves this network; the token must have it")
 
-	f.StringVar(&n.settingsFile, "settings", "", `file with further keys of the configuration, such as one of "fanoutctl harbor import-rules"`)
-	f.BoolVar(&n.noStart, "no-start", false, "do not run the agent, but print how to start it")
-	f.BoolVar(&n.service, "service", false, "run the agent as a service of systemd, instead of here")
-	f.StringVar(&n.logLevel, "log-level", "info", "log level: debug, info, warn or error")
-	f.BoolVar(&n.ifMissing, "if-missing", false, "succeed without a token if the site has joined already and matches the flags")
-	f.StringVarP(&n.output, "output", "o", "text", "format of the result: text or json")
+	f.StringVar(&j.settingsFile, "settings", "", `file with further keys of the configuration, such as one of "fanoutctl harbor import-rules"`)
+	f.BoolVar(&j.noStart, "no-start", false, "do not run the agent, but print how to start it")
+	f.BoolVar(&j.service, "service", false, "run the agent as a service of systemd, instead of here")
+	f.StringVar(&j.logLevel, "log-level", "info", "log level: debug, info, warn or error")
+	f.BoolVar(&j.ifMissing, "if-missing", false, "succeed without a token if the site has joined already and matches the flags")
+	f.StringVarP(&j.output, "output", "o", "text", "format of the result: text or json")
 
 	cmd.MarkFlagsMutuallyExclusive("token", "token-file")
 	for _, name := range []string{"group", "site"} {
@@ -114,23 +114,23 @@ func (n *joiner) addFlags(cmd *cobra.Command) {
 }
 
 // readFlags validates the flags, and adds the values from the file that --settings names.
-func (n *joiner) readFlags(cmd *cobra.Command) error {
-	if _, err := newLogger(io.Discard, n.logLevel); err != nil {
+func (j *joiner) readFlags(cmd *cobra.Command) error {
+	if _, err := newLogger(io.Discard, j.logLevel); err != nil {
 		return err
 	}
-	if n.output != "text" && n.output != "json" {
-		return fmt.Errorf("--output %q is not valid: use text or json", n.output)
+	if j.output != "text" && j.output != "json" {
+		return fmt.Errorf("--output %q is not valid: use text or json", j.output)
 	}
-	if n.output == "json" && n.runsInForeground() {
+	if j.output == "json" && j.runsInForeground() {
 		return errors.New("--output json needs --service or --no-start, since the command does not end otherwise")
 	}
 
-	site := &n.Site
+	site := &j.Site
 	if site.Host != "" && !config.ValidHost(site.Host) {
 		return fmt.Errorf("--host %q is neither a host name nor an IP address; write it without a scheme and a port, such as gd-a.example.com", site.Host)
 	}
-	if n.settingsFile != "" {
-		if err := site.ReadSettings(n.settingsFile); err != nil {
+	if j.settingsFile != "" {
+		if err := site.ReadSettings(j.settingsFile); err != nil {
 			return err
 		}
 	}
@@ -138,70 +138,70 @@ func (n *joiner) readFlags(cmd *cobra.Command) error {
 		return err
 	}
 
-	n.harbor.Env = os.Getenv
-	n.harbor.Ask = secretPrompter(cmd.InOrStdin())
-	return n.harbor.Check(site.Registry, cmd.Flags().Changed)
+	j.harbor.Env = os.Getenv
+	j.harbor.Ask = secretPrompter(cmd.InOrStdin())
+	return j.harbor.Check(site.Registry, cmd.Flags().Changed)
 }
 
 // run joins the fabric unless the site has already joined, and sets up Harbor if that was requested. Then it
 // runs the agent in this process, installs it as a service, or prints how to start it.
-func (n *joiner) run(cmd *cobra.Command, addresses []string) error {
-	if err := n.readFlags(cmd); err != nil {
+func (j *joiner) run(cmd *cobra.Command, addresses []string) error {
+	if err := j.readFlags(cmd); err != nil {
 		return err
 	}
 
-	s := &n.Site
-	systemd := service.Find(s.Dir)
-	if n.service && systemd == nil {
+	site := &j.Site
+	systemd := service.Find(site.Dir)
+	if j.service && systemd == nil {
 		return errors.New("--service needs systemd, root, and the usual --dir " + service.ConfigDir + "; run the command without it to run the agent here")
 	}
 
-	existingSite, err := existing.Read(s.Dir, n.Lookup)
+	existingSite, err := existing.Read(site.Dir, j.Lookup)
 	if err != nil {
 		return err
 	}
 	if existingSite != nil {
-		if err := n.checkExistingSite(existingSite, cmd.Flags().Changed); err != nil {
+		if err := j.checkExistingSite(existingSite, cmd.Flags().Changed); err != nil {
 			return err
 		}
 	}
-	if existingSite == nil || !n.ifMissing {
-		if err := n.readInvitation(addresses, cmd.InOrStdin()); err != nil {
+	if existingSite == nil || !j.ifMissing {
+		if err := j.readInvitation(addresses, cmd.InOrStdin()); err != nil {
 			return err
 		}
 	}
-	file, err := n.enroll(cmd.Context(), systemd, existingSite)
+	file, err := j.enroll(cmd.Context(), systemd, existingSite)
 	if err != nil {
 		return err
 	}
 
 	doc := view.JoinedSite{
 		SchemaVersion: view.SchemaVersion,
-		Site:          s.Name,
-		Group:         s.Group,
+		Site:          site.Name,
+		Group:         site.Group,
 		Config:        file,
 		Start:         "fanoutd --config " + phrase.ShellQuote(file),
 		Existed:       existingSite != nil,
 		Changed:       existingSite == nil,
 	}
-	if err := n.setUpHarbor(cmd.Context(), systemd, &doc); err != nil {
+	if err := j.setUpHarbor(cmd.Context(), systemd, &doc); err != nil {
 		return err
 	}
 
-	if n.runsInForeground() {
+	if j.runsInForeground() {
 		if doc.Harbor != nil {
-			fmt.Fprint(n.stderr, doc.Harbor.Summary())
+			fmt.Fprint(j.stderr, doc.Harbor.Summary())
 		}
-		n.warnOfForeground(systemd, file)
-		return n.becomeAgent(cmd.Context(), file)
+		j.warnOfForeground(systemd, file)
+		return j.becomeAgent(cmd.Context(), file)
 	}
-	if n.service {
-		if err := n.setUpService(cmd.Context(), systemd, &doc); err != nil {
+	if j.service {
+		if err := j.setUpService(cmd.Context(), systemd, &doc); err != nil {
 			return err
 		}
 	}
 
-	if n.output == "json" {
+	if j.output == "json" {
 		return view.JSON(cmd.OutOrStdout(), doc, true)
 	}
 	_, err = io.WriteString(cmd.OutOrStdout(), doc.Text(view.Style{}))
@@ -209,28 +209,28 @@ func (n *joiner) run(cmd *cobra.Command, addresses []string) error {
 }
 
 // runsInForeground reports whether this process becomes the agent after it has joined.
-func (n *joiner) runsInForeground() bool { return !n.service && !n.noStart }
+func (j *joiner) runsInForeground() bool { return !j.service && !j.noStart }
 
 // warnOfForeground warns that nothing keeps the agent running, and explains how to change that. systemd is nil
 // if --service can't be used. file is the path of the configuration.
-func (n *joiner) warnOfForeground(systemd *service.Systemd, file string) {
-	fmt.Fprintln(n.stderr, "Warning: the agent runs in the foreground. It stops with its terminal, "+
+func (j *joiner) warnOfForeground(systemd *service.Systemd, file string) {
+	fmt.Fprintln(j.stderr, "Warning: the agent runs in the foreground. It stops with its terminal, "+
 		"and does not start by itself after a reboot.")
 	if systemd == nil {
-		fmt.Fprintln(n.stderr, "To keep it running, let a service manager run: fanoutd --config "+phrase.ShellQuote(file))
+		fmt.Fprintln(j.stderr, "To keep it running, let a service manager run: fanoutd --config "+phrase.ShellQuote(file))
 		return
 	}
 
-	fmt.Fprintln(n.stderr, "To make it a service, press Ctrl-C, and run the same command with --service.")
-	for _, dir := range []string{n.Site.DataDir, n.Site.Registry.Data} {
+	fmt.Fprintln(j.stderr, "To make it a service, press Ctrl-C, and run the same command with --service.")
+	for _, dir := range []string{j.Site.DataDir, j.Site.Registry.Data} {
 		// systemd itself changes the owner of the default data directory.
 		if dir != "" && dir != service.DataDir {
-			fmt.Fprintln(n.stderr, "Then give the data to the user of the service: chown -R fanout: "+phrase.ShellQuote(dir))
+			fmt.Fprintln(j.stderr, "Then give the data to the user of the service: chown -R fanout: "+phrase.ShellQuote(dir))
 		}
 	}
-	for _, path := range []string{n.Site.Registry.PasswordFile, n.Site.Registry.CAFile} {
+	for _, path := range []string{j.Site.Registry.PasswordFile, j.Site.Registry.CAFile} {
 		if path != "" && filepath.Dir(path) != service.ConfigDir {
-			fmt.Fprintf(n.stderr, "The service may be unable to read %s: copy it to %s, and name the copy in %s.\n",
+			fmt.Fprintf(j.stderr, "The service may be unable to read %s: copy it to %s, and name the copy in %s.\n",
 				path, service.ConfigDir, file)
 		}
 	}
@@ -238,42 +238,42 @@ func (n *joiner) warnOfForeground(systemd *service.Systemd, file string) {
 
 // readInvitation parses the addresses, the token and the CA checksums that "fanoutctl token create" has
 // printed.
-func (n *joiner) readInvitation(addresses []string, stdin io.Reader) (err error) {
-	hasToken := n.token != "" || n.tokenFile != ""
-	if len(addresses) == 0 || !hasToken || len(n.caChecksums) == 0 {
+func (j *joiner) readInvitation(addresses []string, stdin io.Reader) (err error) {
+	hasToken := j.token != "" || j.tokenFile != ""
+	if len(addresses) == 0 || !hasToken || len(j.caChecksums) == 0 {
 		return errors.New("to join, a site needs an ADDRESS, --token or --token-file, and --authority; " +
 			"'fanoutctl token create' prints them")
 	}
 
-	token := []byte(n.token)
-	if n.tokenFile == "-" {
+	token := []byte(j.token)
+	if j.tokenFile == "-" {
 		token, err = files.Read("stdin", stdin, files.MaxBytes)
-	} else if n.tokenFile != "" {
-		token, err = files.ReadFile(n.tokenFile)
+	} else if j.tokenFile != "" {
+		token, err = files.ReadFile(j.tokenFile)
 	}
 	if err != nil {
 		return fmt.Errorf("--token-file: %w", err)
 	}
 
-	n.Addresses = addresses
-	return n.ParseFlags(textfile.Value(token), n.caChecksums)
+	j.Addresses = addresses
+	return j.ParseFlags(textfile.Value(token), j.caChecksums)
 }
 
 // setUpService installs the service, and starts it if possible. It sets doc.Changed if it has changed
 // anything, and sets doc.Start to the command that the user must still run, if there is one.
-func (n *joiner) setUpService(ctx context.Context, systemd *service.Systemd, doc *view.JoinedSite) error {
+func (j *joiner) setUpService(ctx context.Context, systemd *service.Systemd, doc *view.JoinedSite) error {
 	if doc.Existed && !systemd.HasUnit(ctx) {
 		doc.Changed = true
 	}
-	if err := systemd.Install(ctx, n.Site.Dir, n.Site.DataDir, n.Site.Registry.Data); err != nil {
+	if err := systemd.Install(ctx, j.Site.Dir, j.Site.DataDir, j.Site.Registry.Data); err != nil {
 		return err
 	}
 
 	isRunning := doc.Existed && systemd.IsStarted(ctx)
-	isAtHeadquarters := grouppath.Parent(n.Site.Group) == ""
+	isAtHeadquarters := grouppath.Parent(j.Site.Group) == ""
 	if !isRunning && isAtHeadquarters && !isStandby(doc.Config) {
 		if err := systemd.EnableBackups(ctx); err != nil {
-			fmt.Fprintf(n.stderr, "Warning: %v\n", err)
+			fmt.Fprintf(j.stderr, "Warning: %v\n", err)
 		}
 	}
 
@@ -281,7 +281,7 @@ func (n *joiner) setUpService(ctx context.Context, systemd *service.Systemd, doc
 	switch {
 	case isRunning:
 		doc.Start = ""
-	case n.noStart || !canStart:
+	case j.noStart || !canStart:
 		doc.Start = command
 	default:
 		doc.Start = ""
@@ -293,69 +293,69 @@ func (n *joiner) setUpService(ctx context.Context, systemd *service.Systemd, doc
 
 // enroll gets the certificate and writes the configuration, unless the site already has them. It returns the
 // path of the configuration. site is nil if this machine has not joined yet.
-func (n *joiner) enroll(ctx context.Context, systemd *service.Systemd, site *existing.Site) (_ string, err error) {
+func (j *joiner) enroll(ctx context.Context, systemd *service.Systemd, site *existing.Site) (_ string, err error) {
 	// Print the reason for a retry only when it changes.
 	lastReason := ""
-	n.Waiting = func(why error) {
+	j.Waiting = func(why error) {
 		if text := why.Error(); text != lastReason {
 			lastReason = text
-			fmt.Fprintf(n.stderr, "Trying again until it works: %s\n", text)
+			fmt.Fprintf(j.stderr, "Trying again until it works: %s\n", text)
 		}
 	}
-	n.Found = func(note string) { fmt.Fprintln(n.stderr, note) }
+	j.Found = func(note string) { fmt.Fprintln(j.stderr, note) }
 
 	isNew := site == nil
 	if isNew {
-		err = n.prepareNewSite(ctx, systemd)
+		err = j.prepareNewSite(ctx, systemd)
 	} else {
-		n.installer, err = n.harbor.Resume(ctx, site.File, site.Config)
+		j.installer, err = j.harbor.Resume(ctx, site.File, site.Config)
 	}
 	if err != nil {
 		return "", err
 	}
 
-	file, err := n.Enroll(ctx)
+	file, err := j.Enroll(ctx)
 	if err != nil {
 		return "", err
 	}
 
-	if !isNew && !n.ifMissing {
-		fmt.Fprintf(n.stderr, "This site joined before: %s is used, and not the token. To join again, remove that file first.\n", file)
+	if !isNew && !j.ifMissing {
+		fmt.Fprintf(j.stderr, "This site joined before: %s is used, and not the token. To join again, remove that file first.\n", file)
 	}
 	if cfg, err := loadConfig(file, nil); err == nil && serving.DescribeClients(cfg) != "" {
-		n.Found("Registry: " + serving.DescribeClients(cfg) + ". The settings of headquarters can require a login for pulls.")
+		j.Found("Registry: " + serving.DescribeClients(cfg) + ". The settings of headquarters can require a login for pulls.")
 	}
 	return file, nil
 }
 
 // prepareNewSite checks the data directory and the registry before the token is used. With --service, it also
 // copies the registry's password and CA files to a place where the service can read them.
-func (n *joiner) prepareNewSite(ctx context.Context, systemd *service.Systemd) error {
-	if err := agent.CheckData(n.Site.DataDir, n.Site.Name, false); err != nil {
+func (j *joiner) prepareNewSite(ctx context.Context, systemd *service.Systemd) error {
+	if err := agent.CheckData(j.Site.DataDir, j.Site.Name, false); err != nil {
 		return err
 	}
 
-	n.Site.Registry.URL = n.harbor.Address(n.Site.Registry.URL)
-	found, err := discover.Registry(ctx, &n.Site.Registry, "", filepath.Join(n.Site.Dir, join.ConfigFile))
+	j.Site.Registry.URL = j.harbor.Address(j.Site.Registry.URL)
+	found, err := discover.Registry(ctx, &j.Site.Registry, "", filepath.Join(j.Site.Dir, join.ConfigFile))
 	if err != nil {
 		return err
 	}
-	if n.harbor.Wanted {
-		n.installer, err = n.harbor.Connect(ctx, n.Site.Registry, found)
+	if j.harbor.Wanted {
+		j.installer, err = j.harbor.Connect(ctx, j.Site.Registry, found)
 		if err != nil {
 			return err
 		}
 	} else if text := found.String(); text != "" {
-		n.Found(text)
+		j.Found(text)
 	}
 
-	if !n.service {
+	if !j.service {
 		return nil
 	}
-	loginFiles := service.LoginFiles(&n.Site.Registry.PasswordFile, &n.Site.Registry.CAFile)
-	notes, err := systemd.Adopt(ctx, n.Site.Dir, loginFiles)
+	loginFiles := service.LoginFiles(&j.Site.Registry.PasswordFile, &j.Site.Registry.CAFile)
+	notes, err := systemd.Adopt(ctx, j.Site.Dir, loginFiles)
 	for _, note := range notes {
-		n.Found(note)
+		j.Found(note)
 	}
 	return err
 }

@@ -15,32 +15,32 @@ import (
 // checkExistingSite compares the flags with a site that has joined before. Without --if-missing, most
 // differences cause only a warning. The reason is that this command may be used to start the agent every time,
 // and an edited configuration must not prevent that.
-func (n *joiner) checkExistingSite(site *existing.Site, isFlagSet func(flag string) bool) error {
-	want := n.Site
+func (j *joiner) checkExistingSite(site *existing.Site, isFlagSet func(flag string) bool) error {
+	want := j.Site
 	if !isFlagSet("data-dir") && want.DataDir == service.DataDir {
 		want.DataDir = "" // the user has chosen no directory, and an empty field matches every value
 	}
 	differences := site.Differences(want)
 	caFile := site.Config.TLS.CA
-	if len(n.caChecksums) > 0 && !hasAuthority(caFile, n.caChecksums) {
+	if len(j.caChecksums) > 0 && !hasAuthority(caFile, j.caChecksums) {
 		differences = append(differences, "--authority is not in "+caFile+", so it is of another fabric or was replaced")
 	}
 
 	// With --harbor-setup, another registry in the flags is always an error. Otherwise the user would believe
 	// that this other Harbor was set up.
 	hint := site.RegistryHint(want.Registry)
-	setsUpOtherHarbor := n.harbor.Wanted && hint != ""
-	if n.ifMissing || setsUpOtherHarbor {
+	setsUpOtherHarbor := j.harbor.Wanted && hint != ""
+	if j.ifMissing || setsUpOtherHarbor {
 		return site.Conflict(differences, want.Registry)
 	}
 
 	// Another name or group needs no warning, because Enroll refuses it.
 	isSameSite := site.Config.Site == want.Name && site.Config.Group == want.Group
 	if isSameSite && len(differences) > 0 {
-		fmt.Fprintf(n.stderr, "Warning: some flags have no effect, because %s exists: %s.\n",
+		fmt.Fprintf(j.stderr, "Warning: some flags have no effect, because %s exists: %s.\n",
 			site.File, strings.Join(differences, "; "))
 		if hint != "" {
-			fmt.Fprintln(n.stderr, hint)
+			fmt.Fprintln(j.stderr, hint)
 		}
 	}
 	return nil

@@ -30,32 +30,32 @@ func secretPrompter(stdin io.Reader) func(context.Context, string) (string, erro
 
 // setUpHarbor creates the site's account in Harbor if the user has asked for that. Otherwise it records in doc
 // the command with which the user can do it later.
-func (n *joiner) setUpHarbor(ctx context.Context, systemd *service.Systemd, doc *view.JoinedSite) (err error) {
-	if n.installer == nil {
+func (j *joiner) setUpHarbor(ctx context.Context, systemd *service.Systemd, doc *view.JoinedSite) (err error) {
+	if j.installer == nil {
 		if cfg, err := loadConfig(doc.Config, nil); err == nil {
 			doc.HarborCommand = harborsetup.NextCommand(doc.Config, cfg.Registry)
 		}
 		return nil
 	}
 
-	if !n.service {
+	if !j.service {
 		systemd = nil
 	}
-	doc.Harbor, err = n.installer.Update(ctx, doc.Config, systemd)
+	doc.Harbor, err = j.installer.Update(ctx, doc.Config, systemd)
 	if err != nil {
 		return fmt.Errorf("the site has joined, but this failed: %w", err)
 	}
 
 	// The installer holds the administrator's password, and this process may go on to run the agent.
-	n.installer = nil
+	j.installer = nil
 	doc.Changed = true
 	return nil
 }
 
 // becomeAgent runs the agent in this process, with the given configuration file.
-func (n *joiner) becomeAgent(ctx context.Context, file string) error {
-	if !n.harbor.Wanted || os.Getenv(harborsetup.PasswordVariable) == "" {
-		return runAgent(ctx, n.stderr, configFile(file), n.logLevel)
+func (j *joiner) becomeAgent(ctx context.Context, file string) error {
+	if !j.harbor.Wanted || os.Getenv(harborsetup.PasswordVariable) == "" {
+		return runAgent(ctx, j.stderr, configFile(file), j.logLevel)
 	}
 
 	// The administrator's password is in the environment. The kernel keeps exposing the environment with which
@@ -71,5 +71,5 @@ func (n *joiner) becomeAgent(ctx context.Context, file string) error {
 		// A signal to stop has arrived, and the new program would miss it.
 		return context.Cause(ctx)
 	}
-	return syscall.Exec(program, []string{os.Args[0], "--config", file, "--log-level", n.logLevel}, os.Environ())
+	return syscall.Exec(program, []string{os.Args[0], "--config", file, "--log-level", j.logLevel}, os.Environ())
 }
