@@ -22,34 +22,38 @@ import (
 // serviceAccountDir is where Kubernetes mounts the service account of a pod.
 const serviceAccountDir = "/var/run/secrets/kubernetes.io/serviceaccount"
 
-// The limits of one list.
+// These constants limit the list of one resource in one namespace.
 const (
 	pageSize     = 500
 	maxPages     = 100
 	maxPageBytes = 64 << 20
 )
 
-// Cluster reads some namespaces of a Kubernetes cluster.
+// Cluster reads the objects in some namespaces of a Kubernetes cluster, and reports which images run there.
 type Cluster struct {
 	url        string
 	accountDir string
 	namespaces []string
 }
 
+// namespacePattern matches the valid names of namespaces.
 var namespacePattern = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 
-// InPod returns the cluster in which this process runs.
+// InPod returns the cluster in which this process runs, limited to the given namespaces. It reads the address
+// of the API server from the environment variables that Kubernetes sets in each pod.
 func InPod(namespaces []string, getenv func(string) string) (*Cluster, error) {
 	for _, name := range namespaces {
 		if !namespacePattern.MatchString(name) {
 			return nil, fmt.Errorf("%.80q is not a valid namespace: write up to 63 lowercase letters, digits and hyphens", name)
 		}
 	}
+
 	host := getenv("KUBERNETES_SERVICE_HOST")
 	port := getenv("KUBERNETES_SERVICE_PORT")
 	if host == "" || port == "" {
 		return nil, errors.New("the reporter for Kubernetes must run in a pod: set reporter.namespaces in the Helm chart")
 	}
+
 	return &Cluster{
 		url:        "https://" + net.JoinHostPort(host, port),
 		accountDir: serviceAccountDir,
@@ -64,6 +68,7 @@ type resource struct {
 	onlyMetadata        bool
 }
 
+// These are the resources that the reporter lists. Sources and appliers belong to Flux.
 var (
 	sourceResource = resource{
 		kind:     kindOCIRepository,
@@ -75,18 +80,21 @@ var (
 		{kind: kindKustomization, apiPath: "apis/kustomize.toolkit.fluxcd.io/v1", name: "kustomizations", optional: true},
 		{kind: kindHelmRelease, apiPath: "apis/helm.toolkit.fluxcd.io/v2", name: "helmreleases", optional: true},
 	}
+
 	controllerResources = []resource{
 		{kind: kindDeployment, apiPath: "apis/apps/v1", name: "deployments"},
 		{kind: kindStatefulSet, apiPath: "apis/apps/v1", name: "statefulsets"},
 		{kind: kindDaemonSet, apiPath: "apis/apps/v1", name: "daemonsets"},
 		{kind: kindJob, apiPath: "apis/batch/v1", name: "jobs"},
 	}
+
 	cronJobResource    = resource{kind: kindCronJob, apiPath: "apis/batch/v1", name: "cronjobs", optional: true}
 	replicaSetResource = resource{kind: kindReplicaSet, apiPath: "apis/apps/v1", name: "replicasets", onlyMetadata: true}
 	podResource        = resource{kind: kindPod, apiPath: "api/v1", name: "pods"}
 )
 
-// read lists all objects. Owners come before what they own, so a pod is never older than the status of its owner.
+// read lists all objects for one round. It lists owners before the objects that they own, so that the state of
+// a pod is never older than the status of its owner.
 func (c *Cluster) read(ctx context.Context) (*objects, error) {
 	sess, err := c.openSession()
 	if err != nil {
@@ -121,18 +129,21 @@ func (c *Cluster) read(ctx context.Context) (*objects, error) {
 	return all, nil
 }
 
-// session is the connection for one round. Kubernetes replaces the token and the CA while a pod runs.
+// session is the connection to the API server for one round. Each round opens a new session, because
+// Kubernetes replaces the token and the CA while a pod runs.
 type session struct {
 	*Cluster
 	client *http.Client
 	token  string
 }
 
+// openSession reads the current token and CA of the service account, and returns a session that uses them.
 func (c *Cluster) openSession() (*session, error) {
 	token, err := os.ReadFile(filepath.Join(c.accountDir, "token"))
 	if err != nil {
 		return nil, err
 	}
+
 	ca, err := os.ReadFile(filepath.Join(c.accountDir, "ca.crt"))
 	if err != nil {
 		return nil, err
@@ -141,17 +152,20 @@ func (c *Cluster) openSession() (*session, error) {
 	if !roots.AppendCertsFromPEM(ca) {
 		return nil, errors.New("ca.crt has no certificate")
 	}
+
 	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, ForceAttemptHTTP2: true}
 	return &session{Cluster: c, client: &http.Client{Transport: transport}, token: strings.TrimSpace(string(token))}, nil
 }
 
-// kindSetter is a pointer to an object. The items of a list come without their kind.
+// kindSetter is a pointer to an object of type T whose kind can be set. The API server omits the kind in the
+// items of a list, so list has to fill it in.
 type kindSetter[T any] interface {
 	*T
 	setKind(string)
 }
 
-// list returns the objects of some resources in all namespaces.
+// list returns the objects of the given resources in all namespaces of the session. It skips an optional
+// resource that the cluster does not have.
 func list[T any, P kindSetter[T]](ctx context.Context, s *session, resources ...resource) (all []T, _ error) {
 	for _, res := range resources {
 		for _, namespace := range s.namespaces {
@@ -162,6 +176,7 @@ func list[T any, P kindSetter[T]](ctx context.Context, s *session, resources ...
 			if err != nil {
 				return nil, fmt.Errorf("listing %s in namespace %s: %w", res.name, namespace, err)
 			}
+
 			for i := range items {
 				P(&items[i]).setKind(res.kind)
 			}
@@ -171,6 +186,7 @@ func list[T any, P kindSetter[T]](ctx context.Context, s *session, resources ...
 	return all, nil
 }
 
+// listPages returns the objects of one resource in one namespace. It requests them page by page.
 func listPages[T any](ctx context.Context, s *session, res resource, namespace string) (all []T, _ error) {
 	query := url.Values{"limit": {strconv.Itoa(pageSize)}}
 	for range maxPages {
@@ -185,6 +201,7 @@ func listPages[T any](ctx context.Context, s *session, res resource, namespace s
 		if page.Metadata == nil {
 			return nil, errors.New("the answer is no list: check the API server")
 		}
+
 		all = append(all, page.Items...)
 		if page.Metadata.Continue == "" {
 			return all, nil
@@ -200,17 +217,21 @@ var (
 		"or remove the namespace from reporter.namespaces")
 )
 
+// get requests a list from the API server, and decodes the JSON of the response into the value that into
+// points to. If onlyMetadata is true, it asks the server to omit everything but the objects' metadata.
 func (s *session) get(ctx context.Context, address string, onlyMetadata bool, into any) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
 	if err != nil {
 		return err
 	}
+
 	req.Header.Set("Authorization", "Bearer "+s.token)
 	req.Header.Set("User-Agent", "fanout-reporter")
 	req.Header.Set("Accept", "application/json")
 	if onlyMetadata {
 		req.Header.Set("Accept", "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json")
 	}
+
 	resp, err := s.client.Do(req)
 	if err != nil {
 		return fmt.Errorf("%w; check that the pod can reach the API server", err)

@@ -10,15 +10,17 @@ import (
 )
 
 const (
-	// reapplyGrace is how long Flux may take to apply a revision again, which it does at each interval.
+	// reapplyGrace is how long Flux may take to apply the same revision again. It does that at each of its
+	// intervals, and the condition Ready is unknown in the meantime.
 	reapplyGrace = 30 * time.Second
-	// repairGrace is how long new manifests get to repair a pod that failed before them. The kubelet retries within five minutes.
+	// repairGrace is how long new manifests get to repair a pod that was already failing before they were
+	// applied. The kubelet restarts a failed container within five minutes.
 	repairGrace = 6 * time.Minute
 )
 
-// These are reasons of the condition Ready.
+// These are reasons that Flux gives in the condition Ready of an applier.
 var (
-	// applyErrors may be the cluster's fault, so they don't fail a revision that was applied before.
+	// applyErrors may be caused by the cluster, so they don't fail a revision that was applied before.
 	applyErrors = []string{"BuildFailed", "ReconciliationFailed", "PruneFailed"}
 	// releaseErrors always fail a revision. Helm rolls back or uninstalls a chart only after it has failed.
 	releaseErrors = []string{
@@ -27,7 +29,12 @@ var (
 	}
 )
 
-// fluxEvaluator judges the artifacts that Flux applies.
+// fluxEvaluator evaluates the OCI artifacts with manifests that Flux applies. Each artifact is reported like
+// an image.
+//
+// In Flux, a source (an OCIRepository) fetches the artifact, and an applier (a Kustomization or a HelmRelease)
+// applies its manifests. The artifact is healthy if the applier has applied it, and everything that the
+// applier has created is healthy.
 type fluxEvaluator struct {
 	now      time.Time
 	appliers []applier
@@ -38,6 +45,8 @@ type fluxEvaluator struct {
 	children     map[ref][]*applier
 }
 
+// newFluxEvaluator assigns each workload and each applier to the applier that has created it. The workloads
+// must already have their observations.
 func newFluxEvaluator(all *objects, workloads []*workload, now time.Time) *fluxEvaluator {
 	eval := &fluxEvaluator{
 		now:          now,
@@ -50,12 +59,14 @@ func newFluxEvaluator(all *objects, workloads []*workload, now time.Time) *fluxE
 	for _, s := range all.sources {
 		eval.sources[s.ref()] = s
 	}
+
 	inventoryOwner := map[ref]ref{}
 	for _, a := range all.appliers {
 		for _, r := range a.inventory() {
 			inventoryOwner[r] = a.ref()
 		}
 	}
+
 	for _, w := range workloads {
 		// Flux labels a custom resource, but neither its pods nor the services that an operator makes for it.
 		top := w.ref
@@ -69,6 +80,7 @@ func newFluxEvaluator(all *objects, workloads []*workload, now time.Time) *fluxE
 		eval.listed[w.ref] = true
 		eval.observations[by] = append(eval.observations[by], w.observations...)
 	}
+
 	for _, a := range all.appliers {
 		by := applierFromLabels(a.Metadata.Labels)
 		eval.listed[a.ref()] = true
@@ -77,7 +89,8 @@ func newFluxEvaluator(all *objects, workloads []*workload, now time.Time) *fluxE
 	return eval
 }
 
-// applierFromLabels reads the labels that Flux gives to what it applies.
+// applierFromLabels returns the applier that has created an object, according to the labels that Flux gives to
+// the object. The name in the result is empty if there are no such labels.
 func applierFromLabels(labels map[string]string) ref {
 	if name := labels["helm.toolkit.fluxcd.io/name"]; name != "" {
 		return ref{kindHelmRelease, labels["helm.toolkit.fluxcd.io/namespace"], name}
@@ -85,17 +98,20 @@ func applierFromLabels(labels map[string]string) ref {
 	return ref{kindKustomization, labels["kustomize.toolkit.fluxcd.io/namespace"], labels["kustomize.toolkit.fluxcd.io/name"]}
 }
 
-// revisionDigest returns the digest in [TAG@]DIGEST, or "".
+// revisionDigest returns the digest in a revision of Flux, which has the form [TAG@]DIGEST. It returns "" if
+// there is none.
 func revisionDigest(revision string) string {
 	return cmp.Or(digestOf(revision), digestOf("@"+revision))
 }
 
+// sourceRef returns the source whose artifact the applier applies.
 func (a *applier) sourceRef() ref {
 	r := cmp.Or(a.Spec.SourceRef, a.Spec.ChartRef)
 	r.Namespace = cmp.Or(r.Namespace, a.Metadata.Namespace)
 	return r
 }
 
+// lastAttempt returns the newest entry of the applier's history, or the zero value if the history is empty.
 func (a *applier) lastAttempt() attempt {
 	if len(a.Status.History) == 0 {
 		return attempt{}
@@ -103,25 +119,31 @@ func (a *applier) lastAttempt() attempt {
 	return a.Status.History[0]
 }
 
+// attemptedDigest returns the digest of the artifact that the applier has last tried to apply, or "".
 func (a *applier) attemptedDigest() string {
 	return revisionDigest(cmp.Or(a.Status.LastAttemptedRevisionDigest, a.Status.LastAttemptedRevision))
 }
 
+// appliedDigest returns the digest of the artifact that the applier has last applied, or "".
 func (a *applier) appliedDigest() string {
 	return revisionDigest(cmp.Or(a.lastAttempt().OCIDigest, a.Status.LastAppliedRevision))
 }
 
-// fetchedDigest returns the digest that an applier should apply, or "" if it has no OCIRepository with an artifact.
+// fetchedDigest returns the digest that the applier's source has fetched, and that the applier should
+// therefore apply. It returns "" if the source is not an OCIRepository with an artifact.
 func (e *fluxEvaluator) fetchedDigest(a *applier) string {
 	return revisionDigest(e.sources[a.sourceRef()].Status.Artifact.Revision)
 }
 
+// evaluate returns the observations of the artifacts of all appliers whose source is an OCIRepository.
 func (e *fluxEvaluator) evaluate() (observations []observation) {
 	for _, a := range e.appliers {
 		repo, ok := e.sources[a.sourceRef()]
 		if !ok {
 			continue
 		}
+
+		// Only the newest artifact of the source is evaluated.
 		name := strings.TrimPrefix(repo.Spec.URL, "oci://")
 		if digest := e.fetchedDigest(&a); digest != "" {
 			visited := map[ref]bool{}
@@ -133,6 +155,8 @@ func (e *fluxEvaluator) evaluate() (observations []observation) {
 				lastLoss: e.lastLoss(visited),
 			})
 		}
+
+		// The cluster may still have the manifests of earlier artifacts. They are only reported as present.
 		for _, digest := range []string{a.attemptedDigest(), a.appliedDigest()} {
 			if digest != "" {
 				outdated := starting("%s has not replaced these manifests yet", a.ref())
@@ -148,7 +172,7 @@ func (e *fluxEvaluator) evaluate() (observations []observation) {
 	return observations
 }
 
-// lastLoss returns the latest loss in the workloads of some appliers.
+// lastLoss returns the latest time at which a workload of one of the given appliers has lost a pod.
 func (e *fluxEvaluator) lastLoss(appliers map[ref]bool) (last time.Time) {
 	for r := range appliers {
 		for _, obs := range e.observations[r] {
@@ -160,7 +184,7 @@ func (e *fluxEvaluator) lastLoss(appliers map[ref]bool) (last time.Time) {
 	return last
 }
 
-// inventory returns what an applier has applied.
+// inventory returns the objects that the applier has applied, according to its status.
 func (a *applier) inventory() (all []ref) {
 	for _, entry := range a.Status.Inventory.Entries {
 		if id := strings.Split(entry.ID, "_"); len(id) == 4 { // NAMESPACE_NAME_GROUP_KIND
@@ -170,7 +194,9 @@ func (a *applier) inventory() (all []ref) {
 	return all
 }
 
-// evaluateApplier judges an applier with all that it has applied. That may include the applier itself.
+// evaluateApplier returns the worst verdict of an applier and of all workloads and appliers that it has
+// applied. It adds each applier that it evaluates to visited. That ends the recursion, since an applier may
+// apply itself.
 func (e *fluxEvaluator) evaluateApplier(a *applier, visited map[ref]bool) verdict {
 	visited[a.ref()] = true
 	result, appliedAt := e.ownVerdict(a)
@@ -197,7 +223,8 @@ func (e *fluxEvaluator) evaluateApplier(a *applier, visited map[ref]bool) verdic
 	return worse(result, e.checkCoverage(a))
 }
 
-// ownVerdict returns what Flux itself says. appliedAt is zero unless the cluster has the objects of the newest revision.
+// ownVerdict returns the verdict that follows from the applier's own status, without its workloads. appliedAt
+// is when the newest revision was applied. It is zero unless the cluster has the objects of that revision.
 func (e *fluxEvaluator) ownVerdict(a *applier) (_ verdict, appliedAt time.Time) {
 	ready := a.Status.Conditions.get("Ready")
 	healthCheck := a.Status.Conditions.get("Healthy")
@@ -226,11 +253,14 @@ func (e *fluxEvaluator) ownVerdict(a *applier) (_ verdict, appliedAt time.Time) 
 	return starting("%s", readyText), time.Time{}
 }
 
-// checkCoverage is healthy if the reporter or Flux has checked the workloads that an applier has applied.
+// checkCoverage returns healthy if all workloads and appliers in the applier's inventory are checked by
+// somebody: either by the reporter, which has read them, or by Flux, which does so with "wait: true".
+// Otherwise it returns a starting verdict.
 func (e *fluxEvaluator) checkCoverage(a *applier) verdict {
 	if a.Spec.Wait {
 		return healthy
 	}
+
 	kinds := []string{kindDeployment, kindStatefulSet, kindDaemonSet, kindKustomization, kindHelmRelease}
 	for _, r := range a.inventory() {
 		if slices.Contains(kinds, r.Kind) && !e.listed[r] {

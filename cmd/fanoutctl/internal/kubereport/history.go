@@ -9,15 +9,18 @@ import (
 )
 
 const (
-	// DefaultGrace is how long failures may continue before an image fails.
+	// DefaultGrace is the default grace period: how long failures may continue before an image is reported as
+	// failing.
 	DefaultGrace = time.Minute
-	// incidentWindow is how long a workload's incidents are added up.
+	// incidentWindow is how long an incident counts toward the limit of incidentsPerPod.
 	incidentWindow = time.Hour
-	// incidentsPerPod is the number at which a workload fails, although it has recovered from each one.
+	// incidentsPerPod is the number of incidents per pod at which an image fails, although the workload has
+	// recovered from each of them.
 	incidentsPerPod = 3
 )
 
-// tracker has what Kubernetes does not keep: a pod shows only its last crash, and a workload only its present state.
+// tracker keeps the history of each workload from one round of the reporter to the next. Kubernetes does not
+// keep it: a pod has only its last crash, and a workload only its present state.
 type tracker struct {
 	grace     time.Duration
 	histories map[ref]*history
@@ -27,7 +30,7 @@ func newTracker(grace time.Duration) *tracker {
 	return &tracker{grace: grace, histories: map[ref]*history{}}
 }
 
-// history is what has happened to a workload since it got its template.
+// history records what has happened to a workload since it got its current pod template.
 type history struct {
 	grace      time.Duration
 	templateID string
@@ -45,6 +48,8 @@ type history struct {
 	lastLoss time.Time
 }
 
+// incidentKey identifies the container that an incident is about. The zero key stands for the workload as a
+// whole, and is used for lost pods.
 type incidentKey struct {
 	pod, container string
 	image
@@ -69,8 +74,11 @@ func (t *tracker) historyOf(w *workload, now time.Time) *history {
 	return h
 }
 
-// endRound forgets what is over. It returns the findings on the services that were deleted before they became ready, as Helm
-// does with a failed install.
+// endRound ends the round at now. It drops the incidents that are over, and the histories of deleted
+// workloads.
+//
+// It returns the observations of services that were deleted before they became ready, as Helm does after a
+// failed install. Those services are still reported for the time failureLifetime.
 func (t *tracker) endRound(now time.Time) (deleted []observation) {
 	for r, h := range t.histories {
 		maps.DeleteFunc(h.incidents, func(_ incidentKey, x *incident) bool { return x.lastSeen.Before(now) })
@@ -89,13 +97,15 @@ func (t *tracker) endRound(now time.Time) (deleted []observation) {
 	return deleted
 }
 
-// checkStartError judges a container that the kubelet can't start. Its status does not say since when.
+// checkStartError checks whether the kubelet is unable to start a container. If so, the verdict is starting
+// during the grace period, and failing after it. Otherwise the verdict is healthy.
 func (h *history) checkStartError(ctr podContainer, now time.Time) verdict {
 	waiting := ctr.State.Waiting
 	status := ctr.pod.Status
 	if !slices.Contains(startErrors, waiting.Reason) {
 		return healthy
 	}
+
 	key := incidentKey{pod: ctr.pod.Metadata.Name, container: ctr.Name, cannotStart: true}
 	inc := cmp.Or(h.incidents[key], &incident{firstFailure: h.previouslySeen})
 	inc.lastSeen, h.incidents[key] = now, inc
@@ -110,13 +120,19 @@ func (h *history) checkStartError(ctr podContainer, now time.Time) verdict {
 	return result
 }
 
-// checkCrashes judges a container of a workload with some pods. It is starting until it has run for a grace period.
+// checkCrashes checks a container for crashes. podCount is the number of the workload's current pods.
+//
+// After a crash, the verdict is starting until the container has run for a grace period. It is failing if the
+// incident has lasted for a grace period, or if the image has had too many incidents.
 func (h *history) checkCrashes(ctr podContainer, podCount int, now time.Time) verdict {
 	crash := ctr.lastCrash(now)
 	currentRun := ctr.State.Running
 	if crash == nil || currentRun != nil && now.Sub(currentRun.StartedAt) >= h.grace {
 		return healthy
 	}
+
+	// A crash starts a new incident if there is none, or if the container had run for a grace period before
+	// it.
 	key := incidentKey{pod: ctr.pod.Metadata.Name, container: ctr.Name, image: ctr.image()}
 	inc := h.incidents[key]
 	hadRecovered := inc != nil && crash.FinishedAt.After(inc.lastFailure) && crash.duration() >= h.grace
@@ -133,6 +149,7 @@ func (h *history) checkCrashes(ctr podContainer, podCount int, now time.Time) ve
 	}
 	inc.lastFailure = crash.FinishedAt
 	inc.lastSeen = now
+
 	downUntil := now
 	if currentRun != nil {
 		downUntil = crash.FinishedAt
@@ -144,12 +161,16 @@ func (h *history) checkCrashes(ctr podContainer, podCount int, now time.Time) ve
 	return starting("%s", reason)
 }
 
-// checkLostPods judges a workload by the pods that it has lost through their own fault.
+// checkLostPods checks whether a workload has lost any of its ended pods, as pod.isLost defines it. The
+// verdict is starting for a grace period after the latest loss. It is failing if losses have continued for a
+// grace period.
 func (h *history) checkLostPods(ended []*pod, now time.Time) verdict {
 	lost := slices.DeleteFunc(slices.Clone(ended), func(latest *pod) bool { return !latest.isLost(ended) })
 	if len(lost) == 0 {
 		return healthy
 	}
+
+	// A pod counts as lost from the time at which its condition Ready last changed.
 	latest := slices.MaxFunc(lost, func(a, b *pod) int { return a.readyChangedAt().Compare(b.readyChangedAt()) })
 	lostAt := latest.readyChangedAt()
 	if lostAt.After(h.lastLoss) {

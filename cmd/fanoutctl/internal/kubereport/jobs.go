@@ -7,7 +7,8 @@ import (
 	"github.com/fanout-io/fanout/internal/rules/running"
 )
 
-// Kubernetes may keep what has ended indefinitely, but it no longer runs. So its result counts only for some time.
+// Kubernetes may keep a Job or a pod indefinitely after it has ended, although it no longer runs. So its
+// result is reported only for a limited time, which is longer for a failure.
 const (
 	successLifetime = time.Hour
 	failureLifetime = 24 * time.Hour
@@ -17,7 +18,8 @@ func isResultCurrent(result verdict, age time.Duration) bool {
 	return age < successLifetime || result.isFailing() && age < failureLifetime
 }
 
-// jobResult returns how and when a Job has ended. The time is zero if it has not.
+// jobResult returns the verdict of a Job, and the time at which the Job ended. The time is zero if it has not
+// ended.
 func (c *controller) jobResult() (verdict, time.Time) {
 	if failed := c.Status.Conditions.get("Failed"); failed.isTrue() {
 		return failing(time.Time{}, "%s has failed: %s", c.ref(), failed.Reason), failed.LastTransitionTime
@@ -28,7 +30,8 @@ func (c *controller) jobResult() (verdict, time.Time) {
 	return starting("%s has not completed", c.ref()), time.Time{}
 }
 
-// markSuperseded leaves each CronJob only its last result. All workloads must have a controller.
+// markSuperseded marks each ended Job of a CronJob as superseded, except for the Job that ended last. All
+// workloads must have a controller.
 func markSuperseded(workloads []*workload) {
 	last := map[ref]time.Time{}
 	for _, w := range workloads {
@@ -43,7 +46,9 @@ func markSuperseded(workloads []*workload) {
 	}
 }
 
-// evaluateJob leaves crashes to the Job, whose backoffLimit says how many are too many.
+// evaluateJob returns the observations of a Job's containers. It does not count crashes, because the Job's
+// backoffLimit decides how many are too many. It returns nil if the Job is superseded or suspended, or ended
+// long ago.
 func (w *workload) evaluateJob(now time.Time) (observations []observation) {
 	result, endedAt := w.controller.jobResult()
 	hasEnded := !endedAt.IsZero()
@@ -75,12 +80,14 @@ func (w *workload) evaluateJob(now time.Time) (observations []observation) {
 	return observations
 }
 
-// evaluateCronJobs returns the images of their next runs.
+// evaluateCronJobs returns an observation for each image that the next runs of the CronJobs will use. It skips
+// suspended CronJobs.
 func evaluateCronJobs(cronJobs []cronJob) (observations []observation) {
 	for _, c := range cronJobs {
 		if c.Spec.Suspend {
 			continue
 		}
+
 		template := &pod{Spec: c.Spec.JobTemplate.Spec.Template.Spec}
 		for _, obs := range observePod(template, 0, func(podContainer) verdict { return healthy }) {
 			obs.workload = c.ref()
@@ -91,7 +98,8 @@ func evaluateCronJobs(cronJobs []cronJob) (observations []observation) {
 	return observations
 }
 
-// evaluateEndedPod judges a pod without an owner like a Job.
+// evaluateEndedPod returns the observations of a pod that has no owner and has ended. Like the result of a
+// Job, its result is reported for a limited time. Containers that were stopped from outside are skipped.
 func evaluateEndedPod(p *pod, now time.Time) (observations []observation) {
 	for _, ctr := range p.containers() {
 		end := ctr.State.Terminated
@@ -99,6 +107,7 @@ func evaluateEndedPod(p *pod, now time.Time) (observations []observation) {
 		if end == nil || wasStopped || ctr.endedWithNode(end) {
 			continue
 		}
+
 		result := healthy
 		if p.Status.Phase == "Failed" {
 			result = failing(end.StartedAt, "%s has failed", p.ref())

@@ -16,29 +16,36 @@ import (
 	"github.com/fanout-io/fanout/internal/rules/running"
 )
 
-// verdict is a state with its reason.
+// verdict is the result of a check: a state, and the reason for it.
+//
+// A failing image can roll back a release everywhere, while a starting image only makes a wave wait. So the
+// checks return starting whenever the situation is unclear.
 type verdict struct {
 	state, reason string
-	// since is when the attempt began that has failed. It is zero if that is not known.
+	// since is when the failed attempt began. It is zero if that is not known.
 	since time.Time
-	// cannotPull means that the reason is a failed pull.
+	// cannotPull is true if the reason is that a node has failed to pull the image.
 	cannotPull bool
 }
 
+// healthy is the verdict of a check that has found nothing wrong.
 var healthy = verdict{state: running.Healthy}
 
+// starting returns a verdict with the state running.Starting and a formatted reason.
 func starting(format string, args ...any) verdict {
 	return verdict{state: running.Starting, reason: fmt.Sprintf(format, args...)}
 }
 
+// failing returns a verdict with the state running.Failing and a formatted reason. since may be zero.
 func failing(since time.Time, format string, args ...any) verdict {
 	return verdict{state: running.Failing, reason: fmt.Sprintf(format, args...), since: since}
 }
 
 func (v verdict) isFailing() bool { return v.state == running.Failing }
 
-// worse returns the worse verdict, or the first of two equal ones. A failed pull is the least of failures, since the
-// registry may be its cause.
+// worse returns the worse of two verdicts, or a if they are equally bad. Failing is worse than starting, which
+// is worse than healthy. Any other failure is worse than a failed pull, since the registry may be the cause of
+// that.
 func worse(a, b verdict) verdict {
 	if a.state == running.Healthy {
 		return b
@@ -52,13 +59,14 @@ func worse(a, b verdict) verdict {
 	return a
 }
 
-// joinReason joins the reason and the message that Kubernetes gives for something.
+// joinReason joins the reason and the message of a status in Kubernetes with a colon. The message may be
+// empty.
 func joinReason(reason, message string) string { return strings.TrimSuffix(reason+": "+message, ": ") }
 
-// image is a name without a digest, and the digest if it is known.
+// image identifies an image. name never includes a digest, and digest is empty if it is not known.
 type image struct{ name, digest string }
 
-// digestOf returns the digest in NAME@DIGEST, or "".
+// digestOf returns the digest in NAME@DIGEST. It returns "" if text has no valid digest.
 func digestOf(text string) string {
 	if _, digest, _ := strings.Cut(text, "@"); digests.Valid(digest) {
 		return digest
@@ -66,7 +74,8 @@ func digestOf(text string) string {
 	return ""
 }
 
-// observation is what one container or one artifact says about its image.
+// observation is the verdict on an image that follows from one container, or from one artifact that Flux
+// applies.
 type observation struct {
 	image
 	verdict
@@ -78,7 +87,7 @@ type observation struct {
 	lastLoss     time.Time
 }
 
-// withRole gives some findings a role.
+// withRole sets the role of all observations, and returns the same slice.
 func withRole(role catalogv1.WorkloadRole, observations []observation) []observation {
 	for i := range observations {
 		observations[i].role = role
@@ -86,7 +95,8 @@ func withRole(role catalogv1.WorkloadRole, observations []observation) []observa
 	return observations
 }
 
-// buildReport returns the report on some objects.
+// buildReport evaluates the objects of one round, updates the histories, and returns the report for the site.
+// The report has the result twice: by workload, and by image for retention and for older sites.
 func (t *tracker) buildReport(all *objects, now time.Time) *adminv1.ReportClusterRequest {
 	var observations []observation
 	workloads := findWorkloads(all)
@@ -102,7 +112,9 @@ func (t *tracker) buildReport(all *objects, now time.Time) *adminv1.ReportCluste
 	return &adminv1.ReportClusterRequest{Images: reportEntries(byImage(observations)), Workloads: reportEntries(byWorkload(observations))}
 }
 
-// byImage returns what runs, without its workloads. An image that is only present is left out if another finding judges it.
+// byImage returns the observations for the report by image, which has no workloads and no roles. It omits
+// images that only a template names. It also omits an observation with the role running.Present, such as that
+// of an old pod, if another observation has a real verdict on the same image.
 func byImage(observations []observation) (out []observation) {
 	judged := map[string]bool{}
 	for _, f := range observations {
@@ -119,7 +131,8 @@ func byImage(observations []observation) (out []observation) {
 	return out
 }
 
-// byWorkload returns the findings for the report by workload. It removes the tag of an image that a pod names by digest.
+// byWorkload returns the observations for the report by workload. It removes the tag from the name of an image
+// that a pod names by digest.
 func byWorkload(observations []observation) (out []observation) {
 	for _, obs := range observations {
 		if colon := strings.LastIndex(obs.name, ":"); obs.byDigest && colon > strings.LastIndex(obs.name, "/") {
@@ -130,10 +143,12 @@ func byWorkload(observations []observation) (out []observation) {
 	return out
 }
 
-// placeholderName replaces a name that a site would refuse. A digest counts under any name.
+// placeholderName replaces the name of an image that a site would reject. The entry is still useful, since a
+// site recognizes a digest under any name.
 const placeholderName = "invalid-name"
 
-// reportEntries returns one valid entry for each image, workload and role.
+// reportEntries converts observations to the entries of a report: one for each combination of image, workload
+// and role. It sorts observations in place.
 func reportEntries(observations []observation) (report []*adminv1.ReportedImage) {
 	for _, obs := range mergeObservations(observations) {
 		entry := &adminv1.ReportedImage{
@@ -153,6 +168,9 @@ func reportEntries(observations []observation) (report []*adminv1.ReportedImage)
 		if !obs.lastLoss.IsZero() {
 			entry.LastLoss = timestamppb.New(obs.lastLoss)
 		}
+
+		// An entry that the site would reject gets a placeholder for its name, or is dropped if it has no
+		// digest.
 		if _, err := running.ReadImage(entry); err != nil {
 			if entry.Digest == "" {
 				continue
@@ -164,6 +182,8 @@ func reportEntries(observations []observation) (report []*adminv1.ReportedImage)
 	return report
 }
 
+// mergeObservations merges the observations that have the same image, role and workload. The result has the
+// worst of their verdicts, and the sums of their pod counts. It sorts observations in place.
 func mergeObservations(observations []observation) (sums []observation) {
 	slices.SortStableFunc(observations, compareObservations)
 	for _, obs := range observations {
@@ -171,6 +191,7 @@ func mergeObservations(observations []observation) (sums []observation) {
 			sums = append(sums, obs)
 			continue
 		}
+
 		sum := &sums[len(sums)-1]
 		sum.verdict = worse(sum.verdict, obs.verdict)
 		sum.ready += obs.ready

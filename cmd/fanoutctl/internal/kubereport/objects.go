@@ -2,7 +2,8 @@ package kubereport
 
 import "time"
 
-// These types have the few fields of Kubernetes' objects that the reporter reads. JSON ignores the case of their names.
+// The types in this file mirror the objects of Kubernetes and Flux, with only the few fields that the reporter
+// reads. Most fields need no tags, because encoding/json ignores the case of names.
 
 // objects is everything that the reporter has read in one round.
 type objects struct {
@@ -12,11 +13,12 @@ type objects struct {
 	replicaSets []object
 	pods        []pod
 	cronJobs    []cronJob
-	// listErr says what the reporter may not list, although it can report without that.
+	// listErr is set if the reporter was not allowed to list an optional resource. It can report without that
+	// resource.
 	listErr error
 }
 
-// The kinds of objects.
+// These are the kinds of the objects that the reporter reads.
 const (
 	kindDeployment    = "Deployment"
 	kindStatefulSet   = "StatefulSet"
@@ -30,12 +32,12 @@ const (
 	kindHelmRelease   = "HelmRelease"
 )
 
-// ref names an object.
+// ref identifies an object in the cluster. It has nothing to do with the ref of an image.
 type ref struct{ Kind, Namespace, Name string }
 
 func (r ref) String() string { return r.Kind + " " + r.Namespace + "/" + r.Name }
 
-// object has what all kinds have.
+// object has the fields that all kinds of objects have in common.
 type object struct {
 	Kind     string
 	Metadata struct {
@@ -62,7 +64,7 @@ func (o *object) setKind(kind string) { o.Kind = kind }
 
 func (o *object) ref() ref { return ref{o.Kind, o.Metadata.Namespace, o.Metadata.Name} }
 
-// owner returns the object's controller. An object without one owns itself.
+// owner returns the object that controls this object. If there is none, it returns the object's own ref.
 func (o *object) owner() ref {
 	for _, owner := range o.Metadata.OwnerReferences {
 		if owner.Controller {
@@ -72,8 +74,10 @@ func (o *object) owner() ref {
 	return o.ref()
 }
 
+// isDeleted reports whether the deletion of the object has begun.
 func (o *object) isDeleted() bool { return !o.Metadata.DeletionTimestamp.IsZero() }
 
+// condition is an entry of status.conditions in an object of Kubernetes.
 type condition struct {
 	Type, Status, Reason, Message string
 	ObservedGeneration            int64
@@ -86,7 +90,8 @@ func (c condition) isUnknown() bool { return c.Status == "Unknown" }
 
 type conditions []condition
 
-// get returns the condition of a type, or an empty one.
+// get returns the condition with the given type. If there is none, it returns the zero value, which is neither
+// true, nor false, nor unknown.
 func (all conditions) get(name string) condition {
 	for _, c := range all {
 		if c.Type == name {
@@ -96,7 +101,7 @@ func (all conditions) get(name string) condition {
 	return condition{}
 }
 
-// controller is a Deployment, a StatefulSet, a DaemonSet or a Job.
+// controller is a Deployment, a StatefulSet, a DaemonSet or a Job. It has the fields of all four kinds.
 type controller struct {
 	object
 	Spec struct {
@@ -155,20 +160,21 @@ type containerStatus struct {
 	}
 }
 
+// termination describes how a run of a container has ended.
 type termination struct {
 	ExitCode              int
 	Reason                string
 	StartedAt, FinishedAt time.Time
 }
 
-// source is an OCIRepository of Flux.
+// source is an OCIRepository of Flux, which fetches an artifact with manifests from a registry.
 type source struct {
 	object
 	Spec   struct{ URL string }
 	Status struct{ Artifact struct{ Revision string } }
 }
 
-// applier is a Kustomization or a HelmRelease of Flux.
+// applier is a Kustomization or a HelmRelease of Flux, which applies the artifact of a source to the cluster.
 type applier struct {
 	object
 	Spec struct {
@@ -185,7 +191,8 @@ type applier struct {
 	}
 }
 
-// attempt is an entry in the history of an applier. A HelmRelease has only OCIDigest, and a Kustomization the rest.
+// attempt is an entry in the history of an applier. A HelmRelease sets only OCIDigest, and a Kustomization
+// sets only the other fields.
 type attempt struct {
 	OCIDigest            string
 	FirstReconciled      time.Time

@@ -8,18 +8,20 @@ import (
 )
 
 const (
-	// minReadyDuration is how long a pod must be ready. Without a probe, it is ready even in the moment before its first crash.
+	// minReadyDuration is how long a pod must have been ready to count as healthy. A pod without a readiness
+	// probe is ready even in the short time before its first crash.
 	minReadyDuration = 10 * time.Second
-	// newPodTimeout is how long a further pod of a healthy workload may take to become ready.
+	// newPodTimeout is how long an additional pod of a healthy workload may take to become ready.
 	newPodTimeout = 10 * time.Minute
 	// statusLag is how much later than an event its condition may be written.
 	statusLag = 5 * time.Second
 )
 
-// pullErrors are the reasons with which the kubelet says that the registry has not given it an image.
+// pullErrors are the reasons that the kubelet gives for a waiting container if it could not get the image from
+// the registry.
 var pullErrors = []string{"ErrImagePull", "ImagePullBackOff", "RegistryUnavailable"}
 
-// startErrors are the reasons with which the kubelet says that it can't start a container.
+// startErrors are all reasons that the kubelet gives for a waiting container if it can't start the container.
 var startErrors = append([]string{
 	"ErrImageNeverPull", "InvalidImageName", "ImageInspectError",
 	"SignatureValidationFailed", "CreateContainerConfigError", "CreateContainerError", "RunContainerError",
@@ -32,11 +34,15 @@ func (p *pod) wasDisrupted() bool {
 	return p.Status.Reason != "" || p.Status.Conditions.get("DisruptionTarget").isTrue()
 }
 
-// belongsToService reports whether the pod belongs to a service.
+// belongsToService reports whether the pod should keep running, which means that its restart policy is Always.
 func (p *pod) belongsToService() bool { return cmp.Or(p.Spec.RestartPolicy, "Always") == "Always" }
 
-// isLost reports whether a pod of a service has ended through its own fault, such as a full volume. Kubernetes marks those that
-// it ends for the sake of their node. But if the replacement is evicted, too, the workload probably uses the nodes up.
+// isLost reports whether an ended pod of a service has ended through its own fault, for example because it has
+// filled a volume. siblings are the ended pods of the same workload.
+//
+// Kubernetes sets the condition DisruptionTarget on a pod that it ends for the sake of the node. Such a pod is
+// not lost, with one exception: if it is evicted and is itself the replacement of an evicted pod, the workload
+// probably exhausts the nodes.
 func (p *pod) isLost(siblings []*pod) bool {
 	wasRefused := len(p.Status.ContainerStatuses) == 0
 	switch {
@@ -52,21 +58,25 @@ func (p *pod) isLost(siblings []*pod) bool {
 
 func (p *pod) isEvicted() bool { return p.Status.Reason == "Evicted" }
 
+// readyChangedAt returns when the pod last became ready or stopped being ready.
 func (p *pod) readyChangedAt() time.Time { return p.Status.Conditions.get("Ready").LastTransitionTime }
 
-// isNew reports whether a pod is still in its first start, or waits for a node.
+// isNew reports whether a pod still waits for a node, or is in its first start and has not exceeded
+// newPodTimeout.
 func (p *pod) isNew(now time.Time) bool {
 	began := p.Status.StartTime
 	wasReady := !p.Status.Conditions.get("Ready").isTrue() && p.readyChangedAt().Sub(began) > statusLag
 	return began.IsZero() || now.Sub(began) < newPodTimeout && !wasReady
 }
 
-// sandboxChangedAt returns when the pod last got or lost its network, which a reboot of its node renews.
+// sandboxChangedAt returns when the pod last got or lost its sandbox, which has its network. After a reboot of
+// its node, the pod gets a new sandbox.
 func (p *pod) sandboxChangedAt() time.Time {
 	return p.Status.Conditions.get("PodReadyToStartContainers").LastTransitionTime
 }
 
-// checkReadiness is healthy if the pod has been ready for some time.
+// checkReadiness returns healthy if the pod has been ready for minReadyTime, and at least for
+// minReadyDuration. Otherwise it returns a starting verdict.
 func (p *pod) checkReadiness(now time.Time, minReadyTime time.Duration) verdict {
 	ready := p.Status.Conditions.get("Ready")
 	scheduled := p.Status.Conditions.get("PodScheduled")
@@ -81,17 +91,20 @@ func (p *pod) checkReadiness(now time.Time, minReadyTime time.Duration) verdict 
 	return healthy
 }
 
-// podContainer is a container of a pod.
+// podContainer is a container of a pod, with its status and some facts from its spec.
 type podContainer struct {
 	containerStatus
 	pod       *pod
 	specImage string // the image, as the pod names it
-	// mayEnd means that the container is not restarted after it has succeeded.
+	// mayEnd is true if the container is not restarted after it has succeeded.
 	mayEnd bool
-	// isServer means that a liveness probe connects to it. When that kills it, it may end with 0.
+	// isServer is true if a liveness probe connects to the container. If the kubelet kills it because of that
+	// probe, it may exit with code 0, which is then still a crash.
 	isServer bool
 }
 
+// containers returns the pod's init containers, followed by its other containers. A container that has no
+// status yet gets the zero status.
 func (p *pod) containers() (all []podContainer) {
 	statuses := slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses)
 	add := func(c container, policy string) {
@@ -102,6 +115,7 @@ func (p *pod) containers() (all []podContainer) {
 		}
 		all = append(all, in)
 	}
+
 	for _, c := range p.Spec.InitContainers {
 		add(c, "OnFailure")
 	}
@@ -111,14 +125,19 @@ func (p *pod) containers() (all []podContainer) {
 	return all
 }
 
-// image trusts only the digest of ImageID. Its name may be any under which the node has the image, and an ID without a
-// name is the digest of a configuration.
+// image returns the container's image. The name comes from the pod's spec. The digest comes from the spec,
+// too, or else from the ImageID in the status.
+//
+// The name in ImageID is ignored, since it may be any name under which the node has the image. An ImageID
+// without a name is ignored altogether, since it is the digest of the image's configuration and not of a
+// manifest.
 func (c podContainer) image() image {
 	name, _, _ := strings.Cut(c.specImage, "@")
 	return image{name, cmp.Or(digestOf(c.specImage), digestOf(c.ImageID))}
 }
 
-// observation returns a verdict as one on the container's image.
+// observation returns an observation of the container's image with the verdict v. If the node has the image
+// but reports no digest for it, the verdict is starting instead.
 func (c podContainer) observation(v verdict) observation {
 	im := c.image()
 	if im.digest == "" && c.ImageID != "" { // the site would take this for the image that the tag has now
@@ -127,7 +146,7 @@ func (c podContainer) observation(v verdict) observation {
 	return observation{image: im, verdict: v, byDigest: digestOf(c.specImage) != ""}
 }
 
-// lastCrash returns how the container last ended, or nil if that was no crash. A worker may end with 0 after some work.
+// lastCrash returns the container's last termination if that was a crash, and nil otherwise.
 func (c podContainer) lastCrash(now time.Time) *termination {
 	end := cmp.Or(c.State.Terminated, c.LastState.Terminated)
 	switch {
@@ -144,9 +163,10 @@ func (c podContainer) endedAsDesigned(end *termination) bool {
 	return end.ExitCode == 0 && (c.mayEnd || isWorkerDone)
 }
 
+// isBackingOff reports whether the kubelet is waiting to restart the container after a crash.
 func (c podContainer) isBackingOff() bool { return c.State.Waiting.Reason == "CrashLoopBackOff" }
 
-// duration is 0 for a container that could not start.
+// duration returns how long the container ran. It returns 0 for a container that could not start.
 func (t *termination) duration() time.Duration {
 	if t.StartedAt.Unix() <= 0 {
 		return 0
@@ -154,19 +174,27 @@ func (t *termination) duration() time.Duration {
 	return t.FinishedAt.Sub(t.StartedAt)
 }
 
+// endedWithNode reports whether the container ended because its node went down. That is assumed if the runtime
+// has lost track of the container, or if the pod's sandbox is newer than the termination.
 func (c podContainer) endedWithNode(end *termination) bool {
 	wasLost := end.Reason == "Unknown" || end.Reason == "ContainerStatusUnknown"
 	return wasLost || c.pod.sandboxChangedAt().Sub(end.FinishedAt) > statusLag
 }
 
-// checkLostReadiness fails a container that was ready, and has not been for some time. It ignores a node that is down, because that
-// changes only the condition Ready of its pods.
+// checkLostReadiness returns a failing verdict for a container that was ready, but has not been ready for the
+// time limit. Otherwise it returns healthy.
+//
+// It reads the condition ContainersReady, and so ignores a node that is down: that changes only the condition
+// Ready of the node's pods.
 func (c podContainer) checkLostReadiness(now time.Time, limit time.Duration) verdict {
 	ready := c.pod.Status.Conditions.get("ContainersReady")
 	currentRun := c.State.Running
 	if c.Ready || !ready.isFalse() || now.Sub(ready.LastTransitionTime) < limit {
 		return healthy
 	}
+
+	// If the condition changed well after the container's start, the container was ready and now fails its
+	// probe.
 	failsProbe := currentRun != nil && ready.LastTransitionTime.Sub(currentRun.StartedAt) > statusLag
 	if failsProbe || c.isBackingOff() {
 		return failing(ready.LastTransitionTime, "%s is no longer ready", c.pod.ref())

@@ -1,5 +1,8 @@
-// Package kubereport tells a site what runs in some namespaces of a Kubernetes cluster. It changes nothing there.
-// DESIGN.md explains how it judges.
+// Package kubereport is the reporter for Kubernetes. It reports to a site which images run in some namespaces
+// of a cluster, and whether they are healthy. It changes nothing in the cluster.
+//
+// The reporter works in rounds. Each round lists the objects, evaluates them, and sends the result. DESIGN.md
+// explains the rules of the evaluation.
 package kubereport
 
 import (
@@ -34,23 +37,30 @@ var errSiteSilent = errors.New("the site has not answered in time: check that th
 // Send delivers one report to the site.
 type Send func(ctx context.Context, report *adminv1.ReportClusterRequest) error
 
-// Report sends reports until ctx ends. It sends none while it can't read everything, so the last one expires.
+// Report sends a report after each round, until ctx ends. grace is how long failures may continue before an
+// image is reported as failing. While the objects can't be read, it sends no reports, so that the last report
+// expires at the site.
 func (c *Cluster) Report(ctx context.Context, grace time.Duration, send Send, log *slog.Logger) {
 	r := &reporter{read: c.read, send: send, log: log, tracker: newTracker(grace)}
 	r.run(ctx)
 }
 
+// reporter runs the rounds of Cluster.Report.
 type reporter struct {
-	read               func(context.Context) (*objects, error)
-	send               Send
-	log                *slog.Logger
-	tracker            *tracker
+	read    func(context.Context) (*objects, error)
+	send    Send
+	log     *slog.Logger
+	tracker *tracker
+	// warnedIncompleteAt is when the warning about incomplete reports was last logged.
 	warnedIncompleteAt time.Time
 }
 
+// run runs rounds until ctx ends. It logs when the rounds begin to succeed or to fail, and repeats the warning
+// every logInterval while they fail.
 func (r *reporter) run(ctx context.Context) {
 	var lastSucceeded bool
 	var warnedAt time.Time
+
 	for {
 		pause, err := r.round(ctx)
 		switch {
@@ -63,6 +73,7 @@ func (r *reporter) run(ctx context.Context) {
 			warnedAt = time.Now()
 		}
 		lastSucceeded = err == nil
+
 		select {
 		case <-ctx.Done():
 			return
@@ -71,7 +82,8 @@ func (r *reporter) run(ctx context.Context) {
 	}
 }
 
-// round sends one report, and returns the time until the next one.
+// round reads the objects, and sends one report. It returns the pause before the next round, also together
+// with an error.
 func (r *reporter) round(ctx context.Context) (pause time.Duration, _ error) {
 	start := time.Now()
 	readCtx, cancelRead := context.WithTimeout(ctx, readTimeout)
@@ -87,6 +99,8 @@ func (r *reporter) round(ctx context.Context) (pause time.Duration, _ error) {
 		return maxPause, fmt.Errorf("the namespaces run %d images, and the limit is %d: divide them among several reporters",
 			len(report.Images), running.MaxImages)
 	}
+
+	// If there are too many workloads, the report is still sent, but only by image.
 	incompleteErr := all.listErr
 	if n := len(report.Workloads); n > running.MaxWorkloads {
 		report.Workloads = nil
@@ -97,6 +111,7 @@ func (r *reporter) round(ctx context.Context) (pause time.Duration, _ error) {
 		r.log.Warn("the reports are incomplete, so waves do not wait for all workloads", "error", incompleteErr)
 		r.warnedIncompleteAt = time.Now()
 	}
+
 	report.Ttl = durationpb.New(ttlFactor * pause)
 	sendCtx, cancelSend := context.WithTimeoutCause(ctx, sendTimeout, errSiteSilent)
 	defer cancelSend()

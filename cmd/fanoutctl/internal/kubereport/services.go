@@ -45,8 +45,11 @@ func (w *workload) evaluateService(now time.Time) (observations []observation) {
 	return observations
 }
 
-// healthyObservations returns the findings on a healthy service. The pods that are not ready are counted, but prove nothing.
+// healthyObservations returns the observations of a service that is healthy as a whole. Only the images of the
+// ready pods are reported as healthy. The images of the other pods are reported as present, since those pods
+// prove nothing.
 func (w *workload) healthyObservations(ready map[*pod]bool) (observations []observation) {
+	// The pods that are not ready or are missing are added to the total of the first ready pod.
 	uncounted := len(w.current) - len(ready) + w.missingPods()
 	for _, p := range w.current {
 		if ready[p] {
@@ -54,13 +57,15 @@ func (w *workload) healthyObservations(ready map[*pod]bool) (observations []obse
 			uncounted = 0
 			continue
 		}
+
 		notReady := func(podContainer) verdict { return starting("%s is not ready", p.ref()) }
 		observations = append(observations, withRole(running.Present, observePod(p, 0, notReady))...)
 	}
 	return observations
 }
 
-// checkContainer is healthy if nothing is wrong with the container itself. Its pod may not be ready.
+// checkContainer returns healthy if nothing is wrong with the container itself, even if its pod is not ready.
+// readiness is the verdict of checkReadiness on the whole service.
 func (w *workload) checkContainer(ctr podContainer, readiness verdict, now time.Time) verdict {
 	h := w.history
 	v := worse(h.checkStartError(ctr, now), h.checkCrashes(ctr, len(w.current), now))
@@ -74,12 +79,15 @@ func (w *workload) checkContainer(ctr podContainer, readiness verdict, now time.
 	return worse(ctr.checkLostReadiness(now, 2*h.grace), w.checkDeadline(started))
 }
 
-// checkDeadline fails a Deployment that has missed its deadline. A container that has started since may have pulled the fix.
+// checkDeadline returns a failing verdict if the workload is a Deployment that has exceeded its progress
+// deadline, and healthy otherwise. It does not fail a container that has started after the deadline, since
+// that container may have pulled a fixed image. containerStarted is zero if no container runs.
 func (w *workload) checkDeadline(containerStarted time.Time) verdict {
 	c := w.controller
 	if c == nil || !c.isObserved() {
 		return healthy
 	}
+
 	progress := c.Status.Conditions.get("Progressing")
 	if progress.Reason != "ProgressDeadlineExceeded" || containerStarted.After(progress.LastTransitionTime) {
 		return healthy
@@ -117,7 +125,8 @@ func (w *workload) checkReadiness(now time.Time, update verdict) (ready map[*pod
 	return ready, all
 }
 
-// checkUpdate is healthy if the workload has replaced its old pods.
+// checkUpdate returns healthy if the workload has replaced its old pods by pods of the newest template.
+// Otherwise it returns a starting verdict.
 func (w *workload) checkUpdate() verdict {
 	switch c := w.controller; {
 	case c == nil:
@@ -132,7 +141,8 @@ func (w *workload) checkUpdate() verdict {
 	return healthy
 }
 
-// checkSameImages guesses whether an unknown owner has finished its update: containers of one name then have one image.
+// checkSameImages replaces checkUpdate for a workload whose owner the reporter does not read. It assumes that
+// the update has finished if the containers with the same name have the same image in all pods.
 func (w *workload) checkSameImages() verdict {
 	images := map[string]string{}
 	for _, p := range w.current {
@@ -146,13 +156,16 @@ func (w *workload) checkSameImages() verdict {
 	return healthy
 }
 
-// recordUnproven remembers the images of a service that has not been ready, or that crashes. To stop it does not make them good.
+// recordUnproven stores in the history what to report if the service is stopped or deleted now. Unless
+// isProven is true, the service has never been ready or has a broken container. Its images then remain
+// starting, because stopping the service must not make them look healthy.
 func (w *workload) recordUnproven(observations []observation, isProven bool) {
 	h := w.history
 	h.unproven = nil
 	if isProven || w.controller == nil || !w.controller.isObserved() {
 		return
 	}
+
 	stopped := starting("%s was stopped before it became ready", w.ref)
 	for _, obs := range observations {
 		h.unproven = append(h.unproven, observation{
@@ -165,7 +178,9 @@ func (w *workload) recordUnproven(observations []observation, isProven bool) {
 	}
 }
 
-// evaluateStopped returns the images of a service that has no current pod, and wants none.
+// evaluateStopped returns the observations of a service that has no current pod and needs none, for example
+// because it is scaled to zero. The images of its template are healthy, unless recordUnproven has stored them
+// as unproven.
 func (w *workload) evaluateStopped() []observation {
 	if w.controller == nil || w.history.unproven != nil {
 		return slices.Clone(w.history.unproven)

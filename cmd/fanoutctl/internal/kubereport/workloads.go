@@ -9,7 +9,8 @@ import (
 	"github.com/fanout-io/fanout/internal/rules/running"
 )
 
-// workload is the pods of one owner.
+// workload is the set of pods that have the same owner, such as a Deployment or a Job. A pod without an owner
+// is a workload of its own.
 type workload struct {
 	ref ref
 	// controller is nil if the reporter does not read the owner's kind, and for a pod without an owner.
@@ -25,17 +26,19 @@ type workload struct {
 	observations []observation
 }
 
-// findWorkloads gives each pod to its owner.
+// findWorkloads groups the pods by their owners. Each controller gets a workload, even if it has no pods.
 func findWorkloads(all *objects) (workloads []*workload) {
 	byRef := map[ref]*workload{}
 	add := func(w *workload) {
 		byRef[w.ref] = w
 		workloads = append(workloads, w)
 	}
+
 	for _, c := range all.controllers {
 		add(&workload{ref: c.ref(), controller: &c, labels: c.Metadata.Labels})
 	}
 	markSuperseded(workloads)
+
 	replicaSets := map[ref]object{}
 	for _, set := range all.replicaSets {
 		replicaSets[set.ref()] = set
@@ -50,6 +53,7 @@ func findWorkloads(all *objects) (workloads []*workload) {
 		if byRef[owner] == nil {
 			add(&workload{ref: owner, labels: p.Metadata.Labels})
 		}
+
 		w := byRef[owner]
 		isCurrent := w.controller == nil || w.controller.isCurrent(&p, set)
 		if p.hasEnded() && isCurrent {
@@ -69,10 +73,12 @@ func findWorkloads(all *objects) (workloads []*workload) {
 	return workloads
 }
 
-// isObserved reports whether the status is about the newest specification.
+// isObserved reports whether Kubernetes has processed the controller's newest spec, so that its status is up
+// to date.
 func (c *controller) isObserved() bool { return c.Status.ObservedGeneration >= c.Metadata.Generation }
 
-// isCurrent reports whether a pod is known to have the newest template.
+// isCurrent reports whether a pod is known to have the controller's newest template. replicaSet is the
+// ReplicaSet of the pod, which only the pods of a Deployment need.
 func (c *controller) isCurrent(p *pod, replicaSet object) bool {
 	switch {
 	case c.Kind == kindJob:
@@ -84,12 +90,14 @@ func (c *controller) isCurrent(p *pod, replicaSet object) bool {
 	case c.Kind == kindStatefulSet:
 		return p.Metadata.Labels["controller-revision-hash"] == c.Status.UpdateRevision
 	}
-	// After a rollback, a DaemonSet keeps the pods of an earlier generation that have the same template.
+
+	// The controller is a DaemonSet. After a rollback, it keeps the pods of an earlier generation that have
+	// the same template, so all pods are current if its status counts them as updated.
 	return p.Metadata.Labels["pod-template-generation"] == c.Metadata.Annotations.TemplateGeneration ||
 		c.Status.UpdatedNumberScheduled >= c.Status.DesiredNumberScheduled
 }
 
-// missingPods returns how many current pods the workload lacks.
+// missingPods returns how many pods of the newest template the workload still has to create.
 func (w *workload) missingPods() int {
 	c := w.controller
 	switch {
@@ -103,7 +111,8 @@ func (w *workload) missingPods() int {
 	return max(0, c.Status.DesiredNumberScheduled-len(w.current)-w.keptOldPods())
 }
 
-// keptOldPods returns how many old pods the strategy leaves as they are. Kubernetes' own tools call such an update finished.
+// keptOldPods returns how many old pods the controller's update strategy does not replace. Kubernetes' own
+// tools treat an update as finished although such pods remain. The workload must have a controller.
 func (w *workload) keptOldPods() int {
 	switch strategy := w.controller.Spec.UpdateStrategy; {
 	case !w.controller.isObserved():
@@ -115,11 +124,14 @@ func (w *workload) keptOldPods() int {
 	}
 }
 
-// templateID changes with the template of the workload. It is empty if that is not known.
+// templateID returns a string that changes when the workload gets a new pod template. It is empty if the
+// template is not known.
 func (w *workload) templateID() string {
 	if c := w.controller; c != nil {
 		return fmt.Sprint(c.Metadata.UID, c.Metadata.Annotations, c.Status.UpdateRevision)
 	}
+
+	// Without a controller, the containers of the pods stand for the template.
 	var parts []string
 	for _, p := range w.current {
 		parts = append(parts, fmt.Sprint(p.owner(), p.Spec.InitContainers, p.Spec.Containers))
@@ -147,10 +159,15 @@ func (w *workload) evaluate(now time.Time) (observations []observation) {
 	return append(observations, w.evaluateService(now)...)
 }
 
-// templatePod returns a pod that stands for those which the workload has not created.
+// templatePod returns a pod that is made from the controller's template. It stands for the pods that the
+// workload has not created. The workload must have a controller.
 func (w *workload) templatePod() *pod { return &pod{Spec: w.controller.Spec.Template.Spec} }
 
-// observePod returns a finding for each container. The pod stands for total pods, once for each of its images.
+// observePod returns an observation for each container of a pod, with the verdict that check returns for the
+// container.
+//
+// total is the number of expected pods that this pod stands for. It is counted once for each image, even if
+// several containers have that image. If total is 0, the pod is not counted.
 func observePod(p *pod, total int, check func(podContainer) verdict) (observations []observation) {
 	for _, ctr := range p.containers() {
 		obs := ctr.observation(check(ctr))
