@@ -24,16 +24,16 @@ const serviceAccountDir = "/var/run/secrets/kubernetes.io/serviceaccount"
 
 // These constants limit the list of one resource in one namespace.
 const (
-	pageSize     = 500
+	pageSize     = 500 // objects per request
 	maxPages     = 100
 	maxPageBytes = 64 << 20
 )
 
 // Cluster reads the objects in some namespaces of a Kubernetes cluster, and reports which images run there.
 type Cluster struct {
-	url        string
-	accountDir string
-	namespaces []string
+	url        string   // the base URL of the API server
+	accountDir string   // the directory with the token and the CA of the service account
+	namespaces []string // sorted, without duplicates
 }
 
 // namespacePattern matches the valid names of namespaces.
@@ -63,9 +63,14 @@ func InPod(namespaces []string, getenv func(string) string) (*Cluster, error) {
 
 // resource is a kind of object that the API server lists.
 type resource struct {
-	kind, apiPath, name string
-	optional            bool // the cluster may not know the kind
-	onlyMetadata        bool
+	kind    string // such as "Deployment"
+	apiPath string // the API group and version in URLs, such as "apis/apps/v1"
+	name    string // the name in URLs, such as "deployments"
+
+	// optional is true if it is no error that the cluster does not have the kind.
+	optional bool
+	// onlyMetadata is true if the reporter requests only the metadata of the objects.
+	onlyMetadata bool
 }
 
 // These are the resources that the reporter lists. Sources and appliers belong to Flux.
@@ -102,28 +107,37 @@ func (c *Cluster) read(ctx context.Context) (*objects, error) {
 	}
 	defer sess.client.CloseIdleConnections()
 
+	// Flux's appliers matter only if there are sources for them to apply.
 	all := &objects{}
-	if all.sources, err = list[source](ctx, sess, sourceResource); err != nil {
+	all.sources, err = list[source](ctx, sess, sourceResource)
+	if err != nil {
 		return nil, err
 	}
 	if len(all.sources) > 0 {
-		if all.appliers, err = list[applier](ctx, sess, applierResources...); err != nil {
+		all.appliers, err = list[applier](ctx, sess, applierResources...)
+		if err != nil {
 			return nil, err
 		}
 	}
+
+	// The Role of an older chart does not allow listing CronJobs. The report is then made without them.
 	all.cronJobs, err = list[cronJob](ctx, sess, cronJobResource)
-	if errors.Is(err, errForbidden) { // the Role of an older chart lacks them
+	if errors.Is(err, errForbidden) {
 		all.listErr = err
 	} else if err != nil {
 		return nil, err
 	}
-	if all.controllers, err = list[controller](ctx, sess, controllerResources...); err != nil {
+
+	all.controllers, err = list[controller](ctx, sess, controllerResources...)
+	if err != nil {
 		return nil, err
 	}
-	if all.replicaSets, err = list[object](ctx, sess, replicaSetResource); err != nil {
+	all.replicaSets, err = list[object](ctx, sess, replicaSetResource)
+	if err != nil {
 		return nil, err
 	}
-	if all.pods, err = list[pod](ctx, sess, podResource); err != nil {
+	all.pods, err = list[pod](ctx, sess, podResource)
+	if err != nil {
 		return nil, err
 	}
 	return all, nil
@@ -154,7 +168,11 @@ func (c *Cluster) openSession() (*session, error) {
 	}
 
 	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, ForceAttemptHTTP2: true}
-	return &session{Cluster: c, client: &http.Client{Transport: transport}, token: strings.TrimSpace(string(token))}, nil
+	return &session{
+		Cluster: c,
+		client:  &http.Client{Transport: transport},
+		token:   strings.TrimSpace(string(token)),
+	}, nil
 }
 
 // kindSetter is a pointer to an object of type T whose kind can be set. The API server omits the kind in the

@@ -39,10 +39,13 @@ type fluxEvaluator struct {
 	now      time.Time
 	appliers []applier
 	sources  map[ref]source
-	listed   map[ref]bool
-	// observations and children are those of what an applier has applied.
+
+	// listed contains all workloads and appliers that the reporter has read.
+	listed map[ref]bool
+	// observations maps each applier to the observations of the workloads that it has applied.
 	observations map[ref][]observation
-	children     map[ref][]*applier
+	// children maps each applier to the other appliers that it has applied.
+	children map[ref][]*applier
 }
 
 // newFluxEvaluator assigns each workload and each applier to the applier that has created it. The workloads
@@ -68,23 +71,25 @@ func newFluxEvaluator(all *objects, workloads []*workload, now time.Time) *fluxE
 	}
 
 	for _, w := range workloads {
-		// Flux labels a custom resource, but neither its pods nor the services that an operator makes for it.
-		top := w.ref
-		if w.controller != nil && top.Kind != kindJob {
-			top = w.controller.owner()
+		// Flux's labels name the applier. But if an operator creates a workload for a custom resource, only that
+		// resource has the labels. The applier is then found through its inventory, which lists the resource.
+		topOwner := w.ref
+		if w.controller != nil && topOwner.Kind != kindJob {
+			topOwner = w.controller.owner()
 		}
-		by := applierFromLabels(w.labels)
-		if by.Name == "" {
-			by = inventoryOwner[top]
+		applierRef := applierFromLabels(w.labels)
+		if applierRef.Name == "" {
+			applierRef = inventoryOwner[topOwner]
 		}
+
 		eval.listed[w.ref] = true
-		eval.observations[by] = append(eval.observations[by], w.observations...)
+		eval.observations[applierRef] = append(eval.observations[applierRef], w.observations...)
 	}
 
 	for _, a := range all.appliers {
-		by := applierFromLabels(a.Metadata.Labels)
+		parent := applierFromLabels(a.Metadata.Labels)
 		eval.listed[a.ref()] = true
-		eval.children[by] = append(eval.children[by], &a)
+		eval.children[parent] = append(eval.children[parent], &a)
 	}
 	return eval
 }
@@ -95,7 +100,11 @@ func applierFromLabels(labels map[string]string) ref {
 	if name := labels["helm.toolkit.fluxcd.io/name"]; name != "" {
 		return ref{kindHelmRelease, labels["helm.toolkit.fluxcd.io/namespace"], name}
 	}
-	return ref{kindKustomization, labels["kustomize.toolkit.fluxcd.io/namespace"], labels["kustomize.toolkit.fluxcd.io/name"]}
+	return ref{
+		Kind:      kindKustomization,
+		Namespace: labels["kustomize.toolkit.fluxcd.io/namespace"],
+		Name:      labels["kustomize.toolkit.fluxcd.io/name"],
+	}
 }
 
 // revisionDigest returns the digest in a revision of Flux, which has the form [TAG@]DIGEST. It returns "" if
@@ -147,10 +156,10 @@ func (e *fluxEvaluator) evaluate() (observations []observation) {
 		name := strings.TrimPrefix(repo.Spec.URL, "oci://")
 		if digest := e.fetchedDigest(&a); digest != "" {
 			visited := map[ref]bool{}
-			v := e.evaluateApplier(&a, visited)
+			result := e.evaluateApplier(&a, visited)
 			observations = append(observations, observation{
 				image:    image{name, digest},
-				verdict:  v,
+				verdict:  result,
 				workload: a.ref(),
 				lastLoss: e.lastLoss(visited),
 			})
@@ -187,8 +196,9 @@ func (e *fluxEvaluator) lastLoss(appliers map[ref]bool) (last time.Time) {
 // inventory returns the objects that the applier has applied, according to its status.
 func (a *applier) inventory() (all []ref) {
 	for _, entry := range a.Status.Inventory.Entries {
-		if id := strings.Split(entry.ID, "_"); len(id) == 4 { // NAMESPACE_NAME_GROUP_KIND
-			all = append(all, ref{id[3], id[0], id[1]})
+		// An ID has the form NAMESPACE_NAME_GROUP_KIND.
+		if parts := strings.Split(entry.ID, "_"); len(parts) == 4 {
+			all = append(all, ref{Kind: parts[3], Namespace: parts[0], Name: parts[1]})
 		}
 	}
 	return all
@@ -200,19 +210,24 @@ func (a *applier) inventory() (all []ref) {
 func (e *fluxEvaluator) evaluateApplier(a *applier, visited map[ref]bool) verdict {
 	visited[a.ref()] = true
 	result, appliedAt := e.ownVerdict(a)
-	if appliedAt.IsZero() { // the workloads may still be those of the revision before
-		return result
+	if appliedAt.IsZero() {
+		return result // the workloads may still belong to the previous revision
 	}
+
+	// A failure that began before the revision was applied does not count until repairGrace has passed, since
+	// the new manifests may be its fix.
 	add := func(part verdict) {
-		failedBefore := part.isFailing() && !part.since.IsZero() && appliedAt.Sub(part.since) > statusLag
-		if failedBefore && e.now.Sub(appliedAt) < repairGrace {
+		hasDatedFailure := part.isFailing() && !part.since.IsZero()
+		failedBeforeApply := hasDatedFailure && appliedAt.Sub(part.since) > statusLag
+		if failedBeforeApply && e.now.Sub(appliedAt) < repairGrace {
 			part = starting("since before these manifests, %s", part.reason)
 		}
 		result = worse(result, part)
 	}
-	for _, f := range e.observations[a.ref()] {
-		if f.role != running.Present {
-			add(f.verdict)
+
+	for _, obs := range e.observations[a.ref()] {
+		if obs.role != running.Present {
+			add(obs.verdict)
 		}
 	}
 	for _, child := range e.children[a.ref()] {
@@ -229,12 +244,27 @@ func (e *fluxEvaluator) ownVerdict(a *applier) (_ verdict, appliedAt time.Time) 
 	ready := a.Status.Conditions.get("Ready")
 	healthCheck := a.Status.Conditions.get("Healthy")
 	readyText := joinReason(a.ref().String(), joinReason(ready.Reason, ready.Message))
-	isBehind := e.fetchedDigest(a) != "" && e.fetchedDigest(a) != a.attemptedDigest() || ready.ObservedGeneration != a.Metadata.Generation
+
+	// The applier is behind if it has not yet tried the newest artifact, or the newest version of its own spec.
+	fetched := e.fetchedDigest(a)
+	hasUntriedArtifact := fetched != "" && fetched != a.attemptedDigest()
+	isBehind := hasUntriedArtifact || ready.ObservedGeneration != a.Metadata.Generation
 	wasApplied := a.appliedDigest() == a.attemptedDigest() && a.Status.ObservedGeneration == a.Metadata.Generation
+
+	// Ready is unknown for a short time whenever Flux applies the same revision again. That must not interrupt
+	// a soak if the last attempt has succeeded.
 	last := a.lastAttempt()
-	succeededLast := last.LastReconciledStatus == "ReconciliationSucceeded" && last.Metadata.Revision == a.Status.LastAttemptedRevision
-	rechecks := succeededLast && ready.isUnknown() && e.now.Sub(ready.LastTransitionTime) < reapplyGrace
-	hasError := slices.Contains(releaseErrors, ready.Reason) || !wasApplied && slices.Contains(applyErrors, ready.Reason)
+	lastSucceeded := last.LastReconciledStatus == "ReconciliationSucceeded" &&
+		last.Metadata.Revision == a.Status.LastAttemptedRevision
+	isReapplying := lastSucceeded && ready.isUnknown() && e.now.Sub(ready.LastTransitionTime) < reapplyGrace
+	countsAsReady := ready.isTrue() || isReapplying
+
+	firstApplyFailed := !wasApplied && slices.Contains(applyErrors, ready.Reason)
+	hasError := slices.Contains(releaseErrors, ready.Reason) || firstApplyFailed
+
+	// With "wait: true", the condition Healthy becomes unknown once the revision is applied.
+	isCheckingHealth := ready.isUnknown() && healthCheck.isUnknown() &&
+		!healthCheck.LastTransitionTime.Before(ready.LastTransitionTime)
 
 	switch {
 	case isBehind && a.Spec.Suspend:
@@ -245,9 +275,9 @@ func (e *fluxEvaluator) ownVerdict(a *applier) (_ verdict, appliedAt time.Time) 
 		return starting("not applied yet by %s", a.ref()), time.Time{}
 	case ready.isFalse() && hasError:
 		return failing(ready.LastTransitionTime, "%s", readyText), time.Time{}
-	case wasApplied && (ready.isTrue() || rechecks):
+	case wasApplied && countsAsReady:
 		return healthy, cmp.Or(last.FirstReconciled, ready.LastTransitionTime)
-	case ready.isUnknown() && healthCheck.isUnknown() && !healthCheck.LastTransitionTime.Before(ready.LastTransitionTime):
+	case isCheckingHealth:
 		return starting("%s runs its health checks", a.ref()), healthCheck.LastTransitionTime
 	}
 	return starting("%s", readyText), time.Time{}

@@ -22,7 +22,7 @@ const (
 // tracker keeps the history of each workload from one round of the reporter to the next. Kubernetes does not
 // keep it: a pod has only its last crash, and a workload only its present state.
 type tracker struct {
-	grace     time.Duration
+	grace     time.Duration // see DefaultGrace
 	histories map[ref]*history
 }
 
@@ -33,18 +33,22 @@ func newTracker(grace time.Duration) *tracker {
 // history records what has happened to a workload since it got its current pod template.
 type history struct {
 	grace      time.Duration
-	templateID string
-	// lastSeen and previouslySeen are the last two rounds that had the workload.
+	templateID string // see workload.templateID
+
+	// lastSeen and previouslySeen are the times of the last two rounds in which the workload existed.
 	lastSeen, previouslySeen time.Time
-	// updateFinished means that its update has finished once.
+
+	// updateFinished is true once the update to this template has finished. It then stays true.
 	updateFinished bool
-	// unproven has its images until then, and during an incident.
+	// unproven has the observations to report if the service is stopped or deleted now, before its images have
+	// proven healthy. It is set until the update has finished, and during an incident. Otherwise it is nil.
 	unproven []observation
-	// incidents are by container, and by the workload as a whole for lost pods.
+
+	// incidents has the incidents that are not over yet.
 	incidents map[incidentKey]*incident
-	// incidentStarts are the times at which the recent incidents of each image began.
+	// incidentStarts has, for each image, the times at which its recent crash incidents began.
 	incidentStarts map[image][]time.Time
-	// lastLoss is when the workload last did something that must restart a soak.
+	// lastLoss is when the workload last lost a pod or crashed repeatedly. That restarts the soak of a rollout.
 	lastLoss time.Time
 }
 
@@ -53,24 +57,34 @@ type history struct {
 type incidentKey struct {
 	pod, container string
 	image
-	cannotStart bool
+	cannotStart bool // true for errors at the container's start, and false for crashes
 }
 
-// incident is a series of failures. It is over when there was none for a grace period.
-type incident struct{ firstFailure, lastFailure, lastSeen time.Time }
+// incident is a series of failures. It is over when there has been no failure for a grace period.
+type incident struct {
+	firstFailure, lastFailure time.Time
+	// lastSeen is the time of the last round in which the incident was not over.
+	lastSeen time.Time
+}
 
+// historyOf returns the history of a workload, and records that the workload exists in the round at now. It starts
+// a new history if the workload is new or its template has changed.
 func (t *tracker) historyOf(w *workload, now time.Time) *history {
-	h, template := t.histories[w.ref], w.templateID()
-	if h == nil || template != "" && template != h.templateID {
+	h := t.histories[w.ref]
+	templateID := w.templateID()
+	templateChanged := h != nil && templateID != "" && templateID != h.templateID
+	if h == nil || templateChanged {
 		h = &history{
 			grace:          t.grace,
-			templateID:     template,
+			templateID:     templateID,
 			incidents:      map[incidentKey]*incident{},
 			incidentStarts: map[image][]time.Time{},
 		}
 		t.histories[w.ref] = h
 	}
-	h.lastSeen, h.previouslySeen = now, h.lastSeen
+
+	h.previouslySeen = h.lastSeen
+	h.lastSeen = now
 	return h
 }
 
@@ -80,16 +94,19 @@ func (t *tracker) historyOf(w *workload, now time.Time) *history {
 // It returns the observations of services that were deleted before they became ready, as Helm does after a
 // failed install. Those services are still reported for the time failureLifetime.
 func (t *tracker) endRound(now time.Time) (deleted []observation) {
-	for r, h := range t.histories {
-		maps.DeleteFunc(h.incidents, func(_ incidentKey, x *incident) bool { return x.lastSeen.Before(now) })
-		for im, starts := range h.incidentStarts {
-			h.incidentStarts[im] = slices.DeleteFunc(starts, func(t time.Time) bool { return now.Sub(t) >= incidentWindow })
+	for workloadRef, h := range t.histories {
+		maps.DeleteFunc(h.incidents, func(_ incidentKey, inc *incident) bool { return inc.lastSeen.Before(now) })
+
+		isExpired := func(start time.Time) bool { return now.Sub(start) >= incidentWindow }
+		for img, starts := range h.incidentStarts {
+			h.incidentStarts[img] = slices.DeleteFunc(starts, isExpired)
 		}
 		maps.DeleteFunc(h.incidentStarts, func(_ image, starts []time.Time) bool { return len(starts) == 0 })
+
 		switch {
-		case h.lastSeen.Equal(now):
+		case h.lastSeen.Equal(now): // the workload still exists
 		case h.unproven == nil || now.Sub(h.lastSeen) >= failureLifetime:
-			delete(t.histories, r)
+			delete(t.histories, workloadRef)
 		default:
 			deleted = append(deleted, h.unproven...)
 		}
@@ -108,9 +125,18 @@ func (h *history) checkStartError(ctr podContainer, now time.Time) verdict {
 
 	key := incidentKey{pod: ctr.pod.Metadata.Name, container: ctr.Name, cannotStart: true}
 	inc := cmp.Or(h.incidents[key], &incident{firstFailure: h.previouslySeen})
-	inc.lastSeen, h.incidents[key] = now, inc
-	steps := []time.Time{inc.firstFailure, status.StartTime, ctr.pod.sandboxChangedAt(), status.Conditions.get("Initialized").LastTransitionTime}
-	since := slices.MaxFunc(steps, time.Time.Compare)
+	inc.lastSeen = now
+	h.incidents[key] = inc
+
+	// The status does not contain the time at which the error began. It can't have begun before the last round
+	// without the error, or before any step of the pod's start, so the latest of those times is used.
+	lowerBounds := []time.Time{
+		inc.firstFailure,
+		status.StartTime,
+		ctr.pod.sandboxChangedAt(),
+		status.Conditions.get("Initialized").LastTransitionTime,
+	}
+	since := slices.MaxFunc(lowerBounds, time.Time.Compare)
 
 	result := failing(since, "%s: %s", ctr.pod.ref(), joinReason(waiting.Reason, waiting.Message))
 	if now.Sub(since) < h.grace {
@@ -127,7 +153,10 @@ func (h *history) checkStartError(ctr podContainer, now time.Time) verdict {
 func (h *history) checkCrashes(ctr podContainer, podCount int, now time.Time) verdict {
 	crash := ctr.lastCrash(now)
 	currentRun := ctr.State.Running
-	if crash == nil || currentRun != nil && now.Sub(currentRun.StartedAt) >= h.grace {
+	if crash == nil {
+		return healthy
+	}
+	if currentRun != nil && now.Sub(currentRun.StartedAt) >= h.grace {
 		return healthy
 	}
 
@@ -138,12 +167,16 @@ func (h *history) checkCrashes(ctr podContainer, podCount int, now time.Time) ve
 	hadRecovered := inc != nil && crash.FinishedAt.After(inc.lastFailure) && crash.duration() >= h.grace
 	if inc == nil || hadRecovered {
 		inc = &incident{firstFailure: crash.FinishedAt}
-		if currentRun != nil { // the crash may be that of the image which the tag had before
+		if currentRun != nil {
+			// The crashed run may have used the image that the tag had before, so the incident starts with this run.
 			inc.firstFailure = currentRun.StartedAt
 		}
 		h.incidents[key] = inc
 		h.incidentStarts[key.image] = append(h.incidentStarts[key.image], now)
-		if isPattern := len(h.incidentStarts[key.image]) > max(1, podCount/2); isPattern {
+
+		// A single incident does not restart a soak, and neither do a few in a workload with many pods.
+		isPattern := len(h.incidentStarts[key.image]) > max(1, podCount/2)
+		if isPattern {
 			h.lastLoss = now
 		}
 	}
@@ -154,8 +187,11 @@ func (h *history) checkCrashes(ctr podContainer, podCount int, now time.Time) ve
 	if currentRun != nil {
 		downUntil = crash.FinishedAt
 	}
+	lastsTooLong := downUntil.Sub(inc.firstFailure) >= h.grace
+	happensTooOften := len(h.incidentStarts[key.image]) >= incidentsPerPod*podCount
+
 	reason := fmt.Sprintf("%s has crashed: %s, exit code %d", ctr.pod.ref(), crash.Reason, crash.ExitCode)
-	if downUntil.Sub(inc.firstFailure) >= h.grace || len(h.incidentStarts[key.image]) >= incidentsPerPod*podCount {
+	if lastsTooLong || happensTooOften {
 		return failing(crash.StartedAt, "%s", reason)
 	}
 	return starting("%s", reason)
@@ -179,8 +215,12 @@ func (h *history) checkLostPods(ended []*pod, now time.Time) verdict {
 	if now.Sub(lostAt) >= h.grace {
 		return healthy
 	}
-	inc := cmp.Or(h.incidents[incidentKey{}], &incident{firstFailure: lostAt})
-	inc.lastSeen, h.incidents[incidentKey{}] = now, inc
+
+	workloadKey := incidentKey{}
+	inc := cmp.Or(h.incidents[workloadKey], &incident{firstFailure: lostAt})
+	inc.lastSeen = now
+	h.incidents[workloadKey] = inc
+
 	reason := joinReason(latest.ref().String()+" was lost", latest.Status.Message)
 	if lostAt.Sub(inc.firstFailure) >= h.grace {
 		return failing(latest.Status.StartTime, "%s", reason)

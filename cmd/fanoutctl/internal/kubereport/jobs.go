@@ -14,8 +14,12 @@ const (
 	failureLifetime = 24 * time.Hour
 )
 
+// isResultCurrent reports whether the result of a Job or a pod that ended age ago is still reported.
 func isResultCurrent(result verdict, age time.Duration) bool {
-	return age < successLifetime || result.isFailing() && age < failureLifetime
+	if result.isFailing() {
+		return age < failureLifetime
+	}
+	return age < successLifetime
 }
 
 // jobResult returns the verdict of a Job, and the time at which the Job ended. The time is zero if it has not
@@ -33,16 +37,18 @@ func (c *controller) jobResult() (verdict, time.Time) {
 // markSuperseded marks each ended Job of a CronJob as superseded, except for the Job that ended last. All
 // workloads must have a controller.
 func markSuperseded(workloads []*workload) {
-	last := map[ref]time.Time{}
+	lastEnd := map[ref]time.Time{} // by CronJob
 	for _, w := range workloads {
 		owner := w.controller.owner()
-		if _, at := w.controller.jobResult(); owner.Kind == kindCronJob && at.After(last[owner]) {
-			last[owner] = at
+		_, endedAt := w.controller.jobResult()
+		if owner.Kind == kindCronJob && endedAt.After(lastEnd[owner]) {
+			lastEnd[owner] = endedAt
 		}
 	}
+
 	for _, w := range workloads {
-		_, at := w.controller.jobResult()
-		w.superseded = !at.IsZero() && at.Before(last[w.controller.owner()])
+		_, endedAt := w.controller.jobResult()
+		w.superseded = !endedAt.IsZero() && endedAt.Before(lastEnd[w.controller.owner()])
 	}
 }
 
@@ -56,24 +62,30 @@ func (w *workload) evaluateJob(now time.Time) (observations []observation) {
 	if w.superseded || w.controller.Spec.Suspend || isOutdated {
 		return nil
 	}
+
+	// Without pods, the template provides the images.
 	pods := slices.Concat(w.current, w.ended)
 	if len(pods) == 0 {
 		pods = []*pod{w.templatePod()}
 	}
 	for _, p := range pods {
-		observations = append(observations, observePod(p, 0, func(in podContainer) verdict {
+		check := func(ctr podContainer) verdict {
 			if p.hasEnded() {
 				return result
 			}
-			return worse(w.history.checkStartError(in, now), result)
-		})...)
+			return worse(w.history.checkStartError(ctr, now), result)
+		}
+		observations = append(observations, observePod(p, 0, check)...)
 	}
+
 	annotations := w.controller.Metadata.Annotations
-	isRegularRun := !hasEnded && w.controller.owner().Kind == kindCronJob
+	isRunningForCronJob := !hasEnded && w.controller.owner().Kind == kindCronJob
 	for i := range observations {
 		observations[i].role = running.Job
 		observations[i].isHook = annotations.HelmHook != "" || annotations.ArgoHook != ""
-		if isRegularRun && !observations[i].isFailing() { // otherwise each run would interrupt the soak
+
+		// A running Job is starting, so each run of a CronJob would interrupt a soak if it had the role of a job.
+		if isRunningForCronJob && !observations[i].isFailing() {
 			observations[i].role = running.Present
 		}
 	}
@@ -89,7 +101,7 @@ func evaluateCronJobs(cronJobs []cronJob) (observations []observation) {
 		}
 
 		template := &pod{Spec: c.Spec.JobTemplate.Spec.Template.Spec}
-		for _, obs := range observePod(template, 0, func(podContainer) verdict { return healthy }) {
+		for _, obs := range observePod(template, 0, alwaysHealthy) {
 			obs.workload = c.ref()
 			obs.role = running.Scheduled
 			observations = append(observations, obs)

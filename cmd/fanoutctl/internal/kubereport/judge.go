@@ -21,7 +21,10 @@ import (
 // A failing image can roll back a release everywhere, while a starting image only makes a wave wait. So the
 // checks return starting whenever the situation is unclear.
 type verdict struct {
-	state, reason string
+	// state is running.Healthy, running.Starting or running.Failing.
+	state string
+	// reason explains a state other than healthy.
+	reason string
 	// since is when the failed attempt began. It is zero if that is not known.
 	since time.Time
 	// cannotPull is true if the reason is that a node has failed to pull the image.
@@ -68,7 +71,8 @@ type image struct{ name, digest string }
 
 // digestOf returns the digest in NAME@DIGEST. It returns "" if text has no valid digest.
 func digestOf(text string) string {
-	if _, digest, _ := strings.Cut(text, "@"); digests.Valid(digest) {
+	_, digest, _ := strings.Cut(text, "@")
+	if digests.Valid(digest) {
 		return digest
 	}
 	return ""
@@ -79,12 +83,20 @@ func digestOf(text string) string {
 type observation struct {
 	image
 	verdict
+
+	// ready and total are the numbers of ready and of expected pods that this observation adds to the image's counts.
 	ready, total uint32
-	workload     ref
-	role         catalogv1.WorkloadRole
-	isHook       bool
-	byDigest     bool // the pod names the digest, so its tag does not matter
-	lastLoss     time.Time
+
+	// workload is the workload that uses the image, and role is how it uses it. The zero role is running.Service.
+	workload ref
+	role     catalogv1.WorkloadRole
+	// isHook is true for a Job that Helm or Argo CD runs as a step of an installation.
+	isHook bool
+
+	// byDigest is true if the pod names the image by its digest, so that its tag does not matter.
+	byDigest bool
+	// lastLoss is when the workload last lost a pod. A later time restarts the soak of a rollout.
+	lastLoss time.Time
 }
 
 // withRole sets the role of all observations, and returns the same slice.
@@ -108,24 +120,34 @@ func (t *tracker) buildReport(all *objects, now time.Time) *adminv1.ReportCluste
 		}
 		observations = append(observations, w.observations...)
 	}
-	observations = slices.Concat(observations, t.endRound(now), evaluateCronJobs(all.cronJobs), newFluxEvaluator(all, workloads, now).evaluate())
-	return &adminv1.ReportClusterRequest{Images: reportEntries(byImage(observations)), Workloads: reportEntries(byWorkload(observations))}
+
+	// Flux's artifacts come last, since their verdicts depend on the observations of the workloads.
+	observations = append(observations, t.endRound(now)...)
+	observations = append(observations, evaluateCronJobs(all.cronJobs)...)
+	observations = append(observations, newFluxEvaluator(all, workloads, now).evaluate()...)
+
+	return &adminv1.ReportClusterRequest{
+		Images:    reportEntries(byImage(observations)),
+		Workloads: reportEntries(byWorkload(observations)),
+	}
 }
 
 // byImage returns the observations for the report by image, which has no workloads and no roles. It omits
 // images that only a template names. It also omits an observation with the role running.Present, such as that
 // of an old pod, if another observation has a real verdict on the same image.
 func byImage(observations []observation) (out []observation) {
-	judged := map[string]bool{}
-	for _, f := range observations {
-		if f.role != running.Present && !running.IsTemplate(f.role) {
-			judged[f.name], judged[f.digest] = true, true
+	hasVerdict := map[string]bool{} // by name and by digest
+	for _, obs := range observations {
+		if obs.role != running.Present && !running.IsTemplate(obs.role) {
+			hasVerdict[obs.name] = true
+			hasVerdict[obs.digest] = true
 		}
 	}
-	for _, f := range observations {
-		isReplaced := f.role == running.Present && judged[cmp.Or(f.digest, f.name)]
-		if !isReplaced && !running.IsTemplate(f.role) {
-			out = append(out, observation{image: f.image, verdict: f.verdict, ready: f.ready, total: f.total})
+
+	for _, obs := range observations {
+		isRedundant := obs.role == running.Present && hasVerdict[cmp.Or(obs.digest, obs.name)]
+		if !isRedundant && !running.IsTemplate(obs.role) {
+			out = append(out, observation{image: obs.image, verdict: obs.verdict, ready: obs.ready, total: obs.total})
 		}
 	}
 	return out
@@ -135,7 +157,10 @@ func byImage(observations []observation) (out []observation) {
 // that a pod names by digest.
 func byWorkload(observations []observation) (out []observation) {
 	for _, obs := range observations {
-		if colon := strings.LastIndex(obs.name, ":"); obs.byDigest && colon > strings.LastIndex(obs.name, "/") {
+		// A colon before the last slash belongs to the registry's port.
+		colon := strings.LastIndex(obs.name, ":")
+		hasTag := colon > strings.LastIndex(obs.name, "/")
+		if obs.byDigest && hasTag {
 			obs.name = obs.name[:colon]
 		}
 		out = append(out, obs)
@@ -200,8 +225,14 @@ func mergeObservations(observations []observation) (sums []observation) {
 	return sums
 }
 
+// compareObservations orders observations by image, role and workload.
 func compareObservations(a, b observation) int {
-	return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.digest, b.digest), cmp.Compare(a.role, b.role),
-		cmp.Compare(a.workload.Namespace, b.workload.Namespace), cmp.Compare(a.workload.Name, b.workload.Name),
-		cmp.Compare(a.workload.Kind, b.workload.Kind))
+	return cmp.Or(
+		cmp.Compare(a.name, b.name),
+		cmp.Compare(a.digest, b.digest),
+		cmp.Compare(a.role, b.role),
+		cmp.Compare(a.workload.Namespace, b.workload.Namespace),
+		cmp.Compare(a.workload.Name, b.workload.Name),
+		cmp.Compare(a.workload.Kind, b.workload.Kind),
+	)
 }

@@ -147,7 +147,7 @@ type podSpec struct {
 
 type container struct {
 	Name, Image, RestartPolicy string
-	LivenessProbe              *struct{ Exec *struct{} }
+	LivenessProbe              *struct{ Exec *struct{} } // only the presence of the probe and of its command matters
 }
 
 type containerStatus struct {
@@ -186,7 +186,7 @@ type applier struct {
 		Conditions                                 conditions
 		LastAppliedRevision, LastAttemptedRevision string
 		LastAttemptedRevisionDigest                string
-		History                                    []attempt // the newest first
+		History                                    []attempt // the newest attempt comes first
 		Inventory                                  struct{ Entries []struct{ ID string } }
 	}
 }

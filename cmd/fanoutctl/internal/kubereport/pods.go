@@ -13,8 +13,10 @@ const (
 	minReadyDuration = 10 * time.Second
 	// newPodTimeout is how long an additional pod of a healthy workload may take to become ready.
 	newPodTimeout = 10 * time.Minute
-	// statusLag is how much later than an event its condition may be written.
+	// statusLag is how much later than an event Kubernetes may write the condition that reports it.
 	statusLag = 5 * time.Second
+	// replacementLag is the longest time between the end of a pod and the start of a pod that counts as its replacement.
+	replacementLag = time.Minute
 )
 
 // pullErrors are the reasons that the kubelet gives for a waiting container if it could not get the image from
@@ -44,16 +46,26 @@ func (p *pod) belongsToService() bool { return cmp.Or(p.Spec.RestartPolicy, "Alw
 // not lost, with one exception: if it is evicted and is itself the replacement of an evicted pod, the workload
 // probably exhausts the nodes.
 func (p *pod) isLost(siblings []*pod) bool {
-	wasRefused := len(p.Status.ContainerStatuses) == 0
-	switch {
-	case !p.belongsToService() || wasRefused:
+	wasRefusedByNode := len(p.Status.ContainerStatuses) == 0
+	if !p.belongsToService() || wasRefusedByNode {
 		return false
-	case p.Status.Conditions.get("DisruptionTarget").isTrue():
-		return p.isEvicted() && slices.ContainsFunc(siblings, func(other *pod) bool {
-			return other != p && other.isEvicted() && p.Status.StartTime.Sub(other.readyChangedAt()).Abs() < time.Minute
-		})
 	}
-	return p.isEvicted() || p.Status.Reason == "" && !p.isDeleted()
+
+	if p.Status.Conditions.get("DisruptionTarget").isTrue() {
+		return p.isEvicted() && p.replacesEvictedPod(siblings)
+	}
+	endedByItself := p.Status.Reason == "" && !p.isDeleted()
+	return p.isEvicted() || endedByItself
+}
+
+// replacesEvictedPod reports whether the pod started at about the time at which one of its siblings was evicted.
+func (p *pod) replacesEvictedPod(siblings []*pod) bool {
+	return slices.ContainsFunc(siblings, func(other *pod) bool {
+		if other == p || !other.isEvicted() {
+			return false
+		}
+		return p.Status.StartTime.Sub(other.readyChangedAt()).Abs() < replacementLag
+	})
 }
 
 func (p *pod) isEvicted() bool { return p.Status.Reason == "Evicted" }
@@ -64,9 +76,14 @@ func (p *pod) readyChangedAt() time.Time { return p.Status.Conditions.get("Ready
 // isNew reports whether a pod still waits for a node, or is in its first start and has not exceeded
 // newPodTimeout.
 func (p *pod) isNew(now time.Time) bool {
-	began := p.Status.StartTime
-	wasReady := !p.Status.Conditions.get("Ready").isTrue() && p.readyChangedAt().Sub(began) > statusLag
-	return began.IsZero() || now.Sub(began) < newPodTimeout && !wasReady
+	started := p.Status.StartTime
+	if started.IsZero() {
+		return true
+	}
+
+	// If Ready has changed well after the start and is not true now, the pod must have been ready before.
+	wasReadyBefore := !p.Status.Conditions.get("Ready").isTrue() && p.readyChangedAt().Sub(started) > statusLag
+	return now.Sub(started) < newPodTimeout && !wasReadyBefore
 }
 
 // sandboxChangedAt returns when the pod last got or lost its sandbox, which has its network. After a reboot of
@@ -95,7 +112,8 @@ func (p *pod) checkReadiness(now time.Time, minReadyTime time.Duration) verdict 
 type podContainer struct {
 	containerStatus
 	pod       *pod
-	specImage string // the image, as the pod names it
+	specImage string // the image as the pod's spec names it
+
 	// mayEnd is true if the container is not restarted after it has succeeded.
 	mayEnd bool
 	// isServer is true if a liveness probe connects to the container. If the kubelet kills it because of that
@@ -107,13 +125,18 @@ type podContainer struct {
 // status yet gets the zero status.
 func (p *pod) containers() (all []podContainer) {
 	statuses := slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses)
-	add := func(c container, policy string) {
-		in := podContainer{pod: p, specImage: c.Image, mayEnd: cmp.Or(c.RestartPolicy, policy, "Always") != "Always"}
-		in.isServer = c.LivenessProbe != nil && c.LivenessProbe.Exec == nil
-		if i := slices.IndexFunc(statuses, func(s containerStatus) bool { return s.Name == c.Name }); i >= 0 {
-			in.containerStatus = statuses[i]
+	add := func(spec container, defaultPolicy string) {
+		ctr := podContainer{
+			pod:       p,
+			specImage: spec.Image,
+			mayEnd:    cmp.Or(spec.RestartPolicy, defaultPolicy, "Always") != "Always",
+			isServer:  spec.LivenessProbe != nil && spec.LivenessProbe.Exec == nil,
 		}
-		all = append(all, in)
+		i := slices.IndexFunc(statuses, func(s containerStatus) bool { return s.Name == spec.Name })
+		if i >= 0 {
+			ctr.containerStatus = statuses[i]
+		}
+		all = append(all, ctr)
 	}
 
 	for _, c := range p.Spec.InitContainers {
@@ -139,11 +162,12 @@ func (c podContainer) image() image {
 // observation returns an observation of the container's image with the verdict v. If the node has the image
 // but reports no digest for it, the verdict is starting instead.
 func (c podContainer) observation(v verdict) observation {
-	im := c.image()
-	if im.digest == "" && c.ImageID != "" { // the site would take this for the image that the tag has now
+	img := c.image()
+	if img.digest == "" && c.ImageID != "" {
+		// The site would apply v to the image that the tag has now, which may be another image.
 		v = starting("the node of %s knows no digest of the image: name the image by its digest", c.pod.ref())
 	}
-	return observation{image: im, verdict: v, byDigest: digestOf(c.specImage) != ""}
+	return observation{image: img, verdict: v, byDigest: digestOf(c.specImage) != ""}
 }
 
 // lastCrash returns the container's last termination if that was a crash, and nil otherwise.
@@ -151,6 +175,7 @@ func (c podContainer) lastCrash(now time.Time) *termination {
 	end := cmp.Or(c.State.Terminated, c.LastState.Terminated)
 	switch {
 	case end == nil && c.isBackingOff():
+		// The kubelet reports a crash loop without the details of a crash, so the crash is dated now.
 		return &termination{Reason: c.State.Waiting.Reason, StartedAt: now, FinishedAt: now}
 	case end == nil, c.endedWithNode(end), c.endedAsDesigned(end):
 		return nil
@@ -158,9 +183,14 @@ func (c podContainer) lastCrash(now time.Time) *termination {
 	return end
 }
 
+// endedAsDesigned reports whether a termination is a regular end of the container. The exit code must be 0. In
+// addition, the container must be meant to end, or be a worker that exits after it has worked for some time.
 func (c podContainer) endedAsDesigned(end *termination) bool {
+	if end.ExitCode != 0 {
+		return false
+	}
 	isWorkerDone := !c.isServer && end.duration() >= minReadyDuration
-	return end.ExitCode == 0 && (c.mayEnd || isWorkerDone)
+	return c.mayEnd || isWorkerDone
 }
 
 // isBackingOff reports whether the kubelet is waiting to restart the container after a crash.

@@ -20,15 +20,21 @@ import (
 )
 
 const (
-	minPause    = 5 * time.Second
-	maxPause    = time.Minute
-	readTimeout = time.Minute
-	sendTimeout = 15 * time.Second
-	// pauseFactor lets the reporter keep a slow API server busy for only a fifth of the time.
+	// minPause and maxPause limit the pause between two rounds.
+	minPause = 5 * time.Second
+	maxPause = time.Minute
+	// pauseFactor is the length of the pause, as a multiple of the time that the lists have taken. So the reporter
+	// keeps a slow API server busy for only a fifth of the time.
 	pauseFactor = 4
-	// ttlFactor lets a report outlast a few rounds that fail.
+
+	// readTimeout is the time limit for listing all objects of a round.
+	readTimeout = time.Minute
+	// sendTimeout is the time limit for sending a report.
+	sendTimeout = 15 * time.Second
+
+	// ttlFactor is how long a report stays valid, as a multiple of the pause. So it outlasts a few failed rounds.
 	ttlFactor = 6
-	// logInterval is how often an error that lasts is logged.
+	// logInterval is the time after which a lasting error is logged again.
 	logInterval = time.Minute
 )
 
@@ -66,9 +72,11 @@ func (r *reporter) run(ctx context.Context) {
 		switch {
 		case ctx.Err() != nil:
 			return
-		case err == nil && !lastSucceeded:
-			r.log.Info("the site takes the reports")
-		case err != nil && (lastSucceeded || time.Since(warnedAt) >= logInterval):
+		case err == nil:
+			if !lastSucceeded {
+				r.log.Info("the site takes the reports")
+			}
+		case lastSucceeded || time.Since(warnedAt) >= logInterval:
 			r.log.Warn("nothing was reported", "error", err, "retry_in", pause)
 			warnedAt = time.Now()
 		}

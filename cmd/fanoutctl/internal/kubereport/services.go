@@ -8,40 +8,61 @@ import (
 	"github.com/fanout-io/fanout/internal/rules/running"
 )
 
-// evaluateService judges pods that should keep running. A container fails only its own image, but holds up all others.
+// evaluateService returns the observations of a service, which is a workload whose pods should keep running.
+//
+// It first checks each container, and then the service as a whole. A broken container fails only its own image.
+// But the service is then not healthy, so all its other images are reported as starting.
 func (w *workload) evaluateService(now time.Time) (observations []observation) {
-	h, missing := w.history, w.missingPods()
+	missing := w.missingPods()
 	if len(w.current) == 0 && missing == 0 {
 		return w.evaluateStopped()
 	}
-	update := w.checkUpdate()
-	ready, readiness := w.checkReadiness(now, update)
-	doubt := healthy
+
+	updateVerdict := w.checkUpdate()
+	readyPods, readinessVerdict := w.checkReadiness(now, updateVerdict)
+
+	// containersVerdict is the effect of broken containers on the whole service. It is never worse than starting.
+	containersVerdict := healthy
+	check := func(ctr podContainer) verdict {
+		result := w.checkContainer(ctr, readinessVerdict, now)
+		if result != healthy {
+			containersVerdict = worse(containersVerdict, starting("%s", result.reason))
+		}
+		return result
+	}
+
+	// Missing pods have no observations of their own, so they are added to the total of the first pod.
 	uncounted := missing
 	for _, p := range w.current {
-		observations = append(observations, observePod(p, 1+uncounted, func(in podContainer) verdict {
-			v := w.checkContainer(in, readiness, now)
-			if v != healthy {
-				doubt = worse(doubt, starting("%s", v.reason))
-			}
-			return v
-		})...)
+		observations = append(observations, observePod(p, 1+uncounted, check)...)
 		uncounted = 0
 	}
-	whole := worse(worse(h.checkLostPods(w.endedCurrent, now), doubt), worse(update, readiness))
+
+	// Of equally bad verdicts, the earlier one provides the reason.
+	serviceVerdict := w.history.checkLostPods(w.endedCurrent, now)
+	serviceVerdict = worse(serviceVerdict, containersVerdict)
+	serviceVerdict = worse(serviceVerdict, worse(updateVerdict, readinessVerdict))
+
 	switch {
 	case len(w.current) == 0:
-		observations = observePod(w.templatePod(), missing, func(podContainer) verdict { return worse(whole, w.checkDeadline(time.Time{})) })
-	case whole == healthy:
-		observations = w.healthyObservations(ready)
+		// No pod has been created yet, so the template provides the images.
+		observations = observePod(w.templatePod(), missing, func(podContainer) verdict {
+			return worse(serviceVerdict, w.checkDeadline(time.Time{}))
+		})
+	case serviceVerdict == healthy:
+		observations = w.healthyObservations(readyPods)
 	}
+
+	// No image is in a better state than the service as a whole.
 	for i := range observations {
 		if observations[i].role == running.Service {
-			observations[i].verdict = worse(observations[i].verdict, whole)
-			observations[i].lastLoss = h.lastLoss
+			observations[i].verdict = worse(observations[i].verdict, serviceVerdict)
+			observations[i].lastLoss = w.history.lastLoss
 		}
 	}
-	w.recordUnproven(observations, h.updateFinished && doubt == healthy)
+
+	isProven := w.history.updateFinished && containersVerdict == healthy
+	w.recordUnproven(observations, isProven)
 	return observations
 }
 
@@ -53,7 +74,7 @@ func (w *workload) healthyObservations(ready map[*pod]bool) (observations []obse
 	uncounted := len(w.current) - len(ready) + w.missingPods()
 	for _, p := range w.current {
 		if ready[p] {
-			observations = append(observations, observePod(p, 1+uncounted, func(podContainer) verdict { return healthy })...)
+			observations = append(observations, observePod(p, 1+uncounted, alwaysHealthy)...)
 			uncounted = 0
 			continue
 		}
@@ -67,16 +88,18 @@ func (w *workload) healthyObservations(ready map[*pod]bool) (observations []obse
 // checkContainer returns healthy if nothing is wrong with the container itself, even if its pod is not ready.
 // readiness is the verdict of checkReadiness on the whole service.
 func (w *workload) checkContainer(ctr podContainer, readiness verdict, now time.Time) verdict {
-	h := w.history
-	v := worse(h.checkStartError(ctr, now), h.checkCrashes(ctr, len(w.current), now))
-	if readiness == healthy || v != healthy {
-		return v
+	result := worse(w.history.checkStartError(ctr, now), w.history.checkCrashes(ctr, len(w.current), now))
+	if readiness == healthy || result != healthy {
+		return result
 	}
+
+	// The service has too few ready pods. The container fails if it has stopped being ready, or has run out of
+	// time to become ready.
 	var started time.Time
-	if runs := ctr.State.Running; runs != nil {
-		started = runs.StartedAt
+	if ctr.State.Running != nil {
+		started = ctr.State.Running.StartedAt
 	}
-	return worse(ctr.checkLostReadiness(now, 2*h.grace), w.checkDeadline(started))
+	return worse(ctr.checkLostReadiness(now, 2*w.history.grace), w.checkDeadline(started))
 }
 
 // checkDeadline returns a failing verdict if the workload is a Deployment that has exceeded its progress
@@ -92,48 +115,65 @@ func (w *workload) checkDeadline(containerStarted time.Time) verdict {
 	if progress.Reason != "ProgressDeadlineExceeded" || containerStarted.After(progress.LastTransitionTime) {
 		return healthy
 	}
-	return failing(time.Time{}, "%s: %s", w.ref, joinReason(progress.Reason, c.Status.Conditions.get("ReplicaFailure").Message))
+
+	detail := c.Status.Conditions.get("ReplicaFailure").Message
+	return failing(time.Time{}, "%s: %s", w.ref, joinReason(progress.Reason, detail))
 }
 
-// checkReadiness returns the pods that are ready, and whether they are enough. All must be, until the update has finished. After
-// that, a quarter may be missing, as during an update of a Deployment, and pods that are just being added do not count.
+// checkReadiness returns the current pods that are ready, and a verdict that is healthy if they are enough. update is
+// the verdict of checkUpdate. When the update has finished, checkReadiness records that in the workload's history.
+//
+// Until the update has finished, all pods must be ready. After that, a quarter of them may be unready, as during the
+// rolling update of a Deployment, and pods that are just being added do not count.
 func (w *workload) checkReadiness(now time.Time, update verdict) (ready map[*pod]bool, _ verdict) {
-	c := cmp.Or(w.controller, &controller{})
+	ctrl := cmp.Or(w.controller, &controller{})
+	minReadyTime := time.Duration(ctrl.Spec.MinReadySeconds) * time.Second
+
 	ready = map[*pod]bool{}
-	all := healthy
+	worst := healthy
 	unready := 0
 	for _, p := range w.current {
-		v := p.checkReadiness(now, time.Duration(c.Spec.MinReadySeconds)*time.Second)
-		all = worse(all, v)
-		if v == healthy {
+		result := p.checkReadiness(now, minReadyTime)
+		worst = worse(worst, result)
+		if result == healthy {
 			ready[p] = true
 		} else if !p.isNew(now) {
 			unready++
 		}
 	}
 	if w.missingPods() > 0 {
-		refused := c.Status.Conditions.get("ReplicaFailure")
-		all = worse(all, starting("%s", joinReason(w.ref.String()+" has not created all its pods", joinReason(refused.Reason, refused.Message))))
+		replicaFailure := ctrl.Status.Conditions.get("ReplicaFailure")
+		detail := joinReason(replicaFailure.Reason, replicaFailure.Message)
+		reason := joinReason(w.ref.String()+" has not created all its pods", detail)
+		worst = worse(worst, starting("%s", reason))
 	}
-	saysFinished := len(ready) > 0 && c.Status.Conditions.get("Progressing").Reason == "NewReplicaSetAvailable"
-	if update == healthy && (all == healthy || saysFinished) {
+
+	// The update has finished if the old pods are replaced, and either all pods are ready or the Deployment
+	// itself reports that it has finished.
+	reportsFinished := len(ready) > 0 && ctrl.Status.Conditions.get("Progressing").Reason == "NewReplicaSetAvailable"
+	newPodsAreUp := worst == healthy || reportsFinished
+	if update == healthy && newPodsAreUp {
 		w.history.updateFinished = true
 	}
-	if w.history.updateFinished && len(ready) > 0 && 3*unready <= len(ready) {
+
+	threeQuartersReady := len(ready) > 0 && 3*unready <= len(ready)
+	if w.history.updateFinished && threeQuartersReady {
 		return ready, healthy
 	}
-	return ready, all
+	return ready, worst
 }
 
 // checkUpdate returns healthy if the workload has replaced its old pods by pods of the newest template.
 // Otherwise it returns a starting verdict.
 func (w *workload) checkUpdate() verdict {
-	switch c := w.controller; {
+	c := w.controller
+	switch {
 	case c == nil:
 		return w.checkSameImages()
 	case !c.isObserved():
 		return starting("%s has not begun its update", w.ref)
-	case c.Spec.Paused: // it gives a new template no revision, so its pods look current
+	case c.Spec.Paused:
+		// A paused Deployment gives a new template no revision, so its old pods look current.
 		return starting("%s is paused", w.ref)
 	case len(w.old) > w.keptOldPods():
 		return starting("%s still has old pods", w.ref)
@@ -144,7 +184,7 @@ func (w *workload) checkUpdate() verdict {
 // checkSameImages replaces checkUpdate for a workload whose owner the reporter does not read. It assumes that
 // the update has finished if the containers with the same name have the same image in all pods.
 func (w *workload) checkSameImages() verdict {
-	images := map[string]string{}
+	images := map[string]string{} // by the container's name
 	for _, p := range w.current {
 		for _, c := range slices.Concat(p.Spec.InitContainers, p.Spec.Containers) {
 			if other, ok := images[c.Name]; ok && other != c.Image {
@@ -185,5 +225,5 @@ func (w *workload) evaluateStopped() []observation {
 	if w.controller == nil || w.history.unproven != nil {
 		return slices.Clone(w.history.unproven)
 	}
-	return withRole(running.Stopped, observePod(w.templatePod(), 0, func(podContainer) verdict { return healthy }))
+	return withRole(running.Stopped, observePod(w.templatePod(), 0, alwaysHealthy))
 }

@@ -12,17 +12,25 @@ import (
 // workload is the set of pods that have the same owner, such as a Deployment or a Job. A pod without an owner
 // is a workload of its own.
 type workload struct {
-	ref ref
-	// controller is nil if the reporter does not read the owner's kind, and for a pod without an owner.
+	ref ref // identifies the owner
+	// controller is the owner. It is nil if the reporter does not read the owner's kind, or the pod has no owner.
 	controller *controller
-	labels     map[string]string
-	// current pods have the newest template, and old ones an earlier one. leaving pods were deleted, but still run.
-	current, old, terminating, ended []*pod
-	// endedCurrent are the ended pods of the newest template.
+	// labels are the labels of the controller, or of the first pod if controller is nil.
+	labels map[string]string
+
+	// Each pod is in exactly one of these lists.
+	current     []*pod // pods of the newest template
+	old         []*pod // pods of an earlier template
+	terminating []*pod // pods that were deleted, but still run
+	ended       []*pod // pods that have succeeded or failed
+
+	// endedCurrent are the pods in ended that have the newest template.
 	endedCurrent []*pod
+	// superseded is true for a Job if a later Job of the same CronJob has ended.
+	superseded bool
+
+	// tracker.buildReport sets these fields.
 	history      *history
-	// superseded means that a later Job of the same CronJob has ended.
-	superseded   bool
 	observations []observation
 }
 
@@ -45,6 +53,7 @@ func findWorkloads(all *objects) (workloads []*workload) {
 	}
 
 	for _, p := range all.pods {
+		// The pods of a Deployment belong to it through a ReplicaSet.
 		owner := p.owner()
 		set, inSet := replicaSets[owner]
 		if inSet {
@@ -106,6 +115,7 @@ func (w *workload) missingPods() int {
 	case c.Kind != kindDaemonSet:
 		return max(0, c.Spec.Replicas-len(w.current)-w.keptOldPods())
 	case !c.isObserved():
+		// The desired number of a DaemonSet is in its status, which is out of date, so at least one pod is assumed.
 		return max(1, c.Status.DesiredNumberScheduled)
 	}
 	return max(0, c.Status.DesiredNumberScheduled-len(w.current)-w.keptOldPods())
@@ -114,7 +124,8 @@ func (w *workload) missingPods() int {
 // keptOldPods returns how many old pods the controller's update strategy does not replace. Kubernetes' own
 // tools treat an update as finished although such pods remain. The workload must have a controller.
 func (w *workload) keptOldPods() int {
-	switch strategy := w.controller.Spec.UpdateStrategy; {
+	strategy := w.controller.Spec.UpdateStrategy
+	switch {
 	case !w.controller.isObserved():
 		return 0
 	case strategy.Type == "OnDelete":
@@ -140,20 +151,27 @@ func (w *workload) templateID() string {
 	return strings.Join(slices.Compact(parts), " ")
 }
 
+// evaluate returns the observations of all containers of the workload. The kind of the workload decides by which
+// rules they are checked.
 func (w *workload) evaluate(now time.Time) (observations []observation) {
+	// Old and terminating pods never fail an image, but their images are still reported as present.
 	for _, p := range slices.Concat(w.old, w.terminating) {
-		for _, in := range p.containers() {
-			f := in.observation(starting("%s", joinReason(p.ref().String()+" is outdated", in.State.Waiting.Reason)))
-			f.role = running.Present
-			observations = append(observations, f)
+		for _, ctr := range p.containers() {
+			reason := joinReason(p.ref().String()+" is outdated", ctr.State.Waiting.Reason)
+			obs := ctr.observation(starting("%s", reason))
+			obs.role = running.Present
+			observations = append(observations, obs)
 		}
 	}
+
 	switch {
 	case w.controller != nil && w.ref.Kind == kindJob:
 		return append(observations, w.evaluateJob(now)...)
 	case w.ref.Kind == kindPod && len(w.ended) > 0:
 		return withRole(running.Job, evaluateEndedPod(w.ended[0], now))
-	case len(w.current) > 0 && !slices.ContainsFunc(w.current, (*pod).belongsToService): // such as the steps of a workflow
+	case len(w.current) > 0 && !slices.ContainsFunc(w.current, (*pod).belongsToService):
+		// These pods are meant to end, such as the steps of a workflow. They are checked like a service, but
+		// reported as a job.
 		return append(observations, withRole(running.Job, w.evaluateService(now))...)
 	}
 	return append(observations, w.evaluateService(now)...)
@@ -171,7 +189,8 @@ func (w *workload) templatePod() *pod { return &pod{Spec: w.controller.Spec.Temp
 func observePod(p *pod, total int, check func(podContainer) verdict) (observations []observation) {
 	for _, ctr := range p.containers() {
 		obs := ctr.observation(check(ctr))
-		if !slices.ContainsFunc(observations, func(other observation) bool { return other.image == obs.image }) {
+		isSameImage := func(other observation) bool { return other.image == obs.image }
+		if !slices.ContainsFunc(observations, isSameImage) {
 			obs.total = uint32(total)
 		}
 		if obs.total > 0 && p.Status.Conditions.get("Ready").isTrue() {
@@ -181,3 +200,6 @@ func observePod(p *pod, total int, check func(podContainer) verdict) (observatio
 	}
 	return observations
 }
+
+// alwaysHealthy is the check for observePod that finds nothing wrong with any container.
+func alwaysHealthy(podContainer) verdict { return healthy }
