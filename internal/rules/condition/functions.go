@@ -56,8 +56,8 @@ func (e *evaluation) evalCall(name string, args []ast.Node) (value, error) {
 	case "isNaN":
 		arg.data = e.recordMissingTest(arg, math.IsNaN(asNumber))
 	case "isInf":
+		err = arg.checkPresent() // This must see the argument, so it comes first.
 		arg.data = math.IsInf(asNumber, 0)
-		err = arg.checkPresent()
 	case "asInt":
 		// The errors of strconv quote the string. They are replaced, because users may not read the answer.
 		if arg.data, err = strconv.ParseInt(asString, 10, 64); err != nil {
@@ -103,8 +103,9 @@ func callBuiltin(name string, args ...any) (any, error) {
 // evalAggregate evaluates min, max, mean or median. Each argument is a number or a list, and lists may be
 // nested. The result is NaN if one of the numbers is NaN.
 func (e *evaluation) evalAggregate(name string, args []ast.Node) (value, error) {
-	// add flattens a value into operands. It fails for nil and for an empty list.
 	var operands []value
+
+	// add flattens a value into operands. It fails for nil and for an empty list.
 	var add func(x value) error
 	add = func(x value) error {
 		if _, isList := entries(x.data); !isList {
@@ -178,8 +179,12 @@ func (e *evaluation) evalLoop(name string, args []ast.Node) (value, error) {
 	switch name {
 	case "all", "any", "none":
 		// One false entry decides "all", and one true entry decides "any" and "none".
-		found, err := anyTestReturns(len(list), name != "all", test)
-		return value{data: found == (name == "any")}, err
+		decisive := name != "all"
+		found, err := anyTestReturns(len(list), decisive, test)
+		if name == "any" {
+			return value{data: found}, err
+		}
+		return value{data: !found}, err
 	case "sum":
 		sum := value{0, source.part}
 		for i := range list {
