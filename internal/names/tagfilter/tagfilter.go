@@ -1,8 +1,11 @@
-// Package tagfilter selects tags by patterns and version ranges, as subscribe.tags does.
+// Package tagfilter selects tags by patterns and version ranges. It implements the setting subscribe.tags.
 //
-// An entry is a range if it begins with an operator, which no tag can contain. Otherwise it is a doublestar
-// pattern. A range may end with a pattern for tags with a suffix, as in ">=2 <3 *-alpine". Without one it includes
-// only plain versions, but excludes a version with any suffix. So a doubt never lets a tag through.
+// A filter has lists of entries that include or exclude tags. An entry is a version range if it begins with an
+// operator, which no tag can contain. Otherwise it is a doublestar pattern.
+//
+// A range may end with a pattern for tags with a suffix, as in ">=2 <3 *-alpine". A range without a pattern
+// matches only versions without a suffix in an include list, but versions with any suffix in an exclude list.
+// So a tag is never selected when the meaning of an entry is in doubt.
 package tagfilter
 
 import (
@@ -19,27 +22,32 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// MaxBytes is the largest size of an encoded filter. Each group above stores it.
+// MaxBytes is the maximum size of an encoded filter. It is limited because all groups above a group store its
+// filter.
 const MaxBytes = 16 << 10
 
-// For returns the function that reports whether a filter selects a tag of a repository. It is nil if the filter
-// does not limit that repository.
+// For returns a function that reports whether the filter selects a tag of the repository. It returns nil if
+// the filter does not restrict the tags of that repository.
 func For(f *catalogv1.TagFilter, repository string) func(tag string) bool {
 	return newSelector(f, repository, false)
 }
 
-// ForShort is For as releases up to 0.3.0 have it: a tag for which IsLongVersion holds is no version. The catalog's state
-// machine uses it, so it can't change.
+// ForShort is like For, but does not treat a long version (see IsLongVersion) as a version, so no range
+// matches it. That is how fanout behaved up to version 0.3.0. The catalog's state machine uses ForShort, so
+// its results must not change.
 func ForShort(f *catalogv1.TagFilter, repository string) func(tag string) bool {
 	return newSelector(f, repository, true)
 }
 
-// IsLongVersion reports whether a tag is a version with more than three numbers, or with a suffix such as .Final.
+// IsLongVersion reports whether a tag is a version with more than three numbers, or with a suffix that does
+// not begin with '-' or '_', such as .Final.
 func IsLongVersion(tag string) bool {
 	return !versionTag.MatchString(tag) && longVersionTag.MatchString(tag)
 }
 
+// newSelector implements For and, if shortOnly is true, ForShort.
 func newSelector(f *catalogv1.TagFilter, repository string, shortOnly bool) func(tag string) bool {
+	// The rules that name the repository replace the filter's include list. Its exclude list always applies.
 	var rules []rule
 	for _, r := range f.GetRules() {
 		if slices.ContainsFunc(r.GetRepositories(), func(p string) bool { return matchesPattern(p, repository) }) {
@@ -57,10 +65,12 @@ func newSelector(f *catalogv1.TagFilter, repository string, shortOnly bool) func
 	}
 }
 
+// rule is a parsed include list with its exclude list.
 type rule struct{ include, exclude []entry }
 
 func newRule(include, exclude []string) (r rule) {
-	// A group checks its own entries. One that this version can't read matches no tag.
+	// Errors are ignored, because each group validates its own entries. An entry that this version of fanout
+	// can't parse matches no tag.
 	for _, text := range include {
 		e, _ := parse(text)
 		r.include = append(r.include, e)
@@ -72,6 +82,8 @@ func newRule(include, exclude []string) (r rule) {
 	return r
 }
 
+// selects reports whether the rule includes a tag and does not exclude it. An empty include list includes all
+// tags.
 func (r rule) selects(tag string, shortOnly bool) bool {
 	listed := func(list []entry, excludes bool) bool {
 		return slices.ContainsFunc(list, func(e entry) bool { return e.matches(tag, excludes, shortOnly) })
@@ -79,7 +91,7 @@ func (r rule) selects(tag string, shortOnly bool) bool {
 	return (len(r.include) == 0 || listed(r.include, false)) && !listed(r.exclude, true)
 }
 
-// entry is a pattern, a range, or both.
+// entry is a parsed entry of a list: a pattern, a range, or a range followed by a pattern.
 type entry struct {
 	pattern  string
 	versions *semver.Constraints
@@ -91,15 +103,18 @@ func IsRange(text string) bool {
 	return strings.IndexAny(text, "<>=~^") == 0 || strings.HasPrefix(text, "!=")
 }
 
+// parse parses the text of an entry. After an error it returns the zero entry, which matches no tag.
 func parse(text string) (e entry, err error) {
 	if !IsRange(text) {
 		return entry{pattern: text}, nil
 	}
+
 	e.bounds = text
 	if i := strings.LastIndex(text, " *"); i > 0 {
 		e.bounds = text[:i]
 		e.pattern = text[i+1:]
 	}
+
 	if e.versions, err = semver.NewConstraint(e.bounds); err != nil {
 		return entry{}, err
 	}
@@ -107,18 +122,23 @@ func parse(text string) (e entry, err error) {
 }
 
 var (
-	// versionTag matches a tag that is a version, with its numbers and its suffix.
+	// versionTag matches a tag that is a version of up to three numbers. It captures the numbers and the
+	// suffix.
 	versionTag = regexp.MustCompile(`^v?([0-9]+(?:\.[0-9]+){0,2})([-_].+)?$`)
-	// longVersionTag matches further versions, with their first three numbers, the other numbers and the suffix. It
-	// needs a dot, since the hash of a commit may also begin with digits.
+	// longVersionTag also matches long versions, such as 2.1.0.345 or 5.6.Final. It captures the first three
+	// numbers, the remaining numbers and the suffix. It requires a dot, since the hash of a commit may also
+	// begin with digits.
 	longVersionTag = regexp.MustCompile(`^v?([0-9]+(?:\.[0-9]+){1,2})((?:\.[0-9]+)*)([-_].+|\.?[A-Za-z].*)?$`)
 )
 
-// matches reports whether a tag matches. In an exclusion, a range without a pattern matches any suffix.
+// matches reports whether a tag matches the entry. isExclusion is true for an entry of an exclude list, where
+// a range without a pattern matches versions with any suffix. If shortOnly is true, no range matches a long
+// version.
 func (e entry) matches(tag string, isExclusion, shortOnly bool) bool {
 	if e.versions == nil {
 		return matchesPattern(e.pattern, tag)
 	}
+
 	var numbers, extraNumbers, suffix string
 	if m := versionTag.FindStringSubmatch(tag); m != nil {
 		numbers = m[1]
@@ -141,6 +161,7 @@ func (e entry) matches(tag string, isExclusion, shortOnly bool) bool {
 	return between.Check(semver.New(v.Major(), v.Minor(), v.Patch()+1, "0", "")) || isExclusion && e.versions.Check(v)
 }
 
+// matchesPattern reports whether name matches the doublestar pattern p. An invalid pattern matches nothing.
 func matchesPattern(p, name string) bool {
 	return pattern.Syntax(p) == nil && doublestar.MatchUnvalidated(p, name)
 }
@@ -150,6 +171,7 @@ func Sum(f *catalogv1.TagFilter) uint64 {
 	if f == nil {
 		return 0
 	}
+
 	hash := fnv.New64a()
 	fmt.Fprintf(hash, "%q %q", f.GetInclude(), f.GetExclude())
 	for _, r := range f.GetRules() {

@@ -15,7 +15,7 @@ const (
 	maxStringBytes      = 32
 )
 
-// path is a part of an answer that a condition names, such as result.errors[0].
+// path identifies a part of an answer that a condition refers to, such as result.errors[0].
 type path struct {
 	root string
 	keys []any // strings and ints
@@ -23,7 +23,8 @@ type path struct {
 
 func (p path) equal(q path) bool { return p.root == q.root && slices.Equal(p.keys, q.keys) }
 
-// pathOf returns the path that a node consists of.
+// pathOf converts a node to a path. It returns false unless the node is "result" or "baseline", followed by
+// any number of constant fields and indexes.
 func pathOf(node ast.Node) (path, bool) {
 	switch n := node.(type) {
 	case *ast.IdentifierNode:
@@ -42,17 +43,19 @@ func pathOf(node ast.Node) (path, bool) {
 	return path{}, false
 }
 
-// Describe describes what conditions see of an answer: its numbers, or the parts of a document that they name. People may
-// read nothing else of an answer.
+// Describe returns a short description of an answer for users. It has the numbers of a Prometheus answer, or
+// the parts of a document that the conditions refer to. Users are not allowed to read any other part of an
+// answer.
 func Describe(answer any, conditions ...*Condition) string {
 	return describe(answer, resultName, conditions)
 }
 
-// DescribeBaseline is Seen for the answer before the release.
+// DescribeBaseline is like Describe for the answer from before the release.
 func DescribeBaseline(answer any, conditions ...*Condition) string {
 	return describe(answer, baselineName, conditions)
 }
 
+// describe implements Describe and DescribeBaseline. It describes only the paths that begin with root.
 func describe(answer any, root string, conditions []*Condition) string {
 	var parts []string
 	switch answer := answer.(type) {
@@ -79,10 +82,11 @@ func describe(answer any, root string, conditions []*Condition) string {
 			}
 		}
 	}
+
 	return joinTruncated(parts)
 }
 
-// joinTruncated joins as many parts as fit.
+// joinTruncated joins as many parts as fit into maxDescriptionBytes. An ellipsis replaces the others.
 func joinTruncated(parts []string) string {
 	out := strings.Join(parts, ", ")
 	for n := len(parts); len(out) > maxDescriptionBytes; n-- {
@@ -91,7 +95,7 @@ func joinTruncated(parts []string) string {
 	return out
 }
 
-// name returns the path below the answer, such as errors[0].
+// name returns the path as text without its root, such as errors[0].
 func (p path) name() string {
 	out := ""
 	for _, k := range p.keys {
@@ -104,7 +108,7 @@ func (p path) name() string {
 	return strings.TrimPrefix(out, ".")
 }
 
-// lookup returns the part of a document to which the path leads; nil if there is none.
+// lookup returns the part of a document to which the path leads, or nil if there is no such part.
 func (p path) lookup(answer any) any {
 	for _, k := range p.keys {
 		switch v := answer.(type) {
@@ -127,6 +131,7 @@ func (p path) lookup(answer any) any {
 	return answer
 }
 
+// formatValue formats a JSON value for a description. It summarizes lists, objects and long strings.
 func formatValue(v any) string {
 	switch v := v.(type) {
 	case nil:
@@ -146,4 +151,5 @@ func formatValue(v any) string {
 	return fmt.Sprint(v) // a bool
 }
 
+// formatNumber formats a number with at most six significant digits.
 func formatNumber(f float64) string { return strconv.FormatFloat(f, 'g', 6, 64) }
