@@ -51,13 +51,17 @@ func newSelector(f *catalogv1.TagFilter, repository string, shortOnly bool) func
 	var rules []rule
 	for _, r := range f.GetRules() {
 		if slices.ContainsFunc(r.GetRepositories(), func(p string) bool { return matchesPattern(p, repository) }) {
-			rules = append(rules, newRule(r.GetInclude(), slices.Concat(r.GetExclude(), f.GetExclude())))
+			exclude := slices.Concat(r.GetExclude(), f.GetExclude())
+			rules = append(rules, newRule(r.GetInclude(), exclude))
 		}
 	}
 	if rules == nil {
 		rules = []rule{newRule(f.GetInclude(), f.GetExclude())}
 	}
-	if slices.ContainsFunc(rules, func(r rule) bool { return len(r.include)+len(r.exclude) == 0 }) {
+
+	// One rule is enough to select a tag, and a rule without entries selects all tags.
+	isEmpty := func(r rule) bool { return len(r.include)+len(r.exclude) == 0 }
+	if slices.ContainsFunc(rules, isEmpty) {
 		return nil
 	}
 	return func(tag string) bool {
@@ -85,17 +89,18 @@ func newRule(include, exclude []string) (r rule) {
 // selects reports whether the rule includes a tag and does not exclude it. An empty include list includes all
 // tags.
 func (r rule) selects(tag string, shortOnly bool) bool {
-	listed := func(list []entry, excludes bool) bool {
-		return slices.ContainsFunc(list, func(e entry) bool { return e.matches(tag, excludes, shortOnly) })
+	anyMatches := func(list []entry, isExclusion bool) bool {
+		return slices.ContainsFunc(list, func(e entry) bool { return e.matches(tag, isExclusion, shortOnly) })
 	}
-	return (len(r.include) == 0 || listed(r.include, false)) && !listed(r.exclude, true)
+	isIncluded := len(r.include) == 0 || anyMatches(r.include, false)
+	return isIncluded && !anyMatches(r.exclude, true)
 }
 
 // entry is a parsed entry of a list: a pattern, a range, or a range followed by a pattern.
 type entry struct {
-	pattern  string
-	versions *semver.Constraints
-	bounds   string // the text of versions
+	pattern  string              // empty if the entry is only a range
+	versions *semver.Constraints // nil if the entry is only a pattern
+	bounds   string              // the text from which versions was parsed
 }
 
 // IsRange reports whether an entry is a range of versions.
@@ -148,17 +153,34 @@ func (e entry) matches(tag string, isExclusion, shortOnly bool) bool {
 		extraNumbers = m[2]
 		suffix = m[3]
 	}
-	v, err := semver.NewVersion(numbers)
-	if err != nil || e.pattern != "" && !matchesPattern(e.pattern, tag) || e.pattern == "" && suffix != "" && !isExclusion {
+	version, err := semver.NewVersion(numbers)
+	if err != nil {
+		return false // The tag is not a version.
+	}
+
+	if e.pattern != "" && !matchesPattern(e.pattern, tag) {
 		return false
 	}
-	if strings.Trim(extraNumbers, ".0") == "" {
-		return e.versions.Check(v)
+	allowsSuffix := e.pattern != "" || isExclusion
+	if suffix != "" && !allowsSuffix {
+		return false
 	}
-	// 2.1.0.345 lies between 2.1.0 and 2.1.1, as a prerelease of 2.1.1 does. An exclusion of 2.1.0 also means it.
-	between := *e.versions
-	between.IncludePrerelease = true
-	return between.Check(semver.New(v.Major(), v.Minor(), v.Patch()+1, "0", "")) || isExclusion && e.versions.Check(v)
+
+	// Zeros after the third number do not change a version: 2.1.0.0 is 2.1.0.
+	if strings.Trim(extraNumbers, ".0") == "" {
+		return e.versions.Check(version)
+	}
+
+	// 2.1.0.345 lies between 2.1.0 and 2.1.1, so it is compared like a prerelease of 2.1.1.
+	withPrereleases := *e.versions
+	withPrereleases.IncludePrerelease = true
+	asPrerelease := semver.New(version.Major(), version.Minor(), version.Patch()+1, "0", "")
+	if withPrereleases.Check(asPrerelease) {
+		return true
+	}
+
+	// An entry that excludes 2.1.0 also excludes 2.1.0.345.
+	return isExclusion && e.versions.Check(version)
 }
 
 // matchesPattern reports whether name matches the doublestar pattern p. An invalid pattern matches nothing.

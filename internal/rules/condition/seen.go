@@ -10,15 +10,16 @@ import (
 )
 
 const (
-	// maxDescriptionBytes bounds the text about an answer, in bytes, and maxStringBytes that of a string in it.
+	// maxDescriptionBytes is the maximum length of the description of an answer.
 	maxDescriptionBytes = 120
-	maxStringBytes      = 32
+	// maxStringBytes is the length of the longest string that a description quotes.
+	maxStringBytes = 32
 )
 
 // path identifies a part of an answer that a condition refers to, such as result.errors[0].
 type path struct {
-	root string
-	keys []any // strings and ints
+	root string // resultName or baselineName
+	keys []any  // field names (string) and indexes (int)
 }
 
 func (p path) equal(q path) bool { return p.root == q.root && slices.Equal(p.keys, q.keys) }
@@ -75,10 +76,14 @@ func describe(answer any, root string, conditions []*Condition) string {
 		var described []path
 		for _, c := range conditions {
 			for _, p := range c.paths {
-				if p.root == root && !slices.ContainsFunc(described, p.equal) {
-					described = append(described, p)
-					parts = append(parts, strings.TrimPrefix(p.name()+"="+formatValue(p.lookup(answer)), "="))
+				if p.root != root || slices.ContainsFunc(described, p.equal) {
+					continue
 				}
+				described = append(described, p)
+
+				// The document as a whole has no name, so it gets no "=" either.
+				part := p.name() + "=" + formatValue(p.lookup(answer))
+				parts = append(parts, strings.TrimPrefix(part, "="))
 			}
 		}
 	}
@@ -117,10 +122,13 @@ func (p path) lookup(answer any) any {
 			answer = v[s]
 		case []any:
 			i, ok := k.(int)
-			if ok && i < 0 {
+			if !ok {
+				return nil
+			}
+			if i < 0 {
 				i += len(v)
 			}
-			if !ok || i < 0 || i >= len(v) {
+			if i < 0 || i >= len(v) {
 				return nil
 			}
 			answer = v[i]
