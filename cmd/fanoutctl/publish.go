@@ -377,7 +377,7 @@ func (p *publishResult) addSiteStates(ctx context.Context, c *client.Client, ref
 	p.sites = new(view.SitesOf(siteStates))
 	p.asOf = time.Now()
 	if goal != nil {
-		p.goal = new(waitgoal.Judge(goal, siteStates))
+		p.goal = new(waitgoal.Evaluate(goal, siteStates))
 		p.staged = goal.GetStaged()
 	}
 }

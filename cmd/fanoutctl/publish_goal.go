@@ -82,7 +82,7 @@ func checkGoal(ctx context.Context, c *client.Client, goal *adminv1.WaitGoal) er
 		}
 
 		seesWholeFabric := t.GetNoRoot() == "" && len(sites) > 0 && t.GetGroups()[0].GetTier() == 0
-		result := waitgoal.Judge(goal, sites)
+		result := waitgoal.Evaluate(goal, sites)
 		switch {
 		case !seesWholeFabric:
 		// The goal can't be checked. The publish itself will fail, and report the reason.

@@ -78,7 +78,7 @@ func (s *site) requireSkipped(ref, cause string, sites ...string) {
 	all, err := s.publish(&adminv1.PublishRequest{Ref: ref, Wait: true, Goal: goal})
 	must(s.t, err)
 
-	result := waitgoal.Judge(goal, all[len(all)-1].GetWhere())
+	result := waitgoal.Evaluate(goal, all[len(all)-1].GetWhere())
 	var skipped []string
 	for _, site := range result.Offline {
 		skipped = append(skipped, site.GetSite())

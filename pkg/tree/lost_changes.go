@@ -126,7 +126,7 @@ func (n *Node) remindRequests(welcome *treev1.Welcome) (requests []*treev1.Remin
 	// ancestor of the parent's epoch, or the epoch of a rival: another restore of the same headquarters.
 	own := recovery.HistoryOf(snap)
 	offered := recovery.History{Epoch: welcome.GetPosition().GetEpoch(), Ancestors: welcome.GetAncestors()}
-	commonRevision, haveCommonHistory := offered.Common(own)
+	commonRevision, haveCommonHistory := offered.CommonRevision(own)
 	related := haveCommonHistory && own.Epoch != offered.Epoch
 	isRival := related && ancestorOf(offered.Ancestors, own.Epoch) == nil
 

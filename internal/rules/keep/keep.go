@@ -32,12 +32,12 @@ type Tag struct {
 
 // Repository has the tags of one repository. It never changes, so it is safe for concurrent use.
 type Repository struct {
-	keep     int
-	tags     []Tag // the newest first
-	channels []Tag // in the order of compareChannels
-	versions []Tag // the other released tags, the last released first
-	pinned   map[string]bool
-	runs     func(image string) bool // may be nil
+	keep      int
+	tags      []Tag // the newest first
+	channels  []Tag // in the order of compareChannels
+	versions  []Tag // the other released tags, the last released first
+	pinned    map[string]bool
+	isRunning func(image string) bool // may be nil
 }
 
 // New returns the repository of a group that keeps a number of images. The tags must be sorted, the newest first.
@@ -61,32 +61,32 @@ func New(keep int, tags []Tag) *Repository {
 
 // WithRunning returns the repository at a site whose clusters run some images. That changes only MayGo, so a site fetches
 // nothing for them.
-func (r *Repository) WithRunning(runs func(image string) bool) *Repository {
-	at := *r
-	at.runs = runs
-	return &at
+func (r *Repository) WithRunning(isRunning func(image string) bool) *Repository {
+	clone := *r
+	clone.isRunning = isRunning
+	return &clone
 }
 
 // MayGo reports whether a site may remove the tags of an image. arrived reports whether clients can pull a tag at
 // that site. Only such tags count: a promotion or a push that is still on its way replaces nothing.
-func (r *Repository) MayGo(image string, arrived func(Tag) bool) bool {
+func (r *Repository) MayGo(image string, hasArrived func(Tag) bool) bool {
 	hasImage := func(t Tag) bool { return t.Image == image }
-	isHere := func(t Tag) bool { return hasImage(t) || arrived(t) }
-	isRunning := r.runs != nil && r.runs(image)
-	if isRunning || r.pinned[image] || slices.ContainsFunc(r.releases(sparedVersions, isHere), hasImage) {
+	isAtSite := func(t Tag) bool { return hasImage(t) || hasArrived(t) }
+	isRunning := r.isRunning != nil && r.isRunning(image)
+	if isRunning || r.pinned[image] || slices.ContainsFunc(r.releases(sparedVersions, isAtSite), hasImage) {
 		return false
 	}
 
-	newer := map[string]bool{}
+	newerImages := map[string]bool{}
 	for _, t := range r.tags {
 		if hasImage(t) {
 			return false
 		}
-		if newer[t.Image] || !arrived(t) {
+		if newerImages[t.Image] || !hasArrived(t) {
 			continue
 		}
-		newer[t.Image] = true
-		if len(newer) == r.keep {
+		newerImages[t.Image] = true
+		if len(newerImages) == r.keep {
 			return true
 		}
 	}
@@ -94,10 +94,10 @@ func (r *Repository) MayGo(image string, arrived func(Tag) bool) bool {
 }
 
 // Live returns the live tags of a site at which everything has arrived.
-func (r *Repository) Live() []Tag { return r.releases(1, all) }
+func (r *Repository) Live() []Tag { return r.releases(1, anyTag) }
 
 // SparedReleases returns the live releases, and the version to which a rollback returns.
-func (r *Repository) SparedReleases() []Tag { return r.releases(sparedVersions, all) }
+func (r *Repository) SparedReleases() []Tag { return r.releases(sparedVersions, anyTag) }
 
 // Spared returns the images that stay however many newer ones arrive.
 func (r *Repository) Spared() map[string]bool {
@@ -111,32 +111,32 @@ func (r *Repository) Spared() map[string]bool {
 // IsFull reports whether the repository has as many images as the group keeps, or more.
 func (r *Repository) IsFull() bool {
 	const olderThanAll = ""
-	return r.MayGo(olderThanAll, all)
+	return r.MayGo(olderThanAll, anyTag)
 }
 
 // releases returns the channels of a site that has only some tags, and the versions of its last rollouts. A promotion to a
 // channel replaces no version, since some clusters may follow "canary" while others run "v1.2.3".
-func (r *Repository) releases(rollouts int, isHere func(Tag) bool) (tags []Tag) {
+func (r *Repository) releases(rollouts int, isAtSite func(Tag) bool) (tags []Tag) {
 	for _, t := range r.channels {
 		if len(tags) == maxChannels {
 			break
 		}
-		if isHere(t) {
+		if isAtSite(t) {
 			tags = append(tags, t)
 		}
 	}
 
-	var current time.Time // all tags of one rollout have the same time
+	var rolloutTime time.Time // all tags of one rollout have the same time
 	for _, t := range r.versions {
-		ofEarlierRollout := !t.Released.Equal(current)
+		ofEarlierRollout := !t.Released.Equal(rolloutTime)
 		if ofEarlierRollout && rollouts == 0 {
 			break
 		}
-		if !isHere(t) {
+		if !isAtSite(t) {
 			continue
 		}
 		if ofEarlierRollout {
-			current = t.Released
+			rolloutTime = t.Released
 			rollouts--
 		}
 		tags = append(tags, t)
@@ -144,4 +144,4 @@ func (r *Repository) releases(rollouts int, isHere func(Tag) bool) (tags []Tag) 
 	return tags
 }
 
-func all(Tag) bool { return true }
+func anyTag(Tag) bool { return true }

@@ -6,18 +6,18 @@ import "slices"
 // Apply returns a list without the names in remove, and with the given entries. An entry that replaces another keeps
 // its place, and the others go to the end. If a name in remove is not in the list, Apply returns that name and false.
 func Apply[T interface{ GetName() string }](list, given []T, remove []string) (_ []T, unknown string, ok bool) {
-	index := func(in []T, name string) int {
+	indexOf := func(in []T, name string) int {
 		return slices.IndexFunc(in, func(x T) bool { return x.GetName() == name })
 	}
 	for _, name := range remove {
-		if index(list, name) < 0 {
+		if indexOf(list, name) < 0 {
 			return nil, name, false
 		}
 	}
 	out := slices.DeleteFunc(slices.Clone(list), func(x T) bool { return slices.Contains(remove, x.GetName()) })
-	kept := len(out)
+	numKept := len(out)
 	for _, x := range given {
-		if i := index(out[:kept], x.GetName()); i >= 0 {
+		if i := indexOf(out[:numKept], x.GetName()); i >= 0 {
 			out[i] = x
 		} else {
 			out = append(out, x)

@@ -68,18 +68,18 @@ var kinds = []kind{
 	{name: Roles, read: readRoles, write: writeRoles},
 }
 
-// isDecision reports whether a setting has changed. Headquarters drops revoked secrets by itself, which does not count.
-func (k kind) isDecision(before, after proto.Message) bool {
+// isChanged reports whether a setting has changed. Headquarters drops revoked secrets by itself, which does not count.
+func (k kind) isChanged(before, after proto.Message) bool {
 	if k.name != Accounts || before == nil {
 		return !proto.Equal(before, after)
 	}
 	if after == nil {
 		return false
 	}
-	was := proto.CloneOf(before.(*catalogv1.PullAccount))
-	is := after.(*catalogv1.PullAccount)
-	was.Secrets = was.Secrets[max(0, len(was.Secrets)-len(is.Secrets)):]
-	return !proto.Equal(was, is)
+	oldAccount := proto.CloneOf(before.(*catalogv1.PullAccount))
+	newAccount := after.(*catalogv1.PullAccount)
+	oldAccount.Secrets = oldAccount.Secrets[max(0, len(oldAccount.Secrets)-len(newAccount.Secrets)):]
+	return !proto.Equal(oldAccount, newAccount)
 }
 
 func byName(list []setting) map[string]proto.Message {
@@ -159,7 +159,7 @@ func revocationKind(name string) kind {
 	return kind{name: name, read: read, write: write, onlyGrows: name == Revocations}
 }
 
-func pullOf(t *catalogv1.Access) *catalogv1.PullAccess {
+func decodePullAccess(t *catalogv1.Access) *catalogv1.PullAccess {
 	pull := &catalogv1.PullAccess{}
 	if proto.Unmarshal(t.GetPull(), pull) != nil {
 		return &catalogv1.PullAccess{}
@@ -168,14 +168,14 @@ func pullOf(t *catalogv1.Access) *catalogv1.PullAccess {
 }
 
 func readProjects(t *catalogv1.Access) (list []setting) {
-	for _, project := range pullOf(t).GetPublicProjects() {
+	for _, project := range decodePullAccess(t).GetPublicProjects() {
 		list = append(list, setting{project, &emptypb.Empty{}})
 	}
 	return list
 }
 
 func writeProjects(t *catalogv1.Access, list []setting) {
-	pull := pullOf(t)
+	pull := decodePullAccess(t)
 	pull.PublicProjects = nil
 	pull.ProjectsUnknown = false
 	for _, s := range list {
@@ -185,14 +185,14 @@ func writeProjects(t *catalogv1.Access, list []setting) {
 }
 
 func readAccounts(t *catalogv1.Access) (list []setting) {
-	for _, a := range pullOf(t).GetAccounts() {
+	for _, a := range decodePullAccess(t).GetAccounts() {
 		list = append(list, setting{a.GetName(), a})
 	}
 	return list
 }
 
 func writeAccounts(t *catalogv1.Access, list []setting) {
-	pull := pullOf(t)
+	pull := decodePullAccess(t)
 	pull.Accounts = valuesOf[*catalogv1.PullAccount](list)
 	t.Pull = marshal(pull)
 }
@@ -206,8 +206,8 @@ func withoutRevokedSecrets(table, headquarters *catalogv1.Access) *catalogv1.Acc
 		}
 	}
 	table = proto.CloneOf(table)
-	pull := pullOf(table)
-	known := pullOf(headquarters).GetAccounts()
+	pull := decodePullAccess(table)
+	headquartersAccounts := decodePullAccess(headquarters).GetAccounts()
 	for _, r := range slices.Concat(table.GetRevocations(), headquarters.GetRevocations()) {
 		for _, a := range pull.Accounts {
 			a.Secrets = slices.DeleteFunc(a.Secrets, revokedBy(r, a))
@@ -217,7 +217,7 @@ func withoutRevokedSecrets(table, headquarters *catalogv1.Access) *catalogv1.Acc
 	table.Pull = marshal(pull)
 	table.Revocations = slices.DeleteFunc(table.Revocations, func(r *catalogv1.Revocation) bool {
 		isAffected := func(a *catalogv1.PullAccount) bool { return slices.ContainsFunc(a.GetSecrets(), revokedBy(r, a)) }
-		return strings.HasPrefix(r.GetId(), revocation.PullAccountPrefix) && !slices.ContainsFunc(known, isAffected)
+		return strings.HasPrefix(r.GetId(), revocation.PullAccountPrefix) && !slices.ContainsFunc(headquartersAccounts, isAffected)
 	})
 	return table
 }
@@ -229,7 +229,7 @@ func neededHashes(table *catalogv1.Access, hashes [][]byte) (needed [][]byte) {
 		sum := sha256.Sum256(hash)
 		bySum[string(sum[:])] = hash
 	}
-	for _, a := range pullOf(table).GetAccounts() {
+	for _, a := range decodePullAccess(table).GetAccounts() {
 		for _, s := range a.GetSecrets() {
 			if hash, found := bySum[string(s.GetHashSum())]; found {
 				needed = append(needed, hash)

@@ -40,13 +40,13 @@ type History struct {
 // HistoryOf returns the history of a catalog.
 func HistoryOf(c Catalog) History { return History{c.Position().GetEpoch(), c.Ancestors()} }
 
-func (h History) index(epoch string) int {
+func (h History) ancestorIndex(epoch string) int {
 	return slices.IndexFunc(h.Ancestors, func(a *catalogv1.Ancestor) bool { return a.GetPosition().GetEpoch() == epoch })
 }
 
 // rank orders epochs. An unknown one comes from another restore, so it is later than the ancestors.
 func (h History) rank(epoch string) int {
-	switch i := h.index(epoch); {
+	switch i := h.ancestorIndex(epoch); {
 	case epoch == "":
 		return -1
 	case epoch == h.Epoch:
@@ -67,18 +67,18 @@ func (h History) IsLost(change *catalogv1.Decision) bool {
 	if change.GetEpoch() == "" || change.GetEpoch() == h.Epoch || change.GetRevision() == 0 || len(h.Ancestors) == 0 {
 		return false
 	}
-	i := h.index(change.GetEpoch())
+	i := h.ancestorIndex(change.GetEpoch())
 	return i < 0 || h.Ancestors[i].GetAdopted() || change.GetRevision() > h.Ancestors[i].GetPosition().GetRevision()
 }
 
-// Common returns the last revision that two histories share. ok is false if they have none.
-func (h History) Common(other History) (revision uint64, ok bool) {
+// CommonRevision returns the last revision that two histories share. ok is false if they have none.
+func (h History) CommonRevision(other History) (revision uint64, ok bool) {
 	for _, a := range slices.Backward(h.Ancestors) {
 		saved := a.GetPosition()
 		if saved.GetEpoch() == other.Epoch {
 			return saved.GetRevision(), true
 		}
-		if i := other.index(saved.GetEpoch()); i >= 0 {
+		if i := other.ancestorIndex(saved.GetEpoch()); i >= 0 {
 			return min(saved.GetRevision(), other.Ancestors[i].GetPosition().GetRevision()), true
 		}
 	}
@@ -114,8 +114,8 @@ func (h History) IsRestored(rec *catalogv1.Record, digest string) bool {
 	return rec != nil && len(h.Ancestors) > 0 && h.Decided(rec, digest).GetEpoch() != h.Epoch
 }
 
-// Keeps reports whether a site keeps what it has delivered, although a record wants another digest there.
-func (h History) Keeps(delivered *catalogv1.Decision, rec *catalogv1.Record, wanted string) bool {
+// KeepsDelivered reports whether a site keeps what it has delivered, although a record wants another digest there.
+func (h History) KeepsDelivered(delivered *catalogv1.Decision, rec *catalogv1.Record, wanted string) bool {
 	digest := delivered.GetDigest()
 	if !h.IsLost(delivered) || digest == wanted || slices.Contains(rec.GetLifecycle().GetPurged(), digest) {
 		return false
@@ -127,9 +127,9 @@ func (h History) Keeps(delivered *catalogv1.Decision, rec *catalogv1.Record, wan
 // IsSuperseded reports whether an image of a record is from before the last restore, and a rollout has begun since. That rollout
 // does not wait for the image, which may be on its way back or lost for good.
 func (h History) IsSuperseded(rec *catalogv1.Record, digest string) bool {
-	isFromBefore := h.IsRestored(rec, digest) || isRejectedCandidate(rec, digest)
-	return isFromBefore && slices.ContainsFunc(rec.GetReleases(), func(l *catalogv1.Release) bool {
-		return l.GetRollout() != "" && !h.IsRestored(rec, l.GetTarget().GetDigest())
+	predatesRestore := h.IsRestored(rec, digest) || isRejectedCandidate(rec, digest)
+	return predatesRestore && slices.ContainsFunc(rec.GetReleases(), func(release *catalogv1.Release) bool {
+		return release.GetRollout() != "" && !h.IsRestored(rec, release.GetTarget().GetDigest())
 	})
 }
 

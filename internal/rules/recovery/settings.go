@@ -45,8 +45,8 @@ func (h History) later(x, y *catalogv1.Decision) *catalogv1.Decision {
 	return x
 }
 
-// encode returns origins as a table stores them, without those that the one for all settings covers.
-func (h History) encode(kind string, all origins) (list []*catalogv1.SettingOrigin) {
+// encodeOrigins returns origins as a table stores them, without those that the one for all settings covers.
+func (h History) encodeOrigins(kind string, all origins) (list []*catalogv1.SettingOrigin) {
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		if version := all[name]; name == "" || h.Compare(version, all[""]) > 0 {
 			list = append(list, &catalogv1.SettingOrigin{
@@ -64,7 +64,7 @@ func (h History) encode(kind string, all origins) (list []*catalogv1.SettingOrig
 func RestoredOrigins(saved Catalog, table *catalogv1.Access) (list []*catalogv1.SettingOrigin) {
 	h := History{Ancestors: append(slices.Clone(saved.Ancestors()), &catalogv1.Ancestor{Position: saved.Position()})}
 	for _, k := range kinds {
-		list = append(list, h.encode(k.name, h.originsOf(table, k.name))...)
+		list = append(list, h.encodeOrigins(k.name, h.originsOf(table, k.name))...)
 	}
 	return list
 }
@@ -76,12 +76,12 @@ func NoteChanges(before, next *catalogv1.Access) {
 		return
 	}
 	for _, k := range kinds {
-		old := k.read(before)
-		now := k.read(next)
-		was := byName(old)
-		is := byName(now)
-		for _, s := range slices.Concat(old, now) {
-			if k.isDecision(was[s.name], is[s.name]) {
+		oldSettings := k.read(before)
+		newSettings := k.read(next)
+		oldValues := byName(oldSettings)
+		newValues := byName(newSettings)
+		for _, s := range slices.Concat(oldSettings, newSettings) {
+			if k.isChanged(oldValues[s.name], newValues[s.name]) {
 				setOrigin(next, k.name, s.name)
 			}
 		}
@@ -133,33 +133,33 @@ func (h History) MergeSettings(table, other *catalogv1.Access) *catalogv1.Access
 		return table
 	}
 	merged := proto.CloneOf(table)
-	current := withoutRevokedSecrets(other, table)
+	otherWithoutRevoked := withoutRevokedSecrets(other, table)
 	merged.Origins = nil
 	for _, k := range kinds {
-		ours := h.originsOf(table, k.name)
-		theirs := h.originsOf(other, k.name)
+		ownOrigins := h.originsOf(table, k.name)
+		otherOrigins := h.originsOf(other, k.name)
 		if k.mayBeLeftOut != nil && k.mayBeLeftOut(other) {
-			theirs = nil
+			otherOrigins = nil
 		}
 		isNewer := func(name string) bool {
-			return h.Compare(h.later(theirs[name], theirs[""]), h.later(ours[name], ours[""])) > 0
+			return h.Compare(h.later(otherOrigins[name], otherOrigins[""]), h.later(ownOrigins[name], ownOrigins[""])) > 0
 		}
-		own := k.read(table)
-		if next := k.merge(own, k.read(current), isNewer); !slices.EqualFunc(own, next, setting.equal) {
+		ownSettings := k.read(table)
+		if next := k.merge(ownSettings, k.read(otherWithoutRevoked), isNewer); !slices.EqualFunc(ownSettings, next, setting.equal) {
 			k.write(merged, next)
 			merged.Merged = append(merged.Merged, k.name)
 			if k.name == Roles { // their author administers a table that has only grants
 				merged.ChangedBy = other.GetChangedBy()
 			}
 		}
-		for name, version := range theirs {
-			ours[name] = h.later(ours[name], version)
+		for name, version := range otherOrigins {
+			ownOrigins[name] = h.later(ownOrigins[name], version)
 		}
-		list := h.encode(k.name, ours)
-		if proto.Size(&catalogv1.Access{Origins: list}) > 2*maxOriginBytes { // a group must not fill the table
-			list = h.encode(k.name, h.originsOf(table, k.name))
+		encoded := h.encodeOrigins(k.name, ownOrigins)
+		if proto.Size(&catalogv1.Access{Origins: encoded}) > 2*maxOriginBytes { // a group must not fill the table
+			encoded = h.encodeOrigins(k.name, h.originsOf(table, k.name))
 		}
-		merged.Origins = append(merged.Origins, list...)
+		merged.Origins = append(merged.Origins, encoded...)
 	}
 	slices.SortStableFunc(merged.Origins, compareOrigins)
 	merged.Merged = slices.Compact(slices.Sorted(slices.Values(merged.Merged)))
@@ -173,35 +173,35 @@ func (h History) isRelated(table, other *catalogv1.Access) bool {
 	isContinued := slices.ContainsFunc(table.GetOrigins(), func(o *catalogv1.SettingOrigin) bool {
 		return o.GetEpoch() == other.GetEpoch() && o.GetEpoch() != table.GetEpoch()
 	})
-	return other != nil && (isContinued || h.index(other.GetEpoch()) >= 0 || len(other.GetOrigins()) > 0)
+	return other != nil && (isContinued || h.ancestorIndex(other.GetEpoch()) >= 0 || len(other.GetOrigins()) > 0)
 }
 
 // merge returns the newer version of each setting.
-func (k kind) merge(own, other []setting, isNewer func(name string) bool) (next []setting) {
-	ours := byName(own)
-	theirs := byName(other)
-	staying := slices.DeleteFunc(slices.Clone(own), func(s setting) bool {
-		return isNewer(s.name) && (theirs[s.name] != nil || !k.onlyGrows)
+func (k kind) merge(own, other []setting, isNewer func(name string) bool) (merged []setting) {
+	ownValues := byName(own)
+	otherValues := byName(other)
+	kept := slices.DeleteFunc(slices.Clone(own), func(s setting) bool {
+		return isNewer(s.name) && (otherValues[s.name] != nil || !k.onlyGrows)
 	})
 	// As in "fanoutctl apply", the other settings keep their places, and ours fill the rest in their own order.
-	takeUnplaced := func() {
-		for len(staying) > 0 && theirs[staying[0].name] == nil {
-			next = append(next, staying[0])
-			staying = staying[1:]
+	appendOwnOnly := func() {
+		for len(kept) > 0 && otherValues[kept[0].name] == nil {
+			merged = append(merged, kept[0])
+			kept = kept[1:]
 		}
 	}
-	takeUnplaced()
+	appendOwnOnly()
 	for _, s := range other {
 		if isNewer(s.name) {
-			next = append(next, s)
-		} else if ours[s.name] != nil && len(staying) > 0 {
-			next = append(next, staying[0])
-			staying = staying[1:]
-			takeUnplaced()
+			merged = append(merged, s)
+		} else if ownValues[s.name] != nil && len(kept) > 0 {
+			merged = append(merged, kept[0])
+			kept = kept[1:]
+			appendOwnOnly()
 		}
 	}
 	if k.name != Groups {
-		sortByName(next)
+		sortByName(merged)
 	}
-	return next
+	return merged
 }

@@ -21,8 +21,8 @@ func CandidateID(ref string) string {
 }
 
 // IsCandidate reports whether a release is one of the images among which a person must choose.
-func IsCandidate(l *catalogv1.Release) bool {
-	return strings.HasPrefix(l.GetRollout(), CandidatePrefix)
+func IsCandidate(release *catalogv1.Release) bool {
+	return strings.HasPrefix(release.GetRollout(), CandidatePrefix)
 }
 
 // IsUndecided reports whether a record has candidates, and no later rollout.
@@ -30,9 +30,9 @@ func IsUndecided(rec *catalogv1.Record) bool { return IsCandidate(LastRollout(re
 
 // LastRollout returns the release of the last rollout in a record, or nil. A candidate counts as one.
 func LastRollout(rec *catalogv1.Record) *catalogv1.Release {
-	for _, l := range slices.Backward(rec.GetReleases()) {
-		if l.GetRollout() != "" {
-			return l
+	for _, release := range slices.Backward(rec.GetReleases()) {
+		if release.GetRollout() != "" {
+			return release
 		}
 	}
 	return nil
@@ -45,24 +45,24 @@ func isRejectedCandidate(rec *catalogv1.Record, digest string) bool {
 }
 
 func hasCandidate(rec *catalogv1.Record, digest string) bool {
-	return slices.ContainsFunc(rec.GetReleases(), func(l *catalogv1.Release) bool {
-		return IsCandidate(l) && l.GetTarget().GetDigest() == digest
+	return slices.ContainsFunc(rec.GetReleases(), func(release *catalogv1.Release) bool {
+		return IsCandidate(release) && release.GetTarget().GetDigest() == digest
 	})
 }
 
 // IsUnknownAt reports whether a record has candidates, and neither they nor a later release name a group.
 func IsUnknownAt(rec *catalogv1.Record, group string) bool {
 	first := slices.IndexFunc(rec.GetReleases(), IsCandidate)
-	namesGroup := func(l *catalogv1.Release) bool { return slices.Contains(l.GetGroups(), group) }
+	namesGroup := func(release *catalogv1.Release) bool { return slices.Contains(release.GetGroups(), group) }
 	return first >= 0 && !slices.ContainsFunc(rec.GetReleases()[first:], namesGroup)
 }
 
-// Stays reports whether a group's tag keeps what it shows, since the image that the record wants there is only the backup's.
-func (h History) Stays(rec *catalogv1.Record, group, shows, wanted string) bool {
-	if !IsUnknownAt(rec, group) || shows == wanted || !h.IsRestored(rec, wanted) {
+// KeepsServed reports whether a group's tag keeps what it shows, since the image that the record wants there is only the backup's.
+func (h History) KeepsServed(rec *catalogv1.Record, group, served, wanted string) bool {
+	if !IsUnknownAt(rec, group) || served == wanted || !h.IsRestored(rec, wanted) {
 		return false
 	}
 	// A rollback may remove the tag, or return to an image that some group still had. Any other may itself have been rolled back.
 	mayGoBack := wanted == "" || hasCandidate(rec, wanted)
-	return !mayGoBack || Find(rec.GetLifecycle().GetWithdrawn(), shows) == nil
+	return !mayGoBack || Find(rec.GetLifecycle().GetWithdrawn(), served) == nil
 }

@@ -23,8 +23,8 @@ const (
 	DefaultTTL   = 3 * time.Minute
 	MaxTTL       = time.Hour
 
-	maxName   = 512
-	maxReason = 160
+	maxNameBytes   = 512
+	maxReasonBytes = 160
 )
 
 var clusterName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
@@ -81,33 +81,33 @@ type Reported interface {
 }
 
 // ReadImage checks an entry of a report.
-func ReadImage(r Reported) (Image, error) {
-	name := r.GetName()
-	im := Image{
-		Digest:   r.GetDigest(),
-		State:    r.GetState(),
-		Ready:    r.GetReady(),
-		Total:    r.GetTotal(),
-		Reason:   ShortText(r.GetReason()),
-		Workload: ShortText(r.GetWorkload()),
-		Role:     r.GetRole(),
-		Hook:     r.GetHook(),
-		LastLoss: r.GetLastLoss(),
+func ReadImage(reported Reported) (Image, error) {
+	name := reported.GetName()
+	image := Image{
+		Digest:   reported.GetDigest(),
+		State:    reported.GetState(),
+		Ready:    reported.GetReady(),
+		Total:    reported.GetTotal(),
+		Reason:   ShortText(reported.GetReason()),
+		Workload: ShortText(reported.GetWorkload()),
+		Role:     reported.GetRole(),
+		Hook:     reported.GetHook(),
+		LastLoss: reported.GetLastLoss(),
 	}
-	im.CannotPull = r.GetCannotPull()
-	im.Repository, im.Tag = splitName(name)
+	image.CannotPull = reported.GetCannotPull()
+	image.Repository, image.Tag = splitName(name)
 	switch {
-	case im.Repository == "" || len(name) > maxName || strings.Contains(name, "@"):
+	case image.Repository == "" || len(name) > maxNameBytes || strings.Contains(name, "@"):
 		return Image{}, fmt.Errorf("%.80q is not a valid image name: write [HOST/]REPOSITORY[:TAG]", name)
-	case im.State != Healthy && im.State != Starting && im.State != Failing:
-		return Image{}, fmt.Errorf("%q has the state %.20q: write healthy, starting or failing", name, im.State)
-	case im.Digest != "" && !digests.Valid(im.Digest):
-		return Image{}, fmt.Errorf("%q has the digest %.80q: write sha256: and 64 hexadecimal digits", name, im.Digest)
-	case im.Digest == "" && im.State == Healthy && !IsTemplate(im.Role):
+	case image.State != Healthy && image.State != Starting && image.State != Failing:
+		return Image{}, fmt.Errorf("%q has the state %.20q: write healthy, starting or failing", name, image.State)
+	case image.Digest != "" && !digests.Valid(image.Digest):
+		return Image{}, fmt.Errorf("%q has the digest %.80q: write sha256: and 64 hexadecimal digits", name, image.Digest)
+	case image.Digest == "" && image.State == Healthy && !IsTemplate(image.Role):
 		return Image{}, fmt.Errorf("%q is reported as healthy without a digest: a tag does not say which image runs, "+
 			"so add the digest", name)
 	}
-	return im, nil
+	return image, nil
 }
 
 // splitName reads the name of an image as container runtimes do, and drops its host.
@@ -126,5 +126,5 @@ func splitName(name string) (repository, tag string) {
 // ShortText returns the words of another program as one short line.
 func ShortText(text string) string {
 	words := strings.FieldsFunc(text, func(r rune) bool { return r == ' ' || !unicode.IsPrint(r) })
-	return phrase.Clip(strings.Join(words, " "), maxReason)
+	return phrase.Clip(strings.Join(words, " "), maxReasonBytes)
 }

@@ -69,7 +69,7 @@ func FuzzReadImage(f *testing.F) {
 		if im.Repository == "" || im.State == Healthy && im.Digest == "" {
 			t.Errorf("accepted %+v", im)
 		}
-		if len(im.Reason) > maxReason+len("…") || strings.ContainsFunc(im.Reason, unicode.IsControl) {
+		if len(im.Reason) > maxReasonBytes+len("…") || strings.ContainsFunc(im.Reason, unicode.IsControl) {
 			t.Errorf("the reason is %q", im.Reason)
 		}
 	})

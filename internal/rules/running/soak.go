@@ -46,9 +46,9 @@ func Untested(r *catalogv1.Rollout) (refs []string) {
 	if first < 0 || r.Waves[first].Phase != phaseSucceeded {
 		return nil
 	}
-	for i, it := range r.Items {
-		if it.SupersededBy == "" && !slices.Contains(r.Waves[first].Tested, uint32(i)) {
-			refs = append(refs, it.Repository+":"+it.Tag)
+	for i, item := range r.Items {
+		if item.SupersededBy == "" && !slices.Contains(r.Waves[first].Tested, uint32(i)) {
+			refs = append(refs, item.Repository+":"+item.Tag)
 		}
 	}
 	return refs

@@ -44,97 +44,97 @@ type Subject struct {
 }
 
 // digestOf returns the digest under which an entry counts, and whether it concerns a subject at all.
-func (c Cluster) digestOf(im Image, s Subject) (digest string, concerns bool) {
-	digest = im.Digest
-	inRepository := im.Repository == s.Repository || im.Repository == s.LocalName || slices.Contains(s.Earlier, digest)
-	if inRepository && !slices.Contains(s.Digests, digest) {
-		named := c.CatalogDigest(s.Repository, im.Tag)
-		if named == "" && im.Tag == s.SourceTag {
-			named = s.Digest
+func (c Cluster) digestOf(entry Image, subject Subject) (digest string, isRelevant bool) {
+	digest = entry.Digest
+	inRepository := entry.Repository == subject.Repository || entry.Repository == subject.LocalName || slices.Contains(subject.Earlier, digest)
+	if inRepository && !slices.Contains(subject.Digests, digest) {
+		tagDigest := c.CatalogDigest(subject.Repository, entry.Tag)
+		if tagDigest == "" && entry.Tag == subject.SourceTag {
+			tagDigest = subject.Digest
 		}
 		// The image was not pulled yet, or the runtime knows it under the digest of an earlier build.
-		if digest == "" || s.Same(digest, named) {
-			digest = named
+		if digest == "" || subject.Same(digest, tagDigest) {
+			digest = tagDigest
 		}
 	}
-	if slices.Contains(s.Digests, digest) {
-		return s.Digest, true
+	if slices.Contains(subject.Digests, digest) {
+		return subject.Digest, true
 	}
 	return digest, inRepository
 }
 
 // Concerns reports whether a cluster has reported a subject, or another image of its repository.
-func (c Cluster) Concerns(s Subject) bool { return len(c.byDigest(s)) > 0 }
+func (c Cluster) Concerns(s Subject) bool { return len(c.statesByDigest(s)) > 0 }
 
-func (c Cluster) stateOf(im Image, digest string) *catalogv1.Running {
+func (c Cluster) stateOf(entry Image, digest string) *catalogv1.Running {
 	return &catalogv1.Running{
-		State:    im.State,
+		State:    entry.State,
 		Cluster:  c.Name,
 		Digest:   digest,
-		Ready:    im.Ready,
-		Total:    im.Total,
-		Reason:   im.Reason,
-		LastLoss: im.LastLoss,
+		Ready:    entry.Ready,
+		Total:    entry.Total,
+		Reason:   entry.Reason,
+		LastLoss: entry.LastLoss,
 	}
 }
 
-// byDigest returns what a cluster runs of a subject and of its repository.
-func (c Cluster) byDigest(s Subject) map[string]*catalogv1.Running {
-	found := map[string]*catalogv1.Running{}
-	for _, im := range c.Images {
-		if digest, concerns := c.digestOf(im, s); concerns {
-			found[digest] = Worst(found[digest], c.stateOf(im, digest))
+// statesByDigest returns what a cluster runs of a subject and of its repository.
+func (c Cluster) statesByDigest(subject Subject) map[string]*catalogv1.Running {
+	states := map[string]*catalogv1.Running{}
+	for _, entry := range c.Images {
+		if digest, isRelevant := c.digestOf(entry, subject); isRelevant {
+			states[digest] = Worst(states[digest], c.stateOf(entry, digest))
 		}
 	}
-	return found
+	return states
 }
 
 // Summarize returns how a subject runs at some clusters. It is nil if none of them has its repository.
-func Summarize(clusters []Cluster, s Subject) (sum *catalogv1.Running) {
-	releasedAgain := s.RolledBack && !slices.Contains(s.Digests, s.Digest)
+func Summarize(clusters []Cluster, subject Subject) (sum *catalogv1.Running) {
+	releasedAgain := subject.RolledBack && !slices.Contains(subject.Digests, subject.Digest)
 	if releasedAgain {
 		return nil
 	}
 	for _, c := range clusters {
 		entries := c.Workloads
-		if len(entries) == 0 || s.Released == 0 {
+		if len(entries) == 0 || subject.Released == 0 {
 			entries = c.Images
 		}
-		if s.RolledBack {
-			sum = Worst(sum, c.afterRollback(entries, s))
+		if subject.RolledBack {
+			sum = Worst(sum, c.stateAfterRollback(entries, subject))
 		} else {
-			sum = Worst(sum, c.state(entries, s))
+			sum = Worst(sum, c.releaseState(entries, subject))
 		}
 	}
 	return sum
 }
 
-// state judges a release by the workloads that have it, and by those that must still move to it.
-func (c Cluster) state(entries []Image, s Subject) *catalogv1.Running {
+// releaseState judges a release by the workloads that have it, and by those that must still move to it.
+func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Running {
 	var services, jobs, unmoved *catalogv1.Running
 	var hasRepository, hasService, namesWorkloads bool
-	isStale := c.CatalogDigest(s.Repository, s.Tag) != s.Digest
-	for _, im := range entries {
-		digest, concerns := c.digestOf(im, s)
-		precedesFirstService := im.Hook && im.State == Healthy && len(s.Replaced) == 0
-		if !concerns || precedesFirstService {
+	isStale := c.CatalogDigest(subject.Repository, subject.Tag) != subject.Digest
+	for _, entry := range entries {
+		digest, isRelevant := c.digestOf(entry, subject)
+		precedesFirstService := entry.Hook && entry.State == Healthy && len(subject.Replaced) == 0
+		if !isRelevant || precedesFirstService {
 			continue
 		}
 		hasRepository = true
-		namesWorkloads = im.Workload != ""
-		hasService = hasService || im.Role == Service || im.Role == Stopped
-		state := c.stateOf(im, s.Digest)
-		failedBefore := im.mayHaveFailedEarlier() && im.Since < s.Released
+		namesWorkloads = entry.Workload != ""
+		hasService = hasService || entry.Role == Service || entry.Role == Stopped
+		state := c.stateOf(entry, subject.Digest)
+		failedBefore := entry.mayHaveFailedEarlier() && entry.Since < subject.Released
 		switch {
-		case im.State == Unknown:
+		case entry.State == Unknown:
 			return state
-		case im.Role == Present, IsTemplate(im.Role) && isStale:
-		case digest != s.Digest:
-			if s.mustMove(im, digest) {
-				unmoved = cmp.Or(unmoved, c.notDeployed(im, s))
+		case entry.Role == Present, IsTemplate(entry.Role) && isStale:
+		case digest != subject.Digest:
+			if subject.mustMove(entry, digest) {
+				unmoved = cmp.Or(unmoved, c.notDeployed(entry, subject))
 			}
-		case IsTemplate(im.Role) && im.State == Healthy, im.Role != Service && failedBefore:
-		case im.Role == Job:
+		case IsTemplate(entry.Role) && entry.State == Healthy, entry.Role != Service && failedBefore:
+		case entry.Role == Job:
 			jobs = Worst(jobs, state)
 		case failedBefore: // the release may be its fix
 			state.State = Starting
@@ -154,51 +154,51 @@ func (c Cluster) state(entries []Image, s Subject) *catalogv1.Running {
 	case sum == nil && hasRepository:
 		return &catalogv1.Running{State: Unused}
 	case sum != nil && isStale:
-		return &catalogv1.Running{State: Unknown, Cluster: c.Name, Digest: s.Digest, Reason: ReasonStale}
+		return &catalogv1.Running{State: Unknown, Cluster: c.Name, Digest: subject.Digest, Reason: ReasonStale}
 	}
 	return sum
 }
 
 // mustMove reports whether a wave waits for a workload that has another image of the repository.
-func (s Subject) mustMove(im Image, digest string) bool {
-	is := func(image string) bool { return s.Same(digest, image) }
+func (s Subject) mustMove(entry Image, digest string) bool {
+	runsImage := func(image string) bool { return s.Same(digest, image) }
 	switch {
-	case im.Role != Service && im.Role != Scheduled:
+	case entry.Role != Service && entry.Role != Scheduled:
 		return false
-	case slices.ContainsFunc(s.Replaced, is):
+	case slices.ContainsFunc(s.Replaced, runsImage):
 		return true
-	case slices.ContainsFunc(s.Beside, is):
+	case slices.ContainsFunc(s.Beside, runsImage):
 		return false
 	}
-	hadOtherVersion := len(s.Replaced) > 0 && im.Since < s.Released
+	hadOtherVersion := len(s.Replaced) > 0 && entry.Since < s.Released
 	return !hadOtherVersion
 }
 
-func (c Cluster) notDeployed(im Image, s Subject) *catalogv1.Running {
+func (c Cluster) notDeployed(entry Image, subject Subject) *catalogv1.Running {
 	return &catalogv1.Running{
 		State:      NotDeployed,
 		Cluster:    c.Name,
-		Digest:     s.Digest,
-		Repository: s.Repository,
-		Reason:     cmp.Or(im.Reason, im.Workload),
+		Digest:     subject.Digest,
+		Repository: subject.Repository,
+		Reason:     cmp.Or(entry.Reason, entry.Workload),
 	}
 }
 
-// afterRollback returns what still runs of a release, or names a tag that is gone with it.
-func (c Cluster) afterRollback(entries []Image, s Subject) (sum *catalogv1.Running) {
-	isTagGone := c.CatalogDigest(s.Repository, s.Tag) == ""
-	for _, im := range entries {
-		digest, concerns := c.digestOf(im, s)
-		hasEnded := im.Role == Job && im.State != Starting
-		mayBeDeleted := im.Role == Stopped && im.State != Healthy
-		if !concerns || hasEnded || mayBeDeleted {
+// stateAfterRollback returns what still runs of a release, or names a tag that is gone with it.
+func (c Cluster) stateAfterRollback(entries []Image, subject Subject) (sum *catalogv1.Running) {
+	isTagGone := c.CatalogDigest(subject.Repository, subject.Tag) == ""
+	for _, entry := range entries {
+		digest, isRelevant := c.digestOf(entry, subject)
+		hasEnded := entry.Role == Job && entry.State != Starting
+		mayBeDeleted := entry.Role == Stopped && entry.State != Healthy
+		if !isRelevant || hasEnded || mayBeDeleted {
 			continue
 		}
-		state := c.stateOf(im, s.Digest)
+		state := c.stateOf(entry, subject.Digest)
 		switch {
-		case isTagGone && im.Tag == s.Tag && im.Role != Present:
-			state.WithoutTag = []string{cmp.Or(im.Workload, c.Name)}
-		case digest != s.Digest, IsTemplate(im.Role):
+		case isTagGone && entry.Tag == subject.Tag && entry.Role != Present:
+			state.WithoutTag = []string{cmp.Or(entry.Workload, c.Name)}
+		case digest != subject.Digest, IsTemplate(entry.Role):
 			continue
 		}
 		sum = Worst(sum, state)
@@ -210,15 +210,15 @@ func (c Cluster) afterRollback(entries []Image, s Subject) (sum *catalogv1.Runni
 const maxDetails = 100
 
 // Details returns what each cluster runs of a subject and of its repository, the worst first.
-func Details(clusters []Cluster, s Subject) (all []*catalogv1.Running) {
+func Details(clusters []Cluster, subject Subject) (all []*catalogv1.Running) {
 	for _, c := range clusters {
-		all = append(all, sorted(c.byDigest(s))...)
+		all = append(all, sortedStates(c.statesByDigest(subject))...)
 	}
 	slices.SortStableFunc(all, Compare)
 	return all[:min(len(all), maxDetails)]
 }
 
-func sorted(byDigest map[string]*catalogv1.Running) (list []*catalogv1.Running) {
+func sortedStates(byDigest map[string]*catalogv1.Running) (list []*catalogv1.Running) {
 	for _, digest := range slices.Sorted(maps.Keys(byDigest)) {
 		list = append(list, byDigest[digest])
 	}

@@ -11,36 +11,36 @@ import (
 // result, and revision is that of the group's catalog.
 func Remember(stored []*catalogv1.ClusterWorkload, entries []Image, revision uint64) (next []*catalogv1.ClusterWorkload) {
 	byName := map[string][]*catalogv1.ClusterWorkload{}
-	for _, w := range stored {
-		byName[w.Name] = append(byName[w.Name], w)
+	for _, workload := range stored {
+		byName[workload.Name] = append(byName[workload.Name], workload)
 	}
-	for i, im := range entries {
-		w := &catalogv1.ClusterWorkload{
-			Name:       im.Workload,
-			Repository: im.Repository,
-			Tag:        im.Tag,
-			Digest:     im.Digest,
+	for i, entry := range entries {
+		workload := &catalogv1.ClusterWorkload{
+			Name:       entry.Workload,
+			Repository: entry.Repository,
+			Tag:        entry.Tag,
+			Digest:     entry.Digest,
 			Since:      revision,
-			Failing:    im.mayHaveFailedEarlier(),
+			Failing:    entry.mayHaveFailedEarlier(),
 		}
-		for _, old := range byName[im.Workload] {
-			if continues(w, old) {
-				w.Since = min(w.Since, old.Since)
-				w.Digest = cmp.Or(w.Digest, old.Digest)
+		for _, old := range byName[entry.Workload] {
+			if hasSameImage(workload, old) {
+				workload.Since = min(workload.Since, old.Since)
+				workload.Digest = cmp.Or(workload.Digest, old.Digest)
 			}
 		}
-		entries[i].Since = w.Since
-		comesAndGoes := im.Role == Job || im.Role == Present // each change is an entry of the raft log
-		if !comesAndGoes || w.Failing {
-			next = append(next, w)
+		entries[i].Since = workload.Since
+		isShortLived := entry.Role == Job || entry.Role == Present // each change is an entry of the raft log
+		if !isShortLived || workload.Failing {
+			next = append(next, workload)
 		}
 	}
 	slices.SortFunc(next, compareWorkloads)
 	return slices.CompactFunc(next, SameWorkload)
 }
 
-// continues reports whether a workload still has the same image. A new pod has no digest until it has pulled that.
-func continues(w, old *catalogv1.ClusterWorkload) bool {
+// hasSameImage reports whether a workload still has the same image. A new pod has no digest until it has pulled that.
+func hasSameImage(w, old *catalogv1.ClusterWorkload) bool {
 	sameDigest := w.Digest == old.Digest || w.Digest == "" || old.Digest == ""
 	return w.Repository == old.Repository && w.Tag == old.Tag && sameDigest && w.Failing == old.Failing
 }

@@ -17,17 +17,17 @@ import (
 const maxPatterns = 512
 
 // Check returns an error if a goal is malformed.
-func Check(g *adminv1.WaitGoal) error {
-	if g.GetMinPercent() > 100 {
+func Check(goal *adminv1.WaitGoal) error {
+	if goal.GetMinPercent() > 100 {
 		return errors.New("the minimum is more than 100% of the sites; use a lower one")
 	}
-	n := 0
-	for _, p := range g.GetGroups() {
+	numPatterns := 0
+	for _, p := range goal.GetGroups() {
 		if err := pattern.Groups("").Check(p); err != nil {
 			return err
 		}
-		n += len(pattern.Alternatives(p))
-		if n > maxPatterns {
+		numPatterns += len(pattern.Alternatives(p))
+		if numPatterns > maxPatterns {
 			return errors.New("there are too many patterns of groups; combine them with * or **")
 		}
 	}
@@ -48,35 +48,35 @@ type Result struct {
 	active int // sites that answer, and may still get the ref by themselves
 }
 
-// Judge compares the state of a ref at all sites with a goal that has passed Check.
-func Judge(g *adminv1.WaitGoal, sites []*adminv1.SiteRef) (r Result) {
-	var groups []string // of the sites that are waited for
-	for _, s := range sites {
-		state := states.Of(s)
-		if g.GetStaged() && state == states.Held && s.GetHeld() != "" {
+// Evaluate compares the state of a ref at all sites with a goal that has passed Check.
+func Evaluate(goal *adminv1.WaitGoal, sites []*adminv1.SiteRef) (result Result) {
+	var awaitedGroups []string // of the sites that are waited for
+	for _, site := range sites {
+		state := states.Of(site)
+		if goal.GetStaged() && state == states.Held && site.GetHeld() != "" {
 			state = states.Delivered
 		}
-		selects := func(p string) bool { return doublestar.MatchUnvalidated(p, s.GetGroup()) }
+		selects := func(p string) bool { return doublestar.MatchUnvalidated(p, site.GetGroup()) }
 		switch {
 		case state == states.Unsubscribed:
-		case len(g.GetGroups()) > 0 && !slices.ContainsFunc(g.GetGroups(), selects):
+		case len(goal.GetGroups()) > 0 && !slices.ContainsFunc(goal.GetGroups(), selects):
 			if state.Missing() {
-				r.Outside = append(r.Outside, s)
+				result.Outside = append(result.Outside, site)
 			}
-		case state.Missing() && s.GetOffline() && g.GetSkipOffline():
-			r.Offline = append(r.Offline, s)
+		case state.Missing() && site.GetOffline() && goal.GetSkipOffline():
+			result.Offline = append(result.Offline, site)
 		default:
-			r.add(s, state)
-			groups = append(groups, s.GetGroup())
+			result.add(site, state)
+			awaitedGroups = append(awaitedGroups, site.GetGroup())
 		}
 	}
 	// Offline sites are part of the whole. Otherwise headquarters alone would be 100% when its link is down.
-	r.Wanted = max(int(g.GetMinSites()), ((r.Sites+len(r.Offline))*int(g.GetMinPercent())+99)/100)
-	if r.Wanted == 0 || g.GetSkipOffline() {
-		r.Wanted = max(r.Wanted, r.Sites, 1)
+	result.Wanted = max(int(goal.GetMinSites()), ((result.Sites+len(result.Offline))*int(goal.GetMinPercent())+99)/100)
+	if result.Wanted == 0 || goal.GetSkipOffline() {
+		result.Wanted = max(result.Wanted, result.Sites, 1)
 	}
-	r.Unmatched = unmatched(g.GetGroups(), groups)
-	return r
+	result.Unmatched = firstUnmatched(goal.GetGroups(), awaitedGroups)
+	return result
 }
 
 func (r *Result) add(s *adminv1.SiteRef, state states.Ref) {
@@ -90,12 +90,12 @@ func (r *Result) add(s *adminv1.SiteRef, state states.Ref) {
 	}
 }
 
-// unmatched returns the first pattern, or alternative in braces, that matches no group.
-func unmatched(patterns, groups []string) string {
+// firstUnmatched returns the first pattern, or alternative in braces, that matches no group.
+func firstUnmatched(patterns, groups []string) string {
 	for _, p := range patterns {
-		for _, one := range pattern.Alternatives(p) {
-			if !slices.ContainsFunc(groups, func(g string) bool { return doublestar.MatchUnvalidated(one, g) }) {
-				return one
+		for _, alternative := range pattern.Alternatives(p) {
+			if !slices.ContainsFunc(groups, func(g string) bool { return doublestar.MatchUnvalidated(alternative, g) }) {
+				return alternative
 			}
 		}
 	}

@@ -17,8 +17,8 @@ type Table struct {
 	sentences, problems, words map[string]string
 }
 
-// entry matches a key with its first text. words.js has its Chinese after its English, so the last match counts.
-var entry = regexp.MustCompile(`"([a-z.-]+)": \[?("(?:[^"\\]|\\.)*")`)
+// tableEntry matches a key with its first text. words.js has its Chinese after its English, so the last match counts.
+var tableEntry = regexp.MustCompile(`"([a-z.-]+)": \[?("(?:[^"\\]|\\.)*")`)
 
 // Load reads the tables from the files of the page.
 func Load(page fs.FS) (*Table, error) {
@@ -33,7 +33,7 @@ func Load(page fs.FS) (*Table, error) {
 			return nil, err
 		}
 		*texts = map[string]string{}
-		for _, m := range entry.FindAllStringSubmatch(string(source), -1) {
+		for _, m := range tableEntry.FindAllStringSubmatch(string(source), -1) {
 			text, err := strconv.Unquote(m[2])
 			if err != nil {
 				return nil, fmt.Errorf("%s in %s: %w", m[1], name, err)

@@ -17,18 +17,18 @@ var withDays = regexp.MustCompile(`^(\d+)d([\d.].*)?$`)
 
 // Parse reads a duration as Go writes it, which may begin with whole days: 90s, 1d, 1d12h. A day has 24 hours.
 func Parse(text string) (d time.Duration, err error) {
-	count, rest := 0, text
+	days, rest := 0, text
 	if m := withDays.FindStringSubmatch(text); m != nil {
-		count, err = strconv.Atoi(m[1])
+		days, err = strconv.Atoi(m[1])
 		rest = "0s" + m[2]
 	}
 	if err == nil {
 		d, err = time.ParseDuration(rest)
 	}
-	if err != nil || count > maxDays || count > 0 && d > maxDays*day {
+	if err != nil || days > maxDays || days > 0 && d > maxDays*day {
 		return 0, fmt.Errorf("%q is not a valid duration, such as 30s, 12h or 1d", text)
 	}
-	return d + time.Duration(count)*day, nil
+	return d + time.Duration(days)*day, nil
 }
 
 // InHours rewrites a duration with days for readers that know only Go's form. It returns any other text unchanged.

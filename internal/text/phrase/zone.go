@@ -15,12 +15,12 @@ func ReversedZone(name string) string {
 		return ""
 	}
 	hours, _ := strconv.Atoi(m[2]) // they are digits
-	side := "behind"
+	direction := "behind"
 	sign := "-"
 	if m[1] == "-" {
-		side = "ahead of"
+		direction = "ahead of"
 		sign = "+"
 	}
 	return fmt.Sprintf("the time zone %s is %s %s UTC, which is usually written UTC%s%d; write the zone of a place, such "+
-		"as Asia/Shanghai for UTC+8", name, Count(hours, "hour"), side, sign, hours)
+		"as Asia/Shanghai for UTC+8", name, Count(hours, "hour"), direction, sign, hours)
 }

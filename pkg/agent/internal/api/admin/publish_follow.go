@@ -211,7 +211,7 @@ func (f *publishFollower) update(where *adminv1.WhereResponse) error {
 		if where.GetNoRoot() != "" {
 			return status.Error(codes.Unavailable, where.GetNoRoot())
 		}
-		outcome := waitgoal.Judge(f.goal, where.GetSites())
+		outcome := waitgoal.Evaluate(f.goal, where.GetSites())
 		setCounts(progress, outcome.Count)
 		progress.SitesWanted = uint32(outcome.Wanted)
 		ended = outcome.Ended()

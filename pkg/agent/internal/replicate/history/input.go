@@ -72,7 +72,7 @@ func compareWithBackup(in *reconcile.Input, snap *catalog.Snapshot, last *catalo
 	}
 
 	movesBack := snap.Recovery().GetMoveBackTo() == history.Epoch
-	in.BaseIsNewer = !movesBack && history.Keeps(last, in.Theirs, catalog.TagDigest(in.Theirs))
+	in.BaseIsNewer = !movesBack && history.KeepsDelivered(last, in.Theirs, catalog.TagDigest(in.Theirs))
 	if !in.BaseIsNewer && in.Theirs.GetDeleted() && last.GetDigest() != "" {
 		// The deleted record does not list this site's image, but that image came from a lost record of the
 		// ref. Any revision above 0 tells the merge so, and the deletion then applies to the image.

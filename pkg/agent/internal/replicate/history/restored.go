@@ -85,7 +85,7 @@ func (h *History) awaitsDecision(ref catalog.Ref, in reconcile.Input, snap *cata
 	}
 	wanted := catalog.TagDigest(in.Theirs)
 	removesPurged := wanted == "" && isPurgedFrom(snap, stored, observed)
-	return !isPush && !removesPurged && history.Stays(stored, h.Config.Group, observed, wanted)
+	return !isPush && !removesPurged && history.KeepsServed(stored, h.Config.Group, observed, wanted)
 }
 
 // isPurgedFrom reports whether an image was purged from the repository of a record, and the record no longer
