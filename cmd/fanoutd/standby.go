@@ -13,21 +13,24 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// errLeavesStandby ends the agent of a standby that "fanoutctl restore --from-standby" has made headquarters.
-// To the agent it is an ordinary stop.
+// errLeavesStandby is the cause with which the agent of a standby is stopped after "fanoutctl restore
+// --from-standby" has made it headquarters. It wraps context.Canceled, so the agent treats it as an ordinary
+// stop.
 var errLeavesStandby = fmt.Errorf("%w: the standby becomes headquarters", context.Canceled)
 
-// runAgent runs the agent until ctx ends. A standby that becomes headquarters starts again in the same process, so that
-// this needs no service manager.
+// runAgent runs the agent until ctx ends. If the agent is a standby that becomes headquarters, runAgent
+// restarts it in the same process, so that no service manager is needed.
 func runAgent(ctx context.Context, stderr io.Writer, source configSource, level string) error {
 	for {
 		cfg, err := source.Load()
 		if err != nil {
 			return err
 		}
+		// LeaveStandby does nothing unless a standby has just been made headquarters.
 		if err := backup.LeaveStandby(cfg); err != nil {
 			return fmt.Errorf("moving the data of the standby aside: %w", err)
 		}
+
 		running, stop := context.WithCancelCause(ctx)
 		if cfg.Raft.Standby {
 			go watchStandby(running, source, stop)
@@ -40,6 +43,8 @@ func runAgent(ctx context.Context, stderr io.Writer, source configSource, level 
 	}
 }
 
+// watchStandby reads the configuration every second until ctx ends. It calls stop when the standby has been
+// made headquarters.
 func watchStandby(ctx context.Context, source configSource, stop context.CancelCauseFunc) {
 	for wait.Sleep(ctx, time.Second) {
 		if cfg, err := source.Load(); err == nil && backup.IsLeavingStandby(cfg) {
@@ -48,11 +53,13 @@ func watchStandby(ctx context.Context, source configSource, stop context.CancelC
 	}
 }
 
+// isLeavingStandby reports whether ctx has ended because the standby becomes headquarters.
 func isLeavingStandby(ctx context.Context) bool {
 	return errors.Is(context.Cause(ctx), errLeavesStandby)
 }
 
-// isStandby reports whether a configuration file is that of a standby.
+// isStandby reports whether a configuration file belongs to a standby. It returns false if the file can't be
+// read or parsed.
 func isStandby(file string) bool {
 	data, err := os.ReadFile(file)
 	if err != nil {

@@ -147,7 +147,7 @@ func (r *review) checkSettings() {
 	fanoutDeletes := r.supply.publish.GetDeletes() == "propagate"
 	switch {
 	case r.supply.publish == nil || fanoutDeletes == r.rule.policy.Deletes():
-	// No difference is known.
+		// No difference is known.
 	case fanoutDeletes:
 		r.note("the rule keeps what headquarters deletes, and fanout deletes it everywhere: see publish.deletes")
 	default:

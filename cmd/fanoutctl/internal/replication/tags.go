@@ -90,7 +90,7 @@ func (r *review) checkTags() {
 				// The group gets all tags.
 				isExtra = isExtra || !ruleSends
 			case !catalog.IsRelease(ref.Tag):
-			// A signature or a pin follows its image, whatever the filter is.
+				// A signature or a pin follows its image, whatever the filter is.
 			case selects(ref.Tag):
 				// The group's filter may combine several rules, so the tag is only extra if none of them sends it.
 				sendsRef := func(other harborRule) bool {

@@ -326,7 +326,7 @@ func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) e
 		var err error
 		switch {
 		case wasPresent:
-		// There is nothing to write.
+			// There is nothing to write.
 		case isFull:
 			err = errDiskFull
 		default:
@@ -346,7 +346,7 @@ func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) e
 		case err != nil && !errors.Is(err, errDiskFull):
 			return err
 		case isManifest:
-		// An import does not need manifests, so they are not counted.
+			// An import does not need manifests, so they are not counted.
 		case err != nil:
 			j.countLeft(image.GetRef(), b.GetSize())
 		case wasPresent:
