@@ -188,7 +188,9 @@ func (m Migration) readBacklog(ctx context.Context, site string) (result backlog
 // readServedDigests returns the digests that a site's registry serves now for the pending refs, by ref. The
 // site's own report lags behind, because the site is not notified when a run of a rule ends. The result omits
 // refs that were not looked up.
-func (m Migration) readServedDigests(ctx context.Context, site string, pending []*adminv1.PendingAtSite) map[string]string {
+func (m Migration) readServedDigests(
+	ctx context.Context, site string, pending []*adminv1.PendingAtSite,
+) map[string]string {
 	var refs []string
 	for _, entry := range pending[:min(len(pending), maxReceiptRefs)] {
 		// A site with very many pending refs does not report their digests.

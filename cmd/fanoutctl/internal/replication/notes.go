@@ -248,7 +248,9 @@ func (r *review) checkGroups() {
 // gets all existing ones but would not get new ones.
 func (r harborRule) undelivered(isDelivered func(string) bool) (names []string) {
 	for _, pattern := range r.patterns {
-		matching := filter(r.selected, func(name string) bool { return catalog.MatchPatterns([]string{pattern}, nil, name) })
+		matching := filter(r.selected, func(name string) bool {
+			return catalog.MatchPatterns([]string{pattern}, nil, name)
+		})
 		missing := filter(matching, func(name string) bool { return !isDelivered(name) })
 
 		// A star in a pattern also matches a literal star. So a pattern without other wildcards can be passed to
