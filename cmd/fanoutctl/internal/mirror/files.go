@@ -20,22 +20,22 @@ import (
 const (
 	header = "# Written by fanoutctl mirror.\n"
 
-	commentHead = header + "# Checksum: %s\n"
-	jsonHead    = `{"comment": ["Written by fanoutctl mirror.",` + "\n" + `"Checksum: %s"],` + "\n"
+	commentHeadFormat = header + "# Checksum: %s\n"
+	jsonHeadFormat    = `{"comment": ["Written by fanoutctl mirror.",` + "\n" + `"Checksum: %s"],` + "\n"
 )
 
 // Write and the script share these expressions and messages.
 const (
-	checksumInLine = `Checksum: ([0-9a-f]{16})`
-	loginInLine    = `(^|[ {"])(auth|[Aa]uthorization)"? *[:=]`
+	checksumPattern = `Checksum: ([0-9a-f]{16})`
+	loginPattern    = `(^|[ {"])(auth|[Aa]uthorization)"? *[:=]`
 
 	// copiesDir has the replaced files that had no checksum.
 	copiesDir = "/etc/fanout-node/replaced"
 
-	edited     = "%s has your own changes, and needs new content; move it away, try again, and then add your changes to the new file"
-	losesLogin = "%s has a login that the new file lacks; run fanoutctl mirror with --pull-account and --script, or move the file away"
-	kept       = "%s stays as it is, with your own changes"
-	copied     = "%s has lost some lines; if they were yours, take them from its copy below " + copiesDir
+	editedMessage     = "%s has your own changes, and needs new content; move it away, try again, and then add your changes to the new file"
+	losesLoginMessage = "%s has a login that the new file lacks; run fanoutctl mirror with --pull-account and --script, or move the file away"
+	keptMessage       = "%s stays as it is, with your own changes"
+	copiedMessage     = "%s has lost some lines; if they were yours, take them from its copy below " + copiesDir
 )
 
 // File is a file for the nodes.
@@ -43,13 +43,13 @@ type File struct {
 	Path    string `json:"path"`
 	Content string `json:"content"`
 
-	head, body string // the parts of Content; head is a format for the checksum
+	headFormat, body string // the parts of Content; head is a format for the checksum
 }
 
-func (m *Mirror) add(path, body string) { m.addWithHead(path, commentHead, body) }
+func (m *Mirror) addFile(path, body string) { m.addFileWithHead(path, commentHeadFormat, body) }
 
-func (m *Mirror) addWithHead(path, head, body string) {
-	m.Files = append(m.Files, File{Path: path, Content: fmt.Sprintf(head, checksum(body)) + body, head: head, body: body})
+func (m *Mirror) addFileWithHead(path, headFormat, body string) {
+	m.Files = append(m.Files, File{Path: path, Content: fmt.Sprintf(headFormat, checksum(body)) + body, headFormat: headFormat, body: body})
 }
 
 func checksum(body string) string {
@@ -61,7 +61,7 @@ func checksum(body string) string {
 func recordedChecksum(content string) (sum string, isEdited bool) {
 	_, rest, _ := strings.Cut(content, "\n")
 	second, body, _ := strings.Cut(rest, "\n")
-	match := regexp.MustCompile(checksumInLine).FindStringSubmatch(second)
+	match := regexp.MustCompile(checksumPattern).FindStringSubmatch(second)
 	if match == nil {
 		return "", false
 	}
@@ -77,7 +77,7 @@ func (m *Mirror) Write(dir string) error {
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-		more, err := m.replace(filepath.Join(dir, f.Path), string(old), f)
+		more, err := m.planWrites(filepath.Join(dir, f.Path), string(old), f)
 		if err != nil {
 			return err
 		}
@@ -100,37 +100,37 @@ func (m *Mirror) Write(dir string) error {
 	return nil
 }
 
-// replace returns what to write in order to replace the old content of a file.
-func (m *Mirror) replace(file, old string, f File) ([]File, error) {
+// planWrites returns what to write in order to replace the old content of a file.
+func (m *Mirror) planWrites(location, old string, newFile File) ([]File, error) {
 	sum, isEdited := recordedChecksum(old)
 	switch {
-	case old == "", old == f.Content, old == header+f.body:
-		return []File{f}, nil
+	case old == "", old == newFile.Content, old == header+newFile.body:
+		return []File{newFile}, nil
 	case !strings.HasPrefix(old, header):
 		return nil, fmt.Errorf("%s exists and is not overwritten; move it away, or run the command without --dir and "+
-			"merge the two", file)
-	case isEdited && sum == checksum(f.body):
-		m.warn(kept, file)
-		if f.Path == RegistriesFile(m.Runtime) {
-			m.warnOfFallbacks(file, old)
+			"merge the two", location)
+	case isEdited && sum == checksum(newFile.body):
+		m.warn(keptMessage, location)
+		if newFile.Path == RegistriesFile(m.Runtime) {
+			m.warnOfFallbacks(location, old)
 		}
 		return nil, nil
 	case isEdited:
-		return nil, fmt.Errorf(edited, file)
-	case regexp.MustCompile("(?m)" + loginInLine).MatchString(old):
-		return nil, fmt.Errorf(losesLogin, file)
-	case m.silent != "":
+		return nil, fmt.Errorf(editedMessage, location)
+	case regexp.MustCompile("(?m)" + loginPattern).MatchString(old):
+		return nil, fmt.Errorf(losesLoginMessage, location)
+	case m.guessedSite != "":
 		return nil, fmt.Errorf("%s is not changed, because %s can't be asked for its settings; try again when it is "+
-			"online and upgraded, or use an empty directory", file, m.silent)
+			"online and upgraded, or use an empty directory", location, m.guessedSite)
 	}
-	m.warnOfDropped(file, old)
-	newLines := strings.Split(f.Content, "\n")
+	m.warnOfDroppedNames(location, old)
+	newLines := strings.Split(newFile.Content, "\n")
 	losesLines := slices.ContainsFunc(strings.Split(old, "\n"), func(line string) bool { return !slices.Contains(newLines, line) })
 	if sum == "" && losesLines {
-		m.warn(copied, file)
-		return []File{f, {Path: path.Join(copiesDir, f.Path), Content: old}}, nil
+		m.warn(copiedMessage, location)
+		return []File{newFile, {Path: path.Join(copiesDir, newFile.Path), Content: old}}, nil
 	}
-	return []File{f}, nil
+	return []File{newFile}, nil
 }
 
 // makeDirs creates the missing directories of a path with mode 0755, whatever the umask is. People copy them to a node

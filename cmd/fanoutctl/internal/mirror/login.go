@@ -30,12 +30,12 @@ func (m *Mirror) mappedProjects() []string {
 }
 
 // checkLogin compares the nodes' account, if they have one, with what their first source requires.
-func (m *Mirror) checkLogin(o Options) error {
+func (m *Mirror) checkLogin(opts Options) error {
 	site, mapped := m.Sources[0].Site, m.mappedProjects()
 	if m.account == "" && len(mapped) == 0 {
 		return nil
 	}
-	logins, err := o.Logins(site, mapped)
+	logins, err := opts.Logins(site, mapped)
 	switch {
 	case m.account != "" && err != nil:
 		return fmt.Errorf("--pull-account needs an answer of %s: %w", site, err)
@@ -93,5 +93,5 @@ func (m *Mirror) addAuthFile() {
 	for _, s := range m.Sources {
 		entries = append(entries, fmt.Sprintf(`  %q: {"auth": %q}`, s.host, loginPlaceholder))
 	}
-	m.addWithHead(authFile, jsonHead, "\"auths\": {\n"+strings.Join(entries, ",\n")+"\n}}\n")
+	m.addFileWithHead(authFile, jsonHeadFormat, "\"auths\": {\n"+strings.Join(entries, ",\n")+"\n}}\n")
 }

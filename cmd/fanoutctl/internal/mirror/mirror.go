@@ -18,11 +18,11 @@ type Source struct {
 	Site string `json:"site"`
 	URL  string `json:"url"`
 
-	group     string
-	host      string // with its port
-	embedded  bool
-	rules     []rename.Rule
-	authority string // PEM; "": those of the node's system
+	group    string
+	host     string // with its port
+	embedded bool
+	rules    []rename.Rule
+	caPEM    string // PEM; "": those of the node's system
 }
 
 // Mirror is the document of `mirror`.
@@ -42,8 +42,8 @@ type Mirror struct {
 	Steps    []string `json:"steps"`
 	Warnings []string `json:"warnings,omitempty"`
 
-	silent  string // a site whose settings had to be guessed
-	account string // with which the nodes log in; empty: none
+	guessedSite string // a site whose settings had to be guessed
+	account     string // with which the nodes log in; empty: none
 }
 
 func (m *Mirror) warn(format string, args ...any) {

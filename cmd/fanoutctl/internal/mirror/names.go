@@ -20,19 +20,19 @@ var validProject = regexp.MustCompile(`^[a-z0-9]+([._-][a-z0-9]+)*$`)
 
 // setNames sets the names, each given as HOST or HOST=PROJECT. Without any of the first kind, it adds those of headquarters.
 func (m *Mirror) setNames(hq *adminv1.TreeGroup, names []string) error {
-	isOwn := func(name string) bool { return !strings.Contains(name, "=") }
-	if !slices.ContainsFunc(names, isOwn) {
-		var own []string
+	isHeadquarters := func(name string) bool { return !strings.Contains(name, "=") }
+	if !slices.ContainsFunc(names, isHeadquarters) {
+		var headquartersURLs []string
 		for _, s := range hq.GetMembers() {
-			own = append(own, urlsOf(s)...)
+			headquartersURLs = append(headquartersURLs, registryURLs(s)...)
 		}
-		if len(own) == 0 {
+		if len(headquartersURLs) == 0 {
 			return &advice.Problem{
 				What: "this agent knows no host name of headquarters' registry",
 				Hint: "Name the registry that your manifests use, such as: --name hq.example.com:5000",
 			}
 		}
-		names = slices.Concat(own, m.externalURLs(hq), names)
+		names = slices.Concat(headquartersURLs, m.externalURLs(hq), names)
 	}
 	for _, name := range names {
 		if err := m.addName(name); err != nil {
@@ -82,41 +82,41 @@ func (m *Mirror) addName(name string) error {
 }
 
 // rulesFor returns the rules that turn the repositories below a name into those in the registry of a source.
-func (m *Mirror) rulesFor(name string, s Source) (rules []rename.Rule) {
+func (m *Mirror) rulesFor(name string, source Source) (rules []rename.Rule) {
 	project := m.Projects[name]
 	if project == "" {
-		return s.rules
+		return source.rules
 	}
-	for _, r := range s.rules {
-		first, rest, hasProject := strings.Cut(r.Match, "/")
-		prefix, keepsName := strings.CutSuffix(r.As, "**")
+	for _, rule := range source.rules {
+		first, rest, hasProject := strings.Cut(rule.Match, "/")
+		prefix, keepsName := strings.CutSuffix(rule.As, "**")
 		switch {
 		case first == project && hasProject:
-			rules = append(rules, rename.Rule{Match: rest, As: r.As})
+			rules = append(rules, rename.Rule{Match: rest, As: rule.As})
 			if rest == "**" {
 				return rules
 			}
-		case r.Match == "**" && keepsName:
+		case rule.Match == "**" && keepsName:
 			return append(rules, rename.Rule{Match: "**", As: path.Join(prefix, project, "**")})
-		case r.Match == "**", hasProject && strings.Contains(first, "*"):
-			m.warn("the files for %s ignore the rule of %s that stores %s as %s", name, s.Site, r.Match, r.As)
+		case rule.Match == "**", hasProject && strings.Contains(first, "*"):
+			m.warn("the files for %s ignore the rule of %s that stores %s as %s", name, source.Site, rule.Match, rule.As)
 		}
 	}
 	return append(rules, rename.Rule{Match: "**", As: project + "/**"})
 }
 
-// namesInFile finds the names in a file that has all of them: registries.conf, or the mirrors of registries.yaml. The
+// namePattern finds the names in a file that has all of them: registries.conf, or the mirrors of registries.yaml. The
 // script for the nodes uses the same expression.
-const namesInFile = `^(prefix = |  )"([^"/]+)`
+const namePattern = `^(prefix = |  )"([^"/]+)`
 
-// warnOfDropped warns if an earlier file has names that the new one lacks.
-func (m *Mirror) warnOfDropped(file, earlier string) {
-	mirrors, _, _ := strings.Cut(earlier, "\nconfigs:")
-	for _, match := range regexp.MustCompile("(?m)"+namesInFile).FindAllStringSubmatch(mirrors, -1) {
+// warnOfDroppedNames warns if an earlier file has names that the new one lacks.
+func (m *Mirror) warnOfDroppedNames(file, oldContent string) {
+	mirrors, _, _ := strings.Cut(oldContent, "\nconfigs:")
+	for _, match := range regexp.MustCompile("(?m)"+namePattern).FindAllStringSubmatch(mirrors, -1) {
 		if name := match[2]; !slices.Contains(m.Names, name) {
-			m.warn(dropped, file, name)
+			m.warn(droppedMessage, file, name)
 		}
 	}
 }
 
-const dropped = "%s no longer has %s, so nodes pull its images from that host again; to keep it, give all names in one command"
+const droppedMessage = "%s no longer has %s, so nodes pull its images from that host again; to keep it, give all names in one command"

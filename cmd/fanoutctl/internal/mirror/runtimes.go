@@ -9,20 +9,20 @@ import (
 	"strings"
 )
 
-// authorityFile has the certificate authorities. Podman and CRI-O read each file whose name ends with .crt.
-const authorityFile = "fanout-ca.crt"
+// caFileName has the certificate authorities. Podman and CRI-O read each file whose name ends with .crt.
+const caFileName = "fanout-ca.crt"
 
 // ContainerdDir has the files for containerd. Its config_path must name it.
 const ContainerdDir = "/etc/containerd/certs.d"
 
-// rancherFallback is a part of the steps for k3s and RKE2.
-const rancherFallback = `For a mirror in registries.yaml, it then falls back to the original host only
+// rancherFallbackNote is a part of the steps for k3s and RKE2.
+const rancherFallbackNote = `For a mirror in registries.yaml, it then falls back to the original host only
 if that host has an entry under configs.`
 
 // runtimes add the files and the steps of each runtime.
 var runtimes = map[string]func(*Mirror){
 	"containerd": func(m *Mirror) {
-		m.hostsFiles(ContainerdDir)
+		m.addHostsFiles(ContainerdDir)
 		m.Steps = []string{`containerd reads them at each pull if "containerd config dump" shows
 config_path = "/etc/containerd/certs.d" for its registries. Otherwise it pulls
 from headquarters: set that in /etc/containerd/config.toml, and restart it.
@@ -30,7 +30,7 @@ Name only that directory: containerd 2.2 can ignore a list with a colon.
 Remove registry.mirrors there, or the plugin for Kubernetes does not start.`}
 	},
 	"docker": func(m *Mirror) {
-		m.dockerFiles()
+		m.addDockerFiles()
 		m.Steps = []string{`Docker reads them from version 28 on, and only with containerd's image store:
 "docker info" must show io.containerd.snapshotter.v1. Otherwise it pulls from
 headquarters.`}
@@ -41,19 +41,19 @@ site's registry, and pull the image under that registry's name.`
 		}
 	},
 	"k3s": func(m *Mirror) {
-		m.rancherFiles()
-		m.Steps = []string{"Then restart k3s or k3s-agent.\n" + rancherFallback}
+		m.addRancherFiles()
+		m.Steps = []string{"Then restart k3s or k3s-agent.\n" + rancherFallbackNote}
 	},
 	"rke2": func(m *Mirror) {
-		m.rancherFiles()
-		m.Steps = []string{"Then restart rke2-server or rke2-agent.\n" + rancherFallback}
+		m.addRancherFiles()
+		m.Steps = []string{"Then restart rke2-server or rke2-agent.\n" + rancherFallbackNote}
 	},
 	"cri-o": func(m *Mirror) {
-		m.containersFiles()
+		m.addContainersFiles()
 		m.Steps = []string{"Then run: systemctl reload crio"}
 	},
 	"podman": func(m *Mirror) {
-		m.containersFiles()
+		m.addContainersFiles()
 		m.Steps = []string{"Podman reads them at each pull, unless the user has a registries.conf in\n~/.config/containers."}
 	},
 }
@@ -61,91 +61,91 @@ site's registry, and pull the image under that registry's name.`
 // Runtimes returns the names of the runtimes.
 func Runtimes() []string { return slices.Sorted(maps.Keys(runtimes)) }
 
-// move is a rule of registry.names that only replaces the first parts of a name. rest is "", "*" or "**".
-type move struct{ from, to, rest string }
+// prefixRule is a rule of registry.names that only replaces the first parts of a name. rest is "", "*" or "**".
+type prefixRule struct{ from, to, wildcard string }
 
-// moves returns the rules for a name at a source that the runtime can follow, and warns of the others. can gets the last rule
+// prefixRules returns the rules for a name at a source that the runtime can follow, and warns of the others. can gets the last rule
 // first, since that is the widest, together with those that it has accepted.
-func (m *Mirror) moves(name string, s Source, can func(x move, accepted []move) bool) (out []move) {
+func (m *Mirror) prefixRules(name string, source Source, canFollow func(x prefixRule, accepted []prefixRule) bool) (accepted []prefixRule) {
 	split := func(pattern string) (start, rest string) {
 		if dir, last := path.Split(pattern); last == "*" || last == "**" {
 			return strings.TrimSuffix(dir, "/"), last
 		}
 		return pattern, ""
 	}
-	for _, r := range slices.Backward(m.rulesFor(name, s)) {
+	for _, r := range slices.Backward(m.rulesFor(name, source)) {
 		from, rest := split(r.Match)
 		to, same := split(r.As)
-		if x := (move{from, to, rest}); rest == same && !strings.Contains(from+to, "*") && can(x, out) {
-			out = append(out, x)
+		if x := (prefixRule{from, to, rest}); rest == same && !strings.Contains(from+to, "*") && canFollow(x, accepted) {
+			accepted = append(accepted, x)
 			continue
 		}
 		m.warn("%s can't follow the rule of %s that stores %s as %s; nodes must pull these images as %s/%[4]s",
-			m.Runtime, s.Site, r.Match, r.As, s.host)
+			m.Runtime, source.Site, r.Match, r.As, source.host)
 	}
-	return out
+	return accepted
 }
 
-// within reports whether a repository begins with some parts.
-func within(repository, start string) bool {
-	return start == "" || strings.HasPrefix(repository+"/", start+"/")
+// hasPathPrefix reports whether a repository begins with some parts.
+func hasPathPrefix(repository, prefix string) bool {
+	return prefix == "" || strings.HasPrefix(repository+"/", prefix+"/")
 }
 
-// addAuthorities adds one file with the authorities of all sources, if they have any.
-func (m *Mirror) addAuthorities(dir string) {
+// addCAFile adds one file with the authorities of all sources, if they have any.
+func (m *Mirror) addCAFile(dir string) {
 	all := ""
 	for _, s := range m.Sources {
-		if !strings.Contains(all, s.authority) {
-			all += s.authority
+		if !strings.Contains(all, s.caPEM) {
+			all += s.caPEM
 		}
 	}
 	if all != "" {
-		m.add(path.Join(dir, authorityFile), all)
+		m.addFile(path.Join(dir, caFileName), all)
 	}
 }
 
-// hostsFiles adds containerd's hosts.toml for each name.
-func (m *Mirror) hostsFiles(dir string) {
+// addHostsFiles adds containerd's hosts.toml for each name.
+func (m *Mirror) addHostsFiles(dir string) {
 	for _, name := range m.Names {
-		m.add(path.Join(dir, name, "hosts.toml"), m.hostsFile(name))
-		m.addAuthorities(path.Join(dir, name))
+		m.addFile(path.Join(dir, name, "hosts.toml"), m.hostsFileContent(name))
+		m.addCAFile(path.Join(dir, name))
 	}
 }
 
-// dockerFiles adds the files of containerd, and the authorities under the name of each source. Docker sends a login only to
+// addDockerFiles adds the files of containerd, and the authorities under the name of each source. Docker sends a login only to
 // the host in an image's name, so it must pull private images under the name of a source.
-func (m *Mirror) dockerFiles() {
+func (m *Mirror) addDockerFiles() {
 	const dir = "/etc/docker/certs.d"
-	m.hostsFiles(dir)
+	m.addHostsFiles(dir)
 	for _, s := range m.Sources {
-		if s.authority != "" && !slices.Contains(m.Names, s.host) {
-			m.add(path.Join(dir, s.host, authorityFile), s.authority)
+		if s.caPEM != "" && !slices.Contains(m.Names, s.host) {
+			m.addFile(path.Join(dir, s.host, caFileName), s.caPEM)
 		}
 	}
 }
 
-// dialTimeout is how long containerd waits for a machine before it tries the next one. It does so for each request, and
+// dialTimeoutLine is how long containerd waits for a machine before it tries the next one. It does so for each request, and
 // its default is 30 seconds. Older versions ignore the key.
-const dialTimeout = `dial_timeout = "2s"` + "\n"
+const dialTimeoutLine = `dial_timeout = "2s"` + "\n"
 
-// hostsFile returns one hosts.toml. containerd tries each host, and then the server, which is the original registry by
+// hostsFileContent returns one hosts.toml. containerd tries each host, and then the server, which is the original registry by
 // default. Version 1.6 needs at least one host.
-func (m *Mirror) hostsFile(name string) (text string) {
+func (m *Mirror) hostsFileContent(name string) (text string) {
 	for i, s := range m.Sources {
 		address := s.URL
 		keys := `capabilities = ["pull", "resolve"]` + "\n" + m.loginHeader()
-		for _, x := range m.moves(name, s, func(x move, _ []move) bool { return x.from == "" && x.rest == "**" }) {
+		for _, x := range m.prefixRules(name, s, func(x prefixRule, _ []prefixRule) bool { return x.from == "" && x.wildcard == "**" }) {
 			address = s.URL + path.Join("/v2", x.to)
 			keys += "override_path = true\n"
 		}
-		if s.authority != "" {
-			keys += fmt.Sprintf("ca = %q\n", authorityFile)
+		if s.caPEM != "" {
+			keys += fmt.Sprintf("ca = %q\n", caFileName)
 		}
 		last := i == len(m.Sources)-1
 		if last {
 			text = fmt.Sprintf("server = %q\n%s", address, keys) + text
 		} else {
-			keys += dialTimeout
+			keys += dialTimeoutLine
 		}
 		if !last || i == 0 {
 			text += fmt.Sprintf("\n[host.%q]\n%s", address, keys)
@@ -154,17 +154,17 @@ func (m *Mirror) hostsFile(name string) (text string) {
 	return text
 }
 
-// containersFiles adds the registries.conf of Podman and CRI-O.
-func (m *Mirror) containersFiles() {
+// addContainersFiles adds the registries.conf of Podman and CRI-O.
+func (m *Mirror) addContainersFiles() {
 	text := ""
 	for _, name := range m.Names {
 		text += m.registryTables(name)
 	}
-	m.add("/etc/containers/registries.conf.d/50-fanout.conf", text)
+	m.addFile("/etc/containers/registries.conf.d/50-fanout.conf", text)
 	m.addAuthFile()
 	for _, s := range m.Sources {
-		if s.authority != "" {
-			m.add(path.Join("/etc/containers/certs.d", s.host, authorityFile), s.authority)
+		if s.caPEM != "" {
+			m.addFile(path.Join("/etc/containers/certs.d", s.host, caFileName), s.caPEM)
 		}
 	}
 }
@@ -173,9 +173,9 @@ func (m *Mirror) containersFiles() {
 // tries its mirrors, and then its location.
 func (m *Mirror) registryTables(name string) (text string) {
 	prefixes := []string{""}
-	moves := make([][]move, len(m.Sources))
+	moves := make([][]prefixRule, len(m.Sources))
 	for i, s := range m.Sources {
-		moves[i] = m.moves(name, s, func(x move, _ []move) bool { return x.rest == "**" || x.from != "" })
+		moves[i] = m.prefixRules(name, s, func(x prefixRule, _ []prefixRule) bool { return x.wildcard == "**" || x.from != "" })
 		for _, x := range moves[i] {
 			if !slices.Contains(prefixes, x.from) {
 				prefixes = append(prefixes, x.from)
@@ -185,7 +185,7 @@ func (m *Mirror) registryTables(name string) (text string) {
 	location := func(i int, prefix string) string {
 		stored := prefix
 		for _, x := range moves[i] { // the site's first rule comes last, and wins
-			if within(prefix, x.from) {
+			if hasPathPrefix(prefix, x.from) {
 				stored = path.Join(x.to, strings.TrimPrefix(prefix, x.from))
 			}
 		}
@@ -205,8 +205,8 @@ func (m *Mirror) registryTables(name string) (text string) {
 	return text
 }
 
-// rancherFiles adds the registries.yaml of k3s or RKE2.
-func (m *Mirror) rancherFiles() {
+// addRancherFiles adds the registries.yaml of k3s or RKE2.
+func (m *Mirror) addRancherFiles() {
 	dir := path.Dir(RegistriesFile(m.Runtime))
 	first := m.Sources[0]
 	m.Sources = slices.DeleteFunc(m.Sources, func(s Source) bool {
@@ -221,8 +221,8 @@ func (m *Mirror) rancherFiles() {
 	for _, s := range m.Sources {
 		endpoints += fmt.Sprintf("    - %q\n", s.URL)
 		keys := ""
-		if s.authority != "" {
-			keys += fmt.Sprintf("    tls: {ca_file: %s}\n", path.Join(dir, authorityFile))
+		if s.caPEM != "" {
+			keys += fmt.Sprintf("    tls: {ca_file: %s}\n", path.Join(dir, caFileName))
 		}
 		if m.account != "" {
 			keys += fmt.Sprintf("    auth: {auth: %q}\n", loginPlaceholder)
@@ -238,23 +238,23 @@ func (m *Mirror) rancherFiles() {
 	if configs != "" {
 		text += "configs:\n" + configs
 	}
-	m.add(RegistriesFile(m.Runtime), text)
-	m.add(dir+"/config.yaml.d/50-fanout.yaml", "disable-default-registry-endpoint: true\n")
-	m.addAuthorities(dir)
+	m.addFile(RegistriesFile(m.Runtime), text)
+	m.addFile(dir+"/config.yaml.d/50-fanout.yaml", "disable-default-registry-endpoint: true\n")
+	m.addCAFile(dir)
 }
 
 // rewrites returns the rewrites of a name in registries.yaml. They apply to all endpoints, and in any order, so they must
 // not overlap.
 func (m *Mirror) rewrites(name string, s Source) (text string) {
-	overlapsNone := func(x move, accepted []move) bool {
-		example := path.Join(x.from, strings.ReplaceAll(x.rest, "*", "x"))
-		return !slices.ContainsFunc(accepted, func(y move) bool { return regexp.MustCompile(y.pattern()).MatchString(example) })
+	overlapsNone := func(x prefixRule, accepted []prefixRule) bool {
+		example := path.Join(x.from, strings.ReplaceAll(x.wildcard, "*", "x"))
+		return !slices.ContainsFunc(accepted, func(y prefixRule) bool { return regexp.MustCompile(y.pattern()).MatchString(example) })
 	}
-	for i, x := range m.moves(name, s, overlapsNone) {
+	for i, x := range m.prefixRules(name, s, overlapsNone) {
 		if i == 0 {
 			text += "    rewrite:\n"
 		}
-		if x.rest != "" {
+		if x.wildcard != "" {
 			x.to = path.Join(x.to, "$1")
 		}
 		text += fmt.Sprintf("      %q: %q\n", x.pattern(), x.to)
@@ -263,6 +263,6 @@ func (m *Mirror) rewrites(name string, s Source) (text string) {
 }
 
 // pattern returns a regular expression for the names that move.
-func (x move) pattern() string {
-	return "^" + path.Join(regexp.QuoteMeta(x.from), map[string]string{"*": "([^/]+)", "**": "(.+)"}[x.rest]) + "$"
+func (x prefixRule) pattern() string {
+	return "^" + path.Join(regexp.QuoteMeta(x.from), map[string]string{"*": "([^/]+)", "**": "(.+)"}[x.wildcard]) + "$"
 }

@@ -113,14 +113,14 @@ func (m *Mirror) Script() string {
 	var b strings.Builder
 	b.WriteString("#!/bin/sh\n# Run this script as root on each node.\n")
 	for _, v := range [][2]string{
-		{"names", strings.Join(m.Names, " ")}, {"silent", m.silent}, {"account", m.account},
+		{"names", strings.Join(m.Names, " ")}, {"silent", m.guessedSite}, {"account", m.account},
 		{"secret_file", SecretFile}, {"copies_dir", copiesDir},
-		{"names_in_file", namesInFile}, {"checksum_in_line", checksumInLine}, {"login_in_line", loginInLine},
-		{"dropped", dropped}, {"edited", edited}, {"loses_login", losesLogin}, {"kept", kept}, {"copied", copied},
+		{"names_in_file", namePattern}, {"checksum_in_line", checksumPattern}, {"login_in_line", loginPattern},
+		{"dropped", droppedMessage}, {"edited", editedMessage}, {"loses_login", losesLoginMessage}, {"kept", keptMessage}, {"copied", copiedMessage},
 		{"runtime", m.Runtime}, {"registries_file", RegistriesFile(m.Runtime)},
 		{"replaced_names", strings.Join(m.replacedNames(), "\n")}, {"falls_back", fallbackWarning},
 	} {
-		fmt.Fprintf(&b, "%s=%s\n", v[0], quoted(v[1]))
+		fmt.Fprintf(&b, "%s=%s\n", v[0], shellQuote(v[1]))
 	}
 	b.WriteString(scriptFunctions)
 	// A shell reads a function to its end before it runs it. So a script that is cut off on its way changes nothing.
@@ -129,16 +129,16 @@ func (m *Mirror) Script() string {
 		b.WriteString("read_login\n")
 	}
 	for i, f := range m.Files {
-		body := strings.ReplaceAll(quoted(f.body), loginPlaceholder, `'"$login"'`)
-		fmt.Fprintf(&b, "body=%s\nfile%d=$(content %s \"$body\")\n", body, i, quoted(f.head))
-		fmt.Fprintf(&b, "check %s \"$file%d\"\n", quoted(f.Path), i)
+		body := strings.ReplaceAll(shellQuote(f.body), loginPlaceholder, `'"$login"'`)
+		fmt.Fprintf(&b, "body=%s\nfile%d=$(content %s \"$body\")\n", body, i, shellQuote(f.headFormat))
+		fmt.Fprintf(&b, "check %s \"$file%d\"\n", shellQuote(f.Path), i)
 	}
 	for i, f := range slices.Backward(m.Files) { // a file comes before those that it needs
-		fmt.Fprintf(&b, "put %s \"$file%d\"\n", quoted(f.Path), i)
+		fmt.Fprintf(&b, "put %s \"$file%d\"\n", shellQuote(f.Path), i)
 	}
-	fmt.Fprintf(&b, "printf '%%s\\n' %s\nwarn_of_fallbacks\n}\nmain\n", quoted(strings.Join(m.Steps, "\n")))
+	fmt.Fprintf(&b, "printf '%%s\\n' %s\nwarn_of_fallbacks\n}\nmain\n", shellQuote(strings.Join(m.Steps, "\n")))
 	return b.String()
 }
 
-// quoted returns a text as one word of a shell.
-func quoted(text string) string { return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'" }
+// shellQuote returns a text as one word of a shell.
+func shellQuote(text string) string { return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'" }

@@ -73,7 +73,7 @@ func (m *Mirror) addSetup(group string) error {
 			setup.Registries = append(setup.Registries, Registry{
 				Site:    s.Site,
 				URL:     s.URL,
-				CA:      m.authorityPath(s),
+				CA:      m.caPath(s),
 				Marker:  names.Name(registry.MarkerRepository),
 				Foreign: foreign,
 			})
@@ -83,17 +83,17 @@ func (m *Mirror) addSetup(group string) error {
 	if err != nil {
 		return fmt.Errorf("writing %s: %w", SetupFile(m.Runtime), err)
 	}
-	m.add(SetupFile(m.Runtime), "# Only \"fanoutctl node check\" reads this file.\n"+string(text))
+	m.addFile(SetupFile(m.Runtime), "# Only \"fanoutctl node check\" reads this file.\n"+string(text))
 	return nil
 }
 
-// authorityPath returns the file from which the runtime reads the authorities of a source.
-func (m *Mirror) authorityPath(s Source) (found string) {
-	if s.authority == "" {
+// caPath returns the file from which the runtime reads the authorities of a source.
+func (m *Mirror) caPath(s Source) (found string) {
+	if s.caPEM == "" {
 		return ""
 	}
 	for _, f := range m.Files {
-		if path.Base(f.Path) != authorityFile || !strings.Contains(f.Content, s.authority) {
+		if path.Base(f.Path) != caFileName || !strings.Contains(f.Content, s.caPEM) {
 			continue
 		}
 		if found == "" || path.Base(path.Dir(f.Path)) == s.host { // some runtimes have a file for each source

@@ -38,52 +38,52 @@ type Options struct {
 }
 
 // New returns the files for the nodes of a site in a tree.
-func New(tree []*adminv1.TreeGroup, o Options) (*Mirror, error) {
+func New(tree []*adminv1.TreeGroup, opts Options) (*Mirror, error) {
 	m := &Mirror{
 		SchemaVersion: view.SchemaVersion,
-		Runtime:       o.Runtime,
+		Runtime:       opts.Runtime,
 		Projects:      map[string]string{},
-		account:       o.PullAccount,
+		account:       opts.PullAccount,
 	}
 	groups := map[string]*adminv1.TreeGroup{}
 	for _, g := range tree {
 		groups[g.GetGroup()] = g
 	}
-	own := groups[o.Site]
+	siteGroup := groups[opts.Site]
 	for _, g := range tree {
-		if slices.ContainsFunc(g.GetMembers(), func(s *adminv1.TreeMember) bool { return s.GetSite() == o.Site }) {
-			own = g
+		if slices.ContainsFunc(g.GetMembers(), func(s *adminv1.TreeMember) bool { return s.GetSite() == opts.Site }) {
+			siteGroup = g
 		}
 	}
-	if own == nil {
+	if siteGroup == nil {
 		return nil, &advice.Problem{
-			What: fmt.Sprintf("this agent knows no site or group %q", o.Site),
+			What: fmt.Sprintf("this agent knows no site or group %q", opts.Site),
 			Hint: "To list them, run: fanoutctl tree",
 		}
 	}
-	if err := m.addGroup(own, o); err != nil {
+	if err := m.addGroup(siteGroup, opts); err != nil {
 		return nil, err
 	}
-	if above := grouppath.Parent(own.GetGroup()); o.Parent {
+	if above := grouppath.Parent(siteGroup.GetGroup()); opts.Parent {
 		if groups[above] == nil {
 			return nil, &advice.Problem{
-				What: "this agent knows no group above " + own.GetGroup(),
+				What: "this agent knows no group above " + siteGroup.GetGroup(),
 				Hint: "Leave out --parent, or ask an agent of a group above.",
 			}
 		}
-		if err := m.addGroup(groups[above], Options{Authority: o.Authority}); err != nil {
+		if err := m.addGroup(groups[above], Options{Authority: opts.Authority}); err != nil {
 			return nil, err
 		}
 		m.warn("nodes get from %s what %s lacks. That bypasses the wave, the freezes and the subscription of %[2]s, and "+
-			"each node pulls whole layers over its link, outside its budget", above, own.GetGroup())
+			"each node pulls whole layers over its link, outside its budget", above, siteGroup.GetGroup())
 	}
-	if err := m.setNames(groups[grouppath.Headquarters(own.GetGroup())], o.Names); err != nil {
+	if err := m.setNames(groups[grouppath.Headquarters(siteGroup.GetGroup())], opts.Names); err != nil {
 		return nil, err
 	}
-	if err := m.checkLogin(o); err != nil {
+	if err := m.checkLogin(opts); err != nil {
 		return nil, err
 	}
-	runtimes[o.Runtime](m)
+	runtimes[opts.Runtime](m)
 	if slices.ContainsFunc(m.Sources, func(s Source) bool { return !s.embedded }) {
 		m.Steps = append(m.Steps, "Private projects need a login at the site's registry: see docs/clusters.md.")
 	}
@@ -92,33 +92,33 @@ func New(tree []*adminv1.TreeGroup, o Options) (*Mirror, error) {
 			" only from its site.\nCopy the images of Kubernetes, such as the pause image, to headquarters, or new pods may not start.")
 	}
 	m.Steps = append(m.Steps, "To see whether a node pulls from its site, run there: fanoutctl node check")
-	return m, m.addSetup(own.GetGroup())
+	return m, m.addSetup(siteGroup.GetGroup())
 }
 
 // addGroup adds the registries of a group, first that of the chosen site.
-func (m *Mirror) addGroup(g *adminv1.TreeGroup, o Options) error {
-	members := slices.DeleteFunc(slices.Clone(g.GetMembers()), func(s *adminv1.TreeMember) bool { return s.GetRegistryType() == "none" })
-	if i := slices.IndexFunc(members, func(s *adminv1.TreeMember) bool { return s.GetSite() == o.Site }); i > 0 {
+func (m *Mirror) addGroup(group *adminv1.TreeGroup, opts Options) error {
+	members := slices.DeleteFunc(slices.Clone(group.GetMembers()), func(s *adminv1.TreeMember) bool { return s.GetRegistryType() == "none" })
+	if i := slices.IndexFunc(members, func(s *adminv1.TreeMember) bool { return s.GetSite() == opts.Site }); i > 0 {
 		members[0], members[i] = members[i], members[0]
 	}
 	found := false
 	for i, member := range members {
-		urls := urlsOf(member)
-		if o.Address != "" && i == 0 {
-			urls = []string{o.Address}
+		urls := registryURLs(member)
+		if opts.Address != "" && i == 0 {
+			urls = []string{opts.Address}
 		}
 		if len(urls) == 0 {
 			m.warn("%s is left out, because no address is known at which nodes reach its registry", member.GetSite())
 			continue
 		}
-		if err := m.addSite(g.GetGroup(), member, urls[0], o); err != nil {
+		if err := m.addSite(group.GetGroup(), member, urls[0], opts); err != nil {
 			return fmt.Errorf("the registry of %s: %w", member.GetSite(), err)
 		}
 		found = true
 	}
 	if !found {
 		return &advice.Problem{
-			What: g.GetGroup() + " has no registry that other machines are known to reach",
+			What: group.GetGroup() + " has no registry that other machines are known to reach",
 			Hint: "An embedded registry needs a host name: see --registry-host in docs/embedded.md.\n" +
 				"If the nodes can reach it already, name it with --address.",
 		}
@@ -126,62 +126,62 @@ func (m *Mirror) addGroup(g *adminv1.TreeGroup, o Options) error {
 	return nil
 }
 
-func (m *Mirror) addSite(group string, member *adminv1.TreeMember, address string, o Options) error {
-	u, err := parseAddress(address)
-	if err != nil || slices.ContainsFunc(m.Sources, func(s Source) bool { return s.host == u.Host }) { // members can share one
+func (m *Mirror) addSite(group string, member *adminv1.TreeMember, address string, opts Options) error {
+	parsed, err := parseAddress(address)
+	if err != nil || slices.ContainsFunc(m.Sources, func(source Source) bool { return source.host == parsed.Host }) { // members can share one
 		return err
 	}
-	s := Source{
+	source := Source{
 		Site:     member.GetSite(),
-		URL:      u.Scheme + "://" + u.Host,
+		URL:      parsed.Scheme + "://" + parsed.Host,
 		group:    group,
-		host:     u.Host,
+		host:     parsed.Host,
 		embedded: member.GetRegistryType() == "embedded",
 	}
 	for _, r := range member.GetRegistryNames() {
-		s.rules = append(s.rules, rename.Rule{Match: r.GetMatch(), As: r.GetAs()})
+		source.rules = append(source.rules, rename.Rule{Match: r.GetMatch(), As: r.GetAs()})
 	}
-	if !hosts.Remote(u.Hostname()) {
-		m.warn("only a node on the machine of %s reaches %s; for other nodes, use --address", s.Site, s.URL)
+	if !hosts.Remote(parsed.Hostname()) {
+		m.warn("only a node on the machine of %s reaches %s; for other nodes, use --address", source.Site, source.URL)
 	}
 	if member.GetRegistry() == "" {
-		m.silent = s.Site
-		m.warn("%s has not reported lately, so the files ignore its registry.names, if it has any", s.Site)
+		m.guessedSite = source.Site
+		m.warn("%s has not reported lately, so the files ignore its registry.names, if it has any", source.Site)
 	}
-	if u.Scheme == "https" {
-		s.authority, err = m.authorityOf(s, o)
+	if parsed.Scheme == "https" {
+		source.caPEM, err = m.fetchCAs(source, opts)
 	}
-	m.Sources = append(m.Sources, s)
+	m.Sources = append(m.Sources, source)
 	return err
 }
 
-// authorityOf returns the authorities of a registry. For a site that can't be asked, they are the usual ones.
-func (m *Mirror) authorityOf(s Source, o Options) (text string, err error) {
-	certs, err := o.Authority(s.Site)
+// fetchCAs returns the authorities of a registry. For a site that can't be asked, they are the usual ones.
+func (m *Mirror) fetchCAs(source Source, opts Options) (text string, err error) {
+	certs, err := opts.Authority(source.Site)
 	if err != nil {
-		m.silent = s.Site
+		m.guessedSite = source.Site
 		m.warn("%s can't be asked for its certificate authority. If it sets registry.caFile or registry.tls, run the "+
-			"command again later: %v", s.Site, err)
-		if !s.embedded {
+			"command again later: %v", source.Site, err)
+		if !source.embedded {
 			return "", nil
 		}
-		certs, err = o.Authority("")
+		certs, err = opts.Authority("")
 	}
 	for _, der := range certs {
 		text += string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
-		if c, err := x509.ParseCertificate(der); err == nil && s.embedded && len(certs) == 1 && c.MaxPathLenZero {
+		if c, err := x509.ParseCertificate(der); err == nil && source.embedded && len(certs) == 1 && c.MaxPathLenZero {
 			m.warn("after 'fanoutctl ca rotate', nodes refuse %s until they get these files again, because its authority "+
-				"allows no successor; see docs/upgrade.md", s.Site)
+				"allows no successor; see docs/upgrade.md", source.Site)
 		}
 	}
 	return text, err
 }
 
-// urlsOf returns the addresses of a site's registry. If other machines can reach some, it returns only those.
-func urlsOf(s *adminv1.TreeMember) []string {
-	urls := s.GetRegistryUrls()
-	if len(urls) == 0 && s.GetRegistryType() != "embedded" { // its agent is older
-		urls = strings.Fields(s.GetRegistry())
+// registryURLs returns the addresses of a site's registry. If other machines can reach some, it returns only those.
+func registryURLs(member *adminv1.TreeMember) []string {
+	urls := member.GetRegistryUrls()
+	if len(urls) == 0 && member.GetRegistryType() != "embedded" { // its agent is older
+		urls = strings.Fields(member.GetRegistry())
 	}
 	if remote := slices.DeleteFunc(slices.Clone(urls), func(u string) bool { return !hosts.Remote(hosts.OfURL(u)) }); len(remote) > 0 {
 		return remote

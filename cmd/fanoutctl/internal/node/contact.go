@@ -17,36 +17,36 @@ import (
 	"github.com/fanout-io/fanout/internal/files"
 )
 
-// contact is the result of a request to a registry. A usable one may still have a problem that will matter later.
-type contact struct {
+// contactResult is the result of a request to a registry. A usable one may still have a problem that will matter later.
+type contactResult struct {
 	usable  bool
 	problem *problem
 }
 
-func (c *checker) contactAll(ctx context.Context) []contact {
-	contacts := make([]contact, len(c.setup.Registries))
+func (c *checker) contactAll(ctx context.Context) []contactResult {
+	contacts := make([]contactResult, len(c.setup.Registries))
 	var all sync.WaitGroup
 	for i, r := range c.setup.Registries {
-		all.Go(func() { contacts[i] = c.contact(ctx, r) })
+		all.Go(func() { contacts[i] = c.contactRegistry(ctx, r) })
 	}
 	all.Wait()
 	return contacts
 }
 
-// contact connects to a registry as the runtime would.
-func (c *checker) contact(ctx context.Context, r mirror.Registry) contact {
-	roots, err := c.authorities(r)
+// contactRegistry connects to a registry as the runtime would.
+func (c *checker) contactRegistry(ctx context.Context, reg mirror.Registry) contactResult {
+	roots, err := c.caPool(reg)
 	if err != nil {
-		return contact{problem: &problem{
+		return contactResult{problem: &problem{
 			cause:  "ca",
-			detail: "the CA of " + r.URL + " can't be read",
+			detail: "the CA of " + reg.URL + " can't be read",
 			fix:    setUpAgainHint,
 			err:    err,
 		}}
 	}
-	resp, err := ping(ctx, r.URL)
+	resp, err := ping(ctx, reg.URL)
 	if err != nil {
-		return contact{problem: unreachable(r, err)}
+		return contactResult{problem: unreachableProblem(reg, err)}
 	}
 	now := c.now()
 	siteNow, err := http.ParseTime(resp.Header.Get("Date"))
@@ -54,25 +54,25 @@ func (c *checker) contact(ctx context.Context, r mirror.Registry) contact {
 		siteNow = now
 	}
 	if resp.TLS != nil {
-		if p := verify(resp.TLS.PeerCertificates, resp.Request.URL.Hostname(), roots, now, siteNow); p != nil {
-			return contact{problem: p}
+		if p := verifyChain(resp.TLS.PeerCertificates, resp.Request.URL.Hostname(), roots, now, siteNow); p != nil {
+			return contactResult{problem: p}
 		}
 	}
 	if resp.StatusCode >= http.StatusInternalServerError || resp.StatusCode == http.StatusNotFound {
-		return contact{problem: &problem{
+		return contactResult{problem: &problem{
 			cause:  "no-answer",
-			fix:    "run: fanoutctl doctor " + r.Site,
-			detail: fmt.Sprintf("%s/v2/ answers with the status %d", r.URL, resp.StatusCode),
+			fix:    "run: fanoutctl doctor " + reg.Site,
+			detail: fmt.Sprintf("%s/v2/ answers with the status %d", reg.URL, resp.StatusCode),
 		}}
 	}
 	if now.Sub(siteNow).Abs() > clock.Tolerance {
-		return contact{usable: true, problem: wrongClock(now, siteNow, "so it may refuse a later certificate of the site")}
+		return contactResult{usable: true, problem: clockProblem(now, siteNow, "so it may refuse a later certificate of the site")}
 	}
-	return contact{usable: true}
+	return contactResult{usable: true}
 }
 
-// authorities returns the CAs of the system, and those that the node has for a registry.
-func (c *checker) authorities(r mirror.Registry) (*x509.CertPool, error) {
+// caPool returns the CAs of the system, and those that the node has for a registry.
+func (c *checker) caPool(r mirror.Registry) (*x509.CertPool, error) {
 	roots, err := x509.SystemCertPool()
 	if err != nil {
 		roots = x509.NewCertPool()
@@ -104,7 +104,7 @@ func ping(ctx context.Context, url string) (*http.Response, error) {
 	return resp, resp.Body.Close()
 }
 
-func unreachable(r mirror.Registry, err error) *problem {
+func unreachableProblem(r mirror.Registry, err error) *problem {
 	if lookup := new(net.DNSError); errors.As(err, &lookup) {
 		return &problem{
 			cause:  "dns",
@@ -121,8 +121,8 @@ func unreachable(r mirror.Registry, err error) *problem {
 	}
 }
 
-// verify returns why a node refuses a chain of certificates, or nil if it accepts the chain.
-func verify(chain []*x509.Certificate, host string, roots *x509.CertPool, now, siteNow time.Time) *problem {
+// verifyChain returns why a node refuses a chain of certificates, or nil if it accepts the chain.
+func verifyChain(chain []*x509.Certificate, host string, roots *x509.CertPool, now, siteNow time.Time) *problem {
 	verifyAt := func(t time.Time) error {
 		o := x509.VerifyOptions{DNSName: host, Roots: roots, Intermediates: x509.NewCertPool(), CurrentTime: t}
 		for _, cert := range chain[1:] {
@@ -138,7 +138,7 @@ func verify(chain []*x509.Certificate, host string, roots *x509.CertPool, now, s
 	var invalid x509.CertificateInvalidError
 	switch {
 	case err == nil:
-		return wrongClock(now, siteNow, "so it refuses the site's certificate")
+		return clockProblem(now, siteNow, "so it refuses the site's certificate")
 	case errors.As(err, &x509.HostnameError{}):
 		return &problem{
 			cause:  "certificate",
@@ -157,7 +157,7 @@ func verify(chain []*x509.Certificate, host string, roots *x509.CertPool, now, s
 	return &problem{cause: "ca", detail: "this node does not trust the CA of " + host, fix: setUpAgainHint, err: err}
 }
 
-func wrongClock(now, siteNow time.Time, consequence string) *problem {
+func clockProblem(now, siteNow time.Time, consequence string) *problem {
 	const layout = "2006-01-02 15:04Z"
 	return &problem{
 		cause: "clock",

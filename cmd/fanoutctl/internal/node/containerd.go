@@ -16,22 +16,22 @@ import (
 // containerd is a CRI runtime whose configuration can be checked, too.
 type containerd struct {
 	cri
-	config string // empty: the usual file
+	configPath string // empty: the usual file
 }
 
 func (c containerd) inspect(ctx context.Context) (*problem, error) {
 	_, err := c.cri.inspect(ctx)
-	dump, dumpErr := c.dump(ctx)
+	dump, dumpErr := c.dumpConfig(ctx)
 	if dumpErr != nil {
 		return nil, err // containerd may not be in PATH. The pulls still show whether it uses the files.
 	}
 	return badContainerdSetting(dump, c.configFile()), err
 }
 
-func (c containerd) configFile() string { return cmp.Or(c.config, "/etc/containerd/config.toml") }
+func (c containerd) configFile() string { return cmp.Or(c.configPath, "/etc/containerd/config.toml") }
 
-// dump returns the settings with the file's imports and the defaults. Version 2 does not show them through the CRI.
-func (c containerd) dump(ctx context.Context) ([]byte, error) {
+// dumpConfig returns the settings with the file's imports and the defaults. Version 2 does not show them through the CRI.
+func (c containerd) dumpConfig(ctx context.Context) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	return commandOutput(ctx, "containerd", "--config", c.configFile(), "config", "dump")
@@ -44,17 +44,17 @@ func (c containerd) pauseImage(ctx context.Context) string {
 			PinnedImages struct{ Sandbox string } `toml:"pinned_images"`
 		}
 	}
-	dump, err := c.dump(ctx)
+	dump, err := c.dumpConfig(ctx)
 	if err != nil || toml.Unmarshal(dump, &config) != nil {
 		return ""
 	}
-	return cmp.Or(config.Plugins[imagePlugin2].PinnedImages.Sandbox, config.Plugins[imagePlugin1].SandboxImage)
+	return cmp.Or(config.Plugins[imagePluginV2].PinnedImages.Sandbox, config.Plugins[imagePluginV1].SandboxImage)
 }
 
 // The plugins that pull images for the kubelet, in containerd 1 and 2.
 const (
-	imagePlugin1 = "io.containerd.grpc.v1.cri"
-	imagePlugin2 = "io.containerd.cri.v1.images"
+	imagePluginV1 = "io.containerd.grpc.v1.cri"
+	imagePluginV2 = "io.containerd.cri.v1.images"
 )
 
 // badContainerdSetting returns the setting that keeps containerd from reading the node's files, or nil if it finds none.
@@ -71,16 +71,16 @@ func badContainerdSetting(dump []byte, file string) *problem {
 	if toml.Unmarshal(dump, &config) != nil {
 		return nil
 	}
-	plugin := imagePlugin1
-	_, isVersion2 := config.Plugins[imagePlugin2]
+	plugin := imagePluginV1
+	_, isVersion2 := config.Plugins[imagePluginV2]
 	if isVersion2 {
-		plugin = imagePlugin2
+		plugin = imagePluginV2
 	}
 	settings := config.Plugins[plugin].Registry
 	dirs := strings.Split(settings.ConfigPath, ":")
-	isOurs := func(dir string) bool { return path.Clean(dir) == mirror.ContainerdDir }
-	isCRI := func(name string) bool { return name == "cri" || name == imagePlugin1 || name == plugin }
-	setPath := fmt.Sprintf("set config_path = %q for the registries in %s, and restart containerd", mirror.ContainerdDir, file)
+	isMirrorDir := func(dir string) bool { return path.Clean(dir) == mirror.ContainerdDir }
+	isCRI := func(name string) bool { return name == "cri" || name == imagePluginV1 || name == plugin }
+	setPathHint := fmt.Sprintf("set config_path = %q for the registries in %s, and restart containerd", mirror.ContainerdDir, file)
 	switch {
 	case slices.ContainsFunc(config.Disabled, isCRI):
 		return &problem{
@@ -91,25 +91,25 @@ func badContainerdSetting(dump []byte, file string) *problem {
 	case len(settings.Mirrors) > 0:
 		return &problem{
 			cause:  "registry-mirrors",
-			fix:    "remove registry.mirrors, " + setPath,
+			fix:    "remove registry.mirrors, " + setPathHint,
 			detail: "containerd has registry.mirrors, which can't be combined with the files in config_path",
 		}
 	case settings.ConfigPath == "":
 		return &problem{
 			cause:  "config-path",
 			detail: "containerd has no config_path, so it can ignore the files",
-			fix:    setPath,
+			fix:    setPathHint,
 		}
-	case !slices.ContainsFunc(dirs, isOurs):
+	case !slices.ContainsFunc(dirs, isMirrorDir):
 		return &problem{
 			cause:  "config-path",
-			fix:    setPath,
+			fix:    setPathHint,
 			detail: fmt.Sprintf("containerd's config_path is %s, but the files are in %s", settings.ConfigPath, mirror.ContainerdDir),
 		}
 	case isVersion2 && len(dirs) > 1:
 		return &problem{
 			cause:  "config-path-colon",
-			fix:    setPath,
+			fix:    setPathHint,
 			detail: "containerd's config_path is a list with a colon, which version 2.2 can ignore",
 		}
 	}

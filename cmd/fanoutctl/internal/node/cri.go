@@ -21,15 +21,15 @@ type cri struct {
 
 // The numbers of fields in the messages of runtime.v1.
 const (
-	requestImage = 1 // in PullImageRequest and RemoveImageRequest
-	requestAuth  = 2 // in PullImageRequest
-	specImage    = 1 // in ImageSpec
-	authUsername = 1 // in AuthConfig
-	authPassword = 2
+	requestImageField = 1 // in PullImageRequest and RemoveImageRequest
+	requestAuthField  = 2 // in PullImageRequest
+	specImageField    = 1 // in ImageSpec
+	authUsernameField = 1 // in AuthConfig
+	authPasswordField = 2
 )
 
-// field encodes a field that has a string or a message.
-func field[T string | []byte](number protowire.Number, value T) []byte {
+// encodeField encodes a field that has a string or a message.
+func encodeField[T string | []byte](number protowire.Number, value T) []byte {
 	return protowire.AppendBytes(protowire.AppendTag(nil, number, protowire.BytesType), []byte(value))
 }
 
@@ -40,13 +40,13 @@ func (c cri) pauseImage(context.Context) string { return "" }
 func (c cri) pull(ctx context.Context, image string, pod login) error {
 	var auth []byte
 	if pod.user != "" {
-		auth = field(requestAuth, slices.Concat(field(authUsername, pod.user), field(authPassword, pod.password)))
+		auth = encodeField(requestAuthField, slices.Concat(encodeField(authUsernameField, pod.user), encodeField(authPasswordField, pod.password)))
 	}
-	return c.call(ctx, "PullImage", field(requestImage, field(specImage, image)), auth)
+	return c.call(ctx, "PullImage", encodeField(requestImageField, encodeField(specImageField, image)), auth)
 }
 
 func (c cri) remove(ctx context.Context, image string) error {
-	return c.call(ctx, "RemoveImage", field(requestImage, field(specImage, image)))
+	return c.call(ctx, "RemoveImage", encodeField(requestImageField, encodeField(specImageField, image)))
 }
 
 func (c cri) startHint() string {

@@ -40,11 +40,11 @@ func isRefusal(err error) bool {
 
 // checkPasswords returns false if a registry refuses the given login, or the node's own.
 func (c *checker) checkPasswords(ctx context.Context, usable []mirror.Registry) bool {
-	const fixOwn = "write the account's current secret into " + mirror.SecretFile + ", and run the node's script again; " +
+	const fixOwnLogin = "write the account's current secret into " + mirror.SecretFile + ", and run the node's script again; " +
 		"a Harbor also needs 'fanoutctl harbor setup --pull-account'"
-	given := c.checkPassword(ctx, usable, c.givenLogin(), "correct --username or --password-file")
-	own := c.checkPassword(ctx, usable, c.ownLogin(), fixOwn)
-	if own && !c.filesHave(c.ownLogin()) {
+	givenWorks := c.checkPassword(ctx, usable, c.givenLogin(), "correct --username or --password-file")
+	ownWorks := c.checkPassword(ctx, usable, c.ownLogin(), fixOwnLogin)
+	if ownWorks && !c.filesHaveLogin(c.ownLogin()) {
 		c.report("login "+c.setup.Account, view.CheckFail, &problem{
 			cause:  "password",
 			fix:    setUpAgainHint,
@@ -52,13 +52,13 @@ func (c *checker) checkPasswords(ctx context.Context, usable []mirror.Registry) 
 		})
 		return false
 	}
-	return given && own
+	return givenWorks && ownWorks
 }
 
-// filesHave reports whether one of the runtime's files has a login.
-func (c *checker) filesHave(l login) bool {
-	encoded := base64.StdEncoding.EncodeToString([]byte(l.user + ":" + l.password))
-	return l.user == "" || slices.ContainsFunc(c.setup.Files, func(file string) bool {
+// filesHaveLogin reports whether one of the runtime's files has a login.
+func (c *checker) filesHaveLogin(account login) bool {
+	encoded := base64.StdEncoding.EncodeToString([]byte(account.user + ":" + account.password))
+	return account.user == "" || slices.ContainsFunc(c.setup.Files, func(file string) bool {
 		content, _ := files.ReadFile(filepath.Join(c.root, file))
 		return strings.Contains(string(content), encoded)
 	})
@@ -66,7 +66,7 @@ func (c *checker) filesHave(l login) bool {
 
 // openRegistryRefuses reports whether a registry that needs no login yet knows that one is wrong. Clients do not send a
 // login to such a registry by themselves.
-func (c *checker) openRegistryRefuses(ctx context.Context, r mirror.Registry, l login) bool {
+func (c *checker) openRegistryRefuses(ctx context.Context, r mirror.Registry, account login) bool {
 	anonymous, err := ping(ctx, r.URL)
 	if err != nil || anonymous.StatusCode != http.StatusOK {
 		return false
@@ -74,9 +74,9 @@ func (c *checker) openRegistryRefuses(ctx context.Context, r mirror.Registry, l 
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	req := anonymous.Request.Clone(ctx)
-	req.SetBasicAuth(l.user, l.password)
+	req.SetBasicAuth(account.user, account.password)
 	req.Header.Set(probe.NodeLoginHeader, "1")
-	roots, _ := c.authorities(r) // the registry is usable, so they can be read
+	roots, _ := c.caPool(r) // the registry is usable, so they can be read
 	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: roots}}
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
@@ -86,14 +86,14 @@ func (c *checker) openRegistryRefuses(ctx context.Context, r mirror.Registry, l 
 	return resp.StatusCode == http.StatusUnauthorized || resp.StatusCode == http.StatusForbidden
 }
 
-func (c *checker) checkPassword(ctx context.Context, usable []mirror.Registry, l login, fix string) bool {
-	if l.user == "" {
+func (c *checker) checkPassword(ctx context.Context, usable []mirror.Registry, account login, fix string) bool {
+	if account.user == "" {
 		return true
 	}
 	for _, r := range usable {
-		err := c.withRegistryClient(ctx, r, l, func(ctx context.Context, client *registry.Client) error { return client.Ping(ctx) })
-		if isRefusal(err) || c.openRegistryRefuses(ctx, r, l) {
-			c.report("login "+l.user, view.CheckFail, &problem{
+		err := c.withRegistryClient(ctx, r, account, func(ctx context.Context, client *registry.Client) error { return client.Ping(ctx) })
+		if isRefusal(err) || c.openRegistryRefuses(ctx, r, account) {
+			c.report("login "+account.user, view.CheckFail, &problem{
 				cause:  "password",
 				detail: r.URL + " refuses this login",
 				fix:    fix,
@@ -108,7 +108,7 @@ func (c *checker) checkPassword(ctx context.Context, usable []mirror.Registry, l
 func (c *checker) checkOwnPulls(ctx context.Context, r mirror.Registry, hasProbe bool) {
 	const giveLogin = "give the node a login for it with 'fanoutctl mirror --pull-account'"
 	for _, name := range c.setup.Foreign {
-		if err := c.tryForeign(ctx, r, name, hasProbe); err != nil {
+		if err := c.tryForeignPull(ctx, r, name, hasProbe); err != nil {
 			c.report("login "+name, view.CheckFail, &problem{
 				cause:  "node-login",
 				err:    err,
@@ -135,9 +135,9 @@ func (c *checker) checkOwnPulls(ctx context.Context, r mirror.Registry, hasProbe
 	c.pass("pause image", pause+" can be pulled")
 }
 
-// tryForeign returns an error if the node itself may not pull from the project of a foreign name. Without the probe, the
+// tryForeignPull returns an error if the node itself may not pull from the project of a foreign name. Without the probe, the
 // runtime has nothing to pull there, so the registry is asked directly.
-func (c *checker) tryForeign(ctx context.Context, r mirror.Registry, name string, hasProbe bool) error {
+func (c *checker) tryForeignPull(ctx context.Context, r mirror.Registry, name string, hasProbe bool) error {
 	tag := probe.NewGuardedTag(c.setup.Group)
 	if hasProbe {
 		return c.pullAndRemove(ctx, name+"/"+probe.Repository+":"+tag, login{})

@@ -269,7 +269,7 @@ func TestCheck_NeedsASetup(t *testing.T) {
 
 func TestUnreachable_UnknownName(t *testing.T) {
 	err := &net.OpError{Op: "dial", Err: &net.DNSError{Name: "gd.test", IsNotFound: true}}
-	if p := unreachable(mirror.Registry{}, err); p.cause != "dns" || !strings.Contains(p.fix, "gd.test") {
+	if p := unreachableProblem(mirror.Registry{}, err); p.cause != "dns" || !strings.Contains(p.fix, "gd.test") {
 		t.Errorf("got %+v", p)
 	}
 }
@@ -300,7 +300,7 @@ func TestVerify(t *testing.T) {
 		{"127.0.0.1", none, now, now, "ca"},
 		{"127.0.0.1", none, early, now, "ca"},
 	} {
-		if got := causeOf(verify([]*x509.Certificate{pair.Leaf}, tt.host, tt.roots, tt.node, tt.site)); got != tt.want {
+		if got := causeOf(verifyChain([]*x509.Certificate{pair.Leaf}, tt.host, tt.roots, tt.node, tt.site)); got != tt.want {
 			t.Errorf("case %d: got %q, want %q", i, got, tt.want)
 		}
 	}
