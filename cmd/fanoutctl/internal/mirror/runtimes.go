@@ -263,6 +263,6 @@ func (m *Mirror) rewrites(name string, s Source) (text string) {
 }
 
 // pattern returns a regular expression for the names that move.
-func (x prefixRule) pattern() string {
-	return "^" + path.Join(regexp.QuoteMeta(x.from), map[string]string{"*": "([^/]+)", "**": "(.+)"}[x.wildcard]) + "$"
+func (r prefixRule) pattern() string {
+	return "^" + path.Join(regexp.QuoteMeta(r.from), map[string]string{"*": "([^/]+)", "**": "(.+)"}[r.wildcard]) + "$"
 }
