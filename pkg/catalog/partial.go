@@ -30,9 +30,13 @@ func (s *Snapshot) ResyncedAt() uint64 { return s.resyncedAt }
 // WantedPartial returns the description of the partial catalog that is enough for this group, given its path
 // and its subscription. It returns nil if the group needs all records.
 func (s *Snapshot) WantedPartial(group string, sub *catalogv1.Subscription) *catalogv1.Partial {
+	if s.isHeadquarters || s.groupLevel < feature.Lifecycle {
+		return nil
+	}
+
 	keepsAllTags := sub.GetKeep() == 0 && sub.GetTags() == nil
 	hasGroupsBelow := s.groups.Len() > 0
-	if s.isHeadquarters || s.groupLevel < feature.Lifecycle || hasGroupsBelow || keepsAllTags {
+	if hasGroupsBelow || keepsAllTags {
 		return nil
 	}
 
