@@ -21,7 +21,8 @@ func TestOperations_AreClosed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	literal, seen := regexp.MustCompile(`(\b[oO]p: (string\()?"|(manifestCall|blobCall|deletion)\(")[^"]*"`), 0
+	constant := regexp.MustCompile(`op: +Op`) // gofmt aligns the values of fields with spaces
+	literal, seen := regexp.MustCompile(`(\b[oO]p: +(string\()?"|(manifestCall|blobCall|deletion)\(\s*")[^"]*"`), 0
 	for _, f := range files {
 		if strings.HasSuffix(f, "_test.go") {
 			continue
@@ -30,7 +31,7 @@ func TestOperations_AreClosed(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		seen += strings.Count(string(content), "op: Op")
+		seen += len(constant.FindAll(content, -1))
 		if m := literal.Find(content); m != nil {
 			t.Errorf("%s: %s is not a constant", f, m)
 		}
