@@ -129,7 +129,7 @@ func tagsOf(ctx context.Context, c *client.Client, repository string) []view.Ima
 
 // listImages collects the images that the agent streams for a request into one document.
 func listImages(ctx context.Context, c *client.Client, req *adminv1.ImagesRequest, opts ...grpc.CallOption) (view.Images, error) {
-	// client.Each takes no call options, so this wrapper adds them.
+	// client.ReceiveEach takes no call options, so this wrapper adds them.
 	call := func(
 		ctx context.Context, req *adminv1.ImagesRequest, _ ...grpc.CallOption,
 	) (grpc.ServerStreamingClient[adminv1.ImagesResponse], error) {

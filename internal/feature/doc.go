@@ -70,19 +70,19 @@
 //   - After a restore, a record stores when its older images were chosen: see decisions.go.
 //   - A group stores its clusters: see clusters.go.
 //   - A wave can wait until the release is healthy, and its soak requires contact with the groups: see
-//     rollout_running.go.
+//     rollout_health.go.
 //
 // Level 11:
 //   - A restore can take back a tag although a purge lists its image: see recovery.go.
 //   - A restored headquarters keeps the tags for which a person must choose an image, accepts late answers
 //     of its groups, and waits until a group follows it.
 //   - The rollback of a restored rollout waits for all its groups.
-//   - The reasons and steps of rollouts have IDs, so that they can be translated: see edit.store.
+//   - The reasons and steps of rollouts have IDs, so that they can be translated: see edit.textFields.
 //   - The end of a pin resumes the purge of its image: see edit.resumePurge.
 //   - A repeated purge ends the rollbacks that keep its image: see edit.repeatPurge.
 //   - A policy can name a plan.
 //   - A group stores its workloads, and has its own soak: see rollout_soak.go.
 //   - A group that had no images to receive does not count as a canary: see servesRelease.
 //
-// Level 12 adds the cause of the failure to the reason of a failed wave: see walk.failures.
+// Level 12 adds the cause of the failure to the reason of a failed wave: see advancer.tooManyFailures.
 package feature

@@ -552,7 +552,7 @@ func (l *live) whyPublished(ref, site string) (w *adminv1.WhyResponse) {
 	return w
 }
 
-// leastPause is the shortest wait after ChangedFailed attempts that met ErrChanged.
+// leastPause is the shortest wait after ChangedFailureThreshold attempts that met ErrChanged.
 const leastPause = reconciler.ChangedFirstWait << (reconciler.ChangedFailureThreshold - reconciler.ChangedImmediateRetries) / 2
 
 // foreignLayer is a descriptor of a layer that names a URL.

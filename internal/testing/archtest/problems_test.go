@@ -87,7 +87,7 @@ func checkDoctor(f *ast.File, complain complain) {
 			name := types.ExprString(n)
 			isRule := isThreshold(name)
 			if isRule {
-				complain(n, "pass the facts to judge instead of using "+name)
+				complain(n, "pass the facts to applyProblems instead of using "+name)
 			}
 		case *ast.BinaryExpr:
 			x, y := types.ExprString(n.X), types.ExprString(n.Y)

@@ -37,8 +37,8 @@ const (
 	confirmTime = time.Minute
 	// minServingValidity is how long the site's own certificate must still be valid to serve as the
 	// certificate of its registry. With less time left, the site renews to get a separate registry
-	// certificate, which lasts longer. The value exceeds validity.NewFabric, so that a site that has just
-	// joined does this at once.
+	// certificate, which lasts longer. The value exceeds validity.NewFabricLifetime, so that a site that has
+	// just joined does this at once.
 	minServingValidity = 180 * 24 * time.Hour
 )
 
