@@ -192,8 +192,8 @@ var mutants = []mutant{
 	{
 		guarantee: "an image stays until newer ones have arrived: count those that are on their way",
 		file:      "internal/rules/keep/keep.go",
-		old:       "if newer[t.Image] || !arrived(t) {",
-		broken:    "if newer[t.Image] {",
+		old:       "if newerImages[t.Image] || !hasArrived(t) {",
+		broken:    "if newerImages[t.Image] {",
 		sim:       "TestKeepWaitsForNewerImages", simSays: "newer images can be pulled there",
 	},
 	{
