@@ -8,16 +8,20 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// k3s and RKE2 ignore disable-default-registry-endpoint for a name that has an entry under "configs" in registries.yaml.
-// A node that has pulled from a private Harbor usually has its login or its CA there.
+// This file finds a setting with which k3s and RKE2 still fall back to the original registry. They ignore
+// disable-default-registry-endpoint for a registry that has an entry under "configs" in registries.yaml. A
+// node that has pulled from a private Harbor usually has such an entry, with the login or the CA for that
+// Harbor.
 
-// The script, Write and "fanoutctl node check" share these messages.
+// These messages are shared by the script for the nodes, Mirror.Write and "fanoutctl node check".
 const (
-	// FallbackEntry is a format for the file and the name.
+	// FallbackEntry describes such an entry. It is a format with two arguments: the file and the registry's
+	// name.
 	FallbackEntry = `%s has the entry "%s" under configs, so the node pulls from that host what its site lacks or refuses`
-	// FallbackLoginHint says what replaces a login in that entry.
+	// FallbackLoginHint explains what to use instead of a login in that entry.
 	FallbackLoginHint = "if the site needs a login, use pull secrets or fanoutctl mirror --pull-account"
 
+	// fallbackWarning is the whole warning. Its third argument is the runtime.
 	fallbackWarning = FallbackEntry + "; remove that entry, and restart %s; " + FallbackLoginHint
 )
 
@@ -29,8 +33,9 @@ func RegistriesFile(runtime string) string {
 	return path.Join("/etc/rancher", runtime, "registries.yaml")
 }
 
-// FallbackEntries returns the names for which an entry under "configs" adds the original host as a source. It skips a
-// name that is one of its own endpoints, because the node needs that entry.
+// FallbackEntries returns the registry names, out of names, that have an entry under "configs" in the given
+// registries.yaml. Such an entry makes the runtime fall back to the original host. A name that is also one of
+// its own mirror endpoints is skipped, because the node needs that entry.
 func FallbackEntries(registriesYAML []byte, names []string) (found []string, err error) {
 	var file struct {
 		Mirrors map[string]struct{ Endpoint []string }
@@ -39,6 +44,7 @@ func FallbackEntries(registriesYAML []byte, names []string) (found []string, err
 	if err := yaml.Unmarshal(registriesYAML, &file); err != nil {
 		return nil, err
 	}
+
 	for _, name := range names {
 		_, hasEntry := file.Configs[name]
 		isEndpoint := slices.ContainsFunc(file.Mirrors[name].Endpoint, func(endpoint string) bool {
@@ -52,14 +58,16 @@ func FallbackEntries(registriesYAML []byte, names []string) (found []string, err
 	return found, nil
 }
 
-// replacedNames returns the names whose original host is not a source.
+// replacedNames returns the registry names from whose original host the nodes must not pull. These are all
+// names that are not also the host of a source.
 func (m *Mirror) replacedNames() []string {
 	return slices.DeleteFunc(slices.Clone(m.Names), func(name string) bool {
 		return slices.ContainsFunc(m.Sources, func(s Source) bool { return s.host == name })
 	})
 }
 
-// warnOfFallbacks warns of the entries in a registries.yaml that let the node fall back.
+// warnOfFallbacks adds a warning for each entry that lets the node fall back to an original host. file is the
+// path of a registries.yaml, and content is its content.
 func (m *Mirror) warnOfFallbacks(file, content string) {
 	names, err := FallbackEntries([]byte(content), m.replacedNames())
 	if err != nil {

@@ -16,22 +16,27 @@ import (
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
 )
 
-// The first line of each file says who wrote it. The second has a checksum of the rest, which shows later edits.
+// Each file for the nodes begins with a head of two lines. The first line marks the file as written by
+// "fanoutctl mirror". The second has a checksum of the rest, the body, which reveals later edits.
 const (
 	header = "# Written by fanoutctl mirror.\n"
 
+	// These formats produce the head from the checksum: as comments, or as a key for JSON, which has no
+	// comments.
 	commentHeadFormat = header + "# Checksum: %s\n"
 	jsonHeadFormat    = `{"comment": ["Written by fanoutctl mirror.",` + "\n" + `"Checksum: %s"],` + "\n"
 )
 
-// Write and the script share these expressions and messages.
+// These regular expressions and messages are shared by Mirror.Write and the script for the nodes.
 const (
 	checksumPattern = `Checksum: ([0-9a-f]{16})`
 	loginPattern    = `(^|[ {"])(auth|[Aa]uthorization)"? *[:=]`
 
-	// copiesDir has the replaced files that had no checksum.
+	// copiesDir is where a file without a checksum is copied before it is replaced, since it may have been
+	// edited.
 	copiesDir = "/etc/fanout-node/replaced"
 
+	// The argument of each message is the path of the file.
 	editedMessage     = "%s has your own changes, and needs new content; move it away, try again, and then add your changes to the new file"
 	losesLoginMessage = "%s has a login that the new file lacks; run fanoutctl mirror with --pull-account and --script, or move the file away"
 	keptMessage       = "%s stays as it is, with your own changes"
@@ -52,12 +57,14 @@ func (m *Mirror) addFileWithHead(path, headFormat, body string) {
 	m.Files = append(m.Files, File{Path: path, Content: fmt.Sprintf(headFormat, checksum(body)) + body, headFormat: headFormat, body: body})
 }
 
+// checksum returns the first 16 hexadecimal digits of the SHA-256 hash of body.
 func checksum(body string) string {
 	sum := sha256.Sum256([]byte(body))
 	return fmt.Sprintf("%x", sum[:8])
 }
 
-// recordedChecksum returns the checksum in a file, or "", and whether the file has changed since.
+// recordedChecksum returns the checksum in the head of a file's content, and whether the body has been edited
+// since. If the content has no checksum, it returns "" and false.
 func recordedChecksum(content string) (sum string, isEdited bool) {
 	_, rest, _ := strings.Cut(content, "\n")
 	second, body, _ := strings.Cut(rest, "\n")
@@ -68,8 +75,8 @@ func recordedChecksum(content string) (sum string, isEdited bool) {
 	return match[1], match[1] != checksum(body)
 }
 
-// Write writes the files below a directory that stands for the root of a node. It writes none if one of them would
-// replace somebody's work, or replace a file by a guess.
+// Write writes the files below dir, which stands for the root directory of a node. It first checks all
+// existing files, and writes nothing if one of them must not be replaced: see planWrites.
 func (m *Mirror) Write(dir string) error {
 	var writes []File
 	for _, f := range m.Files {
@@ -89,6 +96,7 @@ func (m *Mirror) Write(dir string) error {
 		if strings.HasPrefix(f.Path, copiesDir) {
 			mode = 0o600
 		}
+
 		if err := makeDirs(filepath.Dir(file)); err != nil {
 			return err
 		}
@@ -96,11 +104,17 @@ func (m *Mirror) Write(dir string) error {
 			return err
 		}
 	}
+
 	m.Dir = dir
 	return nil
 }
 
-// planWrites returns what to write in order to replace the old content of a file.
+// planWrites returns the files to write so that newFile replaces the file at location, whose content is old.
+// The result is empty if the existing file is kept, and includes a copy of it if lines of the user might be
+// lost.
+//
+// It returns an error if the replacement would destroy the user's work or a login, or if the new content is
+// based on guessed settings.
 func (m *Mirror) planWrites(location, old string, newFile File) ([]File, error) {
 	sum, isEdited := recordedChecksum(old)
 	switch {
@@ -133,12 +147,14 @@ func (m *Mirror) planWrites(location, old string, newFile File) ([]File, error) 
 	return []File{newFile}, nil
 }
 
-// makeDirs creates the missing directories of a path with mode 0755, whatever the umask is. People copy them to a node
-// with scp, which gives the node's /etc the mode of ours.
+// makeDirs creates the missing directories of a path with mode 0755, whatever the umask is. People copy these
+// directories to a node with scp, which gives the node's /etc the mode of the directory "etc" that is created
+// here.
 func makeDirs(dir string) error {
 	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	if err := makeDirs(filepath.Dir(dir)); err != nil {
 		return err
 	}

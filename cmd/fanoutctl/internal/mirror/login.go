@@ -12,29 +12,34 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// A node's own login is for the pulls that get no secret from a pod. Its secret is only on the node, so only the script
-// can write the files that have it.
+// This file handles a node's own login, which the runtime uses for pulls that get no secret from a pod. The
+// secret of that login is stored only on the node. So only the script, which runs there, can write the files
+// that contain it.
 
 const (
-	// SecretFile is where the script reads the secret of the node's account.
+	// SecretFile is the file on the node from which the script reads the secret of the node's pull account.
 	SecretFile = "/etc/fanout-node/pull-secret"
-	// loginPlaceholder stands in a file for ACCOUNT:SECRET in Base64.
+	// loginPlaceholder marks the place in a file where the script inserts ACCOUNT:SECRET, encoded in Base64.
 	loginPlaceholder = "<login>"
-	// authFile is read by Podman and CRI-O as root. Unlike the file of "podman login", it survives a reboot.
+	// authFile has the logins that Podman and CRI-O use when they run as root. Unlike the file that "podman
+	// login" writes, it survives a reboot.
 	authFile = "/root/.config/containers/auth.json"
 )
 
-// mappedProjects returns the sorted projects that stand for foreign registries.
+// mappedProjects returns the projects in which headquarters keeps the images of foreign registries such as
+// docker.io. They are sorted, and without duplicates.
 func (m *Mirror) mappedProjects() []string {
 	return slices.Compact(slices.Sorted(maps.Values(m.Projects)))
 }
 
-// checkLogin compares the nodes' account, if they have one, with what their first source requires.
+// checkLogin asks the site of the first source which logins the nodes need. If the nodes have a pull account,
+// it checks that account. Otherwise it warns if a mapped project requires a login.
 func (m *Mirror) checkLogin(opts Options) error {
 	site, mapped := m.Sources[0].Site, m.mappedProjects()
 	if m.account == "" && len(mapped) == 0 {
 		return nil
 	}
+
 	logins, err := opts.Logins(site, mapped)
 	switch {
 	case m.account != "" && err != nil:
@@ -50,7 +55,8 @@ func (m *Mirror) checkLogin(opts Options) error {
 	return nil
 }
 
-// checkAccount warns if the nodes' account allows less or more than the mapped projects.
+// checkAccount returns an error if the nodes' pull account is not valid at the site. It warns if the account
+// may pull too little or too much.
 func (m *Mirror) checkAccount(site string, logins *adminv1.NodeLogins) error {
 	allowed := logins.GetAccountRepositories()
 	if len(allowed) == 0 {
@@ -64,6 +70,8 @@ func (m *Mirror) checkAccount(site string, logins *adminv1.NodeLogins) error {
 			m.warn("%s may not pull all of %s, which needs a login; add '%[2]s/**' with 'fanoutctl pull-account update'", m.account, project)
 		}
 	}
+
+	// It should cover nothing else, since every pod on the nodes can use it.
 	var mapped []string
 	for _, project := range m.mappedProjects() {
 		mapped = append(mapped, project+"/**")
@@ -75,8 +83,9 @@ func (m *Mirror) checkAccount(site string, logins *adminv1.NodeLogins) error {
 	return nil
 }
 
-// loginHeader returns the key of hosts.toml with which containerd sends the node's login, or "". Unlike a login in
-// config.toml, it needs no restart, and no change of a file that belongs to somebody else.
+// loginHeader returns the line of hosts.toml that makes containerd send the node's login as an HTTP header. It
+// returns "" if the node has no login. Unlike a login in config.toml, the header needs no restart of
+// containerd, and no change to a file that somebody else maintains.
 func (m *Mirror) loginHeader() string {
 	if m.account == "" {
 		return ""
@@ -84,11 +93,12 @@ func (m *Mirror) loginHeader() string {
 	return fmt.Sprintf("header = {Authorization = %q, %s = \"1\"}\n", "Basic "+loginPlaceholder, probe.NodeLoginHeader)
 }
 
-// addAuthFile adds the node's login for Podman and CRI-O, if it has one.
+// addAuthFile adds the file with the node's login for Podman and CRI-O, if the node has a login.
 func (m *Mirror) addAuthFile() {
 	if m.account == "" {
 		return
 	}
+
 	var entries []string
 	for _, s := range m.Sources {
 		entries = append(entries, fmt.Sprintf(`  %q: {"auth": %q}`, s.host, loginPlaceholder))

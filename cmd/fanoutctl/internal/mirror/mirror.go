@@ -1,7 +1,9 @@
-// Package mirror makes the files with which a container runtime pulls headquarters' image names from other registries.
+// Package mirror generates the files that make a node's container runtime pull from a site's registry,
+// although the names of the images still have the host of headquarters.
 //
-// What runtimes call a mirror is tried first, and then they ask the original registry. That would bypass waves,
-// freezes and budgets, so these files replace the original registry instead.
+// With the usual mirror setting, a runtime tries the mirror first, and then falls back to the original
+// registry. That would bypass waves, freezes and budgets, so these files replace the original registry
+// instead.
 package mirror
 
 import (
@@ -13,7 +15,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// Source is a registry from which nodes pull.
+// Source is the registry of a site from which the nodes pull.
 type Source struct {
 	Site string `json:"site"`
 	URL  string `json:"url"`
@@ -25,20 +27,24 @@ type Source struct {
 	caPEM    string // PEM; "": those of the node's system
 }
 
-// Mirror is the document of `mirror`.
+// Mirror is the result of the command "fanoutctl mirror": the files for the nodes, and what else the user must
+// know.
 type Mirror struct {
 	SchemaVersion int    `json:"schemaVersion"`
 	Runtime       string `json:"runtime"`
-	// Names are the registries in the names of images.
+
+	// Names are the registry hosts, as they appear in the names of images, whose pulls go to the sources.
 	Names []string `json:"names"`
-	// Projects has, for the names of foreign registries, the project in which headquarters keeps their images.
+	// Projects maps each name of a foreign registry, such as docker.io, to the project in which headquarters
+	// keeps its images.
 	Projects map[string]string `json:"projects,omitempty"`
-	// Sources are tried in this order.
+	// Sources are the registries from which the nodes pull, in the order in which they are tried.
 	Sources []Source `json:"sources"`
-	Files   []File   `json:"files"`
-	// Dir is the directory below which the files were written; empty: they were not.
+
+	Files []File `json:"files"`
+	// Dir is the directory below which Write has written the files. It is empty if they were not written.
 	Dir string `json:"dir,omitempty"`
-	// Steps are what else a node needs.
+	// Steps are instructions for what the user must do on a node besides installing the files.
 	Steps    []string `json:"steps"`
 	Warnings []string `json:"warnings,omitempty"`
 
@@ -52,7 +58,8 @@ func (m *Mirror) warn(format string, args ...any) {
 	}
 }
 
-// Text shows the files, or where they were written.
+// Text returns the output for a person. It includes the content of the files, or only their paths if they were
+// written.
 func (m *Mirror) Text(view.Style) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "Nodes pull the images of %s only from:\n", strings.Join(m.Names, ", "))
@@ -64,6 +71,7 @@ func (m *Mirror) Text(view.Style) string {
 			fmt.Fprintf(&b, "They get %s/NAME from the repository %s/NAME.\n", name, project)
 		}
 	}
+
 	if m.Dir == "" {
 		b.WriteString("\nPut these files on each node, or write them with --script or --dir:\n")
 	} else {
@@ -76,5 +84,6 @@ func (m *Mirror) Text(view.Style) string {
 			fmt.Fprintf(&b, "  %s\n", f.Path)
 		}
 	}
+
 	return b.String() + "\n" + strings.Join(m.Steps, "\n") + "\n"
 }

@@ -13,12 +13,15 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// A name is a registry in the names of images. It stands for headquarters, or for a foreign registry such as docker.io,
-// whose images headquarters keeps in a project.
+// In this package, a "name" is the registry host at the start of an image's name. It belongs either to
+// headquarters, or to a foreign registry such as docker.io. Headquarters keeps the images of a foreign
+// registry in a project.
 
 var validProject = regexp.MustCompile(`^[a-z0-9]+([._-][a-z0-9]+)*$`)
 
-// setNames sets the names, each given as HOST or HOST=PROJECT. Without any of the first kind, it adds those of headquarters.
+// setNames sets m.Names and m.Projects from the values of --name. Each value is HOST for headquarters, or
+// HOST=PROJECT for a foreign registry. If there is no value for headquarters, the addresses of the registries
+// of the group hq are used.
 func (m *Mirror) setNames(hq *adminv1.TreeGroup, names []string) error {
 	isHeadquarters := func(name string) bool { return !strings.Contains(name, "=") }
 	if !slices.ContainsFunc(names, isHeadquarters) {
@@ -34,6 +37,7 @@ func (m *Mirror) setNames(hq *adminv1.TreeGroup, names []string) error {
 		}
 		names = slices.Concat(headquartersURLs, m.externalURLs(hq), names)
 	}
+
 	for _, name := range names {
 		if err := m.addName(name); err != nil {
 			return fmt.Errorf("--name: %w", err)
@@ -42,8 +46,9 @@ func (m *Mirror) setNames(hq *adminv1.TreeGroup, names []string) error {
 	return nil
 }
 
-// externalURLs returns the addresses that the Harbors of headquarters give to their users. Behind a load balancer,
-// manifests use these, and not the addresses at which the agents reach their Harbors.
+// externalURLs returns the external_url of each Harbor of headquarters, if other machines can reach it. Behind
+// a load balancer, Kubernetes manifests use these addresses, and not the addresses at which the agents reach
+// their Harbors.
 func (m *Mirror) externalURLs(hq *adminv1.TreeGroup) (urls []string) {
 	hasHarbor := false
 	for _, s := range hq.GetMembers() {
@@ -52,6 +57,7 @@ func (m *Mirror) externalURLs(hq *adminv1.TreeGroup) (urls []string) {
 			urls = append(urls, s.GetExternalUrl())
 		}
 	}
+
 	if hasHarbor && len(urls) == 0 {
 		m.warn("the external_url of headquarters' Harbor is not known, so the files may lack the name that your " +
 			"manifests use; if they do, give it with --name")
@@ -59,6 +65,8 @@ func (m *Mirror) externalURLs(hq *adminv1.TreeGroup) (urls []string) {
 	return slices.DeleteFunc(urls, func(u string) bool { return !hosts.Remote(hosts.OfURL(u)) })
 }
 
+// addName adds one name, which is given as HOST or HOST=PROJECT. It ignores a name that was already added with
+// the same meaning.
 func (m *Mirror) addName(name string) error {
 	address, project, isForeign := strings.Cut(name, "=")
 	u, err := parseAddress(address)
@@ -68,6 +76,7 @@ func (m *Mirror) addName(name string) error {
 	if isForeign && !validProject.MatchString(project) {
 		return fmt.Errorf("%.100q is not a project; write the first part of the names at headquarters, such as docker.io=hub", project)
 	}
+
 	if slices.Contains(m.Names, u.Host) {
 		if m.Projects[u.Host] != project {
 			return fmt.Errorf("%s is given with two meanings; give each registry once", u.Host)
@@ -81,7 +90,11 @@ func (m *Mirror) addName(name string) error {
 	return nil
 }
 
-// rulesFor returns the rules that turn the repositories below a name into those in the registry of a source.
+// rulesFor returns the rules that translate a repository below the registry host name to the repository in the
+// source's registry. The first rule that matches applies.
+//
+// For a name of headquarters, these are simply the source's rules. For a foreign name, two steps are combined:
+// headquarters keeps the repository NAME as PROJECT/NAME, and the source's rules may rename that again.
 func (m *Mirror) rulesFor(name string, source Source) (rules []rename.Rule) {
 	project := m.Projects[name]
 	if project == "" {
@@ -105,11 +118,12 @@ func (m *Mirror) rulesFor(name string, source Source) (rules []rename.Rule) {
 	return append(rules, rename.Rule{Match: "**", As: project + "/**"})
 }
 
-// namePattern finds the names in a file that has all of them: registries.conf, or the mirrors of registries.yaml. The
-// script for the nodes uses the same expression.
+// namePattern matches a line with a name in a file that lists all names: a prefix in registries.conf, or a key
+// under "mirrors" in registries.yaml. Its second group is the name. The script for the nodes uses the same
+// expression.
 const namePattern = `^(prefix = |  )"([^"/]+)`
 
-// warnOfDroppedNames warns if an earlier file has names that the new one lacks.
+// warnOfDroppedNames warns of each name that the old content of a file has, and that the new file will lack.
 func (m *Mirror) warnOfDroppedNames(file, oldContent string) {
 	mirrors, _, _ := strings.Cut(oldContent, "\nconfigs:")
 	for _, match := range regexp.MustCompile("(?m)"+namePattern).FindAllStringSubmatch(mirrors, -1) {
@@ -119,4 +133,5 @@ func (m *Mirror) warnOfDroppedNames(file, oldContent string) {
 	}
 }
 
+// droppedMessage is the format of that warning. Its arguments are the file and the name.
 const droppedMessage = "%s no longer has %s, so nodes pull its images from that host again; to keep it, give all names in one command"

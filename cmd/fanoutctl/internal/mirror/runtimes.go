@@ -9,17 +9,19 @@ import (
 	"strings"
 )
 
-// caFileName has the certificate authorities. Podman and CRI-O read each file whose name ends with .crt.
+// caFileName is the name of a file with CA certificates. Podman and CRI-O read each file whose name ends with
+// .crt.
 const caFileName = "fanout-ca.crt"
 
-// ContainerdDir has the files for containerd. Its config_path must name it.
+// ContainerdDir is the directory with the files for containerd. containerd's setting config_path must point to
+// it.
 const ContainerdDir = "/etc/containerd/certs.d"
 
 // rancherFallbackNote is a part of the steps for k3s and RKE2.
 const rancherFallbackNote = `For a mirror in registries.yaml, it then falls back to the original host only
 if that host has an entry under configs.`
 
-// runtimes add the files and the steps of each runtime.
+// runtimes maps the name of each supported runtime to the function that adds its files and sets its steps.
 var runtimes = map[string]func(*Mirror){
 	"containerd": func(m *Mirror) {
 		m.addHostsFiles(ContainerdDir)
@@ -58,7 +60,7 @@ site's registry, and pull the image under that registry's name.`
 	},
 }
 
-// Runtimes returns the names of the runtimes.
+// Runtimes returns the sorted names of the supported runtimes.
 func Runtimes() []string { return slices.Sorted(maps.Keys(runtimes)) }
 
 // prefixRule is a rule of registry.names that only replaces the first parts of a name. rest is "", "*" or "**".
@@ -86,12 +88,13 @@ func (m *Mirror) prefixRules(name string, source Source, canFollow func(x prefix
 	return accepted
 }
 
-// hasPathPrefix reports whether a repository begins with some parts.
+// hasPathPrefix reports whether a repository begins with the whole parts in prefix. An empty prefix matches
+// every repository.
 func hasPathPrefix(repository, prefix string) bool {
 	return prefix == "" || strings.HasPrefix(repository+"/", prefix+"/")
 }
 
-// addCAFile adds one file with the authorities of all sources, if they have any.
+// addCAFile adds one file in dir with the CAs of all sources. It adds nothing if no source has a CA.
 func (m *Mirror) addCAFile(dir string) {
 	all := ""
 	for _, s := range m.Sources {
@@ -104,7 +107,7 @@ func (m *Mirror) addCAFile(dir string) {
 	}
 }
 
-// addHostsFiles adds containerd's hosts.toml for each name.
+// addHostsFiles adds a directory below dir for each name, with containerd's hosts.toml and the CAs.
 func (m *Mirror) addHostsFiles(dir string) {
 	for _, name := range m.Names {
 		m.addFile(path.Join(dir, name, "hosts.toml"), m.hostsFileContent(name))
@@ -112,8 +115,9 @@ func (m *Mirror) addHostsFiles(dir string) {
 	}
 }
 
-// addDockerFiles adds the files of containerd, and the authorities under the name of each source. Docker sends a login only to
-// the host in an image's name, so it must pull private images under the name of a source.
+// addDockerFiles adds the same files as for containerd, and also the CAs of each source under the source's own
+// host. Docker sends a login only to the host in an image's name, so it must pull private images under the
+// host of a source.
 func (m *Mirror) addDockerFiles() {
 	const dir = "/etc/docker/certs.d"
 	m.addHostsFiles(dir)
@@ -124,12 +128,15 @@ func (m *Mirror) addDockerFiles() {
 	}
 }
 
-// dialTimeoutLine is how long containerd waits for a machine before it tries the next one. It does so for each request, and
-// its default is 30 seconds. Older versions ignore the key.
+// dialTimeoutLine sets how long containerd waits for a host before it tries the next host. It waits again for
+// each request, and the default is 30 seconds. Older versions ignore the key.
 const dialTimeoutLine = `dial_timeout = "2s"` + "\n"
 
-// hostsFileContent returns one hosts.toml. containerd tries each host, and then the server, which is the original registry by
-// default. Version 1.6 needs at least one host.
+// hostsFileContent returns the hosts.toml for a name.
+//
+// containerd tries each "host" table in turn, and then the "server", which is the original registry by
+// default. So the last source becomes the server, and the other sources become hosts. A single source is both,
+// because containerd 1.6 needs at least one host.
 func (m *Mirror) hostsFileContent(name string) (text string) {
 	for i, s := range m.Sources {
 		address := s.URL
@@ -154,13 +161,14 @@ func (m *Mirror) hostsFileContent(name string) (text string) {
 	return text
 }
 
-// addContainersFiles adds the registries.conf of Podman and CRI-O.
+// addContainersFiles adds the files of Podman and CRI-O: registries.conf, the node's login and the CAs.
 func (m *Mirror) addContainersFiles() {
 	text := ""
 	for _, name := range m.Names {
 		text += m.registryTables(name)
 	}
 	m.addFile("/etc/containers/registries.conf.d/50-fanout.conf", text)
+
 	m.addAuthFile()
 	for _, s := range m.Sources {
 		if s.caPEM != "" {
@@ -169,8 +177,9 @@ func (m *Mirror) addContainersFiles() {
 	}
 }
 
-// registryTables returns the tables of a name in registries.conf. The runtime chooses the table with the longest prefix,
-// tries its mirrors, and then its location.
+// registryTables returns the tables for a name in registries.conf. The runtime chooses the table with the
+// longest matching prefix, tries that table's mirrors, and then its location. So the last source becomes the
+// location, and the other sources become mirrors.
 func (m *Mirror) registryTables(name string) (text string) {
 	prefixes := []string{""}
 	moves := make([][]prefixRule, len(m.Sources))
@@ -195,6 +204,7 @@ func (m *Mirror) registryTables(name string) (text string) {
 		}
 		return keys
 	}
+
 	last := len(m.Sources) - 1
 	for _, prefix := range prefixes {
 		text += fmt.Sprintf("\n[[registry]]\nprefix = %q\n%s", path.Join(name, prefix), location(last, prefix))
@@ -205,9 +215,13 @@ func (m *Mirror) registryTables(name string) (text string) {
 	return text
 }
 
-// addRancherFiles adds the registries.yaml of k3s or RKE2.
+// addRancherFiles adds the files of k3s or RKE2: registries.yaml, the setting that turns off the fallback to
+// the original registry, and the CAs.
 func (m *Mirror) addRancherFiles() {
 	dir := path.Dir(RegistriesFile(m.Runtime))
+
+	// The rewrites of a name apply to all its endpoints, so only sources with the same rules as the first can
+	// be used.
 	first := m.Sources[0]
 	m.Sources = slices.DeleteFunc(m.Sources, func(s Source) bool {
 		differs := !slices.Equal(s.rules, first.rules)
@@ -216,6 +230,9 @@ func (m *Mirror) addRancherFiles() {
 		}
 		return differs
 	})
+
+	// Each source is an endpoint of every name. It also gets an entry under "configs" if it needs a CA or a
+	// login.
 	endpoints := "    endpoint:\n"
 	configs := ""
 	for _, s := range m.Sources {
@@ -231,6 +248,7 @@ func (m *Mirror) addRancherFiles() {
 			configs += fmt.Sprintf("  %q:\n%s", s.host, keys)
 		}
 	}
+
 	text := "mirrors:\n"
 	for _, name := range m.Names {
 		text += fmt.Sprintf("  %q:\n%s%s", name, endpoints, m.rewrites(name, first))
@@ -238,13 +256,14 @@ func (m *Mirror) addRancherFiles() {
 	if configs != "" {
 		text += "configs:\n" + configs
 	}
+
 	m.addFile(RegistriesFile(m.Runtime), text)
 	m.addFile(dir+"/config.yaml.d/50-fanout.yaml", "disable-default-registry-endpoint: true\n")
 	m.addCAFile(dir)
 }
 
-// rewrites returns the rewrites of a name in registries.yaml. They apply to all endpoints, and in any order, so they must
-// not overlap.
+// rewrites returns the section "rewrite" for a name in registries.yaml, or "" if no rule applies. The runtime
+// tries the rewrites in no fixed order, so a rule that overlaps with a wider rule is left out.
 func (m *Mirror) rewrites(name string, s Source) (text string) {
 	overlapsNone := func(x prefixRule, accepted []prefixRule) bool {
 		example := path.Join(x.from, strings.ReplaceAll(x.wildcard, "*", "x"))

@@ -6,7 +6,11 @@ import (
 	"strings"
 )
 
-// scriptFunctions follow the rules of Write. The optional argument of the script is a directory that stands for the root.
+// scriptFunctions is the fixed part of the script for the nodes. Its functions check and replace files by the
+// same rules as Mirror.Write, and use the variables that Mirror.Script defines. The script takes one optional
+// argument: a directory that is used in place of the root directory.
+//
+// The text is part of the command's output, including its comments.
 const scriptFunctions = `set -eu
 umask 022
 root=${1:-}
@@ -108,7 +112,8 @@ put() {
 }
 `
 
-// Script returns a shell script that writes the files on a node.
+// Script returns a shell script that writes the files on a node. It consists of variables, the functions in
+// scriptFunctions, and a function main with the content of the files.
 func (m *Mirror) Script() string {
 	var b strings.Builder
 	b.WriteString("#!/bin/sh\n# Run this script as root on each node.\n")
@@ -123,11 +128,16 @@ func (m *Mirror) Script() string {
 		fmt.Fprintf(&b, "%s=%s\n", v[0], shellQuote(v[1]))
 	}
 	b.WriteString(scriptFunctions)
-	// A shell reads a function to its end before it runs it. So a script that is cut off on its way changes nothing.
+
+	// All work is done in main. A shell reads a function to its end before it runs it, so a script that was
+	// cut off in transit changes nothing.
 	b.WriteString("\nmain() {\n")
 	if m.account != "" {
 		b.WriteString("read_login\n")
 	}
+
+	// main first builds and checks all files, so that a refusal leaves the node unchanged. The login is
+	// inserted on the node, so the checksum is computed there, too.
 	for i, f := range m.Files {
 		body := strings.ReplaceAll(shellQuote(f.body), loginPlaceholder, `'"$login"'`)
 		fmt.Fprintf(&b, "body=%s\nfile%d=$(content %s \"$body\")\n", body, i, shellQuote(f.headFormat))
@@ -136,9 +146,10 @@ func (m *Mirror) Script() string {
 	for i, f := range slices.Backward(m.Files) { // a file comes before those that it needs
 		fmt.Fprintf(&b, "put %s \"$file%d\"\n", shellQuote(f.Path), i)
 	}
+
 	fmt.Fprintf(&b, "printf '%%s\\n' %s\nwarn_of_fallbacks\n}\nmain\n", shellQuote(strings.Join(m.Steps, "\n")))
 	return b.String()
 }
 
-// shellQuote returns a text as one word of a shell.
+// shellQuote quotes a text so that a shell reads it as one word, and expands nothing in it.
 func shellQuote(text string) string { return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'" }

@@ -13,20 +13,22 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 )
 
-// Setup tells "fanoutctl node check" what a node's other files should achieve. It is one of the files, so the check needs
-// no agent, and also works if somebody has merged the others with their own.
+// Setup describes what the other files on a node should achieve, for "fanoutctl node check". It is itself
+// stored as a file on the node. So the check needs no agent, and also works if somebody has merged the other
+// files with their own.
 type Setup struct {
 	// Group is the group from which the node should pull.
 	Group string `yaml:"group"`
-	// Forbidden is the group from which it must not pull: headquarters, unless that is a source.
+	// Forbidden is the group from which the node must not pull, which is headquarters. It is empty if
+	// headquarters is one of the node's sources.
 	Forbidden string `yaml:"forbidden,omitempty"`
 	// Names are the hosts of headquarters, as they appear in the names of images.
 	Names []string `yaml:"names"`
 	// Foreign are the hosts of other registries, whose images headquarters keeps in projects.
 	Foreign []string `yaml:"foreign,omitempty"`
-	// Account is the node's own login. Its secret is in SecretFile.
+	// Account is the pull account of the node's own login, if it has one. Its secret is in SecretFile.
 	Account string `yaml:"account,omitempty"`
-	// Registries are those of Group.
+	// Registries are the registries of Group.
 	Registries []Registry `yaml:"registries"`
 	// Files are the paths of the other files.
 	Files []string `yaml:"files"`
@@ -36,18 +38,22 @@ type Setup struct {
 type Registry struct {
 	Site string `yaml:"site"`
 	URL  string `yaml:"url"`
-	// CA is the path of a file with its authorities; empty: those of the node's system.
+	// CA is the path of a file with the registry's CAs. If it is empty, the node uses the CAs of its operating
+	// system.
 	CA string `yaml:"ca,omitempty"`
-	// Marker is the repository of the site's marker in that registry.
+	// Marker is the repository of the site's marker in this registry. The marker is a small image that the
+	// agent keeps there.
 	Marker string `yaml:"marker"`
-	// Foreign has for each foreign host a repository in the project that stands for it. That repository need not exist.
+	// Foreign maps each foreign host to a repository in the project for that host, with which the check can
+	// test the node's login. The repository need not exist.
 	Foreign map[string]string `yaml:"foreign,omitempty"`
 }
 
 // SetupFile returns the path of a runtime's Setup on a node.
 func SetupFile(runtime string) string { return "/etc/fanout-node/" + runtime + ".setup" }
 
-// addSetup adds the Setup. Call it last, because it lists the files that were added before.
+// addSetup adds the file with the Setup for a node of the given group. It must be called last, because it
+// lists the files that were added before.
 func (m *Mirror) addSetup(group string) error {
 	setup := Setup{Group: group, Forbidden: grouppath.Headquarters(group), Account: m.account}
 	for _, name := range m.Names {
@@ -60,6 +66,7 @@ func (m *Mirror) addSetup(group string) error {
 	for _, f := range m.Files {
 		setup.Files = append(setup.Files, f.Path)
 	}
+
 	for _, s := range m.Sources {
 		if s.group == setup.Forbidden {
 			setup.Forbidden = ""
@@ -79,6 +86,7 @@ func (m *Mirror) addSetup(group string) error {
 			})
 		}
 	}
+
 	text, err := yaml.Marshal(setup)
 	if err != nil {
 		return fmt.Errorf("writing %s: %w", SetupFile(m.Runtime), err)
@@ -87,16 +95,20 @@ func (m *Mirror) addSetup(group string) error {
 	return nil
 }
 
-// caPath returns the file from which the runtime reads the authorities of a source.
+// caPath returns the path of the file from which the runtime reads the CAs of a source. It returns "" if the
+// source has none.
 func (m *Mirror) caPath(s Source) (found string) {
 	if s.caPEM == "" {
 		return ""
 	}
+
 	for _, f := range m.Files {
 		if path.Base(f.Path) != caFileName || !strings.Contains(f.Content, s.caPEM) {
 			continue
 		}
-		if found == "" || path.Base(path.Dir(f.Path)) == s.host { // some runtimes have a file for each source
+		// Some runtimes have a file for each source, in a directory with the source's host. That file is
+		// preferred.
+		if found == "" || path.Base(path.Dir(f.Path)) == s.host {
 			found = f.Path
 		}
 	}

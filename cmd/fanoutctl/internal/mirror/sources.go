@@ -17,27 +17,32 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// Options say which files are wanted.
+// Options are the parameters of New.
 type Options struct {
-	// Site is a site, or the path of a group.
+	// Site is the name of the site, or the path of the group, from which the nodes pull.
 	Site string
 	// Runtime is one of Runtimes.
 	Runtime string
-	// Names are HOST, which replaces the names of headquarters' registries, or HOST=PROJECT for a foreign registry.
+	// Names are the values of --name. A value HOST replaces the default names of headquarters' registries, and
+	// a value HOST=PROJECT adds a foreign registry.
 	Names []string
-	// Address replaces that of the site's registry.
+	// Address replaces the address of the site's registry, if it is not empty.
 	Address string
-	// Parent adds the registries of the group above.
+	// Parent adds the registries of the parent group as further sources.
 	Parent bool
-	// Authority returns the authorities of a site's registry (DER), or for "" those of the fabric.
+
+	// Authority returns the CA certificates of a site's registry, in DER. For the site "", it returns the CA
+	// certificates of the fabric.
 	Authority func(site string) ([][]byte, error)
+
 	// PullAccount is the account with which the nodes themselves log in. It may be empty.
 	PullAccount string
-	// Logins asks a site about that account, and about some projects.
+	// Logins asks a site which repositories PullAccount may pull, and which of the given projects require a
+	// login.
 	Logins func(site string, projects []string) (*adminv1.NodeLogins, error)
 }
 
-// New returns the files for the nodes of a site in a tree.
+// New returns the files for the nodes that pull from opts.Site. tree has all groups that the agent knows.
 func New(tree []*adminv1.TreeGroup, opts Options) (*Mirror, error) {
 	m := &Mirror{
 		SchemaVersion: view.SchemaVersion,
@@ -45,6 +50,8 @@ func New(tree []*adminv1.TreeGroup, opts Options) (*Mirror, error) {
 		Projects:      map[string]string{},
 		account:       opts.PullAccount,
 	}
+
+	// opts.Site may name a group or one of its sites.
 	groups := map[string]*adminv1.TreeGroup{}
 	for _, g := range tree {
 		groups[g.GetGroup()] = g
@@ -95,12 +102,15 @@ func New(tree []*adminv1.TreeGroup, opts Options) (*Mirror, error) {
 	return m, m.addSetup(siteGroup.GetGroup())
 }
 
-// addGroup adds the registries of a group, first that of the chosen site.
+// addGroup adds the registries of a group as sources. The registry of opts.Site comes first, and opts.Address
+// replaces the address of the first registry. It returns an error if the group has no registry with a known
+// address.
 func (m *Mirror) addGroup(group *adminv1.TreeGroup, opts Options) error {
 	members := slices.DeleteFunc(slices.Clone(group.GetMembers()), func(s *adminv1.TreeMember) bool { return s.GetRegistryType() == "none" })
 	if i := slices.IndexFunc(members, func(s *adminv1.TreeMember) bool { return s.GetSite() == opts.Site }); i > 0 {
 		members[0], members[i] = members[i], members[0]
 	}
+
 	found := false
 	for i, member := range members {
 		urls := registryURLs(member)
@@ -111,11 +121,13 @@ func (m *Mirror) addGroup(group *adminv1.TreeGroup, opts Options) error {
 			m.warn("%s is left out, because no address is known at which nodes reach its registry", member.GetSite())
 			continue
 		}
+
 		if err := m.addSite(group.GetGroup(), member, urls[0], opts); err != nil {
 			return fmt.Errorf("the registry of %s: %w", member.GetSite(), err)
 		}
 		found = true
 	}
+
 	if !found {
 		return &advice.Problem{
 			What: group.GetGroup() + " has no registry that other machines are known to reach",
@@ -126,11 +138,13 @@ func (m *Mirror) addGroup(group *adminv1.TreeGroup, opts Options) error {
 	return nil
 }
 
+// addSite adds the registry of a member of group as a source, with the given address.
 func (m *Mirror) addSite(group string, member *adminv1.TreeMember, address string, opts Options) error {
 	parsed, err := parseAddress(address)
 	if err != nil || slices.ContainsFunc(m.Sources, func(source Source) bool { return source.host == parsed.Host }) { // members can share one
 		return err
 	}
+
 	source := Source{
 		Site:     member.GetSite(),
 		URL:      parsed.Scheme + "://" + parsed.Host,
@@ -141,6 +155,7 @@ func (m *Mirror) addSite(group string, member *adminv1.TreeMember, address strin
 	for _, r := range member.GetRegistryNames() {
 		source.rules = append(source.rules, rename.Rule{Match: r.GetMatch(), As: r.GetAs()})
 	}
+
 	if !hosts.Remote(parsed.Hostname()) {
 		m.warn("only a node on the machine of %s reaches %s; for other nodes, use --address", source.Site, source.URL)
 	}
@@ -148,6 +163,7 @@ func (m *Mirror) addSite(group string, member *adminv1.TreeMember, address strin
 		m.guessedSite = source.Site
 		m.warn("%s has not reported lately, so the files ignore its registry.names, if it has any", source.Site)
 	}
+
 	if parsed.Scheme == "https" {
 		source.caPEM, err = m.fetchCAs(source, opts)
 	}
@@ -155,7 +171,8 @@ func (m *Mirror) addSite(group string, member *adminv1.TreeMember, address strin
 	return err
 }
 
-// fetchCAs returns the authorities of a registry. For a site that can't be asked, they are the usual ones.
+// fetchCAs returns the CA certificates of a source's registry in PEM. If the site can't be asked, it adds a
+// warning and assumes the defaults: the fabric's CA for an embedded registry, and no special CA for any other.
 func (m *Mirror) fetchCAs(source Source, opts Options) (text string, err error) {
 	certs, err := opts.Authority(source.Site)
 	if err != nil {
@@ -177,7 +194,8 @@ func (m *Mirror) fetchCAs(source Source, opts Options) (text string, err error) 
 	return text, err
 }
 
-// registryURLs returns the addresses of a site's registry. If other machines can reach some, it returns only those.
+// registryURLs returns the addresses of a member's registry. If other machines can reach some of them, it
+// returns only those.
 func registryURLs(member *adminv1.TreeMember) []string {
 	urls := member.GetRegistryUrls()
 	if len(urls) == 0 && member.GetRegistryType() != "embedded" { // its agent is older
@@ -189,7 +207,8 @@ func registryURLs(member *adminv1.TreeMember) []string {
 	return urls
 }
 
-// parseAddress parses the address of a registry. Its host is then safe in a path and in each format.
+// parseAddress parses the address of a registry, which has the form [SCHEME://]HOST[:PORT]. The default scheme
+// is https. The host of the result is safe to use in a file's path, and in the file formats of all runtimes.
 func parseAddress(address string) (*url.URL, error) {
 	scheme, host, found := strings.Cut(strings.ToLower(strings.TrimSuffix(address, "/")), "://")
 	if !found {

@@ -23,6 +23,8 @@ type contactResult struct {
 	problem *problem
 }
 
+// contactAll contacts all registries of the node's group in parallel. The results have the order of
+// c.setup.Registries.
 func (c *checker) contactAll(ctx context.Context) []contactResult {
 	contacts := make([]contactResult, len(c.setup.Registries))
 	var all sync.WaitGroup
@@ -33,7 +35,8 @@ func (c *checker) contactAll(ctx context.Context) []contactResult {
 	return contacts
 }
 
-// contactRegistry connects to a registry as the runtime would.
+// contactRegistry connects to a registry as the runtime would. It checks that the registry answers, that the
+// node trusts its certificate, and that their clocks agree.
 func (c *checker) contactRegistry(ctx context.Context, reg mirror.Registry) contactResult {
 	roots, err := c.caPool(reg)
 	if err != nil {
@@ -44,10 +47,13 @@ func (c *checker) contactRegistry(ctx context.Context, reg mirror.Registry) cont
 			err:    err,
 		}}
 	}
+
 	resp, err := ping(ctx, reg.URL)
 	if err != nil {
 		return contactResult{problem: unreachableProblem(reg, err)}
 	}
+
+	// The site's time helps to distinguish a wrong clock of the node from a bad certificate.
 	now := c.now()
 	siteNow, err := http.ParseTime(resp.Header.Get("Date"))
 	if err != nil {
@@ -58,6 +64,7 @@ func (c *checker) contactRegistry(ctx context.Context, reg mirror.Registry) cont
 			return contactResult{problem: p}
 		}
 	}
+
 	if resp.StatusCode >= http.StatusInternalServerError || resp.StatusCode == http.StatusNotFound {
 		return contactResult{problem: &problem{
 			cause:  "no-answer",
@@ -71,7 +78,8 @@ func (c *checker) contactRegistry(ctx context.Context, reg mirror.Registry) cont
 	return contactResult{usable: true}
 }
 
-// caPool returns the CAs of the system, and those that the node has for a registry.
+// caPool returns the CAs of the operating system, together with the CAs that the node's files have for a
+// registry.
 func (c *checker) caPool(r mirror.Registry) (*x509.CertPool, error) {
 	roots, err := x509.SystemCertPool()
 	if err != nil {
@@ -80,6 +88,7 @@ func (c *checker) caPool(r mirror.Registry) (*x509.CertPool, error) {
 	if r.CA == "" {
 		return roots, nil
 	}
+
 	data, err := files.ReadFile(filepath.Join(c.root, r.CA))
 	if err == nil && !roots.AppendCertsFromPEM(data) {
 		err = fmt.Errorf("%s has no certificate", r.CA)
@@ -87,8 +96,10 @@ func (c *checker) caPool(r mirror.Registry) (*x509.CertPool, error) {
 	return roots, err
 }
 
-// ping returns the head of a registry's answer. It accepts any certificate, because the site's time is needed to explain a
-// refusal. It sends nothing secret, and the caller verifies the certificate.
+// ping requests /v2/ from the registry at url, and returns the response with its body closed.
+//
+// It accepts any certificate, because the site's time in the response is needed to explain why a certificate
+// is refused. That is safe: it sends nothing secret, and the caller verifies the certificate.
 func ping(ctx context.Context, url string) (*http.Response, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -96,6 +107,7 @@ func ping(ctx context.Context, url string) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
@@ -113,6 +125,7 @@ func unreachableProblem(r mirror.Registry, err error) *problem {
 			fix:    "add " + lookup.Name + " to /etc/hosts, or to a DNS server at the site",
 		}
 	}
+
 	return &problem{
 		cause:  "no-answer",
 		detail: r.URL + " does not answer",
@@ -121,7 +134,8 @@ func unreachableProblem(r mirror.Registry, err error) *problem {
 	}
 }
 
-// verifyChain returns why a node refuses a chain of certificates, or nil if it accepts the chain.
+// verifyChain verifies the certificate chain of a host at the node's time now. It returns nil if the node
+// accepts the chain, and otherwise the reason. siteNow is the time of the site's clock.
 func verifyChain(chain []*x509.Certificate, host string, roots *x509.CertPool, now, siteNow time.Time) *problem {
 	verifyAt := func(t time.Time) error {
 		o := x509.VerifyOptions{DNSName: host, Roots: roots, Intermediates: x509.NewCertPool(), CurrentTime: t}
@@ -131,9 +145,12 @@ func verifyChain(chain []*x509.Certificate, host string, roots *x509.CertPool, n
 		_, err := chain[0].Verify(o)
 		return err
 	}
+
 	if verifyAt(now) == nil {
 		return nil
 	}
+
+	// If the chain is valid at the site's time, only the difference between the clocks causes the refusal.
 	err := verifyAt(siteNow)
 	var invalid x509.CertificateInvalidError
 	switch {
@@ -157,6 +174,8 @@ func verifyChain(chain []*x509.Certificate, host string, roots *x509.CertPool, n
 	return &problem{cause: "ca", detail: "this node does not trust the CA of " + host, fix: setUpAgainHint, err: err}
 }
 
+// clockProblem describes a difference between the node's clock and the site's. consequence is the end of the
+// sentence.
 func clockProblem(now, siteNow time.Time, consequence string) *problem {
 	const layout = "2006-01-02 15:04Z"
 	return &problem{

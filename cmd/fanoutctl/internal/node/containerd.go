@@ -13,12 +13,16 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/mirror"
 )
 
-// containerd is a CRI runtime whose configuration can be checked, too.
+// containerd is a runtime that is used through the CRI. Unlike with other such runtimes, its configuration is
+// checked, too.
 type containerd struct {
 	cri
-	configPath string // empty: the usual file
+	// configPath is the path of containerd's configuration. If it is empty, the default path is used.
+	configPath string
 }
 
+// inspect implements runtime. It returns a bad setting even if containerd does not answer, since the setting
+// may be the reason.
 func (c containerd) inspect(ctx context.Context) (*problem, error) {
 	_, err := c.cri.inspect(ctx)
 	dump, dumpErr := c.dumpConfig(ctx)
@@ -30,13 +34,16 @@ func (c containerd) inspect(ctx context.Context) (*problem, error) {
 
 func (c containerd) configFile() string { return cmp.Or(c.configPath, "/etc/containerd/config.toml") }
 
-// dumpConfig returns the settings with the file's imports and the defaults. Version 2 does not show them through the CRI.
+// dumpConfig returns containerd's effective configuration as TOML, including imported files and defaults. It
+// runs containerd's command, because version 2 does not report these settings through the CRI.
 func (c containerd) dumpConfig(ctx context.Context) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	return commandOutput(ctx, "containerd", "--config", c.configFile(), "config", "dump")
 }
 
+// pauseImage implements runtime. It reads the image from the configuration, where versions 1 and 2 have
+// different keys for it.
 func (c containerd) pauseImage(ctx context.Context) string {
 	var config struct {
 		Plugins map[string]struct {
@@ -51,13 +58,14 @@ func (c containerd) pauseImage(ctx context.Context) string {
 	return cmp.Or(config.Plugins[imagePluginV2].PinnedImages.Sandbox, config.Plugins[imagePluginV1].SandboxImage)
 }
 
-// The plugins that pull images for the kubelet, in containerd 1 and 2.
+// These are the names of the plugin that pulls images for the kubelet, in versions 1 and 2 of containerd.
 const (
 	imagePluginV1 = "io.containerd.grpc.v1.cri"
 	imagePluginV2 = "io.containerd.cri.v1.images"
 )
 
-// badContainerdSetting returns the setting that keeps containerd from reading the node's files, or nil if it finds none.
+// badContainerdSetting returns the setting that prevents containerd from reading the node's files, or nil if
+// it finds none. dump is the result of dumpConfig, and file is the path of the configuration, for the advice.
 func badContainerdSetting(dump []byte, file string) *problem {
 	var config struct {
 		Disabled []string `toml:"disabled_plugins"`
@@ -71,16 +79,19 @@ func badContainerdSetting(dump []byte, file string) *problem {
 	if toml.Unmarshal(dump, &config) != nil {
 		return nil
 	}
+
 	plugin := imagePluginV1
 	_, isVersion2 := config.Plugins[imagePluginV2]
 	if isVersion2 {
 		plugin = imagePluginV2
 	}
+
 	settings := config.Plugins[plugin].Registry
 	dirs := strings.Split(settings.ConfigPath, ":")
 	isMirrorDir := func(dir string) bool { return path.Clean(dir) == mirror.ContainerdDir }
 	isCRI := func(name string) bool { return name == "cri" || name == imagePluginV1 || name == plugin }
 	setPathHint := fmt.Sprintf("set config_path = %q for the registries in %s, and restart containerd", mirror.ContainerdDir, file)
+
 	switch {
 	case slices.ContainsFunc(config.Disabled, isCRI):
 		return &problem{

@@ -13,13 +13,14 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 )
 
-// cri is a runtime that is asked as the kubelet asks it, through the Container Runtime Interface. The few fields that
-// the requests need are encoded here, which saves a dependency on Kubernetes.
+// cri implements runtime through the Container Runtime Interface (CRI), the gRPC API that the kubelet uses.
+// The requests need only a few fields. They are encoded by hand, which avoids a dependency on the Go modules
+// of Kubernetes.
 type cri struct {
 	socket, reload string
 }
 
-// The numbers of fields in the messages of runtime.v1.
+// These are the numbers of the protobuf fields in the CRI's package runtime.v1.
 const (
 	requestImageField = 1 // in PullImageRequest and RemoveImageRequest
 	requestAuthField  = 2 // in PullImageRequest
@@ -55,7 +56,8 @@ func (c cri) startHint() string {
 
 func (c cri) reloadHint() string { return c.reload }
 
-// call calls a method of the image service, and ignores the fields of the response.
+// call calls a method of the CRI's image service, with a request that consists of the given encoded fields. It
+// ignores the content of the response.
 func (c cri) call(ctx context.Context, method string, fields ...[]byte) error {
 	dial := func(ctx context.Context, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", c.socket)
@@ -66,6 +68,8 @@ func (c cri) call(ctx context.Context, method string, fields ...[]byte) error {
 		return err
 	}
 	defer conn.Close()
+
+	// A message writes its unknown fields unchanged, so an empty message can carry any encoded request.
 	request := &emptypb.Empty{}
 	request.ProtoReflect().SetUnknown(slices.Concat(fields...))
 	if err := conn.Invoke(ctx, "/runtime.v1.ImageService/"+method, request, &emptypb.Empty{}); err != nil {

@@ -10,31 +10,37 @@ import (
 	"strings"
 )
 
-// docker is a program whose engine is checked, too, because some engines ignore hosts.toml.
+// docker is the runtime that is used through the command docker. The settings of its engine are checked, too,
+// because some engines ignore the node's hosts.toml files.
 type docker struct{ cliRuntime }
 
-// dockerInfo is a part of what "docker info" prints.
+// dockerInfo has the fields that the check needs from the output of "docker info".
 type dockerInfo struct {
 	ServerVersion string
 	ServerErrors  []string
 	DriverStatus  [][2]string
 }
 
+// inspect implements runtime.
 func (d docker) inspect(ctx context.Context) (*problem, error) {
 	out, err := commandOutput(ctx, d.name, "info", "--format", "{{json .}}")
 	if err != nil {
 		return nil, err
 	}
+
 	var info dockerInfo
 	if err := json.Unmarshal(out, &info); err != nil {
 		return nil, fmt.Errorf("reading the output of docker info: %w", err)
 	}
-	if len(info.ServerErrors) > 0 { // some versions succeed without an engine
+	// In some versions, "docker info" succeeds although the engine does not answer, and only lists the errors.
+	if len(info.ServerErrors) > 0 {
 		return nil, errors.New(strings.Join(info.ServerErrors, "; "))
 	}
 	return info.badSetting(), nil
 }
 
+// badSetting returns the reason why the engine ignores hosts.toml, or nil if it reads that file. It does so
+// from version 28 on, and only with containerd's image store.
 func (info dockerInfo) badSetting() *problem {
 	const firstWithHostsFiles = 28
 	number, _, _ := strings.Cut(info.ServerVersion, ".")
@@ -52,6 +58,7 @@ func (info dockerInfo) badSetting() *problem {
 			fix:    fix,
 		}
 	}
+
 	if isOld {
 		return &problem{
 			cause:  "old-runtime",

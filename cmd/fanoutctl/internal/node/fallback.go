@@ -12,18 +12,24 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// checkUnknown is the state of a check that can't be made from here, as in "fanoutctl doctor". It is not a warning,
-// because a healthy node below a Harbor always has it.
+// checkUnknown is the state of a check that can't be made from this machine, as in "fanoutctl doctor". It is
+// not a warning, because even a healthy node always has it if headquarters uses a Harbor.
 const checkUnknown = "unknown"
 
-// checkFallback returns false if the runtime gets an image from headquarters. A pull that fails proves the opposite only
-// if headquarters serves that image now. Otherwise the result is unknown.
+// checkFallback checks that the runtime does not fall back to headquarters for images that the site lacks. It
+// lets the runtime pull a probe, a test image that only headquarters serves, and returns false if that pull
+// succeeds.
+//
+// badSetting is the result of runtime.inspect. If it is not nil, a failure gets no fix, because that setting
+// is reported with its own fix.
 func (c *checker) checkFallback(ctx context.Context, badSetting *problem) bool {
 	if c.setup.Forbidden == "" {
 		return true
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
+
 	for _, name := range c.setup.Names {
 		if c.pullAndRemove(ctx, name+"/"+newProbeRef(c.setup.Forbidden), c.givenLogin()) != nil {
 			continue
@@ -35,6 +41,9 @@ func (c *checker) checkFallback(ctx context.Context, badSetting *problem) bool {
 		c.report("fallback "+name, view.CheckFail, p)
 		return false
 	}
+
+	// The failed pulls prove that there is no fallback only if headquarters serves the probe now. Otherwise
+	// the result is unknown.
 	for _, name := range c.setup.Names {
 		if !c.headquartersServesProbe(ctx, name) {
 			c.report("fallback "+name, checkUnknown, &problem{
@@ -44,18 +53,22 @@ func (c *checker) checkFallback(ctx context.Context, badSetting *problem) bool {
 	return true
 }
 
-// headquartersServesProbe asks the original host of a name directly. Embedded registries usually have the same CA.
+// headquartersServesProbe reports whether the original host of a registry name serves the probe of
+// headquarters. It asks that host directly, without the runtime. It uses the CA of the site's registry, since
+// embedded registries usually have the same CA.
 func (c *checker) headquartersServesProbe(ctx context.Context, name string) bool {
 	original := mirror.Registry{URL: c.originalURL(name), CA: c.setup.Registries[0].CA}
 	return c.resolveTag(ctx, original, login{}, probe.Repository, probe.NewTag(c.setup.Forbidden)) == nil
 }
 
-// checkRegistriesFile reports the entries that let k3s or RKE2 fall back. No pull shows a fallback to a Harbor.
+// checkRegistriesFile reports the entries in registries.yaml that make k3s or RKE2 fall back to the original
+// host. A Harbor does not serve the probe, so checkFallback can't detect a fallback to a Harbor.
 func (c *checker) checkRegistriesFile() {
 	file := mirror.RegistriesFile(c.name)
 	if file == "" {
 		return
 	}
+
 	names, err := c.fallbackEntries(file)
 	if err != nil {
 		c.report("configs", view.CheckWarn, &problem{
@@ -65,7 +78,10 @@ func (c *checker) checkRegistriesFile() {
 			fix:    "run this command as root, or correct that file",
 		})
 	}
+
 	for _, name := range names {
+		// A fallback to headquarters is a failure, since it bypasses the waves. Any other fallback is only a
+		// warning.
 		state := view.CheckWarn
 		bypassesWaves := c.setup.Forbidden != "" && slices.Contains(c.setup.Names, name)
 		if bypassesWaves {
@@ -79,6 +95,8 @@ func (c *checker) checkRegistriesFile() {
 	}
 }
 
+// fallbackEntries reads the node's registries.yaml at the path file, and returns the registry names for which
+// it causes a fallback.
 func (c *checker) fallbackEntries(file string) ([]string, error) {
 	data, err := files.ReadFile(filepath.Join(c.root, file))
 	if err != nil {

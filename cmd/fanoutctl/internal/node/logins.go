@@ -19,13 +19,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// login is an account with its password. The zero value is no login.
+// login is an account with its password. The zero value means that there is no login.
 type login struct{ user, password string }
 
-// givenLogin returns the login from the command line. It stands for the secret of a pod.
+// givenLogin returns the login from the command line. The test pulls use it in place of a pod's pull secret.
 func (c *checker) givenLogin() login { return login{c.User, c.Password} }
 
-// ownLogin returns the login that the node has from "fanoutctl mirror".
+// ownLogin returns the node's own login, which "fanoutctl mirror" has set up. It returns the zero login if the
+// node has none, or if its secret can't be read.
 func (c *checker) ownLogin() login {
 	secret, err := files.ReadFile(filepath.Join(c.root, mirror.SecretFile))
 	if c.setup.Account == "" || err != nil {
@@ -34,16 +35,21 @@ func (c *checker) ownLogin() login {
 	return login{c.setup.Account, textfile.Value(secret)}
 }
 
+// isRefusal reports whether err means that a registry has rejected the login, or has denied access.
 func isRefusal(err error) bool {
 	return errors.Is(err, registry.ErrUnauthorized) || errors.Is(err, registry.ErrDenied)
 }
 
-// checkPasswords returns false if a registry refuses the given login, or the node's own.
+// checkPasswords checks the login from the command line and the node's own login at the usable registries. It
+// returns false if a registry refuses one of them, or if the runtime's files have another secret than the
+// node's own.
 func (c *checker) checkPasswords(ctx context.Context, usable []mirror.Registry) bool {
 	const fixOwnLogin = "write the account's current secret into " + mirror.SecretFile + ", and run the node's script again; " +
 		"a Harbor also needs 'fanoutctl harbor setup --pull-account'"
+
 	givenWorks := c.checkPassword(ctx, usable, c.givenLogin(), "correct --username or --password-file")
 	ownWorks := c.checkPassword(ctx, usable, c.ownLogin(), fixOwnLogin)
+
 	if ownWorks && !c.filesHaveLogin(c.ownLogin()) {
 		c.report("login "+c.setup.Account, view.CheckFail, &problem{
 			cause:  "password",
@@ -55,7 +61,8 @@ func (c *checker) checkPasswords(ctx context.Context, usable []mirror.Registry) 
 	return givenWorks && ownWorks
 }
 
-// filesHaveLogin reports whether one of the runtime's files has a login.
+// filesHaveLogin reports whether one of the runtime's files contains the given login. It returns true for the
+// zero login, which needs no file.
 func (c *checker) filesHaveLogin(account login) bool {
 	encoded := base64.StdEncoding.EncodeToString([]byte(account.user + ":" + account.password))
 	return account.user == "" || slices.ContainsFunc(c.setup.Files, func(file string) bool {
@@ -64,18 +71,21 @@ func (c *checker) filesHaveLogin(account login) bool {
 	})
 }
 
-// openRegistryRefuses reports whether a registry that needs no login yet knows that one is wrong. Clients do not send a
-// login to such a registry by themselves.
+// openRegistryRefuses reports whether a registry that allows anonymous requests refuses the given login. A
+// registry client would not notice that, because it sends a login only when the registry asks for one. So this
+// function sends the login unasked.
 func (c *checker) openRegistryRefuses(ctx context.Context, r mirror.Registry, account login) bool {
 	anonymous, err := ping(ctx, r.URL)
 	if err != nil || anonymous.StatusCode != http.StatusOK {
 		return false
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	req := anonymous.Request.Clone(ctx)
 	req.SetBasicAuth(account.user, account.password)
 	req.Header.Set(probe.NodeLoginHeader, "1")
+
 	roots, _ := c.caPool(r) // the registry is usable, so they can be read
 	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: roots}}
 	resp, err := transport.RoundTrip(req)
@@ -86,10 +96,13 @@ func (c *checker) openRegistryRefuses(ctx context.Context, r mirror.Registry, ac
 	return resp.StatusCode == http.StatusUnauthorized || resp.StatusCode == http.StatusForbidden
 }
 
+// checkPassword reports whether all usable registries accept a login. If one refuses it, checkPassword records
+// a failure with the advice fix. The zero login is always accepted.
 func (c *checker) checkPassword(ctx context.Context, usable []mirror.Registry, account login, fix string) bool {
 	if account.user == "" {
 		return true
 	}
+
 	for _, r := range usable {
 		err := c.withRegistryClient(ctx, r, account, func(ctx context.Context, client *registry.Client) error { return client.Ping(ctx) })
 		if isRefusal(err) || c.openRegistryRefuses(ctx, r, account) {
@@ -104,7 +117,9 @@ func (c *checker) checkPassword(ctx context.Context, usable []mirror.Registry, a
 	return true
 }
 
-// checkOwnPulls checks the pulls that get no secret from a pod. hasProbe says whether the site serves the probe.
+// checkOwnPulls checks the pulls that the node must make without the secret of a pod: the images of foreign
+// registries such as docker.io, and the pause image. hasProbe is true if the site serves the probe, the test
+// image of embedded registries.
 func (c *checker) checkOwnPulls(ctx context.Context, r mirror.Registry, hasProbe bool) {
 	const giveLogin = "give the node a login for it with 'fanoutctl mirror --pull-account'"
 	for _, name := range c.setup.Foreign {
@@ -123,7 +138,9 @@ func (c *checker) checkOwnPulls(ctx context.Context, r mirror.Registry, hasProbe
 	if !slices.Contains(slices.Concat(c.setup.Names, c.setup.Foreign), host) {
 		return // it does not come from the site
 	}
-	if err := c.pull(ctx, pause, login{}); err != nil { // the image stays, since all pods need it
+
+	// The image is not removed afterwards, since all pods need it.
+	if err := c.pull(ctx, pause, login{}); err != nil {
 		c.report("pause image", view.CheckFail, &problem{
 			cause:  "pause-image",
 			err:    err,
@@ -135,13 +152,17 @@ func (c *checker) checkOwnPulls(ctx context.Context, r mirror.Registry, hasProbe
 	c.pass("pause image", pause+" can be pulled")
 }
 
-// tryForeignPull returns an error if the node itself may not pull from the project of a foreign name. Without the probe, the
-// runtime has nothing to pull there, so the registry is asked directly.
+// tryForeignPull returns an error if the node, without the secret of a pod, may not pull from the project that
+// has the images of the foreign registry name. It uses a tag of the probe that requires the login of that
+// project.
 func (c *checker) tryForeignPull(ctx context.Context, r mirror.Registry, name string, hasProbe bool) error {
 	tag := probe.NewGuardedTag(c.setup.Group)
 	if hasProbe {
 		return c.pullAndRemove(ctx, name+"/"+probe.Repository+":"+tag, login{})
 	}
+
+	// Without the probe, the runtime has nothing to pull in that project, so the registry is asked directly.
+	// The tag does not exist there, so only a refusal counts as an error.
 	if r.Foreign[name] == "" {
 		return nil // the node's files are older
 	}
