@@ -29,8 +29,10 @@ const (
 
 // These regular expressions and messages are shared by Mirror.Write and the script for the nodes.
 const (
+	// checksumPattern finds the checksum in the second line of a file.
 	checksumPattern = `Checksum: ([0-9a-f]{16})`
-	loginPattern    = `(^|[ {"])(auth|[Aa]uthorization)"? *[:=]`
+	// loginPattern matches a line that contains a login, in the format of any runtime.
+	loginPattern = `(^|[ {"])(auth|[Aa]uthorization)"? *[:=]`
 
 	// copiesDir is where a file without a checksum is copied before it is replaced, since it may have been
 	// edited.
@@ -48,13 +50,22 @@ type File struct {
 	Path    string `json:"path"`
 	Content string `json:"content"`
 
-	headFormat, body string // the parts of Content; head is a format for the checksum
+	// headFormat and body are the parts from which Content was made. The script needs them to build the content
+	// on the node.
+	headFormat, body string
 }
 
+// addFile adds a file whose head consists of comments.
 func (m *Mirror) addFile(path, body string) { m.addFileWithHead(path, commentHeadFormat, body) }
 
+// addFileWithHead adds a file. headFormat is the format that turns the checksum of body into the file's head.
 func (m *Mirror) addFileWithHead(path, headFormat, body string) {
-	m.Files = append(m.Files, File{Path: path, Content: fmt.Sprintf(headFormat, checksum(body)) + body, headFormat: headFormat, body: body})
+	m.Files = append(m.Files, File{
+		Path:       path,
+		Content:    fmt.Sprintf(headFormat, checksum(body)) + body,
+		headFormat: headFormat,
+		body:       body,
+	})
 }
 
 // checksum returns the first 16 hexadecimal digits of the SHA-256 hash of body.
@@ -80,17 +91,21 @@ func recordedChecksum(content string) (sum string, isEdited bool) {
 func (m *Mirror) Write(dir string) error {
 	var writes []File
 	for _, f := range m.Files {
-		old, err := files.ReadFile(filepath.Join(dir, f.Path))
+		location := filepath.Join(dir, f.Path)
+		old, err := files.ReadFile(location)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-		more, err := m.planWrites(filepath.Join(dir, f.Path), string(old), f)
+
+		more, err := m.planWrites(location, string(old), f)
 		if err != nil {
 			return err
 		}
 		writes = append(writes, more...)
 	}
-	for _, f := range slices.Backward(writes) { // a file comes before those that it needs
+
+	// In the list, a file comes before the files that it needs, so they are written in reverse order.
+	for _, f := range slices.Backward(writes) {
 		file := filepath.Join(dir, f.Path)
 		mode := fs.FileMode(0o644)
 		if strings.HasPrefix(f.Path, copiesDir) {
@@ -119,11 +134,13 @@ func (m *Mirror) planWrites(location, old string, newFile File) ([]File, error) 
 	sum, isEdited := recordedChecksum(old)
 	switch {
 	case old == "", old == newFile.Content, old == header+newFile.body:
+		// There is no file yet, or it has the same body, with or without a checksum.
 		return []File{newFile}, nil
 	case !strings.HasPrefix(old, header):
 		return nil, fmt.Errorf("%s exists and is not overwritten; move it away, or run the command without --dir and "+
 			"merge the two", location)
 	case isEdited && sum == checksum(newFile.body):
+		// The user has edited the file, but the content that it was made from is still up to date.
 		m.warn(keptMessage, location)
 		if newFile.Path == RegistriesFile(m.Runtime) {
 			m.warnOfFallbacks(location, old)
@@ -137,9 +154,13 @@ func (m *Mirror) planWrites(location, old string, newFile File) ([]File, error) 
 		return nil, fmt.Errorf("%s is not changed, because %s can't be asked for its settings; try again when it is "+
 			"online and upgraded, or use an empty directory", location, m.guessedSite)
 	}
+
 	m.warnOfDroppedNames(location, old)
+
+	// A file without a checksum may have been edited, so a copy is kept if any of its lines is lost.
+	oldLines := strings.Split(old, "\n")
 	newLines := strings.Split(newFile.Content, "\n")
-	losesLines := slices.ContainsFunc(strings.Split(old, "\n"), func(line string) bool { return !slices.Contains(newLines, line) })
+	losesLines := slices.ContainsFunc(oldLines, func(line string) bool { return !slices.Contains(newLines, line) })
 	if sum == "" && losesLines {
 		m.warn(copiedMessage, location)
 		return []File{newFile, {Path: path.Join(copiesDir, newFile.Path), Content: old}}, nil

@@ -35,7 +35,8 @@ func (m *Mirror) mappedProjects() []string {
 // checkLogin asks the site of the first source which logins the nodes need. If the nodes have a pull account,
 // it checks that account. Otherwise it warns if a mapped project requires a login.
 func (m *Mirror) checkLogin(opts Options) error {
-	site, mapped := m.Sources[0].Site, m.mappedProjects()
+	site := m.Sources[0].Site
+	mapped := m.mappedProjects()
 	if m.account == "" && len(mapped) == 0 {
 		return nil
 	}
@@ -65,9 +66,12 @@ func (m *Mirror) checkAccount(site string, logins *adminv1.NodeLogins) error {
 			Hint: "To list the accounts, run: fanoutctl pull-account list\nPut a name with a dollar sign in single quotes.",
 		}
 	}
+
+	// The account must cover each mapped project that requires a login.
 	for _, project := range logins.GetClosedProjects() {
 		if !pattern.Covers(allowed, []string{project + "/*/**"}) {
-			m.warn("%s may not pull all of %s, which needs a login; add '%[2]s/**' with 'fanoutctl pull-account update'", m.account, project)
+			m.warn("%s may not pull all of %s, which needs a login; add '%[2]s/**' with 'fanoutctl pull-account update'",
+				m.account, project)
 		}
 	}
 

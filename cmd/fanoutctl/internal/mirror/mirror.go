@@ -20,11 +20,14 @@ type Source struct {
 	Site string `json:"site"`
 	URL  string `json:"url"`
 
-	group    string
-	host     string // with its port
-	embedded bool
-	rules    []rename.Rule
-	caPEM    string // PEM; "": those of the node's system
+	group    string // the path of the site's group
+	host     string // the host in URL, with its port
+	embedded bool   // whether it is an embedded registry
+
+	// rules are the site's registry.names, under which it stores repositories with other names than headquarters.
+	rules []rename.Rule
+	// caPEM has the certificates of the registry's CAs. If it is empty, a node uses the CAs of its operating system.
+	caPEM string
 }
 
 // Mirror is the result of the command "fanoutctl mirror": the files for the nodes, and what else the user must
@@ -41,6 +44,7 @@ type Mirror struct {
 	// Sources are the registries from which the nodes pull, in the order in which they are tried.
 	Sources []Source `json:"sources"`
 
+	// Files are the files that each node needs.
 	Files []File `json:"files"`
 	// Dir is the directory below which Write has written the files. It is empty if they were not written.
 	Dir string `json:"dir,omitempty"`
@@ -48,12 +52,17 @@ type Mirror struct {
 	Steps    []string `json:"steps"`
 	Warnings []string `json:"warnings,omitempty"`
 
-	guessedSite string // a site whose settings had to be guessed
-	account     string // with which the nodes log in; empty: none
+	// guessedSite is a site that could not be asked for its settings, so that they had to be guessed. It is empty
+	// if there is none.
+	guessedSite string
+	// account is the pull account with which the nodes log in. It is empty if they have none.
+	account string
 }
 
+// warn adds a warning, unless the same warning was added before.
 func (m *Mirror) warn(format string, args ...any) {
-	if text := fmt.Sprintf(format, args...); !slices.Contains(m.Warnings, text) {
+	text := fmt.Sprintf(format, args...)
+	if !slices.Contains(m.Warnings, text) {
 		m.Warnings = append(m.Warnings, text)
 	}
 }

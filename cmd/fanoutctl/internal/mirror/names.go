@@ -100,21 +100,27 @@ func (m *Mirror) rulesFor(name string, source Source) (rules []rename.Rule) {
 	if project == "" {
 		return source.rules
 	}
+
 	for _, rule := range source.rules {
-		first, rest, hasProject := strings.Cut(rule.Match, "/")
+		firstPart, rest, hasSlash := strings.Cut(rule.Match, "/")
 		prefix, keepsName := strings.CutSuffix(rule.As, "**")
 		switch {
-		case first == project && hasProject:
+		case firstPart == project && hasSlash:
+			// The rule is about this project. The foreign repositories match it without the project's name.
 			rules = append(rules, rename.Rule{Match: rest, As: rule.As})
 			if rest == "**" {
-				return rules
+				return rules // it matches everything, so no later rule applies
 			}
 		case rule.Match == "**" && keepsName:
+			// The rule puts a prefix before all repositories, and so also before the project.
 			return append(rules, rename.Rule{Match: "**", As: path.Join(prefix, project, "**")})
-		case rule.Match == "**", hasProject && strings.Contains(first, "*"):
+		case rule.Match == "**", hasSlash && strings.Contains(firstPart, "*"):
+			// The rule may apply to the project, but can't be translated.
 			m.warn("the files for %s ignore the rule of %s that stores %s as %s", name, source.Site, rule.Match, rule.As)
 		}
 	}
+
+	// All other repositories have the same name as at headquarters.
 	return append(rules, rename.Rule{Match: "**", As: project + "/**"})
 }
 
@@ -125,8 +131,10 @@ const namePattern = `^(prefix = |  )"([^"/]+)`
 
 // warnOfDroppedNames warns of each name that the old content of a file has, and that the new file will lack.
 func (m *Mirror) warnOfDroppedNames(file, oldContent string) {
+	// The keys under "configs" in registries.yaml would match, too, but they are hosts of sources.
 	mirrors, _, _ := strings.Cut(oldContent, "\nconfigs:")
-	for _, match := range regexp.MustCompile("(?m)"+namePattern).FindAllStringSubmatch(mirrors, -1) {
+	matches := regexp.MustCompile("(?m)"+namePattern).FindAllStringSubmatch(mirrors, -1)
+	for _, match := range matches {
 		if name := match[2]; !slices.Contains(m.Names, name) {
 			m.warn(droppedMessage, file, name)
 		}

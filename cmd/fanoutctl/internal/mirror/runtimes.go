@@ -63,29 +63,44 @@ site's registry, and pull the image under that registry's name.`
 // Runtimes returns the sorted names of the supported runtimes.
 func Runtimes() []string { return slices.Sorted(maps.Keys(runtimes)) }
 
-// prefixRule is a rule of registry.names that only replaces the first parts of a name. rest is "", "*" or "**".
-type prefixRule struct{ from, to, wildcard string }
+// prefixRule is a rule of a site's registry.names that only replaces the leading parts of a repository's name. Runtimes
+// can follow no other rules. For example, the rule that stores shop/** as hq/shop/** is {"shop", "hq/shop", "**"}.
+type prefixRule struct {
+	from, to string
+	// wildcard is what follows the prefix: "*" for one part, "**" for any number, or "" if from is a whole name.
+	wildcard string
+}
 
-// prefixRules returns the rules for a name at a source that the runtime can follow, and warns of the others. can gets the last rule
-// first, since that is the widest, together with those that it has accepted.
-func (m *Mirror) prefixRules(name string, source Source, canFollow func(x prefixRule, accepted []prefixRule) bool) (accepted []prefixRule) {
-	split := func(pattern string) (start, rest string) {
-		if dir, last := path.Split(pattern); last == "*" || last == "**" {
-			return strings.TrimSuffix(dir, "/"), last
-		}
-		return pattern, ""
-	}
-	for _, r := range slices.Backward(m.rulesFor(name, source)) {
-		from, rest := split(r.Match)
-		to, same := split(r.As)
-		if x := (prefixRule{from, to, rest}); rest == same && !strings.Contains(from+to, "*") && canFollow(x, accepted) {
-			accepted = append(accepted, x)
+// prefixRules returns the rules for a name at a source that the runtime can follow, and warns of the other rules.
+//
+// canFollow decides about each rule, and also gets the rules that it has accepted so far. It is called in the reverse
+// order of the site's rules, since the last rule is the widest. The result has that reverse order, too.
+func (m *Mirror) prefixRules(
+	name string, source Source, canFollow func(rule prefixRule, accepted []prefixRule) bool,
+) (accepted []prefixRule) {
+	for _, siteRule := range slices.Backward(m.rulesFor(name, source)) {
+		from, fromWildcard := splitWildcard(siteRule.Match)
+		to, toWildcard := splitWildcard(siteRule.As)
+		onlyReplacesPrefix := fromWildcard == toWildcard && !strings.Contains(from+to, "*")
+
+		rule := prefixRule{from: from, to: to, wildcard: fromWildcard}
+		if onlyReplacesPrefix && canFollow(rule, accepted) {
+			accepted = append(accepted, rule)
 			continue
 		}
 		m.warn("%s can't follow the rule of %s that stores %s as %s; nodes must pull these images as %s/%[4]s",
-			m.Runtime, source.Site, r.Match, r.As, source.host)
+			m.Runtime, source.Site, siteRule.Match, siteRule.As, source.host)
 	}
 	return accepted
+}
+
+// splitWildcard splits off the last part of a pattern if that is "*" or "**". Otherwise wildcard is empty.
+func splitWildcard(pattern string) (prefix, wildcard string) {
+	dir, last := path.Split(pattern)
+	if last == "*" || last == "**" {
+		return strings.TrimSuffix(dir, "/"), last
+	}
+	return pattern, ""
 }
 
 // hasPathPrefix reports whether a repository begins with the whole parts in prefix. An empty prefix matches
@@ -138,23 +153,28 @@ const dialTimeoutLine = `dial_timeout = "2s"` + "\n"
 // default. So the last source becomes the server, and the other sources become hosts. A single source is both,
 // because containerd 1.6 needs at least one host.
 func (m *Mirror) hostsFileContent(name string) (text string) {
+	// hosts.toml can only put the same prefix before all repositories.
+	appliesToAll := func(rule prefixRule, _ []prefixRule) bool { return rule.from == "" && rule.wildcard == "**" }
+
 	for i, s := range m.Sources {
 		address := s.URL
 		keys := `capabilities = ["pull", "resolve"]` + "\n" + m.loginHeader()
-		for _, x := range m.prefixRules(name, s, func(x prefixRule, _ []prefixRule) bool { return x.from == "" && x.wildcard == "**" }) {
-			address = s.URL + path.Join("/v2", x.to)
+		for _, rule := range m.prefixRules(name, s, appliesToAll) {
+			address = s.URL + path.Join("/v2", rule.to)
 			keys += "override_path = true\n"
 		}
 		if s.caPEM != "" {
 			keys += fmt.Sprintf("ca = %q\n", caFileName)
 		}
-		last := i == len(m.Sources)-1
-		if last {
+
+		isLast := i == len(m.Sources)-1
+		if isLast {
+			// In TOML, the top-level keys must come before all tables.
 			text = fmt.Sprintf("server = %q\n%s", address, keys) + text
 		} else {
 			keys += dialTimeoutLine
 		}
-		if !last || i == 0 {
+		if !isLast || i == 0 {
 			text += fmt.Sprintf("\n[host.%q]\n%s", address, keys)
 		}
 	}
@@ -181,23 +201,31 @@ func (m *Mirror) addContainersFiles() {
 // longest matching prefix, tries that table's mirrors, and then its location. So the last source becomes the
 // location, and the other sources become mirrors.
 func (m *Mirror) registryTables(name string) (text string) {
+	// The table for the whole name matches repositories of any depth, so it can't follow a rule for just "*".
+	canFollow := func(rule prefixRule, _ []prefixRule) bool { return rule.wildcard == "**" || rule.from != "" }
+
+	// There is one table for the whole name, and one for each prefix that some source renames.
 	prefixes := []string{""}
-	moves := make([][]prefixRule, len(m.Sources))
+	rulesBySource := make([][]prefixRule, len(m.Sources))
 	for i, s := range m.Sources {
-		moves[i] = m.prefixRules(name, s, func(x prefixRule, _ []prefixRule) bool { return x.wildcard == "**" || x.from != "" })
-		for _, x := range moves[i] {
-			if !slices.Contains(prefixes, x.from) {
-				prefixes = append(prefixes, x.from)
+		rulesBySource[i] = m.prefixRules(name, s, canFollow)
+		for _, rule := range rulesBySource[i] {
+			if !slices.Contains(prefixes, rule.from) {
+				prefixes = append(prefixes, rule.from)
 			}
 		}
 	}
+
+	// location returns the keys that lead to the repositories with a prefix at the source with index i.
 	location := func(i int, prefix string) string {
+		// The rules are in reverse order, so the site's first matching rule is applied last, and wins.
 		stored := prefix
-		for _, x := range moves[i] { // the site's first rule comes last, and wins
-			if hasPathPrefix(prefix, x.from) {
-				stored = path.Join(x.to, strings.TrimPrefix(prefix, x.from))
+		for _, rule := range rulesBySource[i] {
+			if hasPathPrefix(prefix, rule.from) {
+				stored = path.Join(rule.to, strings.TrimPrefix(prefix, rule.from))
 			}
 		}
+
 		keys := fmt.Sprintf("location = %q\n", path.Join(m.Sources[i].host, stored))
 		if strings.HasPrefix(m.Sources[i].URL, "http://") {
 			keys += "insecure = true\n"
@@ -265,23 +293,35 @@ func (m *Mirror) addRancherFiles() {
 // rewrites returns the section "rewrite" for a name in registries.yaml, or "" if no rule applies. The runtime
 // tries the rewrites in no fixed order, so a rule that overlaps with a wider rule is left out.
 func (m *Mirror) rewrites(name string, s Source) (text string) {
-	overlapsNone := func(x prefixRule, accepted []prefixRule) bool {
-		example := path.Join(x.from, strings.ReplaceAll(x.wildcard, "*", "x"))
-		return !slices.ContainsFunc(accepted, func(y prefixRule) bool { return regexp.MustCompile(y.pattern()).MatchString(example) })
+	overlapsNone := func(rule prefixRule, accepted []prefixRule) bool {
+		example := path.Join(rule.from, strings.ReplaceAll(rule.wildcard, "*", "x")) // a repository that rule matches
+		return !slices.ContainsFunc(accepted, func(other prefixRule) bool {
+			return regexp.MustCompile(other.pattern()).MatchString(example)
+		})
 	}
-	for i, x := range m.prefixRules(name, s, overlapsNone) {
+
+	for i, rule := range m.prefixRules(name, s, overlapsNone) {
 		if i == 0 {
 			text += "    rewrite:\n"
 		}
-		if x.wildcard != "" {
-			x.to = path.Join(x.to, "$1")
+		replacement := rule.to
+		if rule.wildcard != "" {
+			replacement = path.Join(rule.to, "$1")
 		}
-		text += fmt.Sprintf("      %q: %q\n", x.pattern(), x.to)
+		text += fmt.Sprintf("      %q: %q\n", rule.pattern(), replacement)
 	}
 	return text
 }
 
-// pattern returns a regular expression for the names that move.
+// pattern returns a regular expression for the repositories that the rule renames. If the rule has a wildcard, the
+// first group is the text that the wildcard matches.
 func (r prefixRule) pattern() string {
-	return "^" + path.Join(regexp.QuoteMeta(r.from), map[string]string{"*": "([^/]+)", "**": "(.+)"}[r.wildcard]) + "$"
+	group := ""
+	switch r.wildcard {
+	case "*":
+		group = "([^/]+)"
+	case "**":
+		group = "(.+)"
+	}
+	return "^" + path.Join(regexp.QuoteMeta(r.from), group) + "$"
 }

@@ -117,15 +117,34 @@ put() {
 func (m *Mirror) Script() string {
 	var b strings.Builder
 	b.WriteString("#!/bin/sh\n# Run this script as root on each node.\n")
-	for _, v := range [][2]string{
-		{"names", strings.Join(m.Names, " ")}, {"silent", m.guessedSite}, {"account", m.account},
-		{"secret_file", SecretFile}, {"copies_dir", copiesDir},
-		{"names_in_file", namePattern}, {"checksum_in_line", checksumPattern}, {"login_in_line", loginPattern},
-		{"dropped", droppedMessage}, {"edited", editedMessage}, {"loses_login", losesLoginMessage}, {"kept", keptMessage}, {"copied", copiedMessage},
-		{"runtime", m.Runtime}, {"registries_file", RegistriesFile(m.Runtime)},
-		{"replaced_names", strings.Join(m.replacedNames(), "\n")}, {"falls_back", fallbackWarning},
-	} {
-		fmt.Fprintf(&b, "%s=%s\n", v[0], shellQuote(v[1]))
+
+	variables := []struct{ name, value string }{
+		{"names", strings.Join(m.Names, " ")},
+		{"silent", m.guessedSite},
+		{"account", m.account},
+		{"secret_file", SecretFile},
+		{"copies_dir", copiesDir},
+
+		// Regular expressions.
+		{"names_in_file", namePattern},
+		{"checksum_in_line", checksumPattern},
+		{"login_in_line", loginPattern},
+
+		// Formats of messages.
+		{"dropped", droppedMessage},
+		{"edited", editedMessage},
+		{"loses_login", losesLoginMessage},
+		{"kept", keptMessage},
+		{"copied", copiedMessage},
+
+		// Values for warn_of_fallbacks.
+		{"runtime", m.Runtime},
+		{"registries_file", RegistriesFile(m.Runtime)},
+		{"replaced_names", strings.Join(m.replacedNames(), "\n")},
+		{"falls_back", fallbackWarning},
+	}
+	for _, v := range variables {
+		fmt.Fprintf(&b, "%s=%s\n", v.name, shellQuote(v.value))
 	}
 	b.WriteString(scriptFunctions)
 
@@ -143,7 +162,9 @@ func (m *Mirror) Script() string {
 		fmt.Fprintf(&b, "body=%s\nfile%d=$(content %s \"$body\")\n", body, i, shellQuote(f.headFormat))
 		fmt.Fprintf(&b, "check %s \"$file%d\"\n", shellQuote(f.Path), i)
 	}
-	for i, f := range slices.Backward(m.Files) { // a file comes before those that it needs
+
+	// In the list, a file comes before the files that it needs, so they are written in reverse order.
+	for i, f := range slices.Backward(m.Files) {
 		fmt.Fprintf(&b, "put %s \"$file%d\"\n", shellQuote(f.Path), i)
 	}
 

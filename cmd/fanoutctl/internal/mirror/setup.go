@@ -72,18 +72,7 @@ func (m *Mirror) addSetup(group string) error {
 			setup.Forbidden = ""
 		}
 		if s.group == group {
-			names, _ := rename.New(s.rules) // the site has checked them
-			foreign := map[string]string{}
-			for name, project := range m.Projects {
-				foreign[name] = names.Name(project + "/" + probe.Repository)
-			}
-			setup.Registries = append(setup.Registries, Registry{
-				Site:    s.Site,
-				URL:     s.URL,
-				CA:      m.caPath(s),
-				Marker:  names.Name(registry.MarkerRepository),
-				Foreign: foreign,
-			})
+			setup.Registries = append(setup.Registries, m.describeRegistry(s))
 		}
 	}
 
@@ -93,6 +82,24 @@ func (m *Mirror) addSetup(group string) error {
 	}
 	m.addFile(SetupFile(m.Runtime), "# Only \"fanoutctl node check\" reads this file.\n"+string(text))
 	return nil
+}
+
+// describeRegistry returns the entry of a source in the Setup. Its repositories have the names under which the source
+// stores them.
+func (m *Mirror) describeRegistry(s Source) Registry {
+	names, _ := rename.New(s.rules) // the site has already validated its rules
+	foreign := map[string]string{}
+	for name, project := range m.Projects {
+		foreign[name] = names.Name(project + "/" + probe.Repository)
+	}
+
+	return Registry{
+		Site:    s.Site,
+		URL:     s.URL,
+		CA:      m.caPath(s),
+		Marker:  names.Name(registry.MarkerRepository),
+		Foreign: foreign,
+	}
 }
 
 // caPath returns the path of the file from which the runtime reads the CAs of a source. It returns "" if the

@@ -58,7 +58,7 @@ func New(tree []*adminv1.TreeGroup, opts Options) (*Mirror, error) {
 	}
 	siteGroup := groups[opts.Site]
 	for _, g := range tree {
-		if slices.ContainsFunc(g.GetMembers(), func(s *adminv1.TreeMember) bool { return s.GetSite() == opts.Site }) {
+		if slices.ContainsFunc(g.GetMembers(), isSite(opts.Site)) {
 			siteGroup = g
 		}
 	}
@@ -68,29 +68,47 @@ func New(tree []*adminv1.TreeGroup, opts Options) (*Mirror, error) {
 			Hint: "To list them, run: fanoutctl tree",
 		}
 	}
+
+	// The sources are the registries of the site's group, and then those of the parent group.
 	if err := m.addGroup(siteGroup, opts); err != nil {
 		return nil, err
 	}
-	if above := grouppath.Parent(siteGroup.GetGroup()); opts.Parent {
-		if groups[above] == nil {
+	if opts.Parent {
+		parent := grouppath.Parent(siteGroup.GetGroup())
+		if groups[parent] == nil {
 			return nil, &advice.Problem{
 				What: "this agent knows no group above " + siteGroup.GetGroup(),
 				Hint: "Leave out --parent, or ask an agent of a group above.",
 			}
 		}
-		if err := m.addGroup(groups[above], Options{Authority: opts.Authority}); err != nil {
+		if err := m.addGroup(groups[parent], Options{Authority: opts.Authority}); err != nil {
 			return nil, err
 		}
 		m.warn("nodes get from %s what %s lacks. That bypasses the wave, the freezes and the subscription of %[2]s, and "+
-			"each node pulls whole layers over its link, outside its budget", above, siteGroup.GetGroup())
+			"each node pulls whole layers over its link, outside its budget", parent, siteGroup.GetGroup())
 	}
-	if err := m.setNames(groups[grouppath.Headquarters(siteGroup.GetGroup())], opts.Names); err != nil {
+
+	headquarters := groups[grouppath.Headquarters(siteGroup.GetGroup())]
+	if err := m.setNames(headquarters, opts.Names); err != nil {
 		return nil, err
 	}
 	if err := m.checkLogin(opts); err != nil {
 		return nil, err
 	}
-	runtimes[opts.Runtime](m)
+
+	addRuntimeFiles := runtimes[opts.Runtime]
+	addRuntimeFiles(m)
+	m.addCommonSteps()
+	return m, m.addSetup(siteGroup.GetGroup())
+}
+
+// isSite returns a function that reports whether a member is the site with the given name.
+func isSite(name string) func(*adminv1.TreeMember) bool {
+	return func(member *adminv1.TreeMember) bool { return member.GetSite() == name }
+}
+
+// addCommonSteps appends the steps that do not depend on the runtime.
+func (m *Mirror) addCommonSteps() {
 	if slices.ContainsFunc(m.Sources, func(s Source) bool { return !s.embedded }) {
 		m.Steps = append(m.Steps, "Private projects need a login at the site's registry: see docs/clusters.md.")
 	}
@@ -99,15 +117,15 @@ func New(tree []*adminv1.TreeGroup, opts Options) (*Mirror, error) {
 			" only from its site.\nCopy the images of Kubernetes, such as the pause image, to headquarters, or new pods may not start.")
 	}
 	m.Steps = append(m.Steps, "To see whether a node pulls from its site, run there: fanoutctl node check")
-	return m, m.addSetup(siteGroup.GetGroup())
 }
 
 // addGroup adds the registries of a group as sources. The registry of opts.Site comes first, and opts.Address
 // replaces the address of the first registry. It returns an error if the group has no registry with a known
 // address.
 func (m *Mirror) addGroup(group *adminv1.TreeGroup, opts Options) error {
-	members := slices.DeleteFunc(slices.Clone(group.GetMembers()), func(s *adminv1.TreeMember) bool { return s.GetRegistryType() == "none" })
-	if i := slices.IndexFunc(members, func(s *adminv1.TreeMember) bool { return s.GetSite() == opts.Site }); i > 0 {
+	hasNoRegistry := func(member *adminv1.TreeMember) bool { return member.GetRegistryType() == "none" }
+	members := slices.DeleteFunc(slices.Clone(group.GetMembers()), hasNoRegistry)
+	if i := slices.IndexFunc(members, isSite(opts.Site)); i > 0 {
 		members[0], members[i] = members[i], members[0]
 	}
 
@@ -141,8 +159,11 @@ func (m *Mirror) addGroup(group *adminv1.TreeGroup, opts Options) error {
 // addSite adds the registry of a member of group as a source, with the given address.
 func (m *Mirror) addSite(group string, member *adminv1.TreeMember, address string, opts Options) error {
 	parsed, err := parseAddress(address)
-	if err != nil || slices.ContainsFunc(m.Sources, func(source Source) bool { return source.host == parsed.Host }) { // members can share one
+	if err != nil {
 		return err
+	}
+	if slices.ContainsFunc(m.Sources, func(s Source) bool { return s.host == parsed.Host }) {
+		return nil // several members can share one registry
 	}
 
 	source := Source{
@@ -184,9 +205,14 @@ func (m *Mirror) fetchCAs(source Source, opts Options) (text string, err error) 
 		}
 		certs, err = opts.Authority("")
 	}
+
 	for _, der := range certs {
 		text += string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
-		if c, err := x509.ParseCertificate(der); err == nil && source.embedded && len(certs) == 1 && c.MaxPathLenZero {
+
+		// A CA with the path length 0 can't sign another CA, and so can't sign its successor.
+		cert, parseErr := x509.ParseCertificate(der)
+		allowsNoSuccessor := parseErr == nil && cert.MaxPathLenZero
+		if source.embedded && len(certs) == 1 && allowsNoSuccessor {
 			m.warn("after 'fanoutctl ca rotate', nodes refuse %s until they get these files again, because its authority "+
 				"allows no successor; see docs/upgrade.md", source.Site)
 		}
@@ -198,10 +224,14 @@ func (m *Mirror) fetchCAs(source Source, opts Options) (text string, err error) 
 // returns only those.
 func registryURLs(member *adminv1.TreeMember) []string {
 	urls := member.GetRegistryUrls()
-	if len(urls) == 0 && member.GetRegistryType() != "embedded" { // its agent is older
+	if len(urls) == 0 && member.GetRegistryType() != "embedded" {
+		// An older agent reports no URLs, so the field Registry is used instead.
 		urls = strings.Fields(member.GetRegistry())
 	}
-	if remote := slices.DeleteFunc(slices.Clone(urls), func(u string) bool { return !hosts.Remote(hosts.OfURL(u)) }); len(remote) > 0 {
+
+	isLocal := func(u string) bool { return !hosts.Remote(hosts.OfURL(u)) }
+	remote := slices.DeleteFunc(slices.Clone(urls), isLocal)
+	if len(remote) > 0 {
 		return remote
 	}
 	return urls
@@ -210,12 +240,19 @@ func registryURLs(member *adminv1.TreeMember) []string {
 // parseAddress parses the address of a registry, which has the form [SCHEME://]HOST[:PORT]. The default scheme
 // is https. The host of the result is safe to use in a file's path, and in the file formats of all runtimes.
 func parseAddress(address string) (*url.URL, error) {
-	scheme, host, found := strings.Cut(strings.ToLower(strings.TrimSuffix(address, "/")), "://")
+	normalized := strings.ToLower(strings.TrimSuffix(address, "/"))
+	scheme, host, found := strings.Cut(normalized, "://")
 	if !found {
-		scheme, host = "https", scheme
+		scheme = "https"
+		host = normalized
 	}
+
+	// If u.Host differs from host, the address also has a path, a user or something similar.
 	u, err := url.Parse(scheme + "://" + host)
-	if err != nil || u.Host != host || strings.HasSuffix(host, ":") || !hosts.Valid(u.Hostname()) || scheme != "https" && scheme != "http" {
+	isOnlyHost := err == nil && u.Host == host
+	hasValidHost := isOnlyHost && !strings.HasSuffix(host, ":") && hosts.Valid(u.Hostname())
+	hasValidScheme := scheme == "https" || scheme == "http"
+	if !hasValidHost || !hasValidScheme {
 		return nil, fmt.Errorf("%.300q is not the address of a registry; write a host and perhaps a port, such as "+
 			"registry.example.com:5000", address)
 	}

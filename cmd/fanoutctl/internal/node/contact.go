@@ -17,9 +17,11 @@ import (
 	"github.com/fanout-io/fanout/internal/files"
 )
 
-// contactResult is the result of a request to a registry. A usable one may still have a problem that will matter later.
+// contactResult is the result of a direct request to a registry.
 type contactResult struct {
-	usable  bool
+	// usable is true if the runtime should be able to pull from the registry.
+	usable bool
+	// problem is nil if nothing is wrong. A usable registry may still have a problem that will matter later.
 	problem *problem
 }
 
@@ -60,7 +62,8 @@ func (c *checker) contactRegistry(ctx context.Context, reg mirror.Registry) cont
 		siteNow = now
 	}
 	if resp.TLS != nil {
-		if p := verifyChain(resp.TLS.PeerCertificates, resp.Request.URL.Hostname(), roots, now, siteNow); p != nil {
+		host := resp.Request.URL.Hostname()
+		if p := verifyChain(resp.TLS.PeerCertificates, host, roots, now, siteNow); p != nil {
 			return contactResult{problem: p}
 		}
 	}
@@ -73,7 +76,10 @@ func (c *checker) contactRegistry(ctx context.Context, reg mirror.Registry) cont
 		}}
 	}
 	if now.Sub(siteNow).Abs() > clock.Tolerance {
-		return contactResult{usable: true, problem: clockProblem(now, siteNow, "so it may refuse a later certificate of the site")}
+		return contactResult{
+			usable:  true,
+			problem: clockProblem(now, siteNow, "so it may refuse a later certificate of the site"),
+		}
 	}
 	return contactResult{usable: true}
 }
@@ -116,13 +122,15 @@ func ping(ctx context.Context, url string) (*http.Response, error) {
 	return resp, resp.Body.Close()
 }
 
+// unreachableProblem explains the error of a request that got no response from a registry.
 func unreachableProblem(r mirror.Registry, err error) *problem {
-	if lookup := new(net.DNSError); errors.As(err, &lookup) {
+	var dnsErr *net.DNSError
+	if errors.As(err, &dnsErr) {
 		return &problem{
 			cause:  "dns",
-			detail: "this node can't resolve " + lookup.Name,
+			detail: "this node can't resolve " + dnsErr.Name,
 			err:    err,
-			fix:    "add " + lookup.Name + " to /etc/hosts, or to a DNS server at the site",
+			fix:    "add " + dnsErr.Name + " to /etc/hosts, or to a DNS server at the site",
 		}
 	}
 
@@ -138,11 +146,11 @@ func unreachableProblem(r mirror.Registry, err error) *problem {
 // accepts the chain, and otherwise the reason. siteNow is the time of the site's clock.
 func verifyChain(chain []*x509.Certificate, host string, roots *x509.CertPool, now, siteNow time.Time) *problem {
 	verifyAt := func(t time.Time) error {
-		o := x509.VerifyOptions{DNSName: host, Roots: roots, Intermediates: x509.NewCertPool(), CurrentTime: t}
+		opts := x509.VerifyOptions{DNSName: host, Roots: roots, Intermediates: x509.NewCertPool(), CurrentTime: t}
 		for _, cert := range chain[1:] {
-			o.Intermediates.AddCert(cert)
+			opts.Intermediates.AddCert(cert)
 		}
-		_, err := chain[0].Verify(o)
+		_, err := chain[0].Verify(opts)
 		return err
 	}
 

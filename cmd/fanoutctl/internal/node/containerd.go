@@ -27,7 +27,8 @@ func (c containerd) inspect(ctx context.Context) (*problem, error) {
 	_, err := c.cri.inspect(ctx)
 	dump, dumpErr := c.dumpConfig(ctx)
 	if dumpErr != nil {
-		return nil, err // containerd may not be in PATH. The pulls still show whether it uses the files.
+		// The command containerd may not be in PATH. The test pulls still show whether it uses the node's files.
+		return nil, err
 	}
 	return badContainerdSetting(dump, c.configFile()), err
 }
@@ -51,8 +52,12 @@ func (c containerd) pauseImage(ctx context.Context) string {
 			PinnedImages struct{ Sandbox string } `toml:"pinned_images"`
 		}
 	}
+
 	dump, err := c.dumpConfig(ctx)
-	if err != nil || toml.Unmarshal(dump, &config) != nil {
+	if err != nil {
+		return ""
+	}
+	if err := toml.Unmarshal(dump, &config); err != nil {
 		return ""
 	}
 	return cmp.Or(config.Plugins[imagePluginV2].PinnedImages.Sandbox, config.Plugins[imagePluginV1].SandboxImage)
@@ -113,9 +118,10 @@ func badContainerdSetting(dump []byte, file string) *problem {
 		}
 	case !slices.ContainsFunc(dirs, isMirrorDir):
 		return &problem{
-			cause:  "config-path",
-			fix:    setPathHint,
-			detail: fmt.Sprintf("containerd's config_path is %s, but the files are in %s", settings.ConfigPath, mirror.ContainerdDir),
+			cause: "config-path",
+			fix:   setPathHint,
+			detail: fmt.Sprintf("containerd's config_path is %s, but the files are in %s",
+				settings.ConfigPath, mirror.ContainerdDir),
 		}
 	case isVersion2 && len(dirs) > 1:
 		return &problem{

@@ -17,37 +17,50 @@ import (
 // The requests need only a few fields. They are encoded by hand, which avoids a dependency on the Go modules
 // of Kubernetes.
 type cri struct {
-	socket, reload string
+	socket string // the path of the runtime's unix socket
+	reload string // the result of reloadHint
 }
 
 // These are the numbers of the protobuf fields in the CRI's package runtime.v1.
 const (
-	requestImageField = 1 // in PullImageRequest and RemoveImageRequest
-	requestAuthField  = 2 // in PullImageRequest
-	specImageField    = 1 // in ImageSpec
-	authUsernameField = 1 // in AuthConfig
-	authPasswordField = 2
+	requestImageField = 1 // image in PullImageRequest and RemoveImageRequest
+	requestAuthField  = 2 // auth in PullImageRequest
+	specImageField    = 1 // image in ImageSpec
+	authUsernameField = 1 // username in AuthConfig
+	authPasswordField = 2 // password in AuthConfig
 )
 
-// encodeField encodes a field that has a string or a message.
+// encodeField returns the protobuf encoding of a field whose value is a string or an encoded message.
 func encodeField[T string | []byte](number protowire.Number, value T) []byte {
-	return protowire.AppendBytes(protowire.AppendTag(nil, number, protowire.BytesType), []byte(value))
+	tag := protowire.AppendTag(nil, number, protowire.BytesType)
+	return protowire.AppendBytes(tag, []byte(value))
 }
 
-func (c cri) inspect(ctx context.Context) (*problem, error) { return nil, c.call(ctx, "ImageFsInfo") }
+// encodeImage returns the encoded field of a request that names an image.
+func encodeImage(image string) []byte {
+	imageSpec := encodeField(specImageField, image)
+	return encodeField(requestImageField, imageSpec)
+}
+
+// inspect implements runtime. It checks no settings, but only that the runtime answers a call.
+func (c cri) inspect(ctx context.Context) (*problem, error) {
+	return nil, c.call(ctx, "ImageFsInfo")
+}
 
 func (c cri) pauseImage(context.Context) string { return "" }
 
 func (c cri) pull(ctx context.Context, image string, pod login) error {
 	var auth []byte
 	if pod.user != "" {
-		auth = encodeField(requestAuthField, slices.Concat(encodeField(authUsernameField, pod.user), encodeField(authPasswordField, pod.password)))
+		username := encodeField(authUsernameField, pod.user)
+		password := encodeField(authPasswordField, pod.password)
+		auth = encodeField(requestAuthField, slices.Concat(username, password))
 	}
-	return c.call(ctx, "PullImage", encodeField(requestImageField, encodeField(specImageField, image)), auth)
+	return c.call(ctx, "PullImage", encodeImage(image), auth)
 }
 
 func (c cri) remove(ctx context.Context, image string) error {
-	return c.call(ctx, "RemoveImage", encodeField(requestImageField, encodeField(specImageField, image)))
+	return c.call(ctx, "RemoveImage", encodeImage(image))
 }
 
 func (c cri) startHint() string {

@@ -18,7 +18,7 @@ type docker struct{ cliRuntime }
 type dockerInfo struct {
 	ServerVersion string
 	ServerErrors  []string
-	DriverStatus  [][2]string
+	DriverStatus  [][2]string // pairs of a key and a value that describe the storage driver
 }
 
 // inspect implements runtime.
@@ -46,7 +46,9 @@ func (info dockerInfo) badSetting() *problem {
 	number, _, _ := strings.Cut(info.ServerVersion, ".")
 	major, err := strconv.Atoi(number)
 	isOld := err == nil && major < firstWithHostsFiles
-	if !slices.Contains(info.DriverStatus, [2]string{"driver-type", "io.containerd.snapshotter.v1"}) {
+
+	usesContainerdStore := slices.Contains(info.DriverStatus, [2]string{"driver-type", "io.containerd.snapshotter.v1"})
+	if !usesContainerdStore {
 		fix := `set "features": {"containerd-snapshotter": true} in /etc/docker/daemon.json, and restart Docker; ` +
 			"that hides the images and containers that it has now"
 		if isOld {

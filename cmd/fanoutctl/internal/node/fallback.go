@@ -24,17 +24,22 @@ const checkUnknown = "unknown"
 // is reported with its own fix.
 func (c *checker) checkFallback(ctx context.Context, badSetting *problem) bool {
 	if c.setup.Forbidden == "" {
-		return true
+		return true // headquarters is one of the node's sources
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
 	for _, name := range c.setup.Names {
-		if c.pullAndRemove(ctx, name+"/"+newProbeRef(c.setup.Forbidden), c.givenLogin()) != nil {
-			continue
+		image := name + "/" + newProbeRef(c.setup.Forbidden)
+		if err := c.pullAndRemove(ctx, image, c.givenLogin()); err != nil {
+			continue // this pull should fail
 		}
-		p := &problem{cause: "fallback", detail: "the runtime gets from headquarters what the site lacks, also before its wave"}
+
+		p := &problem{
+			cause:  "fallback",
+			detail: "the runtime gets from headquarters what the site lacks, also before its wave",
+		}
 		if badSetting == nil {
 			p.fix = "remove other sources for " + name + " from the runtime's settings, and " + c.runtime.reloadHint()
 		}
@@ -47,7 +52,8 @@ func (c *checker) checkFallback(ctx context.Context, badSetting *problem) bool {
 	for _, name := range c.setup.Names {
 		if !c.headquartersServesProbe(ctx, name) {
 			c.report("fallback "+name, checkUnknown, &problem{
-				detail: "a fallback to headquarters was not tested, which is normal if that has a Harbor or can't be reached"})
+				detail: "a fallback to headquarters was not tested, which is normal if that has a Harbor or can't be reached",
+			})
 		}
 	}
 	return true

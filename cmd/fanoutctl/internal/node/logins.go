@@ -64,8 +64,12 @@ func (c *checker) checkPasswords(ctx context.Context, usable []mirror.Registry) 
 // filesHaveLogin reports whether one of the runtime's files contains the given login. It returns true for the
 // zero login, which needs no file.
 func (c *checker) filesHaveLogin(account login) bool {
+	if account.user == "" {
+		return true
+	}
+
 	encoded := base64.StdEncoding.EncodeToString([]byte(account.user + ":" + account.password))
-	return account.user == "" || slices.ContainsFunc(c.setup.Files, func(file string) bool {
+	return slices.ContainsFunc(c.setup.Files, func(file string) bool {
 		content, _ := files.ReadFile(filepath.Join(c.root, file))
 		return strings.Contains(string(content), encoded)
 	})
@@ -86,7 +90,7 @@ func (c *checker) openRegistryRefuses(ctx context.Context, r mirror.Registry, ac
 	req.SetBasicAuth(account.user, account.password)
 	req.Header.Set(probe.NodeLoginHeader, "1")
 
-	roots, _ := c.caPool(r) // the registry is usable, so they can be read
+	roots, _ := c.caPool(r) // the registry is usable, so its CAs can be read
 	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: roots}}
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
@@ -104,7 +108,9 @@ func (c *checker) checkPassword(ctx context.Context, usable []mirror.Registry, a
 	}
 
 	for _, r := range usable {
-		err := c.withRegistryClient(ctx, r, account, func(ctx context.Context, client *registry.Client) error { return client.Ping(ctx) })
+		err := c.withRegistryClient(ctx, r, account, func(ctx context.Context, client *registry.Client) error {
+			return client.Ping(ctx)
+		})
 		if isRefusal(err) || c.openRegistryRefuses(ctx, r, account) {
 			c.report("login "+account.user, view.CheckFail, &problem{
 				cause:  "password",
@@ -136,7 +142,7 @@ func (c *checker) checkOwnPulls(ctx context.Context, r mirror.Registry, hasProbe
 	pause := c.runtime.pauseImage(ctx)
 	host, _, _ := strings.Cut(pause, "/")
 	if !slices.Contains(slices.Concat(c.setup.Names, c.setup.Foreign), host) {
-		return // it does not come from the site
+		return // the pause image does not come from the site
 	}
 
 	// The image is not removed afterwards, since all pods need it.
@@ -164,7 +170,7 @@ func (c *checker) tryForeignPull(ctx context.Context, r mirror.Registry, name st
 	// Without the probe, the runtime has nothing to pull in that project, so the registry is asked directly.
 	// The tag does not exist there, so only a refusal counts as an error.
 	if r.Foreign[name] == "" {
-		return nil // the node's files are older
+		return nil // the node's files are from an older version, which recorded no repository for this test
 	}
 	if err := c.resolveTag(ctx, r, c.ownLogin(), r.Foreign[name], tag); isRefusal(err) {
 		return err
