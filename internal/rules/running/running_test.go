@@ -38,7 +38,7 @@ func TestSummarize(t *testing.T) {
 		c := Cluster{Name: "east", Images: tt.images, CatalogDigest: shown}
 		s := Subject{
 			Repository: "prod/web", Tag: "live", Digest: "new", LocalName: "hq/web", Digests: []string{"new", "amd64"},
-			SourceTag: "2", Earlier: []string{"old"}, RolledBack: tt.rolledBack, Same: sameImage,
+			SourceTag: "2", OtherDigests: []string{"old"}, RolledBack: tt.rolledBack, Same: sameImage,
 		}
 		if got := Summarize([]Cluster{c}, s); got.GetState() != tt.want {
 			t.Errorf("%s: got %v, want %q", tt.name, got, tt.want)
@@ -118,8 +118,8 @@ func TestSummarize_Workloads(t *testing.T) {
 	} {
 		Remember(Remember(nil, tt.before, 6), tt.after, 7)
 		c := Cluster{Name: "east", Workloads: tt.after, CatalogDigest: func(_, _ string) string { return "new" }}
-		s := Subject{Repository: "web", Tag: "live", Digest: "new", Digests: []string{"new"}, Released: 7, Replaced: []string{"old", "unfinished"},
-			Beside: []string{"beside"}, Same: sameImage}
+		s := Subject{Repository: "web", Tag: "live", Digest: "new", Digests: []string{"new"}, ReleasedRevision: 7, Replaced: []string{"old", "unfinished"},
+			AlsoReleased: []string{"beside"}, Same: sameImage}
 		if got := Summarize([]Cluster{c}, s); got.GetState() != tt.want {
 			t.Errorf("%s: got %v, want %q", tt.name, got, tt.want)
 		}
@@ -129,7 +129,7 @@ func TestSummarize_Workloads(t *testing.T) {
 func TestSummarize_HookOfFirstRelease(t *testing.T) {
 	hook := Image{Workload: "migrate", Role: Job, Hook: true, Repository: "web", Digest: "new", State: Healthy}
 	c := Cluster{Name: "east", Workloads: []Image{hook}, CatalogDigest: func(_, _ string) string { return "new" }}
-	s := Subject{Repository: "web", Tag: "live", Digest: "new", Digests: []string{"new"}, Released: 7, Same: sameImage}
+	s := Subject{Repository: "web", Tag: "live", Digest: "new", Digests: []string{"new"}, ReleasedRevision: 7, Same: sameImage}
 	if got := Summarize([]Cluster{c}, s); got != nil {
 		t.Errorf("the hook speaks for a product that was never installed: %v", got)
 	}

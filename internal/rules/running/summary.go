@@ -28,17 +28,17 @@ type Subject struct {
 	SourceTag string
 	// Digests has Digest and the manifests of its platforms. After a rollback, it lacks those that the ref has now.
 	Digests []string
-	// Earlier are other images of the ref. They identify the repository under any name.
-	Earlier []string
+	// OtherDigests are other images of the ref. They identify the repository under any name.
+	OtherDigests []string
 	// RolledBack means that the image should no longer run.
 	RolledBack bool
 
-	// Released is the first revision that gave the group the image. With 0, workloads are not told apart.
-	Released uint64
+	// ReleasedRevision is the first revision that gave the group the image. With 0, workloads are not told apart.
+	ReleasedRevision uint64
 	// Replaced are the images whose workloads must move. A first release has none, and all of the repository must.
 	Replaced []string
-	// Beside are other images of the repository that are released at the same time.
-	Beside []string
+	// AlsoReleased are other images of the repository that are released at the same time.
+	AlsoReleased []string
 	// Same reports whether a digest that a cluster reports stands for an image.
 	Same func(reported, image string) bool
 }
@@ -46,7 +46,7 @@ type Subject struct {
 // digestOf returns the digest under which an entry counts, and whether it concerns a subject at all.
 func (c Cluster) digestOf(entry Image, subject Subject) (digest string, isRelevant bool) {
 	digest = entry.Digest
-	inRepository := entry.Repository == subject.Repository || entry.Repository == subject.LocalName || slices.Contains(subject.Earlier, digest)
+	inRepository := entry.Repository == subject.Repository || entry.Repository == subject.LocalName || slices.Contains(subject.OtherDigests, digest)
 	if inRepository && !slices.Contains(subject.Digests, digest) {
 		tagDigest := c.CatalogDigest(subject.Repository, entry.Tag)
 		if tagDigest == "" && entry.Tag == subject.SourceTag {
@@ -97,7 +97,7 @@ func Summarize(clusters []Cluster, subject Subject) (sum *catalogv1.Running) {
 	}
 	for _, c := range clusters {
 		entries := c.Workloads
-		if len(entries) == 0 || subject.Released == 0 {
+		if len(entries) == 0 || subject.ReleasedRevision == 0 {
 			entries = c.Images
 		}
 		if subject.RolledBack {
@@ -124,7 +124,7 @@ func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Runni
 		namesWorkloads = entry.Workload != ""
 		hasService = hasService || entry.Role == Service || entry.Role == Stopped
 		state := c.stateOf(entry, subject.Digest)
-		failedBefore := entry.mayHaveFailedEarlier() && entry.Since < subject.Released
+		failedBefore := entry.mayHaveFailedEarlier() && entry.Since < subject.ReleasedRevision
 		switch {
 		case entry.State == Unknown:
 			return state
@@ -167,10 +167,10 @@ func (s Subject) mustMove(entry Image, digest string) bool {
 		return false
 	case slices.ContainsFunc(s.Replaced, runsImage):
 		return true
-	case slices.ContainsFunc(s.Beside, runsImage):
+	case slices.ContainsFunc(s.AlsoReleased, runsImage):
 		return false
 	}
-	hadOtherVersion := len(s.Replaced) > 0 && entry.Since < s.Released
+	hadOtherVersion := len(s.Replaced) > 0 && entry.Since < s.ReleasedRevision
 	return !hadOtherVersion
 }
 

@@ -225,7 +225,7 @@ func (c *city) answer(t *testing.T, at time.Time, released uint64, bad defect) *
 		clusters = append(clusters, running.Cluster{CatalogDigest: shown, Images: []running.Image{{Repository: "kiosk", Digest: digest1, State: running.Unknown}}})
 	}
 	return running.Summarize(clusters, running.Subject{Repository: "prod/web", Tag: "live", Digest: digestB, Digests: []string{digestB},
-		Released: released, Replaced: []string{digestA}, Same: func(a, b string) bool { return a == b }})
+		ReleasedRevision: released, Replaced: []string{digestA}, Same: func(a, b string) bool { return a == b }})
 }
 
 // observe returns what headquarters sees of a group. c is nil for a group without a cluster.

@@ -172,21 +172,21 @@ func (r *Reports) buildAnswer(current view, req *adminv1.RunningRequest) *adminv
 // report it.
 func (r *Reports) expandSubject(asked *adminv1.RunningSubject) running.Subject {
 	subject := running.Subject{
-		Repository: asked.GetRepository(),
-		Tag:        asked.GetTag(),
-		Digest:     asked.GetDigest(),
-		RolledBack: asked.GetRolledBack(),
-		SourceTag:  asked.GetSourceTag(),
-		LocalName:  r.Names.Rules.Name(asked.GetRepository()),
-		Digests:    r.withPlatforms(asked.GetDigest()),
-		Released:   asked.GetReleasedRevision(),
-		Replaced:   asked.GetReplaced(),
-		Beside:     asked.GetBeside(),
+		Repository:       asked.GetRepository(),
+		Tag:              asked.GetTag(),
+		Digest:           asked.GetDigest(),
+		RolledBack:       asked.GetRolledBack(),
+		SourceTag:        asked.GetSourceTag(),
+		LocalName:        r.Names.Rules.Name(asked.GetRepository()),
+		Digests:          r.withPlatforms(asked.GetDigest()),
+		ReleasedRevision: asked.GetReleasedRevision(),
+		Replaced:         asked.GetReplaced(),
+		AlsoReleased:     asked.GetBeside(),
 	}
 
 	if rec, ok := r.Node.Catalog().Get(catalog.Ref{Repository: subject.Repository, Tag: subject.Tag}); ok {
 		for _, content := range catalog.Content(rec) {
-			subject.Earlier = append(subject.Earlier, content.Descriptor.GetDigest())
+			subject.OtherDigests = append(subject.OtherDigests, content.Descriptor.GetDigest())
 		}
 	}
 
