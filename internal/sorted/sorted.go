@@ -1,37 +1,43 @@
-// Package sorted has a sorted set whose copies are cheap.
+// Package sorted provides a sorted set that is cheap to copy.
 //
-// It hides a B-tree behind an interface for the sake of the compiler. Go compiles all methods of a generic type again in each
-// package that sees an instance of it, even in an unexported field. For the catalog's trees that is thousands of functions.
+// The set is a B-tree, which is hidden behind an interface to keep compilation fast. Go compiles all methods of a
+// generic type again in each package that sees an instance of it, even in an unexported field. For the catalog's
+// trees, that would be thousands of functions.
 package sorted
 
 import "github.com/tidwall/btree"
 
-// Set is a sorted set. It takes no locks, so only a set that nobody changes may be shared. A function that gets the items
-// returns false to stop.
+// Set is a sorted set. It takes no locks, so goroutines may share a set only while none of them changes it.
+// The methods that iterate over the items stop when their callback returns false.
 type Set[T any] interface {
 	Len() int
 	Get(key T) (T, bool)
-	// Set adds an item, and returns the one that it replaces.
+	// Set adds an item. If the set had an equal item, Set replaces it, and returns the old item and true.
 	Set(item T) (T, bool)
 	Delete(key T) (T, bool)
 	Clear()
+
 	Min() (T, bool)
 	Max() (T, bool)
 	PopMin() (T, bool)
 	Items() []T
+
 	// Scan visits all items in ascending order, and Reverse in descending order.
 	Scan(func(T) bool)
 	Reverse(func(T) bool)
 	// Ascend begins at the first item that is not less than from, and Descend at the last one that is not greater.
 	Ascend(from T, visit func(T) bool)
 	Descend(from T, visit func(T) bool)
-	// Copy shares all memory with the original until one of them changes. It counts as a change.
+
+	// Copy returns a copy that shares all memory with the original until one of them changes. For concurrent
+	// use, a call of Copy counts as a change of the original.
 	Copy() Set[T]
 }
 
+// tree implements Set.
 type tree[T any] struct{ *btree.BTreeG[T] }
 
-// New returns an empty set.
+// New returns an empty set that is ordered by less.
 func New[T any](less func(a, b T) bool) Set[T] {
 	return tree[T]{btree.NewBTreeGOptions(less, btree.Options{NoLocks: true})}
 }

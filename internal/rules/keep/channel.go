@@ -7,22 +7,26 @@ import (
 	"github.com/fanout-io/fanout/internal/names/tagorder"
 )
 
-// maxChannels bounds the channels of a repository. Without it, a team that promotes each build under a name of its own
-// would keep all of them.
+// maxChannels is the maximum number of channels of a repository whose images stay. Without this limit, a team
+// that promotes each build under a new name would keep all of its builds.
 const maxChannels = 10
 
 // commitName matches a tag that contains the ID of a commit, such as 3fa9c1e, sha-3fa9c1e or main-g3fa9c1e.
 var commitName = regexp.MustCompile(`(^|[-_.])g?[0-9a-f]{7,}($|[-_.])`)
 
-// isChannel reports whether a promoted tag is one that clusters follow, and not the name of one build.
+// isChannel reports whether a promoted tag is a channel: a tag that clusters follow from image to image, such
+// as "live". A tag that looks like a version or a commit names a single build, unless it has had another
+// image.
 func isChannel(t Tag) bool {
-	isVersion := hasDigit(t.Name) && tagorder.IsVersion(t.Name) // that package takes "latest" for a version, too
+	// tagorder also treats "latest" as a version, so a digit is required here.
+	isVersion := hasDigit(t.Name) && tagorder.IsVersion(t.Name)
 	namesBuild := isVersion || commitName.MatchString(t.Name)
 	return t.Moved || !namesBuild
 }
 
-// compareChannels orders channels by their claim to a place. Names without a digit come first, so that tags such as 1.1
-// to 1.10, which move with each patch, can't displace a "stable" that rarely moves.
+// compareChannels orders channels by their priority for the maxChannels places. Names without a digit come
+// first, so that tags such as 1.1 to 1.10, which move with each patch, can't displace a "stable" that rarely
+// moves. Within both classes, the most recently promoted channel comes first.
 func compareChannels(a, b Tag) int {
 	switch {
 	case hasDigit(a.Name) == hasDigit(b.Name):

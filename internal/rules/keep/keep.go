@@ -1,10 +1,13 @@
-// Package keep decides whether an image may leave a site that has subscribe.keep.
+// Package keep decides which images a site may remove under the setting subscribe.keep, which limits the number of
+// images that the site keeps of each repository.
 //
-// An image stays while it is pinned, live or running, or until enough newer ones can be pulled at the site. The live
-// images are those of the channels, such as "live", and those of the last promoted version. The version before it
-// stays, too: clusters run it until they have deployed the last one, and a rollback returns to it.
+// An image stays while it is pinned, live or running, and otherwise until enough newer images can be pulled at the
+// site. The live images are the images of the channels, such as the tag "live", and of the last promoted version.
+// The version before that stays, too: clusters run it until they have deployed the last version, and a rollback
+// returns to it.
 //
-// The catalog uses Spared to decide which records a group needs, so a change of its result needs a feature level.
+// The catalog uses Repository.Spared to decide which records a group needs, so a change of its result needs a new
+// feature level.
 package keep
 
 import (
@@ -13,10 +16,10 @@ import (
 	"time"
 )
 
-// sparedVersions is the number of rollouts whose versions stay: the last one, and the one before it.
+// sparedVersions is the number of rollouts whose versions stay: the last rollout, and the one before it.
 const sparedVersions = 2
 
-// Tag is a tag that the catalog gives to a group. It is neither a signature nor a pin.
+// Tag describes a tag that the catalog assigns to a group. The tags of signatures and pins are not included.
 type Tag struct {
 	Name  string
 	Image string
@@ -24,13 +27,13 @@ type Tag struct {
 	Promoted time.Time
 	// Released is like Promoted, but only counts rollouts that have reached the group and were not rolled back.
 	Released time.Time
-	// Moved means that the tag has had another image.
+	// Moved is true if the tag has pointed to another image before.
 	Moved bool
-	// Pinned means that the image has a pin.
+	// Pinned is true if the image has a pin, which means that it is also published by its digest.
 	Pinned bool
 }
 
-// Repository has the tags of one repository. It never changes, so it is safe for concurrent use.
+// Repository holds the tags of one repository at one group. It is immutable, so it is safe for concurrent use.
 type Repository struct {
 	keep      int
 	tags      []Tag // the newest first
@@ -40,7 +43,8 @@ type Repository struct {
 	isRunning func(image string) bool // may be nil
 }
 
-// New returns the repository of a group that keeps a number of images. The tags must be sorted, the newest first.
+// New returns the Repository of a group that keeps the newest keep images. The tags must be sorted, the newest
+// first.
 func New(keep int, tags []Tag) *Repository {
 	r := &Repository{keep: keep, tags: tags, pinned: map[string]bool{}}
 	for _, t := range tags {
@@ -54,21 +58,23 @@ func New(keep int, tags []Tag) *Repository {
 			r.versions = append(r.versions, t)
 		}
 	}
+
 	slices.SortStableFunc(r.channels, compareChannels)
 	slices.SortStableFunc(r.versions, func(a, b Tag) int { return b.Released.Compare(a.Released) })
 	return r
 }
 
-// WithRunning returns the repository at a site whose clusters run some images. That changes only MayGo, so a site fetches
-// nothing for them.
+// WithRunning returns a copy of r for a site with clusters. isRunning reports whether a cluster runs an image.
+// This affects only MayGo: a site keeps a running image that it has, but does not fetch one that it lacks.
 func (r *Repository) WithRunning(isRunning func(image string) bool) *Repository {
 	clone := *r
 	clone.isRunning = isRunning
 	return &clone
 }
 
-// MayGo reports whether a site may remove the tags of an image. arrived reports whether clients can pull a tag at
-// that site. Only such tags count: a promotion or a push that is still on its way replaces nothing.
+// MayGo reports whether a site may remove the tags of an image. hasArrived reports whether clients can pull a
+// tag at that site. Only such tags can replace the image, so a promotion or a push that is still on its way
+// does not count.
 func (r *Repository) MayGo(image string, hasArrived func(Tag) bool) bool {
 	hasImage := func(t Tag) bool { return t.Image == image }
 	isAtSite := func(t Tag) bool { return hasImage(t) || hasArrived(t) }
@@ -77,6 +83,7 @@ func (r *Repository) MayGo(image string, hasArrived func(Tag) bool) bool {
 		return false
 	}
 
+	// The tags are sorted, so all tags before the image's first tag belong to newer images.
 	newerImages := map[string]bool{}
 	for _, t := range r.tags {
 		if hasImage(t) {
@@ -93,13 +100,13 @@ func (r *Repository) MayGo(image string, hasArrived func(Tag) bool) bool {
 	return false
 }
 
-// Live returns the live tags of a site at which everything has arrived.
+// Live returns the live tags, assuming that all tags have arrived at the site.
 func (r *Repository) Live() []Tag { return r.releases(1, anyTag) }
 
-// SparedReleases returns the live releases, and the version to which a rollback returns.
+// SparedReleases returns the live tags, and the tags of the version to which a rollback returns.
 func (r *Repository) SparedReleases() []Tag { return r.releases(sparedVersions, anyTag) }
 
-// Spared returns the images that stay however many newer ones arrive.
+// Spared returns the digests of the images that stay no matter how many newer images arrive.
 func (r *Repository) Spared() map[string]bool {
 	images := maps.Clone(r.pinned)
 	for _, t := range r.SparedReleases() {
@@ -114,8 +121,11 @@ func (r *Repository) IsFull() bool {
 	return r.MayGo(olderThanAll, anyTag)
 }
 
-// releases returns the channels of a site that has only some tags, and the versions of its last rollouts. A promotion to a
-// channel replaces no version, since some clusters may follow "canary" while others run "v1.2.3".
+// releases returns the channels, followed by the versions of the last rollouts. rollouts is the number of
+// rollouts to include. Tags for which isAtSite returns false are skipped, and count toward neither limit.
+//
+// A promotion to a channel does not replace a version, since some clusters may follow "canary" while others
+// run "v1.2.3".
 func (r *Repository) releases(rollouts int, isAtSite func(Tag) bool) (tags []Tag) {
 	for _, t := range r.channels {
 		if len(tags) == maxChannels {
@@ -126,7 +136,8 @@ func (r *Repository) releases(rollouts int, isAtSite func(Tag) bool) (tags []Tag
 		}
 	}
 
-	var rolloutTime time.Time // all tags of one rollout have the same time
+	// All tags of one rollout have the same time, so a different time marks the next older rollout.
+	var rolloutTime time.Time
 	for _, t := range r.versions {
 		ofEarlierRollout := !t.Released.Equal(rolloutTime)
 		if ofEarlierRollout && rollouts == 0 {
@@ -144,4 +155,5 @@ func (r *Repository) releases(rollouts int, isAtSite func(Tag) bool) (tags []Tag
 	return tags
 }
 
+// anyTag is a predicate that accepts every tag.
 func anyTag(Tag) bool { return true }

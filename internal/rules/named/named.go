@@ -3,17 +3,21 @@ package named
 
 import "slices"
 
-// Apply returns a list without the names in remove, and with the given entries. An entry that replaces another keeps
-// its place, and the others go to the end. If a name in remove is not in the list, Apply returns that name and false.
+// Apply returns a copy of list without the entries that remove names, and with the entries in given. A given
+// entry replaces the entry of the same name in its place, or else is appended.
+//
+// If remove has a name that is not in list, Apply returns that name as unknown, and ok is false.
 func Apply[T interface{ GetName() string }](list, given []T, remove []string) (_ []T, unknown string, ok bool) {
 	indexOf := func(in []T, name string) int {
 		return slices.IndexFunc(in, func(x T) bool { return x.GetName() == name })
 	}
+
 	for _, name := range remove {
 		if indexOf(list, name) < 0 {
 			return nil, name, false
 		}
 	}
+
 	out := slices.DeleteFunc(slices.Clone(list), func(x T) bool { return slices.Contains(remove, x.GetName()) })
 	numKept := len(out)
 	for _, x := range given {

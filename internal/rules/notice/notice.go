@@ -1,13 +1,13 @@
-// Package notice decides when people hear that something runs out: the validity of a certificate, a key or an account,
-// or the space on a disk.
+// Package notice decides when to warn people that something is running out: the validity of a certificate, a
+// key or an account, or the space on a disk.
 package notice
 
 import "time"
 
-// Level is how near the end is.
+// Level is the urgency of a warning. It rises as the end comes closer.
 type Level int
 
-// The levels, from far to near.
+// These are the levels, in rising order of urgency.
 const (
 	None  Level = iota
 	Early       // there is time to plan the remedy
@@ -15,10 +15,10 @@ const (
 	Over        // it has ended
 )
 
-// Kind is a thing that expires. Sites report these words.
+// Kind is a kind of credential that expires. Sites send these values in their reports.
 type Kind string
 
-// The kinds.
+// These are the kinds of credentials.
 const (
 	Fabric     Kind = "fabric" // the certificate of a site, a person or a pipeline
 	HTTP       Kind = "http"
@@ -29,15 +29,18 @@ const (
 )
 
 const (
-	day       = 24 * time.Hour
+	day = 24 * time.Hour
+	// duePeriod is how long before its expiry a credential reaches the level Due.
 	duePeriod = 14 * day
 )
 
-// earlyPeriods are for the kinds whose renewal needs an offline key, all machines, or another team.
+// earlyPeriods has longer warning periods for the kinds whose renewal needs an offline key, a change on all
+// machines, or another team.
 var earlyPeriods = map[Kind]time.Duration{Account: 30 * day, Authority: 60 * day, SigningKey: 60 * day}
 
-// Period returns how long before its end something is announced. That is at most a quarter of its lifetime, since
-// short-lived things are renewed late. A lifetime of 0 is not known.
+// Period returns how long before the expiry of a credential the warnings begin. That is at most a quarter of
+// its lifetime, since short-lived credentials are renewed shortly before they expire. lifetime is 0 if it is
+// unknown.
 func (k Kind) Period(lifetime time.Duration) time.Duration {
 	period := max(earlyPeriods[k], duePeriod)
 	if lifetime > 0 {
@@ -46,7 +49,8 @@ func (k Kind) Period(lifetime time.Duration) time.Duration {
 	return period
 }
 
-// Level judges the time that is left of a lifetime.
+// Level returns the level of a credential that expires after the duration left. lifetime is its whole period
+// of validity, or 0 if that is unknown.
 func (k Kind) Level(left, lifetime time.Duration) Level {
 	switch {
 	case left <= 0:
@@ -59,8 +63,9 @@ func (k Kind) Level(left, lifetime time.Duration) Level {
 	return Due
 }
 
-// AccountLifetime returns the lifetime of an account for which Harbor gives a number of days. It returns 0 if more than
-// that is left, since the number is then not the lifetime.
+// AccountLifetime returns the lifetime of a robot account, given its duration in days according to Harbor, and
+// the time left until it expires. If more time is left than that duration, the duration can't be the lifetime,
+// and AccountLifetime returns 0 for unknown.
 func AccountLifetime(days int64, left time.Duration) time.Duration {
 	if lifetime := time.Duration(days) * day; lifetime > 0 && left < lifetime+time.Hour { // the clocks may differ
 		return lifetime
@@ -69,17 +74,18 @@ func AccountLifetime(days int64, left time.Duration) time.Duration {
 }
 
 const (
-	// MaxReserve is the reserve of a large disk in bytes.
+	// MaxReserve is the upper limit of Reserve, in bytes.
 	MaxReserve = 1 << 30
-	// MinFree is the free space in bytes below which an agent does not work for long, however small its disk is.
+	// MinFree is the free space in bytes that an agent needs to keep working, no matter how small its disk is.
 	MinFree = 256 << 20
 )
 
-// Reserve returns how many bytes of a disk the agent keeps free of images.
+// Reserve returns how many bytes the agent keeps free of images on a disk of total bytes.
 func Reserve(total int64) int64 { return min(total/10, MaxReserve) }
 
-// Disk judges the free space of a disk. Images and the spool may fill it up to the reserve, and the spool a little
-// further, so that alone is only Early. Below MinFree, the disk counts as full.
+// Disk returns the level of a disk, given its free and total bytes. In normal operation, images and the spool
+// may fill the disk up to the reserve, and the spool a little further. So that state is only Early. Below
+// MinFree, the disk counts as full.
 func Disk(free, total int64) Level {
 	switch reserve := Reserve(total); {
 	case free < MinFree:
@@ -93,14 +99,15 @@ func Disk(free, total int64) Level {
 }
 
 const (
-	// DiskSteps is in how many steps a site reports its free space. Otherwise each line of a log would cause a report.
+	// DiskSteps is the number of steps into which a disk is divided when a site reports its free space.
+	// Without this rounding, each line that is written to a log would cause a new report.
 	DiskSteps = 200
-	// fineStep is the largest step of a disk that is nearly full, in bytes.
+	// fineStep is the maximum size of a step on a disk that is nearly full, in bytes.
 	fineStep = 32 << 20
 )
 
-// DiskStep returns the step in which a site reports this much free space. One step of a large disk is more than its
-// whole reserve, so the steps are finer near the end.
+// DiskStep returns the size of the step, in bytes, to which a site rounds its free space. On a large disk, a
+// normal step is larger than the whole reserve, so the steps become finer when the disk is nearly full.
 func DiskStep(free, total int64) int64 {
 	step := max(total/DiskSteps, 1)
 	if free/step*step < 2*Reserve(total) {
@@ -109,7 +116,8 @@ func DiskStep(free, total int64) int64 {
 	return step
 }
 
-// RoundFree rounds free space down to a step, but not so far that a disk with room counts as full.
+// RoundFree rounds free space down to a multiple of DiskStep. It never rounds from MinFree or more to below
+// MinFree, since the disk would then count as full.
 func RoundFree(free, total int64) int64 {
 	rounded := free - free%DiskStep(free, total)
 	if free >= MinFree {
@@ -118,8 +126,9 @@ func RoundFree(free, total int64) int64 {
 	return rounded
 }
 
-// ReportedDisk is Disk for free space that was rounded down. Older agents have no fine steps, and one step can be half
-// the reserve, so the rounding alone must not make it Due.
+// ReportedDisk is like Disk, for free space that a site has rounded down. Older agents do not use fine steps,
+// and one normal step can be half the reserve. So the level is Due only if it would still be Due with one more
+// step of free space.
 func ReportedDisk(free, total int64) Level {
 	level := Disk(free, total)
 	if level == Due {

@@ -12,7 +12,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// The kinds of settings in an access table. Tables store these names, and people read them.
+// These are the names of the kinds of settings in an access table. Tables store these names, and people see
+// them in messages.
 const (
 	Groups      = "Group documents"
 	Cutovers    = "Harbor cutovers"
@@ -22,7 +23,8 @@ const (
 	Roles       = "roles and grants"
 )
 
-// setting is the smallest part of an access table that has its own version.
+// setting is the smallest part of an access table that has its own version, such as one pull account. Its name
+// is unique within its kind.
 type setting struct {
 	name  string
 	value proto.Message
@@ -32,7 +34,7 @@ func (s setting) equal(other setting) bool {
 	return s.name == other.name && proto.Equal(s.value, other.value)
 }
 
-// kind says where an access table has some settings.
+// kind describes how to read and write one kind of settings in an access table.
 type kind struct {
 	name  string
 	read  func(*catalogv1.Access) []setting // sorted by name, unless their order has a meaning
@@ -43,7 +45,7 @@ type kind struct {
 	mayBeLeftOut func(*catalogv1.Access) bool
 }
 
-// kinds is sorted by name.
+// kinds lists all kinds of settings, sorted by name.
 var kinds = []kind{
 	{
 		name:  Groups,
@@ -68,7 +70,9 @@ var kinds = []kind{
 	{name: Roles, read: readRoles, write: writeRoles},
 }
 
-// isChanged reports whether a setting has changed. Headquarters drops revoked secrets by itself, which does not count.
+// isChanged reports whether a person has changed a setting. before and after are its values in two consecutive
+// tables, or nil where it does not exist. Headquarters drops the revoked secrets of pull accounts by itself,
+// which does not count as a change.
 func (k kind) isChanged(before, after proto.Message) bool {
 	if k.name != Accounts || before == nil {
 		return !proto.Equal(before, after)
@@ -82,6 +86,7 @@ func (k kind) isChanged(before, after proto.Message) bool {
 	return !proto.Equal(oldAccount, newAccount)
 }
 
+// byName returns the values of the settings by their names.
 func byName(list []setting) map[string]proto.Message {
 	values := map[string]proto.Message{}
 	for _, s := range list {
@@ -94,6 +99,7 @@ func sortByName(list []setting) {
 	slices.SortStableFunc(list, func(x, y setting) int { return strings.Compare(x.name, y.name) })
 }
 
+// valuesOf returns the values of the settings, which must all have the type T.
 func valuesOf[T proto.Message](list []setting) (values []T) {
 	for _, s := range list {
 		values = append(values, s.value.(T))
@@ -101,11 +107,13 @@ func valuesOf[T proto.Message](list []setting) (values []T) {
 	return values
 }
 
+// marshal encodes a message deterministically.
 func marshal(m proto.Message) []byte {
 	data, _ := proto.MarshalOptions{Deterministic: true}.Marshal(m) // all of it was decoded before
 	return data
 }
 
+// readRoles returns the roles and grants as a single setting without a name.
 func readRoles(t *catalogv1.Access) []setting {
 	roles := &catalogv1.Access{
 		Bindings:          t.GetBindings(),
@@ -123,6 +131,7 @@ func writeRoles(t *catalogv1.Access, list []setting) {
 	t.Decided = true
 }
 
+// readGroups returns one setting for each Group document, in the order of the table.
 func readGroups(t *catalogv1.Access) (list []setting) {
 	all := &catalogv1.GroupConfigs{}
 	if proto.Unmarshal(t.GetGroupConfigs(), all) != nil {
@@ -134,16 +143,19 @@ func readGroups(t *catalogv1.Access) (list []setting) {
 	return list
 }
 
-// writeGroups ends an approval of removals, since that was given for other documents or other tags.
+// writeGroups replaces the Group documents. It drops any approval of removals that was stored with them,
+// because that approval was given for other documents or other tags.
 func writeGroups(t *catalogv1.Access, list []setting) {
 	t.GroupConfigs = marshal(&catalogv1.GroupConfigs{Configs: valuesOf[*catalogv1.GroupConfig](list)})
 }
 
-// revocationKind returns one of the two kinds that share the list of revocations.
+// revocationKind returns the kind with the name Cutovers or Revocations. Both are stored in the table's list
+// of revocations, where the prefix of the ID distinguishes them.
 func revocationKind(name string) kind {
 	belongs := func(r *catalogv1.Revocation) bool {
 		return strings.HasPrefix(r.GetId(), revocation.CutoverPrefix) == (name == Cutovers)
 	}
+
 	read := func(t *catalogv1.Access) (list []setting) {
 		for _, r := range t.GetRevocations() {
 			if belongs(r) {
@@ -153,12 +165,16 @@ func revocationKind(name string) kind {
 		sortByName(list)
 		return list
 	}
+
 	write := func(t *catalogv1.Access, list []setting) {
 		t.Revocations = append(slices.DeleteFunc(t.Revocations, belongs), valuesOf[*catalogv1.Revocation](list)...)
 	}
+
 	return kind{name: name, read: read, write: write, onlyGrows: name == Revocations}
 }
 
+// decodePullAccess returns the pull accounts and the public projects of a table. The result is empty if they
+// can't be decoded.
 func decodePullAccess(t *catalogv1.Access) *catalogv1.PullAccess {
 	pull := &catalogv1.PullAccess{}
 	if proto.Unmarshal(t.GetPull(), pull) != nil {
@@ -167,6 +183,8 @@ func decodePullAccess(t *catalogv1.Access) *catalogv1.PullAccess {
 	return pull
 }
 
+// readProjects returns one setting for each public project. Such a setting has only a name, and an empty
+// value.
 func readProjects(t *catalogv1.Access) (list []setting) {
 	for _, project := range decodePullAccess(t).GetPublicProjects() {
 		list = append(list, setting{project, &emptypb.Empty{}})
@@ -197,17 +215,22 @@ func writeAccounts(t *catalogv1.Access, list []setting) {
 	t.Pull = marshal(pull)
 }
 
-// withoutRevokedSecrets returns a table without the secrets that it or headquarters has revoked, and without the
-// revocations of secrets that headquarters does not have. Nobody could repeat those there.
+// withoutRevokedSecrets returns a copy of table without the pull secrets that are revoked in table or in the
+// table of headquarters. It also drops the revocations of secrets that headquarters does not have, because
+// nobody could repeat such a revocation at headquarters.
 func withoutRevokedSecrets(table, headquarters *catalogv1.Access) *catalogv1.Access {
+	// A revocation of an account applies to all secrets that the account had at that time.
 	revokedBy := func(r *catalogv1.Revocation, a *catalogv1.PullAccount) func(*catalogv1.PullSecret) bool {
 		return func(s *catalogv1.PullSecret) bool {
 			return r.GetId() == revocation.PullAccountPrefix+a.GetName() && !s.GetCreatedAt().AsTime().After(r.GetAt().AsTime())
 		}
 	}
+
 	table = proto.CloneOf(table)
 	pull := decodePullAccess(table)
 	headquartersAccounts := decodePullAccess(headquarters).GetAccounts()
+
+	// Remove the revoked secrets, and then the accounts that have no secret left.
 	for _, r := range slices.Concat(table.GetRevocations(), headquarters.GetRevocations()) {
 		for _, a := range pull.Accounts {
 			a.Secrets = slices.DeleteFunc(a.Secrets, revokedBy(r, a))
@@ -222,13 +245,15 @@ func withoutRevokedSecrets(table, headquarters *catalogv1.Access) *catalogv1.Acc
 	return table
 }
 
-// neededHashes returns those of some hashes whose checksums a table has.
+// neededHashes selects from hashes the bcrypt hashes that belong to the secrets of a table's pull accounts. An
+// account identifies the hash of each secret by a SHA-256 checksum.
 func neededHashes(table *catalogv1.Access, hashes [][]byte) (needed [][]byte) {
 	bySum := map[string][]byte{}
 	for _, hash := range hashes {
 		sum := sha256.Sum256(hash)
 		bySum[string(sum[:])] = hash
 	}
+
 	for _, a := range decodePullAccess(table).GetAccounts() {
 		for _, s := range a.GetSecrets() {
 			if hash, found := bySum[string(s.GetHashSum())]; found {

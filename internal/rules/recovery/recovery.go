@@ -1,4 +1,9 @@
-// Package recovery decides what is newer after headquarters was restored from a backup. DESIGN.md has the model.
+// Package recovery decides which tags and settings are newer after headquarters was restored from a backup.
+//
+// An epoch is one history of the catalog. A restore starts a new epoch at the revision of the backup, and the old
+// epoch becomes its ancestor. The changes that the old epoch made after the backup are lost: headquarters lacks
+// them, but groups may still have them. The rule is that an older change never replaces a newer one, unless a
+// person orders that. DESIGN.md has the whole model.
 package recovery
 
 import (
@@ -9,7 +14,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// CatalogFile in the data directory is a saved catalog, which an agent of headquarters restores by itself.
+// CatalogFile is the name of a saved catalog in the data directory. An agent of headquarters that finds this
+// file restores the catalog by itself.
 const CatalogFile = "restore.catalog"
 
 // IsPending reports whether a headquarters was restored, and the restore is not finished.
@@ -17,7 +23,7 @@ func IsPending(r *catalogv1.Recovery) bool {
 	return r.GetPhase() != catalogv1.Recovery_PHASE_UNSPECIFIED && !IsReplaced(r)
 }
 
-// IsReplaced reports whether a headquarters knows that it has a successor.
+// IsReplaced reports whether a headquarters has learned that a successor has replaced it.
 func IsReplaced(r *catalogv1.Recovery) bool { return r.GetPhase() == catalogv1.Recovery_PHASE_REPLACED }
 
 // IsUnfollowed reports whether a restore is finished, and no group has followed that headquarters yet.
@@ -25,13 +31,15 @@ func IsUnfollowed(r *catalogv1.Recovery) bool {
 	return r.GetPhase() == catalogv1.Recovery_PHASE_UNSPECIFIED && len(r.GetAwaitedGroups()) > 0
 }
 
-// Catalog is what this package reads of a catalog. *catalog.Snapshot implements it.
+// Catalog is the part of a catalog that this package reads. *catalog.Snapshot implements it.
 type Catalog interface {
 	Position() *catalogv1.Position
 	Ancestors() []*catalogv1.Ancestor
 }
 
-// History is an epoch with its ancestors. It orders the changes of all these epochs, including the lost ones.
+// History is an epoch together with its ancestors, which are the epochs from which it was restored. It defines
+// an order for the changes of all these epochs, including the lost changes. A change is identified by its
+// epoch and its revision, in a catalogv1.Decision.
 type History struct {
 	Epoch     string
 	Ancestors []*catalogv1.Ancestor // oldest first
@@ -40,11 +48,13 @@ type History struct {
 // HistoryOf returns the history of a catalog.
 func HistoryOf(c Catalog) History { return History{c.Position().GetEpoch(), c.Ancestors()} }
 
+// ancestorIndex returns the index of an epoch in h.Ancestors, or -1 if it is not an ancestor.
 func (h History) ancestorIndex(epoch string) int {
 	return slices.IndexFunc(h.Ancestors, func(a *catalogv1.Ancestor) bool { return a.GetPosition().GetEpoch() == epoch })
 }
 
-// rank orders epochs. An unknown one comes from another restore, so it is later than the ancestors.
+// rank returns a number by which epochs can be sorted, the oldest first. The empty epoch is the oldest. An
+// unknown epoch comes from another restore, so it is later than the ancestors, but earlier than h.Epoch.
 func (h History) rank(epoch string) int {
 	switch i := h.ancestorIndex(epoch); {
 	case epoch == "":
@@ -57,12 +67,13 @@ func (h History) rank(epoch string) int {
 	return len(h.Ancestors)
 }
 
-// Compare returns a negative number if x is the earlier change, and a positive one if y is. Nil is the earliest.
+// Compare returns a negative number if x is the earlier change, a positive number if y is, and otherwise 0. A
+// nil change is the earliest.
 func (h History) Compare(x, y *catalogv1.Decision) int {
 	return cmp.Or(cmp.Compare(h.rank(x.GetEpoch()), h.rank(y.GetEpoch())), cmp.Compare(x.GetRevision(), y.GetRevision()))
 }
 
-// IsLost reports whether the history may lack a change.
+// IsLost reports whether the history may lack a change because of a restore.
 func (h History) IsLost(change *catalogv1.Decision) bool {
 	if change.GetEpoch() == "" || change.GetEpoch() == h.Epoch || change.GetRevision() == 0 || len(h.Ancestors) == 0 {
 		return false
@@ -71,7 +82,8 @@ func (h History) IsLost(change *catalogv1.Decision) bool {
 	return i < 0 || h.Ancestors[i].GetAdopted() || change.GetRevision() > h.Ancestors[i].GetPosition().GetRevision()
 }
 
-// CommonRevision returns the last revision that two histories share. ok is false if they have none.
+// CommonRevision returns the last revision that h shares with another history. ok is false if no ancestor of h
+// is part of the other history.
 func (h History) CommonRevision(other History) (revision uint64, ok bool) {
 	for _, a := range slices.Backward(h.Ancestors) {
 		saved := a.GetPosition()
@@ -85,7 +97,7 @@ func (h History) CommonRevision(other History) (revision uint64, ok bool) {
 	return 0, false
 }
 
-// Find returns the entry for a digest, or nil.
+// Find returns the decision for a digest from list, or nil if there is none.
 func Find(list []*catalogv1.Decision, digest string) *catalogv1.Decision {
 	for _, d := range list {
 		if d.GetDigest() == digest {
@@ -95,11 +107,15 @@ func Find(list []*catalogv1.Decision, digest string) *catalogv1.Decision {
 	return nil
 }
 
-// Decided returns the change in which an image of a record was chosen. The digest is empty for a missing tag.
+// Decided returns the change in which an image of a record was chosen. An empty digest asks for the change
+// that decided that the tag should not exist.
 func (h History) Decided(rec *catalogv1.Record, digest string) *catalogv1.Decision {
 	if d := Find(rec.GetLifecycle().GetDecisions(), digest); d != nil {
 		return d
 	}
+
+	// An image without a stored decision is as new as the record. The record's revision belongs to the oldest
+	// epoch that has reached it.
 	d := &catalogv1.Decision{Digest: digest, Epoch: h.Epoch, Revision: rec.GetRevision()}
 	for _, a := range slices.Backward(h.Ancestors) {
 		if d.Revision <= a.GetPosition().GetRevision() {
@@ -114,18 +130,24 @@ func (h History) IsRestored(rec *catalogv1.Record, digest string) bool {
 	return rec != nil && len(h.Ancestors) > 0 && h.Decided(rec, digest).GetEpoch() != h.Epoch
 }
 
-// KeepsDelivered reports whether a site keeps what it has delivered, although a record wants another digest there.
+// KeepsDelivered reports whether a site keeps the image that it has delivered for a tag, although rec now
+// assigns the digest wanted to that site. delivered is the change that chose the delivered image.
+//
+// The site keeps its image if that change is lost, and is later than both the decision for wanted and any
+// rollback of the delivered image. It never keeps a purged image.
 func (h History) KeepsDelivered(delivered *catalogv1.Decision, rec *catalogv1.Record, wanted string) bool {
 	digest := delivered.GetDigest()
 	if !h.IsLost(delivered) || digest == wanted || slices.Contains(rec.GetLifecycle().GetPurged(), digest) {
 		return false
 	}
+
 	withdrawn := Find(rec.GetLifecycle().GetWithdrawn(), digest)
 	return h.Compare(h.Decided(rec, wanted), delivered) < 0 && h.Compare(withdrawn, delivered) < 0
 }
 
-// IsSuperseded reports whether an image of a record is from before the last restore, and a rollout has begun since. That rollout
-// does not wait for the image, which may be on its way back or lost for good.
+// IsSuperseded reports whether an image of a record is from before the last restore, and a rollout has begun
+// since the restore. Such a rollout does not wait for the image, which may still be on its way back to
+// headquarters, or may be lost for good.
 func (h History) IsSuperseded(rec *catalogv1.Record, digest string) bool {
 	predatesRestore := h.IsRestored(rec, digest) || isRejectedCandidate(rec, digest)
 	return predatesRestore && slices.ContainsFunc(rec.GetReleases(), func(release *catalogv1.Release) bool {
@@ -133,5 +155,6 @@ func (h History) IsSuperseded(rec *catalogv1.Record, digest string) bool {
 	})
 }
 
-// EpochChecksum returns what stands for an epoch in the report of a site. It is 0 for no epoch.
+// EpochChecksum returns the checksum that represents an epoch in the report of a site. It is 0 for the empty
+// epoch.
 func EpochChecksum(epoch string) uint32 { return crc32.ChecksumIEEE([]byte(epoch)) }

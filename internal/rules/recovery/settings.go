@@ -10,19 +10,27 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// This file decides which of two access tables has the newer version of each setting.
+// This file decides which of two access tables has the newer version of each setting. An access table holds the
+// settings of the fabric, such as roles, pull accounts and Group documents.
+//
+// After a restore, a table stores the origin of each setting: the epoch and the version of the table in which the
+// setting was last decided. The table of a headquarters that was never restored has no origins.
 
-// maxOriginBytes bounds the origins of one kind. Above it, the whole kind counts as decided by the last change.
+// maxOriginBytes limits the encoded size of the origins of one kind. Above this limit, the next change counts
+// as a change of all settings of the kind, so that one origin replaces them all.
 const maxOriginBytes = 8 << 10
 
-// origins has the versions of the settings of one kind, by name. The empty name stands for all of them.
+// origins maps the names of the settings of one kind to their origins. The entry with the empty name applies
+// to all settings that have no later origin of their own.
 type origins map[string]*catalogv1.Decision
 
+// versionOf returns the epoch and the version of a table, in the form that History.Compare takes.
 func versionOf(table *catalogv1.Access) *catalogv1.Decision {
 	return &catalogv1.Decision{Epoch: table.GetEpoch(), Revision: table.GetVersion()}
 }
 
-// originsOf reads the origins of a kind. They are not signed, so none may be later than the table itself.
+// originsOf returns the origins that a table has for one kind. Origins are not signed, so an origin that is
+// later than the table itself is not trusted. It counts as the beginning of the table's epoch.
 func (h History) originsOf(table *catalogv1.Access, kind string) origins {
 	all := origins{"": versionOf(table)}
 	for _, o := range table.GetOrigins() {
@@ -38,6 +46,7 @@ func (h History) originsOf(table *catalogv1.Access, kind string) origins {
 	return all
 }
 
+// later returns the later of two changes.
 func (h History) later(x, y *catalogv1.Decision) *catalogv1.Decision {
 	if h.Compare(x, y) < 0 {
 		return y
@@ -45,7 +54,8 @@ func (h History) later(x, y *catalogv1.Decision) *catalogv1.Decision {
 	return x
 }
 
-// encodeOrigins returns origins as a table stores them, without those that the one for all settings covers.
+// encodeOrigins converts origins to the form in which a table stores them. It omits the origins that are not
+// later than the origin of the whole kind.
 func (h History) encodeOrigins(kind string, all origins) (list []*catalogv1.SettingOrigin) {
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		if version := all[name]; name == "" || h.Compare(version, all[""]) > 0 {
@@ -69,12 +79,16 @@ func RestoredOrigins(saved Catalog, table *catalogv1.Access) (list []*catalogv1.
 	return list
 }
 
-// NoteChanges gives the version of a table of headquarters to the settings in which it differs from the one before.
-// The state machine calls it, so its result must not change within a feature level.
+// NoteChanges updates the origins in next, a new table of headquarters. Each setting that differs from the
+// previous table, before, gets the version of next as its origin. NoteChanges does nothing if next has no
+// origins.
+//
+// The catalog's state machine calls it, so its result must not change within a feature level.
 func NoteChanges(before, next *catalogv1.Access) {
 	if len(next.GetOrigins()) == 0 {
 		return
 	}
+
 	for _, k := range kinds {
 		oldSettings := k.read(before)
 		newSettings := k.read(next)
@@ -88,8 +102,9 @@ func NoteChanges(before, next *catalogv1.Access) {
 	}
 }
 
-// Confirm notes that a person wants a setting as a table of headquarters has it. The empty name stands for the whole kind.
-// It changes nothing if the setting was already decided since the restore.
+// Confirm records that a person has confirmed a setting as it is in a table of headquarters, by making that
+// table its origin. The empty name confirms the whole kind. Confirm changes nothing if the table has no
+// origins, or if the setting was already decided since the restore.
 func Confirm(table *catalogv1.Access, kind, name string) {
 	isDecided := slices.ContainsFunc(table.GetOrigins(), func(o *catalogv1.SettingOrigin) bool {
 		return o.GetKind() == kind && (o.GetName() == name || o.GetName() == "") && o.GetEpoch() == table.GetEpoch()
@@ -99,6 +114,8 @@ func Confirm(table *catalogv1.Access, kind, name string) {
 	}
 }
 
+// setOrigin makes the current version of a table the origin of a setting. If name is empty, or if the origins
+// of the kind exceed maxOriginBytes, it does so for all settings of the kind.
 func setOrigin(table *catalogv1.Access, kind, name string) {
 	size := 0
 	for _, o := range table.Origins {
@@ -109,6 +126,7 @@ func setOrigin(table *catalogv1.Access, kind, name string) {
 	if size > maxOriginBytes {
 		name = ""
 	}
+
 	table.Origins = slices.DeleteFunc(slices.Clone(table.Origins), func(o *catalogv1.SettingOrigin) bool {
 		return o.GetKind() == kind && (name == "" || o.GetName() == name)
 	})
@@ -125,13 +143,16 @@ func compareOrigins(x, y *catalogv1.SettingOrigin) int {
 	return cmp.Or(cmp.Compare(x.GetKind(), y.GetKind()), cmp.Compare(x.GetName(), y.GetName()))
 }
 
-// MergeSettings returns a copy of a restored headquarters' table with the settings that are newer in another table, and
-// with the hashes of both. It adds the kinds that have changed to the field merged. It returns the table itself if the two
-// can't be compared.
+// MergeSettings returns a copy of table, which is from a restored headquarters, with the settings that are
+// newer in other. The copy has the hashes of pull secrets from both tables, and the kinds that have changed
+// are added to its field Merged.
+//
+// MergeSettings returns table itself if the two tables can't be compared.
 func (h History) MergeSettings(table, other *catalogv1.Access) *catalogv1.Access {
 	if len(table.GetOrigins()) == 0 || !h.isRelated(table, other) {
 		return table
 	}
+
 	merged := proto.CloneOf(table)
 	otherWithoutRevoked := withoutRevokedSecrets(other, table)
 	merged.Origins = nil
@@ -152,6 +173,9 @@ func (h History) MergeSettings(table, other *catalogv1.Access) *catalogv1.Access
 				merged.ChangedBy = other.GetChangedBy()
 			}
 		}
+
+		// Merge their origins. A group must not be able to fill the table with origins, so a result that is
+		// too large is discarded.
 		for name, version := range otherOrigins {
 			ownOrigins[name] = h.later(ownOrigins[name], version)
 		}
@@ -161,14 +185,15 @@ func (h History) MergeSettings(table, other *catalogv1.Access) *catalogv1.Access
 		}
 		merged.Origins = append(merged.Origins, encoded...)
 	}
+
 	slices.SortStableFunc(merged.Origins, compareOrigins)
 	merged.Merged = slices.Compact(slices.Sorted(slices.Values(merged.Merged)))
 	merged.PullHashes = neededHashes(merged, slices.Concat(table.GetPullHashes(), other.GetPullHashes()))
 	return merged
 }
 
-// isRelated reports whether another table is from a headquarters that was saved or restored. One that has started empty
-// knows nothing newer.
+// isRelated reports whether other comes from a headquarters that was saved in a backup or restored from one. A
+// headquarters that has started empty has no newer settings, so its table is not merged.
 func (h History) isRelated(table, other *catalogv1.Access) bool {
 	isContinued := slices.ContainsFunc(table.GetOrigins(), func(o *catalogv1.SettingOrigin) bool {
 		return o.GetEpoch() == other.GetEpoch() && o.GetEpoch() != table.GetEpoch()
@@ -176,14 +201,20 @@ func (h History) isRelated(table, other *catalogv1.Access) bool {
 	return other != nil && (isContinued || h.ancestorIndex(other.GetEpoch()) >= 0 || len(other.GetOrigins()) > 0)
 }
 
-// merge returns the newer version of each setting.
+// merge combines two lists of settings of this kind, and returns the newer version of each setting. isNewer
+// reports whether the version in other is the newer one. That may also be the deletion of the setting.
 func (k kind) merge(own, other []setting, isNewer func(name string) bool) (merged []setting) {
 	ownValues := byName(own)
 	otherValues := byName(other)
+
+	// kept has the settings of own that other neither replaces nor deletes.
 	kept := slices.DeleteFunc(slices.Clone(own), func(s setting) bool {
 		return isNewer(s.name) && (otherValues[s.name] != nil || !k.onlyGrows)
 	})
-	// As in "fanoutctl apply", the other settings keep their places, and ours fill the rest in their own order.
+
+	// The order matters for Group documents. As in "fanoutctl apply", the newer settings keep the places that they
+	// have in other, and the kept settings fill the remaining places in their own order. A kept setting that other
+	// lacks has no place there, so appendOwnOnly adds it as soon as it is the next one.
 	appendOwnOnly := func() {
 		for len(kept) > 0 && otherValues[kept[0].name] == nil {
 			merged = append(merged, kept[0])
@@ -200,6 +231,7 @@ func (k kind) merge(own, other []setting, isNewer func(name string) bool) (merge
 			appendOwnOnly()
 		}
 	}
+
 	if k.name != Groups {
 		sortByName(merged)
 	}

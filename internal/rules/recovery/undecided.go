@@ -9,18 +9,22 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// The record of an undecided tag has a release for each candidate image. It names the groups that are known to show that
-// image. To older agents, these look like the releases of a rollout that was aborted.
+// A tag is undecided if, after a restore, headquarters can't determine one image for all groups. Its record then
+// has a release for each candidate image. The release lists the groups that are known to serve that image. To older
+// agents, these releases look like the releases of an aborted rollout.
 
-// CandidatePrefix begins the rollout ID in the release of a candidate. No such rollout exists.
+// CandidatePrefix is the prefix of the rollout ID in the release of a candidate. No rollout with such an ID
+// exists.
 const CandidatePrefix = "undecided-"
 
-// CandidateID returns that ID for a ref. Each has its own, since sites move the refs of one rollout together.
+// CandidateID returns the rollout ID for the candidates of a ref. Each ref has its own ID, because sites move
+// all refs of one rollout together.
 func CandidateID(ref string) string {
 	return fmt.Sprintf("%s%.8x", CandidatePrefix, sha256.Sum256([]byte(ref)))
 }
 
-// IsCandidate reports whether a release is one of the images among which a person must choose.
+// IsCandidate reports whether a release represents a candidate: one of the images among which a person must
+// choose.
 func IsCandidate(release *catalogv1.Release) bool {
 	return strings.HasPrefix(release.GetRollout(), CandidatePrefix)
 }
@@ -28,7 +32,8 @@ func IsCandidate(release *catalogv1.Release) bool {
 // IsUndecided reports whether a record has candidates, and no later rollout.
 func IsUndecided(rec *catalogv1.Record) bool { return IsCandidate(LastRollout(rec)) }
 
-// LastRollout returns the release of the last rollout in a record, or nil. A candidate counts as one.
+// LastRollout returns the release of the last rollout in a record, or nil if there is none. A candidate counts
+// as a rollout.
 func LastRollout(rec *catalogv1.Record) *catalogv1.Release {
 	for _, release := range slices.Backward(rec.GetReleases()) {
 		if release.GetRollout() != "" {
@@ -38,8 +43,10 @@ func LastRollout(rec *catalogv1.Record) *catalogv1.Release {
 	return nil
 }
 
-// isRejectedCandidate reports whether an image is a candidate, and the last rollout has another image. A person may have
-// promoted the candidate first, and then found that it is lost. That promotion has given it a new decision.
+// isRejectedCandidate reports whether an image is a candidate, and a later rollout has chosen another image.
+//
+// History.IsRestored does not cover all such images. A person may have promoted the candidate first, and then
+// found that its content is lost. That promotion has given the candidate a decision after the restore.
 func isRejectedCandidate(rec *catalogv1.Record, digest string) bool {
 	return hasCandidate(rec, digest) && !IsUndecided(rec) && LastRollout(rec).GetTarget().GetDigest() != digest
 }
@@ -50,19 +57,24 @@ func hasCandidate(rec *catalogv1.Record, digest string) bool {
 	})
 }
 
-// IsUnknownAt reports whether a record has candidates, and neither they nor a later release name a group.
+// IsUnknownAt reports whether it is unknown which image a group serves for a tag. That is the case if the
+// record has candidates, and neither a candidate nor a later release lists the group.
 func IsUnknownAt(rec *catalogv1.Record, group string) bool {
 	first := slices.IndexFunc(rec.GetReleases(), IsCandidate)
 	namesGroup := func(release *catalogv1.Release) bool { return slices.Contains(release.GetGroups(), group) }
 	return first >= 0 && !slices.ContainsFunc(rec.GetReleases()[first:], namesGroup)
 }
 
-// KeepsServed reports whether a group's tag keeps what it shows, since the image that the record wants there is only the backup's.
+// KeepsServed reports whether a site of a group keeps the digest served for a tag, although rec assigns the
+// digest wanted to it. It does so if the group's image is unknown at headquarters, and wanted only comes from
+// the backup.
 func (h History) KeepsServed(rec *catalogv1.Record, group, served, wanted string) bool {
 	if !IsUnknownAt(rec, group) || served == wanted || !h.IsRestored(rec, wanted) {
 		return false
 	}
-	// A rollback may remove the tag, or return to an image that some group still had. Any other may itself have been rolled back.
+
+	// If the served image was rolled back, the site gives it up, provided that the rollback removes the tag or
+	// returns to an image that some group still had. Any other image may itself have been rolled back.
 	mayGoBack := wanted == "" || hasCandidate(rec, wanted)
 	return !mayGoBack || Find(rec.GetLifecycle().GetWithdrawn(), served) == nil
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// The limits of reports.
+// These are the limits of the reports that clusters send.
 const (
 	MaxClusters  = 64   // of a group
 	MaxImages    = 2000 // of a cluster
@@ -29,7 +29,7 @@ const (
 
 var clusterName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
-// CheckCluster returns an error if a cluster can't have a name.
+// CheckCluster returns an error if name is not a valid name for a cluster.
 func CheckCluster(name string) error {
 	if !clusterName.MatchString(name) {
 		return fmt.Errorf("%.80q is not a valid cluster name: write up to 63 letters, digits, dots, hyphens and underscores", name)
@@ -37,7 +37,8 @@ func CheckCluster(name string) error {
 	return nil
 }
 
-// Image is an entry of a report.
+// Image is an entry of a cluster's report. It describes how one image runs, either in the whole cluster or in
+// one workload.
 type Image struct {
 	Repository   string // as the cluster names it, without a host
 	Tag, Digest  string // one of them may be empty
@@ -54,10 +55,13 @@ type Image struct {
 	Since uint64
 }
 
-// IsTemplate reports whether a workload with a role only names its image.
+// IsTemplate reports whether a workload with this role only names its image in a pod template, without running
+// it. A CronJob is an example.
 func IsTemplate(role catalogv1.WorkloadRole) bool { return role == Scheduled || role == Stopped }
 
-// mayHaveFailedEarlier reports whether a failure needs a date: its workload has ended, or its image is not known.
+// mayHaveFailedEarlier reports whether the entry has a failure that may be older than a release. That is
+// possible if the workload has ended, or if its digest is unknown. Since then records when the failure was
+// first reported.
 func (im Image) mayHaveFailedEarlier() bool {
 	if im.Role == Stopped {
 		return im.State != Healthy
@@ -65,7 +69,7 @@ func (im Image) mayHaveFailedEarlier() bool {
 	return im.State == Failing && (im.Role == Job || im.Digest == "")
 }
 
-// Reported is an entry as a reporter sends it.
+// Reported is an entry of a report in the form in which a reporter sends it.
 type Reported interface {
 	GetName() string
 	GetDigest() string
@@ -80,7 +84,7 @@ type Reported interface {
 	GetLastLoss() *timestamppb.Timestamp
 }
 
-// ReadImage checks an entry of a report.
+// ReadImage validates an entry of a report, and converts it to an Image.
 func ReadImage(reported Reported) (Image, error) {
 	name := reported.GetName()
 	image := Image{
@@ -110,12 +114,14 @@ func ReadImage(reported Reported) (Image, error) {
 	return image, nil
 }
 
-// splitName reads the name of an image as container runtimes do, and drops its host.
+// splitName splits the name of an image as container runtimes do, and drops its host. The default tag is
+// "latest".
 func splitName(name string) (repository, tag string) {
 	first, rest, hasSlash := strings.Cut(name, "/")
 	if hasSlash && (strings.ContainsAny(first, ".:") || first == "localhost") {
 		name = rest
 	}
+
 	repository, tag, hasTag := strings.Cut(name, ":")
 	if !hasTag {
 		tag = "latest"
@@ -123,7 +129,7 @@ func splitName(name string) (repository, tag string) {
 	return repository, tag
 }
 
-// ShortText returns the words of another program as one short line.
+// ShortText converts a text from another program to one short line of printable characters.
 func ShortText(text string) string {
 	words := strings.FieldsFunc(text, func(r rune) bool { return r == ' ' || !unicode.IsPrint(r) })
 	return phrase.Clip(strings.Join(words, " "), maxReasonBytes)

@@ -1,4 +1,7 @@
-// Package running decides from the reports of clusters how an image runs. DESIGN.md has the model.
+// Package running decides from the reports of clusters whether an image is deployed and healthy.
+//
+// A cluster is a place that runs images, such as a Kubernetes cluster. Its reporter sends the images and the health
+// of its workloads to a site. Rollouts use the result to wait until a release is healthy. DESIGN.md has the model.
 package running
 
 import (
@@ -14,7 +17,8 @@ import (
 // Lapse is how long a group remembers a cluster that no longer reports.
 const Lapse = 7 * 24 * time.Hour
 
-// The states of an image at a cluster. Clusters report only the first three.
+// These are the states of an image at a cluster. Clusters report only the first three, and the agent derives
+// the others.
 const (
 	Healthy     = "healthy"
 	Starting    = "starting"
@@ -24,7 +28,7 @@ const (
 	Unused      = "unused" // nothing tests the image, or has to move to it
 )
 
-// The roles of a workload.
+// These are the roles in which a workload uses an image.
 const (
 	Service   = catalogv1.WorkloadRole_WORKLOAD_ROLE_UNSPECIFIED
 	Job       = catalogv1.WorkloadRole_WORKLOAD_ROLE_JOB
@@ -33,10 +37,11 @@ const (
 	Present   = catalogv1.WorkloadRole_WORKLOAD_ROLE_PRESENT
 )
 
-// MaxWithoutTag bounds the workloads that a state names.
+// MaxWithoutTag is the maximum length of catalogv1.Running.WithoutTag, which lists workloads that still use a
+// tag that a rollback has removed.
 const MaxWithoutTag = 5
 
-// IsDone reports whether a wave need not wait for a group in a state.
+// IsDone reports whether a wave of a rollout can stop waiting for a group that has this state.
 func IsDone(state string) bool { return state == Healthy || state == Unused }
 
 // These reasons explain the state Unknown of a cluster.
@@ -45,15 +50,17 @@ const (
 	ReasonStale  = "it has not reported since the release"
 )
 
-// worstFirst orders the states. One that this version does not know comes before all of them.
+// worstFirst lists the states from the worst to the best. A state that this version does not know counts as
+// worse than all of them.
 var worstFirst = []string{Failing, Unknown, NotDeployed, Starting, Healthy, Unused}
 
-// Compare sorts the worst state first.
+// Compare orders results by their states, the worst first.
 func Compare(a, b *catalogv1.Running) int {
 	return cmp.Compare(slices.Index(worstFirst, a.GetState()), slices.Index(worstFirst, b.GetState()))
 }
 
-// Worst returns the worse of two states, with the counts of both. Either may be nil.
+// Worst combines two results. It returns the worse one, with the sums of their pod counts, the later LastLoss,
+// and the workloads in WithoutTag of both. If one result is nil, it returns the other. It modifies neither.
 func Worst(a, b *catalogv1.Running) *catalogv1.Running {
 	if a == nil || b == nil {
 		return cmp.Or(a, b)
@@ -61,6 +68,7 @@ func Worst(a, b *catalogv1.Running) *catalogv1.Running {
 	if Compare(b, a) < 0 {
 		a, b = b, a
 	}
+
 	sum := proto.CloneOf(a)
 	sum.Ready += b.Ready
 	sum.Total += b.Total

@@ -7,11 +7,15 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// These are phases of package catalog, which imports this one.
+// These phases are copies of constants in package catalog, which can't be imported because it imports this
+// package.
 const phaseRunning, phaseSucceeded = "running", "succeeded"
 
-// SoakIsStopped reports whether time does not count for the soak of the open wave: no group that tests the release answers,
-// or the wave awaits health and a group is not healthy now. If each group has its own soak, the others continue meanwhile.
+// SoakIsStopped reports whether the clock of the open wave's soak is stopped. The soak is the time that a
+// rollout waits after a wave.
+//
+// The clock stops if no group that tests the release answers, or if the wave awaits health and one of its
+// groups is not healthy now. If each group has its own soak, the soaks of the other groups continue meanwhile.
 func SoakIsStopped(r *catalogv1.Rollout) bool {
 	return slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
 		notHealthy := AwaitsHealth(r, g) && g.GetPhase() == phaseRunning
@@ -19,19 +23,20 @@ func SoakIsStopped(r *catalogv1.Rollout) bool {
 	})
 }
 
-// AwaitsHealth reports whether the wave of a group awaits its health.
+// AwaitsHealth reports whether the wave of a group waits until the release is healthy in that group.
 func AwaitsHealth(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	waves := r.GetPlan().GetWaves()
 	return int(g.GetWave()) < len(waves) && waves[g.GetWave()].GetAwaitHealthy()
 }
 
-// SoaksByGroup reports whether a group has its own soak.
+// SoaksByGroup reports whether a group has its own soak time, instead of sharing the soak time of its wave.
 func SoaksByGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	waves := r.GetWaves()
 	return int(g.GetWave()) < len(waves) && waves[g.GetWave()].GetSoaksByGroup()
 }
 
-// SoakLeft returns how much longer a group must be healthy.
+// SoakLeft returns how much longer a group must be healthy. The result is zero or negative when its soak is
+// complete.
 func SoakLeft(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) time.Duration {
 	soaked := r.GetWaves()[g.GetWave()].GetSoaked()
 	if SoaksByGroup(r, g) {
@@ -40,12 +45,14 @@ func SoakLeft(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) time.Duration {
 	return r.GetPlan().GetWaves()[g.GetWave()].GetSoak().AsDuration() - soaked.AsDuration()
 }
 
-// Untested returns the refs that have passed the first wave which awaits health, although none of its groups ran them.
+// Untested returns the refs of a rollout that have passed the first wave that awaits health, although no group
+// of that wave ran them.
 func Untested(r *catalogv1.Rollout) (refs []string) {
 	first := slices.IndexFunc(r.GetWaves(), (*catalogv1.RolloutWave).GetSoaksByGroup)
 	if first < 0 || r.Waves[first].Phase != phaseSucceeded {
 		return nil
 	}
+
 	for i, item := range r.Items {
 		if item.SupersededBy == "" && !slices.Contains(r.Waves[first].Tested, uint32(i)) {
 			refs = append(refs, item.Repository+":"+item.Tag)

@@ -8,42 +8,51 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Cluster is what a group knows of one cluster.
+// Cluster is the latest report of one cluster, as its group has received it.
 type Cluster struct {
 	Name string
-	// Images have the state Unknown if the report has expired.
+	// Images has the entries of the report by image. Their state is Unknown if the report has expired.
 	Images []Image
-	// Workloads has the same by workload. It is empty if the reporter names none.
+	// Workloads has the same information by workload. It is empty if the reporter does not name workloads.
 	Workloads []Image
-	// CatalogDigest returns the digest that the catalog gave the group under a ref when the report arrived.
+	// CatalogDigest returns the digest that the catalog assigned to a ref for this group when the report
+	// arrived. It returns "" if the ref had no digest.
 	CatalogDigest func(repository, tag string) string
 }
 
-// Subject is an image under a ref, with all names and digests by which a cluster may know it.
+// Subject is the image whose state is asked for, together with its ref and all names and digests under which a
+// cluster may report it.
 type Subject struct {
 	Repository, Tag, Digest string
 	// LocalName is the name of the repository in the site's registry.
 	LocalName string
-	// SourceTag is the tag from which it was promoted.
+	// SourceTag is the tag from which the image was promoted.
 	SourceTag string
-	// Digests has Digest and the manifests of its platforms. After a rollback, it lacks those that the ref has now.
+	// Digests has Digest and the digests of its platform manifests. After a rollback, it omits the digests
+	// that also belong to the ref's current image.
 	Digests []string
-	// OtherDigests are other images of the ref. They identify the repository under any name.
+	// OtherDigests are other images of the ref. An entry with one of these digests belongs to the repository,
+	// whatever name the cluster uses for it.
 	OtherDigests []string
-	// RolledBack means that the image should no longer run.
+	// RolledBack is true if the image should no longer run.
 	RolledBack bool
 
-	// ReleasedRevision is the first revision that gave the group the image. With 0, workloads are not told apart.
+	// ReleasedRevision is the first catalog revision that assigned the image to the group. If it is 0,
+	// Summarize reads the entries by image, and does not distinguish workloads.
 	ReleasedRevision uint64
-	// Replaced are the images whose workloads must move. A first release has none, and all of the repository must.
+	// Replaced are the images that the release replaces. The workloads that have them must move to the
+	// release. For a first release it is empty, and all workloads of the repository must move.
 	Replaced []string
 	// AlsoReleased are other images of the repository that are released at the same time.
 	AlsoReleased []string
-	// Same reports whether a digest that a cluster reports stands for an image.
+	// Same reports whether a digest that a cluster has reported identifies an image. The two digests need not
+	// be equal: for example, a cluster may report the manifest of one platform.
 	Same func(reported, image string) bool
 }
 
-// digestOf returns the digest under which an entry counts, and whether it concerns a subject at all.
+// digestOf returns the digest under which an entry of the report counts. That is subject.Digest if the entry
+// has the subject's image. isRelevant is true if the entry has that image, or any other image of the subject's
+// repository.
 func (c Cluster) digestOf(entry Image, subject Subject) (digest string, isRelevant bool) {
 	digest = entry.Digest
 	inRepository := entry.Repository == subject.Repository || entry.Repository == subject.LocalName || slices.Contains(subject.OtherDigests, digest)
@@ -52,20 +61,23 @@ func (c Cluster) digestOf(entry Image, subject Subject) (digest string, isReleva
 		if tagDigest == "" && entry.Tag == subject.SourceTag {
 			tagDigest = subject.Digest
 		}
-		// The image was not pulled yet, or the runtime knows it under the digest of an earlier build.
+		// Use the digest of the entry's tag if the image was not pulled yet, or if the runtime reports the
+		// same image under the digest of an earlier build.
 		if digest == "" || subject.Same(digest, tagDigest) {
 			digest = tagDigest
 		}
 	}
+
 	if slices.Contains(subject.Digests, digest) {
 		return subject.Digest, true
 	}
 	return digest, inRepository
 }
 
-// Concerns reports whether a cluster has reported a subject, or another image of its repository.
+// Concerns reports whether the cluster has reported the subject, or another image of its repository.
 func (c Cluster) Concerns(s Subject) bool { return len(c.statesByDigest(s)) > 0 }
 
+// stateOf converts an entry of the report to a result for the given digest.
 func (c Cluster) stateOf(entry Image, digest string) *catalogv1.Running {
 	return &catalogv1.Running{
 		State:    entry.State,
@@ -78,7 +90,7 @@ func (c Cluster) stateOf(entry Image, digest string) *catalogv1.Running {
 	}
 }
 
-// statesByDigest returns what a cluster runs of a subject and of its repository.
+// statesByDigest returns the state of each image of the subject's repository that the cluster has reported.
 func (c Cluster) statesByDigest(subject Subject) map[string]*catalogv1.Running {
 	states := map[string]*catalogv1.Running{}
 	for _, entry := range c.Images {
@@ -89,12 +101,16 @@ func (c Cluster) statesByDigest(subject Subject) map[string]*catalogv1.Running {
 	return states
 }
 
-// Summarize returns how a subject runs at some clusters. It is nil if none of them has its repository.
+// Summarize returns the combined state of a subject at the clusters, which is the worst of their states. It
+// returns nil if no cluster uses the subject's repository. After a rollback, it returns nil if no cluster
+// still uses the subject.
 func Summarize(clusters []Cluster, subject Subject) (sum *catalogv1.Running) {
+	// If the ref points to the rolled-back image again, that image may run.
 	releasedAgain := subject.RolledBack && !slices.Contains(subject.Digests, subject.Digest)
 	if releasedAgain {
 		return nil
 	}
+
 	for _, c := range clusters {
 		entries := c.Workloads
 		if len(entries) == 0 || subject.ReleasedRevision == 0 {
@@ -109,17 +125,21 @@ func Summarize(clusters []Cluster, subject Subject) (sum *catalogv1.Running) {
 	return sum
 }
 
-// releaseState judges a release by the workloads that have it, and by those that must still move to it.
+// releaseState returns the state of a release at the cluster. It is the worst state among the workloads that
+// run the release, and the workloads that must still move to it. It returns nil if the cluster does not use
+// the repository.
 func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Running {
 	var services, jobs, unmoved *catalogv1.Running
 	var hasRepository, hasService, namesWorkloads bool
 	isStale := c.CatalogDigest(subject.Repository, subject.Tag) != subject.Digest
 	for _, entry := range entries {
 		digest, isRelevant := c.digestOf(entry, subject)
+		// A successful hook of a first release proves nothing, since the service may never be installed.
 		precedesFirstService := entry.Hook && entry.State == Healthy && len(subject.Replaced) == 0
 		if !isRelevant || precedesFirstService {
 			continue
 		}
+
 		hasRepository = true
 		namesWorkloads = entry.Workload != ""
 		hasService = hasService || entry.Role == Service || entry.Role == Stopped
@@ -143,12 +163,16 @@ func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Runni
 			services = Worst(services, state)
 		}
 	}
+
+	// A report without workloads counts as one service, which has moved if any of its images is the release.
 	if services != nil && !namesWorkloads {
 		unmoved = nil
 	}
+	// A successful job tests the release only if the cluster has no service of the repository.
 	if hasService && jobs.GetState() == Healthy {
 		jobs = nil
 	}
+
 	sum := Worst(Worst(services, jobs), unmoved)
 	switch {
 	case sum == nil && hasRepository:
@@ -159,7 +183,8 @@ func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Runni
 	return sum
 }
 
-// mustMove reports whether a wave waits for a workload that has another image of the repository.
+// mustMove reports whether a wave waits for a workload to move to the subject. The workload has another image
+// of the repository, with the given digest.
 func (s Subject) mustMove(entry Image, digest string) bool {
 	runsImage := func(image string) bool { return s.Same(digest, image) }
 	switch {
@@ -170,10 +195,14 @@ func (s Subject) mustMove(entry Image, digest string) bool {
 	case slices.ContainsFunc(s.AlsoReleased, runsImage):
 		return false
 	}
+
+	// A workload that has had an image other than the replaced ones since before the release follows another
+	// version, and need not move.
 	hadOtherVersion := len(s.Replaced) > 0 && entry.Since < s.ReleasedRevision
 	return !hadOtherVersion
 }
 
+// notDeployed returns the result for a workload that must still move to the subject.
 func (c Cluster) notDeployed(entry Image, subject Subject) *catalogv1.Running {
 	return &catalogv1.Running{
 		State:      NotDeployed,
@@ -184,7 +213,8 @@ func (c Cluster) notDeployed(entry Image, subject Subject) *catalogv1.Running {
 	}
 }
 
-// stateAfterRollback returns what still runs of a release, or names a tag that is gone with it.
+// stateAfterRollback returns the combined state of the workloads that still run a rolled-back release, or that
+// still use a tag which the rollback has removed. It returns nil if there are no such workloads.
 func (c Cluster) stateAfterRollback(entries []Image, subject Subject) (sum *catalogv1.Running) {
 	isTagGone := c.CatalogDigest(subject.Repository, subject.Tag) == ""
 	for _, entry := range entries {
@@ -194,6 +224,7 @@ func (c Cluster) stateAfterRollback(entries []Image, subject Subject) (sum *cata
 		if !isRelevant || hasEnded || mayBeDeleted {
 			continue
 		}
+
 		state := c.stateOf(entry, subject.Digest)
 		switch {
 		case isTagGone && entry.Tag == subject.Tag && entry.Role != Present:
@@ -206,10 +237,10 @@ func (c Cluster) stateAfterRollback(entries []Image, subject Subject) (sum *cata
 	return sum
 }
 
-// maxDetails bounds the result of Details.
+// maxDetails is the maximum number of results that Details returns.
 const maxDetails = 100
 
-// Details returns what each cluster runs of a subject and of its repository, the worst first.
+// Details returns the state of each image of the subject's repository at each cluster, the worst first.
 func Details(clusters []Cluster, subject Subject) (all []*catalogv1.Running) {
 	for _, c := range clusters {
 		all = append(all, sortedStates(c.statesByDigest(subject))...)
@@ -218,6 +249,7 @@ func Details(clusters []Cluster, subject Subject) (all []*catalogv1.Running) {
 	return all[:min(len(all), maxDetails)]
 }
 
+// sortedStates returns the values of byDigest, the worst first. Equal states are ordered by digest.
 func sortedStates(byDigest map[string]*catalogv1.Running) (list []*catalogv1.Running) {
 	for _, digest := range slices.Sorted(maps.Keys(byDigest)) {
 		list = append(list, byDigest[digest])

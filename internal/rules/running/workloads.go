@@ -7,13 +7,15 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Remember sets Since in the entries of a report, and returns what the group stores for the next one. stored is the last
-// result, and revision is that of the group's catalog.
+// Remember tracks since which catalog revision each workload has had its image. It sets Since in the entries
+// of a report, and returns the sorted list that the group stores for the next report. stored is the list from
+// the previous report, and revision is the current revision of the group's catalog.
 func Remember(stored []*catalogv1.ClusterWorkload, entries []Image, revision uint64) (next []*catalogv1.ClusterWorkload) {
 	byName := map[string][]*catalogv1.ClusterWorkload{}
 	for _, workload := range stored {
 		byName[workload.Name] = append(byName[workload.Name], workload)
 	}
+
 	for i, entry := range entries {
 		workload := &catalogv1.ClusterWorkload{
 			Name:       entry.Workload,
@@ -35,11 +37,13 @@ func Remember(stored []*catalogv1.ClusterWorkload, entries []Image, revision uin
 			next = append(next, workload)
 		}
 	}
+
 	slices.SortFunc(next, compareWorkloads)
 	return slices.CompactFunc(next, SameWorkload)
 }
 
-// hasSameImage reports whether a workload still has the same image. A new pod has no digest until it has pulled that.
+// hasSameImage reports whether w has the same image, and the same value of Failing, as the stored entry old.
+// An empty digest matches any digest, because a new pod has no digest until it has pulled its image.
 func hasSameImage(w, old *catalogv1.ClusterWorkload) bool {
 	sameDigest := w.Digest == old.Digest || w.Digest == "" || old.Digest == ""
 	return w.Repository == old.Repository && w.Tag == old.Tag && sameDigest && w.Failing == old.Failing
@@ -50,7 +54,7 @@ func compareWorkloads(a, b *catalogv1.ClusterWorkload) int {
 		cmp.Compare(a.Digest, b.Digest), cmp.Compare(a.Since, b.Since))
 }
 
-// SameWorkload reports whether two results of Remember are equal.
+// SameWorkload reports whether two entries in the results of Remember are equal.
 func SameWorkload(a, b *catalogv1.ClusterWorkload) bool {
 	return compareWorkloads(a, b) == 0 && a.Failing == b.Failing
 }

@@ -1,5 +1,8 @@
-// Package waitgoal decides whether enough sites have a ref for a publish that does not wait for all of them. The agent
-// ends the wait by it, and fanoutctl chooses its exit code by it. It only counts the states that the sites are given.
+// Package waitgoal decides whether enough sites have a ref, for a publish command that does not wait for all sites.
+//
+// A goal selects sites by patterns of groups, and may require only a number or a percentage of them. The agent uses
+// this package to end the wait, and fanoutctl uses it to choose its exit code. The package only counts the states
+// of the sites, and does not determine them.
 package waitgoal
 
 import (
@@ -13,7 +16,8 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// maxPatterns bounds the work for each site and update.
+// maxPatterns is the maximum number of patterns in a goal, counting each alternative in braces. It limits the
+// work for each site at each update.
 const maxPatterns = 512
 
 // Check returns an error if a goal is malformed.
@@ -21,6 +25,7 @@ func Check(goal *adminv1.WaitGoal) error {
 	if goal.GetMinPercent() > 100 {
 		return errors.New("the minimum is more than 100% of the sites; use a lower one")
 	}
+
 	numPatterns := 0
 	for _, p := range goal.GetGroups() {
 		if err := pattern.Groups("").Check(p); err != nil {
@@ -34,13 +39,15 @@ func Check(goal *adminv1.WaitGoal) error {
 	return nil
 }
 
-// Result compares the sites with a goal. Sites that don't subscribe to the ref are in none of its fields.
+// Result is the comparison of the sites with a goal. Sites that don't subscribe to the ref appear in none of
+// its fields.
 type Result struct {
-	// Count has the sites that are waited for. With a goal for staged content, those that have it count as delivered.
+	// Count counts the awaited sites, which are the sites that the goal selects and does not skip. If the goal
+	// accepts staged content, the sites that have that content count as delivered.
 	states.Count
-	// Wanted is how many of them must have the ref.
+	// Wanted is the number of awaited sites that must have the ref.
 	Wanted int
-	// Unmatched is a pattern of groups that leaves no site to wait for, if there is one.
+	// Unmatched is a pattern of groups that matches no awaited site. It is empty if there is no such pattern.
 	Unmatched string
 	// These sites lack the ref: those that are waited for, those that are skipped, and those of other groups.
 	Missing, Offline, Outside []*adminv1.SiteRef
@@ -48,7 +55,7 @@ type Result struct {
 	active int // sites that answer, and may still get the ref by themselves
 }
 
-// Evaluate compares the state of a ref at all sites with a goal that has passed Check.
+// Evaluate compares the state of a ref at all sites with a goal. The goal must have passed Check.
 func Evaluate(goal *adminv1.WaitGoal, sites []*adminv1.SiteRef) (result Result) {
 	var awaitedGroups []string // of the sites that are waited for
 	for _, site := range sites {
@@ -56,6 +63,7 @@ func Evaluate(goal *adminv1.WaitGoal, sites []*adminv1.SiteRef) (result Result) 
 		if goal.GetStaged() && state == states.Held && site.GetHeld() != "" {
 			state = states.Delivered
 		}
+
 		selects := func(p string) bool { return doublestar.MatchUnvalidated(p, site.GetGroup()) }
 		switch {
 		case state == states.Unsubscribed:
@@ -75,10 +83,12 @@ func Evaluate(goal *adminv1.WaitGoal, sites []*adminv1.SiteRef) (result Result) 
 	if result.Wanted == 0 || goal.GetSkipOffline() {
 		result.Wanted = max(result.Wanted, result.Sites, 1)
 	}
+
 	result.Unmatched = firstUnmatched(goal.GetGroups(), awaitedGroups)
 	return result
 }
 
+// add counts an awaited site.
 func (r *Result) add(s *adminv1.SiteRef, state states.Ref) {
 	r.Add(state)
 	if !state.Missing() {
@@ -90,7 +100,8 @@ func (r *Result) add(s *adminv1.SiteRef, state states.Ref) {
 	}
 }
 
-// firstUnmatched returns the first pattern, or alternative in braces, that matches no group.
+// firstUnmatched returns the first pattern, or alternative in braces, that matches no group. It returns "" if
+// each of them matches a group.
 func firstUnmatched(patterns, groups []string) string {
 	for _, p := range patterns {
 		for _, alternative := range pattern.Alternatives(p) {
@@ -105,8 +116,8 @@ func firstUnmatched(patterns, groups []string) string {
 // Met reports whether the goal is reached.
 func (r Result) Met() bool { return r.Unmatched == "" && r.Delivered >= r.Wanted }
 
-// Ended reports whether the wait is over: the goal is met, or the sites that answer are done and the others that are
-// waited for can't meet it.
+// Ended reports whether the wait is over. That is the case if the goal is met, or if no online site can make
+// progress and the remaining awaited sites can't meet the goal.
 func (r Result) Ended() bool {
 	return r.Met() || r.active == 0 && (r.Unmatched != "" || r.Sites-r.Left < r.Wanted)
 }

@@ -1,7 +1,7 @@
-// Package advice has the error that tells a user what is wrong, and what to do about it.
+// Package advice defines an error that explains to a user what is wrong, and what to do about it.
 package advice
 
-// Problem is an error for users.
+// Problem is an error whose text is written for users.
 type Problem struct {
 	What  string
 	Hint  string // full sentences; may be empty

@@ -1,4 +1,5 @@
-// Package chinese translates sentences with the tables of the web page, so that a chat has the same words.
+// Package chinese translates sentences into Chinese. It reads the translation tables of the web page, so that
+// chat messages use the same words as the page.
 package chinese
 
 import (
@@ -12,15 +13,17 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
-// Table has the Chinese texts. It never changes.
+// Table holds the Chinese texts. It is immutable.
 type Table struct {
 	sentences, problems, words map[string]string
 }
 
-// tableEntry matches a key with its first text. words.js has its Chinese after its English, so the last match counts.
+// tableEntry matches an entry of a table in JavaScript. It captures the key and the text, or the first text if
+// the value is a list. words.js has its Chinese table after its English one, so the last match of a key
+// counts.
 var tableEntry = regexp.MustCompile(`"([a-z.-]+)": \[?("(?:[^"\\]|\\.)*")`)
 
-// Load reads the tables from the files of the page.
+// Load reads the tables from the JavaScript files of the web page.
 func Load(page fs.FS) (*Table, error) {
 	t := &Table{}
 	for name, texts := range map[string]*map[string]string{
@@ -32,6 +35,7 @@ func Load(page fs.FS) (*Table, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		*texts = map[string]string{}
 		for _, m := range tableEntry.FindAllStringSubmatch(string(source), -1) {
 			text, err := strconv.Unquote(m[2])
@@ -44,7 +48,8 @@ func Load(page fs.FS) (*Table, error) {
 	return t, nil
 }
 
-// Text translates a sentence. Quotes stay as they are, and so does a sentence of a newer agent.
+// Text translates a sentence. Quotes are not translated, and neither is a sentence with an unknown ID, which
+// may come from a newer agent.
 func (t *Table) Text(s *sentence.Sentence) string {
 	format, known := t.sentences[s.GetId()]
 	args := map[string]string{}
@@ -60,13 +65,15 @@ func (t *Table) Text(s *sentence.Sentence) string {
 	return fill(format, args)
 }
 
-// Cause returns the general words for a problem, or "". They stand for a summary that has no ID.
+// Cause returns the general Chinese description of a problem with the given cause, or "" if there is none. It
+// replaces a summary that has no ID, and so can't be translated. args has the values for its placeholders.
 func (t *Table) Cause(cause string, args map[string]string) string {
 	return fill(cmp.Or(t.problems[cause], t.sentences["cause."+cause]), args)
 }
 
 var placeholder = regexp.MustCompile(`\{\w+\}`)
 
+// fill replaces each placeholder in format, such as {0} or {site}, with its value in args.
 func fill(format string, args map[string]string) string {
 	return placeholder.ReplaceAllStringFunc(format, func(name string) string { return args[strings.Trim(name, "{}")] })
 }

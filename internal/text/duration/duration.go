@@ -10,12 +10,15 @@ import (
 
 const day = 24 * time.Hour
 
-// maxDays bounds a duration with days, well below what a time.Duration can hold.
+// maxDays is the limit for a duration that is written with days. It is well below the maximum of
+// time.Duration, so the sum of the days and the rest can't overflow.
 const maxDays = 36500
 
+// withDays matches a duration that begins with days. It captures the number of days and the rest.
 var withDays = regexp.MustCompile(`^(\d+)d([\d.].*)?$`)
 
-// Parse reads a duration as Go writes it, which may begin with whole days: 90s, 1d, 1d12h. A day has 24 hours.
+// Parse is like time.ParseDuration, but the duration may begin with whole days: 90s, 1d, 1d12h. A day has 24
+// hours.
 func Parse(text string) (d time.Duration, err error) {
 	days, rest := 0, text
 	if m := withDays.FindStringSubmatch(text); m != nil {
@@ -31,7 +34,8 @@ func Parse(text string) (d time.Duration, err error) {
 	return d + time.Duration(days)*day, nil
 }
 
-// InHours rewrites a duration with days for readers that know only Go's form. It returns any other text unchanged.
+// InHours rewrites a duration with days in the form that time.ParseDuration accepts. It returns any other text
+// unchanged.
 func InHours(text string) string {
 	if d, err := Parse(text); err == nil && withDays.MatchString(text) {
 		return d.String()

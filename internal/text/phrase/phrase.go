@@ -1,4 +1,4 @@
-// Package phrase writes numbers, sizes, lists and long texts for the messages that people read.
+// Package phrase formats numbers, sizes, lists and long texts for messages that people read.
 package phrase
 
 import (
@@ -10,7 +10,8 @@ import (
 	"github.com/dustin/go-humanize"
 )
 
-// Count returns a number with its noun, such as "2 refs". The plural is the noun with an s, unless it is given.
+// Count returns a number with its noun, such as "2 refs". The plural is the noun with an s appended, unless
+// the optional argument plural is given.
 func Count[N int | uint32 | uint64 | int64](n N, noun string, plural ...string) string {
 	switch {
 	case n == 1:
@@ -22,10 +23,10 @@ func Count[N int | uint32 | uint64 | int64](n N, noun string, plural ...string) 
 	return fmt.Sprintf("%d %s", n, noun)
 }
 
-// Bytes returns a size, such as "1.5 GiB". A negative size counts as zero.
+// Bytes formats a number of bytes, such as "1.5 GiB". A negative number counts as zero.
 func Bytes(n int64) string { return humanize.IBytes(uint64(max(n, 0))) }
 
-// List returns at most a number of names, and counts the others: "a, b and 3 more".
+// List joins up to limit names with commas, and counts the others: "a, b and 3 more".
 func List(names []string, limit int) string {
 	if len(names) <= limit {
 		return strings.Join(names, ", ")
@@ -33,7 +34,8 @@ func List(names []string, limit int) string {
 	return fmt.Sprintf("%s and %d more", strings.Join(names[:limit], ", "), len(names)-limit)
 }
 
-// Clip shortens a text to at most a number of bytes, and then adds an ellipsis. It never splits a character.
+// Clip cuts a text that is longer than maxBytes to at most that length, and then appends an ellipsis. It never
+// splits a character.
 func Clip(text string, maxBytes int) string {
 	if len(text) <= maxBytes {
 		return text
@@ -41,7 +43,7 @@ func Clip(text string, maxBytes int) string {
 	return strings.ToValidUTF8(text[:maxBytes], "") + "…"
 }
 
-// Span formats a duration with at most two units.
+// Span formats a duration with at most two units, such as 3h05m. A duration below one second becomes "1s".
 func Span(d time.Duration) string {
 	switch {
 	case d < time.Second:
@@ -56,7 +58,8 @@ func Span(d time.Duration) string {
 	return fmt.Sprintf("%dd%02dh", d/(24*time.Hour), d%(24*time.Hour)/time.Hour)
 }
 
-// PrintableLine makes one printable line of a text from outside, with at most a number of characters.
+// PrintableLine converts a text from outside to one printable line of at most maxChars characters. Each run of
+// spaces and unprintable characters becomes one space, and a text that is too long ends with an ellipsis.
 func PrintableLine(s string, maxChars int) string {
 	s = strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) || r == unicode.ReplacementChar {
@@ -65,6 +68,7 @@ func PrintableLine(s string, maxChars int) string {
 		return r
 	}, strings.ToValidUTF8(s, " "))
 	s = strings.Join(strings.Fields(s), " ")
+
 	if r := []rune(s); len(r) > maxChars {
 		return string(r[:maxChars-1]) + "…"
 	}
