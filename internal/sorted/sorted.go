@@ -22,11 +22,13 @@ type Set[T any] interface {
 	PopMin() (T, bool)
 	Items() []T
 
-	// Scan visits all items in ascending order, and Reverse in descending order.
+	// Scan visits all items in ascending order.
 	Scan(func(T) bool)
+	// Reverse visits all items in descending order.
 	Reverse(func(T) bool)
-	// Ascend begins at the first item that is not less than from, and Descend at the last one that is not greater.
+	// Ascend visits the items that are not less than from, in ascending order.
 	Ascend(from T, visit func(T) bool)
+	// Descend visits the items that are not greater than from, in descending order.
 	Descend(from T, visit func(T) bool)
 
 	// Copy returns a copy that shares all memory with the original until one of them changes. For concurrent

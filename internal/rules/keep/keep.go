@@ -22,7 +22,7 @@ const sparedVersions = 2
 // Tag describes a tag that the catalog assigns to a group. The tags of signatures and pins are not included.
 type Tag struct {
 	Name  string
-	Image string
+	Image string // the digest that the tag points to
 	// Promoted is when the last rollout of the tag started. It is zero if there was none.
 	Promoted time.Time
 	// Released is like Promoted, but only counts rollouts that have reached the group and were not rolled back.
@@ -35,12 +35,14 @@ type Tag struct {
 
 // Repository holds the tags of one repository at one group. It is immutable, so it is safe for concurrent use.
 type Repository struct {
-	keep      int
-	tags      []Tag // the newest first
-	channels  []Tag // in the order of compareChannels
-	versions  []Tag // the other released tags, the last released first
-	pinned    map[string]bool
-	isRunning func(image string) bool // may be nil
+	keep int // the number of newest images that stay
+
+	tags     []Tag // all tags, the newest first
+	channels []Tag // the promoted channels, in the order of compareChannels
+	versions []Tag // the other released tags, the last released first
+
+	pinned    map[string]bool         // the digests of the pinned images
+	isRunning func(image string) bool // set by WithRunning; may be nil
 }
 
 // New returns the Repository of a group that keeps the newest keep images. The tags must be sorted, the newest
@@ -79,7 +81,10 @@ func (r *Repository) MayGo(image string, hasArrived func(Tag) bool) bool {
 	hasImage := func(t Tag) bool { return t.Image == image }
 	isAtSite := func(t Tag) bool { return hasImage(t) || hasArrived(t) }
 	isRunning := r.isRunning != nil && r.isRunning(image)
-	if isRunning || r.pinned[image] || slices.ContainsFunc(r.releases(sparedVersions, isAtSite), hasImage) {
+	if isRunning || r.pinned[image] {
+		return false
+	}
+	if slices.ContainsFunc(r.releases(sparedVersions, isAtSite), hasImage) {
 		return false
 	}
 

@@ -9,10 +9,10 @@ type Level int
 
 // These are the levels, in rising order of urgency.
 const (
-	None  Level = iota
-	Early       // there is time to plan the remedy
-	Due         // somebody must act now
-	Over        // it has ended
+	None  Level = iota // No warning is needed.
+	Early              // There is still time to plan the fix.
+	Due                // Somebody must act now.
+	Over               // The validity has ended, or the disk is full.
 )
 
 // Kind is a kind of credential that expires. Sites send these values in their reports.
@@ -20,12 +20,12 @@ type Kind string
 
 // These are the kinds of credentials.
 const (
-	Fabric     Kind = "fabric" // the certificate of a site, a person or a pipeline
-	HTTP       Kind = "http"
-	Registry   Kind = "registry"
-	Account    Kind = "account" // the agent's robot account in Harbor
-	Authority  Kind = "authority"
-	SigningKey Kind = "signing-key"
+	Fabric     Kind = "fabric"      // the certificate of a site, a person or a pipeline
+	HTTP       Kind = "http"        // the certificate in http.tls
+	Registry   Kind = "registry"    // the certificate in registry.tls
+	Account    Kind = "account"     // the agent's robot account in Harbor
+	Authority  Kind = "authority"   // the certificate of the fabric's CA
+	SigningKey Kind = "signing-key" // the key with which headquarters signs its records
 )
 
 const (
@@ -67,7 +67,10 @@ func (k Kind) Level(left, lifetime time.Duration) Level {
 // the time left until it expires. If more time is left than that duration, the duration can't be the lifetime,
 // and AccountLifetime returns 0 for unknown.
 func AccountLifetime(days int64, left time.Duration) time.Duration {
-	if lifetime := time.Duration(days) * day; lifetime > 0 && left < lifetime+time.Hour { // the clocks may differ
+	const clockTolerance = time.Hour // The clocks of Harbor and of the agent may differ.
+
+	lifetime := time.Duration(days) * day
+	if lifetime > 0 && left < lifetime+clockTolerance {
 		return lifetime
 	}
 	return 0
@@ -87,7 +90,8 @@ func Reserve(total int64) int64 { return min(total/10, MaxReserve) }
 // may fill the disk up to the reserve, and the spool a little further. So that state is only Early. Below
 // MinFree, the disk counts as full.
 func Disk(free, total int64) Level {
-	switch reserve := Reserve(total); {
+	reserve := Reserve(total)
+	switch {
 	case free < MinFree:
 		return Over
 	case free < reserve/2:
@@ -110,7 +114,8 @@ const (
 // normal step is larger than the whole reserve, so the steps become finer when the disk is nearly full.
 func DiskStep(free, total int64) int64 {
 	step := max(total/DiskSteps, 1)
-	if free/step*step < 2*Reserve(total) {
+	roundedFree := free / step * step
+	if roundedFree < 2*Reserve(total) {
 		return min(step, fineStep)
 	}
 	return step

@@ -36,12 +36,17 @@ func (s setting) equal(other setting) bool {
 
 // kind describes how to read and write one kind of settings in an access table.
 type kind struct {
-	name  string
-	read  func(*catalogv1.Access) []setting // sorted by name, unless their order has a meaning
+	name string
+
+	// read returns the table's settings of this kind. They are sorted by name, unless their order has a meaning.
+	read func(*catalogv1.Access) []setting
+	// write replaces the table's settings of this kind.
 	write func(*catalogv1.Access, []setting)
-	// onlyGrows means that a setting stays although a newer table lacks it.
+
+	// onlyGrows is true if a merge keeps a setting even though the newer table lacks it.
 	onlyGrows bool
-	// mayBeLeftOut reports whether a group may have removed the kind from a table without breaking its signature.
+	// mayBeLeftOut reports whether a group may have removed all settings of this kind from a table without
+	// breaking its signature. Their absence then does not mean that they were deleted. The field may be nil.
 	mayBeLeftOut func(*catalogv1.Access) bool
 }
 
@@ -80,9 +85,12 @@ func (k kind) isChanged(before, after proto.Message) bool {
 	if after == nil {
 		return false
 	}
+
+	// Revoked secrets are the oldest ones, so ignore the secrets that are gone from the start of the list.
 	oldAccount := proto.CloneOf(before.(*catalogv1.PullAccount))
 	newAccount := after.(*catalogv1.PullAccount)
-	oldAccount.Secrets = oldAccount.Secrets[max(0, len(oldAccount.Secrets)-len(newAccount.Secrets)):]
+	dropped := max(0, len(oldAccount.Secrets)-len(newAccount.Secrets))
+	oldAccount.Secrets = oldAccount.Secrets[dropped:]
 	return !proto.Equal(oldAccount, newAccount)
 }
 
@@ -109,7 +117,7 @@ func valuesOf[T proto.Message](list []setting) (values []T) {
 
 // marshal encodes a message deterministically.
 func marshal(m proto.Message) []byte {
-	data, _ := proto.MarshalOptions{Deterministic: true}.Marshal(m) // all of it was decoded before
+	data, _ := proto.MarshalOptions{Deterministic: true}.Marshal(m) // This can't fail: all of m was decoded before.
 	return data
 }
 
@@ -153,7 +161,8 @@ func writeGroups(t *catalogv1.Access, list []setting) {
 // of revocations, where the prefix of the ID distinguishes them.
 func revocationKind(name string) kind {
 	belongs := func(r *catalogv1.Revocation) bool {
-		return strings.HasPrefix(r.GetId(), revocation.CutoverPrefix) == (name == Cutovers)
+		isCutover := strings.HasPrefix(r.GetId(), revocation.CutoverPrefix)
+		return isCutover == (name == Cutovers)
 	}
 
 	read := func(t *catalogv1.Access) (list []setting) {
@@ -167,7 +176,8 @@ func revocationKind(name string) kind {
 	}
 
 	write := func(t *catalogv1.Access, list []setting) {
-		t.Revocations = append(slices.DeleteFunc(t.Revocations, belongs), valuesOf[*catalogv1.Revocation](list)...)
+		otherKind := slices.DeleteFunc(t.Revocations, belongs)
+		t.Revocations = append(otherKind, valuesOf[*catalogv1.Revocation](list)...)
 	}
 
 	return kind{name: name, read: read, write: write, onlyGrows: name == Revocations}
@@ -222,7 +232,8 @@ func withoutRevokedSecrets(table, headquarters *catalogv1.Access) *catalogv1.Acc
 	// A revocation of an account applies to all secrets that the account had at that time.
 	revokedBy := func(r *catalogv1.Revocation, a *catalogv1.PullAccount) func(*catalogv1.PullSecret) bool {
 		return func(s *catalogv1.PullSecret) bool {
-			return r.GetId() == revocation.PullAccountPrefix+a.GetName() && !s.GetCreatedAt().AsTime().After(r.GetAt().AsTime())
+			return r.GetId() == revocation.PullAccountPrefix+a.GetName() &&
+				!s.GetCreatedAt().AsTime().After(r.GetAt().AsTime())
 		}
 	}
 
@@ -236,11 +247,17 @@ func withoutRevokedSecrets(table, headquarters *catalogv1.Access) *catalogv1.Acc
 			a.Secrets = slices.DeleteFunc(a.Secrets, revokedBy(r, a))
 		}
 	}
-	pull.Accounts = slices.DeleteFunc(pull.Accounts, func(a *catalogv1.PullAccount) bool { return len(a.Secrets) == 0 })
+	pull.Accounts = slices.DeleteFunc(pull.Accounts, func(a *catalogv1.PullAccount) bool {
+		return len(a.Secrets) == 0
+	})
 	table.Pull = marshal(pull)
+
 	table.Revocations = slices.DeleteFunc(table.Revocations, func(r *catalogv1.Revocation) bool {
-		isAffected := func(a *catalogv1.PullAccount) bool { return slices.ContainsFunc(a.GetSecrets(), revokedBy(r, a)) }
-		return strings.HasPrefix(r.GetId(), revocation.PullAccountPrefix) && !slices.ContainsFunc(headquartersAccounts, isAffected)
+		isAffected := func(a *catalogv1.PullAccount) bool {
+			return slices.ContainsFunc(a.GetSecrets(), revokedBy(r, a))
+		}
+		revokesSecrets := strings.HasPrefix(r.GetId(), revocation.PullAccountPrefix)
+		return revokesSecrets && !slices.ContainsFunc(headquartersAccounts, isAffected)
 	})
 	return table
 }

@@ -56,7 +56,8 @@ func (h History) ancestorIndex(epoch string) int {
 // rank returns a number by which epochs can be sorted, the oldest first. The empty epoch is the oldest. An
 // unknown epoch comes from another restore, so it is later than the ancestors, but earlier than h.Epoch.
 func (h History) rank(epoch string) int {
-	switch i := h.ancestorIndex(epoch); {
+	i := h.ancestorIndex(epoch)
+	switch {
 	case epoch == "":
 		return -1
 	case epoch == h.Epoch:
@@ -70,16 +71,27 @@ func (h History) rank(epoch string) int {
 // Compare returns a negative number if x is the earlier change, a positive number if y is, and otherwise 0. A
 // nil change is the earliest.
 func (h History) Compare(x, y *catalogv1.Decision) int {
-	return cmp.Or(cmp.Compare(h.rank(x.GetEpoch()), h.rank(y.GetEpoch())), cmp.Compare(x.GetRevision(), y.GetRevision()))
+	return cmp.Or(
+		cmp.Compare(h.rank(x.GetEpoch()), h.rank(y.GetEpoch())),
+		cmp.Compare(x.GetRevision(), y.GetRevision()),
+	)
 }
 
 // IsLost reports whether the history may lack a change because of a restore.
 func (h History) IsLost(change *catalogv1.Decision) bool {
-	if change.GetEpoch() == "" || change.GetEpoch() == h.Epoch || change.GetRevision() == 0 || len(h.Ancestors) == 0 {
+	isUndated := change.GetEpoch() == "" || change.GetRevision() == 0
+	if isUndated || change.GetEpoch() == h.Epoch || len(h.Ancestors) == 0 {
 		return false
 	}
+
 	i := h.ancestorIndex(change.GetEpoch())
-	return i < 0 || h.Ancestors[i].GetAdopted() || change.GetRevision() > h.Ancestors[i].GetPosition().GetRevision()
+	if i < 0 {
+		return true // The change comes from another restore.
+	}
+
+	// An adopted catalog came from a group below headquarters, so it may lack changes of any age.
+	ancestor := h.Ancestors[i]
+	return ancestor.GetAdopted() || change.GetRevision() > ancestor.GetPosition().GetRevision()
 }
 
 // CommonRevision returns the last revision that h shares with another history. ok is false if no ancestor of h

@@ -37,8 +37,11 @@ func (h History) originsOf(table *catalogv1.Access, kind string) origins {
 		if o.GetKind() != kind {
 			continue
 		}
+
+		// An origin also appears too late if it is from a rival: another restored headquarters, which the table's
+		// headquarters has replaced.
 		version := &catalogv1.Decision{Epoch: o.GetEpoch(), Revision: o.GetVersion()}
-		if h.Compare(version, versionOf(table)) > 0 { // also that of a rival which the table's headquarters has replaced
+		if h.Compare(version, versionOf(table)) > 0 {
 			version = &catalogv1.Decision{Epoch: table.GetEpoch()}
 		}
 		all[o.GetName()] = version
@@ -72,7 +75,8 @@ func (h History) encodeOrigins(kind string, all origins) (list []*catalogv1.Sett
 
 // RestoredOrigins returns the origins that the settings of a saved table have after a restore.
 func RestoredOrigins(saved Catalog, table *catalogv1.Access) (list []*catalogv1.SettingOrigin) {
-	h := History{Ancestors: append(slices.Clone(saved.Ancestors()), &catalogv1.Ancestor{Position: saved.Position()})}
+	ancestors := append(slices.Clone(saved.Ancestors()), &catalogv1.Ancestor{Position: saved.Position()})
+	h := History{Ancestors: ancestors}
 	for _, k := range kinds {
 		list = append(list, h.encodeOrigins(k.name, h.originsOf(table, k.name))...)
 	}
@@ -107,7 +111,8 @@ func NoteChanges(before, next *catalogv1.Access) {
 // origins, or if the setting was already decided since the restore.
 func Confirm(table *catalogv1.Access, kind, name string) {
 	isDecided := slices.ContainsFunc(table.GetOrigins(), func(o *catalogv1.SettingOrigin) bool {
-		return o.GetKind() == kind && (o.GetName() == name || o.GetName() == "") && o.GetEpoch() == table.GetEpoch()
+		coversSetting := o.GetName() == name || o.GetName() == ""
+		return o.GetKind() == kind && coversSetting && o.GetEpoch() == table.GetEpoch()
 	})
 	if len(table.GetOrigins()) > 0 && !isDecided {
 		setOrigin(table, kind, name)
@@ -128,7 +133,8 @@ func setOrigin(table *catalogv1.Access, kind, name string) {
 	}
 
 	table.Origins = slices.DeleteFunc(slices.Clone(table.Origins), func(o *catalogv1.SettingOrigin) bool {
-		return o.GetKind() == kind && (name == "" || o.GetName() == name)
+		isReplaced := name == "" || o.GetName() == name
+		return o.GetKind() == kind && isReplaced
 	})
 	table.Origins = append(table.Origins, &catalogv1.SettingOrigin{
 		Kind:    kind,
@@ -160,16 +166,22 @@ func (h History) MergeSettings(table, other *catalogv1.Access) *catalogv1.Access
 		ownOrigins := h.originsOf(table, k.name)
 		otherOrigins := h.originsOf(other, k.name)
 		if k.mayBeLeftOut != nil && k.mayBeLeftOut(other) {
-			otherOrigins = nil
+			otherOrigins = nil // Without origins, no setting of other is newer.
 		}
 		isNewer := func(name string) bool {
-			return h.Compare(h.later(otherOrigins[name], otherOrigins[""]), h.later(ownOrigins[name], ownOrigins[""])) > 0
+			otherOrigin := h.later(otherOrigins[name], otherOrigins[""])
+			ownOrigin := h.later(ownOrigins[name], ownOrigins[""])
+			return h.Compare(otherOrigin, ownOrigin) > 0
 		}
+
+		// Merge the settings.
 		ownSettings := k.read(table)
-		if next := k.merge(ownSettings, k.read(otherWithoutRevoked), isNewer); !slices.EqualFunc(ownSettings, next, setting.equal) {
+		next := k.merge(ownSettings, k.read(otherWithoutRevoked), isNewer)
+		if !slices.EqualFunc(ownSettings, next, setting.equal) {
 			k.write(merged, next)
 			merged.Merged = append(merged.Merged, k.name)
-			if k.name == Roles { // their author administers a table that has only grants
+			// If a table has only grants, their author is its administrator. So the author is taken over, too.
+			if k.name == Roles {
 				merged.ChangedBy = other.GetChangedBy()
 			}
 		}
@@ -180,7 +192,7 @@ func (h History) MergeSettings(table, other *catalogv1.Access) *catalogv1.Access
 			ownOrigins[name] = h.later(ownOrigins[name], version)
 		}
 		encoded := h.encodeOrigins(k.name, ownOrigins)
-		if proto.Size(&catalogv1.Access{Origins: encoded}) > 2*maxOriginBytes { // a group must not fill the table
+		if proto.Size(&catalogv1.Access{Origins: encoded}) > 2*maxOriginBytes {
 			encoded = h.encodeOrigins(k.name, h.originsOf(table, k.name))
 		}
 		merged.Origins = append(merged.Origins, encoded...)
@@ -195,10 +207,17 @@ func (h History) MergeSettings(table, other *catalogv1.Access) *catalogv1.Access
 // isRelated reports whether other comes from a headquarters that was saved in a backup or restored from one. A
 // headquarters that has started empty has no newer settings, so its table is not merged.
 func (h History) isRelated(table, other *catalogv1.Access) bool {
+	if other == nil {
+		return false
+	}
+
+	// table continues other if it has restored settings from other's epoch.
 	isContinued := slices.ContainsFunc(table.GetOrigins(), func(o *catalogv1.SettingOrigin) bool {
 		return o.GetEpoch() == other.GetEpoch() && o.GetEpoch() != table.GetEpoch()
 	})
-	return other != nil && (isContinued || h.ancestorIndex(other.GetEpoch()) >= 0 || len(other.GetOrigins()) > 0)
+	isAncestor := h.ancestorIndex(other.GetEpoch()) >= 0
+	wasRestored := len(other.GetOrigins()) > 0
+	return isContinued || isAncestor || wasRestored
 }
 
 // merge combines two lists of settings of this kind, and returns the newer version of each setting. isNewer
@@ -209,7 +228,8 @@ func (k kind) merge(own, other []setting, isNewer func(name string) bool) (merge
 
 	// kept has the settings of own that other neither replaces nor deletes.
 	kept := slices.DeleteFunc(slices.Clone(own), func(s setting) bool {
-		return isNewer(s.name) && (otherValues[s.name] != nil || !k.onlyGrows)
+		isReplacedOrDeleted := otherValues[s.name] != nil || !k.onlyGrows
+		return isNewer(s.name) && isReplacedOrDeleted
 	})
 
 	// The order matters for Group documents. As in "fanoutctl apply", the newer settings keep the places that they

@@ -17,14 +17,15 @@ import (
 
 // These are the limits of the reports that clusters send.
 const (
-	MaxClusters  = 64   // of a group
-	MaxImages    = 2000 // of a cluster
-	MaxWorkloads = 4000 // entries of a cluster
-	DefaultTTL   = 3 * time.Minute
-	MaxTTL       = time.Hour
+	MaxClusters  = 64   // clusters in a group
+	MaxImages    = 2000 // images in the report of a cluster
+	MaxWorkloads = 4000 // entries for workloads in the report of a cluster
 
-	maxNameBytes   = 512
-	maxReasonBytes = 160
+	DefaultTTL = 3 * time.Minute // how long a report is valid if it specifies no TTL
+	MaxTTL     = time.Hour       // the longest TTL that a report may specify
+
+	maxNameBytes   = 512 // the length of the name of an image
+	maxReasonBytes = 160 // the length to which ShortText cuts a text
 )
 
 var clusterName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
@@ -40,18 +41,22 @@ func CheckCluster(name string) error {
 // Image is an entry of a cluster's report. It describes how one image runs, either in the whole cluster or in
 // one workload.
 type Image struct {
-	Repository   string // as the cluster names it, without a host
-	Tag, Digest  string // one of them may be empty
-	State        string
-	Ready, Total uint32
-	Reason       string
-	CannotPull   bool // a failed pull is the reason for the state
+	Repository  string // as the cluster names it, without a host
+	Tag, Digest string // one of them may be empty
 
-	Workload string // empty if the reporter names none
+	State        string // such as Healthy or Failing
+	Ready, Total uint32 // how many pods or containers are ready, and how many should be
+	Reason       string // explains a state other than Healthy
+	CannotPull   bool   // true if a failed pull is the reason for the state
+
+	// Workload is the name of the workload. It is empty if the reporter does not name workloads.
+	Workload string
 	Role     catalogv1.WorkloadRole
-	Hook     bool
+	// Hook is true for a Job that Helm or Argo CD runs as a step of an installation.
+	Hook bool
+	// LastLoss is when the workload last lost a pod through a failure of its own.
 	LastLoss *timestamppb.Timestamp
-	// Since is the revision from which the workload is known to have the image. Remember sets it.
+	// Since is the catalog revision from which the workload is known to have had the image. Remember sets it.
 	Since uint64
 }
 
@@ -66,7 +71,8 @@ func (im Image) mayHaveFailedEarlier() bool {
 	if im.Role == Stopped {
 		return im.State != Healthy
 	}
-	return im.State == Failing && (im.Role == Job || im.Digest == "")
+	mayPredateRelease := im.Role == Job || im.Digest == ""
+	return im.State == Failing && mayPredateRelease
 }
 
 // Reported is an entry of a report in the form in which a reporter sends it.
@@ -100,10 +106,12 @@ func ReadImage(reported Reported) (Image, error) {
 	}
 	image.CannotPull = reported.GetCannotPull()
 	image.Repository, image.Tag = splitName(name)
+
+	hasValidState := image.State == Healthy || image.State == Starting || image.State == Failing
 	switch {
 	case image.Repository == "" || len(name) > maxNameBytes || strings.Contains(name, "@"):
 		return Image{}, fmt.Errorf("%.80q is not a valid image name: write [HOST/]REPOSITORY[:TAG]", name)
-	case image.State != Healthy && image.State != Starting && image.State != Failing:
+	case !hasValidState:
 		return Image{}, fmt.Errorf("%q has the state %.20q: write healthy, starting or failing", name, image.State)
 	case image.Digest != "" && !digests.Valid(image.Digest):
 		return Image{}, fmt.Errorf("%q has the digest %.80q: write sha256: and 64 hexadecimal digits", name, image.Digest)
@@ -118,7 +126,8 @@ func ReadImage(reported Reported) (Image, error) {
 // "latest".
 func splitName(name string) (repository, tag string) {
 	first, rest, hasSlash := strings.Cut(name, "/")
-	if hasSlash && (strings.ContainsAny(first, ".:") || first == "localhost") {
+	looksLikeHost := strings.ContainsAny(first, ".:") || first == "localhost"
+	if hasSlash && looksLikeHost {
 		name = rest
 	}
 

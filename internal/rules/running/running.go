@@ -23,18 +23,18 @@ const (
 	Healthy     = "healthy"
 	Starting    = "starting"
 	Failing     = "failing"
-	NotDeployed = "not-deployed"
-	Unknown     = "unknown"
-	Unused      = "unused" // nothing tests the image, or has to move to it
+	NotDeployed = "not-deployed" // A workload must still move to the image.
+	Unknown     = "unknown"      // There is no current report.
+	Unused      = "unused"       // No workload tests the image or has to move to it.
 )
 
 // These are the roles in which a workload uses an image.
 const (
-	Service   = catalogv1.WorkloadRole_WORKLOAD_ROLE_UNSPECIFIED
-	Job       = catalogv1.WorkloadRole_WORKLOAD_ROLE_JOB
-	Scheduled = catalogv1.WorkloadRole_WORKLOAD_ROLE_SCHEDULED
-	Stopped   = catalogv1.WorkloadRole_WORKLOAD_ROLE_STOPPED
-	Present   = catalogv1.WorkloadRole_WORKLOAD_ROLE_PRESENT
+	Service   = catalogv1.WorkloadRole_WORKLOAD_ROLE_UNSPECIFIED // pods that should keep running
+	Job       = catalogv1.WorkloadRole_WORKLOAD_ROLE_JOB         // one run of a Job
+	Scheduled = catalogv1.WorkloadRole_WORKLOAD_ROLE_SCHEDULED   // the template of a CronJob
+	Stopped   = catalogv1.WorkloadRole_WORKLOAD_ROLE_STOPPED     // the template of a service without a current pod
+	Present   = catalogv1.WorkloadRole_WORKLOAD_ROLE_PRESENT     // a pod that proves nothing, such as an old one
 )
 
 // MaxWithoutTag is the maximum length of catalogv1.Running.WithoutTag, which lists workloads that still use a

@@ -19,7 +19,8 @@ const phaseRunning, phaseSucceeded = "running", "succeeded"
 func SoakIsStopped(r *catalogv1.Rollout) bool {
 	return slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
 		notHealthy := AwaitsHealth(r, g) && g.GetPhase() == phaseRunning
-		return g.GetWave() == r.GetWave() && (g.GetAwaited() || notHealthy)
+		stopsSoak := g.GetAwaited() || notHealthy
+		return g.GetWave() == r.GetWave() && stopsSoak
 	})
 }
 

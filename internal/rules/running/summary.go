@@ -55,7 +55,9 @@ type Subject struct {
 // repository.
 func (c Cluster) digestOf(entry Image, subject Subject) (digest string, isRelevant bool) {
 	digest = entry.Digest
-	inRepository := entry.Repository == subject.Repository || entry.Repository == subject.LocalName || slices.Contains(subject.OtherDigests, digest)
+	hasRepositoryName := entry.Repository == subject.Repository || entry.Repository == subject.LocalName
+	inRepository := hasRepositoryName || slices.Contains(subject.OtherDigests, digest)
+
 	if inRepository && !slices.Contains(subject.Digests, digest) {
 		tagDigest := c.CatalogDigest(subject.Repository, entry.Tag)
 		if tagDigest == "" && entry.Tag == subject.SourceTag {
@@ -129,9 +131,12 @@ func Summarize(clusters []Cluster, subject Subject) (sum *catalogv1.Running) {
 // run the release, and the workloads that must still move to it. It returns nil if the cluster does not use
 // the repository.
 func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Running {
+	// services and jobs combine the workloads that run the release, and unmoved is the first one that must still move.
 	var services, jobs, unmoved *catalogv1.Running
 	var hasRepository, hasService, namesWorkloads bool
+	// A report is stale if it arrived before the group's catalog had the release.
 	isStale := c.CatalogDigest(subject.Repository, subject.Tag) != subject.Digest
+
 	for _, entry := range entries {
 		digest, isRelevant := c.digestOf(entry, subject)
 		// A successful hook of a first release proves nothing, since the service may never be installed.
@@ -143,20 +148,27 @@ func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Runni
 		hasRepository = true
 		namesWorkloads = entry.Workload != ""
 		hasService = hasService || entry.Role == Service || entry.Role == Stopped
+
 		state := c.stateOf(entry, subject.Digest)
+		isTemplate := IsTemplate(entry.Role)
 		failedBefore := entry.mayHaveFailedEarlier() && entry.Since < subject.ReleasedRevision
 		switch {
 		case entry.State == Unknown:
 			return state
-		case entry.Role == Present, IsTemplate(entry.Role) && isStale:
+		case entry.Role == Present, isTemplate && isStale:
+		// The entry proves nothing about the release.
 		case digest != subject.Digest:
 			if subject.mustMove(entry, digest) {
 				unmoved = cmp.Or(unmoved, c.notDeployed(entry, subject))
 			}
-		case IsTemplate(entry.Role) && entry.State == Healthy, entry.Role != Service && failedBefore:
+		case isTemplate && entry.State == Healthy:
+		// The template has moved to the release, but does not test it.
+		case entry.Role != Service && failedBefore:
+		// The failure is older than the release.
 		case entry.Role == Job:
 			jobs = Worst(jobs, state)
-		case failedBefore: // the release may be its fix
+		case failedBefore:
+			// The service was already failing, and the release may be its fix.
 			state.State = Starting
 			services = Worst(services, state)
 		default:

@@ -32,7 +32,10 @@ func Remember(stored []*catalogv1.ClusterWorkload, entries []Image, revision uin
 			}
 		}
 		entries[i].Since = workload.Since
-		isShortLived := entry.Role == Job || entry.Role == Present // each change is an entry of the raft log
+
+		// Each change of the stored list is an entry of the raft log. So short-lived workloads are stored only if
+		// their failure needs a date.
+		isShortLived := entry.Role == Job || entry.Role == Present
 		if !isShortLived || workload.Failing {
 			next = append(next, workload)
 		}
@@ -50,8 +53,13 @@ func hasSameImage(w, old *catalogv1.ClusterWorkload) bool {
 }
 
 func compareWorkloads(a, b *catalogv1.ClusterWorkload) int {
-	return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Repository, b.Repository), cmp.Compare(a.Tag, b.Tag),
-		cmp.Compare(a.Digest, b.Digest), cmp.Compare(a.Since, b.Since))
+	return cmp.Or(
+		cmp.Compare(a.Name, b.Name),
+		cmp.Compare(a.Repository, b.Repository),
+		cmp.Compare(a.Tag, b.Tag),
+		cmp.Compare(a.Digest, b.Digest),
+		cmp.Compare(a.Since, b.Since),
+	)
 }
 
 // SameWorkload reports whether two entries in the results of Remember are equal.

@@ -49,15 +49,21 @@ type Result struct {
 	Wanted int
 	// Unmatched is a pattern of groups that matches no awaited site. It is empty if there is no such pattern.
 	Unmatched string
-	// These sites lack the ref: those that are waited for, those that are skipped, and those of other groups.
-	Missing, Offline, Outside []*adminv1.SiteRef
 
-	active int // sites that answer, and may still get the ref by themselves
+	// Missing has the awaited sites that lack the ref.
+	Missing []*adminv1.SiteRef
+	// Offline has the sites that lack the ref, and that the goal skips because they are offline.
+	Offline []*adminv1.SiteRef
+	// Outside has the sites that lack the ref, and that are in groups which the goal does not select.
+	Outside []*adminv1.SiteRef
+
+	// active is the number of sites in Missing that are online, and may still get the ref without anybody's action.
+	active int
 }
 
 // Evaluate compares the state of a ref at all sites with a goal. The goal must have passed Check.
 func Evaluate(goal *adminv1.WaitGoal, sites []*adminv1.SiteRef) (result Result) {
-	var awaitedGroups []string // of the sites that are waited for
+	var awaitedGroups []string // the group of each awaited site
 	for _, site := range sites {
 		state := states.Of(site)
 		if goal.GetStaged() && state == states.Held && site.GetHeld() != "" {
@@ -78,8 +84,14 @@ func Evaluate(goal *adminv1.WaitGoal, sites []*adminv1.SiteRef) (result Result) 
 			awaitedGroups = append(awaitedGroups, site.GetGroup())
 		}
 	}
-	// Offline sites are part of the whole. Otherwise headquarters alone would be 100% when its link is down.
-	result.Wanted = max(int(goal.GetMinSites()), ((result.Sites+len(result.Offline))*int(goal.GetMinPercent())+99)/100)
+
+	// The percentage is rounded up, and its base includes the offline sites. Otherwise headquarters alone would be
+	// 100% when its link is down.
+	selectedSites := result.Sites + len(result.Offline)
+	wantedByPercent := (selectedSites*int(goal.GetMinPercent()) + 99) / 100
+	result.Wanted = max(int(goal.GetMinSites()), wantedByPercent)
+
+	// A goal without a minimum, or one that skips offline sites, requires all awaited sites.
 	if result.Wanted == 0 || goal.GetSkipOffline() {
 		result.Wanted = max(result.Wanted, result.Sites, 1)
 	}
@@ -105,7 +117,8 @@ func (r *Result) add(s *adminv1.SiteRef, state states.Ref) {
 func firstUnmatched(patterns, groups []string) string {
 	for _, p := range patterns {
 		for _, alternative := range pattern.Alternatives(p) {
-			if !slices.ContainsFunc(groups, func(g string) bool { return doublestar.MatchUnvalidated(alternative, g) }) {
+			matches := func(group string) bool { return doublestar.MatchUnvalidated(alternative, group) }
+			if !slices.ContainsFunc(groups, matches) {
 				return alternative
 			}
 		}
@@ -119,5 +132,11 @@ func (r Result) Met() bool { return r.Unmatched == "" && r.Delivered >= r.Wanted
 // Ended reports whether the wait is over. That is the case if the goal is met, or if no online site can make
 // progress and the remaining awaited sites can't meet the goal.
 func (r Result) Ended() bool {
-	return r.Met() || r.active == 0 && (r.Unmatched != "" || r.Sites-r.Left < r.Wanted)
+	if r.Met() {
+		return true
+	}
+
+	// r.Left counts the sites that will not get the ref until a person or a rollout acts.
+	isUnreachable := r.Unmatched != "" || r.Sites-r.Left < r.Wanted
+	return r.active == 0 && isUnreachable
 }

@@ -3,10 +3,14 @@ package advice
 
 // Problem is an error whose text is written for users.
 type Problem struct {
-	What  string
-	Hint  string // full sentences; may be empty
-	Usage bool   // the user has asked for something that is not valid
-	Err   error
+	// What describes what is wrong. It is the text of the error.
+	What string
+	// Hint explains what to do, in full sentences. It may be empty.
+	Hint string
+	// Usage is true if the user's request itself is invalid. fanoutctl then exits with its code for wrong usage.
+	Usage bool
+	// Err is the underlying error. It may be nil.
+	Err error
 }
 
 func (p *Problem) Error() string { return p.What }

@@ -15,7 +15,9 @@ import (
 
 // Table holds the Chinese texts. It is immutable.
 type Table struct {
-	sentences, problems, words map[string]string
+	sentences map[string]string // formats by the ID of a sentence, from translations.js
+	problems  map[string]string // formats by the cause of a problem, from problems.js
+	words     map[string]string // single words, such as the names of states, from words.js
 }
 
 // tableEntry matches an entry of a table in JavaScript. It captures the key and the text, or the first text if
@@ -26,11 +28,13 @@ var tableEntry = regexp.MustCompile(`"([a-z.-]+)": \[?("(?:[^"\\]|\\.)*")`)
 // Load reads the tables from the JavaScript files of the web page.
 func Load(page fs.FS) (*Table, error) {
 	t := &Table{}
-	for name, texts := range map[string]*map[string]string{
+	tablesByFile := map[string]*map[string]string{
 		"translations.js": &t.sentences,
 		"problems.js":     &t.problems,
 		"words.js":        &t.words,
-	} {
+	}
+
+	for name, texts := range tablesByFile {
 		source, err := fs.ReadFile(page, name)
 		if err != nil {
 			return nil, err
@@ -56,7 +60,9 @@ func (t *Table) Text(s *sentence.Sentence) string {
 	for i, arg := range s.GetArgs() {
 		args[strconv.Itoa(i)] = t.Text(arg)
 	}
-	switch first := args["0"]; {
+
+	first := args["0"]
+	switch {
 	case s.GetId() == "state":
 		return cmp.Or(t.words["state."+first], t.words["needs."+first], first)
 	case !known:

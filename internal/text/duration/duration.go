@@ -20,15 +20,18 @@ var withDays = regexp.MustCompile(`^(\d+)d([\d.].*)?$`)
 // Parse is like time.ParseDuration, but the duration may begin with whole days: 90s, 1d, 1d12h. A day has 24
 // hours.
 func Parse(text string) (d time.Duration, err error) {
-	days, rest := 0, text
+	days := 0
+	rest := text
 	if m := withDays.FindStringSubmatch(text); m != nil {
 		days, err = strconv.Atoi(m[1])
-		rest = "0s" + m[2]
+		rest = "0s" + m[2] // The prefix makes an empty rest valid.
 	}
 	if err == nil {
 		d, err = time.ParseDuration(rest)
 	}
-	if err != nil || days > maxDays || days > 0 && d > maxDays*day {
+
+	isRestTooLong := days > 0 && d > maxDays*day
+	if err != nil || days > maxDays || isRestTooLong {
 		return 0, fmt.Errorf("%q is not a valid duration, such as 30s, 12h or 1d", text)
 	}
 	return d + time.Duration(days)*day, nil

@@ -61,12 +61,13 @@ func Span(d time.Duration) string {
 // PrintableLine converts a text from outside to one printable line of at most maxChars characters. Each run of
 // spaces and unprintable characters becomes one space, and a text that is too long ends with an ellipsis.
 func PrintableLine(s string, maxChars int) string {
-	s = strings.Map(func(r rune) rune {
+	spaceIfUnprintable := func(r rune) rune {
 		if !unicode.IsPrint(r) || r == unicode.ReplacementChar {
 			return ' '
 		}
 		return r
-	}, strings.ToValidUTF8(s, " "))
+	}
+	s = strings.Map(spaceIfUnprintable, strings.ToValidUTF8(s, " "))
 	s = strings.Join(strings.Fields(s), " ")
 
 	if r := []rune(s); len(r) > maxChars {
