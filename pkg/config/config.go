@@ -480,7 +480,7 @@ func (c *Config) Warnings() []Warning {
 		{"registry.shared", c.Registry.Shared},
 	}
 	for _, text := range texts {
-		if strings.TrimFunc(text.value, isInvisible) != text.value {
+		if strings.TrimFunc(text.value, isSpaceOrInvisible) != text.value {
 			warn("remove it", "%s is %q, which starts or ends with an invisible character", text.key, text.value)
 		}
 	}
@@ -548,7 +548,7 @@ func (c *Config) sentSecrets() (list []sentSecret) {
 	return list
 }
 
-func isInvisible(r rune) bool { return unicode.IsSpace(r) || !unicode.IsGraphic(r) }
+func isSpaceOrInvisible(r rune) bool { return unicode.IsSpace(r) || !unicode.IsGraphic(r) }
 
 // NotInForce returns the keys that are set but have no effect in this version.
 func (c *Config) NotInForce() []string {

@@ -138,7 +138,7 @@ var (
 
 // checkLabels finds mistyped labels, by which no rollout plan would select the group.
 func (v *validator) checkLabels(labels map[string]string) {
-	isStray := func(r rune) bool { return isInvisible(r) || strings.ContainsRune("“”„‘’，、", r) }
+	isStray := func(r rune) bool { return isSpaceOrInvisible(r) || strings.ContainsRune("“”„‘’，、", r) }
 	written := valuesOf(v.valueAt("labels"))
 
 	for _, key := range slices.Sorted(maps.Keys(labels)) {

@@ -17,12 +17,12 @@ const (
 	// maxPeriods is the largest number of periods in a schedule.
 	maxPeriods = 64
 
-	daysOfWeek    = 7
-	minutesOfDay  = 24 * 60
-	minutesOfWeek = daysOfWeek * minutesOfDay
+	daysPerWeek    = 7
+	minutesPerDay  = 24 * 60
+	minutesPerWeek = daysPerWeek * minutesPerDay
 
 	// allDays is the value of RatePeriod.Days with a bit for every day of the week.
-	allDays = 1<<daysOfWeek - 1
+	allDays = 1<<daysPerWeek - 1
 )
 
 // budgetReader reads the documents of a file of budgets.
@@ -104,7 +104,7 @@ func (r *budgetReader) budget(doc value) *catalogv1.Budget {
 	b.Children = r.schedule(o, "children", b)
 
 	// The time zone matters only if a period does not cover the whole week.
-	isPartOfWeek := func(p *catalogv1.RatePeriod) bool { return p.Days != allDays || p.To-p.From != minutesOfDay }
+	isPartOfWeek := func(p *catalogv1.RatePeriod) bool { return p.Days != allDays || p.To-p.From != minutesPerDay }
 	if v, found := o.get("timezone"); found {
 		b.Timezone = v.timezone(r.zones)
 	} else if slices.ContainsFunc(slices.Concat(b.Link, b.Children), isPartOfWeek) {
@@ -132,7 +132,7 @@ func (r *budgetReader) schedule(o object, key string, b *catalogv1.Budget) (peri
 	}
 	items, _ := v.list(maxPeriods, `write periods such as - {days: Mon-Fri, from: "08:00", to: "19:00", rate: 2Mbps}`)
 
-	var week [minutesOfWeek]bool
+	var week [minutesPerWeek]bool
 	stoppedMinutes := 0
 	for _, item := range items {
 		p := r.period(item)
@@ -146,26 +146,26 @@ func (r *budgetReader) schedule(o object, key string, b *catalogv1.Budget) (peri
 		}
 	}
 
-	if stoppedMinutes == minutesOfWeek {
+	if stoppedMinutes == minutesPerWeek {
 		r.warn(v, b, "the rate is 0 all week, which stops content; for no limit, write unlimited")
 	}
 	return periods
 }
 
 // markMinutes marks the minutes of a period in a week, and returns how many of them were not marked before.
-func markMinutes(week *[minutesOfWeek]bool, p *catalogv1.RatePeriod) (added int) {
+func markMinutes(week *[minutesPerWeek]bool, p *catalogv1.RatePeriod) (added int) {
 	to := p.To
 	if to <= p.From {
-		to += minutesOfDay // the period ends on the next day
+		to += minutesPerDay // the period ends on the next day
 	}
 
-	for day := range uint32(daysOfWeek) {
+	for day := range uint32(daysPerWeek) {
 		beginsOnDay := p.Days>>day&1 == 1
 		if !beginsOnDay {
 			continue
 		}
 		for minute := p.From; minute < to; minute++ {
-			if at := (day*minutesOfDay + minute) % minutesOfWeek; !week[at] {
+			if at := (day*minutesPerDay + minute) % minutesPerWeek; !week[at] {
 				week[at] = true
 				added++
 			}
@@ -176,7 +176,7 @@ func markMinutes(week *[minutesOfWeek]bool, p *catalogv1.RatePeriod) (added int)
 
 // period reads one entry of a schedule. By default, a period covers all days and the whole day.
 func (r *budgetReader) period(v value) *catalogv1.RatePeriod {
-	p := &catalogv1.RatePeriod{Days: allDays, To: minutesOfDay}
+	p := &catalogv1.RatePeriod{Days: allDays, To: minutesPerDay}
 	o, ok := v.object("days", "from", "to", "rate")
 	if !ok {
 		return p
@@ -189,8 +189,8 @@ func (r *budgetReader) period(v value) *catalogv1.RatePeriod {
 	from, hasFrom := o.get("from")
 	to, hasTo := o.get("to")
 	if hasFrom && hasTo {
-		p.From = from.minute(minutesOfDay - 1)
-		p.To = to.minute(minutesOfDay)
+		p.From = from.minute(minutesPerDay - 1)
+		p.To = to.minute(minutesPerDay)
 	} else if hasFrom || hasTo {
 		v.fail("has only one of from and to; write both, or neither for the whole day")
 	}
@@ -212,7 +212,7 @@ func (v value) weekdays() (bits uint32) {
 	const fix = "write a day, a range or a list, such as Sat, Mon-Fri or [Mon, Wed-Fri]"
 	items := []value{v}
 	if v.node.Kind == yaml.SequenceNode {
-		items, _ = v.list(daysOfWeek, fix)
+		items, _ = v.list(daysPerWeek, fix)
 	}
 
 	dayNames := cronFields[cronDayOfWeek].names
@@ -230,9 +230,9 @@ func (v value) weekdays() (bits uint32) {
 		}
 
 		// A range may wrap around the end of the week, as in Fri-Mon.
-		dayCount := (to-from+daysOfWeek)%daysOfWeek + 1
+		dayCount := (to-from+daysPerWeek)%daysPerWeek + 1
 		for i := range dayCount {
-			bits |= 1 << ((from + i) % daysOfWeek)
+			bits |= 1 << ((from + i) % daysPerWeek)
 		}
 	}
 	return bits

@@ -44,7 +44,7 @@ func mayBePushedElsewhere(ctx context.Context, req *adminv1.PublishRequest) bool
 // answer in its place. It returns nil if the registry works, if no other registry is readable, or if the call
 // was forwarded.
 func (s *PublishHandlers) ownRegistryError(ctx context.Context) error {
-	isReadable := func(site string) bool { return !s.Remote.IsUnreadable(site) }
+	isReadable := func(site string) bool { return !s.Remote.IsOffline(site) }
 	hasOther := slices.ContainsFunc(s.Desired.OtherRegistries(), isReadable)
 	if !hasOther || peers.Forwarded(ctx) {
 		return nil
@@ -103,7 +103,7 @@ func (s *PublishHandlers) findPush(
 	restartingIndex := slices.IndexFunc(lookups, func(l *remote.Lookup) bool {
 		// If a new tag was published after the member became silent, that is the caller's push. Any other tag
 		// may have been pushed again at the silent member.
-		isCallersPush := !isMovingTag && rec.GetPublishedAt().AsTime().After(s.Remote.UnreadSince(l.Site))
+		isCallersPush := !isMovingTag && rec.GetPublishedAt().AsTime().After(s.Remote.DownSinceOrNow(l.Site))
 		return mayWait && !isCallersPush && s.mayBeRestarting(l)
 	})
 	if !mayBeAtIntended && !mayBeAtOther && restartingIndex < 0 {
@@ -126,7 +126,7 @@ func (s *PublishHandlers) findPush(
 
 // mayBeRestarting reports whether a member became silent so recently that it is worth waiting for its answer.
 func (s *PublishHandlers) mayBeRestarting(lookup *remote.Lookup) bool {
-	return lookup.IsSilent() && s.hasJustFailed(lookup) && s.Env.Since(s.Remote.UnreadSince(lookup.Site)) < restartTimeout
+	return lookup.IsSilent() && s.hasJustFailed(lookup) && s.Env.Since(s.Remote.DownSinceOrNow(lookup.Site)) < restartTimeout
 }
 
 // preferOwnPush chooses between this member and other, a member that has a push of ref. It returns "" if this
@@ -146,7 +146,7 @@ func (s *PublishHandlers) hasJustFailed(lookup *remote.Lookup) bool {
 	if lookup.Err == nil || isTooOld || s.Desired.ProbablySharesWith(lookup.Site) {
 		return false
 	}
-	return s.Env.Since(s.Remote.UnreadSince(lookup.Site)) < maxPushToPublishDelay
+	return s.Env.Since(s.Remote.DownSinceOrNow(lookup.Site)) < maxPushToPublishDelay
 }
 
 // hasPushHere reports whether this member's registry has an unpublished push of ref. A tag that the registry
@@ -179,7 +179,7 @@ func (s *PublishHandlers) ruleOutLostPush(ref catalog.Ref, lookups []*remote.Loo
 
 		// The published image counts as the caller's push if it came from a registry that answers, and was
 		// published shortly before the silent registry failed, or later.
-		earliest := s.Remote.UnreadSince(l.Site).Add(-maxPushToPublishDelay)
+		earliest := s.Remote.DownSinceOrNow(l.Site).Add(-maxPushToPublishDelay)
 		isRecent := rec.GetPublishedAt().AsTime().After(earliest)
 		if !originAnswers || !isRecent {
 			return &silentMemberError{site: l.Site, finalErr: unknownPushError(l, ref, rec)}

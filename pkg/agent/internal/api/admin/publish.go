@@ -200,8 +200,8 @@ func (s *PublishHandlers) publishTag(
 	return s.followPublish(ctx, req, ref, rec, stream)
 }
 
-// scanPoll is the pause between two attempts to publish an image that Harbor is scanning.
-const scanPoll = 2 * time.Second
+// scanPollInterval is the pause between two attempts to publish an image that Harbor is scanning.
+const scanPollInterval = 2 * time.Second
 
 // publishAfterScan calls PublishHere for a request. Harbor may refuse to serve an image until it has scanned
 // it, and a pipeline publishes right after its push. So a request with the option "wait" is retried until the
@@ -222,7 +222,7 @@ func (s *PublishHandlers) publishAfterScan(
 				return nil, err
 			}
 		}
-		if !wait.Sleep(ctx, scanPoll) {
+		if !wait.Sleep(ctx, scanPollInterval) {
 			return nil, ctx.Err()
 		}
 	}
@@ -230,7 +230,7 @@ func (s *PublishHandlers) publishAfterScan(
 
 // isPullRule reports whether an error of PublishHere means that a rule of the registry forbids pulling the
 // image.
-func isPullRule(err error) bool { return route.HasProblem(err, causes.IsPullRule) }
+func isPullRule(err error) bool { return route.HasCause(err, causes.IsPullRule) }
 
 // refToPublish returns the ref that a request names. For the form REPOSITORY:TAG@DIGEST, it validates the
 // digest and returns the ref without it.

@@ -18,8 +18,8 @@ import (
 const (
 	// restartTimeout limits the wait for a member that may be restarting.
 	restartTimeout = 30 * time.Second
-	// restartPoll is the pause between two attempts during that wait.
-	restartPoll = time.Second
+	// restartPollInterval is the pause between two attempts during that wait.
+	restartPollInterval = time.Second
 	// maxAwaitedSilence is how long a member may have been silent for a publish to still wait for it.
 	maxAwaitedSilence = 5 * time.Minute
 )
@@ -43,7 +43,7 @@ func (s *PublishHandlers) retryWhileMemberSilent(
 	began := time.Now()
 	limit := restartTimeout
 	if deadline, ok := ctx.Deadline(); ok {
-		limit = min(limit, time.Until(deadline)-3*restartPoll)
+		limit = min(limit, time.Until(deadline)-3*restartPollInterval)
 	}
 
 	for first := true; ; first = false {
@@ -54,7 +54,7 @@ func (s *PublishHandlers) retryWhileMemberSilent(
 			return err
 		}
 
-		isGone := silentErr.finalErr != nil && s.Env.Since(s.Remote.UnreadSince(silentErr.site)) > maxAwaitedSilence
+		isGone := silentErr.finalErr != nil && s.Env.Since(s.Remote.DownSinceOrNow(silentErr.site)) > maxAwaitedSilence
 		if !mayWait || isGone {
 			return silentErr.finalErr
 		}
@@ -64,7 +64,7 @@ func (s *PublishHandlers) retryWhileMemberSilent(
 			s.Logger.Info("a publish waits for a member that may have its push",
 				"ref", ref.String(), "member", silentErr.site)
 		}
-		if !wait.Sleep(ctx, restartPoll) {
+		if !wait.Sleep(ctx, restartPollInterval) {
 			return ctx.Err()
 		}
 	}

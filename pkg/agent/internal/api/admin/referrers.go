@@ -160,7 +160,7 @@ func (r *referrerSearch) run(ctx context.Context, waitUntil time.Time) error {
 				hasOtherMaster: len(r.masters) > 1,
 			}
 		}
-		if !wait.Sleep(ctx, restartPoll) {
+		if !wait.Sleep(ctx, restartPollInterval) {
 			return ctx.Err()
 		}
 	}
@@ -219,15 +219,15 @@ var errTooOld = status.Error(codes.Unimplemented, "its agent has an older versio
 // since a large image takes a long time. It is canceled early only if the member turns out to be down.
 func (r *referrerSearch) ask(ctx context.Context, site string) (answer *adminv1.PublishResponse, err error) {
 	s := r.handlers
-	if s.Remote.IsUnreadable(site) {
+	if s.Remote.IsOffline(site) {
 		return nil, remote.ErrDown
 	}
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() {
-		for wait.Sleep(ctx, restartPoll) {
-			if s.Remote.IsUnreadable(site) {
+		for wait.Sleep(ctx, restartPollInterval) {
+			if s.Remote.IsOffline(site) {
 				cancel(remote.ErrDown)
 			}
 		}

@@ -66,7 +66,7 @@ func (b *answerBuilder) findRecordBlocker() *treev1.Trouble {
 
 		switch {
 		case hop.GetDetachedSince() != nil:
-			return detachedTrouble(hop)
+			return detachedCause(hop)
 		case hasForeignCatalog && hop.GetLive():
 			return withSummary(causes.OtherHistory(who),
 				sentence.New("other-epoch", "%s has the catalog of another epoch", who))
@@ -104,7 +104,7 @@ func (b *answerBuilder) findContentBlocker() *treev1.Trouble {
 		isLast := i == len(hops)-1
 		switch {
 		case hop.GetDetachedSince() != nil:
-			return detachedTrouble(hop)
+			return detachedCause(hop)
 		case hop.GetSiteAway() && states.Of(hop).HasContent():
 			return b.onlySource(hop.GetSite())
 		case hop.GetSiteAway() && !isLast:
@@ -137,8 +137,8 @@ func unreachableSince(h *adminv1.WhyHop) *sentence.Sentence {
 		h.GetGroup(), overview.FormatTime(h.GetLastContact()))
 }
 
-// detachedTrouble returns the cause for a hop whose group is attached to no parent.
-func detachedTrouble(h *adminv1.WhyHop) *treev1.Trouble {
+// detachedCause returns the cause for a hop whose group is attached to no parent.
+func detachedCause(h *adminv1.WhyHop) *treev1.Trouble {
 	group := h.GetGroup()
 	return causes.New(cause.NoParent,
 		sentence.New("detached", "%s is attached to no parent since %s", group, overview.FormatTime(h.GetDetachedSince())),

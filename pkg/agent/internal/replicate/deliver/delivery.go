@@ -212,9 +212,9 @@ func (d *delivery) runPlan(ctx context.Context) error {
 		// the link requires the permit, and it asks again.
 		_ = d.acquirePermit(plan.BytesToFetch)
 
-		stopHolding := wait.Repeat(ctx, holdEvery, func() { d.holdArrived(ctx) })
+		stopHolding := wait.Repeat(ctx, holdInterval, func() { d.holdArrived(ctx) })
 		defer stopHolding()
-		stopEstimating := wait.Repeat(ctx, savingEvery, func() {
+		stopEstimating := wait.Repeat(ctx, savingInterval, func() {
 			if d.updateSaving(plan) {
 				d.reportLeft()
 			}

@@ -9,8 +9,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// savingEvery is the interval at which a delivery updates its estimate of the bytes that deltas will save.
-const savingEvery = 2 * time.Second
+// savingInterval is the interval at which a delivery updates its estimate of the bytes that deltas will save.
+const savingInterval = 2 * time.Second
 
 // Deltas is the part of package deltas that a delivery uses. A delta is the difference between a new layer and
 // a similar layer that the site already has, the base. It crosses the link in place of the new layer.

@@ -16,8 +16,8 @@ import (
 // hold (an extra tag).
 
 const (
-	// holdEvery is the interval at which a running delivery holds the blobs that have arrived.
-	holdEvery = 30 * time.Minute
+	// holdInterval is the interval at which a running delivery holds the blobs that have arrived.
+	holdInterval = 30 * time.Minute
 	// holdDelay is how long a tag waits for older tags before its content is held.
 	holdDelay = 5 * time.Minute
 	// minHeldBytes is the smallest amount of new content that is worth the requests for a hold.

@@ -35,8 +35,8 @@ const (
 )
 
 const (
-	// phasePoll is the interval at which a move checks whether an earlier phase outside its set has ended.
-	phasePoll = 2 * time.Second
+	// phasePollInterval is the interval at which a move checks whether an earlier phase outside its set has ended.
+	phasePollInterval = 2 * time.Second
 	// maxRolloutRefs is the largest number of refs that a rollout can have.
 	maxRolloutRefs = 256
 )
@@ -109,13 +109,13 @@ func (dr *Deliverer) phaseWaitReason(ctx context.Context, moves []*move, set []*
 	return nil
 }
 
-// postpone makes the moves wait for an earlier phase, and queues their refs again after phasePoll. worker is
+// postpone makes the moves wait for an earlier phase, and queues their refs again after phasePollInterval. worker is
 // the ref that the caller works on. If it is among the moves, postpone returns its *refs.Wait and leaves the
 // queuing to the caller.
 func (dr *Deliverer) postpone(worker catalog.Ref, moves []*move, reason *sentence.Sentence) (err error) {
 	for _, m := range moves {
 		w := waitForSet(m.wanted, reason)
-		w.After = phasePoll
+		w.After = phasePollInterval
 		if m.ref == worker {
 			err = w
 			continue

@@ -11,9 +11,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// reviewEvery is the interval at which a running delivery is checked for whether it should continue to use the
+// reviewInterval is the interval at which a running delivery is checked for whether it should continue to use the
 // link.
-const reviewEvery = time.Second
+const reviewInterval = time.Second
 
 // keepReviewing regularly lets refs.Table decide whether the delivery of wanted should continue, until stop is
 // called. The table may end the delivery, or change its rank on the link, if newer images have been published.
@@ -53,7 +53,7 @@ func (dr *Deliverer) keepReviewing(ctx context.Context, wanted *catalogv1.Record
 		// passed.
 		review()
 	}
-	stopRepeating := wait.Repeat(ctx, reviewEvery, review)
+	stopRepeating := wait.Repeat(ctx, reviewInterval, review)
 	return func() {
 		cancel()
 		stopRepeating()

@@ -14,8 +14,8 @@ import (
 const (
 	// maxBases is the maximum number of bases about which an attempt asks the source.
 	maxBases = 3
-	// basePoll is the interval at which an attempt checks on a base that is still arriving.
-	basePoll = 250 * time.Millisecond
+	// basePollInterval is the interval at which an attempt checks on a base that is still arriving.
+	basePollInterval = 250 * time.Millisecond
 	// baseStall is the time without progress of that base after which the attempt stops waiting.
 	baseStall = time.Minute
 )
@@ -63,7 +63,7 @@ func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
 	defer a.setAwaited("")
 
 	lastProgress := time.Now()
-	for time.Since(lastProgress) < baseStall && wait.Sleep(ctx, basePoll) {
+	for time.Since(lastProgress) < baseStall && wait.Sleep(ctx, basePollInterval) {
 		// This wait does not use up the layer's grace period, since the base has to cross the link in any
 		// case.
 		a.restartGrace(0)

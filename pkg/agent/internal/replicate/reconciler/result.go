@@ -15,10 +15,10 @@ import (
 )
 
 const (
-	// memberPoll is the longest time between two checks of what another member has done in the shared storage.
-	memberPoll = 5 * time.Second
-	// registryPoll is the longest time between two attempts at a registry that refuses all work.
-	registryPoll = 30 * time.Second
+	// memberPollInterval is the longest time between two checks of what another member has done in the shared storage.
+	memberPollInterval = 5 * time.Second
+	// registryPollInterval is the longest time between two attempts at a registry that refuses all work.
+	registryPollInterval = 30 * time.Second
 
 	// While the link or the registry does not work, only a few refs test it, and the others wait to be woken. After
 	// linkTimeout or registryTimeout, a waiting ref makes its own attempt in any case.
@@ -44,7 +44,7 @@ func (r *Reconciler) conclude(key queue.Key, err error) queue.Result {
 	if waitErr, ok := errors.AsType[*refs.Wait](err); ok {
 		r.Refs.Await(key.Ref(), waitErr)
 		if waitErr.For == queue.Member {
-			return queue.Result{Wait: waitErr.For, After: queue.Delay(r.Env, failures, memberPoll, 0), Failed: true}
+			return queue.Result{Wait: waitErr.For, After: queue.Delay(r.Env, failures, memberPollInterval, 0), Failed: true}
 		}
 		return queue.Result{Wait: waitErr.For, After: waitErr.After}
 	}
@@ -103,9 +103,9 @@ func (r *Reconciler) backoff(key queue.Key, err error, failures int) (queue.Even
 	case errors.As(err, new(refs.Shortage)):
 		return queue.Space, upTo(queue.BackoffMax)
 	case errors.Is(err, registry.ErrTooMany):
-		return queue.Registry, upTo(cmp.Or(retryAfter, registryPoll))
+		return queue.Registry, upTo(cmp.Or(retryAfter, registryPollInterval))
 	case errors.Is(err, registry.ErrReadOnly), errors.Is(err, registry.ErrUnavailable) && r.Checks.State().Err != nil:
-		return queue.Registry, upTo(registryPoll)
+		return queue.Registry, upTo(registryPollInterval)
 	case retryAfter > 0:
 		return queue.Timeout, upTo(queue.BackoffMax)
 	case errors.As(err, new(*registry.Error)):

@@ -42,8 +42,8 @@ func RefusedPeer(err error) *treev1.IdentifyResponse {
 	return &treev1.IdentifyResponse{Group: unrelated.Peer.Group, Site: unrelated.Peer.Site}
 }
 
-// matchError returns a function that reports whether an error wraps target.
-func matchError(target error) func(error) bool {
+// wraps returns a function that reports whether an error wraps target.
+func wraps(target error) func(error) bool {
 	return func(err error) bool { return errors.Is(err, target) }
 }
 
@@ -56,19 +56,19 @@ var handshakeFailures = []struct {
 	matches     func(error) bool
 	detail, fix string
 }{
-	{matchError(identity.ErrUntrusted), "the agent there has a certificate from an authority that is not trusted here",
+	{wraps(identity.ErrUntrusted), "the agent there has a certificate from an authority that is not trusted here",
 		"compare the files of tls.ca here and there: each needs the authority of the other's certificate " +
 			"(docs/security.md); or correct the address, if it belongs to another fabric"},
-	{matchError(identity.ErrTrustDomain), "the agent there has a certificate of another trust domain",
+	{wraps(identity.ErrTrustDomain), "the agent there has a certificate of another trust domain",
 		"correct the address, or issue a certificate of this fabric's trust domain there (docs/security.md)"},
-	{matchError(identity.ErrExpired), "the certificate of the agent there has expired, by the clock here",
+	{wraps(identity.ErrExpired), "the certificate of the agent there has expired, by the clock here",
 		"replace the file in tls.cert of that agent by a new certificate; the agent reads it again by itself"},
-	{matchError(identity.ErrNotYetValid), "the certificate of the agent there is not valid yet, by the clock here",
+	{wraps(identity.ErrNotYetValid), "the certificate of the agent there is not valid yet, by the clock here",
 		"synchronise the clocks of both machines with NTP"},
 	{callerr.Terminated, callerr.TerminatedText, callerr.TerminatedFix},
 	{isNotTLS, "the server there does not speak TLS",
 		"correct the address, if it is not the fabric.listen of an agent; or set tls in the configuration of that agent"},
-	{matchError(callerr.ErrProtocol), "the server there is not an agent",
+	{wraps(callerr.ErrProtocol), "the server there is not an agent",
 		"correct the address: it must lead to the fabric.listen of an agent"},
 	{callerr.CertificateRefused, "the agent there refuses the certificate of this site",
 		"check whether this site's certificate has expired or was revoked, and whether its authority is in the file of tls.ca there"},

@@ -27,8 +27,8 @@ import (
 )
 
 const (
-	// pollEvery is how often an agent without a finished catalog looks for the file.
-	pollEvery = 250 * time.Millisecond
+	// pollInterval is how often an agent without a finished catalog looks for the file.
+	pollInterval = 250 * time.Millisecond
 	// retryAfter is the pause after a failed attempt to restore the file.
 	retryAfter = 10 * time.Second
 )
@@ -64,7 +64,7 @@ func (l *Loader) Run(ctx context.Context) {
 
 	noteAttempted := false
 	for l.Node.WaitForCatalog(ctx) {
-		pause := pollEvery
+		pause := pollInterval
 		if err := l.load(ctx); err != nil && ctx.Err() == nil {
 			l.Logger.Warn("the saved catalog was not restored",
 				"path", l.savedCatalogPath(), "error", err, "retry_in", retryAfter)
@@ -180,7 +180,7 @@ func (l *Loader) Await(ctx context.Context) error {
 		if loading, err := l.Loading(); !loading || err != nil {
 			return nil
 		}
-		if err := wait.For(ctx, pollEvery); err != nil {
+		if err := wait.For(ctx, pollInterval); err != nil {
 			return err
 		}
 	}
@@ -217,7 +217,7 @@ func (l *Loader) StartFresh(ctx context.Context) error {
 
 	l.ranBefore.Store(false)
 	for !l.Node.Catalog().Founded() {
-		if err := wait.For(ctx, pollEvery); err != nil {
+		if err := wait.For(ctx, pollInterval); err != nil {
 			return err
 		}
 	}

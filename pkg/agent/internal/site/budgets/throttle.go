@@ -41,8 +41,8 @@ const (
 	// requested at the higher rate arrives during this time, and so does not add to the lower rate.
 	drainTime = 1500 * time.Millisecond
 
-	// sendingPoll is how often a member checks whether it is sending, if its group has a total for the children.
-	sendingPoll = 500 * time.Millisecond
+	// sendingPollInterval is how often a member checks whether it is sending, if its group has a total for the children.
+	sendingPollInterval = 500 * time.Millisecond
 	// minSendingTime is the minimum time for which a member counts as sending after it has sent a piece of a blob.
 	minSendingTime = 3 * time.Second
 
@@ -187,7 +187,7 @@ func (t *Throttle) applyShare(now time.Time, total int64, roster tree.Roster, li
 	if total > 0 {
 		// At a low rate the pauses between pieces are long, so the time to send two pieces is added.
 		twoPieces := 2 * bitsPerByte * store.PieceSize * time.Second / time.Duration(max(total/senders, 1))
-		sleep = sendingPoll
+		sleep = sendingPollInterval
 		sending = time.Since(t.Server.LastSent()) < minSendingTime+twoPieces
 	}
 

@@ -43,15 +43,15 @@ func (r *Reports) ForgetSilent(ctx context.Context) (errs error) {
 	now := r.Env.Believed()
 	for _, cluster := range r.Node.Catalog().Clusters() {
 		age := now.Sub(cluster.GetReportedAt().AsTime())
-		if age < -storeEvery {
+		if age < -storeInterval {
 			// A wrong clock has dated the report in the future. Date it again, so that its age counts from now.
 			dated := proto.CloneOf(cluster)
 			dated.ReportedAt = timestamppb.New(now)
 			errs = errors.Join(errs, r.commitCluster(ctx, "retention", &catalogv1.NoteCluster{Cluster: dated}))
 		}
 
-		// Unchanged reports are not stored, so the last report may be up to storeEvery newer than the stored one.
-		if age < running.Lapse+storeEvery {
+		// Unchanged reports are not stored, so the last report may be up to storeInterval newer than the stored one.
+		if age < running.Lapse+storeInterval {
 			continue
 		}
 

@@ -30,8 +30,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// storeEvery is how often a cluster's report is written to the raft log although it has not changed.
-const storeEvery = 6 * time.Hour
+// storeInterval is how often a cluster's report is written to the raft log although it has not changed.
+const storeInterval = 6 * time.Hour
 
 // Reports keeps the last report of each cluster in memory while this agent leads its group. The catalog stores
 // only a summary of each report, which survives a change of the leader.
@@ -152,7 +152,7 @@ func readEntries(cluster string, entries []*adminv1.ReportedImage, limit int) (i
 }
 
 // store writes the images and workloads of a report to the raft log, unless the same ones were written within
-// storeEvery. It also dates the entries of the report with a catalog revision; see running.Remember.
+// storeInterval. It also dates the entries of the report with a catalog revision; see running.Remember.
 func (r *Reports) store(ctx context.Context, name string, received report, actor string) error {
 	now := r.Env.Believed()
 	next := &catalogv1.Cluster{Name: name, ReportedAt: timestamppb.New(now)}
@@ -185,7 +185,7 @@ func (r *Reports) store(ctx context.Context, name string, received report, actor
 		next.Workloads = workloads
 	}
 
-	isRecent := now.Sub(stored.GetReportedAt().AsTime()).Abs() < storeEvery
+	isRecent := now.Sub(stored.GetReportedAt().AsTime()).Abs() < storeInterval
 	sameImages := slices.EqualFunc(stored.GetImages(), next.Images, sameImage)
 	if isRecent && sameImages && slices.EqualFunc(stored.GetWorkloads(), next.Workloads, running.SameWorkload) {
 		return nil

@@ -40,7 +40,7 @@ func (l *Lookup) IsSilent() bool {
 // IsAgentSilent reports whether the member's agent did not answer. If only its registry fails, the agent
 // attaches a cause to the error.
 func (l *Lookup) IsAgentSilent() bool {
-	return l.IsSilent() && !route.HasProblem(l.Err, func(*treev1.Trouble) bool { return true })
+	return l.IsSilent() && !route.HasCause(l.Err, func(*treev1.Trouble) bool { return true })
 }
 
 // LookUpAt asks another member what its registry serves under a ref.
@@ -60,7 +60,7 @@ func (r *Registries) LookUpAtAll(ctx context.Context, ref catalog.Ref, actor str
 		lookup := &Lookup{Site: site}
 		lookups = append(lookups, lookup)
 		// Do not ask a registry that is down, or each caller would wait for LookupTimeout.
-		if r.IsUnreadable(site) {
+		if r.IsOffline(site) {
 			lookup.Err = ErrDown
 			continue
 		}
@@ -86,7 +86,7 @@ func (r *Registries) FindAtOtherMaster(
 		isFinal := false
 		if !lookup.IsSilent() {
 			isTooOld := status.Code(lookup.Err) == codes.InvalidArgument
-			isFinal = isTooOld || route.HasProblem(lookup.Err, causes.LastsForImage)
+			isFinal = isTooOld || route.HasCause(lookup.Err, causes.LastsForImage)
 		}
 		if lookup.Err != nil && !isFinal {
 			unanswered = lookup.Err

@@ -34,14 +34,14 @@ func Unread(router *route.Router) []*treev1.UnreadRegistry {
 	return router.Node.Roster().Unpublished.GetUnread()
 }
 
-// IsUnreadable reports whether a member's registry has been unreadable for at least status.OfflineAfter.
-func (r *Registries) IsUnreadable(site string) bool {
-	return r.Env.Since(r.UnreadSince(site)) >= status.OfflineAfter
+// IsOffline reports whether a member's registry has been unreadable for at least status.OfflineAfter.
+func (r *Registries) IsOffline(site string) bool {
+	return r.Env.Since(r.DownSinceOrNow(site)) >= status.OfflineAfter
 }
 
-// UnreadSince returns when a member's registry became unreadable. It returns the current time if the leader
+// DownSinceOrNow returns when a member's registry became unreadable. It returns the current time if the leader
 // has not noticed an outage yet.
-func (r *Registries) UnreadSince(site string) time.Time {
+func (r *Registries) DownSinceOrNow(site string) time.Time {
 	since, _ := r.DownSince(site)
 	return since
 }

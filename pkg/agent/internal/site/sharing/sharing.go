@@ -40,8 +40,8 @@ import (
 const (
 	// nameKey is the store's key for the name of the storage that this member has derived.
 	nameKey = "shared-storage"
-	// pollEvery is how often Run checks whether a probe is due. That check needs no request.
-	pollEvery = time.Second
+	// pollInterval is how often Run checks whether a probe is due. That check needs no request.
+	pollInterval = time.Second
 	// recheckEvery is the minimum time between two probes of Recheck, however often it is called.
 	recheckEvery = 20 * time.Second
 	// maxWritePause bounds the pause after the registry has refused the blob.
@@ -176,10 +176,10 @@ func (d *Detector) Unknown() (sites []string, writeErr error) {
 func (d *Detector) Run(ctx context.Context) {
 	var pause time.Duration
 	var nextWrite time.Time
-	for alive := true; alive; alive = wait.Sleep(ctx, pollEvery) {
+	for alive := true; alive; alive = wait.Sleep(ctx, pollInterval) {
 		if d.Checks.State().Err == nil && !time.Now().Before(nextWrite) {
 			if err := d.probeDue(ctx); err != nil {
-				pause = min(2*pause+pollEvery, maxWritePause)
+				pause = min(2*pause+pollInterval, maxWritePause)
 			} else {
 				pause = 0
 			}
@@ -249,7 +249,7 @@ func (d *Detector) recordResult(site string, result probeResult) {
 	result.probedAt = time.Now()
 	result.announcedName = d.Node.Catalog().Member(site).GetShared()
 	if result.member == nil {
-		result.retryPause = min(2*d.results[site].retryPause+pollEvery, maxAskPause)
+		result.retryPause = min(2*d.results[site].retryPause+pollInterval, maxAskPause)
 	}
 	d.results[site] = result
 	d.announce()
