@@ -21,6 +21,10 @@ const (
 
 // tracker keeps the history of each workload from one round of the reporter to the next. Kubernetes does not
 // keep it: a pod has only its last crash, and a workload only its present state.
+//
+// The checks in this file use the history to decide between two verdicts. A recent failure gives the verdict
+// "starting", which only makes a rollout wait. A failure that lasts or repeats gives the verdict "failing",
+// which can roll a release back.
 type tracker struct {
 	grace     time.Duration // see DefaultGrace
 	histories map[ref]*history
@@ -160,8 +164,8 @@ func (h *history) checkCrashes(ctr podContainer, podCount int, now time.Time) ve
 		return healthy
 	}
 
-	// A crash starts a new incident if there is none, or if the container had run for a grace period before
-	// it.
+	// A crash starts a new incident if the container has no open incident, or had recovered from it by running
+	// for a grace period.
 	key := incidentKey{pod: ctr.pod.Metadata.Name, container: ctr.Name, image: ctr.image()}
 	inc := h.incidents[key]
 	hadRecovered := inc != nil && crash.FinishedAt.After(inc.lastFailure) && crash.duration() >= h.grace

@@ -9,9 +9,11 @@ import (
 )
 
 // evaluateService returns the observations of a service, which is a workload whose pods should keep running.
+// An observation is a verdict on the image of one container: "healthy", "starting", which makes a rollout
+// wait, or "failing", which can roll a release back.
 //
-// It first checks each container, and then the service as a whole. A broken container fails only its own image.
-// But the service is then not healthy, so all its other images are reported as starting.
+// It first checks each container, and then the service as a whole. A broken container fails only its own
+// image. But the service is then not healthy, so all its other images are reported as "starting".
 func (w *workload) evaluateService(now time.Time) (observations []observation) {
 	missing := w.missingPods()
 	if len(w.current) == 0 && missing == 0 {
