@@ -205,7 +205,7 @@ func (h *history) checkCrashes(ctr podContainer, podCount int, now time.Time) ve
 // verdict is starting for a grace period after the latest loss. It is failing if losses have continued for a
 // grace period.
 func (h *history) checkLostPods(ended []*pod, now time.Time) verdict {
-	lost := slices.DeleteFunc(slices.Clone(ended), func(latest *pod) bool { return !latest.isLost(ended) })
+	lost := slices.DeleteFunc(slices.Clone(ended), func(p *pod) bool { return !p.isLost(ended) })
 	if len(lost) == 0 {
 		return healthy
 	}
