@@ -7,10 +7,10 @@ import (
 	"os"
 )
 
-// A wrong path may name a disk image or a device without an end, so no read goes beyond a limit.
+// A wrong path may lead to a disk image or to an endless device, so every read has a size limit.
 
 const (
-	// MaxBytes is the largest size of a file, unless its reader has another limit.
+	// MaxBytes is the default limit for the size of a file.
 	MaxBytes = 1 << 20
 	// MaxBundle is the limit for a file that may hold all certificate authorities of a system.
 	MaxBundle = 16 << 20
@@ -19,13 +19,15 @@ const (
 // ReadFile is like os.ReadFile, but refuses a file with more than MaxBytes.
 func ReadFile(name string) ([]byte, error) { return ReadFileUpTo(name, MaxBytes) }
 
-// ReadFileUpTo is ReadFile with another limit, which is a multiple of 1 MiB.
+// ReadFileUpTo is like ReadFile, with a limit in bytes. The limit must be a multiple of 1 MiB, since the error
+// reports it in MiB.
 func ReadFileUpTo(name string, limit int) ([]byte, error) {
 	f, err := os.Open(name)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
+
 	info, err := f.Stat()
 	if err != nil || !info.Mode().IsRegular() {
 		return Read(name, f, limit)
@@ -33,7 +35,8 @@ func ReadFileUpTo(name string, limit int) ([]byte, error) {
 	if info.Size() > int64(limit) {
 		return nil, tooLargeError(name, limit)
 	}
-	// A buffer that grows would need twice the memory.
+
+	// Allocate the whole buffer at once, since a growing buffer would need twice the memory.
 	data := bytes.NewBuffer(make([]byte, 0, info.Size()+bytes.MinRead))
 	if _, err := data.ReadFrom(io.LimitReader(f, int64(limit)+1)); err != nil {
 		return nil, err
@@ -44,7 +47,8 @@ func ReadFileUpTo(name string, limit int) ([]byte, error) {
 	return data.Bytes(), nil
 }
 
-// Read reads a stream of at most limit bytes, which is a multiple of 1 MiB. name is for the error.
+// Read reads r to its end, and fails if it has more than limit bytes. The limit must be a multiple of 1 MiB.
+// name is only used in the error.
 func Read(name string, r io.Reader, limit int) ([]byte, error) {
 	data, err := io.ReadAll(io.LimitReader(r, int64(limit)+1))
 	switch {

@@ -9,12 +9,14 @@ import (
 // ErrNoCertificates is the error for a file without a certificate.
 var ErrNoCertificates = errors.New("contains no PEM certificate")
 
-// ReadCertPool returns the authorities of the system, and those in a PEM file.
+// ReadCertPool returns a pool with the certificate authorities of the system and the certificates in a PEM
+// file.
 func ReadCertPool(file string) (*x509.CertPool, error) {
 	pem, err := ReadFileUpTo(file, MaxBundle)
 	if err != nil {
 		return nil, err
 	}
+
 	pool, err := x509.SystemCertPool()
 	if err != nil {
 		pool = x509.NewCertPool()

@@ -11,7 +11,8 @@ import (
 // ReloadInterval is the minimum time between two checks for changed files. Get triggers the checks.
 const ReloadInterval = time.Second
 
-// Reloaded is parsed from the contents of files. It is safe for concurrent use.
+// Reloaded holds a value that is parsed from files, and parses them again when their contents change. It is
+// safe for concurrent use.
 type Reloaded[T any] struct {
 	files []string
 	parse func(contents [][]byte) (T, error)
@@ -24,7 +25,8 @@ type Reloaded[T any] struct {
 	failure string // of the last check, so that each is logged once
 }
 
-// NewReloaded reads the files. parse gets their contents in order.
+// NewReloaded reads and parses the files, and fails if that is not possible. parse receives their contents in
+// the order of files.
 func NewReloaded[T any](log *slog.Logger, parse func(contents [][]byte) (T, error), files ...string) (*Reloaded[T], error) {
 	v := &Reloaded[T]{files: files, parse: parse, log: log, checked: time.Now()}
 	contents, err := v.read()
@@ -38,7 +40,8 @@ func NewReloaded[T any](log *slog.Logger, parse func(contents [][]byte) (T, erro
 	return v, nil
 }
 
-// Get returns the value of the current files. While they can't be read or parsed, it returns the value before.
+// Get returns the value that is parsed from the current contents of the files. It reads them at most once in
+// ReloadInterval. While they can't be read or parsed, it returns the last good value.
 func (v *Reloaded[T]) Get() T {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -46,12 +49,14 @@ func (v *Reloaded[T]) Get() T {
 		return v.value
 	}
 	v.checked = time.Now()
+
 	contents, err := v.read()
 	if err == nil {
 		if slices.EqualFunc(contents, v.seen, bytes.Equal) {
 			return v.value
 		}
 		v.seen = contents
+
 		var next T
 		if next, err = v.parse(contents); err == nil {
 			v.value = next
@@ -60,6 +65,7 @@ func (v *Reloaded[T]) Get() T {
 			return v.value
 		}
 	}
+
 	if reason := err.Error(); reason != v.failure {
 		v.failure = reason
 		v.log.Warn("a changed file can't be used, so the previous content stays in use", "error", err)
@@ -67,6 +73,7 @@ func (v *Reloaded[T]) Get() T {
 	return v.value
 }
 
+// read returns the contents of the files, in order.
 func (v *Reloaded[T]) read() (contents [][]byte, err error) {
 	for _, file := range v.files {
 		content, err := ReadFile(file)

@@ -1,7 +1,8 @@
-// Package lru has caches that evict the least recently used entry when they are full.
+// Package lru provides caches that evict the least recently used entry when they are full.
 //
-// It hides golang-lru behind a small interface, for the reason that package sorted gives: each package that sees a field of
-// the library's generic types would compile all their methods again.
+// It hides the library golang-lru behind a small interface to save compile time, as package sorted does.
+// Otherwise each package that sees a field of the library's generic types would compile all their methods
+// again.
 package lru
 
 import (
@@ -34,8 +35,8 @@ func New[K comparable, V any](size int) Cache[K, V] {
 	return cache
 }
 
-// NewUnlocked returns a cache that takes no locks. It panics unless size is positive. onRemove may be nil. Otherwise it gets
-// each entry that is evicted or removed.
+// NewUnlocked returns a cache that takes no locks, and is not safe for concurrent use. It panics unless size
+// is positive. If onRemove is not nil, it is called for each entry that is evicted or removed.
 func NewUnlocked[K comparable, V any](size int, onRemove func(K, V)) Cache[K, V] {
 	cache, err := simplelru.NewLRU(size, onRemove)
 	if err != nil {

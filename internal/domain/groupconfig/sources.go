@@ -10,16 +10,18 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Value is one key of a group's settings.
+// Value is one key of a group's settings, with its value and the source of that value.
 type Value struct {
 	Key, Text string
-	// Own means that the value is from the group's configuration.
+	// Own is true if the value comes from the group's configuration.
 	Own bool
-	// Document is the first one that sets the key. With Own, the group overrides it with another value.
+	// Document is the name of the first document that sets the key. If Own is true, Document is set only if
+	// the configuration overrides that document with a different value.
 	Document string
 }
 
-// Values returns the settings of a group whose configuration sets own, each with its source, sorted by key.
+// Values returns the settings of a group, each with its source, sorted by key. own holds the values of the
+// group's configuration.
 func Values(own *catalogv1.GroupValues, all *catalogv1.GroupConfigs, group string) []Value {
 	values := map[string]Value{}
 	setByEarlierDocument := map[string]bool{}
@@ -41,9 +43,11 @@ func Values(own *catalogv1.GroupValues, all *catalogv1.GroupConfigs, group strin
 			setByEarlierDocument[key] = true
 		}
 	}
+
 	return slices.SortedFunc(maps.Values(values), func(a, b Value) int { return strings.Compare(a.Key, b.Key) })
 }
 
+// defaults holds the values of the keys that neither the configuration nor a document sets.
 var defaults = &catalogv1.GroupValues{
 	Repositories: &catalogv1.Patterns{Patterns: []string{everything}},
 	Exclude:      &catalogv1.Patterns{},
@@ -53,7 +57,7 @@ var defaults = &catalogv1.GroupValues{
 	DriftDeleted: repair,
 }
 
-// formatValues returns the keys that are set, with their values for people.
+// formatValues returns the keys that v sets, with their values formatted for people.
 func formatValues(v *catalogv1.GroupValues) map[string]string {
 	out := map[string]string{}
 	add := func(key string, isSet bool, text string) {
@@ -61,6 +65,7 @@ func formatValues(v *catalogv1.GroupValues) map[string]string {
 			out[key] = text
 		}
 	}
+
 	for key, value := range v.GetLabels() {
 		out["labels."+key] = value
 	}
@@ -69,6 +74,7 @@ func formatValues(v *catalogv1.GroupValues) map[string]string {
 	add("subscribe.keep", v != nil && v.Keep != nil, fmt.Sprint(v.GetKeep()))
 	add("drift.changed", v.GetDriftChanged() != "", v.GetDriftChanged())
 	add("drift.deleted", v.GetDriftDeleted() != "", v.GetDriftDeleted())
+
 	tags := []string{formatFilter(v.GetTags().GetInclude(), v.GetTags().GetExclude())}
 	for _, r := range v.GetTags().GetRules() {
 		tags = append(tags, "in "+formatList(r.GetRepositories(), "")+": "+formatFilter(r.GetInclude(), r.GetExclude()))
@@ -81,6 +87,7 @@ func formatList(items []string, ifEmpty string) string {
 	return cmp.Or(strings.Join(items, ", "), ifEmpty)
 }
 
+// formatFilter describes a filter for tags, such as "all" or "v* except *-rc".
 func formatFilter(include, exclude []string) string {
 	return strings.TrimSuffix(formatList(include, "all")+" except "+formatList(exclude, ""), " except ")
 }

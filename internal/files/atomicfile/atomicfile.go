@@ -1,4 +1,5 @@
-// Package atomicfile writes files of which a reader sees everything or nothing, also after a crash.
+// Package atomicfile writes files atomically: a reader sees either the whole new content or none of it, even
+// after a crash.
 package atomicfile
 
 import (
@@ -13,38 +14,42 @@ import (
 	"time"
 )
 
-// Replace writes a file in place of one that may exist.
+// Replace writes a file, and replaces an existing file with the same path.
 func Replace(path string, data []byte, mode os.FileMode) error {
 	return write(path, data, mode, time.Time{}, os.Rename)
 }
 
-// ReplaceAsOf is Replace for a file that was changed at an earlier time.
+// ReplaceAsOf is like Replace, but sets the file's modification time to modTime.
 func ReplaceAsOf(path string, data []byte, mode os.FileMode, changed time.Time) error {
 	return write(path, data, mode, changed, os.Rename)
 }
 
-// Create writes a new file. The error is fs.ErrExist if there is one, because a link never replaces a file.
+// Create writes a new file. If the file exists, the error wraps fs.ErrExist. Create uses a hard link instead
+// of a rename, because a link never replaces a file.
 func Create(path string, data []byte, mode os.FileMode) error {
 	return write(path, data, mode, time.Time{}, os.Link)
 }
 
-// CreateAsOf is Create for a file that was changed at an earlier time.
+// CreateAsOf is like Create, but sets the file's modification time to modTime.
 func CreateAsOf(path string, data []byte, mode os.FileMode, changed time.Time) error {
 	return write(path, data, mode, changed, os.Link)
 }
 
-// CreateBeside writes a new file, and never replaces another one: if the name is taken, it adds -2, -3 and so on. Nothing is
-// written if one of these files has the data already, apart from space around it. It returns the name.
+// CreateBeside writes a new file without replacing an existing file, and returns the path that it has used. If
+// path is taken, it tries the suffixes -2, -3 and so on. If one of these files already contains the data,
+// apart from surrounding white space, it writes nothing and returns the path of that file.
 func CreateBeside(path string, data []byte, mode os.FileMode) (string, error) {
 	for i := 1; ; i++ {
 		name := path
 		if i > 1 {
 			name += "-" + strconv.Itoa(i)
 		}
+
 		err := Create(name, data, mode)
 		if !errors.Is(err, fs.ErrExist) {
 			return name, err
 		}
+
 		there, err := os.ReadFile(name)
 		if err != nil || bytes.Equal(bytes.TrimSpace(there), bytes.TrimSpace(data)) {
 			return name, err
@@ -52,13 +57,15 @@ func CreateBeside(path string, data []byte, mode os.FileMode) (string, error) {
 	}
 }
 
-// Supersede writes a secret in place of another one. A group that may read the file may do so afterwards. Other content stays
-// in a file beside it, whose name is returned; "": there was none.
+// Supersede replaces the secret in a file. If the file's Unix group could read the old file, it can also read
+// the new file. If the file had a different secret, Supersede saves that secret in a file beside it, and
+// returns the path of that file. Otherwise oldPath is empty.
 func Supersede(path string, data []byte) (old string, err error) {
 	mode := os.FileMode(0o600)
 	if fi, err := os.Stat(path); err == nil {
 		mode |= fi.Mode().Perm() & 0o040
 	}
+
 	had, err := os.ReadFile(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return "", err
@@ -69,11 +76,15 @@ func Supersede(path string, data []byte) (old string, err error) {
 			return "", err
 		}
 	}
+
 	return old, Replace(path, data, mode)
 }
 
-// write writes a file and then places it. What root writes belongs to the owner of the file that it replaces, or of
-// the directory: an agent with a user of its own must be able to read what fanoutctl writes for it.
+// write writes data to a temporary file, syncs it, and calls moveIntoPlace to give it the name path. It sets
+// the modification time unless modTime is zero.
+//
+// If the process runs as root, the file gets the owner of the file that it replaces, or else of the directory.
+// An agent that runs as its own user must be able to read the files that fanoutctl writes for it.
 func write(path string, data []byte, mode os.FileMode, changed time.Time, place func(from, to string) error) (err error) {
 	dir := filepath.Dir(path)
 	f, err := os.CreateTemp(dir, "."+filepath.Base(path)+".*") // created with mode 0600
@@ -81,6 +92,7 @@ func write(path string, data []byte, mode os.FileMode, changed time.Time, place 
 		return err
 	}
 	defer os.Remove(f.Name()) // no longer there after a rename
+
 	_, err = f.Write(data)
 	if err == nil {
 		err = f.Chmod(mode)
@@ -100,6 +112,7 @@ func write(path string, data []byte, mode os.FileMode, changed time.Time, place 
 	if err != nil {
 		return fmt.Errorf("writing %s: %w", path, err)
 	}
+
 	if err := place(f.Name(), path); err != nil {
 		return err
 	}
@@ -111,6 +124,7 @@ func SyncDir(dir string) error {
 	if runtime.GOOS == "windows" {
 		return nil
 	}
+
 	d, err := os.Open(dir)
 	if err != nil {
 		return err

@@ -4,4 +4,5 @@ package atomicfile
 
 import "os"
 
+// keepOwner does nothing on this system. See owner_unix.go.
 func keepOwner(*os.File, string, string) {}

@@ -7,8 +7,9 @@ import (
 	"syscall"
 )
 
-// keepOwner gives a new file to the owner and group of the one that it replaces, or else to those of its directory unless
-// that is root's, as far as root may do that here.
+// keepOwner gives the new file f the owner and the group of file, which f is going to replace. If file does
+// not exist, f gets the owner and the group of dir, unless dir belongs to root. A failure is ignored, since
+// even root may not change owners everywhere.
 func keepOwner(f *os.File, file, dir string) {
 	for _, path := range []string{file, dir} {
 		fi, err := os.Stat(path)

@@ -1,13 +1,14 @@
-// Package boltfile checks a bbolt database before it is used, and keeps its disk space and resident memory in proportion
-// to its use.
+// Package boltfile checks a bbolt database before it is used, and keeps its disk space and resident memory in
+// proportion to its use.
 //
-// Only the meta pages have checksums, and a disk that loses a write leaves an older, well-formed page. So Check verifies
-// the structure of all pages before bbolt follows any of them, and then lets the owner check the content. It can't detect
-// an older page that fits its place in every respect.
+// In bbolt only the meta pages have checksums, and a disk that loses a write leaves an older, well-formed
+// page. So Check verifies the structure of all pages before bbolt follows any of them, and then lets the
+// caller check the content. It can't detect an older page that fits its place in every respect.
 //
-// bbolt reuses free pages but never returns them, so Compact replaces the file when an agent starts. The copy is
-// synced before it is renamed, and the old file stays locked until then. After a crash the name has one of two equal
-// databases, and the next Compact removes what is left of a copy.
+// bbolt reuses free pages, but never returns them to the file system. So Compact replaces the file with a
+// smaller copy when an agent starts. The copy is synced before it is renamed, and the old file stays locked
+// until then. After a crash, the path leads to either the old file or the complete copy, which have equal
+// contents. The next Compact removes an unfinished copy.
 package boltfile
 
 import (
@@ -25,16 +26,19 @@ import (
 )
 
 const (
-	// small is the size in bytes up to which a database is neither compacted nor released.
+	// smallBytes is the amount of space that is not worth saving. Compact ignores free space up to this size,
+	// and Reads does not release the pages of a database up to this size.
 	small = 8 << 20
-	// copyPart is the number of bytes that are copied in one transaction.
+	// copyBatchBytes is the number of bytes that Compact copies in one transaction.
 	copyPart = 4 << 20
-	// releaseEvery is the number of reads after which pages are released. The kernel maps 64 KiB for each fault.
+	// releaseEvery is the number of reads after which the mapped pages are released. The kernel maps 64 KiB
+	// for each page fault.
 	releaseEvery = 256
 )
 
-// Open is Check, bolt.Open and Compact. It also returns ErrTimeout if another process has replaced the file while this one
-// waited for the lock, since a lock on the old file keeps nobody out.
+// Open checks the pages of a database as Check does, opens the database, and compacts it if that is
+// worthwhile. It also returns ErrLocked if another process has replaced the file while this process waited for
+// the lock, since a lock on the old file does not protect the new file.
 func Open(path string, options *bolt.Options, log *slog.Logger) (*bolt.DB, error) {
 	before, _ := os.Stat(path)
 	if before != nil && before.Size() > 0 {
@@ -42,6 +46,7 @@ func Open(path string, options *bolt.Options, log *slog.Logger) (*bolt.DB, error
 			return nil, err
 		}
 	}
+
 	db, err := bolt.Open(path, 0o600, options)
 	if err != nil {
 		return nil, err
@@ -58,9 +63,9 @@ func Open(path string, options *bolt.Options, log *slog.Logger) (*bolt.DB, error
 	return db, nil
 }
 
-// Compact replaces the file of a database if most of it is free. Nothing else may use db meanwhile. If replaced is
-// true, db is closed, and the caller must open it again unless there is an error. A copy that fails, as on a full disk,
-// is only logged.
+// Compact replaces the file of a database with a compact copy if most of the file is free space. Nothing else
+// may use db during the call. If replaced is true, db is closed, and the caller must open it again unless
+// there is an error. If the copy fails, for example on a full disk, Compact only logs that.
 func Compact(db *bolt.DB, log *slog.Logger) (replaced bool, err error) {
 	path, err := filepath.EvalSymlinks(db.Path())
 	if err != nil {
@@ -68,6 +73,7 @@ func Compact(db *bolt.DB, log *slog.Logger) (replaced bool, err error) {
 	}
 	temp := path + ".compact"
 	_ = os.Remove(temp)
+
 	var size int64
 	if err := db.View(func(tx *bolt.Tx) error {
 		size = tx.Size()
@@ -80,12 +86,14 @@ func Compact(db *bolt.DB, log *slog.Logger) (replaced bool, err error) {
 	if free <= small || free <= size/2 {
 		return false, nil
 	}
+
 	if err := replace(db, temp, path); err != nil {
 		_ = os.Remove(temp)
 		log.Warn("a database keeps its free space until the next start", "path", path, "error", err)
 		return false, nil
 	}
 	log.Info("compacted a database", "path", path, "freed", free)
+
 	// Without this sync, a power failure could bring the old file back after the new one was written to.
 	dir, err := os.Open(filepath.Dir(path))
 	if err == nil {
@@ -94,6 +102,7 @@ func Compact(db *bolt.DB, log *slog.Logger) (replaced bool, err error) {
 	return true, errors.Join(err, db.Close())
 }
 
+// replaceWithCompactCopy copies the contents of db into a new database at temp, and renames that to path.
 func replace(db *bolt.DB, temp, path string) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() { // bbolt panics on a damaged page
@@ -101,10 +110,12 @@ func replace(db *bolt.DB, temp, path string) (err error) {
 			err = fmt.Errorf("%v", p)
 		}
 	}()
+
 	to, err := bolt.Open(temp, 0o600, &bolt.Options{NoSync: true, NoGrowSync: true})
 	if err != nil {
 		return err
 	}
+
 	err = bolt.Compact(to, db, copyPart)
 	if err == nil {
 		err = to.Sync()
@@ -112,18 +123,22 @@ func replace(db *bolt.DB, temp, path string) (err error) {
 	if err = errors.Join(err, to.Close()); err != nil {
 		return err
 	}
+
 	return os.Rename(temp, path)
 }
 
-// Reads counts the reads of a database. bbolt maps the whole file, and each page that was ever read counts as resident
-// memory of the process. So Reads releases them from time to time. They stay in the kernel's page cache.
+// Reads counts the reads of a database, in order to limit the resident memory of the process. bbolt maps the
+// whole file, and each page that was ever read counts as resident. So Reads releases the mapped pages from
+// time to time. They stay in the kernel's page cache.
 type Reads struct{ n atomic.Uint32 }
 
-// Add counts n reads in a transaction that is still open. So the mapping can't move while it is released.
+// Add counts n reads, and releases the mapped pages after releaseEvery reads. tx must still be open, which
+// keeps bbolt from moving the mapping during the release.
 func (r *Reads) Add(tx *bolt.Tx, n uint32) {
 	if r.n.Add(n) < releaseEvery {
 		return
 	}
+
 	r.n.Store(0)
 	if tx.Size() > small {
 		release(tx.DB().Info().Data, tx.Size())

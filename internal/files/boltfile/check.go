@@ -14,21 +14,22 @@ import (
 )
 
 var (
-	// ErrDamaged means that a file does not have what was written to it.
+	// ErrDamaged means that a file does not contain the data that was written to it.
 	ErrDamaged = errors.New("damaged")
-	// ErrNewer means that a newer version has written a file. It must stay as it is.
+	// ErrNewer means that a newer version has written a file. The file must not be changed.
 	ErrNewer = errors.New("data of a newer version")
 	// ErrLocked means that another process has a database open.
 	ErrLocked = berrors.ErrTimeout
 )
 
-// Check reads all pages of a database, and changes nothing. If they are intact, it calls content, unless that is nil or
-// nothing was ever committed. An error of content counts as ErrDamaged, unless it wraps ErrNewer.
+// Check verifies all pages of a database without changing it. If they are intact, it calls checkContent,
+// unless that is nil or nothing was ever committed. An error of checkContent is returned as ErrDamaged, unless
+// it wraps ErrNewer.
 func Check(path string, content func(*bolt.Tx) error) error {
 	return check(path, &bolt.Options{Timeout: time.Second}, content)
 }
 
-// check uses the Timeout and the OpenFile of options.
+// check implements Check. It uses only the fields Timeout and OpenFile of options.
 func check(path string, options *bolt.Options, content func(*bolt.Tx) error) (err error) {
 	damaged := func(why any) error { return fmt.Errorf("%s is %w: %v", path, ErrDamaged, why) }
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
@@ -37,6 +38,7 @@ func check(path string, options *bolt.Options, content func(*bolt.Tx) error) (er
 			err = damaged(p)
 		}
 	}()
+
 	openFile := options.OpenFile
 	if openFile == nil {
 		openFile = os.OpenFile
@@ -46,12 +48,14 @@ func check(path string, options *bolt.Options, content func(*bolt.Tx) error) (er
 		return err
 	}
 	defer file.Close()
+
 	if fi, err := file.Stat(); err == nil && fi.Size() == 0 {
 		return damaged("it is empty")
 	}
 	if m, intact := readMeta(file, 0); intact && m.Version > formatVersion {
 		return fmt.Errorf("%s: %w: bbolt format %d", path, ErrNewer, m.Version)
 	}
+
 	// With these options, bbolt only locks the file and reads the meta pages.
 	db, err := bolt.Open(path, 0o600, &bolt.Options{
 		ReadOnly: true,
@@ -65,6 +69,7 @@ func check(path string, options *bolt.Options, content func(*bolt.Tx) error) (er
 		return damaged(err)
 	}
 	defer db.Close()
+
 	err = db.View(func(tx *bolt.Tx) error { return checkTransaction(file, tx, content) })
 	switch {
 	case errors.Is(err, ErrNewer):
@@ -75,6 +80,7 @@ func check(path string, options *bolt.Options, content func(*bolt.Tx) error) (er
 	return nil
 }
 
+// checkTransaction finds the meta page of tx, checks all pages that it refers to, and then calls checkContent.
 func checkTransaction(file *os.File, tx *bolt.Tx, content func(*bolt.Tx) error) error {
 	fi, err := file.Stat()
 	if err != nil {
@@ -86,10 +92,14 @@ func checkTransaction(file *os.File, tx *bolt.Tx, content func(*bolt.Tx) error) 
 		if !intact || m.TxID != uint64(tx.ID()) || int64(m.PageSize) != pageSize {
 			continue
 		}
+
 		if err := checkPages(file, fi.Size(), m); err != nil {
 			return err
 		}
-		isNew := m.TxID < metaPages // a crash has come before the first commit
+
+		// A new file has the transaction IDs 0 and 1. It stays empty if the process crashes before its first
+		// commit.
+		isNew := m.TxID < metaPages
 		if content == nil || isNew {
 			return nil
 		}
@@ -98,12 +108,14 @@ func checkTransaction(file *os.File, tx *bolt.Tx, content func(*bolt.Tx) error) 
 	return errors.New("its meta pages do not match")
 }
 
-// FlatBucket returns a bucket that must exist, and must contain no buckets.
+// FlatBucket returns the bucket with the given name. It fails if the bucket is missing, or contains a nested
+// bucket.
 func FlatBucket(tx *bolt.Tx, name []byte) (*bolt.Bucket, error) {
 	b := tx.Bucket(name)
 	if b == nil {
 		return nil, fmt.Errorf("the bucket %s is missing", name)
 	}
+
 	for key, value := range All(b) {
 		if value == nil && b.Bucket(key) != nil {
 			return nil, fmt.Errorf("the bucket %s has a bucket in place of a value", name)
@@ -112,7 +124,8 @@ func FlatBucket(tx *bolt.Tx, name []byte) (*bolt.Bucket, error) {
 	return b, nil
 }
 
-// All returns the keys and values of a bucket. Their pages do not stay resident.
+// All yields the keys and values of a bucket. It releases the mapped pages as it goes, so that they do not
+// stay in resident memory.
 func All(b *bolt.Bucket) iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, value []byte) bool) {
 		const bytesPerRead = 4096
@@ -127,14 +140,16 @@ func All(b *bolt.Bucket) iter.Seq2[[]byte, []byte] {
 	}
 }
 
-// CheckLastWrite returns ErrDamaged if one of the two pages that name the last transactions is damaged. bbolt then uses
-// the other one without a word. That is right if a crash has interrupted the write, and loses a transaction otherwise.
+// CheckLastWrite returns ErrDamaged if one of the two meta pages, which describe the last two transactions, is
+// damaged. bbolt then silently uses the other meta page. That is right if a crash has interrupted the write,
+// but otherwise it loses a transaction.
 func CheckLastWrite(path string) error {
 	f, err := os.Open(path)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
+
 	first, firstIntact := readMeta(f, 0)
 	_, secondIntact := readMeta(f, int64(first.PageSize))
 	if !firstIntact || !secondIntact {
@@ -143,11 +158,13 @@ func CheckLastWrite(path string) error {
 	return nil
 }
 
-// MoveAside renames a damaged file or directory, if it exists. It replaces the one that was moved aside before.
+// MoveAside adds the suffix ".damaged" to the name of a file or directory, if it exists. It replaces an
+// earlier file or directory with that name.
 func MoveAside(path string) error {
 	if _, err := os.Lstat(path); errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
+
 	if err := os.RemoveAll(path + ".damaged"); err != nil {
 		return err
 	}

@@ -12,9 +12,13 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// This file reads bbolt's format without bbolt. bbolt trusts every page: its cursors and its own check follow a cycle of
-// pages until memory or the stack runs out, and recover can't catch that. Here each page is visited at most once, and
-// each offset is checked before it is used.
+// This file parses bbolt's file format without using bbolt. bbolt trusts every page: its cursors and its own
+// check follow a cycle of pages until the memory or the stack runs out, and recover can't catch that. The code
+// here visits each page at most once, and checks each offset before it uses it.
+//
+// A database is a tree of buckets, and each bucket is a B+ tree of branch pages and leaf pages. The file
+// begins with two meta pages. Each of them points to the top bucket, and to the list of free pages, of one
+// transaction.
 
 const (
 	magic, formatVersion = 0xED0CDAED, 2
@@ -36,15 +40,17 @@ const (
 	maxDepth = 64
 )
 
+// native is the byte order of a database. bbolt writes numbers in the byte order of the machine.
 var native = binary.NativeEndian
 
-// meta is one of the two pages that name the last transactions.
+// meta is the content of a meta page after its header. The fields are in the order of the file.
 type meta struct {
 	Magic, Version, PageSize, Flags            uint32
 	Root, Sequence, Freelist, Pages, TxID, Sum uint64
 }
 
-// readMeta returns false unless an intact meta page is at an offset.
+// readMeta reads the meta page at an offset. intact is false if it can't be read, or has a wrong magic number
+// or checksum.
 func readMeta(file io.ReaderAt, offset int64) (m meta, intact bool) {
 	data := make([]byte, binary.Size(m))
 	if _, err := file.ReadAt(data, offset+headerSize); err != nil {
@@ -56,7 +62,7 @@ func readMeta(file io.ReaderAt, offset int64) (m meta, intact bool) {
 	return m, m.Magic == magic && m.Sum == sum.Sum64()
 }
 
-// page is a page with its overflow pages, or an inline page.
+// page is a page together with its overflow pages, or the page of an inline bucket.
 type page struct {
 	head    []byte // its first bytes, which usually are all
 	content *io.SectionReader
@@ -65,6 +71,7 @@ type page struct {
 func (p page) kind() uint16 { return native.Uint16(p.head[8:]) }
 func (p page) count() int64 { return int64(native.Uint16(p.head[10:])) }
 
+// read returns size bytes at an offset in the page. It fails if they reach beyond the page.
 func (p page) read(offset, size int64) ([]byte, error) {
 	if offset+size > p.content.Size() {
 		return nil, errors.New("its content exceeds its size")
@@ -72,12 +79,13 @@ func (p page) read(offset, size int64) ([]byte, error) {
 	if offset+size <= int64(len(p.head)) {
 		return p.head[offset : offset+size], nil
 	}
+
 	data := make([]byte, size)
 	_, err := p.content.ReadAt(data, offset)
 	return data, err
 }
 
-// element is a key of a branch or of a leaf.
+// element is an entry of a branch page or of a leaf page.
 type element struct {
 	key          []byte
 	child        uint64 // in a branch
@@ -85,13 +93,15 @@ type element struct {
 	valueAt, end int64
 }
 
-// element reads element i, whose key must be at keyAt.
+// element reads the element with the index i. It fails unless the element's key is at the offset keyAt.
 func (p page) element(i, keyAt int64) (e element, err error) {
 	at := headerSize + i*elementSize
 	data, err := p.read(at, elementSize)
 	if err != nil {
 		return e, err
 	}
+
+	// field returns the element's n-th field of 4 bytes. See elementSize for the layout.
 	field := func(n int) int64 { return int64(native.Uint32(data[4*n:])) }
 	var offset, keySize, valueSize int64
 	if p.kind() == branchPage {
@@ -104,6 +114,7 @@ func (p page) element(i, keyAt int64) (e element, err error) {
 		valueSize = field(3)
 		e.isBucket = field(0)&bucketFlag != 0
 	}
+
 	e.valueAt = keyAt + keySize
 	e.end = keyAt + keySize + valueSize
 	if at+offset != keyAt || e.end > p.content.Size() {
@@ -112,6 +123,7 @@ func (p page) element(i, keyAt int64) (e element, err error) {
 	if keySize == 0 || keySize > bolt.MaxKeySize {
 		return e, fmt.Errorf("a key has %d bytes", keySize)
 	}
+
 	e.key, err = p.read(keyAt, keySize)
 	return e, err
 }
@@ -131,7 +143,8 @@ type bucketWalk struct {
 	leafDepth int // 0 until the first leaf
 }
 
-// checkPages returns an error unless bbolt can safely read and change all that a meta page refers to.
+// checkPages returns an error unless bbolt can safely read and change all pages that the meta page m refers
+// to. size is the size of the file.
 func checkPages(file io.ReaderAt, size int64, m meta) error {
 	if m.PageSize < minPageSize {
 		return fmt.Errorf("its pages have %d bytes", m.PageSize)
@@ -139,10 +152,12 @@ func checkPages(file io.ReaderAt, size int64, m meta) error {
 	if has := uint64(size) / uint64(m.PageSize); has < m.Pages {
 		return fmt.Errorf("it has only %d of %d pages", has, m.Pages)
 	}
+
 	c := &checker{file: file, pageSize: int64(m.PageSize), claimed: make([]bool, m.Pages)}
 	if err := c.checkTree(m.Root, &bucketWalk{top: true}, nil, 1); err != nil {
 		return err
 	}
+
 	if m.Freelist == noFreelist {
 		return nil
 	}
@@ -152,7 +167,7 @@ func checkPages(file io.ReaderAt, size int64, m meta) error {
 	return nil
 }
 
-// claim notes the only use of a page.
+// claim marks a page as used. It fails if the page does not exist, or is already in use.
 func (c *checker) claim(id uint64) error {
 	if id < metaPages || id >= uint64(len(c.claimed)) {
 		return fmt.Errorf("there is no page %d", id)
@@ -164,11 +179,12 @@ func (c *checker) claim(id uint64) error {
 	return nil
 }
 
-// load claims a page with its overflow pages, and reads the first one.
+// load claims a page and its overflow pages, and reads the first page.
 func (c *checker) load(id uint64) (page, error) {
 	if err := c.claim(id); err != nil {
 		return page{}, err
 	}
+
 	head := make([]byte, c.pageSize)
 	offset := int64(id) * c.pageSize
 	if _, err := c.file.ReadAt(head, offset); err != nil {
@@ -177,6 +193,7 @@ func (c *checker) load(id uint64) (page, error) {
 	if native.Uint64(head) != id {
 		return page{}, fmt.Errorf("page %d has another ID", id)
 	}
+
 	overflow := uint64(native.Uint32(head[12:]))
 	for i := range overflow {
 		if err := c.claim(id + 1 + i); err != nil {
@@ -186,7 +203,8 @@ func (c *checker) load(id uint64) (page, error) {
 	return page{head, io.NewSectionReader(c.file, offset, int64(1+overflow)*c.pageSize)}, nil
 }
 
-// checkTree checks a page and all pages below it. firstKey is its key in its parent, or nil for the root of a bucket.
+// checkTree checks a page and all pages below it. firstKey is the key under which the parent lists the page,
+// or nil for the root page of a bucket.
 func (c *checker) checkTree(id uint64, b *bucketWalk, firstKey []byte, depth int) error {
 	p, err := c.load(id)
 	if err != nil {
@@ -198,11 +216,13 @@ func (c *checker) checkTree(id uint64, b *bucketWalk, firstKey []byte, depth int
 	return nil
 }
 
+// checkNode is like checkTree, for a branch page or a leaf page that is already loaded.
 func (c *checker) checkNode(p page, b *bucketWalk, firstKey []byte, depth int) error {
 	isLeaf, isBranch := p.kind() == leafPage, p.kind() == branchPage && !b.inline
 	if isLeaf && b.leafDepth == 0 {
 		b.leafDepth = depth
 	}
+
 	switch {
 	case !isLeaf && !isBranch:
 		return errors.New("it is of the wrong kind")
@@ -211,6 +231,7 @@ func (c *checker) checkNode(p page, b *bucketWalk, firstKey []byte, depth int) e
 	case isBranch && p.count() < 2, firstKey != nil && p.count() == 0:
 		return errors.New("it has too few keys")
 	}
+
 	keyAt := headerSize + p.count()*elementSize
 	for i := range p.count() {
 		e, err := p.element(i, keyAt)
@@ -221,6 +242,7 @@ func (c *checker) checkNode(p page, b *bucketWalk, firstKey []byte, depth int) e
 		if i == 0 && firstKey != nil && !bytes.Equal(e.key, firstKey) {
 			return errors.New("its first key differs from that in its parent")
 		}
+
 		if isBranch {
 			err = c.checkTree(e.child, b, e.key, depth+1)
 		} else {
@@ -234,11 +256,14 @@ func (c *checker) checkNode(p page, b *bucketWalk, firstKey []byte, depth int) e
 	return nil
 }
 
+// checkLeafElement checks the order of an element's key. If the element is a nested bucket, it checks that
+// bucket, too.
 func (c *checker) checkLeafElement(p page, e element, b *bucketWalk, depth int) error {
 	if bytes.Compare(b.lastKey, e.key) >= 0 {
 		return errors.New("its keys are out of order")
 	}
 	b.lastKey = e.key
+
 	size := e.end - e.valueAt
 	switch {
 	case !e.isBucket && b.top:
@@ -248,6 +273,7 @@ func (c *checker) checkLeafElement(p page, e element, b *bucketWalk, depth int) 
 	case b.inline, size < bucketHeaderSize, size > c.pageSize:
 		return errors.New("it has a malformed bucket")
 	}
+
 	value, err := p.read(e.valueAt, size)
 	if err != nil {
 		return err
@@ -255,6 +281,8 @@ func (c *checker) checkLeafElement(p page, e element, b *bucketWalk, depth int) 
 	if root := native.Uint64(value); root != 0 {
 		return c.checkTree(root, &bucketWalk{}, nil, depth+1)
 	}
+
+	// The bucket has no root page, so its only page follows inline.
 	inline := value[bucketHeaderSize:]
 	if len(inline) < headerSize {
 		return errors.New("it has a bucket without a page")
@@ -263,7 +291,8 @@ func (c *checker) checkLeafElement(p page, e element, b *bucketWalk, depth int) 
 	return c.checkNode(page{inline, content}, &bucketWalk{inline: true}, nil, depth+1)
 }
 
-// checkFreelist claims the free pages. A stale list names pages that are in use, and bbolt would overwrite them.
+// checkFreelist claims all free pages. That detects a stale list, which contains pages that are in use. bbolt
+// would overwrite those pages.
 func (c *checker) checkFreelist(id uint64) error {
 	p, err := c.load(id)
 	if err != nil {
@@ -272,6 +301,7 @@ func (c *checker) checkFreelist(id uint64) error {
 	if p.kind() != freelistPage {
 		return fmt.Errorf("page %d is of the wrong kind", id)
 	}
+
 	count := uint64(p.count())
 	offset := int64(headerSize)
 	if count == math.MaxUint16 { // the real count comes first

@@ -2,4 +2,5 @@
 
 package boltfile
 
+// release does nothing on systems other than Linux.
 func release(uintptr, int64) {}

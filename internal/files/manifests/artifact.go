@@ -1,5 +1,5 @@
-// Package manifests finds the images that the Kubernetes manifests in an OCI artifact name. It renders no templates, and
-// bounds what it reads.
+// Package manifests finds the images that the Kubernetes manifests in an OCI artifact refer to. It renders no
+// templates, and limits how much it reads.
 package manifests
 
 import (
@@ -11,21 +11,25 @@ import (
 )
 
 const (
+	// chartConfig is the media type of the config of a Helm chart.
 	chartConfig = "application/vnd.cncf.helm.config.v1+json"
 
+	// These are keys of annotations.
 	versionKey = "org.opencontainers.image.version"
 	titleKey   = "org.opencontainers.image.title"
 	unpackKey  = "io.deis.oras.content.unpack" // marks a directory that oras has pushed
 )
 
+// imageConfigs lists the media types of the config of a container image.
 var imageConfigs = []string{"application/vnd.oci.image.config.v1+json", "application/vnd.docker.container.image.v1+json"}
 
-// Artifact is what an OCI manifest says about its content. It is zero for a container image.
+// Artifact describes the content of an OCI manifest. It is the zero value for a container image.
 type Artifact struct {
+	// IsChart is true for a Helm chart.
 	IsChart bool
-	// ChartTag is the tag that Helm gives the chart's version. It is empty if that is not known.
+	// ChartTag is the tag under which Helm stores the chart's version. It is empty if the version is unknown.
 	ChartTag string
-	// Layers may have plain Kubernetes manifests.
+	// Layers lists the layers that may contain plain Kubernetes manifests.
 	Layers []Layer
 }
 
@@ -36,7 +40,7 @@ type Layer struct {
 	Annotations       map[string]string
 }
 
-// ArtifactOf reads an OCI manifest.
+// ArtifactOf parses an OCI manifest.
 func ArtifactOf(manifest []byte) (Artifact, error) {
 	var m struct {
 		ArtifactType string
@@ -47,6 +51,7 @@ func ArtifactOf(manifest []byte) (Artifact, error) {
 	if err := json.Unmarshal(manifest, &m); err != nil {
 		return Artifact{}, err
 	}
+
 	var a Artifact
 	switch {
 	case m.Config.MediaType == chartConfig:
@@ -60,7 +65,8 @@ func ArtifactOf(manifest []byte) (Artifact, error) {
 	return a, nil
 }
 
-// mayHaveManifests trusts the name of a file more than its media type, because oras calls every file a tar archive.
+// mayHaveManifests reports whether a layer may contain Kubernetes manifests. It trusts the name of a file more
+// than its media type, because the tool oras gives every file the media type of a tar archive.
 func (l Layer) mayHaveManifests() bool {
 	title := l.Annotations[titleKey]
 	switch {
@@ -69,6 +75,7 @@ func (l Layer) mayHaveManifests() bool {
 	case title == "":
 		return strings.HasSuffix(l.MediaType, "tar") || strings.HasSuffix(l.MediaType, "gzip")
 	}
+
 	name := strings.TrimSuffix(title, ".gz")
 	return isManifestFile(name) || path.Ext(name) == ".tar" || path.Ext(name) == ".tgz"
 }
@@ -80,5 +87,5 @@ func isManifestFile(name string) bool {
 // chartTag matches a semantic version, which may be shortened. A tag has an underscore in place of the plus sign.
 var chartTag = regexp.MustCompile(`^v?\d{1,20}(\.\d{1,20}){0,2}(-[0-9A-Za-z.-]{1,128})?(_[0-9A-Za-z.-]{1,128})?$`)
 
-// IsChartTag reports whether Helm takes a tag as the version of a chart.
+// IsChartTag reports whether Helm treats a tag as the version of a chart.
 func IsChartTag(tag string) bool { return chartTag.MatchString(tag) }

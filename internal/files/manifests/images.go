@@ -14,7 +14,7 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// Image is an image as a manifest names it.
+// Image is a reference to an image, as it is written in a Kubernetes manifest.
 type Image struct {
 	Name        string // with its host, if it has one
 	Tag, Digest string // both may be empty
@@ -31,9 +31,11 @@ func (im Image) String() string {
 	return text
 }
 
+// maxReferenceBytes is the length of the longest reference that parseImage accepts.
 const maxReference = 512
 
-// reference does not match a name with a variable.
+// referencePattern matches a reference, and captures its name, tag and digest. It does not match a name that
+// contains a variable.
 var reference = regexp.MustCompile(
 	`^((?:(?:[\w.-]+|\[[0-9a-fA-F:]+\])(?::\d+)?/)?[\w./-]+)(?::([\w.-]+))?(?:@(sha\d+:[0-9a-f]+))?$`)
 
@@ -48,6 +50,7 @@ func parseImage(text string) (Image, bool) {
 	return Image{Name: parts[1], Tag: parts[2], Digest: parts[3]}, true
 }
 
+// readDocument collects the images in one YAML document, or the overrides if the file is a kustomization.
 func (r *reader) readDocument(file string, document []byte) error {
 	has := func(word string) bool { return bytes.Contains(document, []byte(word)) }
 	isKustomization := strings.HasPrefix(path.Base(file), "kustomization.")
@@ -57,6 +60,7 @@ func (r *reader) readDocument(file string, document []byte) error {
 	if len(document) > maxDocument {
 		return fmt.Errorf("has a document of more than %d MiB", maxDocument>>20)
 	}
+
 	var root yaml.Node // a Node does not expand aliases
 	if err := yaml.Unmarshal(document, &root); err != nil {
 		if has("{{") { // a template
@@ -64,6 +68,7 @@ func (r *reader) readDocument(file string, document []byte) error {
 		}
 		return errors.New("is not valid YAML")
 	}
+
 	for _, object := range root.Content {
 		if isKustomization {
 			r.addOverrides(field(object, "images"))
@@ -74,14 +79,17 @@ func (r *reader) readDocument(file string, document []byte) error {
 	return nil
 }
 
-// findImages looks for the lists of a pod at any depth, so it also understands custom resources.
+// findImages collects the images of containers and volumes below n. It looks for these lists at any depth, so
+// it also finds the pods in custom resources.
 func (r *reader) findImages(n *yaml.Node) {
 	for i, child := range n.Content {
 		r.findImages(child)
+		// The content of a mapping alternates between keys and values.
 		isValue := n.Kind == yaml.MappingNode && i%2 == 1
 		if !isValue {
 			continue
 		}
+
 		for _, entry := range child.Content {
 			switch n.Content[i-1].Value {
 			case "containers", "initContainers", "ephemeralContainers":
@@ -93,11 +101,13 @@ func (r *reader) findImages(n *yaml.Node) {
 	}
 }
 
-// field returns the value of a key, or an empty node. It follows only an alias of a scalar, which keeps the work linear.
+// field returns the value of a key in the mapping n, or an empty node if there is none. It follows an alias
+// only to a scalar, which keeps the work linear in the size of the document.
 func field(n *yaml.Node, key string) *yaml.Node {
 	if n.Kind != yaml.MappingNode {
 		return &yaml.Node{}
 	}
+
 	for pair := range slices.Chunk(n.Content, 2) {
 		if pair[0].Value != key {
 			continue
@@ -110,6 +120,7 @@ func field(n *yaml.Node, key string) *yaml.Node {
 	return &yaml.Node{}
 }
 
+// addImage collects the image that text refers to. It ignores invalid references and duplicates.
 func (r *reader) add(text string) {
 	im, ok := parseImage(text)
 	switch {
@@ -121,18 +132,22 @@ func (r *reader) add(text string) {
 	}
 }
 
-// override is an entry of images in a kustomization.yaml. Pipelines often set the digests there.
+// override is an entry of the list "images" in a kustomization.yaml. It replaces all images with a certain
+// name. Pipelines often set the digests there.
 type override struct {
 	name string
 	with Image
 }
 
+// addOverrides collects the entries of the list "images" of a kustomization.
 func (r *reader) addOverrides(list *yaml.Node) {
 	for _, entry := range list.Content {
 		if len(r.overrides) >= maxImages {
 			r.skip(errTooManyImages)
 			return
 		}
+
+		// value cuts a long text, but leaves it too long for parseImage to accept.
 		value := func(key string) string {
 			text := field(entry, key).Value
 			return text[:min(len(text), maxReference+1)]
@@ -142,10 +157,12 @@ func (r *reader) addOverrides(list *yaml.Node) {
 	}
 }
 
-// afterOverrides returns the images that pods get. It is not known which overlay a cluster uses, so all of them count.
+// applyOverrides applies the overrides to r.images, and returns the images that the pods really get, sorted.
+// It is unknown which overlay of kustomize a cluster uses, so each matching override contributes an image.
 func (r *reader) afterOverrides() []Image {
 	written := r.sorted()
 	clear(r.images)
+
 	for _, im := range written {
 		replaced := false
 		for _, o := range r.overrides {
@@ -159,6 +176,7 @@ func (r *reader) afterOverrides() []Image {
 			r.add(o.with.String())
 			replaced = true
 		}
+
 		if !replaced {
 			r.add(im.String())
 		}

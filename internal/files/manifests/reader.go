@@ -34,7 +34,9 @@ type reader struct {
 	skipped   error // why the first part was not read
 }
 
-// Images returns the images that the artifact names, sorted. If it has not read everything, it also returns the reason.
+// Images returns the images that the artifact refers to, sorted. open returns the content of a layer. If a
+// part of the artifact could not be read, Images returns the images that it has found together with the first
+// error.
 func (a Artifact) Images(open func(digest string) (io.ReadCloser, error)) ([]Image, error) {
 	r := &reader{left: maxBytes, images: map[Image]bool{}}
 	for _, l := range a.Layers[:min(len(a.Layers), maxLayers)] {
@@ -42,6 +44,7 @@ func (a Artifact) Images(open func(digest string) (io.ReadCloser, error)) ([]Ima
 			r.skip(errTooLarge)
 			continue
 		}
+
 		blob, err := open(l.Digest)
 		if err != nil {
 			r.skip(err)
@@ -53,19 +56,24 @@ func (a Artifact) Images(open func(digest string) (io.ReadCloser, error)) ([]Ima
 	if len(a.Layers) > maxLayers {
 		r.skip(errTooManyLayers)
 	}
+
 	images := r.afterOverrides()
 	return images, r.skipped
 }
 
+// recordError remembers why a part of the artifact was skipped. Only the first error is kept, and nil is
+// ignored.
 func (r *reader) skip(why error) {
 	if r.skipped == nil {
 		r.skipped = why
 	}
 }
 
-// readLayer recognizes the format of a layer by its first bytes.
+// readLayer collects the images in a layer, which is a file or a tar archive, and may be compressed with gzip.
+// It recognizes the format by the first bytes.
 func (r *reader) readLayer(name string, blob io.Reader) error {
 	const gzipMagic, tarMagic, tarMagicAt = "\x1f\x8b", "ustar", 257
+
 	data, err := readAtMost(blob, r.left)
 	packedSize := len(data)
 	if err == nil && bytes.HasPrefix(data, []byte(gzipMagic)) {
@@ -75,6 +83,7 @@ func (r *reader) readLayer(name string, blob io.Reader) error {
 	if err != nil {
 		return err
 	}
+
 	if len(data) > tarMagicAt && bytes.HasPrefix(data[tarMagicAt:], []byte(tarMagic)) {
 		return r.readArchive(data)
 	}
@@ -82,6 +91,7 @@ func (r *reader) readLayer(name string, blob io.Reader) error {
 	return nil
 }
 
+// readArchive collects the images in the YAML and JSON files of a tar archive.
 func (r *reader) readArchive(data []byte) error {
 	archive := tar.NewReader(bytes.NewReader(data))
 	left := int64(len(data)) // sparse files can be larger than their archive
@@ -93,6 +103,7 @@ func (r *reader) readArchive(data []byte) error {
 		if err != nil {
 			return err
 		}
+
 		if !isManifestFile(header.Name) {
 			continue
 		}
@@ -105,7 +116,8 @@ func (r *reader) readArchive(data []byte) error {
 	}
 }
 
-// readFile parses each document of a file by itself, so that a template does not hide the documents after it.
+// readFile collects the images in a file. It parses each YAML document separately, so that a template does not
+// hide the documents after it.
 func (r *reader) readFile(name string, data []byte) {
 	for document := range bytes.SplitSeq(data, []byte("\n---")) {
 		if err := r.readDocument(name, document); err != nil {
@@ -122,6 +134,8 @@ func gunzip(data []byte, limit int64) ([]byte, error) {
 	return readAtMost(unpacked, limit)
 }
 
+// readAtMost reads r to its end. If r has more than limit bytes, it returns the bytes read so far and
+// errTooLarge.
 func readAtMost(r io.Reader, limit int64) ([]byte, error) {
 	data, err := io.ReadAll(io.LimitReader(r, limit+1))
 	if int64(len(data)) > limit {

@@ -12,34 +12,40 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// maxSuspects bounds the values that are tried, since each try parses the file.
+// maxSuspects limits how many values FindUnquoted tries, since each try parses the whole file.
 const maxSuspects = 32
 
 var (
-	// flowValue and blockValue match a value without quotes, inside and outside of brackets.
+	// flowValue matches an unquoted value inside brackets or braces, and blockValue an unquoted value outside
+	// them.
 	flowValue  = regexp.MustCompile(`^(?:\[[^\[\]\s]*\]|\{[^{}\s]*\}|:\S|\S#|[^,\[\]{}#:])+`)
 	blockValue = regexp.MustCompile(`^(?::\S|\S#|[^#:])+`)
-	// continued matches brackets that begin a pattern, and not a list or a mapping.
+	// patternBrackets matches brackets or braces that are directly followed by more text, as in {a,b}/**. They
+	// begin a pattern, and not a list or a mapping.
 	continued = regexp.MustCompile(`^(\[[^\[\]]*\]|\{[^{}]*\})[^\s,\]}:]`)
-	// blockHeader matches what begins a text of several lines.
+	// blockHeader matches the indicator that begins a text of several lines, such as "|" or ">-".
 	blockHeader = regexp.MustCompile(`^[>|][-+0-9]{0,2}$`)
-	quoted      = regexp.MustCompile(`^(?:"(?:\\.|[^"\\])*"?|'[^']*'?)`)
+	// quotedValue matches a value in quotes, even if the closing quote is missing.
+	quoted = regexp.MustCompile(`^(?:"(?:\\.|[^"\\])*"?|'[^']*'?)`)
 )
 
-// suspect is a value with a character that YAML may read as syntax.
+// suspect is an unquoted value with a character that YAML may read as syntax.
 type suspect struct {
 	line, at   int // at is its offset in the text
 	key, value string
 }
 
-// Unquoted returns the first value that keeps a text from being YAML because it lacks quotes, or nil. The decoder names
-// neither the value nor, for one that begins with *, its line.
+// FindUnquoted returns the first value that makes text invalid YAML because it lacks quotes, or nil if there
+// is none. The decoder's own error does not mention the value. For a value that begins with *, it does not
+// even mention the line.
 func Unquoted(text []byte) *InvalidLine {
 	all := suspects(string(text))
 	if len(all) == 0 {
 		return nil
 	}
-	// A value is to blame if it makes a difference whether it has quotes, while all others have them.
+
+	// Put all suspects into quotes, and then leave out one at a time. A suspect is to blame if that changes
+	// the decoder's error.
 	rest := errorWithQuotes(text, all, -1)
 	for i, s := range all {
 		if errorWithQuotes(text, all, i) != rest {
@@ -49,7 +55,8 @@ func Unquoted(text []byte) *InvalidLine {
 	return nil
 }
 
-// errorWithQuotes returns the decoder's error after all suspects but one are put into quotes, or "".
+// errorWithQuotes puts all suspects into quotes, apart from the suspect with the index except, and decodes the
+// result. It returns the text of the decoder's error, or "" if there is none.
 func errorWithQuotes(text []byte, all []suspect, except int) string {
 	var changed bytes.Buffer
 	done := 0
@@ -70,7 +77,8 @@ func errorWithQuotes(text []byte, all []suspect, except int) string {
 	}
 }
 
-// suspects returns the first values that may need quotes. It knows only as much of YAML as it takes to find values.
+// findSuspects returns the first values that may need quotes, at most maxSuspects. It is a rough scanner,
+// which understands only enough of YAML to find the values.
 func suspects(text string) (all []suspect) {
 	key := ""
 	depth := 0
@@ -79,6 +87,8 @@ func suspects(text string) (all []suspect) {
 	for line := range strings.Lines(text) {
 		number++
 		end += len(line)
+
+		// Each round consumes one token of size bytes. A comment ends the line.
 		for rest := line; rest != "" && rest[0] != '#' && len(all) < maxSuspects; {
 			size := 1
 			switch c := rest[0]; {

@@ -1,4 +1,5 @@
-// Package textfile reads the text of files that people write, however their editor saved them.
+// Package textfile decodes text files that people write by hand, whichever way their editor has saved them. It
+// also explains common mistakes in YAML files.
 package textfile
 
 import (
@@ -11,7 +12,7 @@ import (
 	"unicode/utf8"
 )
 
-// InvalidLine describes an error in a line, and the fix.
+// InvalidLine describes an error in a line of a file.
 type InvalidLine struct {
 	Line int
 	Text string
@@ -30,6 +31,7 @@ func Decode(data []byte) ([]byte, *InvalidLine) {
 	if joined := []byte("\n\uFEFF"); bytes.Contains(data, joined) { // the mark of a second file
 		data = bytes.ReplaceAll(data, joined, []byte("\n"))
 	}
+
 	for i := 0; i < len(data); {
 		r, size := utf8.DecodeRune(data[i:])
 		what := ""
@@ -50,6 +52,7 @@ func Decode(data []byte) ([]byte, *InvalidLine) {
 }
 
 func fromUTF16(data []byte, order binary.ByteOrder) []byte {
+	// REMOVE
 	units := make([]uint16, 0, len(data)/2)
 	for ; len(data) >= 2; data = data[2:] {
 		units = append(units, order.Uint16(data))
@@ -57,8 +60,8 @@ func fromUTF16(data []byte, order binary.ByteOrder) []byte {
 	return []byte(string(utf16.Decode(units)))
 }
 
-// Value returns the text of a file that holds one value, such as a password, without white space around it.
-// What is not text stays as it is.
+// Value returns the text of a file that holds one value, such as a password, without white space around it. If
+// Decode refuses the data, Value uses the bytes as they are.
 func Value(data []byte) string {
 	if text, invalid := Decode(data); invalid == nil {
 		data = text
@@ -66,9 +69,10 @@ func Value(data []byte) string {
 	return strings.TrimSpace(string(data))
 }
 
-// spaces are characters that look like a space or like nothing, and are neither to YAML.
+// spaceLookalikes matches characters that look like a space or are invisible, but are no white space in YAML.
 const spaces = `[\x{A0}\x{2000}-\x{200B}\x{202F}\x{3000}\x{FEFF}]`
 
+// These expressions match the mistakes that FindLookalike reports.
 var (
 	tabIndent  = regexp.MustCompile(`^ *\t\s*[^\s#]`)
 	otherSpace = regexp.MustCompile(`(?:^|[\s:,\[{-])(` + spaces + `)|(` + spaces + `)(?:[\s:,\]}]|$)`)
@@ -77,15 +81,18 @@ var (
 	otherQuote = regexp.MustCompile(`(?:^|[\s:,\[{])([“”„‘’])`)
 )
 
-// Suspect returns the first line of a YAML file with a character that looks like a space, a colon, a comma or
-// a straight quotation mark, but is not, or nil. It is for files that the parser refused, to name what cannot
-// be seen. Such characters are valid within texts and comments.
+// FindLookalike returns the first line of a YAML file with a character that only looks like a space, a colon,
+// a comma or a straight quotation mark. It returns nil if there is none.
+//
+// Call it only for a file that the parser has refused, to explain a mistake that is hard to see. Such
+// characters are valid within strings and comments.
 func Suspect(text []byte) *InvalidLine {
 	for i, line := range strings.Split(string(text), "\n") {
 		if strings.HasPrefix(strings.TrimSpace(line), "#") {
 			continue
 		}
 		line, _, _ = strings.Cut(line, " #")
+
 		if tabIndent.MatchString(line) {
 			return &InvalidLine{i + 1, "is indented by a tab; write spaces"}
 		}
@@ -97,6 +104,7 @@ func Suspect(text []byte) *InvalidLine {
 			}
 			return &InvalidLine{i + 1, fmt.Sprintf("has %s (%U); write a normal space, or none", name, r)}
 		}
+
 		if wideColon.MatchString(line) {
 			return &InvalidLine{i + 1, "has a full-width colon after the key; write ': '"}
 		}

@@ -11,11 +11,11 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
+// syntaxError splits an error of the YAML decoder into its line number, which is optional, and its message.
 var syntaxError = regexp.MustCompile(`^(?:yaml: )?(?:line (\d+): )?(.*)$`)
 
-// YAMLError returns the line and the text of the YAML decoder's error about a text that is not YAML. The line
-// is 0 if it is unknown. For errors of its parser, unlike those of its scanner, the decoder counts lines from
-// 0.
+// YAMLError returns the line and the message of a syntax error of the YAML decoder. The line is 0 if it is
+// unknown. Some messages get a hint about the fix.
 func YAMLError(err error) (line int, what string) {
 	m := syntaxError.FindStringSubmatch(err.Error())
 	if m == nil {
@@ -42,7 +42,8 @@ const (
 	maxKeys = 4096
 )
 
-// ParseYAML returns the text of a file and its first YAML document, which is safe to decode.
+// ParseYAML returns the text of a file as UTF-8, and its first YAML document. The document has passed
+// Undecodable, so decoding it takes no excessive time or memory.
 func ParseYAML(data []byte) (text []byte, doc *yaml.Node, err error) {
 	text, invalid := Decode(data)
 	if invalid == nil {
@@ -53,13 +54,14 @@ func ParseYAML(data []byte) (text []byte, doc *yaml.Node, err error) {
 			return nil, nil, err
 		}
 	}
+
 	if invalid != nil {
 		return nil, nil, fmt.Errorf("line %d: %s", invalid.Line, invalid.Text)
 	}
 	return text, doc, nil
 }
 
-// Oversized returns a flaw if aliases make a document too large to read, or nil.
+// Oversized returns the line at which aliases make a document larger than maxExpanded, or nil if they do not.
 func Oversized(doc *yaml.Node) *InvalidLine {
 	sizes := map[*yaml.Node]int{} // of anchors, which come before their aliases
 	var invalid *InvalidLine
@@ -80,14 +82,17 @@ func Oversized(doc *yaml.Node) *InvalidLine {
 		}
 		return sum
 	}
+
 	size(doc)
 	return invalid
 }
 
-// Undecodable returns the first flaw that would cost the YAML decoder much time or memory, or nil. The decoder
-// reports a key that is repeated n times with n² errors.
+// Undecodable returns the first mistake in a document that would cost the YAML decoder much time or memory, or
+// nil if there is none. For example, the decoder reports n² errors for a key that is repeated n times.
 func Undecodable(doc *yaml.Node) *InvalidLine { return cmp.Or(Oversized(doc), wrongKeys(doc)) }
 
+// findInvalidKeys returns the first repeated key in or below n, or the first mapping with more than maxKeys
+// keys. It returns nil if there is neither.
 func wrongKeys(n *yaml.Node) *InvalidLine {
 	if n.Kind == yaml.MappingNode {
 		lines := map[string]int{}
@@ -103,6 +108,7 @@ func wrongKeys(n *yaml.Node) *InvalidLine {
 			}
 		}
 	}
+
 	for _, below := range n.Content {
 		if invalid := wrongKeys(below); invalid != nil {
 			return invalid
@@ -114,7 +120,7 @@ func wrongKeys(n *yaml.Node) *InvalidLine {
 // MaxErrors is the largest number of errors that are reported about one file.
 const MaxErrors = 100
 
-// Shorten returns an error of the YAML decoder with at most MaxErrors of its lines.
+// Shorten cuts the list in a yaml.TypeError to MaxErrors entries. It returns other errors unchanged.
 func Shorten(err error) error {
 	if te := new(yaml.TypeError); errors.As(err, &te) && len(te.Errors) > MaxErrors {
 		return &yaml.TypeError{Errors: append(te.Errors[:MaxErrors:MaxErrors], "more errors are not shown")}

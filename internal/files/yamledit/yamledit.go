@@ -13,10 +13,14 @@ import (
 	"github.com/fanout-io/fanout/internal/files/textfile"
 )
 
-// ErrLayout means that the text is written in a way that Set does not change, for example with anchors.
+// ErrLayout means that the text has a layout that Set can't edit, for example because it uses anchors.
 var ErrLayout = errors.New("the layout of the file is unusual")
 
-// Set sets a key of a section, such as registry.url, to a value. An empty value removes the key.
+// Set returns text with a new value for a key in a top-level section, such as the key "url" in the section
+// "registry". An empty value removes the key.
+//
+// Set edits the text, and then verifies that the result decodes to the intended values. If it does not, Set
+// returns ErrLayout.
 func Set(text, section, key, value string) (string, error) {
 	want := map[string]any{}
 	doc := &yaml.Node{}
@@ -27,6 +31,8 @@ func Set(text, section, key, value string) (string, error) {
 	if len(doc.Content) > 0 {
 		top = doc.Content[0]
 	}
+
+	// Make the change in the decoded values, to compare the edited text with them.
 	keys, ok := want[section].(map[string]any)
 	if !ok {
 		keys = map[string]any{}
@@ -45,7 +51,8 @@ func Set(text, section, key, value string) (string, error) {
 	return next, nil
 }
 
-// edit returns the changed text. Where it does not understand the layout, the result has other values than it should.
+// edit returns the changed text. top is the parsed top-level mapping of text. If edit does not understand the
+// layout, the result has wrong values, which Set detects.
 func edit(text string, top *yaml.Node, section, key, value string) string {
 	lines := strings.SplitAfter(text, "\n")
 	name, keys := lookup(top, section)
@@ -60,6 +67,7 @@ func edit(text string, top *yaml.Node, section, key, value string) string {
 	case keys.Kind == yaml.MappingNode && keys.Style&yaml.FlowStyle != 0:
 		return editFlow(text, lines, keys, key, value)
 	}
+
 	k, v := lookup(keys, key)
 	switch {
 	case k == nil && value == "":
@@ -90,18 +98,22 @@ func replaceValue(line string, old *yaml.Node, value string) string {
 	start := offset(line, old.Column)
 	before := line[:start]
 	rest := line[start:]
+
+	// The old value ends before the comment, and before any white space.
 	end := len(rest)
 	if old.LineComment != "" {
 		end = max(strings.LastIndex(rest, old.LineComment), 0)
 	}
 	end = len(strings.TrimRight(rest[:end], " \t\r\n"))
+
 	if !strings.HasSuffix(before, " ") {
 		before += " "
 	}
 	return before + scalar(value) + rest[end:]
 }
 
-// editFlow changes a section in braces.
+// editFlow is like edit, for a section that is written in braces. It modifies mapping, and replaces the braces
+// and their content with the encoded mapping.
 func editFlow(text string, lines []string, keys *yaml.Node, key, value string) string {
 	start := offset(lines[keys.Line-1], keys.Column)
 	for _, l := range lines[:keys.Line-1] {
@@ -111,6 +123,7 @@ func editFlow(text string, lines []string, keys *yaml.Node, key, value string) s
 	if strings.Contains(text[start:end], " #") { // a comment would get lost
 		return text
 	}
+
 	k, v := lookup(keys, key)
 	switch {
 	case k == nil && value != "":
@@ -121,6 +134,7 @@ func editFlow(text string, lines []string, keys *yaml.Node, key, value string) s
 		i := slices.Index(keys.Content, k)
 		keys.Content = slices.Delete(keys.Content, i, i+2)
 	}
+
 	withoutComments(keys) // the one after the braces stays in the text
 	out, err := yaml.Marshal(keys)
 	if err != nil {
@@ -129,7 +143,8 @@ func editFlow(text string, lines []string, keys *yaml.Node, key, value string) s
 	return text[:start] + strings.TrimSpace(string(out)) + text[end:]
 }
 
-// closing returns the end of the braces that begin at start.
+// endOfBraces returns the offset after the brace that closes the brace at start, or len(text) if there is
+// none.
 func closing(text string, start int) int {
 	depth := 0
 	quote := rune(0)
@@ -162,7 +177,7 @@ func withoutComments(n *yaml.Node) {
 	}
 }
 
-// lookup returns a key of a mapping and its value, or nil.
+// lookup returns the nodes of a key and of its value in a mapping. Both are nil if the key is missing.
 func lookup(mapping *yaml.Node, key string) (k, v *yaml.Node) {
 	for i := 0; mapping.Kind == yaml.MappingNode && i+1 < len(mapping.Content); i += 2 {
 		if mapping.Content[i].Value == key {
@@ -172,7 +187,7 @@ func lookup(mapping *yaml.Node, key string) (k, v *yaml.Node) {
 	return nil, nil
 }
 
-// lastLine returns the last line in which something below a node begins.
+// lastLine returns the last line in which n or one of its descendants begins.
 func lastLine(n *yaml.Node) int {
 	last := n.Line
 	for _, c := range n.Content {
@@ -181,7 +196,7 @@ func lastLine(n *yaml.Node) int {
 	return last
 }
 
-// offset returns where a column, which counts characters from 1, begins in a line.
+// columnOffset returns the byte offset of a column in a line. Columns count characters from 1.
 func offset(line string, column int) int {
 	for i := range line {
 		column--
@@ -192,7 +207,7 @@ func offset(line string, column int) int {
 	return len(line)
 }
 
-// scalar returns a text as YAML.
+// formatScalar encodes a string as YAML, with quotes if it needs them.
 func scalar(value string) string {
 	out, err := yaml.Marshal(value)
 	if err != nil { // never, for a text

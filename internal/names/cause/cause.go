@@ -1,11 +1,15 @@
-// Package cause declares the words of docs/reference/causes.md that code refers to. Scripts and alerts know them, so
-// none may change. They are untyped, because the released messages and documents carry them as strings.
+// Package cause declares the causes that code refers to. A cause is a fixed word, such as "quota", for the
+// reason why an image is not delivered. docs/reference/causes.md explains each cause.
+//
+// Scripts and alerts depend on these words, so none may change. The constants are untyped, because the
+// released messages and documents carry causes as strings.
 package cause
 
 import "slices"
 
-// These causes are no errors: a site waits for something, or is meant to differ.
+// These causes are not errors: a site waits for something, or is meant to differ.
 const (
+	// These causes concern a tag or a subscription at a site.
 	Wave      = "held-by-wave"
 	Promotion = "held-for-promotion"
 	Back      = "rolled-back"
@@ -31,7 +35,7 @@ const (
 	Replaced          = "headquarters-replaced"
 	PolicyLost        = "policy-lost"
 
-	// The agent that answers a question finds these, not the site itself.
+	// These causes are found by the agent that answers a request about a site, and not by the site itself.
 	Record          = "record-not-received"
 	Unreachable     = "unreachable"
 	Unheard         = "not-heard-of"
@@ -56,7 +60,8 @@ const (
 	Clock           = "clock"
 )
 
-// These are causes of errors. The agent's table causes.All explains them, and names those that no other code needs.
+// These are causes of errors. The agent's table causes.All explains them. It also declares the causes of
+// errors that no other code needs.
 const (
 	AgentError          = "agent-error"
 	ContentAltered      = "content-altered"
@@ -85,17 +90,22 @@ const (
 	RegistryError       = "registry-error"
 )
 
-// outages are the exact causes that concern a registry as a whole. They say nothing about the image that has met them.
+// outages lists the exact causes that concern a registry as a whole, and not the image whose delivery has
+// failed.
+//
+// An exact cause is the most precise word for a failure. Messages may also carry a wider cause, which older
+// scripts know.
 var outages = []string{
 	RateLimited, ReadOnly, RegistryBusy, RegistryDisk, RegistryTakesNoPush,
 	"registry-gateway", "registry-hangs", "registry-silent", "registry-storage", "registry-unreachable",
 }
 
-// IsOutage reports whether an exact cause says that a registry is down, read-only, full or overloaded.
+// IsOutage reports whether an exact cause means that a registry is down, read-only, full or overloaded.
 func IsOutage(exact string) bool { return slices.Contains(outages, exact) }
 
-// MayBeOutage returns the exact causes that an outage of a registry can have. Some can also concern only one image.
+// MayBeOutage returns the exact causes that an outage of a registry can have. Some of them can also concern
+// only one image.
 func MayBeOutage() []string { return append(slices.Clone(outages), RegistryError, ImageDoesNotFit) }
 
-// IsContentLost reports whether an exact cause says that no site which answers has the content of an image.
+// IsContentLost reports whether an exact cause means that no reachable site has the content of an image.
 func IsContentLost(exact string) bool { return exact == OnlyRegistryLacks || exact == ContentNowhere }

@@ -1,6 +1,8 @@
 package cause
 
-// These are conditions of a site as a whole. No ref has one of them as its cause, so they need no wider cause for older scripts.
+// These causes name conditions, which are facts that a site reports about itself as a whole. No ref has one of
+// them as its cause. So, unlike other new causes, they need not be paired with a wider cause that older
+// scripts know.
 const (
 	NotifyFails          = "notification-fails"
 	BackupFails          = "backup-fails"

@@ -1,6 +1,7 @@
 package cause
 
-// Package problem finds these causes in the facts.
+// These are causes of problems, the entries in the operator's list of what needs attention. Package problem
+// derives them from the facts that the sites report.
 const (
 	AccessOpen                 = "access-open"
 	AccountExpires             = "account-expires"
@@ -35,5 +36,6 @@ const (
 	VisibilityDiffers          = "visibility-differs"
 )
 
-// NotRecorded is the cause of an episode in which the recording group itself was down.
+// NotRecorded is the cause of a gap in the history of problems: the group that records the history was down
+// itself.
 const NotRecorded = "not-recorded"

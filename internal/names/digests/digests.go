@@ -1,5 +1,5 @@
-// Package digests handles the supported digest algorithms. Images and their referrers have SHA-256 digests;
-// the content below them may also have SHA-512 digests.
+// Package digests handles the supported digest algorithms. Images and their referrers have SHA-256 digests.
+// The manifests and blobs that they refer to may also have SHA-512 digests.
 package digests
 
 import (
@@ -14,8 +14,8 @@ const (
 	prefix256 = "sha256:"
 	prefix512 = "sha512:"
 
-	// HexInTag is how many hex digits of a digest the fallback tag for referrers contains. A full SHA-512
-	// digest is too long for a tag.
+	// HexInTag is how many hex digits of a digest the fallback tag contains. That tag lists the referrers of a
+	// manifest in a registry without the referrers API. A full SHA-512 digest is too long for a tag.
 	HexInTag = 64
 )
 
@@ -44,15 +44,15 @@ func New(s string) hash.Hash {
 // Sum returns the digest of the data written to h, which comes from New.
 func Sum(h hash.Hash) string { return FromHex(hex.EncodeToString(h.Sum(nil))) }
 
-// Of returns the digest of content, with the algorithm of another digest.
+// Of returns the digest of content. It uses the same algorithm as the digest like.
 func Of(content []byte, like string) string {
 	h := New(like)
 	h.Write(content)
 	return Sum(h)
 }
 
-// LongNames returns the SHA-512 names with which a referrer may refer to a manifest: its digest, and the part
-// of it that a fallback tag contains.
+// SHA512Names returns the two SHA-512 names by which a referrer may refer to a manifest: the full digest, and
+// the truncated digest that a fallback tag contains.
 func LongNames(manifest []byte) (digest, half string) {
 	digest = Of(manifest, prefix512)
 	return digest, digest[:len(prefix512)+HexInTag]

@@ -1,5 +1,5 @@
 // Package grouppath works with the paths of groups, such as hq/guangdong/shenzhen. The path of a group begins
-// with that of its parent; headquarters has no slash.
+// with the path of its parent. The path of headquarters, the top group, has no slash.
 package grouppath
 
 import (
@@ -10,7 +10,7 @@ import (
 
 var form = regexp.MustCompile(`^[a-z0-9]([a-z0-9._-]*[a-z0-9])?(/[a-z0-9]([a-z0-9._-]*[a-z0-9])?){0,15}$`)
 
-// Valid reports whether a group can have a path: at most 16 names, joined by '/'.
+// Valid reports whether path is a valid path of a group: at most 16 names, joined by '/'.
 func Valid(path string) bool { return form.MatchString(path) }
 
 // Parent returns the path of the parent group, or "" for headquarters.
@@ -21,13 +21,13 @@ func Parent(group string) string {
 	return ""
 }
 
-// Below reports whether a group is a descendant of another.
+// Below reports whether group is a descendant of ancestor.
 func Below(group, above string) bool { return strings.HasPrefix(group, above+"/") }
 
-// Within reports whether a group is another group or a descendant of it.
+// Within reports whether group equals ancestor or is a descendant of it.
 func Within(group, above string) bool { return group == above || Below(group, above) }
 
-// Headquarters returns the path of headquarters.
+// Headquarters returns the path of a group's headquarters, which is the first name in the group's path.
 func Headquarters(group string) string {
 	for parent := Parent(group); parent != ""; parent = Parent(group) {
 		group = parent
@@ -41,7 +41,9 @@ func Compare(a, b string) int {
 		if a[i] == b[i] {
 			continue
 		}
-		switch { // a slash sorts first, so that a path is followed by what is below it
+
+		// A slash sorts first, so that a group is directly followed by its descendants.
+		switch {
 		case a[i] == '/':
 			return -1
 		case b[i] == '/':

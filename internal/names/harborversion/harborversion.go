@@ -9,7 +9,8 @@ import (
 
 var format = regexp.MustCompile(`^v?(\d{1,6})\.(\d{1,6})\.(\d{1,6})`)
 
-// Known reports whether a version has numbers. Builds from source may have none.
+// Known reports whether a version begins with major.minor.patch. A Harbor that was built from source may
+// report no numbers.
 func Known(version string) bool { return format.MatchString(version) }
 
 // Before reports whether a version is known and older than major.minor.patch.
@@ -18,6 +19,7 @@ func Before(version string, major, minor, patch int) bool {
 	if m == nil {
 		return false
 	}
+
 	var numbers [3]int
 	for i := range numbers {
 		numbers[i], _ = strconv.Atoi(m[i+1]) // it has only a few digits

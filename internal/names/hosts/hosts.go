@@ -15,17 +15,18 @@ import (
 )
 
 const (
-	// Max bounds the hosts of one registry.
+	// Max is the largest number of hosts that one registry can have.
 	Max = 16
-	// maxLength is the longest name in the DNS.
+	// maxLength is the length of the longest DNS name.
 	maxLength = 253
-	// label is a part of a name.
+	// label matches the part of a DNS name between two dots.
 	label = `[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?`
 )
 
 var name = regexp.MustCompile(`^(` + label + `\.)*` + label + `$`)
 
-// Valid reports whether a host, as origin.Host spells it, can be in the name of an image.
+// Valid reports whether a host can be used in the name of an image. The host must be in the normalized form
+// that origin.Host returns.
 func Valid(host string) bool {
 	if ip := net.ParseIP(host); ip != nil {
 		return !ip.IsUnspecified()
@@ -33,11 +34,13 @@ func Valid(host string) bool {
 	return len(host) <= maxLength && name.MatchString(host) && strings.Trim(host, "0123456789.") != ""
 }
 
-// Parse checks hosts as a user wrote them. It returns each one once, as origin.Host spells it.
+// Parse validates a list of hosts that a user has written. It returns them normalized by origin.Host, without
+// duplicates.
 func Parse(list []string) (out []string, err error) {
 	if len(list) > Max {
 		return nil, fmt.Errorf("%d hosts are too many; a registry can have %d", len(list), Max)
 	}
+
 	for _, text := range list {
 		host := origin.Host(strings.TrimSpace(text))
 		if !Valid(host) {
@@ -60,7 +63,7 @@ func Of(cert *x509.Certificate) []string {
 	return out
 }
 
-// OfURL returns the host of a URL, as origin.Host spells it. It is empty if the URL is not valid.
+// OfURL returns the host of a URL, normalized by origin.Host. It returns "" if the URL is invalid.
 func OfURL(address string) string {
 	u, err := url.Parse(address)
 	if err != nil {
@@ -81,7 +84,8 @@ func Split(list []string) (names []string, ips []net.IP) {
 	return names, ips
 }
 
-// Remote reports whether a host can lead to another machine.
+// Remote reports whether a host can lead to another machine, that is, whether it is neither localhost nor a
+// loopback address.
 func Remote(host string) bool {
 	return !strings.HasSuffix("."+host, ".localhost") && !net.ParseIP(host).IsLoopback()
 }

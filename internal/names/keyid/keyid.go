@@ -1,5 +1,5 @@
-// Package keyid shortens the key IDs of certificate authorities for the reports of sites. A short ID tells the
-// authorities of a fabric apart. It must not decide whom to trust.
+// Package keyid shortens the key IDs of certificate authorities for the reports of sites. A short ID is enough
+// to distinguish the authorities of one fabric. It must never be used to decide whom to trust.
 package keyid
 
 import (
@@ -15,12 +15,12 @@ func Short(id []byte) uint32 {
 	return binary.BigEndian.Uint32(first[:])
 }
 
-// Subjects returns the short IDs of the certificates' own keys, sorted, and each once.
+// Subjects returns the short IDs of the certificates' own keys, sorted and without duplicates.
 func Subjects(certs []*x509.Certificate) []uint32 {
 	return each(certs, func(c *x509.Certificate) []byte { return c.SubjectKeyId })
 }
 
-// Issuers returns the short IDs of the keys that have signed the certificates, sorted, and each once.
+// Issuers returns the short IDs of the keys that have signed the certificates, sorted and without duplicates.
 func Issuers(certs []*x509.Certificate) []uint32 {
 	return each(certs, func(c *x509.Certificate) []byte { return c.AuthorityKeyId })
 }

@@ -1,5 +1,6 @@
-// Package pasted reads the names of images as people copy them: from a docker command, a Kubernetes manifest, or the
-// address of a page of Harbor or of fanout. It doesn't check names, and it is pure.
+// Package pasted parses the names of images in the forms in which people copy them: from a docker command,
+// from a Kubernetes manifest, or as the URL of a web page of Harbor or of fanout. It does not validate the
+// names. Its functions depend only on their arguments.
 package pasted
 
 import (
@@ -10,33 +11,36 @@ import (
 	"strings"
 )
 
-// Name is what a text says of an image.
+// Name holds the parts of an image's name that Parse has found in a text.
 type Name struct {
-	// Host of a registry; empty if there is none.
+	// Host is the host of the registry. It is empty if the text has none.
 	Host string
-	// Maybe: Host may as well be the first part of the repository's name, since it has neither a port nor a scheme.
+	// HostIsAmbiguous is true if Host may also be the first part of the repository's name, since it has
+	// neither a port nor a scheme.
 	Maybe bool
-	// Repository without Host.
+	// Repository is the name of the repository, without Host.
 	Repository string
-	// Page: the text is the address of a page of Harbor. Such an address has the number of the project instead of
-	// its name, so Repository is only the rest of the name.
+	// IsHarborPage is true if the text is the URL of a web page of Harbor. Such a URL has the number of the
+	// project instead of its name, so Repository lacks the project.
 	Page bool
 	// Tag and Digest are empty if the text has none.
 	Tag, Digest string
 
+	// text is the reference that was parsed.
 	text string
 }
 
 var (
-	// harborPage matches the address of the page of a repository or an artifact.
+	// harborPage matches the URL of Harbor's page for a repository or an artifact.
 	harborPage = regexp.MustCompile(`/harbor/projects/[0-9]+/repositories/([^/?#]+)`)
-	// ownPage matches the address of a page of fanout itself, about an image or an image at a site.
+	// ownPage matches the URL of fanout's page for an image, or for an image at a site.
 	ownPage = regexp.MustCompile(`^https?://[^#]*#/(?:ref|why/[^/]+)/(.+)$`)
 	digest  = regexp.MustCompile(`sha256:[0-9a-f]{64}`)
 	port    = regexp.MustCompile(`^(\[[0-9a-fA-F:]+\]|[A-Za-z0-9.-]+)(:[0-9]+)?$`)
 )
 
-// Parse reads a name. Every text has a meaning; whether the names in it are valid is for the caller to check.
+// Parse splits a text into the parts of an image's name. It never fails. The caller must check whether the
+// parts are valid.
 func Parse(text string) Name {
 	text = reference(text)
 	if m := ownPage.FindStringSubmatch(text); m != nil {
@@ -44,9 +48,12 @@ func Parse(text string) Name {
 			text = plain
 		}
 	}
+
+	// The text may be a bare digest.
 	if digest.FindString(text) == text && text != "" {
 		return Name{Digest: text, text: text}
 	}
+
 	if m := harborPage.FindStringSubmatch(text); m != nil {
 		n := Name{Repository: m[1], Page: true, Digest: digest.FindString(text), text: text}
 		for range 2 { // Harbor escapes the slashes of a name twice
@@ -56,12 +63,15 @@ func Parse(text string) Name {
 		}
 		return n
 	}
+
+	// Otherwise the text has the form [scheme://][host/]repository[:tag][@digest].
 	n := Name{text: text}
 	_, rest, address := strings.Cut(text, "://")
 	if address {
 		text = strings.TrimSuffix(rest, "/")
 	}
 	text, n.Digest, _ = strings.Cut(text, "@")
+
 	if first, rest, nested := strings.Cut(text, "/"); nested {
 		certain := address || isHost(first)
 		if certain || strings.Contains(first, ".") {
@@ -79,7 +89,8 @@ func Parse(text string) Name {
 	return n
 }
 
-// reference returns the word of a text that names the image.
+// extractReference returns the word of a text that names the image, without quotes. In a pull command or an
+// "image:" line of a manifest, that is the last word. Any other text of several words is returned whole.
 func reference(text string) string {
 	words := strings.Fields(text)
 	if len(words) == 0 {
@@ -91,7 +102,8 @@ func reference(text string) string {
 	return strings.Trim(words[len(words)-1], "\"'`")
 }
 
-// isHost reports whether the first part of a name can't be a part of a repository.
+// isHost reports whether the first part of a name is certainly a host: an IP address, localhost, or a name
+// with a port.
 func isHost(part string) bool {
 	if _, err := netip.ParseAddr(strings.Trim(part, "[]")); err == nil || part == "localhost" {
 		return true
@@ -99,7 +111,8 @@ func isHost(part string) bool {
 	return strings.Contains(part, ":") && port.MatchString(part)
 }
 
-// Whole returns the name of the repository as it stands there: with Host if that may be a part of it.
+// FullRepository returns the name of the repository as it was written. It includes Host if that may be a part
+// of the name.
 func (n Name) Whole() string {
 	if n.Maybe {
 		return n.Host + "/" + n.Repository
@@ -107,7 +120,7 @@ func (n Name) Whole() string {
 	return n.Repository
 }
 
-// String returns a text with the same meaning, in the shortest form.
+// String returns the shortest text for the name. It leaves out a Host that is not ambiguous.
 func (n Name) String() string {
 	if n.Page {
 		return n.text
@@ -115,12 +128,13 @@ func (n Name) String() string {
 	return Join(n.Whole(), n.Tag, n.Digest)
 }
 
-// Join returns a reference. Tag and digest may be empty.
+// Join returns the reference repository:tag@digest. tag and digest may be empty.
 func Join(repository, tag, digest string) string {
 	text := repository
 	if tag != "" {
 		text += ":" + tag
 	}
+
 	switch {
 	case digest != "" && text != "":
 		text += "@" + digest
@@ -130,10 +144,11 @@ func Join(repository, tag, digest string) string {
 	return text
 }
 
-// pin matches the tag of a pin in a ref, also with its digest after it.
+// pinTag matches the tag of a pin in a ref, and the digest that may follow it. A pin is an image that is
+// published by its digest. fanout stores it under a tag that contains the digest.
 var pin = regexp.MustCompile(`:fanout-pin\.([0-9a-f]{64})(?:@sha256:[0-9a-f]{64})?`)
 
-// Pins returns a text in which the refs of pins are written as people know them: REPOSITORY@DIGEST.
+// FormatPins returns text with the refs of pins in the form that people know: REPOSITORY@DIGEST.
 func Pins(text string) string {
 	if !strings.Contains(text, ":fanout-pin.") {
 		return text
@@ -141,7 +156,8 @@ func Pins(text string) string {
 	return pin.ReplaceAllString(text, "@sha256:$1")
 }
 
-// WithoutPull returns the arguments of a command without the words of a docker command before a reference.
+// WithoutPull returns the arguments of a command without words such as "docker pull" that were pasted together
+// with a reference.
 func WithoutPull(args []string) []string {
 	for i := 0; i+2 < len(args); i++ {
 		tool := args[i]
@@ -154,11 +170,13 @@ func WithoutPull(args []string) []string {
 	return args
 }
 
-// Finder returns a search for images by a part of their name or digest, or by a reference that was pasted.
+// Finder returns a function that reports whether an image matches a search text. The text may be a part of the
+// image's name or digest, or a pasted reference. An empty text matches all images.
 func Finder(text string) func(ref, digest string) bool {
 	if text == "" {
 		return func(string, string) bool { return true }
 	}
+
 	p := Parse(strings.ToLower(text))
 	names := []string{Join(p.Whole(), p.Tag, ""), Join(p.Repository, p.Tag, "")}
 	return func(ref, digest string) bool {

@@ -7,20 +7,24 @@ import (
 	"unicode"
 )
 
-// commas are what people put between the entries of a list.
+// listSeparators are the characters that people put between the entries of a list.
 const commas = ",;|、"
 
 var (
+	// looseSlash matches a slash with any spaces around it.
 	looseSlash = regexp.MustCompile(` */ *`)
-	// host matches the address of a registry before a name.
+	// hostPrefix matches the address of a registry before a name.
 	host = regexp.MustCompile(`^([a-z]+://[^/]*|[^/]*:[0-9]+)/`)
-	// unknown matches text that may stand for any letters, with the stars next to it.
+	// unknownText matches characters that are not allowed in a name, together with the stars next to them.
+	// Such text may stand for any letters.
 	unknown = regexp.MustCompile(`\**(?:[^a-z0-9._*?-]\**)+`)
 )
 
-// Meant returns valid patterns for what the author of a pattern probably meant: prod/** and pay/** for
-// "Prod/**，pay/**". Text that it can't read becomes a wildcard, so the result may select too much. Use it only to
-// refuse something, and never to allow it. A valid pattern means itself.
+// GuessIntended returns valid patterns for what the author of an invalid pattern probably meant. For example,
+// it returns prod/** and pay/** for "Prod/**，pay/**". A valid pattern is returned unchanged.
+//
+// Text that can't be interpreted becomes a wildcard, so the result may match too much. Use it only to refuse
+// something, and never to allow something.
 func (k Kind) Meant(pattern string) []string {
 	if k.Check(pattern) == nil {
 		return []string{pattern}
@@ -32,6 +36,8 @@ func (k Kind) Meant(pattern string) []string {
 	if k.Check(text) == nil {
 		return []string{text}
 	}
+
+	// The text may be a list of several patterns, so repair each word separately.
 	var out []string
 	for _, one := range Alternatives(text) {
 		for word := range strings.FieldsFuncSeq(one, separates) {
@@ -44,17 +50,20 @@ func (k Kind) Meant(pattern string) []string {
 			}
 		}
 	}
+
 	if len(out) == 0 {
 		return []string{Everything}
 	}
 	return out
 }
 
-// repair returns a valid pattern for one word.
+// repair turns one word into a valid pattern. If nothing else works, it returns Everything.
 func (k Kind) repair(word string) string {
 	if k.Check(word) == nil {
 		return word
 	}
+
+	// Remove what does not belong to a name: the syntax of regular expressions, a host, a tag or a digest.
 	word = strings.ReplaceAll(strings.Trim(word, "!^$()[]"), `\`, "/")
 	word = host.ReplaceAllString(word, "")
 	if end := strings.IndexAny(word, ":@"); end >= 0 { // a tag or a digest
@@ -63,6 +72,8 @@ func (k Kind) repair(word string) string {
 	if strings.HasSuffix(word, "/") {
 		word += Everything
 	}
+
+	// Repair each part of the path. A single part need not begin with the path of headquarters.
 	anywhere := Kind{group: k.group}
 	var parts []string
 	for part := range strings.SplitSeq(word, "/") {
@@ -79,6 +90,7 @@ func (k Kind) repair(word string) string {
 		}
 		parts = append(parts, part)
 	}
+
 	word = strings.Join(parts, "/")
 	for _, guess := range []string{word, "**/" + word} { // the path of a group may lack its start
 		if k.Check(guess) == nil {
@@ -88,7 +100,8 @@ func (k Kind) repair(word string) string {
 	return Everything
 }
 
-// narrow maps a full-width character to its ASCII form and any space to ' '. It drops invisible characters.
+// normalizeRune is a mapping for strings.Map. It turns a full-width character into its ASCII form, and any
+// white space into ' '. It drops invisible characters.
 func narrow(c rune) rune {
 	switch {
 	case '！' <= c && c <= '～':
@@ -101,8 +114,11 @@ func narrow(c rune) rune {
 	return c
 }
 
+// isSeparator reports whether c may separate the patterns of a list that was written as one text.
 func separates(c rune) bool {
 	return c == ' ' || c == '`' || strings.ContainsRune(commas, c) || unicode.Is(unicode.Quotation_Mark, c)
 }
 
+// isSignificant reports whether c is a wildcard, a letter or a digit. A word without any of these is no
+// pattern.
 func selects(c rune) bool { return c == '*' || c == '?' || unicode.IsLetter(c) || unicode.IsDigit(c) }

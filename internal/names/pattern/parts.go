@@ -10,17 +10,19 @@ import (
 // inComponents are the characters in the components of a repository's name, and inNames also has what is between them.
 const inComponents, inNames = "abcdefghijklmnopqrstuvwxyz0123456789._-", inComponents + "/"
 
-// part is one element of a pattern.
+// element is one step of a parsed pattern. A slice of elements is a nondeterministic finite automaton, whose
+// states are the positions in the slice. A name matches if it can lead from position 0 to the end.
 type part struct {
 	chars string // the element stands for one of these
 	many  bool   // or for any number of them
 	skip  int    // how many elements, from this one on, can be left out together
 }
 
-// single matches what stands for one character at the start of a pattern.
+// leadingToken matches the token at the start of a pattern: a class in brackets, an escaped character, or a
+// single character.
 var single = regexp.MustCompile(`^(?s:\[(?:\\.|[^\]\\])+\]|\\.|.)`)
 
-// first returns the text that stands for one character at the start of a pattern.
+// firstToken returns the first token of a pattern, which must not be empty. See leadingToken.
 func first(pattern string) string {
 	if pattern[0] != '[' && pattern[0] != '\\' {
 		return pattern[:1]
@@ -28,7 +30,7 @@ func first(pattern string) string {
 	return single.FindString(pattern)
 }
 
-// charsOf returns the characters of names that the text for one character matches.
+// charsOf returns the characters of nameChars that a token matches.
 func charsOf(one string) string {
 	if len(one) == 1 && strings.Contains(inNames, one) {
 		return one
@@ -41,7 +43,8 @@ func charsOf(one string) string {
 	}, inNames)
 }
 
-// split returns the elements of a pattern without alternatives, as doublestar understands it.
+// parseElements parses a pattern without alternatives in braces. It gives the wildcards the same meaning as
+// doublestar does.
 func split(pattern string) (parts []part) {
 	begins := true // a component of the name
 	for pattern != "" {
@@ -68,10 +71,11 @@ func split(pattern string) (parts []part) {
 	return parts
 }
 
-// Overlap reports whether some text matches two patterns, which have no alternatives in braces.
+// Overlap reports whether some text matches both patterns. They must have no alternatives in braces.
 func Overlap(a, b string) bool { return overlap(split(a), split(b)) }
 
-// overlap reports whether a name matches two patterns.
+// overlap reports whether some text matches both parsed patterns. It uses dynamic programming, from the ends
+// of the patterns to their starts.
 func overlap(a, b []part) bool {
 	common := make([][]bool, len(a)+1) // whether a text matches the rests of both patterns, which begin at these elements
 	for i := len(a); i >= 0; i-- {

@@ -1,8 +1,10 @@
 // Package pattern checks the patterns with which people select repositories and groups. It finds patterns that
-// no name can match, guesses what their author meant, and compares patterns with each other. It is pure.
+// no name can match, guesses what their author meant, and compares patterns with each other. Its functions
+// have no side effects.
 //
-// The syntax is that of doublestar: * is any text without a slash, ** is any number of parts, ? is one
-// character, [a-c] is one of some characters, and {a,b} is one of some texts.
+// The syntax is that of the library doublestar. A name consists of parts, which are separated by slashes. *
+// matches any text without a slash, ** any number of parts, ? one character, [a-c] one of the listed
+// characters, and {a,b} one of the listed alternatives.
 package pattern
 
 import (
@@ -19,25 +21,28 @@ import (
 // Everything matches all names.
 const Everything = "**"
 
+// The limits for one pattern.
 const (
 	maxBytes        = 512
 	maxAlternatives = 256
 )
 
-// Kind is a kind of names.
+// Kind is the kind of names that a pattern selects: the names of repositories, or the paths of groups.
 type Kind struct {
 	group bool
 	top   string // the path of headquarters; empty: it is not known
 }
 
-// Repositories are the names of the OCI distribution specification.
+// Repositories is the Kind for the names of repositories, as the OCI distribution specification defines them.
 var Repositories = Kind{}
 
-// Groups returns the kind of the paths of groups. headquarters is empty if its path is not known.
+// Groups returns the Kind for the paths of groups. headquarters is the path of the top group, or "" if that is
+// unknown.
 func Groups(headquarters string) Kind { return Kind{group: true, top: headquarters} }
 
-// Syntax returns an error if a pattern is malformed or too large. Braces are bounded, since the time to match
-// them grows exponentially with their number. The catalog's state machine uses these rules, so they can't change.
+// Syntax returns an error if a pattern is malformed or too large. It limits the alternatives in braces, since
+// the time for a match grows exponentially with the number of braces. The catalog's state machine uses these
+// rules, so they must never change.
 func Syntax(pattern string) error {
 	switch {
 	case pattern == "":
@@ -76,8 +81,8 @@ func Syntax(pattern string) error {
 	return nil
 }
 
-// Check returns an error if a pattern is malformed, or if no name can match it or one of its alternatives. The
-// error names the character and the fix.
+// Check returns an error if a pattern is malformed, or if no name can match the pattern or one of its
+// alternatives. The error points out the wrong character and the fix.
 func (k Kind) Check(pattern string) error {
 	if k.plain(pattern) {
 		return nil
@@ -85,6 +90,7 @@ func (k Kind) Check(pattern string) error {
 	if err := Syntax(pattern); err != nil {
 		return fmt.Errorf("%w; in a pattern, * matches one part of a path and ** any number", err)
 	}
+
 	noun := "repository"
 	if k.group {
 		noun = "group"
@@ -102,7 +108,8 @@ func (k Kind) Check(pattern string) error {
 	return nil
 }
 
-// plain reports whether a pattern is a valid name with stars for some of its letters. Almost all patterns are.
+// isPlain reports whether a pattern is a valid name in which stars replace some of the letters. Almost all
+// patterns are, so this is a fast path for Check.
 func (k Kind) plain(pattern string) bool {
 	at := atStart
 	for i := 0; i < len(pattern) && at != invalid; i++ {
@@ -116,7 +123,8 @@ func (k Kind) plain(pattern string) bool {
 	return at == inWord && len(pattern) <= maxBytes && (k.top == "" || first == k.top || first == Everything)
 }
 
-// whyInvalid returns why no name matches a pattern without alternatives, and the fix. It is empty if some name does.
+// whyInvalid explains why no name matches a pattern without alternatives, and how to fix it. It returns "" if
+// some name matches.
 func (k Kind) whyInvalid(pattern string) string {
 	if k.plain(pattern) {
 		return ""
@@ -124,6 +132,7 @@ func (k Kind) whyInvalid(pattern string) string {
 	if reason := foreign(pattern); reason != "" {
 		return reason
 	}
+
 	parts := split(pattern)
 	switch {
 	case !k.possible(parts):
@@ -135,7 +144,8 @@ func (k Kind) whyInvalid(pattern string) string {
 	return ""
 }
 
-// foreign describes the first character of a pattern that is neither a wildcard nor allowed in names.
+// describeForeignChar describes the first character of a pattern that is neither a wildcard nor allowed in
+// names. It returns "" if there is none.
 func foreign(pattern string) string {
 	inClass := false
 	for i, c := range pattern {
@@ -153,7 +163,7 @@ func foreign(pattern string) string {
 	return ""
 }
 
-// describe names a character that no name has, and the fix.
+// describeChar describes a character that is not allowed in names, and how to fix it.
 func describe(c rune) string {
 	name := fmt.Sprintf("'%c' (%U)", c, c)
 	switch {
@@ -175,7 +185,7 @@ func describe(c rune) string {
 	return "has " + name + "; names have only a-z, 0-9, '.', '_', '-' and '/'"
 }
 
-// misplaced describes why no name matches a pattern that has only allowed characters.
+// describeMisplacedChar explains why no name matches a pattern although all its characters are allowed.
 func misplaced(pattern string) string {
 	switch {
 	case pattern == "":
@@ -187,6 +197,7 @@ func misplaced(pattern string) string {
 	case strings.Contains(pattern, "//"):
 		return "has '/' twice in a row; remove one"
 	}
+
 	const separators = "._-"
 	for part := range strings.SplitSeq(pattern, "/") {
 		for i, c := range part {
@@ -202,7 +213,8 @@ func misplaced(pattern string) string {
 	return "has '_' or brackets where no name has such a character; write a-z or 0-9 there"
 }
 
-// Alternatives returns a pattern for each combination of the alternatives in braces, in their order.
+// Alternatives expands the braces in a pattern, and returns the resulting patterns in order. For example, it
+// returns a/x and b/x for {a,b}/x.
 func Alternatives(pattern string) []string {
 	done := []string{""}
 	choices := []string(nil)
@@ -231,14 +243,15 @@ func Alternatives(pattern string) []string {
 	return combine(done, text)
 }
 
-// combine returns each start with each end.
+// combine returns the concatenation of each start with each end, but at most maxAlternatives results.
 func combine(starts []string, ends ...string) (out []string) {
 	for _, start := range starts {
 		for _, end := range ends {
 			out = append(out, start+end)
 		}
 	}
-	// Syntax counts too few alternatives if brackets contain a brace.
+
+	// The limit is needed here, too, since Syntax counts too few alternatives if brackets contain a brace.
 	return slices.Clip(out[:min(len(out), maxAlternatives)])
 }
 

@@ -6,10 +6,10 @@ import (
 )
 
 var (
-	// repeated matches what repeats something in a regular expression, and is also valid in a pattern. After a number
-	// or a wildcard, as in 2.*, the dot is meant.
+	// repetition matches the repetitions of a regular expression that are also valid in a pattern: .* and
+	// [a-z]{2}. It ignores .* after a digit or a wildcard, as in 2.*, where the author means a literal dot.
 	repeated = regexp.MustCompile(`(^|[A-Za-z._/{,-])\.\*|\]\{[0-9]+(,[0-9]*)?\}`)
-	// prerelease matches the end of a pattern such as 2.0.0-rc.*, in which the dot is meant, too.
+	// prerelease matches the end of a pattern such as 2.0.0-rc.*, where the author means a literal dot, too.
 	prerelease = regexp.MustCompile(`[0-9*][-_](alpha|beta|rc|pre|preview|build)\.\*`)
 )
 
@@ -20,10 +20,11 @@ func LooksLikeRegexp(pattern string) bool {
 		repeated.MatchString(prerelease.ReplaceAllString(pattern, "*"))
 }
 
-// NoRegexp says what to write instead of a regular expression.
+// NoRegexp is the advice on what to write instead of a regular expression.
 const NoRegexp = "write * for any text, [0-9] for one digit, and [.] if you mean a dot"
 
-// RegexpHint returns a clause for the end of a message about a pattern, or "" if it looks like no regular expression.
+// RegexpHint returns a hint to append to a message about a pattern that looks like a regular expression. It
+// returns "" for other patterns.
 func RegexpHint(pattern string) string {
 	if !LooksLikeRegexp(pattern) {
 		return ""

@@ -6,7 +6,8 @@ import (
 	"strings"
 )
 
-// place is a state of the grammar of names.
+// nameState is a state of the finite automaton that accepts valid names. The searches in this file run it
+// together with the automata of patterns (see element), so that they consider only valid names.
 type place byte
 
 const (
@@ -17,7 +18,7 @@ const (
 	invalid
 )
 
-// next returns the place in a name after one more character.
+// nextState returns the state of a name after one more character.
 func (k Kind) next(at place, c byte) place {
 	switch {
 	case 'a' <= c && c <= 'z', '0' <= c && c <= '9':
@@ -34,7 +35,8 @@ func (k Kind) next(at place, c byte) place {
 	return invalid
 }
 
-// possible reports whether some name matches a pattern.
+// canMatch reports whether some valid name matches a parsed pattern. It does a depth-first search over the
+// pairs of a position in the pattern and a state of the name.
 func (k Kind) possible(parts []part) bool {
 	type state struct {
 		part int
@@ -61,8 +63,9 @@ func (k Kind) possible(parts []part) bool {
 // a second. Thousands of ordinary patterns need a small part of it.
 const maxWork = 1 << 23
 
-// List is a list of patterns of repositories in which the first match counts. Each pattern belongs to a
-// numbered owner. The zero value is empty.
+// List is an ordered list of patterns of repositories, in which the first match counts. It finds out whether
+// its patterns hide a later pattern, that is, whether they match all repositories of that pattern. Each
+// pattern has an owner, which is a number that the caller chooses. The zero value is an empty list.
 type List struct {
 	parts   []part // of all entries; an empty part follows each entry
 	entries []entry
@@ -70,17 +73,18 @@ type List struct {
 	work    int
 }
 
-// entry is a pattern without alternatives.
+// entry is one alternative of a pattern in a List.
 type entry struct {
 	prefix string // of all names that it matches
 	start  int    // in List.parts
 }
 
-// Add appends a pattern.
+// Add appends a pattern. It ignores the pattern, or its remaining alternatives, once maxWork is reached.
 func (l *List) Add(pattern string, owner int) {
 	if l.ownerAt == nil {
 		l.ownerAt = map[int]int{}
 	}
+
 	for _, one := range Alternatives(pattern) {
 		if !l.spend(16 * len(one)) { // this bounds the memory
 			return
@@ -91,9 +95,11 @@ func (l *List) Add(pattern string, owner int) {
 	}
 }
 
-// Covers reports whether some patterns are known to match all repositories that others match.
+// Covers reports whether patterns match all repositories that others match. It returns false if the patterns
+// are too complex to decide that.
 func Covers(patterns, others []string) bool {
 	others = slices.DeleteFunc(slices.Clone(others), func(p string) bool { return slices.Contains(patterns, p) })
+
 	var list List
 	for _, p := range patterns {
 		list.Add(p, 0)
@@ -101,8 +107,9 @@ func Covers(patterns, others []string) bool {
 	return !slices.ContainsFunc(others, func(p string) bool { return list.Hiders(p) == nil })
 }
 
-// Hiders returns the owners that take repositories from a pattern, sorted, if together they take all of them.
-// It returns nil if a repository is left, or if the patterns are too complex to tell.
+// Hiders checks whether the list matches all repositories that pattern matches. If so, it returns the sorted
+// owners of the entries that are the first match for any of these repositories. It returns nil if some
+// repository matches only pattern, or if the patterns are too complex to decide.
 func (l *List) Hiders(pattern string) []int {
 	var owners []int
 	for _, one := range Alternatives(pattern) {
@@ -171,7 +178,7 @@ func (l *List) hiders(pattern string) (owners []int, all bool) {
 	return owners, true
 }
 
-// spend counts steps, and reports whether they are within the bound.
+// spend adds steps to the work of the list, and reports whether the work is still below maxWork.
 func (l *List) spend(steps int) bool {
 	l.work = min(l.work+steps, maxWork)
 	return l.work < maxWork
@@ -185,7 +192,8 @@ func prefixOf(pattern string) string {
 	return pattern
 }
 
-// advance returns the parts that are next after a character, sorted.
+// advance returns the sorted positions that can be reached from the given positions by matching the character
+// c.
 func advance(parts []part, now []int, c byte) []int {
 	var next []int
 	for _, i := range now {
@@ -196,7 +204,8 @@ func advance(parts []part, now []int, c byte) []int {
 	return reach(parts, next)
 }
 
-// reach returns the parts from, and those that follow them without a character, sorted.
+// reachable returns the given positions, together with all positions that can be reached from them without
+// matching a character. The result is sorted, and may reuse the memory of the argument.
 func reach(parts []part, from []int) []int {
 	seen := map[int]bool{}
 	for n := 0; n < len(from); n++ {
@@ -205,6 +214,7 @@ func reach(parts []part, from []int) []int {
 			seen[i], from = true, append(from, i+1-p.step(), i+p.skip)
 		}
 	}
+
 	slices.Sort(from)
 	return slices.Compact(from)
 }

@@ -1,4 +1,5 @@
-// Package rename renames repositories by an ordered list of rules with wildcards. It is pure.
+// Package rename renames repositories by an ordered list of rules with wildcards. Its functions depend only on
+// their arguments.
 package rename
 
 import (
@@ -6,29 +7,34 @@ import (
 	"strings"
 )
 
-// Rule renames each repository that matches a pattern. In Match, "*" matches any text within one part of a
-// name, and "**" as a part of its own matches any number of parts, including none. The wildcards of As are
-// replaced, in order, by what those of Match matched. If a "*" of As is replaced by several parts, they are
+// Rule renames each repository that matches the pattern Match. For example, the rule with the Match
+// "library/**" and the As "mirror/**" renames library/nginx to mirror/nginx.
+//
+// The parts of a name are separated by slashes. In Match, "*" matches any text within one part, and "**" as a
+// part of its own matches any number of parts, including none. The wildcards of As are replaced, in order, by
+// the texts that the wildcards of Match have matched. If a "*" of As is replaced by several parts, they are
 // joined by "-".
 type Rule struct {
 	Match, As string
 }
 
-// Map is a list of rules, of which the first match applies. A repository without a match keeps its name. The
-// zero value has no rules. It is safe for concurrent use.
+// Map is a list of rules, in which the first matching rule applies. A repository that matches no rule keeps
+// its name. The zero value has no rules. It is safe for concurrent use.
 type Map struct {
 	rules []rule
 }
 
+// rule is a Rule whose patterns are split into their parts.
 type rule struct{ match, as []string }
 
-// Problem describes an error in the rule with an index.
+// Problem describes an error in a rule.
 type Problem struct {
 	Rule int
 	Text string
 }
 
-// New parses rules and returns the errors within each one. See also Contradictions.
+// New parses rules, and returns the errors that each rule has by itself. Contradictions finds the errors
+// between rules.
 func New(rules []Rule) (*Map, []Problem) {
 	m := &Map{}
 	var problems []Problem
@@ -42,7 +48,7 @@ func New(rules []Rule) (*Map, []Problem) {
 	return m, problems
 }
 
-// whyInvalid returns the error within a rule, or "".
+// whyInvalid describes the first error in a rule. It returns "" if the rule is valid.
 func (r rule) whyInvalid() string {
 	for _, pattern := range [][]string{r.match, r.as} {
 		text := strings.Join(pattern, "/")
@@ -52,6 +58,7 @@ func (r rule) whyInvalid() string {
 		case wildcards(pattern, "**") > 1:
 			return quote(text) + " has more than one **; use at most one"
 		}
+
 		for _, part := range pattern {
 			if part != "**" && strings.Count(part, "*") > 1 {
 				return quote(text) + " has more than one * in a part; use at most one, or ** as a part of " +
@@ -90,7 +97,8 @@ func (m *Map) Name(repository string) string {
 	return name
 }
 
-// apply returns the index of the rule that applies to a repository, or -1, and the new name.
+// apply returns the index of the rule that applies to a repository, and the new name. If no rule matches, it
+// returns -1 and the unchanged name.
 func (m *Map) apply(repository string) (int, string) {
 	parts := strings.Split(repository, "/")
 	for i, r := range m.rules {
@@ -101,8 +109,9 @@ func (m *Map) apply(repository string) (int, string) {
 	return -1, repository
 }
 
-// capture matches the parts of a name against a pattern, and returns what each wildcard matched.
+// capture matches the parts of a name against a pattern, and returns the text that each wildcard has matched.
 func capture(pattern, parts []string) (found []string, ok bool) {
+	// A pattern has at most one "**". It spans all parts that the rest of the pattern leaves over.
 	if i := slices.Index(pattern, "**"); i >= 0 {
 		rest := len(parts) - (len(pattern) - 1) // matched by "**"
 		if rest < 0 {
@@ -115,12 +124,14 @@ func capture(pattern, parts []string) (found []string, ok bool) {
 		after, ok := capture(pattern[i+1:], parts[i+rest:])
 		return slices.Concat(before, []string{strings.Join(parts[i:i+rest], "/")}, after), ok
 	}
+
 	if len(pattern) != len(parts) {
 		return nil, false
 	}
 	for i, p := range pattern {
 		prefix, suffix, wild := strings.Cut(p, "*")
 		part := parts[i]
+
 		if !wild {
 			if p != part {
 				return nil, false
@@ -136,7 +147,8 @@ func capture(pattern, parts []string) (found []string, ok bool) {
 	return found, true
 }
 
-// fill replaces the wildcards of a pattern by texts, and leaves out empty parts.
+// fill replaces the wildcards of a pattern by texts, in order, and returns the resulting name. It leaves out
+// empty parts.
 func fill(pattern, texts []string) string {
 	var parts []string
 	for _, p := range pattern {
@@ -160,9 +172,9 @@ func (r rule) example(text string) string {
 	return fill(r.match, slices.Repeat([]string{text}, wildcards(r.match, "*", "**")))
 }
 
-// Contradictions returns rules that never apply, and pairs of rules that give the same name to different
-// repositories. It ignores rules whose names overlap only partly, because such a conflict depends on the
-// repositories that exist. It compares every pair of rules, and requires a Map without problems.
+// Contradictions reports rules that never apply, and pairs of rules that give the same name to different
+// repositories. It ignores rules whose new names overlap only partly, because such a conflict depends on which
+// repositories exist. It compares every pair of rules. New must have returned no problems for m.
 func (m *Map) Contradictions() (problems []Problem) {
 	for i, r := range m.rules {
 		if first, _ := m.apply(r.example(strings.Repeat("x/", 15) + "x")); first < i {
@@ -171,6 +183,8 @@ func (m *Map) Contradictions() (problems []Problem) {
 				" above it matches the same repositories; move it above that rule, or remove it"})
 			continue
 		}
+
+		// A collision in only one direction means that the new names overlap only partly.
 		for j := range i {
 			one, other, name := m.clash(j, i)
 			if _, _, back := m.clash(i, j); name != "" && back != "" {
@@ -184,8 +198,8 @@ func (m *Map) Contradictions() (problems []Problem) {
 	return problems
 }
 
-// clash returns a repository of one rule and a repository of another one that get the same name. The name is
-// empty if there are none.
+// findCollision takes an example repository of rule i, and looks for a repository of rule j that gets the same
+// new name. It returns both repositories and that name, or empty strings if there is no such repository.
 func (m *Map) clash(i, j int) (one, other, name string) {
 	one = m.rules[i].example("x")
 	counts, name := m.apply(one)
@@ -193,6 +207,7 @@ func (m *Map) clash(i, j int) (one, other, name string) {
 	if counts != i || !ok {
 		return "", "", ""
 	}
+
 	other = fill(m.rules[j].match, found)
 	if k, same := m.apply(other); k != j || same != name {
 		return "", "", ""

@@ -1,9 +1,11 @@
-// Package revocation has the prefixes of the IDs of those revocations that are not about a certificate.
+// Package revocation declares prefixes for the IDs of revocations. The catalog's list of revocations is mainly
+// for certificates. These prefixes mark the entries that are about something else.
 package revocation
 
 const (
-	// CutoverPrefix marks the takeover of a replication rule of Harbor.
+	// CutoverPrefix begins the ID of an entry which records that fanout has taken over a replication rule of
+	// Harbor.
 	CutoverPrefix = "replication?"
-	// PullAccountPrefix precedes the name of a pull account.
+	// PullAccountPrefix begins the ID of the revocation of a pull account. The account's name follows it.
 	PullAccountPrefix = "pull-account/"
 )

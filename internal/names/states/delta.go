@@ -5,7 +5,8 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// DeltaSteps has the name in documents, and the text for people, of the work on a delta for which a blob may wait.
+// DeltaSteps describes the steps of the work on a delta, for which a blob may have to wait. A delta is the
+// difference between a new layer and a similar layer that the site already has, the base.
 var DeltaSteps = map[transferv1.DeltaStep]struct {
 	Name     string
 	Sentence *sentence.Sentence

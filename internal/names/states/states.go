@@ -1,7 +1,7 @@
-// Package states has the states of refs and of sites, as agents report them and commands show them. Messages and
-// documents carry them as text, so a newer agent may send one that is not listed here.
+// Package states declares the states of refs and of sites, as agents report them and commands display them.
+// Messages and documents carry a state as a string, so a newer agent may send a state that is not listed here.
 //
-// Package status of the agent decides which state a ref has at a site.
+// The agent's package status decides which state a ref has at a site.
 package states
 
 import (
@@ -14,39 +14,40 @@ type Ref string
 
 // A site reports these states of the refs that are pending there.
 const (
-	// Waiting means that the tag is not delivered yet, and no worker delivers it now.
+	// Waiting means that the tag is not delivered yet, and that no worker is delivering it now.
 	Waiting Ref = "waiting"
-	// Delivering means that a worker puts the content or the tag.
+	// Delivering means that a worker is writing the content or the tag to the registry.
 	Delivering Ref = "delivering"
-	// Failed means that the last attempt failed. Another one follows.
+	// Failed means that the last attempt has failed. The agent tries again.
 	Failed Ref = "failed"
 	// Held means that a rollout, a freeze or an approval keeps the tag as it is for now.
 	Held Ref = "held"
-	// Drifted means that the tag was changed at the site, and the settings say to report that.
+	// Drifted means that somebody has changed the tag at the site, and that the settings ask only for a
+	// report.
 	Drifted Ref = "drifted"
-	// Accepted means that the tag differs from its record, and may stay so.
+	// Accepted means that the tag differs from its record, and that this is allowed.
 	Accepted Ref = "accepted"
 	// Unpublished means that a registry of headquarters has a change that the catalog lacks.
 	Unpublished Ref = "unpublished"
 )
 
-// No site reports these states. They follow from the catalog, and from what a report leaves out.
+// No site reports these states. They are derived from the catalog, and from the absence of a ref in a report.
 const (
-	// Delivered means that a client that may pull at the site gets the whole image, with its signatures. Of a deletion,
-	// it means that the tag is gone.
+	// Delivered means that a client that may pull at the site gets the whole image, with its signatures. For a
+	// deletion, it means that the tag is gone.
 	Delivered Ref = "delivered"
-	// Unsubscribed means that the site's group does not want the ref.
+	// Unsubscribed means that the site's group does not subscribe to the ref.
 	Unsubscribed Ref = "unsubscribed"
 	// Expired means that headquarters has deleted the tag, so the site need not have it.
 	Expired Ref = "expired"
-	// Unknown means that the site's report does not show what the tag is.
+	// Unknown means that the site's report does not show which image the tag has.
 	Unknown Ref = "unknown"
-	// NoRegistry is the state of every ref at a witness.
+	// NoRegistry is the state of every ref at a witness, which is a member without a registry.
 	NoRegistry Ref = "witness"
 )
 
-// FailedAttempts is how often a ref must fail in a row at a site before nobody waits for it: a restart of the registry
-// is no failure.
+// FailedAttempts is how many attempts in a row must fail at a site before others stop waiting for the ref
+// there. A restart of the registry causes fewer failed attempts, and must not count as a failure.
 const FailedAttempts = 5
 
 // Message is a protobuf message with a state.
@@ -55,22 +56,24 @@ type Message interface{ GetState() string }
 // Of returns the state in a message about a ref.
 func Of(m Message) Ref { return Ref(m.GetState()) }
 
-// Is reports whether s is one of some states.
+// Is reports whether s is one of the given states.
 func (s Ref) Is(some ...Ref) bool { return slices.Contains(some, s) }
 
 // HasContent reports whether the site has the image, so that others can get it from there.
 func (s Ref) HasContent() bool { return s.Is(Delivered, Held) }
 
-// Left reports whether the ref is not delivered, and stays so until a person or a rollout acts.
+// IsLeftAlone reports whether the ref is not delivered, and the site does not work on it until a person or a
+// rollout acts.
 func (s Ref) Left() bool { return s.Is(Held, Drifted, Accepted, Unpublished, Expired) }
 
 // Missing reports whether a site lacks a ref that it subscribes to.
 func (s Ref) Missing() bool { return !s.Is(Delivered, Unsubscribed) }
 
-// Count counts the sites that subscribe to a ref. All commands that wait for a ref use it.
+// Count counts the sites that subscribe to a ref, by the state of the ref. All commands that wait for a ref
+// use it.
 type Count struct{ Sites, Delivered, Failed, Left int }
 
-// Add counts a site.
+// Add counts a site at which the ref has the state s.
 func (c *Count) Add(s Ref) {
 	switch {
 	case s == Unsubscribed:
@@ -85,7 +88,8 @@ func (c *Count) Add(s Ref) {
 	c.Sites++
 }
 
-// Ended reports whether nothing more will happen by itself. Failed sites are retried.
+// Ended reports whether no site will make more progress by itself. A failed site has not ended, since its
+// agent tries again.
 func (c Count) Ended() bool { return c.Delivered+c.Left >= c.Sites }
 
 // Complete reports whether the ref is delivered everywhere.
@@ -108,10 +112,12 @@ const (
 
 var bySeverity = []Site{Witness, Synced, Syncing, Behind, SiteUnknown, Degraded, Conflict, Unreachable}
 
-// OfSite returns the state in a message about a site or a group. One that was never reported is SiteUnknown.
+// OfSite returns the state in a message about a site or a group. It returns SiteUnknown if no state was
+// reported.
 func OfSite(m Message) Site { return cmp.Or(Site(m.GetState()), SiteUnknown) }
 
-// Worse reports whether s is worse than another state. A group has the state of its worst site.
+// Worse reports whether s is worse than other. A group has the state of its worst site. A state that this
+// version does not know is never worse.
 func (s Site) Worse(than Site) bool {
 	return slices.Index(bySeverity, s) > max(slices.Index(bySeverity, than), 0)
 }
@@ -119,7 +125,8 @@ func (s Site) Worse(than Site) bool {
 // Silent reports whether there is no contact with the site now.
 func (s Site) Silent() bool { return s == Unreachable || s == SiteUnknown || s == "" }
 
-// The states of a purge at a site. Package view exports and describes them.
+// The states of a purge at a site. A purge removes an image from all sites for good. Package view exports
+// these states, and describes each of them.
 const (
 	Purged        = "purged"
 	PurgeAwaitsGC = "awaiting-gc"
