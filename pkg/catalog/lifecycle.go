@@ -17,8 +17,6 @@ import (
 const (
 	// pinPrefix is the prefix of the tag of a pin. The hexadecimal part of the digest follows.
 	pinPrefix = "fanout-pin."
-	// digestHexLength is the number of hexadecimal digits in a SHA-256 digest.
-	digestHexLength = 64
 	// DefaultHoldTime is how long content is protected from garbage collection for an undo or a rollback,
 	// unless the group's settings have another time.
 	DefaultHoldTime = 7 * 24 * time.Hour
@@ -34,7 +32,7 @@ func PinRef(repository, digest string) Ref {
 
 // PinnedDigest returns the digest that the tag of a pin names. It returns "" for other tags.
 func PinnedDigest(tag string) string {
-	if hex, ok := strings.CutPrefix(tag, pinPrefix); ok && isHex(hex, digestHexLength) {
+	if hex, ok := strings.CutPrefix(tag, pinPrefix); ok && isHex(hex, digestHexDigits) {
 		return digestAlgo + hex
 	}
 	return ""

@@ -162,7 +162,7 @@ func SignedDigest(tag string) string {
 		return ""
 	}
 	hex, kind, _ := strings.Cut(rest, ".")
-	if !isHex(hex, digestHexLength) || !slices.Contains(signatureKinds, kind) {
+	if !isHex(hex, digestHexDigits) || !slices.Contains(signatureKinds, kind) {
 		return ""
 	}
 	return digestAlgo + hex

@@ -167,9 +167,7 @@ func isHex(s string, n int) bool {
 		return false
 	}
 	for i := 0; i < n; i++ {
-		isDigit := '0' <= s[i] && s[i] <= '9'
-		isHexLetter := 'a' <= s[i] && s[i] <= 'f'
-		if !isDigit && !isHexLetter {
+		if !isHexDigit(s[i]) {
 			return false
 		}
 	}

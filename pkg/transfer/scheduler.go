@@ -259,7 +259,6 @@ func (s *scheduler) countGroupShare(t *turn) {
 	s.groupEnd[t.group] = t.virtualStart + t.size
 }
 
-// budgetApplies reports whether the budget applies to a turn.
 func (s *scheduler) budgetApplies(t *turn) bool {
 	isExempt := s.budget.UrgentExceeds && t.lastRank.Priority == urgent
 	return t.budgeted && !isExempt

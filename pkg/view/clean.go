@@ -2,6 +2,7 @@ package view
 
 import (
 	"strings"
+	"unicode"
 
 	"github.com/fanout-io/fanout/internal/names/pasted"
 )
@@ -14,18 +15,11 @@ func Clean(s string) string {
 		switch {
 		case r == '\n' || r == '\t' || r == '\r':
 			return ' '
-		case isControl(r), changesDirection(r):
+		case unicode.IsControl(r), changesDirection(r):
 			return '\uFFFD'
 		}
 		return r
 	}, pasted.Pins(s))
-}
-
-// isControl reports whether r is a control character of the sets C0 or C1, or DEL.
-func isControl(r rune) bool {
-	isC0 := r < 0x20
-	isDELOrC1 := r >= 0x7f && r < 0xa0
-	return isC0 || isDELOrC1
 }
 
 // changesDirection reports whether r is one of the Unicode characters that change the direction of a text.

@@ -43,7 +43,6 @@ const (
 	minMatch      = 3      // the length of the shortest match
 )
 
-// matchToken returns the token for a match.
 func matchToken(length, dist int) token { return token(dist<<16 | (firstLength + length - minMatch)) }
 
 // dist returns the distance of a match, or 0 for a literal.

@@ -297,3 +297,9 @@ func Publishable(p *catalogv1.PublishSettings, ref catalog.Ref) bool {
 	}
 	return catalog.MatchPatterns(p.GetRepositories(), p.GetExclude(), ref.Repository)
 }
+
+// KeepsOnlySomeTags reports whether the group's subscription limits the tags of a repository, with
+// subscribe.keep or subscribe.tags.
+func KeepsOnlySomeTags(snap *catalog.Snapshot) bool {
+	return snap.Keep() != 0 || snap.KeepRule() != nil
+}

@@ -197,7 +197,6 @@ func (pl *Planner) subscribesToAny(group string, items []*catalogv1.RolloutItem)
 	})
 }
 
-// subscribes reports whether a group subscribes to a ref.
 func (pl *Planner) subscribes(group string, ref catalog.Ref) bool {
 	return pl.Overview.InScope(group, ref.Repository) && pl.Desired.SelectedAt(group, ref)
 }

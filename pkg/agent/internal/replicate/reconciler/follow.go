@@ -232,7 +232,7 @@ func (f *Follower) queueSince(snap *catalog.Snapshot, revision uint64) uint64 {
 
 	// To find out whether the group keeps a tag, its whole repository must be read. So if the group keeps only
 	// some tags, QueueKept handles the records by repository, which is much faster.
-	queuesByRepository := keepsOnlySomeTags(snap)
+	queuesByRepository := desired.KeepsOnlySomeTags(snap)
 	for record := range snap.Since(revision) {
 		revision = record.GetRevision()
 		if snap.EpochOf(record) == "" {
@@ -318,17 +318,11 @@ func (f *Follower) queueDeferred(snap *catalog.Snapshot) {
 	}
 }
 
-// keepsOnlySomeTags reports whether the group's subscription limits the tags of a repository, with
-// subscribe.keep or subscribe.tags.
-func keepsOnlySomeTags(snap *catalog.Snapshot) bool {
-	return snap.Keep() != 0 || snap.KeepRule() != nil
-}
-
 // QueueKept queues or defers all records of the changed repositories, if the group keeps only some tags. One
 // change can then affect the other tags of its repository: a new tag displaces an older tag, and a deletion
 // makes room for one.
 func (f *Follower) QueueKept(snap *catalog.Snapshot, changed map[string]bool) {
-	if !keepsOnlySomeTags(snap) {
+	if !desired.KeepsOnlySomeTags(snap) {
 		return
 	}
 

@@ -202,9 +202,6 @@ func (t *Tracker) update(ctx context.Context, snap *catalog.Snapshot) (_ *treev1
 	return report, nil
 }
 
-// hasKeepRule reports whether subscribe.keep or subscribe.tags limits the tags that the group keeps.
-func hasKeepRule(snap *catalog.Snapshot) bool { return snap.Keep() != 0 || snap.KeepRule() != nil }
-
 // isSameSelection reports whether two catalogs have the same epoch and scope, and the same rules for which
 // tags the group keeps.
 func isSameSelection(x, y *catalog.Snapshot) bool {
@@ -289,7 +286,7 @@ func (t *Tracker) updateOutdated(previous, snap *catalog.Snapshot) error {
 	if previous == nil {
 		t.outdated = map[string][]deliveredTag{}
 	}
-	if !hasKeepRule(snap) {
+	if !desired.KeepsOnlySomeTags(snap) {
 		return nil
 	}
 

@@ -56,7 +56,7 @@ func changeError(child string, err error) error {
 // HasCause reports whether the gRPC details of an error contain a Trouble for which matches returns true.
 func HasCause(err error, matches func(*treev1.Trouble) bool) bool {
 	return slices.ContainsFunc(status.Convert(err).Details(), func(detail any) bool {
-		t, isProblem := detail.(*treev1.Trouble)
-		return isProblem && matches(t)
+		condition, ok := detail.(*treev1.Trouble)
+		return ok && matches(condition)
 	})
 }
