@@ -1,5 +1,5 @@
-// The buttons that change something. A reader sees those that their roles allow. Each one opens a dialog that says what
-// it does, and the answer of the agent stays there.
+// The buttons that change something. A user sees only the buttons that their roles allow. Each button opens a dialog
+// that explains the change, asks for confirmation, and then displays the agent's answer.
 
 import { h, swap } from "./dom.js";
 import { ask, change } from "./live.js";
@@ -8,127 +8,230 @@ import { said, textOf } from "./sentences.js";
 import { t, stateName } from "./words.js";
 
 /**
- * What a button is about. ref may have several refs, separated by spaces. state is only for the page: a question is
- * withdrawn if that changes while it is open.
- * @typedef {{rollout?: string, group?: string, ref?: string, keep?: string, state?: string}} About
+ * A Subject is the object on which a button acts.
+ * @typedef {object} Subject
+ * @property {string} [rollout]
+ * @property {string} [group]
+ * @property {string} [ref] One or more refs, separated by spaces.
+ * @property {string} [keep]
+ * @property {string} [state] Only the page uses it: an open dialog is withdrawn if the state changes.
  */
 
-const rolesKept = 30000; // ms after which the page asks again what the reader may do
+const permissionsMaxAgeMs = 30000;
+const durationChoicesInHours = [1, 2, 4, 8, 24, 72];
+const defaultDurationInHours = 2;
 
-/** @type {Map<string, {verbs: string[], at: number}>} */
-const allowed = new Map();
+/**
+ * permissions caches the verbs that the user may use, by the query that asked the agent for them.
+ * @type {Map<string, {verbs: string[], requestedAt: number}>}
+ */
+const permissions = new Map();
+
+/**
+ * pending is the dialog that waits for the user's confirmation, with the data-key of the button that opened it.
+ * @type {{key: string, dialog: HTMLDialogElement} | undefined}
+ */
+let pending;
+
 let redraw = () => {};
 
-/** @type {{key: string, dialog: HTMLDialogElement} | undefined} */
-let asking;
-
-const loggedIn = () => Boolean(document.documentElement.dataset.login);
+const isLoggedIn = () => Boolean(document.documentElement.dataset.login);
 
 /**
- * may reports whether the reader may use a verb. It is false until the agent has answered.
- * @param {string} verb
- * @param {About} about
+ * permissionScope returns the query parameters that ask for the permissions on a subject.
+ * @param {Subject} subject
+ * @returns {Record<string, string>}
  */
-function may(verb, { rollout, group = "", ref }) {
-  if (!loggedIn()) return false;
-  const repositories = [...new Set(ref?.split(" ").map((x) => x.split(":")[0]))].join(" ");
-  const query = new URLSearchParams(rollout ? { rollout } : ref ? { ref: repositories } : { group }).toString();
-  const known = allowed.get(query) ?? { verbs: [], at: 0 };
-  if (Date.now() - known.at > rolesKept) {
-    allowed.set(query, Object.assign(known, { at: Date.now() }));
-    ask("actions?" + query).then((doc) => { known.verbs = doc.actions; redraw(); }, () => {});
+function permissionScope({ rollout, group = "", ref }) {
+  if (rollout) {
+    return { rollout };
   }
-  return known.verbs.includes(verb);
+  if (ref) {
+    const repositories = new Set(ref.split(" ").map((name) => name.split(":")[0]));
+    return { ref: [...repositories].join(" ") };
+  }
+  return { group };
 }
 
 /**
- * action returns a button, or null if the reader may not use it.
+ * isAllowed reports whether the user may use a verb on a subject. It asks the agent in the background, and returns
+ * false until the first answer has arrived.
  * @param {string} verb
- * @param {About} about
- * @param {string} question
+ * @param {Subject} subject
+ */
+function isAllowed(verb, subject) {
+  if (!isLoggedIn()) {
+    return false;
+  }
+
+  const query = new URLSearchParams(permissionScope(subject)).toString();
+  const cached = permissions.get(query) ?? { verbs: [], requestedAt: 0 };
+  if (Date.now() - cached.requestedAt > permissionsMaxAgeMs) {
+    cached.requestedAt = Date.now();
+    permissions.set(query, cached);
+    ask("actions?" + query).then(
+      (doc) => {
+        cached.verbs = doc.actions;
+        redraw();
+      },
+      () => {}, // The request is repeated when the entry expires.
+    );
+  }
+  return cached.verbs.includes(verb);
+}
+
+/**
+ * action returns a button, or null if the user may not use it.
+ * @param {string} verb
+ * @param {Subject} subject
+ * @param {string} question The text of the confirmation dialog.
  * @param {string} [label]
  */
-export const action = (verb, about, question, label = t("act." + verb)) => (may(verb, about)
-  ? h("button", { type: "button", class: "act", "data-verb": verb, "data-question": question, "data-key": JSON.stringify({ verb, ...about }) }, label) : null);
+export function action(verb, subject, question, label = t("act." + verb)) {
+  if (!isAllowed(verb, subject)) {
+    return null;
+  }
 
-// hint tells readers without a login how to get buttons.
-export const hint = () => (loggedIn() ? null : h("p", { class: "quiet hint" }, t("act.hint"), " ", command("fanoutctl ui")));
+  const attributes = {
+    type: "button",
+    class: "act",
+    "data-verb": verb,
+    "data-question": question,
+    "data-key": JSON.stringify({ verb, ...subject }),
+  };
+  return h("button", attributes, label);
+}
+
+/** hint returns a note on how to get the buttons, or null if the user is logged in. */
+export function hint() {
+  if (isLoggedIn()) {
+    return null;
+  }
+  return h("p", { class: "quiet hint" }, t("act.hint"), " ", command("fanoutctl ui"));
+}
 
 /**
- * fields returns the inputs that a verb needs.
+ * formFields returns the inputs that a verb needs.
  * @param {string} verb
- * @param {About} about
+ * @param {Subject} subject
  */
-function fields(verb, about) {
-  const timed = verb === "override" || verb === "freeze";
-  const hours = [1, 2, 4, 8, 24, 72].map((n) => h("option", { value: n + "h", selected: n === 2 }, t("span.h", n)));
-  return [
-    verb === "override" && h("label", {}, t("act.rate"), h("input", { type: "text", name: "rate", required: true, placeholder: "10Mbps" })),
-    timed && h("label", {}, t("act.for"), h("select", { name: "for" }, hours)),
-    (timed || about.rollout) && h("label", {}, t(verb === "freeze" ? "act.reason" : "act.reason.optional"), h("input", { type: "text", name: "reason", required: verb === "freeze" })),
+function formFields(verb, subject) {
+  const isFreeze = verb === "freeze";
+  const hasDuration = verb === "override" || isFreeze;
+  const fields = [];
+
+  if (verb === "override") {
+    const rate = h("input", { type: "text", name: "rate", required: true, placeholder: "10Mbps" });
+    fields.push(h("label", {}, t("act.rate"), rate));
+  }
+  if (hasDuration) {
+    const options = durationChoicesInHours.map((hours) =>
+      h("option", { value: hours + "h", selected: hours === defaultDurationInHours }, t("span.h", hours)),
+    );
+    fields.push(h("label", {}, t("act.for"), h("select", { name: "for" }, options)));
+  }
+  if (hasDuration || subject.rollout) {
+    const reason = h("input", { type: "text", name: "reason", required: isFreeze });
+    fields.push(h("label", {}, t(isFreeze ? "act.reason" : "act.reason.optional"), reason));
+  }
+  return fields;
+}
+
+/**
+ * outcomeText describes the agent's answer to a change.
+ * @param {string} verb
+ * @param {{phase: string, unchanged?: string, except?: number}} answer
+ */
+function outcomeText(verb, answer) {
+  if (answer.unchanged) {
+    return t("act.unchanged", t("act." + verb), said(answer.unchanged));
+  }
+
+  const sentences = [
+    t("act.done", t("act." + verb)),
+    answer.phase && t("act.phase", stateName(answer.phase)),
+    answer.except && t("act.except." + verb, answer.except),
   ];
+  return sentences.filter(Boolean).join(" ");
 }
 
 /**
- * outcome describes the answer to a change.
- * @param {string} verb
- * @param {{phase: string, unchanged?: string, except?: number}} doc
- */
-function outcome(verb, doc) {
-  if (doc.unchanged) return t("act.unchanged", t("act." + verb), said(doc.unchanged));
-  return [t("act.done", t("act." + verb)), doc.phase && t("act.phase", stateName(doc.phase)), doc.except && t("act.except." + verb, doc.except)].filter(Boolean).join(" ");
-}
-
-/**
- * confirm asks the question of a button, and makes the change if the reader agrees.
- * @param {string} key
+ * openDialog asks the question of a button, and makes the change if the user agrees.
+ * @param {string} key The button's data-key, which contains its verb and subject as JSON.
  * @param {string} question
  */
-function confirm(key, question) {
-  const { verb, ...about } = JSON.parse(key);
-  const status = h("p", { role: "status" }), inputs = h("div", {}, fields(verb, about));
-  const sure = h("button", { class: "act", "data-sure": verb }, t("act." + verb));
-  const cancel = h("button", { type: "button", "data-cancel": true, autofocus: true, onclick: () => { dialog.close(); dialog.remove(); } }, t("act.cancel"));
-  const form = h("form", {}, h("p", { id: "question" }, question), inputs, status, h("p", { class: "buttons" }, sure, cancel));
+function openDialog(key, question) {
+  const { verb, ...subject } = JSON.parse(key);
+  const close = () => {
+    dialog.close();
+    dialog.remove();
+  };
+
+  const status = h("p", { role: "status" });
+  const inputs = h("div", {}, formFields(verb, subject));
+  const submit = h("button", { class: "act", "data-sure": verb }, t("act." + verb));
+  const cancel = h("button", { type: "button", "data-cancel": true, autofocus: true, onclick: close }, t("act.cancel"));
+  const buttons = h("p", { class: "buttons" }, submit, cancel);
+  const form = h("form", {}, h("p", { id: "question" }, question), inputs, status, buttons);
   const dialog = h("dialog", { "aria-labelledby": "question", onclose: () => dialog.remove() }, form);
-  form.addEventListener("submit", async (/** @type {Event} */ e) => {
-    e.preventDefault();
-    asking = undefined;
-    sure.disabled = true;
-    cancel.textContent = t("act.close"); // a change that was sent can't be cancelled
+
+  form.addEventListener("submit", async (/** @type {Event} */ event) => {
+    event.preventDefault();
+    pending = undefined;
+    submit.disabled = true;
+    cancel.textContent = t("act.close"); // A change that was sent can't be cancelled.
     swap(status, t("act.busy"));
+
     try {
-      swap(status, outcome(verb, await change("actions/" + verb, { ...about, ...Object.fromEntries(new FormData(form)) })));
-      sure.remove();
+      const values = Object.fromEntries(new FormData(form));
+      const answer = await change("actions/" + verb, { ...subject, ...values });
+      swap(status, outcomeText(verb, answer));
+      submit.remove();
       inputs.remove();
       cancel.focus();
     } catch (err) {
-      swap(status, h("span", { class: "bad" }, t("act.failed", t("act." + verb), textOf(err, "message"))));
-      sure.disabled = false;
-      asking = { key, dialog };
+      const message = t("act.failed", t("act." + verb), textOf(err, "message"));
+      swap(status, h("span", { class: "bad" }, message));
+      submit.disabled = false;
+      pending = { key, dialog };
     }
   });
+
   document.body.append(dialog);
   dialog.showModal();
-  asking = { key, dialog };
-}
-
-// withdraw disables a question whose button has gone, for example because somebody else has approved that gate.
-export function withdraw() {
-  if (!asking || [...document.querySelectorAll("[data-verb]")].some((b) => b.getAttribute("data-key") === asking?.key)) return;
-  asking.dialog.querySelector("[data-sure]")?.replaceWith(h("span", { class: "bad" }, t("act.withdrawn")));
-  asking.dialog.querySelector("form > div")?.remove();
-  asking = undefined;
+  pending = { key, dialog };
 }
 
 /**
- * listen makes the buttons work.
- * @param {() => void} changed is called when the page must be drawn again
+ * withdraw disables the open dialog if its button is no longer on the page, for example because somebody else has
+ * approved the same gate.
  */
-export function listen(changed) {
-  redraw = changed;
-  document.addEventListener("click", (e) => {
-    const button = /** @type {Element} */ (e.target).closest("[data-verb]");
-    if (button instanceof HTMLElement) confirm(button.dataset.key ?? "", button.dataset.question ?? "");
+export function withdraw() {
+  if (!pending) {
+    return;
+  }
+
+  const { key, dialog } = pending;
+  const buttons = [...document.querySelectorAll("[data-verb]")];
+  if (buttons.some((button) => button.getAttribute("data-key") === key)) {
+    return;
+  }
+
+  dialog.querySelector("[data-sure]")?.replaceWith(h("span", { class: "bad" }, t("act.withdrawn")));
+  dialog.querySelector("form > div")?.remove();
+  pending = undefined;
+}
+
+/**
+ * listen installs the click handler for all buttons.
+ * @param {() => void} onChange Is called when the page must be drawn again.
+ */
+export function listen(onChange) {
+  redraw = onChange;
+  document.addEventListener("click", (event) => {
+    const button = /** @type {Element} */ (event.target).closest("[data-verb]");
+    if (button instanceof HTMLElement) {
+      openDialog(button.dataset.key ?? "", button.dataset.question ?? "");
+    }
   });
 }

@@ -1,9 +1,10 @@
-// Draws the episodes of one group as a bar. The worse a problem is, the higher is its part of the bar.
+// Draws the history of one group as a bar. The worse a problem is, the taller its segment of the bar is.
 
 import { h, s } from "./dom.js";
 import { language, t } from "./words.js";
 
 /**
+ * An Episode is a time during which a problem existed, once or repeatedly.
  * @typedef {object} Episode
  * @property {string} cause
  * @property {Record<string, string>} args
@@ -17,66 +18,105 @@ import { language, t } from "./words.js";
  * @property {number} count
  * @property {number} seconds
  */
-/** @typedef {{from: number, to: number}} Period in ms */
-/** @typedef {Period & {kind: string, title?: string}} Stretch */
+/** @typedef {{from: number, to: number}} Period Both times are in ms. */
+/** @typedef {Period & {kind: string, title?: string}} Segment */
 
-const width = 1000, height = 18;
-const leastWidth = 4; // so that a short problem can be seen
-const hour = 3600000;
+const barWidth = 1000;
+const barHeight = 18;
+const minSegmentWidth = 4; // This keeps a short problem visible.
+const hourMs = 3600000;
 
-/** @type {Record<string, {word: string, size: number}>} in the order in which they are drawn */
+/**
+ * kinds contains the label and height of each kind of segment, in the order in which the kinds are drawn.
+ * @type {Record<string, {labelKey: string, height: number}>}
+ */
 const kinds = {
-  well: { word: "history.well", size: 4 },
-  unknown: { word: "history.unknown", size: height },
-  decision: { word: "needs.decision", size: 7 },
-  warning: { word: "needs.warning", size: 12 },
-  affected: { word: "history.affected", size: 12 },
-  flapping: { word: "history.flapping", size: height },
-  error: { word: "needs.error", size: height },
+  well: { labelKey: "history.well", height: 4 },
+  unknown: { labelKey: "history.unknown", height: barHeight },
+  decision: { labelKey: "needs.decision", height: 7 },
+  warning: { labelKey: "needs.warning", height: 12 },
+  affected: { labelKey: "history.affected", height: 12 },
+  flapping: { labelKey: "history.flapping", height: barHeight },
+  error: { labelKey: "needs.error", height: barHeight },
 };
 
 /**
- * kindOf returns how an episode looks in the bar of a group.
- * @param {Episode} e
+ * kindOf returns the kind of segment that represents an episode in the bar of a group.
+ * @param {Episode} episode
  * @param {string} group
  */
-export function kindOf(e, group) {
-  if (e.cause === "not-recorded") return "unknown";
-  if (e.severity !== "error" && e.severity !== "advice") return e.severity; // advice is an outage that was allowed
-  if (e.subject.group !== group) return "affected";
-  return e.count > 2 ? "flapping" : "error";
+export function kindOf(episode, group) {
+  if (episode.cause === "not-recorded") {
+    return "unknown";
+  }
+
+  // An episode with the severity "advice" is an outage that was allowed, so it is drawn like an error.
+  if (episode.severity !== "error" && episode.severity !== "advice") {
+    return episode.severity;
+  }
+  if (episode.subject.group !== group) {
+    return "affected";
+  }
+  return episode.count > 2 ? "flapping" : "error";
 }
 
 /**
+ * bar draws segments on top of a thin line, which stands for the time without problems.
  * @param {Period} period
- * @param {Stretch[]} stretches
+ * @param {Segment[]} segments
  */
-export function bar(period, stretches) {
-  const x = (/** @type {number} */ at) => Math.round(Math.min(1, Math.max(0, (at - period.from) / (period.to - period.from))) * width);
-  const rect = (/** @type {Stretch} */ { from, to, kind, title }) => {
-    const size = kinds[kind].size, length = Math.max(leastWidth, x(to) - x(from));
-    return s("rect", { class: "was-" + kind, x: Math.min(x(from), width - length), width: length, y: (height - size) / 2, height: size },
-      title ? s("title", {}, title) : null);
+export function bar(period, segments) {
+  /** @param {number} time */
+  const xOf = (time) => {
+    const fraction = (time - period.from) / (period.to - period.from);
+    return Math.round(Math.min(1, Math.max(0, fraction)) * barWidth);
   };
-  const all = [{ ...period, kind: "well" }, ...stretches];
-  return s("svg", { class: "history-bar", viewBox: `0 0 ${width} ${height}`, preserveAspectRatio: "none", "aria-hidden": "true" },
-    Object.keys(kinds).map((kind) => all.filter((one) => one.kind === kind).map(rect)));
+
+  /** @param {Segment} segment */
+  const rectOf = ({ from, to, kind, title }) => {
+    const { height } = kinds[kind];
+    const width = Math.max(minSegmentWidth, xOf(to) - xOf(from));
+    const x = Math.min(xOf(from), barWidth - width);
+    const y = (barHeight - height) / 2;
+    return s("rect", { class: "was-" + kind, x, width, y, height }, title ? s("title", {}, title) : null);
+  };
+
+  const all = [{ ...period, kind: "well" }, ...segments];
+  const rects = Object.keys(kinds).map((kind) => all.filter((segment) => segment.kind === kind).map(rectOf));
+  const viewBox = `0 0 ${barWidth} ${barHeight}`;
+  return s("svg", { class: "history-bar", viewBox, preserveAspectRatio: "none", "aria-hidden": "true" }, rects);
 }
 
-export const legend = () => h("p", { class: "history-legend quiet" },
-  Object.entries(kinds).map(([kind, { word }]) => h("span", {}, bar({ from: 0, to: 1 }, [{ from: 0, to: 1, kind }]), t(word))));
+/** legend displays a sample and the label of each kind of segment. */
+export function legend() {
+  const period = { from: 0, to: 1 };
+  const entries = Object.entries(kinds).map(([kind, { labelKey }]) => {
+    const sample = bar(period, [{ ...period, kind }]);
+    return h("span", {}, sample, t(labelKey));
+  });
+  return h("p", { class: "history-legend quiet" }, entries);
+}
 
 /**
  * axis marks every fourth hour of a day, or each midnight of a longer period.
  * @param {Period} period
  */
 export function axis({ from, to }) {
-  const byDay = to - from > 24 * hour, marks = [], at = new Date(from);
-  for (at.setHours(0, 0, 0, 0); at.getTime() < to; at.setHours(at.getHours() + (byDay ? 24 : 4))) {
-    const percent = (100 * (at.getTime() - from)) / (to - from), x = percent.toFixed(1) + "%";
-    if (percent < 4 || percent > 96) continue; // its text would not fit
-    const text = byDay ? at.toLocaleDateString(language(), { weekday: "short" }) : at.toTimeString().slice(0, 5);
-    marks.push(s("text", { x, y: 12 }, text), s("line", { x1: x, x2: x, y1: 16, y2: 22 }));
+  const marksDays = to - from > 24 * hourMs;
+  const stepHours = marksDays ? 24 : 4;
+  const time = new Date(from);
+  time.setHours(0, 0, 0, 0);
+
+  const marks = [];
+  for (; time.getTime() < to; time.setHours(time.getHours() + stepHours)) {
+    const percent = (100 * (time.getTime() - from)) / (to - from);
+    if (percent < 4 || percent > 96) {
+      continue; // The label would not fit so close to the edge.
+    }
+
+    const x = percent.toFixed(1) + "%";
+    const label = marksDays ? time.toLocaleDateString(language(), { weekday: "short" }) : time.toTimeString().slice(0, 5);
+    marks.push(s("text", { x, y: 12 }, label), s("line", { x1: x, x2: x, y1: 16, y2: 22 }));
   }
   return s("svg", { class: "history-axis", "aria-hidden": "true" }, marks);
 }

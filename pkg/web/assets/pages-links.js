@@ -1,4 +1,4 @@
-// The pages for all links, and for one link.
+// The pages for all links and for one link. A link is the connection over which a group receives images from its parent.
 
 import { h, swap } from "./dom.js";
 import { action, hint } from "./actions.js";
@@ -9,23 +9,55 @@ import { facts, groupLink, link, loading, section, table } from "./parts.js";
 import { said } from "./sentences.js";
 import { t } from "./words.js";
 
+/** @typedef {import("./live.js").Live} Live */
+
 /**
- * @typedef {import("./live.js").Live} Live
- * @typedef {{name: string, bitsPerSecond: number | null, next: {at: string, bitsPerSecond: number | null} | null,
- *   override: {until: string, by: string, reason: string} | null, urgentExceeds: boolean, configuredBitsPerSecond: number}} Budget
- * @typedef {{class: string, refs: number, bytes: number, doneAt: string | null}} Backlog
- * @typedef {{group: string, parent: string, carrier: string, bitsPerSecond: number, capacityBitsPerSecond: number,
- *   budget: Budget | null, children: Budget | null, backlog: Backlog[], bytesToday: number, bytesMonth: number,
- *   savedToday?: number, savedMonth?: number, bytesLastMonth?: number, savedLastMonth?: number,
- *   timezone: string, day?: import("./link-plot.js").Sample[], unknown: string}} Link
- * @typedef {{asOf: string, absent: {group: string, site: string, reason: string}[], links: Link[]}} Links
+ * A Budget limits the rate of a link. A bitsPerSecond of null means that there is no limit.
+ * @typedef {object} Budget
+ * @property {string} name
+ * @property {number | null} bitsPerSecond
+ * @property {{at: string, bitsPerSecond: number | null} | null} next The next change of the limit.
+ * @property {{until: string, by: string, reason: string} | null} override
+ * @property {boolean} urgentExceeds
+ * @property {number} configuredBitsPerSecond
  */
 
-/** @type {Record<string, string>} */
-const classWords = { urgent: "links.urgent", rollout: "links.rollout", push: "links.push", backlog: "links.old" };
+/**
+ * A Backlog is the content of one priority class that still has to cross a link.
+ * @typedef {{class: string, refs: number, bytes: number, doneAt: string | null}} Backlog
+ */
 
-/** @param {Backlog} c */
-const className = (c) => t(classWords[c.class] ?? c.class);
+/**
+ * @typedef {object} Link
+ * @property {string} group
+ * @property {string} parent It is empty for headquarters.
+ * @property {string} carrier
+ * @property {number} bitsPerSecond
+ * @property {number} capacityBitsPerSecond
+ * @property {Budget | null} budget
+ * @property {Budget | null} children The budget that the links to the group's children share.
+ * @property {Backlog[]} backlog
+ * @property {number} bytesToday
+ * @property {number} bytesMonth
+ * @property {number} [bytesLastMonth]
+ * @property {number} [savedToday]
+ * @property {number} [savedMonth]
+ * @property {number} [savedLastMonth]
+ * @property {string} timezone
+ * @property {import("./link-plot.js").Sample[]} [day]
+ * @property {string} unknown The reason why the figures are not known. It is empty if they are known.
+ */
+
+/** @typedef {{asOf: string, absent: {group: string, site: string, reason: string}[], links: Link[]}} Links */
+
+/** @type {Record<string, string>} */
+const classNameKeys = { urgent: "links.urgent", rollout: "links.rollout", push: "links.push", backlog: "links.old" };
+
+/** @param {Backlog} backlog */
+const className = (backlog) => t(classNameKeys[backlog.class] ?? backlog.class);
+
+/** @param {Link} entry */
+const backlogBytes = (entry) => entry.backlog.reduce((sum, backlog) => sum + backlog.bytes, 0);
 
 /**
  * linksOf returns the document of a feed, or undefined before it has arrived.
@@ -36,145 +68,342 @@ const className = (c) => t(classWords[c.class] ?? c.class);
 function linksOf(live, feed) {
   /** @type {Map<string, any> | undefined} */
   const parts = live.get(feed);
-  if (!parts?.has("links")) return undefined;
+  if (!parts?.has("links")) {
+    return undefined;
+  }
+
   /** @type {Link[]} */
-  const links = [...parts].filter(([key]) => key.startsWith("l/")).map(([, l]) => l);
-  const order = (/** @type {Link} */ l) => l.group.replaceAll("/", " "); // children follow their parent
-  return { ...parts.get("links"), links: links.sort((a, b) => (order(a) < order(b) ? -1 : 1)) };
+  const links = [...parts].filter(([key]) => key.startsWith("l/")).map(([, entry]) => entry);
+
+  // A space sorts before every character of a name, so children directly follow their parent.
+  const sortKey = (/** @type {Link} */ entry) => entry.group.replaceAll("/", " ");
+  links.sort((a, b) => (sortKey(a) < sortKey(b) ? -1 : 1));
+  return { ...parts.get("links"), links };
 }
 
-/** @param {...(string | null | undefined | false)} lines */
-const below = (...lines) => lines.filter(Boolean).map((x) => h("div", { class: "quiet" }, x));
+/**
+ * notes returns the lines that are displayed below a value. Empty lines are left out.
+ * @param {...(string | null | undefined | false)} lines
+ */
+const notes = (...lines) => lines.filter(Boolean).map((line) => h("div", { class: "quiet" }, line));
 
-/** @param {Budget | null} b */
-const budget = (b) => [
-  limitName(b ? b.bitsPerSecond : null), b?.override ? h("span", { class: "tag" }, t("links.override")) : null,
-  below(b?.next && t("links.next", limitName(b.next.bitsPerSecond), timeOfDay(b.next.at)))];
+/** @param {number} [savedBytes] */
+const savedNote = (savedBytes) => (savedBytes ? notes(t("saved", bytes(savedBytes))) : null);
 
 /**
- * @param {Backlog} c
+ * traffic displays the bytes that were transferred, and below them the bytes that were saved.
+ * @param {number} transferredBytes
+ * @param {number} [savedBytes]
+ */
+const traffic = (transferredBytes, savedBytes) => [bytes(transferredBytes), savedNote(savedBytes)];
+
+/**
+ * lastMonthTraffic returns null if the link has no figures for the last month.
+ * @param {Link} entry
+ */
+function lastMonthTraffic(entry) {
+  return entry.bytesLastMonth === undefined ? null : traffic(entry.bytesLastMonth, entry.savedLastMonth);
+}
+
+/**
+ * budgetSummary displays the current limit, whether it is overridden, and its next change.
+ * @param {Budget | null} budget
+ */
+function budgetSummary(budget) {
+  const next = budget?.next;
+  return [
+    limitName(budget ? budget.bitsPerSecond : null),
+    budget?.override ? h("span", { class: "tag" }, t("links.override")) : null,
+    notes(next && t("links.next", limitName(next.bitsPerSecond), timeOfDay(next.at))),
+  ];
+}
+
+/**
+ * timeLeft returns the estimated time until a backlog has been transferred.
+ * @param {Backlog} backlog
  * @param {Links} doc
  */
-const eta = (c, doc) => (c.doneAt ? t("eta", span((Date.parse(c.doneAt) - Date.parse(doc.asOf)) / 1000)) : t("state.unknown"));
+function timeLeft(backlog, doc) {
+  if (!backlog.doneAt) {
+    return t("state.unknown");
+  }
+  const seconds = (Date.parse(backlog.doneAt) - Date.parse(doc.asOf)) / 1000;
+  return t("eta", span(seconds));
+}
 
 /**
- * head returns the heading of a page, and what is missing from its document.
+ * pageHeader returns the heading of a page, and notes about the data that is missing from its document.
  * @param {string} title
  * @param {Links | undefined} doc
  * @param {{message: string} | undefined} error
  */
-const head = (title, doc, error) => [
-  h("div", { class: "headline" }, h("h1", {}, title), doc ? h("p", { class: "sum" }, t("links.asof", timeOfDay(doc.asOf))) : null),
-  error ? h("p", { class: "callout" }, said(error.message)) : doc ? null : loading(),
-  doc?.absent.filter((a) => !doc.links.some((l) => l.group === a.group && l.unknown))
-    .map((a) => h("p", { class: "callout" }, t("links.absent", a.site || groupName(a.group), said(a.reason))))];
+function pageHeader(title, doc, error) {
+  const asOf = doc ? h("p", { class: "sum" }, t("links.asof", timeOfDay(doc.asOf))) : null;
+  const headline = h("div", { class: "headline" }, h("h1", {}, title), asOf);
+  const errorNote = error ? h("p", { class: "callout" }, said(error.message)) : null;
+  if (!doc) {
+    return [headline, errorNote ?? loading()];
+  }
 
-/** @param {number} [n] */
-const saved = (n) => (n ? below(t("saved", bytes(n))) : null);
-
-/** @param {Link} l */
-const backlogOf = (l) => l.backlog.reduce((n, c) => n + c.bytes, 0);
-
-/** @param {Link} l */
-const lastMonth = (l) => (l.bytesLastMonth === undefined ? null : [bytes(l.bytesLastMonth), saved(l.savedLastMonth)]);
+  // A link whose figures are unknown displays the reason itself.
+  const absentNotes = doc.absent
+    .filter(({ group }) => !doc.links.some((entry) => entry.group === group && entry.unknown))
+    .map(({ site, group, reason }) =>
+      h("p", { class: "callout" }, t("links.absent", site || groupName(group), said(reason))),
+    );
+  return [headline, errorNote, absentNotes];
+}
 
 /**
+ * linkRow returns the cells of a link in linkTable, including the optional column for the last month.
+ * @param {Link} entry
+ * @param {Links} doc
+ */
+function linkRow(entry, doc) {
+  const hasDisplayName = groupName(entry.group) !== entry.group;
+  const name = [groupLink(entry.group, "/link/"), notes(hasDisplayName && entry.group)];
+  if (entry.unknown) {
+    const reason = h("div", { class: "bad" }, said(entry.unknown));
+    return [[name, reason], "–", budgetSummary(entry.budget), "–", "–", "–", "–", "–"];
+  }
+
+  const lastClass = entry.backlog.at(-1);
+  const bytesByClass = entry.backlog.map((backlog) => className(backlog) + " " + bytes(backlog.bytes));
+  return [
+    name,
+    bitRate(entry.bitsPerSecond),
+    budgetSummary(entry.budget),
+    lastClass ? [bytes(backlogBytes(entry)), notes(...bytesByClass)] : "–",
+    lastClass ? timeLeft(lastClass, doc) : "–",
+    traffic(entry.bytesToday, entry.savedToday),
+    traffic(entry.bytesMonth, entry.savedMonth),
+    lastMonthTraffic(entry) ?? "–",
+  ];
+}
+
+/**
+ * linkTable lists links. It has a column for the last month only if a link of the document has such figures.
  * @param {Link[]} links
  * @param {Links} doc
  */
 function linkTable(links, doc) {
-  const heads = [t("group"), t("site.rate"), t("links.budget"), t("links.backlog"), t("site.eta"), t("links.today"), t("links.month")];
-  if (doc.links.some(lastMonth)) heads.push(t("links.lastmonth"));
-  return table(heads, links.map((l) => {
-    const name = [groupLink(l.group, "/link/"), below(groupName(l.group) !== l.group && l.group)], last = l.backlog.at(-1);
-    if (l.unknown) return [[name, h("div", { class: "bad" }, said(l.unknown))], "–", budget(l.budget), "–", "–", "–", "–", "–"];
-    return [name, bitRate(l.bitsPerSecond), budget(l.budget),
-      last ? [bytes(backlogOf(l)), below(...l.backlog.map((c) => className(c) + " " + bytes(c.bytes)))] : "–",
-      last ? eta(last, doc) : "–", [bytes(l.bytesToday), saved(l.savedToday)], [bytes(l.bytesMonth), saved(l.savedMonth)], lastMonth(l) ?? "–"];
-  }).map((row) => row.slice(0, heads.length)));
+  const headings = [
+    t("group"),
+    t("site.rate"),
+    t("links.budget"),
+    t("links.backlog"),
+    t("site.eta"),
+    t("links.today"),
+    t("links.month"),
+  ];
+  if (doc.links.some(lastMonthTraffic)) {
+    headings.push(t("links.lastmonth"));
+  }
+
+  const rows = links.map((entry) => linkRow(entry, doc).slice(0, headings.length));
+  return table(headings, rows);
 }
 
 /**
- * total adds up links. It says how many are left out because their figures are not known.
+ * totals displays the sums over links, and how many links are left out because their figures are not known.
  * @param {Link[]} links
  */
-function total(links) {
-  const known = links.filter((l) => !l.unknown), billed = known.filter(lastMonth);
-  const sum = (/** @type {(l: Link) => number | undefined} */ of) => known.reduce((n, l) => n + (of(l) ?? 0), 0);
-  const without = (/** @type {Link[]} */ some) => below(some.length < links.length && t("links.without", count(links.length - some.length)));
+function totals(links) {
+  const known = links.filter((entry) => !entry.unknown);
+  const withLastMonth = known.filter(lastMonthTraffic);
+
+  /** @param {(entry: Link) => number | undefined} valueOf */
+  const sum = (valueOf) => known.reduce((total, entry) => total + (valueOf(entry) ?? 0), 0);
+  /** @param {Link[]} included */
+  const omittedNote = (included) => {
+    const omitted = links.length - included.length;
+    return notes(omitted > 0 && t("links.without", count(omitted)));
+  };
+
+  const today = traffic(sum((entry) => entry.bytesToday), sum((entry) => entry.savedToday));
+  const month = traffic(sum((entry) => entry.bytesMonth), sum((entry) => entry.savedMonth));
+  const lastMonth = traffic(sum((entry) => entry.bytesLastMonth), sum((entry) => entry.savedLastMonth));
   return facts([
-    [t("links.total"), [t("links.count", count(links.length)), without(known)]], [t("site.rate"), bitRate(sum((l) => l.bitsPerSecond))], [t("links.backlog"), bytes(sum(backlogOf))],
-    [t("links.today"), [bytes(sum((l) => l.bytesToday)), saved(sum((l) => l.savedToday))]], [t("links.month"), [bytes(sum((l) => l.bytesMonth)), saved(sum((l) => l.savedMonth))]],
-    [t("links.lastmonth"), billed.length > 0 ? [bytes(sum((l) => l.bytesLastMonth)), saved(sum((l) => l.savedLastMonth)), without(billed)] : null],
+    [t("links.total"), [t("links.count", count(links.length)), omittedNote(known)]],
+    [t("site.rate"), bitRate(sum((entry) => entry.bitsPerSecond))],
+    [t("links.backlog"), bytes(sum(backlogBytes))],
+    [t("links.today"), today],
+    [t("links.month"), month],
+    [t("links.lastmonth"), withLastMonth.length > 0 ? [lastMonth, omittedNote(withLastMonth)] : null],
   ]);
 }
 
 /**
- * most returns an order with the largest value first.
- * @param {(l: Link) => number | undefined} of
+ * largestFirst returns a comparison function that sorts links by a value, in descending order.
+ * @param {(entry: Link) => number | undefined} valueOf
  * @returns {(a: Link, b: Link) => number}
  */
-const most = (of) => (a, b) => (of(b) ?? 0) - (of(a) ?? 0);
+const largestFirst = (valueOf) => (a, b) => (valueOf(b) ?? 0) - (valueOf(a) ?? 0);
 
-/** @param {Live} live */
-export function linksPage(live) {
-  const top = h("div"), out = h("div");
-  const tools = finder("links.search", (/** @type {Link} */ l) => [fullName(l.group), l.carrier, l.budget?.name], {
-    "nav.tree": () => 0, "site.rate": most((l) => l.bitsPerSecond), "links.backlog": most(backlogOf),
-    "links.today": most((l) => l.bytesToday), "links.month": most((l) => l.bytesMonth), "links.lastmonth": most((l) => l.bytesLastMonth),
-  }, update);
-  function update() {
-    const doc = linksOf(live, "links"), all = doc?.links.filter((l) => l.parent) ?? [], links = tools.find(all), totals = doc?.links.filter((l) => l.children) ?? [];
-    tools.el.hidden = all.length === 0;
-    swap(top, head(t("nav.links"), doc, live.error("links")));
-    swap(out, doc && (links.length > 0 ? [total(links), linkTable(links, doc)] : h("p", { class: "calm-note" }, t(all.length > 0 ? "tree.search.none" : "links.none"))),
-      totals.length > 0 ? section(t("links.children"), table([t("group"), t("links.budget")], totals.map((l) => [groupLink(l.group), budget(l.children)]))) : null);
+/**
+ * childBudgetsSection lists the groups that have a budget for their children. It returns null if there are none.
+ * @param {Link[]} links
+ */
+function childBudgetsSection(links) {
+  const rows = links
+    .filter((entry) => entry.children)
+    .map((entry) => [groupLink(entry.group), budgetSummary(entry.children)]);
+  if (rows.length === 0) {
+    return null;
   }
-  return { feeds: ["tree", "links"], title: () => t("nav.links"), el: h("div", { class: "page links" }, top, tools.el, out), key: tools.key, update };
+  return section(t("links.children"), table([t("group"), t("links.budget")], rows));
 }
 
-/** @param {Link} l */
-function linkFacts(l) {
-  const b = l.budget, known = (/** @type {unknown} */ value) => (l.parent && !l.unknown ? value : null);
+/**
+ * linksPage returns the page that lists all links.
+ * @param {Live} live
+ */
+export function linksPage(live) {
+  const header = h("div");
+  const content = h("div");
+
+  const searchTexts = (/** @type {Link} */ entry) => [fullName(entry.group), entry.carrier, entry.budget?.name];
+  const orders = {
+    "nav.tree": () => 0,
+    "site.rate": largestFirst((entry) => entry.bitsPerSecond),
+    "links.backlog": largestFirst(backlogBytes),
+    "links.today": largestFirst((entry) => entry.bytesToday),
+    "links.month": largestFirst((entry) => entry.bytesMonth),
+    "links.lastmonth": largestFirst((entry) => entry.bytesLastMonth),
+  };
+  const tools = finder("links.search", searchTexts, orders, update);
+
+  function update() {
+    const doc = linksOf(live, "links");
+    const all = doc?.links.filter((entry) => entry.parent) ?? [];
+    const found = tools.find(all);
+    tools.el.hidden = all.length === 0;
+    swap(header, pageHeader(t("nav.links"), doc, live.error("links")));
+
+    if (!doc) {
+      swap(content);
+    } else if (found.length > 0) {
+      swap(content, totals(found), linkTable(found, doc), childBudgetsSection(doc.links));
+    } else {
+      const note = h("p", { class: "calm-note" }, t(all.length > 0 ? "tree.search.none" : "links.none"));
+      swap(content, note, childBudgetsSection(doc.links));
+    }
+  }
+
+  return {
+    feeds: ["tree", "links"],
+    title: () => t("nav.links"),
+    el: h("div", { class: "page links" }, header, tools.el, content),
+    key: tools.key,
+    update,
+  };
+}
+
+/** @param {Budget} budget */
+function budgetNotes(budget) {
+  return notes(
+    budget.name && t("links.name", budget.name),
+    budget.urgentExceeds && t("links.exceeds"),
+    budget.configuredBitsPerSecond > 0 && "limits.download: " + bitRate(budget.configuredBitsPerSecond),
+  );
+}
+
+/**
+ * linkFacts lists the properties and figures of one link.
+ * @param {Link} entry
+ */
+function linkFacts(entry) {
+  const { budget, capacityBitsPerSecond: capacity } = entry;
+  const override = budget?.override;
+  const hasFigures = entry.parent && !entry.unknown;
+
+  const rate = [bitRate(entry.bitsPerSecond), notes(capacity > 0 && t("links.capacity", bitRate(capacity)))];
+  const today = [bytes(entry.bytesToday), notes(entry.timezone), savedNote(entry.savedToday)];
   return facts([
-    [t("group.parent"), l.parent ? groupLink(l.parent) : t("group.hq")],
-    [t("group.carrier"), l.carrier ? link("/site/" + l.carrier, l.carrier) : null],
-    [t("site.rate"), known([bitRate(l.bitsPerSecond), below(l.capacityBitsPerSecond > 0 && t("links.capacity", bitRate(l.capacityBitsPerSecond)))])],
-    [t("links.budget"), l.parent && [budget(b), b && below(b.name && t("links.name", b.name), b.urgentExceeds && t("links.exceeds"),
-      b.configuredBitsPerSecond > 0 && "limits.download: " + bitRate(b.configuredBitsPerSecond))]],
-    [t("links.override"), b?.override && [t("links.until", stamp(b.override.until), b.override.by), below(b.override.reason)]],
-    [t("links.children"), l.children && budget(l.children)],
-    [t("links.today"), known([bytes(l.bytesToday), below(l.timezone), saved(l.savedToday)])],
-    [t("links.month"), known([bytes(l.bytesMonth), saved(l.savedMonth)])],
-    [t("links.lastmonth"), lastMonth(l)],
+    [t("group.parent"), entry.parent ? groupLink(entry.parent) : t("group.hq")],
+    [t("group.carrier"), entry.carrier ? link("/site/" + entry.carrier, entry.carrier) : null],
+    [t("site.rate"), hasFigures ? rate : null],
+    [t("links.budget"), entry.parent && [budgetSummary(budget), budget && budgetNotes(budget)]],
+    [t("links.override"), override && [t("links.until", stamp(override.until), override.by), notes(override.reason)]],
+    [t("links.children"), entry.children && budgetSummary(entry.children)],
+    [t("links.today"), hasFigures ? today : null],
+    [t("links.month"), hasFigures ? traffic(entry.bytesMonth, entry.savedMonth) : null],
+    [t("links.lastmonth"), lastMonthTraffic(entry)],
   ]);
 }
 
-/** @param {Link} l */
-const overrides = ({ group, budget: b }) => [h("p", { class: "buttons" }, action("override", { group }, t("ask.override", fullName(group))),
-  b?.override && action("end-override", { group }, t("ask.end-override", fullName(group)))), hint()];
+/**
+ * overrideButtons returns the buttons that start and end an override of the link's budget.
+ * @param {Link} entry
+ */
+function overrideButtons({ group, budget }) {
+  const start = action("override", { group }, t("ask.override", fullName(group)));
+  const end = budget?.override && action("end-override", { group }, t("ask.end-override", fullName(group)));
+  return [h("p", { class: "buttons" }, start, end), hint()];
+}
 
 /**
+ * backlogSection lists the backlog of a link by class.
+ * @param {Link} entry
+ * @param {Links} doc
+ */
+function backlogSection(entry, doc) {
+  const headings = [t("links.class"), t("site.refs"), t("site.bytes"), t("site.eta")];
+  const rows = entry.backlog.map((backlog) => [
+    className(backlog),
+    count(backlog.refs),
+    bytes(backlog.bytes),
+    timeLeft(backlog, doc),
+  ]);
+  return section(t("links.backlog"), table(headings, rows));
+}
+
+/**
+ * linkPage returns the page for the link of one group.
  * @param {Live} live
  * @param {string} group
  */
 export function linkPage(live, group) {
-  const feed = "links:" + group, top = h("div"), summary = h("summary"), figures = h("div"), rest = h("div");
-  const details = h("details", {}, summary, figures); // it stays open when its content changes
+  const feed = "links:" + group;
+  const title = () => t("links.title", groupName(group));
+
+  // The details element is created once, so that it stays open when its content changes.
+  const summary = h("summary");
+  const figures = h("div");
+  const details = h("details", {}, summary, figures);
+  const overview = h("div");
+  const tables = h("div");
+
+  function update() {
+    const doc = linksOf(live, feed);
+    const entry = doc?.links.find((candidate) => candidate.group === group);
+    const childLinks = doc?.links.filter((other) => other !== entry && other.parent) ?? [];
+    const asOf = Date.parse(doc?.asOf ?? "");
+
+    swap(
+      overview,
+      pageHeader(title(), doc, live.error(feed)),
+      entry?.unknown ? h("p", { class: "callout" }, t("why.away", said(entry.unknown))) : null,
+      entry && linkFacts(entry),
+      entry?.parent && overrideButtons(entry),
+      entry?.day && section(t("links.day"), plot(entry.day, asOf)),
+    );
+
+    details.hidden = !entry?.day;
+    summary.textContent = t("links.figures");
+    swap(figures, entry?.day && plotTable(entry.day, asOf));
+
+    swap(
+      tables,
+      doc && entry?.backlog.length ? backlogSection(entry, doc) : null,
+      doc && childLinks.length > 0 ? section(t("group.children"), linkTable(childLinks, doc)) : null,
+    );
+  }
+
   return {
-    feeds: ["tree", feed], title: () => t("links.title", groupName(group)), el: h("div", { class: "page links" }, top, details, rest),
-    update() {
-      const doc = linksOf(live, feed), l = doc?.links.find((x) => x.group === group), asOf = Date.parse(doc?.asOf ?? "");
-      const others = doc?.links.filter((x) => x !== l && x.parent) ?? [];
-      swap(top, head(t("links.title", groupName(group)), doc, live.error(feed)),
-        l?.unknown ? h("p", { class: "callout" }, t("why.away", said(l.unknown))) : null, l && linkFacts(l), l?.parent && overrides(l),
-        l?.day && section(t("links.day"), plot(l.day, asOf)));
-      details.hidden = !l?.day;
-      summary.textContent = t("links.figures");
-      swap(figures, l?.day && plotTable(l.day, asOf));
-      swap(rest, doc && l?.backlog.length ? section(t("links.backlog"), table([t("links.class"), t("site.refs"), t("site.bytes"), t("site.eta")],
-        l.backlog.map((c) => [className(c), count(c.refs), bytes(c.bytes), eta(c, doc)]))) : null,
-      doc && others.length > 0 ? section(t("group.children"), linkTable(others, doc)) : null);
-    },
+    feeds: ["tree", feed],
+    title,
+    el: h("div", { class: "page links" }, overview, details, tables),
+    update,
   };
 }

@@ -3,6 +3,7 @@
 import { addressOf, readQuery } from "./address.js";
 import { h, stateWord, swap } from "./dom.js";
 import { bytesLeft, groupsOf, sitesOf } from "./fabric.js";
+import { focusOnSlash } from "./finder.js";
 import { count, groupName, timeOfDay } from "./format.js";
 import { groupLink, link, loading } from "./parts.js";
 import { choices, facets, matches, sorted } from "./site-filter.js";
@@ -12,10 +13,10 @@ import { language, stateName, t } from "./words.js";
  * @typedef {import("./site-filter.js").Site} Site
  * @typedef {import("./site-filter.js").Facet} Facet
  * @typedef {import("./site-filter.js").Filter} Filter
- * @typedef {(changes: Partial<Filter>) => void} Change
+ * @typedef {(changes: Partial<Filter>) => void} ChangeFilter
  */
 
-// order is what the first click on the heading sorts by.
+// The first click on a heading sorts by the column's order. A leading "-" means descending.
 const columns = [
   { title: "site", order: "site" },
   { title: "site.state", order: "state" },
@@ -28,26 +29,49 @@ const columns = [
 ];
 const facetTitles = { state: "site.state", label: "group.labels", version: "sites.version" };
 
-/** @param {import("./live.js").Live} live */
-export function sitesPage(live) {
+/** @returns {Filter} */
+function filterFromAddress() {
   const query = readQuery();
-  /** @type {Filter} */
-  const filter = {
-    q: query.get("q") ?? "", state: query.getAll("state"), label: query.getAll("label"), version: query.getAll("version"),
+  return {
+    q: query.get("q") ?? "",
+    state: query.getAll("state"),
+    label: query.getAll("label"),
+    version: query.getAll("version"),
     sort: query.get("sort") ?? "",
   };
-  const search = h("input", { type: "search", id: "search", autocomplete: "off", spellcheck: "false", value: filter.q,
-    oninput: () => change({ q: search.value }) });
-  const menus = facets.map((facet) => menu(facet, filter, change)), body = tableBody(filter, change);
-  const head = h("div", { class: "headline" }), chosen = h("div", { class: "chips chosen" });
-  const headings = h("tr"), note = h("div");
+}
+
+/**
+ * sitesPage returns the page with the table of sites.
+ * @param {import("./live.js").Live} live
+ */
+export function sitesPage(live) {
+  const filter = filterFromAddress();
+
+  const headline = h("div", { class: "headline" });
+  const search = h("input", {
+    type: "search",
+    id: "search",
+    autocomplete: "off",
+    spellcheck: "false",
+    value: filter.q,
+    oninput: () => changeFilter({ q: search.value }),
+  });
+  const menus = facets.map((facet) => facetMenu(facet, filter, changeFilter));
+  const tools = h("div", { class: "tools" }, h("div", { class: "searching" }, search), menus.map((menu) => menu.el));
+  const chips = h("div", { class: "chips chosen" });
+
+  const headings = h("tr");
+  const body = tableBody(filter, changeFilter);
   const table = h("div", { class: "table-wrap" }, h("table", {}, h("thead", {}, headings), body.el));
-  const tools = h("div", { class: "tools" }, h("div", { class: "searching" }, search), menus.map((x) => x.el));
+  const note = h("div");
 
   /** @param {Partial<Filter>} changes */
-  function change(changes) {
+  function changeFilter(changes) {
     Object.assign(filter, changes);
-    if (search.value !== filter.q) search.value = filter.q;
+    if (search.value !== filter.q) {
+      search.value = filter.q;
+    }
     update();
     history.replaceState(null, "", addressOf("/sites", filter));
   }
@@ -55,140 +79,228 @@ export function sitesPage(live) {
   function update() {
     /** @type {Site[]} */
     const all = sitesOf(groupsOf(live.get("tree")));
-    const found = sorted(all.filter((m) => matches(m, filter)), filter.sort);
-    const sum = all.length > 0 ? t("sites.found", count(found.length), count(all.length)) : "";
-    swap(head, h("h1", {}, t("nav.sites")), h("p", { class: "sum", role: "status" }, sum));
+    const found = sorted(all.filter((site) => matches(site, filter)), filter.sort);
+
+    const summary = all.length > 0 ? t("sites.found", count(found.length), count(all.length)) : "";
+    swap(headline, h("h1", {}, t("nav.sites")), h("p", { class: "sum", role: "status" }, summary));
+
     search.setAttribute("placeholder", t("tree.search"));
     search.setAttribute("aria-label", t("tree.search"));
-    for (const x of menus) x.show(all);
-    swap(chosen, chips(filter, change));
-    swap(headings, columns.map((column) => heading(column, filter, change)));
-    body.show(found, live.connected() && !live.error("tree"));
+    for (const menu of menus) {
+      menu.update(all);
+    }
+    swap(chips, filterChips(filter, changeFilter));
+
+    swap(headings, columns.map((column) => columnHeading(column, filter, changeFilter)));
+    body.update(found, live.connected() && !live.error("tree"));
     table.hidden = found.length === 0;
+
     note.hidden = found.length > 0;
-    const nothing = h("p", { class: "calm-note" }, t(all.length > 0 ? "tree.search.none" : "tree.empty"));
-    swap(note, live.get("tree") ? nothing : loading());
+    const emptyNote = h("p", { class: "calm-note" }, t(all.length > 0 ? "tree.search.none" : "tree.empty"));
+    swap(note, live.get("tree") ? emptyNote : loading());
   }
 
-  /** @param {Event} e closes the menus in which it did not happen */
-  function closeMenus(e) {
-    for (const x of menus) x.el.open &&= e.composedPath().includes(x.el);
+  /**
+   * closeOtherMenus closes every menu that does not contain the target of a click.
+   * @param {Event} event
+   */
+  function closeOtherMenus(event) {
+    for (const menu of menus) {
+      menu.el.open &&= event.composedPath().includes(menu.el);
+    }
   }
-  document.addEventListener("click", closeMenus);
+  document.addEventListener("click", closeOtherMenus);
 
   return {
-    feeds: ["tree"], title: () => t("nav.sites"), update,
-    el: h("div", { class: "page sites" }, head, tools, chosen, table, note),
-    close: () => document.removeEventListener("click", closeMenus),
-    /** @param {KeyboardEvent} e */
-    key(e) {
-      if (e.key === "/") search.focus();
-      return e.key === "/";
-    },
+    feeds: ["tree"],
+    title: () => t("nav.sites"),
+    update,
+    el: h("div", { class: "page sites" }, headline, tools, chips, table, note),
+    close: () => document.removeEventListener("click", closeOtherMenus),
+    key: (/** @type {KeyboardEvent} */ event) => focusOnSlash(event, search),
   };
 }
 
-/** @type {(filter: Filter, facet: Facet, value: string) => Partial<Filter>} */
-const toggled = (filter, facet, value) => ({
-  [facet]: filter[facet].includes(value) ? filter[facet].filter((x) => x !== value) : [...filter[facet], value],
-});
-
-/** @type {(facet: Facet, value: string) => Node | string} */
-const valueName = (facet, value) => (facet === "state" ? stateWord(value, stateName(value)) : value || stateName("unknown"));
+/**
+ * toggled returns the change that adds a value to the filter, or removes it if it is already chosen.
+ * @param {Filter} filter
+ * @param {Facet} facet
+ * @param {string} value
+ * @returns {Partial<Filter>}
+ */
+function toggled(filter, facet, value) {
+  const chosen = filter[facet];
+  if (chosen.includes(value)) {
+    return { [facet]: chosen.filter((other) => other !== value) };
+  }
+  return { [facet]: [...chosen, value] };
+}
 
 /**
- * menu returns a list of check boxes for a facet, which stays open while the sites change.
+ * @param {Facet} facet
+ * @param {string} value
+ * @returns {Node | string}
+ */
+function valueName(facet, value) {
+  if (facet === "state") {
+    return stateWord(value, stateName(value));
+  }
+  return value || stateName("unknown");
+}
+
+/**
+ * facetMenu returns a menu with a check box for each value of a facet. The menu stays open while the sites change.
  * @param {Facet} facet
  * @param {Filter} filter
- * @param {Change} change
+ * @param {ChangeFilter} changeFilter
  */
-function menu(facet, filter, change) {
-  const title = h("summary"), list = h("div", { class: "choices" });
+function facetMenu(facet, filter, changeFilter) {
+  const title = h("summary");
+  const list = h("div", { class: "choices" });
   const el = h("details", { class: "menu", id: "filter-" + facet }, title, list);
-  el.addEventListener("keydown", (/** @type {KeyboardEvent} */ e) => {
-    if (e.key !== "Escape") return;
-    el.open = false;
-    title.focus();
+  el.addEventListener("keydown", (/** @type {KeyboardEvent} */ event) => {
+    if (event.key === "Escape") {
+      el.open = false;
+      title.focus();
+    }
   });
+
   /** @param {[string, number]} choice */
-  const box = ([value, sites]) => h("label", { class: "check" },
-    h("input", { type: "checkbox", checked: filter[facet].includes(value), "data-key": facet + " " + value,
-      onchange: () => change(toggled(filter, facet, value)) }),
-    h("span", {}, valueName(facet, value)), h("span", { class: "quiet" }, count(sites)));
-  return {
-    el,
-    /** @param {Site[]} sites */
-    show(sites) {
-      const boxes = choices(sites, filter, facet).map(box);
-      swap(title, t(facetTitles[facet]));
-      swap(list, boxes.length > 0 ? boxes : h("span", { class: "check quiet" }, t("none")));
-    },
-  };
+  function checkBox([value, siteCount]) {
+    const input = h("input", {
+      type: "checkbox",
+      checked: filter[facet].includes(value),
+      "data-key": facet + " " + value,
+      onchange: () => changeFilter(toggled(filter, facet, value)),
+    });
+    const name = h("span", {}, valueName(facet, value));
+    return h("label", { class: "check" }, input, name, h("span", { class: "quiet" }, count(siteCount)));
+  }
+
+  /** @param {Site[]} sites */
+  function update(sites) {
+    const boxes = choices(sites, filter, facet).map(checkBox);
+    swap(title, t(facetTitles[facet]));
+    swap(list, boxes.length > 0 ? boxes : h("span", { class: "check quiet" }, t("none")));
+  }
+
+  return { el, update };
 }
 
 /**
- * chips returns a button that removes each chosen value, and one that removes all.
+ * filterChips returns a button that removes each chosen value, and a button that removes all values. It returns null
+ * if no value is chosen.
  * @param {Filter} filter
- * @param {Change} change
+ * @param {ChangeFilter} changeFilter
  */
-function chips(filter, change) {
-  const buttons = facets.flatMap((facet) => filter[facet].map((value) =>
-    h("button", { type: "button", class: "chip", title: t("sites.remove"), onclick: () => change(toggled(filter, facet, value)) },
-      valueName(facet, value), h("span", { "aria-hidden": "true" }, "×"))));
-  if (buttons.length === 0) return null;
-  const clear = () => change({ q: "", state: [], label: [], version: [] });
-  return [buttons, h("button", { type: "button", class: "plain", id: "clear", onclick: clear }, t("sites.clear"))];
+function filterChips(filter, changeFilter) {
+  /** @type {(facet: Facet, value: string) => HTMLElement} */
+  const chip = (facet, value) => {
+    const onclick = () => changeFilter(toggled(filter, facet, value));
+    const cross = h("span", { "aria-hidden": "true" }, "×");
+    const attributes = { type: "button", class: "chip", title: t("sites.remove"), onclick };
+    return h("button", attributes, valueName(facet, value), cross);
+  };
+
+  const chips = facets.flatMap((facet) => filter[facet].map((value) => chip(facet, value)));
+  if (chips.length === 0) {
+    return null;
+  }
+
+  const clear = () => changeFilter({ q: "", state: [], label: [], version: [] });
+  return [chips, h("button", { type: "button", class: "plain", id: "clear", onclick: clear }, t("sites.clear"))];
 }
 
 /**
+ * columnHeading returns a heading that sorts by its column. A second click reverses the order.
  * @param {{title: string, order: string}} column
  * @param {Filter} filter
- * @param {Change} change
+ * @param {ChangeFilter} changeFilter
  */
-function heading({ title, order }, filter, change) {
-  if (!order) return h("th", { scope: "col", class: "unsorted" }, t(title));
-  const name = order.replace(/^-/, ""), reverse = order === name ? "-" + name : name;
-  const direction = new Map([[name, "ascending"], ["-" + name, "descending"]]).get(filter.sort);
-  const sort = () => change({ sort: filter.sort === order ? reverse : order });
-  return h("th", { scope: "col", "aria-sort": direction },
-    h("button", { type: "button", class: "plain", "data-key": "sort " + name, onclick: sort }, t(title)));
+function columnHeading({ title, order }, filter, changeFilter) {
+  if (!order) {
+    return h("th", { scope: "col", class: "unsorted" }, t(title));
+  }
+
+  const name = order.replace(/^-/, "");
+  const reverseOrder = order === name ? "-" + name : name;
+  const directions = new Map([
+    [name, "ascending"],
+    ["-" + name, "descending"],
+  ]);
+
+  const onclick = () => changeFilter({ sort: filter.sort === order ? reverseOrder : order });
+  const button = h("button", { type: "button", class: "plain", "data-key": "sort " + name, onclick }, t(title));
+  return h("th", { scope: "col", "aria-sort": directions.get(filter.sort) }, button);
 }
 
 /**
- * tableBody returns the rows. It draws only those that have changed, so one busy site does not disturb the others.
+ * tableBody returns the body of the table. It redraws only the rows that have changed, so that one busy site does not
+ * disturb the other rows.
  * @param {Filter} filter
- * @param {Change} change
+ * @param {ChangeFilter} changeFilter
  */
-function tableBody(filter, change) {
+function tableBody(filter, changeFilter) {
   const el = h("tbody");
-  /** @type {Map<string, {el: HTMLElement, drawn: string}>} */
-  const rows = new Map();
-  /** @param {string} label */
-  const labelButton = (label) => h("button", { type: "button", class: "tag", "data-key": label,
-    onclick: () => change(toggled(filter, "label", label)) }, label);
 
-  /** @type {(m: Site, isLive: boolean) => HTMLElement} */
-  const rowOf = (m, isLive) => {
-    const row = rows.get(m.site) ?? { el: h("tr"), drawn: "" };
-    rows.set(m.site, row);
-    const contact = isLive && !m.stale ? t("just-now") : timeOfDay(m.lastContact) || stateName("unknown");
-    const texts = [m.version || "–", m.lag > 0 ? t("lag.revisions", count(m.lag)) : "–", bytesLeft(m), contact];
-    const content = JSON.stringify([language(), m.state, m.group, groupName(m.group), m.labels, texts]);
-    if (content === row.drawn) return row.el;
-    row.drawn = content;
-    const cells = [link("/site/" + m.site, m.site), stateWord(m.state, stateName(m.state)), groupLink(m.group),
-      m.labels.length > 0 ? m.labels.map(labelButton) : "–", ...texts];
-    swap(row.el, cells.map((cell, i) =>
-      h("td", { "data-label": t(columns[i].title), class: cell === "–" ? "empty" : undefined }, cell)));
+  /**
+   * rows contains the row of each site, with a fingerprint of the data from which it was drawn.
+   * @type {Map<string, {el: HTMLElement, fingerprint: string}>}
+   */
+  const rows = new Map();
+
+  /** @param {string} label */
+  function labelButton(label) {
+    const onclick = () => changeFilter(toggled(filter, "label", label));
+    return h("button", { type: "button", class: "tag", "data-key": label, onclick }, label);
+  }
+
+  /**
+   * @param {Site} site
+   * @param {boolean} isFeedCurrent
+   */
+  function rowOf(site, isFeedCurrent) {
+    const row = rows.get(site.site) ?? { el: h("tr"), fingerprint: "" };
+    rows.set(site.site, row);
+
+    const isInContact = isFeedCurrent && !site.stale;
+    const texts = [
+      site.version || "–",
+      site.lag > 0 ? t("lag.revisions", count(site.lag)) : "–",
+      bytesLeft(site),
+      isInContact ? t("just-now") : timeOfDay(site.lastContact) || stateName("unknown"),
+    ];
+    const fingerprint = JSON.stringify([language(), site.state, site.group, groupName(site.group), site.labels, texts]);
+    if (fingerprint === row.fingerprint) {
+      return row.el;
+    }
+    row.fingerprint = fingerprint;
+
+    const values = [
+      link("/site/" + site.site, site.site),
+      stateWord(site.state, stateName(site.state)),
+      groupLink(site.group),
+      site.labels.length > 0 ? site.labels.map(labelButton) : "–",
+      ...texts,
+    ];
+    const cells = values.map((value, i) =>
+      h("td", { "data-label": t(columns[i].title), class: value === "–" ? "empty" : undefined }, value),
+    );
+    swap(row.el, cells);
     return row.el;
-  };
-  return {
-    el,
-    /** @type {(sites: Site[], isLive: boolean) => void} */
-    show(sites, isLive) {
-      const wanted = sites.map((m) => rowOf(m, isLive));
-      const isInOrder = wanted.length === el.childNodes.length && wanted.every((row, i) => row === el.childNodes[i]);
-      if (!isInOrder) el.replaceChildren(...wanted);
-    },
-  };
+  }
+
+  /**
+   * @param {Site[]} sites
+   * @param {boolean} isFeedCurrent
+   */
+  function update(sites, isFeedCurrent) {
+    const wanted = sites.map((site) => rowOf(site, isFeedCurrent));
+    const isInOrder = wanted.length === el.childNodes.length && wanted.every((row, i) => row === el.childNodes[i]);
+    if (!isInOrder) {
+      el.replaceChildren(...wanted);
+    }
+  }
+
+  return { el, update };
 }

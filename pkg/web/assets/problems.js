@@ -1,5 +1,5 @@
-// The texts of a problem in the language of the page. The table has the Chinese summary by the cause, with the arguments
-// in braces.
+// Provides the texts of a problem in the language of the page. The table maps each cause to its Chinese summary, in
+// which a name in braces stands for an argument of the problem.
 
 import { stamp } from "./format.js";
 import { causeWords, fixOf, reasonOf } from "./sentences.js";
@@ -47,20 +47,54 @@ const zh = {
   "visibility-differs": "项目在总部的一个 Harbor 中是私有的，在另一个中是公开的",
 };
 
-// The summary of these causes only says which agent misses the reports.
-const silences = ["unreachable", "not-heard-of"];
+// For these causes, the agent's summary only names the agent that misses the reports.
+const missingReportCauses = ["unreachable", "not-heard-of"];
 
 /**
- * problemWords returns the summary and the fix.
- * @param {{cause: string, state?: string, severity?: string, summary: string, fix?: string, args: Record<string, string>, sentences?: {summary?: object}}} p
- * @param {boolean} general asks for texts that fit each problem with this cause
+ * A Problem is an entry in the operator's list of what needs attention.
+ * @typedef {object} Problem
+ * @property {string} cause
+ * @property {string} [state] The state of the site or rollout that has the problem.
+ * @property {string} [severity]
+ * @property {string} summary
+ * @property {string} [fix]
+ * @property {Record<string, string>} args
+ * @property {{summary?: object}} [sentences]
  */
-export function problemWords(p, general) {
-  const hasOwnWords = p.state && p.summary && (!silences.includes(p.cause) || p.severity === "advice"); // those of a site or a rollout
-  const hasDetails = !p.state && !p.args?.end && p.sentences?.summary; // the table has the better words for an expiry
-  if (language() !== "zh" || !zh[p.cause]) return (general && causeWords(p)) || [reasonOf(p), fixOf(p)];
-  // causeWords describes the cause at a ref, which must not stand in for the words about a group.
-  if ((hasOwnWords || hasDetails) && !general) return [reasonOf({ ...p, cause: "" }), fixOf(p)];
-  const summary = zh[p.cause].replace(/\{(\w+)\}/g, (_, name) => (name === "end" ? stamp(p.args.end) : p.args[name]));
-  return [summary, fixOf(p)];
+
+/**
+ * hasSpecificSummary reports whether the agent's summary is more informative than the text in the table.
+ * @param {Problem} problem
+ */
+function hasSpecificSummary(problem) {
+  if (problem.state) {
+    const onlyNamesAgent = missingReportCauses.includes(problem.cause) && problem.severity !== "advice";
+    return Boolean(problem.summary) && !onlyNamesAgent;
+  }
+
+  // The table has the better text for an expiry.
+  const isExpiry = Boolean(problem.args?.end);
+  return !isExpiry && Boolean(problem.sentences?.summary);
+}
+
+/**
+ * problemWords returns the summary and the fix of a problem.
+ * @param {Problem} problem
+ * @param {boolean} general Requests texts that fit every problem with the same cause.
+ */
+export function problemWords(problem, general) {
+  const template = zh[problem.cause];
+  if (language() !== "zh" || !template) {
+    const generalWords = general && causeWords(problem);
+    return generalWords || [reasonOf(problem), fixOf(problem)];
+  }
+
+  if (!general && hasSpecificSummary(problem)) {
+    // The cause is cleared because its text from causeWords describes a ref, and must not replace a text about a group.
+    return [reasonOf({ ...problem, cause: "" }), fixOf(problem)];
+  }
+
+  const { args } = problem;
+  const summary = template.replace(/\{(\w+)\}/g, (_, name) => (name === "end" ? stamp(args.end) : args[name]));
+  return [summary, fixOf(problem)];
 }

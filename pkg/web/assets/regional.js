@@ -1,42 +1,56 @@
-// Rollouts as an agent below headquarters knows them: their images, and how far each group of its region is.
+// Displays rollouts at an agent below headquarters. Such an agent has only the images of a rollout, and the state of
+// each group in its region.
 
 import { glyph, h } from "./dom.js";
 import { groupLink, image, refLink } from "./parts.js";
 import { t } from "./words.js";
 
-/** @typedef {{id: string, refs: {ref: string, digest: string, version?: string}[], groups: Record<string, string>}} Regional */
+/**
+ * @typedef {object} RegionalRollout
+ * @property {string} id
+ * @property {{ref: string, digest: string, version?: string}[]} refs
+ * @property {Record<string, string>} groups The state of each group, by its path.
+ */
 
 /**
- * regionalOf returns the rollouts of a ref in the agent's region, or all of them.
+ * regionalOf returns the rollouts in the agent's region. If a ref is given, it returns only the rollouts of that ref.
  * @param {import("./live.js").Live} live
  * @param {string} [ref]
  */
 export function regionalOf(live, ref) {
-  /** @type {Regional[]} */
+  /** @type {RegionalRollout[]} */
   const all = live.get("rollouts")?.get("!regional") ?? [];
-  return all.filter((r) => !ref || r.refs.some((x) => x.ref === ref));
+  return all.filter((rollout) => !ref || rollout.refs.some((entry) => entry.ref === ref));
 }
 
 /**
  * isUnfinished reports whether a release has come to the region, but is not live in all its groups.
- * @param {Regional} r
+ * @param {RegionalRollout} rollout
  */
-export function isUnfinished(r) {
-  const states = Object.values(r.groups);
-  return states.includes("waiting") || (states.includes("delivered") && states.includes("held"));
+export function isUnfinished(rollout) {
+  const states = Object.values(rollout.groups);
+  const isPartlyLive = states.includes("delivered") && states.includes("held");
+  return states.includes("waiting") || isPartlyLive;
 }
 
-/** @param {Regional} r */
-export function regionalCard(r) {
-  const groups = Object.entries(r.groups);
-  const delivered = groups.filter(([, state]) => state === "delivered").length;
-  const replaced = groups.every(([, state]) => state === "superseded");
-  const chips = groups.map(([path, state]) =>
-    h("li", { class: "groupchip" }, glyph(state), groupLink(path), h("span", { class: "quiet" }, t("regional." + state))));
-  return h("li", { class: "item" },
-    h("div", { class: "item-head" },
-      h("b", {}, t("rollout.title", r.id)),
-      h("span", {}, replaced ? t("regional.superseded") : t("regional.groups", delivered, groups.length))),
-    r.refs.map((x) => h("p", {}, refLink(x.ref), " → ", image(x.digest, x.version))),
-    replaced ? null : h("ul", { class: "groupchips" }, chips));
+/**
+ * regionalCard returns a list item with the images of a rollout and the state of each group.
+ * @param {RegionalRollout} rollout
+ */
+export function regionalCard(rollout) {
+  const groups = Object.entries(rollout.groups);
+  const deliveredCount = groups.filter(([, state]) => state === "delivered").length;
+  const isSuperseded = groups.every(([, state]) => state === "superseded");
+
+  const title = h("b", {}, t("rollout.title", rollout.id));
+  const progress = isSuperseded ? t("regional.superseded") : t("regional.groups", deliveredCount, groups.length);
+  const header = h("div", { class: "item-head" }, title, h("span", {}, progress));
+
+  const images = rollout.refs.map(({ ref, digest, version }) => h("p", {}, refLink(ref), " → ", image(digest, version)));
+  const chips = groups.map(([path, state]) => {
+    const stateLabel = h("span", { class: "quiet" }, t("regional." + state));
+    return h("li", { class: "groupchip" }, glyph(state), groupLink(path), stateLabel);
+  });
+  const groupList = isSuperseded ? null : h("ul", { class: "groupchips" }, chips);
+  return h("li", { class: "item" }, header, images, groupList);
 }

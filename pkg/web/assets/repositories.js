@@ -7,64 +7,121 @@ import { image, link, table } from "./parts.js";
 import { t } from "./words.js";
 
 /**
- * @typedef {{ref: string, digest: string, version?: string, held?: string, heldVersion?: string, deleted: boolean,
- *   referrers: number, delivered: number, sites: number, size: number, revision: number, publishedAt?: string,
- *   publishedBy: string, origin: string}} Image
+ * @typedef {object} Image
+ * @property {string} ref
+ * @property {string} digest
+ * @property {string} [version]
+ * @property {string} [held] The digest of a newer image to which the tag has not moved yet.
+ * @property {string} [heldVersion]
+ * @property {boolean} deleted
+ * @property {number} referrers
+ * @property {number} delivered
+ * @property {number} sites
+ * @property {number} size
+ * @property {number} revision
+ * @property {string} [publishedAt]
+ * @property {string} publishedBy
+ * @property {string} origin
  */
 
-const fewImages = 20; // up to this many, all repositories begin open
+// If the list has at most this many images, all repositories are open at first.
+const maxImagesOfShortList = 20;
 
-/** @param {Image} x */
-const repositoryOf = (x) => x.ref.split(/[:@]/)[0];
+/** @param {Image} entry */
+const repositoryOf = (entry) => entry.ref.split(/[:@]/)[0];
 
 /**
- * tagOf returns the tag of an image, or the start of the digest of a pin.
- * @param {Image} x
+ * tagOf returns the tag of an image. For a ref that is pinned by digest, it returns the start of the digest.
+ * @param {Image} entry
  */
-const tagOf = (x) => x.ref.slice(repositoryOf(x).length).replace(/^:/, "").replace(/^(@\w+:\w{12})\w+$/, "$1");
+function tagOf(entry) {
+  const suffix = entry.ref.slice(repositoryOf(entry).length);
+  return suffix.replace(/^:/, "").replace(/^(@\w+:\w{12})\w+$/, "$1");
+}
 
 /**
- * repositoryList shows the repositories by name. Each opens to a table of its tags.
- * @param {{images: Image[], more: boolean}} doc has the newest image first
- * @param {Map<string, boolean>} opened has what the reader has opened or closed
- * @param {() => void} changed
+ * repositoryList lists the repositories by name. Each repository opens to a table of its tags.
+ * @param {{images: Image[], more: boolean}} doc The newest image is first. more is true if older images are left out.
+ * @param {Map<string, boolean>} opened Records which repositories the user has opened or closed.
+ * @param {() => void} onChange
  */
-export function repositoryList(doc, opened, changed) {
+export function repositoryList(doc, opened, onChange) {
   /** @type {Map<string, Image[]>} */
-  const repositories = new Map(doc.images.map((x) => [repositoryOf(x), []]));
-  for (const x of doc.images) repositories.get(repositoryOf(x))?.push(x);
-  const beginsOpen = doc.images.length <= fewImages || repositories.size === 1;
+  const repositories = new Map(doc.images.map((entry) => [repositoryOf(entry), []]));
+  for (const entry of doc.images) {
+    repositories.get(repositoryOf(entry))?.push(entry);
+  }
+
+  const isOpenByDefault = doc.images.length <= maxImagesOfShortList || repositories.size === 1;
+  const linksToOlder = doc.more && repositories.size > 1;
   const byName = [...repositories].sort(([a], [b]) => (a < b ? -1 : 1));
-  return h("ul", { class: "repositories" }, byName.map(([name, images]) => {
-    const isOpen = opened.get(name) ?? beginsOpen;
+
+  const items = byName.map(([name, images]) => {
+    const isOpen = opened.get(name) ?? isOpenByDefault;
     const toggle = () => {
       opened.set(name, !isOpen);
-      changed();
+      onChange();
     };
-    const mayHaveOlder = doc.more && repositories.size > 1;
-    const older = h("p", {}, h("a", { href: addressOf("/images", { repository: name }) }, t("images.older")));
-    return h("li", {},
-      h("button", { type: "button", class: "repository", "aria-expanded": String(isOpen), "data-key": name, onclick: toggle },
-        h("b", {}, name),
-        h("span", { class: "quiet" }, t(doc.more ? "images.tags.least" : "images.tags", count(images.length))),
-        h("span", { class: "quiet" }, t("images.newest", tagOf(images[0]))),
-        h("span", { class: "quiet" }, timeOfDay(images[0].publishedAt))),
-      isOpen ? [tagTable(images), mayHaveOlder ? older : null] : null);
-  }));
+    const button = h(
+      "button",
+      { type: "button", class: "repository", "aria-expanded": String(isOpen), "data-key": name, onclick: toggle },
+      h("b", {}, name),
+      h("span", { class: "quiet" }, t(doc.more ? "images.tags.least" : "images.tags", count(images.length))),
+      h("span", { class: "quiet" }, t("images.newest", tagOf(images[0]))),
+      h("span", { class: "quiet" }, timeOfDay(images[0].publishedAt)),
+    );
+
+    if (!isOpen) {
+      return h("li", {}, button);
+    }
+    return h("li", {}, button, tagTable(images), linksToOlder ? olderImagesLink(name) : null);
+  });
+  return h("ul", { class: "repositories" }, items);
+}
+
+/** @param {string} repository */
+function olderImagesLink(repository) {
+  const href = addressOf("/images", { repository });
+  return h("p", {}, h("a", { href }, t("images.older")));
 }
 
 /** @param {Image[]} images */
 function tagTable(images) {
-  const heads = ["images.tag", "ref.digest", "images.sites", "images.size", "images.revision", "images.published", "images.by"];
-  return table(heads.map((key) => t(key)), images.map((x) => [
-    [link("/ref/" + x.ref, h("span", { class: "mono" }, tagOf(x))),
-      x.deleted ? h("span", { class: "tag" }, t("images.deleted")) : null,
-      x.referrers > 0 ? h("span", { class: "quiet" }, " ", t("images.referrers", x.referrers)) : null],
-    [x.digest || !x.held ? image(x.digest, x.version) : t("ref.nothing"), x.held ? [" → ", image(x.held, x.heldVersion)] : null],
-    x.sites > 0 ? t("images.of", count(x.delivered), count(x.sites)) : "–",
-    x.size > 0 ? bytes(x.size) : "–",
-    count(x.revision),
-    timeOfDay(x.publishedAt),
-    [x.publishedBy, x.origin ? h("span", { class: "quiet" }, " ", t("images.at", x.origin)) : null],
-  ]));
+  const headings = [
+    t("images.tag"),
+    t("ref.digest"),
+    t("images.sites"),
+    t("images.size"),
+    t("images.revision"),
+    t("images.published"),
+    t("images.by"),
+  ];
+  return table(headings, images.map(tagRow));
+}
+
+/**
+ * tagRow returns the cells of an image in tagTable.
+ * @param {Image} entry
+ */
+function tagRow(entry) {
+  const tag = [
+    link("/ref/" + entry.ref, h("span", { class: "mono" }, tagOf(entry))),
+    entry.deleted ? h("span", { class: "tag" }, t("images.deleted")) : null,
+    entry.referrers > 0 ? h("span", { class: "quiet" }, " ", t("images.referrers", entry.referrers)) : null,
+  ];
+  const digests = [
+    entry.digest || !entry.held ? image(entry.digest, entry.version) : t("ref.nothing"),
+    entry.held ? [" → ", image(entry.held, entry.heldVersion)] : null,
+  ];
+  const origin = entry.origin ? h("span", { class: "quiet" }, " ", t("images.at", entry.origin)) : null;
+
+  return [
+    tag,
+    digests,
+    entry.sites > 0 ? t("images.of", count(entry.delivered), count(entry.sites)) : "–",
+    entry.size > 0 ? bytes(entry.size) : "–",
+    count(entry.revision),
+    timeOfDay(entry.publishedAt),
+    [entry.publishedBy, origin],
+  ];
 }

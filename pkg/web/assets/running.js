@@ -1,4 +1,4 @@
-// What the clusters run: a table for the page of a ref, and a note for each group of a rollout.
+// Displays the images that clusters run: a table for the page of a ref, and a note for each group of a rollout.
 
 import { h, stateWord } from "./dom.js";
 import { count } from "./format.js";
@@ -7,52 +7,108 @@ import { textOf } from "./sentences.js";
 import { stateName, t } from "./words.js";
 
 /**
- * @typedef {{state: string, cluster?: string, digest?: string, version?: string, ready?: number, total?: number,
- *   reason?: string, summary?: string, sentences?: {reason?: object}}} Workloads
+ * Workloads describes the health of the workloads that run an image.
+ * @typedef {object} Workloads
+ * @property {string} state
+ * @property {string} [cluster]
+ * @property {string} [digest]
+ * @property {string} [version]
+ * @property {number} [ready]
+ * @property {number} [total]
+ * @property {string} [reason]
+ * @property {string} [summary]
+ * @property {{reason?: object}} [sentences]
  */
-
-const worstFirst = ["failing", "unknown", "not-deployed", "starting", "healthy"];
 
 /**
- * runningSection lists what each cluster runs of a repository, the worst first. It is null if no cluster reports.
- * @param {{group: string, images: Workloads[], reason?: string}[]} groups
- * @param {{group: string, want: string, digest: string}[]} sites
- * @param {string} digest is the image of the tag, for groups that no longer subscribe to it
- * @param {number} most is the number of rows
+ * A Row is a line of the table. isOtherImage is true if the cluster runs another image than the group's tag points to.
+ * @typedef {Workloads & {group: string, isOtherImage: boolean}} Row
  */
-export function runningSection(groups, sites, digest, most) {
-  if (groups.length === 0) return null;
-  const wanted = new Map(sites.map((x) => [x.group, x.want || x.digest]));
-  const rows = groups.flatMap((g) => {
-    /** @type {Workloads[]} */
-    const list = g.reason ? [{ ...g, state: "unknown" }] : g.images;
-    const tagDigest = wanted.get(g.group) || digest;
-    return list.map((x) => ({ ...x, group: g.group, isOther: Boolean(x.digest) && x.digest !== tagDigest }));
-  });
-  if (rows.length === 0) return section(t("running.title"), h("p", { class: "quiet" }, t("running.none")));
-  rows.sort((a, b) => worstFirst.indexOf(a.state) - worstFirst.indexOf(b.state) ||
-    Number(b.isOther) - Number(a.isOther) || a.group.localeCompare(b.group));
-  const heads = [t("running.cluster"), t("running.health"), t("running.image"), t("running.ready"), t("reason")];
-  const cells = rows.slice(0, most).map((x) => [
-    [groupLink(x.group), " ", x.cluster ?? ""],
-    stateWord(x.state, stateName(x.state)),
-    x.digest ? [image(x.digest, x.version), x.isOther ? h("div", { class: "quiet" }, t("running.other")) : null] : "–",
-    x.total ? `${x.ready}/${x.total}` : "–",
-    (x.sentences?.reason ? textOf(x, "reason") : x.reason) || "–", // the words of a cluster stay as they are
-  ]);
-  const more = rows.length > most ? h("p", { class: "quiet" }, "+ " + count(rows.length - most)) : null;
-  return section(t("running.title"), table(heads, cells), more);
+
+const statesWorstFirst = ["failing", "unknown", "not-deployed", "starting", "healthy"];
+
+/**
+ * compareRows sorts the worst state first, then the rows with another image, and then by group.
+ * @param {Row} a
+ * @param {Row} b
+ */
+function compareRows(a, b) {
+  return (
+    statesWorstFirst.indexOf(a.state) - statesWorstFirst.indexOf(b.state) ||
+    Number(b.isOtherImage) - Number(a.isOtherImage) ||
+    a.group.localeCompare(b.group)
+  );
+}
+
+/** @param {Row} row */
+function cellsOf(row) {
+  const otherImageNote = row.isOtherImage ? h("div", { class: "quiet" }, t("running.other")) : null;
+
+  // A reason without a sentence ID comes from the cluster, and is not translated.
+  const reason = row.sentences?.reason ? textOf(row, "reason") : row.reason;
+  return [
+    [groupLink(row.group), " ", row.cluster ?? ""],
+    stateWord(row.state, stateName(row.state)),
+    row.digest ? [image(row.digest, row.version), otherImageNote] : "–",
+    row.total ? `${row.ready}/${row.total}` : "–",
+    reason || "–",
+  ];
 }
 
 /**
- * groupNotes returns the reason of a group in a rollout and how the release runs there, without the same words twice.
- * @param {{undone?: object, ended?: string}} rollout
- * @param {{reason: string, running?: Workloads & {summary: string}}} g
+ * runningSection lists the images of a repository that each cluster runs. It returns null if no cluster reports.
+ * @param {{group: string, images: Workloads[], reason?: string}[]} groups
+ * @param {{group: string, want: string, digest: string}[]} sites
+ * @param {string} digest The image of the tag, which is used for groups that no longer subscribe to the tag.
+ * @param {number} maxRows
  */
-export function groupNotes(rollout, g) {
-  const reason = g.reason && g.reason !== g.running?.summary ? h("span", { class: "why" }, textOf(g, "reason")) : null;
-  if (!g.running || reason && g.reason.endsWith(g.running.summary)) return reason;
-  const words = textOf(g.running, "summary");
-  if (rollout.undone) return [reason, stateWord("waiting", t("running.undone", words))];
-  return [reason, stateWord(g.running.state, t(rollout.ended ? "running.ended" : "running.now", words))];
+export function runningSection(groups, sites, digest, maxRows) {
+  if (groups.length === 0) {
+    return null;
+  }
+
+  const digestByGroup = new Map(sites.map((site) => [site.group, site.want || site.digest]));
+  const rows = groups.flatMap((report) => {
+    /** @type {Workloads[]} */
+    const images = report.reason ? [{ ...report, state: "unknown" }] : report.images;
+    const tagDigest = digestByGroup.get(report.group) || digest;
+    return images.map((workloads) => ({
+      ...workloads,
+      group: report.group,
+      isOtherImage: Boolean(workloads.digest) && workloads.digest !== tagDigest,
+    }));
+  });
+  if (rows.length === 0) {
+    return section(t("running.title"), h("p", { class: "quiet" }, t("running.none")));
+  }
+
+  rows.sort(compareRows);
+  const headings = [t("running.cluster"), t("running.health"), t("running.image"), t("running.ready"), t("reason")];
+  const cells = rows.slice(0, maxRows).map(cellsOf);
+  const omittedNote = rows.length > maxRows ? h("p", { class: "quiet" }, "+ " + count(rows.length - maxRows)) : null;
+  return section(t("running.title"), table(headings, cells), omittedNote);
+}
+
+/**
+ * groupNotes returns the reason of a group in a rollout, and the health of the release there. If the reason repeats
+ * the summary of the health, only one of them is displayed.
+ * @param {{undone?: object, ended?: string}} rollout
+ * @param {{reason: string, running?: Workloads & {summary: string}}} group
+ */
+export function groupNotes(rollout, group) {
+  const { running } = group;
+  const hasOwnReason = group.reason && group.reason !== running?.summary;
+  const reason = hasOwnReason ? h("span", { class: "why" }, textOf(group, "reason")) : null;
+  if (!running) {
+    return reason;
+  }
+  if (hasOwnReason && group.reason.endsWith(running.summary)) {
+    return reason;
+  }
+
+  const summary = textOf(running, "summary");
+  if (rollout.undone) {
+    return [reason, stateWord("waiting", t("running.undone", summary))];
+  }
+  return [reason, stateWord(running.state, t(rollout.ended ? "running.ended" : "running.now", summary))];
 }

@@ -1,8 +1,9 @@
-// The Chinese texts of causes and waits, by the ID that an agent sends beside its English text. {0} is the first argument.
-// A test of the agent checks that each ID is here. An ID stays when agents no longer send it, since older ones do.
+// This table maps the ID that an agent sends beside an English message to the Chinese text of that message. In a text,
+// {0} stands for the first argument. A test of the agent checks that every ID is listed here. Keep an ID when current
+// agents no longer send it, because older agents still do.
 //
-// The second text is optional. It is the English that sentences.js looks for in texts without an ID: those of older agents,
-// events, and the reasons that rollouts stored before feature level 11.
+// The second text of an entry is optional. It is the English pattern with which sentences.js recognizes messages that
+// have no ID: the messages of older agents, events, and the reasons that rollouts stored before feature level 11.
 
 /** @type {Record<string, string[]>} */
 export const translations = {
@@ -779,8 +780,9 @@ export const translations = {
   "wrong-bytes": ["其内容与摘要不符"],
 };
 
-// The general words for each cause, and its fix. They stand for a problem in the history, and for texts that the page can't
-// translate, such as those of a newer agent. A test of the agent checks that every cause is here.
+// This table contains a general description and a fix for each cause. The page uses them for problems in the history,
+// and in place of messages that it can't translate, such as the messages of a newer agent. A test of the agent checks
+// that every cause is listed here.
 
 /** @type {Record<string, string[]>} */
 export const causes = {

@@ -1,15 +1,15 @@
-// The progress of a wave, as a bar and in words. Both count its groups by their phase.
+// Displays the progress of a rollout's wave, as a bar and as text. Both count the wave's groups by their phase.
 
 import { h, s } from "./dom.js";
 import { stateName, t } from "./words.js";
 
-/** @typedef {Record<string, number>} Phases the number of groups in each phase */
+/** @typedef {Record<string, number>} Phases The number of groups in each phase. */
 
-// These phases fill the bar, from the left. Groups whose turn has not come leave it empty.
-const filling = ["succeeded", "rolled-back", "failed", "offline", "skipped", "running", "rolling-back"];
+// These phases fill the bar, from the left. Groups whose turn has not come leave the rest of the bar empty.
+const barPhases = ["succeeded", "rolled-back", "failed", "offline", "skipped", "running", "rolling-back"];
 
 /** @param {Phases} phases */
-const totalOf = (phases) => Object.values(phases).reduce((sum, n) => sum + n, 0);
+const totalOf = (phases) => Object.values(phases).reduce((sum, groupCount) => sum + groupCount, 0);
 
 /**
  * goalOf returns the phase in which a group counts as done.
@@ -18,51 +18,74 @@ const totalOf = (phases) => Object.values(phases).reduce((sum, n) => sum + n, 0)
 const goalOf = (phases) => (phases["rolled-back"] || phases["rolling-back"] ? "rolled-back" : "succeeded");
 
 /**
- * inBarOrder sorts groups like the parts of the bar.
+ * inBarOrder returns the groups in the order of the bar's segments.
  * @param {{phase: string}[]} groups
  */
 export const inBarOrder = (groups) => [
-  ...filling.flatMap((phase) => groups.filter((g) => g.phase === phase)),
-  ...groups.filter((g) => !filling.includes(g.phase)),
+  ...barPhases.flatMap((phase) => groups.filter((group) => group.phase === phase)),
+  ...groups.filter((group) => !barPhases.includes(group.phase)),
 ];
 
-/** @param {{phase: string}[]} groups */
+/**
+ * phasesOf counts groups by their phase.
+ * @param {{phase: string}[]} groups
+ */
 export function phasesOf(groups) {
   /** @type {Phases} */
   const phases = {};
-  for (const g of groups) phases[g.phase] = (phases[g.phase] ?? 0) + 1;
+  for (const { phase } of groups) {
+    phases[phase] = (phases[phase] ?? 0) + 1;
+  }
   return phases;
 }
 
 /**
- * waveWords says how many groups are done, and names the other parts of the bar.
+ * waveWords returns a text with the number of groups that are done, followed by the other segments of the bar.
  * @param {Phases} phases
  */
 export function waveWords(phases) {
-  const goal = goalOf(phases), total = totalOf(phases);
-  if (total === 0) return t("rollout.groups.none");
+  const total = totalOf(phases);
+  if (total === 0) {
+    return t("rollout.groups.none");
+  }
+
+  const goal = goalOf(phases);
   const done = t(goal === "succeeded" ? "rollout.groups" : "rollout.groups.back", phases[goal] ?? 0, total);
-  const others = filling.filter((phase) => phase !== goal && phases[phase]);
-  return [done, ...others.map((phase) => t("rollout.groups.phase", phases[phase], stateName(phase)))].join(" · ");
+  const others = barPhases
+    .filter((phase) => phase !== goal && phases[phase])
+    .map((phase) => t("rollout.groups.phase", phases[phase], stateName(phase)));
+  return [done, ...others].join(" · ");
 }
 
 /**
- * waveBar returns the bar, or null if the wave has no group that the reader may see.
+ * waveBar returns the bar, or null if the wave has no group that the user may see.
  * @param {string} name
  * @param {Phases} phases
  */
 export function waveBar(name, phases) {
   const total = totalOf(phases);
-  if (total === 0) return null;
-  /** @param {number} groups */
-  const share = (groups) => (100 * groups / total).toFixed(2) + "%";
-  const parts = [];
-  let before = 0;
-  for (const phase of filling.filter((x) => phases[x])) {
-    parts.push(s("rect", { class: "is-" + phase, x: share(before), width: share(phases[phase]), height: "100%" }));
-    before += phases[phase];
+  if (total === 0) {
+    return null;
   }
-  return h("div", { class: "bar", role: "progressbar", "aria-label": name, "aria-valuemin": 0, "aria-valuemax": total,
-    "aria-valuenow": phases[goalOf(phases)] ?? 0, "aria-valuetext": waveWords(phases) },
-  s("svg", { width: "100%", height: 8, "aria-hidden": "true" }, parts));
+
+  /** @param {number} groupCount */
+  const percent = (groupCount) => ((100 * groupCount) / total).toFixed(2) + "%";
+  const segments = [];
+  let groupsBefore = 0;
+  for (const phase of barPhases.filter((candidate) => phases[candidate])) {
+    const width = percent(phases[phase]);
+    segments.push(s("rect", { class: "is-" + phase, x: percent(groupsBefore), width, height: "100%" }));
+    groupsBefore += phases[phase];
+  }
+
+  const attributes = {
+    class: "bar",
+    role: "progressbar",
+    "aria-label": name,
+    "aria-valuemin": 0,
+    "aria-valuemax": total,
+    "aria-valuenow": phases[goalOf(phases)] ?? 0,
+    "aria-valuetext": waveWords(phases),
+  };
+  return h("div", attributes, s("svg", { width: "100%", height: 8, "aria-hidden": "true" }, segments));
 }
