@@ -14,7 +14,7 @@ type Lock struct {
 	held chan struct{}
 }
 
-func (l *Lock) slot() chan struct{} {
+func (l *Lock) semaphore() chan struct{} {
 	l.once.Do(func() { l.held = make(chan struct{}, 1) })
 	return l.held
 }
@@ -25,7 +25,7 @@ func (l *Lock) Lock(ctx context.Context) error {
 		return nil
 	}
 	select {
-	case l.slot() <- struct{}{}:
+	case l.semaphore() <- struct{}{}:
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
@@ -33,12 +33,12 @@ func (l *Lock) Lock(ctx context.Context) error {
 }
 
 // Hold is Lock for a caller that can't give up.
-func (l *Lock) Hold() { l.slot() <- struct{}{} }
+func (l *Lock) Hold() { l.semaphore() <- struct{}{} }
 
 // TryLock takes the lock if it is free, and reports whether it did.
 func (l *Lock) TryLock() bool {
 	select {
-	case l.slot() <- struct{}{}:
+	case l.semaphore() <- struct{}{}:
 		return true
 	default:
 		return false
@@ -46,4 +46,4 @@ func (l *Lock) TryLock() bool {
 }
 
 // Unlock releases the lock, which must be held.
-func (l *Lock) Unlock() { <-l.slot() }
+func (l *Lock) Unlock() { <-l.semaphore() }

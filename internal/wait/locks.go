@@ -7,30 +7,30 @@ import (
 
 // Locks has a lock for each name. The zero value is ready to use, and safe for concurrent use.
 type Locks struct {
-	mu    sync.Mutex
-	taken map[string]chan struct{}
+	mu   sync.Mutex
+	held map[string]chan struct{}
 }
 
 // Lock locks a name, and done unlocks it. The error is that of ctx.
-func (t *Locks) Lock(ctx context.Context, name string) (done func(), err error) {
+func (l *Locks) Lock(ctx context.Context, name string) (unlock func(), err error) {
 	for {
-		t.mu.Lock()
-		taken, busy := t.taken[name]
+		l.mu.Lock()
+		taken, busy := l.held[name]
 		if !busy {
 			mine := make(chan struct{})
-			if t.taken == nil {
-				t.taken = map[string]chan struct{}{}
+			if l.held == nil {
+				l.held = map[string]chan struct{}{}
 			}
-			t.taken[name] = mine
-			t.mu.Unlock()
+			l.held[name] = mine
+			l.mu.Unlock()
 			return func() {
-				t.mu.Lock()
-				defer t.mu.Unlock()
-				delete(t.taken, name)
+				l.mu.Lock()
+				defer l.mu.Unlock()
+				delete(l.held, name)
 				close(mine)
 			}, nil
 		}
-		t.mu.Unlock()
+		l.mu.Unlock()
 		select {
 		case <-ctx.Done():
 			return nil, context.Cause(ctx)

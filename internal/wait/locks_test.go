@@ -44,8 +44,8 @@ func TestTurns(t *testing.T) {
 		}
 		first()
 		(<-got)()
-		if len(x.taken) != 0 {
-			t.Errorf("%d turns are still taken", len(x.taken))
+		if len(x.held) != 0 {
+			t.Errorf("%d turns are still taken", len(x.held))
 		}
 	})
 }

@@ -23,11 +23,11 @@ func (n Notifier) Set() {
 }
 
 // Wait waits for d, or until the nudge is set, but at least for least. alive is false if ctx ended first.
-func (n Notifier) Wait(ctx context.Context, least, d time.Duration) (nudged, alive bool) {
-	if !Sleep(ctx, min(least, d)) {
+func (n Notifier) Wait(ctx context.Context, minWait, maxWait time.Duration) (notified, alive bool) {
+	if !Sleep(ctx, min(minWait, maxWait)) {
 		return false, false
 	}
-	t := time.NewTimer(d - min(least, d))
+	t := time.NewTimer(maxWait - min(minWait, maxWait))
 	defer t.Stop()
 	select {
 	case <-ctx.Done():

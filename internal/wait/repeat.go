@@ -7,11 +7,11 @@ import (
 )
 
 // Repeat calls fn at an interval, until ctx ends or stop is called. stop waits for a call that is running.
-func Repeat(ctx context.Context, every time.Duration, fn func()) (stop func()) {
-	ticking, cancel := context.WithCancel(ctx)
+func Repeat(ctx context.Context, interval time.Duration, fn func()) (stop func()) {
+	loopCtx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	running.Go(func() {
-		for Sleep(ticking, every) {
+		for Sleep(loopCtx, interval) {
 			fn()
 		}
 	})

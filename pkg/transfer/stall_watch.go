@@ -125,7 +125,7 @@ func (w *stallWatch) check() {
 	now := time.Now()
 	streamSilence := now.Sub(w.armedAt)
 	sinceContent := now.Sub(time.Unix(0, w.peer.lastReceived.Load()))
-	sinceTraffic := now.Sub(liveness.Moved(w.stream))
+	sinceTraffic := now.Sub(liveness.LastProgress(w.stream))
 	sinceWaitReport := now.Sub(w.lastWaitReport)
 	totalSilence := min(streamSilence, sinceContent, sinceTraffic, sinceWaitReport)
 

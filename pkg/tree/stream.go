@@ -114,7 +114,7 @@ func (s *liveStream) silentFor() time.Duration {
 	}
 
 	sinceLastMessage := time.Since(*s.lastReceived.Load())
-	sinceLastBytes := time.Since(liveness.Moved(s.callCtx))
+	sinceLastBytes := time.Since(liveness.LastProgress(s.callCtx))
 	return min(sinceLastMessage, sinceLastBytes)
 }
 

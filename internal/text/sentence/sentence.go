@@ -26,14 +26,14 @@ func New(id, format string, args ...any) *Sentence {
 	s := &Sentence{Id: id, Args: make([]*Sentence, len(args))}
 	texts := make([]any, len(args))
 	for i, arg := range args {
-		s.Args[i] = argument(arg)
+		s.Args[i] = toArgument(arg)
 		texts[i] = s.Args[i].GetText()
 	}
 	s.Text = fmt.Sprintf(format, texts...)
 	return s
 }
 
-func argument(arg any) *Sentence {
+func toArgument(arg any) *Sentence {
 	s, isSentence := arg.(*Sentence)
 	switch {
 	case !isSentence:
@@ -59,7 +59,7 @@ func Quote(text string) *Sentence {
 func Translatable(s *Sentence) bool { return s.GetId() != "" && s.GetId() != quoteID }
 
 // Fields returns the values of the two fields with which a message sends a sentence.
-func Fields(s *Sentence) (text string, beside *Sentence) {
+func Fields(s *Sentence) (text string, translatable *Sentence) {
 	if !Translatable(s) {
 		return s.GetText(), nil
 	}
@@ -108,17 +108,17 @@ func State(word string) *Sentence { return New("state", "%s", word) }
 
 // Join returns "a; b; c". It leaves out empty parts.
 func Join(parts ...*Sentence) *Sentence {
-	var all *Sentence
+	var joined *Sentence
 	for _, part := range parts {
 		switch {
 		case part == nil:
-		case all == nil:
-			all = part
+		case joined == nil:
+			joined = part
 		default:
-			all = New("join", "%s; %s", all, part)
+			joined = New("join", "%s; %s", joined, part)
 		}
 	}
-	return all
+	return joined
 }
 
 // Colon returns "subject: s". The subject is a name or a sentence.
@@ -145,5 +145,5 @@ func Value(text string) *Sentence {
 	if text == "" {
 		return nil
 	}
-	return argument(text)
+	return toArgument(text)
 }

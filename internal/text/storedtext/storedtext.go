@@ -21,19 +21,19 @@ const quoteID = "quote"
 // New is like sentence.New. An argument that has an ID loses its English, since the result has that.
 func New(id, format string, args ...any) *Text {
 	t := &Text{Id: id}
-	words := make([]any, len(args))
+	texts := make([]any, len(args))
 	for i, arg := range args {
 		part, isText := arg.(*Text)
 		if !isText {
 			part = &Text{Text: strings.ToValidUTF8(fmt.Sprint(arg), "?")}
 		}
-		words[i] = part.GetText()
+		texts[i] = part.GetText()
 		if part == nil || part.Id != "" {
 			part = &Text{Id: part.GetId(), Args: part.GetArgs()}
 		}
 		t.Args = append(t.Args, part)
 	}
-	t.Text = fmt.Sprintf(format, words...)
+	t.Text = fmt.Sprintf(format, texts...)
 	return t
 }
 

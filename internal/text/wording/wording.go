@@ -23,15 +23,15 @@ import (
 
 // The texts for failed connections.
 const (
-	noAnswer      = "no answer in time"
-	cut           = "the connection was cut"
-	givenUp       = "given up"
-	otherProtocol = "the server is not a fanout agent"
-	noTLS         = "the server does not speak TLS"
-	untrusted     = "the server's certificate is not trusted: "
-	terminated    = "a proxy on the way probably terminates TLS: "
-	refusesUs     = "the server rejected the client certificate"
-	refusesTLS    = "the server rejected the TLS handshake: "
+	textNoAnswer            = "no answer in time"
+	textConnectionCut       = "the connection was cut"
+	textCanceled            = "given up"
+	textOtherProtocol       = "the server is not a fanout agent"
+	textNoTLS               = "the server does not speak TLS"
+	prefixUntrusted         = "the server's certificate is not trusted: "
+	prefixTLSTerminated     = "a proxy on the way probably terminates TLS: "
+	textCertificateRejected = "the server rejected the client certificate"
+	prefixHandshakeRejected = "the server rejected the TLS handshake: "
 )
 
 // Of returns the text of an error for operators: errors of net, crypto/tls, net/http, context and gRPC are
@@ -43,31 +43,31 @@ func Of(err error) string {
 	if err == nil {
 		return ""
 	}
-	return once(strings.ReplaceAll(describe(err), "\n", "; "))
+	return removeRepetitions(strings.ReplaceAll(describe(err), "\n", "; "))
 }
 
 // describe replaces the texts of known errors within the text of err.
 func describe(err error) string {
-	if text, ok := known(err); ok {
+	if text, ok := describeKnown(err); ok {
 		return text
 	}
 	text := err.Error()
-	from := 0
-	for _, inner := range wrapped(err) {
-		old := inner.Error()
-		i := strings.Index(text[from:], old)
-		if i < 0 || old == "" {
+	offset := 0
+	for _, inner := range wrappedErrors(err) {
+		original := inner.Error()
+		i := strings.Index(text[offset:], original)
+		if i < 0 || original == "" {
 			continue
 		}
-		i += from
-		plain := describe(inner)
-		text = text[:i] + plain + text[i+len(old):]
-		from = i + len(plain)
+		i += offset
+		replacement := describe(inner)
+		text = text[:i] + replacement + text[i+len(original):]
+		offset = i + len(replacement)
 	}
 	return text
 }
 
-func wrapped(err error) []error {
+func wrappedErrors(err error) []error {
 	switch e := err.(type) { // not errors.As: describe walks the chain itself
 	case interface{ Unwrap() []error }:
 		return e.Unwrap()
@@ -79,32 +79,32 @@ func wrapped(err error) []error {
 	return nil
 }
 
-// known describes an error of a known type. It ignores what the error wraps, unless the type is only a
+// describeKnown describes an error of a known type. It ignores what the error wraps, unless the type is only a
 // wrapper.
-func known(err error) (string, bool) {
+func describeKnown(err error) (string, bool) {
 	switch err {
 	case context.Canceled:
-		return givenUp, true
+		return textCanceled, true
 	case callerr.ErrProtocol:
-		return otherProtocol, true
+		return textOtherProtocol, true
 	case callerr.ErrSilent:
-		return noAnswer, true
+		return textNoAnswer, true
 	case http.ErrSchemeMismatch:
-		return noTLS, true
+		return textNoTLS, true
 	case callerr.ErrClosed, callerr.ErrLost, io.EOF, io.ErrUnexpectedEOF, net.ErrClosed, syscall.ECONNRESET,
 		syscall.EPIPE:
-		return cut, true
+		return textConnectionCut, true
 	}
 	switch e := err.(type) {
 	case *callerr.Error:
-		return ofCall(e), true
+		return describeCall(e), true
 	case *callerr.HandshakeError:
 		if callerr.Terminated(e) {
-			return terminated + describe(e.Err), true
+			return prefixTLSTerminated + describe(e.Err), true
 		}
 		return describe(e.Err), true
 	case interface{ GRPCStatus() *status.Status }:
-		return ofStatus(e.GRPCStatus()), true
+		return describeStatus(e.GRPCStatus()), true
 	case *url.Error:
 		inner := e.Err
 		if remote := new(net.OpError); errors.As(inner, &remote) && remote.Op == "remote error" {
@@ -112,23 +112,23 @@ func known(err error) (string, bool) {
 		}
 		return e.URL + ": " + describe(inner), true
 	case *net.OpError:
-		return ofConnection(e), true
+		return describeConnection(e), true
 	case *net.DNSError:
-		return ofName(e), true
+		return describeDNS(e), true
 	case *os.SyscallError:
 		return describe(e.Err), true
 	}
-	if text, ok := ofCertificate(err); ok {
+	if text, ok := describeTLS(err); ok {
 		return text, true
 	}
 	if e, ok := err.(net.Error); ok && e.Timeout() {
-		return noAnswer, true
+		return textNoAnswer, true
 	}
 	return "", false
 }
 
-// ofCall describes why a call failed.
-func ofCall(e *callerr.Error) string {
+// describeCall describes why a call failed.
+func describeCall(e *callerr.Error) string {
 	if cause := e.Cause(); cause != nil {
 		return describe(cause)
 	}
@@ -136,16 +136,16 @@ func ofCall(e *callerr.Error) string {
 	if !e.Answered() {
 		switch st.Code() {
 		case codes.DeadlineExceeded:
-			return noAnswer
+			return textNoAnswer
 		case codes.Canceled:
-			return givenUp
+			return textCanceled
 		}
 	}
-	return ofStatus(st)
+	return describeStatus(st)
 }
 
-// ofStatus returns the message of a status. A gRPC server sends the errors of contexts as they are.
-func ofStatus(st *status.Status) string {
+// describeStatus returns the message of a status. A gRPC server sends the errors of contexts as they are.
+func describeStatus(st *status.Status) string {
 	for _, err := range []error{context.Canceled, context.DeadlineExceeded} {
 		if st.Message() == err.Error() {
 			return describe(err)
@@ -154,13 +154,13 @@ func ofStatus(st *status.Status) string {
 	return st.Message()
 }
 
-// ofConnection describes an error of a connection, with the address if there never was one.
-func ofConnection(e *net.OpError) string {
+// describeConnection describes an error of a connection, with the address if there never was one.
+func describeConnection(e *net.OpError) string {
 	if e.Op == "remote error" {
 		if callerr.CertificateRefused(e) {
-			return refusesUs
+			return textCertificateRejected
 		}
-		return refusesTLS + strings.TrimPrefix(e.Err.Error(), "tls: ")
+		return prefixHandshakeRejected + strings.TrimPrefix(e.Err.Error(), "tls: ")
 	}
 	text := describe(e.Err)
 	if e.Op == "dial" && e.Addr != nil {
@@ -169,22 +169,22 @@ func ofConnection(e *net.OpError) string {
 	return text
 }
 
-// ofName describes why a name has no address. If its server does not answer, Go's text has the addresses and ports of
+// describeDNS describes why a name has no address. If its server does not answer, Go's text has the addresses and ports of
 // the request, which is another each time.
-func ofName(e *net.DNSError) string {
+func describeDNS(e *net.DNSError) string {
 	if e.Server != "" && (e.IsTimeout || strings.Contains(e.Err, "->"+e.Server)) {
 		return "name " + e.Name + ": the DNS server " + e.Server + " does not answer"
 	}
 	return "name " + e.Name + ": " + e.Err
 }
 
-// ofCertificate describes why TLS failed on this side.
-func ofCertificate(err error) (string, bool) {
+// describeTLS describes why TLS failed on this side.
+func describeTLS(err error) (string, bool) {
 	switch e := err.(type) {
 	case tls.RecordHeaderError:
-		return noTLS, true
+		return textNoTLS, true
 	case *tls.CertificateVerificationError:
-		return untrusted + describe(e.Err), true
+		return prefixUntrusted + describe(e.Err), true
 	case x509.UnknownAuthorityError:
 		return "certificate signed by unknown authority", true // without the hint about a candidate
 	case x509.HostnameError, x509.CertificateInvalidError:
@@ -193,20 +193,20 @@ func ofCertificate(err error) (string, bool) {
 	return "", false
 }
 
-// once removes repetitions: each layer of a call adds the address or the kind of the error again, and some
+// removeRepetitions removes repetitions: each layer of a call adds the address or the kind of the error again, and some
 // calls are made twice.
-func once(text string) string {
-	const again = "; "
+func removeRepetitions(text string) string {
+	const separator = "; "
 	for i := range text {
-		if more, ok := strings.CutPrefix(text[i:], again); ok &&
+		if more, ok := strings.CutPrefix(text[i:], separator); ok &&
 			(text[:i] == more || strings.HasSuffix(text[:i], " "+more)) {
 			text = text[:i]
 			break
 		}
 	}
-	parts := strings.Split(text, again)
+	parts := strings.Split(text, separator)
 	for i, p := range parts {
 		parts[i] = strings.Join(slices.Compact(strings.Split(p, ": ")), ": ")
 	}
-	return strings.Join(slices.Compact(parts), again)
+	return strings.Join(slices.Compact(parts), separator)
 }

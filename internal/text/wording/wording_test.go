@@ -80,14 +80,14 @@ func TestOf_RealErrors(t *testing.T) {
 	}{
 		{"nothing listens", s.Down, nil, "ADDRESS: connection refused",
 			"ADDRESS: connection refused"},
-		{"it closes at once", s.Closing, nil, "", cut}, // net/http may call that an idle connection
-		{"it says nothing", s.Silent, nil, noAnswer, noAnswer},
-		{"a web server", s.Web, nil, "", otherProtocol},
-		{"no TLS there", s.Web, strict, noTLS, noTLS},
+		{"it closes at once", s.Closing, nil, "", textConnectionCut}, // net/http may call that an idle connection
+		{"it says nothing", s.Silent, nil, textNoAnswer, textNoAnswer},
+		{"a web server", s.Web, nil, "", textOtherProtocol},
+		{"no TLS there", s.Web, strict, textNoTLS, textNoTLS},
 		{"another authority", s.TLS, strict,
-			untrusted + "certificate signed by unknown authority",
-			untrusted + "certificate signed by unknown authority"},
-		{"it wants a certificate", s.ClientTLS, trusting, refusesUs, refusesUs},
+			prefixUntrusted + "certificate signed by unknown authority",
+			prefixUntrusted + "certificate signed by unknown authority"},
+		{"it wants a certificate", s.ClientTLS, trusting, textCertificateRejected, textCertificateRejected},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()

@@ -13,11 +13,11 @@ import (
 
 // Port is the listener of a server that shares a port with another one. Its connections have finished their handshake.
 type Port struct {
-	protocol string
-	conf     *tls.Config
-	conns    chan net.Conn
-	closed   chan struct{}
-	once     sync.Once
+	protocol  string
+	conf      *tls.Config
+	conns     chan net.Conn
+	closed    chan struct{}
+	closeOnce sync.Once
 }
 
 // NewPort returns a port for the clients that offer a protocol.
@@ -39,7 +39,7 @@ func (p *Port) Accept() (net.Conn, error) {
 
 // Close implements net.Listener.
 func (p *Port) Close() error {
-	p.once.Do(func() { close(p.closed) })
+	p.closeOnce.Do(func() { close(p.closed) })
 	return nil
 }
 
@@ -73,16 +73,16 @@ func Credentials(conf *tls.Config, ports ...*Port) credentials.TransportCredenti
 		}
 		return nil, nil
 	}
-	return &split{credentials.NewTLS(conf), ports}
+	return &dispatcher{credentials.NewTLS(conf), ports}
 }
 
-type split struct {
+type dispatcher struct {
 	credentials.TransportCredentials
 	ports []*Port
 }
 
 // ServerHandshake implements credentials.TransportCredentials.
-func (s *split) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (s *dispatcher) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	conn, info, err := s.TransportCredentials.ServerHandshake(raw)
 	if err != nil {
 		return nil, nil, err
@@ -104,6 +104,6 @@ func (s *split) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, e
 }
 
 // Clone implements credentials.TransportCredentials.
-func (s *split) Clone() credentials.TransportCredentials {
-	return &split{s.TransportCredentials.Clone(), s.ports}
+func (s *dispatcher) Clone() credentials.TransportCredentials {
+	return &dispatcher{s.TransportCredentials.Clone(), s.ports}
 }

@@ -103,173 +103,173 @@ type Dialer = func(ctx context.Context, addr string) (net.Conn, error)
 // Calls of the connection then fail with an *Error. Use new options for each ClientConn, and one address for
 // each.
 func Options(dial Dialer, creds credentials.TransportCredentials) []grpc.DialOption {
-	l := &link{}
+	failures := &failureLog{}
 	return []grpc.DialOption{
-		grpc.WithContextDialer(l.dialer(dial)),
-		grpc.WithTransportCredentials(&recorder{creds, l}),
-		grpc.WithStatsHandler(answers{}),
-		grpc.WithChainUnaryInterceptor(l.unary),
-		grpc.WithChainStreamInterceptor(l.stream),
+		grpc.WithContextDialer(failures.wrapDialer(dial)),
+		grpc.WithTransportCredentials(&recordingCredentials{creds, failures}),
+		grpc.WithStatsHandler(answerTracker{}),
+		grpc.WithChainUnaryInterceptor(failures.interceptUnary),
+		grpc.WithChainStreamInterceptor(failures.interceptStream),
 	}
 }
 
-// link records the failures of one ClientConn, which makes one connection after another.
-type link struct {
-	mu      sync.Mutex
-	attempt int // number of the latest connection attempt
-	failed  int // number of the latest one that failed
-	cause   error
+// failureLog records the failures of one ClientConn, which makes one connection after another.
+type failureLog struct {
+	mu          sync.Mutex
+	lastAttempt int // number of the latest connection attempt
+	lastFailed  int // number of the latest one that failed
+	cause       error
 }
 
-func (l *link) begin() int {
+func (l *failureLog) beginAttempt() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.attempt++
-	return l.attempt
+	l.lastAttempt++
+	return l.lastAttempt
 }
 
-// current is the latest attempt. It can be the one that a call is going to use, or a failed one.
-func (l *link) current() int {
+// currentAttempt is the latest attempt. It can be the one that a call is going to use, or a failed one.
+func (l *failureLog) currentAttempt() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.attempt
+	return l.lastAttempt
 }
 
-// fail records why an attempt failed. The first cause counts: later errors follow from it.
-func (l *link) fail(attempt int, cause error) {
+// recordFailure records why an attempt failed. The first cause counts: later errors follow from it.
+func (l *failureLog) recordFailure(attempt int, cause error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if attempt > l.failed {
-		l.failed = attempt
+	if attempt > l.lastFailed {
+		l.lastFailed = attempt
 		l.cause = cause
 	}
 }
 
-// since returns the latest failure of an attempt, or of a later one.
-func (l *link) since(attempt int) error {
+// causeSince returns the latest failure of an attempt, or of a later one.
+func (l *failureLog) causeSince(attempt int) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.failed < attempt {
+	if l.lastFailed < attempt {
 		return nil
 	}
 	return l.cause
 }
 
-func (l *link) dialer(dial Dialer) Dialer {
+func (l *failureLog) wrapDialer(dial Dialer) Dialer {
 	return func(ctx context.Context, addr string) (net.Conn, error) {
-		attempt := l.begin()
+		attempt := l.beginAttempt()
 		conn, err := dial(ctx, addr)
 		if err != nil && !errors.Is(err, context.Canceled) { // else the ClientConn was closed
-			l.fail(attempt, err)
+			l.recordFailure(attempt, err)
 		}
 		return conn, err
 	}
 }
 
-// recorder records failed handshakes, and watches the connections that succeed.
-type recorder struct {
+// recordingCredentials records failed handshakes, and watches the connections that succeed.
+type recordingCredentials struct {
 	credentials.TransportCredentials
-	l *link
+	failures *failureLog
 }
 
 // ClientHandshake implements credentials.TransportCredentials.
-func (r *recorder) ClientHandshake(ctx context.Context, authority string,
+func (r *recordingCredentials) ClientHandshake(ctx context.Context, authority string,
 	raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	attempt := r.l.current()
+	attempt := r.failures.currentAttempt()
 	conn, info, err := r.TransportCredentials.ClientHandshake(ctx, authority, raw)
 	if err != nil {
-		r.l.fail(attempt, &HandshakeError{err})
+		r.failures.recordFailure(attempt, &HandshakeError{err})
 		return nil, nil, err
 	}
-	return &watched{Conn: conn, l: r.l, attempt: attempt, ended: make(chan struct{})}, info, nil
+	return &watchedConn{Conn: conn, failures: r.failures, attempt: attempt, readFailed: make(chan struct{})}, info, nil
 }
 
 // Clone implements credentials.TransportCredentials.
-func (r *recorder) Clone() credentials.TransportCredentials {
-	return &recorder{r.TransportCredentials.Clone(), r.l}
+func (r *recordingCredentials) Clone() credentials.TransportCredentials {
+	return &recordingCredentials{r.TransportCredentials.Clone(), r.failures}
 }
 
-// watched is a connection that records its end. One goroutine reads from it, and another one writes.
-type watched struct {
+// watchedConn is a connection that records its end. One goroutine reads from it, and another one writes.
+type watchedConn struct {
 	net.Conn
-	l       *link
-	attempt int
-	read    int // bytes, as far as they matter
-	end     sync.Once
-	ended   chan struct{} // closed after the first error of Read
+	failures       *failureLog
+	attempt        int
+	bytesRead      int // bytes, as far as they matter
+	readFailedOnce sync.Once
+	readFailed     chan struct{} // closed after the first error of Read
 }
 
-// lastWords is how long a failed Write waits for Read. A server that refuses a certificate says so and closes
+// alertTimeout is how long a failed Write waits for Read. A server that refuses a certificate says so and closes
 // the connection. gRPC would close it too after the failed Write, and nobody would read the reason.
-const lastWords = 100 * time.Millisecond
+const alertTimeout = 100 * time.Millisecond
 
-// settings is the type of the frame that an HTTP/2 server sends first, and typeAt its place in the frame.
+// settingsFrameType is the type of the frame that an HTTP/2 server sends first, and frameTypeOffset its place in the frame.
 const (
-	settings = 4
-	typeAt   = 3
+	settingsFrameType = 4
+	frameTypeOffset   = 3
 )
 
 // Read implements net.Conn.
-func (w *watched) Read(p []byte) (int, error) {
+func (w *watchedConn) Read(p []byte) (int, error) {
 	n, err := w.Conn.Read(p)
-	if w.read <= typeAt && n > 0 {
-		if i := typeAt - w.read; i < n && p[i] != settings {
-			w.l.fail(w.attempt, ErrProtocol)
+	if w.bytesRead <= frameTypeOffset && n > 0 {
+		if i := frameTypeOffset - w.bytesRead; i < n && p[i] != settingsFrameType {
+			w.failures.recordFailure(w.attempt, ErrProtocol)
 		}
-		w.read += n
+		w.bytesRead += n
 	}
 	if err != nil {
-		if cause := w.cause(err); cause != nil {
-			w.l.fail(w.attempt, cause)
+		if cause := w.causeOf(err); cause != nil {
+			w.failures.recordFailure(w.attempt, cause)
 		}
-		w.end.Do(func() { close(w.ended) })
+		w.readFailedOnce.Do(func() { close(w.readFailed) })
 	}
 	return n, err
 }
 
 // Write implements net.Conn.
-func (w *watched) Write(p []byte) (int, error) {
+func (w *watchedConn) Write(p []byte) (int, error) {
 	n, err := w.Conn.Write(p)
 	if err != nil && !errors.Is(err, net.ErrClosed) {
-		timer := time.NewTimer(lastWords)
+		timer := time.NewTimer(alertTimeout)
 		defer timer.Stop()
 		select {
-		case <-w.ended:
+		case <-w.readFailed:
 		case <-timer.C:
 		}
-		w.l.fail(w.attempt, ErrLost) // unless Read knows better
+		w.failures.recordFailure(w.attempt, ErrLost) // unless Read knows better
 	}
 	return n, err
 }
 
-// cause returns what the end of the connection means; nil if it was closed on purpose.
-func (w *watched) cause(err error) error {
+// causeOf returns what the end of the connection means; nil if it was closed on purpose.
+func (w *watchedConn) causeOf(err error) error {
 	var remote *net.OpError
 	switch {
 	case errors.As(err, &remote) && remote.Op == "remote error": // a TLS alert
 		return remote
-	case errors.Is(err, net.ErrClosed) && w.read == 0: // gRPC closes a connection on which nothing comes
+	case errors.Is(err, net.ErrClosed) && w.bytesRead == 0: // gRPC closes a connection on which nothing comes
 		return ErrSilent
 	case errors.Is(err, net.ErrClosed):
 		return nil
-	case w.read == 0:
+	case w.bytesRead == 0:
 		return ErrClosed
 	}
 	return ErrLost
 }
 
-// call is one attempt of a call.
-type call struct{ answered atomic.Bool }
+// callState is one attempt of a call.
+type callState struct{ answered atomic.Bool }
 
 type callKey struct{}
 
-// answers notes which calls the server ends itself: only then are there trailers.
-type answers struct{}
+// answerTracker notes which calls the server ends itself: only then are there trailers.
+type answerTracker struct{}
 
-func (answers) TagRPC(ctx context.Context, _ *stats.RPCTagInfo) context.Context { return ctx }
+func (answerTracker) TagRPC(ctx context.Context, _ *stats.RPCTagInfo) context.Context { return ctx }
 
-func (answers) HandleRPC(ctx context.Context, s stats.RPCStats) {
-	c, ok := ctx.Value(callKey{}).(*call)
+func (answerTracker) HandleRPC(ctx context.Context, s stats.RPCStats) {
+	c, ok := ctx.Value(callKey{}).(*callState)
 	if !ok {
 		return
 	}
@@ -281,12 +281,12 @@ func (answers) HandleRPC(ctx context.Context, s stats.RPCStats) {
 	}
 }
 
-func (answers) TagConn(ctx context.Context, _ *stats.ConnTagInfo) context.Context { return ctx }
+func (answerTracker) TagConn(ctx context.Context, _ *stats.ConnTagInfo) context.Context { return ctx }
 
-func (answers) HandleConn(context.Context, stats.ConnStats) {}
+func (answerTracker) HandleConn(context.Context, stats.ConnStats) {}
 
-// explain adds the cause to the error of a call that began with an attempt.
-func (l *link) explain(err error, c *call, attempt int) error {
+// addCause adds the cause to the error of a call that began with an attempt.
+func (l *failureLog) addCause(err error, c *callState, attempt int) error {
 	if err == nil || errors.Is(err, io.EOF) {
 		return err
 	}
@@ -296,38 +296,38 @@ func (l *link) explain(err error, c *call, attempt int) error {
 	if c.answered.Load() {
 		return &Error{err: err, answered: true}
 	}
-	cause := l.since(attempt)
+	cause := l.causeSince(attempt)
 	if cause == nil && status.Code(err) == codes.Unavailable {
 		// The next attempt has just begun, and gRPC still reports why the one before it failed.
-		cause = l.since(attempt - 1)
+		cause = l.causeSince(attempt - 1)
 	}
 	return &Error{err: err, cause: cause}
 }
 
-func (l *link) unary(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn,
+func (l *failureLog) interceptUnary(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn,
 	invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-	c := &call{}
-	attempt := l.current()
-	return l.explain(invoke(context.WithValue(ctx, callKey{}, c), method, req, reply, cc, opts...), c, attempt)
+	c := &callState{}
+	attempt := l.currentAttempt()
+	return l.addCause(invoke(context.WithValue(ctx, callKey{}, c), method, req, reply, cc, opts...), c, attempt)
 }
 
-func (l *link) stream(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string,
+func (l *failureLog) interceptStream(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string,
 	open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-	c := &call{}
-	attempt := l.current()
+	c := &callState{}
+	attempt := l.currentAttempt()
 	s, err := open(context.WithValue(ctx, callKey{}, c), desc, cc, method, opts...)
 	if err != nil {
-		return nil, l.explain(err, c, attempt)
+		return nil, l.addCause(err, c, attempt)
 	}
-	return &stream{s, func(err error) error { return l.explain(err, c, attempt) }}, nil
+	return &stream{s, func(err error) error { return l.addCause(err, c, attempt) }}, nil
 }
 
 // stream adds the cause to the errors of a stream.
 type stream struct {
 	grpc.ClientStream
-	explain func(error) error
+	addCause func(error) error
 }
 
-func (s *stream) SendMsg(m any) error { return s.explain(s.ClientStream.SendMsg(m)) }
+func (s *stream) SendMsg(m any) error { return s.addCause(s.ClientStream.SendMsg(m)) }
 
-func (s *stream) RecvMsg(m any) error { return s.explain(s.ClientStream.RecvMsg(m)) }
+func (s *stream) RecvMsg(m any) error { return s.addCause(s.ClientStream.RecvMsg(m)) }

@@ -20,18 +20,18 @@ import (
 const Name = "fanout-deflate"
 
 const (
-	// mark is the first byte of a compressed message.
-	mark = 0
-	// smallest is the size from which compression is tried.
-	smallest = 256
+	// compressedMarker is the first byte of a compressed message.
+	compressedMarker = 0
+	// minCompressBytes is the size from which compression is tried.
+	minCompressBytes = 256
 	// maxWriters bounds the messages that are compressed at a time. A writer needs more than a megabyte, and a root
 	// sends to all its children at once.
 	maxWriters = 4
 )
 
 var (
-	// compressing has an element for each writer in use.
-	compressing = make(chan struct{}, maxWriters)
+	// writerSlots has an element for each writer in use.
+	writerSlots = make(chan struct{}, maxWriters)
 	writers     = sync.Pool{New: func() any {
 		w, _ := flate.NewWriter(nil, flate.BestSpeed) // fails only for an unknown level
 		return w
@@ -70,61 +70,61 @@ type compressor struct{}
 func (compressor) Name() string { return Name }
 
 // Compress implements encoding.Compressor.
-func (compressor) Compress(w io.Writer) (io.WriteCloser, error) { return &message{to: w}, nil }
+func (compressor) Compress(w io.Writer) (io.WriteCloser, error) { return &messageWriter{dst: w}, nil }
 
 // Decompress implements encoding.Compressor. It needs a window of 32 KiB, and gRPC stops reading at the largest
 // size that it allows for a message.
 func (compressor) Decompress(r io.Reader) (io.Reader, error) {
 	in := bufio.NewReader(r)
-	if first, err := in.Peek(1); err != nil || first[0] != mark {
+	if first, err := in.Peek(1); err != nil || first[0] != compressedMarker {
 		return in, nil //nolint:nilerr // the message is empty
 	}
 	_, _ = in.Discard(1) // it is buffered
 	z := readers.Get().(io.Reader)
-	return &unpacking{z}, z.(flate.Resetter).Reset(in, nil)
+	return &messageReader{z}, z.(flate.Resetter).Reset(in, nil)
 }
 
-// unpacking reads one message, and returns its reader to the pool at the end of it.
-type unpacking struct{ z io.Reader }
+// messageReader reads one message, and returns its reader to the pool at the end of it.
+type messageReader struct{ decompressor io.Reader }
 
-func (u *unpacking) Read(p []byte) (int, error) {
-	if u.z == nil {
+func (r *messageReader) Read(p []byte) (int, error) {
+	if r.decompressor == nil {
 		return 0, io.EOF
 	}
-	n, err := u.z.Read(p)
+	n, err := r.decompressor.Read(p)
 	if err == io.EOF {
-		readers.Put(u.z)
-		u.z = nil
+		readers.Put(r.decompressor)
+		r.decompressor = nil
 	}
 	return n, err
 }
 
-// message collects one message, and writes it when it is closed.
-type message struct {
+// messageWriter collects one message, and writes it when it is closed.
+type messageWriter struct {
 	bytes.Buffer
-	to io.Writer
+	dst io.Writer
 }
 
 // Close implements io.Closer.
-func (m *message) Close() error {
+func (m *messageWriter) Close() error {
 	data := m.Bytes()
-	if len(data) >= smallest {
-		if packed := pack(data); len(packed) < len(data) {
-			data = packed
+	if len(data) >= minCompressBytes {
+		if compressed := compress(data); len(compressed) < len(data) {
+			data = compressed
 		}
 	}
-	_, err := m.to.Write(data)
+	_, err := m.dst.Write(data)
 	return err
 }
 
-func pack(data []byte) []byte {
-	compressing <- struct{}{}
+func compress(data []byte) []byte {
+	writerSlots <- struct{}{}
 	w := writers.Get().(*flate.Writer)
 	defer func() {
 		writers.Put(w)
-		<-compressing
+		<-writerSlots
 	}()
-	out := bytes.NewBuffer([]byte{mark})
+	out := bytes.NewBuffer([]byte{compressedMarker})
 	w.Reset(out)
 	_, _ = w.Write(data) // a buffer takes everything
 	_ = w.Close()

@@ -31,12 +31,12 @@ func (s *Set) Add(c net.Conn) {
 	if s.order.Len() > s.limit {
 		oldest := s.order.Front().Value.(net.Conn)
 		s.remove(oldest)
-		end(oldest)
+		closeNow(oldest)
 	}
 }
 
-// end closes a connection at once. With TLS, Close would first wait for a client that reads nothing.
-func end(c net.Conn) {
+// closeNow closes a connection at once. With TLS, Close would first wait for a client that reads nothing.
+func closeNow(c net.Conn) {
 	if t, ok := c.(interface{ NetConn() net.Conn }); ok { // such as *tls.Conn
 		c = t.NetConn()
 	}
@@ -63,28 +63,28 @@ func (s *Set) Close() {
 	defer s.mu.Unlock()
 	for c := range s.conns {
 		s.remove(c)
-		end(c)
+		closeNow(c)
 	}
 }
 
 // Credentials returns the credentials of a gRPC server that bounds its unfinished handshakes.
 func Credentials(c credentials.TransportCredentials, limit int) credentials.TransportCredentials {
-	return &bounded{c, NewSet(limit)}
+	return &boundedCredentials{c, NewSet(limit)}
 }
 
-type bounded struct {
+type boundedCredentials struct {
 	credentials.TransportCredentials
 	handshakes *Set
 }
 
 // ServerHandshake implements credentials.TransportCredentials.
-func (b *bounded) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (b *boundedCredentials) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	b.handshakes.Add(conn)
 	defer b.handshakes.Remove(conn)
 	return b.TransportCredentials.ServerHandshake(conn)
 }
 
 // Clone implements credentials.TransportCredentials.
-func (b *bounded) Clone() credentials.TransportCredentials {
-	return &bounded{b.TransportCredentials.Clone(), b.handshakes}
+func (b *boundedCredentials) Clone() credentials.TransportCredentials {
+	return &boundedCredentials{b.TransportCredentials.Clone(), b.handshakes}
 }

@@ -18,9 +18,9 @@ const headStart = 3 * time.Second
 //
 // Ask fails when each address has failed. No call outlives it.
 func Ask[T any](ctx context.Context, addrs []string, call func(ctx context.Context, addr string) (T, error)) (T, error) {
-	var none T
+	var zero T
 	if len(addrs) == 0 {
-		return none, errors.New("no address of another agent is known")
+		return zero, errors.New("no address of another agent is known")
 	}
 	var calls sync.WaitGroup
 	defer calls.Wait()
@@ -59,5 +59,5 @@ func Ask[T any](ctx context.Context, addrs []string, call func(ctx context.Conte
 			failed = nil
 		}
 	}
-	return none, errors.Join(errs...)
+	return zero, errors.Join(errs...)
 }

@@ -77,27 +77,27 @@ type groupAbove struct {
 
 // Open reads a book, and keeps what still applies under a configuration.
 func Open(path string, cfg Config) *Book {
-	var s state
+	var loaded state
 	data, err := files.ReadFile(path)
 	if err == nil {
-		err = json.Unmarshal(data, &s)
+		err = json.Unmarshal(data, &loaded)
 	}
-	if err != nil || s.Group != cfg.Group {
-		s = state{Group: cfg.Group}
+	if err != nil || loaded.Group != cfg.Group {
+		loaded = state{Group: cfg.Group}
 	}
-	if !slices.Equal(s.Parent.Configured, cfg.Parents) {
+	if !slices.Equal(loaded.Parent.Configured, cfg.Parents) {
 		// After a takeover, a person may name the new headquarters. The old one must still be told if it returns.
-		departed := slices.Concat(s.Parent.Configured, s.Parent.Departed)
-		s.Parent = groupAbove{Configured: cfg.Parents, Departed: departed[:min(len(departed), maxDeparted)]}
+		departed := slices.Concat(loaded.Parent.Configured, loaded.Parent.Departed)
+		loaded.Parent = groupAbove{Configured: cfg.Parents, Departed: departed[:min(len(departed), maxDeparted)]}
 	}
-	if !slices.Equal(s.Fallback.Configured, cfg.Fallbacks) {
-		s.Fallback = groupAbove{Configured: cfg.Fallbacks}
+	if !slices.Equal(loaded.Fallback.Configured, cfg.Fallbacks) {
+		loaded.Fallback = groupAbove{Configured: cfg.Fallbacks}
 	}
-	if !slices.Equal(s.ConfiguredMembers, cfg.Members) {
-		s.ConfiguredMembers = cfg.Members
-		s.Members = nil
+	if !slices.Equal(loaded.ConfiguredMembers, cfg.Members) {
+		loaded.ConfiguredMembers = cfg.Members
+		loaded.Members = nil
 	}
-	return &Book{path: path, changed: wait.NewNotifier(), state: s, saved: s.encode()}
+	return &Book{path: path, changed: wait.NewNotifier(), state: loaded, saved: loaded.encode()}
 }
 
 func (s *state) encode() []byte {
@@ -140,18 +140,18 @@ func (b *Book) Learn(role Role, group string, addrs []string) {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	g := b.state.above(role)
-	if g.Group == group && slices.Equal(g.Members, addrs) {
+	above := b.state.above(role)
+	if above.Group == group && slices.Equal(above.Members, addrs) {
 		return
 	}
 	b.changed.Set()
-	departed := slices.DeleteFunc(slices.Concat(g.Members, g.Departed), func(addr string) bool { return slices.Contains(addrs, addr) })
-	g.Group = group
-	g.Members = addrs
-	g.Departed = departed[:min(len(departed), maxDeparted)]
+	departed := slices.DeleteFunc(slices.Concat(above.Members, above.Departed), func(addr string) bool { return slices.Contains(addrs, addr) })
+	above.Group = group
+	above.Members = addrs
+	above.Departed = departed[:min(len(departed), maxDeparted)]
 	for _, addr := range addrs {
-		if g.LeadsTo[addr] == "" {
-			g.noteRoute(addr, addr)
+		if above.LeadsTo[addr] == "" {
+			above.noteRoute(addr, addr)
 		}
 	}
 }
@@ -216,18 +216,18 @@ type Addresses struct {
 func (b *Book) Addresses(role Role) Addresses {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	g := b.state.above(role)
-	out := Addresses{Configured: g.Configured, Group: g.Group, Advertised: g.Members}
-	for _, member := range g.Members {
-		addr := g.routeTo(member)
+	above := b.state.above(role)
+	out := Addresses{Configured: above.Configured, Group: above.Group, Advertised: above.Members}
+	for _, member := range above.Members {
+		addr := above.routeTo(member)
 		out.Routes = append(out.Routes, addr)
-		if (len(g.Configured) > 0 || g.Enabled) && !slices.Contains(g.Configured, addr) {
+		if (len(above.Configured) > 0 || above.Enabled) && !slices.Contains(above.Configured, addr) {
 			out.Learned = append(out.Learned, addr)
 		}
 	}
-	for _, addr := range g.Configured {
-		wasMember := g.LeadsTo[addr] != "" && len(g.Members) > 0
-		isMember := slices.Contains(g.Members, g.LeadsTo[addr]) || slices.Contains(g.Members, addr)
+	for _, addr := range above.Configured {
+		wasMember := above.LeadsTo[addr] != "" && len(above.Members) > 0
+		isMember := slices.Contains(above.Members, above.LeadsTo[addr]) || slices.Contains(above.Members, addr)
 		if wasMember && !isMember {
 			out.Former = append(out.Former, addr)
 		}

@@ -20,23 +20,23 @@ import (
 // It leaves time to report a dead link within a minute.
 const Timeout = 45 * time.Second
 
-// step is how many bytes count as progress. Pings and window updates stay far below it.
-const step = 4 << 10
+// progressBytes is how many bytes count as progress. Pings and window updates stay far below it.
+const progressBytes = 4 << 10
 
 // Conn returns a connection whose progress Moved reports.
-func Conn(c net.Conn) net.Conn { return &conn{Conn: c, addr: &addr{Addr: c.LocalAddr()}} }
+func Conn(c net.Conn) net.Conn { return &conn{Conn: c, addr: &progressAddr{Addr: c.LocalAddr()}} }
 
 type conn struct {
 	net.Conn
-	addr *addr
+	addr *progressAddr
 }
 
-// addr is the local address of a connection, with its progress. gRPC hands nothing else of a connection to
+// progressAddr is the local address of a connection, with its progress. gRPC hands nothing else of a connection to
 // its streams, whatever the credentials are.
-type addr struct {
+type progressAddr struct {
 	net.Addr
-	read  atomic.Int64
-	moved atomic.Pointer[time.Time]
+	bytesRead    atomic.Int64
+	lastProgress atomic.Pointer[time.Time]
 }
 
 // LocalAddr implements net.Conn.
@@ -45,9 +45,9 @@ func (c *conn) LocalAddr() net.Addr { return c.addr }
 // Read implements net.Conn.
 func (c *conn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	if c.addr.read.Add(int64(n)) >= step {
-		c.addr.read.Store(0)
-		c.addr.moved.Store(new(time.Now()))
+	if c.addr.bytesRead.Add(int64(n)) >= progressBytes {
+		c.addr.bytesRead.Store(0)
+		c.addr.lastProgress.Store(new(time.Now()))
 	}
 	return n, err
 }
@@ -70,12 +70,12 @@ func (l listener) Accept() (net.Conn, error) {
 	return Conn(c), nil
 }
 
-// Moved returns when data last arrived on the connection of a stream, given the stream's context. It returns
+// LastProgress returns when data last arrived on the connection of a stream, given the stream's context. It returns
 // the zero time if that is unknown.
-func Moved(stream context.Context) time.Time {
+func LastProgress(stream context.Context) time.Time {
 	if p, ok := peer.FromContext(stream); ok {
-		if a, ok := p.LocalAddr.(*addr); ok {
-			if t := a.moved.Load(); t != nil {
+		if a, ok := p.LocalAddr.(*progressAddr); ok {
+			if t := a.lastProgress.Load(); t != nil {
 				return *t
 			}
 		}
@@ -85,17 +85,17 @@ func Moved(stream context.Context) time.Time {
 
 // CancelIfSilent calls cancel when the connection of a stream has moved no data for some time, counted from now
 // at the earliest. It watches until the stream ends. The result reports whether it has called cancel.
-func CancelIfSilent(stream context.Context, limit time.Duration, cancel func()) (silent func() bool) {
-	var fired atomic.Bool
+func CancelIfSilent(stream context.Context, limit time.Duration, cancel func()) (wasCanceled func() bool) {
+	var canceled atomic.Bool
 	go func() {
 		for left := limit; wait.For(stream, left) == nil; {
-			left = limit - time.Since(Moved(stream))
+			left = limit - time.Since(LastProgress(stream))
 			if left <= 0 {
-				fired.Store(true)
+				canceled.Store(true)
 				cancel()
 				return
 			}
 		}
 	}()
-	return fired.Load
+	return canceled.Load
 }

@@ -32,7 +32,7 @@ func TestCancelIfSilent(t *testing.T) {
 		large := wrapperspb.Bytes(make([]byte, 1<<20))
 		l := bufconn.Listen(1 << 10)
 		server := grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, s grpc.ServerStream) error {
-			if err := s.RecvMsg(new(wrapperspb.BytesValue)); err != nil || liveness.Moved(s.Context()).IsZero() {
+			if err := s.RecvMsg(new(wrapperspb.BytesValue)); err != nil || liveness.LastProgress(s.Context()).IsZero() {
 				return errors.Join(err, errors.New("the server saw no progress"))
 			}
 			err := s.SendMsg(large)

@@ -20,8 +20,8 @@ const (
 	directTimeout = 2 * time.Second
 	// maxRoutes bounds the addresses that are remembered.
 	maxRoutes = 256
-	// proxyPreferred is for how long the proxy is tried first after a direct connection failed.
-	proxyPreferred = 5 * time.Minute
+	// preferProxyFor is for how long the proxy is tried first after a direct connection failed.
+	preferProxyFor = 5 * time.Minute
 )
 
 // ErrProxy is a part of the error of a connection through the proxy.
@@ -44,12 +44,12 @@ type Dialer struct {
 
 // Route is how an address was reached.
 type Route struct {
-	Proxy        string    // through which the connection goes; empty if it is direct
-	directFailed time.Time // when a direct connection failed; zero if none did
+	Proxy          string    // through which the connection goes; empty if it is direct
+	directFailedAt time.Time // when a direct connection failed; zero if none did
 }
 
 // Cut reports whether the last connection was direct, and ended before a byte had arrived. The next one uses the proxy.
-func (r Route) Cut() bool { return r.Proxy == "" && !r.directFailed.IsZero() }
+func (r Route) Cut() bool { return r.Proxy == "" && !r.directFailedAt.IsZero() }
 
 // New returns a dialer. proxy is like that of an http.Transport, and may be nil.
 func New(
@@ -60,15 +60,15 @@ func New(
 
 // Connect connects to the fabric address of an agent.
 func (d *Dialer) Connect(ctx context.Context, addr string) (net.Conn, error) {
-	conn, err := d.reach(ctx, addr)
+	conn, err := d.dialByBestRoute(ctx, addr)
 	if err != nil || d.Wrap == nil {
 		return conn, err
 	}
 	return d.Wrap(addr, conn), nil
 }
 
-// reach chooses the route to an address. The proxy gets the host name, since only the proxy may be able to resolve it.
-func (d *Dialer) reach(ctx context.Context, addr string) (net.Conn, error) {
+// dialByBestRoute chooses the route to an address. The proxy gets the host name, since only the proxy may be able to resolve it.
+func (d *Dialer) dialByBestRoute(ctx context.Context, addr string) (net.Conn, error) {
 	if d.proxy == nil {
 		return d.dial(ctx, "tcp", addr)
 	}
@@ -79,17 +79,17 @@ func (d *Dialer) reach(ctx context.Context, addr string) (net.Conn, error) {
 	if proxy == nil {
 		return d.dial(ctx, "tcp", addr)
 	}
-	direct := func() (net.Conn, error) {
-		dctx, cancel := context.WithTimeout(ctx, directTimeout)
+	dialDirect := func() (net.Conn, error) {
+		dialCtx, cancel := context.WithTimeout(ctx, directTimeout)
 		defer cancel()
-		conn, err := d.dial(dctx, "tcp", addr)
+		conn, err := d.dial(dialCtx, "tcp", addr)
 		if err != nil {
 			return nil, err
 		}
 		d.remember(addr, Route{})
-		return &unprovedConn{Conn: conn, silent: func() { d.remember(addr, Route{directFailed: time.Now()}) }}, nil
+		return &unverifiedConn{Conn: conn, onCut: func() { d.remember(addr, Route{directFailedAt: time.Now()}) }}, nil
 	}
-	throughProxy := func(directFailed time.Time) (net.Conn, error) {
+	dialProxy := func(directFailed time.Time) (net.Conn, error) {
 		conn, err := d.tunnel(ctx, proxy, addr)
 		if err != nil {
 			return nil, fmt.Errorf("%w %s of the environment: %w", ErrProxy, proxyName(proxy), err)
@@ -97,20 +97,20 @@ func (d *Dialer) reach(ctx context.Context, addr string) (net.Conn, error) {
 		d.remember(addr, Route{proxyName(proxy), directFailed})
 		return conn, nil
 	}
-	if failed := d.LastRoute(addr).directFailed; !failed.IsZero() && time.Since(failed) < proxyPreferred {
-		conn, err := throughProxy(failed)
+	if failed := d.LastRoute(addr).directFailedAt; !failed.IsZero() && time.Since(failed) < preferProxyFor {
+		conn, err := dialProxy(failed)
 		if err == nil || ctx.Err() != nil {
 			return conn, err
 		}
-		return direct()
+		return dialDirect()
 	}
-	conn, err := direct()
+	conn, err := dialDirect()
 	if err == nil || ctx.Err() != nil {
 		return conn, err
 	}
-	conn, perr := throughProxy(time.Now())
-	if perr != nil {
-		return nil, fmt.Errorf("%w; nor %w", err, perr)
+	conn, proxyErr := dialProxy(time.Now())
+	if proxyErr != nil {
+		return nil, fmt.Errorf("%w; nor %w", err, proxyErr)
 	}
 	return conn, nil
 }
@@ -169,8 +169,8 @@ func (d *Dialer) tunnel(ctx context.Context, proxy *url.URL, addr string) (_ net
 	if err := req.Write(conn); err != nil {
 		return nil, err
 	}
-	r := bufio.NewReader(conn)
-	resp, err := http.ReadResponse(r, req)
+	reader := bufio.NewReader(conn)
+	resp, err := http.ReadResponse(reader, req)
 	if err != nil {
 		return nil, err
 	}
@@ -178,30 +178,30 @@ func (d *Dialer) tunnel(ctx context.Context, proxy *url.URL, addr string) (_ net
 	switch {
 	case resp.StatusCode != http.StatusOK:
 		return nil, fmt.Errorf("it refuses with %d %s", resp.StatusCode, http.StatusText(resp.StatusCode))
-	case r.Buffered() > 0:
+	case reader.Buffered() > 0:
 		return nil, errors.New("it sends more than its answer")
 	}
 	return conn, nil
 }
 
-// unprovedConn is a direct connection if there is a proxy. Some firewalls accept connections and then cut them:
+// unverifiedConn is a direct connection if there is a proxy. Some firewalls accept connections and then cut them:
 // silent is called if the connection ends before a byte has arrived.
-type unprovedConn struct {
+type unverifiedConn struct {
 	net.Conn
-	silent func()
-	proved bool
+	onCut   func()
+	decided bool
 }
 
 // Read implements net.Conn.
-func (c *unprovedConn) Read(p []byte) (int, error) {
+func (c *unverifiedConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	switch {
-	case c.proved:
+	case c.decided:
 	case n > 0:
-		c.proved = true
+		c.decided = true
 	case err != nil && !errors.Is(err, net.ErrClosed):
-		c.proved = true
-		c.silent()
+		c.decided = true
+		c.onCut()
 	}
 	return n, err
 }

@@ -121,7 +121,7 @@ func TestDialer(t *testing.T) {
 				if got := d.LastRoute(direct).Proxy; (got == "http://"+proxy) != slices.Equal(tt.then, []string{proxy}) {
 					t.Errorf("the last route is through %q", got)
 				}
-				time.Sleep(proxyPreferred)
+				time.Sleep(preferProxyFor)
 				n.answers[direct] = greets // the firewall has been opened
 				if got, err := connect(); got != "hello" || !slices.Equal(n.dialled, []string{direct}) {
 					t.Errorf("later: %q, %v, dialled %v", got, err, n.dialled)

@@ -49,20 +49,20 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 	began := time.Now()
 	resp, err := pool.RoundTrip(req)
 	if err != nil {
-		if time.Since(began) >= minWaitForFailure || !isWithdrawn(req.Context()) {
-			t.replace(pool)
+		if time.Since(began) >= minWaitForFailure || !isCanceledByCaller(req.Context()) {
+			t.replacePool(pool)
 		}
 		return nil, err
 	}
-	resp.Body = &body{resp.Body, t, pool}
+	resp.Body = &watchedBody{resp.Body, t, pool}
 	return resp, nil
 }
 
 // minWaitForFailure is how long a request must have waited if its cancellation is to count as a failure.
 const minWaitForFailure = 2 * time.Second
 
-// isWithdrawn reports whether a request was cancelled for another reason than a timeout.
-func isWithdrawn(ctx context.Context) bool {
+// isCanceledByCaller reports whether a request was cancelled for another reason than a timeout.
+func isCanceledByCaller(ctx context.Context) bool {
 	return ctx.Err() != nil && !errors.Is(context.Cause(ctx), context.DeadlineExceeded) &&
 		!errors.Is(ctx.Err(), context.DeadlineExceeded)
 }
@@ -70,23 +70,23 @@ func isWithdrawn(ctx context.Context) bool {
 // CloseIdleConnections closes the connections without a request.
 func (t *Transport) CloseIdleConnections() { t.pool.Load().CloseIdleConnections() }
 
-// replace replaces a pool in which a request has failed, unless that was done before.
-func (t *Transport) replace(pool *http.Transport) {
+// replacePool replaces a pool in which a request has failed, unless that was done before.
+func (t *Transport) replacePool(pool *http.Transport) {
 	t.pool.CompareAndSwap(pool, t.newPool())
 	pool.CloseIdleConnections()
 }
 
-// body notices a connection that dies during a response.
-type body struct {
+// watchedBody notices a connection that dies during a response.
+type watchedBody struct {
 	io.ReadCloser
 	transport *Transport
 	pool      *http.Transport
 }
 
-func (b *body) Read(p []byte) (int, error) {
+func (b *watchedBody) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
 	if err != nil && err != io.EOF {
-		b.transport.replace(b.pool)
+		b.transport.replacePool(b.pool)
 	}
 	return n, err
 }

@@ -157,7 +157,7 @@ func (s *Sweeper) readRepositoryStates(ctx context.Context) {
 		return
 	}
 
-	s.pace.Asked += 2 + len(found)/harborPageSize
+	s.pace.Requests += 2 + len(found)/harborPageSize
 	// Harbor's lists leave few tags to request, so they need not be spread over several sweeps.
 	s.share.begin(true)
 
@@ -245,7 +245,7 @@ func (s *Sweeper) needsPullRuleCheck(ctx context.Context, repo string) bool {
 		return false
 	}
 
-	s.pace.Asked++
+	s.pace.Requests++
 	rules, err := s.Registry.PullRules(ctx, repo)
 	if err != nil {
 		return false

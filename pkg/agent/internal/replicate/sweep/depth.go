@@ -223,7 +223,7 @@ func (s *Sweeper) drain(ctx context.Context, deadline time.Time) {
 	// The postponed repositories must not change the count of tags that the sweep has found.
 	tagCount := s.share.Tags
 	s.draining = true
-	s.pace.Rushed = true
+	s.pace.Unpaced = true
 	s.depth = depthRegular
 	defer func() {
 		s.draining = false

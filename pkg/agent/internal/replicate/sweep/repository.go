@@ -107,7 +107,7 @@ func (s *Sweeper) sweepRecords(ctx context.Context, repo string, fallbacks map[s
 
 	// A quick sweep also checks the tags that are likely to have moved.
 	for _, rec := range s.current.movable {
-		s.pace.Asked++
+		s.pace.Requests++
 		s.Queue.AddFor(queue.KeyOf(catalog.RefOf(rec)), queue.Swept)
 	}
 	return nil
@@ -136,7 +136,7 @@ func (s *Sweeper) readTags(ctx context.Context, repo string) (map[string]string,
 	if s.depth != depthWhole && !s.isFirstSweep {
 		tags, err := s.Registry.TagDigests(ctx, repo)
 		if s.Config.Registry.Type == registry.TypeHarbor {
-			s.pace.Asked += 1 + len(tags)/harborPageSize
+			s.pace.Requests += 1 + len(tags)/harborPageSize
 		}
 		return tags, err
 	}

@@ -330,8 +330,8 @@ func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
 		return err
 	}
 	s.queueMissing()
-	s.requests = s.pace.Asked
-	s.lastSweepRequests = s.pace.Asked
+	s.requests = s.pace.Requests
+	s.lastSweepRequests = s.pace.Requests
 
 	if err := s.Publisher.DropOrphanedDeletions(ctx); err != nil && ctx.Err() == nil {
 		s.Logger.Warn("deletions of removed sites stay listed until the next sweep", "error", err)
@@ -418,7 +418,7 @@ func (s *Sweeper) Begin(urgent bool) {
 	shareSize := min(s.Desired.Catalog().Len(), s.share.limit)
 	expectedRequests := max(s.lastSweepRequests, shareSize+len(s.quietChecksums))
 	s.pace = wait.NewPace(expectedRequests, s.Spread, s.Stale)
-	s.pace.Rushed = urgent
+	s.pace.Unpaced = urgent
 }
 
 // end completes a sweep during which the registry has answered, and stores the progress. revision and losses

@@ -148,7 +148,7 @@ func (s *Sweeper) retryUnread(ctx context.Context) error {
 	}
 
 	s.queueMissing()
-	s.requests = s.pace.Asked
+	s.requests = s.pace.Requests
 	return s.unreadErr()
 }
 
