@@ -182,7 +182,7 @@ func hasOutage(s *adminv1.SiteRef) bool {
 func isStuck(s *adminv1.SiteRef) bool {
 	state := states.Of(s)
 	keepsFailing := state == states.Failed && s.GetAttempts() >= states.FailedAttempts
-	return state.Left() || keepsFailing
+	return state.IsLeftAlone() || keepsFailing
 }
 
 // isUnserved reports whether a site has failed to store an image, or refuses to serve it.

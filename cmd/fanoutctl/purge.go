@@ -22,8 +22,8 @@ import (
 func (a *app) purge(ctx context.Context, ref string, wait, ask bool) error {
 	// A digest identifies the image to purge, even if the tag now points to another image.
 	name := pasted.Parse(ref)
-	if name.Digest != "" && name.Whole() != "" {
-		ref = catalog.PinRef(name.Whole(), name.Digest).String()
+	if name.Digest != "" && name.FullRepository() != "" {
+		ref = catalog.PinRef(name.FullRepository(), name.Digest).String()
 	}
 
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {

@@ -36,7 +36,7 @@ func parseRefWithoutDefault(text string) (ref string, tagged bool, err error) {
 
 	if name.Digest != "" && !registry.ValidDigest(name.Digest) {
 		err = fmt.Errorf("%q: %q is not a digest (sha256: and 64 hexadecimal digits)", text, name.Digest)
-	} else if whole := name.Whole(); whole != "" || name.Digest == "" {
+	} else if whole := name.FullRepository(); whole != "" || name.Digest == "" {
 		_, _, err = registry.ParseRef(pasted.Join(whole, name.Tag, ""))
 	}
 	if err != nil {
@@ -110,9 +110,9 @@ func (a *app) displayWhere(
 func discoverPushes(ctx context.Context, c *client.Client, ref string) {
 	name := pasted.Parse(ref)
 	needsResolving := name.Tag == "" || name.Digest != ""
-	if needsResolving && !name.Page && name.Whole() != "" {
+	if needsResolving && !name.Page && name.FullRepository() != "" {
 		// Listing the tags triggers the search. The list itself is not needed.
-		tagsOf(ctx, c, name.Whole())
+		tagsOf(ctx, c, name.FullRepository())
 	}
 }
 

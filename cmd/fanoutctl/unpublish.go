@@ -242,7 +242,7 @@ func tagBehindDigest(ctx context.Context, c *client.Client, ref string) string {
 	}
 
 	// For a deletion, the agent prefers a pin to the tag even if the pin has ended.
-	pin := catalog.PinRef(resolved.Whole(), given.Digest)
+	pin := catalog.PinRef(resolved.FullRepository(), given.Digest)
 	if lookUp(pin.String()).GetRevision() > 0 {
 		return ""
 	}

@@ -18,17 +18,17 @@ type Reloaded[T any] struct {
 	parse func(contents [][]byte) (T, error)
 	log   *slog.Logger
 
-	mu      sync.Mutex
-	value   T
-	seen    [][]byte // contents at the last check
-	checked time.Time
-	failure string // of the last check, so that each is logged once
+	mu           sync.Mutex
+	value        T
+	lastContents [][]byte // contents at the last check
+	checkedAt    time.Time
+	lastFailure  string // of the last check, so that each is logged once
 }
 
 // NewReloaded reads and parses the files, and fails if that is not possible. parse receives their contents in
 // the order of files.
 func NewReloaded[T any](log *slog.Logger, parse func(contents [][]byte) (T, error), files ...string) (*Reloaded[T], error) {
-	v := &Reloaded[T]{files: files, parse: parse, log: log, checked: time.Now()}
+	v := &Reloaded[T]{files: files, parse: parse, log: log, checkedAt: time.Now()}
 	contents, err := v.read()
 	if err != nil {
 		return nil, err
@@ -36,7 +36,7 @@ func NewReloaded[T any](log *slog.Logger, parse func(contents [][]byte) (T, erro
 	if v.value, err = parse(contents); err != nil {
 		return nil, err
 	}
-	v.seen = contents
+	v.lastContents = contents
 	return v, nil
 }
 
@@ -45,29 +45,29 @@ func NewReloaded[T any](log *slog.Logger, parse func(contents [][]byte) (T, erro
 func (v *Reloaded[T]) Get() T {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if since := time.Since(v.checked); since >= 0 && since < ReloadInterval {
+	if since := time.Since(v.checkedAt); since >= 0 && since < ReloadInterval {
 		return v.value
 	}
-	v.checked = time.Now()
+	v.checkedAt = time.Now()
 
 	contents, err := v.read()
 	if err == nil {
-		if slices.EqualFunc(contents, v.seen, bytes.Equal) {
+		if slices.EqualFunc(contents, v.lastContents, bytes.Equal) {
 			return v.value
 		}
-		v.seen = contents
+		v.lastContents = contents
 
 		var next T
 		if next, err = v.parse(contents); err == nil {
 			v.value = next
-			v.failure = ""
+			v.lastFailure = ""
 			v.log.Info("a changed file was read again", "files", v.files)
 			return v.value
 		}
 	}
 
-	if reason := err.Error(); reason != v.failure {
-		v.failure = reason
+	if reason := err.Error(); reason != v.lastFailure {
+		v.lastFailure = reason
 		v.log.Warn("a changed file can't be used, so the previous content stays in use", "error", err)
 	}
 	return v.value

@@ -119,7 +119,7 @@ func (c *Client) findMissing(ctx context.Context, repo string, m Manifest,
 // the registry does not support it. Many registries don't. It returns err in any case.
 func markSHA512Refusal(digest string, err error) error {
 	var e *Error
-	if !digests.Long(digest) || !errors.As(err, &e) || e.kind != nil {
+	if !digests.IsSHA512(digest) || !errors.As(err, &e) || e.kind != nil {
 		return err
 	}
 

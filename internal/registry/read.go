@@ -79,7 +79,7 @@ func (c *Client) resolveByPull(ctx context.Context, repo, reference string,
 	}
 	hasKnownType := isManifestType(desc.MediaType) || isSchema1(desc.MediaType)
 	isComplete := ValidDigest(desc.Digest) && desc.Size > 0 && hasKnownType
-	if digests.Long(reference) || !isComplete {
+	if digests.IsSHA512(reference) || !isComplete {
 		return c.resolveByGet(ctx, repo, reference, scopes)
 	}
 
@@ -164,7 +164,7 @@ func (c *Client) getManifest(ctx context.Context, repo, reference string, scopes
 	if isHTML(resp.Header) {
 		return Manifest{}, req.invalidResponse(resp, "")
 	}
-	if digests.Long(reference) {
+	if digests.IsSHA512(reference) {
 		manifest.Digest = digests.Of(content, reference)
 	}
 

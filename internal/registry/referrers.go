@@ -218,7 +218,7 @@ func (c *Client) classifyReferrersError(err error) (supported bool, _ error) {
 	// A registry that has the API may give such a response for a missing repository, but then with an error code
 	// of its own. Harbor may do so too, and reports in only one way that it lacks the API.
 	hasGenericCode := e.Code == "" || e.Code == codeUnsupported
-	ociLacksAPI := !c.isHarbor && !digests.Long(e.Reference) && hasGenericCode
+	ociLacksAPI := !c.isHarbor && !digests.IsSHA512(e.Reference) && hasGenericCode
 	if e.isUnknownHarborPath() || ociLacksAPI {
 		c.mu.Lock()
 		defer c.mu.Unlock()

@@ -489,7 +489,7 @@ func (u *upload) checkStoredDigest(req call, resp *http.Response) error {
 	}
 
 	got := resp.Header.Get("Docker-Content-Digest")
-	if got != "" && got != u.digest && !digests.Long(u.digest) {
+	if got != "" && got != u.digest && !digests.IsSHA512(u.digest) {
 		e := req.invalidResponse(resp, "the registry has stored digest "+u.client.clean(got))
 		e.kind = ErrDigest
 		return e

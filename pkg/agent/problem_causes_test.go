@@ -86,7 +86,7 @@ func TestProblems_OfHeadquarters(t *testing.T) {
 		a.deleteTag("app/web:0")
 		a.deleteTag("app/web:1")
 		time.Sleep(10 * time.Minute)
-		a.requireProblem(cause.Deletion, view.SeverityDecision, ":app/web:")
+		a.requireProblem(cause.DeletionWaits, view.SeverityDecision, ":app/web:")
 		b.stop()
 		a.requireProblem(cause.NoLeader, view.SeverityError, ":hq")
 	})

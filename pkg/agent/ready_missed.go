@@ -150,7 +150,7 @@ func (m *missedImages) forecastArrivals() (isExpected, isUncertain bool) {
 		// A missed tag that has moved again also has a later revision. But it was pending all the time, so it
 		// is not treated as a later push.
 		isLaterPush := p.GetRevision() > m.returnRevision && p.GetSince().AsTime().After(m.reachedAt)
-		if isLaterPush || states.Of(p).Left() {
+		if isLaterPush || states.Of(p).IsLeftAlone() {
 			continue
 		}
 

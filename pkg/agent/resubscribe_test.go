@@ -26,7 +26,7 @@ func TestSubscriptionThatRemovesALiveReleaseWaits(t *testing.T) {
 		const mistake = "{keep: 2, tags: {include: ['v*']}}"
 		resubscribe(mistake, a, b)
 		hq.waitSiteState("a", "degraded", "would remove the live release prod/web:live")
-		hq.requireProblem(cause.Subscription, view.SeverityDecision, a.group)
+		hq.requireProblem(cause.SubscriptionWaits, view.SeverityDecision, a.group)
 		resubscribe(mistake, a, b)
 		hq.push("app/web:v2", image(100, 1))
 		b.waitServes("app/web:v3", hq.push("app/web:v3", image(100, 1)))

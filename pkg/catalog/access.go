@@ -223,7 +223,7 @@ func Granted(table *catalogv1.Access, group string) *catalogv1.Subscription {
 	}
 
 	// The group gets only the repositories that both the literal and the intended patterns allow.
-	intended := grantedWith(table, group, groups.Meant)
+	intended := grantedWith(table, group, groups.GuessIntended)
 	if literal == nil || intended == nil {
 		return cmp.Or(literal, intended)
 	}

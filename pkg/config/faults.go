@@ -63,7 +63,7 @@ func (v *validator) checkSelection(key string, include []string, exclude *[]stri
 	// excludeIntended adds the probable meaning of the faulty pattern p to exclude. It returns a remark about
 	// that for the text of the fault.
 	excludeIntended := func(p string) string {
-		intended := pattern.Repositories.Meant(p)
+		intended := pattern.Repositories.GuessIntended(p)
 		for _, m := range intended {
 			if !slices.Contains(*exclude, m) {
 				*exclude = append(*exclude, m)

@@ -112,7 +112,7 @@ func parse(name string, data []byte, lookup func(string) (string, bool)) (*Confi
 	if err != nil {
 		// A character that only looks like a space or a colon may have caused the other errors, so it is
 		// reported first.
-		if invalid := textfile.Suspect(text); invalid != nil {
+		if invalid := textfile.FindLookalike(text); invalid != nil {
 			err = errors.Join(fmt.Errorf("%s:%d: %s", name, invalid.Line, invalid.Text), err)
 		}
 		return nil, nil, err
@@ -130,7 +130,7 @@ func parseText(name string, data []byte, lookup func(string) (string, bool)) (*C
 	// The text is first parsed into a tree of nodes, which provides the line numbers for errors.
 	var doc yaml.Node
 	if err := yaml.Unmarshal(data, &doc); err != nil {
-		if invalid := textfile.Unquoted(data); invalid != nil {
+		if invalid := textfile.FindUnquoted(data); invalid != nil {
 			return nil, nil, fmt.Errorf("%s:%d: is not valid YAML: %s", name, invalid.Line, invalid.Text)
 		}
 		return nil, nil, decodeError(name, &doc, err)

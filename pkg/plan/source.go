@@ -70,7 +70,7 @@ func (s *source) err() error {
 	})
 
 	var errs []error
-	if invalid := textfile.Suspect(s.text); invalid != nil && len(s.errors) > 0 {
+	if invalid := textfile.FindLookalike(s.text); invalid != nil && len(s.errors) > 0 {
 		errs = append(errs, fmt.Errorf("%s:%d: %s", s.name, invalid.Line, invalid.Text))
 	}
 	for i, p := range s.errors {
@@ -113,7 +113,7 @@ func (s *source) documents(data []byte) []value {
 		if err != nil {
 			// If a value lacks its quotes, report that instead of the decoder's message.
 			line, message := textfile.YAMLError(err)
-			if invalid := textfile.Unquoted(text); invalid != nil {
+			if invalid := textfile.FindUnquoted(text); invalid != nil {
 				line = invalid.Line
 				message = invalid.Text
 			}

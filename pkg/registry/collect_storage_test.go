@@ -106,6 +106,6 @@ func digests(lists ...[][]byte) (out []string) {
 }
 
 func longDigest(content []byte) string {
-	digest, _ := sums.LongNames(content)
+	digest, _ := sums.SHA512Names(content)
 	return digest
 }

@@ -23,7 +23,7 @@ const (
 // parseDigest returns the key of a digest, or ErrInvalid.
 func parseDigest(digest string) (key, error) {
 	var k key
-	if digests.Long(digest) && digests.Valid(digest) {
+	if digests.IsSHA512(digest) && digests.Valid(digest) {
 		return sha256.Sum256([]byte(digest)), nil
 	}
 

@@ -85,7 +85,7 @@ func (e *entry) digest() string {
 // setDigest records the digest by which the entry was found, if it can't be derived from the key. The caller
 // holds Spool.mu.
 func (e *entry) setDigest(digest string) {
-	if digests.Long(digest) && e.longDigest.Load() == nil {
+	if digests.IsSHA512(digest) && e.longDigest.Load() == nil {
 		e.longDigest.Store(&digest)
 	}
 }

@@ -183,7 +183,7 @@ func (a *attachClient) cause() string {
 	case parent == "":
 		return cause.NoParent
 	case foreignEpoch != "":
-		return cause.Foreign
+		return cause.ForeignEpoch
 	}
 	return string(states.Degraded)
 }

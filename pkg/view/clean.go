@@ -19,7 +19,7 @@ func Clean(s string) string {
 			return '\uFFFD'
 		}
 		return r
-	}, pasted.Pins(s))
+	}, pasted.FormatPins(s))
 }
 
 // changesDirection reports whether r is one of the Unicode characters that change the direction of a text.

@@ -69,7 +69,7 @@ func marshal(doc any) ([]byte, error) {
 	if err := enc.Encode(doc); err != nil {
 		return nil, fmt.Errorf("writing JSON: %w", err)
 	}
-	return []byte(pasted.Pins(b.String())), nil
+	return []byte(pasted.FormatPins(b.String())), nil
 }
 
 // nextYAMLNode reads the next JSON value from dec, and returns it as a YAML node. It is recursive, which is

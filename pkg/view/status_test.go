@@ -27,7 +27,7 @@ func TestStatus_LargeTree(t *testing.T) {
 		province := fmt.Sprint("hq/p", p)
 		tree.Groups = append(tree.Groups, groupOfOne(province, Member{Site: province[3:], State: "syncing", BytesLeft: 1 << 20}))
 		for c := range 10 {
-			m := Member{Site: fmt.Sprint("p", p, "c", c), State: "degraded", Cause: cause.Deletion, ExactCause: cause.Subscription}
+			m := Member{Site: fmt.Sprint("p", p, "c", c), State: "degraded", Cause: cause.DeletionWaits, ExactCause: cause.SubscriptionWaits}
 			if c == 9 {
 				m = Member{Site: m.Site, State: "unreachable", Reason: fmt.Sprintf("no report for %dm", p+5)}
 			}
@@ -90,7 +90,7 @@ func TestStatus_EachProblemCounts(t *testing.T) {
 		"everybody can push":                 func(_ *Tree, m *Member) { m.RegistryOpen = true },
 		"publish --existing":                 func(_ *Tree, m *Member) { m.ExistingImages = 1 },
 		"1 B free":                           func(_ *Tree, m *Member) { m.Disk = &Disk{Free: 1} },
-		"tree hq/gd --unhealthy":             func(_ *Tree, m *Member) { m.State, m.Cause = "degraded", cause.Deletion },
+		"tree hq/gd --unhealthy":             func(_ *Tree, m *Member) { m.State, m.Cause = "degraded", cause.DeletionWaits },
 		"apply -f FILE":                      func(t *Tree, _ *Member) { t.AccessOpenSince = &statusNow },
 		"not attached":                       func(t *Tree, _ *Member) { t.CutOff = &CutOff{Group: "hq/gd"} },
 		"hq/gd: degraded":                    func(t *Tree, _ *Member) { t.Groups[0].State = "degraded" },

@@ -285,7 +285,7 @@ func writeJSON(w http.ResponseWriter, r *http.Request, code int, doc any) {
 	h.Set("Cache-Control", "no-store")
 	h.Set("Vary", "Accept-Encoding")
 
-	body := []byte(pasted.Pins(b.String()))
+	body := []byte(pasted.FormatPins(b.String()))
 	if acceptsGzip(r) {
 		if compressed, err := compress(body); err == nil && compressed != nil {
 			h.Set("Content-Encoding", "gzip")

@@ -442,5 +442,5 @@ func eventSource(fabric Fabric) source {
 // digest, in the form that people use: REPOSITORY@DIGEST.
 func marshal(doc any) ([]byte, error) {
 	b, err := json.Marshal(doc)
-	return []byte(pasted.Pins(string(b))), err
+	return []byte(pasted.FormatPins(string(b))), err
 }

@@ -244,10 +244,10 @@ func splitDocuments(name string, data []byte) (docs []document, err error) {
 			// Prefer a more precise explanation than the parser's: missing quotes, or a character that only
 			// looks like ASCII.
 			line, what := textfile.YAMLError(err)
-			if invalid := textfile.Unquoted(doc.text); invalid != nil {
+			if invalid := textfile.FindUnquoted(doc.text); invalid != nil {
 				line = invalid.Line
 				what = invalid.Text
-			} else if invalid := textfile.Suspect(doc.text); invalid != nil {
+			} else if invalid := textfile.FindLookalike(doc.text); invalid != nil {
 				line = invalid.Line
 				what = invalid.Text
 			}

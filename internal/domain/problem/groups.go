@@ -14,8 +14,8 @@ func (l *list) addGroups() {
 	// A site reports a conflict or a waiting deletion as its own condition. That adds nothing if the list
 	// already names the refs.
 	listedByRef := map[string]bool{
-		cause.Conflict: l.hasCause[cause.Conflict],
-		cause.Deletion: l.hasCause[cause.Deletion],
+		cause.Conflict:      l.hasCause[cause.Conflict],
+		cause.DeletionWaits: l.hasCause[cause.DeletionWaits],
 	}
 
 	// Both maps contain indexes into l.problems.
@@ -146,7 +146,7 @@ func FixDetached(group string) *sentence.Sentence {
 // subscriptionAsDecision converts a site's problem that a changed subscription waits for approval into a
 // decision for the whole group, so that it is listed only once. It returns other problems unchanged.
 func subscriptionAsDecision(p Problem) Problem {
-	if p.Cause != cause.Subscription {
+	if p.Cause != cause.SubscriptionWaits {
 		return p
 	}
 

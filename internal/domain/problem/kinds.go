@@ -43,14 +43,14 @@ var (
 // kinds maps a cause to its Kind. It lists only the causes that differ from the default, which is an error
 // that holds up the delivery of some images. KindOf fills in the fields that are not set here.
 var kinds = map[string]Kind{
-	cause.Unreachable: {Consequence: effectNoImages},
-	cause.Revoked:     {Consequence: effectNoImages},
-	cause.Ended:       {Consequence: effectNoImages},
-	cause.NoParent:    {Consequence: effectNoImages},
-	cause.Foreign:     {Consequence: effectNoImages},
-	cause.NotMember:   {Consequence: effectNoImages},
-	cause.NoLeader:    {Consequence: effectNoImages, Command: doctorCommand},
-	cause.Clock:       {Consequence: sentence.New("effect-clock", "Nothing expires there, so its disk may fill up.")},
+	cause.Unreachable:      {Consequence: effectNoImages},
+	cause.Revoked:          {Consequence: effectNoImages},
+	cause.CertificateEnded: {Consequence: effectNoImages},
+	cause.NoParent:         {Consequence: effectNoImages},
+	cause.ForeignEpoch:     {Consequence: effectNoImages},
+	cause.NotMember:        {Consequence: effectNoImages},
+	cause.NoLeader:         {Consequence: effectNoImages, Command: doctorCommand},
+	cause.Clock:            {Consequence: sentence.New("effect-clock", "Nothing expires there, so its disk may fill up.")},
 
 	cause.AccountExpires:             {Consequence: effectFailsLater, StatusHasFix: true},
 	cause.AuthorityExpires:           {Consequence: effectFailsLater, StatusHasFix: true},
@@ -105,9 +105,9 @@ var kinds = map[string]Kind{
 
 	// These causes are errors when a site reports them, because they make the site degraded. List sets the
 	// severity Decision where it can name the refs or the group instead.
-	cause.Conflict:     {Consequence: effectWaitsForDecision},
-	cause.Deletion:     {Consequence: effectWaitsForDecision},
-	cause.Subscription: {Consequence: effectWaitsForDecision},
+	cause.Conflict:          {Consequence: effectWaitsForDecision},
+	cause.DeletionWaits:     {Consequence: effectWaitsForDecision},
+	cause.SubscriptionWaits: {Consequence: effectWaitsForDecision},
 
 	cause.AccessOpen:            {Severity: Decision, Consequence: effectUnprotected, Command: "fanoutctl apply -f FILE"},
 	cause.RegistryOpen:          {Severity: Decision, Consequence: effectUnprotected},

@@ -99,7 +99,7 @@ func List(facts Facts) []Problem {
 	}
 	for _, d := range facts.HeldDeletions {
 		l.add(Problem{
-			Cause:    cause.Deletion,
+			Cause:    cause.DeletionWaits,
 			Severity: Decision,
 			Subject:  Subject{Ref: d.Name},
 			Since:    d.Since,

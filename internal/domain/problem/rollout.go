@@ -187,7 +187,7 @@ func TitleOf(release, ref, source string, refCount int) string {
 	case release != "":
 		title = release + ": " + ref
 	case version != "" && version != tag:
-		title += " (" + strings.TrimPrefix(pasted.Pins(source), repository+":") + ")"
+		title += " (" + strings.TrimPrefix(pasted.FormatPins(source), repository+":") + ")"
 	}
 
 	if refCount > 1 {

@@ -20,8 +20,8 @@ func Replace(path string, data []byte, mode os.FileMode) error {
 }
 
 // ReplaceAsOf is like Replace, but sets the file's modification time to modTime.
-func ReplaceAsOf(path string, data []byte, mode os.FileMode, changed time.Time) error {
-	return write(path, data, mode, changed, os.Rename)
+func ReplaceAsOf(path string, data []byte, mode os.FileMode, modTime time.Time) error {
+	return write(path, data, mode, modTime, os.Rename)
 }
 
 // Create writes a new file. If the file exists, the error wraps fs.ErrExist. Create uses a hard link instead
@@ -31,8 +31,8 @@ func Create(path string, data []byte, mode os.FileMode) error {
 }
 
 // CreateAsOf is like Create, but sets the file's modification time to modTime.
-func CreateAsOf(path string, data []byte, mode os.FileMode, changed time.Time) error {
-	return write(path, data, mode, changed, os.Link)
+func CreateAsOf(path string, data []byte, mode os.FileMode, modTime time.Time) error {
+	return write(path, data, mode, modTime, os.Link)
 }
 
 // CreateBeside writes a new file without replacing an existing file, and returns the path that it has used. If
@@ -50,8 +50,8 @@ func CreateBeside(path string, data []byte, mode os.FileMode) (string, error) {
 			return name, err
 		}
 
-		there, err := os.ReadFile(name)
-		if err != nil || bytes.Equal(bytes.TrimSpace(there), bytes.TrimSpace(data)) {
+		existing, err := os.ReadFile(name)
+		if err != nil || bytes.Equal(bytes.TrimSpace(existing), bytes.TrimSpace(data)) {
 			return name, err
 		}
 	}
@@ -60,24 +60,24 @@ func CreateBeside(path string, data []byte, mode os.FileMode) (string, error) {
 // Supersede replaces the secret in a file. If the file's Unix group could read the old file, it can also read
 // the new file. If the file had a different secret, Supersede saves that secret in a file beside it, and
 // returns the path of that file. Otherwise oldPath is empty.
-func Supersede(path string, data []byte) (old string, err error) {
+func Supersede(path string, data []byte) (oldPath string, err error) {
 	mode := os.FileMode(0o600)
 	if fi, err := os.Stat(path); err == nil {
 		mode |= fi.Mode().Perm() & 0o040
 	}
 
-	had, err := os.ReadFile(path)
+	previous, err := os.ReadFile(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return "", err
 	}
-	had = bytes.TrimSpace(had)
-	if len(had) > 0 && !bytes.Equal(had, bytes.TrimSpace(data)) {
-		if old, err = CreateBeside(path+".old", append(had, '\n'), 0o600); err != nil {
+	previous = bytes.TrimSpace(previous)
+	if len(previous) > 0 && !bytes.Equal(previous, bytes.TrimSpace(data)) {
+		if oldPath, err = CreateBeside(path+".old", append(previous, '\n'), 0o600); err != nil {
 			return "", err
 		}
 	}
 
-	return old, Replace(path, data, mode)
+	return oldPath, Replace(path, data, mode)
 }
 
 // write writes data to a temporary file, syncs it, and calls moveIntoPlace to give it the name path. It sets
@@ -85,35 +85,35 @@ func Supersede(path string, data []byte) (old string, err error) {
 //
 // If the process runs as root, the file gets the owner of the file that it replaces, or else of the directory.
 // An agent that runs as its own user must be able to read the files that fanoutctl writes for it.
-func write(path string, data []byte, mode os.FileMode, changed time.Time, place func(from, to string) error) (err error) {
+func write(path string, data []byte, mode os.FileMode, modTime time.Time, moveIntoPlace func(from, to string) error) (err error) {
 	dir := filepath.Dir(path)
-	f, err := os.CreateTemp(dir, "."+filepath.Base(path)+".*") // created with mode 0600
+	temp, err := os.CreateTemp(dir, "."+filepath.Base(path)+".*") // created with mode 0600
 	if err != nil {
 		return err
 	}
-	defer os.Remove(f.Name()) // no longer there after a rename
+	defer os.Remove(temp.Name()) // no longer there after a rename
 
-	_, err = f.Write(data)
+	_, err = temp.Write(data)
 	if err == nil {
-		err = f.Chmod(mode)
+		err = temp.Chmod(mode)
 	}
 	if err == nil && os.Geteuid() == 0 {
-		keepOwner(f, path, dir)
+		keepOwner(temp, path, dir)
 	}
-	if err == nil && !changed.IsZero() {
-		err = os.Chtimes(f.Name(), changed, changed)
+	if err == nil && !modTime.IsZero() {
+		err = os.Chtimes(temp.Name(), modTime, modTime)
 	}
 	if err == nil {
-		err = f.Sync()
+		err = temp.Sync()
 	}
-	if cerr := f.Close(); err == nil {
-		err = cerr
+	if closeErr := temp.Close(); err == nil {
+		err = closeErr
 	}
 	if err != nil {
 		return fmt.Errorf("writing %s: %w", path, err)
 	}
 
-	if err := place(f.Name(), path); err != nil {
+	if err := moveIntoPlace(temp.Name(), path); err != nil {
 		return err
 	}
 	return SyncDir(dir)

@@ -28,9 +28,9 @@ import (
 const (
 	// smallBytes is the amount of space that is not worth saving. Compact ignores free space up to this size,
 	// and Reads does not release the pages of a database up to this size.
-	small = 8 << 20
+	smallBytes = 8 << 20
 	// copyBatchBytes is the number of bytes that Compact copies in one transaction.
-	copyPart = 4 << 20
+	copyBatchBytes = 4 << 20
 	// releaseEvery is the number of reads after which the mapped pages are released. The kernel maps 64 KiB
 	// for each page fault.
 	releaseEvery = 256
@@ -51,7 +51,7 @@ func Open(path string, options *bolt.Options, log *slog.Logger) (*bolt.DB, error
 	if err != nil {
 		return nil, err
 	}
-	if now, _ := os.Stat(path); before != nil && !os.SameFile(before, now) {
+	if after, _ := os.Stat(path); before != nil && !os.SameFile(before, after) {
 		return nil, errors.Join(berrors.ErrTimeout, db.Close())
 	}
 	switch replaced, err := Compact(db, log); {
@@ -83,11 +83,11 @@ func Compact(db *bolt.DB, log *slog.Logger) (replaced bool, err error) {
 	}
 	stats := db.Stats()
 	free := int64(stats.FreePageN+stats.PendingPageN) * int64(db.Info().PageSize)
-	if free <= small || free <= size/2 {
+	if free <= smallBytes || free <= size/2 {
 		return false, nil
 	}
 
-	if err := replace(db, temp, path); err != nil {
+	if err := replaceWithCompactCopy(db, temp, path); err != nil {
 		_ = os.Remove(temp)
 		log.Warn("a database keeps its free space until the next start", "path", path, "error", err)
 		return false, nil
@@ -103,7 +103,7 @@ func Compact(db *bolt.DB, log *slog.Logger) (replaced bool, err error) {
 }
 
 // replaceWithCompactCopy copies the contents of db into a new database at temp, and renames that to path.
-func replace(db *bolt.DB, temp, path string) (err error) {
+func replaceWithCompactCopy(db *bolt.DB, temp, path string) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() { // bbolt panics on a damaged page
 		if p := recover(); p != nil {
@@ -111,16 +111,16 @@ func replace(db *bolt.DB, temp, path string) (err error) {
 		}
 	}()
 
-	to, err := bolt.Open(temp, 0o600, &bolt.Options{NoSync: true, NoGrowSync: true})
+	compacted, err := bolt.Open(temp, 0o600, &bolt.Options{NoSync: true, NoGrowSync: true})
 	if err != nil {
 		return err
 	}
 
-	err = bolt.Compact(to, db, copyPart)
+	err = bolt.Compact(compacted, db, copyBatchBytes)
 	if err == nil {
-		err = to.Sync()
+		err = compacted.Sync()
 	}
-	if err = errors.Join(err, to.Close()); err != nil {
+	if err = errors.Join(err, compacted.Close()); err != nil {
 		return err
 	}
 
@@ -130,17 +130,17 @@ func replace(db *bolt.DB, temp, path string) (err error) {
 // Reads counts the reads of a database, in order to limit the resident memory of the process. bbolt maps the
 // whole file, and each page that was ever read counts as resident. So Reads releases the mapped pages from
 // time to time. They stay in the kernel's page cache.
-type Reads struct{ n atomic.Uint32 }
+type Reads struct{ count atomic.Uint32 }
 
 // Add counts n reads, and releases the mapped pages after releaseEvery reads. tx must still be open, which
 // keeps bbolt from moving the mapping during the release.
 func (r *Reads) Add(tx *bolt.Tx, n uint32) {
-	if r.n.Add(n) < releaseEvery {
+	if r.count.Add(n) < releaseEvery {
 		return
 	}
 
-	r.n.Store(0)
-	if tx.Size() > small {
+	r.count.Store(0)
+	if tx.Size() > smallBytes {
 		release(tx.DB().Info().Data, tx.Size())
 	}
 }

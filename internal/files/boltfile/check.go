@@ -25,17 +25,17 @@ var (
 // Check verifies all pages of a database without changing it. If they are intact, it calls checkContent,
 // unless that is nil or nothing was ever committed. An error of checkContent is returned as ErrDamaged, unless
 // it wraps ErrNewer.
-func Check(path string, content func(*bolt.Tx) error) error {
-	return check(path, &bolt.Options{Timeout: time.Second}, content)
+func Check(path string, checkContent func(*bolt.Tx) error) error {
+	return check(path, &bolt.Options{Timeout: time.Second}, checkContent)
 }
 
 // check implements Check. It uses only the fields Timeout and OpenFile of options.
-func check(path string, options *bolt.Options, content func(*bolt.Tx) error) (err error) {
-	damaged := func(why any) error { return fmt.Errorf("%s is %w: %v", path, ErrDamaged, why) }
+func check(path string, options *bolt.Options, checkContent func(*bolt.Tx) error) (err error) {
+	damagedError := func(reason any) error { return fmt.Errorf("%s is %w: %v", path, ErrDamaged, reason) }
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if p := recover(); p != nil { // a bad sector in a mapped file is a memory fault
-			err = damaged(p)
+			err = damagedError(p)
 		}
 	}()
 
@@ -50,7 +50,7 @@ func check(path string, options *bolt.Options, content func(*bolt.Tx) error) (er
 	defer file.Close()
 
 	if fi, err := file.Stat(); err == nil && fi.Size() == 0 {
-		return damaged("it is empty")
+		return damagedError("it is empty")
 	}
 	if m, intact := readMeta(file, 0); intact && m.Version > formatVersion {
 		return fmt.Errorf("%s: %w: bbolt format %d", path, ErrNewer, m.Version)
@@ -66,22 +66,22 @@ func check(path string, options *bolt.Options, content func(*bolt.Tx) error) (er
 		return fmt.Errorf("opening %s: %w", path, err)
 	}
 	if err != nil {
-		return damaged(err)
+		return damagedError(err)
 	}
 	defer db.Close()
 
-	err = db.View(func(tx *bolt.Tx) error { return checkTransaction(file, tx, content) })
+	err = db.View(func(tx *bolt.Tx) error { return checkTransaction(file, tx, checkContent) })
 	switch {
 	case errors.Is(err, ErrNewer):
 		return fmt.Errorf("%s: %w", path, err)
 	case err != nil:
-		return damaged(err)
+		return damagedError(err)
 	}
 	return nil
 }
 
 // checkTransaction finds the meta page of tx, checks all pages that it refers to, and then calls checkContent.
-func checkTransaction(file *os.File, tx *bolt.Tx, content func(*bolt.Tx) error) error {
+func checkTransaction(file *os.File, tx *bolt.Tx, checkContent func(*bolt.Tx) error) error {
 	fi, err := file.Stat()
 	if err != nil {
 		return err
@@ -100,10 +100,10 @@ func checkTransaction(file *os.File, tx *bolt.Tx, content func(*bolt.Tx) error) 
 		// A new file has the transaction IDs 0 and 1. It stays empty if the process crashes before its first
 		// commit.
 		isNew := m.TxID < metaPages
-		if content == nil || isNew {
+		if checkContent == nil || isNew {
 			return nil
 		}
-		return content(tx)
+		return checkContent(tx)
 	}
 	return errors.New("its meta pages do not match")
 }

@@ -94,11 +94,11 @@ type element struct {
 }
 
 // element reads the element with the index i. It fails unless the element's key is at the offset keyAt.
-func (p page) element(i, keyAt int64) (e element, err error) {
-	at := headerSize + i*elementSize
-	data, err := p.read(at, elementSize)
+func (p page) element(i, keyAt int64) (elem element, err error) {
+	elementAt := headerSize + i*elementSize
+	data, err := p.read(elementAt, elementSize)
 	if err != nil {
-		return e, err
+		return elem, err
 	}
 
 	// field returns the element's n-th field of 4 bytes. See elementSize for the layout.
@@ -107,25 +107,25 @@ func (p page) element(i, keyAt int64) (e element, err error) {
 	if p.kind() == branchPage {
 		offset = field(0)
 		keySize = field(1)
-		e.child = native.Uint64(data[8:])
+		elem.child = native.Uint64(data[8:])
 	} else {
 		offset = field(1)
 		keySize = field(2)
 		valueSize = field(3)
-		e.isBucket = field(0)&bucketFlag != 0
+		elem.isBucket = field(0)&bucketFlag != 0
 	}
 
-	e.valueAt = keyAt + keySize
-	e.end = keyAt + keySize + valueSize
-	if at+offset != keyAt || e.end > p.content.Size() {
-		return e, errors.New("an element is out of place")
+	elem.valueAt = keyAt + keySize
+	elem.end = keyAt + keySize + valueSize
+	if elementAt+offset != keyAt || elem.end > p.content.Size() {
+		return elem, errors.New("an element is out of place")
 	}
 	if keySize == 0 || keySize > bolt.MaxKeySize {
-		return e, fmt.Errorf("a key has %d bytes", keySize)
+		return elem, fmt.Errorf("a key has %d bytes", keySize)
 	}
 
-	e.key, err = p.read(keyAt, keySize)
-	return e, err
+	elem.key, err = p.read(keyAt, keySize)
+	return elem, err
 }
 
 // checker checks the pages of one transaction.
@@ -137,8 +137,8 @@ type checker struct {
 
 // bucketWalk is the state of the walk through one bucket.
 type bucketWalk struct {
-	top       bool // it may contain only buckets
-	inline    bool // it may contain no buckets
+	isTop     bool // it may contain only buckets
+	isInline  bool // it may contain no buckets
 	lastKey   []byte
 	leafDepth int // 0 until the first leaf
 }
@@ -149,12 +149,12 @@ func checkPages(file io.ReaderAt, size int64, m meta) error {
 	if m.PageSize < minPageSize {
 		return fmt.Errorf("its pages have %d bytes", m.PageSize)
 	}
-	if has := uint64(size) / uint64(m.PageSize); has < m.Pages {
-		return fmt.Errorf("it has only %d of %d pages", has, m.Pages)
+	if pagesInFile := uint64(size) / uint64(m.PageSize); pagesInFile < m.Pages {
+		return fmt.Errorf("it has only %d of %d pages", pagesInFile, m.Pages)
 	}
 
 	c := &checker{file: file, pageSize: int64(m.PageSize), claimed: make([]bool, m.Pages)}
-	if err := c.checkTree(m.Root, &bucketWalk{top: true}, nil, 1); err != nil {
+	if err := c.checkTree(m.Root, &bucketWalk{isTop: true}, nil, 1); err != nil {
 		return err
 	}
 
@@ -205,28 +205,28 @@ func (c *checker) load(id uint64) (page, error) {
 
 // checkTree checks a page and all pages below it. firstKey is the key under which the parent lists the page,
 // or nil for the root page of a bucket.
-func (c *checker) checkTree(id uint64, b *bucketWalk, firstKey []byte, depth int) error {
+func (c *checker) checkTree(id uint64, walk *bucketWalk, firstKey []byte, depth int) error {
 	p, err := c.load(id)
 	if err != nil {
 		return err
 	}
-	if err := c.checkNode(p, b, firstKey, depth); err != nil {
+	if err := c.checkNode(p, walk, firstKey, depth); err != nil {
 		return fmt.Errorf("page %d: %w", id, err)
 	}
 	return nil
 }
 
 // checkNode is like checkTree, for a branch page or a leaf page that is already loaded.
-func (c *checker) checkNode(p page, b *bucketWalk, firstKey []byte, depth int) error {
-	isLeaf, isBranch := p.kind() == leafPage, p.kind() == branchPage && !b.inline
-	if isLeaf && b.leafDepth == 0 {
-		b.leafDepth = depth
+func (c *checker) checkNode(p page, walk *bucketWalk, firstKey []byte, depth int) error {
+	isLeaf, isBranch := p.kind() == leafPage, p.kind() == branchPage && !walk.isInline
+	if isLeaf && walk.leafDepth == 0 {
+		walk.leafDepth = depth
 	}
 
 	switch {
 	case !isLeaf && !isBranch:
 		return errors.New("it is of the wrong kind")
-	case depth > maxDepth, isLeaf && depth != b.leafDepth:
+	case depth > maxDepth, isLeaf && depth != walk.leafDepth:
 		return errors.New("it is at the wrong depth")
 	case isBranch && p.count() < 2, firstKey != nil && p.count() == 0:
 		return errors.New("it has too few keys")
@@ -234,47 +234,47 @@ func (c *checker) checkNode(p page, b *bucketWalk, firstKey []byte, depth int) e
 
 	keyAt := headerSize + p.count()*elementSize
 	for i := range p.count() {
-		e, err := p.element(i, keyAt)
+		elem, err := p.element(i, keyAt)
 		if err != nil {
 			return err
 		}
 		// When bbolt writes a page, it finds the page in its parent by this key.
-		if i == 0 && firstKey != nil && !bytes.Equal(e.key, firstKey) {
+		if i == 0 && firstKey != nil && !bytes.Equal(elem.key, firstKey) {
 			return errors.New("its first key differs from that in its parent")
 		}
 
 		if isBranch {
-			err = c.checkTree(e.child, b, e.key, depth+1)
+			err = c.checkTree(elem.child, walk, elem.key, depth+1)
 		} else {
-			err = c.checkLeafElement(p, e, b, depth)
+			err = c.checkLeafElement(p, elem, walk, depth)
 		}
 		if err != nil {
 			return err
 		}
-		keyAt = e.end
+		keyAt = elem.end
 	}
 	return nil
 }
 
 // checkLeafElement checks the order of an element's key. If the element is a nested bucket, it checks that
 // bucket, too.
-func (c *checker) checkLeafElement(p page, e element, b *bucketWalk, depth int) error {
-	if bytes.Compare(b.lastKey, e.key) >= 0 {
+func (c *checker) checkLeafElement(p page, elem element, walk *bucketWalk, depth int) error {
+	if bytes.Compare(walk.lastKey, elem.key) >= 0 {
 		return errors.New("its keys are out of order")
 	}
-	b.lastKey = e.key
+	walk.lastKey = elem.key
 
-	size := e.end - e.valueAt
+	size := elem.end - elem.valueAt
 	switch {
-	case !e.isBucket && b.top:
+	case !elem.isBucket && walk.isTop:
 		return errors.New("it has a value in place of a bucket")
-	case !e.isBucket:
+	case !elem.isBucket:
 		return nil
-	case b.inline, size < bucketHeaderSize, size > c.pageSize:
+	case walk.isInline, size < bucketHeaderSize, size > c.pageSize:
 		return errors.New("it has a malformed bucket")
 	}
 
-	value, err := p.read(e.valueAt, size)
+	value, err := p.read(elem.valueAt, size)
 	if err != nil {
 		return err
 	}
@@ -288,7 +288,7 @@ func (c *checker) checkLeafElement(p page, e element, b *bucketWalk, depth int) 
 		return errors.New("it has a bucket without a page")
 	}
 	content := io.NewSectionReader(bytes.NewReader(inline), 0, int64(len(inline)))
-	return c.checkNode(page{inline, content}, &bucketWalk{inline: true}, nil, depth+1)
+	return c.checkNode(page{inline, content}, &bucketWalk{isInline: true}, nil, depth+1)
 }
 
 // checkFreelist claims all free pages. That detects a stale list, which contains pages that are in use. bbolt

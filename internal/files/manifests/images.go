@@ -32,18 +32,18 @@ func (im Image) String() string {
 }
 
 // maxReferenceBytes is the length of the longest reference that parseImage accepts.
-const maxReference = 512
+const maxReferenceBytes = 512
 
 // referencePattern matches a reference, and captures its name, tag and digest. It does not match a name that
 // contains a variable.
-var reference = regexp.MustCompile(
+var referencePattern = regexp.MustCompile(
 	`^((?:(?:[\w.-]+|\[[0-9a-fA-F:]+\])(?::\d+)?/)?[\w./-]+)(?::([\w.-]+))?(?:@(sha\d+:[0-9a-f]+))?$`)
 
 func parseImage(text string) (Image, bool) {
-	if len(text) > maxReference {
+	if len(text) > maxReferenceBytes {
 		return Image{}, false
 	}
-	parts := reference.FindStringSubmatch(text)
+	parts := referencePattern.FindStringSubmatch(text)
 	if parts == nil {
 		return Image{}, false
 	}
@@ -52,18 +52,18 @@ func parseImage(text string) (Image, bool) {
 
 // readDocument collects the images in one YAML document, or the overrides if the file is a kustomization.
 func (r *reader) readDocument(file string, document []byte) error {
-	has := func(word string) bool { return bytes.Contains(document, []byte(word)) }
+	contains := func(word string) bool { return bytes.Contains(document, []byte(word)) }
 	isKustomization := strings.HasPrefix(path.Base(file), "kustomization.")
-	if !has("image") || !isKustomization && !has("apiVersion") {
+	if !contains("image") || !isKustomization && !contains("apiVersion") {
 		return nil
 	}
-	if len(document) > maxDocument {
-		return fmt.Errorf("has a document of more than %d MiB", maxDocument>>20)
+	if len(document) > maxDocumentBytes {
+		return fmt.Errorf("has a document of more than %d MiB", maxDocumentBytes>>20)
 	}
 
 	var root yaml.Node // a Node does not expand aliases
 	if err := yaml.Unmarshal(document, &root); err != nil {
-		if has("{{") { // a template
+		if contains("{{") { // a template
 			return nil
 		}
 		return errors.New("is not valid YAML")
@@ -93,9 +93,9 @@ func (r *reader) findImages(n *yaml.Node) {
 		for _, entry := range child.Content {
 			switch n.Content[i-1].Value {
 			case "containers", "initContainers", "ephemeralContainers":
-				r.add(field(entry, "image").Value)
+				r.addImage(field(entry, "image").Value)
 			case "volumes":
-				r.add(field(field(entry, "image"), "reference").Value)
+				r.addImage(field(field(entry, "image"), "reference").Value)
 			}
 		}
 	}
@@ -121,12 +121,12 @@ func field(n *yaml.Node, key string) *yaml.Node {
 }
 
 // addImage collects the image that text refers to. It ignores invalid references and duplicates.
-func (r *reader) add(text string) {
+func (r *reader) addImage(text string) {
 	im, ok := parseImage(text)
 	switch {
 	case !ok || r.images[im]:
 	case len(r.images) >= maxImages:
-		r.skip(errTooManyImages)
+		r.recordError(errTooManyImages)
 	default:
 		r.images[im] = true
 	}
@@ -135,55 +135,55 @@ func (r *reader) add(text string) {
 // override is an entry of the list "images" in a kustomization.yaml. It replaces all images with a certain
 // name. Pipelines often set the digests there.
 type override struct {
-	name string
-	with Image
+	name        string
+	replacement Image
 }
 
 // addOverrides collects the entries of the list "images" of a kustomization.
 func (r *reader) addOverrides(list *yaml.Node) {
 	for _, entry := range list.Content {
 		if len(r.overrides) >= maxImages {
-			r.skip(errTooManyImages)
+			r.recordError(errTooManyImages)
 			return
 		}
 
 		// value cuts a long text, but leaves it too long for parseImage to accept.
 		value := func(key string) string {
 			text := field(entry, key).Value
-			return text[:min(len(text), maxReference+1)]
+			return text[:min(len(text), maxReferenceBytes+1)]
 		}
-		with := Image{Name: cmp.Or(value("newName"), value("name")), Tag: value("newTag"), Digest: value("digest")}
-		r.overrides = append(r.overrides, override{name: value("name"), with: with})
+		replacement := Image{Name: cmp.Or(value("newName"), value("name")), Tag: value("newTag"), Digest: value("digest")}
+		r.overrides = append(r.overrides, override{name: value("name"), replacement: replacement})
 	}
 }
 
 // applyOverrides applies the overrides to r.images, and returns the images that the pods really get, sorted.
 // It is unknown which overlay of kustomize a cluster uses, so each matching override contributes an image.
-func (r *reader) afterOverrides() []Image {
-	written := r.sorted()
+func (r *reader) applyOverrides() []Image {
+	original := r.sortedImages()
 	clear(r.images)
 
-	for _, im := range written {
+	for _, image := range original {
 		replaced := false
 		for _, o := range r.overrides {
-			if o.name != im.Name {
+			if o.name != image.Name {
 				continue
 			}
-			if o.with.Tag == "" && o.with.Digest == "" {
-				o.with.Tag = im.Tag
-				o.with.Digest = im.Digest
+			if o.replacement.Tag == "" && o.replacement.Digest == "" {
+				o.replacement.Tag = image.Tag
+				o.replacement.Digest = image.Digest
 			}
-			r.add(o.with.String())
+			r.addImage(o.replacement.String())
 			replaced = true
 		}
 
 		if !replaced {
-			r.add(im.String())
+			r.addImage(image.String())
 		}
 	}
-	return r.sorted()
+	return r.sortedImages()
 }
 
-func (r *reader) sorted() []Image {
+func (r *reader) sortedImages() []Image {
 	return slices.SortedFunc(maps.Keys(r.images), func(a, b Image) int { return cmp.Compare(a.String(), b.String()) })
 }

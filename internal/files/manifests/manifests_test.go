@@ -78,7 +78,7 @@ func TestImages_Bounds(t *testing.T) {
 	for want, layers := range map[string][]string{
 		"more than 16 MiB":            {half, half},
 		"its files have more":         {strings.Repeat(" ", maxBytes)},
-		"document of more than 1 MiB": {pod("b") + strings.Repeat(" ", maxDocument)},
+		"document of more than 1 MiB": {pod("b") + strings.Repeat(" ", maxDocumentBytes)},
 		"more than 256 layers":        make([]string, maxLayers),
 		"more than 1000 images":       {pod(many...)},
 	} {

@@ -14,10 +14,10 @@ import (
 
 // The limits for one artifact.
 const (
-	maxBytes    = 16 << 20 // of all layers, unpacked
-	maxLayers   = 256
-	maxDocument = 1 << 20 // a parsed document can need a hundred times its size
-	maxImages   = 1000
+	maxBytes         = 16 << 20 // of all layers, unpacked
+	maxLayers        = 256
+	maxDocumentBytes = 1 << 20 // a parsed document can need a hundred times its size
+	maxImages        = 1000
 )
 
 var (
@@ -28,44 +28,44 @@ var (
 
 // reader collects the images of one artifact.
 type reader struct {
-	left      int64 // bytes that may still be read
-	images    map[Image]bool
-	overrides []override
-	skipped   error // why the first part was not read
+	remainingBytes int64 // bytes that may still be read
+	images         map[Image]bool
+	overrides      []override
+	firstErr       error // why the first part was not read
 }
 
 // Images returns the images that the artifact refers to, sorted. open returns the content of a layer. If a
 // part of the artifact could not be read, Images returns the images that it has found together with the first
 // error.
 func (a Artifact) Images(open func(digest string) (io.ReadCloser, error)) ([]Image, error) {
-	r := &reader{left: maxBytes, images: map[Image]bool{}}
+	r := &reader{remainingBytes: maxBytes, images: map[Image]bool{}}
 	for _, l := range a.Layers[:min(len(a.Layers), maxLayers)] {
-		if l.Size > r.left {
-			r.skip(errTooLarge)
+		if l.Size > r.remainingBytes {
+			r.recordError(errTooLarge)
 			continue
 		}
 
 		blob, err := open(l.Digest)
 		if err != nil {
-			r.skip(err)
+			r.recordError(err)
 			break
 		}
-		r.skip(r.readLayer(cmp.Or(l.Annotations[titleKey], l.Digest), blob))
+		r.recordError(r.readLayer(cmp.Or(l.Annotations[titleKey], l.Digest), blob))
 		blob.Close()
 	}
 	if len(a.Layers) > maxLayers {
-		r.skip(errTooManyLayers)
+		r.recordError(errTooManyLayers)
 	}
 
-	images := r.afterOverrides()
-	return images, r.skipped
+	images := r.applyOverrides()
+	return images, r.firstErr
 }
 
 // recordError remembers why a part of the artifact was skipped. Only the first error is kept, and nil is
 // ignored.
-func (r *reader) skip(why error) {
-	if r.skipped == nil {
-		r.skipped = why
+func (r *reader) recordError(err error) {
+	if r.firstErr == nil {
+		r.firstErr = err
 	}
 }
 
@@ -74,12 +74,12 @@ func (r *reader) skip(why error) {
 func (r *reader) readLayer(name string, blob io.Reader) error {
 	const gzipMagic, tarMagic, tarMagicAt = "\x1f\x8b", "ustar", 257
 
-	data, err := readAtMost(blob, r.left)
+	data, err := readAtMost(blob, r.remainingBytes)
 	packedSize := len(data)
 	if err == nil && bytes.HasPrefix(data, []byte(gzipMagic)) {
-		data, err = gunzip(data, r.left)
+		data, err = gunzip(data, r.remainingBytes)
 	}
-	r.left -= int64(max(packedSize, len(data)))
+	r.remainingBytes -= int64(max(packedSize, len(data)))
 	if err != nil {
 		return err
 	}
@@ -94,7 +94,7 @@ func (r *reader) readLayer(name string, blob io.Reader) error {
 // readArchive collects the images in the YAML and JSON files of a tar archive.
 func (r *reader) readArchive(data []byte) error {
 	archive := tar.NewReader(bytes.NewReader(data))
-	left := int64(len(data)) // sparse files can be larger than their archive
+	remainingBytes := int64(len(data)) // sparse files can be larger than their archive
 	for {
 		header, err := archive.Next()
 		if errors.Is(err, io.EOF) {
@@ -107,11 +107,11 @@ func (r *reader) readArchive(data []byte) error {
 		if !isManifestFile(header.Name) {
 			continue
 		}
-		file, err := readAtMost(archive, left)
+		file, err := readAtMost(archive, remainingBytes)
 		if err != nil {
 			return err
 		}
-		left -= int64(len(file))
+		remainingBytes -= int64(len(file))
 		r.readFile(header.Name, file)
 	}
 }
@@ -121,7 +121,7 @@ func (r *reader) readArchive(data []byte) error {
 func (r *reader) readFile(name string, data []byte) {
 	for document := range bytes.SplitSeq(data, []byte("\n---")) {
 		if err := r.readDocument(name, document); err != nil {
-			r.skip(fmt.Errorf("%q %w", phrase.Clip(name, 100), err))
+			r.recordError(fmt.Errorf("%q %w", phrase.Clip(name, 100), err))
 		}
 	}
 }

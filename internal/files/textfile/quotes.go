@@ -22,33 +22,33 @@ var (
 	blockValue = regexp.MustCompile(`^(?::\S|\S#|[^#:])+`)
 	// patternBrackets matches brackets or braces that are directly followed by more text, as in {a,b}/**. They
 	// begin a pattern, and not a list or a mapping.
-	continued = regexp.MustCompile(`^(\[[^\[\]]*\]|\{[^{}]*\})[^\s,\]}:]`)
+	patternBrackets = regexp.MustCompile(`^(\[[^\[\]]*\]|\{[^{}]*\})[^\s,\]}:]`)
 	// blockHeader matches the indicator that begins a text of several lines, such as "|" or ">-".
 	blockHeader = regexp.MustCompile(`^[>|][-+0-9]{0,2}$`)
 	// quotedValue matches a value in quotes, even if the closing quote is missing.
-	quoted = regexp.MustCompile(`^(?:"(?:\\.|[^"\\])*"?|'[^']*'?)`)
+	quotedValue = regexp.MustCompile(`^(?:"(?:\\.|[^"\\])*"?|'[^']*'?)`)
 )
 
 // suspect is an unquoted value with a character that YAML may read as syntax.
 type suspect struct {
-	line, at   int // at is its offset in the text
-	key, value string
+	line, offset int // offset is its offset in the text
+	key, value   string
 }
 
 // FindUnquoted returns the first value that makes text invalid YAML because it lacks quotes, or nil if there
 // is none. The decoder's own error does not mention the value. For a value that begins with *, it does not
 // even mention the line.
-func Unquoted(text []byte) *InvalidLine {
-	all := suspects(string(text))
-	if len(all) == 0 {
+func FindUnquoted(text []byte) *InvalidLine {
+	candidates := findSuspects(string(text))
+	if len(candidates) == 0 {
 		return nil
 	}
 
 	// Put all suspects into quotes, and then leave out one at a time. A suspect is to blame if that changes
 	// the decoder's error.
-	rest := errorWithQuotes(text, all, -1)
-	for i, s := range all {
-		if errorWithQuotes(text, all, i) != rest {
+	errorIfAllQuoted := errorWithQuotes(text, candidates, -1)
+	for i, s := range candidates {
+		if errorWithQuotes(text, candidates, i) != errorIfAllQuoted {
 			return &InvalidLine{s.line, fmt.Sprintf("%s%.80s needs quotes; write %.80q", s.key, s.value, s.value)}
 		}
 	}
@@ -57,17 +57,17 @@ func Unquoted(text []byte) *InvalidLine {
 
 // errorWithQuotes puts all suspects into quotes, apart from the suspect with the index except, and decodes the
 // result. It returns the text of the decoder's error, or "" if there is none.
-func errorWithQuotes(text []byte, all []suspect, except int) string {
+func errorWithQuotes(text []byte, candidates []suspect, except int) string {
 	var changed bytes.Buffer
-	done := 0
-	for i, s := range all {
+	copied := 0
+	for i, s := range candidates {
 		if i != except {
-			changed.Write(text[done:s.at])
+			changed.Write(text[copied:s.offset])
 			changed.WriteString(strconv.Quote(s.value))
-			done = s.at + len(s.value)
+			copied = s.offset + len(s.value)
 		}
 	}
-	changed.Write(text[done:])
+	changed.Write(text[copied:])
 	for dec := yaml.NewDecoder(&changed); ; {
 		if err := dec.Decode(new(yaml.Node)); errors.Is(err, io.EOF) {
 			return ""
@@ -79,22 +79,22 @@ func errorWithQuotes(text []byte, all []suspect, except int) string {
 
 // findSuspects returns the first values that may need quotes, at most maxSuspects. It is a rough scanner,
 // which understands only enough of YAML to find the values.
-func suspects(text string) (all []suspect) {
+func findSuspects(text string) (found []suspect) {
 	key := ""
 	depth := 0
-	number := 0
-	end := 0
+	lineNumber := 0
+	lineEnd := 0
 	for line := range strings.Lines(text) {
-		number++
-		end += len(line)
+		lineNumber++
+		lineEnd += len(line)
 
 		// Each round consumes one token of size bytes. A comment ends the line.
-		for rest := line; rest != "" && rest[0] != '#' && len(all) < maxSuspects; {
+		for rest := line; rest != "" && rest[0] != '#' && len(found) < maxSuspects; {
 			size := 1
 			switch c := rest[0]; {
 			case c == '"' || c == '\'':
-				size = len(quoted.FindString(rest))
-			case (c == '[' || c == '{') && !continued.MatchString(rest):
+				size = len(quotedValue.FindString(rest))
+			case (c == '[' || c == '{') && !patternBrackets.MatchString(rest):
 				depth++
 			case c == ']' || c == '}':
 				depth = max(depth-1, 0)
@@ -107,13 +107,13 @@ func suspects(text string) (all []suspect) {
 				if value := strings.TrimSpace(rest[:size]); strings.HasPrefix(rest[size:], ":") {
 					key = fmt.Sprintf("%.80s: ", value)
 				} else if needsQuotes(value, depth > 0) {
-					all = append(all, suspect{number, end - len(rest), key, value})
+					found = append(found, suspect{lineNumber, lineEnd - len(rest), key, value})
 				}
 			}
 			rest = rest[size:]
 		}
 	}
-	return all
+	return found
 }
 
 func needsQuotes(value string, inBrackets bool) bool {

@@ -34,17 +34,17 @@ func Decode(data []byte) ([]byte, *InvalidLine) {
 
 	for i := 0; i < len(data); {
 		r, size := utf8.DecodeRune(data[i:])
-		what := ""
+		reason := ""
 		switch {
 		case r == utf8.RuneError && size == 1:
-			what = "is not UTF-8, and may be GBK or another code page; save the file as UTF-8"
+			reason = "is not UTF-8, and may be GBK or another code page; save the file as UTF-8"
 		case r == 0:
-			what = "has a zero byte, as files in UTF-16 do; save the file as UTF-8"
+			reason = "has a zero byte, as files in UTF-16 do; save the file as UTF-8"
 		case r < ' ' && r != '\t' && r != '\n' && r != '\r', r >= 0x7f && r < 0xa0 && r != 0x85:
-			what = fmt.Sprintf("has the control character %U; remove it, and save the file as UTF-8", r)
+			reason = fmt.Sprintf("has the control character %U; remove it, and save the file as UTF-8", r)
 		}
-		if what != "" {
-			return nil, &InvalidLine{bytes.Count(data[:i], []byte("\n")) + 1, what}
+		if reason != "" {
+			return nil, &InvalidLine{bytes.Count(data[:i], []byte("\n")) + 1, reason}
 		}
 		i += size
 	}
@@ -70,12 +70,12 @@ func Value(data []byte) string {
 }
 
 // spaceLookalikes matches characters that look like a space or are invisible, but are no white space in YAML.
-const spaces = `[\x{A0}\x{2000}-\x{200B}\x{202F}\x{3000}\x{FEFF}]`
+const spaceLookalikes = `[\x{A0}\x{2000}-\x{200B}\x{202F}\x{3000}\x{FEFF}]`
 
 // These expressions match the mistakes that FindLookalike reports.
 var (
 	tabIndent  = regexp.MustCompile(`^ *\t\s*[^\s#]`)
-	otherSpace = regexp.MustCompile(`(?:^|[\s:,\[{-])(` + spaces + `)|(` + spaces + `)(?:[\s:,\]}]|$)`)
+	otherSpace = regexp.MustCompile(`(?:^|[\s:,\[{-])(` + spaceLookalikes + `)|(` + spaceLookalikes + `)(?:[\s:,\]}]|$)`)
 	wideColon  = regexp.MustCompile(`^\s*(?:- +)?[\w./-]+\s*：`)
 	wideComma  = regexp.MustCompile(`[\[{][^\]}"']*，`)
 	otherQuote = regexp.MustCompile(`(?:^|[\s:,\[{])([“”„‘’])`)
@@ -86,7 +86,7 @@ var (
 //
 // Call it only for a file that the parser has refused, to explain a mistake that is hard to see. Such
 // characters are valid within strings and comments.
-func Suspect(text []byte) *InvalidLine {
+func FindLookalike(text []byte) *InvalidLine {
 	for i, line := range strings.Split(string(text), "\n") {
 		if strings.HasPrefix(strings.TrimSpace(line), "#") {
 			continue

@@ -65,13 +65,13 @@ func TestSuspect(t *testing.T) {
 		"a: b\nlist: [“a”, “b”]":      "has the quotation mark “",
 		"a: b\nsite: ‘hq-a’":          "has the quotation mark ‘",
 	} {
-		if flaw := Suspect([]byte(text)); flaw == nil || flaw.Line != 2 || !strings.Contains(flaw.Text, want) {
+		if flaw := FindLookalike([]byte(text)); flaw == nil || flaw.Line != 2 || !strings.Contains(flaw.Text, want) {
 			t.Errorf("%q: got %+v, want %q in line 2", text, flaw, want)
 		}
 	}
 	for _, text := range []string{"", "a: b\n\t\n", "#\tx\u00a0 y\n", "a: b #\u00a0c", "a:\tb",
 		"note: 'at\u00a0noon'", "note: 时间：三点", "note: it’s，here", "list: ['a，b']"} {
-		if flaw := Suspect([]byte(text)); flaw != nil {
+		if flaw := FindLookalike([]byte(text)); flaw != nil {
 			t.Errorf("%q: got %+v, want nothing", text, flaw)
 		}
 	}
@@ -92,7 +92,7 @@ func FuzzDecode(f *testing.F) {
 		if !utf8.Valid(text) {
 			t.Fatalf("%q is not UTF-8", text)
 		}
-		if flaw := Suspect(text); flaw != nil && flaw.Line > bytes.Count(text, []byte("\n"))+1 {
+		if flaw := FindLookalike(text); flaw != nil && flaw.Line > bytes.Count(text, []byte("\n"))+1 {
 			t.Fatalf("line %d is not in the file", flaw.Line)
 		}
 	})

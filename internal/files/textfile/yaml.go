@@ -16,7 +16,7 @@ var syntaxError = regexp.MustCompile(`^(?:yaml: )?(?:line (\d+): )?(.*)$`)
 
 // YAMLError returns the line and the message of a syntax error of the YAML decoder. The line is 0 if it is
 // unknown. Some messages get a hint about the fix.
-func YAMLError(err error) (line int, what string) {
+func YAMLError(err error) (line int, message string) {
 	m := syntaxError.FindStringSubmatch(err.Error())
 	if m == nil {
 		return 0, err.Error()
@@ -50,7 +50,7 @@ func ParseYAML(data []byte) (text []byte, doc *yaml.Node, err error) {
 		doc = &yaml.Node{}
 		if err := yaml.Unmarshal(text, doc); err == nil {
 			invalid = Undecodable(doc)
-		} else if invalid = cmp.Or(Unquoted(text), Suspect(text)); invalid == nil {
+		} else if invalid = cmp.Or(FindUnquoted(text), FindLookalike(text)); invalid == nil {
 			return nil, nil, err
 		}
 	}
@@ -63,22 +63,22 @@ func ParseYAML(data []byte) (text []byte, doc *yaml.Node, err error) {
 
 // Oversized returns the line at which aliases make a document larger than maxExpanded, or nil if they do not.
 func Oversized(doc *yaml.Node) *InvalidLine {
-	sizes := map[*yaml.Node]int{} // of anchors, which come before their aliases
+	anchorSizes := map[*yaml.Node]int{} // of anchors, which come before their aliases
 	var invalid *InvalidLine
 	var size func(n *yaml.Node) int
 	size = func(n *yaml.Node) int {
-		sum := valueBytes + len(n.Value) + sizes[n.Alias]
-		for _, below := range n.Content {
-			sum += size(below)
+		sum := valueBytes + len(n.Value) + anchorSizes[n.Alias]
+		for _, child := range n.Content {
+			sum += size(child)
 			if invalid == nil && sum > maxExpanded {
-				invalid = &InvalidLine{below.Line, fmt.Sprintf("aliases expand to more than %d MiB; use fewer", maxExpanded>>20)}
+				invalid = &InvalidLine{child.Line, fmt.Sprintf("aliases expand to more than %d MiB; use fewer", maxExpanded>>20)}
 			}
 			if invalid != nil {
 				return 0
 			}
 		}
 		if n.Anchor != "" {
-			sizes[n] = sum
+			anchorSizes[n] = sum
 		}
 		return sum
 	}
@@ -89,16 +89,16 @@ func Oversized(doc *yaml.Node) *InvalidLine {
 
 // Undecodable returns the first mistake in a document that would cost the YAML decoder much time or memory, or
 // nil if there is none. For example, the decoder reports n² errors for a key that is repeated n times.
-func Undecodable(doc *yaml.Node) *InvalidLine { return cmp.Or(Oversized(doc), wrongKeys(doc)) }
+func Undecodable(doc *yaml.Node) *InvalidLine { return cmp.Or(Oversized(doc), findInvalidKeys(doc)) }
 
 // findInvalidKeys returns the first repeated key in or below n, or the first mapping with more than maxKeys
 // keys. It returns nil if there is neither.
-func wrongKeys(n *yaml.Node) *InvalidLine {
+func findInvalidKeys(n *yaml.Node) *InvalidLine {
 	if n.Kind == yaml.MappingNode {
 		lines := map[string]int{}
 		for i := 0; i < len(n.Content); i += 2 {
 			key := n.Content[i]
-			if first, twice := lines[key.Value]; twice {
+			if first, isRepeated := lines[key.Value]; isRepeated {
 				return &InvalidLine{key.Line, fmt.Sprintf("mapping key %.80q already defined at line %d; keep one of them",
 					key.Value, first)}
 			}
@@ -109,8 +109,8 @@ func wrongKeys(n *yaml.Node) *InvalidLine {
 		}
 	}
 
-	for _, below := range n.Content {
-		if invalid := wrongKeys(below); invalid != nil {
+	for _, child := range n.Content {
+		if invalid := findInvalidKeys(child); invalid != nil {
 			return invalid
 		}
 	}
@@ -122,8 +122,8 @@ const MaxErrors = 100
 
 // Shorten cuts the list in a yaml.TypeError to MaxErrors entries. It returns other errors unchanged.
 func Shorten(err error) error {
-	if te := new(yaml.TypeError); errors.As(err, &te) && len(te.Errors) > MaxErrors {
-		return &yaml.TypeError{Errors: append(te.Errors[:MaxErrors:MaxErrors], "more errors are not shown")}
+	if typeErr := new(yaml.TypeError); errors.As(err, &typeErr) && len(typeErr.Errors) > MaxErrors {
+		return &yaml.TypeError{Errors: append(typeErr.Errors[:MaxErrors:MaxErrors], "more errors are not shown")}
 	}
 	return err
 }

@@ -55,47 +55,47 @@ func Set(text, section, key, value string) (string, error) {
 // layout, the result has wrong values, which Set detects.
 func edit(text string, top *yaml.Node, section, key, value string) string {
 	lines := strings.SplitAfter(text, "\n")
-	name, keys := lookup(top, section)
+	sectionKey, mapping := lookup(top, section)
 	switch {
-	case name == nil && value == "":
+	case sectionKey == nil && value == "":
 		return text
-	case name == nil:
+	case sectionKey == nil:
 		if text != "" && !strings.HasSuffix(text, "\n") {
 			text += "\n"
 		}
-		return text + section + ":\n  " + key + ": " + scalar(value) + "\n"
-	case keys.Kind == yaml.MappingNode && keys.Style&yaml.FlowStyle != 0:
-		return editFlow(text, lines, keys, key, value)
+		return text + section + ":\n  " + key + ": " + formatScalar(value) + "\n"
+	case mapping.Kind == yaml.MappingNode && mapping.Style&yaml.FlowStyle != 0:
+		return editFlow(text, lines, mapping, key, value)
 	}
 
-	k, v := lookup(keys, key)
+	keyNode, valueNode := lookup(mapping, key)
 	switch {
-	case k == nil && value == "":
+	case keyNode == nil && value == "":
 		return text
-	case k == nil:
-		after := name.Line
+	case keyNode == nil:
+		after := sectionKey.Line
 		indent := "  "
-		for i := 0; i+1 < len(keys.Content); i += 2 { // after the last one that has one line
-			indent = strings.Repeat(" ", keys.Content[i].Column-1)
-			if end := keys.Content[i+1]; end.Kind == yaml.ScalarNode && end.Line == keys.Content[i].Line {
+		for i := 0; i+1 < len(mapping.Content); i += 2 { // after the last one that has one line
+			indent = strings.Repeat(" ", mapping.Content[i].Column-1)
+			if end := mapping.Content[i+1]; end.Kind == yaml.ScalarNode && end.Line == mapping.Content[i].Line {
 				after = end.Line
 			}
 		}
 		if !strings.HasSuffix(lines[after-1], "\n") {
 			lines[after-1] += "\n"
 		}
-		lines = slices.Insert(lines, after, indent+key+": "+scalar(value)+"\n")
+		lines = slices.Insert(lines, after, indent+key+": "+formatScalar(value)+"\n")
 	case value == "":
-		lines = slices.Delete(lines, k.Line-1, lastLine(v))
-	case v.Line == k.Line:
-		lines[k.Line-1] = replaceValue(lines[k.Line-1], v, value)
+		lines = slices.Delete(lines, keyNode.Line-1, lastLine(valueNode))
+	case valueNode.Line == keyNode.Line:
+		lines[keyNode.Line-1] = replaceValue(lines[keyNode.Line-1], valueNode, value)
 	}
 	return strings.Join(lines, "")
 }
 
 // replaceValue replaces the value in a line, and keeps the comment after it.
 func replaceValue(line string, old *yaml.Node, value string) string {
-	start := offset(line, old.Column)
+	start := columnOffset(line, old.Column)
 	before := line[:start]
 	rest := line[start:]
 
@@ -109,34 +109,34 @@ func replaceValue(line string, old *yaml.Node, value string) string {
 	if !strings.HasSuffix(before, " ") {
 		before += " "
 	}
-	return before + scalar(value) + rest[end:]
+	return before + formatScalar(value) + rest[end:]
 }
 
 // editFlow is like edit, for a section that is written in braces. It modifies mapping, and replaces the braces
 // and their content with the encoded mapping.
-func editFlow(text string, lines []string, keys *yaml.Node, key, value string) string {
-	start := offset(lines[keys.Line-1], keys.Column)
-	for _, l := range lines[:keys.Line-1] {
+func editFlow(text string, lines []string, mapping *yaml.Node, key, value string) string {
+	start := columnOffset(lines[mapping.Line-1], mapping.Column)
+	for _, l := range lines[:mapping.Line-1] {
 		start += len(l)
 	}
-	end := closing(text, start)
+	end := endOfBraces(text, start)
 	if strings.Contains(text[start:end], " #") { // a comment would get lost
 		return text
 	}
 
-	k, v := lookup(keys, key)
+	keyNode, valueNode := lookup(mapping, key)
 	switch {
-	case k == nil && value != "":
-		keys.Content = append(keys.Content, &yaml.Node{Kind: yaml.ScalarNode, Value: key}, textfile.TextNode(value))
+	case keyNode == nil && value != "":
+		mapping.Content = append(mapping.Content, &yaml.Node{Kind: yaml.ScalarNode, Value: key}, textfile.TextNode(value))
 	case value != "":
-		*v = *textfile.TextNode(value)
-	case k != nil:
-		i := slices.Index(keys.Content, k)
-		keys.Content = slices.Delete(keys.Content, i, i+2)
+		*valueNode = *textfile.TextNode(value)
+	case keyNode != nil:
+		i := slices.Index(mapping.Content, keyNode)
+		mapping.Content = slices.Delete(mapping.Content, i, i+2)
 	}
 
-	withoutComments(keys) // the one after the braces stays in the text
-	out, err := yaml.Marshal(keys)
+	removeComments(mapping) // the one after the braces stays in the text
+	out, err := yaml.Marshal(mapping)
 	if err != nil {
 		return text
 	}
@@ -145,7 +145,7 @@ func editFlow(text string, lines []string, keys *yaml.Node, key, value string) s
 
 // endOfBraces returns the offset after the brace that closes the brace at start, or len(text) if there is
 // none.
-func closing(text string, start int) int {
+func endOfBraces(text string, start int) int {
 	depth := 0
 	quote := rune(0)
 	for i, r := range text[start:] {
@@ -168,17 +168,17 @@ func closing(text string, start int) int {
 	return len(text)
 }
 
-func withoutComments(n *yaml.Node) {
+func removeComments(n *yaml.Node) {
 	n.HeadComment = ""
 	n.LineComment = ""
 	n.FootComment = ""
 	for _, c := range n.Content {
-		withoutComments(c)
+		removeComments(c)
 	}
 }
 
 // lookup returns the nodes of a key and of its value in a mapping. Both are nil if the key is missing.
-func lookup(mapping *yaml.Node, key string) (k, v *yaml.Node) {
+func lookup(mapping *yaml.Node, key string) (keyNode, valueNode *yaml.Node) {
 	for i := 0; mapping.Kind == yaml.MappingNode && i+1 < len(mapping.Content); i += 2 {
 		if mapping.Content[i].Value == key {
 			return mapping.Content[i], mapping.Content[i+1]
@@ -197,7 +197,7 @@ func lastLine(n *yaml.Node) int {
 }
 
 // columnOffset returns the byte offset of a column in a line. Columns count characters from 1.
-func offset(line string, column int) int {
+func columnOffset(line string, column int) int {
 	for i := range line {
 		column--
 		if column == 0 {
@@ -208,7 +208,7 @@ func offset(line string, column int) int {
 }
 
 // formatScalar encodes a string as YAML, with quotes if it needs them.
-func scalar(value string) string {
+func formatScalar(value string) string {
 	out, err := yaml.Marshal(value)
 	if err != nil { // never, for a text
 		return value

@@ -30,12 +30,12 @@ func Valid(s string) bool {
 	return ok && len(sum) == 2*size && strings.Trim(sum, "0123456789abcdef") == ""
 }
 
-// Long reports whether a digest uses SHA-512.
-func Long(s string) bool { return strings.HasPrefix(s, prefix512) }
+// IsSHA512 reports whether a digest uses SHA-512.
+func IsSHA512(s string) bool { return strings.HasPrefix(s, prefix512) }
 
 // New returns the hash function of a digest's algorithm.
 func New(s string) hash.Hash {
-	if Long(s) {
+	if IsSHA512(s) {
 		return sha512.New()
 	}
 	return sha256.New()
@@ -53,7 +53,7 @@ func Of(content []byte, like string) string {
 
 // SHA512Names returns the two SHA-512 names by which a referrer may refer to a manifest: the full digest, and
 // the truncated digest that a fallback tag contains.
-func LongNames(manifest []byte) (digest, half string) {
+func SHA512Names(manifest []byte) (digest, truncated string) {
 	digest = Of(manifest, prefix512)
 	return digest, digest[:len(prefix512)+HexInTag]
 }

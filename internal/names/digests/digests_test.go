@@ -28,7 +28,7 @@ func TestDigest(t *testing.T) {
 		}
 	}
 	if digests.Valid("") || digests.Valid("sha512:"+digests.Hex(short)) ||
-		digests.Valid("sha384:"+digests.Hex(short)) || digests.Long(short) || !digests.Long(long) {
+		digests.Valid("sha384:"+digests.Hex(short)) || digests.IsSHA512(short) || !digests.IsSHA512(long) {
 		t.Error("algorithms are confused")
 	}
 }

@@ -8,10 +8,10 @@ import (
 	"strings"
 )
 
-var form = regexp.MustCompile(`^[a-z0-9]([a-z0-9._-]*[a-z0-9])?(/[a-z0-9]([a-z0-9._-]*[a-z0-9])?){0,15}$`)
+var validPath = regexp.MustCompile(`^[a-z0-9]([a-z0-9._-]*[a-z0-9])?(/[a-z0-9]([a-z0-9._-]*[a-z0-9])?){0,15}$`)
 
 // Valid reports whether path is a valid path of a group: at most 16 names, joined by '/'.
-func Valid(path string) bool { return form.MatchString(path) }
+func Valid(path string) bool { return validPath.MatchString(path) }
 
 // Parent returns the path of the parent group, or "" for headquarters.
 func Parent(group string) string {
@@ -22,10 +22,10 @@ func Parent(group string) string {
 }
 
 // Below reports whether group is a descendant of ancestor.
-func Below(group, above string) bool { return strings.HasPrefix(group, above+"/") }
+func Below(group, ancestor string) bool { return strings.HasPrefix(group, ancestor+"/") }
 
 // Within reports whether group equals ancestor or is a descendant of it.
-func Within(group, above string) bool { return group == above || Below(group, above) }
+func Within(group, ancestor string) bool { return group == ancestor || Below(group, ancestor) }
 
 // Headquarters returns the path of a group's headquarters, which is the first name in the group's path.
 func Headquarters(group string) string {

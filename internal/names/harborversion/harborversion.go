@@ -7,15 +7,15 @@ import (
 	"strconv"
 )
 
-var format = regexp.MustCompile(`^v?(\d{1,6})\.(\d{1,6})\.(\d{1,6})`)
+var versionPattern = regexp.MustCompile(`^v?(\d{1,6})\.(\d{1,6})\.(\d{1,6})`)
 
 // Known reports whether a version begins with major.minor.patch. A Harbor that was built from source may
 // report no numbers.
-func Known(version string) bool { return format.MatchString(version) }
+func Known(version string) bool { return versionPattern.MatchString(version) }
 
 // Before reports whether a version is known and older than major.minor.patch.
 func Before(version string, major, minor, patch int) bool {
-	m := format.FindStringSubmatch(version)
+	m := versionPattern.FindStringSubmatch(version)
 	if m == nil {
 		return false
 	}

@@ -23,7 +23,7 @@ const (
 	label = `[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?`
 )
 
-var name = regexp.MustCompile(`^(` + label + `\.)*` + label + `$`)
+var dnsName = regexp.MustCompile(`^(` + label + `\.)*` + label + `$`)
 
 // Valid reports whether a host can be used in the name of an image. The host must be in the normalized form
 // that origin.Host returns.
@@ -31,7 +31,7 @@ func Valid(host string) bool {
 	if ip := net.ParseIP(host); ip != nil {
 		return !ip.IsUnspecified()
 	}
-	return len(host) <= maxLength && name.MatchString(host) && strings.Trim(host, "0123456789.") != ""
+	return len(host) <= maxLength && dnsName.MatchString(host) && strings.Trim(host, "0123456789.") != ""
 }
 
 // Parse validates a list of hosts that a user has written. It returns them normalized by origin.Host, without

@@ -17,15 +17,15 @@ func Short(id []byte) uint32 {
 
 // Subjects returns the short IDs of the certificates' own keys, sorted and without duplicates.
 func Subjects(certs []*x509.Certificate) []uint32 {
-	return each(certs, func(c *x509.Certificate) []byte { return c.SubjectKeyId })
+	return shortIDs(certs, func(c *x509.Certificate) []byte { return c.SubjectKeyId })
 }
 
 // Issuers returns the short IDs of the keys that have signed the certificates, sorted and without duplicates.
 func Issuers(certs []*x509.Certificate) []uint32 {
-	return each(certs, func(c *x509.Certificate) []byte { return c.AuthorityKeyId })
+	return shortIDs(certs, func(c *x509.Certificate) []byte { return c.AuthorityKeyId })
 }
 
-func each(certs []*x509.Certificate, id func(*x509.Certificate) []byte) (out []uint32) {
+func shortIDs(certs []*x509.Certificate, id func(*x509.Certificate) []byte) (out []uint32) {
 	for _, c := range certs {
 		out = append(out, Short(id(c)))
 	}

@@ -34,31 +34,31 @@ var (
 	// harborPage matches the URL of Harbor's page for a repository or an artifact.
 	harborPage = regexp.MustCompile(`/harbor/projects/[0-9]+/repositories/([^/?#]+)`)
 	// ownPage matches the URL of fanout's page for an image, or for an image at a site.
-	ownPage = regexp.MustCompile(`^https?://[^#]*#/(?:ref|why/[^/]+)/(.+)$`)
-	digest  = regexp.MustCompile(`sha256:[0-9a-f]{64}`)
-	port    = regexp.MustCompile(`^(\[[0-9a-fA-F:]+\]|[A-Za-z0-9.-]+)(:[0-9]+)?$`)
+	ownPage       = regexp.MustCompile(`^https?://[^#]*#/(?:ref|why/[^/]+)/(.+)$`)
+	digestPattern = regexp.MustCompile(`sha256:[0-9a-f]{64}`)
+	hostAndPort   = regexp.MustCompile(`^(\[[0-9a-fA-F:]+\]|[A-Za-z0-9.-]+)(:[0-9]+)?$`)
 )
 
 // Parse splits a text into the parts of an image's name. It never fails. The caller must check whether the
 // parts are valid.
 func Parse(text string) Name {
-	text = reference(text)
+	text = extractReference(text)
 	if m := ownPage.FindStringSubmatch(text); m != nil {
-		if plain, err := url.PathUnescape(m[1]); err == nil {
-			text = plain
+		if unescaped, err := url.PathUnescape(m[1]); err == nil {
+			text = unescaped
 		}
 	}
 
 	// The text may be a bare digest.
-	if digest.FindString(text) == text && text != "" {
+	if digestPattern.FindString(text) == text && text != "" {
 		return Name{Digest: text, text: text}
 	}
 
 	if m := harborPage.FindStringSubmatch(text); m != nil {
-		n := Name{Repository: m[1], Page: true, Digest: digest.FindString(text), text: text}
+		n := Name{Repository: m[1], Page: true, Digest: digestPattern.FindString(text), text: text}
 		for range 2 { // Harbor escapes the slashes of a name twice
-			if plain, err := url.PathUnescape(n.Repository); err == nil {
-				n.Repository = plain
+			if unescaped, err := url.PathUnescape(n.Repository); err == nil {
+				n.Repository = unescaped
 			}
 		}
 		return n
@@ -66,17 +66,17 @@ func Parse(text string) Name {
 
 	// Otherwise the text has the form [scheme://][host/]repository[:tag][@digest].
 	n := Name{text: text}
-	_, rest, address := strings.Cut(text, "://")
-	if address {
+	_, rest, hasScheme := strings.Cut(text, "://")
+	if hasScheme {
 		text = strings.TrimSuffix(rest, "/")
 	}
 	text, n.Digest, _ = strings.Cut(text, "@")
 
-	if first, rest, nested := strings.Cut(text, "/"); nested {
-		certain := address || isHost(first)
-		if certain || strings.Contains(first, ".") {
+	if first, rest, hasSlash := strings.Cut(text, "/"); hasSlash {
+		isCertainlyHost := hasScheme || isHost(first)
+		if isCertainlyHost || strings.Contains(first, ".") {
 			n.Host = first
-			n.Maybe = !certain
+			n.Maybe = !isCertainlyHost
 			text = rest
 		}
 	}
@@ -91,7 +91,7 @@ func Parse(text string) Name {
 
 // extractReference returns the word of a text that names the image, without quotes. In a pull command or an
 // "image:" line of a manifest, that is the last word. Any other text of several words is returned whole.
-func reference(text string) string {
+func extractReference(text string) string {
 	words := strings.Fields(text)
 	if len(words) == 0 {
 		return ""
@@ -108,12 +108,12 @@ func isHost(part string) bool {
 	if _, err := netip.ParseAddr(strings.Trim(part, "[]")); err == nil || part == "localhost" {
 		return true
 	}
-	return strings.Contains(part, ":") && port.MatchString(part)
+	return strings.Contains(part, ":") && hostAndPort.MatchString(part)
 }
 
 // FullRepository returns the name of the repository as it was written. It includes Host if that may be a part
 // of the name.
-func (n Name) Whole() string {
+func (n Name) FullRepository() string {
 	if n.Maybe {
 		return n.Host + "/" + n.Repository
 	}
@@ -125,7 +125,7 @@ func (n Name) String() string {
 	if n.Page {
 		return n.text
 	}
-	return Join(n.Whole(), n.Tag, n.Digest)
+	return Join(n.FullRepository(), n.Tag, n.Digest)
 }
 
 // Join returns the reference repository:tag@digest. tag and digest may be empty.
@@ -146,14 +146,14 @@ func Join(repository, tag, digest string) string {
 
 // pinTag matches the tag of a pin in a ref, and the digest that may follow it. A pin is an image that is
 // published by its digest. fanout stores it under a tag that contains the digest.
-var pin = regexp.MustCompile(`:fanout-pin\.([0-9a-f]{64})(?:@sha256:[0-9a-f]{64})?`)
+var pinTag = regexp.MustCompile(`:fanout-pin\.([0-9a-f]{64})(?:@sha256:[0-9a-f]{64})?`)
 
 // FormatPins returns text with the refs of pins in the form that people know: REPOSITORY@DIGEST.
-func Pins(text string) string {
+func FormatPins(text string) string {
 	if !strings.Contains(text, ":fanout-pin.") {
 		return text
 	}
-	return pin.ReplaceAllString(text, "@sha256:$1")
+	return pinTag.ReplaceAllString(text, "@sha256:$1")
 }
 
 // WithoutPull returns the arguments of a command without words such as "docker pull" that were pasted together
@@ -177,11 +177,11 @@ func Finder(text string) func(ref, digest string) bool {
 		return func(string, string) bool { return true }
 	}
 
-	p := Parse(strings.ToLower(text))
-	names := []string{Join(p.Whole(), p.Tag, ""), Join(p.Repository, p.Tag, "")}
+	parsed := Parse(strings.ToLower(text))
+	names := []string{Join(parsed.FullRepository(), parsed.Tag, ""), Join(parsed.Repository, parsed.Tag, "")}
 	return func(ref, digest string) bool {
 		ref = strings.ToLower(ref + " " + digest)
-		return strings.Contains(digest, p.Digest) && slices.ContainsFunc(names, func(name string) bool {
+		return strings.Contains(digest, parsed.Digest) && slices.ContainsFunc(names, func(name string) bool {
 			return strings.Contains(ref, name)
 		})
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/pasted"
 )
 
-const digest = "sha256:3f9a3f9a3f9a3f9a3f9a3f9a3f9a3f9a3f9a3f9a3f9a3f9a3f9a3f9a3f9a3f9a"
+const digestPattern = "sha256:3f9a3f9a3f9a3f9a3f9a3f9a3f9a3f9a3f9a3f9a3f9a3f9a3f9a3f9a3f9a3f9a"
 
 func TestParse(t *testing.T) {
 	for text, want := range map[string]struct {
@@ -26,24 +26,24 @@ func TestParse(t *testing.T) {
 		"docker pull harbor.example.com/app":       {pasted.Name{Host: "harbor.example.com", Maybe: true, Repository: "app"}, "harbor.example.com/app"},
 		`image: "host:80/app:1"`:                   {pasted.Name{Host: "host:80", Repository: "app", Tag: "1"}, "app:1"},
 		"docker://harbor.example.com/team/app:1":   {pasted.Name{Host: "harbor.example.com", Repository: "team/app", Tag: "1"}, "team/app:1"},
-		"team/app@" + digest:                       {pasted.Name{Repository: "team/app", Digest: digest}, "team/app@" + digest},
-		"host:5000/app:1@" + digest:                {pasted.Name{Host: "host:5000", Repository: "app", Tag: "1", Digest: digest}, "app:1@" + digest},
-		digest:                                     {pasted.Name{Digest: digest}, digest},
+		"team/app@" + digestPattern:                {pasted.Name{Repository: "team/app", Digest: digestPattern}, "team/app@" + digestPattern},
+		"host:5000/app:1@" + digestPattern:         {pasted.Name{Host: "host:5000", Repository: "app", Tag: "1", Digest: digestPattern}, "app:1@" + digestPattern},
+		digestPattern:                              {pasted.Name{Digest: digestPattern}, digestPattern},
 		"http://10.0.0.1:7443/#/ref/team/app:1":    {pasted.Name{Repository: "team/app", Tag: "1"}, "team/app:1"},
 		"https://fanout/?x=1#/why/gd-a/team/app:1": {pasted.Name{Repository: "team/app", Tag: "1"}, "team/app:1"},
 		"app:": {pasted.Name{Repository: "app:"}, "app:"}, // not a name, and it stays none
 		"":     {pasted.Name{}, ""},
 		"https://harbor.example.com/harbor/projects/3/repositories/app/artifacts-tab": {
 			pasted.Name{Repository: "app", Page: true}, "https://harbor.example.com/harbor/projects/3/repositories/app/artifacts-tab"},
-		"https://h/harbor/projects/3/repositories/web%252Fapp/artifacts-tab/artifacts/" + digest + "?x=1": {
-			pasted.Name{Repository: "web/app", Page: true, Digest: digest},
-			"https://h/harbor/projects/3/repositories/web%252Fapp/artifacts-tab/artifacts/" + digest + "?x=1"},
+		"https://h/harbor/projects/3/repositories/web%252Fapp/artifacts-tab/artifacts/" + digestPattern + "?x=1": {
+			pasted.Name{Repository: "web/app", Page: true, Digest: digestPattern},
+			"https://h/harbor/projects/3/repositories/web%252Fapp/artifacts-tab/artifacts/" + digestPattern + "?x=1"},
 	} {
 		got := pasted.Parse(text)
 		if got.String() != want.string {
 			t.Errorf("%q: %q, want %q", text, got, want.string)
 		}
-		if again := pasted.Parse(got.String()); again.Whole() != got.Whole() || again.Tag != got.Tag || again.Digest != got.Digest || again.Page != got.Page {
+		if again := pasted.Parse(got.String()); again.FullRepository() != got.FullRepository() || again.Tag != got.Tag || again.Digest != got.Digest || again.Page != got.Page {
 			t.Errorf("%q: %+v is not what it was: %+v", text, again, got)
 		}
 		w := want.name
@@ -54,7 +54,7 @@ func TestParse(t *testing.T) {
 }
 
 func FuzzParse(f *testing.F) {
-	for _, s := range []string{"host:5000/team/app:1@" + digest, "docker pull a/b", "https://h/harbor/projects/3/repositories/a%252Fb", "a:b:c/d", "@", "://",
+	for _, s := range []string{"host:5000/team/app:1@" + digestPattern, "docker pull a/b", "https://h/harbor/projects/3/repositories/a%252Fb", "a:b:c/d", "@", "://",
 		"http://f/#/ref/http://f/#/ref/a:1"} {
 		f.Add(s)
 	}

@@ -8,16 +8,16 @@ import (
 )
 
 // listSeparators are the characters that people put between the entries of a list.
-const commas = ",;|、"
+const listSeparators = ",;|、"
 
 var (
 	// looseSlash matches a slash with any spaces around it.
 	looseSlash = regexp.MustCompile(` */ *`)
 	// hostPrefix matches the address of a registry before a name.
-	host = regexp.MustCompile(`^([a-z]+://[^/]*|[^/]*:[0-9]+)/`)
+	hostPrefix = regexp.MustCompile(`^([a-z]+://[^/]*|[^/]*:[0-9]+)/`)
 	// unknownText matches characters that are not allowed in a name, together with the stars next to them.
 	// Such text may stand for any letters.
-	unknown = regexp.MustCompile(`\**(?:[^a-z0-9._*?-]\**)+`)
+	unknownText = regexp.MustCompile(`\**(?:[^a-z0-9._*?-]\**)+`)
 )
 
 // GuessIntended returns valid patterns for what the author of an invalid pattern probably meant. For example,
@@ -25,36 +25,36 @@ var (
 //
 // Text that can't be interpreted becomes a wildcard, so the result may match too much. Use it only to refuse
 // something, and never to allow something.
-func (k Kind) Meant(pattern string) []string {
+func (k Kind) GuessIntended(pattern string) []string {
 	if k.Check(pattern) == nil {
 		return []string{pattern}
 	}
 	if Syntax(pattern) != nil {
 		return []string{Everything}
 	}
-	text := looseSlash.ReplaceAllString(strings.Map(narrow, strings.ToLower(pattern)), "/")
+	text := looseSlash.ReplaceAllString(strings.Map(normalizeRune, strings.ToLower(pattern)), "/")
 	if k.Check(text) == nil {
 		return []string{text}
 	}
 
 	// The text may be a list of several patterns, so repair each word separately.
-	var out []string
-	for _, one := range Alternatives(text) {
-		for word := range strings.FieldsFuncSeq(one, separates) {
-			if !strings.ContainsFunc(word, selects) {
+	var guesses []string
+	for _, alternative := range Alternatives(text) {
+		for word := range strings.FieldsFuncSeq(alternative, isSeparator) {
+			if !strings.ContainsFunc(word, isSignificant) {
 				continue
 			}
 			word = k.repair(word)
-			if !slices.Contains(out, word) {
-				out = append(out, word)
+			if !slices.Contains(guesses, word) {
+				guesses = append(guesses, word)
 			}
 		}
 	}
 
-	if len(out) == 0 {
+	if len(guesses) == 0 {
 		return []string{Everything}
 	}
-	return out
+	return guesses
 }
 
 // repair turns one word into a valid pattern. If nothing else works, it returns Everything.
@@ -65,7 +65,7 @@ func (k Kind) repair(word string) string {
 
 	// Remove what does not belong to a name: the syntax of regular expressions, a host, a tag or a digest.
 	word = strings.ReplaceAll(strings.Trim(word, "!^$()[]"), `\`, "/")
-	word = host.ReplaceAllString(word, "")
+	word = hostPrefix.ReplaceAllString(word, "")
 	if end := strings.IndexAny(word, ":@"); end >= 0 { // a tag or a digest
 		word = word[:end]
 	}
@@ -74,7 +74,7 @@ func (k Kind) repair(word string) string {
 	}
 
 	// Repair each part of the path. A single part need not begin with the path of headquarters.
-	anywhere := Kind{group: k.group}
+	partKind := Kind{isGroup: k.isGroup}
 	var parts []string
 	for part := range strings.SplitSeq(word, "/") {
 		switch {
@@ -82,9 +82,9 @@ func (k Kind) repair(word string) string {
 			continue
 		case part == ".*" || part == "...":
 			part = Everything
-		case anywhere.Check(part) != nil:
-			part = unknown.ReplaceAllString(strings.Trim(part, "._-"), "*")
-			if anywhere.Check(part) != nil {
+		case partKind.Check(part) != nil:
+			part = unknownText.ReplaceAllString(strings.Trim(part, "._-"), "*")
+			if partKind.Check(part) != nil {
 				part = "*"
 			}
 		}
@@ -102,7 +102,7 @@ func (k Kind) repair(word string) string {
 
 // normalizeRune is a mapping for strings.Map. It turns a full-width character into its ASCII form, and any
 // white space into ' '. It drops invisible characters.
-func narrow(c rune) rune {
+func normalizeRune(c rune) rune {
 	switch {
 	case '！' <= c && c <= '～':
 		return c - '！' + '!'
@@ -115,10 +115,12 @@ func narrow(c rune) rune {
 }
 
 // isSeparator reports whether c may separate the patterns of a list that was written as one text.
-func separates(c rune) bool {
-	return c == ' ' || c == '`' || strings.ContainsRune(commas, c) || unicode.Is(unicode.Quotation_Mark, c)
+func isSeparator(c rune) bool {
+	return c == ' ' || c == '`' || strings.ContainsRune(listSeparators, c) || unicode.Is(unicode.Quotation_Mark, c)
 }
 
 // isSignificant reports whether c is a wildcard, a letter or a digit. A word without any of these is no
 // pattern.
-func selects(c rune) bool { return c == '*' || c == '?' || unicode.IsLetter(c) || unicode.IsDigit(c) }
+func isSignificant(c rune) bool {
+	return c == '*' || c == '?' || unicode.IsLetter(c) || unicode.IsDigit(c)
+}

@@ -29,8 +29,8 @@ const (
 
 // Kind is the kind of names that a pattern selects: the names of repositories, or the paths of groups.
 type Kind struct {
-	group bool
-	top   string // the path of headquarters; empty: it is not known
+	isGroup      bool
+	headquarters string // the path of headquarters; empty: it is not known
 }
 
 // Repositories is the Kind for the names of repositories, as the OCI distribution specification defines them.
@@ -38,7 +38,7 @@ var Repositories = Kind{}
 
 // Groups returns the Kind for the paths of groups. headquarters is the path of the top group, or "" if that is
 // unknown.
-func Groups(headquarters string) Kind { return Kind{group: true, top: headquarters} }
+func Groups(headquarters string) Kind { return Kind{isGroup: true, headquarters: headquarters} }
 
 // Syntax returns an error if a pattern is malformed or too large. It limits the alternatives in braces, since
 // the time for a match grows exponentially with the number of braces. The catalog's state machine uses these
@@ -53,8 +53,8 @@ func Syntax(pattern string) error {
 		return fmt.Errorf("pattern %s is malformed", quote(pattern))
 	}
 	depth := 0
-	here := 1
-	all := 1
+	choices := 1
+	combinations := 1
 	for i := 0; i < len(pattern); i++ {
 		switch pattern[i] {
 		case '\\':
@@ -64,15 +64,15 @@ func Syntax(pattern string) error {
 			if depth > 1 {
 				return fmt.Errorf("pattern %s: braces within braces: write the patterns one by one", quote(pattern))
 			}
-			here = 1
+			choices = 1
 		case ',':
-			here++
+			choices++
 		case '}':
 			if depth == 1 {
 				depth = 0
-				all = all * here
+				combinations = combinations * choices
 			}
-			if all > maxAlternatives {
+			if combinations > maxAlternatives {
 				return fmt.Errorf("pattern %s has more than %d alternatives: write several patterns",
 					quote(pattern), maxAlternatives)
 			}
@@ -84,7 +84,7 @@ func Syntax(pattern string) error {
 // Check returns an error if a pattern is malformed, or if no name can match the pattern or one of its
 // alternatives. The error points out the wrong character and the fix.
 func (k Kind) Check(pattern string) error {
-	if k.plain(pattern) {
+	if k.isPlain(pattern) {
 		return nil
 	}
 	if err := Syntax(pattern); err != nil {
@@ -92,17 +92,17 @@ func (k Kind) Check(pattern string) error {
 	}
 
 	noun := "repository"
-	if k.group {
+	if k.isGroup {
 		noun = "group"
 	}
-	for _, one := range Alternatives(pattern) {
-		reason := k.whyInvalid(one)
+	for _, alternative := range Alternatives(pattern) {
+		reason := k.whyInvalid(alternative)
 		switch {
 		case reason == "":
-		case one == pattern:
+		case alternative == pattern:
 			return fmt.Errorf("no %s can match %s: it %s%s", noun, quote(pattern), reason, RegexpHint(pattern))
 		default:
-			return fmt.Errorf("no %s can match %s in %s: it %s%s", noun, quote(one), quote(pattern), reason, RegexpHint(one))
+			return fmt.Errorf("no %s can match %s in %s: it %s%s", noun, quote(alternative), quote(pattern), reason, RegexpHint(alternative))
 		}
 	}
 	return nil
@@ -110,35 +110,35 @@ func (k Kind) Check(pattern string) error {
 
 // isPlain reports whether a pattern is a valid name in which stars replace some of the letters. Almost all
 // patterns are, so this is a fast path for Check.
-func (k Kind) plain(pattern string) bool {
-	at := atStart
-	for i := 0; i < len(pattern) && at != invalid; i++ {
+func (k Kind) isPlain(pattern string) bool {
+	state := atStart
+	for i := 0; i < len(pattern) && state != invalid; i++ {
 		if c := pattern[i]; c == '*' {
-			at = inWord
+			state = inWord
 		} else {
-			at = k.next(at, c)
+			state = k.nextState(state, c)
 		}
 	}
 	first, _, _ := strings.Cut(pattern, "/")
-	return at == inWord && len(pattern) <= maxBytes && (k.top == "" || first == k.top || first == Everything)
+	return state == inWord && len(pattern) <= maxBytes && (k.headquarters == "" || first == k.headquarters || first == Everything)
 }
 
 // whyInvalid explains why no name matches a pattern without alternatives, and how to fix it. It returns "" if
 // some name matches.
 func (k Kind) whyInvalid(pattern string) string {
-	if k.plain(pattern) {
+	if k.isPlain(pattern) {
 		return ""
 	}
-	if reason := foreign(pattern); reason != "" {
+	if reason := describeForeignChar(pattern); reason != "" {
 		return reason
 	}
 
-	parts := split(pattern)
+	elements := parseElements(pattern)
 	switch {
-	case !k.possible(parts):
-		return misplaced(pattern)
-	case k.top != "" && !overlap(parts, split(k.top+"/**")):
-		return fmt.Sprintf("does not begin with %s, as all groups do; write the whole path, such as %[1]s/%s", k.top,
+	case !k.canMatch(elements):
+		return describeMisplacedChar(pattern)
+	case k.headquarters != "" && !overlap(elements, parseElements(k.headquarters+"/**")):
+		return fmt.Sprintf("does not begin with %s, as all groups do; write the whole path, such as %[1]s/%s", k.headquarters,
 			pattern)
 	}
 	return ""
@@ -146,25 +146,25 @@ func (k Kind) whyInvalid(pattern string) string {
 
 // describeForeignChar describes the first character of a pattern that is neither a wildcard nor allowed in
 // names. It returns "" if there is none.
-func foreign(pattern string) string {
+func describeForeignChar(pattern string) string {
 	inClass := false
 	for i, c := range pattern {
 		switch {
-		case strings.ContainsRune(inNames, c):
+		case strings.ContainsRune(nameChars, c):
 		case c == '\\' && strings.IndexAny(pattern[i+1:], "._-/") == 0:
 		case inClass && (c == '!' || c == '^' || 'A' <= c && c <= 'Z'):
 		case inClass && c == ']', !inClass && c == '[':
 			inClass = !inClass
 		case !inClass && (c == '*' || c == '?'):
 		default:
-			return describe(c)
+			return describeChar(c)
 		}
 	}
 	return ""
 }
 
 // describeChar describes a character that is not allowed in names, and how to fix it.
-func describe(c rune) string {
+func describeChar(c rune) string {
 	name := fmt.Sprintf("'%c' (%U)", c, c)
 	switch {
 	case c == ' ':
@@ -173,7 +173,7 @@ func describe(c rune) string {
 		return fmt.Sprintf("has the invisible character %U; remove it", c)
 	case 'A' <= c && c <= 'Z':
 		return fmt.Sprintf("has the capital letter '%c'; write names in lower case", c)
-	case strings.ContainsRune(commas, narrow(c)):
+	case strings.ContainsRune(listSeparators, normalizeRune(c)):
 		return "has " + name + "; write each pattern as an entry of its own, such as [a/**, b/**]"
 	case unicode.Is(unicode.Quotation_Mark, c):
 		return "has the quotation mark " + name + "; remove it, or put straight ones around the whole pattern"
@@ -186,7 +186,7 @@ func describe(c rune) string {
 }
 
 // describeMisplacedChar explains why no name matches a pattern although all its characters are allowed.
-func misplaced(pattern string) string {
+func describeMisplacedChar(pattern string) string {
 	switch {
 	case pattern == "":
 		return "is empty; remove the comma"
@@ -216,31 +216,31 @@ func misplaced(pattern string) string {
 // Alternatives expands the braces in a pattern, and returns the resulting patterns in order. For example, it
 // returns a/x and b/x for {a,b}/x.
 func Alternatives(pattern string) []string {
-	done := []string{""}
+	prefixes := []string{""}
 	choices := []string(nil)
-	open := false
+	inBraces := false
 	text := ""
 	for pattern != "" {
-		one := first(pattern)
-		pattern = pattern[len(one):]
+		token := firstToken(pattern)
+		pattern = pattern[len(token):]
 		switch {
-		case one == "{" && !open:
-			done = combine(done, text)
+		case token == "{" && !inBraces:
+			prefixes = combine(prefixes, text)
 			text = ""
-			open = true
-		case one == "," && open:
+			inBraces = true
+		case token == "," && inBraces:
 			choices = append(choices, text)
 			text = ""
-		case one == "}" && open:
-			done = combine(done, append(choices, text)...)
+		case token == "}" && inBraces:
+			prefixes = combine(prefixes, append(choices, text)...)
 			choices = nil
 			text = ""
-			open = false
+			inBraces = false
 		default:
-			text += one
+			text += token
 		}
 	}
-	return combine(done, text)
+	return combine(prefixes, text)
 }
 
 // combine returns the concatenation of each start with each end, but at most maxAlternatives results.

@@ -50,7 +50,7 @@ func TestCheck_NamesTheCharacter(t *testing.T) {
 		if err := pattern.Repositories.Check(tt.typed); err == nil || !strings.Contains(err.Error(), tt.named) {
 			t.Errorf("%q: %v; want %s", tt.typed, err, tt.named)
 		}
-		if got := strings.Join(pattern.Repositories.Meant(tt.typed), " "); got != tt.meant {
+		if got := strings.Join(pattern.Repositories.GuessIntended(tt.typed), " "); got != tt.meant {
 			t.Errorf("%q means %s; want %s", tt.typed, got, tt.meant)
 		}
 	}
@@ -71,7 +71,7 @@ func TestCheck_Groups(t *testing.T) {
 		if err := groups.Check(typed); (err == nil) != (meant == "") {
 			t.Errorf("%q: %v", typed, err)
 		}
-		if got := groups.Meant(typed); meant != "" && !slices.Equal(got, []string{meant}) {
+		if got := groups.GuessIntended(typed); meant != "" && !slices.Equal(got, []string{meant}) {
 			t.Errorf("%q means %q; want %s", typed, got, meant)
 		}
 	}
@@ -135,7 +135,7 @@ func FuzzPattern(f *testing.F) {
 	f.Add("a/{b,c}*", "**/b?", "a/bb")
 	f.Fuzz(func(t *testing.T, p, earlier, name string) {
 		for _, k := range []pattern.Kind{pattern.Repositories, pattern.Groups("hq")} {
-			for _, meant := range k.Meant(p) {
+			for _, meant := range k.GuessIntended(p) {
 				if err := k.Check(meant); err != nil {
 					t.Fatalf("%q means %q: %v", p, meant, err)
 				}

@@ -8,7 +8,7 @@ import (
 var (
 	// repetition matches the repetitions of a regular expression that are also valid in a pattern: .* and
 	// [a-z]{2}. It ignores .* after a digit or a wildcard, as in 2.*, where the author means a literal dot.
-	repeated = regexp.MustCompile(`(^|[A-Za-z._/{,-])\.\*|\]\{[0-9]+(,[0-9]*)?\}`)
+	repetition = regexp.MustCompile(`(^|[A-Za-z._/{,-])\.\*|\]\{[0-9]+(,[0-9]*)?\}`)
 	// prerelease matches the end of a pattern such as 2.0.0-rc.*, where the author means a literal dot, too.
 	prerelease = regexp.MustCompile(`[0-9*][-_](alpha|beta|rc|pre|preview|build)\.\*`)
 )
@@ -17,7 +17,7 @@ var (
 func LooksLikeRegexp(pattern string) bool {
 	return strings.ContainsAny(pattern, "$|(") || strings.HasPrefix(pattern, "^") || strings.Contains(pattern, `\d`) ||
 		strings.Contains(pattern, ".+") || strings.Contains(pattern, "]+") ||
-		repeated.MatchString(prerelease.ReplaceAllString(pattern, "*"))
+		repetition.MatchString(prerelease.ReplaceAllString(pattern, "*"))
 }
 
 // NoRegexp is the advice on what to write instead of a regular expression.

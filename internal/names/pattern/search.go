@@ -8,28 +8,28 @@ import (
 
 // nameState is a state of the finite automaton that accepts valid names. The searches in this file run it
 // together with the automata of patterns (see element), so that they consider only valid names.
-type place byte
+type nameState byte
 
 const (
-	atStart place = iota // of a part, or after '.' or "__": a letter or digit must follow
-	inWord               // the name may end here
+	atStart nameState = iota // of a part, or after '.' or "__": a letter or digit must follow
+	inWord                   // the name may end here
 	afterUnderscore
 	afterDash // or after any separator in the path of a group
 	invalid
 )
 
 // nextState returns the state of a name after one more character.
-func (k Kind) next(at place, c byte) place {
+func (k Kind) nextState(state nameState, c byte) nameState {
 	switch {
 	case 'a' <= c && c <= 'z', '0' <= c && c <= '9':
 		return inWord
-	case at == atStart:
+	case state == atStart:
 		return invalid
-	case c == '-' && at != afterUnderscore, k.group && (c == '.' || c == '_'):
+	case c == '-' && state != afterUnderscore, k.isGroup && (c == '.' || c == '_'):
 		return afterDash
-	case at == inWord && (c == '/' || c == '.'), at == afterUnderscore && c == '_':
+	case state == inWord && (c == '/' || c == '.'), state == afterUnderscore && c == '_':
 		return atStart
-	case at == inWord && c == '_':
+	case state == inWord && c == '_':
 		return afterUnderscore
 	}
 	return invalid
@@ -37,24 +37,24 @@ func (k Kind) next(at place, c byte) place {
 
 // canMatch reports whether some valid name matches a parsed pattern. It does a depth-first search over the
 // pairs of a position in the pattern and a state of the name.
-func (k Kind) possible(parts []part) bool {
+func (k Kind) canMatch(elements []element) bool {
 	type state struct {
 		part int
-		at   place
+		at   nameState
 	}
 	seen := map[state]bool{}
-	var from func(i int, at place) bool
-	from = func(i int, at place) bool {
+	var from func(i int, at nameState) bool
+	from = func(i int, at nameState) bool {
 		if at == invalid || seen[state{i, at}] {
 			return false
 		}
 		seen[state{i, at}] = true
-		if i == len(parts) {
+		if i == len(elements) {
 			return at == inWord
 		}
-		p := parts[i]
-		return p.many && from(i+1, at) || p.skip > 0 && from(i+p.skip, at) ||
-			slices.ContainsFunc([]byte(p.chars), func(c byte) bool { return from(i+p.step(), k.next(at, c)) })
+		p := elements[i]
+		return p.repeats && from(i+1, at) || p.skip > 0 && from(i+p.skip, at) ||
+			slices.ContainsFunc([]byte(p.chars), func(c byte) bool { return from(i+p.step(), k.nextState(at, c)) })
 	}
 	return from(0, atStart)
 }
@@ -67,10 +67,10 @@ const maxWork = 1 << 23
 // its patterns hide a later pattern, that is, whether they match all repositories of that pattern. Each
 // pattern has an owner, which is a number that the caller chooses. The zero value is an empty list.
 type List struct {
-	parts   []part // of all entries; an empty part follows each entry
-	entries []entry
-	ownerAt map[int]int // by the index of the empty part
-	work    int
+	elements []element // of all entries; an empty part follows each entry
+	entries  []entry
+	ownerAt  map[int]int // by the index of the empty part
+	work     int
 }
 
 // entry is one alternative of a pattern in a List.
@@ -85,13 +85,13 @@ func (l *List) Add(pattern string, owner int) {
 		l.ownerAt = map[int]int{}
 	}
 
-	for _, one := range Alternatives(pattern) {
-		if !l.spend(16 * len(one)) { // this bounds the memory
+	for _, alternative := range Alternatives(pattern) {
+		if !l.spend(16 * len(alternative)) { // this bounds the memory
 			return
 		}
-		l.entries = append(l.entries, entry{prefixOf(one), len(l.parts)})
-		l.parts = append(append(l.parts, split(one)...), part{})
-		l.ownerAt[len(l.parts)-1] = owner
+		l.entries = append(l.entries, entry{prefixOf(alternative), len(l.elements)})
+		l.elements = append(append(l.elements, parseElements(alternative)...), element{})
+		l.ownerAt[len(l.elements)-1] = owner
 	}
 }
 
@@ -112,9 +112,9 @@ func Covers(patterns, others []string) bool {
 // repository matches only pattern, or if the patterns are too complex to decide.
 func (l *List) Hiders(pattern string) []int {
 	var owners []int
-	for _, one := range Alternatives(pattern) {
-		more, all := l.hiders(one)
-		if !all {
+	for _, alternative := range Alternatives(pattern) {
+		more, isHidden := l.hidersOfAlternative(alternative)
+		if !isHidden {
 			return nil
 		}
 		owners = append(owners, more...)
@@ -123,8 +123,8 @@ func (l *List) Hiders(pattern string) []int {
 	return slices.Compact(owners)
 }
 
-// hiders follows all names at once through a pattern and through the list, until a name matches only the pattern.
-func (l *List) hiders(pattern string) (owners []int, all bool) {
+// hidersOfAlternative follows all names at once through a pattern and through the list, until a name matches only the pattern.
+func (l *List) hidersOfAlternative(pattern string) (owners []int, isHidden bool) {
 	var starts []int
 	if l.spend(len(pattern) + len(l.entries)/16) {
 		prefix := prefixOf(pattern)
@@ -138,15 +138,15 @@ func (l *List) hiders(pattern string) (owners []int, all bool) {
 		return nil, false
 	}
 	type state struct {
-		at          place
+		at          nameState
 		own, listed []int // the parts that are next
 	}
-	parts := append(split(pattern), part{})
-	queue := []state{{atStart, reach(parts, []int{0}), reach(l.parts, starts)}}
+	elements := append(parseElements(pattern), element{})
+	queue := []state{{atStart, reachable(elements, []int{0}), reachable(l.elements, starts)}}
 	seen := map[string]bool{}
 	for ; len(queue) > 0; queue = queue[1:] {
 		s := queue[0]
-		if s.at == inWord && slices.Contains(s.own, len(parts)-1) {
+		if s.at == inWord && slices.Contains(s.own, len(elements)-1) {
 			i := slices.IndexFunc(s.listed, func(i int) bool {
 				_, end := l.ownerAt[i]
 				return end
@@ -156,15 +156,15 @@ func (l *List) hiders(pattern string) (owners []int, all bool) {
 			}
 			owners = append(owners, l.ownerAt[s.listed[i]])
 		}
-		for _, c := range []byte(inNames) {
-			next := state{at: Repositories.next(s.at, c), own: advance(parts, s.own, c)}
+		for _, c := range []byte(nameChars) {
+			next := state{at: Repositories.nextState(s.at, c), own: advance(elements, s.own, c)}
 			if next.at == invalid || len(next.own) == 0 {
 				continue
 			}
 			if !l.spend(4 + len(s.own) + len(s.listed)) {
 				return nil, false
 			}
-			next.listed = advance(l.parts, s.listed, c)
+			next.listed = advance(l.elements, s.listed, c)
 			key := []byte{byte(next.at)}
 			for _, i := range slices.Concat([]int{len(next.own)}, next.own, next.listed) {
 				key = binary.AppendUvarint(key, uint64(i))
@@ -194,27 +194,27 @@ func prefixOf(pattern string) string {
 
 // advance returns the sorted positions that can be reached from the given positions by matching the character
 // c.
-func advance(parts []part, now []int, c byte) []int {
+func advance(elements []element, positions []int, c byte) []int {
 	var next []int
-	for _, i := range now {
-		if strings.IndexByte(parts[i].chars, c) >= 0 {
-			next = append(next, i+parts[i].step())
+	for _, i := range positions {
+		if strings.IndexByte(elements[i].chars, c) >= 0 {
+			next = append(next, i+elements[i].step())
 		}
 	}
-	return reach(parts, next)
+	return reachable(elements, next)
 }
 
 // reachable returns the given positions, together with all positions that can be reached from them without
 // matching a character. The result is sorted, and may reuse the memory of the argument.
-func reach(parts []part, from []int) []int {
+func reachable(elements []element, positions []int) []int {
 	seen := map[int]bool{}
-	for n := 0; n < len(from); n++ {
-		i := from[n]
-		if p := parts[i]; (p.many || p.skip > 0) && !seen[i] {
-			seen[i], from = true, append(from, i+1-p.step(), i+p.skip)
+	for n := 0; n < len(positions); n++ {
+		i := positions[n]
+		if p := elements[i]; (p.repeats || p.skip > 0) && !seen[i] {
+			seen[i], positions = true, append(positions, i+1-p.step(), i+p.skip)
 		}
 	}
 
-	slices.Sort(from)
-	return slices.Compact(from)
+	slices.Sort(positions)
+	return slices.Compact(positions)
 }

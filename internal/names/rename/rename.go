@@ -39,9 +39,9 @@ func New(rules []Rule) (*Map, []Problem) {
 	m := &Map{}
 	var problems []Problem
 	for i, r := range rules {
-		read := rule{strings.Split(r.Match, "/"), strings.Split(r.As, "/")}
-		m.rules = append(m.rules, read)
-		if text := read.whyInvalid(); text != "" {
+		parsed := rule{strings.Split(r.Match, "/"), strings.Split(r.As, "/")}
+		m.rules = append(m.rules, parsed)
+		if text := parsed.whyInvalid(); text != "" {
 			problems = append(problems, Problem{i, text})
 		}
 	}
@@ -55,7 +55,7 @@ func (r rule) whyInvalid() string {
 		switch {
 		case text == "":
 			return `has no match or no as; set both, such as {match: "library/**", as: "mirror/**"}`
-		case wildcards(pattern, "**") > 1:
+		case countWildcards(pattern, "**") > 1:
 			return quote(text) + " has more than one **; use at most one"
 		}
 
@@ -66,7 +66,7 @@ func (r rule) whyInvalid() string {
 			}
 		}
 	}
-	if n, want := wildcards(r.as, "*", "**"), wildcards(r.match, "*", "**"); n != want {
+	if n, want := countWildcards(r.as, "*", "**"), countWildcards(r.match, "*", "**"); n != want {
 		return quote(strings.Join(r.as, "/")) + " does not have as many wildcards as " +
 			quote(strings.Join(r.match, "/")) + ", so several repositories would get one name; repeat each * " +
 			"and ** in as"
@@ -76,9 +76,9 @@ func (r rule) whyInvalid() string {
 
 func quote(s string) string { return `"` + s + `"` }
 
-// wildcards counts the parts of a pattern that contain one of the given wildcards. "**" is always a part of
+// countWildcards counts the parts of a pattern that contain one of the given wildcards. "**" is always a part of
 // its own.
-func wildcards(pattern []string, kinds ...string) (n int) {
+func countWildcards(pattern []string, kinds ...string) (n int) {
 	for _, part := range pattern {
 		if part == "**" && slices.Contains(kinds, "**") ||
 			part != "**" && strings.Contains(part, "*") && slices.Contains(kinds, "*") {
@@ -110,29 +110,29 @@ func (m *Map) apply(repository string) (int, string) {
 }
 
 // capture matches the parts of a name against a pattern, and returns the text that each wildcard has matched.
-func capture(pattern, parts []string) (found []string, ok bool) {
+func capture(pattern, parts []string) (captured []string, ok bool) {
 	// A pattern has at most one "**". It spans all parts that the rest of the pattern leaves over.
 	if i := slices.Index(pattern, "**"); i >= 0 {
-		rest := len(parts) - (len(pattern) - 1) // matched by "**"
-		if rest < 0 {
+		spanned := len(parts) - (len(pattern) - 1) // matched by "**"
+		if spanned < 0 {
 			return nil, false
 		}
 		before, ok := capture(pattern[:i], parts[:i])
 		if !ok {
 			return nil, false
 		}
-		after, ok := capture(pattern[i+1:], parts[i+rest:])
-		return slices.Concat(before, []string{strings.Join(parts[i:i+rest], "/")}, after), ok
+		after, ok := capture(pattern[i+1:], parts[i+spanned:])
+		return slices.Concat(before, []string{strings.Join(parts[i:i+spanned], "/")}, after), ok
 	}
 
 	if len(pattern) != len(parts) {
 		return nil, false
 	}
 	for i, p := range pattern {
-		prefix, suffix, wild := strings.Cut(p, "*")
+		prefix, suffix, hasWildcard := strings.Cut(p, "*")
 		part := parts[i]
 
-		if !wild {
+		if !hasWildcard {
 			if p != part {
 				return nil, false
 			}
@@ -142,9 +142,9 @@ func capture(pattern, parts []string) (found []string, ok bool) {
 			!strings.HasSuffix(part, suffix) {
 			return nil, false
 		}
-		found = append(found, part[len(prefix):len(part)-len(suffix)])
+		captured = append(captured, part[len(prefix):len(part)-len(suffix)])
 	}
-	return found, true
+	return captured, true
 }
 
 // fill replaces the wildcards of a pattern by texts, in order, and returns the resulting name. It leaves out
@@ -169,7 +169,7 @@ func fill(pattern, texts []string) string {
 
 // example returns a repository that a rule matches, with the given text for each wildcard.
 func (r rule) example(text string) string {
-	return fill(r.match, slices.Repeat([]string{text}, wildcards(r.match, "*", "**")))
+	return fill(r.match, slices.Repeat([]string{text}, countWildcards(r.match, "*", "**")))
 }
 
 // Contradictions reports rules that never apply, and pairs of rules that give the same name to different
@@ -186,10 +186,10 @@ func (m *Map) Contradictions() (problems []Problem) {
 
 		// A collision in only one direction means that the new names overlap only partly.
 		for j := range i {
-			one, other, name := m.clash(j, i)
-			if _, _, back := m.clash(i, j); name != "" && back != "" {
+			earlierRepo, laterRepo, name := m.findCollision(j, i)
+			if _, _, reverseName := m.findCollision(i, j); name != "" && reverseName != "" {
 				problems = append(problems, Problem{
-					i, quote(one) + " and " + quote(other) + " would both be " + quote(name) +
+					i, quote(earlierRepo) + " and " + quote(laterRepo) + " would both be " + quote(name) +
 						"; give the rules different names in as"})
 				break
 			}
@@ -200,17 +200,17 @@ func (m *Map) Contradictions() (problems []Problem) {
 
 // findCollision takes an example repository of rule i, and looks for a repository of rule j that gets the same
 // new name. It returns both repositories and that name, or empty strings if there is no such repository.
-func (m *Map) clash(i, j int) (one, other, name string) {
-	one = m.rules[i].example("x")
-	counts, name := m.apply(one)
-	found, ok := capture(m.rules[j].as, strings.Split(name, "/"))
-	if counts != i || !ok {
+func (m *Map) findCollision(i, j int) (repoI, repoJ, name string) {
+	repoI = m.rules[i].example("x")
+	appliedRule, name := m.apply(repoI)
+	captured, ok := capture(m.rules[j].as, strings.Split(name, "/"))
+	if appliedRule != i || !ok {
 		return "", "", ""
 	}
 
-	other = fill(m.rules[j].match, found)
-	if k, same := m.apply(other); k != j || same != name {
+	repoJ = fill(m.rules[j].match, captured)
+	if k, same := m.apply(repoJ); k != j || same != name {
 		return "", "", ""
 	}
-	return one, other, name
+	return repoI, repoJ, name
 }

@@ -57,14 +57,14 @@ type Message interface{ GetState() string }
 func Of(m Message) Ref { return Ref(m.GetState()) }
 
 // Is reports whether s is one of the given states.
-func (s Ref) Is(some ...Ref) bool { return slices.Contains(some, s) }
+func (s Ref) Is(candidates ...Ref) bool { return slices.Contains(candidates, s) }
 
 // HasContent reports whether the site has the image, so that others can get it from there.
 func (s Ref) HasContent() bool { return s.Is(Delivered, Held) }
 
 // IsLeftAlone reports whether the ref is not delivered, and the site does not work on it until a person or a
 // rollout acts.
-func (s Ref) Left() bool { return s.Is(Held, Drifted, Accepted, Unpublished, Expired) }
+func (s Ref) IsLeftAlone() bool { return s.Is(Held, Drifted, Accepted, Unpublished, Expired) }
 
 // Missing reports whether a site lacks a ref that it subscribes to.
 func (s Ref) Missing() bool { return !s.Is(Delivered, Unsubscribed) }
@@ -82,7 +82,7 @@ func (c *Count) Add(s Ref) {
 		c.Delivered++
 	case s == Failed:
 		c.Failed++
-	case s.Left():
+	case s.IsLeftAlone():
 		c.Left++
 	}
 	c.Sites++
@@ -118,8 +118,8 @@ func OfSite(m Message) Site { return cmp.Or(Site(m.GetState()), SiteUnknown) }
 
 // Worse reports whether s is worse than other. A group has the state of its worst site. A state that this
 // version does not know is never worse.
-func (s Site) Worse(than Site) bool {
-	return slices.Index(bySeverity, s) > max(slices.Index(bySeverity, than), 0)
+func (s Site) Worse(other Site) bool {
+	return slices.Index(bySeverity, s) > max(slices.Index(bySeverity, other), 0)
 }
 
 // Silent reports whether there is no contact with the site now.

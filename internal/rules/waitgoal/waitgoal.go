@@ -107,7 +107,7 @@ func (r *Result) add(s *adminv1.SiteRef, state states.Ref) {
 		return
 	}
 	r.Missing = append(r.Missing, s)
-	if !state.Left() && !s.GetOffline() {
+	if !state.IsLeftAlone() && !s.GetOffline() {
 		r.active++
 	}
 }

@@ -78,7 +78,7 @@ func TestReadersAgree(t *testing.T) {
 			problem = "a wave passes no other site"
 		case passes && !wait.Ended():
 			problem = "no command waits for a site that a wave has passed"
-		case wave == catalog.ObservedFailed && state != states.Failed && !state.Left():
+		case wave == catalog.ObservedFailed && state != states.Failed && !state.IsLeftAlone():
 			problem = "a wave fails only at a site that has failed, or whose tag was changed"
 		default:
 			continue

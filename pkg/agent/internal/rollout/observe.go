@@ -484,7 +484,7 @@ func (o *observer) signatureState(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth, ref catalog.Ref,
 ) (state string, reason *sentence.Sentence) {
 	verdict := o.verdict(site, ref)
-	isLeftAlone := verdict.Received && states.Of(verdict.Pending).Left()
+	isLeftAlone := verdict.Received && states.Of(verdict.Pending).IsLeftAlone()
 	if isLeftAlone || verdict.Cause == status.LeftUnlisted {
 		return catalog.ObservedDelivered, nil
 	}

@@ -243,7 +243,7 @@ func (c *collector) readReferences(digest string) (references, error) {
 		return refs, fmt.Errorf("manifest %s: %w", digest, err)
 	}
 
-	long, half := digests.LongNames(content)
+	long, half := digests.SHA512Names(content)
 	refs.aliases = []string{long, half}
 	return refs, nil
 }

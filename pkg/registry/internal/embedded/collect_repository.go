@@ -345,7 +345,7 @@ func (v *repositoryView) removeLayers(ctx context.Context, needed, unrepaired ma
 	mustStay := func(l entry) bool { return used[l.digest] || needed[l.digest] || !l.lastUsed.Before(cutoff) }
 	unresolved := map[string]bool{}
 	for _, l := range layers {
-		if !digests.Long(l.digest) || !l.exists || !mustStay(l) {
+		if !digests.IsSHA512(l.digest) || !l.exists || !mustStay(l) {
 			continue
 		}
 		stored, err := v.collector.readLongLink(v.repo, l.digest)

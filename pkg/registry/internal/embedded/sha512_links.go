@@ -68,7 +68,7 @@ func (u *usage) readLongLink(repo, digest string) (string, error) {
 // storedAs returns the SHA-256 digest under which some content is stored. It returns "" for a SHA-512 digest to
 // which no repository has an intact link.
 func (u *usage) storedAs(digest string) (string, error) {
-	if !digests.Long(digest) {
+	if !digests.IsSHA512(digest) {
 		return digest, nil
 	}
 

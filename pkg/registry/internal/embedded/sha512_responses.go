@@ -14,7 +14,7 @@ const digestHeader = "Docker-Content-Digest"
 // clients that compare the two would fail.
 func keepLongDigest(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if digest := requestedBlob(r); digests.Long(digest) && digests.Valid(digest) {
+		if digest := requestedBlob(r); digests.IsSHA512(digest) && digests.Valid(digest) {
 			w = digestWriter{w, digest}
 		}
 		next.ServeHTTP(w, r)

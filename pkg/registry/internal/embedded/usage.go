@@ -286,7 +286,7 @@ func (u *usage) renewForUpload(r *http.Request, repo, id string) error {
 
 // renewBlob renews a blob and then a repository's link to it, so that a link is never newer than its target.
 func (u *usage) renewBlob(repo, digest string) error {
-	if !digests.Long(digest) {
+	if !digests.IsSHA512(digest) {
 		return u.renewStored(repo, digest)
 	}
 

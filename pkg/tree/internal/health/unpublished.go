@@ -18,7 +18,7 @@ import (
 func IsUnpublished(p *treev1.PendingRef) bool {
 	state := states.Of(p)
 	if state == states.Held {
-		return p.GetPushed() || p.GetTrouble().GetCause() == cause.Deletion
+		return p.GetPushed() || p.GetTrouble().GetCause() == cause.DeletionWaits
 	}
 	return state == states.Unpublished
 }

@@ -48,7 +48,7 @@ func (s *PublishHandlers) countCopies(where *adminv1.WhereResponse, skipOffline 
 		state := states.Of(site)
 		// When a rollout has just begun, a site can be in the state "held" although it already serves the image.
 		servesImage := state == states.Held && site.GetDigest() == where.GetDigest()
-		canHaveImage := servesImage || !state.Left()
+		canHaveImage := servesImage || !state.IsLeftAlone()
 
 		switch {
 		case state == states.Unsubscribed: // The site never gets the image.
@@ -96,7 +96,7 @@ func (c *copyCount) addBelow(sites []*adminv1.SiteRef, digest string) {
 		// person or a rollout acts. A site at which the image is staged does get the content.
 		isStaged := state == states.Held && site.GetHeld() == digest
 		keepsOnlyPart := site.KeepsWhole != nil && !site.GetKeepsWhole()
-		willNotGetImage := state.Left() && !isStaged
+		willNotGetImage := state.IsLeftAlone() && !isStaged
 		if keepsOnlyPart || willNotGetImage {
 			continue
 		}

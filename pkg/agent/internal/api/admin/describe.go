@@ -88,7 +88,7 @@ func findSubject(ctx context.Context, o *overview.Overview, health tree.HealthVi
 		// Suggest only refs that the caller may view.
 		callerRegion := guard.RegionOf(ctx)
 		refs := slices.DeleteFunc(o.RefsLike(name), func(ref string) bool {
-			return !callerRegion.SubscribesTo(pasted.Parse(ref).Whole())
+			return !callerRegion.SubscribesTo(pasted.Parse(ref).FullRepository())
 		})
 		names := slices.Concat(overview.GroupNames(health), overview.SiteNames(health, ""), refs)
 		return subject{}, status.Error(codes.NotFound, overview.UnknownName("group, site or ref", name, names,
@@ -112,7 +112,7 @@ func (x subject) checkAccess(ctx context.Context, health tree.HealthView) error 
 	case kindSite:
 		isInRegion = callerRegion.Has(overview.FindSite(health, x.name).GetGroup())
 	case kindRef:
-		isInRegion = callerRegion.SubscribesTo(pasted.Parse(x.name).Whole())
+		isInRegion = callerRegion.SubscribesTo(pasted.Parse(x.name).FullRepository())
 	}
 
 	if isInRegion {

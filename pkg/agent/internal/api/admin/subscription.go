@@ -52,7 +52,7 @@ func atSubscriber[Req, Res any](
 // groups below that have reported one. It lists each group at most once.
 func (s *CatalogHandlers) waitingSubscriptions() (waiting []*adminv1.WaitingSubscription) {
 	add := func(group string, condition *treev1.Trouble) {
-		if causes.Exact(condition) != cause.Subscription {
+		if causes.Exact(condition) != cause.SubscriptionWaits {
 			return
 		}
 		if slices.ContainsFunc(waiting, func(w *adminv1.WaitingSubscription) bool { return w.GetGroup() == group }) {
@@ -68,7 +68,7 @@ func (s *CatalogHandlers) waitingSubscriptions() (waiting []*adminv1.WaitingSubs
 	add(s.Config.Group, causes.SubscriptionWaits(s.Desired.SubscriptionLoss()))
 	for _, h := range s.Node.Health().Sites {
 		if h.GetGroup() != s.Config.Group {
-			add(h.GetGroup(), problem.Condition(h, cause.Subscription))
+			add(h.GetGroup(), problem.Condition(h, cause.SubscriptionWaits))
 		}
 	}
 	return waiting

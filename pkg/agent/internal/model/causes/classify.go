@@ -15,7 +15,7 @@ var lastingForImage = []string{
 	"frozen-image-lost", "holds-refused", "image-does-not-fit", "immutable-tag", "manifest-refused", "name-taken",
 	"name-without-project", "old-format", "platforms-refused", "project-name", "proxy-cache", "quota",
 	"registry-deletes-not", "registry-refuses", "repository-name", "rights-delete", "too-large",
-	cause.NoProject, cause.NoRepository, cause.Older, cause.PullRule, "content-nowhere",
+	cause.NoProject, cause.NoRepository, cause.OlderVersion, cause.PullRule, "content-nowhere",
 }
 
 // LastsForImage reports whether an explanation means that one image can't reach a site until a person acts,
@@ -26,14 +26,14 @@ func LastsForImage(t *treev1.Trouble) bool { return slices.Contains(lastingForIm
 // provide it, and not because something is wrong at the site itself.
 func IsSourceProblem(t *treev1.Trouble) bool {
 	return slices.Contains([]string{
-		cause.OnlySource, cause.NoParent, cause.NoMember, cause.ContentNowhere,
+		cause.SourceSilent, cause.NoParent, cause.NoMember, cause.ContentNowhere,
 		cause.SourcesUnreachable, cause.ContentAltered,
 	}, t.GetCause())
 }
 
 // WaitsForSet reports whether an explanation means that a tag only waits for the other tags of its rollout,
 // which all move together.
-func WaitsForSet(t *treev1.Trouble) bool { return Exact(t) == cause.Together }
+func WaitsForSet(t *treev1.Trouble) bool { return Exact(t) == cause.MovesTogether }
 
 // SuggestsReadOnly reports whether an explanation may mean that the registry is configured to accept no pushes
 // at all.

@@ -29,11 +29,11 @@ func Held(raw *catalogv1.Record) *treev1.Trouble {
 
 	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()
 	if id == "" {
-		return New(cause.Promotion,
+		return New(cause.HeldForPromotion,
 			Staged(sentence.New("held-or-rolled-back", "it has not been promoted yet, or it was rolled back")),
 			sentence.New("fix-ask-headquarters", "run fanoutctl why at an agent of headquarters, which knows more"))
 	}
-	return New(cause.Wave, Staged(sentence.New("held-by-wave", "it waits for a wave of rollout %s", id)), fixShowRollout(id))
+	return New(cause.HeldByWave, Staged(sentence.New("held-by-wave", "it waits for a wave of rollout %s", id)), fixShowRollout(id))
 }
 
 // fixShowRollout returns the advice to look up what a rollout waits for.
@@ -61,7 +61,7 @@ type Advice struct {
 
 // missedRollout returns the explanation for a group that a rollout will not reach.
 func missedRollout(why *sentence.Sentence, advice Advice) *treev1.Trouble {
-	t := New(cause.Wave, Staged(why), advice.Fix)
+	t := New(cause.HeldByWave, Staged(why), advice.Fix)
 	t.Promotes = advice.Promotes
 	return t
 }
@@ -83,7 +83,7 @@ func LeftOut(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, getAdvice func() A
 	}
 
 	if !catalog.Ended(r) && g.GetWave() >= r.GetWave() {
-		return New(cause.Wave, Staged(why),
+		return New(cause.HeldByWave, Staged(why),
 			sentence.New("fix-retry", "run fanoutctl rollout retry %s %s", r.GetId(), g.GetGroup()))
 	}
 	return missedRollout(why, getAdvice())
@@ -94,7 +94,7 @@ func LeftOut(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, getAdvice func() A
 func Behind(r, successor *catalogv1.Rollout) *treev1.Trouble {
 	why := sentence.New("behind-rollout", "it waits for rollout %s, which took over a part of rollout %s, and is %s",
 		successor.GetId(), r.GetId(), sentence.State(successor.GetPhase()))
-	return New(cause.Wave, Staged(why), fixShowRollout(successor.GetId()))
+	return New(cause.HeldByWave, Staged(why), fixShowRollout(successor.GetId()))
 }
 
 // WaveEnded explains that the rollout with the given ID ended before it reached a group's wave. r is that
@@ -129,7 +129,7 @@ func Undone(r *catalogv1.Rollout) *treev1.Trouble {
 		outcome = sentence.Detailed(sentence.New("refused-by-gate", "refused by a gate of wave %s", wave.GetName()),
 			sentence.Quote(wave.GetReason()))
 	}
-	return New(cause.Back, sentence.New("rolled-back", "its newest image was %s", outcome), PromoteAFix())
+	return New(cause.RolledBack, sentence.New("rolled-back", "its newest image was %s", outcome), PromoteAFix())
 }
 
 // describeRollback returns a phrase that states who rolled a rollout back, when and why.
@@ -149,12 +149,12 @@ func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 // rolledBack is the rollout of the same image that was rolled back or refused by a gate, or nil if there is
 // none. If there is one, the result no longer advises to promote that image.
 func HeldFor(t *treev1.Trouble, ref catalog.Ref, rolledBack *catalogv1.Rollout) *treev1.Trouble {
-	advisesPromotion := Exact(t) == cause.Promotion || t.GetPromotes()
+	advisesPromotion := Exact(t) == cause.HeldForPromotion || t.GetPromotes()
 	switch {
 	case rolledBack != nil && advisesPromotion:
 		return Undone(rolledBack)
-	case Exact(t) == cause.Promotion:
-		return New(cause.Promotion, Staged(sentence.New("held-for-promotion", "it has not been promoted yet")),
+	case Exact(t) == cause.HeldForPromotion:
+		return New(cause.HeldForPromotion, Staged(sentence.New("held-for-promotion", "it has not been promoted yet")),
 			Promote(ref.String()))
 	}
 	return t
@@ -163,13 +163,13 @@ func HeldFor(t *treev1.Trouble, ref catalog.Ref, rolledBack *catalogv1.Rollout) 
 // UnderRollout explains that a change in a registry of headquarters is not published, because a rollout is
 // changing the same ref. what describes the change, such as "pushed here".
 func UnderRollout(what *sentence.Sentence) *treev1.Trouble {
-	return New(cause.Rollout, sentence.New("under-rollout", "it was %s while a rollout changes it", what),
+	return New(cause.UnderRollout, sentence.New("under-rollout", "it was %s while a rollout changes it", what),
 		sentence.New("fix-under-rollout", "wait for the end of the rollout"))
 }
 
 // MovesTogether explains that a tag waits for the other refs of its rollout, because they all move together.
 func MovesTogether() *treev1.Trouble {
-	return New(cause.Together,
+	return New(cause.MovesTogether,
 		sentence.New("moves-together", "its tag changes together with other refs of the rollout, which are not ready there"),
 		sentence.New("fix-moves-together", "run fanoutctl why for the other refs of the rollout"))
 }

@@ -71,7 +71,7 @@ const maxPurgeNames = 5
 // PurgeBlocked explains that a purged image stays in a registry, because other tags need it that the purge
 // does not delete.
 func PurgeBlocked(tags []string) *treev1.Trouble {
-	return New(cause.Purge,
+	return New(cause.PurgeBlocked,
 		sentence.New("purge-blocked", "the image stays, since other tags in that registry need it: %s",
 			sentence.List(tags, maxPurgeNames)),
 		sentence.New("fix-purge-blocked", "delete these tags in the site's registry, or purge them if they are published"))
@@ -80,7 +80,7 @@ func PurgeBlocked(tags []string) *treev1.Trouble {
 // PurgeShared explains that a purged image stays in a registry, because other images contain some of its
 // manifests. images must not be empty.
 func PurgeShared(images []string) *treev1.Trouble {
-	return New(cause.Purge,
+	return New(cause.PurgeBlocked,
 		sentence.New("purge-shared", "the image or a part of it stays, since these have it, too: %s",
 			sentence.List(images, maxPurgeNames)),
 		sentence.New("fix-purge-shared", "purge each of them, or delete it in the site's registry if it was never "+
@@ -90,7 +90,7 @@ func PurgeShared(images []string) *treev1.Trouble {
 // PurgePartStays explains that a purged image is deleted, except for the manifests that other published refs
 // need. refs must not be empty.
 func PurgePartStays(refs []string) *treev1.Trouble {
-	return New(cause.Purge,
+	return New(cause.PurgeBlocked,
 		sentence.New("purge-part-stays", "the image is deleted, except for the manifests that these have, too: %s",
 			sentence.List(refs, maxPurgeNames)),
 		sentence.New("fix-purge-part-stays",
@@ -100,21 +100,21 @@ func PurgePartStays(refs []string) *treev1.Trouble {
 // PurgeReferenced explains that a manifest of a purged image stays in a registry, because an untagged index
 // that the agent can't find refers to it.
 func PurgeReferenced(repo string) *treev1.Trouble {
-	return New(cause.Purge,
+	return New(cause.PurgeBlocked,
 		sentence.New("purge-referenced", "the image or a part of it stays, since an index without a tag names it"),
 		sentence.New("fix-purge-referenced", "delete the artifacts without a tag of %s in the site's registry", repo))
 }
 
 // PurgeIgnored explains that a registry has accepted the deletion of a manifest, but still serves it.
 func PurgeIgnored() *treev1.Trouble {
-	return New(cause.Purge, sentence.New("purge-ignored", "the registry still serves a manifest that it has deleted"),
+	return New(cause.PurgeBlocked, sentence.New("purge-ignored", "the registry still serves a manifest that it has deleted"),
 		sentence.New("fix-purge-ignored", "clear the cache of the registry, or of a proxy in front of it"))
 }
 
 // PurgeUnknown explains that a site only deletes the tag of a purged image, because its agent or an agent
 // above it is too old to support purges.
 func PurgeUnknown(site string) *treev1.Trouble {
-	return New(cause.Older,
+	return New(cause.OlderVersion,
 		sentence.New("purge-unknown", "the image stays, since the agent there, or one above it, is too old to purge"),
 		sentence.New("fix-purge-unknown", "upgrade the agent of %s, and those above it", site))
 }
@@ -164,7 +164,7 @@ func Queued() *sentence.Sentence { return sentence.New("queued", "it is queued t
 // SharedStorage explains that a site leaves a delivery to the site deliverer, because both use the same
 // storage.
 func SharedStorage(deliverer string) *treev1.Trouble {
-	t := New(cause.Shared,
+	t := New(cause.SharedStorage,
 		sentence.New("shared-storage", "%s delivers to the storage that this site shares with it", deliverer), nil)
 	t.Deliverer = deliverer
 	return t
@@ -206,7 +206,7 @@ func Stopped(stop transfer.StoppedError) *treev1.Trouble {
 // DeletionWaits explains that a ref has disappeared from a registry of headquarters, but still exists
 // elsewhere because its deletion waits for approval.
 func DeletionWaits(ref catalog.Ref) *treev1.Trouble {
-	return New(cause.Deletion,
+	return New(cause.DeletionWaits,
 		sentence.New("deletion-waits",
 			"it disappeared from that registry, and the deletion of many tags, or of one that a release "+
 				"or its rollback needs, waits for approval"),
@@ -233,11 +233,11 @@ func SubscriptionWaits(loss *desired.Loss) *treev1.Trouble {
 	}
 
 	if loss.Central {
-		return New(cause.Subscription, summary, sentence.New("fix-subscription-documents", "correct the Group documents and "+
+		return New(cause.SubscriptionWaits, summary, sentence.New("fix-subscription-documents", "correct the Group documents and "+
 			"apply them again, or allow the change with fanoutctl apply --allow-removals or with fanoutctl deletions "+
 			"allow --group %s; until then the earlier values apply", loss.Group))
 	}
-	return New(cause.Subscription, summary, sentence.New("fix-subscription-configuration", "correct subscribe.tags and "+
+	return New(cause.SubscriptionWaits, summary, sentence.New("fix-subscription-configuration", "correct subscribe.tags and "+
 		"subscribe.keep at all members and restart them, or allow the change with fanoutctl deletions allow --group %s; "+
 		"until then the earlier values apply", loss.Group))
 }
@@ -258,7 +258,7 @@ func Cloned(reason string) *treev1.Trouble {
 // OtherHistory explains that the catalog of a group belongs to another epoch than the catalog of this agent,
 // so that the two can't be compared.
 func OtherHistory(group string) *treev1.Trouble {
-	return New(cause.Foreign,
+	return New(cause.ForeignEpoch,
 		sentence.New("foreign-epoch",
 			"%s has the catalog of another history, so it is not known here what its sites show", group),
 		sentence.New("fix-foreign-epoch",

@@ -45,7 +45,7 @@ func OfPolicies(list []*catalogv1.Policy) *Policies {
 			if err := pattern.Repositories.Check(text); err != nil {
 				ps.faults = append(ps.faults, policyFault{
 					policyIndex:      i,
-					intendedPatterns: pattern.Repositories.Meant(text),
+					intendedPatterns: pattern.Repositories.GuessIntended(text),
 					text:             fmt.Sprintf("policy %s: %v", p.GetName(), err),
 				})
 			} else {

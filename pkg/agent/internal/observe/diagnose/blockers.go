@@ -86,7 +86,7 @@ func (b *answerBuilder) findRecordBlocker() *treev1.Trouble {
 				return t
 			}
 		}
-		return causes.New(cause.Record, sentence.New("record-on-its-way",
+		return causes.New(cause.RecordNotReceived, sentence.New("record-on-its-way",
 			"its record is on the way to %s, which is at revision %s of %s", who, hop.GetRevision(), hop.GetWant()), nil)
 	}
 	return nil

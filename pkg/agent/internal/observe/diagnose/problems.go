@@ -47,7 +47,7 @@ func applyProblems(c Check, found []problem.Problem) Check {
 var checkNameByCondition = map[string]string{
 	cause.NotMember:            "membership",
 	cause.Clock:                "clock",
-	cause.Subscription:         "group's settings",
+	cause.SubscriptionWaits:    "group's settings",
 	cause.ConfigurationDiffers: "group's settings",
 	cause.DataLost:             "epoch",
 	cause.RestoreUnfinished:    "epoch",
@@ -165,7 +165,7 @@ func problemFix(p problem.Problem) string {
 }
 
 var (
-	noRecord  = []string{cause.Record}
+	noRecord  = []string{cause.RecordNotReceived}
 	noContact = []string{cause.Unreachable, cause.Unheard, cause.NoParent}
 )
 
@@ -204,7 +204,7 @@ func findBlocker(problems []problem.Problem, hops []*adminv1.WhyHop, effect stri
 
 // recordProblem returns the problem that keeps records from a hop, or nil if none is known.
 func (w *Why) recordProblem(h *adminv1.WhyHop) *treev1.Trouble {
-	p := findBlocker(w.Overview.Problems(), []*adminv1.WhyHop{h}, cause.Record)
+	p := findBlocker(w.Overview.Problems(), []*adminv1.WhyHop{h}, cause.RecordNotReceived)
 	if p == nil {
 		return nil
 	}

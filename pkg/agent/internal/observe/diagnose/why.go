@@ -286,7 +286,7 @@ func (w *Why) addRegistryProblem(hop *adminv1.WhyHop, ref catalog.Ref) {
 
 // lacksRecord returns the cause for a group that has not received a ref's record.
 func lacksRecord(group string) *treev1.Trouble {
-	return causes.New(cause.Record, sentence.New("record-not-received", "%s has not received the record yet", group), nil)
+	return causes.New(cause.RecordNotReceived, sentence.New("record-not-received", "%s has not received the record yet", group), nil)
 }
 
 // explainMissingRecord sets the cause of a hop whose record this site's group has not received.
@@ -478,7 +478,7 @@ func setReported(
 	hop.Reason = siteRef.GetReason()
 	hop.ReasonSentence = siteRef.GetReasonSentence()
 	switch causes.Exact(siteRef.GetTrouble()) {
-	case cause.NoPlatform, cause.Expired, cause.Foreign:
+	case cause.NoPlatform, cause.Expired, cause.ForeignEpoch:
 		hop.Trouble = siteRef.GetTrouble()
 	}
 

@@ -78,7 +78,7 @@ func (w *Why) Explain(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 	}
 	w.addBudget(resp, raw, view.Groups)
 	w.adviseOnWave(builder.lastHop(), raw, w.Overview.Fabric(view))
-	if t := problem.Condition(overview.FindSite(view, resp.GetSite()), cause.Subscription); t != nil {
+	if t := problem.Condition(overview.FindSite(view, resp.GetSite()), cause.SubscriptionWaits); t != nil {
 		resp.Notes = append(resp.Notes, t.GetSummary()+"; "+t.GetMend())
 	}
 
@@ -121,7 +121,7 @@ func (w *Why) finalVerdict(
 // addWave adds details to a hop whose group waits for its wave of a rollout: which wave that is, and what the
 // rollout is doing now. It needs the rollout, which only the catalog of headquarters contains.
 func (w *Why) addWave(hop *adminv1.WhyHop, raw *catalogv1.Record) {
-	if hop.GetTrouble().GetCause() != cause.Wave || len(raw.GetReleases()) == 0 {
+	if hop.GetTrouble().GetCause() != cause.HeldByWave || len(raw.GetReleases()) == 0 {
 		return
 	}
 
@@ -160,7 +160,7 @@ func (w *Why) addWave(hop *adminv1.WhyHop, raw *catalogv1.Record) {
 			why = sentence.New("comma", "%s, %s", why, sentence.Stored(reason, currentWave.GetWhy()))
 		}
 
-		hop.Trouble = causes.New(cause.Wave, causes.Staged(why), causes.Fix(hop.GetTrouble()))
+		hop.Trouble = causes.New(cause.HeldByWave, causes.Staged(why), causes.Fix(hop.GetTrouble()))
 	}
 }
 
@@ -168,7 +168,7 @@ func (w *Why) addWave(hop *adminv1.WhyHop, raw *catalogv1.Record) {
 // headquarters, the fix is to ask a release manager, since only headquarters has the details of a rollout.
 func (w *Why) adviseOnWave(hop *adminv1.WhyHop, raw *catalogv1.Record, fabric status.Fabric) {
 	trouble := hop.GetTrouble()
-	if trouble.GetCause() != cause.Wave || len(raw.GetReleases()) == 0 {
+	if trouble.GetCause() != cause.HeldByWave || len(raw.GetReleases()) == 0 {
 		return
 	}
 

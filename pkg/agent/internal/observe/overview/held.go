@@ -48,7 +48,7 @@ func (x *HeldTags) Explainer(raw *catalogv1.Record) func(*treev1.Trouble) *treev
 		if x.overview.Config.Headquarters() {
 			trouble = causes.HeldFor(trouble, catalog.RefOf(raw), rolledBack())
 		}
-		if causes.Exact(trouble) != cause.Promotion {
+		if causes.Exact(trouble) != cause.HeldForPromotion {
 			return trouble
 		}
 
@@ -60,13 +60,13 @@ func (x *HeldTags) Explainer(raw *catalogv1.Record) func(*treev1.Trouble) *treev
 				fix = asPublisher(fix)
 			}
 			fix = sentence.New("fix-tag-too", "if sites need this tag, too, %s", fix)
-			return causes.New(cause.Promotion, why, fix)
+			return causes.New(cause.HeldForPromotion, why, fix)
 		}
 
 		if !atHeadquarters {
 			return trouble
 		}
-		return causes.New(cause.Promotion, causes.Summary(trouble), asPublisher(promoteLike(x.lastPromotion, ref)))
+		return causes.New(cause.HeldForPromotion, causes.Summary(trouble), asPublisher(promoteLike(x.lastPromotion, ref)))
 	}
 }
 

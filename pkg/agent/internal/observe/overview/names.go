@@ -88,7 +88,7 @@ func (o *Overview) FindRef(name string) (catalog.Ref, bool) {
 // name's repository or, if it has none, the refs of repositories with similar names.
 func (o *Overview) RefsLike(name string) []string {
 	snap := o.Node.Catalog()
-	repository := pasted.Parse(name).Whole()
+	repository := pasted.Parse(name).FullRepository()
 	if own := refsIn(snap, repository); len(own) > 0 {
 		return own
 	}

@@ -114,7 +114,7 @@ func exclusionProblem(report *treev1.SiteHealth, table *catalogv1.Access, now ti
 	end := report.GetCertificateExpires()
 	hasExpired := end != nil && !end.AsTime().After(now)
 	if hasExpired && !report.GetCertificateRenews() {
-		return causes.New(cause.Ended,
+		return causes.New(cause.CertificateEnded,
 			sentence.New("certificate-ended", "the certificate of %s ended at %s", site, FormatTime(end)),
 			sentence.New("fix-certificate-ended", "issue a new certificate for %s, and put it into the file of tls.cert "+
 				"there; then start its agent if it does not run", site))
@@ -131,7 +131,7 @@ func FixRevoked(group, site string) *sentence.Sentence {
 
 // OnlySource returns the problem that the only site that has some content does not answer.
 func OnlySource(site string) *treev1.Trouble {
-	return causes.New(cause.OnlySource, sentence.New("only-source", "%s has it and does not answer", site),
+	return causes.New(cause.SourceSilent, sentence.New("only-source", "%s has it and does not answer", site),
 		causes.Fix(Unreachable(site)))
 }
 

@@ -128,7 +128,7 @@ func (o *Overview) manifestsAmong(digests []string, rec *catalogv1.Record, image
 }
 
 // displayRef returns a ref as people write it. A pin is written as REPOSITORY@DIGEST.
-func displayRef(ref catalog.Ref) string { return pasted.Pins(ref.String()) }
+func displayRef(ref catalog.Ref) string { return pasted.FormatPins(ref.String()) }
 
 // purgeNotes returns the notes about purges for "fanoutctl where". For the record of a purge, they name the
 // refs that still have its images. For any other record, they mention its current and earlier images that were

@@ -127,7 +127,7 @@ func (n nameResolver) resolveSpecificFields(req any) error {
 		// to ExactRef, because an older member would pin the digest if it found the name in Ref.
 		if p := pasted.Parse(r.GetRef()); p.Tag != "" && registry.ValidDigest(p.Digest) {
 			if r.GetPinFor() != nil {
-				r.Ref = catalog.PinRef(p.Whole(), p.Digest).String()
+				r.Ref = catalog.PinRef(p.FullRepository(), p.Digest).String()
 			} else {
 				r.ExactRef = r.GetRef()
 				r.Ref = ""
@@ -290,7 +290,7 @@ func (n nameResolver) isInCatalog(repository string) bool {
 // resolveRepository returns the name that a repository has in the catalog. If nothing matches, it returns the
 // name as it was written, except for the address of a Harbor page, which is then an error.
 func (n nameResolver) resolveRepository(parsed pasted.Name) (string, error) {
-	name := parsed.Whole()
+	name := parsed.FullRepository()
 	if name == "" {
 		return name, nil
 	}
@@ -356,9 +356,9 @@ func (n nameResolver) hasHost(p pasted.Name) bool {
 	// The name of a new repository may begin with a part such as docker.io. Only the registries can
 	// distinguish that from a host: the part belongs to the name if a registry has a push under the whole
 	// name.
-	ref := catalog.Ref{Repository: p.Whole(), Tag: cmp.Or(p.Tag, "latest")}
+	ref := catalog.Ref{Repository: p.FullRepository(), Tag: cmp.Or(p.Tag, "latest")}
 	if p.Tag == "" && registry.ValidDigest(p.Digest) {
-		ref = catalog.PinRef(p.Whole(), p.Digest)
+		ref = catalog.PinRef(p.FullRepository(), p.Digest)
 	}
 	if n.isPushed == nil || !registry.ValidRepository(ref.Repository) || n.isNamespace(p.Host) {
 		return false
@@ -381,13 +381,13 @@ func (n nameResolver) isNamespace(part string) bool {
 // the name if that is the host of a site's registry, or the host with which the request names its images.
 func (n nameResolver) resolveTargetRepository(r *adminv1.StartRolloutRequest) string {
 	to := pasted.Parse(r.GetTo())
-	if !to.Maybe || n.isInCatalog(to.Whole()) {
+	if !to.Maybe || n.isInCatalog(to.FullRepository()) {
 		return r.GetTo()
 	}
 
 	sharesHost := func(text string) bool {
 		p := pasted.Parse(text)
-		return p.Host == to.Host && !n.isInCatalog(p.Whole()) && n.hasHost(p)
+		return p.Host == to.Host && !n.isInCatalog(p.FullRepository()) && n.hasHost(p)
 	}
 	if n.isRegistryHost(to.Host) || slices.ContainsFunc(r.GetRefs(), sharesHost) {
 		return to.Repository

@@ -171,7 +171,7 @@ func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHea
 	isTooOldToFollow := hasOldAgents && o.Node.Catalog().Recovery() != nil && otherHistory
 	if isTooOldToFollow {
 		group.Reason = "foreign epoch: its agents are too old to keep newer tags; upgrade them"
-		group.Troubles = []*treev1.Trouble{{Cause: cause.Foreign, Summary: group.Reason}}
+		group.Troubles = []*treev1.Trouble{{Cause: cause.ForeignEpoch, Summary: group.Reason}}
 	}
 
 	if head > group.GetRevision() && report.GetPosition() != nil {
@@ -328,7 +328,7 @@ func numberChecksums(members []*adminv1.TreeMember) {
 // has expired.
 func isCertificateRefused(m *adminv1.TreeMember) bool {
 	exact := causes.Exact(m.GetTrouble())
-	return exact == cause.Revoked || exact == cause.Ended
+	return exact == cause.Revoked || exact == cause.CertificateEnded
 }
 
 // Lag returns for how long a site has been waiting for its oldest missing record or pending ref. Refs that
@@ -340,7 +340,7 @@ func (o *Overview) Lag(h *treev1.SiteHealth) time.Duration {
 	}
 
 	for _, p := range o.Node.PendingAt(h.GetSite()) {
-		if !states.Of(p).Left() && p.GetSince().IsValid() {
+		if !states.Of(p).IsLeftAlone() && p.GetSince().IsValid() {
 			longest = max(longest, o.Env.Since(p.GetSince().AsTime()))
 		}
 	}

@@ -206,7 +206,7 @@ func (r *Health) addFailures(c *conditions, h *treev1.SiteHealth, pending *Tally
 // addDecisions adds the conditions that last until a person makes a decision.
 func (r *Health) addDecisions(c *conditions, pending *Tally) {
 	if n := r.Publisher.HeldDeletions(); n > 0 {
-		c.add(causes.New(cause.Deletion, sentence.New("deletions-wait",
+		c.add(causes.New(cause.DeletionWaits, sentence.New("deletions-wait",
 			"deletions here that wait for approval: %s; see 'fanoutctl deletions list' and publish.deleteLimit", n), nil))
 	}
 	if n := r.lostPushes(); n > 0 {

@@ -18,8 +18,8 @@ import (
 
 // siteCauses are causes that a site finds independently of each other.
 var siteCauses = []string{
-	cause.NotMember, cause.StandbyNotReady, cause.ReadOnly, cause.Quota, cause.ConfigurationDiffers, cause.Subscription,
-	cause.Deletion, cause.Conflict, cause.Clock, cause.NotifyFails, cause.BackupFails, cause.FoundEmpty, cause.PolicyLost,
+	cause.NotMember, cause.StandbyNotReady, cause.ReadOnly, cause.Quota, cause.ConfigurationDiffers, cause.SubscriptionWaits,
+	cause.DeletionWaits, cause.Conflict, cause.Clock, cause.NotifyFails, cause.BackupFails, cause.FoundEmpty, cause.PolicyLost,
 }
 
 func reportOf(list ...string) *treev1.SiteHealth {

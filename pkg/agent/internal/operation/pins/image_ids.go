@@ -161,7 +161,7 @@ func (r *Request) pinID(
 	}
 
 	// Find the repositories that the name in the ID can mean.
-	namedRepos := slices.Concat(reposByName[name.Whole()], reposByName[name.Repository])
+	namedRepos := slices.Concat(reposByName[name.FullRepository()], reposByName[name.Repository])
 	if name.Host == "" { // Docker reports docker.io/library/nginx as nginx, also if it came from a mirror
 		namedRepos = append(namedRepos, reposByName["library/"+name.Repository]...)
 	}
@@ -245,7 +245,7 @@ func (r *Request) pinFound(
 // pinUnrecorded pins an image that no record has under the name in its ID, if a registry of headquarters has
 // the image under that name. It returns at most one response.
 func (r *Request) pinUnrecorded(ctx context.Context, name pasted.Name, namedRepos []*repository) []*adminv1.PublishResponse {
-	candidates := append(namedRepos, &repository{name: name.Whole()}, &repository{name: name.Repository})
+	candidates := append(namedRepos, &repository{name: name.FullRepository()}, &repository{name: name.Repository})
 	var tried []string
 	for _, repo := range candidates {
 		if slices.Contains(tried, repo.name) || !registry.ValidRepository(repo.name) {

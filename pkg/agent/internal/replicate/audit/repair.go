@@ -96,7 +96,7 @@ func (x *Auditor) recordLosses(defects []local.Defect) error {
 
 		// An image that is still on its way needs no mark, because it does not count as delivered anyway.
 		pending := x.Refs.Pending(d.Ref)
-		isOnItsWay := pending != nil && !states.Of(pending).Left()
+		isOnItsWay := pending != nil && !states.Of(pending).IsLeftAlone()
 		if !isOnItsWay {
 			err = errors.Join(err, x.Refs.NoteLoss(d.Ref, causes.ContentDamaged(x.Config.Site)))
 		}
@@ -158,7 +158,7 @@ func (x *Auditor) dropDamaged(ctx context.Context, defect local.Defect) (blocker
 	}
 
 	advice := "remove the file " + causes.BlobFile(defect.Digest) + " from the registry's storage, and it is sent again"
-	if digests.Long(defect.Digest) {
+	if digests.IsSHA512(defect.Digest) {
 		advice = "remove it from the registry's storage, and it is sent again"
 	}
 

@@ -121,7 +121,7 @@ func (r *Reconciler) handle(ctx context.Context, key queue.Key) (tagWait queue.R
 
 	// A deleted ref may still be reported as failed because of an earlier attempt. It is done now, unless its tag has to
 	// stay, as during a freeze.
-	tagStays := tagWait.Wait != 0 || states.Of(r.Refs.Pending(ref)).Left()
+	tagStays := tagWait.Wait != 0 || states.Of(r.Refs.Pending(ref)).IsLeftAlone()
 	if record, _ := r.Desired.Record(ref); catalog.Tombstone(record) && !tagStays {
 		r.Refs.Done(ref, record.GetRevision())
 	}

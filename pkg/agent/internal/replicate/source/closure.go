@@ -78,7 +78,7 @@ func (l *Local) closureFor(
 	getAndName := func(ctx context.Context, digest string) (registry.Manifest, error) {
 		m, err := get(ctx, digest)
 		if err == nil {
-			long, half := digests.LongNames(m.Content)
+			long, half := digests.SHA512Names(m.Content)
 			longNames = append(longNames, long, half)
 		}
 		return m, err

@@ -137,7 +137,7 @@ func (m Manifests) Closure(rec *catalogv1.Record) []*transferv1.Manifest {
 		if size > maxSentAlong {
 			return errEnoughManifests
 		}
-		if digests.Long(m.Digest) {
+		if digests.IsSHA512(m.Digest) {
 			// Earlier versions reject a SHA-512 digest here, so the receiver requests this manifest itself.
 			return nil
 		}

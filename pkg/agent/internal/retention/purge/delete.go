@@ -195,7 +195,7 @@ func (rm *removal) classifyTags(
 	// Everything that a record of the repository has is needed.
 	var live contentSet
 	for rec := range rm.Node.Catalog().Repository(rm.repo) {
-		addUser(&users.records, pasted.Pins(catalog.RefOf(rec).String()), liveTargets(rec)...)
+		addUser(&users.records, pasted.FormatPins(catalog.RefOf(rec).String()), liveTargets(rec)...)
 		live.include(liveTargets(rec), nil)
 	}
 
@@ -222,7 +222,7 @@ func (rm *removal) classifyTags(
 			}
 			rm.Queue.Add(queue.KeyOf(ref))
 		}
-		addUser(&users.tags, pasted.Pins(ref.String()), served)
+		addUser(&users.tags, pasted.FormatPins(ref.String()), served)
 	}
 
 	// A held image that no record has is needed, too, unless the purge ends its hold.

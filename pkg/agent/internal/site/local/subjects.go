@@ -26,7 +26,7 @@ const longSubjectKeys = "long-subjects/"
 // NoteSubject is called with the digest by which a manifest in a repository names its subject. If that is a
 // SHA-512 digest, NoteSubject adds the repository to longSubjects.
 func (r *Registry) NoteSubject(repo, subject string) {
-	if !digests.Long(subject) || r.hasLongSubjects(repo) {
+	if !digests.IsSHA512(subject) || r.hasLongSubjects(repo) {
 		return
 	}
 
@@ -81,7 +81,7 @@ func (r *Registry) SubjectNames(repo string, manifests []registry.Manifest) ([]s
 			return nil, fmt.Errorf("find referrers of %s: %w", m.Digest, err)
 		}
 
-		digest, _ := digests.LongNames(cached.Content)
+		digest, _ := digests.SHA512Names(cached.Content)
 		names = append(names, digest)
 	}
 	return names, nil

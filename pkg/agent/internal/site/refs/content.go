@@ -159,7 +159,7 @@ func (l *missingLayers) difference() Difference {
 		State:  Accepted,
 		Digest: l.digest,
 		Reason: "shown without its foreign layers: " + l.err.Error(),
-		Cause:  causes.New(cause.Older, summary, causes.Upgrade(l.err.Site)),
+		Cause:  causes.New(cause.OlderVersion, summary, causes.Upgrade(l.err.Site)),
 	}
 }
 

@@ -115,7 +115,7 @@ func (t *Table) loadUnserved() error {
 // a wave becomes Waiting or Held, since that rollout may bring the image that replaces the refused one.
 func (t *Table) Refuse(ref catalog.Ref, failure Failure, onlyWaits bool) {
 	record, wanted := t.deps.Desired.Record(ref)
-	waitsForWave := desired.HeldReason(record, wanted) != nil && causes.Held(record).GetCause() == cause.Wave
+	waitsForWave := desired.HeldReason(record, wanted) != nil && causes.Held(record).GetCause() == cause.HeldByWave
 
 	state := Failed
 	switch {

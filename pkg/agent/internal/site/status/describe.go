@@ -167,7 +167,7 @@ func CorrectReported(site, reason string, problem *treev1.Trouble) *treev1.Troub
 		return problem
 	}
 	older.Site = cmp.Or(older.Site, site)
-	return causes.New(cause.Older, sentence.Quote(older.Error()), causes.Upgrade(older.Site))
+	return causes.New(cause.OlderVersion, sentence.Quote(older.Error()), causes.Upgrade(older.Site))
 }
 
 // laterTime returns the later of two times, or y if x is nil. It is needed because a site can't have waited

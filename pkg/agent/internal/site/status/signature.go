@@ -58,7 +58,7 @@ func missingSignature(image Verdict, report Report) *Verdict {
 func isMissing(signature Verdict) bool {
 	isExpected := signature.Want != "" && !signature.State.Is(states.Expired, states.Unknown, states.Unpublished)
 	hasTag := signature.Digest != "" || signature.Pending.GetDigestUnknown()
-	isChanged := signature.State.Left() && hasTag
+	isChanged := signature.State.IsLeftAlone() && hasTag
 	return isExpected && !signature.IsTagCorrect() && !isChanged
 }
 
