@@ -48,7 +48,7 @@ func parseRefWithoutDefault(text string) (ref string, tagged bool, err error) {
 		}
 	}
 
-	return name.String(), tagged || name.Page, nil
+	return name.String(), tagged || name.IsHarborPage, nil
 }
 
 // hasTagAndDigest reports whether a ref has the form REPOSITORY:TAG@DIGEST.
@@ -110,7 +110,7 @@ func (a *app) displayWhere(
 func discoverPushes(ctx context.Context, c *client.Client, ref string) {
 	name := pasted.Parse(ref)
 	needsResolving := name.Tag == "" || name.Digest != ""
-	if needsResolving && !name.Page && name.FullRepository() != "" {
+	if needsResolving && !name.IsHarborPage && name.FullRepository() != "" {
 		// Listing the tags triggers the search. The list itself is not needed.
 		tagsOf(ctx, c, name.FullRepository())
 	}

@@ -17,12 +17,12 @@ type Name struct {
 	Host string
 	// HostIsAmbiguous is true if Host may also be the first part of the repository's name, since it has
 	// neither a port nor a scheme.
-	Maybe bool
+	HostIsAmbiguous bool
 	// Repository is the name of the repository, without Host.
 	Repository string
 	// IsHarborPage is true if the text is the URL of a web page of Harbor. Such a URL has the number of the
 	// project instead of its name, so Repository lacks the project.
-	Page bool
+	IsHarborPage bool
 	// Tag and Digest are empty if the text has none.
 	Tag, Digest string
 
@@ -55,7 +55,7 @@ func Parse(text string) Name {
 	}
 
 	if m := harborPage.FindStringSubmatch(text); m != nil {
-		n := Name{Repository: m[1], Page: true, Digest: digestPattern.FindString(text), text: text}
+		n := Name{Repository: m[1], IsHarborPage: true, Digest: digestPattern.FindString(text), text: text}
 		for range 2 { // Harbor escapes the slashes of a name twice
 			if unescaped, err := url.PathUnescape(n.Repository); err == nil {
 				n.Repository = unescaped
@@ -76,7 +76,7 @@ func Parse(text string) Name {
 		isCertainlyHost := hasScheme || isHost(first)
 		if isCertainlyHost || strings.Contains(first, ".") {
 			n.Host = first
-			n.Maybe = !isCertainlyHost
+			n.HostIsAmbiguous = !isCertainlyHost
 			text = rest
 		}
 	}
@@ -114,7 +114,7 @@ func isHost(part string) bool {
 // FullRepository returns the name of the repository as it was written. It includes Host if that may be a part
 // of the name.
 func (n Name) FullRepository() string {
-	if n.Maybe {
+	if n.HostIsAmbiguous {
 		return n.Host + "/" + n.Repository
 	}
 	return n.Repository
@@ -122,7 +122,7 @@ func (n Name) FullRepository() string {
 
 // String returns the shortest text for the name. It leaves out a Host that is not ambiguous.
 func (n Name) String() string {
-	if n.Page {
+	if n.IsHarborPage {
 		return n.text
 	}
 	return Join(n.FullRepository(), n.Tag, n.Digest)

@@ -22,8 +22,8 @@ func TestParse(t *testing.T) {
 		"localhost/app":                            {pasted.Name{Host: "localhost", Repository: "app"}, "app"},
 		"10.0.0.1/team/app:1":                      {pasted.Name{Host: "10.0.0.1", Repository: "team/app", Tag: "1"}, "team/app:1"},
 		"[fd00::1]:5000/app:1":                     {pasted.Name{Host: "[fd00::1]:5000", Repository: "app", Tag: "1"}, "app:1"},
-		"harbor.example.com/team/app:1":            {pasted.Name{Host: "harbor.example.com", Maybe: true, Repository: "team/app", Tag: "1"}, "harbor.example.com/team/app:1"},
-		"docker pull harbor.example.com/app":       {pasted.Name{Host: "harbor.example.com", Maybe: true, Repository: "app"}, "harbor.example.com/app"},
+		"harbor.example.com/team/app:1":            {pasted.Name{Host: "harbor.example.com", HostIsAmbiguous: true, Repository: "team/app", Tag: "1"}, "harbor.example.com/team/app:1"},
+		"docker pull harbor.example.com/app":       {pasted.Name{Host: "harbor.example.com", HostIsAmbiguous: true, Repository: "app"}, "harbor.example.com/app"},
 		`image: "host:80/app:1"`:                   {pasted.Name{Host: "host:80", Repository: "app", Tag: "1"}, "app:1"},
 		"docker://harbor.example.com/team/app:1":   {pasted.Name{Host: "harbor.example.com", Repository: "team/app", Tag: "1"}, "team/app:1"},
 		"team/app@" + digestPattern:                {pasted.Name{Repository: "team/app", Digest: digestPattern}, "team/app@" + digestPattern},
@@ -34,20 +34,20 @@ func TestParse(t *testing.T) {
 		"app:": {pasted.Name{Repository: "app:"}, "app:"}, // not a name, and it stays none
 		"":     {pasted.Name{}, ""},
 		"https://harbor.example.com/harbor/projects/3/repositories/app/artifacts-tab": {
-			pasted.Name{Repository: "app", Page: true}, "https://harbor.example.com/harbor/projects/3/repositories/app/artifacts-tab"},
+			pasted.Name{Repository: "app", IsHarborPage: true}, "https://harbor.example.com/harbor/projects/3/repositories/app/artifacts-tab"},
 		"https://h/harbor/projects/3/repositories/web%252Fapp/artifacts-tab/artifacts/" + digestPattern + "?x=1": {
-			pasted.Name{Repository: "web/app", Page: true, Digest: digestPattern},
+			pasted.Name{Repository: "web/app", IsHarborPage: true, Digest: digestPattern},
 			"https://h/harbor/projects/3/repositories/web%252Fapp/artifacts-tab/artifacts/" + digestPattern + "?x=1"},
 	} {
 		got := pasted.Parse(text)
 		if got.String() != want.string {
 			t.Errorf("%q: %q, want %q", text, got, want.string)
 		}
-		if again := pasted.Parse(got.String()); again.FullRepository() != got.FullRepository() || again.Tag != got.Tag || again.Digest != got.Digest || again.Page != got.Page {
+		if again := pasted.Parse(got.String()); again.FullRepository() != got.FullRepository() || again.Tag != got.Tag || again.Digest != got.Digest || again.IsHarborPage != got.IsHarborPage {
 			t.Errorf("%q: %+v is not what it was: %+v", text, again, got)
 		}
 		w := want.name
-		if got.Host != w.Host || got.Maybe != w.Maybe || got.Repository != w.Repository || got.Page != w.Page || got.Tag != w.Tag || got.Digest != w.Digest {
+		if got.Host != w.Host || got.HostIsAmbiguous != w.HostIsAmbiguous || got.Repository != w.Repository || got.IsHarborPage != w.IsHarborPage || got.Tag != w.Tag || got.Digest != w.Digest {
 			t.Errorf("%q: %+v, want %+v", text, got, w)
 		}
 	}

@@ -36,7 +36,7 @@ func parseSource(text string) (*source, error) {
 	name := pasted.Parse(text)
 	hasBadTag := name.Tag != "" && !registry.ValidTag(name.Tag)
 	hasBadDigest := strings.Contains(text, "@") && !registry.ValidDigest(name.Digest)
-	if name.Page || !registry.ValidRepository(name.Repository) || hasBadTag || hasBadDigest {
+	if name.IsHarborPage || !registry.ValidRepository(name.Repository) || hasBadTag || hasBadDigest {
 		return nil, &advice.Problem{
 			What:  fmt.Sprintf("%q is not the name of an image", text),
 			Usage: true,

@@ -294,18 +294,18 @@ func (n nameResolver) resolveRepository(parsed pasted.Name) (string, error) {
 	if name == "" {
 		return name, nil
 	}
-	if !parsed.Page && n.isInCatalog(name) {
+	if !parsed.IsHarborPage && n.isInCatalog(name) {
 		return name, nil
 	}
 
-	if parsed.Maybe && n.hasHost(parsed) {
+	if parsed.HostIsAmbiguous && n.hasHost(parsed) {
 		name = parsed.Repository
 	}
 
 	// The address of a Harbor page lacks the name of the project, so only the end of the name can be compared.
 	// Any other name may be the name under which a site's registry stores the repository.
 	matches := func(repository string) bool { return repository == name || strings.HasSuffix(repository, "/"+name) }
-	if !parsed.Page {
+	if !parsed.IsHarborPage {
 		rules := n.namingRules()
 		if n.isInCatalog(name) || n.use == usePublish || len(rules) == 0 {
 			return name, nil
@@ -326,7 +326,7 @@ func (n nameResolver) resolveRepository(parsed pasted.Name) (string, error) {
 	}
 
 	// A request that changes something must use the catalog's name, and not the name in a site's registry.
-	acceptsMatch := parsed.Page || n.use == useRead
+	acceptsMatch := parsed.IsHarborPage || n.use == useRead
 	switch {
 	case len(found) > 1:
 		return "", ambiguousNameError(name, found)
@@ -335,7 +335,7 @@ func (n nameResolver) resolveRepository(parsed pasted.Name) (string, error) {
 	case len(found) == 1:
 		return "", status.Errorf(codes.NotFound, "%s is not in the catalog; a site's registry has %s under this name: "+
 			"write %[2]s", name, found[0])
-	case parsed.Page:
+	case parsed.IsHarborPage:
 		return "", status.Errorf(codes.NotFound, "no repository of the catalog is named %s, in any project; "+
 			"'fanoutctl images' lists them", name)
 	}
@@ -381,7 +381,7 @@ func (n nameResolver) isNamespace(part string) bool {
 // the name if that is the host of a site's registry, or the host with which the request names its images.
 func (n nameResolver) resolveTargetRepository(r *adminv1.StartRolloutRequest) string {
 	to := pasted.Parse(r.GetTo())
-	if !to.Maybe || n.isInCatalog(to.FullRepository()) {
+	if !to.HostIsAmbiguous || n.isInCatalog(to.FullRepository()) {
 		return r.GetTo()
 	}
 
