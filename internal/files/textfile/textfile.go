@@ -52,7 +52,6 @@ func Decode(data []byte) ([]byte, *InvalidLine) {
 }
 
 func fromUTF16(data []byte, order binary.ByteOrder) []byte {
-	// REMOVE
 	units := make([]uint16, 0, len(data)/2)
 	for ; len(data) >= 2; data = data[2:] {
 		units = append(units, order.Uint16(data))
