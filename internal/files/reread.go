@@ -18,11 +18,11 @@ type Reloaded[T any] struct {
 	parse func(contents [][]byte) (T, error)
 	log   *slog.Logger
 
-	mu           sync.Mutex
-	value        T
-	lastContents [][]byte // contents at the last check
+	mu           sync.Mutex // guards the fields below
+	value        T          // the result of the last successful parse
+	lastContents [][]byte   // the contents that were last passed to parse
 	checkedAt    time.Time
-	lastFailure  string // of the last check, so that each is logged once
+	lastFailure  string // the text of the last logged error, so that it is logged only once
 }
 
 // NewReloaded reads and parses the files, and fails if that is not possible. parse receives their contents in
@@ -45,7 +45,9 @@ func NewReloaded[T any](log *slog.Logger, parse func(contents [][]byte) (T, erro
 func (v *Reloaded[T]) Get() T {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if since := time.Since(v.checkedAt); since >= 0 && since < ReloadInterval {
+
+	since := time.Since(v.checkedAt)
+	if since >= 0 && since < ReloadInterval {
 		return v.value
 	}
 	v.checkedAt = time.Now()

@@ -12,6 +12,7 @@ import (
 
 // Value is one key of a group's settings, with its value and the source of that value.
 type Value struct {
+	// Key is the name of the key, such as "subscribe.keep". Text is its value, formatted for people.
 	Key, Text string
 	// Own is true if the value comes from the group's configuration.
 	Own bool
@@ -24,17 +25,19 @@ type Value struct {
 // group's configuration.
 func Values(own *catalogv1.GroupValues, all *catalogv1.GroupConfigs, group string) []Value {
 	values := map[string]Value{}
-	setByEarlierDocument := map[string]bool{}
 	for key, text := range formatValues(defaults) {
 		values[key] = Value{Key: key, Text: text}
 	}
 	for key, text := range formatValues(own) {
 		values[key] = Value{Key: key, Text: text, Own: true}
 	}
+
+	setByEarlierDocument := map[string]bool{}
 	for name, documentValues := range Selecting(all, group) {
 		for key, text := range formatValues(documentValues) {
-			switch v := values[key]; {
-			case setByEarlierDocument[key]:
+			v := values[key]
+			switch {
+			case setByEarlierDocument[key]: // only the first document counts
 			case !v.Own:
 				values[key] = Value{Key: key, Text: text, Document: name}
 			case v.Text != text:
@@ -77,7 +80,8 @@ func formatValues(v *catalogv1.GroupValues) map[string]string {
 
 	tags := []string{formatFilter(v.GetTags().GetInclude(), v.GetTags().GetExclude())}
 	for _, r := range v.GetTags().GetRules() {
-		tags = append(tags, "in "+formatList(r.GetRepositories(), "")+": "+formatFilter(r.GetInclude(), r.GetExclude()))
+		ruleFilter := formatFilter(r.GetInclude(), r.GetExclude())
+		tags = append(tags, "in "+formatList(r.GetRepositories(), "")+": "+ruleFilter)
 	}
 	add("subscribe.tags", v.GetTags() != nil, strings.Join(tags, "; "))
 	return out

@@ -16,7 +16,12 @@ func keepOwner(f *os.File, file, dir string) {
 		if err != nil {
 			continue
 		}
-		if st, ok := fi.Sys().(*syscall.Stat_t); ok && (path == file || st.Uid != 0) {
+
+		st, ok := fi.Sys().(*syscall.Stat_t)
+		if !ok {
+			return
+		}
+		if path == file || st.Uid != 0 {
 			_ = f.Chown(int(st.Uid), int(st.Gid))
 		}
 		return

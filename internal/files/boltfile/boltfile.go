@@ -51,10 +51,13 @@ func Open(path string, options *bolt.Options, log *slog.Logger) (*bolt.DB, error
 	if err != nil {
 		return nil, err
 	}
-	if after, _ := os.Stat(path); before != nil && !os.SameFile(before, after) {
+	after, _ := os.Stat(path)
+	if before != nil && !os.SameFile(before, after) {
 		return nil, errors.Join(berrors.ErrTimeout, db.Close())
 	}
-	switch replaced, err := Compact(db, log); {
+
+	replaced, err := Compact(db, log)
+	switch {
 	case err != nil:
 		return nil, errors.Join(err, db.Close())
 	case replaced:
@@ -72,13 +75,14 @@ func Compact(db *bolt.DB, log *slog.Logger) (replaced bool, err error) {
 		return false, err
 	}
 	temp := path + ".compact"
-	_ = os.Remove(temp)
+	_ = os.Remove(temp) // a crash may have left an unfinished copy
 
 	var size int64
-	if err := db.View(func(tx *bolt.Tx) error {
+	err = db.View(func(tx *bolt.Tx) error {
 		size = tx.Size()
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		return false, err
 	}
 	stats := db.Stats()

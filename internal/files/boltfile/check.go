@@ -89,7 +89,8 @@ func checkTransaction(file *os.File, tx *bolt.Tx, checkContent func(*bolt.Tx) er
 	pageSize := int64(tx.DB().Info().PageSize)
 	for i := range int64(metaPages) {
 		m, intact := readMeta(file, i*pageSize)
-		if !intact || m.TxID != uint64(tx.ID()) || int64(m.PageSize) != pageSize {
+		isMetaOfTx := intact && m.TxID == uint64(tx.ID()) && int64(m.PageSize) == pageSize
+		if !isMetaOfTx {
 			continue
 		}
 
@@ -131,8 +132,12 @@ func All(b *bolt.Bucket) iter.Seq2[[]byte, []byte] {
 		const bytesPerRead = 4096
 		var reads Reads
 		c := b.Cursor()
-		size := 0
-		for k, v := c.First(); k != nil && yield(k, v); k, v = c.Next() {
+		size := 0 // the bytes that have not been counted as a read yet
+
+		for k, v := c.First(); k != nil; k, v = c.Next() {
+			if !yield(k, v) {
+				return
+			}
 			size += len(k) + len(v)
 			reads.Add(b.Tx(), uint32(size/bytesPerRead))
 			size %= bytesPerRead

@@ -56,7 +56,8 @@ func ArtifactOf(manifest []byte) (Artifact, error) {
 	switch {
 	case m.Config.MediaType == chartConfig:
 		a.IsChart = true
-		if tag := strings.ReplaceAll(m.Annotations[versionKey], "+", "_"); IsChartTag(tag) {
+		tag := strings.ReplaceAll(m.Annotations[versionKey], "+", "_")
+		if IsChartTag(tag) {
 			a.ChartTag = tag
 		}
 	case m.ArtifactType != "" || !slices.Contains(imageConfigs, m.Config.MediaType):
@@ -70,7 +71,9 @@ func ArtifactOf(manifest []byte) (Artifact, error) {
 func (l Layer) mayHaveManifests() bool {
 	title := l.Annotations[titleKey]
 	switch {
-	case l.Annotations[unpackKey] == "true", strings.Contains(l.MediaType, "yaml"), strings.Contains(l.MediaType, "flux.content"):
+	case l.Annotations[unpackKey] == "true":
+		return true
+	case strings.Contains(l.MediaType, "yaml"), strings.Contains(l.MediaType, "flux.content"):
 		return true
 	case title == "":
 		return strings.HasSuffix(l.MediaType, "tar") || strings.HasSuffix(l.MediaType, "gzip")

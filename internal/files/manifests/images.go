@@ -54,7 +54,12 @@ func parseImage(text string) (Image, bool) {
 func (r *reader) readDocument(file string, document []byte) error {
 	contains := func(word string) bool { return bytes.Contains(document, []byte(word)) }
 	isKustomization := strings.HasPrefix(path.Base(file), "kustomization.")
-	if !contains("image") || !isKustomization && !contains("apiVersion") {
+
+	// Do not parse documents that can't refer to an image.
+	if !contains("image") {
+		return nil
+	}
+	if !isKustomization && !contains("apiVersion") {
 		return nil
 	}
 	if len(document) > maxDocumentBytes {
@@ -63,7 +68,7 @@ func (r *reader) readDocument(file string, document []byte) error {
 
 	var root yaml.Node // a Node does not expand aliases
 	if err := yaml.Unmarshal(document, &root); err != nil {
-		if contains("{{") { // a template
+		if contains("{{") { // a template need not be valid YAML
 			return nil
 		}
 		return errors.New("is not valid YAML")
@@ -152,7 +157,11 @@ func (r *reader) addOverrides(list *yaml.Node) {
 			text := field(entry, key).Value
 			return text[:min(len(text), maxReferenceBytes+1)]
 		}
-		replacement := Image{Name: cmp.Or(value("newName"), value("name")), Tag: value("newTag"), Digest: value("digest")}
+		replacement := Image{
+			Name:   cmp.Or(value("newName"), value("name")),
+			Tag:    value("newTag"),
+			Digest: value("digest"),
+		}
 		r.overrides = append(r.overrides, override{name: value("name"), replacement: replacement})
 	}
 }

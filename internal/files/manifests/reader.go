@@ -14,9 +14,9 @@ import (
 
 // The limits for one artifact.
 const (
-	maxBytes         = 16 << 20 // of all layers, unpacked
+	maxBytes         = 16 << 20 // the unpacked size of all layers together
 	maxLayers        = 256
-	maxDocumentBytes = 1 << 20 // a parsed document can need a hundred times its size
+	maxDocumentBytes = 1 << 20 // a parsed document can need a hundred times its size in memory
 	maxImages        = 1000
 )
 
@@ -28,10 +28,10 @@ var (
 
 // reader collects the images of one artifact.
 type reader struct {
-	remainingBytes int64 // bytes that may still be read
+	remainingBytes int64 // how much of maxBytes may still be read
 	images         map[Image]bool
 	overrides      []override
-	firstErr       error // why the first part was not read
+	firstErr       error // the first reason why a part of the artifact was skipped
 }
 
 // Images returns the images that the artifact refers to, sorted. open returns the content of a layer. If a
@@ -50,7 +50,8 @@ func (a Artifact) Images(open func(digest string) (io.ReadCloser, error)) ([]Ima
 			r.recordError(err)
 			break
 		}
-		r.recordError(r.readLayer(cmp.Or(l.Annotations[titleKey], l.Digest), blob))
+		name := cmp.Or(l.Annotations[titleKey], l.Digest)
+		r.recordError(r.readLayer(name, blob))
 		blob.Close()
 	}
 	if len(a.Layers) > maxLayers {
@@ -72,7 +73,11 @@ func (r *reader) recordError(err error) {
 // readLayer collects the images in a layer, which is a file or a tar archive, and may be compressed with gzip.
 // It recognizes the format by the first bytes.
 func (r *reader) readLayer(name string, blob io.Reader) error {
-	const gzipMagic, tarMagic, tarMagicAt = "\x1f\x8b", "ustar", 257
+	const (
+		gzipMagic  = "\x1f\x8b"
+		tarMagic   = "ustar"
+		tarMagicAt = 257
+	)
 
 	data, err := readAtMost(blob, r.remainingBytes)
 	packedSize := len(data)
@@ -121,7 +126,8 @@ func (r *reader) readArchive(data []byte) error {
 func (r *reader) readFile(name string, data []byte) {
 	for document := range bytes.SplitSeq(data, []byte("\n---")) {
 		if err := r.readDocument(name, document); err != nil {
-			r.recordError(fmt.Errorf("%q %w", phrase.Clip(name, 100), err))
+			const maxNameLength = 100
+			r.recordError(fmt.Errorf("%q %w", phrase.Clip(name, maxNameLength), err))
 		}
 	}
 }

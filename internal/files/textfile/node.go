@@ -14,7 +14,8 @@ var base60 = regexp.MustCompile(`^[-+]?[0-9][0-9_]*(?::[0-5]?[0-9])+(?:\.[0-9_]*
 // read the text "no" as false, and "12:30" as 750.
 func TextNode(text string) *yaml.Node {
 	node := &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: text}
-	if _, isBoolean := Boolean(text); isBoolean || base60.MatchString(text) {
+	_, isBoolean := Boolean(text)
+	if isBoolean || base60.MatchString(text) {
 		node.Style = yaml.DoubleQuotedStyle
 	}
 	return node

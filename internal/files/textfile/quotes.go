@@ -31,8 +31,10 @@ var (
 
 // suspect is an unquoted value with a character that YAML may read as syntax.
 type suspect struct {
-	line, offset int // offset is its offset in the text
-	key, value   string
+	line   int
+	offset int    // where the value begins in the text
+	key    string // the last key before the value, with a colon and a space, or ""
+	value  string
 }
 
 // FindUnquoted returns the first value that makes text invalid YAML because it lacks quotes, or nil if there
@@ -68,10 +70,14 @@ func errorWithQuotes(text []byte, candidates []suspect, except int) string {
 		}
 	}
 	changed.Write(text[copied:])
-	for dec := yaml.NewDecoder(&changed); ; {
-		if err := dec.Decode(new(yaml.Node)); errors.Is(err, io.EOF) {
+
+	decoder := yaml.NewDecoder(&changed)
+	for {
+		err := decoder.Decode(new(yaml.Node))
+		if errors.Is(err, io.EOF) {
 			return ""
-		} else if err != nil {
+		}
+		if err != nil {
 			return err.Error()
 		}
 	}
@@ -80,10 +86,11 @@ func errorWithQuotes(text []byte, candidates []suspect, except int) string {
 // findSuspects returns the first values that may need quotes, at most maxSuspects. It is a rough scanner,
 // which understands only enough of YAML to find the values.
 func findSuspects(text string) (found []suspect) {
-	key := ""
-	depth := 0
+	key := ""  // the last key that was scanned
+	depth := 0 // the number of open brackets and braces
 	lineNumber := 0
-	lineEnd := 0
+	lineEnd := 0 // the offset in text at which the current line ends
+
 	for line := range strings.Lines(text) {
 		lineNumber++
 		lineEnd += len(line)
@@ -91,23 +98,27 @@ func findSuspects(text string) (found []suspect) {
 		// Each round consumes one token of size bytes. A comment ends the line.
 		for rest := line; rest != "" && rest[0] != '#' && len(found) < maxSuspects; {
 			size := 1
-			switch c := rest[0]; {
+			c := rest[0]
+			opensBracket := c == '[' || c == '{'
+			switch {
 			case c == '"' || c == '\'':
 				size = len(quotedValue.FindString(rest))
-			case (c == '[' || c == '{') && !patternBrackets.MatchString(rest):
+			case opensBracket && !patternBrackets.MatchString(rest):
 				depth++
 			case c == ']' || c == '}':
 				depth = max(depth-1, 0)
-			case c > ' ' && c != ',' && c != ':' && !strings.HasPrefix(rest, "- "):
+			case beginsPlainText(rest):
 				plain := blockValue
 				if depth > 0 {
 					plain = flowValue
 				}
 				size = max(1, len(plain.FindString(rest)))
-				if value := strings.TrimSpace(rest[:size]); strings.HasPrefix(rest[size:], ":") {
+
+				value := strings.TrimSpace(rest[:size])
+				if strings.HasPrefix(rest[size:], ":") {
 					key = fmt.Sprintf("%.80s: ", value)
 				} else if needsQuotes(value, depth > 0) {
-					found = append(found, suspect{lineNumber, lineEnd - len(rest), key, value})
+					found = append(found, suspect{line: lineNumber, offset: lineEnd - len(rest), key: key, value: value})
 				}
 			}
 			rest = rest[size:]
@@ -116,7 +127,19 @@ func findSuspects(text string) (found []suspect) {
 	return found
 }
 
+// beginsPlainText reports whether rest, which must not be empty, can begin with an unquoted key or value. That
+// excludes white space, a separator, and the dash of a list entry.
+func beginsPlainText(rest string) bool {
+	c := rest[0]
+	isSeparator := c <= ' ' || c == ',' || c == ':'
+	return !isSeparator && !strings.HasPrefix(rest, "- ")
+}
+
+// needsQuotes reports whether YAML may read a character of an unquoted value as syntax.
 func needsQuotes(value string, inBrackets bool) bool {
-	return strings.IndexAny(value, "*>|!@`%[{") == 0 && !blockHeader.MatchString(value) ||
-		inBrackets && strings.ContainsAny(value, "[{?")
+	beginsWithIndicator := strings.IndexAny(value, "*>|!@`%[{") == 0
+	if beginsWithIndicator && !blockHeader.MatchString(value) {
+		return true
+	}
+	return inBrackets && strings.ContainsAny(value, "[{?")
 }

@@ -14,8 +14,8 @@ import (
 
 // InvalidLine describes an error in a line of a file.
 type InvalidLine struct {
-	Line int
-	Text string
+	Line int    // counted from 1
+	Text string // what is wrong, and how to fix it
 }
 
 // Decode returns a file's text as UTF-8 without a byte-order mark. It decodes UTF-16 only with that mark. Any
@@ -28,7 +28,10 @@ func Decode(data []byte) ([]byte, *InvalidLine) {
 	} else if text, ok := bytes.CutPrefix(data, []byte("\xFE\xFF")); ok {
 		data = fromUTF16(text, binary.BigEndian)
 	}
-	if joined := []byte("\n\uFEFF"); bytes.Contains(data, joined) { // the mark of a second file
+
+	// If several files were concatenated, each of them may begin with a byte-order mark.
+	joined := []byte("\n\uFEFF")
+	if bytes.Contains(data, joined) {
 		data = bytes.ReplaceAll(data, joined, []byte("\n"))
 	}
 
@@ -40,15 +43,27 @@ func Decode(data []byte) ([]byte, *InvalidLine) {
 			reason = "is not UTF-8, and may be GBK or another code page; save the file as UTF-8"
 		case r == 0:
 			reason = "has a zero byte, as files in UTF-16 do; save the file as UTF-8"
-		case r < ' ' && r != '\t' && r != '\n' && r != '\r', r >= 0x7f && r < 0xa0 && r != 0x85:
+		case isForbiddenControl(r):
 			reason = fmt.Sprintf("has the control character %U; remove it, and save the file as UTF-8", r)
 		}
 		if reason != "" {
-			return nil, &InvalidLine{bytes.Count(data[:i], []byte("\n")) + 1, reason}
+			line := bytes.Count(data[:i], []byte("\n")) + 1
+			return nil, &InvalidLine{Line: line, Text: reason}
 		}
 		i += size
 	}
 	return data, nil
+}
+
+// isForbiddenControl reports whether r is a control character other than a tab or a line break.
+func isForbiddenControl(r rune) bool {
+	const nextLine = 0x85
+	switch r {
+	case '\t', '\n', '\r', nextLine:
+		return false
+	}
+	isUpperControl := r >= 0x7f && r < 0xa0
+	return r < ' ' || isUpperControl
 }
 
 func fromUTF16(data []byte, order binary.ByteOrder) []byte {

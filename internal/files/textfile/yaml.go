@@ -21,7 +21,9 @@ func YAMLError(err error) (line int, message string) {
 	if m == nil {
 		return 0, err.Error()
 	}
-	line, _ = strconv.Atoi(m[1]) // none is 0
+	line, _ = strconv.Atoi(m[1]) // a missing number gives 0
+
+	// These errors come from the decoder's parser, which counts lines from 0, unlike its scanner.
 	if strings.HasPrefix(m[2], "did not find expected") {
 		line++
 		if strings.HasSuffix(m[2], "key") {
@@ -35,10 +37,12 @@ func YAMLError(err error) (line int, message string) {
 }
 
 const (
-	// maxExpanded bounds the size of a document with each alias replaced by its value. A value counts as
-	// valueBytes more than its text. No file of 1 MiB reaches it without aliases.
-	maxExpanded, valueBytes = 16 << 20, 8
-	// maxKeys bounds the keys of a mapping, since the decoder compares each with all others.
+	// maxExpanded limits the size of a document in which each alias is replaced by its value. No file of 1 MiB
+	// reaches the limit without aliases.
+	maxExpanded = 16 << 20
+	// valueBytes is the size that each value counts toward maxExpanded in addition to its text.
+	valueBytes = 8
+	// maxKeys limits the keys of a mapping, since the decoder compares each key with all others.
 	maxKeys = 4096
 )
 
@@ -50,8 +54,12 @@ func ParseYAML(data []byte) (text []byte, doc *yaml.Node, err error) {
 		doc = &yaml.Node{}
 		if err := yaml.Unmarshal(text, doc); err == nil {
 			invalid = Undecodable(doc)
-		} else if invalid = cmp.Or(FindUnquoted(text), FindLookalike(text)); invalid == nil {
-			return nil, nil, err
+		} else {
+			// Prefer an explanation of the mistake to the decoder's own error.
+			invalid = cmp.Or(FindUnquoted(text), FindLookalike(text))
+			if invalid == nil {
+				return nil, nil, err
+			}
 		}
 	}
 
@@ -63,8 +71,11 @@ func ParseYAML(data []byte) (text []byte, doc *yaml.Node, err error) {
 
 // Oversized returns the line at which aliases make a document larger than maxExpanded, or nil if they do not.
 func Oversized(doc *yaml.Node) *InvalidLine {
-	anchorSizes := map[*yaml.Node]int{} // of anchors, which come before their aliases
+	// An anchor comes before its aliases, so its size is known when an alias needs it.
+	anchorSizes := map[*yaml.Node]int{}
 	var invalid *InvalidLine
+
+	// size returns the expanded size of n. It sets invalid and stops as soon as the limit is exceeded.
 	var size func(n *yaml.Node) int
 	size = func(n *yaml.Node) int {
 		sum := valueBytes + len(n.Value) + anchorSizes[n.Alias]
@@ -122,7 +133,8 @@ const MaxErrors = 100
 
 // Shorten cuts the list in a yaml.TypeError to MaxErrors entries. It returns other errors unchanged.
 func Shorten(err error) error {
-	if typeErr := new(yaml.TypeError); errors.As(err, &typeErr) && len(typeErr.Errors) > MaxErrors {
+	typeErr := new(yaml.TypeError)
+	if errors.As(err, &typeErr) && len(typeErr.Errors) > MaxErrors {
 		return &yaml.TypeError{Errors: append(typeErr.Errors[:MaxErrors:MaxErrors], "more errors are not shown")}
 	}
 	return err

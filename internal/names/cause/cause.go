@@ -22,13 +22,11 @@ const (
 	MovesTogether    = "moves-together"
 	SharedStorage    = "shared-storage"
 	PurgeBlocked     = "purge-blocked"
-	OlderVersion     = "older-version" // also of errors
+	OlderVersion     = "older-version" // an error can have this cause, too
 
 	SubscriptionWaits = "subscription-waits"
 
-	// These concern a site as a whole.
-
-	// These follow the loss of a data directory or of headquarters.
+	// These causes concern a site as a whole. They follow the loss of a data directory or of headquarters.
 	DataLost          = "data-lost"
 	FoundEmpty        = "data-was-lost"
 	RestoreUnfinished = "restore-unfinished"

@@ -22,7 +22,7 @@ func Before(version string, major, minor, patch int) bool {
 
 	var numbers [3]int
 	for i := range numbers {
-		numbers[i], _ = strconv.Atoi(m[i+1]) // it has only a few digits
+		numbers[i], _ = strconv.Atoi(m[i+1]) // at most six digits can't fail
 	}
 	return slices.Compare(numbers[:], []int{major, minor, patch}) < 0
 }

@@ -31,7 +31,8 @@ func Valid(host string) bool {
 	if ip := net.ParseIP(host); ip != nil {
 		return !ip.IsUnspecified()
 	}
-	return len(host) <= maxLength && dnsName.MatchString(host) && strings.Trim(host, "0123456789.") != ""
+	isNumeric := strings.Trim(host, "0123456789.") == ""
+	return len(host) <= maxLength && dnsName.MatchString(host) && !isNumeric
 }
 
 // Parse validates a list of hosts that a user has written. It returns them normalized by origin.Host, without

@@ -55,7 +55,12 @@ func Parse(text string) Name {
 	}
 
 	if m := harborPage.FindStringSubmatch(text); m != nil {
-		n := Name{Repository: m[1], IsHarborPage: true, Digest: digestPattern.FindString(text), text: text}
+		n := Name{
+			Repository:   m[1],
+			IsHarborPage: true,
+			Digest:       digestPattern.FindString(text),
+			text:         text,
+		}
 		for range 2 { // Harbor escapes the slashes of a name twice
 			if unescaped, err := url.PathUnescape(n.Repository); err == nil {
 				n.Repository = unescaped
@@ -80,11 +85,14 @@ func Parse(text string) Name {
 			text = rest
 		}
 	}
-	slash := strings.LastIndexByte(text, '/') + 1
+
+	// A colon begins the tag only if it is in the last part of the name, and is followed by something.
+	lastPart := strings.LastIndexByte(text, '/') + 1
 	n.Repository = text
-	if i := strings.IndexByte(text[slash:], ':'); i >= 0 && slash+i+1 < len(text) {
-		n.Repository = text[:slash+i]
-		n.Tag = text[slash+i+1:]
+	i := strings.IndexByte(text[lastPart:], ':')
+	if i >= 0 && lastPart+i+1 < len(text) {
+		n.Repository = text[:lastPart+i]
+		n.Tag = text[lastPart+i+1:]
 	}
 	return n
 }
@@ -162,8 +170,8 @@ func WithoutPull(args []string) []string {
 	for i := 0; i+2 < len(args); i++ {
 		tool := args[i]
 		ref := args[i+2]
-		if slices.Contains([]string{"docker", "podman", "nerdctl", "crictl"}, tool) && args[i+1] == "pull" &&
-			strings.ContainsAny(ref, "/:") {
+		isPull := slices.Contains([]string{"docker", "podman", "nerdctl", "crictl"}, tool) && args[i+1] == "pull"
+		if isPull && strings.ContainsAny(ref, "/:") {
 			return slices.Concat(args[:i], args[i+2:])
 		}
 	}

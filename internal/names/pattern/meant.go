@@ -32,7 +32,10 @@ func (k Kind) GuessIntended(pattern string) []string {
 	if Syntax(pattern) != nil {
 		return []string{Everything}
 	}
-	text := looseSlash.ReplaceAllString(strings.Map(normalizeRune, strings.ToLower(pattern)), "/")
+
+	// Often only the case, the width of characters, or spaces around slashes are wrong.
+	normalized := strings.Map(normalizeRune, strings.ToLower(pattern))
+	text := looseSlash.ReplaceAllString(normalized, "/")
 	if k.Check(text) == nil {
 		return []string{text}
 	}
@@ -66,7 +69,7 @@ func (k Kind) repair(word string) string {
 	// Remove what does not belong to a name: the syntax of regular expressions, a host, a tag or a digest.
 	word = strings.ReplaceAll(strings.Trim(word, "!^$()[]"), `\`, "/")
 	word = hostPrefix.ReplaceAllString(word, "")
-	if end := strings.IndexAny(word, ":@"); end >= 0 { // a tag or a digest
+	if end := strings.IndexAny(word, ":@"); end >= 0 {
 		word = word[:end]
 	}
 	if strings.HasSuffix(word, "/") {

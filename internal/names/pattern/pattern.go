@@ -29,8 +29,9 @@ const (
 
 // Kind is the kind of names that a pattern selects: the names of repositories, or the paths of groups.
 type Kind struct {
-	isGroup      bool
-	headquarters string // the path of headquarters; empty: it is not known
+	isGroup bool
+	// headquarters is the path with which all groups begin. It is empty for repositories, and if it is unknown.
+	headquarters string
 }
 
 // Repositories is the Kind for the names of repositories, as the OCI distribution specification defines them.
@@ -52,9 +53,10 @@ func Syntax(pattern string) error {
 	case !doublestar.ValidatePattern(pattern):
 		return fmt.Errorf("pattern %s is malformed", quote(pattern))
 	}
+
 	depth := 0
-	choices := 1
-	combinations := 1
+	choices := 1      // the alternatives in the current braces
+	combinations := 1 // the product of the alternatives in all closed braces
 	for i := 0; i < len(pattern); i++ {
 		switch pattern[i] {
 		case '\\':
@@ -119,8 +121,12 @@ func (k Kind) isPlain(pattern string) bool {
 			state = k.nextState(state, c)
 		}
 	}
+	if state != inWord || len(pattern) > maxBytes {
+		return false
+	}
+
 	first, _, _ := strings.Cut(pattern, "/")
-	return state == inWord && len(pattern) <= maxBytes && (k.headquarters == "" || first == k.headquarters || first == Everything)
+	return k.headquarters == "" || first == k.headquarters || first == Everything
 }
 
 // whyInvalid explains why no name matches a pattern without alternatives, and how to fix it. It returns "" if
@@ -147,15 +153,20 @@ func (k Kind) whyInvalid(pattern string) string {
 // describeForeignChar describes the first character of a pattern that is neither a wildcard nor allowed in
 // names. It returns "" if there is none.
 func describeForeignChar(pattern string) string {
-	inClass := false
+	inClass := false // whether c is between [ and ]
 	for i, c := range pattern {
+		isWildcard := c == '*' || c == '?'
+		isNegation := c == '!' || c == '^'
+		isCapital := 'A' <= c && c <= 'Z'
+
+		// The cases without a body accept the character.
 		switch {
 		case strings.ContainsRune(nameChars, c):
-		case c == '\\' && strings.IndexAny(pattern[i+1:], "._-/") == 0:
-		case inClass && (c == '!' || c == '^' || 'A' <= c && c <= 'Z'):
+		case c == '\\' && strings.IndexAny(pattern[i+1:], "._-/") == 0: // an escaped separator
+		case inClass && isNegation, inClass && isCapital:
 		case inClass && c == ']', !inClass && c == '[':
 			inClass = !inClass
-		case !inClass && (c == '*' || c == '?'):
+		case !inClass && isWildcard:
 		default:
 			return describeChar(c)
 		}
@@ -198,14 +209,13 @@ func describeMisplacedChar(pattern string) string {
 		return "has '/' twice in a row; remove one"
 	}
 
-	const separators = "._-"
 	for part := range strings.SplitSeq(pattern, "/") {
 		for i, c := range part {
 			switch {
-			case !strings.ContainsRune(separators, c):
+			case !strings.ContainsRune(wordSeparators, c):
 			case i == 0 || i == len(part)-1:
 				return fmt.Sprintf("has '%c' at the start or end of a part; write a letter, a digit or * there", c)
-			case strings.ContainsRune(separators, rune(part[i+1])) && (c == '.' || c != rune(part[i+1])):
+			case isInvalidSeparatorPair(c, rune(part[i+1])):
 				return fmt.Sprintf("has '%c' after '%c'; write one of them", part[i+1], c)
 			}
 		}
@@ -213,13 +223,26 @@ func describeMisplacedChar(pattern string) string {
 	return "has '_' or brackets where no name has such a character; write a-z or 0-9 there"
 }
 
+// wordSeparators are the characters that may separate the words within one part of a name.
+const wordSeparators = "._-"
+
+// isInvalidSeparatorPair reports whether next is a separator that must not follow the separator c. Only "__"
+// and "--" can be valid.
+func isInvalidSeparatorPair(c, next rune) bool {
+	if !strings.ContainsRune(wordSeparators, next) {
+		return false
+	}
+	return c == '.' || c != next
+}
+
 // Alternatives expands the braces in a pattern, and returns the resulting patterns in order. For example, it
 // returns a/x and b/x for {a,b}/x.
 func Alternatives(pattern string) []string {
-	prefixes := []string{""}
-	choices := []string(nil)
+	prefixes := []string{""} // the expansions of the pattern up to the last brace
+	choices := []string(nil) // the finished alternatives in the current braces
 	inBraces := false
-	text := ""
+	text := "" // the text since the last brace, or since the last comma in braces
+
 	for pattern != "" {
 		token := firstToken(pattern)
 		pattern = pattern[len(token):]

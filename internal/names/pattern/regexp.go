@@ -15,9 +15,12 @@ var (
 
 // LooksLikeRegexp reports whether a pattern was probably meant as a regular expression.
 func LooksLikeRegexp(pattern string) bool {
-	return strings.ContainsAny(pattern, "$|(") || strings.HasPrefix(pattern, "^") || strings.Contains(pattern, `\d`) ||
-		strings.Contains(pattern, ".+") || strings.Contains(pattern, "]+") ||
-		repetition.MatchString(prerelease.ReplaceAllString(pattern, "*"))
+	hasOperator := strings.ContainsAny(pattern, "$|(") || strings.HasPrefix(pattern, "^")
+	hasPlus := strings.Contains(pattern, ".+") || strings.Contains(pattern, "]+")
+	if hasOperator || hasPlus || strings.Contains(pattern, `\d`) {
+		return true
+	}
+	return repetition.MatchString(prerelease.ReplaceAllString(pattern, "*"))
 }
 
 // NoRegexp is the advice on what to write instead of a regular expression.

@@ -71,7 +71,12 @@ func (s Ref) Missing() bool { return !s.Is(Delivered, Unsubscribed) }
 
 // Count counts the sites that subscribe to a ref, by the state of the ref. All commands that wait for a ref
 // use it.
-type Count struct{ Sites, Delivered, Failed, Left int }
+type Count struct {
+	Sites     int // all sites that subscribe to the ref
+	Delivered int
+	Failed    int
+	Left      int // the sites at which the ref is left alone; see Ref.IsLeftAlone
+}
 
 // Add counts a site at which the ref has the state s.
 func (c *Count) Add(s Ref) {
