@@ -63,7 +63,8 @@ func CreateBeside(path string, data []byte, mode os.FileMode) (string, error) {
 func Supersede(path string, data []byte) (oldPath string, err error) {
 	mode := os.FileMode(0o600)
 	if fi, err := os.Stat(path); err == nil {
-		mode |= fi.Mode().Perm() & 0o040
+		const groupRead = 0o040
+		mode |= fi.Mode().Perm() & groupRead
 	}
 
 	previous, err := os.ReadFile(path)
@@ -85,7 +86,9 @@ func Supersede(path string, data []byte) (oldPath string, err error) {
 //
 // If the process runs as root, the file gets the owner of the file that it replaces, or else of the directory.
 // An agent that runs as its own user must be able to read the files that fanoutctl writes for it.
-func write(path string, data []byte, mode os.FileMode, modTime time.Time, moveIntoPlace func(from, to string) error) (err error) {
+func write(
+	path string, data []byte, mode os.FileMode, modTime time.Time, moveIntoPlace func(from, to string) error,
+) (err error) {
 	dir := filepath.Dir(path)
 	temp, err := os.CreateTemp(dir, "."+filepath.Base(path)+".*") // created with mode 0600
 	if err != nil {

@@ -20,23 +20,37 @@ import (
 // begins with two meta pages. Each of them points to the top bucket, and to the list of free pages, of one
 // transaction.
 
+// The constants of bbolt's file format. The numbers in parentheses are sizes in bytes.
 const (
-	magic, formatVersion = 0xED0CDAED, 2
-	minPageSize          = 1024
-	metaPages            = 2
+	magic         = 0xED0CDAED
+	formatVersion = 2
+	minPageSize   = 1024
+	metaPages     = 2
 
-	// A page begins with its ID (8 bytes), its kind (2), its number of elements (2) and its overflow pages (4).
+	// A page begins with its ID (8), its kind (2), its number of elements (2), and the number of overflow pages
+	// that follow it (4).
 	headerSize = 16
-	// A branch element has an offset (4), a key size (4) and a page ID (8). A leaf element has flags (4), an offset (4),
-	// a key size (4) and a value size (4). The keys and values follow the last element, without gaps.
+	// A branch element has an offset (4), a key size (4) and a page ID (8). A leaf element has flags (4), an
+	// offset (4), a key size (4) and a value size (4). The keys and values follow the last element, without gaps.
 	elementSize = 16
-	// The value of a bucket has its root page (8) and a sequence (8). If the root is 0, its only page follows inline.
+	// The value of a bucket has the ID of its root page (8) and a sequence (8). If the ID is 0, the bucket is
+	// inline: its only page follows within the value.
 	bucketHeaderSize = 16
+	// The list of free pages is an array of page IDs.
+	pageIDSize = 8
+	// A meta page ends with a checksum.
+	checksumSize = 8
 
-	branchPage, leafPage, freelistPage = 0x01, 0x02, 0x10
-	bucketFlag                         = 0x01
-	noFreelist                         = math.MaxUint64
-	// maxDepth is more than any real tree has, since each branch has at least two children.
+	// These are the kinds of pages.
+	branchPage   = 0x01
+	leafPage     = 0x02
+	freelistPage = 0x10
+
+	// bucketFlag marks a leaf element whose value is a bucket.
+	bucketFlag = 0x01
+	// noFreelist is the value of meta.Freelist if the list of free pages is not stored.
+	noFreelist = math.MaxUint64
+	// maxDepth exceeds the depth of any real tree, since each branch has at least two children.
 	maxDepth = 64
 )
 
@@ -57,15 +71,16 @@ func readMeta(file io.ReaderAt, offset int64) (m meta, intact bool) {
 		return m, false
 	}
 	_, _ = binary.Decode(data, native, &m) // data has the right size
+
 	sum := fnv.New64a()
-	sum.Write(data[:len(data)-8])
+	sum.Write(data[:len(data)-checksumSize])
 	return m, m.Magic == magic && m.Sum == sum.Sum64()
 }
 
 // page is a page together with its overflow pages, or the page of an inline bucket.
 type page struct {
-	head    []byte // its first bytes, which usually are all
-	content *io.SectionReader
+	head    []byte            // the first bytes of content, which usually are all of it
+	content *io.SectionReader // the whole page, including its header
 }
 
 func (p page) kind() uint16 { return native.Uint16(p.head[8:]) }
@@ -88,9 +103,9 @@ func (p page) read(offset, size int64) ([]byte, error) {
 // element is an entry of a branch page or of a leaf page.
 type element struct {
 	key          []byte
-	child        uint64 // in a branch
-	isBucket     bool   // in a leaf
-	valueAt, end int64
+	child        uint64 // in a branch page, the ID of the page below
+	isBucket     bool   // in a leaf page, whether the value is a bucket
+	valueAt, end int64  // the offsets in the page at which the value begins and ends
 }
 
 // element reads the element with the index i. It fails unless the element's key is at the offset keyAt.
@@ -132,15 +147,15 @@ func (p page) element(i, keyAt int64) (elem element, err error) {
 type checker struct {
 	file     io.ReaderAt
 	pageSize int64
-	claimed  []bool // by page ID
+	claimed  []bool // by page ID, whether a use of the page has been found
 }
 
 // bucketWalk is the state of the walk through one bucket.
 type bucketWalk struct {
-	isTop     bool // it may contain only buckets
-	isInline  bool // it may contain no buckets
-	lastKey   []byte
-	leafDepth int // 0 until the first leaf
+	isTop     bool   // the top bucket may contain only buckets
+	isInline  bool   // an inline bucket may contain no buckets
+	lastKey   []byte // the last key that was found in a leaf
+	leafDepth int    // the depth that all leaves must have; it is 0 until the first leaf is found
 }
 
 // checkPages returns an error unless bbolt can safely read and change all pages that the meta page m refers
@@ -200,7 +215,9 @@ func (c *checker) load(id uint64) (page, error) {
 			return page{}, err
 		}
 	}
-	return page{head, io.NewSectionReader(c.file, offset, int64(1+overflow)*c.pageSize)}, nil
+
+	content := io.NewSectionReader(c.file, offset, int64(1+overflow)*c.pageSize)
+	return page{head: head, content: content}, nil
 }
 
 // checkTree checks a page and all pages below it. firstKey is the key under which the parent lists the page,
@@ -218,7 +235,8 @@ func (c *checker) checkTree(id uint64, walk *bucketWalk, firstKey []byte, depth 
 
 // checkNode is like checkTree, for a branch page or a leaf page that is already loaded.
 func (c *checker) checkNode(p page, walk *bucketWalk, firstKey []byte, depth int) error {
-	isLeaf, isBranch := p.kind() == leafPage, p.kind() == branchPage && !walk.isInline
+	isLeaf := p.kind() == leafPage
+	isBranch := p.kind() == branchPage && !walk.isInline
 	if isLeaf && walk.leafDepth == 0 {
 		walk.leafDepth = depth
 	}
@@ -304,16 +322,18 @@ func (c *checker) checkFreelist(id uint64) error {
 
 	count := uint64(p.count())
 	offset := int64(headerSize)
-	if count == math.MaxUint16 { // the real count comes first
+	if count == math.MaxUint16 { // the count does not fit into the header, so it is in the first entry
 		count = native.Uint64(p.head[offset:])
-		offset += 8
+		offset += pageIDSize
 	}
 	if count > uint64(len(c.claimed)) {
 		return fmt.Errorf("it has %d entries", count)
 	}
-	ids, err := p.read(offset, 8*int64(count))
-	for ; err == nil && len(ids) > 0; ids = ids[8:] {
+
+	ids, err := p.read(offset, pageIDSize*int64(count))
+	for err == nil && len(ids) > 0 {
 		err = c.claim(native.Uint64(ids))
+		ids = ids[pageIDSize:]
 	}
 	return err
 }

@@ -24,7 +24,9 @@ var ErrLayout = errors.New("the layout of the file is unusual")
 func Set(text, section, key, value string) (string, error) {
 	want := map[string]any{}
 	doc := &yaml.Node{}
-	if err := errors.Join(yaml.Unmarshal([]byte(text), &want), yaml.Unmarshal([]byte(text), doc)); err != nil {
+	valuesErr := yaml.Unmarshal([]byte(text), &want)
+	nodesErr := yaml.Unmarshal([]byte(text), doc)
+	if err := errors.Join(valuesErr, nodesErr); err != nil {
 		return "", err
 	}
 	top := &yaml.Node{Kind: yaml.MappingNode}
@@ -73,14 +75,18 @@ func edit(text string, top *yaml.Node, section, key, value string) string {
 	case keyNode == nil && value == "":
 		return text
 	case keyNode == nil:
+		// Insert the key after the last entry that has a scalar on the line of its key.
 		after := sectionKey.Line
 		indent := "  "
-		for i := 0; i+1 < len(mapping.Content); i += 2 { // after the last one that has one line
-			indent = strings.Repeat(" ", mapping.Content[i].Column-1)
-			if end := mapping.Content[i+1]; end.Kind == yaml.ScalarNode && end.Line == mapping.Content[i].Line {
-				after = end.Line
+		for i := 0; i+1 < len(mapping.Content); i += 2 {
+			entryKey := mapping.Content[i]
+			entryValue := mapping.Content[i+1]
+			indent = strings.Repeat(" ", entryKey.Column-1)
+			if entryValue.Kind == yaml.ScalarNode && entryValue.Line == entryKey.Line {
+				after = entryValue.Line
 			}
 		}
+
 		if !strings.HasSuffix(lines[after-1], "\n") {
 			lines[after-1] += "\n"
 		}
@@ -135,7 +141,7 @@ func editFlow(text string, lines []string, mapping *yaml.Node, key, value string
 		mapping.Content = slices.Delete(mapping.Content, i, i+2)
 	}
 
-	removeComments(mapping) // the one after the braces stays in the text
+	removeComments(mapping) // a comment after the braces stays in the text
 	out, err := yaml.Marshal(mapping)
 	if err != nil {
 		return text
@@ -147,11 +153,12 @@ func editFlow(text string, lines []string, mapping *yaml.Node, key, value string
 // none.
 func endOfBraces(text string, start int) int {
 	depth := 0
-	quote := rune(0)
+	quote := rune(0) // the quotation mark that is open, or 0
 	for i, r := range text[start:] {
 		switch {
 		case quote != 0:
-			if r == quote && (quote == '\'' || text[start+i-1] != '\\') {
+			isEscaped := quote == '"' && text[start+i-1] == '\\'
+			if r == quote && !isEscaped {
 				quote = 0
 			}
 		case r == '"' || r == '\'':
@@ -210,7 +217,7 @@ func columnOffset(line string, column int) int {
 // formatScalar encodes a string as YAML, with quotes if it needs them.
 func formatScalar(value string) string {
 	out, err := yaml.Marshal(value)
-	if err != nil { // never, for a text
+	if err != nil { // encoding a string never fails
 		return value
 	}
 	return strings.TrimSuffix(string(out), "\n")

@@ -7,15 +7,22 @@ import (
 	"github.com/bmatcuk/doublestar/v4"
 )
 
-// partChars are the characters in the components of a repository's name, and nameChars also has what is between them.
-const partChars, nameChars = "abcdefghijklmnopqrstuvwxyz0123456789._-", partChars + "/"
+const (
+	// partChars are the characters that can occur between the slashes of a repository's name.
+	partChars = "abcdefghijklmnopqrstuvwxyz0123456789._-"
+	// nameChars are all characters that can occur in a repository's name.
+	nameChars = partChars + "/"
+)
 
 // element is one step of a parsed pattern. A slice of elements is a nondeterministic finite automaton, whose
 // states are the positions in the slice. A name matches if it can lead from position 0 to the end.
 type element struct {
-	chars   string // the element stands for one of these
-	repeats bool   // or for any number of them
-	skip    int    // how many elements, from this one on, can be left out together
+	// chars lists the characters that the element matches.
+	chars string
+	// repeats is true if the element matches any number of these characters, including none, instead of one.
+	repeats bool
+	// If skip is positive, that many elements can be left out together, beginning with this element.
+	skip int
 }
 
 // leadingToken matches the token at the start of a pattern: a class in brackets, an escaped character, or a
@@ -46,16 +53,23 @@ func charsOf(token string) string {
 // parseElements parses a pattern without alternatives in braces. It gives the wildcards the same meaning as
 // doublestar does.
 func parseElements(pattern string) (elements []element) {
-	atPartStart := true // a component of the name
+	atPartStart := true // whether the rest of the pattern follows a slash, or is the whole pattern
 	for pattern != "" {
 		switch {
 		case atPartStart && pattern == Everything:
 			if len(elements) > 0 {
-				elements[len(elements)-1].skip = 2 // a/** also selects a
+				// a/** also matches a, so the slash and ** can be left out together.
+				elements[len(elements)-1].skip = 2
 			}
 			return append(elements, element{chars: nameChars, repeats: true})
 		case atPartStart && strings.HasPrefix(pattern, "**/"):
-			elements = append(elements, element{repeats: true, skip: 3}, element{chars: nameChars, repeats: true}, element{chars: "/"})
+			// **/ matches any text that ends with a slash, or nothing. The first element matches no character.
+			// It only allows skipping all three.
+			elements = append(elements,
+				element{repeats: true, skip: 3},
+				element{chars: nameChars, repeats: true},
+				element{chars: "/"},
+			)
 			pattern = pattern[len("**/"):]
 		case pattern[0] == '*':
 			elements = append(elements, element{chars: partChars, repeats: true})
@@ -77,22 +91,51 @@ func Overlap(a, b string) bool { return overlap(parseElements(a), parseElements(
 // overlap reports whether some text matches both parsed patterns. It uses dynamic programming, from the ends
 // of the patterns to their starts.
 func overlap(a, b []element) bool {
-	common := make([][]bool, len(a)+1) // whether a text matches the rests of both patterns, which begin at these elements
+	// common[i][j] is true if some text matches both a[i:] and b[j:].
+	common := make([][]bool, len(a)+1)
 	for i := len(a); i >= 0; i-- {
 		common[i] = make([]bool, len(b)+1)
 		for j := len(b); j >= 0; j-- {
-			common[i][j] = i == len(a) && j == len(b) ||
-				i < len(a) && (a[i].repeats && common[i+1][j] || a[i].skip > 0 && common[i+a[i].skip][j]) ||
-				j < len(b) && (b[j].repeats && common[i][j+1] || b[j].skip > 0 && common[i][j+b[j].skip]) ||
-				i < len(a) && j < len(b) && strings.ContainsAny(a[i].chars, b[j].chars) && common[i+a[i].step()][j+b[j].step()]
+			common[i][j] = suffixesOverlap(a, b, i, j, common)
 		}
 	}
 	return common[0][0]
 }
 
-// step returns how many elements are done after one character.
-func (p element) step() int {
-	if p.repeats {
+// suffixesOverlap computes common[i][j] for overlap. The entries for later positions must already be known.
+func suffixesOverlap(a, b []element, i, j int, common [][]bool) bool {
+	if i == len(a) && j == len(b) {
+		return true // the empty text matches both
+	}
+
+	// One of the patterns may move on without matching a character.
+	if i < len(a) {
+		if a[i].repeats && common[i+1][j] {
+			return true
+		}
+		if a[i].skip > 0 && common[i+a[i].skip][j] {
+			return true
+		}
+	}
+	if j < len(b) {
+		if b[j].repeats && common[i][j+1] {
+			return true
+		}
+		if b[j].skip > 0 && common[i][j+b[j].skip] {
+			return true
+		}
+	}
+
+	// Otherwise both patterns must match the same character.
+	if i == len(a) || j == len(b) {
+		return false
+	}
+	return strings.ContainsAny(a[i].chars, b[j].chars) && common[i+a[i].step()][j+b[j].step()]
+}
+
+// step returns how far the position moves when the element matches a character.
+func (e element) step() int {
+	if e.repeats {
 		return 0
 	}
 	return 1

@@ -11,11 +11,11 @@ import (
 type nameState byte
 
 const (
-	atStart nameState = iota // of a part, or after '.' or "__": a letter or digit must follow
-	inWord                   // the name may end here
-	afterUnderscore
-	afterDash // or after any separator in the path of a group
-	invalid
+	atStart         nameState = iota // at the start of a part, or after '.' or "__"; a letter or digit must follow
+	inWord                           // after a letter or digit; only here may the name end
+	afterUnderscore                  // after a single '_'
+	afterDash                        // after '-', or after '.' or '_' in the path of a group
+	invalid                          // no valid name begins with these characters
 )
 
 // nextState returns the state of a name after one more character.
@@ -25,9 +25,13 @@ func (k Kind) nextState(state nameState, c byte) nameState {
 		return inWord
 	case state == atStart:
 		return invalid
-	case c == '-' && state != afterUnderscore, k.isGroup && (c == '.' || c == '_'):
+	case c == '-' && state != afterUnderscore:
 		return afterDash
-	case state == inWord && (c == '/' || c == '.'), state == afterUnderscore && c == '_':
+	case k.isGroup && c == '.', k.isGroup && c == '_':
+		return afterDash
+	case state == inWord && c == '/', state == inWord && c == '.':
+		return atStart
+	case state == afterUnderscore && c == '_':
 		return atStart
 	case state == inWord && c == '_':
 		return afterUnderscore
@@ -38,45 +42,66 @@ func (k Kind) nextState(state nameState, c byte) nameState {
 // canMatch reports whether some valid name matches a parsed pattern. It does a depth-first search over the
 // pairs of a position in the pattern and a state of the name.
 func (k Kind) canMatch(elements []element) bool {
-	type state struct {
-		part int
-		at   nameState
+	type node struct {
+		position int
+		state    nameState
 	}
-	seen := map[state]bool{}
-	var from func(i int, at nameState) bool
-	from = func(i int, at nameState) bool {
-		if at == invalid || seen[state{i, at}] {
+	seen := map[node]bool{}
+
+	var search func(i int, state nameState) bool
+	search = func(i int, state nameState) bool {
+		if state == invalid || seen[node{i, state}] {
 			return false
 		}
-		seen[state{i, at}] = true
+		seen[node{i, state}] = true
 		if i == len(elements) {
-			return at == inWord
+			return state == inWord
 		}
-		p := elements[i]
-		return p.repeats && from(i+1, at) || p.skip > 0 && from(i+p.skip, at) ||
-			slices.ContainsFunc([]byte(p.chars), func(c byte) bool { return from(i+p.step(), k.nextState(at, c)) })
+
+		// Try to move on without a character, and then with each character that the element matches.
+		e := elements[i]
+		if e.repeats && search(i+1, state) {
+			return true
+		}
+		if e.skip > 0 && search(i+e.skip, state) {
+			return true
+		}
+		return slices.ContainsFunc([]byte(e.chars), func(c byte) bool {
+			return search(i+e.step(), k.nextState(state, c))
+		})
 	}
-	return from(0, atStart)
+	return search(0, atStart)
 }
 
-// maxWork bounds the steps of a List, since some patterns take exponential time to compare. It takes about
-// a second. Thousands of ordinary patterns need a small part of it.
-const maxWork = 1 << 23
+// The work of a List is counted in steps, and limited, since some patterns take exponential time to compare.
+const (
+	// maxWork is the limit, which takes about a second. Thousands of ordinary patterns need a small part of it.
+	maxWork = 1 << 23
+	// workPerByte is the cost of each byte of an added pattern. It limits the memory of a List.
+	workPerByte = 16
+	// entriesPerWork is how many entries can be compared by their prefixes in one step.
+	entriesPerWork = 16
+	// workPerTransition is the fixed cost of following one character in a search.
+	workPerTransition = 4
+)
 
 // List is an ordered list of patterns of repositories, in which the first match counts. It finds out whether
 // its patterns hide a later pattern, that is, whether they match all repositories of that pattern. Each
 // pattern has an owner, which is a number that the caller chooses. The zero value is an empty list.
 type List struct {
-	elements []element // of all entries; an empty part follows each entry
+	// elements holds the elements of all entries in order. An empty element marks the end of each entry.
+	elements []element
 	entries  []entry
-	ownerAt  map[int]int // by the index of the empty part
-	work     int
+	// ownerAt maps the position of each end mark to the owner of its entry.
+	ownerAt map[int]int
+	// work is the number of steps spent so far. See maxWork.
+	work int
 }
 
 // entry is one alternative of a pattern in a List.
 type entry struct {
-	prefix string // of all names that it matches
-	start  int    // in List.parts
+	prefix string // the text with which all matching names begin
+	start  int    // the position of the entry's first element in List.elements
 }
 
 // Add appends a pattern. It ignores the pattern, or its remaining alternatives, once maxWork is reached.
@@ -86,11 +111,12 @@ func (l *List) Add(pattern string, owner int) {
 	}
 
 	for _, alternative := range Alternatives(pattern) {
-		if !l.spend(16 * len(alternative)) { // this bounds the memory
+		if !l.spend(workPerByte * len(alternative)) {
 			return
 		}
-		l.entries = append(l.entries, entry{prefixOf(alternative), len(l.elements)})
-		l.elements = append(append(l.elements, parseElements(alternative)...), element{})
+		l.entries = append(l.entries, entry{prefix: prefixOf(alternative), start: len(l.elements)})
+		l.elements = append(l.elements, parseElements(alternative)...)
+		l.elements = append(l.elements, element{})
 		l.ownerAt[len(l.elements)-1] = owner
 	}
 }
@@ -123,59 +149,93 @@ func (l *List) Hiders(pattern string) []int {
 	return slices.Compact(owners)
 }
 
-// hidersOfAlternative follows all names at once through a pattern and through the list, until a name matches only the pattern.
-func (l *List) hidersOfAlternative(pattern string) (owners []int, isHidden bool) {
-	var starts []int
-	if l.spend(len(pattern) + len(l.entries)/16) {
-		prefix := prefixOf(pattern)
-		for _, e := range l.entries {
-			if strings.HasPrefix(prefix, e.prefix) || strings.HasPrefix(e.prefix, prefix) {
-				starts = append(starts, e.start)
-			}
-		}
+// searchState is the state of a search after the first characters of a name.
+type searchState struct {
+	name      nameState
+	inPattern []int // the possible positions in the pattern, sorted
+	inList    []int // the possible positions in List.elements, sorted
+}
+
+// key encodes the state for use as the key of a map.
+func (s searchState) key() []byte {
+	key := []byte{byte(s.name)}
+	for _, i := range slices.Concat([]int{len(s.inPattern)}, s.inPattern, s.inList) {
+		key = binary.AppendUvarint(key, uint64(i))
 	}
+	return key
+}
+
+// hidersOfAlternative implements Hiders for a pattern without alternatives. owners may have duplicates.
+//
+// It does a breadth-first search over all valid names, one character at a time, and follows the pattern and the
+// list together. Names that lead to the same searchState behave alike, so each state is expanded only once. The
+// search stops as soon as a name matches the pattern, but no entry of the list.
+func (l *List) hidersOfAlternative(pattern string) (owners []int, isHidden bool) {
+	starts := l.candidateStarts(pattern)
 	if len(starts) == 0 {
 		return nil, false
 	}
-	type state struct {
-		at          nameState
-		own, listed []int // the parts that are next
-	}
+
 	elements := append(parseElements(pattern), element{})
-	queue := []state{{atStart, reachable(elements, []int{0}), reachable(l.elements, starts)}}
+	queue := []searchState{{
+		name:      atStart,
+		inPattern: reachable(elements, []int{0}),
+		inList:    reachable(l.elements, starts),
+	}}
 	seen := map[string]bool{}
+
 	for ; len(queue) > 0; queue = queue[1:] {
-		s := queue[0]
-		if s.at == inWord && slices.Contains(s.own, len(elements)-1) {
-			i := slices.IndexFunc(s.listed, func(i int) bool {
-				_, end := l.ownerAt[i]
-				return end
+		current := queue[0]
+
+		// If a name that ends here matches the pattern, find the first entry that matches it, too.
+		if current.name == inWord && slices.Contains(current.inPattern, len(elements)-1) {
+			i := slices.IndexFunc(current.inList, func(position int) bool {
+				_, isEnd := l.ownerAt[position]
+				return isEnd
 			})
 			if i < 0 {
 				return nil, false
 			}
-			owners = append(owners, l.ownerAt[s.listed[i]])
+			owners = append(owners, l.ownerAt[current.inList[i]])
 		}
+
+		// Extend the name by each character with which it can still match the pattern.
 		for _, c := range []byte(nameChars) {
-			next := state{at: Repositories.nextState(s.at, c), own: advance(elements, s.own, c)}
-			if next.at == invalid || len(next.own) == 0 {
+			next := searchState{
+				name:      Repositories.nextState(current.name, c),
+				inPattern: advance(elements, current.inPattern, c),
+			}
+			if next.name == invalid || len(next.inPattern) == 0 {
 				continue
 			}
-			if !l.spend(4 + len(s.own) + len(s.listed)) {
+			if !l.spend(workPerTransition + len(current.inPattern) + len(current.inList)) {
 				return nil, false
 			}
-			next.listed = advance(l.elements, s.listed, c)
-			key := []byte{byte(next.at)}
-			for _, i := range slices.Concat([]int{len(next.own)}, next.own, next.listed) {
-				key = binary.AppendUvarint(key, uint64(i))
-			}
-			if !seen[string(key)] {
+
+			next.inList = advance(l.elements, current.inList, c)
+			if key := next.key(); !seen[string(key)] {
 				seen[string(key)] = true
 				queue = append(queue, next)
 			}
 		}
 	}
 	return owners, true
+}
+
+// candidateStarts returns the start positions of the entries that may share a name with a pattern, judging by
+// their prefixes. It returns nil if maxWork is reached.
+func (l *List) candidateStarts(pattern string) (starts []int) {
+	if !l.spend(len(pattern) + len(l.entries)/entriesPerWork) {
+		return nil
+	}
+
+	prefix := prefixOf(pattern)
+	for _, e := range l.entries {
+		if strings.HasPrefix(prefix, e.prefix) || strings.HasPrefix(e.prefix, prefix) {
+			starts = append(starts, e.start)
+		}
+	}
+	return starts
 }
 
 // spend adds steps to the work of the list, and reports whether the work is still below maxWork.
@@ -208,10 +268,15 @@ func advance(elements []element, positions []int, c byte) []int {
 // matching a character. The result is sorted, and may reuse the memory of the argument.
 func reachable(elements []element, positions []int) []int {
 	seen := map[int]bool{}
-	for n := 0; n < len(positions); n++ {
+	for n := 0; n < len(positions); n++ { // positions grows during the loop
 		i := positions[n]
-		if p := elements[i]; (p.repeats || p.skip > 0) && !seen[i] {
-			seen[i], positions = true, append(positions, i+1-p.step(), i+p.skip)
+		e := elements[i]
+		isOptional := e.repeats || e.skip > 0
+		if isOptional && !seen[i] {
+			seen[i] = true
+			// Add the position after a repeating element, and the target of a skip. If either does not apply,
+			// its value is i itself, and Compact removes the duplicate.
+			positions = append(positions, i+1-e.step(), i+e.skip)
 		}
 	}
 

@@ -29,7 +29,7 @@ type rule struct{ match, as []string }
 
 // Problem describes an error in a rule.
 type Problem struct {
-	Rule int
+	Rule int // the index of the rule
 	Text string
 }
 
@@ -39,7 +39,7 @@ func New(rules []Rule) (*Map, []Problem) {
 	m := &Map{}
 	var problems []Problem
 	for i, r := range rules {
-		parsed := rule{strings.Split(r.Match, "/"), strings.Split(r.As, "/")}
+		parsed := rule{match: strings.Split(r.Match, "/"), as: strings.Split(r.As, "/")}
 		m.rules = append(m.rules, parsed)
 		if text := parsed.whyInvalid(); text != "" {
 			problems = append(problems, Problem{i, text})
@@ -66,7 +66,8 @@ func (r rule) whyInvalid() string {
 			}
 		}
 	}
-	if n, want := countWildcards(r.as, "*", "**"), countWildcards(r.match, "*", "**"); n != want {
+
+	if countWildcards(r.as, "*", "**") != countWildcards(r.match, "*", "**") {
 		return quote(strings.Join(r.as, "/")) + " does not have as many wildcards as " +
 			quote(strings.Join(r.match, "/")) + ", so several repositories would get one name; repeat each * " +
 			"and ** in as"
@@ -80,8 +81,12 @@ func quote(s string) string { return `"` + s + `"` }
 // its own.
 func countWildcards(pattern []string, kinds ...string) (n int) {
 	for _, part := range pattern {
-		if part == "**" && slices.Contains(kinds, "**") ||
-			part != "**" && strings.Contains(part, "*") && slices.Contains(kinds, "*") {
+		isDoubleStar := part == "**"
+		hasSingleStar := !isDoubleStar && strings.Contains(part, "*")
+		if isDoubleStar && slices.Contains(kinds, "**") {
+			n++
+		}
+		if hasSingleStar && slices.Contains(kinds, "*") {
 			n++
 		}
 	}
@@ -113,7 +118,7 @@ func (m *Map) apply(repository string) (int, string) {
 func capture(pattern, parts []string) (captured []string, ok bool) {
 	// A pattern has at most one "**". It spans all parts that the rest of the pattern leaves over.
 	if i := slices.Index(pattern, "**"); i >= 0 {
-		spanned := len(parts) - (len(pattern) - 1) // matched by "**"
+		spanned := len(parts) - (len(pattern) - 1)
 		if spanned < 0 {
 			return nil, false
 		}
@@ -122,7 +127,8 @@ func capture(pattern, parts []string) (captured []string, ok bool) {
 			return nil, false
 		}
 		after, ok := capture(pattern[i+1:], parts[i+spanned:])
-		return slices.Concat(before, []string{strings.Join(parts[i:i+spanned], "/")}, after), ok
+		middle := strings.Join(parts[i:i+spanned], "/")
+		return slices.Concat(before, []string{middle}, after), ok
 	}
 
 	if len(pattern) != len(parts) {
@@ -138,8 +144,9 @@ func capture(pattern, parts []string) (captured []string, ok bool) {
 			}
 			continue
 		}
-		if len(part) < len(prefix)+len(suffix) || !strings.HasPrefix(part, prefix) ||
-			!strings.HasSuffix(part, suffix) {
+
+		isLongEnough := len(part) >= len(prefix)+len(suffix)
+		if !isLongEnough || !strings.HasPrefix(part, prefix) || !strings.HasSuffix(part, suffix) {
 			return nil, false
 		}
 		captured = append(captured, part[len(prefix):len(part)-len(suffix)])
@@ -177,7 +184,9 @@ func (r rule) example(text string) string {
 // repositories exist. It compares every pair of rules. New must have returned no problems for m.
 func (m *Map) Contradictions() (problems []Problem) {
 	for i, r := range m.rules {
-		if first, _ := m.apply(r.example(strings.Repeat("x/", 15) + "x")); first < i {
+		// If an earlier rule matches even an example with many parts, it hides this rule.
+		longText := strings.Repeat("x/", 15) + "x"
+		if first, _ := m.apply(r.example(longText)); first < i {
 			problems = append(problems, Problem{i, "never applies, because rule " +
 				quote(strings.Join(m.rules[first].match, "/")) +
 				" above it matches the same repositories; move it above that rule, or remove it"})
@@ -187,7 +196,8 @@ func (m *Map) Contradictions() (problems []Problem) {
 		// A collision in only one direction means that the new names overlap only partly.
 		for j := range i {
 			earlierRepo, laterRepo, name := m.findCollision(j, i)
-			if _, _, reverseName := m.findCollision(i, j); name != "" && reverseName != "" {
+			_, _, reverseName := m.findCollision(i, j)
+			if name != "" && reverseName != "" {
 				problems = append(problems, Problem{
 					i, quote(earlierRepo) + " and " + quote(laterRepo) + " would both be " + quote(name) +
 						"; give the rules different names in as"})
@@ -209,7 +219,8 @@ func (m *Map) findCollision(i, j int) (repoI, repoJ, name string) {
 	}
 
 	repoJ = fill(m.rules[j].match, captured)
-	if k, same := m.apply(repoJ); k != j || same != name {
+	otherRule, otherName := m.apply(repoJ)
+	if otherRule != j || otherName != name {
 		return "", "", ""
 	}
 	return repoI, repoJ, name
