@@ -7,20 +7,22 @@ import (
 	"time"
 )
 
-// Number is the version of the source tree. Between releases, it is that of the next one with "-dev".
+// Number is the version of the source tree. Between two releases, it is the version of the next release with
+// the suffix "-dev".
 const Number = "0.8.0-dev"
 
-// Commit is what Git says of the source of a build. It is zero without Git.
+// Commit describes the Git commit from which a program is built. It is the zero value for a build without Git.
 type Commit struct {
 	Hash  string
 	Time  time.Time
 	Dirty bool // there are uncommitted changes
 }
 
-// Version returns the version of a build from the commit.
+// Version returns the version of a program that is built from this commit.
 func (c Commit) Version() string { return c.extend(Number) }
 
-// extend adds the commit to the number of an unreleased version. Its time sorts the builds also in a shallow clone, where
+// extend appends the time and the hash of the commit to the number of an unreleased version, and "-dirty" to
+// any number if there are uncommitted changes. The time makes builds sortable even in a shallow clone, where
 // commits can't be counted. The result is valid as the tag of an image.
 func (c Commit) extend(number string) string {
 	if strings.HasSuffix(number, "-dev") && c.Hash != "" {
@@ -32,7 +34,8 @@ func (c Commit) extend(number string) string {
 	return number
 }
 
-// OfProgram returns the version of the running program, by the commit that "go build" has recorded in it.
+// OfProgram returns the version of the running program, based on the commit that "go build" has recorded in
+// it.
 func OfProgram() string {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
@@ -41,6 +44,7 @@ func OfProgram() string {
 	return commitOf(info.Settings).Version()
 }
 
+// commitOf reads the commit from the build settings of a program.
 func commitOf(settings []debug.BuildSetting) (c Commit) {
 	for _, s := range settings {
 		switch s.Key {

@@ -7,19 +7,21 @@ import (
 
 // Lock is a mutex that may be held across a network call or a pause. The zero value is unlocked.
 //
-// Unlike with sync.Mutex, a goroutine can give up waiting, and its wait does not stop the virtual time of
-// testing/synctest.
+// Unlike with sync.Mutex, a goroutine can stop waiting for it, and a waiting goroutine does not keep the
+// virtual clock of testing/synctest from advancing.
 type Lock struct {
 	once sync.Once
 	held chan struct{}
 }
 
+// semaphore returns l.held. It creates the channel at the first call, so that the zero Lock is usable.
 func (l *Lock) semaphore() chan struct{} {
 	l.once.Do(func() { l.held = make(chan struct{}, 1) })
 	return l.held
 }
 
-// Lock waits for the lock. If ctx ends first, it returns the cause, and the caller does not hold the lock.
+// Lock waits for the lock. If ctx ends first, it returns context.Cause(ctx), and the caller does not hold the
+// lock. A free lock is taken even if ctx has already ended.
 func (l *Lock) Lock(ctx context.Context) error {
 	if l.TryLock() {
 		return nil
@@ -32,7 +34,7 @@ func (l *Lock) Lock(ctx context.Context) error {
 	}
 }
 
-// Hold is Lock for a caller that can't give up.
+// Hold is like Lock, but has no context, and waits as long as necessary.
 func (l *Lock) Hold() { l.semaphore() <- struct{}{} }
 
 // TryLock takes the lock if it is free, and reports whether it did.

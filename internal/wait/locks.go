@@ -5,13 +5,16 @@ import (
 	"sync"
 )
 
-// Locks has a lock for each name. The zero value is ready to use, and safe for concurrent use.
+// Locks is a set of locks, one for each name. The zero value is ready to use, and it is safe for concurrent
+// use.
 type Locks struct {
-	mu   sync.Mutex
+	mu sync.Mutex
+	// held has a channel for each locked name. The channel is closed when the name is unlocked.
 	held map[string]chan struct{}
 }
 
-// Lock locks a name, and done unlocks it. The error is that of ctx.
+// Lock waits until it has locked a name, and returns the function that unlocks it. If ctx ends first, it
+// returns context.Cause(ctx).
 func (l *Locks) Lock(ctx context.Context, name string) (unlock func(), err error) {
 	for {
 		l.mu.Lock()

@@ -5,16 +5,17 @@ import (
 	"time"
 )
 
-// Sleep waits for some time. It returns false if ctx ended first.
+// Sleep waits for the duration d. It returns false if ctx ends first.
 func Sleep(ctx context.Context, d time.Duration) bool { return For(ctx, d) == nil }
 
-// Notifier wakes a loop. Several calls of Set before it wakes count as one.
+// Notifier wakes a loop, which receives from the channel or calls Wait. Several calls of Set before the loop
+// wakes count as one.
 type Notifier chan struct{}
 
-// NewNotifier returns a nudge that is not set.
+// NewNotifier returns a Notifier that is not set.
 func NewNotifier() Notifier { return make(Notifier, 1) }
 
-// Set wakes the loop.
+// Set wakes the loop. It never blocks.
 func (n Notifier) Set() {
 	select {
 	case n <- struct{}{}:
@@ -22,11 +23,13 @@ func (n Notifier) Set() {
 	}
 }
 
-// Wait waits for d, or until the nudge is set, but at least for least. alive is false if ctx ended first.
+// Wait waits until n is set or maxWait has passed. Even if n is set, it waits for minWait, or for maxWait if
+// that is shorter. notified is true if n has ended the wait. alive is false if ctx has ended it.
 func (n Notifier) Wait(ctx context.Context, minWait, maxWait time.Duration) (notified, alive bool) {
 	if !Sleep(ctx, min(minWait, maxWait)) {
 		return false, false
 	}
+
 	t := time.NewTimer(maxWait - min(minWait, maxWait))
 	defer t.Stop()
 	select {

@@ -8,14 +8,16 @@ import (
 )
 
 const (
-	// minRate is the lowest limit of requests per second: to spread few requests over minutes would only be slow.
+	// minRate is the lowest rate of a Pace, in requests per second. Spreading a few requests over minutes
+	// would only make a sweep slow.
 	minRate = 20
-	// burst is the number of requests without a wait.
+	// burst is the number of requests that may be sent at once without a wait.
 	burst = 50
 )
 
-// Pace spreads the requests of a sweep over some time, to keep the load of the registry low. When that time is over,
-// or when the sweep is needed sooner, requests no longer wait. It is for one goroutine.
+// Pace spreads the requests of a sweep over a period, to keep the load on the registry low. A sweep is a
+// regular pass over the content of a registry. When the period is over, or when the result is needed sooner,
+// requests no longer wait. A Pace is not safe for concurrent use.
 type Pace struct {
 	limiter  *rate.Limiter
 	deadline time.Time
@@ -24,7 +26,8 @@ type Pace struct {
 	Requests int  // number of requests
 }
 
-// NewPace returns a pace for about some number of requests within some time. hurry ends the waits.
+// NewPace returns a Pace that spreads about the given number of requests over the period within. Setting hurry
+// ends the waits. hurry may be nil.
 func NewPace(requests int, within time.Duration, hurry Notifier) *Pace {
 	perSecond := max(minRate, float64(requests)/within.Seconds())
 	return &Pace{
@@ -34,7 +37,7 @@ func NewPace(requests int, within time.Duration, hurry Notifier) *Pace {
 	}
 }
 
-// Wait waits until n more requests may be sent. The error is that of ctx.
+// Wait waits until n more requests may be sent. It returns the error of ctx if ctx ends.
 func (p *Pace) Wait(ctx context.Context, n int) error {
 	p.Requests += n
 	now := time.Now()
@@ -42,10 +45,12 @@ func (p *Pace) Wait(ctx context.Context, n int) error {
 	if p.Unpaced {
 		return ctx.Err()
 	}
+
 	delay := p.limiter.ReserveN(now, n).DelayFrom(now)
 	if delay == 0 {
 		return ctx.Err()
 	}
+
 	t := time.NewTimer(delay)
 	defer t.Stop()
 	select {

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// Repeat calls fn at an interval, until ctx ends or stop is called. stop waits for a call that is running.
+// Repeat calls fn repeatedly in a new goroutine, and waits for interval before each call. It continues until
+// ctx ends or stop is called. stop waits for a call of fn that is in progress.
 func Repeat(ctx context.Context, interval time.Duration, fn func()) (stop func()) {
 	loopCtx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
@@ -15,6 +16,7 @@ func Repeat(ctx context.Context, interval time.Duration, fn func()) (stop func()
 			fn()
 		}
 	})
+
 	return func() {
 		cancel()
 		running.Wait()

@@ -1,4 +1,5 @@
-// Package wait pauses a goroutine until a time has passed or a lock is free, unless its context ends first.
+// Package wait provides pauses, locks and notifications for which a goroutine stops waiting when its context
+// ends.
 package wait
 
 import (
@@ -6,7 +7,7 @@ import (
 	"time"
 )
 
-// For waits for d. It returns the error of ctx if that ends before.
+// For waits for the duration d. It returns the error of ctx if ctx ends first.
 func For(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()

@@ -6,9 +6,11 @@ import (
 	"strconv"
 )
 
+// offsetZone matches the name of a time zone with a fixed offset. It captures the sign and the hours.
 var offsetZone = regexp.MustCompile(`^Etc/GMT([+-])([1-9][0-9]?)$`)
 
-// ReversedZone returns a warning about a time zone whose sign is the opposite of the usual one, or "".
+// ReversedZone returns a warning if name is a time zone such as Etc/GMT+8, whose sign is the opposite of the
+// usual notation: that zone is UTC-8. It returns "" for any other zone.
 func ReversedZone(name string) string {
 	m := offsetZone.FindStringSubmatch(name)
 	if m == nil {
@@ -21,6 +23,7 @@ func ReversedZone(name string) string {
 		direction = "ahead of"
 		sign = "+"
 	}
+
 	return fmt.Sprintf("the time zone %s is %s %s UTC, which is usually written UTC%s%d; write the zone of a place, such "+
 		"as Asia/Shanghai for UTC+8", name, Count(hours, "hour"), direction, sign, hours)
 }

@@ -7,27 +7,28 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
-// GroupUnreachable is why a group was not asked what runs there.
+// GroupUnreachable returns the reason for a group that could not be asked which images run there.
 func GroupUnreachable() *sentence.Sentence {
 	return sentence.New("running-unreachable", "the group is unreachable")
 }
 
-// GroupLate is why the answer of a group is missing.
+// GroupLate returns the reason for a group that was asked, but did not answer in time.
 func GroupLate() *sentence.Sentence {
 	return sentence.New("running-late", "the group did not answer in time")
 }
 
-// TooManyQuestions is why a reachable group was not asked.
+// TooManyQuestions returns the reason for a reachable group that was not asked because of a rate limit.
 func TooManyQuestions() *sentence.Sentence {
 	return sentence.New("running-limited", "too many groups were asked just now; try again in a few seconds")
 }
 
-// NotAsked returns the sentence of one of the three reasons above, or else a quote.
+// NotAsked converts the text of one of the three reasons above back to its sentence. It returns any other text
+// as a quote.
 func NotAsked(text string) *sentence.Sentence {
 	return sentence.Of(text, GroupUnreachable(), GroupLate(), TooManyQuestions())
 }
 
-// These say why the health of a group is not known, or why its release counts as not deployed.
+// These sentences explain why the health of a group is unknown, or why its release counts as not deployed.
 var (
 	NoReporter    = sentence.New("running-no-reporter", "the group has no reporter")
 	NotAnswered   = sentence.New("running-not-answered", "the group has not answered yet")
@@ -35,7 +36,7 @@ var (
 	TooManyImages = sentence.New("running-too-many", "newer rollouts ask the group about too many images")
 )
 
-// Running describes a state, such as "failing in cluster east, 0 of 2 ready: CrashLoopBackOff".
+// Running describes how an image runs, such as "failing in cluster east, 0 of 2 ready: CrashLoopBackOff".
 func Running(r *catalogv1.Running) *sentence.Sentence {
 	s := sentence.State(r.GetState())
 	switch r.GetState() {
@@ -46,6 +47,7 @@ func Running(r *catalogv1.Running) *sentence.Sentence {
 	case running.Unknown:
 		s = sentence.New("running-unknown", "health unknown")
 	}
+
 	if r.GetCluster() != "" && r.GetState() != running.Healthy {
 		s = sentence.New("running-in", "%s in cluster %s", s, r.GetCluster())
 	}
@@ -61,7 +63,8 @@ func Running(r *catalogv1.Running) *sentence.Sentence {
 	return s
 }
 
-// RunningReason returns the sentence of a reason that fanout has written. The words of a cluster stay as they are.
+// RunningReason converts the reason in a catalogv1.Running to a sentence. A reason that fanout has written
+// gets its ID, so that it can be translated. A reason that comes from a cluster is never translated.
 func RunningReason(text string) *sentence.Sentence {
 	possible := []*sentence.Sentence{
 		sentence.New("running-silent", "its reporter is silent"),

@@ -1,11 +1,13 @@
-// Package sentence builds English texts that a reader can translate without parsing them.
+// Package sentence builds English texts that a client can translate without parsing them.
 //
-// A sentence has an ID and arguments. An argument is a value, such as a name, or another sentence. The agent that finds a
-// cause or a wait writes the sentence, and sends it beside the plain text. The web page has a Chinese text for each ID.
-// Only translations depend on sentences, so any agent may drop one. Rollouts store theirs: see package storedtext.
+// A sentence has an ID and arguments. An argument is either a value, such as a name, or another sentence. The agent
+// that finds out why a ref is waiting or not delivered builds the sentence, and sends it together with the plain
+// text. The web page has a Chinese text for each ID. Only translations depend on sentences, so any agent may drop
+// a sentence. Rollouts store their sentences in the catalog: see package storedtext.
 //
-// The English of an ID may change. Its meaning and the order of its arguments may not, because a page also shows agents
-// of other versions. Write the ID and the format as literals in the call of New: TestTranslations reads them there.
+// The English text of an ID may change. Its meaning and the order of its arguments must not, because the web page
+// also displays sentences from agents of other versions. Write the ID and the format as literals in the call of
+// New, because TestTranslations reads them from the source.
 package sentence
 
 import (
@@ -17,11 +19,12 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// Sentence is a text with its ID and arguments. nil is the empty text. Nobody changes a sentence after it is built, so
-// messages can share it.
+// Sentence is a text with its ID and arguments. A nil *Sentence is the empty text. A sentence must not be
+// modified after it is built, because messages may share it.
 type Sentence = treev1.Sentence
 
-// New returns a sentence. Each %s in format stands for the next argument, which is a *Sentence or a value.
+// New returns a sentence with the given ID. Each %s in format stands for the next argument, which is a
+// *Sentence or any other value.
 func New(id, format string, args ...any) *Sentence {
 	s := &Sentence{Id: id, Args: make([]*Sentence, len(args))}
 	texts := make([]any, len(args))
@@ -33,11 +36,13 @@ func New(id, format string, args ...any) *Sentence {
 	return s
 }
 
+// toArgument converts an argument of New to a sentence. A plain value becomes a sentence without an ID.
 func toArgument(arg any) *Sentence {
 	s, isSentence := arg.(*Sentence)
 	switch {
 	case !isSentence:
-		// An error can contain any bytes, and protobuf refuses to send a message with invalid text.
+		// The text of an error can contain any bytes, and protobuf refuses to send a string that is not valid
+		// UTF-8.
 		return &Sentence{Text: strings.ToValidUTF8(fmt.Sprint(arg), "?")}
 	case s == nil:
 		return &Sentence{}
@@ -45,9 +50,11 @@ func toArgument(arg any) *Sentence {
 	return s
 }
 
+// quoteID is the ID of the sentences that Quote returns.
 const quoteID = "quote"
 
-// Quote returns words that have no ID: an error, a stored reason, or the text of an older agent.
+// Quote returns a sentence for a text that has no ID of its own, such as an error, a stored reason, or a text
+// from an older agent. It returns nil if text is empty.
 func Quote(text string) *Sentence {
 	if text == "" {
 		return nil
@@ -55,10 +62,12 @@ func Quote(text string) *Sentence {
 	return New(quoteID, "%s", text)
 }
 
-// Translatable reports whether a sentence says more than its plain text.
+// Translatable reports whether a sentence has an ID by which it can be translated. A quote or a plain value
+// has none.
 func Translatable(s *Sentence) bool { return s.GetId() != "" && s.GetId() != quoteID }
 
-// Fields returns the values of the two fields with which a message sends a sentence.
+// Fields returns the values of the two fields in which a protobuf message carries a sentence: the plain text,
+// and the sentence itself. The second result is nil if the sentence is not translatable.
 func Fields(s *Sentence) (text string, translatable *Sentence) {
 	if !Translatable(s) {
 		return s.GetText(), nil
@@ -66,8 +75,9 @@ func Fields(s *Sentence) (text string, translatable *Sentence) {
 	return s.GetText(), s
 }
 
-// Of returns the sentence of a text in a message: the first candidate that has this text, or else a quote. An older agent
-// sends no sentence, and may change a text without changing the sentence beside it.
+// Of returns the sentence for a plain text in a message. That is the first candidate that has this text, or
+// else a quote. The texts must be compared because an older agent sends no sentence, and may change a text
+// without changing the sentence that accompanies it.
 func Of(text string, candidates ...*Sentence) *Sentence {
 	for _, s := range candidates {
 		if s != nil && s.GetText() == text {
@@ -77,7 +87,8 @@ func Of(text string, candidates ...*Sentence) *Sentence {
 	return Quote(text)
 }
 
-// Stored returns the sentence of a text that a rollout has stored. t is nil before feature level 11.
+// Stored returns the sentence for a text that a rollout has stored, together with its translatable form t. t
+// is nil if the text was stored before feature level 11.
 func Stored(text string, t *storedtext.Text) *Sentence { return Of(text, fromStored(t)) }
 
 func fromStored(t *storedtext.Text) *Sentence {
@@ -91,7 +102,7 @@ func fromStored(t *storedtext.Text) *Sentence {
 	return s
 }
 
-// ToStore is the reverse of Stored.
+// ToStore converts a sentence to the form that a rollout stores. It is the reverse of Stored.
 func ToStore(s *Sentence) *storedtext.Text {
 	if s == nil {
 		return nil
@@ -103,10 +114,10 @@ func ToStore(s *Sentence) *storedtext.Text {
 	return t
 }
 
-// State returns the name of a state or a phase.
+// State returns a sentence for the name of a state or a phase.
 func State(word string) *Sentence { return New("state", "%s", word) }
 
-// Join returns "a; b; c". It leaves out empty parts.
+// Join combines sentences as "a; b; c". It skips nil parts, and returns nil if no part remains.
 func Join(parts ...*Sentence) *Sentence {
 	var joined *Sentence
 	for _, part := range parts {
@@ -132,7 +143,7 @@ func Detailed(s, details *Sentence) *Sentence {
 	return New("details", "%s (%s)", s, details)
 }
 
-// List returns at most a number of names, and counts the others: "a, b and 3 more".
+// List joins up to limit names with commas, and counts the others: "a, b and 3 more".
 func List(names []string, limit int) *Sentence {
 	if len(names) <= limit {
 		return Value(strings.Join(names, ", "))
@@ -140,7 +151,8 @@ func List(names []string, limit int) *Sentence {
 	return New("list-and-more", "%s and %s more", strings.Join(names[:limit], ", "), len(names)-limit)
 }
 
-// Value returns a text that is never translated, such as a name or the words of a person.
+// Value returns a sentence for a text that is never translated, such as a name or the words of a person. It
+// returns nil if text is empty.
 func Value(text string) *Sentence {
 	if text == "" {
 		return nil

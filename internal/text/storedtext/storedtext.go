@@ -1,7 +1,11 @@
-// Package storedtext builds the reasons and steps of rollouts with their IDs and arguments. It is package sentence for the
-// catalog, which must not depend on the messages of a service. Both share their IDs and their translations.
+// Package storedtext builds the translatable texts that rollouts store in the catalog, such as their reasons and
+// steps. Each text has an ID and arguments.
 //
-// A text that the state machine builds is a rule, so another wording needs a feature level.
+// It is the counterpart of package sentence for the catalog, which must not depend on the protobuf messages of a
+// service. Both packages share their IDs and their translations.
+//
+// All members of a group must build the same texts in the catalog's state machine. So a change of such a text's
+// wording needs a new feature level.
 package storedtext
 
 import (
@@ -13,12 +17,16 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Text is a text with its ID and arguments. nil is the empty text. Nobody changes one after it is built.
+// Text is a text with its ID and arguments. A nil *Text is the empty text. A Text must not be modified after
+// it is built.
 type Text = catalogv1.Reason
 
+// quoteID is the ID of the texts that Quote returns.
 const quoteID = "quote"
 
-// New is like sentence.New. An argument that has an ID loses its English, since the result has that.
+// New returns a text with the given ID. Each %s in format stands for the next argument, which is a *Text or
+// any other value. Unlike in sentence.New, an argument that has an ID is stored without its English text,
+// since the English text of the result already contains it.
 func New(id, format string, args ...any) *Text {
 	t := &Text{Id: id}
 	texts := make([]any, len(args))
@@ -28,16 +36,19 @@ func New(id, format string, args ...any) *Text {
 			part = &Text{Text: strings.ToValidUTF8(fmt.Sprint(arg), "?")}
 		}
 		texts[i] = part.GetText()
+
 		if part == nil || part.Id != "" {
 			part = &Text{Id: part.GetId(), Args: part.GetArgs()}
 		}
 		t.Args = append(t.Args, part)
 	}
+
 	t.Text = fmt.Sprintf(format, texts...)
 	return t
 }
 
-// Quote returns words that have no ID, such as an error.
+// Quote returns a Text for words that have no ID of their own, such as an error. It returns nil if text is
+// empty.
 func Quote(text string) *Text {
 	if text == "" {
 		return nil
@@ -45,7 +56,7 @@ func Quote(text string) *Text {
 	return New(quoteID, "%s", text)
 }
 
-// State returns the name of a state or a phase.
+// State returns a Text for the name of a state or a phase.
 func State(word string) *Text { return New("state", "%s", word) }
 
 // Colon returns "subject: detail", or the subject if there is no detail.
@@ -56,16 +67,18 @@ func Colon(subject, detail *Text) *Text {
 	return New("colon", "%s: %s", subject, detail)
 }
 
-// Value returns a name, or the words of a person.
+// Value returns a Text that is never translated, such as a name or the words of a person.
 func Value(text string) *Text { return &Text{Text: text} }
 
-// Reasoned is a message with a reason.
+// Reasoned is a protobuf message with a reason. GetReason returns the reason in English, and GetWhy returns
+// its translatable form.
 type Reasoned interface {
 	GetReason() string
 	GetWhy() *Text
 }
 
-// Of returns the reason of a message. One from before feature level 11 is a quote.
+// Of returns the reason of a message as a Text. If the message has no translatable form that matches the
+// reason, as before feature level 11, the result is a quote.
 func Of(m Reasoned) *Text {
 	if m.GetWhy().GetText() == m.GetReason() {
 		return m.GetWhy()
@@ -73,10 +86,12 @@ func Of(m Reasoned) *Text {
 	return Quote(m.GetReason())
 }
 
-// maxBytes bounds a stored text with its arguments.
+// maxBytes is the maximum encoded size of a stored text with its arguments.
 const maxBytes = 2 << 10
 
-// Fields returns the values of the two fields that store a text. english is its English, which may be shortened.
+// Fields returns the values of the two fields that store a text: the English text, and the translatable form.
+// english is the English text of t, which the caller may have shortened. The translatable form is nil if t has
+// no ID of its own, or is larger than maxBytes.
 func Fields(english string, t *Text) (string, *Text) {
 	if t.GetId() == "" || t.Id == quoteID || proto.Size(t) > maxBytes {
 		return english, nil

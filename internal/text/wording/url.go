@@ -5,7 +5,7 @@ import (
 	"net/url"
 )
 
-// WithoutURL removes the address from an error of an HTTP client, since it may contain a secret.
+// WithoutURL removes the URL from an error of an HTTP client, since the URL may contain a secret.
 func WithoutURL(err error) error {
 	if e := new(url.Error); errors.As(err, &e) {
 		return e.Err

@@ -1,4 +1,5 @@
-// Package wording describes errors in the words of an operator, by their types.
+// Package wording describes errors in plain words for operators. It recognizes errors by their types, and not
+// by their texts.
 package wording
 
 import (
@@ -21,7 +22,7 @@ import (
 	"github.com/fanout-io/fanout/internal/transport/callerr"
 )
 
-// The texts for failed connections.
+// These are the texts for failed connections. A prefix is followed by the details of the error.
 const (
 	textNoAnswer            = "no answer in time"
 	textConnectionCut       = "the connection was cut"
@@ -34,11 +35,12 @@ const (
 	prefixHandshakeRejected = "the server rejected the TLS handshake: "
 )
 
-// Of returns the text of an error for operators: errors of net, crypto/tls, net/http, context and gRPC are
-// described in plain words, by their types, and joined errors on one line. All other text stays. The log
-// keeps the full error.
+// Of returns the text of an error for operators, on one line. It returns "" if err is nil.
 //
-// Calls of a connection with callerr.Options are described by the cause of their failure.
+// Errors of net, crypto/tls, net/http, context and gRPC are replaced by plain words, also where another error wraps
+// them. All other text is unchanged. The result omits technical details, so callers log the full error.
+//
+// For a failed call on a connection with callerr.Options, the result describes why the connection failed.
 func Of(err error) string {
 	if err == nil {
 		return ""
@@ -46,11 +48,14 @@ func Of(err error) string {
 	return removeRepetitions(strings.ReplaceAll(describe(err), "\n", "; "))
 }
 
-// describe replaces the texts of known errors within the text of err.
+// describe returns the text of err, in which the texts of all known errors are replaced by plain words.
 func describe(err error) string {
 	if text, ok := describeKnown(err); ok {
 		return text
 	}
+
+	// The text of a wrapping error usually contains the texts of the errors that it wraps. Find them from left
+	// to right, and replace each with its description.
 	text := err.Error()
 	offset := 0
 	for _, inner := range wrappedErrors(err) {
@@ -59,6 +64,7 @@ func describe(err error) string {
 		if i < 0 || original == "" {
 			continue
 		}
+
 		i += offset
 		replacement := describe(inner)
 		text = text[:i] + replacement + text[i+len(original):]
@@ -67,8 +73,10 @@ func describe(err error) string {
 	return text
 }
 
+// wrappedErrors returns the errors that err wraps directly.
 func wrappedErrors(err error) []error {
-	switch e := err.(type) { // not errors.As: describe walks the chain itself
+	// This does not use errors.As, because describe walks the chain of errors itself.
+	switch e := err.(type) {
 	case interface{ Unwrap() []error }:
 		return e.Unwrap()
 	case interface{ Unwrap() error }:
@@ -79,8 +87,8 @@ func wrappedErrors(err error) []error {
 	return nil
 }
 
-// describeKnown describes an error of a known type. It ignores what the error wraps, unless the type is only a
-// wrapper.
+// describeKnown describes err in plain words. It returns false if err itself is not a known error or of a
+// known type. The errors that err wraps are described only if its type is merely a wrapper.
 func describeKnown(err error) (string, bool) {
 	switch err {
 	case context.Canceled:
@@ -95,6 +103,7 @@ func describeKnown(err error) (string, bool) {
 		syscall.EPIPE:
 		return textConnectionCut, true
 	}
+
 	switch e := err.(type) {
 	case *callerr.Error:
 		return describeCall(e), true
@@ -118,6 +127,7 @@ func describeKnown(err error) (string, bool) {
 	case *os.SyscallError:
 		return describe(e.Err), true
 	}
+
 	if text, ok := describeTLS(err); ok {
 		return text, true
 	}
@@ -127,11 +137,13 @@ func describeKnown(err error) (string, bool) {
 	return "", false
 }
 
-// describeCall describes why a call failed.
+// describeCall describes why a gRPC call failed.
 func describeCall(e *callerr.Error) string {
 	if cause := e.Cause(); cause != nil {
 		return describe(cause)
 	}
+
+	// If the server did not answer, the status was made by gRPC on this side.
 	st := e.GRPCStatus()
 	if !e.Answered() {
 		switch st.Code() {
@@ -144,7 +156,8 @@ func describeCall(e *callerr.Error) string {
 	return describeStatus(st)
 }
 
-// describeStatus returns the message of a status. A gRPC server sends the errors of contexts as they are.
+// describeStatus returns the message of a status. If a handler has returned the error of its context, the
+// server has sent that error's text, which is replaced by plain words.
 func describeStatus(st *status.Status) string {
 	for _, err := range []error{context.Canceled, context.DeadlineExceeded} {
 		if st.Message() == err.Error() {
@@ -154,14 +167,16 @@ func describeStatus(st *status.Status) string {
 	return st.Message()
 }
 
-// describeConnection describes an error of a connection, with the address if there never was one.
+// describeConnection describes an error of a connection. It includes the address only if the dial has failed.
 func describeConnection(e *net.OpError) string {
+	// This is how crypto/tls reports an alert from the server.
 	if e.Op == "remote error" {
 		if callerr.CertificateRefused(e) {
 			return textCertificateRejected
 		}
 		return prefixHandshakeRejected + strings.TrimPrefix(e.Err.Error(), "tls: ")
 	}
+
 	text := describe(e.Err)
 	if e.Op == "dial" && e.Addr != nil {
 		return e.Addr.String() + ": " + text
@@ -169,8 +184,8 @@ func describeConnection(e *net.OpError) string {
 	return text
 }
 
-// describeDNS describes why a name has no address. If its server does not answer, Go's text has the addresses and ports of
-// the request, which is another each time.
+// describeDNS describes why a host name could not be resolved. If the DNS server does not answer, Go's text
+// contains the addresses and ports of the request. They are omitted, because they differ each time.
 func describeDNS(e *net.DNSError) string {
 	if e.Server != "" && (e.IsTimeout || strings.Contains(e.Err, "->"+e.Server)) {
 		return "name " + e.Name + ": the DNS server " + e.Server + " does not answer"
@@ -178,7 +193,7 @@ func describeDNS(e *net.DNSError) string {
 	return "name " + e.Name + ": " + e.Err
 }
 
-// describeTLS describes why TLS failed on this side.
+// describeTLS describes why this side has ended a TLS handshake. It returns false for any other error.
 func describeTLS(err error) (string, bool) {
 	switch e := err.(type) {
 	case tls.RecordHeaderError:
@@ -193,8 +208,8 @@ func describeTLS(err error) (string, bool) {
 	return "", false
 }
 
-// removeRepetitions removes repetitions: each layer of a call adds the address or the kind of the error again, and some
-// calls are made twice.
+// removeRepetitions removes repeated parts from the text of an error. They arise because each layer of a call
+// adds the address or the kind of the error again, and because some calls are made twice.
 func removeRepetitions(text string) string {
 	const separator = "; "
 	for i := range text {

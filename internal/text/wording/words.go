@@ -11,7 +11,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// Days returns a duration in days, such as "7 days", if these are whole.
+// Days formats a whole number of days as in "7 days". It formats any other duration like time.Duration.String.
 func Days(d time.Duration) string {
 	if d%(24*time.Hour) != 0 {
 		return d.String()
@@ -25,17 +25,17 @@ func FirstLine(text string) string {
 	return line
 }
 
-// OneLine joins the lines of a text.
+// OneLine joins the lines of a text with semicolons.
 func OneLine(text string) string { return strings.ReplaceAll(text, "\n", "; ") }
 
-// CertificateEnded describes the end of this site's own certificate.
+// CertificateEnded returns the message that this site's own certificate has expired at the given time.
 func CertificateEnded(at time.Time) string {
 	return "this site's certificate ended at " + at.UTC().Format(time.RFC3339) +
 		", so no other agent accepts its connections: replace the certificate files"
 }
 
-// Error returns an error in plain words, on one line and without the paths of the agent's own files, which are in the
-// log.
+// Error is like Of, but also removes the path from an error about a file. The paths of the agent's own files
+// appear only in its log.
 func Error(err error) string {
 	text := Of(err)
 	if pe := new(fs.PathError); errors.As(err, &pe) {
@@ -44,7 +44,7 @@ func Error(err error) string {
 	return text
 }
 
-// Timestamp returns a time for a message; nil for the zero time.
+// Timestamp converts a time for a protobuf message. It returns nil for the zero time.
 func Timestamp(t time.Time) *timestamppb.Timestamp {
 	if t.IsZero() {
 		return nil

@@ -1,5 +1,8 @@
-// Package alpn lets several gRPC servers share one TLS port. A client chooses its server by the protocol that it offers
-// in the handshake (ALPN), and each server has its own rules for certificates.
+// Package alpn lets several gRPC servers share one TLS port. A client chooses its server by the protocol that it
+// offers in the handshake (ALPN), and each server has its own rules for certificates.
+//
+// One server owns the TCP listener, and uses Credentials. It performs all handshakes, and passes the connections for
+// each other server to the Port on which that server listens.
 package alpn
 
 import (
@@ -11,7 +14,8 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// Port is the listener of a server that shares a port with another one. Its connections have finished their handshake.
+// Port is the net.Listener of a server that shares the TCP port of another server. The connections that it
+// accepts have already finished their TLS handshake.
 type Port struct {
 	protocol  string
 	conf      *tls.Config
@@ -20,7 +24,7 @@ type Port struct {
 	closeOnce sync.Once
 }
 
-// NewPort returns a port for the clients that offer a protocol.
+// NewPort returns a Port for the clients that offer the given protocol. Their handshakes use conf.
 func NewPort(protocol string, conf *tls.Config) *Port {
 	conf = conf.Clone()
 	conf.NextProtos = []string{protocol}
@@ -46,23 +50,25 @@ func (p *Port) Close() error {
 // Addr implements net.Listener.
 func (p *Port) Addr() net.Addr { return addr(p.protocol) }
 
+// addr is the net.Addr of a Port. A Port has no address of its own, so this is the name of its protocol.
 type addr string
 
 func (addr) Network() string  { return "tcp" }
 func (a addr) String() string { return string(a) }
 
-// Conn is a connection of a Port.
+// Conn is a TLS connection that a Port has accepted.
 type Conn struct {
 	net.Conn
 	State tls.ConnectionState
 	raw   net.Conn
 }
 
-// NetConn returns the connection below TLS.
+// NetConn returns the underlying connection, without TLS.
 func (c *Conn) NetConn() net.Conn { return c.raw }
 
-// Credentials returns the credentials of the server that owns the port. The clients of the other servers never reach
-// it.
+// Credentials returns the credentials for the server that owns the TCP listener. A client that offers the
+// protocol of one of the ports is passed to that port, and never reaches this server. All other handshakes use
+// conf.
 func Credentials(conf *tls.Config, ports ...*Port) credentials.TransportCredentials {
 	conf = conf.Clone()
 	conf.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
@@ -76,6 +82,8 @@ func Credentials(conf *tls.Config, ports ...*Port) credentials.TransportCredenti
 	return &dispatcher{credentials.NewTLS(conf), ports}
 }
 
+// dispatcher wraps TLS credentials. After a handshake, it passes the connection to the port of the negotiated
+// protocol, if there is one.
 type dispatcher struct {
 	credentials.TransportCredentials
 	ports []*Port

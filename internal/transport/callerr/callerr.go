@@ -1,8 +1,8 @@
-// Package callerr keeps the cause of a failed gRPC call as a typed error.
+// Package callerr preserves the cause of a failed gRPC call as a typed error.
 //
-// gRPC reports a refused connection or an untrusted certificate as text inside a status, so errors.As finds
-// nothing. The connections that use Options record why they fail, and their calls return an *Error with that
-// cause. Everything else about the errors stays as it is: code, message and details.
+// gRPC reports a refused connection or an untrusted certificate only as text inside a status, so errors.As can't
+// find the original error. A connection that uses Options records why it fails, and its calls return an *Error with
+// that cause. The code, the message and the details of the status are unchanged.
 package callerr
 
 import (
@@ -36,7 +36,7 @@ var (
 	ErrProtocol = errors.New("the server does not speak HTTP/2")
 )
 
-// Error is the error of a call.
+// Error is the error of a gRPC call, together with the cause if its connection has failed.
 type Error struct {
 	err      error // of gRPC
 	cause    error
@@ -46,20 +46,21 @@ type Error struct {
 // Error returns the text of gRPC's error.
 func (e *Error) Error() string { return e.err.Error() }
 
-// GRPCStatus returns the status of the call, for package status.
+// GRPCStatus returns the status of the call. It lets the functions of package status handle an *Error.
 func (e *Error) GRPCStatus() *status.Status { return status.Convert(e.err) }
 
-// Unwrap returns gRPC's error. The cause is not part of the chain: that a connection attempt timed out
-// doesn't mean that the call did.
+// Unwrap returns gRPC's error. The cause is deliberately not part of the chain of errors. Otherwise a
+// connection attempt that timed out would look like a call that timed out.
 func (e *Error) Unwrap() error { return e.err }
 
-// Answered reports whether the status is from the server, and not from gRPC on this side.
+// Answered reports whether the server has sent the status. Otherwise gRPC has made it on this side.
 func (e *Error) Answered() bool { return e.answered }
 
-// Cause returns why the connection failed; nil if it didn't or the cause is unknown.
+// Cause returns why the connection failed. It returns nil if the connection did not fail, or if the cause is
+// unknown.
 func (e *Error) Cause() error { return e.cause }
 
-// HandshakeError is a failed TLS handshake.
+// HandshakeError is the cause of a call whose TLS handshake has failed.
 type HandshakeError struct{ Err error }
 
 func (e *HandshakeError) Error() string { return "TLS handshake: " + e.Err.Error() }
@@ -73,20 +74,22 @@ func CertificateRefused(err error) bool {
 	return isAlert(err, 42, 43, 44, 45, 46, 48, 116)
 }
 
-// TerminatedText and TerminatedFix explain a handshake for which Terminated is true.
+// TerminatedText and TerminatedFix are the explanation and the fix for an error for which Terminated returns
+// true.
 const (
 	TerminatedText = "the TLS server there is not an agent; probably an ingress, load balancer or proxy on the way terminates TLS"
 	TerminatedFix  = "let it pass TLS through to fabric.listen of the agent (docs/networks.md); if there is none, correct the address"
 )
 
-// Terminated reports whether a handshake failed because another TLS server than an agent answered. It has shown a
-// certificate without an ID of fanout, or has refused what all agents accept.
+// Terminated reports whether a handshake failed because the TLS server is not an agent, which suggests that a
+// proxy terminates TLS. Such a server presents a certificate without a fanout ID, or refuses a handshake that
+// all agents accept.
 func Terminated(err error) bool {
 	// protocol_version, unrecognized_name, no_application_protocol.
 	return errors.As(err, new(*HandshakeError)) && (errors.Is(err, peerid.ErrInvalid) || isAlert(err, 70, 112, 120))
 }
 
-// isAlert reports whether the server has sent one of some TLS alerts. Their numbers are in RFC 8446, section 6.
+// isAlert reports whether err is one of the given TLS alerts, sent by the server.
 func isAlert(err error, alerts ...uint64) bool {
 	var remote *net.OpError
 	if !errors.As(err, &remote) || remote.Op != "remote error" {
@@ -96,12 +99,13 @@ func isAlert(err error, alerts ...uint64) bool {
 	return alert.Kind() == reflect.Uint8 && slices.Contains(alerts, alert.Uint())
 }
 
-// Dialer connects to an address, as grpc.WithContextDialer wants it.
+// Dialer connects to an address. It has the signature that grpc.WithContextDialer requires.
 type Dialer = func(ctx context.Context, addr string) (net.Conn, error)
 
-// Options returns the dialer and the credentials of one grpc.ClientConn, with what records its failures.
-// Calls of the connection then fail with an *Error. Use new options for each ClientConn, and one address for
-// each.
+// Options returns the options for a grpc.ClientConn that uses dial and creds, and records why its connections
+// fail. The calls of that ClientConn then fail with an *Error.
+//
+// Call Options once for each ClientConn, and give each ClientConn only one address.
 func Options(dial Dialer, creds credentials.TransportCredentials) []grpc.DialOption {
 	failures := &failureLog{}
 	return []grpc.DialOption{
@@ -113,7 +117,9 @@ func Options(dial Dialer, creds credentials.TransportCredentials) []grpc.DialOpt
 	}
 }
 
-// failureLog records the failures of one ClientConn, which makes one connection after another.
+// failureLog records the latest connection failure of one ClientConn. The ClientConn makes one connection
+// attempt after another, and the attempts are numbered from 1. A call notes the current attempt when it
+// starts, so that it does not report the failure of an older connection.
 type failureLog struct {
 	mu          sync.Mutex
 	lastAttempt int // number of the latest connection attempt
@@ -121,6 +127,7 @@ type failureLog struct {
 	cause       error
 }
 
+// beginAttempt returns the number for a new connection attempt.
 func (l *failureLog) beginAttempt() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -128,14 +135,16 @@ func (l *failureLog) beginAttempt() int {
 	return l.lastAttempt
 }
 
-// currentAttempt is the latest attempt. It can be the one that a call is going to use, or a failed one.
+// currentAttempt returns the number of the latest attempt. A new call may use that connection, but it may also
+// have failed already.
 func (l *failureLog) currentAttempt() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.lastAttempt
 }
 
-// recordFailure records why an attempt failed. The first cause counts: later errors follow from it.
+// recordFailure records why an attempt has failed. Only the first cause of an attempt is kept, because later
+// errors are its consequences.
 func (l *failureLog) recordFailure(attempt int, cause error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -145,7 +154,8 @@ func (l *failureLog) recordFailure(attempt int, cause error) {
 	}
 }
 
-// causeSince returns the latest failure of an attempt, or of a later one.
+// causeSince returns the cause of the latest failure, if that is the failure of the given attempt or of a
+// later one. Otherwise it returns nil.
 func (l *failureLog) causeSince(attempt int) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -155,18 +165,21 @@ func (l *failureLog) causeSince(attempt int) error {
 	return l.cause
 }
 
+// wrapDialer returns a Dialer that begins a new attempt for each dial, and records its failure.
 func (l *failureLog) wrapDialer(dial Dialer) Dialer {
 	return func(ctx context.Context, addr string) (net.Conn, error) {
 		attempt := l.beginAttempt()
 		conn, err := dial(ctx, addr)
-		if err != nil && !errors.Is(err, context.Canceled) { // else the ClientConn was closed
+		// A dial is canceled when the ClientConn is closed, which is not a failure.
+		if err != nil && !errors.Is(err, context.Canceled) {
 			l.recordFailure(attempt, err)
 		}
 		return conn, err
 	}
 }
 
-// recordingCredentials records failed handshakes, and watches the connections that succeed.
+// recordingCredentials wraps transport credentials. It records failed handshakes, and watches the connection
+// after a successful one.
 type recordingCredentials struct {
 	credentials.TransportCredentials
 	failures *failureLog
@@ -189,7 +202,8 @@ func (r *recordingCredentials) Clone() credentials.TransportCredentials {
 	return &recordingCredentials{r.TransportCredentials.Clone(), r.failures}
 }
 
-// watchedConn is a connection that records its end. One goroutine reads from it, and another one writes.
+// watchedConn is a connection that records why it has ended. One goroutine reads from it, and another one
+// writes to it.
 type watchedConn struct {
 	net.Conn
 	failures       *failureLog
@@ -199,11 +213,13 @@ type watchedConn struct {
 	readFailed     chan struct{} // closed after the first error of Read
 }
 
-// alertTimeout is how long a failed Write waits for Read. A server that refuses a certificate says so and closes
-// the connection. gRPC would close it too after the failed Write, and nobody would read the reason.
+// alertTimeout is how long a failed Write waits for Read to fail, too. A server that refuses a certificate
+// sends a TLS alert and closes the connection. Without this wait, gRPC would close the connection after the
+// failed Write, and the alert would never be read.
 const alertTimeout = 100 * time.Millisecond
 
-// settingsFrameType is the type of the frame that an HTTP/2 server sends first, and frameTypeOffset its place in the frame.
+// The first frame that an HTTP/2 server sends is always a SETTINGS frame. These are its type, and the offset
+// of the type within a frame.
 const (
 	settingsFrameType = 4
 	frameTypeOffset   = 3
@@ -212,12 +228,15 @@ const (
 // Read implements net.Conn.
 func (w *watchedConn) Read(p []byte) (int, error) {
 	n, err := w.Conn.Read(p)
+
+	// Check that the server speaks HTTP/2. The first frame may arrive in several reads.
 	if w.bytesRead <= frameTypeOffset && n > 0 {
 		if i := frameTypeOffset - w.bytesRead; i < n && p[i] != settingsFrameType {
 			w.failures.recordFailure(w.attempt, ErrProtocol)
 		}
 		w.bytesRead += n
 	}
+
 	if err != nil {
 		if cause := w.causeOf(err); cause != nil {
 			w.failures.recordFailure(w.attempt, cause)
@@ -242,7 +261,8 @@ func (w *watchedConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// causeOf returns what the end of the connection means; nil if it was closed on purpose.
+// causeOf converts an error of Read to the cause of the failure. It returns nil if this side has closed a
+// working connection on purpose.
 func (w *watchedConn) causeOf(err error) error {
 	var remote *net.OpError
 	switch {
@@ -258,12 +278,14 @@ func (w *watchedConn) causeOf(err error) error {
 	return ErrLost
 }
 
-// callState is one attempt of a call.
+// callState records whether the server has ended the current attempt of a call with a status.
 type callState struct{ answered atomic.Bool }
 
+// callKey is the context key for the *callState of a call.
 type callKey struct{}
 
-// answerTracker notes which calls the server ends itself: only then are there trailers.
+// answerTracker is a stats.Handler that records which calls the server has answered. A call receives trailers
+// only if the server itself ends it.
 type answerTracker struct{}
 
 func (answerTracker) TagRPC(ctx context.Context, _ *stats.RPCTagInfo) context.Context { return ctx }
@@ -273,6 +295,7 @@ func (answerTracker) HandleRPC(ctx context.Context, s stats.RPCStats) {
 	if !ok {
 		return
 	}
+
 	switch s.(type) {
 	case *stats.Begin:
 		c.answered.Store(false)
@@ -285,7 +308,8 @@ func (answerTracker) TagConn(ctx context.Context, _ *stats.ConnTagInfo) context.
 
 func (answerTracker) HandleConn(context.Context, stats.ConnStats) {}
 
-// addCause adds the cause to the error of a call that began with an attempt.
+// addCause wraps the error of a call in an *Error. attempt is the connection attempt that was current when the
+// call started. io.EOF and errors without a gRPC status are returned unchanged.
 func (l *failureLog) addCause(err error, c *callState, attempt int) error {
 	if err == nil || errors.Is(err, io.EOF) {
 		return err
@@ -296,14 +320,16 @@ func (l *failureLog) addCause(err error, c *callState, attempt int) error {
 	if c.answered.Load() {
 		return &Error{err: err, answered: true}
 	}
+
 	cause := l.causeSince(attempt)
 	if cause == nil && status.Code(err) == codes.Unavailable {
-		// The next attempt has just begun, and gRPC still reports why the one before it failed.
+		// A new attempt has just begun, and gRPC still reports the failure of the previous one.
 		cause = l.causeSince(attempt - 1)
 	}
 	return &Error{err: err, cause: cause}
 }
 
+// interceptUnary is a grpc.UnaryClientInterceptor that adds the cause to the error of a call.
 func (l *failureLog) interceptUnary(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn,
 	invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	c := &callState{}
@@ -311,6 +337,7 @@ func (l *failureLog) interceptUnary(ctx context.Context, method string, req, rep
 	return l.addCause(invoke(context.WithValue(ctx, callKey{}, c), method, req, reply, cc, opts...), c, attempt)
 }
 
+// interceptStream is a grpc.StreamClientInterceptor that adds the cause to all errors of a stream.
 func (l *failureLog) interceptStream(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string,
 	open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 	c := &callState{}

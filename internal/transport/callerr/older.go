@@ -7,8 +7,9 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// TooOld reports whether an agent has refused a call from a group above because of its version. Either it lacks the
-// method, or it does not offer the method to groups above yet. An older agent says the latter only in its text.
+// TooOld reports whether an agent has refused a call from a group above it because the agent's version is too
+// old. Either the agent lacks the method, or it does not yet allow groups above to call it. Older agents
+// report the second case only in the text of the error.
 func TooOld(err error) bool {
 	st := status.Convert(err)
 	return st.Code() == codes.Unimplemented ||

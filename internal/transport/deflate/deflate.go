@@ -1,7 +1,8 @@
-// Package deflate compresses the messages between a group and its parent.
+// Package deflate is a gRPC compressor for the messages between a group and its parent.
 //
-// gRPC compresses all messages of a stream or none, and its gzip adds 23 bytes to each heartbeat. Here a message that
-// does not shrink is sent as it is. A compressed one begins with a zero byte, which no protobuf message does.
+// gRPC compresses either all messages of a stream or none, and its gzip would add 23 bytes to each heartbeat. This
+// compressor sends a message unchanged if it does not shrink. A compressed message begins with a zero byte, which
+// is never the first byte of a protobuf message.
 package deflate
 
 import (
@@ -22,28 +23,31 @@ const Name = "fanout-deflate"
 const (
 	// compressedMarker is the first byte of a compressed message.
 	compressedMarker = 0
-	// minCompressBytes is the size from which compression is tried.
+	// minCompressBytes is the size of the smallest message for which compression is tried.
 	minCompressBytes = 256
-	// maxWriters bounds the messages that are compressed at a time. A writer needs more than a megabyte, and a root
-	// sends to all its children at once.
+	// maxWriters is the maximum number of messages that are compressed at the same time. A flate.Writer needs
+	// more than a megabyte, and the leader of a group sends to all its children at once.
 	maxWriters = 4
 )
 
 var (
-	// writerSlots has an element for each writer in use.
+	// writerSlots is a semaphore with one element for each flate.Writer in use.
 	writerSlots = make(chan struct{}, maxWriters)
-	writers     = sync.Pool{New: func() any {
+
+	writers = sync.Pool{New: func() any {
 		w, _ := flate.NewWriter(nil, flate.BestSpeed) // fails only for an unknown level
 		return w
 	}}
 	readers = sync.Pool{New: func() any { return flate.NewReader(nil) }}
 )
 
-// Register makes the compressor known to gRPC, for the whole process. gRPC does not lock its list, so a program must
-// call it once, before it uses gRPC. Without it, the program neither sends nor accepts compressed messages.
+// Register registers the compressor with gRPC, for the whole process. gRPC does not lock its list of
+// compressors, so a program must call Register once, before it uses gRPC. Without this call, the program
+// neither sends nor accepts compressed messages.
 func Register() { encoding.RegisterCompressor(compressor{}) }
 
-// Conn returns a connection whose calls are compressed in both directions, if Register was called.
+// Conn wraps c so that its calls are compressed in both directions. It returns c itself if Register was not
+// called.
 func Conn(c grpc.ClientConnInterface) grpc.ClientConnInterface {
 	if encoding.GetCompressor(Name) == nil {
 		return c
@@ -51,6 +55,7 @@ func Conn(c grpc.ClientConnInterface) grpc.ClientConnInterface {
 	return conn{c}
 }
 
+// conn adds the compressor to each call of a connection.
 type conn struct{ plain grpc.ClientConnInterface }
 
 // Invoke implements grpc.ClientConnInterface.
@@ -72,8 +77,8 @@ func (compressor) Name() string { return Name }
 // Compress implements encoding.Compressor.
 func (compressor) Compress(w io.Writer) (io.WriteCloser, error) { return &messageWriter{dst: w}, nil }
 
-// Decompress implements encoding.Compressor. It needs a window of 32 KiB, and gRPC stops reading at the largest
-// size that it allows for a message.
+// Decompress implements encoding.Compressor. Its memory use is limited: decompression needs a window of 32
+// KiB, and gRPC stops reading at its maximum message size.
 func (compressor) Decompress(r io.Reader) (io.Reader, error) {
 	in := bufio.NewReader(r)
 	if first, err := in.Peek(1); err != nil || first[0] != compressedMarker {
@@ -84,7 +89,7 @@ func (compressor) Decompress(r io.Reader) (io.Reader, error) {
 	return &messageReader{z}, z.(flate.Resetter).Reset(in, nil)
 }
 
-// messageReader reads one message, and returns its reader to the pool at the end of it.
+// messageReader decompresses one message. At the end of the message, it returns its decompressor to the pool.
 type messageReader struct{ decompressor io.Reader }
 
 func (r *messageReader) Read(p []byte) (int, error) {
@@ -99,7 +104,7 @@ func (r *messageReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// messageWriter collects one message, and writes it when it is closed.
+// messageWriter buffers one message. Close writes the message to dst, compressed if that makes it smaller.
 type messageWriter struct {
 	bytes.Buffer
 	dst io.Writer
@@ -117,6 +122,8 @@ func (m *messageWriter) Close() error {
 	return err
 }
 
+// compress returns compressedMarker followed by the compressed data. It waits while maxWriters other messages
+// are being compressed.
 func compress(data []byte) []byte {
 	writerSlots <- struct{}{}
 	w := writers.Get().(*flate.Writer)
@@ -124,6 +131,7 @@ func compress(data []byte) []byte {
 		writers.Put(w)
 		<-writerSlots
 	}()
+
 	out := bytes.NewBuffer([]byte{compressedMarker})
 	w.Reset(out)
 	_, _ = w.Write(data) // a buffer takes everything

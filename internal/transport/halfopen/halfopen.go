@@ -1,6 +1,6 @@
-// Package halfopen bounds the connections of clients that have not identified themselves yet. Anybody who
-// reaches a listener can open them, and without a bound they would use up the memory and file descriptors of
-// the agent.
+// Package halfopen limits the number of half-open connections, whose clients have not identified themselves
+// yet. Anybody who reaches a listener can open them. Without a limit, they could use up the memory and the
+// file descriptors of the agent.
 package halfopen
 
 import (
@@ -11,8 +11,9 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// Set has the half-open connections of a listener. When there are too many, the oldest is closed: it has had
-// the most time, and new clients are served even while somebody opens connections and stays silent.
+// Set holds the half-open connections of a listener. When there are too many, it closes the oldest one, which
+// has had the most time to identify itself. So new clients are served even while somebody opens connections
+// and stays silent. A Set is safe for concurrent use.
 type Set struct {
 	limit int
 	mu    sync.Mutex
@@ -20,13 +21,14 @@ type Set struct {
 	conns map[net.Conn]*list.Element
 }
 
-// NewSet returns an empty set for at most so many connections.
+// NewSet returns an empty set for at most limit connections.
 func NewSet(limit int) *Set { return &Set{limit: limit, conns: map[net.Conn]*list.Element{}} }
 
-// Add adds a connection.
+// Add adds a connection. If the set then exceeds its limit, Add closes the oldest connection.
 func (s *Set) Add(c net.Conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.conns[c] = s.order.PushBack(c)
 	if s.order.Len() > s.limit {
 		oldest := s.order.Front().Value.(net.Conn)
@@ -35,7 +37,8 @@ func (s *Set) Add(c net.Conn) {
 	}
 }
 
-// closeNow closes a connection at once. With TLS, Close would first wait for a client that reads nothing.
+// closeNow closes a connection without blocking. For a TLS connection it closes the underlying one, because
+// tls.Conn.Close sends an alert first, and would wait for a client that reads nothing.
 func closeNow(c net.Conn) {
 	if t, ok := c.(interface{ NetConn() net.Conn }); ok { // such as *tls.Conn
 		c = t.NetConn()
@@ -50,6 +53,7 @@ func (s *Set) Remove(c net.Conn) {
 	s.remove(c)
 }
 
+// remove is like Remove, but s.mu must be held.
 func (s *Set) remove(c net.Conn) {
 	if e := s.conns[c]; e != nil {
 		s.order.Remove(e)
@@ -67,11 +71,13 @@ func (s *Set) Close() {
 	}
 }
 
-// Credentials returns the credentials of a gRPC server that bounds its unfinished handshakes.
+// Credentials wraps the credentials of a gRPC server, so that at most limit handshakes are in progress at a
+// time.
 func Credentials(c credentials.TransportCredentials, limit int) credentials.TransportCredentials {
 	return &boundedCredentials{c, NewSet(limit)}
 }
 
+// boundedCredentials keeps each connection in a Set for the duration of its handshake.
 type boundedCredentials struct {
 	credentials.TransportCredentials
 	handshakes *Set

@@ -9,19 +9,24 @@ import (
 	"time"
 )
 
-// headStart is how long an address may be silent before the next one is asked, too.
+// headStart is how long Ask waits for an answer before it also calls the next address.
 const headStart = 3 * time.Second
 
-// Ask calls the agents at some addresses in their order, and returns the first result without an error. A dead machine
-// is silent, and would use up the caller's time. So the calls overlap, and call must be safe to repeat. While only
-// silent addresses are left, those that have failed are asked again.
+// Ask runs call for the agents at addrs, in their order, and returns the first successful result.
 //
-// Ask fails when each address has failed. No call outlives it.
+// A dead machine does not answer at all, and would use up the caller's time. So Ask calls the next address
+// after headStart, or as soon as a call fails, and lets the calls overlap. Whenever headStart passes without a
+// result, it also calls the addresses that have failed again. So call must be safe to repeat, and to run
+// concurrently.
+//
+// Ask returns an error when each address has failed at least once. All calls have ended when it returns.
 func Ask[T any](ctx context.Context, addrs []string, call func(ctx context.Context, addr string) (T, error)) (T, error) {
 	var zero T
 	if len(addrs) == 0 {
 		return zero, errors.New("no address of another agent is known")
 	}
+
+	// Deferred calls run in reverse order, so the remaining calls are canceled first, and then awaited.
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -45,6 +50,7 @@ func Ask[T any](ctx context.Context, addrs []string, call func(ctx context.Conte
 		if next < len(addrs) {
 			start(next)
 		}
+
 		select {
 		case r := <-results:
 			if r.err == nil {

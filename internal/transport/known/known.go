@@ -1,19 +1,21 @@
-// Package known remembers where the other agents are. A configuration file has the addresses of the day on which its
-// site joined, but groups grow and replace their machines.
+// Package known remembers the addresses of other agents. A site's configuration file has the addresses from the day
+// on which the site joined, but groups grow and replace their machines.
 //
-// Each member has one Book, and only its tree.Node changes it. The book has three lists:
+// Each member of a group has one address book, of type Book, and only its tree.Node changes it. The book has three
+// lists:
 //
 //   - The members of the parent group. The leader gets them from the parent, and passes them to the other members.
-//   - The members of the fallback parent, in the same way. That is the parent's own parent, unless the group is
-//     attached to a fallback parent now.
+//   - The members of the fallback parent, which are learned in the same way. The fallback parent is the parent's own
+//     parent, unless the group is currently attached to a fallback parent.
 //   - The other voters of the site's own group, from raft. A member needs them when it has lost its log.
 //
-// A new list replaces the old one, so removed members are forgotten. Each list is stored with the configuration under
-// which it was learned, and is dropped when a person has changed that.
+// A new list replaces the old one, so removed members are forgotten. Each list is stored with the configuration
+// under which it was learned, and is dropped when a person changes that configuration.
 //
-// The book is not in the raft log. It is needed when the group has no leader, as with expired certificates, and when
-// the log is lost. An address is only a hint, since each connection checks who answers. So the file is written in
-// the background, and a damaged one counts as empty. What a crash loses arrives again with the next connection.
+// The book is not in the raft log, because it is needed when the log is lost, and when the group has no leader, for
+// example because its certificates have expired. An address is only a hint, since each connection verifies the
+// identity of its peer. So the file is written in the background, and a damaged file counts as empty. Addresses that
+// are lost in a crash are learned again with the next connection.
 package known
 
 import (
@@ -28,33 +30,34 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
-// Config is what the configuration file of a site says.
+// Config is the part of a site's configuration file that the book depends on.
 type Config struct {
 	Group              string
 	Parents, Fallbacks []string // fabric addresses
 	Members            []string // the names in raft.members, sorted
 }
 
-// Role is what a group above is to this site.
+// Role selects one of the two groups above a site to which the site may connect.
 type Role int
 
-// The roles.
+// These are the roles of a group above.
 const (
 	Parent Role = iota
 	Fallback
 )
 
-// Book has the addresses that one member has learned. It is safe for concurrent use.
+// Book holds the addresses that one member has learned. It is safe for concurrent use.
 type Book struct {
 	path    string
 	changed wait.Notifier
-	saved   []byte // the encoded state that the file stands for; only Save uses it
+	// saved is the encoded state as it was last loaded or written. Only Save uses it, so it needs no lock.
+	saved []byte
 
 	mu    sync.Mutex
 	state state
 }
 
-// state is the content of the file.
+// state is the content of the book's file.
 type state struct {
 	Group             string            `json:"group"`
 	Parent            groupAbove        `json:"parent"`
@@ -63,19 +66,26 @@ type state struct {
 	Members           map[string]string `json:"members,omitempty"` // raft addresses by site
 }
 
+// groupAbove holds the addresses of the parent, or of the fallback parent.
 type groupAbove struct {
+	// Configured has the addresses from the configuration file, under which the other fields were learned.
 	Configured []string `json:"configured,omitempty"`
-	Group      string   `json:"group,omitempty"`
-	Members    []string `json:"members,omitempty"`
-	// Departed are the last addresses that have left Members. A headquarters that was replaced may return there.
+	// Group is the path of the group.
+	Group string `json:"group,omitempty"`
+	// Members has the addresses that the group's members advertise.
+	Members []string `json:"members,omitempty"`
+	// Departed has the addresses that were most recently removed from Members. They are kept because a
+	// headquarters that was replaced may come back at one of them.
 	Departed []string `json:"departed,omitempty"`
-	// LeadsTo maps a configured address to the one that the agent behind it advertises.
+	// LeadsTo maps a configured address, which may belong to a gateway, to the address that the agent behind
+	// it advertises.
 	LeadsTo map[string]string `json:"leadsTo,omitempty"`
-	// Enabled means that the members are used although no address is configured.
+	// Enabled is true if Members is used even though no address is configured.
 	Enabled bool `json:"enabled,omitempty"`
 }
 
-// Open reads a book, and keeps what still applies under a configuration.
+// Open loads the book from the file at path, and drops the lists that were learned under another configuration
+// than cfg. A missing or damaged file gives an empty book.
 func Open(path string, cfg Config) *Book {
 	var loaded state
 	data, err := files.ReadFile(path)
@@ -85,8 +95,10 @@ func Open(path string, cfg Config) *Book {
 	if err != nil || loaded.Group != cfg.Group {
 		loaded = state{Group: cfg.Group}
 	}
+
 	if !slices.Equal(loaded.Parent.Configured, cfg.Parents) {
-		// After a takeover, a person may name the new headquarters. The old one must still be told if it returns.
+		// After a takeover, a person may configure the new headquarters as the parent. The old addresses are kept,
+		// because the old headquarters must be notified if it comes back.
 		departed := slices.Concat(loaded.Parent.Configured, loaded.Parent.Departed)
 		loaded.Parent = groupAbove{Configured: cfg.Parents, Departed: departed[:min(len(departed), maxDeparted)]}
 	}
@@ -97,6 +109,7 @@ func Open(path string, cfg Config) *Book {
 		loaded.ConfiguredMembers = cfg.Members
 		loaded.Members = nil
 	}
+
 	return &Book{path: path, changed: wait.NewNotifier(), state: loaded, saved: loaded.encode()}
 }
 
@@ -108,7 +121,8 @@ func (s *state) encode() []byte {
 // Path returns the name of the book's file.
 func (b *Book) Path() string { return b.path }
 
-// Changed returns a channel that receives when Save may have something to write.
+// Changed returns a channel that receives a value when the book may have changed, so that Save should be
+// called.
 func (b *Book) Changed() <-chan struct{} { return b.changed }
 
 // Save writes the file if the book has changed. Only one goroutine may call it.
@@ -119,6 +133,7 @@ func (b *Book) Save() error {
 	if bytes.Equal(data, b.saved) {
 		return nil
 	}
+
 	if err := atomicfile.Replace(b.path, data, 0o600); err != nil {
 		return err
 	}
@@ -126,6 +141,7 @@ func (b *Book) Save() error {
 	return nil
 }
 
+// above returns the addresses of the group with the given role.
 func (s *state) above(role Role) *groupAbove {
 	if role == Fallback {
 		return &s.Fallback
@@ -133,22 +149,28 @@ func (s *state) above(role Role) *groupAbove {
 	return &s.Parent
 }
 
-// Learn replaces the members of a group above. An empty list changes nothing, since its sender does not know them.
+// Learn replaces the addresses of the members of a group above. group is the path of that group. An empty list
+// changes nothing, since it means only that its sender does not know the members.
 func (b *Book) Learn(role Role, group string, addrs []string) {
 	if len(addrs) == 0 {
 		return
 	}
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	above := b.state.above(role)
 	if above.Group == group && slices.Equal(above.Members, addrs) {
 		return
 	}
+
 	b.changed.Set()
 	departed := slices.DeleteFunc(slices.Concat(above.Members, above.Departed), func(addr string) bool { return slices.Contains(addrs, addr) })
 	above.Group = group
 	above.Members = addrs
 	above.Departed = departed[:min(len(departed), maxDeparted)]
+
+	// A configured address that a member advertises leads to that member, unless another route is known.
 	for _, addr := range addrs {
 		if above.LeadsTo[addr] == "" {
 			above.noteRoute(addr, addr)
@@ -156,7 +178,7 @@ func (b *Book) Learn(role Role, group string, addrs []string) {
 	}
 }
 
-// maxDeparted bounds the addresses that Departed returns.
+// maxDeparted is the maximum number of addresses of former members that the book keeps.
 const maxDeparted = 8
 
 // Departed returns the addresses of former members of the parent group, as this site dials them.
@@ -169,8 +191,9 @@ func (b *Book) Departed() (addrs []string) {
 	return addrs
 }
 
-// NoteRoute records which address the agent advertises that has answered at addr. If addr is configured, it stands for
-// that member from now on: a person has chosen this route, and the site does not bypass it.
+// NoteRoute records that the agent which has answered at addr advertises the address advertised. If addr is a
+// configured address, the site uses it for that member from now on. A person has chosen this route, so the
+// site does not bypass it.
 func (b *Book) NoteRoute(addr, advertised string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -179,6 +202,8 @@ func (b *Book) NoteRoute(addr, advertised string) {
 	b.changed.Set()
 }
 
+// noteRoute implements Book.NoteRoute for one group. It ignores an address that is not configured for that
+// group.
 func (g *groupAbove) noteRoute(addr, advertised string) {
 	if advertised == "" || !slices.Contains(g.Configured, addr) {
 		return
@@ -189,7 +214,8 @@ func (g *groupAbove) noteRoute(addr, advertised string) {
 	g.LeadsTo[addr] = advertised
 }
 
-// routeTo returns the address that this site dials for a member.
+// routeTo returns the address that this site dials for a member. That is the configured address that leads to
+// the member if there is one, and otherwise the advertised address.
 func (g *groupAbove) routeTo(advertised string) string {
 	for _, addr := range g.Configured {
 		if g.LeadsTo[addr] == advertised {
@@ -199,7 +225,8 @@ func (g *groupAbove) routeTo(advertised string) string {
 	return advertised
 }
 
-// Addresses says where a site looks for a group above it. The slices are read only.
+// Addresses lists the addresses at which a site can reach a group above it. Callers must not modify the
+// slices.
 type Addresses struct {
 	// Configured are those in the site's file. Learned are those of the other members; none if none is configured,
 	// except after EnableFallback.
@@ -212,10 +239,11 @@ type Addresses struct {
 	Advertised, Routes []string
 }
 
-// Addresses returns those of the parent, or of the fallback parent.
+// Addresses returns the addresses of the parent, or of the fallback parent.
 func (b *Book) Addresses(role Role) Addresses {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	above := b.state.above(role)
 	out := Addresses{Configured: above.Configured, Group: above.Group, Advertised: above.Members}
 	for _, member := range above.Members {
@@ -225,6 +253,7 @@ func (b *Book) Addresses(role Role) Addresses {
 			out.Learned = append(out.Learned, addr)
 		}
 	}
+
 	for _, addr := range above.Configured {
 		wasMember := above.LeadsTo[addr] != "" && len(above.Members) > 0
 		isMember := slices.Contains(above.Members, above.LeadsTo[addr]) || slices.Contains(above.Members, addr)
@@ -235,28 +264,30 @@ func (b *Book) Addresses(role Role) Addresses {
 	return out
 }
 
-// Above has the addresses of both groups that a site may ask.
+// Above has the addresses of both groups to which a site may connect.
 type Above struct {
 	Parent, Fallback Addresses
-	// InUse are the addresses of members that are up, according to the parent to which the group is attached now.
+	// InUse has the addresses of the members that are up, according to the parent to which the group is
+	// currently attached.
 	InUse []string
 }
 
-// Above returns the addresses of both groups. The book does not know which are in use.
+// Above returns the addresses of the parent and of the fallback parent. It leaves InUse empty, because the
+// book does not have that information.
 func (b *Book) Above() Above {
 	return Above{Parent: b.Addresses(Parent), Fallback: b.Addresses(Fallback)}
 }
 
-// Configured returns the configured addresses, those of the parent first.
+// Configured returns the configured addresses, beginning with the parent's.
 func (a Above) Configured() []string {
 	return slices.Concat(a.Parent.Configured, a.Fallback.Configured)
 }
 
-// Learned returns the learned addresses, those of the parent first.
+// Learned returns the learned addresses, beginning with the parent's.
 func (a Above) Learned() []string { return slices.Concat(a.Parent.Learned, a.Fallback.Learned) }
 
-// InOrder returns all addresses in the order in which to ask them: first those in use, and then the others. In both
-// parts, the configured ones come first.
+// InOrder returns all addresses in the order in which to try them: first the addresses in InUse, and then the
+// others. Within both parts, the configured addresses come first.
 func (a Above) InOrder() []string {
 	var inUse, others []string
 	for _, addr := range slices.Concat(a.Configured(), a.Learned()) {
@@ -269,7 +300,8 @@ func (a Above) InOrder() []string {
 	return append(inUse, others...)
 }
 
-// EnableFallback sets whether the members of the fallback parent are used although none is configured.
+// EnableFallback sets whether the learned members of the fallback parent are used even though no address of a
+// fallback parent is configured.
 func (b *Book) EnableFallback(on bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -287,7 +319,7 @@ func (b *Book) SetMembers(members map[string]string) {
 	}
 }
 
-// Members returns what SetMembers has stored. It is read only.
+// Members returns the addresses that SetMembers has stored. Callers must not modify the map.
 func (b *Book) Members() map[string]string {
 	b.mu.Lock()
 	defer b.mu.Unlock()

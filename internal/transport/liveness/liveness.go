@@ -1,7 +1,7 @@
-// Package liveness tells a slow link from a dead one.
+// Package liveness distinguishes a slow link from a dead one.
 //
-// On a slow link one gRPC message can take minutes, so a timer that waits for whole messages would end a
-// stream that works. The connections of this package note when bytes arrive, and a stream can ask for that.
+// On a slow link, one gRPC message can take minutes. A timeout that waits for whole messages would therefore end a
+// stream that works. The connections of this package record when bytes arrive, and a stream can look up that time.
 package liveness
 
 import (
@@ -15,24 +15,29 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
-// Timeout is how long a link between groups may carry nothing before it counts as dead. A router may queue
-// ten seconds of data. A handshake passes that queue three times, and so does a packet that is lost twice.
-// It leaves time to report a dead link within a minute.
+// Timeout is how long a link between groups may carry no data before it counts as dead.
+//
+// A router may queue ten seconds of data. A handshake passes that queue three times, and so does a packet that
+// is lost twice. The timeout is longer than that, but still short enough to report a dead link within a
+// minute.
 const Timeout = 45 * time.Second
 
-// progressBytes is how many bytes count as progress. Pings and window updates stay far below it.
+// progressBytes is the number of received bytes that count as progress. The pings and window updates of HTTP/2
+// stay far below it.
 const progressBytes = 4 << 10
 
-// Conn returns a connection whose progress Moved reports.
+// Conn wraps a connection, so that LastProgress can report its progress.
 func Conn(c net.Conn) net.Conn { return &conn{Conn: c, addr: &progressAddr{Addr: c.LocalAddr()}} }
 
+// conn is a connection that records its progress in its local address.
 type conn struct {
 	net.Conn
 	addr *progressAddr
 }
 
-// progressAddr is the local address of a connection, with its progress. gRPC hands nothing else of a connection to
-// its streams, whatever the credentials are.
+// progressAddr is the local address of a connection, extended by its progress. The progress is stored here
+// because the addresses are the only part of a connection that gRPC passes to its streams with any kind of
+// credentials.
 type progressAddr struct {
 	net.Addr
 	bytesRead    atomic.Int64
@@ -52,8 +57,8 @@ func (c *conn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Listener returns a listener of connections whose progress Moved reports. It turns their TCP keepalives off:
-// gRPC notices dead peers itself, and probes cost bytes on metered links.
+// Listener wraps a listener, so that LastProgress can report the progress of its connections. It turns their
+// TCP keepalives off, because gRPC detects dead peers itself, and the probes cost bytes on metered links.
 func Listener(l net.Listener) net.Listener { return listener{l} }
 
 type listener struct{ net.Listener }
@@ -70,8 +75,8 @@ func (l listener) Accept() (net.Conn, error) {
 	return Conn(c), nil
 }
 
-// LastProgress returns when data last arrived on the connection of a stream, given the stream's context. It returns
-// the zero time if that is unknown.
+// LastProgress returns when data last arrived on the connection of a gRPC stream, given the stream's context.
+// It returns the zero time if that is unknown.
 func LastProgress(stream context.Context) time.Time {
 	if p, ok := peer.FromContext(stream); ok {
 		if a, ok := p.LocalAddr.(*progressAddr); ok {
@@ -83,8 +88,9 @@ func LastProgress(stream context.Context) time.Time {
 	return time.Time{}
 }
 
-// CancelIfSilent calls cancel when the connection of a stream has moved no data for some time, counted from now
-// at the earliest. It watches until the stream ends. The result reports whether it has called cancel.
+// CancelIfSilent watches the connection of a stream in the background, until the stream's context ends. It
+// calls cancel when the connection has made no progress for the duration limit, but not earlier than limit
+// from now. The returned function reports whether it has called cancel.
 func CancelIfSilent(stream context.Context, limit time.Duration, cancel func()) (wasCanceled func() bool) {
 	var canceled atomic.Bool
 	go func() {

@@ -1,4 +1,5 @@
-// Package proxydial connects to agents: directly, or else through the HTTP proxy of the environment.
+// Package proxydial connects to agents directly if that is possible, and otherwise through the HTTP proxy that
+// the environment configures.
 package proxydial
 
 import (
@@ -16,42 +17,48 @@ import (
 )
 
 const (
-	// directTimeout bounds the direct connection if there is a proxy.
+	// directTimeout is the timeout for a direct connection if a proxy is available as an alternative.
 	directTimeout = 2 * time.Second
-	// maxRoutes bounds the addresses that are remembered.
+	// maxRoutes is the maximum number of addresses whose routes a Dialer remembers.
 	maxRoutes = 256
-	// preferProxyFor is for how long the proxy is tried first after a direct connection failed.
+	// preferProxyFor is how long the proxy is tried first after a direct connection has failed.
 	preferProxyFor = 5 * time.Minute
 )
 
-// ErrProxy is a part of the error of a connection through the proxy.
+// ErrProxy is wrapped by the error of a failed connection through the proxy.
 var ErrProxy = errors.New("through the proxy")
 
-// Dialer connects to agents: directly, or else through the proxy of the environment. That proxy is mostly meant
-// for registries or the internet, and may refuse agents, but it can be the only route. It is safe for concurrent use.
+// Dialer connects to agents. It prefers a direct connection, because the proxy of the environment is usually
+// meant for registries or the internet, and may refuse connections to agents. But the proxy can be the only
+// route, so it is the second choice. A Dialer is safe for concurrent use.
 type Dialer struct {
 	// proxy returns the proxy for a request. It may be nil.
 	proxy func(*http.Request) (*url.URL, error)
 	dial  func(ctx context.Context, network, addr string) (net.Conn, error)
-	// Wrap, if it is set before the first connection, replaces each connection to an address.
+
+	// Wrap, if it is not nil, wraps each new connection before Connect returns it. Set it before the first
+	// connection.
 	Wrap func(addr string, c net.Conn) net.Conn
-	// Now is the time at which the certificate of a proxy is checked; nil: that of the machine.
+	// Now returns the time at which the certificate of a proxy must be valid. If it is nil, the machine's
+	// clock is used.
 	Now func() time.Time
 
 	mu     sync.Mutex
 	routes map[string]Route // by address, as it was reached last
 }
 
-// Route is how an address was reached.
+// Route describes how an address was reached.
 type Route struct {
 	Proxy          string    // through which the connection goes; empty if it is direct
 	directFailedAt time.Time // when a direct connection failed; zero if none did
 }
 
-// Cut reports whether the last connection was direct, and ended before a byte had arrived. The next one uses the proxy.
+// Cut reports whether the last connection was direct, and ended before any data had arrived. The next
+// connection then tries the proxy first.
 func (r Route) Cut() bool { return r.Proxy == "" && !r.directFailedAt.IsZero() }
 
-// New returns a dialer. proxy is like that of an http.Transport, and may be nil.
+// New returns a Dialer that opens its TCP connections with dial. proxy is like http.Transport.Proxy, and may
+// be nil.
 func New(
 	proxy func(*http.Request) (*url.URL, error), dial func(ctx context.Context, network, addr string) (net.Conn, error),
 ) *Dialer {
@@ -67,7 +74,8 @@ func (d *Dialer) Connect(ctx context.Context, addr string) (net.Conn, error) {
 	return d.Wrap(addr, conn), nil
 }
 
-// dialByBestRoute chooses the route to an address. The proxy gets the host name, since only the proxy may be able to resolve it.
+// dialByBestRoute connects to an address directly or through the proxy, and tries the other route if the first
+// one fails. The proxy gets the unresolved host name, since only the proxy may be able to resolve it.
 func (d *Dialer) dialByBestRoute(ctx context.Context, addr string) (net.Conn, error) {
 	if d.proxy == nil {
 		return d.dial(ctx, "tcp", addr)
@@ -79,6 +87,7 @@ func (d *Dialer) dialByBestRoute(ctx context.Context, addr string) (net.Conn, er
 	if proxy == nil {
 		return d.dial(ctx, "tcp", addr)
 	}
+
 	dialDirect := func() (net.Conn, error) {
 		dialCtx, cancel := context.WithTimeout(ctx, directTimeout)
 		defer cancel()
@@ -89,6 +98,7 @@ func (d *Dialer) dialByBestRoute(ctx context.Context, addr string) (net.Conn, er
 		d.remember(addr, Route{})
 		return &unverifiedConn{Conn: conn, onCut: func() { d.remember(addr, Route{directFailedAt: time.Now()}) }}, nil
 	}
+
 	dialProxy := func(directFailed time.Time) (net.Conn, error) {
 		conn, err := d.tunnel(ctx, proxy, addr)
 		if err != nil {
@@ -104,6 +114,7 @@ func (d *Dialer) dialByBestRoute(ctx context.Context, addr string) (net.Conn, er
 		}
 		return dialDirect()
 	}
+
 	conn, err := dialDirect()
 	if err == nil || ctx.Err() != nil {
 		return conn, err
@@ -115,7 +126,7 @@ func (d *Dialer) dialByBestRoute(ctx context.Context, addr string) (net.Conn, er
 	return conn, nil
 }
 
-// remember records how an address was reached.
+// remember records how an address was reached. If the table of routes is full, it forgets all other routes.
 func (d *Dialer) remember(addr string, r Route) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -125,17 +136,17 @@ func (d *Dialer) remember(addr string, r Route) {
 	d.routes[addr] = r
 }
 
-// LastRoute returns how an address was reached last.
+// LastRoute returns how an address was last reached. It returns the zero Route for an unknown address.
 func (d *Dialer) LastRoute(addr string) Route {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.routes[addr]
 }
 
-// proxyName returns the address of a proxy without its account.
+// proxyName returns the address of a proxy without its user name and password.
 func proxyName(proxy *url.URL) string { return proxy.Scheme + "://" + proxy.Host }
 
-// tunnel asks a proxy for a connection to an address.
+// tunnel connects to an address through a proxy, with an HTTP CONNECT request.
 func (d *Dialer) tunnel(ctx context.Context, proxy *url.URL, addr string) (_ net.Conn, err error) {
 	port := map[string]string{"http": "80", "https": "443"}[proxy.Scheme]
 	if port == "" {
@@ -144,10 +155,14 @@ func (d *Dialer) tunnel(ctx context.Context, proxy *url.URL, addr string) (_ net
 	if proxy.Port() != "" {
 		port = proxy.Port()
 	}
+
 	conn, err := d.dial(ctx, "tcp", net.JoinHostPort(proxy.Hostname(), port))
 	if err != nil {
 		return nil, err
 	}
+
+	// If ctx ends during the exchange with the proxy, closing the connection interrupts it. The connection is
+	// also closed after any error.
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer func() {
 		if !stop() && err == nil {
@@ -157,6 +172,7 @@ func (d *Dialer) tunnel(ctx context.Context, proxy *url.URL, addr string) (_ net
 			conn.Close()
 		}
 	}()
+
 	if proxy.Scheme == "https" {
 		conn = tls.Client(conn, &tls.Config{ServerName: proxy.Hostname(), MinVersion: tls.VersionTLS12, Time: d.Now})
 	}
@@ -166,6 +182,7 @@ func (d *Dialer) tunnel(ctx context.Context, proxy *url.URL, addr string) (_ net
 		req.Header.Set("Proxy-Authorization",
 			"Basic "+base64.StdEncoding.EncodeToString([]byte(u.Username()+":"+password)))
 	}
+
 	if err := req.Write(conn); err != nil {
 		return nil, err
 	}
@@ -175,6 +192,7 @@ func (d *Dialer) tunnel(ctx context.Context, proxy *url.URL, addr string) (_ net
 		return nil, err
 	}
 	resp.Body.Close()
+
 	switch {
 	case resp.StatusCode != http.StatusOK:
 		return nil, fmt.Errorf("it refuses with %d %s", resp.StatusCode, http.StatusText(resp.StatusCode))
@@ -184,8 +202,8 @@ func (d *Dialer) tunnel(ctx context.Context, proxy *url.URL, addr string) (_ net
 	return conn, nil
 }
 
-// unverifiedConn is a direct connection if there is a proxy. Some firewalls accept connections and then cut them:
-// silent is called if the connection ends before a byte has arrived.
+// unverifiedConn is a direct connection to an address for which a proxy is available, too. A successful dial
+// does not prove that the direct route works, because some firewalls accept connections and then cut them.
 type unverifiedConn struct {
 	net.Conn
 	onCut   func()

@@ -1,11 +1,11 @@
-// Package redial has the HTTP transport for clients that keep connections open.
+// Package redial provides an HTTP transport for clients that keep their connections open.
 //
-// A connection can die without being closed, such as when a load balancer fails over. HTTP/2 then sends every later
-// request into it, and HTTP/1.1 tries its idle connections one by one. So after a request has failed, later requests
-// use new connections.
+// A connection can die without being closed, for example when a load balancer fails over. HTTP/2 then sends every
+// later request on the dead connection, and HTTP/1.1 tries its idle connections one by one. So after a request has
+// failed, this transport replaces its whole pool of connections, and later requests use new ones.
 //
-// Requests that are under way keep their connection, and end by their own timeouts. So a slow connection is never
-// closed. The pings of HTTP/2 can't promise that, since they wait behind the data.
+// Requests that are in progress keep their connection, and end by their own timeouts. So a connection that is only
+// slow is never closed. The pings of HTTP/2 could not guarantee that, since they are queued behind the data.
 package redial
 
 import (
@@ -20,14 +20,15 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 )
 
-// Transport is an http.RoundTripper. It is safe for concurrent use.
+// Transport is an http.RoundTripper that replaces its pool of connections after a failed request. It is safe
+// for concurrent use.
 type Transport struct {
 	newPool func() *http.Transport
 	pool    atomic.Pointer[http.Transport]
 }
 
-// New returns a transport that uses the network and the proxy of e. Both e and conf may be nil. Each change is
-// applied to the settings of every pool of connections.
+// New returns a transport that uses the network and the proxy of e, and the TLS configuration conf. Both e and
+// conf may be nil. The functions in changes adjust the settings of each new pool of connections.
 func New(e *env.Env, conf *tls.Config, changes ...func(*http.Transport)) *Transport {
 	t := &Transport{newPool: func() *http.Transport {
 		pool := e.Transport()
@@ -58,25 +59,25 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 	return resp, nil
 }
 
-// minWaitForFailure is how long a request must have waited if its cancellation is to count as a failure.
+// minWaitForFailure is how long a request must have waited for its cancellation to count as a failure.
 const minWaitForFailure = 2 * time.Second
 
-// isCanceledByCaller reports whether a request was cancelled for another reason than a timeout.
+// isCanceledByCaller reports whether the context of a request was canceled for a reason other than a timeout.
 func isCanceledByCaller(ctx context.Context) bool {
 	return ctx.Err() != nil && !errors.Is(context.Cause(ctx), context.DeadlineExceeded) &&
 		!errors.Is(ctx.Err(), context.DeadlineExceeded)
 }
 
-// CloseIdleConnections closes the connections without a request.
+// CloseIdleConnections closes the connections of the current pool that carry no request.
 func (t *Transport) CloseIdleConnections() { t.pool.Load().CloseIdleConnections() }
 
-// replacePool replaces a pool in which a request has failed, unless that was done before.
+// replacePool replaces a pool in which a request has failed, unless another request has already replaced it.
 func (t *Transport) replacePool(pool *http.Transport) {
 	t.pool.CompareAndSwap(pool, t.newPool())
 	pool.CloseIdleConnections()
 }
 
-// watchedBody notices a connection that dies during a response.
+// watchedBody is the body of a response. It replaces the pool if the connection dies while the body is read.
 type watchedBody struct {
 	io.ReadCloser
 	transport *Transport
