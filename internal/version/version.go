@@ -15,7 +15,7 @@ const Number = "0.8.0-dev"
 type Commit struct {
 	Hash  string
 	Time  time.Time
-	Dirty bool // there are uncommitted changes
+	Dirty bool // true if the working tree has uncommitted changes
 }
 
 // Version returns the version of a program that is built from this commit.
@@ -26,7 +26,10 @@ func (c Commit) Version() string { return c.extend(Number) }
 // commits can't be counted. The result is valid as the tag of an image.
 func (c Commit) extend(number string) string {
 	if strings.HasSuffix(number, "-dev") && c.Hash != "" {
-		number += "." + c.Time.UTC().Format("20060102150405") + ".g" + c.Hash[:min(len(c.Hash), 8)]
+		const shortHashLength = 8
+		timestamp := c.Time.UTC().Format("20060102150405")
+		shortHash := c.Hash[:min(len(c.Hash), shortHashLength)]
+		number += "." + timestamp + ".g" + shortHash
 	}
 	if c.Dirty {
 		number += "-dirty"
@@ -51,7 +54,7 @@ func commitOf(settings []debug.BuildSetting) (c Commit) {
 		case "vcs.revision":
 			c.Hash = s.Value
 		case "vcs.time":
-			c.Time, _ = time.Parse(time.RFC3339, s.Value) // Go writes it so
+			c.Time, _ = time.Parse(time.RFC3339, s.Value) // Go always writes this format.
 		case "vcs.modified":
 			c.Dirty = s.Value == "true"
 		}

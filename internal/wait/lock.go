@@ -11,7 +11,7 @@ import (
 // virtual clock of testing/synctest from advancing.
 type Lock struct {
 	once sync.Once
-	held chan struct{}
+	held chan struct{} // has one element while the lock is held
 }
 
 // semaphore returns l.held. It creates the channel at the first call, so that the zero Lock is usable.

@@ -18,26 +18,35 @@ type Locks struct {
 func (l *Locks) Lock(ctx context.Context, name string) (unlock func(), err error) {
 	for {
 		l.mu.Lock()
-		taken, busy := l.held[name]
-		if !busy {
-			mine := make(chan struct{})
-			if l.held == nil {
-				l.held = map[string]chan struct{}{}
-			}
-			l.held[name] = mine
+		released, isHeld := l.held[name]
+		if !isHeld {
+			unlock := l.acquire(name)
 			l.mu.Unlock()
-			return func() {
-				l.mu.Lock()
-				defer l.mu.Unlock()
-				delete(l.held, name)
-				close(mine)
-			}, nil
+			return unlock, nil
 		}
 		l.mu.Unlock()
+
+		// All waiters wake up when the name is unlocked, and compete for it again.
 		select {
 		case <-ctx.Done():
 			return nil, context.Cause(ctx)
-		case <-taken:
+		case <-released:
 		}
+	}
+}
+
+// acquire locks a name that is free, and returns the function that unlocks it. l.mu must be held.
+func (l *Locks) acquire(name string) (unlock func()) {
+	released := make(chan struct{})
+	if l.held == nil {
+		l.held = map[string]chan struct{}{}
+	}
+	l.held[name] = released
+
+	return func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		delete(l.held, name)
+		close(released)
 	}
 }

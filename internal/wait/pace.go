@@ -20,10 +20,13 @@ const (
 // requests no longer wait. A Pace is not safe for concurrent use.
 type Pace struct {
 	limiter  *rate.Limiter
-	deadline time.Time
-	hurry    Notifier
-	Unpaced  bool // requests no longer wait
-	Requests int  // number of requests
+	deadline time.Time // the end of the period
+	hurry    Notifier  // ends all waits when it is set; may be nil
+
+	// Unpaced is true if requests no longer wait. The caller may set it.
+	Unpaced bool
+	// Requests counts the requests. Wait adds to it, and the caller may add requests that did not wait.
+	Requests int
 }
 
 // NewPace returns a Pace that spreads about the given number of requests over the period within. Setting hurry
@@ -58,7 +61,7 @@ func (p *Pace) Wait(ctx context.Context, n int) error {
 		return ctx.Err()
 	case <-p.hurry:
 		p.Unpaced = true
-		p.hurry.Set() // the next sweep begins now, too
+		p.hurry.Set() // Restore the notification, so that the next sweep also begins without a delay.
 	case <-t.C:
 	}
 	return nil

@@ -16,7 +16,8 @@ func ReversedZone(name string) string {
 	if m == nil {
 		return ""
 	}
-	hours, _ := strconv.Atoi(m[2]) // they are digits
+
+	hours, _ := strconv.Atoi(m[2]) // This can't fail: the pattern matches only digits.
 	direction := "behind"
 	sign := "-"
 	if m[1] == "-" {

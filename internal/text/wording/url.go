@@ -7,8 +7,9 @@ import (
 
 // WithoutURL removes the URL from an error of an HTTP client, since the URL may contain a secret.
 func WithoutURL(err error) error {
-	if e := new(url.Error); errors.As(err, &e) {
-		return e.Err
+	var urlErr *url.Error
+	if errors.As(err, &urlErr) {
+		return urlErr.Err
 	}
 	return err
 }

@@ -115,9 +115,11 @@ func describeKnown(err error) (string, bool) {
 	case interface{ GRPCStatus() *status.Status }:
 		return describeStatus(e.GRPCStatus()), true
 	case *url.Error:
+		// net/http puts the name of a Go function before a TLS alert of the server. Describe only the alert.
 		inner := e.Err
-		if remote := new(net.OpError); errors.As(inner, &remote) && remote.Op == "remote error" {
-			inner = remote // net/http puts the name of a function before it
+		var remote *net.OpError
+		if errors.As(inner, &remote) && remote.Op == "remote error" {
+			inner = remote
 		}
 		return e.URL + ": " + describe(inner), true
 	case *net.OpError:
@@ -187,7 +189,8 @@ func describeConnection(e *net.OpError) string {
 // describeDNS describes why a host name could not be resolved. If the DNS server does not answer, Go's text
 // contains the addresses and ports of the request. They are omitted, because they differ each time.
 func describeDNS(e *net.DNSError) string {
-	if e.Server != "" && (e.IsTimeout || strings.Contains(e.Err, "->"+e.Server)) {
+	isUnanswered := e.IsTimeout || strings.Contains(e.Err, "->"+e.Server)
+	if e.Server != "" && isUnanswered {
 		return "name " + e.Name + ": the DNS server " + e.Server + " does not answer"
 	}
 	return "name " + e.Name + ": " + e.Err
@@ -201,7 +204,8 @@ func describeTLS(err error) (string, bool) {
 	case *tls.CertificateVerificationError:
 		return prefixUntrusted + describe(e.Err), true
 	case x509.UnknownAuthorityError:
-		return "certificate signed by unknown authority", true // without the hint about a candidate
+		// Go's text may add a hint about a candidate CA certificate, which is omitted here.
+		return "certificate signed by unknown authority", true
 	case x509.HostnameError, x509.CertificateInvalidError:
 		return strings.TrimPrefix(err.Error(), "x509: "), true
 	}
@@ -212,16 +216,24 @@ func describeTLS(err error) (string, bool) {
 // adds the address or the kind of the error again, and because some calls are made twice.
 func removeRepetitions(text string) string {
 	const separator = "; "
+
+	// Drop the end of the text if it repeats what precedes it: "dial: refused; refused" becomes "dial: refused".
 	for i := range text {
-		if more, ok := strings.CutPrefix(text[i:], separator); ok &&
-			(text[:i] == more || strings.HasSuffix(text[:i], " "+more)) {
-			text = text[:i]
+		tail, isSeparator := strings.CutPrefix(text[i:], separator)
+		if !isSeparator {
+			continue
+		}
+		if head := text[:i]; head == tail || strings.HasSuffix(head, " "+tail) {
+			text = head
 			break
 		}
 	}
+
+	// Merge equal neighbors: "a: a: b; c; c" becomes "a: b; c".
 	parts := strings.Split(text, separator)
 	for i, p := range parts {
-		parts[i] = strings.Join(slices.Compact(strings.Split(p, ": ")), ": ")
+		segments := slices.Compact(strings.Split(p, ": "))
+		parts[i] = strings.Join(segments, ": ")
 	}
 	return strings.Join(slices.Compact(parts), separator)
 }

@@ -38,8 +38,9 @@ func CertificateEnded(at time.Time) string {
 // appear only in its log.
 func Error(err error) string {
 	text := Of(err)
-	if pe := new(fs.PathError); errors.As(err, &pe) {
-		text = strings.ReplaceAll(text, Of(pe), pe.Op+": "+Of(pe.Err))
+	var pathErr *fs.PathError
+	if errors.As(err, &pathErr) {
+		text = strings.ReplaceAll(text, Of(pathErr), pathErr.Op+": "+Of(pathErr.Err))
 	}
 	return text
 }

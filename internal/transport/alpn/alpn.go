@@ -17,9 +17,10 @@ import (
 // Port is the net.Listener of a server that shares the TCP port of another server. The connections that it
 // accepts have already finished their TLS handshake.
 type Port struct {
-	protocol  string
-	conf      *tls.Config
-	conns     chan net.Conn
+	protocol string
+	conf     *tls.Config
+	conns    chan net.Conn // passes connections from the dispatcher to Accept
+
 	closed    chan struct{}
 	closeOnce sync.Once
 }
@@ -28,7 +29,12 @@ type Port struct {
 func NewPort(protocol string, conf *tls.Config) *Port {
 	conf = conf.Clone()
 	conf.NextProtos = []string{protocol}
-	return &Port{protocol: protocol, conf: conf, conns: make(chan net.Conn), closed: make(chan struct{})}
+	return &Port{
+		protocol: protocol,
+		conf:     conf,
+		conns:    make(chan net.Conn),
+		closed:   make(chan struct{}),
+	}
 }
 
 // Accept implements net.Listener.
@@ -59,7 +65,7 @@ func (a addr) String() string { return string(a) }
 // Conn is a TLS connection that a Port has accepted.
 type Conn struct {
 	net.Conn
-	State tls.ConnectionState
+	State tls.ConnectionState // the result of the handshake
 	raw   net.Conn
 }
 
@@ -77,7 +83,7 @@ func Credentials(conf *tls.Config, ports ...*Port) credentials.TransportCredenti
 				return p.conf, nil
 			}
 		}
-		return nil, nil
+		return nil, nil // crypto/tls then uses conf.
 	}
 	return &dispatcher{credentials.NewTLS(conf), ports}
 }
@@ -95,18 +101,22 @@ func (s *dispatcher) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 	if err != nil {
 		return nil, nil, err
 	}
-	if t, ok := info.(credentials.TLSInfo); ok {
-		for _, p := range s.ports {
-			if t.State.NegotiatedProtocol != p.protocol {
-				continue
-			}
-			select {
-			case p.conns <- &Conn{conn, t.State, raw}:
-			case <-p.closed:
-				_ = raw.Close()
-			}
-			return nil, nil, credentials.ErrConnDispatched
+	tlsInfo, isTLS := info.(credentials.TLSInfo)
+	if !isTLS {
+		return conn, info, nil
+	}
+
+	for _, p := range s.ports {
+		if tlsInfo.State.NegotiatedProtocol != p.protocol {
+			continue
 		}
+		select {
+		case p.conns <- &Conn{Conn: conn, State: tlsInfo.State, raw: raw}:
+		case <-p.closed:
+			_ = raw.Close()
+		}
+		// This error makes gRPC neither serve the connection nor close it.
+		return nil, nil, credentials.ErrConnDispatched
 	}
 	return conn, info, nil
 }

@@ -38,7 +38,7 @@ var (
 
 // Error is the error of a gRPC call, together with the cause if its connection has failed.
 type Error struct {
-	err      error // of gRPC
+	err      error // the error that gRPC has returned
 	cause    error
 	answered bool
 }
@@ -68,10 +68,25 @@ func (e *HandshakeError) Error() string { return "TLS handshake: " + e.Err.Error
 // Unwrap returns the error of the handshake.
 func (e *HandshakeError) Unwrap() error { return e.Err }
 
-// CertificateRefused reports whether the server refused the certificate of this side, or that there was none.
+// These are the numbers of TLS alerts, from RFC 8446, section 6.
+const (
+	alertBadCertificate         = 42
+	alertUnsupportedCertificate = 43
+	alertCertificateRevoked     = 44
+	alertCertificateExpired     = 45
+	alertCertificateUnknown     = 46
+	alertUnknownCA              = 48
+	alertProtocolVersion        = 70
+	alertUnrecognizedName       = 112
+	alertCertificateRequired    = 116
+	alertNoApplicationProtocol  = 120
+)
+
+// CertificateRefused reports whether the server has refused the client certificate, or has required one that was
+// not sent.
 func CertificateRefused(err error) bool {
-	// From bad_certificate to certificate_unknown, unknown_ca, certificate_required.
-	return isAlert(err, 42, 43, 44, 45, 46, 48, 116)
+	return isAlert(err, alertBadCertificate, alertUnsupportedCertificate, alertCertificateRevoked,
+		alertCertificateExpired, alertCertificateUnknown, alertUnknownCA, alertCertificateRequired)
 }
 
 // TerminatedText and TerminatedFix are the explanation and the fix for an error for which Terminated returns
@@ -85,8 +100,11 @@ const (
 // proxy terminates TLS. Such a server presents a certificate without a fanout ID, or refuses a handshake that
 // all agents accept.
 func Terminated(err error) bool {
-	// protocol_version, unrecognized_name, no_application_protocol.
-	return errors.As(err, new(*HandshakeError)) && (errors.Is(err, peerid.ErrInvalid) || isAlert(err, 70, 112, 120))
+	if !errors.As(err, new(*HandshakeError)) {
+		return false
+	}
+	return errors.Is(err, peerid.ErrInvalid) ||
+		isAlert(err, alertProtocolVersion, alertUnrecognizedName, alertNoApplicationProtocol)
 }
 
 // isAlert reports whether err is one of the given TLS alerts, sent by the server.
@@ -95,7 +113,7 @@ func isAlert(err error, alerts ...uint64) bool {
 	if !errors.As(err, &remote) || remote.Op != "remote error" {
 		return false
 	}
-	alert := reflect.ValueOf(remote.Err) // its type is not exported
+	alert := reflect.ValueOf(remote.Err) // crypto/tls does not export the type of this error.
 	return alert.Kind() == reflect.Uint8 && slices.Contains(alerts, alert.Uint())
 }
 
@@ -122,9 +140,9 @@ func Options(dial Dialer, creds credentials.TransportCredentials) []grpc.DialOpt
 // starts, so that it does not report the failure of an older connection.
 type failureLog struct {
 	mu          sync.Mutex
-	lastAttempt int // number of the latest connection attempt
-	lastFailed  int // number of the latest one that failed
-	cause       error
+	lastAttempt int   // the number of the latest connection attempt
+	lastFailed  int   // the number of the latest attempt that has failed
+	cause       error // why the attempt lastFailed has failed
 }
 
 // beginAttempt returns the number for a new connection attempt.
@@ -194,7 +212,14 @@ func (r *recordingCredentials) ClientHandshake(ctx context.Context, authority st
 		r.failures.recordFailure(attempt, &HandshakeError{err})
 		return nil, nil, err
 	}
-	return &watchedConn{Conn: conn, failures: r.failures, attempt: attempt, readFailed: make(chan struct{})}, info, nil
+
+	watched := &watchedConn{
+		Conn:       conn,
+		failures:   r.failures,
+		attempt:    attempt,
+		readFailed: make(chan struct{}),
+	}
+	return watched, info, nil
 }
 
 // Clone implements credentials.TransportCredentials.
@@ -206,9 +231,12 @@ func (r *recordingCredentials) Clone() credentials.TransportCredentials {
 // writes to it.
 type watchedConn struct {
 	net.Conn
-	failures       *failureLog
-	attempt        int
-	bytesRead      int // bytes, as far as they matter
+	failures *failureLog
+	attempt  int // the number of the attempt that has made this connection
+
+	// bytesRead counts the bytes received. It stops counting once the type of the first frame has arrived.
+	bytesRead int
+
 	readFailedOnce sync.Once
 	readFailed     chan struct{} // closed after the first error of Read
 }
@@ -256,7 +284,8 @@ func (w *watchedConn) Write(p []byte) (int, error) {
 		case <-w.readFailed:
 		case <-timer.C:
 		}
-		w.failures.recordFailure(w.attempt, ErrLost) // unless Read knows better
+		// This has no effect if Read has already recorded a more exact cause.
+		w.failures.recordFailure(w.attempt, ErrLost)
 	}
 	return n, err
 }
@@ -266,10 +295,10 @@ func (w *watchedConn) Write(p []byte) (int, error) {
 func (w *watchedConn) causeOf(err error) error {
 	var remote *net.OpError
 	switch {
-	case errors.As(err, &remote) && remote.Op == "remote error": // a TLS alert
-		return remote
-	case errors.Is(err, net.ErrClosed) && w.bytesRead == 0: // gRPC closes a connection on which nothing comes
-		return ErrSilent
+	case errors.As(err, &remote) && remote.Op == "remote error":
+		return remote // The server has sent a TLS alert.
+	case errors.Is(err, net.ErrClosed) && w.bytesRead == 0:
+		return ErrSilent // gRPC closes a connection on which nothing arrives in time.
 	case errors.Is(err, net.ErrClosed):
 		return nil
 	case w.bytesRead == 0:
@@ -334,7 +363,8 @@ func (l *failureLog) interceptUnary(ctx context.Context, method string, req, rep
 	invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	c := &callState{}
 	attempt := l.currentAttempt()
-	return l.addCause(invoke(context.WithValue(ctx, callKey{}, c), method, req, reply, cc, opts...), c, attempt)
+	err := invoke(context.WithValue(ctx, callKey{}, c), method, req, reply, cc, opts...)
+	return l.addCause(err, c, attempt)
 }
 
 // interceptStream is a grpc.StreamClientInterceptor that adds the cause to all errors of a stream.
@@ -346,7 +376,9 @@ func (l *failureLog) interceptStream(ctx context.Context, desc *grpc.StreamDesc,
 	if err != nil {
 		return nil, l.addCause(err, c, attempt)
 	}
-	return &stream{s, func(err error) error { return l.addCause(err, c, attempt) }}, nil
+
+	addCause := func(err error) error { return l.addCause(err, c, attempt) }
+	return &stream{ClientStream: s, addCause: addCause}, nil
 }
 
 // stream adds the cause to the errors of a stream.

@@ -12,6 +12,8 @@ import (
 // report the second case only in the text of the error.
 func TooOld(err error) bool {
 	st := status.Convert(err)
-	return st.Code() == codes.Unimplemented ||
-		st.Code() == codes.PermissionDenied && strings.Contains(st.Message(), "may not call")
+	if st.Code() == codes.Unimplemented {
+		return true
+	}
+	return st.Code() == codes.PermissionDenied && strings.Contains(st.Message(), "may not call")
 }

@@ -35,7 +35,7 @@ var (
 	writerSlots = make(chan struct{}, maxWriters)
 
 	writers = sync.Pool{New: func() any {
-		w, _ := flate.NewWriter(nil, flate.BestSpeed) // fails only for an unknown level
+		w, _ := flate.NewWriter(nil, flate.BestSpeed) // This fails only for an unknown level.
 		return w
 	}}
 	readers = sync.Pool{New: func() any { return flate.NewReader(nil) }}
@@ -84,9 +84,11 @@ func (compressor) Decompress(r io.Reader) (io.Reader, error) {
 	if first, err := in.Peek(1); err != nil || first[0] != compressedMarker {
 		return in, nil //nolint:nilerr // the message is empty
 	}
-	_, _ = in.Discard(1) // it is buffered
-	z := readers.Get().(io.Reader)
-	return &messageReader{z}, z.(flate.Resetter).Reset(in, nil)
+	_, _ = in.Discard(1) // This can't fail: Peek has buffered the marker.
+
+	decompressor := readers.Get().(io.Reader)
+	err := decompressor.(flate.Resetter).Reset(in, nil)
+	return &messageReader{decompressor}, err
 }
 
 // messageReader decompresses one message. At the end of the message, it returns its decompressor to the pool.
@@ -134,7 +136,7 @@ func compress(data []byte) []byte {
 
 	out := bytes.NewBuffer([]byte{compressedMarker})
 	w.Reset(out)
-	_, _ = w.Write(data) // a buffer takes everything
+	_, _ = w.Write(data) // Writing to a buffer can't fail.
 	_ = w.Close()
 	return out.Bytes()
 }

@@ -16,9 +16,10 @@ import (
 // and stays silent. A Set is safe for concurrent use.
 type Set struct {
 	limit int
+
 	mu    sync.Mutex
-	order list.List // of net.Conn, the oldest first
-	conns map[net.Conn]*list.Element
+	order list.List                  // the net.Conn values, the oldest first
+	conns map[net.Conn]*list.Element // the element of each connection in order
 }
 
 // NewSet returns an empty set for at most limit connections.
@@ -43,7 +44,7 @@ func closeNow(c net.Conn) {
 	if t, ok := c.(interface{ NetConn() net.Conn }); ok { // such as *tls.Conn
 		c = t.NetConn()
 	}
-	_ = c.Close() // whoever reads from it gets the error
+	_ = c.Close() // The goroutine that reads from the connection gets an error.
 }
 
 // Remove removes a connection that was closed, or whose client has identified itself.

@@ -37,15 +37,16 @@ func Ask[T any](ctx context.Context, addrs []string, call func(ctx context.Conte
 		value T
 		err   error
 	}
-	results := make(chan result, len(addrs)) // each address has one call at a time
+	results := make(chan result, len(addrs)) // A send never blocks, since each address has one call at a time.
 	start := func(i int) {
 		calls.Go(func() {
 			value, err := call(ctx, addrs[i])
 			results <- result{i, value, err}
 		})
 	}
-	errs := make([]error, len(addrs))
-	var failed []int // the addresses that may be asked again
+
+	errs := make([]error, len(addrs)) // the last error of each address, or nil if it has not failed yet
+	var failed []int                  // the indexes of the addresses that may be called again
 	for next := 0; slices.Contains(errs, nil); next++ {
 		if next < len(addrs) {
 			start(next)

@@ -32,8 +32,8 @@ import (
 
 // Config is the part of a site's configuration file that the book depends on.
 type Config struct {
-	Group              string
-	Parents, Fallbacks []string // fabric addresses
+	Group              string   // the path of the site's own group
+	Parents, Fallbacks []string // the fabric addresses of the parent, and of the fallback parent
 	Members            []string // the names in raft.members, sorted
 }
 
@@ -42,8 +42,8 @@ type Role int
 
 // These are the roles of a group above.
 const (
-	Parent Role = iota
-	Fallback
+	Parent   Role = iota // the parent of the site's group
+	Fallback             // the group higher up that is used while the parent is down
 )
 
 // Book holds the addresses that one member has learned. It is safe for concurrent use.
@@ -59,11 +59,13 @@ type Book struct {
 
 // state is the content of the book's file.
 type state struct {
-	Group             string            `json:"group"`
-	Parent            groupAbove        `json:"parent"`
-	Fallback          groupAbove        `json:"fallback"`
-	ConfiguredMembers []string          `json:"configuredMembers"`
-	Members           map[string]string `json:"members,omitempty"` // raft addresses by site
+	Group    string     `json:"group"` // the path of the site's own group
+	Parent   groupAbove `json:"parent"`
+	Fallback groupAbove `json:"fallback"`
+	// ConfiguredMembers is the value of Config.Members under which Members was learned.
+	ConfiguredMembers []string `json:"configuredMembers"`
+	// Members has the raft addresses of the other voters, by site.
+	Members map[string]string `json:"members,omitempty"`
 }
 
 // groupAbove holds the addresses of the parent, or of the fallback parent.
@@ -100,7 +102,10 @@ func Open(path string, cfg Config) *Book {
 		// After a takeover, a person may configure the new headquarters as the parent. The old addresses are kept,
 		// because the old headquarters must be notified if it comes back.
 		departed := slices.Concat(loaded.Parent.Configured, loaded.Parent.Departed)
-		loaded.Parent = groupAbove{Configured: cfg.Parents, Departed: departed[:min(len(departed), maxDeparted)]}
+		loaded.Parent = groupAbove{
+			Configured: cfg.Parents,
+			Departed:   departed[:min(len(departed), maxDeparted)],
+		}
 	}
 	if !slices.Equal(loaded.Fallback.Configured, cfg.Fallbacks) {
 		loaded.Fallback = groupAbove{Configured: cfg.Fallbacks}
@@ -114,7 +119,7 @@ func Open(path string, cfg Config) *Book {
 }
 
 func (s *state) encode() []byte {
-	data, _ := json.Marshal(s) // it has only strings
+	data, _ := json.Marshal(s) // This can't fail: the state has only strings and booleans.
 	return data
 }
 
@@ -165,7 +170,8 @@ func (b *Book) Learn(role Role, group string, addrs []string) {
 	}
 
 	b.changed.Set()
-	departed := slices.DeleteFunc(slices.Concat(above.Members, above.Departed), func(addr string) bool { return slices.Contains(addrs, addr) })
+	isMember := func(addr string) bool { return slices.Contains(addrs, addr) }
+	departed := slices.DeleteFunc(slices.Concat(above.Members, above.Departed), isMember)
 	above.Group = group
 	above.Members = addrs
 	above.Departed = departed[:min(len(departed), maxDeparted)]
@@ -228,15 +234,20 @@ func (g *groupAbove) routeTo(advertised string) string {
 // Addresses lists the addresses at which a site can reach a group above it. Callers must not modify the
 // slices.
 type Addresses struct {
-	// Configured are those in the site's file. Learned are those of the other members; none if none is configured,
-	// except after EnableFallback.
-	Configured, Learned []string
-	// Former are the configured addresses of members that have left the group, or have moved.
+	// Configured has the addresses from the site's configuration file.
+	Configured []string
+	// Learned has the addresses of the members to which no configured address leads. It is empty if no address is
+	// configured, unless EnableFallback has enabled the group.
+	Learned []string
+	// Former has the configured addresses of members that have left the group, or have moved.
 	Former []string
+
 	// Group is the path of the group whose members were learned.
 	Group string
-	// Advertised has all its members as they were named, and Routes has them as this site dials them.
-	Advertised, Routes []string
+	// Advertised has the addresses of all members as they advertise them.
+	Advertised []string
+	// Routes has the addresses of the same members as this site dials them.
+	Routes []string
 }
 
 // Addresses returns the addresses of the parent, or of the fallback parent.
@@ -246,10 +257,12 @@ func (b *Book) Addresses(role Role) Addresses {
 
 	above := b.state.above(role)
 	out := Addresses{Configured: above.Configured, Group: above.Group, Advertised: above.Members}
+
+	usesLearned := len(above.Configured) > 0 || above.Enabled
 	for _, member := range above.Members {
 		addr := above.routeTo(member)
 		out.Routes = append(out.Routes, addr)
-		if (len(above.Configured) > 0 || above.Enabled) && !slices.Contains(above.Configured, addr) {
+		if usesLearned && !slices.Contains(above.Configured, addr) {
 			out.Learned = append(out.Learned, addr)
 		}
 	}

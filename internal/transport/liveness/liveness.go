@@ -40,8 +40,8 @@ type conn struct {
 // credentials.
 type progressAddr struct {
 	net.Addr
-	bytesRead    atomic.Int64
-	lastProgress atomic.Pointer[time.Time]
+	bytesRead    atomic.Int64              // the bytes received since lastProgress
+	lastProgress atomic.Pointer[time.Time] // nil until the first progressBytes have arrived
 }
 
 // LocalAddr implements net.Conn.
@@ -50,7 +50,8 @@ func (c *conn) LocalAddr() net.Addr { return c.addr }
 // Read implements net.Conn.
 func (c *conn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	if c.addr.bytesRead.Add(int64(n)) >= progressBytes {
+	sinceProgress := c.addr.bytesRead.Add(int64(n))
+	if sinceProgress >= progressBytes {
 		c.addr.bytesRead.Store(0)
 		c.addr.lastProgress.Store(new(time.Now()))
 	}
@@ -78,12 +79,17 @@ func (l listener) Accept() (net.Conn, error) {
 // LastProgress returns when data last arrived on the connection of a gRPC stream, given the stream's context.
 // It returns the zero time if that is unknown.
 func LastProgress(stream context.Context) time.Time {
-	if p, ok := peer.FromContext(stream); ok {
-		if a, ok := p.LocalAddr.(*progressAddr); ok {
-			if t := a.lastProgress.Load(); t != nil {
-				return *t
-			}
-		}
+	p, ok := peer.FromContext(stream)
+	if !ok {
+		return time.Time{}
+	}
+	addr, ok := p.LocalAddr.(*progressAddr)
+	if !ok {
+		return time.Time{}
+	}
+
+	if t := addr.lastProgress.Load(); t != nil {
+		return *t
 	}
 	return time.Time{}
 }
@@ -94,7 +100,11 @@ func LastProgress(stream context.Context) time.Time {
 func CancelIfSilent(stream context.Context, limit time.Duration, cancel func()) (wasCanceled func() bool) {
 	var canceled atomic.Bool
 	go func() {
-		for left := limit; wait.For(stream, left) == nil; {
+		left := limit
+		for {
+			if err := wait.For(stream, left); err != nil {
+				return
+			}
 			left = limit - time.Since(LastProgress(stream))
 			if left <= 0 {
 				canceled.Store(true)

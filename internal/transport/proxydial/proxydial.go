@@ -44,13 +44,15 @@ type Dialer struct {
 	Now func() time.Time
 
 	mu     sync.Mutex
-	routes map[string]Route // by address, as it was reached last
+	routes map[string]Route // the last route to each address
 }
 
 // Route describes how an address was reached.
 type Route struct {
-	Proxy          string    // through which the connection goes; empty if it is direct
-	directFailedAt time.Time // when a direct connection failed; zero if none did
+	// Proxy is the address of the proxy. It is empty for a direct connection.
+	Proxy string
+	// directFailedAt is when a direct connection has failed. It is zero if none has.
+	directFailedAt time.Time
 }
 
 // Cut reports whether the last connection was direct, and ended before any data had arrived. The next
@@ -96,7 +98,8 @@ func (d *Dialer) dialByBestRoute(ctx context.Context, addr string) (net.Conn, er
 			return nil, err
 		}
 		d.remember(addr, Route{})
-		return &unverifiedConn{Conn: conn, onCut: func() { d.remember(addr, Route{directFailedAt: time.Now()}) }}, nil
+		onCut := func() { d.remember(addr, Route{directFailedAt: time.Now()}) }
+		return &unverifiedConn{Conn: conn, onCut: onCut}, nil
 	}
 
 	dialProxy := func(directFailed time.Time) (net.Conn, error) {
@@ -104,11 +107,14 @@ func (d *Dialer) dialByBestRoute(ctx context.Context, addr string) (net.Conn, er
 		if err != nil {
 			return nil, fmt.Errorf("%w %s of the environment: %w", ErrProxy, proxyName(proxy), err)
 		}
-		d.remember(addr, Route{proxyName(proxy), directFailed})
+		d.remember(addr, Route{Proxy: proxyName(proxy), directFailedAt: directFailed})
 		return conn, nil
 	}
-	if failed := d.LastRoute(addr).directFailedAt; !failed.IsZero() && time.Since(failed) < preferProxyFor {
-		conn, err := dialProxy(failed)
+
+	// After a recent failure of the direct route, try the proxy first.
+	failedAt := d.LastRoute(addr).directFailedAt
+	if !failedAt.IsZero() && time.Since(failedAt) < preferProxyFor {
+		conn, err := dialProxy(failedAt)
 		if err == nil || ctx.Err() != nil {
 			return conn, err
 		}
@@ -165,7 +171,8 @@ func (d *Dialer) tunnel(ctx context.Context, proxy *url.URL, addr string) (_ net
 	// also closed after any error.
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer func() {
-		if !stop() && err == nil {
+		wasInterrupted := !stop()
+		if wasInterrupted && err == nil {
 			err = context.Cause(ctx)
 		}
 		if err != nil {
@@ -174,13 +181,23 @@ func (d *Dialer) tunnel(ctx context.Context, proxy *url.URL, addr string) (_ net
 	}()
 
 	if proxy.Scheme == "https" {
-		conn = tls.Client(conn, &tls.Config{ServerName: proxy.Hostname(), MinVersion: tls.VersionTLS12, Time: d.Now})
+		conn = tls.Client(conn, &tls.Config{
+			ServerName: proxy.Hostname(),
+			MinVersion: tls.VersionTLS12,
+			Time:       d.Now,
+		})
 	}
-	req := &http.Request{Method: http.MethodConnect, URL: &url.URL{Opaque: addr}, Host: addr, Header: http.Header{}}
+
+	req := &http.Request{
+		Method: http.MethodConnect,
+		URL:    &url.URL{Opaque: addr},
+		Host:   addr,
+		Header: http.Header{},
+	}
 	if u := proxy.User; u != nil {
 		password, _ := u.Password()
-		req.Header.Set("Proxy-Authorization",
-			"Basic "+base64.StdEncoding.EncodeToString([]byte(u.Username()+":"+password)))
+		login := base64.StdEncoding.EncodeToString([]byte(u.Username() + ":" + password))
+		req.Header.Set("Proxy-Authorization", "Basic "+login)
 	}
 
 	if err := req.Write(conn); err != nil {
@@ -197,6 +214,7 @@ func (d *Dialer) tunnel(ctx context.Context, proxy *url.URL, addr string) (_ net
 	case resp.StatusCode != http.StatusOK:
 		return nil, fmt.Errorf("it refuses with %d %s", resp.StatusCode, http.StatusText(resp.StatusCode))
 	case reader.Buffered() > 0:
+		// The caller reads from conn itself, so the buffered bytes would be lost.
 		return nil, errors.New("it sends more than its answer")
 	}
 	return conn, nil
@@ -206,7 +224,9 @@ func (d *Dialer) tunnel(ctx context.Context, proxy *url.URL, addr string) (_ net
 // does not prove that the direct route works, because some firewalls accept connections and then cut them.
 type unverifiedConn struct {
 	net.Conn
-	onCut   func()
+	// onCut is called if the connection fails before any data has arrived.
+	onCut func()
+	// decided is true once data has arrived, or onCut was called.
 	decided bool
 }
 

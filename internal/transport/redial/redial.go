@@ -30,16 +30,19 @@ type Transport struct {
 // New returns a transport that uses the network and the proxy of e, and the TLS configuration conf. Both e and
 // conf may be nil. The functions in changes adjust the settings of each new pool of connections.
 func New(e *env.Env, conf *tls.Config, changes ...func(*http.Transport)) *Transport {
-	t := &Transport{newPool: func() *http.Transport {
+	newPool := func() *http.Transport {
 		pool := e.Transport()
 		pool.TLSClientConfig = e.TLS(conf)
-		// This and the idle timeout close what remains of a replaced pool, also if the server reads nothing any more.
+		// This timeout and the idle timeout close the remaining connections of a replaced pool, even if the server
+		// has stopped reading.
 		pool.HTTP2 = &http.HTTP2Config{WriteByteTimeout: 10 * time.Minute}
 		for _, change := range changes {
 			change(pool)
 		}
 		return pool
-	}}
+	}
+
+	t := &Transport{newPool: newPool}
 	t.pool.Store(t.newPool())
 	return t
 }
@@ -50,12 +53,14 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 	began := time.Now()
 	resp, err := pool.RoundTrip(req)
 	if err != nil {
+		// A request that its caller has canceled early is no sign of a dead connection.
 		if time.Since(began) >= minWaitForFailure || !isCanceledByCaller(req.Context()) {
 			t.replacePool(pool)
 		}
 		return nil, err
 	}
-	resp.Body = &watchedBody{resp.Body, t, pool}
+
+	resp.Body = &watchedBody{ReadCloser: resp.Body, transport: t, pool: pool}
 	return resp, nil
 }
 
@@ -64,8 +69,11 @@ const minWaitForFailure = 2 * time.Second
 
 // isCanceledByCaller reports whether the context of a request was canceled for a reason other than a timeout.
 func isCanceledByCaller(ctx context.Context) bool {
-	return ctx.Err() != nil && !errors.Is(context.Cause(ctx), context.DeadlineExceeded) &&
-		!errors.Is(ctx.Err(), context.DeadlineExceeded)
+	if ctx.Err() == nil {
+		return false
+	}
+	timedOut := errors.Is(context.Cause(ctx), context.DeadlineExceeded) || errors.Is(ctx.Err(), context.DeadlineExceeded)
+	return !timedOut
 }
 
 // CloseIdleConnections closes the connections of the current pool that carry no request.
