@@ -63,7 +63,7 @@ type Doubt struct {
 	Blamed bool
 	// Corrected is true if Now agrees with the site in RefutedBy, so that other agents can rely on Now.
 	Corrected bool
-	// Began is when the doubt began. Use it only with time.Since, since it is no reliable time of day.
+	// Began is when the doubt began. Use it only with time.Since, because it is not a reliable time of day.
 	Began time.Time
 }
 
@@ -282,6 +282,7 @@ func (c *Clock) refute(machine time.Time, other Reading, blamed bool) {
 		Began:      previous.Began,
 	}
 
+	// Keep the previous Doubt unless the verdict or the offset has really changed.
 	sameVerdict := previous.RefutedBy != "" && next.Corrected == previous.Corrected && next.Blamed == previous.Blamed
 	if !sameVerdict || (next.Offset-previous.Offset).Abs() > Tolerance {
 		c.doubt = next

@@ -33,10 +33,13 @@ type Name struct {
 var (
 	// harborPage matches the URL of Harbor's page for a repository or an artifact.
 	harborPage = regexp.MustCompile(`/harbor/projects/[0-9]+/repositories/([^/?#]+)`)
+
 	// ownPage matches the URL of fanout's page for an image, or for an image at a site.
-	ownPage       = regexp.MustCompile(`^https?://[^#]*#/(?:ref|why/[^/]+)/(.+)$`)
+	ownPage = regexp.MustCompile(`^https?://[^#]*#/(?:ref|why/[^/]+)/(.+)$`)
+	// digestPattern matches a SHA-256 digest anywhere in a text.
 	digestPattern = regexp.MustCompile(`sha256:[0-9a-f]{64}`)
-	hostAndPort   = regexp.MustCompile(`^(\[[0-9a-fA-F:]+\]|[A-Za-z0-9.-]+)(:[0-9]+)?$`)
+	// hostAndPort matches a host name or a bracketed IPv6 address, with an optional port.
+	hostAndPort = regexp.MustCompile(`^(\[[0-9a-fA-F:]+\]|[A-Za-z0-9.-]+)(:[0-9]+)?$`)
 )
 
 // Parse splits a text into the parts of an image's name. It never fails. The caller must check whether the

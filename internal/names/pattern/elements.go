@@ -54,6 +54,7 @@ func charsOf(token string) string {
 // doublestar does.
 func parseElements(pattern string) (elements []element) {
 	atPartStart := true // whether the rest of the pattern follows a slash, or is the whole pattern
+
 	for pattern != "" {
 		switch {
 		case atPartStart && pattern == Everything:

@@ -2,9 +2,13 @@
 // no name can match, guesses what their author meant, and compares patterns with each other. Its functions
 // have no side effects.
 //
-// The syntax is that of the library doublestar. A name consists of parts, which are separated by slashes. *
-// matches any text without a slash, ** any number of parts, ? one character, [a-c] one of the listed
-// characters, and {a,b} one of the listed alternatives.
+// A name consists of parts, which are separated by slashes. Patterns have the syntax of the library doublestar:
+//
+//   - any text without a slash
+//     **     any number of parts
+//     ?      one character
+//     [a-c]  one of the listed characters
+//     {a,b}  one of the listed alternatives
 package pattern
 
 import (
