@@ -117,7 +117,8 @@ func (s Schedule) At(t time.Time) int64 {
 		beganYesterday := p.GetDays()&yesterday != 0
 		isBeforeEnd := minute < p.GetTo()
 
-		runsSinceToday := beganToday && (overnight || isBeforeEnd)
+		stillRuns := overnight || isBeforeEnd
+		runsSinceToday := beganToday && stillRuns
 		runsSinceYesterday := beganYesterday && overnight && isBeforeEnd
 		if runsSinceToday || runsSinceYesterday {
 			return max(p.GetRate(), Unlimited)

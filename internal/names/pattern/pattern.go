@@ -108,7 +108,8 @@ func (k Kind) Check(pattern string) error {
 		case alternative == pattern:
 			return fmt.Errorf("no %s can match %s: it %s%s", noun, quote(pattern), reason, RegexpHint(pattern))
 		default:
-			return fmt.Errorf("no %s can match %s in %s: it %s%s", noun, quote(alternative), quote(pattern), reason, RegexpHint(alternative))
+			return fmt.Errorf("no %s can match %s in %s: it %s%s",
+				noun, quote(alternative), quote(pattern), reason, RegexpHint(alternative))
 		}
 	}
 	return nil
@@ -148,8 +149,8 @@ func (k Kind) whyInvalid(pattern string) string {
 	case !k.canMatch(elements):
 		return describeMisplacedChar(pattern)
 	case k.headquarters != "" && !overlap(elements, parseElements(k.headquarters+"/**")):
-		return fmt.Sprintf("does not begin with %s, as all groups do; write the whole path, such as %[1]s/%s", k.headquarters,
-			pattern)
+		return fmt.Sprintf("does not begin with %s, as all groups do; write the whole path, such as %[1]s/%s",
+			k.headquarters, pattern)
 	}
 	return ""
 }
