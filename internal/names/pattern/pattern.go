@@ -4,11 +4,11 @@
 //
 // A name consists of parts, which are separated by slashes. Patterns have the syntax of the library doublestar:
 //
-//   - any text without a slash
-//     **     any number of parts
-//     ?      one character
-//     [a-c]  one of the listed characters
-//     {a,b}  one of the listed alternatives
+//   - "*" matches any text without a slash.
+//   - "**" matches any number of parts.
+//   - "?" matches one character.
+//   - "[a-c]" matches one of the listed characters.
+//   - "{a,b}" matches one of the listed alternatives.
 package pattern
 
 import (
