@@ -29,6 +29,7 @@ type NoDataError struct {
 
 func (e *NoDataError) Error() string { return e.message }
 
+// errIncompatibleValues means that an operator or a function got a value of the wrong type.
 var errIncompatibleValues = errors.New("the condition can't compare or compute these values")
 
 // Holds evaluates the condition for an answer and its baseline. Both must have the form for which the
@@ -202,6 +203,7 @@ func (e *evaluation) evalMember(node ast.Node) (x value, shortCircuited bool, er
 	if isField {
 		x.part = parent.part + "." + name
 	}
+
 	if err != nil {
 		return x, false, err
 	}

@@ -180,7 +180,8 @@ func (h History) MergeSettings(table, other *catalogv1.Access) *catalogv1.Access
 		if !slices.EqualFunc(ownSettings, next, setting.equal) {
 			k.write(merged, next)
 			merged.Merged = append(merged.Merged, k.name)
-			// If a table has only grants, their author is its administrator. So the author is taken over, too.
+			// A table that has only grants is administered by their author, so the author is copied with the
+			// roles.
 			if k.name == Roles {
 				merged.ChangedBy = other.GetChangedBy()
 			}

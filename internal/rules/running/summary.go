@@ -8,7 +8,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Cluster is the latest report of one cluster, as its group has received it.
+// Cluster is the latest report of one cluster, as its group has received it. A cluster is a place that runs
+// images, such as a Kubernetes cluster. A workload, such as a Deployment, has moved to a release once it uses
+// the release's image.
 type Cluster struct {
 	Name string
 	// Images has the entries of the report by image. Their state is Unknown if the report has expired.
@@ -208,8 +210,8 @@ func (s Subject) mustMove(entry Image, digest string) bool {
 		return false
 	}
 
-	// A workload that has had an image other than the replaced ones since before the release follows another
-	// version, and need not move.
+	// The workload has none of the replaced images. If it has had its image since before the release, it
+	// follows another version, and need not move.
 	hadOtherVersion := len(s.Replaced) > 0 && entry.Since < s.ReleasedRevision
 	return !hadOtherVersion
 }
