@@ -324,7 +324,10 @@ func (e *evaluation) evalLogical(n *ast.BinaryNode, decisive bool) (value, error
 	operands := []ast.Node{n.Left, n.Right}
 	evalOperand := func(i int) (bool, error) { return e.evalBool(operands[i]) }
 	found, err := anyTestReturns(len(operands), decisive, evalOperand)
-	return value{data: found == decisive}, err
+	if found {
+		return value{data: decisive}, err
+	}
+	return value{data: !decisive}, err
 }
 
 // comparesWithNil reports whether n is an explicit test for nil, such as x == nil or x in [nil, 0].

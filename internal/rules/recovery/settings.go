@@ -61,7 +61,8 @@ func (h History) later(x, y *catalogv1.Decision) *catalogv1.Decision {
 // later than the origin of the whole kind.
 func (h History) encodeOrigins(kind string, all origins) (list []*catalogv1.SettingOrigin) {
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		if version := all[name]; name == "" || h.Compare(version, all[""]) > 0 {
+		version := all[name]
+		if name == "" || h.Compare(version, all[""]) > 0 {
 			list = append(list, &catalogv1.SettingOrigin{
 				Kind:    kind,
 				Name:    name,
@@ -229,8 +230,9 @@ func (k kind) merge(own, other []setting, isNewer func(name string) bool) (merge
 
 	// kept has the settings of own that other neither replaces nor deletes.
 	kept := slices.DeleteFunc(slices.Clone(own), func(s setting) bool {
-		isReplacedOrDeleted := otherValues[s.name] != nil || !k.onlyGrows
-		return isNewer(s.name) && isReplacedOrDeleted
+		// The absence of a setting in other deletes it, unless the kind only grows.
+		otherCanOverride := otherValues[s.name] != nil || !k.onlyGrows
+		return isNewer(s.name) && otherCanOverride
 	})
 
 	// The order matters for Group documents. As in "fanoutctl apply", the newer settings keep the places that they

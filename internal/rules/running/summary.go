@@ -158,15 +158,15 @@ func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Runni
 		case entry.State == Unknown:
 			return state
 		case entry.Role == Present, isTemplate && isStale:
-		// The entry proves nothing about the release.
+			continue // The entry proves nothing about the release.
 		case digest != subject.Digest:
 			if subject.mustMove(entry, digest) {
 				unmoved = cmp.Or(unmoved, c.notDeployed(entry, subject))
 			}
 		case isTemplate && entry.State == Healthy:
-		// The template has moved to the release, but does not test it.
+			continue // The template has moved to the release, but does not test it.
 		case entry.Role != Service && failedBefore:
-		// The failure is older than the release.
+			continue // The failure is older than the release.
 		case entry.Role == Job:
 			jobs = Worst(jobs, state)
 		case failedBefore:
@@ -242,9 +242,10 @@ func (c Cluster) stateAfterRollback(entries []Image, subject Subject) (sum *cata
 		state := c.stateOf(entry, subject.Digest)
 		switch {
 		case isTagGone && entry.Tag == subject.Tag && entry.Role != Present:
+			// The workload uses the removed tag, so it is listed whichever image it runs.
 			state.WithoutTag = []string{cmp.Or(entry.Workload, c.Name)}
 		case digest != subject.Digest, IsTemplate(entry.Role):
-			continue
+			continue // The workload does not run the release.
 		}
 		sum = Worst(sum, state)
 	}
