@@ -97,10 +97,17 @@ func (c *Condition) UsesBaseline() bool {
 // A loop, such as all or filter, may iterate only over a part of the answer, and a nested loop only over a
 // part of the current entry. So the costs of nested loops can't multiply.
 var (
-	operators = []string{"==", "!=", "<", "<=", ">", ">=", "&&", "||", "and", "or", "+", "-", "*", "/", "%", "**", "^", "??",
-		"in", "contains", "startsWith", "endsWith"}
-	builtins = []string{"len", "all", "any", "none", "one", "count", "filter", "sum", "mean", "median", "min", "max", "first",
-		"last", "abs", "ceil", "floor", "round"}
+	operators = []string{
+		"==", "!=", "<", "<=", ">", ">=",
+		"&&", "||", "and", "or",
+		"+", "-", "*", "/", "%", "**", "^",
+		"??", "in", "contains", "startsWith", "endsWith",
+	}
+	builtins = []string{
+		"len", "all", "any", "none", "one", "count", "filter",
+		"sum", "mean", "median", "min", "max", "first", "last",
+		"abs", "ceil", "floor", "round",
+	}
 )
 
 // inspect walks the syntax tree from node down. It returns an error for any feature that conditions do not
