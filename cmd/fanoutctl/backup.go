@@ -55,7 +55,7 @@ func (a *app) backUp(ctx context.Context, configFile, name string) error {
 
 	contents, err := backup.List(configFile, os.LookupEnv)
 	if err != nil {
-		return &advice.Problem{What: err.Error(), Hint: whereHint, Err: err}
+		return &advice.Error{What: err.Error(), Hint: whereHint, Err: err}
 	}
 
 	cfg := contents.Config
@@ -64,9 +64,9 @@ func (a *app) backUp(ctx context.Context, configFile, name string) error {
 	path, _ := filepath.Abs(name)
 	switch {
 	case !cfg.Headquarters():
-		return &advice.Problem{What: cfg.Group + " is not headquarters, and gets its catalog from its parent", Hint: whereHint}
+		return &advice.Error{What: cfg.Group + " is not headquarters, and gets its catalog from its parent", Hint: whereHint}
 	case cfg.Raft.Standby:
-		return &advice.Problem{
+		return &advice.Error{
 			What: cfg.Site + " is a standby, whose configuration can't run a headquarters",
 			Hint: "Back up another member, or save only the catalog: fanoutctl catalog save FILE",
 		}

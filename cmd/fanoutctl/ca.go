@@ -92,7 +92,7 @@ a certificate, issue it again to the same directory; agents reload the files aut
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(*cobra.Command, []string) error {
 			if err := id.Validate(); err != nil {
-				return &advice.Problem{
+				return &advice.Error{
 					What:  err.Error(),
 					Hint:  "Use --group and --site for an agent, or --user for a user.",
 					Usage: true,

@@ -85,7 +85,7 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 	}
 	retiring := newRetirement(authority, leaked)
 	if len(retiring.old) == 0 {
-		return &advice.Problem{
+		return &advice.Error{
 			What: dir + " has no authority but the current one",
 			Hint: "To see whether a site still trusts an earlier one, run: fanoutctl doctor SITE",
 		}
@@ -106,7 +106,7 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
 	case err != nil && mustCheck && !isForced:
-		return &advice.Problem{
+		return &advice.Error{
 			What: "can't tell which sites would be cut off: " + err.Error(),
 			Hint: "Nothing was changed. Start the agent, or name another one of headquarters with --server. To finish anyway, use --yes.",
 		}
@@ -202,7 +202,7 @@ func refuseToFinish(dir string, sites view.RotationSites) error {
 		hint = append(hint, "A site reports its CA when it is online, unless its agent is older. Wait for it, upgrade it, or check its tls.crt yourself.")
 	}
 
-	return &advice.Problem{
+	return &advice.Error{
 		What: strings.Join(what, "\n"),
 		Hint: "Nothing was changed.\n" + strings.Join(hint, "\n") + "\nThen run the command again. To finish anyway, use --yes.",
 	}

@@ -348,14 +348,14 @@ func fileToReplace(name string) (string, error) {
 
 	target, err := os.Stat(name)
 	if err != nil {
-		return "", &advice.Problem{
+		return "", &advice.Error{
 			What: "following a symbolic link: " + err.Error(),
 			Err:  err,
 			Hint: "Check that the disk of its target is mounted, or name the target itself.",
 		}
 	}
 	if !target.Mode().IsRegular() {
-		return "", &advice.Problem{What: name + " is not a regular file", Hint: `Name a file. To write to a pipe, use "-" and redirect stdout.`}
+		return "", &advice.Error{What: name + " is not a regular file", Hint: `Name a file. To write to a pipe, use "-" and redirect stdout.`}
 	}
 	return filepath.EvalSymlinks(name)
 }
@@ -369,7 +369,7 @@ func createTempCatalog(dataDir string) (f *os.File, cleanUp func(), err error) {
 		var dataDirErr error
 		f, dataDirErr = os.CreateTemp(dataDir, prefix)
 		if dataDirErr != nil {
-			return nil, nil, &advice.Problem{
+			return nil, nil, &advice.Error{
 				What: "creating a temporary file: " + err.Error(),
 				Err:  err,
 				Hint: "Set TMPDIR to a directory that you can write to.",
@@ -420,7 +420,7 @@ func (a *app) restoreCatalog(ctx context.Context, in io.Reader, name string, yes
 
 // damagedCatalogError returns the error for a saved catalog that can't be read. name identifies its source.
 func damagedCatalogError(name string, err error) error {
-	return &advice.Problem{
+	return &advice.Error{
 		What: name + ": " + err.Error(),
 		Hint: "Nothing was changed. Use another backup, or run: fanoutctl catalog adopt",
 		Err:  err,
@@ -433,7 +433,7 @@ func (a *app) acceptCatalog(saved checkedCatalog, name string, yes bool) error {
 	if part := describeCatalogPart(saved.Snapshot); part != "" {
 		warning := fmt.Sprintf("%s has only a part of the catalog: %s. Headquarters will lose everything else", screen.Clean(name), screen.Clean(part))
 		if !yes {
-			return &advice.Problem{What: warning, Hint: "Nothing was changed. To restore it anyway, use --yes."}
+			return &advice.Error{What: warning, Hint: "Nothing was changed. To restore it anyway, use --yes."}
 		}
 		fmt.Fprintln(a.stderr, "Warning: "+warning+".")
 	}

@@ -62,7 +62,7 @@ func (a *app) protectFile(name string, next *checkedCatalog) error {
 		return nil
 	}
 
-	return &advice.Problem{
+	return &advice.Error{
 		What: reason,
 		Hint: "The file was kept. If headquarters has lost its data, restore it: see docs/backup.md.\n" +
 			"To save the agent's catalog anyway, move the file away, or name another one.",

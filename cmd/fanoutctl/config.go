@@ -114,7 +114,7 @@ func (a *app) configUseCommand() *cobra.Command {
 		RunE: func(_ *cobra.Command, args []string) error {
 			return a.changeConfig(func(conf *userconf.File) error {
 				if _, ok := conf.Contexts[args[0]]; !ok {
-					return &advice.Problem{
+					return &advice.Error{
 						What: fmt.Sprintf("context %q does not exist", args[0]),
 						Hint: "To list the contexts, run: fanoutctl config contexts",
 						Err:  userconf.ErrNoContext,
@@ -143,7 +143,7 @@ domain of the certificate, or else that of the CA.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name := args[0]
 			if err := userconf.ValidName(name); err != nil {
-				return &advice.Problem{What: err.Error(), Usage: true, Err: err}
+				return &advice.Error{What: err.Error(), Usage: true, Err: err}
 			}
 
 			return a.changeConfig(func(conf *userconf.File) error {
@@ -168,12 +168,12 @@ func (a *app) updateContext(cmd *cobra.Command, c *userconf.Context) error {
 		c.Server = a.flags.server
 	}
 	if c.Server == "" {
-		return &advice.Problem{What: "a new context requires --server", Usage: true}
+		return &advice.Error{What: "a new context requires --server", Usage: true}
 	}
 
 	server, err := client.ParseAddresses(c.Server)
 	if err != nil {
-		return &advice.Problem{What: err.Error(), Usage: true, Err: err}
+		return &advice.Error{What: err.Error(), Usage: true, Err: err}
 	}
 	c.Server = server.String()
 

@@ -46,7 +46,7 @@ type target struct {
 func (a *app) resolveTarget() (target, error) {
 	conf, err := userconf.Load(userconf.Path(a.env))
 	if err != nil {
-		return target{}, &advice.Problem{What: err.Error(), Hint: "Fix the file, or delete it.", Err: err}
+		return target{}, &advice.Error{What: err.Error(), Hint: "Fix the file, or delete it.", Err: err}
 	}
 
 	name := a.flags.context
@@ -55,7 +55,7 @@ func (a *app) resolveTarget() (target, error) {
 	}
 	saved, hasContext := conf.Contexts[name]
 	if a.flags.context != "" && !hasContext {
-		return target{}, &advice.Problem{
+		return target{}, &advice.Error{
 			What:  fmt.Sprintf("context %q does not exist", a.flags.context),
 			Hint:  "To list the contexts, run: fanoutctl config contexts",
 			Usage: true,
@@ -83,7 +83,7 @@ func (a *app) resolveTarget() (target, error) {
 	ownPod := pod.Find(a.env)
 	if ownPod != nil && server == "" {
 		if !ownPod.IsSite() {
-			return target{}, &advice.Problem{
+			return target{}, &advice.Error{
 				What: "this pod is not a site yet",
 				Hint: "To see what it waits for, run kubectl logs " + ownPod.Name,
 			}
@@ -95,7 +95,7 @@ func (a *app) resolveTarget() (target, error) {
 		server = "unix:" + defaultSocket(runSocket, dataSocket)
 	}
 	if t.servers, err = client.ParseAddresses(server); err != nil {
-		return target{}, &advice.Problem{What: err.Error(), Usage: true, Err: err}
+		return target{}, &advice.Error{What: err.Error(), Usage: true, Err: err}
 	}
 
 	if fromContext && !t.isSocket() {
@@ -135,7 +135,7 @@ func trustDomainOf(t userconf.TLS) (string, error) {
 
 	certs, err := serving.ReadCertificates(file)
 	if err != nil {
-		return "", &advice.Problem{
+		return "", &advice.Error{
 			What: "can't read the certificate: " + err.Error(),
 			Err:  err,
 			Hint: "--tls-cert and --tls-ca, or FANOUT_TLS_CERT and FANOUT_TLS_CA, must be the names of files.",
@@ -211,7 +211,7 @@ func (a *app) connectTo(t target) (_ *client.Client, err error) {
 		}
 		for _, flag := range required {
 			if flag.value == "" && !hasOnlyCA {
-				return nil, &advice.Problem{
+				return nil, &advice.Error{
 					What:  flag.name + " is missing",
 					Hint:  "TLS requires --tls-cert, --tls-key and --tls-ca, or a context that has them.",
 					Usage: true,

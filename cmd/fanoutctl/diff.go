@@ -159,7 +159,7 @@ func resolveSite(tree *adminv1.TreeResponse, name string) (string, error) {
 		return "", fmt.Errorf("group %s has no member with a registry", name)
 	}
 
-	return "", &advice.Problem{
+	return "", &advice.Error{
 		What: fmt.Sprintf("no site or group is named %q", name),
 		Hint: "To list the sites and groups, run: fanoutctl tree",
 	}

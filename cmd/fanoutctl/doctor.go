@@ -85,7 +85,7 @@ func runChecks(ctx context.Context, c *client.Client, req *adminv1.DoctorRequest
 			// An older agent ignores TestNotify, and runs its usual checks instead.
 			isUsualCheck := func(c *adminv1.Check) bool { return c.GetName() == "configuration" }
 			if req.GetTestNotify() && slices.ContainsFunc(r.GetChecks(), isUsualCheck) {
-				return &advice.Problem{
+				return &advice.Error{
 					What: "the agent of " + view.Clean(r.GetSite()) + " is too old for --test-notify",
 					Hint: "Upgrade it.",
 				}

@@ -146,7 +146,7 @@ func (l *eventList) printEvents(ctx context.Context, c *client.Client) error {
 		// Do without the history. An agent has its own events even if it is older, or if its group has no leader.
 		return l.printAgentEvents(ctx, c, false)
 	case status.Code(err) == codes.Unimplemented:
-		return &advice.Problem{
+		return &advice.Error{
 			What: "the agent or the leader of its group is too old for --since",
 			Hint: "Upgrade the agents of that group, or run the command without --since.",
 		}

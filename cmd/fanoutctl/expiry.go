@@ -33,7 +33,7 @@ func explainExpiry(err error) error {
 	if !errors.Is(err, identity.ErrExpired) {
 		return err
 	}
-	return &advice.Problem{
+	return &advice.Error{
 		What: err.Error(),
 		Err:  err,
 		Hint: "For a new one, ask an administrator to run: fanoutctl token create --user NAME\n" +

@@ -160,7 +160,7 @@ func (a *app) harborPassword(username, file, url string, number int, previous st
 	}
 
 	if !a.canAsk {
-		return "", &advice.Problem{
+		return "", &advice.Error{
 			What:  "the password of " + username + " at " + url + " is missing",
 			Usage: true,
 			Hint:  "Set --password-file, or the environment variable " + harborPasswordVariable + ".",

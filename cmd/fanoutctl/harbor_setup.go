@@ -67,7 +67,7 @@ func (a *app) harborSetupCommand() *cobra.Command {
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if pod.Find(a.env) != nil {
-				return &advice.Problem{
+				return &advice.Error{
 					What: "a pod takes Harbor's account from a secret, which this command can't write",
 					Hint: "Run it on your own machine, with --secrets-dir: see \"Beside Harbor\" in docs/kubernetes.md.",
 				}

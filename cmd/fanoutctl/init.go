@@ -338,7 +338,7 @@ func (a *app) checkInitFlags(s *firstSite) error {
 	}
 	_, err := userconf.Load(userconf.Path(a.env))
 	if err != nil {
-		return &advice.Problem{
+		return &advice.Error{
 			What: err.Error(),
 			Hint: "The new site gets a context there. Fix the file, or move it away.",
 			Err:  err,
@@ -385,7 +385,7 @@ func (a *app) adoptTrustDomain(s *firstSite, isDomainGiven bool) error {
 				remove += " " + phrase.ShellQuote(name)
 			}
 		}
-		return &advice.Problem{
+		return &advice.Error{
 			What: fmt.Sprintf("the authority in %s is of trust domain %s, not %s", s.Authority, domain, s.TrustDomain),
 			Hint: "To use it, leave out --trust-domain. If no other site has a certificate from it, you can remove it: " + remove,
 		}
@@ -454,11 +454,11 @@ func (s *firstSite) preparePaths() error {
 		if site, _ := existing.Read(s.Dir, os.LookupEnv); site != nil {
 			hint = strings.TrimSpace(hint + "\n" + site.RegistryHint(s.Registry))
 		}
-		return &advice.Problem{What: s.configFile() + " exists; it is not overwritten", Hint: hint, Err: err}
+		return &advice.Error{What: s.configFile() + " exists; it is not overwritten", Hint: hint, Err: err}
 	}
 
 	if err := checkWritable(s.Dir); err != nil {
-		return &advice.Problem{
+		return &advice.Error{
 			What: err.Error(),
 			Hint: "Run the command as root, or choose another directory with --dir.",
 			Err:  err,

@@ -38,10 +38,10 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, ownPod *pod.Pod,
 		return err
 	}
 	if ownPod.IsSite() {
-		return &advice.Problem{What: ownPod.Name + " is a site already", Hint: "To check it, run: fanoutctl doctor"}
+		return &advice.Error{What: ownPod.Name + " is a site already", Hint: "To check it, run: fanoutctl doctor"}
 	}
 	if !release.MayCreateFabric() {
-		return &advice.Problem{
+		return &advice.Error{
 			What: "the release of " + ownPod.Name + " belongs to a fabric already",
 			Hint: "To let this pod join it, run at headquarters: " + release.TokenCommand(ownPod.Name),
 		}
@@ -111,7 +111,7 @@ func (a *app) awaitPod(ctx context.Context) error {
 			}
 		}
 
-		return &advice.Problem{
+		return &advice.Error{
 			What: "the files were written, but the agent has not started",
 			Hint: "To see why, run kubectl logs for this pod.",
 		}

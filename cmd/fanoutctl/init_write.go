@@ -103,7 +103,7 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 
 	if s.systemd != nil {
 		if err := s.systemd.Install(ctx, s.Dir, s.DataDir, s.Registry.Data); err != nil {
-			return &advice.Problem{
+			return &advice.Error{
 				What: "preparing the service: " + err.Error(),
 				Err:  err,
 				Hint: "Correct that, and run the command again. Or run the agent without a service: add --no-service.",
@@ -221,7 +221,7 @@ func (s *firstSite) checkConfig(text []byte) error {
 		err = agent.Check(cfg)
 	}
 	if err != nil {
-		return &advice.Problem{
+		return &advice.Error{
 			What: err.Error(),
 			Hint: "There is no " + s.configFile() + " yet. Correct that, and run the command again.",
 			Err:  err,
@@ -251,7 +251,7 @@ func (a *app) startFirstSite(ctx context.Context, s *firstSite, doc *view.FirstS
 		err = a.awaitAgent(ctx, s)
 	}
 	if err != nil {
-		return &advice.Problem{
+		return &advice.Error{
 			What: "the site is set up, but its agent does not answer: " + err.Error(),
 			Hint: "To see why, run: journalctl -u " + service.Name,
 			Err:  err,

@@ -88,7 +88,7 @@ func (a *app) joinAs(ctx context.Context, enrollment *join.Enrollment, user, out
 		}
 		// Check the configuration file before the token is used up.
 		if _, err := userconf.Load(path); err != nil {
-			return &advice.Problem{What: err.Error(), Hint: "Fix the file, or delete it.", Err: err}
+			return &advice.Error{What: err.Error(), Hint: "Fix the file, or delete it.", Err: err}
 		}
 		// The name includes the start of the CA's checksum, so that each fabric gets its own directory.
 		dir = filepath.Join(filepath.Dir(path), "users", fmt.Sprintf("%s-%.4x", user, enrollment.Authorities[0]))
@@ -96,7 +96,7 @@ func (a *app) joinAs(ctx context.Context, enrollment *join.Enrollment, user, out
 
 	server, err := enrollment.EnrollUser(ctx, user, dir)
 	if errors.Is(err, join.ErrNoAnswer) {
-		return &advice.Problem{
+		return &advice.Error{
 			What: err.Error(),
 			Hint: "Run the same command again when an agent can be reached.",
 			Err:  err,

@@ -124,10 +124,10 @@ func (a *app) savedLogin(t userconf.TLS) (*client.Login, error) {
 	path := userconf.LoginPath(a.env, t.TrustDomain)
 	saved, err := userconf.LoadLogin(path)
 	if err != nil {
-		return nil, &advice.Problem{What: err.Error(), Hint: "Run: fanoutctl login", Err: err}
+		return nil, &advice.Error{What: err.Error(), Hint: "Run: fanoutctl login", Err: err}
 	}
 	if saved == nil {
-		return nil, &advice.Problem{
+		return nil, &advice.Error{
 			What:  "you are not logged in to " + t.TrustDomain,
 			Hint:  "Run: fanoutctl login. Or use a certificate: --tls-cert and --tls-key.",
 			Usage: true,
@@ -216,7 +216,7 @@ func (a *app) login(ctx context.Context, opts loginFlags) error {
 		if t.tls.Cert != "" {
 			what = "you use a certificate for " + t.servers.String() + ", so no login is needed"
 		}
-		return &advice.Problem{
+		return &advice.Error{
 			What:  what,
 			Usage: true,
 			Hint:  "Set --server HOST:PORT and --tls-ca without a certificate, or use a context that has them (fanoutctl config set).",

@@ -76,7 +76,7 @@ var errTimeout = errors.New("timed out")
 func (a *app) exitCode(ctx context.Context, err error) int {
 	var (
 		exit    *exitError
-		problem *advice.Problem
+		problem *advice.Error
 	)
 	switch {
 	case err == nil:
@@ -100,7 +100,7 @@ func (a *app) exitCode(ctx context.Context, err error) int {
 func (a *app) printError(ctx context.Context, err error) {
 	var (
 		exit    *exitError
-		problem *advice.Problem
+		problem *advice.Error
 		hint    string
 	)
 

@@ -104,7 +104,7 @@ A runtime can ignore the files without a message. To find that out, run "fanoutc
 func buildMirror(ctx context.Context, c *client.Client, opts mirror.Options) (*mirror.Mirror, error) {
 	tree, err := getTree(ctx, c)
 	if status.Code(err) == codes.PermissionDenied {
-		return nil, &advice.Problem{
+		return nil, &advice.Error{
 			What: status.Convert(err).Message(),
 			Hint: "If your role covers a region, ask an agent there with --server, and name headquarters' registry with --name.",
 		}

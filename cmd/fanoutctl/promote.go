@@ -263,7 +263,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 		// This call starts the rollout.
 		r, err := a.startRollout(ctx, c, p.req)
 		if client.IsUnavailable(err) {
-			return &advice.Problem{
+			return &advice.Error{
 				What: c.Explain(err).Error(),
 				Hint: "The rollout may have started anyway; to check, run: fanoutctl rollout list",
 				Err:  err,
@@ -423,5 +423,5 @@ func (a *app) confirm(ctx context.Context, question, declinedText string) error 
 	if answer == "y" || answer == "yes" {
 		return nil
 	}
-	return &advice.Problem{What: declinedText, Err: errNotConfirmed}
+	return &advice.Error{What: declinedText, Err: errNotConfirmed}
 }

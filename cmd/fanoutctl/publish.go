@@ -342,7 +342,7 @@ func (a *app) publishOne(
 
 		// An older agent ignores ExactRef, so it rejects the request for having no ref.
 		if req.GetExactRef() != "" && status.Code(err) == codes.InvalidArgument {
-			return &advice.Problem{
+			return &advice.Error{
 				What: fmt.Sprintf("the agent at %s is too old to publish a tag with its digest", c.Server()),
 				Hint: "Upgrade all agents of headquarters. Or write REPOSITORY:TAG to publish the tag, or REPOSITORY@DIGEST to pin the image.",
 			}
@@ -491,7 +491,7 @@ func (p publishResult) verdict(ref string, wait bool) (code int, text, hint stri
 	case p.err == nil:
 		return exitOK, "", ""
 	case !errors.Is(p.err, errTimeout):
-		var problem *advice.Problem
+		var problem *advice.Error
 		if errors.As(p.err, &problem) {
 			hint = problem.Hint
 		}

@@ -123,7 +123,7 @@ func (a *app) readImageIDs(name string) ([]string, error) {
 	ids := parseImageIDs(text)
 	if len(ids) == 0 {
 		// The command that should have listed them may have failed. Without an error, the pins would expire unnoticed.
-		return nil, &advice.Problem{What: name + " has no image IDs", Hint: "To list them, run: kubectl get pods -A -o jsonpath='{..imageID}'"}
+		return nil, &advice.Error{What: name + " has no image IDs", Hint: "To list them, run: kubectl get pods -A -o jsonpath='{..imageID}'"}
 	}
 	return ids, nil
 }
@@ -157,7 +157,7 @@ func (a *app) pinFile(ctx context.Context, flags *pinFlags) error {
 
 			// An older agent ignores ImageIds, so it rejects the request for having no ref.
 			if status.Code(err) == codes.InvalidArgument {
-				return &advice.Problem{
+				return &advice.Error{
 					What: fmt.Sprintf("the agent at %s is too old to pin digests", c.Server()),
 					Hint: "Upgrade all agents of headquarters.",
 				}

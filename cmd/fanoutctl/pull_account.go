@@ -226,12 +226,12 @@ func (a *app) pullSecret(file string) (string, error) {
 	secret := textfile.Value(content)
 	switch {
 	case strings.ContainsAny(secret, "\r\n") || strings.HasPrefix(secret, "{"):
-		return "", &advice.Problem{
+		return "", &advice.Error{
 			What: file + " has more than a secret",
 			Hint: "Write only the secret into it. In a file that Harbor has exported, that is the value of \"secret\".",
 		}
 	case len(secret) < minSecretLength || len(secret) > maxSecretLength:
-		return "", &advice.Problem{
+		return "", &advice.Error{
 			What: fmt.Sprintf("the secret in %s has %d bytes", file, len(secret)),
 			Hint: fmt.Sprintf("It needs %d to %d. To get a new secret, run 'fanoutctl pull-account create' or 'rotate' "+
 				"without --secret-file.", minSecretLength, maxSecretLength),

@@ -51,7 +51,7 @@ func (a *app) askQuestion(ctx context.Context, text, defaultAnswer string, valid
 		line, err := a.readLine(ctx)
 		if errors.Is(err, io.EOF) {
 			fmt.Fprintln(a.stderr)
-			err = &advice.Problem{What: "the question has no answer, so nothing was changed", Err: err}
+			err = &advice.Error{What: "the question has no answer, so nothing was changed", Err: err}
 		}
 		if err != nil {
 			return "", err

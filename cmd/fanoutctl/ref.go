@@ -40,7 +40,7 @@ func parseRefWithoutDefault(text string) (ref string, tagged bool, err error) {
 		_, _, err = registry.ParseRef(pasted.Join(whole, name.Tag, ""))
 	}
 	if err != nil {
-		return "", false, &advice.Problem{
+		return "", false, &advice.Error{
 			What:  err.Error(),
 			Hint:  "Write REPOSITORY:TAG, such as team/app:1.4.",
 			Usage: true,

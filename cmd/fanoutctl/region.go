@@ -62,7 +62,7 @@ func retryInRegion(ctx context.Context, c *client.Client, group *string, call fu
 		*group = regions[0]
 		return call()
 	}
-	return &advice.Problem{
+	return &advice.Error{
 		What: "permission denied: you may view several regions, but not all groups",
 		Err:  err,
 		Hint: "Name one of them: " + view.Clean(strings.Join(regions, ", ")),

@@ -234,7 +234,7 @@ func (a *app) connectReporter(tokenFile string) (*client.Client, error) {
 
 	token, err := reporter.ReadToken(tokenFile)
 	if err != nil {
-		return nil, &advice.Problem{
+		return nil, &advice.Error{
 			What: "--token-file: " + err.Error(),
 			Err:  err,
 			Hint: "To get a token, run: fanoutctl token create --reporter NAME --group GROUP",

@@ -41,7 +41,7 @@ func (a *app) reportKubernetes(cmd *cobra.Command, flags *reportFlags) error {
 		_, err := a.sendReport(ctx, flags.tokenFile, report)
 
 		// The error is only logged, so add the hint to its text.
-		if p, ok := errors.AsType[*advice.Problem](err); ok && p.Hint != "" {
+		if p, ok := errors.AsType[*advice.Error](err); ok && p.Hint != "" {
 			return fmt.Errorf("%w. %s", err, p.Hint)
 		}
 		return err

@@ -104,7 +104,7 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 	configFile := archive.Config.Path
 	changes, err := archive.StartAlone()
 	if err != nil {
-		return &advice.Problem{
+		return &advice.Error{
 			What: "reading " + configFile + " in the backup: " + err.Error(),
 			Hint: useAnotherBackupHint,
 			Err:  err,
@@ -183,7 +183,7 @@ func writeRestoredFiles(
 	if cfg != nil {
 		path, err := archive.PlaceCatalog(cfg, savedCatalog)
 		if err != nil {
-			return nil, &advice.Problem{
+			return nil, &advice.Error{
 				What: "restoring the catalog: " + err.Error(),
 				Err:  err,
 				Hint: "Check the disk of " + screen.Clean(cfg.DataDir) + ", and run the command again, as root or as the agent's user.",
@@ -196,7 +196,7 @@ func writeRestoredFiles(
 
 	for _, f := range plan.Missing {
 		if err := f.Create(); err != nil {
-			return nil, &advice.Problem{
+			return nil, &advice.Error{
 				What: "restoring " + f.Path + ": " + err.Error(),
 				Err:  err,
 				Hint: "On a machine, run the command as root. In a pod, mount the secret that had this file. Then run the command again.",
@@ -270,7 +270,7 @@ func checkBackupOfPod(archive *backup.Archive, ownPod *pod.Pod) error {
 		return err
 	}
 	if publishes {
-		return &advice.Problem{
+		return &advice.Error{
 			What: "the value config.publish.existing could let this pod take the old tags of its registry for pushes",
 			Hint: "Nothing was changed. Set it to ignore with helm upgrade, and run the command again.",
 		}
@@ -278,10 +278,10 @@ func checkBackupOfPod(archive *backup.Archive, ownPod *pod.Pod) error {
 
 	cfg, err := config.Parse(archive.Config.Path, archive.Config.Data, os.LookupEnv)
 	if err != nil {
-		return &advice.Problem{What: err.Error(), Hint: useAnotherBackupHint, Err: err}
+		return &advice.Error{What: err.Error(), Hint: useAnotherBackupHint, Err: err}
 	}
 	if cfg.Site != ownPod.Name || cfg.Group != release.Group || archive.Config.Path != ownPod.ConfigFile() {
-		return &advice.Problem{
+		return &advice.Error{
 			Hint: useAnotherBackupHint,
 			What: fmt.Sprintf("the backup has %s of site %s in group %s, but this pod needs "+
 				"%s of site %s in group %s",
@@ -308,7 +308,7 @@ func (a *app) readBackup(name string) (*backup.Archive, []byte, error) {
 		_, err = checkCatalog(io.TeeReader(archive.Catalog, &savedCatalog))
 	}
 	if err != nil {
-		return nil, nil, &advice.Problem{What: inputName(name) + ": " + err.Error(), Hint: useAnotherBackupHint, Err: err}
+		return nil, nil, &advice.Error{What: inputName(name) + ": " + err.Error(), Hint: useAnotherBackupHint, Err: err}
 	}
 	return archive, savedCatalog.Bytes(), nil
 }
@@ -326,7 +326,7 @@ func (a *app) openBackup(name string) (io.ReadCloser, error) {
 
 	in := bufio.NewReader(a.stdin)
 	if _, err := in.Peek(1); errors.Is(err, io.EOF) {
-		return nil, &advice.Problem{What: "stdin is empty", Hint: hint}
+		return nil, &advice.Error{What: "stdin is empty", Hint: hint}
 	} else if err != nil {
 		return nil, fmt.Errorf("reading stdin: %w", err)
 	}
@@ -353,19 +353,19 @@ func planRestore(archive *backup.Archive, dirs []string) (*backup.Plan, error) {
 	plan, err := archive.Plan(dirs)
 	switch {
 	case err != nil:
-		return nil, &advice.Problem{
+		return nil, &advice.Error{
 			What: err.Error(),
 			Hint: "Nothing was changed. Run the command as root, or as the agent's user.",
 			Err:  err,
 		}
 	case len(plan.Conflicts) > 0:
-		return nil, &advice.Problem{
+		return nil, &advice.Error{
 			What: "these files differ from the backup, and are not overwritten: " + strings.Join(plan.Conflicts, ", "),
 			Hint: "Nothing was changed. If they are those of this headquarters, only run: fanoutctl catalog restore\n" +
 				"Otherwise move them away, or use a new machine or an empty volume.",
 		}
 	case len(plan.Outside) > 0:
-		return nil, &advice.Problem{
+		return nil, &advice.Error{
 			What: "the backup has files that are not below " + strings.Join(dirs, " or ") + ": " + strings.Join(plan.Outside, ", "),
 			Hint: "Nothing was changed. To write them there, use: " + screen.Clean(dirFlags(plan)),
 		}
@@ -403,7 +403,7 @@ func prepareService(ctx context.Context, systemd *service.Systemd, dataDirs []st
 		err = systemd.Install(ctx, service.ConfigDir, dataDirs...)
 	}
 	if err != nil {
-		return &advice.Problem{
+		return &advice.Error{
 			What: "preparing the service: " + err.Error(),
 			Err:  err,
 			Hint: "Correct that, and run the command again. Or run the agent without a service: add --no-service.",

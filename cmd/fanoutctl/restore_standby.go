@@ -104,7 +104,7 @@ its registry are those of "fanoutctl init". See docs/standby.md.`
 func (a *app) restoreFromStandby(ctx context.Context, standby *standbySite, finishing *finishFlags) error {
 	const whereToRunHint = "Run the command on the machine of the standby, as root or as the agent's user. --config names the agent's file."
 	if err := standby.readConfig(defaultUser(a.env)); err != nil {
-		return &advice.Problem{What: err.Error(), Hint: whereToRunHint, Err: err}
+		return &advice.Error{What: err.Error(), Hint: whereToRunHint, Err: err}
 	}
 
 	socket := "unix:" + standby.config.Fabric.Socket
@@ -131,7 +131,7 @@ func (a *app) restoreFromStandby(ctx context.Context, standby *standbySite, fini
 			err = site.Conflict([]string{"its registry was set up without --registry-host"}, standby.Registry)
 		}
 	default:
-		err = &advice.Problem{What: standby.Name + " is no standby", Hint: whereToRunHint}
+		err = &advice.Error{What: standby.Name + " is no standby", Hint: whereToRunHint}
 	}
 	if err != nil {
 		return err
@@ -196,7 +196,7 @@ func (a *app) leaveStandby(ctx context.Context, c *client.Client, standby *stand
 		return err
 	}
 	if addr := state.GetHeadquarters(); addr != "" {
-		return &advice.Problem{
+		return &advice.Error{
 			What: "headquarters still answers at " + addr,
 			Hint: "Nothing was changed. To replace it all the same, stop its agents first.",
 		}
@@ -227,7 +227,7 @@ func (a *app) leaveStandby(ctx context.Context, c *client.Client, standby *stand
 		err = agent.Check(standby.config)
 	}
 	if err != nil {
-		return &advice.Problem{
+		return &advice.Error{
 			What: err.Error(),
 			Hint: "The site is still a standby. Correct that, and run the command again.",
 			Err:  err,
@@ -249,7 +249,7 @@ func (a *app) chooseRegistry(ctx context.Context, standby *standbySite) error {
 	case standby.Registry.Type == "none":
 		return wrongUsage("headquarters needs a registry", "Name one with --registry, or leave that out for the embedded one.")
 	case standby.Registry.URL != "" && !works:
-		return &advice.Problem{
+		return &advice.Error{
 			What: found.Text,
 			Hint: "Nothing was changed. Check --registry, --registry-username, --registry-password-file and --registry-ca-file.",
 		}
@@ -351,7 +351,7 @@ func (a *app) awaitRestart(ctx context.Context, standby *standbySite) error {
 	if standby.systemd != nil {
 		start, _ = standby.systemd.StartCommand()
 	}
-	return &advice.Problem{
+	return &advice.Error{
 		What: "the agent has not started as headquarters",
 		Hint: "Check its log. If it does not run, start it: " + start + "\nThen run this command again.",
 	}

@@ -53,7 +53,7 @@ A site of headquarters has the CA, too. If it was stolen, then replace that with
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := client.Call(ctx, c.Revoke, req)
 				if client.IsUnavailable(err) && req.GetUser() != "" && !undo {
-					return &advice.Problem{What: c.Explain(err).Error(), Err: err, Hint: hintAfterLostRevocation}
+					return &advice.Error{What: c.Explain(err).Error(), Err: err, Hint: hintAfterLostRevocation}
 				}
 				if err != nil {
 					return err

@@ -127,7 +127,7 @@ func rolloutDocument(resp *adminv1.RolloutsResponse, id string) (view.Rollout, e
 		}
 	}
 
-	return view.Rollout{}, &advice.Problem{
+	return view.Rollout{}, &advice.Error{
 		What: "rollout " + screen.Clean(id) + " does not exist",
 		Hint: "To list the rollouts, run: fanoutctl rollout list",
 	}

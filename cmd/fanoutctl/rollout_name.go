@@ -56,7 +56,7 @@ func resolveRolloutID(ctx context.Context, c *client.Client, name string) (strin
 	}
 
 	if isRef {
-		return "", &advice.Problem{
+		return "", &advice.Error{
 			What: "no rollout has the ref " + name,
 			Hint: "To list the rollouts, run: fanoutctl rollout list\n" +
 				"A push has no rollout. To undo one, push the earlier image to its tag.",

@@ -374,7 +374,7 @@ func explainError(ctx context.Context, c *client.Client, err error) error {
 		return nil
 	}
 	if errors.Is(err, client.ErrNoAnswer) {
-		return &advice.Problem{
+		return &advice.Error{
 			What: fmt.Sprintf("the agent at %s has not responded for %s", c.Server(), client.ResponseTimeout),
 			Hint: "It may be overloaded or stuck. Check its log.",
 			Err:  err,

@@ -50,7 +50,7 @@ The exit code is 1 if the disk is full, or if something could not be read.`,
 		ValidArgsFunction: completeFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if group == "" {
-				return &advice.Problem{What: "--for needs a group, such as hq/guangdong", Usage: true}
+				return &advice.Error{What: "--for needs a group, such as hq/guangdong", Usage: true}
 			}
 
 			doc, err := a.runSeed(cmd.Context(), args[0], func(ctx context.Context, job *seed.Job) (view.Seed, error) {

@@ -151,7 +151,7 @@ func (a *app) printNewToken(ctx context.Context, c *client.Client, req *adminv1.
 
 	// An older agent ignores the fields that it does not support, so check that the stored token has them.
 	if req.Standby && !resp.GetToken().GetStandby() {
-		return &advice.Problem{
+		return &advice.Error{
 			What: "the root of headquarters is too old for --standby",
 			Hint: "Upgrade the agents of headquarters.",
 		}
@@ -160,7 +160,7 @@ func (a *app) printNewToken(ctx context.Context, c *client.Client, req *adminv1.
 		fmt.Fprintln(a.stderr, screen.Clean("Anybody on the site's network will be able to pull from "+strings.Join(hosts, ", ")+
 			", except for what needs a login by the settings."))
 	} else if len(req.RegistryHosts) > 0 {
-		return &advice.Problem{
+		return &advice.Error{
 			What: "the root of headquarters is too old for --registry-host",
 			Hint: "Upgrade the agents of headquarters.",
 		}
@@ -239,7 +239,7 @@ Headquarters has those of sites and users. Each group has those of its own repor
 func listTokens(ctx context.Context, c *client.Client, group string) (*adminv1.TokensResponse, error) {
 	r, err := client.Call(ctx, c.Tokens, &adminv1.TokensRequest{Group: group})
 	if err == nil && group != "" && r.GetGroup() == "" {
-		return nil, &advice.Problem{
+		return nil, &advice.Error{
 			What: "the root of headquarters is too old for --group",
 			Hint: "Upgrade the agents of headquarters.",
 		}
@@ -266,7 +266,7 @@ remove". A reporter that has it can report no more.`,
 
 				req := deleteTokenRequest(r, args[0])
 				if req == nil {
-					return &advice.Problem{
+					return &advice.Error{
 						What: "there is no token " + args[0] + "; it may have ended",
 						Hint: "For the token of a reporter, add --group. To list the tokens, run: fanoutctl token list",
 					}

@@ -112,7 +112,7 @@ func (h *helmLine) complete(ctx context.Context, c *client.Client, req *adminv1.
 	for _, m := range members {
 		prefix, number, _ := splitPodName(m.GetSite())
 		if prefix != h.podPrefix {
-			return &advice.Problem{
+			return &advice.Error{
 				What: fmt.Sprintf("%s has the member %s, which is not a pod of the release %s",
 					req.GetGroup(), m.GetSite(), h.release),
 				Hint: "A group is one release. Correct --group or --site. If that member is gone, run: fanoutctl group forget " + req.GetGroup(),
@@ -129,12 +129,12 @@ func (h *helmLine) complete(ctx context.Context, c *client.Client, req *adminv1.
 
 	switch {
 	case !h.installs() && len(members) == 0:
-		return &advice.Problem{
+		return &advice.Error{
 			What: req.GetGroup() + " has no pod yet",
 			Hint: "To install its release, name fanout's image with --image. If you have done that, wait until " + h.podPrefix + "-0 has joined.",
 		}
 	case h.installs() && h.replicas > 1:
-		return &advice.Problem{
+		return &advice.Error{
 			What: req.GetGroup() + " has several pods already",
 			Hint: "To give one of them a token, leave out --image. If their cluster is gone, run: fanoutctl group forget " + req.GetGroup(),
 		}

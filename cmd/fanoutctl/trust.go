@@ -137,7 +137,7 @@ func createKeys(dir string, ttl time.Duration) (view.SigningKeys, error) {
 	}
 	for _, name := range []string{rootKeyFile, rootPublicFile, signingKeyFile} {
 		if _, err := os.Lstat(filepath.Join(dir, name)); !errors.Is(err, fs.ErrNotExist) {
-			return view.SigningKeys{}, &advice.Problem{
+			return view.SigningKeys{}, &advice.Error{
 				What: filepath.Join(dir, name) + " exists; it is not overwritten",
 				Hint: "To replace the signing key, run fanoutctl trust rotate.",
 				Err:  err,

@@ -52,7 +52,7 @@ region, that is the default.`,
 
 				listener, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(int(port)))
 				if err != nil {
-					return &advice.Problem{
+					return &advice.Error{
 						What: "can't serve the page: " + err.Error(),
 						Hint: "Choose another --port, or leave it out.",
 						Err:  err,

@@ -200,7 +200,7 @@ func (a *app) confirmUnpublish(ctx context.Context, c *client.Client, ref string
 		ref = tag
 	}
 	if id := activeRolloutOf(ctx, c, ref); id != "" {
-		return &advice.Problem{
+		return &advice.Error{
 			What: fmt.Sprintf("%s is under rollout %s", ref, id),
 			Hint: "Wait for its end, or end it: fanoutctl rollout abort " + id,
 		}

@@ -123,12 +123,12 @@ func lostAtHeadquarters(ctx context.Context, c *client.Client) (refs []string, _
 	}
 	groups := tree.GetGroups()
 	if len(groups) == 0 || grouppath.Parent(groups[0].GetGroup()) != "" {
-		return nil, &advice.Problem{What: "--lost needs to see the whole tree", Hint: "Run the command at headquarters."}
+		return nil, &advice.Error{What: "--lost needs to see the whole tree", Hint: "Run the command at headquarters."}
 	}
 
 	for _, m := range groups[0].GetMembers() {
 		if m.GetTrouble().GetExactCause() == cause.RestoreUnfinished {
-			return nil, &advice.Problem{
+			return nil, &advice.Error{
 				What: "no group follows this headquarters yet, so every image looks lost",
 				Hint: "Run: fanoutctl status",
 			}
@@ -165,7 +165,7 @@ func (d *lostImages) reasonToSpare(ctx context.Context, c *client.Client, ref st
 		return "", err
 	}
 	if where.GetNoRoot() != "" {
-		return "", &advice.Problem{What: "headquarters has no leader, so it can't ask the sites", Hint: "Try again later."}
+		return "", &advice.Error{What: "headquarters has no leader, so it can't ask the sites", Hint: "Try again later."}
 	}
 
 	var silent []string

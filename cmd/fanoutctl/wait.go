@@ -132,7 +132,7 @@ func deletionVerdict(ref string, resp *adminv1.UnpublishResponse, last *adminv1.
 		return &exitError{code: exitTimeout, text: "timed out: " + summary + "deletion at the others continues", hint: whereHint}
 	}
 
-	var problem *advice.Problem
+	var problem *advice.Error
 	hint := ""
 	if errors.As(err, &problem) {
 		hint = problem.Hint

@@ -77,7 +77,7 @@ func main() {
 	if err := rootCommand(stderr).ExecuteContext(ctx); err != nil {
 		stop()
 		fmt.Fprintln(stderr, "Error:", err)
-		if problem, ok := errors.AsType[*advice.Problem](err); ok && problem.Hint != "" {
+		if problem, ok := errors.AsType[*advice.Error](err); ok && problem.Hint != "" {
 			fmt.Fprintln(stderr, problem.Hint)
 		}
 		os.Exit(1)

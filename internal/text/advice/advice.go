@@ -1,8 +1,8 @@
 // Package advice defines an error that explains to a user what is wrong, and what to do about it.
 package advice
 
-// Problem is an error whose text is written for users.
-type Problem struct {
+// Error is an error whose text is written for users.
+type Error struct {
 	// What describes what is wrong. It is the text of the error.
 	What string
 	// Hint explains what to do, in full sentences. It may be empty.
@@ -13,5 +13,5 @@ type Problem struct {
 	Err error
 }
 
-func (p *Problem) Error() string { return p.What }
-func (p *Problem) Unwrap() error { return p.Err }
+func (p *Error) Error() string { return p.What }
+func (p *Error) Unwrap() error { return p.Err }

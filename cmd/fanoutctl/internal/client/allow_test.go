@@ -55,7 +55,7 @@ func TestClient_OtherGroup(t *testing.T) {
 	}
 	defer c.Close()
 	_, err = c.Version(t.Context(), &adminv1.VersionRequest{})
-	var problem *advice.Problem
+	var problem *advice.Error
 	if err = c.Explain(err); !errors.As(err, &problem) || !strings.Contains(problem.What, "is of group hq/gd, and the one before was of hq") ||
 		!strings.Contains(problem.Hint, "known_agents") {
 		t.Errorf("%+v", err)

@@ -100,7 +100,7 @@ func ReceiveEach[Req, Resp any](ctx context.Context, timeout time.Duration,
 // mapNoAnswer returns ErrNoAnswer in place of err if the call was canceled because the agent did not respond.
 // An error that already has an explanation for the user is returned unchanged.
 func mapNoAnswer(ctx context.Context, err error) error {
-	explained := errors.As(err, new(*advice.Problem))
+	explained := errors.As(err, new(*advice.Error))
 	if err != nil && !explained && errors.Is(context.Cause(ctx), ErrNoAnswer) {
 		return ErrNoAnswer
 	}

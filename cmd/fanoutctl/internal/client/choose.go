@@ -365,8 +365,8 @@ func (c *Client) allDownError(results []probeResult) error {
 		lines = append(lines, c.Explain(p.err))
 	}
 	all := errors.Join(lines...)
-	problem := &advice.Problem{What: all.Error(), Err: status.Error(codes.Unavailable, all.Error())}
-	if first, ok := errors.AsType[*advice.Problem](all); ok {
+	problem := &advice.Error{What: all.Error(), Err: status.Error(codes.Unavailable, all.Error())}
+	if first, ok := errors.AsType[*advice.Error](all); ok {
 		problem.Hint = first.Hint
 	}
 	return problem

@@ -32,7 +32,7 @@ func IsUnavailable(err error) bool { return status.Code(unwrapStatus(err)) == co
 
 // unwrapStatus returns the gRPC error that an advice.Problem wraps. It returns any other error unchanged.
 func unwrapStatus(err error) error {
-	var p *advice.Problem
+	var p *advice.Error
 	if errors.As(err, &p) && p.Err != nil {
 		return p.Err
 	}
@@ -42,7 +42,7 @@ func unwrapStatus(err error) error {
 // Explain converts the gRPC error of a call to an advice.Problem, which describes what has happened and what
 // the user can do. Other errors are returned unchanged.
 func (c *Client) Explain(err error) error {
-	var p *advice.Problem
+	var p *advice.Error
 	if err == nil || errors.As(err, &p) {
 		return err
 	}
@@ -60,7 +60,7 @@ func (c *Client) Explain(err error) error {
 
 	server := target.addr.String()
 	message := screen.Clean(callStatus.Message())
-	problem := func(what, hint string) error { return &advice.Problem{What: what, Hint: hint, Err: err} }
+	problem := func(what, hint string) error { return &advice.Error{What: what, Hint: hint, Err: err} }
 
 	// If the agent has sent its own advice, that is better than the general hints below.
 	for _, detail := range callStatus.Details() {
@@ -73,12 +73,12 @@ func (c *Client) Explain(err error) error {
 	case codes.Unavailable:
 		return target.explainUnavailable(server, err)
 	case codes.Canceled:
-		return &advice.Problem{
+		return &advice.Error{
 			What: "the agent at " + server + " canceled the request: " + message,
 			Err:  errors.Join(context.Canceled, err),
 		}
 	case codes.DeadlineExceeded:
-		return &advice.Problem{
+		return &advice.Error{
 			What: "the agent at " + server + " timed out: " + message,
 			Err:  errors.Join(context.DeadlineExceeded, err),
 		}
@@ -109,7 +109,7 @@ func (c *Client) Explain(err error) error {
 // explainUnavailable explains an error with the code UNAVAILABLE: either the agent can't answer now, or the
 // connection has failed. server is the member's address as the user sees it.
 func (m *member) explainUnavailable(server string, err error) error {
-	problem := func(what, hint string) error { return &advice.Problem{What: what, Hint: hint, Err: err} }
+	problem := func(what, hint string) error { return &advice.Error{What: what, Hint: hint, Err: err} }
 	message := screen.Clean(wording.Of(err))
 
 	var callErr *callerr.Error
@@ -180,7 +180,7 @@ func (m *member) explainUnavailable(server string, err error) error {
 // explainDialFailure is the last part of explainUnavailable. It explains why no usable connection was established.
 // err is the error of the call, message is its text, and cause is the error of the connection.
 func (m *member) explainDialFailure(server, message string, cause, err error) error {
-	problem := func(what, hint string) error { return &advice.Problem{What: what, Hint: hint, Err: err} }
+	problem := func(what, hint string) error { return &advice.Error{What: what, Hint: hint, Err: err} }
 	isSocket := m.addr.Socket != ""
 	var dnsErr *net.DNSError
 
@@ -201,7 +201,7 @@ func (m *member) explainDialFailure(server, message string, cause, err error) er
 		return problem(fmt.Sprintf("can't reach the agent at %s: no response within %s", server, m.cfg.ConnectTimeout),
 			"Check the address, and that no firewall blocks the connection.")
 	case errors.Is(cause, errNotLoopback):
-		return &advice.Problem{
+		return &advice.Error{
 			What:  cause.Error(),
 			Hint:  "fanoutctl connects to other machines only with TLS: set --tls-cert, --tls-key and --tls-ca.",
 			Usage: true,

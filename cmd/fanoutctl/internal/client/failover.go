@@ -203,7 +203,7 @@ func (c *routedCall) unknownOutcomeError(ctx context.Context, err error) error {
 		return err
 	}
 
-	return &advice.Problem{
+	return &advice.Error{
 		What: c.client.Explain(err).Error(),
 		Err:  err,
 		Hint: "The change may have been made anyway, so it was not sent again. To check, run: " + checkCommand(c.method),
@@ -220,7 +220,7 @@ func (c *Client) suggestOtherMembers(err error) error {
 		}
 	}
 
-	return &advice.Problem{
+	return &advice.Error{
 		What: c.Explain(err).Error(),
 		Err:  err,
 		Hint: "This command is about one agent. To run it at another member, set --server to " + strings.Join(others, " or ") + ".",

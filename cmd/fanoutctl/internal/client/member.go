@@ -34,7 +34,7 @@ type member struct {
 // anything is sent to it.
 func newMember(cfg *Config, addr Address, allow func(*member, identity.ID) error) (*member, error) {
 	if cfg.isPlaintext() && !addr.Loopback() {
-		return nil, &advice.Problem{
+		return nil, &advice.Error{
 			What:  fmt.Sprintf("%s is not on this machine, and fanoutctl connects to other machines only with TLS", addr),
 			Hint:  "Set --tls-cert, --tls-key and --tls-ca, or use a context that has them (fanoutctl config set).",
 			Usage: true,

@@ -61,7 +61,7 @@ func (m *Mirror) checkLogin(opts Options) error {
 func (m *Mirror) checkAccount(site string, logins *adminv1.NodeLogins) error {
 	allowed := logins.GetAccountRepositories()
 	if len(allowed) == 0 {
-		return &advice.Problem{
+		return &advice.Error{
 			What: fmt.Sprintf("no pull account %q is valid at %s", m.account, site),
 			Hint: "To list the accounts, run: fanoutctl pull-account list\nPut a name with a dollar sign in single quotes.",
 		}

@@ -30,7 +30,7 @@ func (m *Mirror) setNames(hq *adminv1.TreeGroup, names []string) error {
 			headquartersURLs = append(headquartersURLs, registryURLs(s)...)
 		}
 		if len(headquartersURLs) == 0 {
-			return &advice.Problem{
+			return &advice.Error{
 				What: "this agent knows no host name of headquarters' registry",
 				Hint: "Name the registry that your manifests use, such as: --name hq.example.com:5000",
 			}

@@ -63,7 +63,7 @@ func New(tree []*adminv1.TreeGroup, opts Options) (*Mirror, error) {
 		}
 	}
 	if siteGroup == nil {
-		return nil, &advice.Problem{
+		return nil, &advice.Error{
 			What: fmt.Sprintf("this agent knows no site or group %q", opts.Site),
 			Hint: "To list them, run: fanoutctl tree",
 		}
@@ -76,7 +76,7 @@ func New(tree []*adminv1.TreeGroup, opts Options) (*Mirror, error) {
 	if opts.Parent {
 		parent := grouppath.Parent(siteGroup.GetGroup())
 		if groups[parent] == nil {
-			return nil, &advice.Problem{
+			return nil, &advice.Error{
 				What: "this agent knows no group above " + siteGroup.GetGroup(),
 				Hint: "Leave out --parent, or ask an agent of a group above.",
 			}
@@ -147,7 +147,7 @@ func (m *Mirror) addGroup(group *adminv1.TreeGroup, opts Options) error {
 	}
 
 	if !found {
-		return &advice.Problem{
+		return &advice.Error{
 			What: group.GetGroup() + " has no registry that other machines are known to reach",
 			Hint: "An embedded registry needs a host name: see --registry-host in docs/embedded.md.\n" +
 				"If the nodes can reach it already, name it with --address.",

@@ -69,7 +69,7 @@ func Check(ctx context.Context, opts Options) (*view.Node, error) {
 			continue
 		}
 		if err != nil {
-			return nil, &advice.Problem{What: err.Error(), Hint: "To repair it, " + setUpAgainHint + "."}
+			return nil, &advice.Error{What: err.Error(), Hint: "To repair it, " + setUpAgainHint + "."}
 		}
 
 		c := checker{Options: opts, name: name, setup: setup, runtime: newRuntime(name, opts)}
@@ -81,7 +81,7 @@ func Check(ctx context.Context, opts Options) (*view.Node, error) {
 		return nil, context.Cause(ctx)
 	}
 	if len(result.Checks) == 0 {
-		return nil, &advice.Problem{
+		return nil, &advice.Error{
 			What: "this machine is not set up as a node: it has no " + mirror.SetupFile(cmp.Or(opts.Runtime, "*")),
 			Hint: "At headquarters, run: fanoutctl mirror SITE --runtime RUNTIME --script\nThen run that script here.",
 		}

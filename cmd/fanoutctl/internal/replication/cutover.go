@@ -106,7 +106,7 @@ func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, 
 	waiting, err := m.giveBack(ctx, current, replaced)
 	if err != nil {
 		// The text of an advice.Problem already lists the disabled rules.
-		if !errors.As(err, new(*advice.Problem)) {
+		if !errors.As(err, new(*advice.Error)) {
 			m.reportUnfinished(replaced.inHarbor(), "Run the command again.")
 		}
 		return nil, err
@@ -154,7 +154,7 @@ func (m Migration) giveBack(ctx context.Context, s *state, planned changes) (wai
 		}
 
 		if len(waiting[c]) > 0 && len(inHarbor) > 0 {
-			return nil, &advice.Problem{
+			return nil, &advice.Error{
 				What: strings.Join(waiting[c], ", ") + " can't be reached, and may not know yet that Harbor has these " +
 					"repositories again; disabled until then: " + inHarbor.names(),
 				Hint: "Run the command again when the sites are back.",

@@ -113,7 +113,7 @@ func TestCutover_Refused(t *testing.T) {
 			harbortest.Rule{Name: "os", Repositories: "base/**"},
 			harbortest.Rule{Name: "rc", Repositories: "tools/**", Tags: "*-rc"})
 		_, err := w.Cutover(t.Context(), req, false)
-		if problem := new(advice.Problem); !errors.As(err, &problem) || !strings.Contains(problem.Hint, want) {
+		if problem := new(advice.Error); !errors.As(err, &problem) || !strings.Contains(problem.Hint, want) {
 			t.Errorf("%v: got %#v, want the hint %q", req, err, want)
 		}
 		if len(w.enabled()) != 4 || len(w.steps)+len(w.notes) > 0 {

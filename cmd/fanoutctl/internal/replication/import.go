@@ -40,7 +40,7 @@ func Import[S RuleSource](ctx context.Context, dir string, sources []S) (doc vie
 	}
 	files, err := rules.ConvertInto(absolute, harbors)
 	if errors.Is(err, rules.ErrNoRules) {
-		err = &advice.Problem{
+		err = &advice.Error{
 			What: err.Error(),
 			Hint: "If other Harbors have the rules, give their addresses, too.",
 			Err:  err,
@@ -75,7 +75,7 @@ func writeRules(dir string, files []rules.File) (view.ImportedRules, error) {
 	for _, f := range files {
 		path := filepath.Join(dir, f.Name())
 		if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
-			return doc, &advice.Problem{
+			return doc, &advice.Error{
 				What: path + " exists; it is not overwritten",
 				Hint: "Choose another directory with --dir.",
 				Err:  err,

@@ -73,7 +73,7 @@ func (s *state) findChanges(req Request, undo bool) (planned changes, err error)
 		c.affectedSites = c.sites
 		planned = append(planned, c)
 		if len(req.Sites) > 0 && c.destination != planned[0].destination {
-			return nil, &advice.Problem{
+			return nil, &advice.Error{
 				What:  "--site is for rules that send images to one registry",
 				Hint:  "Replace the others with another command.",
 				Usage: true,
@@ -88,7 +88,7 @@ func (s *state) findChanges(req Request, undo bool) (planned changes, err error)
 func (s *state) newChange(rule harborRule, sites []string) (*change, error) {
 	for _, site := range sites {
 		if len(s.fabric.membersNamed([]string{site})) == 0 {
-			return nil, &advice.Problem{
+			return nil, &advice.Error{
 				What: "there is no site " + site,
 				Hint: "A site must join before a rule is replaced there. fanoutctl tree lists all sites.",
 			}
@@ -134,7 +134,7 @@ func (s *state) changeForDeletedRule(name string, undo bool) (*change, error) {
 	if undo && len(otherOrphans) > 0 {
 		hint += "\nfanout also delivers in place of rules that it does not have: " + shortList(otherOrphans)
 	}
-	return nil, &advice.Problem{What: fmt.Sprintf("%s has no replication rule %q", s.url, name), Hint: hint}
+	return nil, &advice.Error{What: fmt.Sprintf("%s has no replication rule %q", s.url, name), Hint: hint}
 }
 
 // planCutover returns the changes that replace the requested rules. Its error explains why they can't be
@@ -147,14 +147,14 @@ func (s *state) planCutover(req Request) (changes, error) {
 
 	for _, c := range planned {
 		if len(c.sites) == 0 {
-			return nil, &advice.Problem{
+			return nil, &advice.Error{
 				What: fmt.Sprintf("%s sends images to %s, and no site has this registry", c.policy.Name, c.destination),
 				Hint: "Name the site with --site. fanoutctl tree --wide shows the registries.",
 			}
 		}
 
 		if others := s.unplannedOverlaps(planned, c.harborRule, harborRule.isEnabled); len(others) > 0 {
-			return nil, &advice.Problem{
+			return nil, &advice.Error{
 				What: fmt.Sprintf("%s also sends repositories of %s to %s",
 					strings.Join(ruleNames(others), ", "), c.policy.Name, c.destination),
 				Hint: "Harbor would still put older images there. Replace them together: " +
@@ -183,7 +183,7 @@ func (s *state) checkSameDelivery(list []harborRule, sup supply) error {
 	if len(refusals) == 0 {
 		return nil
 	}
-	return &advice.Problem{What: strings.Join(refusals, "\n"), Hint: "Nothing was changed. To continue anyway, use --yes."}
+	return &advice.Error{What: strings.Join(refusals, "\n"), Hint: "Nothing was changed. To continue anyway, use --yes."}
 }
 
 // planUndo returns the changes that give the requested rules back to Harbor. Its error explains why they can't
@@ -222,7 +222,7 @@ func (s *state) planUndo(req Request) (changes, error) {
 			return len(c.takeoversToEnd) > 0 && slices.Contains(c.affectedSites, m.Site)
 		}
 		if !inShadowMode(m) && slices.ContainsFunc(planned.inHarbor(), stopsAtSite) {
-			return nil, &advice.Problem{
+			return nil, &advice.Error{
 				What: m.Site + " is not in shadow mode, and would deliver beside Harbor",
 				Hint: `Set "mode: shadow" in its configuration, restart its agent, and run the command again.`,
 			}
@@ -310,7 +310,7 @@ func (s *state) checkUndoIsComplete(planned changes, c *change) error {
 	if len(names) == 0 {
 		return nil
 	}
-	return &advice.Problem{
+	return &advice.Error{
 		What: fmt.Sprintf("fanout has also replaced %s, which sends repositories of %s to the same place",
 			strings.Join(names, ", "), c.policy.Name),
 		Hint: "Harbor and fanout would both deliver them. Undo them together: " +
@@ -337,7 +337,7 @@ func (s *state) checkForeignTakeovers(planned changes) error {
 	if len(names) == 0 {
 		return nil
 	}
-	return &advice.Problem{
+	return &advice.Error{
 		What: "fanout still delivers these images in place of rules of other Harbors: " + strings.Join(names, ", ") +
 			"; disabled until that ends: " + planned.names(),
 		Hint: "Give them back, too, and then run this command again:\n  " +

@@ -50,7 +50,7 @@ func (j *Job) Run(ctx context.Context, oldRef, newRef string) (doc view.Savings,
 	var platforms registry.PlatformSelector
 	if j.Platform != "all" {
 		if platforms, err = registry.ParsePlatforms([]string{j.Platform}); err != nil {
-			return doc, &advice.Problem{
+			return doc, &advice.Error{
 				Usage: true,
 				What:  fmt.Sprintf("--platform %q is not valid: write OS/ARCHITECTURE[/VARIANT], such as linux/arm64", j.Platform),
 			}

@@ -37,7 +37,7 @@ func parseSource(text string) (*source, error) {
 	hasBadTag := name.Tag != "" && !registry.ValidTag(name.Tag)
 	hasBadDigest := strings.Contains(text, "@") && !registry.ValidDigest(name.Digest)
 	if name.IsHarborPage || !registry.ValidRepository(name.Repository) || hasBadTag || hasBadDigest {
-		return nil, &advice.Problem{
+		return nil, &advice.Error{
 			What:  fmt.Sprintf("%q is not the name of an image", text),
 			Usage: true,
 			Hint:  "Write HOST/REPOSITORY:TAG or HOST/REPOSITORY@sha256:DIGEST.",
@@ -161,7 +161,7 @@ func (s *source) platformOf(ctx context.Context, config layerdelta.Blob) (string
 
 // explain returns err with the name of the source in front, and with a hint if there is one.
 func (s *source) explain(err error) error {
-	p := &advice.Problem{What: s.String() + ": " + wording.Of(err), Err: err}
+	p := &advice.Error{What: s.String() + ": " + wording.Of(err), Err: err}
 	switch {
 	case errors.Is(err, registry.ErrUnauthorized), errors.Is(err, registry.ErrDenied):
 		p.Hint = "Check the name. If the image is private, run: docker login " + s.Host

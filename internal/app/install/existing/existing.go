@@ -69,7 +69,7 @@ func (s *Site) Conflict(differences []string, want config.Registry) error {
 	if len(differences) == 0 {
 		return nil
 	}
-	return &advice.Problem{
+	return &advice.Error{
 		What: fmt.Sprintf("%s exists and is not overwritten: %s; correct the flags, or edit that file and restart the agent",
 			s.File, strings.Join(differences, "; ")),
 		Hint: s.RegistryHint(want),

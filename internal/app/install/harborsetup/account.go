@@ -171,7 +171,7 @@ func (s *Setup) findAccount(ctx context.Context) (*account, error) {
 // unknownPasswordError returns the error for an account that other agents may use, and whose password is not
 // on this machine.
 func (s *Setup) unknownPasswordError(acct *account) error {
-	return &advice.Problem{
+	return &advice.Error{
 		What: fmt.Sprintf("%s exists, and its password is not in %s", acct.login, s.want.passwordFile),
 		Hint: "If another agent uses the account, copy the file with the password from there, or choose another " +
 			"name with --robot.\nIf none does, delete the account first: add --remove --robot " + acct.name,
@@ -303,7 +303,7 @@ func (s *Setup) setUpPassword(ctx context.Context, acct *account, rights []harbo
 			return "", s.unknownPasswordError(acct)
 		}
 		if agentFile.err != nil && s.agent.uses(acct) {
-			return "", &advice.Problem{
+			return "", &advice.Error{
 				What: fmt.Sprintf("the agent uses %s, and its password can't be read: %v", acct.login, agentFile.err),
 				Hint: "Run the command as root, or choose another account with --robot.",
 				Err:  agentFile.err,
@@ -348,7 +348,7 @@ func (s *Setup) passwordFile(acct *account) (secretFile, error) {
 		if acct.robot == nil {
 			what = fmt.Sprintf("%s exists, but the account %s does not, so the file is for another one", file.path, acct.login)
 		}
-		return file, &advice.Problem{
+		return file, &advice.Error{
 			What: what,
 			Hint: "Choose another file with --registry-password-file, or remove this one if nothing needs it.",
 		}

@@ -77,7 +77,7 @@ func (s *Setup) checkFiles() error {
 // checkSecretFile returns an error if a secret can't be written to a file.
 func checkSecretFile(path string) error {
 	if err := checkDirWritable(path); err != nil {
-		return &advice.Problem{
+		return &advice.Error{
 			What: err.Error(),
 			Err:  err,
 			Hint: "Run the command as root, or choose another directory with --secrets-dir.",

@@ -53,7 +53,7 @@ func (r *Request) Connect(ctx context.Context, reg config.Registry, found discov
 	defer client.Close()
 
 	if err := checkHarbor(ctx, client); err != nil {
-		return nil, &advice.Problem{What: err.Error(), Hint: nothingChanged, Err: err}
+		return nil, &advice.Error{What: err.Error(), Hint: nothingChanged, Err: err}
 	}
 	return &Installer{client: client, env: r.Env}, nil
 }
@@ -101,12 +101,12 @@ func checkFinding(url string, found discover.Finding) error {
 	what := "Harbor can't be set up. " + strings.TrimSuffix(found.Text, ".")
 	switch {
 	case found.Untrusted:
-		return &advice.Problem{
+		return &advice.Error{
 			What: what,
 			Hint: "Nothing was changed. Name the certificate of that authority with --registry-ca-file.",
 		}
 	case found.Type == "":
-		return &advice.Problem{
+		return &advice.Error{
 			What: what,
 			Hint: "Nothing was changed. Check --registry, or wait until Harbor has started. Then run the command again.",
 		}
@@ -225,8 +225,8 @@ func (i *Installer) run(ctx context.Context, opts Options, systemd *service.Syst
 func explainUnfinished(err error) error {
 	hint := "The agent was not started. The same command continues the setup.\n" +
 		`For the flags of "fanoutctl harbor setup", replace --harbor-setup by --no-start, and run that command afterwards.`
-	if problem, ok := errors.AsType[*advice.Problem](err); ok && problem.Hint != "" {
+	if problem, ok := errors.AsType[*advice.Error](err); ok && problem.Hint != "" {
 		hint = problem.Hint + "\n" + hint
 	}
-	return &advice.Problem{What: "setting up Harbor: " + err.Error(), Hint: hint, Err: err}
+	return &advice.Error{What: "setting up Harbor: " + err.Error(), Hint: hint, Err: err}
 }

@@ -65,7 +65,7 @@ func (s *Setup) readPullState(ctx context.Context, fabric Fabric) error {
 	s.pulls.site, err = s.fetchPullAccounts(ctx, fabric)
 	switch {
 	case err != nil && hasNamedAccounts:
-		return &advice.Problem{
+		return &advice.Error{
 			What: "--pull-account needs an answer of the agent: " + err.Error(),
 			Err:  err,
 			Hint: "Run the command without it first, and start the agent. For an agent on another machine, set --server.",

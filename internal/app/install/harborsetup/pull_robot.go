@@ -55,24 +55,24 @@ func (s *Setup) planRobot(ctx context.Context, fabric Fabric, named PullAccount)
 
 	switch {
 	case wanted.account == nil:
-		return wanted, &advice.Problem{
+		return wanted, &advice.Error{
 			What: "there is no pull account " + named.Name,
 			Hint: "To list the accounts, run: fanoutctl pull-account list\nPut a name with a dollar sign in single quotes.",
 		}
 	case !pull.ValidAt(wanted.account, site.Group) && !site.IsOriginal(wanted.robot):
-		return wanted, &advice.Problem{
+		return wanted, &advice.Error{
 			What: fmt.Sprintf("the pull account %s is not valid at %s", named.Name, site.Group),
 			Hint: "At headquarters, add the group with 'fanoutctl pull-account update'.",
 		}
 	case !validName:
-		return wanted, &advice.Problem{
+		return wanted, &advice.Error{
 			What: named.Name + " can't be the name of a robot in this Harbor",
 			Hint: fmt.Sprintf("The name must begin with %s, and continue with small letters and digits, as in '%sclusters'.\n"+
 				"Create a pull account with such a name, or change \"Robot Name Prefix\" in Harbor's configuration, which "+
 				"renames all its robots.", s.robotPrefix, s.robotPrefix),
 		}
 	case !IsSecretAccepted(named.Secret):
-		return wanted, &advice.Problem{
+		return wanted, &advice.Error{
 			What: "Harbor does not accept the secret of " + named.Name,
 			Hint: "It needs a capital letter, a small letter and a digit. 'fanoutctl pull-account rotate' makes such a secret.",
 		}
@@ -103,7 +103,7 @@ func (s *Setup) checkSecret(ctx context.Context, fabric Fabric, a PullAccount) (
 		s.note("Warning: the secret of %s is not verified, because the agent is too old or is of another group.", a.Name)
 		return created, nil
 	case answer.GetSecret() == nil:
-		return created, &advice.Problem{
+		return created, &advice.Error{
 			What: "the file has no valid secret of " + a.Name + ", so nothing was changed",
 			Hint: "Use the secret from the last 'fanoutctl pull-account create' or 'rotate'. This site learns of it only while " +
 				"its link is up.",
@@ -119,7 +119,7 @@ func (s *Setup) checkRobot(ctx context.Context, wanted *wantedRobot) (err error)
 	mayBeOwn := slices.Contains(agentNames, strings.TrimPrefix(wanted.Name, s.robotPrefix))
 	isAgentRobot := wanted.robot != nil && s.isAgent(wanted.robot)
 	if mayBeOwn || isAgentRobot {
-		return &advice.Problem{
+		return &advice.Error{
 			What: wanted.Name + " is the name of an agent's account",
 			Hint: "Create a pull account with another name.",
 		}
@@ -144,7 +144,7 @@ func (s *Setup) checkRobot(ctx context.Context, wanted *wantedRobot) (err error)
 	knownBelowHeadquarters := s.agent.usesThisHarbor && !s.agent.config.Headquarters()
 	wanted.keepsRights = !marked && !knownBelowHeadquarters
 	if wanted.keepsRights && !wanted.hasSecret && !s.mayReplaceSecret(wanted) {
-		return &advice.Problem{
+		return &advice.Error{
 			What: wanted.Name + " exists in Harbor, and does not log in with this secret",
 			Hint: "The command has not created this robot, and can't tell that it belongs to the account.\n" +
 				"Change the robot in Harbor, or delete it there and run the command again.",
@@ -181,19 +181,19 @@ func (s *Setup) projectsFor(account *catalogv1.PullAccount, owner string) ([]str
 
 	switch {
 	case err != nil:
-		return nil, &advice.Problem{
+		return nil, &advice.Error{
 			What: err.Error(),
 			Err:  err,
 			Hint: "The robot would get more than that. Give the account " +
 				"whole projects, as in 'shop/**', or create another account for this site.",
 		}
 	case owner != "" && !slices.Contains(existing, owner):
-		return nil, &advice.Problem{
+		return nil, &advice.Error{
 			What: account.GetName() + " belongs to the project " + owner + ", which this Harbor lacks",
 			Hint: retryHint,
 		}
 	case owner != "" && !layout.Allows(account, owner):
-		return nil, &advice.Problem{
+		return nil, &advice.Error{
 			What: account.GetName() + " belongs to the project " + owner + ", which the account may not pull",
 			Hint: "Add it with 'fanoutctl pull-account update', or create an account whose name has no plus sign.",
 		}
@@ -203,7 +203,7 @@ func (s *Setup) projectsFor(account *catalogv1.PullAccount, owner string) ([]str
 		}
 		return []string{owner}, nil
 	case len(projects) == 0:
-		return nil, &advice.Problem{
+		return nil, &advice.Error{
 			What: "this Harbor has no project from which " + account.GetName() + " may pull",
 			Hint: retryHint,
 		}
@@ -242,7 +242,7 @@ func (s *Setup) setUpRobot(ctx context.Context, wanted wantedRobot) error {
 
 	if change != harbor.Unchanged && !s.opts.DryRun {
 		if err := s.writeRobot(ctx, wanted, mark); err != nil {
-			return &advice.Problem{
+			return &advice.Error{
 				What: wanted.Name + " is not set up: " + err.Error(),
 				Err:  err,
 				Hint: "Run the command again.",

@@ -121,11 +121,11 @@ func (s *Setup) tryDeletions(ctx context.Context, removals []*hookRemoval) (busy
 func removalError(r *hookRemoval) error {
 	const retryHint = "Run the command again: it continues with the webhooks that are left."
 	if r.isBusy() {
-		return &advice.Problem{
+		return &advice.Error{
 			What: "project " + r.project.Name + ": Harbor does not delete the webhook while it has unfinished jobs",
 			Hint: "Check that Harbor's jobservice runs, and that its queue WEBHOOK is not paused.\n" + retryHint,
 			Err:  r.err,
 		}
 	}
-	return &advice.Problem{What: "project " + r.project.Name + ": " + r.err.Error(), Hint: retryHint, Err: r.err}
+	return &advice.Error{What: "project " + r.project.Name + ": " + r.err.Error(), Hint: retryHint, Err: r.err}
 }

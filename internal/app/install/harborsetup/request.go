@@ -102,5 +102,5 @@ func (r *Request) password(ctx context.Context, url string) (string, error) {
 
 // usageError returns the error for a command line that is wrong.
 func usageError(what, hint string) error {
-	return &advice.Problem{What: what, Hint: hint, Usage: true}
+	return &advice.Error{What: what, Hint: hint, Usage: true}
 }

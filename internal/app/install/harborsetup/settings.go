@@ -113,7 +113,7 @@ func (s *Setup) writeConfig(settings []setting) error {
 		_, err = config.Parse(s.agent.file, []byte(text), s.opts.Env)
 	}
 	if err != nil {
-		return &advice.Problem{
+		return &advice.Error{
 			What: fmt.Sprintf("%s was not changed: %v", s.agent.file, err),
 			Hint: "Set these lines yourself.",
 			Err:  err,

@@ -146,14 +146,14 @@ func New(opts Options) (*Setup, error) {
 	if s.agent.isConfigured() {
 		s.systemd = opts.FindService(filepath.Dir(s.agent.file))
 	} else if opts.NeedConfig || opts.Write {
-		return nil, &advice.Problem{
+		return nil, &advice.Error{
 			What: s.agent.file + " does not exist",
 			Hint: "Name the agent's configuration with --config. " +
 				"Without --config and --write, the command prints what to set elsewhere.",
 		}
 	}
 	if opts.FollowPrivate && s.agent.isConfigured() && s.agent.config.Headquarters() {
-		return nil, &advice.Problem{
+		return nil, &advice.Error{
 			What:  "--follow-private is for a Harbor below headquarters",
 			Usage: true,
 			Hint:  "fanout never changes which projects are private at headquarters. Leave the flag out here.",
@@ -209,13 +209,13 @@ func (o Options) checkSite() error {
 	switch {
 	case o.Site == "":
 	case !o.Remove:
-		return &advice.Problem{
+		return &advice.Error{
 			What:  "--site needs --remove",
 			Hint:  "To set up another site, run the command on its machine.",
 			Usage: true,
 		}
 	case !config.ValidSite(o.Site):
-		return &advice.Problem{
+		return &advice.Error{
 			What:  fmt.Sprintf("--site %q is not the name of a site", o.Site),
 			Hint:  "Write it without its group, such as hq-a.",
 			Usage: true,
@@ -254,7 +254,7 @@ func desiredConfigOf(opts Options, url string, a agent) (want desiredConfig, err
 			want.listen = hookListen(have, want.hookURL)
 		}
 		if want.hookURL == "" && !opts.Remove {
-			return want, &advice.Problem{
+			return want, &advice.Error{
 				What:  "Harbor can't reach this agent at " + have.Fabric.Advertise,
 				Hint:  "Set --webhook to an address that it can reach.",
 				Usage: true,
@@ -262,7 +262,7 @@ func desiredConfigOf(opts Options, url string, a agent) (want desiredConfig, err
 		}
 	}
 	if want.hookURL != "" && !strings.HasSuffix(want.hookURL, harbor.HookPath) {
-		return want, &advice.Problem{
+		return want, &advice.Error{
 			What:  "--webhook " + want.hookURL + " is not an address for Harbor's webhooks",
 			Hint:  "Write http://HOST:PORT" + harbor.HookPath + ".",
 			Usage: true,

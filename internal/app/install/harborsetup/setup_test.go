@@ -312,7 +312,7 @@ func (m *setupMachine) checkSetup(running *config.Config, flags Options, hides, 
 		}
 	}
 	if refused {
-		if problem := new(advice.Problem); !errors.As(err, &problem) || !strings.Contains(problem.Hint, "--registry-password-file") {
+		if problem := new(advice.Error); !errors.As(err, &problem) || !strings.Contains(problem.Hint, "--registry-password-file") {
 			t.Errorf("a file of somebody else: %v", err)
 		}
 		return

@@ -54,7 +54,7 @@ func (s *Setup) setUpHookSecret(ctx context.Context, projects []harbor.Project) 
 	case file.text == "" && !s.opts.DryRun:
 		return secret, s.writeSecret(file.path, secret)
 	case file.text != "" && file.text != secret:
-		return "", &advice.Problem{
+		return "", &advice.Error{
 			What: file.path + " is not the secret of the webhooks that the agent accepts",
 			Hint: "Choose another directory with --secrets-dir, or remove this file if nothing needs it.",
 		}
@@ -93,7 +93,7 @@ func webhookError(p harbor.Project, err error) error {
 		hint = "If Harbor refuses private addresses, " + harborrights.AllowWebhooksAdvice + ". Then run the command again. " +
 			"Until then, the agent finds a push only with 'fanoutctl publish' or its next sweep."
 	}
-	return &advice.Problem{What: "project " + p.Name + ": " + err.Error(), Hint: hint}
+	return &advice.Error{What: "project " + p.Name + ": " + err.Error(), Hint: hint}
 }
 
 // hookAddress returns the URL at which Harbor probably reaches an agent. It uses the host at which other

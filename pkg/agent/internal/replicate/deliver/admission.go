@@ -134,7 +134,7 @@ func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke f
 		shortage.Err = err // each ref reports how much space it lacks itself
 		return nil, shortage
 	}
-	dr.Refs.NoteShortage("", refs.Shortage{Ref: d.ref, Bytes: bytes, Err: err})
+	dr.Refs.NoteShortage("", refs.ShortageError{Ref: d.ref, Bytes: bytes, Err: err})
 	return nil, err
 }
 
@@ -172,7 +172,7 @@ func (d *delivery) checkSpace(bytes int64) error {
 // has no space for the given bytes. checkWritable and checkSpace then hold back later deliveries.
 func (d *delivery) noteRefusal(bytes int64, err error) {
 	dr := d.site
-	shortage := refs.Shortage{Ref: d.ref, Bytes: bytes, Err: err}
+	shortage := refs.ShortageError{Ref: d.ref, Bytes: bytes, Err: err}
 
 	switch {
 	case errors.Is(err, registry.ErrReadOnly):

@@ -100,7 +100,7 @@ func (r *Reconciler) backoff(key queue.Key, err error, failures int) (queue.Even
 			return queue.Timeout, pause
 		}
 		return queue.Recovery, pause
-	case errors.As(err, new(refs.Shortage)):
+	case errors.As(err, new(refs.ShortageError)):
 		return queue.Space, upTo(queue.BackoffMax)
 	case errors.Is(err, registry.ErrTooMany):
 		return queue.Registry, upTo(cmp.Or(retryAfter, registryPollInterval))

@@ -18,9 +18,9 @@ import (
 // shortageTimeout is how long a Shortage blocks other refs if its own ref is not tried again.
 const shortageTimeout = 3 * queue.BackoffMax
 
-// Shortage records that the registry had no space for a ref. It is also an error, which explains why another
+// ShortageError records that the registry had no space for a ref. It is also an error, which explains why another
 // ref is not tried.
-type Shortage struct {
+type ShortageError struct {
 	// Ref is the ref that the registry has refused.
 	Ref catalog.Ref
 	// Bytes is how much space the missing content of the ref needs.
@@ -31,22 +31,22 @@ type Shortage struct {
 	refusedAt time.Time
 }
 
-func (s Shortage) Error() string { return s.Err.Error() }
-func (s Shortage) Unwrap() error { return s.Err }
+func (s ShortageError) Error() string { return s.Err.Error() }
+func (s ShortageError) Unwrap() error { return s.Err }
 
 // IsFresh reports whether the registry has only just refused the ref, so that another attempt would have the
 // same result.
-func (s Shortage) IsFresh() bool { return time.Since(s.refusedAt) < time.Second }
+func (s ShortageError) IsFresh() bool { return time.Since(s.refusedAt) < time.Second }
 
 // blocks reports whether the registry would also refuse another ref that needs the given number of bytes.
-func (s Shortage) blocks(ref catalog.Ref, bytes int64) bool {
+func (s ShortageError) blocks(ref catalog.Ref, bytes int64) bool {
 	return time.Since(s.refusedAt) < shortageTimeout && ref != s.Ref && bytes >= s.Bytes
 }
 
 // NoteShortage notes that a project of the registry had no space for a ref. An empty project stands for the
 // whole registry. For each project, the table keeps the shortage of the ref that needs the least space. The
 // shortage ends when that ref is no longer refused.
-func (t *Table) NoteShortage(project string, shortage Shortage) {
+func (t *Table) NoteShortage(project string, shortage ShortageError) {
 	t.apply(shortage.Ref, keepState, func(p *treev1.PendingRef) {
 		p.Refused = true
 		shortage.refusedAt = time.Now()
@@ -67,7 +67,7 @@ func (t *Table) NoteShortage(project string, shortage Shortage) {
 
 // ShortageFor returns the shortage, in the whole registry or in the given project, that blocks a ref which
 // needs the given number of bytes. found is false if the ref may be tried.
-func (t *Table) ShortageFor(project string, ref catalog.Ref, bytes int64) (_ Shortage, found bool) {
+func (t *Table) ShortageFor(project string, ref catalog.Ref, bytes int64) (_ ShortageError, found bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
@@ -76,7 +76,7 @@ func (t *Table) ShortageFor(project string, ref catalog.Ref, bytes int64) (_ Sho
 			return s, true
 		}
 	}
-	return Shortage{}, false
+	return ShortageError{}, false
 }
 
 // NoteDiskHasRoom notes that the disk has room for a ref. If the last attempt failed for lack of room, that
@@ -96,7 +96,7 @@ func (t *Table) NoteDiskHasRoom(ref catalog.Ref) {
 // space. The caller must hold t.mu.
 func (t *Table) endShortage(ref catalog.Ref) {
 	before := len(t.shortages)
-	maps.DeleteFunc(t.shortages, func(_ string, s Shortage) bool { return s.Ref == ref })
+	maps.DeleteFunc(t.shortages, func(_ string, s ShortageError) bool { return s.Ref == ref })
 	if len(t.shortages) < before {
 		t.deps.Queue.Wake(queue.Space)
 	}

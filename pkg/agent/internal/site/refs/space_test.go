@@ -12,7 +12,7 @@ func TestTable_ShortageGrows(t *testing.T) {
 	t.Parallel()
 	f, key := newFixture(t), queue.KeyOf(v2)
 	f.Want(v1, 1)
-	refuse := func(bytes int64) { f.NoteShortage("", Shortage{Ref: v1, Bytes: bytes, Err: registry.ErrDiskFull}) }
+	refuse := func(bytes int64) { f.NoteShortage("", ShortageError{Ref: v1, Bytes: bytes, Err: registry.ErrDiskFull}) }
 	refuse(10)
 	f.must(f.queue.Take(t.Context(), key))
 	f.queue.Finish(key, queue.Result{Wait: queue.Space})

@@ -135,7 +135,7 @@ type Table struct {
 	deferred deferredRecords
 
 	// shortages maps a project to its lack of space. The key "" stands for the whole registry. See space.go.
-	shortages map[string]Shortage
+	shortages map[string]ShortageError
 }
 
 // entry is the part of a ref's state that is kept in memory. Most refs have no entry. A nil pointer in an
@@ -209,7 +209,7 @@ func Open(deps Deps) (*Table, error) {
 		pending:       newPendingRefs(),
 		unpublished:   map[catalog.Ref]*entry{},
 		awaited:       map[catalog.Ref]*entry{},
-		shortages:     map[string]Shortage{},
+		shortages:     map[string]ShortageError{},
 		deliveries:    map[catalog.Ref]*activeDelivery{},
 		waitingCharts: map[catalog.Ref]map[catalog.Ref]bool{},
 	}
