@@ -29,7 +29,7 @@ func (a *Agent) updatePullRules() {
 		// latest rules, unless it comes from a backup.
 		dataDirPrefix := filepath.Clean(a.Config.DataDir) + string(filepath.Separator)
 		hasOwnDisk := !strings.HasPrefix(a.Config.Registry.Data, dataDirPrefix)
-		isRestoring := a.boot.HasFile() || a.Node.Catalog().Founded()
+		isRestoring := a.boot.HasSavedCatalog() || a.Node.Catalog().Founded()
 		mayBeOutdated := isRestoring || !hasOwnDisk
 
 		// Without registry.auth, pushes are anonymous too. They must be able to read, so nothing is refused then.

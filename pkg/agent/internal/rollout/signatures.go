@@ -197,8 +197,8 @@ func (s *signaturePublisher) findMissing(
 		}
 	}
 	// copySignatures adds the changes that copy the signature tags of some digests to a promotion's destination.
-	copySignatures := func(p desired.Promotion, signed []string) {
-		for _, digest := range signed {
+	copySignatures := func(p desired.Promotion, newlySigned []string) {
+		for _, digest := range newlySigned {
 			for _, rec := range signatureRecords(snap, p.From.Repository, digest) {
 				add(s.signatureTagPublish(snap, rec, p), publisher(p))
 			}
@@ -206,7 +206,7 @@ func (s *signaturePublisher) findMissing(
 	}
 
 	// Forget the promotions of the changed repositories. The loop below adds back those that still exist.
-	changed, signed := s.changedRepositories(snap)
+	changed, newlySigned := s.changedRepositories(snap)
 	searched = maps.Clone(s.searched)
 	if searched == nil {
 		searched = map[desired.PromotionKey]bool{}
@@ -222,16 +222,16 @@ func (s *signaturePublisher) findMissing(
 		searched[p.Key()] = true
 		byRef[p.From] = append(byRef[p.From], p)
 		byRef[p.To] = append(byRef[p.To], p)
-		if s.searched[p.Key()] && !signed[p.From.Repository] {
+		if s.searched[p.Key()] && !newlySigned[p.From.Repository] {
 			continue
 		}
 
-		all := s.signableDigests(snap, p.From.Repository, p.Target, sourceReferrers(snap, p))
-		for _, digest := range all {
+		signable := s.signableDigests(snap, p.From.Repository, p.Target, sourceReferrers(snap, p))
+		for _, digest := range signable {
 			byDigest[digest] = append(byDigest[digest], p)
 		}
 		if !s.searched[p.Key()] {
-			copySignatures(p, all)
+			copySignatures(p, signable)
 		}
 	}
 

@@ -61,14 +61,14 @@ func (f *StepFinder) Update(snap *catalog.Snapshot) {
 		}
 	}
 
-	kept := map[string]bool{}
+	inCatalog := map[string]bool{}
 	for _, r := range snap.Rollouts() {
-		kept[r.GetId()] = true
+		inCatalog[r.GetId()] = true
 		f.updateRollout(snap, r)
 	}
 
 	for id := range f.cursors {
-		if !kept[id] {
+		if !inCatalog[id] {
 			delete(f.cursors, id)
 		}
 	}
@@ -232,8 +232,8 @@ func (r *Runner) reportStep(s Step, names notify.Names) {
 		Phase:   s.step.GetPhase(),
 		Wave:    s.step.GetWave(),
 	}
-	if f := rollout.GetRelease(); f != nil {
-		data.Release = f.GetName() + " " + f.GetVersion()
+	if release := rollout.GetRelease(); release != nil {
+		data.Release = release.GetName() + " " + release.GetVersion()
 	}
 
 	var refs []string
@@ -249,12 +249,12 @@ func (r *Runner) reportStep(s Step, names notify.Names) {
 
 	if s.inThisTerm {
 		logStep(r.Logger, s)
-		kind := "Normal"
+		eventType := "Normal"
 		switch s.Kind {
 		case "failed", "paused", "rolling-back", "group":
-			kind = "Warning"
+			eventType = "Warning"
 		}
-		r.Events.AddSentence(kind, StepReason(s.Kind), refs, s.eventMessage(), "")
+		r.Events.AddSentence(eventType, StepReason(s.Kind), refs, s.eventMessage(), "")
 	}
 
 	var groups []string

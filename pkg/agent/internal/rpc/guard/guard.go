@@ -344,8 +344,8 @@ func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, C
 	// The certificate belongs to an agent.
 	caller.Name = "site " + id.Site
 	caller.Agent = id
-	kind := g.kindOf(id)
-	if rules.Agents&kind == 0 {
+	relation := g.relationTo(id)
+	if rules.Agents&relation == 0 {
 		if rules.Verb == "" {
 			return rules, caller, status.Errorf(codes.PermissionDenied, "%s may not call %s here", id, method)
 		}
@@ -355,14 +355,14 @@ func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, C
 
 	// Members and the groups above may forward a person's call. The name that they send is trusted, because an agent
 	// that lies about the user could as well change the catalog itself.
-	if kind&(access.Members|access.Above) != 0 && peers.Forwarded(ctx) {
+	if relation&(access.Members|access.Above) != 0 && peers.Forwarded(ctx) {
 		if user := peers.ForwardedActor(ctx); user != "" {
 			isForAgent := strings.HasPrefix(user, "site ")
 			hasPriorPermission := len(metadata.ValueFromIncomingContext(ctx, allowedKey)) > 0
 
 			caller.Person = access.Person{Name: user, Teams: forwardedTeams(ctx)}
-			caller.isTrusted = kind == access.Above || isForAgent || hasPriorPermission
-			caller.isForwarded = kind == access.Members
+			caller.isTrusted = relation == access.Above || isForAgent || hasPriorPermission
+			caller.isForwarded = relation == access.Members
 			caller.Agent = identity.ID{}
 			for _, text := range metadata.ValueFromIncomingContext(ctx, certifiedKey) {
 				caller.Certified, _ = time.Parse(time.RFC3339Nano, text) // zero means that it is not known
@@ -395,9 +395,9 @@ func forwardedTeams(ctx context.Context) []string {
 	return teams
 }
 
-// kindOf returns how the agent id is related to this agent. An agent of a group above counts as access.Above
+// relationTo returns how the agent id is related to this agent. An agent of a group above counts as access.Above
 // only if it calls through the tunnel.
-func (g *Guard) kindOf(id identity.ID) access.Agents {
+func (g *Guard) relationTo(id identity.ID) access.Agents {
 	switch {
 	case id.Group == g.Group:
 		return access.Members

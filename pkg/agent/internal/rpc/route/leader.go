@@ -24,9 +24,9 @@ const (
 	WatchInterval = 250 * time.Millisecond
 	// RefreshInterval is the longest time between two answers of a watch that queries the sites directly.
 	RefreshInterval = 5 * time.Second
-	// electedTimeout bounds how long a call waits for a newly elected leader that is still applying the
+	// leaderReadyTimeout bounds how long a call waits for a newly elected leader that is still applying the
 	// committed log. It also bounds the wait for a connection to the leader, and for Sync.
-	electedTimeout = 5 * time.Second
+	leaderReadyTimeout = 5 * time.Second
 	// electionTimeout bounds how long a call waits for an election. After the leader has failed, this member
 	// still treats it as the leader for a moment. While no leader is known at all, only changes of the catalog
 	// wait for the election, and queries are answered from this member's own state.
@@ -311,14 +311,14 @@ func (r *Router) Leader(ctx context.Context, kind Call) (adminv1.AdminServiceCli
 }
 
 // awaitConnected reports whether a connection is ready. If the connection is still being established, it waits
-// for up to electedTimeout.
+// for up to leaderReadyTimeout.
 func awaitConnected(ctx context.Context, conn grpc.ClientConnInterface) bool {
 	clientConn, ok := conn.(*grpc.ClientConn)
 	if !ok {
 		return true
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, electedTimeout)
+	ctx, cancel := context.WithTimeout(ctx, leaderReadyTimeout)
 	defer cancel()
 
 	for {
@@ -366,7 +366,7 @@ func (r *Router) noLeaderError() error {
 func (r *Router) electedRoster(ctx context.Context) (tree.Roster, error) {
 	changed, stop := r.Node.WatchRoster()
 	defer stop()
-	timeout := time.NewTimer(electedTimeout)
+	timeout := time.NewTimer(leaderReadyTimeout)
 	defer timeout.Stop()
 
 	for {
@@ -388,7 +388,7 @@ func (r *Router) electedRoster(ctx context.Context) (tree.Roster, error) {
 
 // Sync waits until this member's catalog contains every change that was acknowledged before the call.
 func (r *Router) Sync(ctx context.Context) error {
-	syncCtx, cancel := context.WithTimeout(ctx, electedTimeout)
+	syncCtx, cancel := context.WithTimeout(ctx, leaderReadyTimeout)
 	defer cancel()
 
 	err := r.Node.Sync(syncCtx)

@@ -37,8 +37,8 @@ type State struct {
 
 	// ranBefore is true if the note existed at the start. [Loader.StartFresh] clears it.
 	ranBefore atomic.Bool
-	// hasFile is true if the last check found a saved catalog.
-	hasFile atomic.Bool
+	// hasSavedCatalog is true if the last check found a saved catalog.
+	hasSavedCatalog atomic.Bool
 	// emptySince is a copy of the value under emptySinceKey.
 	emptySince atomic.Pointer[time.Time]
 }
@@ -48,11 +48,11 @@ type State struct {
 func Inspect(cfg *config.Config) *State {
 	s := &State{config: cfg}
 	s.ranBefore.Store(cfg.TLS.Renew && mayExist(s.notePath()))
-	s.refreshHasFile()
+	s.refreshHasSavedCatalog()
 
 	raftFiles, _ := os.ReadDir(filepath.Join(cfg.DataDir, "raft"))
 	hasData := len(raftFiles) > 0 || mayExist(filepath.Join(cfg.DataDir, "store", "meta.db"))
-	s.foundEmpty = s.ranBefore.Load() && !hasData && !s.HasFile()
+	s.foundEmpty = s.ranBefore.Load() && !hasData && !s.HasSavedCatalog()
 	return s
 }
 
@@ -79,22 +79,22 @@ func (s *State) setEmptySince(t time.Time) error {
 // loss to report.
 func (s *State) EmptySince() time.Time { return *s.emptySince.Load() }
 
-// HasFile reports whether a saved catalog waits in the data directory.
-func (s *State) HasFile() bool { return s.hasFile.Load() }
+// HasSavedCatalog reports whether a saved catalog waits in the data directory.
+func (s *State) HasSavedCatalog() bool { return s.hasSavedCatalog.Load() }
 
 // AwaitsRestore reports whether a headquarters that has no catalog must not start an empty one.
-func (s *State) AwaitsRestore() bool { return s.HasFile() || s.ranBefore.Load() }
+func (s *State) AwaitsRestore() bool { return s.HasSavedCatalog() || s.ranBefore.Load() }
 
 // StartsOver reports whether the data directory is known to replace a lost one, even before the log is replayed.
-func (s *State) StartsOver() bool { return s.HasFile() || s.foundEmpty }
+func (s *State) StartsOver() bool { return s.HasSavedCatalog() || s.foundEmpty }
 
 func (s *State) savedCatalogPath() string {
 	return filepath.Join(s.config.DataDir, recovery.CatalogFile)
 }
 
-// refreshHasFile checks the disk for a saved catalog. Only an agent of headquarters uses such a file.
-func (s *State) refreshHasFile() {
-	s.hasFile.Store(s.config.Headquarters() && mayExist(s.savedCatalogPath()))
+// refreshHasSavedCatalog checks the disk for a saved catalog. Only an agent of headquarters uses such a file.
+func (s *State) refreshHasSavedCatalog() {
+	s.hasSavedCatalog.Store(s.config.Headquarters() && mayExist(s.savedCatalogPath()))
 }
 
 // notePath returns the path of the note, which is beside the certificate. Only an agent that renews its

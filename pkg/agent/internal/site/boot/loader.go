@@ -80,7 +80,7 @@ func (l *Loader) Run(ctx context.Context) {
 		}
 
 		isPending := snap.Restoring() || recovery.IsPending(snap.Recovery())
-		if noteAttempted && !isPending && !l.HasFile() {
+		if noteAttempted && !isPending && !l.HasSavedCatalog() {
 			return
 		}
 		if !wait.Sleep(ctx, pause) {
@@ -98,15 +98,15 @@ func (l *Loader) load(ctx context.Context) (err error) {
 	defer l.restoreLock.Unlock()
 	defer func() { l.lastErr.Store(&err) }()
 
-	l.refreshHasFile()
+	l.refreshHasSavedCatalog()
 	snap := l.Node.Catalog()
 	wasUsed := snap.Position().GetRevision() > 0 || snap.Recovery() != nil
 	switch {
-	case !l.HasFile():
+	case !l.HasSavedCatalog():
 		return nil
 	case wasUsed && !recovery.IsPending(snap.Recovery()):
 		l.Logger.Warn("the saved catalog is removed, since this headquarters has a catalog", "path", l.savedCatalogPath())
-		return l.removeFile()
+		return l.removeSavedCatalog()
 	case len(snap.Members()) > 1 && !l.canRestore(snap):
 		return errors.New("this member must be the root, and all members must be upgraded")
 	case !l.canRestore(snap):
@@ -148,11 +148,11 @@ func (l *Loader) restoreFile(ctx context.Context) error {
 	if current, err := os.Stat(l.savedCatalogPath()); err == nil && !os.SameFile(loaded, current) {
 		return nil // another backup has arrived meanwhile
 	}
-	return l.removeFile()
+	return l.removeSavedCatalog()
 }
 
-func (l *Loader) removeFile() error {
-	defer l.refreshHasFile()
+func (l *Loader) removeSavedCatalog() error {
+	defer l.refreshHasSavedCatalog()
 	return os.RemoveAll(l.savedCatalogPath())
 }
 
@@ -198,7 +198,7 @@ func (l *Loader) Supersede(ctx context.Context, restore func() error) error {
 		return err
 	}
 	l.clearDataLoss()
-	return l.removeFile()
+	return l.removeSavedCatalog()
 }
 
 // StartFresh allows the leader of a headquarters that has lost its data to start an empty catalog, and waits

@@ -63,9 +63,9 @@ func (l *Loader) Notices() (out []*treev1.Trouble) {
 	// again.
 	snap := l.Node.Catalog()
 	hasPolicy := func(repo string) bool { return snap.PolicyFor(repo) != nil }
-	held := slices.DeleteFunc(slices.Clone(snap.Recovery().GetHeld()), hasPolicy)
-	if len(held) > 0 {
-		out = append(out, causes.PolicyLost(held))
+	withoutPolicy := slices.DeleteFunc(slices.Clone(snap.Recovery().GetHeld()), hasPolicy)
+	if len(withoutPolicy) > 0 {
+		out = append(out, causes.PolicyLost(withoutPolicy))
 	}
 	return out
 }

@@ -66,7 +66,7 @@ func (c *Commands) Override(
 	change := &catalogv1.Change{
 		Kind: &catalogv1.Change_SetRateOverride{SetRateOverride: &catalogv1.SetRateOverride{Override: override}},
 	}
-	unchanged, err := c.Node.ChangeOrReason(ctx, actor, change)
+	whyUnchanged, err := c.Node.ChangeOrReason(ctx, actor, change)
 
 	switch {
 	case err != nil:
@@ -75,7 +75,7 @@ func (c *Commands) Override(
 		c.Logger.Info("the budget was overridden", "actor", actor, "link", budget.FormatRate(override.GetRate()), "until",
 			override.GetUntil().AsTime(), "reason", override.GetReason())
 		c.Events.Normal("RateOverridden", "", group+": "+DescribeOverride(override))
-	case unchanged == "":
+	case whyUnchanged == "":
 		c.Logger.Info("the override of the budget was ended", "actor", actor)
 		c.Events.Normal("RateOverrideEnded", "", group+", by "+actor)
 	}

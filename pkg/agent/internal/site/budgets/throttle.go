@@ -33,10 +33,10 @@ const (
 	// minSleep is the shortest time between two reads of a catalog that keeps changing, or that is being
 	// replayed.
 	minSleep = 20 * time.Millisecond
-	// maxHold is how long a starting member blocks all content while it waits for the replay of its raft log.
-	// Without a leader the replay never ends. So after maxHold the member serves children under the budgets in
+	// maxStartupBlock is how long a starting member blocks all content while it waits for the replay of its raft log.
+	// Without a leader the replay never ends. So after maxStartupBlock the member serves children under the budgets in
 	// the catalog that it has.
-	maxHold = 30 * time.Second
+	maxStartupBlock = 30 * time.Second
 	// drainTime is how long no content is requested before the rate of the link falls. Content that was
 	// requested at the higher rate arrives during this time, and so does not add to the lower rate.
 	drainTime = 1500 * time.Millisecond
@@ -66,8 +66,8 @@ type Throttle struct {
 
 	// The remaining fields need no lock, since only Hold and then Run use them.
 
-	// holdStart is the time at which Hold was called.
-	holdStart time.Time
+	// blockedSince is the time at which Hold was called.
+	blockedSince time.Time
 	// linkRate and totalRate are the rates that were applied last, in bits per second.
 	linkRate, totalRate int64
 	// stopErr and urgentExceeds are from the transfer.Budget that was last applied to the link.
@@ -82,7 +82,7 @@ func (t *Throttle) Sending() bool { return t.sending.Load() }
 
 // Hold blocks all content until Run has read the budgets. It must be called before the site starts to serve.
 func (t *Throttle) Hold() {
-	t.holdStart = time.Now()
+	t.blockedSince = time.Now()
 	t.linkRate = budget.Unlimited
 	t.totalRate = budget.Unlimited
 
@@ -98,7 +98,7 @@ func (t *Throttle) Run(ctx context.Context) {
 	rosters, stopRosters := t.Node.WatchRoster()
 	defer stopRosters()
 
-	for !t.Node.Replayed() && time.Since(t.holdStart) < maxHold {
+	for !t.Node.Replayed() && time.Since(t.blockedSince) < maxStartupBlock {
 		if !wait.Sleep(ctx, minSleep) {
 			return
 		}

@@ -116,14 +116,14 @@ func (r *Reports) awaitChange(ctx context.Context, req *adminv1.RunningRequest) 
 	for {
 		current := r.currentView()
 		answer := r.buildAnswer(current, req)
-		left := time.Until(deadline)
-		if answer.GetChecksum() != req.GetKnown() || left <= 0 {
+		remaining := time.Until(deadline)
+		if answer.GetChecksum() != req.GetKnown() || remaining <= 0 {
 			return answer, nil
 		}
 
 		select {
 		case <-current.changed:
-		case <-time.After(min(left, current.validFor)):
+		case <-time.After(min(remaining, current.validFor)):
 		case <-ctx.Done():
 			return nil, status.FromContextError(ctx.Err()).Err()
 		}
