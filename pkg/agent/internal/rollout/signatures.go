@@ -30,6 +30,14 @@ import (
 
 // signaturePublisher publishes the signatures of promoted images in the repositories to which they were
 // promoted. It lives for one term of leadership.
+//
+// For example, a promotion from dev/web:1 (its source) to prod/web:1 (its destination) causes the signature
+// tags in dev/web to be published in prod/web, too. Each call of publish is one pass over the changes of the
+// catalog.
+//
+// The record of a ref has a target, the image for all groups, and may have releases, which give some groups
+// another image. catalog.TagDigest returns the digest of the target. catalog.Project and catalog.ShownBy
+// return the record and the digest as one group serves them. Both digests are "" if the tag should not exist.
 type signaturePublisher struct {
 	// ownGroup is the path of headquarters.
 	ownGroup string
@@ -37,8 +45,8 @@ type signaturePublisher struct {
 	manifest func(digest string) (store.Manifest, error)
 	propose  func(ctx context.Context, actor string, c *catalogv1.Change) error
 	logger   *slog.Logger
-	// promotions finds the promotions between repositories. Signatures follow a promotion as long as some
-	// group has its image.
+	// promotions finds the promotions between repositories. New signatures are copied to a promotion's
+	// destination as long as some group has its image.
 	promotions *desired.Promotions
 
 	// processedRevision is the revision up to which the catalog was processed. It is 0 before the first pass.
@@ -122,7 +130,8 @@ func signatureRecords(snap *catalog.Snapshot, repo, digest string) (recs []*cata
 }
 
 // requiredRefs returns the signature tags of a rollout's images, which a group must have before it gets the
-// release. It returns nil if no group waits for the release any more, or if s is nil.
+// release. It returns nil if no group waits for the release any more, if the feature level is too low, or if s
+// is nil.
 func (s *signaturePublisher) requiredRefs(snap *catalog.Snapshot, r *catalogv1.Rollout) (refs []catalog.Ref) {
 	if s == nil || snap.Level() < feature.FlexibleRollouts || !slices.ContainsFunc(r.GetGroups(), isUnreleased) {
 		return nil
@@ -147,7 +156,7 @@ type pendingPublish struct {
 }
 
 // publish publishes the signatures that are missing in the repositories to which images were promoted. It
-// reports whether it changed the catalog. It does nothing if s is nil.
+// reports whether it changed the catalog. It does nothing if s is nil or the feature level is too low.
 func (s *signaturePublisher) publish(ctx context.Context, snap *catalog.Snapshot) (changed bool) {
 	revision := snap.Position().GetRevision()
 	if s == nil || snap.Level() < feature.FlexibleRollouts || revision == s.processedRevision {
@@ -164,7 +173,8 @@ func (s *signaturePublisher) publish(ctx context.Context, snap *catalog.Snapshot
 		case err == nil:
 			changed = true
 		case !errors.As(err, &refusal), errors.Is(err, catalog.ErrConflict):
-			isComplete = false // The next call tries again.
+			// The failure may be temporary, so the next call repeats the pass.
+			isComplete = false
 		default:
 			s.logger.Warn("the catalog refused the signature of a release", "ref", p.GetRepository()+":"+p.GetTag(),
 				"error", err)
@@ -187,7 +197,7 @@ func publisher(p desired.Promotion) string { return catalog.RolloutPublisher(p.R
 func (s *signaturePublisher) findMissing(
 	snap *catalog.Snapshot,
 ) (pending []pendingPublish, searched map[desired.PromotionKey]bool) {
-	// add appends a change to the result, unless it is nil or its ref already has a change.
+	// add appends a change to the result, unless it is nil or its ref already has a change. by is the actor.
 	added := map[catalog.Ref]bool{}
 	add := func(p *catalogv1.Publish, by string) {
 		ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
@@ -238,6 +248,7 @@ func (s *signaturePublisher) findMissing(
 	// Handle the changed records.
 	for rec := range s.changedRecords(snap, byRef) {
 		ref := catalog.RefOf(rec)
+		// digest is what the record's tag signs. It is "" if the tag is no signature tag.
 		digest := catalog.SignedDigest(rec.GetTag())
 
 		// The record is the source or the destination of a promotion.
@@ -258,7 +269,8 @@ func (s *signaturePublisher) findMissing(
 			}
 		}
 
-		// The record is a signature that only headquarters has, because it was pushed before feature level 3.
+		// The record is a signature that only headquarters serves, because it was pushed before feature level
+		// 3 (FlexibleRollouts). Publish it again, for all groups, unless a rollout is moving its tag.
 		isIdleSignature := digest != "" && snap.ActiveRollout(ref) == nil
 		if isIdleSignature && catalog.TagDigest(rec) != catalog.ShownBy(rec, s.ownGroup) {
 			add(s.publishOf(rec, rec, ref), rec.GetPublishedBy())
@@ -289,8 +301,9 @@ func (s *signaturePublisher) changedRepositories(snap *catalog.Snapshot) (change
 }
 
 // changedRecords yields the records that have changed since the last pass. In the first pass, it yields only
-// the records that can matter: those of the promotions in refs, and the marked ones, which include all records
-// with releases. Decoding all records would delay the rollouts for seconds after each election.
+// the records that can matter: those of the promotions in refs, and those of Snapshot.Marked, which include
+// all records that give some groups another image. Decoding all records would delay the rollouts for seconds
+// after each election.
 func (s *signaturePublisher) changedRecords(
 	snap *catalog.Snapshot, refs map[catalog.Ref][]desired.Promotion,
 ) iter.Seq[*catalogv1.Record] {
@@ -320,7 +333,8 @@ func (s *signaturePublisher) signatureTagPublish(
 	served := catalog.ShownBy(existing, s.ownGroup)
 
 	deletedSincePromotion := existing != nil && served == "" && existing.GetPublishedAt().AsTime().After(p.Started)
-	// After an old promotion, the tombstone of such a deletion may have been pruned.
+	// A deleted tag leaves a record, its tombstone, which the catalog prunes later. So after an old promotion,
+	// a missing record may also mean that the tag was deleted.
 	mayBePruned := existing == nil && p.Archived && rec.GetRevision() <= snap.Pruned()
 	switch {
 	case from.GetDeleted(), served == from.GetTarget().GetDigest():

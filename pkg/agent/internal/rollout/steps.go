@@ -20,7 +20,8 @@ import (
 // catalog, so that each step is reported at least once, even if the leader changes.
 type StepFinder struct {
 	report func(Step)
-	// began is the time of the catalog's clock at the first update.
+	// began is the time of the catalog's clock at the first update. That clock is the time of the catalog's
+	// latest command.
 	began time.Time
 	// cursors records how far the steps of each rollout were reported, by rollout ID.
 	cursors map[string]*stepCursor
@@ -74,7 +75,8 @@ func (f *StepFinder) Update(snap *catalog.Snapshot) {
 	}
 }
 
-// endedSince returns the archived rollouts that ended after a time, oldest first.
+// endedSince returns the archived rollouts that ended after a time, oldest first. Snapshot.Rollouts lists only
+// the running rollouts and the last ended ones. The catalog moves the others to its archive.
 func endedSince(snap *catalog.Snapshot, since time.Time) (out []*catalogv1.Rollout) {
 	for _, a := range slices.Backward(snap.Archived()) {
 		if !a.GetEnded().AsTime().After(since) {
@@ -111,8 +113,9 @@ func (f *StepFinder) updateRollout(snap *catalog.Snapshot, r *catalogv1.Rollout)
 		}
 		cursor.reported[id] = true
 		f.report(Step{
-			Id:         id,
-			Kind:       stepKind(s),
+			Id:   id,
+			Kind: stepKind(s),
+			// WithKept adds the images that groups still serve after a rollback.
 			rollout:    WithKept(snap, r),
 			step:       s,
 			inThisTerm: at.After(f.began),
@@ -129,7 +132,9 @@ func (f *StepFinder) updateRollout(snap *catalog.Snapshot, r *catalogv1.Rollout)
 func stepIDs(r *catalogv1.Rollout) []string {
 	steps := r.GetSteps()
 	out := make([]string, len(steps))
+	// A complete history begins with the start of the rollout.
 	mayBeIncomplete := len(steps) > 0 && kindOf(steps[0]) != catalogv1.RolloutStep_KIND_STARTED
+	// n is the number of the step among those with the same time, from 1.
 	n := 0
 
 	for i, s := range steps {
@@ -238,6 +243,7 @@ func (r *Runner) reportStep(s Step, names notify.Names) {
 
 	var refs []string
 	items := rollout.GetItems()
+	// If all groups already served the promoted images, the rollout has no items. Name those refs instead.
 	if len(items) == 0 {
 		items = rollout.GetUnchanged()
 	}
@@ -251,6 +257,7 @@ func (r *Runner) reportStep(s Step, names notify.Names) {
 		logStep(r.Logger, s)
 		eventType := "Normal"
 		switch s.Kind {
+		// "group" is the name of KIND_WARNING.
 		case "failed", "paused", "rolling-back", "group":
 			eventType = "Warning"
 		}

@@ -86,8 +86,8 @@ func (s *spanRecorder) update(list []*catalogv1.Rollout) {
 	s.ended = rollouts
 }
 
-// start starts a span in the trace of the rollout's promotion. It returns nil, which is a valid span that
-// records nothing, if the promotion has no trace.
+// start starts a span in the trace of the rollout's promotion. If the promotion has no trace, it returns nil,
+// which is a valid span that records nothing.
 func (s *spanRecorder) start(r *catalogv1.Rollout, name string, from tracing.From) *tracing.Span {
 	if !tracing.Valid(r.GetTraceparent()) {
 		return nil // The agent that started the rollout sent no traces.

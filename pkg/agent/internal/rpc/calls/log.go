@@ -44,10 +44,12 @@ const (
 
 // These are the values of Call.Result.
 const (
-	Done    = "done"
-	Denied  = "denied"
-	Failed  = "failed"
-	Unknown = "unknown" // the agent stopped before the call ended
+	Done   = "done"
+	Denied = "denied"
+	Failed = "failed"
+	// Unknown means that the log has no result: the call is still in progress, or the agent stopped before it
+	// ended.
+	Unknown = "unknown"
 )
 
 // Call is an entry of the log.
@@ -55,8 +57,8 @@ type Call struct {
 	ID   uint64    `json:"id"`
 	At   time.Time `json:"at"`
 	User string    `json:"user"`
-	// Identity is the identity in the caller's certificate. For a user who logged in, it is the issuer and the
-	// issuer's ID of the user.
+	// Identity is the identity in the caller's certificate. For a user who logged in with OIDC, it is the
+	// issuer and the issuer's ID of the user.
 	Identity string `json:"identity,omitempty"`
 
 	// Action is the name of the method, followed by options such as "undo".
@@ -253,8 +255,8 @@ func (l *Log) Calls(since time.Time, keep func(Call) bool) ([]Call, error) {
 		}
 	}
 
-	// An entry without an identity and an origin is only the second line of a call. Its first line is too old,
-	// or was in a file that is gone.
+	// An entry with neither Identity nor From is only the second line of a call. Its first line is too old, or
+	// was in a file that is gone.
 	kept := calls[:0]
 	for _, c := range calls {
 		hasFirstLine := c.Identity != "" || c.From != ""

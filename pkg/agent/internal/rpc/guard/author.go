@@ -12,7 +12,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// Author is a person whose action takes effect later, such as the creation of a token or an approval.
+// Author is a person whose action takes effect later, such as the creation of a token or an approval. By then,
+// the person may have been revoked, or may have lost the role in the access table.
 type Author struct {
 	access.Person
 	// Certified is when the author's certificate was issued. If that is not known, it is when the author
@@ -36,10 +37,12 @@ func AuthorOf(table *catalogv1.Access, name string, actedAt time.Time) Author {
 // "was revoked by bob". It returns "" if the author still could. hq is the path of headquarters, where the
 // author acted.
 func (a Author) WhyUnauthorized(table *catalogv1.Access, hq string, action access.Action) string {
-	// Find the identity of the author's certificate. A user's name is "GROUP/USER", or only "USER".
+	// Find the identity of the author's certificate. A user's name is "GROUP/USER", or only "USER", for which
+	// path.Dir returns ".". An agent's name is "site SITE".
 	id := identity.ID{Group: strings.TrimSuffix(path.Dir(a.Name), "."), User: path.Base(a.Name)}
 	site, isAgent := strings.CutPrefix(a.Name, "site ")
 	switch {
+	// The user of the agent's own machine may do everything.
 	case a.Name == access.Local:
 		return ""
 	case a.Name == access.NameOf("", access.Local): // a user with a certificate whose name happens to be "local"
@@ -48,6 +51,7 @@ func (a Author) WhyUnauthorized(table *catalogv1.Access, hq string, action acces
 		id = identity.ID{Group: hq, Site: site}
 	}
 
+	// A revocation covers only the certificates that were issued before it.
 	for _, r := range table.GetRevocations() {
 		if r.GetId() == id.String() && a.Certified.Before(r.GetAt().AsTime()) {
 			return "was revoked by " + r.GetBy()

@@ -27,11 +27,12 @@ func permissionDenied(err error) error {
 }
 
 // denialSentence returns the text of a refusal as a sentence with an ID, which the web page can translate. It
-// returns nil if the refusal has no such sentence. The sentences are built here because package access is
-// pure, and can't build them.
+// returns nil if the refusal has no such sentence. The sentences are built here because package access must
+// not depend on package sentence.
 func denialSentence(err error) *sentence.Sentence {
 	denial, ok := errors.AsType[*access.Denied](err)
 	switch {
+	// Open means that the access table has no bindings, which give roles to people.
 	case ok && denial.Open:
 		return sentence.New("denied-without-roles", "%s is not allowed to %s: until roles apply, people who log in with "+
 			"OIDC can only view; an administrator gives roles with 'fanoutctl apply -f FILE'", denial.Person, denial.Action.Verb)

@@ -55,7 +55,15 @@ type Tables interface {
 	GroupOf(site string) string
 }
 
-// Guard checks the calls that arrive at one entry point.
+// Guard checks the calls that arrive at one entry point. A call passes these steps:
+//
+//  1. identify finds the caller, and the method's rules in access.Methods.
+//  2. admit checks a person's roles. The rules name a verb, such as access.View or access.Publish, which a role
+//     must allow for the group and the repositories of the request. Agents need no role: the rules list which of
+//     them may call the method.
+//  3. beginLog writes the call to the log of calls, also if it was refused.
+//  4. The handler runs, and Caller.limitAnswer reduces its answer to the caller's region: the groups that the
+//     caller may view.
 type Guard struct {
 	// Group is the group of this agent.
 	Group      string
@@ -85,16 +93,17 @@ type Guard struct {
 // Caller is the person or agent that makes a call.
 type Caller struct {
 	access.Person
-	// Agent is the identity of an agent that calls for itself. It is zero if the call is made for a person.
+	// Agent is the identity of an agent that calls for itself. It is zero for a person and for a call that is
+	// forwarded in somebody's name, so Agent.Site != "" means that the caller is an agent.
 	Agent identity.ID
 	// Certified is when the person's certificate was issued. It is zero if the person has no certificate, or if the
 	// time is not known.
 	Certified time.Time
 
-	// identity is the issuer and the subject of a person who logged in.
+	// identity is the OIDC issuer and subject of a person who logged in.
 	identity string
-	// watchDeadline is when the caller's watches are ended because the login has expired. If it is zero, they have no
-	// deadline.
+	// watchDeadline is when the caller's watches, the calls that continue until the client ends them, are
+	// ended because the login has expired. If it is zero, they have no deadline.
 	watchDeadline time.Time
 
 	// guard is the guard that identified the caller. It is nil in a context from WithPriorPermission.
@@ -117,7 +126,7 @@ func From(ctx context.Context) (Caller, bool) {
 
 // Allow returns an error if the caller may not carry out an action. Handlers use it for checks that need more
 // than the request, such as the repositories that a pattern selects. An action without a group refers to this
-// agent's group.
+// agent's group. Agents, trusted callers and contexts without a caller are always allowed.
 func Allow(ctx context.Context, a access.Action) error {
 	c, ok := From(ctx)
 	if !ok || c.isTrusted || c.Agent.Site != "" {
@@ -314,6 +323,8 @@ func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, C
 		return rules, caller, err
 	}
 
+	// The caller is access.Local, the user of the agent's own machine, unless a certificate or a forwarded
+	// name identifies somebody else.
 	caller := Caller{Person: access.Person{Name: access.Local}, guard: g}
 	if g.EntryPoint == Tunnel && rules.Agents&access.Above == 0 {
 		return rules, caller, status.Errorf(codes.PermissionDenied, "groups above may not call %s", method)
@@ -346,6 +357,7 @@ func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, C
 	caller.Agent = id
 	relation := g.relationTo(id)
 	if rules.Agents&relation == 0 {
+		// No person may call a method without a verb, so a user's certificate would not help.
 		if rules.Verb == "" {
 			return rules, caller, status.Errorf(codes.PermissionDenied, "%s may not call %s here", id, method)
 		}
@@ -395,8 +407,8 @@ func forwardedTeams(ctx context.Context) []string {
 	return teams
 }
 
-// relationTo returns how the agent id is related to this agent. An agent of a group above counts as access.Above
-// only if it calls through the tunnel.
+// relationTo returns how the agent id is related to this agent. An agent of a group above counts as
+// access.Above only if it calls through the tunnel.
 func (g *Guard) relationTo(id identity.ID) access.Agents {
 	switch {
 	case id.Group == g.Group:
@@ -534,6 +546,7 @@ func (g *Guard) actionOf(verb access.Verb, req any) access.Action {
 	if r, ok := req.(interface{ GetExactRef() string }); ok && r.GetExactRef() != "" {
 		action.Repositories = append(action.Repositories, repositoryOf(r.GetExactRef()))
 	}
+	// Look is a ref that a PublishRequest only asks about, without publishing it.
 	if r, ok := req.(interface{ GetLook() string }); ok && r.GetLook() != "" {
 		action.Repositories = append(action.Repositories, repositoryOf(r.GetLook()))
 	}
@@ -551,6 +564,7 @@ func (g *Guard) actionOf(verb access.Verb, req any) access.Action {
 	if r, ok := req.(interface{ GetRepositories() []string }); ok {
 		action.Repositories = append(action.Repositories, r.GetRepositories()...)
 	}
+	// The ID is that of a rollout.
 	if r, ok := req.(interface{ GetId() string }); ok {
 		for _, item := range g.Tables.Rollout(r.GetId()).GetItems() {
 			action.Repositories = append(action.Repositories, item.GetRepository())

@@ -13,7 +13,8 @@ import (
 )
 
 // OnlyHosts returns a handler that serves only requests for the host names in http.hosts, for localhost, or
-// for an IP address. If http.hosts is empty, it serves all requests.
+// for an IP address. If http.hosts is empty, it serves all requests. If c.HostsOnlyForPage is set, health
+// probes, metrics and webhooks may use any host name.
 //
 // This prevents DNS rebinding, in which a web site points its own name at this agent, and reads the answers in
 // a visitor's browser.

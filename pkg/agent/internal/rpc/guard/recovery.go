@@ -11,10 +11,12 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// Headquarters reports the state of a recovery of headquarters. *member.Member implements it, and documents
-// the methods.
+// Headquarters reports the state of a recovery of headquarters. *member.Member implements it.
 type Headquarters interface {
+	// Suspended reports whether this site belongs to a headquarters that must change nothing but its own
+	// catalog, for example because it has lost its data or was replaced.
 	Suspended() bool
+	// AccessInDoubt reports whether headquarters may lack revocations and access rules that its groups have.
 	AccessInDoubt() bool
 	Catalog() *catalog.Snapshot
 }
@@ -46,6 +48,7 @@ func (g *Guard) checkRecovery(method string, rules access.Method, caller Caller)
 		return status.Error(codes.Unavailable, "headquarters waits for its restore, or was replaced: run 'fanoutctl status' there")
 	}
 
+	// A catalog is founded once this group has started one as headquarters.
 	snap := hq.Catalog()
 	if rules.Verb == access.Publish && !snap.Founded() {
 		return status.Error(codes.FailedPrecondition, "headquarters has no catalog, and waits for its restore: see 'fanoutctl status'")

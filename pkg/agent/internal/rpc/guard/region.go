@@ -49,12 +49,13 @@ func (c Caller) region() *region.Region {
 }
 
 // isAnsweredByRegion reports whether a request has no field for a group, and is answered for the caller's
-// region instead.
+// region instead, that is, for the groups that the caller may view.
 func isAnsweredByRegion(req any) bool {
 	switch r := req.(type) {
 	case *adminv1.DescribeRequest, *adminv1.ImagesRequest, *adminv1.RolloutsRequest, *adminv1.TopRequest:
 		return true
 	case *adminv1.EventsRequest:
+		// Of names the group, site or ref whose events are wanted. Here asks only for this agent's own events.
 		return r.GetOf() != "" && !r.GetHere()
 	}
 	return false

@@ -19,8 +19,9 @@ const (
 	linkUser   = "person"
 )
 
-// Links counts the bytes of gRPC messages on the wire, by link, direction and lane. It counts neither the
-// overhead of TLS nor the connections of raft, which stay within the group.
+// Links counts the bytes of gRPC messages on the wire, by link, direction and lane. The lane is the kind of
+// traffic: "content", "manifests", or "control" for everything else. Links counts neither the overhead of TLS
+// nor the connections of raft, which stay within the group.
 type Links struct{ Bytes *prometheus.CounterVec }
 
 // NewLinks returns a Links with a new counter.
@@ -51,8 +52,8 @@ type linkCall struct {
 	// link is the kind of the link. It is empty until the first request arrives, if the method does not determine it.
 	link string
 	lane string
-	// isTunnel is set if the call carries a tunnel. Its messages are not counted, because the gRPC connection
-	// inside the tunnel counts them.
+	// isTunnel is set if the call carries a tunnel, through which a parent group calls its child. Its messages
+	// are not counted, because the gRPC connection inside the tunnel counts them.
 	isTunnel bool
 }
 

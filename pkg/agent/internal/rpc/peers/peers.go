@@ -121,7 +121,8 @@ func (p *Peers) Conn(_ context.Context, addr string) (grpc.ClientConnInterface, 
 	return p.connInLane(laneControl, addr)
 }
 
-// Dial opens a connection to an address: directly, or else through the proxy of the environment.
+// Dial opens a network connection to an address, directly or through the proxy of the environment. The
+// connection is not part of the pool.
 func (p *Peers) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return p.Dialer.Connect(ctx, addr)
 }
@@ -206,7 +207,7 @@ func (p *Peers) evict() {
 }
 
 // isEvictedBefore reports whether c is a better choice for eviction than other. A connection that is not
-// established goes first. If both are in the same state, the less recently used one goes first.
+// established goes first. If both or neither are established, the less recently used one goes first.
 func (c *peerConn) isEvictedBefore(other *peerConn) bool {
 	isReady := c.GetState() == connectivity.Ready
 	isOtherReady := other.GetState() == connectivity.Ready

@@ -55,7 +55,8 @@ func New(snap *catalog.Snapshot, includes func(group string) bool) *Region {
 	return r
 }
 
-// Top returns the first group of the region. It is empty for the whole tree, and for a region without groups.
+// Top returns the path of the region's first group, in the order of the catalog. It is empty if r is nil, and
+// for a region without groups.
 func (r *Region) Top() string {
 	if r == nil || len(r.groups) == 0 {
 		return ""
@@ -72,6 +73,7 @@ func (r *Region) IsOnRoute(group string) bool { return r == nil || !r.isForeign[
 
 // SubscribesTo reports whether any group of the region subscribes to a repository.
 func (r *Region) SubscribesTo(repository string) bool {
+	// A group's demand is the set of repository patterns that it asks its parent for.
 	demands := func(g *catalogv1.Group) bool { return catalog.MatchScope(g.GetDemand(), repository) }
 	return r == nil || slices.ContainsFunc(r.groups, demands)
 }
@@ -84,6 +86,7 @@ func (r *Region) Limit(answer proto.Message) proto.Message {
 	switch msg := answer.(type) {
 	case *adminv1.TreeResponse:
 		msg.Groups = keepInRegion(r, msg.Groups)
+		// Unpublished and Unread describe the pushes and the registries of headquarters.
 		msg.Unpublished = nil
 		msg.UnpublishedTotal = 0
 		msg.Unread = nil
@@ -109,6 +112,8 @@ func (r *Region) Limit(answer proto.Message) proto.Message {
 		msg.Sites = keepInRegion(r, msg.Sites)
 		msg.Conflicts = nil
 		msg.Events = slices.DeleteFunc(msg.Events, func(e *adminv1.EventsResponse) bool { return r.isForeign[e.GetSite()] })
+		// Shown is the record as the answering group serves it. A record's releases give some groups another
+		// image.
 		for _, release := range slices.Concat(msg.Record.GetReleases(), msg.Shown.GetReleases()) {
 			release.Groups = r.keepPaths(release.Groups)
 		}

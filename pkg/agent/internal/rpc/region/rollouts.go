@@ -14,6 +14,9 @@ import (
 
 // limitRollouts returns the rollouts that bring an image to the region, and removes the details about other
 // regions from each of them. It changes the rollouts in place.
+//
+// A rollout and each of its waves store their reason twice: Reason is the text, and Why is its structured
+// form.
 func (r *Region) limitRollouts(list []*catalogv1.Rollout) (kept []*catalogv1.Rollout) {
 	isUnsubscribed := func(it *catalogv1.RolloutItem) bool { return !r.SubscribesTo(it.GetRepository()) }
 
@@ -21,6 +24,7 @@ func (r *Region) limitRollouts(list []*catalogv1.Rollout) (kept []*catalogv1.Rol
 		rollout.Groups = keepInRegion(r, rollout.Groups)
 		// In the list of archived rollouts, only the plan shows which groups a rollout includes.
 		isPlanned := r.limitWaves(rollout)
+		// Unchanged are the promoted refs whose image all groups already served.
 		regionItems := slices.DeleteFunc(slices.Concat(rollout.Items, rollout.Unchanged), isUnsubscribed)
 		includesRegion := len(rollout.Groups) > 0 || isPlanned
 		if len(regionItems) == 0 || !includesRegion {
@@ -34,6 +38,7 @@ func (r *Region) limitRollouts(list []*catalogv1.Rollout) (kept []*catalogv1.Rol
 			why := storedtext.New("colon", "%s: %s", storedtext.New("group-failed", "%s: failed", g.Group), storedtext.Of(g))
 			rollout.Reason, rollout.Why = r.limitReason(why.Text, why)
 		}
+		// Undone describes the rollback, if there was one.
 		if rollout.Undone != nil {
 			rollout.Undone.Reason, _ = r.limitReason(rollout.Undone.Reason, nil)
 		}
@@ -102,7 +107,7 @@ func (r *Region) limitReason(text string, why *catalogv1.Reason) (string, *catal
 }
 
 // limitRegional removes the groups outside the region from each rollout, in place, and drops the rollouts that
-// have no group left.
+// have no group left. A RegionalRollout is the form in which an agent below headquarters lists a rollout.
 func (r *Region) limitRegional(list []*adminv1.RegionalRollout) []*adminv1.RegionalRollout {
 	for _, rollout := range list {
 		maps.DeleteFunc(rollout.Groups, func(group, _ string) bool { return !r.includes(group) })

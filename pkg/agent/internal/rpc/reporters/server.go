@@ -35,7 +35,9 @@ const (
 	maxConnAge      = time.Minute
 )
 
-// Server is the gRPC server for reporters. It receives its connections through the embedded Port.
+// Server is the gRPC server for reporters. It receives its connections through the embedded Port, a listener
+// for those connections to the fabric address that ask for the reporters' protocol in their TLS handshake
+// (ALPN).
 type Server struct {
 	*alpn.Port
 	catalog   func() *catalog.Snapshot
@@ -90,6 +92,7 @@ func (s *Server) validTokens() []*catalogv1.ReporterToken {
 	if err != nil {
 		return stored
 	}
+	// Stored converts the token to the form that the catalog stores. Its argument is the token's name.
 	return append(slices.Clone(stored), fileToken.Stored("with reporter.tokenFile"))
 }
 

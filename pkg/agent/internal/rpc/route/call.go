@@ -30,7 +30,8 @@ type Call struct {
 	// connection ends when the certificate that it was made with expires.
 	isRetryable bool
 	// refreshInterval is the time after which a watch sends its status again without a known change, because
-	// sites do not report every change. If it is 0, the watch only reacts to changes.
+	// sites do not report every change. If it is 0, the watch only reacts to changes. A watch is a call that
+	// keeps sending a status until the client ends it.
 	refreshInterval time.Duration
 }
 
@@ -63,6 +64,7 @@ func (c Call) awaitRetry(ctx context.Context, began time.Time, sentToLeader bool
 	}
 
 	awaitsElection := c.waitsForElection && IsNoLeader(err)
+	// A query that failed on its way to the leader can be sent again.
 	isLostQuery := c.isRetryable && sentToLeader
 	isSafe := awaitsElection || isLostQuery
 	canStillRetry := isSafe && time.Since(began) < electionTimeout

@@ -53,7 +53,8 @@ func changeError(child string, err error) error {
 	return status.Error(code, text)
 }
 
-// HasCause reports whether the gRPC details of an error contain a Trouble for which matches returns true.
+// HasCause reports whether the gRPC details of an error contain a condition (a treev1.Trouble, with which a
+// site reports what is wrong) for which matches returns true.
 func HasCause(err error, matches func(*treev1.Trouble) bool) bool {
 	return slices.ContainsFunc(status.Convert(err).Details(), func(detail any) bool {
 		condition, ok := detail.(*treev1.Trouble)

@@ -19,6 +19,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
+// Three functions have the group's leader answer a call:
+//
+//   - AtLeader is for a call with one answer.
+//   - StreamAtLeader is for a call with a stream of answers.
+//   - WatchAtLeader is for a status, which this member answers itself while the group has no leader. A watch is a
+//     call that keeps sending the status until the client ends it.
+//
+// They find the leader in the roster, which is this member's view of who has which role in the group. "Root", in
+// the roster and in error texts, means the leader.
+
 const (
 	// WatchInterval is the shortest time between two answers of a watch.
 	WatchInterval = 250 * time.Millisecond
@@ -269,8 +279,8 @@ func RelayUp[Req, Res any](
 	return incoming.SendAndClose(res)
 }
 
-// Leader returns a client of the group's leader, or nil if this member is the leader. Every error that it
-// returns satisfies IsNoLeader.
+// Leader returns a client of the group's leader, or nil if this member is the leader. In that case, it first
+// waits for a current catalog if kind requires one. Every error that it returns satisfies IsNoLeader.
 func (r *Router) Leader(ctx context.Context, kind Call) (adminv1.AdminServiceClient, error) {
 	begin := time.Now()
 	for {
@@ -347,6 +357,7 @@ func (r *Router) dialLeader(ctx context.Context) (site string, conn grpc.ClientC
 		return roster.Root, nil, nil
 	case r.Node.Removed():
 		return "", nil, status.Error(codes.FailedPrecondition, r.Node.RemovedReason())
+		// No leader is known.
 	case roster.RootAddr == "":
 		return "", nil, r.noLeaderError()
 	}

@@ -93,6 +93,7 @@ func (c leaderConn) isResponsive(ctx context.Context) bool {
 
 	timeout := time.AfterFunc(probeTimeout, cancel)
 	_, _ = adminv1.NewAdminServiceClient(c.conn).Version(ctx, &adminv1.VersionRequest{})
+	// Stop returns true if the timer has not fired.
 	return timeout.Stop()
 }
 

@@ -127,8 +127,8 @@ func ChangeGroup[Req, Res any](
 	return resp, nil
 }
 
-// WhyNoLeader returns the reason why the group has no leader. It returns "" if there is a leader, or if this
-// agent is no longer a member.
+// WhyNoLeader returns the reason why the group has no leader, which the text and the roster call "root". It
+// returns "" if there is a leader, or if this agent is no longer a member.
 func (r *Router) WhyNoLeader() string {
 	roster := r.Node.Roster()
 	if roster.IsRoot || roster.Root != "" || r.Node.Removed() {
@@ -142,8 +142,8 @@ func (r *Router) WhyNoLeader() string {
 	return text
 }
 
-// tierMargin is how much less time a call gets at each tier of the tree than at the tier above. So the lowest
-// tier gives up first, and the tiers above still have time to answer.
+// tierMargin is how much less time a call gets at each tier (level of the tree of groups) than at the tier
+// above. So the lowest tier gives up first, and the tiers above still have time to answer.
 const tierMargin = time.Second
 
 // minTierTimeout is the time that a call to the next tier gets even if the caller's deadline is nearer.

@@ -35,7 +35,8 @@ type State struct {
 	// foundEmpty is true if this process found the data directory empty, although the site has run before.
 	foundEmpty bool
 
-	// ranBefore is true if the note existed at the start. [Loader.StartFresh] clears it.
+	// ranBefore is true if the note, the file beside the certificate, existed at the start. It is always false
+	// for an agent that does not renew its certificate. [Loader.StartFresh] clears it.
 	ranBefore atomic.Bool
 	// hasSavedCatalog is true if the last check found a saved catalog.
 	hasSavedCatalog atomic.Bool
@@ -82,10 +83,12 @@ func (s *State) EmptySince() time.Time { return *s.emptySince.Load() }
 // HasSavedCatalog reports whether a saved catalog waits in the data directory.
 func (s *State) HasSavedCatalog() bool { return s.hasSavedCatalog.Load() }
 
-// AwaitsRestore reports whether a headquarters that has no catalog must not start an empty one.
+// AwaitsRestore reports whether a headquarters without a catalog must wait for a restore, and must not start
+// an empty catalog. That is the case if a saved catalog waits, or if the site has run before.
 func (s *State) AwaitsRestore() bool { return s.HasSavedCatalog() || s.ranBefore.Load() }
 
-// StartsOver reports whether the data directory is known to replace a lost one, even before the log is replayed.
+// StartsOver reports whether the data directory is known to replace a lost one, even before the raft log is
+// replayed.
 func (s *State) StartsOver() bool { return s.HasSavedCatalog() || s.foundEmpty }
 
 func (s *State) savedCatalogPath() string {

@@ -27,7 +27,7 @@ import (
 )
 
 const (
-	// pollInterval is how often an agent without a finished catalog looks for the file.
+	// pollInterval is how often the Loader looks for the saved catalog, or for the end of a restore.
 	pollInterval = 250 * time.Millisecond
 	// retryAfter is the pause after a failed attempt to restore the file.
 	retryAfter = 10 * time.Second
@@ -50,8 +50,9 @@ type Loader struct {
 	hasEnded atomic.Bool
 }
 
-// Run restores the saved catalog whenever the file appears. It returns when the agent has a catalog and no
-// restore is pending, or when ctx ends.
+// Run restores the saved catalog whenever the file appears. Once the agent has a catalog, Run writes the note,
+// the file by which a later start notices that the data directory was lost. It returns when the agent has a
+// catalog and no restore is pending, or when ctx ends.
 func (l *Loader) Run(ctx context.Context) {
 	defer l.hasEnded.Store(true)
 
@@ -72,6 +73,7 @@ func (l *Loader) Run(ctx context.Context) {
 		}
 
 		snap := l.Node.Catalog()
+		// The epoch is empty until the group has a catalog.
 		if snap.Position().GetEpoch() != "" && !noteAttempted {
 			noteAttempted = true
 			if err := l.writeNote(); err != nil {
@@ -89,8 +91,9 @@ func (l *Loader) Run(ctx context.Context) {
 	}
 }
 
-// load restores the saved catalog, if the file exists and the group is ready for it. The file is removed last,
-// so all steps are repeated after a crash.
+// load restores the saved catalog, if the file exists and the group is ready for it. If headquarters already
+// has a catalog and no restore is pending, it only removes the file. The file is removed last, so all steps
+// are repeated after a crash.
 func (l *Loader) load(ctx context.Context) (err error) {
 	if err := l.restoreLock.Lock(ctx); err != nil {
 		return err
@@ -108,8 +111,10 @@ func (l *Loader) load(ctx context.Context) (err error) {
 		l.Logger.Warn("the saved catalog is removed, since this headquarters has a catalog", "path", l.savedCatalogPath())
 		return l.removeSavedCatalog()
 	case len(snap.Members()) > 1 && !l.canRestore(snap):
+		// In this text, "root" means the leader.
 		return errors.New("this member must be the root, and all members must be upgraded")
 	case !l.canRestore(snap):
+		// The only member of a group just has to wait, for example for its election.
 		return nil
 	}
 
@@ -135,6 +140,7 @@ func (l *Loader) restoreFile(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// "fanoutd" is the actor of the restore.
 	position, err := l.Node.BeginRestore(ctx, "fanoutd", saved, RecordsIn(file))
 	if err != nil {
 		return err
@@ -156,9 +162,10 @@ func (l *Loader) removeSavedCatalog() error {
 	return os.RemoveAll(l.savedCatalogPath())
 }
 
-// clearDataLoss stops reporting that the data directory was found empty, since a person has dealt with it.
+// clearDataLoss stops reporting that the data directory was found empty, since a person has dealt with it. It
+// ignores a failed write: at worst, the loss is reported again after a restart.
 func (l *Loader) clearDataLoss() {
-	_ = l.setEmptySince(time.Time{}) // at worst, the advice returns after a restart
+	_ = l.setEmptySince(time.Time{})
 }
 
 // Loading reports whether a saved catalog is waiting to be restored. If so, it also returns the error of the
@@ -215,6 +222,7 @@ func (l *Loader) StartFresh(ctx context.Context) error {
 			"a backup waits to be restored; to do without it, delete %s", l.savedCatalogPath())
 	}
 
+	// With ranBefore cleared, AwaitsRestore is false, so the leader founds an empty catalog.
 	l.ranBefore.Store(false)
 	for !l.Node.Catalog().Founded() {
 		if err := wait.For(ctx, pollInterval); err != nil {

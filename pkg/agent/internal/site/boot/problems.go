@@ -14,8 +14,9 @@ import (
 // dataLossNoticeTime is how long a site reports the loss of its data directory if it recovers without help.
 const dataLossNoticeTime = 24 * time.Hour
 
-// Problem returns the reason why this headquarters is suspended, or why no group follows it yet. It returns
-// nil if neither is the case, and until the raft log has been replayed.
+// Problem returns the condition that explains why this headquarters is suspended (it has lost its data, is
+// being restored, or was replaced), or why no group follows it yet after a restore. Member.Unofficial covers
+// both cases. Problem returns nil if neither applies, and until the raft log has been replayed.
 func (l *Loader) Problem() *treev1.Trouble {
 	if !l.Node.Replayed() || !l.Node.Unofficial() {
 		return nil

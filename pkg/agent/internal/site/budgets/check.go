@@ -24,6 +24,9 @@ const (
 // Check returns an error if one of the given budgets could never do what its author meant, whichever groups
 // join later. all is the complete list of budgets in their order. given are the elements of all that the
 // current request sets, and only these are checked. headquarters is the path of the top group.
+//
+// Only the first budget that selects a group applies to it. So a budget for hq/** hides a later budget for
+// hq/gd.
 func Check(all, given []*catalogv1.Budget, headquarters string) error {
 	selections := make([]selection, len(all))
 	for i, candidate := range all {
@@ -42,7 +45,6 @@ func Check(all, given []*catalogv1.Budget, headquarters string) error {
 			}
 		}
 
-		// Only the first budget that selects a group applies to it.
 		hidesCandidate := func(earlier selection) bool { return earlier.hides(candidate) }
 		if first := slices.IndexFunc(selections[:i], hidesCandidate); first >= 0 {
 			return fmt.Errorf("budget %s would never apply, because the earlier budget %s selects all of its groups; %s",
@@ -71,6 +73,7 @@ func selectionOf(b *catalogv1.Budget) selection {
 // hides reports whether s selects every group that a later budget can select.
 func (s selection) hides(later *catalogv1.Budget) bool {
 	isNotHidden := func(p string) bool { return len(s.groups.Hiders(p)) == 0 }
+	// s.labels has no group patterns, so Selects compares only the labels, and needs no group.
 	return budget.Selects(s.labels, "", later.GetMatchLabels()) && !slices.ContainsFunc(patternsOf(later), isNotHidden)
 }
 
@@ -93,6 +96,7 @@ func (c *Commands) Warnings(all []*catalogv1.Budget, next *catalogv1.GroupConfig
 	isEffective := map[string]bool{} // by name of the budget
 	isLimited := map[string]bool{}   // by group
 	for group, labels := range labels {
+		// first is the budget that applies to the group. It is nil if there is none.
 		first := budget.For(all, group, labels)
 		limitsOwnLink := len(first.GetLink()) > 0 && group != c.Config.Group // headquarters has no link to a parent
 		isLimited[group] = len(first.GetChildren()) > 0 || limitsOwnLink

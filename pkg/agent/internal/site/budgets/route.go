@@ -134,7 +134,8 @@ func (r Route) Schedules() (all budget.Series) {
 }
 
 // Explain returns a cause that describes the lowest limit at the given time, and how to lift it. The cause is
-// nil if no limit applies at that time. stops reports whether the rate is 0, so that no content passes.
+// a treev1.Trouble, and is nil if no limit applies at that time. stops reports whether the rate is 0, so that
+// no content passes.
 func (r Route) Explain(now time.Time) (_ *treev1.Trouble, stops bool) {
 	all := r.Schedules()
 	rate := all.At(now)

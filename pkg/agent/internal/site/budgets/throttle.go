@@ -33,9 +33,9 @@ const (
 	// minSleep is the shortest time between two reads of a catalog that keeps changing, or that is being
 	// replayed.
 	minSleep = 20 * time.Millisecond
-	// maxStartupBlock is how long a starting member blocks all content while it waits for the replay of its raft log.
-	// Without a leader the replay never ends. So after maxStartupBlock the member serves children under the budgets in
-	// the catalog that it has.
+	// maxStartupBlock is how long a starting member blocks all content while it waits for the replay of its
+	// raft log. Without a leader the replay never ends. So after this time the member serves children under
+	// the budgets in the catalog that it has.
 	maxStartupBlock = 30 * time.Second
 	// drainTime is how long no content is requested before the rate of the link falls. Content that was
 	// requested at the higher rate arrives during this time, and so does not add to the lower rate.
@@ -51,14 +51,21 @@ const (
 )
 
 // Throttle applies the current rates to both ends of this site's transfers: the Fetcher and the Server.
+//
+// The rate of the link limits what the Fetcher downloads from the parent, and what the Server sends up to the
+// parent. This site's share of the total for the children limits what the Server sends down.
+//
+// Rates are applied as a transfer.Budget. Its zero value means no limit, and Limited without a Rate blocks the
+// content.
 type Throttle struct {
 	Config  *config.Config
 	Env     *env.Env
 	Node    *member.Member
 	Fetcher *transfer.Fetcher
 	Server  *transfer.Server
-	// Report is set when the result of Sending changes.
+	// Report is notified when the result of Sending changes.
 	Report wait.Notifier
+	// Queue has the refs that wait to be delivered.
 	Queue  *queue.Queue
 	Logger *slog.Logger
 
@@ -70,10 +77,12 @@ type Throttle struct {
 	blockedSince time.Time
 	// linkRate and totalRate are the rates that were applied last, in bits per second.
 	linkRate, totalRate int64
-	// stopErr and urgentExceeds are from the transfer.Budget that was last applied to the link.
+	// stopErr and urgentExceeds are from the transfer.Budget that was last applied to the link: why it lets no
+	// content pass, if so, and whether urgent content may exceed it.
 	stopErr       transfer.StoppedError
 	urgentExceeds bool
-	// rerouted is true while the link is limited and this site leaves it to the carrier.
+	// rerouted is true while the link is limited and another member is the carrier. The Fetcher is rerouted
+	// once, when that begins.
 	rerouted bool
 }
 
@@ -137,6 +146,7 @@ func (t *Throttle) apply(now time.Time) time.Duration {
 	}
 
 	sleep := maxSleep
+	// This is the rate of the link, not the total, and it is not divided.
 	linkBudget := t.transferBudget(now, limits, false, 1)
 	if next := limits.Link.Next(now); !next.IsZero() {
 		sleep = min(sleep, next.Sub(now))

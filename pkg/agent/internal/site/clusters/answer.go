@@ -23,6 +23,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
+// A group above learns what runs at a group's clusters with a RunningRequest. The images that it asks about are
+// its subjects. The asking leader calls Ask, and Answer runs at each group on the way down. The leader of the
+// requested group signs the answer together with the request's nonce, so the groups between can't change it.
+//
+// A request may be a long poll: Known is the checksum of the answer that the caller has, and Wait is how long to
+// wait for a different one. A cluster is silent if it has no current report.
+
 // These are the limits of a RunningRequest: the number of images, the bytes of its nonce, and how long it may
 // wait for a change.
 const (
@@ -31,6 +38,7 @@ const (
 	maxWait     = time.Hour
 )
 
+// errTooOld means that an agent on the way to the group does not know the method Running.
 var errTooOld = errors.New("an agent on the route is too old to pass on what runs: upgrade it")
 
 // Ask asks this group, or a group below it, for the state of some images at its clusters, and verifies the
@@ -134,6 +142,8 @@ func (r *Reports) awaitChange(ctx context.Context, req *adminv1.RunningRequest) 
 // only the facts whose change should wake a waiting caller.
 func (r *Reports) buildAnswer(current view, req *adminv1.RunningRequest) *adminv1.RunningAnswer {
 	answer := &adminv1.RunningAnswer{}
+	// A request without subjects gets all silent clusters. Any other gets only those that concern its
+	// subjects.
 	if len(req.GetSubjects()) == 0 {
 		answer.Silent = current.silent
 	}
@@ -198,7 +208,8 @@ func (r *Reports) expandSubject(asked *adminv1.RunningSubject) running.Subject {
 	return subject
 }
 
-// withPlatforms returns a digest and, if this site has it stored as an index, the digests of its manifests.
+// withPlatforms returns a digest and, if this site has it stored as an index, the digests of its manifests. It
+// returns nil for an empty digest.
 func (r *Reports) withPlatforms(digest string) []string {
 	if digest == "" {
 		return nil

@@ -13,8 +13,9 @@ import (
 	"github.com/fanout-io/fanout/internal/rules/running"
 )
 
-// overdueGrace is how long a leader waits for a report of an overdue cluster before it forgets the cluster.
-// The site may have been switched off, and a working reporter reports within this time.
+// overdueGrace is how long a leader waits for a report of an overdue cluster before it forgets the cluster. A
+// cluster is overdue if it has not reported for running.Lapse. The site may have been switched off, and a
+// working reporter reports within overdueGrace.
 const overdueGrace = running.MaxTTL
 
 // overdueKey identifies a stored report that the leader has found too old. It includes the report's time and
@@ -40,6 +41,7 @@ func (r *Reports) ForgetSilent(ctx context.Context) (errs error) {
 		return nil
 	}
 
+	// The changes below are made in the name of the actor "retention".
 	now := r.Env.Believed()
 	for _, cluster := range r.Node.Catalog().Clusters() {
 		age := now.Sub(cluster.GetReportedAt().AsTime())

@@ -49,7 +49,8 @@ type Reports struct {
 
 	// storeLock ensures that no cluster is forgotten while its report is being stored. It also guards overdueSince.
 	storeLock wait.Lock
-	// overdueSince has the time at which each report was first found overdue, by the monotonic clock.
+	// overdueSince has the time at which ForgetSilent first found each stored report too old, by the monotonic
+	// clock.
 	overdueSince map[overdueKey]time.Time
 
 	// mu guards the fields below.
@@ -58,7 +59,8 @@ type Reports struct {
 	lastReports map[string]report
 	// changed is closed when the reports change. It is nil if nobody waits for that.
 	changed chan struct{}
-	// lastOutage is when a report last arrived while a registry of the group was down, by the monotonic clock.
+	// lastOutage is when a report with a failed pull last arrived while a registry of the group was down, by
+	// the monotonic clock.
 	lastOutage time.Time
 }
 
@@ -152,7 +154,8 @@ func readEntries(cluster string, entries []*adminv1.ReportedImage, limit int) (i
 }
 
 // store writes the images and workloads of a report to the raft log, unless the same ones were written within
-// storeInterval. It also dates the entries of the report with a catalog revision; see running.Remember.
+// storeInterval. Through running.Remember, it also notes in the report's entries the catalog revision at which
+// each was first reported.
 func (r *Reports) store(ctx context.Context, name string, received report, actor string) error {
 	now := r.Env.Believed()
 	next := &catalogv1.Cluster{Name: name, ReportedAt: timestamppb.New(now)}
