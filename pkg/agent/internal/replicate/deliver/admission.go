@@ -34,9 +34,9 @@ var noPermit = &refs.Wait{For: queue.Permit, Reason: sentence.New("wait-permit",
 // returns a *refs.Wait if no permit is free, or if the delivery has no worker and so must not wait for the
 // link.
 func (d *delivery) acquirePermit(bytes int64) error {
-	rank := d.site.Refs.Rank(d.ref)
+	rank := d.deliverer.Refs.Rank(d.ref)
 	rank.Left = max(rank.Left, bytes)
-	if d.worker == (catalog.Ref{}) || !d.site.Queue.Acquire(queue.KeyOf(d.worker), rank) {
+	if d.workerRef == (catalog.Ref{}) || !d.deliverer.Queue.Acquire(queue.KeyOf(d.workerRef), rank) {
 		return noPermit
 	}
 	return nil
@@ -44,22 +44,22 @@ func (d *delivery) acquirePermit(bytes int64) error {
 
 // projectName returns the registry's name for the project into which the content goes.
 func (d *delivery) projectName() string {
-	project, _, _ := strings.Cut(d.site.Store.Name(d.progress.repo), "/")
+	project, _, _ := strings.Cut(d.deliverer.Store.Name(d.progress.repo), "/")
 	return project
 }
 
 // checkWritable returns an error if the registry has refused an earlier upload and still accepts none. It
 // tests that with a tiny blob from memory, which does not have to cross the link.
 func (d *delivery) checkWritable(ctx context.Context) error {
-	if !d.site.registryUnwritable.Load() {
+	if !d.deliverer.registryUnwritable.Load() {
 		return nil
 	}
 
 	digest := registry.DigestOf([]byte(local.EmptyLayer))
-	_, err := d.site.Registry.PushBlob(ctx, d.progress.repo, digest, local.InMemory(local.EmptyLayer))
+	_, err := d.deliverer.Registry.PushBlob(ctx, d.progress.repo, digest, local.InMemory(local.EmptyLayer))
 	// A registry may finish an upload after its proxy has stopped waiting.
 	if registryErr, ok := errors.AsType[*registry.Error](err); ok && registryErr.Status == http.StatusGatewayTimeout {
-		if _, statErr := d.site.Registry.StatBlob(ctx, d.progress.repo, digest); statErr == nil {
+		if _, statErr := d.deliverer.Registry.StatBlob(ctx, d.progress.repo, digest); statErr == nil {
 			err = nil
 		}
 	}
@@ -68,7 +68,7 @@ func (d *delivery) checkWritable(ctx context.Context) error {
 		return err
 	}
 
-	d.site.registryUnwritable.Store(false)
+	d.deliverer.registryUnwritable.Store(false)
 	return nil
 }
 
@@ -85,7 +85,7 @@ func isFetch(s reconcile.Step) bool { return s.Kind == reconcile.FetchBlob }
 
 // claimRank returns the current rank of the delivery on the link. It is the Rank function of its space.Claim.
 func (d *delivery) claimRank() transfer.Rank {
-	rank := d.site.Refs.Rank(d.ref)
+	rank := d.deliverer.Refs.Rank(d.ref)
 	rank.Left = cmp.Or(rank.Left, d.progress.bytesLeft.Load())
 	return rank
 }
@@ -96,7 +96,7 @@ func (d *delivery) claimRank() transfer.Rank {
 // Of all refs that do not fit, only the smallest keeps trying. The others get a refs.Shortage as their error,
 // and wait for that ref.
 func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke func()) (release func(), err error) {
-	dr := d.site
+	deliverer := d.deliverer
 	missing := map[string]int64{}
 	bytes := int64(0)
 	for _, step := range slices.Concat(plan.Stages...) {
@@ -111,30 +111,30 @@ func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke f
 		bytes += size
 	}
 
-	release, err = dr.Disk.Claim(ctx, &space.Claim{
-		Repo:    dr.Store.Name(d.progress.repo),
+	release, err = deliverer.Disk.Claim(ctx, &space.Claim{
+		Repo:    deliverer.Store.Name(d.progress.repo),
 		Missing: missing,
 		Rank:    d.claimRank,
 		Revoke:  revoke,
 	})
-	noRoom, isFull := errors.AsType[*causes.NoRoomError](err)
+	noRoomErr, isFull := errors.AsType[*causes.NoRoomError](err)
 	switch {
 	case err == nil:
-		dr.Refs.NoteDiskHasRoom(d.ref)
+		deliverer.Refs.NoteDiskHasRoom(d.ref)
 		return release, nil
-	case isFull && noRoom.InTransit:
+	case isFull && noRoomErr.InTransit:
 		return nil, diskBusy
-	case !isFull || d.worker != d.ref:
+	case !isFull || d.workerRef != d.ref:
 		return nil, err
 	}
 
 	// If another ref has already failed although it needs no more space than this one, wait for that ref.
 	// Otherwise this ref becomes the one that keeps trying.
-	if shortage, found := dr.Refs.ShortageFor("", d.ref, bytes); found {
+	if shortage, found := deliverer.Refs.ShortageFor("", d.ref, bytes); found {
 		shortage.Err = err // each ref reports how much space it lacks itself
 		return nil, shortage
 	}
-	dr.Refs.NoteShortage("", refs.ShortageError{Ref: d.ref, Bytes: bytes, Err: err})
+	deliverer.Refs.NoteShortage("", refs.ShortageError{Ref: d.ref, Bytes: bytes, Err: err})
 	return nil, err
 }
 
@@ -144,16 +144,16 @@ func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke f
 // Somebody may have freed space since then. So a ref that is new, or that people wait for, wakes the refused
 // image for another attempt. A ref that is both new and awaited is not held back at all.
 func (d *delivery) checkSpace(bytes int64) error {
-	dr := d.site
-	shortage, found := dr.Refs.ShortageFor(d.projectName(), d.ref, bytes)
+	deliverer := d.deliverer
+	shortage, found := deliverer.Refs.ShortageFor(d.projectName(), d.ref, bytes)
 	// An earlier NoRoomError is outdated, because this delivery has just claimed its disk space successfully.
 	outdated := errors.As(shortage.Err, new(*causes.NoRoomError))
-	if !found || outdated || shortage.Ref == d.worker {
+	if !found || outdated || shortage.Ref == d.workerRef {
 		return nil
 	}
 
-	priority, _ := dr.Refs.Priority(d.ref)
-	isNew := dr.Queue.Failures(queue.KeyOf(d.ref)) == 0
+	priority, _ := deliverer.Refs.Priority(d.ref)
+	isNew := deliverer.Queue.Failures(queue.KeyOf(d.ref)) == 0
 	isAwaited := priority > transferv1.Priority_PRIORITY_PUSH
 	if isNew && isAwaited {
 		return nil
@@ -163,7 +163,7 @@ func (d *delivery) checkSpace(bytes int64) error {
 	// image, the two would wake each other without end.
 	asksAgain := isAwaited && !shortage.IsFresh()
 	if isNew || asksAgain {
-		dr.Queue.WakeKey(queue.Recovery, queue.KeyOf(shortage.Ref))
+		deliverer.Queue.WakeKey(queue.Recovery, queue.KeyOf(shortage.Ref))
 	}
 	return shortage
 }
@@ -171,21 +171,21 @@ func (d *delivery) checkSpace(bytes int64) error {
 // noteRefusal records what a failed stage reveals about the registry: that it accepts no uploads, or that it
 // has no space for the given bytes. checkWritable and checkSpace then hold back later deliveries.
 func (d *delivery) noteRefusal(bytes int64, err error) {
-	dr := d.site
+	deliverer := d.deliverer
 	shortage := refs.ShortageError{Ref: d.ref, Bytes: bytes, Err: err}
 
 	switch {
 	case errors.Is(err, registry.ErrReadOnly):
-		dr.registryUnwritable.Store(true)
-	case bytes == 0 || d.worker != d.ref || errors.As(err, new(*causes.SignatureError)):
+		deliverer.registryUnwritable.Store(true)
+	case bytes == 0 || d.workerRef != d.ref || errors.As(err, new(*causes.SignatureError)):
 		// Record nothing if there was nothing to fetch, or if the attempt or the error belongs to another ref.
 	case errors.Is(err, registry.ErrQuota):
-		dr.Refs.NoteShortage(d.projectName(), shortage)
+		deliverer.Refs.NoteShortage(d.projectName(), shortage)
 	case errors.Is(err, registry.ErrDiskFull),
-		errors.As(local.WithFreeSpace(dr.Env, dr.Config.Registry, err), new(*causes.DiskFullError)):
-		dr.Refs.NoteShortage("", shortage)
+		errors.As(local.WithFreeSpace(deliverer.Env, deliverer.Config.Registry, err), new(*causes.DiskFullError)):
+		deliverer.Refs.NoteShortage("", shortage)
 	case errors.Is(err, registry.ErrUnavailable):
 		// The storage of the registry may be down although the registry itself answers.
-		dr.registryUnwritable.Store(true)
+		deliverer.registryUnwritable.Store(true)
 	}
 }

@@ -30,7 +30,7 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 	defer func() {
 		sent, saved, opened := blobUpload.close(ctx, err)
 		if opened {
-			d.site.Refs.AddReceived(d.ref, d.wanted.GetTarget().GetDigest(), sent, saved)
+			d.deliverer.Refs.AddReceived(d.ref, d.wanted.GetTarget().GetDigest(), sent, saved)
 		}
 		describeBlob(span, req, mounted, opened, sent)
 	}()
@@ -45,7 +45,7 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 			return err
 		}
 		// This error leads to pushThroughWindow below, which continues the earlier upload.
-		err = &source.TooLargeError{Err: store.ErrSpoolFull, Window: d.site.Window(req)}
+		err = &source.TooLargeError{Err: store.ErrSpoolFull, Window: d.deliverer.Window(req)}
 	default:
 		// Open the blob now, so that bytes already arrive while the registry opens the upload.
 		_, err = blobUpload.open(ctx)
@@ -53,20 +53,20 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 
 	// The embedded registry gets only one upload of a blob at a time: see awaitTurn.
 	mountFrom := step.From
-	if err == nil && len(mountFrom) == 0 && d.site.Registry.Embedded != nil {
+	if err == nil && len(mountFrom) == 0 && d.deliverer.Registry.Embedded != nil {
 		var done func()
 		done, err = blobUpload.awaitTurn(ctx)
 		if err == nil {
 			defer done()
 			// Another delivery may have put the blob since the plan was made.
-			mountFrom, err = d.site.Store.BlobRepositories(step.Digest)
+			mountFrom, err = d.deliverer.Store.BlobRepositories(step.Digest)
 		}
 	}
 
 	// If another tag of this repository has brought the blob meanwhile, there is nothing left to mount or to upload.
-	inRepository := slices.Contains(mountFrom, d.site.Store.Name(d.progress.repo))
+	inRepository := slices.Contains(mountFrom, d.deliverer.Store.Name(d.progress.repo))
 	if err == nil && !inRepository {
-		mounted, err = d.site.Registry.PushBlob(ctx, d.progress.repo, step.Digest, blobUpload, mountFrom...)
+		mounted, err = d.deliverer.Registry.PushBlob(ctx, d.progress.repo, step.Digest, blobUpload, mountFrom...)
 	}
 
 	// If the blob does not fit into the spool, start again with a window.
@@ -80,20 +80,20 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 	}
 
 	// Count the blob as uploaded, or as a transfer that the mount has saved.
-	d.site.Disk.Progress(step.Digest, 0)
+	d.deliverer.Disk.Progress(step.Digest, 0)
 	if isFetch(step) {
 		blobUpload.arrivals.advanceTo(req.Size)
 	}
 	if isFetch(step) || !mounted {
 		defer d.progress.bytesUnheld.Add(req.Size)
 	} else if !d.progress.hadImage {
-		d.site.Counts.Saved.WithLabelValues(telemetry.SavedMounted).Add(float64(req.Size))
-		d.site.Logger.Debug("mounted a blob", "ref", d.ref.String(), "digest", step.Digest)
+		d.deliverer.Counts.Saved.WithLabelValues(telemetry.SavedMounted).Add(float64(req.Size))
+		d.deliverer.Logger.Debug("mounted a blob", "ref", d.ref.String(), "digest", step.Digest)
 	}
 
 	// Record the blob before the deferred calls close it, so that another delivery that waits for it can mount
 	// it from this repository.
-	return d.site.Store.AddBlobs(d.progress.repo, step.Digest)
+	return d.deliverer.Store.AddBlobs(d.progress.repo, step.Digest)
 }
 
 // upload is a blob on its way into the registry. It implements registry.BlobSource. It opens the blob at the
@@ -119,7 +119,7 @@ func (u *upload) open(ctx context.Context) (_ source.Blob, err error) {
 		return nil, store.ErrClosed
 	case u.blob == nil:
 		d := u.arrivals.delivery
-		u.blob, err = d.site.Source.Open(ctx, u.req, func() error { return d.acquirePermit(u.req.Size) })
+		u.blob, err = d.deliverer.Source.Open(ctx, u.req, func() error { return d.acquirePermit(u.req.Size) })
 	}
 	return u.blob, err
 }
@@ -145,7 +145,7 @@ func (u *upload) awaitTurn(ctx context.Context) (done func(), err error) {
 		}
 	})
 
-	return u.arrivals.delivery.site.uploadLocks.Lock(ctx, u.req.Digest)
+	return u.arrivals.delivery.deliverer.uploadLocks.Lock(ctx, u.req.Digest)
 }
 
 // close ends the read of the blob. result is the error of the upload, or nil. close returns how many bytes
@@ -174,14 +174,14 @@ func (u *upload) Wait(ctx context.Context, off int64) (int64, error) {
 	n, err := blob.Wait(ctx, off)
 	if err == nil {
 		u.arrivals.advanceTo(off + n)
-		u.arrivals.delivery.site.Disk.NoteArrival(u.req.Digest)
+		u.arrivals.delivery.deliverer.Disk.NoteArrival(u.req.Digest)
 	}
 	return n, err
 }
 
 // ReadAt implements registry.BlobSource. It requires an earlier call of Wait, which opens the blob.
 func (u *upload) ReadAt(p []byte, off int64) (int, error) {
-	u.arrivals.delivery.site.Disk.Progress(u.req.Digest, u.req.Size-off)
+	u.arrivals.delivery.deliverer.Disk.Progress(u.req.Digest, u.req.Size-off)
 	return u.blob.ReadAt(p, off)
 }
 
@@ -200,7 +200,7 @@ func (a *arrivalCounter) advanceTo(n int64) {
 	defer a.mu.Unlock()
 	if n > a.bytes {
 		a.delivery.progress.bytesLeft.Add(a.bytes - n)
-		a.delivery.reportLeft()
+		a.delivery.reportBytesLeft()
 		a.bytes = n
 	}
 }

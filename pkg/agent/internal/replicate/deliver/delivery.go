@@ -29,8 +29,8 @@ const maxPlans = 3
 
 // delivery is one attempt to bring an image into this site's registry.
 type delivery struct {
-	// site provides the registry, the store and the other parts of this site.
-	site *Deliverer
+	// deliverer provides the registry, the store and the other parts of this site.
+	deliverer *Deliverer
 
 	order             // what it was asked to do
 	contents          // what the image consists of
@@ -53,10 +53,10 @@ type contents struct {
 	targetOf map[string]string
 }
 
-func newDelivery(dr *Deliverer, o order) *delivery {
+func newDelivery(deliverer *Deliverer, o order) *delivery {
 	return &delivery{
-		site:  dr,
-		order: o,
+		deliverer: deliverer,
+		order:     o,
 		contents: contents{
 			manifests:     map[string]registry.Manifest{},
 			manifestSizes: map[string]int64{},
@@ -76,14 +76,14 @@ func newDelivery(dr *Deliverer, o order) *delivery {
 
 // carryOut runs the delivery. It puts everything that the registry lacks, and then the tag or the hold.
 func (d *delivery) carryOut(ctx context.Context) error {
-	ctx, span := d.site.traceDelivery(ctx, d)
+	ctx, span := d.deliverer.traceDelivery(ctx, d)
 	err := d.attempt(ctx)
 
 	// If the registry refuses the private repository for holds, a second attempt may use the repository of the
 	// ref.
 	if err != nil && d.progress.repo != d.ref.Repository {
 		var fallsBack bool
-		fallsBack, err = d.site.Registry.ShouldFallBack(ctx, d.ref.Repository, d.wanted.GetTarget().GetDigest(), err)
+		fallsBack, err = d.deliverer.Registry.ShouldFallBack(ctx, d.ref.Repository, d.wanted.GetTarget().GetDigest(), err)
 		if fallsBack {
 			err = d.attempt(ctx)
 		}
@@ -96,7 +96,7 @@ func (d *delivery) carryOut(ctx context.Context) error {
 // attempt reads the manifests, chooses the repository, and then makes and runs plans until one succeeds or a
 // new plan would not help.
 func (d *delivery) attempt(ctx context.Context) (err error) {
-	d.site.Refs.AddReceived(d.ref, d.wanted.GetTarget().GetDigest(), nil, 0)
+	d.deliverer.Refs.AddReceived(d.ref, d.wanted.GetTarget().GetDigest(), nil, 0)
 
 	if err := d.gather(ctx); err != nil {
 		return err
@@ -112,9 +112,9 @@ func (d *delivery) attempt(ctx context.Context) (err error) {
 	}
 
 	// A purge waits for the deliveries that are under way. So register first, and only then check for a purge.
-	unregister := d.site.Underway.add(d)
+	unregister := d.deliverer.Underway.add(d)
 	defer unregister()
-	if d.site.Desired.Catalog().Purged(d.ref.Repository, d.wanted.GetTarget().GetDigest()) {
+	if d.deliverer.Desired.Catalog().Purged(d.ref.Repository, d.wanted.GetTarget().GetDigest()) {
 		return fmt.Errorf("%w: the image was purged", causes.ErrChanged)
 	}
 
@@ -144,7 +144,7 @@ func (d *delivery) withDamage(err error) error {
 	_, isStopped := transfer.StopOf(err)
 	hasFailed := err != nil && !waits && !isStopped
 	damaged := d.progress.damaged.Load()
-	staysDamaged := damaged != nil && d.site.Registry.IsSuspect(damaged.Blob)
+	staysDamaged := damaged != nil && d.deliverer.Registry.IsSuspect(damaged.Blob)
 	if hasFailed && staysDamaged && !local.IsUnrepairedDamage(err) {
 		return fmt.Errorf("%w; replacing it: %w", damaged, err)
 	}
@@ -197,7 +197,7 @@ func (d *delivery) runPlan(ctx context.Context) error {
 
 	claimCtx, revoke := context.WithCancel(ctx)
 	defer revoke()
-	d.reportLeft()
+	d.reportBytesLeft()
 	if plan.BytesToFetch > 0 {
 		release, err := d.claimSpace(ctx, plan, revoke)
 		if err != nil {
@@ -216,7 +216,7 @@ func (d *delivery) runPlan(ctx context.Context) error {
 		defer stopHolding()
 		stopEstimating := wait.Repeat(ctx, savingInterval, func() {
 			if d.updateSaving(plan) {
-				d.reportLeft()
+				d.reportBytesLeft()
 			}
 		})
 		defer stopEstimating()
@@ -242,7 +242,7 @@ func (d *delivery) runPlan(ctx context.Context) error {
 	}
 
 	if plan.BytesToFetch > 0 {
-		d.site.Refs.NoteStored()
+		d.deliverer.Refs.NoteStored()
 	}
 	d.offerAsBases()
 	return nil
@@ -260,7 +260,7 @@ func (d *delivery) runStage(ctx context.Context, stage []reconcile.Step) error {
 		group.Go(func() error {
 			err := d.runStep(ctx, step)
 			if err == nil {
-				d.site.Refs.ClearRefused(d.ref)
+				d.deliverer.Refs.ClearRefused(d.ref)
 			} else if _, stopped := transfer.StopOf(err); stopped {
 				stopErrs[i] = err
 				err = nil
@@ -281,7 +281,7 @@ func (d *delivery) makePlan() (reconcile.Plan, error) {
 	repo := d.progress.repo
 	marked := func(mark store.Mark) func(string) bool {
 		return func(digest string) bool {
-			ok, err := d.site.Store.Marked(repo, mark, digest)
+			ok, err := d.deliverer.Store.Marked(repo, mark, digest)
 			return err == nil && ok
 		}
 	}
@@ -290,17 +290,17 @@ func (d *delivery) makePlan() (reconcile.Plan, error) {
 		Manifest: marked(store.HasManifest),
 		Referrer: marked(store.Listed),
 		Blob: func(digest string) bool {
-			ok, err := d.site.Store.HasBlob(repo, digest)
+			ok, err := d.deliverer.Store.HasBlob(repo, digest)
 			isStored := err == nil && ok
 			return isStored || d.progress.absentForeign[digest]
 		},
 		BlobElsewhere: func(digest string) []string {
-			repos, _ := d.site.Store.BlobRepositories(digest)
+			repos, _ := d.deliverer.Store.BlobRepositories(digest)
 			// Only the first few repositories are tried for a mount, so move the most likely one to the front.
-			if i := slices.Index(repos, d.site.Store.Name(d.progress.otherRepo)); i > 0 {
+			if i := slices.Index(repos, d.deliverer.Store.Name(d.progress.otherRepo)); i > 0 {
 				repos[0], repos[i] = repos[i], repos[0]
 			}
-			return slices.DeleteFunc(repos, func(from string) bool { return from == d.site.Store.Name(repo) })
+			return slices.DeleteFunc(repos, func(from string) bool { return from == d.deliverer.Store.Name(repo) })
 		},
 	})
 }
@@ -331,10 +331,10 @@ func (d *delivery) countPresent() error {
 	if first, err := d.isFirstDelivery(); !first {
 		return err
 	}
-	if err := d.site.Store.MarkManifests(d.progress.repo, store.Begun, d.wanted.GetTarget().GetDigest()); err != nil {
+	if err := d.deliverer.Store.MarkManifests(d.progress.repo, store.Begun, d.wanted.GetTarget().GetDigest()); err != nil {
 		return err
 	}
-	d.site.Counts.Saved.WithLabelValues(telemetry.SavedPresent).Add(float64(d.progress.bytesPresent))
+	d.deliverer.Counts.Saved.WithLabelValues(telemetry.SavedPresent).Add(float64(d.progress.bytesPresent))
 	return nil
 }
 
@@ -342,10 +342,10 @@ func (d *delivery) countPresent() error {
 // the store has no sign that the repository had the image, and no earlier delivery of it has made a plan.
 func (d *delivery) isFirstDelivery() (bool, error) {
 	digest := d.wanted.GetTarget().GetDigest()
-	if has, err := d.site.Store.MayHold(d.progress.repo, digest); err != nil || has || d.progress.hadImage {
+	if has, err := d.deliverer.Store.MayHold(d.progress.repo, digest); err != nil || has || d.progress.hadImage {
 		return false, err
 	}
-	begun, err := d.site.Store.Marked(d.progress.repo, store.Begun, digest)
+	begun, err := d.deliverer.Store.Marked(d.progress.repo, store.Begun, digest)
 	return !begun && err == nil, err
 }
 
@@ -356,7 +356,7 @@ func (d *delivery) runStep(ctx context.Context, step reconcile.Step) error {
 	}
 
 	if step.Kind == reconcile.PutManifest || step.Kind == reconcile.PutReferrer {
-		done, err := d.site.ManifestLimiter.Acquire(ctx, d.manifestSizes[step.Digest])
+		done, err := d.deliverer.ManifestLimiter.Acquire(ctx, d.manifestSizes[step.Digest])
 		if err != nil {
 			return err
 		}
@@ -410,12 +410,12 @@ func (d *delivery) putTagWhenReady(ctx context.Context) error {
 		return err
 	}
 
-	ctx, span := d.site.Tracer.Start(ctx, telemetry.SpanTag)
+	ctx, span := d.deliverer.Tracer.Start(ctx, telemetry.SpanTag)
 	err := d.putTag(ctx)
-	d.site.Tracer.EndSpan(ctx, span, d.ref, err)
+	d.deliverer.Tracer.EndSpan(ctx, span, d.ref, err)
 
 	digest := d.wanted.GetTarget().GetDigest()
-	d.progress.served = err == nil && d.site.Registry.CheckPull(ctx, d.ref, d.ref.Tag, digest) == nil
+	d.progress.served = err == nil && d.deliverer.Registry.CheckPull(ctx, d.ref, d.ref.Tag, digest) == nil
 	return err
 }
 
@@ -438,11 +438,11 @@ func (d *delivery) forgetLostIndex(ctx context.Context) error {
 	if d.kind.isHold() || d.observed == target.GetDigest() || !desired.IsIndex(target) {
 		return nil
 	}
-	if remembered, err := d.site.Store.Marked(d.progress.repo, store.HasManifest, target.GetDigest()); !remembered {
+	if remembered, err := d.deliverer.Store.Marked(d.progress.repo, store.HasManifest, target.GetDigest()); !remembered {
 		return err
 	}
 
-	_, err := d.site.Registry.Resolve(ctx, d.progress.repo, target.GetDigest())
+	_, err := d.deliverer.Registry.Resolve(ctx, d.progress.repo, target.GetDigest())
 	switch {
 	case errors.Is(err, registry.ErrNotFound):
 		return d.forgetImage(d.progress.repo)
@@ -457,13 +457,13 @@ func (d *delivery) forgetLostIndex(ctx context.Context) error {
 func (d *delivery) forgetImage(repo string) error {
 	digests := slices.Collect(maps.Keys(d.blobSizes))
 	digests = slices.AppendSeq(digests, maps.Keys(d.manifestSizes))
-	return d.site.Store.Forget(repo, digests...)
+	return d.deliverer.Store.Forget(repo, digests...)
 }
 
 // asPlatformsError converts err to a *causes.PlatformsRefusedError if the registry refused an index only
 // because it lacks platforms that this site does not subscribe to. Other errors are returned unchanged.
 func (d *delivery) asPlatformsError(err error) error {
-	if d.site.Desired.Platforms.All() || !errors.Is(err, registry.ErrBlobUnknown) {
+	if d.deliverer.Desired.Platforms.All() || !errors.Is(err, registry.ErrBlobUnknown) {
 		return err
 	}
 	var registryErr *registry.Error

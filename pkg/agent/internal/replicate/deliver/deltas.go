@@ -21,13 +21,13 @@ type Deltas interface {
 	Delivered(transfer.Request)
 }
 
-// reportLeft updates the ref's state with the number of bytes that are still expected to cross the link.
-func (d *delivery) reportLeft() {
+// reportBytesLeft updates the ref's state with the number of bytes that are still expected to cross the link.
+func (d *delivery) reportBytesLeft() {
 	left := max(d.progress.bytesLeft.Load(), 0)
 	afterDeltas := left - d.progress.deltaSaving.Load()
 
 	// The saving is only an estimate, so report at least one byte while content is missing.
-	d.site.Refs.SetBytesLeft(d.ref, max(afterDeltas, min(left, 1)))
+	d.deliverer.Refs.SetBytesLeft(d.ref, max(afterDeltas, min(left, 1)))
 }
 
 // updateSaving estimates again how many of the plan's bytes deltas will save, and reports whether the estimate
@@ -36,8 +36,8 @@ func (d *delivery) updateSaving(plan reconcile.Plan) bool {
 	var n int64
 	for _, stage := range plan.Stages {
 		for _, s := range stage {
-			if s.Kind == reconcile.FetchBlob && d.site.Deltas != nil {
-				n += d.site.Deltas.Saving(d.ref.Repository, s.Digest, d.blobSizes[s.Digest])
+			if s.Kind == reconcile.FetchBlob && d.deliverer.Deltas != nil {
+				n += d.deliverer.Deltas.Saving(d.ref.Repository, s.Digest, d.blobSizes[s.Digest])
 			}
 		}
 	}
@@ -50,8 +50,8 @@ func (d *delivery) offerAsBases() {
 	for _, digest := range slices.Sorted(maps.Keys(d.blobSizes)) {
 		req := d.request(d.targetOf[digest], digest)
 		req.Size = d.blobSizes[digest]
-		if d.site.Deltas != nil {
-			d.site.Deltas.Delivered(req)
+		if d.deliverer.Deltas != nil {
+			d.deliverer.Deltas.Delivered(req)
 		}
 	}
 }

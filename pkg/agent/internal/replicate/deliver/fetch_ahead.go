@@ -32,13 +32,13 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 		return nil
 	}
 
-	repair := dr.Refs.RepairNumber(ref)
+	repairNumber := dr.Refs.RepairNumber(ref)
 	if err := dr.Node.CheckRecord(record); err != nil {
 		return err
 	}
 
 	if len(record.GetReleases()) == 0 {
-		return dr.holdPin(ctx, record, repair)
+		return dr.holdPin(ctx, record, repairNumber)
 	}
 
 	// An image that would only serve a rollback is not fetched. It is held if the registry still has it.
@@ -66,7 +66,7 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 		return privateErr
 	}
 
-	dr.Refs.ConfirmAhead(record, repair)
+	dr.Refs.ConfirmAhead(record, repairNumber)
 	dr.Events.Normal("Held", ref.String(), fmt.Sprintf("all content of revision %d is here", record.GetRevision()))
 
 	// The ref may be complete now, and the tags that move together with it may have waited for this content.
@@ -83,7 +83,7 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 
 // holdPin holds the image of a pin, so that the tag can be put back without a transfer. repair is the number
 // of the ref's repair that was open when the work began, or 0.
-func (dr *Deliverer) holdPin(ctx context.Context, wanted *catalogv1.Record, repair uint64) error {
+func (dr *Deliverer) holdPin(ctx context.Context, wanted *catalogv1.Record, repairNumber uint64) error {
 	repo := wanted.GetRepository()
 	digest := wanted.GetTarget().GetDigest()
 	held, err := dr.Registry.HasCompleteHold(dr.Registry.LocationOf(repo, digest), repo, digest)
@@ -98,7 +98,7 @@ func (dr *Deliverer) holdPin(ctx context.Context, wanted *catalogv1.Record, repa
 		}
 	}
 
-	dr.Refs.ConfirmAhead(wanted, repair)
+	dr.Refs.ConfirmAhead(wanted, repairNumber)
 	dr.queueSignatures(repo, catalog.Target{Descriptor: wanted.GetTarget(), Referrers: wanted.GetReferrers()})
 	return nil
 }
@@ -130,7 +130,7 @@ func (dr *Deliverer) aheadReason(record *catalogv1.Record) *sentence.Sentence {
 // fetchTarget fetches and holds one image of a record with its referrers. It does not change the tag. worker
 // is the ref whose worker runs this delivery.
 func (dr *Deliverer) fetchTarget(
-	ctx context.Context, worker catalog.Ref, record *catalogv1.Record, target catalog.Target,
+	ctx context.Context, workerRef catalog.Ref, record *catalogv1.Record, target catalog.Target,
 ) error {
 	ref := catalog.RefOf(record)
 	defer dr.queueSignatures(ref.Repository, target)
@@ -158,7 +158,7 @@ func (dr *Deliverer) fetchTarget(
 			return err
 		}
 		dr.Refs.BeginAhead(ref, record.GetRevision(), observed, dr.aheadReason(record))
-		d := newDelivery(dr, order{kind: kindHold, ref: ref, wanted: wanted, worker: worker})
+		d := newDelivery(dr, order{kind: kindHold, ref: ref, wanted: wanted, workerRef: workerRef})
 		return d.carryOut(ctx)
 	})
 }
@@ -184,7 +184,7 @@ func (dr *Deliverer) HoldContent(ctx context.Context, wanted *catalogv1.Record) 
 		return err
 	}
 	ref := catalog.RefOf(wanted)
-	d := newDelivery(dr, order{kind: kindRecheckHold, ref: ref, wanted: wanted, worker: ref})
+	d := newDelivery(dr, order{kind: kindRecheckHold, ref: ref, wanted: wanted, workerRef: ref})
 	return d.carryOut(ctx)
 }
 
@@ -195,7 +195,7 @@ func (dr *Deliverer) HoldContent(ctx context.Context, wanted *catalogv1.Record) 
 // A registry's garbage collection removes content that no tag protects. So if the chosen repository has no tag
 // for the image, the store's entries about the image there are unreliable, and chooseLocation removes them.
 func (d *delivery) chooseLocation(ctx context.Context) (err error) {
-	reg := d.site.Registry
+	reg := d.deliverer.Registry
 	repo := d.ref.Repository
 	digest := d.wanted.GetTarget().GetDigest()
 
@@ -213,7 +213,7 @@ func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 	case d.progress.repo != repo:
 		// The content goes into the private repository. Its hold there may exist already.
 		d.progress.otherRepo = repo
-		d.progress.hadImage, err = d.site.Store.MayHold(repo, digest)
+		d.progress.hadImage, err = d.deliverer.Store.MayHold(repo, digest)
 		if err != nil || heldIn == d.progress.repo {
 			return err
 		}
@@ -222,13 +222,13 @@ func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 		// The content is held privately, and now goes into the repository of the ref.
 		d.progress.otherRepo = heldIn
 		d.progress.hadImage = true
-		served := d.observed
+		taggedDigest := d.observed
 		// A hold checks its own tag. Otherwise each attempt would forget the referrers and put them again, and
 		// their notifications would cause the next attempt.
 		if d.kind.isHold() {
-			served, err = reg.Observe(ctx, local.HoldRef(repo, repo, digest))
+			taggedDigest, err = reg.Observe(ctx, local.HoldRef(repo, repo, digest))
 		}
-		if err != nil || served == digest {
+		if err != nil || taggedDigest == digest {
 			return err
 		}
 		return d.forgetImage(repo)
@@ -244,12 +244,12 @@ func (d *delivery) putHold(ctx context.Context) error {
 
 	if d.kind == kindRecheckHold {
 		// Ask first: where tags are immutable, the registry even refuses to put the digest that a tag already has.
-		current, err := d.site.Registry.Observe(ctx, local.HoldRef(d.progress.repo, repo, digest))
+		current, err := d.deliverer.Registry.Observe(ctx, local.HoldRef(d.progress.repo, repo, digest))
 		isHeldInOwnRepo := current == digest && d.progress.repo == repo
 		if err != nil || isHeldInOwnRepo {
 			return err
 		}
-	} else if held, err := d.site.Registry.HasCompleteHold(d.progress.repo, repo, digest); err != nil || held {
+	} else if held, err := d.deliverer.Registry.HasCompleteHold(d.progress.repo, repo, digest); err != nil || held {
 		return err
 	}
 
@@ -258,8 +258,8 @@ func (d *delivery) putHold(ctx context.Context) error {
 		return err
 	}
 	d.progress.wrote.Store(true)
-	if err := d.site.Registry.TagHold(ctx, d.progress.repo, repo, digest, m); err != nil {
+	if err := d.deliverer.Registry.TagHold(ctx, d.progress.repo, repo, digest, m); err != nil {
 		return err
 	}
-	return d.site.Store.MarkManifests(d.progress.repo, store.HasManifest, digest)
+	return d.deliverer.Store.MarkManifests(d.progress.repo, store.HasManifest, digest)
 }

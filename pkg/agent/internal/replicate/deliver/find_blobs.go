@@ -39,7 +39,7 @@ func (d *delivery) askForBlobs(ctx context.Context, repo string, digests []strin
 	found := map[string]int64{}
 	err := wait.Each(ctx, len(digests), func(ctx context.Context, i int) error {
 		digest := digests[i]
-		size, err := d.site.Registry.FindBlob(ctx, repo, digest, d.blobSizes[digest])
+		size, err := d.deliverer.Registry.FindBlob(ctx, repo, digest, d.blobSizes[digest])
 		if damaged, ok := errors.AsType[*causes.DamagedError](err); ok {
 			d.progress.damaged.Store(damaged)
 		}
@@ -68,30 +68,30 @@ func (d *delivery) askForBlobs(ctx context.Context, repo string, digests []strin
 		return err
 	}
 
-	return d.site.Store.AddSizedBlobs(repo, found)
+	return d.deliverer.Store.AddSizedBlobs(repo, found)
 }
 
 // canMount reports whether the store lists the blob in any repository, and no damage was seen in it.
 func (d *delivery) canMount(digest string) bool {
-	repos, _ := d.site.Store.BlobRepositories(digest)
-	return len(repos) > 0 && !d.site.Registry.IsSuspect(digest)
+	repos, _ := d.deliverer.Store.BlobRepositories(digest)
+	return len(repos) > 0 && !d.deliverer.Registry.IsSuspect(digest)
 }
 
 // forgetUnconfirmed handles a blob that the registry did not confirm. It removes the blob from the store if
 // damage was seen in it, or if the store lists it with another size.
 func (d *delivery) forgetUnconfirmed(repo, digest string) error {
-	size, known, err := d.site.Store.BlobSize(repo, digest)
+	size, known, err := d.deliverer.Store.BlobSize(repo, digest)
 	hasOtherSize := known && size != d.blobSizes[digest]
-	if !hasOtherSize && !d.site.Registry.IsSuspect(digest) {
+	if !hasOtherSize && !d.deliverer.Registry.IsSuspect(digest) {
 		return err
 	}
-	return d.site.Store.Forget(repo, digest)
+	return d.deliverer.Store.Forget(repo, digest)
 }
 
 // hasBlob reports whether the store lists the blob in one of the repositories.
 func (d *delivery) hasBlob(digest string, repos ...string) (bool, error) {
 	for _, repo := range repos {
-		if has, err := d.site.Registry.IsBlobRecorded(repo, digest, d.blobSizes[digest]); has || err != nil {
+		if has, err := d.deliverer.Registry.IsBlobRecorded(repo, digest, d.blobSizes[digest]); has || err != nil {
 			return has, err
 		}
 	}

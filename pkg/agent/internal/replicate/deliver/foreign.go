@@ -39,7 +39,7 @@ func (d *delivery) addForeign(target string, m parsedManifest) (layers []*catalo
 // The image is delivered without them.
 func (d *delivery) findForeign(ctx context.Context) error {
 	d.progress.absentForeign = map[string]bool{}
-	d.progress.olderSource = nil
+	d.progress.olderSourceErr = nil
 
 	for digest := range d.foreign {
 		inRegistry, err := d.hasBlob(digest, d.progress.repo, cmp.Or(d.progress.otherRepo, d.progress.repo))
@@ -57,8 +57,8 @@ func (d *delivery) findForeign(ctx context.Context) error {
 
 		// A source whose version is too old for foreign layers is only recorded. It does not fail the
 		// delivery.
-		has, err := d.site.Source.Has(ctx, d.request(d.targetOf[digest], digest))
-		if err != nil && !errors.As(err, &d.progress.olderSource) {
+		has, err := d.deliverer.Source.Has(ctx, d.request(d.targetOf[digest], digest))
+		if err != nil && !errors.As(err, &d.progress.olderSourceErr) {
 			return fmt.Errorf("foreign layer: %w", err)
 		}
 		d.progress.absentForeign[digest] = !has

@@ -104,7 +104,7 @@ func (dr *Deliverer) keepFrozen(
 // holdAhead fetches and holds the image of wanted, unless it is already held. record is the catalog's record
 // of the ref, and wanted describes the image to which its tag will point. worker is the ref whose worker runs
 // the delivery.
-func (dr *Deliverer) holdAhead(ctx context.Context, worker catalog.Ref, record, wanted *catalogv1.Record) error {
+func (dr *Deliverer) holdAhead(ctx context.Context, workerRef catalog.Ref, record, wanted *catalogv1.Record) error {
 	if wanted.GetDeleted() {
 		return nil
 	}
@@ -116,7 +116,7 @@ func (dr *Deliverer) holdAhead(ctx context.Context, worker catalog.Ref, record, 
 	}
 
 	target := catalog.Target{Descriptor: wanted.GetTarget(), Referrers: wanted.GetReferrers()}
-	return dr.fetchTarget(ctx, worker, record, target)
+	return dr.fetchTarget(ctx, workerRef, record, target)
 }
 
 // planReturn returns the move with which a frozen tag follows a rollback, or nil if the tag stays as it is.
@@ -140,9 +140,9 @@ func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (
 	}
 
 	// before is empty if the tag did not exist before the rollout. The move then removes it.
-	before, goesBack := dr.Desired.PastFreezes(record, observed)
+	formerDigest, goesBack := dr.Desired.PastFreezes(record, observed)
 	wanted := dr.Desired.Project(record)
-	isKnownImage := before == "" || wanted.GetTarget().GetDigest() == before || slices.Contains(wanted.GetHistory(), before)
+	isKnownImage := formerDigest == "" || wanted.GetTarget().GetDigest() == formerDigest || slices.Contains(wanted.GetHistory(), formerDigest)
 	// An agent that has lost its data can't recognize its own tags, so it does not treat them as pushes.
 	pushedHere := stored.Known && !stored.IsOwn(observed)
 	if !goesBack || !isKnownImage || pushedHere {
@@ -152,7 +152,7 @@ func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (
 	if err := dr.Node.CheckRecord(record); err != nil {
 		return nil, err
 	}
-	referrers, err := dr.referrersOfReturn(ctx, record, before)
+	referrers, err := dr.referrersOfReturn(ctx, record, formerDigest)
 	if err != nil {
 		// Mark the ref as pending, so that the failure is reported.
 		dr.Refs.Begin(ref, record.GetRevision(), observed)
@@ -163,9 +163,9 @@ func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (
 		Repository:  ref.Repository,
 		Tag:         ref.Tag,
 		Revision:    record.GetRevision(),
-		Target:      &catalogv1.Descriptor{Digest: cmp.Or(before, observed)},
+		Target:      &catalogv1.Descriptor{Digest: cmp.Or(formerDigest, observed)},
 		Referrers:   referrers,
-		Deleted:     before == "",
+		Deleted:     formerDigest == "",
 		PublishedAt: record.GetPublishedAt(),
 		MaxFreeze:   record.GetMaxFreeze(),
 	}, observed, seenAt)

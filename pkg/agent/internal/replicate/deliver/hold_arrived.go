@@ -27,14 +27,14 @@ const (
 // holdArrived holds the blobs of the image that the registry has so far, if enough bytes have arrived since
 // the last hold. A failure is only logged, since at worst the blobs must be fetched again.
 func (d *delivery) holdArrived(ctx context.Context) {
-	if d.progress.bytesUnheld.Load() < minHeldBytes || !d.site.Desired.MayHoldPrivately() {
+	if d.progress.bytesUnheld.Load() < minHeldBytes || !d.deliverer.Desired.MayHoldPrivately() {
 		return
 	}
 
 	d.progress.bytesUnheld.Store(0)
 	digest := d.wanted.GetTarget().GetDigest()
-	if err := d.site.Registry.HoldBlobs(ctx, d.ref.Repository, digest, d.blobSizes); err != nil {
-		d.site.Logger.Debug("content that waits for its tag is not held", "ref", d.ref.String(), "error", err)
+	if err := d.deliverer.Registry.HoldBlobs(ctx, d.ref.Repository, digest, d.blobSizes); err != nil {
+		d.deliverer.Logger.Debug("content that waits for its tag is not held", "ref", d.ref.String(), "error", err)
 	}
 }
 
@@ -50,7 +50,7 @@ func (d *delivery) holdAfterAttempt(ctx context.Context, err error) {
 			return
 		}
 
-		held, _ := d.site.Registry.HasHold(d.ref.Repository, d.wanted.GetTarget().GetDigest())
+		held, _ := d.deliverer.Registry.HasHold(d.ref.Repository, d.wanted.GetTarget().GetDigest())
 		switch {
 		case held:
 		// Extend the existing hold now, since a later attempt could not tell which blobs the hold lacks.

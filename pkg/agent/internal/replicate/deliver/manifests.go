@@ -27,11 +27,11 @@ const maxManifestBytes = 1 << 20
 // gather reads all manifests of the record's image and referrers, and fills the contents of the delivery. It
 // leaves out an invalid referrer, but fails if the image itself is invalid.
 func (d *delivery) gather(ctx context.Context) (err error) {
-	ctx, span := d.site.Tracer.Start(ctx, telemetry.SpanGather)
+	ctx, span := d.deliverer.Tracer.Start(ctx, telemetry.SpanGather)
 	defer func() {
 		// Holds are checked often, so their span is dropped if all manifests were already at this site.
 		if err != nil || d.progress.askedPeers.Load() || !d.kind.isHold() {
-			d.site.Tracer.EndSpan(ctx, span, d.ref, err)
+			d.deliverer.Tracer.EndSpan(ctx, span, d.ref, err)
 		}
 	}()
 
@@ -72,7 +72,7 @@ type parsedManifest struct {
 
 // gatherTarget reads the manifests of one image or referrer, and returns children before their parents.
 func (d *delivery) gatherTarget(ctx context.Context, target *catalogv1.Descriptor) (found []parsedManifest, err error) {
-	done, err := d.site.ManifestLimiter.Acquire(ctx, target.GetSize())
+	done, err := d.deliverer.ManifestLimiter.Acquire(ctx, target.GetSize())
 	if err != nil {
 		return nil, err
 	}
@@ -93,14 +93,14 @@ func (d *delivery) gatherTarget(ctx context.Context, target *catalogv1.Descripto
 		return nil
 	}
 
-	err = d.site.Desired.Platforms.Walk(ctx, get, target, collect)
+	err = d.deliverer.Desired.Platforms.Walk(ctx, get, target, collect)
 	return found, err
 }
 
 // readManifest reads a manifest from the source. target is the digest of the image or referrer that contains
 // it.
 func (d *delivery) readManifest(ctx context.Context, target, digest string) (registry.Manifest, error) {
-	m, err := d.site.Source.Manifest(ctx, d.request(target, digest))
+	m, err := d.deliverer.Source.Manifest(ctx, d.request(target, digest))
 	if m.Fetched {
 		d.progress.askedPeers.Store(true)
 	}
@@ -128,15 +128,15 @@ func (d *delivery) addManifests(target string, found []parsedManifest, sizes map
 	for _, m := range found {
 		for _, b := range m.Blobs {
 			if size := sizes[b.GetDigest()]; size != b.GetSize() {
-				has := fmt.Sprintf("other manifests name it with %d", size)
-				return &causes.SizeError{Manifest: m.Digest, Blob: b.GetDigest(), DeclaredSize: b.GetSize(), SizeDetail: has}
+				sizeDetail := fmt.Sprintf("other manifests name it with %d", size)
+				return &causes.SizeError{Manifest: m.Digest, Blob: b.GetDigest(), DeclaredSize: b.GetSize(), SizeDetail: sizeDetail}
 			}
 		}
 	}
 
 	for _, m := range found {
 		planned := reconcile.Manifest{Digest: m.Digest, Subject: m.Subject.GetDigest()}
-		d.site.Registry.NoteSubject(d.ref.Repository, planned.Subject)
+		d.deliverer.Registry.NoteSubject(d.ref.Repository, planned.Subject)
 		for _, c := range m.Children {
 			planned.Children = append(planned.Children, c.GetDigest())
 		}

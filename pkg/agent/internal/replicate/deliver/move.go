@@ -33,7 +33,7 @@ type move struct {
 
 	// apply copies these fields into the order of the delivery.
 	kind       kind // kindTag or kindTagAlone
-	worker     catalog.Ref
+	workerRef  catalog.Ref
 	signedRefs []catalog.Ref
 
 	// delivery is set by apply, unless the move removes the tag.
@@ -44,12 +44,12 @@ type move struct {
 func (dr *Deliverer) newMove(wanted *catalogv1.Record, observed string, seenAt time.Time) *move {
 	ref := catalog.RefOf(wanted)
 	return &move{
-		ref:      ref,
-		wanted:   wanted,
-		observed: observed,
-		seenAt:   seenAt,
-		kind:     kindTag,
-		worker:   ref,
+		ref:       ref,
+		wanted:    wanted,
+		observed:  observed,
+		seenAt:    seenAt,
+		kind:      kindTag,
+		workerRef: ref,
 	}
 }
 
@@ -60,7 +60,7 @@ func (m *move) removes() bool {
 
 // forWorker sets the ref whose worker carries out the move, and returns m. See order.worker.
 func (m *move) forWorker(ref catalog.Ref) *move {
-	m.worker = ref
+	m.workerRef = ref
 	return m
 }
 
@@ -81,7 +81,7 @@ func (dr *Deliverer) apply(ctx context.Context, m *move, start func(context.Cont
 			kind:       m.kind,
 			ref:        m.ref,
 			wanted:     m.wanted,
-			worker:     m.worker,
+			workerRef:  m.workerRef,
 			observed:   m.observed,
 			mustProve:  dr.needsProof(m),
 			signedRefs: m.signedRefs,
@@ -122,7 +122,7 @@ func (dr *Deliverer) finish(m *move, rollout string) error {
 			dr.Events.Normal("Delivered", m.ref.String(), text)
 		}
 		dr.Counts.Delivered(m.seenAt)
-		dr.Refs.SetMissingLayers(m.ref, digest, m.delivery.progress.olderSource)
+		dr.Refs.SetMissingLayers(m.ref, digest, m.delivery.progress.olderSourceErr)
 	}
 
 	if err := dr.noteServed(m); err != nil {
@@ -150,7 +150,7 @@ func (dr *Deliverer) checkTag(ctx context.Context, ref catalog.Ref, observed, wa
 
 // putTag moves the tag to the image, unless the tag has changed since the delivery began.
 func (d *delivery) putTag(ctx context.Context) error {
-	dr := d.site
+	deliverer := d.deliverer
 	digest := d.wanted.GetTarget().GetDigest()
 
 	// Check the project again, since the settings may have changed while the content arrived.
@@ -158,16 +158,16 @@ func (d *delivery) putTag(ctx context.Context) error {
 		return err
 	}
 
-	dr.holdInUse(ctx, d.ref.Repository, d.observed)
+	deliverer.holdInUse(ctx, d.ref.Repository, d.observed)
 	if d.waitsForOlderTags() && d.observed != digest {
-		done, err := dr.Dates.BeforePut(ctx, d.progress.record)
+		done, err := deliverer.Dates.BeforePut(ctx, d.progress.record)
 		if err != nil {
 			return err
 		}
 		defer done()
 	}
 
-	if done, err := dr.checkTag(ctx, d.ref, d.observed, digest); done || err != nil {
+	if done, err := deliverer.checkTag(ctx, d.ref, d.observed, digest); done || err != nil {
 		return err
 	}
 	manifest, err := d.manifest(ctx, digest)
@@ -175,26 +175,26 @@ func (d *delivery) putTag(ctx context.Context) error {
 		return err
 	}
 
-	stored, err := dr.Refs.Stored(d.ref)
+	stored, err := deliverer.Refs.Stored(d.ref)
 	if err != nil {
 		return err
 	}
-	if !dr.freezeAllows(d.progress.record, stored, d.observed) {
+	if !deliverer.freezeAllows(d.progress.record, stored, d.observed) {
 		return fmt.Errorf("%w: a freeze began", causes.ErrChanged)
 	}
 
 	// Store the intent first, so that after a crash the agent does not mistake its own put for a push.
-	if err := dr.Refs.Intend(d.progress.record, d.observed); err != nil {
+	if err := deliverer.Refs.Intend(d.progress.record, d.observed); err != nil {
 		return err
 	}
 
 	began := time.Now()
-	put := func() error { return dr.Registry.MoveTag(ctx, d.ref.Repository, d.ref.Tag, manifest) }
-	if err := dr.Refs.WhilePutting(d.ref, put); err != nil {
+	put := func() error { return deliverer.Registry.MoveTag(ctx, d.ref.Repository, d.ref.Tag, manifest) }
+	if err := deliverer.Refs.WhilePutting(d.ref, put); err != nil {
 		return err
 	}
-	dr.Registry.TagTime.Add(time.Since(began))
-	return dr.Store.MarkManifests(d.ref.Repository, store.HasManifest, digest)
+	deliverer.Registry.TagTime.Add(time.Since(began))
+	return deliverer.Store.MarkManifests(d.ref.Repository, store.HasManifest, digest)
 }
 
 // removeTag deletes the tag of a move, unless it changed since the move was planned.

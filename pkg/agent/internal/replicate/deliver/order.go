@@ -43,9 +43,9 @@ type order struct {
 	ref  catalog.Ref
 	// wanted names the image and its referrers. A referrer may turn out to be invalid: see progress.record.
 	wanted *catalogv1.Record
-	// worker is the ref for which the queue's worker runs this delivery. The delivery uses that ref's permit
+	// workerRef is the ref for which the queue's worker runs this delivery. The delivery uses that ref's permit
 	// to wait for the link. worker is the zero value if the delivery must not wait for the link.
-	worker catalog.Ref
+	workerRef catalog.Ref
 
 	// The remaining fields are set only for kindTag and kindTagAlone.
 

@@ -112,11 +112,11 @@ func (dr *Deliverer) phaseWaitReason(ctx context.Context, moves []*move, set []*
 // postpone makes the moves wait for an earlier phase, and queues their refs again after phasePollInterval. worker is
 // the ref that the caller works on. If it is among the moves, postpone returns its *refs.Wait and leaves the
 // queuing to the caller.
-func (dr *Deliverer) postpone(worker catalog.Ref, moves []*move, reason *sentence.Sentence) (err error) {
+func (dr *Deliverer) postpone(workerRef catalog.Ref, moves []*move, reason *sentence.Sentence) (err error) {
 	for _, m := range moves {
 		w := waitForSet(m.wanted, reason)
 		w.After = phasePollInterval
-		if m.ref == worker {
+		if m.ref == workerRef {
 			err = w
 			continue
 		}

@@ -33,8 +33,8 @@ type progress struct {
 	// wrongSizeForeign contains the foreign layers whose size at the sources differs from the size in the
 	// manifest.
 	wrongSizeForeign map[string]bool
-	// olderSource names a source whose version is too old to send some foreign layers. It may be nil.
-	olderSource *transfer.OlderVersionError
+	// olderSourceErr names a source whose version is too old to send some foreign layers. It may be nil.
+	olderSourceErr *transfer.OlderVersionError
 
 	// damaged describes a damaged blob that the delivery has found in the registry. It is nil if there was
 	// none.

@@ -18,53 +18,53 @@ func (d *delivery) ensureProject(ctx context.Context) error {
 
 	// For a private hold, the team's project is only created if the repository has never existed here.
 	if d.progress.repo != d.ref.Repository && d.hadRepository() {
-		return d.site.Registry.EnsureRepository(ctx, d.progress.repo)
+		return d.deliverer.Registry.EnsureRepository(ctx, d.progress.repo)
 	}
-	return d.site.Registry.EnsureRepository(ctx, d.ref.Repository)
+	return d.deliverer.Registry.EnsureRepository(ctx, d.ref.Repository)
 }
 
 // closeProject makes the project of the ref private if the settings require that. It returns an error as long
 // as the project is still public, so that the image is not put there.
 func (d *delivery) closeProject(ctx context.Context) error {
-	if d.site.CloseProject == nil {
+	if d.deliverer.CloseProject == nil {
 		return nil
 	}
-	return d.site.CloseProject(ctx, d.ref.Repository)
+	return d.deliverer.CloseProject(ctx, d.ref.Repository)
 }
 
 // hadRepository reports whether the catalog or the store shows that this site's registry has had the
 // repository of the ref.
 func (d *delivery) hadRepository() bool {
-	snap := d.site.Desired.Catalog()
-	site := d.site.Config.Site
+	snap := d.deliverer.Desired.Catalog()
+	site := d.deliverer.Config.Site
 	record, _ := snap.Get(d.ref)
 	if record.GetOrigin() == site || snap.Lapsed(d.ref, site) {
 		return true
 	}
 
-	hasTags, _ := d.site.Refs.HasTags(d.ref.Repository) // if the store fails, a later step ends the attempt
+	hasTags, _ := d.deliverer.Refs.HasTags(d.ref.Repository) // if the store fails, a later step ends the attempt
 	return hasTags
 }
 
 // holdLocation returns the repository for the hold of the image. If the team's project was deleted at a Harbor
 // of headquarters, that is the private repository for holds, regardless of the setting holds.staged.
 func (d *delivery) holdLocation(ctx context.Context) (string, error) {
-	dr := d.site
+	deliverer := d.deliverer
 	repo := d.ref.Repository
 	digest := d.wanted.GetTarget().GetDigest()
-	location, err := dr.Registry.LocationAhead(ctx, repo, digest)
+	location, err := deliverer.Registry.LocationAhead(ctx, repo, digest)
 	if err != nil || location != repo {
 		return location, err
 	}
 
-	isHeadquartersHarbor := dr.Config.Headquarters() && dr.Config.Registry.Type == registry.TypeHarbor
+	isHeadquartersHarbor := deliverer.Config.Headquarters() && deliverer.Config.Registry.Type == registry.TypeHarbor
 	projectMayBeDeleted := isHeadquartersHarbor && d.hadRepository()
-	if !projectMayBeDeleted || !dr.Desired.MayHoldPrivately() {
+	if !projectMayBeDeleted || !deliverer.Desired.MayHoldPrivately() {
 		return repo, nil
 	}
 
-	_, err = dr.Registry.Resolve(ctx, repo, digest)
-	if errors.Is(err, registry.ErrNoProject) && dr.Registry.TryPrivateHolds(ctx) == nil {
+	_, err = deliverer.Registry.Resolve(ctx, repo, digest)
+	if errors.Is(err, registry.ErrNoProject) && deliverer.Registry.TryPrivateHolds(ctx) == nil {
 		return registry.HeldRepository, nil
 	}
 	return repo, nil

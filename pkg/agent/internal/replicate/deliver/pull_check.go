@@ -28,7 +28,7 @@ func (dr *Deliverer) needsProof(m *move) bool {
 // it from there. A check of a hold in another repository would prove nothing, since rules, signatures and
 // allowed vulnerabilities belong to the project.
 func (d *delivery) proveServed(ctx context.Context) error {
-	reg := d.site.Registry
+	reg := d.deliverer.Registry
 	digest := d.wanted.GetTarget().GetDigest()
 	if err := d.putByDigest(ctx, digest); err != nil {
 		return err
@@ -50,7 +50,7 @@ func (d *delivery) proveServed(ctx context.Context) error {
 func (d *delivery) putByDigest(ctx context.Context, digest string) error {
 	isPresent := false
 	if d.mustProve {
-		err := d.site.Registry.Client.CheckPull(ctx, d.progress.repo, digest)
+		err := d.deliverer.Registry.Client.CheckPull(ctx, d.progress.repo, digest)
 		isPresent = err == nil || errors.Is(err, registry.ErrPullRule)
 	}
 
@@ -60,12 +60,12 @@ func (d *delivery) putByDigest(ctx context.Context, digest string) error {
 			return err
 		}
 		d.progress.wrote.Store(true)
-		if err := d.site.Registry.PutManifest(ctx, d.progress.repo, digest, m); err != nil {
+		if err := d.deliverer.Registry.PutManifest(ctx, d.progress.repo, digest, m); err != nil {
 			return err
 		}
 	}
 
-	return d.site.Store.MarkManifests(d.progress.repo, store.HasManifest, digest)
+	return d.deliverer.Store.MarkManifests(d.progress.repo, store.HasManifest, digest)
 }
 
 // noteServed stores whether the registry has served the image after its tag has moved. If it has not, the ref

@@ -50,16 +50,16 @@ func (d *delivery) putReferrer(ctx context.Context, digest string) error {
 	if err != nil {
 		return err
 	}
-	listed, err := d.site.Registry.PutReferrer(ctx, d.progress.repo, m)
+	listed, err := d.deliverer.Registry.PutReferrer(ctx, d.progress.repo, m)
 	if err != nil {
 		return err
 	}
-	if err := d.site.Store.MarkManifests(d.progress.repo, store.HasManifest, digest); err != nil {
+	if err := d.deliverer.Store.MarkManifests(d.progress.repo, store.HasManifest, digest); err != nil {
 		return err
 	}
 
 	if listed {
-		return d.site.Store.MarkManifests(d.progress.repo, store.Listed, digest)
+		return d.deliverer.Store.MarkManifests(d.progress.repo, store.Listed, digest)
 	}
 	d.progress.unlisted.add(d.parsed[digest].Subject, digest)
 	return nil
@@ -73,14 +73,14 @@ func (d *delivery) listReferrers(ctx context.Context) error {
 			n, err := d.listBatch(ctx, subject, digests)
 			if errors.Is(err, registry.ErrNoList) {
 				prefix := phrase.Count(len(digests), "referrer") + " can't be listed: "
-				d.site.Events.ReportError("ReferrersNotListed", d.ref.String(), prefix, err)
+				d.deliverer.Events.ReportError("ReferrersNotListed", d.ref.String(), prefix, err)
 				break
 			}
 			if err != nil {
 				return err
 			}
 
-			if err := d.site.Store.MarkManifests(d.progress.repo, store.Listed, digests[:n]...); err != nil {
+			if err := d.deliverer.Store.MarkManifests(d.progress.repo, store.Listed, digests[:n]...); err != nil {
 				return err
 			}
 			digests = digests[n:]
@@ -104,7 +104,7 @@ func (d *delivery) listBatch(ctx context.Context, subject string, digests []stri
 		manifests = append(manifests, m)
 		size += len(m.Content)
 	}
-	return n, d.site.Registry.EnterReferrers(ctx, d.progress.repo, subject, manifests...)
+	return n, d.deliverer.Registry.EnterReferrers(ctx, d.progress.repo, subject, manifests...)
 }
 
 // leaveOutReferrer removes the referrer with the digest target from progress.record if err means that it is
@@ -124,8 +124,8 @@ func (d *delivery) leaveOutReferrer(target string, err error) bool {
 	record.Referrers = slices.Delete(record.Referrers, i, i+1)
 	d.progress.record = record
 
-	d.site.Logger.Warn("a referrer is left out", "ref", d.ref.String(), "digest", target, "error", err)
-	d.site.Events.ReportError("ReferrerLeftOut", d.ref.String(), "referrer "+target+": ", err)
+	d.deliverer.Logger.Warn("a referrer is left out", "ref", d.ref.String(), "digest", target, "error", err)
+	d.deliverer.Events.ReportError("ReferrerLeftOut", d.ref.String(), "referrer "+target+": ", err)
 	return true
 }
 

@@ -38,7 +38,7 @@ func (dr *Deliverer) keepReviewing(ctx context.Context, wanted *catalogv1.Record
 		}
 
 		if successor == nil || catalog.TagDigest(successor.wanted) != image {
-			d := newDelivery(dr, order{kind: kindGatherOnly, ref: ref, wanted: next, worker: ref})
+			d := newDelivery(dr, order{kind: kindGatherOnly, ref: ref, wanted: next, workerRef: ref})
 			if d.gather(ctx) != nil {
 				// Without these manifests, only the running delivery can succeed, so it continues.
 				return
@@ -75,9 +75,9 @@ func (dr *Deliverer) reorder() {
 // before it.
 func (d *delivery) missingBytes() (n int64) {
 	for digest, size := range d.blobSizes {
-		if repos, _ := d.site.Store.BlobRepositories(digest); len(repos) == 0 {
+		if repos, _ := d.deliverer.Store.BlobRepositories(digest); len(repos) == 0 {
 			// The status is zero if the spool does not have the blob.
-			status, _ := d.site.Store.Spool().Stat(digest)
+			status, _ := d.deliverer.Store.Spool().Stat(digest)
 			n += max(size-status.Received, 0)
 		}
 	}

@@ -110,7 +110,7 @@ func (dr *Deliverer) FinishMove(ctx context.Context, wanted *catalogv1.Record) e
 	if stored, err := dr.Refs.Stored(ref); err != nil || stored.Intent == "" {
 		return err
 	}
-	if served, err := dr.Registry.Observe(ctx, ref); err != nil || served != catalog.TagDigest(wanted) {
+	if tagDigest, err := dr.Registry.Observe(ctx, ref); err != nil || tagDigest != catalog.TagDigest(wanted) {
 		return cmp.Or(err, causes.ErrChanged)
 	}
 	return dr.Refs.MarkDelivered(wanted, since)
@@ -140,7 +140,7 @@ func (dr *Deliverer) applyPhases(
 			return err
 		}
 
-		moved, unsupported, err := dr.applyAll(ctx, ref, rollout, current)
+		moved, unsupportedErr, err := dr.applyAll(ctx, ref, rollout, current)
 		if err != nil && ownRefMoved {
 			// The caller's ref has moved in an earlier phase. The failed ref is queued, and reports the error itself.
 			return outcome
@@ -158,7 +158,7 @@ func (dr *Deliverer) applyPhases(
 		}
 
 		set = later
-		outcome = cmp.Or(outcome, unsupported)
+		outcome = cmp.Or(outcome, unsupportedErr)
 	}
 
 	delete(dr.sets.lastFailed, rollout)
@@ -167,14 +167,14 @@ func (dr *Deliverer) applyPhases(
 
 // prepare puts all content that a move needs, but does not change its tag. worker is the ref whose permit it
 // uses to wait for the link, or the zero value if it must not wait.
-func (dr *Deliverer) prepare(ctx context.Context, m *move, worker catalog.Ref) error {
+func (dr *Deliverer) prepare(ctx context.Context, m *move, workerRef catalog.Ref) error {
 	// Apply a copy of the move, and stop it with this error just before the tag would change.
-	prepared := &refs.Wait{For: queue.Set}
-	trial := dr.newMove(m.wanted, m.observed, m.seenAt).forWorker(worker)
-	err := dr.apply(ctx, trial, func(context.Context) error { return prepared })
+	errPrepared := &refs.Wait{For: queue.Set}
+	trial := dr.newMove(m.wanted, m.observed, m.seenAt).forWorker(workerRef)
+	err := dr.apply(ctx, trial, func(context.Context) error { return errPrepared })
 
 	// ErrChanged is ignored here, since the real move will find the same change again.
-	if errors.Is(err, prepared) || errors.Is(err, causes.ErrChanged) {
+	if errors.Is(err, errPrepared) || errors.Is(err, causes.ErrChanged) {
 		return nil
 	}
 	return err
@@ -202,7 +202,7 @@ func errorInSet(ref catalog.Ref, m *move, err error) error {
 // attempt would change the other tags for a moment.
 func (dr *Deliverer) applyAll(
 	ctx context.Context, ref catalog.Ref, rollout string, set []*move,
-) (moved []*move, unsupported, err error) {
+) (moved []*move, unsupportedErr, err error) {
 	first := slices.IndexFunc(set, func(m *move) bool { return m.ref == dr.sets.lastFailed[rollout] })
 	startBarrier := newBarrier(len(set), first)
 	errs := make([]error, len(set))
@@ -225,14 +225,14 @@ func (dr *Deliverer) applyAll(
 			moved = append(moved, m)
 		case m.removes() && errors.Is(errs[i], registry.ErrUnsupported):
 			if m.ref == ref {
-				unsupported = errs[i]
+				unsupportedErr = errs[i]
 			}
 		case failed < 0 || errors.Is(errs[failed], errNotStarted):
 			failed = i
 		}
 	}
 	if failed < 0 {
-		return moved, unsupported, nil
+		return moved, unsupportedErr, nil
 	}
 
 	if dr.sets.lastFailed == nil || len(dr.sets.lastFailed) > maxLastFailed {

@@ -25,7 +25,7 @@ func (dr *Deliverer) CheckTurn(ctx context.Context, wanted *catalogv1.Record) er
 		return nil
 	}
 
-	progress := func() string {
+	memberProgress := func() string {
 		text, delivered := dr.Remote.ProgressOf(ctx, ref, member)
 		if delivered {
 			// The member's registry has the record, but this one does not. One of the two may have been replaced,
@@ -34,7 +34,7 @@ func (dr *Deliverer) CheckTurn(ctx context.Context, wanted *catalogv1.Record) er
 		}
 		return text
 	}
-	if dr.Refs.DelegatesTo(ref, wanted.GetRevision(), member, progress) {
+	if dr.Refs.DelegatesTo(ref, wanted.GetRevision(), member, memberProgress) {
 		cause := causes.SharedStorage(member)
 		return &refs.Wait{For: queue.Member, Reason: causes.Summary(cause), Cause: cause}
 	}

@@ -119,13 +119,13 @@ func (d *delivery) forgetLostReferrers(ctx context.Context) error {
 
 	known := map[string][]string{} // the digests of the referrers that the store lists, by subject
 	for digest, m := range d.parsed {
-		if has, _ := d.site.Store.MayHold(d.progress.repo, digest); has && m.Subject != "" {
+		if has, _ := d.deliverer.Store.MayHold(d.progress.repo, digest); has && m.Subject != "" {
 			known[m.Subject] = append(known[m.Subject], digest)
 		}
 	}
 
 	for subject, digests := range known {
-		listed, err := d.site.Registry.Referrers(ctx, d.progress.repo, subject)
+		listed, err := d.deliverer.Registry.Referrers(ctx, d.progress.repo, subject)
 		if errors.Is(err, registry.ErrUnavailable) {
 			return err
 		}
@@ -134,7 +134,7 @@ func (d *delivery) forgetLostReferrers(ctx context.Context) error {
 		for _, r := range listed {
 			digests = slices.DeleteFunc(digests, func(digest string) bool { return digest == r.GetDigest() })
 		}
-		if err := d.site.Store.Forget(d.progress.repo, digests...); err != nil {
+		if err := d.deliverer.Store.Forget(d.progress.repo, digests...); err != nil {
 			return err
 		}
 	}
@@ -148,16 +148,16 @@ func (d *delivery) restoreSignatures(ctx context.Context) error {
 		return nil
 	}
 
-	dr := d.site
-	image, _ := dr.Desired.Record(d.ref)
+	deliverer := d.deliverer
+	imageRecord, _ := deliverer.Desired.Record(d.ref)
 	manifests := slices.Sorted(maps.Keys(d.parsed))
-	for _, record := range desired.Signatures(dr.Desired.Catalog(), d.ref.Repository, manifests...) {
+	for _, record := range desired.Signatures(deliverer.Desired.Catalog(), d.ref.Repository, manifests...) {
 		ref := catalog.RefOf(record)
 		// Signature tags can form a cycle, so skip the refs whose deliveries have led to this one.
 		if ref == d.ref || slices.Contains(d.signedRefs, ref) {
 			continue
 		}
-		if err := d.restoreSignature(ctx, record, desired.HoldsContent(image)); err != nil {
+		if err := d.restoreSignature(ctx, record, desired.HoldsContent(imageRecord)); err != nil {
 			return &causes.SignatureError{Ref: ref, Err: err}
 		}
 	}
@@ -169,48 +169,48 @@ func (d *delivery) restoreSignatures(ctx context.Context) error {
 //
 // Otherwise the first delivery of a signature is left to the worker of its own ref, because a push must not
 // wait for a signature that has a lower priority.
-func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Record, isReleased bool) error {
-	dr := d.site
+func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Record, isImageHeld bool) error {
+	deliverer := d.deliverer
 	ref := catalog.RefOf(record)
-	wanted := dr.Desired.Project(record)
-	stored, err := dr.Refs.Stored(ref)
+	wanted := deliverer.Desired.Project(record)
+	stored, err := deliverer.Refs.Stored(ref)
 	if err != nil || wanted.GetDeleted() {
 		return err
 	}
 	digest := wanted.GetTarget().GetDigest()
-	if !dr.freezeAllows(wanted, stored, "") {
+	if !deliverer.freezeAllows(wanted, stored, "") {
 		return nil
 	}
 
 	// For an expired signature, only the revision is stored. After a failed put, neither field is set.
 	hadTag := stored.Base != "" || stored.BaseRevision > 0
-	isDue := hadTag || isReleased
-	isNeeded := isDue && !catalog.Optional(wanted) && dr.Desired.Keeps(ref)
-	if !isNeeded && !dr.holdsAll(ref.Repository, digest) {
+	isDue := hadTag || isImageHeld
+	isNeeded := isDue && !catalog.Optional(wanted) && deliverer.Desired.Keeps(ref)
+	if !isNeeded && !deliverer.holdsAll(ref.Repository, digest) {
 		return nil
 	}
 
-	seenAt := d.site.Env.Now()
-	_, err = dr.Registry.Resolve(ctx, ref.Repository, ref.Tag)
+	seenAt := d.deliverer.Env.Now()
+	_, err = deliverer.Registry.Resolve(ctx, ref.Repository, ref.Tag)
 	if errors.Is(err, registry.ErrPullRule) {
 		return nil // the tag exists, and only its pull is refused
 	}
 	if !errors.Is(err, registry.ErrNotFound) {
 		return err // nil if the tag exists
 	}
-	if err := dr.Node.CheckRecord(record); err != nil {
+	if err := deliverer.Node.CheckRecord(record); err != nil {
 		return err
 	}
 
 	// Queue the signature afterwards. Its own worker may have seen that the tag was missing, and may have
 	// listed that as a deletion.
-	defer dr.Queue.Add(queue.KeyOf(ref))
+	defer deliverer.Queue.Add(queue.KeyOf(ref))
 
-	m := dr.newMove(wanted, "", seenAt)
-	m.worker = d.worker
+	m := deliverer.newMove(wanted, "", seenAt)
+	m.workerRef = d.workerRef
 	m.signedRefs = append(slices.Clone(d.signedRefs), d.ref)
-	err = dr.apply(ctx, m, func(context.Context) error {
-		if current, _ := dr.Desired.Record(ref); current.GetRevision() != record.GetRevision() {
+	err = deliverer.apply(ctx, m, func(context.Context) error {
+		if current, _ := deliverer.Desired.Record(ref); current.GetRevision() != record.GetRevision() {
 			return causes.ErrChanged
 		}
 		return nil
@@ -218,5 +218,5 @@ func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Recor
 	if err != nil {
 		return err
 	}
-	return dr.finish(m, "")
+	return deliverer.finish(m, "")
 }

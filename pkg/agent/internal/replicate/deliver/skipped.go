@@ -28,8 +28,8 @@ import (
 // delay the tag either: it stays listed in the store, and the worker of the ref tries again later.
 
 const (
-	// skippedKeys is the prefix of the store's keys for the lists of skipped images.
-	skippedKeys = "skipped/"
+	// skippedKeyPrefix is the prefix of the store's keys for the lists of skipped images.
+	skippedKeyPrefix = "skipped/"
 	// skippedRetry is the pause after a failed attempt to fetch a skipped image.
 	skippedRetry = 30 * time.Second
 )
@@ -64,7 +64,7 @@ func (s *skippedImages) set(ref catalog.Ref, digests []string) {
 // LoadSkipped reads the lists of skipped images that an earlier run of the agent has left in the store, and
 // queues their refs.
 func (dr *Deliverer) LoadSkipped() error {
-	stored, err := dr.Store.Values(skippedKeys)
+	stored, err := dr.Store.Values(skippedKeyPrefix)
 	for name, digests := range stored {
 		repo, tag, _ := strings.Cut(name, ":")
 		ref := catalog.Ref{Repository: repo, Tag: tag}
@@ -121,8 +121,8 @@ func (dr *Deliverer) FetchSkipped(ctx context.Context, ref catalog.Ref) error {
 	}
 
 	_, wanted := dr.Desired.Record(ref)
-	for left := dr.skippedStillWanted(ref); ; left = left[1:] {
-		if err := dr.storeSkipped(ref, left); err != nil || len(left) == 0 {
+	for remaining := dr.skippedStillWanted(ref); ; remaining = remaining[1:] {
+		if err := dr.storeSkipped(ref, remaining); err != nil || len(remaining) == 0 {
 			return err
 		}
 		if _, current := dr.Desired.Record(ref); current.GetRevision() != wanted.GetRevision() {
@@ -130,16 +130,16 @@ func (dr *Deliverer) FetchSkipped(ctx context.Context, ref catalog.Ref) error {
 			return causes.ErrChanged
 		}
 
-		err := dr.fetchSkippedImage(ctx, wanted, left[0])
+		err := dr.fetchSkippedImage(ctx, wanted, remaining[0])
 		switch {
 		case err == nil:
 		case refs.WaitsFor(err, queue.Permit):
 			return err
 		case errors.As(err, new(*registry.Error)) && causes.LastsForImage(dr.Tracer.Explain(ref, err)):
 			// Another attempt would fail in the same way, so give up this image.
-			dr.Events.ReportError("Lost", ref.String(), "its earlier image "+left[0]+" stays only at another master: ", err)
+			dr.Events.ReportError("Lost", ref.String(), "its earlier image "+remaining[0]+" stays only at another master: ", err)
 		default:
-			dr.Logger.Debug("an earlier image was not fetched", "ref", ref.String(), "digest", left[0], "error", err)
+			dr.Logger.Debug("an earlier image was not fetched", "ref", ref.String(), "digest", remaining[0], "error", err)
 			return &refs.Wait{For: queue.Timeout, After: skippedRetry}
 		}
 	}
@@ -162,7 +162,7 @@ func (dr *Deliverer) storeSkipped(ref catalog.Ref, digests []string) error {
 		return nil
 	}
 
-	if err := dr.Store.PutValue(skippedKeys+ref.String(), value); err != nil {
+	if err := dr.Store.PutValue(skippedKeyPrefix+ref.String(), value); err != nil {
 		return err
 	}
 	dr.skipped.set(ref, digests)
@@ -185,6 +185,6 @@ func (dr *Deliverer) fetchSkippedImage(ctx context.Context, wanted *catalogv1.Re
 		Target:     image.Descriptor,
 		Referrers:  image.Referrers,
 	}
-	d := newDelivery(dr, order{kind: kindUntagged, ref: ref, wanted: earlier, worker: ref})
+	d := newDelivery(dr, order{kind: kindUntagged, ref: ref, wanted: earlier, workerRef: ref})
 	return d.carryOut(ctx)
 }

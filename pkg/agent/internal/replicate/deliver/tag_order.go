@@ -15,33 +15,33 @@ const maxRolloutChangeAge = 10 * time.Minute
 // retention rules treat the last push as the newest image, so the order matters. The embedded registry has no
 // such rules.
 func (d *delivery) waitsForOlderTags() bool {
-	return d.kind == kindTagAlone && d.site.Config.Registry.Type != "embedded"
+	return d.kind == kindTagAlone && d.deliverer.Config.Registry.Type != "embedded"
 }
 
 // checkTagOrder returns a *refs.Wait if the tag must wait for older tags. A tag whose image only gets new
 // referrers never waits, and neither does a tag that a rollout moves to another image.
 func (d *delivery) checkTagOrder() error {
-	dr := d.site
+	deliverer := d.deliverer
 	digest := d.wanted.GetTarget().GetDigest()
 	if !d.waitsForOlderTags() || d.observed == digest {
 		return nil
 	}
 
-	stored, err := dr.Refs.Stored(d.ref)
+	stored, err := deliverer.Refs.Stored(d.ref)
 	if err != nil {
 		return err
 	}
 
-	record, _ := dr.Desired.Record(d.ref)
-	rollout, _ := desired.RolloutOf(record, dr.Config.Group, d.observed)
+	record, _ := deliverer.Desired.Record(d.ref)
+	rollout, _ := desired.RolloutOf(record, deliverer.Config.Group, d.observed)
 	justChangedByRollout := desired.ChangedBy(record) != "" &&
-		dr.Env.Since(record.GetPublishedAt().AsTime()) < maxRolloutChangeAge
+		deliverer.Env.Since(record.GetPublishedAt().AsTime()) < maxRolloutChangeAge
 	isRolloutStep := rollout != "" || justChangedByRollout
 	hadImage := stored.Base == digest
 	if isRolloutStep && !hadImage {
 		return nil
 	}
-	return dr.Refs.CheckOrder(d.ref, hadImage)
+	return deliverer.Refs.CheckOrder(d.ref, hadImage)
 }
 
 // checkChartOrder returns a *refs.Wait if the tag belongs to a pushed Helm chart that must wait for the images
@@ -53,10 +53,10 @@ func (d *delivery) checkChartOrder() error {
 	}
 
 	// A rollout orders its tags by phases instead.
-	record, _ := d.site.Desired.Record(d.ref)
-	rollout, _ := desired.RolloutOf(record, d.site.Config.Group, d.observed)
+	record, _ := d.deliverer.Desired.Record(d.ref)
+	rollout, _ := desired.RolloutOf(record, d.deliverer.Config.Group, d.observed)
 	if rollout != "" || desired.ChangedBy(record) != "" {
 		return nil
 	}
-	return d.site.Refs.CheckImages(d.progress.record)
+	return d.deliverer.Refs.CheckImages(d.progress.record)
 }

@@ -91,15 +91,15 @@ func (d *delivery) endTrace(ctx context.Context, span *tracing.Span, err error) 
 	}
 
 	span.Number(tracing.Present, max(0, d.progress.bytesPresent))
-	d.site.Tracer.EndSpan(ctx, span, d.ref, err)
+	d.deliverer.Tracer.EndSpan(ctx, span, d.ref, err)
 }
 
 // traceBlob calls pushBlob inside a span.
 func (d *delivery) traceBlob(ctx context.Context, s reconcile.Step) error {
-	ctx, span := d.site.Tracer.Start(ctx, telemetry.SpanBlob)
+	ctx, span := d.deliverer.Tracer.Start(ctx, telemetry.SpanBlob)
 	err := d.pushBlob(ctx, s, span)
 	err = d.asSizeError(s.Digest, err)
-	d.site.Tracer.EndSpan(ctx, span, d.ref, err)
+	d.deliverer.Tracer.EndSpan(ctx, span, d.ref, err)
 	return err
 }
 

@@ -65,7 +65,7 @@ func (d *delivery) uploadKey(digest string) string {
 // attempt. It returns 0 if there is no such session, or if it has expired.
 func (d *delivery) uploadedBytes(digest string) int64 {
 	var s UploadSession
-	if d.site.Store.ReadValue(d.uploadKey(digest), &s) != nil || d.site.Env.Since(s.At) > sessionLifetime {
+	if d.deliverer.Store.ReadValue(d.uploadKey(digest), &s) != nil || d.deliverer.Env.Since(s.At) > sessionLifetime {
 		return 0
 	}
 	return s.Offset
@@ -75,10 +75,10 @@ func (d *delivery) uploadedBytes(digest string) int64 {
 // spool does not have the blob. The delivery then uses a window again, even if the spool has enough room by
 // now. Otherwise the first part would cross the link twice, and take twice its space.
 func (d *delivery) continuesUpload(digest string) bool {
-	if d.site.Window == nil || d.uploadedBytes(digest) == 0 {
+	if d.deliverer.Window == nil || d.uploadedBytes(digest) == 0 {
 		return false
 	}
-	_, err := d.site.Store.Spool().Stat(digest)
+	_, err := d.deliverer.Store.Spool().Stat(digest)
 	return errors.Is(err, store.ErrNotFound)
 }
 
@@ -104,16 +104,16 @@ func (d *delivery) pushThroughWindow(ctx context.Context, up *upload, window sou
 		return err
 	}
 
-	if _, err := d.site.Registry.PushBlob(ctx, d.progress.repo, up.req.Digest, windowed); err != nil {
+	if _, err := d.deliverer.Registry.PushBlob(ctx, d.progress.repo, up.req.Digest, windowed); err != nil {
 		windowed.noteFailure(err)
 		return err
 	}
-	return d.site.Store.PutValue(windowed.key, nil)
+	return d.deliverer.Store.PutValue(windowed.key, nil)
 }
 
 // loadSession loads the session of an earlier attempt, and deletes sessions that have expired.
 func (w *windowedUpload) loadSession() error {
-	all, err := w.delivery.site.Store.Values(UploadKeys)
+	all, err := w.delivery.deliverer.Store.Values(UploadKeys)
 	if err != nil {
 		return err
 	}
@@ -121,7 +121,7 @@ func (w *windowedUpload) loadSession() error {
 	expired := map[string][]byte{}
 	for name, value := range all {
 		var session UploadSession
-		if json.Unmarshal(value, &session) != nil || w.delivery.site.Env.Since(session.At) > sessionLifetime {
+		if json.Unmarshal(value, &session) != nil || w.delivery.deliverer.Env.Since(session.At) > sessionLifetime {
 			expired[UploadKeys+name] = nil
 		} else if UploadKeys+name == w.key {
 			w.session = session
@@ -131,7 +131,7 @@ func (w *windowedUpload) loadSession() error {
 	if len(expired) == 0 {
 		return nil
 	}
-	return w.delivery.site.Store.PutValues(expired)
+	return w.delivery.deliverer.Store.PutValues(expired)
 }
 
 // noteFailure counts a failed upload against the session if the session may be the reason. After
@@ -191,11 +191,11 @@ func (w *windowedUpload) Taken(off int64, location string) {
 
 	w.window.Free(off)
 	if off > w.session.Offset {
-		w.delivery.site.Refs.ClearRefused(w.delivery.ref)
+		w.delivery.deliverer.Refs.ClearRefused(w.delivery.ref)
 	}
 
 	previous := w.session
-	w.session = UploadSession{Offset: off, Location: location, At: w.delivery.site.Env.Now().UTC()}
+	w.session = UploadSession{Offset: off, Location: location, At: w.delivery.deliverer.Env.Now().UTC()}
 	w.sessionReported = w.sessionReported || location != ""
 	w.isStuck = off > 0 && off <= previous.Offset
 	if w.isStuck {
@@ -214,7 +214,7 @@ func (w *windowedUpload) saveSession() {
 	if w.session.Location != "" {
 		value, _ = json.Marshal(w.session)
 	}
-	if err := w.delivery.site.Store.PutValue(w.key, value); err != nil {
-		w.delivery.site.Logger.Warn("storing an upload session failed", "digest", w.req.Digest, "error", err)
+	if err := w.delivery.deliverer.Store.PutValue(w.key, value); err != nil {
+		w.delivery.deliverer.Logger.Warn("storing an upload session failed", "digest", w.req.Digest, "error", err)
 	}
 }

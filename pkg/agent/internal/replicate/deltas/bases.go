@@ -58,10 +58,10 @@ func (s *Site) candidates(ctx, sketchCtx context.Context, req transfer.Request) 
 	target.Sketch = s.sketches.get(req.Digest)
 
 	// Begin with the layers of the repository's earlier images. They are candidates even without sketches.
-	isEarlier := map[string]bool{}
+	inEarlierImage := map[string]bool{}
 	for _, l := range s.earlierLayers(ctx, req) {
 		l.Sketch = s.sketches.get(l.Digest)
-		isEarlier[l.Digest] = true
+		inEarlierImage[l.Digest] = true
 		list = append(list, candidateOf(l, target))
 	}
 	if target.Sketch == nil {
@@ -71,14 +71,14 @@ func (s *Site) candidates(ctx, sketchCtx context.Context, req transfer.Request) 
 	// Add the similar layers of any repository.
 	others := s.sketches.findSimilar(target)
 	for _, c := range others[:min(len(others), maxLookups)] {
-		if !isEarlier[c.Digest] && s.locate(&c.layer) {
+		if !inEarlierImage[c.Digest] && s.locate(&c.layer) {
 			list = append(list, c)
 		}
 	}
 
 	// For the first image of a repository, also try the repositories beside it.
 	isGood := func(c candidate) bool { return c.similarity >= goodSimilarity }
-	if len(isEarlier) == 0 && !slices.ContainsFunc(list, isGood) {
+	if len(inEarlierImage) == 0 && !slices.ContainsFunc(list, isGood) {
 		for _, l := range s.siblingLayers(req) {
 			if !slices.ContainsFunc(list, func(c candidate) bool { return c.Digest == l.Digest }) {
 				list = append(list, candidate{layer: l})
@@ -101,7 +101,7 @@ func (s *Site) candidates(ctx, sketchCtx context.Context, req transfer.Request) 
 	}
 
 	// A layer from elsewhere remains a candidate only if it is known to be similar.
-	list = slices.DeleteFunc(list, func(c candidate) bool { return c.similarity == 0 && !isEarlier[c.Digest] })
+	list = slices.DeleteFunc(list, func(c candidate) bool { return c.similarity == 0 && !inEarlierImage[c.Digest] })
 	slices.SortStableFunc(list, candidate.compare)
 	return list
 }

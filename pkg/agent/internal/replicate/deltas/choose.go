@@ -107,12 +107,12 @@ func (a *attempt) setAwaited(digest string) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
-	for other := a.attempts[digest]; other != nil; other = a.attempts[other.awaited] {
+	for other := a.attempts[digest]; other != nil; other = a.attempts[other.awaitedDigest] {
 		if other == a {
 			return false
 		}
 	}
-	a.awaited = digest
+	a.awaitedDigest = digest
 	return true
 }
 

@@ -76,7 +76,7 @@ type Site struct {
 	// mu guards the fields below.
 	mu sync.Mutex
 	// offers has the deltas that this site is making, has made, or has forwarded.
-	offers map[offerKey]*offer
+	offers map[offerKey]*offerEntry
 	// attempts has the running attempts to rebuild a layer, by the layer's digest.
 	attempts map[string]*attempt
 	// rebuildFailures has the time at which the rebuild of a layer last failed, by the layer's digest.
@@ -105,7 +105,7 @@ func New(deps Deps) (*Site, error) {
 		estimateSlots:   make(chan struct{}, 2),
 		sketchSlots:     make(chan struct{}, 2),
 		earlyUnpackSlot: make(chan struct{}, 1),
-		offers:          map[offerKey]*offer{},
+		offers:          map[offerKey]*offerEntry{},
 		rebuildFailures: map[string]time.Time{},
 		attempts:        map[string]*attempt{},
 		costs:           map[string][]layerCost{},

@@ -242,7 +242,7 @@ func TestWaitFor_RefusesCircles(t *testing.T) {
 	}
 	a, b, c := s.attempts["a"], s.attempts["b"], s.attempts["c"]
 	if !a.setAwaited("b") || !b.setAwaited("c") || c.setAwaited("a") || !c.setAwaited("whole") {
-		t.Errorf("they wait for %q, %q and %q", a.awaited, b.awaited, c.awaited)
+		t.Errorf("they wait for %q, %q and %q", a.awaitedDigest, b.awaitedDigest, c.awaitedDigest)
 	}
 }
 

@@ -63,8 +63,8 @@ func (e *earlyBase) close() {
 // is one, and otherwise unpacks the base now.
 func (a *attempt) takeBase(ctx context.Context) (layerdelta.File, error) {
 	defer a.dropEarlyBase()
-	if a.early != nil {
-		if tar := a.early.take(ctx); tar != nil {
+	if a.earlyBase != nil {
+		if tar := a.earlyBase.take(ctx); tar != nil {
 			return tar, nil
 		}
 	}
@@ -73,8 +73,8 @@ func (a *attempt) takeBase(ctx context.Context) (layerdelta.File, error) {
 
 // dropEarlyBase closes the attempt's early base, if it has one.
 func (a *attempt) dropEarlyBase() {
-	if a.early != nil {
-		a.early.close()
-		a.early = nil
+	if a.earlyBase != nil {
+		a.earlyBase.close()
+		a.earlyBase = nil
 	}
 }

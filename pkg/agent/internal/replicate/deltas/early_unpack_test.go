@@ -18,23 +18,23 @@ func TestUnpackEarly(t *testing.T) {
 		}
 
 		s.scratch.Limit = 100 << 10 // one tar fits, so a second or a forgotten one is an error
-		a.early = s.unpackEarly(t.Context(), base)
+		a.earlyBase = s.unpackEarly(t.Context(), base)
 		if s.unpackEarly(t.Context(), base) != nil {
 			t.Error("two bases are unpacked early")
 		}
-		<-a.early.done
+		<-a.earlyBase.done
 		requireBase()
 
 		// A base that is not needed frees its space.
-		a.early = s.unpackEarly(t.Context(), base)
-		<-a.early.done
+		a.earlyBase = s.unpackEarly(t.Context(), base)
+		<-a.earlyBase.done
 		a.dropEarlyBase()
 		requireBase()
 
 		// After a failure, the base is unpacked again.
 		s.scratch.Limit = 0
-		a.early = s.unpackEarly(t.Context(), base)
-		<-a.early.done
+		a.earlyBase = s.unpackEarly(t.Context(), base)
+		<-a.earlyBase.done
 		s.scratch.Limit = 100 << 10
 		requireBase()
 	})

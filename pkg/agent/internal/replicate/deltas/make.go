@@ -30,10 +30,10 @@ var errUnwanted = errors.New("nobody asks for it any more")
 // build is this site's work on one delta, which all callers that request the delta share. It estimates the
 // delta, waits until a caller asks for it to be made, and then makes it.
 type build struct {
-	estimated chan struct{}            // closed when estimate is set
-	wanted    chan transferv1.Priority // receives the priority of the first request to make the delta
-	ended     chan struct{}            // closed when the build has succeeded or failed
-	idleTimer *time.Timer              // cancels the build, unless a request resets it in time
+	estimated     chan struct{}            // closed when estimate is set
+	makeRequested chan transferv1.Priority // receives the priority of the first request to make the delta
+	ended         chan struct{}            // closed when the build has succeeded or failed
+	idleTimer     *time.Timer              // cancels the build, unless a request resets it in time
 
 	// Site.mu guards these fields.
 	estimate layerdelta.Estimate
@@ -69,7 +69,7 @@ func (s *Site) offerOwn(
 		awaited = work.ended
 		timeout = longPoll
 		select {
-		case work.wanted <- req.GetPriority():
+		case work.makeRequested <- req.GetPriority():
 		default:
 		}
 	}
@@ -110,7 +110,7 @@ func (s *Site) offerOwn(
 
 // startBuild returns the entry of s.offers for a delta, and starts a build for it. It starts none if a build
 // is running, has left its result in the spool, or has failed recently.
-func (s *Site) startBuild(key offerKey, pair blobPair) *offer {
+func (s *Site) startBuild(key offerKey, pair blobPair) *offerEntry {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -129,12 +129,12 @@ func (s *Site) startBuild(key offerKey, pair blobPair) *offer {
 
 	ctx, cancel := context.WithCancelCause(s.ctx)
 	b := &build{
-		estimated: make(chan struct{}),
-		ended:     make(chan struct{}),
-		wanted:    make(chan transferv1.Priority, 1),
-		idleTimer: time.AfterFunc(idleTimeout, func() { cancel(errUnwanted) }),
+		estimated:     make(chan struct{}),
+		ended:         make(chan struct{}),
+		makeRequested: make(chan transferv1.Priority, 1),
+		idleTimer:     time.AfterFunc(idleTimeout, func() { cancel(errUnwanted) }),
 	}
-	o := &offer{build: b}
+	o := &offerEntry{build: b}
 	makeRoom(s.offers)[key] = o
 
 	work := func() {
@@ -192,7 +192,7 @@ func (s *Site) runBuild(
 	// Wait until a caller asks for the delta to be made.
 	j := &job{cost: estimate.Make}
 	select {
-	case j.priority = <-b.wanted:
+	case j.priority = <-b.makeRequested:
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}

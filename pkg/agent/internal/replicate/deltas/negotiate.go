@@ -26,7 +26,7 @@ func (a *attempt) negotiate(ctx context.Context, bases []candidate) error {
 	f := a.facts()
 	if decide(f) == takeDelta {
 		deadline = time.Now().Add(seconds(a.offer.GetWaitSeconds()) + f.slack())
-		a.early = a.unpackEarly(ctx, a.base.layer)
+		a.earlyBase = a.unpackEarly(ctx, a.base.layer)
 	}
 
 	// The source answers when the delta is made, or after some seconds with a new estimate.
@@ -89,7 +89,7 @@ func (a *attempt) hasGoodOffer() bool {
 	if a.base.similarity > 0 {
 		return true
 	}
-	if a.base.unrelated && !a.isAlways() {
+	if a.base.unrelated && !a.alwaysPrefersDelta() {
 		return true
 	}
 	return a.offer.GetSize() < a.Request.Size/2
@@ -98,7 +98,7 @@ func (a *attempt) hasGoodOffer() bool {
 // searchedLongEnough reports whether the comparison of bases, which started at began, has used up its time.
 // With "delta: always" it has no limit.
 func (a *attempt) searchedLongEnough(began time.Time) bool {
-	return !a.isAlways() && time.Since(began) > a.facts().slack()/3
+	return !a.alwaysPrefersDelta() && time.Since(began) > a.facts().slack()/3
 }
 
 // accept makes an offer and its base the current ones. offer may be nil.
@@ -137,22 +137,22 @@ func (a *attempt) requestOffer(
 // askWithRetry calls question, which sends a request to the source, through raceWithDownload. If the source
 // reports that it is unavailable, it may try once more. It does not return the error of question, since a
 // refusal only means that there is no delta.
-func (a *attempt) askWithRetry(ctx context.Context, deadline time.Time, question func(context.Context) error) error {
-	var refusal error
+func (a *attempt) askWithRetry(ctx context.Context, deadline time.Time, ask func(context.Context) error) error {
+	var askErr error
 	askOnce := func() error {
-		return a.raceWithDownload(ctx, deadline, func(ctx context.Context) { refusal = question(ctx) })
+		return a.raceWithDownload(ctx, deadline, func(ctx context.Context) { askErr = ask(ctx) })
 	}
-	if err := askOnce(); err != nil || !errors.Is(refusal, transfer.ErrUnavailable) {
+	if err := askOnce(); err != nil || !errors.Is(askErr, transfer.ErrUnavailable) {
 		return err
 	}
 
 	// The source, or a site above it, is unavailable. That is no reason to fetch the whole layer. Request the
 	// first bytes of the layer as a test. If they do not arrive either, fail now, so that a later attempt can
 	// still use a delta.
-	before, _ := a.Left()
+	missingBefore, _ := a.Left()
 	hasBegun := func() bool {
 		left, _ := a.Left()
-		return left < before
+		return left < missingBefore
 	}
 	if err := a.Download(ctx, hasBegun); err != nil {
 		return err
@@ -186,7 +186,7 @@ func (a *attempt) raceWithDownload(ctx context.Context, deadline time.Time, ask 
 // true. A zero deadline is overdue at once. It returns false if ctx ends first, and immediately with "delta:
 // always".
 func (a *attempt) waitUntilOverdue(ctx context.Context, deadline time.Time) bool {
-	if a.isAlways() {
+	if a.alwaysPrefersDelta() {
 		return false
 	}
 	if deadline.IsZero() {

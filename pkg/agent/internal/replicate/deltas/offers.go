@@ -81,8 +81,8 @@ func (s *Site) missingBlobError() error {
 	return fmt.Errorf("%w: %s lacks one of the two blobs", transfer.ErrNotFound, s.Config.Site)
 }
 
-// offer is the state of one delta at this site. Site.mu guards it.
-type offer struct {
+// offerEntry is the state of one delta at this site. Site.mu guards it.
+type offerEntry struct {
 	// answer describes the finished delta, with its digest. It is nil until the delta is made.
 	answer *transferv1.OfferDeltaResponse
 	// build is this site's work on the delta. It is nil if a site further up has made the delta.
@@ -133,7 +133,7 @@ func (s *Site) Offer(ctx context.Context, req *transferv1.OfferDeltaRequest) (*t
 	if answer.GetDigest() != "" {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		makeRoom(s.offers)[key] = &offer{answer: answer}
+		makeRoom(s.offers)[key] = &offerEntry{answer: answer}
 	}
 	return answer, err
 }

@@ -31,13 +31,13 @@ type attempt struct {
 	graceStart time.Time      // when the layer's grace period starts: see facts.graceLeft
 	libraries  recompress.Set // the compression libraries that the attempt announces to the source
 	lastRate   atomic.Int64   // the last known rate of the link: see rate
-	early      *earlyBase     // nil unless the base is being unpacked early
+	earlyBase  *earlyBase     // nil unless the base is being unpacked early
 
 	// Only the attempt's own goroutine writes these fields. It holds Site.mu for that, since others read them.
 	base  candidate                      // the base of the current offer
 	offer *transferv1.OfferDeltaResponse // the current offer, or nil
-	// awaited is the digest of an arriving layer for which the attempt waits, to use it as its base.
-	awaited string
+	// awaitedDigest is the digest of an arriving layer for which the attempt waits, to use it as its base.
+	awaitedDigest string
 }
 
 // Rebuild tries to get a layer as a delta. It is the function for transfer.FetcherConfig.Rebuild, which the
@@ -107,7 +107,7 @@ func (s *Site) attemptFor(digest string) *attempt {
 // facts returns the current inputs for the rules.
 func (a *attempt) facts() facts {
 	f := facts{
-		always:      a.isAlways(),
+		always:      a.alwaysPrefersDelta(),
 		rate:        a.rate(),
 		limited:     a.Limited(),
 		priority:    a.Priority(),
@@ -138,15 +138,15 @@ func (a *attempt) rate() int64 {
 	return a.lastRate.Load()
 }
 
-// isAlways reports whether the site is configured with "delta: always", which prefers deltas however long they
+// alwaysPrefersDelta reports whether the site is configured with "delta: always", which prefers deltas however long they
 // take.
-func (a *attempt) isAlways() bool { return a.Config.Delta == "always" }
+func (a *attempt) alwaysPrefersDelta() bool { return a.Config.Delta == "always" }
 
-// isComplete reports whether the whole layer has arrived, through a download that ran beside the requests for
+// hasWholeLayer reports whether the whole layer has arrived, through a download that ran beside the requests for
 // a delta.
-func (a *attempt) isComplete() bool {
-	own, _ := a.Left()
-	return own == 0
+func (a *attempt) hasWholeLayer() bool {
+	layerBytesLeft, _ := a.Left()
+	return layerBytesLeft == 0
 }
 
 // restartGrace gives the layer its full grace period again, starting after the given delay.
@@ -192,7 +192,7 @@ func (a *attempt) rebuildFrom(ctx context.Context, bases []candidate) (result st
 	if err := a.negotiate(ctx, bases); err != nil {
 		return "", err
 	}
-	if a.offer == nil && !a.isComplete() {
+	if a.offer == nil && !a.hasWholeLayer() {
 		return resultNoOffer, nil
 	}
 	if !isMade(a.offer) || decide(a.facts()) == takeLayer {
@@ -310,7 +310,7 @@ func (a *attempt) runUnlessBehind(ctx context.Context, planned time.Duration, st
 
 	go func() {
 		defer close(watcherDone)
-		for !a.isAlways() && wait.Sleep(ctx, minSlack/2) {
+		for !a.alwaysPrefersDelta() && wait.Sleep(ctx, minSlack/2) {
 			f := a.facts()
 			lag := time.Since(began) - f.transferTime(missingAtStart-f.layerBytes)
 			if lag > planned+f.slack() && f.graceLeft() == 0 {

@@ -27,7 +27,7 @@ func (a *attempt) search(ctx context.Context) (found []candidate, searched bool,
 	isUpdate := sync.OnceValue(func() bool { return len(a.earlierLayers(ctx, a.Request)) > 0 })
 	if !isMeasured || f.downloadsDuringSearch(isUpdate) {
 		found, searched, err = a.searchWhileDownloading(ctx, isUpdate)
-		if searched || err != nil || a.isComplete() {
+		if searched || err != nil || a.hasWholeLayer() {
 			return found, searched, err
 		}
 	}
@@ -36,7 +36,7 @@ func (a *attempt) search(ctx context.Context) (found []candidate, searched bool,
 	a.SetStep(transferv1.DeltaStep_DELTA_STEP_BASE)
 	deadline := time.Now().Add(a.facts().answerTimeout())
 	err = a.askWithRetry(ctx, deadline, a.getSketch)
-	if err != nil || a.isComplete() {
+	if err != nil || a.hasWholeLayer() {
 		return nil, false, err
 	}
 	return a.findCandidates(ctx), true, nil
