@@ -18,22 +18,24 @@ type scrubItem struct {
 	Size     int64    // the size of a blob in bytes
 	Repos    []string // the repositories that should have it
 
-	// Prefix is the hash of the repository's name. The position of the item in a pass is Prefix followed by
-	// Digest: see scrub_order.go.
+	// Prefix is the hash of the repository's name. A pass (one scrub of the whole registry) checks the items
+	// in the order of Prefix followed by Digest. That string is the item's position.
 	Prefix string `json:"-"`
-	// Due is the fraction of a pass, from 0 to 1, at which the item is checked. It applies only if it is later
-	// than the fraction that follows from the position.
+	// Due is the fraction of the duration of a pass, from 0 to 1, at which the item is checked. The position,
+	// read as a fraction, gives such a time, too. The later of the two applies.
 	Due float64 `json:"-"`
 
 	// Holds are the repositories for which a hold tag protects this manifest from garbage collection.
 	Holds []string `json:",omitempty"`
-	// Foreign has an entry for each repository in which the blob is only a foreign layer, which the registry
-	// need not store. The value is the purpose with which the layer is requested from other sites.
+	// Foreign has an entry for each repository in which the blob is only a foreign layer: one with a download
+	// URL, which the registry need not store. The value names the image for which the layer is requested from
+	// other sites.
 	Foreign map[string]*transferv1.Purpose
 }
 
-// window collects items in a bounded amount of memory, for listSorted. When it is full, it moves its items to
-// a temporary file. If it has no file or the write fails, it keeps only the items with the smallest digests.
+// window collects items in a bounded amount of memory, so that listSorted can yield them in the order of their
+// digests. When it is full, it moves its items to a temporary file. If it has no file or the write fails, it
+// keeps only the items with the smallest digests. The others must then be collected in another window.
 type window struct {
 	// The window ignores all digests that are less than or equal to after, or greater than upTo. Both are hex
 	// digits. upTo is empty, which means no bound, until the window has to drop items.
@@ -54,7 +56,7 @@ func (w *window) add(digest string, isManifest bool, size int64, repo string) {
 }
 
 // addHold records that a manifest is held for a repository. The caller must have added the manifest directly
-// before.
+// before, since any other addition can move it out of memory.
 func (w *window) addHold(digest, repo string) {
 	if item := w.items[digests.Hex(digest)]; item != nil && !slices.Contains(item.Holds, repo) {
 		item.Holds = append(item.Holds, repo)

@@ -23,16 +23,26 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// This file decides whether a delivery may fetch content. There are two requirements. The registry must be
-// likely to accept the content, so that no bytes cross the link in vain. And the delivery must have a permit
-// from the work queue, which limits how many deliveries wait for the link at the same time.
+// This file decides whether a delivery may fetch content. There are two requirements.
+//
+// The delivery must have a permit from the work queue, which limits how many deliveries wait for the link at
+// the same time.
+//
+// And the registry must be likely to accept the content, so that no bytes cross the link in vain:
+//
+//   - claimSpace reserves disk space. Such a reservation is called a claim.
+//   - checkWritable and checkSpace stop the delivery if the registry has refused an earlier one.
+//   - noteRefusal records such a refusal. A refusal for lack of space is called a shortage.
+//
+// Where a function returns a *refs.Wait, nothing has failed: the ref is tried again after the event that the
+// wait names.
 
 // noPermit is the wait of a delivery that got no permit.
 var noPermit = &refs.Wait{For: queue.Permit, Reason: sentence.New("wait-permit", "other images are fetched first")}
 
 // acquirePermit takes a permit to wait for the link, for a fetch of at least the given number of bytes. It
-// returns a *refs.Wait if no permit is free, or if the delivery has no worker and so must not wait for the
-// link.
+// returns noPermit if none is free, or if workerRef is zero, which means that the delivery must not wait for
+// the link.
 func (d *delivery) acquirePermit(bytes int64) error {
 	rank := d.deliverer.Refs.Rank(d.ref)
 	rank.Left = max(rank.Left, bytes)
@@ -48,8 +58,9 @@ func (d *delivery) projectName() string {
 	return project
 }
 
-// checkWritable returns an error if the registry has refused an earlier upload and still accepts none. It
-// tests that with a tiny blob from memory, which does not have to cross the link.
+// checkWritable tests the registry if it has refused an earlier upload. It uploads a tiny blob from memory,
+// which does not have to cross the link. It returns the error only if that is temporary. After any other
+// result, deliveries may try their own uploads again.
 func (d *delivery) checkWritable(ctx context.Context) error {
 	if !d.deliverer.registryUnwritable.Load() {
 		return nil
@@ -90,11 +101,8 @@ func (d *delivery) claimRank() transfer.Rank {
 	return rank
 }
 
-// claimSpace reserves the disk space for the blobs that the plan fetches, until the caller calls release. The
-// disk calls revoke if it takes the space back.
-//
-// Of all refs that do not fit, only the smallest keeps trying. The others get a refs.Shortage as their error,
-// and wait for that ref.
+// Of all refs that do not fit, only the smallest keeps trying. The others get a refs.ShortageError, and wait
+// for that ref.
 func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke func()) (release func(), err error) {
 	deliverer := d.deliverer
 	missing := map[string]int64{}
@@ -129,7 +137,8 @@ func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke f
 	}
 
 	// If another ref has already failed although it needs no more space than this one, wait for that ref.
-	// Otherwise this ref becomes the one that keeps trying.
+	// Otherwise this ref becomes the one that keeps trying. The empty project name stands for the whole
+	// registry.
 	if shortage, found := deliverer.Refs.ShortageFor("", d.ref, bytes); found {
 		shortage.Err = err // each ref reports how much space it lacks itself
 		return nil, shortage
@@ -138,11 +147,12 @@ func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke f
 	return nil, err
 }
 
-// checkSpace returns a refs.Shortage if the registry has refused another image for lack of space, and that
-// image needs no more than the given bytes.
+// checkSpace returns a refs.ShortageError if the registry has refused another image for lack of space, and
+// that image needs no more than the given bytes.
 //
-// Somebody may have freed space since then. So a ref that is new, or that people wait for, wakes the refused
-// image for another attempt. A ref that is both new and awaited is not held back at all.
+// Somebody may have freed space since then. So a ref that has not failed yet, or that people wait for (its
+// priority is above that of a push), wakes the refused image for another attempt. A ref to which both apply is
+// not held back at all.
 func (d *delivery) checkSpace(bytes int64) error {
 	deliverer := d.deliverer
 	shortage, found := deliverer.Refs.ShortageFor(d.projectName(), d.ref, bytes)
@@ -183,6 +193,7 @@ func (d *delivery) noteRefusal(bytes int64, err error) {
 		deliverer.Refs.NoteShortage(d.projectName(), shortage)
 	case errors.Is(err, registry.ErrDiskFull),
 		errors.As(local.WithFreeSpace(deliverer.Env, deliverer.Config.Registry, err), new(*causes.DiskFullError)):
+		// A full disk affects all projects, which the empty project name stands for.
 		deliverer.Refs.NoteShortage("", shortage)
 	case errors.Is(err, registry.ErrUnavailable):
 		// The storage of the registry may be down although the registry itself answers.

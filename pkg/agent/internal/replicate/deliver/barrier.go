@@ -13,11 +13,13 @@ import (
 // failed.
 var errNotStarted = errors.New("another tag that moves together with it could not move")
 
-// barrier lets the moves of a set change their tags at the same time, after all of them are prepared. So a
-// site serves a mix of old and new tags only for as long as the registry needs to put the tags. And if one
-// move can't be prepared, no tag changes.
+// barrier lets several moves (changes of one tag each) take effect at the same time, after all of them are
+// prepared. A move is prepared when only the change of its tag remains. So a site serves a mix of old and new
+// tags only for as long as the registry needs to put the tags. And if one move can't be prepared, no tag
+// changes.
 //
-// One move can be chosen to go first. The others then wait until it has changed its tag.
+// One move can be chosen to go first, because it is likely to fail. The others then wait until it has changed
+// its tag.
 type barrier struct {
 	// semaphore limits how many moves work at the same time. A move that waits at the barrier has no slot.
 	semaphore chan struct{}

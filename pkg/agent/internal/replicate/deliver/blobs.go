@@ -19,9 +19,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// pushBlob puts a blob into the registry. It mounts the blob from another repository, or reads it from the
-// source and uploads it while it is still arriving. A blob that does not fit into the spool (the agent's disk
-// cache) is uploaded in parts through a window of the spool.
+// pushBlob puts a blob into the registry, in one of three ways:
+//
+//   - It mounts the blob from another repository, if step.From names some.
+//   - It reads the blob from the source into the spool (the agent's disk cache), and uploads it while it arrives.
+//   - If the blob does not fit into the spool, it uses a window: a small part of the spool, from which each part
+//     of the blob is dropped after its upload.
 func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *tracing.Span) (err error) {
 	req := d.request(d.targetOf[step.Digest], step.Digest)
 	req.Size = d.blobSizes[step.Digest]
@@ -79,7 +82,8 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 		return err
 	}
 
-	// Count the blob as uploaded, or as a transfer that the mount has saved.
+	// The blob needs no more of its reserved disk space. Count it as uploaded, or as a transfer that the mount
+	// has saved.
 	d.deliverer.Disk.Progress(step.Digest, 0)
 	if isFetch(step) {
 		blobUpload.arrivals.advanceTo(req.Size)
@@ -125,7 +129,7 @@ func (u *upload) open(ctx context.Context) (_ source.Blob, err error) {
 }
 
 // awaitTurn waits until no other delivery uploads the same blob. Each upload takes its own space on the disk,
-// but the space for a blob is claimed only once. The caller must call done after its upload.
+// but the space for a blob is reserved only once. The caller must call done after its upload.
 //
 // While it waits, awaitTurn counts the bytes that arrive, and it fails if their transfer fails.
 func (u *upload) awaitTurn(ctx context.Context) (done func(), err error) {

@@ -4,11 +4,16 @@
 //
 // The package uses these terms:
 //
-//   - A delivery is one attempt to bring an image into the registry.
+//   - A delivery is one attempt to bring an image into the registry. Its order says what it was asked to do.
 //   - A move is the change or removal of one tag. A set is several moves that happen together, as in a rollout.
-//   - A hold is an extra tag that protects an image from garbage collection while no other tag points to it.
+//   - A hold is an extra tag that protects an image from garbage collection while no other tag points to it. A
+//     private hold is in the repository fanout/held, instead of the image's own.
 //   - The store is the agent's own database. It remembers which content the registry has, but can be out of date.
 //   - A *refs.Wait is an error that reports no failure. It names the event for which the ref has to wait.
+//   - A record's releases are entries that give some groups another image than the record's own target. A rollout
+//     or a staged push adds one. To project a record is to reduce it to the one image that this group should serve.
+//   - "wanted" is such a projected record, and "observed" is the digest that the tag had when it was last read.
+//   - A permit from the work queue allows a delivery to wait for the link.
 //
 // DESIGN.md describes the retries and the order of tags.
 package deliver
@@ -42,6 +47,13 @@ import (
 
 // Deliverer changes tags in this site's registry. It also makes sure that only one set of tags moves at a
 // time.
+//
+// The caller decides what a ref needs, and calls one of these methods:
+//
+//   - Deliver, Remove or Trim for a tag that changes alone.
+//   - MoveWithRollout for a tag that may have to change together with others.
+//   - Freeze for a tag that a freeze keeps from changing.
+//   - FetchAhead for content that must be here before its tag may move.
 type Deliverer struct {
 	Config   *config.Config
 	Env      *env.Env
@@ -53,7 +65,8 @@ type Deliverer struct {
 	Node     *tree.Node
 	Queue    *queue.Queue
 
-	// MergeInput returns the input of reconcile.Merge for a ref whose tag points to the observed digest.
+	// MergeInput returns the input of reconcile.Merge, which decides what to do with a ref whose tag points to
+	// the observed digest.
 	MergeInput func(ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, observed string) reconcile.Input
 	// HasImage reports whether the registry has a manifest and everything under it. It is only called if this
 	// site shares its storage with other members.
@@ -71,13 +84,15 @@ type Deliverer struct {
 	Deltas Deltas
 	// ManifestLimiter bounds the memory that large manifests take.
 	ManifestLimiter source.ManifestLimiter
-	// Window returns a blob from other sites that passes through a window of the spool. It may be nil.
+	// Window opens a blob from other sites that is too large for the spool, so that only a part of it is kept
+	// there at a time. It may be nil.
 	Window func(transfer.Request) source.Window
 	// Disk reserves disk space for the blobs of a delivery. It may be nil.
 	Disk *space.Disk
 	// Underway lists the running deliveries for the garbage collection.
 	Underway *Underway
-	// Dates keeps the images of each repository in the same order as at headquarters.
+	// Dates keeps the push times of the images of each repository in the same order as at headquarters, since
+	// retention rules depend on them.
 	Dates *holds.Dates
 
 	Counts *telemetry.Counts

@@ -28,6 +28,11 @@ import (
 const maxPlans = 3
 
 // delivery is one attempt to bring an image into this site's registry.
+//
+// It reads the manifests of the image and of its referrers, such as signatures. It then makes a plan: the
+// steps that put the blobs and manifests which the repository lacks, and last the tag or a hold. The steps are
+// grouped into stages, which run one after another. A plan relies on what the store remembers. If that turns
+// out to be wrong, the delivery corrects the store and plans again.
 type delivery struct {
 	// deliverer provides the registry, the store and the other parts of this site.
 	deliverer *Deliverer
@@ -49,7 +54,8 @@ type contents struct {
 	blobSizes map[string]int64 // the sizes of all blobs, including foreign layers
 	foreign   map[string]bool  // the blobs that are foreign layers
 
-	// targetOf maps each manifest and blob to the image or referrer under which it was found first.
+	// targetOf maps each manifest and blob to the digest of the image or referrer under which it was found
+	// first.
 	targetOf map[string]string
 }
 
@@ -93,9 +99,10 @@ func (d *delivery) carryOut(ctx context.Context) error {
 	return err
 }
 
-// attempt reads the manifests, chooses the repository, and then makes and runs plans until one succeeds or a
-// new plan would not help.
+// attempt reads the manifests, chooses the repository, and then makes and runs plans until one succeeds, a new
+// plan would not help, or maxPlans is reached.
 func (d *delivery) attempt(ctx context.Context) (err error) {
+	// Adding no bytes resets the ref's byte counts if they belong to another image.
 	d.deliverer.Refs.AddReceived(d.ref, d.wanted.GetTarget().GetDigest(), nil, 0)
 
 	if err := d.gather(ctx); err != nil {
@@ -195,6 +202,7 @@ func (d *delivery) runPlan(ctx context.Context) error {
 	d.progress.bytesLeft.Store(plan.BytesToFetch)
 	d.updateSaving(plan)
 
+	// Reserve disk space for the blobs. The disk calls revoke if it gives that space to another image.
 	claimCtx, revoke := context.WithCancel(ctx)
 	defer revoke()
 	d.reportBytesLeft()
@@ -223,7 +231,7 @@ func (d *delivery) runPlan(ctx context.Context) error {
 	}
 
 	for _, stage := range plan.Stages {
-		// A stage that fetches blobs ends if the claim on their disk space is revoked.
+		// A stage that fetches blobs ends if their reserved disk space is revoked.
 		stageCtx := ctx
 		if slices.ContainsFunc(stage, isFetch) {
 			stageCtx = claimCtx
@@ -250,7 +258,7 @@ func (d *delivery) runPlan(ctx context.Context) error {
 
 // runStage runs the steps of a stage concurrently. The first error cancels the other steps, with one
 // exception: if a budget has stopped the link for one blob, the others continue, since they may come from a
-// nearby site. That error is returned at the end.
+// nearby site. The budget's error is returned at the end, unless another step has failed.
 func (d *delivery) runStage(ctx context.Context, stage []reconcile.Step) error {
 	stopErrs := make([]error, len(stage))
 	group, ctx := errgroup.WithContext(ctx)
@@ -342,6 +350,7 @@ func (d *delivery) countPresent() error {
 // the store has no sign that the repository had the image, and no earlier delivery of it has made a plan.
 func (d *delivery) isFirstDelivery() (bool, error) {
 	digest := d.wanted.GetTarget().GetDigest()
+	// MayHold is not about hold tags: it reports whether the store lists the manifest in the repository.
 	if has, err := d.deliverer.Store.MayHold(d.progress.repo, digest); err != nil || has || d.progress.hadImage {
 		return false, err
 	}

@@ -18,12 +18,13 @@ import (
 )
 
 // FetchAhead fetches content before the tag may move to it, and protects it from garbage collection with a
-// hold (an extra tag). It does that for a pin, and for a record that has releases, such as a staged image. If
-// the content is already here, it only reads the store.
+// hold (an extra tag). It does that for a pin, and for a record that has releases: further images for some
+// groups, from a staged push or a rollout. If the content is already here, it only reads the store.
 func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	record, _ := dr.Desired.Record(ref)
 	if !desired.HoldsContent(record) || catalog.Optional(record) {
-		// The record has no content to fetch ahead of its tag. But it may be the signature of an image that is
+		// The record has no content to fetch ahead of its tag, or it has expired (it is "optional"). Revision
+		// 0 clears the note that its content is here. But the record may be the signature of an image that is
 		// held.
 		dr.Refs.SetAhead(ref, 0)
 		return dr.holdSignature(ctx, record)
@@ -32,6 +33,8 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 		return nil
 	}
 
+	// Read this number before the fetch. If content is found lost meanwhile, it changes, and ConfirmAhead does
+	// nothing.
 	repairNumber := dr.Refs.RepairNumber(ref)
 	if err := dr.Node.CheckRecord(record); err != nil {
 		return err
@@ -41,7 +44,8 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 		return dr.holdPin(ctx, record, repairNumber)
 	}
 
-	// An image that would only serve a rollback is not fetched. It is held if the registry still has it.
+	// An image from before a restore of headquarters that only a rollback would use is not fetched. It is held
+	// if the registry still has it.
 	for _, target := range catalog.Content(record) {
 		digest := target.Descriptor.GetDigest()
 		if dr.Desired.OnlyForRollback(record, digest) && dr.Desired.Released(record, digest) {
@@ -51,8 +55,8 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 		}
 	}
 
-	// An image may have to stay private while the registry has no private place for it. It must not delay the images
-	// that are released, so its error is returned last.
+	// A staged image may have to stay out of its own repository, while the registry refuses the private
+	// repository for holds. That must not delay the images that are released, so its error is returned last.
 	var privateErr error
 	for _, target := range dr.Desired.Needed(record) {
 		err := dr.fetchTarget(ctx, ref, record, target)
@@ -81,8 +85,8 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	return nil
 }
 
-// holdPin holds the image of a pin, so that the tag can be put back without a transfer. repair is the number
-// of the ref's repair that was open when the work began, or 0.
+// holdPin holds the image of a pin, so that the tag can be put back without a transfer. repairNumber is the
+// result of Refs.RepairNumber from before the work began.
 func (dr *Deliverer) holdPin(ctx context.Context, wanted *catalogv1.Record, repairNumber uint64) error {
 	repo := wanted.GetRepository()
 	digest := wanted.GetTarget().GetDigest()
@@ -127,15 +131,16 @@ func (dr *Deliverer) aheadReason(record *catalogv1.Record) *sentence.Sentence {
 	return sentence.Colon(contentOnly, sentence.New("ahead-of-promotion", "the tag waits for a promotion"))
 }
 
-// fetchTarget fetches and holds one image of a record with its referrers. It does not change the tag. worker
-// is the ref whose worker runs this delivery.
+// fetchTarget fetches and holds one image of a record with its referrers. It does not change the tag.
+// workerRef is the ref for which the queue's worker runs this delivery.
 func (dr *Deliverer) fetchTarget(
 	ctx context.Context, workerRef catalog.Ref, record *catalogv1.Record, target catalog.Target,
 ) error {
 	ref := catalog.RefOf(record)
 	defer dr.queueSignatures(ref.Repository, target)
 
-	// An expired image is not fetched. If the registry still has it, it is held for a rollback.
+	// The record's own target (its base) is not fetched if it has expired. If the registry still has it, it is
+	// held for a rollback.
 	if base := catalog.ExpiredBase(record); base == target.Descriptor.GetDigest() {
 		return dr.Registry.Hold(ctx, ref.Repository, base)
 	}
@@ -152,6 +157,7 @@ func (dr *Deliverer) fetchTarget(
 		return err
 	}
 
+	// The argument true marks a delivery that does not move the tag.
 	return dr.Refs.RunDelivery(ctx, wanted, true, func(ctx context.Context) error {
 		observed, err := dr.Registry.Observe(ctx, ref)
 		if err != nil {
@@ -188,12 +194,9 @@ func (dr *Deliverer) HoldContent(ctx context.Context, wanted *catalogv1.Record) 
 	return d.carryOut(ctx)
 }
 
-// chooseLocation sets progress.repo, the repository into which the content goes, and progress.otherRepo, from
-// which blobs may be mounted. The two candidates are the repository of the ref and the private repository for
-// holds.
-//
-// A registry's garbage collection removes content that no tag protects. So if the chosen repository has no tag
-// for the image, the store's entries about the image there are unreliable, and chooseLocation removes them.
+// A registry's garbage collection removes content that no tag protects. So if the content goes from one of the
+// two into the other, and that one has no tag for the image, the store's entries about the image there are
+// unreliable. chooseLocation removes them.
 func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 	reg := d.deliverer.Registry
 	repo := d.ref.Repository
@@ -223,8 +226,9 @@ func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 		d.progress.otherRepo = heldIn
 		d.progress.hadImage = true
 		taggedDigest := d.observed
-		// A hold checks its own tag. Otherwise each attempt would forget the referrers and put them again, and
-		// their notifications would cause the next attempt.
+		// For a hold, check the hold's tag instead of the ref's. Otherwise each attempt would forget the
+		// referrers and put them again, and the registry's notifications of those puts would cause the next
+		// attempt.
 		if d.kind.isHold() {
 			taggedDigest, err = reg.Observe(ctx, local.HoldRef(repo, repo, digest))
 		}

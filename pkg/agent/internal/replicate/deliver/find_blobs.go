@@ -71,7 +71,7 @@ func (d *delivery) askForBlobs(ctx context.Context, repo string, digests []strin
 	return d.deliverer.Store.AddSizedBlobs(repo, found)
 }
 
-// canMount reports whether the store lists the blob in any repository, and no damage was seen in it.
+// canMount reports whether the store lists the blob in any repository, and no damage was seen in the blob.
 func (d *delivery) canMount(digest string) bool {
 	repos, _ := d.deliverer.Store.BlobRepositories(digest)
 	return len(repos) > 0 && !d.deliverer.Registry.IsSuspect(digest)

@@ -30,6 +30,8 @@ func (dr *Deliverer) Freeze(
 			return err
 		}
 	}
+	// If another member has put a newer image into a shared registry, remember it as the image that the tag
+	// must keep.
 	if err := dr.Refs.NoteShared(record, observed); err != nil {
 		return err
 	}
@@ -102,8 +104,8 @@ func (dr *Deliverer) keepFrozen(
 }
 
 // holdAhead fetches and holds the image of wanted, unless it is already held. record is the catalog's record
-// of the ref, and wanted describes the image to which its tag will point. worker is the ref whose worker runs
-// the delivery.
+// of the ref, and wanted describes the image to which its tag will point. workerRef is the ref for which the
+// queue's worker runs the delivery.
 func (dr *Deliverer) holdAhead(ctx context.Context, workerRef catalog.Ref, record, wanted *catalogv1.Record) error {
 	if wanted.GetDeleted() {
 		return nil
@@ -119,10 +121,11 @@ func (dr *Deliverer) holdAhead(ctx context.Context, workerRef catalog.Ref, recor
 	return dr.fetchTarget(ctx, workerRef, record, target)
 }
 
-// planReturn returns the move with which a frozen tag follows a rollback, or nil if the tag stays as it is.
+// planReturn returns the move with which a frozen tag follows a rollback (a "return"), or nil if the tag stays
+// as it is.
 //
 // The tag only returns to an image that its record lists, since no other image can be requested from other
-// sites. The move never replaces an image that somebody has pushed to this registry.
+// sites. The move does not replace an image that somebody is known to have pushed to this registry.
 func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (*move, error) {
 	ref := catalog.RefOf(record)
 	seenAt := dr.Env.Now()
@@ -139,7 +142,8 @@ func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (
 		return nil, err
 	}
 
-	// before is empty if the tag did not exist before the rollout. The move then removes it.
+	// formerDigest is the image from before the rollout. It is empty if the tag did not exist then, and the
+	// move removes the tag.
 	formerDigest, goesBack := dr.Desired.PastFreezes(record, observed)
 	wanted := dr.Desired.Project(record)
 	isKnownImage := formerDigest == "" || wanted.GetTarget().GetDigest() == formerDigest || slices.Contains(wanted.GetHistory(), formerDigest)

@@ -25,7 +25,8 @@ const (
 )
 
 // holdArrived holds the blobs of the image that the registry has so far, if enough bytes have arrived since
-// the last hold. A failure is only logged, since at worst the blobs must be fetched again.
+// the last hold, and the group's feature level allows private holds. A failure is only logged, since at worst
+// the blobs must be fetched again.
 func (d *delivery) holdArrived(ctx context.Context) {
 	if d.progress.bytesUnheld.Load() < minHeldBytes || !d.deliverer.Desired.MayHoldPrivately() {
 		return
@@ -39,14 +40,15 @@ func (d *delivery) holdArrived(ctx context.Context) {
 }
 
 // holdAfterAttempt holds the blobs that have arrived if an attempt has ended with the error err, and so
-// without its tag.
+// without its tag. It does nothing if ctx has ended or the registry is down.
 //
-// If the content has only just arrived and the tag waits for older tags, it puts no hold yet. Instead it
-// changes the *refs.Wait in err to end after holdDelay, so that the next attempt holds the content.
+// A tag may wait for older tags, because tags are put in the order of their publication. If its content has
+// only just arrived, holdAfterAttempt puts no hold yet. Instead it changes the *refs.Wait in err to end after
+// holdDelay, so that the next attempt holds the content.
 func (d *delivery) holdAfterAttempt(ctx context.Context, err error) {
 	if w, ok := errors.AsType[*refs.Wait](err); ok && w.For == queue.OlderTags {
 		if w.After > 0 {
-			// This wait is far shorter than the time for which a registry keeps blobs.
+			// A wait with a time limit is far shorter than the time for which a registry keeps blobs.
 			return
 		}
 

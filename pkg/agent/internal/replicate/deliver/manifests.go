@@ -88,6 +88,8 @@ func (d *delivery) gatherTarget(ctx context.Context, target *catalogv1.Descripto
 			d.manifestBytes.Add(-size)
 			m.Content = nil
 		}
+
+		// The annotations are dropped, too, since a delivery does not use them.
 		p.Annotations = nil
 		found = append(found, parsedManifest{m, p, size})
 		return nil

@@ -17,6 +17,9 @@ import (
 
 // move is the change or removal of one tag. Whenever a tag is made to match a record, that is a move: alone or
 // in a set of tags, in a release or in a rollback.
+//
+// apply changes the registry. Then either finish records the change in the store, or putBack undoes it because
+// another move of the set has failed.
 type move struct {
 	ref      catalog.Ref
 	wanted   *catalogv1.Record // the record that the tag matches after the move
@@ -28,10 +31,11 @@ type move struct {
 	isFrozenReturn bool
 
 	// classify sets these fields.
-	isRollback bool  // true if the move undoes a release
-	phase      phase // the place of the move in the order of its release
+	isRollback bool // true if the move undoes a release
+	// when the move happens within its set: images and other artifacts move at different times
+	phase phase
 
-	// apply copies these fields into the order of the delivery.
+	// apply passes these fields on to the delivery. The type order describes them.
 	kind       kind // kindTag or kindTagAlone
 	workerRef  catalog.Ref
 	signedRefs []catalog.Ref
@@ -58,7 +62,8 @@ func (m *move) removes() bool {
 	return m.wanted.GetDeleted()
 }
 
-// forWorker sets the ref whose worker carries out the move, and returns m. See order.worker.
+// forWorker sets the ref whose permit the move uses to wait for the link, and returns m. With the zero Ref,
+// the move does not wait for the link.
 func (m *move) forWorker(ref catalog.Ref) *move {
 	m.workerRef = ref
 	return m
@@ -137,9 +142,10 @@ func (dr *Deliverer) finish(m *move, rollout string) error {
 	return dr.Refs.MarkReturned(m.wanted, m.seenAt)
 }
 
-// checkTag reads a tag again just before it is changed. It returns done if the tag already points to want.
-// That is no failure: another worker may have been faster, and the other tags of the set must not be put back
-// then. It returns causes.ErrChanged if the tag points neither to want nor to the observed digest.
+// checkTag reads a tag again just before it is changed. want is the new digest, or empty for a removal. It
+// returns done if the tag already matches want. That is no failure: another worker may have been faster, and
+// the other tags of the set must not be put back then. It returns causes.ErrChanged if the tag points neither
+// to want nor to the observed digest.
 func (dr *Deliverer) checkTag(ctx context.Context, ref catalog.Ref, observed, want string) (done bool, err error) {
 	current, err := dr.Registry.Observe(ctx, ref)
 	if err == nil && current != observed && current != want {
@@ -159,6 +165,7 @@ func (d *delivery) putTag(ctx context.Context) error {
 	}
 
 	deliverer.holdInUse(ctx, d.ref.Repository, d.observed)
+	// Retention rules go by push times. So note which newer images will need a later push time than this one.
 	if d.waitsForOlderTags() && d.observed != digest {
 		done, err := deliverer.Dates.BeforePut(ctx, d.progress.record)
 		if err != nil {

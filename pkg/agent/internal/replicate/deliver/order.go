@@ -25,7 +25,7 @@ const (
 	// kindRecheckHold is like kindHold, but asks the registry instead of the store whether the hold exists.
 	kindRecheckHold
 	// kindUntagged puts the image only by its digest. A master does that for an image that the tag had while
-	// this master was offline: see skipped.go.
+	// this master was offline, since clients may still pull it by its digest.
 	kindUntagged
 	// kindGatherOnly only reads the manifests, to find out how many bytes the site lacks. Such a delivery is
 	// never carried out.
@@ -41,10 +41,11 @@ func (k kind) isHold() bool {
 type order struct {
 	kind kind
 	ref  catalog.Ref
-	// wanted names the image and its referrers. A referrer may turn out to be invalid: see progress.record.
+	// wanted names the image and its referrers, such as signatures.
 	wanted *catalogv1.Record
-	// workerRef is the ref for which the queue's worker runs this delivery. The delivery uses that ref's permit
-	// to wait for the link. worker is the zero value if the delivery must not wait for the link.
+	// workerRef is the ref for which the queue's worker runs this delivery. It differs from ref if, for
+	// example, the delivery of an image restores the image's signature. The delivery uses workerRef's permit
+	// to wait for the link. It is the zero value if the delivery must not wait for the link.
 	workerRef catalog.Ref
 
 	// The remaining fields are set only for kindTag and kindTagAlone.

@@ -109,9 +109,9 @@ func (dr *Deliverer) phaseWaitReason(ctx context.Context, moves []*move, set []*
 	return nil
 }
 
-// postpone makes the moves wait for an earlier phase, and queues their refs again after phasePollInterval. worker is
-// the ref that the caller works on. If it is among the moves, postpone returns its *refs.Wait and leaves the
-// queuing to the caller.
+// postpone makes the moves wait for an earlier phase, and queues their refs again after phasePollInterval.
+// workerRef is the ref that the caller works on. If it is among the moves, postpone returns its *refs.Wait,
+// and the caller must queue that ref.
 func (dr *Deliverer) postpone(workerRef catalog.Ref, moves []*move, reason *sentence.Sentence) (err error) {
 	for _, m := range moves {
 		w := waitForSet(m.wanted, reason)
@@ -136,8 +136,9 @@ func (dr *Deliverer) moveWaitReason(ctx context.Context, m *move, seen map[catal
 		return nil
 	}
 
-	// The records of one step of a rollout can arrive in parts. More may follow if this site's catalog ends with
-	// one of them, while headquarters has newer revisions.
+	// One step of a rollout, such as a wave, changes several records, and they can arrive in parts. More may
+	// follow if this site's catalog ends with one of them, while the newest revision at headquarters (Head) is
+	// higher.
 	snap := dr.Desired.Catalog()
 	record, _ := snap.Get(m.ref)
 	related, lastRevision := recordsOfStep(snap, record)
@@ -166,7 +167,9 @@ func (dr *Deliverer) moveWaitReason(ctx context.Context, m *move, seen map[catal
 		}
 		seen[ref] = true
 
-		// Neither a broken image of another release nor a tag that can't be deleted may block a fix forever.
+		// The first stepSize records belong to the same step, and the rest only to the same rollouts. Stop
+		// waiting for one of the rest, or for a removal, if it keeps failing. Neither a broken image of
+		// another release nor a tag that can't be deleted may block a fix forever.
 		isDispensable := i >= stepSize || dr.Desired.Project(other).GetDeleted()
 		if isDispensable && dr.Refs.Pending(ref).GetAttempts() >= maxAwaitedFailures {
 			continue
@@ -206,11 +209,13 @@ func recordsOfStep(snap *catalog.Snapshot, record *catalogv1.Record) (step []*ca
 	return step, lastRevision
 }
 
-// movesBefore reports whether the tag of a record still has to move, and belongs to a phase before p.
+// movesBefore reports whether the tag of a record still has to move, and belongs to a phase before p. If the
+// move can't be planned, it counts as still to be done.
 func (dr *Deliverer) movesBefore(ctx context.Context, record *catalogv1.Record, p phase) bool {
 	ref := catalog.RefOf(record)
 	wanted := dr.Desired.Project(record)
 	stored, err := dr.Refs.Stored(ref)
+	// stored.Base is the digest that this site has last delivered or published for the ref.
 	isDelivered := err == nil && stored.Base == catalog.TagDigest(wanted)
 	if isDelivered {
 		return false

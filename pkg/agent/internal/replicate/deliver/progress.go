@@ -21,19 +21,22 @@ type progress struct {
 	// repo is the repository into which the content goes. It is either the repository of the ref or the
 	// private repository for holds.
 	repo string
-	// otherRepo is the other one of these two repositories if it may have the content, so that blobs can be
-	// mounted from it. Otherwise it is empty.
+	// otherRepo is a repository from which the image's blobs may be mounted, or empty. It is the ref's
+	// repository if the content goes into the private repository for holds, and the private one if the content
+	// comes from there.
 	otherRepo string
 	// hadImage means that the registry already had the image. Blobs that the delivery finds or mounts then do
 	// not count as saved transfers.
 	hadImage bool
 
-	// absentForeign contains the foreign layers without which the image is delivered: see findForeign.
+	// absentForeign is true for the foreign layers (layers with a download URL, which a registry need not
+	// store) without which the image is delivered.
 	absentForeign map[string]bool
 	// wrongSizeForeign contains the foreign layers whose size at the sources differs from the size in the
 	// manifest.
 	wrongSizeForeign map[string]bool
-	// olderSourceErr names a source whose version is too old to send some foreign layers. It may be nil.
+	// olderSourceErr names a source whose version of fanout is too old to send some foreign layers. It may be
+	// nil.
 	olderSourceErr *transfer.OlderVersionError
 
 	// damaged describes a damaged blob that the delivery has found in the registry. It is nil if there was

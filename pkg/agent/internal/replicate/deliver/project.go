@@ -38,6 +38,8 @@ func (d *delivery) hadRepository() bool {
 	snap := d.deliverer.Desired.Catalog()
 	site := d.deliverer.Config.Site
 	record, _ := snap.Get(d.ref)
+	// The registry has had the repository if the tag was pushed here, or if it has deleted the tag (the tag
+	// has "lapsed").
 	if record.GetOrigin() == site || snap.Lapsed(d.ref, site) {
 		return true
 	}

@@ -65,8 +65,9 @@ func (d *delivery) putReferrer(ctx context.Context, digest string) error {
 	return nil
 }
 
-// listReferrers adds the referrers that were put to the lists of their subjects. If the tag of a list points
-// to something that is no list, it only emits an event, and the delivery continues.
+// listReferrers adds the referrers that were put to the lists of their subjects. Each list is an index under a
+// tag that is derived from the subject's digest. If that tag points to something else, listReferrers only
+// emits an event, and the delivery continues.
 func (d *delivery) listReferrers(ctx context.Context) error {
 	for subject, digests := range d.progress.unlisted.take() {
 		for len(digests) > 0 {

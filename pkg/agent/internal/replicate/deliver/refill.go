@@ -15,8 +15,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// refill restores a frozen tag that the registry has lost. The tag gets the image that it had before, which
-// need not be the image of the current record. refill returns false if there is no such image.
+// refill restores a frozen tag that the registry has lost. The tag gets its former image, the one that it had
+// before the loss, which need not be the image of the current record. refill returns false if there is no such
+// image. True means that it has tried, even if it also returns an error.
 func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (bool, error) {
 	ref := catalog.RefOf(record)
 	stored, err := dr.Refs.Stored(ref)
@@ -34,6 +35,8 @@ func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (bool
 		return false, nil
 	}
 
+	// former.From is the signed record that names the former image, and former.Wanted describes that image
+	// alone.
 	if err := cmp.Or(dr.Node.CheckRecord(former.From), dr.CheckTurn(ctx, former.Wanted)); err != nil {
 		return true, err
 	}
@@ -101,9 +104,9 @@ func (dr *Deliverer) deliverFormer(ctx context.Context, record, wanted *catalogv
 	return dr.finish(m, "")
 }
 
-// freezeAllows reports whether the freezes let a tag move from the observed digest to the image of wanted. A
-// frozen tag may only get the image that this site has delivered last, follow a rollback, or be restored after
-// a loss.
+// freezeAllows reports whether the freezes let a tag move from the observed digest to the image of wanted.
+// observed is empty if the tag is missing. A frozen tag may only get the image that this site has delivered
+// last (stored.Base), follow a rollback, or be restored after a loss.
 func (dr *Deliverer) freezeAllows(wanted *catalogv1.Record, stored refs.Stored, observed string) bool {
 	digest := wanted.GetTarget().GetDigest()
 	if f, _ := dr.Desired.Frozen(wanted); f == nil || stored.Base == digest {

@@ -71,8 +71,8 @@ func (dr *Deliverer) reorder() {
 }
 
 // missingBytes returns how many bytes of the gathered blobs are neither in the registry nor in the spool. It
-// ignores the expected saving from deltas: if that estimate were too high, each push could overtake the one
-// before it.
+// ignores the expected saving from deltas: if that estimate were too high, each new image of a tag could end
+// the delivery of the one before it.
 func (d *delivery) missingBytes() (n int64) {
 	for digest, size := range d.blobSizes {
 		if repos, _ := d.deliverer.Store.BlobRepositories(digest); len(repos) == 0 {

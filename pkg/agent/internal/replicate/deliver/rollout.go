@@ -20,6 +20,7 @@ import (
 // It returns true if it has handled the tag. It returns false and no error if the tag moves alone and may move
 // now, which the caller must then do. A ref that waits for content is queued again when that content arrives.
 func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Record, observed string) (bool, error) {
+	// back is true if the rollout is being rolled back.
 	rollout, back := desired.RolloutOf(record, dr.Config.Group, observed)
 	if !back && !dr.Desired.Project(record).GetDeleted() {
 		if err := dr.awaitTakenOver(record, rollout); err != nil {
@@ -27,7 +28,8 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Reco
 		}
 	}
 
-	// A tag that moves alone may still have to wait for an earlier phase of its release.
+	// A tag that moves alone may still have to wait for an earlier phase of its release. For example, a Helm
+	// chart moves after the images.
 	others := dr.movingWith(record, rollout, back)
 	if len(others) == 0 {
 		if len(record.GetReleases()) == 0 && desired.ChangedBy(record) == "" {
@@ -47,7 +49,8 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Reco
 	// The set moves only when the content of all its tags is here.
 	ref := catalog.RefOf(record)
 	if !dr.canMove(record) {
-		// An error about another image of the record, which has no private place, does not stop this tag.
+		// A PrivateError means that a staged image can't be held in the private repository. If that is another
+		// image of the record, it does not stop this tag.
 		if err := dr.FetchAhead(ctx, ref); err != nil {
 			onlyOtherImageFailed := errors.As(err, new(*causes.PrivateError)) && dr.canMove(record)
 			if !onlyOtherImageFailed {
@@ -83,7 +86,8 @@ func (dr *Deliverer) canMove(record *catalogv1.Record) bool {
 }
 
 // planMove returns the move that the tag of a record still needs, or nil if it needs none. It also returns nil
-// for a tag that somebody has changed in this registry, since such a tag is reconciled alone.
+// for a tag that somebody has changed in this registry, unless reconcile.Merge decides to overwrite or remove
+// it.
 func (dr *Deliverer) planMove(ctx context.Context, record *catalogv1.Record) (*move, error) {
 	ref := catalog.RefOf(record)
 	wanted := dr.Desired.Project(record)
@@ -113,7 +117,8 @@ func (dr *Deliverer) planMove(ctx context.Context, record *catalogv1.Record) (*m
 }
 
 // movingWith returns the other records whose tags the rollout moves at this group. These are the records that
-// it has released to the group or, if back is set, that it has withdrawn from the group.
+// it has released to the group or, if back is set, that its rollback has withdrawn from the group. It leaves
+// out expired ("optional") records, and those that the group does not keep.
 func (dr *Deliverer) movingWith(record *catalogv1.Record, rollout string, back bool) []*catalogv1.Record {
 	if rollout == "" {
 		return nil

@@ -20,14 +20,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// moveSets is the state of the sets of tags that move together. Only one set moves at a time.
-//
-// A set consists of the refs that one rollout releases to this group, or withdraws from it. When the content
-// of all of them is here and each move is prepared, their tags are put or removed at the same time. Registries
-// have no transactions, so if one move fails, the other tags are put back.
-//
 // A registry that can't remove tags keeps them, and the other refs move without them. A set with both images
-// and artifacts goes through these steps once for each phase.
+// and other artifacts, such as Helm charts, moves in phases: the images first, or in a rollback the artifacts
+// first. It goes through the steps above once for each phase.
 type moveSets struct {
 	// lock is held while a set moves. It also guards lastFailed.
 	lock wait.Lock
@@ -51,7 +46,8 @@ func (dr *Deliverer) moveSet(
 		return err
 	}
 
-	// A move needs the link. Fetch its content now, with the permit of the caller's ref.
+	// A move needs the link. Fetch its content now, with the permit of the caller's ref. The argument true
+	// marks a delivery that does not move a tag.
 	return dr.Refs.RunDelivery(ctx, records[0], true, func(ctx context.Context) error {
 		for _, m := range set {
 			if err := dr.prepare(ctx, m, catalog.RefOf(records[0])); err != nil {
@@ -107,6 +103,8 @@ func (dr *Deliverer) FinishMove(ctx context.Context, wanted *catalogv1.Record) e
 
 	ref := catalog.RefOf(wanted)
 	since := dr.Env.Now()
+	// The intent is the digest that the agent stores just before it puts a tag. Without one, no move is
+	// unfinished.
 	if stored, err := dr.Refs.Stored(ref); err != nil || stored.Intent == "" {
 		return err
 	}
@@ -165,8 +163,8 @@ func (dr *Deliverer) applyPhases(
 	return outcome
 }
 
-// prepare puts all content that a move needs, but does not change its tag. worker is the ref whose permit it
-// uses to wait for the link, or the zero value if it must not wait.
+// prepare puts all content that a move needs, but does not change its tag. workerRef is the ref whose permit
+// it uses to wait for the link, or the zero value if it must not wait.
 func (dr *Deliverer) prepare(ctx context.Context, m *move, workerRef catalog.Ref) error {
 	// Apply a copy of the move, and stop it with this error just before the tag would change.
 	errPrepared := &refs.Wait{For: queue.Set}
@@ -195,8 +193,8 @@ func errorInSet(ref catalog.Ref, m *move, err error) error {
 }
 
 // applyAll applies the moves of one phase at the same time, and returns the moves that succeeded. If one
-// fails, it puts the other tags back, and returns the error for ref, on which the caller works. unsupported is
-// the registry's error if it can't remove the tag of ref itself.
+// fails, it puts the other tags back, and returns the error for ref, on which the caller works. unsupportedErr
+// is the registry's error if it can't remove the tag of ref itself, which does not count as a failure.
 //
 // The move that failed last time goes first. Otherwise, if the registry refused one tag permanently, each
 // attempt would change the other tags for a moment.

@@ -142,7 +142,7 @@ func (d *delivery) forgetLostReferrers(ctx context.Context) error {
 }
 
 // restoreSignatures puts the missing tags of an image's signatures before a tag moves to the image. It does so
-// regardless of the settings for drift.
+// even if the settings leave other tags alone that somebody has deleted at this site.
 func (d *delivery) restoreSignatures(ctx context.Context) error {
 	if d.observed == d.wanted.GetTarget().GetDigest() {
 		return nil
@@ -164,11 +164,15 @@ func (d *delivery) restoreSignatures(ctx context.Context) error {
 	return nil
 }
 
-// restoreSignature delivers the signature in record if its tag is missing. isReleased is true if the signed
-// image is pinned or has releases.
+// restoreSignature delivers the signature in record if its tag is missing, and one of these applies:
+//
+//   - This site has had the tag before.
+//   - This site holds the content of the signature.
+//   - The signed image is pinned, staged or in a rollout, which isImageHeld reports.
 //
 // Otherwise the first delivery of a signature is left to the worker of its own ref, because a push must not
-// wait for a signature that has a lower priority.
+// wait for a signature that has a lower priority. An expired signature, or one that the group does not keep,
+// is only restored if it is held.
 func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Record, isImageHeld bool) error {
 	deliverer := d.deliverer
 	ref := catalog.RefOf(record)
@@ -182,7 +186,8 @@ func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Recor
 		return nil
 	}
 
-	// For an expired signature, only the revision is stored. After a failed put, neither field is set.
+	// Base and BaseRevision are the digest and the revision that this site has last applied to the tag. For an
+	// expired ("optional") signature, only the revision is stored. After a failed put, neither field is set.
 	hadTag := stored.Base != "" || stored.BaseRevision > 0
 	isDue := hadTag || isImageHeld
 	isNeeded := isDue && !catalog.Optional(wanted) && deliverer.Desired.Keeps(ref)

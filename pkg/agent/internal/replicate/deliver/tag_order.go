@@ -7,8 +7,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 )
 
-// maxRolloutChangeAge is how long after its publication a rollout's change of a record still counts as a step
-// of that rollout, if the change leaves no release in the record. That is the case for a rollback.
+// maxRolloutChangeAge is how long a rollback counts as a step of its rollout. A rollback leaves no release in
+// the record, so it is recognized only by the record's publisher and time of publication.
 const maxRolloutChangeAge = 10 * time.Minute
 
 // waitsForOlderTags reports whether the tag must be put after the older tags of its repository. A registry's
@@ -19,7 +19,8 @@ func (d *delivery) waitsForOlderTags() bool {
 }
 
 // checkTagOrder returns a *refs.Wait if the tag must wait for older tags. A tag whose image only gets new
-// referrers never waits, and neither does a tag that a rollout moves to another image.
+// referrers never waits. Neither does a tag that a rollout moves to another image than the one that this site
+// has last delivered (stored.Base).
 func (d *delivery) checkTagOrder() error {
 	deliverer := d.deliverer
 	digest := d.wanted.GetTarget().GetDigest()

@@ -77,6 +77,7 @@ func (dr *Deliverer) isRepair(d *delivery) bool {
 		return err == nil && held
 	}
 
+	// Base and BaseRevision are the digest and the revision that this site has last applied to the tag.
 	st, err := dr.Refs.Stored(d.ref)
 	return err == nil && st.Base == digest &&
 		st.InEpochOf(dr.Desired.Catalog()).BaseRevision == d.wanted.GetRevision()

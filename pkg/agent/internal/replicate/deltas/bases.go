@@ -18,12 +18,16 @@ const (
 	maxLookups = 256
 )
 
-// candidate is a layer that may become the base of a delta, which is the old layer from which the target is
-// rebuilt.
+// candidate is a layer that may become the base of a delta: the old layer from which the new one, the target,
+// is rebuilt. The two are compared by their sketches, which are small samples of their content. There are
+// three cases:
+//
+//   - similarity > 0: the layers are similar.
+//   - unrelated is true: they have little in common.
+//   - Neither: it is unknown, because a sketch is missing or allows no conclusion.
 type candidate struct {
 	layer
-	// similarity is the estimated share of the target's content that this layer has, from 0 to 1. It is 0 if
-	// the layers are unrelated, and also if their sketches are missing or allow no conclusion.
+	// similarity is the estimated share of the target's content that this layer has, from 0 to 1.
 	similarity float64
 	// unrelated is true if the sketches show that the layers have little in common.
 	unrelated bool
@@ -76,7 +80,7 @@ func (s *Site) candidates(ctx, sketchCtx context.Context, req transfer.Request) 
 		}
 	}
 
-	// For the first image of a repository, also try the repositories beside it.
+	// For the first image of a repository, also try its siblings, such as shop/api for shop/web.
 	isGood := func(c candidate) bool { return c.similarity >= goodSimilarity }
 	if len(inEarlierImage) == 0 && !slices.ContainsFunc(list, isGood) {
 		for _, l := range s.siblingLayers(req) {
@@ -106,11 +110,11 @@ func (s *Site) candidates(ctx, sketchCtx context.Context, req transfer.Request) 
 	return list
 }
 
-// locate reports whether this site probably has a layer or is fetching it. It uses only the store and the
-// spool, and sends no request to the registry.
+// locate reports whether this site probably has a layer or is fetching it. It sends no request to the
+// registry.
 //
-// If the layer's image is gone or purged, but another repository has the layer, locate changes l to name that
-// repository.
+// If the layer's image, whose digest is l.Root, is gone or purged, but another repository has the layer,
+// locate changes l to name that repository and no image.
 func (s *Site) locate(l *layer) bool {
 	local := s.Content.Local
 
@@ -150,8 +154,8 @@ func (s *Site) flightOf(digest string) (transfer.Progress, bool) {
 	return transfer.Progress{}, false
 }
 
-// deltaOf returns the identity of the delta from a base to the requested blob, for a receiver with the given
-// libraries.
+// deltaOf returns the identity of the delta from a base to the requested blob. libraries is the set of
+// compression libraries with which the receiver can compress the rebuilt layer again.
 func deltaOf(base layer, req transfer.Request, libraries uint64) transfer.Delta {
 	d := transfer.Delta{
 		Base:       base.Digest,

@@ -21,7 +21,8 @@ const (
 )
 
 // chooseBases returns the first candidates that this site really has, up to maxBases. As long as it has found
-// none, it may wait for a candidate that is still arriving.
+// none, it may wait for a candidate that is still arriving. It first reports this step for the progress
+// display.
 func (a *attempt) chooseBases(ctx context.Context, candidates []candidate) (bases []candidate) {
 	a.SetStep(transferv1.DeltaStep_DELTA_STEP_BASE)
 	for _, c := range candidates {
@@ -64,8 +65,8 @@ func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
 
 	lastProgress := time.Now()
 	for time.Since(lastProgress) < baseStall && wait.Sleep(ctx, basePollInterval) {
-		// This wait does not use up the layer's grace period, since the base has to cross the link in any
-		// case.
+		// This wait does not use up the grace period, the time by which a delta may delay the layer, since the
+		// base has to cross the link in any case.
 		a.restartGrace(0)
 
 		before := flight.Have
@@ -86,8 +87,8 @@ func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
 	return false
 }
 
-// isWorthWaiting reports whether the attempt should wait for a candidate that is being fetched by the given
-// flight.
+// isWorthWaiting reports whether the attempt should wait for a candidate. flight is the progress of the
+// candidate's running transfer.
 func (a *attempt) isWorthWaiting(c candidate, flight transfer.Progress) bool {
 	ref := catalog.Ref{Repository: flight.Request.Repository, Tag: flight.Request.Tag}
 	priority, bytesLeft := a.Content.Refs.Priority(ref)

@@ -81,9 +81,10 @@ type Site struct {
 	attempts map[string]*attempt
 	// rebuildFailures has the time at which the rebuild of a layer last failed, by the layer's digest.
 	rebuildFailures map[string]time.Time
-	// costs has the costs of recent layers by repository, the newest first.
+	// costs has, by repository, how many bytes have crossed the link for recent layers, the newest first.
 	costs map[string][]layerCost
-	// groupLibraries has the set of compression libraries of each group below that has requested a delta.
+	// groupLibraries has, for each group below that has requested a delta, the set of compression libraries
+	// with which it can compress a rebuilt layer again. The set is a recompress.Set.
 	groupLibraries map[string]uint64
 	// pendingImages has the images whose deltas are to be made in advance. The first one is being processed.
 	pendingImages []transfer.Request

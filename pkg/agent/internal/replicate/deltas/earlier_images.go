@@ -26,8 +26,10 @@ const (
 )
 
 // earlierLayers returns possible bases for the requested layer, from the other images of its repository that
-// this site has. The likeliest base of each image comes first, then the second likeliest of each, and so on.
-// These layers are candidates even if they have no sketch yet.
+// this site has. For a layer of app/web:3, these could be layers of app/web:2 and app/web:1. The likeliest
+// base of each image comes first, then the second likeliest of each, and so on.
+//
+// Here and below, req.Root is the digest of the image that contains the requested layer.
 func (s *Site) earlierLayers(ctx context.Context, req transfer.Request) (found []layer) {
 	target := layerOf(req).Blob
 	images := s.imagesOf(req.Root)
@@ -152,6 +154,8 @@ func (s *Site) catalogImages(req transfer.Request) (targets []string) {
 		}
 
 		for _, digest := range digests {
+			// MayHold reports whether the store lists the manifest, and HasHold whether a hold tag protects
+			// it.
 			hasManifest, _ := local.Store.MayHold(req.Repository, digest)
 			hasHold, _ := local.Registry.HasHold(req.Repository, digest)
 			if digest == req.Root || slices.Contains(targets, digest) {
@@ -218,9 +222,9 @@ func recentRecords(snap *catalog.Snapshot, repo string) (records []*catalogv1.Re
 	return records
 }
 
-// registryImages returns the digests of images that the registry had in the request's repository before the
-// agent was installed. The current image of the request's tag comes first, and then those of the tags with the
-// highest versions.
+// registryImages returns the digests of other images in the request's repository, by asking the registry. That
+// finds the images from before the agent was installed. The current image of the request's tag comes first,
+// and then those of the tags with the highest versions.
 func (s *Site) registryImages(ctx context.Context, req transfer.Request) (targets []string) {
 	reg := s.Content.Local.Registry
 	var tags []string

@@ -35,9 +35,10 @@ type lanes struct {
 
 // job is one computation that runs in a lane.
 type job struct {
-	priority   transferv1.Priority
-	cost       time.Duration // the estimated nominal processor time
-	actualCost time.Duration // a better value for cost, which the job may set when it has run
+	priority transferv1.Priority
+	cost     time.Duration // the estimated nominal processor time
+	// a better value for cost, which the job may set when it has run; otherwise 0
+	actualCost time.Duration
 
 	began time.Time     // zero while the job waits
 	ready chan struct{} // closed when the job may start

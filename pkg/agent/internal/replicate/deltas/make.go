@@ -27,8 +27,9 @@ const (
 // errUnwanted ends a build that nobody has requested for idleTimeout, or whose target was purged.
 var errUnwanted = errors.New("nobody asks for it any more")
 
-// build is this site's work on one delta, which all callers that request the delta share. It estimates the
-// delta, waits until a caller asks for it to be made, and then makes it.
+// build is this site's work on one delta, which all callers that request the delta share. A receiver first
+// asks for an estimate of the delta's size and cost. If that is good enough, it asks for the delta to be made.
+// So a build estimates the delta, waits for that second request, and then makes the delta as a job in s.lanes.
 type build struct {
 	estimated     chan struct{}            // closed when estimate is set
 	makeRequested chan transferv1.Priority // receives the priority of the first request to make the delta
@@ -42,7 +43,8 @@ type build struct {
 	endedAt  time.Time // zero while the build runs
 }
 
-// blobPair has the inputs of a delta: its two layers, and the compression libraries of the receiver.
+// blobPair has the inputs of a delta: the old layer (base), the new layer (target), and the compression
+// libraries with which the receiver can compress the rebuilt target again.
 type blobPair struct {
 	base, target layer
 	libraries    recompress.Set
@@ -59,6 +61,7 @@ func (s *Site) offerOwn(
 		target:    targetOf(req.GetPurpose(), req.GetDelta()),
 		libraries: recompress.Set(key.Libraries),
 	})
+	// The receiver waits longer for a delta that several groups will use.
 	_, shared := s.commonLibraries(key.repository, base.Repository)
 
 	// Wait for the estimate, or for the delta itself if the caller asks for it to be made.
@@ -91,6 +94,7 @@ func (s *Site) offerOwn(
 	case work.err != nil:
 		return nil, fmt.Errorf("%w: %s can't make the delta: %v", transfer.ErrNotFound, s.Config.Site, work.err)
 	case work.estimate.Tar == 0:
+		// The size of the target's tar is still unset, so the estimate was not ready in time.
 		return nil, fmt.Errorf("%w: %s is too busy for a delta", transfer.ErrNotFound, s.Config.Site)
 	}
 
@@ -263,6 +267,7 @@ func (s *Site) makeDelta(ctx context.Context, pair blobPair, j *job) (*transferv
 
 // spoolDelta puts a delta into the spool, and returns its digest.
 func (s *Site) spoolDelta(delta *layerdelta.Delta) (string, error) {
+	// Without a digest whose algorithm it could follow, New uses SHA-256.
 	hash := digests.New("")
 	if _, err := io.Copy(hash, delta.Reader()); err != nil {
 		return "", err

@@ -16,8 +16,9 @@ import (
 // The deltas of further images are made only when a group requests them.
 const maxPendingImages = 32
 
-// recordGroupLibraries records that the calling group uses deltas, and which compression libraries it has. It
-// ignores the members of this site's own group, and requests for a sketch.
+// recordGroupLibraries records that the calling group uses deltas, and which compression libraries it has. A
+// receiver needs them to compress a rebuilt layer to its original bytes. It ignores the members of this site's
+// own group, and requests without a base, which only ask for a sketch.
 func (s *Site) recordGroupLibraries(req *transferv1.OfferDeltaRequest) {
 	group := req.GetCaller().GetGroup()
 	if group == s.Config.Group || req.GetDelta().GetBase() == "" {

@@ -63,7 +63,8 @@ func (s *Site) baseOf(caller *transferv1.Caller, purpose *transferv1.Purpose, de
 
 	// The server has checked the caller's access only for the target's repository.
 	if repo != purpose.GetRepository() {
-		// An older agent forwards requests without checking their bases, so it may not name another repository.
+		// An agent of an older version forwards requests without checking who may read their bases, so it may
+		// not name another repository.
 		if !caller.GetChecksBases() {
 			return layer{}, s.missingBlobError()
 		}
@@ -89,9 +90,12 @@ type offerEntry struct {
 	build *build
 }
 
-// Offer implements transfer.Deltas. If this site has both the base and the target, it estimates or makes the
-// delta itself. Otherwise it forwards the request to its own source. A request without a base asks only for
-// the sketch of the target.
+// Offer implements transfer.Deltas. It answers a request about the delta from an old layer, the base, to a new
+// one, the target. The answer is called an offer: an estimate, or the digest and size of a delta that is made
+// and can be fetched like a blob.
+//
+// If this site has both layers, it estimates or makes the delta itself. Otherwise it forwards the request to
+// its own source. A request without a base asks only for the sketch of the target.
 func (s *Site) Offer(ctx context.Context, req *transferv1.OfferDeltaRequest) (*transferv1.OfferDeltaResponse, error) {
 	if s.Config.Delta == "never" {
 		return nil, fmt.Errorf("%w: %s has no deltas", transfer.ErrNotFound, s.Config.Site)
@@ -239,6 +243,7 @@ func (s *Site) forward(ctx context.Context, req *transferv1.OfferDeltaRequest) (
 	if s.Config.Headquarters() {
 		return nil, s.missingBlobError()
 	}
+	// Do not use the link while a budget stops it for this priority.
 	if err := s.Content.Fetcher.Stops(req.GetPriority()); err != nil {
 		return nil, err
 	}
@@ -256,6 +261,8 @@ func (s *Site) forward(ctx context.Context, req *transferv1.OfferDeltaRequest) (
 
 	failures := &transfer.SourcesError{Digest: req.GetDelta().GetTarget()}
 	for _, src := range sources {
+		// Only a source that fetches what it lacks (ReadThrough) is asked. Upstream means that it is outside
+		// this group.
 		if !src.ReadThrough {
 			continue
 		}

@@ -22,21 +22,26 @@ import (
 const rebuildBackoff = 24 * time.Hour
 
 // attempt is one attempt to get a layer as a delta from one source. It searches for a base, negotiates with
-// the source, and then fetches and applies the delta. Between these steps, the rules in rules.go decide
-// whether to continue or to fetch the whole layer.
+// the source for an offer (first an estimate, then a finished delta), and then fetches and applies the delta.
+// Between these steps, the function decide chooses whether to continue or to fetch the whole layer.
+//
+// The grace period is the time by which the attempt may delay an ordinary layer to save bytes. The slack is
+// the short delay that is tolerated for each step after that.
 type attempt struct {
 	*Site
 	*transfer.Rebuild // the layer's request, its source, and access to its transfer
 
-	graceStart time.Time      // when the layer's grace period starts: see facts.graceLeft
-	libraries  recompress.Set // the compression libraries that the attempt announces to the source
-	lastRate   atomic.Int64   // the last known rate of the link: see rate
-	earlyBase  *earlyBase     // nil unless the base is being unpacked early
+	graceStart time.Time // when the layer's grace period starts: see facts.graceLeft
+	// the compression libraries, and the version of the delta format, that the attempt announces to the source
+	libraries recompress.Set
+	lastRate  atomic.Int64 // the last known rate of the link: see rate
+	earlyBase *earlyBase   // nil unless the base is being unpacked early
 
 	// Only the attempt's own goroutine writes these fields. It holds Site.mu for that, since others read them.
 	base  candidate                      // the base of the current offer
 	offer *transferv1.OfferDeltaResponse // the current offer, or nil
-	// awaitedDigest is the digest of an arriving layer for which the attempt waits, to use it as its base.
+	// awaitedDigest is the digest of an arriving layer for which the attempt waits, to use it as its base. It
+	// is empty at other times.
 	awaitedDigest string
 }
 
@@ -215,6 +220,7 @@ func (a *attempt) rebuildJob() *job {
 // apply fetches the offered delta, unpacks the base in the meantime, and rebuilds the layer. Its results are
 // those of run.
 func (a *attempt) apply(ctx context.Context) (result string, err error) {
+	// Report no special step while the delta is transferred like any other blob.
 	a.SetStep(transferv1.DeltaStep_DELTA_STEP_UNSPECIFIED)
 
 	// Fetch calls unpackBase when the delta has begun to arrive.
@@ -251,7 +257,7 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 	switch {
 	case err == nil:
 		a.Saved(saved)
-		// No other site can request the delta from a leaf, so it need not stay in the spool.
+		// A leaf is a site from which no other site fetches, so the delta need not stay in its spool.
 		if a.Content.IsLeaf() {
 			a.Content.Local.Store.Spool().Evict(a.offer.GetDigest())
 		}

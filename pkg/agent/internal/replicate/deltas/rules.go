@@ -61,7 +61,8 @@ type facts struct {
 	layerBytes int64 // the missing bytes of the layer
 	otherBytes int64 // the missing bytes of the other blobs that have the same or a better rank on the link
 
-	base  *candidate  // nil until a base is chosen
+	// the old layer from which the delta would start; nil until one is chosen
+	base  *candidate
 	offer *offerFacts // nil until the source has made an offer for that base
 }
 
@@ -117,7 +118,8 @@ func (f facts) decideByLink() verdict {
 	return takeDelta
 }
 
-// decideByBase decides whether to ask the source about a base.
+// decideByBase decides whether to ask the source about a base. A base is similar (its similarity is above 0),
+// known to be unrelated, or neither if that is unknown.
 func (f facts) decideByBase() verdict {
 	if f.base.similarity > 0 {
 		return takeDelta
@@ -146,6 +148,8 @@ func (f facts) decideByOffer() verdict {
 		return takeDelta
 	case !mayBeSmaller:
 		return takeLayer
+		// The estimate is not good enough, but the real delta may be. The more is known about the base, the more
+		// that is worth trying.
 	case f.always:
 		return takeDelta
 	case f.base.similarity > 0:

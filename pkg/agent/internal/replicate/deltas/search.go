@@ -18,6 +18,7 @@ import (
 // first.
 func (a *attempt) search(ctx context.Context) (found []candidate, searched bool, err error) {
 	f := a.facts()
+	// With "delta: always", the speed of the link does not matter, so it need not be measured.
 	isMeasured := f.always || f.rate > 0
 	if isMeasured && decide(f) == takeLayer {
 		return nil, false, nil
@@ -42,12 +43,13 @@ func (a *attempt) search(ctx context.Context) (found []candidate, searched bool,
 	return a.findCandidates(ctx), true, nil
 }
 
-// searchWhileDownloading downloads the layer until the speed of the link is known. Then the rules choose one
-// of three ways to continue:
+// searchWhileDownloading downloads the layer until the speed of the link is known. It then continues in one of
+// three ways:
 //
-//   - Finish the download, without a search.
-//   - Search while the download continues, and stop the download if a promising base is found. Only then is searched true.
-//   - Stop the download, so that the caller searches.
+//   - If a delta is not worthwhile, it finishes the download, without a search.
+//   - If bytes are cheap and the layer is no update, it searches while the download continues, and stops the
+//     download if it finds a promising base. Only in this case is searched true.
+//   - Otherwise it stops the download, so that the caller searches.
 func (a *attempt) searchWhileDownloading(
 	ctx context.Context, isUpdate func() bool,
 ) (found []candidate, searched bool, err error) {
@@ -62,7 +64,8 @@ func (a *attempt) searchWhileDownloading(
 			// The download runs to its end.
 		case f.downloadsDuringSearch(isUpdate):
 			running.Go(func() {
-				// An error is ignored. Without the sketch, the search finds no candidates.
+				// An error is ignored. Without the sketch, the search finds only the layers of the
+				// repository's earlier images.
 				_ = a.getSketch(searchCtx)
 				found = a.findCandidates(searchCtx)
 				searched = true
