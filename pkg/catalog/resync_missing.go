@@ -93,9 +93,9 @@ type missingRecords struct {
 
 // newMissingRecords prepares to find the records of a view that a child lacks, up to the revision through.
 // checked is the first value of the field checkedThrough.
-func newMissingRecords(v View, child Child, through, checked uint64) *missingRecords {
-	missing := &missingRecords{Child: child, maxRevision: through, checkedThrough: checked, listedAsNeeded: map[uint64]bool{}}
-	if through == 0 {
+func newMissingRecords(v View, child Child, maxRevision, checkedThrough uint64) *missingRecords {
+	missing := &missingRecords{Child: child, maxRevision: maxRevision, checkedThrough: checkedThrough, listedAsNeeded: map[uint64]bool{}}
+	if maxRevision == 0 {
 		return missing
 	}
 
@@ -107,13 +107,15 @@ func newMissingRecords(v View, child Child, through, checked uint64) *missingRec
 	return missing
 }
 
-// childHolds reports whether the resync is a difference, and the child has received a repository before it.
-func (m *missingRecords) childHolds(repo string) bool { return MatchScope(m.Holding.GetDemand(), repo) }
+// childHasRepository reports whether the resync is a difference, and the child has received a repository before it.
+func (m *missingRecords) childHasRepository(repo string) bool {
+	return MatchScope(m.Holding.GetDemand(), repo)
+}
 
 // mayLackRecordsOf reports whether the child may lack older records of a repository. It may if the repository is new
 // to it, or if it has only a partial catalog.
 func (m *missingRecords) mayLackRecordsOf(repo string) bool {
-	return !m.childHolds(repo) || m.Holding.Partial != nil
+	return !m.childHasRepository(repo) || m.Holding.Partial != nil
 }
 
 // scan reads the next repositories, and reports whether all missing records are known now. It ignores the
@@ -148,13 +150,13 @@ func (m *missingRecords) scan(v View, from uint64) bool {
 // scanRepository adds the records that the child lacks in a repository to the pending revisions. It returns
 // the cost of that, as a number of decoded records.
 func (m *missingRecords) scanRepository(v View, repo string) int {
-	isHeld := m.childHolds(repo)
+	isKnownToChild := m.childHasRepository(repo)
 
 	// A repository that is new to the child is sent completely, unless the child gets a partial catalog and has
 	// described its records.
 	isChildUnknown := m.Holding == nil && m.Refs == nil
 	sendsAll := v.partial == nil || isChildUnknown
-	if !isHeld && sendsAll {
+	if !isKnownToChild && sendsAll {
 		before := len(m.pending)
 		for _, revision := range v.snap.Refs(repo) {
 			if revision <= m.maxRevision {
@@ -166,7 +168,7 @@ func (m *missingRecords) scanRepository(v View, repo string) int {
 		return (len(m.pending) - before) / recordsPerDecoded
 	}
 
-	if isHeld && proto.Equal(m.Holding.Partial, v.partial) && m.isUnchanged(v, repo) {
+	if isKnownToChild && proto.Equal(m.Holding.Partial, v.partial) && m.isUnchanged(v, repo) {
 		return 0
 	}
 
@@ -184,7 +186,7 @@ func (m *missingRecords) scanRepository(v View, repo string) int {
 		if v.partial == nil && !childHas(rec) {
 			return true
 		}
-		if isHeld {
+		if isKnownToChild {
 			return false
 		}
 		return m.Refs.has(RefOf(rec)) || deletedAfter(rec, recent)
@@ -228,7 +230,7 @@ func (m *missingRecords) isUnchanged(v View, repo string) bool {
 // If the child holds that repository, its catalog must be a partial one.
 func (m *missingRecords) childHasPredicate(v View, repo string) func(*catalogv1.Record) bool {
 	switch {
-	case !m.childHolds(repo):
+	case !m.childHasRepository(repo):
 		return func(*catalogv1.Record) bool { return false }
 	case m.isUnchanged(v, repo):
 		return v.snap.neededPredicate(m.Holding.Partial, repo)

@@ -260,19 +260,19 @@ func (s *Snapshot) CheckStart(start *catalogv1.StartRollout, actor string) error
 	m.deletions = deletions
 
 	// Copy all rollouts, but only the records of the new rollout and of the rollouts that are not settled.
-	add := func(it *catalogv1.RolloutItem) {
+	copyRecordOf := func(it *catalogv1.RolloutItem) {
 		if rec, ok := s.get(itemRef(it)); ok {
 			m.put(rec)
 		}
 	}
 	for _, it := range start.GetRollout().GetItems() {
-		add(it)
+		copyRecordOf(it)
 	}
 	s.rollouts.Scan(func(r *catalogv1.Rollout) bool {
 		m.rollouts.Set(r)
 		for _, it := range r.Items {
 			if !r.Settled {
-				add(it)
+				copyRecordOf(it)
 			}
 		}
 		return true

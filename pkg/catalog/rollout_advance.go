@@ -128,25 +128,25 @@ func (a *advancer) applyTransition() bool {
 
 	wave := a.rollout.Waves[a.rollout.Wave]
 	plan := a.rollout.Plan.Waves[a.rollout.Wave]
-	var moved bool
+	var changed bool
 	switch {
 	case wave.Opened == nil:
-		moved = a.openWave(wave, plan)
+		changed = a.openWave(wave, plan)
 	case wave.Phase == WaveRunning, wave.Phase == WaveAwaitingWindow, a.isMeasuringBaselines(wave, plan):
 		// An open wave can await its window again, if that has closed meanwhile.
-		moved = a.runWave(wave, plan)
+		changed = a.runWave(wave, plan)
 	default:
-		moved = a.soakWave(wave, plan)
+		changed = a.soakWave(wave, plan)
 	}
-	return moved || groupsChanged
+	return changed || groupsChanged
 }
 
 // openWave opens a wave once the gates before it have passed and its window is open. The gates that measure
 // baselines, and the gates after those, are left to runWave.
 func (a *advancer) openWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 	gates := plan.Before[:a.firstBaselineGate(plan)]
-	if passed, moved := a.passGates(wave, gates, false); !passed {
-		return moved
+	if passed, changed := a.passGates(wave, gates, false); !passed {
+		return changed
 	}
 	if plan.Window != nil && !a.isInWindow() {
 		return a.setWavePhase(wave, WaveAwaitingWindow)
@@ -186,7 +186,7 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 	}
 
 	// waiting counts the reasons for which the wave can't end yet.
-	moved := false
+	changed := false
 	waiting := 0
 	if a.awaitCanaries() {
 		waiting++
@@ -232,13 +232,13 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 			a.addToRelease(group)
 			a.setGroupPhase(group, GroupOffline)
 			a.warn(a.rollout, storedtext.New("not-waited-for", "%s: not waited for: %s", group.Group, storedtext.Of(group)))
-			moved = true
+			changed = true
 		case mayRelease && isStaged && inProgress < int(plan.MaxConcurrent):
 			inProgress++
 			waiting++
 			a.addToRelease(group)
 			a.setGroupState(group, GroupRunning, nil)
-			moved = true
+			changed = true
 		default:
 			waiting++
 		}
@@ -249,15 +249,15 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 	if !mayRelease && waiting > 0 {
 		a.forgetBaselines(wave, plan)
 	} else if !hasBaselines && gatesAreDue {
-		_, moved = a.passGates(wave, plan.Before, false)
-		return moved
+		_, changed = a.passGates(wave, plan.Before, false)
+		return changed
 	}
 
 	if waiting > 0 {
 		phaseChanged := a.rules.updateWindowPhase(a, wave, mayRelease)
-		return moved || phaseChanged
+		return changed || phaseChanged
 	}
-	if moved {
+	if changed {
 		return true
 	}
 
@@ -309,8 +309,8 @@ func (a *advancer) soakWave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool
 
 // closeWave closes the open wave once the gates after it have passed, and moves to the next wave.
 func (a *advancer) closeWave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
-	if passed, moved := a.passGates(w, plan.After, true); !passed {
-		return moved
+	if passed, changed := a.passGates(w, plan.After, true); !passed {
+		return changed
 	}
 	if running.SoakIsStopped(a.rollout) {
 		return false // A group has stopped being healthy while the wave waited at a gate.
@@ -328,7 +328,7 @@ func (a *advancer) closeWave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) boo
 //
 // after is true if the list has the gates after the wave. passed is true if all gates have passed, and moved
 // is true if anything has changed.
-func (a *advancer) passGates(wave *catalogv1.RolloutWave, list []*catalogv1.Gate, after bool) (passed, moved bool) {
+func (a *advancer) passGates(wave *catalogv1.RolloutWave, list []*catalogv1.Gate, after bool) (passed, changed bool) {
 	for i, gate := range list {
 		gateState := gateStateOf(wave, after, i)
 		if gateState == nil {
@@ -341,7 +341,7 @@ func (a *advancer) passGates(wave *catalogv1.RolloutWave, list []*catalogv1.Gate
 			}
 			a.passWithoutBaseline(gate, gateState)
 			wave.Gates = append(wave.Gates, gateState)
-			moved = true
+			changed = true
 		}
 
 		switch gateState.Result {
@@ -361,9 +361,9 @@ func (a *advancer) passGates(wave *catalogv1.RolloutWave, list []*catalogv1.Gate
 		if gate.GetCheck() != nil {
 			phase = WaveChecking
 		}
-		return false, a.setWavePhase(wave, phase) || moved
+		return false, a.setWavePhase(wave, phase) || changed
 	}
-	return true, moved
+	return true, changed
 }
 
 // gateStateOf returns the state of a gate before or after a wave, given its index in the plan. It returns nil
@@ -400,7 +400,7 @@ func (a *advancer) failOverdue() bool {
 	}
 
 	limit := a.rollout.Plan.Waves[a.rollout.Wave].Deadline.AsDuration()
-	moved := false
+	failedAny := false
 	for group := range a.groupsOf(a.rollout.Wave) {
 		isStaging := group.Phase == GroupStaging && a.rollout.Phase != RolloutPaused && a.waitsFor[group.Group] == ""
 		hasDeadline := group.Phase == GroupRunning || isStaging
@@ -418,9 +418,9 @@ func (a *advancer) failOverdue() bool {
 			reason = storedtext.New("overdue-content", "content not there within %s", limit)
 		}
 		a.failGroup(group, storedtext.Colon(reason, storedtext.Of(group)))
-		moved = true
+		failedAny = true
 	}
-	return moved
+	return failedAny
 }
 
 // failGroup marks a group as failed, and adds a warning to the rollout's steps.

@@ -154,10 +154,10 @@ func (currentRules) setUndone(r *catalogv1.Rollout, u *catalogv1.Undone) { r.Und
 // removes the release from all groups at once, so that a group that does not answer delays no other group. The
 // rollback ends when each group has returned to its earlier images, or has missed its deadline.
 func (currentRules) rollBackGroups(a *advancer) bool {
-	moved := false
+	changed := false
 	for wave, plan := range a.rollout.Plan.Waves {
 		if a.failOverdueRollbacks(uint32(wave), plan) {
-			moved = true
+			changed = true
 		}
 	}
 
@@ -171,12 +171,12 @@ func (currentRules) rollBackGroups(a *advancer) bool {
 		}
 		if a.releasedGroups[g.Group] || mayHaveLostWave {
 			a.removeFromRelease(g)
-			moved = true
+			changed = true
 		}
 		waiting = waiting || g.Phase == GroupRollingBack
 	}
-	if moved || waiting {
-		return moved
+	if changed || waiting {
+		return changed
 	}
 
 	a.endRollback()
@@ -201,12 +201,12 @@ func (a *advancer) endRollback() {
 // images.
 func (a *advancer) failOverdueRollbacks(wave uint32, plan *catalogv1.Wave) bool {
 	limit := plan.Deadline.AsDuration()
-	moved := false
+	failedAny := false
 	for g := range a.groupsOf(wave) {
 		if g.Phase == GroupRollingBack && limit > 0 && g.Waited.AsDuration() >= limit {
 			a.failGroup(g, storedtext.New("overdue-rollback", "not rolled back within %s", limit))
-			moved = true
+			failedAny = true
 		}
 	}
-	return moved
+	return failedAny
 }

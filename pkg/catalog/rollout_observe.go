@@ -244,17 +244,17 @@ func (e *edit) tryCheck(r *catalogv1.Rollout, gate *catalogv1.RolloutGate, check
 // observeGroups applies the observations of all groups, and reports whether the phase of any group has
 // changed.
 func (a *advancer) observeGroups() bool {
-	moved := false
+	anyChanged := false
 	for _, g := range a.rollout.Groups {
 		observed := a.observationOf(g)
 		if observed == nil {
 			continue
 		}
 		if changed := a.observeGroup(g, observed); changed {
-			moved = true
+			anyChanged = true
 		}
 	}
-	return moved
+	return anyChanged
 }
 
 // Stands reports whether the catalog still gives a group the images that a rollout has chosen for it. record
@@ -342,12 +342,12 @@ func (currentRules) noteLateReturn(a *advancer, g *catalogv1.RolloutGroup) bool 
 	if a.rollout.Phase != RolloutRolledBack {
 		return false
 	}
-	return a.noteReturn(g)
+	return a.markRolledBack(g)
 }
 
-// noteReturn marks a group as rolled back, because the rollback has nothing left to do there. It reports
+// markRolledBack marks a group as rolled back, because the rollback has nothing left to do there. It reports
 // whether the group's phase has changed.
-func (a *advancer) noteReturn(g *catalogv1.RolloutGroup) bool {
+func (a *advancer) markRolledBack(g *catalogv1.RolloutGroup) bool {
 	text := storedtext.New("back-without-release", "back: %s: no longer shows the release", g.Group)
 	_, stands := standsIgnoring(a.rollout, g, a.mutableRecord, a.machine.isCovered)
 	if !stands && a.machine.level >= feature.LeftBehindGroups {
@@ -399,7 +399,7 @@ func (a *advancer) observeGroup(group *catalogv1.RolloutGroup, observed *catalog
 	case GroupSkipped:
 		isDelivered := observed.State == ObservedDelivered
 		if a.machine.level >= feature.LeftBehindGroups && isDelivered && LeftBehind(a.rollout, group) {
-			return a.noteReturn(group)
+			return a.markRolledBack(group)
 		}
 	case GroupSucceeded:
 		if a.isInOpenWave(group) {

@@ -39,22 +39,22 @@ func hasImage(items []*catalogv1.RolloutItem, item *catalogv1.RolloutItem) bool 
 // ended and are not settled. Each of their items is covered by a rollout of the same release, or by a rollout
 // with the same image.
 func (s *state) repeatedBy(r *catalogv1.Rollout) (out []*catalogv1.Rollout) {
-	release := map[string]bool{r.Id: true}
-	inRelease := func(it *catalogv1.RolloutItem) bool { return release[s.coveredBy(it)] }
+	releaseRollouts := map[string]bool{r.Id: true}
+	inRelease := func(it *catalogv1.RolloutItem) bool { return releaseRollouts[s.coveredBy(it)] }
 	isCoveredElsewhere := func(it *catalogv1.RolloutItem) bool { return !inRelease(it) && !s.isCoveredBySameImage(it) }
 
 	// Each rollout that joins the release may cover further ones, so search until a pass finds nothing.
 	for found := true; found; {
 		found = false
 		s.rollouts.Scan(func(earlier *catalogv1.Rollout) bool {
-			if release[earlier.Id] || !Ended(earlier) || earlier.Settled {
+			if releaseRollouts[earlier.Id] || !Ended(earlier) || earlier.Settled {
 				return true
 			}
 
 			isBelowRelease := slices.ContainsFunc(earlier.Items, inRelease) &&
 				!slices.ContainsFunc(earlier.Items, isCoveredElsewhere)
 			if isBelowRelease && repeats(r, earlier) {
-				release[earlier.Id] = true
+				releaseRollouts[earlier.Id] = true
 				found = true
 				out = append(out, earlier)
 			}

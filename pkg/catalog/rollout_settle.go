@@ -139,19 +139,19 @@ func (e *edit) allEnded(layers []*layer) bool {
 func (e *edit) limitEnded() {
 	// Collect the ended rollouts. The edit's copy of a rollout replaces the stored one.
 	var ended []*catalogv1.Rollout
-	note := func(r *catalogv1.Rollout) {
+	addIfEnded := func(r *catalogv1.Rollout) {
 		if Ended(r) {
 			ended = append(ended, r)
 		}
 	}
 	e.machine.rollouts.Scan(func(r *catalogv1.Rollout) bool {
 		if _, touched := e.rollouts[r.Id]; !touched {
-			note(r)
+			addIfEnded(r)
 		}
 		return true
 	})
 	for _, r := range e.rollouts {
-		note(r)
+		addIfEnded(r)
 	}
 	if len(ended) <= maxEnded {
 		return
@@ -272,28 +272,28 @@ func (currentRules) canLeaveOut(rec *catalogv1.Record, l *layer) bool {
 // layerForLeftOut returns a layer with the old base, for the groups of r that would otherwise get the new base
 // although r left them out. ownIndex and firstAfterBase are as in fold.
 func (e *edit) layerForLeftOut(rec *catalogv1.Record, r *catalogv1.Rollout, ownIndex, firstAfterBase int) *layer {
-	left := &layer{Rollout: r.Id, Traceparent: rec.Traceparent}
+	oldBase := &layer{Rollout: r.Id, Traceparent: rec.Traceparent}
 	if !rec.Deleted {
-		left.Target = rec.Target
-		left.Referrers = rec.Referrers
+		oldBase.Target = rec.Target
+		oldBase.Referrers = rec.Referrers
 	}
 
 	// A group needs no new layer if a layer that stays names it. An unsettled layer that is newer than the base does
 	// not count, since its rollback would return the group to the old base.
-	stay := slices.Clone(rec.Releases[:firstAfterBase])
+	permanentLayers := slices.Clone(rec.Releases[:firstAfterBase])
 	for _, l := range rec.Releases[firstAfterBase : ownIndex+1] {
 		if !e.rules.isUnsettled(e, l) {
-			stay = append(stay, l)
+			permanentLayers = append(permanentLayers, l)
 		}
 	}
 
 	for _, g := range r.Groups {
-		if !anyNames(stay, g.Group) {
-			left.Groups = append(left.Groups, g.Group)
+		if !anyNames(permanentLayers, g.Group) {
+			oldBase.Groups = append(oldBase.Groups, g.Group)
 		}
 	}
-	slices.Sort(left.Groups)
-	return left
+	slices.Sort(oldBase.Groups)
+	return oldBase
 }
 
 // rebase makes a layer's image the base.

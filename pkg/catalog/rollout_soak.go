@@ -31,11 +31,11 @@ func isHealthyTester(g *catalogv1.RolloutGroup) bool {
 // the observed state of the groups, by path.
 func addGroupSoaks(r *catalogv1.Rollout, elapsed time.Duration, observed map[string]*catalogv1.ObservedGroup) {
 	for g := range groupsOf(r, r.Wave) {
-		left := running.SoakLeft(r, g)
+		remaining := running.SoakLeft(r, g)
 		if !running.SoaksByGroup(r, g) || isRollingBack(r) {
 			continue
 		}
-		if !isHealthyTester(g) || left <= 0 {
+		if !isHealthyTester(g) || remaining <= 0 {
 			continue
 		}
 
@@ -44,9 +44,9 @@ func addGroupSoaks(r *catalogv1.Rollout, elapsed time.Duration, observed map[str
 		o := observed[g.Group]
 		isConfirmed := o.GetConfirmed() && o.GetRunning().GetState() == running.Healthy && !hasNewLoss(g, o)
 		if !isConfirmed {
-			left -= time.Nanosecond
+			remaining -= time.Nanosecond
 		}
-		g.Soaked = addElapsed(g.Soaked, min(elapsed, left))
+		g.Soaked = addElapsed(g.Soaked, min(elapsed, remaining))
 	}
 }
 

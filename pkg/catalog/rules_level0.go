@@ -130,7 +130,7 @@ func (level0Rules) imageUsers(*state, *catalogv1.Rollout, []*catalogv1.Rollout) 
 // once as the wave allows.
 func (level0Rules) rollBackGroups(a *advancer) bool {
 	for wave, plan := range slices.Backward(a.rollout.Plan.Waves) {
-		moved := a.failOverdueRollbacks(uint32(wave), plan)
+		changed := a.failOverdueRollbacks(uint32(wave), plan)
 		inProgress := 0
 		for g := range a.groupsOf(uint32(wave)) {
 			if g.Phase == GroupRollingBack {
@@ -142,12 +142,12 @@ func (level0Rules) rollBackGroups(a *advancer) bool {
 			if a.releasedGroups[g.Group] && inProgress < int(plan.MaxConcurrent) {
 				a.removeFromRelease(g)
 				inProgress++
-				moved = true
+				changed = true
 			}
 		}
 
-		if moved || inProgress > 0 {
-			return moved
+		if changed || inProgress > 0 {
+			return changed
 		}
 	}
 	a.endRollback()

@@ -22,10 +22,10 @@ import (
 // single values of the state, one item for each record, rollout and so on, and a trailer with a checksum.
 
 const (
-	// snapshotFormat is the format of the first release. That release would ignore a feature level. So a snapshot
-	// with a feature level is written in leveledFormat, which that release refuses to read.
-	snapshotFormat = 1
-	leveledFormat  = 2
+	// formatWithoutLevel is the format of the first release. That release would ignore a feature level. So a snapshot
+	// with a feature level is written in formatWithLevel, which that release refuses to read.
+	formatWithoutLevel = 1
+	formatWithLevel    = 2
 
 	// MaxItem is the maximum size of one item of a snapshot, in bytes.
 	MaxItem = 16 << 20
@@ -59,7 +59,7 @@ func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
 // header returns the header of the snapshot's stream.
 func (s *Snapshot) header() *catalogv1.SnapshotHeader {
 	header := &catalogv1.SnapshotHeader{
-		Format:       snapshotFormat,
+		Format:       formatWithoutLevel,
 		Position:     s.position,
 		Ancestors:    s.ancestors,
 		Settings:     s.settings,
@@ -91,7 +91,7 @@ func (s *Snapshot) header() *catalogv1.SnapshotHeader {
 	}
 
 	if s.groupLevel > feature.FirstRelease {
-		header.Format = leveledFormat
+		header.Format = formatWithLevel
 	}
 	if s.groupLevel >= feature.RolloutArchive {
 		header.Archived = nil // From this level on, each archived rollout is an item of its own.
@@ -253,14 +253,14 @@ func readSnapshot(
 	m := New()
 	for {
 		// The checksum in the trailer does not include the trailer itself.
-		before := in.sum.Sum(nil)
+		sumBeforeItem := in.sum.Sum(nil)
 		item, err := in.next()
 		if err != nil {
 			return nil, fmt.Errorf("restoring a catalog snapshot: item %d: %w", in.items+1, err)
 		}
 
 		if t := item.GetTrailer(); t != nil {
-			if err := m.finishRestore(in, t, before); err != nil {
+			if err := m.finishRestore(in, t, sumBeforeItem); err != nil {
 				return nil, fmt.Errorf("restoring a catalog snapshot: %w", err)
 			}
 			return m, nil
@@ -421,13 +421,13 @@ func (m *Machine) restoreItem(item *catalogv1.SnapshotItem, first bool) error {
 // restoreHeader checks the header of a snapshot, and sets the machine's state from it.
 func (m *Machine) restoreHeader(header *catalogv1.SnapshotHeader) error {
 	switch {
-	case header.Format > leveledFormat:
+	case header.Format > formatWithLevel:
 		return fmt.Errorf("%w: format %d, and this version reads up to %d: upgrade it", ErrNewer, header.Format,
-			leveledFormat)
+			formatWithLevel)
 	case header.Level > feature.Latest:
 		return fmt.Errorf("%w: feature level %d, and this version knows %d: upgrade it", ErrNewer, header.Level,
 			feature.Latest)
-	case header.Format < snapshotFormat, header.Format == snapshotFormat && header.Level > feature.FirstRelease:
+	case header.Format < formatWithoutLevel, header.Format == formatWithoutLevel && header.Level > feature.FirstRelease:
 		return corrupt("format %d at feature level %d", header.Format, header.Level)
 	}
 
