@@ -6,9 +6,14 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// An image that was rolled back, or that a gate has refused, should not be promoted again by accident. This file
-// finds the rollout in which that happened. The image is known by its digest, and counts as failed until a later
-// rollout succeeds with it. undone.go keeps this information for the rollouts that are archived.
+// An image that was rolled back, or that a gate has refused, should not be promoted again by accident. This
+// file finds the rollout in which that happened. The image is known by its digest, and counts as failed until
+// a later rollout succeeds with it. undone.go keeps this information for the rollouts that are archived.
+//
+// A rollout has an "item" for each ref that it changes, and RolloutGroup.Before[i] is the digest that a group
+// had for item i before. A rollout "introduces" an image if one of its groups did not have that image before.
+// An item is "covered" if a later rollout has taken control of its ref. Its SupersededBy then names that
+// rollout.
 
 // RolledBackRefuse is the value of Policy.rolled_back that forbids the promotion of an image that was rolled
 // back.
@@ -58,9 +63,10 @@ func (s *state) lastFailure(digest string, failed func(*catalogv1.Rollout) bool)
 	return s.lastArchivedFailure(digest, failed, succeeded)
 }
 
-// succeededLater reports whether one of the later rollouts, which have succeeded, brought an image of r to the
-// same refs again. That rollout must have included all groups of r, or all groups that existed. A success in
-// fewer groups, such as a lab, or under another ref does not count.
+// succeededLater reports whether the image with the given digest, which failed in the rollout r, has succeeded
+// since. later contains the rollouts that have succeeded after r. One of them must have brought the image to
+// the same refs as r, and must have included all groups of r, or all groups that existed. A success in fewer
+// groups, such as a lab, or under another ref does not count.
 func succeededLater(r *catalogv1.Rollout, digest string, later []*catalogv1.Rollout) bool {
 	return slices.ContainsFunc(later, func(success *catalogv1.Rollout) bool {
 		if !success.GetPlan().GetAllGroups() && !includesAllGroups(success.GetPlan(), r.GetPlan()) {
@@ -113,8 +119,8 @@ func introducesUncovered(r *catalogv1.Rollout, digest string) bool {
 	return anyItemIntroduces(r, digest, func(it *catalogv1.RolloutItem) bool { return it.SupersededBy == "" })
 }
 
-// introduces reports whether a rollout introduces an image: see anyItemIntroduces. An image that a hotfix has
-// replaced still counts, but an image that the rollout shares with another product does not.
+// introduces reports whether a rollout brought an image to a group that did not have it. An image that a
+// hotfix has replaced still counts. An image that another rollout needs or has promoted, too, does not.
 func (s *state) introduces(r *catalogv1.Rollout, digest string) bool {
 	isOwn := func(it *catalogv1.RolloutItem) bool { return !it.Shared && !s.isCoveredBySameImage(it) }
 	return anyItemIntroduces(r, digest, isOwn)
@@ -158,7 +164,7 @@ func Kept(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) (refs []string) {
 
 // UndoneOf returns who rolled a rollout back, when and why. It returns nil if the rollout was not rolled back.
 func UndoneOf(r *catalogv1.Rollout) *catalogv1.Undone {
-	// Before feature level 3, only the steps recorded a rollback.
+	// Before feature level 3, a rollback was recorded only in the steps, which are the rollout's history.
 	hasRollback := isRollingBack(r) || r.GetPhase() == RolloutRolledBack
 	if r.GetUndone() == nil && hasRollback {
 		return undoneFromSteps(r)
@@ -199,6 +205,7 @@ func DescribeFault(r *catalogv1.Rollout) string {
 // If several images were rolled back together, nobody knows which of them was bad. So they may ship again
 // together with a new version of one of them: see Fixes.
 func (m *Machine) refuseRolledBack(start *catalogv1.StartRollout) *Refusal {
+	// DespiteRollback is the person's reason for overriding the policy. Any valid reason allows the start.
 	if err := validateText(start.DespiteRollback); err != nil || start.DespiteRollback != "" {
 		return err
 	}
@@ -218,9 +225,9 @@ func (m *Machine) refuseRolledBack(start *catalogv1.StartRollout) *Refusal {
 	return nil
 }
 
-// Fixes reports whether the items of a promotion have a new version of an image that was rolled back with the
-// rollout back. The other images of that rollout may then ship again. An image that a group had before that
-// rollout does not count as new.
+// Fixes reports whether the items of a promotion have a new version of an image that was rolled back. back is
+// the rollout that was rolled back. Its other images may then ship again. An image that a group had before
+// that rollout does not count as new.
 func Fixes(items []*catalogv1.RolloutItem, back *catalogv1.Rollout) bool {
 	isNotShared := func(it *catalogv1.RolloutItem) bool { return !it.Shared }
 	for i, rolledBack := range back.Items {
@@ -259,7 +266,8 @@ func (s *Snapshot) CheckStart(start *catalogv1.StartRollout, actor string) error
 	m.rollouts = rollouts
 	m.deletions = deletions
 
-	// Copy all rollouts, but only the records of the new rollout and of the rollouts that are not settled.
+	// Copy all rollouts, but only the records of the new rollout and of the rollouts that are not settled
+	// (final).
 	copyRecordOf := func(it *catalogv1.RolloutItem) {
 		if rec, ok := s.get(itemRef(it)); ok {
 			m.put(rec)

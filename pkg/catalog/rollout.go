@@ -8,12 +8,20 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A rollout is one promotion in progress. It moves some refs, its items, to new images. Its plan divides the groups
-// into waves, which get these images one after another. Only headquarters stores rollouts.
+// A rollout is one promotion in progress. It moves some refs, its "items", to new images. Its plan divides the
+// groups into waves, which get these images one after another. Only headquarters stores rollouts.
 //
-// This file has the constants of rollouts and the functions that read them. Three commands change a rollout: see
-// rollout_start.go, rollout_steer.go and rollout_observe.go. After each of them, the machine advances the rollout as
-// far as it can: see rollout_advance.go. "The model of rollouts" in DESIGN.md has an overview.
+// A rollout works by changing records. A record has a "base", which is its own image, and a stack of "layers"
+// (Record.Releases). Each layer has an image and names some groups. A group serves the image of the top layer
+// that names it, or else the base. For example, app/web:live has the base v1, and a rollout adds a layer with
+// v2. When that layer names hq/gd, hq/gd serves v2, while all other groups still serve v1.
+//
+// A rollout "controls" its refs until it ends, or until a later rollout "covers" a ref by putting a layer
+// above.
+//
+// This file has the constants of rollouts and the functions that read them. Three commands change a rollout:
+// see rollout_start.go, rollout_steer.go and rollout_observe.go. After each of them, the machine advances the
+// rollout as far as it can: see rollout_advance.go. "The model of rollouts" in DESIGN.md has an overview.
 
 // These are the phases of a rollout.
 const (
@@ -44,7 +52,9 @@ const (
 	WaveSkipped          = "skipped"
 )
 
-// These are the phases of a group in a rollout.
+// These are the phases of a group in a rollout. The usual order is pending (its wave has not opened), staging
+// (it waits for the content), staged (it has the content), running (its tags are moving) and succeeded. The
+// rollout does not wait for a group in the phase offline.
 const (
 	GroupPending     = "pending"
 	GroupStaging     = "staging"
@@ -92,7 +102,8 @@ const (
 	maxEnded = 100
 	// maxSteps is the maximum number of steps in the history of a rollout.
 	maxSteps = 200
-	// maxReceipts is the maximum number of sites in one group for which a rollout stores a receipt.
+	// maxReceipts is the maximum number of sites in one group for which a rollout stores a receipt. A receipt
+	// confirms that a site has got the rollout's images, or has returned to its earlier ones.
 	maxReceipts = 256
 )
 
@@ -165,7 +176,7 @@ func (s *Snapshot) Changes(plan *catalogv1.Plan, item *catalogv1.RolloutItem) bo
 }
 
 // reachesNewGroups reports whether the groups that join later get the image target. They get the image of the
-// latest rollout for all groups that still takes in new groups, or else the base.
+// latest rollout that is meant for all groups and still accepts new ones, or else the base.
 func (s *state) reachesNewGroups(rec *catalogv1.Record, target *catalogv1.Descriptor) bool {
 	for _, rel := range slices.Backward(rec.GetReleases()) {
 		r := s.rollout(rel.Rollout)
@@ -211,8 +222,8 @@ func groupOf(r *catalogv1.Rollout, path string) *catalogv1.RolloutGroup {
 
 func hasGroup(r *catalogv1.Rollout, path string) bool { return groupOf(r, path) != nil }
 
-// publisherPrefix is followed by the ID of a rollout in the publisher (Record.PublishedBy) of the records that
-// it changes.
+// publisherPrefix begins Record.PublishedBy if a rollout has changed the record. The ID of the rollout
+// follows.
 const publisherPrefix = "rollout/"
 
 // RolloutPublisher returns the publisher of the records that a rollout changes.

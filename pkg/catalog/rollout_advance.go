@@ -17,12 +17,20 @@ import (
 // This file moves a rollout through its waves. Each wave passes these stages:
 //
 //  1. openWave waits for the gates before the wave, and for its window.
-//  2. runWave releases to the wave's groups, which means that the rollout's layers name them, and waits until they
-//     have the images.
+//  2. runWave gives the release to the wave's groups, and waits until they have the images.
 //  3. soakWave waits until the groups have had the images for long enough.
 //  4. closeWave waits for the gates after the wave.
 //
-// Each of these functions makes the transitions that are possible now, and reports whether it has changed anything.
+// Each of these functions makes the transitions that are possible now, and reports whether it has changed
+// anything. They use these terms:
+//
+//   - A rollout has a "layer" in the record of each of its refs: the new image, and the groups that should serve
+//     it. A group "gets the release" when these layers name it. RolloutGroup.Attempts counts how often it did.
+//   - A rollout "covers" a ref of an earlier rollout if it has put its layer above, and so controls that ref.
+//   - A "baseline" is a measurement that a gate takes before the release, so that later checks can compare with it.
+//   - A "canary" is a group that must test the release before its wave may end.
+//   - A "step" is an entry in the rollout's history.
+//   - A "settled" rollout is final, and can no longer be rolled back.
 
 // fanoutActor is the actor of the steps that the machine takes by itself.
 const fanoutActor = "fanout"
@@ -34,10 +42,11 @@ type observation struct {
 	observedGroups map[string]*catalogv1.ObservedGroup
 	// seenVersion is the version of the rollout that the leader had when it observed the groups.
 	seenVersion uint64
-	// isWindowOpen is true if the window of the wave with the index windowWave is open.
+	// isWindowOpen is true if the leader has found a wave's window open.
 	isWindowOpen bool
-	windowWave   uint32
-	// isByLeader is false only in the zero value.
+	// windowWave is the index of the wave that was current when the observation was applied.
+	windowWave uint32
+	// isByLeader is true if the command has an observation at all.
 	isByLeader bool
 }
 
@@ -54,7 +63,8 @@ type advancer struct {
 }
 
 // advance applies transitions to a rollout until nothing changes any more. Then it writes the result into the
-// rollout's layers, and updates the rollouts whose refs it covers.
+// rollout's layers, and updates the earlier rollouts whose refs it covers. rollout must be the edit's own
+// copy.
 func (e *edit) advance(rollout *catalogv1.Rollout, observed observation) {
 	a := &advancer{
 		edit:           e,
@@ -144,6 +154,7 @@ func (a *advancer) applyTransition() bool {
 // openWave opens a wave once the gates before it have passed and its window is open. The gates that measure
 // baselines, and the gates after those, are left to runWave.
 func (a *advancer) openWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
+	// The gates before the wave are the ones with after set to false in passGates.
 	gates := plan.Before[:a.firstBaselineGate(plan)]
 	if passed, changed := a.passGates(wave, gates, false); !passed {
 		return changed
@@ -205,6 +216,8 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 			continue
 		}
 
+		// A group is ready for the release if it has the content, or if it is offline or frozen and the plan
+		// does not wait for such groups.
 		isAway := a.isAway(group)
 		isStaged := group.Phase == GroupStaged
 		canBeSkipped := isAway && plan.OnOffline == OnOfflineSkip
@@ -221,9 +234,10 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 			a.setGroupState(group, group.Phase, waitsForRolloutReason(otherID))
 			waiting++
 		case group.Awaited:
-			// An absent canary gets the release only when it is back, so that windows, pauses and baselines apply
-			// to it.
+			// The group is an absent canary. It gets the release only when it is back, so that windows, pauses
+			// and baselines apply to it.
 		case mayRelease && !hasBaselines && isReady:
+			// The group could get the release now, but the baselines must be measured first.
 			mustMeasure = true
 			waiting++
 		case mayRelease && canBeSkipped:
@@ -244,7 +258,8 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 		}
 	}
 
-	// The wave must also pass the gates of its baselines if it has no group to wait for.
+	// The baselines are measured when a group is ready for the release, or when no group is left to wait for.
+	// While the window is closed, they are not measured, and those that would become stale are dropped.
 	gatesAreDue := mustMeasure || waiting == 0
 	if !mayRelease && waiting > 0 {
 		a.forgetBaselines(wave, plan)
@@ -392,7 +407,8 @@ func gateReason(gate *catalogv1.Gate, g *catalogv1.RolloutGate) *storedtext.Text
 
 // failOverdue fails the groups of the open wave that have missed their deadline, by the time that the leaders
 // have measured. It reports whether it has failed any. A group that does not have the release yet has no
-// deadline while the rollout is paused, or while another rollout must reach it first.
+// deadline while the rollout is paused, or while another rollout must reach it first. It does nothing in a
+// paused rollback.
 func (a *advancer) failOverdue() bool {
 	hasOpenWave := int(a.rollout.Wave) < len(a.rollout.Waves) && a.rollout.Waves[a.rollout.Wave].Opened != nil
 	if !hasOpenWave || a.rollout.ResumePhase == RolloutRollingBack {
@@ -426,6 +442,7 @@ func (a *advancer) failOverdue() bool {
 // failGroup marks a group as failed, and adds a warning to the rollout's steps.
 func (a *advancer) failGroup(g *catalogv1.RolloutGroup, reason *storedtext.Text) {
 	a.setGroupState(g, GroupFailed, reason)
+	// Counted is set only once this failure has paused the rollout: see failWave.
 	g.Counted = false
 	a.warn(a.rollout, withDetail(storedtext.New("group-failed", "%s: failed", g.Group), storedtext.Of(g)))
 }
@@ -439,6 +456,7 @@ func (a *advancer) tooManyFailures(wave uint32) (reason *storedtext.Text, over b
 
 	plan := a.rollout.Plan.Waves[wave]
 	var failed []string
+	// A failure that is Counted has already paused the rollout, and resuming accepts it.
 	for g := range a.groupsOf(wave) {
 		if g.Phase == GroupFailed && !g.Counted {
 			failed = append(failed, g.Group)
@@ -559,6 +577,7 @@ func (a *advancer) addToRelease(g *catalogv1.RolloutGroup) {
 	g.SoakRestarts = 0
 	g.Attempts++
 	g.Released = a.now()
+	// Observations of earlier versions no longer apply to the group: see observationOf.
 	g.Moved = a.rollout.Version
 
 	a.renewDecisions(a.rollout)

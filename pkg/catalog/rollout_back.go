@@ -8,6 +8,20 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
+// This file rolls a rollout back. A rollout has a "layer" in the record of each of its refs: the new image, and the
+// groups that should serve it. A rollback removes the groups from these layers, so that they return to their
+// earlier images. steerRollback begins it on an operator's command, and rollBackGroups carries it out.
+//
+// Other rollouts can limit or extend a rollback:
+//
+//   - A later rollout "covers" a ref if it has put its layer above. The ref then does not go back. If that
+//     happened after the end of the earlier rollout, the later one is its "follow-up".
+//   - An image is "shared" if a later rollout needs it, too. It stays in the groups of that rollout.
+//   - A rollout "repeats" an earlier one if it brings the same images to the groups that were left out. Both go
+//     back together.
+//
+// A "settled" rollout is final, and can no longer be rolled back.
+
 // isRollingBack reports whether a rollback of a rollout has begun and not ended, even if it is paused.
 func isRollingBack(r *catalogv1.Rollout) bool {
 	return r.GetPhase() == RolloutRollingBack || r.GetResumePhase() == RolloutRollingBack
@@ -72,6 +86,8 @@ func (a *advancer) steerRollback(steer *catalogv1.SteerRollout, actor string) *R
 	if pastFreezes != nil {
 		rollout.Undone.Frozen = pastFreezes
 	}
+	// The later rollouts that only named these images again, without changing a ref, count as rolled back,
+	// too.
 	a.endAliases(rollout)
 	return nil
 }
@@ -107,8 +123,8 @@ func (currentRules) refuseRollback(a *advancer) *Refusal {
 }
 
 // rollBackRelease starts a rollback that a person has asked for. It also rolls back the earlier rollouts that
-// r has repeated, and leaves the images that other rollouts share to these rollouts. The arguments are as for
-// startRollback.
+// r has repeated. If later rollouts need one of r's images, it first gives them layers of their own. The
+// arguments are as for startRollback.
 func (e *edit) rollBackRelease(r *catalogv1.Rollout, summary *storedtext.Text, by, reason string) {
 	repeated := e.machine.repeatedBy(r)
 	e.shareImages(r, repeated)
@@ -123,7 +139,8 @@ func (e *edit) rollBackRelease(r *catalogv1.Rollout, summary *storedtext.Text, b
 	}
 }
 
-// keepsRelease reports whether a group was given the release, and has not been rolled back.
+// keepsRelease reports whether a group was given the release, and has not been rolled back. Attempts counts
+// how often it was given the release.
 func keepsRelease(g *catalogv1.RolloutGroup) bool {
 	return g.GetAttempts() > 0 && g.GetPhase() != GroupRolledBack
 }
@@ -152,7 +169,8 @@ func (currentRules) setUndone(r *catalogv1.Rollout, u *catalogv1.Undone) { r.Und
 
 // rollBackGroups makes the next transitions of a rollback, and reports whether anything has changed. It
 // removes the release from all groups at once, so that a group that does not answer delays no other group. The
-// rollback ends when each group has returned to its earlier images, or has missed its deadline.
+// rollback ends when each group has returned to its earlier images, or is no longer waited for, because it has
+// failed, is away or was skipped.
 func (currentRules) rollBackGroups(a *advancer) bool {
 	changed := false
 	for wave, plan := range a.rollout.Plan.Waves {
@@ -187,6 +205,7 @@ func (currentRules) rollBackGroups(a *advancer) bool {
 // longer name it.
 func (a *advancer) removeFromRelease(g *catalogv1.RolloutGroup) {
 	delete(a.releasedGroups, g.Group)
+	// Observations of earlier versions no longer apply to the group.
 	g.Moved = a.rollout.Version
 	a.setGroupState(g, GroupRollingBack, nil)
 }

@@ -10,6 +10,9 @@ import (
 
 // A check can compare a JSON document, such as a service's metrics, with a baseline: the same document before the
 // release. An earlier gate with the same URL measures that baseline, and the rollout stores it in that gate's answer.
+//
+// A gate has a definition in the plan (catalogv1.Gate), and a state in the rollout (catalogv1.RolloutGate). The
+// state's field Skipped has the reason of a person who let the rollout continue without that gate.
 
 // These are the values of Check.baseline. A check either measures a baseline, or compares its answers with
 // one.
@@ -84,8 +87,9 @@ func (a *advancer) hasMeasuredBaselines(w *catalogv1.RolloutWave, plan *catalogv
 	return true
 }
 
-// isMeasuringBaselines reports whether an open wave waits at one of the gates before it, from the first
-// baseline gate on, and not at a gate after it.
+// isMeasuringBaselines reports whether an open wave is still at the gates that precede its release: the first
+// gate that measures a baseline, or a later gate in plan.Before. It is false once the wave has reached a gate
+// in plan.After.
 func (a *advancer) isMeasuringBaselines(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 	isAtGate := w.Phase == WaveChecking || w.Phase == WaveAwaitingApproval
 	return isAtGate && a.firstBaselineGate(plan) < len(plan.Before) &&

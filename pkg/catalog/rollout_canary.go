@@ -51,7 +51,8 @@ func canTest(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, wave uint32) bool 
 }
 
 // servesRelease reports whether a group is known to serve the images of a rollout. Either one of its sites has
-// confirmed the release, or the group is staged and had all these images before the rollout.
+// confirmed the release with a receipt, or the group is staged and had all these images before the rollout. A
+// group with NothingToStage counts as staged without having the content, so it proves nothing.
 func servesRelease(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	if g.Phase == GroupStaged {
 		hadImage := func(before string, it *catalogv1.RolloutItem) bool { return before == it.Target.GetDigest() }
@@ -60,7 +61,8 @@ func servesRelease(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	return g.Phase != GroupFailed && len(g.Receipts) > 0
 }
 
-// awaitCanaries marks the canaries that the open wave waits for, and reports whether there are any.
+// awaitCanaries marks the canaries that the open wave waits for, and reports whether there are any. These are
+// the absent ones, or else the groups that have the images but do not run them.
 func (a *advancer) awaitCanaries() bool {
 	needsTest := a.rollout.Plan.Waves[a.rollout.Wave].NeedsCanary || a.rollout.Waves[a.rollout.Wave].SoaksByGroup
 	if a.machine.level < feature.Canaries || !needsTest {
@@ -118,7 +120,8 @@ func (a *advancer) markAwaited(absent []*catalogv1.RolloutGroup) {
 	}
 }
 
-// absentCanaries returns the canaries of the open wave that can't get the release now, or nil if another one can.
+// absentCanaries returns the canaries of the open wave that can't get the release now. It returns nil if
+// another one can, or if the wave needs no canary.
 func (a *advancer) absentCanaries() (absent []*catalogv1.RolloutGroup) {
 	if !needsCanary(a.rollout, a.rollout.Wave) {
 		return nil
@@ -164,6 +167,7 @@ func (a *advancer) wasTestedEarlier() bool {
 // servesAllImages reports whether the records give a group all images of the rollout.
 func (a *advancer) servesAllImages(group string) bool {
 	return !slices.ContainsFunc(a.rollout.Items, func(it *catalogv1.RolloutItem) bool {
+		// ShownBy returns the digest that the record tells the group to serve.
 		return ShownBy(a.mutableRecord(itemRef(it)), group) != it.Target.GetDigest()
 	})
 }
@@ -173,6 +177,7 @@ func whyAbsent(g *catalogv1.RolloutGroup) *storedtext.Text {
 	if g.Phase == GroupSucceeded && g.Running.GetState() == running.Unused {
 		return storedtext.New("is-unused", "%s does not run it", g.Group)
 	}
+	// The group's blocker tells why the rollout can't change it.
 	switch ObstacleOf(g) {
 	case catalogv1.Obstacle_OBSTACLE_FREEZE:
 		return storedtext.New("is-frozen", "%s is frozen", g.Group)

@@ -79,8 +79,8 @@ func unpassedCheck(w *catalogv1.RolloutWave, plan *catalogv1.Wave) *catalogv1.Ro
 	return nil
 }
 
-// hasException reports whether a person has decided that the current wave ignores a blocker. past is
-// PastWindow or PastFailures.
+// hasException reports whether the current wave has an exception, which is a person's decision to ignore a
+// blocker. past names that blocker, and is PastWindow or PastFailures.
 func (a *advancer) hasException(past string) bool {
 	return a.machine.groupRules().hasException(a.rollout.Waves[a.rollout.Wave], past)
 }

@@ -11,16 +11,28 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// When a rollout puts its layer above the layer of another rollout, it "covers" that rollout's item. The stack
-// of layers alone decides which image a group serves: see layers.go. The cover decides which rollout controls
-// the ref. A covered item is not observed and does not block a push, and a rollout can't be rolled back if all
-// its items are covered.
+// A rollout has an "item" for each of its refs, and a "layer" in the record of that ref: the new image, and
+// the groups that should serve it. A group serves the top layer that names it, or else the "base", the
+// record's own image. When a rollout puts its layer above the layer of another rollout, it "covers" that
+// rollout's item, and RolloutItem.SupersededBy has its ID.
 //
-// This file has the code that begins and ends covers. It calls the covering rollout "top". "The model of
-// rollouts" in DESIGN.md lists the kinds of covers.
+// For example, rollout A is moving app/web and app/api when the hotfix B takes over app/web. B then covers
+// that item of A, and A may continue with app/api. If B is rolled back, A can regain app/web.
+//
+// The layers alone decide which image a group serves. The cover decides which rollout controls the ref. A
+// covered item is not observed and does not block a push, and a rollout can't be rolled back if all its items
+// are covered. A cover has one of three kinds:
+//
+//   - takeover: the covered rollout was still running.
+//   - follow-up: the covered rollout had ended.
+//   - shared: the covered rollout was rolled back, but the covering one needs the same image.
+//
+// This file has the code that begins and ends covers. It calls the covering rollout "top". A rollout is
+// "settled" once it is final and can no longer be rolled back. "The model of rollouts" in DESIGN.md has more.
 
 // These are the values of StartRollout.others. They decide what happens to the remaining refs of a running
-// rollout when a new rollout takes over some of its refs.
+// rollout when a new rollout takes over some of its refs. If the field is empty, the running rollout is
+// aborted.
 const (
 	OthersFinish   = "finish"
 	OthersRollback = "rollback"
@@ -199,6 +211,7 @@ func Unreached(r *catalogv1.Rollout) map[string]bool {
 	}
 
 	for _, g := range r.GetGroups() {
+		// Attempts counts how often the group was given the release.
 		failedBeforeRelease := g.Phase == GroupFailed && g.Attempts == 0
 		if isRollingBack(r) || awaitsRelease(g) || failedBeforeRelease {
 			out[g.Group] = true
@@ -222,6 +235,7 @@ func (a *advancer) warnLeftOut(g *catalogv1.RolloutGroup) {
 		if !a.machine.isCovered(it) || a.layerOf(a.rollout, it) == nil {
 			continue
 		}
+		// Skip the item if its layer will not name the group.
 		if len(a.groupsToName(a.rollout, it, []string{g.Group})) == 0 {
 			continue
 		}
@@ -269,6 +283,7 @@ func (e *edit) forEachBelow(covered map[string][]string, do func(below *advancer
 // spread the images that top should have replaced.
 func (e *edit) afterEnd(top *catalogv1.Rollout, covered map[string][]string) {
 	releasedToNoGroup := releasedNothing(top)
+	// The machine still has top as it was before this edit.
 	hasJustFailed := top.Phase != RolloutSucceeded && !Ended(e.machine.rollout(top.Id))
 	if !releasedToNoGroup && !hasJustFailed {
 		return
@@ -322,6 +337,7 @@ func (e *edit) afterRollback(top *catalogv1.Rollout, covered map[string][]string
 		if r.Settled && r.Phase != RolloutRolledBack && slices.ContainsFunc(r.Items, isCoveredByTop) {
 			for _, it := range e.reviseRollout(r.Id).Items {
 				if isCoveredByTop(it) {
+					// The empty ID ends the cover.
 					e.cover(it, "")
 				}
 			}

@@ -18,6 +18,10 @@ import (
 
 // edit is a change in progress that may affect several records and rollouts. It works on copies, and stores
 // them only in commit. So a change that is refused halfway modifies nothing.
+//
+// A command calls Machine.newEdit, reads with readRecord and readRollout, modifies the results of
+// mutableRecord and mutableRollout, and finally calls commit. The methods after commit are helpers that set
+// the phases of a rollout and add "steps", the entries of its history.
 type edit struct {
 	machine *Machine
 	// rules are the rules of the feature level at which the change is applied.
@@ -35,7 +39,8 @@ type edit struct {
 	// lostDigests are the digests that lost a conflict, by an operator's decision, against the record that is
 	// committed first. They go into that record's history, so it gets a new revision.
 	lostDigests []string
-	// decisions are the images that this edit chooses: see decisions.go.
+	// decisions lists, for each ref, the images that this edit chooses, with the time of that choice: see
+	// decisions.go.
 	decisions map[Ref][]*catalogv1.Decision
 }
 
@@ -51,7 +56,8 @@ func (m *Machine) newEdit(publisher string) *edit {
 }
 
 // mutableRecord returns the edit's copy of a record, or nil if the ref has no record. The caller may modify
-// the fields of the copy and of its releases, but not the slices and messages to which these fields point.
+// the fields of the copy and of each element of its Releases, but not the slices and messages to which these
+// fields point.
 func (e *edit) mutableRecord(ref Ref) *catalogv1.Record {
 	if rec, ok := e.records[ref]; ok {
 		return rec
@@ -151,6 +157,7 @@ func (e *edit) commit(first Ref) []Ref {
 			rec.Traceparent = ""
 			rec.Origin = ""
 		}
+		// A record that is not a tombstone (a deleted ref) keeps nothing of an earlier deletion.
 		if !Tombstone(rec) {
 			rec.RemovalTraceparent = ""
 			clearPurge(rec)
@@ -200,8 +207,8 @@ func boolToInt(b bool) int {
 	return 0
 }
 
-// setGroupState sets the phase and the reason of a group, and clears its blocker. It reports whether the phase
-// has changed.
+// setGroupState sets the phase and the reason of a group, and clears its blocker, which is what keeps the
+// rollout from changing the group. It reports whether the phase has changed.
 func (e *edit) setGroupState(g *catalogv1.RolloutGroup, phase string, reason *storedtext.Text) bool {
 	g.Reason, g.Why = e.textFields(reason, maxReason)
 	e.rules.setBlocker(g, catalogv1.Obstacle_OBSTACLE_NONE)
@@ -331,7 +338,7 @@ func (currentRules) addStep(r *catalogv1.Rollout, s *catalogv1.RolloutStep) {
 // now returns the machine's clock. Unlike Machine.now, it never returns nil.
 func (e *edit) now() *timestamppb.Timestamp { return timestamppb.New(e.machine.clock) }
 
-// clip shortens a text to at most n bytes. A shortened text ends with an ellipsis.
+// clip shortens a text to at most n bytes. A shortened text ends with an ellipsis, so n must be at least 3.
 func clip(s string, n int) string {
 	if len(s) <= n {
 		return s

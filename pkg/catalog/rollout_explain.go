@@ -11,10 +11,17 @@ import (
 )
 
 // This file explains to people what a rollback would do, or why it is refused. It changes nothing.
+//
+// A rollout has an "item" for each ref that it changes, and RolloutGroup.Before[i] is the digest that a group
+// had for item i before, or "" if it lacked the ref. A rollout "introduces" an image if one of its groups did
+// not have that image before. A later rollout "covers" an item if it has taken control of that ref, and
+// SupersededBy then has its ID. A "settled" rollout is final, and can no longer be rolled back.
 
-// HalfWay returns the IDs of the ended rollouts that a rollback of r leaves half done: some groups serve their
-// images again, while other groups never had them. Such a rollout either did not succeed, or brought the
-// images of r to some groups first.
+// HalfWay returns the IDs of the earlier rollouts that a rollback of r would leave half done.
+//
+// For example, rollout A reached half of the groups and was aborted, and then r replaced its image everywhere.
+// After a rollback of r, that half serves A's image again, while the other groups never had it. Such a rollout
+// has ended, and either did not succeed, or brought the images of r to some groups first.
 func (s *Snapshot) HalfWay(r *catalogv1.Rollout) (ids []string) {
 	s.rollouts.Scan(func(other *catalogv1.Rollout) bool {
 		canBeRolledBack := Ended(other) && !other.Settled && UndoneOf(other) == nil
@@ -45,6 +52,7 @@ func wasCoveredBy(r *catalogv1.Rollout, id string) bool {
 	}
 
 	isCovered := func(it *catalogv1.RolloutItem) bool { return it.SupersededBy == id }
+	// A step with ReturnedBy records that r got refs back when that rollout was rolled back.
 	returnedRefs := func(s *catalogv1.RolloutStep) bool { return TypedStep(s).ReturnedBy == id }
 	return r.SupersededBy == id || slices.ContainsFunc(r.Items, isCovered) || slices.ContainsFunc(r.Steps, returnedRefs)
 }
@@ -70,6 +78,8 @@ func (s *state) whyFinal(rollout *catalogv1.Rollout) string {
 		instead = "; promote a fixed image instead"
 	}
 
+	// The successor is the rollout that has replaced this one. A rollout that is not settled gets here only if
+	// all its items are covered.
 	successorID := rollout.SupersededBy
 	if successorID == "" && !rollout.Settled {
 		successorID = rollout.Items[0].SupersededBy

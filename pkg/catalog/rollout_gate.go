@@ -10,8 +10,13 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// A gate is an approval or a check before or after a wave. The simplest check passes when its URL answers with a 2xx
-// status. This file has the checks with conditions, which need a number of answers and tolerate some bad ones.
+// A gate is an approval or a check before or after a wave. The simplest check passes when its URL answers with
+// a 2xx status. This file has the checks with conditions, which need a number of answers and tolerate some bad
+// ones.
+//
+// A check has a success condition, a failure condition or both, which are expressions about the content of an
+// answer. They can refer to a "baseline": the answer of the same URL before the release, which an earlier gate
+// has measured.
 
 // These are the verdicts on an answer to a check. The verdict is empty if neither condition holds for the
 // answer.
@@ -43,8 +48,9 @@ func Conditional(c *catalogv1.Check) bool {
 // of older levels, which have neither, return something other than c.
 func (currentRules) conditionsOf(c *catalogv1.Check) *catalogv1.Check { return c }
 
-// countAnswer adds an answer to the state of a gate. The gate passes when it has enough answers, and fails as
-// soon as too many of them are bad.
+// countAnswer adds an answer to the state of a gate. The gate passes when it has check.Count good or bad
+// answers (at least one), and fails as soon as more than check.FailureLimit are bad. An answer without a
+// verdict is stored, but does not count.
 //
 // The leader has already evaluated the conditions, and the answer contains the verdict. So a later version of
 // the conditions' language can't change the result when the log is applied again.

@@ -24,6 +24,11 @@ import (
 //
 // For any other wave, the only signal is whether its groups answer. Its soak stops while none of the groups
 // that have the release answers.
+//
+// The functions get a group's stored state (RolloutGroup), and what the leader of headquarters has just observed of
+// it (ObservedGroup). In the stored state, Waited is the time that counts against the deadline, and Receipts lists
+// the sites that have confirmed the release. Obstacle is the group's blocker, and OBSTACLE_SILENCE means that none
+// of its sites answers.
 
 // refuseAwaitHealthy refuses a plan that awaits health, if a member of headquarters is so old that it would
 // ignore that.
@@ -49,6 +54,7 @@ func (a *advancer) staysFailed(g *catalogv1.RolloutGroup, o *catalogv1.ObservedG
 	if g.Phase != GroupFailed {
 		return false
 	}
+	// CONTACT_UNSPECIFIED means that a site of the group answers, or that this does not matter.
 	isSilent := o.Contact != catalogv1.Contact_CONTACT_UNSPECIFIED
 	return isSilent || running.AwaitsHealth(a.rollout, g)
 }
@@ -84,6 +90,7 @@ func (a *advancer) observeSucceeded(g *catalogv1.RolloutGroup, o *catalogv1.Obse
 	case o.State == ObservedFailed:
 		a.failGroup(g, storedtext.Of(o))
 	case notHealthy && running.AwaitsHealth(a.rollout, g) && !a.staysSucceeded(g):
+		// The group must become healthy again. It keeps its waiting time, which a change of phase would reset.
 		waited := g.Waited
 		a.setObservedState(g, GroupRunning, o)
 		g.Waited = waited
@@ -95,8 +102,9 @@ func (a *advancer) observeSucceeded(g *catalogv1.RolloutGroup, o *catalogv1.Obse
 	return true
 }
 
-// noteContact records in the blocker of a group with the release whether the group still answers. If the
-// leader is new and has not heard from the group yet, the blocker stays as it is.
+// noteContact records in the blocker of a group with the release whether the group still answers.
+// CONTACT_UNSPECIFIED means that it does. If the leader is new and has not heard from the group yet, the
+// blocker stays as it is.
 func noteContact(g *catalogv1.RolloutGroup, contact catalogv1.Contact) {
 	wasSilent := g.Obstacle == catalogv1.Obstacle_OBSTACLE_SILENCE
 	switch {

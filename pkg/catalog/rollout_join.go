@@ -8,8 +8,12 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// TakesIn reports whether a rollout accepts new groups that join the fabric. It does while it moves forward,
-// and after its success until it settles.
+// A group can join the fabric while a rollout runs, or after it has succeeded. The leader of headquarters reports
+// such a group together with the wave to which it belongs. addJoinedGroups adds it to the rollout. If that wave has
+// already given the release to its groups, releaseToLateGroups gives it to the new group, too.
+
+// TakesIn reports whether a rollout accepts new groups that join the fabric. It does while it moves forward
+// and is not paused, and after its success for as long as it can be rolled back (until it settles).
 func TakesIn(r *catalogv1.Rollout) bool {
 	switch r.GetPhase() {
 	case RolloutPaused, RolloutRollingBack:
@@ -35,6 +39,8 @@ func (currentRules) addJoinedGroups(e *edit, r *catalogv1.Rollout, joined []*cat
 		if r.Waves[newcomer.Wave].Opened != nil {
 			group.Phase = GroupStaging
 		}
+		// Before has the digests to which the group returns in a rollback: those that it would serve without
+		// this rollout.
 		for _, it := range r.Items {
 			group.Before = append(group.Before, servedDigest(e.recordBelow(r, it), newcomer.Group))
 		}
@@ -74,8 +80,8 @@ func canAddGroup(r *catalogv1.Rollout, j *catalogv1.JoinedGroup) bool {
 }
 
 // releaseToLateGroups gives the release to the groups that joined after their wave had finished releasing.
-// While the rollout runs, such a group must first wait for any rollout that covers one of the refs, like all
-// other groups.
+// While the rollout runs, such a group must first wait for any later rollout that has taken over one of the
+// refs, like all other groups.
 func (currentRules) releaseToLateGroups(a *advancer) {
 	if !TakesIn(a.rollout) {
 		return

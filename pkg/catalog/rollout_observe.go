@@ -19,6 +19,15 @@ import (
 // The leader of headquarters watches the groups of each rollout, makes the requests of its checks, and measures the
 // time that passes. It proposes the results as an observation, and the machine decides what follows from them. This
 // file applies an observation to a rollout.
+//
+// Machine.observeRollout first adds the elapsed time to the deadlines, soaks and checks. It then advances the
+// rollout, which calls observeGroup for each group. That function chooses the next phase of a group from its
+// current phase and its observed state. The state "delivered" means that the group matches the catalog, with or
+// without the release. So its meaning for the rollout depends on what the catalog gives that group: see Stands.
+//
+// An "item" is one of the rollout's refs. It is "covered" if a later rollout has taken control of that ref. A
+// "canary" is a group that must test the release before its wave may end. A "settled" rollout is final, and can no
+// longer be rolled back.
 
 // observeRollout applies an observation of a rollout, and returns the refs that changed. While the rollout
 // runs, it accepts every observation, even if only time has passed. After the rollout's end, it accepts an
@@ -52,8 +61,8 @@ func (m *Machine) observeRollout(report *catalogv1.ObserveRollout) ([]Ref, *Refu
 		observed.observedGroups[g.Group] = g
 	}
 
-	// If another command has changed the rollout since the last observation, the elapsed time may be from
-	// before that change, and does not count.
+	// rollout.Observed is the version that the last observation produced. If another command has changed the
+	// rollout since, the elapsed time may be from before that change, and does not count.
 	changedOtherwise := rollout.Version != rollout.Observed
 	rollout.Version++
 	rollout.Observed = rollout.Version
@@ -71,7 +80,8 @@ func (m *Machine) observeRollout(report *catalogv1.ObserveRollout) ([]Ref, *Refu
 	}
 
 	// After a rollout has settled, its refs may have changed. So the images that the groups serve no longer
-	// reveal anything about it.
+	// reveal anything about it. A rollout that was rolled back is the exception: it still notes the groups
+	// that return late.
 	if !rollout.Settled || rollout.Phase == RolloutRolledBack {
 		e.advance(rollout, observed)
 	}
@@ -258,11 +268,14 @@ func (a *advancer) observeGroups() bool {
 }
 
 // Stands reports whether the catalog still gives a group the images that a rollout has chosen for it. record
-// returns the current record of a ref.
+// returns the current record of a ref. The results mean:
 //
-// back is true if the rollout has removed its release from the group again, or has never released to it. The
-// group should then have its images from before the rollout. stands is false if something else has been
-// published since. The group's state then reveals nothing about the rollout.
+//	back   stands
+//	false  true    The group should serve the rollout's images.
+//	true   true    The group should serve its images from before the rollout. It was rolled back, or never got
+//	               the release.
+//	any    false   Something else has been published since, or all items are covered. The group's state reveals
+//	               nothing about the rollout.
 func Stands(r *catalogv1.Rollout, g *catalogv1.RolloutGroup,
 	record func(Ref) *catalogv1.Record) (back, stands bool) {
 	return standsIgnoring(r, g, record, func(it *catalogv1.RolloutItem) bool { return it.GetSupersededBy() != "" })
@@ -281,7 +294,8 @@ func standsIgnoring(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup, r
 		}
 		rec := record(itemRef(it))
 
-		// The first item that is not covered determines back.
+		// The first item that is not covered determines back: it is true unless the rollout's entry in the
+		// record's Releases names the group.
 		if !stands {
 			back = !slices.ContainsFunc(rec.GetReleases(), func(rel *catalogv1.Release) bool {
 				return rel.GetRollout() == rollout.GetId() && slices.Contains(rel.GetGroups(), group.GetGroup())
@@ -292,6 +306,7 @@ func standsIgnoring(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup, r
 		if back {
 			want = group.Before[i]
 		}
+		// ShownBy returns the digest that the record tells the group to serve.
 		if rec == nil || ShownBy(rec, group.GetGroup()) != want {
 			return back, false
 		}
@@ -319,6 +334,7 @@ func (a *advancer) noteReceipts(group *catalogv1.RolloutGroup, observed *catalog
 		case found && group.Receipts[i].Back == back:
 			// The site has this receipt already, which keeps its time.
 		case found:
+			// The receipt of a return keeps, in Got, the time at which the site had got the release.
 			if back {
 				receipt.Got = a.rules.receivedAt(group.Receipts[i])
 			}
@@ -362,6 +378,7 @@ func (a *advancer) markRolledBack(g *catalogv1.RolloutGroup) bool {
 // observeGroup applies the observation of one group, and reports whether the group's phase has changed.
 // Applying the same observation again has no further effect.
 func (a *advancer) observeGroup(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
+	// Attempts counts how often the group was given the release.
 	if group.Attempts > 0 {
 		a.noteReceipts(group, observed)
 		noteContact(group, observed.Contact)
@@ -409,8 +426,9 @@ func (a *advancer) observeGroup(group *catalogv1.RolloutGroup, observed *catalog
 	return false
 }
 
-// observeCatchUp applies the observation of a group that is offline or has failed. Such a group may be back, or may
-// have succeeded after all.
+// observeCatchUp applies the observation of a group that is offline or has failed. If such a group matches the
+// catalog after all, it counts as succeeded or as rolled back. It reports whether the group's phase has
+// changed.
 func (a *advancer) observeCatchUp(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
 	if observed.State != ObservedDelivered || group.Attempts == 0 {
 		return false

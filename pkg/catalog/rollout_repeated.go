@@ -7,7 +7,14 @@ import (
 )
 
 // A promotion can be repeated for the groups that the first rollout left out. People see these rollouts as one
-// release, so a rollback of the last rollout removes the layers of all of them.
+// release, so a rollback of the last rollout rolls back all of them. For example, rollout A brings app/web:2
+// to all groups but hq/gd, which was skipped. Rollout B promotes the same image again, and reaches hq/gd. B
+// "repeats" A.
+//
+// The repetitions of a rollout are found through its items, one for each ref. A later rollout "covers" an item
+// if it has taken control of that ref, and the item's SupersededBy then has its ID. Rollout.Unchanged lists
+// the promoted refs that all groups had already. A "settled" rollout is final, and can no longer be rolled
+// back.
 
 // repeats reports whether r repeats an earlier rollout. It must have the same images, and all groups of the
 // earlier rollout. In addition, either the earlier rollout has missed a group, or r brings nothing new.
@@ -36,8 +43,8 @@ func hasImage(items []*catalogv1.RolloutItem, item *catalogv1.RolloutItem) bool 
 }
 
 // repeatedBy returns the earlier rollouts that r repeats, and that are rolled back together with it. They have
-// ended and are not settled. Each of their items is covered by a rollout of the same release, or by a rollout
-// with the same image.
+// ended and are not settled. At least one item of each is covered by r or by another rollout of the result.
+// Its other items must be covered in the same way, or by a rollout with the same image.
 func (s *state) repeatedBy(r *catalogv1.Rollout) (out []*catalogv1.Rollout) {
 	releaseRollouts := map[string]bool{r.Id: true}
 	inRelease := func(it *catalogv1.RolloutItem) bool { return releaseRollouts[s.coveredBy(it)] }
@@ -74,7 +81,8 @@ func (s *state) isCoveredBySameImage(it *catalogv1.RolloutItem) bool {
 func anyRepetition(
 	r *catalogv1.Rollout, find func(*catalogv1.RolloutItem) *catalogv1.Rollout, match func(*catalogv1.Rollout) bool,
 ) bool {
-	// This is a breadth-first search. Covers can form a cycle, because a shared layer may be inserted below others.
+	// This is a breadth-first search. Covers can form a cycle, because a rollback can hand an image to another
+	// rollout out of order: see insertLayers.
 	seen := map[string]bool{}
 	queue := []*catalogv1.Rollout{r}
 	for len(queue) > 0 {

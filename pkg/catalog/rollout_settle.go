@@ -7,9 +7,18 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Sites keep the content of every layer of a record, so the stack of layers must stay small. An ended rollout
-// therefore "settles" after some time: it can no longer be rolled back, and its layers are "folded", which
-// means that they are merged into the base or into other layers where possible. layers.go explains the stack.
+// A record has a "base", which is its own image, and a stack of "layers" (Record.Releases, the lowest first).
+// Each rollout adds a layer with its image, which names the groups that it has reached. A group serves the top
+// layer that names it, or else the base. A rollout "covers" an earlier one if it has put its layer above, and
+// so controls the ref.
+//
+// Sites keep the content of every layer, so the stack must stay small. An ended rollout therefore "settles"
+// after some time: it can no longer be rolled back, and its layers are "folded", which means that they are
+// merged into the base or into other layers where possible. For example, a rollout of v2 that was meant for
+// all groups has succeeded, but skipped hq/gd:
+//
+//	before folding:  base v1, and a layer v2 that names all groups but hq/gd
+//	after folding:   base v2, and a layer v1 that names hq/gd
 //
 // The first half of this file decides when a rollout settles, and the second half folds its layers.
 
@@ -32,8 +41,9 @@ func endedBefore(r *catalogv1.Rollout, t time.Time) bool {
 }
 
 // SettleDue reports whether a rollout ended so long before now that it must settle, after which it can no
-// longer be rolled back. The next observation of any rollout settles it. A rollout that was repeated waits for
-// its last repetition, because they are rolled back together.
+// longer be rolled back. The next observation of any rollout settles it. If later rollouts have repeated it,
+// with the same images for the groups that it missed, it waits for the last of them, because they are rolled
+// back together.
 func (s *Snapshot) SettleDue(r *catalogv1.Rollout, now time.Time) bool { return s.settleDue(r, now) }
 
 func (s *state) settleDue(r *catalogv1.Rollout, now time.Time) bool {
@@ -89,8 +99,9 @@ func (e *edit) settleBelow(rec *catalogv1.Record, top *catalogv1.Rollout) {
 		isRecent := countRollouts(layers[i+1:]) < maxUnsettledBelow
 		canBeRolledBack := !lower.Settled && Ended(lower) && lower.Phase != RolloutRolledBack
 
-		// top becomes a follow-up of the lower rollout if it brings the same image to more groups, or if the lower
-		// rollout is recent and no rollout in the stack is running.
+		// top becomes a follow-up of the lower rollout, which means that it covers it and both can still be
+		// rolled back, in two cases: top brings the same image to more groups, or the lower rollout is recent
+		// and no rollout in the stack is running.
 		hasSameImage := sameTarget(l.Target, itemOf(top, ref).GetTarget())
 		isRecentInIdleStack := isRecent && e.allEnded(layers)
 		isFollowedUp := hasSameImage || isRecentInIdleStack
@@ -189,7 +200,8 @@ func (e *edit) settle(id string) {
 	}
 }
 
-// isForAllGroups reports whether a rollout is also meant for the groups that join later.
+// isForAllGroups reports whether a rollout is also meant for the groups that join later. It is not if its plan
+// reaches only headquarters, and a policy requires an approval before the other groups get the images.
 func (currentRules) isForAllGroups(s *state, r *catalogv1.Rollout) bool {
 	return r.GetPlan().GetAllGroups() && s.withholds(r.Plan, r.Items) == nil
 }
@@ -205,8 +217,12 @@ func (e *edit) fold(rec *catalogv1.Record, rollout *catalogv1.Rollout) {
 	own := rec.Releases[ownIndex]
 	ref := RefOf(rec)
 
-	// Only the layers from firstFoldable on can be folded. Each layer before that is unsettled, or lies below an
-	// unsettled layer whose rollback would expose it. The layers before firstAfterBase are older than the base.
+	// Find two boundaries among the layers below the rollout's own:
+	//
+	//   - firstFoldable is the index after the highest unsettled layer. The layers before it must stay apart, since
+	//     each of them can be rolled back, or would be exposed by such a rollback.
+	//   - firstAfterBase is the index after the highest unsettled layer that the present base has replaced. The layers
+	//     before it are older than the base.
 	firstFoldable := 0
 	firstAfterBase := 0
 	for i, l := range rec.Releases[:ownIndex] {
@@ -223,7 +239,8 @@ func (e *edit) fold(rec *catalogv1.Record, rollout *catalogv1.Rollout) {
 	fitsAsBase := namesAllGroups || e.rules.canLeaveOut(rec, own)
 	becomesBase := succeededForAll && !e.machine.isReplaced(itemOf(rollout, ref)) && fitsAsBase
 
-	// A lower layer no longer names the groups from which a higher layer hides it permanently.
+	// Remove a group from a lower layer if a higher layer names it, too, and no rollback can expose the lower
+	// one again.
 	for i, l := range rec.Releases[:ownIndex] {
 		for _, higher := range rec.Releases[i+1 : ownIndex+1] {
 			isNewBase := higher == own && becomesBase
@@ -270,7 +287,8 @@ func (currentRules) canLeaveOut(rec *catalogv1.Record, l *layer) bool {
 }
 
 // layerForLeftOut returns a layer with the old base, for the groups of r that would otherwise get the new base
-// although r left them out. ownIndex and firstAfterBase are as in fold.
+// although r left them out. ownIndex is the index of r's layer, and the layers before firstAfterBase are older
+// than the base.
 func (e *edit) layerForLeftOut(rec *catalogv1.Record, r *catalogv1.Rollout, ownIndex, firstAfterBase int) *layer {
 	oldBase := &layer{Rollout: r.Id, Traceparent: rec.Traceparent}
 	if !rec.Deleted {
@@ -296,7 +314,8 @@ func (e *edit) layerForLeftOut(rec *catalogv1.Record, r *catalogv1.Rollout, ownI
 	return oldBase
 }
 
-// rebase makes a layer's image the base.
+// rebase makes a layer's image the base. A layer without an image stands for a ref that does not exist, and
+// gives a deleted base.
 func rebase(rec *catalogv1.Record, l *layer) {
 	switch {
 	case l.Target == nil:
@@ -321,8 +340,10 @@ func (e *edit) removeUselessLayers(rec *catalogv1.Record) {
 		case len(l.Groups) == 0:
 			rec.Releases = slices.Delete(rec.Releases, i, i+1)
 		case e.marksRelease(rec, l):
+			// The layer is the only evidence that the tag was promoted for its groups.
 			i++
 		case l.Target.GetDigest() == TagDigest(rec) && !e.rules.isTopOfSeveral(rec, i) && !e.mayHide(rec, i):
+			// The layer has the image of the base, so the base takes over its referrers.
 			rec.Referrers = uniteDescriptors(rec.Referrers, l.Referrers)
 			rec.Releases = slices.Delete(rec.Releases, i, i+1)
 		default:

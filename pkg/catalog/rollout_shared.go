@@ -11,13 +11,21 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// Two products can have a common image. The rollout of the second product finds that all its groups have this
-// image already, and lists the ref as unchanged. It is then called a "user" of the image. A user adds no
-// layer, so that the products do not block each other. It gets its layer only when it needs one: just before a
-// rollback removes the layer of the first product.
+// Two products can have a common image. For example, the releases of shop and of blog both contain
+// lib/proxy:1. The rollout of shop brings that image. The rollout of blog finds that all its groups have it
+// already, and lists the ref in Rollout.Unchanged, and not among its items, the refs that it changes. It is
+// then called a "user" of the image. If shop is rolled back, the groups of blog must keep the image.
+//
+// A rollout gives an image to groups through its "layer" in the record: the image, and the groups that should
+// serve it. A user adds no layer, so that the products do not block each other. It gets its layer only when it
+// needs one: just before a rollback removes the layer of the first product. The layer above another one
+// "covers" it: its rollout controls the ref.
 //
 // A rollout in which all refs are unchanged may only be another name, an "alias", of an earlier release. It is
 // rolled back together with that release.
+//
+// A rollout "repeats" an earlier one if it brings the same images to the groups that were left out. A
+// "settled" rollout is final, and can no longer be rolled back.
 
 // Shared returns the refs whose images would stay in some groups if a rollout were rolled back now, because
 // other rollouts need them. The value for each ref is the ID of the last of these rollouts.
@@ -74,7 +82,8 @@ func usesImage(user, owner *catalogv1.Rollout, item *catalogv1.RolloutItem) bool
 	case !hasImage(user.Unchanged, item), UndoneOf(user) != nil:
 		return false
 	case len(user.Items) == 0:
-		// A release with the same name is the same product, and only its release file has changed.
+		// The user changed no ref. If its release file has the same name as the owner's, it is the same
+		// product, and only that file has changed.
 		return user.GetRelease().GetName() != owner.GetRelease().GetName()
 	}
 	return !releasedNothing(user)

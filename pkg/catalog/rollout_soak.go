@@ -20,8 +20,9 @@ import (
 // release that loses a pod now and then would neither pass nor fail.
 const maxSoakRestarts = 2
 
-// isHealthyTester reports whether the rollout no longer waits for a group's delivery, and the release is
-// healthy there. Such a group is in the phase "offline" if one of its sites is missing.
+// isHealthyTester reports whether a group tests the release successfully: the rollout no longer waits for its
+// delivery, and the release is healthy there. Such a group is in the phase "offline" if one of its sites is
+// missing.
 func isHealthyTester(g *catalogv1.RolloutGroup) bool {
 	isDone := g.Phase == GroupSucceeded || g.Phase == GroupOffline
 	return isDone && g.GetRunning().GetState() == running.Healthy
@@ -55,9 +56,9 @@ func hasNewLoss(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	return o.GetRunning().GetLastLoss().AsTime().After(g.LastLoss.AsTime())
 }
 
-// observeSoak applies an observation to a group that has its own soak. It records which items the group has
-// tested, and restarts the group's soak if it has lost a pod. It reports whether the group has failed because
-// of too many restarts.
+// observeSoak applies an observation to a group that has its own soak. It records which of the rollout's
+// images have been healthy in the group, as indexes of Rollout.Items, and restarts the group's soak if it has
+// lost a pod. It reports whether the group has failed because of too many restarts.
 func (a *advancer) observeSoak(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
 	if !running.SoaksByGroup(a.rollout, group) || !a.isInOpenWave(group) {
 		return false

@@ -13,10 +13,16 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
+// This file starts a rollout. The rollout has an "item" for each ref that it changes, and lists the refs whose
+// images all groups have already as "unchanged". For each item it adds a "layer" to the ref's record: the new
+// image, and the groups that should serve it. At first a layer names no group, and each wave adds its own. While
+// the rollout runs, it "controls" these refs, which means that other changes of them are refused.
+
 // checkHeadquarters performs the checks that all changes of rollouts have in common: this group must be
 // headquarters, and must be allowed to publish.
 func (m *Machine) checkHeadquarters() *Refusal {
 	switch {
+	// A catalog has no epoch until it is founded, or received from a parent.
 	case m.position.Epoch == "":
 		return refuse(ErrNoEpoch, "nothing was founded here")
 	case !m.isHeadquarters:
@@ -95,13 +101,15 @@ func (currentRules) start(e *edit, start *catalogv1.StartRollout, actor string) 
 		rollout.Unchanged = append(rollout.Unchanged, proto.CloneOf(it))
 	}
 
-	// Only the machine may set these fields, so clear any values that came with the command.
+	// Only the machine may set the fields that relate an item to other rollouts, so clear any values that came
+	// with the command.
 	for _, it := range rollout.Items {
 		e.cover(it, "")
 		it.Replaced = false
 		it.Shared = false
 	}
 
+	// Make room among the layers of earlier rollouts, and then put the new layer on top.
 	for i, it := range rollout.Items {
 		e.settleBelow(e.mutableRecord(itemRef(it)), rollout)
 		if err := e.addLayer(rollout, i); err != nil {
@@ -182,7 +190,8 @@ func (e *edit) newRollout(given *catalogv1.Rollout, actor string) *catalogv1.Rol
 var unchangedReason = storedtext.New("changed-nothing", "it changed nothing: all groups had its images before")
 
 // endUnchanged ends a rollout whose images all groups have already. Such a rollout has no layers, and only
-// records that there was a release. The rollouts that brought its images can still be rolled back.
+// records that there was a release. It is settled (final) at once, but the rollouts that brought its images
+// can still be rolled back.
 func (e *edit) endUnchanged(r *catalogv1.Rollout) {
 	for _, w := range r.Waves {
 		w.Phase = WaveSkipped

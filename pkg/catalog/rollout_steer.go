@@ -22,8 +22,9 @@ const (
 	SteerContinue = "continue"
 )
 
-// steerRollout applies an operator's command to a rollout, and returns the refs that changed. It refuses a
-// repeated command with ErrUnchanged.
+// steerRollout applies an operator's command to a rollout, and returns the refs that changed. It refuses most
+// commands that have already taken effect with ErrUnchanged, but a repeated approval, rejection or retry with
+// ErrInvalid.
 func (m *Machine) steerRollout(steer *catalogv1.SteerRollout, actor string) ([]Ref, *Refusal) {
 	if err := m.checkHeadquarters(); err != nil {
 		return nil, err
@@ -135,6 +136,8 @@ func (a *advancer) steerResume() *Refusal {
 	rollout.Reason = ""
 	rollout.Why = nil
 	if !wasRollingBack {
+		// Regain the refs that a later rollout had taken over, if that rollout was rolled back or released
+		// nothing.
 		a.uncover(rollout)
 	}
 	if wasRollingBack || int(rollout.Wave) >= len(rollout.Waves) {
@@ -205,6 +208,8 @@ func (a *advancer) steerGroup(steer *catalogv1.SteerRollout) *Refusal {
 	}
 
 	if steer.Verb == SteerSkip {
+		// A group that has succeeded can be skipped only if it is Awaited: its wave waits for it to test the
+		// release.
 		switch {
 		case group.Phase == GroupSkipped:
 			return refuse(ErrUnchanged, "%s is skipped", group.Group)
@@ -230,6 +235,8 @@ func (a *advancer) steerGroup(steer *catalogv1.SteerRollout) *Refusal {
 			quote(a.rollout.Waves[group.Wave].Name))
 	}
 
+	// Start the group again. Earlier observations of it no longer apply (Moved), and its next failure counts
+	// as a new one (Counted).
 	a.setGroupState(group, GroupStaging, nil)
 	group.Moved = a.rollout.Version
 	group.Counted = false
@@ -257,7 +264,8 @@ func (a *advancer) steerAbort(s *catalogv1.SteerRollout, actor string) *Refusal 
 		return refuse(ErrInvalid, "rollout %s has ended: it is %s", a.rollout.Id, a.rollout.Phase)
 	}
 
-	// During a rollback the layers name no group any more, so an abort only stops waiting for the last groups.
+	// A rollback has already given all groups their earlier images in the catalog, so an abort only stops
+	// waiting for the last groups.
 	if isRollingBack(a.rollout) {
 		what := storedtext.New("rollback-ended-by", "rolled back without waiting by %s", actor)
 		a.endRollout(a.rollout, RolloutRolledBack, withUserReason(what, s.Reason))

@@ -21,8 +21,8 @@ func (e *edit) textFields(t *storedtext.Text, n int) (string, *storedtext.Text) 
 	return storedtext.Fields(clip(t.GetText(), n), t)
 }
 
-// withDetail returns the text "subject: detail", or only the subject if the detail is empty. The English text
-// never ends in a colon.
+// withDetail returns the text "subject: detail", or only the subject if the detail is empty. If the detail
+// ends in ": ", the English text omits that ending.
 func withDetail(subject, detail *storedtext.Text) *storedtext.Text {
 	if detail.GetText() == "" {
 		return subject

@@ -10,7 +10,11 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// These constants limit a rollout. They keep the rollout, and each record that it changes, smaller than MaxItem.
+// This file checks the form and the size of rollouts. validateStart checks what a command provides: the items,
+// which are the refs to change, and the plan. validateRollout also checks the progress of a stored rollout.
+
+// These constants limit a rollout. They keep the rollout, and each record that it changes, smaller than
+// MaxItem, the largest entry of a snapshot.
 const (
 	// maxItems is the maximum number of refs in a rollout.
 	maxItems = 256
@@ -57,7 +61,7 @@ func validateStart(r *catalogv1.Rollout, actor string) *Refusal {
 		return err
 	}
 
-	// The unchanged refs count, too, since they can become items: see shareImages.
+	// The refs whose images all groups have already count, too, since they can become items: see shareImages.
 	refs := len(r.Items) + len(r.Unchanged)
 	if n := countPlanGroups(r.Plan) * refs; n > maxBefore {
 		return refuse(ErrInvalid, "%d refs at %d groups, at most %d together: promote fewer at once",
@@ -403,6 +407,7 @@ func validateRolloutGroup(where string, group *catalogv1.RolloutGroup, path stri
 			quote(group.GetPhase()), path)
 	}
 
+	// Before has the digests that the group served before the rollout, or "" where it lacked the ref.
 	for _, d := range group.Before {
 		if d != "" && !ValidDigest(d) {
 			return refuse(ErrInvalid, "%s: group %s showed %s", where, path, quote(d))
@@ -414,6 +419,8 @@ func validateRolloutGroup(where string, group *catalogv1.RolloutGroup, path stri
 		}
 	}
 
+	// A receipt confirms that a site has got the release, or has returned to its earlier images. The receipts
+	// must be sorted by site.
 	if len(group.Receipts) > maxReceipts {
 		return refuse(ErrInvalid, "%s: group %s has receipts of %d sites", where, path, len(group.Receipts))
 	}

@@ -77,9 +77,13 @@ func rulesOf(level uint32) rules {
 // interpreted.
 func (s *state) groupRules() rules { return rulesOf(s.groupLevel) }
 
-// commandRules returns the rules by which the current command changes the state. These are usually the rules
-// of the command's level. But a leader may have written the command just before the group's level rose. If the
-// stored rollouts have typed fields by now, the command must fill them, too, so it uses the group's rules.
+// commandRules returns the rules by which the current command changes the state. Each command carries the
+// feature level at which its leader wrote it (m.level), and the rules of that level usually apply. But the
+// group's level may have risen just afterwards.
+//
+// From feature.TypedRollouts on, rollouts store facts in typed fields that earlier levels had only in texts.
+// Once the group has reached that level, every command must fill these fields, so it uses the group's rules.
+// Until then, no command may fill them.
 func (m *Machine) commandRules() rules {
 	if m.groupLevel >= feature.TypedRollouts {
 		return m.groupRules()

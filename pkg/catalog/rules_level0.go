@@ -12,11 +12,16 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// level0Rules has the rules of feature levels 0 to 2, as release 0.1.0 applies them. Like level3Rules, they
-// must never change.
+// level0Rules has the rules of feature levels 0 to 2, as version 0.1.0 applies them. They must never change,
+// since members that run that version must compute the same state. The comments here describe only what
+// differs from the methods of currentRules with the same names.
 //
-// At these levels, a ref has at most one layer that is not settled, so rollouts never cover each other or
-// share images. A restored catalog may have fields of later levels, and these rules ignore them.
+// A rollout adds a "layer" to the record of each of its refs: the new image, and the groups that should serve
+// it. When the rollout "settles", it can no longer be rolled back, and its image may become the record's own,
+// the "base".
+//
+// At these levels, a ref has at most one layer that is not settled, so rollouts never take single refs from
+// each other or share images. A restored catalog may have fields of later levels, and these rules ignore them.
 type level0Rules struct{ level3Rules }
 
 // maxItemsAtLevel0 is the maximum number of refs in a rollout at these levels.
@@ -115,7 +120,7 @@ func (level0Rules) updateWindowPhase(*advancer, *catalogv1.RolloutWave, bool) bo
 func (level0Rules) addJoinedGroups(*edit, *catalogv1.Rollout, []*catalogv1.JoinedGroup) {}
 func (level0Rules) releaseToLateGroups(*advancer)                                       {}
 
-// A rollback affects no other rollout, and only the steps record it.
+// A rollback affects no other rollout, and only the steps, the rollout's history, record it.
 
 func (level0Rules) refuseRollback(*advancer) *Refusal                           { return nil }
 func (level0Rules) setUndone(*catalogv1.Rollout, *catalogv1.Undone)             {}

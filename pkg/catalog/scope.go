@@ -14,6 +14,10 @@ import (
 
 // A scope selects repositories. It is a union of subscriptions, each of which has patterns and exclusions. A group's
 // "demand" is the scope that it asks of its parent: its own subscription, and those of all groups below it.
+//
+// A group's "position" records how far it has received the catalog of headquarters. It includes the "scope hash",
+// a hash of the scope that the group receives. If that hash changes, the group can't simply continue with the next
+// changes, and needs a resync, in which its parent sends the records that it lacks.
 
 // These constants limit the size of a scope, since scopes come from child groups.
 const (
@@ -25,7 +29,7 @@ const (
 const everything = "**"
 
 // ValidatePattern checks the syntax and the size of a doublestar pattern. It also accepts patterns that no
-// repository can match, since earlier releases stored them.
+// repository can match, since older versions stored them.
 func ValidatePattern(p string) error {
 	if err := pattern.Syntax(p); err != nil {
 		return refuse(ErrInvalid, "%v", err)
@@ -171,6 +175,7 @@ func keepsAsManyTags(a, b *catalogv1.Subscription) bool {
 // further up without a resync. If the parent's own scope is narrower or not known, the result also includes
 // the parent's hash. It then changes whenever a scope on the path to headquarters changes.
 func ScopeHash(parentHash string, parentDemand, demand *catalogv1.Scope) string {
+	// The empty parent hash gives a hash that depends on the demand alone.
 	own := scopeHash("", demand)
 	if parentHash == "" {
 		return own
@@ -184,7 +189,7 @@ func ScopeHash(parentHash string, parentDemand, demand *catalogv1.Scope) string 
 }
 
 // Covers reports whether outer selects everything that inner selects. It only compares their patterns, so it
-// may return false where that is true but not evident.
+// can miss a case: true is always right, but false may be wrong.
 func Covers(outer, inner *catalogv1.Scope) bool { return covers(outer, inner) }
 
 func covers(outer, inner *catalogv1.Scope) bool {

@@ -6,9 +6,13 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Common returns the intersection of two scopes. The subscriptions of scope that other covers stay as they
-// are. The result never selects more than either scope. It may select less where two patterns overlap and
-// neither is clearly wider, such as app/*-web and app/w*.
+// Common returns the intersection of two scopes. A scope is a list of subscriptions, each of which selects
+// repositories by patterns and exclusions. For example, the intersection of {app/**, lib/base} and {app/web,
+// lib/**} is {app/web, lib/base}.
+//
+// A pattern "covers" another if it selects at least the same repositories and tags. The subscriptions of scope
+// that other covers stay as they are. The result never selects more than either scope. It may select less
+// where two patterns overlap and neither is clearly wider, such as app/*-web and app/w*.
 func Common(scope, other *catalogv1.Scope) *catalogv1.Scope {
 	others := Union(other).AnyOf
 	patterns := newCoverage(others)

@@ -8,13 +8,15 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Combine returns one scope that selects everything that the given scopes select. A group demands that scope
-// from its parent. ok is false if the result has more than [MaxPatterns] patterns, so that a parent would
-// refuse it.
+// Combine returns one scope that selects everything that the given scopes select. A scope is a list of
+// subscriptions, each of which selects repositories by patterns and exclusions. A group asks its parent for
+// the combination of its own scope and those of its children. ok is false if the result has more than
+// [MaxPatterns] patterns, so that a parent would refuse it.
 //
 // Up to that number of patterns, the result is the [Union]. Above it, Combine merges the subscriptions that
-// have the same exclusions, and removes the patterns that a wider pattern covers. Union itself must not do
-// that, because raft logs contain the hashes of scopes, and a group whose hash changes needs a full resync.
+// have the same exclusions and keep the same number of tags, and removes the patterns that a wider pattern
+// includes. Union itself must not do that, because raft logs contain the hashes of scopes, and a group whose
+// hash changes must receive its records again.
 func Combine(scopes ...*catalogv1.Scope) (combined *catalogv1.Scope, ok bool) {
 	u := Union(scopes...)
 	if Patterns(u) > maxPatterns {

@@ -6,9 +6,14 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// cosign stores the signature of an image under a tag that contains the image's digest, such as sha256-<hex>.sig,
+// in the same repository. That digest is the signature's "subject". A "short digest" is the first part of the
+// hexadecimal digits of a digest.
+
 // SignaturesOf returns the records of cosign's tags, such as signatures and attestations, that belong to an
 // image. image is the digest of one of the images in rec. The result has the tags of the image itself, of its
-// platforms and of its referrers, and in turn the tags of these signatures. It has no tombstones.
+// platforms and of its referrers, and in turn the tags of these signatures. It omits the tags that were
+// deleted.
 //
 // If the image is an index, the record may not list its children, for example after a promotion. SignaturesOf
 // then calls children to get their digests. children may be nil.

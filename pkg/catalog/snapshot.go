@@ -12,6 +12,11 @@ import (
 
 // Snapshot is the state of a Machine at one point in time. It is immutable and safe for concurrent use. The
 // messages and slices that its methods return are shared, and must not be modified.
+//
+// Its "position" describes how much of headquarters' catalog it has: the epoch, the revision up to which it
+// has all changes, the "sum" (a hash over these changes), and the "scope hash" (a hash of the repositories
+// that it receives). A group that can't continue from its position gets a "resync", in which its parent sends
+// the records that it lacks.
 type Snapshot struct {
 	state
 	// sums contains the sums of recent revisions: see SumAt.
@@ -22,7 +27,7 @@ type Snapshot struct {
 // received yet.
 func (s *Snapshot) Position() *catalogv1.Position { return s.position }
 
-// Ancestors returns the ancestors of the position's epoch, oldest first.
+// Ancestors returns the earlier epochs from which the current one was restored, oldest first.
 func (s *Snapshot) Ancestors() []*catalogv1.Ancestor { return s.ancestors }
 
 // Clock returns the machine's clock. That is the latest time of any command, unless the clock was far ahead
@@ -64,11 +69,11 @@ func (s *Snapshot) EpochOf(rec *catalogv1.Record) string {
 	return s.position.Epoch
 }
 
-// Demand returns the demand from which the scope hash of the position was computed. It returns nil at
-// headquarters, and if the demand is not known.
+// Demand returns the group's demand: the repositories that it has asked of its parent, and from which the
+// scope hash of the position was computed. It returns nil at headquarters, and if the demand is not known.
 func (s *Snapshot) Demand() *catalogv1.Scope { return s.demand }
 
-// Pruned returns the revision up to which tombstones were removed.
+// Pruned returns the revision up to which tombstones, the records of deleted refs, were removed.
 func (s *Snapshot) Pruned() uint64 { return s.prunedThrough }
 
 // PrunedEarly returns the revision of this group's last prune that did not wait until every site had applied
@@ -148,9 +153,13 @@ func (s *Snapshot) Foreign(position *catalogv1.Position) bool {
 // scopes.
 func (s *Snapshot) relationTo(child *catalogv1.Position) Relation {
 	switch {
+	// This catalog is incomplete: it is empty, in a resync, or stores only some records of each repository. It
+	// can't be sent, and it can't prove that a position is foreign. So the child must wait, as if it were
+	// ahead.
 	case s.position.Epoch == "" || s.resyncID != "" || s.partial != nil:
 		// This catalog is incomplete. It can't be sent, and it can't prove that a position is foreign.
 		return RelationAhead
+		// A child without an epoch has no catalog yet, so it can follow any parent.
 	case child.GetEpoch() == "":
 		return RelationFollows
 	case !Continues(s.ancestors, s.position, child):

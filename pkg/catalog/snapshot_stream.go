@@ -20,10 +20,14 @@ import (
 
 // This file writes a snapshot to a stream, and reads it back. The stream is a sequence of items: a header with the
 // single values of the state, one item for each record, rollout and so on, and a trailer with a checksum.
+//
+// Snapshot.WriteTo writes the stream. Restore reads it into a new machine, and Scan reads it without keeping the
+// records. In this file, to "restore" an item means to read it back. That differs from the restore of a saved
+// catalog (Machine.restoreID), a series of commands during which a snapshot may be taken, too.
 
 const (
-	// formatWithoutLevel is the format of the first release. That release would ignore a feature level. So a snapshot
-	// with a feature level is written in formatWithLevel, which that release refuses to read.
+	// formatWithoutLevel is the format of version 0.1.0. That version would ignore a feature level. So a
+	// snapshot with a feature level is written in formatWithLevel, which that version refuses to read.
 	formatWithoutLevel = 1
 	formatWithLevel    = 2
 
@@ -214,8 +218,8 @@ func (w *itemWriter) put(item *catalogv1.SnapshotItem) {
 func Restore(r io.Reader) (*Machine, error) { return readSnapshot(r, (*Machine).restoreItem) }
 
 // Scan reads and checks a stream like [Restore], but needs little memory. It calls each for every record, in
-// the order of their refs. It returns the rest of the catalog, which contains only the records that have
-// releases.
+// the order of their refs. It returns the rest of the catalog. Of the records, that contains only the ones
+// with Releases, which are the images of rollouts and of staged pushes.
 func Scan(r io.Reader, each func(*catalogv1.Record) error) (*Snapshot, error) {
 	var last Ref
 	m, err := readSnapshot(r, func(m *Machine, item *catalogv1.SnapshotItem, first bool) error {
@@ -435,6 +439,7 @@ func (m *Machine) restoreHeader(header *catalogv1.SnapshotHeader) error {
 	if position == nil {
 		return corrupt("no position")
 	}
+	// Only the position of an empty catalog has no epoch, and needs no check.
 	if position.Epoch != "" || header.Founded {
 		// A resync that has just begun has an epoch but no sum yet.
 		isNewResync := position.Revision == 0 && len(position.Sum) == 0 && header.Resync != ""
@@ -492,6 +497,8 @@ func (m *Machine) restoreHeader(header *catalogv1.SnapshotHeader) error {
 	m.prunedEarly = header.PrunedEarly
 	m.recovery = header.Recovery
 
+	// setPosition also remembers the sum, the hash over all changes so far. An empty catalog or a new resync
+	// has none.
 	m.position = position
 	if len(position.Sum) == sumSize {
 		m.setPosition(position)
@@ -502,7 +509,7 @@ func (m *Machine) restoreHeader(header *catalogv1.SnapshotHeader) error {
 // isHeaderConsistent reports whether the role of a group, its resync and its restore fit together in a header, which
 // must have a position.
 func isHeaderConsistent(header *catalogv1.SnapshotHeader) bool {
-	// Only the resync of an accepted epoch replaces the catalog.
+	// Only a resync can replace the catalog, and only with an epoch that an operator has accepted.
 	resyncsWithAcceptedEpoch := header.Accepted != "" && header.Resync != ""
 	if header.Replacing && !resyncsWithAcceptedEpoch {
 		return false
@@ -580,8 +587,8 @@ func (m *Machine) restoreDelivery(header *catalogv1.SnapshotHeader) error {
 	return nil
 }
 
-// checkRollouts checks that each running rollout has a layer in the record of each of its items that is not
-// covered.
+// checkRollouts checks that each running rollout has its entry in Record.Releases for each of its refs, except
+// for the refs that a later rollout has taken over.
 func (m *Machine) checkRollouts() (err error) {
 	m.rollouts.Scan(func(r *catalogv1.Rollout) bool {
 		for _, it := range r.Items {

@@ -46,9 +46,12 @@ func (t *Tally) Add(repository, tag, target string, referrers ...string) {
 	}
 }
 
-// AddRecord adds a record that is not a tombstone. For a record without releases, that is the same as calling
-// Add with its target and referrers. A record with releases is added under names that no tag can have, so it
-// never has the same digest as a plain tag.
+// AddRecord adds a record, which must not be that of a deleted ref. Usually that is the same as calling Add
+// with its target and referrers.
+//
+// But during a rollout or after a staged push, a record has Releases: further images, each with the groups
+// that should serve it in place of the record's own image, the base. Such a record is added under names that
+// no tag can have, so it never has the same digest as a plain tag.
 func (t *Tally) AddRecord(rec *catalogv1.Record) {
 	if len(rec.GetReleases()) == 0 {
 		t.Add(rec.GetRepository(), rec.GetTag(), rec.GetTarget().GetDigest(), ReferrersOf(rec)...)

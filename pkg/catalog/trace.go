@@ -6,17 +6,18 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A record can carry the context of a trace (a traceparent) in each release, and for its deletion. The
-// snapshots of headquarters leave these two fields out, so that members of an older version compute the same
-// state.
+// A record can carry the context of a trace (a traceparent) for its deletion, and in each "release". In this
+// file, a release is an element of Record.Releases: the image of a rollout or of a staged push. The snapshots
+// of headquarters leave these two fields out, so that members of an older version compute the same state.
 //
 // An older member does not have these fields. It would keep them as unknown data of a record, but lose them
 // whenever it copies the record. So on that member alone, each observation of a rollout would seem to change
 // the record, and would give it a new revision.
 //
-// When a snapshot is read, the trace of a release is restored from its rollout, since rollouts are never
-// compared in that way. The trace of a deletion is stored nowhere else, and is lost. If a group learns of the
-// deletion from a member that was restored from a snapshot, it removes the tag in a trace of its own.
+// When a snapshot is read, the trace of a release is restored from its rollout. A rollout can keep its trace
+// in a snapshot, since no revision depends on a comparison of rollouts. The trace of a deletion is stored
+// nowhere else, and is lost. If a group learns of the deletion from a member that was restored from a
+// snapshot, it removes the tag in a trace of its own.
 
 // editsRecords reports whether this group is headquarters, or is being restored as headquarters. Only such a
 // group edits records and has rollouts.

@@ -8,6 +8,10 @@ import (
 
 // An image that was rolled back, or refused by a gate, must be remembered even after its rollout has been archived or
 // dropped. This file keeps a list of these "undone" images. rolledback.go has the code that uses it.
+//
+// An entry names the image and its rollout. Its Wave is empty after a rollback, and otherwise names the wave whose
+// gate refused the image. Only the images that the rollout "introduced" are listed: those that one of its groups
+// did not have before.
 
 // maxUndone is the maximum number of undone images that are remembered.
 const maxUndone = 1000
@@ -70,8 +74,9 @@ func (s *state) archivedOutline(id string) *catalogv1.Rollout {
 	return r
 }
 
-// lastArchivedFailure is like lastFailure, but searches the list of undone images. succeeded contains the
-// later rollouts that have succeeded with the image.
+// lastArchivedFailure returns the latest rollout in the list of undone images that has the given image, and
+// for which failed returns true. It returns nil if there is none. succeeded contains the later rollouts that
+// have succeeded with the image, and a failure is ignored if one of them reached the same groups.
 func (s *state) lastArchivedFailure(
 	digest string, failed func(*catalogv1.Rollout) bool, succeeded []*catalogv1.Rollout,
 ) *catalogv1.Rollout {

@@ -31,7 +31,7 @@ func setUrgent(rec *catalogv1.Record, until *timestamppb.Timestamp) {
 }
 
 // makeUrgent makes a record urgent for urgentDuration, and reports whether it has changed the record. It
-// changes nothing if the record was made urgent within the last hour.
+// changes nothing if the record was made urgent within the last hour, or below feature.Lifecycle.
 func (e *edit) makeUrgent(rec *catalogv1.Record) bool {
 	if e.machine.level < feature.Lifecycle || Urgent(rec, e.machine.clock.Add(urgentDuration-time.Hour)) {
 		return false
@@ -53,8 +53,9 @@ func (e *edit) makeUrgentForRollout(rec *catalogv1.Record) {
 	}
 }
 
-// endUrgency is called before a record gets a new layer with the image target. It ends the record's urgency
-// unless the record has that image already, since another image must not inherit the priority.
+// endUrgency is called before a record gets the further image target, for example from a rollout. It ends the
+// record's urgency unless the record has that image already, since another image must not inherit the
+// priority.
 func endUrgency(rec *catalogv1.Record, target *catalogv1.Descriptor) {
 	isTarget := func(t Target) bool { return sameTarget(t.Descriptor, target) }
 	if rec.GetLifecycle().GetUrgentUntil() != nil && !slices.ContainsFunc(Content(rec), isTarget) {

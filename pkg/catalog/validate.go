@@ -11,7 +11,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// These constants limit the machine's input. They keep a record smaller than MaxItem.
+// These constants limit the machine's input. They keep a record smaller than MaxItem, the largest entry of a
+// snapshot.
 const (
 	// These are lengths in bytes.
 	maxRepository = 255
@@ -238,6 +239,7 @@ func validatePublish(publish *catalogv1.Publish, actor string) *Refusal {
 		}
 	}
 
+	// Settles lists the digests that lose a conflict against this publish.
 	if len(publish.Settles) > maxHistory {
 		return refuse(ErrInvalid, "%s: %d digests that lost, at most %d", where, len(publish.Settles), maxHistory)
 	}
@@ -304,6 +306,8 @@ func validateRecord(rec *catalogv1.Record) *Refusal {
 	return validateText(rec.PublishedBy, rec.Origin, rec.Traceparent, rec.RemovalTraceparent)
 }
 
+// validatePosition checks a position, which describes how much of the catalog a group has. Its Sum is a hash
+// over all changes up to its revision, and its Scope is a hash of the repositories that the group receives.
 func validatePosition(p *catalogv1.Position) *Refusal {
 	if err := validateEpoch(p.GetEpoch()); err != nil {
 		return err
@@ -327,7 +331,8 @@ func validateAncestors(ancestors []*catalogv1.Ancestor) *Refusal {
 	return nil
 }
 
-// validateImport checks the form of an import. It does not compare the import with the machine's state.
+// validateImport checks the form of an import, a batch of records from the parent. It does not compare the
+// import with the machine's state.
 func validateImport(im *catalogv1.Import) *Refusal {
 	if im.GetPosition() == nil {
 		return refuse(ErrInvalid, "an import without a position")

@@ -8,9 +8,20 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// View is the part of a snapshot that is visible to a group with a certain demand: the records in that scope,
-// up to the snapshot's position. A group's demand selects the repositories to which it and the groups below it
-// subscribe. A View is immutable.
+// View is the part of a snapshot that is visible to a group with a certain demand. A "scope" selects
+// repositories by patterns, and a group's "demand" is the scope to which it and the groups below it subscribe.
+// A View is immutable.
+//
+// A view ends at the snapshot's position. A "position" describes how much of the catalog a group has: the
+// epoch, the revision, and in its field Scope the "scope hash", which identifies the scope that the group
+// receives. At headquarters that hash is empty. If a child's hash changes, the child needs a "resync", in
+// which its parent sends the records that it lacks.
+//
+// There are three ways to get a view:
+//
+//   - [Snapshot.Offer], with the result of [Snapshot.Part], for the records to send to a child.
+//   - [Snapshot.Shown] for the records that this group's own registries should serve.
+//   - [Snapshot.View] for any other scope.
 type View struct {
 	snap *Snapshot
 
@@ -20,17 +31,20 @@ type View struct {
 	hash string
 	// matchesAll is true if scope selects every repository.
 	matchesAll bool
-	// isExact is true if the snapshot has all records of scope.
+	// isExact is true if the snapshot is known to have all records of the view's repositories. Only Offer sets
+	// it.
 	isExact bool
 
 	// keep limits the view to this number of newest tags in each repository. It is 0 if there is no limit.
 	keep uint32
-	// rule refines the choice of these tags, and may be nil: see Newest.Under.
+	// rule refines which tags count as the newest ones to keep, and may be nil: see Newest.Under.
 	rule *catalogv1.KeepRule
-	// group limits the releases of the records to this group and the groups below it. If it is empty, the releases
-	// name all their groups.
+	// group is the path of a group. During a rollout, Record.Releases lists the groups that serve each image,
+	// and the view limits these lists to this group and the groups below it. If it is empty, the lists are
+	// complete.
 	group string
-	// partial describes the child's partial catalog. It is nil if the child gets all records: see View.Partial.
+	// partial is set if the child has a partial catalog, which stores only the records that it needs to choose
+	// the tags that it keeps. It is nil if the child gets all records: see View.Partial.
 	partial *catalogv1.Partial
 }
 
@@ -50,20 +64,24 @@ func (s *Snapshot) view(scope *catalogv1.Scope, hash string) View {
 // repositories, this group may first have to get them from its own parent. Meanwhile the child continues with
 // this part, so it needs only one resync.
 func (s *Snapshot) Part(demand *catalogv1.Scope) *catalogv1.Scope {
+	// Headquarters, whose scope hash is empty, has all records. An incomplete group can't tell which ones it
+	// has. Both return the whole demand.
 	if s.position.Scope == "" || !s.isComplete() {
 		return Union(demand)
 	}
 	return Common(demand, s.demand)
 }
 
-// isComplete reports whether the group has received its whole demand. It has received less if its parent had
-// less and ran the first release. Then only the scope hash identifies the records that it has.
+// isComplete reports whether the group receives its whole demand, so that its scope hash depends on that
+// demand alone. It may receive less from a parent that runs version 0.1.0 and does not have all of these
+// repositories itself. Only the scope hash then identifies the records that the group has.
 func (s *state) isComplete() bool {
 	return s.demand != nil && s.position.Scope == partialHash(scopeHash("", s.demand), s.partial)
 }
 
 // Offer returns the view that a child receives, given the result of [Snapshot.Part]. Its hash depends only on
-// that part, so the child can move to any other parent that has the same part.
+// that part, so the child can move to any other parent that has the same part. But if this group does not
+// receive its own whole demand, the hash may also depend on this group's scope hash.
 func (s *Snapshot) Offer(part *catalogv1.Scope) View {
 	if s.position.Scope != "" && !s.isComplete() {
 		return s.View(part)
@@ -85,8 +103,8 @@ func (v View) Newest(keep uint32) View {
 	return v
 }
 
-// For limits the releases in the view's records to a group, given by its path, and those below it. A group
-// receives its records in this form, so it learns of no group outside its subtree.
+// For limits the lists of groups in the Releases of the view's records to a group, given by its path, and
+// those below it. A group receives its records in this form, so it learns of no group outside its subtree.
 func (v View) For(group string) View {
 	v.group = group
 	return v
@@ -109,7 +127,8 @@ func (v View) Position() *catalogv1.Position {
 	return &catalogv1.Position{Epoch: p.Epoch, Revision: p.Revision, Sum: p.Sum, Scope: v.hash}
 }
 
-// Pruned returns the revision up to which tombstones may be missing from the view.
+// Pruned returns the revision up to which tombstones, the records of deleted refs, may be missing from the
+// view.
 func (v View) Pruned() uint64 { return v.snap.prunedThrough }
 
 // Match reports whether a record of the snapshot is in the view.
@@ -150,8 +169,9 @@ func (v View) Since(revision uint64) iter.Seq[*catalogv1.Record] {
 	}
 }
 
-// Batch returns up to limit records after a revision, in revision order. It also returns the position that a
-// group at that revision reaches with them, which is the view's position if no more records follow.
+// Batch returns up to limit records after a revision, in revision order. A limit below 1 counts as 1. It also
+// returns the position that a group at that revision reaches with them, which is the view's position if no
+// more records follow.
 //
 // A group that continues from the returned position misses nothing. If a ref changes before the next batch,
 // its record gets a higher revision, and so comes in a later batch.
@@ -182,7 +202,8 @@ func (v View) batchThatFits(
 	return records, v.Position()
 }
 
-// Relation returns how a child that demands this view must be served, given its committed position.
+// Relation returns how a child that should get this view can continue from its committed position: for example
+// with the next changes (RelationFollows), or only with a resync (RelationResync).
 func (v View) Relation(child *catalogv1.Position) Relation {
 	relation := v.snap.relationTo(child)
 	if relation != RelationFollows {
@@ -201,9 +222,10 @@ func (v View) Relation(child *catalogv1.Position) Relation {
 	return RelationFollows
 }
 
-// Digests yields the name of each repository in the view that has live records, with a digest of its tags,
-// targets, referrers and releases. If two groups have equal digests for a repository, they should have the
-// same content there. The digest does not include revisions, since they do not affect the content.
+// Digests yields the name of each repository that has tags in the view, with a digest of these tags, their
+// targets, referrers and Releases. Deleted tags do not count. If two groups have equal digests for a
+// repository, they should have the same content there. The digest does not include revisions, since they do
+// not affect the content.
 func (v View) Digests() iter.Seq2[string, string] {
 	return func(yield func(repository, digest string) bool) {
 		tally := Tally{yield: yield}

@@ -321,7 +321,7 @@ func (o OIDC) Enabled() bool { return o != OIDC{} }
 
 // Trust configures the signatures of the catalog's records.
 type Trust struct {
-	// Root is the file with the public root key.
+	// Root is the file with the public half of the root key, which signs the signing key of headquarters.
 	Root string `yaml:"root"`
 	// Records selects which records the site refuses. With "verify", it refuses records with a wrong
 	// signature. With "signed", it also refuses records without a signature.
@@ -430,7 +430,8 @@ func defaults() Config {
 // Warning describes a setting that is valid but probably wrong.
 type Warning struct {
 	Problem, Fix string
-	// Cause is set if 'fanoutctl status' lists the same issue as a problem. It is the cause of that problem.
+	// Cause is set if 'fanoutctl status' also lists this warning among its problems. It is the fixed word for
+	// that problem, from package cause.
 	Cause string
 }
 

@@ -21,8 +21,8 @@ var (
 	otherMessage        = regexp.MustCompile(`(?s)^line (\d+): (.*)$`)
 )
 
-// expectedByType maps the name of a Go type to a description of what the user should write for it. It does not
-// contain the structs whose keys contain other keys.
+// expectedByType maps the name of a Go type to a description of what the user should write for it. Other
+// types, such as the sections of the file, get a general description: see translateWrongType.
 var expectedByType = map[string]string{
 	"time.Duration":     "a duration; write one such as 5m",
 	"string":            "a string; write one, in quotes if necessary",
@@ -199,7 +199,8 @@ func keyHasType(path, typeName string) bool {
 		return true
 	}
 
-	// The name of a list or map type ends with the name of its element type.
+	// The name of a list or map type ends with the name of its element type. The kind Int64 is that of
+	// durations, rates and sizes, which have no elements.
 	mayHaveElements := t.Kind() != reflect.Struct && t.Kind() != reflect.Int64
 	return mayHaveElements && strings.HasSuffix(t.String(), typeName)
 }

@@ -16,8 +16,11 @@ import (
 )
 
 // This file contains the rules for Config.Faults. A fault is a setting that can't do what its author meant.
-// Earlier releases accepted such settings, so an agent must still start with them. A rule may make a faulty
-// restriction stricter than those releases interpreted it, but never looser.
+// Older versions accepted such settings, so an agent must still start with them. A rule may make a faulty
+// restriction stricter than those versions interpreted it, but never looser.
+//
+// The rules run only after the configuration has been found free of errors. So here v.fail and its variants
+// record a fault, and not an error.
 
 // findFaults fills c.Faults for a configuration that has no errors. Where a fault would make a restriction
 // ineffective, it also changes c so that the restriction applies.
@@ -47,8 +50,9 @@ func (c *Config) findFaults(v *validator) {
 }
 
 // checkSelection checks the repository patterns below key, which is publish or subscribe. A faulty pattern in
-// include selects no more than it did in earlier releases. A faulty pattern in exclude is replaced with the
-// patterns that its author probably meant.
+// include stays as it is, so it selects no more than in older versions. A faulty pattern in exclude is
+// replaced with the patterns that its author probably meant. These are also added to exclude for a pattern in
+// include that begins with "!".
 func (v *validator) checkSelection(key string, include []string, exclude *[]string) {
 	for _, path := range []string{key + ".repositories", key + ".exclude"} {
 		if list := v.valueAt(path); list != nil && slices.ContainsFunc(list.Content, isNull) {

@@ -7,7 +7,7 @@ import (
 )
 
 // Names is a list of names. It is stored as a string with one name per line, so that the structs that contain
-// it can be compared with ==. Programs that were written for earlier releases may rely on that. The zero value
+// it can be compared with ==. Programs that were written for older versions may rely on that. The zero value
 // is an empty list.
 type Names string
 

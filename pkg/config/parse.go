@@ -35,8 +35,9 @@ func Parse(name string, data []byte, lookup func(string) (string, bool)) (*Confi
 	return c, err
 }
 
-// Check is like Parse, but it also returns an error for faults. In addition, it calls read for the files that
-// the configuration refers to, and reports the files that can't be read.
+// Check is like Parse, but it also returns an error for faults. In addition, it calls read for the files with
+// credentials and certificates that the configuration refers to, and reports the files that can't be read. It
+// does not read the files below oidc, trust, access and authority.
 func Check(
 	name string, data []byte, lookup func(string) (string, bool), read func(file string) error,
 ) (*Config, error) {

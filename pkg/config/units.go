@@ -48,9 +48,9 @@ var sizeUnits = map[string]float64{
 	"tib": 1 << 40,
 }
 
-// ParseRate parses "unlimited", or a number with one of the units bps, kbps, Mbps and Gbps. The units count
-// bits in powers of 1000, and can also be written like Mbit/s. ParseRate refuses a unit with a capital B, such
-// as MBps, because that stands for bytes.
+// ParseRate parses "unlimited", or a number with one of the units bps, kbps, Mbps and Gbps. An empty string
+// also means unlimited. The units count bits in powers of 1000, and can also be written like Mbit/s. ParseRate
+// refuses a unit with a capital B, such as MBps, because that stands for bytes.
 func ParseRate(s string) (Rate, error) {
 	r, err := parseBits(s)
 	if err == nil && hasByteUnit(s) {
@@ -85,7 +85,7 @@ func parseBits(s string) (Rate, error) {
 }
 
 // ParseSize parses a number of bytes with an optional unit. The units kB, MB, GB and TB are powers of 1000,
-// and KiB, MiB, GiB and TiB are powers of 1024.
+// and KiB, MiB, GiB and TiB are powers of 1024. It refuses a size below one byte.
 func ParseSize(s string) (Size, error) {
 	n, err := parseQuantity(s, sizeUnits)
 	if err != nil || n < 1 {
@@ -116,7 +116,8 @@ func parseQuantity(s string, units map[string]float64) (int64, error) {
 
 // UnmarshalYAML implements yaml.Unmarshaler.
 func (r *Rate) UnmarshalYAML(n *yaml.Node) error {
-	// Unlike ParseRate, this accepts a unit in bytes, because earlier releases did. Config.Faults reports it.
+	// Unlike ParseRate, this accepts a unit in bytes, because older versions did. It reads the rate as bits,
+	// and Config.Faults reports it.
 	v, err := parseBits(n.Value)
 	if err != nil || n.Kind != yaml.ScalarNode {
 		return wrongTypeError(n, "Rate")
