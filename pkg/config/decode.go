@@ -189,7 +189,7 @@ func keyHasType(path, typeName string) bool {
 	}
 
 	// These types are decoded as other types, and the decoder's messages name those.
-	switch t { // these are decoded as another type
+	switch t {
 	case reflect.TypeFor[Names]():
 		t = reflect.TypeFor[[]string]()
 	case reflect.TypeFor[Renames]():
