@@ -124,20 +124,20 @@ func (d *detailThrottle) holdBack(pending changes, rate int64) int64 {
 	// The rate is updated together with the progress, except that a rate of 0 is reported at once.
 	sentProgress := false
 	if len(d.heldProgress) > 0 || rate != d.rate {
-		sentProgress = progressAllowance.spend(&d.nextProgress, func() int { return d.release(d.heldProgress, pending) })
+		sentProgress = progressAllowance.spend(&d.nextProgress, func() int { return d.flush(d.heldProgress, pending) })
 	}
 	if sentProgress || rate == 0 {
 		d.rate = rate
 	}
 
 	if len(d.heldRetries) > 0 {
-		retryAllowance.spend(&d.nextRetries, func() int { return d.release(d.heldRetries, pending) })
+		retryAllowance.spend(&d.nextRetries, func() int { return d.flush(d.heldRetries, pending) })
 	}
 	return d.rate
 }
 
-// release moves the held changes to pending, and returns their size in bytes.
-func (d *detailThrottle) release(held, pending changes) (bytes int) {
+// flush moves the held changes to pending, and returns their size in bytes.
+func (d *detailThrottle) flush(held, pending changes) (bytes int) {
 	for ref, p := range held {
 		pending[ref] = p
 		d.reported[ref] = reportedRef{p, d.reported[ref].watchedUntil}

@@ -124,9 +124,9 @@ func (r *Health) WatchAccount(ctx context.Context) {
 		r.Expiring.account.Store(account)
 
 		// Ask more often during the period in which the expiry causes a warning.
-		left := -r.Env.Since(account.GetNotAfter().AsTime())
+		timeLeft := -r.Env.Since(account.GetNotAfter().AsTime())
 		lifetime := time.Duration(account.GetLifetimeSeconds()) * time.Second
-		if account != nil && left < notice.Account.Period(lifetime) {
+		if account != nil && timeLeft < notice.Account.Period(lifetime) {
 			pause = accountRetry
 		}
 	}

@@ -154,14 +154,14 @@ func (r *Health) Run(ctx context.Context) {
 		// These facts describe the pending refs, so they must be read before the refs.
 		starting := r.isStarting()
 		comparing := r.Sweeper.Comparing()
-		covered := r.Refs.Coverage()
-		probe := r.Refs.LinkProbe()
+		coverage := r.Refs.Coverage()
+		probeRef := r.Refs.LinkProbe()
 
 		pending, revision := r.takeChanges()
-		if p := pending[probe]; p.GetState() == refs.Delivering && p.GetBlob().GetHave() == 0 {
+		if p := pending[probeRef]; p.GetState() == refs.Delivering && p.GetBlob().GetHave() == 0 {
 			// This attempt only tests whether a budget still stops the link. The ref will probably wait again at
 			// once, and both reports would cross the stopped link.
-			delete(pending, probe)
+			delete(pending, probeRef)
 		}
 		rate := r.rate()
 		if !r.Config.Headquarters() { // the reports of headquarters cross no link
@@ -177,9 +177,9 @@ func (r *Health) Run(ctx context.Context) {
 
 		health := r.Describe(&r.tally, revision, starting)
 		health.Rate = rate
-		health.Deferred = covered.GetDeferred()
-		health.EpochChecksum = covered.GetEpochChecksum()
-		health.Received = covered.GetReceived()
+		health.Deferred = coverage.GetDeferred()
+		health.EpochChecksum = coverage.GetEpochChecksum()
+		health.Received = coverage.GetReceived()
 
 		if states.OfSite(health) == states.Synced && r.Node.ExpectsMore(health.Received) {
 			setState(health, states.Behind, sentence.New("subscription-grows",

@@ -36,8 +36,8 @@ func (r *Health) setProgress(h *treev1.SiteHealth, pending *Tally) {
 		}
 		setState(h, states.Syncing, reason)
 	case pending.publishing.Len() > 0:
-		id, p, _ := pending.publishing.Min()
-		setState(h, states.Syncing, describeUnpublished(id, p, pending.publishing.Len()))
+		ref, p, _ := pending.publishing.Min()
+		setState(h, states.Syncing, describeUnpublished(ref, p, pending.publishing.Len()))
 	case h.GetRevision()+1 == head:
 		setState(h, states.Behind, sentence.New("revision-behind", "%s revision behind", 1))
 	case h.GetRevision() < head:

@@ -54,12 +54,12 @@ func (t *Tally) replace(previous, current *treev1.PendingRef) {
 	// attempt may only have failed at an earlier step, for example at the link or at a registry that is down.
 	hasOtherFailure := current.GetAttempts() > 0 && !causes.LastsForImage(current.GetTrouble())
 	gotNoFurther := hasOtherFailure && current.GetBytesLeft() >= previous.GetBytesLeft()
-	lasting := t.failed.lastingFailure(ref)
+	lastingReport := t.failed.lastingFailure(ref)
 	t.failed.set(ref, current, isFailing(current))
-	if lasting != nil && gotNoFurther {
-		lasting = proto.CloneOf(lasting)
-		lasting.NextAttempt = current.GetNextAttempt()
-		t.failed.add(ref, lasting)
+	if lastingReport != nil && gotNoFurther {
+		lastingReport = proto.CloneOf(lastingReport)
+		lastingReport.NextAttempt = current.GetNextAttempt()
+		t.failed.add(ref, lastingReport)
 	}
 }
 

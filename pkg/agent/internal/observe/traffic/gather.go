@@ -51,13 +51,13 @@ func (s *Site) Merge(
 		}
 
 		var link *adminv1.Link
-		known := slices.IndexFunc(parts[group], func(l *adminv1.Link) bool { return l.GetUnknown() == "" })
+		withFigures := slices.IndexFunc(parts[group], func(l *adminv1.Link) bool { return l.GetUnknown() == "" })
 		switch {
-		case group == s.Config.Group && known >= 0:
+		case group == s.Config.Group && withFigures >= 0:
 			link = sumParts(parts[group], g.GetCarrier(), absent)
 		case len(parts[group]) > 0:
 			// A group that has moved to a fallback parent appears in several answers. Prefer an answer with figures.
-			link = parts[group][max(known, 0)]
+			link = parts[group][max(withFigures, 0)]
 		default:
 			// The group has not answered, so only its budget is known.
 			limit := limitOf(s.Node.Catalog(), group, g.GetLabels(), g.GetRateOverride())

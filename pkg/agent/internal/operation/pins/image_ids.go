@@ -81,8 +81,8 @@ func (r *Request) PinIDs(
 type match struct {
 	// image is the digest to pin.
 	image string
-	// isLive is true if a tag or a pin has the image now, so that nothing should prevent a new pin.
-	isLive bool
+	// isCurrent is true if a tag or a pin has the image now, so that nothing should prevent a new pin.
+	isCurrent bool
 }
 
 // catalogMatches finds the repositories whose records have or had the digests of some image IDs. The result is
@@ -106,9 +106,9 @@ func (r *Request) catalogMatches(ids []string) map[string]map[string]match {
 				continue
 			}
 
-			isCurrent := i < currentCount && !catalog.Tombstone(rec) && !catalog.Expired(rec)
-			isLive := isCurrent && r.Desired.Publishes(catalog.Ref{Repository: repo}) && !r.Desired.Shadows(repo)
-			found[repo] = match{image: digest, isLive: isLive || found[repo].isLive}
+			recordHasIt := i < currentCount && !catalog.Tombstone(rec) && !catalog.Expired(rec)
+			isPinnable := recordHasIt && r.Desired.Publishes(catalog.Ref{Repository: repo}) && !r.Desired.Shadows(repo)
+			found[repo] = match{image: digest, isCurrent: isPinnable || found[repo].isCurrent}
 		}
 	}
 	return matches
@@ -228,7 +228,7 @@ func (r *Request) pinFound(
 	for _, repo := range slices.Sorted(maps.Keys(found)) {
 		res, err := r.pinAndDescribe(ctx, catalog.PinRef(repo, found[repo].image))
 		results = append(results, res)
-		if !found[repo].isLive && status.Code(err) == codes.FailedPrecondition {
+		if !found[repo].isCurrent && status.Code(err) == codes.FailedPrecondition {
 			lost = append(lost, res)
 		}
 	}

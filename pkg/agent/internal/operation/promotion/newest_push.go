@@ -235,7 +235,7 @@ func NeverMoved(rec *catalogv1.Record) bool {
 //   - the record was published after the contact was lost, so that it is newer than anything there; or
 //   - the member probably shares this site's registry.
 func (pl *Planner) checkSilentMember(
-	requested requestedRef, site string, err error, found bool,
+	requested requestedRef, site string, err error, isImageDecided bool,
 ) (warning string, refusal error) {
 	if status.Code(err) == codes.InvalidArgument { // the member does not support PublishRequest.look
 		return fmt.Sprintf("the agent of %s has an older version and can't say whether a newer %s was pushed there",
@@ -244,7 +244,7 @@ func (pl *Planner) checkSilentMember(
 
 	message := fmt.Sprintf("%s can't say whether a newer %s was pushed there: %s", site, requested.ref, wording.Of(err))
 	_, rec := pl.Desired.Record(requested.ref)
-	if found || pl.publishedAfterLoss(rec, site) || pl.Desired.ProbablySharesWith(site) {
+	if isImageDecided || pl.publishedAfterLoss(rec, site) || pl.Desired.ProbablySharesWith(site) {
 		return message, nil
 	}
 	return "", status.Errorf(codes.FailedPrecondition, "%s%s", message, pl.adviceForPublished(requested))

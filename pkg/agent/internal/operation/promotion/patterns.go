@@ -178,11 +178,11 @@ func (pl *Planner) findPushedRefs(
 		membersByFirst[sites[0]] = sites
 	}
 
-	serves := func(ctx context.Context, first string, ref catalog.Ref) (bool, error) {
+	hasPush := func(ctx context.Context, first string, ref catalog.Ref) (bool, error) {
 		result := pl.lookUpAtAny(ctx, membersByFirst[first], ref, user)
 		return result.answer.GetFound() != FoundNothing, result.err
 	}
-	return askAll(ctx, slices.Sorted(maps.Keys(membersByFirst)), refs, serves)
+	return askAll(ctx, slices.Sorted(maps.Keys(membersByFirst)), refs, hasPush)
 }
 
 // askAll asks each member about each ref, and returns the refs that any member serves. missed describes the

@@ -43,9 +43,9 @@ func (pl *Planner) FindReleased(
 		return nil, nil
 	}
 
-	last := lastReleased(past, file.GetSha256())
-	if last.GetRelease().GetSha256() == file.GetSha256() {
-		r, _ := snap.FindRollout(last.GetRollout())
+	lastApplied := lastReleased(past, file.GetSha256())
+	if lastApplied.GetRelease().GetSha256() == file.GetSha256() {
+		r, _ := snap.FindRollout(lastApplied.GetRollout())
 		resp := &adminv1.StartRolloutResponse{Rollout: r, Existing: true}
 		switch {
 		case resp.GetRollout() != nil && req.GetDryRun():
@@ -56,10 +56,10 @@ func (pl *Planner) FindReleased(
 		case resp.GetRollout() == nil:
 			// The rollout is no longer kept, so return the summary that the catalog remembers.
 			resp.Rollout = &catalogv1.Rollout{
-				Id:      last.GetRollout(),
-				Phase:   last.GetPhase(),
-				Started: last.GetAt(),
-				Release: last.GetRelease(),
+				Id:      lastApplied.GetRollout(),
+				Phase:   lastApplied.GetPhase(),
+				Started: lastApplied.GetAt(),
+				Release: lastApplied.GetRelease(),
 			}
 		}
 		return resp, nil
@@ -71,14 +71,14 @@ func (pl *Planner) FindReleased(
 		}
 
 		advice := "to go back to it, add --again"
-		r := snap.Rollout(last.GetRollout())
+		r := snap.Rollout(lastApplied.GetRollout())
 		canRollBack := r != nil && !r.GetSettled()
-		if canRollBack && directlyFollows(past, last, file.GetSha256()) {
-			advice = "to go back, roll back " + last.GetRollout() + ", or add --again"
+		if canRollBack && directlyFollows(past, lastApplied, file.GetSha256()) {
+			advice = "to go back, roll back " + lastApplied.GetRollout() + ", or add --again"
 		}
 		return nil, status.Errorf(codes.FailedPrecondition, "this file was released before, with rollout %s at %s, and %s "+
 			"%s followed with rollout %s; %s", earlier.GetRollout(), overview.FormatTime(earlier.GetAt()), file.GetName(),
-			last.GetRelease().GetVersion(), last.GetRollout(), advice)
+			lastApplied.GetRelease().GetVersion(), lastApplied.GetRollout(), advice)
 	}
 	return nil, nil
 }

@@ -42,10 +42,10 @@ func (pl *Planner) ReportSuperseded(
 		// The warning about a release file names the option, because "release diff" gets the same response and
 		// ends nothing.
 		subject := "this"
-		last := r.GetRelease()
-		isSameVersion := file.GetName() == last.GetName() && file.GetVersion() == last.GetVersion()
+		supersededFile := r.GetRelease()
+		isSameVersion := file.GetName() == supersededFile.GetName() && file.GetVersion() == supersededFile.GetVersion()
 		switch {
-		case file != nil && isSameVersion && file.GetSha256() != last.GetSha256():
+		case file != nil && isSameVersion && file.GetSha256() != supersededFile.GetSha256():
 			subject = "with --supersede, this changed file"
 		case file != nil:
 			subject = "with --supersede, this release"
@@ -131,24 +131,24 @@ func describeSuperseded(
 	which := fmt.Sprintf("rollout %s (%s)%s, which %s started at %s", r.GetId(), phase, product, r.GetActor(),
 		overview.FormatTime(r.GetStarted()))
 
-	left := strings.Join(summary.GetLeft(), ", ")
+	otherRefs := strings.Join(summary.GetLeft(), ", ")
 	switch {
-	case left != "" && others == catalog.OthersFinish && r.GetPhase() == catalog.RolloutPaused:
-		return fmt.Sprintf("takes refs from %s; resume it to continue with %s", which, left)
-	case left != "" && others == catalog.OthersFinish:
-		return fmt.Sprintf("takes refs from %s; it continues with %s", which, left)
-	case left != "" && others == catalog.OthersRollback:
-		return fmt.Sprintf("ends %s; it rolls back %s", which, left)
+	case otherRefs != "" && others == catalog.OthersFinish && r.GetPhase() == catalog.RolloutPaused:
+		return fmt.Sprintf("takes refs from %s; resume it to continue with %s", which, otherRefs)
+	case otherRefs != "" && others == catalog.OthersFinish:
+		return fmt.Sprintf("takes refs from %s; it continues with %s", which, otherRefs)
+	case otherRefs != "" && others == catalog.OthersRollback:
+		return fmt.Sprintf("ends %s; it rolls back %s", which, otherRefs)
 	case summary.GetReleased() == 0:
 		return fmt.Sprintf("ends %s; it has released nothing yet", which)
 	case isRollingBack(r) && canChooseOthers:
 		// At this feature level, the catalog orders all remaining groups back at once.
 		return fmt.Sprintf("ends %s; its groups still go back, until the new waves reach them", which)
-	case left == "":
+	case otherRefs == "":
 		return fmt.Sprintf("ends %s; what it has released stays until the new waves reach it", which)
 	}
 
-	text := fmt.Sprintf("ends %s; %s stay half way, with its release in %d of %d groups", which, left, summary.GetReleased(),
+	text := fmt.Sprintf("ends %s; %s stay half way, with its release in %d of %d groups", which, otherRefs, summary.GetReleased(),
 		summary.GetGroups())
 	if canChooseOthers {
 		text += ": to complete them, use --others finish, and to undo them, --others rollback"

@@ -108,11 +108,11 @@ func (im *importSession) putImage(ctx context.Context, n need, image catalog.Tar
 	if err != nil {
 		return im.reportRefusal(ctx, ref, nil, err)
 	}
-	release, err := im.claimSpace(ctx, ref, repo, slices.Collect(maps.Values(blobs)))
+	freeSpace, err := im.claimSpace(ctx, ref, repo, slices.Collect(maps.Values(blobs)))
 	if err != nil {
 		return im.reportRefusal(ctx, ref, nil, err)
 	}
-	defer release()
+	defer freeSpace()
 
 	present := map[string]int64{}
 	g, gctx := errgroup.WithContext(ctx)
@@ -192,11 +192,11 @@ func (im *importSession) putEarlierImage(ctx context.Context, n need) error {
 		}
 
 		earlier, _ := im.partsOf(ctx, n.record, top, n.lackingPlatforms)
-		release, err := im.claimSpace(ctx, ref, ref.Repository, earlier.blobs)
+		freeSpace, err := im.claimSpace(ctx, ref, ref.Repository, earlier.blobs)
 		if err != nil {
 			return im.reportRefusal(ctx, ref, nil, err)
 		}
-		defer release()
+		defer freeSpace()
 
 		present := map[string]int64{}
 		for _, b := range earlier.blobs {

@@ -75,11 +75,11 @@ func (c *checker) cacheBlobResult(ctx context.Context, digest string, damage *lo
 func (c *checker) checkBlobBytes(ctx context.Context, digest string, size int64) *local.Damage {
 	key := sha256.Sum256([]byte(digest))
 	c.mu.Lock()
-	sound := c.intact[key]
-	wrong := c.damaged[digest]
+	isIntact := c.intact[key]
+	knownDamage := c.damaged[digest]
 	c.mu.Unlock()
-	if sound || wrong != nil {
-		return wrong
+	if isIntact || knownDamage != nil {
+		return knownDamage
 	}
 
 	hash := digests.New(digest)

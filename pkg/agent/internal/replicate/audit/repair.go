@@ -203,8 +203,8 @@ func (x *Auditor) dropDamaged(ctx context.Context, defect local.Defect) (blocker
 func (x *Auditor) recordsContaining(ctx context.Context, digest string, locations []string) (out []*catalogv1.Record) {
 	snap := x.Desired.Catalog()
 	add := func(rec *catalogv1.Record) {
-		isLive := !catalog.Tombstone(rec) && !catalog.Expired(rec)
-		if isLive && x.Desired.KeepsIn(snap, catalog.RefOf(rec)) && x.Content.IsUnder(ctx, rec, digest) {
+		isActive := !catalog.Tombstone(rec) && !catalog.Expired(rec)
+		if isActive && x.Desired.KeepsIn(snap, catalog.RefOf(rec)) && x.Content.IsUnder(ctx, rec, digest) {
 			out = append(out, rec)
 		}
 	}

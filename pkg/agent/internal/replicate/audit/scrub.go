@@ -67,16 +67,16 @@ type scrubber struct {
 
 // fraction maps a position to a number between 0 and 1, by reading its first 16 hex digits as a binary
 // fraction.
-func fraction(hexDigest string) float64 {
+func fraction(position string) float64 {
 	var b [8]byte
-	_, _ = hex.Decode(b[:], []byte(hexDigest[:min(len(hexDigest), 16)]))
+	_, _ = hex.Decode(b[:], []byte(position[:min(len(position), 16)]))
 	return float64(binary.BigEndian.Uint64(b[:])) / (1 << 64)
 }
 
 // sliceEnd returns the position at which the slice that contains the given position ends, and the next slice
 // begins. It returns "" for the last slice.
-func sliceEnd(hexDigest string) string {
-	nextSlice := int(fraction(hexDigest)*scrubSlices) + 1
+func sliceEnd(position string) string {
+	nextSlice := int(fraction(position)*scrubSlices) + 1
 	if nextSlice >= scrubSlices {
 		return ""
 	}

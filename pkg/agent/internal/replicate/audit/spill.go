@@ -37,9 +37,9 @@ func listSorted(
 		tempFile := &spill{dir: dir}
 		defer tempFile.close()
 
-		position := after // the last digest that was yielded
+		lastYielded := after // the last digest that was yielded
 		for {
-			w := &window{after: position, items: map[string]*scrubItem{}, spill: tempFile}
+			w := &window{after: lastYielded, items: map[string]*scrubItem{}, spill: tempFile}
 			walk(ctx, w)
 			if ctx.Err() != nil {
 				return
@@ -50,7 +50,7 @@ func listSorted(
 				if w.upTo != "" && item.Digest > w.upTo {
 					break
 				}
-				position = item.Digest
+				lastYielded = item.Digest
 				if !yield(item) {
 					return
 				}

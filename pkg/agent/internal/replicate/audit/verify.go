@@ -336,19 +336,19 @@ func (v *verification) repair(ctx context.Context) error {
 	maps.Copy(v.blockers, blockers)
 
 	for {
-		left := uint64(0)
+		openRepairs := uint64(0)
 		for ref := range refs {
 			failures := v.auditor.Failures(queue.KeyOf(ref))
 			isOpen := v.auditor.Refs.RepairNumber(ref) > 0
 			if isOpen && failures < repairAttempts {
-				left++
+				openRepairs++
 			}
 		}
-		if left == 0 {
+		if openRepairs == 0 {
 			break
 		}
 
-		if err := v.sendProgress(true, uint64(len(refs))-left, uint64(len(refs))); err != nil {
+		if err := v.sendProgress(true, uint64(len(refs))-openRepairs, uint64(len(refs))); err != nil {
 			return err
 		}
 		if !wait.Sleep(ctx, repairPollInterval) {
