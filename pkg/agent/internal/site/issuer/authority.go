@@ -151,10 +151,10 @@ func sumsOf(certs []*x509.Certificate) (sums [][]byte) {
 }
 
 const (
-	// authorityEvery is how often the files of the authority are checked for changes.
-	authorityEvery = 2 * time.Second
+	// authorityCheckEvery is how often the files of the authority are checked for changes.
+	authorityCheckEvery = 2 * time.Second
 	// maxCopyPause is the longest pause after no other member could send the active authority. The pause
-	// starts at twice authorityEvery, and doubles with each failure.
+	// starts at twice authorityCheckEvery, and doubles with each failure.
 	maxCopyPause = 30 * time.Second
 	// copyTimeout is the timeout for requesting the authority from one member.
 	copyTimeout = 10 * time.Second
@@ -173,9 +173,9 @@ func (i *Issuer) AuthorityProblem() string {
 // ends. When the local files change, it announces the new authority to all groups. When another member has
 // newer files, it copies them.
 func (i *Issuer) WatchAuthority(ctx context.Context) {
-	for pause := authorityEvery; wait.Sleep(ctx, pause); {
+	for pause := authorityCheckEvery; wait.Sleep(ctx, pause); {
 		lastPause := pause
-		pause = authorityEvery
+		pause = authorityCheckEvery
 
 		_, err := i.Authority(ctx)
 		if errors.Is(err, errOutdated) || i.lacksAuthority() {

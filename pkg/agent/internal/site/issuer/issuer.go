@@ -92,7 +92,7 @@ type Issuer struct {
 // Join implements joinv1.JoinServiceServer. It gives a certificate to a new site or user that has a join
 // token.
 func (i *Service) Join(ctx context.Context, req *joinv1.JoinRequest) (*joinv1.JoinResponse, error) {
-	app, err := join.CheckRequest(req)
+	applicant, err := join.CheckRequest(req)
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
@@ -101,8 +101,8 @@ func (i *Service) Join(ctx context.Context, req *joinv1.JoinRequest) (*joinv1.Jo
 		return c.Join(ctx, req)
 	}
 	answerHere := func(ctx context.Context, authority *identity.Authority) (*joinv1.JoinResponse, error) {
-		res, err := i.join(ctx, authority, app, req)
-		i.logJoin(ctx, app.ID, err)
+		res, err := i.join(ctx, authority, applicant, req)
+		i.logJoin(ctx, applicant.ID, err)
 		return res, err
 	}
 	return answerOrForward(ctx, i.Issuer, &req.Hops, forward, answerHere)
@@ -111,14 +111,14 @@ func (i *Service) Join(ctx context.Context, req *joinv1.JoinRequest) (*joinv1.Jo
 // join answers a join request at an agent that has the authority. Each step is safe to repeat, so the client
 // may retry.
 func (i *Service) join(
-	ctx context.Context, authority *identity.Authority, app *join.Application, req *joinv1.JoinRequest,
+	ctx context.Context, authority *identity.Authority, applicant *join.Application, req *joinv1.JoinRequest,
 ) (*joinv1.JoinResponse, error) {
 	key := req.GetToken()
-	token, err := i.tokenOf(ctx, key, app.ID)
+	token, err := i.tokenOf(ctx, key, applicant.ID)
 	if err != nil {
 		return nil, err
 	}
-	if token.GetStandby() && app.GetLevel() < feature.Recovery {
+	if token.GetStandby() && applicant.GetLevel() < feature.Recovery {
 		return nil, status.Error(codes.FailedPrecondition, "this token is for a standby, which needs a newer fanoutd")
 	}
 
@@ -126,7 +126,7 @@ func (i *Service) join(
 		Key:    key,
 		Group:  token.GetGroup(),
 		Site:   token.GetSite(),
-		UsedBy: app.KeySum,
+		UsedBy: applicant.KeySum,
 	}}})
 	switch {
 	case errors.Is(err, catalog.ErrToken):
@@ -137,12 +137,12 @@ func (i *Service) join(
 		return nil, status.Error(codes.Unavailable, "checking the token: "+wording.Error(err))
 	}
 
-	if app.ID.IsSite() {
-		i.compareClock(app.ID, req.GetTime())
-		return i.admitSite(ctx, authority, app, token)
+	if applicant.ID.IsSite() {
+		i.compareClock(applicant.ID, req.GetTime())
+		return i.admitSite(ctx, authority, applicant, token)
 	}
 
-	chain, err := i.issue(authority, app.ID, nil, app.Key, token.GetCertificateLifetime().AsDuration())
+	chain, err := i.issue(authority, applicant.ID, nil, applicant.Key, token.GetCertificateLifetime().AsDuration())
 	if err != nil {
 		return nil, err
 	}
@@ -312,14 +312,14 @@ func (i *Issuer) AddressesAbove(ctx context.Context, groups Groups, group string
 // issue signs a new certificate. A revocation applies to all certificates of its name that were issued before
 // it, so issue dates the certificate after any revocation of id.
 func (i *Issuer) issue(
-	a *identity.Authority, id identity.ID, hosts []string, key any, lifetime time.Duration,
+	a *identity.Authority, id identity.ID, registryHosts []string, key any, lifetime time.Duration,
 ) ([]*x509.Certificate, error) {
 	issuedAt := i.Env.Now()
 	if r := revocationOf(i.Node.Catalog().Access(), id); r != nil && !r.GetAt().AsTime().Before(issuedAt) {
 		issuedAt = r.GetAt().AsTime().Add(time.Millisecond)
 	}
 	return i.signWith(a, func() ([]*x509.Certificate, error) {
-		return a.IssueWithHosts(id, hosts, key, issuedAt, lifetime)
+		return a.IssueWithHosts(id, registryHosts, key, issuedAt, lifetime)
 	})
 }
 

@@ -54,8 +54,8 @@ func (i *Issuer) RemovedSites(top string) iter.Seq2[identity.ID, time.Time] {
 				isMember := slices.ContainsFunc(group.GetSites(), func(s *catalogv1.GroupSite) bool {
 					return s.GetSite() == id.Site
 				})
-				isInvalid := i.Env.Since(removedAt) > lifetime || isRevoked(table, id, removedAt)
-				if id.Validate() != nil || isMember || isInvalid {
+				isExpiredOrRevoked := i.Env.Since(removedAt) > lifetime || isRevoked(table, id, removedAt)
+				if id.Validate() != nil || isMember || isExpiredOrRevoked {
 					continue
 				}
 				if !yield(id, removedAt) {

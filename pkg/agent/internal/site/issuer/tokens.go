@@ -137,11 +137,11 @@ func (i *Issuer) deleteVoid(ctx context.Context, table *catalogv1.Access, tokens
 
 		deleteToken := &catalogv1.DeleteToken{Key: t.GetKey()}
 		change := &catalogv1.Change{Kind: &catalogv1.Change_DeleteToken{DeleteToken: deleteToken}}
-		unchanged, err := i.Node.ChangeOrReason(ctx, actor, change)
+		whyUnchanged, err := i.Node.ChangeOrReason(ctx, actor, change)
 		if err != nil {
 			return err
 		}
-		if unchanged == "" {
+		if whyUnchanged == "" {
 			i.Events.Normal("TokenDeleted", "", fmt.Sprintf("%s for %s of %s: %s", join.TokenID(t.GetKey()),
 				t.GetSite(), t.GetGroup(), why))
 		}

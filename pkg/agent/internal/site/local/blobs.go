@@ -116,18 +116,18 @@ func (r *Registry) verifyBlob(ctx context.Context, repo, digest string, statedSi
 
 	began := time.Now()
 	hash := digests.New(digest)
-	bytes, err := r.ReadFile(ctx, repo, digest, hash)
+	bytesRead, err := r.ReadFile(ctx, repo, digest, hash)
 	if err != nil {
 		return blobAnomaly{}, err
 	}
 
-	next := blobAnomaly{bytesRead: bytes, isSuspect: digests.Sum(hash) != digest}
+	next := blobAnomaly{bytesRead: bytesRead, isSuspect: digests.Sum(hash) != digest}
 	if next.isSuspect {
 		// If the length differs, somebody has changed the file, and another upload may succeed.
-		next.survivedUpload = last.survivedUpload && last.bytesRead == bytes
+		next.survivedUpload = last.survivedUpload && last.bytesRead == bytesRead
 		next.nextRead = time.Now().Add(rereadFactor * time.Since(began))
 		if !next.survivedUpload {
-			r.Logger.Warn("a blob in the registry is damaged", "repository", repo, "digest", digest, "size", bytes)
+			r.Logger.Warn("a blob in the registry is damaged", "repository", repo, "digest", digest, "size", bytesRead)
 		}
 	}
 	return next, r.setAnomaly(digest, next)

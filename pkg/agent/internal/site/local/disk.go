@@ -44,13 +44,13 @@ func WithFreeSpace(e *env.Env, cfg config.Registry, err error) error {
 		return err
 	}
 
-	left, ok := FreeSpace(e, cfg.Data)
+	freeBytes, ok := FreeSpace(e, cfg.Data)
 	if !ok {
 		return err
 	}
 
-	if left >= notice.MinFree {
-		return fmt.Errorf("%w; the disk of the embedded registry has %s left", err, phrase.Bytes(left))
+	if freeBytes >= notice.MinFree {
+		return fmt.Errorf("%w; the disk of the embedded registry has %s left", err, phrase.Bytes(freeBytes))
 	}
-	return &causes.DiskFullError{Err: err, FreeBytes: left}
+	return &causes.DiskFullError{Err: err, FreeBytes: freeBytes}
 }
