@@ -22,12 +22,17 @@ import (
 )
 
 // Where returns the state of a ref at every site that is known here, according to the sites' last reports.
+//
+// Throughout this file, rec and raw are the ref's record as the catalog stores it. Such a record may have
+// releases: entries that give some groups another image, because of a rollout or a staged push. To project a
+// record means to reduce it to the image that one group should serve. The field Trouble of a SiteRef explains
+// what is wrong with the ref at that site.
 func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereResponse {
 	return o.where(ref, rec, func(tree.HealthView) answers { return nil })
 }
 
-// where implements Where and WhereNow. ask returns the sites' current answers, which are used in addition to their
-// reports. It may return nil.
+// where implements Where and WhereNow. ask returns what the sites answer now about their registries, which is
+// used in addition to their reports. Its result is nil if the sites are not asked.
 func (o *Overview) where(
 	ref catalog.Ref, rec *catalogv1.Record, ask func(tree.HealthView) answers,
 ) *adminv1.WhereResponse {
@@ -40,6 +45,8 @@ func (o *Overview) where(
 	}
 
 	resp.Digest = catalog.TagDigest(o.Desired.Project(rec))
+
+	// Held is the image of the newest release, if this group does not serve it yet.
 	if !catalog.Expired(rec) && desired.HeldReason(rec, o.Desired.Project(rec)) != nil {
 		resp.Held = newestRelease(rec)
 	}
@@ -70,11 +77,13 @@ func (o *Overview) siteRefs(
 	advise := o.RepromotionAdvice(rec)
 	explainHeld := o.HeldTags().Explainer(rec)
 	for _, h := range view.Sites {
+		// The registry type "none" means a witness.
 		if h.GetRegistryType() == "none" {
 			continue
 		}
 
-		// Another member may report for this site's registry. It is then named as the stand-in.
+		// If the site can't report on its registry, another member that uses the same registry may do so. That
+		// member is then named as the stand-in.
 		report := o.Fabric(view).ReportOf(status.ReportFor(view, h), ref)
 		report.Answer = siteAnswers[refAtSite{ref, h.GetSite()}]
 		s := o.siteRef(view, report, ref, rec, advise)
@@ -84,12 +93,14 @@ func (o *Overview) siteRefs(
 			s.StandIn = report.Site.GetSite()
 		}
 
+		// If the site holds the tag back, add the details that only this agent's catalog has.
 		if t := explainHeld(s.GetTrouble()); t != s.GetTrouble() {
 			status.SetProblem(s, t)
 		}
 		refs = append(refs, s)
 	}
 
+	// A tombstone is a record that is deleted for all groups.
 	isActive := !catalog.Tombstone(rec) && !catalog.Expired(rec)
 	if isActive && isOnlyAtSilentOrigin(refs, view.Sites, rec.GetOrigin()) {
 		explainOnlySource(refs, rec.GetOrigin())
@@ -125,7 +136,7 @@ func (o *Overview) RepromotionAdvice(raw *catalogv1.Record) func() causes.Advice
 }
 
 // isOnlyAtSilentOrigin reports whether origin, the site where a ref was pushed, does not answer, and no site
-// that answers has the content.
+// that answers has the content. It returns false if origin is not in refs.
 func isOnlyAtSilentOrigin(refs []*adminv1.SiteRef, sites []*treev1.SiteHealth, origin string) bool {
 	isReachable := map[string]bool{}
 	for _, h := range sites {
@@ -165,8 +176,8 @@ func explainOnlySource(refs []*adminv1.SiteRef, origin string) {
 	}
 }
 
-// OnlySite returns the only site that has the content of a ref, if that site does not answer. It returns "" if
-// a site that answers has the content, or if that is not known.
+// OnlySite returns the site where a ref was pushed, if that site does not answer and no site that answers has
+// the content. Otherwise it returns "". It also does so if the ref is deleted, or if this group has no leader.
 func (o *Overview) OnlySite(ref catalog.Ref, rec *catalogv1.Record) string {
 	if rec == nil || catalog.Tombstone(rec) || o.Router.WhyNoLeader() != "" {
 		return ""
@@ -186,8 +197,9 @@ func (o *Overview) SiteRef(
 	return o.siteRef(view, o.Fabric(view).ReportOf(h, ref), ref, raw, o.RepromotionAdvice(raw))
 }
 
-// siteRef converts the verdict of package status about a ref at a site to a SiteRef. It adds the explanations
-// that need more than the site's report. advise is the result of RepromotionAdvice.
+// siteRef converts the verdict of package status, which is the state of a ref at a site and the reason for it,
+// to a SiteRef. It adds the explanations that need more than the site's report. advise is the result of
+// RepromotionAdvice.
 func (o *Overview) siteRef(
 	view tree.HealthView, report status.Report, ref catalog.Ref, raw *catalogv1.Record, advise func() causes.Advice,
 ) *adminv1.SiteRef {
@@ -199,6 +211,7 @@ func (o *Overview) siteRef(
 
 	switch {
 	case verdict.Cause == status.Listed && verdict.Pending.GetReferrers():
+		// The site's report lists the ref because new referrers, such as signatures, are not published yet.
 		status.SetReason(result, DescribePush(verdict.Pending))
 	case verdict.Cause == status.Silent && verdict.Pending != nil:
 		// Use the cause and the fix of the unreachable site, but keep the ref's reason as the summary.

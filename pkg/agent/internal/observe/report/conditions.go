@@ -24,6 +24,9 @@ import (
 // A condition is something that is wrong at this site now. Each condition has its own cause, and is detected
 // independently of the others. Nothing is stored: after a restart, the site detects its conditions again.
 // DESIGN.md of package status explains how to add a condition.
+//
+// In a report, a condition is a treev1.Trouble, which has a cause, a summary and a fix. Some conditions come
+// from pending refs, which are refs that differ from the catalog or whose push is not published yet.
 
 // maxConditions limits the number of conditions in a report. Leaders do not keep more than that.
 const maxConditions = 8
@@ -62,6 +65,9 @@ func (r *Health) conditions(h *treev1.SiteHealth, pending *Tally) (c conditions)
 	r.addMembership(&c)
 	r.addStorage(&c)
 
+	// A site is "unofficial" if it belongs to a headquarters that is suspended, or that was restored and that
+	// no group follows yet. Like a witness, it skips the checks about deliveries.
+	//
 	// While the site is starting, its catalog may be out of date, so the checks that depend on it are skipped.
 	delivers := !r.Config.Witness() && !r.Node.Unofficial()
 	if delivers && !h.GetStarting() {
@@ -108,6 +114,7 @@ func (r *Health) addMembership(c *conditions) {
 		c.add(causes.New(cause.NotMember, sentence.Quote(r.Node.RemovedReason()),
 			sentence.New("fix-removed", "run fanoutctl member add %s %s at a member", r.Config.Site, r.Config.Raft.Advertise)))
 	}
+	// "Estranged" means that the group on this leader's disk is not the configured group.
 	if why := r.Node.Estranged(); why != "" {
 		c.add(causes.New(cause.NotMember, sentence.Quote(why),
 			sentence.New("fix-estranged", "check raft.members in the configuration of all members")))
@@ -119,7 +126,7 @@ func (r *Health) addMembership(c *conditions) {
 	}
 }
 
-// addStorage adds the conditions that the registry fails, and that the raft log can't be written.
+// addStorage adds a condition if the registry fails, and another if the raft log can't be written.
 func (r *Health) addStorage(c *conditions) {
 	if err := r.Checks.State().Err; err != nil && !r.Config.Witness() {
 		t := r.Explainer.ExplainWithError(err)
@@ -171,7 +178,8 @@ func (r *Health) addSettings(c *conditions) {
 
 // addFailures adds a condition for each cause of failing purges, deliveries, pushes or sweeps.
 func (r *Health) addFailures(c *conditions, h *treev1.SiteHealth, pending *Tally) {
-	// While the whole registry fails, most failures only repeat that in other words, so they are left out.
+	// While the whole registry fails, most failures only repeat that in other words, so they are left out. The
+	// exceptions block a single image until a person acts, as a quota does.
 	checked := r.Checks.State()
 	isIndependent := func(t *treev1.Trouble) bool { return checked.Err == nil || causes.LastsForImage(t) }
 
@@ -222,8 +230,11 @@ func (r *Health) addDecisions(c *conditions, pending *Tally) {
 	c.add(causes.NewerSettings(r.Node.Catalog(), r.Config.Group))
 }
 
-// fill writes the conditions into a report. The first condition with the severity of an error determines the
-// site's state, and all others are listed in OtherTroubles. complete is the result of canFindAllConditions.
+// fill writes the first maxConditions conditions into a report. The first one with the severity of an error
+// becomes h.Trouble and determines the site's state. All others are listed in h.OtherTroubles.
+//
+// complete is the result of canFindAllConditions. h.AllTroubles tells readers that the site has no conditions
+// besides those listed.
 func (c conditions) fill(h *treev1.SiteHealth, complete bool) {
 	h.AllTroubles = complete && len(c) <= maxConditions
 

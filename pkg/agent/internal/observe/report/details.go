@@ -56,7 +56,7 @@ func (a allowance) spend(notBefore *time.Time, update func() int) bool {
 	return true
 }
 
-// detailThrottle holds back the changes of details in one site's reports.
+// detailThrottle holds back the changes of details in one site's reports. Call holdBack before each report.
 type detailThrottle struct {
 	// isWatched reports whether a rollout counts the failures of a ref.
 	isWatched func(*treev1.PendingRef) bool
@@ -78,7 +78,8 @@ type changes = map[catalog.Ref]*treev1.PendingRef
 // reportedRef is a ref as it was reported.
 type reportedRef struct {
 	*treev1.PendingRef
-	// watchedUntil is the number of attempts up to which each failure is reported at once.
+	// watchedUntil is the number of attempts up to which each failure is reported at once. It is 0 if no
+	// rollout counts the ref's failures.
 	watchedUntil uint32
 }
 
@@ -100,6 +101,7 @@ func (d *detailThrottle) holdBack(pending changes, rate int64) int64 {
 		switch {
 		case !hasDetails(p):
 			delete(d.reported, ref)
+			// The same pointer means that nothing has changed.
 		case p == reported.PendingRef:
 			continue // nothing has changed
 		case isNewDelivery(p, reported):
@@ -111,6 +113,7 @@ func (d *detailThrottle) holdBack(pending changes, rate int64) int64 {
 		case isSignificantChange(p, reported):
 			d.reported[ref] = reportedRef{p, reported.watchedUntil}
 		default:
+			// Only details have changed, so the change is held back.
 			delete(pending, ref)
 			isRetryWithoutProgress := p.GetAttempts() > 0 && p.GetBytesLeft() >= reported.GetBytesLeft()
 			if isRetryWithoutProgress {
@@ -164,6 +167,8 @@ func hasDetails(p *treev1.PendingRef) bool {
 func isSignificantChange(p *treev1.PendingRef, reported reportedRef) bool {
 	current := p.GetTrouble()
 	previous := reported.GetTrouble()
+	// Ahead means that only the content is delivered now, and Pushed that the tag was changed at this site
+	// during a rollout. Mend is the text of the suggested fix.
 	switch {
 	case p.GetDigest() != reported.GetDigest(),
 		p.GetAhead() != reported.GetAhead(),

@@ -70,6 +70,7 @@ func (r *Health) expiries() (out []*treev1.Expiry) {
 		}
 	}
 
+	// The version is 0 if records are not signed.
 	if keys := r.Node.TrustStatus(); keys.Version > 0 {
 		out = append(out, newExpiry(notice.SigningKey, keys.Ends, 0))
 	}
@@ -103,7 +104,8 @@ func authorityLifetime(file string, end time.Time) (lifetime time.Duration) {
 	return lifetime
 }
 
-// WatchAccount regularly asks Harbor when the agent's robot account expires, until ctx ends.
+// WatchAccount regularly asks Harbor when the agent's robot account expires, until ctx ends. It returns at
+// once if there is no client for a Harbor.
 func (r *Health) WatchAccount(ctx context.Context) {
 	client, err := r.Expiring.Harbor()
 	if client == nil || err != nil {
@@ -142,6 +144,9 @@ func (r *Health) accountExpiry(ctx context.Context, client *harbor.Client) (*tre
 	if err != nil {
 		return nil, err
 	}
+
+	// Find out whether a robot account can have rights on robot accounts in this version. false leaves out the
+	// rights for webhooks.
 	isAboutRobots := func(right harbor.Right) bool { return right.Resource == "robot" }
 	if !slices.ContainsFunc(harborrights.For(version, false), isAboutRobots) {
 		return nil, nil

@@ -55,10 +55,14 @@ const (
 )
 
 // Health reports the state of this site to its group.
+//
+// A report has two parts. The SiteHealth describes the whole site, including its conditions, and Describe
+// builds it again for each report. The ledger lists the pending refs, which are refs that differ from the
+// catalog or whose push is not published yet. There can be very many, so Run only applies their changes.
 type Health struct {
 	// Version is the version of the software.
 	Version string
-	// Incarnation identifies this site's store.
+	// Incarnation is the ID of this site's data directory.
 	Incarnation string
 	// OpenSince is the time since which everybody can push to the embedded registry. It is zero if a push needs a
 	// login.
@@ -84,7 +88,12 @@ type Health struct {
 	Notify    *notify.Targets
 	Expiring  Expiring
 
-	// These functions return the values for the report's fields of the same names.
+	// These functions return values for the report:
+	//
+	//   - Projects: the projects of the site's Harbor.
+	//   - Pull: which of the settings for pulls the site has applied.
+	//   - CatchingUp: whether the site was away, and may still lack images that were published meanwhile.
+	//   - Leftovers: the tags that the site still serves, although its group no longer wants them.
 	Projects   func() *treev1.HarborProjects
 	Pull       func() *treev1.PullState
 	CatchingUp func() bool
@@ -103,15 +112,18 @@ type Health struct {
 
 	// Only Run uses the remaining fields.
 
-	// measuredAt is when the disks and safekeeping were last read.
+	// measuredAt is when the next three fields were last read.
 	measuredAt             time.Time
 	dataDisk, registryDisk *treev1.Disk
-	safekeeping            *treev1.Safekeeping
+	// safekeeping has the time of the last backup, and checksums of what all members of headquarters must
+	// share.
+	safekeeping *treev1.Safekeeping
 
 	// issuedLeaf is the certificate for which issuers, the key IDs of its authorities, was computed.
 	issuedLeaf *x509.Certificate
 	issuers    []uint32
 
+	// starts has the time at which each condition of the last report began.
 	starts         conditionStarts
 	last           sentReport
 	detailThrottle detailThrottle
@@ -177,6 +189,9 @@ func (r *Health) Run(ctx context.Context) {
 
 		health := r.Describe(&r.tally, revision, starting)
 		health.Rate = rate
+
+		// Add how far the report covers the catalog: the records that the site has put off, the epoch to which
+		// the revision belongs, and the repositories whose records it has received.
 		health.Deferred = coverage.GetDeferred()
 		health.EpochChecksum = coverage.GetEpochChecksum()
 		health.Received = coverage.GetReceived()
@@ -216,7 +231,8 @@ func (r *Health) Run(ctx context.Context) {
 	}
 }
 
-// inRollout reports whether a rollout may be waiting for a ref.
+// inRollout reports whether a rollout may be waiting for a ref. That is the case if the ref's record has
+// releases, which are entries that give some groups another image.
 func (r *Health) inRollout(p *treev1.PendingRef) bool {
 	rec, _ := r.Node.Catalog().Get(catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()})
 	return len(rec.GetReleases()) > 0
@@ -230,8 +246,9 @@ func (r *Health) rate() int64 {
 	return r.Fetcher.Rate()
 }
 
-// takeChanges returns the reports of the refs that may have changed since the last call, and the revision that
-// the site has reached. It adds to each delivery the progress of the blob that it is waiting for.
+// takeChanges returns the reports of the refs that may have changed since the last call, and the revision up
+// to which every record is either delivered or pending. It adds to each delivery the progress of the blob that
+// it is waiting for.
 func (r *Health) takeChanges() (changes, uint64) {
 	transfers := source.Transfers(r.Fetcher.Active())
 	fetchingBefore := r.fetching
@@ -266,7 +283,9 @@ func (r *Health) isStarting() bool {
 		return true
 	}
 
-	// Get the catalog only now, after the log was replayed.
+	// Get the catalog only now, after the raft log was replayed. The start does not wait for the records while
+	// the group receives its catalog again (a resync), or while the site has put off records because there are
+	// too many.
 	snap := r.Node.Catalog()
 	hasUnprocessedRecords := snap.Resyncing() == "" && r.Refs.Reached() < snap.Position().GetRevision()
 	if hasUnprocessedRecords && !r.Refs.HasDeferred() {
@@ -336,7 +355,7 @@ func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev
 }
 
 // Conditions returns a report with the site's current conditions, except for the conditions of its pending
-// refs.
+// refs. The report's revision and its counts of refs are 0.
 func (r *Health) Conditions() problem.Report { return r.Describe(&Tally{}, 0, !r.Node.Replayed()) }
 
 // AddNames adds to a report the rules by which the site renames repositories in its registry (registry.names).

@@ -30,6 +30,9 @@ import (
 )
 
 // Measures is a Prometheus collector for the metrics that are computed at each scrape.
+//
+// Every agent exports metrics about itself. The leader of a group also exports metrics about all sites in and
+// below its group, and the list of problems. The names and help texts of the metrics call the leader "root".
 type Measures struct {
 	Version  string // the version of the software
 	Config   *config.Config
@@ -207,6 +210,7 @@ func (m *Measures) collectOwn(ch chan<- prometheus.Metric) {
 	if m.Config.Headquarters() {
 		gauge(ch, descBackup, float64(max(backup.LastTime(m.Config.DataDir).Unix(), 0)))
 	}
+	// The version is 0 if records are not signed.
 	if keys := m.Node.TrustStatus(); keys.Version > 0 {
 		gauge(ch, descSigningKey, float64(keys.Ends.Unix()))
 	}
@@ -264,6 +268,7 @@ func (m *Measures) collectCertificates(ch chan<- prometheus.Metric) {
 // collectSites sends the metrics of the sites in this group and below it, from their last reports. It is
 // called only at the leader.
 func (m *Measures) collectSites(ch chan<- prometheus.Metric) {
+	// head is the newest revision of headquarters that the leader knows.
 	head := m.Node.Roster().Head
 	view := m.Node.Health()
 	for _, report := range view.Sites {
@@ -302,6 +307,7 @@ func collectProblems(ch chan<- prometheus.Metric, problems []problem.Problem) {
 	mayBeOffline := map[string]bool{}
 	for _, p := range problems {
 		counts[[4]string{p.Cause, string(p.Severity), p.Subject.Group, p.Subject.Site}]++
+		// An unreachable group has only the severity Advice while its maxOffline still allows that.
 		if p.Cause == cause.Unreachable && p.Severity == problem.Advice {
 			for _, group := range append([]string{p.Subject.Group}, p.Affected...) {
 				mayBeOffline[group] = true

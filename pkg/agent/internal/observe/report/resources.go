@@ -18,8 +18,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 )
 
-// addResources adds to a report the free space of the disks, the state of the backups, and everything that
-// expires. The disks and the backups are read at most once in diskInterval.
+// addResources adds to a report the free space of the disks, the state of the backups, everything that
+// expires, and the site's certificate authorities. The disks and the backups are read at most once in
+// diskInterval.
 func (r *Health) addResources(h *treev1.SiteHealth) {
 	now := time.Now()
 	if now.Sub(r.measuredAt) >= diskInterval {
@@ -79,9 +80,10 @@ func (r *Health) measureDisk(reported *treev1.Disk, dir string) *treev1.Disk {
 
 // steadyDisk returns the value to report for a disk, given the last reported value and a new measurement.
 //
-// Free space is reported in steps. A decrease is reported at once, but an increase only if it is at least two
-// steps. Otherwise a disk at the edge of a step would cause one report after another. A disk that is low on
-// space keeps the time at which it became low, so that this time causes no report of its own.
+// The measurement gives the free space in coarse steps. A decrease is reported at once, but an increase only
+// if it is at least two steps. Otherwise a disk at the edge of a step would cause one report after another. A
+// disk that is low on space keeps the time at which it became low, so that this time causes no report of its
+// own.
 func steadyDisk(reported, measured *treev1.Disk, now time.Time) *treev1.Disk {
 	if measured == nil {
 		return nil

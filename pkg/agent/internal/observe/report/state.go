@@ -12,7 +12,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 )
 
-// This file determines the state of a site that has no errors, and contains the texts about its pending refs.
+// This file determines the state of a site that has no errors. It also contains the texts about the site's
+// pending refs, which are refs that differ from the catalog or whose push is not published yet.
 
 // setState sets the state of a site in its report. reason may be nil.
 func setState(h *treev1.SiteHealth, state states.Site, reason *sentence.Sentence) {
@@ -22,6 +23,7 @@ func setState(h *treev1.SiteHealth, state states.Site, reason *sentence.Sentence
 
 // setProgress sets the state of a site that has no errors, according to the work that it still has to do.
 func (r *Health) setProgress(h *treev1.SiteHealth, pending *Tally) {
+	// head is the newest revision of headquarters that the leader knows.
 	head := r.Node.Roster().Head
 	switch {
 	case r.Config.Witness():
@@ -30,6 +32,7 @@ func (r *Health) setProgress(h *treev1.SiteHealth, pending *Tally) {
 		setState(h, states.SiteUnknown, sentence.New("starting", "the agent has just started, and reads the log of its group"))
 	case pending.toDeliver > 0:
 		reason := sentence.New("refs-to-deliver", "refs to deliver: %s", pending.toDeliver)
+		// If a rule of a registry forbids pulling one of the images, report that, too.
 		if _, p, ok := pending.forbidden.Min(); ok {
 			reason = sentence.Join(reason, causes.Reason(p))
 			h.Trouble = proto.CloneOf(p.GetTrouble())
@@ -68,6 +71,7 @@ func describeUnpublished(first string, p *treev1.PendingRef, n int) *sentence.Se
 	var what, others *sentence.Sentence
 	switch {
 	case p.GetUnread():
+		// The registry does not let the agent read the ref.
 		what = sentence.New("pushes-unknown", "newer pushes to %s are not known", first)
 	case p.GetReferrers():
 		what = sentence.New("unpublished-referrers", "new referrers of %s are not published", first)
@@ -83,8 +87,8 @@ func describeUnpublished(first string, p *treev1.PendingRef, n int) *sentence.Se
 	return sentence.Join(sentence.Colon(what, causes.Reason(p)), nextAttempt(p), others)
 }
 
-// nextAttempt returns a sentence with the time at which a ref is tried again. It returns nil while an attempt
-// is running.
+// nextAttempt returns a sentence with the time at which a ref is tried again. It returns nil if no attempt is
+// scheduled, for example because one is running.
 func nextAttempt(p *treev1.PendingRef) *sentence.Sentence {
 	if p.GetNextAttempt() == nil {
 		return nil

@@ -15,8 +15,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Tally counts the pending refs that a site reports. It is updated with each change of a ref, so that building
-// a report does not have to read all refs. The zero value is an empty tally.
+// Tally counts the pending refs that a site reports. These are the refs that differ from the catalog, or whose
+// push is not published yet. The tally is updated with each change of a ref, so that building a report does
+// not have to read all refs. The zero value is an empty tally.
 type Tally struct {
 	// bytesLeft is the sum of the bytes that the refs still have to fetch.
 	bytesLeft int64
@@ -52,6 +53,7 @@ func (t *Tally) replace(previous, current *treev1.PendingRef) {
 
 	// Keep a cause that only a person can remove, such as a quota, if the next attempt gets no further. That
 	// attempt may only have failed at an earlier step, for example at the link or at a registry that is down.
+	// The ref then stays listed under its old cause, in addition to any new one.
 	hasOtherFailure := current.GetAttempts() > 0 && !causes.LastsForImage(current.GetTrouble())
 	gotNoFurther := hasOtherFailure && current.GetBytesLeft() >= previous.GetBytesLeft()
 	lastingReport := t.failed.lastingFailure(ref)

@@ -27,9 +27,10 @@ const (
 	cacheTimePerRef = 600 * time.Microsecond
 )
 
-// Backlog counts the bytes that this site has not received yet, for each class of priority. It has to read the
-// manifests for that, because the size of a ref is known only while it is being delivered, and because refs
-// share blobs. It is safe for concurrent use.
+// Backlog counts the bytes that this site has not received yet, for each class of priority. It starts from the
+// pending refs, which are the refs that differ from the catalog. It has to read their manifests, because the
+// size of a ref is known only while it is being delivered, and because refs share blobs. It is safe for
+// concurrent use.
 type Backlog struct {
 	Refs    *refs.Table
 	Desired *desired.View
@@ -129,6 +130,7 @@ func (b *Backlog) missingBytes(images []image, seen map[string]bool) int64 {
 	var bytes, uniqueBytes, numRead int64
 	uniqueBlobs := map[string]int64{}
 	for _, image := range images[:min(len(images), maxSampleImages)] {
+		// The closure lists all manifests and blobs of the image, for the platforms that this site fetches.
 		closure, err := b.Desired.Platforms.Survey(context.Background(), cached, image.Descriptor)
 		if err != nil {
 			continue // the image's manifests have not arrived yet, so its size is estimated

@@ -16,6 +16,12 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
+// This file answers a request for the figures of links. Each member knows only its part of its group's link, which
+// is the bytes that it has exchanged itself. Part returns that. The leader collects the parts of its members and the
+// answers of the groups below, and combines them with Merge. Share caches the result.
+//
+// The field Unknown of a link is the reason why it has no reliable figures. It is empty if the link has them.
+
 // Part answers a request with only this site's part of its group's link. The response has no link if this
 // group is outside the requested part of the tree.
 func (s *Site) Part(req *adminv1.LinksRequest) *adminv1.LinksResponse {
@@ -28,9 +34,9 @@ func (s *Site) Part(req *adminv1.LinksRequest) *adminv1.LinksResponse {
 	return r
 }
 
-// Merge combines the answers of this site, of the other members and of the groups below into one response. The
-// response has a link for each of the given groups that is the group top or is below it. absent lists the
-// sites and groups that did not answer.
+// Merge combines the answers of this site, of the other members and of the groups below into one response. top
+// is the path of a group. The response has a link for each of the given groups that is top itself or is below
+// it. absent lists the sites and groups that did not answer.
 func (s *Site) Merge(
 	top string, groups []*treev1.GroupHealth, answers []*adminv1.LinksResponse, absent []*adminv1.Absent,
 ) *adminv1.LinksResponse {
@@ -77,6 +83,7 @@ func (s *Site) Merge(
 // The rates and the bytes are added up. Everything else is taken from the carrier, the member that fetches
 // content over the link, since each blob crosses the link once, however many members lack it.
 func sumParts(parts []*adminv1.Link, carrier string, absent []*adminv1.Absent) *adminv1.Link {
+	// Only the carrier's part has the field Carrier set.
 	link := parts[0]
 	for _, part := range parts {
 		if part.GetCarrier() != "" {
@@ -124,7 +131,8 @@ func sumParts(parts []*adminv1.Link, carrier string, absent []*adminv1.Absent) *
 }
 
 // whyUnknown returns why a group has not answered. If the group itself is not listed in absent, it returns the
-// reason of the nearest group above it that is listed.
+// reason of the nearest group above it that is listed, or else "not attached here". An entry of absent that
+// names no site is about a whole group.
 func whyUnknown(group string, absent []*adminv1.Absent) string {
 	for g := group; g != ""; g = grouppath.Parent(g) {
 		i := slices.IndexFunc(absent, func(a *adminv1.Absent) bool { return a.GetGroup() == g && a.GetSite() == "" })
@@ -154,7 +162,8 @@ type answerCache struct {
 // question contains the fields of a request on which the answer depends.
 type question struct {
 	group string
-	day   bool
+	// day is set if the samples of the last 24 hours are requested.
+	day bool
 }
 
 // cachedAnswer is the last answer to a question.

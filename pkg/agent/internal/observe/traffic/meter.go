@@ -52,7 +52,7 @@ type day struct {
 	// In and Out are the bytes that were received and sent.
 	In  [quartersPerDay]int64 `json:"in"`
 	Out [quartersPerDay]int64 `json:"out"`
-	// Limit is the highest rate that was allowed. It is nil if no rate was recorded.
+	// Limit is the highest rate that was allowed, in bits per second. An entry is nil if no rate was recorded.
 	Limit [quartersPerDay]*int64 `json:"limit"`
 	// Saved is the number of bytes that did not have to cross the link because of deltas.
 	Saved [quartersPerDay]int64 `json:"saved,omitzero"`
@@ -196,8 +196,8 @@ func (m *Meter) savings(now time.Time) (today, month int64) {
 	return m.sums(now, func(d *day, i int64) int64 { return d.Saved[i] })
 }
 
-// lastMonth returns the bytes and the savings of the month before now. bytes is nil if an older agent may have
-// removed days of that month.
+// lastMonth returns the bytes and the savings of the month before now. bytes is nil if an agent up to version
+// 0.3.0, which kept fewer days, may have removed days of that month.
 func (m *Meter) lastMonth(now time.Time) (bytes *int64, saved int64) {
 	begin := time.Date(now.Year(), now.Month()-1, 1, 0, 0, 0, 0, now.Location())
 	if m.mayHaveDropped(begin) {
@@ -210,8 +210,8 @@ func (m *Meter) lastMonth(now time.Time) (bytes *int64, saved int64) {
 	return &total, saved
 }
 
-// mayHaveDropped reports whether an older agent may have removed days since t. That is the case if it had
-// reached its limit of days, and all remaining days are later than t.
+// mayHaveDropped reports whether an agent up to version 0.3.0 may have removed days since t. That is the case
+// if it had reached its limit of oldMaxDays, and all remaining days are later than t.
 func (m *Meter) mayHaveDropped(t time.Time) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -44,6 +44,7 @@ func (s *Site) Collect(ch chan<- prometheus.Metric) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}
 
+	// The metrics need no samples of the last 24 hours.
 	link := s.OwnLink(false)
 	budgetByLink := map[string]*adminv1.LinkBudget{"parent": link.GetBudget(), "children": link.GetChildren()}
 	for name, b := range budgetByLink {
@@ -51,6 +52,7 @@ func (s *Site) Collect(ch chan<- prometheus.Metric) {
 		case b == nil:
 			// The link has no budget.
 		case b.GetRate() < 0:
+			// A negative rate means that there is no limit now.
 			gauge(descBudget, math.Inf(1), name)
 		default:
 			gauge(descBudget, float64(b.GetRate())/bitsPerByte, name)

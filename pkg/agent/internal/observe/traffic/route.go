@@ -26,8 +26,9 @@ func AddRoutes(links []*adminv1.Link, limits *budgets.Limits, fetching map[strin
 		}
 	}
 
-	// No more than a group's own backlog has to cross its link. If that backlog is not known, it sets no
-	// limit.
+	// linkAbove describes the link of a group further up. It delays nothing unless that group is fetching. No
+	// more than the group's own backlog has to cross it, and a backlog of 0 counts as not known, so it sets no
+	// limit. FastLink is a capacity so high that only the budgets determine the time.
 	linkAbove := func(group string) status.Link {
 		if !fetching[group] {
 			return status.Link{}

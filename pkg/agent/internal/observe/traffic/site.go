@@ -34,8 +34,8 @@ type Node interface {
 	Replayed() bool
 }
 
-// Site describes this site's part of the link between its group and the parent group. It is also a Prometheus
-// collector.
+// Site describes this site's part of the link between its group and the parent group: the bytes that the site
+// has exchanged, the limit of the link, and the backlog. It is also a Prometheus collector.
 type Site struct {
 	Config  *config.Config
 	Env     *env.Env
@@ -63,6 +63,7 @@ func (s *Site) Run(ctx context.Context) {
 		alive = wait.Sleep(ctx, time.Minute)
 
 		now := s.Env.Now()
+		// The budget is not known until the raft log has been replayed.
 		if s.Node.Replayed() {
 			s.Meter.noteLimit(now, s.currentLimit().rates().At(now))
 		}
@@ -173,6 +174,7 @@ func (s *Site) OwnLink(withSamples bool) *adminv1.Link {
 		link.Timezone, _ = now.Zone()
 	}
 
+	// The group may be attached to a fallback parent, and not to the parent in its path.
 	link.Parent = cmp.Or(roster.Parent, link.Parent)
 	link.Rate = s.Meter.rate(now)
 	link.BytesToday, link.BytesMonth = s.Meter.totals(now)

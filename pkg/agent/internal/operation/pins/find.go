@@ -22,14 +22,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// findImage returns the image of a pin, with its referrers. It looks in the live records of the repository,
-// then in the registries of headquarters, and last at the sites below. The error has codes.NotFound if the
-// image is unknown.
+// findImage returns the image of a pin, with its referrers. It looks in three places, in this order:
+//
+//  1. The records of the repository that have not expired, and are no tombstones (deleted for all groups).
+//  2. The registries of headquarters.
+//  3. The sites below, if a record once had the image.
+//
+// The error has codes.NotFound if the image is unknown, and codes.FailedPrecondition if it was purged or is
+// lost.
 func (r *Request) findImage(ctx context.Context, snap *catalog.Snapshot, pin catalog.Ref) (catalog.Target, error) {
 	digest := catalog.PinnedDigest(pin.Tag)
 
-	// If no live record has the image, remember a record that once had it. A record's history lists only digests,
-	// and no referrers. So prefer a deleted or expired record, and among these the record with the most referrers.
+	// If the first place does not have the image, remember a record that once had it in former. A record's
+	// history lists only digests, and no referrers. So prefer a deleted or expired record, and among these the
+	// record with the most referrers.
 	var former *catalogv1.Record
 	var referrers []*catalogv1.Descriptor
 	onlyInHistory := true
@@ -111,6 +117,7 @@ func (p *Pinner) ReadImage(ctx context.Context, pin catalog.Ref) (catalog.Target
 	}
 
 	digest := catalog.PinnedDigest(pin.Tag)
+	// Observe also accepts a digest in place of a tag.
 	served, err := p.Registry.Observe(ctx, catalog.Ref{Repository: pin.Repository, Tag: digest})
 	if local.IsClosed(err) { // the repository can't have any content in this registry
 		return catalog.Target{}, nil
@@ -138,6 +145,7 @@ func (r *Request) readImageAt(ctx context.Context, site string, pin catalog.Ref)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
+	// A request with the field Look publishes nothing. It only asks what the registry has.
 	stream, err := r.Router.Site(ctx, site).Publish(peers.OnBehalf(ctx, r.actor),
 		&adminv1.PublishRequest{Look: pin.String()})
 	if err != nil {
@@ -154,6 +162,7 @@ func (p *Pinner) findBelow(ctx context.Context, former *catalogv1.Record, digest
 	repo := former.GetRepository()
 	purpose := &transferv1.Purpose{Repository: repo, Tag: former.GetTag(), Revision: former.GetRevision(), Root: digest}
 	getManifest := func(ctx context.Context, d string) (registry.Manifest, error) {
+		// false lets a child group ask further sites if it does not have the manifest itself.
 		m, err := p.Sites.AskManifests(ctx, p.Sites.ChildrenWith(repo), purpose, d, false)
 		return registry.Manifest(m), err
 	}
@@ -185,9 +194,11 @@ func (p *Pinner) findBelow(ctx context.Context, former *catalogv1.Record, digest
 }
 
 // wholeImages maps each manifest that the records of a repository have or had to the image that it belongs to.
-// That image is the manifest itself if a record names it, and otherwise an index that contains it. If several
-// indexes contain the manifest, a pinned index is preferred. The manifests of an index that can't be read are
-// missing from the result.
+// Keys and values are digests. The image is the manifest itself if a record names it, and otherwise an index
+// that contains it. For example, the manifest for linux/amd64 maps to the index of all platforms.
+//
+// If several indexes contain the manifest, a pinned index is preferred. The manifests of an index that can't
+// be read are missing from the result.
 func (p *Pinner) wholeImages(ctx context.Context, repo string) map[string]string {
 	imageOf := map[string]string{}
 	// These are the digests that may be indexes.

@@ -77,11 +77,12 @@ func (r *Request) PinIDs(
 	return added, nil
 }
 
-// match is the image that an ID stands for in one repository.
+// match is the image that an image ID stands for in one repository.
 type match struct {
 	// image is the digest to pin.
 	image string
-	// isCurrent is true if a tag or a pin has the image now, so that nothing should prevent a new pin.
+	// isCurrent is true if a tag or a pin has the image now, and the repository is published and not in shadow
+	// mode. Nothing should then prevent a new pin.
 	isCurrent bool
 }
 
@@ -144,7 +145,11 @@ func (r *Request) repositoriesByName(ctx context.Context, groups []*adminv1.Tree
 }
 
 // pinID pins the image of one image ID, and returns a response for each repository in which it tried that. If
-// there is no such repository, it returns a single response with the reason.
+// there is no such repository, it returns a single response with the reason. reposByName is the result of
+// repositoriesByName, and matches that of catalogMatches.
+//
+// It looks for the digest among the images of records, and then inside their indexes. If no repository with
+// the name in the ID has the digest, it also asks the registries of headquarters for that name.
 func (r *Request) pinID(
 	ctx context.Context, id string, reposByName map[string][]*repository, matches map[string]map[string]match,
 ) []*adminv1.PublishResponse {
@@ -220,7 +225,10 @@ func (r *Request) repositoriesWithConfigOf(digest string, reposByName map[string
 }
 
 // pinFound pins an image in the repositories that are the keys of found, and appends the responses to results.
-// If any pin succeeds, the repositories that have lost the image count as skipped instead of failed.
+//
+// A repository that only had the image earlier may refuse the pin, for example because the content is lost.
+// That counts as skipped instead of failed if any other response, also one that was in results before, is no
+// failure.
 func (r *Request) pinFound(
 	ctx context.Context, found map[string]match, results []*adminv1.PublishResponse,
 ) []*adminv1.PublishResponse {

@@ -123,7 +123,9 @@ func (p *Pinner) NewRequest(actor string, minDuration time.Duration) (*Request, 
 	return &Request{Pinner: p, actor: actor, duration: minDuration, formerGroups: formerGroups}, nil
 }
 
-// Pin creates or extends a pin, and returns its record and the outcome: Pinned, Extended or Unchanged.
+// Pin creates or extends a pin, and returns its record and the outcome: Pinned, Extended or Unchanged. ref is
+// the pin's own ref, as catalog.PinRef returns it. Extended means that the pin now lasts longer, or is for
+// more groups.
 func (r *Request) Pin(ctx context.Context, ref catalog.Ref) (rec *catalogv1.Record, outcome string, err error) {
 	switch {
 	case !r.Desired.Publishes(catalog.Ref{Repository: ref.Repository}):
@@ -133,6 +135,7 @@ func (r *Request) Pin(ctx context.Context, ref catalog.Ref) (rec *catalogv1.Reco
 			"%s is in shadow mode, and a pin needs a tag in the registry; cut the repository over first", ref.Repository)
 	}
 
+	// Try again whenever the record has changed during the attempt.
 	rec, err = reconciler.WhileChanged(ctx, r.Env, r.Node.DiskTrouble, func() (rec *catalogv1.Record, err error) {
 		rec, outcome, err = r.tryPin(ctx, ref)
 		return rec, err
@@ -203,7 +206,7 @@ func (r *Request) tryPin(ctx context.Context, ref catalog.Ref) (*catalogv1.Recor
 		return nil, "", err
 	}
 
-	// The change has no origin, since no registry has the tag yet.
+	// The change has no origin, which is the site where a tag was pushed, since no registry has the tag yet.
 	rec, err := r.Publisher.ProposePublish(ctx, &catalogv1.Publish{
 		Expect:     existing.GetRevision(),
 		Repository: ref.Repository,
@@ -239,12 +242,15 @@ func (r *Request) approvedGroups(snap *catalog.Snapshot, pin catalog.Ref) (group
 	rolledBack := snap.RolledBack(digest) != nil
 	for rec := range snap.Repository(pin.Repository) {
 		if catalog.SignedDigest(rec.GetTag()) != "" {
-			continue // such tags reach all groups without an approval
+			// Tags of signatures reach all groups without an approval.
+			continue
 		}
+		// The record's own image goes to every group for which no promotion or staged push has chosen another.
 		if catalog.TagDigest(rec) == digest && !rolledBack {
 			return nil, true
 		}
 		for g := range snap.Groups() {
+			// ShownBy returns the digest that the group should serve.
 			if catalog.ShownBy(rec, g.GetPath()) == digest {
 				groups = append(groups, g.GetPath())
 			}
@@ -309,8 +315,8 @@ func (p *Pinner) describeLimits(rec *catalogv1.Record) string {
 			"pin the image again when all sites answer, or sign it again"
 	}
 
-	// The record of a pin that is only for some groups is marked as deleted, and gives these groups the image
-	// through its releases.
+	// The record of a pin that is only for some groups is marked as deleted. It gives these groups the image
+	// through its releases, which are entries that override the record for the groups that they name.
 	isForSomeGroups := catalog.IsPin(rec) && rec.GetDeleted()
 	lacksPin := func(g *catalogv1.Group) bool { return catalog.ShownBy(rec, g.GetPath()) == "" }
 	if !isForSomeGroups || !slices.ContainsFunc(slices.Collect(snap.Groups()), lacksPin) {
@@ -334,9 +340,9 @@ func (p *Pinner) EndPins(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 
-	// After a change of the catalog, only the records that have changed since the position in seen are
-	// checked. When the timer fires, all records are checked again. No pin ends before nextCheck, which is
-	// zero if no pin has an end.
+	// seen is the epoch and the revision of the catalog at the last check. After a change of the catalog, only
+	// the records that have changed since then are checked. When the timer fires, all records are checked
+	// again. No pin ends before nextCheck, which is zero if no pin has an end.
 	var seen *catalogv1.Position
 	var nextCheck time.Time
 	for {
@@ -349,11 +355,13 @@ func (p *Pinner) EndPins(ctx context.Context) {
 		}
 
 		snap := p.Node.Catalog()
+		// This is also true if seen is nil, so each full check computes nextCheck again.
 		if seen.GetEpoch() != snap.Position().GetEpoch() {
 			seen = nil
 			nextCheck = time.Time{}
 		}
 
+		// The marked records include all pins, and leave out most other records.
 		for rec := range snap.MarkedSince(seen.GetRevision()) {
 			at, hasEnd := p.endIfDue(ctx, rec)
 			if !hasEnd {
@@ -375,11 +383,14 @@ func (p *Pinner) EndPins(ctx context.Context) {
 // limit afterwards. In that case, nextCheck is the time at which to call endIfDue again.
 func (p *Pinner) endIfDue(ctx context.Context, rec *catalogv1.Record) (nextCheck time.Time, hasEnd bool) {
 	until := catalog.PinnedUntil(rec)
+	// Believed is the current time, except that it stands still while this machine's clock is in doubt.
 	if until == nil || p.Env.Believed().Before(until.AsTime()) {
 		return until.AsTime(), until != nil
 	}
 
 	if p.Node.IsRoot() {
+		// The empty origin means that the deletion was requested, and not found in a registry. The last
+		// argument is recorded as the actor.
 		_, err := p.Publisher.Unpublish(ctx, catalog.RefOf(rec), rec, "", "the end of its time")
 		if err == nil {
 			return time.Time{}, false

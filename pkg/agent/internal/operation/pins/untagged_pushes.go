@@ -81,7 +81,8 @@ func (p *Pinner) RecordPush(ev registry.Event) {
 	p.Pushed.Set()
 }
 
-// PinPushes pins images that are pushed without a tag, until ctx ends.
+// PinPushes pins images that are pushed without a tag, until ctx ends. If publish.digests is empty, it returns
+// as soon as the list is empty.
 func (p *Pinner) PinPushes(ctx context.Context) {
 	var lastSearch time.Time
 	searchInterval := sweepsPerSearch * time.Duration(p.Config.Sweep.Interval)
@@ -165,6 +166,7 @@ func (p *Pinner) searchMissed(ctx context.Context) error {
 // processPushes processes the listed pushes to the repositories that are quiet. It reports whether the list
 // may still have pushes that wait.
 func (p *Pinner) processPushes(ctx context.Context) (waiting bool, err error) {
+	// If this fails, the error is returned at the end, together with those of the repositories.
 	stored, err := p.Store.Values(pushKeyPrefix)
 	// Group the pushes by repository. The store returns the keys without their prefix.
 	repos := map[string]map[string]time.Time{}
@@ -193,13 +195,15 @@ func (p *Pinner) processPushes(ctx context.Context) (waiting bool, err error) {
 // pushes from the list. pushes has the time of each push. Its keys are digests, followed by taggedSuffix if
 // the push had a tag.
 func (p *Pinner) processRepository(ctx context.Context, repo string, pushes map[string]time.Time) error {
+	// The duration 0 makes pins that do not end.
 	request, err := p.NewRequest(automaticActor, 0)
 	if err != nil {
 		return err
 	}
 
-	// covered has a value for each manifest that needs no pin, because it belongs to a record, a conflict, a push
-	// with a tag or a pushed index. The records also cover all manifests that this agent puts into the registry.
+	// covered has a value for each manifest that needs no pin, because it belongs to a record, a conflict, a
+	// push with a tag or a pushed index. It only matters that the value is not empty. The records also cover
+	// all manifests that this agent puts into the registry.
 	covered := p.wholeImages(ctx, repo)
 	for c := range p.Node.Catalog().AllConflicts() {
 		covered[c.GetTarget().GetDigest()] = "a conflict"
@@ -232,6 +236,7 @@ func (p *Pinner) processRepository(ctx context.Context, repo string, pushes map[
 	var errs []error
 	for push, pushedAt := range pushes {
 		if p.Env.Since(pushedAt) < quietTime {
+			// This push is too recent, so it stays in the list.
 			continue
 		}
 
@@ -280,6 +285,7 @@ func (p *Pinner) endAutomaticPin(ctx context.Context, pin catalog.Ref) error {
 		return nil
 	}
 
+	// The empty origin means that the deletion was requested, and not found in a registry.
 	_, err := p.Publisher.Unpublish(ctx, pin, rec, "", automaticActor)
 	return err
 }

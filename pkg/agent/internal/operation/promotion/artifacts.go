@@ -20,8 +20,10 @@ import (
 // artifactsTimeout limits the time for reading all artifacts of a release.
 const artifactsTimeout = 10 * time.Second
 
-// CheckArtifacts returns warnings about the Kubernetes manifests and Helm charts in a rollout that clusters
-// could not deploy afterwards. A last warning names the artifacts that it could not read.
+// CheckArtifacts returns warnings about the artifacts in a rollout that clusters could not deploy afterwards.
+// An artifact is a Helm chart, or a set of Kubernetes manifests, that is stored like an image. Manifests may
+// name images that a group will lack, and a chart may get a tag that Helm can't pull. A last warning names the
+// artifacts that could not be read.
 func (pl *Planner) CheckArtifacts(ctx context.Context, r *catalogv1.Rollout) (warnings []string) {
 	ctx, cancel := context.WithTimeout(ctx, artifactsTimeout)
 	defer cancel()
@@ -45,8 +47,9 @@ func (pl *Planner) CheckArtifacts(ctx context.Context, r *catalogv1.Rollout) (wa
 	return warnings
 }
 
-// checkArtifact returns the warnings about one item of a rollout. It also returns an error if it could not
-// read the whole item. The warnings are then about the part that it has read.
+// checkArtifact returns the warnings about one item of a rollout. after predicts which images the groups will
+// have after the rollout. If it could not read the whole item, it also returns an error. The warnings are then
+// about the part that it has read.
 func (pl *Planner) checkArtifact(ctx context.Context, item *catalogv1.RolloutItem, after *outcome) ([]string, error) {
 	if desired.IsIndex(item.GetTarget()) {
 		return nil, nil
@@ -74,8 +77,8 @@ func (pl *Planner) checkArtifact(ctx context.Context, item *catalogv1.RolloutIte
 	return warnings, cmp.Or(err, ctx.Err())
 }
 
-// openLayer opens a layer in this site's registry. If the repository lacks the layer, it tries the private
-// repository of holds, where staged content may be kept.
+// openLayer opens a whole layer in this site's registry. If the repository lacks the layer, it may try
+// fanout's own repository, registry.HeldRepository, where staged content can be kept until its promotion.
 func (pl *Planner) openLayer(ctx context.Context, repository, digest string) (io.ReadCloser, error) {
 	if pl.Registry == nil {
 		return nil, registry.ErrNotFound

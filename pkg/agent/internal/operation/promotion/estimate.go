@@ -39,7 +39,8 @@ func (pl *Planner) missingBytes(
 // missing content, or to -1 if that is not known. It adds a warning to a site's checks if a budget stops the
 // transfer now, or makes it too slow for the deadline of the site's wave.
 //
-// ready[i] is the answer of sites[i], and may be nil.
+// ready[i] is the answer of sites[i] to the question whether it is ready for the rollout. It has the measured
+// rate of the link and the bytes that deltas should save. It is nil if the site has not answered.
 func estimateTransferTimes(
 	r *catalogv1.Rollout, sites []*adminv1.PreflightSite, ready []*adminv1.ReadyResponse, limits *budgets.Limits,
 	now time.Time,
@@ -73,7 +74,8 @@ func estimateTransferTimes(
 	}
 
 	for _, site := range sites {
-		// Budgets apply only if content has to cross the group's link.
+		// The route is the links that the content crosses, from the group's own link upwards. Budgets apply
+		// only if content has to cross the group's link.
 		ownLink := status.Link{Bytes: bytesToFetch(site), Capacity: links[site.GetGroup()].Capacity}
 		route := []status.Link{ownLink}
 		routeLimits := budgets.Route(nil)
@@ -87,6 +89,7 @@ func estimateTransferTimes(
 			site.Seconds = end.Sub(now).Seconds()
 		}
 
+		// limit describes the budget that limits the transfer, or is nil. Its field Mend is the suggested fix.
 		limit, stops := routeLimits.Explain(now)
 		if stops {
 			site.Checks = append(site.Checks, diagnose.Warn("budget", limit.GetSummary()+"; that time does not count for the "+

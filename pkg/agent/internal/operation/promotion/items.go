@@ -19,9 +19,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Items returns the items of the rollout for a request, and warnings for the user. An item is a ref and the
-// image that it should get. Unless the request is a dry run, Items first publishes the pushes of these refs
-// that the catalog does not have yet.
+// Items returns the items of the rollout for a request, and warnings for the user. Unless the request is a dry
+// run, it first publishes the pushes of the requested refs that the catalog does not have yet.
+//
+// An item is a ref and the image that it should get, which is taken from a source ref. For example, "promote
+// shop/web:1.4 --as live" gives one item. Its source is shop/web:1.4, and the ref that moves is shop/web:live.
 func (pl *Planner) Items(
 	ctx context.Context, req *adminv1.StartRolloutRequest, actor string,
 ) ([]*catalogv1.RolloutItem, []string, error) {
@@ -134,6 +136,7 @@ func (pl *Planner) resolveSource(
 		return nil, overview.ExpiredError(ref)
 	}
 
+	// projected is the record as it applies to headquarters' own group.
 	projected := catalog.Project(rec, pl.Config.Group)
 	if digest == "" {
 		if projected.GetDeleted() {
@@ -145,6 +148,7 @@ func (pl *Planner) resolveSource(
 		return item, nil
 	}
 
+	// Content returns the images that the record gives to any group now.
 	for _, t := range catalog.Content(rec) {
 		if t.Descriptor.GetDigest() == digest {
 			item.Target = t.Descriptor
@@ -177,6 +181,7 @@ func (pl *Planner) readEarlierImage(ctx context.Context, ref catalog.Ref, digest
 			"%s is a witness without a registry, and can't check whether %s still exists; ask another agent of "+
 				"headquarters, or push it again", pl.Config.Site, digest)
 	}
+	// If the image is kept in fanout's own repository for held images, copy it back to the ref's repository.
 	if err := pl.Registry.Restore(ctx, ref.Repository, digest); err != nil {
 		return nil, pl.Explainer.CallerError(ctx, ref, err)
 	}
@@ -207,6 +212,8 @@ func (pl *Planner) readEarlierImage(ctx context.Context, ref catalog.Ref, digest
 
 // wasReleased reports whether a rollout that is still kept gave an image to a ref, or replaced that image
 // there. The record alone is not enough, since its history has only the last digests.
+//
+// An archived rollout is decoded without its groups, so only the images that it gave count.
 func wasReleased(snap *catalog.Snapshot, ref catalog.Ref, digest string) bool {
 	mentionsImage := func(r *catalogv1.Rollout) bool {
 		for i, item := range r.GetItems() {

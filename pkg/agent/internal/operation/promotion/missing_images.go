@@ -31,7 +31,8 @@ type outcome struct {
 	planner *Planner
 	snap    *catalog.Snapshot
 	groups  []*catalogv1.RolloutGroup
-	items   []*catalogv1.RolloutItem // It includes the unchanged items.
+	// items includes the unchanged items, whose images all groups serve already.
+	items []*catalogv1.RolloutItem
 }
 
 func (pl *Planner) outcomeOf(r *catalogv1.Rollout) *outcome {
@@ -129,17 +130,19 @@ func (o *outcome) hasRepository(repository string) bool {
 	return slices.ContainsFunc(o.items, func(it *catalogv1.RolloutItem) bool { return it.GetRepository() == repository })
 }
 
-// holder is a tag through which a group can have an image.
+// holder is a tag through which a group can have an image. It is either a tag that the rollout moves, or
+// another tag of the repository.
 type holder struct {
-	ref    catalog.Ref
+	ref catalog.Ref
+	// digest is the image under the tag. It is empty for a tag that the rollout moves.
 	digest string
-	// record is nil if the rollout gives the tag to all its groups. The digest is then not needed, and is
-	// empty.
+	// record is the tag's record. It is nil for a tag that the rollout moves, since all its groups then get
+	// the image.
 	record *catalogv1.Record
 }
 
-// isAt reports whether the tag points to the image in a group after the rollout, if the group subscribes to
-// it.
+// isAt reports whether a group should serve the image under this tag after the rollout. It does not check that
+// the group subscribes to the tag.
 func (h holder) isAt(group string) bool {
 	return h.record == nil || catalog.ShownBy(h.record, group) == h.digest
 }
@@ -207,7 +210,8 @@ func (o *outcome) isSubscribed(group string, h holder) bool {
 	return h.record == nil || o.planner.Desired.KeptAt(group, h.ref)
 }
 
-// suggestFix returns advice on how a group can get an image that it would lack.
+// suggestFix returns advice on how a group can get an image that it would lack. holders is the result of
+// holdersOf for that image.
 func (o *outcome) suggestFix(image manifests.Image, holders []holder, group string) string {
 	isOffered := slices.ContainsFunc(holders, func(h holder) bool { return h.isAt(group) })
 	switch {

@@ -61,6 +61,7 @@ type requestedRef struct {
 // isInCatalog reports whether the user named a digest that the ref's record has or had. No registry has to be
 // asked for such a ref.
 func (pl *Planner) isInCatalog(requested requestedRef) bool {
+	// raw is the record for all groups, and rec is the same record as it applies to headquarters.
 	raw, rec := pl.Desired.Record(requested.ref)
 	for _, t := range catalog.Content(raw) {
 		if t.Descriptor.GetDigest() == requested.digest {
@@ -119,7 +120,8 @@ func (pl *Planner) lookUpAtAny(ctx context.Context, sites []string, ref catalog.
 
 // publishNewestPushes asks the registries of headquarters for pushes of some refs that the catalog does not
 // have yet, and publishes them. For a dry run, it publishes nothing and returns the pushes instead. It fails
-// if a push that is newer than the catalog can't be promoted, or can't be ruled out.
+// if such a push can't be published, or if a registry that does not answer may have one (see
+// checkSilentMember).
 func (pl *Planner) publishNewestPushes(
 	ctx context.Context, refs []requestedRef, actor string, req *adminv1.StartRolloutRequest,
 ) (pushes map[catalog.Ref]*newPush, warnings []string, err error) {
@@ -231,7 +233,8 @@ func NeverMoved(rec *catalogv1.Record) bool {
 // err. It returns a warning if so, and otherwise an error. The promotion may continue if:
 //
 //   - the member's version is too old for lookups;
-//   - found is true, which means that the image was found without that member;
+//   - isImageDecided is true: another registry has a new push, or the user skips offline sites and the tag has only
+//     ever had one image;
 //   - the record was published after the contact was lost, so that it is newer than anything there; or
 //   - the member probably shares this site's registry.
 func (pl *Planner) checkSilentMember(
@@ -250,7 +253,8 @@ func (pl *Planner) checkSilentMember(
 	return "", status.Errorf(codes.FailedPrecondition, "%s%s", message, pl.adviceForPublished(requested))
 }
 
-// publishedAfterLoss reports whether a record was published after the contact with a member was lost.
+// publishedAfterLoss reports whether a record was published after a member became unreachable, or could no
+// longer read its registry.
 func (pl *Planner) publishedAfterLoss(rec *catalogv1.Record, site string) bool {
 	published := rec.GetPublishedAt().AsTime()
 	if lost := pl.lostSince(site); !lost.IsZero() {
@@ -280,8 +284,8 @@ func (pl *Planner) lostSince(site string) time.Time {
 }
 
 // adviceForPublished returns the end of an error message about a newer push. It explains how to promote the
-// image that the catalog has instead. It returns "" if the user named a digest, or if the catalog has no
-// image.
+// image that the catalog has instead, or says that this image was rolled back. It returns "" if the user named
+// a digest, or if the catalog has no image.
 func (pl *Planner) adviceForPublished(requested requestedRef) string {
 	_, rec := pl.Desired.Record(requested.ref)
 	if requested.digest != "" || rec == nil || rec.GetDeleted() {

@@ -34,8 +34,10 @@ const (
 
 // expandPatterns replaces each pattern in refs, such as "shop/*:1.4", by the refs that match it. These are the
 // refs that headquarters serves, and the refs that were pushed there and are not published yet. A warning
-// names the repositories that match but lack the tag. If refs names a repository explicitly, the patterns do
-// not apply to it.
+// names the repositories that match but lack the tag, and a pattern that matches no image is an error.
+//
+// If refs names a repository explicitly, the patterns do not apply to it. So "shop/*:1.4 shop/db:1.3" takes
+// only the tag 1.3 of shop/db.
 func (pl *Planner) expandPatterns(
 	ctx context.Context, refs []string, user string,
 ) (expanded, warnings []string, err error) {
@@ -185,8 +187,8 @@ func (pl *Planner) findPushedRefs(
 	return askAll(ctx, slices.Sorted(maps.Keys(membersByFirst)), refs, hasPush)
 }
 
-// askAll asks each member about each ref, and returns the refs that any member serves. missed describes the
-// first member that could not be asked about all refs, and is empty if there is none.
+// askAll calls serves for each member and each ref, and returns the refs for which any call returned true.
+// missed describes the first member that could not be asked about all refs, and is empty if there is none.
 //
 // Only the time is limited, and not the number of refs, since a release must not leave out a service because
 // there are many. A member that hangs does not keep the others from being asked.

@@ -38,8 +38,8 @@ func (pl *Planner) CheckPlan(
 			}
 		}
 
-		// A plan that can't be resolved yet is still stored, since the groups or the configuration may follow
-		// later.
+		// To resolve a plan means to assign the groups that exist now to its waves. A plan for which that
+		// fails is still stored, since the groups or the configuration may follow later.
 		resolved, advice, err := plan.Resolve(p, groups)
 		if err == nil {
 			err = rollout.AllowedChecks(pl.Config.Rollouts.Checks, pl.Node.Catalog().Level(), resolved)
@@ -86,6 +86,7 @@ func (pl *Planner) planGroups(health tree.HealthView) (out []plan.Group) {
 func (pl *Planner) planOf(req *adminv1.StartRolloutRequest) (*plan.Plan, error) {
 	name := cmp.Or(req.GetPlanName(), "plan")
 	file := req.GetPlan()
+	// If the request is for a release file, the field Plan contains that whole file.
 	if len(file) > 0 && req.GetRelease() != nil {
 		r, err := plan.ParseRelease(name, file, time.LoadLocation)
 		if err != nil {

@@ -42,7 +42,11 @@ type itemContent struct {
 }
 
 // Preflight describes each site that a rollout would wait for: its state, the images that it serves now, the
-// content that it lacks, and whether it is ready to receive that content.
+// content that it lacks, and whether it is ready to receive that content. It is part of a dry run.
+//
+// It starts from the sites' last reports. It then asks each site whether it is ready, estimates the transfer
+// times, and adds warnings. In the result, Shows has the digest that the site serves now for each item of the
+// rollout.
 func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor string) []*adminv1.PreflightSite {
 	snap := pl.Node.Catalog()
 	var refs []catalog.Ref
@@ -58,6 +62,8 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 	for _, g := range r.GetGroups() {
 		waveOf[g.GetGroup()] = r.GetWaves()[g.GetWave()].GetName()
 	}
+
+	// Ask the sites what their registries serve now. false means that this is a single call, and no watch.
 	servedAt := map[string][]*adminv1.SiteRef{}
 	for _, s := range pl.Overview.RolloutSites(ctx, false, r) {
 		servedAt[s.GetSite()] = s.GetRefs()[:len(refs)] // the refs of the unchanged items follow, and are cut off
@@ -65,6 +71,7 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 
 	// Describe each site by its last report. needs[i] is the content that sites[i] needs.
 	view := pl.Node.Health(refs...)
+	// Takeovers name the repositories in which a site in shadow mode delivers after all.
 	takeovers := catalog.Takeovers(snap.Access())
 	var sites []*adminv1.PreflightSite
 	var needs [][]*adminv1.Need
@@ -100,7 +107,8 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 				Digest:     item.GetTarget().GetDigest(),
 			}
 
-			// An image from another repository is only mounted, but a quota counts all of its bytes.
+			// An image from another repository is only mounted, but a quota counts all of its bytes. Counted
+			// is the number of bytes that may count against the quota.
 			isFromOtherRepository := item.GetRepository() != item.GetSourceRepository()
 			isServed := site.Shows[i] == item.GetTarget().GetDigest()
 			if isFromOtherRepository && !isServed && pl.Overview.InScope(health.GetGroup(), item.GetRepository()) {
@@ -146,7 +154,8 @@ func (pl *Planner) addSiteWarnings(
 }
 
 // refsNotRefilled returns the refs of a rollout whose previous image a site of headquarters still lacks after
-// a restore from a backup. It returns nil for the sites of other groups.
+// a restore from a backup. The previous image is the one that the site should serve until the rollout, and to
+// which a rollback would return. The result is nil for the sites of other groups.
 func (pl *Planner) refsNotRefilled(
 	snap *catalog.Snapshot, r *catalogv1.Rollout, site *adminv1.PreflightSite,
 ) (refs []string) {

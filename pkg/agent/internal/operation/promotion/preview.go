@@ -28,9 +28,13 @@ const (
 	maxDetailed = 5
 )
 
-// servedImage is the image that some groups serve before an item is promoted. If the groups have the item's
-// ref, it is the image of that ref, and tag is empty. Otherwise it is the image of the newest tag in the
-// repository.
+// servedImage is the image that some groups serve before an item is promoted, and with which the new image is
+// compared. There are two cases:
+//
+//   - The groups have the item's ref, such as web:live. digest is the image of that ref, and tag is empty.
+//   - The ref is new, such as web:1.5. digest and tag are those of the repository's newest tag, such as 1.4.
+//
+// Both are empty if the groups serve no tag of the repository.
 type servedImage struct{ digest, tag string }
 
 // Preview completes the response to a dry run. It adds the images that the waves serve now, whether the sites
@@ -52,8 +56,8 @@ func (pl *Planner) Preview(ctx context.Context, resp *adminv1.StartRolloutRespon
 	}
 }
 
-// Versions describes for each ref of a rollout which images the waves serve now, and which image they would
-// get.
+// Versions describes for each ref of a rollout which images the waves serve now (the field Now), and which
+// image they would get (the field To). It also marks the downgrades.
 func (pl *Planner) Versions(ctx context.Context, r *catalogv1.Rollout) []*adminv1.VersionChange {
 	ctx, cancel := context.WithTimeout(ctx, imagesTimeout)
 	defer cancel()
@@ -183,6 +187,9 @@ func newestTag(tags []*catalogv1.Record, group string) servedImage {
 
 // isOnlyPushed reports whether a group has the image of a record through a push, while other groups wait for
 // its promotion.
+//
+// A record's releases are entries that give some groups another image, and the last one that names a group
+// applies. An entry without a rollout comes from a push to a staged repository.
 func isOnlyPushed(rec *catalogv1.Record, group string) bool {
 	for _, rel := range slices.Backward(rec.GetReleases()) {
 		if slices.Contains(rel.GetGroups(), group) {

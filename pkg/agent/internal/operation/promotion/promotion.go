@@ -27,7 +27,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// Planner plans promotions. It runs at the leader of headquarters.
+// Planner plans promotions. It runs at the leader of headquarters. Its main methods are these:
+//
+//   - Items finds the refs and their images, and Plan assigns the groups to waves.
+//   - FindReleased, FindRunning and SplitUnchanged recognize what has been done already.
+//   - CheckUnderWay, CheckReporters and ReportSuperseded refuse the request or warn of its effects.
+//   - Preview completes the response to a dry run.
 type Planner struct {
 	Config    *config.Config
 	Env       *env.Env

@@ -16,15 +16,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A release file lists the images that a product should have. Its name stays the same from version to version.
-// So the past rollouts with that name show whether a file is applied for the first time. Files are compared by
-// their SHA-256.
+// A release file lists the images that a product should have. Its name is that of the product, and stays the
+// same from version to version. For each file that was applied, the catalog remembers a catalogv1.Released,
+// with the file's SHA-256 and its rollout. These entries show whether a file is applied for the first time.
 
 // FindReleased returns the response to a request whose release file is the one that was applied last. It
-// returns nil if a rollout has to start.
+// returns nil if the request must be planned as usual, which includes a request without a release file, and
+// one with the option --again.
 //
-// It refuses an older file unless the request has the option --again. Otherwise, a pipeline that applies all
-// the files that it finds would bring back an old release.
+// It refuses a file that was applied before the last one. Otherwise, a pipeline that applies all the files
+// that it finds would bring back an old release.
 func (pl *Planner) FindReleased(
 	ctx context.Context, req *adminv1.StartRolloutRequest,
 ) (*adminv1.StartRolloutResponse, error) {
@@ -72,6 +73,7 @@ func (pl *Planner) FindReleased(
 
 		advice := "to go back to it, add --again"
 		r := snap.Rollout(lastApplied.GetRollout())
+		// A rollout is settled once its result is final.
 		canRollBack := r != nil && !r.GetSettled()
 		if canRollBack && directlyFollows(past, lastApplied, file.GetSha256()) {
 			advice = "to go back, roll back " + lastApplied.GetRollout() + ", or add --again"
@@ -101,7 +103,8 @@ func isInEffect(released *catalogv1.Released) bool {
 }
 
 // directlyFollows reports whether the groups had the file with the given hash just before the release next. A
-// rollback of next then returns them to that file.
+// rollback of next then returns them to that file. next must be an element of past, which is ordered from old
+// to new.
 func directlyFollows(past []*catalogv1.Released, next *catalogv1.Released, fileHash string) bool {
 	for _, released := range slices.Backward(past[:slices.Index(past, next)]) {
 		if isInEffect(released) {

@@ -80,7 +80,7 @@ type waveUsage struct {
 }
 
 // askUsage asks some groups which repositories of a release they run. It leaves out the groups that do not
-// answer in time, since the preflight reports these.
+// answer in time, since Preflight reports the sites that do not answer.
 func (pl *Planner) askUsage(ctx context.Context, groups []string, items []*catalogv1.RolloutItem) waveUsage {
 	usage := waveUsage{groupCount: len(groups)}
 	used := map[string]bool{}
@@ -125,7 +125,8 @@ func (pl *Planner) askGroups(
 		replacedIn := rollout.Replaced(pl.Node.Catalog(), pl.Env.Now(), item)
 		for i, group := range groups {
 			if pl.subscribes(group, refOfItem(item)) {
-				// The release has no revision yet, so all workloads are older than it.
+				// ReleasedRevision is the revision at which the tag moved. The release has not started, so the
+				// largest value makes all workloads count as older than it.
 				subjects[i] = append(subjects[i], &adminv1.RunningSubject{
 					Repository:       item.GetRepository(),
 					Tag:              item.GetTag(),
@@ -197,6 +198,8 @@ func (pl *Planner) subscribesToAny(group string, items []*catalogv1.RolloutItem)
 	})
 }
 
+// subscribes reports whether a group subscribes to a ref's repository, and its filter subscribe.tags selects
+// the tag.
 func (pl *Planner) subscribes(group string, ref catalog.Ref) bool {
 	return pl.Overview.InScope(group, ref.Repository) && pl.Desired.SelectedAt(group, ref)
 }

@@ -12,8 +12,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
-// A CI system repeats a job whose runner has died, while the rollout of the first attempt continues. Nothing is stored
-// for this: the second attempt recognizes that rollout by its images and its plan.
+// A CI system repeats a job whose runner has died, while the rollout of the first attempt continues. This file
+// lets the second attempt find that rollout. Nothing is stored for this: the rollout is recognized by its
+// images and its plan.
 
 // FindRunning returns the running rollout that does exactly what a request asks for. It returns nil if there
 // is none, or if the request does not accept a running rollout. resolved is the request's plan with its
@@ -82,6 +83,7 @@ func startedWith(r *catalogv1.Rollout, written *plan.Plan, resolved *catalogv1.P
 	}
 
 	// The limits of a wave may be percentages, so they are computed again for the wave's size at the start.
+	// Down and Up say how they are rounded.
 	resolvedAtStart := proto.CloneOf(resolved)
 	resolvedAtStart.AllGroups = r.GetPlan().GetAllGroups()
 	for i, w := range resolvedAtStart.GetWaves() {

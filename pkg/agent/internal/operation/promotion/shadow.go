@@ -12,8 +12,10 @@ import (
 )
 
 // describeShadowedTags describes which tags of a rollout a site does not get because it is in shadow mode,
-// where the agent does not change the registry. It returns "" if there are no such tags. served has the digest
-// that the site serves now for each item.
+// where the agent does not change the registry. It returns "" if there are no such tags.
+//
+// takeovers name the repositories in which such a site delivers after all. served has the digest that the site
+// serves now for each item.
 func (pl *Planner) describeShadowedTags(
 	takeovers []catalog.Takeover, r *catalogv1.Rollout, health *treev1.SiteHealth, served []string,
 ) string {
@@ -46,6 +48,7 @@ func (pl *Planner) isAllInShadowMode(r *catalogv1.Rollout) bool {
 	for _, h := range pl.Node.Health().Sites {
 		isSiteGroup := func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == h.GetGroup() }
 		isInRollout := slices.ContainsFunc(r.GetGroups(), isSiteGroup)
+		// The registry type "none" means a witness.
 		if !isInRollout || h.GetRegistryType() == "none" {
 			continue
 		}

@@ -16,8 +16,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Plan parses the plan of a request, or takes the default plan, and resolves it with the groups that
-// headquarters knows. It fails if the plan has checks that headquarters does not allow.
+// Plan parses the plan of a request, or takes the default plan, and resolves it: it assigns the groups that
+// headquarters knows to the waves. It fails if the plan has checks that headquarters does not allow.
 func (pl *Planner) Plan(
 	req *adminv1.StartRolloutRequest, health tree.HealthView,
 ) (*catalogv1.Plan, []plan.Warning, error) {
@@ -40,7 +40,8 @@ func (pl *Planner) Plan(
 // response. It also adds a warning for each rollout in which that happened.
 //
 // It leaves out a rollout if the promotion has a new version of one of that rollout's images. The new version
-// counts as the fix, so the other images may ship again. The fix may be among the unchanged items.
+// counts as the fix, so the other images may ship again. The fix may also be in unchanged, the items that all
+// groups serve already.
 func (pl *Planner) ReportRolledBack(items, unchanged []*catalogv1.RolloutItem, resp *adminv1.StartRolloutResponse) {
 	snap := pl.Node.Catalog()
 	var rolledBack []*catalogv1.Rollout
@@ -110,6 +111,7 @@ func PlannedRollout(snap *catalog.Snapshot, given *catalogv1.Rollout, actor stri
 			g := &catalogv1.RolloutGroup{Group: path, Wave: uint32(i), Phase: catalog.GroupPending}
 			for _, item := range r.GetItems() {
 				rec, _ := snap.Get(refOfItem(item))
+				// Before has the digest that the group should serve now for each item.
 				g.Before = append(g.Before, catalog.ShownBy(rec, path))
 			}
 			r.Groups = append(r.Groups, g)

@@ -16,8 +16,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// ReportSuperseded checks the options --supersede and --others of a promotion. It then adds rollouts, which
-// the promotion ends or takes refs from, to the response, with a warning for each. It does not end them.
+// With --supersede, a promotion takes its refs away from the rollouts that still have them. Such a rollout may have
+// other refs, too. For example, it releases web and db, and a hotfix promotes only web. The option --others decides
+// what happens to db:
+//
+//   - "finish": the old rollout continues with it.
+//   - "rollback": the old rollout rolls it back.
+//   - not set: the old rollout ends, and db stays as it is in each group.
+
+// ReportSuperseded checks the options --supersede and --others of a promotion. rollouts are those that the
+// promotion ends or takes refs from. It adds them to the response, with a warning for each, but does not end
+// them.
 func (pl *Planner) ReportSuperseded(
 	start *catalogv1.StartRollout, rollouts []*catalogv1.Rollout, resp *adminv1.StartRolloutResponse,
 ) error {
@@ -95,8 +104,9 @@ func UpgradeRequired(action string) error {
 	return status.Error(codes.FailedPrecondition, "to "+action+", upgrade all members of headquarters first")
 }
 
-// summarizeSuperseded describes a rollout that loses the refs of some items. The result lists the refs that
-// the rollout has left, and counts the groups in which it has begun to release.
+// summarizeSuperseded describes a rollout that loses the refs of some items. In the result, Left lists the
+// rollout's other refs, and is empty if it is rolling back. Released counts the groups in which it has begun
+// to release.
 func summarizeSuperseded(r *catalogv1.Rollout, items []*catalogv1.RolloutItem) *adminv1.SupersededRollout {
 	summary := &adminv1.SupersededRollout{Id: r.GetId(), Phase: r.GetPhase(), Groups: uint32(len(r.GetGroups()))}
 	for _, item := range r.GetItems() {

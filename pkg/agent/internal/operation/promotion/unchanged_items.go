@@ -11,12 +11,17 @@ import (
 )
 
 // SplitUnchanged divides the items of a promotion into the items that change something, and the items that all
-// groups of the plan already serve. The rollout does not occupy the refs of unchanged items. So products with
-// a common image do not block each other, and each product can be rolled back.
+// groups of the plan already serve. Only one rollout at a time can have a ref, but unchanged items do not
+// count for that. So products with a common image do not block each other, and each product can be rolled
+// back. file is the request's release file, or nil.
 //
-// If nothing changes, previous is the last rollout that brought any of the images, and no rollout should
-// start. A new rollout would only make it impossible to roll that one back. But a different release file
-// always starts a rollout, even without items, since the rollout is the record of that release.
+// If all groups serve all items, there are three cases:
+//
+//   - The last rollout that brought any of the images has succeeded. It is returned as previous, and no rollout should
+//     start, since a new one would only make it impossible to roll that one back.
+//   - The same, but file is another release file. previous is nil, and a rollout starts without changing items, since
+//     the rollout is the record of that release.
+//   - There is no such rollout, or it has not succeeded. All items count as changing.
 func (pl *Planner) SplitUnchanged(
 	p *catalogv1.Plan, items []*catalogv1.RolloutItem, file *catalogv1.ReleaseFile,
 ) (changing, unchanged []*catalogv1.RolloutItem, previous *catalogv1.Rollout) {
@@ -26,6 +31,8 @@ func (pl *Planner) SplitUnchanged(
 	}
 
 	for _, item := range items {
+		// An item also counts as a change if its promotion would newly protect the tag from subscribe.keep
+		// (MakesLive).
 		if snap.Changes(p, item) || snap.MakesLive(p, item) || isFromBackup(snap, item) {
 			changing = append(changing, item)
 		} else {

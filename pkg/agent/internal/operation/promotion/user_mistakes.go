@@ -71,10 +71,13 @@ func targetAdvice(req *adminv1.StartRolloutRequest, named []requestedRef) string
 	return fmt.Sprintf("to give %s the image of %s, run: %s", target, source, command)
 }
 
-// checkSecondRef checks a request for which targetAdvice has returned advice. It returns an error if the
-// second ref got its image by a promotion from the first ref's repository, since the user then certainly means
-// it as the target. Otherwise it returns at most a warning, because two tags that were pushed may well be
-// released together.
+// checkSecondRef checks a request with two refs, of which the user may have meant the second as the target.
+// advice is the result of targetAdvice. It does nothing if advice is empty, or if both refs have the same
+// image.
+//
+// It returns an error if the second ref got its image by a promotion from the first ref's repository, since
+// the user then certainly means it as the target. Otherwise it returns at most a warning, because two tags
+// that were pushed may well be released together.
 func (pl *Planner) checkSecondRef(advice string, items []*catalogv1.RolloutItem) (warnings []string, _ error) {
 	if advice == "" || items[0].GetTarget().GetDigest() == items[1].GetTarget().GetDigest() {
 		return nil, nil
@@ -111,7 +114,8 @@ func (pl *Planner) WarnUnprotected(p *catalogv1.Plan, items []*catalogv1.Rollout
 		ref := refOfItem(item)
 		rec, _ := snap.Get(ref)
 
-		// A group without a release in the record gets the pushed image.
+		// A group gets the pushed image unless the record has a release for it, an entry that gives it another
+		// image.
 		hasPush := func(group string) bool {
 			return group != pl.Config.Group && desired.ReleaseFor(rec, group) == nil && pl.subscribes(group, ref)
 		}

@@ -30,6 +30,10 @@ type importStream = grpc.BidiStreamingServer[seedv1.ImportSeedRequest, seedv1.Im
 // ImportSeed implements the SeedService. It reads the blobs that this site lacks from the client's disk, and
 // puts them into the registry. If another member imports for this group, it forwards the stream to that
 // member.
+//
+// The agent leads the import: it goes through the records whose content this site lacks (the needs), and asks
+// the client for each blob. It writes no manifests and no tags. The ordinary deliveries do that once the blobs
+// are there.
 func (s *Service) ImportSeed(stream importStream) error {
 	client, ctx, err := s.clientFor(stream.Context(), s.importer())
 	if err != nil {
@@ -99,6 +103,7 @@ func (im *importSession) putImage(ctx context.Context, n need, image catalog.Tar
 	for _, top := range topManifests(image) {
 		// The error is ignored here. ListSeed reports it when the client lists the content that is still missing.
 		p, _ := im.partsOf(ctx, n.record, top, n.lackingPlatforms)
+		// Foreign layers are layers that a registry need not store.
 		for _, b := range slices.Concat(p.blobs, p.foreign) {
 			blobs[b.GetDigest()] = b
 		}
@@ -133,6 +138,8 @@ func (im *importSession) putImage(ctx context.Context, n need, image catalog.Tar
 		return err
 	}
 
+	// Record the new blobs in the store. Then interrupt the ref's delivery, so that it starts again and finds
+	// them.
 	err = errors.Join(err, im.Content.Local.Store.AddSizedBlobs(repo, present))
 	im.holdBlobs(ctx, ref, image.Descriptor.GetDigest(), blobs)
 	im.Refs.Interrupt(ref)
@@ -166,9 +173,8 @@ func (im *importSession) claimSpace(
 }
 
 // putEarlierImage imports the blobs of an earlier image of a tag, if blobs of the current image are still
-// missing. That helps when the tag has moved while the disk was on its way: the earlier blobs are the bases
-// for deltas, so the link carries less. Only the first image of the record's history that the disk has is
-// imported.
+// missing. That helps when the tag has moved while the disk was on its way: the link then carries only deltas
+// against the earlier blobs. Only the first image of the record's history that the disk has is imported.
 func (im *importSession) putEarlierImage(ctx context.Context, n need) error {
 	ref := catalog.RefOf(n.record)
 	store := im.Content.Local.Store
@@ -214,7 +220,8 @@ func (im *importSession) putEarlierImage(ctx context.Context, n need) error {
 }
 
 // holdBlobs protects the blobs of an image that the registry has from garbage collection, since the image may
-// wait days for its tag.
+// wait days for its tag. It does nothing unless this site may keep holds in fanout's own repository,
+// registry.HeldRepository. A failure is only logged.
 func (im *importSession) holdBlobs(
 	ctx context.Context, ref catalog.Ref, digest string, blobs map[string]*catalogv1.Descriptor,
 ) {
@@ -231,9 +238,10 @@ func (im *importSession) holdBlobs(
 	}
 }
 
-// targetRepository returns the repository into which a delivery would put the content of an image. A site that
-// stages privately keeps the content out of its own repository while the tag is frozen or points to another
-// image.
+// targetRepository returns the repository into which a delivery would put the content of an image. That is
+// usually the record's repository. But with holds.staged set to "private", an image must stay out of that
+// repository while the tag is frozen or should point to another image. It then goes to
+// registry.HeldRepository, if the registry supports that.
 func (im *importSession) targetRepository(
 	ctx context.Context, record *catalogv1.Record, digest string,
 ) (string, error) {

@@ -31,10 +31,11 @@ import (
 // healthBatch is the number of refs whose states at all sites are read at a time.
 const healthBatch = 1000
 
-// need is a record whose content some sites lack or have.
+// need is a record that matters for a seed disk: some sites lack its content, or the group has its blobs
+// already, so that other images need not bring them.
 //
-// Sites can select platforms with subscribe.platforms. Each entry of the two lists is one such selection, with its
-// platforms joined by spaces. The empty entry selects all platforms.
+// Sites can select platforms with subscribe.platforms. Each entry of the two lists is one such selection, with
+// its platforms joined by spaces, such as "linux/amd64 linux/arm64". The empty entry selects all platforms.
 type need struct {
 	record *catalogv1.Record
 	// lackingPlatforms has the selections of the sites that lack the content.
@@ -110,6 +111,7 @@ func (s *Service) needsHere() (needs []need, _ error) {
 	case !desired.IsComplete(snap):
 		return nil, status.Errorf(codes.FailedPrecondition, "group %s has not received all records yet, so it does not know "+
 			"what it needs; they come over the link: wait until 'fanoutctl tree' shows it attached", s.Config.Group)
+		// Takeovers name the repositories in which a site in shadow mode delivers after all.
 	case s.Config.Mode == config.ModeShadow && s.Desired.Takeovers() == "":
 		return nil, status.Errorf(codes.FailedPrecondition, "%s is in shadow mode, and does not change its registry", s.Config.Site)
 	}
@@ -133,6 +135,7 @@ func (s *Service) needsHere() (needs []need, _ error) {
 func (s *Service) isUndelivered(ref catalog.Ref, revision uint64) bool {
 	switch s.Refs.Pending(ref).GetState() {
 	case refs.Held, refs.Accepted, refs.Drifted:
+		// The tag differs from the catalog, but no content is being fetched for it.
 		return false
 	case "": // the ref is not pending, so it is delivered if this site has reached the revision
 		return revision > s.Refs.Reached()
@@ -140,7 +143,9 @@ func (s *Service) isUndelivered(ref catalog.Ref, revision uint64) bool {
 	return true
 }
 
-// isMissingHere reports whether this site should have the content of a record, and does not have it yet.
+// isMissingHere reports whether this site should have the content of a record, and does not have it yet. It
+// should not have it if the record has expired, if the group's tag filters or subscribe.keep leave it out, if
+// the repository is in shadow mode, or if the record's signature is not valid.
 func (s *Service) isMissingHere(record *catalogv1.Record) bool {
 	ref := catalog.RefOf(record)
 	return s.isUndelivered(ref, record.GetRevision()) &&
@@ -177,6 +182,7 @@ func (s *Service) needsBelow(group string) (needs []need, _ error) {
 		for i, record := range batch {
 			n := need{record: record}
 			for _, health := range view.Sites {
+				// The registry type "none" means a witness.
 				if health.GetRegistryType() == "none" || !grouppath.Within(health.GetGroup(), group) {
 					continue
 				}
@@ -275,12 +281,13 @@ func topManifests(t catalog.Target) []*catalogv1.Descriptor {
 	return append([]*catalogv1.Descriptor{t.Descriptor}, t.Referrers...)
 }
 
-// imageParts are the manifests, the blobs and the foreign layers of an image. Each digest occurs once.
+// imageParts are the manifests, the blobs and the foreign layers of an image. A foreign layer is one that a
+// registry need not store. Each digest occurs once.
 type imageParts struct{ manifests, blobs, foreign []*catalogv1.Descriptor }
 
-// partsOf returns the parts of the image top that sites with the given selections of platforms need. It reads
-// the manifests from this site, or else from other sites. After an error, it returns the parts that it has
-// found so far.
+// partsOf returns the parts of top, an image or a referrer of a record, that sites with the given selections
+// of platforms need. It reads the manifests from this site, or else from other sites. After an error, it
+// returns the parts that it has found so far.
 func (s *Service) partsOf(
 	ctx context.Context, record *catalogv1.Record, top *catalogv1.Descriptor, platforms []string,
 ) (imageParts, error) {
@@ -372,6 +379,7 @@ func (l *lister) list(ctx context.Context, n need, send func(*seedv1.ListSeedRes
 
 	for _, t := range images {
 		for _, top := range topManifests(t) {
+			// Root is the top manifest, and Tagged is set if the group's tag should point to it.
 			image := &seedv1.ListSeedResponse{
 				Ref:    ref.String(),
 				Root:   top,

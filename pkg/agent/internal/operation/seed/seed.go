@@ -50,8 +50,8 @@ type Service struct {
 	Events  *telemetry.Events
 }
 
-// ReadSeed implements the SeedService. It sends a blob or a manifest of a published image, for an export. The
-// guard has already checked that the caller may read the repository of the ref.
+// ReadSeed implements the SeedService. It sends a blob or a manifest of a published image, for an export.
+// Package guard has already checked that the caller may read the repository of the ref.
 func (s *Service) ReadSeed(req *seedv1.ReadSeedRequest, out grpc.ServerStreamingServer[seedv1.ReadSeedResponse]) error {
 	ctx := out.Context()
 	ref, err := overview.ParseRef(req.GetRef())
@@ -62,7 +62,7 @@ func (s *Service) ReadSeed(req *seedv1.ReadSeedRequest, out grpc.ServerStreaming
 		return err
 	}
 
-	// The caller may read only content that belongs to the ref.
+	// The caller may read only content that belongs to the ref. A tombstone is the record of a deleted ref.
 	record, _ := s.Desired.Record(ref)
 	if record == nil || catalog.Tombstone(record) || !s.Content.Local.IsUnder(ctx, record, req.GetDigest()) {
 		return status.Errorf(codes.NotFound, "%s does not know it as a part of %s", s.Config.Site, ref)

@@ -19,8 +19,10 @@ import (
 // repositories is read once for each of them.
 const maxIntact = 1 << 20
 
-// checkBlob checks a blob in the current repository. It returns nil if it finds no damage, and an error only
-// if ctx has ended. It is safe for concurrent use.
+// checkBlob checks a blob in the checker's current repository, c.repo. It checks that the blob exists and has
+// the right size. A deep checker also reads it, and compares its bytes with its digest.
+//
+// It returns nil if it finds no damage, and an error only if ctx has ended. It is safe for concurrent use.
 func (c *checker) checkBlob(ctx context.Context, blob *catalogv1.Descriptor) (*local.Damage, error) {
 	digest := blob.GetDigest()
 	damage, known := c.cachedBlobResult(digest)
@@ -41,7 +43,8 @@ func (c *checker) checkBlob(ctx context.Context, blob *catalogv1.Descriptor) (*l
 		}
 	}
 
-	// Even a check that is not deep reads the whole blob if there is a sign of damage.
+	// Even a check that is not deep reads the whole blob if there is a sign of damage. A blob is suspect if
+	// the agent has seen damage in it, and no repair since.
 	needsRead := c.deep || isCutShort || c.auditor.Registry.IsSuspect(digest)
 	if damage == nil && needsRead {
 		damage = c.checkBlobBytes(ctx, digest, size)
@@ -115,8 +118,8 @@ func (p throttledCounter) Write(b []byte) (int, error) {
 }
 
 // checkForeign checks a foreign layer, which is a layer that a registry need not store. So an absent layer
-// counts as missing only if the repository had it before, or if another site has it now. The purpose is sent
-// with the request to other sites.
+// counts as missing only if the repository had it before, or if another site has it now. purpose tells other
+// sites for which record the layer is requested.
 func (c *checker) checkForeign(
 	ctx context.Context, purpose *transferv1.Purpose, layer *catalogv1.Descriptor,
 ) (*local.Damage, error) {

@@ -25,6 +25,10 @@ import (
 // checker checks the content of this site's registry. It asks the registry itself, and trusts neither the
 // store nor the cache of manifests. It caches its results so that it requests nothing twice, which means that
 // each pass needs a new checker. Use it from one goroutine.
+//
+// checkRecord checks a tag and its image, and checkAhead the images that wait for a tag. Both use checkTarget,
+// which walks the manifests and blobs of one image. What is wrong with one manifest or blob is a local.Damage.
+// Together with a ref that it affects, it becomes a local.Defect.
 type checker struct {
 	auditor *Auditor
 	deep    bool          // whether to read all bytes, instead of checking only existence and size
@@ -101,7 +105,8 @@ type defectList struct {
 	seen  map[string]bool // the kind and digest of each item
 }
 
-// addDamageFunc records the damage of the manifest or blob with the given digest.
+// addDamageFunc records the damage of the manifest or blob with the given digest. Damage of a tag counts as
+// damage of its manifest.
 type addDamageFunc func(isManifest bool, digest string, damage *local.Damage)
 
 func (l *defectList) add(isManifest bool, digest string, damage *local.Damage) {
@@ -128,7 +133,8 @@ func defectOf(ref catalog.Ref, isManifest bool, digest string, damage *local.Dam
 	}
 }
 
-// checkRecord checks the tag of a live record and, unless tagsOnly is set, all content under it. It returns an
+// checkRecord checks the tag of a record, that the registry lists its referrers and, unless tagsOnly is set,
+// all content under it. rec is the record as it applies to this group, and must not be deleted. It returns an
 // error only if ctx has ended.
 func (c *checker) checkRecord(ctx context.Context, rec *catalogv1.Record, tagsOnly bool) (result refResult, err error) {
 	ref := catalog.RefOf(rec)
@@ -151,7 +157,8 @@ func (c *checker) checkRecord(ctx context.Context, rec *catalogv1.Record, tagsOn
 		add = addUnlessForbidden
 	}
 
-	// The tag must exist, and point to the target of the record.
+	// The tag must exist, and point to the target of the record. refusal is set if a rule of the registry
+	// forbids the pull, for example until the image is scanned. The digest may then still be known.
 	resolved, refusal, err := c.auditor.Registry.Client.Look(ctx, ref.Repository, ref.Tag)
 	if resolved == nil && err == nil {
 		err = refusal
@@ -231,9 +238,9 @@ func (c *checker) notFoundDamage(ctx context.Context, ref catalog.Ref, err error
 	}
 }
 
-// checkAhead checks the images that this site should have ahead of a release, before the tag points to them.
-// record is the record as the catalog contains it, and projected is the same record as it applies to this
-// group.
+// checkAhead checks the images that this site should have although its tag does not point to them, such as a
+// staged image, or the image to which a rollback would return. record is the record as the catalog contains
+// it, and projected is the same record as it applies to this group.
 func (c *checker) checkAhead(ctx context.Context, record, projected *catalogv1.Record) ([]local.Defect, error) {
 	defects := &defectList{ref: catalog.RefOf(record), note: "; it should be here ahead of a release"}
 	for _, image := range c.auditor.Desired.Needed(record) {
@@ -243,6 +250,7 @@ func (c *checker) checkAhead(ctx context.Context, record, projected *catalogv1.R
 			continue
 		}
 
+		// Such an image may be kept in fanout's own repository, registry.HeldRepository.
 		c.enterRepository(c.auditor.Registry.LocationOf(record.GetRepository(), digest))
 		for _, target := range append([]*catalogv1.Descriptor{image.Descriptor}, image.Referrers...) {
 			if err := c.checkTarget(ctx, record, target, defects.add); err != nil {
@@ -312,6 +320,7 @@ func (c *checker) checkTarget(
 		return manifest, err
 	}
 
+	// Foreign layers are layers that a registry need not store.
 	var blobs, foreign []*catalogv1.Descriptor
 	isRequired := map[string]bool{}
 	collectBlobs := func(_ *registry.Descriptor, _ registry.Manifest, parsed registry.Parsed) error {
@@ -377,8 +386,8 @@ func (c *checker) readManifest(
 	return registry.Manifest(m), err
 }
 
-// PurposeOf returns the purpose that goes with a request to another site for content under target, which is
-// the digest of an image or a referrer of rec.
+// PurposeOf returns the purpose of a request to another site, which tells that site for which record the
+// content is needed. target is the digest of the image or referrer of rec to which the content belongs.
 func PurposeOf(rec *catalogv1.Record, target string) *transferv1.Purpose {
 	return &transferv1.Purpose{
 		Repository: rec.GetRepository(),

@@ -17,12 +17,13 @@ import (
 // heldContent is an image under a hold, which is an extra tag that protects it from garbage collection. The
 // image is needed to undo a deletion, to resolve a conflict, or to repair a pin.
 //
-// Images that are held for a release are no heldContent. They are checked together with their records.
+// Images that are held for a rollout are no heldContent. They are checked together with their records.
 type heldContent struct {
 	// rec contains the ref, the target and its referrers, and the revision with which they are requested from
 	// other sites.
 	rec *catalogv1.Record
-	// location is the repository that contains the hold tag.
+	// location is the repository that contains the hold tag: either the record's repository, or fanout's own,
+	// registry.HeldRepository.
 	location string
 	// reason is a sentence for the operator that explains why the image is held.
 	reason string
@@ -50,12 +51,14 @@ func (x *Auditor) listHeldIn(snap *catalog.Snapshot, repo string) (out []heldCon
 	}
 
 	for rec := range snap.Repository(repo) {
+		// A tombstone is the record of a deleted ref. Its target is still the last image.
 		hasHold := heldDigests[rec.GetTarget().GetDigest()]
 		isUndoable := hasHold && catalog.Tombstone(rec) && x.Env.Now().Before(x.Desired.UndoUntil(rec))
 		if isUndoable {
 			out = append(out, heldContent{rec: rec, reason: "it is held so that its deletion can be undone"})
 		}
 
+		// HasAhead reports whether this site has fetched all content of the pin.
 		isDeliveredPin := hasHold && catalog.IsPin(rec) && x.Refs.HasAhead(rec)
 		if isDeliveredPin {
 			out = append(out, heldContent{

@@ -32,6 +32,7 @@ func (x *Auditor) checkAfterPowerCut(ctx context.Context) {
 		Metrics: x.ScrubMetrics,
 		shallow: true,
 	}
+	// The empty bounds select all manifests and blobs.
 	for item := range x.ScrubList(ctx, "", "") {
 		for !itemChecker.Check(ctx, item) {
 			if !wait.Sleep(ctx, scrubRetryDelay) {

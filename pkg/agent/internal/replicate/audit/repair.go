@@ -18,6 +18,7 @@ import (
 
 // repair queues the refs of the defects, so that they are delivered again. Before that, it removes damaged
 // content from the registry, and makes the store forget that the registry has the missing or damaged content.
+// It skips the repositories that are in shadow mode, and does not wait for the deliveries.
 //
 // The result blockers explains, by digest, what can't be repaired automatically and what a person can do.
 func (x *Auditor) repair(ctx context.Context, defects []local.Defect) (blockers map[string]string, err error) {
@@ -29,6 +30,7 @@ func (x *Auditor) repair(ctx context.Context, defects []local.Defect) (blockers 
 			continue
 		}
 
+		// Forbidden means that a rule of the registry refuses the pull.
 		if defect.Forbidden {
 			blockers[defect.Digest] = "nothing is damaged; scan, sign or fix the image, as the registry requires"
 			// The new delivery asks the registry for a scan, and reports the refusal.
@@ -62,7 +64,9 @@ func (x *Auditor) repair(ctx context.Context, defects []local.Defect) (blockers 
 }
 
 // forgetContent makes the store forget that the registry has the manifest or blob of a defect, so that the
-// next delivery does not skip it. A blob with wrong bytes is also marked as suspect.
+// next delivery does not skip it. That also applies to the copy in registry.HeldRepository, fanout's own
+// repository for held images. A blob with wrong bytes is also marked as suspect, so that later checks read all
+// of it.
 func (x *Auditor) forgetContent(d local.Defect) (err error) {
 	concernsContent := isLoss(d) || d.Kind == local.KindMissingReferrer || d.Kind == local.KindUnreadable
 	if !concernsContent {
@@ -198,8 +202,9 @@ func (x *Auditor) dropDamaged(ctx context.Context, defect local.Defect) (blocker
 	return "it was deleted and is put again; if the registry keeps the damaged file, " + advice, nil
 }
 
-// recordsContaining returns the live records that contain a digest, and whose content is in one of the
-// repositories in locations. locations must be sorted.
+// recordsContaining returns the records that contain a digest, and whose content is in one of the repositories
+// in locations. locations must be sorted. It leaves out the records that are deleted or expired, and those
+// that this group does not keep.
 func (x *Auditor) recordsContaining(ctx context.Context, digest string, locations []string) (out []*catalogv1.Record) {
 	snap := x.Desired.Catalog()
 	add := func(rec *catalogv1.Record) {
@@ -215,7 +220,9 @@ func (x *Auditor) recordsContaining(ctx context.Context, digest string, location
 		}
 	}
 
-	// The repository of held content has no records of its own. It may contain the releases of any repository.
+	// The repository of held content has no records of its own. It may contain images of any record with
+	// releases, which are entries that give some groups a staged or promoted image. Marked includes all such
+	// records.
 	if slices.Contains(locations, registry.HeldRepository) {
 		for rec := range snap.Marked() {
 			_, wasVisited := slices.BinarySearch(locations, rec.GetRepository())

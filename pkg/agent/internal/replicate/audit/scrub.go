@@ -34,24 +34,27 @@ type ScrubState struct {
 	// At is the position up to which the pass has checked: the Prefix and Digest of the last item, or the end
 	// of the last slice. It is empty at the beginning of a pass.
 	At string `json:"at,omitempty"`
-	// Done is the scrubItem.Due of the item that was checked last.
+	// Done is the fraction of the pass, from 0 to 1, at which the last checked item was due (its
+	// scrubItem.Due).
 	Done float64 `json:"done,omitempty"`
 }
 
 // scrubber schedules the scrub, the background check that reads all content of the registry. It checks every
-// digest of the catalog in turn, and completes one pass in each interval.
+// manifest and blob of the catalog in turn. These are the items. One pass over all items takes one interval.
 //
-// Each item has a position, a string of hex digits (see scrub_order.go). Positions are evenly distributed, so
-// the position of an item determines at which fraction of the pass it is due. This spreads the checks over the
-// interval without counting the items first. A pass that was interrupted or is late spreads the remaining
-// items over the remaining time.
+// Each item has a position, a string of hex digits: the hash of its repository's name (Prefix), followed by
+// its digest. Positions are evenly distributed, so the position of an item determines at which fraction of the
+// pass it is due. For example, a position that begins with "80" is due after half of the pass. This spreads
+// the checks over the interval without counting the items first. A pass that was interrupted or is late
+// spreads the remaining items over the remaining time.
 type scrubber struct {
 	interval time.Duration
 
 	// list yields the items whose position p satisfies after < p < before, in order. If before is empty, there
 	// is no upper bound.
 	list func(ctx context.Context, after, before string) iter.Seq[scrubItem]
-	// check checks one digest. It returns false if the registry does not answer; the scrub then tries again later.
+	// check checks one item, and repairs it. It returns false if the registry does not answer or the repair
+	// has failed. The scrub then tries the item again later.
 	check func(ctx context.Context, item scrubItem) bool
 
 	// load and save read and write the state in the store.
@@ -139,6 +142,8 @@ func (s *scrubber) finishPass(ctx context.Context) bool {
 	for {
 		end := sliceEnd(s.state.At)
 		for item := range s.list(ctx, s.state.At, end) {
+			// All items of a repository have almost the same fraction. item.Due spreads them over the time
+			// until the next repository.
 			due := max(fraction(item.Prefix+item.Digest), item.Due)
 			if !sleepUntil(due) {
 				return false

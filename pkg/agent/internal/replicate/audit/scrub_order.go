@@ -13,12 +13,14 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 )
 
-// This file defines the order of the scrub.
+// This file defines the order of the scrub. An item is a manifest or blob to check, and a pass is one round
+// over all items.
 //
 // The scrub takes one repository at a time, in the order of the hashes of their names. Within a repository, it
 // takes the manifests and blobs in the order of their digests. So the position of an item is the hash of its
-// repository, followed by its digest. The checks of a repository are spread over the part of the pass between
-// its hash and the hash of the next repository.
+// repository (its Prefix), followed by its digest, both in hex. Read as a fraction between 0 and 1, a hash is
+// a point in the pass. The checks of a repository are spread over the part of the pass between its hash and
+// the hash of the next repository.
 //
 // With this order, the catalog is the only index that the scrub needs. A pass reads each manifest for only one
 // list of digests, and no list covers more than one repository.
@@ -27,8 +29,9 @@ import (
 // recently used blob, so the blobs that many repositories share stay in it.
 const maxRecentBlobs = 50_000
 
-// ScrubList yields, in order, the manifests and blobs of live records and of held content whose positions lie
-// between after and before. If before is empty, there is no upper bound.
+// ScrubList yields, in order, the manifests and blobs that this site's registry should have. It begins after
+// the position after, or at the start if that is empty. It ends at the first repository whose hash is not less
+// than before. If before is empty, there is no upper bound.
 func (x *Auditor) ScrubList(ctx context.Context, after, before string) iter.Seq[scrubItem] {
 	repoByHash := map[string]string{}
 	for repo := range x.Desired.Catalog().Repositories("**") {

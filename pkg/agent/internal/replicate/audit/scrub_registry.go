@@ -22,10 +22,18 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// This file is the part of the scrub that deals with content, while scrub.go decides when each check is due.
+// addContent collects the manifests and blobs that a repository should have in a window, a buffer that has one item
+// for each digest. ItemChecker then checks each item, and queues the refs that need a repair.
+//
+// Held content is an image that only a hold tag protects from garbage collection. It may be in its record's repository
+// or in fanout's own, registry.HeldRepository. A record's releases are entries that give some groups a staged or
+// promoted image. Sites fetch those images before their tags move.
+
 const (
 	// ScrubRate is the maximum number of bytes per second that the scrub reads from the registry.
 	ScrubRate = 32 << 20
-	// ScrubKey is the store's key for the position of the scrub.
+	// ScrubKey is the store's key for the ScrubState, the progress of the scrub.
 	ScrubKey = "scrub"
 	// scrubRepairAttempts is how often the repair of a digest may fail before the scrub continues with the
 	// next digest.
@@ -61,7 +69,8 @@ func (x *Auditor) ScrubForever(ctx context.Context) {
 }
 
 // addContent adds the digests of all manifests and blobs that a repository should have to a window. They
-// belong to its live records and to its held content.
+// belong to its held content, and to the records that this site must have: those that are not deleted or
+// expired, and that its group keeps.
 func (x *Auditor) addContent(ctx context.Context, w *window, repository string) {
 	snap := x.Desired.Catalog()
 	for rec := range snap.Repository(repository) {
@@ -94,12 +103,14 @@ func (x *Auditor) addRecord(ctx context.Context, w *window, rec *catalogv1.Recor
 	for _, image := range x.Desired.Needed(rec) {
 		digest := image.Descriptor.GetDigest()
 
-		// Any image other than the one that was delivered under the tag may be in the repository of held content.
+		// state.Base is the image that was delivered under the tag. Any other image may be in the repository
+		// of held content.
 		location := rec.GetRepository()
 		if state, _ := x.Refs.Stored(catalog.RefOf(rec)); state.Base != digest {
 			location = x.Registry.LocationOf(location, digest)
 		}
 
+		// No site needs to have an expired image.
 		if digest != catalog.ExpiredBase(rec) {
 			x.addImage(ctx, w, rec, image, location)
 		}
@@ -153,10 +164,12 @@ func (ic *ItemChecker) Check(ctx context.Context, item scrubItem) bool {
 	c := ic.Auditor.newChecker(!ic.shallow, ic.Limiter)
 	digest := digests.FromHex(item.Digest)
 
-	// The item of a blob covers the content of one repository, but others may share the blob. An item without
-	// a prefix comes from withAllRepositories, and already covers them all.
+	// The item of a blob covers the content of one repository, but others may share the blob. Prefix is the
+	// hash of that repository. An item without it comes from withAllRepositories, and already covers them all.
 	mayBeShared := item.Prefix != "" && !item.Manifest
 	wasRead := mayBeShared && ic.wasReadRecently(digest)
+
+	// The checker does not read a blob that it knows as intact. It then checks only the size.
 	c.intact[sha256.Sum256([]byte(digest))] = wasRead
 
 	damages := map[string]*local.Damage{} // by repository
@@ -166,6 +179,7 @@ func (ic *ItemChecker) Check(ctx context.Context, item scrubItem) bool {
 		if err != nil {
 			return true // ctx has ended.
 		}
+		// Forbidden means that a rule of the registry refuses the pull. Nothing is damaged then.
 		if damage != nil && !damage.Forbidden {
 			damages[repo] = damage
 		}
@@ -201,8 +215,9 @@ func (ic *ItemChecker) Check(ctx context.Context, item scrubItem) bool {
 	return true
 }
 
-// checkInCurrentRepository checks an item, whose full digest is given, in the current repository of c. It returns
-// nil if it finds no damage, and an error only if ctx has ended.
+// checkInCurrentRepository checks an item, whose full digest is given, in the current repository of c. For a
+// manifest, it also checks the hold tags. It returns nil if it finds no damage, and an error only if ctx has
+// ended.
 func (ic *ItemChecker) checkInCurrentRepository(
 	ctx context.Context, c *checker, item scrubItem, digest string,
 ) (*local.Damage, error) {

@@ -40,7 +40,12 @@ const (
 	maxUnreadable = 20
 )
 
-// verification is the state of one call of Auditor.Verify.
+// verification is the state of one call of Auditor.Verify. It has three steps: checkAll finds the defects,
+// repair queues their refs and checks them again if the request asks for that, and report sends what still
+// differs.
+//
+// A defect is one thing that is wrong with a ref, such as a missing tag or a damaged blob. The client gets it
+// as a difference.
 type verification struct {
 	auditor *Auditor
 	req     *adminv1.VerifyRequest
@@ -109,6 +114,8 @@ func (x *Auditor) Verify(
 		return err
 	}
 
+	// A repair gives each blob that was found damaged earlier one more attempt. Without a repair, the refs
+	// that have lost content are only marked as failed.
 	if req.GetRepair() {
 		x.Registry.RetrySuspects()
 	} else if err := x.recordLosses(v.defects()); err != nil {
@@ -130,7 +137,8 @@ func (x *Auditor) Verify(
 	return v.report()
 }
 
-// desiredRecords yields the records that this site's registry should have, within the scopes of the request.
+// desiredRecords yields the records that this site's registry should have. It leaves out the tags that the
+// group does not keep, and the repositories outside the request's field Within, which has sets of patterns.
 func (v *verification) desiredRecords() func(func(*catalogv1.Record) bool) {
 	return func(yield func(*catalogv1.Record) bool) {
 		newest := v.snap.Newest(v.snap.Keep())
@@ -204,7 +212,8 @@ func (r refResult) isUnreadable() bool {
 	return len(r.defects) == 1 && r.defects[0].Kind == local.KindUnreadable && !r.defects[0].Forbidden
 }
 
-// checkHeld checks the held content within the scopes of the request, and adds its defects to v.heldDefects.
+// checkHeld checks the held content of the repositories that the request selects, and adds its defects to
+// v.heldDefects. It does nothing if the request is for tags only.
 func (v *verification) checkHeld(ctx context.Context) error {
 	if v.req.GetTagsOnly() {
 		return nil
@@ -230,12 +239,14 @@ func (v *verification) checkHeld(ctx context.Context) error {
 	return nil
 }
 
-// checkRef checks the tag of a record, and the images that this site should have ahead of a release.
+// checkRef checks the tag of a record, and the other images that this site should have for it, such as a
+// staged image.
 func (v *verification) checkRef(ctx context.Context, record *catalogv1.Record) (refResult, error) {
 	// The projected record describes the tag as this site's group should have it.
 	projected := v.auditor.Desired.Project(record)
 	result := refResult{}
 	if projected.GetDeleted() {
+		// This group should not have the tag, so the ref is only counted.
 		v.checker.enterRepository(record.GetRepository())
 		v.checker.counts.refs.Add(1)
 	} else {
@@ -254,6 +265,8 @@ func (v *verification) checkRef(ctx context.Context, record *catalogv1.Record) (
 		}
 	}
 
+	// Only a record with releases, entries that give some groups another image, has further images. An expired
+	// record is optional: it requires nothing of any site.
 	if v.req.GetTagsOnly() || len(record.GetReleases()) == 0 || catalog.Optional(record) {
 		return result, nil
 	}
@@ -267,9 +280,10 @@ func isTagDefect(d local.Defect) bool {
 	return d.Kind == local.KindOtherDigest || d.Kind == local.KindMissingTag
 }
 
-// explainTagDefect adjusts a result whose only defect is its tag, if the agent has a reason to leave the tag as it
-// is. A tag that is held, for example by a freeze, is no difference. A tag that somebody has changed at this site,
-// and that the settings allow to stay, is an accepted difference.
+// explainTagDefect adjusts a result whose only defect is its tag, if the agent has a reason to leave the tag
+// as it is. A tag that is held, for example by a freeze, is no difference. A tag that somebody has changed at
+// this site, and that the settings allow to stay, is an accepted difference. If a rule of a registry forbids
+// the pull, the defect stays, and gets that explanation.
 func (v *verification) explainTagDefect(ref catalog.Ref, result *refResult) {
 	pending := v.auditor.Refs.Pending(ref)
 	if pending.GetDigest() != result.served {
@@ -339,6 +353,7 @@ func (v *verification) repair(ctx context.Context) error {
 		openRepairs := uint64(0)
 		for ref := range refs {
 			failures := v.auditor.Failures(queue.KeyOf(ref))
+			// RepairNumber is 0 once the repair has ended.
 			isOpen := v.auditor.Refs.RepairNumber(ref) > 0
 			if isOpen && failures < repairAttempts {
 				openRepairs++
@@ -504,6 +519,7 @@ func (v *verification) report() error {
 			phrase.Count(v.repaired, "ref")+" that differed from the catalog, by "+v.actor)
 	}
 
+	// View is the checksum of what the catalog expects, and Shown that of what the registry serves.
 	done := v.summary("equal")
 	done.View = expected.Digest()
 	done.Shown = served.Digest()
