@@ -12,7 +12,16 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// This file has the code with which a parent finds the older records that a child lacks. resync.go explains resyncs.
+// A resync is a series of messages that brings the catalog of a child group up to date: see resync.go. It
+// sends the newest changes first, and then the older records that the child lacks. This file finds these older
+// records. Two things can make them fewer:
+//
+//   - The resync is a "difference": it leaves out the records that the child had received completely before.
+//     The child describes these in its "holding": their repositories, and the revision up to which it has them.
+//   - The child has a "partial catalog". It keeps only some tags, such as the newest three, and stores only the
+//     records that it needs to choose them. These are the "needed" records.
+//
+// A tombstone is the record of a deleted ref.
 
 const (
 	// MaxRefHashes is the largest size of RefHashes, in bytes.
@@ -84,15 +93,15 @@ type missingRecords struct {
 	// pending are the revisions of the records that must still be sent. They are sorted once all repositories are read.
 	pending []uint64
 
-	// A change can make a partial catalog need older records. checkedThrough is the revision up to which the changes
-	// were checked for that.
+	// checkedThrough is the revision up to which scan has checked whether new changes make the child's partial
+	// catalog need more of the older records.
 	checkedThrough uint64
 	// listedAsNeeded contains the revisions of the needed records that are pending or were sent.
 	listedAsNeeded map[uint64]bool
 }
 
-// newMissingRecords prepares to find the records of a view that a child lacks, up to the revision through.
-// checked is the first value of the field checkedThrough.
+// newMissingRecords prepares to find the records of a view that a child lacks, up to maxRevision. The changes
+// up to checkedThrough count as checked already. If maxRevision is 0, there are no older records to read.
 func newMissingRecords(v View, child Child, maxRevision, checkedThrough uint64) *missingRecords {
 	missing := &missingRecords{Child: child, maxRevision: maxRevision, checkedThrough: checkedThrough, listedAsNeeded: map[uint64]bool{}}
 	if maxRevision == 0 {
@@ -107,7 +116,8 @@ func newMissingRecords(v View, child Child, maxRevision, checkedThrough uint64) 
 	return missing
 }
 
-// childHasRepository reports whether the resync is a difference, and the child has received a repository before it.
+// childHasRepository reports whether the resync is a difference, and the child's holding includes a
+// repository.
 func (m *missingRecords) childHasRepository(repo string) bool {
 	return MatchScope(m.Holding.GetDemand(), repo)
 }
@@ -176,6 +186,9 @@ func (m *missingRecords) scanRepository(v View, repo string) int {
 	childHas := m.childHasPredicate(v, repo)
 	if v.partial != nil {
 		m.addNeeded(v, records, m.maxRevision, childHas)
+		// When the resync ends, the child drops every record that it was not sent, except in the repositories of
+		// its holding. So in the other repositories it must also be sent the records that it already has, and the
+		// recent tombstones. Older tombstones would be pruned anyway in a tree where all groups are connected.
 	}
 
 	// The end of the resync drops the records that it has not sent, except in the repositories that the child holds.
@@ -224,6 +237,8 @@ func (m *missingRecords) isUnchanged(v View, repo string) bool {
 		}
 	}
 	return v.snap.prunedThrough <= m.Holding.Revision
+	// childHasPredicate returns a function that reports whether the child certainly has a record of a repository.
+	// If the child's holding includes that repository, its catalog must be a partial one.
 }
 
 // childHasPredicate returns a function that reports whether the child certainly has a record of a repository.
@@ -236,6 +251,9 @@ func (m *missingRecords) childHasPredicate(v View, repo string) func(*catalogv1.
 		return v.snap.neededPredicate(m.Holding.Partial, repo)
 	}
 	return alwaysNeededPredicate(m.Holding.Partial, repo)
+	// takeNewest removes the newest records from the pending revisions, until fits reports that the message is
+	// full. It returns them in revision order, and includes the first one even if it does not fit. It skips the
+	// records that are no longer in the view.
 }
 
 // takeNewest removes the newest records from the pending revisions, as many as fit into a message, and returns

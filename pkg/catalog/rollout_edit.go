@@ -162,6 +162,10 @@ func (e *edit) commit(first Ref) []Ref {
 			rec.RemovalTraceparent = ""
 			clearPurge(rec)
 		}
+
+		// Update the record's lifecycle. An expiry that no longer applies ends, and the record keeps its place
+		// in the order of images and the time of its last promotion. After a restore, dateImages also stores
+		// when each image was chosen or rolled back.
 		reviveBase(stored, rec)
 		e.keepOrder(stored, rec)
 		e.keepPromotion(stored, rec)
