@@ -103,7 +103,12 @@ type missingRecords struct {
 // newMissingRecords prepares to find the records of a view that a child lacks, up to maxRevision. The changes
 // up to checkedThrough count as checked already. If maxRevision is 0, there are no older records to read.
 func newMissingRecords(v View, child Child, maxRevision, checkedThrough uint64) *missingRecords {
-	missing := &missingRecords{Child: child, maxRevision: maxRevision, checkedThrough: checkedThrough, listedAsNeeded: map[uint64]bool{}}
+	missing := &missingRecords{
+		Child:          child,
+		maxRevision:    maxRevision,
+		checkedThrough: checkedThrough,
+		listedAsNeeded: map[uint64]bool{},
+	}
 	if maxRevision == 0 {
 		return missing
 	}
