@@ -28,7 +28,7 @@ func permissionDenied(err error) error {
 
 // denialSentence returns the text of a refusal as a sentence with an ID, which the web page can translate. It
 // returns nil if the refusal has no such sentence. The sentences are built here because package access must
-// not depend on package sentence.
+// stay pure: it may use no clock, goroutines or I/O, not even through another package.
 func denialSentence(err error) *sentence.Sentence {
 	denial, ok := errors.AsType[*access.Denied](err)
 	switch {

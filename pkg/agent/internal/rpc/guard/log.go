@@ -33,7 +33,8 @@ func (g *Guard) beginLog(
 		return noop
 	}
 
-	// Agents call their own methods all the time, so these are logged only if a person tries one and is refused.
+	// A method without a verb is only for agents. They call such methods all the time, so these are logged
+	// only if a person tries one and is refused.
 	isRefusedPerson := caller.Agent.Site == "" && status.Code(refusal) == codes.PermissionDenied
 	if verb == "" && !isRefusedPerson {
 		return noop
@@ -66,6 +67,7 @@ func (g *Guard) beginLog(
 		entry.Message = status.Convert(refusal).Message()
 		key := strings.Join(append(entry.Subjects, entry.Identity, entry.Action), " ")
 		if g.loggedRefusals.ShouldLog(key) {
+			// The entry has its result, so it needs no end.
 			g.Log.Begin(entry)
 		}
 		return noop
@@ -117,7 +119,8 @@ func (g *Guard) originOf(ctx context.Context) string {
 }
 
 // optionsAndReason returns the options of a request as words that are appended to the method's name in the
-// log, such as " undo". It also returns the reason that the user gave for the request, if any.
+// log, such as " undo" or, for a rollout that is continued outside its window, " continue past window". It
+// also returns the reason that the user gave for the request, if any.
 func optionsAndReason(req any) (options, reason string) {
 	if r, ok := req.(interface{ GetVerb() string }); ok {
 		options += " " + r.GetVerb()
@@ -219,6 +222,7 @@ func (g *Guard) subjectsOf(req any) (subjects []string) {
 		subjects = append(subjects, settingsSubjects(req)...)
 	}
 	if r, ok := req.(interface{ GetAll() bool }); ok && r.GetAll() {
+		// "**" is the pattern that matches everything.
 		subjects = append(subjects, "**")
 	}
 

@@ -73,7 +73,7 @@ func (r *Region) IsOnRoute(group string) bool { return r == nil || !r.isForeign[
 
 // SubscribesTo reports whether any group of the region subscribes to a repository.
 func (r *Region) SubscribesTo(repository string) bool {
-	// A group's demand is the set of repository patterns that it asks its parent for.
+	// A group's demand is the union of its subscription and those of all groups below it.
 	demands := func(g *catalogv1.Group) bool { return catalog.MatchScope(g.GetDemand(), repository) }
 	return r == nil || slices.ContainsFunc(r.groups, demands)
 }

@@ -52,8 +52,8 @@ const (
 
 // Throttle applies the current rates to both ends of this site's transfers: the Fetcher and the Server.
 //
-// The rate of the link limits what the Fetcher downloads from the parent, and what the Server sends up to the
-// parent. This site's share of the total for the children limits what the Server sends down.
+// The rate of the link limits what the Fetcher downloads, and what the Server returns to a group above that
+// has lost it. This site's share of the total for the children limits what the Server sends to them.
 //
 // Rates are applied as a transfer.Budget. Its zero value means no limit, and Limited without a Rate blocks the
 // content.

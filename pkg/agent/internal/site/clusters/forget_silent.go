@@ -41,7 +41,8 @@ func (r *Reports) ForgetSilent(ctx context.Context) (errs error) {
 		return nil
 	}
 
-	// The changes below are made in the name of the actor "retention".
+	// Believed stands still while the machine's clock is in doubt. "retention" is the actor of the changes
+	// below.
 	now := r.Env.Believed()
 	for _, cluster := range r.Node.Catalog().Clusters() {
 		age := now.Sub(cluster.GetReportedAt().AsTime())

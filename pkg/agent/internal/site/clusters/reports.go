@@ -154,8 +154,8 @@ func readEntries(cluster string, entries []*adminv1.ReportedImage, limit int) (i
 }
 
 // store writes the images and workloads of a report to the raft log, unless the same ones were written within
-// storeInterval. Through running.Remember, it also notes in the report's entries the catalog revision at which
-// each was first reported.
+// storeInterval. Through running.Remember, it also notes in the report's entries since which catalog revision
+// each workload has had its image.
 func (r *Reports) store(ctx context.Context, name string, received report, actor string) error {
 	now := r.Env.Believed()
 	next := &catalogv1.Cluster{Name: name, ReportedAt: timestamppb.New(now)}

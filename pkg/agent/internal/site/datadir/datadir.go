@@ -22,7 +22,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// validIncarnation matches a well-formed incarnation, including the empty incarnation of a new store.
+// validIncarnation matches a well-formed incarnation (the random ID of a member's data), including the empty
+// incarnation of a new store.
 var validIncarnation = regexp.MustCompile(`^\w{0,64}$`)
 
 // Repair moves damaged databases aside. It returns the incarnation to open the store with. The incarnation is
@@ -48,7 +49,8 @@ func Repair(cfg *config.Config, log *slog.Logger) (incarnation string, err error
 		treeConfig.Incarnation = stored
 	}
 
-	// The store is moved last, since tree.Repair may find that a newer version has written the raft log.
+	// tree.Repair checks the raft log. The store is moved after it, since nothing may be moved if a newer
+	// version has written that log.
 	incarnation, err = tree.Repair(treeConfig)
 	if err == nil && damage != nil {
 		err = MoveStoreAside(cfg.DataDir, damage, log)
@@ -56,7 +58,8 @@ func Repair(cfg *config.Config, log *slog.Logger) (incarnation string, err error
 	return incarnation, err
 }
 
-// MoveStoreAside moves a damaged meta.db aside. The store must be closed.
+// MoveStoreAside moves meta.db, the store's main database, aside because it is damaged. The store must be
+// closed.
 func MoveStoreAside(dataDir string, damage error, log *slog.Logger) error {
 	dir := filepath.Join(dataDir, "store")
 	// The cache lists the content of the registry. It is removed too, because without meta.db the agent would

@@ -27,6 +27,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/join"
 )
 
+// Each member of headquarters keeps a copy of the authority, the CA's certificates and key, as files in
+// authority.dir. The catalog describes the active authority: the one that should issue certificates. A person
+// replaces the authority by changing the files at one member. A member then acts on what its files are:
+//
+//   - Newer than the active authority: it announces them as the active one in the catalog.
+//   - Older, or missing: it copies the active authority from another member, and issues nothing until then.
+
 // errOutdated means that another member of headquarters has a newer authority.
 var errOutdated = errors.New("its authority is older than that of another member")
 
@@ -37,8 +44,8 @@ func (i *Issuer) activeAuthority() *catalogv1.Authority {
 }
 
 // Authority loads this agent's authority from its files. It returns an error if this agent has no authority,
-// or an older one than the active authority in the catalog. If the files are newer, Authority makes them the
-// active authority.
+// was removed from headquarters, or has an older authority than the active one in the catalog. If the files
+// are newer and the group has a leader, Authority makes them the active authority.
 func (i *Issuer) Authority(ctx context.Context) (*identity.Authority, error) {
 	dir := i.Config.Authority.Dir
 	switch {
@@ -179,8 +186,10 @@ func (i *Issuer) WatchAuthority(ctx context.Context) {
 
 		_, err := i.Authority(ctx)
 		if errors.Is(err, errOutdated) || i.lacksAuthority() {
+			// Root is the leader. Without one, or while the group does not list this member, the other members
+			// would refuse to send the authority.
 			if i.Node.Roster().Root == "" || i.Node.Catalog().Member(i.Config.Site) == nil {
-				continue // the other members would refuse, since the group does not list this member yet
+				continue
 			}
 			if err = i.copyAuthority(ctx); err != nil {
 				pause = min(2*lastPause, maxCopyPause)
@@ -259,7 +268,7 @@ func (i *Issuer) installAuthority(ctx context.Context, a *identity.Authority) er
 }
 
 // requestAuthority asks another member of headquarters for its authority. The response contains no files if
-// that authority is the one that have describes.
+// that authority is the one that have describes. Pass nil to get the files in any case.
 func (i *Issuer) requestAuthority(
 	ctx context.Context, addr string, have *catalogv1.Authority,
 ) (*joinv1.CopyAuthorityResponse, error) {
@@ -346,6 +355,7 @@ func (i *Service) checkMayCopy(ctx context.Context, id identity.ID, cert *x509.C
 	syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	if err := i.Node.Sync(syncCtx); err != nil {
+		// In this text, "root" means the leader.
 		return status.Error(codes.Unavailable, "headquarters has no root now: "+wording.Error(err))
 	}
 

@@ -96,6 +96,7 @@ func (i *Issuer) forwardAddresses() (addrs []string) {
 	}
 
 	addrs = i.Node.OtherAddresses()
+	// Root is the leader, and is empty while there is none.
 	if len(addrs) > 0 && i.Node.Roster().Root != "" {
 		return addrs
 	}

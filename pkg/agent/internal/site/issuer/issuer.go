@@ -122,6 +122,7 @@ func (i *Service) join(
 		return nil, status.Error(codes.FailedPrecondition, "this token is for a standby, which needs a newer fanoutd")
 	}
 
+	// Mark the token as used by the applicant's key. Only a request with the same key may use it again.
 	err = i.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_UseToken{UseToken: &catalogv1.UseToken{
 		Key:    key,
 		Group:  token.GetGroup(),
@@ -142,6 +143,7 @@ func (i *Service) join(
 		return i.admitSite(ctx, authority, applicant, token)
 	}
 
+	// A user's certificate has no registry hosts.
 	chain, err := i.issue(authority, applicant.ID, nil, applicant.Key, token.GetCertificateLifetime().AsDuration())
 	if err != nil {
 		return nil, err
@@ -150,7 +152,8 @@ func (i *Service) join(
 }
 
 // admitSite adds a site whose token was accepted to its group, and returns the site's certificate and
-// settings.
+// settings. app is the site's verified request. The first site of a group is not added, since it creates the
+// group itself.
 func (i *Service) admitSite(
 	ctx context.Context, authority *identity.Authority, app *join.Application, token *catalogv1.JoinToken,
 ) (*joinv1.JoinResponse, error) {
@@ -168,12 +171,14 @@ func (i *Service) admitSite(
 			Group:       app.GetGroup(),
 			Site:        app.GetSite(),
 			RaftAddress: app.GetRaftAddress(),
-			Again:       true,
+			// Again accepts a site that is already a member.
+			Again: true,
 		})
 		if err != nil {
 			return nil, status.Errorf(status.Code(err), "adding the site to %s: %s", app.GetGroup(), wording.Of(err))
 		}
 		res.Settings = added.GetSettings()
+		// A member has no role in raft until it has joined.
 		res.NewMember = added.GetMember().GetRole() == ""
 		for _, m := range added.GetMembers() {
 			if m.GetSite() != app.GetSite() && m.GetRole() != StandbyRole {
@@ -203,9 +208,9 @@ func (i *Service) admitSite(
 	return res, nil
 }
 
-// addTrustKeys adds the keys for signed records to a join response, if this headquarters signs its records. Each site
-// gets the file trust.root, signed by the authority. A member of headquarters also gets the signing key, encrypted,
-// since any member may have to sign.
+// addTrustKeys adds the keys for signed records to a join response, if this headquarters signs its records.
+// Each site gets the file trust.root, with which it verifies records, signed by the authority. A member of
+// headquarters also gets the signing key, encrypted, since any member may have to sign.
 func (i *Service) addTrustKeys(res *joinv1.JoinResponse, authority *identity.Authority, app *join.Application) error {
 	rootFile := i.Config.Trust.Root
 	if rootFile == "" || i.Config.Trust.Key == "" {
@@ -231,8 +236,9 @@ func (i *Service) addTrustKeys(res *joinv1.JoinResponse, authority *identity.Aut
 	return err
 }
 
-// tokenOf returns the join token that has a key. It returns an error if there is no such token, or if the
-// token does not admit id. It does not check whether the token was already used: the catalog does that.
+// tokenOf returns the join token that has a key. It returns an error if there is no such token, if the token
+// is void (see VoidReason) or does not admit id, or if another site has one of its registry hosts. It does not
+// check whether the token was already used: the catalog does that.
 func (i *Issuer) tokenOf(ctx context.Context, key []byte, id identity.ID) (*catalogv1.JoinToken, error) {
 	syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
@@ -284,7 +290,8 @@ func (i *Issuer) hasOtherMembers(id identity.ID) bool {
 }
 
 // AddressesAbove returns the fabric addresses to which a site of a group sends its requests. They are the
-// addresses of the members of the parent group, or of headquarters' own members if group is headquarters.
+// addresses of the members of the parent group, or of headquarters' own members if group is headquarters. It
+// returns none if those members can't be listed now.
 func (i *Issuer) AddressesAbove(ctx context.Context, groups Groups, group string) (addrs []string) {
 	if group != i.Config.Group {
 		group = grouppath.Parent(group)
@@ -340,9 +347,9 @@ func (i *Issuer) signWith(a *identity.Authority, sign func() ([]*x509.Certificat
 	return chain, nil
 }
 
-// compareClock passes the time in a request to this agent's clock, so that a site below headquarters can
-// confirm that clock. The request is the only source of that time, since a site without a valid certificate
-// can't be asked.
+// compareClock passes the time in a request to this agent's clock, which may doubt the time of its machine. So
+// a site below headquarters can confirm that time. The request is the only source of the site's time, since a
+// site without a valid certificate can't be asked.
 func (i *Issuer) compareClock(id identity.ID, t *timestamppb.Timestamp) {
 	if id.Group != i.Config.Group && t.IsValid() {
 		i.Env.Clock.Compare(clock.Reading{Site: id.Site, Time: t.AsTime(), Doubted: true, Below: true})
@@ -411,6 +418,7 @@ func (i *Service) renewHere(
 	i.compareClock(id, req.GetTime())
 	lifetime := i.Config.Authority.Lifetime
 	if id.Group == i.Config.Group {
+		// If this machine's clock is in doubt and ahead, the certificate must also be valid by that clock.
 		lifetime += i.unconfirmedOffset()
 	}
 	issued, err := i.signWith(authority, func() ([]*x509.Certificate, error) {
@@ -436,6 +444,7 @@ func (i *Service) checkMayRenew(ctx context.Context, id identity.ID, issued time
 	syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	if err := i.Node.Sync(syncCtx); err != nil && id.Group != i.Config.Group {
+		// In this text, "root" means the leader.
 		return status.Error(codes.Unavailable, "headquarters has no root now: "+wording.Error(err))
 	}
 

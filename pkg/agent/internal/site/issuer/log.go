@@ -22,7 +22,8 @@ func callOf(ctx context.Context, id identity.ID, action string) calls.Call {
 }
 
 // logJoin writes to the log of calls that a site or user has joined, or why it could not. Anybody who reaches
-// an agent can try to join, so the failures of one host are logged only once a minute.
+// an agent can try to join, so the failures of one host are logged only once a minute. The same limit applies
+// to the successes of one site or user.
 func (i *Issuer) logJoin(ctx context.Context, id identity.ID, err error) {
 	call := callOf(ctx, id, "Join")
 	call.Subjects = []string{id.Group, id.Site}

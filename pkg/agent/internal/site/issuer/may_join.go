@@ -23,7 +23,8 @@ import (
 const userLifetime = 90 * 24 * time.Hour
 
 // NewToken checks a request for a join token, and returns a token with the fields that describe whom it
-// admits: a standby, a user or a site. The caller sets the remaining fields.
+// admits: a standby, a user or a site. The caller sets the remaining fields. The token must not be used if
+// there is an error.
 func (i *Issuer) NewToken(req *adminv1.CreateTokenRequest) (token *catalogv1.JoinToken, err error) {
 	if req.GetStandby() {
 		return i.newStandbyToken(req)
@@ -54,9 +55,9 @@ func (i *Issuer) NewToken(req *adminv1.CreateTokenRequest) (token *catalogv1.Joi
 	return token, cmp.Or(i.checkMayJoin(token.GetGroup(), token.GetSite()), i.checkHosts(token, req.GetShareHosts()))
 }
 
-// checkHosts returns an error if one of a token's registry hosts belongs to another site, or is in another
-// site's token. It uses the catalog, which also lists the sites that are offline. If shareInGroup is true, the
-// sites of the token's own group may have the same hosts.
+// checkHosts returns an error if one of a token's registry hosts (the host names of the new site's registry)
+// belongs to another site, or is in another site's token. It uses the catalog, which also lists the sites that
+// are offline. If shareInGroup is true, the sites of the token's own group may have the same hosts.
 func (i *Issuer) checkHosts(token *catalogv1.JoinToken, shareInGroup bool) (err error) {
 	// check sets err for the first host that conflicts. fix is the advice in that error.
 	check := func(group, site, host, fix string) {
@@ -79,6 +80,7 @@ func (i *Issuer) checkHosts(token *catalogv1.JoinToken, shareInGroup bool) (err 
 	snap := i.Node.Catalog()
 	for _, m := range snap.Members() {
 		checkURLs(i.Config.Group, m.GetSite(), m.GetRegistryUrls())
+		// The host of a member's fabric address is taken, too. "//" turns the address into a URL.
 		if address := "//" + m.GetFabricAddress(); hosts.Remote(hosts.OfURL(address)) {
 			checkURLs(i.Config.Group, m.GetSite(), []string{address})
 		}

@@ -23,6 +23,7 @@ func (i *Issuer) addHeadquartersSettings(
 	res *joinv1.JoinResponse, authority *identity.Authority, app *join.Application, token *catalogv1.JoinToken,
 ) (err error) {
 	res.Standby = token.GetStandby()
+	// allowed lists the origins that the checks of rollouts may call. nil allows any.
 	allowed := i.Config.Rollouts.Checks
 	res.RolloutChecks = &joinv1.RolloutChecks{Any: allowed == nil, Origins: allowed}
 	res.CertificateLifetime = durationpb.New(i.Config.Authority.Lifetime)
@@ -34,6 +35,8 @@ func (i *Issuer) addHeadquartersSettings(
 		res.HtpasswdChangedAt = timestamppb.New(info.ModTime())
 	}
 
+	// The common keys are the parts of the configuration that the members share: notify, oidc and
+	// rollouts.logins.
 	keys, err := commonkeys.Encode(i.Config)
 	if err != nil {
 		return fmt.Errorf("copying notify, oidc and rollouts.logins of %s: %w", i.Config.Site, err)
@@ -47,8 +50,8 @@ func (i *Issuer) addHeadquartersSettings(
 
 // sealedPushPasswords returns the htpasswd file of this site's registry, encrypted for the joining site.
 // People can then push to that site when this machine is lost. Only a standby gets the file, or a new member
-// whose token has registry hosts, so that its registry serves its network. For other sites, or without such a
-// file, it returns nil.
+// whose token has host names for its registry, which means that other machines use that registry. For other
+// sites, or without such a file, it returns nil.
 func (i *Issuer) sealedPushPasswords(app *join.Application, token *catalogv1.JoinToken) ([]byte, error) {
 	file := i.Config.Registry.Auth.Htpasswd
 	mayTakePushes := len(token.GetRegistryHosts()) > 0 || token.GetStandby()

@@ -42,7 +42,9 @@ const (
 	maxHosts = 4096
 )
 
-// Open is the server for clients that offer join.Protocol in the TLS handshake and present no certificate.
+// Open is the server that is open to clients without a certificate, such as a site that wants to join. It
+// shares the fabric address: the embedded Port yields the connections that offer join.Protocol in the TLS
+// handshake.
 type Open struct {
 	*alpn.Port
 	server *grpc.Server

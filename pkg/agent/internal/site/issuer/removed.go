@@ -32,6 +32,7 @@ const (
 
 // RemovedSites yields the former members of the group top, and of the groups below it, whose certificates need
 // a revocation. Each comes with the time of its removal. Only the leader of headquarters has this information.
+// It yields nothing if certificates have at most the default lifetime, and stops at maxAutomaticRevocations.
 func (i *Issuer) RemovedSites(top string) iter.Seq2[identity.ID, time.Time] {
 	return func(yield func(identity.ID, time.Time) bool) {
 		lifetime := i.Config.Authority.Lifetime
@@ -69,6 +70,7 @@ func (i *Issuer) RemovedSites(top string) iter.Seq2[identity.ID, time.Time] {
 // RevokeRemoved revokes the certificates of removed members while this agent leads headquarters, until ctx ends.
 func (i *Issuer) RevokeRemoved(ctx context.Context) {
 	for wait.Sleep(ctx, removalCheckEvery) {
+		// Only the leader revokes.
 		if !i.Node.IsRoot() {
 			continue
 		}

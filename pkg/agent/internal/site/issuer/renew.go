@@ -33,7 +33,8 @@ const (
 	// maxRenewSpread is the longest time over which the sites spread their renewals after the authority has
 	// changed.
 	maxRenewSpread = 30 * time.Second
-	// confirmTime is how long headquarters waits for other agents to confirm or refute its clock.
+	// confirmTime is how long headquarters waits for other agents to confirm or refute its machine's clock,
+	// when it doubts that clock.
 	confirmTime = time.Minute
 	// minServingValidity is how long the site's own certificate must still be valid to serve as the
 	// certificate of its registry. With less time left, the site renews to get a separate registry
@@ -131,6 +132,7 @@ func (r *renewal) dueReason(i *Issuer, now time.Time, lifetime time.Duration) st
 	if now.Before(cert.NotBefore) && i.Env.ClockDoubt() == nil {
 		return "it has not begun"
 	}
+	// The agent doubts a machine's clock that is ahead, and now is the earlier time that it believes instead.
 	if now.Add(i.unconfirmedOffset()).After(notAfter) && time.Since(r.renewedAt) > confirmTime {
 		return "it has ended by the clock of this machine, which may be right"
 	}
@@ -154,6 +156,7 @@ func (r *renewal) dueReason(i *Issuer, now time.Time, lifetime time.Duration) st
 
 	roster := i.Node.Roster()
 	isAttached := i.Config.Headquarters() || roster.Parent != ""
+	// Root is the leader. A site that has a leader and a parent is not isolated.
 	if roster.Root != "" && isAttached {
 		r.isolatedSince = time.Time{}
 		_, hasRegistryCert := i.Identity.RegistryCertificate()
@@ -185,7 +188,8 @@ func (i *Issuer) unconfirmedOffset() time.Duration {
 	return max(doubt.Offset, 0)
 }
 
-// servesRegistry reports whether clients of the embedded registry rely on the hosts in this site's certificate.
+// servesRegistry reports whether clients of the embedded registry rely on the host names in this site's
+// certificate. That is the case if the registry requires a login and has no certificate of its own.
 func (i *Issuer) servesRegistry() bool {
 	r := i.Config.Registry
 	return r.Auth.Enabled() && r.TLS.Cert == "" && len(hosts.Of(i.Identity.Certificate().Leaf)) > 0

@@ -21,6 +21,7 @@ func (i *Issuer) newStandbyToken(req *adminv1.CreateTokenRequest) (*catalogv1.Jo
 	site := req.GetSite()
 	snap := i.Node.Catalog()
 	member := snap.Member(site)
+	// A member's incarnation, the random ID of its data, is empty until it has joined.
 	isVoter := member.GetIncarnation() != "" && !member.GetRemoved() && !member.GetStandby()
 
 	switch {

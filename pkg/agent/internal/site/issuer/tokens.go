@@ -21,15 +21,16 @@ import (
 const (
 	// MaxTokenValid is the longest time for which a token can be used.
 	MaxTokenValid = 30 * 24 * time.Hour
-	// deleteRetryEvery is how often the deletion of void tokens is retried after a failure.
+	// deleteRetryEvery is how often the deletion of void tokens, which no longer admit anybody, is retried
+	// after a failure.
 	deleteRetryEvery = 5 * time.Second
 )
 
 // Stamp sets the fields of a new token that [VoidReason] needs: the time of its creation, and the certificate
 // time and the teams of its creator. The creator is the caller in ctx.
 func Stamp(ctx context.Context, table *catalogv1.Access, token *catalogv1.JoinToken, now time.Time) {
-	// The revocation is in the future if the clock of an earlier leader was ahead. It must not void the new
-	// token.
+	// If the token's site or user was revoked, the revocation may be dated in the future, by an earlier leader
+	// whose clock was ahead. It must not void the new token.
 	if r := revocationOf(table, idOf(token)); r.GetAt().AsTime().After(now) {
 		now = r.GetAt().AsTime()
 	}
@@ -50,11 +51,11 @@ func Stamp(ctx context.Context, table *catalogv1.Access, token *catalogv1.JoinTo
 	}
 }
 
-// VoidReason returns why a token is void, so that it no longer admits anybody. It returns "" if the token is
-// valid.
+// VoidReason returns why a token is void, so that it no longer admits anybody. It returns "" if it is not. It
+// does not check whether the token has expired or was used.
 //
-// A token is valid as long as its creator could create it again, and until its site or user is revoked. A
-// thief who has a site's key may also have its token.
+// A token becomes void when its creator could not create it again, or when its site or user is revoked after
+// its creation. The latter is needed because a thief who has a site's key may also have its token.
 func VoidReason(table *catalogv1.Access, token *catalogv1.JoinToken) string {
 	created := token.GetCreatedAt().AsTime()
 	creator := guard.Author{
@@ -73,8 +74,9 @@ func VoidReason(table *catalogv1.Access, token *catalogv1.JoinToken) string {
 		return fmt.Sprintf("%s, who created it, %s", creator.Name, lost)
 	}
 
+	// An unused token of unknown age may be the new token with which a revoked site joins again.
 	if token.GetCreatedAt() == nil && len(token.GetUsedBy()) == 0 {
-		return "" // it may be the new token with which a revoked site joins again
+		return ""
 	}
 	id := idOf(token)
 	if !isRevoked(table, id, created) {

@@ -15,6 +15,13 @@ import (
 // This file detects damaged blobs. A power failure can leave a registry with a blob file that is empty or
 // truncated. The registry still reports that it has the blob, mounts it into other repositories, and discards
 // every upload of it. Only reading the blob reveals the damage.
+//
+// A blob is suspect from when the agent sees damage in it until a full read matches its digest. From the
+// cheapest check to the most thorough:
+//
+//   - IsBlobRecorded asks only the agent's store.
+//   - StoredSize asks the registry for the size.
+//   - CheckBlob and FindBlob also read the whole blob if there is a sign of damage.
 
 // ErrDamaged means that a registry has a damaged file in place of a blob. It wraps registry.ErrNotFound.
 var ErrDamaged = fmt.Errorf("its file in the registry is damaged: %w", registry.ErrNotFound)
@@ -154,6 +161,7 @@ func (r *Registry) ReadFile(ctx context.Context, repo, digest string, to io.Writ
 
 // copyBlob copies a blob to a writer with one request, starting at the offset from.
 func (r *Registry) copyBlob(ctx context.Context, repo, digest string, from int64, to io.Writer) (int64, error) {
+	// A length of -1 reads to the end.
 	body, err := r.OpenBlob(ctx, repo, digest, from, -1)
 	if err != nil {
 		return 0, err
@@ -200,7 +208,8 @@ func IsUnrepairedDamage(err error) bool {
 func (r *Registry) PushBlob(
 	ctx context.Context, repo, digest string, src registry.BlobSource, mountFrom ...string,
 ) (mounted bool, err error) {
-	// A PassingSource frees the bytes that it has sent, so it gets only one attempt.
+	// A PassingSource frees the bytes that it has sent, so it gets only one attempt. Any other source gets
+	// two.
 	_, isLastAttempt := src.(registry.PassingSource)
 	for {
 		mounted, err = r.Client.PushBlob(ctx, repo, digest, src, mountFrom...)
@@ -213,6 +222,7 @@ func (r *Registry) PushBlob(
 			r.anomalies.edit(digest, func(b *blobAnomaly) { b.nextRead = time.Time{} })
 		}
 		_, err := r.CheckBlob(ctx, repo, digest, src.Size())
+		// A DamagedError means that the damaged file is still in the registry.
 		damaged, fileStays := errors.AsType[*causes.DamagedError](err)
 
 		// A registry's cache may confirm the mount of a file that is gone.

@@ -11,8 +11,8 @@ import (
 
 // imageParts lists the manifests and blobs of an image and of its referrers, such as signatures.
 type imageParts struct {
-	// manifests are digests in the order in which they can be pushed: children before their parents, and subjects
-	// before their referrers.
+	// manifests are digests in the order in which they can be pushed: children before their parents, and each
+	// manifest before the referrers that name it as their subject.
 	manifests []string
 	blobs     []*registry.Descriptor
 	// foreign are the layers that clients may download from elsewhere. The registry need not have them.
@@ -42,6 +42,7 @@ func (r *Registry) partsOf(ctx context.Context, repo, digest string) (parts imag
 	// The queue starts with the image, and grows by the referrers of each manifest that is found.
 	queue := []string{digest}
 	for ; len(queue) > 0 && len(parts.manifests) < registry.MaxClosureManifests; queue = queue[1:] {
+		// The closure is the manifest with all manifests and blobs below it, for this site's platforms.
 		closure, err := r.Platforms.Survey(ctx, r.manifestGetter(repo), &registry.Descriptor{Digest: queue[0]})
 		isReferrer := queue[0] != digest
 		if err != nil && !isReferrer {
@@ -64,6 +65,7 @@ func (r *Registry) partsOf(ctx context.Context, repo, digest string) (parts imag
 			}
 			parts.manifests = append(parts.manifests, m.Digest)
 
+			// After a permanent error, the manifest counts as having no referrers.
 			referrers, err := r.Referrers(ctx, repo, m.Digest)
 			if IsTemporary(err) {
 				return parts, err

@@ -32,25 +32,27 @@ const (
 // holdHexDigits is the number of hex digits to which a hash is shortened in the tag of a hold.
 const holdHexDigits = 12
 
-// HoldState is the state of a hold, as recorded in the store. For a hold in the image's own repository, the
-// store has a timestamp instead of HoldPut.
+// HoldState is the state of a hold, as recorded in the store. A private hold goes from HoldBegun to HoldPut,
+// and to holdVerified if it is to replace another hold. For a hold in the image's own repository, the store
+// has a timestamp from the start, which counts as HoldPut.
 type HoldState string
 
 const (
 	// HoldAbsent means that the store has no record of the hold.
 	HoldAbsent HoldState = ""
-	// HoldBegun means that the registry may have parts of a private hold. See also HoldBlobs.
+	// HoldBegun means that the registry may have parts of a private hold, for example only the blobs of the
+	// image.
 	HoldBegun HoldState = "begun"
 	// HoldPut means that the registry has accepted the hold's tag.
 	HoldPut HoldState = "put"
 	// holdVerified means that all parts of a private hold were read back, so it can replace a hold in the image's
 	// repository.
 	holdVerified HoldState = "verified"
-	// HoldImmutable means that a rule of the registry prevents the release of the hold.
+	// HoldImmutable means that a rule of the registry prevents the deletion of the hold's tag.
 	HoldImmutable HoldState = "immutable"
 )
 
-// HoldTag returns the tag that holds a digest in its own repository.
+// HoldTag returns the tag of a hold in the image's own repository.
 func HoldTag(digest string) string {
 	return registry.HoldPrefix + strings.TrimPrefix(digest, "sha256:")[:holdHexDigits]
 }
@@ -91,8 +93,8 @@ func (r *Registry) holdState(location, repo, digest string) (HoldState, error) {
 }
 
 // Hold protects a manifest and all content that it refers to from garbage collection, whatever happens to its
-// other tags. The hold stays until a sweep finds that nothing needs it. Hold does nothing if the registry does
-// not have the manifest.
+// other tags. The hold stays until a sweep finds that nothing needs it. Hold does nothing if digest is empty,
+// if the registry does not have the manifest, or if a rule forbids pulling it and it is not cached.
 func (r *Registry) Hold(ctx context.Context, repo, digest string) error {
 	if digest == "" {
 		return nil
@@ -167,7 +169,8 @@ func (r *Registry) TagHold(ctx context.Context, location, repo, digest string, m
 		defer r.private.tagLock.Unlock()
 		r.private.putCount++
 
-		// The tag may point to a list of blobs from HoldBlobs. Nothing could find that list after the tag has moved.
+		// The tag may point to a blob list, a placeholder manifest with which HoldBlobs protects the image's
+		// blobs. Nothing could find that list after the tag has moved, so delete it first.
 		if err := r.deleteBlobList(ctx, repo, digest); IsTemporary(err) {
 			return err
 		}
@@ -209,13 +212,14 @@ func (r *Registry) AdoptHold(ctx context.Context, repo, digest string) error {
 // HoldBegun, because parts of it may be left. The record of any other hold is removed.
 func (r *Registry) NoteLostHold(location, repo, digest string) error {
 	if location == repo {
+		// A nil value deletes the key.
 		return r.Store.PutValue(holdKey(location, repo, digest), nil)
 	}
 	return r.setHoldState(location, repo, digest, HoldBegun)
 }
 
-// NoteImmutableHold records that a rule of the registry prevents the release of a hold. It does nothing unless
-// the hold has been put.
+// NoteImmutableHold records that a rule of the registry prevents the deletion of a hold's tag. It does nothing
+// unless the hold has been put.
 func (r *Registry) NoteImmutableHold(location, repo, digest string) error {
 	if has, err := r.HasHoldIn(location, repo, digest); !has {
 		return err
@@ -279,11 +283,13 @@ func (r *Registry) HasCompleteHold(location, repo, digest string) (bool, error) 
 	if held, err := r.HasHoldIn(location, repo, digest); !held {
 		return false, err
 	}
+	// MayHold reports whether the store's records show the manifest in that repository.
 	return r.Store.MayHold(location, digest)
 }
 
 // releaseInRepository deletes the hold tag in an image's own repository, and the record of that hold.
 func (r *Registry) releaseInRepository(ctx context.Context, repo, digest string) error {
+	// Tenant is repo, unless another repository has taken its name in the registry.
 	if err := r.DeleteTag(ctx, r.Tenant(repo), HoldTag(digest)); ignoreNotFound(err) != nil {
 		return err
 	}

@@ -15,6 +15,8 @@ func (r *Registry) Contains(ctx context.Context, repo, reference string) (bool, 
 	switch {
 	case err == nil, errors.Is(err, registry.ErrPullRule):
 		return true, nil
+		// The repository can't have content here: it is in a proxy cache, or another repository has taken its
+		// name.
 	case IsClosed(err):
 		return false, nil
 	}
@@ -34,9 +36,9 @@ func (r *Registry) CacheManifest(ctx context.Context, repo, digest string) (regi
 	return m, r.Store.PutManifests(store.Manifest(m))
 }
 
-// HoldInRepository puts a hold on an image in its own repository, from which clients pull it. It reports
-// whether the image is held, which is false if the repository does not have it. It copies nothing into the
-// repository, so it can't reveal an image that is staged privately.
+// HoldInRepository puts a hold on an image in the image's own repository, from which clients pull it. It
+// reports whether the image is held, which is false if the repository does not have it. It copies nothing into
+// the repository, so it can't reveal a staged image that is kept only in fanout's private repository.
 func (r *Registry) HoldInRepository(ctx context.Context, repo, digest string) (bool, error) {
 	isTagged, err := r.Contains(ctx, repo, HoldTag(digest))
 	if err != nil {
@@ -63,6 +65,7 @@ func (r *Registry) HoldInRepository(ctx context.Context, repo, digest string) (b
 		return false, ignoreNotFound(err)
 	}
 
+	// repo is both the location of the hold and the image's repository.
 	err = r.TagHold(ctx, repo, repo, digest, m)
 	if err != nil && !isRecorded && !IsTemporary(err) {
 		// Remove the record that TagHold has made. A delivery must not rely on a hold that the registry has refused.

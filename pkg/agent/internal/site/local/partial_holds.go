@@ -7,10 +7,12 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 )
 
-// This file holds images of which the registry has only blobs. An image has no manifest in the registry while
-// it is still arriving, or while its tag waits. So the tag of its private hold points to a "blob list": a
-// manifest of fanout's own that has these blobs as its layers. The store records such a hold as HoldBegun, so
-// no code expects to find the image itself there.
+// This file puts holds on images of which the registry has only blobs. Such a hold is private: its tag is in
+// registry.HeldRepository, fanout's own repository, from which clients don't pull.
+//
+// An image has no manifest in the registry while it is still arriving, or while its tag waits. So the tag of
+// its private hold points to a "blob list": a manifest of fanout's own that has these blobs as its layers. The
+// store records such a hold as HoldBegun, so no code expects to find the image itself there.
 
 // HoldBlobs protects the blobs of an image that a repository already has from garbage collection. blobs maps
 // the digests of all the image's blobs to their sizes.
@@ -38,6 +40,7 @@ func (r *Registry) HoldBlobs(ctx context.Context, repo, digest string, blobs map
 		return err
 	}
 	defer r.private.tagLock.Unlock()
+	// This tells a Releaser that its list of tags is out of date.
 	r.private.putCount++
 
 	// Leave the tag alone if it already points to the image itself or to the same list.
@@ -82,6 +85,7 @@ func (r *Registry) mountPresent(ctx context.Context, repo string, blobs map[stri
 // deleteBlobList deletes the blob list that HoldBlobs has put for an image, if the tag of the private hold
 // points to such a list.
 func (r *Registry) deleteBlobList(ctx context.Context, repo, digest string) error {
+	// The private hold of the whole image has been put, so its tag points to no list.
 	if r.LocationOf(repo, digest) != repo {
 		return nil
 	}

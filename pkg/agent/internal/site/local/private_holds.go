@@ -13,9 +13,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 )
 
-// This file manages private holds. A hold is a tag that protects an image from garbage collection: see holds.go. A
-// private hold is in registry.HeldRepository, whose project must not be public, together with a copy of the image.
-// That keeps an image out of the repository from which clients pull, for example while it is staged for a rollout.
+// This file manages private holds. A hold is a tag that protects an image from garbage collection. A private
+// hold is in registry.HeldRepository, whose project must not be public, together with a copy of the image.
+// That keeps an image out of its own repository, from which clients pull, for example while it is staged for a
+// rollout.
+//
+// The location of a hold is the repository that has its tag, so location == repo means that it is not private.
+// There are two degrees of privacy, which matter if the registry refuses private holds:
+//
+//   - The hold should be private (Registry.WantsPrivate): it falls back to the image's own repository.
+//   - The image must stay private (Registry.NeedsPrivate): its delivery fails with a *causes.PrivateError.
+//
+// LocationFor chooses the location of a new hold, LocationAhead also enforces the second degree, and LocationOf
+// returns the location that the store has recorded.
 
 // privateCheckTTL is how long the agent remembers whether the registry allows private holds.
 const privateCheckTTL = 10 * time.Minute
@@ -30,8 +40,8 @@ var (
 type privateHolds struct {
 	// tagLock ensures that no tag is put in the repository while manifests are being deleted there.
 	tagLock wait.Lock
-	// putCount counts the tags that were put, so that a Releaser notices when its list is outdated. It is guarded
-	// by tagLock.
+	// putCount counts the tags that were put, so that a Releaser notices when its list of tags is outdated. It
+	// is guarded by tagLock.
 	putCount int
 
 	mu sync.Mutex // guards the fields below
@@ -90,7 +100,7 @@ func IsPrivateUnsupported(err error) bool {
 		registryErr.Operation() == registry.OpFindProject
 }
 
-// LocationAhead is like LocationFor, for an image that is delivered ahead of its tag.
+// LocationAhead is like LocationFor, for an image whose content is delivered before its tag moves.
 //
 // An image that must stay private does not fall back to its own repository, unless that repository already has
 // it, or the registry does not support private holds at all. For such an image, LocationAhead ignores a
@@ -134,6 +144,7 @@ func (r *Registry) mustStayPrivate(ctx context.Context, repo, digest string) (bo
 	if IsTemporary(err) {
 		return false, err
 	}
+	// A refusal by a pull rule shows that the repository has the image.
 	return err != nil && !errors.Is(err, registry.ErrPullRule), nil
 }
 
@@ -365,7 +376,8 @@ func (r *Registry) HasHolds(repo string) bool {
 	return has || r.HasPrivateHolds(repo)
 }
 
-// MayBeHeld reports whether an error means that a repository lacks content that a private hold may have.
+// MayBeHeld reports whether an error means that a repository lacks content, while this site has private holds
+// for that repository, which may have the content.
 func (r *Registry) MayBeHeld(repo string, err error) bool {
 	isMissing := errors.Is(err, registry.ErrNotFound) || errors.Is(err, registry.ErrUnauthorized)
 	return isMissing && r.HasPrivateHolds(repo)

@@ -37,6 +37,7 @@ func (r *Registry) CheckPull(ctx context.Context, ref catalog.Ref, reference, di
 	}
 
 	err := r.Client.CheckPull(ctx, ref.Repository, reference)
+	// Harbor starts a new scan shortly after a push, and may refuse the image from then on. So check again.
 	if err == nil && r.AwaitRescan(ctx, ref.Repository, digest) {
 		err = r.Client.CheckPull(ctx, ref.Repository, reference)
 	}
@@ -70,8 +71,9 @@ func (r *Registry) CheckPlatforms(ctx context.Context, ref catalog.Ref, digest s
 	return nil
 }
 
-// LookWithPlatforms is like Look, but if the tag points to the digest want, it also checks whether a rule
-// refuses one of the image's platforms. If the tag points to another image, refusal is always nil.
+// LookWithPlatforms returns the digest that a tag points to, or "" if the tag does not exist. If that is the
+// digest want, refusal is the error with which a rule refuses the image or one of its platforms. For any other
+// image, refusal is nil.
 func (r *Registry) LookWithPlatforms(
 	ctx context.Context, ref catalog.Ref, want string,
 ) (digest string, refusal, err error) {

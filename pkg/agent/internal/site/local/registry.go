@@ -38,11 +38,12 @@ type Registry struct {
 	// Tenant returns the repository of the catalog that currently owns repo's name in the registry. That is repo
 	// itself, unless the rules for renaming give two repositories the same name.
 	Tenant func(repo string) string
-	// WantsPrivate reports whether the hold of an image should be private if the registry allows that. If the field
-	// is nil, no hold should be.
+	// WantsPrivate reports whether the hold of an image should be private if the registry allows that. A
+	// private hold is in registry.HeldRepository, where clients can't pull the image. If the field is nil, no
+	// hold should be private.
 	WantsPrivate func(repo, digest string) (bool, error)
-	// NeedsPrivate reports whether an image must stay out of its own repository even if the registry refuses the
-	// private hold. If the field is nil, no image must.
+	// NeedsPrivate reports whether an image must stay out of the repository from which clients pull it, even
+	// if the registry refuses a hold in registry.HeldRepository. If the field is nil, no image must.
 	NeedsPrivate func(repo, digest string) (bool, error)
 	// RepairImages delivers all images that contain a damaged blob again. It may be nil.
 	RepairImages func(ctx context.Context, digest string) error
@@ -62,10 +63,10 @@ type Registry struct {
 
 // Observe returns the digest that a ref points to in the registry. It returns "" if the tag does not exist.
 //
-// A pull rule may make the registry refuse the request without revealing the digest. A site below headquarters
-// then assumes that the tag points to the image that it delivered last, so that a new version can replace it.
-// At headquarters, Observe returns the refusal as an error: the tag may be a push that was never read, which
-// must not be replaced.
+// A pull rule, such as Harbor's ban on vulnerable images, may make the registry refuse the request without
+// revealing the digest. A site below headquarters then assumes that the tag points to the image that it
+// delivered last, so that a new version can replace it. At headquarters, Observe returns the refusal as an
+// error: the tag may be a push that was never read, which must not be replaced.
 func (r *Registry) Observe(ctx context.Context, ref catalog.Ref) (string, error) {
 	digest, _, err := r.Look(ctx, ref)
 	return digest, err
@@ -88,7 +89,7 @@ func (r *Registry) Look(ctx context.Context, ref catalog.Ref) (digest string, re
 		return descriptor.GetDigest(), refusal, nil
 	}
 
-	// The registry has not revealed the digest, so assume the image that this site delivered last.
+	// The registry has not revealed the digest, so assume Base, the image that this site delivered last.
 	stored, err := r.Stored(ref)
 	return stored.Base, refusal, err
 }

@@ -18,7 +18,8 @@ const CheckEvery = 10 * time.Second
 type RegistryState struct {
 	// Err is the error of the last check.
 	Err error
-	// Since is the time at which checks began to fail, or began to succeed again.
+	// Since is the time at which checks began to fail, if Err is set. Otherwise it is the time of the last
+	// check, or the start of the outage if that check has just ended one.
 	Since time.Time
 	// FailedAt is the time at which a check last failed, by the monotonic clock.
 	FailedAt time.Time
@@ -28,17 +29,19 @@ type RegistryState struct {
 	// SweepErr is the error of the last sweep.
 	SweepErr  error
 	NextSweep time.Time
-	// Compared is a time since which every tag has been compared with the catalog.
+	// AllComparedSince is a time since which every tag has been compared with the catalog. It can lie several
+	// sweeps back, since the requests may be spread over them. It is zero until there is such a time.
 	Compared time.Time
 	// Sweep is the cost of the last complete sweep.
 	Sweep SweepCost
 
-	// ReadOnlySince is the time since which the registry has refused pushes. It is zero while the registry accepts
-	// them. The agent checks this after a refused push, and while a load balancer asks for it.
+	// ReadOnlySince is the time since which the registry has refused pushes. It is zero while the registry
+	// accepts them. The agent probes for this after a refused push, and while a load balancer sends health
+	// checks to the agent.
 	ReadOnlySince time.Time
-	// HasReadOnlyMode is true if the reason is that Harbor reports its read-only mode.
+	// HasReadOnlyMode is true if Harbor reports that it is in read-only mode, and so refuses pushes.
 	HasReadOnlyMode bool
-	// UploadErr is set if the reason is that test uploads fail.
+	// UploadErr is the error with which test uploads fail. It is nil if they succeed.
 	UploadErr error
 }
 
@@ -62,6 +65,7 @@ func (s RegistryState) isSilent() bool {
 		return true
 	}
 
+	// A Status of 0 means that no HTTP response arrived.
 	var registryErr *registry.Error
 	return errors.As(s.Err, &registryErr) && registryErr.Status == 0 && errors.Is(registryErr, registry.ErrUnavailable)
 }

@@ -13,8 +13,11 @@ import (
 // holds into a shared storage.
 const tagListTTL = time.Minute
 
-// Releaser releases a series of holds. Private holds can share manifests, so releasing one requires a list of
-// the manifests that the others need. A Releaser reads that list once and reuses it for the following holds.
+// Releaser releases, that is, removes, a series of holds. A hold is a tag in one of two locations: in the
+// image's own repository or, as a private hold with a copy of the image, in registry.HeldRepository.
+//
+// Private holds can share manifests, so releasing one requires a list of the manifests that the others need. A
+// Releaser reads that list once and reuses it for the following holds.
 type Releaser struct {
 	*Registry
 
@@ -23,7 +26,8 @@ type Releaser struct {
 	// holdCounts maps the digest of a manifest to a count that is positive while any tag holds the manifest.
 	holdCounts map[string]int
 
-	// putCountAtListing is the value of privateHolds.putCount at listedAt, when the tags were listed.
+	// putCountAtListing is the number of private holds that had been put (privateHolds.putCount) when the tags
+	// were listed. listedAt is the time of that listing.
 	putCountAtListing int
 	listedAt          time.Time
 }
@@ -68,6 +72,7 @@ func (r *Releaser) releasePrivate(ctx context.Context, repo, digest string) erro
 
 	hold := HoldRef(registry.HeldRepository, repo, digest)
 	if manifests, ok := r.manifestsByTag[hold.Tag]; ok {
+		// The tag may point to a placeholder manifest that lists only the image's blobs. That is deleted, too.
 		if err := r.deleteBlobList(ctx, repo, digest); IsTemporary(err) {
 			return err
 		}
@@ -86,6 +91,7 @@ func (r *Releaser) releasePrivate(ctx context.Context, repo, digest string) erro
 	if err := r.deleteUnheld(ctx, digest); IsTemporary(err) {
 		return err
 	}
+	// A nil value deletes the record of the hold.
 	return r.Store.PutValue(holdKey(hold.Repository, repo, digest), nil)
 }
 
@@ -142,8 +148,9 @@ func (r *Releaser) deleteUnheld(ctx context.Context, digest string) error {
 		return err
 	}
 
-	// A manifest stays if a hold needs it, or if it is a referrer of a manifest that stays. Subjects are listed
-	// before their referrers, so one pass is enough.
+	// A manifest stays if a hold needs it, or if its subject, the manifest that it refers to, stays. Subjects
+	// are listed before their referrers, so one pass is enough. A manifest that can't be read counts as having
+	// no subject.
 	var unheld []string
 	stays := map[string]bool{}
 	getManifest := r.manifestGetter(repo)

@@ -116,6 +116,7 @@ func (r *Registry) setAnomaly(digest string, next blobAnomaly) (err error) {
 
 	evicted := r.anomalies.edit(digest, func(b *blobAnomaly) { *b = next })
 	if evicted != "" {
+		// A nil value deletes the key.
 		err = r.Store.PutValue(suspectKeys+evicted, nil)
 	}
 

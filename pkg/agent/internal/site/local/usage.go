@@ -26,9 +26,11 @@ func (r *Registry) cachedBlobSizes(digest string) map[string]int64 {
 	return sizes
 }
 
-// HeldBytes returns the number of bytes in a project that only the holds in its repositories keep there.
+// HeldBytes returns the number of bytes that would be garbage in a project without the holds in its
+// repositories.
 func (r *Registry) HeldBytes(snap *catalog.Snapshot, project string) (total int64) {
-	// Collect the blobs of all images that are held in the project.
+	// Collect the blobs of all images that are held in the project. Holds(false) leaves out the private holds,
+	// which are in fanout's own repository.
 	holds, _ := r.Holds(false)
 	held := map[string]int64{}
 	repos := map[string]bool{}
@@ -40,7 +42,8 @@ func (r *Registry) HeldBytes(snap *catalog.Snapshot, project string) (total int6
 		}
 	}
 
-	// Leave out the blobs that the delivered tags of these repositories need anyway.
+	// Leave out the blobs that the delivered tags of these repositories need anyway. Base is the digest that
+	// this site last delivered for a ref.
 	for repo := range repos {
 		for rec := range snap.Repository(repo) {
 			if st, _ := r.Stored(catalog.RefOf(rec)); st.Base != "" {
@@ -57,8 +60,9 @@ func (r *Registry) HeldBytes(snap *catalog.Snapshot, project string) (total int6
 	return total
 }
 
-// BytesToMount returns the number of bytes that will be mounted from the private hold of an image into its
-// repository when a tag moves to the image. It returns 0 if the image has no private hold.
+// BytesToMount returns the number of bytes that will be mounted from the private hold of an image (its copy in
+// registry.HeldRepository) into repo when a tag moves to the image. It returns 0 if the image has no private
+// hold.
 func (r *Registry) BytesToMount(repo, digest string) (total int64) {
 	if digest == "" || r.LocationOf(repo, digest) == repo {
 		return 0
