@@ -65,7 +65,7 @@ func (p *pass) observe(ctx context.Context) error {
 			}
 		}
 	}
-	shares := p.shareCount(len(p.holds))
+	passCount := p.passesToSpreadOver(len(p.holds))
 
 	unknownErr := p.observeStoredUnknown()
 	privateErr := p.observePrivate(ctx)
@@ -92,24 +92,24 @@ func (p *pass) observe(ctx context.Context) error {
 			if unknownBefore[h] {
 				p.holds[h] = holdFacts{tagStatus: tagSeenAgain}
 			}
-		case f.tagStatus != tagMissing && !p.hasTurn(h.repo, shares):
+		case f.tagStatus != tagMissing && !p.hasTurn(h.repo, passCount):
 			delete(p.holds, h)
 		}
 	}
 	return errors.Join(unknownErr, privateErr)
 }
 
-// shareCount returns the number of passes over which the work on a number of items is spread. It is 1 for few
+// passesToSpreadOver returns the number of passes over which the work on a number of items is spread. It is 1 for few
 // items, and at most passesPerRound.
-func (r *Reconciler) shareCount(items int) uint32 {
+func (r *Reconciler) passesToSpreadOver(items int) uint32 {
 	extraPasses := min(items/(r.Desired.BatchSize+1), env.Bound(r.Env, passesPerRound-1))
 	return uint32(1 + extraPasses) //nolint:gosec // it is positive
 }
 
 // hasTurn reports whether the current pass examines the item with the given key. Each item has its turn once
 // in the given number of shares.
-func (r *Reconciler) hasTurn(key string, shares uint32) bool {
-	return crc32.ChecksumIEEE([]byte(key))%shares == r.passes%shares
+func (r *Reconciler) hasTurn(key string, passCount uint32) bool {
+	return crc32.ChecksumIEEE([]byte(key))%passCount == r.passes%passCount
 }
 
 // observeStoredUnknown adds the unknown holds that ObserveHoldTag has stored to p.holds. If this site has

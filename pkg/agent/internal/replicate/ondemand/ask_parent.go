@@ -82,10 +82,10 @@ func (a answer) isCurrent(position *catalogv1.Position) bool {
 	return !hasExpired && proto.Equal(a.position, position)
 }
 
-// ask returns the records that may contain the tag or digest of a name. It reuses a cached answer if it can.
+// findRecords returns the records that may contain the tag or digest of a name. It reuses a cached answer if it can.
 // Otherwise it searches the catalog or, if that is partial, queries the parent. Its errors are meant for
 // clients.
-func (s *Site) ask(ctx context.Context, name imageName) ([]*catalogv1.Record, error) {
+func (s *Site) findRecords(ctx context.Context, name imageName) ([]*catalogv1.Record, error) {
 	unlock, err := s.answers.locks.Lock(ctx, name.String())
 	if err != nil {
 		return nil, s.toMiss(err)
@@ -155,7 +155,7 @@ func (s *Site) Record(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, 
 		return record, nil
 	}
 
-	records, err := s.ask(ctx, imageName{repo: ref.Repository, reference: ref.Tag})
+	records, err := s.findRecords(ctx, imageName{repo: ref.Repository, reference: ref.Tag})
 	noted := s.noteOf(ref).record
 	switch {
 	case len(records) > 0:

@@ -36,7 +36,7 @@ func (s *Site) permit(record *catalogv1.Record) (projected *catalogv1.Record, _ 
 	isNew := projected.GetDeleted() || s.noteOf(ref).Served != catalog.TagDigest(projected)
 
 	switch {
-	case !s.serves(ref.Repository), availability == desired.Unavailable:
+	case !s.fetchesOnDemand(ref.Repository), availability == desired.Unavailable:
 		return nil, registry.ErrNotFound
 	case isNew && listed && s.Desired.KeepsIn(snap, ref):
 		// The group keeps this ref. Its delivery moves the tag, together with the other tags of its rollout.
@@ -57,7 +57,7 @@ func (s *Site) permit(record *catalogv1.Record) (projected *catalogv1.Record, _ 
 // find returns the content that a client has requested by a tag or a digest, and stores its record in a note
 // (see notes.go). isManifest distinguishes the request for a manifest from the request for a blob.
 func (s *Site) find(ctx context.Context, repo, reference string, isManifest bool) (content, error) {
-	if !s.serves(repo) {
+	if !s.fetchesOnDemand(repo) {
 		return content{}, registry.ErrNotFound
 	}
 
@@ -66,7 +66,7 @@ func (s *Site) find(ctx context.Context, repo, reference string, isManifest bool
 		if record == nil {
 			return content{}, cmp.Or(err, registry.ErrNotFound)
 		}
-		return s.findUnder(ctx, record, catalog.ShownBy(record, s.Config.Group), isManifest)
+		return s.findInRecord(ctx, record, catalog.ShownBy(record, s.Config.Group), isManifest)
 	}
 
 	// A digest must belong to some record of the repository. Try the records that were served before.
@@ -78,15 +78,15 @@ func (s *Site) find(ctx context.Context, repo, reference string, isManifest bool
 		if isManifest {
 			record, _ = s.Record(ctx, catalog.RefOf(record))
 		}
-		if found, err := s.findUnder(ctx, record, reference, isManifest); err == nil {
+		if found, err := s.findInRecord(ctx, record, reference, isManifest); err == nil {
 			return found, nil
 		}
 	}
 
 	// Then search for other records that contain the digest.
-	records, refusal := s.ask(ctx, imageName{repo: repo, reference: reference})
+	records, refusal := s.findRecords(ctx, imageName{repo: repo, reference: reference})
 	for _, record := range records {
-		found, err := s.findUnder(ctx, record, reference, isManifest)
+		found, err := s.findInRecord(ctx, record, reference, isManifest)
 		if err == nil {
 			return found, nil
 		}
@@ -95,9 +95,9 @@ func (s *Site) find(ctx context.Context, repo, reference string, isManifest bool
 	return content{}, cmp.Or(refusal, registry.ErrNotFound)
 }
 
-// findUnder looks for a digest in the image and the referrers of one record, and stores the record in a note
+// findInRecord looks for a digest in the image and the referrers of one record, and stores the record in a note
 // if it finds the digest. record may be nil.
-func (s *Site) findUnder(ctx context.Context, record *catalogv1.Record, digest string, isManifest bool) (content, error) {
+func (s *Site) findInRecord(ctx context.Context, record *catalogv1.Record, digest string, isManifest bool) (content, error) {
 	if record == nil {
 		return content{}, registry.ErrNotFound
 	}

@@ -122,8 +122,8 @@ func (s *Site) On() bool {
 	return on && s.Config.Registry.Type == "embedded"
 }
 
-// serves reports whether the site fetches the images of a repository on demand now.
-func (s *Site) serves(repo string) bool {
+// fetchesOnDemand reports whether the site fetches the images of a repository on demand now.
+func (s *Site) fetchesOnDemand(repo string) bool {
 	snap := s.Node.Catalog()
 	leavesOut := snap.Keep() > 0 || snap.KeepRule() != nil
 	isSubscribed := desired.IsComplete(snap) && catalog.MatchScope(snap.Demand(), repo)
@@ -246,7 +246,7 @@ func (s *Site) serveManifest(ctx context.Context, repo, reference string) (regis
 func (s *Site) serveAttachment(ctx context.Context, repo, tag string) (registry.Manifest, error) {
 	fallbackSubject, isFallbackTag := oci.IsFallbackTag(tag)
 	subject := cmp.Or(fallbackSubject, catalog.SignedDigest(tag))
-	if subject == "" || !s.serves(repo) || s.isKept(repo, subject) {
+	if subject == "" || !s.fetchesOnDemand(repo) || s.isKept(repo, subject) {
 		return registry.Manifest{}, registry.ErrNotFound
 	}
 

@@ -36,7 +36,7 @@ func (s *Site) copySharedLayers(ctx context.Context, c content) error {
 			neededBytes += p.size
 		}
 	}
-	if neededBytes > min(s.spoolShare(), s.availableSpace()) {
+	if neededBytes > min(s.maxFetchBytes(), s.availableSpace()) {
 		return s.temporaryRefusal(reasonNoRoom)
 	}
 

@@ -32,8 +32,8 @@ func (s *Site) availableSpace() int64 {
 	return min(freeInSpool, freeOnDisk) + evictable
 }
 
-// spoolShare returns how many bytes of the spool all fetches together may use, which is half of it.
-func (s *Site) spoolShare() int64 {
+// maxFetchBytes returns how many bytes of the spool all fetches together may use, which is half of it.
+func (s *Site) maxFetchBytes() int64 {
 	_, limit := s.Content.Local.Store.Spool().Usage()
 	return limit / 2
 }
@@ -47,7 +47,7 @@ func (s *Site) hasSpaceFor(ctx context.Context, repo string, blobs []*catalogv1.
 			neededBytes += b.GetSize()
 		}
 	}
-	return neededBytes == 0 || neededBytes <= min(s.spoolShare(), s.availableSpace())
+	return neededBytes == 0 || neededBytes <= min(s.maxFetchBytes(), s.availableSpace())
 }
 
 // admit returns an error if no fetch may start for a blob now. The caller must hold s.fetches.admitMu.
@@ -78,7 +78,7 @@ func (s *Site) admit(req transfer.Request) error {
 	switch {
 	case len(requests) > maxArriving:
 		return s.temporaryRefusal("%s is fetching too many layers on demand; try again later")
-	case arriving > s.spoolShare(), unreserved > s.availableSpace():
+	case arriving > s.maxFetchBytes(), unreserved > s.availableSpace():
 		return s.temporaryRefusal(reasonNoRoom)
 	}
 	return nil

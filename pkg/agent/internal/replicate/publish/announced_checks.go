@@ -15,11 +15,11 @@ import (
 // ExpectChange starts the checks for a change that the registry has announced (see announced.go). The first
 // check runs after wait. ExpectChange returns false if a newer change of the key is already being checked, or
 // if too many changes are expected.
-func (p *Publisher) ExpectChange(key queue.Key, change Announcement, wait time.Duration) bool {
+func (p *Publisher) ExpectChange(key queue.Key, change Announcement, firstCheck time.Duration) bool {
 	if !p.Announced.Note(key, change) {
 		return false
 	}
-	p.Announced.Due.After(key, wait)
+	p.Announced.Due.After(key, firstCheck)
 	return true
 }
 

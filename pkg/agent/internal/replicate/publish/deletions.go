@@ -112,14 +112,14 @@ func (p *Publisher) ListLapse(ctx context.Context, rec *catalogv1.Record) error 
 
 // listDeletion lists in the catalog that this site has deleted the tag of a record, unless that is already
 // listed. expires is true for a lapse (see ListLapse). It returns causes.ErrChanged if the record is outdated.
-func (p *Publisher) listDeletion(ctx context.Context, rec *catalogv1.Record, expires bool) error {
+func (p *Publisher) listDeletion(ctx context.Context, rec *catalogv1.Record, isLapse bool) error {
 	ref := catalog.RefOf(rec)
 	deletion := &catalogv1.NoteDeletion{
 		Repository: ref.Repository,
 		Tag:        ref.Tag,
 		Site:       p.Config.Site,
 		Expect:     rec.GetRevision(),
-		Expires:    expires,
+		Expires:    isLapse,
 	}
 
 	change := &catalogv1.Change{Kind: &catalogv1.Change_NoteDeletion{NoteDeletion: deletion}}

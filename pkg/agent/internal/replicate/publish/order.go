@@ -52,15 +52,15 @@ func (p *Publisher) orderedAt(ctx context.Context, ref catalog.Ref, digest strin
 		built, _ = p.buildTime(ctx, ref.Repository, digest)
 	}
 
-	st, err := p.Refs.Stored(ref)
+	stored, err := p.Refs.Stored(ref)
 	if err != nil {
 		return time.Time{}, err
 	}
 	others := releases(snap.Releases(ref.Repository))
 
 	// A tag is old if it was in the registry before the agent. Otherwise it is a new push.
-	hasOldImage := st.IsOld() && st.Base == digest
-	isOld := st.Existing || hasOldImage
+	hasOldImage := stored.IsOld() && stored.Base == digest
+	isOld := stored.Existing || hasOldImage
 	ownTime := cmp.Or(pushed, built)
 	switch {
 	case isOld && ownTime.IsZero() && p.isHighestUndated(ctx, ref.Repository):

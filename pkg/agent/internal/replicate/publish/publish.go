@@ -56,11 +56,11 @@ func (p *Publisher) Publish(
 			return nil, err
 		}
 
-		done, err := p.proposing.Lock(ctx, ref.String())
+		unlockRef, err := p.proposing.Lock(ctx, ref.String())
 		if err != nil {
 			return nil, err
 		}
-		unlock = done
+		unlock = unlockRef
 		return p.ProposePublish(ctx, &catalogv1.Publish{
 			Expect:     rec.GetRevision(),
 			Repository: ref.Repository,
@@ -82,8 +82,8 @@ func (p *Publisher) Publish(
 
 	// The push may replace a record that this site has not applied. Its image may then never have come here,
 	// so it is noted as skipped, and is fetched later.
-	st, err := p.Refs.Stored(ref)
-	if err == nil && rec != nil && st.BaseRevision < rec.GetRevision() {
+	stored, err := p.Refs.Stored(ref)
+	if err == nil && rec != nil && stored.BaseRevision < rec.GetRevision() {
 		err = p.Deliverer.NoteSkipped(p.Desired.Project(published))
 		p.Queue.Add(queue.KeyOf(ref))
 	}

@@ -87,9 +87,9 @@ func (p *Publisher) NoteUnread(ref catalog.Ref, rec *catalogv1.Record, st refs.S
 	}
 
 	lastPush := p.Refs.LastPush(ref)
-	isAfterState := lastPush.Digest != "" && lastPush.At.After(st.At)
+	isAfterStoredState := lastPush.Digest != "" && lastPush.At.After(st.At)
 	isInRecord := lastPush.Digest == catalog.TagDigest(rec) || slices.Contains(rec.GetHistory(), lastPush.Digest)
-	isNewPush := isAfterState && lastPush.Digest != st.Base && !isInRecord
+	isNewPush := isAfterStoredState && lastPush.Digest != st.Base && !isInRecord
 
 	reported := p.Refs.Unpublished(ref)
 	replacesReport := reported.GetReferrers() || reported.GetUnread() || lastPush.At.After(reported.GetSince().AsTime())

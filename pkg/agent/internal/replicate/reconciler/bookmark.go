@@ -37,16 +37,16 @@ type bookmark struct {
 	Epoch    string
 	Revision uint64
 	Sum      []byte
-	// Terms is the result of bookmarkTerms when the bookmark was made.
+	// Terms is the result of deliveryConditions when the bookmark was made.
 	Terms []byte
 	// Open has the refs that were pending or queued, as sorted "repository:tag".
 	Open []string
 }
 
-// bookmarkTerms encodes everything besides the records that decides whether a record counts as delivered: the
+// deliveryConditions encodes everything besides the records that decides whether a record counts as delivered: the
 // subscription, the platforms, and the names of repositories in the registry. A bookmark with other terms is
 // invalid.
-func (f *Follower) bookmarkTerms(snap *catalog.Snapshot) []byte {
+func (f *Follower) deliveryConditions(snap *catalog.Snapshot) []byte {
 	// Marshal can't fail, since the rule was decoded from a message.
 	rule, _ := proto.MarshalOptions{Deterministic: true}.Marshal(snap.KeepRule())
 	return fmt.Appendf(nil, "%q %d %x %q %q",
@@ -108,7 +108,7 @@ func (f *Follower) isBookmarkValid(mark bookmark, snap *catalog.Snapshot) bool {
 	if mark.Epoch != snap.Position().GetEpoch() || mark.Revision > snap.Position().GetRevision() {
 		return false
 	}
-	if !slices.Equal(mark.Terms, f.bookmarkTerms(snap)) {
+	if !slices.Equal(mark.Terms, f.deliveryConditions(snap)) {
 		return false
 	}
 	return !snap.Foreign(&catalogv1.Position{Epoch: mark.Epoch, Revision: mark.Revision, Sum: mark.Sum})
@@ -122,7 +122,7 @@ func (f *Follower) storeBookmarkIfDue(snap *catalog.Snapshot) {
 	}
 	f.lastBookmarkAt = time.Now()
 
-	mark := bookmark{Epoch: snap.Position().GetEpoch(), Revision: f.Refs.Reached(), Terms: f.bookmarkTerms(snap)}
+	mark := bookmark{Epoch: snap.Position().GetEpoch(), Revision: f.Refs.Reached(), Terms: f.deliveryConditions(snap)}
 	mark.Sum, _ = snap.SumAt(mark.Revision)
 
 	// The queue is read before the pending refs. A worker makes a ref pending before it finishes the key, so in this

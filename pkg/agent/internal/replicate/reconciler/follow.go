@@ -363,13 +363,13 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 		f.Own.AwaitPublish(ref)
 	}
 
-	st, err := f.Refs.Stored(ref)
-	isDelivered := st.HasApplied(snap, wanted) && f.Refs.HasAhead(record) && st.HasPlatforms(wanted, f.Desired.Platforms)
+	stored, err := f.Refs.Stored(ref)
+	isDelivered := stored.HasApplied(snap, wanted) && f.Refs.HasAhead(record) && stored.HasPlatforms(wanted, f.Desired.Platforms)
 	// A group that an expired record gives no image sees a deletion instead, since it may have missed a
 	// rollback.
-	missedRollback := st.TagMayExist() && !catalog.Optional(wanted)
+	missedRollback := stored.TagMayExist() && !catalog.Optional(wanted)
 	switch {
-	case st.Base == "" && f.Refs.HadImage(record, st):
+	case stored.Base == "" && f.Refs.HadImage(record, stored):
 		// The group is frozen, and a new site must get the image that the group had.
 		f.Refs.Want(ref, wanted.GetRevision())
 		f.Queue.Renew(queue.KeyOf(ref))
@@ -377,7 +377,7 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 		// The record has expired, so nothing is delivered. But a worker must settle what this site already has.
 		f.Refs.CancelDelivery(ref)
 		needsWorker := err != nil || f.Refs.Pending(ref) != nil
-		if !needsWorker && st.TagMayExist() {
+		if !needsWorker && stored.TagMayExist() {
 			needsWorker = !isDelivered || !f.Desired.KeepsIn(snap, ref)
 		}
 		if needsWorker {
@@ -386,7 +386,7 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 		f.Refs.Dismiss(ref, wanted.GetRevision())
 	case !catalog.Tombstone(record) && !f.Desired.KeepsIn(snap, ref):
 		// The group does not keep the tag. If it was delivered here, a worker may have to remove it.
-		if st.Known || err != nil {
+		if stored.Known || err != nil {
 			f.Queue.Add(queue.KeyOf(ref))
 		}
 		f.Refs.Dismiss(ref, wanted.GetRevision())

@@ -249,8 +249,8 @@ func (r *Reconciler) predatesTarget(ctx context.Context, facts *refFacts) (bool,
 		return false, nil // The registry does not reveal the time, for example because the account may not read artifacts.
 	}
 
-	latest := pushed.Add(facts.ClockBound)
-	return latest.Before(catalog.OrderedAt(facts.wanted)) && latest.Before(facts.state.At), nil
+	pushedAtLatest := pushed.Add(facts.ClockBound)
+	return pushedAtLatest.Before(catalog.OrderedAt(facts.wanted)) && pushedAtLatest.Before(facts.state.At), nil
 }
 
 // HasManifest reports whether a repository has a manifest, even if the registry refuses to serve it.

@@ -43,8 +43,8 @@ func (r *Reconciler) leaveUnread(facts *refFacts, err error) error {
 
 	// Only an earlier version of the agent can have published a tag from a closed repository.
 	publishedHere := r.Config.Headquarters() && facts.wanted.GetOrigin() == r.Config.Site
-	isLive := facts.wanted != nil && !facts.wanted.GetDeleted() && !catalog.Optional(facts.wanted)
-	if isLive && !publishedHere && r.Desired.Keeps(facts.ref) {
+	hasUnexpiredImage := facts.wanted != nil && !facts.wanted.GetDeleted() && !catalog.Optional(facts.wanted)
+	if hasUnexpiredImage && !publishedHere && r.Desired.Keeps(facts.ref) {
 		return err
 	}
 	r.markDone(facts)
@@ -121,12 +121,12 @@ func (r *Reconciler) leaveForeign(ctx context.Context, facts *refFacts) error {
 // treated as a push. That applies to an image from before the agent whose digest is not stored yet, and to any
 // image that may have come back with a backup of the registry.
 func (r *Reconciler) isUnrecordedOld(facts *refFacts) bool {
-	isNoted := facts.state.Base == facts.observed && facts.state.BaseRevision == 0 && !facts.state.Gone
-	isUnnotedOld := facts.Existing && !isNoted
+	isStoredAsOld := facts.state.Base == facts.observed && facts.state.BaseRevision == 0 && !facts.state.Gone
+	isUnstoredOld := facts.Existing && !isStoredAsOld
 	if !r.Config.Headquarters() {
 		return false
 	}
-	return facts.Distrusted || isUnnotedOld
+	return facts.Distrusted || isUnstoredOld
 }
 
 // leaveEqual handles a tag that needs no change. It brings the stored state up to date, and compares the

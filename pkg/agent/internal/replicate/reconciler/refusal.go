@@ -20,8 +20,8 @@ import (
 // refusal is the error with which the registry has refused the tag itself, or nil.
 func (r *Reconciler) checkServed(ctx context.Context, facts *refFacts, refusal error) error {
 	servesRecord := facts.observed != "" && facts.observed == catalog.TagDigest(facts.wanted)
-	isOptional := facts.Shadow || facts.Unkept || catalog.Optional(facts.wanted)
-	if !servesRecord || isOptional {
+	needNotBePullable := facts.Shadow || facts.Unkept || catalog.Optional(facts.wanted)
+	if !servesRecord || needNotBePullable {
 		return r.Refs.ClearUnserved(facts.ref)
 	}
 

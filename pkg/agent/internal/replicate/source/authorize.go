@@ -93,7 +93,7 @@ func (srv *Server) Authorize(
 	if target == nil {
 		return fmt.Errorf("%w: %s was never under %s", transfer.ErrDenied, purpose.GetRoot(), ref)
 	}
-	return srv.checkUnder(ctx, ref, target, digests, findElsewhere)
+	return srv.checkPartsOf(ctx, ref, target, digests, findElsewhere)
 }
 
 // mayNeedFormerImages reports whether a caller may have a reason to fetch a former image of a tag. Only frozen groups
@@ -123,13 +123,13 @@ func (srv *Server) IsPartOf(ctx context.Context, repo, target, digest string) bo
 	}
 
 	ref := catalog.Ref{Repository: repo}
-	return srv.checkUnder(ctx, ref, &catalogv1.Descriptor{Digest: target}, []string{digest}, nil) == nil
+	return srv.checkPartsOf(ctx, ref, &catalogv1.Descriptor{Digest: target}, []string{digest}, nil) == nil
 }
 
-// checkUnder returns an error unless all digests are parts of target, which is an image or a referrer. It also
+// checkPartsOf returns an error unless all digests are parts of target, which is an image or a referrer. It also
 // returns an error if target was purged. It reads manifests that this site lacks through findElsewhere, which
 // may be nil.
-func (srv *Server) checkUnder(
+func (srv *Server) checkPartsOf(
 	ctx context.Context, ref catalog.Ref, target *catalogv1.Descriptor, digests []string, findElsewhere findManifest,
 ) error {
 	if srv.Node.Catalog().Purged(ref.Repository, target.GetDigest()) {
@@ -224,7 +224,7 @@ func (srv *Server) authorizeAbove(ctx context.Context, purpose *transferv1.Purpo
 		return fmt.Errorf("%w: %s under %s", transfer.ErrNotFound, purpose.GetRoot(), ref)
 	}
 
-	return srv.checkUnder(ctx, ref, target, digests, func(ctx context.Context, digest string) (store.Manifest, error) {
+	return srv.checkPartsOf(ctx, ref, target, digests, func(ctx context.Context, digest string) (store.Manifest, error) {
 		return srv.nearbyManifest(ctx, purpose, digest)
 	})
 }

@@ -41,7 +41,7 @@ func (srv *Server) formerReferrer(
 
 		subject = parsed.Subject.GetDigest()
 		hasSubject := func(image string) bool {
-			return srv.checkUnder(ctx, ref, &catalogv1.Descriptor{Digest: image}, []string{subject}, nil) == nil
+			return srv.checkPartsOf(ctx, ref, &catalogv1.Descriptor{Digest: image}, []string{subject}, nil) == nil
 		}
 		if slices.Contains(images, subject) || slices.ContainsFunc(images, hasSubject) {
 			return &catalogv1.Descriptor{Digest: digest}, nil

@@ -46,11 +46,11 @@ func (x *Sites) ManifestFromPeers(ctx context.Context, purpose *transferv1.Purpo
 // AskManifests requests a manifest from one source after the other, until one sends it. If atHand is set, a
 // source answers only from its own content, and does not ask further sites.
 func (x *Sites) AskManifests(
-	ctx context.Context, sources []transfer.Source, purpose *transferv1.Purpose, digest string, atHand bool,
+	ctx context.Context, sources []transfer.Source, purpose *transferv1.Purpose, digest string, localOnly bool,
 ) (store.Manifest, error) {
 	failures := &transfer.SourcesError{Digest: digest}
 	for _, s := range sources {
-		m, err := x.AskManifest(ctx, s, purpose, digest, atHand)
+		m, err := x.AskManifest(ctx, s, purpose, digest, localOnly)
 		if err == nil {
 			return m, nil
 		}
@@ -60,7 +60,7 @@ func (x *Sites) AskManifests(
 
 	// If the member at which the image was pushed is not connected, report it as one more source that has
 	// failed.
-	if originErr := x.checkOrigin(refOf(purpose)); originErr != nil && !atHand {
+	if originErr := x.checkOrigin(refOf(purpose)); originErr != nil && !localOnly {
 		failures.Sources = append(failures.Sources, transfer.Source{})
 		failures.Errs = append(failures.Errs, originErr)
 	}
@@ -70,7 +70,7 @@ func (x *Sites) AskManifests(
 // AskManifest requests a manifest from one source, and caches it. atHand has the same meaning as for
 // AskManifests.
 func (x *Sites) AskManifest(
-	ctx context.Context, source transfer.Source, purpose *transferv1.Purpose, digest string, atHand bool,
+	ctx context.Context, source transfer.Source, purpose *transferv1.Purpose, digest string, localOnly bool,
 ) (store.Manifest, error) {
 	client, err := x.DialTransfer(ctx, source.Addr)
 	if err != nil {
@@ -83,7 +83,7 @@ func (x *Sites) AskManifest(
 		Caller:  x.Caller(),
 		Purpose: purpose,
 		Digests: []string{digest},
-		AtHand:  atHand,
+		AtHand:  localOnly,
 	})
 	if err != nil {
 		return store.Manifest{}, source.Blame(transfer.FromStatus(err))

@@ -40,18 +40,18 @@ func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.Proje
 		return settings, nil
 	}
 
-	var above registry.ProjectSettings // stays empty if the project at headquarters is not needed or not known
+	var atHeadquarters registry.ProjectSettings // stays empty if the project at headquarters is not needed or not known
 	rules := n.Config.Registry.Projects
 	if rules.AskAbove() && !n.isProjectRenamed(repo) {
 		var err error
-		above, err = n.askForProject(ctx, repo)
+		atHeadquarters, err = n.askForProject(ctx, repo)
 		if err != nil && !errors.Is(err, transfer.ErrNotFound) {
 			return settings, err
 		}
 	}
 
 	if rules.Metadata == config.Same {
-		maps.Copy(settings.Metadata, above.Metadata)
+		maps.Copy(settings.Metadata, atHeadquarters.Metadata)
 	}
 	if settings.Metadata["prevent_vul"] == "true" && !n.Config.Headquarters() {
 		// With auto_scan, Harbor would scan an image again whenever a tag moves to it, and refuse pulls in the
@@ -61,15 +61,15 @@ func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.Proje
 
 	switch rules.Visibility {
 	case config.Same:
-		settings.Metadata["public"] = above.Metadata["public"]
-		if above.Metadata == nil && n.wasPublicBeforeRestore(repo) {
+		settings.Metadata["public"] = atHeadquarters.Metadata["public"]
+		if atHeadquarters.Metadata == nil && n.wasPublicBeforeRestore(repo) {
 			settings.Metadata["public"] = "true"
 		}
 	default:
 		settings.Metadata["public"] = fmt.Sprint(rules.Visibility == config.Public)
 	}
 	if settings.Metadata["public"] == "true" {
-		isPrivate, err := n.needsLogin(ctx, repo, above)
+		isPrivate, err := n.needsLogin(ctx, repo, atHeadquarters)
 		if err != nil {
 			return settings, err
 		}
@@ -78,7 +78,7 @@ func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.Proje
 
 	settings.StorageLimit = rules.StorageLimit()
 	if rules.Quota == config.Same {
-		settings.StorageLimit = above.StorageLimit
+		settings.StorageLimit = atHeadquarters.StorageLimit
 	}
 	return settings, nil
 }
@@ -95,7 +95,7 @@ func (n *Neighbors) wasPublicBeforeRestore(repo string) bool {
 // needsLogin reports whether the fabric's settings forbid a public project for a repository. above contains
 // the project at headquarters if the caller has it, and is empty otherwise. At headquarters the result is
 // always false: its projects define what is private, so the settings don't change them.
-func (n *Neighbors) needsLogin(ctx context.Context, repo string, above registry.ProjectSettings) (bool, error) {
+func (n *Neighbors) needsLogin(ctx context.Context, repo string, atHeadquarters registry.ProjectSettings) (bool, error) {
 	rules := pull.For(n.Node.Catalog(), n.Config.Group)
 	switch {
 	case n.Config.Headquarters() || !rules.NeedsLogin(repo):
@@ -105,23 +105,23 @@ func (n *Neighbors) needsLogin(ctx context.Context, repo string, above registry.
 	}
 
 	// The list of public projects in the catalog may lack a new project, so the answer of headquarters decides.
-	if above.Metadata == nil {
+	if atHeadquarters.Metadata == nil {
 		var err error
-		above, err = n.askForProject(ctx, repo)
+		atHeadquarters, err = n.askForProject(ctx, repo)
 		if err != nil && !errors.Is(err, transfer.ErrNotFound) {
 			return false, err
 		}
 	}
-	return above.Metadata["public"] != "true", nil
+	return atHeadquarters.Metadata["public"] != "true", nil
 }
 
 // PrivateAbove reports whether other sites confirm that the project of a repository is private at headquarters.
 func (n *Neighbors) PrivateAbove(ctx context.Context, repo string) (bool, error) {
-	above, err := n.askForProject(ctx, repo)
+	atHeadquarters, err := n.askForProject(ctx, repo)
 	if errors.Is(err, transfer.ErrNotFound) {
 		return false, nil
 	}
-	return above.Metadata["public"] == "false", err
+	return atHeadquarters.Metadata["public"] == "false", err
 }
 
 // isProjectRenamed reports whether this site puts a repository into another project than headquarters does.

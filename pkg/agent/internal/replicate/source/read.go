@@ -176,7 +176,7 @@ func (l *Local) checkSizes(ctx context.Context, repo string, closure registry.Cl
 
 		if size != b.GetSize() {
 			return &causes.SizeError{
-				Manifest:     l.manifestNaming(ctx, repo, closure.Manifests, b.GetDigest()),
+				Manifest:     l.manifestListing(ctx, repo, closure.Manifests, b.GetDigest()),
 				Blob:         b.GetDigest(),
 				DeclaredSize: b.GetSize(),
 				SizeDetail:   fmt.Sprintf("it has %d", size),
@@ -186,8 +186,8 @@ func (l *Local) checkSizes(ctx context.Context, repo string, closure registry.Cl
 	return nil
 }
 
-// manifestNaming returns the digest of the first of the manifests that lists the blob, or "" if none does.
-func (l *Local) manifestNaming(ctx context.Context, repo string, manifests []registry.Manifest, blob string) string {
+// manifestListing returns the digest of the first of the manifests that lists the blob, or "" if none does.
+func (l *Local) manifestListing(ctx context.Context, repo string, manifests []registry.Manifest, blob string) string {
 	for _, named := range manifests {
 		m, err := l.ReadManifest(ctx, repo, named.Digest)
 		if err != nil {

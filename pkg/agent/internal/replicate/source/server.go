@@ -147,10 +147,10 @@ func (srv *Server) ReadThrough(ctx context.Context, req *transferv1.FetchRequest
 			srv.Config.Site, req.GetDigest())
 	}
 
-	fetch := requestOf(req.GetPurpose(), req.GetDigest())
-	fetch.Size = req.GetSize()
-	fetch.Delta = transfer.DeltaOf(req.GetDelta())
-	return srv.Fetcher.Fetch(ctx, fetch)
+	request := requestOf(req.GetPurpose(), req.GetDigest())
+	request.Size = req.GetSize()
+	request.Delta = transfer.DeltaOf(req.GetDelta())
+	return srv.Fetcher.Fetch(ctx, request)
 }
 
 // registryRestartGrace is how long a registry may be down before its blobs are fetched again for other sites.
