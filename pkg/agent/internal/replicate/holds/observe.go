@@ -18,10 +18,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// This file finds the holds that a pass of the Reconciler must examine. A pass is one call of Reconcile. It compares
+// the store, which records the holds that this site has put, with the hold tags in the registry:
+//
+//   - A hold in both is normal.
+//   - A hold that only the store has is lost.
+//   - A hold that only the registry has is unknown. Another agent may have put it.
+//
+// A private hold is in fanout's own repository, registry.HeldRepository, and each pass can list those tags itself. Any
+// other hold is in the repository of its image, and the sweep reports it through ObserveHoldTag or RestoreLostHolds.
+
 const (
-	// passesPerRound is the number of passes in which each hold is examined once, if there are very many. It
-	// is also how often an agent without private holds looks for private holds that Harbor's replication has
-	// copied here.
+	// passesPerRound is the largest number of passes over which the examination of all holds is spread. Once
+	// in that many passes, an agent without private holds also looks for private holds that Harbor's
+	// replication has copied here.
 	passesPerRound = 12
 	// unknownKeys is the prefix of the store's keys for unknown holds outside registry.HeldRepository. An
 	// unknown hold is a hold tag that the registry has, but that this site has not put. These holds are stored
@@ -49,7 +59,7 @@ func parseHold(key string, private bool) hold {
 }
 
 // observe fills p.holds with the holds that this pass examines. It finds them in the store, the registry and
-// the catalog.
+// the catalog. After an error, p.holds still has the holds that were found.
 func (p *pass) observe(ctx context.Context) error {
 	// The store is read before the registry's list, so that a hold that is put in between does not seem lost.
 	for _, private := range []bool{false, true} {
@@ -67,6 +77,7 @@ func (p *pass) observe(ctx context.Context) error {
 	}
 	passCount := p.passesToSpreadOver(len(p.holds))
 
+	// If one of these steps fails, the other holds are still examined. The errors are returned at the end.
 	unknownErr := p.observeStoredUnknown()
 	privateErr := p.observePrivate(ctx)
 
@@ -99,15 +110,15 @@ func (p *pass) observe(ctx context.Context) error {
 	return errors.Join(unknownErr, privateErr)
 }
 
-// passesToSpreadOver returns the number of passes over which the work on a number of items is spread. It is 1 for few
-// items, and at most passesPerRound.
+// passesToSpreadOver returns the number of passes over which the work on a number of items is spread. It is 1
+// for few items, and at most passesPerRound.
 func (r *Reconciler) passesToSpreadOver(items int) uint32 {
 	extraPasses := min(items/(r.Desired.BatchSize+1), env.Bound(r.Env, passesPerRound-1))
 	return uint32(1 + extraPasses) //nolint:gosec // it is positive
 }
 
 // hasTurn reports whether the current pass examines the item with the given key. Each item has its turn once
-// in the given number of shares.
+// in passCount passes.
 func (r *Reconciler) hasTurn(key string, passCount uint32) bool {
 	return crc32.ChecksumIEEE([]byte(key))%passCount == r.passes%passCount
 }
@@ -141,7 +152,8 @@ func (p *pass) observeStoredUnknown() error {
 }
 
 // observePrivate lists the tags of registry.HeldRepository, and updates the private holds in p.holds from that
-// list. It skips the request if there is no reason to expect any private hold.
+// list. It skips the request if there is no reason to expect any private hold. It returns the error of the
+// request only if the store has private holds.
 func (p *pass) observePrivate(ctx context.Context) error {
 	isPublic := func(h hold) bool { return !h.private }
 	stored := slices.DeleteFunc(slices.Collect(maps.Keys(p.holds)), isPublic)
@@ -194,8 +206,11 @@ func (p *pass) observePrivate(ctx context.Context) error {
 }
 
 // ObserveHoldTag handles a tag in the form of a hold that a sweep has found outside registry.HeldRepository.
-// It stores the tag as an unknown hold, unless this site has put it or another agent may need it. If the tag
-// is a date tag (see dates.go), it deletes the tag once its image no longer needs a date.
+// It stores the tag as an unknown hold, unless this site has put it or another agent may need it.
+//
+// A date tag has a similar form. It gives an image a later push time in Harbor, so that retention rules see
+// the images in the right order (see dates.go). ObserveHoldTag deletes such a tag once its image no longer
+// needs it.
 //
 // read returns the digest to which the tag points. It is only called if necessary.
 func (r *Reconciler) ObserveHoldTag(ctx context.Context, ref catalog.Ref, read func() (string, error)) error {
@@ -226,9 +241,10 @@ func (r *Reconciler) ObserveHoldTag(ctx context.Context, ref catalog.Ref, read f
 	return nil
 }
 
-// RestoreLostHolds looks for the holds of a record that the store has recorded, but that are missing in tags,
-// the list of the record's repository. It arranges for them to be put again, and reports whether there were
-// any. tags is nil if the repository was not listed.
+// RestoreLostHolds looks for holds on the images of a record that the store has recorded, but that the
+// registry no longer has. It arranges for them to be put again, and reports whether there were any. The keys
+// of tags are the tags of the record's repository. If tags is nil, the repository was not listed, and nothing
+// is checked.
 func (r *Reconciler) RestoreLostHolds(
 	ctx context.Context, record *catalogv1.Record, tags map[string]string,
 ) (lost bool, _ error) {

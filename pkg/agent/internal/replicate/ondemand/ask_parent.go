@@ -18,8 +18,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A site with a partial catalog has no records for the tags that it leaves out. When a client pulls such a tag, the
-// site sends a query for its record to the parent group. This file caches these queries and limits their rate.
+// A group that keeps only some tags can have a partial catalog, which lacks the records of the other tags.
+// When a client pulls such a tag, the site sends a query for its record to the parent group. This file caches
+// these queries and limits their rate.
+//
+// There are two kinds of saved records. An answer is the result of any query, and is only in memory. A note
+// (see notes.go) is the record of a ref that was served on demand. It is on the disk, and is used when a query
+// fails.
 
 const (
 	// askTimeout limits how long a query to the parent may take.
@@ -59,7 +64,8 @@ type answer struct {
 	records    []*catalogv1.Record
 	err        error
 	receivedAt time.Time
-	position   *catalogv1.Position // the position that this site's catalog had before the query
+	// position is the epoch and the revision that this site's catalog had before the query.
+	position *catalogv1.Position
 }
 
 func newAnswerCache() answerCache {
@@ -82,9 +88,9 @@ func (a answer) isCurrent(position *catalogv1.Position) bool {
 	return !hasExpired && proto.Equal(a.position, position)
 }
 
-// findRecords returns the records that may contain the tag or digest of a name. It reuses a cached answer if it can.
-// Otherwise it searches the catalog or, if that is partial, queries the parent. Its errors are meant for
-// clients.
+// findRecords returns the records that may contain the tag or digest of a name. It reuses a cached answer if
+// it can. Otherwise it searches the catalog or, if that is partial, queries the parent. Its errors are meant
+// for clients.
 func (s *Site) findRecords(ctx context.Context, name imageName) ([]*catalogv1.Record, error) {
 	unlock, err := s.answers.locks.Lock(ctx, name.String())
 	if err != nil {
@@ -117,6 +123,7 @@ func (s *Site) findRecords(ctx context.Context, name imageName) ([]*catalogv1.Re
 	case !asksParent:
 		// A search of the local catalog needs no link, and is not limited.
 	case tokensAreScarce && wasJustAbsent && !isNoted:
+		// The name did not exist a moment ago, so repeat that answer.
 		return nil, nil
 	case s.isDetached():
 		return nil, s.temporaryRefusal(reasonLinkDown)
@@ -148,8 +155,8 @@ func (s *Site) Record(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, 
 	snap := s.Node.Catalog()
 	record, listed := snap.Get(ref)
 
-	// The group's setting counts here, and not On, because a carrier with another kind of registry looks up
-	// records for the other members.
+	// Only the group's setting counts here. Site.On would also require the embedded registry, but a carrier
+	// with another kind of registry looks up records for the other members.
 	isOnDemand := groupconfig.OnDemand(snap.GroupConfigs(), s.Config.Group)
 	if listed || snap.Partial() == nil || !isOnDemand {
 		return record, nil

@@ -32,6 +32,10 @@ const (
 
 // fetch brings one blob into the spool, the agent's disk cache. It protects the blob from eviction while the
 // blob arrives, and while clients read it. All clients that request the same blob share one fetch.
+//
+// A client calls joinFetch, reads, and calls leaveFetch. The first client starts runFetch in a goroutine,
+// which normally ends when the blob is complete and has no readers. Deliveries to the registry use the same
+// spool and come first: if one needs the space, all fetches must give way, which means that they stop.
 type fetch struct {
 	content
 
@@ -50,8 +54,8 @@ type fetch struct {
 
 // fetchSet contains the running fetches of a site, and tracks their goroutines.
 type fetchSet struct {
-	// admitMu lets one fetch be admitted at a time. It is separate from mu, so that the fetcher can call Site.Rank
-	// during an admission.
+	// admitMu is held while the limits are checked for a new fetch (see Site.admit), and while that fetch is
+	// added. It is separate from mu, so that the transfer.Fetcher can call Site.Rank meanwhile.
 	admitMu sync.Mutex
 	// gaveWayAt is when GiveWay last stopped a fetch. It is guarded by admitMu.
 	gaveWayAt time.Time
@@ -123,7 +127,8 @@ func (s *Site) joinFetch(c content) (*fetch, error) {
 	set.admitMu.Lock()
 	defer set.admitMu.Unlock()
 
-	// A refusal applies only if a new fetch must be started.
+	// The limits apply only if a new fetch must be started, so the refusal is examined below. admit locks
+	// set.mu itself, so it must be called first.
 	refusal := s.admit(c.request)
 
 	set.mu.Lock()
@@ -201,6 +206,7 @@ func (s *Site) fillSpool(f *fetch) (err error) {
 	// blob does not.
 	if !wasSpooled {
 		byTag := imageName{repo: f.request.Repository, reference: f.request.Tag}
+		// Root is the digest of the image or referrer that contains the blob.
 		byDigest := imageName{repo: f.request.Repository, reference: f.request.Root}
 		s.misses.forget(byTag, byDigest)
 	}

@@ -13,12 +13,21 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
+// This file finds the record behind a client's request, and checks that the client may get its image on demand. A
+// request names a tag or a digest. A tag leads directly to its record. A digest must be a part of the image of some
+// record in the repository, or of a referrer of that image, such as a signature.
+//
+// Only the refs that the group does not keep are served on demand. The group keeps the refs that its subscription
+// selects, and those are delivered to the registry.
+
 // content is a manifest or a blob that a client is permitted to get.
 type content struct {
-	record    *catalogv1.Record // the record that contains it, as the catalog has it
-	projected *catalogv1.Record // the same record as it applies to this group
-	request   transfer.Request  // the request with which it is fetched from other sites
-	image     image             // the image or referrer of which it is a part
+	record *catalogv1.Record // the record that contains it, as the catalog has it
+	// projected is the same record with the image that this group should serve. During a rollout, that differs
+	// between groups.
+	projected *catalogv1.Record
+	request   transfer.Request // the request with which it is fetched from other sites
+	image     image            // the image or referrer of which it is a part
 }
 
 // permit checks whether a client may get the image of a record on demand now. If so, it returns the record as
@@ -31,8 +40,9 @@ func (s *Site) permit(record *catalogv1.Record) (projected *catalogv1.Record, _ 
 	availability := desired.OnDemand(snap, record, s.Config.Group, snap.Freezes(now), now)
 	_, listed := snap.Get(ref)
 
-	// Two of the rules apply only to an image that clients have not got yet. An image that they already get
-	// stays available while a pin causes its delivery, or while a freeze holds back its new signature.
+	// Two of the cases below apply only to a new image, which clients have not got under this ref yet. An
+	// image that they already get stays available while a pin causes its delivery, or while a freeze holds
+	// back its new signature.
 	isNew := projected.GetDeleted() || s.noteOf(ref).Served != catalog.TagDigest(projected)
 
 	switch {
@@ -54,8 +64,9 @@ func (s *Site) permit(record *catalogv1.Record) (projected *catalogv1.Record, _ 
 	return projected, nil
 }
 
-// find returns the content that a client has requested by a tag or a digest, and stores its record in a note
-// (see notes.go). isManifest distinguishes the request for a manifest from the request for a blob.
+// find returns the content that a client has requested by a tag or a digest. It saves the record in a note, so
+// that the ref can be served later without the parent (see notes.go). isManifest distinguishes the request for
+// a manifest from the request for a blob.
 func (s *Site) find(ctx context.Context, repo, reference string, isManifest bool) (content, error) {
 	if !s.fetchesOnDemand(repo) {
 		return content{}, registry.ErrNotFound
@@ -66,6 +77,7 @@ func (s *Site) find(ctx context.Context, repo, reference string, isManifest bool
 		if record == nil {
 			return content{}, cmp.Or(err, registry.ErrNotFound)
 		}
+		// ShownBy returns the digest that this group should serve for the tag.
 		return s.findInRecord(ctx, record, catalog.ShownBy(record, s.Config.Group), isManifest)
 	}
 
@@ -95,8 +107,8 @@ func (s *Site) find(ctx context.Context, repo, reference string, isManifest bool
 	return content{}, cmp.Or(refusal, registry.ErrNotFound)
 }
 
-// findInRecord looks for a digest in the image and the referrers of one record, and stores the record in a note
-// if it finds the digest. record may be nil.
+// findInRecord looks for a digest in the image and the referrers of one record, and saves the record in a note
+// if it finds the digest. It fails unless permit allows the record. record may be nil.
 func (s *Site) findInRecord(ctx context.Context, record *catalogv1.Record, digest string, isManifest bool) (content, error) {
 	if record == nil {
 		return content{}, registry.ErrNotFound

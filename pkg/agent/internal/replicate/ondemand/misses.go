@@ -9,8 +9,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A miss is a pull that the site could not serve. The site reports the names that clients miss repeatedly, so that
-// an operator sees which images the group needs but does not get.
+// A miss is a pull that the site could not serve. The site reports the names that clients miss repeatedly, so
+// that an operator sees which images the group needs but does not get. A name is a repository with a tag or a
+// digest. (The result "miss" of the metrics is something else: a blob that was served, but had to be fetched
+// first.)
 
 const (
 	// minMissesToReport is how often a name must be missed before it is reported. A single pull can miss
@@ -79,6 +81,8 @@ func (s *Site) reportLimitFor(repo string) int {
 // mayBeLeftOut reports whether a name may belong to a published image that is not delivered to this group,
 // because its subscription leaves the image out. Only the misses of such names are counted.
 func (s *Site) mayBeLeftOut(name imageName) bool {
+	// The demand is the set of repositories that the group requests from its parent. It is nil while it is not
+	// known.
 	snap := s.Node.Catalog()
 	switch {
 	case s.Config.Headquarters(), snap.Demand() == nil:
@@ -91,9 +95,11 @@ func (s *Site) mayBeLeftOut(name imageName) bool {
 
 	ref := catalog.Ref{Repository: name.repo, Tag: name.reference}
 	if record, listed := snap.Get(ref); listed {
+		// A tombstone is the record of a deleted tag, which no group gets.
 		return !catalog.Tombstone(record) && !s.Desired.KeepsIn(snap, ref)
 	}
-	// A partial catalog can't distinguish a tag that was left out from a tag that does not exist.
+	// A partial catalog lacks the records of tags that the group does not keep. So it can't distinguish such a
+	// tag from a tag that does not exist.
 	return snap.Partial() != nil
 }
 

@@ -16,8 +16,11 @@ import (
 // notePrefix is the prefix of the store's keys for notes. Older versions ignore these keys.
 const notePrefix = "on-demand/"
 
-// note is the last known record of a ref that was served on demand. A partial catalog does not keep such
-// records, so the note lets the site serve the ref while the parent does not answer. Notes are stored as JSON.
+// note is the last known record of a ref that was served on demand. Notes are stored as JSON.
+//
+// A group that subscribes to only some tags can have a partial catalog, which drops the records of the other
+// tags. The site must query its parent for those. The note lets it serve the ref while the parent does not
+// answer.
 type note struct {
 	// Epoch and Revision are the position of the catalog at which the record was current.
 	Epoch    string `json:"epoch"`
@@ -121,7 +124,8 @@ func (s *Site) allNotes() []note {
 	return s.notes.byRef.Values()
 }
 
-// Noted returns the records of the images that were served on demand. Their manifests should stay in the cache.
+// Noted returns the records of all notes: those of the images that were served on demand, and the deleted
+// records of noteAbsent. Their manifests should stay in the cache.
 func (s *Site) Noted() (records []*catalogv1.Record) {
 	for _, n := range s.allNotes() {
 		records = append(records, n.record)
@@ -140,8 +144,9 @@ func (s *Site) FollowCatalog() {
 		ref := catalog.RefOf(n.record)
 		record, listed := snap.Get(ref)
 
-		// If the catalog has no record of the ref, the note stays valid only if the catalog is partial, and no
-		// resync has skipped changes since the note was written.
+		// If the catalog has no record of the ref, the note stays valid only if the catalog is partial, and
+		// has had no resync since the note was written. In a resync the group receives its catalog again, and
+		// does not see each change.
 		isStale := snap.Partial() == nil || n.Revision < snap.ResyncedAt()
 		mayHaveChanged := !listed && isStale
 		switch {

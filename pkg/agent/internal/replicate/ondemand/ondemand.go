@@ -39,8 +39,8 @@ import (
 )
 
 const (
-	// maxRemembered is the capacity of each of these caches: the notes, the answers of the parent, the
-	// verified blobs and the misses.
+	// maxRemembered is the capacity of each of these caches of a Site: notes, answers, verified, and the
+	// counts in misses.
 	maxRemembered = 1000
 	// maxImages limits the number of images whose lists of parts are kept in memory.
 	maxImages = 256
@@ -64,19 +64,29 @@ type Deps struct {
 
 	// Queue queues the delivery of a record, even if it was deferred because of a backlog.
 	Queue func(*catalog.Snapshot, *catalogv1.Record)
-	// Report is set when the result of Misses or Awaited has changed.
+	// Report wakes the sender of this site's report. It is set when the result of Misses or Awaited has
+	// changed.
 	Report wait.Notifier
 	Logger *slog.Logger
 }
 
-// Site answers the pulls for which the embedded registry has no content. It implements registry.Missing, and is safe for
-// concurrent use.
+// Site answers the pulls for which the embedded registry has no content. It implements registry.Missing, and
+// is safe for concurrent use.
+//
+// The registry calls Manifest or Blob. Both first find the record that contains the content (find.go). A blob
+// is then fetched into the spool (fetch.go), and the client reads it while it arrives (reader.go).
+//
+// The group "keeps" the tags that its subscription selects. These are delivered to the registry as usual. If a
+// client pulls one of them too early, its delivery only gets a higher priority (priority.go).
 type Site struct {
 	Deps
-	notes    noteCache
-	answers  answerCache
-	images   lru.Cache[string, image] // by the digest of the image or referrer
-	fetches  fetchSet
+	// notes has the records of the refs that were served on demand.
+	notes noteCache
+	// answers has the results of recent queries for records.
+	answers answerCache
+	images  lru.Cache[string, image] // by the digest of the image or referrer
+	fetches fetchSet
+	// misses counts the pulls that could not be served.
 	misses   missTracker
 	requests *prometheus.CounterVec
 
@@ -122,7 +132,8 @@ func (s *Site) On() bool {
 	return on && s.Config.Registry.Type == "embedded"
 }
 
-// fetchesOnDemand reports whether the site fetches the images of a repository on demand now.
+// fetchesOnDemand reports whether the site fetches the images of a repository on demand now. The group must
+// request the repository from its parent (that is its demand), and must keep only some of the tags.
 func (s *Site) fetchesOnDemand(repo string) bool {
 	snap := s.Node.Catalog()
 	leavesOut := snap.Keep() > 0 || snap.KeepRule() != nil
@@ -149,7 +160,8 @@ func isTemporary(err error) bool {
 	return explained && miss.Temporary
 }
 
-// toMiss converts the error of a query or a transfer into a refusal for the client.
+// toMiss converts the error of a query or a transfer into a refusal for the client, which is a *registry.Miss.
+// An error that is already a refusal stays as it is. All others become temporary refusals.
 func (s *Site) toMiss(err error) *registry.Miss {
 	if miss, ok := errors.AsType[*registry.Miss](err); ok {
 		return miss
@@ -218,8 +230,9 @@ func (s *Site) Manifest(ctx context.Context, registryName, reference string) (re
 }
 
 // serveManifest finds and reads a manifest. It refuses the manifest if there is no space for its blobs, so
-// that the pull fails before it uses the link.
+// that the pull fails before it fetches any layer.
 func (s *Site) serveManifest(ctx context.Context, repo, reference string) (registry.Manifest, error) {
+	// true selects a manifest, and not a blob.
 	found, err := s.find(ctx, repo, reference, true)
 	if err != nil {
 		return registry.Manifest{}, err
@@ -299,6 +312,7 @@ func (s *Site) Blob(ctx context.Context, registryName, digest string) (io.ReadSe
 
 	findCtx, cancel := s.withFindTimeout(ctx)
 	defer cancel()
+	// false selects a blob, and not a manifest.
 	found, err := s.find(findCtx, repo, digest, false)
 	if err != nil {
 		s.countFailure(err)

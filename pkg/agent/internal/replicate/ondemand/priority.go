@@ -12,7 +12,8 @@ import (
 )
 
 // This file gives priority on the link to content for which a client is waiting. A client waits either for a
-// fetch on demand, or for the delivery of an image that the group keeps. Both get the same rank.
+// fetch on demand, or for the delivery of an image that the group keeps (its subscription selects it). Both
+// get the same rank, which is the place of a transfer in the order on the link.
 
 // Rank returns the rank on the link of a ref that is being fetched on demand. isPulled is false if no fetch is
 // running for the ref.
@@ -23,7 +24,9 @@ func (s *Site) Rank(ref catalog.Ref) (_ transfer.Rank, isPulled bool) {
 	for _, f := range s.fetches.byDigest {
 		if catalog.RefOf(f.record) == ref {
 			rank := transfer.Rank{
-				Priority:    transferv1.Priority_PRIORITY_PUSH,
+				Priority: transferv1.Priority_PRIORITY_PUSH,
+				// Left is the number of bytes that are still expected. The size of the whole image is used for
+				// it.
 				Left:        f.image.bytes,
 				ClientWaits: true,
 			}
@@ -49,7 +52,7 @@ func (s *Site) prioritizeDelivery(repo, reference string) {
 			continue
 		}
 
-		// The tag moves only together with the signatures of its image, so they need the priority, too.
+		// ShownBy returns the digest that this group should serve for the tag.
 		digest := catalog.ShownBy(record, s.Config.Group)
 		for _, tag := range catalog.SignatureTags(digest) {
 			if signature, listed := snap.Get(catalog.Ref{Repository: repo, Tag: tag}); listed {
@@ -78,8 +81,8 @@ func (s *Site) recordsOf(snap *catalog.Snapshot, repo, reference string) (record
 	return records
 }
 
-// raisePriority marks the delivery of a record as awaited by a client, and queues it if a backlog has deferred
-// it.
+// raisePriority marks the delivery of a record as awaited by a client. It also queues the record if it was
+// deferred, which means that it was not queued yet because the queue was full.
 func (s *Site) raisePriority(snap *catalog.Snapshot, record *catalogv1.Record) {
 	table := s.Content.Refs
 	ref := catalog.RefOf(record)

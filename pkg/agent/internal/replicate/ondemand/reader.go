@@ -54,6 +54,7 @@ func (s *Site) openReader(ctx context.Context, c content) (*reader, error) {
 		r.open = func(offset int64) (io.ReadCloser, error) {
 			return s.Content.OpenBlob(ctx, req.Repository, req.Digest, offset, -1)
 		}
+		// A blob in the registry is not verified again, so only the end of ctx can withhold its last byte.
 		r.verify = ctx.Err
 		return r, nil
 	}

@@ -10,10 +10,11 @@ import (
 // read from the registry. But the registry removes them when newer tags displace the kept images (see
 // subscribe.keep). So the shared layers are copied into the spool.
 
-// cacheSharedLayers starts to copy the blobs of an image that only the registry has into the spool, in the
-// background. It is called for requests for blobs, but not for manifests, so that clients which only poll a
-// tag evict nothing from the spool.
+// cacheSharedLayers runs copySharedLayers in the background, unless that is already running for the image. It
+// is called for requests for blobs, but not for manifests, so that clients which only poll a tag evict nothing
+// from the spool.
 func (s *Site) cacheSharedLayers(c content) {
+	// Root is the digest of the image or referrer that contains the blob.
 	target := c.request.Root
 	if _, isRunning := s.copying.LoadOrStore(target, true); isRunning {
 		return
@@ -27,8 +28,8 @@ func (s *Site) cacheSharedLayers(c content) {
 	})
 }
 
-// copySharedLayers copies the blobs of an image that only the registry has into the spool. It copies nothing
-// unless the whole image fits, because the layers that must cross the link need the space more.
+// copySharedLayers copies those blobs of an image into the spool that the registry has and the spool lacks. It
+// copies nothing unless the whole image fits, because the layers that must cross the link need the space more.
 func (s *Site) copySharedLayers(ctx context.Context, c content) error {
 	var neededBytes int64
 	for digest, p := range c.image.parts {

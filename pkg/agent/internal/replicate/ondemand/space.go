@@ -12,7 +12,8 @@ import (
 // availableSpace returns how many more bytes the spool may take for pulls on demand.
 //
 // A pull may evict complete blobs that nobody is reading, and may wait for the space of blobs that are still
-// arriving. It may use neither the reserve of the disk, nor the space that deliveries have claimed on it.
+// arriving. It may use neither the space that must stay free on the disk, nor the space that deliveries have
+// reserved there.
 func (s *Site) availableSpace() int64 {
 	spool := s.Content.Local.Store.Spool()
 	var complete, arriving int64
@@ -24,6 +25,8 @@ func (s *Site) availableSpace() int64 {
 		}
 	}
 
+	// The spool reserves the whole size of a blob before the blob arrives. Unwritten is the part of these
+	// reservations that is not on the disk yet, and Idle is the size of the blobs that are not in use.
 	used, limit := spool.Usage()
 	footprint := spool.Footprint()
 	freeInSpool := limit - used + arriving

@@ -22,8 +22,8 @@ const (
 
 	// MaxChecks is the number of regular checks of one change, which take 51 seconds in total.
 	MaxChecks = 11
-	// lateCheckPeriod is how long the checks continue for a push at headquarters that is still missing after MaxChecks.
-	// Such a push is reported as unpublished, and is checked less and less often.
+	// lateCheckPeriod is how long after its notification a push at headquarters is checked, if it is still
+	// missing after MaxChecks. Such a push is reported as unpublished, and is checked less and less often.
 	lateCheckPeriod = time.Hour
 	// lateCheckDivisor sets the wait between these late checks: it is the age of the announcement divided by this number.
 	lateCheckDivisor = 4
@@ -72,8 +72,12 @@ func (a Announcement) isReflectedBy(digest string) bool {
 	return digest == a.Digest
 }
 
-// announcements holds the newest announcement for each key, until a worker has seen the change. It is safe for
-// concurrent use.
+// announcements holds the newest announcement for each key, until a worker has seen the change or the checks
+// have ended. It is safe for concurrent use.
+//
+// A key names a tag, or a manifest by its digest. Two kinds of goroutines read it in the registry. A worker of
+// the reconciler acts on what it reads, and calls NoteServed. A check only watches for the change, calls
+// noteCheck, and has the key queued for a worker when there is something to do.
 type announcements struct {
 	// Due is the queue of the checks. A key waits there until its next check is due.
 	Due *queue.Queue

@@ -12,9 +12,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// ExpectChange starts the checks for a change that the registry has announced (see announced.go). The first
-// check runs after wait. ExpectChange returns false if a newer change of the key is already being checked, or
-// if too many changes are expected.
+// ExpectChange starts the checks for an announced change: the registry has sent a notification, but may not
+// serve the change yet. A check asks the registry for the tag or digest in the key, and hands the key to a
+// worker of the reconciler once the change is there (see announced.go).
+//
+// The first check runs after the time firstCheck. ExpectChange returns false if a newer change of the key is
+// already being checked, or if too many changes are expected.
 func (p *Publisher) ExpectChange(key queue.Key, change Announcement, firstCheck time.Duration) bool {
 	if !p.Announced.Note(key, change) {
 		return false
@@ -57,14 +60,17 @@ func (p *Publisher) CheckChange(ctx context.Context, key queue.Key) (nextCheck t
 	if ctx.Err() != nil {
 		return 0
 	}
+	// A proxy cache has no content of its own, so there is nothing to wait for.
 	if errors.Is(err, registry.ErrProxyCache) {
 		p.Announced.forget(key)
 		return 0
 	}
 
+	// Any other error counts as a check that has not found the change.
 	isUnreadPush := err != nil && !change.Deleted
 	isMissing := isUnreadPush || p.isStillExpected(key, change, digest)
 	needsWorker, nextCheck := p.Announced.noteCheck(key, change, digest, err, isMissing)
+	// change is a copy from before this check, so one is added to its count.
 	if change.Checks+1 >= MaxChecks && err == nil {
 		p.reportMissing(key, change, isMissing && nextCheck > 0)
 	}
@@ -124,6 +130,7 @@ func (p *Publisher) reportMissing(key queue.Key, change Announcement, isMissing 
 func (p *Publisher) QueueChanged(ctx context.Context, key queue.Key) {
 	if subject, ok := registry.IsFallbackTag(key.Tag); ok {
 		p.Registry.NoteSubject(key.Repository, subject)
+		// The empty digest means that it is not known which referrer has changed.
 		p.handleChangedSubject(ctx, key.Repository, subject, "")
 		return
 	}

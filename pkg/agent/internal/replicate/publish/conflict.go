@@ -47,6 +47,7 @@ func (p *Publisher) listConflict(
 	}
 
 	conflict := &catalogv1.Conflict{
+		// With Current, the catalog refuses the conflict below unless the record still has this revision.
 		Repository:        ref.Repository,
 		Tag:               ref.Tag,
 		Target:            target,

@@ -15,15 +15,18 @@ import (
 )
 
 // If the settings propagate deletions, a tag that vanishes from a registry of headquarters is deleted at all
-// sites. That takes two steps. First this site lists the deletion in the catalog. After catalog.DeletionGrace,
-// it proposes to unpublish the ref.
+// sites. That takes two steps. First this site lists the deletion in the catalog, which has a list of
+// deletions besides its records. After catalog.DeletionGrace, it proposes to unpublish the ref. The record
+// then becomes a tombstone, which is the record of a deleted tag.
 //
 // If the deletion is one of many by then, or concerns a live release, the catalog holds it back. An operator
 // must then approve the deletion, or order the tag to be restored.
+//
+// If the settings do not propagate deletions, the same list has a lapse instead: see ListLapse.
 
-// PublishDeletion takes the next step to publish the deletion of a tag. since is the time after which the tag
-// was found missing in this registry. If the deletion is not due yet, the ref is queued for later, and counts
-// as unpublished until then.
+// PublishDeletion takes the next step to publish the deletion of a tag. since is a time just before the
+// registry was asked for the tag, and lacked it. If the deletion is not due yet, the ref is queued for later,
+// and the site reports it as an unpublished change until then.
 func (p *Publisher) PublishDeletion(ctx context.Context, rec *catalogv1.Record, since time.Time) error {
 	ref := catalog.RefOf(rec)
 	p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision()})
@@ -31,6 +34,7 @@ func (p *Publisher) PublishDeletion(ctx context.Context, rec *catalogv1.Record, 
 	if !done && err == nil {
 		return nil
 	}
+	// The empty digest stands for the missing tag.
 	return p.endAttempt(ref, rec, "", err)
 }
 
@@ -89,6 +93,7 @@ func (p *Publisher) advanceDeletion(
 		return true, p.Refs.MarkDelivered(p.Desired.Project(tombstone), since)
 	}
 
+	// The deletion must wait. Until it is published, there is nothing to deliver for the record.
 	p.Refs.Done(ref, rec.GetRevision())
 	return false, nil
 }
@@ -111,7 +116,8 @@ func (p *Publisher) ListLapse(ctx context.Context, rec *catalogv1.Record) error 
 }
 
 // listDeletion lists in the catalog that this site has deleted the tag of a record, unless that is already
-// listed. expires is true for a lapse (see ListLapse). It returns causes.ErrChanged if the record is outdated.
+// listed. isLapse is false for a deletion that is propagated, and true for one that is not (see ListLapse). It
+// returns causes.ErrChanged if the record is outdated.
 func (p *Publisher) listDeletion(ctx context.Context, rec *catalogv1.Record, isLapse bool) error {
 	ref := catalog.RefOf(rec)
 	deletion := &catalogv1.NoteDeletion{
@@ -136,6 +142,7 @@ func (p *Publisher) listDeletion(ctx context.Context, rec *catalogv1.Record, isL
 // restoreTag delivers a tag again that has vanished from the registry. It then queues the ref, so that the
 // next reconciliation withdraws the listed deletion.
 func (p *Publisher) restoreTag(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record) error {
+	// The empty digest means that the registry has no such tag now.
 	if err := p.Deliverer.Deliver(ctx, rec, ""); err != nil {
 		return err
 	}

@@ -22,6 +22,7 @@ func (p *Publisher) FormerReferrers(ctx context.Context, ref catalog.Ref, digest
 	if err != nil {
 		return nil, err
 	}
+	// nil means that no referrers are known in advance.
 	referrers, err := p.FindReferrers(ctx, ref, closure.Manifests, nil, catalog.MaxReferrers)
 	if err != nil {
 		return nil, err

@@ -14,12 +14,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// The releases of a repository are ordered by age, using the time ordered_at in their records (see
+// In this file, a release is any tag except those of signatures and pins, and a version is a tag such as
+// 1.4.2. The releases of a repository are ordered by age, using the time ordered_at in their records (see
 // catalog.CompareAge). This file chooses that time for a tag that is being published.
 //
 // The best time is that of the push, and the next best is that of the build. The time at which the agent found
 // the tag is never used. A tag without a usable time takes the time of a neighbouring release. Since releases
-// with equal times are ordered by version, the version then decides.
+// with equal times are ordered by version, the version then decides. For example, an old tag 1.5 without a
+// date gets the time of 1.4, and so comes directly after it.
 
 // foundTogetherWindow is the time within which pushes without a notification count as found together. Their
 // real order is unknown: the push that was published second may have come first.
@@ -58,7 +60,11 @@ func (p *Publisher) orderedAt(ctx context.Context, ref catalog.Ref, digest strin
 	}
 	others := releases(snap.Releases(ref.Repository))
 
-	// A tag is old if it was in the registry before the agent. Otherwise it is a new push.
+	// A tag is old if it was in the registry before the agent. Otherwise it is a new push. For an old tag, the
+	// store has either the flag Existing, or the digest of its image in Base.
+	//
+	// BaselineAt is when the agent listed the old tags of the repository, so all new pushes came after that
+	// time.
 	hasOldImage := stored.IsOld() && stored.Base == digest
 	isOld := stored.Existing || hasOldImage
 	ownTime := cmp.Or(pushed, built)
@@ -122,9 +128,9 @@ func (p *Publisher) isHighestUndated(ctx context.Context, repo string) bool {
 // a new record among them.
 type releases iter.Seq[*catalogv1.Record]
 
-// placeByVersion returns the time for an old tag without a date. That is from, or the time of the latest lower
-// version if that is later. But it is never later than the time of a higher version. Releases without a date
-// are ignored.
+// placeByVersion returns the time for an old tag without a date. It starts with the time from. If a lower
+// version has a later time, it takes the latest such time. But the result is never later than the time of a
+// higher version. Releases without a date are ignored.
 func (all releases) placeByVersion(tag string, from time.Time) time.Time {
 	at := cmp.Or(from, undated)
 	var limit time.Time // the earliest time of a higher version
@@ -149,10 +155,11 @@ func (all releases) placeByVersion(tag string, from time.Time) time.Time {
 	return at
 }
 
-// placeOnTop returns the time for a new push without a usable date. It is later than all releases, and not
-// earlier than notBefore, when the registry did not have the tag yet. But if the newest release was found
-// together with this push (see foundTogetherWindow) and the tag is a version, both get the same time, so that
-// their versions decide.
+// placeOnTop returns the time for a new push without a usable date. It is later than all releases, and later
+// than notBefore, which is a time at which the registry did not have the tag yet.
+//
+// There is one exception. If the newest release was found together with this push (see foundTogetherWindow)
+// and the tag is a version, both get the same time, so that their versions decide.
 func (all releases) placeOnTop(tag string, notBefore, now time.Time) time.Time {
 	at := undated
 	isTogether := false

@@ -17,7 +17,9 @@ import (
 )
 
 // RecoverOverwritten recovers a push at headquarters that a delivery to the same tag has overwritten. It
-// publishes the push, or lists it as a conflict. done is true if the push was published.
+// publishes the push, or lists it as a conflict. done is true if the push was published. observed is the
+// digest that the registry serves for the tag now, and st is what this site has stored about its last action
+// on the tag.
 //
 // Registries have no compare-and-set, so a client can push between the delivery's last check of the tag and
 // its write. The client sees a successful push, and only the registry's notification reveals it to the agent.
@@ -61,8 +63,8 @@ func (p *Publisher) republish(
 		return false, err
 	}
 
-	// The record gets no origin. This registry no longer serves the push under its tag, so the image must be
-	// delivered here like at any other site.
+	// The record gets no origin, which would name the site that already has the tag. This registry no longer
+	// serves the push under its tag, so the image must be delivered here like at any other site.
 	actor := webhookActor(push.Actor)
 	propose := func(ctx context.Context) (*catalogv1.Record, error) {
 		return p.Propose(ctx, ref, rec, target, referrers.Found, "", push.At, actor)
@@ -87,12 +89,13 @@ func (p *Publisher) HasOverwrittenPush(ref catalog.Ref, rec *catalogv1.Record, s
 }
 
 // findOverwritten returns a push that a delivery has overwritten and that is not published. It also returns
-// the verdict that the merge would give if the tag still pointed to the pushed image. The verdict's action is
+// what reconcile.Merge would decide if the tag still pointed to the pushed image. The verdict's action is
 // reconcile.None if there is no such push.
 func (p *Publisher) findOverwritten(
 	ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string,
 ) (refs.Push, reconcile.Verdict) {
 	servesRecord := rec != nil && observed == catalog.TagDigest(rec)
+	// Base is the digest that this site last delivered, published or found correct under the tag.
 	isDelivered := st.Base == observed && st.BaseRevision > 0
 	if !p.Config.Headquarters() || !servesRecord || !isDelivered {
 		return refs.Push{}, reconcile.Verdict{}
@@ -108,6 +111,7 @@ func (p *Publisher) findOverwritten(
 		return refs.Push{}, reconcile.Verdict{}
 	}
 
+	// Ours is the tag in this registry, and Theirs is the record in the catalog.
 	return push, reconcile.Merge(reconcile.Input{
 		Place:        reconcile.Headquarters,
 		PublishMatch: true,

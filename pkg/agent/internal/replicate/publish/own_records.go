@@ -9,16 +9,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// This file helps the follower of the catalog to handle records that this site has published itself. The site
-// has read its registry before it published. So when the record arrives through the catalog, the registry need
-// not be read again. The exception is a referrer that was pushed in between: its notification matched no
-// record at that time, so the ref must be checked again.
+// This file serves reconciler.Follower, which queues the ref of each new record. It need not do so for a
+// record that this site has published itself, because the site has read its registry just before. There are
+// two complications:
+//
+//   - The record can arrive before Publish has stored that it is delivered: see AwaitPublish.
+//   - A referrer can be pushed between the publish and the arrival of the record. Its notification matches no record
+//     then, so the ref must be checked again: see HasRecentReferrerChange.
 
 const (
 	// publishWait is how long AwaitPublish waits at most.
 	publishWait = 200 * time.Millisecond
-	// referrerChangeTTL is how long a change of referrers counts as recent. It is longer than the time from a
-	// publish's list of referrers until its record is applied.
+	// referrerChangeTTL is how long a change of referrers counts as recent. It is longer than the time between
+	// the moment when Publish lists the referrers and the arrival of the new record.
 	referrerChangeTTL = 5 * time.Minute
 )
 

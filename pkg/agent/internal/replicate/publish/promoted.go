@@ -58,8 +58,9 @@ func (p *Publisher) queuePromoted(ctx context.Context, repo, subject string) {
 }
 
 // referrersAtSources returns the referrers that a ref's image has in the repositories from which it was
-// promoted. At most limit of them are referrers that the record does not have yet. manifests are the manifests
-// of the image.
+// promoted, if their records no longer contain the image. At most limit of them are referrers that the record
+// does not have yet. manifests are the manifests of the image. A source that can't be read is skipped, unless
+// the whole registry is down.
 func (p *Publisher) referrersAtSources(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, manifests []registry.Manifest, limit int,
 ) (found []*catalogv1.Descriptor, err error) {

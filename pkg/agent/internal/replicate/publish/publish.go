@@ -18,6 +18,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// This file proposes changes of records to the leader. There are three ways to publish an image:
+//
+//   - Publish starts from a digest. It reads the image and its referrers in this registry, and stores the result.
+//   - Propose is for a caller that already has the descriptors of the image and its referrers.
+//   - ProposePublish takes the complete message. The other two call it.
+//
+// Each proposal has the revision of the record that it replaces in Expect, and fails with causes.ErrChanged if the
+// record has changed since. actor is the name under which the catalog enters the change, such as "webhook (alice)".
+
 // Publish enters an image of this registry in the catalog, together with its referrers (such as signatures),
 // and returns the new record. It checks first that the image is complete.
 //
@@ -80,8 +89,9 @@ func (p *Publisher) Publish(
 	p.Events.Normal("Published", ref.String(),
 		fmt.Sprintf("%s as revision %d, by %s", digest, published.GetRevision(), actor))
 
-	// The push may replace a record that this site has not applied. Its image may then never have come here,
-	// so it is noted as skipped, and is fetched later.
+	// The push may replace a record that this site has not applied: BaseRevision is the last revision that it
+	// has. The image of that record may then never have come here, so it is noted as skipped, and is fetched
+	// later.
 	stored, err := p.Refs.Stored(ref)
 	if err == nil && rec != nil && stored.BaseRevision < rec.GetRevision() {
 		err = p.Deliverer.NoteSkipped(p.Desired.Project(published))
@@ -106,8 +116,8 @@ func (p *Publisher) Publish(
 	return published, p.Refs.MarkDelivered(published, seenAt)
 }
 
-// Undo brings back a deleted tag. It publishes the last target of the tombstone rec again, at the place that
-// the tag had in the order of releases.
+// Undo brings back a deleted tag. rec is its tombstone, the record of the deletion. Undo publishes the last
+// image of rec again, at the place that the tag had when the tags of its repository are ordered by age.
 func (p *Publisher) Undo(ctx context.Context, rec *catalogv1.Record, actor string) (*catalogv1.Record, error) {
 	return p.ProposePublish(ctx, &catalogv1.Publish{
 		Expect:     rec.GetRevision(),
@@ -162,8 +172,8 @@ func (p *Publisher) Propose(
 }
 
 // ProposePublish checks that a push may be published, proposes it to the leader, and returns the resulting
-// record. It fills in the trace and the child manifests of push. The span in ctx becomes the span of the
-// record.
+// record. It fills in the fields Traceparent and Children of push. The record then refers to the tracing span
+// in ctx.
 func (p *Publisher) ProposePublish(ctx context.Context, push *catalogv1.Publish, actor string) (*catalogv1.Record, error) {
 	push.Traceparent = p.Tracer.Traceparent(ctx)
 	ref := catalog.Ref{Repository: push.GetRepository(), Tag: push.GetTag()}

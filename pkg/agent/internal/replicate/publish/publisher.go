@@ -28,24 +28,32 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// Node proposes changes of the catalog. *member.Member implements it.
+// Propose proposes changes to the leader, and returns the result of each.
 type Node interface {
 	Propose(ctx context.Context, actor string, changes ...*catalogv1.Change) ([]catalog.Result, error)
+	// Change proposes one change, for a caller that needs only its error.
 	Change(ctx context.Context, actor string, c *catalogv1.Change) error
+	// IsRoot reports whether this site is the leader of its group.
 	IsRoot() bool
 }
 
 // History answers questions about the past of the registry. *history.History implements it.
 type History interface {
 	BeforePublish(ctx context.Context, repo string)
+	// BaselineAt returns when the agent listed the tags that a repository had before the agent. All other tags
+	// were pushed later.
 	BaselineAt(repo string) time.Time
 	PushedHere(*catalogv1.Record) bool
 }
 
 // Deliverer restores tags and referrers that the registry lacks. *deliver.Deliverer implements it.
 type Deliverer interface {
+	// CheckTurn returns an error unless this site may change the tag now. Members that share a storage take
+	// turns.
 	CheckTurn(context.Context, *catalogv1.Record) error
 	Deliver(ctx context.Context, rec *catalogv1.Record, observed string) error
+	// NoteSkipped notes the earlier images of a record that this registry never got, so that they are fetched
+	// later.
 	NoteSkipped(wanted *catalogv1.Record) error
 }
 

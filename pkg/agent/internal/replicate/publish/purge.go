@@ -41,6 +41,8 @@ func (p *Publisher) Purge(ctx context.Context, rec *catalogv1.Record, actor stri
 func (p *Publisher) pushedAt(ref catalog.Ref, digest string) (time.Time, error) {
 	at := p.Refs.LastPush(ref).TimeOf(digest)
 	snap := p.Desired.Catalog()
+	// The catalog records the purge of an image in the record of its pin, which is the ref that is named after
+	// its digest.
 	pin, _ := snap.Get(catalog.PinRef(ref.Repository, digest))
 	isBeforePurge := catalog.Purges(pin, digest) && at.Before(pin.GetPublishedAt().AsTime())
 	if !isBeforePurge {

@@ -15,9 +15,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// ManifestPushed handles the notification about a manifest without a tag. If the manifest is a referrer, such
-// as a signature, it queues the refs whose images contain the referrer's subject. If the registry does not
-// have the manifest, it handles that as a deletion.
+// ManifestPushed handles the notification about a manifest without a tag. The manifest may be a referrer, such
+// as a signature, which is attached to another manifest, its subject. ManifestPushed then queues the refs
+// whose images contain the subject. If the registry does not have the manifest, it handles that as a deletion.
 func (p *Publisher) ManifestPushed(ctx context.Context, repo, digest string) error {
 	askedAt := time.Now()
 	manifest, err := p.Registry.Manifest(ctx, repo, digest)

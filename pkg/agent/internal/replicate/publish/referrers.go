@@ -19,9 +19,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A referrer is a manifest that is attached to another manifest, such as a signature. Referrers are checked one by one.
-// If a referrer can't be published, the image and the other referrers are still published. The referrer that was left
-// out is reported as an unpublished push, and is tried again.
+// A referrer is a manifest, such as a signature, that is attached to another manifest, its subject. A registry
+// lists the referrers of each subject, either through its API or in an index under a fallback tag.
+// FindReferrers reads these lists, and PublishReferrers adds the new referrers to the record.
+//
+// Referrers are checked one by one. If a referrer can't be published, the image and the other referrers are
+// still published. The referrer that was left out is reported as an unpublished push, and is tried again.
 
 // failuresBeforeLeftOut is how often a ref must fail before a referrer is left out because of an error of the registry.
 // Most such errors are temporary, so a later attempt usually publishes the image with all of its signatures.
@@ -41,11 +44,11 @@ type foundReferrers struct {
 }
 
 // FindReferrers returns the referrers that this registry has for some manifests. It uses the registry's lists
-// and its notifications.
+// and its notifications. known has the referrers that the record already has, or is nil. They do not count
+// against limit, which is the largest number of new referrers in the result.
 //
-// A referrer can have referrers itself, so the search proceeds in generations. In each generation it first
-// reads the referrers that are in known, which are always included. It then reads new referrers in the order
-// of their digests, until it has found limit new ones in total.
+// A referrer can have referrers itself, so the search proceeds in rounds. Each round first reads the referrers
+// that are in known, and then new referrers in the order of their digests.
 func (p *Publisher) FindReferrers(
 	ctx context.Context, ref catalog.Ref, manifests []registry.Manifest, known []*catalogv1.Descriptor, limit int,
 ) (*foundReferrers, error) {
@@ -92,6 +95,7 @@ func (p *Publisher) FindReferrers(
 			listedNew = listedNew[batchSize:]
 			limit -= len(result.Found) - foundBefore
 		}
+		// The remaining new referrers exceed the limit.
 		result.LeftOut.Surplus += len(listedNew)
 	}
 
@@ -250,8 +254,9 @@ func (p *Publisher) ReferrersLeft(ref catalog.Ref, target string) int {
 // changed is true if it has published some. If there are none to publish, it returns in unlisted the record's
 // referrers that the registry does not list.
 //
-// If some referrers can't be published, the error is a *causes.LeftOutError, and the other results are valid.
-// PublishReferrers does nothing for a deleted or expired record, whose content may never have been here.
+// If there are new referrers and none of them can be published, the error is a *causes.LeftOutError, and the
+// other results are valid. If some can be published, the next call reports the rest. PublishReferrers does
+// nothing for a deleted or expired record, whose content may never have been here.
 func (p *Publisher) PublishReferrers(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record,
 ) (changed bool, unlisted []*catalogv1.Descriptor, err error) {
@@ -300,8 +305,8 @@ func (p *Publisher) PublishReferrers(
 	return err == nil, nil, err
 }
 
-// AddReferrers adds referrers to the record of an image at headquarters, and queues the ref. origin has the
-// same meaning as in Propose.
+// AddReferrers adds referrers to the record of an image at headquarters, and queues the ref. origin is this
+// site if its registry serves the image under the tag, and is empty otherwise.
 func (p *Publisher) AddReferrers(
 	ctx context.Context, rec *catalogv1.Record, added []*catalogv1.Descriptor, origin, actor string,
 ) error {

@@ -30,7 +30,8 @@ func (p *Publisher) SyncReferrers(ctx context.Context, ref catalog.Ref, rec *cat
 		unlisted, err = p.UnlistedReferrers(ctx, ref, rec)
 	}
 
-	// If some new referrers were left out, the unlisted referrers of the record are still listed again.
+	// A LeftOutError only means that some new referrers can't be published. It does not prevent the repair of
+	// the referrers that the record already has.
 	var leftOut *causes.LeftOutError
 	hasFailed := err != nil && !errors.As(err, &leftOut)
 	if changed || hasFailed || len(unlisted) == 0 {
@@ -72,11 +73,13 @@ func (p *Publisher) UnlistedReferrers(
 	}
 
 	manifests := closure.Manifests
-	// The site does not subscribe to the platforms that were left out, but still has their signatures.
+	// An index can have platforms to which this site does not subscribe. The site lacks their manifests, but
+	// still has their signatures.
 	for _, digest := range closure.LeftOut {
 		manifests = append(manifests, registry.Manifest{Digest: digest})
 	}
 
+	// The limit 0 means that no new referrers are read.
 	referrers, err := p.FindReferrers(ctx, ref, manifests, rec.GetReferrers(), 0)
 	if err != nil {
 		return nil, err
@@ -134,6 +137,7 @@ func (p *Publisher) ForgetLostReferrers(
 		if action == "report" {
 			p.Events.Warning("Drift", ref.String(), "referrer "+referrer.GetDigest()+" "+what)
 		}
+		// An empty setting means "repair".
 		if action != "" && action != "repair" {
 			continue
 		}

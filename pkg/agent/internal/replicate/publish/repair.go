@@ -16,8 +16,8 @@ import (
 // handleDeletedContent handles a manifest or a blob that the registry no longer has. It requests the repair of
 // each delivered image that contains it.
 //
-// If the digest is the target of a tag itself, the tag was probably deleted with it. Headquarters then queues
-// the ref, since a registry may not report the deletion of such tags.
+// If a tag points to the digest itself, the tag was probably deleted with it, and no repair is requested.
+// Headquarters then queues the ref, since a registry may not report the deletion of such tags.
 func (p *Publisher) handleDeletedContent(ctx context.Context, repo, digest string) error {
 	kind, err := p.kindOfLoss(ctx, repo, digest)
 	if err != nil || kind == "" {
@@ -28,6 +28,7 @@ func (p *Publisher) handleDeletedContent(ctx context.Context, repo, digest strin
 		rec := p.Desired.Project(record)
 		ref := catalog.RefOf(rec)
 		target := rec.GetTarget()
+		// An optional record has expired, so no site needs its image.
 		if rec.GetDeleted() || catalog.Optional(rec) {
 			continue
 		}
@@ -41,6 +42,7 @@ func (p *Publisher) handleDeletedContent(ctx context.Context, repo, digest strin
 		if !p.Desired.Keeps(ref) || p.Refs.Pending(ref) != nil {
 			continue
 		}
+		// The record is reduced to its image, so that the parts of referrers do not match.
 		if !p.Content.IsUnder(ctx, &catalogv1.Record{Repository: repo, Target: target}, digest) {
 			continue
 		}

@@ -16,6 +16,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// A site of headquarters reports each change in its registry that is not in the catalog yet as unpublished.
+// Refs.BeginPublish starts that report for a ref, and Refs.EndPublish ends it. The report is about one of these:
+//
+//   - a push or a deletion of the tag
+//   - an unread tag, for which the registry gave no answer, so that it may have changed
+//   - new referrers of an image that is already published
+
 // PublishPush publishes a push that a worker has found. observed is the digest that the registry served for
 // the ref when it was asked after seenAt. Until the publish succeeds, the site reports the push as
 // unpublished.
@@ -86,11 +93,14 @@ func (p *Publisher) NoteUnread(ref catalog.Ref, rec *catalogv1.Record, st refs.S
 		return
 	}
 
+	// A push is new if it came after this site's last action on the tag (st.At), and has neither the digest of
+	// that action (st.Base) nor a digest that the record has or had.
 	lastPush := p.Refs.LastPush(ref)
 	isAfterStoredState := lastPush.Digest != "" && lastPush.At.After(st.At)
 	isInRecord := lastPush.Digest == catalog.TagDigest(rec) || slices.Contains(rec.GetHistory(), lastPush.Digest)
 	isNewPush := isAfterStoredState && lastPush.Digest != st.Base && !isInRecord
 
+	// A new push replaces a report about referrers, about an unread tag, or about an earlier change.
 	reported := p.Refs.Unpublished(ref)
 	replacesReport := reported.GetReferrers() || reported.GetUnread() || lastPush.At.After(reported.GetSince().AsTime())
 	switch {

@@ -57,7 +57,8 @@ const (
 	FirstSweepTime = time.Minute
 )
 
-// WebhookAccepted notes that a webhook was accepted, and stores the time now and then.
+// WebhookAccepted notes that a webhook was accepted. It writes the time to the store at most once in
+// storeAcceptedInterval.
 func (p *Publisher) WebhookAccepted() {
 	now := time.Now()
 	if !p.Webhooks.Accept(now) {
@@ -87,6 +88,7 @@ func (p *Publisher) PolledAt() time.Time {
 	if p.Config.Registry.Type == "embedded" || p.Webhooks.areArriving() {
 		return time.Time{}
 	}
+	// Compared is the time since which every tag has been compared with the catalog.
 	return p.Checks.State().Compared
 }
 

@@ -15,6 +15,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
+// This file takes the step that reconcile.Decide has chosen for a tag. A decision has two parts. Action is the
+// verdict: what should happen to the tag, such as Deliver or Publish. Next says whether this site acts on the verdict
+// now, or does something else first. decideAndAct handles Next, and carryOut handles Action.
+//
+// In refFacts, record is the catalog's record, and wanted is that record as it applies to this group. observed is the
+// digest that the registry serves, or empty if the tag is missing. The base is the digest and the revision that this
+// site last delivered, published or found correct.
+
 // reconcileTag compares three views of a tag: its record in the catalog, its digest in the registry, and what
 // this site has stored about it. It then takes the step that follows from the differences. why is the reason
 // for which the ref was queued.
@@ -24,6 +32,7 @@ func (r *Reconciler) reconcileTag(ctx context.Context, ref catalog.Ref, why queu
 		return err
 	}
 
+	// refusal is set if a rule of the registry forbids pulls of the tag. checkServed examines it below.
 	observed, refusal, err := r.Registry.Look(ctx, ref)
 	isServed := observed != "" && refusal == nil
 	if isServed && r.Registry.AwaitRescan(ctx, ref.Repository, observed) {
@@ -66,7 +75,8 @@ func (r *Reconciler) reconcileTag(ctx context.Context, ref catalog.Ref, why queu
 // decideAndAct decides on the next step for a ref, and takes it.
 func (r *Reconciler) decideAndAct(ctx context.Context, facts *refFacts) error {
 	decision, err := r.decide(ctx, facts)
-	// The listed deletion is withdrawn even if the decision has failed, since the tag is back in any case.
+	// The tag is back, so its entry in the catalog's list of deletions is withdrawn, even if the decision has
+	// failed.
 	if decision.Withdraw {
 		err = cmp.Or(r.Publisher.WithdrawDeletion(ctx, facts.ref), err)
 	}
@@ -87,14 +97,17 @@ func (r *Reconciler) decideAndAct(ctx context.Context, facts *refFacts) error {
 		r.Queue.Add(facts.key)
 		return nil
 	case reconcile.Recall:
+		// First store that the tag matched the record before it was deleted. Then decide again.
 		defer r.Queue.Add(facts.key)
 		return r.Refs.MarkDelivered(facts.wanted, facts.askedAt)
 	case reconcile.Pause:
 		return &refs.Wait{For: queue.Timeout, After: decision.Wait}
 	case reconcile.Distrust:
+		// The registry seems to have been wiped or restored. Check and store that, and decide again.
 		_, err := r.History.CheckMarker(ctx)
 		return cmp.Or(err, causes.ErrChanged)
 	case reconcile.Watch:
+		// The repository is in shadow mode.
 		return r.reportInShadow(ctx, facts, decision)
 	}
 
@@ -119,6 +132,7 @@ func (r *Reconciler) decideAndAct(ctx context.Context, facts *refFacts) error {
 		// Another member has changed the shared storage, and the record for that change may still be on its way.
 		return &refs.Wait{For: queue.Member}
 	case decision.Turn:
+		// The verdict changes a storage that several members share, and they take turns.
 		if err := r.Deliverer.CheckTurn(ctx, facts.wanted); err != nil {
 			return err
 		}
@@ -137,9 +151,10 @@ func (r *Reconciler) decideAndAct(ctx context.Context, facts *refFacts) error {
 	return r.carryOut(ctx, facts, decision)
 }
 
-// fetchSkipped handles a registry of headquarters that is behind the catalog. Its tag is about to move to the
-// newest image, and to skip the earlier images that the registry never had. fetchSkipped notes these images.
-// If the record comes from an ordinary push and not from a rollout, it also fetches them before the tag moves.
+// fetchSkipped handles a registry of headquarters that is behind the catalog, or was wiped or restored
+// (Distrusted). Its tag is about to move to the newest image, and to skip the earlier images that the registry
+// never had. fetchSkipped notes these images. If the record comes from an ordinary push and not from a
+// rollout, it also fetches them before the tag moves.
 func (r *Reconciler) fetchSkipped(ctx context.Context, facts *refFacts, decision reconcile.Decision) error {
 	isBehind := facts.Distrusted || facts.wanted.GetRevision() > facts.BaseRevision
 	if !r.Config.Headquarters() || !isBehind || !decision.Action.Changes() {
@@ -162,6 +177,7 @@ func (r *Reconciler) fetchSkipped(ctx context.Context, facts *refFacts, decision
 // carryOut carries out the action of a decision.
 func (r *Reconciler) carryOut(ctx context.Context, facts *refFacts, decision reconcile.Decision) error {
 	keepsTag := decision.Action == reconcile.None || decision.Action == reconcile.Adopt
+	// An optional record has expired, and requires nothing of this site.
 	if catalog.Optional(facts.wanted) && keepsTag {
 		return r.leaveExpired(facts)
 	}
@@ -171,6 +187,7 @@ func (r *Reconciler) carryOut(ctx context.Context, facts *refFacts, decision rec
 
 	switch decision.Action {
 	case reconcile.Lapse:
+		// The tag stays deleted in this registry of headquarters, and its record may expire.
 		return r.lapse(ctx, facts)
 	case reconcile.Publish:
 		return r.Publisher.PublishPush(ctx, facts.ref, facts.wanted, facts.observed, facts.askedAt)
@@ -184,6 +201,7 @@ func (r *Reconciler) carryOut(ctx context.Context, facts *refFacts, decision rec
 	case reconcile.Deliver, reconcile.Remove:
 		return r.move(ctx, facts, decision)
 	case reconcile.Trim:
+		// The group's subscription no longer keeps the tag.
 		return r.trim(ctx, facts)
 	case reconcile.Adopt:
 		return r.adopt(ctx, facts, decision.Verdict)
@@ -192,11 +210,13 @@ func (r *Reconciler) carryOut(ctx context.Context, facts *refFacts, decision rec
 	case reconcile.Accept:
 		cause := causes.DifferenceAccepted()
 		if facts.Answers[reconcile.LeftWithImage] {
+			// The tag is a missing signature, and the repository also lacks the image that it signs.
 			cause = causes.SignatureHeld()
 		}
 		r.leave(facts, refs.Accepted, decision.Reason, cause)
 		return nil
 	case reconcile.Foreign:
+		// The tag does not belong to the catalog.
 		return r.leaveForeign(ctx, facts)
 	}
 	return r.leaveEqual(ctx, facts)

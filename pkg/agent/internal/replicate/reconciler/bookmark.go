@@ -29,11 +29,14 @@ const (
 )
 
 // bookmark states that this site had nothing left to do for the records up to a revision, except for some open
-// refs. With a bookmark, a starting agent need not compare each record with the stored state of its ref.
+// refs. With a bookmark, a starting agent need not compare each record with the stored state of its ref. For
+// example, with revision 900 and the open ref app/web:1, it examines app/web:1 and the records after 900, and
+// a few others: see resumeFromBookmark.
 //
 // An old bookmark stays true, because a record that changes gets a later revision. It is stored as JSON.
 type bookmark struct {
-	// Epoch, Revision and Sum identify a position in the history of the catalog.
+	// Epoch, Revision and Sum identify a point in the history of the catalog. Sum is the checksum of the
+	// history up to that revision.
 	Epoch    string
 	Revision uint64
 	Sum      []byte
@@ -43,12 +46,13 @@ type bookmark struct {
 	Open []string
 }
 
-// deliveryConditions encodes everything besides the records that decides whether a record counts as delivered: the
-// subscription, the platforms, and the names of repositories in the registry. A bookmark with other terms is
-// invalid.
+// deliveryConditions encodes everything besides the records that decides whether a record counts as delivered:
+// the subscription, the platforms, and the names of repositories in the registry. A bookmark that was made
+// under other conditions is invalid.
 func (f *Follower) deliveryConditions(snap *catalog.Snapshot) []byte {
 	// Marshal can't fail, since the rule was decoded from a message.
 	rule, _ := proto.MarshalOptions{Deterministic: true}.Marshal(snap.KeepRule())
+	// GetScope is a hash of the repositories that the group requests.
 	return fmt.Appendf(nil, "%q %d %x %q %q",
 		snap.Position().GetScope(), snap.Keep(), rule, f.Desired.Platforms.String(), f.Config.Registry.Names)
 }
@@ -91,8 +95,9 @@ func (f *Follower) resumeFromBookmark(snap *catalog.Snapshot) uint64 {
 		f.Queue.Add(queue.KeyOf(ref))
 	}
 
-	// Records with releases or pins can have content to deliver ahead of their tags. Whether that has arrived
-	// is known only in memory, so the bookmark does not cover them.
+	// A pin, or a record with other images for some groups (as during a rollout), can have content to deliver
+	// ahead of its tag. Whether that has arrived is known only in memory, so the bookmark does not cover it.
+	// Marked yields these records without reading all others.
 	for record := range snap.Marked() {
 		if !f.Refs.HasAhead(record) {
 			f.queueOrDefer(snap, record)
@@ -103,7 +108,8 @@ func (f *Follower) resumeFromBookmark(snap *catalog.Snapshot) uint64 {
 	return min(mark.Revision, f.Desired.BeforeRecent(snap))
 }
 
-// isBookmarkValid reports whether a bookmark was made under the current terms, and for a position in the history of snap.
+// isBookmarkValid reports whether a bookmark was made under the current delivery conditions, and for a point
+// in the history of snap.
 func (f *Follower) isBookmarkValid(mark bookmark, snap *catalog.Snapshot) bool {
 	if mark.Epoch != snap.Position().GetEpoch() || mark.Revision > snap.Position().GetRevision() {
 		return false
@@ -125,8 +131,7 @@ func (f *Follower) storeBookmarkIfDue(snap *catalog.Snapshot) {
 	mark := bookmark{Epoch: snap.Position().GetEpoch(), Revision: f.Refs.Reached(), Terms: f.deliveryConditions(snap)}
 	mark.Sum, _ = snap.SumAt(mark.Revision)
 
-	// The queue is read before the pending refs. A worker makes a ref pending before it finishes the key, so in this
-	// order no open ref is missed.
+	// Prompted omits the keys that only a sweep has queued.
 	for _, key := range f.Queue.Prompted() {
 		if key.Tag != "" {
 			mark.Open = append(mark.Open, key.Repository+":"+key.Tag)

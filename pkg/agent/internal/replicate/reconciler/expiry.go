@@ -32,6 +32,7 @@ func (r *Reconciler) gatherLapse(facts *refFacts, snap *catalog.Snapshot) {
 // lapse lists in the catalog that a tag stays deleted in this registry. If its record must not expire, the
 // image gets a hold, so that other sites can still fetch it.
 func (r *Reconciler) lapse(ctx context.Context, facts *refFacts) error {
+	// A listed deletion with Expires is a lapse, so it need not be listed again.
 	if !facts.Deletion.GetExpires() {
 		if err := r.Publisher.ListLapse(ctx, facts.wanted); err != nil {
 			return err
@@ -57,6 +58,8 @@ func (r *Reconciler) leaveExpired(facts *refFacts) error {
 		if err := r.Refs.MarkExpiredGone(facts.wanted, facts.askedAt); err != nil {
 			return err
 		}
+		// Warn only about the image that the group would keep as its newest. IsRelease excludes signatures and
+		// pins.
 		isKeptRelease := !facts.Unkept && catalog.IsRelease(facts.ref.Tag)
 		if !r.Config.Headquarters() && isKeptRelease && !r.Refs.HasSameOrNewer(facts.wanted) {
 			r.warnDeleted(facts, reconcile.Verdict{
@@ -67,6 +70,8 @@ func (r *Reconciler) leaveExpired(facts *refFacts) error {
 	}
 
 	servesRecord := facts.observed != "" && facts.observed == catalog.TagDigest(facts.wanted)
+	// The base is the digest and the revision that this site last stored as correct for the tag. It is
+	// unconfirmed if the registry was wiped or restored since.
 	isBaseCurrent := facts.state.Base == facts.observed && facts.state.BaseRevision == facts.wanted.GetRevision()
 	isStored := isBaseCurrent && !facts.isUnconfirmed
 	if servesRecord && !isStored && !facts.Unkept {

@@ -70,6 +70,7 @@ func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duratio
 		// The advice for this cause is to report a bug with the log, so the log needs the full error.
 		displayed = err
 	}
+	// GetMend is the advice on how to fix the cause.
 	reason := fmt.Sprint(explanation.GetCause(), displayed, explanation.GetMend())
 	if suppressed, shouldLog := r.warnings.allow(reason, time.Now()); shouldLog {
 		r.Logger.Warn("work on a ref failed", "ref", ref.String(), "digest", key.Digest, "error", displayed,

@@ -30,6 +30,8 @@ import (
 // Tree gives a Follower the changes of the catalog and of the group's members. *tree.Node implements it.
 type Tree interface {
 	Watch() (changed <-chan struct{}, stop func())
+	// Received returns those of the group's requested repositories for which a snapshot has the records. It
+	// returns nil if it has all of them, or if that is not known.
 	Received(*catalog.Snapshot) *catalogv1.Scope
 	WatchRoster() (changed <-chan struct{}, stop func())
 	Roster() tree.Roster
@@ -44,6 +46,14 @@ type OwnRecords interface {
 
 // Follower watches the catalog and the members of the group, and puts the refs that a change concerns into the
 // queue of the Reconciler.
+//
+// FollowCatalog reads the new records in the order of their revisions, and does one of three things with each:
+//
+//   - It skips the record, if this site has delivered it or does not need it (QueueRecord).
+//   - It queues the ref, and makes it pending, so that the site reports it as not delivered (QueueRecord).
+//   - It defers the record while the queue is full, and returns to its repository later (queueOrDefer).
+//
+// A group "keeps" the tags that its subscription selects. A tombstone is the record of a deleted tag.
 type Follower struct {
 	Config  *config.Config
 	Env     *env.Env
@@ -69,8 +79,8 @@ type Follower struct {
 	Events *telemetry.Events
 	Logger *slog.Logger
 
-	// sweepCoversUpTo is the revision up to which the sweep searches this site's own records for new
-	// referrers. The Follower does that only for later records.
+	// sweepCoversUpTo divides the search for new referrers of the records that this site has published. Up to
+	// this revision, the sweep finds them. For later records, QueueRecord queues the ref if necessary.
 	sweepCoversUpTo uint64
 	// lastBookmark is the last bookmark that this process has stored.
 	lastBookmark bookmark
@@ -96,10 +106,12 @@ type catalogCursor struct {
 	isReplaced bool
 
 	// The fields below are the conditions under which the records were read: see rewindOnChange.
-	epoch      string
-	scope      string
-	keep       uint32
-	keepRule   *catalogv1.KeepRule
+	epoch string
+	// scope is a hash of the repositories that the group requests from its parent.
+	scope    string
+	keep     uint32
+	keepRule *catalogv1.KeepRule
+	// takeovers has the IDs of the orders by which repositories have left the shadow mode.
 	takeovers  string
 	moveBackTo string
 }
@@ -155,7 +167,8 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 // rewindOnChange moves the cursor back to the first revision if something has changed that can give unchanged records a
 // new meaning for this site.
 func (f *Follower) rewindOnChange(cursor *catalogCursor, snap *catalog.Snapshot) {
-	// With another epoch or scope, or after tombstones were pruned unread, records with old revisions may be new here.
+	// With another epoch or other repositories, records with old revisions may be new here. The same applies
+	// if the catalog has pruned (removed) tombstones that the cursor had not reached.
 	pos := snap.Position()
 	hasMissedPruned := cursor.handled > 0 && cursor.handled < snap.Pruned()
 	if pos.GetEpoch() != cursor.epoch || pos.GetScope() != cursor.scope || hasMissedPruned {
@@ -248,14 +261,16 @@ func (f *Follower) queueSince(snap *catalog.Snapshot, revision uint64) uint64 {
 	return revision
 }
 
-// maxCoveredSize is the size in bytes of the largest demand that the site includes in each of its reports.
+// maxCoveredSize is the size in bytes of the largest list of repositories that the site includes in each of
+// its reports.
 const maxCoveredSize = 2 << 10
 
 // coveredScope returns the repositories that this site's report covers. nil stands for the group's demand,
-// which is everything that the group subscribes to.
+// which is the set of repositories that the group requests from its parent.
 //
-// In a group of several members, the report names the repositories explicitly. The demand can grow while this
-// member is offline, and its last report must then not count for the new repositories.
+// In a group of several members, the report names the repositories explicitly, unless they exceed
+// maxCoveredSize. The demand can grow while this member is offline, and its last report must then not count
+// for the new repositories.
 func (f *Follower) coveredScope(snap *catalog.Snapshot) *catalogv1.Scope {
 	received := f.Node.Received(snap)
 	if received != nil || len(snap.Members()) <= 1 {
@@ -273,9 +288,9 @@ func (f *Follower) coveredScope(snap *catalog.Snapshot) *catalogv1.Scope {
 // queue is full.
 const recentRecordAge = 10 * time.Minute
 
-// queueOrDefer queues a record, or defers it if it belongs to the backlog and the queue is full. Only the
-// repository of a deferred record is noted, and queueDeferred returns to it later. A record with a higher
-// priority is never deferred.
+// queueOrDefer queues a record, or defers it if it belongs to the backlog, and the queue is full or its
+// repository is already deferred. Only the repository of a deferred record is noted, and queueDeferred returns
+// to it later. A record with a higher priority is never deferred.
 func (f *Follower) queueOrDefer(snap *catalog.Snapshot, record *catalogv1.Record) {
 	ref := catalog.RefOf(record)
 	if refs.BasePriority(record, f.Env.Now()) != transferv1.Priority_PRIORITY_BACKLOG {
@@ -350,6 +365,7 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 	}
 	f.Refs.Supersede(record)
 	if !catalog.Tombstone(record) {
+		// Reserve the repository's name in the registry, unless another repository already has that name.
 		f.Names.Claim(record.GetRepository())
 	}
 
@@ -363,10 +379,13 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 		f.Own.AwaitPublish(ref)
 	}
 
+	// If the store fails, the state is empty, and the cases below leave the ref to a worker. Base is the
+	// digest that this site last delivered. HasAhead covers the content that is sent before a tag points to
+	// it.
 	stored, err := f.Refs.Stored(ref)
 	isDelivered := stored.HasApplied(snap, wanted) && f.Refs.HasAhead(record) && stored.HasPlatforms(wanted, f.Desired.Platforms)
-	// A group that an expired record gives no image sees a deletion instead, since it may have missed a
-	// rollback.
+	// An optional record has expired. If it gives this group no image, wanted is an ordinary deletion instead,
+	// since the group may have missed a rollback.
 	missedRollback := stored.TagMayExist() && !catalog.Optional(wanted)
 	switch {
 	case stored.Base == "" && f.Refs.HadImage(record, stored):
@@ -529,6 +548,7 @@ func (f *Follower) FollowRoster(ctx context.Context) {
 
 // hasSameSources reports whether two rosters name the same agents to fetch from and to publish through.
 func hasSameSources(x, y tree.Roster) bool {
+	// Root is the leader.
 	hasSameLeader := x.Root == y.Root && x.RootAddr == y.RootAddr
 	hasSameLink := x.Carrier == y.Carrier && x.Parent == y.Parent
 	return hasSameLeader && hasSameLink && slices.Equal(x.Members, y.Members) && slices.Equal(x.Parents, y.Parents)

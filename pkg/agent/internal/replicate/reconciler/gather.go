@@ -20,6 +20,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
+// This file collects the facts from which reconcile.Decide chooses the next step for a ref. It does so in three stages:
+//
+//  1. readLocalFacts reads the record and the stored state, before the registry is asked for the tag.
+//  2. gather adds the registry's answer, and everything else that costs no request.
+//  3. answer supplies the facts that cost requests, and only if reconcile.Decide asks for them.
+//
+// The base is the digest and the revision that this site last delivered, published or found correct. The origin of a
+// record is the site at which its image was pushed. Package reconcile describes each field of reconcile.Facts.
+
 // DeletionTime is how long a registry may take to delete a tag. It deletes in several steps. Until the last
 // step, it may still list the tag although it serves nothing for it.
 const DeletionTime = 2 * time.Second
@@ -38,7 +47,8 @@ type refFacts struct {
 	// why is the reason for which the ref was queued.
 	why queue.Cause
 
-	// record is the record as the catalog has it, with the releases for all groups. It is nil if there is none.
+	// record is the record as the catalog has it. During a rollout it has different images for different
+	// groups. It is nil if there is none.
 	record *catalogv1.Record
 	// wanted is the record as it applies to this site's group. It is nil if there is none.
 	wanted *catalogv1.Record
@@ -122,13 +132,15 @@ func (r *Reconciler) gather(facts *refFacts, observed string) {
 
 	if facts.Shared {
 		roster := r.Node.Roster()
+		// Root is the leader, or empty if there is none. Head is the newest known revision at headquarters.
 		facts.UpToDate = roster.Root != "" && snap.Position().GetRevision() >= roster.Head
 		isOrigin := func(m tree.Peer) bool { return m.Site == facts.wanted.GetOrigin() }
 		facts.MemberWorks = slices.ContainsFunc(roster.Sharing, isOrigin)
 	}
 }
 
-// gatherSubscription adds the facts about a tag that the group's subscription does not keep, so that it may be trimmed.
+// gatherSubscription adds the facts about a tag that the group's subscription does not keep. Such a tag is
+// trimmed (removed from the registry) once mayTrim allows it.
 func (r *Reconciler) gatherSubscription(facts *refFacts, snap *catalog.Snapshot) {
 	facts.Unkept = facts.wanted != nil && !facts.wanted.GetDeleted() && !r.Desired.KeepsIn(snap, facts.ref)
 
@@ -188,6 +200,7 @@ func (r *Reconciler) answer(ctx context.Context, facts *refFacts, question recon
 	switch question {
 	case reconcile.HasPlatforms:
 		_, _, err := r.Content.ReadClosure(ctx, facts.ref.Repository, facts.observed)
+		// Of the other errors, only "not found" shows that a platform is missing.
 		if errors.Is(err, registry.ErrUnavailable) || ctx.Err() != nil {
 			return false, cmp.Or(err, ctx.Err())
 		}
@@ -198,8 +211,8 @@ func (r *Reconciler) answer(ctx context.Context, facts *refFacts, question recon
 
 	case reconcile.IsIntact:
 		intact, err := r.History.IsIntact(ctx)
-		// Another worker may have stored a loss of the registry since the facts were gathered. The marker then
-		// looks intact again, but the facts are outdated.
+		// Another worker may have stored a loss of the registry since the facts were gathered. The registry
+		// then looks intact again, but the facts are outdated.
 		return intact && r.History.Distrusted(facts.ref, facts.state, facts.observed) == facts.Distrusted, err
 
 	case reconcile.ChangedByUser:

@@ -16,8 +16,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
-// This file has the steps that leave a tag in the registry as it is. They only update the stored and the
-// reported state of its ref.
+// This file has the steps that leave a tag in the registry as it is. They update the stored and the reported
+// state of its ref, and may publish or repair referrers.
+//
+// An old tag is one that a registry of headquarters had before the agent. The base is the digest and the
+// revision that this site last stored as correct for a tag. An unkept tag is one that the group's subscription
+// does not select.
 
 // leave notes that a tag differs from its record and stays so. The site reports the ref with the given state,
 // reason and cause.
@@ -121,6 +125,7 @@ func (r *Reconciler) leaveForeign(ctx context.Context, facts *refFacts) error {
 // treated as a push. That applies to an image from before the agent whose digest is not stored yet, and to any
 // image that may have come back with a backup of the registry.
 func (r *Reconciler) isUnrecordedOld(facts *refFacts) bool {
+	// A base without a revision is the stored digest of an old tag.
 	isStoredAsOld := facts.state.Base == facts.observed && facts.state.BaseRevision == 0 && !facts.state.Gone
 	isUnstoredOld := facts.Existing && !isStoredAsOld
 	if !r.Config.Headquarters() {
@@ -162,7 +167,8 @@ func (r *Reconciler) leaveEqual(ctx context.Context, facts *refFacts) error {
 		}
 	}
 
-	// An earlier attempt may have put the tag, and ended before it could store that.
+	// An earlier attempt may have put the tag, and ended before it could store that. Intent is the digest that
+	// it stored before the put.
 	servesIntent := facts.state.Intent != "" && facts.state.Intent == facts.observed
 	isIntentCurrent := facts.observed == catalog.TagDigest(facts.wanted) &&
 		facts.state.IntentRevision == facts.wanted.GetRevision()

@@ -111,6 +111,7 @@ func (m *Missing) Search(ctx context.Context) {
 func (m *Missing) updatePendingRefs(wasMissing, isMissing map[string]bool) {
 	pending, _ := m.Refs.PendingRefs()
 	for report := range pending {
+		// GetTrouble is the cause of the ref's failure, and its GetMend is the advice on how to fix it.
 		exact := causes.Exact(report.GetTrouble())
 		if exact != cause.NoRepository && exact != cause.NoProject {
 			continue

@@ -79,6 +79,7 @@ func (m *Monitor) Run(ctx context.Context) {
 // be lost, and the content may have changed.
 func (m *Monitor) SetRegistryError(err error) {
 	before := m.Checks.Update(func(s *local.RegistryState) {
+		// Since is the start of an outage, so it stays the same while the outage lasts.
 		if s.Err == nil {
 			s.Since = m.Env.Now()
 		}

@@ -38,8 +38,12 @@ type Node interface {
 	CheckRecord(*catalogv1.Record) error
 }
 
-// History answers questions about the past of the registry: which tags it had before the agent, and whether it
-// was wiped or restored. *history.History implements it.
+// History answers questions about the past of the registry: which tags it had before the agent (the old tags),
+// and whether it was wiped or restored (a loss). *history.History implements it, and describes the methods.
+//
+// In this and the following interfaces, wanted is a record as it applies to this site's group. observed is the
+// digest that the registry serves for the tag, or empty if the tag is missing. st is what this site has stored
+// about its last action on the tag.
 type History interface {
 	MergeInput(ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, observed string) reconcile.Input
 	MarkIfOld(context.Context, catalog.Ref, refs.Stored, reconcile.Input) (bool, error)
@@ -78,11 +82,14 @@ type Deliverer interface {
 	MoveWithRollout(ctx context.Context, record *catalogv1.Record, observed string) (bool, error)
 	Freeze(ctx context.Context, record *catalogv1.Record, observed string, f *catalogv1.Freeze, until time.Time) error
 
+	// These methods handle content to which the tag does not point: earlier images that this registry has
+	// skipped, and images that are sent ahead of their tag.
 	NoteSkipped(wanted *catalogv1.Record) error
 	FetchSkipped(context.Context, catalog.Ref) error
 	FetchAhead(context.Context, catalog.Ref) error
 	HoldContent(context.Context, *catalogv1.Record) error
 
+	// These methods answer questions about the tag of a signature.
 	SignsHeld(*catalogv1.Record) (bool, error)
 	SignsUnderway(catalog.Ref) bool
 }

@@ -17,9 +17,12 @@ import (
 // does not count as delivered, even if its tag is correct.
 
 // checkServed notes whether the registry allows pulls of the image under a tag that matches its record.
-// refusal is the error with which the registry has refused the tag itself, or nil.
+// refusal is the error with which the registry has refused the tag itself, or nil. A refused ref is stored as
+// unserved, and that is no error of checkServed.
 func (r *Reconciler) checkServed(ctx context.Context, facts *refFacts, refusal error) error {
 	servesRecord := facts.observed != "" && facts.observed == catalog.TagDigest(facts.wanted)
+	// The image need not be pullable in shadow mode, if the subscription does not keep it, or if it has
+	// expired.
 	needNotBePullable := facts.Shadow || facts.Unkept || catalog.Optional(facts.wanted)
 	if !servesRecord || needNotBePullable {
 		return r.Refs.ClearUnserved(facts.ref)
@@ -54,7 +57,7 @@ func (r *Reconciler) refusalWait(key queue.Key, err error, failures int) time.Du
 		return r.Env.Between(queue.BackoffMax/2, queue.BackoffMax)
 	}
 
-	// People wait for fresh pushes and for rollouts, so these are checked often.
+	// People wait for fresh pushes and for rollouts, so these get the short wait.
 	wait := queue.Delay(r.Env, failures, queue.FetchBackoffMax, 0)
 	record, _ := r.Desired.Record(ref)
 	since := record.GetPublishedAt()
@@ -73,9 +76,10 @@ func (r *Reconciler) refusalWait(key queue.Key, err error, failures int) time.Du
 	return max(wait, r.Env.Between(roundTime/2, roundTime+roundTime/2))
 }
 
-// reportRefusedPull is Failed for a pull that a rule of the registry refuses. It adds an event only when the
-// cause changes, not at each attempt. A push to headquarters that waits for its scan or its signature is not
-// counted as a failure.
+// reportRefusedPull does the work of Reporter.Failed for a pull that a rule of the registry refuses. It adds
+// an event only when the cause changes, not at each attempt. Two refusals are not counted as failures: that of
+// a push to headquarters that waits for its scan or its signature, and that of an image with
+// RefusedError.Waits.
 func (r *Reporter) reportRefusedPull(ref catalog.Ref, failure refs.Failure) {
 	refused := new(causes.RefusedError)
 	isPush := !errors.As(failure.Err, &refused) && r.Config.Headquarters()

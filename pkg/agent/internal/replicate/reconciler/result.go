@@ -32,6 +32,10 @@ const (
 
 // conclude ends a step of the work on a key, given its error. It updates the reported state of the ref, and
 // returns what the key waits for in the queue.
+//
+// The key is tried again when the event Result.Wait happens, or after the time Result.After at the latest. The
+// empty result means that the key is done. Failed makes the queue count the attempt, so that the next wait is
+// longer.
 func (r *Reconciler) conclude(key queue.Key, err error) queue.Result {
 	// ErrShadow means that the repository has returned to the shadow mode during the attempt. The Follower then queues
 	// its refs again.
@@ -64,6 +68,7 @@ func (r *Reconciler) conclude(key queue.Key, err error) queue.Result {
 	// The step has failed.
 	event, pause := r.backoff(key, err, failures)
 	result := queue.Result{Wait: event, After: pause, Reopens: time.Now().Add(pause), Failed: true}
+	// For is not 0 only if the key waits for the whole registry: for it to accept requests, or to have space.
 	failure := refs.Failure{Err: err, Attempts: failures + 1, For: event & (queue.Registry | queue.Space)}
 
 	// If the failure concerns the whole registry, the ref can wait long, since it is woken when the registry
@@ -73,7 +78,8 @@ func (r *Reconciler) conclude(key queue.Key, err error) queue.Result {
 		result.After += r.Env.Between(registryTimeout/2, registryTimeout)
 	}
 	if errors.Is(err, registry.ErrTooMany) && failure.Attempts > maxRateLimitedAttempts {
-		// This affects only the order of tags. In the queue, the key still waits for queue.Registry.
+		// Newer tags, which are put after older ones, no longer wait for this ref. In the queue, the key still
+		// waits for queue.Registry.
 		failure.For = queue.Recovery
 	}
 
@@ -86,6 +92,9 @@ func (r *Reconciler) conclude(key queue.Key, err error) queue.Result {
 
 // backoff returns the event for which a key waits after a failure, and the time until the next attempt.
 // failures is the number of failures in a row before this one.
+//
+// queue.Recovery happens for all keys at once, when there is a new source or leader, or the registry is back.
+// With queue.Timeout, only the time ends the wait.
 func (r *Reconciler) backoff(key queue.Key, err error, failures int) (queue.Event, time.Duration) {
 	retryAfter := registry.RetryAfter(err)
 	upTo := func(limit time.Duration) time.Duration { return queue.Delay(r.Env, failures, limit, retryAfter) }

@@ -17,6 +17,7 @@ import (
 
 // reportInShadow reports what the agent would do with a tag if its repository were not in shadow mode.
 func (r *Reconciler) reportInShadow(ctx context.Context, facts *refFacts, decision reconcile.Decision) error {
+	// Forget means that the stored state is no longer valid. The state of a tag from before the agent stays.
 	if decision.Forget && facts.state.Known && !facts.state.IsOld() {
 		if err := r.Refs.Forget(facts.ref); err != nil {
 			return err
@@ -31,6 +32,7 @@ func (r *Reconciler) reportInShadow(ctx context.Context, facts *refFacts, decisi
 	case reconcile.Foreign:
 		return r.leaveForeign(ctx, facts)
 	case reconcile.Remove, reconcile.Trim:
+		// The empty digest stands for the removal of the tag.
 		would = causes.ShadowAction("")
 		why = causes.Shadow(would, decision.Reason)
 	case reconcile.Report, reconcile.Accept:

@@ -22,8 +22,9 @@ func (r *Reconciler) checkSharing(ctx context.Context, facts *refFacts, observed
 	r.Sharing.Check(ctx)
 
 	// Suppose that another member has published a push to the shared registry, but this site still sees the
-	// earlier image. Either somebody has pushed that image again, or this agent now reaches only a copy of the
-	// registry, and must not publish the image. A new check of the sharing decides that.
+	// image that it last stored for the tag (Base). Either somebody has pushed that image again, or this agent
+	// now reaches only a copy of the registry, and must not publish the image. A new check of the sharing
+	// decides that.
 	servesEarlierImage := observed != "" && observed == facts.state.Base && observed != catalog.TagDigest(facts.wanted)
 	if servesEarlierImage && r.Desired.SharesWith(facts.wanted.GetOrigin()) {
 		r.Sharing.Recheck(ctx)
@@ -37,6 +38,7 @@ func (r *Reconciler) checkSharing(ctx context.Context, facts *refFacts, observed
 func (r *Reconciler) checkCatalogCurrent(ctx context.Context, facts *refFacts) error {
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
+	// Root is empty while the group has no leader.
 	if r.Node.Roster().Root == "" || r.Node.Sync(ctx) != nil {
 		return &refs.Wait{For: queue.Member}
 	}

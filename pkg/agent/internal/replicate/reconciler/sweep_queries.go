@@ -12,8 +12,9 @@ import (
 // This file has the methods that a sweep calls, so that it queues only the refs for which a worker has
 // something to do.
 
-// IsUpToDate reports whether a worker would find nothing to do for a ref whose tag has the digest served. The
-// sweep then need not queue the ref, which saves a request to the registry.
+// IsUpToDate reports whether a worker would find nothing to do for a ref. served is the digest that the
+// registry lists for its tag, or empty if the tag is missing. If the result is true, the sweep need not queue
+// the ref, which saves a request to the registry.
 func (r *Reconciler) IsUpToDate(ref catalog.Ref, served string) (bool, error) {
 	if served == "" || r.Desired.StaysDeleted(ref) {
 		return false, nil
@@ -32,6 +33,8 @@ func (r *Reconciler) IsUpToDate(ref catalog.Ref, served string) (bool, error) {
 
 	r.gather(facts, served)
 	decision := reconcile.Decide(facts.Facts)
+	// Act carries out the verdict, and Watch reports it in shadow mode. Any other step needs a worker. So does
+	// a tag whose state is in doubt because the registry was wiped or restored.
 	isFinal := decision.Next == reconcile.Act || decision.Next == reconcile.Watch
 	if facts.Distrusted || facts.isUnconfirmed || !isFinal {
 		return false, nil

@@ -31,7 +31,8 @@ func (r *Reconciler) mayTrim(snap *catalog.Snapshot, record *catalogv1.Record) b
 		return false
 	}
 
-	// Only the releases that subscribe.tags selects wait for their successors.
+	// A tag waits for its successors only if subscribe.tags selects it, and it is neither a signature nor a
+	// pin.
 	if !catalog.IsRelease(ref.Tag) || !r.Desired.SelectedAt(r.Config.Group, ref) {
 		return true
 	}
@@ -41,14 +42,16 @@ func (r *Reconciler) mayTrim(snap *catalog.Snapshot, record *catalogv1.Record) b
 	}
 	isRunning := func(image string) bool { return r.Refs.ClusterRuns(snap, image) }
 	tags := r.Desired.Tags(snap, ref.Repository).WithRunning(isRunning)
+	// ShownBy returns the digest that this group should serve for the tag.
 	return tags.MayGo(catalog.ShownBy(record, r.Config.Group), hasArrived)
 }
 
-// queueReplaced queues the tags that may be trimmed because the image of the ref arrived is now served here.
-// It does nothing if that image is not served yet.
+// queueReplaced is called for a ref whose image may just have arrived. It queues the tags of its repository
+// that may be trimmed now. It does nothing if this site does not serve that image yet.
 func (r *Reconciler) queueReplaced(arrived catalog.Ref) error {
 	snap := r.Desired.Catalog()
 	record, _ := snap.Get(arrived)
+	// Keep is 0 if the group does not limit the number of tags.
 	if snap.Keep() == 0 || !catalog.IsRelease(arrived.Tag) {
 		return nil
 	}
@@ -81,6 +84,7 @@ type servedRecord struct {
 // signatures.
 func (r *Reconciler) servedRecords(snap *catalog.Snapshot, repo string) (served []servedRecord, err error) {
 	err = r.Refs.EachOf(repo, func(tag string, st refs.Stored) bool {
+		// Base is the digest that this site last delivered under the tag.
 		if st.Base == "" || catalog.SignedDigest(tag) != "" {
 			return true
 		}

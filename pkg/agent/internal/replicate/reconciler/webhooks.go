@@ -140,6 +140,7 @@ func (w *Webhooks) Ensure(ctx context.Context, recheckAll bool) error {
 
 // ensureWebhook creates or corrects the webhook of one project.
 func (w *Webhooks) ensureWebhook(ctx context.Context, client *harbor.Client, p harbor.Project, hook harbor.Webhook) error {
+	// false means that this is no dry run.
 	change, err := client.EnsureWebhook(ctx, p, hook, false)
 	if errors.Is(err, registry.ErrShadow) {
 		return errors.New("the agent creates none in shadow mode")

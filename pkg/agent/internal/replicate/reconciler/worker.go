@@ -15,6 +15,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// A worker takes a key from the queue, and makes one attempt for it. A key is a ref, or a manifest without a tag. The
+// attempt reconciles the tag, delivers the content that must arrive ahead of the tag, and completes a requested repair.
+//
+// The queue knows why it has a key. A key is queue.Prompted if a notification, a change in the catalog or a user has
+// added it. Any other key comes from a sweep, and its attempt only compares. If that finds something to deliver, it
+// adds the key again as prompted, which leaves the delivery to a "regular worker".
+
 // Work runs the workers, which take keys from the queue and reconcile them, until ctx ends. It must not be
 // called before the site has loaded its catalog.
 func (r *Reconciler) Work(ctx context.Context) {
@@ -94,6 +101,7 @@ func (r *Reconciler) handle(ctx context.Context, key queue.Key) (tagWait queue.R
 
 	ref := key.Ref()
 	why := r.Queue.Cause(key)
+	// The number identifies the open request to repair the ref's content. It is 0 if there is none.
 	repairNumber := r.Refs.RepairNumber(ref)
 	if repairNumber > 0 {
 		// A repair needs a real delivery. A sweep only finds work, so the lost content would wrongly count as restored.
@@ -149,6 +157,7 @@ func (r *Reconciler) resumeOrReconcile(ctx context.Context, ref catalog.Ref, why
 	if err != nil {
 		return err
 	}
+	// Base is the digest that this site last delivered under the tag.
 	if err := r.Deliverer.Deliver(ctx, paused, st.Base); err != nil {
 		return err
 	}

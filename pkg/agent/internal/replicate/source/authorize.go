@@ -43,10 +43,13 @@ func AuthorizePeer(ctx context.Context, tls bool, group, site string) error {
 // Authorize returns an error unless the calling site may read the digests. It implements
 // transfer.ServerConfig.Authorize.
 //
-// The purpose names a record, and one image or referrer of it, the target. The record must be in the scope of
-// the caller's group, and all digests must be parts of the target. That check needs the target's manifests. If
-// this site lacks them, it requests them from other sites, but for a member of its own group only if
-// mayAskOthers is set.
+// Each request for content has a purpose, which names a record and one image or referrer of it, the target.
+// The field for the target is called Root. For example, a site asks for a layer as a part of the image
+// sha256:1a2b of app/web:1 at revision 7.
+//
+// The caller's group must request the record's repository (it must be in the group's scope), and all digests
+// must be parts of the target. That check needs the target's manifests. If this site lacks them, it requests
+// them from other sites, but for a member of its own group only if mayAskOthers is set.
 func (srv *Server) Authorize(
 	ctx context.Context, caller *transferv1.Caller, purpose *transferv1.Purpose, mayAskOthers bool, digests ...string,
 ) error {
@@ -104,7 +107,8 @@ func (srv *Server) mayNeedFormerImages(snap *catalog.Snapshot, sameGroup bool) b
 }
 
 // InScope reports whether a group may read a repository at this site. This site's own group may read all
-// repositories, and a group below may read the repositories that it asks for.
+// repositories. A group below may read the repositories that it requests from its parent, which are its
+// demand.
 func (srv *Server) InScope(snap *catalog.Snapshot, group, repo string) bool {
 	if group == srv.Config.Group {
 		return true
@@ -167,8 +171,8 @@ func (srv *Server) waitForRevision(
 	for {
 		snap := srv.Node.Catalog()
 		rec, ok := snap.Get(ref)
-		// If the catalog has reached the revision but lacks the record, it has left the record out. Another
-		// member may still fetch that image on demand.
+		// If the catalog has reached the revision but lacks the record, it has left the record out because the
+		// group does not keep that tag. Another member may still fetch that image on demand.
 		isLeftOut := !ok && snap.Position().GetRevision() >= revision
 		if isLeftOut && srv.OnDemand != nil {
 			rec, _ = srv.OnDemand.Record(ctx, ref)

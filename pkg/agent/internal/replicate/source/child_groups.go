@@ -17,9 +17,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// If a parent has lost content that a site below still has, it gets the content back through the tunnel that the child
-// keeps open to it. A request goes down only if no site of the group, or above it, has the content. Such a request is
-// only for a complete blob and is never sent up again, so no two sites wait for each other.
+// If a parent has lost content that a site below still has, it gets the content back through a tunnel, which
+// is the connection that the child keeps open to it. A request goes down only if no site of the group, or
+// above it, has the content. Such a request is only for a complete blob and is never sent up again, so no two
+// sites wait for each other.
 
 const (
 	// BelowScheme is the prefix of the address of a child group that is reached through its tunnel.
@@ -30,12 +31,14 @@ const (
 	maxParallelChildren = 8
 )
 
-// ChildrenWith returns the child groups whose scope includes the repository as sources, in a random order.
+// ChildrenWith returns the connected child groups that request a repository from this group, and so may have
+// its content. It returns them as sources, in a random order.
 func (n *Neighbors) ChildrenWith(repository string) []transfer.Source {
 	snap := n.Node.Catalog()
 	var children []transfer.Source
 	for _, tunnel := range n.Node.Tunnels() {
 		if g, ok := snap.Group(tunnel.Group); ok && catalog.MatchScope(g.GetDemand(), repository) {
+			// Upstream marks any source outside this group, even one below it.
 			children = append(children, transfer.Source{Site: tunnel.Site, Addr: BelowScheme + tunnel.Group, Upstream: true})
 		}
 	}
@@ -82,8 +85,9 @@ func (n *Neighbors) FindBelow(ctx context.Context, req transfer.Request) ([]tran
 	return found, nil
 }
 
-// checkOrigin returns a *transfer.SilentError if the ref was pushed at a member of this group that is not
-// connected now. That member may be the only site with the content, so the content must not count as lost.
+// checkOrigin returns a *transfer.SilentError if the ref was pushed at a member of this group (its origin)
+// that is not connected now. That member may be the only site with the content, so the content must not count
+// as lost. It returns nil while the group has no leader.
 func (n *Neighbors) checkOrigin(ref catalog.Ref) error {
 	rec, ok := n.Node.Catalog().Get(ref)
 	roster := n.Node.Roster()
@@ -105,8 +109,8 @@ func (n *Neighbors) checkOrigin(ref catalog.Ref) error {
 }
 
 // FindNearby finds a member of this group, or a site below, that has a complete blob for a caller from a group
-// above. It returns a client for that site, and the purpose to send to it. It implements
-// transfer.ServerConfig.Near.
+// above. It returns a client for that site, and the purpose to send to it. A purpose names the record and the
+// image for which the blob is requested. FindNearby implements transfer.ServerConfig.Near.
 func (n *Neighbors) FindNearby(
 	ctx context.Context, purpose *transferv1.Purpose, digest string,
 ) (transferv1.TransferServiceClient, *transferv1.Purpose, error) {

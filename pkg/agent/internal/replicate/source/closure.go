@@ -123,7 +123,7 @@ func (l *Local) IsUnder(ctx context.Context, rec *catalogv1.Record, digest strin
 }
 
 // ClosureSize returns the total size in bytes of the record's image, with all its platforms. It returns 0 if
-// the manifests are not in the cache.
+// the manifests are not in the cache. Unlike ContentSize, it never asks the registry.
 func (l *Local) ClosureSize(rec *catalogv1.Record) int64 {
 	get := func(_ context.Context, digest string) (registry.Manifest, error) {
 		m, err := l.Store.PeekManifest(digest)
@@ -147,6 +147,7 @@ func closureBytes(c registry.Closure) int64 {
 
 // isLayer reports whether a cached closure of the target lists the digest as a blob.
 func (l *Local) isLayer(target, digest string) bool {
+	// The empty selector stands for all platforms.
 	for _, p := range []registry.PlatformSelector{{}, l.Platforms} {
 		if set := l.Closures.get(closureKey(p, target)); set.has(digest) {
 			return !set[digest]

@@ -20,13 +20,19 @@ import (
 // foreignTimeout limits the search for a foreign layer.
 const foreignTimeout = liveness.Timeout
 
-// FindForeign reports whether another site has a foreign layer that this site lacks. If it returns an error,
-// the answer is unknown. A *transfer.OlderVersionError means that a source must be upgraded first.
+// FindForeign reports whether another site has a foreign layer that this site lacks. purpose names the record
+// and the image that contain the layer. There are three results:
+//
+//   - true: a site has the layer.
+//   - false without an error: the layer can't be had, so the image is served without it.
+//   - an error: the answer is unknown. A *transfer.OlderVersionError means that a source must be upgraded first.
 func (x *Sites) FindForeign(ctx context.Context, purpose *transferv1.Purpose, digest string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, foreignTimeout)
 	defer cancel()
 
 	isHeadquarters := x.Config.Headquarters()
+	// askErr is returned at the end, unless an answer settles the question. At headquarters it is no error
+	// that there is no other member to ask.
 	sources, askErr := x.Sources(ctx, requestOf(purpose, digest))
 	if isHeadquarters && errors.Is(askErr, causes.ErrNoMember) {
 		askErr = nil
@@ -46,6 +52,8 @@ func (x *Sites) FindForeign(ctx context.Context, purpose *transferv1.Purpose, di
 		case err != nil:
 			askErr = err
 		case !sure && source.ReadThrough && !isHeadquarters:
+			// A source with ReadThrough asks its own sources for what it lacks, but this one has no final
+			// answer yet.
 			askErr = fmt.Errorf("%w: %s can't tell yet whether %s is available", transfer.ErrUnavailable, source.Site, digest)
 		}
 		isCertain = isCertain || sure
@@ -115,8 +123,9 @@ func (x *Sites) askForeign(
 	return len(resp.GetMissing()) == 0, resp.GetCertain(), nil
 }
 
-// ConfirmMissing searches at this site's sources for the missing blobs, if the request asks for that. It
-// returns the blobs that are still missing, and whether that is certain. It implements
+// ConfirmMissing handles another site's question about blobs, such as foreign layers, that this site lacks. If
+// the request has AskSources, it searches for them at this site's own sources. It returns the blobs that are
+// still missing, and whether it is certain that they can't be had. It implements
 // transfer.ServerConfig.ConfirmMissing.
 func (srv *Server) ConfirmMissing(
 	ctx context.Context, req *transferv1.FindMissingRequest, missing []string,

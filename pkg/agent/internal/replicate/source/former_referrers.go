@@ -16,9 +16,12 @@ import (
 // signature of an SBOM is two steps from its image.
 const maxSubjects = 8
 
-// formerReferrer returns a descriptor for the digest if it is a referrer of a former image of the record.
-// Otherwise it returns nil. No record lists these referrers, so it follows their chain of subjects until it
-// reaches a former image or a part of one.
+// formerReferrer returns a descriptor for the digest if it is a referrer of a former image of the record, such
+// as the signature of an image that a frozen site still serves. Otherwise it returns nil.
+//
+// No record lists these referrers. But each names its subject, the manifest to which it is attached. So
+// formerReferrer follows the chain of subjects until it reaches a former image or a part of one. findElsewhere
+// gets the manifests that this site lacks, and may be nil.
 func (srv *Server) formerReferrer(
 	ctx context.Context, snap *catalog.Snapshot, rec *catalogv1.Record, digest string, findElsewhere findManifest,
 ) (*catalogv1.Descriptor, error) {

@@ -32,10 +32,12 @@ type Local struct {
 }
 
 // Manifest implements Source. If the cache lacks the manifest, it asks the registry only if the store lists
-// the manifest there, or if the image is in the private repository for holds.
+// the manifest there, or if the image is held privately: it waits under a hold in fanout's own repository,
+// registry.HeldRepository.
 func (l *Local) Manifest(ctx context.Context, req transfer.Request) (Manifest, error) {
 	m, err := l.Store.Manifest(req.Digest)
 	if errors.Is(err, store.ErrNotFound) {
+		// Root is the digest of the image or referrer that contains the manifest.
 		isHeldPrivately := l.Registry.LocationOf(req.Repository, req.Root) != req.Repository
 		has, storeErr := l.Store.MayHold(req.Repository, req.Digest)
 		isInRepository := storeErr == nil && has
@@ -97,9 +99,9 @@ func (l *Local) cacheManifest(m store.Manifest) error {
 	return err
 }
 
-// HasWholeImage reports whether this site's registry works, and has all content of the image or referrer that
-// the purpose names. It is always false if the site subscribes only to some platforms, since a layer that it
-// lacks may then belong to another platform.
+// HasWholeImage reports whether this site's registry works, and according to the store has all content of an
+// image or a referrer. p names its repository, and has its digest in Root. The result is always false if the
+// site subscribes only to some platforms, since a layer that it lacks may then belong to another platform.
 func (l *Local) HasWholeImage(p *transferv1.Purpose) bool {
 	if l.Registry == nil || !l.Platforms.All() || l.Checks.State().Err != nil {
 		return false

@@ -22,16 +22,16 @@ type ManifestLimiter struct{ space *semaphore.Weighted }
 // NewManifestLimiter returns a limiter whose whole capacity is free.
 func NewManifestLimiter() ManifestLimiter {
 	return ManifestLimiter{semaphore.NewWeighted(maxLargeManifestBytes)}
-	// Acquire waits until a manifest of the given size may be loaded into memory. The caller must call done when
-	// it no longer needs the manifest.
 }
 
-// Acquire waits until a manifest of some size may be in memory. done must be called when it no longer is.
+// Acquire waits until a manifest of the given size may be loaded into memory. The caller must call done when
+// it no longer needs the manifest.
 func (l ManifestLimiter) Acquire(ctx context.Context, size int64) (done func(), err error) {
 	if size < largeManifestSize {
-		// A manifest that exceeds the limit takes the whole capacity.
 		return func() {}, nil
 	}
+
+	// A manifest that exceeds the limit takes the whole capacity.
 	size = min(size, maxLargeManifestBytes)
 	if err := l.space.Acquire(ctx, size); err != nil {
 		return nil, context.Cause(ctx)

@@ -21,8 +21,9 @@ import (
 )
 
 // ManifestFromPeers requests a manifest from the sites that would be asked for a blob, and then from the
-// groups below. It verifies and caches the manifest. Concurrent calls for the same digest send only one
-// request.
+// groups below. purpose names the record and the image that contain it. ManifestFromPeers verifies and caches
+// the manifest. Concurrent calls for the same digest wait for each other, so only one request is sent if it
+// succeeds.
 func (x *Sites) ManifestFromPeers(ctx context.Context, purpose *transferv1.Purpose, digest string) (store.Manifest, error) {
 	done, err := x.manifestLocks.Lock(ctx, digest)
 	if err != nil {
@@ -43,7 +44,7 @@ func (x *Sites) ManifestFromPeers(ctx context.Context, purpose *transferv1.Purpo
 	return x.AskManifests(ctx, append(sources, children...), purpose, digest, false)
 }
 
-// AskManifests requests a manifest from one source after the other, until one sends it. If atHand is set, a
+// AskManifests requests a manifest from one source after the other, until one sends it. If localOnly is set, a
 // source answers only from its own content, and does not ask further sites.
 func (x *Sites) AskManifests(
 	ctx context.Context, sources []transfer.Source, purpose *transferv1.Purpose, digest string, localOnly bool,
@@ -67,8 +68,8 @@ func (x *Sites) AskManifests(
 	return store.Manifest{}, fmt.Errorf("manifest: %w", failures)
 }
 
-// AskManifest requests a manifest from one source, and caches it. atHand has the same meaning as for
-// AskManifests.
+// AskManifest requests a manifest from one source, and caches it. If localOnly is set, the source answers only
+// from its own content.
 func (x *Sites) AskManifest(
 	ctx context.Context, source transfer.Source, purpose *transferv1.Purpose, digest string, localOnly bool,
 ) (store.Manifest, error) {
@@ -138,7 +139,8 @@ func (m Manifests) Closure(rec *catalogv1.Record) []*transferv1.Manifest {
 			return errEnoughManifests
 		}
 		if digests.IsSHA512(m.Digest) {
-			// Earlier versions reject a SHA-512 digest here, so the receiver requests this manifest itself.
+			// Older versions of the agent reject a SHA-512 digest here, so the receiver requests this manifest
+			// itself.
 			return nil
 		}
 		manifests = append(manifests, &transferv1.Manifest{MediaType: m.MediaType, Digest: m.Digest, Content: m.Content})
@@ -146,6 +148,7 @@ func (m Manifests) Closure(rec *catalogv1.Record) []*transferv1.Manifest {
 	}
 
 	for _, target := range desired.Targets(rec) {
+		// The error is ignored, since the receiver requests the manifests that it does not get.
 		_ = registry.Walk(context.Background(), get, target, add)
 	}
 	return manifests

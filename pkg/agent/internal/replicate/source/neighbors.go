@@ -26,9 +26,13 @@ import (
 type Node interface {
 	Catalog() *catalog.Snapshot
 	Watch() (changed <-chan struct{}, stop func())
+	// Roster returns the members and the parents that are connected now. Its field Root is the leader.
 	Roster() tree.Roster
+	// IsRoot reports whether this site is the leader of its group.
 	IsRoot() bool
+	// Tunnels returns the connections that child groups keep open to this site.
 	Tunnels() []tree.Tunnel
+	// Toward returns the tunnel that leads to a group below.
 	Toward(group string) (tree.Tunnel, bool)
 }
 
@@ -51,7 +55,8 @@ type Neighbors struct {
 // would notice a dead member only much later.
 const memberTimeout = 15 * time.Second
 
-// Sources returns the sites to ask for a blob, the best first.
+// Sources returns the sites to ask for a blob, the best first. A source with ReadThrough fetches the blob for
+// this site if it lacks it. A source with Upstream is outside the group.
 //
 // Only one member, the carrier, fetches from outside of the group, so that a blob crosses the link once. The
 // other members ask the carrier, and each other. The carrier asks the members that already have the whole
@@ -165,7 +170,8 @@ func (n *Neighbors) Caller() *transferv1.Caller {
 	return &transferv1.Caller{Group: n.Config.Group, Site: n.Config.Site, ChecksBases: true}
 }
 
-// refOf returns the ref that a purpose names. A purpose identifies the record for which content is requested.
+// refOf returns the ref that a purpose names. A purpose identifies the record for which content is requested,
+// and has the digest of the image or referrer in Root.
 func refOf(p *transferv1.Purpose) catalog.Ref {
 	return catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
 }
@@ -219,6 +225,7 @@ func (n *Neighbors) otherMembers() []transfer.Source {
 // hasOtherRegistry reports whether another member has a registry, whether or not its agent runs.
 func (n *Neighbors) hasOtherRegistry() bool {
 	return slices.ContainsFunc(n.Node.Catalog().Members(), func(m *catalogv1.Member) bool {
+		// A witness has the registry type "none".
 		return m.GetSite() != n.Config.Site && m.GetRegistryType() != "none"
 	})
 }

@@ -50,9 +50,11 @@ func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.Proje
 		}
 	}
 
+	// config.Same means "the same as at headquarters".
 	if rules.Metadata == config.Same {
 		maps.Copy(settings.Metadata, atHeadquarters.Metadata)
 	}
+	// prevent_vul is Harbor's setting that refuses pulls of vulnerable images.
 	if settings.Metadata["prevent_vul"] == "true" && !n.Config.Headquarters() {
 		// With auto_scan, Harbor would scan an image again whenever a tag moves to it, and refuse pulls in the
 		// meantime. The agent asks for the necessary scans itself.
@@ -92,9 +94,10 @@ func (n *Neighbors) wasPublicBeforeRestore(repo string) bool {
 	return isRestored && slices.Contains(table.PublicProjects, project) && !n.isProjectRenamed(repo)
 }
 
-// needsLogin reports whether the fabric's settings forbid a public project for a repository. above contains
-// the project at headquarters if the caller has it, and is empty otherwise. At headquarters the result is
-// always false: its projects define what is private, so the settings don't change them.
+// needsLogin reports whether the fabric's settings forbid a public project for a repository. atHeadquarters
+// has the settings of the project at headquarters if the caller knows them, and is empty otherwise. At
+// headquarters the result is always false: its projects define what is private, so the settings don't change
+// them.
 func (n *Neighbors) needsLogin(ctx context.Context, repo string, atHeadquarters registry.ProjectSettings) (bool, error) {
 	rules := pull.For(n.Node.Catalog(), n.Config.Group)
 	switch {
@@ -132,8 +135,9 @@ func (n *Neighbors) isProjectRenamed(repo string) bool {
 }
 
 // askForProject asks other sites for the settings that the project of a repository has at headquarters. It
-// returns transfer.ErrNotFound if they do not have that information, or run an earlier version. It returns
-// transfer.ErrUnavailable if none of them gives an answer.
+// returns transfer.ErrNotFound if a site answers that it does not have them, denies the request, or runs an
+// older version. At headquarters, every failure gives that error. Elsewhere it returns transfer.ErrUnavailable
+// if no site answers.
 func (n *Neighbors) askForProject(ctx context.Context, repo string) (registry.ProjectSettings, error) {
 	ctx, cancel := context.WithTimeout(ctx, projectTimeout)
 	defer cancel()

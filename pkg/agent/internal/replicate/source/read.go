@@ -18,7 +18,8 @@ import (
 )
 
 // ReadClosure reads the manifest with the digest from this site's registry, and checks that the registry has
-// all of its content. It then records that content in the store.
+// all of its content for the platforms to which this site subscribes. It then records that content in the
+// store. Content that the store has already recorded is not checked again.
 //
 // It returns the descriptor of the manifest, and its closure, which lists all manifests and blobs that belong
 // to it. The manifests in the closure have no Content, but are in the cache. The descriptor is nil if the top
@@ -91,7 +92,8 @@ func (l *Local) readClosure(
 }
 
 // checkAndStore checks that the registry has the blobs of a closure, and then records in the store that the
-// repository has the blobs and the manifests. A foreign layer is skipped if it is missing or has a wrong size.
+// repository has the blobs and the manifests. A foreign layer, which clients can download from a URL in the
+// manifest, is skipped if it is missing or has a wrong size.
 func (l *Local) checkAndStore(ctx context.Context, repo string, closure registry.Closure, check blobCheck) error {
 	var mu sync.Mutex
 	sizes := map[string]int64{}
@@ -153,8 +155,7 @@ func (l *Local) ReadToPublish(
 		err = l.refusePlaceholder(ctx, repo, closure)
 	}
 
-	// If nothing else explains what was not found, it is the manifest itself, although a tag or an index names
-	// it.
+	// A "not found" that names no missing part is about the top manifest itself.
 	isExplained := errors.As(err, new(*causes.IncompleteError)) || errors.As(err, new(*causes.DamagedError))
 	if errors.Is(err, registry.ErrNotFound) && !isExplained {
 		err = &causes.IncompleteError{MissingPart: "the manifest " + digest, Err: err}

@@ -19,9 +19,10 @@ const maxRefusals = 5
 // maxRegistryOutage is how long this site's registry may be down before other sites stop waiting for it.
 const maxRegistryOutage = 30 * time.Second
 
-// PassOn relays a range of a blob to another site, if the blob does not fit into the spool (the agent's disk
-// cache). If this site's registry will have the blob soon, PassOn returns transfer.ErrLater instead, and the
-// caller gets the blob from that registry later. It implements transfer.ServerConfig.PassOn.
+// PassOn is called when another site requests a blob that this site lacks, and that does not fit into the
+// spool (the agent's disk cache). It relays the requested range from this site's own sources. If this site's
+// registry will have the blob soon, PassOn returns transfer.ErrLater instead, and the caller gets the blob
+// from that registry later. It implements transfer.ServerConfig.PassOn.
 func (srv *Server) PassOn(ctx context.Context, req *transferv1.FetchRequest) (*transfer.Relay, error) {
 	ref := catalog.Ref{Repository: req.GetPurpose().GetRepository(), Tag: req.GetPurpose().GetTag()}
 	if srv.isReceiving(ref) {
@@ -37,7 +38,7 @@ func (srv *Server) isReceiving(ref catalog.Ref) bool {
 	if srv.Local.Registry == nil {
 		return false
 	}
-	// If the group does not keep the ref, only a delivery that is already running can bring it.
+	// If the group's subscription does not keep the ref, only a delivery that is already running can bring it.
 	if !srv.Desired.Keeps(ref) {
 		return srv.Refs.IsRunning(ref)
 	}

@@ -20,6 +20,10 @@ import (
 
 // Server serves content to other sites. It decides which sites may read what, and finds the content in this
 // site's registry or at further sites.
+//
+// Package transfer implements the protocol, and calls the methods of Server: see Transfer. Each request names
+// its caller, and a purpose: the record, and the digest of its image or referrer (Root), for which the content
+// is needed.
 type Server struct {
 	*Sites
 	Desired *desired.View
@@ -77,9 +81,9 @@ func (srv *Server) CheckBlob(ctx context.Context, repo, digest string, size int6
 }
 
 // readFromAnyRepository calls read with the repository for which a blob is requested. If the blob is not
-// there, it calls read with the private repository for holds, and then with one other repository that has the
-// blob. The image may be in the process of being promoted from there. The returned error is converted by
-// transferError.
+// there, it tries two more places. The first is fanout's own repository, where an image may wait under a hold.
+// The second is one other repository that has the blob, since the image may be in the process of being
+// promoted from there. The returned error is converted by transferError.
 func (srv *Server) readFromAnyRepository(
 	ctx context.Context, repo, digest string, read func(context.Context, string) error,
 ) error {
@@ -188,6 +192,7 @@ func (srv *Server) ServeManifest(
 		return store.Manifest{}, &transfer.OlderVersionError{Site: req.GetCaller().GetSite(), What: transfer.BuildCaches}
 	}
 
+	// AtHand means that the caller wants only what this site has itself.
 	var findElsewhere findManifest
 	if !req.GetAtHand() {
 		findElsewhere = func(ctx context.Context, digest string) (store.Manifest, error) {
@@ -246,6 +251,7 @@ func (srv *Server) manifestForCaller(
 // nearbyManifest requests a manifest from the other members, and then from groups below.
 func (srv *Server) nearbyManifest(ctx context.Context, p *transferv1.Purpose, digest string) (store.Manifest, error) {
 	p = srv.withKnownRevision(p)
+	// With true, the members answer only from their own content. The groups below may ask further sites.
 	m, err := srv.AskManifests(ctx, srv.otherMembers(), p, digest, true)
 	if err == nil {
 		return m, nil
