@@ -113,7 +113,7 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 	suspendable := []loop{a.expiry.Run, a.purger.Run}
 
 	if a.Config.Headquarters() {
-		suspendable = append(suspendable, a.pins.EndPins, a.projects.KeepTable)
+		suspendable = append(suspendable, a.pins.EndPins, a.projects.MaintainAccessTable)
 	}
 	if a.Registry != nil {
 		// This loop need not be suspended, because only deliveries give it work.

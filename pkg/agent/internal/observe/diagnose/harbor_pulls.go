@@ -27,7 +27,7 @@ func (d *Doctor) checkPullRobots(ctx context.Context, client *harbor.Client, set
 // settings do not ask for private projects.
 func (d *Doctor) checkPrivateProjects(ctx context.Context, client *harbor.Client, setupCommand string) []Check {
 	const name = "registry: private projects"
-	if !d.Guard.Closes() {
+	if !d.Guard.ShouldMakePrivate() {
 		return nil
 	}
 

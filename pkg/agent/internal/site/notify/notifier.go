@@ -38,12 +38,12 @@ const (
 	// maxNotices is the maximum length of one target's queue. If there are more notices, the oldest are
 	// dropped.
 	maxNotices = 1000
-	// StepAge is how long the step of a rollout is retried, and how far back a new leader starts to send
+	// MaxStepAge is how long the step of a rollout is retried, and how far back a new leader starts to send
 	// steps. A problem is retried for as long if the target is a web service.
-	StepAge = time.Hour
-	// problemAge is how long a problem is retried if the target is a chat. This time is longer, since the
+	MaxStepAge = time.Hour
+	// maxProblemAge is how long a problem is retried if the target is a chat. This time is longer, since the
 	// outage that the message reports may also prevent the message from being sent.
-	problemAge = 24 * time.Hour
+	maxProblemAge = 24 * time.Hour
 
 	// maxRedirects bounds the redirects that one attempt follows.
 	maxRedirects = 5
@@ -88,9 +88,9 @@ type notice struct {
 // a chat, since an event that it refuses blocks all later events.
 func (n *notifier) isTooOld(item notice) bool {
 	if item.isProblem && n.isChat() {
-		return time.Since(item.queuedAt) > problemAge
+		return time.Since(item.queuedAt) > maxProblemAge
 	}
-	return time.Since(item.queuedAt) > StepAge
+	return time.Since(item.queuedAt) > MaxStepAge
 }
 
 // notifier sends notices to one target, a chat or a web service, in order: a notice waits until the target has
@@ -207,7 +207,7 @@ func (n *notifier) add(list ...notice) {
 		}
 		item.queuedAt = time.Now()
 		n.queue = append(n.queue, item)
-		mustStore = mustStore || !n.isResent(item)
+		mustStore = mustStore || !n.nextLeaderResends(item)
 	}
 
 	if excess := len(n.queue) - maxNotices; excess > 0 {
@@ -240,7 +240,7 @@ func (n *notifier) removeFirst(id string) {
 		return
 	}
 
-	wasStored := !n.isResent(n.queue[0])
+	wasStored := !n.nextLeaderResends(n.queue[0])
 	n.queue = n.queue[1:]
 	if wasStored {
 		n.storeQueue()

@@ -74,7 +74,7 @@ func (t *Targets) AddStep(e Event, message Message, groups []string) {
 // EndTerm drops the queued steps that the next leader will send again. Call it when this agent stops leading.
 func (t *Targets) EndTerm() {
 	for _, n := range t.notifiers {
-		n.dropResent()
+		n.dropStepsForNextLeader()
 	}
 }
 

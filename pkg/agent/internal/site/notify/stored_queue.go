@@ -29,14 +29,14 @@ func (n *notifier) isChat() bool {
 	return ok
 }
 
-// isResent reports whether the next leader would send a notice again, so that this agent need not store it.
-func (n *notifier) isResent(x notice) bool { return !x.isProblem && !n.isChat() }
+// nextLeaderResends reports whether the next leader would send a notice again, so that this agent need not store it.
+func (n *notifier) nextLeaderResends(x notice) bool { return !x.isProblem && !n.isChat() }
 
-// dropResent removes the notices that the next leader will send again from the queue.
-func (n *notifier) dropResent() {
+// dropStepsForNextLeader removes the notices that the next leader will send again from the queue.
+func (n *notifier) dropStepsForNextLeader() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.queue = slices.DeleteFunc(n.queue, n.isResent)
+	n.queue = slices.DeleteFunc(n.queue, n.nextLeaderResends)
 }
 
 // storeQueue stores the queued notices that the next leader would not send again. n.mu must be held.
@@ -47,7 +47,7 @@ func (n *notifier) storeQueue() {
 
 	list := []storedNotice{}
 	for _, item := range n.queue {
-		if n.isResent(item) {
+		if n.nextLeaderResends(item) {
 			continue
 		}
 		stored := storedNotice{ID: item.event.ID, Message: item.message, Since: item.queuedAt, Problem: item.isProblem}

@@ -176,7 +176,7 @@ func (g *Guard) checkProjects(ctx context.Context, client *harbor.Client, isNewS
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	switch {
-	case g.Closes():
+	case g.ShouldMakePrivate():
 		err = g.makeAllPrivate(ctx, client)
 	case isNewSetup && g.mayChangeVisibility():
 		_, err = g.MayMakePrivate(ctx, client)

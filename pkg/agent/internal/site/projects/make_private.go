@@ -50,8 +50,8 @@ func (g *Guard) mayChangeVisibility() bool {
 	return !g.Config.Headquarters() && g.Config.Mode != config.ModeShadow
 }
 
-// Closes reports whether the settings ask this agent to make projects private.
-func (g *Guard) Closes() bool {
+// ShouldMakePrivate reports whether the settings ask this agent to make projects private.
+func (g *Guard) ShouldMakePrivate() bool {
 	return g.mayChangeVisibility() && pull.RequiresLogin(pull.Setting(g.Node.Catalog().GroupConfigs(), g.Config.Group))
 }
 
@@ -119,7 +119,7 @@ func (g *Guard) makeAllPrivate(ctx context.Context, client *harbor.Client) error
 // a login. It sends requests to Harbor only if the repository needs a login. If the agent lacks the right, or
 // if makePrivate finds that the project must stay public, the project stays public and no error is returned.
 func (g *Guard) BeforeDelivery(ctx context.Context, repo string) error {
-	if !g.Closes() {
+	if !g.ShouldMakePrivate() {
 		return nil
 	}
 	client, err := g.Harbor()

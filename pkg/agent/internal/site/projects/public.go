@@ -95,9 +95,9 @@ func AwaitsHarbor(headquarters string, sites []*treev1.SiteHealth) bool {
 	return hasHarbor && !hasAnswer
 }
 
-// KeepTable updates the access table while this member leads headquarters, until ctx ends. It keeps the list
+// MaintainAccessTable updates the access table while this member leads headquarters, until ctx ends. It keeps the list
 // of public projects current, and removes revoked secrets.
-func (w *Watcher) KeepTable(ctx context.Context) {
+func (w *Watcher) MaintainAccessTable(ctx context.Context) {
 	changed, stop := w.Node.Watch()
 	defer stop()
 	reports, stopReports := w.Node.WatchHealth()

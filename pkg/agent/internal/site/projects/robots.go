@@ -79,7 +79,7 @@ func (g *Guard) readHarbor(
 
 	// add reads one list of robots, unless mayContain rules out all names. If the agent may not read the list, the names
 	// that it could contain are recorded as hidden.
-	add := func(mayContain func(name string) bool, list func() ([]harbor.Robot, error)) error {
+	readRobots := func(mayContain func(name string) bool, list func() ([]harbor.Robot, error)) error {
 		candidates := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !mayContain(name) })
 		if len(candidates) == 0 {
 			return nil
@@ -96,13 +96,13 @@ func (g *Guard) readHarbor(
 	for _, p := range actual.Projects {
 		mayBeInProject := func(name string) bool { return pullrobot.MayBelongTo(name, p.Name) }
 		listRobots := func() ([]harbor.Robot, error) { return client.ProjectRobots(ctx, p.Project) }
-		if err := add(mayBeInProject, listRobots); err != nil {
+		if err := readRobots(mayBeInProject, listRobots); err != nil {
 			return actual, err
 		}
 	}
 
 	isSystemRobot := func(name string) bool { return !pullrobot.IsProjectRobot(name) }
-	err = add(isSystemRobot, func() ([]harbor.Robot, error) { return client.Robots(ctx) })
+	err = readRobots(isSystemRobot, func() ([]harbor.Robot, error) { return client.Robots(ctx) })
 	return actual, err
 }
 

@@ -123,10 +123,10 @@ func HasOtherHarbor(cfg *config.Config, snap *catalog.Snapshot) bool {
 // waits in steps of compareInterval, because a reason for that shorter interval may appear in the meantime,
 // such as a second Harbor.
 func (w *Watcher) awaitTurn(ctx context.Context, pause time.Duration) bool {
-	for left := pause; left > 0; left -= compareInterval {
-		prompted, alive := w.Recheck.Wait(ctx, minInterval, min(left, compareInterval))
-		sitesFollow := w.Config.Headquarters() && pull.NeedsProjects(w.Node.Catalog().GroupConfigs())
-		isDue := prompted || sitesFollow || HasOtherHarbor(w.Config, w.Node.Catalog())
+	for remaining := pause; remaining > 0; remaining -= compareInterval {
+		prompted, alive := w.Recheck.Wait(ctx, minInterval, min(remaining, compareInterval))
+		sitesNeedPublicList := w.Config.Headquarters() && pull.NeedsProjects(w.Node.Catalog().GroupConfigs())
+		isDue := prompted || sitesNeedPublicList || HasOtherHarbor(w.Config, w.Node.Catalog())
 		if isDue || !alive {
 			return alive
 		}

@@ -55,8 +55,8 @@ func isArriving(p *treev1.PendingRef) bool {
 // if the tag may be put now. Call it when the content of the chart has arrived at this site.
 func (t *Table) CheckImages(chart *catalogv1.Record) error {
 	ref := catalog.RefOf(chart)
-	waitLeft := maxChartWait - t.deps.Env.Since(t.Pending(ref).GetSince().AsTime())
-	if waitLeft <= 0 || catalog.Urgent(chart, t.deps.Env.Now()) {
+	remainingWait := maxChartWait - t.deps.Env.Since(t.Pending(ref).GetSince().AsTime())
+	if remainingWait <= 0 || catalog.Urgent(chart, t.deps.Env.Now()) {
 		return nil
 	}
 
@@ -90,7 +90,7 @@ func (t *Table) CheckImages(chart *catalogv1.Record) error {
 	t.addWaitingChart(refOf(image), ref)
 	return &Wait{
 		For:   queue.OlderTags,
-		After: min(waitLeft, chartRecheckInterval),
+		After: min(remainingWait, chartRecheckInterval),
 		Reason: sentence.New("wait-image",
 			"its content is here; it waits for the image %s, which was published before it, for at most %s minutes",
 			refOf(image).String(), int(maxChartWait.Minutes())),

@@ -75,14 +75,14 @@ func (t *Table) ForgetOutOfTurn() {
 // report describes the deferred records for the site's report. followed is the revision up to which the site
 // has read the catalog. If nothing is deferred, report forgets the revisions that were processed out of turn,
 // and returns nil.
-func (d *deferredRecords) report(followed uint64) *treev1.Deferred {
+func (d *deferredRecords) report(readUpTo uint64) *treev1.Deferred {
 	if len(d.repos) == 0 {
 		d.outOfTurn = nil
 		return nil
 	}
 
 	end, _ := slices.BinarySearch(d.outOfTurn, d.last)
-	return &treev1.Deferred{Last: d.last, Followed: followed, Except: slices.Clone(d.outOfTurn[:end])}
+	return &treev1.Deferred{Last: d.last, Followed: readUpTo, Except: slices.Clone(d.outOfTurn[:end])}
 }
 
 // TakeDeferred removes and returns the repository that was deferred first. It panics unless HasDeferred is

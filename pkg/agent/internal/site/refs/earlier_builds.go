@@ -59,7 +59,7 @@ func (t *Table) demoteIfOvertaken(ref catalog.Ref, delivery *activeDelivery) {
 	}
 
 	t.edit(ref, func(e *entry) {
-		if e.delivery != delivery || e.position == nil || delivery.replaced.Load() {
+		if e.delivery != delivery || e.orderItem == nil || delivery.replaced.Load() {
 			return
 		}
 
@@ -82,9 +82,9 @@ func (t *Table) demoteIfOvertaken(ref catalog.Ref, delivery *activeDelivery) {
 
 // earlierBuilds returns the pending refs that point to a former image of a moved tag. It searches the order of
 // tags from the moved tag to older ones. The caller must hold t.mu.
-func (t *Table) earlierBuilds(moved *position) (builds []catalog.Ref) {
+func (t *Table) earlierBuilds(moved *orderItem) (builds []catalog.Ref) {
 	movedEntry := t.entries[moved.ref()]
-	if movedEntry == nil || movedEntry.position != moved {
+	if movedEntry == nil || movedEntry.orderItem != moved {
 		return nil // the tag has left the order, or has moved again
 	}
 
@@ -93,7 +93,7 @@ func (t *Table) earlierBuilds(moved *position) (builds []catalog.Ref) {
 	unrelated := 0
 	pastHistory := false
 
-	t.order.Descend(moved, func(older *position) bool {
+	t.order.Descend(moved, func(older *orderItem) bool {
 		if older.repository != moved.repository {
 			return false
 		}

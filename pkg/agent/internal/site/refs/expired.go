@@ -15,10 +15,10 @@ func (st Stored) TagMayExist() bool { return st.Base != "" || st.Intent != "" ||
 
 // MarkExpiredGone stores that the registry no longer has the tag of an expired record. The tag was seen to be
 // missing after the time since. If the record becomes live again, the tag is delivered like a new one.
-func (t *Table) MarkExpiredGone(wanted *catalogv1.Record, since time.Time) error {
+func (t *Table) MarkExpiredGone(wanted *catalogv1.Record, checkedAfter time.Time) error {
 	ref := catalog.RefOf(wanted)
 	snap := t.deps.Desired.Catalog()
-	st := store.RefState{At: since}
+	st := store.RefState{At: checkedAfter}
 	st.Epoch, st.BaseRevision = epochAndRevision(snap, wanted)
 	if err := t.put(ref, st); err != nil {
 		return err

@@ -99,10 +99,10 @@ func (t *Table) SetOldDigest(ref catalog.Ref, expected Stored, observed string, 
 // PushOverOld stores that a digest was pushed to a tag that would otherwise count as old. digest is empty if
 // it is not known. hasBaseline means that the old tags of the repository have already been listed. Until then,
 // every tag without a stored state may be old.
-func (t *Table) PushOverOld(ref catalog.Ref, digest string, hasBaseline bool) error {
+func (t *Table) PushOverOld(ref catalog.Ref, digest string, oldTagsListed bool) error {
 	countsAsOld := func(st Stored) bool {
 		if !st.Known {
-			return !hasBaseline
+			return !oldTagsListed
 		}
 		// A push that differs from the known old digest is recognized without a change of the state.
 		mayBeOldImage := st.Existing || digest == "" || digest == st.Base

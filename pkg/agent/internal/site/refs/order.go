@@ -28,17 +28,17 @@ const (
 	freshAge = time.Hour
 )
 
-// position is an element of the order. It has the fields of a record by which the order is sorted.
-type position struct {
+// orderItem is an element of the order. It has the fields of a record by which the order is sorted.
+type orderItem struct {
 	repository string
 	catalog.Age
 }
 
-func (p *position) ref() catalog.Ref { return catalog.Ref{Repository: p.repository, Tag: p.Tag} }
+func (p *orderItem) ref() catalog.Ref { return catalog.Ref{Repository: p.repository, Tag: p.Tag} }
 
 // newOrder returns an empty order, sorted by repository and then oldest first.
-func newOrder() sorted.Set[*position] {
-	return sorted.New(func(a, b *position) bool {
+func newOrder() sorted.Set[*orderItem] {
+	return sorted.New(func(a, b *orderItem) bool {
 		if c := strings.Compare(a.repository, b.repository); c != 0 {
 			return c < 0
 		}
@@ -52,8 +52,8 @@ func newOrder() sorted.Set[*position] {
 
 // firstFrom returns the oldest release of a repository in the order. If the repository has none, it returns
 // the oldest release of the next repository, or nil if there is none. The caller must hold t.mu.
-func (t *Table) firstFrom(repo string) (first *position) {
-	t.order.Ascend(&position{repository: repo}, func(p *position) bool {
+func (t *Table) firstFrom(repo string) (first *orderItem) {
+	t.order.Ascend(&orderItem{repository: repo}, func(p *orderItem) bool {
 		first = p
 		return false
 	})
@@ -64,7 +64,7 @@ func (t *Table) firstFrom(repo string) (first *position) {
 // hold t.mu.
 func (t *Table) updateOrder(ref catalog.Ref, e *entry) {
 	pending := e.pending
-	oldPosition := e.position
+	oldItem := e.orderItem
 
 	// These two marks end with the pending state or the revision for which they were set.
 	if pending == nil {
@@ -77,27 +77,27 @@ func (t *Table) updateOrder(ref catalog.Ref, e *entry) {
 	overtakable := e.skipped || e.demotedRevision != 0 || pending.GetAhead() || isLeftAsIs(pending.GetState())
 	switch {
 	case pending == nil || overtakable || !catalog.IsRelease(ref.Tag):
-		e.position = nil
-	case oldPosition == nil || oldPosition.Revision < pending.GetRevision():
-		e.position = nil
+		e.orderItem = nil
+	case oldItem == nil || oldItem.Revision < pending.GetRevision():
+		e.orderItem = nil
 		if _, wanted := t.deps.Desired.Record(ref); wanted != nil && !wanted.GetDeleted() {
-			e.position = &position{repository: ref.Repository, Age: catalog.AgeOf(wanted)}
+			e.orderItem = &orderItem{repository: ref.Repository, Age: catalog.AgeOf(wanted)}
 			if len(wanted.GetHistory()) > 0 {
-				t.movedTags = append(t.movedTags, e.position)
+				t.movedTags = append(t.movedTags, e.orderItem)
 			}
 		}
 	}
-	if e.position == oldPosition {
+	if e.orderItem == oldItem {
 		return
 	}
 
-	if oldPosition != nil {
-		t.order.Delete(oldPosition)
+	if oldItem != nil {
+		t.order.Delete(oldItem)
 	}
-	if e.position != nil {
-		t.order.Set(e.position)
+	if e.orderItem != nil {
+		t.order.Set(e.orderItem)
 	}
-	if oldPosition != nil {
+	if oldItem != nil {
 		t.wakeFirst(ref.Repository) // another release may be the first now
 	}
 }
@@ -119,7 +119,7 @@ func (t *Table) CheckOrder(ref catalog.Ref, wasDelivered bool) error {
 	t.edit(ref, func(e *entry) {
 		e.skipped = false // an earlier failure is over
 		t.updateOrder(ref, e)
-		if e.position == nil {
+		if e.orderItem == nil {
 			return
 		}
 		if e.isAwaited() {
@@ -131,7 +131,7 @@ func (t *Table) CheckOrder(ref catalog.Ref, wasDelivered bool) error {
 		_, wanted := t.deps.Desired.Record(ref)
 		_, oldest := t.deps.Desired.Record(first.ref())
 		order = reconcile.Order{
-			Behind:      first != e.position || t.expectsOlder,
+			Behind:      first != e.orderItem || t.expectsOlder,
 			Urgent:      catalog.Urgent(wanted, t.deps.Env.Now()),
 			Pending:     t.deps.Env.Since(since),
 			Fresh:       !wasDelivered && t.isFresh(wanted, since),

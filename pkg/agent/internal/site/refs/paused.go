@@ -14,52 +14,52 @@ import (
 // discard the work of the last night.
 
 // isPaused reports whether the delivery is paused. It returns false for a nil receiver.
-func (r *activeDelivery) isPaused() bool { return r != nil && r.paused.Load() }
+func (d *activeDelivery) isPaused() bool { return d != nil && d.paused.Load() }
 
 // pausesFor reports whether the delivery pauses, instead of ending, after an attempt that returned err. That
 // is the case if a budget has stopped the link, or if a delivery that was paused before now waits for a
 // permit.
-func (r *activeDelivery) pausesFor(err error) bool {
+func (d *activeDelivery) pausesFor(err error) bool {
 	_, isLinkStopped := transfer.StopOf(err)
-	if r.ahead || !r.hasAdvanced.Load() {
+	if d.ahead || !d.hasAdvanced.Load() {
 		return false
 	}
 	if isLinkStopped {
 		return true
 	}
 
-	wasPaused := r.bytesLeftAtPause > 0
+	wasPaused := d.bytesLeftAtPause > 0
 	return wasPaused && WaitsFor(err, queue.Permit)
 }
 
 // inherit copies the progress of the previous delivery of the ref, if that is paused and fetches the same
 // image. previous may be nil. inherit reports whether both deliveries also have the same record, so that r
 // resumes the previous delivery.
-func (r *activeDelivery) inherit(previous *activeDelivery) (resumes bool) {
-	if !previous.isPaused() || previous.image != r.image {
+func (d *activeDelivery) inherit(previous *activeDelivery) (resumes bool) {
+	if !previous.isPaused() || previous.image != d.image {
 		return false
 	}
 
-	r.bytesLeftAtPause = previous.bytesLeft.Load()
-	r.bytesLeft.Store(r.bytesLeftAtPause)
-	r.hasAdvanced.Store(true)
-	if previous.wanted != r.wanted {
+	d.bytesLeftAtPause = previous.bytesLeft.Load()
+	d.bytesLeft.Store(d.bytesLeftAtPause)
+	d.hasAdvanced.Store(true)
+	if previous.wanted != d.wanted {
 		return false
 	}
 
-	r.record = previous.record
-	r.priority = previous.priority
+	d.record = previous.record
+	d.priority = previous.priority
 	return true
 }
 
 // setBytesLeft notes how many bytes the delivery still has to fetch.
-func (r *activeDelivery) setBytesLeft(n int64) {
-	if r.bytesLeftAtPause > 0 {
+func (d *activeDelivery) setBytesLeft(n int64) {
+	if d.bytesLeftAtPause > 0 {
 		// The new plan of a resumed delivery has not yet counted the pieces that are already in the spool.
-		n = min(n, r.bytesLeftAtPause)
+		n = min(n, d.bytesLeftAtPause)
 	}
-	if before := r.bytesLeft.Swap(n); n < before {
-		r.hasAdvanced.Store(true)
+	if before := d.bytesLeft.Swap(n); n < before {
+		d.hasAdvanced.Store(true)
 	}
 }
 
@@ -94,8 +94,8 @@ func (t *Table) EndPause(ref catalog.Ref, result error) {
 
 // IsReplaced reports whether the delivery of a ref continues although a newer image is wanted in its place.
 func (t *Table) IsReplaced(ref catalog.Ref) bool {
-	r := t.get(ref).delivery
-	return r != nil && r.replaced.Load()
+	delivery := t.get(ref).delivery
+	return delivery != nil && delivery.replaced.Load()
 }
 
 // ImagesUnderway returns the digests of the images that running and paused deliveries fetch for a repository.

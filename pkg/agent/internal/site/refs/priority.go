@@ -62,11 +62,11 @@ func (t *Table) GoesFirst(ref catalog.Ref) bool { return t.get(ref).delivery.goe
 // goesFirst reports whether the delivery is preferred on the link: it continues although its image was
 // replaced, or it is the push of its repository with the fewest bytes left. It returns false for a nil
 // receiver.
-func (r *activeDelivery) goesFirst() bool {
-	if r == nil {
+func (d *activeDelivery) goesFirst() bool {
+	if d == nil {
 		return false
 	}
-	return r.replaced.Load() || r.isFrontRunner.Load()
+	return d.replaced.Load() || d.isFrontRunner.Load()
 }
 
 // BasePriority returns the priority class that a record has at every site. Table.Priority may raise it for one

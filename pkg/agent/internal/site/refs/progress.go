@@ -83,8 +83,8 @@ func (t *Table) BeginAhead(ref catalog.Ref, revision uint64, observed string, re
 
 // SetBytesLeft sets how many bytes a delivery still has to fetch.
 func (t *Table) SetBytesLeft(ref catalog.Ref, n int64) {
-	if r := t.get(ref).delivery; r != nil {
-		r.setBytesLeft(n)
+	if delivery := t.get(ref).delivery; delivery != nil {
+		delivery.setBytesLeft(n)
 	}
 	t.apply(ref, keepState, func(p *treev1.PendingRef) { p.BytesLeft = n })
 }

@@ -71,8 +71,8 @@ func (t *Table) ShortageFor(project string, ref catalog.Ref, bytes int64) (_ Sho
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	for _, scope := range []string{"", project} {
-		if s := t.shortages[scope]; s.blocks(ref, bytes) {
+	for _, key := range []string{"", project} {
+		if s := t.shortages[key]; s.blocks(ref, bytes) {
 			return s, true
 		}
 	}

@@ -170,8 +170,8 @@ func (t *Table) stageByRecord(snap *catalog.Snapshot, record *catalogv1.Record, 
 	isTarget := desired.HasContent(record, digest)
 	freeze, _ := view.Frozen(record)
 	isFrozenImage := freeze != nil && slices.Contains(record.GetHistory(), digest)
-	isNamed := isTarget || isFrozenImage
-	isKept := isNamed && view.KeepsIn(snap, ref)
+	recordHasImage := isTarget || isFrozenImage
+	isKept := recordHasImage && view.KeepsIn(snap, ref)
 
 	// In shadow mode, a site below headquarters moves no tags, so nothing is pinned or staged there.
 	if isKept && !catalog.Expired(record) && view.MovesTags(ref.Repository) {

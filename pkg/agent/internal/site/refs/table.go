@@ -108,9 +108,9 @@ type Table struct {
 	seenNotes, pushNotes, effortNotes, deletionNotes lru.Cache[catalog.Ref, struct{}]
 
 	// order has the pending releases, sorted by repository and age. See order.go.
-	order sorted.Set[*position]
+	order sorted.Set[*orderItem]
 	// movedTags are the moved tags whose earlier builds demoteEarlierBuilds has not demoted yet.
-	movedTags []*position
+	movedTags []*orderItem
 	// expectsOlder means that older records may not be pending yet. See ExpectOlder.
 	expectsOlder bool
 	// openedAt is when the table was opened. It never changes.
@@ -145,8 +145,8 @@ type entry struct {
 	pending *treev1.PendingRef
 	// unpublished is a change of the tag in this registry that the catalog does not have yet.
 	unpublished *unpublished
-	// position is the ref's place in the order of tags. See order.go.
-	position *position
+	// orderItem is the ref's place in the order of tags. See order.go.
+	orderItem *orderItem
 	// skipped means that the ref has left the order of tags, although it is pending.
 	skipped bool
 	// lacksDiskRoom means that the last attempt failed with a causes.NoRoomError.

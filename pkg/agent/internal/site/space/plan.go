@@ -22,15 +22,15 @@ type reclaimPlan struct {
 }
 
 // removesImages reports whether the plan removes images from the registry, and not only blobs from the spool.
-func (s reclaimPlan) removesImages() bool { return s.releaseUndoHolds || !s.previousUntil.IsZero() }
+func (p reclaimPlan) removesImages() bool { return p.releaseUndoHolds || !p.previousUntil.IsZero() }
 
 // removesMoreImagesThan reports whether the plan removes images that the other plan keeps. Both plans must
 // come from planReclaim.
-func (s reclaimPlan) removesMoreImagesThan(other reclaimPlan) bool {
-	if s.releaseUndoHolds && !other.releaseUndoHolds {
+func (p reclaimPlan) removesMoreImagesThan(other reclaimPlan) bool {
+	if p.releaseUndoHolds && !other.releaseUndoHolds {
 		return true
 	}
-	return s.previousUntil.After(other.previousUntil)
+	return p.previousUntil.After(other.previousUntil)
 }
 
 // planReclaim returns the smallest plan that frees shortfall bytes. It starts with the content that is easiest

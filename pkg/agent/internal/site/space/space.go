@@ -133,25 +133,25 @@ func (d *Disk) MinSpoolBytes() int64 {
 func (d *Disk) shortfall(bytes int64) int64 {
 	claimed := d.claimed.Load()
 	room, reserve := d.measure(d.Config.Registry.Data)
-	left := room - claimed - bytes
+	spare := room - claimed - bytes
 	if d.Spool == nil {
-		return -left
+		return -spare
 	}
 
 	// If space is tight, also count the bytes that the spool has reserved on the same disk, but not written yet.
 	used, _ := d.Spool.Usage()
-	if left < used && d.registryOnDataDisk() {
+	if spare < used && d.registryOnDataDisk() {
 		unwritten := d.Spool.Footprint().Unwritten
 		// The disk must be measured after Unwritten is read: see store.Footprint.
 		room, _ = d.measure(d.Config.Registry.Data)
-		left = room - claimed - bytes - unwritten
+		spare = room - claimed - bytes - unwritten
 	}
 
 	// The claimed bytes pass through the spool, which can use the same amount of space again.
-	if left >= 0 && left < max(reserve, claimed+bytes) {
+	if spare >= 0 && spare < max(reserve, claimed+bytes) {
 		d.LowSpace.Set()
 	}
-	return -left
+	return -spare
 }
 
 // Check returns a *causes.NoRoomError if the given bytes don't fit into the registry now. It frees no space.

@@ -82,13 +82,13 @@ func (v Verdict) outranksHop(hop *adminv1.WhyHop) bool {
 
 // withAnswer compares the digest that a site is expected to serve with the site's own answer, and corrects the
 // verdict if they differ. reader is the group of the agent that asks.
-func (v Verdict) withAnswer(answer trust.Receipt, reader string) Verdict {
+func (v Verdict) withAnswer(answer trust.Receipt, readerGroup string) Verdict {
 	expected := v.Digest
 	served := ServedDigest(answer)
 	isRefused := answer.Refusal != "" && served == "" && answer.Digest == expected
 
 	// Only a reader below headquarters can lack a record that a site has.
-	hasNewerRecord := answer.Revision > v.record.GetRevision() && grouppath.Parent(reader) != ""
+	hasNewerRecord := answer.Revision > v.record.GetRevision() && grouppath.Parent(readerGroup) != ""
 	isEmpty := !answer.Asked && answer.Revision == 0
 
 	answered := func(state states.Ref, reason *sentence.Sentence, problem *treev1.Trouble) Verdict {
@@ -141,21 +141,21 @@ func (v Verdict) withAnswer(answer trust.Receipt, reader string) Verdict {
 	case answer.Digest == expected: // the agent has delivered the image, and has not noticed the change yet
 		return answered(states.Waiting, DescribeChange(served), nil)
 	case answer.Revision < v.record.GetRevision():
-		return answered(states.Waiting, nil, otherImageProblem(v.site, served, reader))
+		return answered(states.Waiting, nil, otherImageProblem(v.site, served, readerGroup))
 	}
-	return answered(states.Drifted, nil, otherImageProblem(v.site, served, reader))
+	return answered(states.Drifted, nil, otherImageProblem(v.site, served, readerGroup))
 }
 
 // otherImageProblem describes a site that has delivered another image than headquarters has published, or none
 // at all. served is the digest that the site serves, and reader is the group of the agent that asks.
-func otherImageProblem(site *treev1.SiteHealth, served, reader string) *treev1.Trouble {
+func otherImageProblem(site *treev1.SiteHealth, served, readerGroup string) *treev1.Trouble {
 	summary := sentence.New("other-image", "the site itself says that it shows another image than headquarters published")
 	if served == "" {
 		summary = sentence.New("no-image", "the site itself says that it does not show the image that headquarters published")
 	}
 
 	fix := sentence.New("fix-run-doctor", "run fanoutctl doctor at %s", site.GetSite())
-	if site.GetGroup() != reader {
+	if site.GetGroup() != readerGroup {
 		fix = sentence.New("fix-other-image", "check the agents of %s: they, or a group above them, pass on other records "+
 			"than headquarters published; signed records prevent that", grouppath.Parent(site.GetGroup()))
 	}

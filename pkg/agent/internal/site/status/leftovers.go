@@ -97,10 +97,10 @@ func (v Verdict) findLeftover(group Group) (Leftover, string) {
 
 	// The site lists the tags of subscribed repositories first. So if the list contains a tag of any other
 	// repository, it has all leftovers of the subscribed ones.
-	isDropped := func(t *treev1.LeftoverTag) bool {
+	isInUnsubscribedRepo := func(t *treev1.LeftoverTag) bool {
 		return !scopeIncludes(report.GetFollowed(), t.GetRepository())
 	}
-	if slices.ContainsFunc(report.GetTags(), isDropped) {
+	if slices.ContainsFunc(report.GetTags(), isInUnsubscribedRepo) {
 		return NoLeftover, ""
 	}
 	return LeftoverUnlisted, ""
@@ -118,11 +118,11 @@ func (v Verdict) LeftoverProblem() *treev1.Trouble {
 		return droppedProblem(group, v.record, tag, v.Digest)
 	}
 
-	name := cause.NotKept
+	causeName := cause.NotKept
 	if v.Cause == NotSelected {
-		name = cause.Unsubscribed
+		causeName = cause.Unsubscribed
 	}
-	return causes.New(name,
+	return causes.New(causeName,
 		sentence.Join(describeLeftover(tag, v.Digest), sentence.New("leftover-unkept", "%s no longer keeps this tag", group)),
 		sentence.New("fix-leftover-unkept",
 			"the site removes the tag when its group is not frozen, and the images that replace it have arrived"))

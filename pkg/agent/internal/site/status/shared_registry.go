@@ -112,14 +112,14 @@ func (f Fabric) DelivererProblem(reported *treev1.Trouble, ref catalog.Ref) *tre
 // withDelivererProblem returns the report of a member that waits for another member, with the reason and the
 // problem of that other member. It returns waiting unchanged if DelivererProblem finds nothing.
 func (f Fabric) withDelivererProblem(waiting *treev1.PendingRef, ref catalog.Ref) *treev1.PendingRef {
-	working := f.DelivererProblem(waiting.GetTrouble(), ref)
-	if working == nil {
+	delivering := f.DelivererProblem(waiting.GetTrouble(), ref)
+	if delivering == nil {
 		return waiting
 	}
 
 	p := proto.CloneOf(waiting)
-	p.Reason = working.GetReason()
-	p.Trouble = working.GetTrouble()
-	p.NextAttempt = working.GetNextAttempt()
+	p.Reason = delivering.GetReason()
+	p.Trouble = delivering.GetTrouble()
+	p.NextAttempt = delivering.GetNextAttempt()
 	return p
 }
