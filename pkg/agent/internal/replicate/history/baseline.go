@@ -70,9 +70,9 @@ type BaselineEntry struct {
 	MissingFor *string `json:"missingFor,omitempty"`
 }
 
-// isOfOtherAccount reports whether the entry relies on something being absent for an account other than the
+// reliesOnOtherAccount reports whether the entry relies on something being absent for an account other than the
 // given one. Such an entry can't be trusted, since the given account may see more.
-func (e BaselineEntry) isOfOtherAccount(account string) bool {
+func (e BaselineEntry) reliesOnOtherAccount(account string) bool {
 	return e.MissingFor != nil && *e.MissingFor != account
 }
 
@@ -119,7 +119,7 @@ func (h *History) loadBaseline() error {
 		if err := json.Unmarshal(value, &entry); err != nil {
 			return fmt.Errorf("%w: the baseline of %s: %w", naming.ErrDamagedValue, repo, err)
 		}
-		if entry.isOfOtherAccount(account) {
+		if entry.reliesOnOtherAccount(account) {
 			entry = BaselineEntry{Losses: entry.Losses, Pending: true}
 		}
 		baseline.repositories[repo] = entry
@@ -128,7 +128,7 @@ func (h *History) loadBaseline() error {
 	if err := h.Store.ReadValue(reposListedKey, &baseline.reposListed); err != nil {
 		return err
 	}
-	if baseline.reposListed != nil && baseline.reposListed.isOfOtherAccount(account) {
+	if baseline.reposListed != nil && baseline.reposListed.reliesOnOtherAccount(account) {
 		baseline.reposListed = nil
 	}
 	if baseline.reposListed == nil {
@@ -154,12 +154,12 @@ func (h *History) skipBaselineIfNeedless() error {
 	if err != nil {
 		return err
 	}
-	isOfFirstVersion := hasSwept && !hasProgress && len(h.baseline.repositories) == 0
+	isFromFirstVersion := hasSwept && !hasProgress && len(h.baseline.repositories) == 0
 
 	loss := h.LastLoss()
 	wasLost := !loss.At.IsZero()
 	isReadSinceLoss := !wasLost || loss.Swept
-	hasReadAll := isOfFirstVersion && isReadSinceLoss
+	hasReadAll := isFromFirstVersion && isReadSinceLoss
 	publishesOld := h.Config.Publish.Existing == "publish" && !wasLost && !h.isSuspended()
 	if !hasReadAll && !publishesOld {
 		return nil

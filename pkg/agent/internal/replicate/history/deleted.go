@@ -36,7 +36,7 @@ func (h *History) NoteDeleted(ev registry.Event) {
 func (h *History) DeletionReported(rec *catalogv1.Record, wasServed bool) bool {
 	ref := catalog.RefOf(rec)
 	digest := rec.GetTarget().GetDigest()
-	published := rec.GetPublishedAt().AsTime().Add(-causes.MaxClockDifference)
+	earliestPublishedAt := rec.GetPublishedAt().AsTime().Add(-causes.MaxClockDifference)
 
 	for _, key := range []string{ref.String(), ref.Repository + "@" + digest} {
 		deletion, _ := h.deletions.Peek(key)
@@ -44,7 +44,7 @@ func (h *History) DeletionReported(rec *catalogv1.Record, wasServed bool) bool {
 		if deletion.Digest != digest && !isImplied {
 			continue
 		}
-		if deletion.At.After(published) && deletion.At.After(h.Refs.LastPush(ref).At) {
+		if deletion.At.After(earliestPublishedAt) && deletion.At.After(h.Refs.LastPush(ref).At) {
 			return true
 		}
 	}

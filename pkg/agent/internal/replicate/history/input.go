@@ -42,8 +42,8 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 	if rec.GetDeleted() && catalog.HistoryFull(rec) {
 		// A release that has not reached this group, or was rolled back, only looks deleted in rec. The
 		// catalog's own record shows whether the tag was really deleted.
-		stored, _ := snap.Get(ref)
-		in.HistoryFull = catalog.Tombstone(stored) && desired.ChangedBy(stored) == ""
+		catalogRecord, _ := snap.Get(ref)
+		in.HistoryFull = catalog.Tombstone(catalogRecord) && desired.ChangedBy(catalogRecord) == ""
 	}
 
 	if rec != nil && !h.Config.Headquarters() {
@@ -65,15 +65,15 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 // compareWithBackup adjusts the input at a site below headquarters if a restore of headquarters has lost the
 // last change that this site made to the tag. The site then keeps its newer image, unless a person has ordered
 // the group to move back.
-func compareWithBackup(in *reconcile.Input, snap *catalog.Snapshot, last *catalogv1.Decision) {
-	history := recovery.HistoryOf(snap)
-	if !history.IsLost(last) {
+func compareWithBackup(in *reconcile.Input, snap *catalog.Snapshot, lastChange *catalogv1.Decision) {
+	epochs := recovery.HistoryOf(snap)
+	if !epochs.IsLost(lastChange) {
 		return
 	}
 
-	movesBack := snap.Recovery().GetMoveBackTo() == history.Epoch
-	in.BaseIsNewer = !movesBack && history.KeepsDelivered(last, in.Theirs, catalog.TagDigest(in.Theirs))
-	if !in.BaseIsNewer && in.Theirs.GetDeleted() && last.GetDigest() != "" {
+	movesBack := snap.Recovery().GetMoveBackTo() == epochs.Epoch
+	in.BaseIsNewer = !movesBack && epochs.KeepsDelivered(lastChange, in.Theirs, catalog.TagDigest(in.Theirs))
+	if !in.BaseIsNewer && in.Theirs.GetDeleted() && lastChange.GetDigest() != "" {
 		// The deleted record does not list this site's image, but that image came from a lost record of the
 		// ref. Any revision above 0 tells the merge so, and the deletion then applies to the image.
 		in.BaseRevision = 1
@@ -87,11 +87,11 @@ func (h *History) PushedHere(rec *catalogv1.Record) bool {
 		return false
 	}
 
-	since := rec.GetPublishedAt().AsTime()
-	if seen := h.Refs.SeenAt(rec); !seen.IsZero() && seen.Before(since) {
-		since = seen
+	pushedAt := rec.GetPublishedAt().AsTime()
+	if seen := h.Refs.SeenAt(rec); !seen.IsZero() && seen.Before(pushedAt) {
+		pushedAt = seen
 	}
-	return !since.Before(h.LastLoss().At)
+	return !pushedAt.Before(h.LastLoss().At)
 }
 
 // DatePush tries to resolve a conflict that exists only because no notification has reported the time of a

@@ -139,18 +139,18 @@ func (h *History) listIfHidden(ctx context.Context, repo string) error {
 	if err := h.NoteInstalled(ctx); err != nil {
 		return err
 	}
-	installed := h.installedAt()
-	if installed.IsZero() {
+	installedAt := h.installedAt()
+	if installedAt.IsZero() {
 		return nil
 	}
 
-	created, err := dates.Created(ctx, repo)
+	createdAt, err := dates.Created(ctx, repo)
 	if err != nil && !isTemporary(ctx, err) {
 		// A proxy may refuse everything while Harbor restarts. So a refusal counts only if it repeats while Harbor works.
 		if err := h.Registry.Ping(ctx); err != nil {
 			return err
 		}
-		created, err = dates.Created(ctx, repo)
+		createdAt, err = dates.Created(ctx, repo)
 	}
 	if isTemporary(ctx, err) {
 		return err
@@ -158,8 +158,8 @@ func (h *History) listIfHidden(ctx context.Context, repo string) error {
 
 	// The API for dates may be blocked, for example by a proxy. Then only the lists can decide, so the
 	// repository counts as new.
-	isAPIClosed := err != nil
-	if isAPIClosed || created.After(installed) {
+	isAPIBlocked := err != nil
+	if isAPIBlocked || createdAt.After(installedAt) {
 		h.confirmNew(repo)
 		return nil
 	}
@@ -178,15 +178,15 @@ func (h *History) listIfHidden(ctx context.Context, repo string) error {
 // Harbor, and the signature tags of their images. It returns nil for other registries.
 func (h *History) pushedSinceInstalled(ctx context.Context, repo string) ([]string, error) {
 	dates := h.harborDates()
-	installed := h.installedAt()
-	if dates == nil || installed.IsZero() {
+	installedAt := h.installedAt()
+	if dates == nil || installedAt.IsZero() {
 		return nil, nil
 	}
 	if !h.LastLoss().At.IsZero() {
 		return nil, nil // A restored backup also contains tags from after the installation, and they are not pushes.
 	}
 
-	pushed, err := dates.PushedAfter(ctx, repo, installed)
+	pushed, err := dates.PushedAfter(ctx, repo, installedAt)
 	if isTemporary(ctx, err) {
 		return nil, err
 	}

@@ -114,65 +114,65 @@ func (h *History) IsIntact(ctx context.Context) (bool, error) {
 	}
 	defer h.marker.ioLock.Unlock()
 
-	known, served, err := h.readMarker(ctx)
-	if err != nil || served != known.Confirmed {
-		return served >= known.Intended, err
+	counters, served, err := h.readMarker(ctx)
+	if err != nil || served != counters.Confirmed {
+		return served >= counters.Intended, err
 	}
-	lost, err := h.isLastStepLost(ctx, known)
+	lost, err := h.isLastStepLost(ctx, counters)
 	return !lost, err
 }
 
 // HasMarker reports whether the registry had a marker at the last check, so that its loss would be noticed.
 func (h *History) HasMarker() bool {
-	var known MarkerCounters
-	return h.Store.ReadValue(h.MarkerKeyHere(), &known) == nil && known.Confirmed > 0
+	var counters MarkerCounters
+	return h.Store.ReadValue(h.MarkerKeyHere(), &counters) == nil && counters.Confirmed > 0
 }
 
 // readMarker returns the stored counters, and the counter that the registry serves. served is 0 if the
 // registry has no marker. The caller must hold marker.ioLock.
-func (h *History) readMarker(ctx context.Context) (known MarkerCounters, served uint64, err error) {
-	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil {
-		return known, 0, err
+func (h *History) readMarker(ctx context.Context) (counters MarkerCounters, served uint64, err error) {
+	if err := h.Store.ReadValue(h.MarkerKeyHere(), &counters); err != nil {
+		return counters, 0, err
 	}
 
-	served, err = h.servedCounter(ctx, known)
+	served, err = h.servedCounter(ctx, counters)
 	denied := errors.Is(err, registry.ErrUnauthorized) || errors.Is(err, registry.ErrDenied)
 	// A denial is expected if the agent never had a marker here, since its account may not be allowed to put one.
-	isNotAllowed := denied && known.Confirmed == 0
+	isNotAllowed := denied && counters.Confirmed == 0
 	if errors.Is(err, registry.ErrNotFound) || isNotAllowed {
 		err = nil
 	}
-	return known, served, err
+	return counters, served, err
 }
 
 // compareMarker is CheckMarker for a caller that holds marker.ioLock.
 func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
-	known, served, err := h.readMarker(ctx)
+	counters, served, err := h.readMarker(ctx)
 	if err != nil {
 		return false, err
 	}
 
-	next := known
+	next := counters
 	next.Confirmed = served
 	next.Steps = Steps{}
 	var reason string
 	switch {
-	case served == known.Confirmed:
-		if lost, err := h.isLastStepLost(ctx, known); !lost {
+	case served == counters.Confirmed:
+		if lost, err := h.isLastStepLost(ctx, counters); !lost {
 			return false, err
 		}
 		reason = fmt.Sprintf("the registry lacks the last change of marker %d: it was restored from a backup", served)
-	case served >= known.Intended:
+	case served >= counters.Intended:
 		// The registry is ahead, which is no loss. Either the last put succeeded just before a crash, or this
 		// site's own data is from a backup. The site continues from the registry's counter.
 		next.Intended = served
 		return false, h.Store.WriteValue(h.MarkerKeyHere(), next)
 	case served == 0:
-		reason = fmt.Sprintf("the registry has lost its marker, which was %d: it was wiped", known.Confirmed)
+		reason = fmt.Sprintf("the registry has lost its marker, which was %d: it was wiped", counters.Confirmed)
 	default:
 		reason = fmt.Sprintf("the registry shows marker %d, and showed %d: it was restored from a backup",
-			served, known.Confirmed)
-		next.Removed = min(known.Removed, served-1) // The backup may contain markers that were removed since.
+			served, counters.Confirmed)
+		next.Removed = min(counters.Removed, served-1) // The backup may contain markers that were removed since.
 	}
 
 	// The registry was lost. Store that, and forget which content it had.
@@ -197,19 +197,19 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 
 // servedCounter returns the counter of the marker in the registry. Usually it is the confirmed counter. The
 // digest of the tag is enough to see that, so the manifest is read only if the digest is unexpected.
-func (h *History) servedCounter(ctx context.Context, known MarkerCounters) (uint64, error) {
+func (h *History) servedCounter(ctx context.Context, counters MarkerCounters) (uint64, error) {
 	tag := registry.MarkerTag(h.Config.Site)
-	if known.Confirmed > 0 {
+	if counters.Confirmed > 0 {
 		d, err := h.Registry.Resolve(ctx, registry.MarkerRepository, tag)
 		if err != nil {
 			return 0, err
 		}
-		if d.GetDigest() == h.markerManifest(known.Confirmed).Digest {
-			return known.Confirmed, nil
+		if d.GetDigest() == h.markerManifest(counters.Confirmed).Digest {
+			return counters.Confirmed, nil
 		}
-		if slices.Contains(legacyMarkerDigests(known.Confirmed), d.GetDigest()) {
-			h.noteLegacyMarker(known.Confirmed)
-			return known.Confirmed, nil
+		if slices.Contains(legacyMarkerDigests(counters.Confirmed), d.GetDigest()) {
+			h.noteLegacyMarker(counters.Confirmed)
+			return counters.Confirmed, nil
 		}
 	}
 
@@ -246,8 +246,8 @@ func (h *History) KeepMarker(ctx context.Context) {
 		return
 	}
 
-	var known MarkerCounters
-	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil {
+	var counters MarkerCounters
+	if err := h.Store.ReadValue(h.MarkerKeyHere(), &counters); err != nil {
 		h.Logger.Warn("the counter of the marker can't be read from the store", "error", err)
 	}
 
@@ -258,7 +258,7 @@ func (h *History) KeepMarker(ctx context.Context) {
 
 	warned := false
 	delay := raiseDelay
-	if known.Confirmed == 0 {
+	if counters.Confirmed == 0 {
 		delay = 0
 		h.Refs.Written.Set()
 	}
@@ -305,8 +305,8 @@ func (h *History) raiseMarker(ctx context.Context) error {
 	if _, err := h.compareMarker(ctx); err != nil {
 		return err
 	}
-	var known MarkerCounters
-	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil {
+	var counters MarkerCounters
+	if err := h.Store.ReadValue(h.MarkerKeyHere(), &counters); err != nil {
 		return err
 	}
 
@@ -316,27 +316,27 @@ func (h *History) raiseMarker(ctx context.Context) error {
 	default:
 	}
 
-	if done, err := h.putStep(ctx, known); done || err != nil {
+	if done, err := h.putStep(ctx, counters); done || err != nil {
 		return err
 	}
 
 	// The new counter is stored before it is put: see the invariant at the top of this file.
-	known.Intended = max(known.Confirmed, known.Intended) + 1
-	known.Earlier = max(known.Earlier, h.marker.legacyCounter)
-	if err := h.Store.WriteValue(h.MarkerKeyHere(), known); err != nil {
+	counters.Intended = max(counters.Confirmed, counters.Intended) + 1
+	counters.Earlier = max(counters.Earlier, h.marker.legacyCounter)
+	if err := h.Store.WriteValue(h.MarkerKeyHere(), counters); err != nil {
 		return err
 	}
-	if err := h.putBase(ctx, known.Intended); err != nil {
+	if err := h.putBase(ctx, counters.Intended); err != nil {
 		return err
 	}
-	marker := h.markerManifest(known.Intended)
+	marker := h.markerManifest(counters.Intended)
 	tag := registry.MarkerTag(h.Config.Site)
 	if err := h.Registry.PutOwnManifest(ctx, registry.MarkerRepository, tag, marker); err != nil {
 		return err
 	}
 
-	h.warnIfCollected(ctx, known.Steps)
-	known.Confirmed = known.Intended
-	known.Steps = Steps{}
-	return h.Store.WriteValue(h.MarkerKeyHere(), known)
+	h.warnIfCollected(ctx, counters.Steps)
+	counters.Confirmed = counters.Intended
+	counters.Steps = Steps{}
+	return h.Store.WriteValue(h.MarkerKeyHere(), counters)
 }

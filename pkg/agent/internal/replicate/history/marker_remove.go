@@ -54,25 +54,25 @@ func (h *History) removeOldMarkers(ctx context.Context, raised wait.Notifier) {
 // removeNextMarker removes the oldest marker that is still in the registry. It returns false if only the
 // current marker is left.
 func (h *History) removeNextMarker(ctx context.Context) (removed bool, err error) {
-	var known MarkerCounters
-	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil {
+	var counters MarkerCounters
+	if err := h.Store.ReadValue(h.MarkerKeyHere(), &counters); err != nil {
 		return false, err
 	}
-	if known.Removed+1 >= known.Confirmed {
+	if counters.Removed+1 >= counters.Confirmed {
 		return false, nil
 	}
 
 	// Before the first removal, it must be known which markers have a legacy form. A raise stores that, but there may
 	// have been none since the upgrade.
-	if known.Removed == 0 {
-		if known, err = h.storeLegacyCounter(ctx); err != nil {
+	if counters.Removed == 0 {
+		if counters, err = h.storeLegacyCounter(ctx); err != nil {
 			return false, err
 		}
 	}
 
-	counter := known.Removed + 1
+	counter := counters.Removed + 1
 	digests := []string{h.markerManifest(counter).Digest}
-	if counter <= known.Earlier {
+	if counter <= counters.Earlier {
 		if digests, err = h.unusedLegacyMarkers(ctx, counter); err != nil {
 			return false, err
 		}
@@ -90,11 +90,11 @@ func (h *History) removeNextMarker(ctx context.Context) (removed bool, err error
 		return false, err
 	}
 	defer h.marker.ioLock.Unlock()
-	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil {
+	if err := h.Store.ReadValue(h.MarkerKeyHere(), &counters); err != nil {
 		return false, err
 	}
-	known.Removed = min(known.Removed+1, counter)
-	return true, h.Store.WriteValue(h.MarkerKeyHere(), known)
+	counters.Removed = min(counters.Removed+1, counter)
+	return true, h.Store.WriteValue(h.MarkerKeyHere(), counters)
 }
 
 // storeLegacyCounter reads the marker. If that has a legacy form, it stores its counter as
@@ -105,12 +105,12 @@ func (h *History) storeLegacyCounter(ctx context.Context) (MarkerCounters, error
 	}
 	defer h.marker.ioLock.Unlock()
 
-	known, _, err := h.readMarker(ctx)
-	if err != nil || h.marker.legacyCounter <= known.Earlier {
-		return known, err
+	counters, _, err := h.readMarker(ctx)
+	if err != nil || h.marker.legacyCounter <= counters.Earlier {
+		return counters, err
 	}
-	known.Earlier = h.marker.legacyCounter
-	return known, h.Store.WriteValue(h.MarkerKeyHere(), known)
+	counters.Earlier = h.marker.legacyCounter
+	return counters, h.Store.WriteValue(h.MarkerKeyHere(), counters)
 }
 
 // unusedLegacyMarkers returns the digests of the legacy markers with a counter, if they may be deleted. It

@@ -59,23 +59,23 @@ func (h *History) hasBase(ctx context.Context, counter uint64) (bool, error) {
 // isLastStepLost reports whether the registry, which serves the confirmed marker, was restored from a backup
 // that is older than the last step. It also requests a new marker if the last step is missing, or if the steps
 // are too old.
-func (h *History) isLastStepLost(ctx context.Context, known MarkerCounters) (bool, error) {
-	if known.Steps.Last == "" {
+func (h *History) isLastStepLost(ctx context.Context, counters MarkerCounters) (bool, error) {
+	if counters.Steps.Last == "" {
 		return false, nil
 	}
 
-	hasStep, err := h.hasBlob(ctx, known.Steps.Last)
+	hasStep, err := h.hasBlob(ctx, counters.Steps.Last)
 	if err != nil {
 		return false, err
 	}
-	if !hasStep || h.Env.Since(known.Steps.Since) > maxStepsAge {
+	if !hasStep || h.Env.Since(counters.Steps.Since) > maxStepsAge {
 		h.Refs.Written.Set()
 	}
 
 	if hasStep {
 		return false, nil
 	}
-	return h.hasBase(ctx, known.Confirmed)
+	return h.hasBase(ctx, counters.Confirmed)
 }
 
 // warnIfCollected warns if a garbage collection has removed the last step before a new marker replaced it.
@@ -97,29 +97,29 @@ func (h *History) warnIfCollected(ctx context.Context, replaced Steps) {
 }
 
 // putStep puts a step, and stores its digest. It returns false if a new marker is needed instead.
-func (h *History) putStep(ctx context.Context, known MarkerCounters) (done bool, err error) {
-	if known.Steps.Last == "" {
-		known.Steps.Since = h.Env.Now()
+func (h *History) putStep(ctx context.Context, counters MarkerCounters) (done bool, err error) {
+	if counters.Steps.Last == "" {
+		counters.Steps.Since = h.Env.Now()
 	}
 
-	isMarkerConfirmed := known.Confirmed != 0 && known.Confirmed == known.Intended
+	isMarkerConfirmed := counters.Confirmed != 0 && counters.Confirmed == counters.Intended
 	if !h.usesSteps() || !isMarkerConfirmed {
 		return false, nil
 	}
-	if h.Env.Since(known.Steps.Since) > maxStepsAge {
+	if h.Env.Since(counters.Steps.Since) > maxStepsAge {
 		return false, nil
 	}
-	if has, err := h.hasBase(ctx, known.Confirmed); !has {
+	if has, err := h.hasBase(ctx, counters.Confirmed); !has {
 		return false, err
 	}
 
 	// The time makes the content, and thus the digest, of each step unique.
-	blob := fmt.Sprint(h.baseContent(known.Confirmed), " ", time.Now().UnixNano())
+	blob := fmt.Sprint(h.baseContent(counters.Confirmed), " ", time.Now().UnixNano())
 	if err := h.Registry.PutBlob(ctx, registry.MarkerRepository, blob); err != nil {
 		return false, err
 	}
-	known.Steps.Last = registry.DigestOf([]byte(blob))
-	return true, h.Store.WriteValue(h.MarkerKeyHere(), known)
+	counters.Steps.Last = registry.DigestOf([]byte(blob))
+	return true, h.Store.WriteValue(h.MarkerKeyHere(), counters)
 }
 
 // putBase puts the base blob for a marker that is about to be put. It does nothing in a registry without

@@ -71,10 +71,10 @@ func (h *History) ForgetOld(ctx context.Context, ref catalog.Ref) error {
 		return nil
 	}
 
-	var marker MarkerCounters
-	if err := h.Store.ReadValue(h.MarkerKeyHere(), &marker); err != nil {
+	var counters MarkerCounters
+	if err := h.Store.ReadValue(h.MarkerKeyHere(), &counters); err != nil {
 		return err
 	}
-	hasMarker := marker.Confirmed > 0
+	hasMarker := counters.Confirmed > 0
 	return h.Refs.MarkOldGone(ref, hasMarker)
 }

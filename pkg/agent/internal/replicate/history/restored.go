@@ -24,10 +24,10 @@ func (h *History) isSuspended() bool { return h.Suspended != nil && h.Suspended(
 // different image is a push.
 func (h *History) compareWithRestored(in *reconcile.Input, snap *catalog.Snapshot, st refs.Stored) {
 	rec := in.Theirs
-	history := recovery.HistoryOf(snap)
+	epochs := recovery.HistoryOf(snap)
 	wanted := catalog.TagDigest(rec)
 	observed := in.Ours.Digest
-	if in.BaseRevision > 0 || !history.IsRestored(rec, wanted) {
+	if in.BaseRevision > 0 || !epochs.IsRestored(rec, wanted) {
 		return
 	}
 
@@ -53,10 +53,10 @@ func (h *History) compareWithRestored(in *reconcile.Input, snap *catalog.Snapsho
 
 	// The record only looks deleted if the first release of the tag had not reached headquarters when the
 	// backup was made. The image in the registry is then newer than the record, and stays.
-	stored, _ := snap.Get(ref)
-	isAdopted := history.Ancestors[len(history.Ancestors)-1].GetAdopted()
+	catalogRecord, _ := snap.Get(ref)
+	isAdopted := epochs.Ancestors[len(epochs.Ancestors)-1].GetAdopted()
 	in.BaseIsNewer = false
-	if rec.GetDeleted() && !catalog.Tombstone(stored) {
+	if rec.GetDeleted() && !catalog.Tombstone(catalogRecord) {
 		in.BaseIsNewer = isAdopted || snap.ActiveRollout(ref) != nil
 	}
 }
@@ -65,27 +65,27 @@ func (h *History) compareWithRestored(in *reconcile.Input, snap *catalog.Snapsho
 // undecided and the record offers this group only the image of the backup. A ref is undecided until a person
 // chooses among the images that the groups have.
 func (h *History) awaitsDecision(ref catalog.Ref, in reconcile.Input, snap *catalog.Snapshot) bool {
-	history := recovery.HistoryOf(snap)
+	epochs := recovery.HistoryOf(snap)
 	observed := in.Ours.Digest
-	if len(history.Ancestors) == 0 || snap.Recovery().GetMoveBackTo() == history.Epoch {
+	if len(epochs.Ancestors) == 0 || snap.Recovery().GetMoveBackTo() == epochs.Epoch {
 		return false
 	}
 
-	stored, _ := snap.Get(ref)
+	catalogRecord, _ := snap.Get(ref)
 	isNewImage := observed != "" && !slices.Contains(in.Theirs.GetHistory(), observed)
-	hasForgotten := !in.Base.Known && !h.Config.Headquarters()
-	if hasForgotten && h.awaitsLostWave(history, stored, observed) {
+	hasLostOwnState := !in.Base.Known && !h.Config.Headquarters()
+	if hasLostOwnState && h.awaitsLostWave(epochs, catalogRecord, observed) {
 		return true
 	}
 
 	// A push at headquarters and a purge change the tag even while the ref is undecided.
 	isPush := false
 	if h.Config.Headquarters() {
-		isPush = isNewImage || in.PushedAt.After(stored.GetPublishedAt().AsTime())
+		isPush = isNewImage || in.PushedAt.After(catalogRecord.GetPublishedAt().AsTime())
 	}
 	wanted := catalog.TagDigest(in.Theirs)
-	removesPurged := wanted == "" && isPurgedFrom(snap, stored, observed)
-	return !isPush && !removesPurged && history.KeepsServed(stored, h.Config.Group, observed, wanted)
+	removesPurged := wanted == "" && isPurgedFrom(snap, catalogRecord, observed)
+	return !isPush && !removesPurged && epochs.KeepsServed(catalogRecord, h.Config.Group, observed, wanted)
 }
 
 // isPurgedFrom reports whether an image was purged from the repository of a record, and the record no longer
@@ -99,9 +99,9 @@ func isPurgedFrom(snap *catalog.Snapshot, record *catalogv1.Record, digest strin
 // awaitsLostWave reports whether an image belongs to a restored rollout that had not reached this group when
 // the backup was made, and that was not rolled back. The restore has then lost the wave that brought the image
 // here.
-func (h *History) awaitsLostWave(history recovery.History, record *catalogv1.Record, digest string) bool {
+func (h *History) awaitsLostWave(epochs recovery.History, record *catalogv1.Record, digest string) bool {
 	isNotReleasedHere := desired.WithdrawnBy(record, h.Config.Group, digest) != ""
 	isRolledBack := recovery.Find(record.GetLifecycle().GetWithdrawn(), digest) != nil
-	wantsBackup := history.IsRestored(record, catalog.ShownBy(record, h.Config.Group))
+	wantsBackup := epochs.IsRestored(record, catalog.ShownBy(record, h.Config.Group))
 	return isNotReleasedHere && wantsBackup && !isRolledBack
 }

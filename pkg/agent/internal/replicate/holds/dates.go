@@ -36,10 +36,10 @@ import (
 // which every version of fanout leaves out of the catalog.
 
 const (
-	// dateKeys is the prefix of the store's keys for datingState. The name of the repository follows it.
-	dateKeys = "dates/"
-	// datePrefix is the prefix of date tags.
-	datePrefix = registry.HoldPrefix + "00000"
+	// dateKeyPrefix is the prefix of the store's keys for datingState. The name of the repository follows it.
+	dateKeyPrefix = "dates/"
+	// dateTagPrefix is the prefix of date tags.
+	dateTagPrefix = registry.HoldPrefix + "00000"
 	// dateStep is the minimum time between the put of a tag and the next date, since Harbor compares whole
 	// seconds.
 	dateStep = time.Second
@@ -49,7 +49,7 @@ const (
 	dateTagHexDigits = 6
 )
 
-func isDateTag(tag string) bool { return strings.HasPrefix(tag, datePrefix) }
+func isDateTag(tag string) bool { return strings.HasPrefix(tag, dateTagPrefix) }
 
 // needsDate reports whether the image of h is among the latest releases of its repository, whose order is
 // maintained. It also reports true while the catalog is incomplete.
@@ -130,7 +130,7 @@ func (d *Dates) BeforePut(ctx context.Context, record *catalogv1.Record) (done f
 	}
 
 	var state datingState
-	err = d.Registry.Store.ReadValue(dateKeys+repo, &state)
+	err = d.Registry.Store.ReadValue(dateKeyPrefix+repo, &state)
 
 	// An image needs a date if it is newer than the image that is being put, or if it needed one before.
 	records, images := d.servedReleases(repo)
@@ -168,9 +168,9 @@ func (d *Dates) BeforePut(ctx context.Context, record *catalogv1.Record) (done f
 func (d *Dates) save(repo string, state datingState) error {
 	state.LastPut = d.Env.Now()
 	if len(state.Undated) == 0 {
-		return d.Registry.Store.PutValue(dateKeys+repo, nil)
+		return d.Registry.Store.PutValue(dateKeyPrefix+repo, nil)
 	}
-	return d.Registry.Store.WriteValue(dateKeys+repo, state)
+	return d.Registry.Store.WriteValue(dateKeyPrefix+repo, state)
 }
 
 // Run dates the images of the queued repositories until ctx ends. The site must already have its catalog.
@@ -179,7 +179,7 @@ func (d *Dates) Run(ctx context.Context) {
 
 	// Resume the work from before a restart. If this read fails, the next put in each repository finds its
 	// state.
-	stored, _ := d.Registry.Store.Values(dateKeys)
+	stored, _ := d.Registry.Store.Values(dateKeyPrefix)
 	for repo := range stored {
 		d.Due.After(queue.Key{Repository: repo}, olderPollInterval)
 	}
@@ -208,7 +208,7 @@ func (d *Dates) dateNextImage(ctx context.Context, repo string) (next time.Durat
 	defer unlock()
 
 	var state datingState
-	if err := d.Registry.Store.ReadValue(dateKeys+repo, &state); err != nil || len(state.Undated) == 0 {
+	if err := d.Registry.Store.ReadValue(dateKeyPrefix+repo, &state); err != nil || len(state.Undated) == 0 {
 		return 0, err
 	}
 	if passed := d.Env.Since(state.LastPut); passed >= 0 && passed < dateStep {
@@ -259,7 +259,7 @@ func (d *Dates) redate(ctx context.Context, ref catalog.Ref, digest string) erro
 
 	// The two date tags take turns. If the first one exists, the second one is put.
 	repo := ref.Repository
-	tagPrefix := datePrefix + digests.Hex(digest)[:dateTagHexDigits]
+	tagPrefix := dateTagPrefix + digests.Hex(digest)[:dateTagHexDigits]
 	newTag := tagPrefix + "1"
 	oldTag := tagPrefix + "2"
 	existing, err := d.Registry.Observe(ctx, catalog.Ref{Repository: repo, Tag: newTag})

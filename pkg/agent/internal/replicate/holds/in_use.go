@@ -56,9 +56,9 @@ func (r *Reconciler) FollowClusters(ctx context.Context, changed wait.Notifier) 
 // did not have before, and puts lost holds again. A large site checks only a share of the images that are
 // already held, except after an outage.
 func (r *Reconciler) reviewInUse(ctx context.Context, afterOutage bool) error {
-	shares := r.passesToSpreadOver(len(r.inUse) + r.Desired.Catalog().Len())
+	shareCount := r.passesToSpreadOver(len(r.inUse) + r.Desired.Catalog().Len())
 	return r.holdInUse(ctx, func(digest string) bool {
-		return afterOutage || len(r.inUse[digest]) == 0 || r.hasTurn(digest, shares)
+		return afterOutage || len(r.inUse[digest]) == 0 || r.hasTurn(digest, shareCount)
 	})
 }
 
