@@ -103,7 +103,7 @@ func (d *detailThrottle) holdBack(pending changes, rate int64) int64 {
 			delete(d.reported, ref)
 			// The same pointer means that nothing has changed.
 		case p == reported.PendingRef:
-			continue // nothing has changed
+			continue
 		case isNewDelivery(p, reported):
 			reported = reportedRef{PendingRef: p}
 			if d.isWatched(p) {
