@@ -118,11 +118,11 @@ func (c *Controller) pauseIfUnauthorized(ctx context.Context, rules *catalogv1.A
 	}
 
 	person, reason := lostApprover(rules, c.Group, r)
-	why := whyRightLost(rules, c.Group, r, access.Publish, r.GetActor(), r.GetStarted().AsTime())
-	if reason == "" && why != "" {
+	whyStarterLost := whyRightLost(rules, c.Group, r, access.Publish, r.GetActor(), r.GetStarted().AsTime())
+	if reason == "" && whyStarterLost != "" {
 		person = r.GetActor()
 		reason = fmt.Sprintf("%s, who started it, %s; check the release, then resume it or roll it back",
-			r.GetActor(), why)
+			r.GetActor(), whyStarterLost)
 	}
 	if reason == "" {
 		return false

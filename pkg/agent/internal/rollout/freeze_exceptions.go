@@ -74,9 +74,9 @@ func (c *Controller) requestFreezeExceptions(
 	ctx context.Context, o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup,
 	observed *catalogv1.ObservedGroup,
 ) {
-	order := r.GetUndone().GetFrozen()
+	frozenRollback := r.GetUndone().GetFrozen()
 	frozen := observed.GetState() == catalog.ObservedFrozen
-	if order == nil || g.GetAttempts() == 0 {
+	if frozenRollback == nil || g.GetAttempts() == 0 {
 		return
 	}
 	if !frozen && !o.groupKeepsImage(r, g.GetGroup()) {
@@ -97,10 +97,10 @@ func (c *Controller) requestFreezeExceptions(
 		}
 		exception := &catalogv1.FreezeException{
 			Rollout: r.GetId(),
-			Reason:  order.GetReason(),
+			Reason:  frozenRollback.GetReason(),
 			Returns: frozenReturnsOf(r, path),
 		}
-		failure := c.askException(ctx, path, order.GetBy(), exception)
+		failure := c.askException(ctx, path, frozenRollback.GetBy(), exception)
 		lastError = cmp.Or(lastError, failure)
 	}
 

@@ -54,9 +54,9 @@ func groupsKeeping(snap *catalog.Snapshot, r *catalogv1.Rollout, item int, rec *
 			continue
 		}
 
-		layer := desired.ReleaseFor(rec, path)
+		groupRelease := desired.ReleaseFor(rec, path)
 		view := desired.At(snap, grouppath.Headquarters(path))
-		isStagedPush := layer != nil && layer.GetRollout() == ""
+		isStagedPush := groupRelease != nil && groupRelease.GetRollout() == ""
 		if !isStagedPush && view.SubscribedAt(path, rec.GetRepository()) && view.SelectedAt(path, catalog.RefOf(rec)) {
 			indexes = append(indexes, n)
 		}

@@ -24,28 +24,28 @@ func (o *observer) leftoverState(
 	}
 
 	ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
-	release := it.GetTarget().GetDigest()
+	releaseDigest := it.GetTarget().GetDigest()
 	rec, _ := o.snap.Get(ref)
-	if catalog.ShownBy(rec, g.GetGroup()) == release {
+	if catalog.ShownBy(rec, g.GetGroup()) == releaseDigest {
 		return "", nil
 	}
 
 	verdict := o.verdict(site, ref)
-	watched := o.onlyWatches(site, ref)
-	if !watched && verdict.State != states.Unsubscribed {
+	isInShadow := o.onlyWatches(site, ref)
+	if !isInShadow && verdict.State != states.Unsubscribed {
 		return "", nil
 	}
 
 	// In each of the following cases, the site's report does not show yet whether it serves the release.
-	isUncompared := watched && verdict.State.Is(states.Waiting, states.Unknown, states.Failed)
+	isUncompared := isInShadow && verdict.State.Is(states.Waiting, states.Unknown, states.Failed)
 	missesRollback := o.servesOnDemand(site, ref.Repository) && status.FollowedRevision(site) < rec.GetRevision()
-	mayStillKeep := verdict.Cause == status.NotKept && o.mayStillKeep(site, ref, release, verdict)
+	mayStillKeep := verdict.Cause == status.NotKept && o.mayStillKeep(site, ref, releaseDigest, verdict)
 	unreported := verdict.Leftover == status.LeftoverUnreported || isUncompared || missesRollback || mayStillKeep
 
-	mayServe := verdict.Digest == release || verdict.Leftover == status.LeftoverUnlisted ||
+	mayServe := verdict.Digest == releaseDigest || verdict.Leftover == status.LeftoverUnlisted ||
 		verdict.Pending.GetDigestUnknown()
 	serves := sentence.New("serves-release", "site %s still serves the release as %s", site.GetSite(), ref)
-	if verdict.Digest != release {
+	if verdict.Digest != releaseDigest {
 		serves = sentence.New("may-serve-release", "site %s may still serve the release as %s", site.GetSite(), ref)
 	}
 
@@ -57,7 +57,7 @@ func (o *observer) leftoverState(
 	case unreported:
 		return catalog.ObservedPending,
 			sentence.New("serving-unreported", "has not reported yet whether it still serves %s", ref)
-	case watched:
+	case isInShadow:
 		return catalog.ObservedFailed, sentence.New("serves-in-shadow", "%s, which is in shadow mode there", serves)
 	case verdict.Cause == status.NotSubscribed:
 		return catalog.ObservedFailed,
@@ -69,17 +69,17 @@ func (o *observer) leftoverState(
 // mayStillKeep reports whether a site may serve a release because it has not learned yet that subscribe.keep
 // leaves out the release's tag. A later record of another tag can push the tag out of the kept ones. Until the
 // site has that record, it reports the tag as a pending ref, and not as a leftover.
-func (o *observer) mayStillKeep(site *treev1.SiteHealth, ref catalog.Ref, release string, verdict status.Verdict) bool {
-	searched := site.GetLeftovers().GetRevision()
+func (o *observer) mayStillKeep(site *treev1.SiteHealth, ref catalog.Ref, releaseDigest string, verdict status.Verdict) bool {
+	searchedRevision := site.GetLeftovers().GetRevision()
 	// searched is 0 for an older agent, which lists no leftovers.
-	if searched == 0 || verdict.Leftover != status.NoLeftover {
+	if searchedRevision == 0 || verdict.Leftover != status.NoLeftover {
 		return false
 	}
 
 	pending := o.fabric.Reports.Pending(site.GetSite(), ref)
-	hasOtherImage := pending.GetDigest() != release && pending.GetDigest() != ""
+	hasOtherImage := pending.GetDigest() != releaseDigest && pending.GetDigest() != ""
 	isPending := pending != nil && !hasOtherImage
-	return isPending || !verdict.Received || searched < status.FollowedRevision(site)
+	return isPending || !verdict.Received || searchedRevision < status.FollowedRevision(site)
 }
 
 // addShadowSites worsens the group's state in out if a site that is not among the participants still serves

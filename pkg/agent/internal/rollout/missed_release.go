@@ -23,7 +23,7 @@ import (
 func ExplainMissed(
 	snap *catalog.Snapshot, raw *catalogv1.Record, r *catalogv1.Rollout, group string, labels map[string]string,
 	advise func() causes.Advice,
-) (reason string, t *treev1.Trouble) {
+) (reason string, explanation *treev1.Trouble) {
 	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()
 	if id == "" || recovery.IsUndecided(raw) {
 		return "", nil // The image waits for a promotion.
@@ -34,8 +34,8 @@ func ExplainMissed(
 	switch {
 	case catalog.UndoneOf(r) != nil:
 		// The rollout is being rolled back, and other groups have not returned yet.
-		t := causes.Undone(r)
-		return t.GetSummary() + "; its content is here", t
+		explanation := causes.Undone(r)
+		return explanation.GetSummary() + "; its content is here", explanation
 	case LeavesOut(snap, r, group, labels):
 		return "its group is in no wave of rollout " + id + "; its content is here", causes.NoWave(r, advise())
 	case i >= 0 && catalog.LeftOut(r.GetGroups()[i]) && catalog.RefusedBy(r) == nil:

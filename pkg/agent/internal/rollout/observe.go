@@ -148,8 +148,8 @@ type failureCounter struct {
 type failureKey struct {
 	rollout, site string
 	ref           catalog.Ref
-	// moved is the version of the rollout in which the group was last released, rolled back or retried.
-	moved uint64
+	// movedVersion is the version of the rollout in which the group was last released, rolled back or retried.
+	movedVersion uint64
 }
 
 // since returns how many of the failures that a site reports happened since the last change of its group. It
@@ -157,7 +157,7 @@ type failureKey struct {
 func (c *failureCounter) since(k failureKey, reported uint32) uint32 {
 	earlier, known := c.earlier[k]
 	switch {
-	case !known && k.moved > 0:
+	case !known && k.movedVersion > 0:
 		// This is the first report since the group has changed, so its failures are from before the change.
 		earlier = reported
 	case reported < earlier:
@@ -510,7 +510,7 @@ func (o *observer) refState(
 
 	// Failures during an outage of a registry are not caused by the release, so they do not count.
 	var failures uint32
-	key := failureKey{rollout: r.GetId(), site: site.GetSite(), ref: ref, moved: g.GetMoved()}
+	key := failureKey{rollout: r.GetId(), site: site.GetSite(), ref: ref, movedVersion: g.GetMoved()}
 	if outage != nil {
 		o.failures.restart(key, pending.GetAttempts())
 	} else if verdict.Received {

@@ -155,7 +155,7 @@ func isSameRunningState(a, b *catalogv1.Running) bool {
 // The last attempt of a check may run beyond the check's timeout. The proposal then waits for it, because it
 // ends soon and its result becomes the reason that people read.
 func proposalForElapsed(r *catalogv1.Rollout, elapsed time.Duration, isCheckRunning bool) proposalKind {
-	left, step, hasDeadline := nextDeadline(r)
+	timeLeft, step, hasDeadline := nextDeadline(r)
 	awaitsAttempt := false
 
 	// No wave ends while a deadline counts, so soaks and checks matter only without one.
@@ -168,10 +168,10 @@ func proposalForElapsed(r *catalogv1.Rollout, elapsed time.Duration, isCheckRunn
 		wave := r.GetWaves()[r.GetWave()]
 		if wave.GetPhase() == catalog.WaveSoaking && !running.SoakIsStopped(r) {
 			soak := r.GetPlan().GetWaves()[r.GetWave()].GetSoak().AsDuration()
-			left = soak - wave.GetSoaked().AsDuration()
+			timeLeft = soak - wave.GetSoaked().AsDuration()
 			step = soakStep.clamp(soak / soakParts)
 		} else if _, gate, check := dueCheck(r); check != nil {
-			left = check.GetTimeout().AsDuration() - gate.GetWaited().AsDuration()
+			timeLeft = check.GetTimeout().AsDuration() - gate.GetWaited().AsDuration()
 			step = checkStep
 			awaitsAttempt = isCheckRunning
 		} else {
@@ -180,9 +180,9 @@ func proposalForElapsed(r *catalogv1.Rollout, elapsed time.Duration, isCheckRunn
 	}
 
 	switch {
-	case elapsed >= left && !awaitsAttempt:
+	case elapsed >= timeLeft && !awaitsAttempt:
 		return proposeAll
-	case elapsed >= step && elapsed < left:
+	case elapsed >= step && elapsed < timeLeft:
 		return proposeElapsed
 	}
 	return proposeNothing

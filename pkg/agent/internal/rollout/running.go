@@ -176,7 +176,7 @@ func (o *observer) awaitedState(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, changed []subject, state *catalogv1.Running, err error,
 ) *catalogv1.Running {
 	stored := g.GetRunning()
-	missing := &catalogv1.Running{State: running.NotDeployed, Reason: reasons.NoDigest.Text}
+	notDeployed := &catalogv1.Running{State: running.NotDeployed, Reason: reasons.NoDigest.Text}
 
 	switch {
 	case err != nil:
@@ -185,16 +185,16 @@ func (o *observer) awaitedState(
 		return state
 	case !running.SoaksByGroup(r, g):
 		// Older members of headquarters do not support the state "unused".
-		return missing
+		return notDeployed
 	case state != nil:
 		return state
 	case stored.GetCluster() != "":
 		// A cluster has reported the release before. A reporting script does not see a container that was removed
 		// when it crashed.
-		missing.Cluster = stored.GetCluster()
-		return missing
+		notDeployed.Cluster = stored.GetCluster()
+		return notDeployed
 	case o.mayYetDeploy(r, g, changed):
-		return missing
+		return notDeployed
 	}
 	return &catalogv1.Running{State: running.Unused}
 }
@@ -256,11 +256,11 @@ func (o *observer) sanitizeRunning(r *catalogv1.Running) *catalogv1.Running {
 // applyHealth corrects the observed state of a group whose tags have moved, so that it counts as delivered
 // only if the release is healthy there. askErr is the error of askRunning.
 func applyHealth(g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup, askErr error) {
-	moved := observed.GetState() == catalog.ObservedDelivered || len(observed.GetSites()) > 0 ||
+	tagsHaveMoved := observed.GetState() == catalog.ObservedDelivered || len(observed.GetSites()) > 0 ||
 		len(g.GetReceipts()) > 0
 	health := observed.GetRunning().GetState()
 	staysOffline := g.GetPhase() == catalog.GroupOffline && errors.Is(askErr, errNotAnswered)
-	if !moved || running.IsDone(health) || observed.GetState() == catalog.ObservedFailed {
+	if !tagsHaveMoved || running.IsDone(health) || observed.GetState() == catalog.ObservedFailed {
 		return
 	}
 

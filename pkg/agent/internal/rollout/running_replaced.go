@@ -160,7 +160,7 @@ func commonPrefixParts(a, b string) (n int) {
 // concurrentDigests returns the digests that the other tags of an item's repository get from r, or from any
 // rollout that had not ended when r started. They are separated by spaces.
 func concurrentDigests(snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv1.RolloutItem) string {
-	var beside []string
+	var concurrent []string
 	for _, other := range snap.Rollouts() {
 		endedBefore := catalog.Ended(other) && !other.GetEnded().AsTime().After(r.GetStarted().AsTime())
 		if endedBefore {
@@ -168,9 +168,9 @@ func concurrentDigests(snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalog
 		}
 		for _, x := range slices.Concat(other.GetItems(), other.GetUnchanged()) {
 			if x.GetRepository() == it.GetRepository() && x.GetTag() != it.GetTag() {
-				beside = append(beside, x.GetTarget().GetDigest())
+				concurrent = append(concurrent, x.GetTarget().GetDigest())
 			}
 		}
 	}
-	return strings.Join(beside, " ")
+	return strings.Join(concurrent, " ")
 }

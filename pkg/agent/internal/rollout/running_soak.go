@@ -25,9 +25,9 @@ func (c *Controller) confirmSoaks(
 	p.soakEndedAt = map[string]time.Time{}
 
 	for _, g := range r.GetGroups() {
-		left := running.SoakLeft(r, g)
+		soakLeft := running.SoakLeft(r, g)
 		group := g.GetGroup()
-		if left <= 0 || now.Sub(p.proposedAt) < left || !isSoakingHealthy(r, g) {
+		if soakLeft <= 0 || now.Sub(p.proposedAt) < soakLeft || !isSoakingHealthy(r, g) {
 			continue
 		}
 
@@ -35,7 +35,7 @@ func (c *Controller) confirmSoaks(
 		confirmed[group] = c.running.confirm(group, p.soakEndedAt[group])
 		if !confirmed[group] && !running.SoaksByGroup(r, g) {
 			// The whole wave has a single soak. Count slightly less time than is left, so that it does not end yet.
-			elapsed = left - time.Nanosecond
+			elapsed = soakLeft - time.Nanosecond
 		}
 	}
 	return elapsed, confirmed

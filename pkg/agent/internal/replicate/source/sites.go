@@ -62,19 +62,19 @@ func NewSites(n *Neighbors, l *Local, table *refs.Table, cfg transfer.FetcherCon
 // on demand, the rank of that pull applies, unless a pending delivery has a higher priority.
 func (x *Sites) rank(req transfer.Request) transfer.Rank {
 	ref := catalog.Ref{Repository: req.Repository, Tag: req.Tag}
-	delivery := x.Refs.Rank(ref)
+	deliveryRank := x.Refs.Rank(ref)
 	if x.OnDemand == nil {
-		return delivery
+		return deliveryRank
 	}
 
-	pull, isPulled := x.OnDemand.Rank(ref)
+	pullRank, isPulled := x.OnDemand.Rank(ref)
 	if !isPulled {
-		return delivery
+		return deliveryRank
 	}
-	if delivery.Priority > pull.Priority && x.Refs.Pending(ref) != nil {
-		return delivery
+	if deliveryRank.Priority > pullRank.Priority && x.Refs.Pending(ref) != nil {
+		return deliveryRank
 	}
-	return pull
+	return pullRank
 }
 
 // Manifest implements Source.

@@ -43,9 +43,9 @@ type smallBlobs struct {
 }
 
 type cachedBlob struct {
-	content []byte
-	readAt  time.Time
-	served  bool // true if another site has asked for the blob
+	content      []byte
+	readAt       time.Time
+	wasRequested bool // true if another site has asked for the blob
 }
 
 func (b *cachedBlob) isFresh() bool { return time.Since(b.readAt) < smallBlobLifetime }
@@ -70,7 +70,7 @@ func (s *smallBlobs) get(key string) ([]byte, bool) {
 		return nil, false
 	}
 
-	blob.served = true
+	blob.wasRequested = true
 	return blob.content, true
 }
 
@@ -91,7 +91,7 @@ func (s *smallBlobs) reserve(size int) bool {
 	count := 1
 	bytes := s.reserved + size
 	for _, blob := range cached {
-		if !blob.served && blob.isFresh() {
+		if !blob.wasRequested && blob.isFresh() {
 			count++
 			bytes += len(blob.content)
 		}
@@ -112,7 +112,7 @@ func (s *smallBlobs) release(size int) {
 }
 
 // put adds a blob to the cache. served is true if another site has asked for it.
-func (s *smallBlobs) put(key string, content []byte, served bool) {
+func (s *smallBlobs) put(key string, content []byte, wasRequested bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -122,7 +122,7 @@ func (s *smallBlobs) put(key string, content []byte, served bool) {
 	}
 
 	s.blobs.Remove(key)
-	s.blobs.Add(key, &cachedBlob{content: content, readAt: time.Now(), served: served})
+	s.blobs.Add(key, &cachedBlob{content: content, readAt: time.Now(), wasRequested: wasRequested})
 	s.bytes += len(content)
 
 	// Evict the oldest blobs while the cache is too large, or while they have expired.
@@ -148,11 +148,11 @@ func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int6
 
 	small := &srv.Local.small
 	key := smallKey(repo, digest, size)
-	done, err := small.readLocks.Lock(ctx, key)
+	unlock, err := small.readLocks.Lock(ctx, key)
 	if err != nil {
 		return nil, err
 	}
-	defer done()
+	defer unlock()
 	if content, found := small.get(key); found {
 		return content, nil
 	}

@@ -206,7 +206,7 @@ func (s *Sweeper) isShadowResultCurrent(ref catalog.Ref, served string) bool {
 // sweepUnchangedRepository sweeps a repository that has not changed, without listing its tags. It queues only
 // the refs that have open work, and the refs whose referrers are due for a check.
 func (s *Sweeper) sweepUnchangedRepository(ctx context.Context, repo string) {
-	if !s.busy[repo] && !s.Changes.referrersMayHaveChanged(repo) {
+	if !s.busyRepos[repo] && !s.Changes.referrersMayHaveChanged(repo) {
 		return
 	}
 

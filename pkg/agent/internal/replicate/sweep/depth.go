@@ -71,14 +71,14 @@ func (s *Sweeper) chooseDepth(neverSwept bool) {
 	s.siblingBudget = env.Bound(s.Env, maxSiblingTags)
 
 	// A repository is busy if it has a pending ref, or an open deletion that this site has reported.
-	s.busy = map[string]bool{}
+	s.busyRepos = map[string]bool{}
 	pending, _ := s.Refs.AllPending()
 	for _, p := range pending {
-		s.busy[p.GetRepository()] = true
+		s.busyRepos[p.GetRepository()] = true
 	}
 	for d := range snap.AllDeletions() {
 		if d.GetSite() == s.Config.Site && !d.GetExpires() {
-			s.busy[d.GetRepository()] = true
+			s.busyRepos[d.GetRepository()] = true
 		}
 	}
 }
@@ -152,7 +152,7 @@ func (s *Sweeper) compareNames(repo string, tags map[string]string) listing {
 	lastChecksum, wasQuiet := s.quietChecksums[repo]
 	isUnchanged := wasQuiet && lastChecksum == result.checksum && tags != nil
 	if isUnchanged && s.depth == depthRegular {
-		result.isQuiet = !s.busy[repo] && !s.Changes.isRereadDue(repo, s.number)
+		result.isQuiet = !s.busyRepos[repo] && !s.Changes.isRereadDue(repo, s.number)
 	}
 	return result
 }

@@ -47,18 +47,18 @@ func newShare(e *env.Env, spread time.Duration) share {
 
 // begin starts a sweep. If it is the first sweep of a round, the round is planned for the number of tags that
 // the previous sweep has found. If whole is set, the sweep requests all tags, and is a round of its own.
-func (r *share) begin(whole bool) {
-	if whole || r.Part == 0 {
+func (r *share) begin(includesAll bool) {
+	if includesAll || r.Part == 0 {
 		r.Part = 0
 		r.Parts = 1
 		r.Began = time.Now()
-		if !whole {
+		if !includesAll {
 			r.Parts = uint32(max(1, (r.Tags+r.limit-1)/r.limit)) //nolint:gosec // no registry has so many tags
 		}
 	}
 
 	r.Tags = 0
-	r.includesAll = whole
+	r.includesAll = includesAll
 }
 
 // isOutgrown reports whether this sweep has found more than twice as many tags as the round was planned for,
@@ -69,7 +69,7 @@ func (r *share) isOutgrown() bool {
 }
 
 // includes reports whether this sweep requests a tag. tags is the number of tags in its repository.
-func (r *share) includes(ref catalog.Ref, tags int) bool {
+func (r *share) includes(ref catalog.Ref, repoTagCount int) bool {
 	if r.isOutgrown() {
 		return false
 	}
@@ -80,7 +80,7 @@ func (r *share) includes(ref catalog.Ref, tags int) bool {
 	// The tags of a repository take their turn together, because their stored states lie together on the disk.
 	// Only a repository that would fill more than a tenth of a sweep is divided.
 	name := ref.Repository
-	if tags > r.limit/10 {
+	if repoTagCount > r.limit/10 {
 		name = ref.String()
 	}
 

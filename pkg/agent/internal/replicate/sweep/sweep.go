@@ -257,8 +257,8 @@ type Sweeper struct {
 	changedAfter uint64
 	// siblingBudget is how many of maxSiblingTags this sweep may still request.
 	siblingBudget int
-	// busy is the set of repositories that have pending refs or open deletions.
-	busy map[string]bool
+	// busyRepos is the set of repositories that have pending refs or open deletions.
+	busyRepos map[string]bool
 	// current describes the repository that is being swept.
 	current listing
 

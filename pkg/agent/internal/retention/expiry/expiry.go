@@ -199,11 +199,11 @@ func (c *Collector) removeUnused(ctx context.Context) error {
 func (c *Collector) proposeExpire(ctx context.Context, revisions []uint64, unused bool) (count int, err error) {
 	for batch := range slices.Chunk(revisions, expireBatchSize) {
 		change := &catalogv1.Change_Expire{Expire: &catalogv1.Expire{Revisions: batch, Unused: unused}}
-		unchanged, err := c.Node.ChangeOrReason(ctx, "retention", &catalogv1.Change{Kind: change})
+		whyUnchanged, err := c.Node.ChangeOrReason(ctx, "retention", &catalogv1.Change{Kind: change})
 		if err != nil {
 			return count, err
 		}
-		if unchanged == "" {
+		if whyUnchanged == "" {
 			count += len(batch)
 		}
 	}

@@ -53,15 +53,15 @@ func (p searchProgress) covers(snap *catalog.Snapshot) bool {
 // remove their tags. It runs until ctx ends. A search reads the stored states of all refs, so its progress is
 // saved to avoid repeating it after a restart.
 func (c *Collector) applyMissed(ctx context.Context) {
-	var stored searchProgress
-	if err := c.Store.ReadValue(searchProgressKey, &stored); err != nil {
+	var savedProgress searchProgress
+	if err := c.Store.ReadValue(searchProgressKey, &savedProgress); err != nil {
 		c.warn(ctx, err)
-		stored = searchProgress{}
+		savedProgress = searchProgress{}
 	}
 
 	var missed map[catalog.Ref]*catalogv1.Record
 	var searchedAt time.Time
-	progress := stored
+	progress := savedProgress
 	for pause := time.Second; wait.Sleep(ctx, pause); {
 		snap := c.Node.Catalog()
 
@@ -104,11 +104,11 @@ func (c *Collector) applyMissed(ctx context.Context) {
 
 		// The progress is saved only when all missed tombstones are applied, because a restarted agent must
 		// find the remaining ones again. Seen changes often, so it is written only if that avoids a search.
-		if len(missed) == 0 && progress.covers(snap) && !stored.covers(snap) {
+		if len(missed) == 0 && progress.covers(snap) && !savedProgress.covers(snap) {
 			err := c.Store.WriteValue(searchProgressKey, progress)
 			c.warn(ctx, err)
 			if err == nil {
-				stored = progress
+				savedProgress = progress
 			}
 		}
 	}

@@ -43,11 +43,11 @@ func (c *Collector) runShedding(ctx context.Context) {
 		}
 
 		// Repositories that have changed since the previous pass are checked at once.
-		after := seen.GetRevision()
+		checkedRevision := seen.GetRevision()
 		if snap.Position().GetScope() != seen.GetScope() || snap.Position().GetEpoch() != seen.GetEpoch() {
-			after = 0
+			checkedRevision = 0
 		}
-		for rec := range snap.Since(after) {
+		for rec := range snap.Since(checkedRevision) {
 			nextCheck[rec.GetRepository()] = time.Time{}
 		}
 		seen = snap.Position()

@@ -76,8 +76,8 @@ type Tracker struct {
 
 	// Only Run uses the remaining fields.
 
-	// searched is the catalog of the last successful search. It is nil if the next search must cover everything.
-	searched *catalog.Snapshot
+	// searchedCatalog is the catalog of the last successful search. It is nil if the next search must cover everything.
+	searchedCatalog *catalog.Snapshot
 	// dropped contains the leftover tags in repositories that the group no longer gets.
 	dropped []deliveredTag
 	// outdated contains, by repository, the leftover tags that subscribe.keep or subscribe.tags leaves out.
@@ -139,7 +139,7 @@ func (t *Tracker) Run(ctx context.Context) {
 		}
 
 		delay := time.Until(t.nextDroppedSearch)
-		if t.searched == nil || len(t.outdated) > 0 {
+		if t.searchedCatalog == nil || len(t.outdated) > 0 {
 			delay = minRecheckDelay
 		}
 		select {
@@ -147,7 +147,7 @@ func (t *Tracker) Run(ctx context.Context) {
 			return
 		case <-changes:
 		case <-t.Removed:
-			t.searched = nil
+			t.searchedCatalog = nil
 		case <-time.After(delay):
 		}
 	}
@@ -156,8 +156,8 @@ func (t *Tracker) Run(ctx context.Context) {
 // update searches for the leftovers that may have changed since the last search, and returns the new report.
 // It returns nil if the leftovers are not known.
 func (t *Tracker) update(ctx context.Context, snap *catalog.Snapshot) (_ *treev1.Leftovers, err error) {
-	previous := t.searched
-	t.searched = nil
+	previous := t.searchedCatalog
+	t.searchedCatalog = nil
 	if !desired.IsComplete(snap) {
 		return nil, nil
 	}
@@ -183,7 +183,7 @@ func (t *Tracker) update(ctx context.Context, snap *catalog.Snapshot) (_ *treev1
 	if err := t.updateOutdated(previous, snap); err != nil {
 		return nil, err
 	}
-	t.searched = snap
+	t.searchedCatalog = snap
 
 	outdated := slices.Concat(slices.Collect(maps.Values(t.outdated))...)
 	slices.SortFunc(outdated, newestFirst)
@@ -249,17 +249,17 @@ func (t *Tracker) findDropped(ctx context.Context, snap *catalog.Snapshot) (foun
 
 	// The tags that the report lists get the digests that the registry serves now.
 	slices.SortFunc(found, newestFirst)
-	listed := min(len(found), maxTags)
-	for i := range listed {
+	reportedCount := min(len(found), maxTags)
+	for i := range reportedCount {
 		served, _ := t.Registry.Observe(ctx, found[i].Ref)
 		found[i].digest = cmp.Or(served, found[i].digest)
 	}
 
 	// The report names only the repositories of the other tags, so one tag for each repository is enough.
-	others := found[listed:]
+	others := found[reportedCount:]
 	slices.SortFunc(others, func(x, y deliveredTag) int { return x.Compare(y.Ref) })
 	others = slices.CompactFunc(others, func(x, y deliveredTag) bool { return x.Repository == y.Repository })
-	return slices.Concat(found[:listed], others), nil
+	return slices.Concat(found[:reportedCount], others), nil
 }
 
 // stillListed returns the tags that the registry still lists in a repository. It returns all of them if the

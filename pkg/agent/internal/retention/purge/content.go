@@ -75,8 +75,8 @@ func digestsOf(list []*catalogv1.Descriptor) (digests []string) {
 	return digests
 }
 
-// liveTargets returns the digests of the images that a record assigns to any group, and of their referrers.
-func liveTargets(rec *catalogv1.Record) (targets []string) {
+// assignedTargets returns the digests of the images that a record assigns to any group, and of their referrers.
+func assignedTargets(rec *catalogv1.Record) (targets []string) {
 	for _, t := range catalog.Content(rec) {
 		targets = append(targets, t.Descriptor.GetDigest())
 		targets = append(targets, digestsOf(t.Referrers)...)
@@ -98,7 +98,7 @@ func (p *Purger) neededByCatalog(digests []string) *contentSet {
 
 	for rec := range p.Node.Catalog().Records() {
 		var recordContent contentSet
-		_ = recordContent.addRecursive(context.Background(), readCached, liveTargets(rec)...) // readCached never fails.
+		_ = recordContent.addRecursive(context.Background(), readCached, assignedTargets(rec)...) // readCached never fails.
 		for d := range recordContent.has {
 			if asked.has[d] {
 				needed.include(nil, []string{d})

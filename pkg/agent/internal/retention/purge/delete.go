@@ -193,10 +193,10 @@ func (rm *removal) classifyTags(
 	}
 
 	// Everything that a record of the repository has is needed.
-	var live contentSet
+	var recordTargets contentSet
 	for rec := range rm.Node.Catalog().Repository(rm.repo) {
-		addUser(&users.records, pasted.FormatPins(catalog.RefOf(rec).String()), liveTargets(rec)...)
-		live.include(liveTargets(rec), nil)
+		addUser(&users.records, pasted.FormatPins(catalog.RefOf(rec).String()), assignedTargets(rec)...)
+		recordTargets.include(assignedTargets(rec), nil)
 	}
 
 	// The content of a tag in the registry is needed, unless the tag is deleted with the image.
@@ -226,7 +226,7 @@ func (rm *removal) classifyTags(
 	}
 
 	// A held image that no record has is needed, too, unless the purge ends its hold.
-	for _, held := range live.notContained(slices.Sorted(maps.Keys(holds))) {
+	for _, held := range recordTargets.notContained(slices.Sorted(maps.Keys(holds))) {
 		if !rm.endsHold(held) {
 			addUser(&users.images, rm.repo+"@"+held, held)
 		}

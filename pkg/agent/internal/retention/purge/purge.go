@@ -131,22 +131,22 @@ func (p *Purger) syncTasks(snap *catalog.Snapshot) {
 	defer p.mu.Unlock()
 
 	pos := snap.Position()
-	seen := p.position.GetRevision()
-	replaced := pos.GetEpoch() != p.position.GetEpoch() || pos.GetScope() != p.position.GetScope()
-	if replaced {
+	syncedRevision := p.position.GetRevision()
+	isNewCatalog := pos.GetEpoch() != p.position.GetEpoch() || pos.GetScope() != p.position.GetScope()
+	if isNewCatalog {
 		p.tasks = map[catalog.Ref]*task{}
-		seen = 0
+		syncedRevision = 0
 	}
 
-	for rec := range snap.MarkedSince(seen) {
+	for rec := range snap.MarkedSince(syncedRevision) {
 		if catalog.IsPurge(rec) && rec.GetRevision() <= pos.GetRevision() {
 			p.tasks[catalog.RefOf(rec)] = &task{rec: rec, state: states.PurgeWaits}
 		}
 	}
 
 	changed := map[string]bool{}
-	if !replaced { // Otherwise all tasks are new, and already due.
-		for rec := range snap.Since(seen) {
+	if !isNewCatalog { // Otherwise all tasks are new, and already due.
+		for rec := range snap.Since(syncedRevision) {
 			changed[rec.GetRepository()] = true
 		}
 	}
@@ -165,7 +165,7 @@ func (p *Purger) syncTasks(snap *catalog.Snapshot) {
 		}
 	}
 
-	if ended || replaced {
+	if ended || isNewCatalog {
 		if err := p.removeEndedNotes(); err != nil {
 			p.Logger.Warn("the notes of ended purges stay in the store", "error", err)
 		}
