@@ -18,8 +18,11 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// chat describes the webhook protocol of a chat service. All texts are sent as plain text, so that text from a
-// user, such as the reason for a rollback, can't mention anybody or contain markup.
+// chat describes the webhook protocol of a chat service, such as Slack. A target (an entry under the
+// configuration key notify) names its service in the key format.
+//
+// All texts are sent as plain text, so that text from a user, such as the reason for a rollback, can't mention
+// anybody or contain markup.
 type chat struct {
 	// body returns the value to send as JSON. secret is empty if the target does not require signatures.
 	body func(text, secret string, now time.Time) any
@@ -46,7 +49,8 @@ type retryAfterError time.Duration
 func (retryAfterError) Error() string { return "status 429" }
 func (retryAfterError) Unwrap() error { return errBusy }
 
-// tooManyRequests returns the error for a response with the status 429 and the header h.
+// tooManyRequests returns the error for a response with the status 429 and the header h. It limits the
+// requested pause to busyGrace.
 func tooManyRequests(h http.Header) error {
 	seconds, _ := strconv.ParseUint(h.Get("Retry-After"), 10, 16) // without a number, the usual pause applies
 	return retryAfterError(min(time.Duration(seconds)*time.Second, busyGrace))
@@ -91,6 +95,7 @@ func feishuBody(text, secret string, now time.Time) any {
 	if secret != "" {
 		timestamp := strconv.FormatInt(now.Unix(), 10)
 		body["timestamp"] = timestamp
+		// Feishu uses the time and the secret as the key, and signs an empty text.
 		body["sign"] = hmacOf(timestamp+"\n"+secret, "")
 	}
 	return body
@@ -100,7 +105,8 @@ func dingTalkBody(text, _ string, _ time.Time) any {
 	return object{"msgtype": "text", "text": object{"content": text}, "at": object{"isAtAll": false}}
 }
 
-// signDingTalkAddress adds the time and its signature to the query of an address.
+// signDingTalkAddress adds the time and its signature to the query of an address. It returns an invalid
+// address unchanged.
 func signDingTalkAddress(address, secret string, now time.Time) string {
 	u, err := url.Parse(address)
 	if err != nil {

@@ -10,7 +10,8 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
-// busyGrace is how long a target may be busy before that is a problem. DingTalk blocks a bot for ten minutes.
+// busyGrace is how long a target (a chat or a web service that gets notifications) may answer with errBusy
+// before that is a problem. DingTalk blocks a bot for ten minutes.
 const busyGrace = 15 * time.Minute
 
 // failure describes an unbroken series of failed attempts to send.
@@ -21,7 +22,7 @@ type failure struct {
 	since time.Time
 }
 
-// recordResult records the result of an attempt to send.
+// recordResult records the result of an attempt to send. A success ends the series of failures.
 func (n *notifier) recordResult(err error) {
 	if err == nil {
 		n.lastFailure.Store(nil)
@@ -75,7 +76,8 @@ type TestResult struct {
 	Err    error
 }
 
-// SendTest sends a test message from this site to each target, ahead of the queued notifications.
+// SendTest sends a test message from this site to each target, ahead of the queued notifications. actor is the
+// user who has asked for the test.
 func (t *Targets) SendTest(ctx context.Context, site, actor string) []TestResult {
 	message := Message{sentence.New("chat-test", "fanout: test: %s has sent this message from %s", actor, site)}
 	results := make([]TestResult, len(t.notifiers))

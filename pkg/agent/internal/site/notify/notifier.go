@@ -38,8 +38,8 @@ const (
 	// maxNotices is the maximum length of one target's queue. If there are more notices, the oldest are
 	// dropped.
 	maxNotices = 1000
-	// MaxStepAge is how long the step of a rollout is retried, and how far back a new leader starts to send
-	// steps. A problem is retried for as long if the target is a web service.
+	// MaxStepAge is how long the notice about a step of a rollout is retried, and how far back a new leader
+	// starts to send steps. It also applies to a problem if the target is a web service.
 	MaxStepAge = time.Hour
 	// maxProblemAge is how long a problem is retried if the target is a chat. This time is longer, since the
 	// outage that the message reports may also prevent the message from being sent.
@@ -93,8 +93,17 @@ func (n *notifier) isTooOld(item notice) bool {
 	return time.Since(item.queuedAt) > MaxStepAge
 }
 
-// notifier sends notices to one target, a chat or a web service, in order: a notice waits until the target has
-// accepted the notice before it, or until that notice is too old. It is safe for concurrent use.
+// notifier sends notices to one target, which is an entry under the configuration key notify. A target is
+// either a chat, which gets texts for people, or a web service, which gets CloudEvents.
+//
+// Notices are sent in order. The first notice of the queue is retried, and the others wait, until one of these
+// happens:
+//
+//   - The target accepts it.
+//   - It is too old, or the queue overflows. It is then dropped.
+//   - A chat has refused it maxRefusals times, but accepts a later message. It is then dropped, too.
+//
+// A notifier is safe for concurrent use.
 type notifier struct {
 	target config.Notify
 	env    *env.Env
@@ -105,7 +114,9 @@ type notifier struct {
 	// Outcomes counts the notifications by outcome.
 	Outcomes *prometheus.CounterVec
 
-	// writeStored stores the notices that the next leader would not send again. See stored_queue.go.
+	// writeStored stores the queued problems and chat messages, so that they survive a restart. Steps for a
+	// web service are not stored, since the next leader sends them again. The field is nil until loadQueue has
+	// run.
 	writeStored func([]storedNotice) error
 	// requestTimes has the end times of the last requests, if the chat has a rate limit. Only Run uses it.
 	requestTimes []time.Time
@@ -314,7 +325,8 @@ func (n *notifier) Run(ctx context.Context) {
 	}
 }
 
-// sendOneOf tries the notices in order, until one is not refused. list must not be empty.
+// sendOneOf tries the notices in order, until one is not refused. list must not be empty. If all are refused,
+// it returns the first refusal.
 //
 // If a chat accepts a message right after it has refused others, their texts were the cause. The refused
 // messages are then dropped, since a message must never arrive after a later one.
@@ -413,6 +425,7 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 	}
 	defer resp.Body.Close()
 
+	// The status explains a failure better than an error of this read, so it is examined first.
 	answer, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
 	switch {
 	case resp.StatusCode == http.StatusTooManyRequests:

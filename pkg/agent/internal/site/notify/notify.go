@@ -23,8 +23,9 @@ type Values interface {
 	WriteValue(key string, v any) error
 }
 
-// Targets sends notifications to the addresses under the configuration key notify. It is safe for concurrent
-// use.
+// Targets sends notifications to the addresses under the configuration key notify. Each address is a target: a
+// chat, which gets texts for people, or a web service, which gets CloudEvents. Each target has its own queue,
+// and a notifier that sends it. Targets is safe for concurrent use.
 type Targets struct {
 	// group is the path of this agent's group.
 	group     string
@@ -86,6 +87,8 @@ func (t *Targets) withCommonFields(e Event) Event {
 	return e
 }
 
+// getsRollouts reports whether the target gets the steps of rollouts. That is the default if its key about is
+// not set.
 func (n *notifier) getsRollouts() bool { return n.target.About != "problems" }
 
 func (n *notifier) getsProblems() bool {

@@ -8,9 +8,12 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
-// messageOf returns one chat message for problems that have the same cause. The message names the subjects of
-// all problems, and describes the first problem. Do not change the start of its first line, since people's
-// filters rely on it.
+// messageOf returns one chat message for problems that have the same cause. problems must not be empty. The
+// message names the subjects of all problems (the rollouts, refs, sites or groups that have them), and
+// describes the first problem.
+//
+// Its first line is "fanout: SEVERITY: CAUSE: SUBJECTS", with "ended" as the severity if the problems are
+// over. Do not change the start of that line, since people's filters rely on it.
 func (n *notifier) messageOf(problems []Problem, names Names) string {
 	var subjects, affected []string
 	for _, p := range problems {
@@ -43,6 +46,7 @@ func (n *notifier) messageOf(problems []Problem, names Names) string {
 // details returns the lines that describe what is wrong, why it matters, and what to do.
 func (n *notifier) details(p Problem) Message {
 	summary := sentence.Of(p.Summary, p.Listed.Summary)
+	// If the summary has no translation, use the translated description of its cause.
 	if n.translations != nil && !sentence.Translatable(summary) {
 		summary = cmp.Or(sentence.Value(n.translations.Cause(p.Cause, p.Listed.Args)), summary)
 	}
@@ -60,7 +64,8 @@ func (p Problem) subjectName(names Names) *sentence.Sentence {
 	case s.Rollout != "":
 		return sentence.New("chat-rollout-of", "the rollout of %s", cmp.Or(p.Title, s.Rollout))
 	case s.Ref != "":
-		// The history of problems has only one episode for all refs, so other refs may have the problem, too.
+		// The history of problems has only one entry for all refs with this cause, so other refs may have the
+		// problem, too.
 		return sentence.New("chat-refs", "%s, and any others", s.Ref)
 	case s.Site != "":
 		return sentence.New("chat-site", "%s of %s", s.Site, names.Of(s.Group))

@@ -29,10 +29,11 @@ func (n *notifier) isChat() bool {
 	return ok
 }
 
-// nextLeaderResends reports whether the next leader would send a notice again, so that this agent need not store it.
+// nextLeaderResends reports whether the next leader would send a notice again, so that this agent need not
+// store it. That is true only for a step of a rollout that goes to a web service.
 func (n *notifier) nextLeaderResends(x notice) bool { return !x.isProblem && !n.isChat() }
 
-// dropStepsForNextLeader removes the notices that the next leader will send again from the queue.
+// dropStepsForNextLeader removes from the queue the notices that the next leader will send again.
 func (n *notifier) dropStepsForNextLeader() {
 	n.mu.Lock()
 	defer n.mu.Unlock()

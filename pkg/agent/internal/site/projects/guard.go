@@ -35,9 +35,15 @@ const (
 	robotInterval = 20 * time.Second
 )
 
-// Guard applies the rules for pulls to this site's Harbor, as far as the agent's account allows. It makes
-// projects private, and it finds the robots (Harbor's accounts for programs) that differ from their pull
-// accounts. It is safe for concurrent use.
+// Guard applies the rules for pulls to this site's Harbor, as far as the agent's account allows. The rules
+// come from the access table, the part of the catalog that has the roles, grants and pull accounts. Guard has
+// two tasks:
+//
+//   - It makes a project private if its repositories need a login.
+//   - It reports the robots (Harbor's accounts for programs) that differ from their pull accounts. It does not
+//     change them.
+//
+// Guard is safe for concurrent use.
 type Guard struct {
 	Config   *config.Config
 	Node     *member.Member
@@ -50,7 +56,7 @@ type Guard struct {
 	// PrivateAbove reports whether the groups above confirm that the project of a repository is private.
 	PrivateAbove func(ctx context.Context, repo string) (bool, error)
 
-	// Closed is set when a project has become private.
+	// MadePrivate is set when the guard has made a project private.
 	Closed wait.Notifier
 	// Report is set when the result of State has changed.
 	Report wait.Notifier
@@ -62,7 +68,8 @@ type Guard struct {
 	robotsLock wait.Lock
 	// makePrivateLock is held while a project is made private. It also guards stayPublic.
 	makePrivateLock wait.Lock
-	// stayPublic has the projects that were found to have to stay public, by name.
+	// stayPublic has the projects that makePrivate has left public, by name. Each has a repository that needs
+	// no login, or that does not come from fanout.
 	stayPublic map[string]staysPublic
 
 	// lacksRight is true if the agent is known to lack the right to make projects private.
@@ -130,6 +137,8 @@ func (g *Guard) Run(ctx context.Context) {
 			continue
 		}
 
+		// A full check covers the robots and the projects. Between two full checks, only the robots are
+		// compared.
 		current := g.Node.Catalog().Access()
 		lastSetup := g.lastSetup()
 		isNewSetup := !lastSetup.Equal(seenSetup)
@@ -192,6 +201,8 @@ func (g *Guard) MayBePrivate(ctx context.Context, project string) bool {
 	if client == nil {
 		return err != nil
 	}
+	// PublicProject returns nil after an error, too. The rules rename only whole repositories, so the project
+	// gets a placeholder repository.
 	public, _ := client.PublicProject(ctx, naming.ProjectOf(g.Names.Rules.Name(project+"/image")))
 	return public == nil
 }

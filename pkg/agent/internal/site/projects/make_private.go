@@ -18,16 +18,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// This file closes projects, which means that it makes them private. fanout never makes a project public, so
-// it can't undo a mistake. And Harbor does not record who created a project. So a project is closed only if
-// all its repositories come from fanout, and each of them is known to need a login.
+// This file makes projects of the site's Harbor private. Guard.Run does that regularly for all projects
+// (makeAllPrivate), and a delivery does it for its own project (BeforeDelivery).
+//
+// fanout never makes a project public, so it can't undo a mistake. And Harbor does not record who created a
+// project. So a project is made private only if all its repositories come from fanout, and each of them is
+// known to need a login.
 
 // staysPublicTTL is how long deliveries rely on the result that a project must stay public. Computing that
 // result requires a list of all repositories.
 const staysPublicTTL = time.Minute
 
-// staysPublic records when a project was found to have a repository that must stay public, and under which
-// access table.
+// staysPublic records when a project was found to have a repository that must stay public. table is the access
+// table (the roles, grants and pull accounts in the catalog) of that time. The result is void once the table
+// changes.
 type staysPublic struct {
 	at    time.Time
 	table *catalogv1.Access
@@ -87,7 +91,8 @@ func (g *Guard) hasRight(ctx context.Context, client *harbor.Client, p harbor.Pr
 	return len(missing) == 0, nil
 }
 
-// makeAllPrivate makes each public project private whose repositories need a login.
+// makeAllPrivate calls makePrivate for each public project that has a repository which needs a login. It does
+// nothing if the agent lacks the right.
 func (g *Guard) makeAllPrivate(ctx context.Context, client *harbor.Client) error {
 	projects, err := client.ProjectDetails(ctx)
 	if err != nil || len(projects) == 0 {
@@ -109,6 +114,7 @@ func (g *Guard) makeAllPrivate(ctx context.Context, client *harbor.Client) error
 	var errs []error
 	for _, p := range projects {
 		if p.Metadata.Public == "true" && needsLogin[p.Name] {
+			// The empty name means that no repository is about to be delivered.
 			errs = append(errs, g.makePrivate(ctx, client, p.Name, ""))
 		}
 	}
@@ -171,7 +177,8 @@ func (g *Guard) makePrivate(ctx context.Context, client *harbor.Client, project,
 		return nil
 	}
 
-	// Read the project again, since another delivery may have made it private. A proxy cache is never changed.
+	// Read the project again, since another delivery may have made it private. A project with an upstream
+	// registry is a proxy cache, and is never changed.
 	public, err := client.PublicProject(ctx, project)
 	if public == nil || public.Upstream != 0 {
 		return err

@@ -17,6 +17,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// The settings can require a login for each project that is private in the Harbor of headquarters. The groups
+// then need the list of its public projects. That list is in the access table, the part of the catalog that
+// has the roles, grants and pull accounts.
+//
+// Each member of headquarters reports the projects of its Harbor. The leader merges the reports (WantedTable),
+// and stores the result (MaintainAccessTable). A member that publishes an image first makes sure that the list
+// does not wrongly name the image's project (BeforePublish).
+
 const (
 	// storeTimeout is how long a publish waits for the access table to reflect a change of its project.
 	storeTimeout = 10 * time.Second
@@ -42,9 +50,9 @@ func WantedTable(
 		return table, nil
 	}
 
-	// A list from before a restore stays while the restore is pending, since the groups may still return a
-	// newer list. It also stays if no member has reported projects: a successor without a Harbor has no other
-	// list.
+	// table.ProjectsRestored means that the list dates from before a restore of headquarters. Such a list
+	// stays while the restore is pending, since the groups may still return a newer list. It also stays if no
+	// member has reported projects: a new headquarters without a Harbor has no other list.
 	hasAnswer := slices.ContainsFunc(sites, func(h *treev1.SiteHealth) bool {
 		return h.GetGroup() == headquarters && h.GetProjects() != nil
 	})
@@ -63,7 +71,7 @@ func WantedTable(
 	}
 
 	// After a restore, a new Harbor gets its projects only when the images return. So a project from the
-	// restored list stays public until Harbor lists it.
+	// restored list stays public, as an "absent" project, until Harbor lists it.
 	if table.ProjectsRestored {
 		table.AbsentProjects = table.PublicProjects
 	}
@@ -95,8 +103,9 @@ func AwaitsHarbor(headquarters string, sites []*treev1.SiteHealth) bool {
 	return hasHarbor && !hasAnswer
 }
 
-// MaintainAccessTable updates the access table while this member leads headquarters, until ctx ends. It keeps the list
-// of public projects current, and removes revoked secrets.
+// MaintainAccessTable runs until ctx ends, and updates the access table whenever this member is the leader of
+// headquarters. It keeps the list of public projects current, and removes the revoked secrets of pull
+// accounts.
 func (w *Watcher) MaintainAccessTable(ctx context.Context) {
 	changed, stop := w.Node.Watch()
 	defer stop()
@@ -163,9 +172,12 @@ func (w *Watcher) storeTable(ctx context.Context, snap *catalog.Snapshot) {
 	}
 }
 
-// BeforePublish waits until the access table correctly shows whether the project of a repository is public. It
-// returns an error while the groups would treat a private project as public. It sends a request to Harbor only
-// if the settings depend on which projects are public.
+// BeforePublish waits, for at most storeTimeout, until the access table no longer lists the project of a
+// repository as public by mistake. It also waits for a new public project to be listed, but a timeout is no
+// error then.
+//
+// It returns an error if the groups would treat a private project as public, or if Harbor can't be asked. It
+// sends a request to Harbor only if the settings depend on which projects are public.
 func (w *Watcher) BeforePublish(ctx context.Context, repo string) error {
 	if !pull.NeedsProjects(w.Node.Catalog().GroupConfigs()) {
 		return nil

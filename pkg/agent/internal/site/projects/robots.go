@@ -18,9 +18,9 @@ import (
 // "fanoutctl doctor" lists all differences.
 const maxReportedRobots = 5
 
-// CheckRobots compares Harbor's robot accounts with the pull accounts, and returns the differences. It also
-// puts the result into the state that the site reports. It sends no request if there has never been a pull
-// account.
+// CheckRobots compares Harbor's robots (its accounts for programs) with the pull accounts, and returns the
+// differences. Each pull account of the group should have a matching robot. CheckRobots also puts the result
+// into the state that the site reports. It sends no request if there has never been a pull account.
 func (g *Guard) CheckRobots(ctx context.Context, client *harbor.Client) ([]problem.Robot, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
@@ -33,6 +33,7 @@ func (g *Guard) CheckRobots(ctx context.Context, client *harbor.Client) ([]probl
 	site := pullrobot.SiteOf(pull.TableOf(snap.Access()), g.Config.Group)
 	actual, err := g.readHarbor(ctx, client, site.Names())
 	if err != nil {
+		// The checksum 0 reports that the robots could not be compared.
 		g.update(func(s *treev1.PullState) { s.RobotsChecksum = 0 })
 		return nil, err
 	}
@@ -43,6 +44,7 @@ func (g *Guard) CheckRobots(ctx context.Context, client *harbor.Client) ([]probl
 	isOwnRobot := func(r problem.Robot) bool { return r.Account == g.Config.Registry.Username }
 	differences := slices.DeleteFunc(site.Compare(actual), isOwnRobot)
 
+	// A robot is stale if it may pull more than the pull accounts allow.
 	mayBeStale := func(r problem.Robot) bool {
 		return r.State.AllowsTooMuch() || slices.Contains(site.Revoked, r.Account)
 	}
@@ -77,8 +79,8 @@ func (g *Guard) readHarbor(
 		return actual, err
 	}
 
-	// add reads one list of robots, unless mayContain rules out all names. If the agent may not read the list, the names
-	// that it could contain are recorded as hidden.
+	// readRobots reads one list of robots into actual, unless mayContain rules out all names. If the agent may
+	// not read the list, the names that it could contain are recorded as hidden.
 	readRobots := func(mayContain func(name string) bool, list func() ([]harbor.Robot, error)) error {
 		candidates := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !mayContain(name) })
 		if len(candidates) == 0 {

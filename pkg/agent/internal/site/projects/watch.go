@@ -109,7 +109,8 @@ func (w *Watcher) Run(ctx context.Context) {
 }
 
 // HasOtherHarbor reports whether this site is at headquarters, and another member of headquarters has a
-// different Harbor. Members that share their storage count as one Harbor.
+// different Harbor. Members that share their storage count as one Harbor. Member.Shared is the name of such a
+// storage.
 func HasOtherHarbor(cfg *config.Config, snap *catalog.Snapshot) bool {
 	storage := snap.Member(cfg.Site).GetShared()
 	return cfg.Headquarters() && slices.ContainsFunc(snap.Members(), func(m *catalogv1.Member) bool {

@@ -52,7 +52,8 @@ const (
 // rulesFile is the content of the file with the rules.
 type rulesFile struct {
 	Format int `json:"format"`
-	// Epoch and Version identify the access table from which the rules were computed.
+	// Epoch and Version identify the access table from which the rules were computed. That table is the part
+	// of the catalog that has the roles, grants and pull accounts.
 	Epoch   string `json:"epoch"`
 	Version uint64 `json:"version"`
 	pull.Rules
@@ -151,8 +152,8 @@ func readFile(path string) (f rulesFile, _ error) {
 	return f, err
 }
 
-// Pulls returns the rules for the registry, or nil if there are none. While the rules are in doubt, it returns
-// rules that refuse anonymous pulls and all pull accounts.
+// Pulls returns the rules for the registry, or nil if there are none. While the rules may come from an old
+// backup, it returns rules that refuse anonymous pulls and all pull accounts.
 func (s *Store) Pulls() *registry.EmbeddedPulls {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -183,7 +184,7 @@ func (s *Store) SetDoubt(inDoubt bool) {
 	s.inDoubt = inDoubt
 
 	// The file is needed only after a restart, until the agent has replayed its raft log and calls SetDoubt
-	// again.
+	// again. Errors are ignored.
 	if inDoubt {
 		_ = os.WriteFile(s.path+doubtSuffix, nil, 0o600)
 	} else {
@@ -251,6 +252,8 @@ func (s *Store) nextRules(snap *catalog.Snapshot) rulesFile {
 		Version: access.GetVersion(),
 		Rules:   table.For(snap.GroupConfigs(), s.group),
 	}
+	// next.Private means that a project needs a login unless it is public at headquarters. If headquarters has
+	// lost its list of public projects in a restore, keep the list that this site has.
 	if next.Private && table.ProjectsUnknown {
 		next.PublicProjects = current.PublicProjects
 	}

@@ -12,8 +12,8 @@ import (
 const awaitedTimeout = 6 * time.Minute
 
 // NotePull notes that a client has tried to pull a ref that is still pending. The ref is then "awaited", which
-// raises its rank on the link. If the ref is a chart, the images that it waits for become awaited, too.
-// NotePull reports whether the rank of any ref has risen.
+// raises its rank on the link. The tag of a Helm chart waits for the images that were pushed before it, so for
+// a chart these images become awaited, too. NotePull reports whether any ref has become awaited.
 func (t *Table) NotePull(ref catalog.Ref) (rankRose bool) {
 	for _, ref := range append(t.imagesBlocking(ref), ref) {
 		isNewlyAwaited := false

@@ -43,7 +43,9 @@ func WaitsForImages(m registry.Manifest) bool {
 		parsed.ArtifactType == "application/vnd.cncf.flux.config.v1+json"
 }
 
-// isArriving reports whether a pending ref can be expected to get its tag soon. It returns false if p is nil.
+// isArriving reports whether a pending ref can be expected to get its tag soon. It can't if its tag is left as
+// it is on purpose, if only its content is being fetched (Ahead), if the registry has refused it, or if it is
+// stalled. isArriving returns false if p is nil.
 func isArriving(p *treev1.PendingRef) bool {
 	if p == nil || isLeftAsIs(p.GetState()) {
 		return false
@@ -101,6 +103,7 @@ func (t *Table) CheckImages(chart *catalogv1.Record) error {
 // pushed shortly before the chart, and is expected to arrive soon.
 func (t *Table) blocksChart(p *treev1.PendingRef, chart *catalogv1.Record) bool {
 	ref := refOf(p)
+	// IsRelease is false for the tags of signatures and pins.
 	if !isArriving(p) || !catalog.IsRelease(ref.Tag) || ref == catalog.RefOf(chart) {
 		return false
 	}
@@ -114,6 +117,7 @@ func (t *Table) blocksChart(p *treev1.PendingRef, chart *catalogv1.Record) bool 
 		return false
 	}
 
+	// If the manifest is not in the cache, the ref counts as an image.
 	m, _ := t.deps.Store.PeekManifest(image.GetTarget().GetDigest())
 	return !WaitsForImages(registry.Manifest(m))
 }

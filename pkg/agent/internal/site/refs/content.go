@@ -19,8 +19,9 @@ import (
 //
 //   - Content that was delivered "ahead" of the tag. A site fetches the images of a staged release or of a pin, and
 //     holds them, whatever the tag points to.
-//   - Repairs of content that the registry has lost.
-//   - Foreign layers that could not be fetched.
+//   - Repairs of content that the registry has lost. A repair is open from when the loss is found until the ref has
+//     been delivered again. It has a number, which changes with each new loss.
+//   - Foreign layers that could not be fetched. The manifest gives URLs outside the registry for such a layer.
 
 // SetAhead notes that this site has all content of the given revision of a ref, whatever the tag points to.
 // Revision 0 notes that some content may be missing.
@@ -46,7 +47,8 @@ func (t *Table) ForgetAhead() {
 }
 
 // HasAhead reports whether this site has all content of a record that it must fetch ahead of the tag. It
-// returns true if there is no such content: the record has no releases and is not a pin, or it has expired.
+// returns true if there is no such content: the record has no staged or promoted images and is not a pin, or
+// it has expired.
 func (t *Table) HasAhead(record *catalogv1.Record) bool {
 	if !desired.HoldsContent(record) || catalog.Optional(record) {
 		return true
@@ -137,6 +139,7 @@ func (t *Table) CloseRepair(ref catalog.Ref, number uint64) error {
 	}
 
 	t.edit(ref, func(e *entry) { e.repairNumber = 0 })
+	// A nil value removes the key.
 	return t.deps.Store.PutValue(repairKeyPrefix+ref.String(), nil)
 }
 

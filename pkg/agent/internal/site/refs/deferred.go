@@ -32,8 +32,9 @@ type deferredRecords struct {
 	outOfTurn []uint64
 }
 
-// Defer notes that the record of a ref is not processed yet. Reached stays below its revision until
-// TakeDeferred has returned all deferred repositories.
+// Defer notes that the record of a ref is not processed yet. Table.Reached, the revision up to which all
+// records are processed, stays below the record's revision until TakeDeferred has returned all deferred
+// repositories.
 func (t *Table) Defer(ref catalog.Ref, revision uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -72,7 +73,7 @@ func (t *Table) ForgetOutOfTurn() {
 	t.deferred.outOfTurn = nil
 }
 
-// report describes the deferred records for the site's report. followed is the revision up to which the site
+// report describes the deferred records for the site's report. readUpTo is the revision up to which the site
 // has read the catalog. If nothing is deferred, report forgets the revisions that were processed out of turn,
 // and returns nil.
 func (d *deferredRecords) report(readUpTo uint64) *treev1.Deferred {
@@ -81,6 +82,7 @@ func (d *deferredRecords) report(readUpTo uint64) *treev1.Deferred {
 		return nil
 	}
 
+	// Only the revisions before the last deferred record have to be listed as exceptions.
 	end, _ := slices.BinarySearch(d.outOfTurn, d.last)
 	return &treev1.Deferred{Last: d.last, Followed: readUpTo, Except: slices.Clone(d.outOfTurn[:end])}
 }

@@ -8,11 +8,18 @@ import (
 )
 
 // A pipeline typically gives each build a tag of its own, and also moves a tag such as "main" to the build.
-// Once "main" has moved on to a newer image, the build's own tag is an "earlier build". If it is still
-// pending, it is demoted: it leaves the order of tags (see order.go), and its content goes last in its
-// priority class. So "main" does not wait for it.
+// Once "main" has moved on to a newer image, the build's own tag is an "earlier build". For example, build-41
+// is an earlier build once main points to the image of build-42.
+//
+// A site normally puts the pending tags of a repository oldest first, in "the order" (order.go). So main would
+// wait for build-41. To avoid that, a pending earlier build is "demoted": it leaves the order, and its content
+// goes last in its priority class.
+//
+// The "history" of a record lists the last digests that its tag pointed to before, newest first. A tag without
+// a history has never moved.
 
-// maxUnrelated is the number of consecutive unrelated tags after which the search for earlier builds stops.
+// maxUnrelated is the number of consecutive tags that are not earlier builds after which the search for
+// earlier builds stops.
 const maxUnrelated = 32
 
 // retainsByOrder reports whether retention rules of the registry may delete images for good, based on the
@@ -21,6 +28,8 @@ func (t *Table) retainsByOrder() bool {
 	if t.deps.Embedded {
 		return false
 	}
+	// Below headquarters, a deleted tag is delivered again, unless the group's setting drift.deleted accepts
+	// the deletion.
 	return t.deps.Headquarters || t.deps.Desired.Catalog().Settings().GetDrift().GetDeleted() == "accept"
 }
 
@@ -44,14 +53,16 @@ func (t *Table) demoteEarlierBuilds() {
 func (e *entry) demote() {
 	e.demotedRevision = e.pending.GetRevision()
 	if e.delivery != nil && e.delivery.bytesLeft.Load() > 0 {
-		// The delivery begins again. So it releases its permit, and its sources learn the new rank.
+		// The delivery begins again. So it gives up its permit to fetch content, and the sites that send the
+		// content learn its new rank.
 		e.interrupt()
 	}
 }
 
 // demoteIfOvertaken demotes the delivery of a newly pushed tag that is between two others: the link is still
-// busy with an older image, and a newer image is already waiting. This applies only if the group sets
-// subscribe.keep. The newest image should then go next, since the group will keep it the longest.
+// busy with an older image, and a newer image is already waiting. This applies only if the group keeps only
+// its newest tags (subscribe.keep). The newest image should then go next, since the group will keep it the
+// longest.
 func (t *Table) demoteIfOvertaken(ref catalog.Ref, delivery *activeDelivery) {
 	isNewTag := delivery.priority == transferv1.Priority_PRIORITY_PUSH && len(delivery.record.GetHistory()) == 0
 	if !isNewTag || t.deps.Desired.Catalog().Keep() == 0 || t.retainsByOrder() {
@@ -104,8 +115,8 @@ func (t *Table) earlierBuilds(moved *orderItem) (builds []catalog.Ref) {
 		stillNeeded := image == catalog.TagDigest(movedRecord) || isBeingDelivered
 		hasMoved := len(wanted.GetHistory()) > 0
 
-		// The history of a record lists only its last images. If the backlog goes further back, its older tags are
-		// assumed to be builds, too.
+		// The history of a record lists only its last images. Once the search has passed the oldest of them,
+		// older tags are assumed to be builds, too, unless they were pushed just now.
 		isAssumedBuild := pastHistory && !t.isFresh(wanted, t.entries[older.ref()].pending.GetSince().AsTime())
 		isBuild := isAssumedBuild || slices.Contains(history, image)
 		if !isBuild || stillNeeded || hasMoved {

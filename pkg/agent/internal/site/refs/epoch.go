@@ -7,12 +7,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// The stored state of a ref names two changes of its tag, each with a digest and the revision of its record.
+// The "base" is the last change that this site has applied. The "intent" is a change that it was about to
+// apply. This file decides whether those revisions still have a meaning after the catalog was restored or
+// pruned.
+//
+// A tombstone is the record of a deleted tag. The catalog later prunes (removes) it.
+
 // InEpochOf returns the state with only those revisions that are valid in the epoch of snap.
 //
-// An epoch is one history of the catalog. After headquarters was rebuilt or restored from an old backup, the
-// same revision numbers belong to other changes. So a revision becomes 0 if its epoch is not an ancestor of
-// the current epoch, or if that ancestor ended before the revision. The digests remain valid. The state is
-// returned unchanged if it has no epoch, or if the site has no catalog yet.
+// An epoch is one history of the catalog, and its ancestors are the earlier epochs that it continues. After
+// headquarters was rebuilt or restored from an old backup, the same revision numbers belong to other changes.
+// So a revision becomes 0 if its epoch is not an ancestor of the current epoch, or if that ancestor ended
+// before the revision. The digests remain valid. The state is returned unchanged if it has no epoch, or if the
+// site has no catalog yet.
 func (st Stored) InEpochOf(snap *catalog.Snapshot) Stored {
 	epoch := snap.Position().GetEpoch()
 	if st.Epoch == "" || epoch == "" || st.Epoch == epoch {
@@ -52,6 +60,8 @@ func (st Stored) WithoutPrunedRevision(snap *catalog.Snapshot, wanted *catalogv1
 func (st Stored) MissedDeletion(snap *catalog.Snapshot) bool {
 	revision := st.InEpochOf(snap).BaseRevision
 	wasDelivered := st.Base != "" && revision > 0
+	// PrunedEarly is the revision of the last prune that did not wait for all sites. A missing record proves a
+	// deletion only if headquarters has never lost records.
 	return wasDelivered && revision <= snap.PrunedEarly() && snap.NeverLostRecords()
 }
 
@@ -64,12 +74,13 @@ func (st Stored) LastChange(observed string) *catalogv1.Decision {
 	return &catalogv1.Decision{Digest: st.Base, Epoch: st.Epoch, Revision: st.BaseRevision}
 }
 
-// epochAndRevision returns the epoch and the revision to store for a record. The revision is 0 if the record's
-// epoch is not known.
+// epochAndRevision returns the epoch and the revision to store for a record. Normally these are the current
+// epoch and the record's revision.
 //
-// While a restored catalog is replacing the records, a record that is not replaced yet is assigned to the last
-// ancestor, which is the epoch of the backup. So the site can still detect afterwards that its content is
-// newer than the backup.
+// While a restored catalog is replacing the records, the epoch of a record that is not replaced yet is
+// unknown. Such a record is assigned to the last ancestor, which is the epoch of the backup. So the site can
+// still detect afterwards that its content is newer than the backup. If there is no ancestor, the revision is
+// 0.
 func epochAndRevision(snap *catalog.Snapshot, wanted *catalogv1.Record) (epoch string, revision uint64) {
 	history := recovery.HistoryOf(snap)
 	if snap.EpochOf(wanted) != "" {

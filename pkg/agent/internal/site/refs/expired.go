@@ -10,11 +10,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// TagMayExist reports whether the registry may have the tag, according to the stored state.
+// TagMayExist reports whether the registry may have the tag, according to the stored state: this site has
+// delivered it (Base), was about to put it (Intent), or has found it there when the agent was installed
+// (Existing).
 func (st Stored) TagMayExist() bool { return st.Base != "" || st.Intent != "" || st.Existing }
 
 // MarkExpiredGone stores that the registry no longer has the tag of an expired record. The tag was seen to be
-// missing after the time since. If the record becomes live again, the tag is delivered like a new one.
+// missing after the time checkedAfter. If the record stops being expired, the tag is delivered like a new one.
 func (t *Table) MarkExpiredGone(wanted *catalogv1.Record, checkedAfter time.Time) error {
 	ref := catalog.RefOf(wanted)
 	snap := t.deps.Desired.Catalog()
@@ -30,7 +32,7 @@ func (t *Table) MarkExpiredGone(wanted *catalogv1.Record, checkedAfter time.Time
 }
 
 // HasSameOrNewer reports whether this site has a tag in the repository of a record that points to the record's
-// image, or to a newer release.
+// image, or that is newer than the record. The tags of signatures and pins do not count.
 func (t *Table) HasSameOrNewer(wanted *catalogv1.Record) bool {
 	for other := range t.deps.Desired.Catalog().Releases(wanted.GetRepository()) {
 		isNewer := catalog.CompareAge(other, wanted) < 0
@@ -43,7 +45,8 @@ func (t *Table) HasSameOrNewer(wanted *catalogv1.Record) bool {
 	return false
 }
 
-// ForgetPruned removes the stored states of tags that are gone, and whose tombstones were pruned.
+// ForgetPruned removes the stored states of tags that are gone, once the catalog has pruned (removed) their
+// tombstones. A tombstone is the record of a deleted tag.
 func (t *Table) ForgetPruned(snap *catalog.Snapshot) error {
 	isPruned := func(st store.RefState) bool {
 		tagMayExist := Stored{RefState: st}.TagMayExist()

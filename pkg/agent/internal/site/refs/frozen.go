@@ -10,9 +10,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A freeze stops all changes of tags in a group. But a registry may lack a frozen tag, because it has lost the tag or
-// because the site is new. The tag must then get the image that it had before the freeze, and not that of the current
-// record. This file finds that image.
+// A freeze stops all changes of tags in a group. But a registry may lack a frozen tag, because it has lost the
+// tag or because the site is new. The tag must then get the image that it had before the freeze, and not that
+// of the current record. This file finds that image:
+//
+//   - A site that has delivered the tag uses its stored "base", the digest that it delivered last.
+//   - A site that got its first record during the freeze has no base. It uses the image that the group had when the
+//     freeze started. To recognize this case, each site stores when it got its first record.
+//
+// The image is delivered with its referrers, which are the signatures and other artifacts that refer to it.
 
 // firstRecordKey is the store's key for Table.firstRecordAt.
 const firstRecordKey = "refs-created"
@@ -25,6 +31,7 @@ func (t *Table) loadFirstRecordTime() error {
 	if err != nil {
 		return err
 	}
+	// Values takes a prefix and strips it from the keys, so the value of the exact key is under "".
 	if value, ok := values[""]; ok {
 		t.firstRecordAt, _ = time.Parse(time.RFC3339Nano, string(value))
 		return nil
@@ -95,7 +102,9 @@ func (t *Table) FrozenImage(record *catalogv1.Record, st Stored) (FrozenImage, e
 		return FrozenImage{}, nil
 	}
 	if st.IsOld() || view.Shadows(ref.Repository) {
-		return FrozenImage{}, nil // fanout does not manage this tag here
+		// The tag dates from before the agent was installed, or the repository is in shadow mode. So fanout
+		// does not manage the tag here.
+		return FrozenImage{}, nil
 	}
 
 	digest := st.Base
@@ -122,9 +131,10 @@ func (t *Table) FrozenImage(record *catalogv1.Record, st Stored) (FrozenImage, e
 	return t.DescribeFrozenImage(snap, record, digest)
 }
 
-// NoteShared stores the observed digest as the base of a frozen tag, if it is an image of the record that is
-// newer than the stored base. That happens if another member has put the image into the shared registry while
-// this site was away. Without this, the site would bring back an older image after the registry is wiped.
+// NoteShared stores observed, the digest that a frozen tag points to, as the tag's base, if it is an image of
+// the record that is newer than the stored base. That happens if another member has put the image into the
+// shared registry while this site was away. Without this, the site would bring back an older image after the
+// registry is wiped.
 func (t *Table) NoteShared(record *catalogv1.Record, observed string) error {
 	view := t.deps.Desired
 	wanted := view.Project(record)
@@ -193,8 +203,8 @@ func (t *Table) DescribeFrozenImage(snap *catalog.Snapshot, record *catalogv1.Re
 // if the record has no information about the referrers of that image.
 func referrersIn(record *catalogv1.Record, digest string) (referrers []*catalogv1.Descriptor, listed bool) {
 	if catalog.Tombstone(record) && len(record.GetReferrers()) == 0 {
-		// After an expiry or the rollback of a new tag, the tombstone names only the image, without its
-		// referrers.
+		// The record is that of a deleted tag. After an expiry or the rollback of a new tag, it names only the
+		// image, without its referrers.
 		return nil, false
 	}
 	for _, image := range catalog.Images(record) {

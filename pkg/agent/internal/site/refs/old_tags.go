@@ -11,10 +11,17 @@ import (
 )
 
 // A tag or an image is "old" if it was in a registry of headquarters before the agent was installed. It does
-// not count as a push, so it is not published automatically.
+// not count as a push, so it is not published automatically. The stored state of such a tag has these forms:
 //
-// The transitions in this file race with the registry's notifications, which are handled without waiting for a
-// worker. So each transition reads and writes the stored state in one transaction.
+//   - Existing is set: the tag is old, and its digest has not been read yet.
+//   - Base is set, without a BaseRevision: the tag is old, and Base is its digest. Any other digest is a push.
+//   - Gone is set, too: the old tag was missing at the last check.
+//   - Only At is set: the tag is not old.
+//
+// A BaseRevision above 0 means that the state comes from a record of the catalog.
+//
+// The changes in this file race with the registry's notifications, which are handled without waiting for a
+// worker. So each change reads and writes the stored state in one transaction.
 
 // updateStored calls change for the stored state of each ref in ids, and stores the result if change returns
 // true. An empty result removes the state.
@@ -37,6 +44,7 @@ func (t *Table) MarkOld(repo string, tags map[string]bool, lostAt time.Time) err
 
 	var present []string
 	for tag := range tags {
+		// Fallback tags, which list the referrers of an image, and holds are not tags of users.
 		_, isFallback := registry.IsFallbackTag(tag)
 		if !isFallback && !registry.IsHoldTag(tag) {
 			present = append(present, repo+":"+tag)
@@ -64,7 +72,7 @@ func (t *Table) MarkOld(repo string, tags map[string]bool, lostAt time.Time) err
 	}
 
 	// Reset the states of the tags that the registry has lost, and that no record delivers again. Such a tag
-	// counts as a push if it comes back.
+	// counts as a push if it comes back. A tombstone is the record of a deleted tag.
 	var gone []string
 	err = t.EachOf(repo, func(tag string, st Stored) bool {
 		record, ok := snap.Get(catalog.Ref{Repository: repo, Tag: tag})
@@ -96,9 +104,9 @@ func (t *Table) SetOldDigest(ref catalog.Ref, expected Stored, observed string, 
 	})
 }
 
-// PushOverOld stores that a digest was pushed to a tag that would otherwise count as old. digest is empty if
-// it is not known. hasBaseline means that the old tags of the repository have already been listed. Until then,
-// every tag without a stored state may be old.
+// PushOverOld stores that a tag is no longer old, because digest was pushed to it. It does nothing if the tag
+// does not count as old. digest is empty if it is not known. oldTagsListed means that the old tags of the
+// repository have already been listed. Until then, every tag without a stored state may be old.
 func (t *Table) PushOverOld(ref catalog.Ref, digest string, oldTagsListed bool) error {
 	countsAsOld := func(st Stored) bool {
 		if !st.Known {

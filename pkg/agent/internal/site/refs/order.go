@@ -14,11 +14,15 @@ import (
 )
 
 // Retention rules of registries keep the images that were pushed last. So a site puts the tags of a repository
-// oldest first. For that, the table keeps its pending releases sorted by age, in "the order". A release whose
-// content has arrived waits until it is the first of its repository in the order.
+// oldest first. For example, app:2 waits for app:1, even if its own content arrives earlier.
 //
-// A release leaves the order, so that newer ones do not wait for it, if it has failed for a reason of its own,
-// or if it waits for a person, a rollout or another member.
+// For that, the table keeps its pending tags sorted by age, in "the order". The tags of signatures and pins
+// are not in it (catalog.IsRelease is false for them). A tag whose content has arrived waits until it is the
+// first of its repository in the order. reconcile.Order has the exceptions for urgent images and fresh pushes.
+//
+// A tag leaves the order, so that newer ones do not wait for it, if it has failed for a reason of its own, or
+// if it waits for a person, a rollout or another member. It also leaves if it is "demoted", because a newer
+// build should go first.
 
 const (
 	// freshArrival is how soon after its publication a record must reach the site to count as a fresh push.
@@ -28,7 +32,7 @@ const (
 	freshAge = time.Hour
 )
 
-// orderItem is an element of the order. It has the fields of a record by which the order is sorted.
+// orderItem is a tag in the order. It has the fields of a record by which the order is sorted.
 type orderItem struct {
 	repository string
 	catalog.Age
@@ -42,7 +46,7 @@ func newOrder() sorted.Set[*orderItem] {
 		if c := strings.Compare(a.repository, b.repository); c != 0 {
 			return c < 0
 		}
-		// A position without a tag is the search key of firstFrom. It sorts before all releases of its repository.
+		// An item without a tag is the search key of firstFrom. It sorts before all tags of its repository.
 		if a.Tag == "" || b.Tag == "" {
 			return b.Tag != ""
 		}
@@ -50,8 +54,8 @@ func newOrder() sorted.Set[*orderItem] {
 	})
 }
 
-// firstFrom returns the oldest release of a repository in the order. If the repository has none, it returns
-// the oldest release of the next repository, or nil if there is none. The caller must hold t.mu.
+// firstFrom returns the oldest tag of a repository in the order. If the repository has none, it returns the
+// oldest tag of the next repository, or nil if there is none. The caller must hold t.mu.
 func (t *Table) firstFrom(repo string) (first *orderItem) {
 	t.order.Ascend(&orderItem{repository: repo}, func(p *orderItem) bool {
 		first = p
@@ -66,7 +70,7 @@ func (t *Table) updateOrder(ref catalog.Ref, e *entry) {
 	pending := e.pending
 	oldItem := e.orderItem
 
-	// These two marks end with the pending state or the revision for which they were set.
+	// A ref is skipped only while it is pending, and demoted only for one revision.
 	if pending == nil {
 		e.skipped = false
 	}
@@ -74,6 +78,7 @@ func (t *Table) updateOrder(ref catalog.Ref, e *entry) {
 		e.demotedRevision = 0
 	}
 
+	// Ahead means that only the content is being fetched, so the tag will not move yet.
 	overtakable := e.skipped || e.demotedRevision != 0 || pending.GetAhead() || isLeftAsIs(pending.GetState())
 	switch {
 	case pending == nil || overtakable || !catalog.IsRelease(ref.Tag):
@@ -82,6 +87,7 @@ func (t *Table) updateOrder(ref catalog.Ref, e *entry) {
 		e.orderItem = nil
 		if _, wanted := t.deps.Desired.Record(ref); wanted != nil && !wanted.GetDeleted() {
 			e.orderItem = &orderItem{repository: ref.Repository, Age: catalog.AgeOf(wanted)}
+			// The tag has pointed to other images before. The tags of those builds may have to be demoted.
 			if len(wanted.GetHistory()) > 0 {
 				t.movedTags = append(t.movedTags, e.orderItem)
 			}
@@ -98,12 +104,13 @@ func (t *Table) updateOrder(ref catalog.Ref, e *entry) {
 		t.order.Set(e.orderItem)
 	}
 	if oldItem != nil {
-		t.wakeFirst(ref.Repository) // another release may be the first now
+		// Another tag may be the first now.
+		t.wakeFirst(ref.Repository)
 	}
 }
 
-// wakeFirst queues the oldest release of a repository in the order, if it is waiting for older tags. The
-// caller must hold t.mu.
+// wakeFirst queues the oldest tag of a repository in the order, if it is waiting for older tags. It does
+// nothing while ExpectOlder applies. The caller must hold t.mu.
 func (t *Table) wakeFirst(repo string) {
 	first := t.firstFrom(repo)
 	if first != nil && first.repository == repo && !t.expectsOlder {
@@ -157,6 +164,7 @@ func (t *Table) isFresh(wanted *catalogv1.Record, since time.Time) bool {
 	if !arrivedPromptly {
 		return false
 	}
+	// A record that the sweep has published counts as fresh whatever the age of its image.
 	return wanted.GetPublishedBy() == "sweep" || published.Sub(catalog.OrderedAt(wanted)) < freshAge
 }
 
@@ -168,8 +176,8 @@ func (t *Table) ExpectOlder() {
 	t.expectsOlder = true
 }
 
-// stopExpectingOlder ends the effect of ExpectOlder, and wakes the first release of each repository. The
-// caller must hold t.mu.
+// stopExpectingOlder ends the effect of ExpectOlder, and wakes the first tag of each repository. The caller
+// must hold t.mu.
 func (t *Table) stopExpectingOlder() {
 	if !t.expectsOlder {
 		return
@@ -192,7 +200,7 @@ func (t *Table) RejoinOrder() {
 	})
 }
 
-// AwaitsOlder reports whether the order has a release of the same repository that is older than a record.
+// AwaitsOlder reports whether the order has a tag of the same repository that is older than a record.
 func (t *Table) AwaitsOlder(record *catalogv1.Record) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -11,9 +11,12 @@ import (
 )
 
 // Registries have no compare-and-set. So when this site puts a tag, it can overwrite a client's push that it
-// has never seen. Only the notification of that push reveals it. The notification may arrive after further
-// revisions were delivered, and the stored state describes only the last of them. So a site of headquarters
-// also remembers since when it has seen only its own puts of a tag.
+// has never seen. For example, the site reads that the tag points to A, a client pushes B, and the site then
+// puts C.
+//
+// Only the registry's notification of the push reveals B. The notification may arrive after further revisions
+// were delivered, and the stored state describes only the last of them. So a site of headquarters also
+// remembers since when it has seen only its own puts of a tag.
 
 // ownPuts is a series of puts of one tag by this site, during which it saw nobody else change the tag.
 type ownPuts struct {
@@ -85,8 +88,9 @@ func (t *Table) noteDelivered(wanted *catalogv1.Record, previous Stored) {
 			e.ownPuts = nil
 		}
 
-		// Forget a client's push once the catalog has had it. The history of a record is short, so later the push would
-		// look unpublished.
+		// Forget a client's push once the catalog has had it: the push is the digest that this site applied
+		// last (Base), or it is in the record. A record lists only its last few digests, so later the push
+		// would look unpublished.
 		push := e.clientPush
 		if push == nil {
 			return
@@ -97,7 +101,8 @@ func (t *Table) noteDelivered(wanted *catalogv1.Record, previous Stored) {
 	})
 }
 
-// IsIn reports whether the pushed digest is the target of a record, or in its history.
+// IsIn reports whether the pushed digest is the target of a record, or one of the former targets in its
+// history.
 func (p Push) IsIn(rec *catalogv1.Record) bool {
 	return p.Digest == rec.GetTarget().GetDigest() || slices.Contains(rec.GetHistory(), p.Digest)
 }
@@ -112,7 +117,8 @@ func (t *Table) PushDuringDelivery(ref catalog.Ref, st Stored) Push {
 		return e.clientPush.Push
 	}
 
-	// This check needs no series of puts, so it also works after a restart.
+	// A push after this site last stored the tag's state may have been overwritten, too. This check needs no
+	// series of puts, so it also works after a restart.
 	if last.At.After(st.At) {
 		return last
 	}

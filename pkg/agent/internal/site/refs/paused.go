@@ -9,16 +9,18 @@ import (
 )
 
 // When a budget stops the link, a delivery that has already received bytes does not end, but pauses. A paused
-// delivery has no worker and no permit. But it stays in the table, and ends by the same rules as a running
-// delivery (see running.go). Otherwise, at a site whose link is open only at night, each day's build would
-// discard the work of the last night.
+// delivery has no worker, and no permit (the queue's permission to fetch content). But it stays in the table,
+// and a newer image ends it only if it would end a running delivery, too (see running.go). Otherwise, at a
+// site whose link is open only at night, each day's build would discard the work of the last night.
+//
+// The next attempt for the ref starts a new activeDelivery, which inherits the progress of the paused one.
 
 // isPaused reports whether the delivery is paused. It returns false for a nil receiver.
 func (d *activeDelivery) isPaused() bool { return d != nil && d.paused.Load() }
 
 // pausesFor reports whether the delivery pauses, instead of ending, after an attempt that returned err. That
 // is the case if a budget has stopped the link, or if a delivery that was paused before now waits for a
-// permit.
+// permit. A delivery never pauses if it has received no bytes, or if it only fetches content ahead of the tag.
 func (d *activeDelivery) pausesFor(err error) bool {
 	_, isLinkStopped := transfer.StopOf(err)
 	if d.ahead || !d.hasAdvanced.Load() {
@@ -33,7 +35,7 @@ func (d *activeDelivery) pausesFor(err error) bool {
 }
 
 // inherit copies the progress of the previous delivery of the ref, if that is paused and fetches the same
-// image. previous may be nil. inherit reports whether both deliveries also have the same record, so that r
+// image. previous may be nil. inherit reports whether both deliveries also have the same record, so that d
 // resumes the previous delivery.
 func (d *activeDelivery) inherit(previous *activeDelivery) (resumes bool) {
 	if !previous.isPaused() || previous.image != d.image {
@@ -64,8 +66,8 @@ func (d *activeDelivery) setBytesLeft(n int64) {
 }
 
 // RecordToResume returns the record of a ref's paused delivery, if that delivery must be resumed although a
-// newer image is wanted in its place. Otherwise it returns nil. In particular, a delivery whose image is still
-// wanted continues with the usual attempt for the ref.
+// newer image is wanted in its place. It returns nil if the tag is frozen or in shadow mode. It also returns
+// nil if the image is still wanted, since that delivery continues with the usual attempt for the ref.
 func (t *Table) RecordToResume(ref catalog.Ref) *catalogv1.Record {
 	view := t.deps.Desired
 	delivery := t.get(ref).delivery

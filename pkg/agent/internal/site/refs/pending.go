@@ -62,7 +62,9 @@ func (s *pendingRefs) replace(ref catalog.Ref, before, after *treev1.PendingRef)
 
 // reported returns the report that the site sends for a ref, or nil if there is none. e may be nil.
 //
-// An unpublished change takes precedence over a pending delivery, unless the change only adds referrers.
+// At headquarters, a ref can also have an unpublished change: a push or a deletion that the catalog does not
+// have yet. That takes precedence over a pending delivery, unless the change only adds referrers, such as a
+// signature.
 func (e *entry) reported() *treev1.PendingRef {
 	if e == nil {
 		return nil
@@ -77,7 +79,8 @@ func (e *entry) reported() *treev1.PendingRef {
 }
 
 // TakeChanges returns the reports of the refs that may have changed since the last call, and of the extra
-// refs. A nil report means that the ref is synced. It also returns the value of Reached at the same instant.
+// refs. A nil report means that the ref is synced. It also returns the value of Reached at the same instant:
+// the revision up to which every record is either delivered or pending.
 //
 // Each change is returned only once, so TakeChanges must have a single caller.
 func (t *Table) TakeChanges(extra ...catalog.Ref) (map[catalog.Ref]*treev1.PendingRef, uint64) {
@@ -108,6 +111,7 @@ func (t *Table) Counts() (byState map[string]int, unpublished []*treev1.PendingR
 	byState = maps.Clone(t.pending.counts)
 	for _, e := range t.unpublished {
 		if p := e.reported(); p != e.pending {
+			// The ref is reported as unpublished, so it no longer counts in its pending state.
 			byState[countedState(e.pending)]--
 			byState[Unpublished]++
 			unpublished = append(unpublished, p)

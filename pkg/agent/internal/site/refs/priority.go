@@ -16,8 +16,8 @@ import (
 const recentRollout = 72 * time.Hour
 
 // Priority returns the priority class of a ref at this site, and how many bytes its delivery still has to
-// fetch. The class is not stored. It follows from the record, from when the record became pending, and from
-// whether a client waits for the image.
+// fetch. The class is not stored. It is the BasePriority of the record, but at least "push" if the image was
+// published just before it became pending, or if a client waits for it.
 func (t *Table) Priority(ref catalog.Ref) (_ transferv1.Priority, bytesLeft int64) {
 	record, _ := t.deps.Desired.Catalog().Get(ref)
 	p := t.Pending(ref)
@@ -51,6 +51,7 @@ func (t *Table) Rank(ref catalog.Ref) transfer.Rank {
 			Left:     (e.delivery.bytesLeft.Load() + 1) / 2,
 		}
 	case e.demotedRevision != 0 && priority < transferv1.Priority_PRIORITY_ROLLOUT:
+		// The ref is demoted, because a newer build should go first.
 		return transfer.Rank{Priority: priority, Left: transfer.LastInClass}
 	}
 	return transfer.Rank{Priority: priority, Left: bytesLeft}
@@ -59,9 +60,9 @@ func (t *Table) Rank(ref catalog.Ref) transfer.Rank {
 // GoesFirst reports whether the delivery of a ref goes before other builds of the same size.
 func (t *Table) GoesFirst(ref catalog.Ref) bool { return t.get(ref).delivery.goesFirst() }
 
-// goesFirst reports whether the delivery is preferred on the link: it continues although its image was
-// replaced, or it is the push of its repository with the fewest bytes left. It returns false for a nil
-// receiver.
+// goesFirst reports whether the delivery is preferred on the link: it continues although a newer image is
+// wanted in its place, or it is the push of its repository with the fewest bytes left. It returns false for a
+// nil receiver.
 func (d *activeDelivery) goesFirst() bool {
 	if d == nil {
 		return false
@@ -72,7 +73,8 @@ func (d *activeDelivery) goesFirst() bool {
 // BasePriority returns the priority class that a record has at every site. Table.Priority may raise it for one
 // site.
 func BasePriority(record *catalogv1.Record, now time.Time) transferv1.Priority {
-	// A finished rollback leaves no release in the record, so the author of the last change counts, too.
+	// record.Releases are the tag's staged and promoted images. A finished rollback leaves none, so it also
+	// counts if a rollout has made the last change.
 	hasRollout := func(release *catalogv1.Release) bool { return release.GetRollout() != "" }
 	byRollout := desired.ChangedBy(record) != "" || slices.ContainsFunc(record.GetReleases(), hasRollout)
 

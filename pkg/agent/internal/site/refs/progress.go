@@ -20,6 +20,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// This file has the changes of a ref's state during a delivery. The usual sequence is:
+//
+//	Want    a new record has arrived     synced     -> Waiting
+//	Begin   a worker starts an attempt   Waiting    -> Delivering
+//	Done    the tag matches the record   Delivering -> synced
+//
+// An attempt can also end with Fail, after which it is retried, or with Leave, if the tag stays different from
+// its record on purpose.
+//
+// In a ref's report, Trouble is the cause of the delay, and Trouble.Mend is the suggested fix. Refused means
+// that the registry has made the last attempt fail. Ahead means that only the content is being fetched, and
+// the tag does not move yet.
+
 // Want makes a ref pending for a new record with the given revision. An earlier failure stays in its report
 // until the next attempt.
 func (t *Table) Want(ref catalog.Ref, revision uint64) {
@@ -124,7 +137,7 @@ type Failure struct {
 }
 
 // Fail moves a pending ref to Failed. If the ref has an unpublished change, the failure is added to that
-// report, too.
+// report, too. After a *causes.LeftOutError, the ref is done instead.
 func (t *Table) Fail(ref catalog.Ref, failure Failure) {
 	describe := func(p *treev1.PendingRef) {
 		p.Reason = wording.Error(failure.Err)
@@ -134,7 +147,8 @@ func (t *Table) Fail(ref catalog.Ref, failure Failure) {
 	}
 	t.edit(ref, func(e *entry) { e.unpublished = e.unpublished.with(describe) })
 
-	// If only referrers were left out, the image itself is as it should be, so the ref is done.
+	// If only referrers, such as signatures, were left out, the image itself is as it should be. So the ref is
+	// done, and newer tags do not wait for it.
 	var leftOut *causes.LeftOutError
 	if errors.As(failure.Err, &leftOut) {
 		t.Done(ref, leftOut.Revision)
@@ -194,9 +208,10 @@ func (t *Table) Leave(ref catalog.Ref, revision uint64, diff Difference) {
 //   - It stays pending while content for a later wave is missing.
 //   - It stays pending while the registry does not serve the image.
 //   - It becomes Held while the group waits for the newest release.
-//   - It becomes Accepted while foreign layers are missing.
+//   - It becomes Accepted while foreign layers (layers with URLs outside the registry) are missing.
 func (t *Table) Done(ref catalog.Ref, revision uint64) {
 	record, wanted := t.deps.Desired.Record(ref)
+	// Releases are the tag's staged and promoted images. Optional means that the record has expired.
 	isStaged := len(record.GetReleases()) > 0 && !catalog.Optional(record) && t.deps.Desired.Keeps(ref)
 	if isStaged && !t.HasAhead(record) {
 		return
@@ -268,9 +283,12 @@ func (t *Table) Retain(snap *catalog.Snapshot) {
 	})
 }
 
-// SetReached notes that each record up to the given revision is delivered, pending or deferred. received is
-// the part of the group's subscription whose records it has received so far. It is nil if the group has
-// received all of them.
+// SetReached notes that each record up to the given revision is delivered, pending or deferred (put off
+// because the queue is full). Since all older tags are known now, the tags that have waited for that can
+// continue.
+//
+// received has the patterns of the subscribed repositories whose records the group has received so far. It is
+// nil if the group has received all of them.
 func (t *Table) SetReached(revision uint64, received *catalogv1.Scope) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -38,8 +38,8 @@ func (t *Table) SeenAt(wanted *catalogv1.Record) time.Time {
 	return time.Time{}
 }
 
-// MarkServed notes that the tag was seen to match a record. It is used in shadow mode, where no base is
-// stored.
+// MarkServed notes that the tag was seen to match a record. It is used in shadow mode, where the site does not
+// store which digest it has delivered. It does nothing unless NoteSeen has noted the record.
 func (t *Table) MarkServed(wanted *catalogv1.Record) {
 	t.edit(catalog.RefOf(wanted), func(e *entry) {
 		if s := e.seen; s != nil && s.revision == wanted.GetRevision() {
@@ -67,8 +67,8 @@ type Push struct {
 	ByAgent bool
 }
 
-// TimeOf returns when the digest observed was pushed, which the tag points to now. It returns the zero time if
-// p pushed another digest. In that case there was a later push without a notification.
+// TimeOf returns when the tag's current digest, observed, was pushed. It returns the zero time if p pushed
+// another digest. In that case there was a later push without a notification.
 func (p Push) TimeOf(observed string) time.Time {
 	if p.Digest != "" && observed != "" && p.Digest != observed {
 		return time.Time{}
@@ -76,8 +76,7 @@ func (p Push) TimeOf(observed string) time.Time {
 	return p.At
 }
 
-// ActorOf returns who pushed the digest observed, which the tag points to now. It returns "" if that is not
-// known.
+// ActorOf returns who pushed the tag's current digest, observed. It returns "" if that is not known.
 func (p Push) ActorOf(observed string) string {
 	if observed == "" || p.Digest != observed {
 		return ""
@@ -202,8 +201,8 @@ type dispute struct {
 	since  time.Time
 }
 
-// SetDisputed notes whether the digest observed, which a tag points to, is unexplained. The dispute starts
-// with the first such call for a digest.
+// SetDisputed notes whether a tag's current digest, observed, is unexplained. The dispute starts with the
+// first such call for a digest.
 func (t *Table) SetDisputed(ref catalog.Ref, observed string, disputed bool) {
 	t.edit(ref, func(e *entry) {
 		if !disputed {

@@ -12,7 +12,8 @@ import (
 )
 
 // effort records the recent work of this site for a ref. When a delivery ends, its byte counts become the
-// stored receipt.
+// "receipt" in the ref's stored state, which shows when the image arrived, and how many bytes which sites sent
+// for it.
 type effort struct {
 	// digest is the image that is being delivered.
 	digest string
@@ -20,7 +21,8 @@ type effort struct {
 	bytesBySite map[string]int64
 	// bytesSaved is how many bytes deltas have saved.
 	bytesSaved int64
-	// relistedAt is the time of the last attempt that TryRelist has allowed.
+	// relistedAt is when this site last tried to make the registry list the image's referrers, such as
+	// signatures.
 	relistedAt time.Time
 }
 

@@ -20,7 +20,7 @@ const unservedKeyPrefix = "unserved/"
 
 // unserved is the note that a tag matches its record, but that the registry was not seen to serve the image to
 // clients. For example, a rule of the registry may refuse pulls until the image is scanned. While a ref has
-// this note, Done leaves it pending.
+// this note, Table.Done leaves it pending, so it does not count as delivered.
 type unserved struct {
 	digest   string
 	revision uint64
@@ -109,10 +109,12 @@ func (t *Table) loadUnserved() error {
 	return err
 }
 
-// Refuse is like Fail, for an image whose pull a rule of the registry refuses.
+// Refuse is like Fail, for an image whose pull a rule of the registry refuses. The ref becomes Failed, with
+// two exceptions:
 //
-// In two cases the ref does not count as failed. With onlyWaits, it becomes Waiting. And a ref that waits for
-// a wave becomes Waiting or Held, since that rollout may bring the image that replaces the refused one.
+//   - If the ref waits for a wave, that rollout may bring the image that replaces the refused one. The ref becomes
+//     Held if this site has the rollout's content, and otherwise Waiting.
+//   - If onlyWaits is true, the caller does not count the refusal as a failure. The ref becomes Waiting.
 func (t *Table) Refuse(ref catalog.Ref, failure Failure, onlyWaits bool) {
 	record, wanted := t.deps.Desired.Record(ref)
 	waitsForWave := desired.HeldReason(record, wanted) != nil && causes.Held(record).GetCause() == cause.HeldByWave
@@ -125,6 +127,7 @@ func (t *Table) Refuse(ref catalog.Ref, failure Failure, onlyWaits bool) {
 		state = Waiting
 	}
 
+	// Report the digest that this site has delivered last. If that can't be read, the report keeps its digest.
 	st, err := t.Stored(ref)
 	t.apply(ref, transition{from: isPending, to: state, skipped: true}, func(p *treev1.PendingRef) {
 		if err == nil {

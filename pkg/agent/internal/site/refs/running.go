@@ -17,17 +17,25 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
+// This file decides what happens to a delivery when a newer image, its "successor", is wanted in its place.
+// The delivery continues as long as it is the quickest way to a newer image than the site has. Otherwise a
+// slow site would never complete an image while pushes keep coming. A delivery that continues is marked as
+// "replaced".
+//
+//   - Supersede decides when a new record of the ref arrives.
+//   - ReviewMoved decides again when the size of the new image is known.
+//   - ReviewKept decides if the successor has another tag, and the group keeps only its newest tags (subscribe.keep).
+//
+// DESIGN.md has the rules, under "What uses the link".
+
 // activeDelivery is a delivery that is running or paused. If it is ended early, the spool keeps the pieces
 // that it has fetched.
-//
-// The methods in this file decide whether a delivery continues when a newer image is wanted in its place.
-// DESIGN.md has the rules, under "What uses the link".
 type activeDelivery struct {
 	// cancel ends the context of the delivery.
 	cancel context.CancelCauseFunc
 	// record is the ref's record in the catalog when the delivery began.
 	record *catalogv1.Record
-	// wanted is the record that is being delivered.
+	// wanted is the record that is being delivered, as it applies to this site's group.
 	wanted *catalogv1.Record
 	// priority is the ref's priority class when the delivery began.
 	priority transferv1.Priority
@@ -39,7 +47,8 @@ type activeDelivery struct {
 	// paused.
 	bytesLeftAtPause int64
 
-	// bytesLeft is how many bytes are still to be fetched. It is 0 until the delivery has made its first plan.
+	// bytesLeft is how many bytes are still to be fetched. It is 0 until the delivery has found out which
+	// blobs are missing.
 	bytesLeft atomic.Int64
 	// replaced means that the delivery continues, although a newer image is wanted in its place.
 	replaced atomic.Bool
@@ -79,7 +88,8 @@ func (t *Table) RunDelivery(
 	})
 
 	// If the record changed before the delivery was registered, that change found no delivery to end. So check
-	// the record again. Only a resumed delivery may continue with an outdated record.
+	// the record again: it may be newer, have expired (Optional), or no longer be kept. Only a resumed
+	// delivery may continue with an outdated record.
 	record, _ := t.deps.Desired.Catalog().Get(ref)
 	outdated := record.GetRevision() > wanted.GetRevision() || catalog.Optional(record) || !t.deps.Desired.Keeps(ref)
 	err := causes.ErrChanged
@@ -115,15 +125,16 @@ func (t *Table) WhilePutting(ref catalog.Ref, put func() error) error {
 	return put()
 }
 
-// IsRunning reports whether a ref has a running or paused delivery. Such a ref is not always pending: see
-// ReviewKept.
+// IsRunning reports whether a ref has a running or paused delivery. Such a ref is not always pending, since
+// the delivery of a tag that the group no longer keeps may continue.
 func (t *Table) IsRunning(ref catalog.Ref) bool { return t.get(ref).delivery != nil }
 
 // CancelDelivery ends the delivery of a ref, if there is one, because its image must not arrive. Unlike
 // Interrupt, it does so even while the tag is being put.
 func (t *Table) CancelDelivery(ref catalog.Ref) { t.edit(ref, (*entry).cancelDelivery) }
 
-// Interrupt makes the delivery of a ref begin again, whether it is running or waits for a permit.
+// Interrupt makes the delivery of a ref begin again, whether it is running or waits for its turn to fetch
+// content. It does not cancel a delivery that is putting its tag.
 func (t *Table) Interrupt(ref catalog.Ref) {
 	t.edit(ref, (*entry).interrupt)
 	t.deps.Queue.Add(queue.KeyOf(ref))
@@ -184,7 +195,7 @@ func (t *Table) ReviewMoved(ref catalog.Ref, newBytesLeft int64) {
 }
 
 // ReviewKept reviews the delivery of a ref after newer tags may have taken its place under subscribe.keep. It
-// may end or demote the delivery.
+// may end the delivery, or demote it, so that it goes last in its priority class.
 //
 // In each repository, one image that the group no longer keeps may continue, and gets its tag. Otherwise
 // nothing would arrive while builds come faster than the link can carry them.
@@ -201,7 +212,8 @@ func (t *Table) ReviewKept(ref catalog.Ref) {
 		return
 	}
 
-	// Only a release that newer tags have displaced may continue.
+	// Only a tag that newer tags have displaced may continue. That excludes signatures and pins, for which
+	// IsRelease is false, and the tags that subscribe.tags does not select.
 	record, _ := view.Record(ref)
 	if record == nil || !catalog.IsRelease(ref.Tag) || !view.SelectedAt(t.deps.Group, ref) {
 		t.CancelDelivery(ref)
@@ -252,8 +264,8 @@ func (t *Table) hasFasterCompetitor(ref catalog.Ref, delivery *activeDelivery) b
 }
 
 // updateFrontRunner notes whether a push has the fewest bytes left among several pushes to its repository. If
-// two have the same number, the newer one wins. Earlier builds do not take part. The front runner is preferred
-// on the link: see Rank.
+// two have the same number, the newer one wins. Demoted deliveries do not take part. Table.Rank prefers the
+// front runner on the link.
 func (t *Table) updateFrontRunner(ref catalog.Ref, delivery *activeDelivery) {
 	if delivery.priority != transferv1.Priority_PRIORITY_PUSH {
 		return
@@ -275,8 +287,9 @@ func (t *Table) updateFrontRunner(ref catalog.Ref, delivery *activeDelivery) {
 	delivery.isFrontRunner.Store(isFrontRunner)
 }
 
-// competitors returns the deliveries that compete with the given delivery: they fetch other releases of the
-// same repository, have bytes left, and will move their tags. The caller must hold t.mu.
+// competitors returns the deliveries that compete with the given delivery: they fetch other images of the same
+// repository, have bytes left, and will move their tags. Signatures and pins do not compete. The caller must
+// hold t.mu.
 func (t *Table) competitors(ref catalog.Ref, delivery *activeDelivery) map[catalog.Ref]*activeDelivery {
 	found := map[catalog.Ref]*activeDelivery{}
 	for otherRef, other := range t.deliveries {
@@ -289,8 +302,8 @@ func (t *Table) competitors(ref catalog.Ref, delivery *activeDelivery) map[catal
 	return found
 }
 
-// hasDeliveredNewer reports whether this site has delivered a release of the same repository that is newer
-// than the given record, and has another image.
+// hasDeliveredNewer reports whether this site has delivered a tag of the same repository that is newer than
+// the given record, and has another image. Signatures and pins do not count.
 func (t *Table) hasDeliveredNewer(than *catalogv1.Record) bool {
 	view := t.deps.Desired
 	for record := range view.Catalog().Repository(than.GetRepository()) {

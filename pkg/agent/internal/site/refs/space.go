@@ -15,11 +15,11 @@ import (
 // ref that needs the least space keeps trying, and its content stays in the spool. The refs that need at least
 // as much space wait until the registry has accepted it.
 
-// shortageTimeout is how long a Shortage blocks other refs if its own ref is not tried again.
+// shortageTimeout is how long a ShortageError blocks other refs if its own ref is not tried again.
 const shortageTimeout = 3 * queue.BackoffMax
 
-// ShortageError records that the registry had no space for a ref. It is also an error, which explains why another
-// ref is not tried.
+// ShortageError records a shortage: the registry had no space for a ref. It is also an error, which explains
+// why another ref is not tried.
 type ShortageError struct {
 	// Ref is the ref that the registry has refused.
 	Ref catalog.Ref
@@ -45,7 +45,7 @@ func (s ShortageError) blocks(ref catalog.Ref, bytes int64) bool {
 
 // NoteShortage notes that a project of the registry had no space for a ref. An empty project stands for the
 // whole registry. For each project, the table keeps the shortage of the ref that needs the least space. The
-// shortage ends when that ref is no longer refused.
+// shortage ends when that ref is no longer refused. NoteShortage does nothing if the ref is not pending.
 func (t *Table) NoteShortage(project string, shortage ShortageError) {
 	t.apply(shortage.Ref, keepState, func(p *treev1.PendingRef) {
 		p.Refused = true

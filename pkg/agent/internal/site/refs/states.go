@@ -13,7 +13,15 @@ import (
 )
 
 // The states of a ref that is not synced, as they appear in its report. A synced ref has no report.
-// pkg/agent/DESIGN.md describes the states.
+//
+//   - Waiting: the ref waits for an attempt, or for an event.
+//   - Delivering: an attempt is running.
+//   - Failed: the last attempt has failed, and will be repeated.
+//   - Held: the tag may not move yet, because of a rollout or a freeze.
+//   - Drifted and Accepted: the tag differs from its record, and stays so. Accepted means that this is allowed.
+//   - Unpublished: this registry of headquarters has a push or a deletion that the catalog does not have yet.
+//
+// pkg/agent/DESIGN.md has the details.
 const (
 	Waiting     = string(states.Waiting)
 	Delivering  = string(states.Delivering)
@@ -32,8 +40,8 @@ type transition struct {
 	from func(state string) bool
 	// to is the new state. If it is empty, a pending ref keeps its state, and a synced ref becomes Waiting.
 	to string
-	// skipped means that the ref leaves the order of tags, so that newer tags do not wait for it. See
-	// order.go.
+	// skipped means that newer tags of the repository no longer wait for this ref. Normally, tags are put
+	// oldest first.
 	skipped bool
 }
 
@@ -53,8 +61,9 @@ var (
 	toDelivering = transition{from: isAny, to: Delivering}
 )
 
-// waits maps each event to the transition of a ref that begins to wait for the event. pkg/agent/DESIGN.md has
-// the same table, with explanations.
+// waits maps each event to the transition of a ref that begins to wait for the event. For example, a ref that
+// waits for the end of a freeze (queue.Thaw) becomes Held. pkg/agent/DESIGN.md has the same table, with
+// explanations.
 var waits = map[queue.Event]transition{
 	queue.Timeout:    keepState,
 	queue.Recovery:   {from: isPending, to: Failed, skipped: true},
@@ -110,7 +119,8 @@ func (t *Table) changedReport(ref catalog.Ref, old *treev1.PendingRef, change fu
 
 	change(report)
 
-	// Drop the translatable form of the reason if it belongs to an earlier reason, or if Trouble already contains it.
+	// Drop the translatable form of the reason if it belongs to an earlier reason, or if the report's cause
+	// (Trouble) already contains it.
 	if report.ReasonSentence.GetText() != report.Reason || report.Trouble.GetSummary() == report.Reason {
 		report.ReasonSentence = nil
 	}

@@ -15,16 +15,21 @@ import (
 
 // Stored is the persistent part of a ref's state. It records what this site did last with the tag.
 //
-// Base is the digest that this site last delivered, published or found correct. It is the base of the
-// three-way merge in package reconcile. Intent is a digest that this site is about to put. It is stored first,
-// so that the site recognizes its own change after a crash.
+// Base is the digest that this site last delivered, published or found correct, and BaseRevision is the
+// revision of that record. Package reconcile compares Base with the record and with the registry, to find out
+// which of them has changed. Intent is a digest that this site is about to put. It is stored first, so that
+// the site recognizes its own change after a crash.
+//
+// For example, to move a tag from A to B, a worker calls Intend (Base is A, Intent is B), puts the tag, and
+// calls MarkDelivered (Base is B, Intent is empty).
 type Stored struct {
 	store.RefState
 	// Known is false if nothing is stored for the ref.
 	Known bool
 }
 
-// IsOld reports whether the image was in the registry before the agent was installed. See old_tags.go.
+// IsOld reports whether the image was in the registry before the agent was installed. Existing marks such a
+// tag until its digest is read. After that, it has a base that came from no record.
 func (st Stored) IsOld() bool {
 	hasBaseWithoutRecord := st.Base != "" && st.BaseRevision == 0 && st.Intent == ""
 	return st.Existing || hasBaseWithoutRecord
@@ -51,8 +56,10 @@ func (st Stored) IsRollbackTarget(digest string) bool {
 	return slices.Contains(strings.Fields(st.Earlier), digest)
 }
 
-// earlierAfter returns the new value of st.Earlier for a tag that has moved to digest. hasReleases reports
-// whether the tag's record has releases. Without them, the tag can't be rolled back, and the result is empty.
+// earlierAfter returns the new value of st.Earlier for a tag that has moved to digest. Earlier lists the
+// digests to which a rollback can return the tag, newest first and separated by spaces. hasReleases means that
+// the tag's record has staged or promoted images. Without them, the tag can't be rolled back, and the result
+// is empty.
 func (st Stored) earlierAfter(digest string, hasReleases bool) string {
 	if !hasReleases {
 		return ""
@@ -99,7 +106,8 @@ func (t *Table) Each(yield func(catalog.Ref, Stored) bool) error {
 	})
 }
 
-// Unlisted returns at most limit refs that this site has delivered, and for which snap has no record.
+// Unlisted returns at most limit refs that this site has delivered, and for which snap has no record. limit
+// must be positive.
 func (t *Table) Unlisted(snap *catalog.Snapshot, limit int) (list []catalog.Ref, err error) {
 	err = t.Each(func(ref catalog.Ref, st Stored) bool {
 		_, listed := snap.Get(ref)
@@ -129,7 +137,8 @@ func (t *Table) EachOf(repo string, yield func(tag string, st Stored) bool) erro
 	})
 }
 
-// HasTags reports whether a repository has any tag in the registry, according to the stored states.
+// HasTags reports whether a repository has any tag in the registry, according to the stored states. An old tag
+// counts only after its digest was read.
 func (t *Table) HasTags(repo string) (has bool, err error) {
 	err = t.EachOf(repo, func(_ string, st Stored) bool {
 		has = st.Base != "" || st.Intent != ""
@@ -158,6 +167,7 @@ func (t *Table) IsRepositoryInUse(repo string) (bool, error) {
 		return true, nil
 	}
 	for record := range t.deps.Desired.Catalog().Repository(repo) {
+		// A tombstone is the record of a deleted tag.
 		if !catalog.Tombstone(record) {
 			return true, nil
 		}
@@ -231,9 +241,9 @@ func (t *Table) MarkDelivered(wanted *catalogv1.Record, since time.Time) error {
 	return nil
 }
 
-// MarkReturned stores that a frozen tag has returned to the image of the record wanted, which it had before a
-// rollout. The stored revision does not change, so the record in the catalog still counts as new. since is as
-// for MarkDelivered.
+// MarkReturned stores that a frozen tag points to the image of the record wanted, such as the image that it
+// had before a rollout. The stored revision does not change, so the record in the catalog still counts as new.
+// The tag was seen to match after the time since.
 func (t *Table) MarkReturned(wanted *catalogv1.Record, since time.Time) error {
 	previous, err := t.Stored(catalog.RefOf(wanted))
 	if err != nil {
@@ -243,8 +253,8 @@ func (t *Table) MarkReturned(wanted *catalogv1.Record, since time.Time) error {
 	return t.setBase(wanted, store.RefState{BaseRevision: previous.BaseRevision, Epoch: previous.Epoch, At: since})
 }
 
-// setBase stores st with the digest of the record wanted as its base. It also ends the ref's delegation and
-// dispute.
+// setBase stores st with the digest of the record wanted as its base. The tag is settled then, so setBase also
+// forgets that another member delivers it (delegation), and that its digest was unexplained (dispute).
 func (t *Table) setBase(wanted *catalogv1.Record, st store.RefState) error {
 	st.Base = catalog.TagDigest(wanted)
 	if st.Base != "" && desired.IsIndex(wanted.GetTarget()) {

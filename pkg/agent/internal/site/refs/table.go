@@ -73,12 +73,13 @@ type Deps struct {
 type Table struct {
 	// Written is set when this site has changed a tag, or has found a tag to be correct.
 	Written wait.Notifier
-	// OldChanged is set when the set of old images may have changed. See old_tags.go.
+	// OldChanged is set when the set of old images may have changed. These are the images that were in the
+	// registry before the agent was installed.
 	OldChanged wait.Notifier
 
 	deps Deps
 
-	// repairMu makes the change of a repair in the store and in memory one step.
+	// repairMu makes it one step to open or close a repair of lost content, in the store and in memory.
 	repairMu sync.Mutex
 
 	// imageStoredAt is when the registry last stored a complete new image. It is nil until NoteStored is
@@ -107,9 +108,11 @@ type Table struct {
 	// the ref's entry.
 	seenNotes, pushNotes, effortNotes, deletionNotes lru.Cache[catalog.Ref, struct{}]
 
-	// order has the pending releases, sorted by repository and age. See order.go.
+	// order has the pending tags, sorted by repository and age. A site puts the tags of a repository oldest
+	// first. See order.go.
 	order sorted.Set[*orderItem]
-	// movedTags are the moved tags whose earlier builds demoteEarlierBuilds has not demoted yet.
+	// movedTags are the pending tags, such as "main", that have moved to a new image since the last
+	// SetReached. That call lowers the rank of the builds that they pointed to before.
 	movedTags []*orderItem
 	// expectsOlder means that older records may not be pending yet. See ExpectOlder.
 	expectsOlder bool
@@ -126,8 +129,8 @@ type Table struct {
 	reached uint64
 	// epochChecksum identifies the epoch of the catalog to which that revision belongs.
 	epochChecksum uint32
-	// received is the part of the subscription whose records the group has received. It is nil if that is all
-	// of it.
+	// received has the patterns of the subscribed repositories whose records the group has received. It is nil
+	// if the group has received all of them.
 	received *catalogv1.Scope
 	// deferredReport describes the deferred records as of the last SetReached. It is nil if there were none.
 	deferredReport *treev1.Deferred
@@ -145,14 +148,14 @@ type entry struct {
 	pending *treev1.PendingRef
 	// unpublished is a change of the tag in this registry that the catalog does not have yet.
 	unpublished *unpublished
-	// orderItem is the ref's place in the order of tags. See order.go.
+	// orderItem is the ref's element of Table.order. It is nil if the ref is not in the order.
 	orderItem *orderItem
-	// skipped means that the ref has left the order of tags, although it is pending.
+	// skipped means that newer tags of the repository do not wait for this ref, although it is pending.
 	skipped bool
 	// lacksDiskRoom means that the last attempt failed with a causes.NoRoomError.
 	lacksDiskRoom bool
-	// demotedRevision is the pending revision if that is an earlier build, and 0 otherwise. See
-	// earlier_builds.go.
+	// demotedRevision is the pending revision if its content goes last because a newer build should go first,
+	// and 0 otherwise. See earlier_builds.go.
 	demotedRevision uint64
 	// delivery is the running or paused delivery.
 	delivery *activeDelivery
@@ -180,7 +183,8 @@ type entry struct {
 	seen *seenRecord
 	// lastPush is the notified push with the latest push time.
 	lastPush *notedPush
-	// clientPush is like lastPush, but ignores the puts of this agent. See overwritten.go.
+	// clientPush is the notified push with the latest push time that was not a put of this agent. See
+	// overwritten.go.
 	clientPush *notedPush
 	// lastNotified is the push whose notification arrived last.
 	lastNotified *notedPush

@@ -26,8 +26,8 @@ type Change struct {
 	Digest string
 	// At is the time of the change. It is zero if that is not known.
 	At time.Time
-	// Referrers means that the tag matches its record, but that the image has referrers which the record
-	// lacks.
+	// Referrers means that the tag matches its record, but that the image has referrers, such as signatures,
+	// which the record lacks.
 	Referrers bool
 	// Unread means that the agent could not read the tag from the registry.
 	Unread bool

@@ -57,7 +57,8 @@ func (t *Table) Await(ref catalog.Ref, wait *Wait) {
 
 	tr := waits[wait.For]
 	t.apply(ref, tr, func(p *treev1.PendingRef) {
-		// After a wait for a permit, the same attempt continues. So an existing reason stays.
+		// A permit is the queue's permission to fetch content. After a wait for it, the same attempt
+		// continues. So an existing reason stays.
 		if wait.For == queue.Permit {
 			if p.Reason == "" {
 				p.Reason, p.ReasonSentence = sentence.Fields(wait.Reason)
@@ -70,8 +71,8 @@ func (t *Table) Await(ref catalog.Ref, wait *Wait) {
 		p.NextAttempt = nil
 		p.Reason, p.ReasonSentence = sentence.Fields(wait.Reason)
 
-		// A ref that leaves the order of tags was stopped by other refs, so its own failure may not be over, and its
-		// count of attempts stays.
+		// tr.skipped means that newer tags no longer wait for this ref. Such a ref was stopped by other refs,
+		// so its own failure may not be over, and its count of attempts stays.
 		if !tr.skipped {
 			p.Attempts = 0
 		}
@@ -81,6 +82,7 @@ func (t *Table) Await(ref catalog.Ref, wait *Wait) {
 		if tr.to == Held {
 			p.Digest = wait.Digest
 			p.Refused = false
+			// Pushed means that somebody has changed the tag at this site while a rollout changes it.
 			p.Pushed = wait.For == queue.RolloutEnd
 		}
 	})

@@ -43,7 +43,8 @@ func (l *Lookup) IsAgentSilent() bool {
 	return l.IsSilent() && !route.HasCause(l.Err, func(*treev1.Trouble) bool { return true })
 }
 
-// LookUpAt asks another member what its registry serves under a ref.
+// LookUpAt asks another member what its registry serves under a ref. It uses a publish request with the field
+// Look, which publishes nothing. actor is the user on whose behalf it asks.
 func (r *Registries) LookUpAt(
 	ctx context.Context, site string, ref catalog.Ref, actor string,
 ) (*adminv1.PublishResponse, error) {
@@ -71,8 +72,11 @@ func (r *Registries) LookUpAtAll(ctx context.Context, ref catalog.Ref, actor str
 }
 
 // FindAtOtherMaster looks for an image in the other registries of headquarters, and returns it with its
-// referrers. The result has no descriptor if no other registry has the complete image. unanswered is then not
-// nil if a registry gave no final answer, and so may still have the image.
+// referrers, such as signatures. There are three results:
+//
+//   - A target with a descriptor: another registry has the complete image.
+//   - No descriptor, and unanswered is nil: no other registry can provide it.
+//   - No descriptor, and unanswered is an error: a registry gave no final answer, and may still have the image.
 func (r *Registries) FindAtOtherMaster(
 	ctx context.Context, repo, digest string,
 ) (_ catalog.Target, unanswered error) {

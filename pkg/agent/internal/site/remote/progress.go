@@ -21,6 +21,7 @@ const progressTimeout = 5 * time.Second
 // if the leader can't be asked. delivered is true if the member's registry has the ref.
 func (r *Registries) ProgressOf(ctx context.Context, ref catalog.Ref, site string) (progress string, delivered bool) {
 	roster := r.Node.Roster()
+	// IsRoot means that this member is the leader. RootAddr is the leader's address.
 	if roster.IsRoot {
 		return progressIn(r.reportedState(ref, site), site)
 	}

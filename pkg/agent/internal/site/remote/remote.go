@@ -25,8 +25,9 @@ type Registries struct {
 	Router  *route.Router
 }
 
-// Unread returns the registries of headquarters that can't be read now. It returns nil while the group has no leader,
-// because all reports are out of date then.
+// Unread returns the registries of headquarters that may have pushes which the group does not know. Such a
+// registry can't be read now, or it is only polled, because it sends no notifications. Unread returns nil
+// while the group has no leader, because all reports are out of date then.
 func Unread(router *route.Router) []*treev1.UnreadRegistry {
 	if router.WhyNoLeader() != "" {
 		return nil

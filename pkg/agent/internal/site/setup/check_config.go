@@ -30,6 +30,7 @@ import (
 // that the configuration names, but writes nothing and connects to nothing. If anyTime is true, it accepts a
 // certificate that has expired or is not valid yet.
 func Check(cfg *config.Config, anyTime bool) error {
+	// Only the errors matter here, so the arguments that only a running agent has are nil.
 	id, identityErr := LoadIdentity(nil, cfg, anyTime, nil)
 	_, certErr := LoadHTTPCert(cfg)
 	_, accessErr := LoadRegistryAccess(cfg, id, nil, slog.New(slog.DiscardHandler))
@@ -161,7 +162,8 @@ func checkRegistryConfig(r config.Registry) error {
 // running agent has.
 func checkTreeConfig(cfg *config.Config) error {
 	treeConfig := ConfiguredTree(cfg)
-	treeConfig.Incarnation = "unknown" // the real one is in the data directory
+	// The incarnation is the ID of the agent's data. The real one is in the data directory.
+	treeConfig.Incarnation = "unknown"
 	treeConfig.Dial = func(context.Context, string) (grpc.ClientConnInterface, error) {
 		return nil, errors.New("not connected")
 	}

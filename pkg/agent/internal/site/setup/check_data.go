@@ -18,12 +18,15 @@ import (
 //
 // CheckData ignores data that can't be read. The agent reports that when it starts.
 func CheckData(dataDir, site string, foundsGroup bool) error {
+	// An incarnation is the ID of an agent's store. members maps the incarnations in the raft log to the names
+	// of their sites.
 	members, err := tree.MembersIn(dataDir)
 	if errors.Is(err, tree.ErrInUse) {
 		return fmt.Errorf("an agent uses the data directory %s; stop it first, or choose another one with --data-dir", dataDir)
 	}
 
 	incarnation, storeErr := store.IncarnationIn(filepath.Join(dataDir, "store"))
+	// An error of either read means that the data can't be judged.
 	if err != nil || storeErr != nil {
 		return nil
 	}

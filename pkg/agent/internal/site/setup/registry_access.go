@@ -105,7 +105,7 @@ func LoadRegistryAccess(
 const openSinceKey = "registry-open"
 
 // RegistryOpenSince returns since when everybody can push to the embedded registry. That is the first start of
-// the agent that found the registry open. It returns the zero time if a push needs a login. It updates the
+// the agent at which a push needed no login. It returns the zero time if a push needs a login. It updates the
 // stored time when the configuration has changed.
 func RegistryOpenSince(cfg *config.Config, s naming.Store) (since time.Time, err error) {
 	if err := s.ReadValue(openSinceKey, &since); err != nil {
@@ -123,8 +123,8 @@ func RegistryOpenSince(cfg *config.Config, s naming.Store) (since time.Time, err
 	return since, s.WriteValue(openSinceKey, since)
 }
 
-// CheckUsers returns an error if the file of registry.auth.htpasswd can't be read or parsed. file may be
-// empty.
+// CheckUsers returns an error if the file of registry.auth.htpasswd can't be read or parsed. It returns nil if
+// file is "".
 func CheckUsers(file string) error {
 	if file == "" {
 		return nil

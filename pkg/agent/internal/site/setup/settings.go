@@ -13,6 +13,7 @@ import (
 )
 
 // NeedsRestart reports whether cfg differs from the active configuration in a key that a reload can't change.
+// A reload changes only limits.download and limits.upload. Faults is not a key, so it is ignored, too.
 func NeedsRestart(active, cfg *config.Config) bool {
 	current := *active
 	next := *cfg
@@ -23,7 +24,8 @@ func NeedsRestart(active, cfg *config.Config) bool {
 }
 
 // DifferentSetting returns the first key in which this site's configuration file differs from the group's
-// active settings. It returns "" if there is no difference.
+// active settings. The result is a text for people. It is "" if there is no difference, or if the group has no
+// settings yet.
 func DifferentSetting(cfg *config.Config, view *desired.View) string {
 	active := groupconfig.Configured(view.Catalog().Settings())
 	own := desired.Settings(cfg)
@@ -57,6 +59,7 @@ func MemberIgnoringTags(cfg *config.Config, view *desired.View) string {
 	}
 
 	for _, m := range snap.Members() {
+		// A member has an incarnation, the ID of its data, once it has run.
 		isActive := m.GetIncarnation() != "" && !m.GetRemoved()
 		if isActive && m.GetLevel() < feature.Lifecycle && m.GetSite() != cfg.Site {
 			return m.GetSite()

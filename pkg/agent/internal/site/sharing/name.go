@@ -32,10 +32,13 @@ func chooseName(site, current string, others []*catalogv1.Member, results map[st
 		hasAbsentHolder bool
 	)
 	for _, m := range others {
+		// The catalog has each member's storage name with a suffix for its layout. StorageWord removes that
+		// suffix.
 		name := desired.StorageWord(m.GetShared())
 		result := results[m.GetSite()]
 		switch {
 		case result.member == nil:
+			// The member was not asked, or did not answer.
 			hasAbsentHolder = hasAbsentHolder || name == current
 		case result.isShared:
 			votes[name]++
@@ -62,6 +65,7 @@ func chooseName(site, current string, others []*catalogv1.Member, results map[st
 	case len(configured) > 0:
 		return slices.Min(configured)
 	case isAlone && !hasAbsentHolder:
+		// No other member uses this registry, and none that is absent may do so.
 		return ""
 	case len(usable) > 0:
 		return slices.Min(usable)

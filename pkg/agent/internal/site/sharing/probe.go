@@ -144,7 +144,8 @@ func (d *Detector) recheckIfShared(site string) {
 	}
 }
 
-// self returns the description of this member for a probe and its answer.
+// self returns the description of this member for a probe and its answer. Layout is equal at members that have
+// the same registry.names and subscribe.platforms.
 func (d *Detector) self() *adminv1.RegistryUser {
 	return &adminv1.RegistryUser{Site: d.Config.Site, Shared: d.Config.Registry.Shared, Layout: desired.Layout(d.Config)}
 }

@@ -111,9 +111,9 @@ func Open(deps Deps) (*Detector, error) {
 	return d, nil
 }
 
-// Check probes the members that have not been asked yet, or whose result is outdated. A worker calls it before
-// it decides about a tag. If the registry refuses the blob, the worker continues with the known name, since a
-// full registry must still have its old tags removed.
+// Check probes the members that have not been asked yet, or whose result is outdated. It does nothing if
+// registry.shared is configured. A worker calls it before it decides about a tag. If the registry refuses the
+// blob, the worker continues with the known name, since a full registry must still have its old tags removed.
 func (d *Detector) Check(ctx context.Context) { d.checkAfter(ctx, time.Time{}) }
 
 // Recheck is like Check, but it also probes the members whose result is older than recheckEvery. It is for a
@@ -206,8 +206,9 @@ func (d *Detector) probeDue(ctx context.Context) error {
 	return d.probe(ctx, d.membersWith(isDue))
 }
 
-// isOutdated reports whether a member has announced a new name that contradicts the probe result. The member
-// may have changed its registry while the two members could not reach each other. d.mu must be held.
+// isOutdated reports whether a member has announced a new storage name (Member.Shared) that contradicts the
+// probe result. The member may have changed its registry while the two members could not reach each other.
+// d.mu must be held.
 func (d *Detector) isOutdated(m *catalogv1.Member, result probeResult) bool {
 	sameName := d.name != "" && desired.StorageWord(m.GetShared()) == d.name
 	return result.member != nil && m.GetShared() != result.announcedName && sameName != result.isShared
@@ -278,6 +279,9 @@ func (d *Detector) announce() {
 	own := d.self()
 	sharing := desired.Sharing{Name: desired.StorageName(d.Config, d.name), Probed: map[string]bool{}}
 	for site, result := range d.results {
+		// If both members have configured registry.shared, those names decide. Otherwise the probe does.
+		// Members with different layouts (registry.names and subscribe.platforms) can't use each other's
+		// images, so they do not count as sharing.
 		bothConfigured := own.GetShared() != "" && result.member.GetShared() != ""
 		if result.member != nil && !bothConfigured {
 			sharing.Probed[site] = result.isShared && result.member.GetLayout() == own.GetLayout()

@@ -11,7 +11,9 @@ import (
 )
 
 // Claim is a reservation of disk space for blobs that will be written to a repository of the embedded
-// registry.
+// registry. A delivery claims the space before it fetches the blobs. The reservation shrinks as they are
+// written (Disk.Progress). If the disk is too full, a claim can revoke the claims of less important deliveries
+// (Disk.preempt).
 type Claim struct {
 	Repo string
 	// Missing maps the digest of each blob to the number of its bytes that the registry does not have yet.
@@ -144,9 +146,9 @@ func (c *Claim) outranks(other *Claim) bool {
 }
 
 // bytesAhead returns the total size of the unfinished blobs that c can wait for. These are the blobs of the
-// deliveries that c does not outrank.
+// deliveries that c does not outrank. It returns 0 if all of them are stalled.
 //
-// It returns 0 for a claim without a rank, which belongs to a push or an import. Such an operation fails
+// It also returns 0 for a claim without a rank, which belongs to a push or an import. Such an operation fails
 // instead of trying again, so it can't wait.
 func (d *Disk) bytesAhead(c *Claim) (bytes int64) {
 	if c.Rank == nil {
@@ -267,8 +269,8 @@ func (d *Disk) Progress(digest string, unwritten int64) {
 }
 
 // isUploading reports whether an unfinished upload in the registry may belong to a delivery, and so must not
-// be removed. An upload that only waits to be resumed loses this protection when more than half of the reserve
-// is used.
+// be removed. An upload that only waits to be resumed loses this protection when more than half of the disk's
+// reserve, the space that is kept free for the agent, is used.
 func (d *Disk) isUploading(repo, id string) bool {
 	if slices.ContainsFunc(d.allClaims(), func(c *Claim) bool { return c.Repo == repo }) {
 		return true

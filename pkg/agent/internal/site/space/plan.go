@@ -44,6 +44,7 @@ func planReclaim(shortfall, idleSpool int64, reclaimable registry.Reclaimable) (
 	plan.spoolBytes = min(shortfall, idleSpool)
 	shortfall -= plan.spoolBytes
 
+	// Expendable is the size of the images that only the holds for undo protect.
 	if shortfall > 0 && reclaimable.Expendable > 0 {
 		plan.releaseUndoHolds = true
 		shortfall -= reclaimable.Expendable

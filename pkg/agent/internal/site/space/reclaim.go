@@ -14,6 +14,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
+// This file frees disk space: for a claim that does not fit (makeRoom), in the background (Run), and for an
+// agent that can't write its databases (FreeForAgent).
+//
+// The "reserve" is the part of a disk that is kept free for the agent, and the "room" is the free space beyond
+// it. A "shortfall" is the number of bytes by which a claim does not fit. A "pull on demand" fetches an image
+// that the group does not keep into the spool, because a client has asked for it.
+
 const (
 	// shortGrace replaces the setting registry.gc.grace while space is short. It is long enough to cover the
 	// pause between two requests of a pull.
@@ -48,8 +55,11 @@ func (d *Disk) makeRoom(ctx context.Context, c *Claim, try func() (shortfall int
 }
 
 // reclaimFor is one round of makeRoom. It takes the cheapest steps first: it collects garbage, ends pulls on
-// demand, revokes claims of a lower rank, and only then shrinks the spool and removes images. With an error,
-// mayRetry reports whether a second round may succeed.
+// demand, revokes claims of a lower rank, and only then shrinks the spool and removes images.
+//
+// If the claim does not fit, the error is a *causes.NoRoomError. Its field InTransit means that blobs in
+// transit take the space, so that a later attempt may succeed. With an error, mayRetry reports whether a
+// second round may succeed.
 func (d *Disk) reclaimFor(
 	ctx context.Context, claim *Claim, try func() int64, isSecondRound bool,
 ) (mayRetry bool, err error) {
@@ -70,6 +80,7 @@ func (d *Disk) reclaimFor(
 		// Garbage that has survived the grace period is in use, and can't be freed.
 		reclaimable.Garbage = 0
 	}
+	// missing is the part of the shortfall that no plan can free.
 	plan, missing := planReclaim(shortfall, idle, reclaimable)
 
 	// Pulls on demand give way first. The caller tries again when their blobs can leave the spool.
@@ -171,8 +182,8 @@ func (d *Disk) reclaimOptions() registry.ReclaimOptions {
 	return options
 }
 
-// measureReclaimable returns how many bytes the registry could free, including those that only expendable
-// holds protect.
+// measureReclaimable returns how many bytes the registry could free. That includes the images that are
+// protected only by expendable holds, which may be released to make room.
 func (d *Disk) measureReclaimable(ctx context.Context) (registry.Reclaimable, error) {
 	holds, err := d.Holds.Expendable()
 	if err != nil {
@@ -219,6 +230,7 @@ func (d *Disk) Run(ctx context.Context) {
 
 // tidy collects garbage if little space is left. It also shrinks the spool if that has grown into the reserve.
 func (d *Disk) tidy(ctx context.Context, isShort bool) {
+	// Shrink(0) evicts only as much as the spool needs to fit on its disk.
 	defer d.Spool.Shrink(0)
 	if d.Registry == nil {
 		return
@@ -256,7 +268,8 @@ func (d *Disk) FreeForAgent(ctx context.Context) {
 		return
 	}
 
-	// Next remove unfinished uploads. Without a catalog, Reclaim removes nothing else.
+	// Next remove unfinished uploads, even those that a delivery would continue. Without a catalog, Reclaim
+	// removes nothing else.
 	options := d.reclaimOptions()
 	options.Uploading = nil
 	_ = d.Registry.Reclaim(ctx, options)
@@ -265,6 +278,7 @@ func (d *Disk) FreeForAgent(ctx context.Context) {
 	if hasEnough() || d.Config.Headquarters() {
 		return
 	}
+	// IgnoreKeep makes the registry collect garbage without asking the agent which images are still needed.
 	options.IgnoreKeep = true
 	reclaimable, err := d.Registry.Reclaimable(ctx, options, func(_, _ string) bool { return false })
 	plan, missing := planReclaim(shortfall(), 0, reclaimable)

@@ -35,7 +35,7 @@ const (
 	// with it don't overflow.
 	unlimited = math.MaxInt64 / 4
 	// maxAlwaysAdmitted is the size up to which the agent's own uploads are admitted even on a full disk. The
-	// agent must be able to upload its marker and its probes.
+	// agent must be able to upload its marker, and the small blobs with which it detects a shared registry.
 	maxAlwaysAdmitted = 4 << 10
 )
 

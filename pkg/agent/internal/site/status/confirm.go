@@ -15,8 +15,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
-// A site's last report may be outdated. This file corrects a verdict with newer information: the verdict of an agent that
-// is nearer to the site, or the site's own answer about what its registry serves now.
+// A Verdict is the state of a ref at a site, as an agent (the "reader") derives it from the site's last
+// report. That report may be outdated. This file corrects a verdict with newer information of two kinds:
+//
+//   - A "hop" is the verdict of an agent that is nearer to the site, or of the site itself. See withHop.
+//   - An "answer" is what the site has just replied when it was asked what its registry serves. Its type is
+//     trust.Receipt. See withAnswer.
+//
+// In a verdict, Want is the digest that the tag should point to, and Digest is the one that it does point to.
 
 // IsConfirmable reports whether it is worth asking the site to confirm the verdict. That is the case if, by
 // its report, the site should serve the ref or may still serve it, since its registry may have changed since
@@ -48,7 +54,8 @@ func (v Verdict) withHop(hop *adminv1.WhyHop, group Group) Verdict {
 	v.Digest = hop.GetDigest()
 	v.Pending = nil
 
-	// Check a claim that the ref is delivered against the reader's own record.
+	// If the hop says that the ref is delivered, check that against the reader's own record. Live means that
+	// the agent has answered just now, so that the hop is not taken from an earlier report.
 	servesOther := hop.GetLive() && hop.GetReason() == "" && v.Digest != "" && v.Digest != v.Want
 	switch {
 	case state != states.Delivered:
@@ -70,7 +77,8 @@ func (v Verdict) withHop(hop *adminv1.WhyHop, group Group) Verdict {
 // outranksHop reports whether the reader's verdict must be kept, whatever state another agent has found.
 func (v Verdict) outranksHop(hop *adminv1.WhyHop) bool {
 	if v.Cause == Cloned {
-		return true // it does not matter which of the two agents has answered
+		// Two agents use the name of this site, so it does not matter which of them has answered.
+		return true
 	}
 	if v.State == states.Unsubscribed && states.Of(hop) != states.Unknown {
 		return true
@@ -81,7 +89,7 @@ func (v Verdict) outranksHop(hop *adminv1.WhyHop) bool {
 }
 
 // withAnswer compares the digest that a site is expected to serve with the site's own answer, and corrects the
-// verdict if they differ. reader is the group of the agent that asks.
+// verdict if they differ. readerGroup is the group of the agent that asks.
 func (v Verdict) withAnswer(answer trust.Receipt, readerGroup string) Verdict {
 	expected := v.Digest
 	served := ServedDigest(answer)
@@ -118,7 +126,8 @@ func (v Verdict) withAnswer(answer trust.Receipt, readerGroup string) Verdict {
 		return v
 	}
 
-	// The site serves another digest than expected, or none. Find out why.
+	// The site serves another digest than expected, or none. Find out why. rec is the record as it applies to
+	// the site's group, and its history has the digests that the tag had before.
 	v.Digest = served
 	rec := catalog.Project(v.record, v.site.GetGroup())
 	wasDelivered := served == rec.GetTarget().GetDigest() || slices.Contains(rec.GetHistory(), served)
@@ -132,8 +141,9 @@ func (v Verdict) withAnswer(answer trust.Receipt, readerGroup string) Verdict {
 	case catalog.Optional(rec):
 		expired := causes.Expired(catalog.RefOf(rec), true)
 		if catalog.Tombstone(v.record) {
+			// The record is that of a deleted tag, so there is nothing to undo. Remove the suggested fix.
 			expired.Mend = ""
-			expired.MendSentence = nil // there is nothing to undo
+			expired.MendSentence = nil
 		}
 		return answered(states.Expired, nil, expired)
 	case answer.Accepted:
@@ -147,7 +157,7 @@ func (v Verdict) withAnswer(answer trust.Receipt, readerGroup string) Verdict {
 }
 
 // otherImageProblem describes a site that has delivered another image than headquarters has published, or none
-// at all. served is the digest that the site serves, and reader is the group of the agent that asks.
+// at all. served is the digest that the site serves, and readerGroup is the group of the agent that asks.
 func otherImageProblem(site *treev1.SiteHealth, served, readerGroup string) *treev1.Trouble {
 	summary := sentence.New("other-image", "the site itself says that it shows another image than headquarters published")
 	if served == "" {

@@ -17,7 +17,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// SiteRef returns the verdict in the form that commands display, with a reason that explains it.
+// SiteRef returns the verdict, which is the state of a ref at a site, in the form that commands display. It
+// adds a reason that explains the state to a person. Where there is a problem (the field Trouble), that also
+// suggests a fix.
 func (v Verdict) SiteRef() *adminv1.SiteRef {
 	site := v.site
 	published := v.record.GetPublishedAt()
@@ -30,6 +32,7 @@ func (v Verdict) SiteRef() *adminv1.SiteRef {
 	out.Digest = v.Digest
 	out.Purge = v.Purge
 
+	// The site was asked what it serves. Asked means that it has checked its registry for the answer.
 	if answer := v.answer; answer != nil {
 		out.Confirmed = answer.Asked
 		if ServedDigest(*answer) == answer.Digest && answer.Digest == v.Want {
@@ -90,6 +93,8 @@ func (v Verdict) SiteRef() *adminv1.SiteRef {
 		// These causes add no reason of their own.
 	}
 
+	// For a tag that the group does not want, it matters more whether clients can still pull it. So these two
+	// replace the reason.
 	if onDemand := v.OnDemandReason(); onDemand != nil {
 		SetReason(out, causes.Summary(onDemand))
 	}
@@ -147,6 +152,7 @@ func FillReported(out *adminv1.SiteRef, pending *treev1.PendingRef) {
 	}
 	SetReason(out, reason)
 
+	// Unread means that the agent could not read the tag from its registry at headquarters.
 	if pending.GetUnread() {
 		out.State = string(states.Unknown)
 	}

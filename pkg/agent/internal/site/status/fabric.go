@@ -22,8 +22,9 @@ type Reports interface {
 	Pending(site string, ref catalog.Ref) *treev1.PendingRef
 }
 
-// Fabric is the information that an agent has about its own group and the groups below it. Its methods gather
-// the arguments of Of, so that all callers base their verdicts on the same facts.
+// Fabric is the information that an agent has about its own group and the groups below it. Its methods compute
+// a Verdict, the state of a ref at a site. They gather the arguments of the function Of, so that all callers
+// base their verdicts on the same facts. Most callers use At.
 type Fabric struct {
 	// OwnGroup is the path of the agent's group.
 	OwnGroup string
@@ -60,6 +61,8 @@ func (f Fabric) AtWithReport(report Report, ref catalog.Ref, record *catalogv1.R
 		record = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag}
 	}
 
+	// Signatures under cosign's tags have records of their own. The image counts as delivered only if they are
+	// delivered, too.
 	signatures := f.Desired.Catalog().SignaturesOf(record, awaitedImage(record, report), f.Children)
 	for _, signature := range signatures {
 		signatureReport := f.ReportOf(report.Site, catalog.RefOf(signature))
@@ -76,6 +79,8 @@ func (f Fabric) verdictOf(report Report, record *catalogv1.Record) Verdict {
 	ref := catalog.RefOf(record)
 	health := f.Reports.Group(path)
 
+	// Received has the patterns of the repositories whose records the group has received. It is nil if the
+	// group has all that it has asked for.
 	group := Group{
 		Reader:       f.OwnGroup,
 		Unsubscribed: f.unsubscribedCause(path, record),
@@ -88,14 +93,15 @@ func (f Fabric) verdictOf(report Report, record *catalogv1.Record) Verdict {
 	// read.
 	group.Stored, _ = f.Desired.Catalog().Group(path)
 
-	// If the group keeps fewer tags than the catalog has recorded, only deletions and pins are certain to be
-	// kept.
+	// If the group keeps fewer tags than the catalog has recorded, only deletions (tombstones) and pins are
+	// certain to be kept.
 	if stored, known := snap.Group(path); known && keepsLess(health, stored) {
 		group.KeptSince = func(uint64) bool { return catalog.Tombstone(record) || catalog.IsPin(record) }
 	}
 
-	// A group below may not have asked for the repository yet. It may also have newer records than this agent,
-	// unless this agent is at headquarters.
+	// A group below may not have asked for the repository yet: its demand is what it and the groups below it
+	// subscribe to. It may also have newer records than this agent, unless this agent is at headquarters,
+	// which has no parent.
 	if path != f.OwnGroup {
 		group.Receiving = group.Receiving || !scopeIncludes(health.GetDemand(), ref.Repository)
 		if grouppath.Parent(f.OwnGroup) != "" {
@@ -103,7 +109,8 @@ func (f Fabric) verdictOf(report Report, record *catalogv1.Record) Verdict {
 		}
 	}
 
-	// Only headquarters can be sure that a record is the newest.
+	// A hop is the verdict of an agent that is nearer to the site. To check it, the reader must know that its
+	// record is the newest, and only headquarters can be sure of that.
 	if report.Hop != nil && grouppath.Parent(f.OwnGroup) == "" {
 		current, exists := snap.Get(ref)
 		group.Newest = exists && current.GetRevision() == record.GetRevision()
@@ -154,8 +161,13 @@ func (f Fabric) Wants(group string, ref catalog.Ref) bool {
 	return f.unsubscribedCause(group, record) == None
 }
 
-// unsubscribedCause returns why a group does not want a record: NotSubscribed, NotSelected or NotKept. It
-// returns None if the group wants the record.
+// unsubscribedCause returns why a group does not want a record, or None if it wants the record:
+//
+//   - NotSubscribed: the group does not get the repository.
+//   - NotSelected: subscribe.tags leaves the tag out.
+//   - NotKept: subscribe.keep leaves the tag out, because there are newer ones.
+//
+// A group wants each deletion (tombstone) in a repository that it gets.
 func (f Fabric) unsubscribedCause(group string, record *catalogv1.Record) Cause {
 	ref := catalog.RefOf(record)
 	switch {

@@ -65,6 +65,7 @@ func Finish(now time.Time, links ...Link) (end time.Time, known bool) {
 func Route(
 	limits *budgets.Limits, group string, urgent bool, own Link, above func(group string) Link,
 ) ([]Link, budgets.Route) {
+	// The callback always returns false, so this gets the limits of the group's own link only.
 	own.Limits = limits.To(group, urgent, func(string) bool { return false }).Schedules()
 	links := []Link{own}
 
@@ -79,6 +80,7 @@ func Route(
 		return link.Bytes > 0
 	})
 
+	// Each link above the group's own gets the limits of the whole route.
 	for i := range links[1:] {
 		links[i+1].Limits = route.Schedules()
 	}

@@ -17,6 +17,9 @@ import (
 
 // Leftover describes whether a site still serves a tag that its group no longer wants. Such a tag is called a
 // leftover. Each site reports a limited list of its leftovers.
+//
+// Group.Unsubscribed gives the reason why the tag is not wanted. The group no longer gets the repository
+// (NotSubscribed), subscribe.tags leaves the tag out (NotSelected), or subscribe.keep does (NotKept).
 type Leftover int
 
 // The values of Leftover.
@@ -45,8 +48,10 @@ func isLeftoverReportCurrent(site *treev1.SiteHealth, record *catalogv1.Record, 
 	case report == nil: // an older agent never lists leftovers, so there is nothing to wait for
 		return true
 	case group.Unsubscribed == NotSubscribed:
+		// Followed has the patterns of the repositories that the group got when the site made the list.
 		return !scopeIncludes(report.GetFollowed(), record.GetRepository())
 	case group.Unsubscribed == NotSelected:
+		// FilterSum is the checksum of the subscribe.tags under which the site made the list.
 		return report.GetFilterSum() == tagfilter.Sum(group.Stored.GetKeepRule().GetTags())
 	}
 

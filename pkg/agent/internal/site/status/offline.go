@@ -25,8 +25,9 @@ import (
 const OfflineAfter = 10 * time.Second
 
 // Offline reports whether commands and waves may skip a site. That is the case if the site has been
-// unreachable, or its registry has had an outage, for at least OfflineAfter. sites must include the members of
-// the site's group.
+// unreachable, or its registry has had an outage, for at least OfflineAfter. A read-only registry is not
+// skipped while the member that could replace it is still catching up. sites must include the members of the
+// site's group.
 func Offline(site *treev1.SiteHealth, sites []*treev1.SiteHealth, now time.Time) bool {
 	hasLasted := func(since *timestamppb.Timestamp) bool { return now.Sub(since.AsTime()).Abs() >= OfflineAfter }
 	if states.OfSite(site) == states.Unreachable {

@@ -12,9 +12,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// withPurge replaces the state of the tag by the state of the purge, for a record that purges images. A site
-// counts as purged only if it reports the purge as done. That its tag is deleted is not enough, since an older
-// agent treats a purge as a plain deletion.
+// withPurge is for a record that purges images. It turns the verdict about the record's tag at a site into a
+// verdict about the purge there. The site's report lists each purge, by the revision of its record, as done or
+// as still open.
+//
+// A site counts as purged only if it reports the purge as done. That its tag is deleted is not enough, since
+// an older agent treats a purge as a plain deletion.
 func (v Verdict) withPurge() Verdict {
 	if v.State.Is(states.Unknown, states.NoRegistry) {
 		return v
@@ -26,6 +29,7 @@ func (v Verdict) withPurge() Verdict {
 	site := v.site
 	report := v.site.GetPurges()
 	revision := v.record.GetRevision()
+	// The record deletes the tag, so Delivered means that the tag is gone.
 	isTagDeleted := v.State == states.Delivered
 
 	var open *treev1.OpenPurge
@@ -68,7 +72,7 @@ func (v Verdict) withPurge() Verdict {
 
 // withUnreachedPurge is like withPurge, for a site that gets no records of the repository, so that the purge
 // does not reach it. Such a site matters for the purge only if it may still serve a purged image under a
-// leftover tag.
+// leftover tag, which is a tag that its group no longer wants.
 func (v Verdict) withUnreachedPurge() Verdict {
 	if v.Leftover == LeftoverUnreported {
 		return v.withPurgeState(states.Waiting, states.PurgeWaits, sentence.New("leftover-unreported",

@@ -93,10 +93,10 @@ func workingMember(
 	return nil
 }
 
-// DelivererProblem explains why a member waits for another member, which delivers a ref to their shared
-// storage. reported is the cause that the waiting member has reported. The result is the delivering member's
-// report of the ref. It is nil if reported names no delivering member, or if that member has no problem of its
-// own.
+// DelivererProblem explains why a member waits for another member, the deliverer, which delivers a ref to
+// their shared storage. reported is the cause that the waiting member has reported. The result is the
+// deliverer's report of the ref. It is nil if reported names no deliverer, or if the deliverer has no problem
+// of its own.
 func (f Fabric) DelivererProblem(reported *treev1.Trouble, ref catalog.Ref) *treev1.PendingRef {
 	if reported.GetDeliverer() == "" {
 		return nil

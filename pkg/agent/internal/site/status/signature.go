@@ -12,21 +12,23 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Signatures that are OCI referrers are part of an image's record. But a signature under one of cosign's tags
-// has a record of its own. An image counts as delivered only if these signatures are delivered, too.
+// Signatures that are OCI referrers are part of an image's record. But a signature under one of cosign's tags,
+// such as sha256-HEX.sig, has a record of its own, and so its own Verdict (its state at a site). An image
+// counts as delivered only if these signatures are delivered, too.
 
 // awaitedImage returns the digest of the image whose signatures a site must have. That is the staged image if
 // the site holds one, and otherwise the image that the tag should point to.
 func awaitedImage(record *catalogv1.Record, report Report) string {
 	if !isStaged(record, report) {
+		// ShownBy returns the digest that the group should serve.
 		return catalog.ShownBy(record, report.Site.GetGroup())
 	}
 	releases := record.GetReleases()
 	return releases[len(releases)-1].GetTarget().GetDigest()
 }
 
-// isStaged reports whether the newest release of a record waits for its tag at a site. It returns false if the
-// caller is only interested in the tag.
+// isStaged reports whether the newest of a record's releases (its staged and promoted images) waits for its
+// tag at a site. It returns false if the caller is only interested in the tag.
 func isStaged(record *catalogv1.Record, report Report) bool {
 	if report.TagOnly || len(record.GetReleases()) == 0 {
 		return false
@@ -37,6 +39,7 @@ func isStaged(record *catalogv1.Record, report Report) bool {
 // missingSignature returns the verdict about a signature that a site lacks although it has the image. It
 // returns nil if the site lacks no signature, or does not have the image yet.
 func missingSignature(image Verdict, report Report) *Verdict {
+	// complete is the state in which the site has the whole image.
 	complete := states.Delivered
 	if len(report.Signatures) > 0 && isStaged(image.record, report) {
 		complete = states.Held
@@ -57,6 +60,7 @@ func missingSignature(image Verdict, report Report) *Verdict {
 // does not count as missing, since a site may add its own signatures.
 func isMissing(signature Verdict) bool {
 	isExpected := signature.Want != "" && !signature.State.Is(states.Expired, states.Unknown, states.Unpublished)
+	// DigestUnknown means that the tag points to another image, whose digest the report omits.
 	hasTag := signature.Digest != "" || signature.Pending.GetDigestUnknown()
 	isChanged := signature.State.IsLeftAlone() && hasTag
 	return isExpected && !signature.IsTagCorrect() && !isChanged
