@@ -124,7 +124,8 @@ func (w *Watcher) MaintainAccessTable(ctx context.Context) {
 		}
 
 		usesTable := needsProjects || len(snap.Access().GetPull()) > 0
-		if w.Node.IsRoot() && usesTable {
+		isLeader := w.Node.IsRoot()
+		if isLeader && usesTable {
 			w.storeTable(ctx, snap)
 		}
 
