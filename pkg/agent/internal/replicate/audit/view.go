@@ -7,7 +7,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// isWithinAll reports whether a repository matches all of the scopes.
+// A group's view is the part of the catalog that the group may see. Its scope selects that part: the
+// repositories to which the group and the groups below it subscribe. To check that two catalogs agree about a
+// view, it is enough to compare their digests of it.
 func isWithinAll(scopes []*catalogv1.Scope, repo string) bool {
 	for _, s := range scopes {
 		if !catalog.MatchScope(s, repo) {
@@ -17,8 +19,8 @@ func isWithinAll(scopes []*catalogv1.Scope, repo string) bool {
 	return true
 }
 
-// recordsInView yields the live records that match scope, in the order of refs. It skips the repositories that
-// do not match all scopes in within.
+// recordsInView yields the records that match scope, in the order of refs. It skips tombstones (the records of
+// deleted tags), and the repositories that do not match all scopes in within.
 func recordsInView(
 	snap *catalog.Snapshot, scope *catalogv1.Scope, within []*catalogv1.Scope,
 ) func(func(*catalogv1.Record) bool) {
@@ -43,9 +45,12 @@ func WholeCatalog() *catalogv1.Scope {
 	return &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: []string{"**"}}}}
 }
 
-// ViewDigest returns a digest of a group's view, which is the set of records that the group may see. Two
-// catalogs with the same records have the same digest. If the group has a partial catalog, only the records
-// that it keeps count. The scopes in within limit the digest to some repositories.
+// ViewDigest returns a digest of a group's view. Two catalogs with the same records in that view have the same
+// digest.
+//
+// partial is nil unless the group has a partial catalog, which keeps only some records of each repository,
+// such as the newest. Only those records count then. If within is not empty, only the repositories that match
+// all of its scopes count.
 func ViewDigest(
 	snap *catalog.Snapshot, group string, scope *catalogv1.Scope, partial *catalogv1.Partial, within []*catalogv1.Scope,
 ) string {
@@ -53,13 +58,15 @@ func ViewDigest(
 	kept := snap.KeptUnder(partial)
 	for rec := range recordsInView(snap, scope, within) {
 		if kept.Has(catalog.RefOf(rec)) {
+			// Hash the record as the group receives it, without the names of groups outside its subtree.
 			tally.AddRecord(catalog.Within(rec, group))
 		}
 	}
 	return tally.Digest()
 }
 
-// OwnView returns the ViewDigest of this site's catalog, with the catalog's epoch and revision.
+// OwnView returns the ViewDigest of this site's catalog, with the catalog's epoch and revision. The response
+// also has the scope for which the catalog was received, which is nil at headquarters.
 func (x *Auditor) OwnView(within []*catalogv1.Scope) *adminv1.ViewResponse {
 	snap := x.Desired.Catalog()
 	return &adminv1.ViewResponse{

@@ -13,8 +13,15 @@ import (
 )
 
 // negotiate asks the source about the given bases, and stores the best offer in a.offer. It then has the
-// source make that delta, and waits for it as long as the rules prefer it to the whole layer. Afterwards
-// a.offer is nil if the source has no offer, and may still be an estimate.
+// source make that delta, and waits for it as long as decide prefers it to the whole layer. Afterwards a.offer
+// may be nil, an estimate, or a delta that is made.
+//
+// An offer is the source's answer about the delta from one base. At first it is an estimate of the delta's
+// size and of the time to make it. Once the source has made the delta, the offer also has its digest.
+//
+// Two times limit the waiting. The grace period is the time by which a delta may delay an ordinary layer, if
+// it saves most of the bytes. The slack is the short delay that is tolerated for each step after that. The
+// setting "delta: always" lifts both limits.
 func (a *attempt) negotiate(ctx context.Context, bases []candidate) error {
 	a.SetStep(transferv1.DeltaStep_DELTA_STEP_MAKE)
 	if err := a.compareEstimates(ctx, bases); err != nil || a.offer == nil {
@@ -29,7 +36,8 @@ func (a *attempt) negotiate(ctx context.Context, bases []candidate) error {
 		a.earlyBase = a.unpackEarly(ctx, a.base.layer)
 	}
 
-	// The source answers when the delta is made, or after some seconds with a new estimate.
+	// The argument true asks the source to make the delta. It answers when the delta is made, or after some
+	// seconds with a new estimate.
 	for a.offer != nil && !isMade(a.offer) && decide(a.facts()) != takeLayer {
 		offer, err := a.requestOffer(ctx, a.base, true, deadline)
 		a.accept(a.base, offer)
@@ -84,8 +92,8 @@ func (a *attempt) hasGoodOffer() bool {
 		return false
 	}
 
-	// The bases are sorted by their sketches. So if the sketch has rated this base, no later one is more similar. With
-	// "delta: always" there is time to try the other unrelated bases anyway.
+	// The bases are sorted by similarity. So if this one is known to be similar, no later one is more similar.
+	// And if it is unrelated, so are all later ones. With "delta: always" there is time to try those anyway.
 	if a.base.similarity > 0 {
 		return true
 	}
@@ -115,7 +123,8 @@ func (a *attempt) offerRequest(d transfer.Delta) *transferv1.OfferDeltaRequest {
 }
 
 // requestOffer asks the source about the delta from a base, and returns nil if the source has no offer. If
-// shouldMake is set, it asks the source to make the delta. deadline is as in raceWithDownload.
+// shouldMake is set, it asks the source to make the delta. After the deadline, the download of the whole layer
+// may start beside the request.
 func (a *attempt) requestOffer(
 	ctx context.Context, base candidate, shouldMake bool, deadline time.Time,
 ) (offer *transferv1.OfferDeltaResponse, err error) {
@@ -134,9 +143,9 @@ func (a *attempt) requestOffer(
 	return offer, err
 }
 
-// askWithRetry calls question, which sends a request to the source, through raceWithDownload. If the source
-// reports that it is unavailable, it may try once more. It does not return the error of question, since a
-// refusal only means that there is no delta.
+// askWithRetry calls ask, which sends a request to the source, through raceWithDownload. If the source reports
+// that it is unavailable, it may try once more. It does not return the error of ask, since a refusal only
+// means that there is no delta.
 func (a *attempt) askWithRetry(ctx context.Context, deadline time.Time, ask func(context.Context) error) error {
 	var askErr error
 	askOnce := func() error {

@@ -64,9 +64,10 @@ type BaselineEntry struct {
 	Pending bool `json:"pending,omitempty"`
 	// At is when the list was read. Earlier versions of the agent did not store it.
 	At time.Time `json:"at,omitzero"`
-	// MissingFor is set if the entry relies on the absence of something that the registry may have hidden. It
-	// is the name of the account that read the list, which is empty for an anonymous client. Earlier versions
-	// of the agent did not store it.
+	// MissingFor is nil unless the entry relies on the absence of something that the registry may have hidden:
+	// this repository was not found, or the entry is for the list of repositories. It then points to the name
+	// of the account that asked, which is empty for an anonymous client. Earlier versions of the agent did not
+	// store it.
 	MissingFor *string `json:"missingFor,omitempty"`
 }
 
@@ -98,8 +99,9 @@ type Baseline struct {
 	confirmedNew map[string]bool
 }
 
-// loadBaseline reads the baseline that an earlier process has stored. Only headquarters has a baseline. Lists
-// that relied on what another account could see must be read again.
+// loadBaseline reads the baseline that an earlier process has stored. Only headquarters has a baseline. If the
+// agent's account has changed, the entries that relied on what the former account could not see become
+// invalid.
 func (h *History) loadBaseline() error {
 	baseline := &h.baseline
 	baseline.repositories = map[string]BaselineEntry{}
@@ -164,6 +166,7 @@ func (h *History) skipBaselineIfNeedless() error {
 	if !hasReadAll && !publishesOld {
 		return nil
 	}
+	// Enter a complete list that has no repositories, so that every repository counts as new.
 	return h.EnterBaseline(nil, nil, true)
 }
 
@@ -253,12 +256,13 @@ func (h *History) ReposListed() bool {
 	return b.reposListed != nil && b.reposListed.Losses == losses
 }
 
-// EnterBaseline creates the entries of the repositories that have no valid entry yet.
+// EnterBaseline creates the entries of the repositories that have no entry since the last loss of the
+// registry. It skips fanout's own repositories.
 //
 // found has repositories that the registry has listed, and complete is true if that list is complete. They are
 // new if an earlier complete list lacked them. Otherwise they become pending, so that their old tags are
-// listed. configured has the repositories that the configuration names. They always become pending, since the
-// registry may not list them.
+// listed. configured has the repositories that the configuration names. Those that are not in found always
+// become pending, since the registry may not list them.
 //
 // All entries are stored in one transaction, so that a restart can't turn a new repository into an old one.
 func (h *History) EnterBaseline(found, configured []string, complete bool) error {
@@ -342,8 +346,8 @@ func (h *History) EnteredRepositories() []string {
 }
 
 // ListBaseline lists the tags of a pending repository, and stores them as old. After an error, the repository
-// stays pending. ctx bounds the requests. startCtx bounds only the wait for a turn: once it has ended, no list
-// begins.
+// stays pending. ctx bounds the requests. startCtx bounds only the wait for the repository's lock and for a
+// free slot.
 func (h *History) ListBaseline(ctx, startCtx context.Context, repo string) error {
 	isPending := func() bool {
 		e, ok := h.BaselineOf(repo)

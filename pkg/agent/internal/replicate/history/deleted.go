@@ -13,10 +13,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// In shadow mode the agent writes nothing to the registry, so there is no marker that reveals a restore (see
-// marker.go). If the newest push is missing, the tags look the same after a deletion and after the restore of
-// a backup. This file tells the two apart: only a deletion sends a notification, and only a deletion leaves
-// the content of the image behind.
+// Usually the marker, a small image with a counter, reveals that the registry was restored from a backup. But
+// in shadow mode the agent writes nothing to the registry, so there is no marker. If the tag of the newest
+// push is missing, it may then have been deleted, or lost in a restore. This file tells the two apart: only a
+// deletion sends a notification, and only a deletion leaves the content of the image behind.
 
 // maxOtherTags is the largest number of unpublished tags that are read to decide about one missing tag.
 const maxOtherTags = 1000

@@ -15,8 +15,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Existing summarizes the existing images: those that were in the registry before the agent was installed, and
-// that are not published. CountExisting keeps it up to date.
+// Existing summarizes the existing images: those that were in the registry before the agent was installed
+// (their tags are called old tags), and that are not published. CountExisting keeps it up to date.
 type Existing struct {
 	// Images is the number of existing images.
 	Images atomic.Int64
@@ -78,7 +78,8 @@ func (h *History) CountExisting(ctx context.Context) {
 			}
 		}
 
-		// The stored count is outdated now. If it can't be removed, a start reports the old number until the next change.
+		// The stored count, if there is one, is outdated now. If it can't be removed and the agent restarts,
+		// it reports the old number until the next change.
 		if result.Settings != nil {
 			_ = h.Store.PutValue(countKey, nil)
 		}

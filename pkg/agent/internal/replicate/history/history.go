@@ -47,7 +47,7 @@ type Deps struct {
 	// Suspended reports whether this headquarters must change nothing but its own catalog, for example during
 	// a restore: see member.Member.Suspended. If it is nil, the site is never suspended.
 	Suspended func() bool
-	// NoteMissing is called when a push by the agent has failed, since a person may have to create the
+	// NoteMissing is called when the put of the marker has failed, since a person may have to create its
 	// repository.
 	NoteMissing func(repo string, err error)
 	// OnLost is called when the registry was found wiped or restored.

@@ -15,7 +15,8 @@ import (
 )
 
 // MergeInput returns the input of reconcile.Merge for a ref. That three-way merge compares the registry
-// (Ours), the catalog (Theirs), and what this site did last (Base).
+// (Ours), the catalog (Theirs), and the digest that this site has last delivered or published (Base). Intent
+// is a digest that this site has begun to put, without recording the result yet.
 //
 // rec is the record as it applies to this site's group, or nil. st is the stored state of the ref. observed is
 // the digest that the registry serves for the tag, or empty if the tag is missing.
@@ -23,6 +24,9 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 	snap := h.Desired.Catalog()
 	settings := snap.Settings()
 	pushedAt := h.Refs.LastPush(ref).TimeOf(observed)
+
+	// A stored revision counts as 0 if it belongs to another history of the catalog, or to a deletion that the
+	// catalog no longer remembers.
 	inEpoch := st.InEpochOf(snap).WithoutPrunedRevision(snap, rec)
 	in := reconcile.Input{
 		Place:          reconcile.Below,
@@ -40,8 +44,10 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 	}
 
 	if rec.GetDeleted() && catalog.HistoryFull(rec) {
-		// A release that has not reached this group, or was rolled back, only looks deleted in rec. The
-		// catalog's own record shows whether the tag was really deleted.
+		// If the history of a deleted tag is full, older digests may be missing from it, and the merge must
+		// know that. But a tag whose release has not reached this group, or was rolled back, only looks
+		// deleted in rec. It was really deleted if the catalog's own record is a tombstone (deleted for all
+		// groups) that no rollout has made.
 		catalogRecord, _ := snap.Get(ref)
 		in.HistoryFull = catalog.Tombstone(catalogRecord) && desired.ChangedBy(catalogRecord) == ""
 	}
@@ -53,18 +59,21 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 		in.Place = reconcile.Headquarters
 		in.PublishMatch = desired.Publishable(settings.GetPublish(), ref)
 		in.Deletes = settings.GetPublish().GetDeletes()
+		// TheirsShown means that this site has seen the tag point to the record's image.
 		in.TheirsShown = h.Refs.WasServed(rec)
 		in.Existing = h.isOld(ref, rec, st, observed)
 		h.compareWithRestored(&in, snap, st)
 	}
 
+	// BaseIsNewer makes the tag keep its image, because a restore of headquarters has brought back an older
+	// record.
 	in.BaseIsNewer = in.BaseIsNewer || h.awaitsDecision(ref, in, snap)
 	return in
 }
 
-// compareWithBackup adjusts the input at a site below headquarters if a restore of headquarters has lost the
-// last change that this site made to the tag. The site then keeps its newer image, unless a person has ordered
-// the group to move back.
+// compareWithBackup adjusts the input at a site below headquarters if a restore of headquarters has lost
+// lastChange, the last change that this site made to the tag. The site then keeps its newer image, unless a
+// person has ordered the group to give up everything that is newer than the backup.
 func compareWithBackup(in *reconcile.Input, snap *catalog.Snapshot, lastChange *catalogv1.Decision) {
 	epochs := recovery.HistoryOf(snap)
 	if !epochs.IsLost(lastChange) {
@@ -103,8 +112,10 @@ func (h *History) DatePush(ctx context.Context, ref catalog.Ref, in reconcile.In
 		return false, nil
 	}
 	knowsOwnPuts := in.Base.Known && !h.Desired.Shared()
+	// A full history may have dropped older digests. So the image may be one of them that was delivered late,
+	// and no push.
 	if catalog.HistoryFull(in.Theirs) && !knowsOwnPuts {
-		return false, nil // The image may be a late delivery of an image that the record's history no longer lists.
+		return false, nil
 	}
 
 	pushedAt, err := h.Registry.PushTime(ctx, ref.Repository, ref.Tag, in.Ours.Digest)

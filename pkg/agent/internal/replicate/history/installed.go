@@ -12,11 +12,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
-// A list of repositories can be incomplete without an error. Harbor leaves out the projects that the agent's
-// account may not see, and lists only the public projects if the account does not exist. The baseline (see
-// baseline.go) would then treat old tags as pushes.
+// At its first start, the agent of headquarters lists the tags that the registry already has. These old tags
+// are no pushes, and are not published. A repository that was not in the list counts as new, so all its tags
+// are pushes.
 //
-// But Harbor records when its content was created. So the agent stores the time of its own installation, and
+// But a list of repositories can be incomplete without an error. Harbor leaves out the projects that the
+// agent's account may not see, and lists only the public projects if the account does not exist. Old tags
+// would then count as pushes.
+//
+// Harbor records when its content was created. So the agent stores the time of its own installation, and
 // applies two rules:
 //
 //   - A repository that the lists lacked is new only if Harbor has created it after the installation. Otherwise it
@@ -114,6 +118,7 @@ func (h *History) loadInstalled(firstSweptAt time.Time) error {
 // lists lacked. If so, it stores the tag as old and returns true, and the caller must read the state of the
 // ref again. in is the input of the merge that was built from the stored state st.
 func (h *History) MarkIfOld(ctx context.Context, ref catalog.Ref, st refs.Stored, in reconcile.Input) (bool, error) {
+	// The tag has no record (Theirs), no stored state, and no notification of a push.
 	isUnexplained := in.Theirs == nil && !st.Known && in.PushedAt.IsZero()
 	if !isUnexplained || reconcile.Merge(in).Action != reconcile.Publish {
 		return false, nil

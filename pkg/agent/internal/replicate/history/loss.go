@@ -15,8 +15,8 @@ const LossKey = "distrust"
 type Loss struct {
 	// At is when the agent noticed the loss. It is zero if the registry was never lost.
 	At time.Time
-	// Swept is true if all tags of the registry were read after the loss. Only versions of the agent without a
-	// baseline (see baseline.go) wrote it.
+	// Swept is true if all tags of the registry were read after the loss. Only older versions of the agent
+	// wrote it.
 	Swept bool
 	// Losses is how often the registry was lost in total.
 	Losses int `json:",omitempty"`
@@ -24,7 +24,8 @@ type Loss struct {
 
 // storeLoss stores that the registry was lost.
 func (h *History) storeLoss(loss Loss) error {
-	// A state with a time in the future would otherwise count as seen after the loss.
+	// A ref's stored state can have a time in the future if the clock was ahead. Correct that, or its tag
+	// would count as seen after the loss.
 	if err := h.Refs.Backdate(loss.At); err != nil {
 		return err
 	}
@@ -45,7 +46,7 @@ func (h *History) LastLoss() Loss {
 	return h.marker.lastLoss
 }
 
-// IsFromBeforeLoss reports whether a state was stored before the last loss of the registry.
+// IsFromBeforeLoss reports whether a ref's state was stored before the last loss of the registry.
 func (h *History) IsFromBeforeLoss(st refs.Stored) bool {
 	lostAt := h.LastLoss().At
 	return st.Known && !lostAt.IsZero() && !st.At.After(lostAt)
@@ -67,8 +68,8 @@ func (h *History) Distrusted(ref catalog.Ref, st refs.Stored, observed string) b
 		return !st.At.After(loss.At) || st.Intent != ""
 	}
 
-	// A push with a notification is trusted. That includes a push from just before the loss was noticed, since such a
-	// push is often what made the agent check the marker.
+	// A push with a notification is trusted. That includes a push from just before the loss was noticed, since
+	// such a push is often what made the agent check for a loss.
 	if lastPush.At.After(loss.At) {
 		return false
 	}
@@ -80,5 +81,8 @@ func (h *History) Distrusted(ref catalog.Ref, st refs.Stored, observed string) b
 	if st.Known {
 		return !st.At.After(loss.At)
 	}
+
+	// A tag without a state is trusted once the baseline, the list of the tags that the registry had after the
+	// loss, is made.
 	return !h.HasBaseline(ref.Repository)
 }

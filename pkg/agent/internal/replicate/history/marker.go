@@ -15,18 +15,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 )
 
-// The marker is a small image that the agent keeps in its registry to notice a loss of the registry. It
-// contains a counter, which the agent raises after it has changed something in the registry. If the counter is
-// lower than before, the registry was restored from a backup. If the marker is gone, the registry was wiped.
+// In Harbor, most raises put only a small blob, called a step, instead of a new marker. If the last step is
+// missing, that can reveal a restore, too: see marker_steps.go.
 //
-// After such a loss, differences between the registry and the catalog are neither pushes nor deletions, so
-// nothing is published or deleted because of them. The images of the catalog are delivered again, and other
-// tags are left alone.
-//
-// Invariant: the agent stores a counter before it puts it into the registry. So the registry never has a
-// counter that this site does not know, unless the site's own data was restored from a backup.
-//
-// In Harbor, small blobs called steps replace most raises of the counter: see marker_steps.go.
+// The notifier Refs.Written is set whenever a tag was changed or confirmed. Setting it requests a raise.
 
 const (
 	// raiseDelay is the time between a change in the registry and the raise of the counter.
@@ -107,7 +99,7 @@ func (h *History) CheckMarker(ctx context.Context) (lost bool, err error) {
 }
 
 // IsIntact reports whether the marker reveals no new loss of the registry. Unlike CheckMarker, it stores
-// nothing.
+// nothing. The boolean has no meaning if there is an error.
 func (h *History) IsIntact(ctx context.Context) (bool, error) {
 	if err := h.marker.ioLock.Lock(ctx); err != nil {
 		return false, err
@@ -175,7 +167,8 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 		next.Removed = min(counters.Removed, served-1) // The backup may contain markers that were removed since.
 	}
 
-	// The registry was lost. Store that, and forget which content it had.
+	// The registry was lost. Store that, and forget which blobs it had, and which content was fetched ahead of
+	// its tag.
 	loss := Loss{At: h.Env.Now(), Losses: h.LastLoss().Losses + 1}
 	if err := h.storeLoss(loss); err != nil {
 		return false, err
@@ -326,6 +319,8 @@ func (h *History) raiseMarker(ctx context.Context) error {
 	if err := h.Store.WriteValue(h.MarkerKeyHere(), counters); err != nil {
 		return err
 	}
+	// In Harbor, a blob that is put before the marker lets the agent tell a garbage collection from a restore
+	// later.
 	if err := h.putBase(ctx, counters.Intended); err != nil {
 		return err
 	}

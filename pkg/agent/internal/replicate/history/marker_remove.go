@@ -11,6 +11,7 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
+// The marker is a small image with a counter, by which the agent notices a wipe or a restore of the registry.
 // Each new marker takes the tag from the previous one, which stays in the registry as a manifest without a
 // tag. This file removes these manifests. The digest of a marker can be computed from its counter, so they
 // need not be listed. That also works for the legacy markers that earlier versions of the agent have left.
@@ -62,8 +63,9 @@ func (h *History) removeNextMarker(ctx context.Context) (removed bool, err error
 		return false, nil
 	}
 
-	// Before the first removal, it must be known which markers have a legacy form. A raise stores that, but there may
-	// have been none since the upgrade.
+	// Before the first removal, it must be known which markers have a legacy form: those up to
+	// counters.Earlier. The put of a new marker stores that number, but there may have been none since the
+	// upgrade.
 	if counters.Removed == 0 {
 		if counters, err = h.storeLegacyCounter(ctx); err != nil {
 			return false, err
@@ -114,9 +116,9 @@ func (h *History) storeLegacyCounter(ctx context.Context) (MarkerCounters, error
 }
 
 // unusedLegacyMarkers returns the digests of the legacy markers with a counter, if they may be deleted. It
-// returns nil if another site with the same registry has that marker now, or will put it after its next
-// change. The deletion would remove the tag of that site, too. That site removes the marker itself after its
-// own upgrade.
+// returns nil if another site with the same registry has that marker now, or has the one before it, and so
+// will put it next. The deletion would remove the tag of that site, too. That site removes the marker itself
+// after its own upgrade.
 func (h *History) unusedLegacyMarkers(ctx context.Context, counter uint64) ([]string, error) {
 	digests := legacyMarkerDigests(counter)
 	inUse := slices.Concat(digests, legacyMarkerDigests(counter-1))

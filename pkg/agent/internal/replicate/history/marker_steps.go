@@ -69,6 +69,7 @@ func (h *History) isLastStepLost(ctx context.Context, counters MarkerCounters) (
 		return false, err
 	}
 	if !hasStep || h.Env.Since(counters.Steps.Since) > maxStepsAge {
+		// This requests a new marker.
 		h.Refs.Written.Set()
 	}
 

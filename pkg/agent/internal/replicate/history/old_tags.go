@@ -27,13 +27,16 @@ func (h *History) isOld(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, 
 		// The image was pushed after the registry was wiped or restored, but before the agent noticed that.
 		return false
 	case st.Existing:
-		// The baseline lists the tag. But if the record is older than the baseline, this site has only joined
-		// later or lost its data, and the tag is not from before fanout.
+		// The tag is in the baseline, the list of tags that was made at st.At when the agent was installed.
+		// But if the record is older than the baseline, this site has only joined later or lost its data, and
+		// the tag is not from before fanout.
 		return rec == nil || rec.GetPublishedAt().AsTime().After(st.At)
 	case rec == nil && st.MissedDeletion(h.Desired.Catalog()):
+		// The image is old if this site has put it there itself, before the deletion that it has missed.
 		return st.IsOwn(observed)
 	case st.Base != "":
-		// A base without a revision is the digest that was read for an old tag.
+		// st.Base is the digest that this site last knew for the tag. Without a revision, no record has
+		// brought it: it was read from an old tag.
 		return st.BaseRevision == 0 && st.Base == observed
 	}
 
@@ -61,8 +64,8 @@ func (h *History) StorePush(ref catalog.Ref, digest string, at time.Time) {
 
 // ForgetOld handles an old tag that is missing in the registry. If somebody has deleted it, the tag is
 // forgotten, so that it counts as a push when it comes back. If the registry was wiped or restored, nothing
-// changes. Without a marker the agent can't distinguish the two cases, so the same image then stays old if it
-// comes back.
+// changes. The marker, a small image with a counter, distinguishes the two cases. If the registry has none,
+// the same image stays old if it comes back.
 func (h *History) ForgetOld(ctx context.Context, ref catalog.Ref) error {
 	if lost, err := h.CheckMarker(ctx); err != nil || lost {
 		return err

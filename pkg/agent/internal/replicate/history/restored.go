@@ -12,9 +12,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
-// This file adjusts the input of the merge after the catalog of headquarters was restored from a backup. A restored
-// record can be older than the image in a registry, and must then not replace it. internal/rules/recovery/DESIGN.md
-// describes the model.
+// This file adjusts the input of the merge after the catalog of headquarters was restored from a backup. A
+// restored record can be older than the image in a registry, and must then not replace it. For example, the
+// backup has app/web:live at image A, and the registry already serves image B, which was released after the
+// backup.
+//
+// In the input, Ours is the registry's tag, Theirs is the record, and Base is what this site has last
+// delivered or published. BaseIsNewer makes the tag keep its image, and Existing keeps that image from being
+// published.
+//
+// A restore starts a new epoch, and recovery.History lists the earlier ones as Ancestors.
+// internal/rules/recovery/DESIGN.md describes the model.
 
 // isSuspended reports whether this is a headquarters that must change nothing but its own catalog, as during a restore.
 func (h *History) isSuspended() bool { return h.Suspended != nil && h.Suspended() }
@@ -51,8 +59,10 @@ func (h *History) compareWithRestored(in *reconcile.Input, snap *catalog.Snapsho
 	ref := catalog.RefOf(rec)
 	in.Existing = in.Existing || st.Existing || !h.HasBaseline(ref.Repository)
 
-	// The record only looks deleted if the first release of the tag had not reached headquarters when the
-	// backup was made. The image in the registry is then newer than the record, and stays.
+	// If the catalog's record is no tombstone (deleted for all groups), rec only looks deleted: the first
+	// release of the tag had not reached headquarters when the backup was made. The image in the registry then
+	// counts as newer if that rollout is still active, or if the catalog was adopted from a group below, whose
+	// records lack the releases of other groups.
 	catalogRecord, _ := snap.Get(ref)
 	isAdopted := epochs.Ancestors[len(epochs.Ancestors)-1].GetAdopted()
 	in.BaseIsNewer = false
@@ -67,6 +77,8 @@ func (h *History) compareWithRestored(in *reconcile.Input, snap *catalog.Snapsho
 func (h *History) awaitsDecision(ref catalog.Ref, in reconcile.Input, snap *catalog.Snapshot) bool {
 	epochs := recovery.HistoryOf(snap)
 	observed := in.Ours.Digest
+	// Nothing is undecided if there was no restore, or if a person has given up everything that is newer than
+	// the backup.
 	if len(epochs.Ancestors) == 0 || snap.Recovery().GetMoveBackTo() == epochs.Epoch {
 		return false
 	}
@@ -89,7 +101,7 @@ func (h *History) awaitsDecision(ref catalog.Ref, in reconcile.Input, snap *cata
 }
 
 // isPurgedFrom reports whether an image was purged from the repository of a record, and the record no longer
-// contains it.
+// contains it. A purge is recorded under the ref of the image's pin.
 func isPurgedFrom(snap *catalog.Snapshot, record *catalogv1.Record, digest string) bool {
 	pin, _ := snap.Get(catalog.PinRef(record.GetRepository(), digest))
 	isImage := func(image catalog.Target) bool { return image.Descriptor.GetDigest() == digest }
@@ -102,6 +114,7 @@ func isPurgedFrom(snap *catalog.Snapshot, record *catalogv1.Record, digest strin
 func (h *History) awaitsLostWave(epochs recovery.History, record *catalogv1.Record, digest string) bool {
 	isNotReleasedHere := desired.WithdrawnBy(record, h.Config.Group, digest) != ""
 	isRolledBack := recovery.Find(record.GetLifecycle().GetWithdrawn(), digest) != nil
+	// ShownBy returns the digest that the group should serve.
 	wantsBackup := epochs.IsRestored(record, catalog.ShownBy(record, h.Config.Group))
 	return isNotReleasedHere && wantsBackup && !isRolledBack
 }

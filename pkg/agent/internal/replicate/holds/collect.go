@@ -57,7 +57,8 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 	records := snap.Repository(repo)
 	if isHeldRepository {
 		// This repository has the staged images of all others. Such an image gets its tag there only when all
-		// of its content has arrived.
+		// of its content has arrived. Marked yields a short list of records that includes all with releases,
+		// which are the images of staged pushes and rollouts.
 		records = snap.Marked()
 	}
 	for rec := range records {
@@ -73,6 +74,8 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 			if err != nil {
 				return nil, err
 			}
+			// The stage is the strongest reason for which this site needs the image. Below Wanted, no tag must
+			// point to it now or later.
 			if stage < refs.Wanted {
 				continue
 			}
@@ -131,6 +134,7 @@ func (c *Collection) addContent(keep map[string]bool, target *registry.Descripto
 // frozenTargets returns the images and referrers of a repository that headquarters keeps so that new machines
 // in frozen groups can still get them. It returns nil in other groups.
 func frozenTargets(snap *catalog.Snapshot, repo string) (targets []*registry.Descriptor) {
+	// Founded is true at headquarters.
 	if !snap.Founded() || !snap.HasFrozenTags() {
 		return nil
 	}

@@ -24,10 +24,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// This file keeps the push times of the images in Harbor in the same order as at headquarters.
+// This file keeps the push times of the images in Harbor in the same order as at headquarters. Here, a release
+// is any tag except those of signatures and pins.
 //
-// Harbor's retention rules keep the most recently pushed images. But releases can arrive out of order: a fix
-// may overtake older releases, which then look newer than the fix. So after an older tag is put, each newer
+// Harbor's retention rules keep the most recently pushed images. But releases can arrive out of order: the
+// urgent app/web:3 may overtake app/web:2, which then looks newer. So after an older tag is put, each newer
 // image is dated again, which means that it gets a new push time. The newest image is dated at once. All of
 // them are dated, oldest first, when no older release is on its way any more.
 //
@@ -104,6 +105,7 @@ func (d *Dates) isEnabled() bool {
 // images[i] is the digest of records[i].
 func (d *Dates) servedReleases(repo string) (records []*catalogv1.Record, images []string) {
 	for _, record := range d.Desired.Current(d.Desired.Catalog(), repo).Latest {
+		// ShownBy returns the digest that the group should serve.
 		digest := catalog.ShownBy(record, d.Config.Group)
 		if st, _ := d.Refs.Stored(catalog.RefOf(record)); st.IsOwn(digest) {
 			records = append(records, record)
@@ -129,6 +131,7 @@ func (d *Dates) BeforePut(ctx context.Context, record *catalogv1.Record) (done f
 		return nil, err
 	}
 
+	// If the read fails, its error is returned below, after the state has been replaced.
 	var state datingState
 	err = d.Registry.Store.ReadValue(dateKeyPrefix+repo, &state)
 

@@ -1,11 +1,14 @@
 // Package holds prevents a registry from cleaning up images that its site still needs. The stage of an image
-// (refs.Table.Stage) determines whether it is needed.
+// (refs.Table.Stage) is the strongest reason for which it is needed, for example that it is staged, or that a
+// cluster runs it.
 //
 // A hold is an extra tag that protects an image from garbage collection. It is either in the image's own
-// repository, or it is private: then it is in registry.HeldRepository, together with a copy of the image. A
-// delivery puts the holds that it needs before it changes a tag. This package does the rest:
+// repository, or it is private: then it is in registry.HeldRepository, together with a copy of the image. To
+// release a hold is to remove it. A delivery puts the holds that it needs before it changes a tag. This
+// package does the rest:
 //
 //   - Reconciler compares each hold with the stage of its image, and carries out the action that decide returns.
+//     It does that in passes over the holds.
 //   - Collection lists what the embedded registry must keep, so that this registry needs fewer holds.
 //   - Dates keeps the push times of images in order, for Harbor's retention rules.
 package holds
@@ -30,14 +33,16 @@ const (
 	tagMissing
 	// tagSeen means that the list contains the tag.
 	tagSeen
-	// tagSeenAgain means that an earlier pass has seen the tag, too. So the catalog is newer than the hold.
+	// tagSeenAgain means that an earlier pass has seen the tag, too. So this site's catalog is newer than the
+	// hold, and would show it if the hold were needed.
 	tagSeenAgain
 )
 
 // holdFacts contains everything on which the decision about a hold depends: what exists, and what is needed.
 type holdFacts struct {
-	private bool            // whether the hold is in registry.HeldRepository
-	state   local.HoldState // the state that the store has recorded
+	private bool // whether the hold is in registry.HeldRepository
+	// what the store has recorded; HoldAbsent if nothing, HoldBegun if the tag is not put yet
+	state local.HoldState
 	tagStatus
 
 	// needed is set if the stage of the image requires a hold.

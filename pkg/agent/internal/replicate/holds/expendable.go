@@ -14,7 +14,8 @@ import (
 // serve to undo a deletion: headquarters keeps its own, and an undo fetches the image from there.
 
 // isExpendable reports whether a hold can be released. If includeUndo is set, that includes a hold below
-// headquarters that only serves to undo a deletion.
+// headquarters that only serves to undo a deletion. It returns false if the image's stage (the reason for
+// which it is needed) can't be determined, or the catalog is incomplete.
 func (r *Reconciler) isExpendable(h hold, includeUndo bool) bool {
 	snap := r.Desired.Catalog()
 	stage, err := r.Refs.StageOfHold(snap, h.repo, h.digest, h.private)
@@ -57,7 +58,8 @@ func (r *Reconciler) Expendable() (map[catalog.Ref]bool, error) {
 }
 
 // ReleaseExpendable releases the holds that are no longer needed. If includeUndo is set, it also releases
-// those that only serve to undo a deletion. It implements space.Holds.
+// those that only serve to undo a deletion. It releases nothing if the catalog can't be brought up to date
+// first. It implements space.Holds.
 func (r *Reconciler) ReleaseExpendable(ctx context.Context, includeUndo bool) error {
 	if err := r.runLock.Lock(ctx); err != nil {
 		return err

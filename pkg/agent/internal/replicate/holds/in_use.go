@@ -38,6 +38,7 @@ func (r *Reconciler) FollowClusters(ctx context.Context, changed wait.Notifier) 
 		if err := r.runLock.Lock(ctx); err != nil {
 			return
 		}
+		// Examine only the digests that are new.
 		err := r.holdInUse(ctx, func(string) bool { return false })
 		r.runLock.Unlock()
 
@@ -53,8 +54,8 @@ func (r *Reconciler) FollowClusters(ctx context.Context, changed wait.Notifier) 
 }
 
 // reviewInUse checks the running images again, once for each sweep. It looks for the images that the registry
-// did not have before, and puts lost holds again. A large site checks only a share of the images that are
-// already held, except after an outage.
+// did not have before, and puts lost holds again. A large site divides the images that are already held into
+// shares, and checks one share in each sweep, except after an outage.
 func (r *Reconciler) reviewInUse(ctx context.Context, afterOutage bool) error {
 	shareCount := r.passesToSpreadOver(len(r.inUse) + r.Desired.Catalog().Len())
 	return r.holdInUse(ctx, func(digest string) bool {
@@ -106,6 +107,7 @@ func (r *Reconciler) forgetStoppedImages(reported map[string][]string) {
 		}
 		delete(r.inUse, digest)
 
+		// 0 means that the group keeps all tags.
 		if r.Desired.Catalog().Keep() == 0 {
 			continue
 		}
@@ -146,6 +148,7 @@ func (s *inUseSearch) holdEverywhere(ctx context.Context, digest string, names [
 // catalog. The reported names are not enough, because a mirror can give a repository any name. So it also
 // looks up the digest in the store.
 func (s *inUseSearch) candidateRepositories(digest string, names []string) ([]string, error) {
+	// Places lists where the store has digests, in order, starting at this one. The function excludes none.
 	places, errs := s.Registry.Store.Places(digest, maxRepositoriesPerDigest, func(string) bool { return false })
 	registryNames := slices.Clone(names)
 	for _, place := range places {
@@ -186,6 +189,8 @@ func (s *inUseSearch) holdIn(ctx context.Context, repo, digest string) (held []h
 			break // An index already protects the manifest.
 		}
 
+		// The stage is the reason for which a hold is needed. false asks about the hold in the image's own
+		// repository.
 		stage, err := s.Refs.StageOfHold(s.Desired.Catalog(), repo, image, false)
 		isHeld := false
 		if stage == refs.InUse {
@@ -240,12 +245,13 @@ func (s *inUseSearch) possibleIndexes(repo string) (map[string]bool, error) {
 		}
 	}
 
+	// Demand is the subscription for which this site's catalog was received.
 	if catalog.MatchScope(s.snap.Demand(), repo) {
 		return images, nil
 	}
 
-	// The group no longer subscribes to the repository. The tags that are left there have no records, so their
-	// images are taken from the stored states.
+	// The group no longer subscribes to the repository. The tags that remain there have no records, so take
+	// the digests that this site has last delivered for them (Base).
 	err = s.Refs.EachOf(repo, func(_ string, state refs.Stored) bool {
 		images[state.Base] = true
 		return true
