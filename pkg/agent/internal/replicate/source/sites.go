@@ -37,7 +37,8 @@ type OnDemand interface {
 	On() bool
 	// Rank returns the rank of a ref on the link, and whether a client is pulling that ref.
 	Rank(catalog.Ref) (transfer.Rank, bool)
-	// Record returns a record that this site's partial catalog lacks. The record is nil if there is none.
+	// Record returns the record of a ref that this site's catalog lacks because the group keeps only some
+	// tags. The record is nil if there is none.
 	Record(context.Context, catalog.Ref) (*catalogv1.Record, error)
 }
 
@@ -58,8 +59,9 @@ func NewSites(n *Neighbors, l *Local, table *refs.Table, cfg transfer.FetcherCon
 	return x, err
 }
 
-// rank returns the rank on the link of the ref for which content is requested. If a client is pulling the ref
-// on demand, the rank of that pull applies, unless a pending delivery has a higher priority.
+// rank returns the rank on the link of the ref for which content is requested. The rank decides which content
+// is sent first. If a client is pulling the ref on demand, the rank of that pull applies, unless a pending
+// delivery has a higher priority.
 func (x *Sites) rank(req transfer.Request) transfer.Rank {
 	ref := catalog.Ref{Repository: req.Repository, Tag: req.Tag}
 	deliveryRank := x.Refs.Rank(ref)
@@ -94,6 +96,8 @@ func (x *Sites) Open(ctx context.Context, req transfer.Request, acquire func() e
 		return nil, err
 	}
 
+	// A leaf evicts the blob after the upload (see spooledBlob.Close), unless a pull on demand may have put it
+	// there.
 	before, _ := x.Local.Store.Spool().Stat(req.Digest) // zero if it is not there
 	neededOnDemand := before.Committed && x.OnDemand != nil && x.OnDemand.On()
 
@@ -163,8 +167,9 @@ func (b *spooledBlob) Wait(ctx context.Context, off int64) (int64, error) {
 	return n, err
 }
 
-// Close implements Blob. After a successful upload, a leaf removes the blob from the spool, since its registry
-// now has it. If another site asks for the blob after all, it is served from the registry.
+// Close implements Blob. After a successful upload, a leaf (a site from which no other site fetches) removes
+// the blob from the spool, since its registry now has it. If another site asks for the blob after all, it is
+// served from the registry.
 func (b *spooledBlob) Close(ctx context.Context, result error) (sent map[string]int64, saved int64) {
 	spool := b.sites.Local.Store.Spool()
 	if errors.Is(result, registry.ErrDigest) {
@@ -176,7 +181,8 @@ func (b *spooledBlob) Close(ctx context.Context, result error) (sent map[string]
 		}
 	}
 
-	// The saving of a delta is counted when the blob is committed to the spool, and the upload may end before that.
+	// The saving of a delta is counted when the blob is committed to the spool, and the upload may end before
+	// that. So wait for the commit. Its error does not matter, since the registry already has the blob.
 	have, size := b.flight.Progress()
 	if result == nil && have == size {
 		_ = b.flight.Wait(ctx)

@@ -56,8 +56,8 @@ func smallKey(repo, digest string, size int64) string {
 
 func isSmall(size int64) bool { return size > 0 && size <= maxSmallBlobSize }
 
-// get returns the content of a blob, and marks the blob as served. It returns false if the blob is not cached
-// or has expired.
+// get returns the content of a blob, and marks the blob as requested. It returns false if the blob is not
+// cached or has expired.
 func (s *smallBlobs) get(key string) ([]byte, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -111,7 +111,7 @@ func (s *smallBlobs) release(size int) {
 	s.reserved -= size
 }
 
-// put adds a blob to the cache. served is true if another site has asked for it.
+// put adds a blob to the cache. wasRequested is true if another site has asked for it.
 func (s *smallBlobs) put(key string, content []byte, wasRequested bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -138,9 +138,11 @@ func (s *smallBlobs) put(key string, content []byte, wasRequested bool) {
 	}
 }
 
-// ReadSmall returns the content of a small blob in this site's registry, from memory if possible. It returns
-// transfer.ErrSize if the blob is not small, or if the registry has other content or another size. The caller
+// ReadSmall returns the content of a small blob in this site's registry, from memory if possible. The caller
 // must not modify the result.
+//
+// It returns transfer.ErrSize if the blob is not small, if the registry has other content or another size, or
+// if the read breaks off. The caller can then read the blob in the ordinary way.
 func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int64) ([]byte, error) {
 	if !isSmall(size) {
 		return nil, transfer.ErrSize

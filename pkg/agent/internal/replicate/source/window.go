@@ -55,7 +55,8 @@ func (w *window) openPassage(ctx context.Context, off int64) (*transfer.Passage,
 
 	passage, err := w.sites.Fetcher.Pass(ctx, w.req, off)
 	if errors.Is(err, transfer.ErrElsewhere) {
-		// Another delivery has fetched the blob, so the next plan can mount it.
+		// Another delivery has fetched the blob, so it may be in the registry now. ErrChanged makes this
+		// delivery plan again, and it can then mount the blob.
 		err = fmt.Errorf("%w: %w", causes.ErrChanged, err)
 	}
 	if err != nil {
@@ -112,7 +113,7 @@ func (w *window) ReadAt(b []byte, off int64) (int, error) {
 	return 0, store.ErrClosed
 }
 
-// Room implements Window.
+// Room implements Window. It returns half of what the spool can hold of this blob at once.
 func (w *window) Room() int64 { return w.sites.Local.Store.Spool().WindowRoom(w.req.Size) / 2 }
 
 // Free implements Window.

@@ -10,9 +10,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 )
 
-// The baseline of a repository is the list of the tags that it had before the agent was installed. These old tags
-// must not be mistaken for pushes. So at headquarters, a sweep lists the baseline of a repository before it examines
-// the repository's tags. Package history stores the baselines.
+// The baseline of a repository is the list of the tags that it had before the agent was installed. These old
+// tags must not be mistaken for pushes. So at headquarters, a sweep lists the baseline of a repository before
+// it examines the repository's tags. Until then, the baseline is "pending". Package history (s.Baseline)
+// stores the baselines.
+//
+// In the calls of noteFailure, "" in place of a repository stands for the list of repositories. noteFailure
+// sets s.unavailableErr if the whole registry is down, which ends the work.
 
 // listRepositories lists the registry's repositories, by their names in the catalog. If the list fails
 // halfway, it returns the error together with the repositories that it has read so far.
@@ -29,10 +33,11 @@ func (s *Sweeper) listRepositories(ctx context.Context) (repos []string, err err
 }
 
 // discoverRepositories returns the repositories to sweep in addition to those that have records in the
-// catalog.
+// catalog. The result may contain duplicates.
 //
-// At headquarters, these are the repositories that the registry lists, those that the configuration names and,
-// if the list can't be read, those that are already known. It lists their baselines before it returns.
+// At headquarters, these are the repositories that the registry lists, those that the configuration names, and
+// those with a pending baseline. If the list fails, or has never been read completely, the result also has the
+// repositories that are already known. discoverRepositories lists the pending baselines before it returns.
 //
 // Below headquarters, only the first sweep reads all repositories of the registry. Its purpose is to find
 // blobs that deliveries can mount instead of fetching them.
@@ -74,7 +79,8 @@ func (s *Sweeper) discoverRepositories(ctx context.Context) []string {
 		found = append(found, s.knownRepositories()...)
 	}
 
-	// The list is not complete if the registry has lost its content while it was being read.
+	// The list is not complete if the registry has lost its content, by a wipe or a restore, while it was
+	// being read.
 	isComplete := err == nil && lossesBefore == s.Baseline.LastLoss().Losses
 	if err := s.Baseline.EnterBaseline(found, configured, isComplete); err != nil {
 		s.noteFailure(ctx, "", err)
@@ -97,6 +103,7 @@ func (s *Sweeper) listBaselines(ctx context.Context, repos []string) {
 		err  error
 	}
 
+	// startCtx ends when this function returns, so that no further list begins after that.
 	startCtx, stop := context.WithCancel(ctx)
 	defer stop()
 
@@ -152,9 +159,10 @@ func (s *Sweeper) knownRepositories() []string {
 	return slices.Compact(repos)
 }
 
-// makeFirstBaseline lists the baselines of a registry that the agent has never seen, while the group is still
-// waiting for its catalog. That wait may be long, and a tag that is pushed during it must count as a push. It
-// retries until it succeeds or the catalog arrives, and returns false if ctx has ended.
+// makeFirstBaseline lists the baselines of a registry that the agent has never seen, while headquarters is
+// still waiting for its catalog. That wait may be long, and a tag that is pushed during it must count as a
+// push. It retries until the repositories are listed or the catalog arrives. It does nothing below
+// headquarters, and returns false if ctx has ended.
 func (s *Sweeper) makeFirstBaseline(ctx context.Context) bool {
 	changed, stop := s.Node.Watch()
 	defer stop()
@@ -168,6 +176,8 @@ func (s *Sweeper) makeFirstBaseline(ctx context.Context) bool {
 	}
 
 	for failures := 0; isNeeded(); failures++ {
+		// This is not a sweep, but discoverRepositories needs the state of one: an urgent sweep without
+		// earlier failures.
 		s.Begin(true)
 		s.unreadBefore = nil
 		s.unread = map[string]error{}

@@ -26,7 +26,12 @@ import (
 //   - The list of tags, which every registry has, shows which tags exist, but not their digests.
 //   - A HEAD request for one tag shows its digest, and that its manifest can be read.
 //
-// A whole sweep trusts no list and requests each tag, because the registry may have been restored or replaced.
+// Which of them it uses depends on its depth. A regular sweep runs at an interval, and trusts the lists. A quick
+// sweep follows a start or an outage, and also requests the tags that are likely to have moved. A whole sweep trusts
+// no list and requests each tag, because the registry may have been restored or replaced.
+//
+// Referrers are manifests that refer to an image, such as signatures. Checking them costs further requests. So after
+// a repository has changed, these checks are spread over the next ReferrersEvery sweeps.
 
 // rereadInterval is the time within which each repository is read once even if Harbor shows no change, in case
 // Harbor has failed to record one.
@@ -44,7 +49,7 @@ type changeTracker struct {
 	RereadEvery uint32
 
 	// settings is an encoding of the catalog's settings and of this site's takeovers, as the last sweep saw
-	// them.
+	// them. A takeover lets fanout change some repositories at a site in shadow mode.
 	settings string
 	// sameSettings is set if the settings have not changed since the previous sweep.
 	sameSettings bool
@@ -99,7 +104,8 @@ func (c *changeTracker) referrersMayHaveChanged(repo string) bool {
 
 // recordRead records that a sweep has read all tags of a repository, or has queued them to be read. If
 // withReferrers is set, no further sweeps need to check its referrers. Otherwise a change of the repository
-// starts ReferrersEvery sweeps that each check the referrers of some refs.
+// starts ReferrersEvery sweeps that each check the referrers of some refs, and each call counts as one of
+// them. If Harbor lists no state for the repository, its entry is removed.
 func (c *changeTracker) recordRead(repo string, withReferrers bool) {
 	state := c.states[repo]
 	read := c.lastRead[repo]
@@ -158,7 +164,8 @@ func (s *Sweeper) readRepositoryStates(ctx context.Context) {
 	}
 
 	s.pace.Requests += 2 + len(found)/harborPageSize
-	// Harbor's lists leave few tags to request, so they need not be spread over several sweeps.
+	// Harbor's lists leave few tags to request. So this sweep takes all of them, instead of a share that
+	// spreads them over several sweeps.
 	s.share.begin(true)
 
 	for name, state := range found {
@@ -190,10 +197,12 @@ func (s *Sweeper) compareSettings() {
 	changes.settings = settings
 }
 
-// isShadowResultCurrent reports whether a ref in shadow mode needs no new check. In shadow mode, the agent
-// only records what it would do about a tag. That result stays valid while the settings and served, the digest
-// that the registry lists for the tag, are the same. If the record changes, the ref is queued without the
-// sweep.
+// isShadowResultCurrent reports whether a ref in shadow mode needs no new check. served is the digest that the
+// registry lists for the tag, or "" if the tag is missing.
+//
+// In shadow mode, the agent only records what it would do about a tag, as a pending ref in the state
+// refs.Accepted. That result stays valid while the settings and served are the same. If the record changes,
+// the ref is queued without the sweep. Only a regular sweep relies on the result.
 func (s *Sweeper) isShadowResultCurrent(ref catalog.Ref, served string) bool {
 	pending := s.Refs.Pending(ref)
 	if s.depth != depthRegular || !s.Changes.sameSettings || !s.Desired.Shadows(ref.Repository) {
@@ -212,6 +221,8 @@ func (s *Sweeper) sweepUnchangedRepository(ctx context.Context, repo string) {
 
 	for record := range s.Desired.Catalog().Repository(repo) {
 		ref := catalog.RefOf(record)
+
+		// With queue.Swept, a worker checks only the tag. With queue.SweptWhole, it checks the referrers, too.
 		cause := queue.Swept
 		requests := 1
 		if isRequired(record) && s.isReferrerCheckDue(ref) {

@@ -17,18 +17,25 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// depth determines which tags a sweep requests from the registry, in addition to the tags for which the lists
-// show a difference. DESIGN.md has the reasons. A quick or a whole sweep is also called urgent.
+// depth determines which tags a sweep requests from the registry.
+//
+// A sweep first reads the list of each repository's tags, which is cheap, but does not always show that a tag
+// has moved. Only a request for the single tag shows that for certain. Every sweep requests the tags for which
+// the list differs from the catalog. The depth decides which further tags are "due", that is, requested
+// anyway. DESIGN.md has the reasons.
+//
+// A quick or a whole sweep is also called urgent.
 type depth int
 
 const (
-	// depthRegular requests a share of the tags, spread over time.
+	// depthRegular requests a share of the tags, so that each tag has its turn within several sweeps. It
+	// spreads the requests over time.
 	depthRegular depth = iota
 	// depthQuick requests, without delay, the tags that are likely to have changed. It follows a start or an
 	// outage.
 	depthQuick
-	// depthWhole requests all tags without delay. It replaces depthQuick if there are few tags, or if the
-	// store can't be trusted.
+	// depthWhole requests all tags without delay. It is used in place of depthQuick if there are few tags, or
+	// if the agent's store may be wrong about the registry, for example after a wipe.
 	depthWhole
 )
 
@@ -45,17 +52,21 @@ const (
 )
 
 // chooseDepth decides whether an urgent sweep is quick or whole, and prepares the state that depends on the
-// depth. Call it after the marker has been checked.
+// depth. An urgent sweep arrives here with depthWhole. Call it after the marker has been checked.
 func (s *Sweeper) chooseDepth(neverSwept bool) {
 	snap := s.Desired.Catalog()
 
-	// The store can be trusted if the marker shows no loss of the registry since all tags were last compared.
+	// The store can be trusted if the marker shows no loss (a wipe or a restore of the registry) since all
+	// tags were last compared.
 	isStoreTrusted := !neverSwept && s.Baseline.HasMarker() && s.Baseline.LastLoss().Losses == s.stored.Losses
 	tagCount := max(snap.Len(), s.share.Tags)
 	if s.depth == depthWhole && isStoreTrusted && tagCount > s.Desired.BatchSize {
 		s.depth = depthQuick
 	}
 
+	// The tags of all records after the revision s.changedAfter are due. BeforeRecent lies a fixed number of
+	// revisions in the past, so a quick sweep takes all recent records, and a regular sweep those that are
+	// also new since the last sweep.
 	switch s.depth {
 	case depthQuick:
 		s.changedAfter = s.Desired.BeforeRecent(snap)
@@ -70,7 +81,8 @@ func (s *Sweeper) chooseDepth(neverSwept bool) {
 	s.share.Tags = 0
 	s.siblingBudget = env.Bound(s.Env, maxSiblingTags)
 
-	// A repository is busy if it has a pending ref, or an open deletion that this site has reported.
+	// A repository is busy if it has a pending ref, or an open deletion that this site has reported. That is a
+	// tag that has disappeared from this registry of headquarters, and is still in the catalog.
 	s.busyRepos = map[string]bool{}
 	pending, _ := s.Refs.AllPending()
 	for _, p := range pending {
@@ -99,8 +111,9 @@ type listing struct {
 	// checksum covers the listed tags and the revisions of the records.
 	checksum uint64
 
-	// isQuiet is set if an earlier sweep had the same checksum and found nothing to do. Only the tags that are
-	// due need to be examined then.
+	// isQuiet is set in a regular sweep if an earlier sweep had the same checksum and found nothing to do,
+	// unless the repository is busy or its daily reread is due. Only the tags that are due need to be examined
+	// then.
 	isQuiet bool
 	// foundWork is set if the lists show something to do.
 	foundWork bool
@@ -261,9 +274,10 @@ func (s *Sweeper) drain(ctx context.Context, deadline time.Time) {
 	}
 }
 
-// advanceComparison advances the comparison that an urgent sweep has begun (see Comparing), unless a
-// repository that the sweep has postponed is still waiting. When the comparison is complete, it stores that
-// the last loss of the registry has been handled.
+// advanceComparison advances the comparison that an urgent sweep has begun. It has three steps: the sweep
+// queues refs, the workers check them, and then it is complete. It does not advance while a repository that
+// the urgent sweep has postponed is still waiting. When the comparison is complete, advanceComparison stores
+// that the last loss of the registry has been handled.
 func (s *Sweeper) advanceComparison() {
 	for repo := range s.postponed {
 		if s.owedDepth[repo] != depthRegular {
@@ -283,7 +297,8 @@ type progress struct {
 	// Losses is the number of the last loss of the registry, such as a wipe or a restore, after which all tags
 	// were compared. It is -1 if they must be compared again in any case.
 	Losses int
-	// Round is the position within the round of regular sweeps.
+	// Round is the position within the round, which is the series of regular sweeps that requests every tag
+	// once.
 	Round round
 }
 

@@ -123,6 +123,9 @@ func (s *Sweeper) WatchRecent(ctx context.Context) {
 // queueChanged queues the tags of a repository that are new, or that differ from both the stored state and the
 // record. name is the repository's name in the registry. It returns an estimate of the number of requests that
 // this causes.
+//
+// It skips fanout's own repositories and proxy caches. It also skips a repository whose baseline (its tags
+// from before the agent was installed) is not listed yet, since old tags would look like pushes.
 func (s *Sweeper) queueChanged(ctx context.Context, name string) (requests int, err error) {
 	repo, known := s.Names.CatalogName(name)
 	if !known || desired.OwnRepository(repo) {
@@ -149,6 +152,8 @@ func (s *Sweeper) queueChanged(ctx context.Context, name string) (requests int, 
 			continue // The registry had the tag before the agent was installed.
 		}
 
+		// stored.Base is the digest that this site has last recorded for the tag. served is empty if Harbor's
+		// list does not show the digest.
 		isNew := stored.Base == "" && catalog.TagDigest(rec) == ""
 		hasMoved := served != "" && served != stored.Base && served != catalog.TagDigest(rec)
 		if isNew || hasMoved {

@@ -15,9 +15,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Referrers are manifests that refer to an image, such as its signatures. A registry lists them either through the
-// referrers API, or in an index under a fallback tag, whose name contains the digest of the image. This file decides
-// for which refs a sweep has the referrers checked.
+// Referrers are manifests that refer to an image (their subject), such as its signatures. A registry lists
+// them either through the referrers API, or in an index under a fallback tag, whose name contains the digest
+// of the subject. This file decides for which refs a sweep has the referrers checked.
+//
+// A regular sweep runs at an interval. An urgent sweep, which is quick or whole, follows a start, an outage or
+// a restore.
 
 // ReferrersEvery is the number of sweeps within which the referrers of every ref are checked once, in a
 // registry with a referrers API. Nothing shows there that referrers have changed, so each sweep checks a part
@@ -72,8 +75,10 @@ func (s *Sweeper) queueCauseOf(
 	return queue.Swept
 }
 
-// isReferrerCheckDue reports whether this sweep checks the referrers and the platforms of a ref. Each ref has
-// its turn once in ReferrersEvery rounds, unless Harbor shows that its repository has not changed.
+// isReferrerCheckDue reports whether this sweep checks the referrers of a ref, and that the manifests of all
+// its platforms exist. Each ref has its turn once in ReferrersEvery rounds, unless Harbor shows that its
+// repository has not changed. A round is the series of sweeps that requests every tag once. In a small
+// registry, that is one sweep.
 func (s *Sweeper) isReferrerCheckDue(ref catalog.Ref) bool {
 	hasTurn := hashOf(ref.String())%ReferrersEvery == s.share.Number%ReferrersEvery
 	return hasTurn && s.Changes.referrersMayHaveChanged(ref.Repository)

@@ -19,11 +19,22 @@ import (
 // tags that have no record in the catalog, and sweepRecords handles the records. A ref that may differ is only
 // queued here. A worker then requests the tag from the registry, and corrects any difference.
 //
-// A tag is "due" if this sweep checks it although the lists show no difference (see isDue and depth). A "fallback
-// tag" is the tag under which a registry without a referrers API lists the referrers of an image, its subject.
+// It uses these terms:
+//
+//   - The depth of a sweep is regular (at an interval), quick (after a start or an outage) or whole (all tags are
+//     requested). The last two are urgent.
+//   - A tag is due if this sweep checks it although the lists show no difference. See isDue.
+//   - A repository is quiet if its tags and records are the same as in an earlier sweep that found nothing to do.
+//   - A fallback tag is the tag under which a registry without a referrers API lists the referrers of an image, such
+//     as its signatures. That image is their subject.
+//   - The stored state of a ref is what this site remembers about the tag, such as the digest that it has set (Base).
+//
+// A ref is queued with a cause. queue.Swept has a worker check the tag, and queue.SweptWhole its referrers, too.
+// queue.SweptOld is for known tags that have no record.
 
 // sweepRepository compares the tags of one repository with its records, and queues the refs that may differ.
-// It postpones the repository if the queue is too full for it.
+// It postpones the repository if the queue is too full for it, if some of its records still wait for room in
+// the queue (they are deferred), or if the registry is down.
 func (s *Sweeper) sweepRepository(ctx context.Context, repo string) {
 	// If an urgent sweep has skipped this repository, it is now swept with the depth of that sweep.
 	sweepDepth := s.depth
@@ -47,7 +58,8 @@ func (s *Sweeper) sweepRepository(ctx context.Context, repo string) {
 
 	tags, err := s.listTags(ctx, repo)
 	if local.IsClosed(err) {
-		// The registry can't have this repository. Its refs are queued, so that the workers report that.
+		// The registry can't have this repository: it is in a proxy cache, or another repository has its name.
+		// Its refs are queued, so that the workers report that.
 		for ref := range s.Desired.Catalog().Refs(repo) {
 			s.Queue.AddUnlessWaiting(queue.KeyOf(ref))
 		}
@@ -167,6 +179,8 @@ func (s *Sweeper) sweepTags(
 		}
 
 		subject, isFallback := registry.IsFallbackTag(tag)
+
+		// The revision 0 stands for a tag without a record.
 		if s.current.isQuiet && !isFallback && !s.isDue(ref, 0) {
 			continue
 		}
@@ -298,8 +312,8 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bo
 		return s.sweepMissing(ref, rec, due)
 	}
 
-	// If the tag exists, but the registry has not served its image yet, that image is polled outside the
-	// sweep.
+	// The tag may exist although the registry has not served its image yet. unserved is then the digest of
+	// that image, which is polled outside the sweep.
 	unserved := s.Refs.Unserved(ref)
 	mayBeSameImage := served == "" || served == unserved
 	if listed && unserved != "" && mayBeSameImage {
@@ -349,6 +363,7 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bo
 }
 
 // isRequired reports whether a record requires its tag to exist: it is neither deleted nor expired.
+// catalog.Optional is true for a record that has expired.
 func isRequired(rec *catalogv1.Record) bool {
 	return !rec.GetDeleted() && !catalog.Optional(rec)
 }
@@ -389,8 +404,8 @@ func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record, due bool)
 		return nil
 	}
 	if s.depth == depthQuick && !due && !catalog.Optional(rec) {
-		// The tag should be missing, and the record is older than the bookmark up to which this site has
-		// processed the catalog (see DESIGN.md).
+		// The tag should be missing, and its record is not recent. This site has processed it before, or does
+		// so without the sweep (see "bookmark" in DESIGN.md).
 		return nil
 	}
 

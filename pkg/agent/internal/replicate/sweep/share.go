@@ -15,9 +15,11 @@ const (
 )
 
 // share selects the tags that a regular sweep requests. It spreads the requests for the tags of a large
-// registry over several sweeps, which together make a round. Each sweep still lists all tags, so it finds new
-// and missing tags at once. Only a tag that has moved without a notification is found later, when its turn
-// comes.
+// registry over several sweeps, which together make a round. For example, with 50,000 tags and a limit of
+// 10,000, a round has five sweeps.
+//
+// Each sweep still lists all tags, so it finds new and missing tags at once. Only a tag that has moved without
+// a notification is found later, when its turn comes.
 type share struct {
 	limit       int  // the number of tags that one sweep should request at most
 	includesAll bool // whether this sweep requests all tags, however many there are
@@ -46,7 +48,7 @@ func newShare(e *env.Env, spread time.Duration) share {
 }
 
 // begin starts a sweep. If it is the first sweep of a round, the round is planned for the number of tags that
-// the previous sweep has found. If whole is set, the sweep requests all tags, and is a round of its own.
+// the previous sweep has found. If includesAll is set, the sweep requests all tags, and is a round of its own.
 func (r *share) begin(includesAll bool) {
 	if includesAll || r.Part == 0 {
 		r.Part = 0
@@ -68,7 +70,7 @@ func (r *share) isOutgrown() bool {
 	return !r.includesAll && r.Tags > 2*planned
 }
 
-// includes reports whether this sweep requests a tag. tags is the number of tags in its repository.
+// includes reports whether this sweep requests a tag. repoTagCount is the number of tags in its repository.
 func (r *share) includes(ref catalog.Ref, repoTagCount int) bool {
 	if r.isOutgrown() {
 		return false
@@ -84,7 +86,8 @@ func (r *share) includes(ref catalog.Ref, repoTagCount int) bool {
 		name = ref.String()
 	}
 
-	// The division makes the part independent of the remainder that isReferrerCheckDue uses.
+	// isReferrerCheckDue selects refs by the same hash, modulo ReferrersEvery. The division removes that
+	// remainder, so that the two selections are independent.
 	part := hashOf(name) / ReferrersEvery % r.Parts
 	return part == r.Part
 }

@@ -1,6 +1,16 @@
 // Package sweep regularly compares all tags of a registry with the catalog, and queues the refs that may
 // differ. One such comparison is a sweep. It finds the changes for which no notification came.
 //
+// A sweep reads the lists of tags, and has some tags requested one by one. Its depth decides which:
+//
+//   - A regular sweep runs at an interval. It requests a share of the tags, and spreads the requests over time.
+//   - A quick sweep follows a start or an outage. It requests the tags that are likely to have changed.
+//   - A whole sweep requests all tags. It replaces the quick sweep in a small registry, and after a loss, which is a
+//     wipe or a restore of the registry.
+//
+// Quick and whole sweeps are called urgent. If the queue is full, a sweep postpones repositories, and drain sweeps
+// them before the next sweep begins.
+//
 // A sweep changes no tag itself: the reconciler's workers process the queued refs. At its end, a sweep runs a
 // pass of holds.Reconciler. DESIGN.md explains which tags a sweep checks, and when.
 package sweep
@@ -68,6 +78,7 @@ func (s *Sweeper) sweepForever(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
+		// Questions counts the requests that sweeps send to the registry.
 		s.Counts.Questions.Add(float64(s.requests))
 
 		// After an error, try again with a backoff. If the sweep has failed entirely, all of it is repeated.
@@ -82,7 +93,8 @@ func (s *Sweeper) sweepForever(ctx context.Context) {
 			nextSweep = time.Now().Add(delay)
 		}
 
-		// This comes before the report, so that a sweep that leaves no work is already over when it is reported.
+		// This comes before reportResult, so that the comparison is already complete when a sweep that leaves
+		// no work is reported.
 		s.advanceComparison()
 		wakeAt := time.Now().Add(delay)
 		wasQuick := s.depth == depthQuick
@@ -103,6 +115,7 @@ func (s *Sweeper) sweepForever(ctx context.Context) {
 			wakeAt = time.Now().Add(minSweepPause)
 		}
 
+		// Another part of the agent can request a sweep by setting s.Stale.
 		isRequested, alive := s.Stale.Wait(ctx, minSweepPause, time.Until(wakeAt))
 		if !alive {
 			return
@@ -146,8 +159,9 @@ func (s *Sweeper) reportResult(err error, failures int, delay time.Duration) {
 	}
 }
 
-// reportCost records the cost of a sweep in the state of the registry. If the sweep has covered all
-// repositories, it also records the time since which every tag has been compared.
+// reportCost records the duration of a sweep in the metrics. Unless the sweep has failed entirely, it also
+// records its cost in the state of the registry. If the sweep has covered all repositories, that includes the
+// time since which every tag has been compared.
 func (s *Sweeper) reportCost(err error, took time.Duration) {
 	s.Counts.Sweep.Observe(took.Seconds())
 	if err != nil && UnreadOf(err) == nil {
@@ -197,8 +211,8 @@ type Sweeper struct {
 	// listTimeout is how long a sweep waits for the next list of a baseline to finish.
 	listTimeout time.Duration
 
-	// baselineLists tracks the running lists of baselines (see baselines.go), including those that earlier
-	// sweeps have started.
+	// baselineLists tracks the goroutines that list baselines, which are the tags from before the agent was
+	// installed. It includes those that earlier sweeps have started.
 	baselineLists sync.WaitGroup
 	// comparisonStep is the step that the comparison of the last urgent sweep has reached.
 	comparisonStep atomic.Int32
@@ -222,8 +236,8 @@ type Sweeper struct {
 	referrerFingerprints lru.Cache[catalog.Ref, string]
 	// fallbackDigests contains the digest that each fallback tag had when it was last read.
 	fallbackDigests lru.Cache[catalog.Ref, string]
-	// quietChecksums contains the listing.checksum of each repository in which the last sweep found nothing to
-	// do.
+	// quietChecksums has an entry for each repository in which the last sweep found nothing to do. The value
+	// is the checksum of its tags and records at that time.
 	quietChecksums map[string]uint64
 	// sweptRevision is the revision that the catalog had when the last sweep began.
 	sweptRevision uint64
@@ -253,11 +267,13 @@ type Sweeper struct {
 	isFirstSweep bool
 	// depth is depthRegular, unless notifications may have been missed.
 	depth depth
-	// changedAfter is the revision after which records count as changed.
+	// changedAfter is the revision after which records count as changed, so that their tags are requested.
 	changedAfter uint64
-	// siblingBudget is how many of maxSiblingTags this sweep may still request.
+	// siblingBudget is how many more tags a quick sweep may request only because their repositories have new
+	// tags.
 	siblingBudget int
-	// busyRepos is the set of repositories that have pending refs or open deletions.
+	// busyRepos is the set of repositories that have pending refs, or tags that were deleted here and are
+	// still in the catalog.
 	busyRepos map[string]bool
 	// current describes the repository that is being swept.
 	current listing
@@ -269,7 +285,7 @@ type Sweeper struct {
 	// missing contains the records whose tags should exist, but are not listed. They are queued together at
 	// the end, so that a mass deletion can be recognized as such.
 	missing []*catalogv1.Record
-	// skipped is set if a site below headquarters could not read something. Such errors are not in unread.
+	// skipped is set if a site below headquarters could not read something. That does not fail its sweep.
 	skipped bool
 	// unavailableErr is set if the registry does not answer. It then gets no more requests in this sweep.
 	unavailableErr error
@@ -308,6 +324,7 @@ func New(deps Deps) *Sweeper {
 // At headquarters, it first lists the baselines, which are the tags from before the agent was installed, so
 // that they are not mistaken for pushes.
 func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
+	// BaselineKey is written at the end of the very first sweep.
 	_, err := s.Store.Value(history.BaselineKey)
 	neverSwept := errors.Is(err, store.ErrNotFound)
 	if err != nil && !neverSwept {

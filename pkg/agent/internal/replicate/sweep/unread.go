@@ -13,7 +13,10 @@ import (
 )
 
 // unreadError is the error of a sweep that could not read some parts of a registry that answers. Everything
-// else was read.
+// else was read. A part is a repository, or the list of repositories.
+//
+// Until the next sweep is due, retryUnread tries only these parts again. Meanwhile they are in
+// Sweeper.unreadBefore, and new failures go to Sweeper.unread.
 type unreadError struct {
 	// parts contains the errors by repository. The key "" stands for the list of repositories.
 	parts map[string]error
@@ -109,7 +112,8 @@ func (s *Sweeper) unreadErr() error {
 // retryUnread reads only the parts that the last sweep could not read. It returns errListReadable if a
 // complete sweep is needed instead.
 func (s *Sweeper) retryUnread(ctx context.Context) error {
-	// A retry does not count as a sweep, so it must change neither the number of the sweep nor the round.
+	// A retry does not count as a sweep. So it must change neither the number of the sweep nor s.share, which
+	// selects the tags whose turn it is. It requests all tags of the repositories that it reads.
 	savedNumber := s.number
 	savedShare := s.share
 	deadline := time.Now().Add(maxRetryTime)
@@ -152,8 +156,8 @@ func (s *Sweeper) retryUnread(ctx context.Context) error {
 	return s.unreadErr()
 }
 
-// retryRepository sweeps a repository that could not be read before. It first lists the baseline, if that is
-// still pending.
+// retryRepository sweeps a repository that could not be read before. It first lists the baseline (the tags
+// from before the agent was installed), if that is still pending.
 func (s *Sweeper) retryRepository(ctx context.Context, repo string) {
 	if baseline, ok := s.Baseline.BaselineOf(repo); ok && baseline.Pending {
 		s.listBaselines(ctx, []string{repo})

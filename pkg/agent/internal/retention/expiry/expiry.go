@@ -1,9 +1,13 @@
 // Package expiry keeps the catalog and the sites' stores from growing without limit.
 //
 // A record expires when all registries of headquarters have deleted its tag: sites that have the image keep
-// it, and no other site gets it. The leader of headquarters marks such records as expired, and removes them
-// once no site has their images. Each site reports which expired images it still has, and removes from its
-// store the data about images that are gone.
+// it, and no other site gets it. The leader of headquarters marks such records as expired. Once no site has
+// their tags, it turns them into tombstones, which are the records of deleted tags and are pruned later. Each
+// site reports which expired images it still has, and removes from its store the data about images that are
+// gone.
+//
+// Below headquarters there are two more tasks. A group that keeps only some tags drops ("sheds") the records
+// that it no longer needs. And a site applies the tombstones that were pruned before it saw them.
 //
 // See ../../site/refs/DESIGN.md for the life cycle of an image.
 package expiry
@@ -78,12 +82,12 @@ type Collector struct {
 
 	// mu guards knownAbsent.
 	mu sync.Mutex
-	// knownAbsent contains, for each peer, the revisions of the expired records whose tags the peer does not
-	// have. They are encoded by toRuns.
+	// knownAbsent contains, for each other member or child group, the revisions of the expired records whose
+	// tags it does not have. They are in the run-length encoding of toRuns.
 	knownAbsent map[peer][]uint64
 
-	// indexCursor is the digest up to which tidyIndex has checked the store's index. It is empty if the next
-	// check starts at the beginning.
+	// indexCursor is the digest up to which tidyIndex has checked the store's index of the registry's content.
+	// It is empty if the next check starts at the beginning.
 	indexCursor string
 }
 
@@ -142,7 +146,8 @@ func (c *Collector) runExpiry(ctx context.Context) {
 	}
 }
 
-// expire marks the records that are due as expired.
+// expire marks the records as expired whose tags all registries of headquarters have deleted, as far as the
+// catalog's rules allow it.
 func (c *Collector) expire(ctx context.Context) error {
 	if !c.canExpire() {
 		return nil
@@ -193,9 +198,9 @@ func (c *Collector) removeUnused(ctx context.Context) error {
 	return err
 }
 
-// proposeExpire proposes Expire changes for the records with the given revisions. If unused is true, no site
-// has the records, and they become tombstones. It returns the number of records in the changes that had an
-// effect.
+// proposeExpire proposes Expire changes for the records with the given revisions. If unused is false, the
+// records are marked as expired. If it is true, no site has their tags, and they become tombstones. It returns
+// the number of records in the changes that had an effect.
 func (c *Collector) proposeExpire(ctx context.Context, revisions []uint64, unused bool) (count int, err error) {
 	for batch := range slices.Chunk(revisions, expireBatchSize) {
 		change := &catalogv1.Change_Expire{Expire: &catalogv1.Expire{Revisions: batch, Unused: unused}}

@@ -31,12 +31,14 @@ const (
 
 // searchProgress records how far this site has searched for missed tombstones. It is saved in the store.
 type searchProgress struct {
-	// Epoch and Scope are taken from the catalog's position. The other fields are valid only for them.
+	// Epoch is the catalog's epoch, and Scope is the hash of the repositories that the group gets. The other
+	// fields are valid only while both stay the same.
 	Epoch, Scope string
 	// Seen is the revision up to which this site has seen every tombstone, either in its catalog or through a
 	// search.
 	Seen uint64
-	// Early is the revision of the group's last early prune at the time of the last search.
+	// Early is the revision of the group's last early prune (one that did not wait for every site) at the time
+	// of the last search.
 	Early uint64
 }
 
@@ -65,8 +67,8 @@ func (c *Collector) applyMissed(ctx context.Context) {
 	for pause := time.Second; wait.Sleep(ctx, pause); {
 		snap := c.Node.Catalog()
 
-		// A search skips the repositories to which the group does not subscribe, so its result is not valid
-		// for another scope.
+		// A search skips the repositories that the group does not get. So its result is no longer valid when
+		// they change, which shows in the hash Scope.
 		if p := snap.Position(); p.GetEpoch() != progress.Epoch || p.GetScope() != progress.Scope {
 			progress = searchProgress{Epoch: p.GetEpoch(), Scope: p.GetScope()}
 			missed = nil
@@ -117,6 +119,9 @@ func (c *Collector) applyMissed(ctx context.Context) {
 // findMissed asks headquarters for the tombstones that this site may have missed. It asks about each tag that
 // this site has delivered and that has no record, although the group subscribes to its repository.
 func (c *Collector) findMissed(ctx context.Context, snap *catalog.Snapshot) (map[catalog.Ref]*catalogv1.Record, error) {
+	// Collect each such tag with the revision of the record that this site has applied (Base), or began to
+	// apply (Intent). snap.Demand has the patterns of the repositories that the group requests from its
+	// parent.
 	delivered := map[catalog.Ref]uint64{}
 	err := c.Refs.Each(func(ref catalog.Ref, st refs.Stored) bool {
 		st = st.InEpochOf(snap)

@@ -21,11 +21,13 @@ const (
 	shedBatchSize = 5000
 )
 
-// runShedding drops the records that a partial catalog no longer needs, until ctx ends. A partial catalog has
-// only the records that the group's subscribe.keep and subscribe.tags require. A record is dropped only when
-// no member has its tag, because a site never removes a tag for which it has no record.
+// runShedding drops ("sheds") the records that a partial catalog no longer needs, until ctx ends. A partial
+// catalog has only the records that the group's subscribe.keep and subscribe.tags require. For example, if the
+// group keeps the newest three tags, a fourth one makes the oldest record needless. A record is dropped only
+// when no member has its tag, because a site never removes a tag for which it has no record.
 //
-// runShedding also lets silent clusters expire.
+// Only the leader sheds, and not while the group receives its catalog again in a resync. runShedding also lets
+// silent clusters expire.
 func (c *Collector) runShedding(ctx context.Context) {
 	// seen is the catalog's position in the previous pass.
 	var seen *catalogv1.Position
@@ -42,7 +44,8 @@ func (c *Collector) runShedding(ctx context.Context) {
 			continue
 		}
 
-		// Repositories that have changed since the previous pass are checked at once.
+		// Repositories that have changed since the previous pass are checked at once. All are checked if the
+		// epoch or the scope (the hash of the repositories that the group gets) has changed.
 		checkedRevision := seen.GetRevision()
 		if snap.Position().GetScope() != seen.GetScope() || snap.Position().GetEpoch() != seen.GetEpoch() {
 			checkedRevision = 0
@@ -73,8 +76,8 @@ func (c *Collector) runShedding(ctx context.Context) {
 	}
 }
 
-// shed proposes to drop the records with the given revisions, except those whose tags a member still has. seen
-// is the catalog's position at which the records were found to be needless.
+// shed proposes to drop the records with the given revisions, except those whose tags a site in this group or
+// below it may still have. seen is the catalog's position at which the records were found to be needless.
 func (c *Collector) shed(ctx context.Context, seen *catalogv1.Position, revisions []uint64) error {
 	slices.Sort(revisions)
 	unused := c.findUnused(ctx, seen.GetEpoch(), revisions, false)

@@ -28,7 +28,9 @@ const (
 )
 
 // tidy removes from the store the data about images that are gone: the states of their refs, their cached
-// manifests, and their entries in the index of the registry's content.
+// manifests, and their entries in the index, which records the repositories in which the registry has each
+// blob and manifest. It first collects all digests that are in use, and then removes what is not among them.
+// It does nothing while the catalog is incomplete.
 //
 // The index and the manifests are only caches. If an entry is removed just when it is needed again, that costs
 // only one more request.
@@ -42,6 +44,8 @@ func (c *Collector) tidy(ctx context.Context) error {
 	}
 
 	used := usedDigests{store: c.Store.Store, seed: maphash.MakeSeed(), hashes: map[uint64]bool{}}
+
+	// In use are the images that the site has last recorded for its tags (Base), and those of all records.
 	err := c.Refs.Each(func(_ catalog.Ref, st refs.Stored) bool {
 		used.add(st.Base)
 		return ctx.Err() == nil
@@ -51,6 +55,7 @@ func (c *Collector) tidy(ctx context.Context) error {
 		return err
 	}
 
+	// The index is left alone at a witness, and while the registry is still being compared with the catalog.
 	for range maxIndexBatches {
 		if c.Registry == nil || c.Comparing() {
 			break
@@ -64,7 +69,8 @@ func (c *Collector) tidy(ctx context.Context) error {
 		}
 	}
 
-	// Checking the index takes time, so add the records that have arrived meanwhile.
+	// Checking the index takes time, so add the records that have arrived meanwhile. If the epoch or the scope
+	// (the hash of the repositories that the group gets) has changed, add all records again.
 	latest := c.Node.Catalog()
 	before := snap.Position()
 	now := latest.Position()
@@ -89,8 +95,8 @@ func (c *Collector) tidy(ctx context.Context) error {
 type usedDigests struct {
 	store *store.Store
 	seed  maphash.Seed
-	// hashes has a key for each digest in the set. The value is true for a manifest that was read, and false
-	// for a blob.
+	// hashes has a key for each digest in the set. The value is true for a manifest that add has visited, and
+	// false for a blob.
 	hashes map[uint64]bool
 }
 
@@ -152,6 +158,8 @@ func (c *Collector) tidyIndex(ctx context.Context, inUse func(string) bool) (mor
 		return false, err
 	}
 
+	// Only an unavailable registry or the end of ctx stops the batch. After any other error, the entry just
+	// stays.
 	pace := wait.NewPace(indexBatchSize, c.Config.Sweep.Interval, nil)
 	gone := map[string][]string{}
 	for _, place := range places {

@@ -21,9 +21,10 @@ import (
 )
 
 // This file finds the records whose tags no site has. The candidates are expired records, or records that a
-// partial catalog does not need, and requests name them by their revisions. A group's leader first removes the
-// candidates that its own registry has. Then it asks each member and each child group about the remaining
-// ones. So it never asks about an image that it has already found.
+// group with subscribe.keep or subscribe.tags does not need, and requests name them by their revisions. A
+// group's leader first removes the candidates that its own registry has. Then it asks each peer (another
+// member or a child group) about the remaining ones. So it never asks about an image that it has already
+// found.
 //
 // An expired image is not delivered to any further site, so the leader remembers which peer does not have
 // which expired image. A record can thus be removed even if the sites are never all connected at the same
@@ -116,6 +117,9 @@ func (c *Collector) mayHave(snap *catalog.Snapshot, revision uint64, isListed fu
 	}
 
 	ref := catalog.RefOf(rec)
+
+	// A record that has not expired (catalog.Optional) may still be delivered. Reached is the revision up to
+	// which this site has processed the records.
 	if !catalog.Optional(rec) {
 		if revision > c.Refs.Reached() || c.Refs.Pending(ref) != nil {
 			return true // The image may be on its way.
@@ -165,6 +169,9 @@ func (c *Collector) newTagChecker(ctx context.Context) func(catalog.Ref) bool {
 // as a child if it is attached directly to this site, or if its own parent is unknown.
 func (c *Collector) peers(snap *catalog.Snapshot) (all []peer) {
 	epoch := snap.Position().GetEpoch()
+
+	// A member without an incarnation, which is the ID of its data directory, is left out, and so is a
+	// witness.
 	for _, m := range snap.Members() {
 		if m.GetSite() != c.Config.Site && m.GetIncarnation() != "" && m.GetRegistryType() != "none" {
 			all = append(all, peer{epoch: epoch, site: m.GetSite()})
@@ -188,7 +195,7 @@ func (c *Collector) peers(snap *catalog.Snapshot) (all []peer) {
 
 // possiblyPresentAt returns the revisions about which a peer must be asked. It leaves out the revisions that
 // the peer is known not to have, those without a record, and those outside the repositories that a child group
-// gets.
+// requests (its demand).
 func (c *Collector) possiblyPresentAt(snap *catalog.Snapshot, p peer, revisions []uint64) []uint64 {
 	group, isGroup := snap.Group(p.group)
 	return slices.DeleteFunc(without(revisions, c.knownAbsentAt(p)), func(r uint64) bool {

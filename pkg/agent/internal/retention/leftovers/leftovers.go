@@ -76,7 +76,8 @@ type Tracker struct {
 
 	// Only Run uses the remaining fields.
 
-	// searchedCatalog is the catalog of the last successful search. It is nil if the next search must cover everything.
+	// searchedCatalog is the catalog of the last successful search. It is nil if the next search must cover
+	// everything.
 	searchedCatalog *catalog.Snapshot
 	// dropped contains the leftover tags in repositories that the group no longer gets.
 	dropped []deliveredTag
@@ -96,8 +97,8 @@ type deliveredTag struct {
 	revision uint64
 }
 
-// tagOf describes a delivered tag by its stored state. If the site has begun to move the tag, it uses the new
-// digest.
+// tagOf describes a delivered tag by its stored state. It uses the digest that the site has set (Base), or the
+// new one if the site has begun to move the tag (Intent).
 func tagOf(ref catalog.Ref, st refs.Stored) deliveredTag {
 	return deliveredTag{
 		Ref:      ref,
@@ -154,7 +155,7 @@ func (t *Tracker) Run(ctx context.Context) {
 }
 
 // update searches for the leftovers that may have changed since the last search, and returns the new report.
-// It returns nil if the leftovers are not known.
+// It returns nil if the leftovers are not known, because the catalog is incomplete or the search has failed.
 func (t *Tracker) update(ctx context.Context, snap *catalog.Snapshot) (_ *treev1.Leftovers, err error) {
 	previous := t.searchedCatalog
 	t.searchedCatalog = nil
@@ -190,9 +191,11 @@ func (t *Tracker) update(ctx context.Context, snap *catalog.Snapshot) (_ *treev1
 	// The readers of the report rely on the outdated tags coming first.
 	report := summarize(slices.Concat(outdated, t.dropped))
 
+	// State for which subscription the list was made: the group's demand, the hash of subscribe.tags, and with
+	// subscribe.keep, how far the catalog was searched.
 	report.Followed = snap.Demand()
 	if report.Followed == nil || proto.Size(report.Followed) > maxDemandBytes {
-		// With an empty scope, the readers use the demand that the group reports.
+		// If Followed is empty, the groups above use the demand in the group's own report.
 		report.Followed = &catalogv1.Scope{}
 	}
 	report.FilterSum = tagfilter.Sum(snap.KeepRule().GetTags())
@@ -202,8 +205,8 @@ func (t *Tracker) update(ctx context.Context, snap *catalog.Snapshot) (_ *treev1
 	return report, nil
 }
 
-// isSameSelection reports whether two catalogs have the same epoch and scope, and the same rules for which
-// tags the group keeps.
+// isSameSelection reports whether two catalogs have the same epoch, the same scope (the hash of the
+// repositories that the group gets), and the same rules for which tags the group keeps.
 func isSameSelection(x, y *catalog.Snapshot) bool {
 	if x.Position().GetEpoch() != y.Position().GetEpoch() || x.Position().GetScope() != y.Position().GetScope() {
 		return false
@@ -226,6 +229,7 @@ func (t *Tracker) deliveredTags(repo string) (tags []deliveredTag, err error) {
 // newest maxTags of them, followed by one tag for each repository that has more. If the registry does not
 // answer, findDropped relies on the stored states.
 func (t *Tracker) findDropped(ctx context.Context, snap *catalog.Snapshot) (found []deliveredTag, _ error) {
+	// A whole catalog has all records of headquarters, so no repository is dropped.
 	if snap.Whole() {
 		return nil, nil
 	}
@@ -315,7 +319,8 @@ func (t *Tracker) updateOutdated(previous, snap *catalog.Snapshot) error {
 }
 
 // isOutdated reports whether a delivered tag is outdated. That is the case if the group no longer keeps the
-// tag, and either subscribe.tags leaves it out or it points to another image than its record does.
+// tag, and either subscribe.tags leaves it out or it points to another image than the group should serve
+// (catalog.ShownBy). The record of a deleted tag, a tombstone, does not count as another image.
 func (t *Tracker) isOutdated(snap *catalog.Snapshot, tag deliveredTag) bool {
 	record, ok := snap.Get(tag.Ref)
 	differs := ok && !catalog.Tombstone(record) && catalog.ShownBy(record, t.Config.Group) != tag.digest

@@ -42,8 +42,9 @@ func (t *Tracker) Remove(ctx context.Context, patterns []string) (removed uint32
 	return removed, nil
 }
 
-// removeTag deletes a tag from the registry, unless somebody else has set it. In both cases it resets the
-// tag's stored state, so that the tag is delivered like a new one if the group gets the repository again.
+// removeTag deletes a tag from the registry, unless it is gone already or somebody else has set it. In each
+// case it resets the tag's stored state, so that the tag is delivered like a new one if the group gets the
+// repository again. It changes nothing, and returns an error, if the group may still want the repository.
 func (t *Tracker) removeTag(ctx context.Context, ref catalog.Ref) (deleted bool, _ error) {
 	served, err := t.Registry.Observe(ctx, ref)
 	if err != nil {

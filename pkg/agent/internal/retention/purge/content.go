@@ -75,7 +75,8 @@ func digestsOf(list []*catalogv1.Descriptor) (digests []string) {
 	return digests
 }
 
-// assignedTargets returns the digests of the images that a record assigns to any group, and of their referrers.
+// assignedTargets returns the digests of the images that a record assigns to any group, and of their
+// referrers, such as signatures. It leaves out the last image of a deleted tag.
 func assignedTargets(rec *catalogv1.Record) (targets []string) {
 	for _, t := range catalog.Content(rec) {
 		targets = append(targets, t.Descriptor.GetDigest())
@@ -85,7 +86,7 @@ func assignedTargets(rec *catalogv1.Record) (targets []string) {
 }
 
 // neededByCatalog returns the subset of the given digests that some record still needs. It reads only cached
-// manifests.
+// manifests. The result lists all digests as blobs, so use it only to test membership.
 func (p *Purger) neededByCatalog(digests []string) *contentSet {
 	asked := new(contentSet)
 	needed := new(contentSet)

@@ -29,9 +29,13 @@ type inUseError struct {
 func (e *inUseError) all() []string { return slices.Concat(e.records, e.tags, e.images) }
 func (e *inUseError) Error() string { return "the image is used by " + strings.Join(e.all(), ", ") }
 
-// deleteManifests deletes the image's manifests, except those that something else in the repository needs.
-// Deleting a manifest also deletes its tags. It returns an *inUseError if a manifest remains. It deletes no
-// blobs, because only the registry can determine whether anything else needs them.
+// deleteManifests deletes the image's manifests, except those that something else in the repository needs. The
+// manifests are those in rm.note: the image's own, its parts (such as the manifest of each platform), and its
+// referrers. For example, if another tag's index shares the arm64 manifest, that part stays.
+//
+// Deleting a manifest also deletes its tags. deleteManifests returns an *inUseError if a manifest remains
+// because it is needed. It deletes no blobs, because only the registry can determine whether anything else
+// needs them.
 func (rm *removal) deleteManifests(ctx context.Context) error {
 	tags, err := rm.readTags(ctx)
 	if err != nil {
@@ -192,7 +196,7 @@ func (rm *removal) classifyTags(
 		}
 	}
 
-	// Everything that a record of the repository has is needed.
+	// Every image that a record of the repository assigns to a group is needed.
 	var recordTargets contentSet
 	for rec := range rm.Node.Catalog().Repository(rm.repo) {
 		addUser(&users.records, pasted.FormatPins(catalog.RefOf(rec).String()), assignedTargets(rec)...)
@@ -220,6 +224,7 @@ func (rm *removal) classifyTags(
 				rm.displayRef = ref
 				continue
 			}
+			// The purge may not delete this tag. The reconciler may remove or publish it.
 			rm.Queue.Add(queue.KeyOf(ref))
 		}
 		addUser(&users.tags, pasted.FormatPins(ref.String()), served)
@@ -249,9 +254,10 @@ func (rm *removal) endsHold(held string) bool {
 	return err == nil && !stage.NeedsHold()
 }
 
-// isManaged reports whether a tag points to the image because of a record, so that the purge may delete it. At
-// headquarters, a tag that this site has neither delivered nor published may be a new push, which is left to
-// the reconciler.
+// isManaged reports whether a tag points to the image because of a record, so that the purge may delete it.
+// That is the case if this site has set the tag for a record that its catalog has reached. Below headquarters,
+// it is enough that the tag's record has or had the image. At headquarters, a tag that this site has neither
+// delivered nor published may be a new push, which is left to the reconciler.
 func (rm *removal) isManaged(ref catalog.Ref) (bool, error) {
 	snap := rm.Node.Catalog()
 	rec, hasRecord := snap.Get(ref)

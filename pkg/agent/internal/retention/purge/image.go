@@ -28,7 +28,8 @@ const (
 	externalBlobCheckInterval = 7 * time.Hour
 )
 
-// errBusy means that a transfer still writes the image, or that the catalog has just changed.
+// errBusy means that a transfer still writes the image, or that the catalog has just changed. The removal is
+// tried again later.
 var errBusy = errors.New("the image is in use")
 
 // errNotDeleted means that the registry still has a manifest after it has accepted its deletion.
@@ -44,8 +45,8 @@ type purgeNote struct {
 	Blobs []string
 	// Removed is true once the image was removed.
 	Removed bool
-	// Checked is true if the registry had none of the manifests after the removal. Versions up to 0.3.0 did
-	// not check that.
+	// Checked is true if the registry had none of the manifests after the removal. fanout 0.3.0 and older did
+	// not check that, so their removals are repeated.
 	Checked bool
 	// Returned is true if the image was removed, and has appeared in the registry again since.
 	Returned bool
@@ -65,8 +66,15 @@ type removal struct {
 	note       purgeNote
 }
 
-// remove removes what is left of the image, and returns the state of the purge. See statesBestFirst for the
-// states.
+// remove removes what is left of the image from the caches and the registry. It is safe to repeat. Without an
+// error, it returns one of these states:
+//
+//   - states.PurgeKept: the image stays, because a record or a leftover tag needs it.
+//   - states.PurgeAwaitsGC: the manifests are gone, but the registry's garbage collection may not have removed the
+//     blobs yet.
+//   - states.Purged: nothing is left.
+//
+// Below headquarters, it first verifies the signature of the record that orders the purge.
 func (rm *removal) remove(ctx context.Context) (string, error) {
 	if !rm.Config.Headquarters() {
 		if err := rm.Node.CheckRecord(rm.rec); err != nil {
@@ -79,6 +87,7 @@ func (rm *removal) remove(ctx context.Context) (string, error) {
 		return "", err
 	}
 	if rm.isKept() || hasLeftover {
+		// Writing nil deletes the note.
 		return states.PurgeKept, rm.Store.PutValue(rm.noteKey(), nil)
 	}
 
@@ -122,9 +131,9 @@ func (rm *removal) isKept() bool {
 	return false
 }
 
-// hasLeftoverTag reports whether the image has a tag whose record the group no longer gets. This site can't
-// know whether that tag was purged, too. If it was, the groups above find it in the site's report of
-// leftovers.
+// hasLeftoverTag reports whether the image has a leftover tag: one that this site has delivered, and whose
+// record the group no longer gets. This site can't know whether that tag was purged, too. If it was, the
+// groups above find it in the site's report of leftovers.
 func (rm *removal) hasLeftoverTag() (found bool, _ error) {
 	snap := rm.Node.Catalog()
 	if !desired.IsDropped(snap, rm.repo) {

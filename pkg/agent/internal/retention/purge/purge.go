@@ -44,6 +44,12 @@ const (
 )
 
 // statesBestFirst lists the states of a purge from best to worst. A record has the worst state of its images.
+//
+//   - Purged: nothing is left of the image.
+//   - PurgeAwaitsGC: the manifests are gone, but the registry may still have blobs.
+//   - PurgeKept: the image or a part of it stays, because a published ref or a leftover tag needs it.
+//   - PurgeWaits: no attempt has succeeded yet, but a later one may.
+//   - PurgeRefused: a person must act.
 var statesBestFirst = []string{states.Purged, states.PurgeAwaitsGC, states.PurgeKept, states.PurgeWaits, states.PurgeRefused}
 
 // Node is this site's member of its group. *tree.Node implements it.
@@ -75,7 +81,7 @@ type Purger struct {
 
 	// Only Run changes the following fields. It holds mu while it changes anything that Report reads.
 	mu sync.Mutex
-	// position is the position in the catalog up to which tasks contains every purge.
+	// position identifies the catalog, and its revision, up to which tasks contains every purge.
 	position *catalogv1.Position
 	tasks    map[catalog.Ref]*task
 }
@@ -130,6 +136,8 @@ func (p *Purger) syncTasks(snap *catalog.Snapshot) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
+	// Start again from the first record if the epoch or the scope (the hash of the repositories that the group
+	// gets) has changed.
 	pos := snap.Position()
 	syncedRevision := p.position.GetRevision()
 	isNewCatalog := pos.GetEpoch() != p.position.GetEpoch() || pos.GetScope() != p.position.GetScope()
@@ -165,6 +173,7 @@ func (p *Purger) syncTasks(snap *catalog.Snapshot) {
 		}
 	}
 
+	// A note is the stored progress of the removal of one image.
 	if ended || isNewCatalog {
 		if err := p.removeEndedNotes(); err != nil {
 			p.Logger.Warn("the notes of ended purges stay in the store", "error", err)
@@ -220,8 +229,8 @@ func (p *Purger) attempt(ctx context.Context, t *task) {
 }
 
 // explain returns the state of a purge after an attempt has failed with err, and a condition that tells a
-// person what to do. The condition is nil if the purge only has to wait. The state is states.PurgeRefused if a
-// person must act. failures is the number of earlier failed attempts.
+// person what to do. The condition is nil if the obstruction is likely to end by itself. The state is
+// states.PurgeRefused if a person must act. failures is the number of earlier failed attempts.
 func (p *Purger) explain(ref catalog.Ref, err error, failures int) (string, *treev1.Trouble) {
 	var inUse *inUseError
 	isInUse := errors.As(err, &inUse)
