@@ -101,9 +101,8 @@ func (d *detailThrottle) holdBack(pending changes, rate int64) int64 {
 		switch {
 		case !hasDetails(p):
 			delete(d.reported, ref)
-			// The same pointer means that nothing has changed.
 		case p == reported.PendingRef:
-			continue
+			continue // the same pointer means that nothing has changed
 		case isNewDelivery(p, reported):
 			reported = reportedRef{PendingRef: p}
 			if d.isWatched(p) {
