@@ -33,7 +33,8 @@ func movesForward(r *catalogv1.Rollout) bool {
 
 // whyRightLost returns why a person who started or approved a rollout at actedAt no longer has the right to do
 // so. verb is that right, and hq is the path of headquarters. It returns "" if the person still has the right,
-// or if somebody who has it has resumed the rollout since it was lost.
+// or if somebody who has it has resumed the rollout since it was lost. To replace an approver, that successor
+// must also be allowed to approve the work of whoever started the rollout.
 func whyRightLost(
 	rules *catalogv1.Access, hq string, r *catalogv1.Rollout, verb access.Verb, person string, actedAt time.Time,
 ) string {
@@ -56,7 +57,8 @@ func whyRightLost(
 			continue
 		}
 
-		// A resume counts only if it came after the loss of the right.
+		// A resume counts only if it came after the loss of the right. That is certain after a pause for this
+		// person, or after the last change of the access rules.
 		isAfterLoss := pausedForPerson || stepAt.After(rules.GetChangedAt().AsTime())
 		if !isAfterLoss {
 			continue
@@ -82,6 +84,8 @@ func LostApproval(rules *catalogv1.Access, hq string, r *catalogv1.Rollout) stri
 
 // lostApprover is like LostApproval, but also returns the person who approved.
 func lostApprover(rules *catalogv1.Access, hq string, r *catalogv1.Rollout) (person, why string) {
+	// Find the last approval gate that the rollout has reached. The rollout has the state of each gate, and
+	// the plan has its kind.
 	var last *catalogv1.RolloutGate
 	for i, wave := range r.GetWaves() {
 		plan := r.GetPlan().GetWaves()[i]

@@ -15,8 +15,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A gate's conditions can compare the current answer of a check with its baseline, which is the answer from before the
-// release.
+// A check of a gate can have conditions on the answer of a URL. They can compare the current answer with its
+// baseline, which is the answer from before the release: for example, the error rate may be at most twice as
+// high as before.
+//
+// Prometheus can be asked for a past value, so the baseline of a query needs no preparation. A JSON document
+// has no history. So an earlier gate fetches it (measureBaseline), and the rollout stores the parts that are
+// compared.
 
 // baselineTime returns the last known time at which no group had the rollout's release. All waves are compared
 // with this same time. If each wave were compared with the previous one, each could be slightly worse, and the
@@ -48,8 +53,9 @@ func baselineTime(r *catalogv1.Rollout) time.Time {
 	return first
 }
 
-// loadBaseline returns the baseline of a check, and its form. For a query, it asks Prometheus for the value at
-// baselineTime. For a JSON document, it returns what an earlier gate of the rollout has measured.
+// loadBaseline returns the baseline of a check, and its form: a document, a number or a list of numbers. For a
+// query, it asks Prometheus for the value at baselineTime. For a JSON document, it returns what an earlier
+// gate of the rollout has measured.
 func loadBaseline(
 	ctx context.Context, client *http.Client, r *catalogv1.Rollout, check *catalogv1.Check, timeout time.Duration,
 ) (any, condition.Answer, error) {
@@ -70,6 +76,7 @@ func loadBaseline(
 func measureBaseline(
 	ctx context.Context, client *http.Client, p *catalogv1.Plan, check *catalogv1.Check, timeout time.Duration,
 ) (answer *catalogv1.GateAnswer, detail string) {
+	// The zero time asks for the current value.
 	document, _, err := fetchValue(ctx, client, check, time.Time{}, timeout)
 	if err != nil {
 		return nil, err.Error()

@@ -14,13 +14,14 @@ import (
 )
 
 // budgetBlocker returns an explanation if a group waits for content of a rollout because a bandwidth budget
-// stops its link. Otherwise it returns nil. The catalog does not count such waiting time toward the group's
-// deadline.
+// stops its link, or a link on the way to it. Otherwise it returns nil. The catalog does not count such
+// waiting time toward the group's deadline.
 func (o *observer) budgetBlocker(r *catalogv1.Rollout, group string) *sentence.Sentence {
 	if o.snap.Level() < feature.Lifecycle {
 		return nil
 	}
 
+	// The rollout counts as urgent only if all its images are.
 	urgent := true
 	for _, it := range r.GetItems() {
 		rec, _ := o.snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})

@@ -22,6 +22,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
+// A check is a gate that sends GET requests to a URL, until it passes or its timeout is over. Each request is an
+// attempt. There are three kinds, and runCheck chooses among them:
+//
+//   - A plain check passes if the HTTP status is 2xx.
+//   - A check with conditions evaluates them on the answer. This is called measuring.
+//   - A check that measures a baseline stores the answer from before the release, for later checks to compare with.
+//
+// The controller only makes the attempts, and proposes each result to the catalog, which decides about the gate.
+
 const (
 	// maxAttemptTime is the timeout of one attempt of a check, so that an address that hangs is tried again.
 	maxAttemptTime = 10 * time.Second
@@ -119,7 +128,8 @@ func (c *Controller) startDueCheck(ctx context.Context, p *progress, now time.Ti
 		p.gate = key
 		p.nextAttemptAt = now
 		if gate.GetGood()+gate.GetBad() > 0 {
-			// The gate has answers from an earlier term of leadership, so wait for one interval.
+			// The gate already has good or bad answers, for example from the previous leader. So wait for one
+			// interval.
 			p.nextAttemptAt = now.Add(check.GetInterval().AsDuration())
 		}
 	}
@@ -129,6 +139,8 @@ func (c *Controller) startDueCheck(ctx context.Context, p *progress, now time.Ti
 		return
 	}
 
+	// The catalog counts the time that the gate has waited only up to the last proposal. Subtract the time
+	// since then, too.
 	p.nextAttemptAt = now.Add(check.GetInterval().AsDuration())
 	timeLeft := check.GetTimeout().AsDuration() - gate.GetWaited().AsDuration()
 	if !p.proposedAt.IsZero() {

@@ -46,10 +46,11 @@ func roundTripWithLogin(e *env.Env, login *config.CheckLogin, req *http.Request)
 		transport.TLSClientConfig.RootCAs = pool
 	}
 
-	// Only one of the two files is set.
+	// At most one of the two files is set, so this is its name.
 	file := login.TokenFile + login.PasswordFile
 	if req.Response != nil || file == "" {
-		// Another server chose the address of a redirected request, so that request gets no credentials.
+		// req.Response is set after a redirect. Another server chose the address of such a request, so it gets
+		// no credentials.
 		return transport.RoundTrip(req)
 	}
 

@@ -45,7 +45,8 @@ func TryChecks(ctx context.Context, e *env.Env, c config.Rollouts, p *catalogv1.
 	for _, w := range p.GetWaves() {
 		for _, g := range slices.Concat(w.GetBefore(), w.GetAfter()) {
 			check := g.GetCheck()
-			// A check that measures a baseline is skipped, since the checks that compare with it fetch the same address.
+			// A check that only stores a baseline (the answer from before the release) is skipped, since the
+			// checks that compare with it fetch the same address.
 			if !catalog.Conditional(check) || check.GetBaseline() == catalog.BaselineMeasure {
 				continue
 			}

@@ -41,6 +41,10 @@ const (
 // state of each group, runs the checks of gates, evaluates windows and measures time. The catalog's state
 // machine then decides how each rollout advances.
 //
+// An observation describes one rollout at one time, for example "hq/gd has the release, hq/sh is offline, and
+// 30 seconds have passed". The controller makes one at least every second. It proposes all of it, only the
+// elapsed time, or nothing, depending on what has changed.
+//
 // A Controller lives for one term of leadership at headquarters. Each observation starts from the current
 // catalog, and the controller keeps nothing that the next leader would need.
 type Controller struct {
@@ -64,9 +68,12 @@ type Controller struct {
 
 	// signatures publishes the signatures of promoted images. If it is nil, signatures are ignored.
 	signatures *signaturePublisher
+	// exceptions tracks the requests that ask frozen groups to let a rollback through.
 	exceptions exceptionRequests
-	running    *runningWatch
-	promoted   promotedTags
+	// running polls the groups for the state of the release in their clusters.
+	running *runningWatch
+	// promoted caches searches among the promoted tags of repositories.
+	promoted promotedTags
 	// outages contains the groups that were unreachable at their last observation, by path.
 	outages map[string]outage
 
@@ -74,8 +81,10 @@ type Controller struct {
 	active map[string]*progress
 	// joinCheckedAt is when the rollouts were last checked for groups that have joined.
 	joinCheckedAt time.Time
-	failures      *failureCounter
-	checkResults  chan checkResult
+	// failures counts the failed deliveries at each site.
+	failures *failureCounter
+	// checkResults receives the results of the attempts of checks, which run in the background.
+	checkResults chan checkResult
 	// background tracks the goroutines that run checks and request freeze exceptions.
 	background sync.WaitGroup
 }
@@ -197,13 +206,15 @@ func pauseFor(groups int) time.Duration {
 func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (groups int) {
 	defer c.running.commit(ctx)
 	now := time.Now()
+	// believed is the time of day, except that it stands still while the clock is in doubt.
 	believed := c.Env.Believed()
 	checksJoins := snap.Level() >= feature.FlexibleRollouts && now.Sub(c.joinCheckedAt) >= joinCheckInterval
 	if checksJoins {
 		c.joinCheckedAt = now
 	}
 
-	// Select the rollouts to observe, and the refs whose states are needed for them.
+	// Select the rollouts to observe, and the refs whose states are needed for them: their items, and the
+	// signature tags of their images.
 	var toObserve []*catalogv1.Rollout
 	var refs []catalog.Ref
 	active := map[string]bool{}
@@ -273,8 +284,11 @@ func isGroupUnfinished(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	case catalog.GroupRunning, catalog.GroupRollingBack:
 		return true
 	case catalog.GroupOffline, catalog.GroupFailed:
+		// Attempts is how often the group was given the release. Without any, nothing can still arrive.
 		return g.GetAttempts() > 0
 	}
+
+	// A rollback may have ended without a group that still has the release.
 	return catalog.LeftBehind(r, g)
 }
 
@@ -297,6 +311,7 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 		Check:      p.result,
 		WindowOpen: c.isWindowOpen(r, o.now),
 	}
+	// confirmed is true for the groups that have confirmed their health after the end of their soak.
 	var confirmed map[string]bool
 	// Time is measured between two proposals, so the first observation of a term has no elapsed time.
 	if !p.proposedAt.IsZero() {

@@ -27,6 +27,9 @@ import (
 // orders a rollback to reach frozen groups, too. Each group whose freeze keeps the release in place must then
 // add an exception to that freeze. The leader of headquarters requests the exception whenever it finds a
 // freeze without one. That also covers a group that was offline, or that is frozen later.
+//
+// An item is one ref of a rollout, with its new image. For each group, the rollout records the image that each
+// item's tag had before (Before), and how often the group was given the release (Attempts).
 
 const (
 	// exceptionTimeout is the timeout of one request for an exception.
@@ -74,6 +77,7 @@ func (c *Controller) requestFreezeExceptions(
 	ctx context.Context, o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup,
 	observed *catalogv1.ObservedGroup,
 ) {
+	// frozenRollback is nil unless a person has ordered the rollback with --frozen.
 	frozenRollback := r.GetUndone().GetFrozen()
 	frozen := observed.GetState() == catalog.ObservedFrozen
 	if frozenRollback == nil || g.GetAttempts() == 0 {
@@ -84,7 +88,8 @@ func (c *Controller) requestFreezeExceptions(
 	}
 	isUnfinished := func(g *catalogv1.RolloutGroup) bool { return isGroupUnfinished(r, g) }
 	if catalog.Ended(r) && !slices.ContainsFunc(r.GetGroups(), isUnfinished) {
-		// The rollout is still observed only for its clusters, and a later freeze does not concern it.
+		// The rollout is still observed only to see whether clusters run the release. A later freeze does not
+		// concern it.
 		return
 	}
 
@@ -127,8 +132,8 @@ func (o *observer) groupKeepsImage(r *catalogv1.Rollout, group string) bool {
 }
 
 // siteKeepsImage reports whether a frozen site still serves the image of an item that was rolled back, and
-// holds back the image that it should serve instead. That other image may belong to another rollout, which has
-// taken over the ref.
+// holds back the image that it should serve instead (catalog.ShownBy). That other image may belong to another
+// rollout, which has taken over the ref.
 func (o *observer) siteKeepsImage(site *treev1.SiteHealth, r *catalogv1.Rollout, it *catalogv1.RolloutItem) bool {
 	ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
 	pending := o.verdict(site, ref).Pending

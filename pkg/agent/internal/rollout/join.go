@@ -10,7 +10,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
-// A group can join the fabric after a rollout has started. The rollout then adds the group to the wave that selects it.
+// A group can join the fabric after a rollout has started. The rollout then adds the group to the wave that
+// selects it. It accepts new groups (catalog.TakesIn) while it moves forward, and after its success until its
+// result is final.
+//
+// A hotfix is a later rollout that takes over some refs of a running one. For example, a rollout releases
+// web:live and api:live, and a hotfix replaces only web:live. A group must get the hotfix first, so that it
+// never serves the image that the hotfix corrects.
 
 // waveFor returns the index of the wave to which a group that joins belongs, or -1 if there is none. It also
 // returns -1 if a policy withholds the release from such groups. That can happen if the policy is newer than
@@ -77,6 +83,8 @@ func hotfixes(snap *catalog.Snapshot, r *catalogv1.Rollout) (out []*catalogv1.Ro
 	// The empty ID belongs to items that no rollout has taken over.
 	seen := map[string]bool{"": true}
 	for _, it := range r.GetItems() {
+		// Skip the item if the other rollout came after r had ended (a follow-up), or if its image has already
+		// become the record's own (Replaced).
 		if it.GetCover().GetKind() == catalogv1.Cover_KIND_FOLLOW_UP {
 			continue
 		}

@@ -12,6 +12,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// A rollback moves tags back. But a site does not move a tag that its group no longer wants (a leftover), or a tag in
+// shadow mode. For example, a group gets web:live from a rollout, unsubscribes from web, and then the rollout is
+// rolled back: its sites still serve the bad image. This file finds such sites, so that their groups do not count as
+// rolled back.
+//
+// Each site reports a limited list of its leftovers. So a site "may serve" a tag if that list is too short, and the tag
+// is "unreported" if the site's report is too old to show it.
+
 // leftoverState handles a site that does not move an item's tag during a rollback, either because its group no
 // longer wants the tag, or because the site is in shadow mode. If the site may still serve the release under
 // that tag, leftoverState returns the resulting state for the rollback, and the reason. Otherwise the state is
@@ -23,6 +31,7 @@ func (o *observer) leftoverState(
 		return "", nil
 	}
 
+	// There is nothing to roll back if the group should still serve this image.
 	ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
 	releaseDigest := it.GetTarget().GetDigest()
 	rec, _ := o.snap.Get(ref)
@@ -71,7 +80,8 @@ func (o *observer) leftoverState(
 // site has that record, it reports the tag as a pending ref, and not as a leftover.
 func (o *observer) mayStillKeep(site *treev1.SiteHealth, ref catalog.Ref, releaseDigest string, verdict status.Verdict) bool {
 	searchedRevision := site.GetLeftovers().GetRevision()
-	// searched is 0 for an older agent, which lists no leftovers.
+	// searchedRevision is how far the site has searched the catalog for leftovers. It is 0 for an older agent,
+	// which lists none.
 	if searchedRevision == 0 || verdict.Leftover != status.NoLeftover {
 		return false
 	}

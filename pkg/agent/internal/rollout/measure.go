@@ -21,6 +21,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// A check with conditions fetches a value, its result, and evaluates a success condition, a failure condition, or both
+// on it. The form of the value is a JSON document, or the number or list of numbers that a Prometheus query returns.
+// A condition can compare the result with the baseline, which is the same value from before the release.
+
 const (
 	// maxDocumentBytes is the maximum size of a JSON document on which conditions are evaluated.
 	maxDocumentBytes = 64 << 10
@@ -37,8 +41,8 @@ const inconclusive = " (no data: inconclusive)"
 var errPartial = errors.New("the answer has warnings or is partial: a store may be down" + inconclusive)
 
 // measure makes one attempt of a check with conditions: it fetches the current value, and the baseline if a
-// condition needs it, and evaluates the conditions. detail describes the outcome for users. answer is nil if
-// the conditions could not be evaluated.
+// condition needs it, and evaluates the conditions. detail describes the outcome for users. answer is nil if a
+// value could not be fetched, or if the conditions could not be evaluated.
 func measure(
 	ctx context.Context, client *http.Client, r *catalogv1.Rollout, check *catalogv1.Check, timeout time.Duration,
 ) (answer *catalogv1.GateAnswer, detail string) {
@@ -280,6 +284,8 @@ func parsePrometheusAnswer(status int, body []byte) (any, condition.Answer, erro
 		err = errors.ErrUnsupported
 	}
 
+	// An error from decoding above, or from parsing the previous sample, ends this loop. The switch below
+	// catches the remaining cases.
 	numbers := make([]float64, len(samples))
 	for i, s := range samples {
 		if len(s) != 2 || err != nil {

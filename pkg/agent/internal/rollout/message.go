@@ -17,13 +17,18 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// A step is an entry in the history of a rollout, such as "started" or "paused". This file turns steps into chat
+// messages. A step is either a question, which asks a person to act (questionOf), or an outcome, which only informs
+// (outcomeOf). The first argument of sentence.New is the ID of the sentence, and the second is its English text.
+
 const (
 	// maxMessageRefs, maxMessageReason and maxMessageActor limit the parts of a message that come from users or from
 	// other systems, in characters.
 	maxMessageRefs   = 120
 	maxMessageReason = 240
 	maxMessageActor  = 40
-	// maxUntestedRefs is the maximum number of untested refs that a message lists.
+	// maxUntestedRefs is how many refs a message lists that no canary (an early group that tests the release)
+	// has run.
 	maxUntestedRefs = 5
 
 	// maxHandoverAge is the maximum age of a step that a new leader still reports in a chat. The previous
@@ -142,6 +147,7 @@ func outcomeOf(s Step, names notify.Names) (msg stepMessage) {
 	endsRollback := s.Kind == "rolled-back" || isLastReturn
 
 	switch {
+	// Some groups had the bad image before the rollout, so the rollback has left it there.
 	case len(facts.KeptBy) > 0 && endsRollback:
 		msg.headline = sentence.New("chat-kept", "is still served after its rollback")
 		msg.reason = sentence.New("chat-kept-by", "%s had the image before the rollout", names.List(facts.KeptBy))
@@ -299,7 +305,8 @@ func leftOutGroups(r *catalogv1.Rollout) (out []string) {
 }
 
 // progressOf describes how many groups of a running rollout are done. For a rollout that has ended, it names
-// the groups that are left out.
+// the groups that are left out, or else those that keep a rolled-back image. names is used only for a rollout
+// that has ended.
 func progressOf(r *catalogv1.Rollout, names notify.Names) *sentence.Sentence {
 	out := leftOutGroups(r)
 	all := len(r.GetGroups())

@@ -13,13 +13,13 @@ import (
 )
 
 // ExplainMissed explains why a group will not get the newest release of a record, or will get it only after
-// another rollout. It works only at headquarters. reason is a short text for a site of the group that holds
-// the content, and t is the full explanation with advice. Both are empty if the group merely waits for its
-// wave or for a promotion.
+// another rollout. Here a release is an entry of the record that gives some groups a new image. It works only
+// at headquarters. reason is a short text for a site of the group that holds the content, and explanation is
+// the full text with advice. Both are empty if the group merely waits for its wave or for a promotion.
 //
-// raw is the record with all its releases. r is the rollout of the newest release, or nil if that has ended so
-// long ago that it is no longer stored in full. advise returns the result of AdviseRepromotion, which is slow
-// and so is computed only if needed.
+// raw is the record with all its releases, and must have at least one. r is the rollout of the newest release,
+// or nil if that has ended so long ago that it is no longer stored in full. advise returns the result of
+// AdviseRepromotion, which is slow and so is computed only if needed.
 func ExplainMissed(
 	snap *catalog.Snapshot, raw *catalogv1.Record, r *catalogv1.Rollout, group string, labels map[string]string,
 	advise func() causes.Advice,
@@ -29,6 +29,8 @@ func ExplainMissed(
 		return "", nil // The image waits for a promotion.
 	}
 
+	// hotfix is a later rollout that has taken over refs of r, and that the group must get first. i is -1 if
+	// the group is not part of r.
 	hotfix := blockingHotfix(snap, r, plan.Group{Path: group, Labels: labels})
 	i := slices.IndexFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == group })
 	switch {
@@ -39,6 +41,7 @@ func ExplainMissed(
 	case LeavesOut(snap, r, group, labels):
 		return "its group is in no wave of rollout " + id + "; its content is here", causes.NoWave(r, advise())
 	case i >= 0 && catalog.LeftOut(r.GetGroups()[i]) && catalog.RefusedBy(r) == nil:
+		// The rollout continued without this group, and no gate has refused its images.
 		return "rollout " + id + " left out its group; its content is here", causes.LeftOut(r, r.GetGroups()[i], advise)
 	case hotfix != nil:
 		return "waits for rollout " + hotfix.GetId() + ", which took over a part of rollout " + id + "; its content is here",

@@ -22,6 +22,22 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// This file turns the reports of the sites into one state for each group of a rollout. It works in three steps:
+// verdict determines the state of a ref at a site, refState translates that into a state for the rollout, and
+// observeGroup takes the worst one over all sites and items. An item is one ref of the rollout, with its new image.
+//
+// The states are the constants catalog.Observed...:
+//
+//   - Delivered: the tag points to the image that the catalog currently assigns to the group (catalog.ShownBy).
+//   - Staged: the content has arrived, and the tag waits.
+//   - Pending: the site is still working, or its report is not conclusive.
+//   - Offline: the site is unreachable, or its registry can store nothing.
+//   - Failed: the delivery fails repeatedly, or somebody has changed the tag.
+//   - Frozen: a freeze keeps the group from moving its tags. Only a whole group has this state.
+//
+// A group is "released" when its wave assigns the new images to it. RolloutGroup.Attempts counts how often that has
+// happened, so 0 means that the group was never released.
+
 // FabricView contains the reports of all groups and sites, as the leader of headquarters has them at one point
 // in time.
 type FabricView struct {
@@ -32,8 +48,9 @@ type FabricView struct {
 	// HasOtherHistory reports whether a group's catalog has another history than that of headquarters. If the
 	// function is nil, no group's catalog has.
 	HasOtherHistory func(*treev1.GroupHealth) bool
-	// MissingReceipt returns why a site has not confirmed the delivery of a record with a signed receipt, or
-	// "" if it has. If the function is nil, the sites' reports count without receipts.
+	// MissingReceipt returns why a site has not confirmed the delivery of a record with a receipt, which is a
+	// statement that the site has signed. It returns "" if the site has. If the function is nil, the sites'
+	// reports count without receipts.
 	MissingReceipt func(h *treev1.SiteHealth, rec *catalogv1.Record) string
 }
 
@@ -149,6 +166,7 @@ type failureKey struct {
 	rollout, site string
 	ref           catalog.Ref
 	// movedVersion is the version of the rollout in which the group was last released, rolled back or retried.
+	// It is 0 if none of that has happened.
 	movedVersion uint64
 }
 
@@ -261,6 +279,7 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 		}
 
 		servesAll := o.observeItems(r, g, site, record)
+		// out.Sites lists the sites that have carried out the release or its rollback.
 		if servesAll && !unreleased && g.GetAttempts() > 0 {
 			out.Sites = append(out.Sites, site.GetSite())
 		}
@@ -298,7 +317,8 @@ func setState(g *catalogv1.ObservedGroup, state string, reason *sentence.Sentenc
 }
 
 // observeItems calls record with the state of each item of a rollout at a site. It reports whether the site
-// wants at least one item, and serves the right image for all of them.
+// wants at least one item, and serves the right image for all of them. In a rollback, that includes the
+// leftovers, which are the tags that the site no longer moves.
 func (o *observer) observeItems(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth,
 	record func(state string, reason *sentence.Sentence),
@@ -323,6 +343,7 @@ func (o *observer) observeItems(
 
 		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
 		if o.onlyWatches(site, ref) {
+			// The site is in shadow mode, so the rollout does not wait for it.
 			servesAll = servesAll && o.verdict(site, ref).IsTagCorrect()
 			continue
 		}
@@ -337,9 +358,9 @@ func (o *observer) observeItems(
 
 // whyUnknown returns why the state of a group's sites can't be determined, or nil if it can.
 //
-// A new group without known sites would otherwise count as delivered. That is wrong for a canary, since it has
-// tested nothing. It is also wrong in a rollback, since the group may be the new machine of a frozen group,
-// which is about to get the bad release again.
+// A new group without known sites would otherwise count as delivered. That is wrong for a canary (a group that
+// tests the release for later waves), since it has tested nothing. It is also wrong in a rollback, since the
+// group may be the new machine of a frozen group, which is about to get the bad release again.
 func (o *observer) whyUnknown(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *sentence.Sentence {
 	health := o.groups[g.GetGroup()]
 	if health == nil {
@@ -526,6 +547,7 @@ func (o *observer) refState(
 
 	switch {
 	case accepted && causes.IsShadow(pending.GetTrouble()) && !OnlyWatches(o.takeovers, site, ref.Repository):
+		// The site acts as in shadow mode, although fanout has taken over the repository there.
 		return catalog.ObservedPending,
 			sentence.New("takeover-unknown", "does not know yet that fanout took over %s", ref.Repository)
 	case verdict.IsTagCorrect() && wasReleased && causes.IsPullRule(pending.GetTrouble()):
@@ -551,7 +573,8 @@ func (o *observer) refState(
 	case !verdict.Received:
 		return catalog.ObservedPending, sentence.New("lacks-record", "has not received the record yet")
 	case verdict.Cause == status.LeftUnlisted, verdict.Cause == status.Unread:
-		// Nothing is left to fetch, but the tag's digest is not known.
+		// Nothing is left to fetch, but the tag's digest is not known: the site's report had no room for the
+		// ref, or the tag was not read.
 		return catalog.ObservedStaged, causes.ReasonField(verdict.SiteRef())
 	case !verdict.Certain:
 		return catalog.ObservedPending, causes.ReasonField(verdict.SiteRef())

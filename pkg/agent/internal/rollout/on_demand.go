@@ -24,7 +24,8 @@ func healthCounts(g *catalogv1.RolloutGroup, changed []subject, state *catalogv1
 	return isDeployed || g.GetRunning() != nil || mustDeployAny(changed)
 }
 
-// mustDeployAny reports whether any of the subjects is delivered to the group, and not only served on demand.
+// mustDeployAny reports whether any of the subjects (the images about which the clusters are asked) is
+// delivered to the group, and not only served on demand.
 func mustDeployAny(subjects []subject) bool {
 	return slices.ContainsFunc(subjects, func(s subject) bool { return !s.onDemand })
 }

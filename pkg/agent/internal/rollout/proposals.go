@@ -12,11 +12,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Each proposed observation is an entry in the raft log. This file decides which observations are worth that.
+// An observation is what the controller has found out about a rollout: the state of each group, the result of
+// a check, and the time that has elapsed. Each proposed observation is an entry in the raft log. This file
+// decides which observations are worth that.
 //
-// Soaks, deadlines and the timeouts of checks advance only by the elapsed time that observations carry. Time that was
-// not proposed yet is lost when the leader changes, so the elapsed time is proposed at regular steps even if nothing
-// else has changed.
+// Soaks, deadlines and the timeouts of checks advance only by the elapsed time that observations carry. Time
+// that was not proposed yet is lost when the leader changes, so the elapsed time is proposed at regular steps
+// even if nothing else has changed. For example, a soak of one hour advances in steps of six seconds.
 
 const (
 	// reasonInterval is the minimum time between two proposals in which only the reasons of groups have
@@ -69,11 +71,14 @@ func (p *progress) neededProposal(
 			return proposeAll
 		}
 		if o.snap.SettleDue(r, o.believed) {
+			// The result of the rollout is due to become final, which only an observation brings about.
 			return proposeAll
 		}
 		return proposeNothing
 	}
 
+	// A group "moves" when it is released, rolled back or retried. Moved is the version of the rollout in
+	// which that last happened.
 	groupMoved := slices.ContainsFunc(r.GetGroups(),
 		func(g *catalogv1.RolloutGroup) bool { return g.GetMoved() > p.version })
 	switch {
@@ -142,8 +147,8 @@ func compareObservations(before, now []*catalogv1.ObservedGroup) (statesChanged,
 	return statesChanged, reasonsChanged
 }
 
-// isSameRunningState reports whether two reports of how a release runs differ at most in details, such as
-// their reasons.
+// isSameRunningState reports whether two reports of how a release runs in a group's clusters have the same
+// state, and equally many entries in WithoutTag. Other details, such as their reasons, may differ.
 func isSameRunningState(a, b *catalogv1.Running) bool {
 	return a.GetState() == b.GetState() && len(a.GetWithoutTag()) == len(b.GetWithoutTag())
 }

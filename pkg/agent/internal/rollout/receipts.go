@@ -166,6 +166,8 @@ func (s *receiptCache) fetch(group, site string) {
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
+	// Clearing is safe, since the receipts that are still needed are fetched again.
 	if len(s.confirmed) > maxConfirmed {
 		clear(s.confirmed)
 	}
@@ -211,7 +213,8 @@ func Receipts(resp *adminv1.ReceiptsResponse) []trust.Receipt {
 }
 
 // ReadReceipts returns the receipts in a response, after verifying that the given site has signed them. nonce
-// is the nonce of the request, or nil if it had none.
+// is nil for ordinary receipts. A request that asks what the registry serves right now has a nonce, which the
+// signature must cover, so that an old answer can't be replayed.
 func ReadReceipts(
 	verify func(message, signature []byte, certificates [][]byte) (identity.ID, error),
 	group, site string, nonce []byte, resp *adminv1.ReceiptsResponse,
@@ -233,7 +236,8 @@ func ReadReceipts(
 }
 
 // confirmsRecord reports whether a receipt from a site of the group confirms a record. It must cover the
-// record's revision, and the site must serve the right image, or its settings must accept the difference.
+// record's revision. And the site must serve the image that the record assigns to the group, or its settings
+// must accept the difference.
 func confirmsRecord(r trust.Receipt, rec *catalogv1.Record, group string) bool {
 	if r.Revision < rec.GetRevision() {
 		return false

@@ -15,8 +15,9 @@ import (
 const maxRefsInCommand = 8
 
 // AdviseRepromotion returns advice on how to bring the newest release of a record to groups that did not get
-// it. The advice repeats the release file or the command that started the rollout, with its plan and its other
-// refs. It leaves out the refs that other rollouts have changed since.
+// it. A record has a base image, and its releases are entries that give some groups another image. The advice
+// repeats the release file or the command that started the rollout, with its plan and its other refs. It
+// leaves out the refs that other rollouts have changed since.
 //
 // raw is the record with all its releases, and must have at least one. hq is the path of headquarters.
 func AdviseRepromotion(snap *catalog.Snapshot, raw *catalogv1.Record, hq string) causes.Advice {
@@ -49,7 +50,8 @@ func AdviseRepromotion(snap *catalog.Snapshot, raw *catalogv1.Record, hq string)
 		if isLatest {
 			refs = append(refs, ref)
 		}
-		// After a rollout has settled, its image may have become the base of a record without releases.
+		// Once the result of a rollout is final, its image may have become the base, and the record has no
+		// releases.
 		isBase := len(rec.GetReleases()) == 0 && catalog.TagDigest(rec) == it.GetTarget().GetDigest()
 		if !isLatest && !isBase {
 			allUnchanged = false

@@ -21,8 +21,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// The clusters of a group report which images they run, and whether those are healthy. This file adds that state to the
-// observation of a group. If the group's wave awaits health, the state also decides whether the group has succeeded.
+// The clusters of a group report which images they run, and whether those are healthy. This file adds that
+// state (a catalogv1.Running) to the observation of a group. If the group's wave awaits health, the state also
+// decides whether the group has succeeded. Otherwise it is only displayed.
+//
+// The images about which a group is asked are its subjects. The "changed" ones are new to the group, and the
+// "others" are the images of the release that it already had. A group whose Attempts is 0 was never given the
+// release, and is not asked.
 
 // deployLag is how long a group is still asked after its rollback, even if it does not run the release. Its
 // clusters may have read the tag just before it moved back.
@@ -68,6 +73,7 @@ func (c *Controller) addRunning(
 		observed.Contact = c.contactWithGrace(o, g.GetGroup())
 	}
 
+	// Nothing can change any more, so the state in the catalog stays.
 	isFinal := catalog.Ended(r) && !isGroupUnfinished(r, g) && !isAskedAfterRollback(r, g, o.believed)
 	if isFinal {
 		observed.Running = g.GetRunning()
@@ -106,9 +112,10 @@ func (c *Controller) addRunning(
 	}
 }
 
-// askRunning returns a group's last answer on how the subjects run there, and the indexes of the items that
-// are healthy. It does not wait: it registers the query with c.running, which polls the group in the
-// background.
+// askRunning returns a group's last answer on how the subjects run there, and the indexes of the rollout's
+// items that are healthy. The state is nil if no cluster runs the subjects. It does not wait: it registers the
+// query with c.running, which polls the group in the background. Until there is an answer, it returns
+// errNotAnswered.
 func (c *Controller) askRunning(
 	o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, subjects []subject,
 ) (state *catalogv1.Running, healthy []uint32, err error) {
@@ -134,9 +141,9 @@ func (c *Controller) askRunning(
 	return c.running.get(g.GetGroup(), q)
 }
 
-// lastKnown returns the state to display for a group on which no wave depends. stored is the state in the
-// catalog, and state and err are the results of askRunning. A cluster's last report stays valid while the
-// group has not answered.
+// lastKnown returns the state to display for a group on which no wave depends, or nil if there is nothing to
+// display. stored is the state in the catalog, and state and err are the results of askRunning. A cluster's
+// last report stays valid while the group has not answered.
 func lastKnown(stored, state *catalogv1.Running, err error) *catalogv1.Running {
 	switch {
 	case state.GetState() == running.Unused:
@@ -153,7 +160,8 @@ func lastKnown(stored, state *catalogv1.Running, err error) *catalogv1.Running {
 
 // withOthers combines the state of the images that a release changes with the state of its other images, which
 // must be healthy, too. A failure of those other images may be exactly what the release fixes. So until the
-// group has a verdict, that failure counts as "starting", and the wave waits.
+// group has succeeded, has failed or has begun its soak, that failure counts as "starting", and the wave
+// waits.
 func withOthers(g *catalogv1.RolloutGroup, changed, others *catalogv1.Running) *catalogv1.Running {
 	if changed == nil || changed.State == running.Unused || others == nil {
 		return changed
@@ -184,13 +192,14 @@ func (o *observer) awaitedState(
 	case state != nil && state.State != running.Unused:
 		return state
 	case !running.SoaksByGroup(r, g):
-		// Older members of headquarters do not support the state "unused".
+		// The wave has one soak for all its groups, as in older versions of fanout, which do not support the
+		// state "unused".
 		return notDeployed
 	case state != nil:
 		return state
 	case stored.GetCluster() != "":
-		// A cluster has reported the release before. A reporting script does not see a container that was removed
-		// when it crashed.
+		// A cluster has reported the release before, so it is not unused. Its container may have crashed and
+		// been removed, which a reporting script does not see.
 		notDeployed.Cluster = stored.GetCluster()
 		return notDeployed
 	case o.mayYetDeploy(r, g, changed):
@@ -256,6 +265,7 @@ func (o *observer) sanitizeRunning(r *catalogv1.Running) *catalogv1.Running {
 // applyHealth corrects the observed state of a group whose tags have moved, so that it counts as delivered
 // only if the release is healthy there. askErr is the error of askRunning.
 func applyHealth(g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup, askErr error) {
+	// The tags have moved if at least one site serves the release now, or has confirmed it earlier (Receipts).
 	tagsHaveMoved := observed.GetState() == catalog.ObservedDelivered || len(observed.GetSites()) > 0 ||
 		len(g.GetReceipts()) > 0
 	health := observed.GetRunning().GetState()
@@ -301,9 +311,9 @@ func (c *Controller) contactWithGrace(o *observer, group string) catalogv1.Conta
 	return contact
 }
 
-// contact returns CONTACT_UNSPECIFIED if any site of a group answers, CONTACT_LOST if all are unreachable, and
-// otherwise CONTACT_UNKNOWN. A site that is still starting counts as unknown, because it has no data about its
-// clusters until it has read its log.
+// contact returns CONTACT_UNSPECIFIED, which means reachable, if any site of a group answers. It returns
+// CONTACT_LOST if all are unreachable or there are none, and otherwise CONTACT_UNKNOWN. A site that is still
+// starting counts as unknown, because it has no data about its clusters until it has read its log.
 func (o *observer) contact(group string) catalogv1.Contact {
 	contact := catalogv1.Contact_CONTACT_LOST
 	for _, h := range o.sites[group] {

@@ -12,15 +12,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// To decide whether a release is deployed, a group needs the images that the release replaces, because the workloads with
-// those images must move. If the rollout moves an existing tag, that is the tag's previous image. If it adds a new tag,
-// such as a version, the replaced image has to be inferred from the other promoted tags of the repository.
+// To decide whether a release is deployed, a group needs the images that the release replaces, because the
+// workloads with those images must move. If the rollout moves an existing tag, that is the tag's previous
+// image. If it adds a new tag, the replaced image has to be inferred from the other promoted tags of the
+// repository: web:1.5 probably replaces web:1.4.
+//
+// An item is one ref of a rollout, with its new image. catalog.ShownBy returns the image that a record assigns
+// to a group.
 
 // relatedReleases describes the other releases in the repository of a rollout's item.
 type relatedReleases struct {
 	// earlier are the records of the tags that were promoted before, with the most likely predecessor first.
 	earlier []*catalogv1.Record
-	// concurrent are the digests that other tags get at the same time, separated by spaces.
+	// concurrent are the digests that other tags get at the same time. They are separated by spaces, because
+	// they become part of a map key, which can't contain a slice.
 	concurrent string
 	// unfinished are the digests that workloads may still run because earlier rollouts did not succeed,
 	// separated by spaces.

@@ -14,8 +14,9 @@ import (
 // answers a pending query only when something changes, so its silence can mean either that all is well or that
 // the link drops packets.
 //
-// It returns the time since the last proposal that may be counted, and which groups have confirmed. Call it
-// before the groups are observed, so that the observation contains their answers.
+// A soak advances only by the elapsed time that the controller proposes to the catalog. confirmSoaks returns
+// the time since the last proposal that may be counted, and which groups have confirmed. Call it before the
+// groups are observed, so that the observation contains their answers.
 func (c *Controller) confirmSoaks(
 	p *progress, r *catalogv1.Rollout, now time.Time,
 ) (elapsed time.Duration, confirmed map[string]bool) {
@@ -27,6 +28,7 @@ func (c *Controller) confirmSoaks(
 	for _, g := range r.GetGroups() {
 		soakLeft := running.SoakLeft(r, g)
 		group := g.GetGroup()
+		// Only a soak that the time since the last proposal would end needs a confirmation.
 		if soakLeft <= 0 || now.Sub(p.proposedAt) < soakLeft || !isSoakingHealthy(r, g) {
 			continue
 		}

@@ -11,8 +11,11 @@ import (
 
 // subjects returns the images about which a group's clusters are asked. changed are the images that the
 // release changes in the group, and others are the images of the release that the group already had. Pods that
-// run the other images do not prove that the release is deployed. If the group had the whole release before,
-// all items count as changed.
+// run the other images do not prove that the release is deployed. For example, if a release has a new web and
+// the same db as before, web is in changed, and db is in others.
+//
+// If the group had the whole release before, all items (the refs that the rollout moves) count as changed,
+// except in a rollback.
 func (c *Controller) subjects(
 	o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup,
 ) (changed, others []subject) {
@@ -36,6 +39,7 @@ func (c *Controller) subjects(
 			continue
 		}
 
+		// before is the digest that the tag had in this group before the rollout, or "" if it did not exist.
 		before := g.GetBefore()[i]
 		hadImage := before == s.digest
 		if before == "" && !hadImage {

@@ -46,13 +46,16 @@ type subject struct {
 	rolledBack bool
 	// onDemand is true if the group's subscription leaves out the ref, so that the group need not deploy it.
 	onDemand bool
-	// item is the index of the item in its rollout, or -1 for an unchanged ref.
+	// item is the index in the rollout's list of refs to move. It is -1 for a ref that was promoted with them,
+	// but that all groups already had.
 	item int
 	// releasedRevision is the first revision of the catalog that gave the group the image.
 	releasedRevision uint64
 	// replaced is the digest of the image that this one replaces. It is empty for a first release.
 	replaced string
-	// unfinished and concurrent are lists of digests, as in relatedReleases.
+	// unfinished has the digests that workloads may still run because earlier rollouts did not succeed.
+	// concurrent has the digests that other tags of the repository get at the same time. Both are separated by
+	// spaces.
 	unfinished, concurrent string
 }
 
@@ -72,9 +75,12 @@ type groupAnswer struct {
 	queryOpenedAt time.Time
 }
 
-// runningWatch polls each group whose clusters matter to a rollout. It merges the queries of all rollouts into
-// one query for each group. It lives for one term of leadership. The controller calls get during an
-// observation, and commit at its end.
+// runningWatch polls each group whose clusters matter to a rollout, to learn how the release runs there. It
+// merges the queries of all rollouts into one query for each group. It lives for one term of leadership.
+//
+// The controller observes all rollouts about once a second. During that, it calls get, which registers a query
+// and returns the last answer without waiting. At the end it calls commit, which starts and stops the pollers.
+// So a new query has its first answer in a later observation.
 type runningWatch struct {
 	ask func(context.Context, *adminv1.RunningRequest) (*adminv1.RunningAnswer, error)
 
@@ -107,7 +113,8 @@ func newRunningWatch(ask func(context.Context, *adminv1.RunningRequest) (*adminv
 
 // get adds q to the query for a group, and returns the result from the group's last answer: the worst state of
 // q's subjects, and the indexes of the items that are healthy. The state is nil if no cluster runs the
-// subjects. get returns errNotAnswered if the last answer does not cover all of them.
+// subjects. get returns errNotAnswered if the last answer does not cover all of them. It also fails if the
+// last request has failed, or if the merged query has too many subjects.
 func (w *runningWatch) get(group string, q runningQuery) (worst *catalogv1.Running, healthy []uint32, err error) {
 	all := q
 	if earlier, ok := w.wanted[group]; ok {

@@ -31,7 +31,7 @@ func OnlyWatches(takeovers []catalog.Takeover, h *treev1.SiteHealth, repository 
 }
 
 // onlyWatches reports whether a site's group wants a ref, but the site does not change its tag because of
-// shadow mode.
+// shadow mode. Unlike the function OnlyWatches, it is false for a ref that the group does not want.
 func (o *observer) onlyWatches(h *treev1.SiteHealth, ref catalog.Ref) bool {
 	return OnlyWatches(o.takeovers, h, ref.Repository) && o.fabric.Wants(h.GetGroup(), ref)
 }
@@ -80,6 +80,7 @@ func (o *observer) observeShadowGroup(r *catalogv1.Rollout, g *catalogv1.Rollout
 		servesAll := true
 		for _, it := range r.GetItems() {
 			ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
+			// Skip a ref that another rollout has taken over, or that the group does not want.
 			if it.GetSupersededBy() != "" || !o.fabric.Wants(site.GetGroup(), ref) {
 				servesAll = servesAll && it.GetSupersededBy() == ""
 				continue
@@ -87,7 +88,8 @@ func (o *observer) observeShadowGroup(r *catalogv1.Rollout, g *catalogv1.Rollout
 
 			verdict := o.verdict(site, ref)
 			state, reason := o.refState(r, g, site, ref, verdict)
-			// A site signs receipts only for what it did itself, so it can't provide one here.
+			// A receipt is a site's signed confirmation of a delivery. A site signs only what it did itself,
+			// so it can't provide one here.
 			needsReceipt := o.missingReceipt != nil && g.GetGroup() != o.ownGroup
 			isUntried := state == catalog.ObservedPending && verdict.Pending.GetAttempts() == 0
 			switch {
