@@ -36,15 +36,18 @@ type Node interface {
 }
 
 // Reconciler maintains the holds in a registry, which are the extra tags that protect images from garbage
-// collection. The stage of an image (see refs.Stage) determines whether it needs a hold. The Reconciler puts
-// missing holds, and releases holds that are no longer needed. Each sweep calls Reconcile, which runs one
-// pass.
+// collection. An image needs a hold in some stages of its life at this site (see refs.Stage), for example
+// while it is staged. The Reconciler puts missing holds, and releases (removes) holds that are no longer
+// needed.
 //
-// A private hold is in registry.HeldRepository, and any other hold is in the image's own repository. An
-// unknown hold is a hold tag that this site has not put.
+// Each sweep calls Reconcile, which runs one pass. A pass finds the holds (observe), collects the facts about
+// each (gatherFacts), chooses an action (decide), and carries it out (reconcileHold).
+//
+// A private hold is in fanout's own repository, registry.HeldRepository. Any other hold is in the repository
+// of its image. An unknown hold is a hold tag that this site has not put.
 //
 // The store records the holds that this site has put, and the unknown holds that are not private. All other
-// state is in memory, so a restart only delays a release by one pass.
+// state is in memory, so a restart only delays the removal of a hold by one pass.
 type Reconciler struct {
 	Config    *config.Config
 	Env       *env.Env
@@ -87,7 +90,7 @@ type pass struct {
 	syncOnce, isOnlyFabricOnce func() bool
 }
 
-// Reconcile runs one pass over the holds that are due. Anything that fails is tried again by the next call.
+// Reconcile runs one pass over the holds that are due. Anything that fails is tried again by a later call.
 // afterOutage means that the registry may have changed in any way.
 func (r *Reconciler) Reconcile(ctx context.Context, afterOutage bool) error {
 	if err := r.runLock.Lock(ctx); err != nil {
@@ -200,7 +203,7 @@ func (p *pass) gatherFacts(h hold) (holdFacts, error) {
 		return facts, err
 	}
 
-	// These facts matter only for the release of an unknown hold.
+	// These facts matter only for the release of an unknown hold that an earlier pass has seen, too.
 	if facts.tagStatus == tagSeenAgain && stage != refs.InUse {
 		facts.replaced = !h.private && p.Registry.LocationOf(h.repo, h.digest) != h.repo
 		facts.othersMayNeed = p.othersMayNeed(h, facts.replaced)
@@ -211,8 +214,8 @@ func (p *pass) gatherFacts(h hold) (holdFacts, error) {
 // othersMayNeed reports whether another agent may need a hold that this site has not put. replaced means that
 // the image has a private hold instead.
 //
-// Members that share their storage with the same layout need the same holds. So each of them may release the
-// holds of a member that is gone.
+// Members that share their storage, and arrange the images in it in the same way, need the same holds. So each
+// of them may release the holds of a member that is gone.
 func (p *pass) othersMayNeed(h hold, replaced bool) bool {
 	isShadowed := !h.private && p.Desired.Shadows(h.repo)
 	lostConflict := !replaced && p.conflictLosers[hold{repo: h.repo, digest: h.digest}]
@@ -250,7 +253,8 @@ func (p *pass) release(ctx context.Context, h hold, state local.HoldState) error
 		return p.Registry.Store.PutValue(h.unknownKey(), nil)
 	}
 	for _, ref := range p.refsOf(h) {
-		// The content may be needed again after a period in shadow mode, so it no longer counts as present.
+		// Revision 0 means that content of the ref may be missing now. It may be needed again after a period
+		// in shadow mode.
 		p.Refs.SetAhead(ref, 0)
 	}
 	return nil
