@@ -29,8 +29,8 @@ type RegistryState struct {
 	// SweepErr is the error of the last sweep.
 	SweepErr  error
 	NextSweep time.Time
-	// AllComparedSince is a time since which every tag has been compared with the catalog. It can lie several
-	// sweeps back, since the requests may be spread over them. It is zero until there is such a time.
+	// Compared is a time since which every tag has been compared with the catalog. It can lie several sweeps
+	// back, since the requests may be spread over them. It is zero until there is such a time.
 	Compared time.Time
 	// Sweep is the cost of the last complete sweep.
 	Sweep SweepCost
