@@ -7,8 +7,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A group's view is the part of the catalog that the group may see. Its scope selects that part: the
-// repositories to which the group and the groups below it subscribe. To check that two catalogs agree about a
+// isWithinAll reports whether a repository matches all of the scopes.
+//
+// A scope is a set of subscriptions. The scope of a group has its own and those of the groups below it, and
+// selects the group's view: the part of the catalog that it may see. To check that two catalogs agree about a
 // view, it is enough to compare their digests of it.
 func isWithinAll(scopes []*catalogv1.Scope, repo string) bool {
 	for _, s := range scopes {

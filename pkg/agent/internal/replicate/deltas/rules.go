@@ -138,7 +138,8 @@ func (f facts) decideByBase() verdict {
 	return takeDelta
 }
 
-// decideByOffer decides whether to wait for an offered delta, or to fetch it if it is made.
+// decideByOffer decides whether to wait for an offered delta, or to fetch it if it is made. If the estimate is
+// not good enough but the real delta may be, the verdict depends on what is known about the base.
 func (f facts) decideByOffer() verdict {
 	// An estimate is based only on the starts of both layers, so the real delta may be much smaller. That
 	// matters only if an empty delta would be worthwhile.
@@ -148,8 +149,6 @@ func (f facts) decideByOffer() verdict {
 		return takeDelta
 	case !mayBeSmaller:
 		return takeLayer
-		// The estimate is not good enough, but the real delta may be. The more is known about the base, the more
-		// that is worth trying.
 	case f.always:
 		return takeDelta
 	case f.base.similarity > 0:
