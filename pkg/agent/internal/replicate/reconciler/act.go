@@ -16,8 +16,8 @@ import (
 )
 
 // This file takes the step that reconcile.Decide has chosen for a tag. A decision has two parts. Action is the
-// verdict: what should happen to the tag, such as Deliver or Publish. Next says whether this site acts on the verdict
-// now, or does something else first. decideAndAct handles Next, and carryOut handles Action.
+// verdict: what should happen to the tag, such as Deliver or Publish. Next determines whether this site acts on the
+// verdict now, or does something else first. decideAndAct handles Next, and carryOut handles Action.
 //
 // In refFacts, record is the catalog's record, and wanted is that record as it applies to this group. observed is the
 // digest that the registry serves, or empty if the tag is missing. The base is the digest and the revision that this
