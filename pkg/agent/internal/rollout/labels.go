@@ -25,6 +25,7 @@ const (
 // Labels returns the labels by which plans select a group. They are derived from the group's own configuration
 // and from the Group documents at headquarters, even if the group has not received those documents yet.
 func Labels(snap *catalog.Snapshot, g *treev1.GroupHealth) map[string]string {
+	// own has the values that the group's own configuration sets.
 	own := g.GetOwn()
 	if own == nil && len(g.GetSites()) > 0 {
 		// The group runs a version that is too old to apply the documents.
@@ -61,6 +62,8 @@ func labelWarnings(r *catalogv1.Rollout, before, after map[string]map[string]str
 
 	// Use only the selectors of the waves, without the rule that the last wave takes all remaining groups.
 	selectors := &catalogv1.Plan{Waves: r.GetPlan().GetWaves()}
+	// A group whose wave would change is in the rollout and still waiting, or has the release already, or is
+	// not in the rollout and would join it. WaveFor returns -1 if no wave selects a group.
 	var waiting, released, joining []string
 	for _, path := range slices.Sorted(maps.Keys(after)) {
 		from := plan.WaveFor(selectors, plan.Group{Path: path, Labels: before[path]})

@@ -229,7 +229,7 @@ func (p *Purger) attempt(ctx context.Context, t *task) {
 }
 
 // explain returns the state of a purge after an attempt has failed with err, and a condition that tells a
-// person what to do. The condition is nil if the obstruction is likely to end by itself. The state is
+// person what to do. The condition is nil if the image is only in use for the moment, or may be. The state is
 // states.PurgeRefused if a person must act. failures is the number of earlier failed attempts.
 func (p *Purger) explain(ref catalog.Ref, err error, failures int) (string, *treev1.Trouble) {
 	var inUse *inUseError
