@@ -183,7 +183,7 @@ func (a *Agent) buildProjects() {
 		Names:        a.Names,
 		Harbor:       harborClient,
 		PrivateAbove: privateAbove,
-		Closed:       a.projects.Recheck,
+		MadePrivate:  a.projects.Recheck,
 		Report:       a.reportDue,
 		Events:       a.Events,
 		Logger:       a.Logger,

@@ -57,7 +57,7 @@ func (f *StepFinder) Update(snap *catalog.Snapshot) {
 	if f.began.IsZero() || snap.Clock().Before(f.began) {
 		clear(f.cursors)
 		f.began = snap.Clock()
-		for _, r := range endedSince(snap, f.began.Add(-notify.MaxStepAge)) {
+		for _, r := range endedSince(snap, f.began.Add(-notify.StepAge)) {
 			f.updateRollout(snap, r)
 		}
 	}
@@ -95,7 +95,7 @@ func endedSince(snap *catalog.Snapshot, since time.Time) (out []*catalogv1.Rollo
 func (f *StepFinder) updateRollout(snap *catalog.Snapshot, r *catalogv1.Rollout) {
 	cursor := f.cursors[r.GetId()]
 	if cursor == nil {
-		cursor = &stepCursor{at: f.began.Add(-notify.MaxStepAge), reported: map[string]bool{}}
+		cursor = &stepCursor{at: f.began.Add(-notify.StepAge), reported: map[string]bool{}}
 		f.cursors[r.GetId()] = cursor
 	}
 

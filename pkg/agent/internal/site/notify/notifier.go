@@ -38,9 +38,9 @@ const (
 	// maxNotices is the maximum length of one target's queue. If there are more notices, the oldest are
 	// dropped.
 	maxNotices = 1000
-	// MaxStepAge is how long the notice about a step of a rollout is retried, and how far back a new leader
+	// StepAge is how long the notice about a step of a rollout is retried, and how far back a new leader
 	// starts to send steps. It also applies to a problem if the target is a web service.
-	MaxStepAge = time.Hour
+	StepAge = time.Hour
 	// maxProblemAge is how long a problem is retried if the target is a chat. This time is longer, since the
 	// outage that the message reports may also prevent the message from being sent.
 	maxProblemAge = 24 * time.Hour
@@ -90,7 +90,7 @@ func (n *notifier) isTooOld(item notice) bool {
 	if item.isProblem && n.isChat() {
 		return time.Since(item.queuedAt) > maxProblemAge
 	}
-	return time.Since(item.queuedAt) > MaxStepAge
+	return time.Since(item.queuedAt) > StepAge
 }
 
 // notifier sends notices to one target, which is an entry under the configuration key notify. A target is

@@ -57,7 +57,7 @@ type Guard struct {
 	PrivateAbove func(ctx context.Context, repo string) (bool, error)
 
 	// MadePrivate is set when the guard has made a project private.
-	Closed wait.Notifier
+	MadePrivate wait.Notifier
 	// Report is set when the result of State has changed.
 	Report wait.Notifier
 	Events *telemetry.Events

@@ -210,7 +210,7 @@ func (g *Guard) makePrivate(ctx context.Context, client *harbor.Client, project,
 		return fmt.Errorf("making the project %s private: %w", project, err)
 	}
 	g.Events.Normal("ProjectMadePrivate", "", "the project "+project+" is private now, since its repositories need a login")
-	g.Closed.Set()
+	g.MadePrivate.Set()
 	return nil
 }
 
