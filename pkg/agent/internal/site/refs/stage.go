@@ -10,8 +10,12 @@ import (
 )
 
 // Stage is the stage of an image's life at this site. It decides whether the image needs a hold, which is an
-// extra tag that protects it from garbage collection. If several records name an image, the highest of their
-// stages counts. DESIGN.md has the rules.
+// extra tag that protects it from garbage collection. In this file, "held" means that an image has a hold. If
+// several records name an image, the highest of their stages counts. DESIGN.md has the rules.
+//
+// A hold is in one of two places. The image's "own repository" is the one that its record names, such as
+// shop/web, from which nodes pull. The "private repository" is registry.HeldRepository, which belongs to
+// fanout.
 type Stage int
 
 // The stages, from the lowest to the highest.
@@ -162,7 +166,9 @@ func (t *Table) Children(index string) (digests []string) {
 	return digests
 }
 
-// stageByRecord returns the stage that a single record gives to an image.
+// stageByRecord returns the stage that a single record gives to an image. The record may name the image as the
+// target of its tag for some group, or in its history of former targets. A tombstone, the record of a deleted
+// tag, names the image that the tag had.
 func (t *Table) stageByRecord(snap *catalog.Snapshot, record *catalogv1.Record, digest string) (Stage, error) {
 	view := t.deps.Desired
 	ref := catalog.RefOf(record)
@@ -183,6 +189,8 @@ func (t *Table) stageByRecord(snap *catalog.Snapshot, record *catalogv1.Record, 
 		}
 
 		// The image is staged unless the tag already points to it, and no rollout or freeze can change that.
+		// st.Base is the digest that this site has delivered last. A record has releases if it has staged or
+		// promoted images.
 		st, err := t.Stored(ref)
 		pending := t.Pending(ref)
 		isDeliveredAgain := pending != nil && !isLeftAsIs(pending.GetState()) && pending.GetDigest() != digest
@@ -199,6 +207,8 @@ func (t *Table) stageByRecord(snap *catalog.Snapshot, record *catalogv1.Record, 
 		}
 	}
 
+	// Below, Optional means that the record has expired. Believed is like Now, but stands still while the
+	// clock is in doubt.
 	isImage := func(target catalog.Target) bool { return target.Descriptor.GetDigest() == digest }
 	isDeletedImage := catalog.Tombstone(record) && record.GetTarget().GetDigest() == digest
 	switch {
@@ -225,7 +235,8 @@ func (t *Table) HoldsPrivately(repo, digest string) (bool, error) {
 }
 
 // BelongsPrivate reports whether the hold of an image in the given stage belongs in fanout's private
-// repository.
+// repository. All holds do, with three exceptions: the group's feature level is too low, a cluster runs the
+// image, or the image is staged and the key holds.staged is not "private".
 func (t *Table) BelongsPrivate(s Stage) bool {
 	view := t.deps.Desired
 	if s == InUse || !view.MayHoldPrivately() {
