@@ -61,12 +61,12 @@ func (s *Snapshot) Archivable() (out []*catalogv1.Rollout) {
 	unfinished := 0
 	older := ended[:max(len(ended)-keepUnarchived, 0)]
 	for _, r := range slices.Backward(older) {
-		leftBehind := func(g *catalogv1.RolloutGroup) bool {
+		isLeftBehind := func(g *catalogv1.RolloutGroup) bool {
 			stillRuns := r.Phase == RolloutRolledBack && g.Running != nil
 			return stillRuns || LeftBehind(r, g)
 		}
 		switch {
-		case unfinished < maxUnfinishedRollbacks && slices.ContainsFunc(r.Groups, leftBehind):
+		case unfinished < maxUnfinishedRollbacks && slices.ContainsFunc(r.Groups, isLeftBehind):
 			unfinished++
 		case r.Settled && !needed[r.Id]:
 			out = append(out, r)

@@ -159,8 +159,8 @@ func validateToken(t *catalogv1.JoinToken) *Refusal {
 
 // validateTokens checks the tokens of a snapshot. Only headquarters, where the catalog was founded, may have
 // any.
-func validateTokens(tokens []*catalogv1.JoinToken, founded bool) *Refusal {
-	isMisplaced := len(tokens) > 0 && !founded
+func validateTokens(tokens []*catalogv1.JoinToken, isHeadquarters bool) *Refusal {
+	isMisplaced := len(tokens) > 0 && !isHeadquarters
 	if len(tokens) > maxTokens || !slices.IsSortedFunc(tokens, compareTokens) || isMisplaced {
 		return refuse(ErrInvalid, "%d tokens, or their order is wrong", len(tokens))
 	}

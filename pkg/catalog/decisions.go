@@ -37,7 +37,7 @@ func (e *edit) decideNow(ref Ref, digest string) {
 // reaches another group. Without it, a site that got a newer image in a wave that the restore has lost would
 // keep that image.
 func (e *edit) renewDecisions(r *catalogv1.Rollout) {
-	if !e.machine.datesImages() || e.machine.level < feature.UndecidedTags || Ended(r) {
+	if !e.machine.listsDecisions() || e.machine.level < feature.UndecidedTags || Ended(r) {
 		return
 	}
 	for _, it := range r.Items {
@@ -57,14 +57,14 @@ func (m *Machine) recoveryHistory() recovery.History {
 	return recovery.History{Epoch: m.position.Epoch, Ancestors: m.ancestors}
 }
 
-// datesImages reports whether records must list decisions, which is the case once headquarters has been
+// listsDecisions reports whether records must list decisions, which is the case once headquarters has been
 // restored.
-func (m *Machine) datesImages() bool { return m.level >= feature.Recovery && len(m.ancestors) > 0 }
+func (m *Machine) listsDecisions() bool { return m.level >= feature.Recovery && len(m.ancestors) > 0 }
 
 // noteRollbacks returns the digests of the images that this edit rolls back, by ref. It gives their records a
 // new revision even if no layer named a group, since a wave may have reached groups after the backup was made.
 func (e *edit) noteRollbacks() (withdrawn map[Ref][]string) {
-	if !e.machine.datesImages() {
+	if !e.machine.listsDecisions() {
 		return nil
 	}
 
@@ -85,10 +85,10 @@ func (e *edit) noteRollbacks() (withdrawn map[Ref][]string) {
 	return withdrawn
 }
 
-// dateImages sets the decisions and the withdrawn images in the lifecycle of rec. stored is the record that
+// setDecisions sets the decisions and the withdrawn images in the lifecycle of rec. stored is the record that
 // rec replaces, or nil. rolledBack contains the digests of the images that this edit rolls back.
-func (e *edit) dateImages(stored, rec *catalogv1.Record, rolledBack []string) {
-	if !e.machine.datesImages() {
+func (e *edit) setDecisions(stored, rec *catalogv1.Record, rolledBack []string) {
+	if !e.machine.listsDecisions() {
 		return
 	}
 

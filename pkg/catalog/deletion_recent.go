@@ -180,7 +180,7 @@ func (r *recentDeletions) addRecord(rec *catalogv1.Record, listed bool) {
 	case newest != nil && newest.Tag == ref.Tag:
 		delete(r.newest, ref.Repository)
 		r.suspects[ref.Repository] = true
-	case known && isLiveRelease(rec) && isNewer(age, newest):
+	case known && isActiveRelease(rec) && isNewer(age, newest):
 		r.newest[ref.Repository] = &age
 	}
 }
@@ -188,8 +188,8 @@ func (r *recentDeletions) addRecord(rec *catalogv1.Record, listed bool) {
 // isNewer reports whether age is newer than other. It is true if other is nil.
 func isNewer(age Age, other *Age) bool { return other == nil || age.Compare(*other) < 0 }
 
-// isLiveRelease reports whether a record is a release that is neither deleted nor expired.
-func isLiveRelease(rec *catalogv1.Record) bool {
+// isActiveRelease reports whether a record is a release that is neither deleted nor expired.
+func isActiveRelease(rec *catalogv1.Record) bool {
 	return IsRelease(rec.Tag) && !Tombstone(rec) && !Optional(rec)
 }
 
@@ -208,7 +208,7 @@ func (r *recentDeletions) isNewest(s *state, candidate agedRelease) bool {
 	if !known {
 		for rec := range s.records.decodeAll(s.records.inRepository(candidate.repository)) {
 			age := AgeOf(rec)
-			if isLiveRelease(rec) && isNewer(age, newest) {
+			if isActiveRelease(rec) && isNewer(age, newest) {
 				newest = &age
 			}
 		}

@@ -46,7 +46,7 @@ func reviveBase(stored, rec *catalogv1.Record) {
 	}
 
 	base := TagDigest(rec)
-	hasBase := func(l *layer) bool { return l.Target.GetDigest() == base }
+	hasBaseImage := func(l *layer) bool { return l.Target.GetDigest() == base }
 	lostGroup := func(l *layer) bool {
 		return slices.ContainsFunc(l.Groups, func(g string) bool { return releaseOf(rec, g) == nil })
 	}
@@ -55,7 +55,7 @@ func reviveBase(stored, rec *catalogv1.Record) {
 		setExpiry(rec, nil)
 		return
 	}
-	if slices.ContainsFunc(rec.Releases, hasBase) || slices.ContainsFunc(stored.Releases, lostGroup) {
+	if slices.ContainsFunc(rec.Releases, hasBaseImage) || slices.ContainsFunc(stored.Releases, lostGroup) {
 		setExpiry(rec, nil)
 	}
 }
@@ -146,7 +146,7 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 			for _, t := range Content(rec) {
 				live[t.Descriptor.GetDigest()] = true
 			}
-		} else if isLiveRelease(rec) {
+		} else if isActiveRelease(rec) {
 			settled = append(settled, rec)
 		}
 	}

@@ -99,19 +99,19 @@ func (m *Machine) acceptEpoch(epoch string) *Refusal {
 // validateOrdinary checks an import that is not part of a resync, and so must continue from the group's
 // position.
 func (m *Machine) validateOrdinary(im *catalogv1.Import) *Refusal {
-	own := m.position
+	current := m.position
 	offered := im.Position
 	switch {
 	case m.resyncID != "":
 		return refuse(ErrResync, "resync %s is unfinished: attach again with the current position", m.resyncID)
-	case own.Epoch == "":
+	case current.Epoch == "":
 		return nil
-	case own.Epoch != offered.Epoch && offered.Revision < own.Revision:
+	case current.Epoch != offered.Epoch && offered.Revision < current.Revision:
 		return refuse(ErrStale, "the parent is at revision %[2]d of epoch %[1]s, and this group at %[3]d: it "+
-			"must catch up first", offered.Epoch, offered.Revision, own.Revision)
-	case own.Scope != offered.Scope:
+			"must catch up first", offered.Epoch, offered.Revision, current.Revision)
+	case current.Scope != offered.Scope:
 		return refuse(ErrResync, "the scope changed: attach again with the current position")
-	case own.Epoch == offered.Epoch && own.Revision == offered.Revision && !bytes.Equal(own.Sum, offered.Sum):
+	case current.Epoch == offered.Epoch && current.Revision == offered.Revision && !bytes.Equal(current.Sum, offered.Sum):
 		return refuse(ErrForeign, "epoch %s has two histories up to revision %d", offered.Epoch, offered.Revision)
 	}
 	return nil
@@ -227,9 +227,9 @@ func (m *Machine) applyRecords(im *catalogv1.Import, visit func(Ref)) []Ref {
 	var refs []Ref
 	for _, rec := range im.Records {
 		ref := RefOf(rec)
-		held, ok := m.get(ref)
-		if !ok || held.Revision < rec.Revision || m.outdated(ref) {
-			m.keepForFreezes(rec)
+		stored, ok := m.get(ref)
+		if !ok || stored.Revision < rec.Revision || m.isOfReplacedEpoch(ref) {
+			m.saveFormerRecord(rec)
 			m.put(proto.CloneOf(rec))
 			refs = append(refs, ref)
 		}
@@ -295,9 +295,9 @@ func (r Relation) String() string {
 	return "foreign"
 }
 
-// outdated reports whether the record of a ref belongs to an epoch that the current resync is replacing. The
+// isOfReplacedEpoch reports whether the record of a ref belongs to an epoch that the current resync is replacing. The
 // records that this resync has sent belong to the new epoch.
-func (s *state) outdated(ref Ref) bool {
+func (s *state) isOfReplacedEpoch(ref Ref) bool {
 	if !s.replacingEpoch {
 		return false
 	}
@@ -327,11 +327,11 @@ func (s *Snapshot) UnnamedTombstones(end *catalogv1.Import) iter.Seq[*catalogv1.
 			if rec.Revision > through {
 				return
 			}
-			named := false
+			wasSent := false
 			if s.resyncID == end.GetResync() {
-				_, named = s.resyncSeen.Get(RefOf(rec))
+				_, wasSent = s.resyncSeen.Get(RefOf(rec))
 			}
-			if Tombstone(rec) && !named && !yield(rec) {
+			if Tombstone(rec) && !wasSent && !yield(rec) {
 				return
 			}
 		}

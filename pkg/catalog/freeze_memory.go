@@ -175,7 +175,7 @@ func (s *Snapshot) FrozenContent(ref Ref) (content []Target) {
 // FrozenTagFor returns a copy of the parts of a ref's FrozenTag that must be sent to a child group, or nil if
 // there are none. child is the path of that group. seen is the revision up to which it has received the
 // records. It has stored the former records up to that revision itself.
-func (s *Snapshot) FrozenTagFor(ref Ref, child string, seen uint64) *catalogv1.FrozenTag {
+func (s *Snapshot) FrozenTagFor(ref Ref, child string, childRevision uint64) *catalogv1.FrozenTag {
 	stored := s.frozenTag(ref)
 	if stored == nil {
 		return nil
@@ -190,7 +190,7 @@ func (s *Snapshot) FrozenTagFor(ref Ref, child string, seen uint64) *catalogv1.F
 
 	out := emptyFrozenTag(ref)
 	for _, former := range needed.Former {
-		if cmp.Or(former.Record.GetRevision(), former.ReplacedBy) > seen {
+		if cmp.Or(former.Record.GetRevision(), former.ReplacedBy) > childRevision {
 			out.Former = append(out.Former, &catalogv1.FormerRecord{
 				Record:     Within(former.Record, child),
 				ReplacedBy: former.ReplacedBy,
@@ -201,7 +201,7 @@ func (s *Snapshot) FrozenTagFor(ref Ref, child string, seen uint64) *catalogv1.F
 
 	// Reports come from the child's own subtree, so it needs them only if it has no records.
 	for _, r := range needed.Reports {
-		if seen == 0 && grouppath.Within(r.Group, child) {
+		if childRevision == 0 && grouppath.Within(r.Group, child) {
 			out.Reports = append(out.Reports, r)
 		}
 	}
@@ -229,20 +229,20 @@ func partsNeededBy(t *catalogv1.FrozenTag, freezes []*catalogv1.Freeze) *catalog
 	return out
 }
 
-// keepForFreezes stores the record that next is about to replace as a former record, if an active freeze needs
+// saveFormerRecord stores the record that next is about to replace as a former record, if an active freeze needs
 // it.
 //
 // For a tag that was created during a freeze, it stores a former record without a record, which means that the
 // tag did not exist. It does so only when the tag gets a second image, which most tags never do. Until then,
 // AtFreeze can derive that fact.
-func (m *Machine) keepForFreezes(next *catalogv1.Record) {
+func (m *Machine) saveFormerRecord(next *catalogv1.Record) {
 	freezes := m.allFreezes(m.time())
 	if m.level < feature.FreezeMemory || len(freezes) == 0 {
 		return
 	}
 	ref := RefOf(next)
 	stored, ok := m.get(ref)
-	if !ok || m.outdated(ref) {
+	if !ok || m.isOfReplacedEpoch(ref) {
 		return
 	}
 

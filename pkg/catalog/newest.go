@@ -83,7 +83,7 @@ func (n *Newest) Has(ref Ref) bool {
 // notNewest returns the tags of a repository that are not in the set by the default rule of Newest. If group
 // is empty, all tags count as served.
 func (s *Snapshot) notNewest(repo string, keep int, group string) map[string]bool {
-	var images, staged, signatures []*catalogv1.Record
+	var served, staged, signatures []*catalogv1.Record
 	byTarget := map[string][]string{} // maps a digest to the tags that have it
 	for rec := range s.Repository(repo) {
 		if Tombstone(rec) || rec.Revision > s.position.Revision {
@@ -98,14 +98,14 @@ func (s *Snapshot) notNewest(repo string, keep int, group string) map[string]boo
 		case group != "" && ShownBy(rec, group) == "":
 			staged = append(staged, rec)
 		default:
-			images = append(images, rec)
+			served = append(served, rec)
 		}
 	}
 
 	// Of the served tags, keep the newest.
-	slices.SortFunc(images, comparePush)
+	slices.SortFunc(served, comparePush)
 	excluded := map[string]bool{}
-	for _, rec := range images[min(len(images), keep):] {
+	for _, rec := range served[min(len(served), keep):] {
 		excluded[rec.Tag] = true
 	}
 
@@ -115,7 +115,7 @@ func (s *Snapshot) notNewest(repo string, keep int, group string) map[string]boo
 	for i, rec := range staged {
 		if i >= keep {
 			excluded[rec.Tag] = true
-		} else if len(images) >= keep && comparePush(images[keep-1], rec) < 0 {
+		} else if len(served) >= keep && comparePush(served[keep-1], rec) < 0 {
 			excluded[rec.Tag] = true
 		}
 	}

@@ -105,12 +105,12 @@ func (v View) IsPartial() bool { return v.partial != nil }
 
 // partialHash returns the scope hash of a partial catalog, given the hash of its scope alone. An older parent
 // does not support partial catalogs, so it computes another hash, and sends all records.
-func partialHash(scope string, p *catalogv1.Partial) string {
+func partialHash(hashOfScope string, p *catalogv1.Partial) string {
 	if p == nil {
-		return scope
+		return hashOfScope
 	}
 
-	lists := [][]string{{"fanout partial", scope, p.Group}, p.Tags.GetInclude(), p.Tags.GetExclude()}
+	lists := [][]string{{"fanout partial", hashOfScope, p.Group}, p.Tags.GetInclude(), p.Tags.GetExclude()}
 	for _, r := range p.Tags.GetRules() {
 		lists = append(lists, r.GetRepositories(), r.GetInclude(), r.GetExclude())
 	}
@@ -146,8 +146,8 @@ func validatePartial(p *catalogv1.Partial) *Refusal {
 	return validateText(p.GetGroup())
 }
 
-// recordsIn returns the records of a repository that are not newer than the position.
-func (s *Snapshot) recordsIn(repo string) []*catalogv1.Record {
+// recordsUpToPosition returns the records of a repository that are not newer than the position.
+func (s *Snapshot) recordsUpToPosition(repo string) []*catalogv1.Record {
 	isAhead := func(rec *catalogv1.Record) bool { return rec.Revision > s.position.Revision }
 	return slices.DeleteFunc(slices.Collect(s.Repository(repo)), isAhead)
 }
@@ -297,7 +297,7 @@ func (f *imageFacts) mentionedBy(rec *catalogv1.Record) (digests []string) {
 // neededPredicate returns a function that reports whether a partial catalog at this snapshot's position needs
 // a record of a repository, and therefore has it.
 func (s *Snapshot) neededPredicate(p *catalogv1.Partial, repo string) func(*catalogv1.Record) bool {
-	revisions := revisionsOf(s.neededRecords(p, s.recordsIn(repo)))
+	revisions := revisionsOf(s.neededRecords(p, s.recordsUpToPosition(repo)))
 	return func(rec *catalogv1.Record) bool { return revisions[rec.Revision] }
 }
 
@@ -343,25 +343,25 @@ func (v View) changedRepositories(after uint64) map[string]bool {
 // of them. The child must import them together. So if fits returns false for any of them, ok is false, and the
 // child needs a resync instead.
 func (v View) partialUpdate(
-	before View, after uint64, fits func(*catalogv1.Record) bool,
+	lastView View, childRevision uint64, fits func(*catalogv1.Record) bool,
 ) (records []*catalogv1.Record, ok bool) {
-	for rec := range v.Since(after) {
+	for rec := range v.Since(childRevision) {
 		records = append(records, rec)
 		if !fits(rec) {
 			return nil, false
 		}
 	}
 
-	for repo := range v.changedRepositories(after) {
+	for repo := range v.changedRepositories(childRevision) {
 		// If before is the view that the child has, it shows exactly which older records the child has.
 		// Otherwise only the records that are always needed are certain to be there.
 		childHas := alwaysNeededPredicate(v.partial, repo)
-		if before.hash == v.hash && before.snap.position.Revision == after {
-			childHas = before.snap.neededPredicate(v.partial, repo)
+		if lastView.hash == v.hash && lastView.snap.position.Revision == childRevision {
+			childHas = lastView.snap.neededPredicate(v.partial, repo)
 		}
 
-		for _, rec := range v.snap.neededRecords(v.partial, v.snap.recordsIn(repo)) {
-			if rec.Revision > after || childHas(rec) {
+		for _, rec := range v.snap.neededRecords(v.partial, v.snap.recordsUpToPosition(repo)) {
+			if rec.Revision > childRevision || childHas(rec) {
 				continue
 			}
 			records = append(records, Within(rec, v.group))
@@ -395,7 +395,7 @@ func (s *Snapshot) needless(
 		}
 	}
 
-	needs := revisionsOf(needed(s.partial, s.recordsIn(repo)))
+	needs := revisionsOf(needed(s.partial, s.recordsUpToPosition(repo)))
 	for rec := range s.Repository(repo) {
 		if !Tombstone(rec) && !needs[rec.Revision] {
 			revisions = append(revisions, rec.Revision)

@@ -41,9 +41,9 @@ func (m *Machine) checkPinTarget(ref Ref, digest string) *Refusal {
 	return nil
 }
 
-// pin creates a pin, or extends it to a later time or to more groups. stored is the current record of the pin,
+// pinImage creates a pin, or extends it to a later time or to more groups. stored is the current record of the pin,
 // or nil.
-func (e *edit) pin(stored *catalogv1.Record, publish *catalogv1.Publish) *Refusal {
+func (e *edit) pinImage(stored *catalogv1.Record, publish *catalogv1.Publish) *Refusal {
 	ref := Ref{publish.Repository, publish.Tag}
 	if PinnedDigest(ref.Tag) == "" {
 		return refuse(ErrInvalid, "%s is not the ref of a pin", ref)
@@ -95,15 +95,15 @@ func laterEnd(a, b *timestamppb.Timestamp) *timestamppb.Timestamp {
 
 // addGroups gives a pin to the groups that p names. They join the layer of the staged push, which names headquarters.
 // If p asks for all groups, the image becomes the base instead.
-func (e *edit) addGroups(rec *catalogv1.Record, p *catalogv1.Publish) {
+func (e *edit) addGroups(rec *catalogv1.Record, publish *catalogv1.Publish) {
 	e.settleAll(rec)
 	content := Content(rec)[0] // A pin has only one image.
 	top := &layer{
 		Target:    content.Descriptor,
 		Referrers: content.Referrers,
-		Groups:    mergeSorted(p.Pin.Groups, []string{p.Group}),
+		Groups:    mergeSorted(publish.Pin.Groups, []string{publish.Group}),
 	}
-	if p.Pin.AllGroups {
+	if publish.Pin.AllGroups {
 		rebase(rec, top)
 		rec.Releases = nil
 		return

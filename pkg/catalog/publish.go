@@ -109,7 +109,7 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 	e := m.newEdit(actor)
 	switch {
 	case publish.Pin != nil && m.level >= feature.Lifecycle:
-		err = e.pin(stored, publish)
+		err = e.pinImage(stored, publish)
 	case m.onlyAddsReferrers(stored, publish):
 		err = e.addReferrers(e.mutableRecord(ref), publish)
 		if len(resolved) > 0 && err != nil && err.Kind == ErrUnchanged {
@@ -351,7 +351,7 @@ func (m *Machine) commit(rec *catalogv1.Record) {
 	}
 	m.forgetLapses(RefOf(rec))
 
-	m.keepForFreezes(rec)
+	m.saveFormerRecord(rec)
 	m.put(rec)
 	m.setPosition(&catalogv1.Position{
 		Epoch:    m.position.Epoch,

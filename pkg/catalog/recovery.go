@@ -152,11 +152,11 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 // the record that the groups have returned, and has a layer for each candidate. These layers replace the
 // earlier candidates and the staged push in stored, the current record, which may be nil. chosen is the change
 // in which the candidates were chosen.
-func (e *edit) addCandidates(stored, from *catalogv1.Record, chosen *catalogv1.Decision) ([]Ref, *Refusal) {
-	ref := RefOf(from)
+func (e *edit) addCandidates(stored, returned *catalogv1.Record, chosen *catalogv1.Decision) ([]Ref, *Refusal) {
+	ref := RefOf(returned)
 	rec := e.mutableRecord(ref)
 	if rec == nil {
-		rec = copyRecord(from)
+		rec = copyRecord(returned)
 		rec.Deleted = true
 		rec.Releases = nil
 	}
@@ -166,7 +166,7 @@ func (e *edit) addCandidates(stored, from *catalogv1.Record, chosen *catalogv1.D
 	expireOnlyBase(stored, rec)
 	isReplaced := func(l *layer) bool { return l.Rollout == "" || recovery.IsCandidate(l) }
 	rec.Releases = slices.DeleteFunc(rec.Releases, isReplaced)
-	rec.Releases = append(rec.Releases, from.Releases...)
+	rec.Releases = append(rec.Releases, returned.Releases...)
 	rec.Origin = ""
 	if err := validateRecord(rec); err != nil {
 		return nil, err
@@ -175,7 +175,7 @@ func (e *edit) addCandidates(stored, from *catalogv1.Record, chosen *catalogv1.D
 	// Each candidate gets the decision chosen, unless the record has a decision for that image that is at
 	// least as new.
 	history := e.machine.recoveryHistory()
-	for _, l := range from.Releases {
+	for _, l := range returned.Releases {
 		digest := l.Target.GetDigest()
 		isNew := stored == nil || !slices.Contains(servedDigests(stored), digest)
 		if isNew || history.Compare(history.Decided(stored, digest), chosen) < 0 {
@@ -185,7 +185,7 @@ func (e *edit) addCandidates(stored, from *catalogv1.Record, chosen *catalogv1.D
 
 	e.records[ref] = rec
 	e.touched[ref] = true
-	e.lostDigests = from.History
+	e.lostDigests = returned.History
 	return e.commit(ref), nil
 }
 

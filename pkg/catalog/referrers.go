@@ -16,18 +16,18 @@ func (s *Snapshot) ReferrersLeft(rec *catalogv1.Record, target string) int {
 	}
 
 	// The new referrers are stored once for the base and for each release that has the image.
-	places := 0
+	copies := 0
 	if !rec.GetDeleted() && rec.GetTarget().GetDigest() == target {
-		places++
+		copies++
 	}
 	for _, r := range rec.GetReleases() {
 		if r.GetTarget().GetDigest() == target {
-			places++
+			copies++
 		}
 	}
 
-	if places == 0 && !s.staged(rec.GetRepository()) {
+	if copies == 0 && !s.staged(rec.GetRepository()) {
 		return maxReferrers // The publish replaces the base and all releases, with their referrers.
 	}
-	return max(0, maxReferrers-countReferrers(rec)) / max(1, places)
+	return max(0, maxReferrers-countReferrers(rec)) / max(1, copies)
 }

@@ -142,7 +142,7 @@ func (m *missingRecords) scan(v View, from uint64) bool {
 	if v.partial != nil {
 		for repo := range v.changedRepositories(m.checkedThrough) {
 			if m.mayLackRecordsOf(repo) {
-				m.addNeeded(v, v.snap.recordsIn(repo), from, m.childHasPredicate(v, repo))
+				m.addNeeded(v, v.snap.recordsUpToPosition(repo), from, m.childHasPredicate(v, repo))
 			}
 		}
 		m.checkedThrough = max(m.checkedThrough, v.snap.position.Revision)
@@ -187,7 +187,7 @@ func (m *missingRecords) scanRepository(v View, repo string) int {
 		return 0
 	}
 
-	records := v.snap.recordsIn(repo)
+	records := v.snap.recordsUpToPosition(repo)
 	childHas := m.childHasPredicate(v, repo)
 	if v.partial != nil {
 		m.addNeeded(v, records, m.maxRevision, childHas)

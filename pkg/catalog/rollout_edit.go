@@ -164,13 +164,13 @@ func (e *edit) commit(first Ref) []Ref {
 		}
 
 		// Update the record's lifecycle. An expiry that no longer applies ends, and the record keeps its place
-		// in the order of images and the time of its last promotion. After a restore, dateImages also stores
+		// in the order of images and the time of its last promotion. After a restore, setDecisions also stores
 		// when each image was chosen or rolled back.
 		reviveBase(stored, rec)
 		e.keepOrder(stored, rec)
 		e.keepPromotion(stored, rec)
 		e.makeUrgentForRollout(rec)
-		e.dateImages(stored, rec, rolledBack[ref])
+		e.setDecisions(stored, rec, rolledBack[ref])
 
 		rec.Revision = e.machine.position.Revision + 1
 		rec.PublishedAt = e.machine.now()

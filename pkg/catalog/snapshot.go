@@ -59,7 +59,7 @@ func (s *Snapshot) EpochOf(rec *catalogv1.Record) string {
 	}
 
 	stored, ok := s.get(RefOf(rec))
-	if !ok || s.outdated(RefOf(rec)) {
+	if !ok || s.isOfReplacedEpoch(RefOf(rec)) {
 		return ""
 	}
 	isOtherChange := stored.Revision == rec.GetRevision() && !bytes.Equal(stored.Sum, rec.GetSum())

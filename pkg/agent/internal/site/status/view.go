@@ -11,14 +11,14 @@ import (
 
 // NewFabric returns a Fabric for the reports in view. own is the group of the agent that reads them, and
 // wanted is that agent's view of the catalog. otherHistory becomes Fabric.OtherHistory.
-func NewFabric(own string, wanted *desired.View, view tree.HealthView, otherHistory func(*treev1.GroupHealth) bool) Fabric {
+func NewFabric(ownGroup string, desiredView *desired.View, reports tree.HealthView, otherHistory func(*treev1.GroupHealth) bool) Fabric {
 	return Fabric{
-		OwnGroup:     own,
-		Now:          view.AsOf,
-		Desired:      wanted,
-		Reports:      view,
+		OwnGroup:     ownGroup,
+		Now:          reports.AsOf,
+		Desired:      desiredView,
+		Reports:      reports,
 		OtherHistory: otherHistory,
-		Children:     view.Children,
+		Children:     reports.Children,
 	}
 }
 

@@ -17,7 +17,7 @@ import (
 //
 // It returns the zero time if the agent must rely on the machine's clock. machine is the time of that clock.
 // id is nil without TLS.
-func LastKnown(cfg *config.Config, id *identity.Source, machine time.Time) (last time.Time) {
+func LastKnown(cfg *config.Config, id *identity.Source, machineTime time.Time) (last time.Time) {
 	for _, name := range []string{"raft/raft.db", "store/meta.db", "store/cache.db"} {
 		if info, err := os.Stat(filepath.Join(cfg.DataDir, name)); err == nil && info.ModTime().After(last) {
 			last = info.ModTime()
@@ -30,7 +30,7 @@ func LastKnown(cfg *config.Config, id *identity.Source, machine time.Time) (last
 	cert := id.Certificate().Leaf
 	// A new headquarters has no other agent to ask, and is often started long after its certificate was issued. So it
 	// accepts any time at which the certificate is valid.
-	isCertValid := machine.After(cert.NotBefore) && machine.Before(cert.NotAfter)
+	isCertValid := machineTime.After(cert.NotBefore) && machineTime.Before(cert.NotAfter)
 	if last.IsZero() && cfg.Headquarters() && isCertValid {
 		return last
 	}

@@ -116,13 +116,13 @@ func (c *Checker) collectReadings(ctx context.Context) []clock.Reading {
 		agents = append(agents, c.Router.Member(ctx, addr))
 	}
 
-	firstBelow := len(agents)
+	firstChildIndex := len(agents)
 	hasNoGroupsBelow := c.Node.Replayed()
 	for g := range c.Node.Catalog().Groups() {
 		hasNoGroupsBelow = hasNoGroupsBelow && g.GetPath() == c.Config.Group
 		next, ok := c.Node.Toward(g.GetPath())
 		isChild := ok && next.Group == g.GetPath()
-		if isChild && len(agents) < firstBelow+maxGroupsBelow {
+		if isChild && len(agents) < firstChildIndex+maxGroupsBelow {
 			agents = append(agents, c.Router.Child(next.Group))
 		}
 	}
@@ -139,23 +139,23 @@ func (c *Checker) collectReadings(ctx context.Context) []clock.Reading {
 			asking = &askingLearned
 		}
 		asking.Go(func() {
-			v, err := agent.Version(ctx, &adminv1.VersionRequest{})
-			if err != nil || !v.GetNow().IsValid() {
+			response, err := agent.Version(ctx, &adminv1.VersionRequest{})
+			if err != nil || !response.GetNow().IsValid() {
 				return
 			}
 			readings[i] = clock.Reading{
-				Site:    v.GetSite(),
-				Time:    cmp.Or(v.GetMachineTime(), v.GetNow()).AsTime(),
-				Doubted: v.GetMachineTime() != nil,
-				Below:   i >= firstBelow,
+				Site:    response.GetSite(),
+				Time:    cmp.Or(response.GetMachineTime(), response.GetNow()).AsTime(),
+				Doubted: response.GetMachineTime() != nil,
+				Below:   i >= firstChildIndex,
 			}
 		})
 	}
 
 	// If a configured parent has answered, wait only briefly for the learned addresses.
 	askingOthers.Wait()
-	ofConfigured := readings[learnedCount : learnedCount+len(above.Configured())]
-	if slices.ContainsFunc(ofConfigured, func(r clock.Reading) bool { return r.Site != "" }) {
+	configuredReadings := readings[learnedCount : learnedCount+len(above.Configured())]
+	if slices.ContainsFunc(configuredReadings, func(r clock.Reading) bool { return r.Site != "" }) {
 		grace := time.AfterFunc(learnedGrace, cancel)
 		defer grace.Stop()
 	}
