@@ -37,8 +37,8 @@ const (
 	maxAccessBytes = 256 << 10
 )
 
-// setAccess replaces the access table. Headquarters gives the new table the next version. Any other group
-// stores the table as its parent sent it.
+// setAccess replaces the access table. Headquarters takes the roles and grants from set, keeps the other
+// settings, and gives the new table the next version. Any other group stores the table as its parent sent it.
 func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 	if m.level < feature.Access {
 		return refuse(ErrUnknown, "a member of this group is too old to know who may do what: upgrade its agent")
@@ -50,6 +50,7 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 	}
 
 	if m.isHeadquarters {
+		// An expected version of 0 means that any version may be replaced.
 		expected := set.GetExpect()
 		if expected != 0 && expected != m.access.GetVersion() {
 			return refuse(ErrConflict, "the access table is at version %d, and version %d was expected",
@@ -85,6 +86,8 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 			recovery.NoteChanges(m.access, next)
 		}
 
+		// Decided means that the roles and grants have been set. A table may exist before that, for its other
+		// settings.
 		next.Decided = true
 	}
 
@@ -103,9 +106,10 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 // AccessChanges returns the changes that replace the stored access table at headquarters with next. The caller
 // must propose them together.
 //
-// Usually that is one change. But members of older versions ignore the field People, so they refuse a table
-// that differs in nothing else as unchanged, and all members must decide alike. In that case the first change
-// sets an intermediate table that also differs in another field, and the second change sets next.
+// Usually that is one change. The exception is a table that differs only in the field People, which lists the
+// names that belong to one person. Members of older versions ignore that field and would refuse the table as
+// unchanged, but all members must decide alike. So the first change then sets an intermediate table that also
+// differs in another field, and the second change sets next.
 func AccessChanges(stored, next *catalogv1.Access) []*catalogv1.Change {
 	tables := []*catalogv1.Access{{}}
 	if next != nil {
@@ -211,9 +215,11 @@ func NewerAccess(received, stored *catalogv1.Access) bool {
 // Granted returns the repositories that a group may have, or nil if it may have all. A group that no grant
 // names inherits the grants of the group above it.
 //
-// Earlier releases stored grants with invalid patterns, which no group can match. Such a grant limits the
-// groups that it was probably meant for, but never gives them more repositories.
+// Older versions stored grants with invalid patterns, which no group can match. Such a grant limits the groups
+// that it was probably meant for, but never gives them more repositories.
 func Granted(table *catalogv1.Access, group string) *catalogv1.Subscription {
+	// groups has the rules for patterns of group paths in this fabric. literal is the result if each pattern
+	// is taken as it is written.
 	groups := pattern.Groups(grouppath.Headquarters(group))
 	literal := grantedWith(table, group, func(p string) []string { return []string{p} })
 	isInvalid := func(p string) bool { return groups.Check(p) != nil }
@@ -260,14 +266,16 @@ func grantedWith(table *catalogv1.Access, group string, interpret func(string) [
 	return nil
 }
 
-// MayHave reports whether a group itself may have a repository.
+// MayHave reports whether a group may have a repository in its own registries. Unlike Cut, it ignores the
+// grants of the groups below.
 func MayHave(table *catalogv1.Access, group, repository string) bool {
 	s := Granted(table, group)
 	return s == nil || MatchSubscription(s, repository)
 }
 
-// Cut returns the part of a group's demand, the repositories that it asks for, that headquarters grants. That
-// includes the repositories that are granted only to groups below it, since the group must pass them on.
+// Cut limits the demand of a group to the repositories that headquarters grants. The demand is the set of
+// repositories to which the group and the groups below it subscribe. The result includes the repositories that
+// are granted only to groups below it, since the group must pass them on.
 func (s *Snapshot) Cut(group string, demand *catalogv1.Scope) *catalogv1.Scope {
 	if len(s.access.GetGrants()) == 0 {
 		return demand

@@ -15,7 +15,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// CompareAge orders the records of a repository by age, the newest first. It is a total order.
+// CompareAge orders the records of a repository by age, the newest first. This order decides, for example,
+// which images subscribe.keep keeps. It is a total order.
 //
 // It compares the times that OrderedAt returns. If these are equal, records with the field ordered_at come
 // first. They are ordered by the version in the tag and then by name, so that a later signature does not
@@ -59,14 +60,15 @@ func (a Age) Compare(b Age) int {
 	return cmp.Or(cmp.Compare(b.Revision, a.Revision), strings.Compare(b.Tag, a.Tag))
 }
 
-// OrderedAt returns the time that gives a record its place among the releases of its repository. For a record
-// from before feature level 5, that is when its target was pushed or, if that is not known, when it was
-// published.
+// OrderedAt returns the time that gives a record its place in the order of its repository. That is the field
+// ordered_at, which usually has the time of the push. A record from before feature level 5 lacks it. The
+// result is then when its target was pushed or, if that is not known, when it was published.
 func OrderedAt(rec *catalogv1.Record) time.Time {
 	return cmp.Or(rec.GetLifecycle().GetOrderedAt(), rec.GetPushedAt(), rec.GetPublishedAt()).AsTime()
 }
 
-// setOrderedAt sets the field ordered_at of a record that this edit changes.
+// setOrderedAt sets the field ordered_at of a record that this edit changes. It does nothing below feature
+// level 5.
 func (e *edit) setOrderedAt(rec *catalogv1.Record, at *timestamppb.Timestamp) {
 	if e.machine.level < feature.Lifecycle {
 		return
@@ -96,11 +98,13 @@ func (e *edit) orderPromotion(rec *catalogv1.Record, item *catalogv1.RolloutItem
 	}
 }
 
-// IsRelease reports whether a tag has a place in the order of releases. That is true for all tags except those
-// of signatures and pins.
+// IsRelease reports whether a tag is an ordinary one, such as 1.4 or latest, and so has a place in the order
+// by age. That is true for all tags except those of signatures and pins. It does not matter whether the tag
+// was promoted.
 func IsRelease(tag string) bool { return SignedDigest(tag) == "" && PinnedDigest(tag) == "" }
 
-// Releases yields the records of a repository for which IsRelease is true, without tombstones.
+// Releases yields the records of a repository for which IsRelease is true, except those of deleted tags. They
+// are ordered by tag.
 func (s *Snapshot) Releases(repo string) iter.Seq[*catalogv1.Record] {
 	return func(yield func(*catalogv1.Record) bool) {
 		for rec := range s.Repository(repo) {

@@ -72,8 +72,8 @@ type SettingsDraft struct {
 	// base is the snapshot from which the draft started.
 	base  *Snapshot
 	actor string
-	// machine has the state with the changes so far. It shares its trees with base, which is safe because no
-	// change of settings modifies them.
+	// machine has the state with the changes so far. It shares its records and other sorted sets with the
+	// original snapshot, which is safe because no change of settings modifies them.
 	machine Machine
 	changes []*catalogv1.Change
 }

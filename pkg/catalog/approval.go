@@ -59,11 +59,13 @@ func firstUnapprovedWave(p *catalogv1.Plan) *catalogv1.Wave {
 
 func isApproval(g *catalogv1.Gate) bool { return g.GetApproval() != nil }
 
-// Withholds returns the policy that keeps a release from the groups that join later, or nil if no policy does.
+// Withholds returns the policy that keeps a release from the groups that join the fabric later, or nil if no
+// policy does. p is the plan of the release, and items are its images.
 //
 // A plan that names only headquarters needs no approval. But while no other group exists, it counts as a plan
-// for all groups, so groups that join later would get an unapproved release. Only this case needs the check,
-// since the catalog refuses all other plans that lack a required approval.
+// for all groups, so groups that join later would get an unapproved release. So Withholds returns a policy if
+// all waves name only headquarters, no approval comes before any of them, and the policy of an item requires
+// one. Other plans need no such check, since refuseUnapproved refuses them if they lack a required approval.
 func (s *Snapshot) Withholds(p *catalogv1.Plan, items []*catalogv1.RolloutItem) *catalogv1.Policy {
 	return s.withholds(p, items)
 }

@@ -21,6 +21,8 @@ import (
 
 // Headquarters moves old rollouts into an archive, where they are compressed. The leader chooses them with
 // Archivable, compresses them with Archive and proposes the result, so that all members store the same bytes.
+//
+// A rollout that has ended can still be rolled back until it is "settled". Only settled rollouts are archived.
 
 const (
 	// archiveRetention is how long a rollout stays in the archive after its end.
@@ -28,8 +30,9 @@ const (
 	// keepUnarchived is the number of most recently ended rollouts that are not archived, since people still
 	// look at them.
 	keepUnarchived = 50
-	// maxUnfinishedRollbacks is the maximum number of older rollouts that are not archived because their rollback
-	// has left a group behind. The leader keeps observing them, and the status names their groups.
+	// maxUnfinishedRollbacks is the maximum number of older rollouts that are not archived because a group may
+	// still have or run the release that was rolled back. The leader keeps observing them, and the status
+	// names their groups.
 	maxUnfinishedRollbacks = 32
 
 	// maxArchivedRolloutBytes is the maximum size of one compressed rollout.
@@ -42,13 +45,15 @@ const (
 	maxUnpackedRolloutBytes = MaxItem
 )
 
-// Archivable returns the ended rollouts that are to be archived, oldest first.
+// Archivable returns the ended rollouts that are to be archived, oldest first. It returns nil if the group's
+// feature level has no archive.
 func (s *Snapshot) Archivable() (out []*catalogv1.Rollout) {
 	if s.groupLevel < feature.RolloutArchive {
 		return nil
 	}
 
-	// A rollout is still needed if it has taken over a ref from another rollout that can still change.
+	// needed contains the IDs of the rollouts that must stay, because they have taken over a ref from a
+	// rollout that is not settled.
 	ended := s.endedRollouts()
 	needed := map[string]bool{}
 	s.rollouts.Scan(func(r *catalogv1.Rollout) bool {
@@ -163,9 +168,12 @@ func decodeArchived(archived *catalogv1.ArchivedRollout, without ...protoreflect
 	return rollout, nil
 }
 
-// compactRollout returns a copy of a rollout without the data that compresses badly. It clears the fields of
-// each group that follow from the plan or from the previous group, the version in which the group last moved,
-// and the fractions of seconds.
+// compactRollout returns a copy of a rollout without the data that compresses badly. In each group, it clears:
+//
+//   - the path and the wave, which follow from the plan;
+//   - Before, the digests to which a rollback returns, if the previous group has the same;
+//   - Moved, the version of the rollout in which the group was last released, rolled back or retried;
+//   - the fractions of seconds in all times.
 func compactRollout(r *catalogv1.Rollout) *catalogv1.Rollout {
 	r = proto.CloneOf(r)
 	for i, g := range slices.Backward(r.GetGroups()) {
@@ -235,7 +243,8 @@ func (s *state) archivedIndex(id string) int {
 }
 
 // archive replaces a rollout with its archived form. During a restore it only adds the archived form, since
-// the saved catalog has no other.
+// the saved catalog has no other. It also drops the oldest archived rollouts if they are too old, or if the
+// archive is too large.
 func (m *Machine) archive(archived *catalogv1.ArchivedRollout) *Refusal {
 	switch {
 	case m.level < feature.RolloutArchive:
@@ -291,6 +300,7 @@ func compareArchived(a, b *catalogv1.ArchivedRollout) int {
 	return cmp.Or(a.GetEnded().AsTime().Compare(b.GetEnded().AsTime()), strings.Compare(a.GetId(), b.GetId()))
 }
 
+// validateArchived checks archived rollouts, which must be sorted by their end.
 func validateArchived(list ...*catalogv1.ArchivedRollout) *Refusal {
 	size := 0
 	for i, a := range list {

@@ -13,12 +13,12 @@ import (
 const (
 	// MaxRateOverride is the longest time for which a group can override its budget.
 	MaxRateOverride = 7 * 24 * time.Hour
-	// WaitsForBudget is the prefix of a group's reason in a rollout while a budget stops its content. The
-	// leader of headquarters observes this state only from feature.Lifecycle on. Below feature level 6, this
-	// prefix is what stops the group's deadline.
+	// WaitsForBudget is the prefix of the reason that a rollout gives for a group whose content a budget
+	// stops. The leader of headquarters reports that reason only from feature.Lifecycle on. Below feature
+	// level 6, the machine recognizes this prefix, and does not let the group's deadline run meanwhile.
 	WaitsForBudget = "waits for a budget: "
-	// MaxBudgetBytes is the maximum size of all budgets. It leaves room in the access table for roles and
-	// revocations.
+	// MaxBudgetBytes is the maximum size of all budgets. They are stored in the access table, and must leave
+	// room there for roles and revocations.
 	MaxBudgetBytes = maxAccessBytes / 4
 	// maxPeriods is the maximum number of periods in a schedule.
 	maxPeriods = 64

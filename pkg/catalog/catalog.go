@@ -14,6 +14,13 @@
 // at any time. Messages in a Snapshot or a Result are shared and must not be modified. The machine copies
 // the messages that it is given.
 //
+// # Records
+//
+// The target of a record is its "base": the image that groups serve by default. A staged push or a rollout puts
+// a "layer" on the record (an entry of Record.Releases, not a layer of an image), which gives the groups that it
+// names another image. A "tombstone" is the record of a tag that is deleted for all groups. It stays until it is
+// pruned, so that all sites learn of the deletion.
+//
 // # Roles
 //
 // A machine starts empty. [catalogv1.Found] makes it headquarters, the only role that accepts Publish and
@@ -23,27 +30,30 @@
 //
 // # Positions and resyncs
 //
-// A follower receives only the records in its scope, the repositories to which it and the groups below it
-// subscribe. Its position consists of the epoch, the revision up to which it has received all changes, a hash
-// of these changes (the sum), and a hash of the scope. If the parent can't simply continue from that position,
-// for example because the scope has changed, it sends a resync: a series of imports with the records of the
-// scope. The end of a resync removes the records that no longer belong to the catalog.
+// A scope is a set of repositories, given by patterns. A follower receives only the records in the scope to
+// which it and the groups below it subscribe, which is called its demand. A follower with a "partial catalog"
+// stores even fewer: only the records that decide which tags its subscribe.keep and subscribe.tags keep.
+//
+// A follower's position consists of the epoch, the revision up to which it has received all changes, a hash
+// of these changes (the sum), and a hash of the scope (Position.Scope). If the parent can't simply continue from
+// that position, for example because the scope has changed, it sends a resync: a series of imports with the
+// records of the scope. The end of a resync removes the records that no longer belong to the catalog.
 //
 // # Invariants
 //
 //   - The record of a ref never goes back to a lower revision, but it may be removed. A resync removes a record
 //     that has left the scope, pruning removes tombstones, and a partial catalog drops the records that it does
-//     not need. Only the resync of an epoch that an operator has accepted replaces records regardless of their
-//     revisions.
+//     not need. Only the resync of an epoch that an operator has accepted, and the repair of records with invalid
+//     signatures (ReplaceRecords), replace records regardless of their revisions.
 //   - At headquarters, each revision from 1 up to the revision of the position belongs to exactly one change,
 //     and the sum is a hash over all these changes.
 //   - Outside of a resync, a follower has received every change in its scope up to the revision of its position.
 //     Records that are newer than the position exist only during a resync, or after a resync from a parent that
 //     was behind. Views leave them out until the position reaches them. A partial catalog has the records that
-//     it needs at its position, and none of its live records is out of date.
-//   - During a resync, the scope of the position is "resync:" followed by the ID of the resync, which differs
-//     from the scope hash of every parent. So the next parent either continues that resync or starts a new one.
-//     It never sends ordinary changes to a catalog that is partly replaced.
+//     it needs at its position, and only its tombstones can be out of date.
+//   - During a resync, Position.Scope is "resync:" followed by the ID of the resync, which differs from the
+//     scope hash of every parent. So the next parent either continues that resync or starts a new one. It never
+//     sends ordinary changes to a catalog that is partly replaced.
 package catalog
 
 import (
@@ -69,8 +79,8 @@ type Ref struct {
 // RefOf returns the ref of a record.
 func RefOf(rec *catalogv1.Record) Ref { return Ref{rec.GetRepository(), rec.GetTag()} }
 
-// TagDigest returns the digest that a tag should have according to its record, or "" if the tag should not
-// exist. It ignores the releases, which give some groups another image: see ShownBy.
+// TagDigest returns the digest of a record's base, or "" if the base is deleted. It ignores the layers, which
+// give some groups another image. ShownBy returns the digest for a particular group.
 func TagDigest(rec *catalogv1.Record) string {
 	if rec.GetDeleted() {
 		return ""
@@ -123,8 +133,8 @@ type Machine struct {
 	// sums contains the sums of recent revisions. It is not replicated: a restored machine starts without it, and
 	// no result depends on it.
 	sums sorted.Set[revisionSum]
-	// recent is a cache for the limits of deletions. It is nil until a deletion needs it, and again after records
-	// were removed.
+	// recent is a cache with which the machine checks whether there are too many deletions. It is nil until a
+	// deletion needs it. Pruning, a restore and the end of the last listed deletion reset it to nil.
 	recent *recentDeletions
 	// snap caches the last snapshot. It is nil if a command has been applied since.
 	snap *Snapshot
@@ -159,10 +169,10 @@ type state struct {
 	// settings is nil until the settings of this group are set.
 	settings *catalogv1.GroupSettings
 
-	// demand is the scope from which the scope hash in position was computed. It is nil if that is not known.
+	// demand is the scope for which the group has received its records. It is nil if that is not known.
 	demand *catalogv1.Scope
-	// partial describes which records a partial catalog has, and is also a part of that hash. It is nil if the
-	// catalog has all records in its scope.
+	// partial describes which records a partial catalog has. It is nil if the catalog has all records in its
+	// scope.
 	partial *catalogv1.Partial
 	// prunedThrough is the revision up to which tombstones were dropped.
 	prunedThrough uint64
@@ -175,23 +185,27 @@ type state struct {
 	resyncSeen sorted.Set[Ref]
 	// progress describes how far the current resync has come. It is nil if that is not known.
 	progress *catalogv1.ResyncProgress
-	// served describes the records that the groups below can get during the resync. It is nil if they get none.
+	// served is the scope and the position from which the groups below get records during a resync. It is nil
+	// if they get none.
 	served *catalogv1.Served
-	// wasComplete is true if the group had all records that demand and partial select when the current resync
-	// began.
+	// wasComplete is true if the group had all records that it had asked for when the current resync began.
 	wasComplete bool
-	// resyncIsDifference is true if the current resync leaves out the records that the group had then.
+	// resyncIsDifference is true if the current resync leaves out the records that the group had when it
+	// began.
 	resyncIsDifference bool
-	// resyncedAt is the result of Snapshot.ResyncedAt. It is not saved in snapshots.
+	// resyncedAt is the revision at which the last resync ended. It is not saved in snapshots.
 	resyncedAt uint64
 
-	// acceptedEpoch is the epoch with which the next resync may replace the current one, or "".
+	// acceptedEpoch is an epoch that an operator has accepted although it does not continue the current one,
+	// or "". The next resync may replace the current epoch with it.
 	acceptedEpoch string
-	// replacingEpoch is true if the current resync brings the accepted epoch.
+	// replacingEpoch is true if the current resync replaces the group's epoch with one that an operator has
+	// accepted.
 	replacingEpoch bool
 	// restoreID is the ID of the current restore. It is empty if there is none.
 	restoreID string
-	// recovery is nil if this group stores nothing about a restore of headquarters.
+	// recovery is the state of the phase after a restore, in which headquarters collects newer records and
+	// settings from its groups. It is nil if this group stores none.
 	recovery *catalogv1.Recovery
 
 	// conflicts are the pushes that lost against another push, and wait for a person's decision.
@@ -203,7 +217,7 @@ type state struct {
 	rollouts sorted.Set[*catalogv1.Rollout]
 	// archived are the archived rollouts, sorted by their end.
 	archived []*catalogv1.ArchivedRollout
-	// undone are the images that were rolled back by rollouts that are no longer in rollouts.
+	// undone are the images that were rolled back by rollouts that have since been archived or dropped.
 	undone []*catalogv1.UndoneImage
 	// released are the release files that were applied, sorted by the start of their rollouts.
 	released []*catalogv1.Released
@@ -220,7 +234,8 @@ type state struct {
 	// frozenTags stores the earlier images that frozen groups still serve: see freeze_memory.go.
 	frozenTags sorted.Set[*catalogv1.FrozenTag]
 
-	// access is the access table. It is nil if it was never set.
+	// access is the access table: the roles, the grants and the other settings that headquarters sends to all
+	// groups. It is nil if it was never set.
 	access *catalogv1.Access
 	// groupConfigs is the decoded form of access.GroupConfigs.
 	groupConfigs *catalogv1.GroupConfigs
@@ -233,7 +248,7 @@ type state struct {
 	episodes sorted.Set[*catalogv1.Episode]
 	// clusters are the clusters that report to this group, sorted by name.
 	clusters []*catalogv1.Cluster
-	// reporterTokens are the tokens of their reporters, oldest first.
+	// reporterTokens are the tokens with which the reporters of clusters authenticate, oldest first.
 	reporterTokens []*catalogv1.ReporterToken
 }
 

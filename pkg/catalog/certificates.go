@@ -66,6 +66,7 @@ func (m *Machine) checkManagesCertificates() *Refusal {
 func (m *Machine) addToken(t *catalogv1.JoinToken, actor string) *Refusal {
 	next := proto.CloneOf(t)
 	if next == nil || len(next.UsedBy) > 0 {
+		// The message means that a new token must not be marked as used.
 		return refuse(ErrInvalid, "a new token is not used")
 	}
 	next.CreatedBy = actor
@@ -96,12 +97,14 @@ func (m *Machine) deleteToken(key []byte) *Refusal {
 	return nil
 }
 
-// useToken marks a token as used by the holder of one key. That holder may use the token again until it ends,
-// since the answer may have been lost.
+// useToken marks a token as used by the holder of one key. use.Key identifies the token, and use.UsedBy the
+// key of the site or user that joins. If that holder uses the token again before it ends, since the answer may
+// have been lost, the refusal is only ErrUnchanged.
 func (m *Machine) useToken(use *catalogv1.UseToken) *Refusal {
 	token := m.token(use.GetKey())
 	switch {
 	case len(use.GetUsedBy()) != keyOrChecksumBytes:
+		// The message means that UsedBy is missing or has the wrong size.
 		return refuse(ErrInvalid, "a token is used by a key")
 	case token == nil || !token.EndsAt.AsTime().After(m.time()):
 		return refuse(ErrToken, "this token is not valid, or has ended; make another one")
@@ -148,6 +151,7 @@ func validateToken(t *catalogv1.JoinToken) *Refusal {
 	case t.EndsAt == nil:
 		return refuse(ErrInvalid, "a token without an end")
 	case len(t.UsedBy) != 0 && len(t.UsedBy) != keyOrChecksumBytes:
+		// The message means that UsedBy has the wrong size.
 		return refuse(ErrInvalid, "a token is used by a key")
 	}
 
@@ -157,8 +161,7 @@ func validateToken(t *catalogv1.JoinToken) *Refusal {
 	return validateText(t.Site, t.CreatedBy)
 }
 
-// validateTokens checks the tokens of a snapshot. Only headquarters, where the catalog was founded, may have
-// any.
+// validateTokens checks the tokens of a snapshot. Only headquarters may have any.
 func validateTokens(tokens []*catalogv1.JoinToken, isHeadquarters bool) *Refusal {
 	isMisplaced := len(tokens) > 0 && !isHeadquarters
 	if len(tokens) > maxTokens || !slices.IsSortedFunc(tokens, compareTokens) || isMisplaced {
@@ -200,8 +203,8 @@ func (m *Machine) setRevocation(set *catalogv1.SetRevocation, actor string) *Ref
 	})
 }
 
-// setAuthority stores the authority that issues certificates, if its files are newer than those of the stored
-// authority.
+// setAuthority stores the certificate authority (CA) in the access table, if it differs from the stored one
+// and its files were changed later.
 func (m *Machine) setAuthority(next *catalogv1.Authority, actor string) *Refusal {
 	stored := m.access.GetAuthority()
 	if !NewerAuthority(next, stored) {
@@ -210,8 +213,8 @@ func (m *Machine) setAuthority(next *catalogv1.Authority, actor string) *Refusal
 	return m.changeAccess(actor, func(a *catalogv1.Access) { a.Authority = proto.CloneOf(next) })
 }
 
-// NewerAuthority reports whether authority a replaces authority b: a differs from b, and its files are newer.
-// Either may be nil.
+// NewerAuthority reports whether authority a replaces authority b: a differs from b, and the files of its keys
+// and certificates were changed later. Either may be nil.
 func NewerAuthority(a, b *catalogv1.Authority) bool {
 	if a == nil || SameAuthority(a, b) {
 		return false

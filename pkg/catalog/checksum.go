@@ -13,7 +13,7 @@ import (
 // that have applied the same commands, whether or not a replica was restored from a snapshot. They leave out
 // the fields that different versions may legitimately store differently.
 func (s *Snapshot) Checksums() map[string]uint64 {
-	// The first release stores neither of these fields.
+	// Version 0.1.0 stores neither of these two fields, which describe a running resync.
 	normalized := *s
 	normalized.progress = nil
 	normalized.served = nil

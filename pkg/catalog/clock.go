@@ -11,6 +11,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// The machine never reads a real clock, since all replicas must compute the same state. Each command carries
+// the time of the leader that wrote it (Machine.commandTime). The machine's clock (Machine.clock) is normally
+// the latest of these times. The constants limit how far the two may differ.
 const (
 	// clockSlack is how much the clocks of two leaders may differ without consequences. If a command's time is
 	// behind the machine's clock by no more than that, the clock is used, so time never goes back.
@@ -37,7 +40,8 @@ func (m *Machine) setClock(cmd *catalogv1.Command) {
 	case m.commandTime.After(m.clock):
 		m.clock = m.commandTime
 	case m.timeDoubted:
-		// The time may be too early. A revocation with that time would miss the certificates issued since then.
+		// The leader doubts its clock, so its time may be too early. Use the machine's clock instead: a
+		// revocation with too early a time would miss the certificates issued since then.
 		m.commandTime = m.clock
 	case m.level >= feature.ClockCorrection && m.clock.Sub(m.commandTime) > maxClockLead:
 		m.turnClockBack(m.commandTime)

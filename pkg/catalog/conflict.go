@@ -63,8 +63,8 @@ func (m *Machine) noteConflict(note *catalogv1.NoteConflict) *Refusal {
 	return nil
 }
 
-// resolveConflict removes the conflicts of a ref from the list: those that the given digest lost, or all if
-// the digest is empty.
+// resolveConflict removes conflicts of a ref from the list: those in which the image s.Digest lost, or all if
+// s.Digest is empty.
 func (m *Machine) resolveConflict(s *catalogv1.SettleConflict) *Refusal {
 	if !m.isHeadquarters {
 		return refuse(ErrNotHeadquarters, "conflicts are resolved at headquarters only")
@@ -88,8 +88,8 @@ func (m *Machine) resolveConflict(s *catalogv1.SettleConflict) *Refusal {
 }
 
 // conflictsResolvedBy returns the conflicts of a ref that a publish resolves. Only a publish that carries a
-// person's decision, in p.Settles, resolves any: the conflicts over its target and over the digests that it
-// settles.
+// person's decision resolves any. Its target is then the image that the person has chosen, and p.Settles lists
+// the rejected images. It resolves each conflict in which one of all these images had lost.
 func (m *Machine) conflictsResolvedBy(ref Ref, p *catalogv1.Publish) (list []*catalogv1.Conflict) {
 	if len(p.Settles) == 0 {
 		return nil

@@ -11,13 +11,19 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// After headquarters is restored from a backup, a site may serve a newer image than the restored record has. The
-// site keeps that image until somebody chooses another one. So it must be able to distinguish a change that chooses
-// an image for the tag from a change that only adds a signature or a staged push.
+// After headquarters is restored from a backup, a site may serve a newer image than the restored record has.
+// The site keeps that image until somebody chooses another one. So it must be able to distinguish a change
+// that chooses an image for the tag from a change that only adds a signature or a staged push.
 //
-// For that purpose, a record lists a decision (catalogv1.Decision) for each of its images that was chosen before
-// the restore. The decision names the epoch and the revision of that choice. An image without a decision is as new
-// as the record. internal/rules/recovery compares decisions.
+// For that purpose, a record lists a decision (catalogv1.Decision) for each of its images that was chosen
+// before the restore. The decision names the epoch and the revision of that choice. An image without a
+// decision is as new as the record. internal/rules/recovery compares decisions.
+//
+// For example, the backup has image A for app/web:1, and a site got B after the backup was made. A new
+// signature of A gives the record a new revision, but A keeps its old decision, so the site keeps B. A push of
+// C has no decision, so the site moves its tag to C.
+//
+// A record also lists its "withdrawn" images, which were rolled back after the restore.
 
 // recordDecision notes in which change an image of a ref was chosen.
 func (e *edit) recordDecision(ref Ref, d *catalogv1.Decision) {
@@ -33,9 +39,9 @@ func (e *edit) decideNow(ref Ref, digest string) {
 	e.recordDecision(ref, e.machine.decisionInNextChange(digest))
 }
 
-// renewDecisions notes that this edit chooses the images of a rollout again. It is called when the rollout
-// reaches another group. Without it, a site that got a newer image in a wave that the restore has lost would
-// keep that image.
+// renewDecisions notes that this edit chooses the images of a rollout again, except for the refs that a later
+// rollout has taken over. It is called when the rollout reaches another group. Without it, a site that got a
+// newer image in a wave that the restore has lost would keep that image.
 func (e *edit) renewDecisions(r *catalogv1.Rollout) {
 	if !e.machine.listsDecisions() || e.machine.level < feature.UndecidedTags || Ended(r) {
 		return
@@ -61,8 +67,9 @@ func (m *Machine) recoveryHistory() recovery.History {
 // restored.
 func (m *Machine) listsDecisions() bool { return m.level >= feature.Recovery && len(m.ancestors) > 0 }
 
-// noteRollbacks returns the digests of the images that this edit rolls back, by ref. It gives their records a
-// new revision even if no layer named a group, since a wave may have reached groups after the backup was made.
+// noteRollbacks returns the digests of the images that this edit rolls back, by ref. It returns nil unless
+// headquarters has been restored. It gives their records a new revision even if the rollout seems to have
+// reached no group, since a wave may have reached groups after the backup was made.
 func (e *edit) noteRollbacks() (withdrawn map[Ref][]string) {
 	if !e.machine.listsDecisions() {
 		return nil
@@ -76,6 +83,7 @@ func (e *edit) noteRollbacks() (withdrawn map[Ref][]string) {
 		}
 		for _, it := range r.Items {
 			ref := itemRef(it)
+			// A shared item is not rolled back, because a later rollout needs the same image.
 			if !it.Shared && e.mutableRecord(ref) != nil {
 				withdrawn[ref] = sortedOnce(append(withdrawn[ref], it.Target.GetDigest()))
 				e.touched[ref] = true
@@ -98,9 +106,11 @@ func (e *edit) setDecisions(stored, rec *catalogv1.Record, rolledBack []string) 
 	for _, digest := range servedDigests(rec) {
 		decision := recovery.Find(e.decisions[RefOf(rec)], digest)
 		if decision == nil {
-			// This edit has not chosen the image. If the stored record has it, it keeps its decision.
-			// Otherwise it is either a staged push, which needs no decision, or the missing tag of a record
-			// that had expired. That gets a decision without an epoch, which is older than all others.
+			// This edit has not chosen the image. There are three cases:
+			//   - The stored record has the image. It keeps its decision.
+			//   - The image is new. It is a staged push, which needs no decision.
+			//   - The digest is empty and new. It is the missing tag of a record that had expired, and gets a
+			//     decision without an epoch, which is older than all others.
 			decision = &catalogv1.Decision{Digest: digest}
 			if stored != nil && slices.Contains(servedDigests(stored), digest) {
 				decision = history.Decided(stored, digest)
@@ -129,8 +139,8 @@ func (e *edit) setDecisions(stored, rec *catalogv1.Record, rolledBack []string) 
 	}
 }
 
-// servedDigests returns the digests of the base and of all layers of a record, sorted. An empty digest stands
-// for a missing tag.
+// servedDigests returns the digests that any group may serve for a record, sorted: that of its base, and those
+// of its layers. An empty digest stands for a missing tag.
 func servedDigests(rec *catalogv1.Record) []string {
 	all := []string{TagDigest(rec)}
 	for _, l := range rec.GetReleases() {

@@ -11,16 +11,17 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A tag that vanishes from a registry of headquarters may have been deleted on purpose, or by accident together
-// with many others. So its deletion is first added to a list. After a grace period it is propagated: the record
-// becomes a tombstone, and all sites remove the tag.
+// A tag that vanishes from a registry of headquarters may have been deleted on purpose, or by accident
+// together with many others. So its deletion is first added to a list. After a grace period it is propagated:
+// the record becomes a tombstone, which orders all sites to remove the tag.
 //
-// If there are too many deletions, all listed deletions are held. An operator must then either allow each one,
-// which counts as a deletion by that person, or have the tag restored. The deletion of a release that is in use is
-// held even if it is the only one, because the retention rules of a registry ignore which release is live: see
-// deletion_live.go.
+// If there are too many deletions, all listed deletions are held (Deletion.Held). An operator must then either
+// allow each one, which counts as a deletion by that person, or have the tag restored (Deletion.Restore). The
+// deletion of a release that is in use is held even if it is the only one, because the retention rules of a
+// registry ignore which release is live: see deletion_live.go.
 //
-// The list also has deletions that are never propagated. They have the field Expires: see expiry.go.
+// If headquarters is configured not to propagate deletions, they are listed with Deletion.Expires. They count
+// against no limit, and only let the record expire: see expiry.go.
 
 const (
 	// DeletionGrace is how long a listed deletion waits, so that others can be counted with it.
@@ -31,7 +32,7 @@ const (
 	// small the catalog is.
 	minDeletionLimit = 10
 	// refsPerDeletion defines the default limit of a larger catalog: one deletion within the window for this
-	// many live refs.
+	// many refs that are not deleted.
 	refsPerDeletion = 20
 	// manyRepositories is a second limit, which applies whatever the first one is. If this many repositories
 	// lose their newest release within the window, the deletions need an approval.
@@ -52,8 +53,8 @@ func deletionKey(ref Ref, site string) *catalogv1.Deletion {
 	return &catalogv1.Deletion{Repository: ref.Repository, Tag: ref.Tag, Site: site}
 }
 
-// noteDeletion adds a deletion to the list, and holds all listed deletions if there are too many. It changes
-// no record.
+// noteDeletion adds a deletion to the list. It holds this deletion if its release is in use, and all listed
+// deletions if there are too many. It changes no record.
 func (m *Machine) noteDeletion(note *catalogv1.NoteDeletion) *Refusal {
 	if !m.isHeadquarters {
 		return refuse(ErrNotHeadquarters, "deletions are listed at headquarters only")
@@ -69,6 +70,7 @@ func (m *Machine) noteDeletion(note *catalogv1.NoteDeletion) *Refusal {
 
 	rec, ok := m.get(ref)
 	switch {
+	// An Optional record has expired.
 	case !ok || Tombstone(rec) || Optional(rec):
 		return refuse(ErrUnchanged, "%s is not published", ref)
 	case rec.Revision != note.Expect:
@@ -97,6 +99,8 @@ func (m *Machine) tooManyDeletions(rec *catalogv1.Record) bool {
 	recent := m.recentDeletions()
 	recent.noteDeleted(rec)
 
+	// The first limit counts the refs whose deletions are listed, or were propagated within the window. The
+	// setting publish.deleteLimit replaces the default limit unless it is 0.
 	total := m.deletions.vanishedRefs + len(recent.propagated)
 	limit := max(minDeletionLimit, (m.records.live+len(recent.propagated))/refsPerDeletion)
 	if m.level < feature.Lifecycle {

@@ -6,11 +6,14 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// releasesInUse contains the releases of a repository that some group runs, or needs for a rollback. The deletion of
-// such a release always waits for an approval. These are the same promoted tags that subscribe.keep spares.
+// releasesInUse contains the releases of a repository that some group runs, or needs for a rollback. A release
+// is a promoted tag here. If a registry of headquarters deletes such a tag, the deletion waits for an
+// operator's approval before it reaches the sites. These are the same promoted tags that subscribe.keep never
+// removes.
 type releasesInUse struct {
 	tags map[string]bool
-	// images contains the short digests of all images of these tags, and of the platforms of these images.
+	// images contains the short digests (see shortDigest) of all images of the tags in use, and of the
+	// platforms of these images.
 	images map[string]bool
 }
 
@@ -41,7 +44,8 @@ func (m *Machine) isInUse(rec *catalogv1.Record) bool {
 func (s *Snapshot) releasesInUseOf(repo string) releasesInUse {
 	promoted := onlyPromoted(slices.Collect(s.Repository(repo)))
 
-	// Only the groups that a layer names can differ. The empty path stands for all others, which serve the base.
+	// Groups can have different releases in use only if a layer of a record gives them an image of their own.
+	// The empty path stands for all other groups.
 	groups := map[string]bool{"": true}
 	for _, rec := range promoted {
 		for _, l := range rec.Releases {
@@ -53,6 +57,8 @@ func (s *Snapshot) releasesInUseOf(repo string) releasesInUse {
 
 	used := releasesInUse{tags: map[string]bool{}, images: map[string]bool{}}
 	for group := range groups {
+		// Newest(0) sets no limit on the number of tags, and nil is no filter. The spared releases are the
+		// live tags, and those to which a rollback returns.
 		tags := s.Newest(0).For(group).tagsAmong(promoted, nil)
 		for _, t := range tags.SparedReleases() {
 			used.tags[t.Name] = true

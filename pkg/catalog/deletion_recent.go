@@ -9,18 +9,22 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// recentDeletions is a cache from which the machine checks the limits of deletions. It is not replicated, since a
-// new cache gives the same answers. It reads each new record once. Entries may become out of date, and are checked
-// only when they are used.
+// recentDeletions is a cache from which the machine checks whether too many tags were deleted in the
+// registries of headquarters. A deletion is first "listed", and later "propagated", which turns its record
+// into a tombstone. There are two limits (see deletion.go): on the number of deletions, and on the number of
+// repositories that lose their newest release. Both count the listed deletions, and those that were propagated
+// in the last hour, the "window". A release is any tag except those of signatures and pins.
 //
-// The limits apply to a window of time, which the cache converts to a range of revisions. The window contains all
-// records after the last one that was published before its start. So a record from a leader whose clock was ahead
-// does not stay in the window for longer than the records after it.
+// The cache is not replicated, since a new cache gives the same answers. It reads each new record once.
+// Entries may become out of date, and are checked only when they are used.
+//
+// The cache converts the window to a range of revisions. The window contains all records after the last one
+// that was published before its start. So a record from a leader whose clock was ahead does not stay in the
+// window for longer than the records after it.
 type recentDeletions struct {
 	// since is the time at which the window starts.
 	since time.Time
-	// afterRevision and throughRevision are the bounds of the window. The first is outside of it, the second
-	// inside.
+	// The window has the revisions r with afterRevision < r <= throughRevision.
 	afterRevision, throughRevision uint64
 	// byTime contains the revisions in the window, sorted by the time of their publication.
 	byTime sorted.Set[datedRevision]
@@ -28,14 +32,16 @@ type recentDeletions struct {
 	// propagated maps a ref to the revision of its tombstone, for the tombstones in the window that come from
 	// deletions at a registry. Deletions that a person requested do not count.
 	propagated map[Ref]uint64
-	// propagatedInOrder lists these tombstones by revision, so that they can be dropped when they leave the window.
+	// propagatedInOrder lists the tombstones of propagated deletions by revision, so that they can be dropped
+	// when they leave the window.
 	propagatedInOrder []refAtRevision
 
 	// deleted contains the releases whose deletions are listed or propagated, by repository and newest first.
 	deleted sorted.Set[agedRelease]
-	// newest caches the age of the newest live release of each repository. A nil value means that there is none.
+	// newest caches the age of each repository's newest release that is neither deleted nor expired. A nil
+	// value means that there is none.
 	newest map[string]*Age
-	// suspects contains the repositories whose newest release may be deleted.
+	// suspects contains the repositories that may have lost their newest release. manyLoseNewest checks them.
 	suspects map[string]bool
 
 	// inUse caches the releases that are in use, by repository.
@@ -202,7 +208,8 @@ func (r *recentDeletions) noteDeleted(rec *catalogv1.Record) {
 	}
 }
 
-// isNewest reports whether the repository of candidate has no live release that is newer.
+// isNewest reports whether the repository of candidate has no newer release, apart from deleted and expired
+// ones.
 func (r *recentDeletions) isNewest(s *state, candidate agedRelease) bool {
 	newest, known := r.newest[candidate.repository]
 	if !known {

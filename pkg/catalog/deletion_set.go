@@ -10,8 +10,12 @@ import (
 // deletions is an alias, which gives the embedded field of deletionSet its name.
 type deletions = sorted.Set[*catalogv1.Deletion]
 
-// deletionSet is the list of deletions, with an index and counts that are derived from it. A clean-up may list a
-// million deletions, so the code that runs for each of them must not scan the list.
+// deletionSet is the list of the tags that have vanished from a registry of headquarters, with an index and
+// counts that are derived from it. A clean-up may list a million deletions, so the code that runs for each of
+// them must not scan the list.
+//
+// A deletion is "to be propagated" to all sites unless it has the field Expires. With Held, it waits for an
+// operator's approval. With Restore, its site must bring the tag back. deletion.go has the rules.
 type deletionSet struct {
 	deletions
 	// unheld contains the deletions that are to be propagated, and are not held.
@@ -20,7 +24,7 @@ type deletionSet struct {
 	countByKind map[deletionKind]int
 	// vanishedRefs is the number of refs with a deletion that is to be propagated.
 	vanishedRefs int
-	// lastRestore is the result of Snapshot.LastRestore.
+	// lastRestore is the deletion with the field Restore that was stored last, or nil.
 	lastRestore *catalogv1.Deletion
 }
 

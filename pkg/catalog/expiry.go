@@ -10,10 +10,20 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Headquarters can be configured not to propagate the deletions in its registries. Such a deletion is still listed
-// (see deletion.go), and the tag has then "lapsed" at that site. When a tag has lapsed in all registries of
-// headquarters, its record expires: sites that have the image keep it, and no other site gets it. When no site has
-// the image any more, the record becomes a tombstone.
+// Headquarters can be configured not to propagate the deletions in its registries. A deleted tag then goes through
+// these states:
+//
+//  1. It has "lapsed" at a site of headquarters whose registry has deleted it. The deletion is only listed.
+//  2. When it has lapsed in all registries of headquarters, its record expires: sites that have the image keep it,
+//     and no other site gets it. Pins and live releases do not expire: see Expiry.Lasts.
+//  3. When no site has the image any more, the record becomes a tombstone, which can be pruned.
+//
+// A record's base is the image that groups serve by default, and its layers give some groups other images. If an
+// expired record gets a layer, only its base stays expired. The field Lifecycle.expired_at encodes all cases:
+//
+//	absent    nothing has expired
+//	zero      only the base has expired (ExpiredBase)
+//	a time    the whole record has expired (Optional)
 
 // Optional reports whether a record requires nothing of any site, because it has expired, or has become a
 // tombstone after it expired. A site that has the tag keeps it.
@@ -38,7 +48,7 @@ func expireOnlyBase(stored, rec *catalogv1.Record) {
 }
 
 // reviveBase reverses expireOnlyBase when the expiry of the base no longer applies. That is the case if the
-// base was replaced or deleted, if no layer is left, if a layer has the same image, or if a rollback returns a
+// base was replaced or deleted, if no layer remains, if a layer has the same image, or if a rollback returns a
 // group to the base. rec is the changed record, and stored is the record that it replaces.
 func reviveBase(stored, rec *catalogv1.Record) {
 	if rec.GetLifecycle().GetExpiredAt() == nil || Optional(rec) {
@@ -77,6 +87,7 @@ func (s *Snapshot) SitesKeeping(ref Ref) (sites []string) {
 			isSameRegistry := other.Site == m.Site || sharesStorage
 			return isSameRegistry && s.Lapsed(ref, other.Site)
 		}
+		// Incarnation is the ID of the member's data directory, and the type "none" marks a witness.
 		hasRegistry := m.Incarnation != "" && m.RegistryType != "none"
 		if hasRegistry && !slices.ContainsFunc(members, lapsedThere) {
 			sites = append(sites, m.Site)
@@ -99,6 +110,8 @@ func (s *Snapshot) Expiry() *Expiry {
 
 // Lasts reports whether a record must not expire. That is true if it is a pin, if a rollout can still change
 // it, if it has the image of a live release, or if it is the signature of a pinned image or of a live release.
+//
+// Due and MayLeave decide on the two steps: whether a record expires, and whether it then becomes a tombstone.
 func (x *Expiry) Lasts(rec *catalogv1.Record) bool {
 	if signed := SignedDigest(rec.GetTag()); signed != "" && x.needsImage(rec.Repository, signed) {
 		return true
@@ -131,8 +144,9 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 		return live
 	}
 
-	// All images of a record with an unsettled rollout are live. The loop also collects the other releases, and the
-	// groups that a layer names. The empty path stands for all other groups, which serve the base.
+	// All images of a record are live while a rollout can still change it. The loop collects the other
+	// ordinary tags that are neither deleted nor expired in settled, and the groups that a layer names in
+	// groups. The empty path stands for all other groups, which serve the base.
 	live := map[string]bool{}
 	groups := map[string]bool{"": true}
 	var settled []*catalogv1.Record
@@ -151,8 +165,8 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 		}
 	}
 
-	// In a staged repository, the newest of the other images of each group is live, too. After a rollback, it
-	// is the newest image that the group has.
+	// In a staged repository, the newest image that each group serves among the settled records is live, too.
+	// It is the newest image that the group has after a rollback of the other records.
 	if x.snap.staged(repo) {
 		slices.SortFunc(settled, CompareAge)
 		for g := range groups {
@@ -163,7 +177,8 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 		}
 	}
 
-	// Add the images of the channels and of the last promoted version: see package keep.
+	// Add the images of the channels, such as the tag "live", and of the last promoted version. Newest(0) sets
+	// no limit on the number of tags, and nil is no filter.
 	if x.snap.groupLevel >= feature.LiveImages {
 		promoted := onlyPromoted(settled)
 		for g := range groups {
@@ -201,7 +216,7 @@ func (x *Expiry) MayLeave(rec *catalogv1.Record) bool {
 
 // expire lets the records with the revisions in c expire. If c.Unused is set, they have expired already and no
 // site has their images, so it turns them into tombstones. It skips the records that have changed, or must
-// stay.
+// stay. It returns the refs that changed, or ErrUnchanged if there are none.
 func (m *Machine) expire(c *catalogv1.Expire, actor string) ([]Ref, *Refusal) {
 	if !m.isHeadquarters {
 		return nil, refuse(ErrNotHeadquarters, "records expire at headquarters only")

@@ -2,11 +2,17 @@ package catalog
 
 import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-// Feed decides which records a parent sends on one stream to a child. It is not safe for concurrent use.
+// Feed decides which records a parent sends on one stream to a child group. Its methods take a View, which is
+// the part of the parent's catalog that the child subscribes to. It is not safe for concurrent use.
+//
+//   - Usually the child needs only the changes after its position, the point in the history that it has reached.
+//     Call Changes, send the records, and call Sent.
+//   - Otherwise it needs a resync, which sends all records that it lacks in several parts. Call Resume, and Begin
+//     if that returns false. Then call Next for each part, until a part has End set.
 type Feed struct {
 	// At is the position that the child has once it has received everything that was sent.
 	At *catalogv1.Position
-	// Child describes the records that the child has at that position.
+	// Child describes the records that the child has once it has received everything that was sent.
 	Child Child
 	// Progress is the progress of a resync that the child has not finished, or nil. Resume tries to continue that
 	// resync, and clears the field.
@@ -14,8 +20,9 @@ type Feed struct {
 
 	// resync is the resync that is being sent, or nil.
 	resync *Resync
-	// lastView is the last view that a child with a partial catalog has received completely. It shows which older
-	// records that child has.
+	// lastView is the last view that the child has received completely. It is set only for a child with a
+	// partial catalog, which stores only the records that decide its kept tags. It shows which older records
+	// that child has.
 	lastView View
 }
 
@@ -43,6 +50,8 @@ func (f *Feed) Sent(v View, at *catalogv1.Position) {
 	f.Progress = nil
 	f.resync = nil
 	f.Child.Refs = nil
+	// Holding describes the records that the child has completely. It stays nil for a child that can't use it
+	// to shorten a resync.
 	if f.Child.Holding != nil {
 		f.Child.Holding = v.holding(at)
 	}

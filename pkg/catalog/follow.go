@@ -10,13 +10,25 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// This file has the changes with which a group follows the catalog of its parent. The package comment explains
-// positions and resyncs.
+// This file has the changes with which a group follows the catalog of its parent. The parent sends imports, which
+// contain records and the position (epoch, revision and hashes) that the group reaches with them. There are two kinds:
+//
+//   - An ordinary import has the changes after the group's position.
+//   - A resync is a series of imports with the same ID in Import.Resync, of which the last has End set. It sends
+//     the records of the group's demand, the repositories that the group and the groups below it subscribe to. Its
+//     end removes the records that it has not sent. A resync that is a "difference" leaves out the records that the
+//     group has already.
+//
+// An import must continue the group's history: the group's epoch must be the import's epoch, or one of its
+// "ancestors", the epochs before a restore. Only an epoch that an operator has accepted is exempt.
+//
+// The file also has the pruning of tombstones, the records of deleted tags.
 
-// resyncScopePrefix is the prefix of the position's scope during a resync.
+// resyncScopePrefix is the prefix of Position.Scope during a resync.
 const resyncScopePrefix = "resync:"
 
-// ResyncScope returns the scope of a group's position during a resync.
+// ResyncScope returns the value that Position.Scope has during the resync with the given ID. At other times,
+// that field has the hash of the group's scope.
 func ResyncScope(id string) string { return resyncScopePrefix + id }
 
 // applyImport applies the records that a parent sent, and returns the refs that changed. It checks everything
@@ -80,7 +92,7 @@ func demandOf(im *catalogv1.Import) *catalogv1.Scope {
 }
 
 // acceptEpoch allows the next resync to bring an epoch that does not continue the current one. Accepting the
-// current epoch cancels an earlier call.
+// current epoch cancels an earlier call, unless a resync is already replacing the epoch.
 func (m *Machine) acceptEpoch(epoch string) *Refusal {
 	if m.isHeadquarters || m.restoreID != "" {
 		return refuse(ErrFounded, "headquarters follows no epoch but its own")
@@ -105,6 +117,7 @@ func (m *Machine) validateOrdinary(im *catalogv1.Import) *Refusal {
 	case m.resyncID != "":
 		return refuse(ErrResync, "resync %s is unfinished: attach again with the current position", m.resyncID)
 	case current.Epoch == "":
+		// The group has imported nothing yet.
 		return nil
 	case current.Epoch != offered.Epoch && offered.Revision < current.Revision:
 		return refuse(ErrStale, "the parent is at revision %[2]d of epoch %[1]s, and this group at %[3]d: it "+
@@ -216,7 +229,7 @@ func (m *Machine) adoptAncestors(im *catalogv1.Import) {
 	m.ancestors = ancestors
 }
 
-// applyRecords stores the imported records that are newer than the group's own, and returns their refs. A
+// applyRecords stores the imported records that are newer than the stored ones, and returns their refs. A
 // record of an epoch that is being replaced counts as older than any other. If visit is not nil, it is called
 // for every imported ref, whether or not its record is stored.
 func (m *Machine) applyRecords(im *catalogv1.Import, visit func(Ref)) []Ref {
@@ -309,8 +322,9 @@ func (s *state) isOfReplacedEpoch(ref Ref) bool {
 // its last import, end, would therefore remove. Their refs are still deleted at headquarters, but a parent
 // that has pruned a tombstone does not send it.
 //
-// It leaves out the tombstones of an epoch that the resync replaces. It also leaves out those that are newer
-// than the group's position, since they may not be valid any more.
+// It yields nothing if the resync replaces the epoch, or is a difference. It leaves out the tombstones that
+// are newer than the position that the group has reached, or than that of end, since they may not be valid any
+// more.
 func (s *Snapshot) UnnamedTombstones(end *catalogv1.Import) iter.Seq[*catalogv1.Record] {
 	return func(yield func(*catalogv1.Record) bool) {
 		through := min(s.Reached().Revision, end.GetPosition().GetRevision())
@@ -323,6 +337,7 @@ func (s *Snapshot) UnnamedTombstones(end *catalogv1.Import) iter.Seq[*catalogv1.
 			return // A difference removes none of these tombstones.
 		}
 
+		// The marked records include all tombstones.
 		for rec := range s.Marked() {
 			if rec.Revision > through {
 				return

@@ -17,18 +17,22 @@ const (
 	// maxFreezes is the maximum number of freezes above a group. Each group above can have one.
 	maxFreezes = 64
 
-	// The exceptions of a freeze are limited, because heartbeats carry them.
+	// An exception lets the rollback of one rollout move tags in spite of a freeze. It lists a "return"
+	// (catalogv1.FrozenReturn) for each tag: the image that was rolled back, and the image to which the tag
+	// returns. Exceptions are limited, because heartbeats carry them.
 
 	// maxExceptions is the maximum number of exceptions of a freeze.
 	maxExceptions = 32
-	// maxReturns is the maximum number of tags that these exceptions move back.
+	// maxReturns is the maximum number of returns in all exceptions of a freeze.
 	maxReturns = 2 * maxItems
-	// maxReturnPathBytes is the maximum total length of the group paths that they name.
+	// maxReturnPathBytes is the maximum total length of the group paths in all returns of a freeze.
 	maxReturnPathBytes = 64 << 10
 )
 
-// setFreeze starts, extends or ends a freeze of this group. It changes no record. Instead, the group's members
-// leave their tags as they are while the freeze is active.
+// setFreeze starts or extends the freeze of this group, or ends it if set.Freeze is nil. With set.Restored, it
+// brings back the freeze that the group had before it lost its data.
+//
+// It changes no record. Instead, the group's members leave their tags as they are while the freeze is active.
 func (m *Machine) setFreeze(set *catalogv1.SetFreeze) *Refusal {
 	freeze := set.GetFreeze()
 	if set.GetRestored() && m.level >= feature.FreezeMemory {
@@ -54,6 +58,8 @@ func (m *Machine) setFreeze(set *catalogv1.SetFreeze) *Refusal {
 		return refuse(ErrInvalid, "a freeze until %s: at most %v are allowed", formatTime(until), MaxFreeze)
 	}
 
+	// The machine sets the start, the exceptions and the revision itself. The revision marks the last change
+	// from before the freeze.
 	freeze = proto.CloneOf(freeze)
 	freeze.Since = m.now()
 	if m.level >= feature.FreezeExceptions {

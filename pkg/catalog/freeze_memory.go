@@ -18,10 +18,13 @@ import (
 // must get these images, and not those of the current records. So the group and the groups above it store the
 // freeze, and a catalogv1.FrozenTag for each tag that has changed since. A FrozenTag has two parts:
 //
-//   - Former records are the records that were current when a freeze started, and have been replaced since.
-//   - Reports name the image of a group whose site was behind, and so has another image than that record.
+//   - Former records are the records that were current when a freeze started, and have been replaced since. One
+//     whose field Record is nil means that the tag did not exist then.
+//   - Reports name the image of a group whose site was behind, and so has another image than the former record. A
+//     report identifies its freeze by the time of its start, Since.
 //
-// "A freeze outlives its group's machines" in DESIGN.md has the model.
+// For example, app/web:1 has image A when hq/gd is frozen, and then B is pushed. The record with A becomes a former
+// record, and AtFreeze returns it. "A freeze outlives its group's machines" in DESIGN.md has the model.
 
 // maxFrozenTagBytes is the maximum size of one FrozenTag. Nothing more is added to a full one, so for further
 // freezes the image of that tag is not known.
@@ -172,16 +175,17 @@ func (s *Snapshot) FrozenContent(ref Ref) (content []Target) {
 	return content
 }
 
-// FrozenTagFor returns a copy of the parts of a ref's FrozenTag that must be sent to a child group, or nil if
-// there are none. child is the path of that group. seen is the revision up to which it has received the
-// records. It has stored the former records up to that revision itself.
+// FrozenTagFor returns the parts of a ref's FrozenTag that must be sent to a child group, or nil if there are
+// none. child is the path of that group. childRevision is the revision up to which it has received the
+// records, or 0 if it has none. It has stored the former records up to that revision itself.
 func (s *Snapshot) FrozenTagFor(ref Ref, child string, childRevision uint64) *catalogv1.FrozenTag {
 	stored := s.frozenTag(ref)
 	if stored == nil {
 		return nil
 	}
 
-	// Only the freezes of the child and of the groups above and below it matter. No freeze has ended at time zero.
+	// Only the freezes of the child and of the groups above and below it matter. With the zero time,
+	// allFreezes also returns the freezes that have ended.
 	isUnrelated := func(f *catalogv1.Freeze) bool {
 		return !grouppath.Within(f.Group, child) && !grouppath.Within(child, f.Group)
 	}
@@ -229,12 +233,12 @@ func partsNeededBy(t *catalogv1.FrozenTag, freezes []*catalogv1.Freeze) *catalog
 	return out
 }
 
-// saveFormerRecord stores the record that next is about to replace as a former record, if an active freeze needs
-// it.
+// saveFormerRecord stores the record that next is about to replace as a former record, if an active freeze
+// needs it.
 //
-// For a tag that was created during a freeze, it stores a former record without a record, which means that the
-// tag did not exist. It does so only when the tag gets a second image, which most tags never do. Until then,
-// AtFreeze can derive that fact.
+// For a tag that was created during a freeze, it stores a former record whose field Record is nil, which means
+// that the tag did not exist. It does so only when the tag gets a second image, which most tags never do.
+// Until then, AtFreeze can derive that fact.
 func (m *Machine) saveFormerRecord(next *catalogv1.Record) {
 	freezes := m.allFreezes(m.time())
 	if m.level < feature.FreezeMemory || len(freezes) == 0 {
@@ -305,8 +309,8 @@ func (m *Machine) setFrozenTag(t *catalogv1.FrozenTag) {
 	}
 }
 
-// noteFreezes stores the freezes and the images that frozen groups report. It then drops the former records
-// and reports that no active freeze needs any more.
+// noteFreezes stores the freezes and the images that frozen groups report, and removes the freezes of the
+// groups in note.Thawed. It then drops the former records and reports that no active freeze needs any more.
 func (m *Machine) noteFreezes(note *catalogv1.NoteFreezes) *Refusal {
 	if m.level < feature.FreezeMemory {
 		return refuse(ErrUnknown, "a member of this group is too old to remember freezes: upgrade its agent")
@@ -353,9 +357,9 @@ func (m *Machine) setFreezeBelow(f *catalogv1.Freeze) {
 	}
 }
 
-// restoreFreeze sets the freeze that this group had before it lost its data. If a person has frozen the group
-// again in the meantime, the new freeze continues the lost one: it keeps its reason, author and end, and gets
-// the earlier start.
+// restoreFreeze sets lost, the freeze that this group had before it lost its data. If a person has frozen the
+// group again in the meantime, the two are merged. The reason, the author and the end then come from the new
+// freeze, and the start and the exceptions from the lost one.
 func (m *Machine) restoreFreeze(lost *catalogv1.Freeze) *Refusal {
 	if err := validateWholeFreeze(lost); err != nil {
 		return err

@@ -148,6 +148,7 @@ func validateGroup(group *catalogv1.Group) *Refusal {
 	if err := validateLabels(group.Labels); err != nil {
 		return err
 	}
+	// Demand is the set of repositories to which the group and the groups below it subscribe.
 	if err := ValidateScope(group.Demand); err != nil {
 		return refuse(ErrInvalid, "group %s: %v", group.Path, err)
 	}

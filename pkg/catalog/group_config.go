@@ -9,8 +9,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// MaxGroupConfigBytes is the maximum size of the settings for groups. It leaves room in the access table for
-// budgets and roles.
+// MaxGroupConfigBytes is the maximum size of the settings that headquarters gives to groups. They are stored
+// in the access table, which headquarters sends to all groups, and must leave room there for budgets and
+// roles.
 const MaxGroupConfigBytes = maxAccessBytes / 2
 
 // GroupConfigs returns the settings that headquarters gives to groups, or nil if there are none.
@@ -31,9 +32,9 @@ func GroupConfigsChange(all *catalogv1.GroupConfigs) (*catalogv1.Change, error) 
 	return &catalogv1.Change{Kind: &catalogv1.Change_SetGroupConfigs{SetGroupConfigs: set}}, nil
 }
 
-// setGroupConfigs replaces the settings of groups. They are stored in the access table, since that is sent to
-// all groups.
+// setGroupConfigs replaces the settings of groups with data, an encoded catalogv1.GroupConfigs.
 func (m *Machine) setGroupConfigs(data []byte, actor string) *Refusal {
+	// An error is reported below, after the refusals that take precedence.
 	all, err := decodeGroupConfigs(data)
 	switch {
 	case m.level < feature.GroupConfigs:

@@ -11,8 +11,8 @@ import (
 )
 
 // An index is a manifest that lists other manifests, its children: usually one for each platform. A child can
-// have signatures of its own. So a record lists the children of its indexes, and every group can determine
-// from the catalog alone which signatures a kept tag needs.
+// have signatures of its own. So a record lists the children of its indexes. A group that keeps only some tags
+// can then determine from the catalog alone which signatures these tags need.
 
 func isIndex(d *catalogv1.Descriptor) bool {
 	return d.GetMediaType() == "application/vnd.oci.image.index.v1+json" ||
@@ -34,8 +34,9 @@ func shortDigest(digest string) string {
 	return hex[:min(len(hex), shortDigestLength)]
 }
 
-// setIndexes sets the list of indexes in rec after a publish. The list has an entry for each image of rec
-// whose children are known, either from p or from stored, the record that rec replaces.
+// setIndexes sets the list of indexes in rec after the publish p. The list has an entry for each image of rec
+// whose children are known, either from p or from stored, the record that rec replaces. If there is no such
+// image, rec stays as it is.
 func setIndexes(rec, stored *catalogv1.Record, p *catalogv1.Publish) {
 	known := slices.Clone(stored.GetLifecycle().GetIndexes())
 	isInvalid := func(d string) bool { return !ValidDigest(d) }
@@ -67,7 +68,7 @@ func validateIndexes(where string, indexes []*catalogv1.Index) *Refusal {
 		return isInvalid(x.GetDigest()) || len(x.Children) > maxChildren || slices.ContainsFunc(x.Children, isInvalid)
 	}
 
-	// The base and each release can be an index.
+	// A record has one image of its own and up to maxReleases for particular groups, and each can be an index.
 	if len(indexes) > 1+maxReleases || slices.ContainsFunc(indexes, isMalformed) {
 		return refuse(ErrInvalid, "%s: the list of indexes is malformed or too long", where)
 	}

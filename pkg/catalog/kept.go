@@ -10,8 +10,14 @@ import (
 )
 
 // With subscribe.keep and subscribe.tags, the registries of a group have only some tags of each repository: the
-// kept tags. This file computes them by the rule that applies from feature level 5 on, which counts images. newest.go
-// has the type Newest, which is the set of kept refs, and the older rule, which counts tags.
+// kept tags. The type Newest is the set of these refs, and all other tags are "excluded". This file computes the set
+// by the rule that applies from feature level 5 on, which counts images. newest.go has the older rule, which counts
+// tags.
+//
+// For example, with keep: 2 and the tags latest and 3 (the same image), 2 and 1, only the tag 1 is excluded.
+//
+// For one group, a tag is either "served", if the group should have the tag now, or "staged", if the group only gets
+// its content ahead of a promotion. ShownBy returns "" for a staged tag.
 
 // KeepRule returns the rule by which this group chooses its kept tags. The group reports it to the groups
 // above, so that they compute the same set. It is nil if the group's registries have all tags, or if
@@ -28,7 +34,9 @@ func (s *Snapshot) KeepRule() *catalogv1.KeepRule {
 		return nil
 	}
 
-	// An older parent does not send the records of old live tags, so the group can't promise to fetch them.
+	// A group with a partial catalog gets only the records that its parent selects for it. An older parent
+	// does not send the records of old live tags, so the group can't promise to fetch them. Keep is 0 if the
+	// group gets its records without a limit.
 	getsLive := s.partial.GetKeep() == 0 || s.partial.GetLive()
 	return &catalogv1.KeepRule{Tags: tags, Live: s.groupLevel >= feature.LiveImages && getsLive}
 }
@@ -59,9 +67,9 @@ func (n *Newest) excludedByRule(repo string) map[string]bool {
 // excludedAmong returns the tags that are not in the set, given all records of a repository. selects is the
 // filter of tags, or nil if all tags are selected.
 //
-// The limit applies separately to the tags that the group serves, and to the staged tags, whose content it
-// gets ahead of a promotion. placeholders are staged tags that are excluded as too old, but still count
-// against that limit. So their records affect which other tags are kept.
+// The limit n.keep applies separately to the served tags and to the staged tags. placeholders are staged tags
+// that are excluded as too old, but still count against the limit of staged tags. So their records affect
+// which other tags are kept.
 func (n *Newest) excludedAmong(
 	records []*catalogv1.Record, selects func(string) bool,
 ) (excluded map[string]bool, placeholders []string) {
@@ -81,7 +89,7 @@ func (n *Newest) excludedAmong(
 		case IsPin(rec):
 			pins = append(pins, rec)
 		case Tombstone(rec) || !IsRelease(rec.Tag):
-			// Tombstones are always in the set, and signatures are handled last.
+			// The records of deleted tags are always in the set, and signatures are handled last.
 		case selects != nil && !selects(rec.Tag):
 			excluded[rec.Tag] = true
 		case n.keep == 0, rec.Revision > through:
@@ -93,7 +101,8 @@ func (n *Newest) excludedAmong(
 		}
 	}
 
-	// Of the served tags, keep the newest images, and also the live and the pinned ones.
+	// Of the served tags, keep the newest images, and also the "spared" ones: those that are live, pinned, or
+	// needed for a rollback.
 	slices.SortFunc(served, CompareAge)
 	oldest := n.keepFirst(served, excluded)
 	if n.rule.GetLive() && len(excluded) > 0 {
@@ -134,7 +143,7 @@ func (n *Newest) keepFirst(records []*catalogv1.Record, excluded map[string]bool
 	for _, rec := range records {
 		image := ShownBy(rec, n.group)
 		if image == "" {
-			// The tag is staged for this group, so use the image of its top layer.
+			// The tag is staged for this group, so use the newest image of its record.
 			image = knownDigests(rec)[0]
 		}
 		if len(seen) < int(n.keep) {

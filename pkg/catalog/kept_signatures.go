@@ -7,13 +7,13 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// This file decides which signature tags (sha256-<hex>.sig and the like) a group with a KeepRule keeps. Usually it
-// keeps a signature if it keeps the signed image.
+// This file decides which signature tags (sha256-<hex>.sig and the like) a group keeps if subscribe.keep or
+// subscribe.tags give it only some tags. Usually it keeps a signature if it keeps the signed image.
 //
-// If no tag has the signed image, there are two explanations. The image may be an old one, which its record no longer
-// lists. Or the signature is "early": it was pushed before the tag of its image. A signature is treated as early, and
-// kept, until the repository has had earlyImages newer signed images, or a push more than earlyTime later. If the tag
-// arrives after that, the signature is kept again.
+// If no tag has the signed image, there are two explanations. The image may be an old one, which its record no
+// longer lists. Or the signature is "early": it was pushed before the tag of its image. A signature is treated
+// as early, and kept, until the repository has had earlyImages newer signed images, or a push more than
+// earlyTime later. If the tag arrives after that, the signature is kept again.
 const (
 	earlyImages = 5
 	earlyTime   = 24 * time.Hour
@@ -21,22 +21,24 @@ const (
 
 // imageFacts summarizes what the records of a repository contain about its images. All digests are short digests.
 type imageFacts struct {
-	// children maps an index to its children.
+	// children maps an image index to the manifests that it lists.
 	children map[string][]string
-	// lastPush maps an image to the time of the last push to any tag that has it or had it.
+	// lastPush maps an image to the time of the last push to any tag that has it or had it. For a deleted tag,
+	// the time of the deletion counts.
 	lastPush map[string]time.Time
 	// latestPush is the time of the last push of any image.
 	latestPush time.Time
 
 	// tagged contains the images that a tag has for any group, with their children and referrers.
 	tagged map[string]bool
-	// needed is like tagged, but only for the kept tags.
+	// needed is true for the images that a kept tag has, and for their children and referrers.
 	needed map[string]bool
-	// hasUnknownChildren is true if the children of a needed index are not known.
+	// hasUnknownChildren is true if a kept tag has an index whose children are not known.
 	hasUnknownChildren bool
 }
 
-// splitSignatures returns the signatures that are not tombstones, and all records that are not signatures.
+// splitSignatures returns the records of signatures that are not deleted, and all records that are not
+// signatures.
 func splitSignatures(records []*catalogv1.Record) (signatures, images []*catalogv1.Record) {
 	for _, rec := range records {
 		switch {
@@ -60,7 +62,8 @@ func bySubject(signatures []*catalogv1.Record) map[string][]*catalogv1.Record {
 }
 
 // excludeSignatures adds the signatures of a repository that are not kept to excluded, which must already
-// contain all other tags that are not kept. Signatures with a revision after through are always kept.
+// contain all other tags that are not kept. Signatures with a revision after through are always kept, since
+// the records of their images may not have arrived yet.
 func excludeSignatures(records []*catalogv1.Record, through uint64, excluded map[string]bool) {
 	signatures, images := splitSignatures(records)
 	if len(signatures) == 0 {
@@ -70,7 +73,7 @@ func excludeSignatures(records []*catalogv1.Record, through uint64, excluded map
 	facts := newImageFacts(images, excluded)
 	signed := bySubject(signatures)
 
-	// Exclude all signatures first, and then take back those that are kept.
+	// Exclude all signatures first, and then remove those that are kept from excluded.
 	for _, rec := range signatures {
 		for _, c := range Content(rec) {
 			facts.tagged[shortDigest(c.Descriptor.GetDigest())] = true
@@ -78,8 +81,8 @@ func excludeSignatures(records []*catalogv1.Record, through uint64, excluded map
 		excluded[rec.Tag] = true
 	}
 
-	// keep takes back a signature. A signature may itself be signed, so it also takes back the signatures of
-	// that signature.
+	// keep removes a signature from excluded. A signature may itself be signed, so it also keeps the
+	// signatures of that signature.
 	var keep func(rec *catalogv1.Record)
 	keep = func(rec *catalogv1.Record) {
 		if !excluded[rec.Tag] {
@@ -166,9 +169,9 @@ func pushedAt(rec *catalogv1.Record) time.Time {
 	return OrderedAt(rec)
 }
 
-// earlyCutoff returns the time before which a signature must have been pushed to no longer count as early.
-// That is earlyTime before the last push, or the time since which earlyImages known images were signed,
-// whichever is later. signed is the result of bySubject.
+// earlyCutoff returns the time from which on a pushed signature can count as early. That is earlyTime before
+// the last push, or the time since which earlyImages known images were signed, whichever is later. signed is
+// the result of bySubject.
 func (f *imageFacts) earlyCutoff(signed map[string][]*catalogv1.Record) time.Time {
 	var times []time.Time
 	for digest, list := range signed {

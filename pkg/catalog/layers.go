@@ -7,12 +7,18 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A record has a base, which is its own target, and a stack of layers. Each layer has an image and names some groups.
-// A group serves the image of the top layer that names it, or the base if no layer does.
+// A record has a base, which is its own target, and a stack of layers. (These are not the layers of an image.) Each
+// layer has an image and names some groups. A group serves the image of the top layer that names it, or the base if
+// no layer does. For example, during a rollout of image B:
+//
+//	layer of a staged push    image C    hq
+//	layer of the rollout      image B    hq, hq/gd
+//	base                      image A    all other groups
 //
 // A rollout has an item for each of its refs, and a layer in the record of each item. This file has the code with
 // which a rollout adds its layers, names groups in them, and removes them. An item is "covered" if a later rollout
-// has put a layer above its own. See "The model of rollouts" in DESIGN.md.
+// has put a layer above its own. A rollout is "settled" once it can no longer be rolled back. Its layer can then be
+// "folded": it replaces the images below it to which no group can return. See "The model of rollouts" in DESIGN.md.
 
 // layer is an image and the groups that serve it. Record.Releases is the stack of layers, the lowest first.
 type layer = catalogv1.Release
@@ -88,6 +94,8 @@ func (e *edit) addLayer(r *catalogv1.Rollout, i int) *Refusal {
 		rec = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Target: item.Target, Deleted: true}
 		e.records[ref] = rec
 	}
+	// If the record has expired, its base stays expired. No push has reset its lifecycle, so rec also serves
+	// as the stored record.
 	expireOnlyBase(rec, rec)
 	e.orderPromotion(rec, item)
 	e.notePromotion(rec)
@@ -167,8 +175,10 @@ func checkReferrerCount(ref Ref, rec *catalogv1.Record) *Refusal {
 	return nil
 }
 
-// reachedGroups returns the groups that have a rollout's release. It looks at the layers of all items, since some
-// layers may name only a part of these groups: see groupsToName.
+// reachedGroups returns the groups that have a rollout's release. It looks at the layers of all items, since
+// some layers may name only a part of these groups: see groupsToName.
+//
+// It is a method of currentRules, the rules of the latest feature level, because older levels override it.
 func (currentRules) reachedGroups(e *edit, r *catalogv1.Rollout) map[string]bool {
 	return e.groupsNamedBy(r, r.Items)
 }
@@ -235,7 +245,8 @@ func (e *edit) removeLayers(r *catalogv1.Rollout) {
 		rec.Releases = slices.DeleteFunc(rec.Releases, func(l *layer) bool { return l.Rollout == r.Id })
 		e.updateBefore(rec)
 
-		// If another rollout has kept the same image and has settled, its layer can now be folded.
+		// A shared item was not rolled back, because the rollout that covers it needs the same image. If that
+		// rollout has settled, its layer can now be folded.
 		successor := e.readRollout(it.SupersededBy)
 		if it.Shared && successor.GetSettled() {
 			e.fold(rec, successor)

@@ -71,9 +71,9 @@ func checkLevel(cmd *catalogv1.Command) error {
 // level.
 func (s *Snapshot) Level() uint32 { return s.groupLevel }
 
-// Portable returns a copy of the snapshot in the form in which catalogs are saved. It has no feature level, so
-// that a group at any level can restore it, and every version can read it. It also lacks the state that a
-// restore should not bring back.
+// Portable returns a copy of the snapshot in the form in which catalogs are saved. It has the lowest feature
+// level, so that a group at any level can restore it, and every version can read it. It also lacks the state
+// that a restore should not bring back.
 func (s *Snapshot) Portable() *Snapshot {
 	portable := *s
 	portable.groupLevel = feature.FirstRelease

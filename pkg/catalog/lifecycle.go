@@ -11,8 +11,15 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A record is live, expired (see expiry.go), deleted, or purged (see purge.go). It may also be a pin, which
-// publishes an image by its digest (see pin.go). pkg/agent/internal/site/refs/DESIGN.md has the model.
+// A record is in one of these states:
+//
+//   - Published: the sites should have the tag.
+//   - Expired: the sites that have the tag keep it, and no other site gets it. See expiry.go.
+//   - Deleted: the sites must remove the tag. The record is then called a tombstone.
+//   - Purged: the record is a tombstone, and the sites must also remove the image. See purge.go.
+//
+// A record may also be a pin, which publishes an image by its digest (see pin.go).
+// pkg/agent/internal/site/refs/DESIGN.md has the model.
 
 const (
 	// pinPrefix is the prefix of the tag of a pin. The hexadecimal part of the digest follows.
@@ -20,8 +27,8 @@ const (
 	// DefaultHoldTime is how long content is protected from garbage collection for an undo or a rollback,
 	// unless the group's settings have another time.
 	DefaultHoldTime = 7 * 24 * time.Hour
-	// maxPurgedDigests is the maximum number of digests that a record purges: one for its base, and one for
-	// each release and each entry of its history.
+	// maxPurgedDigests is the maximum number of digests that a record purges: one for its own target, and one
+	// for each entry of Record.Releases and of Record.History.
 	maxPurgedDigests = 1 + maxReleases + maxHistory
 )
 

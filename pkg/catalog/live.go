@@ -17,6 +17,13 @@ import (
 // The live images of a repository are those of its channels, such as the tag "live", and of its last promoted
 // version. subscribe.keep never removes them. Package keep decides which images are live. This file stores the
 // times of promotions in the records, and converts records to the input of that package.
+//
+// A rollout adds a layer to a record, which gives its image to the groups that it has reached. Once it is final for
+// all groups, its image becomes the base, which groups serve by default. So there are three times of promotion:
+//
+//   - promotedAt is the start of the last rollout.
+//   - promotedForAllAt is the start of the last rollout that has become the base.
+//   - releasedAt is one of these two, depending on whether a group gets its image from the layer of a rollout.
 
 // promotedAt returns when the last rollout of a tag started, or the zero time if there was none. A record from
 // before feature level 9 does not store that time, so the result is an estimate.
@@ -47,8 +54,8 @@ func promotedForAllAt(rec *catalogv1.Record) time.Time {
 	return time.Time{}
 }
 
-// releasedAt is like promotedAt, but counts only the rollouts that have reached a group, and were not rolled
-// back.
+// releasedAt is like promotedAt, but counts only the rollouts that have reached the given group, and were not
+// rolled back.
 func releasedAt(rec *catalogv1.Record, group string) time.Time {
 	if releaseOf(rec, group).GetRollout() != "" {
 		return promotedAt(rec)
@@ -111,15 +118,16 @@ func setPromotion(rec *catalogv1.Record, at, forAll time.Time) {
 	}
 }
 
-// Tags returns the tags of a repository that the set's group serves and that its filter selects, whether or
-// not they are among the newest. The type of the result is internal: only fanout's own packages can name it,
-// and it may change.
+// Tags returns the tags of a repository that the group of n (see For) should serve and that subscribe.tags
+// selects, whether or not they are among the newest. The type of the result is internal: only fanout's own
+// packages can name it, and it may change.
 func (n *Newest) Tags(repo string) *keep.Repository {
 	return n.tagsAmong(slices.Collect(n.snap.Repository(repo)), tagfilter.For(n.rule.GetTags(), repo))
 }
 
-// SparedSince returns the images of a repository that were certainly live or pinned at an earlier revision. It
-// returns nil if a promoted record has changed since that revision.
+// SparedSince returns the images of a repository that subscribe.keep certainly spared at an earlier revision,
+// because they were live, pinned, or needed for a rollback. It returns nil if a promoted record has changed
+// since that revision.
 func (n *Newest) SparedSince(repo string, revision uint64) map[string]bool {
 	var unchanged []*catalogv1.Record
 	for rec := range n.snap.Repository(repo) {
@@ -193,6 +201,7 @@ func (s *Snapshot) MakesLive(plan *catalogv1.Plan, item *catalogv1.RolloutItem) 
 			selects := tagfilter.For(g.GetKeepRule().GetTags(), repo)
 			isSelected := selects == nil || selects(item.GetTag())
 			isSubscribed := isSelected && MatchScope(g.GetDemand(), repo)
+			// With a Keep of 0, the group keeps all tags anyway.
 			if !isSubscribed || g.GetKeep() == 0 {
 				continue
 			}

@@ -10,14 +10,17 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Before feature.TypedRollouts, some facts about a rollout were stored only in the text of its steps, and not in
-// typed fields. This file has all code that reads such text.
+// A rollout has steps, which are the entries of its history, and an item for each of its refs. Before
+// feature.TypedRollouts (level 4), some facts about a rollout were stored only in the text of its steps, and
+// not in typed fields. This file has all code that reads such text.
 //
-// The machine migrates its rollouts when the group reaches that level, and when it restores an older catalog. But
-// archived rollouts are never rewritten, and an older headquarters still sends rollouts without typed fields. So
-// TypedStep, TakenOver and UndoneOf derive the same facts from the text when the fields are missing.
+// The machine migrates its rollouts when the group reaches that level, and when it restores an older catalog.
+// But archived rollouts are never rewritten, and an older headquarters still sends rollouts without typed
+// fields. So TypedStep, TakenOver and UndoneOf derive the same facts from the text when the fields are
+// missing.
 //
-// The fields that feature.TypedReasons added are never migrated. ObstacleOf and StepReason derive them instead.
+// The fields that feature.TypedReasons (level 6) added are never migrated. ObstacleOf and StepReason derive
+// them instead.
 
 // raiseLevel raises the group's feature level. From feature.TypedRollouts on, it also migrates the rollouts.
 func (m *Machine) raiseLevel(level uint32) {
@@ -119,8 +122,8 @@ func StepReason(s *catalogv1.RolloutStep) string {
 	return reason
 }
 
-// ObstacleOf returns the obstacle that keeps a rollout from changing a group. For a group that was stored
-// before feature level 6, it derives the obstacle from the text of the reason.
+// ObstacleOf returns the blocker, such as a budget or a freeze, that keeps a rollout from changing a group.
+// For a group that was stored before feature level 6, it derives the blocker from the text of the reason.
 func ObstacleOf(g *catalogv1.RolloutGroup) catalogv1.Obstacle {
 	if g.GetObstacle() != catalogv1.Obstacle_OBSTACLE_UNSPECIFIED {
 		return g.Obstacle
@@ -128,7 +131,7 @@ func ObstacleOf(g *catalogv1.RolloutGroup) catalogv1.Obstacle {
 	return blockerFromText(g.GetReason())
 }
 
-// blockerFromText derives an obstacle from the text of a group's reason, in the same way as releases up to
+// blockerFromText derives a blocker from the text of a group's reason, in the same way as versions up to
 // 0.3.0.
 func blockerFromText(reason string) catalogv1.Obstacle {
 	switch {
@@ -140,8 +143,8 @@ func blockerFromText(reason string) catalogv1.Obstacle {
 	return catalogv1.Obstacle_OBSTACLE_NONE
 }
 
-// coverOf returns why an item is covered, which means that a later rollout has put a layer above it. It
-// returns nil if the item is not covered.
+// coverOf returns why an item is covered, which means that a later rollout has given its ref another layer in
+// the record, on top of the item's own. It returns nil if the item is not covered.
 func coverOf(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.Cover {
 	if it.GetCover() != nil && it.GetSupersededBy() != "" {
 		return it.Cover
@@ -149,9 +152,12 @@ func coverOf(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.Cover {
 	return coverFromSteps(r, it)
 }
 
-// coverFromSteps derives the cover of an item from the steps of its rollout. A takeover left the step
-// "superseded by ID" or "superseded by ID for REFS". Without such a step for the item, the other rollout was a
-// follow-up.
+// coverFromSteps derives the cover of an item from the steps of its rollout r. There are three kinds:
+//
+//   - Shared: r was rolled back, but the later rollout needs the same image.
+//   - Takeover: the later rollout took the ref while r was running. That added the step "superseded by ID" or
+//     "superseded by ID for REFS".
+//   - Follow-up: there is no such step for the item.
 func coverFromSteps(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.Cover {
 	switch {
 	case it.GetSupersededBy() == "":

@@ -20,18 +20,21 @@ func (s *Snapshot) Keep() uint32 {
 }
 
 // Newest is the set of refs that a registry has if it keeps only the newest tags of each repository. It caches its
-// results, and is not safe for concurrent use.
+// results, and is not safe for concurrent use. A typical use is
 //
-// By default it applies the following rule, which groups use below feature level 5. The rule must not change, since
-// older agents apply it, too. Under selects the later rule.
+//	snap.Newest(keep).For(group).Under(rule).Has(ref)
+//
+// Without a rule from Under, it applies the following one, which groups use below feature level 5. This rule must not
+// change, since older agents apply it, too.
 //
 //   - A tag is as new as the push of its image. A later signature doesn't make it newer. Of two images that were
 //     pushed at the same time, the one with the higher revision is newer.
 //   - Tags of cosign's scheme (sha256-….sig, .att, .sbom) are not counted. Such a tag is in the set if a tag of the
 //     signed image is, or if no tag has that image.
-//   - Tombstones are not counted, and are always in the set, since deletions apply everywhere.
-//   - The same holds for records that are newer than the snapshot's position, since other records may still arrive
-//     with them.
+//   - Tombstones, the records of deleted tags, are not counted, and are always in the set, since deletions apply
+//     everywhere.
+//   - The same holds for records with a higher revision than the snapshot's position, up to which it has all
+//     changes. Other records may still arrive with them.
 type Newest struct {
 	snap *Snapshot
 	// keep is the number of tags or images to keep in each repository, or 0 for all.
@@ -96,6 +99,7 @@ func (s *Snapshot) notNewest(repo string, keep int, group string) map[string]boo
 		case SignedDigest(rec.Tag) != "":
 			signatures = append(signatures, rec)
 		case group != "" && ShownBy(rec, group) == "":
+			// The group should not serve the tag yet.
 			staged = append(staged, rec)
 		default:
 			served = append(served, rec)
@@ -109,8 +113,8 @@ func (s *Snapshot) notNewest(repo string, keep int, group string) map[string]boo
 		excluded[rec.Tag] = true
 	}
 
-	// Of the staged tags, keep those that changed last, unless all kept served tags are newer and fill the
-	// limit.
+	// Of the staged tags, keep those that changed last. But exclude a staged tag if the served tags fill the
+	// limit, and all that are kept are newer than it.
 	slices.SortFunc(staged, func(a, b *catalogv1.Record) int { return cmp.Compare(b.Revision, a.Revision) })
 	for i, rec := range staged {
 		if i >= keep {

@@ -35,9 +35,12 @@ const (
 
 // These are the flags of a packed record.
 const (
-	flagTombstone = 1 << iota // The record is a tombstone.
-	flagMarked                // Snapshot.Marked yields the record.
-	flagWhole                 // The record has no body, and recordSet keeps its message.
+	// The record is that of a tag that is deleted for all groups.
+	flagTombstone = 1 << iota
+	// The record is deleted, expired, a purge or a pin, or has layers. recordSet has an index of these.
+	flagMarked
+	// The record has no body, and recordSet keeps its message.
+	flagWhole
 )
 
 // packHead returns the header and the key of a packed record. Without a body, the result also serves as a
@@ -58,8 +61,9 @@ func packHead(ref Ref, revision uint64, flags byte) []byte {
 // each referrer, so unpacking it would take quadratic time.
 const maxPackedReferrers = 128
 
-// pack returns the packed form of a record. A record with the layer of a rollout stays whole, since it may
-// name hundreds of groups, and is read for each of them.
+// pack returns the packed form of a record. A record stays whole if a rollout has an entry in its field
+// Releases, since that entry may name hundreds of groups, and is read for each of them. It also stays whole if
+// it has too many referrers, or can't be encoded.
 func pack(rec *catalogv1.Record) packed {
 	var flags byte
 	if Tombstone(rec) {
@@ -141,15 +145,16 @@ var commonWords = [minPairs]string{
 	"webhook",
 }
 
-// Mentioning yields the records that contain one of the digests in any field, ordered by ref. It may yield a
-// few other records, too, so the caller must check them. It searches the packed form and decodes only the
-// records that it yields. So a million records take a fraction of a second, however many digests there are.
+// Mentioning yields the records that contain one of the digests in any field, ordered by ref. It may yield
+// other records, too, so the caller must check them. It searches the packed form and decodes only the records
+// that it yields. So a million records take a fraction of a second, however many digests there are.
 func (s *Snapshot) Mentioning(digests ...string) iter.Seq[*catalogv1.Record] {
 	wanted := map[string]bool{}
 	needles := map[string]bool{} // the digests in binary form, as shorten writes them
 	hasShortDigest := false
 	for _, digest := range digests {
 		_, digits, _ := strings.Cut(digest, ":")
+		// An invalid digest gives too few bytes, and then counts as too short.
 		pairs, _ := hex.DecodeString(digits)
 		needle := string(pairs[:min(len(pairs), digestBytes)])
 		wanted[digest] = true

@@ -15,7 +15,16 @@ import (
 
 // A group that keeps only some tags (see kept.go) and has no groups below it has a partial catalog. It stores only the
 // records that it needs in order to compute its kept tags: see neededRecords. Its parent sends it all changes, and also
-// older records when they become needed. The group later sheds (drops) the records that it no longer needs. "Resyncs
+// older records when they become needed. The group later sheds (drops) the records that it no longer needs.
+//
+// For example, a group with keep: 2 needs the tags 9 and 8 of a repository. When 10 is pushed, it sheds 8. If 10 is
+// then deleted, the parent sends the record of 8 again, together with the tombstone that marks 10 as deleted.
+//
+// A catalogv1.Partial describes such a catalog: the group's path, its subscribe.keep (Keep) and subscribe.tags (Tags),
+// and whether it also keeps the live images (Live). The description is a part of the scope hash (Position.Scope), which
+// otherwise identifies only the subscribed repositories. So a new description causes a resync.
+//
+// The group calls WantedPartial, GrantedPartial and Needless. Its parent uses View.Partial and partialUpdate. "Resyncs
 // and partial catalogs" in DESIGN.md has the model.
 
 // Partial returns the description of the records that this partial catalog has received. It returns nil if the
@@ -51,6 +60,7 @@ func GrantedPartial(asked *catalogv1.Partial, im *catalogv1.Import) *catalogv1.P
 	if !asked.GetLive() {
 		return asked
 	}
+	// The empty parent hash gives the hash of the subscribed repositories alone.
 	askedHash := partialHash(scopeHash("", im.GetDemand()), asked)
 	if im.GetPosition().GetScope() == askedHash {
 		return asked
@@ -90,8 +100,8 @@ func (s *Snapshot) KeptUnder(p *catalogv1.Partial) *Newest {
 }
 
 // Partial converts a view from [Snapshot.Offer] to the view of a child with the partial catalog p. It returns
-// the view unchanged if p is nil, or if this group may itself lack records of the scope. The child then gets a
-// full catalog.
+// the view unchanged if p is nil, or if the parent may itself lack records of the view's repositories. The
+// child then gets a full catalog.
 func (v View) Partial(p *catalogv1.Partial) View {
 	if v.isExact && p != nil {
 		v.partial = p
@@ -146,7 +156,8 @@ func validatePartial(p *catalogv1.Partial) *Refusal {
 	return validateText(p.GetGroup())
 }
 
-// recordsUpToPosition returns the records of a repository that are not newer than the position.
+// recordsUpToPosition returns the records of a repository, except those with a higher revision than the
+// snapshot's position.
 func (s *Snapshot) recordsUpToPosition(repo string) []*catalogv1.Record {
 	isAhead := func(rec *catalogv1.Record) bool { return rec.Revision > s.position.Revision }
 	return slices.DeleteFunc(slices.Collect(s.Repository(repo)), isAhead)
@@ -156,8 +167,9 @@ func (s *Snapshot) recordsUpToPosition(repo string) []*catalogv1.Record {
 // These are the kept records, the purges, and the records that decide whether another record is kept. Any
 // subset of the records that includes these has the same needed records, and the same kept tags.
 //
-// Members of older versions don't treat a long version, such as 1.2.3.4, as a version when they apply a filter
-// of tags. The result includes the records that they need, too.
+// A filter of tags has two interpretations. Older agents (tagfilter.ForShort) don't treat a long tag such as
+// 1.2.3.4 as a version number, and current agents (tagfilter.For) do. The result includes the records that
+// either of them needs.
 func (s *Snapshot) neededRecords(p *catalogv1.Partial, records []*catalogv1.Record) []*catalogv1.Record {
 	list := s.neededWith(tagfilter.ForShort, p, records)
 	isLongVersion := func(rec *catalogv1.Record) bool { return tagfilter.IsLongVersion(rec.Tag) }
@@ -187,6 +199,7 @@ func (s *Snapshot) neededWith(
 		return nil
 	}
 
+	// Placeholders are staged tags that are not kept, but still count against the limit.
 	excluded := map[string]bool{}
 	var placeholders []string
 	selects := selectorFor(p.Tags, records[0].Repository)
@@ -336,12 +349,11 @@ func (v View) changedRepositories(after uint64) map[string]bool {
 }
 
 // partialUpdate returns the records that bring a child's partial catalog up to the position of this view, in
-// revision order. after is the child's revision, and before is an earlier view for the same child, or the zero
-// View.
+// revision order. lastView is an earlier view for the same child, or the zero View.
 //
-// The records are all changes since the child's revision, and the older records that the child needs because
-// of them. The child must import them together. So if fits returns false for any of them, ok is false, and the
-// child needs a resync instead.
+// The records are all changes since childRevision, and the older records that the child needs because of them.
+// The child must import them together. So if fits returns false for any of them, ok is false, and the child
+// needs a resync instead.
 func (v View) partialUpdate(
 	lastView View, childRevision uint64, fits func(*catalogv1.Record) bool,
 ) (records []*catalogv1.Record, ok bool) {
@@ -353,7 +365,7 @@ func (v View) partialUpdate(
 	}
 
 	for repo := range v.changedRepositories(childRevision) {
-		// If before is the view that the child has, it shows exactly which older records the child has.
+		// If lastView is the view that the child has, it shows exactly which older records the child has.
 		// Otherwise only the records that are always needed are certain to be there.
 		childHas := alwaysNeededPredicate(v.partial, repo)
 		if lastView.hash == v.hash && lastView.snap.position.Revision == childRevision {
@@ -375,9 +387,9 @@ func (v View) partialUpdate(
 	return records, true
 }
 
-// Needless returns the revisions of the live records in a repository that this partial catalog can shed. seen
-// is the revision on which the caller bases its decision. The result is nil if the repository has changed
-// since then, and during a resync.
+// Needless returns the revisions of the records in a repository that this partial catalog can shed. It never
+// returns those of tombstones. seen is the revision on which the caller bases its decision. The result is nil
+// if the repository has changed since then, during a resync, and if the catalog is not partial.
 func (s *Snapshot) Needless(repo string, seen uint64) (revisions []uint64) {
 	return s.needless(repo, seen, s.neededRecords)
 }

@@ -10,8 +10,11 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A pin publishes an image by its digest, without a tag of the user's own. It is an ordinary record whose tag contains
-// the digest (see PinRef), and it may end at a given time.
+// A pin publishes an image by its digest, without a tag of the user's own. It is an ordinary record whose tag
+// contains the digest (see PinRef), and it may end at a given time.
+//
+// A pin for all groups has its image as the record's base, which groups serve by default. A pin for only some
+// groups has a deleted base, and a layer (an entry of Record.Releases) that gives the image to these groups.
 
 // IsPin reports whether a record is a pin that has not been deleted, so that some group has it.
 func IsPin(rec *catalogv1.Record) bool { return PinnedDigest(rec.GetTag()) != "" && !Tombstone(rec) }
@@ -24,7 +27,7 @@ func PinnedUntil(rec *catalogv1.Record) *timestamppb.Timestamp {
 	return rec.GetLifecycle().GetPinnedUntil()
 }
 
-// LacksGroups reports whether the record of a pin does not yet give it to all groups that want names.
+// LacksGroups reports whether want asks for a group that the record of a pin does not give the image to yet.
 func LacksGroups(rec *catalogv1.Record, want *catalogv1.Pin) bool {
 	if want.GetAllGroups() {
 		return rec.GetDeleted()
@@ -41,8 +44,8 @@ func (m *Machine) checkPinTarget(ref Ref, digest string) *Refusal {
 	return nil
 }
 
-// pinImage creates a pin, or extends it to a later time or to more groups. stored is the current record of the pin,
-// or nil.
+// pinImage creates a pin, or extends it to a later time or to more groups. stored is the current record of the
+// pin, or nil.
 func (e *edit) pinImage(stored *catalogv1.Record, publish *catalogv1.Publish) *Refusal {
 	ref := Ref{publish.Repository, publish.Tag}
 	if PinnedDigest(ref.Tag) == "" {
@@ -58,6 +61,7 @@ func (e *edit) pinImage(stored *catalogv1.Record, publish *catalogv1.Publish) *R
 		until = laterEnd(PinnedUntil(stored), until)
 	}
 
+	// If headquarters (publish.Group) does not have the pin yet, publish it like any other push.
 	if servedDigest(stored, publish.Group) == "" {
 		if err := e.push(stored, publish); err != nil {
 			return err
@@ -93,8 +97,9 @@ func laterEnd(a, b *timestamppb.Timestamp) *timestamppb.Timestamp {
 	return a
 }
 
-// addGroups gives a pin to the groups that p names. They join the layer of the staged push, which names headquarters.
-// If p asks for all groups, the image becomes the base instead.
+// addGroups gives a pin to the groups that publish.Pin names, in one layer together with headquarters. If it
+// asks for all groups, the image becomes the base instead. Earlier rollouts of the pin can no longer be rolled
+// back then.
 func (e *edit) addGroups(rec *catalogv1.Record, publish *catalogv1.Publish) {
 	e.settleAll(rec)
 	content := Content(rec)[0] // A pin has only one image.
@@ -109,6 +114,7 @@ func (e *edit) addGroups(rec *catalogv1.Record, publish *catalogv1.Publish) {
 		return
 	}
 
+	// The new layer replaces that of the staged push, which has no rollout ID, and takes over its groups.
 	if i := layerIndex(rec, ""); i >= 0 {
 		top.Groups = mergeSorted(top.Groups, rec.Releases[i].Groups)
 		rec.Releases = slices.Delete(rec.Releases, i, i+1)

@@ -75,14 +75,22 @@ func (m *Machine) checkChange(ref Ref, revision, expect uint64) (*catalogv1.Reco
 	return stored, nil
 }
 
-// publish applies a push, and returns the refs that changed. If delivery is staged, only headquarters' own
-// group gets the pushed image. Otherwise the image becomes the base of the record and replaces all layers, so
-// all groups get it.
+// publish applies a push, and returns the refs that changed. publish.Group is the path of headquarters, and
+// publish.Origin is the site whose registry got the push.
+//
+// A record has a base, the image that groups serve by default, and layers (Record.Releases), which give some groups
+// another image. There are four cases:
+//
+//   - The publish asks for a pin: see pin.go.
+//   - Headquarters serves the image already. Only its referrers, such as signatures, are added.
+//   - Delivery is staged. The image becomes a layer for headquarters alone.
+//   - Otherwise the image becomes the base and replaces all layers, so all groups get it.
 func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Refusal) {
 	ref := Ref{publish.GetRepository(), publish.GetTag()}
 	if err := validatePublish(publish, actor); err != nil {
 		return nil, err
 	}
+	// A headquarters that is being restored, or was replaced, publishes nothing.
 	if err := m.checkPublishes(); err != nil {
 		return nil, err
 	}
@@ -101,11 +109,13 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 	if err := m.checkPinTarget(ref, publish.Target.Digest); err != nil {
 		return nil, err
 	}
+	// publish.Settles is set if a person has decided a conflict. It lists the rejected images.
 	resolved := m.conflictsResolvedBy(ref, publish)
 	if len(publish.Settles) > 0 && len(resolved) == 0 {
 		return nil, refuse(ErrUnchanged, "no such conflict over %s is listed", ref)
 	}
 
+	// The edit works on copies, so a refusal before its commit changes nothing.
 	e := m.newEdit(actor)
 	switch {
 	case publish.Pin != nil && m.level >= feature.Lifecycle:
@@ -251,8 +261,8 @@ func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refus
 		return nil
 	}
 
-	// A staged push replaces an earlier staged push. Its layer lies above the promoted layers, which can still
-	// be rolled back.
+	// A staged push replaces the layer of an earlier staged push, which is the one without a rollout ID. The
+	// new layer lies above the layers of rollouts, which can still be rolled back.
 	rec.Releases = slices.DeleteFunc(rec.Releases, func(rel *catalogv1.Release) bool {
 		return rel.Rollout == ""
 	})
@@ -276,14 +286,15 @@ func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refus
 	return nil
 }
 
-// unpublish turns a record into a tombstone for every group, or into a purge, and returns the refs that
-// changed.
+// unpublish turns a record into a tombstone, which orders all sites to remove the tag. With unpublish.Purge,
+// they must remove the image, too. It returns the refs that changed.
 func (m *Machine) unpublish(unpublish *catalogv1.Unpublish, actor string) ([]Ref, *Refusal) {
 	ref := Ref{unpublish.GetRepository(), unpublish.GetTag()}
 	if err := validateText(actor, unpublish.GetOrigin(), unpublish.GetTraceparent()); err != nil {
 		return nil, err
 	}
-	// A change with a decision repeats a purge that a restore has lost, so it is allowed during the restore.
+	// If Decided is set, the change repeats a purge that a restore has lost, so it is allowed during the
+	// restore.
 	if unpublish.GetDecided() == nil {
 		if err := m.checkPublishes(); err != nil {
 			return nil, err
@@ -303,6 +314,7 @@ func (m *Machine) unpublish(unpublish *catalogv1.Unpublish, actor string) ([]Ref
 	if r := m.activeRolloutOf(stored); r != nil {
 		return nil, underRollout(ref, r)
 	}
+	// Observed means that a registry has deleted the tag, and not a person. Such a deletion may have to wait.
 	if unpublish.Observed {
 		if err := m.checkMayPropagate(ref, unpublish.Origin); err != nil {
 			return nil, err
@@ -319,7 +331,7 @@ func (m *Machine) unpublish(unpublish *catalogv1.Unpublish, actor string) ([]Ref
 	return e.commit(ref), nil
 }
 
-// delete makes a record a tombstone.
+// delete makes a record a tombstone. Its ended rollouts can no longer be rolled back.
 func (e *edit) delete(rec *catalogv1.Record) {
 	e.decideNow(RefOf(rec), "")
 	e.settleAll(rec)
@@ -343,7 +355,8 @@ func (e *edit) delete(rec *catalogv1.Record) {
 func (m *Machine) commit(rec *catalogv1.Record) {
 	rec.Sum = NextSum(m.position.Sum, rec)
 
-	// A listed deletion is obsolete once it has been applied, or if it was the deletion of another image.
+	// A listed deletion (see deletion.go) is obsolete once it has been applied, or if it was the deletion of
+	// another image. The empty site stands for all sites.
 	if stored, ok := m.get(RefOf(rec)); ok {
 		if Tombstone(rec) || stored.Target.GetDigest() != rec.Target.GetDigest() {
 			m.forgetDeletions(RefOf(rec), "")

@@ -10,11 +10,14 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A purge removes an image from all sites for good, for example because it has leaked a secret. It is a tombstone that
-// lists the images which every site must remove.
+// A purge removes an image from all sites for good, for example because it has leaked a secret. It is a tombstone (the
+// record of a deleted tag) that lists the images which every site must remove.
 //
 // The usual fix for a leak is a push to the same tag, and that replaces the tag's tombstone. So each purged image also
-// gets a second tombstone, under the ref of its pin (see PinRef), which such a push does not replace.
+// gets a second tombstone, under the ref of its pin (see PinRef), which such a push does not replace. For example, a
+// purge of app/web:1 writes app/web:1 and app/web:fanout-pin.<hex>.
+//
+// While another record of the repository has the image, the purge is suspended, and the sites keep the image.
 
 // purgeRetention is how long a purge stays in the catalog. Until then, sites also remove the image if a
 // restored backup brings it back.
@@ -42,7 +45,8 @@ func (s *state) recordsOf(repository string) []*catalogv1.Record {
 	return slices.Collect(s.records.decodeAll(s.records.inRepository(repository)))
 }
 
-// hasDigest reports whether the base or a layer of a record has an image.
+// hasDigest reports whether a record gives an image to any group, either as its own target or through one of
+// its layers (Record.Releases).
 func hasDigest(rec *catalogv1.Record, digest string) bool {
 	return TagDigest(rec) == digest || slices.ContainsFunc(rec.GetReleases(), func(l *layer) bool {
 		return l.Target.GetDigest() == digest
@@ -81,6 +85,7 @@ func (m *Machine) purge(unpublish *catalogv1.Unpublish, stored *catalogv1.Record
 	images := e.purge(rec)
 	rec.RemovalTraceparent = unpublish.Traceparent
 	if unpublish.Decided != nil {
+		// The change repeats a purge that a restore has lost. Keep the epoch and the revision of the original.
 		e.recordDecision(ref, proto.CloneOf(unpublish.Decided))
 	}
 
@@ -105,7 +110,7 @@ func Images(rec *catalogv1.Record) []Target {
 }
 
 // purge turns rec into the purge of its images, and returns these images. It also writes a purge under the ref
-// of each image's pin, unless that is a live pin. A live pin stays, and keeps the image until the pin itself
+// of each image's pin, unless the image is pinned. Such a pin stays, and keeps the image until the pin itself
 // is purged or deleted.
 func (e *edit) purge(rec *catalogv1.Record) []Target {
 	images := Images(rec)
@@ -136,10 +141,10 @@ func (e *edit) purge(rec *catalogv1.Record) []Target {
 	return images
 }
 
-// repeatPurge handles the purge of a record that is a purge already. A live tag may have kept the image at the
-// time of the first purge. If a fix was promoted to that tag since, only the possible rollback of the fix
-// still keeps the image. repeatPurge ends such rollbacks, and refuses the change as unchanged if there are
-// none.
+// repeatPurge handles the purge of a record that is a purge already. Another tag may have kept the image at
+// the time of the first purge. If a fix was promoted to that tag since, only the possible rollback of the fix
+// still keeps the image. repeatPurge makes such rollbacks impossible, and refuses the change as unchanged if
+// there are none.
 func (e *edit) repeatPurge(purge *catalogv1.Record) ([]Ref, *Refusal) {
 	var replaced []string
 	for _, digest := range purge.Lifecycle.Purged {
@@ -234,7 +239,8 @@ func (m *Machine) checkNotPurged(ref Ref, digest string) *Refusal {
 // end that purge. stored is the record that the publish replaces, or nil.
 func (e *edit) endPurges(stored *catalogv1.Record, p *catalogv1.Publish) {
 	digest := p.Target.Digest
-	// Each purged image has a record under the ref of its pin.
+	// Each purged image has a record under the ref of its pin. A publish without an origin comes from a
+	// person, and is not a new push.
 	_, hasPinRecord := e.machine.get(PinRef(p.Repository, digest))
 	if !hasPinRecord || p.Origin == "" || hasDigest(stored, digest) {
 		return

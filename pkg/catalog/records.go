@@ -8,20 +8,23 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// recordSet contains the records of a catalog, in several trees that serve as indexes. The trees share the packed
-// records (see packed.go), and are copied on write.
+// recordSet contains the records of a catalog, in several trees that serve as indexes. The trees are copied on
+// write. They share the records in a compact encoding, the type packed. A record that would be too slow to
+// decode, such as one in a rollout, stays "whole": its packed form has only the ref, the revision and the
+// flags, and its message is kept separately.
 type recordSet struct {
 	// byRef contains all records, sorted by ref.
 	byRef sorted.Set[packed]
 	// byRevision contains all records, sorted by revision and then by ref.
 	byRevision sorted.Set[packed]
-	// marked is like byRevision, but contains only the records that Snapshot.Marked yields.
+	// marked contains the records that are deleted, expired or pins, or that give some groups another image.
+	// It is sorted by revision and then by ref.
 	marked sorted.Set[packed]
-	// whole contains the messages of the records whose packed form has no body. Each has one entry with an empty
-	// rollout ID, and one for each of its rollouts. Only headquarters stores the rollouts themselves, so other groups
-	// find the refs of a rollout here.
+	// whole contains the messages of the whole records. Each has one entry with an empty rollout ID, by which
+	// decode finds it, and one entry for each of its rollouts. Only headquarters stores the rollouts
+	// themselves, so other groups find the refs of a rollout here.
 	whole sorted.Set[wholeRecord]
-	// live is the number of records that are not tombstones.
+	// live is the number of records that are not tombstones, which are the records of deleted tags.
 	live int
 }
 
@@ -66,7 +69,7 @@ func (r *recordSet) copy() recordSet {
 	}
 }
 
-// rolloutsOf returns the IDs of the rollouts that have a layer in a record.
+// rolloutsOf returns the IDs of the rollouts that have a layer (an entry of Record.Releases) in a record.
 func rolloutsOf(rec *catalogv1.Record) (ids []string) {
 	for _, r := range rec.GetReleases() {
 		if r.GetRollout() != "" {
@@ -99,6 +102,7 @@ func (r *recordSet) put(rec *catalogv1.Record) {
 
 // drop removes the record of a ref.
 func (r *recordSet) drop(ref Ref) {
+	// byRef compares only refs, so the revision and the flags of a search key are 0.
 	if old, found := r.byRef.Delete(packed(packHead(ref, 0, 0))); found {
 		r.unindex(old)
 	}
@@ -249,7 +253,7 @@ func (s *Snapshot) Since(revision uint64) iter.Seq[*catalogv1.Record] {
 	return s.records.decodeAll(afterRevision(s.records.byRevision, revision))
 }
 
-// Marked yields the tombstones, the pins, and the records that have expired or have releases, in revision order.
+// Marked yields the tombstones, the pins, and the records that have expired or have layers, in revision order.
 // It does not read the others, which are usually nearly all.
 func (s *Snapshot) Marked() iter.Seq[*catalogv1.Record] { return s.MarkedSince(0) }
 

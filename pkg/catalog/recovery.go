@@ -14,8 +14,13 @@ import (
 )
 
 // When headquarters is restored from a backup, its groups may have newer records and settings than the backup. In a
-// recovery, headquarters collects these from the groups and takes them back. This file has the changes that do so.
-// internal/rules/recovery/DESIGN.md has the model.
+// recovery, headquarters collects these from the groups and "takes them back" into its catalog. It publishes nothing
+// while the recovery is pending, that is, until the restore is finished. This file has the changes of a recovery.
+//
+// A record that is taken back comes with a decision: the epoch and the revision in which its image was chosen. If a
+// person must choose among several images, the tag is "undecided". Each of these "candidates" is stored as a layer of
+// the record (an entry of Record.Releases), with a special rollout ID. A layer with an empty rollout ID is a staged
+// push. internal/rules/recovery/DESIGN.md has the model.
 
 // maxRecoveryBytes is the maximum size of a catalogv1.Recovery.
 const maxRecoveryBytes = 256 << 10
@@ -39,8 +44,9 @@ func (m *Machine) setRecovery(set *catalogv1.SetRecovery) *Refusal {
 	return nil
 }
 
-// restoreAccess replaces the settings in the access table with restored ones. Unlike other changes of the
-// table, it does not count as a new decision: each setting keeps the origin that shows how old it is.
+// restoreAccess replaces the settings in the access table with restored ones, except for the people, the
+// budgets and the authority. Other changes of the table mark the changed settings as new. Here each setting
+// keeps its entry in Access.Origins, which shows how old it is.
 func (m *Machine) restoreAccess(request *catalogv1.RestoreAccess, actor string) *Refusal {
 	switch {
 	case m.level < feature.Recovery:
@@ -86,6 +92,7 @@ func (s *state) checkPublishes() *Refusal {
 // checkPolicyKnown refuses a push to a repository that may have lost its policy in a restore. That policy
 // might have staged the push, which would otherwise reach all groups at once.
 func (s *state) checkPolicyKnown(repository string) *Refusal {
+	// Held has the patterns of the repositories whose policies may be lost.
 	if s.policyFor(repository) != nil || !MatchPatterns(s.recovery.GetHeld(), nil, repository) {
 		return nil
 	}
@@ -100,6 +107,8 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 		return nil, refuse(ErrStale, "this is no restored headquarters")
 	}
 	stored, known := m.get(RefOf(request.GetRecord()))
+	// After the restore has finished, a late answer may replace a record only if it names the record's
+	// revision.
 	if known && !recovery.IsPending(m.recovery) && request.GetExpect() != stored.Revision {
 		return nil, refuse(ErrConflict, "%s has a record, and the restore is finished", RefOf(stored))
 	}
@@ -130,6 +139,8 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	if request.Undecided {
 		return e.addCandidates(stored, rec, request.Decided)
 	}
+	// KeepRollouts means that the restored record gives all groups that image already, so its rollouts stay.
+	// Otherwise they end, and can't be rolled back.
 	restored := e.mutableRecord(ref)
 	if restored != nil && request.KeepRollouts {
 		rec = withRolloutsOf(restored, rec)
@@ -148,8 +159,8 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	return e.commit(ref), nil
 }
 
-// addCandidates takes back a tag for which a person must choose among several images, the candidates. from is
-// the record that the groups have returned, and has a layer for each candidate. These layers replace the
+// addCandidates takes back a tag for which a person must choose among several images, the candidates. returned
+// is the record that the groups have returned, and has a layer for each candidate. These layers replace the
 // earlier candidates and the staged push in stored, the current record, which may be nil. chosen is the change
 // in which the candidates were chosen.
 func (e *edit) addCandidates(stored, returned *catalogv1.Record, chosen *catalogv1.Decision) ([]Ref, *Refusal) {
@@ -212,7 +223,7 @@ func (s *Snapshot) lastRolloutGaveUp(rec *catalogv1.Record) bool {
 	return r != nil && Ended(r) && r.Phase != RolloutSucceeded
 }
 
-// withRolloutsOf merges a later record into a restored record that keeps its base and its rollouts. It
+// withRolloutsOf merges a later record into a restored record that keeps its own target and its rollouts. It
 // modifies and returns restored, which gets the staged push and the referrers of later.
 func withRolloutsOf(restored, later *catalogv1.Record) *catalogv1.Record {
 	restored.Releases = slices.DeleteFunc(restored.Releases, func(l *layer) bool { return l.Rollout == "" })

@@ -4,8 +4,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// MaxReferrers is the maximum number of referrers of a record, such as signatures, counted over its base and
-// all its releases.
+// MaxReferrers is the maximum number of referrers of a record, such as signatures. They are counted over its
+// own target, the base, and over all entries of Record.Releases, which give some groups another image.
 const MaxReferrers = maxReferrers
 
 // ReferrersLeft returns how many more referrers a publish of the image with the digest target can add to a

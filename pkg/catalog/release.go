@@ -7,9 +7,14 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A record has a base, which is its own target, and may have releases, which give some groups another image. If several
-// releases name a group, the last one applies. This file has the functions that read such a record. layers.go, which
-// calls a release a layer, has the functions that change it.
+// A record has a base, which is its own target, and may have releases, which give some groups another image.
+// In this file, a release is always an entry of Record.Releases. It comes from a rollout or from a staged
+// push. If several releases name a group, the last one applies. For example, with base A and a release of B
+// for hq/gd, that group serves B, and all others serve A.
+//
+// This file has the functions that read such a record. ShownBy returns the digest for one group, and Project
+// the whole record for it. Content returns the images of all groups. layers.go, which calls a release a layer,
+// has the functions that change a record.
 
 const (
 	// maxReleases is the maximum number of releases of a record.
@@ -48,7 +53,8 @@ func Project(rec *catalogv1.Record, group string) *catalogv1.Record {
 			out.Referrers = r.Referrers
 		}
 	} else if ExpiredBase(rec) != "" {
-		// The group serves the base, which has expired.
+		// The group serves the base, which has expired. The time of that expiry is no longer stored, so the
+		// time of the record stands in for it.
 		setExpiry(out, rec.PublishedAt)
 	}
 
@@ -92,8 +98,8 @@ func Within(rec *catalogv1.Record, group string) *catalogv1.Record {
 func ShownBy(rec *catalogv1.Record, group string) string { return servedDigest(rec, group) }
 
 // Content returns the images that any group may have for a record: those of the base and of every release,
-// each digest once. The last target of a tombstone is not included. Every site whose scope includes the ref
-// keeps all these images, and protects them with hold tags if its own tag has another image.
+// each digest once. The target of a deleted base is not included. Every site that subscribes to the ref keeps
+// all these images, and protects them with hold tags if its own tag has another image.
 func Content(rec *catalogv1.Record) []Target {
 	var out []Target
 	add := func(target *catalogv1.Descriptor, referrers []*catalogv1.Descriptor) {

@@ -8,8 +8,11 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Headquarters remembers the release files that were applied for longer than it keeps their rollouts. A pipeline may
-// apply every file that it finds, so a file that the catalog had forgotten would bring an old release back.
+// A release file describes a release by its name, its version and its images. Applying it starts a rollout.
+//
+// Headquarters remembers the release files that were applied for longer than it keeps their rollouts. A
+// pipeline may apply every file that it finds, so a file that the catalog had forgotten would bring an old
+// release back.
 
 const (
 	// maxNotes is the maximum size of the notes of a release, in bytes.
@@ -102,5 +105,5 @@ func (s *Snapshot) Released(name string) (out []*catalogv1.Released) {
 	return out
 }
 
-// AllReleased returns all release files that were applied, oldest first.
+// AllReleased returns all applied release files that the catalog remembers, oldest first.
 func (s *Snapshot) AllReleased() []*catalogv1.Released { return s.released }

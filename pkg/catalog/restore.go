@@ -12,8 +12,9 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// restoreCatalog applies one part of a saved catalog, and returns the refs that changed. The last part starts
-// a new epoch and makes this group headquarters.
+// restoreCatalog applies one part of a saved catalog, and returns the refs that changed. A saved catalog is
+// too large for one command, so it arrives in parts with the same ID. The first has Begin set. The last has
+// End set: it starts a new epoch and makes this group headquarters.
 //
 // Until then the machine has no epoch. So nothing can be published, and the child groups see that this catalog
 // is incomplete. An interrupted restore must start again from its first part.
@@ -21,6 +22,7 @@ func (m *Machine) restoreCatalog(part *catalogv1.RestoreCatalog) ([]Ref, *Refusa
 	if err := m.validateRestore(part); err != nil {
 		return nil, err
 	}
+	// Below feature.Plans, the applied release files are not restored, so an error in them does not matter.
 	if err := validateReleased(part.Released); err != nil && m.level >= feature.Plans {
 		return nil, err
 	}
@@ -69,7 +71,8 @@ func (m *Machine) restoreCatalog(part *catalogv1.RestoreCatalog) ([]Ref, *Refusa
 		return refs, nil
 	}
 
-	// This is the last part. The new epoch continues from the saved position, which is its last ancestor.
+	// This is the last part. The ancestors of an epoch are the earlier epochs that it continues. The last one
+	// has the position (epoch, revision and sum) at which the catalog was saved.
 	saved := part.Ancestors[len(part.Ancestors)-1].Position
 	m.ancestors = make([]*catalogv1.Ancestor, len(part.Ancestors))
 	for i, a := range part.Ancestors {
@@ -104,8 +107,8 @@ func (m *Machine) restoreCatalog(part *catalogv1.RestoreCatalog) ([]Ref, *Refusa
 }
 
 // haltRollouts pauses the rollouts that were running when the catalog was saved. The groups may have made
-// progress since then, so an operator must check them first. A rollout whose layers are missing from the saved
-// records can't continue, and is aborted.
+// progress since then, so an operator must check them first. A rollout can't continue, and is aborted, if a
+// saved record lacks its layer: the entry of Record.Releases with the rollout's image.
 func (m *Machine) haltRollouts() {
 	e := m.newEdit(fanoutActor)
 	reason := storedtext.New("restored-look",
@@ -121,6 +124,7 @@ func (m *Machine) haltRollouts() {
 			a.rollout.Restored = true
 		}
 
+		// An item that a later rollout has taken over (covered) needs no layer.
 		lacksLayer := func(it *catalogv1.RolloutItem) bool { return !m.isCovered(it) && e.layerOf(rollout, it) == nil }
 		kind := catalogv1.RolloutStep_KIND_PAUSED
 		switch {
@@ -132,6 +136,7 @@ func (m *Machine) haltRollouts() {
 		case rollout.Phase != RolloutPaused:
 			a.pause(reason)
 		default:
+			// The rollout is paused already, so only its reason changes.
 			a.rollout.Reason, a.rollout.Why = e.textFields(reason, maxText)
 		}
 		e.addStopStep(a.rollout, kind, storedtext.Of(a.rollout))

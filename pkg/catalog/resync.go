@@ -7,21 +7,26 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// If a child group can't continue from its position, for example because its scope has changed, its parent sends it a
-// resync: a series of messages with the records that the child lacks. Over a slow link this takes a long time, so a
-// resync works as follows:
+// A child group usually gets only the changes after its position, the point in the history that it has reached. If it
+// can't continue from there, for example because its demand (the repositories that it subscribes to) has changed, its
+// parent sends it a resync: a series of messages with the records that the child lacks. Over a slow link this takes a
+// long time, so a resync works as follows:
 //
 //   - The parent sends the newest changes first, and then the older records, from newer to older. So the child has
-//     received a range of revisions that grows at both ends.
+//     received a range of revisions that grows at both ends. For example, a resync that starts at revision 900 may
+//     send 901 to 905, then 900 down to 500, then the new change 906, and then the rest.
 //   - The child stores this range as its progress. Any member of a parent group with the same scope can continue
 //     from there.
-//   - Meanwhile the child serves its own children from its previous scope, which the newest changes keep up to date.
+//   - Meanwhile the child serves its own children from the repositories that it had before and still wants, the
+//     "served scope". The newest changes keep these up to date.
 //
 // Only the child's leader reads the progress and the served scope. No record and no result of a command depends on
-// them. So members that run the first release, which stores neither, still compute the same catalog.
+// them. So members that run version 0.1.0, which stores neither, still compute the same catalog.
 //
-// A resync is a "difference" if it leaves out the records that the child had received completely before. This file has
-// the parent's side first, and then the child's side.
+// The child's "holding" describes the records that it had received completely before. A resync is a "difference" if it
+// leaves these out. A child with a "partial catalog" needs only the records that decide which tags it keeps.
+//
+// This file has the parent's side first, and then the child's side.
 
 // maxRecordsReadPerPart is roughly the maximum number of records that the parent reads for one part of a
 // resync. With this limit, new changes need not wait until the parent has read its whole catalog.
@@ -32,15 +37,16 @@ type Resync struct {
 	// ID identifies the resync.
 	ID string
 
-	// position is the position up to which the parent has sent all changes after startRevision.
+	// position is the position up to which the parent has sent all new changes.
 	position *catalogv1.Position
 	// startRevision divides the records. Those after it are sent as the newest changes, and the others as older
 	// records.
 	startRevision uint64
-	// since is the lower end of the range that was sent. The child has every record that it needs after since, up to
-	// position.
+	// since is the lower end of the range that was sent. The child has every record that it needs with a
+	// higher revision, up to position. It is 0 once all older records were sent.
 	since uint64
-	// prunedThrough is the revision up to which the parent had pruned tombstones when it sent the last part.
+	// prunedThrough is the revision up to which the parent had pruned tombstones, the records of deleted tags,
+	// when it sent the last part.
 	prunedThrough uint64
 
 	// missing finds the older records that must still be sent.
@@ -64,7 +70,8 @@ type ResyncPart struct {
 	Difference bool
 }
 
-// Resync starts a resync that sends all records of this view. child is the position of the child.
+// Resync starts a resync that sends all records of this view, which is the part of the parent's catalog that
+// the child subscribes to. child is the position of the child.
 func (v View) Resync(id string, child *catalogv1.Position) *Resync {
 	return v.resyncFor(id, child, Child{})
 }
@@ -78,6 +85,9 @@ func (v View) resyncFor(id string, at *catalogv1.Position, child Child) *Resync 
 		prunedThrough: v.snap.prunedThrough,
 	}
 
+	// A difference requires that the child is in this catalog's history, that this catalog has all records of
+	// the view (isExact), and that no tombstone that the child lacks was pruned. A holding without a demand is
+	// empty.
 	follows := v.snap.relationTo(at) == RelationFollows
 	holding := child.Holding
 	canSendDifference := follows && v.isExact && holding.GetDemand() != nil &&
@@ -135,7 +145,8 @@ func (v View) resumeFor(progress *catalogv1.ResyncProgress, child Child) *Resync
 	return resync
 }
 
-// Continues reports whether a view can send the rest of the resync.
+// Continues reports whether a view can send the rest of the resync. It must have the same epoch and the same
+// scope hash.
 func (r *Resync) Continues(v View) bool {
 	// If a tombstone was pruned before the child got it, the child may keep a deleted record that it has
 	// already received.
@@ -178,8 +189,8 @@ func (r *Resync) Next(v View, fits func(*catalogv1.Record) bool) ResyncPart {
 	}
 }
 
-// validateDifference checks an import that belongs to a difference or to a partial catalog. Such an import is
-// valid only together with the records that the group already has.
+// validateDifference checks an import that belongs to a difference or to a partial catalog, and accepts all
+// others. Such an import is valid only together with the records that the group already has.
 func (m *Machine) validateDifference(im *catalogv1.Import) *Refusal {
 	switch {
 	case !im.Difference && im.Partial == nil:
@@ -207,7 +218,8 @@ func (m *Machine) canApplyDifference(im *catalogv1.Import) bool {
 func (s *state) hasAllOfDemand() bool { return s.wasComplete || s.isComplete() }
 
 // Holding describes the records that the group has received completely, so that its parent can leave them out
-// of a resync. It returns nil if the group's feature level is too low to apply a difference.
+// of a resync. It is empty if the group lacks a part of its demand. It returns nil if the group's feature
+// level is too low to apply a difference.
 func (s *Snapshot) Holding() *catalogv1.Holding {
 	switch {
 	case s.groupLevel < feature.Lifecycle:
@@ -256,7 +268,8 @@ func narrowServed(s *catalogv1.Served, demand *catalogv1.Scope) *catalogv1.Serve
 	return &catalogv1.Served{Position: p, Demand: common}
 }
 
-// noteProgress records how far a resync has come with an import that does not end it.
+// noteProgress records how far a resync has come with an import that does not end it. It also advances the
+// position of the served scope. An import without Since reports no progress.
 func (m *Machine) noteProgress(im *catalogv1.Import) {
 	if im.Since != nil {
 		m.progress = &catalogv1.ResyncProgress{
@@ -274,8 +287,10 @@ func (m *Machine) noteProgress(im *catalogv1.Import) {
 		return
 	}
 
-	// The newest changes also bring the previous scope up to date, if they include every change in it. That requires
-	// that no revision is missing in between, that no tombstone was pruned, and that the parent has the whole scope.
+	// The newest changes also bring the served scope up to date, if they include every change in it. That
+	// requires that no revision is missing in between, that no tombstone was pruned, and that the parent has
+	// the whole demand. In that last case, the scope hash of the import is the hash of the demand alone, with
+	// an empty parent hash.
 	servedRevision := served.Position.Revision
 	hasNoGap := im.Since != nil && *im.Since <= servedRevision && servedRevision <= im.Position.Revision
 	if hasNoGap && im.Pruned <= servedRevision && im.Position.Scope == scopeHash("", im.Demand) {
@@ -320,14 +335,20 @@ func (s *Snapshot) Served() *Snapshot {
 	return &c
 }
 
-// Received returns the part of the given demand whose records this group has received. It returns nil if the
-// group has all these records. It also returns nil if that is not known, because a parent that runs the first
-// release doesn't report which records it leaves out.
+// Received returns the part of the given demand whose records this group has received:
+//
+//   - An empty scope means none. That is so during a resync without a served scope, and while a partial catalog may
+//     lack tags that the group now keeps.
+//   - nil means all. It is also the result if the answer is not known, because a parent that runs version 0.1.0
+//     doesn't report which records it leaves out.
+//   - Otherwise the result is the demand for which the group has received its records, which lacks a part of the
+//     given one.
 func (s *Snapshot) Received(demand *catalogv1.Scope) *catalogv1.Scope {
 	s = s.Served()
 	switch {
 	case s.resyncID != "", s.mayLackKeptTags():
 		return &catalogv1.Scope{}
+		// The scope hash is empty at headquarters, and before the first import.
 	case s.position.Scope == "", !s.isComplete(), proto.Equal(s.demand, demand), covers(s.demand, demand):
 		return nil
 	}

@@ -1,9 +1,13 @@
 // Package status decides which state a ref has at a site, and estimates when content arrives. Commands,
 // rollouts and the web page only present its results.
 //
-// A site reports only the refs that are not delivered. So a ref that is missing from its report is delivered
-// only if the report covers the ref's record. Cause lists the reasons why it may not. The "reader" is the
-// agent that evaluates a report.
+// Each site sends a report up the tree. It has the revision of the catalog up to which the site has processed
+// the records, and lists the "pending" refs, which are not delivered. A report "covers" a record if the site
+// had processed that record. For example, take a site that reports revision 40 and does not list app/web:1.
+// That ref is delivered if its record has revision 38, and is waiting if its record has revision 41. Cause
+// lists all cases.
+//
+// The "reader" is the agent that evaluates a report. It passes its information to [Of], and gets a Verdict.
 //
 // The package does no I/O and reads no clock.
 package status
@@ -21,8 +25,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
-// maxListed is the maximum number of held refs that a site lists if its report has no index of all pending
-// refs.
+// maxListed is the maximum number of held refs that a site lists if its report has no index. The index is a
+// compact table with the states of all pending refs, including those that the report does not list.
 const maxListed = 200
 
 // Group is the reader's information about the site's group, with regard to one record.
@@ -42,10 +46,11 @@ type Group struct {
 	// Frozen means that a freeze applies to the record in the group.
 	Frozen bool
 
-	// KnownUpTo is the last revision that the reader has. It is 0 if no site of the group can have a later one.
+	// KnownUpTo is the last revision that the reader has. It is 0 if no site of the group can have a later
+	// revision than the reader.
 	KnownUpTo uint64
-	// KeptSince reports whether the group's subscribe.keep has certainly included the record at an earlier
-	// revision, too. A nil function counts as true.
+	// KeptSince reports whether the group's subscribe.keep certainly included the record already at the given,
+	// earlier revision. If KeptSince is nil, the answer is taken to be true.
 	KeptSince func(revision uint64) bool
 	// OnDemand describes whether the site fetches a tag that the group leaves out when a client pulls it.
 	OnDemand desired.Availability
@@ -60,14 +65,14 @@ type Group struct {
 type Report struct {
 	// Site is the site's last report.
 	Site *treev1.SiteHealth
-	// Pending is the ref's entry in that report. It is nil if the report does not list the ref.
+	// Pending is the ref's entry in the site's last report. It is nil if the report does not list the ref.
 	Pending *treev1.PendingRef
 
 	// Lapsed means that the site belongs to headquarters, and that its registry has deleted the tag, which
 	// stays deleted there.
 	Lapsed bool
-	// Signatures are the verdicts about the image's signatures that have records of their own. See
-	// signature.go.
+	// Signatures are the verdicts about those signatures of the image that have tags, and so records, of their
+	// own. The image counts as delivered only if they are delivered, too.
 	Signatures []Verdict
 	// Hop is the verdict of an agent that has more information than the report: the site itself, or a leader
 	// that is nearer to it. It may be nil.
@@ -102,9 +107,11 @@ const (
 	OtherHistory
 	// Listed means that the report lists the ref, with a cause of its own.
 	Listed
-	// Unread means that a registry of headquarters does not let its agent read the tag.
+	// Unread means that a registry of headquarters does not let its agent read the tag, so there may be a
+	// newer push.
 	Unread
-	// Deleted means that the tag was deleted at headquarters.
+	// Deleted means that the tag was deleted in a registry of headquarters, but the sites that have it may
+	// keep it. The state is then Expired.
 	Deleted
 
 	// NewerRecords means that the site has records that the reader lacks, so its report may be about those
@@ -119,7 +126,8 @@ const (
 	NotReceived
 	// Backlog means that the site has more refs to deliver than its report lists.
 	Backlog
-	// LeftUnlisted means that the site holds or accepts more differences than its report lists.
+	// LeftUnlisted means that the site leaves more tags unchanged, as held or as accepted drift, than its
+	// report lists. The ref may be one of them.
 	LeftUnlisted
 	// KeepUnsure means that the site lacks changes that may have brought the tag into subscribe.keep.
 	KeepUnsure
@@ -161,24 +169,26 @@ type Verdict struct {
 	// answer is the site's own answer. It is nil if there is none, or if it was ignored.
 	answer *trust.Receipt
 	// reason and problem explain the causes Purging and Answered. If reason is nil, the summary of problem is
-	// the reason.
+	// used in its place.
 	reason  *sentence.Sentence
 	problem *treev1.Trouble
 }
 
-// IsTagCorrect reports whether the tag at the site points to the digest that it should have for now. The site
-// may also hold a later release for the tag.
+// IsTagCorrect reports whether the tag at the site points to the digest that it should have for now. That can
+// also be true while the site has the content of a later image, which waits for its promotion.
 func (v Verdict) IsTagCorrect() bool {
 	return v.State.HasContent() && v.Received && v.Digest == v.Want && !v.Pending.GetDigestUnknown()
 }
 
-// Of returns the state of a record at a site. record is the record as the catalog has it, with the releases
-// for all groups. Of starts with the verdict that follows from the site's last report, and then corrects it
-// with each further fact.
+// Of returns the state of a record at a site. record is the record as the catalog has it, with the images for
+// all groups. Of starts with the verdict that follows from the site's last report, and then corrects it with
+// each further fact.
 func Of(record *catalogv1.Record, group Group, report Report) Verdict {
 	v := fromReport(record, group, report)
 
 	hop := report.Hop
+
+	// If the site has the image but lacks one of its signatures, decide again as if the image were pending.
 	if signature := missingSignature(v, report); signature != nil {
 		report.Pending = withoutSignature(v, signature)
 		v = fromReport(record, group, report)
@@ -205,6 +215,7 @@ func fromReport(record *catalogv1.Record, group Group, report Report) Verdict {
 	revision := record.GetRevision()
 	silent := states.OfSite(site).Silent()
 
+	// ShownBy returns the digest that the site's group should serve.
 	v := Verdict{record: record, site: site, Want: catalog.ShownBy(record, site.GetGroup()), Certain: !silent}
 	v.Received = coversRecord(site, record, group)
 	v.Pending = report.Pending
@@ -260,6 +271,8 @@ func fromReport(record *catalogv1.Record, group Group, report Report) Verdict {
 			return uncertain(states.Unknown, Unread)
 		}
 		return v
+		// The record has expired, or the tag was deleted at this site. A tombstone, the record of a tag that all
+		// sites must remove, is handled like any other record.
 	case !catalog.Tombstone(record) && hasExpired:
 		return withState(states.Expired, Deleted)
 	case group.KnownUpTo > 0 && FollowedRevision(site) > group.KnownUpTo:
@@ -272,6 +285,7 @@ func fromReport(record *catalogv1.Record, group Group, report Report) Verdict {
 		return withState(states.Waiting, NotReceived)
 	case mayBePending:
 		return uncertain(states.Waiting, Backlog)
+		// The report may have left out a held or accepted ref with this revision.
 	case revision < site.GetUnlistedBelow(), group.Frozen && mayOmitHeld(site):
 		return uncertain(states.Unknown, LeftUnlisted)
 	case group.KeptSince != nil && !group.KeptSince(FollowedRevision(site)):
@@ -297,8 +311,8 @@ func coversRecord(site *treev1.SiteHealth, record *catalogv1.Record, group Group
 	return !site.GetCloned() && !group.OtherHistory
 }
 
-// isLeftAsIs reports whether a site has decided to leave a tag as it is. Such a decision lasts only until the
-// site gets a new record of the ref.
+// isLeftAsIs reports whether a site has decided to leave a tag as it is: the ref is held, has drifted, or only
+// has new referrers to publish. Such a decision lasts only until the site gets a new record of the ref.
 func isLeftAsIs(p *treev1.PendingRef) bool {
 	if p.GetReferrers() {
 		return true
@@ -313,8 +327,8 @@ func isPushPublished(p *treev1.PendingRef, record *catalogv1.Record, group strin
 		return false
 	}
 
-	// The revisions may be equal: the index of a long report identifies a ref by the newest revision that the
-	// site has, which may be the revision that published the push.
+	// The revisions may be equal. A long report has only a compact table of its pending refs, which identifies
+	// a ref by the newest revision that the site has. That may be the revision that published the push.
 	isCurrent := p.GetRevision() == record.GetRevision() && !catalog.Optional(record)
 	isEarlier := p.GetRevision() < record.GetRevision()
 	if !isCurrent && !isEarlier {
@@ -330,13 +344,13 @@ func mayBeUnlisted(site *treev1.SiteHealth, revision uint64) bool {
 }
 
 // mayOmitHeld reports whether a site may have left held refs out of its report without marking the report as
-// shortened. Agents of version 0.1.0 do that.
+// shortened. Agents of version 0.1.0 do that. They send no index (IndexSum is 0), and never set UnlistedBelow.
 func mayOmitHeld(site *treev1.SiteHealth) bool {
 	return site.GetIndexSum() == 0 && site.GetUnlistedBelow() == 0 && site.GetPendingTotal() >= maxListed
 }
 
-// scopeIncludes is like catalog.MatchScope, for a scope in a report. There, a nil scope includes all
-// repositories.
+// scopeIncludes reports whether a scope from a report, which is a set of repository patterns, matches a
+// repository. Unlike in catalog.MatchScope, a nil scope includes all repositories.
 func scopeIncludes(s *catalogv1.Scope, repository string) bool {
 	return s == nil || catalog.MatchScope(s, repository)
 }
@@ -358,7 +372,8 @@ func (v Verdict) MissingBytes(size int64) int64 {
 	case v.Pending.GetBytesLeft() > 0:
 		return v.Pending.GetBytesLeft()
 	}
-	return size // the delivery has not begun
+	// The delivery has not begun.
+	return size
 }
 
 // HasToFetch reports whether the site still has to fetch content for the record, or has not begun to find that
@@ -369,8 +384,8 @@ func (v Verdict) HasToFetch() bool {
 	return v.Cause == Backlog || p.GetBytesLeft() > 0 || isQueued
 }
 
-// FollowedRevision returns the revision up to which a site has received records, including the records that it
-// has deferred.
+// FollowedRevision returns the revision up to which a site has received records. That includes the records
+// that it has deferred because it works only on a limited number at a time.
 func FollowedRevision(site *treev1.SiteHealth) uint64 {
 	return max(site.GetRevision(), site.GetDeferred().GetFollowed())
 }

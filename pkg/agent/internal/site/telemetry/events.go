@@ -23,8 +23,8 @@ const (
 	runIDLength = 16
 )
 
-// Events keeps the last events of this site in memory. If a new event equals one of the last few, it replaces
-// that event and counts both. It is safe for concurrent use.
+// Events keeps the last events of this site in memory, numbered from 1. If a new event equals one of the last
+// few, it replaces that event and counts both. It is safe for concurrent use.
 type Events struct {
 	site string
 	env  *env.Env
@@ -113,7 +113,8 @@ func (e *Events) AddSentence(kind, reason string, refs []string, message *senten
 		event.Refs = refs
 	}
 
-	// Merge the event with a recent equal one.
+	// Merge the event with a recent equal one. Only the first ref is compared, and the text of the error is
+	// not.
 	for i := len(e.list) - 1; i >= max(0, len(e.list)-mergeWindow); i-- {
 		old := e.list[i]
 		sameKind := old.GetType() == kind && old.GetReason() == reason

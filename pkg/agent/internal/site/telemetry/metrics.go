@@ -15,11 +15,15 @@ type Counts struct {
 	failures    *prometheus.CounterVec
 	duration    prometheus.Histogram
 	LastSuccess prometheus.Gauge
-	Saved       *prometheus.CounterVec
+	// Saved counts the bytes of blobs that did not have to be fetched.
+	Saved *prometheus.CounterVec
 
-	Sweep     prometheus.Histogram
+	// Sweep observes the duration of each sweep.
+	Sweep prometheus.Histogram
+	// Questions counts the requests that sweeps send to the registry.
 	Questions prometheus.Counter
-	Webhooks  *prometheus.CounterVec
+	// Webhooks counts the refused webhooks of the registry, by reason.
+	Webhooks *prometheus.CounterVec
 
 	Links *peers.Links
 	Scrub ScrubMetrics

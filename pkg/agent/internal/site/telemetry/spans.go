@@ -66,7 +66,8 @@ func (t Tracer) LinkTrace(ctx context.Context, ref catalog.Ref, rec *catalogv1.R
 	span.End()
 }
 
-// DescribeRecord adds a ref, and the digest and revision of its record, to the attributes of a span.
+// DescribeRecord adds a ref, and the digest and revision of its record, to the attributes of a span. It does
+// nothing if the span is not recorded.
 func DescribeRecord(span *tracing.Span, ref catalog.Ref, rec *catalogv1.Record) {
 	if !span.Recorded() {
 		return
@@ -76,11 +77,12 @@ func DescribeRecord(span *tracing.Span, ref catalog.Ref, rec *catalogv1.Record) 
 	span.Number(tracing.Revision, int64(rec.GetRevision()))
 }
 
-// TracePublish calls propose in a new span, and returns its results. propose proposes a record, which refers
-// to that span. link is the traceparent of a span to link to, or empty.
+// TracePublish calls propose in a new span with the given name, and returns the results of propose. That
+// function proposes a record to the catalog, and stores the span's traceparent (its W3C ID) in the record.
+// link is the traceparent of another span to link to, or empty.
 //
-// The span is dropped if no record refers to it because another member was faster, or because the attempt will
-// be repeated. A span is dropped by not ending it.
+// The span succeeds if the published record has its traceparent. It is dropped if another member published
+// first, or if the attempt will be repeated. A span is dropped by not ending it.
 func (t Tracer) TracePublish(
 	ctx context.Context, name string, ref catalog.Ref, link, actor string,
 	propose func(context.Context) (*catalogv1.Record, error),
@@ -109,8 +111,8 @@ func (t Tracer) TracePublish(
 	return rec, err
 }
 
-// recordTrace returns the traceparent of the span in which a record was published. For a tombstone, it returns
-// that of the span in which the tag was removed.
+// recordTrace returns the traceparent of the span in which a record was published. For a tombstone, the record
+// of a deleted tag, it returns that of the span in which the tag was removed.
 func recordTrace(rec *catalogv1.Record) string {
 	if catalog.Tombstone(rec) {
 		return rec.GetRemovalTraceparent()

@@ -13,10 +13,9 @@ import (
 
 // LastKnown returns the last known time for an agent that has not stored one. The agent compares the machine's
 // clock with that time at its start. It is the time at which a database was last written, or at which the
-// agent's certificate was issued if that is clearly later.
+// agent's certificate was signed if that is clearly later.
 //
-// It returns the zero time if the agent must rely on the machine's clock. machine is the time of that clock.
-// id is nil without TLS.
+// It returns the zero time if the agent must rely on the machine's clock. id is nil without TLS.
 func LastKnown(cfg *config.Config, id *identity.Source, machineTime time.Time) (last time.Time) {
 	for _, name := range []string{"raft/raft.db", "store/meta.db", "store/cache.db"} {
 		if info, err := os.Stat(filepath.Join(cfg.DataDir, name)); err == nil && info.ModTime().After(last) {

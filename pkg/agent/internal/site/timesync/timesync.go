@@ -33,8 +33,9 @@ const (
 	answeredPause   = 10 * time.Minute
 	// askTimeout is the timeout for one round of requests.
 	askTimeout = 20 * time.Second
-	// learnedGrace is how long a round waits for the parents at learned addresses after a configured parent
-	// has answered. Learned addresses may be private ones that can't be reached from here.
+	// learnedGrace is how long a round waits for the parents at learned addresses after a parent has answered
+	// at a configured one. Learned addresses are those that this agent did not get from its configuration.
+	// They may be private ones that can't be reached from here.
 	learnedGrace = time.Second
 	// maxGroupsBelow is the maximum number of child groups that are asked.
 	maxGroupsBelow = 5
@@ -71,6 +72,7 @@ func (c *Checker) Run(ctx context.Context) {
 			pause = min(2*pause+time.Second, maxPause)
 		}
 
+		// If the doubt has begun, changed or ended, store the time now, and ask again without a pause.
 		if doubt := c.Clock.Doubt(); doubt != lastDoubt {
 			lastDoubt = doubt
 			pause = 0
@@ -109,7 +111,8 @@ func (c *Checker) logDoubt(doubt *clock.Doubt) {
 // collectReadings asks the parents, the other members and some child groups for their time. It returns the
 // readings that count, at most one for each site.
 func (c *Checker) collectReadings(ctx context.Context) []clock.Reading {
-	// The order of agents matters below: learned parents, configured parents, other members, and child groups.
+	// The code below identifies an agent by its index in agents. The order is: parents at learned addresses,
+	// parents at configured addresses, other members, and child groups.
 	var agents []adminv1.AdminServiceClient
 	above := c.Node.Above()
 	for _, addr := range slices.Concat(above.Learned(), above.Configured(), c.Node.OtherAddresses()) {
@@ -117,6 +120,7 @@ func (c *Checker) collectReadings(ctx context.Context) []clock.Reading {
 	}
 
 	firstChildIndex := len(agents)
+	// The catalog lists all groups below only after the raft log has been replayed.
 	hasNoGroupsBelow := c.Node.Replayed()
 	for g := range c.Node.Catalog().Groups() {
 		hasNoGroupsBelow = hasNoGroupsBelow && g.GetPath() == c.Config.Group
@@ -143,6 +147,8 @@ func (c *Checker) collectReadings(ctx context.Context) []clock.Reading {
 			if err != nil || !response.GetNow().IsValid() {
 				return
 			}
+			// An agent sets MachineTime only if it doubts its own clock, and has not learned the time from
+			// another agent.
 			readings[i] = clock.Reading{
 				Site:    response.GetSite(),
 				Time:    cmp.Or(response.GetMachineTime(), response.GetNow()).AsTime(),
