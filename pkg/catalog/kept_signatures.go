@@ -103,7 +103,8 @@ func excludeSignatures(records []*catalogv1.Record, through uint64, excluded map
 			// that image again.
 			isEarly := !pushedAt(rec).Before(cutoff) && pushedAt(rec).After(facts.lastPush[digest])
 			// An image without a tag may also be one of the unknown children of a needed index.
-			mayBeNeeded := !facts.tagged[digest] && (isEarly || facts.hasUnknownChildren)
+			isLikelyWanted := isEarly || facts.hasUnknownChildren
+			mayBeNeeded := !facts.tagged[digest] && isLikelyWanted
 			if facts.needed[digest] || mayBeNeeded || rec.Revision > through {
 				keep(rec)
 			}
