@@ -131,11 +131,11 @@ type streamingBody struct {
 	offset, end int64
 }
 
-func (a *streamingBody) Read(p []byte) (int, error) {
-	if a.offset == a.end {
+func (b *streamingBody) Read(p []byte) (int, error) {
+	if b.offset == b.end {
 		return 0, io.EOF
 	}
-	available, err := a.src.Wait(a.ctx, a.offset)
+	available, err := b.src.Wait(b.ctx, b.offset)
 	if err != nil {
 		return 0, err
 	}
@@ -143,10 +143,10 @@ func (a *streamingBody) Read(p []byte) (int, error) {
 		return 0, io.ErrUnexpectedEOF
 	}
 
-	length := min(int64(len(p)), available, a.end-a.offset)
-	n, err := a.src.ReadAt(p[:length], a.offset)
-	a.offset += int64(n)
-	a.src.Taken(a.offset, "")
+	length := min(int64(len(p)), available, b.end-b.offset)
+	n, err := b.src.ReadAt(p[:length], b.offset)
+	b.offset += int64(n)
+	b.src.Taken(b.offset, "")
 	if n > 0 {
 		err = nil
 	}

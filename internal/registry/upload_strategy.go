@@ -54,13 +54,13 @@ type strategyCache struct {
 }
 
 // get returns the remembered strategy, or the default strategy if none was learned within strategyTTL.
-func (m *strategyCache) get(now time.Time) uploadStrategy {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if now.Sub(m.learnedAt) > strategyTTL {
+func (c *strategyCache) get(now time.Time) uploadStrategy {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if now.Sub(c.learnedAt) > strategyTTL {
 		return uploadStrategy{}
 	}
-	return m.strategy
+	return c.strategy
 }
 
 // AgeUploadStrategy makes the strategy that a client remembers older by d. Only tests call it.
@@ -72,24 +72,24 @@ func AgeUploadStrategy(c *Client, d time.Duration) {
 
 // record remembers the strategy with which a blob was uploaded. It ignores the default strategy, whose success
 // proves nothing, because a small blob is sent in the same way under every strategy.
-func (m *strategyCache) record(now time.Time, worked uploadStrategy) {
+func (c *strategyCache) record(now time.Time, worked uploadStrategy) {
 	if worked == (uploadStrategy{}) {
 		return
 	}
 
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if now.Sub(m.learnedAt) > strategyTTL {
-		m.strategy = worked
-		m.learnedAt = now
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if now.Sub(c.learnedAt) > strategyTTL {
+		c.strategy = worked
+		c.learnedAt = now
 		return
 	}
 
 	// A recent strategy is only made more restrictive.
-	m.strategy.mode = max(m.strategy.mode, worked.mode)
-	lowersLimit := m.strategy.maxPartSize == 0 || worked.maxPartSize < m.strategy.maxPartSize
+	c.strategy.mode = max(c.strategy.mode, worked.mode)
+	lowersLimit := c.strategy.maxPartSize == 0 || worked.maxPartSize < c.strategy.maxPartSize
 	if worked.maxPartSize > 0 && lowersLimit {
-		m.strategy.maxPartSize = worked.maxPartSize
+		c.strategy.maxPartSize = worked.maxPartSize
 	}
 }
 

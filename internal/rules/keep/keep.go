@@ -131,7 +131,7 @@ func (r *Repository) IsFull() bool {
 //
 // A promotion to a channel does not replace a version, since some clusters may follow "canary" while others
 // run "v1.2.3".
-func (r *Repository) releases(rollouts int, isAtSite func(Tag) bool) (tags []Tag) {
+func (r *Repository) releases(rolloutsToInclude int, isAtSite func(Tag) bool) (tags []Tag) {
 	for _, t := range r.channels {
 		if len(tags) == maxChannels {
 			break
@@ -145,7 +145,7 @@ func (r *Repository) releases(rollouts int, isAtSite func(Tag) bool) (tags []Tag
 	var rolloutTime time.Time
 	for _, t := range r.versions {
 		ofEarlierRollout := !t.Released.Equal(rolloutTime)
-		if ofEarlierRollout && rollouts == 0 {
+		if ofEarlierRollout && rolloutsToInclude == 0 {
 			break
 		}
 		if !isAtSite(t) {
@@ -153,7 +153,7 @@ func (r *Repository) releases(rollouts int, isAtSite func(Tag) bool) (tags []Tag
 		}
 		if ofEarlierRollout {
 			rolloutTime = t.Released
-			rollouts--
+			rolloutsToInclude--
 		}
 		tags = append(tags, t)
 	}

@@ -51,13 +51,13 @@ func (k Kind) Period(lifetime time.Duration) time.Duration {
 
 // Level returns the level of a credential that expires after the duration left. lifetime is its whole period
 // of validity, or 0 if that is unknown.
-func (k Kind) Level(left, lifetime time.Duration) Level {
+func (k Kind) Level(remaining, lifetime time.Duration) Level {
 	switch {
-	case left <= 0:
+	case remaining <= 0:
 		return Over
-	case left >= k.Period(lifetime):
+	case remaining >= k.Period(lifetime):
 		return None
-	case left >= duePeriod:
+	case remaining >= duePeriod:
 		return Early
 	}
 	return Due
@@ -66,11 +66,11 @@ func (k Kind) Level(left, lifetime time.Duration) Level {
 // AccountLifetime returns the lifetime of a robot account, given its duration in days according to Harbor, and
 // the time left until it expires. If more time is left than that duration, the duration can't be the lifetime,
 // and AccountLifetime returns 0 for unknown.
-func AccountLifetime(days int64, left time.Duration) time.Duration {
+func AccountLifetime(days int64, remaining time.Duration) time.Duration {
 	const clockTolerance = time.Hour // The clocks of Harbor and of the agent may differ.
 
 	lifetime := time.Duration(days) * day
-	if lifetime > 0 && left < lifetime+clockTolerance {
+	if lifetime > 0 && remaining < lifetime+clockTolerance {
 		return lifetime
 	}
 	return 0

@@ -177,9 +177,9 @@ func (h History) MergeSettings(table, other *catalogv1.Access) *catalogv1.Access
 
 		// Merge the settings.
 		ownSettings := k.read(table)
-		next := k.merge(ownSettings, k.read(otherWithoutRevoked), isNewer)
-		if !slices.EqualFunc(ownSettings, next, setting.equal) {
-			k.write(merged, next)
+		mergedSettings := k.merge(ownSettings, k.read(otherWithoutRevoked), isNewer)
+		if !slices.EqualFunc(ownSettings, mergedSettings, setting.equal) {
+			k.write(merged, mergedSettings)
 			merged.Merged = append(merged.Merged, k.name)
 			// A table that has only grants is administered by their author, so the author is copied with the
 			// roles.

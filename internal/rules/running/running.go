@@ -69,16 +69,16 @@ func Worst(a, b *catalogv1.Running) *catalogv1.Running {
 		a, b = b, a
 	}
 
-	sum := proto.CloneOf(a)
-	sum.Ready += b.Ready
-	sum.Total += b.Total
+	combined := proto.CloneOf(a)
+	combined.Ready += b.Ready
+	combined.Total += b.Total
 	if b.LastLoss.AsTime().After(a.LastLoss.AsTime()) {
-		sum.LastLoss = b.LastLoss
+		combined.LastLoss = b.LastLoss
 	}
 	for _, name := range b.WithoutTag {
-		if len(sum.WithoutTag) < MaxWithoutTag && !slices.Contains(sum.WithoutTag, name) {
-			sum.WithoutTag = append(sum.WithoutTag, name)
+		if len(combined.WithoutTag) < MaxWithoutTag && !slices.Contains(combined.WithoutTag, name) {
+			combined.WithoutTag = append(combined.WithoutTag, name)
 		}
 	}
-	return sum
+	return combined
 }

@@ -108,7 +108,7 @@ func (c Cluster) statesByDigest(subject Subject) map[string]*catalogv1.Running {
 // Summarize returns the combined state of a subject at the clusters, which is the worst of their states. It
 // returns nil if no cluster uses the subject's repository. After a rollback, it returns nil if no cluster
 // still uses the subject.
-func Summarize(clusters []Cluster, subject Subject) (sum *catalogv1.Running) {
+func Summarize(clusters []Cluster, subject Subject) (combined *catalogv1.Running) {
 	// If the ref points to the rolled-back image again, that image may run.
 	releasedAgain := subject.RolledBack && !slices.Contains(subject.Digests, subject.Digest)
 	if releasedAgain {
@@ -121,12 +121,12 @@ func Summarize(clusters []Cluster, subject Subject) (sum *catalogv1.Running) {
 			entries = c.Images
 		}
 		if subject.RolledBack {
-			sum = Worst(sum, c.stateAfterRollback(entries, subject))
+			combined = Worst(combined, c.stateAfterRollback(entries, subject))
 		} else {
-			sum = Worst(sum, c.releaseState(entries, subject))
+			combined = Worst(combined, c.releaseState(entries, subject))
 		}
 	}
-	return sum
+	return combined
 }
 
 // releaseState returns the state of a release at the cluster. It is the worst state among the workloads that
@@ -187,14 +187,14 @@ func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Runni
 		jobs = nil
 	}
 
-	sum := Worst(Worst(services, jobs), unmoved)
+	combined := Worst(Worst(services, jobs), unmoved)
 	switch {
-	case sum == nil && hasRepository:
+	case combined == nil && hasRepository:
 		return &catalogv1.Running{State: Unused}
-	case sum != nil && isStale:
+	case combined != nil && isStale:
 		return &catalogv1.Running{State: Unknown, Cluster: c.Name, Digest: subject.Digest, Reason: ReasonStale}
 	}
-	return sum
+	return combined
 }
 
 // mustMove reports whether a wave waits for a workload to move to the subject. The workload has another image
@@ -229,7 +229,7 @@ func (c Cluster) notDeployed(entry Image, subject Subject) *catalogv1.Running {
 
 // stateAfterRollback returns the combined state of the workloads that still run a rolled-back release, or that
 // still use a tag which the rollback has removed. It returns nil if there are no such workloads.
-func (c Cluster) stateAfterRollback(entries []Image, subject Subject) (sum *catalogv1.Running) {
+func (c Cluster) stateAfterRollback(entries []Image, subject Subject) (combined *catalogv1.Running) {
 	isTagGone := c.CatalogDigest(subject.Repository, subject.Tag) == ""
 	for _, entry := range entries {
 		digest, isRelevant := c.digestOf(entry, subject)
@@ -247,9 +247,9 @@ func (c Cluster) stateAfterRollback(entries []Image, subject Subject) (sum *cata
 		case digest != subject.Digest, IsTemplate(entry.Role):
 			continue // The workload does not run the release.
 		}
-		sum = Worst(sum, state)
+		combined = Worst(combined, state)
 	}
-	return sum
+	return combined
 }
 
 // maxDetails is the maximum number of results that Details returns.

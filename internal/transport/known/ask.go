@@ -46,7 +46,7 @@ func Ask[T any](ctx context.Context, addrs []string, call func(ctx context.Conte
 	}
 
 	errs := make([]error, len(addrs)) // the last error of each address, or nil if it has not failed yet
-	var failed []int                  // the indexes of the addresses that may be called again
+	var toRetry []int                 // the indexes of the addresses that may be called again
 	for next := 0; slices.Contains(errs, nil); next++ {
 		if next < len(addrs) {
 			start(next)
@@ -58,12 +58,12 @@ func Ask[T any](ctx context.Context, addrs []string, call func(ctx context.Conte
 				return r.value, nil
 			}
 			errs[r.index] = fmt.Errorf("%s: %w", addrs[r.index], r.err)
-			failed = append(failed, r.index)
+			toRetry = append(toRetry, r.index)
 		case <-time.After(headStart):
-			for _, i := range failed {
+			for _, i := range toRetry {
 				start(i)
 			}
-			failed = nil
+			toRetry = nil
 		}
 	}
 	return zero, errors.Join(errs...)

@@ -100,13 +100,13 @@ func LastProgress(stream context.Context) time.Time {
 func CancelIfSilent(stream context.Context, limit time.Duration, cancel func()) (wasCanceled func() bool) {
 	var canceled atomic.Bool
 	go func() {
-		left := limit
+		remaining := limit
 		for {
-			if err := wait.For(stream, left); err != nil {
+			if err := wait.For(stream, remaining); err != nil {
 				return
 			}
-			left = limit - time.Since(LastProgress(stream))
-			if left <= 0 {
+			remaining = limit - time.Since(LastProgress(stream))
+			if remaining <= 0 {
 				canceled.Store(true)
 				cancel()
 				return
