@@ -7,10 +7,13 @@ import (
 	"net/http"
 )
 
-// PassingSource is a BlobSource through which a blob passes, because the source can't hold all of it at once.
-// It frees the bytes that the registry has received, to make space for the next ones. Reading those bytes
-// again would mean fetching them again. So after a failure the client leaves the upload session open if
-// another push may continue it, even a push by a later process.
+// PassingSource is a BlobSource that can't hold the whole blob at once, such as a small spool through which a
+// large layer passes. It frees the bytes that the registry has received, to make space for the next ones.
+//
+// Reading those bytes again would mean fetching them again. So after a failure the client leaves the upload
+// session open if another push may continue it, even a push by a later process. A session is the registry's
+// state of one unfinished upload, and its location is its URL. The source remembers the location from one push
+// to the next.
 type PassingSource interface {
 	BlobSource
 	// Room returns the number of bytes that the source can certainly hold at once.
@@ -25,7 +28,8 @@ type PassingSource interface {
 }
 
 // keepsSession reports whether the session should stay open after the upload has failed with err, so that the
-// next push can continue it. That is only done for a PassingSource, and only if the cause may go away.
+// next push can continue it. That is only done if the blob is sent in parts, a PassingSource remembers the
+// session, and the cause of the failure may go away.
 func (u *upload) keepsSession(ctx context.Context, err error) bool {
 	if u.passing == nil || u.location == "" || u.mode != inParts {
 		return false
@@ -40,7 +44,8 @@ func (u *upload) keepsSession(ctx context.Context, err error) bool {
 	}
 	switch e.Status {
 	case 0, http.StatusUnauthorized, http.StatusForbidden, http.StatusTooManyRequests:
-		// 403 is included because Harbor refuses a blob that exceeds a quota only at the end of the upload.
+		// The status is 0 if the registry did not answer. 403 is included because Harbor refuses a blob that
+		// exceeds a quota only at the end of the upload.
 		return true
 	}
 	return e.Status >= http.StatusInternalServerError
@@ -68,6 +73,7 @@ func (u *upload) resumeEarlier(ctx context.Context) error {
 		return u.openSession(ctx)
 	}
 
+	// Ask the registry how many bytes the session has.
 	u.location = location
 	req := u.newCall(http.MethodGet, u.location, http.StatusNoContent, http.StatusAccepted, http.StatusOK)
 	resp, err := u.client.do(ctx, req)
@@ -146,7 +152,10 @@ func (b *streamingBody) Read(p []byte) (int, error) {
 	length := min(int64(len(p)), available, b.end-b.offset)
 	n, err := b.src.ReadAt(p[:length], b.offset)
 	b.offset += int64(n)
+
+	// The empty location means that no later push can continue this request.
 	b.src.Taken(b.offset, "")
+	// An error that comes with data is dropped: ReadAt may return io.EOF together with the last bytes.
 	if n > 0 {
 		err = nil
 	}

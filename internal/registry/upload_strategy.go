@@ -7,6 +7,11 @@ import (
 	"time"
 )
 
+// Registries, and the proxies in front of them, differ in the uploads that they accept. Some limit the size of a
+// request, and some accept no parts at all. A push therefore starts with the strategy in the client's
+// strategyCache. When a request is refused, its strategyTrial changes to smaller parts or to another mode. The
+// strategy that works is stored in the cache for the next blob.
+
 // PartBytes is the unit for the parts of an upload. The size of a part is a multiple of it, if the registry
 // accepts parts of that size. The reason is that the distribution registry stores an upload in S3 in pieces of
 // 10 MiB. If the last piece has less than 5 MiB, the registry copies all earlier bytes when the next part
@@ -93,8 +98,8 @@ func (c *strategyCache) record(now time.Time, worked uploadStrategy) {
 	}
 }
 
-// strategyTrial is the strategy that one push is trying, together with the evidence for changing it. All
-// sessions of the push share it.
+// strategyTrial is the strategy that one push is trying, together with the evidence for changing it. If the
+// push starts over with a new upload session, it keeps the same trial.
 type strategyTrial struct {
 	uploadStrategy
 	// largestAccepted is the size of the largest request that has succeeded.
@@ -145,6 +150,7 @@ func mayRefuseStrategy(e *Error) bool {
 		http.StatusLengthRequired,
 		http.StatusUnsupportedMediaType, http.StatusRequestedRangeNotSatisfiable,
 		http.StatusUnprocessableEntity, http.StatusNotImplemented:
+		// A registry that is read-only, or a project that is a proxy cache or missing, refuses every strategy.
 		return !errors.Is(e, ErrReadOnly) && !errors.Is(e, ErrProxyCache) && !errors.Is(e, errNoProject)
 	}
 	return false

@@ -103,6 +103,8 @@ func ParseHarbor(body []byte) ([]Event, error) {
 
 	data := hook.EventData
 	when := time.Time{}
+	// Only the format CloudEvents has a specversion. An invalid time is no error, since Event.Time may be
+	// zero.
 	if hook.SpecVersion != "" {
 		data = hook.Data
 		when, _ = time.Parse(time.RFC3339, hook.Time)

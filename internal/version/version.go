@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Number is the version of the source tree. Between two releases, it is the version of the next release with
-// the suffix "-dev".
+// Number is the version of the source tree. Between two released versions, it is the number of the next one
+// with the suffix "-dev".
 const Number = "0.8.0-dev"
 
 // Commit describes the Git commit from which a program is built. It is the zero value for a build without Git.

@@ -1,8 +1,11 @@
 package condition
 
 // BaselineParts returns a JSON document reduced to the parts that the conditions refer to under the name
-// "baseline". The conditions give the same results for the reduced document as for the whole one, so only the
-// reduced document needs to be stored.
+// "baseline". The baseline is the answer that a gate got before the release, and it is stored for later
+// comparisons.
+//
+// The conditions give the same results for the reduced document as for the whole one. For example, the
+// condition result.errors <= baseline.errors reduces {"errors": 3, "pods": 20} to {"errors": 3}.
 func BaselineParts(document any, conditions ...*Condition) any {
 	var paths [][]any
 	for _, c := range conditions {
@@ -51,6 +54,8 @@ func prune(v any, paths [][]any) any {
 // from its end. The result has the head and the tail that these indexes reach, and omits the entries between
 // them. Within the head and the tail, an entry that no path needs is null, so that the other entries keep
 // their indexes.
+//
+// For example, the indexes 1 and -1 reduce [a, b, c, d, e] to [null, b, e].
 func pruneList(list []any, paths [][]any) any {
 	size := len(list)
 	head := 0 // the number of entries to keep at the start

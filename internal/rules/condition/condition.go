@@ -134,6 +134,7 @@ func (c *Condition) inspect(node ast.Node, form Answer, inLoop bool) error {
 
 	var children []ast.Node
 	switch n := node.(type) {
+	// Literals, and # for the current entry of a loop, are always allowed.
 	case *ast.NilNode, *ast.BoolNode, *ast.IntegerNode, *ast.FloatNode, *ast.StringNode, *ast.PointerNode:
 	case *ast.IdentifierNode:
 		if n.Value == "$env" {
@@ -176,6 +177,7 @@ func (c *Condition) inspect(node ast.Node, form Answer, inLoop bool) error {
 		}
 		children = n.Arguments
 	case *ast.PredicateNode:
+		// A predicate is the body of a loop, so inLoop is true from here on.
 		return c.inspect(n.Node, form, true)
 	default:
 		return errors.New("only comparisons, arithmetic and functions are supported")

@@ -51,12 +51,13 @@ func Describe(answer any, conditions ...*Condition) string {
 	return describe(answer, resultName, conditions)
 }
 
-// DescribeBaseline is like Describe for the answer from before the release.
+// DescribeBaseline is like Describe for the baseline, which is the answer from before the release.
 func DescribeBaseline(answer any, conditions ...*Condition) string {
 	return describe(answer, baselineName, conditions)
 }
 
-// describe implements Describe and DescribeBaseline. It describes only the paths that begin with root.
+// describe implements Describe and DescribeBaseline. root is resultName or baselineName. Of a JSON document,
+// it describes only the paths that begin with root, as in: errors=3, status="ok".
 func describe(answer any, root string, conditions []*Condition) string {
 	var parts []string
 	switch answer := answer.(type) {

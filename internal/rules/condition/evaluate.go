@@ -32,9 +32,9 @@ func (e *NoDataError) Error() string { return e.message }
 // errIncompatibleValues means that an operator or a function got a value of the wrong type.
 var errIncompatibleValues = errors.New("the condition can't compare or compute these values")
 
-// Holds evaluates the condition for an answer and its baseline. Both must have the form for which the
-// condition was parsed. The error is a *NoDataError if the result depends on an empty list, NaN, null or a
-// missing field.
+// Holds evaluates the condition for an answer and its baseline, which is the answer from before the release.
+// Both must have the form for which the condition was parsed. The error is a *NoDataError if the result
+// depends on an empty list, NaN, null or a missing field.
 func (c *Condition) Holds(answer, baseline any) (bool, error) {
 	return c.newEvaluation(answer, baseline).evalBool(c.tree)
 }
@@ -45,6 +45,9 @@ func (c *Condition) newEvaluation(answer, baseline any) *evaluation {
 
 // Expects reports whether c explicitly tests for the missing data that noData describes, for example with
 // isNaN or len. noData is the error of another condition for the same answer and baseline.
+//
+// For example, a gate's failure condition result[0] > 5 lacks data if the list is empty. The gate ignores that
+// error if its success condition is len(result) == 0 || result[0] < 1.
 func (c *Condition) Expects(noData *NoDataError, answer, baseline any) bool {
 	e := c.newEvaluation(answer, baseline)
 	_, _ = e.evalBool(c.tree) // The evaluation is needed only to fill e.expectedMissing.
@@ -83,6 +86,13 @@ func (x value) checkPresent() error {
 }
 
 // evaluation holds the state of one evaluation of a condition.
+//
+// Its method eval evaluates any node. Three variants of it differ in how they treat a missing value:
+//
+//	              nil           NaN
+//	evalRequired  *NoDataError  *NoDataError  for comparisons and logic
+//	evalNonNil    *NoDataError  accepted      for arithmetic and most functions
+//	evalOptional  accepted      accepted      for explicit tests, such as x == nil
 type evaluation struct {
 	form    Answer
 	answers map[string]any // by resultName and baselineName
@@ -196,6 +206,7 @@ func (e *evaluation) evalMember(node ast.Node) (x value, shortCircuited bool, er
 		return x, false, err
 	}
 
+	// The part is named before the error is examined, so that x has its name in every case.
 	parent, shortCircuited, err := e.evalMember(n.Node)
 	key, _ := constant(n.Property)
 	x.part = parent.part + fmt.Sprintf("[%v]", key)

@@ -49,6 +49,8 @@ func (e *evaluation) evalCall(name string, args []ast.Node) (value, error) {
 	if err != nil {
 		return arg, err
 	}
+	// If the argument has another type, these are zero. isNaN and isInf are then false, and asInt and asFloat
+	// fail.
 	asNumber, _ := arg.data.(float64)
 	asString, _ := arg.data.(string)
 
@@ -89,6 +91,7 @@ func (e *evaluation) evalCall(name string, args []ast.Node) (value, error) {
 // callBuiltin calls a built-in function of expr-lang.
 func callBuiltin(name string, args ...any) (any, error) {
 	f := builtin.Builtins[builtin.Index[name]]
+	// expr-lang implements some functions of one argument in the field Fast, and the others in Func.
 	if f.Fast != nil {
 		return f.Fast(args[0]), nil
 	}
@@ -163,6 +166,7 @@ func (e *evaluation) evalLoop(name string, args []ast.Node) (value, error) {
 		}
 	}
 
+	// A PointerNode is #, the current entry.
 	var body ast.Node = &ast.PointerNode{}
 	if len(args) > 1 {
 		body = args[1]

@@ -1,13 +1,16 @@
-// Package keep decides which images a site may remove under the setting subscribe.keep, which limits the number of
-// images that the site keeps of each repository.
+// Package keep decides which images a site may remove under the setting subscribe.keep, which limits the
+// number of images that the site keeps of each repository.
 //
-// An image stays while it is pinned, live or running, and otherwise until enough newer images can be pulled at the
-// site. The live images are the images of the channels, such as the tag "live", and of the last promoted version.
-// The version before that stays, too: clusters run it until they have deployed the last version, and a rollback
-// returns to it.
+// A promoted tag is either a channel or a version. A channel, such as "live", moves from image to image. A
+// version, such as "v1.2.3", names one build. The live images are the images of the channels, and of the last
+// promoted version.
 //
-// The catalog uses Repository.Spared to decide which records a group needs, so a change of its result needs a new
-// feature level.
+// An image stays while it is pinned, live or running, and otherwise until enough newer images can be pulled at
+// the site. The version before the last one stays, too: clusters run it until they have deployed the last
+// version, and a rollback returns to it.
+//
+// The catalog uses Repository.Spared to decide which records a group needs, so a change of its result needs a
+// new feature level.
 package keep
 
 import (
@@ -25,7 +28,8 @@ type Tag struct {
 	Image string // the digest that the tag points to
 	// Promoted is when the last rollout of the tag started. It is zero if there was none.
 	Promoted time.Time
-	// Released is like Promoted, but only counts rollouts that have reached the group and were not rolled back.
+	// Released is when the last rollout of the tag started that has reached the group and was not rolled back.
+	// It is zero if there was none.
 	Released time.Time
 	// Moved is true if the tag has pointed to another image before.
 	Moved bool
@@ -105,7 +109,8 @@ func (r *Repository) MayGo(image string, hasArrived func(Tag) bool) bool {
 	return false
 }
 
-// Live returns the live tags, assuming that all tags have arrived at the site.
+// Live returns the channels and the versions of the last rollout, assuming that all tags have arrived at the
+// site.
 func (r *Repository) Live() []Tag { return r.releases(1, anyTag) }
 
 // SparedReleases returns the live tags, and the tags of the version to which a rollback returns.
@@ -122,12 +127,13 @@ func (r *Repository) Spared() map[string]bool {
 
 // IsFull reports whether the repository has as many images as the group keeps, or more.
 func (r *Repository) IsFull() bool {
+	// No tag points to the empty digest, so MayGo counts all images as newer.
 	const olderThanAll = ""
 	return r.MayGo(olderThanAll, anyTag)
 }
 
-// releases returns the channels, followed by the versions of the last rollouts. rollouts is the number of
-// rollouts to include. Tags for which isAtSite returns false are skipped, and count toward neither limit.
+// releases returns up to maxChannels channels, followed by the versions of the last rolloutsToInclude
+// rollouts. Tags for which isAtSite returns false are skipped, and count toward neither limit.
 //
 // A promotion to a channel does not replace a version, since some clusters may follow "canary" while others
 // run "v1.2.3".

@@ -49,8 +49,8 @@ func (k Kind) Period(lifetime time.Duration) time.Duration {
 	return period
 }
 
-// Level returns the level of a credential that expires after the duration left. lifetime is its whole period
-// of validity, or 0 if that is unknown.
+// Level returns the level of a credential that expires after the duration remaining. lifetime is its whole
+// period of validity, or 0 if that is unknown.
 func (k Kind) Level(remaining, lifetime time.Duration) Level {
 	switch {
 	case remaining <= 0:
@@ -64,8 +64,8 @@ func (k Kind) Level(remaining, lifetime time.Duration) Level {
 }
 
 // AccountLifetime returns the lifetime of a robot account, given its duration in days according to Harbor, and
-// the time left until it expires. If more time is left than that duration, the duration can't be the lifetime,
-// and AccountLifetime returns 0 for unknown.
+// the time remaining until it expires. If more time remains than that duration, the duration can't be the
+// lifetime, and AccountLifetime returns 0 for unknown.
 func AccountLifetime(days int64, remaining time.Duration) time.Duration {
 	const clockTolerance = time.Hour // The clocks of Harbor and of the agent may differ.
 
@@ -87,8 +87,8 @@ const (
 func Reserve(total int64) int64 { return min(total/10, MaxReserve) }
 
 // Disk returns the level of a disk, given its free and total bytes. In normal operation, images and the spool
-// may fill the disk up to the reserve, and the spool a little further. So that state is only Early. Below
-// MinFree, the disk counts as full.
+// may fill the disk until only the reserve is free, and the spool a little further. So such a disk is only
+// Early, and it is Due with less than half the reserve. Below MinFree, the disk counts as full.
 func Disk(free, total int64) Level {
 	reserve := Reserve(total)
 	switch {

@@ -12,8 +12,13 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// The access table, catalogv1.Access, holds the settings of the fabric. Headquarters signs it and sends it to all
+// groups. After a restore, a group's table may have newer settings than the table of headquarters, so the two are
+// merged, one setting at a time. Each kind of settings is stored differently in the table. This file presents all
+// kinds to the merge in one form: a list of named values.
+
 // These are the names of the kinds of settings in an access table. Tables store these names, and people see
-// them in messages.
+// them in messages. A cutover is the switch of a group from Harbor's replication to fanout.
 const (
 	Groups      = "Group documents"
 	Cutovers    = "Harbor cutovers"
@@ -57,6 +62,7 @@ var kinds = []kind{
 		read:  readGroups,
 		write: writeGroups,
 		mayBeLeftOut: func(t *catalogv1.Access) bool {
+			// A signed table that has Group documents also has a separate signature for them.
 			return t.GetSignature() != nil && len(t.GetSignature().GetGroupConfigs()) == 0
 		},
 	},
@@ -77,7 +83,7 @@ var kinds = []kind{
 
 // isChanged reports whether a person has changed a setting. before and after are its values in two consecutive
 // tables, or nil where it does not exist. Headquarters drops the revoked secrets of pull accounts by itself,
-// which does not count as a change.
+// and then the accounts without a secret. Neither counts as a change.
 func (k kind) isChanged(before, after proto.Message) bool {
 	if k.name != Accounts || before == nil {
 		return !proto.Equal(before, after)
@@ -136,10 +142,12 @@ func writeRoles(t *catalogv1.Access, list []setting) {
 	t.Bindings = roles.Bindings
 	t.Grants = roles.Grants
 	t.AllowSelfApproval = roles.AllowSelfApproval
+	// Decided marks the roles and grants as set, even if there are none.
 	t.Decided = true
 }
 
-// readGroups returns one setting for each Group document, in the order of the table.
+// readGroups returns one setting for each Group document, in the order of the table. It returns nil if the
+// documents can't be decoded.
 func readGroups(t *catalogv1.Access) (list []setting) {
 	all := &catalogv1.GroupConfigs{}
 	if proto.Unmarshal(t.GetGroupConfigs(), all) != nil {
@@ -151,8 +159,9 @@ func readGroups(t *catalogv1.Access) (list []setting) {
 	return list
 }
 
-// writeGroups replaces the Group documents. It drops any approval of removals that was stored with them,
-// because that approval was given for other documents or other tags.
+// writeGroups replaces the Group documents. A person's approval to remove the tags that the documents no
+// longer subscribe to may be stored with them. writeGroups drops it, because it was given for other documents
+// or other tags.
 func writeGroups(t *catalogv1.Access, list []setting) {
 	t.GroupConfigs = marshal(&catalogv1.GroupConfigs{Configs: valuesOf[*catalogv1.GroupConfig](list)})
 }

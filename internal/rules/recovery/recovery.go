@@ -26,20 +26,29 @@ func IsPending(r *catalogv1.Recovery) bool {
 // IsReplaced reports whether a headquarters has learned that a successor has replaced it.
 func IsReplaced(r *catalogv1.Recovery) bool { return r.GetPhase() == catalogv1.Recovery_PHASE_REPLACED }
 
-// IsUnfollowed reports whether a restore is finished, and no group has followed that headquarters yet.
+// IsUnfollowed reports whether a restore is finished, and no group has accepted the restored headquarters as
+// its own yet.
 func IsUnfollowed(r *catalogv1.Recovery) bool {
 	return r.GetPhase() == catalogv1.Recovery_PHASE_UNSPECIFIED && len(r.GetAwaitedGroups()) > 0
 }
 
 // Catalog is the part of a catalog that this package reads. *catalog.Snapshot implements it.
 type Catalog interface {
+	// Position returns the catalog's current epoch and revision.
 	Position() *catalogv1.Position
+	// Ancestors returns the earlier epochs, the oldest first. The position of each is the revision at which
+	// its backup was made.
 	Ancestors() []*catalogv1.Ancestor
 }
 
 // History is an epoch together with its ancestors, which are the epochs from which it was restored. It defines
 // an order for the changes of all these epochs, including the lost changes. A change is identified by its
-// epoch and its revision, in a catalogv1.Decision.
+// epoch and its revision, in a catalogv1.Decision. If the change chose an image for a tag, the Decision also
+// has the digest of that image.
+//
+// For example, epoch A is saved at revision 100, continues to 120, and is then restored as epoch B. A is now
+// an ancestor with the revision 100, and its changes 101 to 120 are lost. They are still earlier than change
+// 101 of B, because epochs are compared before revisions.
 type History struct {
 	Epoch     string
 	Ancestors []*catalogv1.Ancestor // oldest first
@@ -89,7 +98,8 @@ func (h History) IsLost(change *catalogv1.Decision) bool {
 		return true // The change comes from another restore.
 	}
 
-	// An adopted catalog came from a group below headquarters, so it may lack changes of any age.
+	// An ancestor is adopted if the next epoch began with the catalog of a group below headquarters, instead
+	// of a backup. Such a catalog may lack changes of any age.
 	ancestor := h.Ancestors[i]
 	return ancestor.GetAdopted() || change.GetRevision() > ancestor.GetPosition().GetRevision()
 }
@@ -153,6 +163,8 @@ func (h History) KeepsDelivered(delivered *catalogv1.Decision, rec *catalogv1.Re
 		return false
 	}
 
+	// withdrawn is the change that rolled the delivered image back. It is nil, and so the earliest, if there
+	// was none.
 	withdrawn := Find(rec.GetLifecycle().GetWithdrawn(), digest)
 	return h.Compare(h.Decided(rec, wanted), delivered) < 0 && h.Compare(withdrawn, delivered) < 0
 }
@@ -161,7 +173,10 @@ func (h History) KeepsDelivered(delivered *catalogv1.Decision, rec *catalogv1.Re
 // since the restore. Such a rollout does not wait for the image, which may still be on its way back to
 // headquarters, or may be lost for good.
 func (h History) IsSuperseded(rec *catalogv1.Record, digest string) bool {
+	// A rejected candidate is an image that some groups had at the restore, and against which a person has
+	// decided since.
 	predatesRestore := h.IsRestored(rec, digest) || isRejectedCandidate(rec, digest)
+	// Each release of a record assigns an image to some groups. One without a rollout is only a staged push.
 	return predatesRestore && slices.ContainsFunc(rec.GetReleases(), func(release *catalogv1.Release) bool {
 		return release.GetRollout() != "" && !h.IsRestored(rec, release.GetTarget().GetDigest())
 	})

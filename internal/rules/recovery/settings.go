@@ -10,11 +10,17 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// This file decides which of two access tables has the newer version of each setting. An access table holds the
-// settings of the fabric, such as roles, pull accounts and Group documents.
+// This file decides which of two access tables has the newer version of each setting. An access table holds
+// the settings of the fabric. A setting is, for example, one pull account, and all pull accounts together are
+// one kind. Each change of a table raises its version.
 //
-// After a restore, a table stores the origin of each setting: the epoch and the version of the table in which the
-// setting was last decided. The table of a headquarters that was never restored has no origins.
+// After a restore, a table stores the origin of each setting: the epoch and the version of the table in which
+// the setting was last decided. The table of a headquarters that was never restored has no origins.
+//
+// For example, a backup has version 7 of epoch A, and a pull account was added in version 9. After the
+// restore, all settings at headquarters have the origin (A, 7). A group still has version 9, so MergeSettings
+// takes the account from the group's table. But a setting that a person has changed since the restore has an
+// origin in the new epoch, and stays.
 
 // maxOriginBytes limits the encoded size of the origins of one kind. Above this limit, the next change counts
 // as a change of all settings of the kind, so that one origin replaces them all.
@@ -29,8 +35,9 @@ func versionOf(table *catalogv1.Access) *catalogv1.Decision {
 	return &catalogv1.Decision{Epoch: table.GetEpoch(), Revision: table.GetVersion()}
 }
 
-// originsOf returns the origins that a table has for one kind. Origins are not signed, so an origin that is
-// later than the table itself is not trusted. It counts as the beginning of the table's epoch.
+// originsOf returns the origins that a table has for one kind. If it has none, all settings are as new as the
+// table. Origins are not signed, so an origin that is later than the table itself is not trusted. It counts as
+// the beginning of the table's epoch.
 func (h History) originsOf(table *catalogv1.Access, kind string) origins {
 	all := origins{"": versionOf(table)}
 	for _, o := range table.GetOrigins() {
@@ -62,6 +69,7 @@ func (h History) later(x, y *catalogv1.Decision) *catalogv1.Decision {
 func (h History) encodeOrigins(kind string, all origins) (list []*catalogv1.SettingOrigin) {
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		version := all[name]
+		// The empty name stands for the whole kind.
 		if name == "" || h.Compare(version, all[""]) > 0 {
 			list = append(list, &catalogv1.SettingOrigin{
 				Kind:    kind,
@@ -151,10 +159,10 @@ func compareOrigins(x, y *catalogv1.SettingOrigin) int {
 }
 
 // MergeSettings returns a copy of table, which is from a restored headquarters, with the settings that are
-// newer in other. The copy has the hashes of pull secrets from both tables, and the kinds that have changed
-// are added to its field Merged.
+// newer in other. The copy takes the hashes that its pull secrets need from both tables, and the kinds that
+// have changed are added to its field Merged.
 //
-// MergeSettings returns table itself if the two tables can't be compared.
+// MergeSettings returns table itself if it has no origins, or if the two tables are not related by a restore.
 func (h History) MergeSettings(table, other *catalogv1.Access) *catalogv1.Access {
 	if len(table.GetOrigins()) == 0 || !h.isRelated(table, other) {
 		return table
@@ -170,6 +178,7 @@ func (h History) MergeSettings(table, other *catalogv1.Access) *catalogv1.Access
 			otherOrigins = nil // Without origins, no setting of other is newer.
 		}
 		isNewer := func(name string) bool {
+			// A setting is as new as its own origin, or as that of the whole kind, which has the empty name.
 			otherOrigin := h.later(otherOrigins[name], otherOrigins[""])
 			ownOrigin := h.later(ownOrigins[name], ownOrigins[""])
 			return h.Compare(otherOrigin, ownOrigin) > 0
@@ -181,8 +190,8 @@ func (h History) MergeSettings(table, other *catalogv1.Access) *catalogv1.Access
 		if !slices.EqualFunc(ownSettings, mergedSettings, setting.equal) {
 			k.write(merged, mergedSettings)
 			merged.Merged = append(merged.Merged, k.name)
-			// A table that has only grants is administered by their author, so the author is copied with the
-			// roles.
+			// If a table has grants but gives nobody a role, the user in ChangedBy administers it. So that
+			// user is copied with the roles.
 			if k.name == Roles {
 				merged.ChangedBy = other.GetChangedBy()
 			}

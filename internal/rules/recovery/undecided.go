@@ -9,9 +9,13 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A tag is undecided if, after a restore, headquarters can't determine one image for all groups. Its record then
-// has a release for each candidate image. The release lists the groups that are known to serve that image. To older
-// agents, these releases look like the releases of an aborted rollout.
+// A tag is undecided if, after a restore, headquarters can't determine one image for all groups. For example,
+// a rollout that the backup lacks had moved app/web:live in hq/gd, but not in the other groups. The images
+// that groups are known to serve are the candidates, and a person must choose among them.
+//
+// A release, here, is an entry of a record that assigns one image to a list of groups. It is normally made by
+// a rollout, and has its ID. The record of an undecided tag has a release for each candidate, which lists the
+// groups that serve that image. To older agents, these releases look like the releases of an aborted rollout.
 
 // CandidatePrefix is the prefix of the rollout ID in the release of a candidate. No rollout with such an ID
 // exists.
@@ -36,6 +40,7 @@ func IsUndecided(rec *catalogv1.Record) bool { return IsCandidate(LastRollout(re
 // as a rollout.
 func LastRollout(rec *catalogv1.Record) *catalogv1.Release {
 	for _, release := range slices.Backward(rec.GetReleases()) {
+		// A release without a rollout is only a staged push.
 		if release.GetRollout() != "" {
 			return release
 		}
@@ -65,16 +70,18 @@ func IsUnknownAt(rec *catalogv1.Record, group string) bool {
 	return first >= 0 && !slices.ContainsFunc(rec.GetReleases()[first:], namesGroup)
 }
 
-// KeepsServed reports whether a site of a group keeps the digest served for a tag, although rec assigns the
-// digest wanted to it. It does so if the group's image is unknown at headquarters, and wanted only comes from
-// the backup.
+// KeepsServed reports whether a site of a group keeps the image that it serves for a tag, although rec assigns
+// another one to it. served and wanted are the digests of the two, and wanted is empty if the tag should not
+// exist. The site keeps its image if headquarters does not know which image the group serves, and wanted only
+// comes from the backup.
 func (h History) KeepsServed(rec *catalogv1.Record, group, served, wanted string) bool {
 	if !IsUnknownAt(rec, group) || served == wanted || !h.IsRestored(rec, wanted) {
 		return false
 	}
 
-	// If the served image was rolled back, the site gives it up, provided that the rollback removes the tag or
-	// returns to an image that some group still had. Any other image may itself have been rolled back.
+	// If the served image was withdrawn by a rollback, the site gives it up, provided that the rollback
+	// removes the tag or returns to an image that some group still had. Any other image may itself have been
+	// rolled back.
 	mayGoBack := wanted == "" || hasCandidate(rec, wanted)
 	return !mayGoBack || Find(rec.GetLifecycle().GetWithdrawn(), served) == nil
 }

@@ -51,7 +51,8 @@ type Image struct {
 
 	// Workload is the name of the workload. It is empty if the reporter does not name workloads.
 	Workload string
-	Role     catalogv1.WorkloadRole
+	// Role is how the workload uses the image, such as Service or Job.
+	Role catalogv1.WorkloadRole
 	// Hook is true for a Job that Helm or Argo CD runs as a step of an installation.
 	Hook bool
 	// LastLoss is when the workload last lost a pod through a failure of its own.
@@ -65,8 +66,8 @@ type Image struct {
 func IsTemplate(role catalogv1.WorkloadRole) bool { return role == Scheduled || role == Stopped }
 
 // mayHaveFailedEarlier reports whether the entry has a failure that may be older than a release. That is
-// possible if the workload has ended, or if its digest is unknown. Since then records when the failure was
-// first reported.
+// possible if the workload is stopped or a Job, or if its digest is unknown. For such an entry, the field
+// Since is the revision at which the failure was first reported.
 func (im Image) mayHaveFailedEarlier() bool {
 	if im.Role == Stopped {
 		return im.State != Healthy

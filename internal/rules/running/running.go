@@ -59,8 +59,9 @@ func Compare(a, b *catalogv1.Running) int {
 	return cmp.Compare(slices.Index(worstFirst, a.GetState()), slices.Index(worstFirst, b.GetState()))
 }
 
-// Worst combines two results. It returns the worse one, with the sums of their pod counts, the later LastLoss,
-// and the workloads in WithoutTag of both. If one result is nil, it returns the other. It modifies neither.
+// Worst combines two results. It returns the worse one, with the sums of their pod counts, the later of the
+// times at which they last lost a pod, and up to MaxWithoutTag workloads from WithoutTag of both. If one
+// result is nil, it returns the other. It modifies neither.
 func Worst(a, b *catalogv1.Running) *catalogv1.Running {
 	if a == nil || b == nil {
 		return cmp.Or(a, b)

@@ -11,13 +11,16 @@ import (
 // package.
 const phaseRunning, phaseSucceeded = "running", "succeeded"
 
-// SoakIsStopped reports whether the clock of the open wave's soak is stopped. The soak is the time that a
+// SoakIsStopped reports whether the clock of the current wave's soak is stopped. The soak is the time that a
 // rollout waits after a wave.
 //
-// The clock stops if no group that tests the release answers, or if the wave awaits health and one of its
-// groups is not healthy now. If each group has its own soak, the soaks of the other groups continue meanwhile.
+// The clock stops if the wave waits for a group that can't get the release now, or if the wave awaits health
+// and one of its groups is not healthy now. If each group has its own soak, the soaks of the other groups
+// continue meanwhile.
 func SoakIsStopped(r *catalogv1.Rollout) bool {
 	return slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
+		// In a wave that awaits health, a group has the phase "running" while the release is not healthy
+		// there.
 		notHealthy := AwaitsHealth(r, g) && g.GetPhase() == phaseRunning
 		stopsSoak := g.GetAwaited() || notHealthy
 		return g.GetWave() == r.GetWave() && stopsSoak
@@ -49,11 +52,13 @@ func SoakLeft(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) time.Duration {
 // Untested returns the refs of a rollout that have passed the first wave that awaits health, although no group
 // of that wave ran them.
 func Untested(r *catalogv1.Rollout) (refs []string) {
+	// Only a wave that awaits health has SoaksByGroup, and records what it has tested.
 	first := slices.IndexFunc(r.GetWaves(), (*catalogv1.RolloutWave).GetSoaksByGroup)
 	if first < 0 || r.Waves[first].Phase != phaseSucceeded {
 		return nil
 	}
 
+	// An item is one ref of the rollout. SupersededBy is set if a later rollout has taken the ref over.
 	for i, item := range r.Items {
 		if item.SupersededBy == "" && !slices.Contains(r.Waves[first].Tested, uint32(i)) {
 			refs = append(refs, item.Repository+":"+item.Tag)

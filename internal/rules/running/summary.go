@@ -8,6 +8,14 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// This file answers one question for a group: have the right workloads moved to a release, and are they healthy?
+// The image in question is the Subject. Summarize returns one state for all clusters, on which a rollout acts.
+// Details returns the state of each image at each cluster, for people.
+//
+// For example, a release moves app/web:live from image A to image B. The state is NotDeployed while a Deployment
+// still has A. Then it is the state that the cluster reports for B: Starting, Healthy or Failing. A workload that
+// has had another image C since before the release is ignored.
+
 // Cluster is the latest report of one cluster, as its group has received it. A cluster is a place that runs
 // images, such as a Kubernetes cluster. A workload, such as a Deployment, has moved to a release once it uses
 // the release's image.
@@ -15,7 +23,8 @@ type Cluster struct {
 	Name string
 	// Images has the entries of the report by image. Their state is Unknown if the report has expired.
 	Images []Image
-	// Workloads has the same information by workload. It is empty if the reporter does not name workloads.
+	// Workloads has the entries of the report by workload and image. It is empty if the reporter does not name
+	// workloads.
 	Workloads []Image
 	// CatalogDigest returns the digest that the catalog assigned to a ref for this group when the report
 	// arrived. It returns "" if the ref had no digest.
@@ -39,8 +48,9 @@ type Subject struct {
 	// RolledBack is true if the image should no longer run.
 	RolledBack bool
 
-	// ReleasedRevision is the first catalog revision that assigned the image to the group. If it is 0,
-	// Summarize reads the entries by image, and does not distinguish workloads.
+	// ReleasedRevision is the first catalog revision that assigned the image to the group. It is compared with
+	// Image.Since, to find out whether a workload had its image before the release. If it is 0, Summarize
+	// reads the entries by image, and does not distinguish workloads.
 	ReleasedRevision uint64
 	// Replaced are the images that the release replaces. The workloads that have them must move to the
 	// release. For a first release it is empty, and all workloads of the repository must move.
@@ -61,6 +71,8 @@ func (c Cluster) digestOf(entry Image, subject Subject) (digest string, isReleva
 	inRepository := hasRepositoryName || slices.Contains(subject.OtherDigests, digest)
 
 	if inRepository && !slices.Contains(subject.Digests, digest) {
+		// tagDigest is the image that the entry's tag should have. If the catalog has none for the tag from
+		// which the subject was promoted, that tag stands for the subject.
 		tagDigest := c.CatalogDigest(subject.Repository, entry.Tag)
 		if tagDigest == "" && entry.Tag == subject.SourceTag {
 			tagDigest = subject.Digest
@@ -109,7 +121,7 @@ func (c Cluster) statesByDigest(subject Subject) map[string]*catalogv1.Running {
 // returns nil if no cluster uses the subject's repository. After a rollback, it returns nil if no cluster
 // still uses the subject.
 func Summarize(clusters []Cluster, subject Subject) (combined *catalogv1.Running) {
-	// If the ref points to the rolled-back image again, that image may run.
+	// If the ref points to the rolled-back image again, that image may run. Digests then omits it.
 	releasedAgain := subject.RolledBack && !slices.Contains(subject.Digests, subject.Digest)
 	if releasedAgain {
 		return nil
@@ -130,8 +142,9 @@ func Summarize(clusters []Cluster, subject Subject) (combined *catalogv1.Running
 }
 
 // releaseState returns the state of a release at the cluster. It is the worst state among the workloads that
-// run the release, and the workloads that must still move to it. It returns nil if the cluster does not use
-// the repository.
+// run the release, and the workloads that must still move to it. It is Unused if there are no such workloads,
+// and Unknown if the report has expired or is older than the release. It returns nil if the cluster does not
+// use the repository.
 func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Running {
 	// services and jobs combine the workloads that run the release, and unmoved is the first one that must still move.
 	var services, jobs, unmoved *catalogv1.Running
@@ -141,7 +154,8 @@ func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Runni
 
 	for _, entry := range entries {
 		digest, isRelevant := c.digestOf(entry, subject)
-		// A successful hook of a first release proves nothing, since the service may never be installed.
+		// A hook is a Job that Helm or Argo CD runs during an installation. A successful hook of a first
+		// release proves nothing, since the service may never be installed.
 		precedesFirstService := entry.Hook && entry.State == Healthy && len(subject.Replaced) == 0
 		if !isRelevant || precedesFirstService {
 			continue
@@ -152,6 +166,7 @@ func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Runni
 		hasService = hasService || entry.Role == Service || entry.Role == Stopped
 
 		state := c.stateOf(entry, subject.Digest)
+		// A template only names the image and does not run it, as in a CronJob.
 		isTemplate := IsTemplate(entry.Role)
 		failedBefore := entry.mayHaveFailedEarlier() && entry.Since < subject.ReleasedRevision
 		switch {
@@ -202,6 +217,7 @@ func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Runni
 func (s Subject) mustMove(entry Image, digest string) bool {
 	runsImage := func(image string) bool { return s.Same(digest, image) }
 	switch {
+	// Only a service and the template of a CronJob have to move.
 	case entry.Role != Service && entry.Role != Scheduled:
 		return false
 	case slices.ContainsFunc(s.Replaced, runsImage):

@@ -7,9 +7,12 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Remember tracks since which catalog revision each workload has had its image. It sets Since in the entries
-// of a report, and returns the sorted list that the group stores for the next report. stored is the list from
-// the previous report, and revision is the current revision of the group's catalog.
+// Remember tracks since which catalog revision each workload has had its image. That shows later, without any
+// clock, whether the workload had the image before a release.
+//
+// It sets Since in the entries of a report, and returns the sorted list that the group stores for the next
+// report. stored is the list from the previous report, and revision is the current revision of the group's
+// catalog.
 func Remember(stored []*catalogv1.ClusterWorkload, entries []Image, revision uint64) (next []*catalogv1.ClusterWorkload) {
 	byName := map[string][]*catalogv1.ClusterWorkload{}
 	for _, workload := range stored {
@@ -17,6 +20,8 @@ func Remember(stored []*catalogv1.ClusterWorkload, entries []Image, revision uin
 	}
 
 	for i, entry := range entries {
+		// Failing marks a failure that needs a date, such as that of a Job. When it changes, the stored entry
+		// no longer matches, so Since becomes the revision at which the failure was first reported.
 		workload := &catalogv1.ClusterWorkload{
 			Name:       entry.Workload,
 			Repository: entry.Repository,

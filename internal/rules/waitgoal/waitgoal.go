@@ -28,6 +28,7 @@ func Check(goal *adminv1.WaitGoal) error {
 
 	numPatterns := 0
 	for _, p := range goal.GetGroups() {
+		// The path of headquarters is not known here, so it is empty.
 		if err := pattern.Groups("").Check(p); err != nil {
 			return err
 		}
@@ -66,6 +67,7 @@ func Evaluate(goal *adminv1.WaitGoal, sites []*adminv1.SiteRef) (result Result) 
 	var awaitedGroups []string // the group of each awaited site
 	for _, site := range sites {
 		state := states.Of(site)
+		// GetHeld is the digest of the staged image that waits at the site.
 		if goal.GetStaged() && state == states.Held && site.GetHeld() != "" {
 			state = states.Delivered
 		}
@@ -107,6 +109,7 @@ func (r *Result) add(s *adminv1.SiteRef, state states.Ref) {
 		return
 	}
 	r.Missing = append(r.Missing, s)
+	// A site leaves a ref alone if it waits for a person or a rollout, for example after drift.
 	if !state.IsLeftAlone() && !s.GetOffline() {
 		r.active++
 	}

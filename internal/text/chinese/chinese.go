@@ -52,8 +52,8 @@ func Load(page fs.FS) (*Table, error) {
 	return t, nil
 }
 
-// Text translates a sentence. Quotes are not translated, and neither is a sentence with an unknown ID, which
-// may come from a newer agent.
+// Text translates a sentence and its arguments. A quote, which wraps a text such as an error, is not
+// translated. Neither is a sentence with an unknown ID, which may come from a newer agent.
 func (t *Table) Text(s *sentence.Sentence) string {
 	format, known := t.sentences[s.GetId()]
 	args := map[string]string{}
@@ -64,6 +64,7 @@ func (t *Table) Text(s *sentence.Sentence) string {
 	first := args["0"]
 	switch {
 	case s.GetId() == "state":
+		// The only argument is the name of a state or a phase, which is looked up as a single word.
 		return cmp.Or(t.words["state."+first], t.words["needs."+first], first)
 	case !known:
 		return cmp.Or(s.GetText(), first)

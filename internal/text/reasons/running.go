@@ -22,8 +22,8 @@ func TooManyQuestions() *sentence.Sentence {
 	return sentence.New("running-limited", "too many groups were asked just now; try again in a few seconds")
 }
 
-// NotAsked converts the text of one of the three reasons above back to its sentence. It returns any other text
-// as a quote.
+// NotAsked converts the text of GroupUnreachable, GroupLate or TooManyQuestions back to its sentence. It
+// returns any other text as a quote, which is not translated.
 func NotAsked(text string) *sentence.Sentence {
 	return sentence.Of(text, GroupUnreachable(), GroupLate(), TooManyQuestions())
 }
@@ -51,6 +51,7 @@ func Running(r *catalogv1.Running) *sentence.Sentence {
 	if r.GetCluster() != "" && r.GetState() != running.Healthy {
 		s = sentence.New("running-in", "%s in cluster %s", s, r.GetCluster())
 	}
+	// Repository is set only if the cluster runs another image of it in place of the release.
 	if r.GetRepository() != "" {
 		s = sentence.New("running-other", "%s, which runs another image of %s", s, r.GetRepository())
 	}

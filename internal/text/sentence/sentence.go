@@ -87,8 +87,9 @@ func Of(text string, candidates ...*Sentence) *Sentence {
 	return Quote(text)
 }
 
-// Stored returns the sentence for a text that a rollout has stored, together with its translatable form t. t
-// is nil if the text was stored before feature level 11.
+// Stored returns the sentence for a text that a rollout has stored. t is the translatable form that was stored
+// with it, or nil if there is none, as before feature level 11. The result is a quote unless t matches the
+// text.
 func Stored(text string, t *storedtext.Text) *Sentence { return Of(text, fromStored(t)) }
 
 func fromStored(t *storedtext.Text) *Sentence {

@@ -87,8 +87,8 @@ func wrappedErrors(err error) []error {
 	return nil
 }
 
-// describeKnown describes err in plain words. It returns false if err itself is not a known error or of a
-// known type. The errors that err wraps are described only if its type is merely a wrapper.
+// describeKnown describes err in plain words. It returns false unless err itself is a known error or has a
+// known type. It does not search the errors that err wraps for a known one, which describe does.
 func describeKnown(err error) (string, bool) {
 	switch err {
 	case context.Canceled:

@@ -81,6 +81,7 @@ func (compressor) Compress(w io.Writer) (io.WriteCloser, error) { return &messag
 // KiB, and gRPC stops reading at its maximum message size.
 func (compressor) Decompress(r io.Reader) (io.Reader, error) {
 	in := bufio.NewReader(r)
+	// A message without the marker was sent uncompressed.
 	if first, err := in.Peek(1); err != nil || first[0] != compressedMarker {
 		return in, nil //nolint:nilerr // the message is empty
 	}

@@ -69,6 +69,11 @@ type state struct {
 }
 
 // groupAbove holds the addresses of the parent, or of the fallback parent.
+//
+// A member can have two addresses: the one that it advertises, and a configured one that leads to it. For
+// example, a site is configured with gateway:7443, and the agent that answers there advertises 10.0.0.5:7443.
+// The route to that member, which is the address that the site dials, is then gateway:7443. The route to any
+// other member is its advertised address.
 type groupAbove struct {
 	// Configured has the addresses from the configuration file, under which the other fields were learned.
 	Configured []string `json:"configured,omitempty"`
@@ -76,13 +81,14 @@ type groupAbove struct {
 	Group string `json:"group,omitempty"`
 	// Members has the addresses that the group's members advertise.
 	Members []string `json:"members,omitempty"`
-	// Departed has the addresses that were most recently removed from Members. They are kept because a
-	// headquarters that was replaced may come back at one of them.
+	// Departed has the addresses of former members, the most recent first, and the addresses of an earlier
+	// configuration. They are kept because a headquarters that was replaced may come back at one of them.
 	Departed []string `json:"departed,omitempty"`
 	// LeadsTo maps a configured address, which may belong to a gateway, to the address that the agent behind
 	// it advertises.
 	LeadsTo map[string]string `json:"leadsTo,omitempty"`
-	// Enabled is true if Members is used even though no address is configured.
+	// Enabled is true if the site dials the learned members even though no address is configured. Only the
+	// fallback parent has it, from EnableFallback.
 	Enabled bool `json:"enabled,omitempty"`
 }
 
@@ -99,8 +105,8 @@ func Open(path string, cfg Config) *Book {
 	}
 
 	if !slices.Equal(loaded.Parent.Configured, cfg.Parents) {
-		// After a takeover, a person may configure the new headquarters as the parent. The old addresses are kept,
-		// because the old headquarters must be notified if it comes back.
+		// A person may configure a standby that has become headquarters as the new parent. The old addresses
+		// are kept, because the old headquarters must be notified if it comes back.
 		departed := slices.Concat(loaded.Parent.Configured, loaded.Parent.Departed)
 		loaded.Parent = groupAbove{
 			Configured: cfg.Parents,
@@ -246,7 +252,8 @@ type Addresses struct {
 	Group string
 	// Advertised has the addresses of all members as they advertise them.
 	Advertised []string
-	// Routes has the addresses of the same members as this site dials them.
+	// Routes has the addresses of all members as this site dials them: a configured address that leads to the
+	// member, or else the advertised one.
 	Routes []string
 }
 
@@ -268,6 +275,7 @@ func (b *Book) Addresses(role Role) Addresses {
 	}
 
 	for _, addr := range above.Configured {
+		// A configured address is former if the agent that it is known to lead to is no longer a member.
 		wasMember := above.LeadsTo[addr] != "" && len(above.Members) > 0
 		isMember := slices.Contains(above.Members, above.LeadsTo[addr]) || slices.Contains(above.Members, addr)
 		if wasMember && !isMember {

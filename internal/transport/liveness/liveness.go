@@ -76,8 +76,9 @@ func (l listener) Accept() (net.Conn, error) {
 	return Conn(c), nil
 }
 
-// LastProgress returns when data last arrived on the connection of a gRPC stream, given the stream's context.
-// It returns the zero time if that is unknown.
+// LastProgress returns when the connection of a gRPC stream last made progress, which means that another
+// progressBytes had arrived. stream is the stream's context. It returns the zero time if there was no progress
+// yet, or if the connection is not from Conn or Listener.
 func LastProgress(stream context.Context) time.Time {
 	p, ok := peer.FromContext(stream)
 	if !ok {

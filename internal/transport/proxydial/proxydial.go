@@ -80,6 +80,7 @@ func (d *Dialer) Connect(ctx context.Context, addr string) (net.Conn, error) {
 // one fails. The proxy gets the unresolved host name, since only the proxy may be able to resolve it.
 func (d *Dialer) dialByBestRoute(ctx context.Context, addr string) (net.Conn, error) {
 	if d.proxy == nil {
+		// There is no proxy to fall back to, so the route is not remembered.
 		return d.dial(ctx, "tcp", addr)
 	}
 	proxy, err := d.proxy(&http.Request{URL: &url.URL{Scheme: "https", Host: addr}})
