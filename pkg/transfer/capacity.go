@@ -58,9 +58,9 @@ func (s *scheduler) measure(current *sample, n int64, isLast bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	now := span{time.Now(), s.pacer.arrivedBytes}
+	spanFromNow := span{time.Now(), s.pacer.arrivedBytes}
 	if current.whole.began.IsZero() {
-		*current = sample{whole: now, step: now}
+		*current = sample{whole: spanFromNow, step: spanFromNow}
 		return
 	}
 
@@ -69,7 +69,7 @@ func (s *scheduler) measure(current *sample, n int64, isLast bool) {
 	if time.Since(current.step.began) >= steadyAfter/4 {
 		current.earlierRate = current.recentRate
 		current.recentRate = current.step.rate(s.pacer.arrivedBytes)
-		current.step = now
+		current.step = spanFromNow
 	}
 
 	took := time.Since(current.whole.began)
@@ -112,7 +112,7 @@ func (s *scheduler) measure(current *sample, n int64, isLast bool) {
 
 	if isUsable {
 		s.measuredRate = int64(perSecond)
-		s.measuredAt = now.began
+		s.measuredAt = spanFromNow.began
 	}
 }
 

@@ -210,13 +210,13 @@ var (
 // turnRequest describes a request for size bytes at the offset off to the scheduler.
 func (d *download) turnRequest(off, size int64) turnRequest {
 	return turnRequest{
-		rank:      d.flight.rank,
-		off:       off,
-		size:      size,
-		left:      d.flight.bytesLeft,
-		divisible: true,
-		budgeted:  d.src.Upstream,
-		paced:     d.src.Upstream,
+		rank:         d.flight.rank,
+		off:          off,
+		size:         size,
+		missingBytes: d.flight.bytesLeft,
+		divisible:    true,
+		budgeted:     d.src.Upstream,
+		paced:        d.src.Upstream,
 	}
 }
 
@@ -522,7 +522,7 @@ func (d *download) handleMessage(state *streamState, msg *piece) error {
 	msg.free()
 
 	if kept := fl.assembler.keptUpTo(state.pos) - before; kept > 0 {
-		fl.have.Add(kept)
+		fl.arrivedBytes.Add(kept)
 		fl.mu.Lock()
 		fl.bytesBySource[d.src] += kept
 		fl.mu.Unlock()

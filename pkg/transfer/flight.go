@@ -68,7 +68,7 @@ func (h *Flight) Wait(ctx context.Context) error {
 }
 
 // Progress returns how many bytes of the blob have arrived, and its size.
-func (h *Flight) Progress() (have, size int64) { return h.flight.have.Load(), h.flight.size }
+func (h *Flight) Progress() (have, size int64) { return h.flight.arrivedBytes.Load(), h.flight.size }
 
 // Gave returns how many bytes of the blob each site has sent so far. Bytes that were already in the spool are
 // not counted.
@@ -91,7 +91,7 @@ func (h *Flight) Upstream() bool { return h.flight.upstream.Load() }
 // A flight sets fromMember before it asks a member. So if members ask each other in a circle, the last member
 // finds a flight with that mark, and is refused.
 func (h *Flight) memberMayFollow() bool {
-	return !h.flight.fromMember.Load() || h.flight.have.Load() == h.flight.size
+	return !h.flight.fromMember.Load() || h.flight.arrivedBytes.Load() == h.flight.size
 }
 
 // Release releases the handle. Releasing the last handle cancels a running flight, whose pieces are kept, and

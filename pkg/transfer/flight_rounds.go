@@ -26,7 +26,7 @@ const (
 func (fl *flight) runRounds() error {
 	idle := 0
 	for round := 0; ; round++ {
-		before := fl.have.Load()
+		before := fl.arrivedBytes.Load()
 		err := fl.runRound(fl.request(round))
 		if err == nil {
 			return nil
@@ -57,14 +57,14 @@ func (fl *flight) runRounds() error {
 			if !fl.hasStarted() {
 				return errNothingYet
 			}
-			if err := fl.waitLater(); err != nil {
+			if err := fl.waitToAskAgain(); err != nil {
 				return err
 			}
 			continue
 		}
 
 		wait := progressPause
-		if fl.have.Load() <= before {
+		if fl.arrivedBytes.Load() <= before {
 			wait = min(firstRoundPause<<min(idle, 8), maxRoundPause)
 			idle++
 		} else {

@@ -31,9 +31,9 @@ type flight struct {
 
 	ctx    context.Context
 	cancel context.CancelCauseFunc
-	// failed ends when the flight fails, with the error as its cause. It does not end when the flight succeeds.
-	failed context.Context
-	fail   context.CancelCauseFunc
+	// failureCtx ends when the flight fails, with the error as its cause. It does not end when the flight succeeds.
+	failureCtx context.Context
+	fail       context.CancelCauseFunc
 
 	started      chan struct{} // closed when content has begun to arrive
 	markStarted  func()        // closes started; it may be called repeatedly
@@ -41,7 +41,7 @@ type flight struct {
 	unregistered chan struct{} // closed when others may start a flight of the same blob
 	yieldRequest chan struct{} // has a value while another flight asks for this flight's space: see yield.go
 
-	have         atomic.Int64 // the bytes of the blob that have arrived
+	arrivedBytes atomic.Int64 // the bytes of the blob that have arrived
 	meter        meter
 	upstream     atomic.Bool // content is arriving from outside the group
 	fromMember   atomic.Bool // a member of the group is being asked, or has answered that it will have the blob later
@@ -64,11 +64,11 @@ type flight struct {
 	ending           bool      // the flight will fail, so a new caller starts another flight after it
 	reqs             []Request // the distinct requests of the holders; it is never empty
 	holdersByRequest map[Request]int
-	// remoteRank has the highest priority with which another site has waited for the flight lately, at remoteRankAt. Its
+	// remotePriority has the highest priority with which another site has waited for the flight lately, at remotePriorityAt. Its
 	// Left is LastInClass.
-	remoteRank   Rank
-	remoteRankAt time.Time
-	waitingRanks []Rank // the ranks of the requests with which other sites wait now
+	remotePriority   Rank
+	remotePriorityAt time.Time
+	waitingRanks     []Rank // the ranks of the requests with which other sites wait now
 
 	// mu guards the following fields.
 	mu            sync.Mutex
@@ -97,7 +97,7 @@ type content interface {
 func (fl *flight) claim() claim { return claim{fl.digest, fl.size} }
 
 // bytesLeft returns how many bytes have not arrived yet.
-func (fl *flight) bytesLeft() int64 { return fl.size - fl.have.Load() }
+func (fl *flight) bytesLeft() int64 { return fl.size - fl.arrivedBytes.Load() }
 
 // newFlight returns a flight that has not been launched. It takes over the unfinished pieces of an earlier
 // flight of the blob. The caller holds Fetcher.mu.
@@ -124,7 +124,7 @@ func newFlight(f *Fetcher, req Request) *flight {
 	delete(f.unfinished, fl.claim())
 
 	fl.ctx, fl.cancel = context.WithCancelCause(f.ctx)
-	fl.failed, fl.fail = context.WithCancelCause(context.Background())
+	fl.failureCtx, fl.fail = context.WithCancelCause(context.Background())
 	fl.markStarted = sync.OnceFunc(func() { close(fl.started) })
 	return fl
 }
@@ -186,16 +186,16 @@ func (fl *flight) unregister() {
 
 // failure returns why the flight has failed, or nil if it has not.
 func (fl *flight) failure() error {
-	if fl.failed.Err() == nil {
+	if fl.failureCtx.Err() == nil {
 		return nil
 	}
-	return context.Cause(fl.failed)
+	return context.Cause(fl.failureCtx)
 }
 
 // untilFailure derives a context that also ends when the flight fails.
 func (fl *flight) untilFailure(ctx context.Context) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(fl.failed, func() { cancel(fl.failure()) })
+	stop := context.AfterFunc(fl.failureCtx, func() { cancel(fl.failure()) })
 	return ctx, func() {
 		stop()
 		cancel(nil)
@@ -208,7 +208,7 @@ func (fl *flight) progress() Progress {
 	return Progress{
 		Digest:    fl.digest,
 		Size:      fl.size,
-		Have:      fl.have.Load(),
+		Have:      fl.arrivedBytes.Load(),
 		Source:    fl.source,
 		Since:     fl.createdAt,
 		Rate:      fl.meter.value(),
@@ -224,7 +224,7 @@ func (fl *flight) run() {
 	err := fl.fetch()
 
 	fl.mu.Lock()
-	unfinished := fl.content
+	openContent := fl.content
 	fl.content = nil
 	fl.mu.Unlock()
 
@@ -234,9 +234,9 @@ func (fl *flight) run() {
 	if err != nil {
 		fl.unpin() // otherwise an ingest that received nothing would be kept
 	}
-	if unfinished != nil {
+	if openContent != nil {
 		// Close the ingest before the flight leaves the map, so that the next flight can write to it.
-		if cerr := unfinished.Close(); cerr != nil {
+		if cerr := openContent.Close(); cerr != nil {
 			fl.fetcher.log.Warn("saving a fetch's progress", "digest", fl.digest, "error", cerr)
 		}
 	}
@@ -244,7 +244,7 @@ func (fl *flight) run() {
 	result := "done"
 	switch {
 	case err == nil:
-		fl.have.Store(fl.size)
+		fl.arrivedBytes.Store(fl.size)
 		fl.fetcher.metrics.duration.Observe(time.Since(fl.createdAt).Seconds())
 		fl.fetcher.noteCommitted(fl.digest)
 	case errors.Is(err, ErrReleased), errors.Is(err, ErrClosed), SpoolTooSmall(err), errors.Is(err, ErrLater):
@@ -289,7 +289,7 @@ func (fl *flight) fetch() error {
 		switch {
 		case errors.Is(err, errNothingYet):
 			fl.closeEmpty()
-			err = fl.waitLater()
+			err = fl.waitToAskAgain()
 		case errors.Is(err, errYielded):
 			fl.closeEmpty()
 			err = fl.pause(yieldPause)
@@ -305,8 +305,8 @@ func (fl *flight) fetch() error {
 // errNothingYet ends an attempt in which nothing has arrived, because a source will have the blob later.
 var errNothingYet = errors.New("nothing has come yet")
 
-// waitLater waits before the flight again asks sources that returned ErrLater.
-func (fl *flight) waitLater() error {
+// waitToAskAgain waits before the flight again asks sources that returned ErrLater.
+func (fl *flight) waitToAskAgain() error {
 	fl.awaitsSource.Store(true)
 	defer fl.awaitsSource.Store(false)
 	return fl.pause(laterPause)
@@ -319,7 +319,7 @@ func (fl *flight) attempt() error {
 		if err := fl.openWindow(); err != nil {
 			return err
 		}
-	} else if whole, err := fl.openCommitted(); whole || err != nil {
+	} else if whole, err := fl.pinIfCommitted(); whole || err != nil {
 		return err
 	}
 

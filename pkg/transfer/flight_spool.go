@@ -71,9 +71,9 @@ func (fl *flight) closeEmpty() {
 	}
 }
 
-// openCommitted reports whether the blob is already committed in the spool. If it is, the flight pins it and
+// pinIfCommitted reports whether the blob is already committed in the spool. If it is, the flight pins it and
 // is complete.
-func (fl *flight) openCommitted() (bool, error) {
+func (fl *flight) pinIfCommitted() (bool, error) {
 	spool := fl.fetcher.cfg.Spool
 	st, err := spool.Stat(fl.digest)
 	isIncomplete := err == nil && !st.Committed
@@ -105,7 +105,7 @@ func (fl *flight) openCommitted() (bool, error) {
 		return false, &sizeError{digest: fl.digest, actual: reader.Size(), requested: fl.size}
 	}
 	fl.setContent(nil, reader)
-	fl.have.Store(fl.size)
+	fl.arrivedBytes.Store(fl.size)
 	fl.markStarted()
 	return true, nil
 }
@@ -140,7 +140,7 @@ func (fl *flight) openIngest() (whole bool, err error) {
 			fl.countPresent()
 			return false, nil
 		case errors.Is(err, store.ErrExists):
-			if whole, err := fl.openCommitted(); whole || err != nil {
+			if whole, err := fl.pinIfCommitted(); whole || err != nil {
 				return whole, err
 			}
 		case errors.Is(err, store.ErrSizeMismatch):
@@ -172,7 +172,7 @@ func (fl *flight) countPresent() {
 	for _, r := range fl.assembler.missing(fl.content) {
 		have -= r.Len
 	}
-	fl.have.Store(have)
+	fl.arrivedBytes.Store(have)
 }
 
 // openIngest tries again up to busyTries times, each time after busyPause.

@@ -127,7 +127,7 @@ func (s *Server) readThrough(ctx context.Context, req *transferv1.FetchRequest, 
 		ctx, stop = s.whileMemberMayFollow(ctx, req.GetDigest())
 		defer stop()
 	}
-	ctx, stop := s.untilLater(ctx, req.GetDigest())
+	ctx, stop := s.untilFlightAwaitsSource(ctx, req.GetDigest())
 	defer stop()
 
 	handle, err := s.cfg.ReadThrough(ctx, req)
@@ -153,9 +153,9 @@ func (s *Server) readThrough(ctx context.Context, req *transferv1.FetchRequest, 
 	return s.fromFlight(ctx, handle, req)
 }
 
-// untilLater derives a context that ends with ErrLater when the flight of the digest waits for a source to
+// untilFlightAwaitsSource derives a context that ends with ErrLater when the flight of the digest waits for a source to
 // have the complete blob.
-func (s *Server) untilLater(ctx context.Context, digest string) (context.Context, func()) {
+func (s *Server) untilFlightAwaitsSource(ctx context.Context, digest string) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {
 		ticker := time.NewTicker(laterPause / 2)

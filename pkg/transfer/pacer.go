@@ -105,7 +105,7 @@ func (p *pacer) setWindow(n int64) {
 //
 // If the link has been idle for forgetAfter, requestSize first discards the pacer's measurements.
 func (p *pacer) requestSize() int64 {
-	if p.openFrom(0) == 0 && time.Since(p.lastUsed) > forgetAfter {
+	if p.openBytesFrom(0) == 0 && time.Since(p.lastUsed) > forgetAfter {
 		p.roundTrip = 0
 		p.lookupTime = 0
 		p.peakRate = 0
@@ -132,9 +132,9 @@ func (p *pacer) isLong() bool {
 // bursts, since a new connection needs several round trips for its first piece.
 func (p *pacer) isSpeedingUp() bool { return time.Since(p.lastGrowth) < startTrips*p.roundTrip }
 
-// openFrom returns the bytes that the requests with minPriority or a higher priority still expect. With 0, it
+// openBytesFrom returns the bytes that the requests with minPriority or a higher priority still expect. With 0, it
 // counts all requests.
-func (p *pacer) openFrom(minPriority transferv1.Priority) (n int64) {
+func (p *pacer) openBytesFrom(minPriority transferv1.Priority) (n int64) {
 	for _, open := range p.openBytes[minPriority:] {
 		n += open
 	}
@@ -146,19 +146,19 @@ func (p *pacer) probeIsDue() bool { return time.Since(p.lastProbe) > probeEvery*
 // hasRoom reports whether a request of size bytes may begin. The first request of a priority does not wait for
 // requests of lower priorities.
 func (p *pacer) hasRoom(priority transferv1.Priority, size int64) bool {
-	if p.openFrom(priority) == 0 {
+	if p.openBytesFrom(priority) == 0 {
 		return true
 	}
 	if p.probing || p.probeIsDue() { // a probe needs the link for itself
 		return false
 	}
-	return p.openFrom(0)+size <= p.window
+	return p.openBytesFrom(0)+size <= p.window
 }
 
 // begin returns the lease of a request for up to size bytes. If a probe is due and no request is open, the
 // request becomes the probe, and gets only one block.
 func (p *pacer) begin(priority transferv1.Priority, size int64) lease {
-	isProbe := p.openFrom(0) == 0 && p.probeIsDue()
+	isProbe := p.openBytesFrom(0) == 0 && p.probeIsDue()
 	if isProbe {
 		size = min(size, blockSize)
 		p.lastProbe = time.Now()

@@ -52,7 +52,7 @@ type penalty struct {
 }
 
 // penalize records that a source has sent corrupt content for a blob. base is the length of the first penalty.
-func (ps *penalties) penalize(s Source, blob claim, base time.Duration) {
+func (ps *penalties) penalize(s Source, blob claim, firstLength time.Duration) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 
@@ -68,7 +68,7 @@ func (ps *penalties) penalize(s Source, blob claim, base time.Duration) {
 		ps.byKey[k] = p
 	}
 
-	d := min(base<<min(p.strikes, maxPenaltyDoublings), penaltyMax)
+	d := min(firstLength<<min(p.strikes, maxPenaltyDoublings), penaltyMax)
 	p.strikes++
 	p.lastStrike = now
 	p.until = now.Add(d)

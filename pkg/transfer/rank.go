@@ -67,10 +67,10 @@ func (r Rank) SizeClass() int { return r.magnitude() / 3 }
 
 // rankOf calls the Rank function of a configuration for a request, and limits the result to the valid
 // priorities. If rank is nil, the request has the priority push.
-func rankOf(rank func(Request) Rank, req Request) Rank {
+func rankOf(rankFunc func(Request) Rank, req Request) Rank {
 	r := Rank{Priority: push}
-	if rank != nil {
-		r = rank(req)
+	if rankFunc != nil {
+		r = rankFunc(req)
 	}
 	r.Priority = min(max(r.Priority, transferv1.Priority_PRIORITY_BACKLOG), urgent)
 	return r.withPull(r.ClientWaits)
@@ -119,9 +119,9 @@ const betweenRanges = 8 * time.Second
 func (fl *flight) addRemoteWaiter(ctx context.Context) {
 	if r, ok := ctx.Value(remoteRankKey{}).(Rank); ok {
 		fl.fetcher.mu.Lock()
-		if r.Priority >= fl.remoteRank.Priority || time.Since(fl.remoteRankAt) > linger {
-			fl.remoteRank = Rank{Priority: r.Priority, Left: LastInClass}
-			fl.remoteRankAt = time.Now()
+		if r.Priority >= fl.remotePriority.Priority || time.Since(fl.remotePriorityAt) > linger {
+			fl.remotePriority = Rank{Priority: r.Priority, Left: LastInClass}
+			fl.remotePriorityAt = time.Now()
 		}
 		fl.waitingRanks = append(fl.waitingRanks, r)
 		fl.fetcher.mu.Unlock()
@@ -155,7 +155,7 @@ func (fl *flight) updateRank() (risen bool) {
 	defer fl.rankMu.Unlock()
 
 	fl.fetcher.mu.Lock()
-	best := fl.remoteRank
+	best := fl.remotePriority
 	reqs := slices.Clone(fl.reqs)
 	for _, r := range fl.waitingRanks {
 		if r.compare(best) < 0 {

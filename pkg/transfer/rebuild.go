@@ -266,7 +266,7 @@ func (w *pieceWriter) flush(end int64) error {
 	if _, err := fl.content.WriteAt(w.buf, w.off); err != nil {
 		return fmt.Errorf("writing %s at byte %d: %w", fl.digest, w.off, err)
 	}
-	fl.have.Store(max(fl.have.Load(), end))
+	fl.arrivedBytes.Store(max(fl.arrivedBytes.Load(), end))
 	fl.markStarted()
 	return nil
 }

@@ -29,7 +29,7 @@ func idOf(req *transferv1.FetchRequest) requestID {
 // sendAnswered answers a request for an empty range. If the request has the ID of a recent request, it sends
 // the offset up to which that request was answered. Otherwise it sends nothing.
 func (s *Server) sendAnswered(req *transferv1.FetchRequest, stream grpc.ServerStream) error {
-	if end, known := s.answered.Peek(idOf(req)); known && req.GetId() != 0 {
+	if end, known := s.answeredUpTo.Peek(idOf(req)); known && req.GetId() != 0 {
 		return stream.SendMsg(&transferv1.FetchResponse{Offset: end})
 	}
 	return nil

@@ -37,7 +37,7 @@ type relayLease struct {
 
 // acquire returns the lease of a blob for one range. It returns ErrLater if another site than the caller has the lease.
 // passed is the relayedBefore of a new lease. The caller must call release when the range ends.
-func (r *relays) acquire(digest, caller string, passed int64) (*relayLease, error) {
+func (r *relays) acquire(digest, caller string, relayedBefore int64) (*relayLease, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
@@ -53,7 +53,7 @@ func (r *relays) acquire(digest, caller string, passed int64) (*relayLease, erro
 		return nil, fmt.Errorf("%w: %s is being handed through to %s", ErrLater, digest, lease.caller)
 	}
 	if lease == nil {
-		lease = &relayLease{caller: caller, relayedBefore: passed}
+		lease = &relayLease{caller: caller, relayedBefore: relayedBefore}
 		if r.byDigest == nil {
 			r.byDigest = map[string]*relayLease{}
 		}
@@ -115,7 +115,7 @@ func (f *Fetcher) Relay(ctx context.Context, req *transferv1.FetchRequest) (*Rel
 
 // relayFrom requests a range from a source and waits for its first bytes.
 func (f *Fetcher) relayFrom(
-	ctx context.Context, src Source, req Request, off, end int64, lease *relayLease,
+	ctx context.Context, src Source, blob Request, off, end int64, lease *relayLease,
 ) (*Relay, error) {
 	client, err := f.cfg.Dial(ctx, src.Addr)
 	if err != nil {
@@ -126,7 +126,7 @@ func (f *Fetcher) relayFrom(
 	// only the limits apply.
 	rank, ok := ctx.Value(remoteRankKey{}).(Rank)
 	if !ok {
-		rank = rankOf(f.cfg.Rank, req)
+		rank = rankOf(f.cfg.Rank, blob)
 	}
 	turn, err := f.link.acquire(ctx, turnRequest{
 		rank:     func() Rank { return rank },
@@ -150,13 +150,13 @@ func (f *Fetcher) relayFrom(
 
 	stream, err := client.Fetch(ctx, &transferv1.FetchRequest{
 		Caller:      f.cfg.Self,
-		Purpose:     req.Purpose(),
-		Digest:      req.Digest,
-		Size:        req.Size,
+		Purpose:     blob.Purpose(),
+		Digest:      blob.Digest,
+		Size:        blob.Size,
 		Offset:      off,
 		Length:      end - off,
 		ReadThrough: src.ReadThrough,
-		Suspect:     f.penalties.isSuspect(src, claim{req.Digest, req.Size}),
+		Suspect:     f.penalties.isSuspect(src, claim{blob.Digest, blob.Size}),
 		Priority:    rank.Priority,
 		Left:        rank.Left,
 		ClientWaits: rank.ClientWaits,
@@ -178,7 +178,7 @@ func (f *Fetcher) relayFrom(
 		if err == nil {
 			n := m.(*piece).size()
 			turn.recordBytes(int64(n))
-			f.countRelayed(src, peer, req.Digest, relay.expected.pos, n, lease)
+			f.countRelayed(src, peer, blob.Digest, relay.expected.pos, n, lease)
 		}
 		return err
 	}

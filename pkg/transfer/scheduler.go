@@ -53,10 +53,10 @@ type scheduler struct {
 
 // turnRequest describes the content for which a turn is needed.
 type turnRequest struct {
-	rank  func() Rank  // returns the current rank of the content
-	group string       // the group that gets the content, if several groups share the link
-	off   int64        // the offset of the content in its blob
-	left  func() int64 // returns the missing bytes of the blob; it is nil if they are not known
+	rank         func() Rank  // returns the current rank of the content
+	group        string       // the group that gets the content, if several groups share the link
+	off          int64        // the offset of the content in its blob
+	missingBytes func() int64 // returns the missing bytes of the blob; it is nil if they are not known
 	// size is the number of bytes that the caller asks for. Once the turn has begun, it is the number that was granted.
 	size int64
 
@@ -159,17 +159,17 @@ func (s *scheduler) grant(now time.Time) bool {
 	for _, t := range s.waiting {
 		t.lastRank = t.rank()
 		t.virtualStart = max(s.groupEnd[t.group], s.virtualTime)
-		if t.left != nil {
-			t.bytesLeft = t.left()
+		if t.missingBytes != nil {
+			t.bytesLeft = t.missingBytes()
 		}
 	}
 
 	isBudgetSpent := s.budgetLimit.delay(now) > 0
 	mayBegin := func(t *turn) bool { return !isBudgetSpent || !s.budgetApplies(t) }
-	t, isOldest := s.next(mayBegin)
+	t, isOldest := s.nextTurn(mayBegin)
 	if t != nil && t.paced && !s.pacer.hasRoom(t.lastRank.Priority, s.sizeOf(t)) {
 		// The next paced turn must wait for room, and no other paced turn may overtake it.
-		t, isOldest = s.next(func(t *turn) bool { return !t.paced && mayBegin(t) })
+		t, isOldest = s.nextTurn(func(t *turn) bool { return !t.paced && mayBegin(t) })
 	}
 	if t == nil {
 		return false
@@ -214,9 +214,9 @@ func (s *scheduler) countPushCredit(t *turn) {
 	}
 }
 
-// next returns the turn to begin, with the same results as pick. If that turn is a pull, but the other classes
+// nextTurn returns the turn to begin, with the same results as pick. If that turn is a pull, but the other classes
 // have enough credit, it returns the best of their turns instead.
-func (s *scheduler) next(mayBegin func(*turn) bool) (_ *turn, isOldest bool) {
+func (s *scheduler) nextTurn(mayBegin func(*turn) bool) (_ *turn, isOldest bool) {
 	t, isOldest := pick(&s.share, s.waiting, mayBegin, (*turn).compare, s.sizeOf)
 	if t == nil || !t.lastRank.ClientWaits {
 		return t, isOldest

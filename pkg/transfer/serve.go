@@ -31,7 +31,7 @@ func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end in
 
 	stop := s.reportWaiting(ctx, req, out)
 	began := time.Now()
-	from, err := s.findOrigin(ctx, req, end, out)
+	blobOrigin, err := s.findOrigin(ctx, req, end, out)
 	stop()
 	if err != nil {
 		return err
@@ -39,17 +39,17 @@ func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end in
 
 	// The receiver's pacer must not take a slow registry for a slow link, so the time of the lookup is reported.
 	took := time.Since(began)
-	if from.name == "registry" && took > shortLookup {
+	if blobOrigin.name == "registry" && took > shortLookup {
 		// This fails only if a report of waiting was already sent, and then the receiver does not measure the request.
 		_ = out.stream.SetHeader(metadata.Pairs(lookupKey, took.Round(shortLookup).String()))
 	}
-	defer from.close()
+	defer blobOrigin.close()
 
 	for pos := req.GetOffset(); pos < end; {
 		want := min(store.PieceSize-pos%store.PieceSize, end-pos)
 		buf := buffers.Get(int(want))
 		stop := s.reportWaiting(ctx, req, out)
-		n, err := from.read(ctx, *buf, pos)
+		n, err := blobOrigin.read(ctx, *buf, pos)
 		if err == nil {
 			err = out.waitForTurn(ctx, pos, int64(n))
 		}
@@ -60,7 +60,7 @@ func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end in
 		}
 
 		*buf = (*buf)[:n]
-		if err := out.send(buf, pos, from.name); err != nil {
+		if err := out.send(buf, pos, blobOrigin.name); err != nil {
 			return err
 		}
 		pos += int64(n)
@@ -171,7 +171,7 @@ func (s *sender) send(buf *[]byte, off int64, from string) error {
 		return err
 	}
 
-	s.server.answered.Add(idOf(s.req), off+int64(n))
+	s.server.answeredUpTo.Add(idOf(s.req), off+int64(n))
 	s.server.metrics.sent.WithLabelValues(from).Add(float64(n))
 	return nil
 }

@@ -118,8 +118,8 @@ type Server struct {
 	link     scheduler    // decides which piece is sent next
 	upward   scheduler    // applies only the budget for content that returns to a group above
 	lastSent atomic.Int64 // when content for a group below last asked for its turn, in Unix nanoseconds
-	// answered has, for each recent request, the offset up to which it was answered: see recalled.go.
-	answered lru.Cache[requestID, int64]
+	// answeredUpTo has, for each recent request, the offset up to which it was answered: see recalled.go.
+	answeredUpTo lru.Cache[requestID, int64]
 
 	mu       sync.Mutex
 	verified map[string]time.Time // when suspected content was last verified, by digest
@@ -154,12 +154,12 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	}
 	answered := lru.New[requestID, int64](maxAnswered)
 	return &Server{
-		cfg:      cfg,
-		log:      cfg.Logger,
-		metrics:  metrics,
-		link:     scheduler{configuredLimit: limit{cfg.Upload}},
-		verified: make(map[string]time.Time),
-		answered: answered,
+		cfg:          cfg,
+		log:          cfg.Logger,
+		metrics:      metrics,
+		link:         scheduler{configuredLimit: limit{cfg.Upload}},
+		verified:     make(map[string]time.Time),
+		answeredUpTo: answered,
 	}, nil
 }
 
@@ -202,7 +202,7 @@ func (s *Server) fetch(
 	if req.GetOffset() == end {
 		return s.sendAnswered(req, stream)
 	}
-	s.answered.Remove(idOf(req)) // the caller may have used the ID before a restart
+	s.answeredUpTo.Remove(idOf(req)) // the caller may have used the ID before a restart
 
 	out := &sender{
 		server:        s,
@@ -338,8 +338,8 @@ func (s *Server) manifests(
 	if err := checkDigests(req.GetDigests()); err != nil {
 		return err
 	}
-	far := !req.GetAtHand()
-	if err := s.cfg.Authorize(ctx, req.GetCaller(), req.GetPurpose(), far, req.GetDigests()...); err != nil {
+	mayAskOtherSites := !req.GetAtHand()
+	if err := s.cfg.Authorize(ctx, req.GetCaller(), req.GetPurpose(), mayAskOtherSites, req.GetDigests()...); err != nil {
 		return err
 	}
 

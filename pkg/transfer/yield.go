@@ -19,14 +19,14 @@ const yieldPause = 2 * time.Second
 // askForSpace asks the flights of lower priorities that have received nothing to yield. That includes flights
 // that wait for a slot, since they would take the space next. It reports whether other flights of lower
 // priorities are under way, which will release their space when they end.
-func (fl *flight) askForSpace() (hasMoreLater bool) {
+func (fl *flight) askForSpace() (othersWillFreeSpace bool) {
 	var lower []*flight
 	for _, other := range fl.fetcher.allFlights() {
 		if r := other.currentRank.Load(); r == nil || r.class() >= fl.rank().class() {
 			continue
 		}
-		if other.have.Load() > 0 {
-			hasMoreLater = hasMoreLater || other.bytesLeft() > 0
+		if other.arrivedBytes.Load() > 0 {
+			othersWillFreeSpace = othersWillFreeSpace || other.bytesLeft() > 0
 			continue
 		}
 
@@ -45,7 +45,7 @@ func (fl *flight) askForSpace() (hasMoreLater bool) {
 		}
 		other.mu.Unlock()
 	}
-	return hasMoreLater
+	return othersWillFreeSpace
 }
 
 // shouldYield reports whether the flight was asked to yield, and still can because it has received nothing. It
