@@ -8,8 +8,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// blockSize is the smallest unit of a request. The spool stores pieces, but on a slow link a piece takes half
-// a minute. So a piece is requested in up to 64 blocks.
+// blockSize is the smallest unit of a request, 4 KiB. The spool stores a blob in pieces of 256 KiB, but on a
+// slow link a piece takes half a minute. So a piece is requested in up to 64 blocks.
 const blockSize = store.PieceSize / 64
 
 // expectedRange is the part of a requested range that has not arrived yet, from pos up to end.
@@ -83,8 +83,9 @@ func (a *assembler) add(dst content, off int64, p []byte) error {
 	return nil
 }
 
-// fill copies as much of p as fits into the piece that starts at begin, and returns the number of copied
-// bytes. If that completes the piece, it also returns the piece's buffer, which the caller then owns.
+// fill copies p, whose offset in the blob is off, into the piece that starts at the offset begin. It returns
+// how many bytes fit into that piece. If they complete the piece, it also returns the piece's buffer, which
+// the caller then owns.
 func (a *assembler) fill(begin, off int64, p []byte) (n int, whole *[]byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -7,13 +7,17 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// The capacity of a link is the rate that it carries without any limit. It is measured during the download of
-// a blob, since small requests show little about it. The rate that the pacer has found is not enough: one slow
-// answer lowers that rate, and if only deltas follow, nothing corrects it.
+// The capacity of a link is the rate that it carries without any limit. A site needs it to decide whether a
+// delta is worth the effort. It is measured during the download of a blob, since small requests show little
+// about it.
+//
+// The pacer, which limits the requested bytes that have not arrived yet, finds a rate of its own. That rate is
+// not enough: one slow answer lowers it, and if only deltas follow, nothing corrects it.
 
 const (
-	// A sample needs minSampleTime and sampleTrips round trips, or else ampleSampleBytes. While its rate is still
-	// growing, that rate is only a lower bound.
+	// A sample counts as steady after minSampleTime and sampleTrips round trips. A sample of ampleSampleBytes
+	// is long enough however little time it took. While its rate is still growing, that rate is only a lower
+	// bound.
 	minSampleTime    = 400 * time.Millisecond
 	sampleTrips      = 10
 	ampleSampleBytes = 16 << 20
@@ -22,7 +26,8 @@ const (
 	// Only a sample of longSampleTime, or of ampleSampleBytes, can show that a link has become slower.
 	longSampleTime = 3 * time.Second
 
-	// limitedShare is the part of a rate limit from which a sample measures the limit, and not the link.
+	// A sample that reaches limitedShare of a rate limit measures that limit and not the link, so it is
+	// ignored.
 	limitedShare = 0.8
 	// capacityLifetime is how long a measured capacity stays valid.
 	capacityLifetime = 7 * 24 * time.Hour
@@ -58,6 +63,7 @@ func (s *scheduler) measure(current *sample, n int64, isLast bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
+	// The rates count the bytes of all downloads on the link, and not only those of this download.
 	spanFromNow := span{time.Now(), s.pacer.arrivedBytes}
 	if current.whole.began.IsZero() {
 		*current = sample{whole: spanFromNow, step: spanFromNow}
@@ -105,8 +111,9 @@ func (s *scheduler) measure(current *sample, n int64, isLast bool) {
 	case s.knownCapacity() > 0:
 		isUsable = raises
 	default:
-		// On a long link, a small blob ends before the rate is steady. That rate is better than none, since a site uses no
-		// deltas on a link that it has not measured.
+		// The link has no capacity yet. On a long link (one with a high round trip), a small blob ends before
+		// the rate is steady. That rate is better than none, since a site uses no deltas on a link that it has
+		// not measured.
 		isUsable = isLast && s.pacer.isLong()
 	}
 

@@ -24,8 +24,10 @@ func checkDigest(d string) error {
 	return nil
 }
 
-// checkCaller requires a complete caller and purpose, with names of limited length. It checks only their form.
-// ServerConfig.Authorize verifies the caller's identity and rights.
+// checkCaller requires a complete caller and purpose, with names of limited length. The purpose names the
+// record for which the content is requested. Its Root is the digest of that record's target, or of a referrer.
+//
+// checkCaller checks only the form. ServerConfig.Authorize verifies the caller's identity and rights.
 func checkCaller(caller *transferv1.Caller, purpose *transferv1.Purpose) error {
 	if caller.GetSite() == "" || caller.GetGroup() == "" {
 		return fmt.Errorf("%w: caller has no group or site", ErrInvalid)

@@ -29,7 +29,8 @@ const (
 	MaxMessage = 8 << 20
 	// MaxData is the maximum number of bytes of data in one FetchResponse.
 	MaxData = 1 << 20
-	// KeepaliveTime is the silence after which earlier versions ping, so servers must allow pings that often.
+	// KeepaliveTime is the silence after which earlier versions of fanout ping, so servers must allow pings
+	// that often.
 	KeepaliveTime = 10 * time.Second
 
 	// writeBuffer is the size of the write buffers, which the connections share.
@@ -135,8 +136,10 @@ func (p *piecePool) Put(b *[]byte) {
 	p.pool.Put(b)
 }
 
-// piece is a received FetchResponse whose data stays in gRPC's buffers. This package's codec fills everything
-// but the data into the embedded message; any other codec treats the piece as an ordinary FetchResponse.
+// piece is a received FetchResponse: one message of blob data, of any size. To avoid a copy, this package's
+// codec leaves the data in gRPC's buffers (bufs), and fills only the other fields of the embedded message. Any
+// other codec puts the data into the embedded message. So read the data only through size, checksum and each,
+// which handle both cases.
 type piece struct {
 	*transferv1.FetchResponse
 	bufs mem.BufferSlice

@@ -18,7 +18,7 @@ type Delta struct {
 	// format that it supports.
 	Libraries uint64
 	// BaseRepository is the repository of the base. It is empty if that is also the repository of the target.
-	// BaseRoot is the digest of an image in that repository that contains the base. It may be empty.
+	// BaseRoot is the digest of an image in the base's repository that contains the base. It may be empty.
 	BaseRepository, BaseRoot string
 }
 
@@ -59,7 +59,8 @@ type Deltas interface {
 	Confirm(context.Context, *transferv1.FetchRequest) error
 }
 
-// OfferDelta implements transferv1.TransferServiceServer.
+// OfferDelta implements transferv1.TransferServiceServer. It describes a delta that the caller can then
+// request with Fetch.
 func (s *Server) OfferDelta(
 	ctx context.Context, req *transferv1.OfferDeltaRequest,
 ) (*transferv1.OfferDeltaResponse, error) {
@@ -73,6 +74,7 @@ func (s *Server) OfferDelta(
 
 	rank := s.remoteRank(&transferv1.FetchRequest{Purpose: req.GetPurpose(), Priority: req.GetPriority()})
 	req.Priority = rank.Priority
+	// Fellow reports whether the caller is a member of this group. The budget applies only to other callers.
 	if !s.cfg.Fellow(req.GetCaller()) {
 		if err := s.link.stopError(rank); err != nil {
 			return nil, toStatus(err)
@@ -86,6 +88,7 @@ func (s *Server) OfferDelta(
 // authorizeFetch returns an error unless the caller may read what it requests.
 func (s *Server) authorizeFetch(ctx context.Context, req *transferv1.FetchRequest) error {
 	if req.GetDelta() == nil {
+		// The argument true allows Authorize to ask other sites for the facts that it needs.
 		return s.cfg.Authorize(ctx, req.GetCaller(), req.GetPurpose(), true, req.GetDigest())
 	}
 	if err := s.authorizeDelta(ctx, req.GetCaller(), req.GetPurpose(), req.GetDelta()); err != nil {
@@ -112,6 +115,7 @@ func (s *Server) authorizeDelta(
 	if s.cfg.Deltas == nil || !s.isMemberOrBelow(caller) {
 		return fmt.Errorf("%w: this site has no deltas for %s", ErrNotFound, caller.GetGroup())
 	}
+	// The argument true allows Authorize to ask other sites for the facts that it needs.
 	return s.cfg.Authorize(ctx, caller, purpose, true, target)
 }
 
@@ -124,9 +128,9 @@ func (s *Server) isMemberOrBelow(caller *transferv1.Caller) bool {
 // priority. Otherwise it returns nil.
 func (f *Fetcher) Stops(p transferv1.Priority) error { return f.link.stopError(Rank{Priority: p}) }
 
-// countLink adds the bytes that the flight has received from outside the group to the link's metric. The label
-// depends on whether this site rebuilds a blob from a delta or only forwards the delta. Until that is known,
-// the bytes of a delta stay in uncountedBytes.
+// countLink moves the flight's uncountedBytes, which came from outside the group, to the link's metric. For a
+// delta, the label depends on whether this site rebuilds a blob from it or only forwards it. So a delta's
+// bytes are counted only once this site wants to rebuild from it, or when the flight ends.
 func (fl *flight) countLink() {
 	reason := linkBlob
 	if fl.request(0).Delta != (Delta{}) {

@@ -17,9 +17,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// A flight (the fetch of one blob) downloads from one source at a time. A download cuts the missing ranges into
-// segments, and runs several streams. Each stream is a goroutine that takes one segment after another. For each request,
-// a stream first waits for a turn of the link's scheduler, which also limits the size of the request.
+// A flight (the fetch of one blob) downloads from one source at a time. A download cuts the missing ranges
+// into segments, and runs several streams. Each stream is a goroutine that takes one segment after another.
+// For each request, a stream first waits for a turn: the permission of the link's scheduler, which also limits
+// the size of the request.
+//
+// Three special cases appear below:
+//
+//   - A long link has such a high round trip that one connection can't fill it. A large blob then uses more streams, on
+//     additional connections.
+//   - A passage is a flight whose blob does not fit into the spool. It writes to a window, a small part of the spool
+//     that gets new room as the upload to the registry reads it.
+//   - The scheduler recalls (cancels) a request that waits at its source with an outdated rank or budget. The stream
+//     then sends the request again.
 
 // segmentSize returns the largest range that one stream requests at a time, for a blob of the given size. It
 // depends only on that size, so that all sites cut a blob at the same offsets, and the streams of a site keep
@@ -82,11 +92,12 @@ func (s *segments) putBack(r store.Range) {
 
 // download is a flight's attempt to get the missing ranges from one source, over several streams.
 type download struct {
-	flight   *flight
-	content  content // where the received pieces are written
-	src      Source
-	req      Request
-	client   transferv1.TransferServiceClient // uses the common connection to the source
+	flight  *flight
+	content content // where the received pieces are written
+	src     Source
+	req     Request
+	client  transferv1.TransferServiceClient // uses the common connection to the source
+	// peer records when the source last sent content, to detect a stall.
 	peer     *peer
 	segments *segments
 	sample   sample // measures the capacity of the link
@@ -113,8 +124,9 @@ func (fl *flight) downloadFrom(src Source, req Request) error {
 	return fl.withSource(src, func(ctx context.Context) error { return fl.download(ctx, src, req, nil) })
 }
 
-// withSource makes src the current source of the flight, and calls get. Fetcher.Reroute and a request to yield
-// (see yield.go) cancel the context of get. withSource then returns errRerouted in a *localError.
+// withSource makes src the current source of the flight, and calls get. Fetcher.Reroute cancels the context of
+// get, and so does another flight that asks this one to yield its space in the spool. withSource then returns
+// errRerouted in a *localError, so that it does not count as a failure of the source.
 func (fl *flight) withSource(src Source, get func(context.Context) error) error {
 	ctx, reroute := context.WithCancelCause(fl.ctx)
 	defer reroute(nil)
@@ -141,14 +153,16 @@ func (fl *flight) withSource(src Source, get func(context.Context) error) error 
 // hasEnough may be nil.
 //
 // It starts with one stream. The other streams start when the source has proven that it can send the blob. But
-// a blob that overtakes other blobs starts with all its streams, because the other blobs would otherwise fill
-// the link again during its first request.
+// a blob that has a better rank than other waiting blobs starts with all its streams, because the other blobs
+// would otherwise fill the link again during its first request.
 func (fl *flight) download(ctx context.Context, src Source, req Request, hasEnough func() bool) error {
 	client, err := fl.fetcher.cfg.Dial(ctx, src.Addr)
 	if err != nil {
 		return fmt.Errorf("dialling: %w", err)
 	}
 
+	// While this flight depends on a member, other members must not wait for it, or they could wait in a
+	// circle.
 	fl.fromMember.Store(!src.Upstream)
 	defer fl.fromMember.Store(false)
 	peer := fl.fetcher.peers.acquire(src.Addr)
@@ -207,7 +221,8 @@ var (
 	errEnough = errors.New("no more is requested")
 )
 
-// turnRequest describes a request for size bytes at the offset off to the scheduler.
+// turnRequest describes a request for size bytes at the offset off to the scheduler. The budget and the pacer
+// apply only to a source outside the group.
 func (d *download) turnRequest(off, size int64) turnRequest {
 	return turnRequest{
 		rank:         d.flight.rank,
@@ -278,10 +293,11 @@ func (d *download) stream(ctx context.Context, n int) error {
 //
 // After a packet loss, one connection of a long link can be twenty times as slow as the others. The registry
 // and the sites below would all wait for the segment on that connection. So on a long link, a stream takes no
-// more than it can receive in two horizons (see pacer.horizon) at the rate of its last request. A request on
-// an ordinary connection needs about one horizon.
+// more than it can receive in two horizons at the rate of its last request. A horizon is about the time that a
+// request takes on an ordinary connection.
 func (d *download) nextSize(last *streamState) int64 {
 	link := &d.flight.fetcher.link
+	// The offset and the size do not matter here: requestSize returns the largest size that a turn would get.
 	size := link.requestSize(d.turnRequest(0, 0))
 	if !d.src.Upstream || !link.isLong() || last.rate == 0 {
 		return size
@@ -301,6 +317,7 @@ func (d *download) connect(n int) transferv1.TransferServiceClient {
 	if err != nil {
 		return d.client
 	}
+	// The request ID 0 asks about no earlier request, so io.EOF is the successful answer.
 	if _, err := d.requestEmptyRange(d.segmentsCtx, client, 0); !errors.Is(err, io.EOF) {
 		return d.client
 	}
@@ -342,9 +359,10 @@ func (fl *flight) segmentSize() int64 {
 // streamState is the state of one stream. It describes the stream's current request, or else its last request.
 type streamState struct {
 	expectedRange
-	client     transferv1.TransferServiceClient
-	turn       *turn
-	id         uint64  // the ID of the request: see recalled.go
+	client transferv1.TransferServiceClient
+	turn   *turn
+	// id identifies the request, so that the source can be asked later how much of it was sent.
+	id         uint64
 	segmentEnd int64   // the end of the segment, which may be after the end of the request
 	rate       float64 // bytes per second of the last request that has ended
 }
@@ -398,8 +416,9 @@ func (d *download) fetchInTurn(ctx context.Context, state *streamState) (err err
 		state.segmentEnd = state.end
 	}
 
-	// Bytes that are under way cross the link even if the flight was released. So a paced request then continues, and its
-	// bytes are kept for the next flight. In all other cases the request ends with ctx, or when the fetcher stops.
+	// Bytes that are under way cross the link even if nobody holds the flight any more (ErrReleased). So a
+	// paced request, which is one to a source outside the group, then continues, and its bytes are kept for
+	// the next flight. In all other cases the request ends with ctx, or when the fetcher stops.
 	stopWatchingCtx := context.AfterFunc(ctx, func() {
 		if turnReq.paced && context.Cause(ctx) == ErrReleased {
 			turn.abandon()
@@ -470,6 +489,8 @@ func (d *download) sendRequest(ctx context.Context, state *streamState) error {
 			return wireError(ctx, err)
 		}
 
+		// A message with Waiting has no data. The source reports that it is itself waiting, for the content or
+		// for a limit.
 		if msg.GetWaiting() && d.src.ReadThrough {
 			watchdog.noteSourceWaits()
 			state.turn.pause()

@@ -19,7 +19,7 @@ var (
 	// ErrNotFound means that this site neither has the content nor may get it. As the result of a fetch, it
 	// means that this is true of every source.
 	ErrNotFound = errors.New("content not found")
-	// ErrDenied means that the caller may not read the content for the purpose it named.
+	// ErrDenied means that the caller may not read the content for the purpose (the record) that it named.
 	ErrDenied = errors.New("not in the asker's scope")
 	// ErrUnavailable means that the request is valid and may succeed later, or at another site.
 	ErrUnavailable = errors.New("unavailable")
@@ -96,7 +96,7 @@ func toStatus(err error) error {
 }
 
 // laterStatus returns the status for ErrLater: Unavailable, with the time after which the caller should ask
-// again. Earlier versions treat it like any other ErrUnavailable.
+// again. Earlier versions of fanout treat it like any other ErrUnavailable.
 func laterStatus(err error) error {
 	st := status.New(codes.Unavailable, wording.Of(err))
 	if with, err := st.WithDetails(durationpb.New(laterPause)); err == nil {
@@ -151,8 +151,8 @@ func fromStatus(err error) error {
 // errDataLoss means that the source itself reported its content as corrupt.
 var errDataLoss = fmt.Errorf("%w, says the source", ErrCorrupt)
 
-// wireError converts the error of a stream to this package's errors. If the stream's stallWatch has cancelled
-// ctx, it returns the cause of that instead.
+// wireError converts the error of a stream to this package's errors. If ctx was cancelled because the source
+// sent no content for too long (see stallWatch), it returns that cause instead: ErrStalled or ErrLater.
 func wireError(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); errors.Is(cause, ErrStalled) || errors.Is(cause, ErrLater) {
 		return cause

@@ -95,6 +95,7 @@ func failedSitesAt(site string, err error) failedSites {
 	if !mayBeSilent {
 		return failedSites{}
 	}
+	// No connection and a stalled stream both mean that the source did not answer.
 	if errors.Is(err, ErrUnavailable) || errors.Is(err, ErrStalled) {
 		return failedSites{silent: []string{site}}
 	}

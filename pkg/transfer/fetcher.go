@@ -43,7 +43,8 @@ type Request struct {
 	rebuilds bool
 }
 
-// Purpose returns the record that needs the blob.
+// Purpose returns the message that names the record which needs the blob. A source uses it to authorize the
+// request.
 func (r Request) Purpose() *transferv1.Purpose {
 	return &transferv1.Purpose{Repository: r.Repository, Tag: r.Tag, Revision: r.Revision, Root: r.Root}
 }
@@ -82,8 +83,8 @@ type FetcherConfig struct {
 
 	// Download limits the received bytes. Nil means unlimited.
 	Download *rate.Limiter
-	// Rank returns the current rank of a request. It is called often, and must not block. If it is nil, all
-	// requests have the same priority.
+	// Rank returns the current rank of a request, which decides its order on the link. It is called often, and
+	// must not block. If it is nil, all requests have the same priority.
 	Rank func(Request) Rank
 	// Streams is the maximum number of streams for one blob. A slow link carries fewer streams. Blobs is the
 	// number of large blobs that are fetched at a time, and SmallBlobs the number of small blobs in addition.
@@ -99,28 +100,40 @@ type FetcherConfig struct {
 	OnBytes func(source Source, n int)
 }
 
-// Fetcher brings blobs from other sites into the spool. It runs one fetch per digest, called a flight, which all callers
-// share. Fetch blocks until Run is called.
+// Fetcher brings blobs from other sites into the spool. It runs one fetch per digest, called a flight, which
+// all callers share. Each caller is a holder of the flight until it releases its handle. There are three ways
+// to get a blob:
+//
+//   - Fetch stores the whole blob in the spool. This is the usual way.
+//   - Pass streams a blob that the spool can't hold to one reader, through a small part of the spool, called a window.
+//     Such a flight is called a passage.
+//   - Relay forwards a range of such a blob to another site, and stores nothing.
+//
+// Fetch and Pass block until Run is called.
 type Fetcher struct {
 	lastRequestID atomic.Uint64 // the ID of the last request that was sent to a source
 
-	cfg       FetcherConfig
-	log       *slog.Logger
-	metrics   *fetchMetrics
-	slots     slots
+	cfg     FetcherConfig
+	log     *slog.Logger
+	metrics *fetchMetrics
+	// slots limits the number of flights that run at a time.
+	slots slots
+	// penalties records the sources that have sent corrupt content.
 	penalties penalties
-	peers     peers
-	link      scheduler // decides which request is sent next
-	meter     meter
-	running   chan struct{}  // closed by Run
-	wg        sync.WaitGroup // counts the goroutines of the flights
+	// peers records when each source last sent content.
+	peers   peers
+	link    scheduler // decides which request is sent next
+	meter   meter
+	running chan struct{}  // closed by Run
+	wg      sync.WaitGroup // counts the goroutines of the flights
 
-	mu         sync.Mutex
-	ctx        context.Context // the parent context of all flights; it is nil before Run
-	closed     bool
-	flights    map[string]*flight // the flights by digest, until they have ended
-	relays     relays
-	lastImport time.Time // see NoteImport
+	mu      sync.Mutex
+	ctx     context.Context // the parent context of all flights; it is nil before Run
+	closed  bool
+	flights map[string]*flight // the flights by digest, until they have ended
+	relays  relays
+	// lastImport is when this site last imported content from a seed disk.
+	lastImport time.Time
 
 	// The following maps are bounded.
 
@@ -129,7 +142,8 @@ type Fetcher struct {
 	// passedBytes has, by digest, how much of a blob has come through a window or a relay, to count bytes that come
 	// again.
 	passedBytes map[string]int64
-	// unfinished keeps the unfinished pieces of failed flights for the next attempt.
+	// unfinished keeps the unfinished pieces of failed or cancelled flights for the next flight, by digest and
+	// size.
 	unfinished map[claim]*assembler
 }
 
@@ -217,6 +231,8 @@ func (f *Fetcher) Fetch(ctx context.Context, req Request) (*Flight, error) {
 
 	for {
 		handle, previousDone, err := f.join(req)
+		// Two manifests state different sizes for this digest, so one of them is wrong. The sources decide
+		// which.
 		if errors.Is(err, errOtherSize) {
 			if err := f.resolveSize(ctx, req); err != nil {
 				return nil, err
@@ -227,7 +243,7 @@ func (f *Fetcher) Fetch(ctx context.Context, req Request) (*Flight, error) {
 			return nil, err
 		}
 
-		// The previous flight of this digest is still closing its ingest.
+		// The previous flight of this digest is ending, and may still be writing to the spool.
 		if previousDone != nil {
 			select {
 			case <-previousDone:
@@ -351,8 +367,9 @@ func (f *Fetcher) Reroute() {
 // Rate returns the bytes received per second, averaged over the last few seconds.
 func (f *Fetcher) Rate() int64 { return f.meter.value() }
 
-// LinkRate returns the bytes per second that the link from outside the group was measured to carry, regardless
-// of the current budget. It returns 0 if nothing has been measured yet.
+// LinkRate returns the bytes per second that the link from outside the group was measured to carry, but no
+// more than FetcherConfig.Download allows. It ignores the current budget. It returns 0 if nothing has been
+// measured yet.
 func (f *Fetcher) LinkRate() int64 { return f.link.linkRate() }
 
 // Progress describes a flight.
@@ -364,8 +381,11 @@ type Progress struct {
 	Source     Source    // the current source; it is zero while there is none
 	Since      time.Time // when the flight was created
 	Queued     bool      // the flight waits for a free slot
-	Err        error     // why the last source failed, if nothing has arrived since
-	DeltaStep  transferv1.DeltaStep
+	// Err is why the last round over the sources failed, or why a passage waits for space. It is reset when
+	// the next source is tried.
+	Err error
+	// DeltaStep is the current step of a rebuild from a delta. It is zero if there is no rebuild.
+	DeltaStep transferv1.DeltaStep
 }
 
 func (f *Fetcher) allFlights() []*flight {

@@ -20,10 +20,12 @@ type Flight struct {
 // Digest returns the digest of the blob.
 func (h *Flight) Digest() string { return h.flight.digest }
 
-// Reader opens a reader of the blob, which may still be arriving. The caller closes it. When the flight
-// fails, the reader keeps waiting, because another flight may bring the rest; use Stream or Done to notice
-// the failure. When the content turns out to be corrupt, existing readers fail, and a new one follows the
-// next attempt. Reader returns nil only for a flight from Lookup that has not begun.
+// Reader opens a reader of the blob, which may still be arriving. The caller closes it. Reader returns nil
+// only for a flight from Lookup that has not begun.
+//
+// When the flight fails, the reader keeps waiting, because another flight may bring the rest. Use Stream or
+// Done to notice the failure. When the content turns out to be corrupt, existing readers fail, and a new
+// reader follows the next attempt.
 func (h *Flight) Reader() *store.Reader {
 	r, err := h.flight.reader()
 	if err != nil {
@@ -70,8 +72,8 @@ func (h *Flight) Wait(ctx context.Context) error {
 // Progress returns how many bytes of the blob have arrived, and its size.
 func (h *Flight) Progress() (have, size int64) { return h.flight.arrivedBytes.Load(), h.flight.size }
 
-// Gave returns how many bytes of the blob each site has sent so far. Bytes that were already in the spool are
-// not counted.
+// Gave returns how many bytes of the blob each site has sent so far, by the name of the site. Bytes that were
+// already in the spool are not counted.
 func (h *Flight) Gave() map[string]int64 {
 	h.flight.mu.Lock()
 	defer h.flight.mu.Unlock()
@@ -85,8 +87,9 @@ func (h *Flight) Gave() map[string]int64 {
 // Upstream reports whether the flight is fetching from outside the group.
 func (h *Flight) Upstream() bool { return h.flight.upstream.Load() }
 
-// memberMayFollow reports whether a member of the group may wait for this flight. That is so if the flight is
-// complete, or if it depends on no other member, but only on a free slot, a limit or a site outside the group.
+// memberMayFollow reports whether another member of the group may follow this flight, which means to read the
+// blob while it arrives. That is so if the flight is complete, or if it depends on no other member, but only
+// on its place in a queue, a limit or a site outside the group.
 //
 // A flight sets fromMember before it asks a member. So if members ask each other in a circle, the last member
 // finds a flight with that mark, and is refused.

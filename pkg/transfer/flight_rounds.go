@@ -11,7 +11,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// A flight works in rounds. In each round it tries each of its sources once. A round is idle if it brings no content.
+// A flight works in rounds. In each round it tries each of its sources once. A round is idle if it brings no
+// content, and too many idle rounds in a row end the flight. A source that answers ErrLater is still getting
+// the blob, so such a round does not count.
+//
+// The flight writes to an ingest, which stores the whole blob in the spool. If the spool can't hold the blob,
+// the flight is a passage. It then writes to a window, which drops the bytes that its reader has read. So a
+// passage can't start over, and tries longer before it fails.
 const (
 	// idleRounds is the number of idle rounds in a row, for each distinct request, after which a flight fails.
 	idleRounds = 3
@@ -36,6 +42,8 @@ func (fl *flight) runRounds() error {
 		switch {
 		case fl.ctx.Err() != nil:
 			return context.Cause(fl.ctx)
+			// The download was interrupted, either to yield this flight's space in the spool to a flight of a
+			// higher priority, or to choose the sources again.
 		case errors.Is(err, errRerouted) && fl.shouldYield():
 			return errYielded
 		case errors.Is(err, errRerouted):
@@ -54,6 +62,7 @@ func (fl *flight) runRounds() error {
 			}
 		}
 		if errors.Is(err, ErrLater) {
+			// A flight that has received nothing frees its slot and its space while it waits: see fetch.
 			if !fl.hasStarted() {
 				return errNothingYet
 			}
@@ -80,8 +89,9 @@ func (fl *flight) runRounds() error {
 	}
 }
 
-// request returns the request to use in a round. The requests of the holders take turns, because a source may
-// refuse one purpose and accept another.
+// request returns the request to use in a round. The callers that share the flight may need the blob for
+// different records. Their requests take turns, because a source may refuse one record and accept another.
+// Round 0 gives the oldest request.
 func (fl *flight) request(round int) Request {
 	fl.fetcher.mu.Lock()
 	defer fl.fetcher.mu.Unlock()
@@ -106,8 +116,8 @@ func (fl *flight) shouldFail(idle int, err *SourcesError) bool {
 	return fl.ending
 }
 
-// failsEveryRound reports whether another round would end with the same error: all sources have a penalty for corrupt
-// content, or they report another size.
+// failsEveryRound reports whether another round would end with the same error: all sources are blocked for
+// having sent corrupt content, or all that have the blob report another size.
 func failsEveryRound(err *SourcesError) bool { return err.Is(ErrBadSource) || err.Is(ErrSize) }
 
 // setSource sets the source and the error that the flight's Progress reports.
@@ -118,9 +128,10 @@ func (fl *flight) setSource(s Source, err error) {
 	fl.lastErr = err
 }
 
-// runRound tries each source once. It returns nil when the blob is committed, a *SourcesError if another round
-// may help, and any other error if no round can help.
+// runRound tries each source once. It returns nil when the blob is committed, a *SourcesError if every source
+// has failed, and errRerouted if it was interrupted. After any other error, no round can help.
 func (fl *flight) runRound(req Request) error {
+	// An earlier flight may have left all pieces in the spool.
 	if fl.isComplete() {
 		canRetry, err := fl.commit()
 		if err == nil || !canRetry {
@@ -148,14 +159,15 @@ func (fl *flight) runRound(req Request) error {
 			}
 		}
 
-		// The last resort is for content that the usual sources have lost. That is not the case if a budget has only
-		// stopped the link, or if only a delta is missing.
+		// The second chooser, FetcherConfig.Resort, is for content that the usual sources have lost. That is
+		// not the case if a budget has only stopped the link, or if only a delta is missing.
 		if _, stopped := StopOf(failures); stopped || req.Delta != (Delta{}) {
 			break
 		}
 	}
 
-	// A member that this flight waits for must not follow the flight during the pause before the next round.
+	// If a member has answered ErrLater, this flight still depends on it during the pause before the next
+	// round. So members must not wait for this flight meanwhile.
 	fl.fromMember.Store(awaitsMember)
 	return failures
 }
@@ -168,7 +180,7 @@ func (e *sourceError) Error() string { return e.err.Error() }
 func (e *sourceError) Unwrap() error { return e.err }
 
 // fetchFrom gets the missing bytes from one source, as a delta if possible, and commits the blob. It returns a
-// *sourceError if another source may help. Any other error is final.
+// *sourceError if another source may help. Any other error ends the round.
 func (fl *flight) fetchFrom(src Source, req Request) error {
 	if t := fl.fetcher.penalties.until(src, fl.claim()); !t.IsZero() {
 		return &sourceError{fmt.Errorf("%w: not asked again before %s", ErrBadSource,
@@ -216,8 +228,8 @@ func (fl *flight) fetchFrom(src Source, req Request) error {
 func (fl *flight) isComplete() bool { return len(fl.content.Missing()) == 0 }
 
 // commit verifies and commits the complete blob. If the content does not match the digest, commit penalizes
-// every source that sent a part. Unless the flight is a passage, it then starts a new ingest and returns
-// canRetry = true.
+// every source that sent a part, so that it is not asked for the blob for some time. Unless the flight is a
+// passage, it then starts a new ingest and returns canRetry = true.
 func (fl *flight) commit() (canRetry bool, err error) {
 	err = fl.content.Commit()
 	switch {

@@ -13,8 +13,17 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// flight is the fetch of one blob into the spool. Everybody who needs the blob holds a handle (a Flight) on the same
-// flight. It has its own goroutine: see run.
+// flight is the fetch of one blob into the spool. Everybody who needs the blob is a holder: it has a handle (a
+// Flight) on the same flight. The flight has its own goroutine, which works in nested steps:
+//
+//   - run calls fetch once, and reports the result to the holders.
+//   - fetch repeats attempts.
+//   - An attempt gets space in the spool and a slot (the number of running flights is limited), and runs rounds.
+//   - A round tries each source once.
+//
+// Usually a flight writes to an ingest, which stores the whole blob. If the spool can't hold the blob, the
+// flight is a passage. It then writes to a window, which has only the bytes that have arrived and not yet been
+// read.
 type flight struct {
 	fetcher   *Fetcher
 	digest    string
@@ -23,15 +32,16 @@ type flight struct {
 	// committedBefore is true if this process has committed the blob before, so that it must have been evicted.
 	committedBefore bool
 
-	// isPassage is true if the blob passes through a window of the spool, and is not stored whole: see passage.go.
+	// isPassage is true if the flight writes to a window.
 	isPassage bool
-	// windowStart is the offset at which the passage starts. The bytes before passedBefore have already come through an
-	// earlier window.
+	// windowStart is the offset at which a passage starts. The bytes before passedBefore have already come
+	// through an earlier window or relay, so the metrics count them as resent.
 	windowStart, passedBefore int64
 
 	ctx    context.Context
 	cancel context.CancelCauseFunc
-	// failureCtx ends when the flight fails, with the error as its cause. It does not end when the flight succeeds.
+	// failureCtx ends when the flight fails, with the error as its cause. It does not end when the flight
+	// succeeds.
 	failureCtx context.Context
 	fail       context.CancelCauseFunc
 
@@ -56,7 +66,8 @@ type flight struct {
 	rebuilds       atomic.Bool  // the blob is a delta from which this site rebuilds another blob
 	deltaStep      atomic.Int32 // a transferv1.DeltaStep
 	uncountedBytes atomic.Int64 // the bytes from outside the group that countLink has not counted yet
-	// deltaFailures counts towards maxDeltaFailures. Only the flight's goroutine uses it.
+	// deltaFailures counts the failed attempts to get a delta. At maxDeltaFailures, no more deltas are tried.
+	// Only the flight's goroutine uses it.
 	deltaFailures int
 
 	// The following fields are guarded by Fetcher.mu.
@@ -64,8 +75,8 @@ type flight struct {
 	ending           bool      // the flight will fail, so a new caller starts another flight after it
 	reqs             []Request // the distinct requests of the holders; it is never empty
 	holdersByRequest map[Request]int
-	// remotePriority has the highest priority with which another site has waited for the flight lately, at remotePriorityAt. Its
-	// Left is LastInClass.
+	// remotePriority has the highest priority with which another site has asked for the blob lately, at
+	// remotePriorityAt. As a rank, it comes last within that priority.
 	remotePriority   Rank
 	remotePriorityAt time.Time
 	waitingRanks     []Rank // the ranks of the requests with which other sites wait now
@@ -94,6 +105,7 @@ type content interface {
 	Close() error
 }
 
+// claim returns the blob's digest with the size that the request states for it, which may be wrong.
 func (fl *flight) claim() claim { return claim{fl.digest, fl.size} }
 
 // bytesLeft returns how many bytes have not arrived yet.
@@ -281,8 +293,8 @@ func (fl *flight) run() {
 }
 
 // fetch repeats attempts until the blob is committed or the flight fails. An attempt that has received nothing
-// ends early if a source will have the blob later, or if a flight of a higher priority needs its space. Until
-// the next attempt, the flight then holds neither a slot nor space in the spool.
+// ends early if a source will have the blob later (errNothingYet), or if a flight of a higher priority needs
+// its space (errYielded). Until the next attempt, the flight then holds neither a slot nor space in the spool.
 func (fl *flight) fetch() error {
 	for {
 		err := fl.attempt()
@@ -323,7 +335,8 @@ func (fl *flight) attempt() error {
 		return err
 	}
 
-	// A delta needs no slot, because the flight of its target has one, at this site or further down.
+	// A delta needs no slot. The flight of the blob that is rebuilt from it already has one, at this site or
+	// further down.
 	if fl.request(0).Delta == (Delta{}) {
 		release, err := fl.fetcher.slots.acquire(fl)
 		if err != nil {
@@ -335,6 +348,7 @@ func (fl *flight) attempt() error {
 	if fl.isPassage {
 		return fl.runRounds()
 	}
+	// The ingest would drop what a fetch of this digest with another size has left in the spool.
 	if err := fl.protectOtherProgress(); err != nil {
 		return err
 	}

@@ -8,6 +8,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
+// A flight (the fetch of one blob) writes to an ingest, which stores the whole blob in the spool. It also keeps a reader
+// of the blob open, the pin, because the spool does not evict content that has a reader. A passage is a flight whose
+// blob the spool can't hold. In place of an ingest it has a window, a small part of the spool.
+
 // reader opens a reader of the flight's content, which may still be arriving. It fails if the flight has no
 // content yet.
 func (fl *flight) reader() (*store.Reader, error) {
@@ -49,7 +53,8 @@ func (fl *flight) unpin() {
 	fl.closeWindow(ErrReleased)
 }
 
-// closeEmpty closes an ingest or window that has received nothing.
+// closeEmpty closes the ingest or window of a flight that has received nothing, which frees its space in the
+// spool.
 func (fl *flight) closeEmpty() {
 	fl.mu.Lock()
 	empty := fl.content
@@ -130,7 +135,8 @@ func (fl *flight) setContent(ingest *store.Ingest, pin *store.Reader) {
 }
 
 // openIngest starts an ingest, which writes the blob to the spool. It returns whole = true instead if it finds
-// the blob committed. While the spool is busy, it tries again up to busyTries times.
+// the blob committed. While the spool is busy, it tries again up to busyTries times. It also does so while the
+// spool is full, but only if a client waits for the blob.
 func (fl *flight) openIngest() (whole bool, err error) {
 	for try := 0; ; try++ {
 		ingest, err := fl.fetcher.cfg.Spool.Ingest(fl.digest, fl.size)
@@ -146,9 +152,9 @@ func (fl *flight) openIngest() (whole bool, err error) {
 		case errors.Is(err, store.ErrSizeMismatch):
 			return false, fmt.Errorf("%w: %w", ErrSize, err)
 		case errors.Is(err, store.ErrSpoolFull) && rankOf(fl.fetcher.cfg.Rank, fl.request(0)).ClientWaits:
-			// A client of this site waits for the blob, and can't read from a window. So the flight does not
-			// fail, but takes the next space that becomes free. It keeps trying while flights of lower
-			// priorities still run.
+			// A client of this site waits for the blob, and can't read from a window. So the flight asks
+			// flights of lower priorities for their space, and takes the next space that becomes free. The
+			// tries do not count while such flights are still receiving content.
 			if fl.askForSpace() {
 				try = 0
 			}
@@ -166,7 +172,7 @@ func (fl *flight) openIngest() (whole bool, err error) {
 	}
 }
 
-// countPresent sets fl.have to the number of bytes that are in the content or in unfinished pieces.
+// countPresent sets fl.arrivedBytes to the number of bytes that are in the content or in unfinished pieces.
 func (fl *flight) countPresent() {
 	have := fl.size
 	for _, r := range fl.assembler.missing(fl.content) {

@@ -11,8 +11,14 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// fromFlight returns an origin that follows a flight: it serves the blob while this site is still receiving
-// it. It takes over the handle, also if it returns an error.
+// A caller can get a blob while this site is still receiving it: the caller follows this site's flight. For example, a
+// blob flows from hq through hq/gd to hq/gd/sz without waiting to be complete at hq/gd.
+//
+// Two members of one group could follow each other forever. So a member may follow only a flight that does not depend
+// on another member (Flight.memberMayFollow), and that is checked again every memberTimeout.
+
+// fromFlight returns an origin (a place from which a request is served) that follows a flight. It takes over
+// the handle, also if it returns an error.
 func (s *Server) fromFlight(ctx context.Context, handle *Flight, req *transferv1.FetchRequest) (*origin, error) {
 	if handle.flight.size != req.GetSize() {
 		handle.Release()
@@ -111,8 +117,8 @@ func (f *follower) wait(ctx context.Context, off int64) (int64, error) {
 }
 
 // readThrough makes this site fetch a blob that it lacks, and returns an origin that follows the flight. If
-// the spool cannot hold the blob, it relays the range instead. It does so only for members of this group and
-// for groups below it.
+// the spool cannot hold the blob, it relays the range instead: it forwards the bytes without storing them. It
+// returns ErrNotFound unless the caller is a member of this group or of a group below it.
 func (s *Server) readThrough(ctx context.Context, req *transferv1.FetchRequest, out *sender) (*origin, error) {
 	// A relay outlives this call, so it can't use the contexts that are derived below.
 	requestCtx := ctx
@@ -153,8 +159,8 @@ func (s *Server) readThrough(ctx context.Context, req *transferv1.FetchRequest, 
 	return s.fromFlight(ctx, handle, req)
 }
 
-// untilFlightAwaitsSource derives a context that ends with ErrLater when the flight of the digest waits for a source to
-// have the complete blob.
+// untilFlightAwaitsSource derives a context that ends with ErrLater when the flight of the digest has itself
+// got ErrLater from its source, and pauses. So that answer is passed on to the caller.
 func (s *Server) untilFlightAwaitsSource(ctx context.Context, digest string) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {

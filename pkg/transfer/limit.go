@@ -25,9 +25,11 @@ type Budget struct {
 // payloadShare is the fraction of the bytes on the wire that is content, if packets have 1,500 bytes.
 const payloadShare = 0.96
 
-// limit is a rate limit. Bytes are charged to it first, and the next user waits until that debt is paid off.
-// So the scheduler decides who goes next, and not the order of reservations. A nil Limiter allows everything,
-// and a Limiter with a burst of 0 allows nothing.
+// limit is a rate limit that works with debt. Bytes are charged to it at once, and the next request may go
+// only when time has paid off that debt. Nobody waits inside the Limiter, so the scheduler decides who goes
+// next.
+//
+// A nil Limiter allows everything, and a Limiter with a burst of 0 allows nothing.
 type limit struct{ *rate.Limiter }
 
 // limit returns the limit for the content under a budget. Its burst is the bytes of a tenth of a second.
@@ -72,11 +74,11 @@ func (l limit) charge(now time.Time, n int64) {
 // minLimitedRequest is the smallest size to which a limit cuts a request.
 const minLimitedRequest = 4 * blockSize
 
-// requestSize returns how many bytes to request at a time, as a power of two. A receiver can keep a limit only by
-// requesting less, since requested content arrives at the full speed of the link.
+// requestSize returns how many bytes to request at a time, as a power of two. A receiver can keep a limit only
+// by requesting less, since requested content arrives at the full speed of the link.
 //
-// The size is the bytes that the limit allows in half a second, up to one piece. At higher rates, it is the bytes that
-// the limit allows in a tenth of a second.
+// The size is the bytes that the limit allows in half a second, up to one piece (256 KiB). At higher rates, it
+// is the bytes that the limit allows in a tenth of a second. It is at least minLimitedRequest.
 func (l limit) requestSize() int64 {
 	if !l.applies() {
 		return MaxBlob

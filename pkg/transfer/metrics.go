@@ -13,9 +13,12 @@ const (
 	resentBreak    = "break"    // the bytes belonged to an incomplete piece when a stream broke
 	resentMismatch = "mismatch" // the content did not match its digest
 	resentEvicted  = "evicted"  // the blob was fetched before, but has been evicted from the spool
-	resentPassed   = "passed"   // the bytes came through a window before, and a window keeps nothing
-	resentRecalled = "recalled" // the bytes were under way when their request was recalled
-	resentDelta    = "delta"    // the bytes were a delta that did not produce its target
+	// resentPassed is for bytes that passed this site before without being stored, because the spool was too
+	// small.
+	resentPassed = "passed"
+	// resentRecalled is for bytes that were under way when this site cancelled their request.
+	resentRecalled = "recalled"
+	resentDelta    = "delta" // the bytes were a delta that did not produce its target
 )
 
 // Values of the label "reason" of the bytes that came from outside the group.

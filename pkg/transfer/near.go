@@ -9,9 +9,9 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// fromNear serves a caller above this group, which has lost a blob. It returns an origin that forwards the
-// range from a near site: a site in this group or below it that has the complete blob. This site stores
-// nothing of the range.
+// fromNear serves a caller above this group, which has lost a blob. It returns an origin (a place from which a
+// request is served) that forwards the range from a near site: a site in this group or below it that has the
+// complete blob. This site stores nothing of the range, which ends at the offset end.
 //
 // It never waits for a flight. The groups above lack the blob, so a flight may be waiting for this very
 // caller.

@@ -12,8 +12,9 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// OlderVersionError means that a site on the route runs a version that does not support some kind of content.
-// Site is empty if the site's name is not known. What is the kind of content, such as LongDigests.
+// OlderVersionError means that a site which the content must pass runs a version of fanout that does not
+// support some kind of content. Site is empty if the site's name is not known. What is the kind of content,
+// such as LongDigests.
 type OlderVersionError struct{ Site, What string }
 
 // Kinds of content that earlier versions do not support.

@@ -23,13 +23,15 @@ type origin struct {
 }
 
 // findOrigin returns the place from which to serve a request, whose range ends at end. It tries in this order:
-// the complete blob in the spool, a running flight, this site's registry, and other sites.
+// the complete blob in the spool, a running flight, this site's registry, and other sites. To follow a flight
+// means to serve its blob while it is still arriving.
 //
 // The flight comes before the registry, because a flight exists only if the registry lacks the blob. Otherwise
 // the registry would be asked in vain for every range of every child.
 func (s *Server) findOrigin(
 	ctx context.Context, req *transferv1.FetchRequest, end int64, out *sender,
 ) (*origin, error) {
+	// Suspect means that the caller has got corrupt content for this digest from this site.
 	if req.GetSuspect() {
 		s.verifySuspect(ctx, req.GetDigest())
 	}
@@ -41,7 +43,8 @@ func (s *Server) findOrigin(
 
 	handle, hasFlight := s.lookupFlight(req.GetDigest())
 	if hasFlight && handle.flight.isPassage {
-		handle.Release() // nobody can follow a passage
+		// A passage does not store its blob, and its only reader is the upload to the registry.
+		handle.Release()
 		hasFlight = false
 	}
 	if hasFlight {
@@ -51,9 +54,10 @@ func (s *Server) findOrigin(
 		handle.Release()
 	}
 
-	// refusal is the error for the case that no other place has the blob. A flight that the caller may not follow makes
-	// that ErrUnavailable. The exception is a flight at headquarters that has received nothing: if all members there search
-	// for a lost blob, each of them must learn that the others lack it.
+	// refusal is the error for the case that no other place has the blob. Usually it is ErrNotFound. If there
+	// is a flight that the caller may not follow, it is ErrUnavailable, since the blob will be here later. The
+	// exception is a flight at headquarters (the group without a parent) that has received nothing: if all
+	// members there search for a lost blob, each of them must learn that the others lack it.
 	refusal := fmt.Errorf("%w: %s", ErrNotFound, req.GetDigest())
 	onlySearches := hasFlight && handle.flight.arrivedBytes.Load() == 0 && grouppath.Parent(s.cfg.Self.GetGroup()) == ""
 	if hasFlight && !onlySearches {
@@ -104,7 +108,8 @@ const (
 )
 
 // verifySuspect reads a blob in the spool again, after a receiver has found it to be corrupt. The spool drops
-// a blob that is damaged on this disk, and the blob is then fetched again.
+// a blob that is damaged on this disk, and the blob is then fetched again. verifySuspect does nothing if the
+// blob was verified within verifyEvery.
 func (s *Server) verifySuspect(ctx context.Context, digest string) {
 	now := time.Now()
 	s.mu.Lock()
@@ -203,7 +208,9 @@ func (s *Server) fromLocal(ctx context.Context, req *transferv1.FetchRequest, en
 		}
 	}
 
-	// Only the first and the last range check the size, so that this costs one or two requests per blob.
+	// Only the first and the last range check the size, so that this costs one or two requests per blob. If
+	// the check itself fails, OpenBlob decides. But a damaged blob could still be opened, so ErrNotFound from
+	// a damageChecker is final.
 	if req.GetOffset() == 0 || end == req.GetSize() {
 		size, err := s.localSize(ctx, req)
 		if _, checksDamage := s.cfg.Local.(damageChecker); checksDamage && errors.Is(err, ErrNotFound) {

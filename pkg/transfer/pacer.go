@@ -25,8 +25,9 @@ const (
 	// minLongRequest is the minimum size of a request on a long link.
 	minLongRequest = 64 << 10
 
-	// TCP speeds up only while it has more data than it may send. So while the rate of a long link is above startRate and
-	// still grows by the factor startGain, the horizon is longer by startQueue.
+	// TCP speeds up only while it has more data than it may send. So while the rate of a long link is above
+	// startRate (in bytes per second) and still grows by the factor startGain, the horizon is longer by
+	// startQueue.
 	startRate  = 128 << 10
 	startGain  = 1.5
 	startQueue = 3 * time.Second
@@ -42,18 +43,23 @@ const (
 	forgetAfter = 30 * time.Second
 )
 
-// pacer limits how many bytes this site has requested from outside its group and not yet received. The lock of its
-// scheduler guards it.
+// pacer limits how many bytes this site has requested from outside its group and not yet received. The lock of
+// its scheduler guards it.
 //
-// A source sends requested content at once, and the router in front of a slow link queues it. Heartbeats and all other
-// traffic on the link would wait behind that queue. So the bytes of all open requests must fit into a window. The window
-// is the number of bytes that the link has carried in a short time, the horizon. The size of a request and the number of
-// busy streams follow from the window. On a fast link, the window soon exceeds what the streams request.
+// A source sends requested content at once, and the router in front of a slow link queues it. Heartbeats and
+// all other traffic on the link would wait behind that queue. So the bytes of all open requests must fit into
+// a window. The window is the number of bytes that the link has carried in a short time, the horizon. For
+// example, 100 KB/s and a horizon of 2 s give a window of 200 KB. The size of a request and the number of busy
+// streams follow from the window. On a fast link, the window soon exceeds what the streams request.
 //
-// The horizon includes the round trip of a request, so that a distant or busy source, or a queue that other traffic
-// fills, does not look like a slow link. To measure the round trip, the pacer from time to time requests one block
-// alone, the probe. A busy registry takes a different time for each request, so a source also reports how long it has
-// waited for its registry.
+// The horizon includes the round trip of a request, so that a distant or busy source, or a queue that other
+// traffic fills, does not look like a slow link. To measure the round trip, the pacer from time to time
+// requests one block (4 KiB) alone, the probe. A busy registry takes a different time for each request, so a
+// source also reports how long it has waited for its registry.
+//
+// The scheduler asks hasRoom before a request, and then calls begin, which returns the request's lease on the
+// window. The lease ends with the request's last bytes (recordBytes), after a timeout (expire), or with
+// release.
 type pacer struct {
 	window       int64             // the limit for the sum of openBytes
 	openBytes    [urgent + 1]int64 // the bytes that open requests still expect, by priority
@@ -111,6 +117,7 @@ func (p *pacer) requestSize() int64 {
 		p.peakRate = 0
 		p.lastProbe = time.Time{}
 		p.lastUsed = time.Now()
+		// This resets the window to its minimum.
 		p.setWindow(0)
 	}
 
@@ -143,8 +150,8 @@ func (p *pacer) openBytesFrom(minPriority transferv1.Priority) (n int64) {
 
 func (p *pacer) probeIsDue() bool { return time.Since(p.lastProbe) > probeEvery*p.horizon(minRate) }
 
-// hasRoom reports whether a request of size bytes may begin. The first request of a priority does not wait for
-// requests of lower priorities.
+// hasRoom reports whether a request of size bytes may begin. It always may if no request of the same or a
+// higher priority is open, so it does not wait for lower priorities.
 func (p *pacer) hasRoom(priority transferv1.Priority, size int64) bool {
 	if p.openBytesFrom(priority) == 0 {
 		return true
@@ -238,11 +245,13 @@ func (p *pacer) measure(l *lease) {
 		p.setWindow(min(p.window, fittingWindow))
 	}
 
-	// Only a request that took a good part of the horizon shows the rate of a full link. A quicker request can
-	// only show that the known rate is far too low.
+	// A lease that has already ended shows nothing about the rate of the link.
 	if l.openBytes == 0 {
 		return
 	}
+
+	// Only a request that took a good part of the horizon shows the rate of a full link. A quicker request can
+	// only show that the known rate is far too low, which makes it unknown again.
 	if took > horizon/2 && rate > 0 {
 		p.rate = int64(rate)
 	} else if int64(rate) > 2*p.rate {

@@ -28,7 +28,8 @@ func SpoolTooSmall(err error) bool {
 // tries longer than other flights, because the content of its window is lost when it ends.
 const passageIdleFactor = 10
 
-// Passage is a blob that passes through a window of the spool.
+// Passage is the reader's handle on a blob that passes through a window of the spool. The reader calls Wait,
+// ReadAt and Free in turn, from the offset Begin on.
 type Passage struct {
 	handle *Flight
 	window *store.Window
@@ -38,7 +39,7 @@ type Passage struct {
 // has begun to arrive, or with the reason for the failure. The caller must release the returned Passage.
 //
 // If another fetch of the same blob is running, Pass waits until that fetch has ended and its window, if it
-// has one, has been read. It then returns ErrElsewhere.
+// has one, has been read. It then returns ErrElsewhere, unless that fetch was already cancelled or failing.
 func (f *Fetcher) Pass(ctx context.Context, req Request, from int64) (*Passage, error) {
 	if err := f.admit(ctx, req); err != nil {
 		return nil, err
@@ -116,11 +117,13 @@ func (f *Fetcher) notePassed(digest string, front int64) {
 	f.passedBytes[digest] = max(f.passedBytes[digest], front)
 }
 
-// openWindow opens the window of a passage, and waits for free space in the spool if necessary. The flight
-// holds no slot meanwhile, because the flights that use the space may need a slot to finish.
+// openWindow opens the window of a passage, and waits for free space in the spool if necessary. Meanwhile the
+// flight holds no slot (one of the limited places for running flights), because the flights that use the space
+// may need a slot to finish.
 func (fl *flight) openWindow() error {
-	// The flight asks lower classes for their space once, and again whenever its own class rises. askedClass
-	// is the class with which it has last asked. The backlog has no lower class to ask.
+	// The flight asks the flights of lower classes (priorities) for their space once, and again whenever its
+	// own class rises. askedClass is the class with which it has last asked. It starts at the lowest class,
+	// which has nobody to ask.
 	askedClass := Rank{Priority: transferv1.Priority_PRIORITY_BACKLOG}.class()
 	for pause := busyPause; ; pause = min(2*pause, maxRoundPause) {
 		w, err := fl.fetcher.cfg.Spool.Window(fl.digest, fl.size, fl.windowStart)
@@ -179,7 +182,7 @@ func (p *Passage) ReadAt(b []byte, off int64) (int, error) { return p.window.Rea
 // Free releases everything before off, which makes space for more content.
 func (p *Passage) Free(off int64) { p.window.Free(off) }
 
-// Gave returns how many bytes each site has sent.
+// Gave returns how many bytes each site has sent, by the name of the site.
 func (p *Passage) Gave() map[string]int64 { return p.handle.Gave() }
 
 // Saved returns how many bytes a delta has saved.

@@ -19,7 +19,7 @@ const (
 	// maxPenaltyDoublings keeps the doubling from overflowing.
 	maxPenaltyDoublings = 10
 
-	// penaltyForget is the age at which a penalty is forgotten.
+	// penaltyForget is the time after which a penalty no longer affects the order of the sources.
 	penaltyForget = time.Hour
 	// maxPenalties bounds the number of recorded penalties.
 	maxPenalties = 1024
@@ -51,7 +51,8 @@ type penalty struct {
 	until      time.Time // when the source may be asked again
 }
 
-// penalize records that a source has sent corrupt content for a blob. base is the length of the first penalty.
+// penalize records that a source has sent corrupt content for a blob. firstLength is the length of the penalty
+// before it is doubled for earlier strikes.
 func (ps *penalties) penalize(s Source, blob claim, firstLength time.Duration) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -97,9 +98,9 @@ func (ps *penalties) makeSpace(now time.Time) {
 	}
 }
 
-// reorder returns the sources ordered by their number of strikes, so those without a penalty come first. A
-// source stays at the end even when its penalty is over. Otherwise all sites of a chain would return to the
-// bad source at the same time.
+// reorder returns the sources ordered by how often they have sent corrupt content for the blob, so those that
+// never did come first. A source stays at the end even when its penalty is over, for penaltyForget. Otherwise
+// all sites that forward the blob to each other would return to the bad source at the same time.
 func (ps *penalties) reorder(sources []Source, blob claim) []Source {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()

@@ -12,6 +12,9 @@ import (
 
 // Rank orders content on a link. The higher priority goes first, and within a priority the image with fewer
 // missing bytes.
+//
+// This site's own requests get their rank from FetcherConfig.Rank. Other sites send a rank with each request.
+// A flight, which may serve several of both, has the best of their ranks: see updateRank.
 type Rank struct {
 	Priority transferv1.Priority
 	// Left is how many bytes of the whole image are still expected on the link. 0 means that it is not known.
@@ -62,11 +65,12 @@ func (r Rank) compare(other Rank) int {
 // magnitude returns the number of bits of Left, so it grows by one whenever the size doubles.
 func (r Rank) magnitude() int { return bits.Len64(uint64(r.Left)) }
 
-// SizeClass returns the class of the image's size. Each class is eight times as large as the one before it.
+// SizeClass groups images by their missing bytes (Left). Each size class is eight times as large as the one
+// before it. It is unrelated to the class of the priority.
 func (r Rank) SizeClass() int { return r.magnitude() / 3 }
 
-// rankOf calls the Rank function of a configuration for a request, and limits the result to the valid
-// priorities. If rank is nil, the request has the priority push.
+// rankOf calls rankFunc, the Rank function of a configuration, and limits the result to the valid priorities.
+// If rankFunc is nil, the request has the priority push.
 func rankOf(rankFunc func(Request) Rank, req Request) Rank {
 	r := Rank{Priority: push}
 	if rankFunc != nil {
@@ -113,9 +117,9 @@ const betweenRanges = 8 * time.Second
 // addRemoteWaiter records that another site waits for the flight, if ctx carries the rank of that site's
 // request. In any case it updates the flight's rank.
 //
-// The highest priority of such sites counts for as long as they hold the flight (remoteRank). But a site's
-// place within its priority counts only while the site waits (waitingRanks). So a flight that lingers for a
-// site that has lost interest delays nothing else in its class.
+// The site's rank counts in two ways. The whole rank counts only while the site waits (waitingRanks). Its
+// priority alone counts longer, with the last place in that priority (remotePriority). A flight continues for
+// the time linger after the last site has left, and so it then delays nothing else in its class.
 func (fl *flight) addRemoteWaiter(ctx context.Context) {
 	if r, ok := ctx.Value(remoteRankKey{}).(Rank); ok {
 		fl.fetcher.mu.Lock()
@@ -200,14 +204,18 @@ func (f *Fetcher) reorder() {
 // longest.
 const oldestShare = 32
 
-// fairShare is the state with which pick keeps the entries of a low rank from starving.
+// fairShare is the state with which pick keeps the entries of a low rank from starving. The zero value is
+// ready to use.
 type fairShare struct {
 	overtaken int64 // the total size of the entries that have gone before the oldest entry
 }
 
-// pick returns the next entry of a queue, among the entries for which mayGo returns true. The queue has its oldest entry
-// first. pick usually returns the entry that is first by order. But it returns the oldest entry when enough others have
-// overtaken that entry: see oldestShare. It returns nil if no entry may go.
+// pick chooses the next entry of a queue, such as a flight that waits to run or a request that waits for the
+// link. The queue has its oldest entry first. Only entries for which mayGo returns true count, and pick
+// returns nil if there are none.
+//
+// pick usually returns the entry that is first by order. But it returns the oldest entry when enough others
+// have overtaken that entry: see oldestShare.
 //
 // If the caller lets the entry go, it must call share.record with the entry's size and isOldest.
 func pick[T any](

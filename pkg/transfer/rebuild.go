@@ -12,8 +12,11 @@ import (
 )
 
 // Rebuild lets FetcherConfig.Rebuild build a blob from a delta, before the blob is requested from a source
-// outside the group. It is valid only during that call. The rebuilt bytes are written to the same place as
-// received bytes, so readers and other sites follow them in the same way.
+// outside the group. It is valid only during that call.
+//
+// The callback first decides whether a delta is worth it, with methods such as KnownRate and Left. It then
+// gets the delta with Fetch, and writes the blob with Write. The rebuilt bytes are written to the same place
+// as received bytes, so readers and other sites follow them in the same way.
 type Rebuild struct {
 	Request Request
 	Source  Source
@@ -88,7 +91,7 @@ func (r *Rebuild) Left() (own, others int64) {
 	return r.flight.bytesLeft(), others
 }
 
-// Overtakes reports whether blobs of a lower priority are being fetched.
+// Overtakes reports whether unfinished blobs of a lower priority are being fetched.
 func (r *Rebuild) Overtakes() bool {
 	return slices.ContainsFunc(r.flight.fetcher.allFlights(), func(other *flight) bool {
 		rank := other.currentRank.Load()
@@ -118,7 +121,8 @@ func (r *Rebuild) Download(ctx context.Context, enough func() bool) error {
 
 // Fetch brings a delta into the spool, and returns a reader of it, which the caller must close. digest and
 // size are those of the delta itself. Fetch calls begun when the delta has begun to arrive, and the transfer
-// continues during that call. The delta needs no slot, since the blob already has one.
+// continues during that call. The delta does not count against the limit on running flights, since the blob
+// already does.
 func (r *Rebuild) Fetch(
 	ctx context.Context, d Delta, digest string, size int64, begun func() error,
 ) (_ *store.Reader, err error) {
@@ -128,7 +132,8 @@ func (r *Rebuild) Fetch(
 	req.Delta = d
 	req.rebuilds = true
 
-	// An error counts against deltas only if no byte has arrived, and if it is neither a cancellation nor ErrLater.
+	// An error counts towards maxDeltaFailures only if no byte has arrived, and if it is neither a
+	// cancellation nor ErrLater.
 	receivedBefore := r.received
 	defer func() {
 		if err == nil || ctx.Err() != nil {
@@ -139,6 +144,7 @@ func (r *Rebuild) Fetch(
 		}
 	}()
 
+	// The context gives the delta's flight the rank of the blob.
 	handle, err := r.flight.fetcher.Fetch(context.WithValue(ctx, remoteRankKey{}, r.flight.rank()), req)
 	if err != nil {
 		return nil, err
@@ -158,12 +164,13 @@ func (r *Rebuild) Fetch(
 	return r.flight.fetcher.cfg.Spool.Open(digest)
 }
 
-// Write calls write, which must write the whole blob, and commits the blob if it matches its digest. Otherwise
-// the written bytes are dropped. deltaSize is the size of the delta, and is used only for the statistics.
-// Write returns how many bytes the delta has saved on the link.
+// Write calls write, which must write the whole blob, and commits the blob if it matches its digest. deltaSize
+// is the size of the delta, and is used only for the statistics. Write returns how many bytes the delta has
+// saved on the link.
 //
-// Dropping the content fails its readers, which may end ctx at once. So the caller must judge by the error,
-// and not by ctx. The error is ErrCorrupt if the delta did not produce the blob.
+// If the delta did not produce the blob, the error is ErrCorrupt, and the written bytes are dropped. That
+// fails their readers, which may end ctx at once. So the caller must judge by the error, and not by ctx. If
+// ctx ends before the blob is written, the written bytes are kept.
 func (r *Rebuild) Write(ctx context.Context, deltaSize int64, write func(io.Writer) error) (saved int64, err error) {
 	fl := r.flight
 	writer := &pieceWriter{ctx: ctx, flight: fl, buf: make([]byte, 0, min(store.PieceSize, fl.size))}
@@ -250,8 +257,8 @@ func (w *pieceWriter) Write(p []byte) (int, error) {
 	return len(p), w.err
 }
 
-// flush writes the current piece, which ends at the offset end. In a passage it first waits for room in the
-// window.
+// flush writes the current piece, which ends at the offset end. A passage (a flight whose blob the spool can't
+// hold) has only a small window of the spool, so flush first waits for room there.
 func (w *pieceWriter) flush(end int64) error {
 	fl := w.flight
 	if fl.isPassage {

@@ -35,8 +35,8 @@ func (s *Server) sendAnswered(req *transferv1.FetchRequest, stream grpc.ServerSt
 	return nil
 }
 
-// countRecalled adds the bytes that were under way when a request was recalled to the resent bytes. It counts
-// nothing if the source runs an older version, which does not report them.
+// countRecalled adds the bytes that were under way when a request was recalled to the metric of the resent
+// bytes. It counts nothing if the source does not report them, as in older versions of fanout.
 func (d *download) countRecalled(state streamState) {
 	ctx, cancel := context.WithTimeout(d.flight.fetcher.ctx, d.flight.fetcher.cfg.Stall)
 	defer cancel()

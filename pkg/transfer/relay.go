@@ -24,7 +24,7 @@ type relays struct {
 	byDigest map[string]*relayLease
 }
 
-// leasePause is how long a site keeps its lease between two ranges.
+// leasePause is how long a site keeps its relayLease between two ranges.
 const leasePause = 10 * time.Second
 
 // relayLease is the exclusive right of one site to have a blob relayed.
@@ -35,8 +35,8 @@ type relayLease struct {
 	relayedBefore int64     // the bytes before this offset had already passed this site when the lease began
 }
 
-// acquire returns the lease of a blob for one range. It returns ErrLater if another site than the caller has the lease.
-// passed is the relayedBefore of a new lease. The caller must call release when the range ends.
+// acquire returns the lease of a blob for one range. It returns ErrLater if another site than the caller has
+// the lease. relayedBefore is used only for a new lease. The caller must call release when the range ends.
 func (r *relays) acquire(digest, caller string, relayedBefore int64) (*relayLease, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -63,9 +63,9 @@ func (r *relays) acquire(digest, caller string, relayedBefore int64) (*relayLeas
 	return lease, nil
 }
 
-// release ends one range of a lease. A range that has relayed nothing does not renew the lease. The site with
-// the lease asks other sites next. If those sites got ErrLater here because of that lease, it would wait
-// forever for a blob that is lost.
+// release ends one range of a lease. A range that has relayed nothing does not renew the lease, because the
+// blob may be lost. The site with the lease then asks other sites, which ask this site in turn. If they got
+// ErrLater here because of that lease, the first site would wait forever.
 func (r *relays) release(lease *relayLease, hasRelayed bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -75,8 +75,9 @@ func (r *relays) release(lease *relayLease, hasRelayed bool) {
 	}
 }
 
-// Relay requests a range of a blob from the sources and forwards it to another site. It is for blobs that the
-// spool cannot hold.
+// Relay requests a range of a blob for another site, and returns when the first source has begun to send it.
+// It is for blobs that the spool cannot hold. It returns ErrLater if the blob is being relayed to a different
+// site.
 func (f *Fetcher) Relay(ctx context.Context, req *transferv1.FetchRequest) (*Relay, error) {
 	end, err := checkFetch(req)
 	if err != nil {
@@ -122,8 +123,8 @@ func (f *Fetcher) relayFrom(
 		return nil, fmt.Errorf("dialling: %w", err)
 	}
 
-	// The pacer of the requesting site has already chosen the size of the range. So the turn is not paced, and
-	// only the limits apply.
+	// The requesting site has already fitted the size of the range to its link. So the request waits only for
+	// the rate limits of this site's scheduler, and is not cut or paced.
 	rank, ok := ctx.Value(remoteRankKey{}).(Rank)
 	if !ok {
 		rank = rankOf(f.cfg.Rank, blob)

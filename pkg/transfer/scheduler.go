@@ -9,19 +9,25 @@ import (
 	"time"
 )
 
-// scheduler decides which content uses a link next, and when. A Fetcher has a scheduler for its requests, and a Server
-// has one for the pieces that it sends.
+// scheduler decides which content uses a link next, and when. A Fetcher has a scheduler for its requests, and
+// a Server has one for the pieces that it sends.
 //
-// Each request or piece waits for a turn. A turn can begin when the rate limits have allowed the bytes of all earlier
-// turns, and when the pacer has room for it. Among the turns that can begin, the order is:
+// Each request or piece waits for a turn. A turn can begin when the rate limits have allowed the bytes of all
+// earlier turns. There are two limits: the one from the site's configuration, and the budget. A request to a
+// site outside the group also needs room in the pacer's window, which limits the bytes that are requested and
+// have not arrived. Among the turns that can begin, the order is:
 //
-//  1. The highest class goes first (see Rank.class).
+//  1. The highest class goes first: urgent, rollout, pull (a client waits for the content), push, backlog.
 //  2. Within a class, the groups that receive the content get equal shares.
 //  3. The smaller image goes first.
 //  4. The blob with fewer missing bytes goes first, so that blobs finish one after another and can be passed on.
 //
-// Two exceptions prevent starvation. A small share of the link goes to the turn that has waited longest (see pick). And
-// pulls, which are turns that a client waits for, leave a larger share to the classes that they overtake.
+// Two exceptions prevent starvation. A small share of the link goes to the turn that has waited longest (see
+// pick). And pulls leave a quarter of the link to the classes that they overtake.
+//
+// A source may keep a request waiting, for example while it fetches the blob itself. The turn is then
+// detached: it leaves the pacer's window. If its rank rises or the budget changes, the scheduler recalls it:
+// the request is cancelled, and sent again with a new turn.
 type scheduler struct {
 	// configuredLimit applies to all turns. The owner of its rate.Limiter may change the rate at any time.
 	configuredLimit limit
@@ -76,8 +82,9 @@ type turn struct {
 	err       error         // why the turn was refused; it is set before ready is closed
 
 	// The following fields are guarded by scheduler.mu. grant updates the first three for as long as the turn waits.
-	lastRank     Rank  // the last result of rank
-	bytesLeft    int64 // the last result of left
+	lastRank Rank // the last result of rank
+	// bytesLeft is the last result of missingBytes.
+	bytesLeft    int64
 	virtualStart int64 // the turn's position on the scale of scheduler.virtualTime
 
 	prepaid     int64       // the bytes that were charged to the limits and have not arrived
@@ -87,7 +94,8 @@ type turn struct {
 	flowing     bool        // the source's last answer was content, and not a report that it waits
 }
 
-// acquire waits until a turn begins. Unless it returns an error, the caller must end the turn.
+// acquire waits until a turn begins. Unless it returns an error, the caller must end the turn. The error is
+// the budget's StoppedError if the budget refuses the content, or else the cause of ctx.
 func (s *scheduler) acquire(ctx context.Context, req turnRequest) (*turn, error) {
 	t := &turn{turnRequest: req, scheduler: s, ready: make(chan struct{})}
 	s.update(func() { s.waiting = append(s.waiting, t) })
@@ -115,6 +123,7 @@ func (s *scheduler) update(fn func()) {
 	if s.timer != nil {
 		s.timer.Stop()
 	}
+	// A budget with a Stop refuses content instead of letting it wait.
 	if s.budget.Stop.Reason != "" {
 		s.waiting = slices.DeleteFunc(s.waiting, s.refuse)
 	}
@@ -214,8 +223,9 @@ func (s *scheduler) countPushCredit(t *turn) {
 	}
 }
 
-// nextTurn returns the turn to begin, with the same results as pick. If that turn is a pull, but the other classes
-// have enough credit, it returns the best of their turns instead.
+// nextTurn returns the turn to begin among those for which mayBegin returns true, or nil. isOldest reports
+// whether it has waited longest among the turns that were compared. If the best turn is a pull, but the other
+// classes have enough pushCredit, it returns the best of their turns instead.
 func (s *scheduler) nextTurn(mayBegin func(*turn) bool) (_ *turn, isOldest bool) {
 	t, isOldest := pick(&s.share, s.waiting, mayBegin, (*turn).compare, s.sizeOf)
 	if t == nil || !t.lastRank.ClientWaits {
@@ -322,7 +332,7 @@ func (s *scheduler) setBudget(b Budget) {
 	})
 }
 
-// overtakes reports whether any waiting turn has a lower rank than r.
+// overtakes reports whether content of the rank r would go before any of the waiting turns.
 func (s *scheduler) overtakes(r Rank) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -404,6 +414,8 @@ func (t *turn) expire() {
 func (t *turn) pause() {
 	t.scheduler.update(func() {
 		if t.paced {
+			// The source sends its first report only after the time firstWaiting, which is not part of the
+			// round trip.
 			t.scheduler.pacer.recordAnswer(&t.lease, firstWaiting)
 		}
 		t.refund()
@@ -423,9 +435,10 @@ func (t *turn) detach() {
 	}
 }
 
-// recallIfOutdated recalls a request that is abandoned, or whose rank has risen. It does so only while the
-// source keeps the request waiting, because content that is under way would be lost. A source soon reports
-// when it waits again, and detach then repeats this check. The caller holds scheduler.mu.
+// recallIfOutdated recalls a request that is abandoned, whose class has risen, or that was last in its class
+// and no longer is. It does so only while the source keeps the request waiting, because content that is under
+// way would be lost. A source soon reports when it waits again, and detach then repeats this check. The caller
+// holds scheduler.mu.
 func (t *turn) recallIfOutdated() {
 	if !t.scheduler.detached[t] || t.flowing {
 		return

@@ -17,9 +17,12 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// serve sends the requested range, which ends at the offset end, piece by piece.
+// serve sends the requested range, which ends at the offset end. It finds an origin (a place that has the
+// blob, such as the spool or the registry), and then reads and sends piece by piece. Each piece first waits
+// for a turn, the permission of the link's scheduler.
 func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end int64, out *sender) error {
-	// If the budget stops the link, first wait for an empty turn, so that nothing is fetched for a request that is refused.
+	// If the budget stops the link, first wait for a turn of 0 bytes, so that nothing is fetched for a request
+	// that is refused.
 	if out.callerIsBelow && s.link.isStopped() {
 		stop := s.reportWaiting(ctx, req, out)
 		err := out.waitForTurn(ctx, req.GetOffset(), 0)
@@ -37,7 +40,8 @@ func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end in
 		return err
 	}
 
-	// The receiver's pacer must not take a slow registry for a slow link, so the time of the lookup is reported.
+	// The receiver measures its link by the time that a request takes. It must not take a slow registry for a
+	// slow link, so the time of the lookup is reported.
 	took := time.Since(began)
 	if blobOrigin.name == "registry" && took > shortLookup {
 		// This fails only if a report of waiting was already sent, and then the receiver does not measure the request.
@@ -93,8 +97,8 @@ const (
 )
 
 // reportWaiting sends the receiver a message from time to time while this site is still fetching the blob or
-// is waiting for a limit. It continues until stop is called. The caller must send nothing on the stream
-// meanwhile.
+// is waiting for a limit. It does so only if the request allows such messages. It continues until stop is
+// called. The caller must send nothing on the stream meanwhile.
 func (s *Server) reportWaiting(ctx context.Context, req *transferv1.FetchRequest, out *sender) (stop func()) {
 	if !req.GetReportWaiting() {
 		return func() {}

@@ -33,9 +33,9 @@ type Local interface {
 // ServerConfig configures a Server. Spool and Authorize are required.
 type ServerConfig struct {
 	Spool *store.Spool
-	// Self identifies this site. If it is set, parents and siblings get only complete content, so that no two
-	// sites wait for each other. Groups below this one can also read content that is still arriving. If it is
-	// nil, every caller counts as below.
+	// Self identifies this site. If it is set, callers that are neither in this group nor below it get only
+	// complete content, so that no two sites wait for each other. Groups below this one can also read content
+	// that is still arriving. If it is nil, every caller counts as below.
 	Self *transferv1.Caller
 	// Local is this site's registry. It is nil for a witness, which has no registry.
 	Local Local
@@ -52,8 +52,9 @@ type ServerConfig struct {
 	Near func(ctx context.Context, p *transferv1.Purpose, digest string) (transferv1.TransferServiceClient,
 		*transferv1.Purpose, error)
 
-	// Authorize checks the identity of the caller, and whether it may read the digests for that purpose. It
-	// refuses with ErrDenied or a gRPC status. The caller treats any other error as temporary.
+	// Authorize checks the identity of the caller, and whether it may read the digests for the purpose p,
+	// which names the record that needs them. It refuses with ErrDenied or a gRPC status. The caller treats
+	// any other error as temporary.
 	//
 	// If far is set, the caller requests the content from wherever this site can get it, so Authorize may ask
 	// other sites for the facts that it needs. Otherwise the request is only about content at this site, and
@@ -108,7 +109,11 @@ const (
 	maxParallelStats = 8
 )
 
-// Server answers other agents' requests for content.
+// Server answers other agents' requests for content: Fetch sends a range of a blob, FindMissing reports which
+// blobs this site lacks, and Manifests sends manifests.
+//
+// The answer depends on where the caller is. For a site in hq/gd, a caller in hq/gd is a member, one in
+// hq/gd/sz is below, and one in hq is above. A caller above asks only for content that it has lost.
 type Server struct {
 	transferv1.UnimplementedTransferServiceServer
 	cfg     ServerConfig
@@ -118,7 +123,8 @@ type Server struct {
 	link     scheduler    // decides which piece is sent next
 	upward   scheduler    // applies only the budget for content that returns to a group above
 	lastSent atomic.Int64 // when content for a group below last asked for its turn, in Unix nanoseconds
-	// answeredUpTo has, for each recent request, the offset up to which it was answered: see recalled.go.
+	// answeredUpTo has, for each recent request, the offset up to which it was answered. A caller asks for
+	// that after it has cancelled a request, to count the bytes that were lost on the way.
 	answeredUpTo lru.Cache[requestID, int64]
 
 	mu       sync.Mutex
@@ -199,6 +205,7 @@ func (s *Server) fetch(
 		return err
 	}
 
+	// An empty range asks how far an earlier request with the same ID was answered.
 	if req.GetOffset() == end {
 		return s.sendAnswered(req, stream)
 	}
@@ -254,6 +261,7 @@ func (s *Server) findMissing(
 	if err := checkDigests(digests); err != nil {
 		return nil, err
 	}
+	// The argument false keeps Authorize from asking other sites.
 	if err := s.cfg.Authorize(ctx, req.GetCaller(), req.GetPurpose(), false, digests...); err != nil {
 		return nil, err
 	}
@@ -315,13 +323,14 @@ func (s *Server) findMissing(
 }
 
 // trustsSources reports whether the answer of this site's sources is enough to be certain that a blob is
-// missing, even if this site's registry could not answer. Below headquarters, the registry has only content
-// that came from those sources.
+// missing, even if this site's registry could not answer. That is so below headquarters (the group without a
+// parent), where the registry has only content that came from those sources. The caller must be below this
+// group, and must have asked for the sources to be searched.
 func (s *Server) trustsSources(req *transferv1.FindMissingRequest) bool {
 	return req.GetAskSources() && grouppath.Parent(s.cfg.Self.GetGroup()) != "" && s.isBelow(req.GetCaller())
 }
 
-// Manifests implements transferv1.TransferServiceServer.
+// Manifests implements transferv1.TransferServiceServer. It leaves out the manifests that it does not find.
 func (s *Server) Manifests(req *transferv1.ManifestsRequest,
 	stream grpc.ServerStreamingServer[transferv1.ManifestsResponse]) error {
 	return toStatus(s.manifests(req, stream))
@@ -338,6 +347,7 @@ func (s *Server) manifests(
 	if err := checkDigests(req.GetDigests()); err != nil {
 		return err
 	}
+	// AtHand means that the caller wants only the manifests that are at this site.
 	mayAskOtherSites := !req.GetAtHand()
 	if err := s.cfg.Authorize(ctx, req.GetCaller(), req.GetPurpose(), mayAskOtherSites, req.GetDigests()...); err != nil {
 		return err
@@ -382,10 +392,10 @@ func (s *Server) manifests(
 	return nil
 }
 
-// mayFollow reports whether the caller can be served from a running flight. Two sites must not wait for each
-// other. Groups below this one can always follow, because they serve only complete content upwards, so this
-// site's flights never wait for them. Members of the group can follow a flight that does not depend on
-// another member.
+// mayFollow reports whether the caller may follow a running flight, which means to get the blob while it is
+// still arriving. Two sites must not wait for each other. Groups below this one can always follow, because
+// they serve only complete content upwards, so this site's flights never wait for them. Members of the group
+// can follow a flight that does not depend on another member.
 func (s *Server) mayFollow(c *transferv1.Caller, handle *Flight) bool {
 	if s.cfg.Fellow(c) {
 		return handle.memberMayFollow()
@@ -393,7 +403,7 @@ func (s *Server) mayFollow(c *transferv1.Caller, handle *Flight) bool {
 	return s.isBelow(c)
 }
 
-// isBelow reports whether the caller's group is below this one.
+// isBelow reports whether the caller's group is below this one. Without ServerConfig.Self, that is always so.
 func (s *Server) isBelow(c *transferv1.Caller) bool {
 	own := s.cfg.Self.GetGroup()
 	return own == "" || grouppath.Below(c.GetGroup(), own)

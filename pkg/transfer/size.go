@@ -29,7 +29,9 @@ var errOtherSize = errors.New("being fetched with another size")
 type sizeError struct {
 	digest            string
 	actual, requested int64
-	err               error // the error that a source has returned; if it is set, digest and requested are not
+	// err is the error that a source has returned, or nil if this site found the difference. If it is set,
+	// digest and requested are empty.
+	err error
 }
 
 func (e *sizeError) Error() string {
@@ -172,9 +174,9 @@ func (f *Fetcher) fetchFirstByte(ctx context.Context, src Source, req Request) e
 	return nil
 }
 
-// protectOtherProgress protects the bytes that a fetch with another size has left in the spool. This flight's
-// ingest would drop them. So if there are such bytes, it returns an error unless a source confirms this
-// flight's size.
+// protectOtherProgress protects the bytes that a fetch with another size has left in the spool. This flight
+// would drop them when it begins to write. So if there are such bytes, it returns an error unless a source
+// confirms this flight's size.
 func (fl *flight) protectOtherProgress() error {
 	st, err := fl.fetcher.cfg.Spool.Stat(fl.digest)
 	if err != nil {

@@ -9,9 +9,10 @@ import (
 // slots bounds the number of flights that run at once, and with it the streams and the reserved space in the
 // spool.
 //
-// Each class of priority has its own slots for large and for small blobs. A running flight never loses its
-// slot. So the flights of much larger images do not count against the flight of a smaller image, which would
-// otherwise wait for them.
+// Each class of priority has its own slots for large and for small blobs. Within those, a flight counts only
+// the running flights whose images are about as large as its own image, or smaller (see Rank.SizeClass). For
+// example, the layers of a 10 GB image may use all slots, and a layer of a 100 MB image still starts at once.
+// It would otherwise wait for long, since a running flight never loses its slot.
 type slots struct {
 	large, small int // the number of slots for large and for small blobs
 

@@ -15,10 +15,13 @@ type localError struct{ err error }
 func (e *localError) Error() string { return e.err.Error() }
 func (e *localError) Unwrap() error { return e.err }
 
-// SourcesError describes why each source failed. With errors.Is, it matches ErrLater if any source returned
-// that. It matches ErrNotFound, ErrDenied or ErrBadSource if all sources failed for that reason, and
-// ErrNotFound if there was no source. It matches ErrSize if all sources that have the content report another
-// size. Otherwise it matches ErrUnavailable.
+// SourcesError describes why each source failed. With errors.Is, it matches:
+//
+//   - ErrNotFound, ErrDenied or ErrBadSource if all sources failed for that reason;
+//   - ErrNotFound also if there was no source;
+//   - ErrSize if some sources report another size, and all others lack the content;
+//   - ErrUnavailable if none of the above applies;
+//   - ErrLater, in addition, if any source returned that.
 type SourcesError struct {
 	Digest  string
 	Sources []Source

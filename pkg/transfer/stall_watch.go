@@ -133,8 +133,8 @@ func (w *stallWatch) check() {
 	case totalSilence < w.stall && streamSilence < singleStreamFactor*w.stall:
 		w.timer.Reset(max(w.stall-totalSilence, time.Millisecond))
 	case sinceWaitReport < w.stall:
-		// The source is alive, but has waited for too long. ErrLater makes the flight choose its sources again. A flight
-		// that has received nothing also frees its slot.
+		// The source is alive, but has waited for too long. ErrLater makes the flight choose its sources
+		// again. A flight that has received nothing also lets another flight run meanwhile.
 		w.cancel(fmt.Errorf("%w: the source is still fetching it", ErrLater))
 	default:
 		w.cancel(fmt.Errorf("%w: nothing for %s", ErrStalled, streamSilence.Round(time.Second)))

@@ -18,8 +18,8 @@ type StoppedError struct {
 	Reason, Fix string
 	// Until is when the stop ends. It is zero if the stop has no end.
 	Until time.Time
-	// Imported is when a site on this side of the link last imported content from a disk. After an import,
-	// other content may be available in spite of the stop.
+	// Imported is when a site behind the stopped link last imported content from a seed disk. After an import,
+	// content may be available in spite of the stop.
 	Imported time.Time
 	// Sentences has Reason and Fix in a form that can be translated. The agents encode it, and this package
 	// only passes it on.
@@ -40,8 +40,8 @@ func StopOf(err error) (stop StoppedError, found bool) {
 	return stop, found
 }
 
-// status returns the gRPC status that is sent to a caller. Its times are relative to now. Earlier versions
-// read it as ErrLater.
+// status returns the gRPC status that is sent to a caller. Its times are relative to now. Earlier versions of
+// fanout read it as ErrLater.
 func (e StoppedError) status() error {
 	detail := &transferv1.Stop{Reason: e.Reason, Fix: e.Fix, Sentences: []byte(e.Sentences)}
 	if !e.Until.IsZero() {
@@ -87,7 +87,8 @@ func fromStopStatus(err error) error {
 	return nil
 }
 
-// fromNow returns the time that is n units from now. It returns the zero time if n is not positive, or is too large.
+// fromNow returns the time that is n units from now, which is in the past if unit is negative. It returns the
+// zero time if n is not positive, or is too large.
 func fromNow(n float64, unit time.Duration) time.Time {
 	if n > 0 && n < maxStopSeconds {
 		return time.Now().Add(time.Duration(n * float64(unit)))

@@ -7,8 +7,8 @@ import (
 
 // A flight reserves its space in the spool before its content arrives, which may take hours under a budget. A
 // flight of a higher priority may then find no space. In that case the flights of lower priorities that have
-// received nothing yield: they release their space, and try again a little later. Their holders do not notice
-// that.
+// received nothing yield: they release their space, and try again a little later. The callers that wait for
+// them see no error.
 
 // errYielded ends an attempt whose space a flight of a higher priority needs.
 var errYielded = errors.New("other content needs the spool first")
@@ -17,8 +17,8 @@ var errYielded = errors.New("other content needs the spool first")
 const yieldPause = 2 * time.Second
 
 // askForSpace asks the flights of lower priorities that have received nothing to yield. That includes flights
-// that wait for a slot, since they would take the space next. It reports whether other flights of lower
-// priorities are under way, which will release their space when they end.
+// that are still queued, since they would take the space next. It reports whether other flights of lower
+// priorities have received a part of their blobs. Those do not yield, but will free their space when they end.
 func (fl *flight) askForSpace() (othersWillFreeSpace bool) {
 	var lower []*flight
 	for _, other := range fl.fetcher.allFlights() {
