@@ -12,7 +12,7 @@ import (
 func TestNewerKeys(t *testing.T) {
 	public, root, _ := ed25519.GenerateKey(nil)
 	signing, stranger, _ := ed25519.GenerateKey(nil)
-	s := &trustState{cfg: &Config{Trust: Trust{Roots: []ed25519.PublicKey{public}}}, document: &trust.Document{Version: 2}}
+	s := &trustState{cfg: &Config{Trust: Trust{Roots: []ed25519.PublicKey{public}}}, signingKeys: &trust.Document{Version: 2}}
 	for _, tt := range []struct {
 		name          string
 		by            ed25519.PrivateKey

@@ -72,11 +72,11 @@ func (l *leadership) transferToAny(ctx context.Context, servers []raft.Server, a
 			continue
 		}
 
-		h, live := l.table.Site(site)
+		h, isConnected := l.table.Site(site)
 		switch {
 		case l.isWitness(site):
 			witnesses = append(witnesses, s)
-		case live && h.GetRegistryOk():
+		case isConnected && h.GetRegistryOk():
 			withWorkingRegistry = append(withWorkingRegistry, s)
 		default:
 			withOtherRegistry = append(withOtherRegistry, s)
@@ -181,8 +181,8 @@ func (l *leadership) isWitness(site string) bool {
 // hasWorkingRegistry reports whether any connected member, including this one, has a working registry.
 func (l *leadership) hasWorkingRegistry() bool {
 	return slices.ContainsFunc(l.connectedMembers(), func(m *catalogv1.Member) bool {
-		h, live := l.table.Site(m.Site)
-		return live && m.RegistryType != health.Witness && h.GetRegistryOk()
+		h, isConnected := l.table.Site(m.Site)
+		return isConnected && m.RegistryType != health.Witness && h.GetRegistryOk()
 	})
 }
 
@@ -191,9 +191,9 @@ func (l *leadership) transferFromWitness() {
 	servers, _ := l.servers() // it fails only if raft has stopped
 	for _, s := range servers {
 		site, _ := splitID(s.ID)
-		h, live := l.table.Site(site)
+		h, isConnected := l.table.Site(site)
 		isOtherVoter := site != l.node.cfg.Site && s.Suffrage == raft.Voter
-		hasWorkingRegistry := live && h.GetRegistryType() != health.Witness && h.GetRegistryOk()
+		hasWorkingRegistry := isConnected && h.GetRegistryType() != health.Witness && h.GetRegistryOk()
 		if !isOtherVoter || !hasWorkingRegistry {
 			continue
 		}

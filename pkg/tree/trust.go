@@ -77,8 +77,8 @@ type trustState struct {
 	// announced has the keys and the newest revision in their signed form, as they are sent to the members and
 	// to the groups below. It is nil if headquarters does not sign.
 	announced *treev1.Trust
-	// document is the list of signing keys, decoded from announced.
-	document *trust.Document
+	// signingKeys is the list of signing keys, decoded from announced.
+	signingKeys *trust.Document
 	// newest is the newest revision of headquarters, decoded from announced.
 	newest *trust.Newest
 	// awaited is an announced revision that the group is expected to reach. withheldReason uses it to notice a
@@ -149,22 +149,22 @@ func (s *trustState) adoptLocked(received *treev1.Trust) error {
 	hasRootKeys := len(s.cfg.Trust.Roots) > 0
 
 	// Choose the list of keys.
-	document := s.document
-	signed := s.announced.GetDocument()
-	if !bytes.Equal(received.Document, signed) {
+	document := s.signingKeys
+	signedDocument := s.announced.GetDocument()
+	if !bytes.Equal(received.Document, signedDocument) {
 		opened, err := trust.OpenDocument(s.cfg.Trust.Roots, received.Document)
 		if err != nil {
 			return err
 		}
 		if document == nil || opened.Version > document.Version || !hasRootKeys {
 			document = opened
-			signed = received.Document
+			signedDocument = received.Document
 		}
 	}
 
 	// Choose the newest revision. A new list of keys is adopted even if the revision does not verify.
 	newest, err := document.OpenNewest(received.Newest, s.cfg.Env.Now())
-	announced := &treev1.Trust{Document: signed, Newest: received.Newest}
+	announced := &treev1.Trust{Document: signedDocument, Newest: received.Newest}
 	isOutdated := err == nil && hasRootKeys && isOlder(newest, s.newest)
 	if err != nil || isOutdated {
 		newest = s.newest
@@ -174,10 +174,10 @@ func (s *trustState) adoptLocked(received *treev1.Trust) error {
 		return err
 	}
 
-	if document != s.document {
+	if document != s.signingKeys {
 		defer s.recheck.Notify()
 	}
-	s.document = document
+	s.signingKeys = document
 	s.newest = newest
 	s.announced = announced
 	return errors.Join(err, s.store())
@@ -238,21 +238,21 @@ func (s *trustState) renew(snap *catalog.Snapshot) {
 // signNewest reads the signing key, signs the newest revision of snap with it, and stores the result. The
 // caller must hold s.mu.
 func (s *trustState) signNewest(snap *catalog.Snapshot, now time.Time) error {
-	signer, signed, err := s.cfg.Trust.Signing()
+	signer, signedDocument, err := s.cfg.Trust.Signing()
 	if err != nil {
 		return fmt.Errorf("reading trust.key: %w", err)
 	}
-	document, err := trust.OpenDocument(s.cfg.Trust.Roots, signed)
+	document, err := trust.OpenDocument(s.cfg.Trust.Roots, signedDocument)
 	if err != nil {
 		return fmt.Errorf("trust.key: %w", err)
 	}
 
 	// Keep the announced list unless this member's file has a newer one. Another member may have had a newer
 	// file.
-	isNewerList := s.document == nil || s.document.Version < document.Version
+	isNewerList := s.signingKeys == nil || s.signingKeys.Version < document.Version
 	if !isNewerList {
-		document = s.document
-		signed = s.announced.GetDocument()
+		document = s.signingKeys
+		signedDocument = s.announced.GetDocument()
 	}
 	if !document.Names(signer.ID()) {
 		s.signer = nil
@@ -271,9 +271,9 @@ func (s *trustState) signNewest(snap *catalog.Snapshot, now time.Time) error {
 		s.cfg.Trust.Replaced(signer, document)
 	}
 	s.signer = signer
-	s.document = document
+	s.signingKeys = document
 	s.newest = newest
-	s.announced = &treev1.Trust{Document: signed, Newest: data}
+	s.announced = &treev1.Trust{Document: signedDocument, Newest: data}
 	return s.store()
 }
 

@@ -43,7 +43,7 @@ func (s *trustState) tolerateUnsigned(err error) error {
 func (s *trustState) keysAndNewest() (*trust.Document, *trust.Newest) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.document, s.newest
+	return s.signingKeys, s.newest
 }
 
 // checkRecord verifies that headquarters signed a record for this group, and that the record belongs to the
@@ -201,7 +201,7 @@ func (n *Node) TrustStatus() TrustStatus {
 	defer n.trust.mu.Unlock()
 
 	st := TrustStatus{Err: n.trust.err}
-	if d := n.trust.document; d != nil {
+	if d := n.trust.signingKeys; d != nil {
 		st.Version = d.Version
 		st.Ends = d.Ends
 	}

@@ -295,16 +295,16 @@ func copyBothWays(ctx context.Context, pipe net.Conn, stop func(), recv func() (
 // keepTunnel keeps a tunnel to the parent at addr open, so that the parent can call this member. live is the
 // group's Attach stream, and streamID is its ID. keepTunnel returns when that stream ends, or if the parent
 // does not support tunnels.
-func (a *attachClient) keepTunnel(live *liveStream, addr, streamID string) {
+func (a *attachClient) keepTunnel(attachStream *liveStream, addr, streamID string) {
 	cfg := &a.leader.node.cfg
 	if cfg.ServeTunnel == nil {
 		return
 	}
 
 	pauses := a.leader.node.backoff(cfg.Timeouts.Backoff)
-	for live.ctx.Err() == nil {
-		established, err := a.runTunnel(live.ctx, addr, streamID)
-		if live.ctx.Err() != nil || status.Code(err) == codes.Unimplemented {
+	for attachStream.ctx.Err() == nil {
+		established, err := a.runTunnel(attachStream.ctx, addr, streamID)
+		if attachStream.ctx.Err() != nil || status.Code(err) == codes.Unimplemented {
 			return
 		}
 
@@ -312,7 +312,7 @@ func (a *attachClient) keepTunnel(live *liveStream, addr, streamID string) {
 			pauses.reset()
 		}
 		a.leader.node.log.Debug("the tunnel to the parent ended", "error", err)
-		if !pause(live.ctx, pauses.nextPause()) {
+		if !pause(attachStream.ctx, pauses.nextPause()) {
 			return
 		}
 	}

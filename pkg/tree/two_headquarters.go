@@ -37,13 +37,13 @@ func (l *leadership) watchOtherHeadquarters() {
 	for pause(l.ctx, l.node.cfg.Timeouts.Probe) {
 		var err error
 		snap := l.node.Catalog()
-		state := snap.Recovery()
+		restore := snap.Recovery()
 		switch {
-		case recovery.IsReplaced(state):
+		case recovery.IsReplaced(restore):
 			return
-		case recovery.IsUnfollowed(state) || state.GetFormerAlive() != "":
+		case recovery.IsUnfollowed(restore) || restore.GetFormerAlive() != "":
 			err = l.lookForFormer(l.ctx, snap)
-		case !recovery.IsPending(state) && l.hasOnlyDetachedGroups(snap):
+		case !recovery.IsPending(restore) && l.hasOnlyDetachedGroups(snap):
 			err = l.lookForSuccessor(l.ctx, snap)
 		}
 

@@ -52,7 +52,7 @@ func (a *attachClient) replaceUnverifiedRecords(live *liveStream, conn grpc.Clie
 				checked = mark.Revision
 			}
 
-			unverified, reached := n.trust.findUnverified(snap, checked)
+			unverified, checkedUpTo := n.trust.findUnverified(snap, checked)
 			replaced, err := a.refetchRecords(live.ctx, conn, unverified)
 			if err != nil {
 				n.log.Debug("the parent does not send records again", "error", err)
@@ -61,13 +61,13 @@ func (a *attachClient) replaceUnverifiedRecords(live *liveStream, conn grpc.Clie
 				n.log.Info("replaced records that could not be verified", "count", replaced)
 				pauses.reset()
 			}
-			checked = reached
+			checked = checkedUpTo
 			if replaced < len(unverified) {
 				hasUnreplaced = true
 			}
 
 			if !hasUnreplaced {
-				raised := n.trust.mark.raise(mark, min(reached, snap.Reached().GetRevision()))
+				raised := n.trust.mark.raise(mark, min(checkedUpTo, snap.Reached().GetRevision()))
 				if !raised {
 					continue // the mark has changed during the check, so start at its new value
 				}
@@ -103,17 +103,17 @@ func (a *attachClient) replaceUnverifiedRecords(live *liveStream, conn grpc.Clie
 // stops after maxRefsPerRequest records. reached is the revision up to which it has checked.
 func (s *trustState) findUnverified(
 	snap *catalog.Snapshot, after uint64,
-) (records []*catalogv1.Record, reached uint64) {
+) (records []*catalogv1.Record, checkedUpTo uint64) {
 	for rec := range snap.Since(after) {
-		reached = rec.GetRevision()
+		checkedUpTo = rec.GetRevision()
 		if s.checkRecord(rec, snap) != nil {
 			records = append(records, rec)
 			if len(records) == maxRefsPerRequest {
-				return records, reached
+				return records, checkedUpTo
 			}
 		}
 	}
-	return records, max(after, reached)
+	return records, max(after, checkedUpTo)
 }
 
 // refetchRecords requests unverified records from the parent again, and replaces each one whose new copy can
@@ -123,10 +123,10 @@ func (a *attachClient) refetchRecords(ctx context.Context, conn grpc.ClientConnI
 	n := a.leader.node
 	for len(unverified) > 0 {
 		req := &treev1.GetRecordsRequest{Group: n.cfg.Group, Site: n.cfg.Site}
-		held := map[catalog.Ref]*catalogv1.Record{}
+		storedByRef := map[catalog.Ref]*catalogv1.Record{}
 		for _, rec := range unverified {
 			ref := catalog.RefOf(rec)
-			held[ref] = rec
+			storedByRef[ref] = rec
 			req.Refs = append(req.Refs, ref.String())
 		}
 
@@ -148,7 +148,7 @@ func (a *attachClient) refetchRecords(ctx context.Context, conn grpc.ClientConnI
 			}
 			// Accept only a requested record that differs from the stored one. A revision that the group has not
 			// reached yet will arrive on the stream.
-			old := held[catalog.RefOf(rec)]
+			old := storedByRef[catalog.RefOf(rec)]
 			if old == nil || proto.Equal(old, rec) || rec.GetRevision() > snap.Reached().GetRevision() {
 				continue
 			}
@@ -182,8 +182,8 @@ func (a *attachClient) refetchRecords(ctx context.Context, conn grpc.ClientConnI
 func belongsToHistory(snap *catalog.Snapshot, rec *catalogv1.Record) bool {
 	epoch := rec.GetSignature().GetEpoch()
 	inHistory := epoch == snap.Position().GetEpoch() || ancestorOf(snap.Ancestors(), epoch) != nil
-	held, _ := snap.Get(catalog.RefOf(rec))
-	return inHistory && snap.EpochOf(held) != ""
+	stored, _ := snap.Get(catalog.RefOf(rec))
+	return inHistory && snap.EpochOf(stored) != ""
 }
 
 // GetRecords implements the tree service. It returns the current records of some refs to an attached child, in

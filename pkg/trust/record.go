@@ -29,17 +29,17 @@ const groupHashSize = 8
 // reduced to the groups in each branch, so the lists themselves can't be signed. The signature instead
 // contains and covers a hash of each listed group, and these hashes reach every group unchanged.
 func (s *Signer) SignRecord(rec *catalogv1.Record, epoch string) *catalogv1.Signature {
-	released := make([][]byte, len(rec.GetReleases()))
+	groupHashes := make([][]byte, len(rec.GetReleases()))
 	for i, r := range rec.GetReleases() {
-		released[i] = []byte{}
+		groupHashes[i] = []byte{}
 		for _, g := range r.GetGroups() {
-			released[i] = append(released[i], groupHash(g)...)
+			groupHashes[i] = append(groupHashes[i], groupHash(g)...)
 		}
 	}
 
-	sig := s.signature(recordType, recordPayload(rec, epoch, released))
+	sig := s.signature(recordType, recordPayload(rec, epoch, groupHashes))
 	sig.Epoch = epoch
-	sig.Released = released
+	sig.Released = groupHashes
 	if rec.GetLifecycle() != nil {
 		sig.Lifecycle = s.signature(lifecycleType, lifecyclePayload(rec, sig)).Value
 	}
@@ -101,7 +101,7 @@ func containsGroupHash(hashes []byte, group string) bool {
 //
 // Traces are left out, since older agents drop some of them. Agents of all versions must compute the same
 // bytes, so a new field needs its own payload type, as the lifecycle has.
-func recordPayload(rec *catalogv1.Record, epoch string, released [][]byte) []byte {
+func recordPayload(rec *catalogv1.Record, epoch string, groupHashes [][]byte) []byte {
 	var e encoder
 	e.text(epoch, rec.GetRepository(), rec.GetTag(), rec.GetPublishedBy(), rec.GetOrigin())
 	e.number(rec.GetRevision())
@@ -122,8 +122,8 @@ func recordPayload(rec *catalogv1.Record, epoch string, released [][]byte) []byt
 		e.text(r.GetRollout())
 	}
 
-	e.number(uint64(len(released)))
-	for _, hashes := range released {
+	e.number(uint64(len(groupHashes)))
+	for _, hashes := range groupHashes {
 		e.bytes(hashes)
 	}
 	return e.Bytes()

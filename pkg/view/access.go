@@ -120,11 +120,11 @@ func (d Access) Text(style Style) string {
 			for _, t := range b.Teams {
 				people = append(people, "team "+t)
 			}
-			scope := listOrAll(b.Groups)
+			appliesTo := listOrAll(b.Groups)
 			if len(b.Repositories) > 0 {
-				scope = listOrAll(b.Repositories)
+				appliesTo = listOrAll(b.Repositories)
 			}
-			rows = append(rows, []cell{plain(b.Role), plain(strings.Join(people, ", ")), scope})
+			rows = append(rows, []cell{plain(b.Role), plain(strings.Join(people, ", ")), appliesTo})
 		}
 		out.WriteString(table(style, []string{"ROLE", "USERS", "GROUPS OR REPOSITORIES"}, rows))
 	}

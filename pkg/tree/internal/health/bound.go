@@ -79,7 +79,7 @@ func (t *Table) countPending(e *entry, isNew bool) bool {
 	default:
 		// The ref's revision is now below the gap of its site's list, so the list must have it.
 		e.withheld = false
-		t.countReleased(e.name)
+		t.countNoLongerWithheld(e.name)
 	}
 
 	t.withholding.listed++
@@ -93,12 +93,12 @@ func (t *Table) countRemoved(e *entry) {
 		return
 	}
 	e.withheld = false
-	t.countReleased(e.name)
+	t.countNoLongerWithheld(e.name)
 }
 
-// countReleased records that one ref of a site is no longer withheld. After the last one, the site's list is
+// countNoLongerWithheld records that one ref of a site is no longer withheld. After the last one, the site's list is
 // complete, so the site's entry is sent again to report that.
-func (t *Table) countReleased(site string) {
+func (t *Table) countNoLongerWithheld(site string) {
 	w := t.withholding.withheld[site]
 	w.count--
 	if w.count > 0 {
@@ -156,8 +156,8 @@ func (t *Table) balance(readSeq uint64) {
 			slices.Sort(revisions)
 			from = max(revisions[perSite], 1) // 0 would mean that the list is complete
 		}
-		released, changed := t.withhold(site, from)
-		toResend = append(toResend, released...)
+		relisted, changed := t.withhold(site, from)
+		toResend = append(toResend, relisted...)
 		if changed {
 			changedSites = append(changedSites, site)
 		}
@@ -185,7 +185,7 @@ func (t *Table) balance(readSeq uint64) {
 // withhold withholds the refs of a site whose revision is at least from, and lists the others. It returns the
 // refs that were withheld before and are listed now, which the caller must send again. changed reports whether
 // more refs are withheld, or the gap begins at another revision.
-func (t *Table) withhold(site string, from uint64) (released []*entry, changed bool) {
+func (t *Table) withhold(site string, from uint64) (relisted []*entry, changed bool) {
 	previous := t.withholding.withheld[site]
 	count := 0
 	for _, e := range t.pending[site] {
@@ -204,7 +204,7 @@ func (t *Table) withhold(site string, from uint64) (released []*entry, changed b
 			changed = true
 		case !hide && e.withheld:
 			t.withholding.listed++
-			released = append(released, e)
+			relisted = append(relisted, e)
 		}
 		e.withheld = hide
 	}
@@ -214,7 +214,7 @@ func (t *Table) withhold(site string, from uint64) (released []*entry, changed b
 		t.withholding.withheld[site] = &withheldRefs{from: from, count: count}
 	}
 	hasGapMoved := previous != nil && previous.from != from
-	return released, changed || hasGapMoved
+	return relisted, changed || hasGapMoved
 }
 
 // fairShare returns the length to which lists must be cut, so that they have at most total entries together

@@ -153,7 +153,7 @@ func (t *Table) dropForgotten(snap *catalog.Snapshot, ownGroup string) {
 		return !known && group != ownGroup
 	}
 	// hasLeft finds a site that has left a group while that group is away, or while others report on it.
-	hasLeft := func(group, site string) bool {
+	hasLeftGroup := func(group, site string) bool {
 		g, known := snap.Group(group)
 		isSite := func(s *catalogv1.GroupSite) bool { return s.Site == site }
 		return known && !slices.ContainsFunc(g.Sites, isSite)
@@ -167,7 +167,7 @@ func (t *Table) dropForgotten(snap *catalog.Snapshot, ownGroup string) {
 		if e.source != nil && h.GetState() != Unknown {
 			continue // a source has reported on the site
 		}
-		if isForgotten(h.GetGroup()) || hasLeft(h.GetGroup(), name) {
+		if isForgotten(h.GetGroup()) || hasLeftGroup(h.GetGroup(), name) {
 			t.remove(e)
 		}
 	}

@@ -96,8 +96,8 @@ func (t *Table) removeSites(source *Source, sites []string) {
 // removeSettled removes refs that are no longer pending, and adds their sites to touched.
 func (t *Table) removeSettled(source *Source, refs []*treev1.SettledRef, touched map[string]bool) {
 	for _, settled := range refs {
-		ref := settled.GetRepository() + ":" + settled.GetTag()
-		e := t.pending[settled.GetSite()][ref]
+		refName := settled.GetRepository() + ":" + settled.GetTag()
+		e := t.pending[settled.GetSite()][refName]
 		if e != nil && t.mayReportSite(source, settled.GetSite()) {
 			t.remove(e)
 			touched[settled.GetSite()] = true

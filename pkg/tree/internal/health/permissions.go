@@ -112,7 +112,7 @@ func (t *Table) mayClaimSite(s *Source, site string) bool {
 // isGone reports whether a group has been out of contact for at least GoneAfter, so that its sites may have
 // moved. If the time of the last contact is not known, it counts from the creation of the table.
 func (t *Table) isGone(group string) bool {
-	away := time.Since(t.began)
+	away := time.Since(t.createdAt)
 	if e := t.groups[group]; e.hasMessage() {
 		h := e.msg.(*treev1.GroupHealth)
 		if e.hasLiveSource() && !h.GetLost() {

@@ -155,8 +155,8 @@ type Table struct {
 	// Env provides the clock, and may shrink the limits of this site's own report. It may be nil.
 	Env *env.Env
 
-	// began is when the table was created.
-	began        time.Time
+	// createdAt is when the table was created.
+	createdAt    time.Time
 	usageByChild map[string]*usage // by the path of the child group
 
 	mu sync.Mutex
@@ -188,7 +188,7 @@ func NewTable(isMember func(site string) bool) *Table {
 		isMember:     isMember,
 		maxItems:     maxUpdateItems,
 		withholding:  newWithholdingState(),
-		began:        time.Now(),
+		createdAt:    time.Now(),
 		usageByChild: map[string]*usage{},
 		indexes:      map[string]*storedIndex{},
 		groups:       map[string]*entry{},

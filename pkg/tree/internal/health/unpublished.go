@@ -45,7 +45,7 @@ func (t *Table) Unpublished(group string) *treev1.Unpublished {
 
 	out := &treev1.Unpublished{}
 	// covered has the sites whose registry is shared with another member, and that member can read it.
-	var covered []string
+	var coveredSites []string
 	for name, e := range t.sites {
 		if e.removed || e.msg.(*treev1.SiteHealth).GetGroup() != group {
 			continue
@@ -73,7 +73,7 @@ func (t *Table) Unpublished(group string) *treev1.Unpublished {
 				Polled: true,
 			})
 		default:
-			covered = append(covered, h.GetSharesRegistryWith()...)
+			coveredSites = append(coveredSites, h.GetSharesRegistryWith()...)
 		}
 
 		for _, e := range t.pending[name] {
@@ -87,7 +87,7 @@ func (t *Table) Unpublished(group string) *treev1.Unpublished {
 	}
 
 	// If a site can't read its registry and another member can, the other member's report is the more accurate one.
-	isCovered := func(r *treev1.UnreadRegistry) bool { return slices.Contains(covered, r.GetSite()) }
+	isCovered := func(r *treev1.UnreadRegistry) bool { return slices.Contains(coveredSites, r.GetSite()) }
 	for _, r := range out.Unread {
 		if isCovered(r) && !r.GetPolled() {
 			isOfSite := func(p *treev1.PendingRef) bool { return p.GetSite() == r.GetSite() }
