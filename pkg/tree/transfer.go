@@ -12,11 +12,22 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// This file moves the leadership of a group to another member without waiting for an election. The callers are:
+//
+//   - Lead, when an operator asks for it.
+//   - transferAway, when any other voter is better than this leader.
+//   - transferFromWitness, when a witness has become the leader.
+//   - transferLeadershipOnStop, when the leader's agent stops.
+//
+// A "server" is a member as raft knows it, and a "voter" is a server with a vote. A leadership value exists
+// while this member leads, and its ctx ends with that term.
+
 // Lead transfers leadership to the member site, or to the most suitable member if site is empty. It returns
 // the site of the new leader once this member has learned of it.
 //
 // It returns ErrNotRoot if this member is not the leader, ErrNotMember if there is no such site, and
-// ErrRefused if the site can't or must not lead now.
+// ErrRefused if the site can't or must not lead now. It returns ErrUnknownOutcome if ctx ends after the
+// transfer has begun.
 func (n *Node) Lead(ctx context.Context, site string) (string, error) {
 	l := n.leadership.Load()
 	if l == nil {
@@ -31,6 +42,7 @@ func (n *Node) Lead(ctx context.Context, site string) (string, error) {
 		return "", err
 	}
 	if site == "" {
+		// With false, a witness is chosen only if no member has a working registry.
 		return l.transferToAny(ctx, servers, false)
 	}
 
@@ -106,6 +118,7 @@ func (l *leadership) transferToAny(ctx context.Context, servers []raft.Server, a
 // transferTo transfers leadership to target, and waits until this member has learned who the new leader is. It
 // returns the site of target, or an error if another member was elected.
 func (l *leadership) transferTo(ctx context.Context, target raft.Server) (string, error) {
+	// The roster is the leader's list of the connected members. It changes when there is a new leader.
 	changed, stop := l.node.rosterChanged.Watch()
 	defer stop()
 

@@ -25,14 +25,17 @@ import (
 )
 
 // Trust configures the signatures with which headquarters proves that records and access tables are its own.
+// The access table has the roles and grants of the fabric.
 //
-// A root key, which is kept offline, signs a list of signing keys. Headquarters signs with one of those keys.
+// A root key, which is kept offline, signs a list of signing keys (a trust.Document). Headquarters signs with
+// one of those keys.
 type Trust struct {
 	// Roots are the public root keys. If there are none, this member verifies nothing, and only forwards the
 	// signatures.
 	Roots []ed25519.PublicKey
 	// Signed makes this member refuse records and access tables without a valid signature. If it is false, the
-	// member accepts unsigned ones, and refuses only those with a wrong signature.
+	// member refuses only those that differ from what was signed. It then accepts those without a signature,
+	// and those whose key is unknown or has expired.
 	Signed bool
 	// Signing returns the signing key and the signed list that names it. The leader of headquarters calls it
 	// about once a minute, so that the key can be replaced at runtime. If it is nil, headquarters signs
@@ -55,19 +58,24 @@ const (
 	renewalsPerValidity = 10
 )
 
-// trustState has a member's copy of two things that headquarters announces: the list of signing keys, and the
-// signed newest revision of its catalog. At headquarters it also has the signing key.
+// trustState has a member's copy of two things that headquarters announces:
 //
-// Both arrive in the parent's heartbeats and in the leader's rosters, so every member has them and can become
-// the leader. They are stored on disk, because a site must not go back to older keys, and must be able to
-// verify records while its parent is away.
+//   - The list of signing keys, which the code also calls the "document".
+//   - The "newest revision": a signed statement of the epoch and the revision that the catalog of headquarters
+//     has reached. It expires, so a group notices when a group above holds back changes.
+//
+// The leader of headquarters makes them in renew. All other members get them through receive: a leader from
+// its parent's heartbeats, and the other members from the roster, which is the leader's regular message to
+// them. So every member has them and can become the leader. They are stored on disk, because a site must not
+// go back to older keys, and must be able to verify records while its parent is away.
 type trustState struct {
 	cfg *Config
 	// signatures caches the signatures that headquarters has made.
 	signatures lru.Cache[signatureCacheKey, *catalogv1.Signature]
 	// verified maps the hash of a record to the list of keys with which the record was verified.
 	verified lru.Cache[[sha256.Size]byte, *trust.Document]
-	mark     verifiedMark
+	// mark is the revision up to which this member has verified all records.
+	mark verifiedMark
 	// recheck is notified when the signing keys change, or when mark is lowered. Records must then be verified
 	// again.
 	recheck notify.Notifier
@@ -84,10 +92,10 @@ type trustState struct {
 	// awaited is an announced revision that the group is expected to reach. withheldReason uses it to notice a
 	// parent that holds back records. It is nil at first.
 	awaited *trust.Newest
-	// err is why the last received or configured keys can't be used. It is nil if they can.
+	// err is the error of the last attempt to adopt or sign the keys and the newest revision, or to store
+	// them. It is nil if that attempt succeeded.
 	err error
-	// accessRefusal is why the last access table was refused, as it was logged. It is empty if none was
-	// refused.
+	// accessRefusal is the last logged reason for refusing an access table. It is empty if none was refused.
 	accessRefusal string
 
 	// signer is the signing key. Only the leader of headquarters sets it.
@@ -183,8 +191,9 @@ func (s *trustState) adoptLocked(received *treev1.Trust) error {
 	return errors.Join(err, s.store())
 }
 
-// isOlder reports whether the received revision was signed before the known one, which may be nil. The
-// revision of a successor is never older, because the clocks of two headquarters can't be compared.
+// isOlder reports whether the received revision was signed before the known one, which may be nil. A successor
+// is a headquarters that was restored from a backup, and takes the place of the known one. Its revision is
+// never older, because the clocks of two headquarters can't be compared.
 func isOlder(received, known *trust.Newest) bool {
 	if known == nil || isSuccessorOf(received, known.Epoch) {
 		return false
@@ -210,8 +219,9 @@ func (s *trustState) store() error {
 }
 
 // renew reads the signing key and signs the newest revision of headquarters again, if that is due. It is due
-// after a tenth of the signature's validity, and at once when the epoch or the succession has changed. After a
-// failure, renew always waits for the interval. It does nothing at a member without Config.Trust.Signing.
+// after a tenth of the signature's validity, and at once when the epoch or the number of finished restores
+// (the succession) has changed. After a failure, renew always waits for the interval. It does nothing at a
+// member without Config.Trust.Signing, or while the catalog has no epoch yet.
 func (s *trustState) renew(snap *catalog.Snapshot) {
 	if s.cfg.Trust.Signing == nil || snap.Position().GetEpoch() == "" {
 		return
@@ -261,6 +271,7 @@ func (s *trustState) signNewest(snap *catalog.Snapshot, now time.Time) error {
 
 	newest := trust.NewestOf(snap.Position(), snap.Ancestors(), now, s.cfg.Timeouts.Newest)
 	newest.Succession = successionOf(snap)
+	// These are the epochs of other restored headquarters that an operator has decided against.
 	newest.Replaces = snap.Recovery().GetReplaces()
 	data, err := newest.Sign(signer)
 	if err != nil {
@@ -290,7 +301,9 @@ func successionOf(snap *catalog.Snapshot) uint32 {
 type signatureCacheKey struct {
 	signerID string
 	epoch    string
-	// child is the receiving group. It is set only for a record with releases, which is signed for each child.
+	// child is the receiving group. It is set only for a record with releases, which are the entries that give
+	// some groups another image during a rollout. Each child gets only the entries of its own subtree, so such
+	// a record is signed for each child.
 	child    string
 	ref      catalog.Ref
 	revision uint64

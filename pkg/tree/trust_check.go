@@ -15,8 +15,17 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// This file verifies what a group receives from its parent: records, and the access table, which has the roles
+// and grants. It uses two things that headquarters announces: the list of signing keys (a trust.Document), and
+// the "newest revision" (a trust.Newest). That is a signed statement of the epoch and the revision that
+// headquarters has reached, with the earlier epochs that it continues. The statement expires, so it also
+// reveals a parent that holds back records.
+
 // CheckRecord returns nil if this site may apply a record of its group's catalog. Otherwise the error wraps
 // trust.ErrUnsigned or trust.ErrForged. The record must be unchanged, exactly as it is in the catalog.
+//
+// Nothing is checked at headquarters, or at a site without root keys. A record that fails the check is
+// requested from the parent again if this member leads, even if the configuration tolerates the failure.
 func (n *Node) CheckRecord(rec *catalogv1.Record) error {
 	if rec == nil || n.cfg.isHeadquarters() || len(n.cfg.Trust.Roots) == 0 {
 		return nil
@@ -88,7 +97,8 @@ func (s *trustState) checkAccess(table *catalogv1.Access) error {
 		return err
 	}
 
-	// Only the current epoch contains the highest possible revision.
+	// An access table has no revision, so ask for the highest possible one. Only the current epoch contains
+	// that. An epoch that headquarters does not list at all is accepted.
 	if valid, known := newest.Has(table.GetEpoch(), math.MaxUint64); known && !valid {
 		return fmt.Errorf("%w: it belongs to an earlier history, epoch %.40q", trust.ErrForged, table.GetEpoch())
 	}
@@ -102,8 +112,9 @@ func (s *trustState) checkReceivedAccess(received, stored *catalogv1.Access) err
 		return nil
 	}
 
-	// Once headquarters has had settings for groups, it signs them even if there are none. So within one epoch, a
-	// signature without that part means that the settings were removed on the way.
+	// The table also carries the settings for groups, which have their own signature. Once headquarters has
+	// had such settings, it signs that part even if it is empty. So within one epoch, a table without that
+	// signature means that the settings were removed on the way.
 	hadSignedSettings := len(stored.GetGroupConfigs()) > 0 && stored.GetSignature() != nil
 	omitsSettings := received.GetSignature() != nil && len(received.GetSignature().GetGroupConfigs()) == 0
 	if hadSignedSettings && omitsSettings && received.GetEpoch() == stored.GetEpoch() {
@@ -126,9 +137,11 @@ func (s *trustState) addsValidSignature(received, stored *catalogv1.Access) bool
 
 // withheldReason returns an explanation if the parent seems to hold back what headquarters sends. There are
 // two signs of that: the signed newest revision has expired, or the group has not reached an announced
-// revision within the time for which its signature was valid. attachedAt is when the group attached to parent.
+// revision within the time for which its signature was valid. attachedAt is when the group connected to
+// parent, and is zero if that is not known.
 //
-// It returns "" if there is no such sign, or if headquarters does not sign.
+// It returns "" if there is no such sign, if headquarters does not sign, if this member has no root keys, or
+// if parent is empty because the group has none now.
 func (s *trustState) withheldReason(snap *catalog.Snapshot, parent string, attachedAt, now time.Time) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -146,7 +159,9 @@ func (s *trustState) withheldReason(snap *catalog.Snapshot, parent string, attac
 			"%s, the signing key at headquarters, and the clocks", parent, s.newest.At.Format(time.RFC3339), parent)
 	}
 
-	// If the group is not behind the awaited revision, begin to wait for the newest one.
+	// s.awaited is an earlier announced revision, which the group should reach in time. If the group has
+	// reached it, begin to wait for the newest one. Do the same during a resync, in which the parent is still
+	// sending the records that the group lacks.
 	reached := snap.Reached()
 	isBehind := s.awaited != nil && reached.GetEpoch() == s.awaited.Epoch && reached.GetRevision() < s.awaited.Revision
 	if !isBehind || snap.Resyncing() != "" {
@@ -169,7 +184,8 @@ func (n *Node) Withheld() string {
 		return "" // a broken link to headquarters is already reported as such
 	}
 
-	// The leader has the state of the link itself. The other members have only what the roster reports.
+	// The leader has the state of the link itself. The other members have only the roster, in which the leader
+	// reports it.
 	parent := roster.GetParent()
 	attachedAt := time.Time{}
 	if l := n.leadership.Load(); l != nil {
@@ -177,6 +193,7 @@ func (n *Node) Withheld() string {
 		parent = l.attach.group
 		attachedAt = l.attach.attachedAt
 		if l.attach.foreignEpoch != "" {
+			// The group does not follow the parent's epoch, so it expects no records from that parent.
 			parent = ""
 		}
 		l.attach.mu.Unlock()
@@ -191,7 +208,8 @@ type TrustStatus struct {
 	Version uint64
 	// Ends is when that list expires.
 	Ends time.Time
-	// Err is why the last received or configured keys are not used. It is nil if they are used.
+	// Err is the error of the last attempt to adopt, use or store the keys and the signed newest revision. It
+	// is nil if that attempt succeeded.
 	Err error
 }
 

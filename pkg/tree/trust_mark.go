@@ -38,8 +38,10 @@ type verifiedMark struct {
 
 // markState is the value of a verifiedMark. Its exported fields are stored as JSON.
 type markState struct {
-	// Basis identifies the signing keys and the epochs for which the mark is valid.
-	Basis    string `json:"basis"`
+	// Basis identifies what the records were verified against: the list of signing keys, the epoch of
+	// headquarters, and the epoch of this group's catalog. If any of them changes, the mark starts at zero.
+	Basis string `json:"basis"`
+	// Revision is the revision up to which all records are verified.
 	Revision uint64 `json:"revision"`
 	// failures counts the records that have failed to verify. Each failure thus changes the state, so a pass
 	// over the catalog that has missed it can't raise the mark.
@@ -112,8 +114,8 @@ func (s *trustState) currentMark(snap *catalog.Snapshot) markState {
 	return s.mark.current
 }
 
-// noteUnverified records that a record of the catalog has failed to verify. It lowers the mark below the
-// record, so that the record is requested again.
+// noteUnverified records that a record of the catalog has failed to verify. If the mark covers the record, it
+// lowers the mark below it, so that the record is requested again.
 func (s *trustState) noteUnverified(rec *catalogv1.Record) {
 	s.mark.mu.Lock()
 	defer s.mark.mu.Unlock()
@@ -127,8 +129,10 @@ func (s *trustState) noteUnverified(rec *catalogv1.Record) {
 	s.mark.set(state)
 }
 
-// checkImported verifies the imported records that are not newer than reached, the revision that the group had
-// before the import. The mark may already be above such records, so nothing else would look at them.
+// checkImported verifies records that were imported, and so did not arrive on the stream from the parent. It
+// looks only at those that are not newer than reached, the revision that the group had before the import. The
+// mark may already be above such records, so nothing else would look at them. A record that fails lowers the
+// mark.
 func (s *trustState) checkImported(records []*catalogv1.Record, reached uint64, snap *catalog.Snapshot) {
 	if document, _ := s.keysAndNewest(); document == nil {
 		return

@@ -25,9 +25,15 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// A parent can't dial its children, so a child opens a tunnel through which the parent can call it. The tunnel is a
-// gRPC stream from the child's leader to the parent's leader. It carries the bytes of an HTTP/2 connection on which
-// the child is the server. At each end, a net.Pipe turns the stream into a net.Conn.
+// A parent can't dial its children, so a child opens a tunnel through which the parent can call it. The tunnel
+// is a gRPC stream from the child's leader to the parent's leader. It carries the bytes of an HTTP/2
+// connection on which the child is the server. At each end, a net.Pipe turns the stream into a net.Conn:
+//
+//	parent (serveTunnel)                       child (runTunnel)
+//	gRPC client <-> pipe <-> Tunnel stream <-> pipe <-> gRPC server
+//
+// A child is "attached" while its Attach stream is open. That is its main stream to the parent, on which it
+// gets records and sends reports. Each tunnel belongs to one Attach stream, and ends with it.
 
 // maxTunnelData is the maximum size of the data in one message.
 const maxTunnelData = 64 << 10
@@ -127,7 +133,8 @@ func (s *service) Tunnel(stream grpc.BidiStreamingServer[treev1.TunnelRequest, t
 }
 
 // serveTunnel runs the parent's end of a tunnel. It authorizes the child, creates a gRPC client that calls the
-// child through the stream, and copies bytes until the tunnel ends.
+// child through the stream, and copies bytes until the tunnel ends. live has the context of stream, and ends
+// the stream if the child is silent for too long.
 func (l *leadership) serveTunnel(
 	live *liveStream, stream grpc.BidiStreamingServer[treev1.TunnelRequest, treev1.TunnelResponse],
 ) error {
@@ -211,7 +218,9 @@ func (l *leadership) setTunnel(group, streamID string, t *tunnel) *child {
 		return nil
 	}
 
-	// The stream may be one that a newer stream has replaced, and that stays open to detect a clone.
+	// If two agents claim to lead the child group, the newer Attach stream replaces the older one. The older
+	// one stays open as a "rival", to find out whether both agents are alive. The tunnel may belong to a
+	// rival.
 	if i := slices.IndexFunc(c.rivals, func(r *rival) bool { return r.streamID == streamID }); i >= 0 {
 		c = c.rivals[i].child
 	}
@@ -292,9 +301,9 @@ func copyBothWays(ctx context.Context, pipe net.Conn, stop func(), recv func() (
 	}
 }
 
-// keepTunnel keeps a tunnel to the parent at addr open, so that the parent can call this member. live is the
-// group's Attach stream, and streamID is its ID. keepTunnel returns when that stream ends, or if the parent
-// does not support tunnels.
+// keepTunnel keeps a tunnel to the parent at addr open, so that the parent can call this member. streamID is
+// the ID of attachStream. keepTunnel returns when that stream ends, or if this agent or the parent does not
+// support tunnels.
 func (a *attachClient) keepTunnel(attachStream *liveStream, addr, streamID string) {
 	cfg := &a.leader.node.cfg
 	if cfg.ServeTunnel == nil {

@@ -15,12 +15,20 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// After a restore from a backup, two headquarters may run at the same time: the former one, from which the
-// backup was made, and the restored one, its successor. This file lets each of them find the other, so that
+// After a restore from a backup, two headquarters may run at the same time: the "former" one, from which the
+// backup was made, and the restored one, its "successor". This file lets each of them find the other, so that
 // only one keeps publishing.
 //
-// A successor that no group has followed yet gives way to the former headquarters. Once a group has followed
-// the successor, the former headquarters stops for good. The whole model is in
+// The successor has a new epoch. The earlier epochs that it continues are its "ancestors", and the last of
+// them is the epoch of the backup. A group "follows" the successor when it switches to the new epoch. The
+// first group that does so decides which headquarters stays:
+//
+//   - Until then, the successor is "unfollowed", and waits for one of its "awaited groups". If it learns that the
+//     former headquarters is alive, it suspends itself (yieldToFormer).
+//   - After that, the successor can prove its role with its signed newest revision (successorProof). When the
+//     former headquarters sees that proof, it stops for good (noteSuccessor).
+//
+// A "province" is a group directly below headquarters. The whole model is in
 // internal/rules/recovery/DESIGN.md.
 
 // contact records at which address, and when, another agent was last heard.
@@ -40,8 +48,10 @@ func (l *leadership) watchOtherHeadquarters() {
 		restore := snap.Recovery()
 		switch {
 		case recovery.IsReplaced(restore):
+			// A successor has replaced this headquarters.
 			return
 		case recovery.IsUnfollowed(restore) || restore.GetFormerAlive() != "":
+			// This is a successor that is unfollowed, or that has suspended itself.
 			err = l.lookForFormer(l.ctx, snap)
 		case !recovery.IsPending(restore) && l.hasOnlyDetachedGroups(snap):
 			err = l.lookForSuccessor(l.ctx, snap)
@@ -109,11 +119,14 @@ func (l *leadership) stopAwaiting(ctx context.Context) error {
 
 // yieldIfChildHeardFormer suspends a successor that no group follows, if a child's hello shows that the child
 // has heard from the former headquarters since the restore was finished. The successor itself may be unable to
-// reach the former headquarters. Call this before the welcome is sent, because the welcome would make the
-// child follow.
+// reach the former headquarters.
+//
+// The hello is the first message of a child that connects, and the welcome is the answer. Call this before the
+// welcome is sent, because the welcome would make the child follow.
 func (l *leadership) yieldIfChildHeardFormer(ctx context.Context, hello *treev1.Hello) error {
 	snap := l.node.Catalog()
 	hasFormerEpoch := ancestorOf(snap.Ancestors(), hello.GetPosition().GetEpoch()) != nil
+	// Accepted is an epoch to which the child's operator has decided to switch.
 	followsFormer := hasFormerEpoch && hello.GetAccepted() != snap.Position().GetEpoch()
 	if !recovery.IsUnfollowed(snap.Recovery()) || !followsFormer || hello.GetHeardHeadquarters() == nil {
 		return nil
@@ -130,7 +143,8 @@ func (l *leadership) yieldIfChildHeardFormer(ctx context.Context, hello *treev1.
 }
 
 // possibleFollowers returns the groups that a successor waits for when its restore is finished. One of them
-// must follow it. A result with the name of headquarters itself stands for any group.
+// must follow it. A result with the name of headquarters itself stands for any group. report lists the groups
+// that have answered during the restore, and the provinces that are still missing.
 func (n *Node) possibleFollowers(snap *catalog.Snapshot, report *treev1.RecoveryReport) []string {
 	health := n.Health()
 	ancestors := snap.Ancestors()
@@ -171,7 +185,8 @@ func (l *leadership) awaitFollower(ctx context.Context) {
 	}
 }
 
-// hasOnlyDetachedGroups reports whether the catalog has at least one group, and no group is attached.
+// hasOnlyDetachedGroups reports whether the catalog has at least one group, and no group is connected to this
+// leader.
 func (l *leadership) hasOnlyDetachedGroups(snap *catalog.Snapshot) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

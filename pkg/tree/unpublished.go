@@ -19,6 +19,7 @@ func (l *leadership) unpublishedAtHeadquarters() *treev1.Unpublished {
 	}
 
 	unpublished := l.table.Unpublished(l.node.cfg.Group)
+	// Unread lists the registries that may have pushes which nobody has seen, and since when.
 	for _, r := range unpublished.GetUnread() {
 		if r.GetSince() == nil { // the member has never reported to this leader
 			r.Since = timestamppb.New(l.elected)

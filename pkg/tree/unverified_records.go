@@ -23,14 +23,16 @@ import (
 // maxRefsPerRequest limits the refs in one call of GetRecords.
 const maxRefsPerRequest = 500
 
-// replaceUnverifiedRecords runs beside a stream to the parent, and replaces the records that this member can't
-// verify. It checks the catalog after each change, beginning at the verifiedMark, and raises the mark if all
-// records up to a revision are verified. Records that the parent can't replace are requested again after
-// growing pauses.
+// replaceUnverifiedRecords runs until live, the stream to the parent, ends. It replaces the records that this
+// member can't verify. Records that the parent can't replace are requested again after growing pauses.
+//
+// It checks the catalog after each change, beginning at the "mark": the stored revision up to which all
+// records are known to be verified. It raises the mark as long as no unverified record remains.
 func (a *attachClient) replaceUnverifiedRecords(live *liveStream, conn grpc.ClientConnInterface) {
 	n := a.leader.node
 	changed, stop := n.fsm.changed.Watch()
 	defer stop()
+	// recheck fires when the signing keys have changed, or the mark was lowered.
 	recheck, stopRecheck := n.trust.recheck.Watch()
 	defer stopRecheck()
 	pauses := n.backoff(n.cfg.Timeouts.Newest / 2)
@@ -99,8 +101,8 @@ func (a *attachClient) replaceUnverifiedRecords(live *liveStream, conn grpc.Clie
 	}
 }
 
-// findUnverified returns the records after a revision that this member can't verify, in revision order. It
-// stops after maxRefsPerRequest records. reached is the revision up to which it has checked.
+// findUnverified returns the records with a revision above after that this member can't verify, in revision
+// order. It stops after maxRefsPerRequest records. checkedUpTo is the revision up to which it has checked.
 func (s *trustState) findUnverified(
 	snap *catalog.Snapshot, after uint64,
 ) (records []*catalogv1.Record, checkedUpTo uint64) {
@@ -155,6 +157,7 @@ func (a *attachClient) refetchRecords(ctx context.Context, conn grpc.ClientConnI
 			if n.trust.checkRecord(rec, snap) != nil {
 				continue
 			}
+			// With Expect, the catalog can tell if the stored record has changed in the meantime.
 			change.Records = append(change.Records, &catalogv1.ReplaceRecord{Record: rec, Expect: old.GetRevision()})
 		}
 
@@ -176,9 +179,13 @@ func (a *attachClient) refetchRecords(ctx context.Context, conn grpc.ClientConnI
 	return replaced, nil
 }
 
-// belongsToHistory reports whether a record was signed in the epoch of a catalog or in one of its ancestors,
-// and the epoch of the catalog's own record for that ref is known. After a restore of headquarters, a parent
-// may already have records of the next epoch. Their revisions would make older images look new here.
+// belongsToHistory reports whether rec may be compared with the record that snap has for the same ref. Two
+// things must hold:
+//
+//   - rec was signed in the epoch of snap, or in an earlier epoch from which that one was restored. After a
+//     restore of headquarters, a parent may already have records of the next epoch. Their revisions would make
+//     older images look new here.
+//   - The epoch of the stored record is known. It is not while the catalog is being replaced with another epoch.
 func belongsToHistory(snap *catalog.Snapshot, rec *catalogv1.Record) bool {
 	epoch := rec.GetSignature().GetEpoch()
 	inHistory := epoch == snap.Position().GetEpoch() || ancestorOf(snap.Ancestors(), epoch) != nil
@@ -186,8 +193,9 @@ func belongsToHistory(snap *catalog.Snapshot, rec *catalogv1.Record) bool {
 	return inHistory && snap.EpochOf(stored) != ""
 }
 
-// GetRecords implements the tree service. It returns the current records of some refs to an attached child, in
-// the same form as its stream would. A member that is not the leader relays the call.
+// GetRecords implements the tree service. It returns the current records of some refs to a child that has a
+// stream to this leader, in the same form as that stream would. A member that is not the leader relays the
+// call.
 func (s *service) GetRecords(ctx context.Context, req *treev1.GetRecordsRequest) (*treev1.GetRecordsResponse, error) {
 	n := s.node
 	if len(req.GetRefs()) > maxRefsPerRequest || !message.ValidText(req.GetGroup(), req.GetSite()) {
@@ -206,7 +214,8 @@ func (s *service) GetRecords(ctx context.Context, req *treev1.GetRecordsRequest)
 		return nil, toStatus(err)
 	}
 
-	// The child must be attached here, because its stream has the demand that limits what it may get.
+	// The child must have a stream to this leader, because the stream has its demand: the repositories to
+	// which the child and the groups below it subscribe.
 	l.mu.Lock()
 	child := l.children[req.GetGroup()]
 	l.mu.Unlock()
@@ -214,9 +223,11 @@ func (s *service) GetRecords(ctx context.Context, req *treev1.GetRecordsRequest)
 		return nil, toStatus(ErrNotRoot)
 	}
 
+	// The child gets only records in the part of its demand that the access file grants to it.
 	snap := n.Catalog()
 	view := snap.View(snap.Cut(req.GetGroup(), child.demand))
 	resp := &treev1.GetRecordsResponse{}
+	// The argument divides the size limit of a message, so 1 allows the full size.
 	fits := n.messageBudget(1)
 	for _, text := range req.GetRefs() {
 		ref, err := catalog.ParseRef(text)

@@ -14,10 +14,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// reconcile is the leader's loop that keeps the group's description of itself current, until the term ends. In
-// the catalog, it maintains the epoch, the members, the settings and the groups below. In memory, it maintains
-// the roster and the group's health. Each round compares everything from scratch, so a missed event does no
-// harm.
+// reconcile is the leader's loop that keeps the group's description of itself current, until the term ends.
+// This work is called "upkeep":
+//
+//   - In the catalog, it maintains the epoch, the members, the settings and the groups below.
+//   - In memory, it maintains the roster, which tells the members who is connected and who the carrier is.
+//   - In l.table, which has the health of this group and of all below it, it maintains the group's own entry.
+//
+// Each round compares everything from scratch, so a missed event does no harm.
 func (l *leadership) reconcile() {
 	n := l.node
 	wake, stopWake := l.wake.Watch()
@@ -33,6 +37,7 @@ func (l *leadership) reconcile() {
 		l.table.NoteContact(l.groupSource)
 		n.trust.renew(snap)
 
+		// A member is cloned if several agents claim to be it. cloned describes that, and is usually empty.
 		cloned := l.reportClones()
 		roster := l.makeRoster()
 		roster.Cloned = cloned
@@ -41,6 +46,7 @@ func (l *leadership) reconcile() {
 		l.table.SetGroup(l.groupHealth(snap), l.groupSource)
 		l.table.NoteContact(l.groupSource) // the leader reports on its own group, so the last contact is now
 		l.table.KeepSites(n.cfg.Group, n.isMemberSite)
+		// A new leader first gives the sites and groups some time to connect.
 		if time.Since(l.began) > n.cfg.Timeouts.Grace {
 			l.markMissing(snap)
 		}
@@ -84,8 +90,8 @@ func (l *leadership) markMissing(snap *catalog.Snapshot) {
 		cfg.Site, cfg.Group, l.began.UTC().Format(time.TimeOnly)))
 }
 
-// applyUpkeep proposes the changes that upkeepChanges returns. A change that the catalog refuses is not
-// proposed again in this term.
+// applyUpkeep proposes the changes that upkeepChanges returns. It computes them again, under the lock of the
+// members. A change that the catalog refuses is not proposed again in this term.
 func (l *leadership) applyUpkeep() error {
 	ctx, cancel := context.WithTimeout(l.ctx, l.node.cfg.Timeouts.Call)
 	defer cancel()
@@ -135,7 +141,8 @@ func (l *leadership) catalogUpdates(snap *catalog.Snapshot) []*catalogv1.Change 
 	n := l.node
 	var changes []*catalogv1.Change
 
-	// A headquarters without a catalog founds an epoch, unless it waits for a restore.
+	// A headquarters without a catalog starts its first epoch (the change Found), unless it waits for a
+	// restore.
 	awaitsRestore := snap.Restoring()
 	if !awaitsRestore && n.cfg.AwaitsRestore != nil {
 		awaitsRestore = n.cfg.AwaitsRestore()
@@ -164,6 +171,7 @@ func (l *leadership) catalogUpdates(snap *catalog.Snapshot) []*catalogv1.Change 
 	if c := l.raiseLevel(snap); c != nil {
 		changes = append(changes, c)
 	}
+	// A prune drops old records of deleted tags from the catalog.
 	if prune := l.duePrune(snap); prune != nil {
 		changes = append(changes, &catalogv1.Change{Kind: &catalogv1.Change_Prune{Prune: prune}})
 	}
@@ -186,11 +194,14 @@ func keepExternalURL(announced, stored *catalogv1.Member) *catalogv1.Member {
 	return m
 }
 
-// groupChangesIfNeeded returns the result of groupChanges. It skips that call if the last one found no changes
-// and its inputs are still the same. This matters because each push changes the health of all groups, and
-// comparing them all takes long.
+// groupChangesIfNeeded returns at most limit changes that bring the catalog's list of groups up to date with
+// their reports: the result of groupChanges. It skips that call if the last one found no changes and its
+// inputs are still the same. This matters because each push changes the health of all groups, and comparing
+// them all takes long.
 func (l *leadership) groupChangesIfNeeded(snap *catalog.Snapshot, limit int) []*catalogv1.Change {
 	isInGrace := time.Since(l.began) < l.node.cfg.Timeouts.Grace
+	// Shape is a counter that changes with the reported data that the catalog stores. The messages are
+	// compared as pointers.
 	inputs := []any{l.table.Shape(), snap.Settings(), snap.Access(), isInGrace}
 	for g := range snap.Groups() {
 		inputs = append(inputs, g)

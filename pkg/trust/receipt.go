@@ -19,9 +19,10 @@ type Receipt struct {
 	// Accepted means that somebody set the tag to Digest at the site, and that the site's settings accept this.
 	Accepted bool
 
-	// Asked means that the registry was queried for this request, and has answered. Shown is then the digest
-	// that it serves.
+	// Asked means that the site has queried its registry just now, and the registry has answered.
 	Asked bool
+	// Shown is the digest that the registry serves for the tag, according to that query. It counts only if
+	// Asked is set.
 	Shown string
 
 	// BytesReceived is how much the delivery transferred, and BytesSaved is how much deltas saved. They are

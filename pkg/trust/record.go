@@ -10,6 +10,13 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// This file signs and verifies records, and the access table, which has the roles and grants. Two optional
+// parts of a record matter here:
+//
+//   - A "release" is an entry with which a rollout gives some groups another image than the record's target.
+//   - The "lifecycle" has the data for retention and priority, such as when the tag expired or until when it is
+//     urgent.
+
 // These are the DSSE payload types of the signed parts of records and of the access table.
 const (
 	recordType    = "application/vnd.fanout.record.v1"
@@ -26,8 +33,9 @@ const groupHashSize = 8
 // current epoch of the catalog.
 //
 // Each release of a record lists the groups that it applies to. On the way down the tree, these lists are
-// reduced to the groups in each branch, so the lists themselves can't be signed. The signature instead
-// contains and covers a hash of each listed group, and these hashes reach every group unchanged.
+// reduced to the groups in each branch, so the lists themselves can't be signed. The signature instead covers
+// a hash of each listed group, and carries these hashes in its field Released. They reach every group
+// unchanged.
 func (s *Signer) SignRecord(rec *catalogv1.Record, epoch string) *catalogv1.Signature {
 	groupHashes := make([][]byte, len(rec.GetReleases()))
 	for i, r := range rec.GetReleases() {
@@ -97,7 +105,7 @@ func containsGroupHash(hashes []byte, group string) bool {
 }
 
 // recordPayload returns the payload that is signed for a record. It contains everything in the record that
-// reaches every group unchanged. released has the concatenated hashes of the groups of each release.
+// reaches every group unchanged. groupHashes has, for each release, the concatenated hashes of its groups.
 //
 // Traces are left out, since older agents drop some of them. Agents of all versions must compute the same
 // bytes, so a new field needs its own payload type, as the lifecycle has.

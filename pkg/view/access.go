@@ -90,7 +90,8 @@ func AccessOf(access *catalogv1.Access) Access {
 	}
 
 	for _, r := range access.GetRevocations() {
-		// Takeovers from Harbor and revoked pull accounts are stored in the same list, but are not about certificates.
+		// The same list also stores revoked pull accounts, and marks that fanout has taken over from Harbor's
+		// replication. Neither is about certificates.
 		if catalog.IsTakeover(r) || pull.IsRevocation(r) {
 			continue
 		}

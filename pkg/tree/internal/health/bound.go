@@ -13,17 +13,23 @@ import (
 // This file has two limits: first for what a group sends to its parent, and then for what a group stores for
 // each child (see Table.fit).
 //
-// A group's report to its parent is limited, however many sites are below it. When a table has too many
-// pending refs, it withholds some from the readers of Diff. It chooses the refs with the highest revisions at
-// the sites with the longest lists. The table keeps those refs, and sends them again when there is space.
+// A group's report to its parent is limited, however many sites are below it. So each pending ref in a table
+// is either "listed" or "withheld". A reader of Diff, such as the stream to the parent, gets only the listed
+// ones. When there are too many, the table withholds the refs with the highest revisions at the sites with the
+// longest lists. It keeps those refs, and lists them again when there is space.
 //
-// A site's PendingTotal still counts all its pending refs, and its PendingFrom is the revision from which its
-// list may have gaps. The site's index is never withheld, so only details are lost.
+// For example, a site has pending refs with the revisions 10, 20, 30 and 40, and there is space for two.
+// Readers get 10 and 20. The site's PendingTotal is still 4, and its PendingFrom is 30: from that revision on,
+// its list has a "gap". The site's index, a compact form of the states of all its pending refs, is never
+// withheld, so only details are lost.
+//
+// Readers get the entries in the order of their sequence numbers. To "bump" an entry gives it the next number,
+// so that it is sent again.
 
 const (
 	// maxReported is the maximum number of pending refs in the reports to the parent. It is below
 	// maxSourcePending, because a parent that runs the first version of fanout drops a child that reports more
-	// than that.
+	// than maxSourcePending.
 	maxReported = 190_000
 	// targetReported is how many pending refs remain listed when some must be withheld. It is lower than
 	// maxReported, so that this is rarely necessary.
@@ -96,8 +102,8 @@ func (t *Table) countRemoved(e *entry) {
 	t.countNoLongerWithheld(e.name)
 }
 
-// countNoLongerWithheld records that one ref of a site is no longer withheld. After the last one, the site's list is
-// complete, so the site's entry is sent again to report that.
+// countNoLongerWithheld records that one ref of a site is no longer withheld. After the last one, the site's
+// list is complete, so the site's entry is sent again to report that.
 func (t *Table) countNoLongerWithheld(site string) {
 	w := t.withholding.withheld[site]
 	w.count--
@@ -171,7 +177,8 @@ func (t *Table) balance(readSeq uint64) {
 		}
 	}
 
-	// A site's entry must come after its refs: see the invariant of Table.
+	// A site's entry must come after its refs. Otherwise a reader could see the site's revision without a
+	// pending ref, and take that ref as delivered.
 	slices.Sort(changedSites)
 	for _, site := range slices.Compact(changedSites) {
 		if e := t.sites[site]; e.hasMessage() {
@@ -234,8 +241,8 @@ func fairShare(lengths []int, total int) int {
 // revision returns the revision of an entry that holds a pending ref.
 func (e *entry) revision() uint64 { return e.msg.(*treev1.PendingRef).GetRevision() }
 
-// asReported returns a site's health as Diff sends it: masked if the site is cloned, and with the gap that its
-// withheld refs leave.
+// asReported returns a site's health as Diff sends it: with the gap that its withheld refs leave, and without
+// any progress if several agents claim to be the site.
 func (t *Table) asReported(h *treev1.SiteHealth) *treev1.SiteHealth {
 	h = t.maskIfCloned(h)
 	if w := t.withholding.withheld[h.GetSite()]; w != nil {
@@ -263,8 +270,8 @@ func withGapsFrom(h *treev1.SiteHealth, from uint64) *treev1.SiteHealth {
 const maxShortText = 160
 
 // fit checks whether a source has space for a message, and returns the message in the form in which it must be
-// stored. It returns false if there is no space. e is the entry that the message would replace, and may be
-// nil.
+// stored. It returns false if there is no space, and raises a warning for the source. e is the entry that the
+// message would replace, and may be nil.
 func (t *Table) fit(source *Source, e *entry, kind entryKind, msg proto.Message) (proto.Message, bool) {
 	maxEntries := maxSourceSites
 	maxBytes := maxSourceBytes
@@ -303,6 +310,8 @@ func (t *Table) fit(source *Source, e *entry, kind entryKind, msg proto.Message)
 func withShortTexts(m proto.Message) proto.Message {
 	m = proto.Clone(m)
 
+	// Trouble is the released name of a condition, and its field Mend says how to fix it. The fields that end
+	// in Sentence repeat a text in a form that can be translated.
 	var condition *treev1.Trouble
 	texts := []*string{}
 	switch m := m.(type) {

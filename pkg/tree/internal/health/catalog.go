@@ -14,8 +14,16 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// This file connects the table with the catalog's list of groups. The leader stores the groups that report in the
-// catalog, and it marks the groups and sites of the catalog that do not report as unreachable.
+// This file connects the table with the catalog's list of groups. The leader stores the groups that report in
+// the catalog, and it marks the groups and sites of the catalog that do not report as unreachable.
+//
+// A "source" is the member or child group from which a report came. A group is "lost" if there is no contact
+// with it, so that its health has only the last known values. The catalog stores these fields of a group:
+//
+//   - Labels and Sites.
+//   - Demand: the repositories to which the group and the groups below it subscribe.
+//   - Keep and KeepRule: which tags of each repository its registries keep.
+//   - Own: the values from the group's own configuration.
 
 // GroupsBelow returns the groups below group whose source is connected, in the form in which the catalog
 // stores them. They are ordered by path.
@@ -77,7 +85,8 @@ func hasSameShape(e *entry, g *treev1.GroupHealth) bool {
 }
 
 // hasSameLeftovers reports whether a site's new health h agrees with its entry on which repositories have
-// leftovers, and on the subscription for which the site has listed them.
+// leftovers, and on the subscription for which the site has listed them. Followed has the repositories of that
+// subscription, and FilterSum is the hash of its tag filter.
 func hasSameLeftovers(e *entry, h *treev1.SiteHealth) bool {
 	last, _ := e.msg.(*treev1.SiteHealth)
 	before := last.GetLeftovers()
@@ -108,6 +117,9 @@ func FromCatalogGroup(g *catalogv1.Group) *treev1.GroupHealth {
 // It covers the catalog's groups with their sites, and absentMembers, which are sites of this group. It also
 // removes such entries again when the catalog no longer has them.
 func (t *Table) MarkMissing(snap *catalog.Snapshot, group string, absentMembers []*catalogv1.GroupSite,
+	// MarkMissing adds entries in the state Unreachable for the groups and sites on which no source has
+	// reported. It covers the catalog's groups with their sites, and absentMembers. Those are sites of group,
+	// which is the leader's own group. It also removes such entries again when the catalog no longer has them.
 	reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -115,6 +127,7 @@ func (t *Table) MarkMissing(snap *catalog.Snapshot, group string, absentMembers 
 
 	markSites := func(group string, list []*catalogv1.GroupSite) {
 		for _, s := range list {
+			// The sequence number is 0 if ensureSite has just created the entry.
 			if e := t.ensureSite(s.Site); e.seq == 0 || e.removed {
 				t.set(e, &treev1.SiteHealth{
 					Site:         s.Site,
@@ -152,7 +165,7 @@ func (t *Table) dropForgotten(snap *catalog.Snapshot, ownGroup string) {
 		_, known := snap.Group(group)
 		return !known && group != ownGroup
 	}
-	// hasLeft finds a site that has left a group while that group is away, or while others report on it.
+	// hasLeftGroup reports whether the catalog has the group, but no longer lists the site in it.
 	hasLeftGroup := func(group, site string) bool {
 		g, known := snap.Group(group)
 		isSite := func(s *catalogv1.GroupSite) bool { return s.Site == site }
@@ -206,8 +219,9 @@ func (t *Table) Forget(group string) {
 	}
 }
 
-// MarkRefused marks a group as unreachable, because its attempt to attach was refused for reason. It reports
-// whether that has changed the table.
+// MarkRefused marks a group as unreachable, because its attempt to connect to this group was refused for
+// reason. It does nothing if the group is in contact in another way. It reports whether it has changed the
+// table.
 func (t *Table) MarkRefused(g *catalogv1.Group, reason string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -19,17 +19,21 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// A site with many pending refs lists only some of them, so it also reports an index, which has the state of
-// each.
+// A site with many pending refs lists only some of them, so its list has "gaps". It then also reports an
+// index, which has the state of each pending ref, but no details. The site makes the index (Ledger.makeIndex),
+// and the tables of the leaders above it store and read it.
 //
 // A revision belongs to exactly one record, and every leader above the site has that record. So the index
 // identifies refs by their revisions, with run-length encoding. A ref costs about two bytes, and refs with
 // consecutive revisions cost nothing more.
 //
-// The index is split into blocks of revisions, and only a block that has changed is sent again. A block is
-// sent as a PendingRef without a repository and with revision 0. So groups that run older versions forward it,
-// and no group withholds it. The site's health has the XOR of the checksums of all blocks (IndexSum), with
-// which a reader can verify that it has them all.
+// The index is split into blocks of revisions, and only a block that has changed is sent again. Within a
+// block, the refs are grouped by "kind": refs with the same state, cause and flags share one list of runs.
+//
+// A block is sent as a PendingRef without a repository and with revision 0. So groups that run older versions
+// forward it. And a group that must shorten its report keeps it, because it leaves out the highest revisions
+// first. The site's health has the XOR of the checksums of all blocks (IndexSum), with which a reader can
+// verify that it has them all.
 
 const (
 	// indexThreshold is the number of pending refs above which a site reports an index. Shorter lists arrive
@@ -48,7 +52,9 @@ type Catalog interface {
 // refKind is the part of a pending ref's state that the index stores. The fields are as in treev1.PendingRuns.
 // The checksum of a block depends on their order.
 type refKind struct {
-	state, cause, exactCause  string
+	state, cause, exactCause string
+	// pushed: the tag was changed at the site during a rollout. referrers: only new referrers of the image are
+	// unpublished. unread: the registry of headquarters does not let its agent read the ref.
 	pushed, referrers, unread bool
 	// servesWanted means that the tag points to the image that the site should have, and servesOther that it
 	// points to another image. If neither is set, the tag is missing.
@@ -58,6 +64,7 @@ type refKind struct {
 // kindOf returns the kind of a pending ref at a site of group. rec is the ref's record, and may be nil.
 func kindOf(r *treev1.PendingRef, rec *catalogv1.Record, group string) refKind {
 	hasTag := r.GetDigest() != ""
+	// ShownBy returns the digest that the group should serve.
 	isWanted := hasTag && rec != nil && r.GetDigest() == catalog.ShownBy(rec, group)
 	return refKind{
 		state:        message.Sanitize(r.GetState()),
@@ -128,9 +135,9 @@ func (k refKind) briefRef() *treev1.PendingRef {
 	return p
 }
 
-// makeIndex returns the blocks of this site's index, and sets report.IndexSum. The key of a block is its
-// "repository:tag", in which the repository is empty. It returns nil if the site has too few pending refs to
-// need an index.
+// makeIndex returns the blocks of this site's index, and sets report.IndexSum. The keys have the form
+// "repository:tag", like those of pending refs: block 3 has the key ":3". It returns nil if the site has too
+// few pending refs to need an index.
 func (l *Ledger) makeIndex(report *treev1.SiteHealth, environment *env.Env) map[string]*treev1.PendingRef {
 	// Encode the blocks again that have changed.
 	for block := range l.staleBlocks {
@@ -226,13 +233,16 @@ func (t *Table) withIndex(h *treev1.SiteHealth) *treev1.SiteHealth {
 		h.PendingFrom = 0
 		h.UnlistedBelow = 0
 	case HasGaps(h):
+		// From revision 1 on, that is everywhere, refs may be missing.
 		h.PendingFrom = 1
 		h.IndexSum = 0
 	}
 	return h
 }
 
-// HasGaps reports whether a ref may be pending at a site although the site's list does not have it.
+// HasGaps reports whether a ref may be pending at a site although the site's list does not have it. Any ref
+// may be missing from the revision PendingFrom on, and refs that need no work below UnlistedBelow. 0 means no
+// such gap.
 func HasGaps(h *treev1.SiteHealth) bool { return h.GetPendingFrom() > 0 || h.GetUnlistedBelow() > 0 }
 
 // indexSnapshot is a copy of the whole index of a site, with the health to which it belongs. It can be read

@@ -12,14 +12,18 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// Ledger holds the pending refs of this site, from which the site makes its reports. Update gives it each
-// change, and it keeps the refs sorted and the index (see index.go) up to date. So a report costs the same for
-// a million refs as for a few thousand.
+// Ledger holds the pending refs of this site, from which the site makes its reports. A report has two parts,
+// and the ledger keeps the data for both up to date as Update gives it each change:
 //
-// A Ledger is in memory only, and is not safe for concurrent use.
+//   - A short list of refs, with some from each "lane". A lane has the refs with the same state and rollout.
+//   - The index, which has the states of all refs without their names. It has one block for each range of
+//     blockSize revisions, and groups the revisions of a block by "kind": by state, cause and flags.
+//
+// So a report costs the same for a million refs as for a few thousand. A Ledger is in memory only, and is not
+// safe for concurrent use.
 type Ledger struct {
 	group string
-	// position is the position of the catalog with which the refs were last compared.
+	// position is the epoch and the revision of the catalog with which the refs were last compared.
 	position *catalogv1.Position
 
 	// byName has all pending refs, ordered by name.
@@ -120,7 +124,8 @@ func (l *Ledger) followCatalog(snap *catalog.Snapshot) {
 	l.position = current
 
 	// Go through all refs if the two positions can't be compared, or if the catalog has more changes than the
-	// ledger has refs.
+	// ledger has refs. A position's Scope is a hash of the repositories that the group receives. When it
+	// changes, records may arrive with old revisions.
 	isComparable := previous.GetEpoch() == current.GetEpoch() && previous.GetScope() == current.GetScope()
 	if !isComparable || current.GetRevision()-previous.GetRevision() > uint64(l.byName.Len()) {
 		for _, r := range l.byName.Items() {
@@ -131,7 +136,9 @@ func (l *Ledger) followCatalog(snap *catalog.Snapshot) {
 
 	for rec := range snap.Since(previous.GetRevision()) {
 		if rec.GetRevision() > current.GetRevision() {
-			break // a resync has brought this record ahead of the catalog's position
+			// During a resync, in which the parent sends records that the group lacks, the catalog may have
+			// records beyond its position.
+			break
 		}
 		if r := l.find(catalog.RefOf(rec)); r != nil {
 			l.replace(r, r.PendingRef, snap)
@@ -156,6 +163,7 @@ func (l *Ledger) replace(old *ownRef, p *treev1.PendingRef, records Catalog) {
 
 	rec, _ := records.Get(catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()})
 	laneKey := lane{state: p.GetState()}
+	// Releases are the entries with which rollouts give some groups another image. The last is the newest.
 	if releases := rec.GetReleases(); len(releases) > 0 {
 		laneKey.rollout = releases[len(releases)-1].GetRollout()
 	}
@@ -203,8 +211,9 @@ func (l *Ledger) updateRevisions(r *ownRef, add bool) {
 	}
 }
 
-// listCandidates returns the refs that listRefs must look at, with the newest first. These are the refs at
-// both ends of each lane that a report may list, and some more that show where the gaps of the list begin.
+// listCandidates returns the refs that listRefs must look at, with the newest first. A report lists the newest
+// refs of each lane, and the oldest refs that still need work (isOpen). So the result has the refs at those
+// ends of each lane, and some more, from which listRefs learns the first revision that it leaves out.
 func (l *Ledger) listCandidates() (refs []*ownRef) {
 	// take appends the first n refs that the iterator each yields.
 	take := func(each func(func(*ownRef) bool), n int) {
@@ -218,8 +227,9 @@ func (l *Ledger) listCandidates() (refs []*ownRef) {
 	for key, laneRefs := range l.lanes {
 		take(laneRefs.Scan, maxDetailed+1)
 		if isOpen(key.state) {
-			// Refs with details are among the oldest ones too, but there are fewer than maxOldest of them. So twice
-			// that number reaches the first ref that is not listed.
+			// listRefs lists the maxOldest oldest refs. Some after them may be listed too, as newest refs of
+			// their lane, but fewer than maxOldest. So twice that number reaches the first ref that is not
+			// listed.
 			take(laneRefs.Reverse, 2*maxOldest)
 		}
 	}

@@ -13,9 +13,14 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// This file makes this site's own report. The report lists a limited number of the site's pending refs: the
-// newest ones in each state with all details, and the oldest open ones in brief. A ref is open if it still
-// needs work (see isOpen). The site's index has the state of all pending refs: see index.go.
+// This file makes this site's own report from its Ledger, which has all its pending refs. The report lists a
+// limited number of them:
+//
+//   - The newest ones in each state, with all details.
+//   - The oldest open ones, in brief. A ref is "open" if it still needs work (see isOpen).
+//
+// Where refs are left out, the list has a "gap", and the report says at which revisions. The report also has
+// an index, a compact form of the states of all pending refs: see index.go.
 
 const (
 	// maxDetailed is the number of refs in each state that a site lists with all details.
@@ -45,7 +50,7 @@ func (t *Table) Report(
 }
 
 // ReportLedger stores this site's own report, with the pending refs in ledger. It replaces the previous
-// report.
+// report. source is this site's own source, from Table.Join.
 func (t *Table) ReportLedger(source *Source, report *treev1.SiteHealth, ledger *Ledger) {
 	// Make the texts acceptable to other agents.
 	report = proto.CloneOf(report)
@@ -79,7 +84,8 @@ func (t *Table) ReportLedger(source *Source, report *treev1.SiteHealth, ledger *
 		t.set(t.ensurePending(source.site, id), p, source)
 	}
 
-	// If anything has changed, the site's entry must come after its refs. See the invariant of Table.
+	// If anything has changed, bump moves the site's entry behind its refs. Otherwise a reader could see the
+	// site's revision without a pending ref, and take that ref as delivered.
 	e := t.ensureSite(source.site)
 	t.set(e, report, source)
 	if t.seq != seqBefore {
@@ -182,7 +188,7 @@ func isOpen(state string) bool {
 // interleaveRollouts orders refs so that the rollouts take turns: the first ref of each rollout, then the
 // second ref of each, and so on. The refs without a rollout count as one more rollout. So every rollout gets
 // details for some of its refs, however many newer refs there are. The result has at most maxDetailed refs of
-// each rollout.
+// each rollout. If all refs can be listed in detail, it returns them unchanged.
 func interleaveRollouts(refs []*ownRef) []*ownRef {
 	if len(refs) <= maxDetailed {
 		return refs
@@ -213,6 +219,7 @@ func sanitized(p *treev1.PendingRef) *treev1.PendingRef {
 	p.State = message.Sanitize(p.State)
 	p.Digest = message.Sanitize(p.Digest)
 
+	// Trouble is the condition that prevents the delivery, and its field Mend says how to fix it.
 	if t := p.Trouble; t != nil {
 		t.Cause = message.Sanitize(t.Cause)
 		t.ExactCause = message.Sanitize(t.ExactCause)

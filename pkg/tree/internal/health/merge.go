@@ -20,6 +20,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 )
 
+// This file stores the updates that a source sends. A source is a member of this group or a child group. An
+// update has the health of groups and sites, the refs that are pending at those sites, and the refs that are
+// "settled", which means no longer listed as pending. A "full" update starts a report from scratch, so what it
+// does not list is out of date. Any other update has only changes.
+//
+// A site or group is "silent" while there is no contact with it. A leader that has never heard from one sends a
+// "placeholder" for it, which has little more than a name and a state. A placeholder must not erase an earlier
+// real report.
+//
+// The second half of the file, from checkUpdate on, validates an update before it is stored.
+
 // splitRef splits "repository:tag" at the last colon.
 func splitRef(ref string) (repository, tag string) {
 	i := strings.LastIndexByte(ref, ':')
@@ -56,7 +67,8 @@ func (t *Table) Merge(source *Source, update *treev1.HealthUpdate) (ignored int,
 	ignored += t.mergePending(source, update.GetPending(), touched)
 	ignored += t.mergeSites(source, update.GetSites(), touched)
 
-	// A site's entry must come after its refs: see the invariant of Table.
+	// A site's entry must come after its refs, so bump gives it a new sequence number even if it is unchanged.
+	// Otherwise a reader could see the site's revision without a pending ref, and take that ref as delivered.
 	for site := range touched {
 		e := t.sites[site]
 		if !e.hasMessage() {
@@ -194,7 +206,7 @@ func oldestFirst(refs []*treev1.PendingRef) []*treev1.PendingRef {
 
 // removeUnlisted removes the entries of a source's subtree that its full update does not list. A site or group
 // that the catalog still has is not removed, but gets the state Unknown. Sites are removed before their
-// pending refs: see the invariant of Table.
+// pending refs, so that no reader takes those refs as delivered.
 func (t *Table) removeUnlisted(source *Source, update *treev1.HealthUpdate) {
 	listedGroups := map[string]bool{}
 	listedSites := map[string]bool{}
@@ -246,6 +258,7 @@ func (t *Table) removeUnlisted(source *Source, update *treev1.HealthUpdate) {
 	for path, e := range t.groups {
 		switch {
 		case e.removed || listedGroups[path] || !t.mayReportGroup(source, path):
+			// With an empty site, InCatalog asks about the group itself.
 		case t.InCatalog != nil && t.InCatalog(path, ""):
 			t.set(e, e.lastGroupHealth(Unknown, reason), source)
 		default:
@@ -273,6 +286,8 @@ func (t *Table) markSilentSitesIncomplete(group string) {
 		h, _ := e.msg.(*treev1.SiteHealth)
 		if h.GetGroup() == group && isSilent(h.GetState()) && !hasNeverReported(h) {
 			h = proto.CloneOf(h)
+			// From revision 1 on, that is everywhere, the list may lack pending refs. The index, which could
+			// fill such gaps, no longer counts either.
 			h.PendingFrom = 1
 			h.IndexSum = 0
 			t.set(e, h, e.source)
@@ -303,6 +318,7 @@ func (t *Table) keepLastSite(h *treev1.SiteHealth) *treev1.SiteHealth {
 
 // keepLastGroup is like keepLastSite, for a group.
 func (t *Table) keepLastGroup(g *treev1.GroupHealth) *treev1.GroupHealth {
+	// Root is the group's leader, and Position is how much of the catalog the group has.
 	isPlaceholder := g.GetRoot() == "" && g.GetPosition() == nil && isSilent(g.GetState())
 	if e := t.groups[g.GetGroup()]; e.hasMessage() && isPlaceholder {
 		return e.lastGroupHealth(g.GetState(), g.GetReason())
@@ -333,6 +349,7 @@ func (e *entry) lastSiteHealth(state, reason string) *treev1.SiteHealth {
 // lost.
 func (e *entry) lastGroupHealth(state, reason string) *treev1.GroupHealth {
 	h := proto.CloneOf(e.msg.(*treev1.GroupHealth))
+	// Only a real report names the group's leader (Root).
 	if h.LastContact == nil && h.Root != "" && e.source != nil {
 		h.LastContact = timestamppb.New(e.source.lastContact)
 	}
@@ -393,6 +410,8 @@ func checkGroup(g *treev1.GroupHealth) error {
 	if g == nil || !hasValidTexts || !grouppath.Within(g.GetGroup(), topGroup) {
 		return message.Errorf("health of group %.80q", g.GetGroup())
 	}
+	// A scope is a set of repository patterns. Demand is the scope to which the group and those below it
+	// subscribe, and Received is the part whose records have arrived.
 	if err := catalog.ValidateScope(g.GetDemand()); err != nil {
 		return message.Errorf("demand of group %s: %v", g.GetGroup(), err)
 	}
@@ -464,8 +483,9 @@ func checkPendingRef(p *treev1.PendingRef) error {
 	return nil
 }
 
-// shortenCondition shortens the texts of a condition, which may be nil. It does not write to texts that are
-// short enough, since the message may be shared.
+// shortenCondition shortens the texts of a condition, which may be nil. Trouble is the released name of a
+// condition, and Mend is the text that says how to fix it. It does not write to texts that are short enough,
+// since the message may be shared.
 func shortenCondition(t *treev1.Trouble) {
 	if t == nil {
 		return
@@ -524,8 +544,8 @@ func shortenFaults(h *treev1.SiteHealth) {
 	}
 }
 
-// dropInvalidLists removes the lists from a site's report that are too long or have invalid texts. They only serve
-// to inform people, so the rest of the report still counts.
+// dropInvalidLists removes the lists from a site's report that are too long or have invalid texts. The rest of
+// the report still counts.
 func dropInvalidLists(report *treev1.SiteHealth) {
 	isInvalidName := func(r *treev1.RegistryName) bool { return !message.ValidText(r.GetMatch(), r.GetAs()) }
 	if names := report.GetRegistryNames(); len(names) > maxListLength || slices.ContainsFunc(names, isInvalidName) {

@@ -15,6 +15,17 @@ import (
 // This file decides on which sites and groups a source may report. A rollout continues when sites report that
 // they have an image. So no source may report for a site that is not its own, not even while that site is
 // down.
+//
+// A source is a sender of reports, and is "live" while it is connected. There are three kinds:
+//
+//	source                               site  childLeader  may report on
+//	a member of this group               set   empty        itself
+//	a child group                        empty set          its subtree
+//	a child whose leader is not known    set   set          that leader's site
+//	to be a member of the child group
+//
+// To choose a check: mayReportGroup is for a group, mayReportSiteOf for a site whose group is named, and
+// mayReportSite for a site whose group is not.
 
 // mayReportGroup reports whether a source may report on a group. The group must be in the source's subtree,
 // and no live source that is closer to the group may be reporting on it. For example, a city that is attached
@@ -77,7 +88,8 @@ func isCloser(a, b *Source) bool {
 	return isDeeper || isNarrower
 }
 
-// readCatalog refreshes t.groupsOf and t.newest from the catalog. Merge calls it once for each update.
+// readCatalog refreshes two copies of data from the catalog: t.groupsOf, the groups that list each site, and
+// t.newest, the newest epoch and revision of headquarters. Merge calls it once for each update.
 func (t *Table) readCatalog() {
 	if t.GroupsOf != nil {
 		t.groupsOf = t.GroupsOf()
@@ -99,7 +111,8 @@ func (t *Table) mayClaimSite(s *Source, site string) bool {
 		return true
 	}
 
-	// The child's leader is listed at the same place, so the site has moved along with it.
+	// The catalog lists the child's leader in the same group as the site, or below that group. So the site has
+	// moved along with the leader.
 	if slices.ContainsFunc(t.groupsOf[s.childLeader], isListedWithin) {
 		return true
 	}
@@ -110,7 +123,8 @@ func (t *Table) mayClaimSite(s *Source, site string) bool {
 }
 
 // isGone reports whether a group has been out of contact for at least GoneAfter, so that its sites may have
-// moved. If the time of the last contact is not known, it counts from the creation of the table.
+// moved. If the time of the last contact is not known, it counts from the creation of the table. If GoneAfter
+// is zero, no group is ever gone.
 func (t *Table) isGone(group string) bool {
 	away := time.Since(t.createdAt)
 	if e := t.groups[group]; e.hasMessage() {
@@ -157,9 +171,11 @@ func (t *Table) withoutForeignSites(s *Source, g *treev1.GroupHealth) *treev1.Gr
 
 // limitRevision returns the health of a site, with its revision lowered to the newest one that exists. A site
 // with a higher revision would count as having everything that is published later. A member of this group is
-// exempt, because it may apply a change before the leader does.
+// exempt, because it may apply a change before the leader does. Nothing is lowered if the newest revision is
+// not known.
 func (t *Table) limitRevision(s *Source, h *treev1.SiteHealth) *treev1.SiteHealth {
 	newest := t.newest.GetRevision()
+	// A site that puts off part of its backlog also reports the newest revision that it has read (Followed).
 	claimed := max(h.GetRevision(), h.GetDeferred().GetFollowed())
 	if t.newest == nil || s.isMember() || claimed <= newest {
 		return h
@@ -172,8 +188,8 @@ func (t *Table) limitRevision(s *Source, h *treev1.SiteHealth) *treev1.SiteHealt
 	return h
 }
 
-// limitPosition is like limitRevision, for the position of a group. It changes only a position in the current
-// epoch.
+// limitPosition is like limitRevision, for the position of a group: the epoch and the revision that its
+// catalog has reached. It changes only a position in the current epoch.
 func (t *Table) limitPosition(s *Source, g *treev1.GroupHealth) *treev1.GroupHealth {
 	newest := t.newest
 	p := g.GetPosition()

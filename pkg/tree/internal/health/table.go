@@ -121,17 +121,25 @@ type entry struct {
 
 	// removed marks an entry that is kept only so that readers learn of its removal. Its msg is nil.
 	removed bool
-	// withheld marks a pending ref that Diff does not send to readers. See bound.go.
+	// withheld marks a pending ref that Diff does not send to readers, because the table has too many. See
+	// bound.go.
 	withheld bool
 }
 
-// Table stores the health of groups, sites and pending refs. It is safe for concurrent use. Each entry has the
-// sequence number of its last change, so the changes since a reader's last read are a range of entries, and
-// reading costs nothing if nothing has changed.
+// Table stores the health of groups, sites and pending refs. The leader of a group has one table, for its
+// group and all groups below. It is safe for concurrent use.
+//
+// Reports come from sources. Join or JoinChild creates a source, Merge stores its updates, and Leave ends it.
+// The leader's own reports come through ReportLedger and SetGroup. Read returns the current state, and Diff
+// returns the changes since a reader's last call, for example to send them to the parent.
+//
+// Each entry has the sequence number of its last change, so the changes since a reader's last read are a range
+// of entries, and reading costs nothing if nothing has changed.
 //
 // Invariant: a site's entry has a higher sequence number than each of its pending refs, and is removed before
-// them. So wherever a reader stops, it never treats a ref as delivered that was pending when the site reported
-// its revision.
+// them. For example, if a site reports revision 7, and the ref with revision 7 is pending, a reader gets the
+// ref first. So wherever a reader stops, it never treats a ref as delivered that was pending when the site
+// reported its revision.
 type Table struct {
 	// Changed is notified after each change of the table.
 	Changed notify.Notifier
@@ -149,8 +157,8 @@ type Table struct {
 	GroupsOf func() map[string][]string
 	// GoneAfter is how long a group must be away before another group may report its sites. Zero means never.
 	GoneAfter time.Duration
-	// Newest returns the newest position of the catalog of headquarters. It is nil in a group that can't be
-	// sure of that position.
+	// Newest returns the newest epoch and revision of the catalog of headquarters, to which the revisions in
+	// reports are limited. It is nil in a group that can't be sure of them.
 	Newest func() *catalogv1.Position
 	// Env provides the clock, and may shrink the limits of this site's own report. It may be nil.
 	Env *env.Env
@@ -167,16 +175,21 @@ type Table struct {
 	prunedSeq uint64
 	// removedCount is the number of removed entries that are still stored.
 	removedCount int
-	shape        uint64 // see Shape
+	// shape changes with the reported data that the catalog stores, but not with a push. See Shape.
+	shape uint64
 
 	groups  map[string]*entry            // by path
 	sites   map[string]*entry            // by name
 	pending map[string]map[string]*entry // by site and ref
-	indexes map[string]*storedIndex      // by site; their blocks are also entries in pending
-	bySeq   sorted.Set[*entry]           // all entries, ordered by sequence number
+	// indexes has, by site, the compact form of the states of all its pending refs. An index arrives in
+	// blocks, which are also entries in pending.
+	indexes map[string]*storedIndex
+	bySeq   sorted.Set[*entry] // all entries, ordered by sequence number
 
-	withholding   withholdingState
-	clonedReasons map[string]string // see SetCloned
+	// withholding counts the pending refs that readers get, and those that they don't.
+	withholding withholdingState
+	// clonedReasons has the sites and groups that several agents claim to be or to lead. See SetCloned.
+	clonedReasons map[string]string
 	// groupsOf and newest are the results of GroupsOf and Newest at the start of the last Merge.
 	groupsOf map[string][]string
 	newest   *catalogv1.Position
@@ -237,6 +250,8 @@ func (t *Table) set(e *entry, msg proto.Message, source *Source) bool {
 		e.removed = false
 		t.removedCount--
 	}
+	// If a group now keeps more tags, the last reports of its unreachable sites do not cover the additional
+	// ones.
 	if previous, ok := e.msg.(*treev1.GroupHealth); ok && mayKeepMore(previous, msg.(*treev1.GroupHealth)) {
 		t.markSilentSitesIncomplete(previous.GetGroup())
 	}
@@ -406,6 +421,7 @@ func (t *Table) Diff(cursor *Cursor) (update *treev1.HealthUpdate, more bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
+	// In both cases, balance first decides which pending refs are withheld.
 	update = &treev1.HealthUpdate{}
 	if !cursor.started || t.prunedSeq > max(cursor.seq, cursor.startSeq) {
 		t.balance(t.seq)
@@ -447,8 +463,9 @@ func (t *Table) Diff(cursor *Cursor) (update *treev1.HealthUpdate, more bool) {
 	})
 
 	for site := range awaitingSiteEntry {
-		// A ref that is removed from a list with gaps may still be pending. The site's entry reports where the gaps
-		// begin, but it comes in a later update. Until then, tell the reader that the whole list may have gaps.
+		// A list has "gaps" if it leaves out some pending refs. A ref that is removed from such a list may
+		// still be pending. The site's entry reports where the gaps begin, but it comes in a later update.
+		// Until then, tell the reader that the whole list, from revision 1 on, may have gaps.
 		e := t.sites[site]
 		if !more || !e.hasMessage() {
 			continue
@@ -465,8 +482,8 @@ func (t *Table) Diff(cursor *Cursor) (update *treev1.HealthUpdate, more bool) {
 	return update, more
 }
 
-// appendTo adds an entry to an update. A withheld ref is sent like a removed one. An update can't express the
-// removal of a group, so that is left out.
+// appendTo adds an entry to an update. A removed or withheld ref is sent as "settled", which makes the reader
+// remove it. An update can't express the removal of a group, so that is left out.
 func (t *Table) appendTo(update *treev1.HealthUpdate, e *entry) {
 	switch e.kind {
 	case groupEntry:
@@ -551,7 +568,8 @@ func (t *Table) leave(source *Source, reason string, diverged bool) {
 			continue // the leader of the site's group has already reported that, with the last contact
 		}
 
-		if h.LastContact == nil { // keep a time that an earlier source has left
+		// Keep a time of the last contact that the report already has.
+		if h.LastContact == nil {
 			h.LastContact = lastContact
 		}
 		h.State = Unreachable
@@ -658,9 +676,9 @@ func (t *Table) MarkUnreachable(group, site, reason string) bool {
 	return changed
 }
 
-// NoteDown stores the condition with which an unreachable site explains why it takes no part in its group. The
-// site's next report replaces it. If the table does not have the site as an unreachable site of that group,
-// NoteDown stores nothing and returns false.
+// NoteDown stores the condition (a treev1.Trouble) with which an unreachable site explains why it takes no
+// part in its group. The site's next report replaces it. If the table does not have the site as an unreachable
+// site of that group, NoteDown stores nothing and returns false.
 func (t *Table) NoteDown(group, site string, condition *treev1.Trouble) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -17,6 +17,7 @@ import (
 // that is not published yet.
 func IsUnpublished(p *treev1.PendingRef) bool {
 	state := states.Of(p)
+	// Held counts if the tag was pushed or deleted during a rollout (Pushed), or if a deletion has to wait.
 	if state == states.Held {
 		return p.GetPushed() || p.GetTrouble().GetCause() == cause.DeletionWaits
 	}
@@ -36,15 +37,19 @@ func countUnpublished(refs []*treev1.PendingRef) (n uint64) {
 	return n
 }
 
-// Unpublished returns what the registries of a group's own sites may have that the catalog lacks. That is a
-// list of the refs that are unpublished or have drifted, and a list of the registries that may have pushes
-// which nobody has seen yet. Both lists are limited. It is called at headquarters.
+// Unpublished returns what the registries of a group's own sites may have that the catalog lacks. It is called
+// at headquarters. The result has two limited lists. Refs has the refs that are unpublished or have drifted.
+// Unread has the registries that may have pushes which nobody has seen yet, for one of three reasons:
+//
+//   - The site's agent is unreachable (Silent).
+//   - The agent can't read its registry.
+//   - The registry sends no notifications (Polled), so pushes since the last sweep (Compared) are not known.
 func (t *Table) Unpublished(group string) *treev1.Unpublished {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
 	out := &treev1.Unpublished{}
-	// covered has the sites whose registry is shared with another member, and that member can read it.
+	// coveredSites has the sites that share their registry with a member that sees all its pushes.
 	var coveredSites []string
 	for name, e := range t.sites {
 		if e.removed || e.msg.(*treev1.SiteHealth).GetGroup() != group {
@@ -176,7 +181,7 @@ const (
 )
 
 // InScope returns the part of u that concerns a child group: the refs in the repositories of its demand, and
-// all unread registries.
+// all unread registries. The demand has the patterns to which the child and the groups below it subscribe.
 func InScope(u *treev1.Unpublished, demand *catalogv1.Scope) *treev1.Unpublished {
 	out := &treev1.Unpublished{Unread: u.GetUnread()}
 	for _, p := range u.GetRefs() {

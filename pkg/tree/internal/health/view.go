@@ -17,13 +17,18 @@ import (
 
 // Pending is a snapshot that shows at which sites some refs are pending. Table.Read returns it. It must not be
 // modified.
+//
+// It has two sources for each site. The site's list has details, but may leave out refs. A site with many
+// pending refs also has an index, which has the state of all of them, but identifies them only by their
+// revisions.
 type Pending struct {
 	listed  map[string]map[string]*treev1.PendingRef // by site and ref
 	indexes map[string]*indexSnapshot                // by site
 }
 
 // Get returns the details of a ref if it is pending at a site, and nil otherwise. records must not be older
-// than p.
+// than p. At a site with an index, a ref whose record the site has not processed yet is returned as waiting.
+// At other sites the result is nil then, so nil alone does not mean delivered: see HasProcessed.
 func (p Pending) Get(site string, ref catalog.Ref, records Catalog) *treev1.PendingRef {
 	listed := p.listed[site][ref.String()]
 	index := p.indexes[site]
@@ -68,8 +73,9 @@ func HasProcessed(h *treev1.SiteHealth, revision uint64) bool {
 		return true
 	}
 
-	// A site with a large backlog defers older records. It has still processed those after the last deferred one, up
-	// to the newest that it has read, and some exceptions before them.
+	// A site with a large backlog defers older records. It has still processed the revisions after Last, the
+	// last deferred one, up to Followed, the newest that it has read. It has also processed the earlier ones
+	// in Except.
 	deferred := h.GetDeferred()
 	if revision > deferred.GetFollowed() {
 		return false
@@ -95,6 +101,7 @@ func (t *Table) Read(refs []catalog.Ref) (
 			continue
 		}
 		h := e.msg.(*treev1.GroupHealth)
+		// The time in the message stays if the group is out of contact (Lost), or if a group below has set it.
 		keepStored := h.Lost || h.LastContact != nil
 		if at := t.liveContact(e, keepStored); at != nil {
 			h = proto.CloneOf(h)
@@ -141,8 +148,9 @@ func (t *Table) ReadSite(site string) *treev1.SiteHealth {
 	return nil
 }
 
-// readSite returns the health in a site's entry, adjusted for clones, for the index, and for the last contact.
-// The caller must hold t.mu.
+// readSite returns the health in a site's entry, with three adjustments. A site that several agents claim to
+// be reports no progress. A list of pending refs counts as complete if the index fills its gaps. And the last
+// contact is brought up to date. The caller must hold t.mu.
 func (t *Table) readSite(e *entry) *treev1.SiteHealth {
 	h := t.withIndex(t.maskIfCloned(e.msg.(*treev1.SiteHealth)))
 

@@ -154,7 +154,8 @@ type snapshotMeta struct {
 }
 
 // checkSnapshots returns the log index of the snapshot that raft will restore, and the log index of the newest
-// snapshot, whether that is usable or not. Each is 0 if there is no such snapshot.
+// snapshot, whether that is usable or not. Each is 0 if there is no such snapshot. A snapshot whose content is
+// damaged or missing is skipped, as raft would skip it.
 func checkSnapshots(dir string, content Content) (usable, newest uint64, err error) {
 	list, newest, err := listSnapshots(dir)
 	if err != nil {

@@ -20,8 +20,10 @@ const (
 	// retryPause is the pause between attempts to write to a disk that fails.
 	retryPause = time.Second
 
-	// A write counts as stalled when it takes twice as long as the slowest recent write, but not before minStall,
-	// and at the latest after maxStall. So a disk that is merely slow causes one election, and not one for each write.
+	// A write counts as stalled when it takes twice as long as the slowest recent write, but not before
+	// minStall, and at the latest after maxStall. A leader with a stalled write stops its heartbeats, so the
+	// others elect a new one. Because the timeout adapts, a disk that is merely slow causes one election, and
+	// not one for each write.
 	minStall = 15 * time.Second
 	maxStall = 2 * time.Minute
 	// slowWriteMemory is for how long a slow write counts as recent.
@@ -49,7 +51,8 @@ type Store interface {
 // of them may have free space.
 type Disk struct {
 	Store
-	injectFailure func(op string) error // see env.Env.DiskFault
+	// injectFailure lets tests fail a write. It may be nil.
+	injectFailure func(op string) error
 	log           *slog.Logger
 	// canYield reports whether this member is a leader that another member can replace. Raft then gets the
 	// error of a failed append, and gives up its leadership.
@@ -183,7 +186,8 @@ func (d *Disk) writeWithRetries(op string, write func() error) error {
 	}
 }
 
-// StoreLogs implements raft.LogStore. It retries a failed write, except at a leader that can yield.
+// StoreLogs implements raft.LogStore. It retries a failed write. The exception is a leader that another member
+// can replace: it returns the error, unless the entries change the list of members.
 func (d *Disk) StoreLogs(logs []*raft.Log) error {
 	write := func() error { return d.Store.StoreLogs(logs) }
 	if d.canYield() {
