@@ -343,9 +343,9 @@ func (d Describe) writeSite(out *detailsWriter) {
 	case member.Stale && member.BytesLeft > 0:
 		out.writeLine("Bytes left", "unknown; "+Bytes(member.BytesLeft)+" in its last report")
 	case member.BytesLeft > 0:
-		left := append([]string{Bytes(member.BytesLeft)}, nonEmpty(rateText(member.Rate))...)
-		left = append(left, nonEmpty(etaText(member.EtaSeconds))...)
-		out.writeLine("Bytes left", strings.TrimSpace(strings.Join(left, ", ")))
+		progress := append([]string{Bytes(member.BytesLeft)}, nonEmpty(rateText(member.Rate))...)
+		progress = append(progress, nonEmpty(etaText(member.EtaSeconds))...)
+		out.writeLine("Bytes left", strings.TrimSpace(strings.Join(progress, ", ")))
 	}
 
 	d.writeTransfers(out)

@@ -130,16 +130,16 @@ func (c *HistoryCursor) Events(resp *adminv1.EpisodesResponse) (out []Event) {
 		key := episodeKey{number: stored.GetNumber(), problem: stored.GetProblem()}
 
 		// Each occurrence has a start and an end, unless it is the last one and still lasts.
-		current := 2 * episode.Count
+		currentCount := 2 * episode.Count
 		if episode.End == nil {
-			current--
+			currentCount--
 		}
-		transitions[key] = current
+		transitions[key] = currentCount
 
-		previous := c.transitions[key]
+		previousCount := c.transitions[key]
 		switch {
-		case previous == current: // The episode has not changed.
-		case previous == current-1 && episode.End != nil:
+		case previousCount == currentCount: // The episode has not changed.
+		case previousCount == currentCount-1 && episode.End != nil:
 			// Only the end is new.
 			out = append(out, episode.endEvent(resp.GetSite()))
 		default:
@@ -265,7 +265,7 @@ const maxDisplayedAffected = 3
 
 // startEvent returns the event for the start of the last occurrence. site is the site whose agent sent the
 // history.
-func (e Episode) startEvent(site string) Event {
+func (e Episode) startEvent(reporter string) Event {
 	text := nonEmptyJoin(e.subjectText()+": "+e.Cause, ": ", e.Summary)
 	if n := len(e.Affected); n > 0 {
 		text += "; affects " + strings.Join(e.Affected[:min(n, maxDisplayedAffected)], ", ")
@@ -288,7 +288,7 @@ func (e Episode) startEvent(site string) Event {
 		First:         &e.Start,
 		Type:          "Warning",
 		Reason:        reason,
-		Site:          e.eventSite(site),
+		Site:          e.eventSite(reporter),
 		Ref:           e.Subject.Ref,
 		Message:       text,
 		Count:         e.Count,
@@ -298,7 +298,7 @@ func (e Episode) startEvent(site string) Event {
 
 // endEvent returns the event for the end of the last occurrence. e.End must not be nil. site is the site whose
 // agent sent the history.
-func (e Episode) endEvent(site string) Event {
+func (e Episode) endEvent(reporter string) Event {
 	_, reason := e.eventReasons()
 	text := e.subjectText() + ": " + e.Cause + " ended after " + durationText(e.End.Sub(e.lastStart))
 
@@ -308,7 +308,7 @@ func (e Episode) endEvent(site string) Event {
 		First:         e.End,
 		Type:          "Normal",
 		Reason:        reason,
-		Site:          e.eventSite(site),
+		Site:          e.eventSite(reporter),
 		Ref:           e.Subject.Ref,
 		Message:       text,
 		Count:         1,
