@@ -123,7 +123,7 @@ type Agent struct {
 
 	// Deprecated: Site is the agent itself.
 	Site *Agent
-	released
+	deprecatedFields
 	// Deprecated: Queue is internal to the agent.
 	Queue *releasedQueue
 

@@ -27,8 +27,8 @@ import (
 // This file keeps them for programs that use them. Each of them forwards to the part that does the job now.
 // The agent itself uses none of them.
 
-// released contains the deprecated fields of Agent, which were part of an earlier release. Agent embeds it.
-type released struct {
+// deprecatedFields contains the deprecated fields of Agent, which were part of an earlier release. Agent embeds it.
+type deprecatedFields struct {
 	Address, ConfigFile         string
 	Wants                       registry.PlatformSelector
 	Explainer                   *causes.Explainer
@@ -45,11 +45,11 @@ type released struct {
 	TagTime     *local.Average
 }
 
-// setReleasedFields points the deprecated fields of Agent to the parts, which must exist already.
-func (a *Agent) setReleasedFields() {
+// setDeprecatedFields points the deprecated fields of Agent to the parts, which must exist already.
+func (a *Agent) setDeprecatedFields() {
 	a.Site = a
 	explainer := a.explainer
-	a.released = released{
+	a.deprecatedFields = deprecatedFields{
 		Address:         explainer.Address,
 		ConfigFile:      explainer.ConfigFile,
 		Wants:           a.desired.Platforms,

@@ -14,11 +14,11 @@ import (
 
 // newGuard returns the guard that authorizes incoming gRPC calls. way is the route by which the calls arrive:
 // the fabric address, the socket, a tunnel or a login.
-func (a *Agent) newGuard(way guard.EntryPoint) *guard.Guard {
+func (a *Agent) newGuard(entryPoint guard.EntryPoint) *guard.Guard {
 	return &guard.Guard{
 		Group:        a.Config.Group,
 		Env:          a.env,
-		EntryPoint:   way,
+		EntryPoint:   entryPoint,
 		TLS:          a.Identity != nil,
 		Tables:       guardTables{a},
 		Log:          a.Calls,

@@ -41,7 +41,7 @@ func (a *Agent) build() error {
 	a.connectCycles()
 
 	// The deprecated fields of Agent refer to the parts.
-	a.setReleasedFields()
+	a.setDeprecatedFields()
 	a.Queue = &releasedQueue{
 		Queue:  a.queue,
 		InLine: func() int { return a.queue.Waiting(queue.OlderTags) },

@@ -13,12 +13,12 @@ import (
 func (a *Agent) buildAPI() (err error) {
 	a.buildAdminServers()
 
-	page := webpage.Config{Fabric: admin.Page{Server: a.admin}, Logger: a.Logger, Registerer: a.Metrics}
+	pageConfig := webpage.Config{Fabric: admin.Page{Server: a.admin}, Logger: a.Logger, Registerer: a.Metrics}
 	if a.Login != nil {
 		a.readers = readers.New(a.Login, admin.Page{Server: a.admin}, a.newGuard(guard.Login), a.Config)
-		page.Readers = a.readers
+		pageConfig.Readers = a.readers
 	}
-	a.page, err = webpage.New(page)
+	a.page, err = webpage.New(pageConfig)
 	return err
 }
 
@@ -26,18 +26,18 @@ func (a *Agent) buildAPI() (err error) {
 // the tunnel from the groups above.
 func (a *Agent) buildAdminServers() {
 	// All servers must share these locks.
-	releases := new(promotion.Turns)
-	settings := new(wait.Lock)
+	releaseLocks := new(promotion.Turns)
+	settingsLock := new(wait.Lock)
 
-	local := a.adminBase()
-	local.Local = true
-	a.admin = a.newAdminServer(local, releases, settings)
+	localBase := a.adminBase()
+	localBase.Local = true
+	a.admin = a.newAdminServer(localBase, releaseLocks, settingsLock)
 
-	a.listenerAdmin = a.newAdminServer(a.adminBase(), releases, settings)
+	a.listenerAdmin = a.newAdminServer(a.adminBase(), releaseLocks, settingsLock)
 
-	tunnel := a.adminBase()
-	tunnel.Tunnel = true
-	a.tunnelAdmin = a.newAdminServer(tunnel, releases, settings)
+	tunnelBase := a.adminBase()
+	tunnelBase.Tunnel = true
+	a.tunnelAdmin = a.newAdminServer(tunnelBase, releaseLocks, settingsLock)
 }
 
 // adminBase returns the parts that all handlers of the admin service use.
@@ -56,7 +56,7 @@ func (a *Agent) adminBase() *admin.Base {
 
 // newAdminServer returns the admin server for one source of calls. releases and settings are the locks that
 // serialize the changes of releases and of settings.
-func (a *Agent) newAdminServer(base *admin.Base, releases *promotion.Turns, settings *wait.Lock) *admin.Server {
+func (a *Agent) newAdminServer(base *admin.Base, releaseLocks *promotion.Turns, settingsLock *wait.Lock) *admin.Server {
 	groups := &admin.GroupHandlers{Base: base, Publisher: a.publisher, Issuer: a.issuer.Issuer}
 	publishing := a.newPublishHandlers(base, groups)
 	planner := a.newPlanner(publishing)
@@ -110,14 +110,14 @@ func (a *Agent) newAdminServer(base *admin.Base, releases *promotion.Turns, sett
 		RolloutHandlers: &admin.RolloutHandlers{
 			Base:         base,
 			Planner:      planner,
-			Releases:     releases,
+			Releases:     releaseLocks,
 			Tracer:       a.refTracer(),
 			CheckProject: a.projects.BeforePublish,
 			Publishing:   publishing,
 		},
 		SettingsHandlers: &admin.SettingsHandlers{
 			Base:       base,
-			Turn:       settings,
+			Turn:       settingsLock,
 			Faults:     a.faults,
 			Commands:   a.budgetCommands,
 			Promotions: planner,

@@ -21,7 +21,7 @@ import (
 // the raft log is replayed.
 func (a *Agent) updatePullRules() {
 	replayed := a.member.Replayed()
-	rules := a.embedded.pulls
+	ruleStore := a.embedded.pulls
 	switch {
 	case a.member.AccessInDoubt():
 		// This headquarters has lost its data, so the stored rules may be out of date. If they are marked as in
@@ -33,13 +33,13 @@ func (a *Agent) updatePullRules() {
 		mayBeOutdated := isRestoring || !hasOwnDisk
 
 		// Without registry.auth, pushes are anonymous too. They must be able to read, so nothing is refused then.
-		rules.SetDoubt(a.Config.Registry.Auth.Enabled() && mayBeOutdated)
-		if replayed && !rules.InDoubt() {
-			rules.Update(a.Node.Catalog(), a.Names)
+		ruleStore.SetDoubt(a.Config.Registry.Auth.Enabled() && mayBeOutdated)
+		if replayed && !ruleStore.InDoubt() {
+			ruleStore.Update(a.Node.Catalog(), a.Names)
 		}
 	case replayed:
-		rules.Update(a.Node.Catalog(), a.Names)
-		rules.SetDoubt(false)
+		ruleStore.Update(a.Node.Catalog(), a.Names)
+		ruleStore.SetDoubt(false)
 	}
 }
 

@@ -112,7 +112,7 @@ func isReady(checks map[string]string) bool {
 // readinessChecks checks everything that the agent needs in order to work. The result maps the name of each
 // check to "ok", or to the reason why the check has failed.
 func (a *Agent) readinessChecks() map[string]string {
-	state := a.Checks.State()
+	registryState := a.Checks.State()
 	roster := a.Node.Roster()
 
 	checks := map[string]string{}
@@ -151,15 +151,15 @@ func (a *Agent) readinessChecks() map[string]string {
 
 	if a.Registry != nil {
 		checks["registry"] = "ok"
-		if state.Err != nil {
-			checks["registry"] = a.explainer.Summarize(state.Err)
+		if registryState.Err != nil {
+			checks["registry"] = a.explainer.Summarize(registryState.Err)
 		}
 
 		why := "the first sweep of the registry is not complete"
-		if state.SweepErr != nil {
-			why += ": " + a.explainer.Summarize(state.SweepErr)
+		if registryState.SweepErr != nil {
+			why += ": " + a.explainer.Summarize(registryState.SweepErr)
 		}
-		check("sweep", state.Swept() || suspended, why)
+		check("sweep", registryState.Swept() || suspended, why)
 	}
 	return checks
 }
