@@ -129,7 +129,7 @@ func (s *trustState) noteUnverified(rec *catalogv1.Record) {
 	s.mark.set(state)
 }
 
-// checkImported verifies records that were imported, and so did not arrive on the stream from the parent. It
+// checkImported verifies records that the parent has just sent, and that were imported into the catalog. It
 // looks only at those that are not newer than reached, the revision that the group had before the import. The
 // mark may already be above such records, so nothing else would look at them. A record that fails lowers the
 // mark.

@@ -92,8 +92,8 @@ func ConflictsOf(resp *adminv1.ConflictsResponse) Conflicts {
 }
 
 // Text returns a line for each push. The digests are complete, because the user needs one of them to resolve
-// the conflict. The conflicts of a ref are listed together, followed by the ref's current digest if that is
-// not the winner's.
+// the conflict. The conflicts of a ref must be next to each other in the list. They are followed by the ref's
+// current digest if that is not the winner's.
 func (c Conflicts) Text(style Style) string {
 	if len(c.Conflicts) == 0 && c.Undecided > 0 {
 		return "Undecided or in conflict since a restore: " + Plural(c.Undecided, "tag") +

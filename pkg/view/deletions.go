@@ -7,13 +7,13 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// Deletions is the document of `deletions`. It lists the deletions of tags that have not been applied to the
-// other sites.
+// Deletions is the document of `deletions`. At headquarters, it lists the tags that were deleted from one
+// registry, but not yet at the other sites. Below headquarters, it lists the tags that a change of the group's
+// subscription would remove.
 type Deletions struct {
 	SchemaVersion int        `json:"schemaVersion"`
 	Deletions     []Deletion `json:"deletions"`
-	// Group is set if the deletions belong to a group below headquarters. They are then the tags that a change
-	// of the group's subscription would remove.
+	// Group is the group below headquarters to which the deletions belong. It is empty at headquarters.
 	Group string `json:"group,omitempty"`
 	// Subscriptions are the changes that wait for approval in the answering group, and in the groups below it.
 	Subscriptions []WaitingSubscription `json:"subscriptions,omitempty"`

@@ -43,9 +43,11 @@ type Describe struct {
 	Notes        []string         `json:"notes"`
 
 	// Servers are the raft members of the group. For a site, the list contains only that site.
-	Servers     []MemberInfo `json:"servers,omitempty"`
-	Transfers   []Transfer   `json:"transfers,omitempty"`
-	Incarnation string       `json:"incarnation,omitempty"`
+	Servers   []MemberInfo `json:"servers,omitempty"`
+	Transfers []Transfer   `json:"transfers,omitempty"`
+	// Incarnation is set for a site. It identifies the data of the site's agent, and changes when that data is
+	// lost.
+	Incarnation string `json:"incarnation,omitempty"`
 	// ImageBytes is the size of the whole image, counting each blob once.
 	ImageBytes int64    `json:"imageBytes,omitempty"`
 	Platforms  []string `json:"platforms,omitempty"`
@@ -95,7 +97,9 @@ type Subscription struct {
 	Keep         uint32   `json:"keep"`
 }
 
-// RecordDetails is one record of the catalog.
+// RecordDetails is one record of the catalog. During a rollout, groups may have different images for the same
+// ref. Digest is then the image in the group of the answering agent, Releases has the images that rollouts
+// gave to some groups, and Base is the image in all other groups.
 type RecordDetails struct {
 	Image
 	PushedAt *time.Time `json:"pushedAt,omitempty"`
@@ -159,6 +163,7 @@ func DescribeOf(resp *adminv1.DescribeResponse) Describe {
 		doc.Sites = &sites
 		if rec := resp.GetRecord(); rec != nil {
 			doc.Record = recordOf(rec)
+			// Shown is the record as the answering agent's group serves it.
 			doc.Record.useServedImage(resp.GetShown())
 		}
 		if p := resp.GetPolicy(); p != nil {
@@ -185,8 +190,10 @@ func DescribeOf(resp *adminv1.DescribeResponse) Describe {
 	return doc
 }
 
-// subscriptionsOf converts the subscription of a group. demand selects the repositories, and is nil if the
-// group gets all. rule is nil if the group keeps everything, or if keep counts tags and not images.
+// subscriptionsOf converts the subscription of a group. demand selects the repositories that the group and the
+// groups below it get, and is nil if they get all. keep is how many of the newest tags or images of each
+// repository the group keeps, and 0 means all. rule is nil if the group keeps everything, or if keep counts
+// tags and not images.
 func subscriptionsOf(demand *catalogv1.Scope, keep uint32, rule *catalogv1.KeepRule) *Subscriptions {
 	doc := &Subscriptions{
 		Everything:  demand == nil,

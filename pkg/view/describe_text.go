@@ -107,6 +107,7 @@ func (d Describe) writeGroup(out *detailsWriter) {
 		out.writeLine("Worst below", group.Worst+" at "+group.WorstAt)
 	}
 
+	// Root is the released name of the group's leader.
 	out.writeLine("Root", cmp.Or(group.Root, "unknown"))
 	out.writeLine("Term", nonzeroText(group.Term))
 	out.writeLine("Carrier", group.Carrier)
@@ -299,6 +300,7 @@ func (d Describe) writeSite(out *detailsWriter) {
 
 	role := "member"
 	switch {
+	// Root is the released name of the group's leader.
 	case group.Root == d.Name && group.Carrier == d.Name:
 		role = "root and carrier"
 	case group.Root == d.Name:
@@ -311,6 +313,8 @@ func (d Describe) writeSite(out *detailsWriter) {
 	out.writeLine("Role", role)
 	out.writeState(member.State, strings.Join(member.remarks(d.AsOf), "; "), member.Revision, member.Lag, member.LagSeconds)
 
+	// Mend is the fix that the site itself reports. Add the fixes of the problems that are derived from its
+	// report.
 	fixes := nonEmpty(member.Mend)
 	for _, p := range problem.OfSite(member.facts(), group.Group, d.AsOf) {
 		if fix := p.Fix.GetText(); fix != "" && !slices.Contains(fixes, fix) {
@@ -334,6 +338,7 @@ func (d Describe) writeSite(out *detailsWriter) {
 	out.writeLine("Version", member.Version)
 
 	out.writeLine("Last contact", ago(d.AsOf, member.LastContact))
+	// Stale means that the site is not reporting, so its values are those of its last report.
 	if member.Stale && member.LastContact != nil {
 		out.writeLine("Known from", "its last report, at "+timeText(member.LastContact))
 	}
@@ -420,7 +425,7 @@ func (m Member) unreceivedText() string {
 	return "The site has not received " + revisions + " of the catalog yet; their changes are not in this list."
 }
 
-// text returns the digest, its groups and the rollout.
+// text describes an image that a rollout gave to some groups: its digest, the groups and the rollout.
 func (x RecordRelease) text() string {
 	at := "in no group yet"
 	if len(x.Groups) > 0 {

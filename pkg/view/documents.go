@@ -65,9 +65,11 @@ type Image struct {
 
 	PublishedAt *time.Time `json:"publishedAt,omitempty"`
 	PublishedBy string     `json:"publishedBy"`
-	Origin      string     `json:"origin"`
-	Referrers   uint32     `json:"referrers"`
-	Deleted     bool       `json:"deleted"`
+	// Origin is the site at which the image was pushed. It may be empty.
+	Origin string `json:"origin"`
+	// Referrers is the number of signatures, SBOMs and the like that refer to the image.
+	Referrers uint32 `json:"referrers"`
+	Deleted   bool   `json:"deleted"`
 	// Expired means that headquarters has deleted the tag, and that the sites which have the image keep it.
 	Expired bool `json:"expired,omitempty"`
 

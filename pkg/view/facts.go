@@ -13,9 +13,14 @@ import (
 	"github.com/fanout-io/fanout/internal/domain/problem"
 )
 
-// The list of problems is derived from the agent's protobuf responses, by package problem. But a document may
-// have been read from a file, and then there is no response. So the functions in this file convert documents
-// back to protobuf messages. They set only the fields that package problem needs.
+// The list of problems is derived from the agent's protobuf responses, by package problem, which calls that
+// input "facts". But a document may have been read from a file, and then there is no response. So the
+// functions in this file convert documents back to protobuf messages. They set only the fields that package
+// problem needs.
+//
+// Some fields have released names that differ from the usual terms. A Trouble is a condition that a site or
+// group reports about itself, Mend says how to fix it, and NoRoot is why a group has no leader. A Sentence is
+// a text in a form that can be translated.
 
 // factsOf converts documents to the input of problem.List.
 func factsOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletions) problem.Facts {
@@ -186,7 +191,8 @@ func (m Member) facts() *adminv1.TreeMember {
 	if m.TakenOverRepositories != nil {
 		facts.Shadow = &treev1.Shadow{Repositories: *m.TakenOverRepositories}
 	} else if m.Mode != "" {
-		// Older agents in shadow mode report only the rules that they have taken over, and not their repositories.
+		// Mode is set only in shadow mode. Older agents report only the replication rules of Harbor that they
+		// have taken over, and not their repositories.
 		facts.Shadow = &treev1.Shadow{TakenOver: nonEmpty(m.TakenOver)}
 	}
 

@@ -107,6 +107,10 @@ const maxSeparateEpisodes = 2
 
 // HistoryCursor turns successive responses about the history of problems into events, and returns no event
 // twice. The zero value has not returned any event yet.
+//
+// Each response repeats the episodes that it covers, and an episode may have changed since the last one. So
+// the cursor counts the starts and ends in each episode. For example, a problem that began, ended and began
+// again has the count 3. If the next response gives 4, only an end is new.
 type HistoryCursor struct {
 	// transitions has, for each episode of the previous response, how often its problem had started or ended.
 	transitions map[episodeKey]uint32
@@ -154,7 +158,8 @@ func (c *HistoryCursor) Events(resp *adminv1.EpisodesResponse) (out []Event) {
 		}
 		for _, e := range episodes {
 			out = append(out, e.startEvent(resp.GetSite()))
-			// With several occurrences, the start event also reports the end.
+			// With several occurrences, the text of the start event includes the end, so there is no end
+			// event.
 			if e.End != nil && e.Count == 1 {
 				out = append(out, e.endEvent(resp.GetSite()))
 			}
@@ -246,8 +251,8 @@ func (e Episode) subjectText() string {
 	return subject.Group
 }
 
-// eventSite returns the Site of the episode's events. reporter is the site whose agent sent the history. It is
-// used for an outage, and for a problem that has no site.
+// eventSite returns the Site of the episode's events. That is the site that had the problem. For an outage,
+// and for a problem that has no site, it is reporter: the site whose agent sent the history.
 func (e Episode) eventSite(reporter string) string {
 	if states.Site(e.State) == states.Unreachable {
 		return reporter
@@ -263,7 +268,7 @@ func (e Episode) durationText() string {
 // maxDisplayedAffected is the maximum number of affected groups that an event names.
 const maxDisplayedAffected = 3
 
-// startEvent returns the event for the start of the last occurrence. site is the site whose agent sent the
+// startEvent returns the event for the start of the last occurrence. reporter is the site whose agent sent the
 // history.
 func (e Episode) startEvent(reporter string) Event {
 	text := nonEmptyJoin(e.subjectText()+": "+e.Cause, ": ", e.Summary)
@@ -296,8 +301,8 @@ func (e Episode) startEvent(reporter string) Event {
 	}
 }
 
-// endEvent returns the event for the end of the last occurrence. e.End must not be nil. site is the site whose
-// agent sent the history.
+// endEvent returns the event for the end of the last occurrence. e.End must not be nil. reporter is the site
+// whose agent sent the history.
 func (e Episode) endEvent(reporter string) Event {
 	_, reason := e.eventReasons()
 	text := e.subjectText() + ": " + e.Cause + " ended after " + durationText(e.End.Sub(e.lastStart))

@@ -10,10 +10,11 @@ import (
 
 // Limits explains why a document may be incomplete or out of date.
 type Limits struct {
-	// CutOff is set if the responding group, or one above it, is not attached to a parent.
+	// CutOff is set if the responding group, or one above it, has no connection to its parent.
 	CutOff *CutOff `json:"cutOff,omitempty"`
-	// NoRoot is the reason why the responding agent's group has no leader. Only a leader has the state of all
-	// groups below it, so the document then contains only the agent's own data.
+	// NoRoot is the reason why the responding agent's group has no leader, and is empty if it has one. Only a
+	// leader has the state of all groups below it, so without one the document contains only the agent's own
+	// data.
 	NoRoot string `json:"noRoot,omitempty"`
 }
 
