@@ -95,8 +95,8 @@ func (b *answerBuilder) findRecordBlocker() *treev1.Trouble {
 // findContentBlocker finds the highest group on the route that keeps the content from the site. The groups
 // below it only wait for that group.
 func (b *answerBuilder) findContentBlocker() *treev1.Trouble {
-	if b.onlySite != "" {
-		return b.onlySource(b.onlySite)
+	if b.silentSource != "" {
+		return b.onlySource(b.silentSource)
 	}
 
 	hops := b.response.GetHops()

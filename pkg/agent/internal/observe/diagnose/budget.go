@@ -15,7 +15,7 @@ import (
 // addBudget adds to a response the bandwidth budget that limits the content on its way to the site. If the
 // budget stops the content completely and nothing else is wrong, it becomes the cause of the site's hop.
 // Otherwise it is mentioned in a note.
-func (w *Why) addBudget(resp *adminv1.WhyResponse, raw *catalogv1.Record, reports []*treev1.GroupHealth) {
+func (w *Why) addBudget(resp *adminv1.WhyResponse, record *catalogv1.Record, reports []*treev1.GroupHealth) {
 	hops := resp.GetHops()
 	now := w.Env.Now()
 	last := hops[len(hops)-1]
@@ -31,12 +31,12 @@ func (w *Why) addBudget(resp *adminv1.WhyResponse, raw *catalogv1.Record, report
 	if !isFetching && !isQueued {
 		return
 	}
-	if catalog.Tombstone(raw) || !lacksContent(last.GetGroup()) {
+	if catalog.Tombstone(record) || !lacksContent(last.GetGroup()) {
 		return
 	}
 
 	limits := budgets.NewLimits(w.Node.Catalog(), w.Config.Group, reports)
-	route := limits.To(last.GetGroup(), catalog.Urgent(raw, now), lacksContent)
+	route := limits.To(last.GetGroup(), catalog.Urgent(record, now), lacksContent)
 	why, stops := route.Explain(now)
 	isOtherwiseHealthy := last.GetLive() && last.GetAttempts() == 0 && last.GetTrouble() == nil
 	switch {

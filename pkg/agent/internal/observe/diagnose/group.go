@@ -157,22 +157,22 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 	}
 
 	// Only the leader can see which members are down. Any other member has only its own report.
-	var down []string
+	var downVoters []string
 	for _, h := range d.Node.Health().Sites {
 		if voters[h.GetSite()] && states.OfSite(h) == states.Unreachable {
-			down = append(down, h.GetSite())
+			downVoters = append(downVoters, h.GetSite())
 		}
 	}
 
 	text := phrase.Count(numVoters, "member") + " with a vote"
-	if len(down) > 0 {
-		text += fmt.Sprintf(", of which %s can't be reached now", strings.Join(down, ", "))
-		if spare := (numVoters-1)/2 - len(down); spare > 0 {
+	if len(downVoters) > 0 {
+		text += fmt.Sprintf(", of which %s can't be reached now", strings.Join(downVoters, ", "))
+		if spare := (numVoters-1)/2 - len(downVoters); spare > 0 {
 			text += fmt.Sprintf("; %d more may fail", spare)
 		} else {
 			text += "; while one more is down, " + consequence
 		}
-		return Warn(name, text, d.FixUnreachable(down[0]))
+		return Warn(name, text, d.FixUnreachable(downVoters[0]))
 	}
 
 	text += fmt.Sprintf(", of which %d may be down", (numVoters-1)/2)

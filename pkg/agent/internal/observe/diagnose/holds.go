@@ -20,7 +20,7 @@ func (d *Doctor) checkHolds(ctx context.Context) Check {
 	const name = "holds"
 	const tags = "held content has tags " + registry.HoldPrefix + "* in its own repository"
 	consequence := ". So " + tags + ": retention rules, quotas and webhooks count them, and staged content can be pulled"
-	repo := d.Registry.Store.Name(registry.HeldRepository)
+	heldRepo := d.Registry.Store.Name(registry.HeldRepository)
 
 	switch {
 	case d.Desired.Shadows(registry.HeldRepository):
@@ -46,29 +46,29 @@ func (d *Doctor) checkHolds(ctx context.Context) Check {
 	case errors.Is(err, registry.ErrDenied) && errors.As(err, &refusal) && refusal.Operation() == registry.OpFindProject:
 		// Before Harbor 2.8, no account may read whether a project is private. In later versions,
 		// checkHarborRights reports the missing right.
-		text := "the account may not see whether the project of " + repo + " is private" + consequence
+		text := "the account may not see whether the project of " + heldRepo + " is private" + consequence
 		if d.Desired.StagesPrivately() {
 			return Warn(name, text, "let the account read that project, or remove holds.staged and restart the agent")
 		}
 		return pass(name, text)
 	case errors.Is(err, local.ErrPublic):
-		return Warn(name, "the project of "+repo+" is public"+consequence, "make the project "+
+		return Warn(name, "the project of "+heldRepo+" is public"+consequence, "make the project "+
 			d.Explainer.ProjectHere(registry.HeldRepository)+" private")
 	case errors.Is(err, local.ErrNoMount):
 		return Warn(name, err.Error()+consequence, "enable cross-repository mounts, if the registry has them; "+
 			"else let retention rules keep these tags without counting them")
 	case err != nil:
 		return Warn(name, d.Explainer.Summarize(err)+consequence,
-			"let the account push, pull and delete in "+repo+", and create that if the registry needs it").withError(err)
+			"let the account push, pull and delete in "+heldRepo+", and create that if the registry needs it").withError(err)
 	case !d.Desired.StagesPrivately():
-		return pass(name, "held content is in "+repo+"; staged content has tags "+registry.HoldPrefix+
+		return pass(name, "held content is in "+heldRepo+"; staged content has tags "+registry.HoldPrefix+
 			"* in its own repository and can be pulled, since holds.staged is not private")
 	}
 
 	// Private holds work. Some older holds may still be in the images' own repositories.
-	if left, _ := d.Registry.Holds(false); len(left) > 0 {
-		return pass(name, "held and staged content goes to "+repo+", but "+phrase.Count(len(left), "image")+
+	if publicHolds, _ := d.Registry.Holds(false); len(publicHolds) > 0 {
+		return pass(name, "held and staged content goes to "+heldRepo+", but "+phrase.Count(len(publicHolds), "image")+
 			" with a tag "+registry.HoldPrefix+"* can be pulled until a sweep has moved it")
 	}
-	return pass(name, "held and staged content is in "+repo)
+	return pass(name, "held and staged content is in "+heldRepo)
 }

@@ -64,7 +64,7 @@ func (d *Doctor) checkConfig() []Check {
 func (d *Doctor) withFaults(checks []Check) []Check {
 	for _, f := range d.Faults.All() {
 		// A fault is a failure and not a warning, since scripts rely on the exit code.
-		checks = withFinding(checks, Fail(f.FileKind, f.Text, f.Fix).withCause(cause.SettingsFaulty))
+		checks = replacePassed(checks, Fail(f.FileKind, f.Text, f.Fix).withCause(cause.SettingsFaulty))
 	}
 	return checks
 }

@@ -44,13 +44,13 @@ func (d *Doctor) checkParents(ctx context.Context) []Check {
 	above := d.Node.Above()
 	roster := d.Node.Roster()
 	addrs := above.Configured()
-	former := slices.Concat(above.Parent.Former, above.Fallback.Former)
+	formerAddrs := slices.Concat(above.Parent.Former, above.Fallback.Former)
 
 	// Ask each configured address who answers there.
 	answers := make([]parentAnswer, len(addrs))
 	checks := inParallel(len(addrs), func(i int) Check {
 		a := parentAnswer{addr: addrs[i], isFallback: i >= len(above.Parent.Configured)}
-		a.isReplaced = roster.Parent != "" && slices.Contains(former, a.addr)
+		a.isReplaced = roster.Parent != "" && slices.Contains(formerAddrs, a.addr)
 		a.identity, a.err = d.identify(ctx, addrs[i])
 		a.isPortOpen = status.Code(a.err) == codes.DeadlineExceeded && d.dial(ctx, a.addr) == nil
 		answers[i] = a

@@ -55,11 +55,11 @@ var checkNameByCondition = map[string]string{
 }
 
 // withConditions adds a failed check for each of the site's conditions that is in checkNameByCondition.
-func withConditions(checks []Check, site problem.Report) []Check {
+func withConditions(checks []Check, conditions problem.Report) []Check {
 	for _, cause := range slices.Sorted(maps.Keys(checkNameByCondition)) {
-		if t := problem.Condition(site, cause); t != nil {
+		if t := problem.Condition(conditions, cause); t != nil {
 			failed := Fail(checkNameByCondition[cause], t.GetSummary(), t.GetMend()).withCause(cause)
-			checks = withFinding(checks, failed)
+			checks = replacePassed(checks, failed)
 		}
 	}
 	return checks
@@ -95,14 +95,14 @@ func withProblems(checks []Check, problems []problem.Problem, group string) []Ch
 		}
 		if !covered {
 			name := cmp.Or(checkNameByProblem[p.Cause], "problem: "+p.Cause)
-			checks = withFinding(checks, problemCheck(name, list, group))
+			checks = replacePassed(checks, problemCheck(name, list, group))
 		}
 	}
 	return checks
 }
 
-// withFinding adds a check, and removes the passed checks of the same name.
-func withFinding(checks []Check, found Check) []Check {
+// replacePassed adds a check, and removes the passed checks of the same name.
+func replacePassed(checks []Check, found Check) []Check {
 	isSuperseded := func(c Check) bool { return c.Name == found.Name && c.State == CheckOK }
 	return append(slices.DeleteFunc(checks, isSuperseded), found)
 }
@@ -181,10 +181,10 @@ var effectsByProblem = map[string][]string{
 	cause.CertificateExpires: noContact,
 }
 
-// findBlocker returns the first problem at one of the hops that explains the given effect, or nil if there is
+// findProblemBehind returns the first problem at one of the hops that explains the given effect, or nil if there is
 // none. It skips the sites that do not answer, since they may have fixed their problems since their last
 // report.
-func findBlocker(problems []problem.Problem, hops []*adminv1.WhyHop, effect string) *problem.Problem {
+func findProblemBehind(problems []problem.Problem, hops []*adminv1.WhyHop, effect string) *problem.Problem {
 	for _, p := range problems {
 		isAtHop := func(h *adminv1.WhyHop) bool {
 			if p.Subject.Site != "" {
@@ -204,7 +204,7 @@ func findBlocker(problems []problem.Problem, hops []*adminv1.WhyHop, effect stri
 
 // recordProblem returns the problem that keeps records from a hop, or nil if none is known.
 func (w *Why) recordProblem(h *adminv1.WhyHop) *treev1.Trouble {
-	p := findBlocker(w.Overview.Problems(), []*adminv1.WhyHop{h}, cause.RecordNotReceived)
+	p := findProblemBehind(w.Overview.Problems(), []*adminv1.WhyHop{h}, cause.RecordNotReceived)
 	if p == nil {
 		return nil
 	}
@@ -224,7 +224,7 @@ func (w *Why) NameProblem(resp *adminv1.WhyResponse) {
 // nameProblem implements NameProblem. The problem becomes the exact cause and provides the fix. The field
 // Cause stays as it is, since scripts rely on it.
 func nameProblem(resp *adminv1.WhyResponse, problems []problem.Problem) {
-	p := findBlocker(problems, resp.GetHops(), cmp.Or(resp.GetExactCause(), resp.GetCause()))
+	p := findProblemBehind(problems, resp.GetHops(), cmp.Or(resp.GetExactCause(), resp.GetCause()))
 	if p == nil {
 		return
 	}

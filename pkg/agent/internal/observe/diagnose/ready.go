@@ -78,15 +78,15 @@ func (d *Doctor) checkSpoolSpace(needs []*adminv1.Need) Check {
 
 	used, _ := d.Spool.Usage()
 	largest = min(largest, d.Spool.WindowRoom(largest))
-	left, known := local.FreeSpace(d.Env, d.Config.DataDir)
+	freeBytes, known := local.FreeSpace(d.Env, d.Config.DataDir)
 	if !known {
 		return Unknown(name, "the free space of "+d.Config.DataDir+" can't be determined")
 	}
 
-	text := fmt.Sprintf("%s has %s left, and the spool holds %s", d.Config.DataDir, phrase.Bytes(left),
+	text := fmt.Sprintf("%s has %s left, and the spool holds %s", d.Config.DataDir, phrase.Bytes(freeBytes),
 		phrase.Bytes(used))
 	// The bytes in the spool count as available, since they are evicted when space is needed.
-	if left+used < largest+d.Disk.MinSpoolBytes() {
+	if freeBytes+used < largest+d.Disk.MinSpoolBytes() {
 		return Fail(name, text+"; a blob of "+phrase.Bytes(largest)+" must pass through it",
 			"free space on the disk of "+d.Config.DataDir)
 	}
@@ -102,15 +102,15 @@ func (d *Doctor) checkRegistrySpace(ctx context.Context, needs []*adminv1.Need) 
 	}
 
 	dir := d.Config.Registry.Data
-	left, known := local.FreeSpace(d.Env, dir)
+	freeBytes, known := local.FreeSpace(d.Env, dir)
 	if !known {
 		return Unknown(name, "the free space of "+dir+" can't be determined")
 	}
 
-	text := fmt.Sprintf("%s has %s left", dir, phrase.Bytes(left))
-	if lack := d.Disk.WouldLack(ctx, neededBytes); lack > 0 {
+	text := fmt.Sprintf("%s has %s left", dir, phrase.Bytes(freeBytes))
+	if missingBytes := d.Disk.WouldLack(ctx, neededBytes); missingBytes > 0 {
 		return Fail(name, fmt.Sprintf("%s; %s would be added", text, phrase.Bytes(neededBytes)),
-			"free space on the disk of "+dir+": at least "+phrase.Bytes(left+lack)+" are needed")
+			"free space on the disk of "+dir+": at least "+phrase.Bytes(freeBytes+missingBytes)+" are needed")
 	}
 	return pass(name, text)
 }

@@ -42,7 +42,7 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 	}
 
 	var findings []tagrules.Finding
-	var skipped int
+	var numSkipped int
 	projects, err := client.ProjectDetails(ctx)
 	if err == nil {
 		cfg := *d.Config
@@ -51,7 +51,7 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 			cfg.Subscribe.Keep = int(s.GetSubscribe().GetKeep())
 			cfg.Drift.Deleted = s.GetDrift().GetDeleted()
 		}
-		findings, err = tagrules.Examine(ctx, client, &cfg, projects, d.repositoryUsage(&skipped))
+		findings, err = tagrules.Examine(ctx, client, &cfg, projects, d.repositoryUsage(&numSkipped))
 	}
 
 	var out []Check
@@ -69,10 +69,10 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 		out = append(out[:maxFindings], Warn(harborRulesCheckName, "there are "+phrase.Count(more, "further problem"),
 			"change the rules above, and run doctor again"))
 	}
-	if skipped > 0 {
+	if numSkipped > 0 {
 		out = append(out, Unknown(harborRulesCheckName, fmt.Sprintf(
 			"they were compared with the first repositories of each "+
-				"project, but not with the other %d", skipped)))
+				"project, but not with the other %d", numSkipped)))
 	}
 
 	refusal := new(harbor.Error)

@@ -125,8 +125,8 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 		return hop
 	}
 
-	raw, _ := w.Desired.Record(ref)
-	verdict := w.setLocalState(hop, ref, raw, nil)
+	record, _ := w.Desired.Record(ref)
+	verdict := w.setLocalState(hop, ref, record, nil)
 	switch {
 	case verdict.Pending != nil:
 		for _, f := range source.Transfers(w.Fetcher.Active()) {
@@ -136,7 +136,7 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 		}
 		w.addRegistryProblem(hop, ref)
 	case verdict.IsConfirmable():
-		w.compareRegistry(ctx, hop, ref, raw, verdict)
+		w.compareRegistry(ctx, hop, ref, record, verdict)
 	}
 	return hop
 }
@@ -147,9 +147,9 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 //
 // It ignores purges. The agent that the user asked adds the state of a purge.
 func (w *Why) setLocalState(
-	hop *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record, answer *trust.Receipt,
+	hop *adminv1.WhyHop, ref catalog.Ref, record *catalogv1.Record, answer *trust.Receipt,
 ) status.Verdict {
-	if raw == nil {
+	if record == nil {
 		hop.State = string(states.Waiting)
 		w.explainMissingRecord(hop)
 		return status.Verdict{}
@@ -157,18 +157,18 @@ func (w *Why) setLocalState(
 
 	// Build the report. If the site has applied this record, the report may claim the catalog's revision, even
 	// if other records are still unprocessed.
-	site := w.Refs.Coverage()
+	siteReport := w.Refs.Coverage()
 	stored, err := w.Refs.Stored(ref)
-	isApplied := err == nil && stored.Known && stored.InEpochOf(w.Node.Catalog()).BaseRevision >= raw.GetRevision()
+	isApplied := err == nil && stored.Known && stored.InEpochOf(w.Node.Catalog()).BaseRevision >= record.GetRevision()
 	if isApplied {
-		site = &treev1.SiteHealth{Revision: w.Node.Catalog().Position().GetRevision()}
+		siteReport = &treev1.SiteHealth{Revision: w.Node.Catalog().Position().GetRevision()}
 	}
-	site.Site = w.Config.Site
-	site.Group = w.Config.Group
-	site.State = string(states.Synced)
-	report := status.Report{Site: site, Pending: w.Refs.NextWork(ref), Answer: answer, TagOnly: true}
+	siteReport.Site = w.Config.Site
+	siteReport.Group = w.Config.Group
+	siteReport.State = string(states.Synced)
+	report := status.Report{Site: siteReport, Pending: w.Refs.NextWork(ref), Answer: answer, TagOnly: true}
 
-	verdict := w.Overview.Fabric(w.Node.Health(ref)).AtWithReport(report, ref, raw)
+	verdict := w.Overview.Fabric(w.Node.Health(ref)).AtWithReport(report, ref, record)
 	copyVerdict(hop, verdict)
 	switch {
 	case verdict.Pending != nil, verdict.Cause == status.Answered:
@@ -176,7 +176,7 @@ func (w *Why) setLocalState(
 	case verdict.State == states.Unsubscribed:
 		hop.Trouble = w.whyNotKept(w.Config.Group, ref)
 	case verdict.State == states.Held:
-		hop.Trouble = causes.Held(raw)
+		hop.Trouble = causes.Held(record)
 	case verdict.State.Is(states.Waiting, states.Unknown):
 		w.explainMissingRecord(hop)
 	}
@@ -208,7 +208,7 @@ func copyVerdict(hop *adminv1.WhyHop, verdict status.Verdict) {
 // answer. verdict is the state of the ref without that answer. If the registry serves something else, the ref
 // is queued for the reconciler.
 func (w *Why) compareRegistry(
-	ctx context.Context, hop *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record, verdict status.Verdict,
+	ctx context.Context, hop *adminv1.WhyHop, ref catalog.Ref, record *catalogv1.Record, verdict status.Verdict,
 ) {
 	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
 	defer cancel()
@@ -218,7 +218,7 @@ func (w *Why) compareRegistry(
 		hop.Trouble = w.Explainer.Explain(ref, err)
 		hop.Reason = wording.Error(err)
 	} else {
-		answer := trust.Receipt{Revision: raw.GetRevision(), Digest: verdict.Want, Asked: true, Shown: served}
+		answer := trust.Receipt{Revision: record.GetRevision(), Digest: verdict.Want, Asked: true, Shown: served}
 		var refused *treev1.Trouble
 		if refusal != nil && verdict.State == states.Delivered {
 			refused = w.Explainer.Explain(ref, refusal)
@@ -227,7 +227,7 @@ func (w *Why) compareRegistry(
 			answer.Fix = refused.GetMend()
 		}
 
-		w.setLocalState(hop, ref, raw, &answer)
+		w.setLocalState(hop, ref, record, &answer)
 
 		// A trust.Receipt carries only plain texts, so restore the sentences that can be translated.
 		if refused != nil && causes.IsPullRule(hop.GetTrouble()) {
@@ -343,13 +343,13 @@ func (w *Why) RefreshHop(hop *adminv1.WhyHop, ref catalog.Ref) {
 	hop.Revision = pos.GetRevision()
 	hop.Epoch = pos.GetEpoch()
 
-	raw, _ := w.Desired.Record(ref)
-	if w.Registry == nil || raw == nil {
+	record, _ := w.Desired.Record(ref)
+	if w.Registry == nil || record == nil {
 		return
 	}
 
 	own := &adminv1.WhyHop{Group: hop.GetGroup()}
-	verdict := w.setLocalState(own, ref, raw, nil)
+	verdict := w.setLocalState(own, ref, record, nil)
 	if !verdict.State.HasContent() && hop.GetSite() != w.Config.Site {
 		return // the hop describes another member, which has the content or fetches it
 	}
@@ -378,7 +378,7 @@ func (w *Why) RefreshHop(hop *adminv1.WhyHop, ref catalog.Ref) {
 // hop describes that member. Otherwise it describes the member from which the groups below can get the ref
 // first. raw is the ref's record, or nil if the catalog has none.
 func (w *Why) ReportedHop(
-	view tree.HealthView, group *treev1.GroupHealth, site string, ref catalog.Ref, raw *catalogv1.Record,
+	view tree.HealthView, group *treev1.GroupHealth, site string, ref catalog.Ref, record *catalogv1.Record,
 ) *adminv1.WhyHop {
 	hop := &adminv1.WhyHop{
 		Group:         group.GetGroup(),
@@ -400,7 +400,7 @@ func (w *Why) ReportedHop(
 		hop.ReportExpected = overview.ReportExpected(group.GetState(), group.GetLastContact())
 	}
 
-	if raw == nil {
+	if record == nil {
 		hop.Site = group.GetCarrier()
 		hop.State = string(states.Waiting)
 		hop.Trouble = lacksRecord(group.GetGroup())
@@ -418,7 +418,7 @@ func (w *Why) ReportedHop(
 			continue
 		}
 
-		siteRef := w.Overview.SiteRef(view, report, ref, raw)
+		siteRef := w.Overview.SiteRef(view, report, ref, record)
 		if best == nil || sourceRank(report, siteRef, group) > sourceRank(best, bestRef, group) {
 			best = report
 			bestRef = siteRef
@@ -432,7 +432,7 @@ func (w *Why) ReportedHop(
 		return hop
 	}
 
-	pending := w.Overview.Fabric(view).At(best, ref, raw).Pending
+	pending := w.Overview.Fabric(view).At(best, ref, record).Pending
 	setReported(hop, best, bestRef, pending, w.Overview.UnreachableProblem(best))
 	return hop
 }
@@ -464,7 +464,7 @@ func sourceRank(report *treev1.SiteHealth, siteRef *adminv1.SiteRef, group *tree
 // or nil if it answers.
 func setReported(
 	hop *adminv1.WhyHop, report *treev1.SiteHealth, siteRef *adminv1.SiteRef, pending *treev1.PendingRef,
-	away *treev1.Trouble,
+	unreachable *treev1.Trouble,
 ) {
 	hop.Site = report.GetSite()
 	hop.Registry = report.GetRegistry()
@@ -497,9 +497,9 @@ func setReported(
 	switch {
 	case hop.GetTrouble() != nil, states.Of(hop).Is(states.Delivered, states.Delivering, states.Unsubscribed):
 	case states.Of(hop) == states.Unknown:
-		hop.Trouble = overview.NoReport(report.GetSite(), hop.GetReportExpected(), causes.Fix(away))
+		hop.Trouble = overview.NoReport(report.GetSite(), hop.GetReportExpected(), causes.Fix(unreachable))
 	case hop.GetAway() != "":
-		hop.Trouble = away
+		hop.Trouble = unreachable
 	case pending == nil && states.Of(hop) == states.Waiting:
 		hop.Trouble = lacksRecord(hop.GetGroup())
 	case pending == nil:

@@ -32,8 +32,8 @@ type answerBuilder struct {
 	deleted bool
 	// origin is the site at which the ref was pushed.
 	origin string
-	// onlySite is the only site that has the content, if that site does not answer. Otherwise it is empty.
-	onlySite string
+	// silentSource is the only site that has the content, if that site does not answer. Otherwise it is empty.
+	silentSource string
 	// hasOtherHistory is true for the groups whose catalog has another history than this agent's catalog.
 	hasOtherHistory map[string]bool
 

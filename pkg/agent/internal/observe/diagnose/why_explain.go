@@ -28,29 +28,29 @@ import (
 //
 // raw is the record as it is stored in this agent's catalog, or nil if there is none. rec is the projection of
 // raw for the site's group, which contains the digest that this group should serve.
-func (w *Why) Explain(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
-	resp.Digest = catalog.TagDigest(rec)
-	resp.Revision = raw.GetRevision()
+func (w *Why) Explain(resp *adminv1.WhyResponse, record, projected *catalogv1.Record) {
+	resp.Digest = catalog.TagDigest(projected)
+	resp.Revision = record.GetRevision()
 
 	// Refine the cause that each hop has reported, with the information that this agent has.
-	explainHeld := w.Overview.HeldTags().Explainer(raw)
+	explainHeld := w.Overview.HeldTags().Explainer(record)
 	for _, h := range resp.GetHops() {
-		h.Want = raw.GetRevision()
+		h.Want = record.GetRevision()
 		h.Trouble = status.CorrectReported(h.GetSite(), h.GetReason(), h.GetTrouble())
-		w.addWave(h, raw)
+		w.addWave(h, record)
 		h.Trouble = explainHeld(h.GetTrouble())
 		if w.Config.Headquarters() {
 			h.Trouble = causes.FrozenAfterRollback(h.GetTrouble(), w.Node.Catalog().RolledBack(h.GetDigest()))
 		}
 	}
 
-	view := w.Node.Health(catalog.RefOf(raw))
+	view := w.Node.Health(catalog.RefOf(record))
 	builder := answerBuilder{
 		response:        resp,
 		epoch:           w.Node.Catalog().Position().GetEpoch(),
-		deleted:         catalog.Tombstone(raw),
-		origin:          rec.GetOrigin(),
-		onlySite:        w.Overview.OnlySite(catalog.RefOf(raw), raw),
+		deleted:         catalog.Tombstone(record),
+		origin:          projected.GetOrigin(),
+		silentSource:    w.Overview.OnlySite(catalog.RefOf(record), record),
 		recordProblem:   w.recordProblem,
 		hasOtherHistory: map[string]bool{},
 		whyRefused: func(site string) *treev1.Trouble {
@@ -72,19 +72,19 @@ func (w *Why) Explain(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 
 	// Complete the site's own hop and the notes, before the answer is built from them.
 	var final status.Verdict
-	if raw != nil {
+	if record != nil {
 		last := builder.lastHop()
-		final = w.finalVerdict(view, last, raw, builder.hasOtherHistory[last.GetGroup()])
+		final = w.finalVerdict(view, last, record, builder.hasOtherHistory[last.GetGroup()])
 	}
-	w.addBudget(resp, raw, view.Groups)
-	w.adviseOnWave(builder.lastHop(), raw, w.Overview.Fabric(view))
+	w.addBudget(resp, record, view.Groups)
+	w.adviseOnWave(builder.lastHop(), record, w.Overview.Fabric(view))
 	if t := problem.Condition(overview.FindSite(view, resp.GetSite()), cause.SubscriptionWaits); t != nil {
 		resp.Notes = append(resp.Notes, t.GetSummary()+"; "+t.GetMend())
 	}
 
 	builder.build()
 	if final.Purge != "" {
-		builder.setPurgeAnswer(final, w.Overview.Purge(raw).GetKeptBy())
+		builder.setPurgeAnswer(final, w.Overview.Purge(record).GetKeptBy())
 	}
 	builder.addUnpublished()
 }
@@ -93,15 +93,15 @@ func (w *Why) Explain(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 // report and from its hop. Unless the verdict only repeats the hop, it also updates the hop. otherHistory
 // means that the catalog of the site's group has another history than this agent's catalog.
 func (w *Why) finalVerdict(
-	view tree.HealthView, last *adminv1.WhyHop, raw *catalogv1.Record, otherHistory bool,
+	view tree.HealthView, last *adminv1.WhyHop, record *catalogv1.Record, otherHistory bool,
 ) status.Verdict {
-	ref := catalog.RefOf(raw)
+	ref := catalog.RefOf(record)
 	fabric := w.Overview.Fabric(view)
 	fabric.OtherHistory = func(*treev1.GroupHealth) bool { return otherHistory }
 	unreported := &treev1.SiteHealth{Site: last.GetSite(), Group: last.GetGroup()}
 	report := fabric.ReportOf(cmp.Or(overview.FindSite(view, last.GetSite()), unreported), ref)
 	report.Hop = last
-	verdict := fabric.AtWithReport(report, ref, raw)
+	verdict := fabric.AtWithReport(report, ref, record)
 
 	if verdict.Cause != status.Relayed {
 		stateBefore := states.Of(last)
@@ -120,12 +120,12 @@ func (w *Why) finalVerdict(
 
 // addWave adds details to a hop whose group waits for its wave of a rollout: which wave that is, and what the
 // rollout is doing now. It needs the rollout, which only the catalog of headquarters contains.
-func (w *Why) addWave(hop *adminv1.WhyHop, raw *catalogv1.Record) {
-	if hop.GetTrouble().GetCause() != cause.HeldByWave || len(raw.GetReleases()) == 0 {
+func (w *Why) addWave(hop *adminv1.WhyHop, record *catalogv1.Record) {
+	if hop.GetTrouble().GetCause() != cause.HeldByWave || len(record.GetReleases()) == 0 {
 		return
 	}
 
-	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()
+	id := record.GetReleases()[len(record.GetReleases())-1].GetRollout()
 	storedRollout := w.Node.Catalog().Rollout(id)
 	if storedRollout == nil && !w.Config.Headquarters() {
 		return
@@ -134,7 +134,7 @@ func (w *Why) addWave(hop *adminv1.WhyHop, raw *catalogv1.Record) {
 	// The group may not be waiting for a wave at all, but may have missed the rollout.
 	labels := rollout.Labels(w.Node.Catalog(), w.Node.Health().Group(hop.GetGroup()))
 	_, missed := rollout.ExplainMissed(
-		w.Node.Catalog(), raw, storedRollout, hop.GetGroup(), labels, w.Overview.RepromotionAdvice(raw))
+		w.Node.Catalog(), record, storedRollout, hop.GetGroup(), labels, w.Overview.RepromotionAdvice(record))
 	if missed != nil {
 		hop.Trouble = missed
 		return
@@ -166,13 +166,13 @@ func (w *Why) addWave(hop *adminv1.WhyHop, raw *catalogv1.Record) {
 
 // adviseOnWave gives a site that waits for its wave a fix that a regional operator can follow. Below
 // headquarters, the fix is to ask a release manager, since only headquarters has the details of a rollout.
-func (w *Why) adviseOnWave(hop *adminv1.WhyHop, raw *catalogv1.Record, fabric status.Fabric) {
+func (w *Why) adviseOnWave(hop *adminv1.WhyHop, record *catalogv1.Record, fabric status.Fabric) {
 	trouble := hop.GetTrouble()
-	if trouble.GetCause() != cause.HeldByWave || len(raw.GetReleases()) == 0 {
+	if trouble.GetCause() != cause.HeldByWave || len(record.GetReleases()) == 0 {
 		return
 	}
 
-	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()
+	id := record.GetReleases()[len(record.GetReleases())-1].GetRollout()
 	fix := causes.Fix(trouble)
 	if !w.Config.Headquarters() {
 		fix = sentence.New("fix-ask-release-manager",
@@ -181,7 +181,7 @@ func (w *Why) adviseOnWave(hop *adminv1.WhyHop, raw *catalogv1.Record, fabric st
 
 	// A rollout releases nothing to a frozen group, so the freeze must end first.
 	summary := causes.Summary(trouble)
-	if freeze, until := catalog.FrozenBy(fabric.Freezes(hop.GetGroup()), raw, w.Env.Now()); freeze != nil {
+	if freeze, until := catalog.FrozenBy(fabric.Freezes(hop.GetGroup()), record, w.Env.Now()); freeze != nil {
 		frozen := causes.Frozen(freeze, until)
 		summary = sentence.Join(summary, causes.Summary(frozen))
 		fix = sentence.Join(causes.Fix(frozen), fix)
