@@ -109,8 +109,8 @@ func (d *Denied) Error() string {
 		"has it", d.Person, what, where, d.Role)
 }
 
-// Open reports whether a table has no bindings. Such a table allows everything to everybody with a
-// certificate.
+// Open reports whether a table has no bindings. A binding gives a role to some people. Without bindings,
+// people with a certificate may do everything, except as Check describes for a table with grants.
 func Open(table *catalogv1.Access) bool { return len(table.GetBindings()) == 0 }
 
 // Check returns nil if the table allows the person to perform the action, and a *Denied otherwise.
@@ -193,6 +193,7 @@ func bindsPerson(b *catalogv1.AccessBinding, p Person) bool {
 // coversGroup reports whether a binding applies in the group of an action. A binding without groups applies in
 // all groups.
 func coversGroup(b *catalogv1.AccessBinding, a Action) bool {
+	// The nil argument means that no patterns are excluded.
 	return len(b.GetGroups()) == 0 || catalog.MatchPatterns(b.GetGroups(), nil, a.Group)
 }
 
@@ -257,8 +258,8 @@ func About(table *catalogv1.Access, p Person) *catalogv1.Access {
 }
 
 // Shown returns the table that is displayed to a person who may not view the whole table. It is the result of
-// About. If none of the table's bindings applies to the person, Shown adds a binding that names nobody, since
-// a table without bindings would appear to allow everything.
+// About. If the table has bindings, but none applies to the person, Shown adds a binding that names nobody,
+// since a table without bindings would appear to allow everything.
 func Shown(table *catalogv1.Access, p Person) *catalogv1.Access {
 	out := About(table, p)
 	if Open(out) && !Open(table) {

@@ -19,19 +19,26 @@ const (
 	// Above are the agents of the groups above. Their calls arrive through the tunnel that this group's leader
 	// has opened.
 	Above
-	// Others are all other agents of the trust domain.
+	// Others are all other agents of the trust domain, which means that they have a certificate of this
+	// fabric.
 	Others
 
 	// AnyAgent is every agent of the trust domain.
 	AnyAgent = Members | Below | Above | Others
 )
 
-// Method describes who may call a gRPC method.
+// Method describes who may call a gRPC method. The caller is either an agent or a person. Agents decides for
+// an agent, and Verb, VerbOf and Anybody decide for a person.
+//
+// For example, {Agents: Members | Above, Verb: View} admits the agents of this group and of the groups above
+// it, and each person who may view. A rule with only Agents admits no person by a role, and a rule with only a
+// Verb admits no agent.
 type Method struct {
 	// Agents are the agents that may call the method. The handler checks their requests further, since the
 	// result depends on the subscription of the calling agent's group.
 	Agents Agents
-	// Verb is the verb that a person's role must allow. If it is empty, no role allows the method.
+	// Verb is the verb that a person's role must allow. If it is empty, no role allows the method. VerbFor
+	// applies VerbOf first.
 	Verb Verb
 	// Anybody means that every authenticated person may call the method.
 	Anybody bool
@@ -53,7 +60,7 @@ const (
 
 // Methods contains the rule for every method that an agent serves, by the full gRPC method name.
 var Methods = map[string]Method{
-	// Members may call these methods because they relay the calls of the groups below to their leader.
+	// Members may call Attach and Tunnel because they relay the calls of the groups below to their leader.
 	treeService + "Attach":   {Agents: Members | Below},
 	treeService + "Tunnel":   {Agents: Members | Below},
 	treeService + "Follow":   {Agents: Members},

@@ -11,6 +11,9 @@ import (
 // MayApprove returns an error if the approver may not approve a rollout because they started it themselves,
 // even under another name. startedBy is the name of the person who started the rollout. MayApprove does not
 // check roles.
+//
+// People may approve their own rollouts if the table has no bindings or allows self-approval. Local always
+// may.
 func MayApprove(table *catalogv1.Access, approver Person, startedBy string) error {
 	if Open(table) || table.GetAllowSelfApproval() || approver.Name == Local {
 		return nil

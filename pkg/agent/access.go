@@ -7,9 +7,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// applyInitialAccess writes the access table from the file access.initial to the catalog, if headquarters has
-// no table yet. After that, only people change the table. It tries again after each change of the node, and
-// returns when the catalog has a table or ctx ends.
+// applyInitialAccess writes the access table from the file access.initial to the catalog, if the roles and
+// grants of headquarters were never set. After that, only people change the table. It tries again after each
+// change of the node, and returns when they are set or ctx ends. Without that file, it returns at once.
 func (a *Agent) applyInitialAccess(ctx context.Context) {
 	changed, stop := a.Node.Watch()
 	defer stop()
@@ -17,10 +17,12 @@ func (a *Agent) applyInitialAccess(ctx context.Context) {
 	hasLoggedError := false
 	for a.initialAccess != nil {
 		snap := a.Node.Catalog()
+		// Decided is true once the roles and grants were set, even if to none.
 		if snap.Access().GetDecided() {
 			return
 		}
 
+		// Founded means that the catalog has an epoch, and IsRoot that this member is the leader.
 		canApply := snap.Founded() && snap.Level() >= feature.Access && a.Node.IsRoot()
 		if canApply {
 			change := &catalogv1.Change{

@@ -110,6 +110,10 @@ type Options struct {
 
 // Agent runs one site, which is a registry and the agent beside it. Create it with New, then call Run once.
 // Callers must not change its fields.
+//
+// Most fields are parts: objects from the packages below internal, each with one job. Agent only creates them
+// (parts.go), starts their loops (loops.go) and closes them. A Supervisor can take the place of New and Run.
+// It starts one Agent after another, and keeps the embedded registry serving between them.
 type Agent struct {
 	Config   *config.Config
 	Version  string // the version of the software
@@ -145,18 +149,22 @@ type Agent struct {
 	RegistryOpenSince time.Time
 
 	// These parts own the state that all other parts share. See openNode, buildModel and buildSite.
-	Peers        *peers.Peers
-	member       *member.Member
-	router       *route.Router
-	meter        *traffic.Meter
-	desired      *desired.View
-	faults       *faults.Known
-	queue        *queue.Queue
-	refs         *refs.Table
-	Names        *naming.Names
-	Checks       *local.Checks
-	registry     *local.Registry // nil at a witness
-	embedded     *hostedRegistry // never nil, even if the registry is not embedded
+	Peers   *peers.Peers
+	member  *member.Member
+	router  *route.Router
+	meter   *traffic.Meter
+	desired *desired.View
+	faults  *faults.Known
+	queue   *queue.Queue
+	refs    *refs.Table
+	Names   *naming.Names
+	Checks  *local.Checks
+	// registry wraps the client in Registry with the state that this site keeps about it. It is nil at a
+	// witness.
+	registry *local.Registry
+	// embedded connects the embedded registry to this agent. It is never nil, even if the registry is not
+	// embedded.
+	embedded     *hostedRegistry
 	space        *space.Disk
 	supervised   bool                    // true if a Supervisor runs and closes the embedded registry
 	registryCert func() *tls.Certificate // nil if registry.tls is not configured
@@ -225,7 +233,8 @@ type Agent struct {
 	diagnosis *diagnose.Why
 
 	// The API (parts_api.go).
-	admin         *admin.Server // serves calls from the agent itself, which pass no guard
+	// admin serves calls from the agent itself, for which no roles are checked.
+	admin         *admin.Server
 	listenerAdmin *admin.Server // serves calls that arrive at the listeners
 	tunnelAdmin   *admin.Server // serves calls from the groups above
 	page          *webpage.Server
@@ -242,7 +251,8 @@ type Agent struct {
 // call either Run or Close. New does not repair a damaged data directory, and does not wait for a failing
 // disk. Use a Supervisor for that.
 func New(cfg *config.Config, opts Options) (_ *Agent, err error) {
-	// This check comes first, so that a start refuses nothing that 'fanoutd --check' accepts.
+	// This check comes first, so that a start refuses nothing that 'fanoutd --check' accepts. Here and in
+	// LoadIdentity, false means that the site's certificate must be valid now.
 	if err := setup.Check(cfg, false); err != nil {
 		return nil, err
 	}
@@ -253,6 +263,7 @@ func New(cfg *config.Config, opts Options) (_ *Agent, err error) {
 	}
 
 	a.embedded = newHostedRegistry(cfg, opts, a.Identity, a.Logger, func() *Agent { return a })
+	// The empty argument keeps the stored incarnation.
 	if err := a.open(""); err != nil {
 		return nil, err
 	}
@@ -297,7 +308,7 @@ func (a *Agent) open(incarnation string) error {
 	return nil
 }
 
-// load reads the files that the configuration refers to, and opens the store.
+// load reads the files that the configuration refers to, and opens the store. incarnation is as for open.
 func (a *Agent) load(incarnation string) error {
 	cfg := a.Config
 	cert, err := setup.LoadHTTPCert(cfg)
@@ -411,6 +422,7 @@ func (a *Agent) run(ctx context.Context, onStarted func()) error {
 	group.Go(func() error { return a.sites.Fetcher.Run(groupCtx) })
 
 	if a.Identity != nil {
+		// Refuse installs the check that rejects the connections of revoked certificates.
 		a.Identity.Refuse(a.issuer.Refuse)
 	}
 	for _, run := range a.loops() {

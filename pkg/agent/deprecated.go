@@ -27,7 +27,8 @@ import (
 // This file keeps them for programs that use them. Each of them forwards to the part that does the job now.
 // The agent itself uses none of them.
 
-// deprecatedFields contains the deprecated fields of Agent, which were part of an earlier release. Agent embeds it.
+// deprecatedFields contains the fields that Agent exported in version 0.2.0. Agent embeds it. The types whose
+// names begin with "released" provide the methods that these fields had in that version.
 type deprecatedFields struct {
 	Address, ConfigFile         string
 	Wants                       registry.PlatformSelector

@@ -8,8 +8,8 @@ import (
 )
 
 // releasedQueue is the type of the deprecated field Agent.Queue. It adds the methods and fields that the work
-// queue had in earlier releases, so that programs which use them still compile. The agent itself does not use
-// it.
+// queue had in older versions, so that programs which use them still compile. The agent itself does not use
+// it. A key in the queue names one ref.
 type releasedQueue struct {
 	*queue.Queue
 
@@ -18,7 +18,7 @@ type releasedQueue struct {
 }
 
 // Done ends the work on a key. If wait is positive, the attempt has failed, and the key is retried after that
-// time, or sooner if the queue is hurried.
+// time, or sooner if Hurry is called.
 func (q *releasedQueue) Done(k queue.Key, wait time.Duration) { q.end(k, queue.Recovery, wait) }
 
 // Postpone is like Done, but hurrying the queue does not shorten the wait.

@@ -43,14 +43,17 @@ const rolesFile = "roles.json"
 // agentPollInterval is how often a waiting notification checks whether an agent has started.
 const agentPollInterval = 100 * time.Millisecond
 
+// errNoAgent and errSuspended are the reasons why the registry gets no answer from the agent. Headquarters is
+// suspended, and must change nothing, while it waits for its restore or after it was replaced.
 var (
 	errNoAgent   = errors.New("the agent of this registry is not running")
 	errSuspended = errors.New("headquarters waits for its restore, or was replaced: run 'fanoutctl status' there")
 )
 
-// hostedRegistry connects the embedded registry to the agent that is currently running. Under a Supervisor,
-// the registry outlives its agents. While no agent runs, the registry serves the content that it has, and it
-// collects garbage only if the disk is too full for an agent to start.
+// hostedRegistry connects the embedded registry to the agent that is currently running. A Supervisor, which
+// restarts the agent within the process, keeps the same registry for all its agents. While no agent runs, the
+// registry serves the content that it has, and it collects garbage only if the disk is too full for an agent
+// to start.
 type hostedRegistry struct {
 	config   *config.Config
 	env      *env.Env
@@ -240,12 +243,14 @@ func (e *hostedRegistry) close() error {
 }
 
 // rolesFor returns the access table that decides what a user with a client certificate may do. It returns the
-// current table if a running agent has it. Otherwise it uses the last known table for a pull, and returns an
-// error for a push.
+// current table if a running agent has it. Otherwise it returns an error for a push, and uses the last known
+// table for a pull. That pull also fails if there is no such table, if the stored rules may be out of date, or
+// if the table revokes the certificate.
 func (e *hostedRegistry) rolesFor(conn tls.ConnectionState, isPush bool) (*catalogv1.Access, error) {
 	// reason is why the current table is not available.
 	reason := errNoAgent
 	if a := e.agent(); a != nil {
+		// After a loss of data, headquarters may lack revocations that its groups still have.
 		if a.member.AccessInDoubt() {
 			reason = errSuspended
 		} else {

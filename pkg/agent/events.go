@@ -8,6 +8,7 @@ import (
 // callback tree.Config.OnParent. If the group has attached, peer is the site of the parent that serves it. If
 // the group is detached, parent is empty and why contains the reason.
 func (a *Agent) parentChanged(parent, peer string, fallback bool, why string) {
+	// These events concern no ref, so their second argument is empty.
 	switch {
 	case parent == "":
 		a.Events.Warning("Detached", "", "the group is attached to no parent: "+why)

@@ -12,8 +12,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// newGuard returns the guard that authorizes incoming gRPC calls. way is the route by which the calls arrive:
-// the fabric address, the socket, a tunnel or a login.
+// newGuard returns the guard that authorizes incoming gRPC calls. entryPoint is where the calls arrive: at the
+// fabric address, at the socket, through a tunnel, or with a login.
 func (a *Agent) newGuard(entryPoint guard.EntryPoint) *guard.Guard {
 	return &guard.Guard{
 		Group:        a.Config.Group,
@@ -29,9 +29,9 @@ func (a *Agent) newGuard(entryPoint guard.EntryPoint) *guard.Guard {
 	}
 }
 
-// resolveNames replaces the names that a person wrote in a request with the names that the catalog uses. The
-// first agent that receives the request does this. If the request is forwarded, the leader does it again,
-// because it has more information.
+// resolveNames replaces the names of images that a person wrote in a request with the names that the catalog
+// uses. The first agent that receives the request does this. If the request is forwarded, only the leader
+// (IsRoot) does it again, because it has more information.
 func (a *Agent) resolveNames(ctx context.Context, req any) error {
 	if peers.Forwarded(ctx) && !a.Node.IsRoot() {
 		return nil

@@ -43,6 +43,7 @@ func (a *Agent) statsHandlerFor(addr string) stats.Handler {
 // isMemberAddress reports whether addr is the fabric address of a member of this site's group.
 func (a *Agent) isMemberAddress(addr string) bool {
 	roster := a.Node.Roster()
+	// RootAddr is the address of the group's leader.
 	if addr == roster.RootAddr {
 		return true
 	}

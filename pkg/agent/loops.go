@@ -22,7 +22,8 @@ func (a *Agent) loops() []loop {
 		a.space.Run,
 		a.recorder.Run,
 	}
-	// These loops have effects outside the agent, so they must pause while headquarters is suspended.
+	// Headquarters is suspended, for example, while it waits for its restore. These loops have effects outside
+	// the agent, so they must pause during that time.
 	suspendable := []loop{a.rollouts.Run, a.applyInitialAccess}
 
 	if len(a.Config.Notify) > 0 {
@@ -88,9 +89,9 @@ func (a *Agent) unlessSuspended(loops []loop) []loop {
 	return []loop{func(ctx context.Context) { a.member.UnlessSuspended(ctx, loops...) }}
 }
 
-// sendNotifications sends notifications until ctx ends. At a restored headquarters, it first waits until a
-// group follows that headquarters. The restore may be only a drill, whose configuration has the addresses of
-// production.
+// sendNotifications sends notifications until ctx ends. It pauses while headquarters is "unofficial":
+// suspended, or restored and not yet followed by any group. The restore may be only a drill, whose
+// configuration has the addresses of production.
 func (a *Agent) sendNotifications(ctx context.Context) { a.member.UnlessUnofficial(ctx, a.notify.Run) }
 
 // clockChanged is called when the agent's assessment of its clock has changed. It triggers a new report, and
@@ -110,6 +111,7 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 	}
 
 	loops := []loop{a.follower.FollowCatalog, a.overview.KeepFormer}
+	// As in Agent.loops, the suspendable loops pause while headquarters is suspended.
 	suspendable := []loop{a.expiry.Run, a.purger.Run}
 
 	if a.Config.Headquarters() {

@@ -46,6 +46,7 @@ func (a *Agent) openNode() (err error) {
 func (a *Agent) treeConfig() tree.Config {
 	cfg := a.Config
 	treeCfg := setup.ConfiguredTree(cfg)
+	// The incarnation is the random ID of this member's data.
 	treeCfg.Incarnation = a.Store.Incarnation()
 	treeCfg.Version = a.Version
 	treeCfg.Trust = a.trust

@@ -85,6 +85,7 @@ func (a *Agent) buildModel() (err error) {
 		return err
 	}
 	a.desired.Env = a.env
+	// env.Bound lets tests shrink these limits. In production, it changes nothing.
 	a.desired.BatchSize = env.Bound(a.env, a.desired.BatchSize)
 	a.queue.Backlog = env.Bound(a.env, a.queue.Backlog)
 	a.promotions = new(desired.Promotions)

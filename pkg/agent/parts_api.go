@@ -54,8 +54,8 @@ func (a *Agent) adminBase() *admin.Base {
 	}
 }
 
-// newAdminServer returns the admin server for one source of calls. releases and settings are the locks that
-// serialize the changes of releases and of settings.
+// newAdminServer returns the admin server for one source of calls. releaseLocks serializes the changes of
+// releases, and settingsLock those of the settings.
 func (a *Agent) newAdminServer(base *admin.Base, releaseLocks *promotion.Turns, settingsLock *wait.Lock) *admin.Server {
 	groups := &admin.GroupHandlers{Base: base, Publisher: a.publisher, Issuer: a.issuer.Issuer}
 	publishing := a.newPublishHandlers(base, groups)

@@ -404,6 +404,7 @@ func (a *Agent) buildWorkFinders() {
 // this site still needs. If an error prevents the answer, it returns true, so that the upload is kept.
 func (a *Agent) isResumable(repo, id string) bool {
 	digest, err := a.deliverer.BlobOfUpload(id)
+	// Without a digest, either the upload is unknown or the lookup has failed.
 	if digest == "" {
 		return err != nil
 	}
@@ -422,8 +423,11 @@ func (a *Agent) registryMayHaveChanged() {
 // meanwhile, so it also requests a sweep.
 func (a *Agent) registryIsBack() {
 	a.registryMayHaveChanged()
+	// Refs that have failed take their places again in the order in which tags are put. Then all waiting refs
+	// are retried at once.
 	a.refs.RejoinOrder()
 	a.queue.Hurry()
 	a.queue.Wake(queue.Registry)
+	// Stale requests the sweep.
 	a.history.Stale.Set()
 }

@@ -20,8 +20,8 @@ func (a *Agent) buildRollout() (err error) {
 		Store:        a.Store,
 		Router:       a.router,
 		Promotions:   a.promotions,
-		// The overview, which is created later, signs this site's own receipts. It also answers that call for
-		// other agents.
+		// A receipt is a site's signed statement of which image it has for a ref. The overview, which is
+		// created later, asks other sites for their receipts, and signs those of this site.
 		AskReceipts: func(ctx context.Context, site string, refs []string) (*adminv1.ReceiptsResponse, error) {
 			return a.overview.AskReceipts(ctx, site, refs)
 		},

@@ -88,6 +88,7 @@ func (a *Agent) openRegistry() (address string, err error) {
 
 	switch settings.Type {
 	case "none":
+		// The site is a witness.
 		return "", nil
 	case "embedded":
 		if a.Embedded, err = a.embedded.open(); err != nil {
@@ -122,8 +123,9 @@ func (a *Agent) openRegistry() (address string, err error) {
 	return address, errors.Join(err, a.registry.LoadSuspects())
 }
 
-// mayWrite reports whether the agent may change a repository now. The registry client calls it before each
-// request that changes the registry. If ok is true, the client must call done after the request.
+// mayWrite reports whether the agent may change a repository now. It may not while headquarters is suspended,
+// for example during a restore. The registry client calls it before each request that changes the registry. If
+// ok is true, the client must call done after the request.
 func (a *Agent) mayWrite(repository string) (done func(), ok bool) {
 	if a.member.Suspended() {
 		return nil, false
@@ -255,8 +257,10 @@ func (a *Agent) openNotifyAndSharing() (err error) {
 const namesKey = "names"
 
 // claimNames prepares the rules of registry.names, which give repositories other names in this site's
-// registry. It records an event if the rules have changed since the last start. It then claims the names of
-// the repositories that are already in use, so that no other repository gets the same name.
+// registry. It records an event if the rules have changed since the last start.
+//
+// The rules may map two repositories to the same name, and the first one to claim that name owns it. So
+// claimNames claims the names of the repositories that already have tags, and of the agent's own repositories.
 func (a *Agent) claimNames() error {
 	if a.Registry == nil {
 		return nil

@@ -19,14 +19,18 @@ import (
 
 // updatePullRules gives the embedded registry the catalog's rules about who may pull. It copies no rules until
 // the raft log is replayed.
+//
+// The registry stores the rules in registry.data, so that it has them while no agent runs. updatePullRules
+// also decides whether the stored rules are "in doubt", which means that they may be out of date. The registry
+// then refuses anonymous pulls and pull accounts.
 func (a *Agent) updatePullRules() {
 	replayed := a.member.Replayed()
 	ruleStore := a.embedded.pulls
 	switch {
 	case a.member.AccessInDoubt():
-		// This headquarters has lost its data, so the stored rules may be out of date. If they are marked as in
-		// doubt, the registry refuses anonymous pulls and pull accounts. A registry on its own disk still has the
-		// latest rules, unless it comes from a backup.
+		// This headquarters has lost its data, or is being restored. A registry on its own disk, outside
+		// dataDir, still has the latest rules, unless it also comes from a backup. That is assumed as soon as
+		// there is a saved catalog to restore, or a catalog was founded.
 		dataDirPrefix := filepath.Clean(a.Config.DataDir) + string(filepath.Separator)
 		hasOwnDisk := !strings.HasPrefix(a.Config.Registry.Data, dataDirPrefix)
 		isRestoring := a.boot.HasSavedCatalog() || a.Node.Catalog().Founded()

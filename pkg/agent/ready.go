@@ -123,6 +123,7 @@ func (a *Agent) readinessChecks() map[string]string {
 		checks[name] = why
 	}
 
+	// Root, here and in the text, is the leader of the group. Waiting explains why there is none.
 	noLeaderReason := "the group has no root now"
 	if why := a.Node.Waiting(); why != "" {
 		noLeaderReason += ": " + wording.OneLine(why)
@@ -140,6 +141,7 @@ func (a *Agent) readinessChecks() map[string]string {
 
 	// A suspended headquarters must be reachable for its restore, so it needs neither a catalog nor a sweep.
 	suspended := a.member.Suspended()
+	// A catalog has no epoch until it was founded or received.
 	hasCatalog := a.Node.Catalog().Position().GetEpoch() != ""
 	check("catalog", hasCatalog || suspended, "no catalog was received yet")
 	if checks["catalog"] == "ok" {

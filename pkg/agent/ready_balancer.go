@@ -22,9 +22,16 @@ import (
 // /readyz?for=balancer at the agent of each master. A master is "offered" if that check succeeds, so that it
 // gets clients, and "withdrawn" otherwise.
 //
-// While health checks arrive, the agent regularly compares its site with the other members of the group. A site
-// that was away is "catching up" until it has all images that were published meanwhile. During that time it is
-// offered only if no other member is better. See "Which master gets clients" in DESIGN.md.
+// While health checks arrive, the agent regularly compares its site with the other members of the group. A
+// site that was away is "catching up" until it has all images that were published meanwhile. The answer is:
+//
+//	the registry is down                   withdrawn
+//	there is no valid comparison           withdrawn
+//	it is catching up, or refuses pushes   offered only if no other member is better
+//	it has a damaged layer                 offered unless another master can take all clients
+//	otherwise                              offered
+//
+// See "Which master gets clients" in DESIGN.md.
 
 const (
 	// balancerLease is how long a comparison with the other members is valid. It is longer than an election.
@@ -66,15 +73,17 @@ type balancerReadiness struct {
 
 // comparison is the result of comparing this site with the other members.
 type comparison struct {
-	// startedAt is when the comparison started. Its lease runs from then.
+	// startedAt is when the comparison started. It is valid for balancerLease from then.
 	startedAt time.Time
 	// absences is the value of balancerReadiness.absences before the comparison. A later absence invalidates it.
 	absences int
-	// whyBehind is why the site has not caught up. It is nil if the site has caught up.
+	// whyBehind is why the site has not caught up, or why it accepts no pushes. It is nil if neither is the
+	// case.
 	whyBehind *sentence.Sentence
 	// damage describes the effect of a damaged layer in the registry.
 	damage damageVerdict
-	// isOffered is true if clients should use this site, because it has caught up or no member is better.
+	// isOffered is true if clients should use this site. Either it has caught up and need not withdraw because
+	// of damage, or no member is better.
 	isOffered bool
 }
 
@@ -127,7 +136,7 @@ func (b *balancerReadiness) isBeingChecked() bool {
 }
 
 // current returns the last comparison if it is still valid. Otherwise it returns a comparison whose startedAt
-// is zero and in which the site is not offered.
+// is zero, and in which the site is behind and not offered.
 func (b *balancerReadiness) current() comparison {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -236,6 +245,7 @@ func (a *Agent) compareForBalancer(ctx context.Context) {
 
 		// The first answer must already take into account whether the registry accepts pushes.
 		a.probeReadOnlyMode(ctx)
+		// One failed upload does not count as a refusal yet, so the probe runs as often as that takes.
 		for range requiredUploadFailures {
 			uploads.run(ctx)
 		}
@@ -259,8 +269,8 @@ func (a *Agent) repeatWhileChecked(ctx context.Context, step func()) {
 	}
 }
 
-// compareOnce compares this site with the other members and stores the result, which renews the lease. It
-// stores nothing unless the leader answers and lists this site as able to serve.
+// compareOnce compares this site with the other members and stores the result, which is then valid for
+// balancerLease. It stores nothing unless the leader answers and lists this site as able to serve.
 func (a *Agent) compareOnce(ctx context.Context, missed *missedImages, damaged *damagedLayers) {
 	ctx, cancel := context.WithTimeout(ctx, balancerTimeout)
 	defer cancel()
@@ -275,10 +285,13 @@ func (a *Agent) compareOnce(ctx context.Context, missed *missedImages, damaged *
 	last := a.balancer.current()
 	readOnly := members[ownIndex].GetReadOnly() || !a.Checks.State().ReadOnlySince.IsZero()
 	if last.startedAt.IsZero() || readOnly {
-		// Commands may have skipped this site until now, so it must catch up with all that is published so far.
+		// There is no valid comparison, or the registry is read-only. Commands may have skipped this site
+		// until now, so it must catch up with all that is published so far.
 		missed.reset()
 	}
 
+	// A site that has caught up stays so until its comparison becomes invalid, or its registry read-only. So
+	// only a site that was behind is checked for missed images.
 	next := comparison{startedAt: startedAt, absences: last.absences}
 	if readOnly {
 		next.whyBehind = a.whyNoPushes()
@@ -289,6 +302,8 @@ func (a *Agent) compareOnce(ctx context.Context, missed *missedImages, damaged *
 		missed.completeAt = a.env.Now()
 	}
 
+	// A damaged site that gets clients withdraws only after the leader lists it as catching up. Otherwise two
+	// damaged masters could leave their clients to each other.
 	mayWithdraw := !last.isOffered || members[ownIndex].GetCatchingUp()
 	next.damage = damaged.evaluate(ctx, members, next.whyBehind == nil, mayWithdraw)
 	if next.whyBehind == nil {
@@ -307,8 +322,10 @@ func (a *Agent) compareOnce(ctx context.Context, missed *missedImages, damaged *
 }
 
 // hasBetterMember reports whether this site, which has not caught up, should leave its clients to another
-// member. If no member has caught up, the member that is furthest ahead is offered. It then stays offered,
-// because each switch to another member breaks running uploads.
+// member. isOffered is true if this site gets clients now.
+//
+// If no member has caught up, the member that is furthest ahead is offered, but not while another member may
+// only be restarting. It then stays offered, because each switch to another member breaks running uploads.
 func (a *Agent) hasBetterMember(members []*adminv1.TreeMember, isOffered bool) bool {
 	isBetter := func(m *adminv1.TreeMember) bool { return m.GetSite() != a.Config.Site && canTakeAllClients(m) }
 	if slices.ContainsFunc(members, isBetter) {
@@ -331,6 +348,7 @@ func canTakeAllClients(m *adminv1.TreeMember) bool {
 // unknown. The registry of such a member may still be serving.
 func (a *Agent) mayBeRestarting(m *adminv1.TreeMember) bool {
 	if m.GetRegistryType() == "none" {
+		// The member is a witness.
 		return false
 	}
 	justLost := states.OfSite(m) == states.Unreachable && a.env.Since(m.GetLastContact().AsTime()) < rejoinTime

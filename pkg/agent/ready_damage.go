@@ -13,12 +13,17 @@ import (
 // damagedLayers decides whether a master (a registry of headquarters) should leave its clients to another
 // master because it has a damaged layer. It is part of the answer to /readyz?for=balancer. See
 // ready_balancer.go.
+//
+// A damaged master withdraws in two steps. First it reports itself as "catching up", like a master that has
+// missed images, so that no other master leaves its clients to it. Once the leader lists it so, it fails the
+// health check, provided that another master can take all clients.
 type damagedLayers struct {
 	agent *Agent
 
 	// lastDamagedRef is the ref in which damage was last found. The next check looks at it first.
 	lastDamagedRef catalog.Ref
-	// absent contains the other masters that were down or read-only, and have not caught up since then.
+	// absent is true for the other masters that are down or read-only, or were so and have not caught up since
+	// then. No master counts as absent while this site has not caught up itself.
 	absent map[string]bool
 }
 
@@ -85,6 +90,7 @@ func (d *damagedLayers) noteAbsences(others []*adminv1.TreeMember, hasCaughtUp b
 // belongs to no such image does not count, because nothing repairs a layer after its images were deleted.
 func (d *damagedLayers) isDamaged(ctx context.Context) bool {
 	a := d.agent
+	// The suspects are the digests of the blobs that are believed to be damaged in the registry.
 	suspects := a.registry.Suspects()
 	if len(suspects) == 0 {
 		return false
@@ -92,6 +98,7 @@ func (d *damagedLayers) isDamaged(ctx context.Context) bool {
 
 	isAffected := func(ref catalog.Ref) bool {
 		record, _ := a.desired.Record(ref)
+		// A tombstone is the record of a deleted tag.
 		if record == nil || catalog.Tombstone(record) || catalog.Expired(record) {
 			return false
 		}
@@ -104,7 +111,8 @@ func (d *damagedLayers) isDamaged(ctx context.Context) bool {
 	pending, _ := a.refs.PendingRefs()
 	for p := range pending {
 		ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
-		// The backlog may be long, so only the refs that have failed or need a repair are examined.
+		// The backlog may be long, so only the refs that have failed (GetTrouble is the cause) or have an open
+		// repair are examined.
 		hasFailed := p.GetTrouble() != nil || a.refs.RepairNumber(ref) > 0
 		if hasFailed && isAffected(ref) {
 			d.lastDamagedRef = ref

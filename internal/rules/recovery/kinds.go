@@ -18,7 +18,7 @@ import (
 // kinds to the merge in one form: a list of named values.
 
 // These are the names of the kinds of settings in an access table. Tables store these names, and people see
-// them in messages. A cutover is the switch of a group from Harbor's replication to fanout.
+// them in messages. A cutover records that fanout has taken over a replication rule of Harbor.
 const (
 	Groups      = "Group documents"
 	Cutovers    = "Harbor cutovers"
@@ -62,7 +62,8 @@ var kinds = []kind{
 		read:  readGroups,
 		write: writeGroups,
 		mayBeLeftOut: func(t *catalogv1.Access) bool {
-			// A signed table that has Group documents also has a separate signature for them.
+			// The Group documents have a separate signature, which an older headquarters does not make.
+			// Without it, a group could have removed them unnoticed.
 			return t.GetSignature() != nil && len(t.GetSignature().GetGroupConfigs()) == 0
 		},
 	},
