@@ -12,9 +12,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
 )
 
-// This file finds the blocker on a route: the hop above a site that keeps a record or its content from the
-// site. Each function whose name begins with "find" returns the cause at that hop, or nil if there is no such
-// hop.
+// This file finds the blocker for "fanoutctl why": the place on the route that keeps a ref from a site.
+//
+// The route is a list of hops. Each hop describes the ref at one group, from the top down, and the last hop
+// describes the site in question: for example hq, hq/gd, and then the site gd-b. First the ref's record
+// travels down this route, and then its content.
+//
+// Each function whose name begins with "find" returns a Trouble, which is a cause with its summary and its
+// fix. It returns nil if it finds no blocker. The functions use these fields of a hop:
+//
+//   - Live is true if the hop has answered just now. Otherwise the hop is filled from its last report.
+//   - Away is the reason why the hop does not answer. It is empty if there is no such reason.
+//   - SiteAway is true if only the hop's site does not answer, while other members of its group do.
+//   - Revision is the catalog revision that the hop has, and Want is the revision of the ref's record.
+//   - Root is the name of the group's leader.
 
 // findSilentGroup finds the first group above the site that does not answer. Nothing is known about the groups
 // below that group.

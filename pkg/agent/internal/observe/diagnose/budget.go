@@ -12,9 +12,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// addBudget adds to a response the bandwidth budget that limits the content on its way to the site. If the
-// budget stops the content completely and nothing else is wrong, it becomes the cause of the site's hop.
-// Otherwise it is mentioned in a note.
+// addBudget adds to a response of "fanoutctl why" the bandwidth budget that limits the content on its way to
+// the site. The response has a hop for each group on that way, and a last hop for the site.
+//
+// If the budget stops the content completely and nothing else is wrong, it becomes the cause of the site's
+// hop. Otherwise it is mentioned in a note. Nothing is added for a tombstone, the record of a deleted tag.
 func (w *Why) addBudget(resp *adminv1.WhyResponse, record *catalogv1.Record, reports []*treev1.GroupHealth) {
 	hops := resp.GetHops()
 	now := w.Env.Now()

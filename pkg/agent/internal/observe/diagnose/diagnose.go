@@ -95,7 +95,8 @@ type Doctor struct {
 	ImageSaving func(repo string, missing int64) int64
 	Explainer   *causes.Explainer
 
-	Registry  *local.Registry // nil at a witness
+	// Registry and the fields that follow it concern this site's registry. Registry is nil at a witness.
+	Registry  *local.Registry
 	Checks    *local.Checks
 	Sharing   *sharing.Detector
 	Publisher *publish.Publisher
@@ -121,7 +122,8 @@ const (
 	checkUnknown = "unknown"
 )
 
-// Check is the result of one check.
+// Check is the result of one check, which "fanoutctl doctor" prints as one entry. Create it with pass, Warn,
+// Fail or Unknown.
 type Check struct {
 	Name, State, Detail string
 	// Fix is what a person should do. It is empty if all is well.
@@ -129,9 +131,11 @@ type Check struct {
 
 	// err is the complete error text, if Detail is only a summary of an error.
 	err string
-	// cause is the cause of the problem that this check covers. It may be empty.
+	// cause identifies the entry of the list of problems that is about the same matter as this check, such as
+	// cause.DiskLow. It is empty if there is no such entry. A passed check can have a cause, too.
 	cause string
-	// manualLink is the link to that problem's section in the manual. It is set only while the problem exists.
+	// manualLink links to the manual's section about the problem that the check has found. It is empty if
+	// there is no problem.
 	manualLink string
 }
 
@@ -207,7 +211,8 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 	checks = append(checks, d.checkParents(ctx)...)
 	checks = append(checks, d.checkClients()...)
 
-	// Check the registry, unless this site is a witness and has none.
+	// Check the registry, unless this site is a witness and has none. The checks push a test image, which a
+	// suspended headquarters must not do: it has lost its data, is being restored, or was replaced.
 	if d.Registry != nil && d.Node.Suspended() {
 		checks = append(checks, Unknown("registry", "it is not tested while this headquarters must change nothing there"))
 	} else if d.Registry != nil {
@@ -237,8 +242,8 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 	return withProblems(checks, d.Overview.ProblemsForDoctor(), d.Config.Group)
 }
 
-// genericCauses lists the causes whose general fix is less precise than the fix of a check. The check can name
-// the operation that it tried, and the right that this operation needs.
+// genericCauses lists the causes for which registryFailed prefers the fix of its caller to the standard fix.
+// The caller can name the operation that it tried, and the right that this operation needs.
 var genericCauses = []string{
 	"rights", "rights-read", "rights-delete", "registry-lacks", "registry-refuses",
 	"registry-answer", "agent-error",

@@ -24,8 +24,9 @@ import (
 // lostMajoritySection names the section of the manual for a group that can't elect a leader any more.
 const lostMajoritySection = `"A group that lost its majority for good" in docs/members.md`
 
-// checkSettings checks whether the group's settings are known at this site. If they differ from the site's
-// configuration, withConditions replaces the passed check with a failed one.
+// checkSettings checks whether the group's settings are known at this site, which requires that it has
+// replayed the raft log. It does not compare them with the site's configuration. If they differ, the site
+// reports a condition, and withConditions later replaces the passed check with a failed one.
 func (d *Doctor) checkSettings() Check {
 	const name = "group's settings"
 	if !d.Node.Replayed() || d.Node.Catalog().Settings() == nil {
@@ -35,7 +36,8 @@ func (d *Doctor) checkSettings() Check {
 	return pass(name, "this site's configuration matches them")
 }
 
-// checkMembership checks whether this site belongs to its group.
+// checkMembership fails if the replicated states of the members differ, and no majority agrees on the correct
+// one. It warns if this site could not find its group again after the loss of its dataDir.
 func (d *Doctor) checkMembership() Check {
 	const name = "membership"
 	if why := d.Node.Roster().Split; why != "" {
@@ -79,6 +81,7 @@ func (d *Doctor) unlistedMembers() string {
 // checkClones returns a failed check for each cloned machine in this group or below it. A machine counts as
 // cloned if two agents claim to be the same site.
 func (d *Doctor) checkClones() (checks []Check) {
+	// Each reason is a text that describes one cloned site. It is empty if the site is not cloned.
 	reasons := map[string]bool{d.Node.Roster().Cloned: true}
 	for _, h := range d.Node.Health().Sites {
 		if h.GetCloned() {
@@ -100,6 +103,7 @@ func (d *Doctor) checkClones() (checks []Check) {
 func (d *Doctor) checkEpoch() Check {
 	const name = "epoch"
 	if problem, fix := d.Node.EpochProblem(); problem != "" {
+		// The empty argument stands for the epoch that the parent has now.
 		if loses := d.Node.EpochLoss(""); loses != "" {
 			problem += "; if it is accepted, the group loses " + loses
 		}
@@ -193,6 +197,8 @@ func (d *Doctor) checkWithoutLeader(ctx context.Context, numVoters int) Check {
 		text += "; " + wording.OneLine(why)
 	}
 
+	// The site was the only member of its group and has been renamed, so nobody can admit it under the new
+	// name.
 	if d.Node.FormerName() != "" {
 		return Fail(name, text, "give this site its earlier name, or an empty dataDir"+meanwhile)
 	}
@@ -275,6 +281,9 @@ func (d *Doctor) checkParentClock(ctx context.Context) []Check {
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
 	resp, err := d.Router.Member(ctx, parents[0].Addr).Version(peers.Forward(ctx), &adminv1.VersionRequest{})
+
+	// The difference is measured as soon as the response has arrived. It is used only if the request
+	// succeeded.
 	ahead := d.Env.Since(resp.GetNow().AsTime())
 	if err != nil || resp.GetNow() == nil {
 		return nil

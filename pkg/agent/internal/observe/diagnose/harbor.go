@@ -44,8 +44,9 @@ const (
 	maxNamedProjects = 10
 )
 
-// CheckHarbor checks the rights and the expiry of the agent's robot account. At headquarters it also checks
-// whether each project sends webhooks for pushes. It returns nil if the registry is not a Harbor.
+// CheckHarbor runs the checks that apply only to a Harbor: the rights and the expiry of the agent's robot
+// account, private projects, and the robots that implement pull accounts. At headquarters it also checks the
+// webhooks of the projects. It returns nil if the registry is not a Harbor.
 func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 	ctx, cancel := context.WithTimeout(ctx, rightsTimeout)
 	defer cancel()
@@ -136,7 +137,8 @@ func checkHarborRights(
 func (d *Doctor) checkImageAccess(ctx context.Context, client *harbor.Client, setupCommand string) []Check {
 	const name = "registry: read an image"
 
-	// Find any ref that has an image here. The error is ignored, since another check reports a failing store.
+	// Find any ref that has an image here. Base is the digest that this site last delivered for the ref. The
+	// error is ignored, since another check reports a failing store.
 	var ref catalog.Ref
 	var digest string
 	_ = d.Refs.Each(func(r catalog.Ref, st refs.Stored) bool {
@@ -173,7 +175,8 @@ func (d *Doctor) checkImageAccess(ctx context.Context, client *harbor.Client, se
 }
 
 // checkAccount checks when the agent's robot account expires. rights are the rights that the account can have
-// in this version of Harbor. It returns nil if the account is not a system-wide robot account.
+// in this version of Harbor. The expiry can be read only if they include a right for robots. It returns nil if
+// the account is not a system-wide robot account.
 func (d *Doctor) checkAccount(
 	ctx context.Context, client *harbor.Client, rights []harbor.Right, setupCommand string,
 ) []Check {
@@ -220,6 +223,7 @@ func (d *Doctor) checkProjectWebhooks(
 	}
 
 	if d.Config.Webhook.URL != "" {
+		// Check all projects again (true), including those whose webhook was correct a short time ago.
 		if err := d.Webhooks.Ensure(ctx, true); err != nil {
 			if harborrights.RefusesAddress(err) {
 				fix = fixAllowWebhooks
@@ -242,6 +246,7 @@ func (d *Doctor) checkProjectWebhooks(
 		return pass(name, "each project reports its pushes to "+d.Config.Webhook.URL)
 	}
 
+	// The agent does not manage the webhooks, so only check that each project has one.
 	withoutWebhook, err := client.WithoutWebhook(ctx, projects)
 	switch {
 	case err != nil:
@@ -276,10 +281,11 @@ func (d *Doctor) checkRemovedMembers(
 }
 
 // testWebhook reports whether Harbor's webhooks reach this agent. If no webhook was accepted recently, it
-// pushes a test manifest and waits for the webhook of that push.
+// pushes a test manifest and waits for the webhook of that push. If it can't push, whyUntested contains the
+// reason.
 //
-// If it can't push, whyUntested contains the reason. A webhook that this agent refuses counts as arrived.
-// Other checks report both a failed push and a refused webhook.
+// A webhook that this agent refuses counts as arrived. CheckWebhooks reports the refusal, and CheckRights
+// reports a failed push.
 func (d *Doctor) testWebhook(ctx context.Context) (arrives bool, whyUntested string) {
 	began := time.Now()
 	hooks := &d.Publisher.Webhooks

@@ -11,11 +11,16 @@ import (
 )
 
 // checkHolds checks where this site keeps its holds, which are the extra tags that protect images from garbage
-// collection.
+// collection. There are two places:
 //
-// A private hold is in registry.HeldRepository, where ordinary clients can't pull the image. If the site can't
-// use that repository, it puts the tags into the image's own repository. The check explains why, and what
-// follows from that.
+//   - A private hold is in registry.HeldRepository, where ordinary clients can't pull the image.
+//   - Any other hold is in the repository of the image, such as shop/web, where clients can pull it.
+//
+// A site falls back to the second place if it can't use the first. The check explains why, and what follows
+// from that.
+//
+// With the setting "holds.staged: private" (StagesPrivately), a staged image must stay out of its repository
+// until it is promoted. An error in registry.HeldRepository can then keep staged content from arriving at all.
 func (d *Doctor) checkHolds(ctx context.Context) Check {
 	const name = "holds"
 	const tags = "held content has tags " + registry.HoldPrefix + "* in its own repository"
@@ -65,7 +70,8 @@ func (d *Doctor) checkHolds(ctx context.Context) Check {
 			"* in its own repository and can be pulled, since holds.staged is not private")
 	}
 
-	// Private holds work. Some older holds may still be in the images' own repositories.
+	// Private holds work. Some older holds may still be in the repositories of their images: Holds(false)
+	// lists those.
 	if publicHolds, _ := d.Registry.Holds(false); len(publicHolds) > 0 {
 		return pass(name, "held and staged content goes to "+heldRepo+", but "+phrase.Count(len(publicHolds), "image")+
 			" with a tag "+registry.HoldPrefix+"* can be pulled until a sweep has moved it")

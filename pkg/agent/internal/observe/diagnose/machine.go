@@ -99,7 +99,8 @@ func (d *Doctor) checkRolloutAddresses() Check {
 		"set rollouts.checks to the addresses that plans need, such as [https://metrics.example.com]; [] allows none")
 }
 
-// checkCertificates checks the expiry of each certificate that the configuration names.
+// checkCertificates checks the expiry of this site's certificate, of the CA, and of the certificates in
+// http.tls and registry.tls.
 func (d *Doctor) checkCertificates(now time.Time) []Check {
 	out := []Check{pass("certificate", "no TLS: only loopback addresses are used")}
 	if d.Identity != nil {
@@ -117,7 +118,8 @@ func (d *Doctor) checkCertificates(now time.Time) []Check {
 	return out
 }
 
-// checkOwnCertificate checks the certificate of this site.
+// checkOwnCertificate checks whether the certificate of this site is revoked, is not valid yet, or is about to
+// expire.
 func (d *Doctor) checkOwnCertificate(now time.Time) Check {
 	const name = "certificate"
 	if err := d.Issuer.Refuse(d.Identity.ID(), d.Identity.Certificate().Leaf); err != nil {
@@ -138,8 +140,9 @@ func (d *Doctor) checkOwnCertificate(now time.Time) Check {
 	return applyProblems(c.withCause(cause.CertificateExpires), found)
 }
 
-// ClockBehind returns an explanation if the site's certificate is not valid yet, although the agent has no
-// reason to doubt its clock. Otherwise it returns "".
+// ClockBehind returns an explanation if the site's certificate is not valid yet, which suggests that this
+// machine's clock is behind. It returns "" if the certificate has begun, or if the agent already doubts its
+// clock.
 func ClockBehind(e *env.Env, id *identity.Source) string {
 	begins := id.Certificate().Leaf.NotBefore
 	now := e.Now()
@@ -204,8 +207,8 @@ func checkRenewal(failure string, end, now time.Time) Check {
 	return applyProblems(check, problem.OfExpiry(notice.Fabric, end, 0, now))
 }
 
-// checkDisk checks the free space on the disk of dataDir. It rounds the space in the same way as the site's
-// reports.
+// checkDisk checks the disk of dataDir: whether the raft log can be written, and how much space is free. It
+// rounds the space in the same way as the site's reports.
 func (d *Doctor) checkDisk() Check {
 	const name = "disk"
 	dir := d.Config.DataDir

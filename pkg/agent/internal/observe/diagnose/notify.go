@@ -19,8 +19,8 @@ func (d *Doctor) checkNotify() (checks []Check) {
 	return checks
 }
 
-// unknownNotifyGroups returns the groups that the setting notify names, but that are not in the tree. It
-// returns nil unless this site is the leader, since only the leader has the whole tree.
+// unknownNotifyGroups returns the groups that the key notify of the configuration names, but that are not in
+// the tree. It returns nil unless this site is the leader (IsRoot), since only the leader has the whole tree.
 func (d *Doctor) unknownNotifyGroups() (unknown []string) {
 	for _, n := range d.Config.Notify {
 		if n.Group != "" {

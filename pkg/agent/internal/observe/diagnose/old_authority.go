@@ -18,6 +18,7 @@ func (d *Doctor) checkOldAuthority() []Check {
 		return nil
 	}
 
+	// The check applies only if this site already trusts the current authority, which the catalog names.
 	trusted := d.Identity.Authorities()
 	chain, err := join.ParseChain(d.Identity.Certificate().Certificate)
 	isCurrent := func(c *x509.Certificate) bool { return bytes.Equal(c.SubjectKeyId, published.GetKey()) }

@@ -22,7 +22,8 @@ import (
 // its identity.
 type parentAnswer struct {
 	addr string
-	// isFallback is true for an address of fabric.fallbackParents.
+	// isReplaced is true if no member of the group above has this address any more, and this site's group is
+	// attached to a parent nevertheless.
 	isFallback bool
 	// isReplaced is true if the member at this address has left its group, and this site's group is attached
 	// without it.
@@ -36,6 +37,10 @@ type parentAnswer struct {
 
 // checkParents checks whether the group is attached to its parent, and whether a suitable parent answers at
 // each configured address. It returns nil at headquarters.
+//
+// The configured addresses are those of fabric.parents, followed by those of fabric.fallbackParents. The site
+// also learns the addresses of the current members of the groups above. The learned addresses are listed, but
+// not probed.
 func (d *Doctor) checkParents(ctx context.Context) []Check {
 	if d.Config.Headquarters() {
 		return nil
@@ -76,6 +81,8 @@ func (d *Doctor) checkParents(ctx context.Context) []Check {
 	if why := d.Node.Detached(); why != "" && attachment.State == CheckFail {
 		attachment.Detail += ": " + why
 	}
+
+	// This group is attached, but a group above it may be cut off from its own parent.
 	if cut := d.Node.Roster().CutOff; cut != nil && attachment.State == CheckOK {
 		detail := fmt.Sprintf("%s; above, %s %s", attachment.Detail, cut.GetGroup(), overview.DescribeCutOff(cut))
 		attachment = Warn(attachment.Name, detail,
@@ -84,9 +91,9 @@ func (d *Doctor) checkParents(ctx context.Context) []Check {
 	return append([]Check{attachment.withCause(cause.NoParent)}, checks...)
 }
 
-// evaluateAttachment checks whether a group is attached to the parent that its path names. parent is the group
-// to which it is attached now, or "" if there is none. leader is "" if the group has no leader, which alone
-// can attach it.
+// evaluateAttachment checks whether a group is attached to its direct parent, which is hq for the group hq/gd.
+// parent is the group to which it is attached now, or "" if there is none. leader is "" if the group has no
+// leader. Only a leader can attach a group.
 func evaluateAttachment(group, leader, parent string, answers []parentAnswer) Check {
 	const name = "parent"
 	directParent := grouppath.Parent(group)

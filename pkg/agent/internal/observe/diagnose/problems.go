@@ -18,11 +18,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 )
 
-// This file connects the checks of Doctor and the answers of Why to the list of problems, which package problem
-// computes and "fanoutctl status" displays.
+// This file connects the checks of Doctor and the answers of Why to the list of problems, which package
+// problem computes and "fanoutctl status" displays.
+//
+// For Doctor, applyProblems rates a single check, such as that of a certificate's expiry. When all checks have
+// run, withConditions and withProblems add what no check has covered. For Why, recordProblem and NameProblem
+// find the problem behind a hop's cause. A hop is the state of a ref at one group on the route to a site.
 
-// applyProblems sets the state of a check from the problems that the rules of package problem have found in
-// the check's own measurement. That measurement may be newer than the site's last report.
+// applyProblems turns a check into a warning or a failure if found is not empty. found contains the problems
+// that the caller has derived from its own measurement, for example with problem.OfDisk. That measurement may
+// be newer than the site's last report.
 //
 // If the check has a fix, it takes precedence over the problem's fix, since it can name files. A check that
 // still passes loses its fix.
@@ -76,8 +81,9 @@ var checkNameByProblem = map[string]string{
 
 // withProblems merges the list of problems into the checks of a site. group is the site's group.
 //
-// If a check already covers a problem, that check only gets the problem's link to the manual. The other
-// problems are added as warnings, so they do not change the exit code: only a failed check does.
+// If a check has the same cause as a problem, that check only gets the problem's link to the manual. The other
+// problems, and all problems of the groups below, are added as warnings. They do not change the exit code:
+// only a failed check does.
 func withProblems(checks []Check, problems []problem.Problem, group string) []Check {
 	for _, list := range groupByCause(problems, group) {
 		p := list[0]
@@ -181,9 +187,11 @@ var effectsByProblem = map[string][]string{
 	cause.CertificateExpires: noContact,
 }
 
-// findProblemBehind returns the first problem at one of the hops that explains the given effect, or nil if there is
-// none. It skips the sites that do not answer, since they may have fixed their problems since their last
-// report.
+// findProblemBehind returns the first problem of the severity Error that is at one of the hops, and has the
+// given effect according to effectsByProblem. It returns nil if there is none.
+//
+// It skips the problems of a site whose hop does not answer (Away is set), since the site may have fixed them
+// after its last report.
 func findProblemBehind(problems []problem.Problem, hops []*adminv1.WhyHop, effect string) *problem.Problem {
 	for _, p := range problems {
 		isAtHop := func(h *adminv1.WhyHop) bool {

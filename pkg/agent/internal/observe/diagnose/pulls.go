@@ -15,8 +15,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 )
 
-// checkPulls lists the refs that the registry refuses to serve because of a pull rule, such as Harbor's rule
-// against vulnerable images. It returns nil if there are none.
+// checkPulls lists the reasons for which the registry refuses to serve pending refs because of a pull rule,
+// such as Harbor's rule against vulnerable images. The check fails if the delivery of such a ref has failed,
+// and is a warning otherwise. It returns nil if there are no such refs.
 func (d *Doctor) checkPulls() []Check {
 	var texts []string
 	check := Warn("pulls", "", "").withCause(cause.PullRule)
@@ -31,7 +32,7 @@ func (d *Doctor) checkPulls() []Check {
 			check.State = CheckFail
 		}
 
-		// The refs of a set have the same reason, which is listed only once.
+		// Several refs can have the same reason, which is listed only once.
 		text := causes.Reason(p).GetText()
 		if !slices.Contains(texts, text) {
 			numReasons++
@@ -68,6 +69,9 @@ const maxProjectsAsked = 20
 
 // checkRescans warns about projects with staged releases in which Harbor scans an image again, and refuses
 // pulls until the scan ends. That happens after each move of a tag, or after the end of a hold.
+//
+// It takes two settings of a project: pulls require a scan report (rules.Scanned), and images are scanned on
+// push (rules.ScanOnPush).
 func (d *Doctor) checkRescans(ctx context.Context) (checks []Check) {
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
@@ -75,6 +79,8 @@ func (d *Doctor) checkRescans(ctx context.Context) (checks []Check) {
 	var rescanningProjects []string
 	needsScanReports := false
 	asked := map[string]bool{}
+
+	// Marked yields only the unusual records, which include those of staged images.
 	for rec := range d.Desired.Catalog().Marked() {
 		project := d.Explainer.ProjectHere(rec.GetRepository())
 		if asked[project] || !desired.HoldsContent(rec) || len(asked) == maxProjectsAsked {

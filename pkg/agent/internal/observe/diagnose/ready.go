@@ -41,6 +41,7 @@ func (d *Doctor) Readiness(ctx context.Context, needs []*adminv1.Need) *adminv1.
 	numBatches := (len(needs) + wait.ParallelSteps - 1) / wait.ParallelSteps
 	resp.MixedSeconds = d.Registry.TagTime.Get().Seconds() * float64(numBatches)
 
+	// Quotas are requested only if the first check finds that the registry answers.
 	checks := []Check{d.CheckRegistryAnswers(ctx), d.checkSpoolSpace(needs)}
 	if d.Config.Registry.Type == "embedded" {
 		checks = append(checks, d.checkRegistrySpace(ctx, needs))

@@ -273,6 +273,7 @@ func (d *Doctor) CheckWebhooks(projectsHaveWebhooks bool) Check {
 		situation := "the registry sends none, so a push is found by the next sweep"
 		advice := ". Let the registry send them to /hooks/distribution"
 		switch {
+		// AcceptedSince with the zero time reports whether any webhook was accepted at all.
 		case projectsHaveWebhooks && d.Publisher.Webhooks.AcceptedSince(time.Time{}):
 			situation = "none has arrived for the last push that a sweep found"
 			advice = ""
@@ -332,6 +333,7 @@ func (d *Doctor) CheckPushes() Check {
 	const name = "pushes"
 	pending := d.Refs.AllUnpublished()
 	if len(pending) == 0 {
+		// PolledAt is the time of the last sweep. It is set only while sweeps are the only way to find pushes.
 		if at := d.Publisher.PolledAt(); !at.IsZero() {
 			polledAt := overview.FormatTime(wording.Timestamp(at))
 			return pass(name, "all that the registry had at "+polledAt+" are published; newer ones are not known")
@@ -356,6 +358,7 @@ func (d *Doctor) CheckPushes() Check {
 		texts = append(texts, fmt.Sprintf("%d more", more))
 	}
 
+	// A push without a fix needs no person.
 	if len(fixes) == 0 {
 		return Warn(name, strings.Join(texts, "; "), "wait: the agent tries again by itself")
 	}

@@ -18,6 +18,8 @@ import (
 // the values, which may contain secrets.
 func (d *Doctor) Settings() map[string]string {
 	out := commonkeys.Checksums(d.Config)
+
+	// This key is compared only if other members may use this site's registry.
 	if d.Desired.Shared() {
 		out["holds.staged"] = commonkeys.Checksum(d.Config.Holds.Staged)
 	}

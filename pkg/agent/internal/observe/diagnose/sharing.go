@@ -10,6 +10,8 @@ func (d *Doctor) checkSharing() []Check {
 	const name = "shared registry"
 	const orSetShared = ", or set registry.shared: to the same name at members with one registry, and else to different names"
 
+	// unknown lists the members for which it can't be determined. err is why this agent can't write to
+	// fanout/marker.
 	unknown, err := d.Sharing.Unknown()
 	detail := "it is not known whether other members use this registry (" + strings.Join(unknown, ", ") + "), because "
 	members := d.Desired.SharingMembers()

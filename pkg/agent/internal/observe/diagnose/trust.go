@@ -13,12 +13,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// checkTrust checks the keys with which records are signed and verified. It returns nil if trust.root is not
-// configured.
+// checkTrust checks the keys with which records are signed and verified. It returns nil if trust.root, the
+// public root key, is not configured.
 func (d *Doctor) checkTrust(now time.Time) []Check {
 	if d.Config.Trust.Root == "" {
 		return nil
 	}
+
+	// The group is attached, but its parent holds back the new records of headquarters.
 	if why := d.Node.Withheld(); why != "" {
 		return []Check{Fail("signed records", why, "run fanoutctl doctor at an agent of "+d.Node.Roster().Parent)}
 	}

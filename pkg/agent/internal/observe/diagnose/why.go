@@ -38,9 +38,18 @@ import (
 
 // Why finds out what keeps a ref from a site, for "fanoutctl why".
 //
-// The result is a list of hops. A hop describes the state of the ref at one step of the route: there is a hop
-// for each group from the group that is asked down to the site, and a last hop for the site itself. LocalHop
-// and ReportedHop create the hops, and Explain summarizes them in one sentence.
+// The result is a list of hops. A hop describes the state of the ref at one step of the route. There is a hop
+// for each group from this agent's group down to the site, and a last hop for the site itself: for example hq,
+// hq/gd, and then the site gd-b. A caller proceeds in three steps:
+//
+//  1. Route lists the groups.
+//  2. LocalHop creates the hop of a site that can be asked now, at that site. Such a hop is Live. ReportedHop
+//     creates a hop from the last reports instead. If the hop does not answer, its field Away has the reason.
+//  3. Explain summarizes the hops in one sentence.
+//
+// The state in a hop comes from a verdict, which package status derives from the ref's record and a site's
+// report. The hop's Trouble is the cause of that state, with a summary and a fix. Its Root is the group's
+// leader.
 type Why struct {
 	Config    *config.Config
 	Env       *env.Env
@@ -129,6 +138,7 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 	verdict := w.setLocalState(hop, ref, record, nil)
 	switch {
 	case verdict.Pending != nil:
+		// The site still works on the ref, so add the progress of its first running transfer.
 		for _, f := range source.Transfers(w.Fetcher.Active()) {
 			if hop.Blob == nil && f.Request.Repository == ref.Repository && f.Request.Tag == ref.Tag {
 				hop.Blob = source.BlobProgress(f)
@@ -136,14 +146,16 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 		}
 		w.addRegistryProblem(hop, ref)
 	case verdict.IsConfirmable():
+		// The registry should serve the ref, so check whether it does.
 		w.compareRegistry(ctx, hop, ref, record, verdict)
 	}
 	return hop
 }
 
 // setLocalState sets the state of a tag at this site in hop, and returns the verdict behind it. It decides
-// from the report that the site would send now, and from the answer of the site's registry. answer is nil if
-// the registry was not asked, and raw is nil if the catalog has no record of the ref.
+// from the report that the site would send now, and from answer, which describes what the site's registry
+// serves. answer is nil if the registry was not asked, and record is nil if the catalog has no record of the
+// ref.
 //
 // It ignores purges. The agent that the user asked adds the state of a purge.
 func (w *Why) setLocalState(
@@ -155,8 +167,9 @@ func (w *Why) setLocalState(
 		return status.Verdict{}
 	}
 
-	// Build the report. If the site has applied this record, the report may claim the catalog's revision, even
-	// if other records are still unprocessed.
+	// Build the report. Coverage describes up to which revision the site has processed all records. If the
+	// site has applied this record (BaseRevision is the last applied one), the report may claim the catalog's
+	// revision, even if other records are still unprocessed.
 	siteReport := w.Refs.Coverage()
 	stored, err := w.Refs.Stored(ref)
 	isApplied := err == nil && stored.Known && stored.InEpochOf(w.Node.Catalog()).BaseRevision >= record.GetRevision()
@@ -190,6 +203,8 @@ func copyVerdict(hop *adminv1.WhyHop, verdict status.Verdict) {
 	hop.Digest = siteRef.GetDigest()
 	hop.Trouble = cmp.Or(siteRef.GetTrouble(), verdict.OnDemandReason())
 
+	// Answered means that the registry's answer contradicts the site's report. Listed means that the report
+	// lists the ref as pending.
 	isUnexplainedAnswer := verdict.Cause == status.Answered && hop.Trouble == nil
 	switch {
 	case verdict.Cause == status.Listed:
@@ -218,6 +233,7 @@ func (w *Why) compareRegistry(
 		hop.Trouble = w.Explainer.Explain(ref, err)
 		hop.Reason = wording.Error(err)
 	} else {
+		// Digest is the image that the registry should serve, and Shown is the image that it does serve.
 		answer := trust.Receipt{Revision: record.GetRevision(), Digest: verdict.Want, Asked: true, Shown: served}
 		var refused *treev1.Trouble
 		if refusal != nil && verdict.State == states.Delivered {
@@ -234,6 +250,7 @@ func (w *Why) compareRegistry(
 			hop.Trouble = causes.New(causes.Exact(hop.GetTrouble()), causes.Summary(refused), causes.Fix(refused))
 		}
 	}
+	// The hop now has its final state.
 
 	differs := served != verdict.Want || refusal != nil
 	if err == nil && differs && states.Of(hop) != states.Expired {
@@ -260,9 +277,9 @@ func (w *Why) compareRegistry(
 	}
 }
 
-// addRegistryProblem adds the known problem of this site's registry to the hop of a ref that has no failed
-// attempt yet. If the registry hangs, an attempt takes half a minute to fail, and the ref has no cause of its
-// own until then.
+// addRegistryProblem adds the error of the last regular check of this site's registry to the hop of a ref that
+// has no failed attempt yet. If the registry hangs, an attempt takes half a minute to fail, and the ref has no
+// cause of its own until then.
 func (w *Why) addRegistryProblem(hop *adminv1.WhyHop, ref catalog.Ref) {
 	switch {
 	case states.Of(hop) == states.Waiting && hop.GetTrouble() == nil:
@@ -289,7 +306,8 @@ func lacksRecord(group string) *treev1.Trouble {
 	return causes.New(cause.RecordNotReceived, sentence.New("record-not-received", "%s has not received the record yet", group), nil)
 }
 
-// explainMissingRecord sets the cause of a hop whose record this site's group has not received.
+// explainMissingRecord sets the cause of a hop whose record this site's group has not received. If the parent
+// is known to hold back new records, that is the cause.
 func (w *Why) explainMissingRecord(hop *adminv1.WhyHop) {
 	hop.Trouble = lacksRecord(hop.GetGroup())
 	if why := w.Node.Withheld(); why != "" {
@@ -376,7 +394,7 @@ func (w *Why) RefreshHop(hop *adminv1.WhyHop, ref catalog.Ref) {
 
 // ReportedHop returns the hop of a group from its last reports, without asking the group. If site is set, the
 // hop describes that member. Otherwise it describes the member from which the groups below can get the ref
-// first. raw is the ref's record, or nil if the catalog has none.
+// first. record is nil if the catalog has no record of the ref.
 func (w *Why) ReportedHop(
 	view tree.HealthView, group *treev1.GroupHealth, site string, ref catalog.Ref, record *catalogv1.Record,
 ) *adminv1.WhyHop {
@@ -394,7 +412,8 @@ func (w *Why) ReportedHop(
 	if group.GetDetachedSince() != nil {
 		hop.Link = group.GetReason()
 	}
-	// In all other cases, the reason in the group's report is about a single member.
+	// The reason in a group's report is about the whole group only if the group is detached, is out of contact
+	// (Lost) or has no leader. In all other cases it is about a single member.
 	if group.GetLost() || group.GetRoot() == "" {
 		hop.Away = group.GetReason()
 		hop.ReportExpected = overview.ReportExpected(group.GetState(), group.GetLastContact())
@@ -460,8 +479,8 @@ func sourceRank(report *treev1.SiteHealth, siteRef *adminv1.SiteRef, group *tree
 }
 
 // setReported fills a hop from a site's last report. siteRef is the state of the ref that follows from that
-// report. pending is the ref's entry in the report, or nil. away is the reason why the site does not answer,
-// or nil if it answers.
+// report. pending is the ref's entry in the report, or nil. unreachable is the cause to use if the site does
+// not answer. It is ignored otherwise.
 func setReported(
 	hop *adminv1.WhyHop, report *treev1.SiteHealth, siteRef *adminv1.SiteRef, pending *treev1.PendingRef,
 	unreachable *treev1.Trouble,

@@ -21,8 +21,14 @@ import (
 )
 
 // answerBuilder finds the hop that keeps a ref from a site, and writes the answer of "fanoutctl why" into a
-// response. A hop is the state of the ref at one step of the route to the site: see Why. The answer is one
-// sentence.
+// response. The answer is one sentence, such as "shop/web:1.4 is not at gd-b: hq/gd is unreachable".
+//
+// A hop is the state of the ref at one group on the route to the site. The last hop is the site itself. A hop
+// is Live if it has answered just now, and otherwise repeats its last report. Away is the reason why it does
+// not answer.
+//
+// An answer comes with a Trouble, which is its cause together with a summary and a fix (Mend). The first
+// argument of sentence.New is the key under which the sentence is translated.
 type answerBuilder struct {
 	response *adminv1.WhyResponse
 
@@ -44,8 +50,7 @@ type answerBuilder struct {
 	recordProblem func(*adminv1.WhyHop) *treev1.Trouble
 }
 
-// SetAnswer sets the answer of a response. The last argument provides the response's cause and fix, and may be
-// nil.
+// SetAnswer sets the answer of a response. trouble provides the response's cause and fix, and may be nil.
 func SetAnswer(resp *adminv1.WhyResponse, answer *sentence.Sentence, trouble *treev1.Trouble) {
 	resp.Answer, resp.AnswerSentence = sentence.Fields(fullStop(answer))
 	resp.Cause = trouble.GetCause()
@@ -162,7 +167,8 @@ func (b *answerBuilder) answerDelivered(last *adminv1.WhyHop) (*sentence.Sentenc
 	site := b.response.GetSite()
 	trouble := last.GetTrouble()
 
-	// Describe since when the ref is there, and where it came from.
+	// Describe since when the ref is there, and where it came from. The receipt is the site's note of the
+	// delivery. It is nil if the site does not know how the ref arrived.
 	answer := sentence.New("answer-delivered", "%s is at %s", ref, site)
 	receipt := last.GetReceipt()
 	switch {
@@ -229,6 +235,8 @@ func (b *answerBuilder) answerDelivering(last *adminv1.WhyHop) (*sentence.Senten
 		}
 	}
 
+	// Ahead means that the site gets only the content for now. The reason explains why the tag does not move
+	// yet.
 	if last.GetAhead() {
 		answer = sentence.Join(answer, causes.ReasonField(last))
 	}
@@ -248,10 +256,11 @@ func (b *answerBuilder) answerDelivering(last *adminv1.WhyHop) (*sentence.Senten
 }
 
 // setPurgeAnswer replaces the answer about a deleted tag with the state of its purge, as "fanoutctl where"
-// displays it. keptBy lists the refs that still have the image.
+// displays it. final is the verdict about the site in question. keptBy lists the refs that still have the
+// image.
 //
-// While the tag is still at the site, or the site does not answer, the existing answer already explains what
-// the purge waits for, so it stays.
+// If the purge waits because the tag is still at the site, or because the site does not answer, the existing
+// answer already explains that, so it stays.
 func (b *answerBuilder) setPurgeAnswer(final status.Verdict, keptBy []string) {
 	isExplained := final.Cause != status.Purging || b.lastHop().GetAway() != ""
 	if final.Purge == states.PurgeWaits && isExplained {

@@ -23,11 +23,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Explain completes a response whose hops are already set. It adds the answer, which describes what keeps the
-// ref from the site, and what a person should do about it.
+// Explain completes a response whose hops are already set. A hop is the state of the ref at one group on the
+// route, and the last hop is the site in question. Explain adds the answer, which describes what keeps the ref
+// from the site, and what a person should do about it.
 //
-// raw is the record as it is stored in this agent's catalog, or nil if there is none. rec is the projection of
-// raw for the site's group, which contains the digest that this group should serve.
+// record is the ref's record in this agent's catalog, or nil if there is none. During a rollout, it has
+// different images for different groups. projected is the same record, reduced to the image that the site's
+// group should serve.
 func (w *Why) Explain(resp *adminv1.WhyResponse, record, projected *catalogv1.Record) {
 	resp.Digest = catalog.TagDigest(projected)
 	resp.Revision = record.GetRevision()
@@ -89,9 +91,10 @@ func (w *Why) Explain(resp *adminv1.WhyResponse, record, projected *catalogv1.Re
 	builder.addUnpublished()
 }
 
-// finalVerdict decides the state of a record at the site that the question is about, from the site's last
-// report and from its hop. Unless the verdict only repeats the hop, it also updates the hop. otherHistory
-// means that the catalog of the site's group has another history than this agent's catalog.
+// finalVerdict decides the state of a record at the site that the question is about. It combines the site's
+// last report with last, the site's hop. Unless the verdict only repeats the hop (status.Relayed), it also
+// updates the hop. otherHistory means that the catalog of the site's group has another history than this
+// agent's catalog.
 func (w *Why) finalVerdict(
 	view tree.HealthView, last *adminv1.WhyHop, record *catalogv1.Record, otherHistory bool,
 ) status.Verdict {
@@ -125,6 +128,8 @@ func (w *Why) addWave(hop *adminv1.WhyHop, record *catalogv1.Record) {
 		return
 	}
 
+	// A record has a release for each image that only some groups should serve. The last release is the
+	// newest.
 	id := record.GetReleases()[len(record.GetReleases())-1].GetRollout()
 	storedRollout := w.Node.Catalog().Rollout(id)
 	if storedRollout == nil && !w.Config.Headquarters() {
@@ -164,8 +169,9 @@ func (w *Why) addWave(hop *adminv1.WhyHop, record *catalogv1.Record) {
 	}
 }
 
-// adviseOnWave gives a site that waits for its wave a fix that a regional operator can follow. Below
-// headquarters, the fix is to ask a release manager, since only headquarters has the details of a rollout.
+// adviseOnWave adapts the fix of a site that waits for its wave. Below headquarters, the fix is to ask a
+// release manager, since only headquarters has the details of a rollout. If the site's group is frozen, it
+// adds the freeze to the summary and to the fix.
 func (w *Why) adviseOnWave(hop *adminv1.WhyHop, record *catalogv1.Record, fabric status.Fabric) {
 	trouble := hop.GetTrouble()
 	if trouble.GetCause() != cause.HeldByWave || len(record.GetReleases()) == 0 {
