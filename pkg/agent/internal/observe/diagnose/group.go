@@ -139,7 +139,8 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 	}
 
 	numVoters := len(voters)
-	if d.Node.Roster().Root == "" || numVoters == 0 {
+	hasNoLeader := d.Node.Roster().Root == ""
+	if hasNoLeader || numVoters == 0 {
 		return d.checkWithoutLeader(ctx, numVoters)
 	}
 

@@ -53,7 +53,7 @@ func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 
 	client, err := d.Webhooks.Harbor()
 	if client == nil && err == nil {
-		return nil
+		return nil // the registry is not a Harbor
 	}
 	var projects []harbor.Project
 	if err == nil {

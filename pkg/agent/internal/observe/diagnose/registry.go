@@ -180,6 +180,7 @@ func (d *Doctor) checkListRepositories(ctx context.Context) Check {
 	for _, err := range d.Registry.Repositories(ctx) {
 		switch {
 		case err == nil:
+			// The registry lists its repositories.
 		case !causes.Refuses(err):
 			return d.registryFailed(name, err, fix)
 		case !d.Config.Headquarters():
@@ -188,6 +189,7 @@ func (d *Doctor) checkListRepositories(ctx context.Context) Check {
 			// This is no failure of the login, since the registry has already accepted the credentials.
 			return Fail(name, d.Explainer.Summarize(err), fix).withError(err)
 		case !d.Publisher.PolledAt().IsZero():
+			// Sweeps are the only way in which this agent finds pushes.
 			return Warn(name, "the registry refuses it and sends no notifications, so pushes to repositories that "+
 				"registry.repositories does not name are never found",
 				"let the registry send notifications, or name all repositories")

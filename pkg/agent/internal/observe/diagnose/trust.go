@@ -25,7 +25,7 @@ func (d *Doctor) checkTrust(now time.Time) []Check {
 		return []Check{Fail("signed records", why, "run fanoutctl doctor at an agent of "+d.Node.Roster().Parent)}
 	}
 	if d.Node.Suspended() && !d.Node.Catalog().Founded() {
-		return nil // there is nothing to sign
+		return nil // this headquarters is waiting for its catalog, so there is nothing to sign
 	}
 
 	lacksKey := d.Config.Headquarters() && d.Config.Trust.Key == ""

@@ -283,6 +283,7 @@ func (w *Why) compareRegistry(
 func (w *Why) addRegistryProblem(hop *adminv1.WhyHop, ref catalog.Ref) {
 	switch {
 	case states.Of(hop) == states.Waiting && hop.GetTrouble() == nil:
+		// The ref is queued, and nothing explains the wait yet.
 	case states.Of(hop) == states.Delivering && hop.GetAttempts() == 0:
 		hop.Trouble = nil // this described what the ref waited for before its delivery began
 	default:
