@@ -171,7 +171,7 @@ func (s *GroupHandlers) shorterFreezes(freeze *catalogv1.Freeze) (out []*adminv1
 		}
 
 		subscribed := slices.DeleteFunc(slices.Clone(groups), func(group string) bool {
-			return !s.Overview.InScope(group, repo)
+			return !s.Overview.Subscribes(group, repo)
 		})
 		if len(subscribed) == 0 {
 			continue

@@ -538,7 +538,7 @@ func (w *Why) WhyUnsubscribed(route []*treev1.GroupHealth, ref catalog.Ref) *tre
 				sentence.New("fix-not-granted", "ask an administrator of %s to add it to the grants of %s: "+
 					"fanoutctl apply -f FILE", grouppath.Headquarters(g.GetGroup()), g.GetGroup()))
 		}
-		if !w.Overview.InScope(g.GetGroup(), ref.Repository) {
+		if !w.Overview.Subscribes(g.GetGroup(), ref.Repository) {
 			return causes.New(cause.Unsubscribed,
 				sentence.New("unsubscribed", "%s does not subscribe to %s", g.GetGroup(), ref.Repository),
 				sentence.New("fix-unsubscribed", "add %s to subscribe.repositories in the Group document for %s, or, if the "+

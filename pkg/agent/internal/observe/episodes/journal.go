@@ -58,8 +58,8 @@ type journal struct {
 	// lastNumber is the highest number that an episode has had.
 	lastNumber uint64
 
-	// origins contains the origin of each group, by the group's path. See isOrigin.
-	origins map[string]*episode
+	// prehistories contains the origin of each group, by the group's path. See isPrehistory.
+	prehistories map[string]*episode
 	// recent contains the problems that exist or have ended recently, by problem ID.
 	recent map[string]*trackedProblem
 	// updatedAt is the time of the last call of update.
@@ -85,19 +85,19 @@ func (t *trackedProblem) isOver(now time.Time) bool {
 // newJournal returns a journal that continues the stored episodes.
 func newJournal(group string, stored []*episode, now time.Time) *journal {
 	j := &journal{
-		group:      group,
-		visibility: visibility{ownGroup: group},
-		updatedAt:  now,
-		episodes:   map[uint64]*episode{},
-		unsaved:    map[uint64]bool{},
-		origins:    map[string]*episode{},
-		recent:     map[string]*trackedProblem{},
+		group:        group,
+		visibility:   visibility{ownGroup: group},
+		updatedAt:    now,
+		episodes:     map[uint64]*episode{},
+		unsaved:      map[uint64]bool{},
+		prehistories: map[string]*episode{},
+		recent:       map[string]*trackedProblem{},
 	}
 
 	for _, e := range stored {
 		j.put(e)
-		if isOrigin(e) {
-			j.origins[e.GetGroup()] = e
+		if isPrehistory(e) {
+			j.prehistories[e.GetGroup()] = e
 		} else {
 			j.recent[e.GetProblem()] = &trackedProblem{episode: e}
 		}
@@ -106,26 +106,26 @@ func newJournal(group string, stored []*episode, now time.Time) *journal {
 	return j
 }
 
-// isOrigin reports whether an episode is the origin of its group. An origin is an episode without a start. It
+// isPrehistory reports whether an episode is the origin of its group. An origin is an episode without a start. It
 // stands for all the time before the group was first seen, when nothing was recorded about it.
-func isOrigin(e *episode) bool { return e.GetStart() == nil }
+func isPrehistory(e *episode) bool { return e.GetStart() == nil }
 
-// noteOrigins adds an origin for each new group in the tree, and drops the origins of the groups that have
+// notePrehistories adds an origin for each new group in the tree, and drops the origins of the groups that have
 // left it.
-func (j *journal) noteOrigins(tree *adminv1.TreeResponse, now time.Time) {
-	present := make(map[string]bool, len(tree.Groups))
+func (j *journal) notePrehistories(tree *adminv1.TreeResponse, now time.Time) {
+	inTree := make(map[string]bool, len(tree.Groups))
 	for _, g := range tree.Groups {
-		present[g.Group] = true
-		if j.origins[g.Group] == nil {
-			j.origins[g.Group] = &episode{Cause: cause.NotRecorded, Group: g.Group, End: timestamppb.New(now)}
-			j.put(j.origins[g.Group])
+		inTree[g.Group] = true
+		if j.prehistories[g.Group] == nil {
+			j.prehistories[g.Group] = &episode{Cause: cause.NotRecorded, Group: g.Group, End: timestamppb.New(now)}
+			j.put(j.prehistories[g.Group])
 		}
 	}
 
-	for group, origin := range j.origins {
-		if !present[group] {
-			j.drop(origin)
-			delete(j.origins, group)
+	for group, prehistory := range j.prehistories {
+		if !inTree[group] {
+			j.drop(prehistory)
+			delete(j.prehistories, group)
 		}
 	}
 }
@@ -152,7 +152,7 @@ func (j *journal) noteGap(from, to time.Time) {
 // update compares the journal with the current list of problems, and returns the episodes that have begun or
 // ended.
 func (j *journal) update(tree *adminv1.TreeResponse, problems []problem.Problem, now time.Time) (changed []*episode) {
-	j.noteOrigins(tree, now)
+	j.notePrehistories(tree, now)
 	j.visibility.update(tree, problems, now)
 
 	// Begin or continue an episode for each problem that exists.
@@ -174,23 +174,23 @@ func (j *journal) update(tree *adminv1.TreeResponse, problems []problem.Problem,
 
 	// End or forget the problems that are not in the list any more.
 	for _, id := range slices.Sorted(maps.Keys(j.recent)) {
-		t := j.recent[id]
-		isRecorded := t.episode.GetNumber() != 0
+		tracked := j.recent[id]
+		isRecorded := tracked.episode.GetNumber() != 0
 		switch {
 		case j.isPresent(id):
 			// The problem still exists.
-		case t.isOver(now):
+		case tracked.isOver(now):
 			delete(j.recent, id)
-		case t.episode.GetEnd() != nil:
+		case tracked.episode.GetEnd() != nil:
 			// The episode has ended, but the problem may still return and continue it.
-		case !isRecorded && j.echoesOutage(t.episode):
+		case !isRecorded && j.echoesOutage(tracked.episode):
 			delete(j.recent, id)
 		case !isRecorded:
-			t.episode = withEnd(t.episode, now)
-		case j.visibility.wouldBeListed(t.episode):
-			t.episode = withEnd(t.episode, now)
-			j.put(t.episode)
-			changed = append(changed, t.episode)
+			tracked.episode = withEnd(tracked.episode, now)
+		case j.visibility.wouldBeListed(tracked.episode):
+			tracked.episode = withEnd(tracked.episode, now)
+			j.put(tracked.episode)
+			changed = append(changed, tracked.episode)
 		}
 	}
 
@@ -199,8 +199,8 @@ func (j *journal) update(tree *adminv1.TreeResponse, problems []problem.Problem,
 }
 
 // isPresent reports whether the last call of update found the problem with the given ID.
-func (j *journal) isPresent(problem string) bool {
-	_, found := j.present[problem]
+func (j *journal) isPresent(id string) bool {
+	_, found := j.present[id]
 	return found
 }
 

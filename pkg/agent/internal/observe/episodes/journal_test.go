@@ -70,7 +70,7 @@ func follow(script string, looked func(*journal, time.Time)) *journal {
 func play(script string) string {
 	j := follow(script, func(*journal, time.Time) {})
 	var out []string
-	for _, e := range slices.DeleteFunc(j.all(), isOrigin) {
+	for _, e := range slices.DeleteFunc(j.all(), isPrehistory) {
 		text := fmt.Sprintf("%s %s x%d %d-", e.GetSite(), e.GetCause(), e.GetCount(), e.GetStart().GetSeconds()-evening.Unix())
 		if e.GetEnd() != nil {
 			text += fmt.Sprint(e.GetEnd().GetSeconds() - evening.Unix())
@@ -138,7 +138,7 @@ func TestJournal_Origins(t *testing.T) {
 
 func TestTrim(t *testing.T) {
 	j := newJournal("hq", nil, evening)
-	j.noteOrigins(treeOf("ok", "ok"), evening.Add(-2*Kept))
+	j.notePrehistories(treeOf("ok", "ok"), evening.Add(-2*Kept))
 	add := func(group string, ago time.Duration) *episode {
 		at := timestamppb.New(evening.Add(-ago))
 		e := &episode{Group: group, Summary: strings.Repeat("x", maxSummaryBytes), Start: at, End: at}

@@ -128,8 +128,8 @@ func (r *Recorder) lead(ctx context.Context) {
 		if changed || j.hasPendingDecisions() || time.Since(updatedAt) >= idleInterval {
 			snap = r.Node.Catalog()
 			updatedAt = time.Now()
-			groups := r.updateJournal(j, now)
-			pause = updateInterval + time.Duration(groups)*pausePerGroup
+			numGroups := r.updateJournal(j, now)
+			pause = updateInterval + time.Duration(numGroups)*pausePerGroup
 		}
 
 		// Changes of flapping problems are saved only now and then. The mark of a notification is saved at once.
@@ -222,8 +222,8 @@ func (r *Recorder) save(ctx context.Context, j *journal) {
 	ctx, cancel := context.WithTimeout(ctx, saveTimeout)
 	defer cancel()
 
-	note, numbers := j.nextBatch()
-	change := &catalogv1.Change{Kind: &catalogv1.Change_NoteEpisodes{NoteEpisodes: note}}
+	batch, numbers := j.nextBatch()
+	change := &catalogv1.Change{Kind: &catalogv1.Change_NoteEpisodes{NoteEpisodes: batch}}
 	results, err := r.Node.Propose(ctx, "fanout", change)
 	if err == nil {
 		err = results[0].Err
@@ -256,7 +256,7 @@ func (r *Recorder) Since(since time.Time) *adminv1.EpisodesResponse {
 	episodes := cmp.Or(r.current.Load(), new(r.Node.Catalog().Episodes()))
 	for _, e := range *episodes {
 		switch {
-		case isOrigin(e):
+		case isPrehistory(e):
 			out.GroupRecordedSince[e.GetGroup()] = e.GetEnd()
 		case e.GetEnd() == nil || !e.GetEnd().AsTime().Before(since):
 			out.Episodes = append(out.Episodes, e)

@@ -61,7 +61,7 @@ func (j *journal) trim(now time.Time) {
 	byGroup := map[string][]*episode{}
 	for _, e := range j.all() {
 		switch {
-		case e.GetEnd() == nil || isOrigin(e) || e.GetNotified():
+		case e.GetEnd() == nil || isPrehistory(e) || e.GetNotified():
 			// Never drop an episode that still lasts, an origin, or an episode whose end must still be reported.
 		case now.Sub(e.GetEnd().AsTime()) > Kept:
 			j.drop(e)

@@ -52,13 +52,13 @@ type visibility struct {
 }
 
 // update notes which groups and sites of the tree answer now.
-func (s *visibility) update(tree *adminv1.TreeResponse, problems []problem.Problem, now time.Time) {
+func (v *visibility) update(tree *adminv1.TreeResponse, problems []problem.Problem, now time.Time) {
 	outages := problem.Outages(problems)
-	next := make(map[subject]contact, len(s.subjects))
+	next := make(map[subject]contact, len(v.subjects))
 
 	// note computes the new contact of one subject from its previous contact.
 	note := func(key subject, silent bool, report *adminv1.TreeMember, lastContact *timestamppb.Timestamp) {
-		c, known := s.subjects[key]
+		c, known := v.subjects[key]
 		clockWentBack := now.Before(later(c.since, c.hiddenAt))
 		if !known || c.isSilent != silent || clockWentBack {
 			c = contact{isSilent: silent, since: now}
@@ -70,10 +70,10 @@ func (s *visibility) update(tree *adminv1.TreeResponse, problems []problem.Probl
 			// A subject that answers is not hidden.
 		case behindOutage:
 			c.hiddenAt = now
-		case s.isSinceLastUpdate(lastContact.AsTime(), now):
+		case v.isSinceLastUpdate(lastContact.AsTime(), now):
 			// The subject connected and fell silent again between two updates, so it had a way to report.
 			c.hiddenAt = time.Time{}
-		case !known && key.group != s.ownGroup:
+		case !known && key.group != v.ownGroup:
 			// The subject may not have had the time yet to connect to this leader.
 			c.hiddenAt = now
 		}
@@ -93,28 +93,28 @@ func (s *visibility) update(tree *adminv1.TreeResponse, problems []problem.Probl
 		note(subject{group: g.Group}, allSilent, nil, g.LastContact)
 	}
 
-	s.updatedAt = now
-	s.subjects = next
+	v.updatedAt = now
+	v.subjects = next
 }
 
 // isSinceLastUpdate reports whether t is between the previous update and now.
-func (s *visibility) isSinceLastUpdate(t, now time.Time) bool {
-	return s.subjects != nil && t.After(s.updatedAt) && !t.After(now)
+func (v *visibility) isSinceLastUpdate(t, now time.Time) bool {
+	return v.subjects != nil && t.After(v.updatedAt) && !t.After(now)
 }
 
 // isCredible reports whether a listed problem is real, and does not only mean that a report has not arrived
 // yet. An outage is credible once its subject has had reconnectTime in which it could have reported.
-func (s *visibility) isCredible(e *episode) bool {
+func (v *visibility) isCredible(e *episode) bool {
 	if e.GetCause() == cause.Unheard {
 		return false
 	}
-	return !isOutage(e) || s.updatedAt.Sub(s.subjects[subjectOf(e)].hiddenAt) >= reconnectTime
+	return !isOutage(e) || v.updatedAt.Sub(v.subjects[subjectOf(e)].hiddenAt) >= reconnectTime
 }
 
 // wouldBeListed reports whether the problem of an episode would be in the list if it still existed. Only then
 // does its absence from the list prove that it has ended.
-func (s *visibility) wouldBeListed(e *episode) bool {
-	c, exists := s.subjects[subjectOf(e)]
+func (v *visibility) wouldBeListed(e *episode) bool {
+	c, exists := v.subjects[subjectOf(e)]
 	switch {
 	case !exists: // the subject was removed from the tree
 		return true
@@ -125,7 +125,7 @@ func (s *visibility) wouldBeListed(e *episode) bool {
 	if isOutage(e) {
 		return true
 	}
-	return s.updatedAt.Sub(c.since) >= recheckTime && !mayOmit(c.report, e)
+	return v.updatedAt.Sub(c.since) >= recheckTime && !mayOmit(c.report, e)
 }
 
 // mayOmit reports whether a site's report may leave out the condition of an episode, although the site still
@@ -155,11 +155,11 @@ func mayOmit(member *adminv1.TreeMember, e *episode) bool {
 
 // hasChangedLately reports whether the contact with any subject has changed so recently that isCredible or
 // wouldBeListed may change their results without a new report. It is also true before the first update.
-func (s *visibility) hasChangedLately() bool {
-	for _, c := range s.subjects {
-		if s.updatedAt.Sub(later(c.since, c.hiddenAt)) < reconnectTime {
+func (v *visibility) hasChangedLately() bool {
+	for _, c := range v.subjects {
+		if v.updatedAt.Sub(later(c.since, c.hiddenAt)) < reconnectTime {
 			return true
 		}
 	}
-	return s.subjects == nil
+	return v.subjects == nil
 }

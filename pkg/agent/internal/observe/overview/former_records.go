@@ -53,9 +53,9 @@ func (o *Overview) KeepFormer(ctx context.Context) {
 		case <-changed:
 		}
 
-		now := o.Node.Catalog()
-		o.keepReplaced(before, now)
-		before = now
+		after := o.Node.Catalog()
+		o.keepReplaced(before, after)
+		before = after
 	}
 }
 

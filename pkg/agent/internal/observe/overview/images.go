@@ -120,7 +120,7 @@ func (s selection) newest(n int) (top []publishOrder) {
 // that the caller may view, or nil for all groups. Each message includes the number of sites in scope that
 // have the image. size returns the size of an image. Images keeps only one batch of images in memory.
 func (o *Overview) Images(
-	ctx context.Context, req *adminv1.ImagesRequest, scope *region.Region, size func(*catalogv1.Record) int64,
+	ctx context.Context, req *adminv1.ImagesRequest, viewable *region.Region, size func(*catalogv1.Record) int64,
 	send func(*adminv1.ImagesResponse) error,
 ) error {
 	matches := pasted.Finder(req.GetContains())
@@ -129,10 +129,10 @@ func (o *Overview) Images(
 		snap:    o.Node.Catalog(),
 		pattern: cmp.Or(req.GetRepository(), "**"),
 		isSelected: func(raw *catalogv1.Record) bool {
-			if !scope.SubscribesTo(raw.GetRepository()) {
+			if !viewable.SubscribesTo(raw.GetRepository()) {
 				return false
 			}
-			image := o.describeImage(raw, scope)
+			image := o.describeImage(raw, viewable)
 			if !req.GetAll() {
 				// By default, deleted tags and the tags of signatures and attestations are left out.
 				if image.Deleted || catalog.SignedDigest(raw.GetTag()) != "" {
@@ -181,7 +181,7 @@ func (o *Overview) Images(
 	for raw := range records {
 		batch = append(batch, raw)
 		if len(batch) == countBatch {
-			if err := o.sendImages(batch, scope, versions, isCounted, size, send); err != nil {
+			if err := o.sendImages(batch, viewable, versions, isCounted, size, send); err != nil {
 				return err
 			}
 			batch = batch[:0]
@@ -191,19 +191,19 @@ func (o *Overview) Images(
 	if ctx.Err() != nil {
 		return status.FromContextError(ctx.Err()).Err()
 	}
-	return o.sendImages(batch, scope, versions, isCounted, size, send)
+	return o.sendImages(batch, viewable, versions, isCounted, size, send)
 }
 
 // sendImages sends one batch of images. It counts the sites only for the records that isCounted selects.
 func (o *Overview) sendImages(
-	batch []*catalogv1.Record, scope *region.Region, versions *Versions, isCounted func(*catalogv1.Record) bool,
+	batch []*catalogv1.Record, viewable *region.Region, versions *Versions, isCounted func(*catalogv1.Record) bool,
 	size func(*catalogv1.Record) int64, send func(*adminv1.ImagesResponse) error,
 ) error {
 	counted := slices.DeleteFunc(slices.Clone(batch), func(raw *catalogv1.Record) bool { return !isCounted(raw) })
-	counts := o.countSites(scope, counted)
+	counts := o.countSites(viewable, counted)
 
 	for _, raw := range batch {
-		image := o.describeImage(raw, scope)
+		image := o.describeImage(raw, viewable)
 		ref := catalog.RefOf(raw)
 		image.Version = versions.Of(ref, image.Digest)
 		image.HeldVersion = versions.Of(ref, image.Held)
@@ -221,30 +221,30 @@ func (o *Overview) sendImages(
 
 // describeImage returns the message for a record, without its size and its numbers of sites. It describes the
 // image that the top group of scope should serve, or this site's group if scope is nil.
-func (o *Overview) describeImage(raw *catalogv1.Record, scope *region.Region) *adminv1.ImagesResponse {
-	rec := o.Desired.Project(raw)
-	if scope != nil {
-		rec = catalog.Project(raw, scope.Top())
+func (o *Overview) describeImage(raw *catalogv1.Record, viewable *region.Region) *adminv1.ImagesResponse {
+	projected := o.Desired.Project(raw)
+	if viewable != nil {
+		projected = catalog.Project(raw, viewable.Top())
 	}
 
 	image := &adminv1.ImagesResponse{
-		Ref:         catalog.RefOf(rec).String(),
-		Digest:      rec.GetTarget().GetDigest(),
-		MediaType:   rec.GetTarget().GetMediaType(),
-		Revision:    rec.GetRevision(),
-		PublishedAt: rec.GetPublishedAt(),
-		PublishedBy: rec.GetPublishedBy(),
-		Origin:      rec.GetOrigin(),
-		Referrers:   uint32(len(rec.GetReferrers())),
-		Deleted:     rec.GetDeleted(),
+		Ref:         catalog.RefOf(projected).String(),
+		Digest:      projected.GetTarget().GetDigest(),
+		MediaType:   projected.GetTarget().GetMediaType(),
+		Revision:    projected.GetRevision(),
+		PublishedAt: projected.GetPublishedAt(),
+		PublishedBy: projected.GetPublishedBy(),
+		Origin:      projected.GetOrigin(),
+		Referrers:   uint32(len(projected.GetReferrers())),
+		Deleted:     projected.GetDeleted(),
 		Expired:     catalog.Expired(raw),
 		PinnedUntil: catalog.PinnedUntil(raw),
 	}
 
 	// If the newest release is still held, the message has both the digest that the tag points to, and the
 	// held digest.
-	if desired.HeldReason(raw, rec) != nil {
-		image.Digest = catalog.TagDigest(rec)
+	if desired.HeldReason(raw, projected) != nil {
+		image.Digest = catalog.TagDigest(projected)
 		image.Held = newestRelease(raw)
 		image.Deleted = false
 	}
@@ -256,7 +256,7 @@ func (o *Overview) describeImage(raw *catalogv1.Record, scope *region.Region) *a
 type siteCount struct{ delivered, sites uint32 }
 
 // countSites returns the siteCount of each record, for the sites in scope that have a registry.
-func (o *Overview) countSites(scope *region.Region, records []*catalogv1.Record) map[*catalogv1.Record]siteCount {
+func (o *Overview) countSites(viewable *region.Region, records []*catalogv1.Record) map[*catalogv1.Record]siteCount {
 	if len(records) == 0 {
 		return nil
 	}
@@ -271,7 +271,7 @@ func (o *Overview) countSites(scope *region.Region, records []*catalogv1.Record)
 
 	var reports []*treev1.SiteHealth
 	for _, h := range view.Sites {
-		if h.GetRegistryType() != "none" && scope.Has(h.GetGroup()) {
+		if h.GetRegistryType() != "none" && viewable.Has(h.GetGroup()) {
 			reports = append(reports, sitestatus.ReportFor(view, h))
 		}
 	}

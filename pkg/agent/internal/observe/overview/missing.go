@@ -30,20 +30,20 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 
 	snap := o.Node.Catalog()
 	ref := catalog.Ref{Repository: repo, Tag: reference}
-	site := "fanout site " + o.Config.Site
+	siteText := "fanout site " + o.Config.Site
 	if !isKnownName {
 		// The rules of registry.names can't be reversed, so these two cases can't be distinguished.
-		return site + " is not subscribed to a repository that it stores under this name, or has no record of it yet"
+		return siteText + " is not subscribed to a repository that it stores under this name, or has no record of it yet"
 	}
 	if demand := snap.Demand(); demand != nil && !catalog.MatchScope(demand, repo) {
-		return site + " is not subscribed to a repository of this name"
+		return siteText + " is not subscribed to a repository of this name"
 	}
 
 	if catalog.ValidDigest(reference) {
-		return o.whyMissingDigest(snap, repo, reference, site)
+		return o.whyMissingDigest(snap, repo, reference, siteText)
 	}
 
-	record, listed := snap.Get(ref)
+	record, inCatalog := snap.Get(ref)
 	if catalog.Tombstone(record) {
 		record = nil
 	}
@@ -58,43 +58,43 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 
 	switch {
 	case verdict.Cause == status.NotSelected, record == nil && !o.Desired.SelectedAt(o.Config.Group, ref):
-		return site + " is not subscribed to this tag"
+		return siteText + " is not subscribed to this tag"
 	case verdict.Cause == status.NotKept:
-		return "the tag is not among the newest ones, to which " + site + " is subscribed"
-	case !listed && snap.Partial() != nil && o.Desired.Tags(snap, repo).IsFull():
+		return "the tag is not among the newest ones, to which " + siteText + " is subscribed"
+	case !inCatalog && snap.Partial() != nil && o.Desired.Tags(snap, repo).IsFull():
 		// The catalog here lacks the records of old tags, so an old tag looks like a tag that never existed.
-		return site + " has no record of this tag: it may be mistyped, too new or too old; run 'fanoutctl why' at headquarters"
+		return siteText + " has no record of this tag: it may be mistyped, too new or too old; run 'fanoutctl why' at headquarters"
 	case record == nil || verdict.State.Is(states.Unsubscribed, states.Expired):
 		return ""
 	case verdict.Want == "":
-		return "the tag is waiting for its wave of a rollout at " + site + ", or is not promoted yet"
+		return "the tag is waiting for its wave of a rollout at " + siteText + ", or is not promoted yet"
 	case verdict.State.Is(states.Waiting, states.Delivering):
-		return "the tag is on its way to " + site
+		return "the tag is on its way to " + siteText
 	case verdict.State == states.Failed:
-		return "the tag is on its way to " + site + ", but the last attempt failed; run 'fanoutctl why'"
+		return "the tag is on its way to " + siteText + ", but the last attempt failed; run 'fanoutctl why'"
 	case verdict.State == states.Held:
-		return "the tag is held back at " + site + "; run 'fanoutctl why'"
+		return "the tag is held back at " + siteText + "; run 'fanoutctl why'"
 	}
 	return ""
 }
 
 // whyMissingDigest is the part of WhyMissing for a digest in a subscribed repository. site is the text that
 // names this site.
-func (o *Overview) whyMissingDigest(snap *catalog.Snapshot, repo, digest, site string) string {
+func (o *Overview) whyMissingDigest(snap *catalog.Snapshot, repo, digest, siteText string) string {
 	switch o.imageStatusAt(snap, o.Config.Group, repo, digest) {
 	case imageKept:
-		return "the image is on its way to " + site + ", or is held back there; run 'fanoutctl why'"
+		return "the image is on its way to " + siteText + ", or is held back there; run 'fanoutctl why'"
 	case imageLeftOut:
-		return "the image is not among those that " + site + " keeps"
+		return "the image is not among those that " + siteText + " keeps"
 	case imageUnreleased:
-		return "the image is waiting for its wave of a rollout at " + site + ", is not promoted yet, or was rolled back"
+		return "the image is waiting for its wave of a rollout at " + siteText + ", is not promoted yet, or was rolled back"
 	case imageFormer:
-		return "no tag has this image any more, so " + site + " gets it only if it is pinned"
+		return "no tag has this image any more, so " + siteText + " gets it only if it is pinned"
 	case imageUnknown:
 	}
 
 	if snap.Partial() != nil {
-		return site + " has no record of this digest: it may be mistyped, too new or too old; run 'fanoutctl why' at headquarters"
+		return siteText + " has no record of this digest: it may be mistyped, too new or too old; run 'fanoutctl why' at headquarters"
 	}
 	return ""
 }

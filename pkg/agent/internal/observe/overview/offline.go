@@ -25,21 +25,21 @@ import (
 // purge or a rollback is not marked. sites contains the reports of each group's sites.
 func (o *Overview) markAllowedOffline(groups []*adminv1.TreeGroup, sites map[string][]*treev1.SiteHealth) {
 	snap := o.Node.Catalog()
-	recorded := sync.OnceValue(func() map[string]*timestamppb.Timestamp { return recordedOutages(snap) })
+	outageStarts := sync.OnceValue(func() map[string]*timestamppb.Timestamp { return recordedOutages(snap) })
 	purges := sync.OnceValue(func() []*catalogv1.Record { return purgesIn(snap) })
 
 	for _, g := range groups {
 		if !problem.IsDown(g) {
 			continue
 		}
-		allowed := groupconfig.MaxOffline(snap.GroupConfigs(), g.Group)
-		if allowed == 0 {
+		maxOffline := groupconfig.MaxOffline(snap.GroupConfigs(), g.Group)
+		if maxOffline == 0 {
 			continue
 		}
 
 		// If the start of the outage is not known, since is the year 1970, so the allowed time has passed.
-		since := cmp.Or(g.LastContact, recorded()[g.Group]).AsTime()
-		until := since.Add(allowed)
+		since := cmp.Or(g.LastContact, outageStarts()[g.Group]).AsTime()
+		until := since.Add(maxOffline)
 		if !until.After(o.Env.Now()) || missesRollback(snap, g.Group) {
 			continue
 		}
@@ -104,14 +104,14 @@ func (o *Overview) missesRollbackByRecords(report *treev1.SiteHealth, since time
 	}
 
 	snap := o.Node.Catalog()
-	from := report.GetRevision()
+	fromRevision := report.GetRevision()
 	if !status.HasReported(report) {
-		from = max(snap.Position().GetRevision(), recentRevisions) - recentRevisions
+		fromRevision = max(snap.Position().GetRevision(), recentRevisions) - recentRevisions
 	}
 
-	for rec := range snap.Since(from) {
+	for rec := range snap.Since(fromRevision) {
 		rolloutID := desired.ChangedBy(rec)
-		if rolloutID == "" || !o.InScope(report.GetGroup(), rec.GetRepository()) {
+		if rolloutID == "" || !o.Subscribes(report.GetGroup(), rec.GetRepository()) {
 			continue
 		}
 
@@ -143,7 +143,7 @@ func (o *Overview) missesPurge(h *treev1.SiteHealth, purges []*catalogv1.Record,
 	}
 	isMissed := func(rec *catalogv1.Record) bool {
 		switch {
-		case h.GetRegistryType() == "none", !o.InScope(h.GetGroup(), rec.GetRepository()):
+		case h.GetRegistryType() == "none", !o.Subscribes(h.GetGroup(), rec.GetRepository()):
 			return false
 		case status.HasReported(h):
 			return rec.GetRevision() > h.GetPurges().GetRevision()

@@ -23,23 +23,23 @@ import (
 // this check needs.
 func (o *Overview) addOpenProjects(groups []*adminv1.TreeGroup, sites map[string][]*treev1.SiteHealth) {
 	// private contains a pattern for each private project.
-	var private []string
+	var privatePatterns []string
 	for _, h := range sites[o.Config.Group] {
 		for _, project := range h.GetProjects().GetPrivate() {
-			private = append(private, project+"/**")
+			privatePatterns = append(privatePatterns, project+"/**")
 		}
 	}
-	slices.Sort(private)
-	private = slices.Compact(private)
+	slices.Sort(privatePatterns)
+	privatePatterns = slices.Compact(privatePatterns)
 
 	snap := o.Node.Catalog()
-	if len(private) == 0 && !pull.AnyRequiresLogin(snap.GroupConfigs()) {
+	if len(privatePatterns) == 0 && !pull.AnyRequiresLogin(snap.GroupConfigs()) {
 		return
 	}
 
 	// Each project is checked with an example repository. The examples are cached by the settings that select
 	// them, because hundreds of groups have only a few different settings.
-	bySettings := map[string][]string{}
+	examplesBySettings := map[string][]string{}
 	for _, group := range groups {
 		stored, _ := snap.Group(group.GetGroup())
 		subscription := groupconfig.Subscription(nil)
@@ -49,17 +49,17 @@ func (o *Overview) addOpenProjects(groups []*adminv1.TreeGroup, sites map[string
 		}
 
 		setting := pull.Setting(snap.GroupConfigs(), group.GetGroup())
-		login := setting.GetLogin().GetPatterns()
+		loginPatterns := setting.GetLogin().GetPatterns()
 		isOpenOnPurpose := setting.GetPrivate() == pull.PrivateOpen
-		key := fmt.Sprint(subscription.GetRepositories(), subscription.GetExclude(), stored.GetDemand(), login, isOpenOnPurpose)
-		examples, known := bySettings[key]
+		key := fmt.Sprint(subscription.GetRepositories(), subscription.GetExclude(), stored.GetDemand(), loginPatterns, isOpenOnPurpose)
+		examples, known := examplesBySettings[key]
 		if !known {
 			// A site may obey pull.login and serve the rest of a private project, so each kind needs its own examples.
-			examples = exampleRepositories(snap, login, nil, subscription, stored)
+			examples = exampleRepositories(snap, loginPatterns, nil, subscription, stored)
 			if !isOpenOnPurpose {
-				examples = append(examples, exampleRepositories(snap, private, login, subscription, stored)...)
+				examples = append(examples, exampleRepositories(snap, privatePatterns, loginPatterns, subscription, stored)...)
 			}
-			bySettings[key] = examples
+			examplesBySettings[key] = examples
 		}
 
 		for _, repo := range examples {

@@ -98,8 +98,8 @@ func (o *Overview) WhyIncomplete() string {
 	return ""
 }
 
-// InScope reports whether a group subscribes to a repository.
-func (o *Overview) InScope(group, repository string) bool {
+// Subscribes reports whether a group subscribes to a repository.
+func (o *Overview) Subscribes(group, repository string) bool {
 	return o.Desired.SubscribedAt(group, repository)
 }
 
@@ -113,7 +113,7 @@ func (o *Overview) Fabric(view tree.HealthView) status.Fabric {
 func (o *Overview) SitesWithoutImage(ref catalog.Ref, rec *catalogv1.Record) (sites []string) {
 	digest := catalog.ShownBy(rec, o.Config.Group)
 	for _, h := range o.Node.Health().Sites {
-		if h.GetRegistryType() == "none" || !o.InScope(h.GetGroup(), ref.Repository) {
+		if h.GetRegistryType() == "none" || !o.Subscribes(h.GetGroup(), ref.Repository) {
 			continue
 		}
 		if catalog.ShownBy(rec, h.GetGroup()) != digest {

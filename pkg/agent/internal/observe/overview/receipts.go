@@ -166,9 +166,9 @@ func (o *Overview) receipt(ref catalog.Ref) (r trust.Receipt, known bool, err er
 		r.Accepted = true
 	}
 
-	if cost := stored.Receipt; cost != nil && cost.Digest == r.Digest {
-		r.BytesReceived = cost.Bytes
-		r.BytesSaved = cost.Saved
+	if delivery := stored.Receipt; delivery != nil && delivery.Digest == r.Digest {
+		r.BytesReceived = delivery.Bytes
+		r.BytesSaved = delivery.Saved
 	}
 	return r, stored.Known || pending != nil, nil
 }

@@ -29,12 +29,12 @@ var regionalOrder = []states.Ref{superseded, states.Delivered, states.Held, stat
 // request that watches the rollouts calls the function after each report, so the function searches the catalog
 // only if the catalog has changed.
 func (o *Overview) RegionalRollouts() func() []*adminv1.RegionalRollout {
-	var searched *catalog.Snapshot
+	var searchedSnap *catalog.Snapshot
 	var records []*catalogv1.Record
 	return func() []*adminv1.RegionalRollout {
-		if snap := o.Node.Catalog(); snap != searched {
+		if snap := o.Node.Catalog(); snap != searchedSnap {
 			records = promotedRecords(snap)
-			searched = snap
+			searchedSnap = snap
 		}
 		return o.regionalRollouts(records)
 	}

@@ -539,14 +539,14 @@ func (n nameResolver) withDefaultTag(text string) string {
 		return text
 	}
 
-	if live := n.liveTags(text); len(live) > 0 {
-		return catalog.RefOf(live[0]).String()
+	if records := n.existingTags(text); len(records) > 0 {
+		return catalog.RefOf(records[0]).String()
 	}
 	return text
 }
 
-// liveTags returns the releases of a repository that are neither deleted nor expired, the newest first.
-func (n nameResolver) liveTags(repository string) []*catalogv1.Record {
+// existingTags returns the releases of a repository that are neither deleted nor expired, the newest first.
+func (n nameResolver) existingTags(repository string) []*catalogv1.Record {
 	return slices.DeleteFunc(Newest(n.snap.Releases(repository)), func(rec *catalogv1.Record) bool {
 		return rec.GetDeleted() || catalog.Expired(rec)
 	})
@@ -579,7 +579,7 @@ func (n nameResolver) withMissingTag(text, place string) string {
 		return h.GetRegistryType() == "none" || !isAtPlace
 	}
 
-	for batch := range slices.Chunk(n.liveTags(text), countBatch) {
+	for batch := range slices.Chunk(n.existingTags(text), countBatch) {
 		refs := make([]catalog.Ref, len(batch))
 		for i, rec := range batch {
 			refs[i] = catalog.RefOf(rec)

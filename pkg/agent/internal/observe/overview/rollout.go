@@ -24,7 +24,7 @@ func (o *Overview) GroupsWithoutWave(r *catalogv1.Rollout) (out []string) {
 		if !rollout.LeavesOut(snap, r, g.GetGroup(), rollout.Labels(snap, g)) {
 			continue
 		}
-		isSubscribed := func(item *catalogv1.RolloutItem) bool { return o.InScope(g.GetGroup(), item.GetRepository()) }
+		isSubscribed := func(item *catalogv1.RolloutItem) bool { return o.Subscribes(g.GetGroup(), item.GetRepository()) }
 		if slices.ContainsFunc(r.GetItems(), isSubscribed) {
 			out = append(out, g.GetGroup())
 		}

@@ -38,7 +38,7 @@ func (o *Overview) runningAt(
 	for _, s := range sites {
 		group := s.GetGroup()
 		// A group must not learn the names of images to which it does not subscribe.
-		if !hasClusters[group] || !o.InScope(group, ref.Repository) {
+		if !hasClusters[group] || !o.Subscribes(group, ref.Repository) {
 			continue
 		}
 		delete(hasClusters, group) // so that the other sites of the group are skipped

@@ -364,14 +364,14 @@ func (o *Overview) recordLag(group string, revision uint64) time.Duration {
 		demand = g.GetDemand()
 	}
 
-	read := 0
+	numRead := 0
 	for rec := range snap.Since(revision) { // in the order of revisions
-		read++
+		numRead++
 		publishedAt := rec.GetPublishedAt()
 		if !publishedAt.IsValid() {
 			continue
 		}
-		if read > maxLagRecords || catalog.MatchScope(demand, rec.GetRepository()) {
+		if numRead > maxLagRecords || catalog.MatchScope(demand, rec.GetRepository()) {
 			return max(0, o.Env.Since(publishedAt.AsTime()))
 		}
 	}

@@ -54,15 +54,15 @@ func (o *Overview) Versions() *Versions { return &Versions{snap: o.Node.Catalog(
 // Of returns the version tag of the image with the given digest in a ref's repository. It returns "" if no tag
 // is more precise than the ref's own tag.
 func (v *Versions) Of(ref catalog.Ref, digest string) string {
-	own := precision(ref.Tag)
-	if digest == "" || own >= fullVersion {
+	ownPrecision := precision(ref.Tag)
+	if digest == "" || ownPrecision >= fullVersion {
 		return ""
 	}
 
 	if v.repository != ref.Repository {
 		v.loadRepository(ref.Repository)
 	}
-	if version := v.byDigest[digest]; precision(version) > own {
+	if version := v.byDigest[digest]; precision(version) > ownPrecision {
 		return version
 	}
 	return ""

@@ -21,7 +21,7 @@ func (pl *Planner) missingBytes(
 	snap *catalog.Snapshot, view tree.HealthView, health *treev1.SiteHealth, item *catalogv1.RolloutItem,
 	content itemContent,
 ) int64 {
-	if !pl.Overview.InScope(health.GetGroup(), item.GetRepository()) {
+	if !pl.Overview.Subscribes(health.GetGroup(), item.GetRepository()) {
 		return 0 // the site's group does not subscribe to the repository
 	}
 

@@ -215,7 +215,7 @@ func (o *outcome) isSubscribed(group string, h holder) bool {
 func (o *outcome) suggestFix(image manifests.Image, holders []holder, group string) string {
 	isOffered := slices.ContainsFunc(holders, func(h holder) bool { return h.isAt(group) })
 	switch {
-	case isOffered || !o.planner.Overview.InScope(group, image.Name):
+	case isOffered || !o.planner.Overview.Subscribes(group, image.Name):
 		return "extend the subscription of " + group
 	case o.hasRepository(image.Name):
 		return "name the released image of " + image.Name + " by its digest"

@@ -111,7 +111,7 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 			// is the number of bytes that may count against the quota.
 			isFromOtherRepository := item.GetRepository() != item.GetSourceRepository()
 			isServed := site.Shows[i] == item.GetTarget().GetDigest()
-			if isFromOtherRepository && !isServed && pl.Overview.InScope(health.GetGroup(), item.GetRepository()) {
+			if isFromOtherRepository && !isServed && pl.Overview.Subscribes(health.GetGroup(), item.GetRepository()) {
 				need.Counted = contents[i].bytes
 			}
 			site.BytesMissing += need.GetBytes()

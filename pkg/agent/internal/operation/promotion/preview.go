@@ -148,7 +148,7 @@ func (pl *Planner) currentImages(r *catalogv1.Rollout, item *catalogv1.RolloutIt
 	change := &adminv1.VersionChange{Ref: ref.String()}
 	found := map[servedImage]*adminv1.VersionChange_Now{}
 	for _, g := range r.GetGroups() { // in the order of the waves
-		if !pl.Overview.InScope(g.GetGroup(), ref.Repository) {
+		if !pl.Overview.Subscribes(g.GetGroup(), ref.Repository) {
 			continue
 		}
 

@@ -23,7 +23,7 @@ func (pl *Planner) describeShadowedTags(
 	var refs []string
 	for i, item := range r.GetItems() {
 		isShadowed := rollout.OnlyWatches(takeovers, health, item.GetRepository()) &&
-			pl.Overview.InScope(health.GetGroup(), item.GetRepository())
+			pl.Overview.Subscribes(health.GetGroup(), item.GetRepository())
 		if isShadowed && served[i] != item.GetTarget().GetDigest() {
 			refs = append(refs, item.GetRepository()+":"+item.GetTag())
 		}
@@ -54,7 +54,7 @@ func (pl *Planner) isAllInShadowMode(r *catalogv1.Rollout) bool {
 		}
 
 		for _, item := range r.GetItems() {
-			if !pl.Overview.InScope(h.GetGroup(), item.GetRepository()) {
+			if !pl.Overview.Subscribes(h.GetGroup(), item.GetRepository()) {
 				continue
 			}
 			if !rollout.OnlyWatches(takeovers, h, item.GetRepository()) {

@@ -169,7 +169,7 @@ func (s *Service) needsBelow(group string) (needs []need, _ error) {
 
 	groups := s.Node.Subtree(group)
 	subscribed := func(repo string) bool {
-		return slices.ContainsFunc(groups, func(g *catalogv1.Group) bool { return s.InScope(g.GetPath(), repo) })
+		return slices.ContainsFunc(groups, func(g *catalogv1.Group) bool { return s.Subscribes(g.GetPath(), repo) })
 	}
 
 	for batch := range batches(snap, subscribed) {
