@@ -22,7 +22,7 @@ func (a *Agent) applyInitialAccess(ctx context.Context) {
 			return
 		}
 
-		// Founded means that the catalog has an epoch, and IsRoot that this member is the leader.
+		// Only the leader (IsRoot) of headquarters, where the catalog was founded, may set the table.
 		canApply := snap.Founded() && snap.Level() >= feature.Access && a.Node.IsRoot()
 		if canApply {
 			change := &catalogv1.Change{

@@ -245,7 +245,7 @@ func (a *Agent) compareForBalancer(ctx context.Context) {
 
 		// The first answer must already take into account whether the registry accepts pushes.
 		a.probeReadOnlyMode(ctx)
-		// One failed upload does not count as a refusal yet, so the probe runs as often as that takes.
+		// The registry counts as read-only only after several test uploads in a row have failed.
 		for range requiredUploadFailures {
 			uploads.run(ctx)
 		}
