@@ -282,7 +282,7 @@ func (a *Agent) OtherHistory(g *treev1.GroupHealth) bool { return a.member.Other
 
 // Deprecated: PastFreezes is internal to the agent.
 func (a *Agent) PastFreezes(rec *catalogv1.Record, ours string) (before string, back bool) {
-	return a.desired.PastFreezes(rec, ours)
+	return a.desired.RollbackDespiteFreezes(rec, ours)
 }
 
 // Deprecated: Project is internal to the agent.

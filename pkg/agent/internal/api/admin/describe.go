@@ -236,7 +236,7 @@ func (s *StatusHandlers) describeActivity(ctx context.Context, resp *adminv1.Des
 		})
 	}
 
-	top := s.gatherTop(ctx, actor, topScope{group, site})
+	top := s.gatherTop(ctx, actor, topFilter{group, site})
 	for _, absent := range top.GetAbsent() {
 		isThisSite := absent.GetSite() == site && site != ""
 		if isThisSite || grouppath.Within(group, absent.GetGroup()) {

@@ -45,7 +45,7 @@ func (s *StatusHandlers) Top(ctx context.Context, req *adminv1.TopRequest) (*adm
 
 	resp, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Top,
 		func(ctx context.Context) (*adminv1.TopResponse, error) {
-			return s.gatherTop(ctx, actor, topScope{}), nil
+			return s.gatherTop(ctx, actor, topFilter{}), nil
 		})
 	if route.IsNoLeader(err) {
 		resp = s.ownTransfers()
@@ -117,13 +117,13 @@ func limitTop(resp *adminv1.TopResponse, limit int) {
 	}
 }
 
-// topScope selects the transfers to collect: those of one site in a group, those of a group, or all if both
+// topFilter selects the transfers to collect: those of one site in a group, those of a group, or all if both
 // fields are empty. Only the agents on the route to the scope are asked, so that a silent agent elsewhere does
 // not delay the answer.
-type topScope struct{ group, site string }
+type topFilter struct{ group, site string }
 
 // includesMember reports whether site, which is a member of this agent's group ownGroup, must be asked.
-func (p topScope) includesMember(ownGroup, site string) bool {
+func (p topFilter) includesMember(ownGroup, site string) bool {
 	if p.group == "" {
 		return true
 	}
@@ -132,22 +132,22 @@ func (p topScope) includesMember(ownGroup, site string) bool {
 }
 
 // includesGroup reports whether a group below must be asked.
-func (p topScope) includesGroup(group string) bool {
+func (p topFilter) includesGroup(group string) bool {
 	return p.group == "" || grouppath.Within(p.group, group)
 }
 
 // gatherTop collects the transfers of this site and of all agents on the route to a scope. The result also
 // lists the agents that did not answer.
-func (s *StatusHandlers) gatherTop(ctx context.Context, actor string, scope topScope) *adminv1.TopResponse {
+func (s *StatusHandlers) gatherTop(ctx context.Context, actor string, filter topFilter) *adminv1.TopResponse {
 	resp := s.ownTransfers()
 	ctx, cancel := route.WithTierTimeout(ctx, topTimeout)
 	defer cancel()
 
 	callerRegion := guard.RegionOf(ctx)
-	asksGroup := func(group string) bool { return scope.includesGroup(group) && callerRegion.IsOnRoute(group) }
+	asksGroup := func(group string) bool { return filter.includesGroup(group) && callerRegion.IsOnRoute(group) }
 	asksMember := func(h *treev1.SiteHealth) bool {
 		// A witness has no registry, and therefore no transfers.
-		return h.GetRegistryType() != "none" && scope.includesMember(s.Config.Group, h.GetSite())
+		return h.GetRegistryType() != "none" && filter.includesMember(s.Config.Group, h.GetSite())
 	}
 	ask := func(ctx context.Context, c adminv1.AdminServiceClient, group string) (*adminv1.TopResponse, error) {
 		// A member answers only for itself. A child group also answers for the groups below it.

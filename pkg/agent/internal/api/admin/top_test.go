@@ -58,17 +58,17 @@ func TestTop_Transfer(t *testing.T) {
 // elsewhere delays nothing.
 func TestTop_Place(t *testing.T) {
 	for _, c := range []struct {
-		about  topScope
+		about  topFilter
 		member bool // the request goes to gd-b of hq/gd
 		child  bool // the request goes to hq/gd/sz
 	}{
-		{topScope{}, true, true},
-		{topScope{group: "hq/gd", site: ""}, true, false},
-		{topScope{group: "hq/gd", site: "gd-b"}, true, false},
-		{topScope{group: "hq/gd", site: "gd-a"}, false, false},
-		{topScope{group: "hq/gd/sz", site: "sz-a"}, false, true},
-		{topScope{group: "hq/gd/sz/ft", site: ""}, false, true},
-		{topScope{group: "hq/gd/szx", site: "szx-a"}, false, false},
+		{topFilter{}, true, true},
+		{topFilter{group: "hq/gd", site: ""}, true, false},
+		{topFilter{group: "hq/gd", site: "gd-b"}, true, false},
+		{topFilter{group: "hq/gd", site: "gd-a"}, false, false},
+		{topFilter{group: "hq/gd/sz", site: "sz-a"}, false, true},
+		{topFilter{group: "hq/gd/sz/ft", site: ""}, false, true},
+		{topFilter{group: "hq/gd/szx", site: "szx-a"}, false, false},
 	} {
 		if f, ch := c.about.includesMember("hq/gd", "gd-b"), c.about.includesGroup("hq/gd/sz"); f != c.member || ch != c.child {
 			t.Errorf("%v: %v, %v", c.about, f, ch)

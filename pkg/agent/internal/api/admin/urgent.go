@@ -19,10 +19,10 @@ func (s *PublishHandlers) makeUrgent(ctx context.Context, rec *catalogv1.Record)
 	}
 
 	ref := catalog.RefOf(rec)
-	raised, err := reconciler.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (*catalogv1.Record, error) {
+	urgentRecord, err := reconciler.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (*catalogv1.Record, error) {
 		return s.Publisher.MakeUrgent(ctx, s.Desired.Project(rec), actor)
 	})
-	return s.Desired.Project(raised), s.Explainer.CallerError(ctx, ref, err)
+	return s.Desired.Project(urgentRecord), s.Explainer.CallerError(ctx, ref, err)
 }
 
 // urgentNote returns a note that states until when a record is urgent, or "" if the record is not urgent.

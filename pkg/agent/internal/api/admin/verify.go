@@ -193,8 +193,8 @@ func (s *SiteHandlers) verifySite(ctx context.Context, req *adminv1.VerifyReques
 		send = withDifference(difference, send)
 	}
 
-	from, err := client.Verify(peers.OnBehalf(ctx, actor), req)
-	return route.Relay(from, err, send)
+	siteStream, err := client.Verify(peers.OnBehalf(ctx, actor), req)
+	return route.Relay(siteStream, err, send)
 }
 
 // compareViews returns how the catalog of a site differs from the records that this catalog has for the site's
@@ -216,7 +216,7 @@ func (s *SiteHandlers) compareViews(
 
 		// A site in a group below has only the records that its group subscribes to.
 		snap := s.Node.Catalog()
-		scope := audit.WholeCatalog()
+		repositories := audit.WholeCatalog()
 		if group := siteView.GetGroup(); group != s.Config.Group {
 			g, ok := snap.Group(group)
 			if !ok {
@@ -225,10 +225,10 @@ func (s *SiteHandlers) compareViews(
 					Reason: fmt.Sprintf("group %s is not known here", group),
 				}, nil
 			}
-			scope = g.GetDemand()
+			repositories = g.GetDemand()
 		}
 
-		ownDigest := audit.ViewDigest(snap, siteView.GetGroup(), scope, siteView.GetPartial(), req.GetWithin())
+		ownDigest := audit.ViewDigest(snap, siteView.GetGroup(), repositories, siteView.GetPartial(), req.GetWithin())
 		if ownDigest == siteView.GetView() {
 			return nil, nil
 		}

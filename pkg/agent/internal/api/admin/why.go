@@ -75,7 +75,7 @@ func (s *StatusHandlers) Why(ctx context.Context, req *adminv1.WhyRequest) (*adm
 func (s *StatusHandlers) WhyWithoutLeader(
 	ctx context.Context, ref catalog.Ref, site, noLeaderReason string,
 ) (*adminv1.WhyResponse, error) {
-	record, desired := s.Desired.Record(ref)
+	record, projected := s.Desired.Record(ref)
 	resp := &adminv1.WhyResponse{
 		Ref:  ref.String(),
 		Site: site,
@@ -88,7 +88,7 @@ func (s *StatusHandlers) WhyWithoutLeader(
 	if site == s.Config.Site {
 		resp.Notes = append(resp.Notes, noLeaderReason+": nothing is known of the groups above; "+fix.GetText())
 		if s.Node.Replayed() {
-			s.Diagnosis.Explain(resp, record, desired)
+			s.Diagnosis.Explain(resp, record, projected)
 			return resp, nil
 		}
 
@@ -96,7 +96,7 @@ func (s *StatusHandlers) WhyWithoutLeader(
 			sentence.New("log-unconfirmed", "the agent has just started, and a root must confirm its log first"), fix)
 		resp.Hops[0].State = string(states.Unknown)
 		resp.Hops[0].Trouble = starting
-		s.Diagnosis.Explain(resp, record, desired)
+		s.Diagnosis.Explain(resp, record, projected)
 		diagnose.SetAnswer(resp, sentence.New("answer-unknown-wanted", "it is not known whether %s should be at %s: %s",
 			ref, site, causes.Summary(starting)), starting)
 		return resp, nil
@@ -310,13 +310,13 @@ func (s *StatusHandlers) fillUnknown(
 
 // withSiteHop appends the hop of the site to the hops of the groups. If the last group's hop describes the
 // same site, or no site, the site's hop replaces it instead.
-func withSiteHop(hops []*adminv1.WhyHop, site *adminv1.WhyHop) []*adminv1.WhyHop {
+func withSiteHop(hops []*adminv1.WhyHop, siteHop *adminv1.WhyHop) []*adminv1.WhyHop {
 	last := len(hops) - 1
-	if hops[last].GetSite() == site.GetSite() || hops[last].GetSite() == "" {
-		hops[last] = site
+	if hops[last].GetSite() == siteHop.GetSite() || hops[last].GetSite() == "" {
+		hops[last] = siteHop
 		return hops
 	}
-	return append(hops, site)
+	return append(hops, siteHop)
 }
 
 // askMember asks a member of this group for its own hop.

@@ -188,11 +188,11 @@ func (x *Explainer) markConnectedSources(err error) error {
 
 // HarborSetup returns the command line of "fanoutctl harbor setup", which gives the agent what it lacks in Harbor.
 // The command also updates the agent's configuration if write is true, or if the configuration is incomplete.
-func (x *Explainer) HarborSetup(write bool) string {
+func (x *Explainer) HarborSetup(updateConfig bool) string {
 	cfg := x.Config
 	lacksAccount := cfg.Registry.Username == ""
 	lacksWebhook := cfg.Headquarters() && cfg.Webhook.URL == ""
-	return harbor.SetupCommand(cfg.Registry.URL, x.ConfigFile, write || lacksAccount || lacksWebhook)
+	return harbor.SetupCommand(cfg.Registry.URL, x.ConfigFile, updateConfig || lacksAccount || lacksWebhook)
 }
 
 // FixFor returns the current fix for a ref that is not delivered because of the named cause. The cause must be

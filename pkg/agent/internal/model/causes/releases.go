@@ -22,12 +22,12 @@ func Staged(why *sentence.Sentence) *sentence.Sentence {
 
 // Held explains why a group does not serve the newest release of a record yet. raw is the record as the
 // catalog stores it, and must have at least one release.
-func Held(raw *catalogv1.Record) *treev1.Trouble {
-	if recovery.IsUndecided(raw) {
+func Held(record *catalogv1.Record) *treev1.Trouble {
+	if recovery.IsUndecided(record) {
 		return New(cause.NewerThanBackup, undecidedTag, fixUndecided)
 	}
 
-	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()
+	id := record.GetReleases()[len(record.GetReleases())-1].GetRollout()
 	if id == "" {
 		return New(cause.HeldForPromotion,
 			Staged(sentence.New("held-or-rolled-back", "it has not been promoted yet, or it was rolled back")),

@@ -16,23 +16,23 @@ func (v *View) Frozen(rec *catalogv1.Record) (*catalogv1.Freeze, time.Time) {
 	return catalog.FrozenBy(v.Catalog().Freezes(now), rec, now)
 }
 
-// PastFreezes reports whether a frozen tag must be rolled back despite its freezes. That is the case if a person
+// RollbackDespiteFreezes reports whether a frozen tag must be rolled back despite its freezes. That is the case if a person
 // has exempted a rollback from every freeze that applies to the tag. observed is the digest that the tag has now.
 //
 // If back is true, before is the digest to which the tag returns, or "" if the tag is removed. If back is false,
 // the tag stays as it is.
-func (v *View) PastFreezes(rec *catalogv1.Record, observed string) (before string, back bool) {
+func (v *View) RollbackDespiteFreezes(rec *catalogv1.Record, observed string) (before string, back bool) {
 	now := v.Env.Now()
 	freezes := slices.DeleteFunc(v.Catalog().Freezes(now), func(f *catalogv1.Freeze) bool {
 		by, _ := catalog.FrozenBy([]*catalogv1.Freeze{f}, rec, now)
 		return by == nil
 	})
-	return pastFreezes(freezes, catalog.RefOf(rec), v.config.Group, observed)
+	return rollbackDespiteFreezes(freezes, catalog.RefOf(rec), v.config.Group, observed)
 }
 
-// pastFreezes implements View.PastFreezes for the freezes that apply to the ref. The image from before a rollout
+// rollbackDespiteFreezes implements View.RollbackDespiteFreezes for the freezes that apply to the ref. The image from before a rollout
 // may itself have been rolled back, so it follows one rollback after another until it reaches an image that stays.
-func pastFreezes(freezes []*catalogv1.Freeze, ref catalog.Ref, group, observed string) (before string, back bool) {
+func rollbackDespiteFreezes(freezes []*catalogv1.Freeze, ref catalog.Ref, group, observed string) (before string, back bool) {
 	seen := []string{observed}
 	for {
 		// Go one step back, but only if all freezes allow it and name the same image.

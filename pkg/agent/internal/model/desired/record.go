@@ -127,7 +127,7 @@ func ChangedBy(rec *catalogv1.Record) string { return catalog.RolloutOfPublisher
 // WithdrawnBy returns the ID of the newest rollout that has withdrawn the image observed from a group: its release
 // has that image, but no longer lists the group. It returns "" if there is no such rollout.
 func WithdrawnBy(record *catalogv1.Record, group, observed string) string {
-	for _, r := range slices.Backward(releasesAboveGroup(record, group)) {
+	for _, r := range slices.Backward(releasesNewerThanApplied(record, group)) {
 		hasObservedImage := observed != "" && r.GetTarget().GetDigest() == observed
 		if r.GetRollout() != "" && hasObservedImage && !slices.Contains(r.GetGroups(), group) {
 			return r.GetRollout()
@@ -154,10 +154,10 @@ func TakenOver(rec *catalogv1.Record, rollout, group string) bool {
 	return false
 }
 
-// releasesAboveGroup returns the releases that are newer than the one that applies to a group, or all releases
+// releasesNewerThanApplied returns the releases that are newer than the one that applies to a group, or all releases
 // if none applies. Only these can have been withdrawn from the group. Older releases were replaced, for
 // example by a push.
-func releasesAboveGroup(record *catalogv1.Record, group string) []*catalogv1.Release {
+func releasesNewerThanApplied(record *catalogv1.Record, group string) []*catalogv1.Release {
 	for i, r := range slices.Backward(record.GetReleases()) {
 		if slices.Contains(r.GetGroups(), group) {
 			return record.GetReleases()[i+1:]
@@ -169,7 +169,7 @@ func releasesAboveGroup(record *catalogv1.Record, group string) []*catalogv1.Rel
 // IsWithdrawn reports whether a record has a release of the given rollout that does not list a group, and that
 // no newer release for the group has replaced.
 func IsWithdrawn(rec *catalogv1.Record, rollout, group string) bool {
-	return slices.ContainsFunc(releasesAboveGroup(rec, group), func(r *catalogv1.Release) bool {
+	return slices.ContainsFunc(releasesNewerThanApplied(rec, group), func(r *catalogv1.Release) bool {
 		return r.GetRollout() == rollout && r.GetTarget() != nil && !slices.Contains(r.GetGroups(), group)
 	})
 }

@@ -65,7 +65,7 @@ func (v *View) HoldsSubscription(snap *catalog.Snapshot) bool { return v.checkLo
 //
 // It may reuse a recent result for an earlier snapshot. If strict is true, it does so only if that result was a
 // loss, so that only a check of snap itself can let the change pass.
-func (v *View) checkLoss(snap *catalog.Snapshot, strict bool) *Loss {
+func (v *View) checkLoss(snap *catalog.Snapshot, confirmNoLoss bool) *Loss {
 	wanted := v.wantedSettings(snap)
 	active := snap.Settings().GetSubscribe()
 	next := wanted.GetSubscribe()
@@ -93,7 +93,7 @@ func (v *View) checkLoss(snap *catalog.Snapshot, strict bool) *Loss {
 		last.snap.Settings() == snap.Settings() &&
 		last.snap.GroupConfigs() == snap.GroupConfigs()
 	isFresh := hasSameSettings && time.Since(last.checkedAt) < lossCheckInterval
-	needsConfirmation := strict && last.loss == nil
+	needsConfirmation := confirmNoLoss && last.loss == nil
 	if !isFresh || needsConfirmation {
 		last.snap = snap
 		last.checkedAt = time.Now()
@@ -206,17 +206,17 @@ func (c keepChange) removes(ref catalog.Ref) bool { return c.before.Has(ref) && 
 
 // WouldRemove yields the records of the tags that the group serves now, but would not serve with its wanted
 // subscription. The records are sorted by ref, and start after the ref last.
-func (v *View) WouldRemove(snap *catalog.Snapshot, last catalog.Ref) iter.Seq[*catalogv1.Record] {
+func (v *View) WouldRemove(snap *catalog.Snapshot, startAfter catalog.Ref) iter.Seq[*catalogv1.Record] {
 	return func(yield func(*catalogv1.Record) bool) {
 		change := v.wantedKeepChange(snap)
 		for repo := range snap.Repositories("**") {
-			if repo < last.Repository {
+			if repo < startAfter.Repository {
 				continue
 			}
 
 			for record := range snap.Repository(repo) {
 				ref := catalog.RefOf(record)
-				if ref.Compare(last) <= 0 {
+				if ref.Compare(startAfter) <= 0 {
 					continue
 				}
 				isServed := !catalog.Tombstone(record) && catalog.ShownBy(record, v.config.Group) != ""

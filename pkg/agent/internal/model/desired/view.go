@@ -195,8 +195,8 @@ func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64
 	// Look at the tags that count against the limit. Count the tags that may have been moved or deleted since
 	// the revision, and collect the others.
 	selects := tagfilter.For(rule.GetTags(), repo)
-	changed := 0
-	var current []*catalogv1.Record
+	changedTags := 0
+	var servedRecords []*catalogv1.Record
 	for rec := range snap.Repository(repo) {
 		if !catalog.IsRelease(rec.GetTag()) {
 			continue
@@ -210,30 +210,30 @@ func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64
 		mayHaveMoved := isGone || hadOtherImages
 		switch {
 		case rec.GetRevision() > revision && mayHaveMoved:
-			changed++
+			changedTags++
 		case !isGone && catalog.ShownBy(rec, group) != "":
-			current = append(current, rec)
+			servedRecords = append(servedRecords, rec)
 		}
 	}
 
 	// Without a rule, the limit counts tags instead of images. The record was then certainly kept only if no
 	// tag has changed.
 	if rule == nil {
-		return changed == 0
+		return changedTags == 0
 	}
 
 	// Go from the newest tag to the oldest, and count the images that are newer than the record's image. The
 	// record was kept if these images and the changed tags together stay below the limit.
-	slices.SortFunc(current, catalog.CompareAge)
-	newer := map[string]bool{}
-	for _, rec := range current {
+	slices.SortFunc(servedRecords, catalog.CompareAge)
+	newerImages := map[string]bool{}
+	for _, rec := range servedRecords {
 		if digest := catalog.ShownBy(rec, group); digest != image {
-			newer[digest] = true
+			newerImages[digest] = true
 		} else if rec.GetRevision() <= revision {
-			return len(newer)+changed < int(limit)
+			return len(newerImages)+changedTags < int(limit)
 		}
 	}
-	return changed == 0
+	return changedTags == 0
 }
 
 // keepSettingsOf returns the value of subscribe.keep and the keep rule of a group, according to this site's

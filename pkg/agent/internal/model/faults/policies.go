@@ -78,15 +78,15 @@ func (ps *Policies) findHidden(index int, patterns []string, earlier *pattern.Li
 	allHidden := true
 	for _, text := range patterns {
 		for _, alternative := range pattern.Alternatives(text) {
-			owners := earlier.Hiders(alternative)
-			allHidden = allHidden && owners != nil
-			if owners != nil {
+			hidingPolicies := earlier.Hiders(alternative)
+			allHidden = allHidden && hidingPolicies != nil
+			if hidingPolicies != nil {
 				hidden = append(hidden, alternative)
-				hiddenBy = append(hiddenBy, owners...)
+				hiddenBy = append(hiddenBy, hidingPolicies...)
 			}
-			if slices.ContainsFunc(owners, isLessStrict) {
+			if slices.ContainsFunc(hidingPolicies, isLessStrict) {
 				weakened = append(weakened, alternative)
-				weakenedBy = append(weakenedBy, owners...)
+				weakenedBy = append(weakenedBy, hidingPolicies...)
 			}
 		}
 	}
@@ -106,9 +106,9 @@ func (ps *Policies) findHidden(index int, patterns []string, earlier *pattern.Li
 	for _, j := range slices.Compact(hiddenBy) {
 		names = append(names, ps.list[j].GetName())
 	}
-	hiders := "policy " + names[0] + " comes first and matches"
+	hidersText := "policy " + names[0] + " comes first and matches"
 	if len(names) > 1 {
-		hiders = "policies " + listFirstNames(names) + " come first and match"
+		hidersText = "policies " + listFirstNames(names) + " come first and match"
 	}
 
 	ps.faults = append(ps.faults, policyFault{
@@ -117,7 +117,7 @@ func (ps *Policies) findHidden(index int, patterns []string, earlier *pattern.Li
 		hidden:           true,
 		text: fmt.Sprintf(
 			"policy %s never applies to %s, because %s all these repositories; put all policies into one file, with %[1]s "+
-				"before %[4]s, and run fanoutctl apply -f FILE", policy.GetName(), listFirstNames(hidden), hiders, names[0]),
+				"before %[4]s, and run fanoutctl apply -f FILE", policy.GetName(), listFirstNames(hidden), hidersText, names[0]),
 	})
 }
 
@@ -217,16 +217,16 @@ func (ps *Policies) blockingFault(repository string, restrictsMore func(p, other
 		}
 
 		var applied *catalogv1.Policy
-		first := slices.IndexFunc(ps.list, func(p *catalogv1.Policy) bool {
+		appliedIndex := slices.IndexFunc(ps.list, func(p *catalogv1.Policy) bool {
 			return catalog.MatchPatterns(p.GetRepositories(), nil, repository)
 		})
-		if first >= 0 {
-			applied = ps.list[first]
+		if appliedIndex >= 0 {
+			applied = ps.list[appliedIndex]
 		}
 
 		// A policy before the one with the invalid pattern is an intended exception. It would still apply after
 		// the pattern is corrected.
-		isException := !f.hidden && first >= 0 && first < f.policyIndex
+		isException := !f.hidden && appliedIndex >= 0 && appliedIndex < f.policyIndex
 		if !isException && restrictsMore(ps.list[f.policyIndex], applied) {
 			return f.text
 		}

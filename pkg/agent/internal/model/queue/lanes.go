@@ -176,8 +176,8 @@ func (ls *lanes) takeFrom(l lane) (entry, bool) {
 	return entry{}, false
 }
 
-// leave frees the worker of an active key.
-func (ls *lanes) leave(e entry) {
+// freeWorker frees the worker of an active key.
+func (ls *lanes) freeWorker(e entry) {
 	ls.addActive(e, -1)
 	ls.readmit(e.lane.pool(), e.key.Repository)
 	if e.lane.pool() == sweptLane {

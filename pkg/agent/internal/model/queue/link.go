@@ -25,8 +25,8 @@ const (
 type linkProbes struct {
 	// alarm starts the next probe, or ends the running probe.
 	alarm alarm
-	// probe is the key that is being tried. It is the zero key if no probe is running.
-	probe Key
+	// runningKey is the key that is being tried. It is the zero key if no probe is running.
+	runningKey Key
 	// pause is the current time between two probes.
 	pause time.Duration
 	// lastReset is when all keys that waited for the link were last woken.
@@ -42,8 +42,8 @@ func (p *linkProbes) reset() {
 // they may succeed now. Otherwise it schedules the next probe, if the key waits for the link. The caller holds
 // q.mu.
 func (q *Queue) planProbe(e entry, result Result) {
-	probes := &q.link
-	isProbe := probes.probe == e.key
+	probes := &q.probes
+	isProbe := probes.runningKey == e.key
 	probePassed := isProbe && result.Wait&(Link|Permit) == 0
 	hasNewImport := result.Imported.After(probes.lastReset)
 	if hasNewImport || probePassed {
@@ -62,9 +62,9 @@ func (q *Queue) planProbe(e entry, result Result) {
 		pause = min(pause, max(time.Until(result.Reopens), minReopenDelay))
 	}
 
-	advancesNextProbe := probes.probe == (Key{}) && pause < time.Until(probes.alarm.due)
+	advancesNextProbe := probes.runningKey == (Key{}) && pause < time.Until(probes.alarm.due)
 	if isProbe || probes.alarm.timer == nil || advancesNextProbe {
-		probes.probe = Key{}
+		probes.runningKey = Key{}
 		probes.alarm.set(&q.mu, pause, q.probeLink)
 	}
 }
@@ -79,13 +79,13 @@ func (q *Queue) probeLink() {
 		}
 	}
 
-	p := &q.link
-	if next == nil || p.probe != (Key{}) {
+	p := &q.probes
+	if next == nil || p.runningKey != (Key{}) {
 		q.wakeAll(Link, nil)
 		return
 	}
 
-	p.probe = next.key
+	p.runningKey = next.key
 	p.pause = min(2*max(p.pause, minProbePause), maxProbePause)
 	p.alarm.set(&q.mu, maxProbePause, q.probeLink)
 	q.addLocked(next.key, Prompted)
@@ -95,5 +95,5 @@ func (q *Queue) probeLink() {
 func (q *Queue) LinkProbe() Key {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.link.probe
+	return q.probes.runningKey
 }

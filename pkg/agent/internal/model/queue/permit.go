@@ -55,7 +55,7 @@ func (q *Queue) Acquire(k Key, rank transfer.Rank) bool {
 	isFree := q.lanes.hasRoom(wanted) && q.lanes.hasRoomFor(wanted, k.Repository)
 	e.wantedLane = wanted
 	if isFree {
-		q.lanes.leave(e)
+		q.lanes.freeWorker(e)
 		e.lane = wanted
 		q.lanes.addActive(e, 1)
 		q.signal()

@@ -61,10 +61,10 @@ type Queue struct {
 	unranked map[Key]bool  // the prompted keys whose priority is not known yet
 	failures map[Key]int   // the number of failed attempts in a row
 
-	waits    map[Key]*waiter           // the keys that wait for an event
-	waiters  map[Event]map[Key]*waiter // the same waits, indexed by each single event
-	link     linkProbes
-	registry slowStart
+	waits     map[Key]*waiter           // the keys that wait for an event
+	waiters   map[Event]map[Key]*waiter // the same waits, indexed by each single event
+	probes    linkProbes
+	slowStart slowStart
 
 	// wake signals to next that a key may be ready.
 	wake chan struct{}
@@ -312,7 +312,7 @@ func (q *Queue) release(k Key) entry {
 	e, active := q.active[k]
 	delete(q.active, k)
 	if active {
-		q.lanes.leave(e)
+		q.lanes.freeWorker(e)
 	}
 
 	if q.released != nil {
@@ -328,8 +328,8 @@ func (q *Queue) Stop() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.stopped = true
-	q.link.alarm.stop()
-	q.registry.alarm.stop()
+	q.probes.alarm.stop()
+	q.slowStart.alarm.stop()
 	for k := range q.waits {
 		q.endWait(k)
 	}

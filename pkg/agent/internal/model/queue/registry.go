@@ -28,7 +28,7 @@ type slowStart struct {
 // any other result it lets the next key run. It never extends a pause, because keys with their own backoff
 // could then make the pause endless. The caller holds q.mu.
 func (q *Queue) updateSlowStart(k Key, result Result) {
-	s := &q.registry
+	s := &q.slowStart
 	switch {
 	case result.Wait&Registry != 0:
 		if s.window > 0 || s.alarm.timer == nil {
@@ -46,7 +46,7 @@ func (q *Queue) updateSlowStart(k Key, result Result) {
 
 // widenWindow ends the pause, or doubles the window. The alarm calls it with q.mu held.
 func (q *Queue) widenWindow() {
-	s := &q.registry
+	s := &q.slowStart
 	if s.window == 0 {
 		s.pending = slices.SortedFunc(maps.Values(q.waiters[Registry]), byRank)
 		// The registry may always refuse some keys and accept the others. So after every second futile pause, the keys
@@ -66,7 +66,7 @@ func (q *Queue) widenWindow() {
 
 // fillWindow queues pending keys until the window is full. It skips keys whose wait has ended in the meantime.
 func (q *Queue) fillWindow() {
-	s := &q.registry
+	s := &q.slowStart
 	for len(s.pending) > 0 && len(s.running) < s.window {
 		if w := s.pending[0]; q.waits[w.key] == w {
 			s.running[w.key] = true

@@ -179,7 +179,7 @@ func (q *Queue) WakeKey(events Event, k Key) {
 // wakeAll implements WakeIf. match may be nil. The caller holds q.mu.
 func (q *Queue) wakeAll(events Event, match func(Key) bool) {
 	if events&Link != 0 {
-		q.link.reset()
+		q.probes.reset()
 	}
 
 	var waiters []*waiter

@@ -49,8 +49,8 @@ func (d *Doctor) checkAuthority(ctx context.Context) []Check {
 		return Check{State: CheckFail}
 	})
 
-	for i, s := range results {
-		switch s.State {
+	for i, result := range results {
+		switch result.State {
 		case CheckOK:
 			holders.holding = append(holders.holding, sites[i])
 		case CheckFail:

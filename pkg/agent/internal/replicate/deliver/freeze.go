@@ -144,7 +144,7 @@ func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (
 
 	// formerDigest is the image from before the rollout. It is empty if the tag did not exist then, and the
 	// move removes the tag.
-	formerDigest, goesBack := dr.Desired.PastFreezes(record, observed)
+	formerDigest, goesBack := dr.Desired.RollbackDespiteFreezes(record, observed)
 	wanted := dr.Desired.Project(record)
 	isKnownImage := formerDigest == "" || wanted.GetTarget().GetDigest() == formerDigest || slices.Contains(wanted.GetHistory(), formerDigest)
 	// An agent that has lost its data can't recognize its own tags, so it does not treat them as pushes.

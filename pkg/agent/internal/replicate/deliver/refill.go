@@ -115,7 +115,7 @@ func (dr *Deliverer) freezeAllows(wanted *catalogv1.Record, stored refs.Stored, 
 
 	// An existing tag may only follow a rollback.
 	if observed != "" {
-		before, back := dr.Desired.PastFreezes(wanted, observed)
+		before, back := dr.Desired.RollbackDespiteFreezes(wanted, observed)
 		return back && before == digest
 	}
 

@@ -117,7 +117,7 @@ func (t *Table) FrozenImage(record *catalogv1.Record, st Stored) (FrozenImage, e
 	}
 
 	// A person can let frozen groups follow a rollback. The tag then gets the image from before the rollout.
-	if before, goesBack := view.PastFreezes(record, digest); goesBack {
+	if before, goesBack := view.RollbackDespiteFreezes(record, digest); goesBack {
 		digest = before
 	}
 
