@@ -45,6 +45,15 @@ const (
 type episode = catalogv1.Episode
 
 // journal contains the episodes of one group during one term of its leader. It reads no clock and does no I/O.
+// The leader calls update with the current list of problems, and a problem passes through these stages:
+//
+//  1. Observed: the problem is in recent, and its episode has the number 0.
+//  2. Recorded: the problem has become notable. Its episode has a number, and is also in episodes.
+//  3. Ended: the problem has left the list. If it returns within maxPause, that is another occurrence in the
+//     same episode. Otherwise it is over, and is removed from recent.
+//
+// The subject of a problem is the site or the group that it is about. While a subject can't report, its
+// problems leave the list without being solved. The field visibility tracks that.
 type journal struct {
 	group      string
 	visibility visibility
@@ -58,7 +67,7 @@ type journal struct {
 	// lastNumber is the highest number that an episode has had.
 	lastNumber uint64
 
-	// prehistories contains the origin of each group, by the group's path. See isPrehistory.
+	// prehistories contains, by group, the special episode for the time before the group was first seen.
 	prehistories map[string]*episode
 	// recent contains the problems that exist or have ended recently, by problem ID.
 	recent map[string]*trackedProblem
@@ -106,11 +115,12 @@ func newJournal(group string, stored []*episode, now time.Time) *journal {
 	return j
 }
 
-// isPrehistory reports whether an episode is the origin of its group. An origin is an episode without a start. It
-// stands for all the time before the group was first seen, when nothing was recorded about it.
+// isPrehistory reports whether an episode is the prehistory of its group: the only episode without a start. It
+// is not about a problem, but stands for the time before the group was first seen, when nothing was recorded
+// about it.
 func isPrehistory(e *episode) bool { return e.GetStart() == nil }
 
-// notePrehistories adds an origin for each new group in the tree, and drops the origins of the groups that have
+// notePrehistories adds a prehistory for each new group in the tree, and drops those of the groups that have
 // left it.
 func (j *journal) notePrehistories(tree *adminv1.TreeResponse, now time.Time) {
 	inTree := make(map[string]bool, len(tree.Groups))
@@ -187,6 +197,8 @@ func (j *journal) update(tree *adminv1.TreeResponse, problems []problem.Problem,
 			delete(j.recent, id)
 		case !isRecorded:
 			tracked.episode = withEnd(tracked.episode, now)
+
+			// A recorded episode ends only if its subject can report. Otherwise it stays open.
 		case j.visibility.wouldBeListed(tracked.episode):
 			tracked.episode = withEnd(tracked.episode, now)
 			j.put(tracked.episode)
@@ -232,8 +244,8 @@ func (j *journal) newEpisode(p problem.Problem) *episode {
 // isOutage reports whether an episode is about a site or a group that is unreachable.
 func isOutage(e *episode) bool { return states.OfSite(e) == states.Unreachable }
 
-// echoesOutage reports whether a short problem is only an aftereffect of an outage. The first report of a
-// group that has just attached again may still state that the group has no parent.
+// echoesOutage reports whether a short problem is only an aftereffect of an outage. That is assumed if a group
+// below reports that it has no parent. Such a report can arrive only after the group has attached again.
 func (j *journal) echoesOutage(e *episode) bool {
 	return e.GetCause() == cause.NoParent && e.GetGroup() != j.group
 }
@@ -254,8 +266,9 @@ func (j *journal) startOf(p problem.Problem, e *episode, now time.Time) time.Tim
 	return later(start, s.hiddenAt)
 }
 
-// observe notes that the problem of the new episode e exists now. It merges e with the problem's earlier
-// episode, if that is not over. start is used if the problem is new or has returned.
+// observe notes that a problem exists now. e is a fresh result of newEpisode for it. observe merges the
+// problem's earlier episode into e, if that episode is not over. start is used if the problem is new or has
+// returned.
 //
 // It reports whether this call has recorded the beginning of an occurrence.
 func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
@@ -309,6 +322,8 @@ func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 		return false
 	}
 
+	// Record the occurrence. An episode without a number must first be notable, and the journal must have room
+	// for it.
 	tracked.episode = e
 	isNotable := tracked.observedFor >= notableAfter || e.GetCount() >= notableCount
 	if e.GetNumber() == 0 {

@@ -12,8 +12,11 @@ import (
 )
 
 // People are notified of a problem when it has lasted for some time, and again when it has stayed away for
-// some time. In between, one of the problem's episodes is marked as notified. The mark is saved with the
-// episode, so the next leader repeats no notification, and reports the end.
+// some time. An episode is a period in which the problem existed, and counts how often it occurred in that
+// period.
+//
+// Between the two notifications, one of the problem's episodes is marked as notified. The mark is saved with
+// the episode, so the next leader repeats no notification, and reports the end.
 
 const (
 	// notifyAfter is how long a problem must last before people are notified. A restart or an upgrade takes

@@ -48,7 +48,11 @@ const (
 )
 
 // Recorder maintains the journal of episodes while this agent leads its group, and sends the notifications
-// about problems.
+// about problems. An episode is a period in which a problem existed.
+//
+// The leader updates the journal in memory, and saves the changes to the raft log in batches. If the group had
+// no leader for a while, the next leader records that period as a gap, in which problems may have gone
+// unnoticed.
 type Recorder struct {
 	Config   *config.Config
 	Env      *env.Env
@@ -80,6 +84,7 @@ func (r *Recorder) Run(ctx context.Context) {
 	r.leaderSeenAt = r.RanUntil
 	var term uint64
 	for {
+		// RootContext succeeds only at the leader. The context ends with the leadership.
 		if leaderCtx, ok := r.Node.RootContext(ctx); ok {
 			if currentTerm := r.Node.Term(); currentTerm != term {
 				term = currentTerm
@@ -155,8 +160,10 @@ func tryReceive(c <-chan struct{}) bool {
 // updateJournal compares the journal with the current problems, and sends the resulting notifications and
 // events. It returns the number of groups in the tree, or 0 if this agent is not the leader any more.
 func (r *Recorder) updateJournal(j *journal, now time.Time) int {
+	// The empty argument selects all groups.
 	fabricTree := r.Overview.Tree("")
-	// If this agent has just stopped leading, the tree may be the partial view of an ordinary member.
+	// If this agent has just stopped leading (IsRoot), the tree may be the partial view of an ordinary member.
+	// NoRoot is the reason why the group has no leader.
 	if !r.Node.IsRoot() || fabricTree.NoRoot != "" {
 		return 0
 	}
@@ -165,6 +172,7 @@ func (r *Recorder) updateJournal(j *journal, now time.Time) int {
 	r.sendNotifications(j, now)
 
 	// Old episodes are dropped only together with other changes, so that an idle group writes nothing.
+	// Believed is a time that stands still while the clock is in doubt, so a jump of the clock drops nothing.
 	if len(j.unsaved) > 0 {
 		j.trim(r.Env.Believed())
 		r.current.Store(new(j.all()))
@@ -240,7 +248,7 @@ func (r *Recorder) save(ctx context.Context, j *journal) {
 }
 
 // Since returns the episodes that still last, or that ended at or after the given time, ordered by their
-// start. The caller must not modify the episodes.
+// start. It goes back at most by the duration Kept. The caller must not modify the episodes.
 func (r *Recorder) Since(since time.Time) *adminv1.EpisodesResponse {
 	now := r.now()
 	since = later(since, now.Add(-Kept))
@@ -257,6 +265,7 @@ func (r *Recorder) Since(since time.Time) *adminv1.EpisodesResponse {
 	for _, e := range *episodes {
 		switch {
 		case isPrehistory(e):
+			// This special episode ends when the group was first seen.
 			out.GroupRecordedSince[e.GetGroup()] = e.GetEnd()
 		case e.GetEnd() == nil || !e.GetEnd().AsTime().Before(since):
 			out.Episodes = append(out.Episodes, e)

@@ -56,13 +56,14 @@ func (j *journal) all() (list []*episode) {
 }
 
 // trim drops the episodes that ended more than Kept ago. While the journal is still larger than trimBytes, it
-// drops the oldest episode of the group that has the most episodes.
+// drops the oldest ended episode of the group that has the most of them.
 func (j *journal) trim(now time.Time) {
 	byGroup := map[string][]*episode{}
 	for _, e := range j.all() {
 		switch {
 		case e.GetEnd() == nil || isPrehistory(e) || e.GetNotified():
-			// Never drop an episode that still lasts, an origin, or an episode whose end must still be reported.
+			// Never drop an episode that still lasts, that marks when a group was first seen, or whose end
+			// must still be reported.
 		case now.Sub(e.GetEnd().AsTime()) > Kept:
 			j.drop(e)
 		default:

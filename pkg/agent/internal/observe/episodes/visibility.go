@@ -39,11 +39,13 @@ type contact struct {
 	report *adminv1.TreeMember
 }
 
-// visibility tracks which groups and sites the leader can see.
+// visibility tracks which groups and sites the leader can see. The list of problems is reliable only for those
+// subjects, and can mislead in two ways:
 //
-// The list of problems is reliable only for those subjects. If a site can't report, its problems disappear
-// from the list without being solved. And it is listed as unreachable, although only a group above it may be
-// down.
+//   - It lists a site as unreachable, although only a group above the site is down. Such a site is "hidden".
+//     isCredible decides whether a listed problem is real.
+//   - It lacks the problems of a site that can't report, although they are not solved. wouldBeListed decides
+//     whether a problem that has left the list has ended.
 type visibility struct {
 	ownGroup  string    // the leader's group
 	updatedAt time.Time // the time of the last call of update
@@ -137,7 +139,8 @@ func mayOmit(member *adminv1.TreeMember, e *episode) bool {
 
 	switch {
 	case e.GetCause() == string(states.Behind):
-		// "Behind" is a state, and an error state replaces it.
+		// "Behind" is a state, and an error state replaces it. The list also leaves it out for a site whose
+		// group has a problem of its own, although the site's report still has it.
 		isSame := func(p problem.Problem) bool { return p.Cause == e.GetCause() }
 		hiddenByError := hasError && member.GetLag() > 0
 		hiddenByGroup := member != nil && slices.ContainsFunc(problem.OfSite(member, "", nil), isSame)
@@ -145,7 +148,8 @@ func mayOmit(member *adminv1.TreeMember, e *episode) bool {
 	case member.GetAllTroubles():
 		return false
 	case e.GetState() == "":
-		// The problem is not a state. A warning is a condition, unless it comes from a measurement.
+		// The episode is not about a state of the site. Such a problem can be hidden if it is a warning,
+		// because most warnings come from conditions.
 		return problem.KindOf(e.GetCause()).Severity == problem.Warning
 	case state == states.Syncing:
 		return e.GetCause() == cause.Drift || e.GetCause() == cause.NewerThanBackup

@@ -21,10 +21,13 @@ func (o *Overview) ProblemsIn(tree *adminv1.TreeResponse) []problem.Problem {
 }
 
 // Facts returns the input for problem.List. It contains the tree and, at a headquarters that has a leader,
-// also the rollouts, the conflicts and the held deletions.
+// also the rollouts, the conflicts and the held deletions. These are deletions in a registry of headquarters
+// that are held back, and so are not published.
 func (o *Overview) Facts(tree *adminv1.TreeResponse) problem.Facts {
 	facts := problem.Facts{Tree: tree}
 	snap := o.Node.Catalog()
+
+	// NoRoot is the reason why the group has no leader.
 	if !o.Config.Headquarters() || tree.GetNoRoot() != "" {
 		return facts
 	}

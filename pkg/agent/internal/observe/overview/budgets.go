@@ -32,6 +32,7 @@ func (o *Overview) addEstimates(groups []*adminv1.TreeGroup, reports []*treev1.G
 				continue
 			}
 
+			// The estimate is for content that is not urgent (false), so all budgets apply.
 			var route []status.Link
 			ownLink := status.Link{Bytes: m.GetBytesLeft(), Rate: m.GetRate()}
 			route, routeLimits = status.Route(limits, g.GetGroup(), false, ownLink, linkOf)
@@ -47,8 +48,9 @@ func (o *Overview) addEstimates(groups []*adminv1.TreeGroup, reports []*treev1.G
 	}
 }
 
-// Overdue is like Lag, but leaves out the time during which the schedule of a budget stopped the content on
-// its way to the site. The result is never less than the time for which the site has lacked a record.
+// Overdue returns for how long a site has been waiting for its oldest missing record or pending ref, as Lag
+// does. But it leaves out the time during which the schedule of a budget stopped the content on its way to the
+// site. The result is never less than the time for which the site has lacked a record.
 func (o *Overview) Overdue(h *treev1.SiteHealth) time.Duration {
 	lag := o.Lag(h)
 	now := o.Env.Now()
@@ -56,7 +58,7 @@ func (o *Overview) Overdue(h *treev1.SiteHealth) time.Duration {
 		return 0
 	}
 
-	// Assume that the content has to cross every link down to the site.
+	// Assume that the content is not urgent (false), and has to cross every link down to the site.
 	lacksContent := func(string) bool { return true }
 	route := budgets.NewLimits(o.Node.Catalog(), o.Config.Group, nil).To(h.GetGroup(), false, lacksContent)
 	stopped := route.Schedules().StoppedDuration(now.Add(-lag), now)

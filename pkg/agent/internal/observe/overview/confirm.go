@@ -14,8 +14,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
-// WhereNow is like Where, but first asks the sites what their registries serve now, unless the request asks
-// only for the last reports. For a request that watches the ref, the sites are asked less often.
+// WhereNow returns the state of a ref at each site, for "fanoutctl where". Unlike Where, it first asks the
+// sites what their registries serve now, unless the request asks only for the last reports (Reported). For a
+// request that watches the ref, the sites are asked less often.
 func (o *Overview) WhereNow(
 	ctx context.Context, req *adminv1.WhereRequest, ref catalog.Ref, rec *catalogv1.Record,
 ) *adminv1.WhereResponse {
@@ -37,18 +38,21 @@ func (o *Overview) WhereNow(
 		resp.Notes = nil // they are about groups that the caller may not view
 	}
 
+	// If a site is unreachable because a group above it is down, advise to fix that group.
 	outages := o.Outages()
 	for _, s := range resp.GetSites() {
 		s.Trouble = outages.Redirect(s.GetGroup(), s.GetTrouble())
 	}
 
+	// Add the images that the clusters run. That requires a leader: NoRoot is the reason why there is none.
 	if req.GetRunning() && !req.GetReported() && resp.GetNoRoot() == "" {
 		resp.Running = o.runningAt(ctx, resp.GetSites(), ref, rec, req.GetWatch())
 	}
 	return resp
 }
 
-// answers contains what sites have just answered about the refs in their registries.
+// answers contains what sites have just answered about the refs in their registries. Each answer is a receipt:
+// the site's statement of which image it serves for the ref.
 type answers map[refAtSite]*trust.Receipt
 
 // refAtSite identifies a ref at one site.
@@ -70,6 +74,7 @@ func (o *Overview) askSites(
 
 	var questions []question
 	for _, h := range view.Sites {
+		// A witness has the registry type "none".
 		if h.GetRegistryType() == "none" || IsSilent(h) || !isAsked(h.GetGroup()) {
 			continue
 		}

@@ -115,6 +115,8 @@ func (o *Overview) addLastSeen(
 	recordAtReport := cmp.Or(o.recordAt(report, ref), rec)
 	verdict := o.Fabric(view).TagAt(report, ref, recordAtReport)
 
+	// The verdict is the state that the tag had at the site, judged by the record that was current at its
+	// report.
 	switch {
 	case verdict.Pending != nil:
 		siteRef.LastDigest = verdict.Digest

@@ -27,7 +27,8 @@ type HeldTags struct {
 	promotedAs map[string]catalog.Ref
 	// inHistoryOf maps the digest of an image to a promoted tag that pointed to that image earlier.
 	inHistoryOf map[string]catalog.Ref
-	// lastPromotion is the newest promotion from the repository, not counting pins. It is nil if there is none.
+	// lastPromotion is the newest promotion from the repository, not counting pins. It is nil if there is
+	// none.
 	lastPromotion *catalogv1.RolloutItem
 }
 
@@ -36,6 +37,9 @@ func (o *Overview) HeldTags() *HeldTags { return &HeldTags{overview: o} }
 
 // Explainer returns a function that refines the cause that a site reports for holding the record raw. The
 // function adds details from this agent's catalog, and returns all other causes unchanged.
+//
+// A record has a release for each image that only some groups should serve, such as a staged image.
+// newestRelease returns the digest of the last one.
 func (x *HeldTags) Explainer(raw *catalogv1.Record) func(*treev1.Trouble) *treev1.Trouble {
 	rolledBack := sync.OnceValue(func() *catalogv1.Rollout {
 		return x.overview.Node.Catalog().RolledBack(newestRelease(raw))
@@ -55,6 +59,8 @@ func (x *HeldTags) Explainer(raw *catalogv1.Record) func(*treev1.Trouble) *treev
 		ref := catalog.RefOf(raw)
 		fix := causes.Fix(trouble)
 		atHeadquarters := x.overview.Config.Headquarters()
+
+		// This call also loads the cache, including lastPromotion.
 		if why := x.underOtherTag(ref, newestRelease(raw)); why != nil {
 			if atHeadquarters {
 				fix = asPublisher(fix)
@@ -133,6 +139,7 @@ func (x *HeldTags) loadRepository(repository string) {
 		}
 	}
 
+	// Releases yields the records of all ordinary tags, which excludes signatures and pins.
 	for rec := range snap.Releases(repository) {
 		ref := catalog.RefOf(rec)
 		for _, release := range rec.GetReleases() {
@@ -141,7 +148,8 @@ func (x *HeldTags) loadRepository(repository string) {
 			}
 		}
 
-		// If a rollout made the last change of the record, the tag's current image and its history count, too.
+		// If a rollout made the last change of the record, the tag's image for all other groups (its base) and
+		// its history count, too.
 		if desired.ChangedBy(rec) == "" {
 			continue
 		}

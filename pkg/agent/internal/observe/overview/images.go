@@ -30,7 +30,7 @@ const (
 	countBatch = 100
 )
 
-// Newest returns the records of a repository, sorted with the newest release first.
+// Newest returns the records of a repository, sorted by age with the newest first.
 func Newest(records iter.Seq[*catalogv1.Record]) []*catalogv1.Record {
 	return slices.SortedFunc(records, catalog.CompareAge)
 }
@@ -64,6 +64,7 @@ type selection struct {
 
 // byName yields the selected records in the order of "repository:tag".
 func (s selection) byName(yield func(*catalogv1.Record) bool) {
+	// The colon matters: "app-x:1" sorts before "app:1", although "app" sorts before "app-x".
 	byRef := func(x, y string) int { return strings.Compare(x+":", y+":") }
 	for _, repository := range slices.SortedFunc(s.snap.Repositories(s.pattern), byRef) {
 		for raw := range s.snap.Repository(repository) {
@@ -116,9 +117,12 @@ func (s selection) newest(n int) (top []publishOrder) {
 	return top
 }
 
-// Images calls send for each image that a request selects, in the order of their names. scope is the region
-// that the caller may view, or nil for all groups. Each message includes the number of sites in scope that
-// have the image. size returns the size of an image. Images keeps only one batch of images in memory.
+// Images calls send for each image that a request selects, in the order of their names. viewable is the region
+// that the caller may view, or nil for all groups. size returns the size of an image. Images keeps only one
+// batch of messages in memory.
+//
+// At the leader, a message includes how many sites of the region have the image. If the list is too long for
+// that (maxCounted), only the newest images get these numbers.
 func (o *Overview) Images(
 	ctx context.Context, req *adminv1.ImagesRequest, viewable *region.Region, size func(*catalogv1.Record) int64,
 	send func(*adminv1.ImagesResponse) error,
@@ -143,7 +147,8 @@ func (o *Overview) Images(
 		},
 	}
 
-	// countLimit is the number of images whose sites are counted. Only the leader has the reports of the sites.
+	// countLimit is the maximum number of images whose sites are counted. It is 0 except at the leader
+	// (IsRoot), which alone has the reports of the sites.
 	countLimit := 0
 	if o.Node.IsRoot() {
 		countLimit = maxCounted / max(1, len(o.Node.Health().Sites))
@@ -176,6 +181,7 @@ func (o *Overview) Images(
 		isCounted = func(raw *catalogv1.Record) bool { return publishOrderOf(raw).compare(last) <= 0 }
 	}
 
+	// Send the records in batches.
 	versions := o.Versions()
 	var batch []*catalogv1.Record
 	for raw := range records {
@@ -219,8 +225,9 @@ func (o *Overview) sendImages(
 	return nil
 }
 
-// describeImage returns the message for a record, without its size and its numbers of sites. It describes the
-// image that the top group of scope should serve, or this site's group if scope is nil.
+// describeImage returns the message for a record, without its size and its numbers of sites. A record can have
+// different images for different groups. The message describes the image that the top group of viewable should
+// serve, or this site's group if viewable is nil.
 func (o *Overview) describeImage(raw *catalogv1.Record, viewable *region.Region) *adminv1.ImagesResponse {
 	projected := o.Desired.Project(raw)
 	if viewable != nil {
@@ -241,8 +248,8 @@ func (o *Overview) describeImage(raw *catalogv1.Record, viewable *region.Region)
 		PinnedUntil: catalog.PinnedUntil(raw),
 	}
 
-	// If the newest release is still held, the message has both the digest that the tag points to, and the
-	// held digest.
+	// If the newest image is staged and the group must not serve it yet, the message has both the digest that
+	// the tag points to, and the held digest.
 	if desired.HeldReason(raw, projected) != nil {
 		image.Digest = catalog.TagDigest(projected)
 		image.Held = newestRelease(raw)
@@ -255,7 +262,7 @@ func (o *Overview) describeImage(raw *catalogv1.Record, viewable *region.Region)
 // it.
 type siteCount struct{ delivered, sites uint32 }
 
-// countSites returns the siteCount of each record, for the sites in scope that have a registry.
+// countSites returns the siteCount of each record, for the sites in viewable that have a registry.
 func (o *Overview) countSites(viewable *region.Region, records []*catalogv1.Record) map[*catalogv1.Record]siteCount {
 	if len(records) == 0 {
 		return nil

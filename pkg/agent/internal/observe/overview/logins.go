@@ -13,9 +13,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/projects"
 )
 
-// addLogins adds to each group the places where pull logins do not work as configured: documents whose demand
-// for a login is ignored, public projects for which the access table has no room, and Harbor robot accounts
-// that differ from the pull accounts.
+// addLogins adds to each group the places where pull logins do not work as configured:
+//
+//   - IgnoredLogins: the Group documents that require a login, but are ignored.
+//   - UnlistedProjects: the public projects for which the catalog's access table has no room.
+//   - Robots, for each member: the robot accounts in its Harbor that differ from the pull accounts.
 //
 // sites contains the reports of each group's sites, in the same order as the group's members.
 func (o *Overview) addLogins(groups []*adminv1.TreeGroup, sites map[string][]*treev1.SiteHealth) {

@@ -20,8 +20,8 @@ import (
 // loses at most the last six hours. The rest of this time allows for the outage before the restore.
 const maxLostAge = 7 * 24 * time.Hour
 
-// IsLost reports whether a deletion in the catalog is about a recent tag that another registry of headquarters
-// still has.
+// IsLost reports whether a deletion is about a lost tag. A deletion is the catalog's note that a tag has
+// disappeared from one registry of headquarters.
 func IsLost(snap *catalog.Snapshot, d *catalogv1.Deletion) bool {
 	return len(sitesWithLostTag(snap, d)) > 0
 }
@@ -29,6 +29,8 @@ func IsLost(snap *catalog.Snapshot, d *catalogv1.Deletion) bool {
 // sitesWithLostTag returns the members that still have the tag of a deletion. It returns nil if the tag does
 // not count as lost.
 func sitesWithLostTag(snap *catalog.Snapshot, d *catalogv1.Deletion) (sites []string) {
+	// The deletion is treated as the work of a retention rule (Expires), and nobody has asked to restore the
+	// tag.
 	staysDeleted := d.GetExpires() && !d.GetRestore()
 	if !staysDeleted {
 		return nil

@@ -24,6 +24,8 @@ import (
 // other sites. And outside the subscription, the text does not depend on whether the tag exists.
 func (o *Overview) WhyMissing(names *naming.Names, name, reference string) string {
 	repo, isKnownName := names.CatalogName(name)
+
+	// Until the raft log is replayed, the catalog is empty or out of date.
 	if !o.Node.Replayed() {
 		return ""
 	}
@@ -35,6 +37,9 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 		// The rules of registry.names can't be reversed, so these two cases can't be distinguished.
 		return siteText + " is not subscribed to a repository that it stores under this name, or has no record of it yet"
 	}
+
+	// The demand is the set of repositories that this group has asked of its parent. It is nil at
+	// headquarters.
 	if demand := snap.Demand(); demand != nil && !catalog.MatchScope(demand, repo) {
 		return siteText + " is not subscribed to a repository of this name"
 	}
@@ -44,6 +49,8 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 	}
 
 	record, inCatalog := snap.Get(ref)
+
+	// A tombstone is the record of a tag that is deleted for all groups.
 	if catalog.Tombstone(record) {
 		record = nil
 	}
@@ -62,7 +69,8 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 	case verdict.Cause == status.NotKept:
 		return "the tag is not among the newest ones, to which " + siteText + " is subscribed"
 	case !inCatalog && snap.Partial() != nil && o.Desired.Tags(snap, repo).IsFull():
-		// The catalog here lacks the records of old tags, so an old tag looks like a tag that never existed.
+		// A partial catalog has only the records that the group's subscription needs. It lacks the records of
+		// old tags, so an old tag looks like a tag that never existed.
 		return siteText + " has no record of this tag: it may be mistyped, too new or too old; run 'fanoutctl why' at headquarters"
 	case record == nil || verdict.State.Is(states.Unsubscribed, states.Expired):
 		return ""
@@ -78,8 +86,8 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 	return ""
 }
 
-// whyMissingDigest is the part of WhyMissing for a digest in a subscribed repository. site is the text that
-// names this site.
+// whyMissingDigest is the part of WhyMissing for a digest in a subscribed repository. siteText names this
+// site.
 func (o *Overview) whyMissingDigest(snap *catalog.Snapshot, repo, digest, siteText string) string {
 	switch o.imageStatusAt(snap, o.Config.Group, repo, digest) {
 	case imageKept:
@@ -93,6 +101,7 @@ func (o *Overview) whyMissingDigest(snap *catalog.Snapshot, repo, digest, siteTe
 	case imageUnknown:
 	}
 
+	// A partial catalog has only the records that the group needs, so the digest may exist at headquarters.
 	if snap.Partial() != nil {
 		return siteText + " has no record of this digest: it may be mistyped, too new or too old; run 'fanoutctl why' at headquarters"
 	}

@@ -180,7 +180,8 @@ func (o *Overview) UnknownRef(view tree.HealthView, ref catalog.Ref) error {
 }
 
 // unknownRef is like UnknownRef, but also uses receipts: the answers of the registries of headquarters about
-// the ref, by site, as servedAtHeadquarters returns them. receipts may be nil.
+// the ref, by site. A receipt's field Shown is the digest that the registry serves, or "" if it lacks the tag.
+// receipts may be nil.
 func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, receipts map[string]trust.Receipt) error {
 	if catalog.PinnedDigest(ref.Tag) != "" {
 		return o.notPinnedError(ref)
@@ -220,6 +221,9 @@ func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, receipts ma
 	if o.History.HasExisting(ref.Repository) {
 		notes = append(notes, fmt.Sprintf("'fanoutctl publish --existing %s' publishes its images from before fanout", ref.Repository))
 	}
+
+	// An unread registry is one of headquarters that may have pushes which are not known yet. It is polled if
+	// it sends no webhooks, so that only sweeps find its pushes.
 	anyPolled := false
 	for _, r := range o.UnreadRegistries() {
 		if _, asked := receipts[r.GetSite()]; asked && r.GetPolled() {
@@ -242,6 +246,8 @@ func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, receipts ma
 func (o *Overview) whyNotInPartialCatalog(ref catalog.Ref) string {
 	snap := o.Node.Catalog()
 	partial := snap.Partial()
+
+	// Demand is the set of repositories that this group has asked of its parent.
 	if partial == nil || !catalog.MatchScope(snap.Demand(), ref.Repository) {
 		return ""
 	}

@@ -25,6 +25,8 @@ import (
 // purge or a rollback is not marked. sites contains the reports of each group's sites.
 func (o *Overview) markAllowedOffline(groups []*adminv1.TreeGroup, sites map[string][]*treev1.SiteHealth) {
 	snap := o.Node.Catalog()
+
+	// These two results are computed at most once, and only if a group is down.
 	outageStarts := sync.OnceValue(func() map[string]*timestamppb.Timestamp { return recordedOutages(snap) })
 	purges := sync.OnceValue(func() []*catalogv1.Record { return purgesIn(snap) })
 
@@ -53,8 +55,8 @@ func (o *Overview) markAllowedOffline(groups []*adminv1.TreeGroup, sites map[str
 	}
 }
 
-// recordedOutages returns, by group, the start of each ongoing outage in the history of problems. A new leader
-// needs this, because it has no time of the last contact with a group that is down.
+// recordedOutages returns, by group, the start of each ongoing outage in the history of problems (the
+// episodes). A new leader needs this, because it has no time of the last contact with a group that is down.
 func recordedOutages(snap *catalog.Snapshot) map[string]*timestamppb.Timestamp {
 	since := map[string]*timestamppb.Timestamp{}
 	for _, e := range snap.Episodes() {
@@ -95,9 +97,12 @@ const recentRevisions = 2000
 // missesRollbackByRecords is like missesRollback, for an agent below headquarters, which has only the records.
 // The site has been offline since the given time.
 //
-// A rollback removes its release from a record. So the site has missed a rollback if it had a release that the
-// current record lacks. If the record that the site had is no longer known, the site is assumed to have had
-// the release of the rollout that made the last change.
+// During a rollout, a record has a release: an entry with the rollout's ID, its image, and the groups that
+// should serve that image. A rollback removes this entry. So the site has missed a rollback if it had a
+// release that the current record lacks.
+//
+// If the record that the site had is no longer known, the site is assumed to have had the release of the
+// rollout that made the last change.
 func (o *Overview) missesRollbackByRecords(report *treev1.SiteHealth, since time.Time) bool {
 	if o.Config.Headquarters() {
 		return false

@@ -22,7 +22,7 @@ import (
 // sites contains the reports of each group's sites. Only the leader of headquarters has all the reports that
 // this check needs.
 func (o *Overview) addOpenProjects(groups []*adminv1.TreeGroup, sites map[string][]*treev1.SiteHealth) {
-	// private contains a pattern for each private project.
+	// privatePatterns contains a pattern for each project that is private in a registry of this agent's group.
 	var privatePatterns []string
 	for _, h := range sites[o.Config.Group] {
 		for _, project := range h.GetProjects().GetPrivate() {
@@ -42,6 +42,9 @@ func (o *Overview) addOpenProjects(groups []*adminv1.TreeGroup, sites map[string
 	examplesBySettings := map[string][]string{}
 	for _, group := range groups {
 		stored, _ := snap.Group(group.GetGroup())
+
+		// Own contains the values from the group's configuration. It is nil if the group's agents are too old
+		// to report them.
 		subscription := groupconfig.Subscription(nil)
 		if stored.GetOwn() != nil {
 			resolved := groupconfig.Resolve(stored.GetOwn(), snap.GroupConfigs(), group.GetGroup())
@@ -81,9 +84,10 @@ func (o *Overview) addOpenProjects(groups []*adminv1.TreeGroup, sites map[string
 // exampleRepositories returns at most one repository of each project. The repository matches patterns, does
 // not match except, and has an image that a group gets.
 //
-// group is the group's entry in the catalog, and is nil for headquarters. Both its demand and its subscription
-// must match. The demand also contains the repositories that only the groups below need, and the subscription
-// also contains the repositories that no grant allows.
+// group is the group's entry in the catalog, and is nil for headquarters. Its demand is the set of
+// repositories that it gets from its parent. Both the demand and the subscription must match: the demand also
+// contains the repositories that only the groups below need, and the subscription also contains the
+// repositories that no grant allows.
 func exampleRepositories(
 	snap *catalog.Snapshot, patterns, except []string, subscription *catalogv1.Subscription, group *catalogv1.Group,
 ) (repos []string) {

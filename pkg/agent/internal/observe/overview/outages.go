@@ -14,9 +14,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 )
 
-// Outages finds the outage that explains why a group is silent: a group above it is down. A response that does
-// not contain the groups above needs this, since its reader could not find the cause. Outages caches its
-// result, so it must be used for one response only.
+// Outages finds the outage that explains why a group is silent: a group above it is down. For example,
+// hq/gd/sz can't report while hq/gd is down. A response that contains only hq/gd/sz needs this, since its
+// reader could not find the cause. Outages caches its result, so it must be used for one response only.
 type Outages struct {
 	// byGroup maps each group that can't report to the problem of the group above it that is down. The first
 	// call reads the whole tree, so it is called only for a site that is silent.
@@ -38,9 +38,9 @@ func (x Outages) OutageAbove(group string) (problem.Problem, bool) {
 	return p, hidden
 }
 
-// Redirect corrects the fix in the problem t of a site in the given group. If the site is unreachable because
-// a group above it is down, it returns a copy of t with the fix for that outage, since the site's own agent
-// may well be running. Otherwise it returns t.
+// Redirect corrects the fix (Mend) in t, which is the cause that is displayed for a site of the given group.
+// If the site is unreachable because a group above it is down, it returns a copy of t with the fix for that
+// outage, since the site's own agent may well be running. Otherwise it returns t.
 func (x Outages) Redirect(group string, t *treev1.Trouble) *treev1.Trouble {
 	if causes.Exact(t) != cause.Unreachable {
 		return t

@@ -108,8 +108,9 @@ func (o *Overview) Fabric(view tree.HealthView) status.Fabric {
 	return status.NewFabric(o.Config.Group, o.Desired, view, o.Node.OtherHistory)
 }
 
-// SitesWithoutImage returns the sorted names of the sites that subscribe to a ref's repository, but whose
-// groups should not serve the same image under the tag as headquarters does.
+// SitesWithoutImage returns the sorted names of the sites that subscribe to a ref's repository, but should
+// serve another image under the tag than this agent's group does, or no image. That happens while an image is
+// staged or rolled out.
 func (o *Overview) SitesWithoutImage(ref catalog.Ref, rec *catalogv1.Record) (sites []string) {
 	digest := catalog.ShownBy(rec, o.Config.Group)
 	for _, h := range o.Node.Health().Sites {

@@ -38,6 +38,8 @@ func (o *Overview) Pending(site string, refs []catalog.Ref) *adminv1.PendingResp
 		switch {
 		case hasRecord:
 			siteRef = o.SiteRef(view, report, ref, rec)
+
+			// If the tag is held, explain that with what this agent's catalog has about promotions.
 			reported := siteRef.GetTrouble()
 			if refined := held.Explainer(rec)(reported); refined != reported {
 				status.SetProblem(siteRef, refined)

@@ -34,7 +34,8 @@ func (o *Overview) Purge(rec *catalogv1.Record) *adminv1.PurgeResponse {
 		}
 	}
 
-	// List the other refs that still have one of the images.
+	// List the other refs that still have one of the images, either for all groups or in a release, which is
+	// an image for only some groups.
 	isPurged := func(release *catalogv1.Release) bool {
 		return slices.Contains(resp.Purged, release.GetTarget().GetDigest())
 	}
@@ -104,7 +105,7 @@ func (o *Overview) SharedParts(rec *catalogv1.Record) (shared SharedParts) {
 // manifestsAmong returns each of the given digests that is the digest of image, or of one of its children.
 // image is an image of rec. The index is read from the cache only if the record does not list its children.
 func (o *Overview) manifestsAmong(digests []string, rec *catalogv1.Record, image *catalogv1.Descriptor) (found []string) {
-	// A record stores only the first digits of these digests.
+	// A record stores only the first digits of the digests of an index and of its children.
 	matches := func(digest, short string) bool {
 		return strings.HasPrefix(strings.TrimPrefix(digest, "sha256:"), strings.TrimPrefix(short, "sha256:"))
 	}

@@ -16,6 +16,9 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
+// A person may ask for an image right after pushing it, before the agent has noticed the push. So the
+// functions in this file ask the registries of headquarters. Each site answers with a receipt, in which Shown
+// is the digest that its registry serves now, and Digest and Revision describe what its agent last delivered.
 const (
 	// publishWait limits the wait for the publication of pushes that were found in a registry.
 	publishWait = 3 * time.Second
@@ -100,6 +103,9 @@ func (o *Overview) FindPushes(ctx context.Context, repository string) {
 // isNewPush reports whether a receipt from a site of headquarters reveals a push that is not in snap.
 func (o *Overview) isNewPush(snap *catalog.Snapshot, r trust.Receipt) bool {
 	ref, err := catalog.ParseRef(r.Ref)
+
+	// Accepted means that the site is already known to differ from the catalog, and is left that way on
+	// purpose.
 	if err != nil || r.Shown == "" || r.Accepted {
 		return false
 	}
@@ -166,6 +172,7 @@ func (o *Overview) servedAtHeadquarters(ctx context.Context, ref catalog.Ref) ma
 	}
 
 	out := map[string]trust.Receipt{}
+	// This is no request that watches (false), so only very recent replies are taken from the cache.
 	for q, receipt := range o.served.get(ctx, questions, false) {
 		if receipt.Asked {
 			out[q.site] = receipt

@@ -1,7 +1,12 @@
 package overview
 
-// A receipt is a site's signed statement about the image that it has delivered for a ref. If the request has a
-// nonce, the site also asks its registry, and the receipt includes the image that the registry serves now.
+// A receipt is a site's signed statement about the image that it has delivered for a ref. There are two kinds
+// of requests:
+//
+//   - Without a nonce (AskReceipts), the site answers from its store. It leaves out the refs that it has never
+//     processed, or can't confirm.
+//   - With a nonce (askServed), the site also asks its registry. It then sets Asked, and Shown is the digest
+//     that the registry serves now. The signature covers the nonce, so an old answer can't be replayed.
 
 import (
 	"context"
@@ -121,7 +126,8 @@ func (o *Overview) SignReceipts(
 	return out, err
 }
 
-// isUnconfirmed reports whether this site's registry was not seen to serve the image of a ref that is not held.
+// isUnconfirmed reports whether this site has delivered a ref, but has not seen its registry serve the image.
+// It returns false for a held ref.
 func (o *Overview) isUnconfirmed(ref catalog.Ref) bool {
 	return o.Refs.Unserved(ref) != "" && states.Of(o.Refs.Pending(ref)) != states.Held
 }
@@ -157,6 +163,7 @@ func (o *Overview) receipt(ref catalog.Ref) (r trust.Receipt, known bool, err er
 		return r, false, err
 	}
 
+	// Base and BaseRevision are the digest and the record's revision of the site's last delivery.
 	pending := o.Refs.Pending(ref)
 	stored = stored.InEpochOf(snap)
 	r = trust.Receipt{Ref: ref.String(), Epoch: snap.Position().GetEpoch(), Revision: stored.BaseRevision, Digest: stored.Base}

@@ -1,9 +1,10 @@
 package overview
 
-// Only headquarters stores rollouts. But until a rollout is settled, the records of its refs contain its ID,
-// its images, and the groups that should serve them. From these records, a group below headquarters derives
-// the progress of each rollout in its region, even while headquarters is down. It can't derive the phase or
-// the waves.
+// Only headquarters stores rollouts. But until a rollout is settled, the record of each of its refs has a
+// release: an entry with the rollout's ID, its image, and the groups that should serve that image so far.
+//
+// From these records, a group below headquarters derives the progress of each rollout in its region, even
+// while headquarters is down. It can't derive the phase or the waves.
 
 import (
 	"slices"
@@ -46,6 +47,8 @@ func isPromotion(r *catalogv1.Release) bool { return r.GetRollout() != "" && r.G
 // promotedRecords returns the records that have a release of a rollout, newest first. It leaves out signatures
 // and pins.
 func promotedRecords(snap *catalog.Snapshot) (records []*catalogv1.Record) {
+	// Marked yields only the unusual records, which include all that have releases. IsRelease is about
+	// something else: it is true for each tag that is neither a signature nor a pin.
 	for rec := range snap.Marked() {
 		if catalog.IsRelease(rec.GetTag()) && slices.ContainsFunc(rec.GetReleases(), isPromotion) {
 			records = append(records, rec)
@@ -98,6 +101,8 @@ func (o *Overview) regionalRollouts(records []*catalogv1.Record) (list []*adminv
 }
 
 // releaseState returns the state of a release at a site. later contains the newer releases of the same record.
+// The state is Waiting if the rollout has reached the site's group but the site does not serve the image yet,
+// and Held if the rollout has not reached the group.
 func releaseState(s *adminv1.SiteRef, release *catalogv1.Release, later []*catalogv1.Release) states.Ref {
 	namesGroup := func(r *catalogv1.Release) bool { return slices.Contains(r.GetGroups(), s.GetGroup()) }
 	switch {

@@ -41,7 +41,10 @@ const (
 )
 
 // nameResolver converts names that a person has typed or pasted to the names of groups, sites and refs in the
-// catalog. A name that exists exactly as it is written is never interpreted in another way.
+// catalog. For example, "harbor.example.com/shop/web:1.4" becomes "shop/web:1.4", and "gd" becomes "hq/gd".
+//
+// A name that exists exactly as it is written is never interpreted in another way. Most names that match
+// nothing are left unchanged, so that the handler of the request can explain what is wrong.
 type nameResolver struct {
 	overview *Overview
 	snap     *catalog.Snapshot
@@ -298,6 +301,8 @@ func (n nameResolver) resolveRepository(parsed pasted.Name) (string, error) {
 		return name, nil
 	}
 
+	// In a name such as docker.io/library/nginx, the first part may be a host, or belong to the repository's
+	// name. FullRepository includes that part, and Repository does not.
 	if parsed.HostIsAmbiguous && n.hasHost(parsed) {
 		name = parsed.Repository
 	}
@@ -343,8 +348,10 @@ func (n nameResolver) resolveRepository(parsed pasted.Name) (string, error) {
 }
 
 // hasHost reports whether the first part of a name is the host of a registry, and not a part of the
-// repository's name. The caller has found that the catalog does not have the whole name. The host often
-// appears in no site's report, because it is the name of a load balancer.
+// repository's name. The caller has found that the catalog does not have the whole name.
+//
+// It is not enough to compare that part with the registries of the sites, because people often use the name of
+// a load balancer, which appears in no site's report.
 func (n nameResolver) hasHost(p pasted.Name) bool {
 	if n.isRegistryHost(p.Host) {
 		return true
@@ -368,8 +375,8 @@ func (n nameResolver) hasHost(p pasted.Name) bool {
 	return !n.isPushed(ref) && !n.isNamespace(p.Host)
 }
 
-// isNamespace reports whether part is the first part of a repository's name. It reads the current catalog,
-// which may be newer than n.snap.
+// isNamespace reports whether part is the first part of the name of a repository in the catalog. It reads the
+// current catalog, which may be newer than n.snap.
 func (n nameResolver) isNamespace(part string) bool {
 	for range n.overview.Node.Catalog().Repositories(part + "/*/**") {
 		return true
@@ -437,13 +444,15 @@ func (n nameResolver) namingRules() (out []*rename.Map) {
 }
 
 // resolveDigest returns the repository and the tag for a name that has a digest. repository and tag are empty
-// if the name lacks them. If the name has a tag, that tag must have the digest. Otherwise resolveDigest
-// searches for the one tag that has it.
+// if the name lacks them.
+//
+// If the name has a tag, that tag must have the digest, except in a promotion. Otherwise resolveDigest
+// searches for the one tag that has it. A promotion prefers the tag "latest" if that has or had the digest.
 func (n nameResolver) resolveDigest(repository, tag, digest string) (string, string, error) {
 	if tag != "" {
 		ref := catalog.Ref{Repository: repository, Tag: tag}
 		rec, ok := n.snap.Get(ref)
-		// For a deleted tag, compare with its last target.
+		// ShownBy is the digest that this group should serve. For a deleted tag, compare with its last target.
 		current := cmp.Or(catalog.ShownBy(rec, n.overview.Config.Group), rec.GetTarget().GetDigest())
 		switch {
 		case n.use == usePromote:
@@ -498,7 +507,8 @@ func (n nameResolver) refsWithDigest(repository, digest string) []string {
 		isSignature := catalog.SignedDigest(rec.GetTag()) != ""
 		switch {
 		case catalog.PinnedDigest(rec.GetTag()) == digest:
-			// A pin that has ended still counts for a change, so that a second unpublish does not delete a tag.
+			// A pin that has ended (a tombstone) still counts for a change, so that a second unpublish does
+			// not delete a tag.
 			if !catalog.Tombstone(rec) || n.use == useChange {
 				pins = append(pins, catalog.RefOf(rec).String())
 			}
@@ -545,7 +555,8 @@ func (n nameResolver) withDefaultTag(text string) string {
 	return text
 }
 
-// existingTags returns the releases of a repository that are neither deleted nor expired, the newest first.
+// existingTags returns the records of a repository's tags that are neither deleted nor expired, the newest
+// first. It leaves out signatures and pins.
 func (n nameResolver) existingTags(repository string) []*catalogv1.Record {
 	return slices.DeleteFunc(Newest(n.snap.Releases(repository)), func(rec *catalogv1.Record) bool {
 		return rec.GetDeleted() || catalog.Expired(rec)
@@ -560,8 +571,8 @@ func (n nameResolver) withMissingTag(text, place string) string {
 		return text
 	}
 
-	// Only the leader has the reports of the sites. So another member leaves the choice to the leader, if the
-	// group has a leader.
+	// Only the leader (IsRoot) has the reports of the sites. So another member leaves the choice to the
+	// leader, if the group has a leader.
 	if !n.overview.Node.IsRoot() {
 		if n.overview.Router.WhyNoLeader() != "" {
 			return n.withDefaultTag(text)
@@ -579,6 +590,7 @@ func (n nameResolver) withMissingTag(text, place string) string {
 		return h.GetRegistryType() == "none" || !isAtPlace
 	}
 
+	// Go through the tags from the newest to the oldest, and return the first that a site at the place lacks.
 	for batch := range slices.Chunk(n.existingTags(text), countBatch) {
 		refs := make([]catalog.Ref, len(batch))
 		for i, rec := range batch {

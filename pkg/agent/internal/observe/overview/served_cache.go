@@ -40,7 +40,8 @@ type question struct {
 	digest      string // the image that the site should serve
 }
 
-// reply is a site's answer to a question. If the site did not answer, failed is set.
+// reply is a site's answer to a question. The receipt is the site's statement of which image it serves. If the
+// site did not answer, or its answer lacks the ref, failed is set.
 type reply struct {
 	at      time.Time
 	failed  bool
@@ -121,8 +122,8 @@ func (s *servedCache) get(ctx context.Context, questions []question, watch bool)
 	return out
 }
 
-// refresh sends the questions that have no cached reply, in one request for each site. It skips the remaining
-// sites when the rate limit is reached.
+// refresh sends the questions that have no cached reply, in one request for each site. It leaves out a site's
+// questions beyond maxRefsPerRequest, and skips the remaining sites when the rate limit is reached.
 func (s *servedCache) refresh(ctx context.Context, questions []question, isCached func(question) bool) {
 	select {
 	case s.refreshLock <- struct{}{}:

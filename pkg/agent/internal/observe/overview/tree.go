@@ -26,6 +26,10 @@ import (
 
 // Tree returns the state of the group top and of all groups below it, according to the last reports. If top is
 // empty, it returns all groups that are known here.
+//
+// The messages keep some older names. Root is a group's leader, and NoRoot is the reason why this agent's
+// group has none. Troubles are the conditions that a site or a group reports, and Tier is a group's depth
+// below headquarters.
 func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 	resp := &adminv1.TreeResponse{
 		AsOf:            timestamppb.New(o.Env.Now()),
@@ -164,8 +168,9 @@ func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHea
 		group.Troubles = report.GetTroubles()
 	}
 
-	// A group with old agents can't follow a headquarters that was restored from a backup. Replace the group's own
-	// reason, because that advises a command that would move its tags back.
+	// A group with old agents can't follow a headquarters that was restored from a backup (Recovery). Old
+	// agents do not report the field FollowsSuccessors. Replace the group's own reason, because that advises a
+	// command that would move the group's tags back.
 	otherHistory := o.Node.OtherHistory(report)
 	hasOldAgents := report.FollowsSuccessors == nil && group.GetAnswers()
 	isTooOldToFollow := hasOldAgents && o.Node.Catalog().Recovery() != nil && otherHistory
@@ -359,6 +364,8 @@ func (o *Overview) recordLag(group string, revision uint64) time.Duration {
 		return 0
 	}
 
+	// The demand is the set of repositories that the group gets from its parent. For this agent's own group,
+	// every record of the catalog counts.
 	demand := audit.WholeCatalog()
 	if g, ok := snap.Group(group); ok && group != o.Config.Group {
 		demand = g.GetDemand()

@@ -89,8 +89,8 @@ func (o *Overview) UnlistedPushes(health tree.HealthView) []string {
 	return nil
 }
 
-// UnreadRegistries returns the registries of headquarters that can't be read now. They may have newer pushes
-// that are not known.
+// UnreadRegistries returns the registries of headquarters that may have newer pushes which are not known,
+// because they can't be read now, or are read only by sweeps.
 func (o *Overview) UnreadRegistries() []*treev1.UnreadRegistry {
 	return remote.Unread(o.Router)
 }

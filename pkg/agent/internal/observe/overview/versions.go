@@ -34,8 +34,11 @@ func betterVersion(a, b string) string {
 	return b
 }
 
-// Versions finds the version number of the image behind a tag such as "live". It reads one snapshot of the
-// catalog, and caches the last repository that it was asked about. So it must be used for one response only.
+// Versions finds the version number of the image behind a tag such as "live". For example, if web:live and
+// web:2.5.0 have the same digest, the version of web:live is 2.5.0.
+//
+// It reads one snapshot of the catalog, and caches the last repository that it was asked about. So it must be
+// used for one response only.
 type Versions struct {
 	snap *catalog.Snapshot
 
