@@ -54,7 +54,8 @@ func (j *journal) takeNotifications(now time.Time, isWanted func(notify.Problem)
 	for _, id := range slices.Sorted(maps.Keys(j.present)) {
 		e := j.recent[id].episode
 		p := j.present[id]
-		isDue := notified[id] == nil && e.GetNumber() != 0 && hasLasted(e, now)
+		isRecorded := e.GetNumber() != 0
+		isDue := notified[id] == nil && isRecorded && hasLasted(e, now)
 		if !isDue || p.Severity == problem.Advice {
 			continue
 		}

@@ -146,7 +146,7 @@ func mayOmit(member *adminv1.TreeMember, e *episode) bool {
 		hiddenByGroup := member != nil && slices.ContainsFunc(problem.OfSite(member, "", nil), isSame)
 		return hiddenByError || hiddenByGroup
 	case member.GetAllTroubles():
-		return false
+		return false // the site reports all of its conditions
 	case e.GetState() == "":
 		// The episode is not about a state of the site. Such a problem can be hidden if it is a warning,
 		// because most warnings come from conditions.

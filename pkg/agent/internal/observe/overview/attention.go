@@ -87,7 +87,8 @@ func (o *Overview) ProblemsForDoctor() []problem.Problem {
 		}
 	}
 
-	if own.Root == o.Config.Site {
+	isLeader := own.Root == o.Config.Site
+	if isLeader {
 		return o.ProblemsIn(tree)
 	}
 	tree.Groups = []*adminv1.TreeGroup{own}

@@ -75,6 +75,7 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 	case record == nil || verdict.State.Is(states.Unsubscribed, states.Expired):
 		return ""
 	case verdict.Want == "":
+		// The record exists, but gives this group no image yet.
 		return "the tag is waiting for its wave of a rollout at " + siteText + ", or is not promoted yet"
 	case verdict.State.Is(states.Waiting, states.Delivering):
 		return "the tag is on its way to " + siteText
@@ -146,7 +147,7 @@ func (o *Overview) imageStatusInRecord(record *catalogv1.Record, group, digest s
 
 	switch {
 	case catalog.Tombstone(record), catalog.Optional(projected):
-		return imageUnknown
+		return imageUnknown // the tag is deleted, or has expired
 	case isCurrent && groupKeepsTag():
 		return imageKept
 	case isCurrent:
