@@ -196,11 +196,11 @@ func (p *uploadProbe) strongestEvidence() evidence {
 	strongest := noRefusal
 	pending, _ := p.agent.refs.PendingRefs()
 	for ref := range pending {
-		exact := causes.Exact(ref.GetTrouble())
+		exactCause := causes.Exact(ref.GetTrouble())
 		switch {
-		case exact == cause.RateLimited && ref.GetRefused():
+		case exactCause == cause.RateLimited && ref.GetRefused():
 			return rateLimited
-		case exact == cause.RegistryDisk && p.isTooFull(ref):
+		case exactCause == cause.RegistryDisk && p.isTooFull(ref):
 			strongest = diskFull
 		case causes.SuggestsNoStorage(ref.GetTrouble()):
 			strongest = max(strongest, unexplainedRefusal)

@@ -205,10 +205,10 @@ func (a *Agent) serveHTTP(ctx context.Context, group *errgroup.Group, listener n
 // arrive. The server on the fabric address offers all services. The other servers offer only the services for
 // people.
 func (a *Agent) serveGRPC(
-	ctx context.Context, group *errgroup.Group, listener net.Listener, opts []grpc.ServerOption, way guard.EntryPoint,
+	ctx context.Context, group *errgroup.Group, listener net.Listener, opts []grpc.ServerOption, entryPoint guard.EntryPoint,
 ) {
-	isFabric := way == guard.Fabric
-	opts = append(opts, a.newGuard(way).Options()...)
+	isFabric := entryPoint == guard.Fabric
+	opts = append(opts, a.newGuard(entryPoint).Options()...)
 	opts = append(opts, grpc.ConnectionTimeout(a.handshakeTimeout()))
 	if isFabric {
 		opts = append(opts, grpc.StatsHandler(a.Counts.Links.Through(a.Config.Group, nil)))

@@ -75,10 +75,10 @@ func (a *Agent) webhookHandler(parse func([]byte) ([]registry.Event, error)) htt
 // ones and then returns an error. It ignores repositories that have no name in the catalog.
 func (a *Agent) handleWebhook(ctx context.Context, parse func([]byte) ([]registry.Event, error), body []byte) error {
 	events, err := parse(body)
-	known := false
+	hasCatalogName := false
 	for _, ev := range events {
-		ev.Repository, known = a.Names.CatalogName(ev.Repository)
-		if !known {
+		ev.Repository, hasCatalogName = a.Names.CatalogName(ev.Repository)
+		if !hasCatalogName {
 			continue
 		}
 		a.handleEvent(ctx, ev)

@@ -38,16 +38,16 @@ type copyCount struct {
 }
 
 // countCopies counts the copies of an image, given the status of its ref at every site.
-func (s *PublishHandlers) countCopies(where *adminv1.WhereResponse, skipOffline bool) copyCount {
+func (s *PublishHandlers) countCopies(refStatus *adminv1.WhereResponse, skipOffline bool) copyCount {
 	count := copyCount{configured: int(s.Node.Catalog().Settings().GetPublish().GetCopies()), skipOffline: skipOffline}
 
 	// Separate the sites below from the members of headquarters, and group the members by their storage.
 	byStorage := map[string][]*adminv1.SiteRef{}
 	var below []*adminv1.SiteRef
-	for _, site := range where.GetSites() {
+	for _, site := range refStatus.GetSites() {
 		state := states.Of(site)
 		// When a rollout has just begun, a site can be in the state "held" although it already serves the image.
-		servesImage := state == states.Held && site.GetDigest() == where.GetDigest()
+		servesImage := state == states.Held && site.GetDigest() == refStatus.GetDigest()
 		canHaveImage := servesImage || !state.IsLeftAlone()
 
 		switch {
@@ -57,8 +57,8 @@ func (s *PublishHandlers) countCopies(where *adminv1.WhereResponse, skipOffline 
 		case canHaveImage && !s.Desired.ProbablySharesWith(site.GetSite()):
 			// A stand-in is a member that reports for the site because both use one registry. Its report
 			// describes its own storage, even if this member does not know yet that the two share it.
-			reporter := cmp.Or(site.GetStandIn(), site.GetSite())
-			storage := s.Desired.Storage(reporter)
+			reportingSite := cmp.Or(site.GetStandIn(), site.GetSite())
+			storage := s.Desired.Storage(reportingSite)
 			byStorage[storage] = append(byStorage[storage], site)
 		}
 	}
@@ -66,7 +66,7 @@ func (s *PublishHandlers) countCopies(where *adminv1.WhereResponse, skipOffline 
 	for _, storage := range slices.Sorted(maps.Keys(byStorage)) {
 		count.addRegistry(byStorage[storage])
 	}
-	count.addBelow(below, where.GetDigest())
+	count.addBelow(below, refStatus.GetDigest())
 	return count
 }
 

@@ -205,8 +205,8 @@ func (s *StatusHandlers) describe(
 // describeOutage adds a note if a group can't report because a group above it is down.
 func (s *StatusHandlers) describeOutage(resp *adminv1.DescribeResponse, group string) {
 	outages := s.Overview.Outages()
-	outage, hidden := outages.OutageAbove(group)
-	if !hidden {
+	outage, isBehindOutage := outages.OutageAbove(group)
+	if !isBehindOutage {
 		return
 	}
 
@@ -236,15 +236,15 @@ func (s *StatusHandlers) describeActivity(ctx context.Context, resp *adminv1.Des
 		})
 	}
 
-	top := s.gatherTop(ctx, actor, topFilter{group, site})
-	for _, absent := range top.GetAbsent() {
+	fetching := s.gatherTop(ctx, actor, topFilter{group, site})
+	for _, absent := range fetching.GetAbsent() {
 		isThisSite := absent.GetSite() == site && site != ""
 		if isThisSite || grouppath.Within(group, absent.GetGroup()) {
 			resp.Notes = append(resp.Notes, fmt.Sprintf("what %s fetches is not known: %s",
 				cmp.Or(absent.GetSite(), absent.GetGroup()), absent.GetReason()))
 		}
 	}
-	for _, transfer := range top.GetTransfers() {
+	for _, transfer := range fetching.GetTransfers() {
 		matchesSite := site == "" || transfer.GetSite() == site
 		if transfer.GetGroup() == group && matchesSite {
 			resp.Transfers = append(resp.Transfers, transfer)
@@ -287,8 +287,8 @@ func (s *StatusHandlers) describeGroup(resp *adminv1.DescribeResponse, health tr
 			resp.FallbackParents = h.GetFallbackParents()
 			resp.KeepRule = h.GetKeepRule()
 			noteMissingParents(resp, h)
-			describeValues(resp, h, s.Node.Catalog().GroupConfigs())
-			describeKeys(resp, h, s.Node.Catalog().GroupConfigs())
+			addOverridableSettings(resp, h, s.Node.Catalog().GroupConfigs())
+			addDocumentOnlySettings(resp, h, s.Node.Catalog().GroupConfigs())
 		}
 	}
 
@@ -302,9 +302,9 @@ func (s *StatusHandlers) describeGroup(resp *adminv1.DescribeResponse, health tr
 	s.noteHeadquarters(resp)
 }
 
-// describeValues adds the group's settings that headquarters can set. Each value names its source, which is
+// addOverridableSettings adds the group's settings that headquarters can set. Each value names its source, which is
 // the group's own configuration or a Group document.
-func describeValues(resp *adminv1.DescribeResponse, group *treev1.GroupHealth, configs *catalogv1.GroupConfigs) {
+func addOverridableSettings(resp *adminv1.DescribeResponse, group *treev1.GroupHealth, configs *catalogv1.GroupConfigs) {
 	for _, v := range groupconfig.Values(group.GetOwn(), configs, group.GetGroup()) {
 		if group.GetOwn() != nil {
 			value := &adminv1.GroupValue{Key: v.Key, Value: v.Text, Own: v.Own, Document: v.Document}
@@ -316,8 +316,8 @@ func describeValues(resp *adminv1.DescribeResponse, group *treev1.GroupHealth, c
 	}
 }
 
-// describeKeys adds the group's settings that only a Group document at headquarters can set.
-func describeKeys(resp *adminv1.DescribeResponse, group *treev1.GroupHealth, configs *catalogv1.GroupConfigs) {
+// addDocumentOnlySettings adds the group's settings that only a Group document at headquarters can set.
+func addDocumentOnlySettings(resp *adminv1.DescribeResponse, group *treev1.GroupHealth, configs *catalogv1.GroupConfigs) {
 	for _, key := range groupconfig.Keys {
 		if c := key.DecidingDocument(configs, group.GetGroup()); c != nil {
 			resp.Values = append(resp.Values, &adminv1.GroupValue{

@@ -44,8 +44,8 @@ type eventQuery struct {
 	// region is the part of the tree that the caller may view. Only its sites are asked.
 	region *region.Region
 
-	// routes maps each group below to the attached group through which it was last reached.
-	routes map[string]string
+	// attachedGroupOf maps each group below to the attached group through which it was last reached.
+	attachedGroupOf map[string]string
 	// currentSources returns the sources that exist at the time of the call.
 	currentSources func() []*eventSource
 	// isLeader reports whether this agent is still the leader.
@@ -63,12 +63,12 @@ type eventQuery struct {
 // newEventQuery returns a query for the events about a subject, from the sites in the caller's region.
 func newEventQuery(s *Base, subj subject, callerRegion *region.Region) *eventQuery {
 	q := &eventQuery{
-		base:       s,
-		subject:    subj,
-		region:     callerRegion,
-		routes:     map[string]string{},
-		isLeader:   s.Node.IsRoot,
-		notAskedAt: map[string]time.Time{},
+		base:            s,
+		subject:         subj,
+		region:          callerRegion,
+		attachedGroupOf: map[string]string{},
+		isLeader:        s.Node.IsRoot,
+		notAskedAt:      map[string]time.Time{},
 	}
 	q.currentSources = func() []*eventSource { return q.sources(s.Node.Health()) }
 	return q
@@ -148,7 +148,7 @@ func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 			})
 		default:
 			// One source covers all sites that are reached through the same attached group.
-			child := q.route(group, s.Node.Toward)
+			child := q.attachedGroupFor(group, s.Node.Toward)
 			if !addedChildren[child] {
 				addedChildren[child] = true
 				out = append(out, q.childSource(child, isRelevant))
@@ -173,14 +173,14 @@ func (q *eventQuery) childSource(child string, isRelevant func(*adminv1.EventsRe
 	}
 }
 
-// route returns the attached group through which a group below is reached. If there is no route now, it
+// attachedGroupFor returns the attached group through which a group below is reached. If there is no route now, it
 // returns the last known one, or else the group itself. So a group that becomes unreachable is reported once,
 // and not a second time under another route.
-func (q *eventQuery) route(group string, toward func(string) (tree.Tunnel, bool)) string {
+func (q *eventQuery) attachedGroupFor(group string, toward func(string) (tree.Tunnel, bool)) string {
 	if t, ok := toward(group); ok {
-		q.routes[group] = t.Group
+		q.attachedGroupOf[group] = t.Group
 	}
-	return cmp.Or(q.routes[group], group)
+	return cmp.Or(q.attachedGroupOf[group], group)
 }
 
 // concerns reports whether an event is about the subject. This filter is needed because older agents ignore

@@ -243,7 +243,7 @@ func TestAsking_AnotherWay(t *testing.T) {
 
 // TestAsking_Way: a group that is not attached keeps its last route until it has a new one.
 func TestAsking_Way(t *testing.T) {
-	q := &eventQuery{routes: map[string]string{}}
+	q := &eventQuery{attachedGroupOf: map[string]string{}}
 	for i, c := range []struct{ group, attached, want string }{
 		{"hq/gd/fs", "", "hq/gd/fs"},
 		{"hq/gd/fs", "hq/gd", "hq/gd"},
@@ -253,7 +253,7 @@ func TestAsking_Way(t *testing.T) {
 		{"hq/gd/fs", "", "hq/gd/fs"},
 		{"hq/gd/fs", "hq/gd", "hq/gd"},
 	} {
-		if got := q.route(c.group, func(string) (tree.Tunnel, bool) { return tree.Tunnel{Group: c.attached}, c.attached != "" }); got != c.want {
+		if got := q.attachedGroupFor(c.group, func(string) (tree.Tunnel, bool) { return tree.Tunnel{Group: c.attached}, c.attached != "" }); got != c.want {
 			t.Errorf("%d: %s, want %s", i, got, c.want)
 		}
 	}

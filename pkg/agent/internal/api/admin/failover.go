@@ -59,10 +59,10 @@ func (s *Base) whyUnavailable(ctx context.Context, confirm bool) string {
 	return wording.Of(s.Node.CheckRoles())
 }
 
-// otherReader returns another member that can use the same registry as this member, or "" if there is none.
+// otherRegistryUser returns another member that can use the same registry as this member, or "" if there is none.
 // worksHere reports whether this member can use the registry itself. Both results are based on the leader's
 // roster. site is always empty for a call that has already been forwarded.
-func (s *Base) otherReader(ctx context.Context) (site string, worksHere bool) {
+func (s *Base) otherRegistryUser(ctx context.Context) (site string, worksHere bool) {
 	for _, m := range s.Node.Roster().Sharing {
 		if m.Site == s.Config.Site {
 			worksHere = true
@@ -73,10 +73,10 @@ func (s *Base) otherReader(ctx context.Context) (site string, worksHere bool) {
 	return site, worksHere
 }
 
-// fallbackReader returns the member to ask after a request to this member's registry has failed, or "" if
+// fallbackRegistryUser returns the member to ask after a request to this member's registry has failed, or "" if
 // there is none.
-func (s *PublishHandlers) fallbackReader(ctx context.Context) string {
-	if site, _ := s.otherReader(ctx); site != "" || peers.Forwarded(ctx) {
+func (s *PublishHandlers) fallbackRegistryUser(ctx context.Context) string {
+	if site, _ := s.otherRegistryUser(ctx); site != "" || peers.Forwarded(ctx) {
 		return site
 	}
 

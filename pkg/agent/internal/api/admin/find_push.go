@@ -142,8 +142,8 @@ func (s *PublishHandlers) preferOwnPush(ctx context.Context, ref catalog.Ref, ot
 // hasJustFailed reports whether a lookup failed at a registry that became unreadable so recently that it may
 // still have received the caller's push.
 func (s *PublishHandlers) hasJustFailed(lookup *remote.Lookup) bool {
-	isTooOld := status.Code(lookup.Err) == codes.InvalidArgument
-	if lookup.Err == nil || isTooOld || s.Desired.ProbablySharesWith(lookup.Site) {
+	isAgentTooOld := status.Code(lookup.Err) == codes.InvalidArgument
+	if lookup.Err == nil || isAgentTooOld || s.Desired.ProbablySharesWith(lookup.Site) {
 		return false
 	}
 	return s.Env.Since(s.Remote.DownSinceOrNow(lookup.Site)) < maxPushToPublishDelay

@@ -41,15 +41,15 @@ func (s *LinkHandlers) Links(ctx context.Context, req *adminv1.LinksRequest) (*a
 
 	resp, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Links,
 		func(ctx context.Context) (*adminv1.LinksResponse, error) {
-			top := cmp.Or(req.GetGroup(), s.Config.Group)
+			topGroup := cmp.Or(req.GetGroup(), s.Config.Group)
 			health := s.Node.Health()
-			if health.Group(top) == nil && !grouppath.Within(s.Config.Group, top) {
-				return nil, s.Overview.UnknownGroup(health, top)
+			if health.Group(topGroup) == nil && !grouppath.Within(s.Config.Group, topGroup) {
+				return nil, s.Overview.UnknownGroup(health, topGroup)
 			}
 
 			// Callers share a recent answer, so that many readers do not load the links. For a call through the
 			// tunnel, the agent above has already done that.
-			gather := func() *adminv1.LinksResponse { return s.gatherLinks(ctx, actor, top, req) }
+			gather := func() *adminv1.LinksResponse { return s.gatherLinks(ctx, actor, topGroup, req) }
 			if s.Tunnel {
 				return gather(), nil
 			}
@@ -66,24 +66,24 @@ func (s *LinkHandlers) Links(ctx context.Context, req *adminv1.LinksRequest) (*a
 // gatherLinks collects and merges the traffic data of the agents in the group top and below it. It also asks
 // witnesses. They fetch no content, but a witness can be the leader, whose reports cross the link.
 func (s *LinkHandlers) gatherLinks(
-	ctx context.Context, actor, top string, req *adminv1.LinksRequest,
+	ctx context.Context, actor, topGroup string, req *adminv1.LinksRequest,
 ) *adminv1.LinksResponse {
 	ctx, cancel := route.WithTierTimeout(ctx, topTimeout)
 	defer cancel()
 
 	// Headquarters has no link to a parent, so its members are not asked.
 	askMember := func(*treev1.SiteHealth) bool {
-		return grouppath.Within(s.Config.Group, top) && !s.Config.Headquarters()
+		return grouppath.Within(s.Config.Group, topGroup) && !s.Config.Headquarters()
 	}
-	askGroup := func(group string) bool { return grouppath.Within(group, top) || grouppath.Within(top, group) }
+	askGroup := func(group string) bool { return grouppath.Within(group, topGroup) || grouppath.Within(topGroup, group) }
 	answers, absent := route.Each(ctx, s.Router, actor, askMember, askGroup,
 		func(ctx context.Context, c adminv1.AdminServiceClient, group string) (*adminv1.LinksResponse, error) {
-			return c.Links(ctx, &adminv1.LinksRequest{Group: top, Here: group == s.Config.Group, Day: req.GetDay()})
+			return c.Links(ctx, &adminv1.LinksRequest{Group: topGroup, Here: group == s.Config.Group, Day: req.GetDay()})
 		})
 
 	health := s.Node.Health()
 	parts := append([]*adminv1.LinksResponse{s.Traffic.Part(req)}, answers...)
-	resp := s.Traffic.Merge(top, health.Groups, parts, absent)
+	resp := s.Traffic.Merge(topGroup, health.Groups, parts, absent)
 
 	// A group is fetching if its carrier, the member that uses the link, has content left to fetch.
 	isFetching := map[string]bool{}

@@ -159,7 +159,7 @@ func (s *PublishHandlers) publishTag(
 	}
 
 	// If this member can't use its registry, but another member that shares it can, let that member publish.
-	if other, worksHere := s.otherReader(ctx); other != "" && !worksHere {
+	if other, worksHere := s.otherRegistryUser(ctx); other != "" && !worksHere {
 		// The roster may come from a leader that has just died, and name only that leader. If the call fails,
 		// this member therefore tries to publish the tag itself.
 		if from, err := callPublishAt(other); err == nil {
@@ -190,7 +190,7 @@ func (s *PublishHandlers) publishTag(
 	}
 	if err != nil {
 		// This member may have lost its connection to the registry just now.
-		if other := s.fallbackReader(ctx); other != "" {
+		if other := s.fallbackRegistryUser(ctx); other != "" {
 			return relayTo(other)
 		}
 		return err
@@ -316,8 +316,8 @@ func (s *PublishHandlers) publishOnce(
 		return nil, causes.ErrChanged
 	}
 
-	isLive := rec != nil && !rec.GetDeleted() && !catalog.Expired(rec)
-	if isLive && rec.GetTarget().GetDigest() == observed {
+	hasActiveRecord := rec != nil && !rec.GetDeleted() && !catalog.Expired(rec)
+	if hasActiveRecord && rec.GetTarget().GetDigest() == observed {
 		// The registry's image is already published.
 		if want != "" && want != observed {
 			return nil, errNothingNew // Another site may have the wanted push.
@@ -425,18 +425,18 @@ func (s *PublishHandlers) publishElsewhere(
 
 	// No member that answered has a push. The result depends on what the catalog already has.
 	record, current := s.Desired.Record(ref)
-	isLive := catalog.TagDigest(current) != "" && !catalog.Expired(record)
+	hasActiveRecord := catalog.TagDigest(current) != "" && !catalog.Expired(record)
 	hasWantedDigest := want == "" || want == catalog.TagDigest(current)
-	isPublished := isLive && hasWantedDigest
+	isPublished := hasActiveRecord && hasWantedDigest
 	switch {
 	case !isPublished && !hasLocalExplanation && len(silentSites) > 0:
-		return &silentMemberError{site: silentSites[0], finalErr: pushNotFoundError(ref, silentSites[0], isLive)}
+		return &silentMemberError{site: silentSites[0], finalErr: pushNotFoundError(ref, silentSites[0], hasActiveRecord)}
 	case catalog.Expired(record):
 		return overview.ExpiredError(ref)
 	case tooOldSite != "" && !isPublished:
 		return status.Errorf(codes.FailedPrecondition, "%s may have this push, but its agent is too old to compare the "+
 			"digest; upgrade it, or publish %s without the digest", tooOldSite, ref)
-	case isLive && !hasOtherPush:
+	case hasActiveRecord && !hasOtherPush:
 		return s.followPublish(ctx, req, ref, current, stream)
 	}
 	return notFound

@@ -40,11 +40,11 @@ func (s *PublishHandlers) followPublish(
 	}
 
 	if req.GetUrgent() {
-		raised, err := s.makeUrgent(ctx, rec)
+		urgentRecord, err := s.makeUrgent(ctx, rec)
 		if err != nil {
 			return err
 		}
-		rec = raised
+		rec = urgentRecord
 	}
 
 	if req.GetWait() {
@@ -122,11 +122,11 @@ func (s *PublishHandlers) followRecord(
 		deliveredAt: map[string]*timestamppb.Timestamp{},
 	}
 
-	where := &adminv1.WhereRequest{Ref: ref.String(), Watch: true, Reported: !req.GetWait()}
+	whereReq := &adminv1.WhereRequest{Ref: ref.String(), Watch: true, Reported: !req.GetWait()}
 	if leader != nil {
 		watchCtx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		from, err := leader.Where(watchCtx, where)
+		from, err := leader.Where(watchCtx, whereReq)
 		return follower.result(route.Relay(from, err, follower.update))
 	}
 
@@ -136,7 +136,7 @@ func (s *PublishHandlers) followRecord(
 		if !ok {
 			return status.Errorf(codes.Aborted, "%s is no longer in the catalog", ref)
 		}
-		refStatus := s.Overview.WhereNow(ctx, where, ref, current)
+		refStatus := s.Overview.WhereNow(ctx, whereReq, ref, current)
 		if !s.Node.Roster().IsRoot {
 			refStatus.NoRoot = s.Config.Site + " is no longer the root of headquarters"
 		}
@@ -179,48 +179,48 @@ func (f *publishFollower) result(err error) error {
 
 // update processes a new status of the ref, and sends the progress if it has changed. It returns
 // errPublishDone when the publish is done, and another error if the publish has failed.
-func (f *publishFollower) update(where *adminv1.WhereResponse) error {
-	superseded := where.GetRevision() > f.rec.GetRevision()
-	if superseded && where.GetDigest() == "" {
+func (f *publishFollower) update(refStatus *adminv1.WhereResponse) error {
+	superseded := refStatus.GetRevision() > f.rec.GetRevision()
+	if superseded && refStatus.GetDigest() == "" {
 		return status.Errorf(codes.Aborted, "%s was deleted as revision %d before it was everywhere", f.ref,
-			where.GetRevision())
+			refStatus.GetRevision())
 	}
 
-	for _, site := range where.GetSites() {
+	for _, site := range refStatus.GetSites() {
 		if states.Of(site) != states.Delivered {
 			delete(f.deliveredAt, site.GetSite())
 		} else if f.deliveredAt[site.GetSite()] == nil {
-			f.deliveredAt[site.GetSite()] = where.GetAsOf()
+			f.deliveredAt[site.GetSite()] = refStatus.GetAsOf()
 		}
 	}
 
-	copies := f.handlers.countCopies(where, f.wait && f.goal.GetSkipOffline())
-	progress := f.handlers.publishProgress(f.rec, where, copies)
-	if superseded && where.GetDigest() != f.rec.GetTarget().GetDigest() {
+	copies := f.handlers.countCopies(refStatus, f.wait && f.goal.GetSkipOffline())
+	progress := f.handlers.publishProgress(f.rec, refStatus, copies)
+	if superseded && refStatus.GetDigest() != f.rec.GetTarget().GetDigest() {
 		if f.exactDigest {
 			return status.Errorf(codes.Aborted, "%s was replaced by %s as revision %d before it was everywhere", f.ref,
-				where.GetDigest(), where.GetRevision())
+				refStatus.GetDigest(), refStatus.GetRevision())
 		}
 		progress.Message = joinNotes(progress.GetMessage(),
-			fmt.Sprintf("superseded by %s as revision %d, whose progress is shown", where.GetDigest(), where.GetRevision()))
+			fmt.Sprintf("superseded by %s as revision %d, whose progress is shown", refStatus.GetDigest(), refStatus.GetRevision()))
 	}
 
-	ended := !f.wait || progress.GetDelivered()+progress.GetLeft() == progress.GetSites()
+	sitesAreDone := !f.wait || progress.GetDelivered()+progress.GetLeft() == progress.GetSites()
 	if f.wait && f.goal != nil {
 		// Only the leader knows which sites are offline. The caller repeats the request after this error.
-		if where.GetNoRoot() != "" {
-			return status.Error(codes.Unavailable, where.GetNoRoot())
+		if refStatus.GetNoRoot() != "" {
+			return status.Error(codes.Unavailable, refStatus.GetNoRoot())
 		}
-		outcome := waitgoal.Evaluate(f.goal, where.GetSites())
+		outcome := waitgoal.Evaluate(f.goal, refStatus.GetSites())
 		setCounts(progress, outcome.Count)
 		progress.SitesWanted = uint32(outcome.Wanted)
-		ended = outcome.Ended()
+		sitesAreDone = outcome.Ended()
 	}
 
-	progress.Done = ended && progress.GetCopies() >= progress.GetCopiesWanted()
+	progress.Done = sitesAreDone && progress.GetCopies() >= progress.GetCopiesWanted()
 	if progress.GetDone() && f.wait {
 		// The last message has the status of each site. Fill in the missing times of delivery.
-		progress.Where = where.GetSites()
+		progress.Where = refStatus.GetSites()
 		for _, site := range progress.GetWhere() {
 			if states.Of(site) == states.Delivered && site.GetSince() == nil {
 				site.Since = f.deliveredAt[site.GetSite()]
@@ -252,11 +252,11 @@ func isSameProgress(x, y *adminv1.PublishResponse) bool {
 // publishProgress builds a progress message from the status of a ref. It counts the sites that subscribe to
 // the ref, and collects notes for the user.
 func (s *PublishHandlers) publishProgress(
-	rec *catalogv1.Record, where *adminv1.WhereResponse, copies copyCount,
+	rec *catalogv1.Record, refStatus *adminv1.WhereResponse, copies copyCount,
 ) *adminv1.PublishResponse {
-	out := &adminv1.PublishResponse{Ref: where.GetRef(), Digest: rec.GetTarget().GetDigest(), Revision: rec.GetRevision()}
+	out := &adminv1.PublishResponse{Ref: refStatus.GetRef(), Digest: rec.GetTarget().GetDigest(), Revision: rec.GetRevision()}
 	var count states.Count
-	for _, site := range where.GetSites() {
+	for _, site := range refStatus.GetSites() {
 		if states.Of(site) == states.Unsubscribed {
 			continue
 		}
@@ -271,7 +271,7 @@ func (s *PublishHandlers) publishProgress(
 
 	// The notes mention urgency, sites for which two agents claim the same name, and missing copies.
 	notes := []string{urgentNote(rec, s.Env.Now())}
-	for _, site := range where.GetSites() {
+	for _, site := range refStatus.GetSites() {
 		if causes.Exact(site.GetTrouble()) == cause.Cloned && !slices.Contains(notes, site.GetReason()) {
 			notes = append(notes, site.GetReason())
 		}
@@ -280,12 +280,12 @@ func (s *PublishHandlers) publishProgress(
 
 	// They also mention newer pushes that are not published, and registries that can't be read. Registries that
 	// merely send no notifications, and are polled, are left out because the caller knows what was pushed.
-	for _, push := range where.GetUnpublished() {
+	for _, push := range refStatus.GetUnpublished() {
 		notes = append(notes, overview.DescribePush(push).GetText())
 	}
-	unread := slices.DeleteFunc(slices.Clone(where.GetUnread()), (*treev1.UnreadRegistry).GetPolled)
+	unread := slices.DeleteFunc(slices.Clone(refStatus.GetUnread()), (*treev1.UnreadRegistry).GetPolled)
 	notes = append(notes, overview.DescribeUnread(unread)...)
-	notes = append(notes, where.GetNotes()...)
+	notes = append(notes, refStatus.GetNotes()...)
 	out.Message = joinNotes(notes...)
 	return out
 }

@@ -77,8 +77,8 @@ func (s *AccessHandlers) listPullAccounts() *adminv1.PullAccountsResponse {
 			isFault := func(r *treev1.RobotDifference) bool { return problem.RobotState(r.GetState()).IsFault() }
 			differs := site.GetPull().GetStaleRobots() || slices.ContainsFunc(site.GetPull().GetRobots(), isFault)
 			wanted := pullrobot.SiteOf(table, site.GetGroup())
-			compared := site.GetPull().GetRobotsChecksum()
-			hasOtherSecrets := compared != 0 && compared != wanted.FullChecksum()
+			comparedChecksum := site.GetPull().GetRobotsChecksum()
+			hasOtherSecrets := comparedChecksum != 0 && comparedChecksum != wanted.FullChecksum()
 			isBehind = differs || hasOtherSecrets || site.GetPull().GetChecksum() != wanted.Checksum()
 		}
 		if isBehind {

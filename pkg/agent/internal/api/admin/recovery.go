@@ -93,28 +93,28 @@ func (s *CatalogHandlers) acceptEpoch(ctx context.Context, actor, epoch string) 
 	if epoch == "" && followsParent && hasNewEpoch {
 		// The group has already switched to the new epoch, before the person or a script that runs after each
 		// restore could accept it. Report success, and change nothing.
-		held := snap.Position()
+		oldPosition := snap.Position()
 		return &adminv1.AcceptEpochResponse{
-			Epoch:        cmp.Or(snap.Accepted(), held.GetEpoch()),
-			Held:         held.GetEpoch(),
-			HeldRevision: held.GetRevision(),
+			Epoch:        cmp.Or(snap.Accepted(), oldPosition.GetEpoch()),
+			Held:         oldPosition.GetEpoch(),
+			HeldRevision: oldPosition.GetRevision(),
 		}, nil
 	}
 
-	loses := s.Node.EpochLoss(epoch)
-	epoch, held, err := s.Node.AcceptEpoch(ctx, actor, epoch)
+	lossText := s.Node.EpochLoss(epoch)
+	epoch, oldPosition, err := s.Node.AcceptEpoch(ctx, actor, epoch)
 	if err != nil {
 		return nil, err
 	}
 
 	s.Events.Normal("EpochAccepted", "",
 		fmt.Sprintf("%s accepted epoch %s in place of epoch %s, which was held up to revision %d", actor, epoch,
-			held.GetEpoch(), held.GetRevision()))
+			oldPosition.GetEpoch(), oldPosition.GetRevision()))
 	return &adminv1.AcceptEpochResponse{
 		Epoch:        epoch,
-		Held:         held.GetEpoch(),
-		HeldRevision: held.GetRevision(),
-		Loses:        loses,
+		Held:         oldPosition.GetEpoch(),
+		HeldRevision: oldPosition.GetRevision(),
+		Loses:        lossText,
 	}, nil
 }
 

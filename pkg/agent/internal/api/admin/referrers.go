@@ -309,7 +309,7 @@ func (r *referrerSearch) mayLeaveOut(lookup *remote.Lookup, mayWait bool) bool {
 	}
 
 	hasJustFailed := r.began.Sub(downSince) < maxPushToPublishDelay
-	if r.mayHaveOnlySignature(downSince, hasJustFailed) {
+	if r.mayBeSignedOnlyThere(downSince, hasJustFailed) {
 		return false
 	}
 
@@ -320,10 +320,10 @@ func (r *referrerSearch) mayLeaveOut(lookup *remote.Lookup, mayWait bool) bool {
 	return !hasJustFailed || isSkipped
 }
 
-// mayHaveOnlySignature reports whether the image has no known signature, but may have been signed at a master
+// mayBeSignedOnlyThere reports whether the image has no known signature, but may have been signed at a master
 // that has been down since downSince. No option skips such a master, because clusters would refuse the image
 // without its signature.
-func (r *referrerSearch) mayHaveOnlySignature(downSince time.Time, hasJustFailed bool) bool {
+func (r *referrerSearch) mayBeSignedOnlyThere(downSince time.Time, hasJustFailed bool) bool {
 	snap := r.handlers.Desired.Catalog()
 	record, _ := snap.Get(r.ref)
 	if len(r.referrers) > 0 || len(r.publishedTags) > 0 || isSigned(snap, record, r.image) {

@@ -47,9 +47,9 @@ func (s *SiteHandlers) nodeLogins(ctx context.Context, req *adminv1.RegistryAuth
 
 	rules := pull.For(snap, s.Config.Group)
 	auth := s.Config.Registry.Auth
-	closesAll := auth.Enabled() && !auth.AnonymousPull
+	alwaysNeedsLogin := auth.Enabled() && !auth.AnonymousPull
 	for _, project := range req.GetProjects() {
-		if closesAll || rules.RequiresLoginInProject(project) || s.Checks.Guard.MayBePrivate(ctx, project) {
+		if alwaysNeedsLogin || rules.RequiresLoginInProject(project) || s.Checks.Guard.MayBePrivate(ctx, project) {
 			logins.ClosedProjects = append(logins.ClosedProjects, project)
 		}
 	}

@@ -48,12 +48,12 @@ func (s *AccessHandlers) revoke(
 	before := s.Node.Catalog()
 	set := &catalogv1.SetRevocation{Revocation: &catalogv1.Revocation{Id: id.String()}, Undo: req.GetUndo()}
 	change := &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{SetRevocation: set}}
-	unchanged, err := s.Node.ChangeOrReason(ctx, actor, change)
+	unchangedReason, err := s.Node.ChangeOrReason(ctx, actor, change)
 	switch {
 	case err != nil:
 		return nil, changeStatus(err)
-	case unchanged != "":
-		return nil, status.Error(codes.FailedPrecondition, unchanged)
+	case unchangedReason != "":
+		return nil, status.Error(codes.FailedPrecondition, unchangedReason)
 	case req.GetUndo():
 		s.Events.Normal("RevocationUndone", "", fmt.Sprintf("%s, by %s", id, actor))
 	default:

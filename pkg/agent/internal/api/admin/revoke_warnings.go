@@ -37,10 +37,10 @@ func (s *AccessHandlers) revocationWarnings(ctx context.Context, id identity.ID)
 // revoked site may still have such a table, since it has had no chance to get a newer one.
 func undoWarnings(before *catalog.Snapshot, id identity.ID) []string {
 	restoredAt := before.Recovery().GetFinishedAt()
-	isFromPredecessor := func(r *catalogv1.Revocation) bool {
+	predatesRestore := func(r *catalogv1.Revocation) bool {
 		return r.GetId() == id.String() && r.GetAt().AsTime().Before(restoredAt.AsTime())
 	}
-	if restoredAt == nil || !slices.ContainsFunc(before.Access().GetRevocations(), isFromPredecessor) {
+	if restoredAt == nil || !slices.ContainsFunc(before.Access().GetRevocations(), predatesRestore) {
 		return nil
 	}
 

@@ -181,7 +181,7 @@ func (s *RolloutHandlers) steerRollout(
 		Past:   req.GetPast(),
 	}
 	change := &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: steer}}
-	unchanged, err := s.Node.ChangeOrReason(ctx, actor, change)
+	unchangedReason, err := s.Node.ChangeOrReason(ctx, actor, change)
 	if errors.Is(err, catalog.ErrInvalid) && slices.Contains(steerVerbs, req.GetVerb()) {
 		// Only an unknown verb is reported as an invalid argument.
 		return nil, status.Error(codes.FailedPrecondition, status.Convert(changeStatus(err)).Message())
@@ -195,7 +195,7 @@ func (s *RolloutHandlers) steerRollout(
 	snap := s.Node.Catalog()
 	return &adminv1.SteerRolloutResponse{
 		Rollout:   rollout.WithKept(snap, snap.Rollout(req.GetId())),
-		Unchanged: unchanged,
+		Unchanged: unchangedReason,
 	}, nil
 }
 
