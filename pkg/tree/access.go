@@ -154,10 +154,10 @@ func (a *attachClient) storeAccess(ctx context.Context, welcome *treev1.Welcome,
 	if received == nil || snap.Level() < feature.Access {
 		return nil
 	}
-	held := snap.Access()
-	isUpdate := catalog.NewerAccess(received, held) ||
-		differsInOrigins(received, held) ||
-		node.trust.addsValidSignature(received, held)
+	stored := snap.Access()
+	isUpdate := catalog.NewerAccess(received, stored) ||
+		differsInOrigins(received, stored) ||
+		node.trust.addsValidSignature(received, stored)
 	if !isUpdate {
 		return nil
 	}

@@ -185,15 +185,15 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 
 	for i := 0; i < len(order); i++ {
 		index := order[i]
-		relay := i >= len(addrs)
+		asksToRelay := i >= len(addrs)
 		addr := addrs[index]
 		route := addrs[index]
-		if relay {
+		if asksToRelay {
 			route += " as a relay"
 		}
 
 		for hop := range maxRedirects {
-			attached, redirect, err := a.runSession(ctx, addr, fallback, relay)
+			attached, redirect, err := a.runSession(ctx, addr, fallback, asksToRelay)
 			streamWorked := attached && !isParentFailure(err)
 			if ctx.Err() != nil || streamWorked {
 				// Unless the stream ended on purpose, the agent at this address may hang.
@@ -212,13 +212,13 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 			}
 
 			// If the redirect leads nowhere, this member is asked to relay later.
-			if redirect != "" && hop == 0 && !relay {
+			if redirect != "" && hop == 0 && !asksToRelay {
 				order = append(order, index)
 			}
-			if relay && redirect != "" {
+			if asksToRelay && redirect != "" {
 				err = errors.New("it does not relay now, or its agent is too old for that")
 			}
-			isDeadEnd := redirect == "" || redirect == addr || relay
+			isDeadEnd := redirect == "" || redirect == addr || asksToRelay
 			if isDeadEnd {
 				errs = append(errs, fmt.Errorf("%s: %w", route, err))
 				if isRefusal(err) {
@@ -250,7 +250,7 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 // attached reports whether the group was attached. redirect is the address of the parent's leader, if the
 // agent at addr has named another agent. err is the reason why the stream ended.
 func (a *attachClient) runSession(
-	ctx context.Context, addr string, fallback, relay bool,
+	ctx context.Context, addr string, isFallback, relay bool,
 ) (attached bool, redirect string, err error) {
 	node := a.leader.node
 	live := newLiveStream(ctx)
@@ -278,12 +278,12 @@ func (a *attachClient) runSession(
 	hello := a.newHello()
 	hello.Relay = relay
 
-	plain := conn
-	conn = deflate.Conn(plain)
+	uncompressedConn := conn
+	conn = deflate.Conn(uncompressedConn)
 	stream, resp, err := openAttachStream(live.ctx, conn, hello)
 	// An older agent does not have the compressor, and refuses the call.
 	if status.Code(err) == codes.Unimplemented {
-		conn = plain
+		conn = uncompressedConn
 		stream, resp, err = openAttachStream(live.ctx, conn, hello)
 	}
 	if err != nil {
@@ -306,9 +306,9 @@ func (a *attachClient) runSession(
 	live.callCtx = stream.Context()
 	live.touch()
 	defer a.noteHeadquartersContact(live, welcome, addr)
-	routes := a.newRoutes(welcome, addr, fallback)
-	a.noteAttached(welcome, addr, fallback)
-	a.startStreamWorkers(&wg, live, routes, hello, welcome, addr, fallback)
+	routes := a.newRoutes(welcome, addr, isFallback)
+	a.noteAttached(welcome, addr, isFallback)
+	a.startStreamWorkers(&wg, live, routes, hello, welcome, addr, isFallback)
 
 	// A group with a catalog starts its updates at once. A new group waits for the first heartbeat, because
 	// that may change what the group subscribes to.
@@ -324,7 +324,7 @@ func (a *attachClient) runSession(
 	}
 
 	// Leave this stream as soon as there is a better one: at a real parent, or at the parent's next leader.
-	if fallback {
+	if isFallback {
 		wg.Go(func() { a.watchForParent(live) })
 	} else {
 		wg.Go(func() { a.watchForNextLeader(live, routes, welcome.GetSite()) })
@@ -604,13 +604,13 @@ func (a *attachClient) watchDemand(live *liveStream, hello *treev1.Hello) {
 // watchAccepted ends the stream when an operator accepts a foreign epoch, because only the hello of the next
 // stream can report that to the parent. sent is the accepted epoch in this stream's hello. When the accepted
 // epoch has arrived completely, the catalog clears it, and that needs no new stream.
-func (a *attachClient) watchAccepted(live *liveStream, sent string) {
+func (a *attachClient) watchAccepted(live *liveStream, epochInHello string) {
 	n := a.leader.node
 	changed, stop := n.fsm.changed.Watch()
 	defer stop()
 
 	for {
-		if accepted := n.Catalog().Accepted(); accepted != "" && accepted != sent {
+		if accepted := n.Catalog().Accepted(); accepted != "" && accepted != epochInHello {
 			live.cancel(fmt.Errorf("%w: epoch %s was accepted", errAttachAgain, accepted))
 			return
 		}

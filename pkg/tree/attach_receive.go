@@ -289,16 +289,16 @@ func checkManifests(list []*transferv1.Manifest) error {
 // The end of a resync drops every record that the resync did not contain, and the parent may already have
 // pruned these tombstones. But a member of this group that is away must still apply them, so only the group
 // itself may prune them.
-func (a *attachClient) keepTombstones(ctx context.Context, end *catalogv1.Import) error {
+func (a *attachClient) keepTombstones(ctx context.Context, lastImport *catalogv1.Import) error {
 	part := &catalogv1.Import{
-		Position:  end.Position,
-		Ancestors: end.Ancestors,
-		Resync:    end.Resync,
-		Demand:    end.Demand,
+		Position:  lastImport.Position,
+		Ancestors: lastImport.Ancestors,
+		Resync:    lastImport.Resync,
+		Demand:    lastImport.Demand,
 	}
 
 	fits := a.leader.node.messageBudget(1)
-	for rec := range a.leader.node.Catalog().UnnamedTombstones(end) {
+	for rec := range a.leader.node.Catalog().UnnamedTombstones(lastImport) {
 		if !fits(rec) {
 			if err := a.commitImport(ctx, part); err != nil {
 				return err

@@ -23,9 +23,9 @@ import (
 const (
 	// maxRivals is the number of replaced streams of one child group that stay open.
 	maxRivals = 3
-	// roundsOfTwoLeaders is the number of heartbeats that two different sites must both confirm as the leader
+	// roundsToProveTwoLeaders is the number of heartbeats that two different sites must both confirm as the leader
 	// of one group, before they count as clones. A leader that was only deposed notices that sooner.
-	roundsOfTwoLeaders = 5
+	roundsToProveTwoLeaders = 5
 )
 
 // claimant is an agent that claims to be a site, or to lead a group.
@@ -77,15 +77,15 @@ type cloneEvidence struct {
 // noteClone records that name is cloned, and must be reported until the given time. name is a site of this
 // group, or the path of a child group. The caller must hold l.mu.
 func (l *leadership) noteClone(name, reason string, until time.Time) {
-	c := l.clones[name]
-	if c.reason != reason || c.until.IsZero() {
+	evidence := l.clones[name]
+	if evidence.reason != reason || evidence.until.IsZero() {
 		l.node.log.Warn("a machine was cloned; nothing counts as delivered there until one agent is stopped",
 			"reason", reason)
 		l.wake.Notify()
 	}
-	c.reason = reason
-	c.until = until
-	l.clones[name] = c
+	evidence.reason = reason
+	evidence.until = until
+	l.clones[name] = evidence
 }
 
 // clonedReason returns the reason why a site of this group, or a child group, is reported as cloned. It
@@ -133,13 +133,13 @@ func (l *leadership) reportClones() string {
 // A leader also reports the two agents as clones, but only when the same caller calls again later. A single
 // hello may come from an agent that has ended since.
 func (n *Node) refuseClone(ctx context.Context, hello *treev1.RaftHello) error {
-	original, found := n.findOriginal(ctx, hello)
+	originalAddr, found := n.findOriginal(ctx, hello)
 	if !found {
 		return nil
 	}
 
 	caller := claimant{site: hello.GetSite(), addr: callerRaftAddress(hello), sourceHost: callerHost(ctx)}
-	reason := describeClones(n.cfg.Group, claimant{site: hello.GetSite(), addr: original}, caller)
+	reason := describeClones(n.cfg.Group, claimant{site: hello.GetSite(), addr: originalAddr}, caller)
 
 	if l := n.leadership.Load(); l != nil {
 		l.mu.Lock()
@@ -197,9 +197,9 @@ type rival struct {
 }
 
 // isProved reports whether the rival's agent was seen to run at the same time as the agent of the newest
-// stream. One round proves that for two agents of the same site. Different sites need roundsOfTwoLeaders.
+// stream. One round proves that for two agents of the same site. Different sites need roundsToProveTwoLeaders.
 func (r *rival) isProved(newest *child) bool {
-	if r.rounds >= roundsOfTwoLeaders {
+	if r.rounds >= roundsToProveTwoLeaders {
 		return true
 	}
 	return r.rounds > 0 && r.site == newest.site
@@ -290,12 +290,12 @@ func (l *leadership) noteAck(from *child, ack *treev1.Ack) {
 
 // dropRival is called for a stream that has ended. It ends the rivals of that stream, and removes the stream
 // itself from the rivals of its group's newest stream. The caller must hold l.mu.
-func (l *leadership) dropRival(c *child) {
-	for _, r := range c.rivals {
+func (l *leadership) dropRival(ended *child) {
+	for _, r := range ended.rivals {
 		r.stream.cancel(errRivalMustReattach)
 	}
-	if newest := l.children[c.group]; newest != nil {
-		newest.rivals = slices.DeleteFunc(newest.rivals, func(r *rival) bool { return r.child == c })
+	if newest := l.children[ended.group]; newest != nil {
+		newest.rivals = slices.DeleteFunc(newest.rivals, func(r *rival) bool { return r.child == ended })
 	}
 }
 

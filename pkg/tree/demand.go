@@ -307,12 +307,12 @@ func (l *leadership) dropDemands(
 // awaySince reports whether this leader is without contact to a group, and since when. If no last contact is
 // known, the absence counts from the start of the leader's term.
 func (l *leadership) awaySince(group string) (since time.Time, away bool) {
-	h, live := l.table.Group(group)
-	if live && !h.GetLost() {
+	groupHealth, isConnected := l.table.Group(group)
+	if isConnected && !groupHealth.GetLost() {
 		return time.Time{}, false
 	}
-	if h.GetLastContact().IsValid() {
-		return h.GetLastContact().AsTime(), true
+	if groupHealth.GetLastContact().IsValid() {
+		return groupHealth.GetLastContact().AsTime(), true
 	}
 	return l.node.cfg.Env.Now().Add(-time.Since(l.began)), true
 }
