@@ -26,6 +26,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
+// There are two kinds of tokens. With a join token, one new site or user gets a certificate from headquarters. A
+// reporter's token lets the reporter of a cluster call the agents of one group. The same three methods create, list
+// and delete both kinds.
+
 // defaultTokenLifetime is how long a join token is valid if the request does not specify a time.
 const defaultTokenLifetime = 24 * time.Hour
 
@@ -51,6 +55,8 @@ func (s *AccessHandlers) createToken(
 		return nil, status.Errorf(codes.FailedPrecondition, "%s uses no TLS, so new sites need no certificate", s.Config.Group)
 	}
 
+	// Issuer.Authority loads this agent's certificate authority. Most errors do not matter here: if the
+	// catalog lists an authority, another member of headquarters may have it.
 	_, err := s.Issuer.Authority(ctx)
 	if errors.Is(err, identity.ErrNotYetValid) && s.Env.ClockDoubt() == nil {
 		return nil, status.Errorf(codes.FailedPrecondition, "no site can join yet (%v); %s", err, setup.FixEarlyAuthority)
@@ -69,6 +75,8 @@ func (s *AccessHandlers) createToken(
 			issuer.MaxTokenValid, lifetime)
 	}
 
+	// A standby needs the feature level Recovery, and a new leader needs a moment to learn the versions of all
+	// members. Like the wait further down, this only allows for that moment, and does not check the level.
 	if req.GetStandby() {
 		s.Node.WaitForLevel(ctx, feature.Recovery)
 	}
@@ -90,6 +98,9 @@ func (s *AccessHandlers) createToken(
 	token.CreatedBy = actor
 	token.EndsAt = timestamppb.New(s.Env.Now().Add(lifetime))
 	table := s.Node.Catalog().Access()
+
+	// Record when and by whom the token was created. The token becomes void if its creator loses the right to
+	// create it.
 	issuer.Stamp(ctx, table, token, s.Env.Now())
 
 	// The member that forwarded the call may have checked it against an outdated access table.
@@ -146,8 +157,9 @@ func (s *AccessHandlers) awaitAddressesAbove(ctx context.Context, group string) 
 	}
 }
 
-// Tokens implements adminv1.AdminServiceServer. It lists the valid tokens of the groups that the caller may
-// view. Join tokens are listed only at headquarters, and only if the request names no group.
+// Tokens implements adminv1.AdminServiceServer. It lists the tokens that the caller may view. At headquarters,
+// a request without a group gets the join tokens that are neither expired nor void, and the tokens of
+// headquarters' own reporters. Any other request gets only the tokens of reporters.
 func (s *AccessHandlers) Tokens(ctx context.Context, req *adminv1.TokensRequest) (*adminv1.TokensResponse, error) {
 	if req.GetGroup() != "" || !s.Config.Headquarters() {
 		return s.listReporterTokens(ctx, req)

@@ -39,6 +39,7 @@ func (s *StatusHandlers) Top(ctx context.Context, req *adminv1.TopRequest) (*adm
 	if err != nil {
 		return nil, err
 	}
+	// Here is set if the leader asks this member for its own transfers only.
 	if req.GetHere() {
 		return s.ownTransfers(), nil
 	}
@@ -87,6 +88,8 @@ func (s *StatusHandlers) transferOf(progress transfer.Progress, roster tree.Rost
 		result.PiecesHave = result.Pieces
 	}
 
+	// If the blob comes from a group below, the address of the source is BelowScheme followed by the path of
+	// that group.
 	below, isBelow := strings.CutPrefix(progress.Source.Addr, source.BelowScheme)
 	switch {
 	case progress.Source.Site == "": // the transfer has no source site, and so no source group
@@ -117,9 +120,9 @@ func limitTop(resp *adminv1.TopResponse, limit int) {
 	}
 }
 
-// topFilter selects the transfers to collect: those of one site in a group, those of a group, or all if both
-// fields are empty. Only the agents on the route to the scope are asked, so that a silent agent elsewhere does
-// not delay the answer.
+// topFilter selects the agents to ask for their transfers: one site in a group, one group, or all agents if
+// both fields are empty. Only the agents on the route to the selected group are asked, so that a silent agent
+// elsewhere does not delay the answer.
 type topFilter struct{ group, site string }
 
 // includesMember reports whether site, which is a member of this agent's group ownGroup, must be asked.
@@ -136,8 +139,8 @@ func (p topFilter) includesGroup(group string) bool {
 	return p.group == "" || grouppath.Within(p.group, group)
 }
 
-// gatherTop collects the transfers of this site and of all agents on the route to a scope. The result also
-// lists the agents that did not answer.
+// gatherTop collects the transfers of this site, and of the members and the groups below that the filter
+// selects. The field Absent of the result lists the agents that did not answer.
 func (s *StatusHandlers) gatherTop(ctx context.Context, actor string, filter topFilter) *adminv1.TopResponse {
 	resp := s.ownTransfers()
 	ctx, cancel := route.WithTierTimeout(ctx, topTimeout)

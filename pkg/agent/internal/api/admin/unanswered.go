@@ -30,6 +30,7 @@ func (s *Base) whyUnanswered(site string, err error) (why, fix string) {
 	case status.Code(err) == codes.Unimplemented:
 		return next + " runs version 0.4.0 or older",
 			fmt.Sprintf("upgrade %s; until then, run fanoutctl doctor on the machine of %s", next, site)
+		// The agent of the site has itself reported why it is down, and how to fix that.
 	case health.GetDown() != nil:
 		return health.GetDown().GetSummary(), health.GetDown().GetMend()
 	case connected:
@@ -59,8 +60,8 @@ func (s *Base) nextOnRoute(site, group string) (name string, connected bool) {
 		return "the leader of " + ownGroup, true
 	}
 
-	// The next group is the one at the other end of the tunnel. Without a tunnel, it is the direct child on
-	// the way to the site.
+	// A group below is reached through a tunnel, which that group has opened to this leader. The next group is
+	// the one at the other end of the tunnel. Without a tunnel, it is the direct child on the way to the site.
 	tunnel, connected := s.Node.Toward(group)
 	if connected {
 		group = tunnel.Group

@@ -88,8 +88,12 @@ func (s *RecordHandlers) unpublish(
 			return nil, err
 		}
 
+		// A deleted ref stays in the catalog for a while as a tombstone: a record that is marked as deleted,
+		// and that still names the last image.
 		wasDeleted := catalog.Tombstone(rec)
 		if !wasDeleted {
+			// The empty origin means that a person asks for the deletion, and not that the tag has vanished
+			// from a registry.
 			rec, err = s.Publisher.Unpublish(ctx, ref, rec, "", actor)
 			if errors.Is(err, causes.ErrChanged) {
 				return nil, err
@@ -143,7 +147,9 @@ func (s *RecordHandlers) undo(
 				ref, s.Desired.Project(rec).GetTarget().GetDigest(), rec.GetRevision())
 		}
 
-		rec = s.Desired.Project(rec) // an expired record may have releases
+		// An expired record may still give different images to different groups. Project selects the one of
+		// headquarters.
+		rec = s.Desired.Project(rec)
 		if catalog.IsPurge(rec) || s.Node.Catalog().Purged(ref.Repository, rec.GetTarget().GetDigest()) {
 			return nil, status.Errorf(codes.FailedPrecondition, "the image of %s was purged, which can't be undone; "+
 				"push another image", ref)
@@ -190,6 +196,8 @@ const jointDeletionWindow = time.Minute
 func (s *RecordHandlers) undoSignatures(ctx context.Context, image *catalogv1.Record, actor string) {
 	manifests := s.Content.Manifests(image.GetTarget().GetDigest())
 	for _, rec := range desired.Signatures(s.Node.Catalog(), image.GetRepository(), manifests...) {
+		// The origin of a deletion is the site from whose registry the tag has vanished. It is empty if a
+		// person has unpublished the tag. The time of publishing of a deleted record is that of its deletion.
 		isDeletedByRegistry := catalog.Tombstone(rec) && rec.GetOrigin() != ""
 		isDeletedWithImage := isDeletedByRegistry &&
 			image.GetPublishedAt().AsTime().Sub(rec.GetPublishedAt().AsTime()) < jointDeletionWindow
@@ -226,6 +234,8 @@ func (s *RecordHandlers) checkContentExists(ctx context.Context, ref catalog.Ref
 		failures = append(failures, s.Config.Site+": "+wording.Error(err))
 	}
 
+	// Ask the other members for the manifest. The argument true makes each answer only from its own content.
+	// The purpose names the ref and the image (Root) for which the manifest is needed.
 	rec, _ := s.Node.Catalog().Get(ref)
 	purpose := &transferv1.Purpose{
 		Repository: ref.Repository,
@@ -241,7 +251,8 @@ func (s *RecordHandlers) checkContentExists(ctx context.Context, ref catalog.Ref
 		failures = append(failures, m.Site+": "+wording.Error(err))
 	}
 
-	// If a group below still has the image, headquarters fetches it from there.
+	// If a group below still has the image, headquarters fetches it from there. The argument false lets each
+	// child ask further sites.
 	children := s.Sites.ChildrenWith(ref.Repository)
 	if _, err := s.Sites.AskManifests(ctx, children, purpose, digest, false); err == nil {
 		return nil

@@ -10,8 +10,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// makeUrgent makes a published image urgent, so that it is sent before all others, and returns its new record.
-// It changes nothing if the group's feature level is too low for urgent images.
+// makeUrgent makes a published image urgent, so that it is sent before all others, and returns its record as
+// this group should serve it. It changes nothing if the group's feature level is too low for urgent images, or
+// if the ref has expired or has another image by now.
 func (s *PublishHandlers) makeUrgent(ctx context.Context, rec *catalogv1.Record) (*catalogv1.Record, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {

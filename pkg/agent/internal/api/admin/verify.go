@@ -26,6 +26,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 )
 
+// Verifying a site takes two comparisons. The leader compares the site's catalog with its own, and the site compares
+// its registry with its catalog. Catalogs are compared by their views: a view is a digest of the records that a
+// group should have.
+//
+// The calls nest in this order: verifyAll, verifyKnown (which turns the failure of one site into a result),
+// verifySite (the catalog), and verifyHere (the registry, at the site itself).
+
 const (
 	// viewsEqualTimeout is how long the catalog of a site may differ from this one before that is reported.
 	// Short differences are normal, because records are in transit all the time.
@@ -62,6 +69,8 @@ func (s *SiteHandlers) Verify(
 		return status.Errorf(codes.PermissionDenied, "%s is an agent, and only users may ask for a repair", actor)
 	}
 
+	// Another agent has forwarded the call to the site that it names, so only the registry remains to be
+	// checked.
 	if req.GetSite() == s.Config.Site && peers.Forwarded(ctx) {
 		return s.verifyHere(ctx, req, actor, stream.Send)
 	}
@@ -175,7 +184,7 @@ func (s *SiteHandlers) verifyKnown(
 }
 
 // verifySite compares the catalog of a site with this one, and then asks the site to verify its registry. The
-// comparison takes one round trip if the catalogs are equal.
+// comparison takes one round trip if the catalogs are equal. It is skipped for this agent's own site.
 func (s *SiteHandlers) verifySite(ctx context.Context, req *adminv1.VerifyRequest, actor string, send sendVerify) error {
 	if req.GetSite() == s.Config.Site {
 		return s.verifyHere(ctx, req, actor, send)
@@ -214,7 +223,9 @@ func (s *SiteHandlers) compareViews(
 			return nil, err
 		}
 
-		// A site in a group below has only the records that its group subscribes to.
+		// A site in a group below has only the records of the repositories that its group asks for, which are
+		// called its demand. If its catalog is partial, it has only some records of each repository, such as
+		// the newest.
 		snap := s.Node.Catalog()
 		repositories := audit.WholeCatalog()
 		if group := siteView.GetGroup(); group != s.Config.Group {
@@ -246,7 +257,8 @@ func (s *SiteHandlers) compareViews(
 	}
 }
 
-// describeViews describes how the catalog of a site differs from this one, whose position is own.
+// describeViews describes how the catalog of a site differs from this one. own has the epoch and the revision
+// of this catalog.
 func describeViews(own *catalogv1.Position, siteView *adminv1.ViewResponse) string {
 	switch {
 	case own.GetEpoch() != siteView.GetEpoch():

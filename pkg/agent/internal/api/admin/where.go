@@ -69,6 +69,7 @@ func (s *StatusHandlers) Where(
 				return s.Overview.UnknownGroup(s.Node.Health(), req.GetGroup())
 			}
 
+			// NoRoot is the reason why there is no leader. It is empty if there is one.
 			resp.NoRoot = cmp.Or(noLeaderReason, resp.GetNoRoot())
 			resp.Size = s.Content.ClosureSize(rec)
 			versions := s.Overview.Versions()
@@ -153,9 +154,11 @@ func (s *StatusHandlers) Images(
 		return status.Error(codes.InvalidArgument, err.Error())
 	}
 
+	// A partial catalog has only some records of each repository, such as the newest, so the list may be
+	// incomplete.
 	if s.Node.Catalog().Partial() != nil {
-		// Report in a trailer that the catalog is partial, because an empty list has no message that could
-		// carry this. SetTrailer fails only for the web page, which does not use gRPC.
+		// Report that in a trailer, because an empty list has no message that could carry it. SetTrailer fails
+		// only for the web page, which does not use gRPC.
 		_ = grpc.SetTrailer(stream.Context(), metadata.Pairs("fanout-partial-catalog", "1"))
 	}
 

@@ -35,7 +35,12 @@ import (
 const whyTimeout = 10 * time.Second
 
 // Why implements adminv1.AdminServiceServer. It explains why a ref has or has not arrived at a site. The
-// answer has one hop for each group on the route to the site, and the last hop is the site itself.
+// answer has one hop for each group on the route to the site, and the last hop is the site itself. For a site
+// in hq/gd/sz, the route is hq, hq/gd, hq/gd/sz.
+//
+// A hop is the state of the ref at one member of the group. Its field Trouble explains what delays the ref
+// there. Live is true if the agent has answered just now. Otherwise the hop comes from the last report, and
+// Away may state why the agent could not be asked.
 //
 // The leader produces the hop of its own group, and asks the leader of the next group on the route for the
 // rest. The last leader asks the site.
@@ -75,6 +80,8 @@ func (s *StatusHandlers) Why(ctx context.Context, req *adminv1.WhyRequest) (*adm
 func (s *StatusHandlers) WhyWithoutLeader(
 	ctx context.Context, ref catalog.Ref, site, noLeaderReason string,
 ) (*adminv1.WhyResponse, error) {
+	// record is the record as the catalog stores it, and projected is the record as this group should serve
+	// it.
 	record, projected := s.Desired.Record(ref)
 	resp := &adminv1.WhyResponse{
 		Ref:  ref.String(),
@@ -146,7 +153,7 @@ func (s *StatusHandlers) whyAtLeader(ctx context.Context, ref catalog.Ref, site,
 		return nil, s.Overview.UnknownSite(view, site, "why "+ref.String())
 	}
 
-	// If a person asks, and not the group above, look for a push that is not published yet.
+	// s.Tunnel is true if the group above asks. If a person asks, look for a push that is not published yet.
 	unpublishedNote := ""
 	if !s.Tunnel {
 		var err error
@@ -211,7 +218,8 @@ func (s *StatusHandlers) collectHops(
 	record *catalogv1.Record, actor string,
 ) (hops []*adminv1.WhyHop, notes []string) {
 	diagnosis := s.Diagnosis
-	// addReportedHops adds the hops of groups[from:] and of the site, from their last reports.
+	// addReportedHops adds the hops of groups[from:] and of the site, from their last reports. With the site
+	// "", ReportedHop describes the member from which the groups below can get the ref first.
 	addReportedHops := func(from int) {
 		for _, g := range groups[from:] {
 			hops = append(hops, diagnosis.ReportedHop(view, g, "", ref, record))
@@ -245,6 +253,7 @@ func (s *StatusHandlers) collectHops(
 			hop.NextAttempt = p.GetNextAttempt()
 		}
 
+		// The member has described only itself. Add the state of the group's link to its parent.
 		g := groups[0]
 		hop.DetachedSince = g.GetDetachedSince()
 		hop.Parent = g.GetParent()
@@ -282,7 +291,7 @@ func (s *StatusHandlers) ownHop(
 }
 
 // fillUnknown replaces the hops whose state the group below does not know with hops from the reports that this
-// agent has. A newly elected leader below has less information than the leader above it.
+// agent has. That helps after an election below, when the new leader there has fewer reports than this agent.
 func (s *StatusHandlers) fillUnknown(
 	view tree.HealthView, groups []*treev1.GroupHealth, siteHealth *treev1.SiteHealth, ref catalog.Ref,
 	record *catalogv1.Record, hops []*adminv1.WhyHop,

@@ -16,7 +16,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/web"
 )
 
-// changes calls the admin service in the name of a person. It implements web.Changes.
+// changes lets the web page act in the name of a person who is logged in. It implements web.Changes. Each
+// web.Change is one call of the admin service, such as the approval of a rollout. The guard, which checks the
+// roles of callers, treats it like a gRPC call.
 type changes struct {
 	readers *Readers
 	person  *login.Person

@@ -16,7 +16,8 @@ import (
 )
 
 // limitedPage answers the web page's queries for a person who may view only some groups. It wraps admin.Page,
-// and either removes the other groups from an answer or refuses the query.
+// and either removes the other groups from an answer or refuses the query. A person who may view this agent's
+// own group is not refused because of an empty answer.
 type limitedPage struct {
 	admin.Page
 	readers *Readers
@@ -44,7 +45,7 @@ func (p limitedPage) checkGroup(group string) error {
 }
 
 // checkSubtree returns an error unless the person may view this agent's group. It protects the answers that
-// cover the whole subtree.
+// cover this group and all groups below it.
 func (p limitedPage) checkSubtree() error { return p.checkGroup(p.readers.conf.Group) }
 
 // checkSite returns an error if the person may not view the group of a site. An empty site means this agent.
@@ -59,7 +60,8 @@ func (p limitedPage) checkSite(site string) error {
 	return p.checkGroup(group)
 }
 
-// Tree implements web.Fabric. It refuses the query if the answer has no group that the person may view.
+// Tree implements web.Fabric. It refuses the query if the person may view neither this agent's group nor any
+// group in the answer.
 func (p limitedPage) Tree(ctx context.Context, req *adminv1.TreeRequest, send func(*adminv1.TreeResponse) error) error {
 	return p.Page.Tree(ctx, req, func(r *adminv1.TreeResponse) error {
 		visible := limitToRegion(p, r)
@@ -70,7 +72,8 @@ func (p limitedPage) Tree(ctx context.Context, req *adminv1.TreeRequest, send fu
 	})
 }
 
-// Where implements web.Fabric. It refuses the query if the answer has no site that the person may view.
+// Where implements web.Fabric. It refuses the query if the person may view neither this agent's group nor any
+// site in the answer.
 func (p limitedPage) Where(ctx context.Context, req *adminv1.WhereRequest, send func(*adminv1.WhereResponse) error) error {
 	return p.Page.Where(ctx, req, func(r *adminv1.WhereResponse) error {
 		r = limitToRegion(p, r)
@@ -157,8 +160,8 @@ func (p limitedPage) Deletions(ctx context.Context) (*adminv1.DeletionsResponse,
 	return p.Page.Deletions(ctx)
 }
 
-// Links returns the links of the groups that the person may view. It refuses the query if there is no such
-// link.
+// Links returns the links of the groups that the person may view. It refuses a query for another group. It
+// also refuses if no link remains, unless the person may view this agent's group.
 func (p limitedPage) Links(ctx context.Context, req *adminv1.LinksRequest) (*adminv1.LinksResponse, error) {
 	if group := req.GetGroup(); group != "" && !p.mayView(group) {
 		return nil, p.checkGroup(group)

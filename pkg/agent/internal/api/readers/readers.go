@@ -35,12 +35,15 @@ const (
 	// issuerOutageGrace is how long a session stays valid after its token has expired, if the issuer can't be
 	// reached to renew the token.
 	issuerOutageGrace = time.Hour
-	// renewTimeout bounds a request for a new token. It is also the pause between two attempts to renew a
-	// token while the issuer is unavailable.
+	// renewTimeout bounds the requests to the issuer that complete a login or renew a token. It is also the
+	// pause between two attempts to renew a token while the issuer is unavailable.
 	renewTimeout = 15 * time.Second
 )
 
-// Readers keeps the sessions of the people who are logged in. It implements web.Readers.
+// Readers keeps the sessions of the people who are logged in to the web page. It implements web.Readers.
+//
+// People log in at the issuer, which is the OIDC server. It hands out a token that expires, and a refresh
+// token with which a session gets the next one.
 type Readers struct {
 	provider *login.Provider
 	page     admin.Page

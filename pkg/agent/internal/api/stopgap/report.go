@@ -25,12 +25,13 @@ const (
 	reportTimeout = 20 * time.Second
 )
 
-// Reporter reports to other agents why this agent takes no part in its group. It needs no disk.
+// Reporter reports to other agents why this agent takes no part in its group. That reason is called the
+// condition, and is sent as a treev1.Trouble message. Reporter needs no disk.
 type Reporter struct {
 	Config   *config.Config
 	Env      *env.Env
 	Identity *identity.Source // nil without TLS
-	// Problem returns the condition to report, or nil if there is none. members are the fabric addresses of
+	// Condition returns the condition to report, or nil if there is none. members are the fabric addresses of
 	// the other members of the group, if they are known.
 	Problem func() (_ *treev1.Trouble, members []string)
 	// Parents returns the fabric addresses of the groups above.

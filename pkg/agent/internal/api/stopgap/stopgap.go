@@ -32,8 +32,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Explain converts the error that keeps the agent from starting into a condition, which describes the error
-// and how a person can fix it.
+// Explain converts the error that keeps the agent from starting into a condition: a message with a summary of
+// what is wrong, the text of the error, and the fix that a person should apply (in the field Mend).
 func Explain(cfg *config.Config, err error) *treev1.Trouble {
 	var condition *treev1.Trouble
 	switch {

@@ -88,12 +88,16 @@ func PullRuleRefusal(summary, fix string) *treev1.Trouble {
 
 // Cause is a reason why a ref can't be delivered or published.
 //
-// The names in braces in summary and fix are placeholders. Explainer.placeholders and Explainer.addDetails
-// provide their values. Translations refer to the placeholders by position, so their order must not change.
+// The names in braces in summary and fix are placeholders. Most are what their name says. {there} is the name
+// of the repository in the site's registry. {figures} and {said} are optional details in parentheses, such as
+// sizes or a quote of the error. Explainer.placeholders and Explainer.addDetails provide the values.
+// Translations refer to the placeholders by position, so their order must not change.
 type Cause struct {
 	// Name is the fixed word that scripts see. It is the same in all versions.
 	Name string
-	// matches reports whether an error has this cause. match.go has the functions from which these are built.
+	// matches reports whether an error has this cause. For example, inRequest(opsWrite,
+	// wraps(registry.ErrTooLarge)) matches that error only if it comes from a request that writes to the
+	// registry. match.go has these functions.
 	matches func(error) bool
 	// summary describes in one sentence what is wrong. It is printed after "REF is not at SITE: ".
 	summary string

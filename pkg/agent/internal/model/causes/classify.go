@@ -8,6 +8,9 @@ import (
 	"github.com/fanout-io/fanout/internal/names/cause"
 )
 
+// An explanation has an exact cause, such as "registry-gateway", which Exact returns. GetCause returns the more
+// general cause that older versions reported in its place, such as "registry-error". For most causes the two are equal.
+
 // lastingForImage lists the exact causes that concern only one image or its project, and that a retry can't
 // remove.
 var lastingForImage = []string{

@@ -32,7 +32,8 @@ var (
 	// ErrBehind means that the catalog of this member is out of date, so the leader rejects its proposals.
 	ErrBehind = errors.New("this site's catalog is behind, because its raft log can't be written")
 
-	// ErrWaits means that a step has not failed, but waits for an event. See refs.Wait.
+	// ErrWaits means that a step has not failed, but waits for an event, such as the end of a freeze. Every
+	// refs.Wait matches it, so that packages which can't import refs can tell a wait from a failure.
 	ErrWaits = errors.New("it waits")
 
 	// ErrChanged means that the registry or the catalog changed during an attempt, which must be repeated soon.

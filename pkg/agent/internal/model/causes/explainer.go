@@ -33,8 +33,12 @@ import (
 // MaxClockDifference is how much the clocks of two sites of headquarters may differ.
 const MaxClockDifference = 2 * time.Second
 
-// Explainer turns the errors of one site into explanations for operators. It fills the texts of the causes in All
-// with values from the error and from the configuration of the site.
+// Explainer turns the errors of one site into explanations for operators. It finds the first cause in the
+// table All that matches an error. The texts of that cause have placeholders, as in "raise the quota of
+// project {project}", which it fills with values from the error and from the configuration of the site.
+//
+// Use Explain for the state of a ref, Describe or Summarize for a single sentence, and CallerError for the
+// result of a gRPC call.
 type Explainer struct {
 	Config *config.Config
 	// Names maps repositories to their names in the site's registry.
@@ -87,6 +91,7 @@ func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
 	vals := x.placeholders(ref)
 	x.addDetails(vals, errCause, err)
 	var tagStays *sentence.Sentence
+	// The tag was not moved to the image that the registry refuses to serve. So name that image by its digest.
 	if refused.NextDigest != "" {
 		vals["{ref}"] = ref.Repository + "@" + digests.Short(refused.NextDigest)
 		tagStays = sentence.New("tag-stays", "the tag %s stays as it is", ref)
@@ -162,9 +167,9 @@ func (x *Explainer) markMissingAccount(err error) error {
 	return err
 }
 
-// markConnectedSources wraps err with errSourceConnected if some sources sent no content, although the
-// heartbeats of all of them still arrive. The fix must then not advise to start their agents. It returns other
-// errors unchanged.
+// markConnectedSources wraps err with errSourceConnected if some sources (the sites that were asked for
+// content) sent nothing, although the heartbeats of all of them still arrive. The fix must then not advise to
+// start their agents. It returns other errors unchanged.
 func (x *Explainer) markConnectedSources(err error) error {
 	silent := transfer.SilentSites(err)
 	if len(silent) == 0 || x.Roster == nil {
@@ -186,8 +191,9 @@ func (x *Explainer) markConnectedSources(err error) error {
 	return fmt.Errorf("%w: %w", errSourceConnected, err)
 }
 
-// HarborSetup returns the command line of "fanoutctl harbor setup", which gives the agent what it lacks in Harbor.
-// The command also updates the agent's configuration if write is true, or if the configuration is incomplete.
+// HarborSetup returns the command line of "fanoutctl harbor setup", which gives the agent what it lacks in
+// Harbor. The command also updates the agent's configuration if updateConfig is true, or if the configuration
+// lacks an account or, at headquarters, a webhook.
 func (x *Explainer) HarborSetup(updateConfig bool) string {
 	cfg := x.Config
 	lacksAccount := cfg.Registry.Username == ""
@@ -404,8 +410,8 @@ func lastPart(text string) string {
 	return strings.TrimSpace(text[strings.LastIndex(text, ": ")+1:])
 }
 
-// innermost returns the last error in a chain that still wraps another error. The very last error is often
-// only a sentinel without details, such as registry.ErrInvalid.
+// innermost returns the last error in a chain that still wraps another error, or err if it wraps none. The
+// very last error is often only a sentinel without details, such as registry.ErrInvalid.
 func innermost(err error) error {
 	for unwrapLast(unwrapLast(err)) != nil {
 		err = unwrapLast(err)

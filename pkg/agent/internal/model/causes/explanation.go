@@ -11,6 +11,10 @@ import (
 	"github.com/fanout-io/fanout/internal/text/wording"
 )
 
+// An explanation stores its summary and its fix twice: as English text (Summary, Mend), and as a sentence with an ID
+// and arguments that can be translated (SummarySentence, MendSentence). Mend is the name of the fix in the protocol.
+// The functions in this file write and read both forms together.
+
 // New returns an explanation with a cause, a summary of what is wrong, and the fix that a person should apply.
 // Both sentences may be nil. If widerCauses has a more general cause, that goes into the field Cause, and the
 // given cause into the field ExactCause.

@@ -117,6 +117,8 @@ func isPasswordRefused(err error) bool {
 		return false
 	}
 
+	// If the password can't be read, no request is sent, so there is no status. NextLogin is the time of the
+	// next try after a refused login.
 	hasNoResponse := e.Status == 0
 	wasLoginRefused := !e.NextLogin.IsZero()
 	return hasNoResponse || wasLoginRefused

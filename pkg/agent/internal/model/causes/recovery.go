@@ -16,6 +16,11 @@ import (
 )
 
 // This file has the explanations for the loss of headquarters' data, and for its restore from a backup.
+//
+// After a restore, the sites may have newer images than the backup. A tag is undecided if it has several
+// candidate images, among which a person must choose. The record stores each candidate as a release: an entry
+// that gives some groups another image for the tag. A group follows a restored headquarters once it has
+// accepted it in place of the old one.
 
 // NewerThanBackup explains that a site leaves a tag as it is, because headquarters was restored from a backup and
 // has only the older record rec. digest is the image that the tag has at the site. It is empty if the tag was
@@ -60,6 +65,7 @@ func Undecided(snap *catalog.Snapshot) *treev1.Trouble {
 		refs = append(refs, catalog.RefOf(rec).String())
 	}
 
+	// Founded is true only for the catalog of headquarters.
 	if len(refs) == 0 || !snap.Founded() {
 		return nil
 	}
@@ -162,7 +168,8 @@ func PolicyLost(repositories []string) *treev1.Trouble {
 func NewerSettings(snap *catalog.Snapshot, group string) *treev1.Trouble {
 	table := snap.Access()
 
-	// A group below headquarters keeps its own settings if they are newer than the backup.
+	// A group below headquarters (Founded is false) keeps its own settings if they are newer than the backup.
+	// Merged names the kinds of these settings.
 	if !snap.Founded() && len(table.GetMerged()) > 0 {
 		return New(cause.NewerThanBackup,
 			sentence.New("settings-newer-than-backup", "%s keeps settings that are newer than the backup from which "+
@@ -171,7 +178,8 @@ func NewerSettings(snap *catalog.Snapshot, group string) *treev1.Trouble {
 				"changes there; or, to give up all newer settings and tags, run at %s: fanoutctl epoch accept --move-back", group))
 	}
 
-	// The rest applies only to a headquarters that was restored. Otherwise the table has no origins.
+	// The rest applies only to a headquarters that was restored. Origins, which record how new each setting
+	// is, exist only after a restore.
 	if !snap.Founded() || len(table.GetOrigins()) == 0 {
 		return nil
 	}

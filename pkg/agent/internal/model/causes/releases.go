@@ -13,14 +13,20 @@ import (
 )
 
 // This file has the explanations for a group that does not serve the newest release of a record because of a
-// promotion, a rollout or a freeze. A release is one of the images that a record assigns to its tag.
+// promotion, a rollout or a freeze.
+//
+// Here a release is an entry of a record that gives some groups another image for the tag. The last entry is
+// the newest. It names the rollout that spreads it, or none if it is only staged.
+//
+// Any site can call Held, which needs only the record. Only headquarters stores the rollouts, so only it can
+// give the more precise explanations, such as NoWave, LeftOut and WaveEnded.
 
 // Staged appends to a reason that the content has already arrived, so that only the tag waits.
 func Staged(why *sentence.Sentence) *sentence.Sentence {
 	return sentence.New("staged", "%s; its content is there", why)
 }
 
-// Held explains why a group does not serve the newest release of a record yet. raw is the record as the
+// Held explains why a group does not serve the newest release of a record yet. The record must be as the
 // catalog stores it, and must have at least one release.
 func Held(record *catalogv1.Record) *treev1.Trouble {
 	if recovery.IsUndecided(record) {
@@ -113,7 +119,8 @@ func WaveEnded(id string, r *catalogv1.Rollout, getAdvice func() Advice) *treev1
 			r.GetId(), sentence.State(r.GetPhase())), getAdvice())
 	}
 
-	// A rollout can still be rolled back until it is settled.
+	// Settled means that the result of the rollout is final. Until then it can be rolled back, so add that to
+	// the fix (Mend).
 	if !r.GetSettled() {
 		t.Mend, t.MendSentence = sentence.Fields(
 			sentence.New("fix-or-roll-back", "%s, or run fanoutctl rollout rollback %s", Fix(t), r.GetId()))
@@ -187,6 +194,8 @@ func Frozen(f *catalogv1.Freeze, until time.Time) *treev1.Trouble {
 // It returns t unchanged if t has another cause, if there was no rollback, or if the rollback already includes
 // frozen groups. Only headquarters uses this function.
 func FrozenAfterRollback(t *treev1.Trouble, rolledBack *catalogv1.Rollout) *treev1.Trouble {
+	// undone describes the rollback. Its field Frozen is set if a person has extended the rollback to frozen
+	// groups.
 	undone := catalog.UndoneOf(rolledBack)
 	if t.GetCause() != cause.Frozen || undone == nil || undone.GetFrozen() != nil {
 		return t

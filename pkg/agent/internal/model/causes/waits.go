@@ -153,7 +153,7 @@ func SignatureHeld() *treev1.Trouble {
 }
 
 // SignatureMissing returns the reason for an image whose signature is not delivered. The signature is stored
-// under a tag of its own, and why is the reason of that tag.
+// under a tag of its own, and why explains why that tag is not delivered.
 func SignatureMissing(tag string, why *sentence.Sentence) *sentence.Sentence {
 	return sentence.New("signature-missing", "its signature %s is missing: %s", tag, why)
 }
@@ -194,6 +194,7 @@ func Stop(why *treev1.Trouble, until time.Time) transfer.StoppedError {
 // Stop has returned, possibly at another site.
 func Stopped(stop transfer.StoppedError) *treev1.Trouble {
 	sent := &treev1.Trouble{}
+	// Without the encoded sentences, which serve only for translations, the plain texts are used.
 	if err := proto.Unmarshal([]byte(stop.Sentences), sent); err != nil {
 		sent = nil
 	}
@@ -232,6 +233,8 @@ func SubscriptionWaits(loss *desired.Loss) *treev1.Trouble {
 			"would remove the live release %s", loss.Live)
 	}
 
+	// Central means that the change comes from headquarters' Group documents, and not from the group's own
+	// configuration.
 	if loss.Central {
 		return New(cause.SubscriptionWaits, summary, sentence.New("fix-subscription-documents", "correct the Group documents and "+
 			"apply them again, or allow the change with fanoutctl apply --allow-removals or with fanoutctl deletions "+
@@ -288,8 +291,11 @@ func StateDiffers(site string) *treev1.Trouble {
 			"stop the agent of %s, move 'raft' and 'store' out of its dataDir, and start it again", site))
 }
 
-// Clock explains that a site does not trust its clock. The texts depend on whether another site contradicts the
-// clock, and on whether this site is known to be the one that is wrong.
+// Clock explains that a site does not trust its clock. There are three cases:
+//
+//   - doubt.Blamed: the clock of the site doubt.RefutedBy differs, and this site's clock is the wrong one.
+//   - Only doubt.RefutedBy is set: the two clocks differ, and either may be wrong.
+//   - Neither: the clock differs from the last time that this site knew, and no other agent has confirmed it.
 func Clock(site string, doubt *clock.Doubt) *treev1.Trouble {
 	offset := doubt.Offset
 	if doubt.RefutedBy != "" {

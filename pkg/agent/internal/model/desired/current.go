@@ -21,8 +21,8 @@ type Current struct {
 	IsOnlyImage bool
 	// Live is the set of the digests of the live releases.
 	Live map[string]bool
-	// Latest has one record for each of the newest images, newest first. If an image has several tags, the record
-	// is that of its newest tag.
+	// Latest has one record for each of the newest images, newest first, and at most maxLatest. If an image
+	// has several tags, the record is that of its newest tag.
 	Latest []*catalogv1.Record
 }
 
@@ -36,6 +36,8 @@ func (v *View) findCurrent(snap *catalog.Snapshot, repo string) Current {
 	var newest *catalogv1.Record
 	group := v.config.Group
 	newestByImage := map[string]*catalogv1.Record{}
+	// Releases yields the records of the ordinary tags: no signatures, pins or deleted tags. ShownBy returns
+	// the digest that the group should serve, or "" if it should not have the tag.
 	for record := range snap.Releases(repo) {
 		digest := catalog.ShownBy(record, group)
 		if digest == "" || catalog.Expired(record) || !v.KeepsIn(snap, catalog.RefOf(record)) {

@@ -13,11 +13,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// This file predicts what new Group documents would change at the groups below headquarters, before the documents
-// are applied.
+// This file predicts what new Group documents would change at the groups below headquarters, before the
+// documents are applied. A Group document is a setting at headquarters that sets the subscription of some
+// groups.
+//
+// Three fields of a catalogv1.Group decide which tags the group has. Demand is the set of repositories that it
+// asks for. Keep is how many of the newest images it keeps in each, or 0 for all. KeepRule has its filter of
+// tags, and says whether it also keeps the live releases.
 
 const (
-	// maxComparedRecords limits the number of records that one call of Effects reads.
+	// maxComparedRecords is the number of records after which one call of Effects compares no further group.
 	maxComparedRecords = 2_000_000
 	// maxMeasuredImages limits the number of images whose blobs one call of Effects looks up.
 	maxMeasuredImages = 5000
@@ -94,7 +99,8 @@ func groupsWithConfigs(snap *catalog.Snapshot, next *catalogv1.GroupConfigs) map
 	for _, g := range slices.Backward(slices.Collect(snap.Groups())) {
 		g = proto.CloneOf(g)
 
-		// A group without the field Own is too old to obey Group documents.
+		// Own has the values that the group's own configuration sets. A group that does not report them is too
+		// old to obey Group documents.
 		if g.Own != nil {
 			s := groupconfig.Subscription(groupconfig.Resolve(g.Own, next, g.Path))
 			g.Demand = &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: s.Repositories, Exclude: s.Exclude}}}
@@ -161,6 +167,8 @@ func (c *comparison) effect(oldGroup, newGroup *catalogv1.Group) *Effect {
 				// The tag is deleted for all groups.
 			case hasNow:
 				present = append(present, record)
+				// ShownBy is empty if the group should not serve the tag anyway, for example because it is
+				// only staged.
 				if !keepsAfter && catalog.ShownBy(record, group) != "" {
 					effect.Removed++
 				} else if !followsAfter && catalog.ShownBy(record, group) != "" {

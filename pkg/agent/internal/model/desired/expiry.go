@@ -6,9 +6,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// MayLack reports whether the registry of a site is allowed to lack the tag of a record. That is the case if
-// the record has expired, which means that headquarters' retention has deleted the tag, or if the site is a
-// registry of headquarters that has deleted the tag itself.
+// MayLack reports whether the registry of a site is allowed to lack the tag of a record. There are two such
+// cases:
+//
+//   - Optional: the record has expired, which means that headquarters' retention has deleted the tag.
+//   - Lapsed: the record has not expired, but the site is a registry of headquarters that has deleted the tag.
 func (v *View) MayLack(site string, rec *catalogv1.Record) bool {
 	return catalog.Optional(rec) || v.Catalog().Lapsed(catalog.RefOf(rec), site)
 }

@@ -16,11 +16,12 @@ func (v *View) Frozen(rec *catalogv1.Record) (*catalogv1.Freeze, time.Time) {
 	return catalog.FrozenBy(v.Catalog().Freezes(now), rec, now)
 }
 
-// RollbackDespiteFreezes reports whether a frozen tag must be rolled back despite its freezes. That is the case if a person
-// has exempted a rollback from every freeze that applies to the tag. observed is the digest that the tag has now.
+// RollbackDespiteFreezes reports whether a frozen tag must be rolled back despite its freezes. That is the
+// case if a person has exempted a rollback from every freeze that applies to the tag. observed is the digest
+// that the tag has now.
 //
-// If back is true, before is the digest to which the tag returns, or "" if the tag is removed. If back is false,
-// the tag stays as it is.
+// If back is true, before is the digest to which the tag returns, or "" if the tag is removed. If back is
+// false, the tag stays as it is.
 func (v *View) RollbackDespiteFreezes(rec *catalogv1.Record, observed string) (before string, back bool) {
 	now := v.Env.Now()
 	freezes := slices.DeleteFunc(v.Catalog().Freezes(now), func(f *catalogv1.Freeze) bool {
@@ -30,8 +31,10 @@ func (v *View) RollbackDespiteFreezes(rec *catalogv1.Record, observed string) (b
 	return rollbackDespiteFreezes(freezes, catalog.RefOf(rec), v.config.Group, observed)
 }
 
-// rollbackDespiteFreezes implements View.RollbackDespiteFreezes for the freezes that apply to the ref. The image from before a rollout
-// may itself have been rolled back, so it follows one rollback after another until it reaches an image that stays.
+// rollbackDespiteFreezes implements View.RollbackDespiteFreezes for the freezes that apply to the ref. The
+// image from before a rollout may itself have been rolled back, so it follows one rollback after another until
+// it reaches an image that stays. For example, if rollouts moved a tag from A to B to C and both were rolled
+// back, C returns to A.
 func rollbackDespiteFreezes(freezes []*catalogv1.Freeze, ref catalog.Ref, group, observed string) (before string, back bool) {
 	seen := []string{observed}
 	for {
@@ -87,8 +90,9 @@ func (v *View) ServedAtFreeze(
 	return catalog.ShownBy(recordAtFreeze, v.config.Group), true
 }
 
-// keptAtFreeze is like KeepsIn, but for the time at which a freeze started. If the group keeps only some tags,
-// the answer requires a complete catalog, and it is false without one.
+// keptAtFreeze reports whether the group's subscription (subscribe.keep and subscribe.tags) included a ref
+// when a freeze started. If the group keeps only some tags, the answer requires a complete catalog, and it is
+// false without one.
 func (v *View) keptAtFreeze(snap *catalog.Snapshot, f *catalogv1.Freeze, ref catalog.Ref) bool {
 	if snap.Keep() == 0 && snap.KeepRule() == nil {
 		return true

@@ -37,9 +37,9 @@ func (c *repositoryCache[T]) get(snap *catalog.Snapshot, repo string, find func(
 	return c.values[repo]
 }
 
-// RecordsOfImage returns the records of a repository that refer to an image in any way: as their target or a
-// release, in their history, in a purge, in a conflict, or as an image that a freeze keeps. The result is
-// shared and must not be modified.
+// RecordsOfImage returns the records of a repository that refer to an image in any way: as their target, as
+// the image for some groups (a release), as an earlier target, in a purge, in a conflict, or as an image that
+// a freeze keeps. The result is shared and must not be modified.
 func (v *View) RecordsOfImage(snap *catalog.Snapshot, repo, digest string) []*catalogv1.Record {
 	return v.recordsByDigest.get(snap, repo, indexByDigest)[digest]
 }

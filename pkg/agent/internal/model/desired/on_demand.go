@@ -25,6 +25,9 @@ const (
 func OnDemand(
 	snap *catalog.Snapshot, record *catalogv1.Record, group string, freezes []*catalogv1.Freeze, now time.Time,
 ) Availability {
+	// projected is the record as the group should serve it. A tombstone is deleted for all groups, and
+	// Optional means expired. If only projected is deleted, the image exists, but this group should not have
+	// the tag yet.
 	projected := catalog.Project(record, group)
 	if catalog.Tombstone(record) || catalog.Optional(projected) {
 		return Unavailable

@@ -33,9 +33,12 @@ type PromotionKey struct {
 // Key returns the key that identifies the promotion.
 func (p Promotion) Key() PromotionKey { return PromotionKey{p.Rollout, p.From, p.To} }
 
-// Promotions finds promotions in the catalog. It finds none below headquarters, because only headquarters stores
-// rollouts. Archived rollouts must be decoded first, so it keeps an index of them and decodes each only once. The
-// zero value is ready to use, and is safe for concurrent use.
+// Promotions finds promotions in the catalog. It finds none below headquarters, because only headquarters
+// stores rollouts.
+//
+// The catalog archives a rollout some time after its end, in an encoded form. Promotions keeps an index of the
+// archived rollouts, so that it decodes each only once. The zero value is ready to use, and is safe for
+// concurrent use.
 type Promotions struct {
 	mu sync.Mutex
 	// archived is the list of archived rollouts from which the maps below were built. The maps contain only
@@ -71,8 +74,9 @@ func (x *Promotions) Sources(snap *catalog.Snapshot, repo, digest string) []cata
 	return out
 }
 
-// Of returns the promotions from or into the given repositories, oldest first. It leaves out the promotions of
-// images that no group has in the destination repository anymore.
+// Of returns the promotions from or into the given repositories: first those of archived rollouts, oldest
+// first, and then the others. It leaves out the promotions of images that no group has in the destination
+// repository anymore.
 func (x *Promotions) Of(snap *catalog.Snapshot, repos map[string]bool) (out []Promotion) {
 	x.mu.Lock()
 	defer x.mu.Unlock()

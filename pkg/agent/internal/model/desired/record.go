@@ -12,9 +12,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A record can have releases, which give different groups different images for the same tag. The releases are
-// ordered from oldest to newest, and the newest one that lists a group applies to that group. Almost all code
-// works with the projection of a record: the record as one group should serve it, without releases.
+// A record has a target, which is the image of its tag. It can also have releases. Here a release is an entry
+// that gives the groups which it lists another image, or no tag at all. The releases are ordered from oldest
+// to newest, and the newest one that lists a group applies to that group. For example:
+//
+//	target      A
+//	release 1   B   rollout r1, lists hq and hq/gd   these two serve B, and all others A
+//	release 2   C   no rollout, lists no group       a staged push
+//
+// A rollout adds groups to its release wave by wave, and a rollback removes them. Almost all code works with
+// the projection of a record: the record as one group should serve it, without releases. A tombstone is a
+// record that is deleted for all groups.
 //
 // Images that a group will serve later, or may serve again after a rollback, are delivered before the tag
 // moves. They are pushed by digest and protected by hold tags, so that moving the tag takes only the push of
@@ -78,6 +86,7 @@ func ReleaseFor(record *catalogv1.Record, group string) *catalogv1.Release {
 // Released reports whether an image of a record is released to this site's group: the group serves it now, or
 // would serve it again after a rollback.
 func (v *View) Released(record *catalogv1.Record, digest string) bool {
+	// TagDigest is the record's own target, which a group serves if no release lists it.
 	if catalog.TagDigest(record) == digest {
 		return true
 	}
@@ -154,9 +163,9 @@ func TakenOver(rec *catalogv1.Record, rollout, group string) bool {
 	return false
 }
 
-// releasesNewerThanApplied returns the releases that are newer than the one that applies to a group, or all releases
-// if none applies. Only these can have been withdrawn from the group. Older releases were replaced, for
-// example by a push.
+// releasesNewerThanApplied returns the releases that are newer than the one that applies to a group, or all
+// releases if none applies. Only these can have been withdrawn from the group. Older releases were replaced,
+// for example by a push.
 func releasesNewerThanApplied(record *catalogv1.Record, group string) []*catalogv1.Release {
 	for i, r := range slices.Backward(record.GetReleases()) {
 		if slices.Contains(r.GetGroups(), group) {
@@ -186,8 +195,8 @@ func HoldsContent(record *catalogv1.Record) bool {
 	return len(record.GetReleases()) > 0 || catalog.IsPin(record)
 }
 
-// Needed returns the images of a record that this site must have. It leaves out the images for which
-// OnlyForRollback is true.
+// Needed returns the images of a record that this site must have. These are the target and the images of all
+// releases, except those for which OnlyForRollback is true.
 //
 // Below headquarters, it also leaves out the image of a rollout if a later rollout began before the first one
 // reached this group. That way a correction does not wait for the transfer of the image that it corrects. The
@@ -219,6 +228,7 @@ func (v *View) Needed(record *catalogv1.Record) []catalog.Target {
 // now be used only by a rollback. A site that has the image keeps it, but other sites fetch it only if that
 // rollback happens.
 func (v *View) OnlyForRollback(record *catalogv1.Record, digest string) bool {
+	// The group should serve this image now.
 	if digest == catalog.ShownBy(record, v.config.Group) {
 		return false
 	}

@@ -23,7 +23,8 @@ import (
 // shadowState holds the takeovers of this site, and counts the writes in progress. It is safe for concurrent use.
 type shadowState struct {
 	mu sync.Mutex
-	// takeovers caches the takeovers of this site, and table is the access table from which they were read.
+	// table is the access table, which is the part of the catalog that also stores the takeovers. takeovers
+	// caches those of its takeovers that include this site.
 	table     *catalogv1.Access
 	takeovers []catalog.Takeover
 	// writesByRule counts the running requests that change the registry, by the rule whose takeover allows them.
@@ -39,7 +40,8 @@ func (v *View) Shadows(repository string) bool {
 // takeoverRuleFor returns the name of the replication rule whose takeover covers a repository at this site. It
 // returns "" if no takeover covers the repository.
 func (v *View) takeoverRuleFor(repository string) string {
-	// An empty name means a request to the registry itself.
+	// An empty name means a request that concerns no repository. No takeover covers it, or the repositories
+	// that fanout uses for its own purposes.
 	if repository == "" || OwnRepository(repository) {
 		return ""
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // Signatures returns the records of the tags under which cosign stores the signatures and attachments of the
-// given manifests in a repository. The result includes tombstones. manifests are digests.
+// given manifests in a repository. The result includes the records of deleted tags. manifests are digests.
 func Signatures(snap *catalog.Snapshot, repo string, manifests ...string) (found []*catalogv1.Record) {
 	for _, digest := range manifests {
 		for _, tag := range catalog.SignatureTags(digest) {
@@ -21,9 +21,10 @@ func Signatures(snap *catalog.Snapshot, repo string, manifests ...string) (found
 	return found
 }
 
-// ImagesContaining returns the digests of the images in a repository that have the manifest digest as a child or
-// as a referrer. It searches only the images that are held for rollouts, pins and deletions. children must return
-// the digests of the manifests that an index lists. The result is shared and must not be modified.
+// ImagesContaining returns the digests of the images in a repository that contain the manifest with the given
+// digest, as an entry of their index or as a referrer. It searches only the images that hold tags protect:
+// those of rollouts, staged pushes, pins and deleted tags. children must return the digests of the manifests
+// that an index lists. The result is shared and must not be modified.
 func (v *View) ImagesContaining(snap *catalog.Snapshot, repo, digest string, children func(string) []string) []string {
 	imagesByPart := v.imagesByPart.get(snap, repo, func(snap *catalog.Snapshot, repo string) map[string][]string {
 		return indexByPart(snap, repo, children)

@@ -9,8 +9,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// This file determines which members of a group share a storage: they use the same registry, or registries with
-// the same storage behind them. Each member announces the name of its storage in the catalog.
+// This file determines which members of a group share a storage: they use the same registry, or registries
+// with the same storage behind them.
+//
+// There are two sources for that. Each member announces the name of its storage in the catalog
+// (Member.Shared), and equal names mean a shared storage. A name consists of a word and, optionally, the
+// member's Layout, as in "nfs1, own 3fa2c901". This site also probes other members, which tests whether they
+// really see the same storage.
 
 // layoutSeparator separates the two parts of the name that StorageName returns.
 const layoutSeparator = ", own "
@@ -147,6 +152,8 @@ func StorageWord(name string) string {
 // OtherRegistries returns the members that have a registry which does not share this site's storage.
 func (v *View) OtherRegistries() (sites []string) {
 	for _, m := range v.Catalog().Members() {
+		// The incarnation is the ID of a member's data directory, so it is empty if the member has never run.
+		// A witness has the registry type "none".
 		hasRegistry := m.GetIncarnation() != "" && m.GetRegistryType() != "none"
 		if hasRegistry && v.Storage(m.GetSite()) != v.Storage(v.config.Site) {
 			sites = append(sites, m.GetSite())
@@ -161,6 +168,7 @@ func (v *View) OtherRegistries() (sites []string) {
 func (v *View) Registries() (registries [][]string) {
 	index := map[string]int{} // maps a storage to its position in registries
 	for _, m := range v.Catalog().Members() {
+		// Without an incarnation, the member has never run.
 		if m.GetIncarnation() == "" || m.GetRegistryType() == "none" {
 			continue
 		}

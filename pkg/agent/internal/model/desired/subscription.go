@@ -14,9 +14,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A change of subscribe.keep or subscribe.tags waits for approval while it would remove too many tags. Until then,
-// the group's settings in the catalog keep their earlier values. Nothing else is stored about a waiting change: see
-// "A changed subscription" in pkg/agent/internal/site/refs/DESIGN.md.
+// subscribe.keep and subscribe.tags limit the tags that a group keeps. The active values are those in the
+// group's settings in the catalog. The wanted values follow from this site's configuration and headquarters'
+// Group documents.
+//
+// If the two differ, the change waits for approval while it would remove too many tags. Until then, the active
+// values stay. Nothing else is stored about a waiting change: see "A changed subscription" in
+// pkg/agent/internal/site/refs/DESIGN.md.
 
 const (
 	// emptiedRepositoriesLimit is the number of emptied repositories at which a change needs approval.
@@ -60,11 +64,11 @@ func (v *View) SubscriptionLoss() *Loss { return v.checkLoss(v.Catalog(), false)
 // because the new values wait for approval.
 func (v *View) HoldsSubscription(snap *catalog.Snapshot) bool { return v.checkLoss(snap, true) != nil }
 
-// checkLoss returns why the change from the active to the wanted subscription needs approval. It returns nil if
-// there is no change, or if it needs no approval.
+// checkLoss returns why the change from the active to the wanted subscription needs approval. It returns nil
+// if there is no change, if it needs no approval or already has one, and always at headquarters.
 //
-// It may reuse a recent result for an earlier snapshot. If strict is true, it does so only if that result was a
-// loss, so that only a check of snap itself can let the change pass.
+// It may reuse a recent result for an earlier snapshot. If confirmNoLoss is true, it does so only if that
+// result was a loss, so that only a check of snap itself can let the change pass.
 func (v *View) checkLoss(snap *catalog.Snapshot, confirmNoLoss bool) *Loss {
 	wanted := v.wantedSettings(snap)
 	active := snap.Settings().GetSubscribe()
@@ -126,7 +130,8 @@ func (v *View) wantedKeepChange(snap *catalog.Snapshot) keepChange {
 	wanted := v.wantedSettings(snap)
 	keep := wanted.GetSubscribe().GetKeep()
 
-	// Choose the rule in the same way as Snapshot.KeepRule does.
+	// Choose the rule in the same way as Snapshot.KeepRule does. With a rule, keep counts images, and live
+	// releases are kept regardless of their age. Without one, as in older versions, keep counts tags.
 	rule := &catalogv1.KeepRule{Tags: wanted.GetSubscribe().GetTags(), Live: true}
 	if rule.Tags == nil && snap.Level() < feature.Lifecycle {
 		rule = nil
@@ -153,6 +158,8 @@ func (c keepChange) loss(snap *catalog.Snapshot) *Loss {
 			continue
 		}
 
+		// Collect the tags that the group serves now. Releases yields the ordinary tags, without signatures
+		// and pins. ShownBy is empty if the group should not have the tag.
 		var served []*catalogv1.Record
 		for record := range snap.Releases(repo) {
 			if catalog.ShownBy(record, c.group) != "" && c.before.Has(catalog.RefOf(record)) {
@@ -205,7 +212,7 @@ func (c keepChange) loss(snap *catalog.Snapshot) *Loss {
 func (c keepChange) removes(ref catalog.Ref) bool { return c.before.Has(ref) && !c.after.Has(ref) }
 
 // WouldRemove yields the records of the tags that the group serves now, but would not serve with its wanted
-// subscription. The records are sorted by ref, and start after the ref last.
+// subscription. The records are sorted by ref, and start after the ref startAfter.
 func (v *View) WouldRemove(snap *catalog.Snapshot, startAfter catalog.Ref) iter.Seq[*catalogv1.Record] {
 	return func(yield func(*catalogv1.Record) bool) {
 		change := v.wantedKeepChange(snap)

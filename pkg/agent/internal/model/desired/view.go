@@ -26,6 +26,16 @@ import (
 const defaultBatchSize = 1000
 
 // View is the catalog as one site sees it. It is safe for concurrent use.
+//
+// A group need not have every tag of the catalog. Three things narrow the choice:
+//
+//   - Its demand is the set of repositories that it or a group below it asks for (SubscribedAt).
+//   - subscribe.tags filters the tags by name (SelectedAt).
+//   - subscribe.keep limits each repository to its newest images; 0 means no limit.
+//
+// A group keeps a tag if the tag passes the last two (Keeps, KeptAt). The group's keep rule contains the
+// filter, and says whether live releases and pinned images are kept regardless of the limit. Without a rule,
+// as in older versions, the limit counts tags instead of images.
 type View struct {
 	// Catalog returns the current catalog of the site's group.
 	Catalog func() *catalog.Snapshot
@@ -165,8 +175,10 @@ func (v *View) KeptAt(group string, ref catalog.Ref) bool {
 }
 
 // KeptSince reports whether a group that keeps a record now certainly also kept it at an earlier revision. It
-// returns false in case of doubt. This matters for a site that has processed the catalog only up to that revision,
-// because a site does not report the tags that it leaves out.
+// returns false in case of doubt.
+//
+// A site does not report the tags that it leaves out. So if it has processed the catalog only up to that
+// revision, its silence about a tag means "delivered" only if the group already kept the tag then.
 //
 // The catalog has no earlier snapshots, so KeptSince assumes the worst case: every tag that has been moved or
 // deleted since that revision may have had a newer image then, and so have used one of the places that
@@ -177,12 +189,13 @@ func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64
 	if limit == 0 || revision >= snap.Position().GetRevision() {
 		return true
 	}
-	// Tombstones and pins are always kept.
+	// Tombstones (the records of deleted tags) and pins are always kept.
 	if catalog.Tombstone(record) || catalog.IsPin(record) {
 		return true
 	}
 
-	// A signature is kept if its image is. Live and pinned images are kept regardless of the limit.
+	// A signature is kept if its image is. So image is the signed image for a signature, and otherwise the
+	// image that the group should serve (ShownBy). Live and pinned images are kept regardless of the limit.
 	repo := record.GetRepository()
 	image := cmp.Or(catalog.SignedDigest(record.GetTag()), catalog.ShownBy(record, group))
 	if rule.GetLive() {
@@ -192,8 +205,9 @@ func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64
 		}
 	}
 
-	// Look at the tags that count against the limit. Count the tags that may have been moved or deleted since
-	// the revision, and collect the others.
+	// Look at the tags that count against the limit: the selected tags, without signatures and pins
+	// (IsRelease). Count the tags that may have been moved or deleted since the revision, and collect the
+	// others.
 	selects := tagfilter.For(rule.GetTags(), repo)
 	changedTags := 0
 	var servedRecords []*catalogv1.Record
@@ -259,25 +273,27 @@ func (v *View) Publishes(ref catalog.Ref) bool {
 	return Publishable(v.Catalog().Settings().GetPublish(), ref)
 }
 
-// IsComplete reports whether the group has received a whole catalog: it has one, and no resync is in progress.
+// IsComplete reports whether the group has received a whole catalog: it has an epoch, and is not in the middle
+// of a resync, in which its parent sends it all records again.
 func IsComplete(snap *catalog.Snapshot) bool {
 	return snap.Position().GetEpoch() != "" && snap.Resyncing() == ""
 }
 
 // IsDropped reports whether the group receives no records of a repository, because neither it nor a group
-// below it asks for them. It is false for fanout's own repositories.
+// below it asks for them. It is false at headquarters, which has no demand, and for fanout's own repositories.
 func IsDropped(snap *catalog.Snapshot, repo string) bool {
 	return snap.Demand() != nil && !catalog.MatchScope(snap.Demand(), repo) && !OwnRepository(repo)
 }
 
-// MayHoldPrivately reports whether this site may store held images in fanout's own repository,
-// registry.HeldRepository. That requires a feature level, because members of older versions would not find
-// content there.
+// MayHoldPrivately reports whether this site may store images that no tag points to yet in
+// registry.HeldRepository, where clients do not look for them. That requires a feature level, because members
+// of older versions would not find content there. It is false in shadow mode.
 func (v *View) MayHoldPrivately() bool {
 	return v.Catalog().Level() >= feature.Lifecycle && !v.Shadows(registry.HeldRepository)
 }
 
-// StagesPrivately reports whether a staged image must stay out of its own repository until a tag moves to it.
+// StagesPrivately reports whether a staged image must not be pullable, even by its digest, until a tag moves
+// to it. The image then waits in registry.HeldRepository, and not in the repository of its ref.
 func (v *View) StagesPrivately() bool { return v.config.Holds.Staged == "private" }
 
 // OwnRepository reports whether fanout uses a repository for its own purposes. Such a repository is neither

@@ -34,8 +34,9 @@ type Fault struct {
 	Fix string
 }
 
-// Patterns returns a fault for each invalid pattern of groups or repositories in an access table. headquarters
-// is the path of the top group.
+// Patterns returns a fault for each invalid pattern of groups or repositories in an access table. The table is
+// the stored form of the access file: its bindings give roles to users, and its grants give repositories to
+// groups. headquarters is the path of the top group.
 func Patterns(table *catalogv1.Access, headquarters string) (out []string) {
 	check := func(what string, i int, groups, repositories []string) {
 		groupErrs := patternErrors(pattern.Groups(headquarters), groups)

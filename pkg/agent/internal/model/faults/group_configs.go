@@ -19,7 +19,8 @@ import (
 const maxNamesInWarning = 30
 
 // GroupConfigs returns the warnings about the Group documents in all: patterns that select nothing, and groups
-// that will not follow a document.
+// that will not follow a document. A Group document is a setting at headquarters that sets values, such as the
+// subscription, for the groups that it selects.
 func (f Fabric) GroupConfigs(all *catalogv1.GroupConfigs) []string {
 	var w warnings
 	for _, document := range all.GetConfigs() {
@@ -64,7 +65,8 @@ func (f Fabric) unfollowedDocuments(all *catalogv1.GroupConfigs) (out []string) 
 		groupsByText[text] = append(groupsByText[text], group)
 	}
 
-	// The catalog lists only the groups below headquarters.
+	// The catalog lists only the groups below headquarters, so add headquarters itself. Own has the values
+	// that a group's own configuration sets. It is nil if the group is too old to obey Group documents.
 	headquarters := &catalogv1.Group{Path: f.groups[0].Path, Own: groupconfig.Own(f.snap.Settings())}
 	for _, g := range slices.AppendSeq([]*catalogv1.Group{headquarters}, f.snap.Groups()) {
 		path := g.GetPath()

@@ -37,8 +37,9 @@ func OnDemand(all *catalogv1.GroupConfigs, sites []*treev1.SiteHealth) []string 
 	return found.list()
 }
 
-// isTooOldForOnDemand reports whether the agent of a site is known not to support fetching on demand. A site
-// without a version has not reported yet, so nothing is known about it.
+// isTooOldForOnDemand reports whether the agent of a site is known not to support fetching on demand. An agent
+// that supports it always includes Pull.OnDemand in its report. A site without a version has not reported yet,
+// so nothing is known about it.
 func isTooOldForOnDemand(site *treev1.SiteHealth) bool {
 	if site.GetVersion() == "" {
 		return false

@@ -15,8 +15,13 @@ import (
 // maxNamesInFault limits the number of policies or patterns that the text of a fault names.
 const maxNamesInFault = 5
 
-// Policies is an ordered list of policies together with its faults. For each repository, the first policy with a
-// matching pattern applies. Policies is immutable.
+// Policies is an ordered list of policies together with its faults. For each repository, the first policy with
+// a matching pattern applies. Policies is immutable.
+//
+// A pattern can fail to apply in two ways. It is invalid if no repository can match it. It is hidden if
+// earlier policies match all of its repositories, as "shop/**" hides a later "shop/pay". In both cases a
+// protection that the author meant may be missing, so StopsPush and StopsPromotion make the affected
+// repositories wait.
 type Policies struct {
 	list   []*catalogv1.Policy
 	faults []policyFault
@@ -167,11 +172,13 @@ func (ps *Policies) Faults() (out []string) {
 	return out
 }
 
-// CausedBy returns the faults because of which a change of the policies is refused. ps are the policies after the
-// change, before are the policies before it, and applied are the policies that the change adds or replaces.
+// CausedBy returns the faults because of which a change of the policies is refused. ps are the policies after
+// the change, before are the policies before it, and applied are the policies that the change adds or
+// replaces.
 //
 // The result has the faults of the applied policies, and the new faults that these cause in other policies.
-// Faults that other policies had before do not count, so that they can be corrected one at a time.
+// Faults that other policies had before do not count, so that they can be corrected one at a time. If applied
+// is empty, no fault counts.
 func (ps *Policies) CausedBy(applied []*catalogv1.Policy, before *Policies) (out []string) {
 	for _, f := range ps.faults {
 		policy := ps.list[f.policyIndex]

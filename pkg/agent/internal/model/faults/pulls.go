@@ -15,6 +15,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// Two keys of a Group document make pulls require a login. pull.login lists patterns of repositories. pull.private
+// covers every project that is not public in headquarters' Harbor. A repository that needs a login is called closed.
+//
+// The warnings use the sites' last reports. A site without a version has not reported yet. A site that has a version,
+// but no field Pull, is too old to know these keys.
+
 // embeddedRegistry is the registry type of a site whose registry runs inside the agent.
 const embeddedRegistry = "embedded"
 

@@ -24,9 +24,9 @@ const (
 func (f Fabric) Subscriptions() []string {
 	var w warnings
 
-	// Find the groups that subscribe to each pattern. The demand of a group also contains the patterns of the
-	// groups below it, so only the lowest group with a pattern certainly subscribes to it. Parents come before
-	// their children, so each group replaces its parent in the list.
+	// Find the groups that subscribe to each pattern. The catalog has only the demand of a group: its own
+	// patterns together with those of the groups below it. So only the lowest group with a pattern certainly
+	// subscribes to it. Parents come before their children, so each group replaces its parent in the list.
 	groupsByPattern := map[string][]string{}
 	for g := range f.snap.Groups() {
 		isSelfOrParent := func(other string) bool { return other == g.GetPath() || other == path.Dir(g.GetPath()) }

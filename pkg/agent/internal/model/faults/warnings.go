@@ -105,6 +105,7 @@ func (f Fabric) groupPatternWarning(
 		warning = "matches no group with the labels of the selector now"
 	}
 
+	// Budgets and waves select groups by the same rule, so this Budget serves only as a selector.
 	selector := &catalogv1.Budget{Groups: []string{groupPattern}, MatchLabels: labels}
 	for _, g := range f.groups {
 		if !budget.Selects(selector, g.Path, g.Labels) {
@@ -175,9 +176,13 @@ func (f Fabric) Budgets(all []*catalogv1.Budget) []string {
 	return w
 }
 
-// unusedLimitWarning returns a warning if some groups that match a pattern get the budget b, but none of them has a
-// link that b limits. Otherwise it returns "". all are all budgets. limitsLink selects the link to a group's parent,
-// and limitsChildren selects the links to its children.
+// unusedLimitWarning returns a warning if some groups that match a pattern get the budget b, but none of them
+// has a link that b limits. Otherwise it returns "". all is the ordered list of budgets, of which a group gets
+// the first that selects it.
+//
+// The booleans choose the limits of b to check. limitsLink is the key "link", for the link to a group's
+// parent. limitsChildren is the key "children", for the links to its children. If both are true, it is enough
+// that one has an effect.
 func (f Fabric) unusedLimitWarning(
 	all []*catalogv1.Budget, b *catalogv1.Budget, groupPattern string, limitsLink, limitsChildren bool,
 ) (warning string) {
@@ -269,8 +274,8 @@ func (f Fabric) Policies() []string {
 // meant only for the repositories that other policies leave, so it gets no warning.
 func isEverything(p string) bool { return p == pattern.Everything }
 
-// Access returns the warnings about the patterns in the grants and the bindings of the access table that match
-// nothing.
+// Access returns the warnings about patterns in the access table that match nothing. It checks the grants,
+// which give repositories to groups, and the bindings, which give roles to users.
 func (f Fabric) Access() []string {
 	var w warnings
 	check := func(what string, i int, groups, repositories []string) {

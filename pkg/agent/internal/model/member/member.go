@@ -34,8 +34,8 @@ func New(node *tree.Node, cfg *config.Config) *Member { return &Member{Node: nod
 const replayPollInterval = 50 * time.Millisecond
 
 // Replayed reports whether this member has replayed the raft log of its group, which is possible only while
-// the group has a leader. Until then its catalog is empty or out of date, including the settings, roles and
-// takeovers in it, and nothing may act or report on them.
+// the group has a leader. Until then its catalog is empty or out of date, including the settings and roles in
+// it, and nothing may act or report on them.
 func (m *Member) Replayed() bool { return m.LogRead() && m.CaughtUp() }
 
 // CheckReplayed returns nil if Replayed is true. Otherwise it returns the gRPC error for a request that must
@@ -60,8 +60,8 @@ func (m *Member) CheckRoles() error {
 		return nil
 	}
 
-	// A group without data receives the roles from its parent before the first record. So if anything else has
-	// arrived, the roles have arrived too.
+	// A group without data receives the roles from its parent before the first record. So the roles have also
+	// arrived if the catalog has an epoch, or if the parent has begun to send all records (a resync).
 	snap := m.Catalog()
 	if snap.Access() != nil || snap.Position().GetEpoch() != "" || snap.Resyncing() != "" {
 		return nil
@@ -112,8 +112,10 @@ func (m *Member) WaitForLevel(ctx context.Context, level uint32) bool {
 	return true
 }
 
-// OtherHistory reports whether the catalog of a group below is not a part of this catalog's history. Its
-// revisions then stand for other changes, so they do not show what its sites serve.
+// OtherHistory reports whether the catalog of a group below is not a part of this catalog's history, for
+// example after a restore of headquarters. The revisions of that group then stand for other changes, so they
+// do not show what its sites serve. g is the group's report, whose position has the epoch and the revision of
+// its catalog.
 //
 // The caller must have read g before this call. Otherwise g could be ahead of the catalog only because it is
 // newer.
@@ -126,8 +128,8 @@ func (m *Member) OtherHistory(g *treev1.GroupHealth) bool {
 	snap := m.Catalog()
 	own := snap.Position()
 
-	// Headquarters has each revision first. So a group that is ahead of its leader has changes that headquarters
-	// has lost.
+	// The leader of headquarters has each revision first. So a group that is ahead of that leader has changes
+	// that headquarters has lost.
 	leadsHeadquarters := snap.Founded() && m.Roster().IsRoot
 	isAhead := position.GetEpoch() == own.GetEpoch() && position.GetRevision() > own.GetRevision()
 	hasLostChanges := leadsHeadquarters && isAhead

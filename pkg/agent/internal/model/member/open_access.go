@@ -23,8 +23,8 @@ func (m *Member) AccessOpenSince(id *identity.Source) time.Time {
 }
 
 // openSince returns the time since which an access table allows everything, or the zero time if it does not.
-// That is the time at which the table was left without roles. If nobody has ever decided about roles, it is
-// the time at which the oldest certificate authority was created.
+// If somebody has explicitly set the roles to none (Decided), that is the time of the table's last change. If
+// nobody has ever set roles, it is the time at which the oldest certificate authority was created.
 func openSince(table *catalogv1.Access, authorities []*x509.Certificate) (since time.Time) {
 	switch {
 	case !access.Open(table):

@@ -14,20 +14,22 @@ import (
 // in the meantime.
 const ChangeTries = 5
 
-// ProposeTimeout limits the duration of one proposal. While the group has no leader, the queue retries the
-// proposal.
+// ProposeTimeout limits the duration of one proposal, which is a request to the leader to commit changes of
+// the catalog. If a worker's proposal fails because the group has no leader, the work queue tries it again
+// later.
 const ProposeTimeout = 15 * time.Second
 
-// Change proposes a change of the catalog, and waits until this member's catalog contains it. Both together
-// take at most ProposeTimeout. A change that would have no effect counts as a success. Use it for changes that
-// do not return a record. actor names who makes the change.
+// Change proposes a change of the catalog, waits until it is committed, and then tries to wait until this
+// member's catalog contains it. All that takes at most ProposeTimeout. A change that would have no effect
+// counts as a success. Use it for changes that do not return a record. actor names who makes the change.
 func (m *Member) Change(ctx context.Context, actor string, c *catalogv1.Change) error {
 	_, err := m.ChangeOrReason(ctx, actor, c)
 	return err
 }
 
-// ChangeOrReason is like Change, but accepts several changes. If the catalog refuses a change because it would
-// have no effect, unchanged is the catalog's message. Otherwise unchanged is empty.
+// ChangeOrReason is like Change, but accepts several changes, and reports the first one that the catalog
+// refuses. If that change would have no effect, unchanged is the catalog's message and err is nil. After a
+// refusal, it does not wait for this member's catalog.
 func (m *Member) ChangeOrReason(ctx context.Context, actor string, changes ...*catalogv1.Change) (unchanged string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, ProposeTimeout)
 	defer cancel()

@@ -7,6 +7,18 @@ import (
 	"github.com/fanout-io/fanout/internal/rules/recovery"
 )
 
+// After a loss of data, headquarters must not act on a catalog that is empty or older than what the sites have. A
+// restore passes through these states:
+//
+//	state        meaning                                            Suspended     Unofficial
+//	data lost    there is no catalog, although there once was one   yes           yes
+//	restoring    the backup is being loaded                         yes           yes
+//	pending      the backup is loaded, but the restore is not done  yes           yes
+//	unfollowed   it is done, but no group has followed it yet       yes, mostly   yes
+//	followed     a group has accepted this headquarters             no            no
+//
+// A headquarters that another one has replaced is suspended, too.
+
 // Boot provides the facts that the files of a machine reveal about earlier runs of the agent. *boot.State
 // implements it.
 type Boot interface {
@@ -35,8 +47,9 @@ func (m *Member) Suspended() bool {
 		return m.config.Registry.Type != "embedded" && !m.config.Witness()
 	}
 
-	// Headquarters has lost its data if it has no catalog although it awaits a restore. Before the end of the
-	// replay, a missing catalog proves that only if the data directory is known to be new.
+	// Headquarters has lost its data if it has no catalog (Founded is false) although it awaits a restore.
+	// Before the end of the replay, a missing catalog proves that only if the data directory is known to be
+	// new.
 	if snap.Founded() || m.Boot == nil || !m.Boot.AwaitsRestore() {
 		return false
 	}

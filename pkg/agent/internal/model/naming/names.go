@@ -23,11 +23,14 @@ func ProjectOf(repo string) string {
 	return project
 }
 
-// Names maps the repositories of the catalog to their names in this site's registry. Only the registry client and
-// the store use the registry's names. All other code uses the names of the catalog. Names is safe for concurrent use.
+// Names maps the repositories of the catalog to their names in this site's registry. Only the registry client
+// and the store use the registry's names. All other code uses the names of the catalog. Names is safe for
+// concurrent use.
 //
-// Each name in the registry belongs to one repository of the catalog, which is its owner. If the rules give the same
-// name to another repository, that one is refused until the owner is gone, so that neither overwrites the other.
+// Each name in the registry belongs to one repository of the catalog, which is its owner. If the rules give
+// the same name to another repository, that one is refused until the owner is gone, so that neither overwrites
+// the other. For example, a rule that renames "nginx" to "library/nginx" makes it collide with the catalog's
+// own "library/nginx".
 type Names struct {
 	// Rules are the rules of registry.names. They are nil if the registry uses the names of the catalog.
 	Rules *rename.Map
@@ -145,8 +148,9 @@ func RefAt(h *treev1.SiteHealth, ref catalog.Ref) string {
 }
 
 // NameHere returns the name of a repository in this site's registry. If another repository owns that name and
-// is still in use, it also returns a *TakenError. If the owner is no longer in use, repo becomes the new
-// owner.
+// is still in use, or if that can't be determined, it also returns an error that wraps a *TakenError. If the
+// owner is no longer in use, repo becomes the new owner. A name without an owner stays without one: only Claim
+// gives it one.
 func (n *Names) NameHere(repo string) (string, error) {
 	name := n.Rules.Name(repo)
 	owner := n.Owner(name)

@@ -11,9 +11,10 @@ import (
 // ErrDamagedValue means that a value in the store can't be decoded.
 var ErrDamagedValue = errors.New("a value in the store is damaged")
 
-// Store wraps the site's store, so that callers can pass the repository names of the catalog. The methods below
-// translate each name, and then call the method of the same name of store.Store. All data is thus stored under the
-// names in the registry, so it stays correct when registry.names changes.
+// Store wraps the site's store, so that callers can pass the repository names of the catalog. Each method
+// below that takes a repository translates its name, and then calls the method of the same name of
+// store.Store. All data is thus stored under the names in the registry, so it stays correct when
+// registry.names changes.
 type Store struct {
 	*store.Store
 	// Name returns the name that a repository of the catalog has in the registry.

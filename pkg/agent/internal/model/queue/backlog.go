@@ -2,9 +2,9 @@ package queue
 
 import "time"
 
-// Each key costs memory, and so does the state of its pending ref. The sweep and the follower of the catalog
-// may find a million keys at once. So they add such a backlog one repository at a time, as the queue drains.
-// The keys of pushes are always added at once.
+// Each key costs memory, and so does the state of its pending ref. The sweep, and the loop that reads new
+// records from the catalog, may find a million keys at once. So they add such a backlog one repository at a
+// time, as the queue drains. The keys of pushes are always added at once.
 
 // defaultBacklog is the default of Queue.Backlog. A key and its pending ref take nearly 2 kB.
 const defaultBacklog = 2_000
@@ -32,6 +32,8 @@ func (q *Queue) Admits() bool {
 		return true
 	}
 
+	// The stuck keys are those that have failed, except the ones that wait for the registry, and those that
+	// wait for the other tags of their rollout (Set) or for its end.
 	stuck := max(0, len(q.failures)-q.countWaits(Registry)) + q.countWaits(Set|RolloutEnd)
 	if q.lenLocked()-stuck >= q.Backlog || time.Since(q.lastAdmitted) < time.Second {
 		return false
@@ -41,8 +43,9 @@ func (q *Queue) Admits() bool {
 	return true
 }
 
-// Prompted returns the keys that are queued, active or waiting with the cause Prompted. It omits the keys that
-// only the sweep has added.
+// Prompted returns the keys that are queued, active or waiting because of a notification, a change in the
+// catalog or a user (the cause Prompted). It omits the keys that only the sweep has added. A key may appear
+// more than once.
 func (q *Queue) Prompted() (keys []Key) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	// backoffBase is the wait after the first failure.
+	// backoffBase is the longest wait that Delay returns for 0 failures, unless the registry asks for more.
 	backoffBase = 500 * time.Millisecond
 	// BackoffMax bounds the wait after a failure of the registry.
 	BackoffMax = 5 * time.Minute

@@ -6,11 +6,17 @@ import (
 )
 
 // Queued keys wait in lanes. Each lane is first come, first served, and has its own workers, so no lane waits
-// for another lane or starves. There are three kinds of lanes:
+// for another lane or starves. A worker is not a goroutine here, but one of the places for an active key that
+// a lane has. There are three kinds of lanes:
 //
 //   - Each priority has a lane for keys that need no content, as far as is known. Its workers never wait for the link.
-//   - A key that must fetch content moves to a permit lane for its priority and its size: see permit.go.
-//   - The sweep has two lanes, which share their workers.
+//   - A key that must fetch content moves to a permit lane for its priority and its size. The places of such a lane
+//     are called permits.
+//   - The sweep has two lanes, which share their workers: oldLane for the many known tags that are not published,
+//     and sweptLane for the rest.
+//
+// One repository may use only some of the workers of a lane. Its further keys are set aside in an overflow
+// list, so that they do not block the keys behind them.
 
 // lane identifies a lane.
 type lane struct {
@@ -34,7 +40,8 @@ var (
 // wait in sweptLane.
 const oldEvery = 4
 
-// laneFor returns the lane in which a key waits at first.
+// laneFor returns the lane in which a key waits at first. A prompted key, which is one that did not come from
+// the sweep, starts at the priority backlog, until Queue.rankNewKeys has looked up its real priority.
 func laneFor(cause Cause) lane {
 	switch cause {
 	case Prompted:
@@ -50,7 +57,8 @@ type entry struct {
 	key   Key
 	cause Cause
 	lane  lane
-	// ticket is the position of the key in any lane. The key keeps it while it waits for a permit or for the registry.
+	// ticket is a serial number that orders the keys in a lane: the lowest goes first. The key keeps it when
+	// it changes its lane, and while it waits for a permit or for the registry.
 	ticket uint64
 	// wantedLane is the permit lane that an active key has last asked for. If it got no permit, it is queued there.
 	wantedLane lane
@@ -99,7 +107,8 @@ func (l lane) pool() lane {
 	return l
 }
 
-// limit returns how many keys of a lane may be active.
+// limit returns how many keys of a lane may be active. The cases are the lanes of the sweep, the lanes for
+// keys that need no content, and the permit lanes.
 func (ls *lanes) limit(l lane) int {
 	switch {
 	case l.priority == 0:
@@ -130,7 +139,8 @@ func (ls *lanes) add(e entry) { putEntry(ls.ready, e.lane, e) }
 // remove takes a waiting key out of its lane.
 func (ls *lanes) remove(e entry) {
 	if dropEntry(ls.ready, e.lane, e) {
-		// The key may have left the overflow to use a free worker. The next key of its repository now gets that chance.
+		// readmit may have moved this key out of the overflow because a worker became free. Pass that chance
+		// on to the next key of its repository.
 		ls.readmit(e.lane, e.key.Repository)
 	} else {
 		dropEntry(ls.overflow, quota{e.lane, e.key.Repository}, e)

@@ -25,7 +25,7 @@ const (
 type linkProbes struct {
 	// alarm starts the next probe, or ends the running probe.
 	alarm alarm
-	// runningKey is the key that is being tried. It is the zero key if no probe is running.
+	// runningKey is the key that is being tried as the probe. It is the zero key if no probe is running.
 	runningKey Key
 	// pause is the current time between two probes.
 	pause time.Duration
@@ -39,8 +39,9 @@ func (p *linkProbes) reset() {
 }
 
 // planProbe is called after each attempt. It wakes all keys that wait for the link if the result shows that
-// they may succeed now. Otherwise it schedules the next probe, if the key waits for the link. The caller holds
-// q.mu.
+// they may succeed now: the probe has ended without a wait for the link or a permit, or a site above has
+// imported content from a disk since the keys were last woken. Otherwise it schedules the next probe, if the
+// key waits for the link. The caller holds q.mu.
 func (q *Queue) planProbe(e entry, result Result) {
 	probes := &q.probes
 	isProbe := probes.runningKey == e.key
@@ -62,6 +63,8 @@ func (q *Queue) planProbe(e entry, result Result) {
 		pause = min(pause, max(time.Until(result.Reopens), minReopenDelay))
 	}
 
+	// Set the alarm if the probe has just failed, if no alarm is set, or if the next probe would then start
+	// sooner.
 	advancesNextProbe := probes.runningKey == (Key{}) && pause < time.Until(probes.alarm.due)
 	if isProbe || probes.alarm.timer == nil || advancesNextProbe {
 		probes.runningKey = Key{}
@@ -69,8 +72,9 @@ func (q *Queue) planProbe(e entry, result Result) {
 	}
 }
 
-// probeLink starts a probe when the alarm fires. If the previous probe is still running, the link seems to
-// work, so it wakes all keys instead. The caller holds q.mu.
+// probeLink starts a probe when the alarm fires. If the previous probe is still running after maxProbePause,
+// the link seems to work, so it wakes all keys instead. If no key waits, the same call only resets the probes.
+// The caller holds q.mu.
 func (q *Queue) probeLink() {
 	var next *waiter
 	for _, w := range q.waiters[Link] { // in random order

@@ -4,6 +4,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
+// A delivery needs a permit to fetch content. Permits limit the number of concurrent fetches, separately for each
+// priority and for each permit class. The class of an image usually follows from the bytes that remain to be fetched,
+// so that small images do not wait behind large ones. Each pair of a priority and a class has a lane, in which keys
+// wait for its permits.
+
 // permits is the number of deliveries of one priority that may fetch content at once, indexed by
 // lane.permitClass-1.
 //
@@ -22,7 +27,9 @@ const (
 // maxSmallestImage is the size of the largest image in the first permit lane.
 const maxSmallestImage = 1<<20 - 1
 
-// permitLane returns the lane for a delivery that fetches content with the given rank.
+// permitLane returns the lane for a delivery that fetches content. rank has its priority and, in Left, the
+// bytes that it still has to fetch. The special value transfer.LastInClass puts it after all others of its
+// priority.
 func permitLane(rank transfer.Rank) lane {
 	switch {
 	case rank.ClientWaits:
@@ -47,7 +54,8 @@ func (q *Queue) Acquire(k Key, rank transfer.Rank) bool {
 	wanted := permitLane(rank)
 	e, active := q.active[k]
 
-	// A key that no worker processes needs no permit, and a permit of the same or a higher class is enough.
+	// A key that no worker processes needs no permit: it is not active, or a caller of Take has it. A key that
+	// already has a permit of the same or a higher class keeps that one.
 	if !active || e.lane == noLane || e.lane.permitClass >= wanted.permitClass {
 		return true
 	}

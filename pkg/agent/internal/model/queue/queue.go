@@ -10,8 +10,8 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// Workers is the number of keys of one priority that are processed at once. Keys that fetch content have a
-// permit instead of a worker, and do not count.
+// Workers is the default number of keys of one priority that are processed at once. A key that fetches content
+// has exchanged its worker for a permit, of which there is a separate supply, and does not count.
 const Workers = 32
 
 const (
@@ -45,10 +45,19 @@ const (
 	SweptOld
 )
 
-// Queue has each key at most once, and gives it to one worker at a time. A key that is added while a worker has it is
-// processed again afterwards.
+// Queue has each key at most once, and gives it to one worker at a time. A key that is added while a worker
+// has it is processed again afterwards. Queue is safe for concurrent use.
+//
+// Add queues a key in a lane, which is a waiting line with its own number of workers. Serve or Next makes the
+// key active when its lane has a free worker. Finish ends the attempt: the key then leaves the queue, or waits
+// for an event or a timeout, which queues it again.
+//
+// The ways to add a key differ in what they do if the key is waiting with a timeout, as in a backoff. Add ends
+// the wait, Renew also forgets the failures, and AddUnlessWaiting and the sweep's calls of AddFor let the wait
+// continue.
 type Queue struct {
-	// Backlog is the number of keys at which the queue is full: see backlog.go.
+	// Backlog is the number of keys at which the queue is full. Add still accepts keys then, but callers that
+	// have very many keys ask Admits first.
 	Backlog int
 
 	mu      sync.Mutex
@@ -61,9 +70,11 @@ type Queue struct {
 	unranked map[Key]bool  // the prompted keys whose priority is not known yet
 	failures map[Key]int   // the number of failed attempts in a row
 
-	waits     map[Key]*waiter           // the keys that wait for an event
-	waiters   map[Event]map[Key]*waiter // the same waits, indexed by each single event
-	probes    linkProbes
+	waits   map[Key]*waiter           // the keys that wait for an event
+	waiters map[Event]map[Key]*waiter // the same waits, indexed by each single event
+	// probes tests from time to time whether a link that a budget has stopped is open again.
+	probes linkProbes
+	// slowStart lets the keys resume gradually after the registry has refused requests.
 	slowStart slowStart
 
 	// wake signals to next that a key may be ready.
@@ -141,12 +152,15 @@ func (q *Queue) addLocked(key Key, cause Cause) {
 	}
 
 	e, queued := q.queued[key]
+	// The sweep does not change a key that is already queued for a cause that ranks at least as high.
 	if queued && cause != Prompted && e.cause <= cause {
 		return
 	}
 	if !queued {
 		e = entry{key: key, ticket: q.lanes.nextTicket()}
 	}
+	// The ticket is the key's place in the line. A key that has waited for the registry gets its old place
+	// back.
 	if w != nil && w.events&Registry != 0 {
 		e.ticket = w.ticket
 	}
@@ -237,8 +251,8 @@ func (q *Queue) next(ctx context.Context, priority func(Key) transferv1.Priority
 	}
 }
 
-// rankNewKeys moves newly prompted keys to the lane of their priority. Add can't call priority itself, since
-// the callers of Add hold locks.
+// rankNewKeys moves newly prompted keys to the lane of their priority. It leaves a key that already waits for
+// a permit where it is. Add can't call priority itself, since the callers of Add hold locks.
 func (q *Queue) rankNewKeys(priority func(Key) transferv1.Priority) {
 	q.mu.Lock()
 	keys := slices.Collect(maps.Keys(q.unranked))

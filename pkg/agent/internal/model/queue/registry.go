@@ -31,6 +31,8 @@ func (q *Queue) updateSlowStart(k Key, result Result) {
 	s := &q.slowStart
 	switch {
 	case result.Wait&Registry != 0:
+		// No pause is running: either the window is open, or the slow start is idle. So begin one, which lasts
+		// until the registry is expected to work again.
 		if s.window > 0 || s.alarm.timer == nil {
 			s.window = 0
 			s.running = map[Key]bool{}

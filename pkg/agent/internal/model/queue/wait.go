@@ -17,13 +17,15 @@ const (
 	Timeout Event = 1 << iota
 	// Recovery means that the cause of a failure may be over: see Hurry.
 	Recovery
-	// Registry means that the registry may accept requests again: see registry.go.
+	// Registry means that the registry may accept requests again, after it was down, read-only or over its
+	// rate limit.
 	Registry
 	// Space means that a full registry, or a full project in it, accepts content again.
 	Space
-	// Permit means that the key may fetch content: see permit.go.
+	// Permit means that the key has got one of the limited places for fetching content, which Queue.Acquire
+	// had refused.
 	Permit
-	// Link means that a budget no longer stops the link: see link.go.
+	// Link means that a bandwidth budget no longer stops the link.
 	Link
 	// Member means that another member may have delivered the ref to a shared storage.
 	Member
@@ -99,7 +101,8 @@ func (q *Queue) Finish(key Key, result Result) {
 
 	if result.Failed {
 		q.failures[key]++
-	} else if result.Wait&Permit == 0 { // with a permit, the same attempt continues
+		// A wait for a permit only interrupts the attempt, so it does not reset the count of failures.
+	} else if result.Wait&Permit == 0 {
 		delete(q.failures, key)
 	}
 	if q.stopped {
@@ -110,6 +113,8 @@ func (q *Queue) Finish(key Key, result Result) {
 		// The sweep only finds work. A key that must wait without having failed continues as prompted work.
 		e.cause = Prompted
 	}
+	// A key waits for a permit by standing in the lane of that permit, and needs no waiter for it. Any other
+	// event, and a timeout, need a waiter. A key can have both.
 	if result.Wait&Permit != 0 {
 		q.enqueue(e, e.wantedLane)
 	}
@@ -117,6 +122,8 @@ func (q *Queue) Finish(key Key, result Result) {
 		q.beginWait(e, result.Wait, result.After)
 	}
 
+	// Queue the key again at once if it was added during the attempt, or if an awaited event has already
+	// happened.
 	switch {
 	case isReadded && result.Wait != 0:
 		// The work for the first cause is not done yet, so that cause still counts.
@@ -213,7 +220,8 @@ func (q *Queue) wakeKey(events Event, k Key) {
 	}
 }
 
-// byRank orders waiters by priority, highest first, and then by ticket.
+// byRank orders waiters by priority, highest first, and then by ticket, which is the order in which they were
+// queued.
 func byRank(a, b *waiter) int {
 	return cmp.Or(cmp.Compare(b.lane.priority, a.lane.priority), cmp.Compare(a.ticket, b.ticket))
 }
@@ -227,7 +235,8 @@ func (q *Queue) Hurry() {
 	q.wakeAll(Recovery|Link|Member, nil)
 }
 
-// After adds k after the time d. It replaces any other wait of k.
+// After adds k after the time d. It replaces any other wait of k. Here and in Later, the timeout is at least 1
+// ns, because 0 would mean none.
 func (q *Queue) After(k Key, d time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

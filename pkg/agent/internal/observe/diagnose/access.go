@@ -9,13 +9,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/access"
 )
 
-// checkAccess describes the roles that restrict calls to this agent. If no roles apply, the problem
-// "access-open" replaces the passed check: see withProblems.
+// checkAccess describes the roles that restrict calls to this agent. It never fails. If everybody with a
+// certificate may do everything, withProblems later replaces the passed check with the problem "access-open".
 func (d *Doctor) checkAccess() Check {
 	const name = "access"
 	accessFile := d.Node.Catalog().Access()
 
 	switch {
+	// Identity is nil without TLS. With TLS, the roles are unknown until the raft log is replayed, which needs
+	// a leader (the "root" in the text).
 	case d.Identity != nil && !d.Node.Replayed():
 		return Unknown(name, "the roles are not known until a root confirms the log; only the socket answers")
 	case !access.Open(accessFile):

@@ -11,8 +11,8 @@ import (
 )
 
 // checkAuthority checks whether certificates can still be renewed if a member of headquarters is lost. That
-// requires a second member that has the certificate authority. It returns nil below headquarters, and if the
-// fabric does not issue its own certificates.
+// requires a second member that has the certificate authority. It returns nil below headquarters, if the
+// fabric does not issue its own certificates, and if the result depends on members that can't be asked.
 func (d *Doctor) checkAuthority(ctx context.Context) []Check {
 	if !d.Config.Headquarters() || d.Node.Catalog().Access().GetAuthority() == nil {
 		return nil
@@ -20,6 +20,8 @@ func (d *Doctor) checkAuthority(ctx context.Context) []Check {
 
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
+	// An error means that this agent has no usable authority. That is normal for some members, so it only sets
+	// hasOwn below.
 	_, err := d.Issuer.Authority(ctx)
 	if errors.Is(err, identity.ErrNotYetValid) {
 		return []Check{Warn("authority", "this agent issues no certificates: "+wording.Error(err), setup.FixEarlyAuthority)}
