@@ -17,8 +17,12 @@ import (
 // one more delivery attempt.
 const missedTimeout = queue.BackoffMax + time.Minute
 
-// missedImages determines whether a site that has returned from an absence has all images that were published
-// before its return. It is part of the answer to /readyz?for=balancer. See ready_balancer.go.
+// missedImages determines whether a master has caught up after an absence. A load balancer in front of the
+// masters asks for this through /readyz?for=balancer (see ready_balancer.go).
+//
+// The missed images are those that were published before the site's return. For example, if the site returns
+// at revision 120, it must deliver the records up to that revision. A ref that it has not delivered yet is
+// pending. The site waits for a pending ref only if the image can still arrive (see forecastArrivals).
 //
 // Later pushes do not count. Commands such as 'fanoutctl publish' wait for the site again once it has
 // returned, so they cover those pushes. Besides, the site would never catch up with busy pipelines.
@@ -27,13 +31,15 @@ type missedImages struct {
 	// completeAt is when the site last had all images, or when its agent started.
 	completeAt time.Time
 
-	// returnRevision is the newest revision of the catalog at the site's return. It is set if hasRevision is true.
+	// returnRevision is the newest revision of the catalog at the site's return. hasRevision is false until
+	// check has read it.
 	returnRevision uint64
 	hasRevision    bool
-	// reachedAt is when all records up to returnRevision were either delivered or listed as pending. It is zero
-	// until then.
+	// reachedAt is when all records from before the site's return were either delivered or listed as pending.
+	// It is zero until then.
 	reachedAt time.Time
-	// expectedAt is when the site last waited for an image that was expected to arrive.
+	// expectedAt is when the site last waited for an image that was expected to arrive, or else when it first
+	// examined the pending refs. missedTimeout counts from this time.
 	expectedAt time.Time
 	// deletedByRef caches the results of wasDeleted.
 	deletedByRef map[catalog.Ref]bool
@@ -92,7 +98,8 @@ func (m *missedImages) check(ctx context.Context) *sentence.Sentence {
 func (m *missedImages) hasLostTags(ctx context.Context) bool {
 	snap := m.agent.Node.Catalog()
 
-	// Only deletions that were noted around the time of the absence count.
+	// Only deletions that were noted around the time of the absence count: since the site last had all images,
+	// but no earlier than about missedTimeout before its return.
 	since := m.reachedAt.Add(-missedTimeout)
 	if m.completeAt.After(since) {
 		since = m.completeAt.Add(-causes.MaxClockDifference)
@@ -138,11 +145,15 @@ func (m *missedImages) wasDeleted(ctx context.Context, ref catalog.Ref) bool {
 	return deleted
 }
 
-// forecastArrivals examines the missed images that are still pending. isExpected is true if at least one of
-// them should still arrive. Otherwise isUncertain is true if one of them may or may not arrive.
+// forecastArrivals examines the missed images that are still pending. There are three results:
 //
-// An arrival is uncertain while Harbor scans the image, or if it is the only image that keeps failing. If
-// several images fail, the registry as a whole may be broken, so they count as expected.
+//   - isExpected: at least one image should still arrive, so the site waits without a limit.
+//   - isUncertain: none is expected, but one may or may not arrive, so the site waits for missedTimeout.
+//   - neither: there is nothing to wait for.
+//
+// An arrival is uncertain while Harbor scans the image, while its tag waits for the other tags of its rollout,
+// or if it is the only image that keeps failing. If several images fail, the registry as a whole may be
+// broken, so they count as expected.
 func (m *missedImages) forecastArrivals() (isExpected, isUncertain bool) {
 	failingImage := ""
 	pending, _ := m.agent.refs.PendingRefs()
@@ -161,7 +172,8 @@ func (m *missedImages) forecastArrivals() (isExpected, isUncertain bool) {
 		noOtherImageFails := failingImage == "" || failingImage == image
 		switch {
 		case awaitsScan, causes.WaitsForSet(p.GetTrouble()):
-			// The scan may refuse the image, or another tag of the rollout's set may never move.
+			// Harbor may refuse the image after the scan, or another tag that must move together with this one
+			// may never move.
 			isUncertain = true
 		case isFailing && causes.LastsForImage(p.GetTrouble()):
 			// The image won't arrive until a person acts, so the site does not wait for it.
@@ -173,5 +185,8 @@ func (m *missedImages) forecastArrivals() (isExpected, isUncertain bool) {
 			return true, false
 		}
 	}
+
+	// A skipped image is one that a tag had only while the site was away. The site fetches it, too, because
+	// clients may pull it by its digest.
 	return false, isUncertain || m.agent.deliverer.LacksSkipped()
 }

@@ -18,9 +18,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// The probes in this file detect a registry that responds, but can store nothing. Deliveries are not enough
-// for that. A refused delivery may concern only its own image, and a master (a registry of headquarters) has
-// no deliveries at all while it receives all pushes itself.
+// The probes in this file detect a registry that responds, but can store nothing. One asks a Harbor for its
+// read-only mode, and the other makes a test upload. If either finds a problem, the registry "counts as
+// read-only", even if the real reason is a full disk or a rate limit.
+//
+// Deliveries are not enough to detect this. A refused delivery may concern only its own image, and a master (a
+// registry of headquarters) has no deliveries at all while it receives all pushes itself.
 
 const (
 	// uploadInterval is the time between two test uploads while their result stays the same.
@@ -36,8 +39,8 @@ const (
 )
 
 // probeReadOnlyMode asks a Harbor whether it is in read-only mode, and stores the answer. If the registry does
-// not respond, it triggers the monitor, which then detects the outage sooner. It does nothing for an embedded
-// registry.
+// not respond, it triggers the registry's regular health check (a.monitor), which then detects the outage
+// sooner. It does nothing for an embedded registry, or if that check is already failing.
 func (a *Agent) probeReadOnlyMode(ctx context.Context) {
 	if a.Embedded != nil || a.Checks.State().Err != nil {
 		return
@@ -65,8 +68,8 @@ func (a *Agent) queryReadOnlyMode(ctx context.Context) (bool, error) {
 	return harbor.ReadOnly(ctx)
 }
 
-// uploadProbe tests whether the registry can store content. It uploads a blob to the agent's own repository,
-// because a refused delivery may concern only one image or one project.
+// uploadProbe tests whether the registry can store content. It uploads a blob to the repository of the agent's
+// marker image, because a refused delivery may concern only one image or one project.
 type uploadProbe struct {
 	agent *Agent
 
@@ -97,8 +100,9 @@ func (p *uploadProbe) due() <-chan time.Time {
 	return nil
 }
 
-// run probes the registry if a probe is due, and stores a confirmed result. Without a load balancer, it probes
-// only after a refused delivery, and then until a probe succeeds.
+// run probes the registry if a probe is due, and stores a confirmed result. While a load balancer sends health
+// checks to this agent, it probes regularly. Otherwise it probes only after a refused delivery, and then until
+// a probe succeeds. It does nothing while the registry's own health check fails.
 func (p *uploadProbe) run(ctx context.Context) {
 	a := p.agent
 	isDue := p.isUnconfirmed() || time.Since(p.lastProbeAt) >= uploadInterval
@@ -185,7 +189,8 @@ const (
 	rateLimited
 )
 
-// strongestEvidence returns the strongest evidence among the pending refs.
+// strongestEvidence returns the strongest evidence among the pending refs, which the site has yet to deliver.
+// GetTrouble of such a ref explains why it is not delivered.
 func (p *uploadProbe) strongestEvidence() evidence {
 	// The backlog may be long, so it is read only if something has failed.
 	counts, _ := p.agent.refs.Counts()

@@ -57,8 +57,8 @@ type registryReadiness struct {
 	caughtUpBefore bool
 	// caughtUp is true if the registry has caught up since the start.
 	caughtUp atomic.Bool
-	// aheadSite is a member that was ahead of this site at the last comparison. It is nil if that comparison had
-	// no result.
+	// aheadSite is a member that was ahead of this site at the last comparison. It is nil if no member was
+	// ahead, or if that comparison had no result.
 	aheadSite atomic.Pointer[string]
 }
 
@@ -128,7 +128,7 @@ func (a *Agent) awaitCatchUp(ctx context.Context) {
 // site has its vote in the group and has compared its registry with the catalog.
 func (a *Agent) compareWithMembers(ctx context.Context) (ahead string, known bool) {
 	checks := a.readinessChecks()
-	// A member that has a leader does not need this check.
+	// A member that has a leader does not need the check of its certificate.
 	delete(checks, "certificate")
 	if !isReady(checks) || !a.Node.CaughtUp() {
 		return "", false
@@ -147,6 +147,8 @@ func (a *Agent) membersAtLeader(ctx context.Context) []*adminv1.TreeMember {
 		a.Logger.Debug("the leader did not list the members", "error", err)
 		return nil
 	}
+
+	// NoRoot is the reason why the group has no leader, and is empty if it has one.
 	if tree.GetNoRoot() != "" || len(tree.GetGroups()) == 0 {
 		return nil
 	}

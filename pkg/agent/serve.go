@@ -118,6 +118,8 @@ func (a *Agent) routes() map[string]http.Handler {
 		"POST /hooks/distribution": a.webhookHandler(registry.ParseDistribution),
 		"GET /":                    a.page,
 	}
+
+	// a.readers handles the login of people who read the web page. It is nil if the page has no login.
 	if a.readers != nil {
 		routes["POST /api/"] = a.page
 		maps.Copy(routes, a.readers.Routes())
@@ -130,7 +132,8 @@ func (a *Agent) serve(ctx context.Context, group *errgroup.Group, opened listene
 	fabricOpts := append(transfer.ServerOptions(), grpc.MaxRecvMsgSize(tree.MaxMessage))
 	if a.Identity != nil {
 		// With TLS, more servers share the fabric address. A client chooses its server by the protocol that it
-		// offers in the handshake. These servers are for sites that join, for reporters, and for people who log in.
+		// offers in the handshake (ALPN), so an alpn.Port is a listener for one protocol and not a TCP port.
+		// These servers are for sites that join, for reporters, and for people who log in.
 		joinServer := issuer.NewOpen(a.Identity, a.issuer, a.handshakeTimeout())
 		group.Go(func() error { return joinServer.Run(ctx) })
 
@@ -201,9 +204,9 @@ func (a *Agent) serveHTTP(ctx context.Context, group *errgroup.Group, listener n
 	})
 }
 
-// serveGRPC starts a gRPC server on listener, and stops it when ctx ends. way is the route by which its calls
-// arrive. The server on the fabric address offers all services. The other servers offer only the services for
-// people.
+// serveGRPC starts a gRPC server on listener, and stops it when ctx ends. entryPoint tells the access checks
+// how its calls arrive. The server on the fabric address offers all services. The other servers offer only the
+// services for people.
 func (a *Agent) serveGRPC(
 	ctx context.Context, group *errgroup.Group, listener net.Listener, opts []grpc.ServerOption, entryPoint guard.EntryPoint,
 ) {

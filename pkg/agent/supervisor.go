@@ -40,12 +40,15 @@ const (
 	maxSlowStartPause = time.Minute
 )
 
-// Supervisor runs a site on an unattended machine. It owns the clock, repairs the data directory, and starts
-// the agent.
+// Supervisor runs a site on an unattended machine. It repairs the data directory and starts the agent. It also
+// owns the site's clock, which is saved on disk because the machine's time may be wrong after a boot.
 //
 // While a disk problem prevents the start, the Supervisor reports the reason and keeps trying. If the agent
 // can't use the data, for example because a newer version wrote it, the Supervisor reports the reason and
 // waits to be stopped. An embedded registry keeps serving in both cases.
+//
+// Two stand-ins for the agent report the reason: a stopgap.Server answers people and health checks, and a
+// stopgap.Reporter informs other agents.
 type Supervisor struct {
 	opts      Options
 	logger    *slog.Logger
@@ -64,6 +67,8 @@ type Supervisor struct {
 // NewSupervisor checks the configuration and returns a Supervisor for it. Unlike New, it accepts a certificate
 // that is not valid at the current time.
 func NewSupervisor(cfg *config.Config, opts Options) (s *Supervisor, err error) {
+	// The argument true, here and for LoadIdentity, accepts a certificate that has expired or is not valid
+	// yet.
 	if err := setup.Check(cfg, true); err != nil {
 		return nil, err
 	}
@@ -196,6 +201,7 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 			return nil
 		}
 
+		// siteErr is nil unless the disk or the data on it has caused the failure.
 		siteErr := datadir.Diagnose(cfg.DataDir, err)
 		if siteErr == nil {
 			return err
@@ -258,6 +264,7 @@ func (s *Supervisor) repairAndOpen(cfg *config.Config) (a *Agent, err error) {
 	a.embedded = s.embedded
 	a.supervised = true
 
+	// The incarnation is the random ID of this member's data. It changes when that data is lost.
 	incarnation, err := datadir.Repair(cfg, s.logger)
 	if err != nil {
 		return nil, err
@@ -288,6 +295,7 @@ func (s *Supervisor) startStopgap(cfg *config.Config) (stop func(), err error) {
 		web = tls.NewListener(web, &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{*cert}})
 	}
 
+	// The socket is optional: without it, the server still answers on the HTTP address.
 	socket, err := listenSocket(s.opts.Env, cfg.Fabric)
 	if err != nil {
 		s.logger.Debug("the socket can't be opened", "error", err)

@@ -72,7 +72,8 @@ func (a *Agent) webhookHandler(parse func([]byte) ([]registry.Event, error)) htt
 }
 
 // handleWebhook processes the events of one notification. If some events are invalid, it processes the valid
-// ones and then returns an error. It ignores repositories that have no name in the catalog.
+// ones and then returns an error. A registry may store a repository under another name than the catalog does.
+// Events about a repository that maps to no name of the catalog are ignored.
 func (a *Agent) handleWebhook(ctx context.Context, parse func([]byte) ([]registry.Event, error), body []byte) error {
 	events, err := parse(body)
 	hasCatalogName := false
@@ -99,7 +100,11 @@ func (a *Agent) isIgnoredEvent(ev registry.Event) bool {
 	return isOwnContent || ev.UserAgent == userAgent(a.Version) || a.Registry.InProxyCache(ev.Repository)
 }
 
-// handleEvent adds the tag or the digest of an event to the work queue.
+// handleEvent makes the agent examine the tag or the digest of an event, unless the event is ignored or
+// reports the agent's own delivery.
+//
+// A registry may send a notification before it serves the change. So ExpectChange polls the registry, and
+// queues the key once the change is visible. Its last argument is the delay before the first poll.
 func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 	if a.isIgnoredEvent(ev) {
 		return
@@ -119,7 +124,8 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 	key := queue.Key{Repository: ev.Repository, Tag: ev.Tag}
 	switch {
 	case isFallbackTag:
-		// A fallback tag lists the referrers of a manifest, such as its signatures.
+		// A fallback tag lists the referrers of a manifest, such as its signatures. ExpectChange returns false
+		// if it does not poll for this change, and the key is then queued directly.
 		if !a.publisher.ExpectChange(key, change, 0) {
 			a.publisher.QueueChanged(ctx, key)
 		}
@@ -140,6 +146,7 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 		a.publisher.ExpectChange(key, change, publish.FirstCheck)
 		a.queue.Add(key)
 	case ev.Digest != "" && a.Config.Headquarters() && ev.Action == registry.ActionPush:
+		// A push by digest, without a tag.
 		key.Digest = ev.Digest
 		a.publisher.ExpectChange(key, change, publish.FirstCheck)
 		a.queue.Add(key)
@@ -150,8 +157,9 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 	}
 }
 
-// isByAgent reports whether the notification of a push is treated as the result of the agent's own put. Call
-// it only once for each notification, because each put matches only one.
+// isByAgent reports whether the notification of a push is treated as the result of the agent's own put, which
+// is the write of a tag during a delivery. Call it only once for each notification, because each put matches
+// only one.
 //
 // Notifications that carry the agent's user agent never get here. But Harbor reports only the account, and
 // some registries report no sender at all.

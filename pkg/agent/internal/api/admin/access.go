@@ -40,6 +40,8 @@ func (s *AccessHandlers) Access(ctx context.Context, _ *adminv1.AccessRequest) (
 	table := pull.WithoutAccounts(s.Node.Catalog().Access())
 	if guard.Allow(ctx, access.Action{Verb: access.View}) != nil {
 		caller, _ := guard.From(ctx)
+
+		// Shown reduces the table to the entries about this person.
 		table = access.Shown(table, caller.Person)
 	}
 

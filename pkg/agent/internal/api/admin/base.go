@@ -23,6 +23,11 @@ import (
 
 // Base contains the parts that all handlers need to identify the caller, to resolve names, and to find the
 // agent that must answer a call.
+//
+// A user may call any agent, so most handlers first route the call: atHeadquarters to the leader of
+// headquarters, atSite to one site, and atGroupBelow to a group below this one. In these functions, call is
+// the method of the gRPC client with which the request is forwarded, such as adminv1.AdminServiceClient.Purge.
+// actor is always the name of the caller.
 type Base struct {
 	Config   *config.Config
 	Env      *env.Env
@@ -37,12 +42,14 @@ type Base struct {
 	// Local is true if the server answers calls from within this agent, which do not pass the guard (the
 	// access check of package guard).
 	Local bool
-	// Tunnel is true if the server answers calls that the groups above send down through the tunnel.
+	// Tunnel is true if the server answers calls from the groups above. They arrive through the tunnel, a gRPC
+	// connection inside the connection that this group has opened to its parent.
 	Tunnel bool
 }
 
 // atHeadquarters runs handle at the leader of headquarters. Another member of headquarters forwards the
-// request to the leader with the client method call, by the rules of kind.
+// request to the leader with call. kind determines whether that is retried, and whether the leader first makes
+// sure that its catalog is current.
 //
 // An agent of any other group refuses the request. action describes the request in that error, such as "allow
 // deletions".
@@ -64,8 +71,8 @@ func atHeadquarters[Req, Res any](
 }
 
 // atSite runs handle at the given site, which must be in this group or in a group below it. An empty site
-// means this one. A request for another site is forwarded with the client method call, first to the leader and
-// from there toward the site.
+// means this one. A request for another site is forwarded with call, first to the leader and from there toward
+// the site.
 func atSite[Req, Res any](
 	ctx context.Context, s *Base, site string, req *Req,
 	call route.Method[Req, Res],
@@ -87,8 +94,8 @@ func atSite[Req, Res any](
 	})
 }
 
-// atGroupBelow forwards a request through the leader to a group below this one, with the client method call.
-// It refuses a group that is not below this one. action describes the request in that error, such as "freeze".
+// atGroupBelow uses call to forward a request through the leader to a group below this one. It refuses a group
+// that is not below this one. action describes the request in that error, such as "freeze".
 //
 // The leader passes the group's response to onResponse before it returns it. The response is nil if the call
 // failed.

@@ -26,8 +26,8 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// CatalogHandlers implement the calls that save and restore the catalog, and that manage its policies,
-// takeovers and pending deletions.
+// CatalogHandlers implement the calls that save and restore the catalog, and that manage its policies, its
+// pending deletions, and the takeover of repositories from Harbor's replication.
 type CatalogHandlers struct {
 	*Base
 	Boot      *boot.Loader
@@ -51,6 +51,9 @@ func (s *CatalogHandlers) SaveCatalog(
 	if err != nil {
 		return catalogStatus(err)
 	}
+
+	// The epoch is empty until the site has a catalog. During a resync, the group is receiving the catalog
+	// again from its parent.
 	if snap.Position().GetEpoch() == "" || snap.Resyncing() != "" {
 		return status.Errorf(codes.FailedPrecondition,
 			"site %s has no complete catalog now: it is being created, received or restored", s.Config.Site)
@@ -139,6 +142,8 @@ func (s *CatalogHandlers) RestoreCatalog(
 		r, err := stream.Recv()
 		return r.GetData(), err
 	}}
+
+	// Scan returns everything in the saved catalog except its records, which are only counted here.
 	records := 0
 	saved, err := catalog.Scan(io.TeeReader(upload, file), func(*catalogv1.Record) error {
 		records++
@@ -148,6 +153,9 @@ func (s *CatalogHandlers) RestoreCatalog(
 		return catalogStatus(err)
 	}
 
+	// Supersede runs the restore, and then removes any saved catalog that still waits on the disk, since
+	// loading it would undo the restore. position is the epoch and the revision from which the restored
+	// catalog continues.
 	var position *catalogv1.Position
 	err = s.Boot.Supersede(ctx, func() (err error) {
 		position, err = s.Node.RestoreRecords(ctx, actor, saved, boot.RecordsIn(file))

@@ -55,8 +55,8 @@ func (s *SiteHandlers) applyClusterReport(ctx context.Context, req *adminv1.Repo
 	return nil
 }
 
-// Running reports how some images run at the clusters of this group. Only the groups above call it. They use
-// the tunnel, which ends at the leader, so the call is never forwarded.
+// Running reports how the requested images run at the clusters of this group. Only the groups above call it.
+// Their calls always arrive at the leader, so the call is never forwarded.
 func (s *SiteHandlers) Running(ctx context.Context, req *adminv1.RunningRequest) (*adminv1.RunningResponse, error) {
 	return s.Clusters.Answer(ctx, req)
 }

@@ -38,6 +38,9 @@ func (s *RecordHandlers) Conflicts(
 		func(context.Context, *adminv1.ConflictsRequest, string) (*adminv1.ConflictsResponse, error) {
 			resp := &adminv1.ConflictsResponse{}
 			versions := s.Overview.Versions()
+
+			// Undecided counts the refs for which a person must choose an image after a restore of
+			// headquarters.
 			resp.Undecided = uint32(len(s.Node.Catalog().Undecided()))
 			for c := range s.Node.Catalog().AllConflicts() {
 				resp.Conflicts = append(resp.Conflicts, conflictInfo(s.Desired, versions, c))
@@ -79,7 +82,8 @@ func conflictInfo(view *desired.View, versions *overview.Versions, conflict *cat
 		},
 	}
 
-	// Early versions stored no details about the winner. If it is still the current image, the record has them.
+	// Older versions of fanout stored no details about the winner. If it is still the current image, the
+	// record has them.
 	if info.Winner.GetPublishedBy() == "" && info.Now.GetDigest() == conflict.GetWinner() {
 		info.Winner.Site = info.Now.GetSite()
 		info.Winner.PushedAt = info.Now.GetPushedAt()
@@ -129,6 +133,8 @@ func (s *RecordHandlers) resolveConflict(
 	if err != nil {
 		return nil, err
 	}
+
+	// current is the record as headquarters serves it. During a rollout, other groups may serve another image.
 	current := s.Desired.Project(record)
 	losers := slices.Collect(snap.Conflicts(ref))
 	if len(losers) == 0 {
@@ -149,8 +155,8 @@ func (s *RecordHandlers) resolveConflict(
 		}
 	}
 
-	// Find the image to keep. It is the current image of the ref, a loser (which is held at the site where it
-	// was pushed), or a former winner.
+	// Find the image to keep. It is the current image of the ref, a loser (which a hold tag protects at the
+	// site where it was pushed), or a former winner.
 	keep := req.GetKeep()
 	loserIndex := slices.IndexFunc(losers, func(c *catalogv1.Conflict) bool { return c.GetTarget().GetDigest() == keep })
 	switch {
@@ -278,7 +284,8 @@ func (s *RecordHandlers) localImage(
 		return nil, nil, status.Errorf(codes.FailedPrecondition, "%s has no registry", s.Config.Site)
 	}
 
-	// The image may have to be copied back from a private hold into its own repository first.
+	// The image may survive only as a hold in a private repository of the agent. If so, copy it back into the
+	// repository of ref first.
 	if err := s.Registry.Restore(ctx, ref.Repository, digest); err != nil {
 		return nil, nil, s.Explainer.CallerError(ctx, ref, err)
 	}

@@ -22,7 +22,11 @@ import (
 //
 // Normally, only registries of headquarters count as copies. If the caller skips offline sites, a group below
 // may count in place of each offline registry that is needed. Headquarters gets the image back from that group
-// if it loses its own copies.
+// if it loses its own copies. The group must keep the whole image: it takes all platforms, and does not remove
+// the image for newer ones.
+//
+// For example, if publish.copies is 2 and one of two registries is offline, "publish --wait --skip-offline"
+// waits for the other registry and for one group below.
 type copyCount struct {
 	configured  int  // the value of publish.copies
 	skipOffline bool // whether the caller skips offline sites
@@ -46,7 +50,8 @@ func (s *PublishHandlers) countCopies(refStatus *adminv1.WhereResponse, skipOffl
 	var below []*adminv1.SiteRef
 	for _, site := range refStatus.GetSites() {
 		state := states.Of(site)
-		// When a rollout has just begun, a site can be in the state "held" although it already serves the image.
+		// When a rollout has just begun, a site can be in the state "held" although it already serves the
+		// image. A ref is "left alone" if the site does not work on it until a person or a rollout acts.
 		servesImage := state == states.Held && site.GetDigest() == refStatus.GetDigest()
 		canHaveImage := servesImage || !state.IsLeftAlone()
 
@@ -55,8 +60,10 @@ func (s *PublishHandlers) countCopies(refStatus *adminv1.WhereResponse, skipOffl
 		case site.GetGroup() != s.Config.Group:
 			below = append(below, site)
 		case canHaveImage && !s.Desired.ProbablySharesWith(site.GetSite()):
-			// A stand-in is a member that reports for the site because both use one registry. Its report
-			// describes its own storage, even if this member does not know yet that the two share it.
+			// A site that probably shares this member's storage is no further copy, so it does not get here.
+			//
+			// A stand-in is a member that reports for the site because both use one registry. The site counts
+			// under the storage of the stand-in, even if this member does not know yet that the two share it.
 			reportingSite := cmp.Or(site.GetStandIn(), site.GetSite())
 			storage := s.Desired.Storage(reportingSite)
 			byStorage[storage] = append(byStorage[storage], site)
@@ -93,7 +100,8 @@ func (c *copyCount) addBelow(sites []*adminv1.SiteRef, digest string) {
 		group := site.GetGroup()
 
 		// A site is no candidate if it keeps only a part of the image, or if it will not get the image until a
-		// person or a rollout acts. A site at which the image is staged does get the content.
+		// person or a rollout acts. A site at which the image is staged does get the content. KeepsWhole is
+		// nil if it is not known. Such a site is a candidate, but not yet a copy.
 		isStaged := state == states.Held && site.GetHeld() == digest
 		keepsOnlyPart := site.KeepsWhole != nil && !site.GetKeepsWhole()
 		willNotGetImage := state.IsLeftAlone() && !isStaged
@@ -125,8 +133,8 @@ func (c copyCount) neededBelow() int { return max(0, c.wanted()-(c.registries-le
 func (c copyCount) canReplaceOffline() bool { return c.candidates >= c.neededBelow() }
 
 // describeLimit returns a note for the user if headquarters has fewer registries than publish.copies, or else
-// "". With the default value of the setting, a single registry is a normal setup and needs no note. shared is
-// true if members share a storage.
+// "". Unless the setting is above its default, a single registry is a normal setup and needs no note. shared
+// is true if members share a storage.
 func (c copyCount) describeLimit(shared bool) string {
 	isNormal := c.configured <= config.DefaultCopies && c.registries > 0
 	if c.registries >= c.configured || isNormal {

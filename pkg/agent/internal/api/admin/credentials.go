@@ -32,14 +32,16 @@ type person struct {
 
 // hasName reports whether a name belongs to the person.
 func (p person) hasName(name string) bool {
-	// Reuse the rule that nobody may approve their own rollout, not even under another name. The rule applies
-	// only to a table that has at least one binding.
+	// MayApprove refuses a person who approves their own rollout, even under another name. So an error means
+	// that the two names belong to one person. The rule applies only to a table that has at least one binding
+	// of a role, hence the empty binding.
 	table := &catalogv1.Access{People: p.people, Bindings: []*catalogv1.AccessBinding{{}}}
 	return access.MayApprove(table, access.Person{Name: name}, p.name) != nil
 }
 
 // Credentials finds the credentials of a person that stay valid when their certificates are revoked, such as
-// passwords and tokens. Only agents call it.
+// passwords and tokens. Only agents call it. With the field Here, it searches only this member. Otherwise it
+// searches this group and all groups below it.
 func (s *AccessHandlers) Credentials(
 	ctx context.Context, req *adminv1.CredentialsRequest,
 ) (*adminv1.CredentialsResponse, error) {
@@ -136,7 +138,7 @@ func (s *AccessHandlers) addPasswords(found *adminv1.CredentialsResponse, who pe
 
 // addTokenCalls adds two kinds of entries from this member's audit log to found: the calls in which the person
 // created a join token, and all successful joins. It uses the audit log because the catalog forgets a join
-// token when the token expires or its creator loses the role.
+// token when the token expires or its creator loses the role. It adds nothing outside headquarters.
 //
 // One member may have created a token, while another member admitted its holder. So it is left to the leader
 // to match the joins with the tokens.

@@ -20,8 +20,13 @@ import (
 )
 
 // When a tag disappears from a registry of headquarters, the catalog lists that as a deletion until it is
-// applied at all sites or the tag is restored. A deletion that is "held" waits for a person to decide. A group
-// below headquarters has a similar list: the tags that a pending change of its subscription would remove.
+// applied at all sites or the tag is restored. Two kinds of deletions matter here:
+//
+//   - A deletion is "held" if too many tags have disappeared. It waits for a person to decide.
+//   - A tag is "lost" if it is recent, and another registry of headquarters still has it.
+//
+// A group below headquarters has a similar list: the tags that a pending change of its subscription would
+// remove (see subscription.go).
 
 // maxChangesPerProposal is the maximum number of catalog changes in one raft proposal.
 const maxChangesPerProposal = 200
@@ -107,8 +112,11 @@ func (s *CatalogHandlers) selectDeletions(
 	return out, nil
 }
 
-// AllowDeletions approves pending deletions. Depending on the request, it removes a group's leftover tags,
-// approves the pending change of a group's subscription, or approves deletions at headquarters.
+// AllowDeletions approves pending deletions. What it does depends on the request:
+//
+//   - With a group and refs, it removes that group's leftovers: tags in repositories that it no longer gets.
+//   - With only a group, or at an agent below headquarters, it approves the pending change of the subscription.
+//   - Otherwise it approves deletions at headquarters.
 func (s *CatalogHandlers) AllowDeletions(
 	ctx context.Context, req *adminv1.AllowDeletionsRequest,
 ) (*adminv1.AllowDeletionsResponse, error) {

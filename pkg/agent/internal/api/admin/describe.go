@@ -44,7 +44,7 @@ const (
 	kindRef   = "ref"
 )
 
-// subject is the group, site or ref that a user asks about.
+// subject is the group, site or ref that a user asks about with "fanoutctl describe" or "fanoutctl events".
 type subject struct {
 	kind string // kindGroup, kindSite or kindRef
 	name string
@@ -141,8 +141,11 @@ func (s *StatusHandlers) Describe(ctx context.Context, req *adminv1.DescribeRequ
 	return resp, err
 }
 
-// describe builds the description of the subject with the given name. noLeaderReason is empty at the leader.
-// Otherwise it explains why the group has no leader, and the description contains only this agent's own data.
+// describe builds the description of the subject with the given name. Its helpers, such as describeGroup, read
+// the subject from resp.Name and each add their part to resp.
+//
+// noLeaderReason is empty at the leader. Otherwise it explains why the group has no leader, and the
+// description contains only this agent's own data.
 func (s *StatusHandlers) describe(
 	ctx context.Context, name, actor, noLeaderReason string,
 ) (*adminv1.DescribeResponse, error) {
@@ -192,6 +195,8 @@ func (s *StatusHandlers) describe(
 			s.describeOutage(resp, group)
 			s.describeActivity(ctx, resp, group, site, actor)
 		}
+
+		// cut is this group or a group above it, if that group is connected to no parent.
 		if cut := s.Overview.CutOff(); cut != nil {
 			resp.Notes = append(resp.Notes, cut.GetGroup()+" "+overview.DescribeCutOff(cut))
 		}
@@ -236,6 +241,8 @@ func (s *StatusHandlers) describeActivity(ctx context.Context, resp *adminv1.Des
 		})
 	}
 
+	// gatherTop collects the transfers in progress, as for "fanoutctl top". Absent lists the agents that did
+	// not answer.
 	fetching := s.gatherTop(ctx, actor, topFilter{group, site})
 	for _, absent := range fetching.GetAbsent() {
 		isThisSite := absent.GetSite() == site && site != ""
@@ -252,7 +259,8 @@ func (s *StatusHandlers) describeActivity(ctx context.Context, resp *adminv1.Des
 	}
 }
 
-// describeContent adds the size and the platforms of the ref's image, if this site has its manifests.
+// describeContent adds the size and the platforms of the ref's image. It omits what it can't read at this
+// site. It must run after describeRef, which sets resp.Shown to the record that this group serves.
 func (s *StatusHandlers) describeContent(ctx context.Context, resp *adminv1.DescribeResponse) {
 	rec := resp.GetShown()
 	if rec.GetTarget() == nil || rec.GetDeleted() {
@@ -281,6 +289,8 @@ func (s *StatusHandlers) describeGroup(resp *adminv1.DescribeResponse, health tr
 
 	for _, h := range health.Groups {
 		if h.GetGroup() == resp.GetName() {
+			// The demand is what the group and the groups below it subscribe to. Keep and KeepRule limit how
+			// many tags its registries keep.
 			resp.Demand = h.GetDemand()
 			resp.Keep = h.GetKeep()
 			resp.Parents = h.GetParents()
@@ -302,8 +312,11 @@ func (s *StatusHandlers) describeGroup(resp *adminv1.DescribeResponse, health tr
 	s.noteHeadquarters(resp)
 }
 
-// addOverridableSettings adds the group's settings that headquarters can set. Each value names its source, which is
-// the group's own configuration or a Group document.
+// addOverridableSettings adds the settings that both the group's own configuration and a Group document at
+// headquarters can set. Each value names its source.
+//
+// group.Own has the values from the group's configuration. It is nil if the group's agents are too old to obey
+// Group documents. Then no values are added, but a note if a document is ignored.
 func addOverridableSettings(resp *adminv1.DescribeResponse, group *treev1.GroupHealth, configs *catalogv1.GroupConfigs) {
 	for _, v := range groupconfig.Values(group.GetOwn(), configs, group.GetGroup()) {
 		if group.GetOwn() != nil {
@@ -354,6 +367,8 @@ func (s *StatusHandlers) noteHeadquarters(resp *adminv1.DescribeResponse) {
 // describeSite adds the status of the site, its pending refs, and the conflicts that its pushes have lost.
 func (s *StatusHandlers) describeSite(resp *adminv1.DescribeResponse, health tree.HealthView) {
 	site := overview.FindSite(health, resp.GetName())
+
+	// The incarnation is the random ID of the site's data. It changes when that data is lost.
 	resp.Incarnation = site.GetIncarnation()
 	if g := findGroup(s.Overview.Tree(site.GetGroup()).GetGroups(), site.GetGroup()); g != nil {
 		g.Members = slices.DeleteFunc(g.GetMembers(),
@@ -388,6 +403,8 @@ func (s *StatusHandlers) describeRef(ctx context.Context, resp *adminv1.Describe
 		return // The record was removed just now.
 	}
 
+	// Record is the record as the catalog stores it, and Shown is the record as this group should serve it.
+	// They can differ during a rollout.
 	resp.Record = rec
 	resp.Shown = s.Desired.Project(rec)
 	if note := urgentNote(rec, s.Env.Now()); note != "" {

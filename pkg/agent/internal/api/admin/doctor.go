@@ -23,7 +23,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/sharing"
 )
 
-// SiteHandlers implement the calls that examine a single site: its agent, its catalog and its registry.
+// SiteHandlers implement the calls that examine a site (its agent, its catalog and its registry), and those
+// that report what runs at clusters.
 type SiteHandlers struct {
 	*Base
 	AgentVersion string
@@ -161,6 +162,8 @@ func (s *SiteHandlers) examine(ctx context.Context, site string, exam examinatio
 	if exam.testNotify {
 		checks = s.Checks.TestNotify(ctx, exam.actor)
 	} else {
+		// examineInGroup compares these two between the members, to find one that could not take over from
+		// another.
 		resp.Settings = s.Checks.Settings()
 		resp.Essentials = s.Checks.Essentials()
 		checks = s.Checks.Examine(ctx)
@@ -191,8 +194,8 @@ func (s *SiteHandlers) doctorAt(ctx context.Context, site string, exam examinati
 	return r, err
 }
 
-// Version returns the version, the name and the time of this agent. On request, it adds the data that a client
-// needs to choose another member of the group.
+// Version returns the version, the name and the time of this agent. If the request has the field Members, it
+// adds the data that a client needs to choose another member of the group.
 func (s *SiteHandlers) Version(ctx context.Context, req *adminv1.VersionRequest) (*adminv1.VersionResponse, error) {
 	resp := &adminv1.VersionResponse{
 		Version:       s.AgentVersion,

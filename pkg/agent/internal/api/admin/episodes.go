@@ -29,6 +29,8 @@ func (s *EventHandlers) Episodes(ctx context.Context, req *adminv1.EpisodesReque
 
 	resp, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Episodes,
 		func(ctx context.Context) (*adminv1.EpisodesResponse, error) { return s.listEpisodes(ctx, req) })
+
+	// Until this member has read its raft log after a start, its stored episodes are out of date.
 	if route.IsNoLeader(err) && !peers.Forwarded(ctx) && s.Node.LogRead() {
 		return s.listEpisodes(ctx, req)
 	}
@@ -45,6 +47,7 @@ func (s *EventHandlers) listEpisodes(ctx context.Context, req *adminv1.EpisodesR
 	group := s.Config.Group
 	site := ""
 	if req.GetOf() != "" {
+		// Access is checked before a wrong name is reported. If the name is unknown, group is empty.
 		var nameErr error
 		group, site, nameErr = s.Overview.FindPlace(req.GetOf())
 		if err := checkAccess(group); err != nil {

@@ -35,9 +35,14 @@ type eventSource struct {
 // key returns a string that identifies the source.
 func (src *eventSource) key() string { return src.group + " " + src.site }
 
-// eventQuery collects the events about a subject from all its sources. A source sends its past events again
-// whenever it is asked again, for example over a new route. The query recognizes these duplicates and drops
-// them.
+// eventQuery collects the events about a subject (a group, a site or a ref) from all its sources. Each agent
+// stores only its own events. So the leader asks the members of its group, and the attached groups. An
+// attached group is one that is connected directly to this leader, and it answers for all groups below it. For
+// example, hq asks hq/gd for the events of hq/gd/sz.
+//
+// A source sends its past events again whenever it is asked again, for example over a new route. The query
+// recognizes these duplicates and drops them. If a source can't be asked, the query reports that in an event
+// of its own, with the reason view.NotAsked.
 type eventQuery struct {
 	base    *Base
 	subject subject
@@ -96,6 +101,7 @@ func (q *eventQuery) recordIfNew(ev *adminv1.EventsResponse) bool {
 		return !wasReported || at.Sub(previous) > notAskedRepeatInterval
 	}
 
+	// Before reports whether the cursor is before ev, which means that ev has not been sent yet.
 	if !q.cursor.Before(ev) {
 		return false
 	}

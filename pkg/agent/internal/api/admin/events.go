@@ -41,9 +41,10 @@ const (
 	notAskedRepeatInterval = 2 * eventsTimeout
 )
 
-// Events streams recent events and, if the request asks to follow, new ones as they happen. If the request
-// names no subject (a group, site or ref), it returns the events of this agent. Otherwise the leader collects
-// the events from all agents that may have some about the subject.
+// Events streams recent events and, if the request asks to follow, new ones as they happen. The request's
+// field Of names the subject: a group, a site or a ref. Without a subject, or with the field Here, it returns
+// only the events of this agent. Otherwise the leader collects the events from all agents that may have some
+// about the subject.
 func (s *EventHandlers) Events(
 	req *adminv1.EventsRequest, stream grpc.ServerStreamingServer[adminv1.EventsResponse],
 ) error {
@@ -53,7 +54,8 @@ func (s *EventHandlers) Events(
 		return err
 	}
 
-	// The groups above may read only the events about a subject that they name.
+	// s.Tunnel means that the call comes from a group above. Those groups may read only the events about a
+	// subject that they name.
 	if s.Tunnel && req.GetOf() == "" {
 		return status.Error(codes.InvalidArgument, "the request names no group, site or ref")
 	}
@@ -71,7 +73,8 @@ func (s *EventHandlers) sendSubjectEvents(
 ) error {
 	subj, err := findSubject(ctx, s.Overview, s.Node.Health(), req.GetOf())
 
-	// A user may follow a ref that does not exist yet. Only the first leader on the route sends a notice about it.
+	// A user may follow a ref that does not exist yet, and gets a notice about that. If the call comes from a
+	// group above, the leader of that group is responsible for the notice.
 	if ref, isRef := followedRef(req); status.Code(err) == codes.NotFound && isRef {
 		subj = subject{kindRef, ref.String()}
 		err = nil

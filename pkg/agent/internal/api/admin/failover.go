@@ -59,9 +59,11 @@ func (s *Base) whyUnavailable(ctx context.Context, confirm bool) string {
 	return wording.Of(s.Node.CheckRoles())
 }
 
-// otherRegistryUser returns another member that can use the same registry as this member, or "" if there is none.
-// worksHere reports whether this member can use the registry itself. Both results are based on the leader's
-// roster. site is always empty for a call that has already been forwarded.
+// otherRegistryUser returns another member that can use the same registry as this member, or "" if there is
+// none. site is always empty for a call that has already been forwarded.
+//
+// worksHere is true if this member shares its registry and can use it itself. Both results are based on the
+// roster, the list of connected members that the leader distributes.
 func (s *Base) otherRegistryUser(ctx context.Context) (site string, worksHere bool) {
 	for _, m := range s.Node.Roster().Sharing {
 		if m.Site == s.Config.Site {
@@ -80,8 +82,9 @@ func (s *PublishHandlers) fallbackRegistryUser(ctx context.Context) string {
 		return site
 	}
 
-	// The roster may be out of date, since the leader learns the result of a probe some seconds after this
-	// member does. So also try a member that only this member knows to share the registry.
+	// Members find out by a probe whether they share a registry. The leader learns the result some seconds
+	// after this member does, so its roster may be out of date. Therefore also try a member that only this
+	// member knows to share the registry.
 	for _, m := range s.Node.Roster().Members {
 		if m.Site != s.Config.Site && s.Desired.SharesWith(m.Site) {
 			return m.Site

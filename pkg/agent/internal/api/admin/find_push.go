@@ -23,9 +23,11 @@ import (
 
 // This file finds the registry of headquarters that has the caller's push. Behind a load balancer, the caller
 // does not know which registry received the push, and the member that it calls may have an older image under
-// the same tag.
+// the same tag. For example, a pipeline pushes shop/web:latest to hq-b, and then asks hq-a to publish it. hq-a
+// must not report success for yesterday's image.
 //
-// The search uses lookups. A lookup asks a member what its registry has under a ref (see LookUp). A member is
+// The search uses lookups. A lookup asks a member what its registry has under a ref (see LookUp). The answer
+// is FoundNothing, FoundNew for a push that can be published, or FoundKept for a push that can't. A member is
 // silent if it, or its registry, gives no answer.
 
 // maxPushToPublishDelay is the longest time that a pipeline is expected to take between its push and its
@@ -57,14 +59,14 @@ func (s *PublishHandlers) ownRegistryError(ctx context.Context) error {
 }
 
 // findPush returns another member whose registry has an unpublished push of ref. It returns "" if this member
-// should publish the ref as usual. ownErr is the result of ownRegistryError.
+// should publish the ref as usual. ownErr is why this member's registry can't be used, or nil.
 //
 // It fails with a silentMemberError if the push is likely to be in a registry that can't be asked. There are
 // three such cases:
 //
-//   - The registry that the caller intended to use is down. Either the caller has failed over to this member, or
-//     ownErr is set.
-//   - The tag is a moving tag, which has had several images, and another registry has just failed.
+//   - mayBeAtIntended: the registry that the caller intended to use is down. Either the caller has failed over to
+//     this member, or ownErr is set.
+//   - mayBeAtOther: the tag is a moving tag, which has had several images, and another registry has just failed.
 //   - A member may be restarting, and mayWait allows waiting for it.
 func (s *PublishHandlers) findPush(
 	ctx context.Context, req *adminv1.PublishRequest, ref catalog.Ref, actor string, ownErr error, mayWait bool,
@@ -142,6 +144,8 @@ func (s *PublishHandlers) preferOwnPush(ctx context.Context, ref catalog.Ref, ot
 // hasJustFailed reports whether a lookup failed at a registry that became unreadable so recently that it may
 // still have received the caller's push.
 func (s *PublishHandlers) hasJustFailed(lookup *remote.Lookup) bool {
+	// An agent that is too old for lookups answers with InvalidArgument. A member that probably shares this
+	// member's storage has no push that this member can't see.
 	isAgentTooOld := status.Code(lookup.Err) == codes.InvalidArgument
 	if lookup.Err == nil || isAgentTooOld || s.Desired.ProbablySharesWith(lookup.Site) {
 		return false
@@ -197,6 +201,7 @@ func (s *PublishHandlers) IsPushed(ctx context.Context, ref catalog.Ref) bool {
 
 	lookups := s.Remote.LookUpAtAll(ctx, ref, access.Local)
 	if s.Checks.State().Err == nil {
+		// If the lookup fails, here is nil, which counts as no push.
 		here, _ := s.LookUp(ctx, ref.String())
 		lookups = append(lookups, &remote.Lookup{Site: s.Config.Site, Answer: here})
 	}

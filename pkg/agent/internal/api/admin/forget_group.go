@@ -71,6 +71,8 @@ func (s *GroupHandlers) forgetGroup(
 	if len(resp.GetGroups()) == 0 {
 		return nil, status.Errorf(codes.NotFound, "no group %q is known here; 'fanoutctl tree' lists them", group)
 	}
+
+	// Gone fails unless the group and all groups below it are known to be unreachable.
 	if err := s.Node.Gone(group); err != nil {
 		return nil, err
 	}
@@ -83,7 +85,8 @@ func (s *GroupHandlers) forgetGroup(
 	}
 
 	// Forgetting the sites is not enough. Headquarters renews the certificates of a group that it does not
-	// know, since such a group may have just joined. So the certificates must be revoked.
+	// know, since such a group may have just joined. So the certificates must be revoked, if the fabric has a
+	// CA of its own.
 	resp.Revoked = s.Config.Headquarters() && s.Node.Catalog().Access().GetAuthority() != nil
 	if req.GetDryRun() {
 		return resp, nil

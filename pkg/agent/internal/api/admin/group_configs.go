@@ -45,8 +45,11 @@ func (s *SettingsHandlers) previewGroupConfigs(
 			Fetched:      e.Fetched,
 			FetchedBytes: e.Bytes,
 			Removed:      e.Removed,
-			Left:         e.Unfollowed,
+			// Unfollowed counts the tags that stay in the registries, but no longer follow headquarters.
+			Left: e.Unfollowed,
 		}
+
+		// Waits is the reason why the removals would wait for approval, and is empty if they would not.
 		if !configs.GetAllowRemovals() {
 			out.Waits = causes.SubscriptionWaits(e.Loss).GetSummary()
 		}

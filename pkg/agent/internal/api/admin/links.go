@@ -23,8 +23,9 @@ type LinkHandlers struct {
 	Traffic  *traffic.Site
 }
 
-// Links describes the link of each group at or below the requested group. The leader collects the data from
-// the agents. While the group has no leader, the response contains only this site's data.
+// Links describes the link of each group at or below the requested group. Any member may use its group's link,
+// and each counts only its own part of the traffic. So the leader collects and merges these parts. With the
+// field Here, or while the group has no leader, the response contains only this site's part.
 func (s *LinkHandlers) Links(ctx context.Context, req *adminv1.LinksRequest) (*adminv1.LinksResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
@@ -47,8 +48,8 @@ func (s *LinkHandlers) Links(ctx context.Context, req *adminv1.LinksRequest) (*a
 				return nil, s.Overview.UnknownGroup(health, topGroup)
 			}
 
-			// Callers share a recent answer, so that many readers do not load the links. For a call through the
-			// tunnel, the agent above has already done that.
+			// Callers share a cached answer, so that many readers cause no extra traffic on the links. A call
+			// from a group above (s.Tunnel) has already passed that group's cache.
 			gather := func() *adminv1.LinksResponse { return s.gatherLinks(ctx, actor, topGroup, req) }
 			if s.Tunnel {
 				return gather(), nil
@@ -63,7 +64,7 @@ func (s *LinkHandlers) Links(ctx context.Context, req *adminv1.LinksRequest) (*a
 	return resp, err
 }
 
-// gatherLinks collects and merges the traffic data of the agents in the group top and below it. It also asks
+// gatherLinks collects and merges the traffic data of the agents in topGroup and below it. It also asks
 // witnesses. They fetch no content, but a witness can be the leader, whose reports cross the link.
 func (s *LinkHandlers) gatherLinks(
 	ctx context.Context, actor, topGroup string, req *adminv1.LinksRequest,

@@ -29,6 +29,10 @@ import (
 
 // This file answers lookups. A lookup is a read-only request with which a member of headquarters asks whether
 // a registry has a push that is not published yet. It is sent as a PublishRequest with the field Look.
+//
+// A tag that differs from the catalog need not be a push, since the registry may just be behind.
+// reconcile.Merge decides this from the record, the tag in the registry, and the state that this site last
+// stored for the tag. Its result is the verdict.
 
 // lookupInterval is the pause between two requests to a registry while a lookup waits for a push to appear.
 const lookupInterval = 50 * time.Millisecond
@@ -37,7 +41,8 @@ const lookupInterval = 50 * time.Millisecond
 // have.
 var unpublishedActions = []reconcile.Action{reconcile.Publish, reconcile.Conflict, reconcile.Report, reconcile.Foreign}
 
-// answerLookup answers a lookup from another member. A lookup with subjects asks for the referrers of an image.
+// answerLookup answers a lookup from another member. If the request has subjects, which are digests of
+// manifests, it asks for their referrers (such as signatures) and not for a push.
 func (s *PublishHandlers) answerLookup(
 	ctx context.Context, req *adminv1.PublishRequest,
 ) (*adminv1.PublishResponse, error) {
@@ -47,9 +52,12 @@ func (s *PublishHandlers) answerLookup(
 	return s.LookUp(ctx, req.GetLook())
 }
 
-// LookUp returns what a publish of the named ref would add to the catalog from this site's registry. It changes
-// nothing. The response's field Found is promotion.FoundNothing, FoundNew, or FoundKept for a push that can't
-// be published.
+// LookUp returns what a publish of the named ref would add to the catalog from this site's registry. It
+// changes nothing. The response's field Found has one of these values:
+//
+//   - promotion.FoundNothing: the registry has no unpublished push.
+//   - promotion.FoundNew: it has a push that can be published.
+//   - promotion.FoundKept: it has a push that can't be published, and Message is the reason.
 func (s *PublishHandlers) LookUp(ctx context.Context, name string) (*adminv1.PublishResponse, error) {
 	ref, err := overview.ParseRef(name)
 	if err != nil {
@@ -124,14 +132,18 @@ func (s *PublishHandlers) observeAndMerge(ctx context.Context, ref catalog.Ref) 
 	if err != nil {
 		return "", reconcile.Verdict{}, err
 	}
+
+	// Distrusted means that the tag's state may result from a wipe or a restore of the registry, so it proves
+	// no push.
 	input.Distrusted = s.History.Distrusted(ref, stored, digest)
 	if rec == nil {
 		input.Existing = false // The user has named the tag, so it counts even if it is older than fanout.
 	}
 
 	// A shared registry may have been restored from a backup without this member's marker (the image that
-	// detects restores) revealing it. So check whether the registry still has the record's image, in the same
-	// cases in which a worker of the reconciler would check that.
+	// detects restores) revealing it. So check whether the registry still has the record's image.
+	// reconcile.Decide asks the question HasTarget in the cases in which a regular delivery would check that,
+	// too.
 	facts := reconcile.Facts{Input: input, ByMember: s.Desired.SharesWith(rec.GetOrigin())}
 	if reconcile.Decide(facts).Question == reconcile.HasTarget {
 		hasTarget, err := reconciler.HasManifest(ctx, s.Registry, ref.Repository, catalog.TagDigest(rec))
@@ -182,7 +194,7 @@ func (s *PublishHandlers) addContent(ctx context.Context, ref catalog.Ref, resp 
 	return ""
 }
 
-// LookUpAt asks one member, which may be this one, for an unpublished push of a ref in its registry.
+// LookUpAt asks one member, which may be this one, for an unpublished push of ref in that member's registry.
 func (s *PublishHandlers) LookUpAt(
 	ctx context.Context, site string, ref catalog.Ref, actor string,
 ) (*adminv1.PublishResponse, error) {

@@ -33,9 +33,9 @@ import (
 // large repository.
 const maxTagProbes = 24
 
-// lookUpReferrers answers a lookup (see LookUp) that has subjects. The subjects are the digests of the
-// manifests whose referrers and signature tags are wanted, and the first is the image itself. It changes
-// nothing.
+// lookUpReferrers answers another member's read-only request for what is attached to an image. req.Look is the
+// ref. req.Subjects, which must not be empty, are the digests of the manifests whose referrers and signature
+// tags are wanted. The first is the image itself.
 func (s *PublishHandlers) lookUpReferrers(
 	ctx context.Context, req *adminv1.PublishRequest,
 ) (*adminv1.PublishResponse, error) {
@@ -57,6 +57,9 @@ func (s *PublishHandlers) lookUpReferrers(
 		return emptyResp, nil
 	}
 	resp, err := s.readReferrers(ctx, ref, subjects)
+
+	// A closed repository can't have content in this registry, for example because it is in a proxy-cache
+	// project.
 	if local.IsClosed(err) {
 		return emptyResp, nil
 	}
@@ -89,7 +92,9 @@ func (s *PublishHandlers) readReferrers(
 		}
 	}
 
-	// The ref is passed without its tag, so that a failed read is never counted as a referrer that was left out.
+	// A record has room for a limited number of referrers, and those that FindReferrers can't include are
+	// "left out". The ref is passed without its tag, so that a failed read is never counted as a referrer that
+	// was left out.
 	repository := catalog.Ref{Repository: ref.Repository}
 	result, err := s.Publisher.FindReferrers(ctx, repository, manifests, known, s.Publisher.ReferrersLeft(ref, image))
 	if err != nil {

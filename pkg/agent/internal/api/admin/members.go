@@ -62,6 +62,9 @@ func (s *GroupHandlers) AddMember(
 			if err != nil {
 				return nil, membershipStatus(err)
 			}
+
+			// The incarnation is the random ID of a member's data. It is empty until the member's agent has
+			// joined.
 			if m.GetIncarnation() == "" {
 				s.Events.Normal("MemberAdded", "", fmt.Sprintf("%s at %s may join %s, by %s", m.GetSite(),
 					m.GetRaftAddress(), s.Config.Group, actor))
@@ -109,6 +112,9 @@ func (s *GroupHandlers) RemoveMember(
 			if err := s.Node.RemoveMember(ctx, actor, req.GetSite()); err != nil {
 				return nil, membershipStatus(err)
 			}
+
+			// The site's pending deletions are dropped, since no agent would complete them. A failure is only
+			// logged, because the next sweep drops them, too.
 			if err := s.Publisher.DropOrphanedDeletions(ctx); err != nil {
 				s.Logger.Info("the next sweep does that", "error", err)
 			}
@@ -260,6 +266,8 @@ func (s *GroupHandlers) Tree(req *adminv1.TreeRequest, stream grpc.ServerStreami
 			if len(t.GetGroups()) == 0 {
 				return s.Overview.UnknownGroup(s.Node.Health(), req.GetGroup())
 			}
+
+			// NoRoot is the reason why the group has no leader, and is empty if it has one.
 			t.NoRoot = cmp.Or(noLeaderReason, t.GetNoRoot())
 			return stream.Send(t)
 		})

@@ -43,8 +43,8 @@ func (s *PublishHandlers) pin(
 	})
 }
 
-// pinIDs pins the images with the given IDs, and waits until the new pins have enough copies. The call is not
-// forwarded to the leader, since only this agent knows the caller's roles.
+// pinIDs pins the images with the given IDs, and waits until enough registries have the new pins (see
+// publish.copies). The call is not forwarded to the leader, since only this agent knows the caller's roles.
 func (s *PublishHandlers) pinIDs(
 	ctx context.Context, pinRequest *pins.Request, ids []string, send func(*adminv1.PublishResponse) error,
 ) error {
@@ -65,7 +65,8 @@ func (s *PublishHandlers) pinIDs(
 		return err
 	}
 
-	// Wait for the copies of each new pin, without sending its progress to the caller.
+	// Wait for the copies of each new pin, without sending its progress to the caller. The nil request has no
+	// options, so followPublish does not wait for all sites.
 	discard := localStream[adminv1.PublishResponse]{ctx: ctx, send: func(*adminv1.PublishResponse) error { return nil }}
 	for _, p := range added {
 		ref, _ := catalog.ParseRef(p.GetRef())
@@ -78,8 +79,8 @@ func (s *PublishHandlers) pinIDs(
 	return send(&adminv1.PublishResponse{Done: true})
 }
 
-// lookUpPin answers a lookup (see LookUp) for a pin with the image that this site's registry has under the
-// digest. A pin is never a push, so the response always has promotion.FoundNothing.
+// lookUpPin answers the question whether this site's registry has the image of a pin (see LookUp). If it has,
+// the response describes the image. A pin is never a push, so the response always has promotion.FoundNothing.
 func (s *PublishHandlers) lookUpPin(ctx context.Context, ref catalog.Ref) (*adminv1.PublishResponse, error) {
 	image, err := s.Pins.ReadImage(ctx, ref)
 	return &adminv1.PublishResponse{

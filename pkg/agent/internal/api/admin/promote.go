@@ -93,8 +93,12 @@ func (s *RolloutHandlers) startOnce(
 	return resp, nil
 }
 
-// startRollout plans and starts a rollout, or previews it for a dry run. It starts nothing if an existing
-// rollout already fulfills the request, and returns that rollout instead.
+// startRollout plans and starts a rollout, or previews it for a dry run. The request names refs, or has a
+// release file, which lists the images of one release. The planner resolves both to items. An item is one tag
+// and the image to which it should move.
+//
+// It starts nothing if an existing rollout already fulfills the request, and returns that rollout instead. It
+// then still publishes the referrers of the images, since they may have been signed in the meantime.
 func (s *RolloutHandlers) startRollout(
 	ctx context.Context, req *adminv1.StartRolloutRequest, actor string,
 ) (*adminv1.StartRolloutResponse, error) {
@@ -131,6 +135,8 @@ func (s *RolloutHandlers) startRollout(
 		resp := &adminv1.StartRolloutResponse{Rollout: r, Existing: true}
 		return s.publishReferrersOfExisting(ctx, req, resp, items, actor)
 	}
+
+	// Refuse a release while another release of the same product is running, unless the request supersedes it.
 	if err := planner.CheckUnderWay(req); err != nil {
 		return nil, err
 	}
@@ -138,8 +144,8 @@ func (s *RolloutHandlers) startRollout(
 	// Start nothing if no tag would change. previous is then the last rollout that brought one of the images.
 	items, unchanged, previous := planner.SplitUnchanged(plan, items, req.GetRelease())
 	if previous != nil {
-		// The versions must describe the requested refs, since the previous rollout may have more refs or
-		// fewer.
+		// Versions describes the images for the user. It must cover the requested refs, since the previous
+		// rollout may have more refs or fewer.
 		requested := &catalogv1.Rollout{Unchanged: unchanged, Groups: previous.GetGroups(), Waves: previous.GetWaves()}
 		resp := &adminv1.StartRolloutResponse{
 			Rollout:  previous,
@@ -150,7 +156,8 @@ func (s *RolloutHandlers) startRollout(
 		return s.publishReferrersOfExisting(ctx, req, resp, unchanged, actor)
 	}
 
-	// A new rollout is needed. Check that it may start, and collect the warnings.
+	// A new rollout is needed. Check that it may start, and collect the warnings. With --supersede, it ends
+	// other rollouts of the same refs, and --others chooses what happens to their remaining refs.
 	superseded := planner.SupersededRollouts(req, items)
 	if err := checkMayEnd(ctx, superseded); err != nil {
 		return nil, err
@@ -224,6 +231,8 @@ func (s *RolloutHandlers) resolvePlanAndItems(
 		return nil, nil, nil, err
 	}
 
+	// name is empty if the request has its own plan, or if no policy names one. err may come from either of
+	// the two calls.
 	name, err := s.Planner.PlanOfPolicies(req, items)
 	if name != "" {
 		req.StoredPlan = name
@@ -233,6 +242,8 @@ func (s *RolloutHandlers) resolvePlanAndItems(
 		return nil, nil, nil, err
 	}
 
+	// While no other group exists, a plan that names only headquarters counts as a plan for all groups. That
+	// must not let later groups get a release without the approval that a policy requires.
 	if policy := s.Node.Catalog().Withholds(plan, items); policy != nil && plan.GetAllGroups() {
 		plan.AllGroups = false
 		warnings = append(warnings, fmt.Sprintf("groups that join later don't get this release: the policy %s "+
@@ -244,8 +255,8 @@ func (s *RolloutHandlers) resolvePlanAndItems(
 	return plan, items, warnings, nil
 }
 
-// commitStart commits the planned rollout start to the catalog, and completes resp. It first checks the target
-// repositories, and publishes the referrers of the images.
+// commitStart commits the planned rollout start to the catalog, and completes resp. It first checks that no
+// target repository would become public at the groups, and publishes the referrers of the images.
 func (s *RolloutHandlers) commitStart(
 	ctx context.Context, req *adminv1.StartRolloutRequest, start *catalogv1.StartRollout,
 	resp *adminv1.StartRolloutResponse, actor string,

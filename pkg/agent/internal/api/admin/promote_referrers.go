@@ -19,6 +19,9 @@ import (
 
 // This file publishes the referrers of the images in a promotion, such as their signatures, so that the sites
 // get them together with the images. The search itself is in referrers.go.
+//
+// An item of a rollout is one image, with the source ref from which it is promoted and the target ref that
+// moves to it. A signature tag is a tag under which cosign stores a signature of an image.
 
 const (
 	// defaultSearchTimeout limits the search for the referrers of a promotion if the call has no deadline.
@@ -35,6 +38,9 @@ const (
 // publishReferrersOfExisting handles a request whose images an existing rollout has delivered or is
 // delivering. The images may have been signed since that rollout started, so it publishes their referrers. It
 // returns resp with any warnings added.
+//
+// It publishes nothing if that rollout has ended without success, or for a dry run without the field
+// PublishReferrers.
 func (s *RolloutHandlers) publishReferrersOfExisting(
 	ctx context.Context, req *adminv1.StartRolloutRequest, resp *adminv1.StartRolloutResponse,
 	items []*catalogv1.RolloutItem, actor string,
@@ -107,7 +113,8 @@ func (s *RolloutHandlers) publishReferrers(
 
 // publishItemReferrers publishes the referrers of one item, and returns them together with notes for the user.
 // It searches the repository from which the image is promoted. If the image has already been promoted to
-// another repository, it also searches that one. It waits for a silent registry until the time waitUntil.
+// another repository, it also publishes the referrers there, but does not return those. It waits for a
+// registry that does not answer until the time waitUntil.
 func (s *PublishHandlers) publishItemReferrers(
 	ctx context.Context, item *catalogv1.RolloutItem, actor string, waitUntil time.Time,
 ) (referrers []*catalogv1.Descriptor, notes []string, err error) {

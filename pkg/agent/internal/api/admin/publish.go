@@ -39,6 +39,17 @@ import (
 
 // PublishHandlers implement the call Publish, which publishes tags and pins digests. To publish is to record a
 // push to a registry of headquarters in the catalog, so that the image is sent to the other groups.
+//
+// Headquarters may have several registries, and the caller does not know which one received its push. So the
+// publish of a tag has these steps:
+//
+//  1. publishTag chooses the member whose registry has the push, and relays the call if that is another member.
+//  2. PublishHere records the push from this member's registry.
+//  3. If this registry has no such push, publishElsewhere asks the other members.
+//  4. followPublish streams the progress of the delivery.
+//
+// A member is silent if it, or its registry, does not answer. The steps are repeated for a while if a silent
+// member may have the push.
 type PublishHandlers struct {
 	*Base
 	Groups *GroupHandlers
@@ -63,14 +74,16 @@ type PublishHandlers struct {
 	Tracer    telemetry.Tracer
 }
 
-// errNothingNew means that this site's registry has no unpublished push of a ref.
+// errNothingNew means that this site's registry has no unpublished push of a ref, or not the one that the
+// caller wants.
 var errNothingNew = errors.New("nothing here that is not published")
 
 // Publish publishes the image that a registry of headquarters has under a ref, and streams the progress. If
 // the ref is a digest, it pins that image.
 //
 // The same call also serves three other kinds of requests, which have no ref: pinning a list of image IDs,
-// listing the images that existed before fanout, and lookups from other members (see LookUp).
+// listing the images that existed before fanout, and lookups, with which other members ask whether this
+// registry has a push (see LookUp).
 func (s *PublishHandlers) Publish(
 	req *adminv1.PublishRequest, stream grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {
@@ -160,8 +173,8 @@ func (s *PublishHandlers) publishTag(
 
 	// If this member can't use its registry, but another member that shares it can, let that member publish.
 	if other, worksHere := s.otherRegistryUser(ctx); other != "" && !worksHere {
-		// The roster may come from a leader that has just died, and name only that leader. If the call fails,
-		// this member therefore tries to publish the tag itself.
+		// This information may come from a leader that has just died, and other may be that leader. If the
+		// call fails, this member therefore tries to publish the tag itself.
 		if from, err := callPublishAt(other); err == nil {
 			return route.Relay(from, nil, stream.Send)
 		}
@@ -256,8 +269,8 @@ func wantedDigest(req *adminv1.PublishRequest) string {
 // is not empty, the image must have that digest. If the image is already the one in the catalog, PublishHere
 // returns the existing record.
 //
-// It returns an error that matches errNothingNew if the registry lacks the tag, is behind the catalog, or has
-// another image than want.
+// It returns an error that matches errNothingNew if the site has no registry, or if the registry lacks the
+// tag, is behind the catalog, is a proxy cache for the ref, or has another image than want.
 func (s *PublishHandlers) PublishHere(
 	ctx context.Context, ref catalog.Ref, want, actor string,
 ) (*catalogv1.Record, error) {
@@ -302,6 +315,8 @@ func (s *PublishHandlers) publishOnce(
 	if observed == "" {
 		return nil, errNothingNew
 	}
+
+	// stored is the state of the tag that this site has last recorded.
 	stored, err := s.Refs.Stored(ref)
 	if err != nil {
 		return nil, err
@@ -318,7 +333,9 @@ func (s *PublishHandlers) publishOnce(
 
 	hasActiveRecord := rec != nil && !rec.GetDeleted() && !catalog.Expired(rec)
 	if hasActiveRecord && rec.GetTarget().GetDigest() == observed {
-		// The registry's image is already published.
+		// The registry's image is already published. The catalog may have a lapse for it, which is a note that
+		// the tag had disappeared from this registry. That note is withdrawn, so that the registry counts as a
+		// copy again.
 		if want != "" && want != observed {
 			return nil, errNothingNew // Another site may have the wanted push.
 		}
@@ -332,7 +349,9 @@ func (s *PublishHandlers) publishOnce(
 	}
 	verdict := reconcile.Merge(input)
 
-	// A conflict is reported only if it may concern the caller's own push.
+	// A conflict is reported only if it may concern the caller's own push. Without a wanted digest, that is
+	// assumed if pushes to the repository are published automatically (PublishMatch), and the tag is not older
+	// than fanout (Existing).
 	mayBeCallersPush := want == "" && input.PublishMatch && !input.Existing
 	concernsCaller := want == observed || mayBeCallersPush
 	if verdict.Action == reconcile.Conflict && concernsCaller {

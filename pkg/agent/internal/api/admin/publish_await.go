@@ -12,8 +12,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A registry accepts pushes while its agent restarts. So a publish waits for a member that does not answer,
-// before it reports that no registry has the push.
+// A registry accepts pushes while its agent restarts. So a publish waits for a silent member (one that does
+// not answer), before it reports that no registry has the push.
 
 const (
 	// restartTimeout limits the wait for a member that may be restarting.
@@ -35,8 +35,9 @@ type silentMemberError struct {
 func (e *silentMemberError) Error() string { return e.site + " does not answer, and may have the push" }
 
 // retryWhileMemberSilent repeats attempt as long as it returns a silentMemberError, for at most
-// restartTimeout. mayWait is false in the last attempt, which starts early enough to end before the caller's
-// deadline.
+// restartTimeout. When the time is up, it makes a last attempt with mayWait false, which starts early enough
+// to end before the caller's deadline. It gives up at once if the member has been silent for longer than
+// maxAwaitedSilence.
 func (s *PublishHandlers) retryWhileMemberSilent(
 	ctx context.Context, ref catalog.Ref, attempt func(mayWait bool) error,
 ) error {

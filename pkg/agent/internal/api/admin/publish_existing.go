@@ -20,9 +20,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// listExisting sends the refs that the registries of headquarters had before fanout was installed, and that
-// are not published. It sends the refs of this site first, in order, and then the refs that only other members
-// have.
+// listExisting sends the "existing" refs: those that the registries of headquarters had before fanout was
+// installed, and that are not published. It sends the refs of this site first, in order. Unless another member
+// has forwarded the call, it then sends the refs that only other members have.
 func (s *PublishHandlers) listExisting(
 	req *adminv1.PublishRequest, actor string, stream grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {

@@ -27,8 +27,9 @@ import (
 )
 
 // followPublish streams the progress of a record that has been published. It returns when the image has enough
-// copies and, if the request has the option "wait", has reached the sites. It first makes the image urgent if
-// the request asks for that.
+// copies, which means that as many registries have it as the setting publish.copies requires. If the request
+// has the option "wait", it also waits until the image has reached the sites. It first makes the image urgent
+// if the request asks for that. req may be nil, which means no options.
 func (s *PublishHandlers) followPublish(
 	ctx context.Context, req *adminv1.PublishRequest, ref catalog.Ref, rec *catalogv1.Record,
 	stream grpc.ServerStreamingServer[adminv1.PublishResponse],
@@ -122,6 +123,7 @@ func (s *PublishHandlers) followRecord(
 		deliveredAt: map[string]*timestamppb.Timestamp{},
 	}
 
+	// With Reported, the leader uses what the sites have reported, and does not ask them again.
 	whereReq := &adminv1.WhereRequest{Ref: ref.String(), Watch: true, Reported: !req.GetWait()}
 	if leader != nil {
 		watchCtx, cancel := context.WithCancel(ctx)
@@ -130,7 +132,8 @@ func (s *PublishHandlers) followRecord(
 		return follower.result(route.Relay(from, err, follower.update))
 	}
 
-	// This member is the leader, so it computes the status itself.
+	// Router.Leader has returned nil, so this member is the leader. It computes the status itself, again after
+	// each change.
 	err = s.Router.Repeat(ctx, true, route.RefreshInterval, func() error {
 		current, ok := s.Node.Catalog().Get(ref)
 		if !ok {
@@ -205,9 +208,12 @@ func (f *publishFollower) update(refStatus *adminv1.WhereResponse) error {
 			fmt.Sprintf("superseded by %s as revision %d, whose progress is shown", refStatus.GetDigest(), refStatus.GetRevision()))
 	}
 
+	// Left counts the sites that won't get the image until a person or a rollout acts, for example because
+	// somebody has changed the tag there. The publish does not wait for them.
 	sitesAreDone := !f.wait || progress.GetDelivered()+progress.GetLeft() == progress.GetSites()
 	if f.wait && f.goal != nil {
-		// Only the leader knows which sites are offline. The caller repeats the request after this error.
+		// Only the leader knows which sites are offline. NoRoot is the reason why there is no leader. The
+		// caller repeats the request after this error.
 		if refStatus.GetNoRoot() != "" {
 			return status.Error(codes.Unavailable, refStatus.GetNoRoot())
 		}

@@ -51,8 +51,8 @@ func (s *AccessHandlers) PullAccounts(
 		})
 }
 
-// listPullAccounts returns the pull accounts, and the sites that are behind because they have not confirmed
-// the current accounts.
+// listPullAccounts returns the pull accounts, and the sites that are behind. Each site reports a checksum of
+// the accounts that it has applied. It is behind if that differs from the checksum of the current accounts.
 func (s *AccessHandlers) listPullAccounts() *adminv1.PullAccountsResponse {
 	snap := s.Node.Catalog()
 	table := pull.TableOf(snap.Access())
@@ -64,7 +64,7 @@ func (s *AccessHandlers) listPullAccounts() *adminv1.PullAccountsResponse {
 	}
 
 	for _, site := range s.Node.Health().Sites {
-		// A site that has not reported yet may still accept an account that was revoked.
+		// A site without a version has not reported yet, and may still accept an account that was revoked.
 		mayBeStale := site.GetVersion() == "" && len(resp.Revoked) > 0
 		isBehind := false
 		switch site.GetRegistryType() {
@@ -72,8 +72,10 @@ func (s *AccessHandlers) listPullAccounts() *adminv1.PullAccountsResponse {
 			wanted := table.For(snap.GroupConfigs(), site.GetGroup()).State()
 			isBehind = mayBeStale || site.GetPull().GetChecksum() != wanted.GetChecksum()
 		case registry.TypeHarbor:
-			// A Harbor has a robot for each pull account. Its agent compares the robots with the accounts, and
-			// reports the differences together with checksums of the accounts that it used for the comparison.
+			// A Harbor has a robot account for each pull account. Its agent compares the robots with the
+			// accounts, and reports the differences together with two checksums of the accounts that it used
+			// for the comparison. RobotsChecksum also covers the secrets, and is 0 if the agent has not
+			// reported it.
 			isFault := func(r *treev1.RobotDifference) bool { return problem.RobotState(r.GetState()).IsFault() }
 			differs := site.GetPull().GetStaleRobots() || slices.ContainsFunc(site.GetPull().GetRobots(), isFault)
 			wanted := pullrobot.SiteOf(table, site.GetGroup())
@@ -114,6 +116,7 @@ func (s *AccessHandlers) changePullAccount(
 			return nil, err
 		}
 
+		// change is nil if the table is already as requested.
 		if change != nil {
 			err := s.Node.Change(ctx, actor, change)
 			if errors.Is(err, catalog.ErrConflict) && wait.Sleep(ctx, reconciler.ChangedWait(s.Env, tries)) {

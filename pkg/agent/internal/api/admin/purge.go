@@ -47,8 +47,9 @@ func (s *RecordHandlers) purge(
 		}
 		wasPurged := catalog.IsPurge(rec)
 
-		// Find the manifests that other images share now, because the purge removes the manifests from the
-		// cache.
+		// Find the manifests that this image shares with other images. That must happen before the purge,
+		// which removes the manifests from the cache. An error from above skips these two steps, and is
+		// handled after them.
 		var parts overview.SharedParts
 		if err == nil {
 			parts = s.Overview.SharedParts(rec)

@@ -12,8 +12,9 @@ import (
 // maxReceipts is the maximum number of refs in one request for receipts.
 const maxReceipts = 1000
 
-// Receipts returns what a site has delivered for the requested refs. The site signs the receipts with the key
-// of its certificate, so that no agent on the route can forge them.
+// Receipts returns a receipt for each requested ref, which is a site's statement of what it has delivered for
+// that ref. The site signs the receipts with the key of its certificate, so that no agent on the route can
+// forge them.
 func (s *SiteHandlers) Receipts(ctx context.Context, req *adminv1.ReceiptsRequest) (*adminv1.ReceiptsResponse, error) {
 	if len(req.GetRefs()) > maxReceipts {
 		return nil, status.Errorf(codes.InvalidArgument, "%d refs, at most %d", len(req.GetRefs()), maxReceipts)

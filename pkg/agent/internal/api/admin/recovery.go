@@ -85,9 +85,13 @@ func (s *CatalogHandlers) AcceptEpoch(
 }
 
 // acceptEpoch runs at the leader, and accepts the given epoch. An empty epoch means the one that the parent
-// offers.
+// offers. In the response, Held and HeldRevision describe the catalog that the group has had so far.
 func (s *CatalogHandlers) acceptEpoch(ctx context.Context, actor, epoch string) (*adminv1.AcceptEpochResponse, error) {
 	snap := s.Node.Catalog()
+
+	// ForeignEpoch and Detached return reasons why the group does not follow its parent, or "". Ancestors are
+	// the epochs from which the current one was restored, and Accepted is an epoch that the group is still
+	// receiving.
 	followsParent := !s.Config.Headquarters() && s.Node.ForeignEpoch() == "" && s.Node.Detached() == ""
 	hasNewEpoch := len(snap.Ancestors()) > 0 || snap.Accepted() != ""
 	if epoch == "" && followsParent && hasNewEpoch {
@@ -118,9 +122,10 @@ func (s *CatalogHandlers) acceptEpoch(ctx context.Context, actor, epoch string) 
 	}, nil
 }
 
-// checkNoLostRelease returns an error if the rollout r must not be rolled back after a restore. That is the
-// case if r comes from the backup, and was followed by a later release whose rollout the restore has lost. The
-// person then wants to roll back that later release, and not r.
+// checkNoLostRelease returns an error if the rollout r must not be rolled back after a restore. For example,
+// the backup ends with the rollout of shop/web 1.4, and 1.5 was released afterwards. The restore has lost the
+// rollout of 1.5, so that of 1.4 looks like the last one. A person who rolls it back really wants to take back
+// 1.5.
 func (s *RolloutHandlers) checkNoLostRelease(r *catalogv1.Rollout) error {
 	snap := s.Node.Catalog()
 	history := recovery.HistoryOf(snap)
@@ -130,8 +135,11 @@ func (s *RolloutHandlers) checkNoLostRelease(r *catalogv1.Rollout) error {
 		rec, _ := snap.Get(ref)
 		currentDigest := catalog.TagDigest(rec)
 
-		// A later release is known in three ways: the record has another image that was chosen before the
-		// restore, the record has candidates that nobody has decided on, or a site has a newer image.
+		// A later release is known in three ways:
+		//
+		//   - r is final (Settled), and the record has another image that was chosen before the restore.
+		//   - The record is undecided: the restore has found several possible images, and nobody has chosen one.
+		//   - A site has an image that is newer than the backup.
 		hasOtherImage := currentDigest != "" && currentDigest != digest
 		wasReplacedBeforeRestore := r.GetSettled() && hasOtherImage && history.IsRestored(rec, currentDigest)
 		isNewerAtASite := history.IsRestored(rec, digest) && s.keepsOtherImage(rec)

@@ -42,6 +42,9 @@ const maxPushToSignatureDelay = time.Hour
 // subjects. At first, the image is the only subject. Each answer can add subjects, such as the image's
 // platforms and the referrers themselves. The masters are asked again until each has examined all subjects, or
 // is left out.
+//
+// One such request, with its answer or error, is a lookup. A master is silent if its agent or its registry
+// does not answer. mayLeaveOut decides whether the search continues without such a master.
 type referrerSearch struct {
 	handlers    *PublishHandlers
 	ref         catalog.Ref
@@ -308,6 +311,8 @@ func (r *referrerSearch) mayLeaveOut(lookup *remote.Lookup, mayWait bool) bool {
 		return true
 	}
 
+	// A master has just failed if it went down less than maxPushToPublishDelay before the search began, so
+	// that the caller's pipeline may still have used it.
 	hasJustFailed := r.began.Sub(downSince) < maxPushToPublishDelay
 	if r.mayBeSignedOnlyThere(downSince, hasJustFailed) {
 		return false
@@ -357,8 +362,9 @@ func isRepositorySigned(snap *catalog.Snapshot, repo string) bool {
 	})
 }
 
-// addToRecord adds the referrers that were found to the record of ref, as far as they fit. It changes nothing
-// if the ref points to another image at headquarters, or has expired.
+// addToRecord adds the referrers that were found to the record of ref, up to the limit of referrers in a
+// record. It changes nothing if the ref points to another image at headquarters, or has expired
+// (catalog.Optional).
 func (r *referrerSearch) addToRecord(ctx context.Context, ref catalog.Ref) error {
 	s := r.handlers
 	_, err := reconciler.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (struct{}, error) {
@@ -371,7 +377,8 @@ func (r *referrerSearch) addToRecord(ctx context.Context, ref catalog.Ref) error
 		return struct{}{}, s.Publisher.AddReferrers(ctx, rec, missing, rec.GetOrigin(), r.actor)
 	})
 
-	// The caller reads the new revision from this member's catalog, so a follower must catch up first.
+	// The caller reads the new revision from this member's catalog, so a member that is not the leader must
+	// catch up first.
 	if err == nil && len(r.referrers) > 0 && !s.Node.IsRoot() {
 		err = s.Router.Sync(ctx)
 	}

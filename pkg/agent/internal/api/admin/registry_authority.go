@@ -35,8 +35,9 @@ func (s *SiteHandlers) RegistryAuthority(
 		})
 }
 
-// nodeLogins returns which of the request's projects need a login at this site, and which repositories the
-// request's pull account may pull here.
+// nodeLogins returns what the nodes of a cluster need to know to pull from this site: which of the request's
+// projects need a login (the "closed" projects), and which repositories the request's pull account may pull
+// here.
 func (s *SiteHandlers) nodeLogins(ctx context.Context, req *adminv1.RegistryAuthorityRequest) *adminv1.NodeLogins {
 	snap := s.Node.Catalog()
 	logins := &adminv1.NodeLogins{}

@@ -25,8 +25,8 @@ import (
 )
 
 // atReportersGroup runs handle at the leader of a group, because each group stores the tokens of its own
-// reporters. group is this agent's group, which is also the default, or a group below it. The request is
-// forwarded with the client method call.
+// reporters. group is this agent's group, which is also the default, or a group below it. call is the method
+// of the gRPC client that forwards the request, and kind sets the rules for retries.
 func atReportersGroup[Req, Res any](
 	ctx context.Context, s *Base, group string, kind route.Call, req *Req, call route.Method[Req, Res],
 	handle func(ctx context.Context, req *Req, actor string) (*Res, error),
@@ -43,8 +43,11 @@ func atReportersGroup[Req, Res any](
 		func(ctx context.Context) (*Res, error) { return handle(ctx, req, actor) })
 }
 
-// createReporterToken stores the token of a reporter in this group's catalog. The response contains the
-// addresses of the members, to which the reporter connects. It runs at the leader.
+// createReporterToken stores the token of a reporter in this group's catalog. A token has two keys: Key is the
+// public key with which the reporter identifies itself, and AgentSeed is the seed of the private key with
+// which the members identify themselves to that reporter.
+//
+// The response contains the addresses of the members, to which the reporter connects. It runs at the leader.
 func (s *AccessHandlers) createReporterToken(
 	ctx context.Context, req *adminv1.CreateTokenRequest, actor string,
 ) (*adminv1.CreateTokenResponse, error) {

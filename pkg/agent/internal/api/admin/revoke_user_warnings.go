@@ -28,10 +28,16 @@ const (
 
 // revokedUser is a person whose certificates are being revoked. Its methods return warnings about the other
 // ways in which the person may still have access.
+//
+// A person may have several names. u.name is the one that is being revoked, and u.hasName matches all of them.
 type revokedUser struct {
 	person
-	table       *catalogv1.Access            // the access table
-	credentials *adminv1.CredentialsResponse // the result of searching all agents for the person's credentials
+	// table is the access table. Each of its bindings gives a role to some users and teams.
+	table *catalogv1.Access
+	// credentials is the result of searching all agents for the person's credentials. Its Joins are the audit
+	// log's entries for all successful joins, and its TokenCalls are those in which the person created a join
+	// token.
+	credentials *adminv1.CredentialsResponse
 }
 
 // userWarnings returns warnings about all access that a user has besides their certificates, and about the
@@ -161,6 +167,7 @@ func (u revokedUser) joinTokenWarnings(tokens []*catalogv1.JoinToken, now time.T
 func (u revokedUser) certificateWarnings() (warnings []string) {
 	namesByKind := map[string][]string{}
 	for _, joined := range u.credentials.GetJoins() {
+		// The audit log has "site NAME" as the user when a site has joined.
 		kind := "user"
 		name, isSite := strings.CutPrefix(joined.GetUser(), "site ")
 		if isSite {

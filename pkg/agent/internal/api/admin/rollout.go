@@ -29,7 +29,9 @@ import (
 // RolloutHandlers implement the methods that list plans, and that start, list and steer rollouts.
 type RolloutHandlers struct {
 	*Base
-	Planner    *promotion.Planner
+	// Planner computes and checks the rollout for a promotion.
+	Planner *promotion.Planner
+	// Releases makes the requests for the same release run one at a time.
 	Releases   *promotion.Turns
 	Publishing *PublishHandlers
 	Tracer     telemetry.Tracer
@@ -88,6 +90,7 @@ func (s *RolloutHandlers) Rollouts(
 	}
 	return route.StreamAtLeader(s.Router, actor, route.ReadCatalog, req, stream, adminv1.AdminServiceClient.Rollouts,
 		func() error {
+			// Repeat sends once or, for a watch, again after each change. The 0 turns off periodic updates.
 			return s.Router.Repeat(ctx, req.GetWatch(), 0, func() error {
 				if req.GetId() == "" {
 					return rollout.List(s.Node.Catalog(), req, s.Env.Now(), s.Logger, stream.Send)
@@ -109,6 +112,9 @@ func (s *RolloutHandlers) sendRollout(
 		return rolloutNotFound(req.GetId())
 	}
 
+	// After a rollback, some groups may still serve the rollout's images. WithKept adds those images. Shared
+	// lists the refs that other rollouts also need, and HalfWay the earlier rollouts that a rollback would
+	// leave half done.
 	r = rollout.WithKept(s.Node.Catalog(), r)
 	return stream.Send(&adminv1.RolloutsResponse{
 		AsOf:        timestamppb.New(s.Env.Now()),
@@ -148,7 +154,9 @@ func (s *RolloutHandlers) steerRollout(
 		return s.steerArchived(req)
 	}
 
-	// Some verbs have requirements that the guard does not check.
+	// Some verbs have requirements that package guard has not checked before the call. The field Past names
+	// what the rollout should pass over, such as freezes. UndoneOf is nil unless the rollout has already been
+	// rolled back.
 	if req.GetVerb() == catalog.SteerContinue && s.Node.Catalog().Level() < feature.FlexibleRollouts {
 		return nil, promotion.UpgradeRequired("continue past a check, a window or failures")
 	}
@@ -183,7 +191,8 @@ func (s *RolloutHandlers) steerRollout(
 	change := &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: steer}}
 	unchangedReason, err := s.Node.ChangeOrReason(ctx, actor, change)
 	if errors.Is(err, catalog.ErrInvalid) && slices.Contains(steerVerbs, req.GetVerb()) {
-		// Only an unknown verb is reported as an invalid argument.
+		// For a known verb, ErrInvalid is reported as a failed precondition. Only an unknown verb is reported
+		// as an invalid argument.
 		return nil, status.Error(codes.FailedPrecondition, status.Convert(changeStatus(err)).Message())
 	}
 	if err != nil {

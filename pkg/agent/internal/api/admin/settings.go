@@ -55,7 +55,8 @@ func (s *SettingsHandlers) applySettings(
 		run = s.prepare
 	}
 
-	// The edit runs again for each attempt, so resp always belongs to the last one.
+	// The function below computes the requested change from the current settings. commit calls it again for
+	// each attempt, so resp always belongs to the last one.
 	var resp *adminv1.ApplySettingsResponse
 	change, err := run(ctx, actor, func(snap *catalog.Snapshot) (*adminv1.CheckSettingsRequest, error) {
 		merged, err := settings.Merge(settings.Stored(snap), req)

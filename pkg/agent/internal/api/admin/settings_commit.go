@@ -20,11 +20,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// commit prepares a change of the settings and proposes it to the catalog. It starts again after a conflict.
+// commit prepares a change of the settings and proposes it to the catalog. It starts again after
+// catalog.ErrConflict, which means that the settings have changed since the change was prepared.
 //
 // Calls of commit are serialized, so that they don't force each other to start again. That also prevents lost
-// changes below the level feature.ApplySettings, where the catalog does not detect conflicts. A conflict can
-// thus only come from another leader, or from a revocation.
+// changes below the level feature.ApplySettings, where the catalog does not detect this case. ErrConflict can
+// thus only be caused by another leader, or by a revocation.
 func (s *SettingsHandlers) commit(ctx context.Context, actor string, edit settingsEdit) (*settingsChange, error) {
 	if err := s.Turn.Lock(ctx); err != nil {
 		return nil, status.FromContextError(err).Err()
@@ -55,11 +56,12 @@ func (s *SettingsHandlers) commit(ctx context.Context, actor string, edit settin
 	}
 }
 
-// confirmAfterRestore marks the documents of a request as confirmed by a person.
+// confirmAfterRestore marks the documents of a request as confirmed by a person. The marks are stored in the
+// access table. It changes nothing unless headquarters was restored from a backup.
 //
-// After headquarters was restored, groups keep their own copies of the roles and of the settings of groups.
-// The mark makes the applied documents replace those copies, even if the documents have not changed at
-// headquarters. If confirmAfterRestore fails, the groups keep their copies until the call is repeated.
+// After a restore, groups keep their own copies of the roles and of the settings of groups. The mark makes the
+// applied documents replace those copies, even if the documents have not changed at headquarters. If
+// confirmAfterRestore fails, the groups keep their copies until the call is repeated.
 func (s *SettingsHandlers) confirmAfterRestore(ctx context.Context, req *adminv1.ApplySettingsRequest) error {
 	for tries := 0; ; tries++ {
 		before := s.Node.Catalog().Access()
@@ -69,7 +71,9 @@ func (s *SettingsHandlers) confirmAfterRestore(ctx context.Context, req *adminv1
 		}
 		prunesGivenGroups := req.GetPrune() && len(req.GetGroups()) > 0
 		if req.GetPruneAll() || prunesGivenGroups {
-			recovery.Confirm(next, recovery.Groups, "") // the empty name confirms the whole kind
+			// With pruning, the request also decides about the documents that it omits. The empty name
+			// confirms all Group documents.
+			recovery.Confirm(next, recovery.Groups, "")
 		}
 		for _, doc := range req.GetGroups() {
 			recovery.Confirm(next, recovery.Groups, doc.GetName())

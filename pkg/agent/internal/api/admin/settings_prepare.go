@@ -29,7 +29,8 @@ import (
 )
 
 // settingsEdit returns the requested change of each kind of settings, given a snapshot with the current
-// settings. It is called again whenever a change is prepared again.
+// settings. It is called again whenever a change is prepared again. Despite its name, a CheckSettingsRequest
+// is also used for real changes. It has one field for each kind, which is nil if that kind does not change.
 type settingsEdit func(*catalog.Snapshot) (*adminv1.CheckSettingsRequest, error)
 
 // fixedEdit returns an edit that always yields req, whatever the current settings are.
@@ -41,7 +42,8 @@ func fixedEdit(req *adminv1.CheckSettingsRequest) settingsEdit {
 type settingsChange struct {
 	// before is the snapshot from which the change was computed.
 	before *catalog.Snapshot
-	// draft collects the changes of the catalog.
+	// draft collects the changes of the catalog without committing them. Its Result is the catalog as it would
+	// be afterwards.
 	draft *catalog.SettingsDraft
 
 	warnings []string
@@ -103,7 +105,8 @@ func (s *SettingsHandlers) prepare(ctx context.Context, actor string, edit setti
 	return change, nil
 }
 
-// warnOfRemovedProtections adds a warning for each protection that a change removes.
+// warnOfRemovedProtections adds a warning for each protection that a change removes, such as a required
+// approval.
 func (s *SettingsHandlers) warnOfRemovedProtections(c *settingsChange) {
 	before := c.before
 	after := c.draft.Result()
@@ -306,7 +309,8 @@ func (s *SettingsHandlers) draftAccess(
 }
 
 // checkRoles refuses the access table next if it drops all roles, probably by mistake, or if its author would
-// no longer be an admin.
+// no longer be an admin. The roles are the table's bindings. A table without bindings is "open": every user
+// has every role.
 func (s *SettingsHandlers) checkRoles(ctx context.Context, current, next *catalogv1.Access, actor string) error {
 	if faults.GrantsOnly(next) != nil && !access.Open(current) {
 		return status.Errorf(codes.FailedPrecondition, "the file has grants but no bindings, and it replaces the whole "+

@@ -11,8 +11,9 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
-// CheckStandby implements adminv1.AdminServiceServer. It runs at a standby, which is a witness of headquarters that
-// can take its place. It returns what the standby finds of headquarters, and any problem of the standby itself.
+// CheckStandby implements adminv1.AdminServiceServer. It runs at a standby, which is a witness of headquarters
+// that can take its place. It looks for the members of headquarters, and returns the result together with any
+// problem of the standby itself.
 func (s *AccessHandlers) CheckStandby(
 	ctx context.Context, _ *adminv1.CheckStandbyRequest,
 ) (*adminv1.CheckStandbyResponse, error) {

@@ -24,7 +24,8 @@ import (
 // leader is the one that counts, so the leader answers these calls.
 
 // atSubscriber runs handle at the leader of a group below headquarters. group is this agent's group, which is
-// also the default, or a group below it. The request is forwarded with the client method call.
+// also the default, or a group below it. call is the method of the gRPC client that forwards the request, and
+// kind sets the rules for retries.
 func atSubscriber[Req, Res any](
 	ctx context.Context, s *Base, group string, kind route.Call, req *Req,
 	call route.Method[Req, Res],
@@ -82,7 +83,8 @@ func (s *CatalogHandlers) subscriptionDeletions(
 	group := s.Config.Group
 	snap := s.Node.Catalog()
 
-	// HoldsSubscription must come first, because it refreshes the cached result that waitingSubscriptions reads.
+	// HoldsSubscription reports whether a change of the subscription waits for approval. It must come first,
+	// because it refreshes the cached result that waitingSubscriptions reads.
 	isWaiting := s.Desired.HoldsSubscription(snap)
 	resp := &adminv1.DeletionsResponse{Group: group, Subscriptions: s.waitingSubscriptions()}
 	if !isWaiting {

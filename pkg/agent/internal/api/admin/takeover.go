@@ -46,7 +46,8 @@ func (s *CatalogHandlers) takeOver(ctx context.Context, req *adminv1.TakeOverReq
 		return slices.ContainsFunc(list, func(t catalog.Takeover) bool { return t.ID() == id })
 	}
 
-	// The catalog stores a takeover as a revocation. See catalog.Takeover.
+	// The catalog stores a takeover as a revocation, namely of the rule's right to fill the repository. So it
+	// reaches every group as a part of the access table. With undo, propose removes the takeover.
 	propose := func(t catalog.Takeover, undo bool) error {
 		set := &catalogv1.SetRevocation{Revocation: &catalogv1.Revocation{Id: t.ID()}, Undo: undo}
 		return s.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{SetRevocation: set}})
