@@ -350,10 +350,10 @@ func (s *childSender) sendNext(sendPosition bool) (more bool, err error) {
 
 // sendRecords completes a message with the demand, the frozen tags and the signatures, and sends it. It adapts
 // the size of the next message to the time that this one took.
-func (s *childSender) sendRecords(message_ *treev1.Records) error {
-	s.offer.announceDemand(message_)
-	message_.FrozenTags = s.frozenTags(message_)
-	message_.Records = s.leader.node.trust.signRecords(message_.Records, s.group, s.leader.node.Catalog())
+func (s *childSender) sendRecords(msg *treev1.Records) error {
+	s.offer.announceDemand(msg)
+	msg.FrozenTags = s.frozenTags(msg)
+	msg.Records = s.leader.node.trust.signRecords(msg.Records, s.group, s.leader.node.Catalog())
 
 	// Two things must arrive before the records, so a heartbeat goes first. The child needs a new signing key
 	// before the records that this key has signed. And it must know that a repository needs a login before it
@@ -364,14 +364,14 @@ func (s *childSender) sendRecords(message_ *treev1.Records) error {
 		}
 	}
 
-	if len(message_.Records) > 0 {
+	if len(msg.Records) > 0 {
 		// More records may follow, so the child should soon notice if this leader hangs.
 		s.rest.wake()
 	}
-	s.leader.node.metrics.sent.Add(float64(len(message_.Records)))
+	s.leader.node.metrics.sent.Add(float64(len(msg.Records)))
 
 	began := time.Now()
-	err := s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Records{Records: message_}})
+	err := s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Records{Records: msg}})
 	// Send waits until earlier messages have left, so its duration shows whether the link keeps up.
 	switch took := time.Since(began); {
 	case took < quickSend:
