@@ -16,8 +16,11 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// The access table defines who may do what in the fabric. Headquarters decides its content. Heartbeats carry
-// the table from each parent to its children, and every group stores it in its catalog.
+// The access table defines who may do what in the fabric. It also has the revoked certificates, and the
+// settings that headquarters has for the groups. Headquarters decides its content. Heartbeats carry the table
+// from each parent (changedAccess) to its children (storeAccess), and every group stores it in its catalog.
+//
+// A table has an epoch and a version. Within one epoch, a higher version replaces a lower one.
 
 // checkChangeLevel refuses a change that requires a higher feature level than the group has. A member with an
 // older agent could not apply the log entry of such a change, and would stop.
@@ -88,7 +91,8 @@ func (s *childSender) changedAccess() *catalogv1.Access {
 		table = proto.CloneOf(cmp.Or(table, &catalogv1.Access{}))
 		table.Epoch = epoch
 	}
-	// People and Merged are not sent, because only this group uses them and they are not signed.
+	// People (the names of approvers) and Merged (the kinds of settings that this group has kept across a
+	// restore) are not sent. Only this group uses them, and they are not signed.
 	if len(table.GetPeople())+len(table.GetMerged()) > 0 {
 		table = proto.CloneOf(table)
 		table.People = nil
@@ -122,6 +126,7 @@ func (s *childSender) narrowAccess(table *catalogv1.Access) *catalogv1.Access {
 // checkGrants returns an error if headquarters now allows the child to get more or fewer of its requested
 // repositories than when the stream began. The error ends the stream, and makes the child attach again.
 func (s *childSender) checkGrants() error {
+	// Cut limits the requested repositories to those that headquarters grants.
 	granted := catalog.Union(s.leader.node.Catalog().Cut(s.group, s.requested))
 	if proto.Equal(granted, s.granted) {
 		return nil
@@ -129,22 +134,29 @@ func (s *childSender) checkGrants() error {
 	return fmt.Errorf("%w: headquarters has changed what %s may have", errAttachAgain, s.group)
 }
 
-// storeAccess stores the access table that the parent has sent, if it is newer than the group's own. received
-// is nil if the parent has sent no table yet. It is called for every heartbeat, so a group whose feature level
-// is too low stores the table as soon as its last old member is upgraded.
+// storeAccess stores the access table that the parent has sent, if it is an update of the group's own.
+// received is nil if the parent has sent no table yet. A table that fails the check of its signature is only
+// logged.
+//
+// storeAccess is called for every heartbeat, so a group whose feature level is too low stores the table as
+// soon as its last old member is upgraded.
 func (a *attachClient) storeAccess(ctx context.Context, welcome *treev1.Welcome, received *catalogv1.Access) error {
 	node := a.leader.node
 	snap := node.Catalog()
 
 	a.mu.Lock()
 	a.offered.access = received
-	// A restored headquarters has reported the first version of its table that has the returned revocations.
+	// After a restore, this group returns its revocations to headquarters, which answers with the first
+	// version of its table that has them (offered.accessVersion). An earlier version of that table is
+	// outdated.
 	isOutdated := received.GetEpoch() == welcome.GetPosition().GetEpoch() &&
 		received.GetVersion() < a.offered.accessVersion
 	a.mu.Unlock()
 
-	// The table of another epoch must wait. A new headquarters has no revocations until it is restored, and it
-	// lacks those that are newer than its backup until its children have returned them (see service.Remind).
+	// The table of another epoch must wait while it may lack revocations. A new headquarters has none until it
+	// is restored, and it lacks those that are newer than its backup until its children have returned them
+	// (see service.Remind). A foreign epoch is one that does not continue this group's catalog. An empty epoch
+	// means that the parent has no catalog.
 	changesEpoch := snap.Access() != nil && received.GetEpoch() != snap.Access().GetEpoch()
 	mayLackRevocations := welcome.GetForeignEpoch() || welcome.GetPosition().GetEpoch() == "" || isOutdated
 	if changesEpoch && mayLackRevocations {
@@ -155,6 +167,9 @@ func (a *attachClient) storeAccess(ctx context.Context, welcome *treev1.Welcome,
 		return nil
 	}
 	stored := snap.Access()
+
+	// A table of the same version is also an update if settings were merged into only one of the two, or if it
+	// adds a valid signature.
 	isUpdate := catalog.NewerAccess(received, stored) ||
 		differsInOrigins(received, stored) ||
 		node.trust.addsValidSignature(received, stored)

@@ -31,6 +31,16 @@ import (
 // This file has the child's side of the Attach stream. The leader of a child group connects to the leader of
 // its parent group and sends a hello. The parent answers with a welcome, and then sends records and heartbeats
 // (see attach_receive.go). The child sends acknowledgements and its health.
+//
+// The work has three levels: run repeats attempts, attachToAny tries a list of addresses, and runSession
+// serves one stream. These terms are used:
+//
+//   - The position of a catalog is its epoch and revision. With an empty epoch, the group has no catalog yet.
+//   - The parent's epoch is foreign if it does not continue the child's catalog. The child then gets no records,
+//     usually until an operator accepts that epoch.
+//   - The demand is the repositories that this group and the groups below it subscribe to.
+//   - A partial catalog has only the records of the tags that the group keeps.
+//   - In a resync, the parent sends the records of the demand, and not only the latest changes.
 
 // These constants limit what a child accepts from a parent.
 const (
@@ -72,6 +82,8 @@ func (a *attachClient) run() {
 
 	a.answerTimeout = cfg.Timeouts.Call
 	a.awaitLevel()
+
+	// A prober finds out which of its addresses answer, and then calls attachToAny.
 	parents := a.newProber(ctx, known.Parent)
 	fallbacks := a.newProber(ctx, known.Fallback)
 	defer parents.stop()
@@ -132,6 +144,8 @@ func (a *attachClient) run() {
 		lastLogged = err.Error()
 		a.leader.node.log.Log(ctx, level, "not attached to a parent", "error", err)
 
+		// An attempt returns only when its stream has ended, so there is always a pause. If the parents did
+		// not answer, the pause ends as soon as a connection to one of them works again.
 		delay := pauses.nextPause()
 		if !a.leader.node.pauseForParents(ctx, delay, pauses == &awayBackoff) {
 			return
@@ -159,8 +173,9 @@ type attachAttempt struct {
 	// refused is set if every address answered, and each one refused or sent invalid messages. Only a person
 	// can change that.
 	refused bool
-	// next is the index of the address at which the next attempt begins. It is the address that worked. If
-	// that address failed or its connection was lost, it is the following address, because the agent may hang.
+	// next is the index of the address at which the next attempt begins. After a stream that was ended on
+	// purpose, or that a redirect has led to, it is the same address again. Otherwise it is the following
+	// address, because the agent at this one may hang.
 	next int
 	// err is the reason why the stream ended, or why there was no stream.
 	err error
@@ -244,11 +259,11 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 	}
 }
 
-// runSession attaches at one address, and serves the stream until it ends. If relay is set, it asks a member
-// that is not the leader to relay the stream.
+// runSession attaches at one address, and serves the stream until it ends. isFallback is set if addr belongs
+// to a fallback parent. If relay is set, runSession asks a member that is not the leader to relay the stream.
 //
 // attached reports whether the group was attached. redirect is the address of the parent's leader, if the
-// agent at addr has named another agent. err is the reason why the stream ended.
+// agent at addr has named another agent. err is the reason why the stream ended, and is never nil.
 func (a *attachClient) runSession(
 	ctx context.Context, addr string, isFallback, relay bool,
 ) (attached bool, redirect string, err error) {
@@ -290,6 +305,8 @@ func (a *attachClient) runSession(
 		return false, "", endReason(err)
 	}
 
+	// The agent is not the leader. The caller uses this error ("root" means leader) only if the redirect leads
+	// nowhere.
 	if r := resp.GetRedirect(); r != nil {
 		return false, r.GetFabricAddress(), fmt.Errorf("group %q has no root now",
 			message.Shorten(r.GetGroup()))
@@ -300,6 +317,8 @@ func (a *attachClient) runSession(
 	}
 	answerTimer.Stop()
 	if err := a.checkSuccessor(live.ctx, welcome); err != nil {
+		// A stream that is ended on purpose counts as attached, so that it is not taken for a failure of this
+		// address.
 		return errors.Is(err, errAttachAgain), "", err
 	}
 
@@ -343,7 +362,8 @@ func (a *attachClient) runSession(
 }
 
 // startStreamWorkers starts goroutines in wg that run beside a stream to the parent, until it ends. They keep
-// the routes for content and the tunnel up to date, and end the stream when the group must attach again.
+// two things up to date: the routes on which content is fetched, and the tunnel through which the parent calls
+// this leader. They also end the stream when the group must attach again.
 func (a *attachClient) startStreamWorkers(
 	wg *sync.WaitGroup, live *liveStream, routes *parentRoutes,
 	hello *treev1.Hello, welcome *treev1.Welcome, addr string, fallback bool,
@@ -393,8 +413,7 @@ func (a *attachClient) newRoutes(welcome *treev1.Welcome, addr string, fallback 
 }
 
 // sendsRecords reports whether the child takes records from the parent that has sent a welcome. It does if the
-// parent has a catalog whose epoch is not foreign. An epoch is one history of the catalog, and a foreign epoch
-// does not continue the child's own.
+// parent has a catalog whose epoch is not foreign.
 func sendsRecords(welcome *treev1.Welcome) bool {
 	return !welcome.GetForeignEpoch() && welcome.GetPosition().GetEpoch() != ""
 }
@@ -434,9 +453,11 @@ func (a *attachClient) newHello() *treev1.Hello {
 		Stream:        randomID(),
 		FabricAddress: node.cfg.FabricAdvertise,
 		Cloned:        a.clonedReason(),
-		Rests:         true,
-		Holding:       snap.Holding(),
-		Partial:       node.wantedPartial(snap),
+		// Rests allows the parent to send fewer heartbeats while nothing happens.
+		Rests: true,
+		// Holding describes the records that the group already has, so that a resync can leave them out.
+		Holding: snap.Holding(),
+		Partial: node.wantedPartial(snap),
 	}
 
 	if contact := a.headquartersContact.Load(); contact != nil {
@@ -494,7 +515,8 @@ func (a *attachClient) noteAttached(welcome *treev1.Welcome, addr string, fallba
 
 	a.lastHeartbeat.Store(0)
 	a.heartbeatPause.Store(0)
-	// The revision replaces the one that an earlier parent has reported, even if it is lower.
+	// head is the newest revision of headquarters that is known here. It replaces the one that an earlier
+	// parent has reported, even if it is lower.
 	a.head.Store(welcome.GetPosition().GetRevision())
 
 	a.update(func() {
@@ -521,6 +543,7 @@ func (a *attachClient) noteAttached(welcome *treev1.Welcome, addr string, fallba
 			a.reason = "attached to the fallback parent " + welcome.GetGroup() + ": no parent answers"
 		}
 	})
+	// The last argument is the reason for being detached, so it is empty here.
 	a.callOnParent(welcome.GetGroup(), welcome.GetSite(), fallback, "")
 }
 
@@ -571,9 +594,8 @@ func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStrea
 }
 
 // watchDemand ends the stream when the group needs other records than its hello has requested, so that the
-// next stream can request them. That happens when the demand changes (the subscriptions of this group and of
-// the groups below it), or the wanted partial catalog. A new demand costs a resync, so it must first be stable
-// for Timeouts.Demand.
+// next stream can request them. That happens when the demand changes, or the partial catalog that the group
+// wants. A new demand costs a resync, so it must first be stable for Timeouts.Demand.
 func (a *attachClient) watchDemand(live *liveStream, hello *treev1.Hello) {
 	node := a.leader.node
 	changed, stop := node.fsm.changed.Watch()
@@ -602,8 +624,9 @@ func (a *attachClient) watchDemand(live *liveStream, hello *treev1.Hello) {
 }
 
 // watchAccepted ends the stream when an operator accepts a foreign epoch, because only the hello of the next
-// stream can report that to the parent. sent is the accepted epoch in this stream's hello. When the accepted
-// epoch has arrived completely, the catalog clears it, and that needs no new stream.
+// stream can report that to the parent. epochInHello is the accepted epoch that this stream has reported. When
+// the records of the accepted epoch have arrived completely, Snapshot.Accepted becomes empty again, and that
+// needs no new stream.
 func (a *attachClient) watchAccepted(live *liveStream, epochInHello string) {
 	n := a.leader.node
 	changed, stop := n.fsm.changed.Watch()

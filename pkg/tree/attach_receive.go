@@ -18,6 +18,13 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
+// This file has what a child group does with the messages of its parent. Each message of records is committed to the
+// catalog as one import. It has either the latest changes, or a part of a resync, in which the parent sends the records
+// of the child's demand (the repositories that it and the groups below it subscribe to). Heartbeats carry everything
+// else, such as freezes, signing keys and the access table.
+//
+// A parent has a foreign epoch if its catalog does not continue the child's own. It must then send no records.
+
 // receive processes the messages that the parent sends after its welcome, until the stream ends. It commits
 // each message before it reads the next, so the flow control of gRPC limits the data in flight.
 //
@@ -30,6 +37,7 @@ func (a *attachClient) receive(
 		return err
 	}
 
+	// The ancestors are the earlier epochs that the parent's catalog continues.
 	ancestors := welcome.GetAncestors()
 	demand := hello.GetDemand()
 	var heartbeats heartbeatState
@@ -72,8 +80,8 @@ func (a *attachClient) receive(
 			if err := a.applyHeartbeat(live.ctx, welcome, kind.Heartbeat, &heartbeats); err != nil {
 				return err
 			}
-			// A frozen group must not change to a partial catalog, which would lack the tags that it had at
-			// the start of the freeze.
+			// A partial catalog has only the records of the tags that the group keeps now. A frozen group must
+			// not change to one, because it would lack the tags that it had at the start of the freeze.
 			if hello.GetPartial() != nil && a.leader.node.isFrozenWithFullCatalog(a.leader.node.Catalog()) {
 				return fmt.Errorf("%w: the group is frozen, and needs the records of older tags", errAttachAgain)
 			}
@@ -83,6 +91,7 @@ func (a *attachClient) receive(
 				return err
 			}
 			routes.setMembers(kind.Parents)
+			// The parent's leader has changed, or its term has ended.
 		case *treev1.AttachResponse_Redirect:
 			return errAttachAgain
 		default:
@@ -172,8 +181,8 @@ func (a *attachClient) storeFreezesAbove(
 	}
 
 	// Two kinds of stored freezes stay although the parent does not report them. A parent without a catalog
-	// may have lost its data, so it ends no freeze. And a fallback parent can't report the freezes of the
-	// groups between itself and this group.
+	// (its epoch is empty) may have lost its data, so it ends no freeze. And a fallback parent can't report
+	// the freezes of the groups between itself and this group.
 	for _, f := range stored {
 		isReported := slices.ContainsFunc(above, func(o *catalogv1.Freeze) bool { return o.GetGroup() == f.GetGroup() })
 		mayBeLost := !isReported && heartbeat.GetPosition().GetEpoch() == ""
@@ -284,7 +293,7 @@ func checkManifests(list []*transferv1.Manifest) error {
 }
 
 // keepTombstones adds the group's own tombstones, the records of deleted refs, to a resync that is about to
-// end. end is the last import of the resync, which is not committed yet.
+// end. lastImport is the last import of the resync, which is not committed yet.
 //
 // The end of a resync drops every record that the resync did not contain, and the parent may already have
 // pruned these tombstones. But a member of this group that is away must still apply them, so only the group
@@ -297,6 +306,8 @@ func (a *attachClient) keepTombstones(ctx context.Context, lastImport *catalogv1
 		Demand:    lastImport.Demand,
 	}
 
+	// The tombstones are committed in parts. The divisor 1 gives each part the full size of a message of
+	// records.
 	fits := a.leader.node.messageBudget(1)
 	for rec := range a.leader.node.Catalog().UnnamedTombstones(lastImport) {
 		if !fits(rec) {

@@ -17,8 +17,12 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// This file has the parent's side of the Attach stream. The leader admits a child group, and then reads its
-// acknowledgements and its health. A childSender sends the records and the heartbeats.
+// This file has the parent's side of the Attach stream. The leader of a child group opens the stream with a
+// hello. This leader admits the child, and then reads its acknowledgements and its health. A childSender
+// answers with a welcome, and sends the records and the heartbeats.
+//
+// A group may have several streams for a while, for example after an election. Only the reports of its newest
+// stream count.
 
 // maxPositionSumBytes limits the checksum in the position that a child reports.
 const maxPositionSumBytes = 64
@@ -34,7 +38,8 @@ type child struct {
 	streamID string
 	// known is set if the agent's site is a known member of the child group. Otherwise the site is a newcomer,
 	// which may report only on itself (see newcomer.go).
-	known  bool
+	known bool
+	// demand has the repositories that the child and the groups below it subscribe to.
 	demand *catalogv1.Scope
 	// source identifies the reports of this stream in the health table.
 	source *health.Source
@@ -44,7 +49,8 @@ type child struct {
 
 	// tunnel carries this leader's calls to the child's leader. It is nil if there is no tunnel.
 	tunnel *tunnel
-	// rivals are the earlier streams of the same group that are still open, the newest first.
+	// rivals are the earlier streams of the same group that are still open, the newest first. They stay open
+	// to find out whether a machine was cloned.
 	rivals []*rival
 	// confirmedHeartbeat is the number of the last heartbeat that the child has acknowledged.
 	confirmedHeartbeat uint64
@@ -82,7 +88,8 @@ func (l *leadership) serveChild(live *liveStream, stream attachServerStream) (er
 	if err := l.admitChild(live.ctx, hello); err != nil {
 		return err
 	}
-	// A restored headquarters gives way if the child has heard from the headquarters that it would replace.
+	// If this is a restored headquarters, it gives way if the child has heard from the former headquarters,
+	// which it would replace.
 	if err := l.yieldIfChildHeardFormer(live.ctx, hello); err != nil {
 		return err
 	}
@@ -112,8 +119,8 @@ func (l *leadership) serveChild(live *liveStream, stream attachServerStream) (er
 			return err
 		}
 
-		// The child answers, so it has not refused the welcome. If it is the first group that follows this
-		// restored headquarters, the wait for such a group is over.
+		// The child answers, so it has not refused the welcome. A restored headquarters waits until a first
+		// group follows it. If this child is that group, the wait is over.
 		isFirstFollower := sender.welcomedFirstFollower.Swap(false)
 		if isFirstFollower {
 			if err := l.stopAwaiting(live.ctx); err != nil {

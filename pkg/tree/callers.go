@@ -16,14 +16,14 @@ import (
 // may know none of today's members. But their leader still calls it, and so it can find its group.
 //
 // A caller gets no rights by calling. This member only asks it for its identity, and uses the answer if it
-// names a leader.
+// names a leader (in the field RootRaftAddress).
 type unknownCallers struct {
 	mu    sync.Mutex
 	addrs map[string]string // raft addresses by site
 }
 
-// noteCaller records the sender of a hello that opens a raft channel, if the sender is an authorized site of
-// this group that this member does not know.
+// noteCaller records the sender of a hello that opens a raft connection, if the sender is an authorized site
+// of this group that this member does not know.
 func (n *Node) noteCaller(ctx context.Context, hello *treev1.RaftHello) {
 	site := hello.GetSite()
 	addr := hello.GetRaftAddress()

@@ -22,14 +22,14 @@ import (
 //
 //   - The leader commits a log entry that requests checksums. Each member takes a snapshot when it applies
 //     that entry, computes the checksums in the background, and reports them to the leader.
-//   - The leader puts the checksums of the majority into the roster, which it sends to all members. A member
+//   - The leader puts the checksums of the majority into the roster, its regular message to all members. A member
 //     with different checksums stops for good, even if it is the leader. The majority is connected, so the
 //     group continues without that member.
 //   - Without a majority, as in a group of two, the leader reports the members that differ, and none stops.
 //
-// Different versions may encode the same state differently, so members are compared only while all members
-// that report run the same version. An agent of the first release applies the entry, which changes nothing,
-// and reports no checksums. A build without a version reports none either.
+// Different versions of fanout may encode the same state differently, so members are compared only while all
+// members that report run the same version. An agent of the first version applies the entry, which changes
+// nothing, and reports no checksums. A build without a version reports none either.
 
 // divergedFile is the name of a file in the directory of the raft log. It contains the reason why the member
 // has stopped. While the file exists, the member doesn't start, because it would take part with a wrong state
@@ -142,12 +142,12 @@ const divergedReason = "its agent has stopped, as its state differs from that of
 // Diverged reports whether a site's agent has stopped because its state differs from that of the other members.
 func Diverged(h *treev1.SiteHealth) bool { return h.GetDiverged() || divergedFromText(h.GetReason()) }
 
-// divergedFromText recognizes a diverged member by the reason in its health. A leader of a release up to 0.3.0
-// does not set the field SiteHealth.Diverged.
+// divergedFromText recognizes a diverged member by the reason in its health. A leader of version 0.3.0 or
+// earlier does not set the field SiteHealth.Diverged.
 func divergedFromText(reason string) bool { return reason == divergedReason }
 
-// checkDiverged returns ErrDiverged with the reason if the data directory has a divergedFile, and nil
-// otherwise.
+// checkDiverged returns ErrDiverged with the reason if it can read a divergedFile in the data directory, and
+// nil otherwise.
 func checkDiverged(dataDir string) error {
 	reason, err := os.ReadFile(filepath.Join(dataDir, "raft", divergedFile))
 	if err != nil {
@@ -202,6 +202,8 @@ func (l *leadership) majorityChecksums() (majority *treev1.Checksums, split stri
 			continue
 		}
 		voters++
+		// The incarnation is the ID of a member's data directory. A report from another incarnation is not
+		// about this raft server.
 		site, incarnation := splitID(server.ID)
 
 		sums := own

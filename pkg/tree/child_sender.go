@@ -47,8 +47,18 @@ const (
 	slowSend  = 4 * time.Second
 )
 
-// childSender sends a child group the welcome, the records that the child does not have yet, and heartbeats.
-// It reads snapshots of the catalog and waits only for its own stream, so a slow child delays no other child.
+// childSender sends a child group the welcome (the answer to its hello), the records that the child does not
+// have yet, and heartbeats. It reads snapshots of the catalog and waits only for its own stream, so a slow
+// child delays no other child.
+//
+// The child's position is the epoch and the revision that its catalog has reached. Its relation to this
+// group's catalog decides what is sent:
+//
+//   - RelationFollows: the changes after that position.
+//   - RelationResync: the changes are not enough, for example because the child subscribes to more. It gets a resync,
+//     a series of messages that also has the older records.
+//   - RelationAhead: no records until this group has caught up.
+//   - RelationForeign: no records, because the child's epoch is foreign: it is not in this catalog's history.
 type childSender struct {
 	leader *leadership
 	stream attachServerStream
@@ -63,7 +73,8 @@ type childSender struct {
 	granted *catalogv1.Scope
 	// checkedAccess is the access table against which granted was last checked.
 	checkedAccess *catalogv1.Access
-	// partial is the partial catalog that the child has requested. It is nil if the child needs all records.
+	// partial describes the partial catalog that the child has requested: only the records of the tags that it
+	// keeps. It is nil if the child needs all records.
 	partial *catalogv1.Partial
 	// offer is the part of the child's demand that this group can serve.
 	offer offer
@@ -91,8 +102,8 @@ type childSender struct {
 
 	// sizeDivisor divides the limits in bytes for the next message. See initialSizeDivisor.
 	sizeDivisor int
-	// canRest is set if the child understands Heartbeat.next. Then rest sends fewer and shorter heartbeats
-	// while nothing happens.
+	// canRest is set if the child allows the stream to rest. The field rest then makes the heartbeats fewer
+	// and shorter while nothing happens.
 	canRest bool
 	rest    restingSender
 
@@ -181,6 +192,7 @@ func (s *childSender) run(ctx context.Context) error {
 			}
 
 			s.rest.tick()
+			// Rivals are earlier streams of the same group that are still open.
 			if s.leader.hasRivals(s.group) {
 				// Frequent heartbeats show whether the group's streams come from clones.
 				s.rest.wake()
@@ -218,6 +230,7 @@ func (s *childSender) accessChanged() bool {
 func (s *childSender) sendWelcome() error {
 	node := s.leader.node
 	snap := node.Catalog().Served()
+	// The view is the part of the catalog that this child gets.
 	view := s.offer.view(snap).For(s.group).Partial(s.partial)
 	s.epoch = snap.Position().GetEpoch()
 	if err := checkNotReplaced(snap); err != nil {
@@ -244,7 +257,8 @@ func (s *childSender) sendWelcome() error {
 		Recovering:   s.isRecovering,
 	}
 
-	// A restored headquarters sends its signed succession, with which a child of another epoch can verify it.
+	// A restored headquarters sends its signed succession, the statement that it replaces the former one. With
+	// that, a child of another epoch can verify it.
 	if successionOf(snap) > 0 && s.feed.At.GetEpoch() != s.epoch {
 		node.trust.renew(snap)
 		welcome.Trust = cmp.Or(node.trust.current(), &treev1.Trust{})
@@ -260,8 +274,8 @@ func checkNotReplaced(snap *catalog.Snapshot) error {
 	return nil
 }
 
-// relation returns how the child must be served, given its position. A child that has accepted this group's
-// epoch gets the whole catalog in a resync, whatever it has.
+// relation returns how the child must be served, given its position. A child of a foreign epoch whose operator
+// has accepted this group's epoch gets a resync.
 func (s *childSender) relation(view catalog.View) catalog.Relation {
 	if s.isRecovering {
 		// The child must get no records yet. Older children also understand a foreign epoch in that way.
@@ -271,7 +285,8 @@ func (s *childSender) relation(view catalog.View) catalog.Relation {
 	relation := view.Relation(s.feed.At)
 	isNewChild := relation == catalog.RelationFollows && s.feed.At.GetEpoch() == ""
 	if isNewChild && s.isAffectedByFreeze() {
-		// Only a resync sends all frozen tags, and has an end at which the child's catalog is complete.
+		// Frozen tags are what the tags were when a freeze began. Only a resync sends all of them, and has an
+		// end at which the child's catalog is complete.
 		return catalog.RelationResync
 	}
 
@@ -284,9 +299,9 @@ func (s *childSender) relation(view catalog.View) catalog.Relation {
 // sendNext sends the next message of records, if there is one. more reports whether the caller should call it
 // again.
 //
-// Changes outside the child's scope only move the child's position. Each new position costs a commit in the
-// child's group, so a position without records is sent only if sendPosition is set. run sets it once for each
-// tick.
+// Changes in repositories that the child does not get only move the child's position. Each new position costs
+// a commit in the child's group, so a position without records is sent only if sendPosition is set. run sets
+// it at the start, and once for each tick.
 func (s *childSender) sendNext(sendPosition bool) (more bool, err error) {
 	// Check the grants first, so that nothing is sent that a new access table does not grant.
 	if table := s.leader.node.Catalog().Access(); table != s.checkedAccess {
@@ -501,8 +516,9 @@ func (s *childSender) sendResyncPart(view catalog.View) error {
 		Partial:    view.IsPartial(),
 	}
 
-	// A child that takes the catalog of a restored headquarters gets all records as new ones, but it already
-	// has their manifests.
+	// Manifests go with the newest changes, and with a resync that leaves out what the child has (Difference)
+	// or does not keep (Partial). But a child that takes the catalog of a restored headquarters gets all
+	// records as new ones, and already has their manifests.
 	replacesCatalog := s.acceptedEpoch != "" && s.acceptedEpoch == s.epoch
 	needsManifests := part.Newest || part.Difference || msg.Partial
 	if needsManifests && !replacesCatalog {
@@ -534,8 +550,8 @@ func (n *Node) messageBudget(sizeDivisor int) func(*catalogv1.Record) bool {
 	}
 }
 
-// changedUnpublished returns the unpublished pushes at headquarters that are in the child's scope, for the
-// next heartbeat. It returns nil if they have not changed since they were sent last.
+// changedUnpublished returns the unpublished pushes at headquarters in the repositories that are granted to
+// the child, for the next heartbeat. It returns nil if they have not changed since they were sent last.
 func (s *childSender) changedUnpublished() *treev1.Unpublished {
 	current := health.InScope(s.leader.roster.Load().GetUnpublished(), s.granted)
 	if s.sentUnpublished != nil && proto.Equal(current, s.sentUnpublished) {

@@ -23,8 +23,9 @@ import (
 const (
 	// maxRivals is the number of replaced streams of one child group that stay open.
 	maxRivals = 3
-	// roundsToProveTwoLeaders is the number of heartbeats that two different sites must both confirm as the leader
-	// of one group, before they count as clones. A leader that was only deposed notices that sooner.
+	// roundsToProveTwoLeaders is the number of heartbeats that two different sites must both confirm as the
+	// leader of one group, before they count as clones. A leader that was only replaced in an election notices
+	// that sooner.
 	roundsToProveTwoLeaders = 5
 )
 
@@ -68,8 +69,8 @@ type cloneEvidence struct {
 	// until is the time until which the clone is reported.
 	until time.Time
 
-	// callerRun is the run ID of an agent that called as a member, while another agent answered at that
-	// member's address. firstCall is when that happened first.
+	// callerRun is the run ID (a random ID of the process) of an agent that called as a member, while another
+	// agent answered at that member's address. firstCall is when that happened first.
 	callerRun string
 	firstCall time.Time
 }
@@ -183,7 +184,7 @@ func (n *Node) findOriginal(ctx context.Context, caller *treev1.RaftHello) (addr
 //
 // An agent has one stream at a time. So if both streams confirm a heartbeat that was sent after both had
 // begun, there are two agents. Messages that were only delayed can't have that effect. Each such test is
-// called a round.
+// called a round. The leader numbers its heartbeats across all streams, so their numbers can be compared.
 type rival struct {
 	*child
 	// roundStart is the number of the leader's last heartbeat before the current round. The round ends when
@@ -220,7 +221,8 @@ func (l *leadership) hasRivals(group string) bool {
 }
 
 // replaceChild makes the old stream of a group and its rivals the rivals of the newest stream. It ends the
-// streams that can't be rivals. The caller must hold l.mu.
+// streams that can't be rivals: those of a site that is not a known member of the group, those that can't be
+// compared by heartbeats, and those beyond maxRivals. The caller must hold l.mu.
 func (l *leadership) replaceChild(old, newest *child) {
 	earlier := []*child{old}
 	for _, r := range old.rivals {

@@ -53,8 +53,8 @@ type Config struct {
 	// Incarnation is the random ID stored in the data directory. A new data directory has a new one.
 	Incarnation string
 	// Version is the version of the agent, which appears in its health. Members with the same version compare
-	// their states. They don't if it ends in [Unversioned], like the version of an unreleased build without
-	// Git.
+	// the checksums of their states. They don't if the version ends in [Unversioned], as it does for an
+	// unreleased build without Git.
 	Version string
 
 	// DataDir contains the directory "raft", with the raft log and its snapshots.
@@ -92,8 +92,9 @@ type Config struct {
 	// Settings are the settings of the group in this member's configuration. The leader's settings apply to
 	// the whole group. If Settings is nil, the group keeps its current settings.
 	Settings *catalogv1.GroupSettings
-	// HoldsSubscription reports whether the group keeps the active values of subscribe.keep and
-	// subscribe.tags, instead of taking the values in Settings. A nil function counts as false.
+	// HoldsSubscription reports whether a change of subscribe.keep and subscribe.tags is held back. The group
+	// then keeps the values in its catalog, instead of taking those in Settings. A nil function counts as
+	// false.
 	HoldsSubscription func(*catalog.Snapshot) bool
 	// AwaitsRestore reports whether a headquarters without a catalog must wait for a restore, instead of
 	// starting an empty catalog. A nil function counts as false.
@@ -107,9 +108,9 @@ type Config struct {
 	// Dial returns a connection to a fabric address. The node calls it for each use, so the implementation
 	// must cache and close the connections.
 	Dial func(ctx context.Context, addr string) (grpc.ClientConnInterface, error)
-	// DialTunnel returns the connection for a tunnel, through which the parent calls this member. Content
-	// passes through tunnels, so it should not be the connection that Dial returns, whose messages must not
-	// wait behind content. The default is Dial.
+	// DialTunnel returns the connection for a tunnel: a stream that this member opens, and through which the
+	// parent calls it. Content passes through tunnels, so it should not be the connection that Dial returns,
+	// whose messages must not wait behind content. The default is Dial.
 	DialTunnel func(ctx context.Context, addr string) (grpc.ClientConnInterface, error)
 	// AuthorizePeer returns an error if the peer in ctx may not act for the given group and site. ctx has the
 	// peer as defined by gRPC's package peer. If AuthorizePeer is nil, every peer is accepted.
@@ -185,19 +186,20 @@ type Timeouts struct {
 	// The default is 15s.
 	Probe time.Duration
 
-	// Settle is how long changes of the health and of the roster are collected before they are sent. The
-	// default is 200ms.
+	// Settle is how long changes of the health and of the roster (the leader's list of the connected members)
+	// are collected before they are sent. The default is 200ms.
 	Settle time.Duration
-	// Demand is how long a group's changed demand must be stable before it is sent to the parent, which costs
-	// a resync. The default is 1s. The demand is what the group and the groups below it subscribe to.
+	// Demand is how long a group's changed demand must be stable before it is sent to the parent, which then
+	// has to send older records too. The default is 1s. The demand is what the group and the groups below it
+	// subscribe to.
 	Demand time.Duration
 
 	// Grace is how long a new leader waits for the reports of sites and groups, before it marks the silent
 	// ones as unreachable. The default is 20s. That is longer than a child needs to notice that the former
 	// leader hangs (17s) and to attach again.
 	Grace time.Duration
-	// Gone is how long a group below must be away before its demand may be dropped, to make room for the
-	// demand of another group. The default is 24h.
+	// Gone is how long a group below must be away before its subscriptions may be dropped, to make room for
+	// those of another group. The number of their patterns is limited. The default is 24h.
 	Gone time.Duration
 	// Newcomer is how long the known sites of a child group must be away before an unknown site may represent
 	// that group. The default is 10m.
@@ -254,7 +256,8 @@ func (t Timeouts) withDefaults() Timeouts {
 	return t
 }
 
-// silence returns how long a member's stream to its leader may be silent.
+// silence returns how long a member's stream to its own leader may be silent. The field Silence is for streams
+// between groups.
 func (t Timeouts) silence() time.Duration { return 5 * t.Stream }
 
 // isHeadquarters reports whether this member belongs to the top group, whose path has no slash.

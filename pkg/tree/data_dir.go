@@ -21,7 +21,8 @@ import (
 var ErrInUse = errors.New("an agent uses this directory")
 
 // MembersIn reads the raft log in a data directory, and returns the site of each member, keyed by its
-// incarnation. The result is empty if there is no log. MembersIn does not change the directory.
+// incarnation (the random ID of that member's data directory). The result is empty if there is no log, and the
+// error is ErrInUse if an agent has the log open. MembersIn does not change the directory.
 func MembersIn(dataDir string) (sites map[string]string, err error) {
 	dir := filepath.Join(dataDir, "raft")
 	var conf raft.Configuration

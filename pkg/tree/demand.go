@@ -20,9 +20,12 @@ import (
 )
 
 // The demand of a group is what it requests from its parent: all repositories that the group itself and the
-// groups below it subscribe to. A parent accepts only a limited number of patterns, and a demand within that
-// limit is said to fit. If a child's patterns would make this group's demand exceed the limit, this group
-// refuses the child, so that its own parent never refuses the whole group.
+// groups below it subscribe to. For example, if hq/gd subscribes to app/** and hq/gd/sz to db/**, the demand
+// of hq/gd has both patterns. Such a set of patterns is a catalogv1.Scope.
+//
+// A parent accepts only a limited number of patterns, and a demand within that limit is said to fit. If a
+// child's patterns would make this group's demand exceed the limit, this group refuses the child, so that its
+// own parent never refuses the whole group.
 
 // demand returns the subscriptions of this group and the groups below it, including groups that are away.
 func (n *Node) demand() *catalogv1.Scope {
@@ -119,6 +122,8 @@ func (l *leadership) admitChild(ctx context.Context, hello *treev1.Hello) error 
 
 	snap := l.node.Catalog()
 	stored, _ := snap.Group(hello.GetGroup())
+	// The hello gives the labels and the demand, which Cut limits to the repositories that headquarters
+	// grants. The other fields keep their stored values.
 	group := &catalogv1.Group{
 		Path:     hello.GetGroup(),
 		Labels:   hello.GetLabels(),
@@ -129,8 +134,8 @@ func (l *leadership) admitChild(ctx context.Context, hello *treev1.Hello) error 
 		Own:      stored.GetOwn(),
 	}
 
-	// A new group may not have its subscription from headquarters yet. So its hello does not count, and the
-	// demand is taken from its health report later.
+	// A new group, which has no catalog and thus no epoch, may not have its subscription from headquarters
+	// yet. So its hello does not count, and the demand is taken from its health report later.
 	configured := groupconfig.Resolve(nil, snap.GroupConfigs(), group.Path)
 	isNewGroup := hello.GetPosition().GetEpoch() == ""
 	subscribedByHeadquarters := configured.GetRepositories() != nil || configured.GetExclude() != nil
@@ -230,6 +235,8 @@ func (l *leadership) groupChanges(snap *catalog.Snapshot, limit int) (changes []
 	// An earlier version of fanout may have accepted more patterns than fit. A group that attaches again is
 	// checked by admitChild. Groups that are away don't attach, so their demands are dropped first.
 	if !node.demandFits(snap) {
+		// No group is exempt, and any length of absence is enough. If dropping does not help, there are no
+		// changes.
 		changes, _ = l.dropDemands(snap, node.demands(snap), "", 0)
 	}
 	return changes
@@ -317,8 +324,9 @@ func (l *leadership) awaySince(group string) (since time.Time, away bool) {
 	return l.node.cfg.Env.Now().Add(-time.Since(l.began)), true
 }
 
-// setGroupWithoutDemand returns the change that stores a group with an empty demand. The group's sites may
-// still have tags of the dropped demand, so that is added to its leftovers.
+// setGroupWithoutDemand returns the change that stores a group with an empty demand. The dropped demand is
+// added to the group's leftovers: the repositories in which its sites may still have tags that are no longer
+// updated.
 func setGroupWithoutDemand(g *catalogv1.Group) *catalogv1.Change {
 	g = proto.CloneOf(g)
 	if len(g.Sites) > 0 {

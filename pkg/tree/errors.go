@@ -48,7 +48,7 @@ var (
 )
 
 // refusalErrors has the errors with which the catalog refuses a change, by the name under which they are sent
-// in a ChangeResult.
+// in a ChangeResult. Any other error is sent as "refused".
 var refusalErrors = map[string]error{
 	"stale":            catalog.ErrStale,
 	"conflict":         catalog.ErrConflict,
@@ -104,7 +104,7 @@ func fromResult(r *treev1.ChangeResult) catalog.Result {
 }
 
 // toStatus encodes an error as a gRPC status. The code FAILED_PRECONDITION is the only one that means that
-// nothing was done because this member is not the leader.
+// nothing was done because this member is not the leader, has no leader, or is not running.
 func toStatus(err error) error {
 	if err == nil {
 		return nil

@@ -5,9 +5,10 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// commonLevel returns the lowest feature level that any server of the group supports: see package feature. A
-// connected member counts with the level that it reports, and a member that is down with the last level that
-// it has reported. A member that has never reported counts as the oldest level.
+// commonLevel returns the highest feature level that all raft servers of the group support: see package
+// feature. A connected member counts with the level that it reports, and a member that is down with the last
+// level that it has reported. A member that has never reported counts as the oldest level. If the servers
+// can't be listed, the result is the group's current level.
 //
 // Before the caller acts on the result, it must hold membersLock, or call commonLevel again while holding it.
 // Otherwise an older server could join in between.

@@ -67,8 +67,8 @@ func (n *Node) FindRecords(ctx context.Context, repository, reference string) ([
 	})
 }
 
-// FindRecords implements the tree service. It answers Node.FindRecords of a site below, with signed records
-// that are within the demand of the caller's group.
+// FindRecords implements the tree service. It answers Node.FindRecords of a site below with signed records. It
+// returns none unless the caller's group, or a group below it, subscribes to the repository.
 func (s *service) FindRecords(
 	ctx context.Context, req *treev1.FindRecordsRequest,
 ) (*treev1.FindRecordsResponse, error) {
@@ -78,7 +78,8 @@ func (s *service) FindRecords(
 		return nil, toStatus(message.Errorf("a search for records"))
 	}
 
-	// A reference of the form TAG@DIGEST asks for the referrers of a former image: see former_referrers.go.
+	// A reference of the form TAG@DIGEST asks for the referrers of a former image, one that the tag pointed to
+	// earlier.
 	if tag, digest, isFormer := strings.Cut(req.GetReference(), "@"); isFormer {
 		image := formerImage{ref: catalog.Ref{Repository: req.GetRepository(), Tag: tag}, digest: digest}
 		answer, err := n.answerFormer(ctx, req, image)
@@ -92,6 +93,8 @@ func (s *service) FindRecords(
 	if err != nil {
 		return nil, toStatus(err)
 	}
+	// Only a catalog with all records can answer. It must not be partial, or still be receiving older records
+	// in a resync.
 	isComplete := snap.Partial() == nil && snap.Resyncing() == ""
 	if !isComplete || snap.Position().GetRevision() < req.GetRevision() {
 		return nil, toStatus(refused("%s does not have revision %d yet", n.cfg.Site, req.GetRevision()))
@@ -100,6 +103,7 @@ func (s *service) FindRecords(
 	var records []*catalogv1.Record
 	if catalog.MatchScope(demand, req.GetRepository()) {
 		for _, rec := range n.searchRecords(snap, req.GetGroup(), req.GetRepository(), req.GetReference()) {
+			// Within removes the names of the groups that are not the caller's group or below it.
 			records = append(records, catalog.Within(rec, req.GetGroup()))
 		}
 	}
@@ -117,7 +121,8 @@ func (n *Node) searchRecords(
 		return found
 	}
 
-	// First look for images that have the digest themselves.
+	// First look for images that have the digest themselves. Project returns a record as it applies to the
+	// group, since a rollout may give groups different images for one tag.
 	var others []*catalogv1.Record
 	for rec := range snap.Repository(repository) {
 		switch projected := catalog.Project(rec, group); {

@@ -18,8 +18,9 @@ import (
 )
 
 // This file has both sides of the Follow stream, which connects a member to the leader of its own group. The
-// member sends its description, its health and its checksums. The leader sends the roster, which lists the
-// connected members and describes the group's link to its parent.
+// member sends its description, its health, and the checksums with which members compare their states. The
+// leader sends the roster, which lists the connected members and describes the group's link to its parent.
+// Exported names and messages call the leader "root".
 
 // maxRosterPeers limits the members, and the parents, in a roster that a member accepts.
 const maxRosterPeers = 64
@@ -65,7 +66,8 @@ func (n *Node) follow(ctx context.Context, r *raft.Raft) {
 }
 
 // followOnce opens one stream to the leader, which is the given site, and serves it until it ends. It returns
-// the reason.
+// the reason. The stream goes to the leader's fabric address (its gRPC server). If that is not known yet,
+// followOnce first asks for it at raftAddr.
 func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr string) error {
 	addr := n.leaderAddr()
 	if addr == "" {
@@ -105,6 +107,7 @@ func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr stri
 			}
 			return err
 		}
+		// The leader's identity is checked once, before anything that it has sent is used.
 		if first {
 			if err := n.cfg.AuthorizePeer(stream.Context(), n.cfg.Group, site); err != nil {
 				return refused("root %s at %s: %v", site, addr, err)
