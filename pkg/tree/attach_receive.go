@@ -91,7 +91,6 @@ func (a *attachClient) receive(
 				return err
 			}
 			routes.setMembers(kind.Parents)
-			// The parent's leader has changed, or its term has ended.
 		case *treev1.AttachResponse_Redirect:
 			return errAttachAgain
 		default:
