@@ -136,11 +136,11 @@ func (s *Supervisor) Run(ctx context.Context) error {
 	}
 
 	reporter := &stopgap.Reporter{
-		Config:   cfg,
-		Env:      s.opts.Env,
-		Identity: s.identity,
-		Problem:  s.conditionToReport,
-		Parents:  s.parentAddresses,
+		Config:    cfg,
+		Env:       s.opts.Env,
+		Identity:  s.identity,
+		Condition: s.conditionToReport,
+		Parents:   s.parentAddresses,
 	}
 	group.Go(func() error {
 		reporter.Run(ctx)
@@ -301,7 +301,7 @@ func (s *Supervisor) startStopgap(cfg *config.Config) (stop func(), err error) {
 		s.logger.Debug("the socket can't be opened", "error", err)
 	}
 
-	server := &stopgap.Server{Config: cfg, Problem: s.condition.Load}
+	server := &stopgap.Server{Config: cfg, Condition: s.condition.Load}
 	return server.Start(web, socket, s.embedded.withReadiness(server)), nil
 }
 

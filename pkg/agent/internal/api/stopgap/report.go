@@ -33,7 +33,7 @@ type Reporter struct {
 	Identity *identity.Source // nil without TLS
 	// Condition returns the condition to report, or nil if there is none. members are the fabric addresses of
 	// the other members of the group, if they are known.
-	Problem func() (_ *treev1.Trouble, members []string)
+	Condition func() (_ *treev1.Trouble, members []string)
 	// Parents returns the fabric addresses of the groups above.
 	Parents func() []string
 }
@@ -44,7 +44,7 @@ func (r *Reporter) Run(ctx context.Context) {
 	var lastReport time.Time
 	var pause time.Duration // the time from lastReport to the next report
 	for wait.Sleep(ctx, pollInterval) {
-		condition, members := r.Problem()
+		condition, members := r.Condition()
 		if condition == nil {
 			pause = 0
 			continue

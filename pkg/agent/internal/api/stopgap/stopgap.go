@@ -59,13 +59,13 @@ const readTimeout = 10 * time.Second
 type Server struct {
 	adminv1.UnimplementedAdminServiceServer
 	Config *config.Config
-	// Problem returns the condition that keeps the agent from starting.
-	Problem func() *treev1.Trouble
+	// Condition returns the condition that keeps the agent from starting.
+	Condition func() *treev1.Trouble
 }
 
 // reason returns the summary, the error and the fix of the condition as one text.
 func (s *Server) reason() string {
-	condition := s.Problem()
+	condition := s.Condition()
 	return fmt.Sprintf("%s (%s); %s", condition.GetSummary(), condition.GetError(), condition.GetMend())
 }
 
@@ -84,7 +84,7 @@ func (s *Server) Start(web, socket net.Listener, handler http.Handler) (stop fun
 
 	refuse := func() error {
 		code := codes.Unavailable
-		switch causes.Exact(s.Problem()) {
+		switch causes.Exact(s.Condition()) {
 		case cause.LogDamaged, cause.NewerData, cause.StateDiffers: // a retry can't fix it
 			code = codes.FailedPrecondition
 		}
@@ -125,13 +125,13 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusServiceUnavailable)
 		_ = json.NewEncoder(w).Encode(map[string]string{"disk": s.reason()})
 	default:
-		http.Error(w, "the agent can't start: "+s.Problem().GetSummary(), http.StatusServiceUnavailable)
+		http.Error(w, "the agent can't start: "+s.Condition().GetSummary(), http.StatusServiceUnavailable)
 	}
 }
 
 // Doctor implements adminv1.AdminServiceServer. It sends one failed check that describes the condition.
 func (s *Server) Doctor(_ *adminv1.DoctorRequest, stream grpc.ServerStreamingServer[adminv1.DoctorResponse]) error {
-	condition := s.Problem()
+	condition := s.Condition()
 	detail := fmt.Sprintf("the agent can't start: %s (%s)", condition.GetSummary(), condition.GetError())
 	check := diagnose.Fail("disk", detail, condition.GetMend())
 	return stream.Send(&adminv1.DoctorResponse{
