@@ -23,9 +23,9 @@ import (
 // Essentials returns the essentials of this member. An essential is something that a member needs on its own
 // machine in order to take over from another member that has it, such as a signing key or a recent backup.
 //
-// Each entry contains this member's version of the essential, which is 0 if the member lacks it. It also
-// contains the warning that Compare adds if another member has a higher version. In these texts, "{site}"
-// stands for that other member.
+// Each entry contains this member's version of the essential: a number that is 0 if the member lacks it, and
+// higher for a newer one. Problem and Mend are the text and the fix of the warning that Compare adds if
+// another member has a higher version. In these texts, "{site}" stands for that other member.
 func (d *Doctor) Essentials() (out []*adminv1.Essential) {
 	cfg := d.Config
 	if cfg.Headquarters() && !cfg.Raft.Standby {

@@ -54,6 +54,8 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 		findings, err = tagrules.Examine(ctx, client, &cfg, projects, d.repositoryUsage(&numSkipped))
 	}
 
+	// A latent rule does no harm until somebody pins or purges an image, so it is only mentioned in a passed
+	// check.
 	var out []Check
 	var latent []string
 	for _, f := range findings {
@@ -150,7 +152,8 @@ func isSignature(tag string) bool {
 
 // repositoriesWithHolds returns the users' repositories that contain the tags of holds.
 func (d *Doctor) repositoriesWithHolds() map[string]bool {
-	// The error is ignored, since other checks report a failing store.
+	// Holds(false) leaves out the holds in fanout's private repository. Its keys are "repository@digest". The
+	// error is ignored, since other checks report a failing store.
 	holds, _ := d.Registry.Holds(false)
 	repositories := map[string]bool{}
 	for hold := range holds {
@@ -166,8 +169,8 @@ func (d *Doctor) repositoriesWithHolds() map[string]bool {
 func describeRepository(
 	records []*catalogv1.Record, isKept func(*catalogv1.Record) bool, group string,
 ) (repo tagrules.Repository) {
-	// Collect the digests that have a tag. Tags that the group does not keep count, too: their images are older
-	// than the kept ones.
+	// Collect the digests that a tag points to in this group (ShownBy). Tags that the group does not keep
+	// count, too: their images are older than the kept ones.
 	tagged := map[string]bool{}
 	for _, rec := range records {
 		if !catalog.Tombstone(rec) {
@@ -210,6 +213,9 @@ func describeRepository(
 			repo.Images = append(repo.Images, nil)
 		}
 		repo.Images[imageIndex[digest]] = append(repo.Images[imageIndex[digest]], rec.GetTag())
+
+		// A tag moves if it has pointed to other images before, or has more than one image now, as during a
+		// rollout.
 		if len(rec.GetHistory()) > 0 || len(catalog.Content(rec)) > 1 {
 			repo.Moving = append(repo.Moving, rec.GetTag())
 		}
@@ -219,7 +225,8 @@ func describeRepository(
 	repo.Attached = attachedPerImage(attachedTags, len(repo.Images))
 	repo.Untagged = slices.ContainsFunc(earlierDigests, func(digest string) bool { return !tagged[digest] })
 
-	// Count the older images that were pinned after the newest image was published.
+	// Count the older images that were pinned after the newest image was published. Because of the pin's tag,
+	// Harbor treats them as newer than that image. The newest image has the index 0.
 	for _, pin := range pins {
 		isOlderImage := imageIndex[catalog.PinnedDigest(pin.GetTag())] > 0
 		if isOlderImage && pin.GetPublishedAt().AsTime().After(newestPublishedAt) {

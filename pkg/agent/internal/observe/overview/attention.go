@@ -21,8 +21,8 @@ func (o *Overview) ProblemsIn(tree *adminv1.TreeResponse) []problem.Problem {
 }
 
 // Facts returns the input for problem.List. It contains the tree and, at a headquarters that has a leader,
-// also the rollouts, the conflicts and the held deletions. These are deletions in a registry of headquarters
-// that are held back, and so are not published.
+// also the rollouts, the conflicts and the held deletions. A deletion is held for an operator's decision if
+// too many tags were deleted.
 func (o *Overview) Facts(tree *adminv1.TreeResponse) problem.Facts {
 	facts := problem.Facts{Tree: tree}
 	snap := o.Node.Catalog()

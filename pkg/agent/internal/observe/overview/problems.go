@@ -20,6 +20,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
+// The functions in this file explain why a site does not answer, or can't provide an image. Most return a
+// Trouble: a cause with its summary and its fix. For a site that does not answer, UnreachableProblem gives the
+// most specific result.
+
 // ReportExpected reports whether a site or a group is silent only because it has not reported yet to a newly
 // elected leader. state and lastContact are taken from its health.
 func ReportExpected(state string, lastContact *timestamppb.Timestamp) bool {
