@@ -143,7 +143,7 @@ func (s *CatalogHandlers) RestoreCatalog(
 		return r.GetData(), err
 	}}
 
-	// Scan returns everything in the saved catalog except its records, which are only counted here.
+	// To save memory, the catalog that Scan returns lacks most records. They are only counted here.
 	records := 0
 	saved, err := catalog.Scan(io.TeeReader(upload, file), func(*catalogv1.Record) error {
 		records++

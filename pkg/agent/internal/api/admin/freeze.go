@@ -73,7 +73,8 @@ func (s *GroupHandlers) SetFreeze(
 			s.Events.Normal("Thawed", "", group+", by "+actor)
 		}
 
-		// A follower's catalog may still contain the freeze that has just ended.
+		// Above lists the freezes of groups above, which still apply. If this member is not the leader, its
+		// catalog may still contain the group's own freeze that has just ended.
 		isOwn := func(f *catalogv1.Freeze) bool { return f.GetGroup() == group }
 		above := slices.DeleteFunc(s.Node.Catalog().Freezes(s.Env.Now()), isOwn)
 		return &adminv1.SetFreezeResponse{Thawed: unchangedReason == "" && !hadExpired, Above: above}, nil
@@ -82,8 +83,8 @@ func (s *GroupHandlers) SetFreeze(
 	s.Logger.Info("the group was frozen", "actor", actor, "until", req.GetUntil().AsTime(), "reason",
 		req.GetReason())
 
-	// Prefer the freeze in the catalog, which has the start time that the catalog has set. A follower may not have
-	// received it yet.
+	// Prefer the freeze in the catalog, which has the start time that the catalog has set. A member that is
+	// not the leader may not have received it yet.
 	stored := s.Node.Catalog().Freeze()
 	if stored.GetUntil().AsTime().Equal(set.Freeze.GetUntil().AsTime()) {
 		set.Freeze = stored
@@ -112,7 +113,8 @@ func (s *GroupHandlers) setFreezeBelow(
 				// The thawed group records such an event, too.
 				s.Events.Normal("Thawed", "", req.GetGroup()+", by "+actor)
 			case resp.GetFreeze() != nil:
-				// Replace the group's list, since the group does not know policies that are newer than its records.
+				// Shorter counts the refs whose policy ends the freeze early. Replace the group's list, since
+				// the group does not know policies that are newer than its records.
 				resp.Shorter = s.shorterFreezes(resp.GetFreeze())
 			}
 		})

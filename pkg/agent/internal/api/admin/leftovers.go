@@ -54,7 +54,8 @@ func (s *CatalogHandlers) checkReportsLeftovers(group string) error {
 	}
 
 	for _, h := range s.Node.Health().Sites {
-		// An agent that supports leftovers always includes them in its report, even if there are none.
+		// Below headquarters, a site that delivers images omits the leftovers from its report only if its
+		// agent is too old.
 		delivers := h.GetGroup() == group && h.GetRegistryType() != "none" && h.GetRevision() > 0
 		if delivers && h.GetLeftovers() == nil {
 			return status.Errorf(codes.FailedPrecondition, "the agent of %s is too old to remove leftover tags; upgrade it",
