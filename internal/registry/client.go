@@ -135,8 +135,8 @@ type Config struct {
 // Client sends requests to one registry. It is safe for concurrent use.
 type Client struct {
 	log *slog.Logger
-	// base is the scheme and the host of the registry.
-	base          *url.URL
+	// baseURL is the scheme and the host of the registry.
+	baseURL       *url.URL
 	isHarbor      bool
 	chunkBytes    int64
 	commitTimeout time.Duration
@@ -209,7 +209,7 @@ func New(cfg Config) (*Client, error) {
 
 	c := &Client{
 		log:              cfg.Logger,
-		base:             base,
+		baseURL:          base,
 		transport:        inner,
 		isHarbor:         cfg.Type == TypeHarbor,
 		chunkBytes:       orDefault(cfg.ChunkBytes, DefaultChunkBytes),

@@ -91,11 +91,11 @@ type credentials struct {
 	// nextLoad is the earliest time at which refused credentials are loaded again, to find a change.
 	nextLoad time.Time
 
-	// nextProbe and retriedEarly apply to a refusal during an outage of Harbor (see checkOutage). nextProbe is the
+	// nextOutageProbe and retriedEarly apply to a refusal during an outage of Harbor (see checkOutage). nextOutageProbe is the
 	// earliest time to check whether the outage is over. retriedEarly is true once the end of an outage has
 	// shortened the wait for the next login.
-	nextProbe    time.Time
-	retriedEarly bool
+	nextOutageProbe time.Time
+	retriedEarly    bool
 }
 
 // newCredentials returns the credentials of cfg. If cfg has no user name, they come from Docker's
@@ -309,7 +309,7 @@ func (c *credentials) recordRefused(state loginState, e *Error, kind error) *Err
 	}
 
 	c.nextLogin = time.Now().Add(c.nextWait())
-	c.nextProbe = time.Now().Add(probeInterval)
+	c.nextOutageProbe = time.Now().Add(probeInterval)
 	if kind == ErrUnauthorized {
 		refusal.NextLogin = c.nextLogin
 	}

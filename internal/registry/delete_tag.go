@@ -42,7 +42,7 @@ func (c *Client) DeleteTag(ctx context.Context, repo, tag string) error {
 		return fmt.Errorf("delete tag %s@%s: a digest is not a tag: %w", repo, tag, ErrInvalid)
 	}
 
-	req := c.deletion(OpDeleteTag, repo, tag)
+	req := c.deleteCall(OpDeleteTag, repo, tag)
 	if c.isHarbor {
 		path, err := c.harborArtifactPath(repo, tag)
 		if err != nil {
@@ -91,8 +91,8 @@ func (c *Client) DeleteManifest(ctx context.Context, repo, digest string) error 
 	return c.deleteManifest(ctx, repo, digest)
 }
 
-// deletion returns the call that deletes a manifest by tag or by digest.
-func (c *Client) deletion(op Operation, repo, reference string) call {
+// deleteCall returns the call that deletes a manifest by tag or by digest.
+func (c *Client) deleteCall(op Operation, repo, reference string) call {
 	return call{
 		op:         op,
 		repo:       repo,
@@ -133,7 +133,7 @@ func (c *Client) deleteByPlaceholder(ctx context.Context, repo, tag string) erro
 			}
 			return err
 		}
-		if _, err := c.put(ctx, repo, tag, tagPlaceholder); err != nil {
+		if _, err := c.sendManifest(ctx, repo, tag, tagPlaceholder); err != nil {
 			return err
 		}
 	}
@@ -161,7 +161,7 @@ func (c *Client) probeDeletion(ctx context.Context, repo string) error {
 	}
 
 	probe := placeholder(repo, "")
-	_, err := c.put(ctx, repo, probe.Digest, probe)
+	_, err := c.sendManifest(ctx, repo, probe.Digest, probe)
 	if err == nil {
 		err = c.deleteManifest(ctx, repo, probe.Digest)
 	}
@@ -189,7 +189,7 @@ func (c *Client) probeDeletion(ctx context.Context, repo string) error {
 }
 
 func (c *Client) deleteManifest(ctx context.Context, repo, digest string) error {
-	resp, err := c.do(ctx, c.deletion(OpDeleteManifest, repo, digest))
+	resp, err := c.do(ctx, c.deleteCall(OpDeleteManifest, repo, digest))
 	if err != nil {
 		return err
 	}

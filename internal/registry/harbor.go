@@ -191,8 +191,8 @@ func (c *Client) createProject(ctx context.Context, repo, project string) error 
 	return nil
 }
 
-// errNoProject marks a request that was refused because its Harbor project doesn't exist.
-var errNoProject = fmt.Errorf("%w: %w", ErrNoProject, ErrNotFound)
+// errProjectNotFound marks a request that was refused because its Harbor project doesn't exist.
+var errProjectNotFound = fmt.Errorf("%w: %w", ErrNoProject, ErrNotFound)
 
 // isUnknownHarborPath reports whether Harbor has refused a request because it does not serve that path, as
 // with the referrers API before version 2.8. Harbor answers such a request with 401 before it looks at the
@@ -203,7 +203,7 @@ func (e *Error) isUnknownHarborPath() bool {
 
 // checkMissingProject finds out whether a request failed with e because its project doesn't exist. Harbor
 // reports a missing project with a 401 that has no challenge. If the project is missing, checkMissingProject
-// marks e with errNoProject. If the project exists, it was created in the meantime, and the result is true
+// marks e with errProjectNotFound. If the project exists, it was created in the meantime, and the result is true
 // because the request may succeed when it is repeated.
 func (c *Client) checkMissingProject(ctx context.Context, req call, e *Error) (retry bool) {
 	if !c.isHarbor || req.basicAuth || req.repo == "" {
@@ -233,7 +233,7 @@ func (c *Client) checkMissingProject(ctx context.Context, req call, e *Error) (r
 	c.mu.Unlock()
 
 	e.kind = ErrNotFound
-	e.cause = errNoProject
+	e.cause = errProjectNotFound
 	if e.Message == "" {
 		e.Message = "project " + project + " is not there"
 	}
@@ -244,7 +244,7 @@ func (c *Client) checkMissingProject(ctx context.Context, req call, e *Error) (r
 // project and calls f once more.
 func (c *Client) withProject(ctx context.Context, repo string, f func() error) error {
 	err := f()
-	if !errors.Is(err, errNoProject) {
+	if !errors.Is(err, errProjectNotFound) {
 		return err
 	}
 

@@ -24,8 +24,8 @@ func (t harborTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 
 	// Only the configured host may get the credentials, whatever host the request names.
 	req = req.Clone(req.Context())
-	req.URL.Scheme = t.client.base.Scheme
-	req.URL.Host = t.client.base.Host
+	req.URL.Scheme = t.client.baseURL.Scheme
+	req.URL.Host = t.client.baseURL.Host
 	req.Host = ""
 	return rt.RoundTrip(req)
 }

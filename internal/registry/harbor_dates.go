@@ -26,7 +26,7 @@ func (d *Dates) Now(ctx context.Context) (time.Time, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 
-	target := *d.client.base
+	target := *d.client.baseURL
 	target.Path = harborAPI + "/ping"
 	req := call{method: http.MethodGet}.request(ctx, &target)
 	resp, err := d.client.auth.outbound.RoundTrip(req)

@@ -81,7 +81,7 @@ func (o *outbound) RoundTrip(original *http.Request) (*http.Response, error) {
 		headerTimeout += trace.extraTimeout
 	}
 	ctx, cancel := context.WithCancelCause(original.Context())
-	dog := &watchdog{cancel: cancel, stallTimeout: o.stallTimeout, headerTimeout: headerTimeout}
+	progressWatchdog := &watchdog{cancel: cancel, stallTimeout: o.stallTimeout, headerTimeout: headerTimeout}
 
 	req := original.Clone(ctx)
 	req.Header.Set("User-Agent", o.userAgent)
@@ -97,22 +97,22 @@ func (o *outbound) RoundTrip(original *http.Request) (*http.Response, error) {
 			cancel(nil)
 			return nil, err
 		}
-		req.Body = &requestBody{ReadCloser: body, watchdog: dog}
+		req.Body = &requestBody{ReadCloser: body, watchdog: progressWatchdog}
 	}
 
-	dog.timer = time.AfterFunc(headerTimeout, dog.fire)
+	progressWatchdog.timer = time.AfterFunc(headerTimeout, progressWatchdog.fire)
 	resp, err := o.inner.RoundTrip(req)
-	dog.stopSendTimer()
+	progressWatchdog.stopSendTimer()
 	if err != nil {
 		cancel(nil)
-		return nil, dog.explainError(err)
+		return nil, progressWatchdog.explainError(err)
 	}
 
 	if trace != nil && resp.StatusCode >= http.StatusBadRequest {
 		trace.retryAfter = retryAfter(resp.Header)
 	}
 	resp.Request = req
-	resp.Body = &responseBody{ReadCloser: resp.Body, watchdog: dog}
+	resp.Body = &responseBody{ReadCloser: resp.Body, watchdog: progressWatchdog}
 	return resp, nil
 }
 

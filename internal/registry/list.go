@@ -25,7 +25,7 @@ const (
 func (c *Client) Repositories(ctx context.Context) iter.Seq2[string, error] {
 	return func(yield func(string, error) bool) {
 		isFirst := true
-		for name, err := range c.catalog(ctx) {
+		for name, err := range c.listCatalog(ctx) {
 			// A robot account of a single project may not list the catalog. Harbor's API lists the repositories
 			// that such an account may see.
 			isRefused := errors.Is(err, ErrUnauthorized) || errors.Is(err, ErrDenied)
@@ -42,8 +42,8 @@ func (c *Client) Repositories(ctx context.Context) iter.Seq2[string, error] {
 	}
 }
 
-// catalog lists the repositories with the registry API's /v2/_catalog.
-func (c *Client) catalog(ctx context.Context) iter.Seq2[string, error] {
+// listCatalog lists the repositories with the registry API's /v2/_catalog.
+func (c *Client) listCatalog(ctx context.Context) iter.Seq2[string, error] {
 	// Harbor accepts no token for this request, only basic authentication.
 	req := call{
 		op:        OpListRepositories,

@@ -20,7 +20,7 @@ func (c *Client) probeHarbor(ctx context.Context) *Error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 
-	target := *c.base
+	target := *c.baseURL
 	target.Path = harborAPI + "/projects"
 	target.RawQuery = "page_size=1&with_detail=false"
 	outage := &Error{
@@ -59,10 +59,10 @@ func (c *Client) checkOutage(ctx context.Context) {
 func (c *credentials) startProbe() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.mayRetryEarly() || time.Now().Before(c.nextProbe) {
+	if !c.mayRetryEarly() || time.Now().Before(c.nextOutageProbe) {
 		return false
 	}
-	c.nextProbe = time.Now().Add(probeInterval)
+	c.nextOutageProbe = time.Now().Add(probeInterval)
 	return true
 }
 

@@ -61,18 +61,18 @@ func (c *Client) ProjectSettings(ctx context.Context, repo string) (ProjectSetti
 		return settings, err
 	}
 
-	var answer struct {
+	var projectInfo struct {
 		Upstream int64             `json:"registry_id"` // Only a proxy cache has an upstream registry.
 		Metadata map[string]string `json:"metadata"`
 	}
-	if err := c.decodeJSON(ctx, req, resp, &answer); err != nil {
+	if err := c.decodeJSON(ctx, req, resp, &projectInfo); err != nil {
 		return settings, err
 	}
-	if answer.Upstream > 0 {
+	if projectInfo.Upstream > 0 {
 		return settings, fmt.Errorf("project %s is a proxy cache: %w", project, ErrNotFound)
 	}
 
-	settings.Metadata = cleanMetadata(answer.Metadata)
+	settings.Metadata = cleanMetadata(projectInfo.Metadata)
 	if settings.Metadata["reuse_sys_cve_allowlist"] == "false" {
 		// The project has its own list of accepted vulnerabilities, and that list can't be set when a project
 		// is created. With "prevent_vul" but without the list, a new project would refuse pulls that this

@@ -29,11 +29,11 @@ func MoveTag(ctx context.Context, c *Client, repo, tag string, m Manifest) error
 
 // putAndList pushes a manifest and, if it has a subject, makes sure that the registry lists it as a referrer.
 // If checkTag is true, it skips the push when the tag already points to the manifest.
-func (c *Client) putAndList(ctx context.Context, repo, reference string, m Manifest, checkTag bool) error {
+func (c *Client) putAndList(ctx context.Context, repo, reference string, m Manifest, skipIfPresent bool) error {
 	if err := checkReference(repo, reference); err != nil {
 		return err
 	}
-	parsed, subjectHandled, err := c.putManifest(ctx, repo, reference, &m, checkTag)
+	parsed, subjectHandled, err := c.putManifest(ctx, repo, reference, &m, skipIfPresent)
 	if err != nil || parsed.Subject == nil || subjectHandled {
 		return err
 	}
@@ -55,14 +55,14 @@ func (c *Client) PutReferrer(ctx context.Context, repo string, m Manifest) (list
 // m.Digest if that is empty. subjectHandled is true if the registry has listed the manifest as a referrer of
 // its subject.
 func (c *Client) putManifest(ctx context.Context, repo, reference string,
-	m *Manifest, checkTag bool) (parsed Parsed, subjectHandled bool, err error) {
+	m *Manifest, skipIfPresent bool) (parsed Parsed, subjectHandled bool, err error) {
 	parsed, err = checkManifest(repo, reference, m)
 	if err != nil {
 		return parsed, false, err
 	}
 
 	err = c.withProject(ctx, repo, func() error {
-		subjectHandled, err = c.putUnlessPresent(ctx, repo, reference, *m, checkTag)
+		subjectHandled, err = c.putUnlessPresent(ctx, repo, reference, *m, skipIfPresent)
 		return err
 	})
 	return parsed, subjectHandled, err
@@ -93,15 +93,15 @@ func checkManifest(repo, reference string, m *Manifest) (Parsed, error) {
 // putUnlessPresent is like put, but does not fail if an immutable tag already points to the manifest. If
 // checkTag is true, it checks the tag first, and skips the push if the tag points to the manifest.
 func (c *Client) putUnlessPresent(ctx context.Context, repo, reference string, m Manifest,
-	checkTag bool) (subjectHandled bool, err error) {
-	if checkTag {
+	skipIfPresent bool) (subjectHandled bool, err error) {
+	if skipIfPresent {
 		isPresent, err := c.tagPointsTo(ctx, repo, reference, m.Digest)
 		if err != nil || isPresent {
 			return false, err
 		}
 	}
 
-	subjectHandled, err = c.put(ctx, repo, reference, m)
+	subjectHandled, err = c.sendManifest(ctx, repo, reference, m)
 	if err != nil && !isSupportedDigest(reference) && errors.Is(err, ErrImmutable) {
 		// Another client may have pushed the same manifest, or this client's request has succeeded and its
 		// response was lost.
@@ -118,7 +118,7 @@ func (c *Client) putUnlessPresent(ctx context.Context, repo, reference string, m
 func (c *Client) tagPointsTo(ctx context.Context, repo, tag, digest string) (bool, error) {
 	desc, err := c.resolveWithScopes(ctx, repo, tag, c.pushScopes(repo))
 	switch {
-	case errors.Is(err, errNoProject):
+	case errors.Is(err, errProjectNotFound):
 		return false, err
 	case errors.Is(err, ErrNotFound):
 		return false, nil
@@ -134,9 +134,9 @@ func (c *Client) tagPointsTo(ctx context.Context, repo, tag, digest string) (boo
 	return desc.Digest == digest, nil
 }
 
-// put sends a manifest to the registry, and verifies the digest in the response. subjectHandled is true if the
+// sendManifest sends a manifest to the registry, and verifies the digest in the response. subjectHandled is true if the
 // registry confirms that it has listed the manifest as a referrer of its subject.
-func (c *Client) put(ctx context.Context, repo, reference string, m Manifest) (subjectHandled bool, err error) {
+func (c *Client) sendManifest(ctx context.Context, repo, reference string, m Manifest) (subjectHandled bool, err error) {
 	req := call{
 		op:         OpPutManifest,
 		repo:       repo,

@@ -274,7 +274,7 @@ func rangeHeader(off, length int64) string {
 // also works if the registry has ignored the Range header.
 func (c *Client) openRange(ctx context.Context, req call, resp *http.Response, off,
 	length int64) (io.ReadCloser, error) {
-	if isHTML(resp.Header) && resp.Request.URL.Host == c.base.Host {
+	if isHTML(resp.Header) && resp.Request.URL.Host == c.baseURL.Host {
 		closeBody(resp)
 		return nil, req.invalidResponse(resp, "")
 	}

@@ -202,7 +202,7 @@ func (c *Client) queryReferrersAPI(ctx context.Context, repo,
 // remembers if the registry certainly lacks the API. supported is always false.
 func (c *Client) classifyReferrersError(err error) (supported bool, _ error) {
 	var e *Error
-	if !errors.As(err, &e) || errors.Is(err, errNoProject) {
+	if !errors.As(err, &e) || errors.Is(err, errProjectNotFound) {
 		return false, err
 	}
 

@@ -97,9 +97,9 @@ func (c *Client) parseEntry(raw json.RawMessage) referrerEntry {
 	return referrerEntry{digest: c.clean(w.Digest), desc: d, err: err, raw: raw}
 }
 
-// manifest encodes the index. It sorts the entries by digest, so that sites with the same set of referrers
+// encode encodes the index. It sorts the entries by digest, so that sites with the same set of referrers
 // produce the same manifest.
-func (x *referrerIndex) manifest() (Manifest, error) {
+func (x *referrerIndex) encode() (Manifest, error) {
 	slices.SortFunc(x.entries, func(a, b referrerEntry) int { return strings.Compare(a.digest, b.digest) })
 	raw := make([]json.RawMessage, len(x.entries))
 	for i := range x.entries {
@@ -252,15 +252,15 @@ func (x *referrerIndex) dropAnnotations(added map[string]bool) bool {
 func (c *Client) putIndex(ctx context.Context, repo, subject string, index *referrerIndex,
 	added map[string]bool) error {
 	for {
-		m, err := index.manifest()
+		m, err := index.encode()
 		if errors.Is(err, errIndexSize) && index.dropAnnotations(added) {
-			m, err = index.manifest()
+			m, err = index.encode()
 		}
 		if err != nil {
 			return fmt.Errorf("fallback tag %s:%s: %w", repo, FallbackTag(subject), err)
 		}
 
-		_, err = c.put(ctx, repo, FallbackTag(subject), m)
+		_, err = c.sendManifest(ctx, repo, FallbackTag(subject), m)
 		var regErr *Error
 		if !errors.Is(err, ErrBlobUnknown) || !errors.As(err, &regErr) {
 			return err
@@ -319,5 +319,5 @@ func ReferrersIndex(subject string, manifests []Manifest) (Manifest, error) {
 	if len(index.entries) == 0 {
 		return Manifest{}, ErrNotFound
 	}
-	return index.manifest()
+	return index.encode()
 }

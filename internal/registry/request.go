@@ -149,7 +149,7 @@ func (c *Client) send(ctx context.Context, req call) (*http.Response, error) {
 	for hop := 0; ; hop++ {
 		resp, err := transport.RoundTrip(req.request(ctx, target))
 		if err != nil {
-			if target.Host != c.base.Host {
+			if target.Host != c.baseURL.Host {
 				err = &RedirectError{Host: target.Host, Err: err}
 			}
 			return nil, c.requestError(ctx, req, trace, err)
@@ -162,7 +162,7 @@ func (c *Client) send(ctx context.Context, req call) (*http.Response, error) {
 			// A blob request with a query is a signed URL, which the registry's own proxy may pass on to the storage.
 			isBlobRead := req.op == OpGetBlob || req.op == OpStatBlob
 			isSignedURL := isBlobRead && target.RawQuery != ""
-			if target.Host != c.base.Host || isSignedURL {
+			if target.Host != c.baseURL.Host || isSignedURL {
 				return nil, c.storageError(req, resp, target.Host)
 			}
 			return nil, c.responseError(req, resp)
@@ -241,8 +241,8 @@ func (c *Client) redirectTarget(from *url.URL, resp *http.Response,
 			ErrInvalid)
 	}
 
-	if location.Host == c.base.Host {
-		if location.Scheme != c.base.Scheme {
+	if location.Host == c.baseURL.Host {
+		if location.Scheme != c.baseURL.Scheme {
 			return nil, nil, c.auth.creds.secrets.redirectError(resp)
 		}
 		return location, transport, nil
@@ -250,7 +250,7 @@ func (c *Client) redirectTarget(from *url.URL, resp *http.Response,
 
 	// Another host must use https, unless the registry itself uses plain http.
 	isSecure := location.Scheme == "https"
-	staysPlain := location.Scheme == "http" && c.base.Scheme == "http"
+	staysPlain := location.Scheme == "http" && c.baseURL.Scheme == "http"
 	if !isSecure && !staysPlain {
 		return nil, nil, fmt.Errorf("redirect from https to %s://%s is not followed: %w",
 			c.clean(location.Scheme), c.clean(location.Host), ErrInvalid)
@@ -298,8 +298,8 @@ func (c *Client) registryURL(path string) (*url.URL, error) {
 	if !isPath {
 		return nil, fmt.Errorf("request path %q: %w", c.clean(redactURL(path)), ErrInvalid)
 	}
-	u.Scheme = c.base.Scheme
-	u.Host = c.base.Host
+	u.Scheme = c.baseURL.Scheme
+	u.Host = c.baseURL.Host
 	return u, nil
 }
 
@@ -354,8 +354,8 @@ func (c *Client) describeNoResponse(err error) string {
 	}
 
 	first := *urlErr
-	if path, ok := strings.CutPrefix(first.URL, "https://"+c.base.Host+"/"); ok {
-		first.URL = c.base.Scheme + "://" + c.base.Host + "/" + path
+	if path, ok := strings.CutPrefix(first.URL, "https://"+c.baseURL.Host+"/"); ok {
+		first.URL = c.baseURL.Scheme + "://" + c.baseURL.Host + "/" + path
 	}
 	return wording.Of(&first)
 }

@@ -164,7 +164,7 @@ func (c *Client) readLastByte(ctx context.Context, repo, digest string, size int
 	switch {
 	case resp.StatusCode == http.StatusRequestedRangeNotSatisfiable:
 		return 0, io.ErrUnexpectedEOF
-	case isHTML(resp.Header) && resp.Request.URL.Host == c.base.Host:
+	case isHTML(resp.Header) && resp.Request.URL.Host == c.baseURL.Host:
 		return 0, req.invalidResponse(resp, "")
 	case resp.StatusCode == http.StatusOK:
 		statedSize = resp.ContentLength

@@ -74,7 +74,7 @@ func (c *Client) PushBlob(ctx context.Context, repo, digest string, src BlobSour
 			size:          src.Size(),
 			strategyTrial: trial,
 		}
-		attempt.passing, _ = src.(PassingSource)
+		attempt.passingSource, _ = src.(PassingSource)
 		mounted, err := attempt.run(ctx, mountFrom)
 		if err == nil {
 			if !mounted {
@@ -127,9 +127,9 @@ type upload struct {
 	client       *Client
 	repo, digest string
 	src          BlobSource
-	// passing is src if that is a PassingSource, which can't hold the whole blob at once. It is nil otherwise.
-	passing PassingSource
-	size    int64
+	// passingSource is src if that is a PassingSource, which can't hold the whole blob at once. It is nil otherwise.
+	passingSource PassingSource
+	size          int64
 
 	// strategyTrial determines how the blob is split into requests (mode and maxPartSize). All attempts of one
 	// push share it.
@@ -178,7 +178,7 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 	// The session is not opened before the first byte of the blob has arrived. If the first request must carry
 	// the whole blob, it is not opened before all bytes have arrived.
 	firstBytes := int64(1)
-	if u.mode != inParts && u.passing == nil {
+	if u.mode != inParts && u.passingSource == nil {
 		firstBytes = u.size
 	}
 	available, err := u.waitForBytes(ctx, 0, firstBytes)
@@ -199,7 +199,7 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 			return false, err
 		}
 		length := u.nextRequestSize(available, minSize, maxSize)
-		if u.passing != nil && u.mode != inParts {
+		if u.passingSource != nil && u.mode != inParts {
 			length = u.size // The body is streamed while the blob arrives.
 		}
 
@@ -241,7 +241,7 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 // of a blob may be smaller than the minimum.
 func (u *upload) requestSizeBounds() (minSize, maxSize int64) {
 	if u.mode != inParts {
-		if u.passing != nil {
+		if u.passingSource != nil {
 			return 1, u.size
 		}
 		return u.size, u.size
@@ -254,7 +254,7 @@ func (u *upload) requestSizeBounds() (minSize, maxSize int64) {
 	maxSize = max(maxSize, u.minChunk)
 	roundedMinChunk := (u.minChunk + PartBytes - 1) / PartBytes * PartBytes
 	minSize = max(PartBytes, roundedMinChunk)
-	if u.passing != nil {
+	if u.passingSource != nil {
 		maxSize = min(maxSize, u.maxPassingPart())
 	}
 	return min(minSize, maxSize), maxSize
@@ -338,7 +338,7 @@ func isMountRefusal(err error) bool {
 	if !errors.As(err, &e) || e.Status/100 != 4 {
 		return false
 	}
-	return !errors.Is(err, ErrQuota) && !errors.Is(err, ErrTooMany) && !errors.Is(err, errNoProject)
+	return !errors.Is(err, ErrQuota) && !errors.Is(err, ErrTooMany) && !errors.Is(err, errProjectNotFound)
 }
 
 // openSession opens an upload session at the registry.
@@ -380,7 +380,7 @@ func (u *upload) setLocation(req call, resp *http.Response) error {
 		return req.invalidResponse(resp, fmt.Sprintf("the answer has upload location %q",
 			u.client.clean(redactURL(text))))
 	}
-	if !strings.EqualFold(location.Hostname(), u.client.base.Hostname()) {
+	if !strings.EqualFold(location.Hostname(), u.client.baseURL.Hostname()) {
 		return req.invalidResponse(resp, fmt.Sprintf(
 			"the answer sends the upload to another host, %q; is the registry's own external address set right?",
 			u.client.clean(location.Host)))
@@ -507,10 +507,10 @@ func (u *upload) send(ctx context.Context, req call, n int64) (*http.Response, e
 	req.noRetry = true
 	req.bodySize = n
 	req.body = func() io.Reader { return io.NewSectionReader(reader, off, n) }
-	isStreamed := u.passing != nil && u.mode != inParts && n > 0
+	isStreamed := u.passingSource != nil && u.mode != inParts && n > 0
 	if isStreamed {
 		req.body = func() io.Reader {
-			return &streamingBody{ctx: ctx, src: u.passing, offset: off, end: off + n}
+			return &streamingBody{ctx: ctx, src: u.passingSource, offset: off, end: off + n}
 		}
 	}
 

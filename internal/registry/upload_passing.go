@@ -31,10 +31,10 @@ type PassingSource interface {
 // next push can continue it. That is only done if the blob is sent in parts, a PassingSource remembers the
 // session, and the cause of the failure may go away.
 func (u *upload) keepsSession(ctx context.Context, err error) bool {
-	if u.passing == nil || u.location == "" || u.mode != inParts {
+	if u.passingSource == nil || u.location == "" || u.mode != inParts {
 		return false
 	}
-	if _, location := u.passing.Session(); location == "" {
+	if _, location := u.passingSource.Session(); location == "" {
 		return false
 	}
 
@@ -54,8 +54,8 @@ func (u *upload) keepsSession(ctx context.Context, err error) bool {
 // abandon cancels a session that can't be continued, and makes a PassingSource forget the session.
 func (u *upload) abandon(ctx context.Context) {
 	u.cancel(ctx)
-	if u.passing != nil {
-		u.passing.Taken(0, "")
+	if u.passingSource != nil {
+		u.passingSource.Taken(0, "")
 	}
 }
 
@@ -63,11 +63,11 @@ func (u *upload) abandon(ctx context.Context) {
 // such session, or the registry no longer has its bytes, it opens a new session. It does nothing for other
 // sources, if a session is already open, or if the blob is not sent in parts.
 func (u *upload) resumeEarlier(ctx context.Context) error {
-	if u.passing == nil || u.location != "" || u.mode != inParts {
+	if u.passingSource == nil || u.location != "" || u.mode != inParts {
 		return nil
 	}
 
-	off, location := u.passing.Session()
+	off, location := u.passingSource.Session()
 	if location == "" {
 		// The session is opened before the source fetches anything, because the registry may refuse the upload.
 		return u.openSession(ctx)
@@ -113,7 +113,7 @@ func (u *upload) resumeEarlier(ctx context.Context) error {
 // of a piece. A part that reached into the next piece would then wait forever. So a part ends at a multiple of
 // the room, unless the registry would refuse such a short part.
 func (u *upload) maxPassingPart() int64 {
-	room := max(u.passing.Room(), 1)
+	room := max(u.passingSource.Room(), 1)
 	toMultiple := room - u.offset%room
 	if room >= PartBytes || toMultiple < u.minChunk {
 		return room
@@ -123,8 +123,8 @@ func (u *upload) maxPassingPart() int64 {
 
 // reportProgress notifies a PassingSource of the bytes that the registry has acknowledged.
 func (u *upload) reportProgress() {
-	if u.passing != nil {
-		u.passing.Taken(u.offset, u.location)
+	if u.passingSource != nil {
+		u.passingSource.Taken(u.offset, u.location)
 	}
 }
 

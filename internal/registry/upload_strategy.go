@@ -151,7 +151,7 @@ func mayRefuseStrategy(e *Error) bool {
 		http.StatusUnsupportedMediaType, http.StatusRequestedRangeNotSatisfiable,
 		http.StatusUnprocessableEntity, http.StatusNotImplemented:
 		// A registry that is read-only, or a project that is a proxy cache or missing, refuses every strategy.
-		return !errors.Is(e, ErrReadOnly) && !errors.Is(e, ErrProxyCache) && !errors.Is(e, errNoProject)
+		return !errors.Is(e, ErrReadOnly) && !errors.Is(e, ErrProxyCache) && !errors.Is(e, errProjectNotFound)
 	}
 	return false
 }

@@ -108,11 +108,11 @@ func findSuspects(text string) (found []suspect) {
 			case c == ']' || c == '}':
 				depth = max(depth-1, 0)
 			case beginsPlainText(rest):
-				plain := blockValue
+				valuePattern := blockValue
 				if depth > 0 {
-					plain = flowValue
+					valuePattern = flowValue
 				}
-				size = max(1, len(plain.FindString(rest)))
+				size = max(1, len(valuePattern.FindString(rest)))
 
 				value := strings.TrimSpace(rest[:size])
 				if strings.HasPrefix(rest[size:], ":") {

@@ -30,9 +30,9 @@ func Decode(data []byte) ([]byte, *InvalidLine) {
 	}
 
 	// If several files were concatenated, each of them may begin with a byte-order mark.
-	joined := []byte("\n\uFEFF")
-	if bytes.Contains(data, joined) {
-		data = bytes.ReplaceAll(data, joined, []byte("\n"))
+	innerMark := []byte("\n\uFEFF")
+	if bytes.Contains(data, innerMark) {
+		data = bytes.ReplaceAll(data, innerMark, []byte("\n"))
 	}
 
 	for i := 0; i < len(data); {

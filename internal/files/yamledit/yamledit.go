@@ -45,12 +45,12 @@ func Set(text, section, key, value string) (string, error) {
 		delete(keys, key)
 	}
 
-	next := edit(text, top, section, key, value)
+	edited := edit(text, top, section, key, value)
 	got := map[string]any{}
-	if err := yaml.Unmarshal([]byte(next), &got); err != nil || !reflect.DeepEqual(got, want) {
+	if err := yaml.Unmarshal([]byte(edited), &got); err != nil || !reflect.DeepEqual(got, want) {
 		return "", ErrLayout
 	}
-	return next, nil
+	return edited, nil
 }
 
 // edit returns the changed text. top is the parsed top-level mapping of text. If edit does not understand the

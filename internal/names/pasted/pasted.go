@@ -34,8 +34,8 @@ var (
 	// harborPage matches the URL of Harbor's page for a repository or an artifact.
 	harborPage = regexp.MustCompile(`/harbor/projects/[0-9]+/repositories/([^/?#]+)`)
 
-	// ownPage matches the URL of fanout's page for an image, or for an image at a site.
-	ownPage = regexp.MustCompile(`^https?://[^#]*#/(?:ref|why/[^/]+)/(.+)$`)
+	// fanoutPage matches the URL of fanout's page for an image, or for an image at a site.
+	fanoutPage = regexp.MustCompile(`^https?://[^#]*#/(?:ref|why/[^/]+)/(.+)$`)
 	// digestPattern matches a SHA-256 digest anywhere in a text.
 	digestPattern = regexp.MustCompile(`sha256:[0-9a-f]{64}`)
 	// hostAndPort matches a host name or a bracketed IPv6 address, with an optional port.
@@ -46,7 +46,7 @@ var (
 // parts are valid.
 func Parse(text string) Name {
 	text = extractReference(text)
-	if m := ownPage.FindStringSubmatch(text); m != nil {
+	if m := fanoutPage.FindStringSubmatch(text); m != nil {
 		if unescaped, err := url.PathUnescape(m[1]); err == nil {
 			text = unescaped
 		}

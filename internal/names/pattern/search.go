@@ -139,11 +139,11 @@ func Covers(patterns, others []string) bool {
 func (l *List) Hiders(pattern string) []int {
 	var owners []int
 	for _, alternative := range Alternatives(pattern) {
-		more, isHidden := l.hidersOfAlternative(alternative)
+		alternativeOwners, isHidden := l.hidersOfAlternative(alternative)
 		if !isHidden {
 			return nil
 		}
-		owners = append(owners, more...)
+		owners = append(owners, alternativeOwners...)
 	}
 	slices.Sort(owners)
 	return slices.Compact(owners)

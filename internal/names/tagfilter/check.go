@@ -22,9 +22,9 @@ var (
 	invalidCharacter = regexp.MustCompile(`[^\w.*?-]`)
 	// wildcardVersion matches a text such as 2.x. Other programs read it as a range, but here it is a plain tag.
 	wildcardVersion = regexp.MustCompile(`^(v?[0-9]+(?:\.[0-9]+)?)\.[xX](?:\.[xX])?$`)
-	// followerTag matches a pattern for the tags of cosign or of pins. Such tags follow their image, and a
+	// signatureOrPinTag matches a pattern for the tags of cosign or of pins. Such tags follow their image, and a
 	// filter does not apply to them.
-	followerTag = regexp.MustCompile(`^(sha256-|fanout-pin\.)|^\*+\.(sig|att|sbom)$`)
+	signatureOrPinTag = regexp.MustCompile(`^(sha256-|fanout-pin\.)|^\*+\.(sig|att|sbom)$`)
 
 	// versionNumber matches a version of up to three numbers within a range.
 	versionNumber = regexp.MustCompile(`[0-9]+(\.[0-9]+){0,2}`)
@@ -98,7 +98,7 @@ func checkPattern(text string) error {
 			last := len(alternative) - 1
 			return fmt.Errorf("%q matches only the tag of that name; write %s.* for its versions, or %s[%s] for that tag",
 				alternative, numbers, alternative[:last], alternative[last:])
-		case followerTag.MatchString(alternative):
+		case signatureOrPinTag.MatchString(alternative):
 			return fmt.Errorf("%q has no effect, since signatures and pins follow their images; remove it", alternative)
 		}
 	}

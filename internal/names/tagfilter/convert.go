@@ -28,7 +28,7 @@ func FromPattern(text string, isExclusion bool) (entries []string, ok bool) {
 		switch {
 		case checkPattern(alternative) == nil:
 			entries = append(entries, alternative)
-		case isExclusion || !followerTag.MatchString(alternative):
+		case isExclusion || !signatureOrPinTag.MatchString(alternative):
 			return nil, false
 		}
 	}
