@@ -342,7 +342,7 @@ func (s *childSender) sendNext(sendPosition bool) (more bool, err error) {
 		// The changes of a partial catalog can't be split, so they get the full size.
 		sizeDivisor = 1
 	}
-	records, reached, ok := s.feed.Changes(view, s.budget(sizeDivisor))
+	records, reached, ok := s.feed.Changes(view, s.newSizeCheck(sizeDivisor))
 	if !ok {
 		return true, s.sendResyncPart(view)
 	}
@@ -504,7 +504,7 @@ func (s *childSender) sendResyncPart(view catalog.View) error {
 		s.leader.node.metrics.resyncs.Inc()
 	}
 
-	id, part := s.feed.Next(view, s.budget(s.sizeDivisor))
+	id, part := s.feed.Next(view, s.newSizeCheck(s.sizeDivisor))
 	msg := &treev1.Records{
 		Records:    part.Records,
 		Position:   part.Position,

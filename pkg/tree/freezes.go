@@ -108,10 +108,10 @@ func (l *leadership) changedFreezes(snap *catalog.Snapshot) *catalogv1.NoteFreez
 	}
 
 	for g := range snap.Groups() {
-		groupHealth, live := l.table.Group(g.Path)
+		groupHealth, isConnected := l.table.Group(g.Path)
 		// Only a current report counts. A group without a catalog may not have got its freeze back yet, so its
 		// report ends no freeze.
-		if !live || groupHealth.GetLost() || groupHealth.GetPosition().GetEpoch() == "" {
+		if !isConnected || groupHealth.GetLost() || groupHealth.GetPosition().GetEpoch() == "" {
 			continue
 		}
 
@@ -190,8 +190,8 @@ func (l *leadership) unexpectedTag(
 
 	// Nothing is stored if the site has the expected image, or an image that the tag has never had.
 	recAtFreeze, _ := snap.AtFreeze(freeze, rec)
-	wanted := catalog.Project(rec, group)
-	newestFirst := append([]string{wanted.GetTarget().GetDigest()}, wanted.GetHistory()...)
+	groupRecord := catalog.Project(rec, group)
+	newestFirst := append([]string{groupRecord.GetTarget().GetDigest()}, groupRecord.GetHistory()...)
 	digest := pending.GetDigest()
 	if digest == catalog.ShownBy(recAtFreeze, group) || !slices.Contains(newestFirst, digest) {
 		return nil
@@ -288,9 +288,9 @@ func (s *childSender) frozenTags(msg *treev1.Records) (tags []*catalogv1.FrozenT
 	return tags
 }
 
-// budget is like Node.messageBudget, but it also counts the frozen tags that are sent with the records. The
+// newSizeCheck is like Node.messageBudget, but it also counts the frozen tags that are sent with the records. The
 // message is full when these alone exceed the size limit for records.
-func (s *childSender) budget(sizeDivisor int) func(*catalogv1.Record) bool {
+func (s *childSender) newSizeCheck(sizeDivisor int) func(*catalogv1.Record) bool {
 	snap := s.leader.node.Catalog()
 	fits := s.leader.node.messageBudget(sizeDivisor)
 	frozenTagBytes := 0

@@ -128,9 +128,9 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 	// A condition of the whole group appears only in this report, while each site also has a report of its
 	// own. So a condition that is worse than "unknown" replaces the reason of a site, even if that site's
 	// state is worse.
-	addCondition := func(cause, state, reason string) {
+	addCondition := func(causeName, state, reason string) {
 		if states.Site(state) == states.Degraded {
-			report.Troubles = append(report.Troubles, &treev1.Trouble{Cause: cause, Summary: message.Shorten(reason)})
+			report.Troubles = append(report.Troubles, &treev1.Trouble{Cause: causeName, Summary: message.Shorten(reason)})
 		}
 		worsensGroup := states.Site(state).Worse(states.OfSite(report))
 		if worsensGroup || states.Site(state).Worse(states.SiteUnknown) {

@@ -31,8 +31,8 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 	defer stop()
 
 	for {
-		site, _ := n.leader(r)
-		isMemberWithLeader := site != "" && !n.isNotInConfiguration(r) && !n.Removed()
+		leaderSite, _ := n.leader(r)
+		isMemberWithLeader := leaderSite != "" && !n.isNotInConfiguration(r) && !n.Removed()
 		if isMemberWithLeader {
 			// Nothing has to be founded or joined. Keep the remembered list of members up to date, and check
 			// again later.
@@ -256,11 +256,11 @@ func (n *Node) FormerName() string {
 // member with an empty log, which can't know the current members, and a list that is too long.
 func (n *Node) noteMembers(answers map[string]*treev1.IdentifyResponse) {
 	sites := map[string]bool{}
-	for _, id := range answers {
-		if id.GetEmpty() || len(id.GetMembers()) > 2*MaxMembers {
+	for _, answer := range answers {
+		if answer.GetEmpty() || len(answer.GetMembers()) > 2*MaxMembers {
 			continue
 		}
-		for _, site := range id.GetMembers() {
+		for _, site := range answer.GetMembers() {
 			sites[site] = true
 		}
 	}
@@ -415,8 +415,8 @@ func (n *Node) findOtherGroup(ctx context.Context) string {
 		if inGroup[site] || n.Catalog().Member(site).GetRemoved() {
 			continue
 		}
-		id, err := n.identifyAt(ctx, addr, site)
-		leaderAddr := id.GetRootRaftAddress()
+		answer, err := n.identifyAt(ctx, addr, site)
+		leaderAddr := answer.GetRootRaftAddress()
 		if err == nil && leaderAddr != "" && !inGroup[leaderAddr] {
 			reason = fmt.Sprintf("raft.members lists %s, which belongs to another group %s, led from %s, "+
 				"and this agent's dataDir has a group of its own: to join the other one, stop this "+

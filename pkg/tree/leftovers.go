@@ -20,10 +20,10 @@ const maxLeftoverPatterns = 256
 // lists the repositories in which the group's sites may have such tags. It is in the catalog because health
 // reports are lost in an election. Without it, every site that is switched off would have to be suspected of
 // serving any image.
-func (l *leadership) leftoversOf(stored, group *catalogv1.Group) *catalogv1.Scope {
+func (l *leadership) leftoversOf(stored, updated *catalogv1.Group) *catalogv1.Scope {
 	var repositories []string
 	var suspected *catalogv1.Scope
-	for _, site := range group.GetSites() {
+	for _, site := range updated.GetSites() {
 		siteHealth := l.table.ReadSite(site.GetSite())
 		repositories = append(repositories, siteHealth.GetLeftovers().GetUnlisted()...)
 		for _, tag := range siteHealth.GetLeftovers().GetTags() {
@@ -33,9 +33,9 @@ func (l *leadership) leftoversOf(stored, group *catalogv1.Group) *catalogv1.Scop
 		// A site that has not listed its leftovers yet may still have leftovers in all stored repositories. If
 		// the group now subscribes to less, the site may also have leftovers in any repository of the earlier
 		// demand. A witness has no registry, and so no leftovers.
-		if site.GetRegistryType() != "none" && !hasListedLeftovers(siteHealth, group) {
+		if site.GetRegistryType() != "none" && !hasListedLeftovers(siteHealth, updated) {
 			suspected = stored.GetLeftovers()
-			if subscribesToLess(stored, group) {
+			if subscribesToLess(stored, updated) {
 				suspected = catalog.Union(suspected, stored.GetDemand())
 			}
 		}

@@ -69,13 +69,13 @@ func ancestorOf(ancestors []*catalogv1.Ancestor, epoch string) *catalogv1.Positi
 // remind returns the lost changes that this group has to a parent whose catalog was restored. It sends nothing
 // if the group has no such changes and the parent expects no answer. If it returns an error, the caller must
 // not read the stream.
-func (a *attachClient) remind(live *liveStream, conn grpc.ClientConnInterface, welcome *treev1.Welcome) error {
+func (a *attachClient) remind(stream *liveStream, conn grpc.ClientConnInterface, welcome *treev1.Welcome) error {
 	n := a.leader.node
 
 	// The stream is not read during the calls, so its silence must not end it.
-	live.busy.Store(true)
-	defer live.busy.Store(false)
-	defer live.touch()
+	stream.busy.Store(true)
+	defer stream.busy.Store(false)
+	defer stream.touch()
 
 	changed := false
 	for _, req := range n.remindRequests(welcome) {
@@ -83,7 +83,7 @@ func (a *attachClient) remind(live *liveStream, conn grpc.ClientConnInterface, w
 		req.Site = n.cfg.Site
 		req.Keys = n.trust.current().GetDocument()
 
-		ctx, cancel := context.WithTimeout(live.ctx, n.cfg.Timeouts.Silence)
+		ctx, cancel := context.WithTimeout(stream.ctx, n.cfg.Timeouts.Silence)
 		resp, err := treev1.NewTreeServiceClient(conn).Remind(ctx, req)
 		cancel()
 		if status.Code(err) == codes.Unimplemented {
@@ -92,7 +92,7 @@ func (a *attachClient) remind(live *liveStream, conn grpc.ClientConnInterface, w
 		}
 		if err != nil {
 			// Without a pause, the next stream would follow at once.
-			pause(live.ctx, n.cfg.Timeouts.Stream)
+			pause(stream.ctx, n.cfg.Timeouts.Stream)
 			return err
 		}
 

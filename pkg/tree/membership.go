@@ -197,14 +197,14 @@ func (l *leadership) promoteNonvoter() error {
 // standby.
 func (l *leadership) hasLogUpTo(ctx context.Context, s raft.Server, index uint64) bool {
 	site, incarnation := splitID(s.ID)
-	id, err := l.node.identifyAt(ctx, l.node.addressOf(s), site)
+	answer, err := l.node.identifyAt(ctx, l.node.addressOf(s), site)
 	if err != nil {
 		return false
 	}
 
 	// The server's own answer is used, because the catalog lists a standby as such only after it has joined.
-	if id.GetStandby() {
+	if answer.GetStandby() {
 		return false
 	}
-	return id.GetIncarnation() == incarnation && !id.GetEmpty() && id.GetLastIndex() >= index
+	return answer.GetIncarnation() == incarnation && !answer.GetEmpty() && answer.GetLastIndex() >= index
 }

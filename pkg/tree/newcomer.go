@@ -38,7 +38,7 @@ type claim struct {
 // recognizeSite is called when a site attaches for a child group. It reports whether the site may represent
 // the whole group, because it is a known site or a newcomer that has waited long enough. It returns an error
 // for a newcomer while a known site represents the group.
-func (l *leadership) recognizeSite(group, site string) (known bool, err error) {
+func (l *leadership) recognizeSite(group, site string) (mayRepresent bool, err error) {
 	g, _ := l.node.Catalog().Group(group)
 	_, away := l.awaySince(group)
 	former := l.node.fsm.formerSites(group)
@@ -46,9 +46,9 @@ func (l *leadership) recognizeSite(group, site string) (known bool, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	listed := siteNames(g.GetSites())
+	catalogSites := siteNames(g.GetSites())
 	// The group is new or was forgotten, so any site may represent it.
-	if len(listed) == 0 {
+	if len(catalogSites) == 0 {
 		delete(l.claims, group)
 		return true, nil
 	}
@@ -58,28 +58,28 @@ func (l *leadership) recognizeSite(group, site string) (known bool, err error) {
 		c = &claim{}
 		// An earlier leader may have accepted a newcomer, whose report has replaced the sites in the catalog.
 		if former != nil {
-			c.acceptedNewcomer = listed[0]
+			c.acceptedNewcomer = catalogSites[0]
 			c.originalSites = former
 		}
 		l.claims[group] = c
 	}
-	if c.acceptedNewcomer == "" && slices.Equal(c.originalSites, listed) {
+	if c.acceptedNewcomer == "" && slices.Equal(c.originalSites, catalogSites) {
 		// The catalog now has the sites that a returned site has reported, so it applies again.
 		c.originalSites = nil
 	}
 
-	current := l.children[group]
+	attached := l.children[group]
 	switch {
-	case c.isKnownSite(site, listed):
+	case c.isKnownSite(site, catalogSites):
 		c.waitingSince = time.Time{}
 		// An original site that returns takes the place of the accepted newcomer.
 		if site != c.acceptedNewcomer && slices.Contains(c.originalSites, site) {
 			c.acceptedNewcomer = ""
 		}
 		return true, nil
-	case current != nil && current.known:
+	case attached != nil && attached.known:
 		c.waitingSince = time.Time{}
-		return false, refuseNewcomer(group, site, current.site)
+		return false, refuseNewcomer(group, site, attached.site)
 	case !away:
 		c.waitingSince = time.Time{}
 		return false, refuseNewcomer(group, site, "another site")
@@ -94,20 +94,20 @@ func (l *leadership) recognizeSite(group, site string) (known bool, err error) {
 	c.waitingSince = time.Time{}
 	c.acceptedNewcomer = site
 	if c.originalSites == nil {
-		c.originalSites = listed
+		c.originalSites = catalogSites
 	}
 	return true, nil
 }
 
 // isKnownSite reports whether a site may represent the group. listed has the group's sites in the catalog.
-func (c *claim) isKnownSite(site string, listed []string) bool {
+func (c *claim) isKnownSite(site string, catalogSites []string) bool {
 	if c.originalSites == nil {
-		return slices.Contains(listed, site)
+		return slices.Contains(catalogSites, site)
 	}
 
 	// While a newcomer is accepted, both it and the sites that it has reported to the catalog count as known.
 	if c.acceptedNewcomer != "" {
-		if site == c.acceptedNewcomer || slices.Contains(listed, site) {
+		if site == c.acceptedNewcomer || slices.Contains(catalogSites, site) {
 			return true
 		}
 	}

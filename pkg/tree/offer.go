@@ -22,8 +22,8 @@ type offer struct {
 	// part is the part of demand that is within the scope of this group's catalog. It is nil until view has
 	// computed it.
 	part *catalogv1.Scope
-	// scope identifies the scope of the catalog for which part was computed.
-	scope string
+	// scopeHash identifies the scope of the catalog for which part was computed.
+	scopeHash string
 
 	// announced is the part that was last announced to the child. At first it is the child's whole demand.
 	announced *catalogv1.Scope
@@ -34,9 +34,9 @@ type offer struct {
 // view returns the view of a catalog from which the child is served. It computes o.part again if the scope of
 // the catalog has changed.
 func (o *offer) view(snap *catalog.Snapshot) catalog.View {
-	if scope := snap.Position().GetScope(); o.part == nil || scope != o.scope {
+	if scopeHash := snap.Position().GetScope(); o.part == nil || scopeHash != o.scopeHash {
 		o.part = snap.Part(o.demand)
-		o.scope = scope
+		o.scopeHash = scopeHash
 	}
 	return snap.Offer(o.part)
 }

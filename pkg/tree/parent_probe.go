@@ -84,14 +84,14 @@ func (p *prober) probe(addrs known.Addresses, except string) {
 
 		p.pending[addr] = true
 		p.probes.Go(func() {
-			id := p.client.identify(p.ctx, addr, cfg.Timeouts.Silence)
+			answer := p.client.identify(p.ctx, addr, cfg.Timeouts.Silence)
 
 			// A learned address may belong to a machine of another group by now.
-			expected := slices.Contains(addrs.Configured, addr) || id.GetGroup() == addrs.Group
+			expected := slices.Contains(addrs.Configured, addr) || answer.GetGroup() == addrs.Group
 			result := probeResult{addr: addr}
-			if expected && grouppath.Below(cfg.Group, id.GetGroup()) {
+			if expected && grouppath.Below(cfg.Group, answer.GetGroup()) {
 				result.answered = true
-				result.leaderAddr = id.GetRoot()
+				result.leaderAddr = answer.GetRoot()
 			}
 
 			select {
@@ -188,22 +188,22 @@ func (p *prober) collectAnswers(configured []string) map[string]bool {
 
 // watchForParent runs beside a stream to a fallback parent. It probes the real parent at intervals, and ends
 // the stream when a member there names a leader again.
-func (a *attachClient) watchForParent(live *liveStream) {
-	p := a.newProber(live.ctx, known.Parent)
+func (a *attachClient) watchForParent(stream *liveStream) {
+	p := a.newProber(stream.ctx, known.Parent)
 	defer p.stop()
 	tick := time.NewTicker(a.leader.node.cfg.Timeouts.Probe)
 	defer tick.Stop()
 
 	for {
 		select {
-		case <-live.ctx.Done():
+		case <-stream.ctx.Done():
 			return
 		case <-tick.C:
 			p.probe(a.leader.node.known.Addresses(known.Parent), "")
 		case r := <-p.results:
 			delete(p.pending, r.addr)
 			if r.leaderAddr != "" {
-				live.cancel(fmt.Errorf("%w: a parent is back", errAttachAgain))
+				stream.cancel(fmt.Errorf("%w: a parent is back", errAttachAgain))
 			}
 		}
 	}
@@ -212,26 +212,26 @@ func (a *attachClient) watchForParent(live *liveStream) {
 // watchForNextLeader ends a silent stream as soon as another member of the parent group names a new leader.
 // leader is the site that serves the stream. Silence alone ends a stream only much later, because it may come
 // from a slow link.
-func (a *attachClient) watchForNextLeader(live *liveStream, routes *parentRoutes, leader string) {
+func (a *attachClient) watchForNextLeader(stream *liveStream, routes *parentRoutes, leader string) {
 	timeouts := a.leader.node.cfg.Timeouts
-	p := a.newProber(live.ctx, known.Parent)
+	p := a.newProber(stream.ctx, known.Parent)
 	defer p.stop()
 	tick := time.NewTicker(timeouts.Stream)
 	defer tick.Stop()
 
 	for {
 		select {
-		case <-live.ctx.Done():
+		case <-stream.ctx.Done():
 			return
 		case <-tick.C:
 			maxSilence := max(timeouts.silence(), a.overdueAfter())
-			if live.silentFor() >= maxSilence {
+			if stream.silentFor() >= maxSilence {
 				p.probe(a.leader.node.known.Addresses(known.Parent), routes.gateway.Addr)
 			}
 		case r := <-p.results:
 			delete(p.pending, r.addr)
 			if r.leaderAddr != "" && r.leaderAddr != routes.advertisedAddr(leader) {
-				live.cancel(fmt.Errorf("%s is silent, and the root is at %s now", leader,
+				stream.cancel(fmt.Errorf("%s is silent, and the root is at %s now", leader,
 					message.Shorten(r.leaderAddr)))
 			}
 		}

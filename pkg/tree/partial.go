@@ -73,12 +73,12 @@ func (n *Node) refsToReport(snap *catalog.Snapshot, demand *catalogv1.Scope) cat
 	case n.cfg.Unlisted != nil && !catalog.Covers(snap.Holding().GetDemand(), demand):
 		// The group's demand has grown, perhaps by a repository that it subscribed to earlier. Its registry may
 		// still have tags there. The group needs their records, to remove the tags that it no longer keeps.
-		unlisted, err := n.cfg.Unlisted(snap, maxUnlistedRefs)
+		withoutRecord, err := n.cfg.Unlisted(snap, maxUnlistedRefs)
 		if err != nil {
 			// Continue without them, because old tags must not keep new ones from arriving.
 			n.log.Warn("old tags may stay in the repositories that the group subscribes to again", "error", err)
 		}
-		return snap.RefHashes(unlisted...)
+		return snap.RefHashes(withoutRecord...)
 	case mayBeFarBehind(snap, n.cfg.Env.Now()):
 		return snap.RefHashes()
 	}

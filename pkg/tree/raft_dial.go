@@ -145,16 +145,16 @@ func (n *Node) identifyAt(ctx context.Context, addr, site string) (*treev1.Ident
 		return nil, err
 	}
 
-	id := reply.GetIdentify()
+	answer := reply.GetIdentify()
 	switch {
-	case id == nil:
+	case answer == nil:
 		return nil, message.Errorf("no identity in the response of %s", addr)
-	case id.GetGroup() != n.cfg.Group:
-		return nil, refused("at %s is site %s of group %s", addr, id.GetSite(), id.GetGroup())
-	case site != "" && id.GetSite() != site:
-		return nil, refused("at %s is site %s, not %s: check raft.members", addr, id.GetSite(), site)
+	case answer.GetGroup() != n.cfg.Group:
+		return nil, refused("at %s is site %s of group %s", addr, answer.GetSite(), answer.GetGroup())
+	case site != "" && answer.GetSite() != site:
+		return nil, refused("at %s is site %s, not %s: check raft.members", addr, answer.GetSite(), site)
 	}
 
-	n.raftAddresses.noteReported(site, id.GetRaftAddresses())
-	return id, nil
+	n.raftAddresses.noteReported(site, answer.GetRaftAddresses())
+	return answer, nil
 }

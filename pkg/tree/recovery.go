@@ -137,13 +137,13 @@ func (n *Node) expectedGroups(snap *catalog.Snapshot) (groups []*catalogv1.Group
 		revoked[r.GetId()] = true
 	}
 
-	health := n.Health()
+	healthView := n.Health()
 	for g := range snap.Groups() {
 		mayConnect := func(s *catalogv1.GroupSite) bool {
 			return !revoked[identity.ID{Group: g.GetPath(), Site: s.GetSite()}.String()]
 		}
 		isRevoked := len(g.GetSites()) > 0 && !slices.ContainsFunc(g.GetSites(), mayConnect)
-		if !isRevoked || !health.Group(g.GetPath()).GetLost() {
+		if !isRevoked || !healthView.Group(g.GetPath()).GetLost() {
 			groups = append(groups, g)
 		}
 	}
@@ -299,7 +299,7 @@ func (l *leadership) applyRecoveryOrder(
 		return nil, refused("the restore was interrupted; run 'fanoutctl catalog restore FILE' again")
 	}
 
-	report, err := l.finishRestore(ctx, actor, snap, order)
+	report, err := l.finishRestoreLocked(ctx, actor, snap, order)
 	if err != nil {
 		return nil, err
 	}
@@ -311,10 +311,10 @@ func (l *leadership) applyRecoveryOrder(
 	return report, nil
 }
 
-// finishRestore takes the lost changes back and ends the restore. For a dry run, it only returns the report.
+// finishRestoreLocked takes the lost changes back and ends the restore. For a dry run, it only returns the report.
 // If the restore is already finished, it returns the earlier report, as far as this leader has it. The caller
 // must hold restoreLock.
-func (l *leadership) finishRestore(
+func (l *leadership) finishRestoreLocked(
 	ctx context.Context, actor string, snap *catalog.Snapshot, order *treev1.RecoveryOrder,
 ) (*treev1.RecoveryReport, error) {
 	answers := l.answersFor(snap)

@@ -33,7 +33,7 @@ func (l *leadership) restoreOrigins(ctx context.Context, actor string, saved *ca
 		table.Epoch = saved.Position().GetEpoch()
 	}
 
-	_, err := l.restoreAccess(ctx, func(next *catalogv1.Access) *catalogv1.Access {
+	_, err := l.updateRestoredAccess(ctx, func(next *catalogv1.Access) *catalogv1.Access {
 		next.Origins = recovery.RestoredOrigins(saved, table)
 		next.Merged = nil
 		next.ChangedBy = actor
@@ -44,10 +44,10 @@ func (l *leadership) restoreOrigins(ctx context.Context, actor string, saved *ca
 	return err
 }
 
-// restoreAccess calls change on a copy of the access table, and commits the result if it differs. It reports
+// updateRestoredAccess calls change on a copy of the access table, and commits the result if it differs. It reports
 // whether it has changed the table. If the stored table has changed in the meantime, it starts again, so
 // change may be called several times.
-func (l *leadership) restoreAccess(
+func (l *leadership) updateRestoredAccess(
 	ctx context.Context, change func(*catalogv1.Access) *catalogv1.Access,
 ) (changed bool, _ error) {
 	for {
@@ -98,7 +98,7 @@ func (r *remindCall) takeSettings(ctx context.Context) error {
 		}
 	}
 
-	changed, err := r.leader.restoreAccess(ctx, func(own *catalogv1.Access) *catalogv1.Access {
+	changed, err := r.leader.updateRestoredAccess(ctx, func(own *catalogv1.Access) *catalogv1.Access {
 		next := recovery.HistoryOf(snap).MergeSettings(own, reported)
 		if !bytes.Equal(own.Pull, next.Pull) || !bytes.Equal(own.GroupConfigs, next.GroupConfigs) {
 			pull.RestoreProjects(next, pull.TableOf(next))
@@ -151,13 +151,13 @@ func isSameVersion(x, y *catalogv1.Access) bool {
 
 // differsInOrigins reports whether two access tables have the same version but different origins. That means
 // that this group or its parent has merged newer settings into the table, or has given up such settings.
-func differsInOrigins(received, held *catalogv1.Access) bool {
-	if !isSameVersion(received, held) {
+func differsInOrigins(received, stored *catalogv1.Access) bool {
+	if !isSameVersion(received, stored) {
 		return false
 	}
 	receivedOrigins := &catalogv1.Access{Origins: received.GetOrigins()}
-	heldOrigins := &catalogv1.Access{Origins: held.GetOrigins()}
-	return !proto.Equal(receivedOrigins, heldOrigins)
+	storedOrigins := &catalogv1.Access{Origins: stored.GetOrigins()}
+	return !proto.Equal(receivedOrigins, storedOrigins)
 }
 
 // takeRevocations repeats the revocations in the child's table that this group still lacks after takeSettings.

@@ -182,7 +182,7 @@ func relayStream[Req, Res any](
 		case <-changed:
 			// A leader that hangs does not end its streams, so end this one when there is another leader or
 			// none.
-			if now, _ := n.leaderSite(); now != leaderSite {
+			if currentLeader, _ := n.leaderSite(); currentLeader != leaderSite {
 				return toStatus(ErrNotRoot)
 			}
 		case <-ctx.Done():

@@ -175,34 +175,34 @@ func Repair(cfg Config) (incarnation string, err error) {
 	stored := readServers(cfg.DataDir)
 	log := cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 
-	damage := raftio.Check(dir, logContent)
-	if damage == nil {
+	logErr := raftio.Check(dir, logContent)
+	if logErr == nil {
 		// The log is readable, but may have lost its last write. Such a log is replaced if that is possible, and
 		// used with a warning otherwise.
-		damage = boltfile.CheckLastWrite(filepath.Join(dir, "raft.db"))
-		if damage != nil && !stored.canReplaceLog(&cfg) {
+		logErr = boltfile.CheckLastWrite(filepath.Join(dir, "raft.db"))
+		if logErr != nil && !stored.canReplaceLog(&cfg) {
 			log.Warn("the raft log may lack its last change; repeat the last command that 'fanoutctl audit' lists",
-				"error", damage)
-			damage = nil
+				"error", logErr)
+			logErr = nil
 		}
 	}
 
 	snapshots, _ := os.ReadDir(filepath.Join(dir, "snapshots"))
-	missing := errors.Is(damage, fs.ErrNotExist)
+	missing := errors.Is(logErr, fs.ErrNotExist)
 	switch {
-	case damage == nil && cfg.Incarnation != "":
+	case logErr == nil && cfg.Incarnation != "":
 		return cfg.Incarnation, nil
-	case damage == nil:
+	case logErr == nil:
 		// The log is intact, and only the incarnation is lost.
 		return recoverIncarnation(cfg.Site, dir, stored.ID), nil
 	case missing && stored.ID == "" && len(snapshots) == 0:
 		// The data directory is new.
 		return randomID(), nil
-	case !missing && !errors.Is(damage, boltfile.ErrDamaged):
+	case !missing && !errors.Is(logErr, boltfile.ErrDamaged):
 		// The error is not damage. For example, a newer version has written the log.
-		return "", damage
+		return "", logErr
 	case !stored.canReplaceLog(&cfg) && !stored.mayHaveGrownToThree():
-		return "", fmt.Errorf("%w: %w", ErrLogNeeded, damage)
+		return "", fmt.Errorf("%w: %w", ErrLogNeeded, logErr)
 	}
 
 	// The log is moved last. So after a crash in between, it still counts as damaged, and the repair is
@@ -212,7 +212,7 @@ func Repair(cfg Config) (incarnation string, err error) {
 			return "", err
 		}
 	}
-	log.Warn("the raft log was moved aside, and this agent gets the catalog again", "error", damage)
+	log.Warn("the raft log was moved aside, and this agent gets the catalog again", "error", logErr)
 	return randomID(), nil
 }
 

@@ -30,10 +30,10 @@ type restingSender struct {
 	// waited is the time since the last sent heartbeat, as a sum of ticks.
 	waited time.Duration
 
-	// state has the permanentFields that were sent last.
-	state *treev1.Heartbeat
-	// document is the signed list of signing keys that was sent last.
-	document string
+	// lastPermanent has the permanentFields that were sent last.
+	lastPermanent *treev1.Heartbeat
+	// signingKeys is the signed list of signing keys that was sent last.
+	signingKeys string
 }
 
 // permanentFields returns the fields that every complete heartbeat has, apart from its time and number. The
@@ -58,9 +58,9 @@ func (r *restingSender) wake() { r.pause = 0 }
 // if nothing has changed and no heartbeat is due. It may modify heartbeat.
 func (r *restingSender) shorten(heartbeat *treev1.Heartbeat) *treev1.Heartbeat {
 	timeouts := r.timeouts
-	state := permanentFields(heartbeat)
+	permanent := permanentFields(heartbeat)
 	hasOptionalField := heartbeat.Unpublished != nil || heartbeat.Access != nil || heartbeat.Trust != nil
-	hasNews := hasOptionalField || !proto.Equal(state, r.state)
+	hasNews := hasOptionalField || !proto.Equal(permanent, r.lastPermanent)
 	isDue := r.waited >= r.pause
 	if !isDue && !hasNews {
 		return nil
@@ -73,18 +73,18 @@ func (r *restingSender) shorten(heartbeat *treev1.Heartbeat) *treev1.Heartbeat {
 		r.pause = max(timeouts.Stream, doubled.Truncate(timeouts.Stream))
 	}
 	r.waited = 0
-	r.state = state
+	r.lastPermanent = permanent
 
 	switch {
 	case !hasNews:
 		heartbeat = &treev1.Heartbeat{}
 	case heartbeat.Trust == nil:
 	// There is nothing to leave out.
-	case string(heartbeat.Trust.Document) == r.document:
+	case string(heartbeat.Trust.Document) == r.signingKeys:
 		// The child already has this list of keys.
 		heartbeat.Trust = &treev1.Trust{Newest: heartbeat.Trust.Newest}
 	default:
-		r.document = string(heartbeat.Trust.Document)
+		r.signingKeys = string(heartbeat.Trust.Document)
 	}
 	heartbeat.Next = durationpb.New(r.pause)
 	return heartbeat
@@ -92,10 +92,10 @@ func (r *restingSender) shorten(heartbeat *treev1.Heartbeat) *treev1.Heartbeat {
 
 // restingReceiver is the child's side of a resting stream. It restores what a restingSender has left out.
 type restingReceiver struct {
-	// state has the permanentFields of the last heartbeat.
-	state *treev1.Heartbeat
-	// document is the signed list of signing keys that was received last.
-	document []byte
+	// lastPermanent has the permanentFields of the last heartbeat.
+	lastPermanent *treev1.Heartbeat
+	// signingKeys is the signed list of signing keys that was received last.
+	signingKeys []byte
 }
 
 // restore completes a shortened heartbeat with the values of earlier heartbeats.
@@ -107,15 +107,15 @@ func (r *restingReceiver) restore(heartbeat *treev1.Heartbeat) {
 
 	// A heartbeat without a time means that nothing has changed.
 	if heartbeat.Time == nil {
-		proto.Merge(heartbeat, r.state)
+		proto.Merge(heartbeat, r.lastPermanent)
 	}
-	r.state = permanentFields(heartbeat)
+	r.lastPermanent = permanentFields(heartbeat)
 
 	if t := heartbeat.Trust; t != nil {
 		if len(t.Document) == 0 {
-			t.Document = r.document
+			t.Document = r.signingKeys
 		}
-		r.document = t.Document
+		r.signingKeys = t.Document
 	}
 }
 

@@ -62,14 +62,14 @@ func (n *Node) RestoreCatalog(ctx context.Context, actor string,
 // is over before the restore begins, so only one copy of the catalog is in memory.
 func (n *Node) RestoreRecords(ctx context.Context, actor string, saved *catalog.Snapshot,
 	records iter.Seq2[*catalogv1.Record, error]) (*catalogv1.Position, error) {
-	at, err := n.restore(ctx, actor, saved, records, catalogv1.Recovery_PHASE_FINISHING)
+	position, err := n.restore(ctx, actor, saved, records, catalogv1.Recovery_PHASE_FINISHING)
 
 	// Try to finish even after an error. The caller may have given up, or the last step may have succeeded
 	// although its outcome is unknown.
 	if l := n.leadership.Load(); l != nil {
 		l.finishAutomatically()
 	}
-	return at, err
+	return position, err
 }
 
 // BeginRestore is like [Node.RestoreRecords], but does not finish the restore. Only [Node.FinishRestore] does
@@ -367,8 +367,8 @@ func restoreRefusal(err error) error {
 // left out. end has the values that do not come from the saved catalog: the ID of the restore, the new epoch
 // and the Recovery.
 func restoreParts(
-	saved *catalog.Snapshot, records iter.Seq2[*catalogv1.Record, error], after []*catalogv1.Change,
-	group string, end *catalogv1.RestoreCatalog,
+	saved *catalog.Snapshot, records iter.Seq2[*catalogv1.Record, error], settings []*catalogv1.Change,
+	headquarters string, end *catalogv1.RestoreCatalog,
 ) iter.Seq2[*catalogv1.Change, error] {
 	id := end.GetId()
 	return func(yield func(*catalogv1.Change, error) bool) {
@@ -403,7 +403,7 @@ func restoreParts(
 		}
 
 		for g := range saved.Groups() {
-			if grouppath.Below(g.GetPath(), group) {
+			if grouppath.Below(g.GetPath(), headquarters) {
 				p := partFor(g)
 				p.Groups = append(p.Groups, g)
 			}
@@ -424,9 +424,9 @@ func restoreParts(
 			p.Rollouts = append(p.Rollouts, r)
 		}
 
-		completeLastPart(part, saved, group, end)
+		completeLastPart(part, saved, headquarters, end)
 		emit(restoreChange(part), nil)
-		for _, c := range after {
+		for _, c := range settings {
 			emit(c, nil)
 		}
 	}
@@ -435,14 +435,14 @@ func restoreParts(
 // completeLastPart marks part as the end of a restore, and adds the values that exist only once in a catalog.
 // The other parameters are those of restoreParts.
 func completeLastPart(
-	part *catalogv1.RestoreCatalog, saved *catalog.Snapshot, group string, end *catalogv1.RestoreCatalog,
+	part *catalogv1.RestoreCatalog, saved *catalog.Snapshot, headquarters string, end *catalogv1.RestoreCatalog,
 ) {
 	part.End = true
 	part.Epoch = end.GetEpoch()
 	part.Recovery = end.GetRecovery()
 
 	part.Policies = saved.Policies()
-	part.Freeze = freezeOf(saved, group)
+	part.Freeze = freezeOf(saved, headquarters)
 	part.Released = saved.AllReleased()
 	part.Pruned = saved.Pruned()
 	part.PrunedEarly = saved.PrunedEarly()
@@ -509,9 +509,9 @@ func (n *Node) AcceptEpoch(ctx context.Context, actor, epoch string) (string, *c
 	}
 
 	// If the parent has different changes in this group's own epoch, accepting that epoch can't help.
-	held := snap.Position()
+	ownPosition := snap.Position()
 	parent, offered := l.attach.parentAndForeignEpoch()
-	if epoch == held.GetEpoch() && offered == epoch {
+	if epoch == ownPosition.GetEpoch() && offered == epoch {
 		problem, fix := n.describeForeignEpoch(parent, epoch)
 		return "", nil, refused("%s; %s", problem, fix)
 	}
@@ -524,7 +524,7 @@ func (n *Node) AcceptEpoch(ctx context.Context, actor, epoch string) (string, *c
 	if err := results[0].Err; err != nil {
 		return "", nil, refused("%v", err)
 	}
-	return epoch, held, nil
+	return epoch, ownPosition, nil
 }
 
 // acceptIfEmpty accepts the parent's foreign epoch without an operator, if this group has no records and thus

@@ -246,12 +246,12 @@ func (l *leadership) makeRoster() *treev1.Roster {
 		}
 
 		entry := &treev1.ParentMember{Site: m.Site, FabricAddress: m.FabricAddress, Shared: m.Shared}
-		siteHealth, live := l.table.Site(m.Site)
-		if live && siteHealth.GetSending() {
+		siteHealth, isConnected := l.table.Site(m.Site)
+		if isConnected && siteHealth.GetSending() {
 			roster.Senders = append(roster.Senders, m.Site)
 		}
 
-		registryWorks := live && siteHealth.GetRegistryOk()
+		registryWorks := isConnected && siteHealth.GetRegistryOk()
 		if registryWorks || onlyForwards {
 			entry.Well = true
 			working = append(working, entry)
@@ -260,7 +260,7 @@ func (l *leadership) makeRoster() *treev1.Roster {
 			}
 		} else {
 			failing = append(failing, entry)
-			if live {
+			if isConnected {
 				substitutes = append(substitutes, m.Site)
 			}
 		}

@@ -63,8 +63,8 @@ func (n *Node) Replaced(ctx context.Context) (out []string) {
 		}
 	}
 
-	for id, answer := range n.askIncarnations(ctx, voters) {
-		if site, incarnation := splitID(id); answer != "" && answer != incarnation {
+	for id, currentIncarnation := range n.askIncarnations(ctx, voters) {
+		if site, incarnation := splitID(id); currentIncarnation != "" && currentIncarnation != incarnation {
 			out = append(out, site)
 		}
 	}
@@ -87,8 +87,8 @@ func (n *Node) unreachableServers(ctx context.Context, servers []raft.Server) (o
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
-	for id, answer := range n.askIncarnations(ctx, servers) {
-		if site, incarnation := splitID(id); answer != incarnation {
+	for id, currentIncarnation := range n.askIncarnations(ctx, servers) {
+		if site, incarnation := splitID(id); currentIncarnation != incarnation {
 			out = append(out, site)
 		}
 	}
@@ -109,13 +109,13 @@ func (n *Node) askIncarnations(ctx context.Context, servers []raft.Server) map[r
 		}
 		wg.Go(func() {
 			site, _ := splitID(s.ID)
-			id, err := n.identifyAt(ctx, n.addressOf(s), site)
+			answer, err := n.identifyAt(ctx, n.addressOf(s), site)
 
 			mu.Lock()
 			defer mu.Unlock()
 			out[s.ID] = ""
 			if err == nil {
-				out[s.ID] = id.GetIncarnation()
+				out[s.ID] = answer.GetIncarnation()
 			}
 		})
 	}

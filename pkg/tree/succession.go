@@ -154,8 +154,8 @@ func (n *Node) findLeader(
 	var wg sync.WaitGroup
 	for _, addr := range addrs {
 		wg.Go(func() {
-			id := n.identifyPeer(ctx, addr, req)
-			if id.GetGroup() == grouppath.Headquarters(n.cfg.Group) && id.GetRoot() != "" && matches(id) {
+			answer := n.identifyPeer(ctx, addr, req)
+			if answer.GetGroup() == grouppath.Headquarters(n.cfg.Group) && answer.GetRoot() != "" && matches(answer) {
 				found <- addr
 				cancel()
 			}
@@ -193,10 +193,10 @@ func (a *attachClient) followSuccessor(ctx context.Context, welcome *treev1.Welc
 	}
 
 	newest, err := n.trust.verifyNewest(received)
-	_, own := n.trust.keysAndNewest()
+	_, followed := n.trust.keysAndNewest()
 	// A rival comes from another restore, and its succession number is not higher than that of the
 	// headquarters which this group has followed.
-	isRival := err == nil && own != nil && own.Epoch != offered && own.Succession >= newest.Succession
+	isRival := err == nil && followed != nil && followed.Epoch != offered && followed.Succession >= newest.Succession
 	switch {
 	case err != nil:
 		a.explainForeignEpoch(unprovenSuccessorMessage(err), fixUnprovenSuccessor)
@@ -228,7 +228,7 @@ func (a *attachClient) followSuccessor(ctx context.Context, welcome *treev1.Welc
 // If that headquarters is not the group's own, watchHeadquarters keeps looking for the group's own one, and
 // ends the stream when it answers. If the group has followed a successor, watchHeadquarters keeps trying the
 // other addresses of the parent, to notify the former headquarters in case it returns.
-func (a *attachClient) watchHeadquarters(live *liveStream, welcome *treev1.Welcome, addr string) {
+func (a *attachClient) watchHeadquarters(stream *liveStream, welcome *treev1.Welcome, addr string) {
 	n := a.leader.node
 	candidates := slices.Concat(n.cfg.Parents, n.known.Departed())
 	formerAddrs := slices.Compact(slices.Sorted(slices.Values(candidates)))
@@ -239,15 +239,15 @@ func (a *attachClient) watchHeadquarters(live *liveStream, welcome *treev1.Welco
 		_, newest := n.trust.keysAndNewest()
 		switch {
 		case a.isOtherHeadquarters(welcome):
-			a.notifyFormer(live.ctx, addr, "")
-			if err := a.checkOwnHeadquarters(live.ctx, welcome); err != nil {
-				live.cancel(err)
+			a.notifyFormer(stream.ctx, addr, "")
+			if err := a.checkOwnHeadquarters(stream.ctx, welcome); err != nil {
+				stream.cancel(err)
 			}
 		case len(welcome.GetAncestors()) == 0 || len(formerAddrs) == 0:
 			return // there was no restore, or no address is left to notify
 		case newest != nil && newest.Succession > 0:
 			formerAddrs = slices.DeleteFunc(formerAddrs, func(other string) bool {
-				return a.notifyFormer(live.ctx, other, addr)
+				return a.notifyFormer(stream.ctx, other, addr)
 			})
 
 			// An address may stay silent for years, and the link is metered, so try less often.
@@ -255,7 +255,7 @@ func (a *attachClient) watchHeadquarters(live *liveStream, welcome *treev1.Welco
 			interval *= slowdown
 		}
 
-		if !pause(live.ctx, interval) {
+		if !pause(stream.ctx, interval) {
 			return
 		}
 	}
@@ -276,9 +276,9 @@ func (a *attachClient) notifyFormer(ctx context.Context, addr, successorAddr str
 
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeouts.Call)
 	defer cancel()
-	id := n.identifyPeer(ctx, addr, &treev1.IdentifyRequest{})
-	if !isSuccessorOf(newest, id.GetEpoch()) {
-		return id.GetEpoch() == newest.Epoch
+	answer := n.identifyPeer(ctx, addr, &treev1.IdentifyRequest{})
+	if !isSuccessorOf(newest, answer.GetEpoch()) {
+		return answer.GetEpoch() == newest.Epoch
 	}
 
 	learned := n.known.Addresses(known.Parent).Advertised

@@ -136,8 +136,8 @@ func (l *leadership) revisionReachedByAll(snap *catalog.Snapshot) uint64 {
 			continue
 		}
 
-		report, live := l.table.Group(g.Path)
-		if !live || report.GetPosition().GetEpoch() != snap.Position().GetEpoch() {
+		report, isConnected := l.table.Group(g.Path)
+		if !isConnected || report.GetPosition().GetEpoch() != snap.Position().GetEpoch() {
 			return 0
 		}
 		lowest = min(lowest, report.GetPosition().GetRevision())
@@ -150,11 +150,11 @@ func (l *leadership) revisionReachedByAll(snap *catalog.Snapshot) uint64 {
 func (l *leadership) revisionAppliedByMembers(snap *catalog.Snapshot) uint64 {
 	lowest := snap.Position().GetRevision()
 	for _, member := range l.node.groupSites(snap) {
-		report, live := l.table.Site(member.Site)
+		report, isConnected := l.table.Site(member.Site)
 		switch {
 		case member.RegistryType == health.Witness:
 			// A witness has no registry, so it has nothing to apply.
-		case !live:
+		case !isConnected:
 			return 0
 		case report.GetPendingFrom() > 0:
 			lowest = min(lowest, report.GetRevision(), report.GetPendingFrom()-1)

@@ -34,7 +34,7 @@ func (n *Node) Tombstones(ctx context.Context, delivered map[catalog.Ref]uint64)
 		}
 
 		for _, rec := range resp.GetTombstones() {
-			revision, wasAsked := delivered[catalog.RefOf(rec)]
+			deliveredRevision, wasAsked := delivered[catalog.RefOf(rec)]
 			if !wasAsked || !catalog.Tombstone(rec) || catalog.Optional(rec) {
 				continue
 			}
@@ -42,7 +42,7 @@ func (n *Node) Tombstones(ctx context.Context, delivered map[catalog.Ref]uint64)
 			// The site has missed a tombstone only if it delivered the ref before the deletion and before an early
 			// prune. Otherwise the record is missing because the group was forgotten, or did not subscribe to the
 			// repository. The site may then have the last copy of an image that has only expired.
-			if revision >= min(rec.GetRevision(), resp.GetPrunedEarly()) {
+			if deliveredRevision >= min(rec.GetRevision(), resp.GetPrunedEarly()) {
 				continue
 			}
 
@@ -108,9 +108,9 @@ func (n *Node) demandOfCaller(
 		return nil, refused("%v", err)
 	}
 
-	group, known := snap.Group(req.GetGroup())
+	group, isKnown := snap.Group(req.GetGroup())
 	switch {
-	case !known || !grouppath.Below(req.GetGroup(), n.cfg.Group):
+	case !isKnown || !grouppath.Below(req.GetGroup(), n.cfg.Group):
 		return nil, refused("group %.80q is not known below %s", req.GetGroup(), n.cfg.Group)
 	case req.GetEpoch() != snap.Position().GetEpoch():
 		return nil, refused("%s does not have epoch %.40q", n.cfg.Site, req.GetEpoch())
