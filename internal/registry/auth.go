@@ -19,16 +19,22 @@ import (
 // maxSessions is the maximum number of cached sessions. When the cache is full, it is emptied.
 const maxSessions = 1024
 
-// session is a transport that authenticates requests for a set of token scopes.
+// session is a transport that authenticates requests for a set of scopes. A scope names a repository and the
+// rights that a token must grant there, such as "repository:app/web:pull".
 type session struct {
 	transport http.RoundTripper
 	// expires is when the session must be replaced. It is zero if the session never expires.
 	expires time.Time
 }
 
-// authenticator provides transports that authenticate requests to one registry. It caches the registry's
-// challenge (the WWW-Authenticate header, which describes how to log in), and one session for each set of
-// scopes. For Harbor, it caches one session for each project.
+// authenticator provides transports that authenticate requests to one registry.
+//
+// The registry answers an anonymous request with a challenge: a WWW-Authenticate header that describes how to
+// log in. With the scheme "basic", the client sends the password with each request. With the scheme "bearer",
+// it exchanges the password for a token at a token service, whose URL is called the realm.
+//
+// The authenticator caches the challenge, and one session for each set of scopes. For Harbor, it caches one
+// session for each project.
 type authenticator struct {
 	registry name.Registry
 	creds    *credentials
@@ -42,7 +48,8 @@ type authenticator struct {
 
 	// tokenLocks has one lock for each session key, so that only one request at a time fetches a token for it.
 	tokenLocks keyedLock
-	// logins merges the logins of concurrent requests into one.
+	// logins merges the logins of concurrent requests into one. A login is a request that only checks whether
+	// the registry accepts the credentials.
 	logins singleflight.Group
 
 	// mu guards challenge and sessions.
@@ -157,6 +164,7 @@ func (a *authenticator) newSession(ctx context.Context, key string, scopes []str
 		return session{transport: rt}, err
 	}
 
+	// Fetch the first token. The argument "" means that there is no refused token to replace.
 	bearer := &bearerTransport{auth: a, sessionKey: key, scopes: scopes, challenge: challenge}
 	lifetime, err := bearer.exchange(ctx, "")
 	if err != nil {
@@ -238,8 +246,9 @@ func (s *secrets) redirectError(resp *http.Response) error {
 		s.clean(redactURL(resp.Header.Get("Location"))), ErrInvalid)
 }
 
-// addTokenServiceDetails copies the status, code and message of the token service's response into e. It does
-// nothing if err does not contain such a response.
+// addTokenServiceDetails copies the status, code and message of the token service's response into e. It also
+// marks e as the answer to a request that carried the password. It does nothing if err does not contain such a
+// response.
 func (c *Client) addTokenServiceDetails(e *Error, err error) {
 	var serviceErr *transport.Error
 	if !errors.As(err, &serviceErr) {

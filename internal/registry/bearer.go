@@ -17,10 +17,14 @@ import (
 // It replaces the transport of go-containerregistry, which requests the new token without scopes unless the
 // refusal names some, and then keeps that useless token. Harbor's refusals name no scopes.
 type bearerTransport struct {
-	auth       *authenticator
+	auth *authenticator
+	// sessionKey is the key of the lock in auth.tokenLocks that must be held to fetch a token.
 	sessionKey string
-	scopes     []string
-	challenge  *transport.Challenge
+	// scopes are the rights that the token is requested for, such as "repository:app/web:pull". They grow if a
+	// refusal asks for more.
+	scopes []string
+	// challenge is the registry's parsed WWW-Authenticate header, which names the token service.
+	challenge *transport.Challenge
 
 	// mu guards token, issuedAt and scopes.
 	mu       sync.Mutex
@@ -28,9 +32,9 @@ type bearerTransport struct {
 	issuedAt time.Time
 }
 
-// newTokenGrace is how long a token is kept after it was issued, if the registry refuses both that token and a
-// newer one. When the clocks of the registry and its token service differ, a token is not valid in its first
-// seconds. The older token then becomes valid first.
+// newTokenGrace is the age up to which a refused token may simply not be valid yet. That happens in a token's
+// first seconds if the clocks of the registry and its token service differ. If the registry refuses such a
+// young token and also its replacement, the transport returns to the older token, which becomes valid first.
 const newTokenGrace = 15 * time.Second
 
 // maxTokenLife limits how long a token is used, because a token keeps the rights that the account had when it
@@ -103,8 +107,9 @@ func (b *bearerTransport) renew(ctx context.Context, refusedToken string, extraS
 	return b.token, nil
 }
 
-// exchange fetches a token for the transport's scopes and extraScopes, stores it, and returns its lifetime. If
-// refusedToken has already been replaced, it fetches nothing and returns 0.
+// exchange fetches a token for the transport's scopes and extraScopes, stores it, and returns its lifetime.
+// refusedToken is the token to replace, or "" for the first token. If another request has already replaced it,
+// exchange fetches nothing and returns 0.
 func (b *bearerTransport) exchange(ctx context.Context, refusedToken string,
 	extraScopes ...string) (time.Duration, error) {
 	b.mu.Lock()

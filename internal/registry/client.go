@@ -28,7 +28,7 @@ const (
 
 // Defaults and limits.
 const (
-	// DefaultChunkBytes is the maximum size of an upload request; see PartBytes.
+	// DefaultChunkBytes is the default for the maximum size of an upload request.
 	DefaultChunkBytes = 32 << 20
 	// MaxManifestBytes is the maximum size of a manifest.
 	MaxManifestBytes = oci.MaxManifestBytes
@@ -55,7 +55,8 @@ type Descriptor = catalogv1.Descriptor
 // Manifest is an image manifest, an index, or another manifest, with the bytes that were pushed.
 type Manifest struct {
 	MediaType string
-	// Digest has the form "sha256:<64 hex digits>".
+	// Digest has the form "sha256:<64 hex digits>". It is a SHA-512 digest if the manifest was requested by
+	// one.
 	Digest  string
 	Content []byte
 }
@@ -86,7 +87,7 @@ type Config struct {
 	Username string
 	// Password returns the password of the account. It is called before the first request, and again whenever
 	// the registry refuses the password, so that a renewed secret is found. A refused password is not sent
-	// again for some minutes.
+	// again for a time that grows from seconds to at most 15 minutes.
 	Password func() (string, error)
 	// PasswordWritten returns when the password was last stored. When that time changes, a refused password is
 	// sent again at once, because its account may have been repaired. It may be nil.
@@ -151,9 +152,10 @@ type Client struct {
 	// rateLimit is nil unless Config.ObeyRateLimit is set.
 	rateLimit *rateLimit
 
-	// fallbackLocks serialises the changes of each fallback tag, which lists the referrers of a manifest.
+	// fallbackLocks serialises the changes of each fallback tag. Such a tag lists the referrers of a manifest,
+	// such as its signatures, in a registry without the referrers API.
 	fallbackLocks keyedLock
-	// uploadStrategies remembers how this registry accepts uploads.
+	// uploadStrategies remembers how this registry accepts uploads: whether in parts, and up to which size.
 	uploadStrategies strategyCache
 	// projectLocks serialises the creation of each Harbor project.
 	projectLocks keyedLock
@@ -164,7 +166,8 @@ type Client struct {
 	mu sync.Mutex
 	// existingProjects contains the Harbor projects that are known to exist.
 	existingProjects map[string]bool
-	// projectKinds records for each Harbor project whether it is a proxy cache. See proxy_cache.go.
+	// projectKinds records for each Harbor project whether it is a proxy cache, which only caches the images
+	// of another registry.
 	projectKinds map[string]projectKind
 	// noReferrersAPIAt is when the registry was last found to lack the referrers API.
 	noReferrersAPIAt time.Time
@@ -172,7 +175,8 @@ type Client struct {
 	deletionRefusal   *Error
 	deletionRefusedAt time.Time
 
-	// lastByteReads pauses the reads of StoredSize while they fail.
+	// lastByteReads tracks the reads with which StoredSize checks that a blob is complete, and pauses them
+	// while they fail.
 	lastByteReads lastByteReads
 }
 
@@ -307,7 +311,8 @@ func (c *Client) Ping(ctx context.Context) error {
 	return nil
 }
 
-// CloseIdle closes the connections that no request uses, for example at the end of a program or a test.
+// CloseIdle has the same effect as CloseIdleConnections. Call either of them at the end of a program or a
+// test.
 func (c *Client) CloseIdle() {
 	if out, ok := c.auth.outbound.(*outbound); ok {
 		if t, ok := out.inner.(interface{ CloseIdleConnections() }); ok {

@@ -23,9 +23,9 @@ type GetFunc func(ctx context.Context, digest string) (Manifest, error)
 // descriptor that referred to the manifest, and p is its parsed content.
 type VisitFunc func(desc *Descriptor, m Manifest, p Parsed) error
 
-// Walk visits root and every manifest below it once, children before parents. It verifies the digest of each
-// manifest that get returns, and also its size if the descriptor has one. It does not follow subjects and
-// referrers.
+// Walk visits root and every manifest below it once, children before parents. The children of an index are the
+// manifests that it lists. Walk verifies the digest of each manifest that get returns, and also its size if
+// the descriptor has one. It does not go from a signature or another referrer to its subject, or back.
 func Walk(ctx context.Context, get GetFunc, root *Descriptor, visit VisitFunc) error {
 	return PlatformSelector{}.Walk(ctx, get, root, visit)
 }
@@ -112,7 +112,8 @@ type Closure struct {
 	LeftOut []string
 }
 
-// Collect returns the closure of root.
+// Collect returns the closure of root for all platforms, with the content of each manifest. Use
+// PlatformSelector.Survey if you don't need that content.
 func Collect(ctx context.Context, get GetFunc, root *Descriptor) (Closure, error) {
 	return collect(ctx, PlatformSelector{}, get, root, func(m Manifest) Manifest { return m })
 }

@@ -50,8 +50,17 @@ const (
 )
 
 // credentials holds the credentials for the registry and its token service, and tracks whether the registry
-// accepts them. After a refusal they are not sent for a while, so that a wrong password does not lock the
-// account. It is safe for concurrent use.
+// accepts them. It is safe for concurrent use.
+//
+// A login is a request that only checks the credentials. Other requests wait for a successful login, so that a
+// wrong password is not sent many times and does not lock the account. The credentials are in one of three
+// states:
+//
+//   - Unchecked: refusal is nil and lastAcceptedLogin is 0. The next request starts a login.
+//   - Accepted: lastAcceptedLogin is positive. Requests are sent.
+//   - Refused: refusal is set. Requests fail with it until nextLogin, and then one of them starts a login.
+//
+// When the user name or the password changes, the credentials are unchecked again.
 type credentials struct {
 	// load reads the current credentials from their source.
 	load func() (authn.AuthConfig, error)
@@ -67,7 +76,8 @@ type credentials struct {
 	loaded bool
 	// config is the current credentials. It is valid once loaded is true.
 	config authn.AuthConfig
-	// generation counts the changes of config.
+	// generation counts the changes of config. It shows whether the result of a login or a request still
+	// concerns the current credentials.
 	generation int
 
 	// loginsStarted counts the logins that were started, and so gives each login a number.
@@ -77,7 +87,7 @@ type credentials struct {
 	lastAcceptedLogin int
 	// everAccepted is true if config was ever accepted.
 	everAccepted bool
-	// writtenAtLastLogin is the time that passwordWritten returned before the last login.
+	// writtenAtLastLogin is when the password had last been stored, as seen at the start of the last login.
 	writtenAtLastLogin time.Time
 	// lastDeniedCheck is when a 403 last led to a login with config.
 	lastDeniedCheck time.Time
@@ -91,9 +101,9 @@ type credentials struct {
 	// nextLoad is the earliest time at which refused credentials are loaded again, to find a change.
 	nextLoad time.Time
 
-	// nextOutageProbe and retriedEarly apply to a refusal during an outage of Harbor (see checkOutage). nextOutageProbe is the
-	// earliest time to check whether the outage is over. retriedEarly is true once the end of an outage has
-	// shortened the wait for the next login.
+	// The last two fields apply if a login was refused only because Harbor could not check passwords, for
+	// example while its database was down. nextOutageProbe is the earliest time to check whether that outage
+	// is over. retriedEarly is true once the end of an outage has shortened the wait for the next login.
 	nextOutageProbe time.Time
 	retriedEarly    bool
 }
@@ -208,13 +218,16 @@ func (c *credentials) reload(generation int) (changed bool, err error) {
 
 // loginState is a snapshot of the credentials' counters, taken when a request or a login begins.
 type loginState struct {
+	// generation and loginsStarted are copies of the fields of credentials. In the result of startLogin,
+	// loginsStarted is therefore the number of that login.
 	generation, loginsStarted int
 	// accepted is true if a request may be sent without another login. See credentials.state.
 	accepted bool
 }
 
 // state returns the current loginState. Its field accepted is true if a login with a number greater than
-// afterLogin has succeeded, or if there are no credentials to check.
+// afterLogin has succeeded, or if there are no credentials to check. Logins are numbered from 1, so with
+// afterLogin 0 any successful login counts.
 //
 // While the credentials are refused and the wait for the next login is not over, state returns the refusal. It
 // first loads the credentials again, so that changed ones are used at once.
@@ -343,6 +356,7 @@ func (c *credentials) needsLoginCheck(state loginState, e *Error) bool {
 
 	switch {
 	case e.Status == http.StatusUnauthorized:
+		// Harbor also answers 401 for a path that it does not serve, whatever the credentials are.
 		return !e.isUnknownHarborPath()
 	case e.Status != http.StatusForbidden || !e.sentPassword:
 		return false

@@ -43,6 +43,7 @@ func (c *Client) DeleteTag(ctx context.Context, repo, tag string) error {
 	}
 
 	req := c.deleteCall(OpDeleteTag, repo, tag)
+	// Harbor deletes a single tag through its own API.
 	if c.isHarbor {
 		path, err := c.harborArtifactPath(repo, tag)
 		if err != nil {
@@ -160,6 +161,7 @@ func (c *Client) probeDeletion(ctx context.Context, repo string) error {
 		return &e
 	}
 
+	// The placeholder of the empty tag belongs to no real tag, so it can serve as the test manifest.
 	probe := placeholder(repo, "")
 	_, err := c.sendManifest(ctx, repo, probe.Digest, probe)
 	if err == nil {

@@ -36,9 +36,9 @@ type EmbeddedPulls struct {
 	MayPull func(account, repository string) bool
 }
 
-// Missing serves pulls of content that an Embedded registry does not have. Every client that may pull from a
-// repository gets this content. If a method returns an error that contains a *Miss, the client gets its
-// reason.
+// Missing is a source for content that an Embedded registry does not have. The registry asks it when a client
+// pulls such content. Every client that may pull from a repository gets this content. If a method returns an
+// error that contains a *Miss, the client gets its reason.
 type Missing interface {
 	// Manifest returns the manifest of a tag or a digest.
 	Manifest(ctx context.Context, repo, reference string) (Manifest, error)
@@ -74,18 +74,20 @@ type ReclaimOptions struct {
 	// Grace is how long content must be unused before it is removed. It applies if it is shorter than
 	// EmbeddedConfig.Grace, and should be at least several seconds.
 	Grace time.Duration
-	// PreviousUntil overrides EmbeddedConfig.KeepPrevious: if a tag has moved at or before this time, the
-	// image to which it pointed before is not kept.
+	// PreviousUntil shortens the time for which the previous image of a tag is kept after the tag has moved
+	// (EmbeddedConfig.KeepPrevious). If the tag has moved at or before PreviousUntil, that image is not kept.
 	PreviousUntil time.Time
 	// Uploading, if set, reports whether the caller will continue an upload, which is then not removed.
 	Uploading func(repo, id string) bool
-	// IgnoreKeep makes the collection ignore EmbeddedConfig.Keep, and the errors of EmbeddedConfig.Forget.
+	// IgnoreKeep makes the collection also remove content that only the callback EmbeddedConfig.Keep protects.
+	// The collection then also continues if EmbeddedConfig.Forget, which is called before each removal, fails.
 	IgnoreKeep bool
 }
 
 // Reclaimable contains the numbers of bytes that Embedded.Reclaim could free.
 type Reclaimable struct {
-	// Garbage is the size of the content that only its grace period protects.
+	// Garbage is the size of the content that nothing needs, but that has not been unused for long enough to
+	// be removed.
 	Garbage int64
 	// Expendable is the size of the content that is protected only by tags that the caller is willing to
 	// delete.

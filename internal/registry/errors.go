@@ -36,8 +36,8 @@ var (
 
 	// ErrBlobUnknown means that a manifest names content that the repository lacks. See Error.Missing.
 	ErrBlobUnknown = errors.New("manifest names unknown content")
-	// ErrForeignLayer means that the registry refuses images with foreign layers, either because of their URLs
-	// or because it does not have these layers.
+	// ErrForeignLayer means that the registry refuses images with foreign layers, which clients fetch from
+	// URLs outside the registry. It objects either to these URLs, or to not having the layers.
 	ErrForeignLayer = errors.New("foreign layers refused")
 	// ErrBuildCache means that the registry refuses an index that lists layers, such as a build cache.
 	ErrBuildCache = errors.New("index of layers refused")
@@ -53,7 +53,8 @@ var (
 	// storage never sees the credentials. So whatever the status is, ErrUnavailable is the only other kind that
 	// the error matches.
 	ErrStorage = errors.New("the registry's storage fails")
-	// ErrUnavailable means that the registry can't be reached, hangs, or returns a status of 500 or more.
+	// ErrUnavailable means that the registry can't be reached, hangs, or returns the status 408 or a status of
+	// 500 or more.
 	ErrUnavailable = errors.New("registry unavailable")
 	// ErrDiskFull means that the registry's disk or storage is full. The error also matches ErrUnavailable.
 	ErrDiskFull = errors.New("the registry's disk is full")
@@ -61,8 +62,8 @@ var (
 	// ErrUnavailable.
 	ErrHangs = errors.New("the registry hangs")
 
-	// ErrNoProject means that the repository's project doesn't exist in Harbor, and that the account may not
-	// create it.
+	// ErrNoProject means that the repository's project doesn't exist in Harbor. A push creates a missing
+	// project, so it returns this error if the account may not do that.
 	ErrNoProject = errors.New("missing project")
 	// ErrNoRepository means that the repository doesn't exist, and that the registry doesn't create it on a push.
 	// The error also matches ErrNotFound.
@@ -172,6 +173,10 @@ func (e *Error) Unwrap() error { return e.cause }
 // Is reports whether the error is of the kind target, which is one of the Err variables of this package.
 // Registries report the same situation in different ways, so most kinds are derived from the status, the code
 // and the message together.
+//
+// Code that has found out more than the response says sets e.kind, which can also rule out a derived kind. For
+// example, Harbor answers 401 for a missing project. With the kind ErrNotFound, that error does not match
+// ErrUnauthorized.
 func (e *Error) Is(target error) bool {
 	if e.kind != nil && e.kind == target {
 		return true
@@ -194,6 +199,7 @@ func (e *Error) Is(target error) bool {
 		}
 		return e.Status == http.StatusForbidden && e.messageHas("exceed the configured upper limit", "quota")
 	case ErrImmutable:
+		// Harbor uses the status 412 for an immutable tag, but also for these two kinds.
 		if e.Is(ErrPullRule) || e.Is(ErrReferenced) {
 			return false
 		}

@@ -20,8 +20,9 @@ const harborAPI = "/api/v2.0"
 var harborProjectName = regexp.MustCompile(`^[a-z0-9]+(?:[._-][a-z0-9]+)*$`)
 
 // EnsureRepository creates the Harbor project that a push into repo needs, with the settings from
-// Config.NewProject. For other registries it does nothing. Once a project is known to exist, it is not checked
-// again until a push fails.
+// Config.NewProject. The project is the first part of the name, such as shop for shop/web. For other
+// registries it does nothing. Once a project is known to exist, it is not checked again until a request finds
+// it missing.
 func (c *Client) EnsureRepository(ctx context.Context, repo string) error {
 	if err := checkRepository(repo); err != nil {
 		return err
@@ -191,7 +192,9 @@ func (c *Client) createProject(ctx context.Context, repo, project string) error 
 	return nil
 }
 
-// errProjectNotFound marks a request that was refused because its Harbor project doesn't exist.
+// errProjectNotFound marks a request that was refused because its Harbor project doesn't exist. withProject
+// then tries to create the project. If the account may not do that, the error matches only ErrNoProject, and
+// not this error.
 var errProjectNotFound = fmt.Errorf("%w: %w", ErrNoProject, ErrNotFound)
 
 // isUnknownHarborPath reports whether Harbor has refused a request because it does not serve that path, as
@@ -202,9 +205,12 @@ func (e *Error) isUnknownHarborPath() bool {
 }
 
 // checkMissingProject finds out whether a request failed with e because its project doesn't exist. Harbor
-// reports a missing project with a 401 that has no challenge. If the project is missing, checkMissingProject
-// marks e with errProjectNotFound. If the project exists, it was created in the meantime, and the result is true
-// because the request may succeed when it is repeated.
+// reports a missing project with a 401 that has no challenge (WWW-Authenticate header). For such a response,
+// checkMissingProject asks Harbor for the project:
+//
+//   - If the project is missing, it marks e with errProjectNotFound, and returns false.
+//   - If the project exists, it was created in the meantime. The result is true, because the request may now succeed.
+//   - If the question fails, it leaves e unchanged, and returns false.
 func (c *Client) checkMissingProject(ctx context.Context, req call, e *Error) (retry bool) {
 	if !c.isHarbor || req.basicAuth || req.repo == "" {
 		return false
@@ -316,7 +322,8 @@ func (c *Client) harborArtifact(ctx context.Context, repo, reference string) (*D
 }
 
 // harborArtifactPath returns the path of an artifact in Harbor's API. reference is a tag or a digest. If it is
-// empty, the result is the path of the repository's list of artifacts, followed by a slash.
+// empty, the result is the path of the repository's list of artifacts, followed by a slash. The path is
+// meaningless if the error is not nil.
 func (c *Client) harborArtifactPath(repo, reference string) (string, error) {
 	project, name, err := c.splitProject(repo)
 

@@ -11,6 +11,8 @@ func (c *Client) HarborAPI() http.RoundTripper { return harborTransport{c} }
 type harborTransport struct{ client *Client }
 
 func (t harborTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+	// The transport does not know what the request is for. So MayWrite gets an empty repository, and a refusal
+	// always names OpCreateProject.
 	done, err := t.client.beginWrite(req.Context(), call{op: OpCreateProject, method: req.Method})
 	if err != nil {
 		return nil, err

@@ -77,9 +77,9 @@ func (c *Client) RecentRepositories(ctx context.Context) (list []RecentRepositor
 	return list, nil
 }
 
-// checkTracksChanges returns ErrUnsupported if the Harbor is too old for RepositoryStates. Harbor reveals its
-// version only to accounts that have logged in. So this check also detects wrong credentials, for which Harbor
-// would list only the public repositories.
+// checkTracksChanges returns ErrUnsupported if the Harbor is too old for RepositoryStates, or if its version
+// is unknown. Harbor reveals its version only to accounts that have logged in. So this check also detects
+// wrong credentials, for which Harbor would list only the public repositories.
 func (c *Client) checkTracksChanges(ctx context.Context) error {
 	var info struct {
 		Version string `json:"harbor_version"`
@@ -115,6 +115,7 @@ func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string
 		return tags, nil
 	}
 
+	// Without a reference, this is the path of the list of artifacts, followed by a slash.
 	path, err := c.harborArtifactPath(repo, "")
 	if err != nil {
 		return nil, err

@@ -15,6 +15,7 @@ func (c *Client) Untagged(ctx context.Context, repo string) (map[string]time.Tim
 	if !c.isHarbor {
 		return nil, fmt.Errorf("list artifacts without a tag: %w", ErrUnsupported)
 	}
+	// Without a reference, this is the path of the list of artifacts, followed by a slash.
 	path, err := c.harborArtifactPath(repo, "")
 	if err != nil {
 		return nil, err

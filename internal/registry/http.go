@@ -87,10 +87,12 @@ func (o *outbound) RoundTrip(original *http.Request) (*http.Response, error) {
 	req.Header.Set("User-Agent", o.userAgent)
 	req.Header.Del("Expect")
 	if req.URL.Host == o.host {
-		// go-containerregistry always tries https first when it asks for the challenge.
+		// go-containerregistry always tries https first when it asks the registry how to log in.
 		req.URL.Scheme = o.scheme
 	}
 
+	// The authenticating transport may send the same request again with a new token. So each attempt takes a
+	// fresh body from GetBody, and original.Body is not used.
 	if original.GetBody != nil && original.ContentLength > 0 {
 		body, err := original.GetBody()
 		if err != nil {

@@ -25,7 +25,8 @@ func (c *Client) Identify(ctx context.Context) (Identity, error) {
 	detector := &webPageDetector{inner: noRedirects{c.auth.outbound, &c.auth.creds.secrets}}
 	challenge, err := transport.Ping(ctx, c.auth.registry, detector)
 
-	// A registry answers the ping with success or with a challenge, and never with a web page.
+	// A registry answers the ping with success or with a challenge, which is a 401 that says how to log in.
+	// transport.Ping returns no error for either. A registry never answers with a web page.
 	var refusal *transport.Error
 	isWebPage := err == nil && detector.sawWebPage.Load()
 	isRefused := errors.As(err, &refusal) && refusal.StatusCode < http.StatusInternalServerError

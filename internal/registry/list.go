@@ -26,8 +26,8 @@ func (c *Client) Repositories(ctx context.Context) iter.Seq2[string, error] {
 	return func(yield func(string, error) bool) {
 		isFirst := true
 		for name, err := range c.listCatalog(ctx) {
-			// A robot account of a single project may not list the catalog. Harbor's API lists the repositories
-			// that such an account may see.
+			// A robot account of a single project may not read /v2/_catalog. Harbor's API lists the
+			// repositories that such an account may see.
 			isRefused := errors.Is(err, ErrUnauthorized) || errors.Is(err, ErrDenied)
 			if isFirst && c.isHarbor && isRefused {
 				c.harborRepositories(ctx)(yield)
@@ -42,7 +42,8 @@ func (c *Client) Repositories(ctx context.Context) iter.Seq2[string, error] {
 	}
 }
 
-// listCatalog lists the repositories with the registry API's /v2/_catalog.
+// listCatalog lists the repositories with the registry API's /v2/_catalog. That list is unrelated to fanout's
+// catalog.
 func (c *Client) listCatalog(ctx context.Context) iter.Seq2[string, error] {
 	// Harbor accepts no token for this request, only basic authentication.
 	req := call{

@@ -6,16 +6,26 @@ import (
 	"net/http"
 )
 
+// A login is a request that only checks whether the registry accepts the credentials. Other requests wait for a
+// successful login, and concurrent requests share one. So a wrong password is sent only once, and does not lock the
+// account. After a refused login, all requests fail for a while without being sent.
+//
+// Logins are numbered from 1. A request that doubts the credentials asks for a login with a higher number than those
+// that it has seen. The functions call each other in this order: sendWithLogin, ensureLogin, tryLogin,
+// sendCredentials.
+
 // errLoginCanceled means that the request that performed a shared login was cancelled. The other requests that
 // waited for this login then start another one.
 var errLoginCanceled = errors.New("the login was cancelled")
 
-// sendWithLogin makes sure that the registry accepts the credentials, and then sends a request. If the request
-// is refused and the credentials have changed in the meantime, it repeats the request once with the new
-// credentials.
+// sendWithLogin makes sure that the registry accepts the credentials, and then sends a request.
+//
+// If the request is refused, it finds out whether the credentials are the reason. It repeats the request if
+// the credentials have changed in the meantime, or if a missing Harbor project has just been created.
 func (c *Client) sendWithLogin(ctx context.Context, req call) (*http.Response, error) {
 	c.checkOutage(ctx)
 
+	// Any successful login is enough, unless the request needs one that starts from now on.
 	afterLogin := 0
 	if req.needsNewLogin {
 		afterLogin = c.auth.creds.loginCount()
@@ -89,6 +99,7 @@ func (c *Client) ensureLogin(ctx context.Context, req call, afterLogin int) (log
 			return state, nil
 		}
 
+		// All logins use the same key, so that only one runs at a time. The next round checks its result.
 		done := c.auth.logins.DoChan("", func() (any, error) {
 			if state, err := c.auth.creds.state(afterLogin); err != nil || state.accepted {
 				return nil, err // Another login has ended since the check above.

@@ -43,8 +43,9 @@ func (c *Client) probeHarbor(ctx context.Context) *Error {
 	return outage
 }
 
-// checkOutage ends the wait for the next login if the last login failed during an outage of Harbor, and that
-// outage is over.
+// checkOutage is called before each request. After a refused login, the client waits before it sends the
+// password again. If the login was refused only because Harbor could not check passwords, checkOutage probes
+// Harbor, and ends the wait once that outage is over.
 func (c *Client) checkOutage(ctx context.Context) {
 	if !c.auth.creds.startProbe() {
 		return
@@ -54,8 +55,8 @@ func (c *Client) checkOutage(ctx context.Context) {
 	}
 }
 
-// startProbe reports whether the caller should probe Harbor now. It returns true at most once in
-// probeInterval.
+// startProbe reports whether the caller should probe Harbor now. It returns true only while mayRetryEarly
+// does, and at most once in probeInterval.
 func (c *credentials) startProbe() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

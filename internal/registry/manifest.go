@@ -28,7 +28,8 @@ var acceptManifests = strings.Join([]string{
 	"application/vnd.docker.distribution.manifest.v1+json",
 }, ", ")
 
-// MaxEntries is the maximum number of entries in one manifest.
+// MaxEntries is the maximum number of layers, blobs and child manifests that one manifest may list. It also
+// limits a list of referrers.
 const MaxEntries = 10_000
 
 // Parsed is the parsed content of a manifest.
@@ -47,8 +48,8 @@ type Parsed struct {
 	// Subject is the manifest to which this manifest refers, as a signature refers to its image. It is nil if
 	// there is none.
 	Subject *Descriptor
-	// ArtifactType is the type that a list of referrers shows for the manifest. That is the manifest's own
-	// artifact type or, if it has none, the media type of its config.
+	// ArtifactType is the type with which the manifest appears among the referrers of its Subject. That is the
+	// manifest's own artifact type or, if it has none, the media type of its config.
 	ArtifactType string
 	// Annotations are the annotations of the manifest itself.
 	Annotations map[string]string
@@ -63,7 +64,8 @@ type wireDescriptor struct {
 	URLs         []string `json:"urls,omitempty"`
 }
 
-// wireManifest is the JSON form of a manifest. It combines the fields of all kinds of manifests.
+// wireManifest is the JSON form of a manifest. It combines the fields of all kinds of manifests: an image has
+// Config and Layers, an index has Manifests, and an OCI artifact manifest has Blobs.
 type wireManifest struct {
 	SchemaVersion int               `json:"schemaVersion"`
 	MediaType     string            `json:"mediaType"`

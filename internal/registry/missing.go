@@ -19,10 +19,15 @@ const maxParallelLookups = 8
 // and many name none of the missing digests, or only the first. So findMissing looks up each blob and each
 // child manifest.
 //
-// It always returns refusal as err, after adding what it has found. If content is missing, the error is
-// ErrBlobUnknown and lists all missing digests. If the registry doesn't accept manifests of this kind, the
-// error is ErrForeignLayer, ErrBuildCache or ErrDigestAlgorithm. isFalseAlarm is true if the registry claims
-// that content is missing although all of it exists.
+// It always returns refusal as err. It changes the *Error in refusal so that it matches one of these kinds, if
+// one applies:
+//
+//   - ErrBlobUnknown: content is missing. Error.Missing lists all missing digests.
+//   - ErrForeignLayer: the registry refuses foreign layers, which clients fetch from URLs outside the registry.
+//   - ErrBuildCache: the registry refuses an index that lists layers in place of manifests.
+//   - ErrDigestAlgorithm: the registry refuses SHA-512 digests.
+//
+// isFalseAlarm is true if the registry claims that content is missing although all of it exists.
 func (c *Client) findMissing(ctx context.Context, repo string, m Manifest,
 	refusal error) (isFalseAlarm bool, err error) {
 	var regErr *Error

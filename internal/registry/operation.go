@@ -17,10 +17,11 @@ const (
 	OpListTags         Operation = "list tags"
 	OpListReferrers    Operation = "list referrers"
 
-	OpPushBlob      Operation = "push blob"
-	OpMountBlob     Operation = "mount blob"
-	OpPutManifest   Operation = "put manifest" // Puts a manifest by its digest.
-	OpPutTag        Operation = "put tag"      // Puts a manifest by a tag.
+	OpPushBlob    Operation = "push blob"
+	OpMountBlob   Operation = "mount blob"
+	OpPutManifest Operation = "put manifest" // Puts a manifest by its digest.
+	OpPutTag      Operation = "put tag"      // Puts a manifest by a tag.
+	// Adds a referrer, such as a signature, to the list of its subject's referrers.
 	OpEnterReferrer Operation = "enter referrer of"
 
 	OpDeleteTag      Operation = "delete tag"
@@ -32,7 +33,8 @@ const (
 	OpCreateProject Operation = "make the project of"
 
 	OpUseRepository Operation = "use repository" // Checks the name of a repository, without a request.
-	OpNotify        Operation = "deliver notification"
+	// Delivers a notification of the embedded registry.
+	OpNotify Operation = "deliver notification"
 )
 
 // Operation returns the purpose of the failed request.

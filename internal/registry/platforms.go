@@ -117,8 +117,9 @@ func (p platform) compatiblePlatforms() []platform {
 	return list
 }
 
-// subjectAnnotation is the annotation with which Docker's builder marks an attestation in an index. Its value
-// is the digest of the image that the attestation describes.
+// subjectAnnotation is the annotation with which Docker's builder marks an attestation in an index. An
+// attestation is an entry without a platform that describes one image of the index, for example how it was
+// built. The value is the digest of that image.
 const subjectAnnotation = "vnd.docker.reference.digest"
 
 // annotatedEntry is an entry of an index, with the fields that determine whether it is selected.
@@ -129,9 +130,10 @@ type annotatedEntry struct {
 }
 
 // LeftOut returns the digests of the entries of an index that the selector does not select. An attestation is
-// selected if its image is selected. Other entries without a platform are always selected.
+// selected if its image is selected. Other entries without a platform are always selected. It returns nil if
+// the index can't be parsed.
 //
-// LeftOut is a function because the methods of PlatformSelector are public API.
+// LeftOut is not a method, because a method of PlatformSelector would become public API through pkg/registry.
 func LeftOut(selector PlatformSelector, index []byte) map[string]bool {
 	var doc struct{ Manifests []annotatedEntry }
 	if selector.All() || json.Unmarshal(index, &doc) != nil {

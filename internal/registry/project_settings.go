@@ -32,8 +32,9 @@ type ProjectSettings struct {
 	StorageLimit int64
 }
 
-// ProjectSettings returns the settings of a repository's project. It returns ErrUnsupported if the registry
-// has no projects, and ErrNotFound if the project does not exist or is a proxy cache.
+// ProjectSettings returns those settings of a repository's project that can be copied to another Harbor. It
+// returns ErrUnsupported if the registry has no projects, and ErrNotFound if the project does not exist or
+// only caches another registry (a proxy cache).
 func (c *Client) ProjectSettings(ctx context.Context, repo string) (ProjectSettings, error) {
 	var settings ProjectSettings
 	if err := checkRepository(repo); err != nil {
@@ -75,11 +76,12 @@ func (c *Client) ProjectSettings(ctx context.Context, repo string) (ProjectSetti
 	settings.Metadata = cleanMetadata(projectInfo.Metadata)
 	if settings.Metadata["reuse_sys_cve_allowlist"] == "false" {
 		// The project has its own list of accepted vulnerabilities, and that list can't be set when a project
-		// is created. With "prevent_vul" but without the list, a new project would refuse pulls that this
-		// project allows.
+		// is created. The setting "prevent_vul" forbids pulling vulnerable images. With it but without the
+		// list, a new project would refuse pulls that this project allows.
 		delete(settings.Metadata, "prevent_vul")
 	}
 
+	// If the account may not read the quota, the limit stays 0, which means unknown.
 	quota, err := c.Quota(ctx, repo)
 	if err != nil && !errors.Is(err, ErrDenied) {
 		return settings, err

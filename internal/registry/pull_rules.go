@@ -10,8 +10,12 @@ import (
 )
 
 // Look resolves a tag or a digest like Resolve, and also reports whether a rule of the registry forbids
-// pulling the manifest. In that case, refusal is the ErrPullRule and err is nil, and desc is nil unless
-// Harbor's API provides the digest. Look does not count as a pull.
+// pulling the manifest, for example because it is vulnerable or unsigned. Look does not count as a pull. There
+// are three outcomes:
+//
+//   - The manifest may be pulled: only desc is set.
+//   - A rule forbids the pull: refusal is an ErrPullRule. desc is set only if Harbor's API provides the digest.
+//   - The lookup has failed: only err is set.
 func (c *Client) Look(ctx context.Context, repo, reference string) (desc *Descriptor, refusal, err error) {
 	return c.resolveWithRefusal(ctx, repo, reference, c.pullScopes(repo))
 }
@@ -66,9 +70,9 @@ func (c *Client) PullRules(ctx context.Context, repo string) (PullRules, error) 
 // rescanAfter is how long EnsureScan waits after a failed scan before it starts another.
 const rescanAfter = 10 * time.Minute
 
-// EnsureScan asks Harbor to scan an image for vulnerabilities unless the image already has a report, and
-// reports whether a scan is running. It never replaces a report, because Harbor refuses pulls during a scan.
-// It returns ErrUnsupported for other registries.
+// EnsureScan asks Harbor to scan an image for vulnerabilities if the image was never scanned, or if its scan
+// has failed at least rescanAfter ago. It reports whether a scan is running. It never replaces a report,
+// because Harbor refuses pulls during a scan. It returns ErrUnsupported for other registries.
 func (c *Client) EnsureScan(ctx context.Context, repo, digest string) (running bool, err error) {
 	if !c.isHarbor {
 		return false, fmt.Errorf("scan %s@%s: %w", repo, digest, ErrUnsupported)

@@ -12,6 +12,13 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
+// A manifest with a subject is a referrer of that subject, as a signature is of its image. A registry with the
+// referrers API lists such a manifest by itself. In other registries the client must add it to an index under a tag
+// that is derived from the subject's digest, the fallback tag.
+//
+// Call PutManifest in the usual case. MoveTag saves its first request. PutReferrer leaves the fallback tag to the
+// caller, who can then add many referrers with one push.
+
 // PutManifest pushes a manifest by tag or by digest, with its original bytes. If the tag already points to
 // this manifest, nothing is pushed, because Harbor refuses even that for an immutable tag. If the manifest has
 // a subject and the registry has no referrers API, PutManifest also adds the manifest to the subject's
@@ -21,14 +28,15 @@ func (c *Client) PutManifest(ctx context.Context, repo, reference string, m Mani
 }
 
 // MoveTag is like PutManifest, but does not first check where the tag points. Use it if you have just seen
-// that the tag is missing or points to another manifest. It is a function because the methods of Client are
-// public API.
+// that the tag is missing or points to another manifest. It is not a method, because a method of Client would
+// become public API through pkg/registry.
 func MoveTag(ctx context.Context, c *Client, repo, tag string, m Manifest) error {
 	return c.putAndList(ctx, repo, tag, m, false)
 }
 
 // putAndList pushes a manifest and, if it has a subject, makes sure that the registry lists it as a referrer.
-// If checkTag is true, it skips the push when the tag already points to the manifest.
+// If skipIfPresent is true, reference must be a tag, and the push is skipped when the tag already points to
+// the manifest.
 func (c *Client) putAndList(ctx context.Context, repo, reference string, m Manifest, skipIfPresent bool) error {
 	if err := checkReference(repo, reference); err != nil {
 		return err
@@ -90,8 +98,8 @@ func checkManifest(repo, reference string, m *Manifest) (Parsed, error) {
 	return parsed, nil
 }
 
-// putUnlessPresent is like put, but does not fail if an immutable tag already points to the manifest. If
-// checkTag is true, it checks the tag first, and skips the push if the tag points to the manifest.
+// putUnlessPresent is like sendManifest, but does not fail if an immutable tag already points to the manifest.
+// If skipIfPresent is true, it checks the tag first, and skips the push if the tag points to the manifest.
 func (c *Client) putUnlessPresent(ctx context.Context, repo, reference string, m Manifest,
 	skipIfPresent bool) (subjectHandled bool, err error) {
 	if skipIfPresent {
@@ -118,6 +126,7 @@ func (c *Client) putUnlessPresent(ctx context.Context, repo, reference string, m
 func (c *Client) tagPointsTo(ctx context.Context, repo, tag, digest string) (bool, error) {
 	desc, err := c.resolveWithScopes(ctx, repo, tag, c.pushScopes(repo))
 	switch {
+	// This error also matches ErrNotFound, but must reach withProject, which creates the project.
 	case errors.Is(err, errProjectNotFound):
 		return false, err
 	case errors.Is(err, ErrNotFound):
@@ -134,7 +143,8 @@ func (c *Client) tagPointsTo(ctx context.Context, repo, tag, digest string) (boo
 	return desc.Digest == digest, nil
 }
 
-// sendManifest sends a manifest to the registry, and verifies the digest in the response. subjectHandled is true if the
+// sendManifest sends a manifest to the registry, and verifies the digest in the response. If the registry
+// refuses the manifest, the error lists any content that the repository lacks. subjectHandled is true if the
 // registry confirms that it has listed the manifest as a referrer of its subject.
 func (c *Client) sendManifest(ctx context.Context, repo, reference string, m Manifest) (subjectHandled bool, err error) {
 	req := call{

@@ -45,7 +45,8 @@ func (l *rateLimit) record(req call, err error) {
 }
 
 // check returns nil if req may be sent. During a pause, it returns the error that began the pause, adapted to
-// req. registryName is the value for Error.registryName.
+// req. registryName is only for that error: it is the repository's name in the registry, or "" if the
+// repository is not renamed.
 func (l *rateLimit) check(req call, registryName string) error {
 	// The cancellation of an upload is always sent, because it would not be tried again later.
 	cancelsUpload := req.op == OpPushBlob && req.method == http.MethodDelete

@@ -18,12 +18,17 @@ import (
 // also a GET request if the response to HEAD is incomplete.
 //
 // If a rule of Harbor forbids pulling the manifest, Resolve tries to get the digest from Harbor's API. That
-// descriptor has no size. Use Look to learn about such a rule.
+// descriptor has no size. If this fails, Resolve returns ErrPullRule. Use Look to learn about such a rule in
+// both cases.
+//
+// If an interrupted DeleteTag has left the tag behind, Resolve tries to complete the deletion, and returns
+// ErrNotFound.
 func (c *Client) Resolve(ctx context.Context, repo, reference string) (*Descriptor, error) {
 	return c.resolveWithScopes(ctx, repo, reference, c.pullScopes(repo))
 }
 
-// resolveWithScopes is like Resolve, but authenticates with the given token scopes.
+// resolveWithScopes is like Resolve, but authenticates with the given scopes. A scope names rights that the
+// token must grant, such as "repository:app/web:pull,push".
 func (c *Client) resolveWithScopes(ctx context.Context, repo, reference string, scopes []string) (*Descriptor, error) {
 	desc, refusal, err := c.resolveWithRefusal(ctx, repo, reference, scopes)
 	if desc == nil && err == nil {
@@ -32,7 +37,8 @@ func (c *Client) resolveWithScopes(ctx context.Context, repo, reference string, 
 	return desc, err
 }
 
-// resolveWithRefusal is like Look, but authenticates with the given token scopes.
+// resolveWithRefusal implements Resolve and Look. If a rule forbids pulling the manifest, refusal is the
+// ErrPullRule and err is nil, and desc is nil unless Harbor's API provides the digest.
 func (c *Client) resolveWithRefusal(ctx context.Context, repo, reference string,
 	scopes []string) (desc *Descriptor, refusal, err error) {
 	if err := checkReference(repo, reference); err != nil {
@@ -48,6 +54,7 @@ func (c *Client) resolveWithRefusal(ctx context.Context, repo, reference string,
 		return desc, err, nil
 	}
 
+	// A tag that an interrupted DeleteTag has left behind counts as missing.
 	if err == nil {
 		err = c.finishDeletion(ctx, repo, reference, desc.GetDigest())
 	}
@@ -106,7 +113,8 @@ func isRefusedWithoutReason(err error) bool {
 func (c *Client) resolveByGet(ctx context.Context, repo, reference string,
 	scopes []string) (*Descriptor, error) {
 	m, err := c.getManifest(ctx, repo, reference, scopes)
-	// A manifest in schema 1 can't be copied, but its tag can still be compared and replaced.
+	// A manifest in Docker's obsolete schema 1 can't be copied, but its tag can still be compared and
+	// replaced.
 	if err != nil && !errors.Is(err, ErrSchema1) {
 		return nil, err
 	}
@@ -126,7 +134,8 @@ func (c *Client) manifestCall(op Operation, repo, reference, method string) call
 	}
 }
 
-// Manifest returns a manifest by tag or by digest, and verifies its digest.
+// Manifest returns a manifest by tag or by digest, and verifies its digest. Like Resolve, it returns
+// ErrNotFound for a tag that an interrupted DeleteTag has left behind.
 func (c *Client) Manifest(ctx context.Context, repo, reference string) (Manifest, error) {
 	m, err := c.getManifest(ctx, repo, reference, c.pullScopes(repo))
 	if err != nil {

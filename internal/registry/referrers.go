@@ -20,9 +20,12 @@ const noReferrersAPITTL = 10 * time.Minute
 // Referrers returns the referrers of a manifest, sorted by digest. A referrer is a manifest, such as a
 // signature, that names another manifest as its subject.
 //
-// It combines the results of the referrers API and of the fallback tag, because a registry with the API may
-// still have fallback tags from earlier. The list is empty for a manifest without referrers, and for an
-// unknown digest. Entries that can't be used are left out. ListReferrers also reports those.
+// A registry lists referrers in one of two ways. Either it has the referrers API, or clients keep the list as
+// an index under a tag that is derived from the subject's digest, the fallback tag. Referrers combines both,
+// because a registry with the API may still have fallback tags from earlier.
+//
+// The list is empty for a manifest without referrers, and for an unknown digest. Entries that can't be used
+// are left out. ListReferrers also reports those.
 func (c *Client) Referrers(ctx context.Context, repo, digest string) ([]*Descriptor, error) {
 	list, err := c.ListReferrers(ctx, repo, digest)
 	return list.Referrers, err
@@ -54,6 +57,8 @@ func (c *Client) ListReferrers(ctx context.Context, repo, digest string) (Referr
 	if errors.Is(err, ErrNoList) {
 		// The fallback tag contains something other than a list of referrers. That must not block the image.
 		list.Partial = true
+		// GitLab's registry answers every fallback tag with the subject itself, which is not reported as
+		// invalid.
 		if !errors.Is(err, errServesSubject) {
 			list.Invalid = append(list.Invalid, err)
 		}
@@ -197,9 +202,13 @@ func (c *Client) queryReferrersAPI(ctx context.Context, repo,
 	}
 }
 
-// classifyReferrersError examines the error of a request to the referrers API. It returns err if the registry
-// has refused the request or has failed. It returns nil if the registry only does not serve the list, and
-// remembers if the registry certainly lacks the API. supported is always false.
+// classifyReferrersError examines the error of a request to the referrers API. There are three cases:
+//
+//   - The registry has refused the request or has failed: it returns err.
+//   - The registry certainly lacks the API: it remembers that, and returns nil.
+//   - The registry does not serve this list, but may have the API: it only returns nil.
+//
+// supported is always false.
 func (c *Client) classifyReferrersError(err error) (supported bool, _ error) {
 	var e *Error
 	if !errors.As(err, &e) || errors.Is(err, errProjectNotFound) {
@@ -215,8 +224,9 @@ func (c *Client) classifyReferrersError(err error) (supported bool, _ error) {
 		}
 	}
 
-	// A registry that has the API may give such a response for a missing repository, but then with an error code
-	// of its own. Harbor may do so too, and reports in only one way that it lacks the API.
+	// Such a response does not always mean that the API is missing. A registry that has the API may give it
+	// for a missing repository, but then with a specific error code. It may also refuse only SHA-512 digests.
+	// For Harbor, only its answer to an unknown path is proof.
 	hasGenericCode := e.Code == "" || e.Code == codeUnsupported
 	ociLacksAPI := !c.isHarbor && !digests.IsSHA512(e.Reference) && hasGenericCode
 	if e.isUnknownHarborPath() || ociLacksAPI {

@@ -9,8 +9,13 @@ import (
 	"strings"
 )
 
-// A registry without the referrers API does not list the referrers of a manifest by itself. Clients then keep that
-// list as an index under a tag that is derived from the manifest's digest, the fallback tag (see FallbackTag).
+// A referrer is a manifest, such as a signature, that names another manifest as its subject. A registry
+// without the referrers API does not list the referrers of a subject by itself. Clients then keep that list as
+// an index under a tag that is derived from the subject's digest, the fallback tag, such as sha256-<hex
+// digits>.
+//
+// A registry can't update a tag atomically, so concurrent clients may overwrite each other's entries. This
+// client therefore reads the index again after each push.
 
 // mergeTries is how often mergeFallback writes a fallback tag before it gives up. One write may not be enough,
 // because another client may overwrite the tag.
@@ -97,8 +102,8 @@ func (c *Client) parseEntry(raw json.RawMessage) referrerEntry {
 	return referrerEntry{digest: c.clean(w.Digest), desc: d, err: err, raw: raw}
 }
 
-// encode encodes the index. It sorts the entries by digest, so that sites with the same set of referrers
-// produce the same manifest.
+// encode returns the index as a manifest. It sorts the entries by digest, so that sites with the same set of
+// referrers produce the same manifest.
 func (x *referrerIndex) encode() (Manifest, error) {
 	slices.SortFunc(x.entries, func(a, b referrerEntry) int { return strings.Compare(a.digest, b.digest) })
 	raw := make([]json.RawMessage, len(x.entries))
@@ -191,6 +196,7 @@ func (c *Client) mergeFallback(ctx context.Context, repo, subject string, entrie
 		}
 
 		if try == mergeTries {
+			// The tag still does not exist, although it was pushed.
 			if index.digest == "" {
 				return fmt.Errorf(
 					"fallback tag %s:%s: the registry accepts the list but does not return it: %w", repo,
@@ -246,9 +252,9 @@ func (x *referrerIndex) dropAnnotations(added map[string]bool) bool {
 	return shorter
 }
 
-// putIndex pushes index to the fallback tag of subject. added has the digests of the new entries. If the
-// registry refuses the index because the manifests of older entries are missing, putIndex removes these
-// entries and tries again.
+// putIndex pushes index to the fallback tag of subject. added has the digests of the new entries. If the index
+// is too large, putIndex drops the annotations of the new entries. If the registry refuses the index because
+// the manifests of older entries are missing, putIndex removes these entries and tries again.
 func (c *Client) putIndex(ctx context.Context, repo, subject string, index *referrerIndex,
 	added map[string]bool) error {
 	for {

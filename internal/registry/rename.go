@@ -50,7 +50,8 @@ func (c *Client) checkName(req call) error {
 // repoPath returns the path of a repository in the registry API, without a trailing slash.
 func (c *Client) repoPath(repo string) string { return "/v2/" + c.nameInRegistry(repo) }
 
-// pullScopes returns the token scopes for reading a repository.
+// pullScopes returns the token scopes for reading a repository. A scope names a repository and the rights that
+// a token must grant there.
 func (c *Client) pullScopes(repo string) []string {
 	return []string{"repository:" + c.nameInRegistry(repo) + ":pull"}
 }

@@ -19,6 +19,18 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
+// A request is described by a call, and passes through these layers:
+//
+//   - Client.do checks the repository's name, obeys the rate limit, and tries again after a broken connection.
+//   - Client.sendWithLogin makes sure that the registry accepts the credentials.
+//   - Client.send asks Config.MayWrite, follows redirects, and turns an unexpected status into an *Error.
+//   - A transport of the authenticator adds the token or the password.
+//   - The transport outbound cancels a request that makes no progress.
+//
+// Four functions build the error of a failed request: responseError for an error status of the registry, storageError
+// for one of the storage to which it redirects, invalidResponse for a successful response that can't be used, and
+// requestError for everything else.
+
 const (
 	// maxErrorBytes limits how much of the body of an error response is read.
 	maxErrorBytes = 64 << 10
@@ -49,7 +61,8 @@ type call struct {
 	body     func() io.Reader
 	bodySize int64
 
-	// scopes are the scopes of the token. They are ignored if basicAuth is true.
+	// scopes are the rights that the token must grant, such as "repository:app/web:pull". They are ignored if
+	// basicAuth is true.
 	scopes []string
 	// basicAuth sends the credentials themselves in place of a token, as Harbor's API requires.
 	basicAuth bool
@@ -72,11 +85,13 @@ func (c *Client) do(ctx context.Context, req call) (*http.Response, error) {
 	if err := c.checkName(req); err != nil {
 		return nil, err
 	}
+	// Harbor requires a name of the form PROJECT/NAME.
 	if c.isHarbor && req.repo != "" {
 		if _, _, err := c.splitProject(req.repo); err != nil {
 			return nil, err
 		}
 	}
+	// Reading tags in a proxy-cache project would make Harbor contact its upstream registry.
 	if err := c.checkProxyCache(ctx, req); err != nil {
 		return nil, err
 	}
@@ -192,8 +207,8 @@ func ForCleanup(ctx context.Context) context.Context {
 }
 
 // beginWrite asks Config.MayWrite for permission if req changes something, and returns ErrShadow if that is
-// refused. The caller must call done after the request. Every request passes through beginWrite, except for
-// logins. The requests of a context from ForCleanup are always allowed.
+// refused. The caller must call done after the request. Reads, and the requests of a context from ForCleanup,
+// are always allowed.
 func (c *Client) beginWrite(ctx context.Context, req call) (done func(), err error) {
 	isRead := req.method == http.MethodGet || req.method == http.MethodHead
 	if c.mayWrite == nil || ctx.Value(cleanupKey{}) != nil || isRead {
@@ -305,6 +320,9 @@ func (c *Client) registryURL(path string) (*url.URL, error) {
 
 // requestError converts err into the error of req, for a failure other than an error response to req itself.
 // Examples are a broken connection, a failed login and a body that can't be read.
+//
+// trace provides the Retry-After of a response of the token service. Callers without a trace pass an empty
+// one.
 func (c *Client) requestError(ctx context.Context, req call, trace *requestTrace, err error) error {
 	if ctx.Err() != nil {
 		return canceledError(req.op, ctx)
@@ -344,7 +362,7 @@ func (c *Client) requestError(ctx context.Context, req call, trace *requestTrace
 	return regErr
 }
 
-// describeNoResponse returns the message for a request that got no response. To get the challenge,
+// describeNoResponse returns the message for a request that got no response. To find out how to log in,
 // go-containerregistry tries both https and http, and joins the two errors into one text. outbound sends both
 // requests to the configured URL, so the first error is enough. Its URL is corrected to the configured scheme.
 func (c *Client) describeNoResponse(err error) string {
@@ -411,6 +429,8 @@ func (c *Client) responseError(req call, resp *http.Response) *Error {
 
 	regErr.Code = c.clean(payload.Errors[0].Code)
 	regErr.Message = c.registryMessage(regErr.Code, payload.Errors[0].Message, payload.Errors[0].Detail)
+	// Harbor calls the project a proxy cache, so what the client has cached about the project may be out of
+	// date.
 	if c.isHarbor && req.repo != "" && errors.Is(regErr, ErrProxyCache) {
 		c.forgetProjectKind(req.repo)
 	}

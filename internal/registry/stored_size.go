@@ -38,8 +38,11 @@ var ErrCutShort = errors.New("the registry does not send the end of the blob")
 
 // StoredSize is like StatBlob, but also checks that the registry can send the blob's last byte. size is the
 // expected size of the blob. The result is the size that the registry states, even if the error is
-// ErrCutShort. If the read fails without a sign of damage or of an outage, StoredSize trusts the stated size
-// and returns no error.
+// ErrCutShort.
+//
+// If the read fails without a sign of damage or of an outage, it is inconclusive. StoredSize then trusts the
+// stated size and returns no error. For a while after such a read, and if size is not positive, it only calls
+// StatBlob.
 func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64) (int64, error) {
 	if size <= 0 || c.lastByteReads.isPaused() {
 		return c.StatBlob(ctx, repo, digest)
@@ -57,6 +60,8 @@ func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64)
 	}
 
 	// If the registry itself reports that the blob is missing or that it is busy, that is the result.
+	// atStorage is true if the error comes instead from the storage to which the registry has redirected the
+	// read.
 	atStorage := errors.As(readErr, new(*RedirectError))
 	isMissing := errors.Is(readErr, ErrNotFound)
 	isMissingOrBusy := isMissing || asksToWait(readErr)
@@ -77,6 +82,9 @@ func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64)
 	if !atStorage && IsInternal(readErr) && !c.startsSending(readCtx, repo, digest) {
 		return 0, readErr // The storage is down, and the HEAD request was answered from the registry's cache.
 	}
+
+	// The registry lists the blob. So its file may be damaged if the registry's response broke off or had the
+	// status 500, or if the storage lacks the file.
 	looksDamaged := MayBeDamage(readErr) || IsInternal(readErr)
 	mayBeCut := !atStorage && looksDamaged
 	if mayBeCut || isMissing {

@@ -10,6 +10,10 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
 )
 
+// A registry that uses tokens answers an anonymous request with a challenge (a WWW-Authenticate header). Its parameter
+// "realm" is the URL of the token service, to which the client must send its password to get a token. The registry
+// chooses that URL, so the client checks it before it sends the password.
+
 // TokenServiceError means that a registry names a token service at a private address other than its own. The
 // client sends its credentials there only if Config.TokenService names that address.
 type TokenServiceError struct {
@@ -81,7 +85,8 @@ func (a *authenticator) isTrustedRealm(realm *url.URL) bool {
 	return a.tokenService != nil && sameOrigin(realm, a.tokenService)
 }
 
-// fetchToken requests a token for the scopes from the token service that the challenge names.
+// fetchToken requests a token from the token service that the challenge names. scopes are the rights that the
+// token should grant, such as "repository:app/web:pull".
 func (a *authenticator) fetchToken(ctx context.Context, scopes []string,
 	challenge *transport.Challenge) (*transport.Token, error) {
 	reg := a.registry

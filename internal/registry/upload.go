@@ -15,6 +15,19 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
+// A blob is uploaded in a session at the registry: a POST opens the session, PATCH requests send parts of the blob,
+// and a PUT with the digest closes it. Each response names the location (URL) for the next request.
+//
+// Registries and proxies differ in what they accept. An uploadStrategy therefore consists of a maximum size of a part
+// and one of three modes, which are tried in this order:
+//
+//   - inParts: several requests, each with a range of the blob. Only this mode can resume a broken session.
+//   - inOnePut: the closing PUT carries the whole blob.
+//   - inOnePatch: one PATCH carries the whole blob, and the closing PUT is empty.
+//
+// The blob may still be arriving during the upload. A PassingSource is a source that can't hold the whole blob at
+// once. It frees the bytes that the registry has received, so starting again means fetching them again.
+
 const (
 	// maxMounts is the maximum number of repositories that are tried as the source of a mount.
 	maxMounts = 3
@@ -42,7 +55,7 @@ const (
 // PushBlob pushes a blob into a repository. If possible, it mounts the blob from one of the repositories in
 // mountFrom, which are given by their names in the registry. A mount reuses the registry's copy, and transfers
 // no bytes. Otherwise it uploads the blob from src, which may still be arriving. No request is open while it
-// waits for bytes.
+// waits for bytes, unless src is a PassingSource and the registry accepts no parts.
 //
 // If an upload session breaks, PushBlob resumes it if the registry supports that, and otherwise starts again
 // from the first byte, a limited number of times. If the registry refuses uploads in parts, or the size of the
@@ -108,6 +121,7 @@ func (c *Client) PushBlob(ctx context.Context, repo, digest string, src BlobSour
 		if err := wait.For(ctx, pause); err != nil {
 			return false, canceledError(OpPushBlob, ctx)
 		}
+		// Only the first attempt tries to mount the blob.
 		mountFrom = nil
 	}
 }
@@ -121,13 +135,13 @@ type sessionError struct{ error }
 func (e sessionError) Is(target error) bool { return target == errSessionLost }
 func (e sessionError) Unwrap() error        { return e.error }
 
-// upload is one attempt to push a blob, with one upload session at the registry. In the registry API, a POST
-// opens a session, PATCH requests send parts of the blob, and a PUT with the digest closes the session.
+// upload is one attempt to push a blob, with one upload session at the registry.
 type upload struct {
 	client       *Client
 	repo, digest string
 	src          BlobSource
-	// passingSource is src if that is a PassingSource, which can't hold the whole blob at once. It is nil otherwise.
+	// passingSource is src if that is a PassingSource, which can't hold the whole blob at once. It is nil
+	// otherwise.
 	passingSource PassingSource
 	size          int64
 
@@ -144,10 +158,10 @@ type upload struct {
 
 	// resumes counts the attempts to resume the session since it last made progress.
 	resumes int
-	// resumed is true if the session was continued at a position that the registry reported.
+	// resumed is true if the session was continued at an offset that the registry reported.
 	resumed bool
-	// positionUnreliable is true if the registry has reported a wrong position, so that the session can't be
-	// resumed.
+	// positionUnreliable is true if the registry has reported a wrong number of received bytes, so that the
+	// session can't be resumed.
 	positionUnreliable bool
 	// bodyStarted is true if the last request had started to send its body.
 	bodyStarted bool
@@ -171,6 +185,8 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 	if mounted, err = u.mount(ctx, mountFrom); mounted || err != nil {
 		return mounted, err
 	}
+
+	// For a PassingSource, continue the session that an earlier push has left open.
 	if err := u.resumeEarlier(ctx); err != nil {
 		return false, err
 	}
@@ -237,11 +253,13 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 	}
 }
 
-// requestSizeBounds returns the minimum and the maximum number of bytes in the next request. The last request
-// of a blob may be smaller than the minimum.
+// requestSizeBounds returns how many bytes must have arrived before the next request, and how many that
+// request may carry. The last request of a blob may be smaller than the minimum. Parts are preferably
+// multiples of PartBytes, which a registry stores most efficiently in S3.
 func (u *upload) requestSizeBounds() (minSize, maxSize int64) {
 	if u.mode != inParts {
 		if u.passingSource != nil {
+			// The body is streamed while the blob arrives, so one byte is enough to begin.
 			return 1, u.size
 		}
 		return u.size, u.size
@@ -531,13 +549,16 @@ func (u *upload) send(ctx context.Context, req call, n int64) (*http.Response, e
 	return resp, nil
 }
 
-// handleFailure decides how the upload continues after a request with n bytes has failed with cause. It returns
+// handleFailure decides how the upload continues after a request with n bytes has failed with cause. It
+// returns
 //
 //   - nil if the upload continues in this session, from u.offset,
 //   - an error that matches errSessionLost if the upload should start again in a new session, or
 //   - another error if the push has failed.
 //
-// If the failure suggests that the registry does not accept the current uploadStrategy, it changes the strategy.
+// If the failure suggests that the registry does not accept the current uploadStrategy, it changes the
+// strategy: it reduces the size of the parts, or switches to the next mode. A failure that may be an accident,
+// such as a broken connection, changes the strategy only if the push has had such a failure before.
 func (u *upload) handleFailure(ctx context.Context, n int64, cause error) error {
 	var regErr *Error
 	if ctx.Err() != nil || !errors.As(cause, &regErr) {

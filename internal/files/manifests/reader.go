@@ -29,14 +29,19 @@ var (
 // reader collects the images of one artifact.
 type reader struct {
 	remainingBytes int64 // how much of maxBytes may still be read
-	images         map[Image]bool
-	overrides      []override
-	firstErr       error // the first reason why a part of the artifact was skipped
+	// images is the set of images that were found so far.
+	images map[Image]bool
+	// overrides are the entries of the lists "images" in kustomization files. Each replaces the images with a
+	// certain name. They are applied after all layers were read.
+	overrides []override
+	firstErr  error // the first reason why a part of the artifact was skipped
 }
 
-// Images returns the images that the artifact refers to, sorted. open returns the content of a layer. If a
-// part of the artifact could not be read, Images returns the images that it has found together with the first
-// error.
+// Images returns the images that the Kubernetes manifests in the artifact refer to, sorted. open returns the
+// content of a layer.
+//
+// If a part of the artifact is too large or invalid, Images skips that part. If open fails, it skips all
+// remaining layers. In both cases it returns the images that it has found together with the first error.
 func (a Artifact) Images(open func(digest string) (io.ReadCloser, error)) ([]Image, error) {
 	r := &reader{remainingBytes: maxBytes, images: map[Image]bool{}}
 	for _, l := range a.Layers[:min(len(a.Layers), maxLayers)] {

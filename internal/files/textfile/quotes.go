@@ -37,9 +37,11 @@ type suspect struct {
 	value  string
 }
 
-// FindUnquoted returns the first value that makes text invalid YAML because it lacks quotes, or nil if there
-// is none. The decoder's own error does not mention the value. For a value that begins with *, it does not
-// even mention the line.
+// FindUnquoted returns the first value that makes text invalid YAML because it lacks quotes, such as **/web in
+// "repositories: **/web". It returns nil if it finds none.
+//
+// It is needed because the decoder's own error does not mention the value. For a value that begins with *,
+// that error does not even mention the line.
 func FindUnquoted(text []byte) *InvalidLine {
 	candidates := findSuspects(string(text))
 	if len(candidates) == 0 {
@@ -58,7 +60,8 @@ func FindUnquoted(text []byte) *InvalidLine {
 }
 
 // errorWithQuotes puts all suspects into quotes, apart from the suspect with the index except, and decodes the
-// result. It returns the text of the decoder's error, or "" if there is none.
+// result. If except is -1, it quotes all of them. It returns the text of the decoder's error, or "" if there
+// is none.
 func errorWithQuotes(text []byte, candidates []suspect, except int) string {
 	var changed bytes.Buffer
 	copied := 0

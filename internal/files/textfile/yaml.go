@@ -29,6 +29,7 @@ func YAMLError(err error) (line int, message string) {
 		if strings.HasSuffix(m[2], "key") {
 			return line, m[2] + "; check the indentation of this line and the next"
 		}
+		// The message names two tokens, as in "did not find expected ',' or ']'".
 		if strings.Contains(m[2], "or") {
 			return line, m[2] + "; close the bracket that was opened there"
 		}
@@ -46,8 +47,8 @@ const (
 	maxKeys = 4096
 )
 
-// ParseYAML returns the text of a file as UTF-8, and its first YAML document. The document has passed
-// Undecodable, so decoding it takes no excessive time or memory.
+// ParseYAML returns the text of a file as UTF-8, and its first YAML document. It refuses a document that would
+// take excessive time or memory to decode (see Undecodable).
 func ParseYAML(data []byte) (text []byte, doc *yaml.Node, err error) {
 	text, invalid := Decode(data)
 	if invalid == nil {
@@ -78,6 +79,7 @@ func Oversized(doc *yaml.Node) *InvalidLine {
 	// size returns the expanded size of n. It sets invalid and stops as soon as the limit is exceeded.
 	var size func(n *yaml.Node) int
 	size = func(n *yaml.Node) int {
+		// n.Alias is nil unless n is an alias, and the size for nil is 0.
 		sum := valueBytes + len(n.Value) + anchorSizes[n.Alias]
 		for _, child := range n.Content {
 			sum += size(child)

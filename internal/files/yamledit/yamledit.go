@@ -70,6 +70,7 @@ func edit(text string, top *yaml.Node, section, key, value string) string {
 		return editFlow(text, lines, mapping, key, value)
 	}
 
+	// The section has one key per line, or is still empty.
 	keyNode, valueNode := lookup(mapping, key)
 	switch {
 	case keyNode == nil && value == "":
@@ -118,8 +119,9 @@ func replaceValue(line string, old *yaml.Node, value string) string {
 	return before + formatScalar(value) + rest[end:]
 }
 
-// editFlow is like edit, for a section that is written in braces. It modifies mapping, and replaces the braces
-// and their content with the encoded mapping.
+// editFlow is like edit, for a section that is written in braces, such as {url: x}. It modifies mapping, and
+// replaces the braces and their content with the encoded mapping. If it can't make the change, it returns text
+// unchanged, and Set then returns ErrLayout.
 func editFlow(text string, lines []string, mapping *yaml.Node, key, value string) string {
 	start := columnOffset(lines[mapping.Line-1], mapping.Column)
 	for _, l := range lines[:mapping.Line-1] {

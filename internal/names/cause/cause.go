@@ -1,8 +1,8 @@
 // Package cause declares the causes that code refers to. A cause is a fixed word, such as "quota", for the
 // reason why an image is not delivered. docs/reference/causes.md explains each cause.
 //
-// Scripts and alerts depend on these words, so none may change. The constants are untyped, because the
-// released messages and documents carry causes as strings.
+// Scripts and alerts depend on these words, so none may change. The constants are untyped, because the API's
+// messages and the JSON output carry causes as strings.
 package cause
 
 import "slices"
@@ -27,6 +27,8 @@ const (
 	SubscriptionWaits = "subscription-waits"
 
 	// These causes concern a site as a whole. They follow the loss of a data directory or of headquarters.
+	// DataLost means that headquarters has lost its catalog and publishes nothing. FoundEmpty is only advice:
+	// an agent that has run before has found its data directory empty.
 	DataLost          = "data-lost"
 	FoundEmpty        = "data-was-lost"
 	RestoreUnfinished = "restore-unfinished"
@@ -91,8 +93,8 @@ const (
 // outages lists the exact causes that concern a registry as a whole, and not the image whose delivery has
 // failed.
 //
-// An exact cause is the most precise word for a failure. Messages may also carry a wider cause, which older
-// scripts know.
+// An exact cause is the most precise word for a failure, such as "image-does-not-fit". Messages may also carry
+// a wider cause that older scripts know, in this example "registry-disk".
 var outages = []string{
 	RateLimited, ReadOnly, RegistryBusy, RegistryDisk, RegistryTakesNoPush,
 	"registry-gateway", "registry-hangs", "registry-silent", "registry-storage", "registry-unreachable",

@@ -1,8 +1,9 @@
 package cause
 
-// These causes name conditions, which are facts that a site reports about itself as a whole. No ref has one of
-// them as its cause. So, unlike other new causes, they need not be paired with a wider cause that older
-// scripts know.
+// These causes name conditions, which are facts that a site reports about itself as a whole.
+//
+// A new cause of a ref is reported together with a more general cause that older scripts know. No ref has one
+// of the causes below, so they need no such general cause.
 const (
 	NotifyFails          = "notification-fails"
 	BackupFails          = "backup-fails"

@@ -44,15 +44,15 @@ func New(s string) hash.Hash {
 // Sum returns the digest of the data written to h, which comes from New.
 func Sum(h hash.Hash) string { return FromHex(hex.EncodeToString(h.Sum(nil))) }
 
-// Of returns the digest of content. It uses the same algorithm as the digest like.
+// Of returns the digest of content. like is any digest, and only selects the algorithm.
 func Of(content []byte, like string) string {
 	h := New(like)
 	h.Write(content)
 	return Sum(h)
 }
 
-// SHA512Names returns the two SHA-512 names by which a referrer may refer to a manifest: the full digest, and
-// the truncated digest that a fallback tag contains.
+// SHA512Names returns the two SHA-512 names by which a referrer, such as a signature, may refer to a manifest:
+// the full digest, and the digest cut to the HexInTag digits that fit into a tag.
 func SHA512Names(manifest []byte) (digest, truncated string) {
 	digest = Of(manifest, prefix512)
 	return digest, digest[:len(prefix512)+HexInTag]

@@ -25,8 +25,8 @@ const (
 
 var dnsName = regexp.MustCompile(`^(` + label + `\.)*` + label + `$`)
 
-// Valid reports whether a host can be used in the name of an image. The host must be in the normalized form
-// that origin.Host returns.
+// Valid reports whether a host can be used in the name of an image. The host must already be normalized by
+// origin.Host, that is, in lower-case ASCII and without a trailing dot.
 func Valid(host string) bool {
 	if ip := net.ParseIP(host); ip != nil {
 		return !ip.IsUnspecified()

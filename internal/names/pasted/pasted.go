@@ -15,8 +15,8 @@ import (
 type Name struct {
 	// Host is the host of the registry. It is empty if the text has none.
 	Host string
-	// HostIsAmbiguous is true if Host may also be the first part of the repository's name, since it has
-	// neither a port nor a scheme.
+	// HostIsAmbiguous is true if Host may also be the first part of the repository's name, as in my.team/web.
+	// That is so if it has a dot, but no port and no scheme, and is not an IP address.
 	HostIsAmbiguous bool
 	// Repository is the name of the repository, without Host.
 	Repository string
@@ -189,6 +189,8 @@ func Finder(text string) func(ref, digest string) bool {
 	}
 
 	parsed := Parse(strings.ToLower(text))
+
+	// An ambiguous host may or may not be a part of the repository's name, so both forms are tried.
 	names := []string{Join(parsed.FullRepository(), parsed.Tag, ""), Join(parsed.Repository, parsed.Tag, "")}
 	return func(ref, digest string) bool {
 		ref = strings.ToLower(ref + " " + digest)

@@ -15,7 +15,10 @@ const (
 )
 
 // element is one step of a parsed pattern. A slice of elements is a nondeterministic finite automaton, whose
-// states are the positions in the slice. A name matches if it can lead from position 0 to the end.
+// states are the positions (indexes) in the slice. A name matches if it can lead from position 0 to the end.
+//
+// For example, a/** has three elements: "a", "/", and one that repeats any character. The element "/" has a
+// skip of 2, because the pattern also matches the name "a".
 type element struct {
 	// chars lists the characters that the element matches.
 	chars string

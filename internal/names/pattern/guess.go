@@ -76,7 +76,8 @@ func (k Kind) repair(word string) string {
 		word += Everything
 	}
 
-	// Repair each part of the path. A single part need not begin with the path of headquarters.
+	// Repair each part of the path. partKind has no headquarters, because a single part need not begin with
+	// the name of headquarters.
 	partKind := Kind{isGroup: k.isGroup}
 	var parts []string
 	for part := range strings.SplitSeq(word, "/") {

@@ -115,9 +115,11 @@ func (k Kind) Check(pattern string) error {
 	return nil
 }
 
-// isPlain reports whether a pattern is a valid name in which stars replace some of the letters. Almost all
-// patterns are, so this is a fast path for Check.
+// isPlain reports whether a pattern is a valid name in which stars replace some of the letters, such as
+// app/web-*. For groups, it must also begin with the name of headquarters, if that is known, or with **.
+// Almost all patterns are plain, so this is a fast path for Check.
 func (k Kind) isPlain(pattern string) bool {
+	// Run the automaton that accepts valid names (see nameState), and treat a star as a letter.
 	state := atStart
 	for i := 0; i < len(pattern) && state != invalid; i++ {
 		if c := pattern[i]; c == '*' {
@@ -134,8 +136,8 @@ func (k Kind) isPlain(pattern string) bool {
 	return k.headquarters == "" || first == k.headquarters || first == Everything
 }
 
-// whyInvalid explains why no name matches a pattern without alternatives, and how to fix it. It returns "" if
-// some name matches.
+// whyInvalid explains why no name matches a pattern without alternatives, and how to fix it. The text
+// continues a sentence that begins with "it". It returns "" if some name matches.
 func (k Kind) whyInvalid(pattern string) string {
 	if k.isPlain(pattern) {
 		return ""

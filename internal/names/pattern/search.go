@@ -6,8 +6,15 @@ import (
 	"strings"
 )
 
-// nameState is a state of the finite automaton that accepts valid names. The searches in this file run it
-// together with the automata of patterns (see element), so that they consider only valid names.
+// This file answers two questions about patterns: whether any valid name matches a pattern (Kind.canMatch), and
+// whether some patterns match all names that another pattern matches (List and Covers).
+//
+// Both searches treat a pattern as an automaton. The pattern is parsed into a slice of elements, each of which
+// matches one character or repeats. A position is an index in that slice: the elements before it have matched the
+// characters so far. Because of wildcards, the same characters can lead to several positions.
+
+// nameState is a state of the finite automaton that accepts valid names. The searches run it together with the
+// automata of the patterns, so that they consider only valid names.
 type nameState byte
 
 const (
@@ -86,13 +93,16 @@ const (
 )
 
 // List is an ordered list of patterns of repositories, in which the first match counts. It finds out whether
-// its patterns hide a later pattern, that is, whether they match all repositories of that pattern. Each
-// pattern has an owner, which is a number that the caller chooses. The zero value is an empty list.
+// its patterns hide a later pattern, that is, whether they match all repositories of that pattern. For
+// example, app/** hides app/web-*.
+//
+// Each pattern has an owner, which is a number that the caller chooses, such as the index of the rule that has
+// the pattern. The zero value is an empty list.
 type List struct {
 	// elements holds the elements of all entries in order. An empty element marks the end of each entry.
 	elements []element
 	entries  []entry
-	// ownerAt maps the position of each end mark to the owner of its entry.
+	// ownerAt maps the position in elements at which an entry ends to the owner of that entry.
 	ownerAt map[int]int
 	// work is the number of steps spent so far. See maxWork.
 	work int
@@ -128,6 +138,7 @@ func Covers(patterns, others []string) bool {
 
 	var list List
 	for _, p := range patterns {
+		// The owner does not matter here.
 		list.Add(p, 0)
 	}
 	return !slices.ContainsFunc(others, func(p string) bool { return list.Hiders(p) == nil })
@@ -176,6 +187,7 @@ func (l *List) hidersOfAlternative(pattern string) (owners []int, isHidden bool)
 		return nil, false
 	}
 
+	// As in l.elements, an empty element marks the end. A name matches if it leads to that element.
 	elements := append(parseElements(pattern), element{})
 	queue := []searchState{{
 		name:      atStart,

@@ -27,7 +27,7 @@ type Map struct {
 // rule is a Rule whose patterns are split into their parts.
 type rule struct{ match, as []string }
 
-// Problem describes an error in a rule.
+// Problem describes an error in a rule. Text is a message for the rule's author, and includes the fix.
 type Problem struct {
 	Rule int // the index of the rule
 	Text string
@@ -193,7 +193,8 @@ func (m *Map) Contradictions() (problems []Problem) {
 			continue
 		}
 
-		// A collision in only one direction means that the new names overlap only partly.
+		// Two rules contradict each other only if the example of each rule collides with a repository of the
+		// other. A collision in only one direction means that their new names overlap only partly.
 		for j := range i {
 			earlierRepo, laterRepo, name := m.findCollision(j, i)
 			_, _, reverseName := m.findCollision(i, j)

@@ -66,7 +66,8 @@ func (s Ref) HasContent() bool { return s.Is(Delivered, Held) }
 // rollout acts.
 func (s Ref) IsLeftAlone() bool { return s.Is(Held, Drifted, Accepted, Unpublished, Expired) }
 
-// Missing reports whether a site lacks a ref that it subscribes to.
+// Missing reports whether a ref is neither delivered at a site nor unsubscribed. That includes the states in
+// which the site need not have the ref, such as Expired and NoRegistry.
 func (s Ref) Missing() bool { return !s.Is(Delivered, Unsubscribed) }
 
 // Count counts the sites that subscribe to a ref, by the state of the ref. All commands that wait for a ref
@@ -75,7 +76,9 @@ type Count struct {
 	Sites     int // all sites that subscribe to the ref
 	Delivered int
 	Failed    int
-	Left      int // the sites at which the ref is left alone; see Ref.IsLeftAlone
+	// Left counts the sites that leave the ref alone: it is not delivered there, and that will not change
+	// until a person or a rollout acts. It is not the number of remaining sites.
+	Left int
 }
 
 // Add counts a site at which the ref has the state s.
@@ -93,8 +96,8 @@ func (c *Count) Add(s Ref) {
 	c.Sites++
 }
 
-// Ended reports whether no site will make more progress by itself. A failed site has not ended, since its
-// agent tries again.
+// Ended reports whether no site will make more progress by itself, because each site has the ref or leaves it
+// alone. A failed site has not ended, since its agent tries again.
 func (c Count) Ended() bool { return c.Delivered+c.Left >= c.Sites }
 
 // Complete reports whether the ref is delivered everywhere.

@@ -12,7 +12,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/pattern"
 )
 
-// maxEntryBytes is the maximum length of an entry.
+// maxEntryBytes is the maximum length of an entry of an include or exclude list.
 const maxEntryBytes = 512
 
 var (
@@ -22,8 +22,8 @@ var (
 	invalidCharacter = regexp.MustCompile(`[^\w.*?-]`)
 	// wildcardVersion matches a text such as 2.x. Other programs read it as a range, but here it is a plain tag.
 	wildcardVersion = regexp.MustCompile(`^(v?[0-9]+(?:\.[0-9]+)?)\.[xX](?:\.[xX])?$`)
-	// signatureOrPinTag matches a pattern for the tags of cosign or of pins. Such tags follow their image, and a
-	// filter does not apply to them.
+	// signatureOrPinTag matches a pattern for the tags of cosign's signatures or of pins. A site gets such a
+	// tag together with its image, so a filter does not apply to it.
 	signatureOrPinTag = regexp.MustCompile(`^(sha256-|fanout-pin\.)|^\*+\.(sig|att|sbom)$`)
 
 	// versionNumber matches a version of up to three numbers within a range.
@@ -48,6 +48,7 @@ func Check(text string) error {
 	case err != nil:
 		return fmt.Errorf("%q is not a range of versions; write one such as \">=2.0 <3\", or a pattern such as v2.*. "+
 			"Regular expressions are not supported", text)
+		// The entry is only a pattern.
 	case parsed.versions == nil:
 		if err := checkPattern(text); err != nil {
 			return fmt.Errorf("%w%s", err, pattern.RegexpHint(text))

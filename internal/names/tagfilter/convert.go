@@ -6,12 +6,9 @@ import (
 	"github.com/fanout-io/fanout/internal/names/pattern"
 )
 
-// FromPattern converts a doublestar pattern of another program, such as Harbor, to entries that match the same
-// tags. isExclusion is true if the entries are for an exclude list. ok is false if no entries can express the
-// pattern.
-//
-// Signatures and pins always follow their images. So an alternative that includes them is dropped as needless,
-// and an alternative that excludes them can't be converted.
+// A site always gets signatures and pins together with their images, whatever the filter says. So an
+// alternative in braces that includes their tags is dropped as needless, and one that excludes them can't be
+// converted.
 func FromPattern(text string, isExclusion bool) (entries []string, ok bool) {
 	if checkPattern(text) == nil {
 		return []string{text}, true

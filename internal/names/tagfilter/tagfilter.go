@@ -87,7 +87,7 @@ func newRule(include, exclude []string) (r rule) {
 }
 
 // selects reports whether the rule includes a tag and does not exclude it. An empty include list includes all
-// tags.
+// tags. If shortOnly is true, no range matches a long version such as 2.1.0.345.
 func (r rule) selects(tag string, shortOnly bool) bool {
 	anyMatches := func(list []entry, isExclusion bool) bool {
 		return slices.ContainsFunc(list, func(e entry) bool { return e.matches(tag, isExclusion, shortOnly) })
