@@ -24,7 +24,8 @@ import (
 // a subject and the registry has no referrers API, PutManifest also adds the manifest to the subject's
 // fallback tag (see FallbackTag). It is safe to repeat the call.
 func (c *Client) PutManifest(ctx context.Context, repo, reference string, m Manifest) error {
-	return c.putAndList(ctx, repo, reference, m, !isSupportedDigest(reference))
+	isTag := !isSupportedDigest(reference)
+	return c.putAndList(ctx, repo, reference, m, isTag)
 }
 
 // MoveTag is like PutManifest, but does not first check where the tag points. Use it if you have just seen

@@ -607,7 +607,8 @@ func (u *upload) handleFailure(ctx context.Context, n int64, cause error) error 
 		}
 	}
 
-	if switched := u.switchMode(n == u.size); !switched {
+	sentWholeBlob := n == u.size
+	if switched := u.switchMode(sentWholeBlob); !switched {
 		return cause
 	}
 	return sessionError{cause}
