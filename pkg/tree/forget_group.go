@@ -12,6 +12,10 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// A leader remembers every group below it, also while that group is switched off. To forget a group is to remove
+// it from the catalog and from the leader's health table, which has the latest report of each group and site. An
+// operator does that when a location has closed for good.
+
 // Subtree returns a group and the groups below it, as far as this member's catalog has them. Parents come
 // before their children.
 func (n *Node) Subtree(group string) (out []*catalogv1.Group) {
@@ -24,9 +28,9 @@ func (n *Node) Subtree(group string) (out []*catalogv1.Group) {
 	return out
 }
 
-// Gone returns nil if a group and all groups below it are unreachable from this leader. Otherwise the error
-// wraps ErrRefused and names a group that is reachable, or whose state is not known yet. If this member is not
-// the leader, Gone returns ErrNotRoot.
+// Gone returns nil if a group and all groups below it are unreachable from this leader, so that they may be
+// forgotten. It returns ErrRefused if the group is not below this one, or if one of these groups is reachable
+// or has no known state yet. If this member is not the leader, Gone returns ErrNotRoot.
 func (n *Node) Gone(group string) error {
 	l := n.leadership.Load()
 	if l == nil {
@@ -41,6 +45,7 @@ func (l *leadership) checkGone(group string) error {
 		return refused("%s is not below %s", group, l.node.cfg.Group)
 	}
 
+	// A tunnel is a stream that an attached child group keeps open to this leader.
 	for _, t := range l.node.Tunnels() {
 		if grouppath.Within(t.Group, group) {
 			return refused("%s is attached: stop its agents first", t.Group)
@@ -60,8 +65,10 @@ func (l *leadership) checkGone(group string) error {
 }
 
 // ForgetGroup removes an unreachable group and all groups below it from the catalog, and from this leader's
-// health table. It returns the errors of Gone. The groups between this one and that group must forget it
-// first, or they report it again. Forgetting a group twice is not an error.
+// health table. It first makes the checks of Gone. Forgetting a group twice is not an error.
+//
+// The groups in between must forget the group first, or they report it again. For example, hq/gd must forget
+// hq/gd/sz before hq does.
 func (n *Node) ForgetGroup(ctx context.Context, actor, group string) error {
 	leader := n.leadership.Load()
 	if leader == nil {

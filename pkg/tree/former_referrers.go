@@ -17,13 +17,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 )
 
-// A former image is an image that a tag had earlier. A site that must restore such an image, as during a
-// freeze, also needs its referrers, such as signatures. But the history of a record has only the digests of
-// former images. So the site asks headquarters, by calling FindRecords with the reference TAG@DIGEST.
+// A former image is an image that a tag had earlier. A site may have to fetch such an image again, for example
+// if it loses the tag during a freeze. It then also needs the image's referrers, such as signatures. But the
+// history of a record has only the digests of former images. So the site asks headquarters, by calling the RPC
+// FindRecords with the reference TAG@DIGEST.
 //
-// The answer is a signed tombstone that has this reference as its tag, and lists the referrers. No catalog
-// accepts such a tag, so the answer can't be mistaken for a change. An older agent finds no record for the
-// reference.
+// The answer has the form of a signed tombstone (the record of a deleted ref). It has TAG@DIGEST as its tag,
+// and lists the referrers. No catalog accepts such a tag, so the answer can't be mistaken for a change. An
+// older agent finds no record for the reference.
+//
+// The question travels up from parent to parent (describeFormer). The member of headquarters that gets it asks
+// the other members (describeFormerInGroup), and each looks into its own registry (describeFormerHere).
 
 // formerReferrersTimeout limits how long headquarters waits for the registry of one member.
 const formerReferrersTimeout = 20 * time.Second
@@ -42,7 +46,9 @@ func (f formerImage) isIn(snap *catalog.Snapshot) bool {
 	current, _ := snap.Get(f.ref)
 	records := append(snap.FormerRecords(f.ref), current)
 	return slices.ContainsFunc(records, func(rec *catalogv1.Record) bool {
-		all := catalog.Project(rec, "") // the history of a projected record includes the images of its releases
+		// Project is given no group, because only the digests matter here. The target and the history of its
+		// result together have every digest of the record, also those of staged images.
+		all := catalog.Project(rec, "")
 		return all.GetTarget().GetDigest() == f.digest || slices.Contains(all.GetHistory(), f.digest)
 	})
 }
@@ -66,6 +72,7 @@ func (n *Node) answerFormer(
 	ctx context.Context, req *treev1.FindRecordsRequest, image formerImage,
 ) (*catalogv1.Record, error) {
 	if !catalog.ValidDigest(image.digest) {
+		// The text names the request that is malformed.
 		return nil, message.Errorf("a search for a former image")
 	}
 
@@ -76,6 +83,7 @@ func (n *Node) answerFormer(
 		return n.describeFormerHere(ctx, image)
 	}
 
+	// The demand is the set of repositories that the caller's group subscribes to and is granted.
 	demand, err := n.demandOfCaller(ctx, n.Catalog(), req)
 	if err != nil {
 		return nil, err

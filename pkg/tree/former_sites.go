@@ -14,8 +14,9 @@ import (
 )
 
 // formerSites has the former sites of child groups, by the path of the group. A group has former sites when
-// the catalog has replaced all of its sites with others at once. The former sites may always return and
-// represent the group again: see claim.
+// the catalog has replaced all of its sites with others at once. For example, the sites a and b of hq/gd were
+// away for long, and an unknown site c has attached in the group's name. Then a and b are former sites. They
+// may always return and take the group back from c. newcomer.go has these rules.
 //
 // Every member learns the former sites from the raft log, so that a new leader has them too. Snapshots don't
 // contain them, so each member keeps them in a file of its own. A member that joins long after such a change

@@ -23,11 +23,16 @@ import (
 // to a child that attaches without a catalog.
 //
 // The leader also stores frozen tags. A frozen tag records which image a tag has in a frozen group, where the
-// tag's current record does not show that. pkg/catalog/DESIGN.md describes the model.
+// tag's current record does not show that. For example, hq/gd is frozen while app/web:live has image A, and
+// headquarters then moves the tag to B. The frozen tag keeps the former record with A, so that hq/gd can get A
+// again. If hq/gd had not even received A, the frozen tag also has the older image that the group reports.
+//
+// The leader learns of such images from the pending refs in the health reports. A ref is pending at a site
+// while the site's tag is not what the catalog asks for. pkg/catalog/DESIGN.md describes the whole model.
 
 const (
-	// maxNotedFreezes and maxNotedTags limit the freezes and the tags in one change. The rest follows in the
-	// next round.
+	// maxNotedFreezes and maxNotedTags limit the freezes and the frozen tags in one NoteFreezes change. The
+	// next call of rememberFreezes stores the rest.
 	maxNotedFreezes = 8
 	maxNotedTags    = 500
 	// frozenTagsInterval is the minimum time between two comparisons of the tags that frozen groups report.
@@ -53,13 +58,15 @@ type freezeUpkeep struct {
 }
 
 // rememberFreezes stores in the catalog the freezes and the tags that frozen groups report, and drops the
-// frozen tags that are no longer needed. The leader calls it in each round of its upkeep.
+// frozen tags that are no longer needed. The leader calls it in each round of its reconcile loop.
 func (l *leadership) rememberFreezes(state *freezeUpkeep) error {
 	snap := l.node.Catalog()
 	if snap.Level() < feature.FreezeMemory {
 		return nil
 	}
 
+	// Believed is the time of day, but stands still while the clock is in doubt. So a wrong clock ends no
+	// freeze.
 	active := snap.AllFreezes(l.node.cfg.Env.Believed())
 	note := l.changedFreezes(snap)
 	if len(active) > 0 && !time.Now().Before(state.nextTagCheck) {
@@ -109,8 +116,8 @@ func (l *leadership) changedFreezes(snap *catalog.Snapshot) *catalogv1.NoteFreez
 
 	for g := range snap.Groups() {
 		groupHealth, isConnected := l.table.Group(g.Path)
-		// Only a current report counts. A group without a catalog may not have got its freeze back yet, so its
-		// report ends no freeze.
+		// Only a group with which there is contact counts (Lost means that there is none). A group without an
+		// epoch has no catalog, and may not have got its freeze back yet, so its report ends no freeze.
 		if !isConnected || groupHealth.GetLost() || groupHealth.GetPosition().GetEpoch() == "" {
 			continue
 		}
@@ -169,7 +176,8 @@ func (l *leadership) unexpectedTag(
 	snap *catalog.Snapshot, freezes []*catalogv1.Freeze, frozenGroup *catalogv1.Group,
 	pending *treev1.PendingRef, now time.Time,
 ) *catalogv1.FrozenTag {
-	// Only images that fanout has delivered count, and not changes that somebody has made at the site.
+	// Only images that fanout has delivered count, and not changes that somebody has made at the site: drift,
+	// even if accepted, and pushes or deletions that are not published yet.
 	if pending.GetDigest() == "" || states.Of(pending).Is(states.Drifted, states.Accepted) || Unpublished(pending) {
 		return nil
 	}
@@ -178,6 +186,9 @@ func (l *leadership) unexpectedTag(
 	group := frozenGroup.GetPath()
 	rec, ok := snap.Get(ref)
 	freeze := catalog.FirstFreeze(freezes, rec, now)
+
+	// There is nothing to do if the ref has no record, if no freeze covers it, or if the group's image is
+	// already stored.
 	if !ok || freeze == nil || snap.ReportedFrozen(freeze, ref, group) != "" {
 		return nil
 	}
@@ -188,7 +199,8 @@ func (l *leadership) unexpectedTag(
 		return nil
 	}
 
-	// Nothing is stored if the site has the expected image, or an image that the tag has never had.
+	// Nothing is stored if the site has the expected image, or an image that the tag has never had. Project
+	// returns the record as one group sees it, and ShownBy the digest that the group should serve.
 	recAtFreeze, _ := snap.AtFreeze(freeze, rec)
 	groupRecord := catalog.Project(rec, group)
 	newestFirst := append([]string{groupRecord.GetTarget().GetDigest()}, groupRecord.GetHistory()...)
@@ -230,7 +242,8 @@ func (l *leadership) servedImages(snap *catalog.Snapshot, rec *catalogv1.Record,
 		case p != nil && !states.Of(p).Is(states.Drifted, states.Accepted):
 			digests = append(digests, p.GetDigest())
 		case p == nil && health.HasProcessed(site, rec.GetRevision()) && !health.HasGaps(site):
-			// The ref is certainly not pending, so the site has the record's image.
+			// The site has processed the record's revision, and its list of pending refs is complete. So the
+			// ref is certainly not pending, and the site has the record's image.
 			digests = append(digests, catalog.ShownBy(rec, group))
 		}
 	}
@@ -238,9 +251,11 @@ func (l *leadership) servedImages(snap *catalog.Snapshot, rec *catalogv1.Record,
 	return slices.DeleteFunc(digests, func(d string) bool { return d == "" })
 }
 
-// lostFreezes returns the stored freezes of the child and of the groups below it, for the welcome. It returns
-// nil if the child has a catalog, since it then still has its freezes.
+// lostFreezes returns the stored freezes of the child and of the groups below it. They go into the welcome,
+// the parent's first message on the stream. It returns nil if the child has a catalog, since it then still has
+// its freezes.
 func (s *childSender) lostFreezes(snap *catalog.Snapshot) (lost []*catalogv1.Freeze) {
+	// feed.At is how far the child has followed the catalog. A child without a catalog has no epoch.
 	if s.feed.At.GetEpoch() != "" {
 		return nil
 	}
@@ -265,8 +280,8 @@ func (s *childSender) isAffectedByFreeze() bool {
 func (s *childSender) frozenTags(msg *treev1.Records) (tags []*catalogv1.FrozenTag) {
 	snap := s.leader.node.Catalog()
 
-	// The child has itself stored the frozen tags for the revisions that it has seen. A resync sends all of
-	// them.
+	// The child has itself stored the frozen tags for the revisions that it has seen. A resync, which sends
+	// the catalog again from the start, also sends all frozen tags.
 	seen := s.feed.At.GetRevision()
 	if msg.GetResync() != "" {
 		seen = 0
@@ -288,8 +303,9 @@ func (s *childSender) frozenTags(msg *treev1.Records) (tags []*catalogv1.FrozenT
 	return tags
 }
 
-// newSizeCheck is like Node.messageBudget, but it also counts the frozen tags that are sent with the records. The
-// message is full when these alone exceed the size limit for records.
+// newSizeCheck returns a function that is called for one record after another, and reports whether the record
+// still fits into the same message. Unlike Node.messageBudget, it also counts the frozen tags that are sent
+// with the records. The message is full when these alone exceed maxSendRecordBytes/sizeDivisor.
 func (s *childSender) newSizeCheck(sizeDivisor int) func(*catalogv1.Record) bool {
 	snap := s.leader.node.Catalog()
 	fits := s.leader.node.messageBudget(sizeDivisor)
@@ -298,6 +314,7 @@ func (s *childSender) newSizeCheck(sizeDivisor int) func(*catalogv1.Record) bool
 		if frozenTagBytes > maxSendRecordBytes/sizeDivisor || !fits(rec) {
 			return false
 		}
+		// Revision 0 assumes that the child has seen nothing, which gives the largest possible size.
 		frozenTagBytes += proto.Size(snap.FrozenTagFor(catalog.RefOf(rec), s.group, 0))
 		return true
 	}

@@ -16,9 +16,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 )
 
+// Health travels up the tree in health tables, which have the latest report of each site and group. Every member
+// has a table with only its own site, Node.ownTable, and sends the changes in it to its leader. The leader merges
+// them into leadership.table, together with the reports of its children. It adds one report on the group as a
+// whole (groupHealth), and passes the table on to its parent.
+
 // reportSelf copies this site's own health into the leader's health table, until the term ends.
 func (l *leadership) reportSelf() {
 	source := l.table.Join(l.node.cfg.Group, l.node.cfg.Site)
+
+	// No network is in between, so changes are passed on without the delay that collects them.
 	l.node.sendOwnHealth(l.ctx, l.node.cfg.Timeouts.Stream, 0, func(u *treev1.HealthUpdate) error {
 		l.table.NoteContact(source)
 		_, err := l.table.Merge(source, u)
@@ -62,8 +69,8 @@ func (n *Node) sendOwnHealth(
 	}
 }
 
-// forwardHealth notifies the node's watchers and the leader's upkeep of each change in the health table, until
-// the term ends.
+// forwardHealth notifies the node's watchers and the leader's reconcile loop of each change in the health
+// table, until the term ends.
 func (l *leadership) forwardHealth() {
 	changed, stop := l.table.Changed.Watch()
 	defer stop()
@@ -78,7 +85,8 @@ func (l *leadership) forwardHealth() {
 	}
 }
 
-// groupHealth returns this leader's report on its own group.
+// groupHealth returns this leader's report on its own group. The report has the worst state among the group's
+// sites, its link to the parent, and the conditions of the whole group.
 func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 	node := l.node
 	report := &treev1.GroupHealth{
@@ -125,9 +133,12 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 		}
 	}
 
-	// A condition of the whole group appears only in this report, while each site also has a report of its
-	// own. So a condition that is worse than "unknown" replaces the reason of a site, even if that site's
-	// state is worse.
+	// addCondition adds a fact about the whole group to the report. One with the state "degraded" is also
+	// listed in Troubles, the report's list of conditions.
+	//
+	// Such a condition appears only in this report, while each site also has a report of its own. So a
+	// condition that is worse than "unknown" replaces the reason of a site, even if that site's state is
+	// worse.
 	addCondition := func(causeName, state, reason string) {
 		if states.Site(state) == states.Degraded {
 			report.Troubles = append(report.Troubles, &treev1.Trouble{Cause: causeName, Summary: message.Shorten(reason)})
@@ -143,9 +154,13 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 
 	state, reason := l.attach.status()
 	addCondition(l.attach.cause(), state, reason)
+
+	// The parent may be attached and yet hold back the new records of headquarters.
 	if why := node.Withheld(); why != "" {
 		addCondition(cause.Withheld, string(states.Degraded), why)
 	}
+
+	// A split means that the members have different catalogs, and that no majority agrees on one.
 	if split := l.roster.Load().GetSplit(); split != "" {
 		addCondition(cause.StateDiffers, string(states.Degraded), split)
 	}

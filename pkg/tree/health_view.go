@@ -16,6 +16,13 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
+// This file has the API for health. The agent reports the health of its site with Report or ReportLedger, and
+// reads that of all sites with Health.
+//
+// A report does not list what a site has. It has the revision up to which the site has processed the catalog, and
+// the exceptions: the pending refs, whose tags are not what the catalog asks for. A site lists a limited number of
+// them with their details. If there are more, it also sends an index that has only the state of each.
+
 // HealthView is a snapshot of the health reports that a member has. A leader has the health of its group and
 // of all groups below it. Any other member has little more than its own. Callers must not modify a HealthView.
 type HealthView struct {
@@ -26,7 +33,9 @@ type HealthView struct {
 	// Sites has the health of the sites, ordered by group and then by name.
 	Sites []*treev1.SiteHealth
 
+	// pending has the refs that were passed to Health, at the sites where they are pending.
 	pending health.Pending
+	// records is the catalog at the time of the snapshot.
 	records *catalog.Snapshot
 	node    *Node
 }
@@ -58,8 +67,8 @@ func (v HealthView) Children(index *catalogv1.Descriptor) []string {
 const maxCachedIndexes = 4096
 
 // Pending returns the details of a ref that is pending at a site, or nil if it is not pending there. The view
-// has only the refs that were passed to Health, and their signatures. If the site has very many pending refs,
-// the result may have only the state.
+// has only the refs that were passed to Health, and the refs of their images' signatures. If the site has very
+// many pending refs, the result may have only the ref's state.
 func (v HealthView) Pending(site string, ref catalog.Ref) *treev1.PendingRef {
 	return v.pending.Get(site, ref, v.records)
 }
@@ -167,6 +176,7 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 			h := health.FromCatalogGroup(g)
 			h.State = health.Unknown
 			h.Reason = reason
+			// Lost means that there is no contact with the group.
 			h.Lost = g.Path != n.cfg.Group
 			view.Groups = append(view.Groups, h)
 		}
@@ -273,6 +283,7 @@ func (n *Node) groupSites(snap *catalog.Snapshot) []*catalogv1.GroupSite {
 	for site := range n.cfg.Members {
 		members[site] = nil
 	}
+	// A member has an incarnation, the ID of its data directory, once its agent has joined.
 	for _, m := range snap.Members() {
 		hasJoined := m.Incarnation != ""
 		if hasJoined {

@@ -16,6 +16,16 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
+// This file gets an agent into the raft cluster of its group. There are two ways:
+//
+//   - A new group is founded. The founding members are the sites in raft.members of the configuration. The first
+//     of them by name, the founder, bootstraps raft once all the others have answered that they have no log.
+//   - An agent asks the leader of an existing group to add it. membership.go has the leader's side.
+//
+// To choose between them, the agent asks the other members for their identities. An identity has the member's
+// incarnation (the random ID of its data directory), whether it has a log, and the address of its leader. Messages
+// and their fields call the leader "root".
+
 // joinGroup makes this agent a member of its group, and keeps it one until ctx ends. While there is no leader,
 // or this server is not in the group, it founds the group, waits for the founder, or asks to join.
 //
@@ -34,8 +44,8 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 		leaderSite, _ := n.leader(r)
 		isMemberWithLeader := leaderSite != "" && !n.isNotInConfiguration(r) && !n.Removed()
 		if isMemberWithLeader {
-			// Nothing has to be founded or joined. Keep the remembered list of members up to date, and check
-			// again later.
+			// Nothing has to be founded or joined. Keep the two lists of members on disk up to date, in the
+			// file of servers and in the file of known addresses, and check again later.
 			n.setWaiting("")
 			if err := n.storeServers(); err != nil {
 				n.log.Debug("the list of members was not stored", "error", err)
@@ -61,6 +71,7 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 		}
 
 		switch {
+		// The disk does not answer, so this member acts as if it were cut off.
 		case n.isStalled():
 			n.setWaiting("the disk of the agent fails")
 			lastLeaderAt = time.Now()
@@ -154,6 +165,8 @@ func (n *Node) isOnlyVoter(r *raft.Raft) bool {
 // even after a successful request to join.
 func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 	answers, askErr := n.askMembers(ctx)
+	// Also ask the sites that have called this member's raft although it does not know them. They may be
+	// members that it has forgotten together with its data.
 	maps.Copy(answers, n.askCallers(ctx))
 	n.noteMembers(answers)
 
@@ -190,6 +203,7 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 			LastIndex: r.LastIndex(),
 			Servers:   n.ownServerIDs(),
 		}}
+		// The leader's site is not known here, so none is required.
 		_, err := n.callRaftListener(ctx, leaderAddr, "", hello)
 		if err == nil {
 			return errors.New("asked the root to join the group")
@@ -252,8 +266,9 @@ func (n *Node) FormerName() string {
 	return only.Site
 }
 
-// noteMembers records the sites that other members report as members of the group. It ignores the answer of a
-// member with an empty log, which can't know the current members, and a list that is too long.
+// noteMembers records the sites that other members report as members of the group, in place of the last such
+// record. It ignores the answer of a member with an empty log, which can't know the current members, and a
+// list that is too long.
 func (n *Node) noteMembers(answers map[string]*treev1.IdentifyResponse) {
 	sites := map[string]bool{}
 	for _, answer := range answers {
@@ -344,6 +359,7 @@ func (n *Node) foundGroup(ctx context.Context, r *raft.Raft, answers map[string]
 				continue
 			}
 			incarnation = identity.GetIncarnation()
+			// The incarnation becomes part of the server ID, so it must not contain a separator.
 			if incarnation == "" || strings.ContainsAny(incarnation, "/ |") {
 				return fmt.Errorf("%s has incarnation %q", site, incarnation)
 			}
@@ -441,6 +457,7 @@ func (n *Node) calledByOtherGroup(ctx context.Context) string {
 	}
 
 	site := slices.Min(slices.Collect(maps.Keys(answers)))
+	// This headquarters was restored, so the caller is a member of the headquarters from before the restore.
 	if n.Catalog().Recovery() != nil && n.cfg.isHeadquarters() {
 		return formerMemberMessage(site)
 	}
@@ -449,8 +466,9 @@ func (n *Node) calledByOtherGroup(ctx context.Context) string {
 		n.cfg.Group, site)
 }
 
-// Estranged returns the reason why the group on this leader's disk is not the configured group. It returns ""
-// if there is no sign of that.
+// Estranged returns an explanation for the operator if this agent leads a group of its own, while its
+// configured group runs elsewhere. It returns "" if there is no sign of that, or if this member is not the
+// leader.
 func (n *Node) Estranged() string {
 	if why := n.otherGroupReason.Load(); why != nil {
 		return *why

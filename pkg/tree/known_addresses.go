@@ -14,8 +14,12 @@ import (
 )
 
 // A node remembers the addresses of other agents in a file, so that it finds its group and its parents even if
-// its configuration is out of date. This file fills and saves that list, a known.Book. Package known describes
-// the model.
+// its configuration is out of date. This file fills and saves that list, a known.Book.
+//
+// The leader learns the addresses from its parent, and passes them to the other members in the roster, its
+// description of the group. The parent reports the fabric addresses that its members advertise for calls from
+// other agents. A route is the address at which this group really reaches such a member, for example through a
+// forwarded port.
 
 // openKnownAddresses opens this site's file of known addresses.
 func openKnownAddresses(cfg *Config) *known.Book {
@@ -29,8 +33,8 @@ func openKnownAddresses(cfg *Config) *known.Book {
 	})
 }
 
-// Above returns the configured and the learned addresses of the groups above. It also works while the group
-// has no leader.
+// Above returns the configured and the learned addresses of the groups above. While the group is attached, it
+// also has the addresses that are in use. It also works while the group has no leader.
 func (n *Node) Above() known.Above {
 	above := n.known.Above()
 	if roster := n.currentRoster(); roster.GetParent() != "" {
@@ -107,8 +111,8 @@ func (n *Node) routesTo(role known.Role) *treev1.GroupAddresses {
 }
 
 // learnFromLeader stores the addresses of the groups above that the leader has sent in a roster. A leader that
-// is not attached may have fewer addresses than this member, so its addresses are used only if this member has
-// learned none.
+// is not attached (its roster names no parent) may have fewer addresses than this member. Its addresses are
+// then used only if this member has learned none.
 func (n *Node) learnFromLeader(roster *treev1.Roster) {
 	learn := func(role known.Role, reported *treev1.GroupAddresses) {
 		if roster.GetParent() != "" || n.known.Addresses(role).Group == "" {

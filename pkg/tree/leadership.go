@@ -50,7 +50,7 @@ type leadership struct {
 	// confirmations has the calls that wait for a proof that this member is still the leader.
 	confirmations chan chan error
 
-	// table has the health of this group and of all groups below it.
+	// table has the latest health reports of this group and of all groups below it.
 	table *health.Table
 	// groupSource identifies this leader's reports on its own group in table.
 	groupSource *health.Source
@@ -66,27 +66,34 @@ type leadership struct {
 	activeRestores atomic.Int32
 	// restoreLock is held while a catalog is restored, or a restore is finished.
 	restoreLock wait.Lock
-	// remindLock is held while a restored headquarters takes over the revocations that a child has returned.
+	// remindLock is held while a restored headquarters repeats the revocations of certificates that its backup
+	// lacks, and that a child has returned in a Remind call.
 	remindLock wait.Lock
 
-	// wake triggers a round of reconcile.
+	// wake triggers a round of reconcile, the loop that brings the catalog and the roster up to date.
 	wake notify.Notifier
 	// joinRequested notifies the goroutine that changes raft's configuration of a new entry in joinRequests.
 	joinRequested notify.Notifier
 
-	// membersLock is held while the set of members is checked and changed. See lockMembers.
+	// membersLock is held while the set of members is checked and changed. It is a channel, so that a wait for
+	// it can be cancelled.
 	membersLock chan struct{}
-	// demandLock is held while admitChild decides whether a child's demand fits.
+	// demandLock is held while admitChild decides whether there is room for a child's demand, the repositories
+	// that the child and the groups below it subscribe to.
 	demandLock chan struct{}
 
 	// Only the goroutine of reconcile uses the next four fields.
 
 	// refusedChanges has the changes that the catalog has refused in this term, by changeKey.
 	refusedChanges map[string]bool
-	// nextPruneCheck is when the tombstones are checked again, and prune is the result of the last check.
+	// nextPruneCheck is when the leader next looks for tombstones (records of deleted refs) that may be
+	// dropped.
 	nextPruneCheck time.Time
-	prune          *catalogv1.Prune
-	// settledGroupInputs are the inputs with which groupChanges last found no change.
+	// prune has the tombstones that the last such check has found ready to be dropped. It is nil if there were
+	// none.
+	prune *catalogv1.Prune
+	// settledGroupInputs are the values from which groupChanges last concluded that the catalog's list of
+	// groups is up to date. While they stay the same, it need not look again.
 	settledGroupInputs []any
 
 	// mu guards the fields below.
@@ -99,9 +106,11 @@ type leadership struct {
 	joinRequests map[string]*catalogv1.Member
 	// claims record which sites may represent a child group, by the group's path.
 	claims map[string]*claim
-	// clones is keyed by a site of this group, or by the path of a child group.
+	// clones has the signs that two agents claim to be the same member, or the leader of the same child group.
+	// It is keyed by the member's site, or by the path of the child group.
 	clones map[string]cloneEvidence
-	// recoveryAnswers has what the children have returned to a restored headquarters. See answersFor.
+	// recoveryAnswers has the changes that the children have returned to a restored headquarters, because its
+	// backup lacks them. It is nil until answersFor creates it.
 	recoveryAnswers *recoveryAnswers
 }
 
@@ -164,6 +173,7 @@ func (n *Node) newLeadership(ctx context.Context, r *raft.Raft) *leadership {
 	}
 	l.ctx, l.cancel = context.WithCancelCause(ctx)
 
+	// With an empty site, the table asks only whether the catalog has the group.
 	l.table.InCatalog = func(group, site string) bool {
 		g, known := n.Catalog().Group(group)
 		if !known {
@@ -179,6 +189,7 @@ func (n *Node) newLeadership(ctx context.Context, r *raft.Raft) *leadership {
 		l.table.Newest = func() *catalogv1.Position { return n.Catalog().Position() }
 	}
 
+	// The empty site makes this a source that reports on a whole group.
 	l.groupSource = l.table.Join(n.cfg.Group, "")
 	l.attach = newAttachClient(l)
 	l.roster.Store(&treev1.Roster{})

@@ -13,8 +13,9 @@ import (
 // repositories is stored instead.
 const maxLeftoverPatterns = 256
 
-// leftoversOf returns the value of the field Leftovers for group, which is about to replace stored in the
-// catalog. stored may be nil.
+// leftoversOf returns the value of the field Leftovers for updated, the entry of a group that is about to
+// replace stored in the catalog. stored may be nil. The result is a set of repository patterns, or nil for
+// none.
 //
 // Leftovers are tags that a site still serves, although its group no longer subscribes to them. The field
 // lists the repositories in which the group's sites may have such tags. It is in the catalog because health
@@ -25,6 +26,7 @@ func (l *leadership) leftoversOf(stored, updated *catalogv1.Group) *catalogv1.Sc
 	var suspected *catalogv1.Scope
 	for _, site := range updated.GetSites() {
 		siteHealth := l.table.ReadSite(site.GetSite())
+		// A site lists a limited number of tags. Unlisted has the repositories in which it has more.
 		repositories = append(repositories, siteHealth.GetLeftovers().GetUnlisted()...)
 		for _, tag := range siteHealth.GetLeftovers().GetTags() {
 			repositories = append(repositories, tag.GetRepository())
@@ -32,7 +34,8 @@ func (l *leadership) leftoversOf(stored, updated *catalogv1.Group) *catalogv1.Sc
 
 		// A site that has not listed its leftovers yet may still have leftovers in all stored repositories. If
 		// the group now subscribes to less, the site may also have leftovers in any repository of the earlier
-		// demand. A witness has no registry, and so no leftovers.
+		// demand, which is what the group and the groups below it subscribed to. A witness (registry type
+		// "none") has no registry, and so no leftovers.
 		if site.GetRegistryType() != "none" && !hasListedLeftovers(siteHealth, updated) {
 			suspected = stored.GetLeftovers()
 			if subscribesToLess(stored, updated) {
@@ -73,6 +76,8 @@ func hasListedLeftovers(site *treev1.SiteHealth, group *catalogv1.Group) bool {
 		return site.GetRevision() > 0
 	}
 
+	// Followed is the demand for which the site has made its list, and FilterSum is the hash of the value of
+	// subscribe.tags that it has used.
 	coversDemand := report.GetFollowed() != nil && catalog.Covers(group.GetDemand(), report.GetFollowed())
 	return coversDemand && report.GetFilterSum() == tagfilter.Sum(group.GetKeepRule().GetTags())
 }

@@ -30,7 +30,12 @@ import (
 // new catalog. This file has both sides of that call. recovery.go has what headquarters does with the records.
 //
 // A restore starts a new epoch, which is a new history of the catalog. The earlier epochs that it continues
-// are its ancestors. The whole model is in internal/rules/recovery/DESIGN.md.
+// are its ancestors. For example, a backup of epoch E1 at revision 100 is restored as E2. A child that has E1
+// up to revision 120 sees E1 among the ancestors in the welcome, the parent's first message on a stream, and
+// returns its records after revision 100. The welcome has Recovering set until the restore is finished.
+//
+// A child also returns its access table, the signed document with the roles, grants, revoked certificates and
+// other settings. The whole model is in internal/rules/recovery/DESIGN.md.
 //
 // Purges get special care, so that a restore does not bring back a purged image. A purge removes an image from
 // all sites for good, for example because it has leaked a secret. It is stored in the records of the image's
@@ -48,8 +53,8 @@ type offeredCatalog struct {
 
 	// The fields below come from the responses to Remind.
 
-	// accessVersion is the version of the table of headquarters. Earlier versions may lack the revocations that
-	// this group has returned.
+	// accessVersion is the version of headquarters' access table after the last Remind call. Earlier versions
+	// may lack the revocations that this group has returned. It is 0 if the parent is not headquarters.
 	accessVersion uint64
 	// purged are the images of the returned purges that are purged at the parent too, as REPOSITORY@DIGEST.
 	purged []string
@@ -68,7 +73,8 @@ func ancestorOf(ancestors []*catalogv1.Ancestor, epoch string) *catalogv1.Positi
 
 // remind returns the lost changes that this group has to a parent whose catalog was restored. It sends nothing
 // if the group has no such changes and the parent expects no answer. If it returns an error, the caller must
-// not read the stream.
+// not read the stream. The error is errAttachAgain if the calls have changed the parent's catalog after its
+// restore was finished.
 func (a *attachClient) remind(stream *liveStream, conn grpc.ClientConnInterface, welcome *treev1.Welcome) error {
 	n := a.leader.node
 
@@ -155,21 +161,26 @@ func (n *Node) remindRequests(welcome *treev1.Welcome) (requests []*treev1.Remin
 	case isRival:
 		answer.Rival = own.Epoch
 	case related && len(table.GetOrigins()) > 0 && ancestorOf(offered.Ancestors, table.GetEpoch()) == nil:
-		// The group has begun to follow a rival, whose access table arrives before its records.
+		// The group has begun to follow a rival, whose access table arrives before its records. Only a table
+		// that has been through a restore has origins.
 		answer.Rival = table.GetEpoch()
 	}
+	// The succession counts the finished restores that have led to the headquarters that this group follows.
 	if _, newest := n.trust.keysAndNewest(); newest != nil {
 		answer.Succession = newest.Succession
 	}
 	return append(requests, &treev1.RemindRequest{Answer: answer})
 }
 
-// lostRecords returns the records after savedRevision that the parent can use, the purges first. A restored
-// headquarters gets all of them, until this group has accepted its epoch. Any other parent needs only the
-// records that prove a purge.
+// lostRecords returns the records that the parent can use, the purges first. savedRevision is the last
+// revision that the parent's history has in common with this group's.
+//
+// A restored headquarters gets all records after that revision, until this group has accepted its epoch. Any
+// other parent needs only the records that prove a purge.
 func lostRecords(snap *catalog.Snapshot, savedRevision uint64, welcome *treev1.Welcome) []*catalogv1.Record {
 	var records []*catalogv1.Record
 	hasPurge := map[string]bool{}
+	// Marked skips the ordinary records, which can't be purges.
 	for rec := range snap.Marked() {
 		if catalog.IsPurge(rec) {
 			hasPurge[rec.GetRepository()] = true
@@ -180,6 +191,7 @@ func lostRecords(snap *catalog.Snapshot, savedRevision uint64, welcome *treev1.W
 	}
 
 	// Pins come first, because they prove the purge of an image that a tag still has in the backup.
+	// PinnedDigest is empty for any other tag, so a descending order puts those last.
 	slices.SortStableFunc(records, func(x, y *catalogv1.Record) int {
 		return strings.Compare(catalog.PinnedDigest(y.GetTag()), catalog.PinnedDigest(x.GetTag()))
 	})
@@ -197,8 +209,10 @@ func lostRecords(snap *catalog.Snapshot, savedRevision uint64, welcome *treev1.W
 		}
 	}
 
-	// An adopted catalog comes from one group below, so its releases lack the names of all other groups. The
-	// parent then also needs the older records that name groups.
+	// The restored catalog may be adopted: it is not a backup of headquarters, but the catalog of one group
+	// below. A record lists for each staged image (its "releases") the groups that already have it, and an
+	// adopted catalog lacks the names of all other groups there. The parent then also needs the older records
+	// that name groups.
 	ancestors := welcome.GetAncestors()
 	if welcome.GetRecovering() && ancestors[len(ancestors)-1].GetAdopted() {
 		for rec := range snap.Records() {
@@ -247,6 +261,7 @@ func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev
 		return &treev1.RemindResponse{}, nil
 	}
 
+	// Bring the signing keys up to date. The child may have a newer list of them than the backup.
 	n.trust.renew(n.Catalog())
 	call := &remindCall{
 		leader: l,
@@ -292,8 +307,9 @@ type remindCall struct {
 	keys *trust.Document
 }
 
-// verifiedRecords returns the records of the request whose signature is valid for the child. A record whose
-// releases name groups must also be valid for each group below the child.
+// verifiedRecords returns the records of the request whose signature is valid for the child. A signature is
+// checked for one group at a time. So a record that gives staged images to named groups must also be valid for
+// each group below the child.
 func (r *remindCall) verifiedRecords() (verified []*catalogv1.Record) {
 	n := r.leader.node
 	child := r.req.GetGroup()
@@ -321,7 +337,8 @@ func (r *remindCall) verifiedRecords() (verified []*catalogv1.Record) {
 	return verified
 }
 
-// takeLateRecords takes back the records of a child that answers after the restore was finished.
+// takeLateRecords takes back the records of a child that answers after the restore was finished. It does
+// nothing unless a finished restore has led to this catalog.
 func (r *remindCall) takeLateRecords(ctx context.Context, verified []*catalogv1.Record) error {
 	n := r.leader.node
 	if len(verified) == 0 || successionOf(n.Catalog()) == 0 {
@@ -347,6 +364,7 @@ func (r *remindCall) takeLateRecords(ctx context.Context, verified []*catalogv1.
 // because that policy might have staged them. It does nothing unless this group is a restored headquarters.
 func (r *remindCall) holdRepositories(ctx context.Context) error {
 	snap := r.leader.node.Catalog()
+	// Only the catalog of headquarters counts as founded.
 	if !snap.Founded() || snap.Recovery() == nil {
 		return nil
 	}
@@ -440,8 +458,8 @@ func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpu
 		Target:     rec.GetTarget(),
 		Decided:    lost.ChangeOf(rec),
 	}
-	// The record may be newer than the purge, if a corrected image was pushed afterwards. So the purge is
-	// dated one revision before the record.
+	// Decided is the revision and time at which the purge was first made. The record may be newer than the
+	// purge, if a corrected image was pushed afterwards. So the purge is dated one revision before the record.
 	purge.Decided.Revision--
 
 	// If the record is the purged pin itself, no further proof is needed.

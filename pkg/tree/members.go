@@ -15,6 +15,14 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
+// This file lets an operator add and remove members. A group has two lists of them:
+//
+//   - The catalog has a member for each site that may join, and a mark for each site that was removed.
+//   - Raft's configuration has a server for each agent that has joined. Its ID consists of the site and the
+//     incarnation, the random ID of the agent's data directory.
+//
+// The catalog always changes first, and raft's configuration follows.
+
 // AddMember allows a site to join the group. addr is the site's raft address. From then on, the leader adds
 // the site's agent to raft when the agent asks to join. The call may be repeated.
 //
@@ -63,7 +71,7 @@ func (l *leadership) checkAddition(
 	for _, m := range snap.Members() {
 		members[m.Site] = m
 	}
-	// Raft's servers replace the members of the catalog, because raft has the current addresses.
+	// Where both lists have a site, raft's server wins, because raft has the current address.
 	for _, s := range servers {
 		name, incarnation := splitID(s.ID)
 		if snap.Member(name).GetRemoved() {
@@ -153,7 +161,8 @@ func (n *Node) RemoveMember(ctx context.Context, actor, site string) error {
 			RegistryType:  entry.GetRegistryType(),
 			Removed:       true,
 		}
-		// Shared is kept, because the site's records still came from that storage.
+		// Shared, the name of the storage that the site's registry shares with others, is kept, because the
+		// site's records still came from that storage.
 		removed.Shared = entry.GetShared()
 		removed.RemovedAt = timestamppb.New(n.cfg.Env.Now())
 		if serverIndex >= 0 {
@@ -237,7 +246,7 @@ func (l *leadership) removeServers(site string) error {
 }
 
 // finishRemovals removes the sites from raft that the catalog marks as removed. An earlier leader may have
-// stopped between these two steps of RemoveMember.
+// stopped after it had set the mark, and before it had changed raft's configuration.
 func (l *leadership) finishRemovals() error {
 	unlock, err := l.lockMembers(l.ctx)
 	if err != nil {
@@ -315,7 +324,8 @@ func (n *Node) Removed() bool {
 // only the index and the term.
 //
 // The log belongs to this group if it lists any server that this group knows. Server IDs contain random
-// incarnations, so another group's log has different IDs.
+// incarnations, so another group's log has different IDs. The result for a log that is not empty is false if
+// raft's configuration can't be read.
 func (l *leadership) isOwnLog(join *treev1.JoinRequest) bool {
 	if join.GetLastIndex() == 0 {
 		return true

@@ -18,6 +18,11 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
+// This file has the leader's side of joining a group. A request to join is checked and queued (acceptJoin). The
+// agent then becomes a raft server without a vote (addServer), and gets its vote when it has caught up with the
+// log (promoteNonvoter). A server's ID consists of the site and the incarnation, the random ID of the agent's data
+// directory. So an agent that has lost its disk joins as a new server, which replaces its old one.
+
 // maxVoterLag is the number of log entries by which a server may be behind the leader when it gets a vote.
 const maxVoterLag = 256
 
@@ -47,7 +52,7 @@ func (n *Node) acceptJoin(join *treev1.JoinRequest) error {
 		return err
 	}
 
-	// Below this feature level, the next leader may be an older agent, which would give the standby a vote.
+	// Below feature.Recovery, the next leader may be an older agent, which would give the standby a vote.
 	if member.GetStandby() && n.Catalog().Level() < feature.Recovery {
 		why, _ := sentence.Fields(sentence.New("standby-level", "%s can't be a standby until all agents of %s are upgraded",
 			member.GetSite(), n.cfg.Group))

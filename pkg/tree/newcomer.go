@@ -23,6 +23,13 @@ import (
 // the newcomer is accepted and represents the whole group.
 
 // claim records which sites may represent a child group. It is guarded by leadership.mu.
+//
+// For example, the known sites of a group are a and b, and c is a newcomer:
+//
+//	situation                      acceptedNewcomer  originalSites  may represent the group
+//	normal, or c is waiting        ""                nil            the sites in the catalog (a, b)
+//	c was accepted                 "c"               a, b           a, b, c, and the sites in the catalog
+//	a is back, catalog has only c  ""                a, b           a, b
 type claim struct {
 	// waitingSince is when newcomers began to attach while all known sites were away. It is zero if no newcomer
 	// is waiting, for example because a known site is back.
@@ -40,7 +47,9 @@ type claim struct {
 // for a newcomer while a known site represents the group.
 func (l *leadership) recognizeSite(group, site string) (mayRepresent bool, err error) {
 	g, _ := l.node.Catalog().Group(group)
+	// away is set if this leader has no contact with the group.
 	_, away := l.awaySince(group)
+	// former are the sites that the group had before the catalog replaced all of them at once, or nil.
 	former := l.node.fsm.formerSites(group)
 
 	l.mu.Lock()
@@ -64,7 +73,8 @@ func (l *leadership) recognizeSite(group, site string) (mayRepresent bool, err e
 		l.claims[group] = c
 	}
 	if c.acceptedNewcomer == "" && slices.Equal(c.originalSites, catalogSites) {
-		// The catalog now has the sites that a returned site has reported, so it applies again.
+		// An original site has returned, and its report has reached the catalog. So the catalog's list is
+		// right again.
 		c.originalSites = nil
 	}
 
@@ -77,6 +87,7 @@ func (l *leadership) recognizeSite(group, site string) (mayRepresent bool, err e
 			c.acceptedNewcomer = ""
 		}
 		return true, nil
+		// The stream of a site that may represent the group is open.
 	case attached != nil && attached.known:
 		c.waitingSince = time.Time{}
 		return false, refuseNewcomer(group, site, attached.site)
@@ -99,7 +110,8 @@ func (l *leadership) recognizeSite(group, site string) (mayRepresent bool, err e
 	return true, nil
 }
 
-// isKnownSite reports whether a site may represent the group. listed has the group's sites in the catalog.
+// isKnownSite reports whether a site may represent the group. catalogSites has the group's sites in the
+// catalog.
 func (c *claim) isKnownSite(site string, catalogSites []string) bool {
 	if c.originalSites == nil {
 		return slices.Contains(catalogSites, site)
@@ -187,8 +199,8 @@ func siteNames(sites []*catalogv1.GroupSite) []string {
 	return out
 }
 
-// siteGroups caches the groups below under which the catalog lists each site. The result is needed for every
-// health update, and the groups rarely change.
+// siteGroups caches, for each site below this group, the paths of the groups in which the catalog lists that
+// site. The result is needed for every health update, and the groups rarely change.
 type siteGroups struct {
 	node *Node
 

@@ -59,7 +59,8 @@ import (
 // Node is one member of a group. [New] creates it, and [Node.Run] makes it take part in the group.
 type Node struct {
 	cfg Config
-	id  raft.ServerID
+	// id is the raft server ID: the site and its incarnation, the random ID of the data directory.
+	id raft.ServerID
 	// runID is a random ID of this process. It distinguishes agents that run on copies of one data directory,
 	// and thus have the same server ID.
 	runID string
@@ -77,13 +78,15 @@ type Node struct {
 	ownTable  *health.Table
 	ownSource *health.Source
 
+	// rosterChanged notifies when the leader or the [Roster] has changed.
 	rosterChanged notify.Notifier
 	healthChanged notify.Notifier
 
 	// indexChildren caches the results of HealthView.Children.
 	indexChildren lru.Cache[string, []string]
-	// lastDemand and siteGroups cache values that are computed from the catalog.
+	// lastDemand caches the group's demand, which is computed from the catalog.
 	lastDemand demandCache
+	// siteGroups caches the groups in which the catalog lists each site below.
 	siteGroups siteGroups
 
 	// raftAddresses has the current addresses of the members that have moved.
@@ -103,7 +106,7 @@ type Node struct {
 	lastIndexAtStart uint64
 	// caughtUp caches a true result of CaughtUp.
 	caughtUp atomic.Bool
-	// campaign starts an election immediately.
+	// campaign starts an election immediately. It is nil until raft is started.
 	campaign func(context.Context)
 
 	// leadership is nil unless this member is the leader.
@@ -113,16 +116,18 @@ type Node struct {
 	// identifiedLeader has the fabric address of a leader that the catalog does not list yet.
 	identifiedLeader atomic.Pointer[identifiedLeader]
 
-	// stored is the content of serversFile. storedMu is held while both are updated.
+	// stored is the content of serversFile, which keeps this member's server ID and the other voters in case
+	// the raft log is lost. storedMu is held while the field and the file are updated.
 	stored   atomic.Pointer[storedServers]
 	storedMu sync.Mutex
 
-	// shared is the argument of the last call of SetShared. It is nil if Config.Shared applies.
+	// shared is the name of the storage that this site's registry shares with others, from the last call of
+	// SetShared. It is nil if Config.Shared applies.
 	shared atomic.Pointer[string]
 	// externalURL is the argument of the last call of SetExternalURL. It is nil before the first call.
 	externalURL atomic.Pointer[string]
-	// checksums are the checksums of this member's state for the last request. It is nil if there was no
-	// request since New.
+	// checksums are the checksums of this member's catalog for the leader's last request, with which the
+	// members compare their states. It is nil if there was no request since New.
 	checksums atomic.Pointer[treev1.Checksums]
 
 	// reportedMembers are the sites that other members have reported as members of the group. Until this member
@@ -166,6 +171,7 @@ func New(cfg Config) (*Node, error) {
 	revision := func() float64 { return float64(n.Catalog().Position().GetRevision()) }
 	members := func() float64 { return n.countConnected() }
 	level := func() float64 { return float64(n.Catalog().Level()) }
+	// Split describes how the members differ, and is empty if they don't. So the value is 1 or 0.
 	stateDiffers := func() float64 { return float64(min(1, len(n.currentRoster().GetSplit()))) }
 	m, err := newMetrics(cfg.Registerer, revision, members, level, stateDiffers)
 	if err != nil {
@@ -289,6 +295,7 @@ func (n *Node) runWorkers(ctx context.Context, r *raft.Raft, disk *raftio.Disk) 
 
 	select {
 	case <-ctx.Done():
+		// A stop with the cause errKilled acts like a crash, which transfers nothing.
 		if !errors.Is(context.Cause(ctx), errKilled) {
 			n.transferLeadershipOnStop(r)
 		}

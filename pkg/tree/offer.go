@@ -14,15 +14,19 @@ import (
 // offer is the part of a child's demand that this group can serve on one stream. The demand is the set of
 // repositories that the child and the groups below it subscribe to. This group can serve less than that while
 // it is itself waiting for the records of some of these repositories.
+//
+// For example, a child subscribes to app/** and db/**, and this group has received only app/** so far. It
+// offers app/**, and tells the child so. When the records of db/** have arrived here, the offer grows.
 type offer struct {
-	// demand is the child's demand. During an unfinished resync it is the demand of that resync, so that a
-	// change of the subscriptions doesn't restart the resync.
+	// demand is the child's demand. During an unfinished resync (a transfer of the whole catalog), it is the
+	// demand with which that resync began, so that a change of the subscriptions doesn't restart the resync.
 	demand *catalogv1.Scope
 
-	// part is the part of demand that is within the scope of this group's catalog. It is nil until view has
+	// part is the part of the child's demand whose records this group's catalog has. It is nil until view has
 	// computed it.
 	part *catalogv1.Scope
-	// scopeHash identifies the scope of the catalog for which part was computed.
+	// scopeHash is the hash of the repositories that this group's catalog covered when view last computed the
+	// offered part.
 	scopeHash string
 
 	// announced is the part that was last announced to the child. At first it is the child's whole demand.
@@ -31,8 +35,8 @@ type offer struct {
 	hasSent bool
 }
 
-// view returns the view of a catalog from which the child is served. It computes o.part again if the scope of
-// the catalog has changed.
+// view returns the view of a catalog from which the child is served. It computes o.part again if the set of
+// repositories that the catalog covers has changed.
 func (o *offer) view(snap *catalog.Snapshot) catalog.View {
 	if scopeHash := snap.Position().GetScope(); o.part == nil || scopeHash != o.scopeHash {
 		o.part = snap.Part(o.demand)
@@ -62,8 +66,9 @@ func (o *offer) announceDemand(msg *treev1.Records) {
 	}
 }
 
-// resumableResync returns the progress of the unfinished resync that a child reports in its hello. It returns
-// nil if there is none, or if the resync has repositories that the child no longer requests.
+// resumableResync returns the progress of the unfinished resync that a child reports in its hello, its first
+// message on a stream. It returns nil if there is none, or if the resync has repositories that the child no
+// longer requests.
 func resumableResync(hello *treev1.Hello) *catalogv1.ResyncProgress {
 	if p := hello.GetProgress(); p != nil && catalog.Covers(hello.GetDemand(), p.GetDemand()) {
 		return p
@@ -74,6 +79,8 @@ func resumableResync(hello *treev1.Hello) *catalogv1.ResyncProgress {
 // checkReportedCatalog returns an error if a child's hello has a malformed description of its catalog, or of
 // its unfinished resync.
 func checkReportedCatalog(hello *treev1.Hello) error {
+	// holding describes the records that the child already has. partial is set if the child asks for a partial
+	// catalog, which has only the records that its own registries need.
 	holding := hello.GetHolding()
 	partial := hello.GetPartial()
 	err := cmp.Or(
@@ -121,6 +128,7 @@ func (n *Node) ExpectsMore(received *catalogv1.Scope) bool {
 	if received == nil || proto.Equal(received, n.demand()) {
 		return false
 	}
+	// Cut leaves only the granted part of the demand.
 	granted := catalog.Union(n.Catalog().Cut(n.cfg.Group, n.demand()))
 	return !proto.Equal(received, granted) && !catalog.Covers(received, granted)
 }

@@ -33,18 +33,19 @@ type attachClient struct {
 	// answerTimeout is how long a parent may take to answer. Only the goroutine of run uses it.
 	answerTimeout time.Duration
 
-	// head is the newest revision of headquarters' catalog that the parent has reported.
+	// head is the newest revision of headquarters' catalog that a parent has reported.
 	head atomic.Uint64
 	// lastHeartbeat is the number of the last heartbeat on the current stream.
 	lastHeartbeat atomic.Uint64
-	// heartbeatPause is the longest time.Duration from that heartbeat to the next one. It is 0 if the parent
-	// sends its heartbeats at a fixed rate.
+	// heartbeatPause is the longest time.Duration from the parent's last heartbeat to its next one. It is 0 if
+	// the parent sends its heartbeats at a fixed rate.
 	heartbeatPause atomic.Int64
 	// ackDue triggers an acknowledgement to the parent.
 	ackDue notify.Notifier
 
 	// preferredAddr is the address at which the group's own headquarters has answered while the group was
-	// attached to another headquarters. The next attempt to attach uses it.
+	// attached to another headquarters, such as one that was restored from a backup. The next attempt to
+	// attach uses it.
 	preferredAddr atomic.Pointer[string]
 	// headquartersContact is the last contact with the group's own headquarters, if that is its parent.
 	headquartersContact atomic.Pointer[contact]
@@ -65,18 +66,22 @@ type attachClient struct {
 	// state and reason describe the link in the group's health. They are empty while nothing is wrong.
 	state  string
 	reason string
-	// whyDetached is reason without the prefix "not attached to a parent". It is empty while the group is
+	// whyDetached explains for an operator why the group has no parent. It is empty while the group is
 	// attached.
 	whyDetached string
 
-	// foreignEpoch is the parent's epoch, if this group does not follow it. Otherwise it is empty.
+	// foreignEpoch is the parent's epoch, if this group does not follow it, because the parent's catalog has
+	// another history than the group's. Otherwise it is empty.
 	foreignEpoch string
-	// epochProblem explains why the group does not follow that epoch, and epochFix what an operator can do.
+	// epochProblem explains why the group does not follow the parent's epoch, and epochFix what an operator
+	// can do.
 	epochProblem, epochFix string
-	// offered is what this group has learned about the parent's catalog.
+	// offered is what this group has learned about the parent's catalog: the epochs that it continues, and its
+	// access table.
 	offered offeredCatalog
 
-	// cloneReport is the parent's last report of clones of this group's leader.
+	// cloneReport is the parent's last report that several agents claim to lead this group. It is empty if
+	// there is only one.
 	cloneReport string
 	// cutOff is the group above that the parent reports as detached. It is nil if all are attached.
 	cutOff *treev1.CutOff
@@ -229,6 +234,7 @@ func (a *attachClient) noteDetached(err error) {
 	})
 
 	if isFailure {
+		// The empty parent reports that the group is detached.
 		a.callOnParent("", "", false, why)
 	}
 }
@@ -246,7 +252,9 @@ func detachedReason(err error, from string) string {
 	return wording.Of(err)
 }
 
-// callOnParent calls Config.OnParent, if the parent has changed since the last call.
+// callOnParent calls Config.OnParent, if the parent has changed since the last call. peer is the site that
+// serves the stream, and fallback is set for a fallback parent. If the group is detached, parent is empty and
+// why has the reason.
 func (a *attachClient) callOnParent(parent, peer string, fallback bool, why string) {
 	a.mu.Lock()
 	changed := a.lastNotified == nil || *a.lastNotified != parent
@@ -274,7 +282,8 @@ func (a *attachClient) noteHead(revision uint64) {
 }
 
 // checkParentBehind sets the state of the link to "behind" while the parent's catalog has a lower revision
-// than this group's, and clears that state when the parent has caught up. parent is the parent's position.
+// than this group's, and clears that state when the parent has caught up. It replaces no other state. parent
+// is the epoch and the revision of the parent's catalog.
 func (a *attachClient) checkParentBehind(welcome *treev1.Welcome, parent *catalogv1.Position) {
 	const behind = "the parent is behind this group: "
 	own := a.leader.node.Catalog().Position()

@@ -109,7 +109,7 @@ func (p *prober) attach(first int) attachAttempt {
 	addrs := p.client.leader.node.known.Addresses(p.role)
 	fallback := p.role == known.Fallback
 
-	// If the group's own headquarters has just answered somewhere, go there.
+	// The group was attached to another headquarters, and its own one has just answered somewhere. Go there.
 	if own := p.client.preferredAddr.Swap(nil); own != nil && !fallback {
 		return p.client.attachToAny(p.ctx, []string{*own}, 0, false)
 	}
@@ -121,8 +121,8 @@ func (p *prober) attach(first int) attachAttempt {
 }
 
 // candidates probes all addresses, and returns the addresses to try in one attempt, the configured ones first.
-// A learned address is included only if it has answered. A configured address is left out only if its probe is
-// still pending and another address has answered.
+// A learned address is included if it has answered, or if there is nothing else to try. A configured address
+// is left out only if its probe is still pending and another address has answered.
 func (p *prober) candidates(addrs known.Addresses) []string {
 	p.probe(addrs, "")
 	answered := p.collectAnswers(addrs.Configured)
@@ -226,6 +226,7 @@ func (a *attachClient) watchForNextLeader(stream *liveStream, routes *parentRout
 		case <-tick.C:
 			maxSilence := max(timeouts.silence(), a.overdueAfter())
 			if stream.silentFor() >= maxSilence {
+				// Ask all members except the one at the other end of the silent stream.
 				p.probe(a.leader.node.known.Addresses(known.Parent), routes.gateway.Addr)
 			}
 		case r := <-p.results:

@@ -34,8 +34,9 @@ type parentRoutes struct {
 	gateway Peer
 	// configured are the addresses that the configuration has for this role.
 	configured []string
-	// isOtherHeadquarters is set if the parent is a headquarters that this group does not follow. Its addresses
-	// are then not stored, because they would replace the addresses of the group's own headquarters.
+	// isOtherHeadquarters is set if the parent is a headquarters that this group does not follow, such as one
+	// that was restored from a backup. Its addresses are then not stored, because they would replace the
+	// addresses of the group's own headquarters.
 	isOtherHeadquarters bool
 
 	// members is the parent's last report of its members, and changed notifies run of a new report.
@@ -110,7 +111,9 @@ func (p *parentRoutes) run(ctx context.Context) {
 // advertised addresses of the other members then probably work too.
 func (p *parentRoutes) isDirect() bool { return p.advertisedAddr(p.gateway.Site) == p.gateway.Addr }
 
-// hasObviousRoute reports whether the route to a member is known without a search.
+// hasObviousRoute reports whether the route to a member is known without a search. That is so for the gateway,
+// and for a member whose advertised address is configured, if the gateway is reached at its advertised address
+// too.
 func (p *parentRoutes) hasObviousRoute(m *treev1.ParentMember) bool {
 	if m.GetSite() == p.gateway.Site {
 		return true
@@ -167,7 +170,7 @@ func (p *parentRoutes) publishSources(members []*treev1.ParentMember, found map[
 	}
 
 	// If no member has a route, the gateway is the source. It may be a witness, which has no registry, but
-	// every member passes content on.
+	// every member passes content on. So it gets Well, which otherwise means that a member's registry works.
 	if len(sources) == 0 && len(members) > 0 {
 		sources = append(sources, &treev1.ParentMember{
 			Site:          p.gateway.Site,

@@ -9,7 +9,8 @@ import (
 )
 
 // A partial catalog has only the records that a group's own registries need, such as the newest tags of each
-// repository. Only a group without groups below it can have one.
+// repository. Only a group without groups below it can have one. The group asks for it in its hello, its first
+// message on a stream to the parent. This file decides what the hello asks for, and which refs it reports.
 
 const (
 	// maxUnlistedRefs limits the delivered refs without a record that a group reports to its parent.
@@ -67,12 +68,13 @@ func (a *attachClient) awaitLevel() {
 
 // refsToReport returns the hashes of the refs that a group with a partial catalog reports in its hello. With
 // them, the parent can leave out the records that the group neither needs nor has. It returns nil if a report
-// is not worth its size.
+// is not worth its size. demand is the set of repositories that the group subscribes to now.
 func (n *Node) refsToReport(snap *catalog.Snapshot, demand *catalogv1.Scope) catalog.RefHashes {
 	switch {
 	case n.cfg.Unlisted != nil && !catalog.Covers(snap.Holding().GetDemand(), demand):
-		// The group's demand has grown, perhaps by a repository that it subscribed to earlier. Its registry may
-		// still have tags there. The group needs their records, to remove the tags that it no longer keeps.
+		// The demand has repositories whose records the group has not received yet, perhaps one that it
+		// subscribed to earlier. Its registry may still have tags there, which Config.Unlisted returns. The
+		// group needs their records, to remove the tags that it no longer keeps.
 		withoutRecord, err := n.cfg.Unlisted(snap, maxUnlistedRefs)
 		if err != nil {
 			// Continue without them, because old tags must not keep new ones from arriving.
@@ -85,14 +87,17 @@ func (n *Node) refsToReport(snap *catalog.Snapshot, demand *catalogv1.Scope) cat
 	return nil
 }
 
-// mayBeFarBehind reports whether the parent may have many changes since the group's position, or may no longer
-// have all of them. It is then worth reporting to the parent which refs the group has.
+// mayBeFarBehind reports whether the parent may have many changes that the group lacks, or may no longer have
+// all of them. It is then worth reporting to the parent which refs the group has.
 func mayBeFarBehind(snap *catalog.Snapshot, now time.Time) bool {
+	// The group is in the middle of a resync (a transfer of the whole catalog), or can't name any repositories
+	// that it has received completely.
 	if snap.Resyncing() != "" || snap.Holding().GetDemand() == nil {
 		return true
 	}
 
-	// The newest change may be outside of the group's scope and have no record here, so earlier ones count too.
+	// The newest change may be in a repository that the group does not get, and have no record here. So
+	// earlier ones count too.
 	revision := snap.Position().GetRevision()
 	for rec := range snap.Since(revision - min(revision, recentRevisions)) {
 		if now.Sub(rec.GetPublishedAt().AsTime()) < recentAge {

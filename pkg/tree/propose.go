@@ -19,6 +19,10 @@ import (
 // A change of the catalog takes this way: Node.Propose at any member forwards it to the leader. There,
 // leadership.propose hands it to the goroutine of runProposer, which combines waiting proposals, assigns
 // revisions, and commits them as entries of the raft log.
+//
+// Two errors tell the caller what has happened. After ErrNotRoot ("not the leader"), nothing is in the log, so
+// the proposal may be repeated. After ErrUnknownOutcome, it may or may not be committed. The actor of a
+// proposal is the user or program in whose name the changes are made.
 
 const (
 	// No more proposals are added to a batch once it has maxBatchChanges changes or maxBatchBytes bytes.
@@ -238,6 +242,7 @@ func (l *leadership) propose(ctx context.Context, actor string,
 		if err := l.checkChangeLevel(c); err != nil {
 			return nil, err
 		}
+		// An import has records from the parent, which have already been decoded from a message.
 		if c.GetImport() == nil {
 			if _, err := proto.Marshal(c); err != nil {
 				return nil, message.Errorf("change %d: %v", i+1, err)
@@ -441,6 +446,9 @@ func hasRevision(c *catalogv1.Change) bool { return c.GetPublish() != nil || c.G
 // assignRevisions gives consecutive revisions to the changes of one entry. A change that the catalog refuses
 // uses no revision. So assignRevisions predicts which changes will be accepted, and advances to the next
 // revision only after such a change. applyAll repeats the changes that follow a wrong prediction.
+//
+// For example, the catalog is at revision 10, and the second of three pushes would change nothing. They get
+// the revisions 11, 12 and 12.
 func (l *leadership) assignRevisions(slots []*changeSlot) {
 	snap := l.node.Catalog()
 	next := snap.Position().GetRevision() + 1
@@ -487,6 +495,9 @@ func (l *leadership) assignRevisions(slots []*changeSlot) {
 // because a rollout controls the ref's image.
 func publishHasNoEffect(snap *catalog.Snapshot, ref catalog.Ref, p *catalogv1.Publish) bool {
 	rec, _ := snap.Get(ref)
+
+	// A publish that settles a conflict, or sets the terms of a pin, changes the record even with the same
+	// image.
 	if isUnchanged(rec, p) && len(p.Settles) == 0 && p.Pin == nil {
 		return true
 	}
@@ -501,7 +512,7 @@ func unpublishHasNoEffect(snap *catalog.Snapshot, ref catalog.Ref) bool {
 }
 
 // changesTarget reports whether a publish has another image than the record gives to the publisher's group.
-// rec may be nil.
+// That is also so if the tag is deleted for that group, or has expired (catalog.Optional). rec may be nil.
 func changesTarget(rec *catalogv1.Record, p *catalogv1.Publish) bool {
 	rec = catalog.Project(rec, p.GetGroup())
 	if rec == nil || rec.Deleted || catalog.Optional(rec) {

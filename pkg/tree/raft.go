@@ -113,7 +113,7 @@ func (n *Node) resetHalfBootstrap(stores *raftStores) error {
 
 	term, err := stores.bolt.GetUint64([]byte(keyCurrentTerm))
 	if err != nil || term == 0 {
-		// No term is stored, so no bootstrap was interrupted.
+		// No term is stored, so no bootstrap was interrupted. The store returns an error for a missing key.
 		return nil
 	}
 	if err := stores.bolt.SetUint64([]byte(keyCurrentTerm), 0); err != nil {
@@ -151,8 +151,9 @@ func (n *Node) diskChanged() {
 	n.healthChanged.Notify()
 }
 
-// DiskTrouble returns why the raft log can't be written, or nil if it can. The write is retried every second.
-// Until it succeeds, this member takes no part in the group.
+// DiskTrouble returns why the raft log can't be written, or nil if it can. The error is raftio.ErrStalled if a
+// write hangs. A failed write is retried every second. Until it succeeds, this member takes no part in the
+// group.
 func (n *Node) DiskTrouble() error {
 	if d := n.disk.Load(); d != nil {
 		return d.Err()
@@ -166,7 +167,8 @@ func (n *Node) startRaft(stores *raftStores, layer raft.StreamLayer) (*raft.Raft
 	conf := raft.DefaultConfig()
 	conf.LocalID = n.id
 	conf.HeartbeatTimeout = n.cfg.Timeouts.Heartbeat
-	// The leader sends a standby fewer heartbeats, so a standby must tolerate a longer silence.
+	// The leader sends a standby fewer heartbeats, so a standby must tolerate a longer silence. Every member
+	// needs the timing of a standby, because it may become the leader.
 	standbyInterval, standbySilence := n.cfg.Timeouts.followerTiming(true)
 	if n.cfg.Standby {
 		conf.HeartbeatTimeout = max(conf.HeartbeatTimeout, standbySilence)

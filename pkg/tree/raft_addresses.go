@@ -24,6 +24,9 @@ const maxReportedAddresses = 4 * MaxMembers
 // addressBook has the raft addresses of the servers of this group that may have moved, so that the address in
 // raft's configuration is out of date. A wrong address does no harm, because a raft listener accepts only
 // messages for its own server ID.
+//
+// A new address takes three steps. A member reports it (noteReported), locateMembers finds the server there
+// (setFound), and the leader writes it to raft's configuration (storeAddresses).
 type addressBook struct {
 	// changed notifies when an address in reported changes.
 	changed notify.Notifier
@@ -155,7 +158,8 @@ func (n *Node) locate(ctx context.Context, server raft.Server) string {
 		}
 
 		// An agent that listens on several addresses may still answer at an address that it no longer
-		// advertises. Prefer the advertised address, if the same process answers there.
+		// advertises. Prefer the advertised address, if the same process answers there. Founding is
+		// raft.members of the agent's own configuration, and Run is a random ID of its process.
 		advertised := identity.GetFounding()[site]
 		if advertised != addr && advertised != "" && !isWildcard(advertised) {
 			there := n.probe(ctx, advertised, site)
@@ -168,7 +172,8 @@ func (n *Node) locate(ctx context.Context, server raft.Server) string {
 	return ""
 }
 
-// isWildcard reports whether an address stands for all addresses of a machine.
+// isWildcard reports whether an address names no particular host, such as 0.0.0.0:7000 or :7000. That is also
+// so for an empty or malformed address.
 func isWildcard(addr string) bool {
 	host, _, _ := net.SplitHostPort(addr)
 	return host == "" || net.ParseIP(host).IsUnspecified()
@@ -183,8 +188,8 @@ func (n *Node) probe(ctx context.Context, addr, site string) *treev1.IdentifyRes
 	return id
 }
 
-// callerRaftAddress returns the raft address that the sender of a hello advertises. An older agent sends it
-// only in a request to join.
+// callerRaftAddress returns the raft address that the sender of a hello, the first message of a raft
+// connection, advertises. An older agent sends it only in a request to join.
 func callerRaftAddress(hello *treev1.RaftHello) string {
 	return cmp.Or(hello.GetRaftAddress(), hello.GetJoin().GetMember().GetRaftAddress())
 }
@@ -218,7 +223,8 @@ func (l *leadership) storeAddresses() error {
 			continue
 		}
 
-		// For a server that has a vote, AddNonvoter changes only the address.
+		// For a server that has a vote, AddNonvoter changes only the address. The index 0 lets raft make the
+		// change whatever its current configuration is.
 		if err := l.raft.AddNonvoter(server.ID, addr, 0, l.node.cfg.Timeouts.Call).Error(); err != nil {
 			return fmt.Errorf("server %s: %w", server.ID, err)
 		}

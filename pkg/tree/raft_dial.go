@@ -53,7 +53,8 @@ func (l *raftListener) Dial(address raft.ServerAddress, timeout time.Duration) (
 	return tracked, nil
 }
 
-// newRaftHello returns a hello that identifies this agent. The caller sets its purpose.
+// newRaftHello returns a hello, the first message of every connection to a raft listener. It identifies this
+// agent. The caller sets its purpose: to open a channel, to ask for an identity, or to join.
 func (n *Node) newRaftHello() *treev1.RaftHello {
 	return &treev1.RaftHello{
 		Group:       n.cfg.Group,
@@ -107,8 +108,8 @@ func (n *Node) dialRaft(ctx context.Context, addr, site string,
 	return conn, writeFrame(conn, hello, helloByte)
 }
 
-// callRaftListener sends a hello to a raft listener and returns the reply. A refusal in the reply is returned
-// as an error that wraps ErrRemoved or ErrRefused.
+// callRaftListener sends a hello to a raft listener and returns the reply. site is the site that is expected
+// at addr, or "" for any. A refusal in the reply is returned as an error that wraps ErrRemoved or ErrRefused.
 func (n *Node) callRaftListener(ctx context.Context, addr, site string, hello *treev1.RaftHello) (*treev1.RaftReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeouts.Call)
 	defer cancel()

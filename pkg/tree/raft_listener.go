@@ -239,6 +239,8 @@ func (l *raftListener) admitChannel(ctx context.Context, hello *treev1.RaftHello
 		return raftio.ErrStalled
 	}
 
+	// Remember the caller before any refusal. If this agent has lost its data, such calls may be its only sign
+	// that its group exists.
 	l.node.noteCaller(ctx, hello)
 	if to := hello.GetChannel().GetTo(); to != string(l.node.id) {
 		return refused("the hello is for server %q, and this is %s", to, l.node.id)
@@ -256,6 +258,7 @@ func (l *raftListener) admitChannel(ctx context.Context, hello *treev1.RaftHello
 	}
 
 	l.noteCallerAddress(hello)
+	// Refuse a copy of a server while its original still answers.
 	return l.node.refuseClone(ctx, hello)
 }
 
@@ -278,6 +281,7 @@ func (l *raftListener) answer(ctx context.Context, hello *treev1.RaftHello) *tre
 		return &treev1.RaftReply{Identify: l.node.identity()}
 	case hello.GetJoin() != nil:
 		m := hello.GetJoin().GetMember()
+		// The incarnation is the random ID of the agent's data directory.
 		if m.GetSite() != hello.GetSite() || m.GetIncarnation() != hello.GetIncarnation() {
 			return &treev1.RaftReply{Refusal: "a site joins for itself only"}
 		}
@@ -321,7 +325,7 @@ func (a advertisedAddr) Network() string { return "tcp" }
 func (a advertisedAddr) String() string  { return string(a) }
 
 // identity returns the identity of this agent. While raft runs, it also describes the agent's log, its leader
-// and the members that it knows.
+// (Root and RootRaftAddress) and the members that it knows.
 func (n *Node) identity() *treev1.IdentifyResponse {
 	id := &treev1.IdentifyResponse{
 		Site:          n.cfg.Site,

@@ -30,6 +30,14 @@ import (
 // lost_changes.go), and the leader collects these answers. To finish the restore, the leader takes the lost
 // changes back into its catalog, and then lets the groups follow its new epoch.
 //
+// The catalog stores the progress in a Recovery message. Its phase is one of these:
+//
+//	LOADING      the backup is still being written to the raft log
+//	WAITING      the groups answer, until a person calls FinishRestore with an order (the options of the command)
+//	FINISHING    the groups answer, and the leader then finishes by itself (finishAutomatically)
+//	UNSPECIFIED  the restore is finished; only now does headquarters publish and serve its groups
+//	REPLACED     a group has followed a successor of this headquarters
+//
 // The restored headquarters is the successor of the former one, and its succession is the number of finished
 // restores that have led to it. A rival is another successor that some groups follow. The whole model is in
 // internal/rules/recovery/DESIGN.md.
@@ -128,9 +136,9 @@ func (l *leadership) haveAllAnswered(snap *catalog.Snapshot) bool {
 	return len(missing) == 0
 }
 
-// expectedGroups returns the groups below whose answers a restore needs. It leaves out a group if all its
-// sites are revoked and there is no contact with it. A revocation alone is not enough, because a revoked site
-// may have joined again.
+// expectedGroups returns the groups below headquarters that a restore must take into account. It leaves out a
+// group if all its sites are revoked and there is no contact with it (its health has Lost set). A revocation
+// alone is not enough, because a revoked site may have joined again.
 func (n *Node) expectedGroups(snap *catalog.Snapshot) (groups []*catalogv1.Group) {
 	revoked := map[string]bool{}
 	for _, r := range snap.Access().GetRevocations() {
@@ -203,8 +211,9 @@ func (a *recoveryAnswers) planFinish(
 	return report, changes
 }
 
-// describeTaken describes a record that is taken back, for the report. It lists the record's base image and
-// the image of each release. A tombstone has one entry with an empty digest.
+// describeTaken describes a record that is taken back, for the report. It lists the image that groups have by
+// default, and then each staged image (Releases) with the groups that have it instead. A tombstone, the record
+// of a ref that is deleted for all groups, has one entry with an empty digest.
 func describeTaken(rec *catalogv1.Record) *treev1.NewerRef {
 	out := &treev1.NewerRef{Ref: catalog.RefOf(rec).String()}
 	if !rec.GetDeleted() || catalog.Tombstone(rec) {
@@ -268,6 +277,7 @@ func (n *Node) FinishRestore(
 	l.describeBlockers(report)
 
 	// A group that can verify this headquarters follows it without a person, so it is worth waiting for.
+	// Unsigned lists the groups that can't.
 	followsSoon := func(group string) bool { return !slices.Contains(report.Unsigned, group) }
 	if !order.GetDryRun() && slices.ContainsFunc(report.GetAnswered(), followsSoon) {
 		l.awaitFollower(ctx)
@@ -311,9 +321,9 @@ func (l *leadership) applyRecoveryOrder(
 	return report, nil
 }
 
-// finishRestoreLocked takes the lost changes back and ends the restore. For a dry run, it only returns the report.
-// If the restore is already finished, it returns the earlier report, as far as this leader has it. The caller
-// must hold restoreLock.
+// finishRestoreLocked takes the lost changes back and ends the restore. For a dry run, it only returns the
+// report. If the restore is already finished, it returns the earlier report, as far as this leader has it. The
+// caller must hold restoreLock.
 func (l *leadership) finishRestoreLocked(
 	ctx context.Context, actor string, snap *catalog.Snapshot, order *treev1.RecoveryOrder,
 ) (*treev1.RecoveryReport, error) {
@@ -324,7 +334,8 @@ func (l *leadership) finishRestoreLocked(
 		return proto.CloneOf(cmp.Or(answers.report, &treev1.RecoveryReport{Finished: true})), nil
 	}
 
-	// Plan the end of the restore. It must not end while the former headquarters still answers.
+	// Plan the end of the restore. It must not end while the former headquarters still answers. former is the
+	// address at which it does, or empty.
 	former := l.node.findFormer(ctx, snap, &treev1.IdentifyRequest{})
 	if ctx.Err() != nil { // the search was cut short
 		return nil, context.Cause(ctx)
@@ -442,6 +453,7 @@ func (l *leadership) describeBlockers(report *treev1.RecoveryReport) {
 	report.Succession = max(report.GetSuccession(), snap.Recovery().GetSuccession())
 	held := slices.Clone(snap.Recovery().GetHeld())
 	report.Held = slices.DeleteFunc(held, func(repo string) bool { return hasPolicy(snap, repo) })
+	// Merged names the kinds of settings that were newer in the groups, and are already taken back.
 	report.Settings = append(report.Settings, snap.Access().GetMerged()...)
 	if report.GetFinished() && snap.Level() >= feature.UndecidedTags {
 		listUndecided(report, snap)
@@ -460,6 +472,9 @@ func (l *leadership) describeBlockers(report *treev1.RecoveryReport) {
 		if g.GetGroup() == l.node.cfg.Group || epoch == "" || !snap.Foreign(g.GetPosition()) {
 			continue
 		}
+
+		// FollowsSuccessors is absent if the group's agents are too old to follow by themselves, and false if
+		// the group has no root key with which to verify this headquarters.
 		switch {
 		case g.FollowsSuccessors == nil:
 			report.TooOld = append(report.TooOld, g.GetGroup())
@@ -489,7 +504,8 @@ func hasPolicy(snap *catalog.Snapshot, repository string) bool {
 }
 
 // holdRepository adds the repository of a record from a group below to state.Held, if the record suggests that
-// the repository has lost its policy in the restore. Pushes to a held repository wait. The record needs no
+// the repository has lost its policy in the restore. Pushes to a repository in that list wait until it has a
+// policy again, or until a person confirms that no policy is missing (WithoutPolicies). The record needs no
 // signature, because at worst pushes wait for a person.
 func holdRepository(state *catalogv1.Recovery, snap *catalog.Snapshot, rec *catalogv1.Record) {
 	repo := rec.GetRepository()

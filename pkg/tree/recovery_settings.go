@@ -17,12 +17,15 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// This file recovers the settings in the access table after a restore of headquarters. The children return
-// their tables, which may be newer than the backup. Headquarters takes back the newer settings that it can
-// verify, and the groups keep the others.
+// This file recovers the settings in the access table after a restore of headquarters. The access table is the
+// signed document with the roles, grants, revoked certificates, pull accounts and Group documents, of which
+// every group has a copy. The children return their tables in Remind calls, and these may be newer than the
+// backup. Headquarters takes back the newer settings that it can verify, and the groups keep the others. The
+// field Merged names the settings that were taken back or kept in this way.
 //
 // To show which of two settings is newer, a table stores the origin of each: the epoch and the version of the
-// table that it comes from. The whole model is in internal/rules/recovery/DESIGN.md.
+// table that it comes from. The ancestors of a restored catalog are the earlier epochs that it continues. The
+// whole model is in internal/rules/recovery/DESIGN.md.
 
 // restoreOrigins stores in the access table that its settings come from the saved catalog. A setting that a
 // child has changed since then will thus count as newer.
@@ -30,6 +33,7 @@ func (l *leadership) restoreOrigins(ctx context.Context, actor string, saved *ca
 	table := proto.CloneOf(cmp.Or(saved.Access(), &catalogv1.Access{}))
 	if saved.Founded() || table.Epoch == "" {
 		// Headquarters sends its table with the epoch of its catalog, so the children have it with that epoch.
+		// A catalog counts as founded if it was saved at headquarters.
 		table.Epoch = saved.Position().GetEpoch()
 	}
 
@@ -82,7 +86,8 @@ func (r *remindCall) takeSettings(ctx context.Context) error {
 		return nil
 	}
 
-	// The table must come from an earlier epoch of this catalog, or from a rival that a person has replaced.
+	// The table must come from an earlier epoch of this catalog, or from another restored headquarters that a
+	// person has replaced with this one.
 	isFromAncestor := ancestorOf(snap.Ancestors(), reported.GetEpoch()) != nil
 	isFromReplaced := slices.Contains(snap.Recovery().GetReplaces(), reported.GetEpoch())
 	if !isFromAncestor && !isFromReplaced {
@@ -90,8 +95,8 @@ func (r *remindCall) takeSettings(ctx context.Context) error {
 	}
 
 	if r.keys.VerifyAccess(reported, n.cfg.Env.Now()) != nil {
-		// Use only the hashes of a table that can't be verified. A hash needs no signature, because it counts
-		// only if an account of headquarters has its checksum.
+		// Use only the hashes of pull secrets from a table that can't be verified. A hash needs no signature,
+		// because it counts only if a pull account of headquarters has its checksum.
 		reported = &catalogv1.Access{
 			Epoch:      snap.Ancestors()[0].GetPosition().GetEpoch(),
 			PullHashes: reported.GetPullHashes(),
@@ -100,6 +105,8 @@ func (r *remindCall) takeSettings(ctx context.Context) error {
 
 	changed, err := r.leader.updateRestoredAccess(ctx, func(own *catalogv1.Access) *catalogv1.Access {
 		next := recovery.HistoryOf(snap).MergeSettings(own, reported)
+		// The pull settings and the Group documents may depend on the list of public projects, so restore that
+		// list with them.
 		if !bytes.Equal(own.Pull, next.Pull) || !bytes.Equal(own.GroupConfigs, next.GroupConfigs) {
 			pull.RestoreProjects(next, pull.TableOf(next))
 		}
@@ -184,8 +191,8 @@ func (r *remindCall) takeRevocations(ctx context.Context) error {
 			break
 		}
 
-		// The change is made in the name of the table's last author. If a table has only grants, that person is
-		// its administrator, and must remain so.
+		// The change is made in the name of the last author of this group's table. If a table has only grants
+		// and no roles, that person is its administrator, and must remain so.
 		change := &catalogv1.Change{
 			Kind: &catalogv1.Change_SetRevocation{SetRevocation: &catalogv1.SetRevocation{Revocation: revocation}},
 		}
@@ -222,6 +229,7 @@ func lostAccess(old, next *catalogv1.Access) (lost []string) {
 		}
 	}
 
+	// Decided means that somebody has set the roles and grants, if only to none.
 	if old.GetDecided() && !proto.Equal(rules(old), rules(next)) {
 		lost = append(lost, "its roles and grants, which differ from those of headquarters")
 	}

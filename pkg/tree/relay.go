@@ -66,7 +66,8 @@ func (n *Node) authorizeChild(ctx context.Context, group, site string) error {
 type dialFunc = func(ctx context.Context, addr string) (grpc.ClientConnInterface, error)
 
 // relayToLeader prepares to relay a child's call to the leader. It authorizes the child, and returns the
-// context and the client with which to make the call. It returns ErrNotRoot if the call can't be relayed.
+// context and the client with which to make the call. It returns ErrNotRoot if this member knows no leader to
+// relay to, or if the call was already relayed once.
 func (n *Node) relayToLeader(ctx context.Context, dial dialFunc, group, site string) (
 	context.Context, treev1.TreeServiceClient, error,
 ) {
@@ -98,8 +99,8 @@ func (n *Node) otherLeaderAddr() string {
 	return n.leaderAddr()
 }
 
-// relayAttach serves a child's Attach stream at a member that is not the leader. It redirects the child to the
-// leader, or relays the stream if the child asks for that.
+// relayAttach serves a child's Attach stream, on which the child receives the catalog, at a member that is not
+// the leader. It redirects the child to the leader, or relays the stream if the child asks for that.
 func (n *Node) relayAttach(child attachServerStream) error {
 	return relayStream(n, child, func(ctx context.Context, first *treev1.AttachRequest) (attachClientStream, error) {
 		hello := first.GetHello()
@@ -117,7 +118,8 @@ func (n *Node) relayAttach(child attachServerStream) error {
 	})
 }
 
-// relayTunnel relays a child's Tunnel stream at a member that is not the leader.
+// relayTunnel relays a child's Tunnel stream, through which the parent sends requests to the child, at a
+// member that is not the leader.
 func (n *Node) relayTunnel(child grpc.BidiStreamingServer[treev1.TunnelRequest, treev1.TunnelResponse]) error {
 	return relayStream(n, child, func(ctx context.Context, first *treev1.TunnelRequest) (
 		grpc.BidiStreamingClient[treev1.TunnelRequest, treev1.TunnelResponse], error,

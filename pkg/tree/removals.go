@@ -13,8 +13,8 @@ import (
 const maxRemovals = 16
 
 // unrevokedRemovals returns the removed members of a group whose certificates were not revoked after the
-// removal, the latest first. The group reports them upward, because only headquarters can revoke a
-// certificate.
+// removal, the latest first and at most maxRemovals. It skips a removal whose time is not stored. The group
+// reports them upward, because only headquarters can revoke a certificate.
 func unrevokedRemovals(snap *catalog.Snapshot, group string) (out []*treev1.MemberRemoval) {
 	for _, m := range snap.AllMembers() {
 		if !m.GetRemoved() {

@@ -19,14 +19,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree/internal/raftio"
 )
 
-// This file lets a member start again after its raft log, or the agent's store, was lost or damaged.
+// This file lets a member start again after its raft log, or the agent's store (its own database), was lost or
+// damaged.
 //
 // A raft server ID consists of the site and an incarnation, a random ID that the agent keeps in its store. The
-// server ID stands for one log and the votes that were cast with it. So a member that has lost its log continues
-// under a new ID, while a member that has lost only its store keeps the old ID.
+// server ID stands for one log and the votes that were cast with it. So a member that has lost its log
+// continues under a new ID, while a member that has lost only its store keeps the old ID.
 //
-// Both need facts that were lost: the old ID, or the other voters. So a small file beside the log has a copy of
-// them. The configuration is not enough, because it does not list the members that have joined later.
+// Both cases need a fact that was lost. Without the store, that is the old ID. Without the log, it is the list
+// of the other voters. So a small file beside the log has a copy of both. The configuration is not enough,
+// because it does not list the members that have joined later.
 
 // serversFile is the name of that file in the directory of the raft log.
 const serversFile = "servers.json"
@@ -42,7 +44,7 @@ type storedServers struct {
 	Others map[string]string `json:"others,omitempty"`
 	// Fabric has the fabric addresses of the other voters.
 	Fabric []string `json:"fabric,omitempty"`
-	// New is set from the first start until this member has caught up.
+	// New is set from the first start until this member has applied the group's log up to its own joining.
 	New bool `json:"new,omitempty"`
 	// Growing is set while a member of the group has no vote yet, because it is new or has lost its log.
 	Growing bool `json:"growing,omitempty"`
@@ -139,8 +141,8 @@ func (n *Node) fabricAddressesOf(voters map[string]string) (addrs []string) {
 	return addrs
 }
 
-// isGrowing reports whether a member of the group is waiting for its vote. A site that was only announced, and
-// has never run, does not count.
+// isGrowing reports whether a member of the group is waiting for its vote. A site that an operator has added,
+// and whose agent has never joined, does not count.
 func (n *Node) isGrowing(otherVoters map[string]string) bool {
 	// Check the catalog first, because raft's configuration lacks a member for a moment while it is replaced.
 	for _, m := range n.Catalog().Members() {
@@ -187,6 +189,7 @@ func Repair(cfg Config) (incarnation string, err error) {
 		}
 	}
 
+	// If the directory can't be read, it counts as having no snapshots.
 	snapshots, _ := os.ReadDir(filepath.Join(dir, "snapshots"))
 	missing := errors.Is(logErr, fs.ErrNotExist)
 	switch {

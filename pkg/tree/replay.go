@@ -11,6 +11,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// After a start, a member's catalog is out of date until raft has applied the log. Three methods tell how far
+// that has come, and the last one is the strongest:
+//
+//   - CaughtUp: the catalog has everything from before this member joined.
+//   - LogRead: the catalog has everything that this member's log had before the restart.
+//   - Sync: the catalog has everything that the group has committed so far.
+
 // CaughtUp reports whether this member has applied everything that was committed before it got its vote. A
 // member that has joined with an empty disk first replays the group's history, and its catalog is out of date
 // until then. A restarted member has caught up when it has replayed its own log up to that point. Once the

@@ -33,6 +33,7 @@ func (s *service) ReportDown(ctx context.Context, req *treev1.ReportDownRequest)
 		return leader.ReportDown(ctx, req)
 	}
 
+	// The check also accepts a member of this group, although its name mentions only children.
 	if err := n.authorizeChild(ctx, req.GetGroup(), req.GetSite()); err != nil {
 		return nil, toStatus(err)
 	}

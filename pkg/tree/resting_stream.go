@@ -11,8 +11,9 @@ import (
 
 // A link may be paid for by the byte, so a stream to a child rests while nothing happens: it carries fewer and
 // shorter heartbeats. The parent still creates a heartbeat at each tick, once in Timeouts.Stream. But it sends
-// the heartbeat only if something in it has changed, or if the pause since the last one is over. The pause doubles
-// each time that it is over. The child saves acknowledgements in the same way.
+// the heartbeat only if something in it has changed, or if the pause since the last one is over. On a quiet
+// stream, the pauses are 1, 2, 4, 8 ticks and so on, up to a limit. Each heartbeat announces the next pause in
+// its field Next. The child sends fewer and shorter acknowledgements too.
 
 // maxRestTicks is the longest pause between two heartbeats, in ticks.
 const maxRestTicks = 15
@@ -30,7 +31,7 @@ type restingSender struct {
 	// waited is the time since the last sent heartbeat, as a sum of ticks.
 	waited time.Duration
 
-	// lastPermanent has the permanentFields that were sent last.
+	// lastPermanent has the permanentFields of the last heartbeat that was sent.
 	lastPermanent *treev1.Heartbeat
 	// signingKeys is the signed list of signing keys that was sent last.
 	signingKeys string
@@ -127,8 +128,9 @@ func (a *attachClient) noteHeartbeat(heartbeat *treev1.Heartbeat) {
 	a.heartbeatPause.Store(int64(untilNext))
 	previous := a.lastHeartbeat.Swap(heartbeat.GetNumber())
 
-	// The first heartbeat is acknowledged at once, so that the parent notices a clone before its reports have
-	// counted for long. On a resting stream, every heartbeat is.
+	// The first heartbeat is acknowledged at once. From the acknowledged numbers, the parent notices a clone
+	// (a second agent that claims to lead this group), and it should do so before it has relied on the clone's
+	// reports for long. On a resting stream, every heartbeat is acknowledged at once.
 	isFirst := previous == 0 && heartbeat.GetNumber() > 0
 	if isFirst || heartbeat.GetNext() != nil {
 		a.ackDue.Notify()

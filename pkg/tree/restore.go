@@ -23,9 +23,12 @@ import (
 )
 
 // This file restores a saved catalog at headquarters. That starts a new epoch, which is a new history of the
-// catalog. The saved catalog is either a backup of headquarters, or the catalog of a group below, which
-// headquarters then adopts. recovery.go finishes the restore, when the groups have returned the changes that
-// the saved catalog lacks.
+// catalog. The earlier epochs that it continues are its ancestors. The saved catalog is either a backup of
+// headquarters (Snapshot.Founded is true), or the catalog of a group below, which headquarters then adopts.
+//
+// The catalog stores the progress of a restore in a Recovery message. recovery.go finishes the restore, when
+// the groups have returned the changes that the saved catalog lacks. RestoreCatalog and RestoreRecords try to
+// do that by themselves, while BeginRestore leaves it to a person.
 //
 // This file also lets a group below accept an epoch that does not continue its own.
 
@@ -132,6 +135,7 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 	}
 
 	// The catalog has no Recovery if a member has an older agent. The restore is then already finished.
+	// Otherwise, mark the settings as coming from the saved catalog, and leave the phase of loading.
 	if n.Catalog().Recovery() != nil {
 		err := l.restoreOrigins(ctx, actor, saved)
 		if err == nil {
@@ -205,8 +209,8 @@ func (n *Node) newRecovery(saved *catalog.Snapshot) *catalogv1.Recovery {
 }
 
 // adoptedRecords converts the records from the catalog of a group below into records of headquarters. While it
-// iterates, it adds the repositories that may have had a policy to state.Held. It yields an error for a record
-// that differs from what a key of this headquarters has signed.
+// iterates, it adds the repositories that may have had a policy to state.Held, so that pushes to them wait. It
+// yields an error for a record that differs from what a key of this headquarters has signed.
 func (n *Node) adoptedRecords(
 	saved *catalog.Snapshot, records iter.Seq2[*catalogv1.Record, error], state *catalogv1.Recovery,
 ) iter.Seq2[*catalogv1.Record, error] {
@@ -234,8 +238,9 @@ func (n *Node) adoptedRecords(
 	}
 }
 
-// verifyAdopted returns an error if the signature of a record is forged, for this group or for any group that
-// the record's releases name. It ignores other reasons why a signature can't be verified.
+// verifyAdopted returns an error if the signature of a record is forged, for this group or for any group to
+// which the record gives a staged image (its Releases). It ignores other reasons why a signature can't be
+// verified.
 func (n *Node) verifyAdopted(keys *trust.Document, rec *catalogv1.Record) error {
 	groups := []string{n.cfg.Group}
 	for _, release := range rec.GetReleases() {
@@ -363,9 +368,9 @@ func restoreRefusal(err error) error {
 }
 
 // restoreParts splits a saved catalog into changes that each fit into one entry of the log. It yields them,
-// and then the changes in after. group is the path of headquarters, and saved groups that are not below it are
-// left out. end has the values that do not come from the saved catalog: the ID of the restore, the new epoch
-// and the Recovery.
+// and then the changes in settings. Saved groups that are not below the path headquarters are left out. end
+// has the values that do not come from the saved catalog: the ID of the restore, the new epoch and the
+// Recovery.
 func restoreParts(
 	saved *catalog.Snapshot, records iter.Seq2[*catalogv1.Record, error], settings []*catalogv1.Change,
 	headquarters string, end *catalogv1.RestoreCatalog,
@@ -381,7 +386,8 @@ func restoreParts(
 			}
 		}
 
-		// part is the part that is being filled. It has items items so far, with size bytes.
+		// part is the part that is being filled. items counts its groups, records and rollouts, and size their
+		// bytes.
 		part := &catalogv1.RestoreCatalog{Id: id, Begin: true}
 		items := 0
 		size := 0
@@ -447,7 +453,8 @@ func completeLastPart(
 	part.Pruned = saved.Pruned()
 	part.PrunedEarly = saved.PrunedEarly()
 
-	// The saved epoch becomes the newest ancestor of the new one.
+	// The saved epoch becomes the newest ancestor of the new one. Whole is set if the saved catalog has all
+	// records of its epoch.
 	position := saved.Position()
 	savedEpoch := &catalogv1.Ancestor{
 		Position: &catalogv1.Position{
@@ -464,6 +471,7 @@ func completeLastPart(
 // freezeOf returns the freeze of a group, even if it has ended, or nil if there is none. saved may be the
 // catalog of that group or of a group below it.
 func freezeOf(saved *catalog.Snapshot, group string) *catalogv1.Freeze {
+	// At the zero time, no freeze has ended yet.
 	for _, f := range saved.Freezes(time.Time{}) {
 		if f.GetGroup() == group {
 			return f
@@ -539,7 +547,8 @@ func (a *attachClient) acceptIfEmpty(ctx context.Context, welcome *treev1.Welcom
 		return
 	}
 
-	// Keep revocations that the new epoch would lose. Headquarters may still be restored, and then needs them.
+	// Keep revocations of certificates that the new epoch would lose. Headquarters may yet be restored from a
+	// backup, and then needs them back from this group.
 	table := snap.Access()
 	if len(table.GetRevocations()) > 0 && ancestorOf(welcome.GetAncestors(), table.GetEpoch()) == nil {
 		return

@@ -15,8 +15,8 @@ import (
 func pause(ctx context.Context, d time.Duration) bool { return wait.For(ctx, d) == nil }
 
 // pauseForParents is like pause, for the time between two attempts to attach. If endOnReconnect is set, it
-// also ends as soon as a failed connection to a parent works again. gRPC has its own backoff for such a
-// connection, and the two pauses would otherwise add up.
+// also ends as soon as a failed connection to a configured parent works again. gRPC has its own backoff for
+// such a connection, and the two pauses would otherwise add up. It returns false only if ctx has ended.
 func (n *Node) pauseForParents(ctx context.Context, d time.Duration, endOnReconnect bool) bool {
 	if !endOnReconnect {
 		return pause(ctx, d)

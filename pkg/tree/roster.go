@@ -45,17 +45,18 @@ type Roster struct {
 	// CutOff names a group that is not attached to a parent, so that no changes arrive from headquarters. That
 	// is this group or a group above it. It is nil if no such group is known.
 	CutOff *treev1.CutOff
-	// Unpublished describes the pushes in this group's scope that the registries of headquarters have and the
-	// catalog does not, as far as they are known. The caller must not modify it.
+	// Unpublished describes the pushes that the registries of headquarters have and the catalog does not, as
+	// far as they are known. It covers the repositories that this group gets. The caller must not modify it.
 	Unpublished *treev1.Unpublished
 
-	// Split names members whose states differ, if no majority agrees on the correct state. It is empty if no
-	// such members are known.
+	// Split describes how the catalogs of the members differ, if no majority agrees on the correct one. It is
+	// empty if no such difference is known.
 	Split string
 	// Cloned names two agents that claim to be the same member of this group. It is empty if no such agents are
 	// known.
 	Cloned string
-	// Senders are the sites that now share the bandwidth budget for the group's children.
+	// Senders are the sites that are sending content to the group's children now, and so share the bandwidth
+	// budget.
 	Senders []string
 	// IsRoot and IsCarrier report whether this site is the leader and the carrier.
 	IsRoot, IsCarrier bool
@@ -95,7 +96,8 @@ func (n *Node) currentRoster() *treev1.Roster {
 	return n.lastRoster.Load()
 }
 
-// SetShared replaces the value of Config.Shared, and announces the new value to the group.
+// SetShared sets the name of the storage that this site's registry shares with others, in place of
+// Config.Shared, and announces it to the group.
 func (n *Node) SetShared(name string) {
 	if name == n.sharedName() {
 		return
@@ -138,8 +140,8 @@ func (n *Node) sharedName() string {
 	return n.cfg.Shared
 }
 
-// sharingPeers returns the members of a roster whose registries work and use the storage with the name shared.
-// The carrier comes first.
+// sharingPeers returns the members of a roster whose registries work (Well) and use the storage with the name
+// shared. The carrier comes first. It returns nil for an empty name.
 func sharingPeers(roster *treev1.Roster, shared string) (set []Peer) {
 	if shared == "" {
 		return nil
@@ -294,8 +296,8 @@ func (l *leadership) substituteCarrier(failing []string) string {
 	return ""
 }
 
-// hasOnlyWitnesses reports whether none of the members has a registry. A member without an incarnation has
-// never run, and does not count.
+// hasOnlyWitnesses reports whether none of the members has a registry. A member without an incarnation, the ID
+// of a data directory, has never run and does not count.
 func hasOnlyWitnesses(members []*catalogv1.Member) bool {
 	return !slices.ContainsFunc(members, func(m *catalogv1.Member) bool {
 		return m.GetIncarnation() != "" && m.GetRegistryType() != health.Witness

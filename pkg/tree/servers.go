@@ -13,8 +13,8 @@ import (
 
 // Server is one member of the group, as raft's configuration lists it.
 type Server struct {
-	// ID is the raft server ID, of the form SITE/INCARNATION, and Site is its first part. Addr is the raft
-	// address.
+	// ID is the raft server ID, of the form SITE/INCARNATION. The incarnation is the random ID of the agent's
+	// data directory. Site is the first part of the ID, and Addr is the raft address.
 	ID, Site, Addr string
 	// Voter and Leader report whether the server has a vote, and whether it is the leader.
 	Voter, Leader bool

@@ -13,6 +13,10 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// The settings of a group, such as its labels and its subscription, have two sources: the configuration of the
+// member that is the leader, and the Group documents (GroupConfigs) that headquarters sends. The leader combines
+// them and stores the result in the catalog, where snap.Settings returns it.
+
 // wantedSettings returns the settings that this member gives its group while it is the leader. If it returns
 // nil, the group keeps its current settings. While Config.HoldsSubscription returns true, the result keeps the
 // active subscription in place of a changed one.
@@ -40,9 +44,9 @@ func ownValues(snap *catalog.Snapshot) *catalogv1.GroupValues {
 	return groupconfig.Own(snap.Settings())
 }
 
-// applyHeadquartersSettings stores the group's new settings, if headquarters has changed its Group documents
-// since the catalog before. If the group's subscription has changed, it returns errAttachAgain, which ends the
-// stream. So a group that is new or was away gets no records for its earlier subscription.
+// applyHeadquartersSettings stores the group's new settings, if the Group documents in the catalog differ from
+// those in the earlier snapshot before. If the group's subscription has changed, it returns errAttachAgain,
+// which ends the stream. So a group that is new or was away gets no records for its earlier subscription.
 func (a *attachClient) applyHeadquartersSettings(ctx context.Context, before *catalog.Snapshot) error {
 	n := a.leader.node
 	snap := n.Catalog()

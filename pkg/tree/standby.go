@@ -24,7 +24,8 @@ import (
 const maxStandbyLag = time.Minute
 
 // followerTiming returns the interval of heartbeats between a member and its leader, and how long either side
-// may be silent. A standby is far away, so it gets the longer times of a link between groups.
+// may be silent. A standby is far away, so it gets the longer limit of a link between groups, the field
+// Silence. Any other member gets the shorter limit within a group, the method silence.
 func (t Timeouts) followerTiming(isStandby bool) (interval, silence time.Duration) {
 	if isStandby {
 		return t.Silence / 3, t.Silence
@@ -61,6 +62,7 @@ func (l *raftListener) closeNonvoters() {
 	l.mu.Unlock()
 
 	for _, conn := range conns {
+		// Dial wraps exactly the connections to servers without a vote in a SlowConn.
 		if _, isSlow := conn.(*trackedConn).Conn.(*raftio.SlowConn); isSlow {
 			_ = conn.Close()
 		}
@@ -144,7 +146,8 @@ func (s *trustState) hasCurrentKey() bool {
 		return true
 	}
 
-	// The file's list differs from the announced one. That is fine only if the file is newer.
+	// The file's list differs from the newest one that this member has learned. That is fine only if the file
+	// is newer.
 	own, err := trust.OpenDocument(s.cfg.Trust.Roots, signed)
 	return err == nil && own.Version > current.Version
 }

@@ -38,14 +38,16 @@ func (n *Node) Register(r grpc.ServiceRegistrar) {
 
 // Identify implements the tree service. It tells the caller who this agent is.
 //
-// Members of this group get the full answer. Sites of the groups below call it to find a parent, so they learn
-// whether this group has a leader, but nothing about its other members. With TLS, all other callers are
-// refused.
+// Members of this group get the full answer, and so does every caller if there is no TLS. Sites of the groups
+// below call it to find a parent, so they learn the address of this group's leader (Root), but nothing about
+// its other members. All other callers are refused.
 func (s *service) Identify(ctx context.Context, req *treev1.IdentifyRequest) (*treev1.IdentifyResponse, error) {
 	self := s.node.identity()
 	snap := s.node.Catalog()
 	self.Epoch = new(snap.Position().GetEpoch())
 
+	// A headquarters is replaced once a group has followed its successor, a headquarters that was restored
+	// from its backup. It then reports an empty epoch, as if it had no catalog.
 	isReplaced := recovery.IsReplaced(snap.Recovery())
 	if isReplaced {
 		self.Epoch = new("")
@@ -58,6 +60,8 @@ func (s *service) Identify(ctx context.Context, req *treev1.IdentifyRequest) (*t
 	isMember := caller.IsSite() && caller.Group == self.GetGroup()
 	switch {
 	case !secure || isMember:
+		// The caller may be a restored headquarters that asks whether this one is alive. And if this one is
+		// itself a successor, the answer has the proof.
 		s.node.noteClaimant(snap, req)
 		self.Successor = s.node.successorProof(snap)
 		return self, nil

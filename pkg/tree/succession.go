@@ -20,9 +20,15 @@ import (
 // This file decides which headquarters a group follows after headquarters was restored from a backup.
 //
 // A restore starts a new epoch. The restored headquarters is the successor, and the one from before the
-// restore is the former headquarters. The successor proves its claim with its signed newest revision
-// (trust.Newest), which lists the epochs that it continues or replaces. The whole model is in
-// internal/rules/recovery/DESIGN.md.
+// restore is the former headquarters. The successor proves that it may take over with its signed newest
+// revision (trust.Newest). That lists the epochs that it continues or replaces, and has its succession: the
+// number of finished restores that have led to it. A succession of 0 means that there was no restore, or that
+// it is not finished.
+//
+// A group learns the parent's epoch from the welcome, the first message on a stream. If the new epoch simply
+// continues the group's catalog, checkSuccessor decides. If the group has changes that the backup lacks, the
+// welcome calls the epoch foreign, and followSuccessor decides. In both cases, the group stays with its own
+// headquarters while that still answers. The whole model is in internal/rules/recovery/DESIGN.md.
 
 // isSuccessorOf reports whether newest was signed by a headquarters whose restore is finished, and which
 // continues or replaces epoch. It returns false if newest is nil.
@@ -30,6 +36,7 @@ func isSuccessorOf(newest *trust.Newest, epoch string) bool {
 	if newest == nil || newest.Succession == 0 || newest.Epoch == epoch {
 		return false
 	}
+	// Every revision is at least 0, so this only asks whether epoch is part of the signed history.
 	_, isEarlier := newest.Has(epoch, 0)
 	return isEarlier || slices.Contains(newest.Replaces, epoch)
 }
@@ -230,6 +237,8 @@ func (a *attachClient) followSuccessor(ctx context.Context, welcome *treev1.Welc
 // other addresses of the parent, to notify the former headquarters in case it returns.
 func (a *attachClient) watchHeadquarters(stream *liveStream, welcome *treev1.Welcome, addr string) {
 	n := a.leader.node
+	// The former headquarters may be at a configured address, or at that of a member which has left the parent
+	// group.
 	candidates := slices.Concat(n.cfg.Parents, n.known.Departed())
 	formerAddrs := slices.Compact(slices.Sorted(slices.Values(candidates)))
 	formerAddrs = slices.DeleteFunc(formerAddrs, func(other string) bool { return other == addr })
@@ -239,6 +248,8 @@ func (a *attachClient) watchHeadquarters(stream *liveStream, welcome *treev1.Wel
 		_, newest := n.trust.keysAndNewest()
 		switch {
 		case a.isOtherHeadquarters(welcome):
+			// This may be the former headquarters itself. The successor's address is left for notifyFormer to
+			// choose.
 			a.notifyFormer(stream.ctx, addr, "")
 			if err := a.checkOwnHeadquarters(stream.ctx, welcome); err != nil {
 				stream.cancel(err)

@@ -103,7 +103,8 @@ func (n *Node) waitApplied(ctx context.Context, index uint64) error {
 	return nil
 }
 
-// Vouch implements the tree service. It is the leader's side of Sync.
+// Vouch implements the tree service. It is the leader's side of Sync: it confirms that this member is still
+// the leader, and returns the log index that the caller must apply.
 func (s *service) Vouch(ctx context.Context, req *treev1.VouchRequest) (*treev1.VouchResponse, error) {
 	if err := s.node.authorizeMember(ctx, s.node.cfg.Group, req.GetSite()); err != nil {
 		return nil, toStatus(err)
@@ -177,6 +178,7 @@ func (l *leadership) runConfirmer() {
 func (l *leadership) checkStillLeader() error {
 	servers, voters, err := l.countServers()
 	switch {
+	// The error is returned below.
 	case err != nil:
 	case servers == 1:
 		// No other member can be elected, and a write could fail on a full disk.
@@ -188,6 +190,8 @@ func (l *leadership) checkStillLeader() error {
 		if err == nil {
 			err = l.raft.Apply(data, l.node.cfg.Timeouts.Call).Error()
 		}
+		// A barrier is an entry of the log, which only a leader can commit. With a single voter it is not needed,
+		// because no other member can be elected.
 	case voters > 1:
 		err = l.raft.Barrier(l.node.cfg.Timeouts.Call).Error()
 	}

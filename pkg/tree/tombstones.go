@@ -11,9 +11,12 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A tombstone is the record of a deleted ref. This file decides when the leader prunes tombstones, which removes
-// them from the catalog. A prune is "early" if it does not wait for all sites. tombstones_pruned.go shows how a site
-// then learns of the deletions that it has missed.
+// A tombstone is the record of a deleted ref. This file decides when the leader prunes tombstones, which
+// removes them from the catalog. A prune has a revision, Through, and removes the tombstones up to that
+// revision. Snapshot.Pruned is the revision of the last prune.
+//
+// A prune is "early" if it does not wait for all sites. tombstones_pruned.go shows how a site then learns of
+// the deletions that it has missed.
 
 const (
 	// TombstoneAge is the minimum time for which a tombstone is kept. During that time, a deletion can be
@@ -32,6 +35,8 @@ const (
 func (l *leadership) duePrune(snap *catalog.Snapshot) *catalogv1.Prune {
 	if now := time.Now(); !now.Before(l.nextPruneCheck) {
 		var recordsRead int
+		// Believed is the time of day, but stands still while the clock is in doubt. So a wrong clock prunes
+		// nothing.
 		l.prune, recordsRead = l.planPrune(snap, l.node.cfg.Env.Believed(), maxWaitingTombstones)
 
 		minPause := min(time.Minute, l.node.cfg.Timeouts.Tombstone)
@@ -49,11 +54,12 @@ func (l *leadership) duePrune(snap *catalog.Snapshot) *catalogv1.Prune {
 //
 // A tombstone is due when it is old enough, every group below has received it, and every member's registry has
 // applied it. It is pruned early when it is a year old (Timeouts.Absence), or when more than limit tombstones
-// are waiting. See Node.Tombstones for the sites that miss it.
+// are waiting. A site that misses it can ask headquarters with Node.Tombstones.
 //
-// The revision of the prune is as low as possible, since a group below that has not reached it needs a full
-// resync.
+// The revision of the prune is as low as possible, since a group below that has not reached it needs a resync,
+// a transfer of the whole catalog.
 func (l *leadership) planPrune(snap *catalog.Snapshot, now time.Time, limit int) (_ *catalogv1.Prune, recordsRead int) {
+	// The group has no catalog yet, or is in the middle of receiving one.
 	if snap.Position().GetEpoch() == "" || snap.Resyncing() != "" {
 		return nil, 0
 	}
@@ -68,6 +74,8 @@ func (l *leadership) planPrune(snap *catalog.Snapshot, now time.Time, limit int)
 	dueCount := 0
 	// safeThrough is a revision that all sites have reached, and that is before the first tombstone that is not due.
 	safeThrough := reachedByAll
+
+	// Marked yields the tombstones and a few other special records, in the order of their revisions.
 	for rec := range snap.Marked() {
 		recordsRead++
 		if rec.Revision > snap.Position().GetRevision() {
@@ -76,13 +84,15 @@ func (l *leadership) planPrune(snap *catalog.Snapshot, now time.Time, limit int)
 		if !catalog.Tombstone(rec) {
 			continue
 		}
+		// The tombstone of a recent purge is kept longer.
 		if hasLifecycle && catalog.StillPurges(rec, now) {
 			continue
 		}
 
 		age := now.Sub(rec.GetPublishedAt().AsTime())
 		isTooYoung := age < minAge
-		if catalog.Optional(rec) { // no site has the image, so there is nothing to undo
+		// The ref expired before it became a tombstone. No site has the image, so there is nothing to undo.
+		if catalog.Optional(rec) {
 			isTooYoung = age < min(minAge, snap.HoldTime())
 		}
 		if isTooYoung {
@@ -156,6 +166,7 @@ func (l *leadership) revisionAppliedByMembers(snap *catalog.Snapshot) uint64 {
 			// A witness has no registry, so it has nothing to apply.
 		case !isConnected:
 			return 0
+			// The site's list of pending refs is incomplete from the revision PendingFrom on.
 		case report.GetPendingFrom() > 0:
 			lowest = min(lowest, report.GetRevision(), report.GetPendingFrom()-1)
 		default:

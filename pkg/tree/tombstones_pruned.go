@@ -14,6 +14,11 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
+// A tombstone is the record of a deleted ref. The catalog prunes (drops) a tombstone when all sites have applied
+// it, or "early", when it has waited too long for a site that is away. Such a site later finds that it has a tag
+// without a record. It can't tell by itself whether the tag was deleted, so it asks headquarters. The question
+// travels up from parent to parent. PrunedEarly is the revision of the last early prune.
+
 // Tombstones asks headquarters for the tombstones that this site has missed, because they were pruned early
 // while the site was away. delivered has the refs that the site has delivered and that have no record any
 // more, each with the delivered revision.
@@ -35,6 +40,7 @@ func (n *Node) Tombstones(ctx context.Context, delivered map[catalog.Ref]uint64)
 
 		for _, rec := range resp.GetTombstones() {
 			deliveredRevision, wasAsked := delivered[catalog.RefOf(rec)]
+			// An optional tombstone belongs to a ref that has only expired, so the site keeps its tag.
 			if !wasAsked || !catalog.Tombstone(rec) || catalog.Optional(rec) {
 				continue
 			}
@@ -98,9 +104,10 @@ type memberRequest interface {
 	GetEpoch() string
 }
 
-// demandOfCaller authorizes the sender of a request, and returns the repositories about which it may ask: the
-// part of its group's demand that headquarters grants. It refuses a sender that is not in a known group below
-// this one, or that has another epoch.
+// demandOfCaller authorizes the sender of a request, and returns the repositories about which it may ask.
+// These are the part of its group's demand (what the group and the groups below it subscribe to) that
+// headquarters grants. It refuses a sender that is not in a known group below this one, or that has another
+// epoch.
 func (n *Node) demandOfCaller(
 	ctx context.Context, snap *catalog.Snapshot, req memberRequest,
 ) (*catalogv1.Scope, error) {
@@ -160,7 +167,8 @@ func (n *Node) answerTombstones(
 	for _, ref := range refs {
 		rec, ok := snap.Get(ref)
 		if !ok && snap.NeverLostRecords() {
-			// The tombstone was pruned. Make a new one with the revision of the last prune.
+			// No record was ever lost here, so the tombstone was pruned. Make a new one with the revision of
+			// the last prune.
 			rec = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Deleted: true, Revision: snap.Pruned()}
 		}
 		if rec == nil || !catalog.Tombstone(rec) {
