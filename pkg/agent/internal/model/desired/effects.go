@@ -19,7 +19,7 @@ import (
 //
 // Three fields of a catalogv1.Group decide which tags the group has. Demand is the set of repositories that it
 // asks for. Keep is how many of the newest images it keeps in each, or 0 for all. KeepRule has its filter of
-// tags, and says whether it also keeps the live releases.
+// tags, and determines whether it also keeps the live releases.
 
 const (
 	// maxComparedRecords is the number of records after which one call of Effects compares no further group.

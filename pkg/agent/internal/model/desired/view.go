@@ -34,8 +34,8 @@ const defaultBatchSize = 1000
 //   - subscribe.keep limits each repository to its newest images; 0 means no limit.
 //
 // A group keeps a tag if the tag passes the last two (Keeps, KeptAt). The group's keep rule contains the
-// filter, and says whether live releases and pinned images are kept regardless of the limit. Without a rule,
-// as in older versions, the limit counts tags instead of images.
+// filter, and determines whether live releases and pinned images are kept regardless of the limit. Without a
+// rule, as in older versions, the limit counts tags instead of images.
 type View struct {
 	// Catalog returns the current catalog of the site's group.
 	Catalog func() *catalog.Snapshot
