@@ -24,10 +24,10 @@ import (
 // and gives raft no snapshot, so that a missing change is never treated as applied. The node's Run then
 // returns the error.
 type fsm struct {
-	// changed notifies when a command, a snapshot or a raft configuration was applied. It skips commands that
-	// only extend the history of problems.
+	// changed notifies when a command, a snapshot or a raft configuration was applied. Once logRead is set, it
+	// skips commands that only add to the history of the operator's problems.
 	changed notify.Notifier
-	// applied notifies whenever index has changed, also for the commands that changed skips.
+	// applied notifies after every applied command and every restored snapshot.
 	applied notify.Notifier
 	// logRead is set once the entries that the log had at the start are known to be applied: see Node.LogRead.
 	logRead atomic.Bool
@@ -38,13 +38,17 @@ type fsm struct {
 	snapshotDue chan struct{}
 	// broken is closed when err is set.
 	broken chan struct{}
-	// checksumRequests holds the latest request for checksums, until Node.compareState reads it.
+	// checksumRequests holds the latest request for checksums, until Node.compareState reads it. The leader
+	// puts such requests into the log, so that all members can compare their catalogs at the same index.
 	checksumRequests chan checksumRequest
 
-	mu      sync.Mutex
+	// mu guards the fields below, except configuration.
+	mu sync.Mutex
+	// machine has the catalog, and applies commands to it.
 	machine *catalog.Machine
-	// former has the former sites of child groups, and formerPath is the file in which they are stored.
-	former     formerSites
+	// former has the sites that each child group had before all of them were replaced at once.
+	former formerSites
+	// formerPath is the file in which the former sites are stored.
 	formerPath string
 	// err is the reason why the fsm is broken. It is nil while the fsm works.
 	err error
@@ -53,7 +57,7 @@ type fsm struct {
 	// restored is set if no command was applied since a snapshot was restored.
 	restored bool
 
-	// A snapshot is due when appliedBytes exceeds both of the other sizes.
+	// A snapshot is due when appliedBytes exceeds both lastSnapshotBytes and minSnapshotBytes.
 	appliedBytes      int64 // the size of the commands that were applied since the last snapshot
 	lastSnapshotBytes int64
 	minSnapshotBytes  int64
@@ -150,7 +154,8 @@ func (f *fsm) Apply(log *raft.Log) any {
 	return results
 }
 
-// hasOnlyEpisodes reports whether a command does nothing but add to the history of problems.
+// hasOnlyEpisodes reports whether a command does nothing but add episodes, the entries of the history of
+// problems.
 func hasOnlyEpisodes(cmd *catalogv1.Command) bool {
 	return len(cmd.GetChanges()) == 1 && cmd.GetChanges()[0].GetNoteEpisodes() != nil
 }
@@ -185,8 +190,8 @@ func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 
 // Restore implements raft.FSM. It builds a new catalog from a snapshot, and replaces the current one.
 //
-// A snapshot of a newer version breaks the fsm, but Restore returns no error for it. After an error, raft
-// would use an older snapshot, or request the same one again and again.
+// A snapshot that a newer version of fanout has written breaks the fsm, but Restore returns no error for it.
+// After an error, raft would use an older snapshot, or request the same one again and again.
 func (f *fsm) Restore(r io.ReadCloser) error {
 	machine, err := catalog.Restore(r)
 	if errors.Is(err, catalog.ErrNewer) {

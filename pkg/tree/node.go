@@ -26,7 +26,7 @@
 //   - A group is founded only once: see joinGroup. A member that has lost its disk is a new raft server, and
 //     never acts in the name of the old one: see raftListener.
 //   - A change that is reported as committed is on the disks of a majority. A change that has failed with
-//     [ErrNotRoot] was never in the log. Any other error is [ErrUnknownOutcome].
+//     [ErrNotRoot] was never in the log. After [ErrUnknownOutcome], it may or may not be committed.
 //   - Only the leader assigns revisions, sends records to children and imports records from the parent. All of
 //     that ends with its term: see leadership. A leader that was replaced and has not noticed it yet can commit
 //     nothing, and serves only committed state.

@@ -212,6 +212,8 @@ func lostRevocations(old, next *catalogv1.Access) (lost []*catalogv1.Revocation)
 	}
 
 	for _, r := range old.GetRevocations() {
+		// A takeover is stored as a revocation, but revokes no certificate. It records that fanout has taken
+		// over from a replication rule of Harbor.
 		if !catalog.IsTakeover(r) && r.GetAt().AsTime().After(kept[r.GetId()]) {
 			lost = append(lost, r)
 		}
