@@ -42,14 +42,14 @@ type entry struct {
 	prepareMu sync.Mutex
 
 	// mu guards the remaining fields.
-	mu      sync.Mutex
-	cond    sync.Cond // signals that a piece is no longer busy, or that hashing has ended
-	err     error     // the reason why the entry can no longer be used, or nil
-	data    *file     // the content; nil while the entry is not open
-	marks   *file     // the .pieces file of an open ingest
-	nonce   nonce
-	started time.Time
-	updated time.Time
+	mu         sync.Mutex
+	cond       sync.Cond // signals that a piece is no longer busy, or that hashing has ended
+	err        error     // the reason why the entry can no longer be used, or nil
+	data       *file     // the content; nil while the entry is not open
+	piecesFile *file     // the .pieces file of an open ingest
+	nonce      nonce
+	started    time.Time
+	updated    time.Time
 
 	// ready is set once the fields below match the files on disk.
 	ready        bool
@@ -151,9 +151,9 @@ func (e *entry) fail(cause error) {
 func (e *entry) closeFiles() {
 	e.mu.Lock()
 	data := e.data
-	marks := e.marks
+	marks := e.piecesFile
 	e.data = nil
-	e.marks = nil
+	e.piecesFile = nil
 	e.mu.Unlock()
 
 	data.close()
@@ -354,7 +354,7 @@ func (e *entry) attachFiles(data, marks *file) error {
 		return e.err
 	}
 	e.data = data
-	e.marks = marks
+	e.piecesFile = marks
 	return nil
 }
 

@@ -69,10 +69,10 @@ func (e *entry) advanceHash(p []byte, off, budget int64) error {
 // hashPiece adds the n bytes at the offset from to the hash. It takes them from p if they are there, and
 // otherwise reads them from data. p is the part of the blob that starts at the offset off. If hashPiece fails,
 // the hash is unchanged. Only the goroutine that has set hashing may call it.
-func (e *entry) hashPiece(p []byte, off, from, n int64, data *file) error {
-	isInMemory := from >= off && from+n <= off+int64(len(p))
+func (e *entry) hashPiece(written []byte, writtenAt, pieceAt, n int64, data *file) error {
+	isInMemory := pieceAt >= writtenAt && pieceAt+n <= writtenAt+int64(len(written))
 	if isInMemory {
-		e.hash.Write(p[from-off:][:n])
+		e.hash.Write(written[pieceAt-writtenAt:][:n])
 		e.spool.hashedBytes.Add(n)
 		return nil
 	}
@@ -82,12 +82,12 @@ func (e *entry) hashPiece(p []byte, off, from, n int64, data *file) error {
 	}
 	buf := getPiece()
 	defer putPiece(buf)
-	read, err := data.readFull(buf[:n], from)
+	read, err := data.readFull(buf[:n], pieceAt)
 	if err != nil {
-		return fmt.Errorf("reading back %s at %d: %w", e.digest(), from, err)
+		return fmt.Errorf("reading back %s at %d: %w", e.digest(), pieceAt, err)
 	}
 	if int64(read) < n {
-		return fmt.Errorf("reading back %s at %d: %w: %w", e.digest(), from, ErrDamaged, io.ErrUnexpectedEOF)
+		return fmt.Errorf("reading back %s at %d: %w: %w", e.digest(), pieceAt, ErrDamaged, io.ErrUnexpectedEOF)
 	}
 
 	e.hash.Write(buf[:n])

@@ -122,7 +122,7 @@ func (e *entry) writeNextRun(i, end int, p []byte) (next int, wrote bool, err er
 		j++
 	}
 	data := e.data
-	marks := e.marks
+	marks := e.piecesFile
 	e.mu.Unlock()
 
 	err = e.writeRun(data, marks, i, j, p[:e.offset(j)-e.offset(i)])
@@ -220,8 +220,8 @@ func (in *Ingest) Commit() error {
 	sp.mu.Lock()
 	e.mu.Lock()
 	e.committed = true
-	marks := e.marks
-	e.marks = nil
+	marks := e.piecesFile
+	e.piecesFile = nil
 	e.present = nil
 	e.busy = nil
 	e.hash = nil
@@ -346,7 +346,7 @@ func (in *Ingest) Close() error {
 		trash = sp.dropLocked(e, fmt.Errorf("%w: nothing of %s was received", ErrNotFound, e.digest()))
 	}
 	sp.mu.Unlock()
-	sp.unlink(trash)
+	sp.deleteDropped(trash)
 	sp.releaseWriter(e)
 	return nil
 }

@@ -75,7 +75,7 @@ func (sp *Spool) load(newBoot bool) error {
 
 	// Reserving nothing evicts the excess, in case the limit is lower than before.
 	trash, err := sp.reserveLocked("", 0)
-	sp.unlink(trash)
+	sp.deleteDropped(trash)
 	return err
 }
 
@@ -289,7 +289,7 @@ type ingestState struct {
 func (e *entry) load() error {
 	e.mu.Lock()
 	data := e.data
-	marksFile := e.marks
+	marksFile := e.piecesFile
 	e.mu.Unlock()
 	if data == nil || marksFile == nil {
 		return ErrClosed
@@ -387,7 +387,7 @@ func (sp *Spool) pruneCheckpoints() error {
 	err := sp.cache.view("checkpoint.list", func(tx *bolt.Tx) error {
 		stale = nil
 		return tx.Bucket(bucketCheckpoints).ForEach(func(k, v []byte) error {
-			if !sp.isLiveCheckpoint(k, v) {
+			if !sp.isCheckpointInUse(k, v) {
 				stale = append(stale, slices.Clone(k))
 			}
 			return nil
@@ -407,8 +407,8 @@ func (sp *Spool) pruneCheckpoints() error {
 	})
 }
 
-// isLiveCheckpoint reports whether a key and a value of bucketCheckpoints belong to an unfinished ingest in the spool.
-func (sp *Spool) isLiveCheckpoint(k, encoded []byte) bool {
+// isCheckpointInUse reports whether a key and a value of bucketCheckpoints belong to an unfinished ingest in the spool.
+func (sp *Spool) isCheckpointInUse(k, encoded []byte) bool {
 	if len(k) != len(key{}) {
 		return false
 	}

@@ -65,14 +65,14 @@ func (sp *Spool) Shrink(bytes int64) {
 		trash = sp.evictLocked(victims)
 	}
 	sp.mu.Unlock()
-	sp.unlink(trash)
+	sp.deleteDropped(trash)
 }
 
 // ShrinkClosed deletes files of the spool in a store's directory until enough returns true. It is meant for a
 // disk that is too full to open the store. The store must not be open.
 func ShrinkClosed(dir string, enough func() bool) {
-	sp := &Spool{dir: filepath.Join(dir, "spool")}
-	for _, dir := range []string{sp.trashDir(), sp.unverifiedDir(), sp.blobDir(), sp.ingestDir()} {
+	paths := &Spool{dir: filepath.Join(dir, "spool")}
+	for _, dir := range []string{paths.trashDir(), paths.unverifiedDir(), paths.blobDir(), paths.ingestDir()} {
 		files, _ := os.ReadDir(dir)
 		for _, f := range files {
 			if enough() {

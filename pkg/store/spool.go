@@ -135,7 +135,7 @@ func (sp *Spool) Ingest(digest string, size int64) (*Ingest, error) {
 	}
 
 	e, isNew, trash, err := sp.claimWriter(k, digest, size)
-	sp.unlink(trash)
+	sp.deleteDropped(trash)
 	if err != nil {
 		return nil, err
 	}

@@ -116,7 +116,7 @@ func (sp *Spool) drop(e *entry, cause error) {
 	sp.mu.Lock()
 	trash := sp.dropLocked(e, cause)
 	sp.mu.Unlock()
-	sp.unlink(trash)
+	sp.deleteDropped(trash)
 }
 
 // droppedEntry is an entry that was removed from the spool, but whose file and checkpoint unlink still has to
@@ -160,8 +160,8 @@ func (sp *Spool) dropLocked(e *entry, cause error) (trash []droppedEntry) {
 	return []droppedEntry{{entry: e, path: to}}
 }
 
-// unlink deletes the files and the checkpoints of dropped entries. The caller must not hold sp.mu.
-func (sp *Spool) unlink(trash []droppedEntry) {
+// deleteDropped deletes the files and the checkpoints of dropped entries. The caller must not hold sp.mu.
+func (sp *Spool) deleteDropped(trash []droppedEntry) {
 	for _, t := range trash {
 		t.entry.forgetCheckpoint()
 		if t.path == "" {
@@ -243,6 +243,6 @@ func (sp *Spool) Evict(digest string) bool {
 	}
 	sp.mu.Unlock()
 
-	sp.unlink(trash)
+	sp.deleteDropped(trash)
 	return len(trash) > 0
 }

@@ -85,7 +85,7 @@ func (sp *Spool) Window(digest string, size, from int64) (*Window, error) {
 	// The file is in the trash directory, so that the next start removes it after a crash.
 	w.path = filepath.Join(sp.trashDir(), strconv.FormatUint(sp.trashSeq.Add(1), 10))
 	trash, err := sp.addWindow(w)
-	sp.unlink(trash)
+	sp.deleteDropped(trash)
 	if err != nil {
 		return nil, err
 	}

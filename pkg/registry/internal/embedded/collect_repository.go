@@ -29,9 +29,9 @@ type repositoryView struct {
 
 	// revisions contains the digests of the repository's manifests, each with the time of its last use.
 	revisions map[string]time.Time
-	// leftovers are the digests of deleted manifests whose directories still exist.
-	leftovers []string
-	tags      []tagLink
+	// deletedManifests are the digests of deleted manifests whose directories still exist.
+	deletedManifests []string
+	tags             []tagLink
 
 	// references caches the results of referencesOf.
 	references map[string]references
@@ -49,9 +49,9 @@ func (c *collector) collectRepository(ctx context.Context, repo string, unrepair
 		return sum, err
 	}
 
-	needed := map[string]bool{}
+	keepDigests := map[string]bool{}
 	if c.keep != nil {
-		if needed, err = c.keep(repo); err != nil {
+		if keepDigests, err = c.keep(repo); err != nil {
 			return sum, fmt.Errorf("%w: %w", errKeepUnknown, err)
 		}
 	}
@@ -59,7 +59,7 @@ func (c *collector) collectRepository(ctx context.Context, repo string, unrepair
 	if err := view.eachPrevious(func(image entry) error { return view.markKept(image.digest) }); err != nil {
 		return sum, err
 	}
-	orphanedTags, err := view.mark(needed, cutoff)
+	orphanedTags, err := view.mark(keepDigests, cutoff)
 	if err != nil {
 		return sum, err
 	}
@@ -71,7 +71,7 @@ func (c *collector) collectRepository(ctx context.Context, repo string, unrepair
 	if err != nil {
 		return sum, err
 	}
-	sum.Links, err = view.removeLayers(ctx, needed, unrepaired, cutoff)
+	sum.Links, err = view.removeLayers(ctx, keepDigests, unrepaired, cutoff)
 	if err != nil {
 		return sum, err
 	}
@@ -89,7 +89,7 @@ func (v *repositoryView) read(cutoff time.Time) error {
 		if e.exists {
 			v.revisions[e.digest] = e.lastUsed
 		} else if e.lastUsed.Before(cutoff) && oci.ValidDigest(e.digest) {
-			v.leftovers = append(v.leftovers, e.digest)
+			v.deletedManifests = append(v.deletedManifests, e.digest)
 		}
 	}
 
@@ -125,7 +125,7 @@ func (v *repositoryView) read(cutoff time.Time) error {
 //
 // A fallback tag points to the list of a manifest's referrers. Unless it has moved recently, it stays only if
 // that manifest, its subject, stays. mark returns the fallback tags that do not stay.
-func (v *repositoryView) mark(needed map[string]bool, cutoff time.Time) (fallbackTags []tagLink, err error) {
+func (v *repositoryView) mark(keepDigests map[string]bool, cutoff time.Time) (fallbackTags []tagLink, err error) {
 	for _, t := range v.tags {
 		_, isFallback := oci.IsFallbackTag(t.name)
 		if isFallback && t.movedAt.Before(cutoff) {
@@ -138,7 +138,7 @@ func (v *repositoryView) mark(needed map[string]bool, cutoff time.Time) (fallbac
 	}
 
 	for digest, used := range v.revisions {
-		if needed[digest] || !used.Before(cutoff) {
+		if keepDigests[digest] || !used.Before(cutoff) {
 			if err := v.markKept(digest); err != nil {
 				return nil, err
 			}
@@ -198,9 +198,9 @@ func (v *repositoryView) referencesOf(digest string) (references, error) {
 // markKept marks a manifest and all content below it. It also marks a manifest that the repository lacks,
 // because an index may be present without some of its platforms, and the referrers of those platforms stay
 // with the index. It returns an error for an unreadable manifest, which could refer to anything.
-func (v *repositoryView) markKept(root string) error {
+func (v *repositoryView) markKept(manifest string) error {
 	// Clients can nest indexes to any depth, so this does not recurse.
-	for queue := []string{root}; len(queue) > 0; queue = queue[1:] {
+	for queue := []string{manifest}; len(queue) > 0; queue = queue[1:] {
 		digest := queue[0]
 		if v.kept[digest] {
 			continue
@@ -235,7 +235,7 @@ func (v *repositoryView) removeTags(orphanedTags []tagLink, cutoff time.Time) er
 // removeManifests removes the unmarked manifests that were last used before the cutoff, and returns their
 // number.
 func (v *repositoryView) removeManifests(ctx context.Context, cutoff time.Time) (n int, err error) {
-	unneeded := v.leftovers
+	unneeded := v.deletedManifests
 	for digest, used := range v.revisions {
 		if !v.kept[digest] && used.Before(cutoff) && oci.ValidDigest(digest) {
 			unneeded = append(unneeded, digest)
@@ -312,15 +312,15 @@ func (v *repositoryView) pruneTagHistory(cutoff time.Time) error {
 // number. It lists the manifests again, because some that were selected for removal may have been used and
 // kept in the meantime. A manifest that is put after this listing is safe too, since its put renews the blobs
 // to which it refers.
-func (v *repositoryView) removeLayers(ctx context.Context, needed, unrepaired map[string]bool,
+func (v *repositoryView) removeLayers(ctx context.Context, keepDigests, unrepaired map[string]bool,
 	cutoff time.Time) (n int, err error) {
 	manifests, err := listEntries(v.collector.revisionsPath(v.repo), linkFile)
 	if err != nil {
 		return 0, err
 	}
 
-	used := map[string]bool{}
-	maps.Copy(used, unrepaired)
+	referenced := map[string]bool{}
+	maps.Copy(referenced, unrepaired)
 	for _, m := range manifests {
 		if !m.exists {
 			continue // the manifest was deleted, or is not written yet
@@ -330,7 +330,7 @@ func (v *repositoryView) removeLayers(ctx context.Context, needed, unrepaired ma
 			return 0, err
 		}
 		for _, d := range refs.all {
-			used[d] = true
+			referenced[d] = true
 		}
 	}
 
@@ -342,7 +342,7 @@ func (v *repositoryView) removeLayers(ctx context.Context, needed, unrepaired ma
 	// The registry finds a blob that is requested by its SHA-512 digest through the link by SHA-256. So that link must
 	// stay as long as the link by SHA-512 (the "long link") does. In descending order, long links are removed first.
 	slices.SortStableFunc(layers, func(a, b entry) int { return strings.Compare(b.digest, a.digest) })
-	mustStay := func(l entry) bool { return used[l.digest] || needed[l.digest] || !l.lastUsed.Before(cutoff) }
+	mustStay := func(l entry) bool { return referenced[l.digest] || keepDigests[l.digest] || !l.lastUsed.Before(cutoff) }
 	unresolved := map[string]bool{}
 	for _, l := range layers {
 		if !digests.IsSHA512(l.digest) || !l.exists || !mustStay(l) {
@@ -351,7 +351,7 @@ func (v *repositoryView) removeLayers(ctx context.Context, needed, unrepaired ma
 		stored, err := v.collector.readLongLink(v.repo, l.digest)
 		switch {
 		case err == nil:
-			used[stored] = true
+			referenced[stored] = true
 		case errors.Is(err, errUnresolved):
 			unresolved[l.digest] = true
 		case !errors.Is(err, fs.ErrNotExist):
@@ -376,9 +376,9 @@ func (v *repositoryView) removeLayers(ctx context.Context, needed, unrepaired ma
 // since the cutoff.
 func (c *collector) removeEmptyRepository(repo string, cutoff time.Time) error {
 	var dirs []string
-	root := c.repositoryPath(repo)
+	repoDir := c.repositoryPath(repo)
 	for _, subdir := range []string{"_manifests", "_layers", "_uploads"} {
-		err := filepath.WalkDir(filepath.Join(root, subdir), func(path string, d fs.DirEntry, err error) error {
+		err := filepath.WalkDir(filepath.Join(repoDir, subdir), func(path string, d fs.DirEntry, err error) error {
 			if err != nil {
 				return ignoreNotExist(err)
 			}
@@ -399,7 +399,7 @@ func (c *collector) removeEmptyRepository(repo string, cutoff time.Time) error {
 			return ignoreNotExist(err)
 		}
 	}
-	if fi, err := os.Stat(root); err != nil || !fi.ModTime().Before(cutoff) {
+	if fi, err := os.Stat(repoDir); err != nil || !fi.ModTime().Before(cutoff) {
 		return ignoreNotExist(err)
 	}
 
@@ -412,7 +412,7 @@ func (c *collector) removeEmptyRepository(repo string, cutoff time.Time) error {
 	}
 
 	// Remove the repository's own directory, and the directories above it that are now empty.
-	for dir := root; dir != c.repositoriesPath(); dir = filepath.Dir(dir) {
+	for dir := repoDir; dir != c.repositoriesPath(); dir = filepath.Dir(dir) {
 		if os.Remove(dir) != nil {
 			return nil
 		}

@@ -142,25 +142,25 @@ func (u *usage) renewForRequest(r *http.Request) error {
 	parts := strings.Split(path, "/")
 	n := len(parts)
 	last := parts[n-1]
-	repo := func(tail int) string { return strings.Join(parts[:max(0, n-tail)], "/") }
+	repoWithoutLast := func(tail int) string { return strings.Join(parts[:max(0, n-tail)], "/") }
 	isManifest := n >= 3 && parts[n-2] == "manifests"
 	isUpload := n >= 4 && parts[n-3] == "blobs" && parts[n-2] == "uploads"
 	isBlob := n >= 3 && parts[n-2] == "blobs"
 
 	switch {
-	case isManifest && oci.ValidRepository(repo(2)):
-		return u.renewForManifest(r, repo(2), last)
-	case isUpload && oci.ValidRepository(repo(3)):
-		return u.renewForUpload(r, repo(3), last)
-	case isBlob && oci.ValidRepository(repo(2)) && oci.KnownDigest(last):
+	case isManifest && oci.ValidRepository(repoWithoutLast(2)):
+		return u.renewForManifest(r, repoWithoutLast(2), last)
+	case isUpload && oci.ValidRepository(repoWithoutLast(3)):
+		return u.renewForUpload(r, repoWithoutLast(3), last)
+	case isBlob && oci.ValidRepository(repoWithoutLast(2)) && oci.KnownDigest(last):
 		if r.Method == http.MethodDelete {
 			return nil
 		}
 		// A pushing client asks with HEAD, and does not upload a blob that the registry already has.
 		if r.Method == http.MethodHead {
-			u.recordPushPart(r, repo(2), last)
+			u.recordPushPart(r, repoWithoutLast(2), last)
 		}
-		return u.renewBlob(repo(2), last)
+		return u.renewBlob(repoWithoutLast(2), last)
 	}
 	return nil
 }
