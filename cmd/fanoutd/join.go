@@ -293,7 +293,7 @@ func (j *joiner) setUpService(ctx context.Context, systemd *service.Systemd, doc
 
 // enroll gets the certificate and writes the configuration, unless the site already has them. It returns the
 // path of the configuration. site is nil if this machine has not joined yet.
-func (j *joiner) enroll(ctx context.Context, systemd *service.Systemd, site *existing.Site) (_ string, err error) {
+func (j *joiner) enroll(ctx context.Context, systemd *service.Systemd, existingSite *existing.Site) (_ string, err error) {
 	// Print the reason for a retry only when it changes.
 	lastReason := ""
 	j.Waiting = func(why error) {
@@ -304,11 +304,11 @@ func (j *joiner) enroll(ctx context.Context, systemd *service.Systemd, site *exi
 	}
 	j.Found = func(note string) { fmt.Fprintln(j.stderr, note) }
 
-	isNew := site == nil
+	isNew := existingSite == nil
 	if isNew {
 		err = j.prepareNewSite(ctx, systemd)
 	} else {
-		j.installer, err = j.harbor.Resume(ctx, site.File, site.Config)
+		j.installer, err = j.harbor.Resume(ctx, existingSite.File, existingSite.Config)
 	}
 	if err != nil {
 		return "", err

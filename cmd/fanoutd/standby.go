@@ -31,13 +31,13 @@ func runAgent(ctx context.Context, stderr io.Writer, source configSource, level 
 			return fmt.Errorf("moving the data of the standby aside: %w", err)
 		}
 
-		running, stop := context.WithCancelCause(ctx)
+		agentCtx, stop := context.WithCancelCause(ctx)
 		if cfg.Raft.Standby {
-			go watchStandby(running, source, stop)
+			go watchStandby(agentCtx, source, stop)
 		}
-		err = runSupervisor(running, stderr, source, cfg, level)
+		err = runSupervisor(agentCtx, stderr, source, cfg, level)
 		stop(nil)
-		if err != nil || ctx.Err() != nil || !isLeavingStandby(running) {
+		if err != nil || ctx.Err() != nil || !isLeavingStandby(agentCtx) {
 			return err
 		}
 	}

@@ -131,7 +131,7 @@ func (m *Mirror) Write(dir string) error {
 // It returns an error if the replacement would destroy the user's work or a login, or if the new content is
 // based on guessed settings.
 func (m *Mirror) planWrites(location, old string, newFile File) ([]File, error) {
-	sum, isEdited := recordedChecksum(old)
+	recordedSum, isEdited := recordedChecksum(old)
 	switch {
 	case old == "", old == newFile.Content, old == header+newFile.body:
 		// There is no file yet, or it has the same body, with or without a checksum.
@@ -139,7 +139,7 @@ func (m *Mirror) planWrites(location, old string, newFile File) ([]File, error) 
 	case !strings.HasPrefix(old, header):
 		return nil, fmt.Errorf("%s exists and is not overwritten; move it away, or run the command without --dir and "+
 			"merge the two", location)
-	case isEdited && sum == checksum(newFile.body):
+	case isEdited && recordedSum == checksum(newFile.body):
 		// The user has edited the file, but the content that it was made from is still up to date.
 		m.warn(keptMessage, location)
 		if newFile.Path == RegistriesFile(m.Runtime) {
@@ -161,7 +161,7 @@ func (m *Mirror) planWrites(location, old string, newFile File) ([]File, error) 
 	oldLines := strings.Split(old, "\n")
 	newLines := strings.Split(newFile.Content, "\n")
 	losesLines := slices.ContainsFunc(oldLines, func(line string) bool { return !slices.Contains(newLines, line) })
-	if sum == "" && losesLines {
+	if recordedSum == "" && losesLines {
 		m.warn(copiedMessage, location)
 		return []File{newFile, {Path: path.Join(copiesDir, newFile.Path), Content: old}}, nil
 	}

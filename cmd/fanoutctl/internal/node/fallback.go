@@ -70,7 +70,7 @@ func (c *checker) headquartersServesProbe(ctx context.Context, name string) bool
 // checkRegistriesFile reports the entries in registries.yaml that make k3s or RKE2 fall back to the original
 // host. A Harbor does not serve the probe, so checkFallback can't detect a fallback to a Harbor.
 func (c *checker) checkRegistriesFile() {
-	file := mirror.RegistriesFile(c.name)
+	file := mirror.RegistriesFile(c.runtimeName)
 	if file == "" {
 		return
 	}

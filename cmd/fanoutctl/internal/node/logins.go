@@ -123,10 +123,10 @@ func (c *checker) checkPassword(ctx context.Context, usable []mirror.Registry, a
 	return true
 }
 
-// checkOwnPulls checks the pulls that the node must make without the secret of a pod: the images of foreign
+// checkPullsWithoutPodSecret checks the pulls that the node must make without the secret of a pod: the images of foreign
 // registries such as docker.io, and the pause image. hasProbe is true if the site serves the probe, the test
 // image of embedded registries.
-func (c *checker) checkOwnPulls(ctx context.Context, r mirror.Registry, hasProbe bool) {
+func (c *checker) checkPullsWithoutPodSecret(ctx context.Context, r mirror.Registry, hasProbe bool) {
 	const giveLogin = "give the node a login for it with 'fanoutctl mirror --pull-account'"
 	for _, name := range c.setup.Foreign {
 		if err := c.tryForeignPull(ctx, r, name, hasProbe); err != nil {

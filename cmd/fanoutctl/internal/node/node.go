@@ -72,7 +72,7 @@ func Check(ctx context.Context, opts Options) (*view.Node, error) {
 			return nil, &advice.Error{What: err.Error(), Hint: "To repair it, " + setUpAgainHint + "."}
 		}
 
-		c := checker{Options: opts, name: name, setup: setup, runtime: newRuntime(name, opts)}
+		c := checker{Options: opts, runtimeName: name, setup: setup, runtime: newRuntime(name, opts)}
 		c.run(ctx)
 		result.Checks = append(result.Checks, c.results...)
 	}
@@ -128,10 +128,10 @@ type problem struct {
 // checker checks one runtime and collects the results.
 type checker struct {
 	Options
-	name    string // the runtime's name, such as "containerd"
-	setup   mirror.Setup
-	runtime runtime
-	results []view.NodeCheck
+	runtimeName string // the runtime's name, such as "containerd"
+	setup       mirror.Setup
+	runtime     runtime
+	results     []view.NodeCheck
 }
 
 // pass records a successful check.
@@ -145,7 +145,7 @@ func (c *checker) report(check, state string, p *problem) {
 	if p.err != nil {
 		result.Error = p.err.Error()
 	}
-	c.results = append(c.results, view.NodeCheck{Runtime: c.name, Check: result, Cause: p.cause})
+	c.results = append(c.results, view.NodeCheck{Runtime: c.runtimeName, Check: result, Cause: p.cause})
 }
 
 // run performs the checks of the runtime, and skips those whose preconditions have failed.
@@ -163,7 +163,7 @@ func (c *checker) run(ctx context.Context) {
 	if err != nil {
 		c.report("runtime", view.CheckFail, &problem{
 			cause:  "runtime",
-			detail: c.name + " does not answer",
+			detail: c.runtimeName + " does not answer",
 			fix:    c.runtime.startHint(),
 			err:    err,
 		})

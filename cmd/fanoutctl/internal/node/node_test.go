@@ -87,7 +87,7 @@ func newScene(t *testing.T) *scene {
 	}
 	site := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { s.answers(w, r) }))
 	t.Cleanup(site.Close)
-	s.checker = checker{Options: Options{root: t.TempDir(), now: time.Now}, name: "containerd", runtime: s.fake, setup: mirror.Setup{
+	s.checker = checker{Options: Options{root: t.TempDir(), now: time.Now}, runtimeName: "containerd", runtime: s.fake, setup: mirror.Setup{
 		Group: "hq/gd", Forbidden: "hq", Names: []string{"hq.test"}, Foreign: []string{"foreign.test"}, Files: []string{"ca.crt"},
 		Registries: []mirror.Registry{{Site: "gd-a", URL: site.URL, CA: "ca.crt", Marker: "own/marker"}},
 	}}
@@ -128,7 +128,7 @@ func (s *scene) useHarbor(t *testing.T) {
 // withRegistriesFile returns a change that gives the node k3s or RKE2, with a registries.yaml.
 func withRegistriesFile(runtime, text string) func(*testing.T, *scene) {
 	return func(t *testing.T, s *scene) {
-		s.name = runtime
+		s.runtimeName = runtime
 		file := filepath.Join(s.root, mirror.RegistriesFile(runtime))
 		must(t, errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), os.WriteFile(file, []byte(text), 0o600)))
 	}

@@ -39,7 +39,7 @@ func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badS
 		} else {
 			c.report("pull", view.CheckWarn, noImage)
 		}
-		c.checkOwnPulls(ctx, usable[0], false)
+		c.checkPullsWithoutPodSecret(ctx, usable[0], false)
 		c.checkFallback(ctx, badSetting)
 		return false
 	}
@@ -61,7 +61,7 @@ func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badS
 		c.pass(check, "comes from "+image.source)
 	}
 
-	c.checkOwnPulls(ctx, usable[0], !image.isMarker)
+	c.checkPullsWithoutPodSecret(ctx, usable[0], !image.isMarker)
 	return c.checkFallback(ctx, badSetting)
 }
 

@@ -32,11 +32,11 @@ func (m Migration) Cutover(ctx context.Context, req Request, force bool) ([]view
 	}
 
 	if !force {
-		sup, err := m.readSupply(ctx, current, planned.rules())
+		facts, err := m.readDeliveryFacts(ctx, current, planned.rules())
 		if err != nil {
 			return nil, err
 		}
-		if err := current.checkSameDelivery(planned.rules(), sup); err != nil {
+		if err := current.checkSameDelivery(planned.rules(), facts); err != nil {
 			return nil, err
 		}
 	}
@@ -118,7 +118,7 @@ func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, 
 		if c.deleted {
 			doc.Deleted = true
 			doc.Waiting = waiting[c]
-			doc.Live = current.fabric.liveSites(c.affectedSites)
+			doc.Live = current.fabric.nonShadowSites(c.affectedSites)
 		} else {
 			doc.Ended = current.leftOverPatterns(c.harborRule)
 			doc.Disabled = c.wasDisabled

@@ -70,8 +70,8 @@ func (f fabric) shadowMembers() []member {
 	return filter(f.members, func(m member) bool { return inShadowMode(m) && m.RegistryType != "none" })
 }
 
-// liveSites filters sites, and keeps the sites that have a registry and are not in shadow mode.
-func (f fabric) liveSites(sites []string) (names []string) {
+// nonShadowSites filters sites, and keeps the sites that have a registry and are not in shadow mode.
+func (f fabric) nonShadowSites(sites []string) (names []string) {
 	for _, m := range f.membersNamed(sites) {
 		if !inShadowMode(m) && m.Registry != "" {
 			names = append(names, m.Site)

@@ -19,9 +19,9 @@ import (
 const (
 	// parallelCalls is the number of requests that are sent at the same time.
 	parallelCalls = 16
-	// maxReceiptRefs is the maximum number of refs in one call of Fabric.ServedDigests, which requests
+	// maxLookupRefs is the maximum number of refs in one call of Fabric.ServedDigests, which requests
 	// receipts from a site.
-	maxReceiptRefs = 1000
+	maxLookupRefs = 1000
 )
 
 // readState reads Harbor's rules, and the fabric's tree, images and takeovers.
@@ -47,9 +47,9 @@ func (m Migration) readState(ctx context.Context) (*state, error) {
 	return newState(m.Harbor.URL(), policies, fabricOf(tree), images, access), nil
 }
 
-// readSupply reads the settings and other facts that determine what headquarters would deliver in place of the
+// readDeliveryFacts reads the settings and other facts that determine what headquarters would deliver in place of the
 // listed rules.
-func (m Migration) readSupply(ctx context.Context, s *state, list []harborRule) (sup supply, err error) {
+func (m Migration) readDeliveryFacts(ctx context.Context, s *state, list []harborRule) (facts deliveryFacts, err error) {
 	// Only headquarters and the groups at either end of a rule are needed.
 	headquarters := ""
 	groups := []string{}
@@ -64,24 +64,24 @@ func (m Migration) readSupply(ctx context.Context, s *state, list []harborRule) 
 		}
 	}
 
-	if sup.groups, err = callForEach(ctx, groups, m.Fabric.Group); err != nil {
-		return sup, err
+	if facts.groups, err = callForEach(ctx, groups, m.Fabric.Group); err != nil {
+		return facts, err
 	}
-	sup.publish = sup.groups[headquarters].GetSettings().GetPublish()
+	facts.publish = facts.groups[headquarters].GetSettings().GetPublish()
 
 	inHarbor, err := m.readRepositories(ctx)
 	if err != nil {
-		return sup, err
+		return facts, err
 	}
-	sup.unpublished = map[int64][]string{}
+	facts.unpublished = map[int64][]string{}
 	for _, rule := range list {
 		unpublished := s.unpublishedRepositories(rule, inHarbor)
-		sup.unpublished[rule.policy.ID], err = m.firstWithTags(ctx, unpublished)
+		facts.unpublished[rule.policy.ID], err = m.firstWithTags(ctx, unpublished)
 		if err != nil {
-			return sup, err
+			return facts, err
 		}
 	}
-	return sup, nil
+	return facts, nil
 }
 
 // readRepositories returns the repositories of Harbor, without those of proxy caches.
@@ -126,13 +126,13 @@ func (m Migration) observe(ctx context.Context, s *state, since time.Time) (obse
 		sites = append(sites, site.Site)
 	}
 	for _, rule := range s.rules {
-		sites = append(sites, rule.sites...)
+		sites = append(sites, rule.destinationSites...)
 	}
 	if observed.backlogs, err = callForEach(ctx, sites, m.readBacklog); err != nil {
 		return observed, err
 	}
 
-	var labeled []image
+	var needLabels []image
 	observed.runs = map[int64][]harbor.Execution{}
 	for _, rule := range s.rules {
 		if observed.runs[rule.policy.ID], err = m.readRuns(ctx, rule, since); err != nil {
@@ -140,12 +140,12 @@ func (m Migration) observe(ctx context.Context, s *state, since time.Time) (obse
 		}
 		if rule.ByLabel() && !rule.policy.Pulls() {
 			for _, d := range observed.differencesOf(rule) {
-				labeled = append(labeled, rule.imageOf(d))
+				needLabels = append(needLabels, rule.imageOf(d))
 			}
 		}
 	}
 
-	observed.labels, err = callForEach(ctx, labeled, func(ctx context.Context, i image) (labels, error) {
+	observed.labels, err = callForEach(ctx, needLabels, func(ctx context.Context, i image) (labels, error) {
 		names, err := m.Harbor.Labels(ctx, i.repository, i.reference)
 		if harbor.IsNotFound(err) {
 			return labels{missing: true}, nil
@@ -192,7 +192,7 @@ func (m Migration) readServedDigests(
 	ctx context.Context, site string, pending []*adminv1.PendingAtSite,
 ) map[string]string {
 	var refs []string
-	for _, entry := range pending[:min(len(pending), maxReceiptRefs)] {
+	for _, entry := range pending[:min(len(pending), maxLookupRefs)] {
 		// A site with very many pending refs does not report their digests.
 		at := entry.GetAt()
 		if at.GetDigest() != at.GetWant() || at.GetDigest() == "" {

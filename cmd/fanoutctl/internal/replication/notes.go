@@ -23,8 +23,8 @@ const maxNamed = 3
 // shortList formats names for a sentence, and lists at most maxNamed of them.
 func shortList(names []string) string { return phrase.List(names, maxNamed) }
 
-// supply contains the facts that determine what headquarters would deliver in place of a set of rules.
-type supply struct {
+// deliveryFacts contains the facts that determine what headquarters would deliver in place of a set of rules.
+type deliveryFacts struct {
 	// publish contains the publish settings of headquarters. It is nil if they are not known.
 	publish *catalogv1.PublishSettings
 	// groups describes headquarters and the groups at either end of a rule, by path.
@@ -38,8 +38,8 @@ type supply struct {
 // there are any, unless it is forced.
 type review struct {
 	*state
-	supply supply
-	rule   harborRule
+	facts deliveryFacts
+	rule  harborRule
 
 	notes []string
 	// mayDiffer means that the sites may serve other images than their reports indicate, so the list of
@@ -48,8 +48,8 @@ type review struct {
 }
 
 // review runs the checks that a report and a cutover have in common.
-func (s *state) review(rule harborRule, sup supply) *review {
-	r := &review{state: s, supply: sup, rule: rule, notes: []string{}}
+func (s *state) review(rule harborRule, facts deliveryFacts) *review {
+	r := &review{state: s, facts: facts, rule: rule, notes: []string{}}
 	r.checkSites()
 	r.checkSource()
 	r.checkLeftOver()
@@ -81,7 +81,7 @@ func (r *review) sendsFromHeadquarters() bool {
 
 // checkSites adds a note for each destination site whose report is unreliable.
 func (r *review) checkSites() {
-	for _, m := range r.fabric.membersNamed(r.rule.sites) {
+	for _, m := range r.fabric.membersNamed(r.rule.destinationSites) {
 		if text := whyUnreliable(m); text != "" {
 			r.notes = append(r.notes, text)
 			r.mayDiffer = true
@@ -111,7 +111,7 @@ func whyUnreliable(m member) string {
 // checkSource adds a note if the rule selects no repository of headquarters, and its source is not known to be
 // headquarters.
 func (r *review) checkSource() {
-	if len(r.rule.selected) > 0 || r.sendsFromHeadquarters() {
+	if len(r.rule.selectedRepositories) > 0 || r.sendsFromHeadquarters() {
 		return
 	}
 	r.note("headquarters has no image in %s, so fanout would deliver nothing",
@@ -144,9 +144,9 @@ func (r *review) checkSettings() {
 		r.note("the rule %s", text)
 	}
 
-	fanoutDeletes := r.supply.publish.GetDeletes() == "propagate"
+	fanoutDeletes := r.facts.publish.GetDeletes() == "propagate"
 	switch {
-	case r.supply.publish == nil || fanoutDeletes == r.rule.policy.Deletes():
+	case r.facts.publish == nil || fanoutDeletes == r.rule.policy.Deletes():
 		// No difference is known.
 	case fanoutDeletes:
 		r.note("the rule keeps what headquarters deletes, and fanout deletes it everywhere: see publish.deletes")
@@ -178,19 +178,19 @@ func (r *review) checkSelection() {
 // name, which fanout never does. That case is only noted if no other case is found.
 func (r *review) checkNames() {
 	mixedNote := ""
-	for _, site := range r.rule.sites {
+	for _, site := range r.rule.destinationSites {
 		renames, _ := rename.New(r.fabric.renameRules[site])
 
 		// owners maps a name at the site to the repository for which both fanout and the rule use that name.
 		owners := map[string]string{}
-		for _, repository := range r.rule.selected {
+		for _, repository := range r.rule.selectedRepositories {
 			ruleName, ok := r.rule.Destination(repository)
 			if ok && renames.Name(repository) == ruleName {
 				owners[ruleName] = repository
 			}
 		}
 
-		for _, repository := range r.rule.selected {
+		for _, repository := range r.rule.selectedRepositories {
 			ruleName, ok := r.rule.Destination(repository)
 			fanoutName := renames.Name(repository)
 			switch {
@@ -220,13 +220,13 @@ func (r *review) checkGroups() {
 			continue
 		}
 
-		description := r.supply.groups[g.Group]
+		description := r.facts.groups[g.Group]
 		isGranted := func(name string) bool { return catalog.MayHave(r.access, g.Group, name) }
 		isSubscribed := func(name string) bool {
 			return description.GetDemand() == nil || catalog.MatchScope(description.GetDemand(), name)
 		}
 		isWithheld := func(name string) bool { return !isGranted(name) || !isSubscribed(name) }
-		if slices.ContainsFunc(r.rule.selected, isWithheld) {
+		if slices.ContainsFunc(r.rule.selectedRepositories, isWithheld) {
 			r.mayDiffer = true
 		}
 
@@ -248,7 +248,7 @@ func (r *review) checkGroups() {
 // gets all existing ones but would not get new ones.
 func (r harborRule) undelivered(isDelivered func(string) bool) (names []string) {
 	for _, pattern := range r.patterns {
-		matching := filter(r.selected, func(name string) bool {
+		matching := filter(r.selectedRepositories, func(name string) bool {
 			return catalog.MatchPatterns([]string{pattern}, nil, name)
 		})
 		missing := filter(matching, func(name string) bool { return !isDelivered(name) })
@@ -271,7 +271,7 @@ func (r *review) maxTagCount() (maxCount int) {
 	for _, ref := range r.images {
 		tags[ref.Repository]++
 	}
-	for _, repository := range r.rule.selected {
+	for _, repository := range r.rule.selectedRepositories {
 		maxCount = max(maxCount, tags[repository])
 	}
 	return maxCount
@@ -279,7 +279,7 @@ func (r *review) maxTagCount() (maxCount int) {
 
 // checkUnpublished adds a note if the rule sends repositories that are not in the catalog.
 func (r *review) checkUnpublished() {
-	names := r.supply.unpublished[r.rule.policy.ID]
+	names := r.facts.unpublished[r.rule.policy.ID]
 	r.mayDiffer = r.mayDiffer || len(names) > 0
 	if r.sendsFromHeadquarters() {
 		r.noteList("nobody would deliver %s, which headquarters has not published: see fanoutctl publish --existing", names)
@@ -312,7 +312,7 @@ func (s *state) unpublishedRepositories(rule harborRule, repositories []string) 
 // checkDoubleDelivery adds a note if both Harbor and fanout deliver images of the rule.
 func (r *review) checkDoubleDelivery() {
 	rule := r.rule
-	live := r.fabric.liveSites(rule.sites)
+	nonShadow := r.fabric.nonShadowSites(rule.destinationSites)
 
 	switch {
 	case !rule.isEnabled():
@@ -320,9 +320,9 @@ func (r *review) checkDoubleDelivery() {
 	case r.isReplaced(rule):
 		r.note("the rule is enabled again, so Harbor and fanout both deliver, and tags may go back to older images: " +
 			"run the cutover again, or undo it")
-	case len(live) > 0:
+	case len(nonShadow) > 0:
 		r.noteList("Harbor and fanout both deliver, and tags may go back to older images, since these sites are not "+
-			`in shadow mode: %s. Set "mode: shadow" there and restart the agents, or replace the rule`, live)
+			`in shadow mode: %s. Set "mode: shadow" there and restart the agents, or replace the rule`, nonShadow)
 	default:
 		others := ruleNames(r.overlappingRules(rule, r.isReplaced))
 		for _, t := range r.overlappingTakeovers(rule) {

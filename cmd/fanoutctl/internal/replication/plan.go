@@ -70,7 +70,7 @@ func (s *state) findChanges(req Request, undo bool) (planned changes, err error)
 			return nil, err
 		}
 
-		c.affectedSites = c.sites
+		c.affectedSites = c.destinationSites
 		planned = append(planned, c)
 		if len(req.Sites) > 0 && c.destination != planned[0].destination {
 			return nil, &advice.Error{
@@ -96,7 +96,7 @@ func (s *state) newChange(rule harborRule, sites []string) (*change, error) {
 	}
 
 	if len(sites) > 0 {
-		rule.sites = sites
+		rule.destinationSites = sites
 	}
 	return &change{harborRule: rule}, nil
 }
@@ -112,18 +112,18 @@ func (s *state) changeForDeletedRule(name string, undo bool) (*change, error) {
 
 	var otherOrphans []string
 	for _, t := range s.orphanedTakeovers() {
-		title := s.displayName(t)
+		displayName := s.displayName(t)
 		switch {
 		case s.isForeign(t):
 			// The takeover belongs to another Harbor.
-		case name != title && name != t.name:
-			otherOrphans = append(otherOrphans, title)
+		case name != displayName && name != t.name:
+			otherOrphans = append(otherOrphans, displayName)
 		case undo:
 			rule := harborRule{
-				policy:       &harbor.Policy{Name: name},
-				takeoverName: t.name,
-				sites:        t.sites,
-				patterns:     t.repositories,
+				policy:           &harbor.Policy{Name: name},
+				takeoverName:     t.name,
+				destinationSites: t.sites,
+				patterns:         t.repositories,
 			}
 			return &change{harborRule: rule, deleted: true}, nil
 		case s.hasEffect(t):
@@ -146,7 +146,7 @@ func (s *state) planCutover(req Request) (changes, error) {
 	}
 
 	for _, c := range planned {
-		if len(c.sites) == 0 {
+		if len(c.destinationSites) == 0 {
 			return nil, &advice.Error{
 				What: fmt.Sprintf("%s sends images to %s, and no site has this registry", c.policy.Name, c.destination),
 				Hint: "Name the site with --site. fanoutctl tree --wide shows the registries.",
@@ -171,10 +171,10 @@ func (s *state) planCutover(req Request) (changes, error) {
 }
 
 // checkSameDelivery returns an error if fanout would deliver more or less than the rules.
-func (s *state) checkSameDelivery(list []harborRule, sup supply) error {
+func (s *state) checkSameDelivery(list []harborRule, facts deliveryFacts) error {
 	var refusals []string
 	for _, rule := range list {
-		if notes := s.review(rule, sup).notes; len(notes) > 0 {
+		if notes := s.review(rule, facts).notes; len(notes) > 0 {
 			refusals = append(refusals,
 				"fanout would not do the same as "+rule.policy.Name+":\n  - "+strings.Join(notes, "\n  - "))
 		}
@@ -255,7 +255,7 @@ func (s *state) takeoversFor(c *change) (names, sites []string) {
 			sites = append(sites, m.Site)
 		}
 	}
-	return distinct(names), distinct(append(sites, c.sites...))
+	return distinct(names), distinct(append(sites, c.destinationSites...))
 }
 
 // takeoversReportedBy returns the names of the takeovers for the rule that a site reports.

@@ -18,7 +18,7 @@ func (m Migration) Report(ctx context.Context, since time.Time) (doc view.Shadow
 	if err != nil {
 		return doc, err
 	}
-	sup, err := m.readSupply(ctx, s, s.rules)
+	facts, err := m.readDeliveryFacts(ctx, s, s.rules)
 	if err != nil {
 		return doc, err
 	}
@@ -27,7 +27,7 @@ func (m Migration) Report(ctx context.Context, since time.Time) (doc view.Shadow
 		return doc, err
 	}
 
-	return s.report(sup, observed), nil
+	return s.report(facts, observed), nil
 }
 
 // Differs reports whether a report has images that differ at headquarters or at the destination of a rule.
@@ -67,7 +67,7 @@ type labels struct {
 // selects.
 func (o observation) differencesOf(rule harborRule) []view.ShadowDifference {
 	found := []view.ShadowDifference{}
-	for _, site := range rule.sites {
+	for _, site := range rule.destinationSites {
 		for _, d := range o.backlogs[site].differences {
 			ref, err := catalog.ParseRef(d.Ref)
 			if err == nil && rule.Repository(ref.Repository) && rule.Tag(ref.Tag) {
@@ -79,11 +79,11 @@ func (o observation) differencesOf(rule harborRule) []view.ShadowDifference {
 }
 
 // report builds the report from the gathered facts.
-func (s *state) report(sup supply, observed observation) view.ShadowReport {
+func (s *state) report(facts deliveryFacts, observed observation) view.ShadowReport {
 	doc := view.ShadowReport{SchemaVersion: view.SchemaVersion, AsOf: s.fabric.asOf, Rules: []view.ShadowRule{}}
 	listed := map[view.ShadowDifference]bool{}
 	for _, rule := range s.rules {
-		part := s.reportRule(rule, sup, observed)
+		part := s.reportRule(rule, facts, observed)
 		doc.Rules = append(doc.Rules, part)
 		for _, d := range part.Differences {
 			listed[d] = true
@@ -118,7 +118,7 @@ func (s *state) report(sup supply, observed observation) view.ShadowReport {
 }
 
 // reportRule builds the part of the report about one rule.
-func (s *state) reportRule(rule harborRule, sup supply, observed observation) view.ShadowRule {
+func (s *state) reportRule(rule harborRule, facts deliveryFacts, observed observation) view.ShadowRule {
 	isPartial := func(site string) bool { return observed.backlogs[site].partial }
 	out := view.ShadowRule{
 		Rule:         rule.policy.Name,
@@ -126,12 +126,12 @@ func (s *state) reportRule(rule harborRule, sup supply, observed observation) vi
 		Replaced:     s.isReplaced(rule),
 		Repositories: rules.Repositories(rule.policy),
 		Destination:  rule.destination,
-		Sites:        append([]string{}, rule.sites...),
+		Sites:        append([]string{}, rule.destinationSites...),
 		Differences:  observed.differencesOf(rule),
-		Partial:      slices.ContainsFunc(rule.sites, isPartial),
+		Partial:      slices.ContainsFunc(rule.destinationSites, isPartial),
 	}
 
-	r := s.review(rule, sup)
+	r := s.review(rule, facts)
 	out.Unfinished = rule.hasCutoverNote() && !out.Replaced && !out.Enabled
 	if out.Unfinished {
 		r.note("nobody delivers these images: run the cutover again, or undo it")

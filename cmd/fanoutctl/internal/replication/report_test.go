@@ -56,7 +56,7 @@ type facts struct {
 	site   *adminv1.TreeMember
 	group  *adminv1.DescribeResponse
 	access *catalogv1.Access
-	supply supply
+	supply deliveryFacts
 }
 
 func TestReview(t *testing.T) {
@@ -103,7 +103,7 @@ func TestReview(t *testing.T) {
 			site:  &adminv1.TreeMember{Site: "gd-a", State: "synced", Registry: gdURL, Shadow: &treev1.Shadow{}},
 			group: &adminv1.DescribeResponse{}, access: &catalogv1.Access{},
 		}
-		f.supply = supply{publish: &catalogv1.PublishSettings{}, groups: map[string]*adminv1.DescribeResponse{"hq/gd": f.group}}
+		f.supply = deliveryFacts{publish: &catalogv1.PublishSettings{}, groups: map[string]*adminv1.DescribeResponse{"hq/gd": f.group}}
 		tt.change(f)
 		tree := fabricOf(&adminv1.TreeResponse{Groups: []*adminv1.TreeGroup{
 			{Group: "hq", Members: []*adminv1.TreeMember{{Site: "hq-a", Registry: hqURL}}},

@@ -43,12 +43,12 @@ type harborRule struct {
 	policy       *harbor.Policy
 	takeoverName string // the name under which fanout replaces the rule, or would replace it
 
-	sourceSites []string // the sites of the sending registry
-	destination string   // the address of the receiving registry
-	sites       []string // the sites of the receiving registry
+	sourceSites      []string // the sites of the sending registry
+	destination      string   // the address of the receiving registry
+	destinationSites []string // the sites of the receiving registry
 
-	selected         []string        // the repositories of headquarters that the rule sends
-	destinationNames map[string]bool // the names of these repositories at the destination
+	selectedRepositories []string        // the repositories of headquarters that the rule sends
+	destinationNames     map[string]bool // the names of these repositories at the destination
 
 	// The following fields are the results of Selection.Patterns.
 
@@ -71,24 +71,24 @@ func (s *state) ruleOf(policy *harbor.Policy) harborRule {
 		takeoverName:     s.takeoverName(policy),
 		sourceSites:      s.fabric.sitesAt(source),
 		destination:      cleanURL(destination.URL),
-		sites:            s.fabric.sitesAt(destination),
+		destinationSites: s.fabric.sitesAt(destination),
 		destinationNames: map[string]bool{},
 	}
 
 	// If no site has the destination's address, the user has named the sites for the cutover.
-	if t, ok := s.findTakeover(rule.takeoverName); ok && len(rule.sites) == 0 {
-		rule.sites = t.sites
+	if t, ok := s.findTakeover(rule.takeoverName); ok && len(rule.destinationSites) == 0 {
+		rule.destinationSites = t.sites
 	}
 
-	var names []rename.Rule
+	var sourceRenames []rename.Rule
 	if len(rule.sourceSites) > 0 {
-		names = s.fabric.renameRules[rule.sourceSites[0]]
+		sourceRenames = s.fabric.renameRules[rule.sourceSites[0]]
 	}
-	rule.Selection = rules.Select(policy, names)
-	rule.selected = filter(s.repositories, rule.Repository)
+	rule.Selection = rules.Select(policy, sourceRenames)
+	rule.selectedRepositories = filter(s.repositories, rule.Repository)
 	rule.patterns, rule.extraRepositories, rule.individualRepositories = rule.Patterns(s.repositories)
 
-	for _, repository := range rule.selected {
+	for _, repository := range rule.selectedRepositories {
 		if name, ok := rule.Destination(repository); ok {
 			rule.destinationNames[name] = true
 		}
@@ -105,7 +105,7 @@ func (r harborRule) isEnabled() bool { return r.policy.Enabled }
 func (r harborRule) hasCutoverNote() bool { return r.policy.ReplacedAs() != "" }
 
 // sendsTo reports whether the rule sends to the registry of a site.
-func (r harborRule) sendsTo(site string) bool { return slices.Contains(r.sites, site) }
+func (r harborRule) sendsTo(site string) bool { return slices.Contains(r.destinationSites, site) }
 
 // sendsToGroup reports whether the rule sends to a member of a group.
 func (r harborRule) sendsToGroup(g view.Group) bool {
@@ -142,7 +142,7 @@ func (s *state) masters(rule harborRule) []string {
 			return nil
 		}
 	}
-	return filter(rule.sites, func(site string) bool { return !s.fabric.isBelowHeadquarters[site] })
+	return filter(rule.destinationSites, func(site string) bool { return !s.fabric.isBelowHeadquarters[site] })
 }
 
 // ruleNames returns the names that rules have in Harbor.

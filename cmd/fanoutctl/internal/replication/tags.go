@@ -12,7 +12,7 @@ import (
 
 // tagFilterOf returns a group's setting subscribe.tags. It returns nil if the group gets all tags.
 func (r *review) tagFilterOf(g view.Group) *catalogv1.TagFilter {
-	return r.supply.groups[g.Group].GetKeepRule().GetTags()
+	return r.facts.groups[g.Group].GetKeepRule().GetTags()
 }
 
 // tagFiltersAgree reports whether every destination group of the rule has the rule's tag filters in its

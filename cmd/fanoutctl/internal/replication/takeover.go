@@ -111,7 +111,9 @@ func (s *state) isForeign(t takeover) bool { return strings.Contains(t.name, "@"
 
 // hasEffect reports whether a takeover still has a site that is not live, which is normally a site in shadow
 // mode. Live sites deliver without a takeover.
-func (s *state) hasEffect(t takeover) bool { return len(s.fabric.liveSites(t.sites)) < len(t.sites) }
+func (s *state) hasEffect(t takeover) bool {
+	return len(s.fabric.nonShadowSites(t.sites)) < len(t.sites)
+}
 
 // displayName returns the name by which users refer to a takeover.
 func (s *state) displayName(t takeover) string {

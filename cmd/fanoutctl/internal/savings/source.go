@@ -94,19 +94,19 @@ func isUntrusted(err error) bool { return errors.As(err, new(*tls.CertificateVer
 
 // load reads the images of the selected platforms.
 func (s *source) load(ctx context.Context, j *Job, platforms registry.PlatformSelector) error {
-	target, err := s.connect(ctx, j)
+	topManifest, err := s.connect(ctx, j)
 	if err != nil {
 		return err
 	}
-	if platforms.SelectsNone(target.Content) {
-		available := strings.Join(registry.Platforms(target.Content), ", ")
+	if platforms.SelectsNone(topManifest.Content) {
+		available := strings.Join(registry.Platforms(topManifest.Content), ", ")
 		return fmt.Errorf("it has no image for %s, only for %s", platforms, available)
 	}
 
 	manifests := map[string][]byte{}
 	getManifest := func(ctx context.Context, digest string) (registry.Manifest, error) {
-		if digest == target.Digest {
-			return target, nil
+		if digest == topManifest.Digest {
+			return topManifest, nil
 		}
 		return s.client.Manifest(ctx, s.Repository, digest)
 	}
@@ -114,13 +114,13 @@ func (s *source) load(ctx context.Context, j *Job, platforms registry.PlatformSe
 		manifests[m.Digest] = m.Content
 		return nil
 	}
-	err = platforms.Walk(ctx, getManifest, &registry.Descriptor{Digest: target.Digest}, storeManifest)
+	err = platforms.Walk(ctx, getManifest, &registry.Descriptor{Digest: topManifest.Digest}, storeManifest)
 	if err != nil {
 		return err
 	}
 
 	storedManifest := func(digest string) ([]byte, error) { return manifests[digest], nil }
-	images, err := layerdelta.Images(target.Digest, "", storedManifest)
+	images, err := layerdelta.Images(topManifest.Digest, "", storedManifest)
 	for _, m := range images {
 		if m.Platform == "unknown/unknown" {
 			// This is an attestation, and not an image.

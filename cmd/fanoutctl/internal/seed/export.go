@@ -48,17 +48,17 @@ type Job struct {
 	// write writes to the file of a blob. If it is nil, os.File.Write is used. Tests set it.
 	write func(*os.File, []byte) (int, error)
 
-	disk        layout
-	doc         view.Seed // the result so far
-	done, total int64     // the progress in bytes
+	disk                  layout
+	doc                   view.Seed // the result so far
+	doneBytes, totalBytes int64     // the progress in bytes
 	// maxFreeBytes is an upper bound for the free space on the disk. It is huge until a write finds the disk full.
 	maxFreeBytes int64
 }
 
 // advance adds n bytes to the progress, and reports it.
 func (j *Job) advance(n int64) {
-	j.done += n
-	j.Progress(min(j.done, j.total), j.total)
+	j.doneBytes += n
+	j.Progress(min(j.doneBytes, j.totalBytes), j.totalBytes)
 }
 
 func newDoc(dir, group string) view.Seed {
@@ -84,9 +84,9 @@ func (j *Job) addNote(format string, args ...any) {
 	j.doc.Notes = append(j.doc.Notes, fmt.Sprintf(format, args...))
 }
 
-// countLeft counts a blob that the job has not transferred, and lists its ref. The calls for the blobs of one
+// countNotTransferred counts a blob that the job has not transferred, and lists its ref. The calls for the blobs of one
 // ref must be consecutive.
-func (j *Job) countLeft(ref string, size int64) {
+func (j *Job) countNotTransferred(ref string, size int64) {
 	countBlob(&j.doc.Left, size)
 	refs := j.doc.LeftRefs
 	if len(refs) == 0 || refs[len(refs)-1] != ref {
@@ -157,7 +157,7 @@ func (j *Job) exportImages(ctx context.Context, group string, images []*seedv1.L
 	for _, image := range images {
 		reserve += reservePerManifest*int64(len(image.GetManifests())) + reservePerBlob*int64(len(image.GetBlobs()))
 		for _, b := range image.GetBlobs() {
-			j.total += b.GetSize()
+			j.totalBytes += b.GetSize()
 		}
 	}
 
@@ -321,7 +321,7 @@ func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) e
 	for i, b := range slices.Concat(image.GetBlobs(), image.GetManifests()) {
 		isManifest := i >= len(image.GetBlobs())
 		wasPresent := j.disk.verified[b.GetDigest()]
-		doneBefore := j.done
+		doneBefore := j.doneBytes
 
 		var err error
 		switch {
@@ -348,7 +348,7 @@ func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) e
 		case isManifest:
 			// An import does not need manifests, so they are not counted.
 		case err != nil:
-			j.countLeft(image.GetRef(), b.GetSize())
+			j.countNotTransferred(image.GetRef(), b.GetSize())
 		case wasPresent:
 			countBlob(&j.doc.Present, b.GetSize())
 		default:
@@ -357,7 +357,7 @@ func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) e
 
 		// Each blob adds exactly its size to the progress, however much of it was written. checkImage has already
 		// added the blobs that were present.
-		j.done = doneBefore
+		j.doneBytes = doneBefore
 		if !isManifest && !wasPresent {
 			j.advance(b.GetSize())
 		}
@@ -373,7 +373,7 @@ func (j *Job) checkImage(ctx context.Context, image *seedv1.ListSeedResponse) (n
 		isBlob := i < len(image.GetBlobs())
 
 		// The progress moves while the file is read, but only an intact blob counts afterwards.
-		done := j.done
+		done := j.doneBytes
 		isIntact := j.checkBlob(ctx, j.disk, b, j.advance)
 		switch {
 		case isIntact && isBlob:
@@ -387,7 +387,7 @@ func (j *Job) checkImage(ctx context.Context, image *seedv1.ListSeedResponse) (n
 				neededBytes += b.GetSize()
 			}
 		}
-		j.done = done
+		j.doneBytes = done
 	}
 	return neededBytes, nil
 }

@@ -36,7 +36,7 @@ func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error)
 	for _, image := range images {
 		for _, b := range image.GetBlobs() {
 			if j.disk.hasFile(b) {
-				j.total += b.GetSize()
+				j.totalBytes += b.GetSize()
 			}
 		}
 	}
@@ -44,7 +44,7 @@ func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error)
 	if refused, err = j.serveImport(ctx); err != nil {
 		return j.doc, refused, err
 	}
-	j.advance(j.total)
+	j.advance(j.totalBytes)
 
 	// Report what the agent still lacks.
 	images, err = j.listMissing(ctx, "")
@@ -53,7 +53,7 @@ func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error)
 			j.addProblem(image.GetRef(), "", image.GetProblem())
 		}
 		for _, b := range image.GetBlobs() {
-			j.countLeft(image.GetRef(), b.GetSize())
+			j.countNotTransferred(image.GetRef(), b.GetSize())
 		}
 	}
 	return j.doc, refused, err

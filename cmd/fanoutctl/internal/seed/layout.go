@@ -281,7 +281,7 @@ func (l layout) wrapper(m *catalogv1.Descriptor) (*catalogv1.Descriptor, []byte)
 
 // isComplete reports whether a manifest and everything that it refers to are intact. mediaTypes contains the
 // media types of manifests by digest, because a manifest need not state its own type.
-func (l layout) isComplete(ctx context.Context, root *catalogv1.Descriptor, mediaTypes map[string]string) bool {
+func (l layout) isComplete(ctx context.Context, manifest *catalogv1.Descriptor, mediaTypes map[string]string) bool {
 	get := func(_ context.Context, digest string) (registry.Manifest, error) {
 		// The export has checked every manifest that it lists, so any other manifest counts as missing.
 		if !l.verified[digest] {
@@ -290,7 +290,7 @@ func (l layout) isComplete(ctx context.Context, root *catalogv1.Descriptor, medi
 		content, err := l.ReadFile(blobPath(digest))
 		return registry.Manifest{MediaType: mediaTypes[digest], Digest: digest, Content: content}, err
 	}
-	content, err := registry.PlatformSelector{}.Survey(context.Background(), get, root)
+	content, err := registry.PlatformSelector{}.Survey(context.Background(), get, manifest)
 	if err != nil {
 		return false
 	}

@@ -94,28 +94,28 @@ func LeaveStandby(cfg *config.Config) error {
 // AsHeadquarters turns the configuration of a standby into the configuration of the only member of
 // headquarters. It copies the registry and the settings of the group from the configuration other, and keeps
 // all remaining keys with their comments.
-func AsHeadquarters(standby, other []byte) ([]byte, error) {
+func AsHeadquarters(standby, source []byte) ([]byte, error) {
 	doc, err := parseConfig(standby)
 	if err != nil {
 		return nil, err
 	}
-	otherDoc, err := parseConfig(other)
+	sourceDoc, err := parseConfig(source)
 	if err != nil {
 		return nil, err
 	}
 
 	top := doc.Content[0]
-	otherTop := otherDoc.Content[0]
+	sourceTop := sourceDoc.Content[0]
 	removeKey(valueOf(top, "raft"), "standby")
 	removeKey(valueOf(top, "raft"), "members") // the default is the site itself
 
 	for _, key := range []string{"registry", "publish", "labels", "subscribe", "drift"} {
-		copyKey(top, otherTop, key)
+		copyKey(top, sourceTop, key)
 	}
 	if holds := valueOf(top, "holds"); holds.Kind == yaml.MappingNode {
-		copyKey(holds, valueOf(otherTop, "holds"), "duration")
+		copyKey(holds, valueOf(sourceTop, "holds"), "duration")
 	} else {
-		copyKey(top, otherTop, "holds")
+		copyKey(top, sourceTop, "holds")
 	}
 	return formatConfig(doc)
 }

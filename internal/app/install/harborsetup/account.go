@@ -263,15 +263,15 @@ func (s *Setup) repairAccount(ctx context.Context, acct *account, missing []harb
 		s.note("The account expires on %s. Before that day, extend it in Harbor.", expiry)
 	}
 
-	borrowed := s.agent.borrows(acct)
-	if borrowed {
+	createdByOtherSite := s.agent.borrows(acct)
+	if createdByOtherSite {
 		robot.Description = harborrights.AgentDescription
 		s.note("Another site has created the account. It %s marked as shared, so that no site deletes it or changes its password.", tense)
 	}
 
 	rightsMatch := len(missing)+len(revoked) == 0
 	staysEnabled := !robot.Disable && !robot.ExpiresSoon()
-	if rightsMatch && staysEnabled && !borrowed {
+	if rightsMatch && staysEnabled && !createdByOtherSite {
 		return harbor.Unchanged, nil
 	}
 
