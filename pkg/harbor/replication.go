@@ -154,13 +154,13 @@ func (c *Client) Policies(ctx context.Context) ([]Policy, error) {
 }
 
 // Executions returns the runs of a rule, newest first.
-func (c *Client) Executions(ctx context.Context, policy int64) iter.Seq2[Execution, error] {
-	return list[Execution](ctx, c, "/replication/executions", url.Values{"policy_id": {strconv.FormatInt(policy, 10)}})
+func (c *Client) Executions(ctx context.Context, policyID int64) iter.Seq2[Execution, error] {
+	return list[Execution](ctx, c, "/replication/executions", url.Values{"policy_id": {strconv.FormatInt(policyID, 10)}})
 }
 
 // SetEnabled enables or disables a replication rule, and changes nothing else in it.
-func (c *Client) SetEnabled(ctx context.Context, policy int64, enabled bool) error {
-	return c.updateRule(ctx, policy, func(description string) (bool, string) { return enabled, description })
+func (c *Client) SetEnabled(ctx context.Context, policyID int64, enabled bool) error {
+	return c.updateRule(ctx, policyID, func(description string) (bool, string) { return enabled, description })
 }
 
 // When fanout replaces a rule, it appends a note to the rule's description: noteBegin, a name, and noteEnd. So
@@ -186,21 +186,21 @@ func (p *Policy) DisabledBefore() bool {
 }
 
 // Replace disables a rule, and notes in its description under which name fanout replaces it.
-func (c *Client) Replace(ctx context.Context, policy int64, name string) error {
-	return c.replace(ctx, policy, name, "")
+func (c *Client) Replace(ctx context.Context, policyID int64, name string) error {
+	return c.replace(ctx, policyID, name, "")
 }
 
 // ReplaceDisabled is like Replace, but for a rule that somebody has already disabled. It notes that fact too,
 // so that Restore leaves the rule disabled.
-func (c *Client) ReplaceDisabled(ctx context.Context, policy int64, name string) error {
-	return c.replace(ctx, policy, name, noteDisabled)
+func (c *Client) ReplaceDisabled(ctx context.Context, policyID int64, name string) error {
+	return c.replace(ctx, policyID, name, noteDisabled)
 }
 
 // replace disables a rule, and puts the note with name and suffix at the end of its description, in place of
 // any earlier note.
-func (c *Client) replace(ctx context.Context, policy int64, name, suffix string) error {
+func (c *Client) replace(ctx context.Context, policyID int64, name, suffix string) error {
 	note := noteBegin + strings.ReplaceAll(name, noteEnd, "") + noteEnd + suffix
-	return c.updateRule(ctx, policy, func(description string) (bool, string) {
+	return c.updateRule(ctx, policyID, func(description string) (bool, string) {
 		_, _, description = readNote(description)
 		if description != "" {
 			return false, description + " " + note
@@ -211,8 +211,8 @@ func (c *Client) replace(ctx context.Context, policy int64, name, suffix string)
 
 // Restore undoes Replace or ReplaceDisabled. It removes the note, and enables the rule unless it was disabled
 // before.
-func (c *Client) Restore(ctx context.Context, policy int64) error {
-	return c.updateRule(ctx, policy, func(description string) (bool, string) {
+func (c *Client) Restore(ctx context.Context, policyID int64) error {
+	return c.updateRule(ctx, policyID, func(description string) (bool, string) {
 		_, disabled, description := readNote(description)
 		return !disabled, description
 	})
@@ -232,9 +232,9 @@ func readNote(description string) (name string, disabled bool, rest string) {
 
 // updateRule sets the enabled flag and the description of a rule with a single write. change gets the current
 // description and returns both new values. If they are the same as the old values, nothing is written.
-func (c *Client) updateRule(ctx context.Context, policy int64, change func(string) (enabled bool, description string)) error {
+func (c *Client) updateRule(ctx context.Context, policyID int64, change func(string) (enabled bool, description string)) error {
 	// The rule is decoded into a map, so that the update keeps the keys that this package does not know.
-	path := "/replication/policies/" + strconv.FormatInt(policy, 10)
+	path := "/replication/policies/" + strconv.FormatInt(policyID, 10)
 	rule := map[string]any{}
 	if _, err := c.call(ctx, http.MethodGet, path, nil, &rule); err != nil {
 		return err

@@ -12,8 +12,8 @@ func (c *Client) Version(ctx context.Context) (string, error) {
 		Version string `json:"harbor_version"`
 	}
 	_, err := c.call(ctx, http.MethodGet, "/systeminfo", nil, &info)
-	release, _, _ := strings.Cut(info.Version, "-")
-	return release, err
+	version, _, _ := strings.Cut(info.Version, "-")
+	return version, err
 }
 
 // ReadOnly reports whether Harbor is in read-only mode. It is false if Harbor does not accept the login.

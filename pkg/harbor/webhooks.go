@@ -174,8 +174,8 @@ func (c *Client) ownPolicies(ctx context.Context, p Project, w Webhook) ([]hookP
 	var own []hookPolicy
 	for _, h := range policies {
 		onlyThisAddress := h.targetIndex(w.Address) >= 0 && len(h.Targets) == 1
-		namedAfterSite := w.Name != WebhookName("") && strings.HasPrefix(h.Name, WebhookName("")+"-")
-		isOwnByAddress := onlyThisAddress && !namedAfterSite
+		namedAfterOtherSite := w.Name != WebhookName("") && strings.HasPrefix(h.Name, WebhookName("")+"-")
+		isOwnByAddress := onlyThisAddress && !namedAfterOtherSite
 		if h.Name == w.Name || isOwnByAddress {
 			own = append(own, h)
 		}

@@ -141,7 +141,7 @@ func Issue(caDir string, id ID, opts IssueOptions) error {
 	if err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
 	}
-	bundle, err := checkOutDir(opts.OutDir, ca)
+	bundle, err := caFileForOutDir(opts.OutDir, ca)
 	if err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
 	}
@@ -302,13 +302,13 @@ func expiryFor(ca *x509.Certificate, now time.Time, ttl time.Duration) (time.Tim
 	return now.Add(ttl), nil
 }
 
-// checkOutDir checks that dir may receive a certificate of this authority, and returns the content for its
+// caFileForOutDir checks that dir may receive a certificate of this authority, and returns the content for its
 // ca.crt.
 //
 // An existing ca.crt that contains this authority stays unchanged, because it may also contain others during a
 // change of authority. A ca.crt with a predecessor of this authority is replaced. It is an error if the file
 // contains only unrelated authorities.
-func checkOutDir(dir string, ca *authority) ([]byte, error) {
+func caFileForOutDir(dir string, ca *authority) ([]byte, error) {
 	if _, err := os.Lstat(filepath.Join(dir, CAKeyFile)); err == nil {
 		return nil, fmt.Errorf("%s holds a CA; write certificates to another directory", dir)
 	}

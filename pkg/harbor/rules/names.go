@@ -48,7 +48,7 @@ func (t *tree) nameRepositories(p *place) {
 			}
 			continue
 		}
-		p.addNames(l)
+		p.addRenames(l)
 	}
 
 	if p.dropContradictions() {
@@ -184,9 +184,9 @@ func destinationPattern(pattern, namespace string, count int) (as string, ok boo
 	return namespace + "/" + strings.Join(parts[count:], "/"), true
 }
 
-// addNames adds rename rules to p for the repositories that get another name from the rule l than they have at
+// addRenames adds rename rules to p for the repositories that get another name from the rule l than they have at
 // headquarters.
-func (p *place) addNames(l *link) {
+func (p *place) addRenames(l *link) {
 	namespace := l.policy.Namespace
 	count := l.policy.Replaces()
 	keepsOnlyLastPart := namespace != "" && count < 0

@@ -225,12 +225,12 @@ func (s *settings) addRule(l *link) {
 func (s *settings) setPublishing() {
 	p := s.place
 	// deleting and keeping are the names of the rules that do and do not replicate deletions.
-	var deleting, keeping []string
+	var deletingRules, keepingRules []string
 	classifyDeletion := func(l *link) {
 		if l.policy.Deletes() {
-			deleting = append(deleting, l.policy.Name)
+			deletingRules = append(deletingRules, l.policy.Name)
 		} else {
-			keeping = append(keeping, l.policy.Name)
+			keepingRules = append(keepingRules, l.policy.Name)
 		}
 	}
 
@@ -269,10 +269,10 @@ func (s *settings) setPublishing() {
 
 	s.publishDeletes = "ignore"
 	switch {
-	case len(keeping) == 0:
+	case len(keepingRules) == 0:
 		s.publishDeletes = "propagate"
-	case len(deleting) > 0:
+	case len(deletingRules) > 0:
 		p.addNote("what is deleted at headquarters is also deleted by %s, but not by %s; fanout deletes everywhere or nowhere, so the "+
-			"file says nowhere: see publish.deletes", strings.Join(deleting, ", "), strings.Join(keeping, ", "))
+			"file says nowhere: see publish.deletes", strings.Join(deletingRules, ", "), strings.Join(keepingRules, ", "))
 	}
 }

@@ -160,10 +160,10 @@ func newTree(harbors []Harbor) (*tree, error) {
 // each address at which rules were read.
 func externalURLs(harbors []Harbor) map[string]string {
 	out := map[string]string{}
-	given := map[string]string{}
+	readAddresses := map[string]string{}
 	for _, h := range harbors {
 		url, _ := harbor.CleanURL(h.URL)
-		given[url] = url
+		readAddresses[url] = url
 		if external, err := harbor.CleanURL(h.ExternalURL); err == nil {
 			if _, isDuplicate := out[external]; isDuplicate {
 				url = external
@@ -172,7 +172,7 @@ func externalURLs(harbors []Harbor) map[string]string {
 		}
 	}
 
-	maps.Copy(out, given)
+	maps.Copy(out, readAddresses)
 	return out
 }
 
