@@ -32,6 +32,7 @@ func (c *Client) Projects(ctx context.Context) ([]Project, error) {
 
 // CreatePrivateProject creates a project that is private and has no quota.
 func (c *Client) CreatePrivateProject(ctx context.Context, name string) error {
+	// A storage limit of -1 means that there is none.
 	body := map[string]any{"project_name": name, "storage_limit": -1, "metadata": map[string]string{"public": "false"}}
 	_, err := c.call(ctx, http.MethodPost, "/projects", body, nil)
 	return err
@@ -62,6 +63,7 @@ func (c *Client) RemoveQuota(ctx context.Context, p Project) error {
 		return err
 	}
 
+	// A storage limit of -1 means that there is none.
 	body := map[string]any{"hard": map[string]int{"storage": -1}}
 	_, err = c.call(ctx, http.MethodPut, fmt.Sprintf("/quotas/%d", quotas[0].ID), body, nil)
 	return err

@@ -75,7 +75,8 @@ type Trigger struct {
 	} `json:"trigger_settings"`
 }
 
-// Policy is a replication rule. It either pushes from the Harbor that has it, or pulls into it.
+// Policy is a replication rule, which Harbor's API calls a policy. It is unrelated to fanout's policies. A
+// rule either pushes from the Harbor that has it, or pulls into it.
 type Policy struct {
 	ID          int64  `json:"id"`
 	Name        string `json:"name"`
@@ -87,7 +88,9 @@ type Policy struct {
 	Destination Registry `json:"dest_registry"`
 
 	// Namespace replaces the first Replace parts of each repository name at the destination. If Replace is
-	// negative or nil, it replaces all parts but the last. If Namespace is empty, the names do not change.
+	// negative or nil, it replaces all parts but the last. If Namespace is empty, the names do not change. For
+	// example, the Namespace "mirror" turns a/b/c into mirror/b/c if Replace is 1, and into mirror/c if it is
+	// -1.
 	Namespace string `json:"dest_namespace"`
 	Replace   *int   `json:"dest_namespace_replace_count"`
 
@@ -96,8 +99,10 @@ type Policy struct {
 	// Deletion and ReplicateDeletion mean the same. Versions of Harbor differ in which one they set.
 	Deletion          bool `json:"deletion"`
 	ReplicateDeletion bool `json:"replicate_deletion"`
-	Override          bool `json:"override"`
-	Enabled           bool `json:"enabled"`
+
+	// Override is true if the rule overwrites a tag that the destination already has.
+	Override bool `json:"override"`
+	Enabled  bool `json:"enabled"`
 	// Speed is the bandwidth limit of each transfer, in units of 1024 bits per second. There is no limit if it
 	// is 0 or less.
 	Speed int `json:"speed"`
@@ -128,7 +133,7 @@ type Execution struct {
 	Trigger string    `json:"trigger"`
 	Started time.Time `json:"start_time"`
 	Ended   time.Time `json:"end_time"`
-	// Total, Failed and InProgress count the tasks.
+	// Total, Failed and InProgress count the tasks, into which Harbor divides the run.
 	Total      int `json:"total"`
 	Failed     int `json:"failed"`
 	InProgress int `json:"in_progress"`
@@ -138,8 +143,8 @@ type Execution struct {
 // attempts.
 const retryTime = 2 * time.Minute
 
-// MayWrite reports whether a run may still change the destination. Between two attempts of a task, Harbor reports the
-// run as failed.
+// MayWrite reports whether a run may still change the destination. That is also so for retryTime after a run
+// has failed, because Harbor reports the run as failed between two attempts of a task.
 func (e *Execution) MayWrite(now time.Time) bool {
 	if e.Status == "InProgress" {
 		return true
@@ -163,8 +168,9 @@ func (c *Client) SetEnabled(ctx context.Context, policyID int64, enabled bool) e
 	return c.updateRule(ctx, policyID, func(description string) (bool, string) { return enabled, description })
 }
 
-// When fanout replaces a rule, it appends a note to the rule's description: noteBegin, a name, and noteEnd. So
-// everybody sees in Harbor why the rule is disabled, and an interrupted change can be continued.
+// fanout "replaces" a rule when it takes over the rule's work, and disables the rule. It then appends a note
+// to the rule's description, such as "[replaced by fanout: NAME]", where the caller of Replace chooses NAME.
+// So everybody sees in Harbor why the rule is disabled, and an interrupted change can be continued.
 const (
 	noteBegin = "[replaced by fanout: "
 	noteEnd   = "]"

@@ -22,6 +22,8 @@ func (r Right) String() string { return r.Resource + " " + r.Action }
 
 // AgentRights returns all rights that the robot account of an agent needs in the newest Harbor. If webhooks is
 // true, it includes the rights to manage webhooks, which only headquarters needs.
+//
+// In the texts, "projects below" are the projects at the sites below this one.
 func AgentRights(webhooks bool) []Right {
 	rights := []Right{
 		{true, "project", "create", "create projects that are missing here"},

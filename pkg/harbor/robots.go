@@ -197,6 +197,7 @@ func (c *Client) RenewSecret(ctx context.Context, r *Robot) (string, error) {
 	var renewed struct {
 		Secret string `json:"secret"`
 	}
+	// An empty secret asks Harbor to generate one.
 	_, err := c.call(ctx, http.MethodPatch, fmt.Sprintf("/robots/%d", r.ID), map[string]string{"secret": ""}, &renewed)
 	if err == nil && renewed.Secret == "" {
 		err = fmt.Errorf("%s renewed the secret of %s, but did not send it", c.base, r.Name)

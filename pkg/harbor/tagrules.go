@@ -10,8 +10,8 @@ import (
 // TagRule is a rule for tag retention or for immutable tags.
 type TagRule struct {
 	Disabled bool `json:"disabled"`
-	// Template names what a retention rule retains, such as latestPushedK. Params contains the rule's number,
-	// with the template as its key.
+	// Template names what a retention rule retains, such as latestPushedK. Params contains the count or the
+	// days that the template needs, as in {"latestPushedK": 10}.
 	Template string         `json:"template"`
 	Params   map[string]any `json:"params"`
 	Tags     []Selector     `json:"tag_selectors"`

@@ -12,6 +12,9 @@ import (
 )
 
 // HookPath is where an agent accepts Harbor's webhooks.
+//
+// Harbor has webhooks for each project, and its API calls them policies. Each site that wants the events of a
+// project has its own webhook there, which is named after the site, as in fanout-hq-a.
 const HookPath = "/hooks/harbor"
 
 // hookEvents are the types of events that Harbor must report to an agent. The event for a push comes first.
@@ -164,7 +167,8 @@ func (c *Client) DisableWebhook(ctx context.Context, p Project, w Webhook) (Chan
 }
 
 // ownPolicies returns the policies of a project that belong to w. A policy belongs to w if it has the same
-// name, or if its only target is w's address and it is not named after another site.
+// name, or if its only target is w's address and it is not named after another site. If w is named after no
+// site, the address alone is enough.
 func (c *Client) ownPolicies(ctx context.Context, p Project, w Webhook) ([]hookPolicy, error) {
 	policies, err := c.hookPolicies(ctx, p)
 	if err != nil {
@@ -174,6 +178,7 @@ func (c *Client) ownPolicies(ctx context.Context, p Project, w Webhook) ([]hookP
 	var own []hookPolicy
 	for _, h := range policies {
 		onlyThisAddress := h.targetIndex(w.Address) >= 0 && len(h.Targets) == 1
+		// WebhookName("") is the name without a site, "fanout".
 		namedAfterOtherSite := w.Name != WebhookName("") && strings.HasPrefix(h.Name, WebhookName("")+"-")
 		isOwnByAddress := onlyThisAddress && !namedAfterOtherSite
 		if h.Name == w.Name || isOwnByAddress {
@@ -204,6 +209,7 @@ func (h *hookPolicy) targetIndex(address string) int {
 }
 
 // applyWebhook changes h where it differs from the desired webhook w, and reports whether it changed anything.
+// If no target has w's address, it replaces all targets. It never changes the name.
 func (h *hookPolicy) applyWebhook(w Webhook) (changed bool) {
 	i := h.targetIndex(w.Address)
 	if i < 0 {
@@ -272,7 +278,7 @@ func (h hookPolicy) reportsToAgent() bool {
 // if site is empty.
 func WebhookName(site string) string { return strings.TrimSuffix("fanout-"+site, "-") }
 
-// WebhookSites returns the sites after which the webhooks of a project are named.
+// WebhookSites returns the sites after which the webhooks of a project are named: hq-a for fanout-hq-a.
 func (c *Client) WebhookSites(ctx context.Context, p Project) (sites []string, err error) {
 	policies, err := c.hookPolicies(ctx, p)
 	for _, h := range policies {

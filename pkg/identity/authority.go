@@ -36,6 +36,10 @@ const (
 // Its file ca.crt begins with the issuing certificate. The rest of the file contains the intermediate
 // certificates, which link the issuing certificate to the trusted ones, and all trusted certificates, which
 // are self-signed.
+//
+// A rotation (RotateCA) replaces the authority by a successor, whose key the old authority signs. That lets a
+// site which trusts only the old authority accept the successor: see Adopt and verifyChain. The old authority
+// stays trusted until RetireCA retires it.
 type Authority struct {
 	*authority
 	env       *env.Env            // provides the clock; nil means the machine's clock
@@ -80,7 +84,7 @@ func loadAuthority(e *env.Env, dir, trustDomain string) (*Authority, error) {
 	return a, nil
 }
 
-// Changed returns when the files of the authority were last changed.
+// Changed returns when the authority was last changed, which is the modification time of its ca.crt.
 func (a *Authority) Changed() time.Time { return a.changedAt }
 
 // Key returns the ID of the authority's signing key. The certificates that it signs have this ID as their
@@ -106,9 +110,9 @@ func (a *Authority) IssueWithHosts(
 
 // Renew is like Issue, but takes the key and the hosts from an earlier certificate.
 //
-// The new certificate inherits the time of issue of the old one (see IssuedAt). So a revocation of the old
-// certificate also covers the new one, even if headquarters learns of the revocation only later, as after a
-// restore.
+// The new certificate is valid from at, but its serial number records the time of issue of the old one (see
+// IssuedAt). So a revocation of the old certificate also covers the new one, even if headquarters learns of
+// the revocation only later, as after a restore.
 func (a *Authority) Renew(id ID, old *x509.Certificate, at time.Time, ttl time.Duration) ([]*x509.Certificate, error) {
 	return a.issue(id, hosts.Of(old), old.PublicKey, IssuedAt(old), at, ttl)
 }
@@ -195,6 +199,7 @@ func EncodePEM(certs []*x509.Certificate) (out []byte) {
 // OwnKey returns the private key in a file. If the file does not exist, OwnKey first creates it with a new
 // key.
 func OwnKey(file string) (*ecdsa.PrivateKey, error) {
+	// Always try to create the file, which fails if it exists. So concurrent callers all read the same key.
 	_, newKeyPEM, err := newKey()
 	if err != nil {
 		return nil, err

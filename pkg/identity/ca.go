@@ -133,6 +133,7 @@ func Issue(caDir string, id ID, opts IssueOptions) error {
 	}
 
 	now := time.Now()
+	// The empty trust domain means that the authority's certificate determines it.
 	ca, err := loadCA(caDir, "", now)
 	if err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
@@ -213,6 +214,7 @@ func loadCA(dir, trustDomain string, now time.Time) (*authority, error) {
 		return nil, err
 	}
 
+	// Both errors are examined further down, because the key may be in another file.
 	keyBytes, keyErr := readPEM("CA key", keyPath)
 	pair, err := tls.X509KeyPair(certBytes, keyBytes)
 
@@ -307,7 +309,7 @@ func expiryFor(ca *x509.Certificate, now time.Time, ttl time.Duration) (time.Tim
 //
 // An existing ca.crt that contains this authority stays unchanged, because it may also contain others during a
 // change of authority. A ca.crt with a predecessor of this authority is replaced. It is an error if the file
-// contains only unrelated authorities.
+// contains only unrelated authorities, or if dir has the key of an authority.
 func caFileForOutDir(dir string, ca *authority) ([]byte, error) {
 	if _, err := os.Lstat(filepath.Join(dir, CAKeyFile)); err == nil {
 		return nil, fmt.Errorf("%s holds a CA; write certificates to another directory", dir)
@@ -338,8 +340,9 @@ func caFileForOutDir(dir string, ca *authority) ([]byte, error) {
 		ErrExists)
 }
 
-// signIdentity signs a certificate with the SPIFFE ID of id and the hosts of opts, for use by both TLS servers and
-// clients. It returns the certificate in DER. See signLeaf for the times.
+// signIdentity signs a certificate with the SPIFFE ID of id and the hosts of opts, for use by both TLS servers
+// and clients. It returns the certificate in DER. issuedAt is recorded in the serial number, and the
+// certificate is valid from about now until notAfter.
 func signIdentity(
 	ca *authority, id ID, opts IssueOptions, pub crypto.PublicKey, issuedAt, now, notAfter time.Time,
 ) ([]byte, error) {

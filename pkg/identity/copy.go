@@ -36,6 +36,7 @@ func (a *Authority) Files() (AuthorityFiles, error) {
 // ParseAuthority parses an authority from the content of its files. changed is when the files were last
 // changed, which Authority.Changed returns later.
 func ParseAuthority(f AuthorityFiles, trustDomain string, changed time.Time) (*Authority, error) {
+	// The nil Env stands for the machine's clock.
 	return parseAuthority(nil, f, trustDomain, changed)
 }
 

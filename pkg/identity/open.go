@@ -36,8 +36,8 @@ func (s *Source) OpenServerTLS(protocol string) *tls.Config {
 }
 
 // PinnedTLS returns the TLS configuration of a client that has neither a certificate nor the authorities. sums
-// are the checksums of the keys of the authorities that it trusts (see KeySum). The server's certificate must
-// come from one of these authorities, and have an ID that allow accepts.
+// are the checksums of the keys of the authorities that it trusts (see KeySum), which are called pinned. The
+// server's certificate must come from one of these authorities, and have an ID that allow accepts.
 func PinnedTLS(protocol string, sums [][]byte, allow func(ID) error) *tls.Config {
 	return openClientTLS(nil, protocol, allow, func(chain []*x509.Certificate) (*x509bundle.Bundle, error) {
 		return pinnedBundle(chain, sums)
@@ -69,7 +69,8 @@ func VerifyPinned(chain []*x509.Certificate, sums [][]byte) (id ID, trustDomain 
 }
 
 // openClientTLS returns the TLS configuration of a client without a certificate. bundleFor receives the
-// server's chain, and returns the authorities against which the chain is verified.
+// server's chain, and returns the authorities against which the chain is verified. e provides the clock, and
+// nil means the machine's clock.
 func openClientTLS(
 	e *env.Env, protocol string, allow func(ID) error, bundleFor func([]*x509.Certificate) (*x509bundle.Bundle, error),
 ) *tls.Config {

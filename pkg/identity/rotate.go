@@ -104,7 +104,7 @@ func replaceCA(dir string, certs, key []byte, changed time.Time) error {
 // RetiredFile. The certificates that they issued can still be renewed.
 //
 // Set leaked if a key was stolen. Then all earlier authorities are dropped, including those that were retired
-// before, since nobody knows when the theft happened.
+// before, since nobody knows when the theft happened. Their certificates cannot be renewed.
 func RetireCA(dir string, leaked bool) error {
 	ca, err := loadCA(dir, "", time.Now())
 	if err != nil {

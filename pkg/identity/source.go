@@ -46,8 +46,11 @@ type Files struct {
 	Env *env.Env
 }
 
-// Source provides the certificate, the key and the trusted authorities of one identity. It reads their files
-// again when they change.
+// Source provides the certificate, the key and the trusted authorities of one identity.
+//
+// It does not watch their files. Handshakes and Refresh check them for changes, at most once in CheckInterval,
+// and Reload reads them at once. Getters such as ID and Certificate return what was last read. If the changed
+// files are invalid, the Source keeps the last valid content.
 type Source struct {
 	files  Files
 	logger *slog.Logger
@@ -108,7 +111,8 @@ func (s *Source) Reload() error {
 	return err
 }
 
-// Refresh reads the files again if they have changed, as each handshake does.
+// Refresh reads the files again if they have changed, as each handshake does. It does nothing if the last
+// check was less than CheckInterval ago.
 func (s *Source) Refresh() { s.current() }
 
 // ID returns the identity.
@@ -167,7 +171,8 @@ func (s *Source) Authorities() []*x509.Certificate {
 }
 
 // Renew replaces the certificate with chain, which must be for the same key and ID. It also replaces the
-// trusted authorities with the result of Adopt for the received authorities. It writes both to their files.
+// trusted authorities with those of received that are trusted already, or that a trusted one has signed (see
+// Adopt). It writes both to their files.
 func (s *Source) Renew(chain, received []*x509.Certificate) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -231,6 +236,7 @@ func (s *Source) current() *loadedIdentity {
 	defer s.mu.Unlock()
 
 	now := time.Now()
+	// since is negative if the clock has gone back. The files are then checked.
 	if since := now.Sub(s.checkedAt); since >= 0 && since < CheckInterval {
 		return s.loaded
 	}

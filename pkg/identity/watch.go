@@ -13,6 +13,11 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
+// TLS verifies a certificate only in the handshake, but a connection can stay open for much longer. So a
+// Source keeps track of the connections that are passed to Watch, or that use the gRPC credentials from
+// Watched. Refuse sets the function that rejects revoked certificates, and Recheck applies it to the open
+// connections.
+//
 // connSet contains the open connections of a Source that are closed when their peer's certificate is no longer
 // accepted, for example because it was revoked.
 type connSet struct {

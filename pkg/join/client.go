@@ -92,12 +92,12 @@ func isUntrusted(err error) bool {
 	return errors.As(err, &callErr) && errors.Is(callErr.Cause(), identity.ErrUntrusted)
 }
 
-// Apply sends the join request of a new site to the agents at addrs, one after another, and returns the first
-// response. sums are the checksums of the keys of the authorities that the site trusts. The agent must belong
-// to the site's group or to a group above it.
+// Apply applies for a certificate: it sends the join request of a new site to the agents at addrs, one after
+// another, and returns the first response. sums are the checksums of the keys of the authorities that the site
+// trusts. The agent must belong to the site's group or to a group above it.
 //
 // An error that is not Transient ends the attempts. If no agent answers, the error wraps ErrNoAnswer, unless
-// all agents presented an authority that does not match sums.
+// addrs is empty or all agents presented an authority that does not match sums.
 func Apply(
 	ctx context.Context, dial Dialer, addrs []string, sums [][]byte, group string, req *joinv1.JoinRequest,
 ) (*joinv1.JoinResponse, error) {

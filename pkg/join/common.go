@@ -18,6 +18,7 @@ import (
 // refer to. The common keys are the keys of the configuration that all members of headquarters share, such as
 // oidc and notify. key is the site's private key, and certs are its certificate followed by the authorities.
 func (s *Site) receiveCommonKeys(key crypto.Signer, certs []*x509.Certificate, res *joinv1.JoinResponse) error {
+	// The keys are sealed, which means encrypted for the site's key.
 	sealed := res.GetCommonKeys()
 	if len(sealed) == 0 {
 		return nil
@@ -40,7 +41,7 @@ func (s *Site) receiveCommonKeys(key crypto.Signer, certs []*x509.Certificate, r
 }
 
 // addCommonKeys adds the common keys to the configuration in node. Values that the configuration has already
-// take precedence.
+// take precedence, such as those from s.Extra, the YAML that the operator gave with --settings.
 func (s *Site) addCommonKeys(node *yaml.Node) error {
 	common := s.commonKeys
 	if common == nil {

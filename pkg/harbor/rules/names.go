@@ -16,9 +16,12 @@ import (
 // A Harbor rule can give a repository another name at its destination. fanout identifies a repository by its
 // name at headquarters, and each site has rename rules (the key registry.names) for the names that differ in
 // its own registry. This file derives those rename rules, so that the repositories keep the names that Harbor
-// gave them.
+// gave them. For example, a Harbor rule that sends "library/**" to the namespace "mirror", in place of the
+// first part, becomes the rename rule {match: "library/**", as: "mirror/**"}.
 //
-// A place is a registry that takes part in replication, and a link is a Harbor rule between two places.
+// A place is a registry that takes part in replication, and a link is a Harbor rule between two places. An
+// exception is a rename rule for a single repository, where no pattern gives the right name. A note is a
+// comment for the operator in the site's generated file.
 
 // maxNames is the largest number of rules in registry.names.
 const maxNames = 64
@@ -26,8 +29,8 @@ const maxNames = 64
 // everything is the pattern of a rule without a name filter.
 const everything = "**"
 
-// nameRepositories determines which repositories the incoming rules of p select, and which names they have at
-// p. It must have been called for the places that send to p.
+// nameRepositories determines which repositories the incoming rules of p select (link.selected), and which
+// names they have at p (p.renames). It must have been called for the places that send to p.
 func (t *tree) nameRepositories(p *place) {
 	for _, l := range p.incoming {
 		for _, selected := range l.nameFilters() {
@@ -87,7 +90,7 @@ func expandBraces(text string) (out []string) {
 
 // patternsAtHeadquarters translates a pattern of repository names at p into patterns of names at headquarters.
 // A place passes on only the repositories that it receives. So if the pattern is wider than the patterns that
-// p receives, the result is those narrower patterns.
+// p receives, the result is those narrower patterns: "**" becomes "shop/**" if p receives nothing else.
 func (p *place) patternsAtHeadquarters(pattern string) []string {
 	if p.group.isHeadquarters || len(p.incoming) == 0 {
 		return []string{pattern}
@@ -125,6 +128,7 @@ func covers(pattern, other string) bool {
 // applyRenames returns the name that the rules give to a repository. name may also be a pattern, which rules
 // with wildcards rename in the same way.
 func applyRenames(rules []rename.Rule, name string) string {
+	// Invalid rules are not reported here. dropContradictions finds and removes them.
 	m, _ := rename.New(rules)
 	return m.Name(name)
 }
@@ -158,7 +162,8 @@ func destinationName(name, namespace string, count int) (string, error) {
 }
 
 // destinationPattern is like destinationName, but for a pattern. ok is false if no rename rule can express the
-// change, because a part with a wildcard would be lost, or the pattern has other wildcards than * and **.
+// change: a part with a wildcard would be lost, no part would remain, or the pattern has other wildcards than
+// * and **.
 func destinationPattern(pattern, namespace string, count int) (as string, ok bool) {
 	parts := strings.Split(pattern, "/")
 	last := len(parts) - 1
@@ -184,8 +189,8 @@ func destinationPattern(pattern, namespace string, count int) (as string, ok boo
 	return namespace + "/" + strings.Join(parts[count:], "/"), true
 }
 
-// addRenames adds rename rules to p for the repositories that get another name from the rule l than they have at
-// headquarters.
+// addRenames adds rename rules to p for the repositories whose names from the Harbor rule l differ from their
+// names at headquarters.
 func (p *place) addRenames(l *link) {
 	namespace := l.policy.Namespace
 	count := l.policy.Replaces()
@@ -195,6 +200,7 @@ func (p *place) addRenames(l *link) {
 	exact := true
 	for _, pattern := range l.nameFilters() {
 		if glob.Repositories.Check(pattern) != nil {
+			// nameRepositories has added a note about this invalid pattern.
 			continue
 		}
 
@@ -231,7 +237,7 @@ func (p *place) addExceptions(l *link) {
 }
 
 // knownRepositories yields two names for each existing repository that the rule sends: its name at
-// headquarters, and the name that Harbor gives it at the destination.
+// headquarters, which this file calls its origin, and the name that Harbor gives it at the destination.
 func (l *link) knownRepositories() iter.Seq2[string, string] {
 	return func(yield func(string, string) bool) {
 		for _, name := range l.from.repositories {

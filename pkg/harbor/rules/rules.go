@@ -36,8 +36,9 @@ type File struct {
 	Site, Group string
 	// Registry is the address of the site's registry.
 	Registry string
-	// Rules are the names of the rules that are still to be replaced, and that send images to the site. At
-	// headquarters, they are the rules that send images from the site.
+	// Rules are the names of the Harbor rules that send images to the site, without those whose work fanout
+	// has already taken over. At headquarters, they are the rules that send from the site, or between two
+	// registries of headquarters.
 	Rules []string
 	// Notes describe the behaviour of the rules that has no equivalent in fanout, and what to do about it.
 	Notes []string
@@ -51,9 +52,10 @@ func (f File) Name() string { return f.Site + ".yaml" }
 // ErrNoRules means that there is no enabled rule to convert.
 var ErrNoRules = errors.New("no enabled replication rule connects two registries")
 
-// Convert returns a file for each site, headquarters first. A site below headquarters gets no file if fanout
-// has already replaced all of its rules. If only some are replaced, its file also subscribes to the
-// repositories of those rules, so that the site continues to get them.
+// Convert returns a file for each site, headquarters first. A rule is "replaced" once fanout has taken over
+// its work and disabled it in Harbor. A site below headquarters gets no file if all of its rules are replaced.
+// If only some are, its file also subscribes to the repositories of those rules, so that the site continues to
+// get them.
 func Convert(harbors []Harbor) ([]File, error) { return ConvertInto("", harbors) }
 
 // ConvertInto is like Convert, for files that will be written to the directory dir. The commands in the files'
@@ -83,15 +85,16 @@ func ConvertInto(dir string, harbors []Harbor) ([]File, error) {
 	return files, nil
 }
 
-// settings contains the values for the configuration file of one site.
+// settings contains the values for the configuration file of one site. They are derived from the tree, in
+// which a place is a registry, and a link is a Harbor rule that sends images from one place to another.
 type settings struct {
 	tree  *tree
 	place *place
 	// dir is the directory to which the file will be written.
 	dir string
 
-	// rules are the rules that are still to be replaced, and that send images to the site or, at headquarters,
-	// from it.
+	// rules are the rules that are still to be replaced, and that send images to the site. At headquarters,
+	// they send from the site, or between two registries of headquarters.
 	rules []*link
 	// replaced are the site's rules that fanout has already replaced. At headquarters, they are the replaced
 	// rules of all sites.
@@ -265,6 +268,8 @@ func (s *settings) setPublishing() {
 		p.addNote("Harbor also copies images without a tag; fanout delivers tags, and all that belongs to them")
 	}
 
+	// The file of headquarters lists the replaced rules of all sites, and not only those that addRule has
+	// collected.
 	s.replaced = s.tree.replaced
 
 	s.publishDeletes = "ignore"

@@ -10,8 +10,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// Selection determines which images a rule replicates. Its methods take the name that a repository has at
-// headquarters, unless they state otherwise.
+// Selection determines which images a Harbor rule replicates.
+//
+// A repository can have three names: one at headquarters, by which fanout identifies it, one in the sending
+// registry (Source), and one in the receiving registry (Destination). The methods take the name at
+// headquarters, unless they state otherwise. An image is replicated if Repository, Tag and Labels all return
+// true.
 type Selection struct {
 	policy *harbor.Policy
 	// nameFilters are the rule's patterns. They match the names in the sending registry.
@@ -88,8 +92,9 @@ func (s *Selection) Labels(labels []string) bool {
 // known are the repositories that exist.
 //
 // Because of renames, the patterns are not always exact. extra are the known repositories that the patterns
-// select although the rule does not. individual are the known repositories that are listed by their own name,
-// because no pattern describes them. Similar repositories that are created later are not selected.
+// select although the rule does not. individual are the known repositories that patterns lists by their own
+// name, because no wildcard describes them. So a similar repository that is created later will not be
+// selected.
 func (s *Selection) Patterns(known []string) (patterns, extra, individual []string) {
 	// add keeps only the wider of two patterns if one covers the other.
 	add := func(p string) {
@@ -145,6 +150,7 @@ func (s *Selection) patternsAtHeadquarters(pattern string) (out []string) {
 	for _, r := range s.renames {
 		original := applyRenames(inverted([]rename.Rule{r}), pattern)
 		switch {
+		// The pattern selects every name that r produces, so it selects all that r renames.
 		case selectsAll(pattern, r.As):
 			out = append(out, r.Match)
 		case original != pattern:
@@ -158,8 +164,8 @@ func (s *Selection) patternsAtHeadquarters(pattern string) (out []string) {
 	return out
 }
 
-// selectsAll reports whether pattern selects every name that matches form. form may have only the wildcards *
-// and **.
+// selectsAll reports whether pattern selects every name that matches form, which is another pattern. form may
+// have only the wildcards * and **. For example, "mirror/**" selects all of "mirror/*/web".
 func selectsAll(pattern, form string) bool {
 	// Replace the wildcards of form by a short and by a deep sample, and match the resulting names. No real
 	// name contains "~", so only a wildcard in pattern can match a sample.
@@ -187,8 +193,8 @@ func Differences(p *harbor.Policy) []string { return append(Narrower(p), AtOnce(
 // collection. Each agent creates its own holds, so a filter that excludes them makes no difference.
 const holdTagPrefix = "fanout-hold."
 
-// Narrower returns a note for each filter that limits a rule to some images of its repositories. fanout
-// delivers all images of a repository. The notes have the same form as those of Differences.
+// Narrower returns a note for each filter that limits a rule to some images of its repositories, whereas
+// fanout delivers all images of a repository. Each note continues a sentence that begins with the rule's name.
 func Narrower(p *harbor.Policy) (notes []string) {
 	for _, f := range p.Filters {
 		text := f.Text()
@@ -210,8 +216,9 @@ func Narrower(p *harbor.Policy) (notes []string) {
 	return notes
 }
 
-// AtOnce returns notes about the changes that a rule leaves to a person or to a schedule, and that fanout
-// makes at once when it replaces the rule. The notes have the same form as those of Differences.
+// AtOnce returns notes about the changes that a rule makes only by hand, on a schedule or never, and that
+// fanout makes at once when it takes over the rule's work. Each note continues a sentence that begins with the
+// rule's name.
 func AtOnce(p *harbor.Policy) (notes []string) {
 	switch p.Trigger.Type {
 	case harbor.TriggerScheduled:

@@ -16,6 +16,9 @@ import (
 // received. In fanout, a group passes on all tags to the groups below it, whatever its own filter is. To get
 // the same tags as before, a group therefore also needs the filters of the "upstream" rules, which are the
 // rules between headquarters and the group's sender.
+//
+// For example, one rule sends only the tags "v*" from hq to gd, and another sends all tags but "*-rc" from gd
+// to sz. Then sz must include "v*" and exclude "*-rc".
 
 // tagRule is one entry of subscribe.tags. It describes which tags a Harbor rule delivers to a group, in the
 // repositories that match one pattern.
@@ -64,7 +67,8 @@ func Tags(p *harbor.Policy) (include, exclude []string, ok bool) {
 }
 
 // limitsTags reports whether f is a tag filter that omits tags which fanout would deliver. A filter that
-// matches all tags, or that excludes only fanout's own hold tags, omits none.
+// matches all tags omits none. Neither does a filter that excludes only hold tags, because each agent creates
+// its own.
 func limitsTags(f harbor.Filter) bool {
 	text := f.Text()
 	if f.Type != harbor.FilterTag || text == "" {
@@ -85,6 +89,7 @@ func (g *group) tagRules() (out []tagRule) {
 				continue
 			}
 
+			// A filter that the lists cannot express counts as no filter. addRule adds a note about it.
 			include, exclude, _ := Tags(l.policy)
 			upstreamRules := l.from.group.tagRules()
 			for _, repositories := range l.selected {

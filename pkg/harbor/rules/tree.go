@@ -14,7 +14,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// place is a registry that takes part in replication. It becomes a site, unless it has no position in the tree.
+// This file turns Harbor's replication rules into a tree of groups.
+//
+// The rules form a directed graph: each registry is a place, and each rule is a link between two places.
+// Places that get images from each other form one group. The group that receives nothing and reaches the most
+// places is headquarters, and each group that receives images gets one of its senders as its parent. For
+// example, the rules a → b, b → a and b → c give the group hq with the sites a and b, and the group hq/c below
+// it.
+//
+// place is a registry that takes part in replication. It becomes a site, unless no rule uses it, or its group
+// only sends images and is not headquarters.
 type place struct {
 	url string
 	// name is the name of the site.
@@ -56,8 +65,8 @@ type link struct {
 	selected []string
 }
 
-// isReplaced reports whether fanout has replaced the rule. Every disabled link is replaced, because newLink
-// creates no link for a rule that somebody else has disabled.
+// isReplaced reports whether fanout has taken over the rule's work, and has disabled the rule for that. Every
+// disabled link is replaced, because newLink creates no link for a rule that somebody else has disabled.
 func (l *link) isReplaced() bool { return !l.policy.Enabled }
 
 // group is a set of places that all get images from each other, directly or through other places.
@@ -156,8 +165,8 @@ func newTree(harbors []Harbor) (*tree, error) {
 }
 
 // externalURLs maps the address that each Harbor gives to its users to the address at which its rules were
-// read. An external address that two Harbors share identifies neither of them, so it maps to itself. So does
-// each address at which rules were read.
+// read, so that both lead to the same place. An external address that two Harbors share identifies neither of
+// them, so it maps to itself. So does each address at which rules were read.
 func externalURLs(harbors []Harbor) map[string]string {
 	out := map[string]string{}
 	readAddresses := map[string]string{}
@@ -386,8 +395,8 @@ func (g *group) senders() (out []*group) {
 	return out
 }
 
-// onlySends reports whether g gets no images although it is not headquarters. Such a group has no position in
-// the tree.
+// onlySends reports whether g gets no images although it is not headquarters. Such a group has no parent, and
+// its places do not become sites.
 func (g *group) onlySends() bool { return !g.isHeadquarters && len(g.senders()) == 0 }
 
 // assignParents gives each group its parent. Among the groups from which it gets images, the parent is the one

@@ -62,7 +62,7 @@ func (s *settings) render() []byte {
 }
 
 // writeHeader writes the comment at the top of the file. The comment explains how to use the file, and lists
-// the site's rules and the notes about differences.
+// the site's Harbor rules and the notes about how fanout differs from them.
 func (s *settings) writeHeader(b *strings.Builder) {
 	p := s.place
 	comment := func(indent, text string) { writeComment(b, indent, text) }
@@ -71,6 +71,7 @@ func (s *settings) writeHeader(b *strings.Builder) {
 	file := File{Site: p.name}.Name()
 
 	comment("", "Site "+p.name+" of group "+p.path()+", as Harbor's replication rules have it.")
+	// The first site of headquarters creates the fabric. All other sites join it.
 	if p.group.isHeadquarters && p == p.group.places[0] {
 		comment("", "Use it when the site is made. If that is on another machine, copy this file to it first:")
 		command("fanoutctl init --site " + p.name + " --settings " + phrase.ShellQuote(path.Join(s.dir, file)))
