@@ -186,19 +186,19 @@ func splitTarget(ctx context.Context, open Opener, opts Options, filter tarFilte
 	}
 
 	for m, methodErr := range methodsFor(head, opts.Libraries) {
-		var other *draft
+		var candidate *draft
 		err = methodErr
 		if err == nil {
-			other, err = splitWith(ctx, m, open, opts, filter)
+			candidate, err = splitWith(ctx, m, open, opts, filter)
 		}
 
 		// Keep the better of the two drafts, and discard the other.
-		isSmaller := best != nil && other != nil && other.Recipe < best.Recipe
+		isSmaller := best != nil && candidate != nil && candidate.Recipe < best.Recipe
 		if best == nil || isSmaller {
-			best, other = other, best
+			best, candidate = candidate, best
 		}
-		if other != nil {
-			_ = other.discard()
+		if candidate != nil {
+			_ = candidate.discard()
 		}
 
 		if err == nil && !best.hasLargeRecipe {

@@ -218,16 +218,16 @@ func (s Sketch) Similarity(base Sketch) (share float64, unrelated bool) {
 			break
 		}
 
-		a := binary.BigEndian.Uint32(s)
-		b := binary.BigEndian.Uint32(base)
-		if a == b {
+		layerHash := binary.BigEndian.Uint32(s)
+		baseHash := binary.BigEndian.Uint32(base)
+		if layerHash == baseHash {
 			shared++
 		}
-		if a <= b {
+		if layerHash <= baseHash {
 			s = s[hashSize:]
 			compared++
 		}
-		if b <= a {
+		if baseHash <= layerHash {
 			base = base[hashSize:]
 		}
 	}

@@ -114,10 +114,10 @@ func (s *spec) newWriter(w io.Writer) (io.WriteCloser, error) {
 	return zstd.NewWriter(w, zstd.WithEncoderLevel(zstd.EncoderLevel(s.level)), zstd.WithEncoderConcurrency(1))
 }
 
-// newPacker returns a function that compresses a chunk: it sets chunk.packed, and drops chunk.plain. The
+// newChunkCompressor returns a function that compresses a chunk: it sets chunk.packed, and drops chunk.plain. The
 // function must be called with all chunks in order, unless the encoder has parallelCuts. A short chunk that is
 // not marked as the last gives a prefix of the real output.
-func (e Encoder) newPacker() func(chunk) (chunk, error) {
+func (e Encoder) newChunkCompressor() func(chunk) (chunk, error) {
 	encoderSpec := e.spec()
 	isGzip := encoderSpec.library != klauspostZstd
 	var out bytes.Buffer
@@ -139,7 +139,7 @@ func (e Encoder) newPacker() func(chunk) (chunk, error) {
 		}
 
 		c.plain = nil
-		c.packed = bytes.Clone(out.Bytes())
+		c.prediction = bytes.Clone(out.Bytes())
 		return c, err
 	}
 }
@@ -174,12 +174,12 @@ func (s *spec) write(w io.WriteCloser, out io.Writer, c chunk) error {
 // start of a text, and the result is a prefix of the output.
 func (e Encoder) predict(plain []byte, isComplete bool) (out []byte, err error) {
 	chunks := chunker{src: bytes.NewReader(plain)}
-	pack := e.newPacker()
+	compress := e.newChunkCompressor()
 	for err == nil && !chunks.prev.last {
 		c, _ := chunks.next() // reading from memory cannot fail
 		c.last = c.last && isComplete
-		c, err = pack(c)
-		out = append(out, c.packed...)
+		c, err = compress(c)
+		out = append(out, c.prediction...)
 	}
 	return out, err
 }

@@ -41,8 +41,8 @@ type patcher struct {
 
 // add applies edits to the next bytes of the prediction, until these are used up. last is set for the final
 // bytes, with which the recipe must end too.
-func (p *patcher) add(packed []byte, last bool) error {
-	prediction := bitQueue{buf: packed}
+func (p *patcher) add(predictedBytes []byte, last bool) error {
+	prediction := bitQueue{buf: predictedBytes}
 	for p.ctx.Err() == nil {
 		p.keep -= p.copyBits(&prediction, p.keep)
 		skipped := min(p.skip, uint64(prediction.len()))
@@ -100,8 +100,8 @@ func (p *patcher) nextEdit() (err error) {
 // copyBits moves up to limit bits from q to the output, and returns how many it has moved.
 func (p *patcher) copyBits(q *bitQueue, limit uint64) uint64 {
 	limit = min(limit, uint64(q.len()))
-	for left := int(limit); left > 0; left -= peekBits {
-		n := min(left, peekBits)
+	for remaining := int(limit); remaining > 0; remaining -= peekBits {
+		n := min(remaining, peekBits)
 		p.pendingBits |= q.peek(0) & (1<<n - 1) << p.pendingCount
 		q.pos += n
 		p.pendingCount += n

@@ -40,8 +40,8 @@ const (
 	chunkSize = 1 << 20
 	// dictSize is the number of bytes from the end of the previous chunk that pgzip uses as a dictionary.
 	dictSize = 16 << 10
-	// maxRaw is the maximum number of bytes of the blob for one chunk of plain text.
-	maxRaw = 2 << 20
+	// maxBlobBytesPerChunk is the maximum number of bytes of the blob for one chunk of plain text.
+	maxBlobBytesPerChunk = 2 << 20
 )
 
 // ErrDiffers means that the encoder does not reproduce the blob.
@@ -56,12 +56,12 @@ func Split(ctx context.Context, e Encoder, blob io.Reader, plain, recipe io.Writ
 	}
 
 	source := &tapReader{ctx: ctx, src: blob}
-	text, packed, err := unpack(source, encoderWindow)
+	text, isCompressed, err := unpack(source, encoderWindow)
 	if err != nil {
 		return source.classifyError(err)
 	}
 	defer text.Close()
-	if !packed {
+	if !isCompressed {
 		return fmt.Errorf("%w: it is not compressed", ErrDiffers)
 	}
 
@@ -77,15 +77,15 @@ func Split(ctx context.Context, e Encoder, blob io.Reader, plain, recipe io.Writ
 			return c, source.classifyError(err)
 		}
 
-		c.raw = source.raw
-		source.raw = make([]byte, 0, len(c.raw))
+		c.blobBytes = source.copied
+		source.copied = make([]byte, 0, len(c.blobBytes))
 		_, err = plain.Write(c.plain)
 		return c, err
 	}
 
 	d := differ{recipe: []byte{version, e.id}}
 	return e.run(ctx, workers, next, func(c chunk) error {
-		if err := d.add(c.raw, c.packed, c.last); err != nil {
+		if err := d.add(c.blobBytes, c.prediction, c.last); err != nil {
 			return err
 		}
 		_, err := recipe.Write(d.recipe)
@@ -113,7 +113,7 @@ func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers 
 	}
 
 	chunks := chunker{src: plain}
-	return e.run(ctx, workers, chunks.next, func(c chunk) error { return p.add(c.packed, c.last) })
+	return e.run(ctx, workers, chunks.next, func(c chunk) error { return p.add(c.prediction, c.last) })
 }
 
 // Compress writes the encoder's output for a plain text, without any edits.
@@ -123,7 +123,7 @@ func Compress(ctx context.Context, e Encoder, plain io.Reader, blob io.Writer, w
 	}
 	chunks := chunker{src: plain}
 	return e.run(ctx, workers, chunks.next, func(c chunk) error {
-		_, err := blob.Write(c.packed)
+		_, err := blob.Write(c.prediction)
 		return err
 	})
 }
@@ -134,7 +134,7 @@ func (e Encoder) run(ctx context.Context, workers int, next func() (chunk, error
 	if e.spec().cuts != parallelCuts {
 		workers = 1
 	}
-	return cores.Map(ctx, workers, next, e.newPacker, emit)
+	return cores.Map(ctx, workers, next, e.newChunkCompressor, emit)
 }
 
 // A chunk is a part of the plain text. All chunks but the last have exactly chunkSize bytes. The last is
@@ -147,8 +147,8 @@ type chunk struct {
 	// crc and size cover the whole plain text up to the end of this chunk. The gzip trailer needs them.
 	crc, size uint32
 
-	raw    []byte // the bytes that Split has read from the blob since the previous chunk
-	packed []byte // the bytes that the encoder has written since the previous chunk
+	blobBytes  []byte // the bytes that Split has read from the blob since the previous chunk
+	prediction []byte // the bytes that the encoder has written since the previous chunk
 }
 
 // chunker cuts a plain text into chunks.
@@ -184,14 +184,14 @@ func (k *chunker) next() (chunk, error) {
 // A tapReader passes a blob to a decoder, and keeps a copy of the bytes in raw. Read always fills its buffer
 // if it can, so that the recipe does not depend on how many bytes each read of src returns.
 type tapReader struct {
-	ctx context.Context
-	src io.Reader
-	raw []byte // the bytes that were read since the caller last took them
-	err error  // the first error of src or ctx
+	ctx    context.Context
+	src    io.Reader
+	copied []byte // the bytes that were read since the caller last took them
+	err    error  // the first error of src or ctx
 }
 
 func (t *tapReader) Read(p []byte) (n int, err error) {
-	if len(t.raw) > maxRaw {
+	if len(t.copied) > maxBlobBytesPerChunk {
 		return 0, errors.New("too many bytes have no plain text")
 	}
 
@@ -205,7 +205,7 @@ func (t *tapReader) Read(p []byte) (n int, err error) {
 		n += count
 	}
 
-	t.raw = append(t.raw, p[:n]...)
+	t.copied = append(t.copied, p[:n]...)
 	if n > 0 {
 		return n, nil
 	}

@@ -156,10 +156,10 @@ func (c *codec) encodeWith(s *segment, model, tolerance int) error {
 // are the checksum of the text, which the caller has verified.
 func (c *codec) decode(s *segment) error {
 	c.coder = newDecodingCoder(s.body[4:])
-	items, err := c.beginPass(s, 0, 0)
+	itemCount, err := c.beginPass(s, 0, 0)
 	s.out = bitWriter{buf: s.out.buf[:0], accBits: uint(s.bitPhase)}
 
-	for i := 0; i < items && err == nil; i++ {
+	for i := 0; i < itemCount && err == nil; i++ {
 		err = c.codeItem(s, &item{}, c.decoded[:0])
 	}
 	if err != nil {
@@ -175,23 +175,23 @@ func (c *codec) decode(s *segment) error {
 
 // beginPass resets the state for a pass, and codes the values that precede the items. It returns the number of
 // items.
-func (c *codec) beginPass(s *segment, model, items int) (int, error) {
+func (c *codec) beginPass(s *segment, model, itemCount int) (int, error) {
 	c.progress = progress{at: s.start}
 	c.odds = allOdds{}
 
-	for _, v := range []*int{&model, &s.bitPhase, &s.floor, &items} {
+	for _, v := range []*int{&model, &s.bitPhase, &s.floor, &itemCount} {
 		*v = c.codeNumber(&c.odds.number, *v)
 	}
 	if model >= len(models) || s.bitPhase > 7 || s.floor > s.start {
 		return 0, errRecipe
 	}
-	if items == 0 || items > maxItems {
+	if itemCount == 0 || itemCount > maxItems {
 		return 0, errRecipe
 	}
 
 	clear(c.marks[:])
 	c.reset(model, s)
-	return items, nil
+	return itemCount, nil
 }
 
 // codeItem codes an item with its tokens. When decoding, it also writes the item's bits to s.out.
@@ -337,11 +337,11 @@ func (c *codec) codeHuffman(it *item, tokens []token, out *bitWriter) error {
 
 // encodeHeader codes the header of a dynamic block whose symbols have the counts h. If a style predicts the
 // header exactly, it codes only that style. Otherwise it codes the header's bits.
-func (c *codec) encodeHeader(it *item, h *histogram) {
+func (c *codec) encodeHeader(it *item, counts *histogram) {
 	otherStyle := goStyle + zlibStyle - c.lastStyle
 	for _, style := range []int{c.lastStyle, otherStyle} {
 		w := bitWriter{buf: make([]byte, 0, maxOverrun)}
-		predictHeader(style, *h, &w)
+		predictHeader(style, *counts, &w)
 		w.align(0)
 		if bytes.Equal(w.buf, it.raw) {
 			c.lastStyle = c.codeSymbol(c.odds.style[:], style)
@@ -355,10 +355,10 @@ func (c *codec) encodeHeader(it *item, h *histogram) {
 
 // decodeHeader is the inverse of encodeHeader. It writes the header to w, and stores its code lengths in
 // lengths. It reports whether the header is valid.
-func (c *codec) decodeHeader(h *histogram, lengths *codeLengths, w *bitWriter) bool {
+func (c *codec) decodeHeader(counts *histogram, lengths *codeLengths, w *bitWriter) bool {
 	style := c.codeSymbol(c.odds.style[:], 0)
 	if style < rawStyle {
-		*lengths = predictHeader(style, *h, w)
+		*lengths = predictHeader(style, *counts, w)
 		return true
 	}
 

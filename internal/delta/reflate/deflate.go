@@ -193,7 +193,7 @@ func (w *bitWriter) copyBits(b []byte, n int) {
 
 // writeTokens writes tokens with the codes of the given lengths, and then the end of the block if last is set.
 // It reports whether the lengths form valid codes.
-func (w *bitWriter) writeTokens(tokens []token, lengths *codeLengths, last bool) bool {
+func (w *bitWriter) writeTokens(tokens []token, lengths *codeLengths, endsBlock bool) bool {
 	var codes [len(lengths)]uint16
 	if !assignCodes(lengths[:litSymbols], codes[:]) || !assignCodes(lengths[litSymbols:], codes[litSymbols:]) {
 		return false
@@ -262,7 +262,7 @@ func (w *bitWriter) writeTokens(tokens []token, lengths *codeLengths, last bool)
 	w.buf = buf[:outPos]
 	w.acc = acc
 	w.accBits = accBits
-	if last {
+	if endsBlock {
 		w.put(int(codes[endOfBlock]), uint(lengths[endOfBlock]))
 	}
 	return true

@@ -196,12 +196,12 @@ func (f *inflater) parseGzipTrailer(s *segment) error {
 // next stream, but at most 64 KiB at a time.
 func (f *inflater) parseUncompressed(s *segment) error {
 	pad := f.take(-f.pos & 7) // the bits up to the next byte
-	left := f.streams[0] - f.bitOffset()/8
-	if left < 0 {
+	untilStream := f.streams[0] - f.bitOffset()/8
+	if untilStream < 0 {
 		return decline("its streams overlap")
 	}
 
-	n := int(min(left, 64<<10))
+	n := int(min(untilStream, 64<<10))
 	s.text = f.appendBytes(reserve(s.text, n+slack, maxText), n)
 
 	// The matches of the next stream may not refer to these bytes. next adds n, which leaves a size of 0.
@@ -214,7 +214,7 @@ func (f *inflater) parseUncompressed(s *segment) error {
 		f.addItem(s, item{kind: framing, pad: pad, size: n})
 	}
 
-	if int64(n) == left {
+	if int64(n) == untilStream {
 		f.streams = f.streams[1:]
 		f.step = f.parseBlockHeader
 		if len(f.streams) == 0 {
@@ -330,7 +330,7 @@ func (f *inflater) parseHuffmanBlock(s *segment) (err error) {
 //
 // The caller must have reserved the memory in the segment. This is the inner loop of Split, so it works on
 // local variables, and has the fast path of huffmanDecoder.lookup written out.
-func (f *inflater) decodeTokens(s *segment, floor, stop, count int) (last bool, err error) {
+func (f *inflater) decodeTokens(s *segment, floor, stop, count int) (blockEnded bool, err error) {
 	text := s.text[:cap(s.text)]
 	at := len(s.text)
 	tokens := s.tokens[:len(s.tokens)+count]
@@ -368,7 +368,7 @@ func (f *inflater) decodeTokens(s *segment, floor, stop, count int) (last bool, 
 			continue
 		}
 		if symbol == endOfBlock || symbol > lastLengthSymbol {
-			last = symbol == endOfBlock
+			blockEnded = symbol == endOfBlock
 			valid = symbol == endOfBlock
 			break
 		}
@@ -419,5 +419,5 @@ func (f *inflater) decodeTokens(s *segment, floor, stop, count int) (last bool, 
 	if !valid {
 		return false, f.invalidBitsError("a block has an invalid code or distance")
 	}
-	return last, nil
+	return blockEnded, nil
 }

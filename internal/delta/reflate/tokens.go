@@ -177,23 +177,23 @@ func (c *codec) spellToken(t token, at, end int) token {
 
 	// These describe the candidates that were refused so far: see tokenOdds.candidate.
 	refused := 0
-	refusedMark := 0
-	longest := 0
+	refusedPreferredMark := 0
+	longestRefused := 0
 	candidate := at - int(m.link[uint16(at)])
-	for left := maxCandidates; candidate >= lowest && left > 0 && maxLen >= m.minLength; left-- {
+	for triesLeft := maxCandidates; candidate >= lowest && triesLeft > 0 && maxLen >= m.minLength; triesLeft-- {
 		if n := matchLength(text, candidate, at, min(maxLen, 32)); n >= m.minLength {
 			c.offers++
 			mark := c.marks[uint16(candidate)]
 			extendsBack := bit(candidate > 0 && text[candidate-1] == text[at-1])
-			lengthRank := bit(n >= longest) + bit(n > longest)
-			odds := &o.candidate[afterLiteral][extendsBack][min(refused, 2)][refusedMark][lengthRank]
+			lengthRank := bit(n >= longestRefused) + bit(n > longestRefused)
+			odds := &o.candidate[afterLiteral][extendsBack][min(refused, 2)][refusedPreferredMark][lengthRank]
 			if c.codeFlag(&odds[mark][lengthClass[n]], t.dist() == at-candidate) {
 				return c.codeLength(t, at, at-candidate, maxLen, &o.longest[0])
 			}
 
 			refused++
-			longest = max(longest, n)
-			refusedMark |= bit(mark == markLiteral || mark == markStart || mark == markLast)
+			longestRefused = max(longestRefused, n)
+			refusedPreferredMark |= bit(mark == markLiteral || mark == markStart || mark == markLast)
 		}
 		candidate -= int(m.link[uint16(candidate)])
 	}

@@ -24,8 +24,8 @@ type Group struct {
 // group's link to its parent, and may be nil.
 func Of(budgets []*catalogv1.Budget, group string, labels map[string]string, override *catalogv1.RateOverride) Group {
 	b := For(budgets, group, labels)
-	empty := Schedule{Zone: zoneOf(b)}
-	g := Group{Name: b.GetName(), Link: empty, Children: empty, UrgentExceeds: b.GetUrgentExceeds()}
+	unlimited := Schedule{Zone: zoneOf(b)}
+	g := Group{Name: b.GetName(), Link: unlimited, Children: unlimited, UrgentExceeds: b.GetUrgentExceeds()}
 
 	g.Children.Periods = b.GetChildren()
 	if grouppath.Parent(group) != "" { // headquarters has no link

@@ -144,9 +144,9 @@ func SigningKeyVersion(c *config.Config) uint64 {
 		return 0
 	}
 
-	_, _, keys, err := trust.DecodeSigning(nil, data) // doctor reports a wrong signature
+	_, _, keyList, err := trust.DecodeSigning(nil, data) // doctor reports a wrong signature
 	if err != nil {
 		return 0
 	}
-	return keys.Version
+	return keyList.Version
 }

@@ -60,9 +60,9 @@ func Own(settings *catalogv1.GroupSettings) *catalogv1.GroupValues {
 
 // Selecting yields the name and the values of each document that selects a group, in order. For headquarters
 // it yields only the labels, since the other values do not apply to it.
-func Selecting(all *catalogv1.GroupConfigs, group string) iter.Seq2[string, *catalogv1.GroupValues] {
+func Selecting(documents *catalogv1.GroupConfigs, group string) iter.Seq2[string, *catalogv1.GroupValues] {
 	return func(yield func(string, *catalogv1.GroupValues) bool) {
-		for _, c := range all.GetConfigs() {
+		for _, c := range documents.GetConfigs() {
 			v := c.GetValues()
 			if v == nil || !catalog.MatchPatterns(c.GetGroups(), nil, group) {
 				continue
@@ -80,10 +80,10 @@ func Selecting(all *catalogv1.GroupConfigs, group string) iter.Seq2[string, *cat
 
 // Resolve returns the effective values of a group: own, which are the values of its configuration, completed
 // by the documents that select the group.
-func Resolve(own *catalogv1.GroupValues, all *catalogv1.GroupConfigs, group string) *catalogv1.GroupValues {
+func Resolve(own *catalogv1.GroupValues, documents *catalogv1.GroupConfigs, group string) *catalogv1.GroupValues {
 	v := &catalogv1.GroupValues{Labels: map[string]string{}}
 	fillUnset(v, own)
-	for _, from := range Selecting(all, group) {
+	for _, from := range Selecting(documents, group) {
 		fillUnset(v, from)
 	}
 	return v
@@ -230,9 +230,9 @@ func HasGrandparent(group string) bool { return grouppath.Parent(grouppath.Paren
 
 // DisplayNames returns the display names that the documents give to groups, by path. Only a document with
 // exactly one entry in its groups counts, and the first document for a group wins.
-func DisplayNames(all *catalogv1.GroupConfigs) map[string]string {
+func DisplayNames(documents *catalogv1.GroupConfigs) map[string]string {
 	names := map[string]string{}
-	for _, c := range all.GetConfigs() {
+	for _, c := range documents.GetConfigs() {
 		if c.GetDisplayName() != "" && len(c.GetGroups()) == 1 {
 			names[c.Groups[0]] = cmp.Or(names[c.Groups[0]], c.GetDisplayName())
 		}

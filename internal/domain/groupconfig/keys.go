@@ -52,13 +52,13 @@ func (k Key) ValueIn(c *catalogv1.GroupConfig) any {
 
 // DecidingDocument returns the first document that sets the key for a group. It returns nil if there is none,
 // or if the key does not apply to the group's tier.
-func (k Key) DecidingDocument(all *catalogv1.GroupConfigs, group string) *catalogv1.GroupConfig {
+func (k Key) DecidingDocument(documents *catalogv1.GroupConfigs, group string) *catalogv1.GroupConfig {
 	if strings.Count(group, "/") < k.Tier {
 		return nil
 	}
 
 	field := k.Field()
-	for _, c := range all.GetConfigs() {
+	for _, c := range documents.GetConfigs() {
 		if c.ProtoReflect().Has(field) && catalog.MatchPatterns(c.GetGroups(), nil, group) {
 			return c
 		}
@@ -67,16 +67,16 @@ func (k Key) DecidingDocument(all *catalogv1.GroupConfigs, group string) *catalo
 }
 
 // OnDemand reports whether a group fetches images on demand.
-func OnDemand(all *catalogv1.GroupConfigs, group string) bool {
-	return onDemand.DecidingDocument(all, group).GetOnDemand()
+func OnDemand(documents *catalogv1.GroupConfigs, group string) bool {
+	return onDemand.DecidingDocument(documents, group).GetOnDemand()
 }
 
 // Fallback reports whether a group may connect to the group above its parent while the parent is down.
-func Fallback(all *catalogv1.GroupConfigs, group string) bool {
-	return fallback.DecidingDocument(all, group).GetFallback()
+func Fallback(documents *catalogv1.GroupConfigs, group string) bool {
+	return fallback.DecidingDocument(documents, group).GetFallback()
 }
 
 // MaxOffline returns how long a group may be offline before that is a problem.
-func MaxOffline(all *catalogv1.GroupConfigs, group string) time.Duration {
-	return maxOffline.DecidingDocument(all, group).GetMaxOffline().AsDuration()
+func MaxOffline(documents *catalogv1.GroupConfigs, group string) time.Duration {
+	return maxOffline.DecidingDocument(documents, group).GetMaxOffline().AsDuration()
 }

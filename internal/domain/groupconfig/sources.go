@@ -23,7 +23,7 @@ type Value struct {
 
 // Values returns the settings of a group, each with its source, sorted by key. own holds the values of the
 // group's configuration.
-func Values(own *catalogv1.GroupValues, all *catalogv1.GroupConfigs, group string) []Value {
+func Values(own *catalogv1.GroupValues, documents *catalogv1.GroupConfigs, group string) []Value {
 	values := map[string]Value{}
 	for key, text := range formatValues(defaults) {
 		values[key] = Value{Key: key, Text: text}
@@ -33,7 +33,7 @@ func Values(own *catalogv1.GroupValues, all *catalogv1.GroupConfigs, group strin
 	}
 
 	setByEarlierDocument := map[string]bool{}
-	for name, documentValues := range Selecting(all, group) {
+	for name, documentValues := range Selecting(documents, group) {
 		for key, text := range formatValues(documentValues) {
 			v := values[key]
 			switch {

@@ -13,7 +13,7 @@ import (
 func (l *list) addGroups() {
 	// A site reports a conflict or a waiting deletion as its own condition. That adds nothing if the list
 	// already names the refs.
-	listedByRef := map[string]bool{
+	causeIsListedPerRef := map[string]bool{
 		cause.Conflict:      l.hasCause[cause.Conflict],
 		cause.DeletionWaits: l.hasCause[cause.DeletionWaits],
 	}
@@ -31,7 +31,7 @@ func (l *list) addGroups() {
 		for _, s := range g.Members {
 			for _, p := range OfSite(s, g.Group, l.now) {
 				isAlreadyExplained := silenceExplained && p.isSilence()
-				if listedByRef[p.Cause] || isAlreadyExplained {
+				if causeIsListedPerRef[p.Cause] || isAlreadyExplained {
 					continue
 				}
 				l.addSiteProblem(g, s, p)

@@ -24,7 +24,7 @@ const sameOutageTolerance = 5 * time.Minute
 // group that is down to the index of the problem that explains it, and addOutage adds g to this map.
 func (l *list) addOutage(g *group, outages map[string]int) bool {
 	// Only a leader has the reports of the whole subtree. If the top group has none, that explains all silence.
-	if reason := l.Tree.GetNoRoot(); reason != "" && l.listedParent(g) == "" {
+	if reason := l.Tree.GetNoRoot(); reason != "" && l.parentInTree(g) == "" {
 		outages[g.Group] = l.add(Problem{
 			Cause:   cause.NoLeader,
 			Subject: Subject{Group: g.Group},
@@ -38,7 +38,7 @@ func (l *list) addOutage(g *group, outages map[string]int) bool {
 	}
 
 	// The outage of the parent explains the silence, unless this group was already down before.
-	parent := l.listedParent(g)
+	parent := l.parentInTree(g)
 	if i, isParentDown := outages[parent]; isParentDown {
 		outageStart := l.problems[i].Since
 		hasBothTimes := outageStart != nil && g.LastContact != nil
@@ -100,10 +100,10 @@ func (l *list) downgradeAllowedOutages(outages map[string]int) {
 	}
 }
 
-// listedParent returns the path of the nearest group above g that is in the tree, which is the group through
+// parentInTree returns the path of the nearest group above g that is in the tree, which is the group through
 // which g reports. It returns "" if there is none. It may have to go up several levels, because a path can
 // contain a level at which no group exists.
-func (l *list) listedParent(g *group) string {
+func (l *list) parentInTree(g *group) string {
 	path := cmp.Or(g.Parent, grouppath.Parent(g.Group))
 	for path != "" && len(l.filterInTree([]string{path})) == 0 {
 		path = grouppath.Parent(path)

@@ -23,9 +23,9 @@ var severityByLevel = map[notice.Level]Severity{notice.Early: Advice, notice.Due
 // disk of the embedded registry. It skips a disk for which the site already reports the condition that it is
 // full.
 func diskProblems(s *site) (out []Problem) {
-	data := s.GetDisk()
-	registry := s.GetRegistryDisk()
-	isSameDisk := data.GetFree() == registry.GetFree() && data.GetTotal() == registry.GetTotal()
+	dataDisk := s.GetDisk()
+	registryDisk := s.GetRegistryDisk()
+	isSameDisk := dataDisk.GetFree() == registryDisk.GetFree() && dataDisk.GetTotal() == registryDisk.GetTotal()
 
 	dataFull := Condition(s, cause.DiskFull) != nil
 	registryFull := Condition(s, cause.RegistryDisk, cause.ImageDoesNotFit) != nil
@@ -34,10 +34,10 @@ func diskProblems(s *site) (out []Problem) {
 	}
 
 	if !dataFull {
-		out = OfDisk(data)
+		out = OfDisk(dataDisk)
 	}
 	if !registryFull && !isSameDisk {
-		out = append(out, lowDiskProblems(registry, cause.RegistryDiskLow, "its registry's disk")...)
+		out = append(out, lowDiskProblems(registryDisk, cause.RegistryDiskLow, "its registry's disk")...)
 	}
 	return out
 }
@@ -108,8 +108,8 @@ var expiryTexts = map[notice.Kind]struct {
 // otherwise none. end is the time at which it expires, and lifetime is the whole duration of its validity.
 // Pass zero for a value that is unknown. If end is zero, there is no problem.
 func OfExpiry(kind notice.Kind, end time.Time, lifetime time.Duration, now time.Time) []Problem {
-	left := end.Sub(now)
-	level := kind.Level(left, lifetime)
+	remaining := end.Sub(now)
+	level := kind.Level(remaining, lifetime)
 	texts := expiryTexts[kind]
 	if end.IsZero() || level == notice.None {
 		return nil
@@ -126,7 +126,7 @@ func OfExpiry(kind notice.Kind, end time.Time, lifetime time.Duration, now time.
 	}
 
 	if level != notice.Over {
-		p.Summary = sentence.New("expires-in", "%s expires in %s", texts.name, phrase.Span(left))
+		p.Summary = sentence.New("expires-in", "%s expires in %s", texts.name, phrase.Span(remaining))
 		p.Command = doctorCommand
 	}
 	return []Problem{p}

@@ -64,7 +64,7 @@ type UnknownHealth struct {
 
 // RolloutOf extracts the facts from a rollout as the catalog stores it.
 func RolloutOf(r *catalogv1.Rollout) Rollout {
-	summary := Rollout{
+	facts := Rollout{
 		ID:      r.GetId(),
 		Title:   Title(r),
 		Phase:   r.GetPhase(),
@@ -73,7 +73,7 @@ func RolloutOf(r *catalogv1.Rollout) Rollout {
 		KeptFix: commandsToReplaceKept(r.GetKept()),
 	}
 	if i := int(r.GetWave()); i < len(r.GetWaves()) {
-		summary.Wave = fmt.Sprintf("%d/%d %s", i+1, len(r.GetWaves()), r.GetWaves()[i].GetName())
+		facts.Wave = fmt.Sprintf("%d/%d %s", i+1, len(r.GetWaves()), r.GetWaves()[i].GetName())
 	}
 
 	// Go back through the steps to find the one with which the current phase began.
@@ -81,16 +81,16 @@ func RolloutOf(r *catalogv1.Rollout) Rollout {
 		if step.GetPhase() != r.GetPhase() {
 			break
 		}
-		summary.Since = timeOrNil(step.GetAt())
+		facts.Since = timeOrNil(step.GetAt())
 	}
 
 	for _, item := range r.GetItems() {
-		summary.Repositories = append(summary.Repositories, item.GetRepository())
+		facts.Repositories = append(facts.Repositories, item.GetRepository())
 	}
 	for _, g := range r.GetGroups() {
-		summary.addGroup(r, g)
+		facts.addGroup(r, g)
 	}
-	return summary
+	return facts
 }
 
 // addGroup adds the group g of the rollout r to each list of s that applies to it.

@@ -91,7 +91,7 @@ func (e Edit) validate() error {
 	invalid := func(format string, args ...any) error { return status.Errorf(codes.InvalidArgument, format, args...) }
 	req := e.Request
 	verb := req.GetVerb()
-	hasScope := len(req.GetGroups()) > 0 && len(req.GetRepositories()) > 0
+	hasGroupsAndRepositories := len(req.GetGroups()) > 0 && len(req.GetRepositories()) > 0
 
 	switch {
 	case !slices.Contains([]string{Create, Update, Rotate, Finish, Abort, Revoke}, verb):
@@ -99,7 +99,7 @@ func (e Edit) validate() error {
 	case !validName.MatchString(req.GetName()):
 		return invalid("%.140q is not a name for an account; use up to 128 letters, digits and the characters . _ - + $ @ #, "+
 			"as in 'robot$clusters'", req.GetName())
-	case verb == Create && !hasScope:
+	case verb == Create && !hasGroupsAndRepositories:
 		return invalid("a pull account needs groups and repositories; write '**' for all")
 	case e.addsSecret():
 		if err := htpasswd.CheckHash(req.GetHash()); err != nil {

@@ -41,9 +41,9 @@ const (
 
 // Setting returns the effective value of the section "pull" for a group. Each key in the section comes from
 // the first document that selects the group and sets that key.
-func Setting(all *catalogv1.GroupConfigs, group string) *catalogv1.PullRules {
+func Setting(documents *catalogv1.GroupConfigs, group string) *catalogv1.PullRules {
 	s := &catalogv1.PullRules{}
-	for _, c := range all.GetConfigs() {
+	for _, c := range documents.GetConfigs() {
 		if c.GetPull() == nil || !catalog.MatchPatterns(c.GetGroups(), nil, group) {
 			continue
 		}
@@ -62,9 +62,9 @@ func Setting(all *catalogv1.GroupConfigs, group string) *catalogv1.PullRules {
 // with that key counts. first is the name of that document. ignored lists the later documents that require a
 // login for repositories that first leaves open. If the list of first is empty, it exempts the group on
 // purpose, and nothing is reported as ignored.
-func IgnoredLogins(all *catalogv1.GroupConfigs, group string) (first string, ignored []string) {
+func IgnoredLogins(documents *catalogv1.GroupConfigs, group string) (first string, ignored []string) {
 	var activePatterns []string
-	for _, c := range all.GetConfigs() {
+	for _, c := range documents.GetConfigs() {
 		login := c.GetPull().GetLogin()
 		if login == nil || !catalog.MatchPatterns(c.GetGroups(), nil, group) {
 			continue
@@ -87,13 +87,13 @@ func RequiresLogin(s *catalogv1.PullRules) bool {
 }
 
 // AnyRequiresLogin reports whether any of the documents requires a login for at least one repository.
-func AnyRequiresLogin(all *catalogv1.GroupConfigs) bool {
-	return slices.ContainsFunc(all.GetConfigs(), func(c *catalogv1.GroupConfig) bool { return RequiresLogin(c.GetPull()) })
+func AnyRequiresLogin(documents *catalogv1.GroupConfigs) bool {
+	return slices.ContainsFunc(documents.GetConfigs(), func(c *catalogv1.GroupConfig) bool { return RequiresLogin(c.GetPull()) })
 }
 
 // NeedsProjects reports whether one of the documents depends on which projects are public at headquarters.
-func NeedsProjects(all *catalogv1.GroupConfigs) bool {
-	return slices.ContainsFunc(all.GetConfigs(), func(c *catalogv1.GroupConfig) bool {
+func NeedsProjects(documents *catalogv1.GroupConfigs) bool {
+	return slices.ContainsFunc(documents.GetConfigs(), func(c *catalogv1.GroupConfig) bool {
 		return c.GetPull().GetPrivate() == PrivateLogin
 	})
 }
@@ -140,8 +140,8 @@ type Account struct {
 
 // For returns the rules of a group under the documents in all. It leaves out accounts for which the table has
 // no hash.
-func (t Table) For(all *catalogv1.GroupConfigs, group string) Rules {
-	setting := Setting(all, group)
+func (t Table) For(documents *catalogv1.GroupConfigs, group string) Rules {
+	setting := Setting(documents, group)
 	rules := Rules{Private: setting.GetPrivate() == PrivateLogin, Login: setting.GetLogin().GetPatterns()}
 	if rules.Private {
 		rules.PublicProjects = t.PublicProjects

@@ -246,11 +246,11 @@ func (t Table) WithProjects(public []string) (_ Table, leftOut []string) {
 // marks them as restored. It does nothing if no document in access depends on the list, or if from has no
 // list.
 func RestoreProjects(access *catalogv1.Access, from Table) {
-	var all catalogv1.GroupConfigs
-	if err := proto.Unmarshal(access.GetGroupConfigs(), &all); err != nil {
+	var documents catalogv1.GroupConfigs
+	if err := proto.Unmarshal(access.GetGroupConfigs(), &documents); err != nil {
 		return
 	}
-	if !NeedsProjects(&all) || from.ProjectsUnknown {
+	if !NeedsProjects(&documents) || from.ProjectsUnknown {
 		return
 	}
 
