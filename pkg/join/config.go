@@ -151,21 +151,21 @@ func (s *Site) httpHostsEntries() []entry {
 
 	// Collect the names under which people may open the page. With logins, that includes the host of the
 	// redirect URL.
-	listen, _, _ := net.SplitHostPort(s.httpAddress())
-	names := []string{s.Host, listen}
-	if proxy, err := url.Parse(extra.OIDC.RedirectURL); err == nil {
-		names = append(names, proxy.Hostname())
+	listenHost, _, _ := net.SplitHostPort(s.httpAddress())
+	names := []string{s.Host, listenHost}
+	if redirectURL, err := url.Parse(extra.OIDC.RedirectURL); err == nil {
+		names = append(names, redirectURL.Hostname())
 	}
 
-	var hosts []string
+	var pageHosts []string
 	for _, name := range append(names, "localhost") {
 		_, err := netip.ParseAddr(name)
 		isHostName := err != nil && origin.Host(name) != ""
-		if isHostName && !slices.Contains(hosts, name) {
-			hosts = append(hosts, name)
+		if isHostName && !slices.Contains(pageHosts, name) {
+			pageHosts = append(pageHosts, name)
 		}
 	}
-	return []entry{{"hosts", hosts}, {"hostsOnlyForPage", true}}
+	return []entry{{"hosts", pageHosts}, {"hostsOnlyForPage", true}}
 }
 
 // entry is a key of the configuration with its value. A value of type []entry is a nested section. Unlike a

@@ -38,7 +38,7 @@ type budgetReader struct {
 //
 // The function rates parses a rate and returns it in bits per second. It returns a negative rate for no limit.
 func ParseBudgets(
-	name string, data []byte, zones Zones, rates func(string) (int64, error),
+	name string, data []byte, zones Zones, parseRate func(string) (int64, error),
 ) ([]*catalogv1.Budget, []Warning, error) {
 	src := &source{name: name}
 	docs := src.documents(data)
@@ -51,7 +51,7 @@ func ParseBudgets(
 		docs = nil
 	}
 
-	r := budgetReader{zones: zones, parseRate: rates}
+	r := budgetReader{zones: zones, parseRate: parseRate}
 	var budgets []*catalogv1.Budget
 	nameLines := map[string]int{}
 	for _, doc := range docs {
@@ -153,7 +153,7 @@ func (r *budgetReader) schedule(o object, key string, b *catalogv1.Budget) (peri
 }
 
 // markMinutes marks the minutes of a period in a week, and returns how many of them were not marked before.
-func markMinutes(week *[minutesPerWeek]bool, p *catalogv1.RatePeriod) (added int) {
+func markMinutes(covered *[minutesPerWeek]bool, p *catalogv1.RatePeriod) (added int) {
 	to := p.To
 	if to <= p.From {
 		to += minutesPerDay // the period ends on the next day
@@ -165,8 +165,8 @@ func markMinutes(week *[minutesPerWeek]bool, p *catalogv1.RatePeriod) (added int
 			continue
 		}
 		for minute := p.From; minute < to; minute++ {
-			if at := (day*minutesPerDay + minute) % minutesPerWeek; !week[at] {
-				week[at] = true
+			if at := (day*minutesPerDay + minute) % minutesPerWeek; !covered[at] {
+				covered[at] = true
 				added++
 			}
 		}
@@ -189,8 +189,8 @@ func (r *budgetReader) period(v value) *catalogv1.RatePeriod {
 	from, hasFrom := o.get("from")
 	to, hasTo := o.get("to")
 	if hasFrom && hasTo {
-		p.From = from.minute(minutesPerDay - 1)
-		p.To = to.minute(minutesPerDay)
+		p.From = from.minuteOfDay(minutesPerDay - 1)
+		p.To = to.minuteOfDay(minutesPerDay)
 	} else if hasFrom || hasTo {
 		v.fail("has only one of from and to; write both, or neither for the whole day")
 	}
@@ -240,17 +240,17 @@ func (v value) weekdays() (bits uint32) {
 
 var timeOfDay = regexp.MustCompile(`^(\d\d?):([0-5]\d)$`)
 
-// minute reads a time of day such as "08:30", and returns it in minutes since midnight. A time after the
+// minuteOfDay reads a time of day such as "08:30", and returns it in minutes since midnight. A time after the
 // minute last is an error.
-func (v value) minute(last int) uint32 {
+func (v value) minuteOfDay(maxMinute int) uint32 {
 	if m := timeOfDay.FindStringSubmatch(v.node.Value); m != nil {
 		hour, _ := strconv.Atoi(m[1])
 		minute, _ := strconv.Atoi(m[2])
 		minute += 60 * hour
-		if minute <= last {
+		if minute <= maxMinute {
 			return uint32(minute)
 		}
 	}
-	v.fail(`%s is not a time of day; write one from "00:00" to "%d:%02d"`, v.display(), last/60, last%60)
+	v.fail(`%s is not a time of day; write one from "00:00" to "%d:%02d"`, v.display(), maxMinute/60, maxMinute%60)
 	return 0
 }

@@ -106,27 +106,27 @@ func (r *Release) read(spec value, zones Zones) {
 
 // readRefs reads the entries of the list refs into r, whose Version and As must already be set.
 func (r *Release) readRefs(items []value) {
-	targetLines := map[string]int{}
+	updatedRefLines := map[string]int{}
 	for _, item := range items {
 		ref := item.ref(r.Version)
 		name, _, _ := strings.Cut(ref, "@")
 
 		// Each tag that the sites update may get only one image. With As, that tag is the same for all refs of a
 		// repository.
-		target := name
+		updatedRef := name
 		if repository, _, _ := cutTag(name); r.As != "" && !IsPattern(repository) {
-			target = repository + ":" + r.As
+			updatedRef = repository + ":" + r.As
 		}
 
-		first, twice := targetLines[target]
+		first, twice := updatedRefLines[updatedRef]
 		switch {
 		case !twice || ref == "": // an invalid ref already has its error
-		case target != name:
-			item.fail("line %d has another image for %s; remove one of them", first, target)
+		case updatedRef != name:
+			item.fail("line %d has another image for %s; remove one of them", first, updatedRef)
 		default:
 			item.fail("%s is already listed in line %d; remove one of them", name, first)
 		}
-		targetLines[target] = item.line
+		updatedRefLines[updatedRef] = item.line
 		r.Refs = append(r.Refs, ref)
 	}
 }

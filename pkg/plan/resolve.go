@@ -208,7 +208,7 @@ func (r *resolver) selectGroups(i int) []string {
 // it has added. It also returns notes if nothing matches, or if earlier waves have some of the groups.
 // description is the pattern or the selector, for these notes.
 func (r *resolver) addMatching(
-	wave int, description string, at place, match func(Group) bool,
+	waveIndex int, description string, at place, match func(Group) bool,
 ) (added []string, notes []selectionNote) {
 	found := false
 	earlier := map[int][]string{} // the matching groups of each earlier wave
@@ -218,9 +218,9 @@ func (r *resolver) addMatching(
 		}
 		found = true
 		if otherWave, taken := r.waveOf[g.Path]; !taken {
-			r.waveOf[g.Path] = wave
+			r.waveOf[g.Path] = waveIndex
 			added = append(added, g.Path)
-		} else if otherWave < wave {
+		} else if otherWave < waveIndex {
 			earlier[otherWave] = append(earlier[otherWave], g.Path)
 		}
 	}
@@ -257,7 +257,7 @@ func (r *resolver) unmatchedAlternatives(entry string, at place) (notes []select
 
 // addByPath adds the group with a path to a wave, unless that wave already has it. If the group does not exist
 // or is in an earlier wave, it adds an error, and ok is false.
-func (r *resolver) addByPath(wave int, path string, at place) (added, ok bool) {
+func (r *resolver) addByPath(waveIndex int, path string, at place) (added, ok bool) {
 	comparePath := func(g Group, path string) int { return strings.Compare(g.Path, path) }
 	if _, known := slices.BinarySearchFunc(r.groups, path, comparePath); !known {
 		r.fail(at, "group %s does not exist; check its spelling, or list the groups with fanoutctl tree", path)
@@ -267,9 +267,9 @@ func (r *resolver) addByPath(wave int, path string, at place) (added, ok bool) {
 	otherWave, taken := r.waveOf[path]
 	switch {
 	case !taken:
-		r.waveOf[path] = wave
+		r.waveOf[path] = waveIndex
 		return true, true
-	case otherWave < wave:
+	case otherWave < waveIndex:
 		r.fail(at,
 			"%s is already in the earlier wave %s; change that wave so that it doesn't match the group, or remove the group here",
 			path, r.plan.Waves[otherWave].Name)

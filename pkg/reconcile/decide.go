@@ -242,8 +242,8 @@ func (d *decider) pause(atLeast time.Duration) {
 	}
 }
 
-// isLive reports whether the tag should exist at this site.
-func (d *decider) isLive() bool {
+// shouldExist reports whether the tag should exist at this site.
+func (d *decider) shouldExist() bool {
 	return d.Theirs != nil && !d.Theirs.GetDeleted() && !d.Unkept && !catalog.Optional(d.Theirs)
 }
 
@@ -277,7 +277,7 @@ func (d *decider) completePlatforms() {
 	if d.Action != None && d.Action != Adopt {
 		return
 	}
-	if d.Place == Headquarters || !d.isLive() || !d.Index {
+	if d.Place == Headquarters || !d.shouldExist() || !d.Index {
 		return
 	}
 	if d.Ours.Digest != catalog.TagDigest(d.Theirs) {
@@ -314,8 +314,8 @@ func (d *decider) keepHeldSignature() {
 // The catalog drops such an entry when the tag gets another image. So the entry proves that the tag pointed to
 // the image of Theirs, which can be stored as the base again.
 func (d *decider) resumeListedDeletion() {
-	propagates := d.Deletion != nil && !d.Deletion.GetRestore() && !d.Deletion.GetExpires()
-	if propagates && !d.Base.Known && d.isLive() {
+	isPropagating := d.Deletion != nil && !d.Deletion.GetRestore() && !d.Deletion.GetExpires()
+	if isPropagating && !d.Base.Known && d.shouldExist() {
 		d.Next = Recall
 	}
 }
@@ -323,8 +323,8 @@ func (d *decider) resumeListedDeletion() {
 // refillFrozen delivers a frozen tag to a new or wiped registry. It does so even if the catalog has deleted
 // the tag since the freeze started, or newer tags have taken its place.
 func (d *decider) refillFrozen() {
-	lost := d.Base.Digest == "" || d.Distrusted
-	if d.HadImage && lost && !d.isLive() {
+	isNewOrWiped := d.Base.Digest == "" || d.Distrusted
+	if d.HadImage && isNewOrWiped && !d.shouldExist() {
 		d.Verdict = verdict(Deliver, "the frozen group had this tag")
 	}
 }
@@ -351,7 +351,7 @@ func (d *decider) awaitAnnouncedPush() {
 func (d *decider) repairLosses() {
 	isOutdated := d.Theirs.GetRevision() < d.BaseRevision || d.BaseIsNewer
 	hasLapsed := d.Action == Lapse && d.Deletion.GetExpires()
-	if !d.isLive() || isOutdated || hasLapsed {
+	if !d.shouldExist() || isOutdated || hasLapsed {
 		return
 	}
 
@@ -394,9 +394,9 @@ func (d *decider) resolveEarlierImage() {
 		return
 	}
 
-	withoutBase := d.Action == Deliver && !d.Base.Known && ours != catalog.TagDigest(theirs)
+	deliversWithoutBase := d.Action == Deliver && !d.Base.Known && ours != catalog.TagDigest(theirs)
 	mayPublish := d.PublishMatch && !d.Distrusted
-	mayBePush := withoutBase && mayPublish
+	mayBePush := deliversWithoutBase && mayPublish
 	if d.Action != Publish && !mayBePush {
 		return
 	}
@@ -406,7 +406,7 @@ func (d *decider) resolveEarlierImage() {
 		return
 	}
 
-	if d.isLive() {
+	if d.shouldExist() {
 		// A push leaves the replaced image in the repository. If that image is gone, the storage was restored.
 		if has, _ := d.ask(HasTarget); !has {
 			d.Verdict = verdict(Deliver, "the registry was wiped or restored")
@@ -448,7 +448,7 @@ func (d *decider) checkIntact() {
 // revealed the restore. It applies if this site has seen the tag point to Theirs. A real push would then have
 // a later push time, while a restored tag has the time of its earlier push.
 func (d *decider) detectMissedRestore() {
-	if d.Action != Publish || !d.HasPushTimes || !d.isLive() {
+	if d.Action != Publish || !d.HasPushTimes || !d.shouldExist() {
 		return
 	}
 
@@ -498,7 +498,7 @@ func (d *decider) applyFreeze() {
 	if !d.Frozen {
 		return
 	}
-	refills := d.HadImage && d.Action == Deliver && !d.isLive()
+	refills := d.HadImage && d.Action == Deliver && !d.shouldExist()
 	if d.Moves || refills {
 		d.Next = Freeze
 	}
@@ -513,8 +513,8 @@ func (d *decider) coordinateSharedStorage() {
 	switch d.Action {
 	case Deliver, Conflict, Remove, Report:
 		d.Turn = d.Action != Report
-		isIntent := d.Intent != "" && d.Ours.Digest == d.Intent
-		if d.Ours.Digest == d.Base.Digest || isIntent {
+		pointsToIntent := d.Intent != "" && d.Ours.Digest == d.Intent
+		if d.Ours.Digest == d.Base.Digest || pointsToIntent {
 			return
 		}
 

@@ -44,7 +44,7 @@ func mergeExpired(in Input) Verdict {
 // allowLapse lets a tag stay deleted in a registry of headquarters if its deletion is not propagated. Also, a
 // registry that never had the image does not fetch it after another registry of headquarters has deleted it.
 func (d *decider) allowLapse() {
-	if !d.MayLapse || d.Ours.Digest != "" || !d.isLive() || d.Deletion.GetRestore() {
+	if !d.MayLapse || d.Ours.Digest != "" || !d.shouldExist() || d.Deletion.GetRestore() {
 		return
 	}
 

@@ -413,10 +413,10 @@ func mergeBelow(in Input) Verdict {
 
 // driftVerdict returns the verdict about a local change according to a setting of Drift. repair is the action
 // that reverts the change.
-func driftVerdict(setting string, repair Action, reason string) Verdict {
+func driftVerdict(setting string, repairAction Action, reason string) Verdict {
 	switch setting {
 	case "", "repair":
-		return verdict(repair, reason+": repaired")
+		return verdict(repairAction, reason+": repaired")
 	case "accept":
 		return verdict(Accept, reason+": accepted")
 	}
