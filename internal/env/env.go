@@ -38,7 +38,7 @@ type Env struct {
 	// and fails with that error.
 	DiskFault func(op string) error
 
-	// MachineTime replaces the clock of the machine.
+	// MachineTime replaces the clock of the machine. If it is nil, time.Now is used.
 	MachineTime func() time.Time
 	// Clock decides whether the machine's clock can be believed. If it is nil, the machine's clock is always
 	// believed. See Now.

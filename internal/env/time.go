@@ -12,8 +12,14 @@ import (
 // stores or sends to others, and for comparisons with such times. time.Now is only for measuring how long
 // something takes.
 //
-// The two must not be mixed, since they differ during a doubt, that is, while the agent does not believe the
-// machine's clock. See package clock.
+// The two must not be mixed, since they differ during a doubt. A doubt begins when the machine's clock
+// disagrees with the expected time, which is the last time that the agent believed plus how long it has run
+// since. Without a doubt, the following methods all return the machine's time. During a doubt they return:
+//
+//	Now       the expected time
+//	Machine   the time of the machine's clock
+//	Believed  the last time before the doubt
+//	Latest    the machine's time if that is ahead and may be right, and otherwise the expected time
 
 // maxPauseInDoubt is the longest result of Pause during a doubt.
 const maxPauseInDoubt = time.Minute
@@ -80,8 +86,8 @@ func (e *Env) Pause(t time.Time) time.Duration {
 }
 
 // Latest returns the latest time that may be the true time. Use it instead of Now as the start of something
-// that must last for a minimum time. It differs from Now if the machine's clock is ahead and no site has
-// refuted it, since that clock may then be right.
+// that must last for a minimum time. It differs from Now if the machine's clock is ahead and no other site has
+// contradicted it, since that clock may then be right.
 func (e *Env) Latest() time.Time {
 	if d := e.ClockDoubt(); d != nil && d.RefutedBy == "" && d.Offset > 0 {
 		return e.Machine()

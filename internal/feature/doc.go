@@ -15,10 +15,11 @@
 //
 // # What each level changes
 //
-// The files and names in this list are in pkg/catalog. "The machine" is its state machine, and
+// The files and names in this list are in pkg/catalog. "The machine" is its state machine, which applies the
+// commands of the log. The machine's clock is a time in that state, not the clock of a computer.
 // docs/glossary.md explains the other terms.
 //
-// Level 0 has the rules of the first release.
+// Level 0 has the rules of the first version of fanout.
 //
 // Level 1 uses the time of a command, and not the machine's clock, if that time is clearly behind the clock:
 // see Machine.time.
@@ -36,8 +37,8 @@
 //
 // Level 4:
 //   - Rollouts have typed fields for facts that were only in the text of their steps: see migrate.go.
-//   - An unapproved release for headquarters alone does not become the base of a record, which all groups
-//     would serve: see Snapshot.Withholds.
+//   - An unapproved release for headquarters alone does not become the base of a record, which is the image that
+//     all groups would serve: see Snapshot.Withholds.
 //
 // Level 5:
 //   - Records can expire, be pinned and be purged: see lifecycle.go. They can be urgent: see urgent.go.
@@ -57,7 +58,7 @@
 // Level 9:
 //   - A record stores when it was promoted, and subscribe.keep spares live and pinned images: see live.go.
 //   - If a registry deletes a live release, the deletion waits for an approval: see deletion_live.go.
-//   - A wave waits for its canaries: see rollout_canary.go.
+//   - A wave waits for its canaries, the first groups to get a release: see rollout_canary.go.
 //   - A rollback notices that a skipped group has returned.
 //   - Settings of several kinds change in one step: see apply_settings.go.
 //   - A catalog stores the freezes of the groups below it, and the images of their frozen tags: see

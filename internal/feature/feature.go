@@ -7,10 +7,11 @@ const Latest = 12
 // Each constant is the lowest level that has the feature. Levels are stored in logs and snapshots, so a released
 // value never changes.
 const (
-	// FirstRelease is the level of a group that applies only the rules of the first release.
+	// FirstRelease is the level of a group that applies only the rules of the first version of fanout.
 	FirstRelease = 0
 
-	// CommandTime lets a command's own time count if it is clearly behind the machine's clock.
+	// CommandTime lets a command's own time count if it is clearly behind the clock of the catalog's state
+	// machine.
 	CommandTime = 1
 
 	// Access lets a group store who may do what, and also join tokens, revocations and the certificate
@@ -35,13 +36,15 @@ const (
 	// TypedRollouts gives rollouts typed fields for facts that were only in the text of their steps.
 	TypedRollouts = 4
 
-	// Lifecycle allows expiry, pins and purges of records, and also budgets, urgent records and partial catalogs.
+	// Lifecycle allows expiry, pins and purges of records, and also budgets and urgent records. It also allows
+	// partial catalogs, in which a group stores only the records that it needs.
 	Lifecycle = 5
 
 	// TypedReasons lets a rollout store what blocks each group (its Obstacle), and the reason of each step.
 	TypedReasons = 6
 
-	// ClockCorrection lets the machine's clock go back if it is far ahead of the leader's time.
+	// ClockCorrection lets the clock of the catalog's state machine go back if it is far ahead of the leader's
+	// time.
 	ClockCorrection = 7
 
 	// GroupConfigs lets headquarters store settings for groups, and makes a group obey them.
@@ -59,7 +62,7 @@ const (
 	// LeftBehindGroups lets a rollback notice that a skipped group has returned, or that a group has received the
 	// same images from a later release.
 	LeftBehindGroups = 9
-	// ApplySettings lets the machine change settings of several kinds in one step.
+	// ApplySettings lets one command change settings of several kinds.
 	ApplySettings = 9
 	// FreezeMemory lets a catalog store the freezes of the groups below it, and the images of their frozen
 	// tags.
@@ -69,7 +72,8 @@ const (
 	// PullAccounts lets headquarters store pull accounts and the list of its public projects.
 	PullAccounts = 9
 
-	// Recovery lets a group store a Recovery after a restore of headquarters, and its sites keep newer tags.
+	// Recovery lets a restored headquarters take back the newer records that its groups have. A group stores
+	// the progress of that in a Recovery, and its sites keep the newer tags.
 	Recovery = 10
 	// Clusters lets a group store its clusters, and a rollout wait for their reports.
 	Clusters = 10

@@ -19,6 +19,15 @@ import (
 	"github.com/fanout-io/fanout/internal/delta/recompress"
 )
 
+// This file makes a delta, in two steps:
+//
+//  1. splitTarget splits the target blob into its tar and the recipe that compresses this tar again. The result
+//     is a draft.
+//  2. The tar of the target is compared with the tar of the base, which gives the difference.
+//
+// In version 1 of the format both steps run at the same time, and the target's tar is never stored. Version 2 first
+// writes both tars to temporary files. It is used if the receiver supports it, and there is room for these files.
+
 // splitMemory is the part of Options.Memory that is reserved for splitting the target into its tar and its
 // recipe. The difference of the tars gets only half of the rest, because the garbage collector lets the heap
 // grow to twice the memory in use.
@@ -29,11 +38,13 @@ type Opener func() (io.ReadCloser, error)
 
 // Delta is a finished delta, whose parts are in temporary files. The caller must close it.
 type Delta struct {
-	// The sizes in this Estimate are exact.
+	// Estimate has the sizes of the delta, and the times to make and to apply it. Here the sizes are exact.
 	Estimate
 
+	// method is the ID of the way in which the target is compressed, such as methodPlain.
 	method byte
-	label  [sha256.Size]byte // identifies the target: see LeadsTo
+	// label is the SHA-256 of the target's digest. A purge finds the delta by it.
+	label [sha256.Size]byte
 
 	recipe File  // compresses the target's tar to the target blob
 	levels files // two files for each level of unpacked streams: a list and a recipe
@@ -84,6 +95,7 @@ type Unpacker func(context.Context) (File, error)
 // UnpackAndMake is like Make, for a base that is still compressed. If possible, it works on the target while
 // the base is being unpacked. It may call unpack twice.
 func UnpackAndMake(ctx context.Context, unpack Unpacker, open Opener, opts Options) (*Delta, error) {
+	// Libraries also has the bit by which the receiver announces that it can apply version 2.
 	if opts.Libraries&Version2 != 0 {
 		d, err := makeInFiles(ctx, unpack, open, opts)
 		if !errors.Is(err, ErrNoScratch) {
@@ -106,6 +118,7 @@ func UnpackAndMake(ctx context.Context, unpack Unpacker, open Opener, opts Optio
 		return nil, err
 	}
 
+	// The output of the filter is the difference. It is the only candidate, and version 1 has no levels.
 	d.Make += diffTime(d.Tar, d.output.Size())
 	d.keepSmaller(nil, d.output, d.Rebuild)
 	return d.Delta, nil
@@ -128,6 +141,8 @@ func makeInFiles(ctx context.Context, unpack Unpacker, open Opener, opts Options
 		return err
 	})
 
+	// One goroutine may have succeeded although the other has failed. So take care of their files before
+	// looking at err.
 	err := g.Wait()
 	if base != nil {
 		defer base.Close()
@@ -163,7 +178,9 @@ func (d *Delta) keepSmaller(levels files, diff File, rebuildTime time.Duration) 
 // A draft is a delta that has its recipe, but whose difference is not set yet.
 type draft struct {
 	*Delta
-	output         File // the output of the tarFilter
+	// output has what the tarFilter wrote: the target's tar for version 2, or the finished difference for
+	// version 1.
+	output         File
 	hasLargeRecipe bool // the recipe is so large that another method may be better
 }
 
@@ -176,9 +193,10 @@ type tarFilter func(ctx context.Context, tar io.Reader, output io.Writer) error
 
 // splitTarget splits the target blob into a recipe and its tar, which it passes through filter.
 //
-// The methods are chosen by the start of the blob, but a method that fits the start may not fit the rest. So
-// splitTarget tries one method after another until a recipe is small, and returns the draft with the smallest
-// recipe.
+// A method is a way to reproduce the blob's compression. The methods are chosen by the start of the blob, but
+// a method that fits the start may not fit the rest. So splitTarget tries one method after another until a
+// recipe is small, and returns the draft with the smallest recipe. If a later method fails, the draft of an
+// earlier one is still returned, unless ctx has ended or the temporary files have no more room.
 func splitTarget(ctx context.Context, open Opener, opts Options, filter tarFilter) (best *draft, err error) {
 	head, err := readHead(open)
 	if err != nil {
@@ -192,7 +210,7 @@ func splitTarget(ctx context.Context, open Opener, opts Options, filter tarFilte
 			candidate, err = splitWith(ctx, m, open, opts, filter)
 		}
 
-		// Keep the better of the two drafts, and discard the other.
+		// Keep the better of the two drafts in best. After the swap, candidate is the one to discard.
 		isSmaller := best != nil && candidate != nil && candidate.Recipe < best.Recipe
 		if best == nil || isSmaller {
 			best, candidate = candidate, best
@@ -204,6 +222,7 @@ func splitTarget(ctx context.Context, open Opener, opts Options, filter tarFilte
 		if err == nil && !best.hasLargeRecipe {
 			break
 		}
+		// ErrDiffers means only that this method does not fit, so the next one is tried.
 		if err != nil && !errors.Is(err, recompress.ErrDiffers) {
 			break
 		}

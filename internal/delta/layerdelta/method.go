@@ -12,7 +12,8 @@ import (
 	"github.com/fanout-io/fanout/internal/delta/reflate"
 )
 
-// The IDs of the methods, as they appear in the header of a delta.
+// These are the IDs of the methods, as they appear in the header of a delta. A method is a way to compress a
+// tar to exactly the bytes that the builder, the program that made the layer, has written.
 const (
 	// methodPlain means that the layer is not compressed, and needs no recipe.
 	methodPlain = iota
@@ -20,8 +21,9 @@ const (
 	methodPredicted
 	// methodLibrary has a recipe of the package recompress, which runs the same library as the builder.
 	methodLibrary
-	// methodGuided has the ID of an encoder of recompress, and then a recipe of reflate. The output of that encoder is
-	// the guide, from which reflate takes its predictions.
+	// methodGuided is for a layer from another version of a library that this build has. The tar is compressed
+	// with this build's version, and that output, the guide, gives reflate its predictions. The recipe is the
+	// ID of the encoder in recompress, followed by a recipe of reflate.
 	methodGuided
 )
 
@@ -48,7 +50,8 @@ type method struct {
 
 	// recipeShare is the expected size of the recipe, as a share of the blob's size.
 	recipeShare float64
-	// maxShare is the share above which the next method may give a smaller recipe.
+	// maxShare is the largest size of a good recipe, as a share of the blob's size. After a larger recipe, the
+	// next method is tried too. It is 0 for the last method.
 	maxShare float64
 	// speed is the nominal number of bytes of the tar that one core compresses in a second.
 	speed float64
@@ -58,7 +61,8 @@ type method struct {
 // only the given libraries. The last value may be an error that wraps ErrNoRecipe.
 func methodsFor(head []byte, libraries recompress.Set) iter.Seq2[method, error] {
 	return func(yield func(method, error) bool) {
-		// First try to reproduce the blob with its library.
+		// First try to reproduce the blob with its library. The libraries in recompress.Guides must match
+		// exactly, and the others may need small corrections.
 		encoder, ok := recompress.Identify(head, libraries&^recompress.Guides)
 		if !ok {
 			encoder, ok = recompress.IdentifyBy(head, libraries&recompress.Guides, exactOnly)

@@ -13,15 +13,19 @@ import (
 	"github.com/klauspost/compress/flate"
 )
 
+// This file finds the deflate streams inside a tar, such as the entries of a jar, and unpacks them. The sender of a
+// delta calls findStreams, and names the streams of the base with writeList. The receiver passes that list to
+// unpackListed, which unpacks the same streams in its own copy of the base.
+
 const (
-	// maxStreams is the maximum number of streams in one level.
+	// maxStreams is the maximum number of streams in one level of nesting.
 	maxStreams = 1 << 18
 	// minStreamSize is the compressed size below which a stream is ignored.
 	minStreamSize = 32
 	// maxStreamHeader is the number of bytes in which the search looks for the end of a gzip header.
 	maxStreamHeader = 1 << 10
-	// trialCost is the minimum that each attempt to read a stream takes from the budget. It limits the work for bytes
-	// that only look like a header.
+	// trialCost is the minimum number of bytes that an attempt to read a stream counts towards the limit on
+	// unpacked text. It limits the work for bytes that only look like a header.
 	trialCost = 256
 )
 
@@ -60,6 +64,7 @@ func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int
 				searchEnd -= maxStreamHeader
 			}
 
+			// Each round finds the next header in the buffer, and then the end of its stream.
 			i := int64(0)
 			for ; i < int64(searchEnd); i++ {
 				skipped, headerLen := nextStream(buf[i:n], searchEnd-int(i))

@@ -106,6 +106,7 @@ func (d *differ) add(blob, prediction []byte, last bool) error {
 	}
 
 	if last {
+		// The equal bits at the end need an edit that only copies.
 		if d.equalBits > 0 {
 			d.appendEdit(0, 0)
 		}
@@ -134,6 +135,7 @@ func (d *differ) countEqual(i, j, limit int) int {
 // It searches short ranges first, because most differences are short, and because a distant match in
 // repetitive data is often the wrong one.
 func (d *differ) resync() (insert, skip int) {
+	// The range grows by a factor of 8 in each of four rounds.
 	for searchRange := lookahead >> 9; searchRange <= lookahead; searchRange <<= 3 {
 		insert = min(searchRange, d.blob.len())
 		skip = min(searchRange, d.prediction.len())
@@ -141,6 +143,7 @@ func (d *differ) resync() (insert, skip int) {
 		// Put every 64th position of the blob into a hash table. The loop runs backwards, so the earliest
 		// position wins.
 		hashBits := bits.Len(uint(insert / 32))
+		// slot hashes a word to an index of the table, by multiplication with a large odd constant.
 		slot := func(v uint64) uint64 { return v * 0x9e3779b97f4a7c15 >> (64 - hashBits) }
 		table := make([]int32, 1<<hashBits)
 		for i := (insert - minMatch) &^ 63; i >= 0; i -= 64 {
@@ -162,8 +165,8 @@ func (d *differ) resync() (insert, skip int) {
 		}
 	}
 
-	// Nothing agrees. Of a full range, replace only the first half, since the second half may still agree with
-	// bits beyond the range.
+	// Nothing agrees. If both ranges have the full size of lookahead, replace only their first halves, since
+	// the second halves may still agree with bits beyond the ranges.
 	if insert == lookahead && skip == lookahead {
 		return insert / 2, skip / 2
 	}

@@ -56,8 +56,10 @@ const (
 )
 
 // specs lists the encoders by their IDs. It is part of the format: only append to it, and give new encoders a
-// new bit of [Set], since older sites do not have them. An encoder is used only if both sites have the same
-// release of its library. If two encoders fit a blob equally well, the first is chosen.
+// new bit of [Set], since sites of older versions do not have them. An encoder is used only if its library
+// writes the same bytes at both sites. If two encoders fit a blob equally well, the first is chosen.
+//
+// The columns are name, library, level, cuts, header and speed.
 var specs = [...]spec{
 	0:  {name: "no encoder"},
 	1:  {"gzip of Go up to 1.26 at level 1, as crane and ko write it", goFlate, 1, noCuts, goFastHeader, 85},
@@ -114,9 +116,12 @@ func (s *spec) newWriter(w io.Writer) (io.WriteCloser, error) {
 	return zstd.NewWriter(w, zstd.WithEncoderLevel(zstd.EncoderLevel(s.level)), zstd.WithEncoderConcurrency(1))
 }
 
-// newChunkCompressor returns a function that compresses a chunk: it sets chunk.packed, and drops chunk.plain. The
-// function must be called with all chunks in order, unless the encoder has parallelCuts. A short chunk that is
-// not marked as the last gives a prefix of the real output.
+// newChunkCompressor returns a function that compresses a chunk, which is a part of the plain text with up to
+// 1 MiB. The function sets chunk.prediction to the encoder's output, and drops chunk.plain. It must be called
+// with all chunks in order, unless the encoder has parallelCuts. A short chunk that is not marked as the last
+// gives a prefix of the real output.
+//
+// If the compressor can't be created, each call of the function returns that error.
 func (e Encoder) newChunkCompressor() func(chunk) (chunk, error) {
 	encoderSpec := e.spec()
 	isGzip := encoderSpec.library != klauspostZstd
@@ -177,6 +182,7 @@ func (e Encoder) predict(plain []byte, isComplete bool) (out []byte, err error) 
 	compress := e.newChunkCompressor()
 	for err == nil && !chunks.prev.last {
 		c, _ := chunks.next() // reading from memory cannot fail
+		// If plain is only the start of a text, the encoder must not finish its output after the final chunk.
 		c.last = c.last && isComplete
 		c, err = compress(c)
 		out = append(out, c.prediction...)

@@ -23,7 +23,7 @@ type Distance func(head, output []byte, isComplete bool) (share float64, known b
 
 // IdentifyBy is like [Identify], but rates the encoders with the given Distance. It decompresses head,
 // compresses the result again with each encoder whose header fits, and returns the encoder with the smallest
-// distance.
+// distance. It returns false if no distance is known and at most maxShare.
 func IdentifyBy(head []byte, allowed Set, distance Distance) (Encoder, bool) {
 	var candidates []Encoder
 	for id, s := range specs {
@@ -42,7 +42,7 @@ func IdentifyBy(head []byte, allowed Set, distance Distance) (Encoder, bool) {
 	defer text.Close()
 
 	// There are two rounds. The first compresses only one block, which rejects most encoders cheaply. The
-	// second goes beyond the first chunk, because only there does pgzip differ from plain gzip.
+	// second goes beyond the first chunk of 1 MiB, because only there does pgzip differ from plain gzip.
 	blockSize := 64 << 10
 	if candidates[0].Needs() == klauspostZstd {
 		blockSize = 128 << 10
@@ -51,10 +51,14 @@ func IdentifyBy(head []byte, allowed Set, distance Distance) (Encoder, bool) {
 	var plain bytes.Buffer
 	var shares [len(specs)]float64
 	for _, size := range []int{blockSize, chunkSize + 4*blockSize} {
+		// An error is expected, since head is usually cut off. It only means that there is no more text.
+		// io.EOF means that head is the whole blob.
 		_, err := io.CopyN(&plain, text, int64(size-plain.Len()))
 		isComplete := err == io.EOF
 		isLastRound := err != nil || size > blockSize
 
+		// Drop the encoders that fail or differ too much. An encoder that can't be judged yet stays for the
+		// next round.
 		candidates = slices.DeleteFunc(candidates, func(e Encoder) bool {
 			output, predictErr := e.predict(plain.Bytes(), isComplete)
 			share, known := distance(head, output, isComplete)
@@ -93,7 +97,8 @@ func (s *spec) matchesHeader(head []byte) bool {
 		return false
 	}
 
-	// A timestamp of zero is the default of Go's own gzip, so it rules out the encoders with another default.
+	// Bytes 4 to 7 are the timestamp. Zero is the default of Go's own gzip, so it rules out the encoders with
+	// another default.
 	zeroTime := goHeader[4:8]
 	return string(head[4:8]) != zeroTime || s.header[4:8] == zeroTime
 }
@@ -107,6 +112,7 @@ func isShortZstdHeader(head []byte) bool {
 	if header.Decode(head) != nil || !header.HasCheckSum || header.FrameContentSize > maxBlockSize {
 		return false
 	}
+	// FCS is the frame content size, which is the size of the text.
 	return header.HasFCS || header.WindowSize <= minWindowSize
 }
 
@@ -122,6 +128,7 @@ func editShare(head, output []byte, isComplete bool) (share float64, known bool)
 	}
 
 	var d differ
+	// The differ fails only if too much differs. The argument true tells it that no more bytes follow.
 	if d.add(head, output, true) != nil {
 		return 1, true
 	}

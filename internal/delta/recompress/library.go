@@ -7,7 +7,7 @@ import (
 	"sync"
 )
 
-// A Set is a set of compression libraries. Each bit stands for all releases of a library that write the same
+// A Set is a set of compression libraries. Each bit stands for all versions of a library that write the same
 // bytes. Sites exchange sets, so a bit never changes its meaning.
 type Set uint64
 
@@ -19,13 +19,13 @@ const (
 	klauspostZstd
 )
 
-// Guides is the set of libraries whose releases all find the same matches, and differ only in their Huffman
-// codes. The output of such a library can be the guide for reflate.SplitGuided, even if the blob is from
-// another release.
+// Guides is the set of libraries whose versions all find the same matches, and differ only in their Huffman
+// codes. The output of such a library can be the guide for reflate.SplitGuided, which predicts the matches of
+// a blob from it, even if the blob is from another version.
 const Guides = klauspostFlate
 
-// libraries has the expected vectorSum of each library. Never change a sum: a release that writes other bytes
-// needs a new bit.
+// libraries has, for each library, the expected checksum of its output for a fixed test text, as vectorSum
+// computes it. Never change a sum: a version that writes other bytes needs a new bit.
 var libraries = [...]struct {
 	bit       Set
 	name, sum string
@@ -63,8 +63,9 @@ var available = sync.OnceValue(func() (s Set) {
 	return s
 })
 
-// vectorSum compresses a long and a short prefix of text with each encoder of a library, and returns the
-// SHA-256 of all output. If an encoder fails, it returns the error's text, which equals no expected sum.
+// vectorSum compresses a long and a short prefix of text with the encoders of a library, and returns the
+// SHA-256 of all output. It leaves out the encoders with sniffedCut, each of which has the same level as
+// another encoder. If an encoder fails, it returns the error's text, which equals no expected sum.
 func vectorSum(library Set, text []byte) string {
 	h := sha256.New()
 	for id, s := range specs {

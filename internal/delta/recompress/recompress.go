@@ -3,11 +3,11 @@
 //
 // It does that by compressing the plain text with the library that wrote the blob, with the same settings. The result
 // is called the prediction, and the recipe lists the places in which the blob differs from it. The output of a library
-// changes between its releases, so a recipe works only in builds whose library writes the same bytes: see [Available].
+// changes between its versions, so a recipe works only in builds whose library writes the same bytes: see [Available].
 //
 // # Format
 //
-// A recipe consists of edits to the prediction. The edits work on bits, because related releases of klauspost/flate
+// A recipe consists of edits to the prediction. The edits work on bits, because related versions of klauspost/flate
 // differ in the headers of their blocks, and each such difference shifts all later bits. Bits are counted from the
 // lowest bit of a byte, as in deflate. The format is frozen:
 //
@@ -181,8 +181,8 @@ func (k *chunker) next() (chunk, error) {
 	return c, err
 }
 
-// A tapReader passes a blob to a decoder, and keeps a copy of the bytes in raw. Read always fills its buffer
-// if it can, so that the recipe does not depend on how many bytes each read of src returns.
+// A tapReader passes a blob to a decoder, and keeps a copy of the bytes. Read always fills its buffer if it
+// can, so that the recipe does not depend on how many bytes each read of src returns.
 type tapReader struct {
 	ctx    context.Context
 	src    io.Reader
@@ -191,6 +191,8 @@ type tapReader struct {
 }
 
 func (t *tapReader) Read(p []byte) (n int, err error) {
+	// The decoder has read this much without completing a chunk of plain text. Stop, so that the copy stays
+	// small.
 	if len(t.copied) > maxBlobBytesPerChunk {
 		return 0, errors.New("too many bytes have no plain text")
 	}

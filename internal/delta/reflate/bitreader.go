@@ -117,6 +117,7 @@ func (r *bitReader) readDynamicHeader(lengths *codeLengths) bool {
 	// Read the code lengths. Those for distances follow the others directly, and a run may cross that border.
 	var all codeLengths
 	for i := 0; i < litCount+distCount; {
+		// An entry is symbol<<4 | the length of its code, or 0 for bits that are no code.
 		entry := headerDecoder.lookup(r.peek())
 		r.pos += int(entry & 15)
 		symbol := int(entry >> 4)

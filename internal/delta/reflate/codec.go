@@ -7,6 +7,14 @@ import (
 	"slices"
 )
 
+// This file writes and reads the recipe of one segment, which is a part of a blob with about 1 MiB of plain text.
+//
+// A segment is a list of items: deflate blocks, and the framing around them, such as gzip headers. Its body is its
+// part of the recipe, and describes these items with an arithmetic coder. A model imitates one encoder, such as zlib
+// at level 6, and predicts the tokens of the blocks. The body names the model, and corrects its wrong predictions.
+//
+// The entry points are codec.encode for Split, and codec.decode for Join.
+
 // errMisfit ends a pass whose model is not that of the blob's encoder.
 var errMisfit = errors.New("the model predicts too many tokens wrongly")
 
@@ -30,13 +38,15 @@ type codec struct {
 
 	coder
 	progress
-	odds    allOdds
-	marks   [1 << 16]uint8 // by the low 16 bits of a position in the text: see markToken
-	decoded []token        // a reused buffer for the tokens of one block
+	odds allOdds
+	// marks has, by the low 16 bits of a position in the text, where that position lies within its token.
+	marks   [1 << 16]uint8
+	decoded []token // a reused buffer for the tokens of one block
 	matcher
 }
 
-// allOdds has all probabilities that the coder learns within a segment. Each kind of value has its own.
+// allOdds has all probabilities that the coder learns within a segment. Each kind of value has its own. pad,
+// final, hasHeader and hasEnd are for the fields of item with these names.
 type allOdds struct {
 	tokenOdds
 	number numberOdds    // for all numbers without odds of their own
@@ -59,10 +69,12 @@ type progress struct {
 	mispredicted int // how many of them the model has predicted wrongly
 	tolerance    int // unless it is 0, the pass ends when more than one token in so many is mispredicted
 
-	offers    int // the number of candidates that spellToken has offered, which Probe uses as a measure of work
-	rawSize   int // the number of bytes that codeBytes has coded
-	lastKind  int // the kind of the previous item
-	lastStyle int // the style of the last dynamic header that was predicted
+	offers   int // the number of candidates that spellToken has offered, which Probe uses as a measure of work
+	rawSize  int // the number of bytes that codeBytes has coded
+	lastKind int // the kind of the previous item
+	// lastStyle is the style of the last dynamic header that was predicted. A style is an encoder's algorithm
+	// for choosing Huffman codes: goStyle or zlibStyle.
+	lastStyle int
 }
 
 // poll returns an error if the pass must end: because the recipe is invalid or would be too large, or because
@@ -93,6 +105,7 @@ func (c *codec) encode(s *segment) error {
 	}
 
 	// Try the models in order, until the failed passes together have taken twice the work of a complete pass.
+	// goFastModel is the last of them, and is not tried for the recipes of Split.
 	bestModel := genericModel
 	maxTokensReached := -1
 	lastModel := goFastModel - 1
@@ -156,6 +169,8 @@ func (c *codec) encodeWith(s *segment, model, tolerance int) error {
 // are the checksum of the text, which the caller has verified.
 func (c *codec) decode(s *segment) error {
 	c.coder = newDecodingCoder(s.body[4:])
+	// When decoding, beginPass ignores the two zeros, and reads the model and the number of items from the
+	// body.
 	itemCount, err := c.beginPass(s, 0, 0)
 	s.out = bitWriter{buf: s.out.buf[:0], accBits: uint(s.bitPhase)}
 
@@ -173,8 +188,9 @@ func (c *codec) decode(s *segment) error {
 	return nil
 }
 
-// beginPass resets the state for a pass, and codes the values that precede the items. It returns the number of
-// items.
+// beginPass resets the state for a pass, and codes the values that precede the items: the model, the position
+// of the segment's first bit within its byte, the first position to which a match may refer, and the number of
+// items. It returns that number.
 func (c *codec) beginPass(s *segment, model, itemCount int) (int, error) {
 	c.progress = progress{at: s.start}
 	c.odds = allOdds{}
@@ -204,6 +220,8 @@ func (c *codec) codeItem(s *segment, it *item, tokens []token) error {
 	out := &s.out
 	it.kind = c.codeSymbol(o.kind[c.lastKind][:], it.kind)
 	c.lastKind = it.kind
+
+	// Framing is the bytes between two streams for SplitStreams, and otherwise a gzip header or trailer.
 	if it.kind == framing && s.recipeKind == streamsRecipe {
 		return c.codeUncompressed(s, it)
 	}
@@ -335,8 +353,9 @@ func (c *codec) codeHuffman(it *item, tokens []token, out *bitWriter) error {
 	return nil
 }
 
-// encodeHeader codes the header of a dynamic block whose symbols have the counts h. If a style predicts the
-// header exactly, it codes only that style. Otherwise it codes the header's bits.
+// encodeHeader codes the header of a dynamic block, given the counts of the block's symbols. If goStyle or
+// zlibStyle predicts the header exactly, it codes only that style. Otherwise it codes rawStyle, and then the
+// header's bits.
 func (c *codec) encodeHeader(it *item, counts *histogram) {
 	otherStyle := goStyle + zlibStyle - c.lastStyle
 	for _, style := range []int{c.lastStyle, otherStyle} {

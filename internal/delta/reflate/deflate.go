@@ -191,8 +191,8 @@ func (w *bitWriter) copyBits(b []byte, n int) {
 	}
 }
 
-// writeTokens writes tokens with the codes of the given lengths, and then the end of the block if last is set.
-// It reports whether the lengths form valid codes.
+// writeTokens writes tokens with the codes of the given lengths, and then the end of the block if endsBlock is
+// set. It reports whether the lengths form valid codes.
 func (w *bitWriter) writeTokens(tokens []token, lengths *codeLengths, endsBlock bool) bool {
 	var codes [len(lengths)]uint16
 	if !assignCodes(lengths[:litSymbols], codes[:]) || !assignCodes(lengths[litSymbols:], codes[litSymbols:]) {

@@ -1,7 +1,7 @@
 package reflate
 
 // This file has the model of Go's encoder at level 1, up to Go 1.26. Go's linker compresses debug sections
-// with it.
+// with it. A model imitates an encoder, in order to predict its tokens.
 //
 // That encoder has no hash chains. For each hash of 4 bytes it remembers only the last position, and only of
 // the positions at which it has searched. The longer it finds no match, the more positions it skips between
@@ -51,7 +51,8 @@ func (m *matcher) warmUp(start int) {
 	}
 }
 
-// predictFast is predict for goFastModel. The caller must set m.fast.afterMatch after each token.
+// predictFast returns the token that this encoder would write at the position at, in a block that ends at end.
+// The caller must set m.fast.afterMatch after each token.
 func (m *matcher) predictFast(at, end int) token {
 	search := &m.fast
 	literal := token(m.text[at])
@@ -66,8 +67,10 @@ func (m *matcher) predictFast(at, end int) token {
 		search.next = at + 1
 		search.skip = fastSkipScale
 	case at < search.next:
+		// The encoder skips this position.
 		return literal
 	default:
+		// Search here, and step a little further to the next search than the last time.
 		search.next = at + search.skip/fastSkipScale
 		search.skip += search.skip / fastSkipScale
 		if search.next > end-fastMargin {

@@ -7,12 +7,12 @@ import (
 )
 
 // guidedWorkers is the maximum number of workers with a guide. It is lower than maxWorkers, to leave memory
-// for the hints and for the library that writes the guide.
+// for the guide's matches and for the library that writes the guide.
 const guidedWorkers = 2
 
-// SplitGuided is like Split, but takes its predictions from a guide instead of a model. The guide is another
-// gzip blob of the same plain text, and its matches are the predicted matches. The recipe is small if the two
-// blobs differ mostly in their Huffman codes, as those from two releases of one library do.
+// SplitGuided is like Split, but takes its predictions from a guide instead of imitating an encoder. The guide
+// is another gzip blob of the same plain text, and its matches are the predicted matches. The recipe is small
+// if the two blobs differ mostly in their Huffman codes, as those from two versions of one library do.
 func SplitGuided(ctx context.Context, blob, guide io.Reader, plain, recipe io.Writer, workers int) error {
 	in := newInflater(blob, fullLimits)
 	in.recipeKind = guidedRecipe
@@ -72,6 +72,7 @@ type guide struct {
 	hintsRead int // how many of the hints begin in the text that Read has returned
 }
 
+// newGuide returns a guide that reads blob. It parses small segments, of the size that Probe uses.
 func newGuide(blob io.Reader) *guide { return &guide{in: newInflater(blob, probeLimits)} }
 
 func (g *guide) Read(p []byte) (int, error) {
@@ -139,7 +140,8 @@ func (g *guide) giveHints(s *segment) {
 	g.hintsRead = 0
 }
 
-// predictGuided is predict for guidedModel. It returns the guide's match at this position, or else a literal.
+// predictGuided returns the token that the guide predicts at the position at, in a block that ends at end: the
+// guide's match at this position, or else a literal.
 func (m *matcher) predictGuided(at, end int) token {
 	for len(m.hints) > 0 && int(m.hints[0].at) < at {
 		m.hints = m.hints[1:]

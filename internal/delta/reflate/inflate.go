@@ -10,7 +10,8 @@ import (
 // errTruncated means that the input ends in the middle of a gzip member or a stream.
 var errTruncated = decline("it is truncated")
 
-// segmentLimits determines where the inflater ends a segment.
+// segmentLimits determines where the inflater ends a segment, which is a part of the blob that is encoded
+// independently of the others.
 type segmentLimits struct {
 	// A segment ends at the next border between blocks, once it has this many bytes of plain text or tokens.
 	enoughPlain, enoughTokens int
@@ -27,11 +28,17 @@ var fullLimits = segmentLimits{
 }
 
 // An inflater decompresses a gzip blob, or the deflate streams in a file, into segments. Unlike an ordinary
-// decompressor, it also keeps all choices of the encoder: the blocks, their headers and their tokens.
+// decompressor, it also keeps all choices of the encoder: the blocks, their headers and their tokens. It
+// stores them as items. An item is a deflate block or a part of one, or else framing: a gzip header, a gzip
+// trailer, or the bytes between two streams.
 //
 // It is a state machine. Each of its parse methods handles one item of the input, and sets step to the method
-// for the next item. If the input ends within an item, a parse method may return any result, since next checks
-// for that first.
+// for the next item. A gzip member takes these steps, of which the middle two repeat for each block:
+//
+//	parseGzipHeader, parseBlockHeader, parseHuffmanBlock, parseGzipTrailer
+//
+// In a file with streams, parseUncompressed takes the place of the first and the last step. If the input ends
+// within an item, a parse method may return any result, since next checks for that first.
 type inflater struct {
 	bitReader
 	recipeKind byte
@@ -68,6 +75,7 @@ func (f *inflater) next(s *segment) error {
 
 	s.begin(f.recipeKind, f.history, 0)
 	s.bitPhase = f.pos & 7
+	// A match may not refer to text before the start of the current gzip member or stream.
 	s.floor = int(max(0, int64(s.start)-f.memberSize))
 	f.rawSize = 0
 
@@ -75,6 +83,7 @@ func (f *inflater) next(s *segment) error {
 		f.fill()
 		from := len(s.text)
 		err := f.step(s)
+		// Check for the end of the input before err, which may be only an effect of the missing bytes.
 		if f.isPastEnd() && f.err != io.EOF {
 			return readError("blob", f.err)
 		}
@@ -134,6 +143,7 @@ func (f *inflater) parseGzipHeader(s *segment) error {
 		}
 		return decline("it has bytes that are not a gzip member")
 	}
+	// The input is cut off, which next reports.
 	if f.isPastEnd() {
 		return nil
 	}
@@ -204,7 +214,8 @@ func (f *inflater) parseUncompressed(s *segment) error {
 	n := int(min(untilStream, 64<<10))
 	s.text = f.appendBytes(reserve(s.text, n+slack, maxText), n)
 
-	// The matches of the next stream may not refer to these bytes. next adds n, which leaves a size of 0.
+	// The matches of the next stream may not refer to these bytes, so memberSize must be 0 when it begins. The
+	// method next adds n after this step.
 	f.memberSize = int64(-n)
 
 	// Consecutive parts share one item.

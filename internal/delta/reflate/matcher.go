@@ -64,11 +64,14 @@ type matcher struct {
 	model
 	modelID int // the index of the model in models
 
-	hints []hint     // for guidedModel: the hints that predict has not passed yet
+	// hints is for guidedModel. It has the matches of the guide, another blob of the same text, that predict
+	// has not passed yet.
+	hints []hint
 	fast  fastSearch // for goFastModel
 
-	text        []byte // the segment's text, and slack more bytes
-	floor       int    // the first position to which a match may refer
+	// text is the segment's text, followed by slack spare bytes, so that its end can be read as whole words.
+	text        []byte
+	floor       int // the first position to which a match may refer
 	maxDistance int
 	hashMask    uint32 // selects the bytes of a word that are hashed
 	indexedEnd  int    // the chains contain the positions before this one
@@ -196,6 +199,7 @@ func (m *matcher) find(at, best, maxLen, tries int) (found token) {
 			candidate = tailCandidate
 		}
 
+		// Count the tries that the plain walk would have left at this candidate.
 		triesLeft = tries + 1 - int(m.rank[uint16(at)]-m.rank[uint16(candidate)])
 		if triesLeft <= 0 {
 			break
@@ -256,6 +260,7 @@ func (m *matcher) predict(at, end int) token {
 	// Find the match at this position, unless the previous call has already found it.
 	current := m.deferred
 	m.deferred = 0
+	// The token 0 stands for no match here.
 	if current == 0 {
 		if int(m.link[uint16(at)]) > m.maxDistance {
 			return token(m.text[at])

@@ -33,8 +33,9 @@ const (
 	// sampleEvery is the number of parsed segments for each one that is encoded as a sample.
 	sampleEvery = 4
 
-	// learningBytes is roughly what each body spends until its odds have adapted. Probe subtracts it from its small
-	// samples, since it matters little in a segment of full size.
+	// learningBytes is roughly how many bytes the recipe of each segment spends until the arithmetic coder has
+	// learned its probabilities. Probe subtracts it from its small samples, since it matters little in a
+	// segment of full size.
 	learningBytes = 30
 )
 
@@ -99,8 +100,9 @@ func (p *probe) sample(head []byte) error {
 	seg := new(segment)
 	sampler := new(codec)
 
-	// The codec calls checkStop regularly, which keeps track of the work. finishedWork is that of all earlier passes,
-	// including those with models that did not fit. currentWork is that of the current pass.
+	// The codec makes one pass over a segment for each model of an encoder that it tries. It calls checkStop
+	// regularly, which keeps track of the work. finishedWork is that of all earlier passes, including those
+	// with models that did not fit. currentWork is that of the current pass.
 	var finishedWork, currentWork int64
 	sampler.checkStop = func() error {
 		isNewPass := sampler.at == seg.start && currentWork > 0

@@ -74,8 +74,8 @@ func split(ctx context.Context, in *inflater, plain, recipe io.Writer, workers i
 		return s, in.next(s)
 	}
 
-	// frame collects the bytes that precede a segment's body. Before the first segment, that includes the
-	// recipe's kind.
+	// The body of a segment is its encoded part of the recipe. frame collects the bytes that precede a body.
+	// Before the first segment, that includes the recipe's kind.
 	frame := []byte{in.recipeKind}
 	emit := func(s *segment) error {
 		defer free.put(s)
@@ -119,8 +119,8 @@ func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers 
 		return s, in.next(s)
 	}
 
-	// A segment may end in the middle of a byte. partialByte keeps the bits of that byte, and the next segment
-	// leaves room for them in its first byte.
+	// A segment may end in the middle of a byte. partialByte keeps the bits of that byte. The next segment
+	// leaves room for them in its first byte, and its bitPhase is the number of bits for which it does so.
 	var partialByte bitWriter
 	hasSegments := false
 	emit := func(s *segment) error {

@@ -34,7 +34,9 @@ type segment struct {
 
 	bitPhase int    // the position of the segment's first bit within its byte of the blob, from 0 to 7
 	body     []byte // its part of the recipe
-	hints    []hint // the matches of the guide in its text, if there is a guide
+	// hints is used only with a guide, which is another gzip blob of the same text. It has the guide's matches
+	// within this segment.
+	hints []hint
 
 	// Split parses the blob into these. The tokens of all items are in one slice.
 	items  []item

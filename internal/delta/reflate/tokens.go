@@ -1,5 +1,12 @@
 package reflate
 
+// This file codes the tokens of a block: its literals and matches. To code a value means to write it to the recipe
+// when encoding, and to read it from there when decoding. The same functions do both.
+//
+// A model imitates the blob's encoder, and predicts each token. A right prediction costs one flag. Any other token is
+// spelled out, mostly by choosing among candidates: the earlier positions whose first bytes have the same hash, which
+// are linked in a hash chain. Each flag is coded with odds, a probability that is learned from earlier flags.
+
 // A mark records where a position of the text lies within its token. Fast encoders put only some positions
 // into their hash tables, mostly those near the ends of tokens. So the mark of a candidate is a good predictor
 // of whether such an encoder has used it for a match.
@@ -21,7 +28,8 @@ const (
 	pollEvery = 256
 	// minLiteralRun is the number of literals in a row after which more of them are likely.
 	minLiteralRun = 8
-	// freeMisses is the number of wrong predictions that a pass may have beyond its tolerance.
+	// freeMisses is the number of wrong predictions that are always allowed, in addition to one in every
+	// codec.tolerance tokens. After more than that, the model is given up.
 	freeMisses = 16
 )
 
@@ -83,6 +91,8 @@ func (c *codec) codeTokens(tokens []token, end int) ([]token, error) {
 			m.extendChains(at)
 		}
 
+		// Take the shortcut for long runs of literals. Only the models that search hash chains have a maxTries
+		// above 0.
 		inRun := at-lastMatchEnd >= minLiteralRun && missed == 0 && m.deferred == 0
 		if inRun && m.maxTries > 0 {
 			// Leave room for one more token before the end of the block, the next poll, and the next call of
@@ -98,6 +108,7 @@ func (c *codec) codeTokens(tokens []token, end int) ([]token, error) {
 		if !c.decoding {
 			t = tokens[i]
 		}
+		// genericModel predicts nothing, so each token is spelled out.
 		if m.modelID == genericModel {
 			t = c.spellToken(t, at, end)
 			c.markToken(t, at)

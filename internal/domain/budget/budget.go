@@ -31,7 +31,8 @@ func Lower(a, b int64) int64 {
 	return min(a, b)
 }
 
-// Selects reports whether a budget applies to the group with the given path and labels.
+// Selects reports whether a budget applies to the group with the given path and labels. The group must have
+// all labels that the budget asks for, and match one of the budget's patterns if it has any.
 func Selects(b *catalogv1.Budget, group string, labels map[string]string) bool {
 	for key, want := range b.GetMatchLabels() {
 		if value, ok := labels[key]; !ok || value != want {

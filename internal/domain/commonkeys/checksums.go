@@ -95,6 +95,7 @@ func readSecret(file string) string {
 // addHeadquarters adds the keys that only the members of headquarters use.
 func (v linesByKey) addHeadquarters(c *config.Config) {
 	v.add("rollouts.checks", slices.Sorted(slices.Values(c.Rollouts.Checks))...)
+	// A missing list must get another checksum than an empty list.
 	if c.Rollouts.Checks == nil {
 		v.add("rollouts.checks", "any")
 	}
@@ -144,7 +145,8 @@ func SigningKeyVersion(c *config.Config) uint64 {
 		return 0
 	}
 
-	_, _, keyList, err := trust.DecodeSigning(nil, data) // doctor reports a wrong signature
+	// nil in place of the root keys skips the check of the signature. doctor reports a wrong signature.
+	_, _, keyList, err := trust.DecodeSigning(nil, data)
 	if err != nil {
 		return 0
 	}

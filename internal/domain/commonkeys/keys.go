@@ -64,6 +64,7 @@ func Encode(c *config.Config) ([]byte, error) {
 		keys.Files[*path] = content
 	}
 
+	// If Marshal fails, data is empty, so its error is returned at the end.
 	data, err := json.Marshal(keys)
 	if len(data) > maxEncodedBytes {
 		return nil, fmt.Errorf("their files take more than %d bytes; keep only the needed certificates in each caFile", maxEncodedBytes)

@@ -25,6 +25,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// The functions of this file use these words for the settings of a group:
+//
+//	configured  the settings in the configuration file of the group's leader
+//	own         the values of that file that differ from the defaults
+//	wanted      the own values, completed by the documents: what the group should have
+//	active      the settings that are stored in the group's catalog now
+//
+// For example, the file sets subscribe.keep to 5, and a document sets it to 3 and adds a label. Then the wanted
+// settings have the value 5 and the label, and their field Own has only the value 5. That field is nil if the
+// documents change nothing, because the settings themselves then show the own values.
+
 const (
 	everything = "**"     // the default of subscribe.repositories
 	repair     = "repair" // the default of drift.changed and drift.deleted
@@ -68,6 +79,7 @@ func Selecting(documents *catalogv1.GroupConfigs, group string) iter.Seq2[string
 				continue
 			}
 
+			// Only headquarters has no parent.
 			if grouppath.Parent(group) == "" {
 				v = &catalogv1.GroupValues{Labels: v.GetLabels()}
 			}
@@ -169,12 +181,12 @@ func Configured(active *catalogv1.GroupSettings) *catalogv1.GroupSettings {
 	return withValues(active, active.GetOwn())
 }
 
-// HoldSubscription returns the settings to use while a change of subscribe.keep or subscribe.tags has to wait.
-// They equal wanted, except that those two keys keep their active values.
+// HoldSubscription returns the settings to use while a change of subscribe.keep or subscribe.tags is held
+// back. They equal wanted, except that those two keys keep their active values.
 //
-// If headquarters has made the change, the whole subscription keeps its active value. Otherwise the group
-// would fetch all tags of newly subscribed repositories, and lose track of the repositories that leave the
-// subscription.
+// If headquarters has made the change, the whole subscription keeps its active value. With only those two keys
+// held back, the group would fetch all tags of newly subscribed repositories, and lose track of the
+// repositories that leave the subscription.
 func HoldSubscription(wanted, active *catalogv1.GroupSettings) *catalogv1.GroupSettings {
 	s := proto.CloneOf(wanted)
 	if ChangedByHeadquarters(wanted, active) {

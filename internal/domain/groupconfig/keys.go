@@ -18,7 +18,8 @@ import (
 type Key struct {
 	// Name is the JSON name of the key's field in GroupConfig, which is an optional bool or a duration.
 	Name string
-	// Tier is the depth in the tree from which on the key applies. Headquarters has the depth 0.
+	// MinDepth is the smallest depth in the tree at which the key applies. hq has the depth 0, and hq/gd the
+	// depth 1.
 	Tier int
 }
 
@@ -51,7 +52,7 @@ func (k Key) ValueIn(c *catalogv1.GroupConfig) any {
 }
 
 // DecidingDocument returns the first document that sets the key for a group. It returns nil if there is none,
-// or if the key does not apply to the group's tier.
+// or if the group's depth is below MinDepth.
 func (k Key) DecidingDocument(documents *catalogv1.GroupConfigs, group string) *catalogv1.GroupConfig {
 	if strings.Count(group, "/") < k.Tier {
 		return nil
@@ -76,7 +77,8 @@ func Fallback(documents *catalogv1.GroupConfigs, group string) bool {
 	return fallback.DecidingDocument(documents, group).GetFallback()
 }
 
-// MaxOffline returns how long a group may be offline before that is a problem.
+// MaxOffline returns how long a group may be offline before that is a problem. It returns 0 if no document
+// sets that for the group.
 func MaxOffline(documents *catalogv1.GroupConfigs, group string) time.Duration {
 	return maxOffline.DecidingDocument(documents, group).GetMaxOffline().AsDuration()
 }

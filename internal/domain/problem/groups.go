@@ -9,7 +9,11 @@ import (
 )
 
 // addGroups adds the problems of all groups and their sites. It leaves out problems that are only effects of
-// other problems. It relies on the order of the tree, in which parents come before their children.
+// other problems. For example, if hq/gd is down, the list gets one problem for it, and the groups below it are
+// only marked as affected. It relies on the order of the tree, in which parents come before their children.
+//
+// A site or a group is silent if there is no contact with it. The field Troubles of a group has the conditions
+// that its leader reports about the group as a whole.
 func (l *list) addGroups() {
 	// A site reports a conflict or a waiting deletion as its own condition. That adds nothing if the list
 	// already names the refs.
@@ -23,6 +27,8 @@ func (l *list) addGroups() {
 	sharedExpiries := map[expiryKey]int{} // for each signing key or CA that expires, its problem
 
 	for _, g := range l.Tree.GetGroups() {
+		// A suspended headquarters does not serve its groups, for example during a restore. That explains
+		// their problems.
 		if l.attributeToSuspension(g) {
 			continue
 		}
@@ -60,6 +66,7 @@ func (l *list) addSiteProblem(g *group, s *site, p Problem) {
 		p.Subject.Site = ""
 		l.add(p)
 	case p.Cause == cause.Unheard && IsAwaited(s):
+		// A new leader still waits for the site's first report, so the site may well be healthy.
 		l.add(awaitedReportsProblem(g.Group, s))
 	default:
 		l.add(subscriptionAsDecision(p))
@@ -67,7 +74,7 @@ func (l *list) addSiteProblem(g *group, s *site, p Problem) {
 }
 
 // addOwnProblems adds a problem for each condition of the group itself, as opposed to the conditions of its
-// sites. A leader of an older version reports no conditions, so the problem is then derived from the group's
+// sites. If the group has none, as with a leader of an older version, one problem is derived from the group's
 // state.
 func (l *list) addOwnProblems(g *group) {
 	if len(g.Troubles) == 0 {

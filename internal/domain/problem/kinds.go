@@ -124,8 +124,9 @@ var kinds = map[string]Kind{
 	cause.LoginIgnored:          {Severity: Advice},
 }
 
-// KindOf returns the Kind of a cause, with defaults for the fields that the cause does not set. The argument
-// must be the exact cause of a condition, not the more general cause that is reported for older versions.
+// KindOf returns the Kind of a cause, with defaults for the fields that the cause does not set. A condition
+// may have two causes: an exact one, and a more general one that older versions understand. Pass the exact
+// one.
 func KindOf(cause string) Kind {
 	k := kinds[cause]
 	k.Severity = cmp.Or(k.Severity, Error)

@@ -9,7 +9,8 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
-// maxNamedProjects limits the number of projects that a summary names. "fanoutctl tree" lists all of them.
+// maxNamedProjects limits the number of projects or documents that a summary names. "fanoutctl tree" lists all
+// of them.
 const maxNamedProjects = 10
 
 // addOpenProjects adds a single problem for all projects that are private at headquarters, but that some site

@@ -13,6 +13,10 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
+// An outage is a problem that explains why all sites of a group are silent, which means that there is no contact with
+// them. Each outage is listed once, for the highest group that it hits. For example, if hq/gd is down, nothing is
+// heard of hq/gd/sz either. The list then has one problem for hq/gd, which names hq/gd/sz as affected.
+
 // sameOutageTolerance is how much earlier than its parent a group may have become silent, and still count as a
 // part of the parent's outage.
 const sameOutageTolerance = 5 * time.Minute
@@ -23,7 +27,8 @@ const sameOutageTolerance = 5 * time.Minute
 // Reports travel through the parent, so a group that is down hides all groups below it. outages maps each
 // group that is down to the index of the problem that explains it, and addOutage adds g to this map.
 func (l *list) addOutage(g *group, outages map[string]int) bool {
-	// Only a leader has the reports of the whole subtree. If the top group has none, that explains all silence.
+	// Only a leader has the reports of the whole subtree. If the top group has no leader, that explains all
+	// silence. NoRoot is the reason why it has none, and is empty if a leader has answered.
 	if reason := l.Tree.GetNoRoot(); reason != "" && l.parentInTree(g) == "" {
 		outages[g.Group] = l.add(Problem{
 			Cause:   cause.NoLeader,
@@ -46,6 +51,7 @@ func (l *list) addOutage(g *group, outages map[string]int) bool {
 		if !wasDownBefore {
 			outages[g.Group] = i
 			l.markAffected(i, g.Group)
+			// NoFallback means that g could have bypassed its parent, but no setting allows that.
 			if g.NoFallback && l.problems[i].Subject.Group == parent {
 				l.problems[i].suggestFallback()
 			}
@@ -101,7 +107,7 @@ func (l *list) downgradeAllowedOutages(outages map[string]int) {
 }
 
 // parentInTree returns the path of the nearest group above g that is in the tree, which is the group through
-// which g reports. It returns "" if there is none. It may have to go up several levels, because a path can
+// which g reports. It returns "" for the top group. It may have to go up several levels, because a path can
 // contain a level at which no group exists.
 func (l *list) parentInTree(g *group) string {
 	path := cmp.Or(g.Parent, grouppath.Parent(g.Group))
@@ -147,8 +153,9 @@ func (p *Problem) suggestFallback() {
 			"but that key reaches them only while they are connected", p.Subject.Group))
 }
 
-// IsAwaited reports whether a newly elected leader still waits for the first report of a site. Such a site may
-// well be healthy: the leader marks it as unreachable only after it has had enough time to report.
+// IsAwaited reports whether a newly elected leader still waits for the first report of a site: the site's
+// state is unknown, and it has no condition. Such a site may well be healthy. The leader marks it as
+// unreachable only after it has had enough time to report.
 func IsAwaited(s *site) bool {
 	return states.Site(s.State) == states.SiteUnknown && exactCause(s.Trouble) == ""
 }
@@ -168,7 +175,8 @@ func awaitedReportsProblem(group string, s *site) Problem {
 	}
 }
 
-// IsDown reports whether no site of the group answers.
+// IsDown reports whether a group has sites, and none of them answers. g.Answers means that the group's leader
+// can be reached.
 func IsDown(g *group) bool {
 	answers := func(s *site) bool { return !states.OfSite(s).Silent() }
 	return !g.Answers && len(g.Members) > 0 && !slices.ContainsFunc(g.Members, answers)
@@ -178,5 +186,6 @@ func IsDown(g *group) bool {
 // reason.
 func (p Problem) isSilence() bool { return p.Cause == cause.Unreachable || p.Cause == cause.Unheard }
 
-// IsOnlySilent reports whether a site does not answer, and the reason for that is unknown.
+// IsOnlySilent reports whether a site does not answer, and the reason for that is unknown. Only the cause of
+// the problem matters here, so it passes no group.
 func IsOnlySilent(s *site) bool { return siteStateProblem(s, "").isSilence() }

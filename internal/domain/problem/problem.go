@@ -30,8 +30,9 @@ type Problem struct {
 	// Since is when the problem began. It is nil if that is unknown.
 	Since *time.Time
 
-	// Summary describes what is wrong, and Fix what to do about it. Both may be nil. A summary that was made with
-	// sentence.Quote has no ID, so the web page translates it by Cause and Args.
+	// Summary describes what is wrong, and Fix what to do about it. Both may be nil. The web page translates a
+	// sentence by its ID. A summary that was made with sentence.Quote has no ID, so the page translates it by
+	// Cause and Args.
 	Summary, Fix *sentence.Sentence
 	// Command is the command to run next. It may be empty.
 	Command string
@@ -109,6 +110,9 @@ func List(facts Facts) []Problem {
 	}
 
 	l.addGroups()
+
+	// CutOff names a group that is not attached to its parent. It is the top group of this tree, or a group
+	// above it, which addGroups does not see.
 	if c := facts.Tree.GetCutOff(); c != nil && !l.hasCause[cause.NoParent] {
 		l.add(Problem{
 			Cause:   cause.NoParent,

@@ -25,6 +25,7 @@ var severityByLevel = map[notice.Level]Severity{notice.Early: Advice, notice.Due
 func diskProblems(s *site) (out []Problem) {
 	dataDisk := s.GetDisk()
 	registryDisk := s.GetRegistryDisk()
+	// The report does not name the disks, so equal sizes are taken to mean that they are one disk.
 	isSameDisk := dataDisk.GetFree() == registryDisk.GetFree() && dataDisk.GetTotal() == registryDisk.GetTotal()
 
 	dataFull := Condition(s, cause.DiskFull) != nil
@@ -159,7 +160,8 @@ func reportedExpiryProblems(s *site, now *time.Time, kinds ...notice.Kind) (out 
 // ownExpiryProblems returns the problems of the certificates and the account that belong to this site alone.
 // addSharedExpiries handles the CA and the signing key, which sites share.
 func ownExpiryProblems(s *site, group string, now *time.Time) (out []Problem) {
-	// A certificate that renews itself is a problem only when it has already expired.
+	// notice.Fabric is the certificate with which the site connects to other agents. If it renews itself, it
+	// is a problem only when it has already expired, which gives the severity Error.
 	for _, p := range reportedExpiryProblems(s, now, notice.Fabric) {
 		if p.Severity == Error {
 			out = append(out, p)

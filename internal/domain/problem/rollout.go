@@ -33,7 +33,8 @@ type Rollout struct {
 	// Repositories are the repositories whose tags the rollout moves.
 	Repositories []string
 
-	// Awaited lists the groups that the wave waits for, because no group has tested the release yet.
+	// Awaited lists the groups that can't get the release now, and that the wave does not skip, because no
+	// group has tested the release yet. It is empty while the rollout is paused.
 	Awaited []string
 	// Failed lists the failed groups while the rollout is paused.
 	Failed []string
@@ -50,7 +51,8 @@ type Rollout struct {
 	WithoutTag []string
 	// KeptBy lists the groups that serve the release after its rollback, because they had it before the rollout.
 	KeptBy []string
-	// KeptFix is the command line that takes the release back from the groups in KeptBy.
+	// KeptCommand is the command line that takes the release back from the groups that had it before the
+	// rollout.
 	KeptFix string
 }
 
@@ -124,7 +126,8 @@ func (s *Rollout) addGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) {
 		})
 	}
 
-	// After a rollback, note whether the release still runs in the group.
+	// After a rollback, note whether the release still runs in the group. Undone is set only if the rollout
+	// was rolled back.
 	if r.GetUndone() == nil {
 		return
 	}
@@ -159,6 +162,8 @@ func commandsToReplaceKept(kept []*catalogv1.KeptImage) string {
 // Title returns a short name for the images that a rollout delivers. For example, "shop/web:live (2.0) +1"
 // means that shop/web:live gets the image of the tag 2.0, and that the rollout has one more ref.
 func Title(r *catalogv1.Rollout) string {
+	// The items are the refs whose tags the rollout moves. The unchanged refs were promoted with them, but all
+	// groups served their images already.
 	items := slices.Concat(r.GetItems(), r.GetUnchanged())
 	if len(items) == 0 {
 		return ""
@@ -252,6 +257,7 @@ func (l *list) addRollout(r Rollout) {
 	case r.Phase == catalog.RolloutPaused:
 		p.Cause = cause.RolloutPaused
 	case len(r.Awaited) > 0:
+		// The wave waits for a canary, a first group that tests the release.
 		p.Cause = cause.RolloutCanary
 	default:
 		l.addUnknownHealth(r, p)
@@ -279,7 +285,8 @@ func (l *list) groupsLeftBehind(r Rollout) (groups []string) {
 }
 
 // mayChangeTags reports whether fanout may change the tags of a repository at a site. A site in shadow mode
-// may change only the repositories that it has taken over from Harbor's replication.
+// may change only the repositories that it has taken over from Harbor's replication. The field Shadow is nil
+// for any other site.
 func mayChangeTags(s *site, repository string) bool {
 	if patterns := s.GetShadow().GetRepositories(); len(patterns) > 0 {
 		return catalog.MatchPatterns(patterns, nil, repository)

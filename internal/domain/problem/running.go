@@ -48,6 +48,7 @@ func (l *list) addStillRunning(r Rollout, p Problem) {
 // fails. p has the fields that all problems of the rollout share.
 func (l *list) addUnknownHealth(r Rollout, p Problem) {
 	for _, g := range r.UnknownHealth {
+		// A report is valid for DefaultTTL, so a working reporter would have sent one in that time.
 		isOverdue := l.now != nil && l.now.Sub(g.Since) >= running.DefaultTTL
 		if !isOverdue {
 			continue
@@ -61,6 +62,7 @@ func (l *list) addUnknownHealth(r Rollout, p Problem) {
 	}
 
 	if len(p.Affected) > 0 {
+		// The same cause stands for all waves that wait for a group to test the release.
 		p.Cause = cause.RolloutCanary
 		p.State = r.Phase
 		p.Fix = fixCheckReporters(p.Affected)

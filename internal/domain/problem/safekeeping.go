@@ -23,7 +23,8 @@ func (l *list) addSafekeeping(g *group) {
 	if !servesOthers || len(g.Members) == 0 || l.now == nil {
 		return
 	}
-	// A suspended headquarters has no data that is worth a backup.
+	// A suspended headquarters has lost its data, is being restored, or was replaced. It has no data that is
+	// worth a backup.
 	if slices.ContainsFunc(l.problems, isSuspension) {
 		return
 	}
@@ -54,8 +55,9 @@ func (l *list) addSafekeeping(g *group) {
 }
 
 // addMemberDifferences adds a problem for each member of headquarters whose configuration has other values
-// than that of most members. It can't determine which values are right. Silent members are ignored, because
-// they may have been corrected since their last report.
+// than that of most members. The members of other groups report no checksums, so it adds nothing for them. It
+// can't determine which values are right. Members that do not answer are ignored, because they may have been
+// corrected since their last report.
 func (l *list) addMemberDifferences(g *group) {
 	sums := MemberChecksums{}
 	for _, s := range g.Members {

@@ -12,6 +12,10 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
+// This file derives the problems of a single site from its report. The report has a state, such as synced or behind,
+// and conditions, which are facts about what is wrong there. In the API, a condition is called a Trouble, and its fix
+// a Mend. A site is silent if there is no contact with it.
+
 // lagTolerance is how long a site can be behind and still count as healthy. Some lag is normal, because each
 // push puts all sites behind for a short time.
 const lagTolerance = time.Minute
@@ -54,9 +58,11 @@ func Condition(r Report, causes ...string) *treev1.Trouble {
 // contains only a more general cause for older versions.
 func exactCause(t *treev1.Trouble) string { return cmp.Or(t.GetExactCause(), t.GetCause()) }
 
-// SiteIsHealthy reports whether a site has no problem with the severity Error or Warning.
+// SiteIsHealthy reports whether a site has no problem with the severity Error or Warning. If now is nil,
+// expiry times are not checked.
 func SiteIsHealthy(s *site, now *time.Time) bool {
 	isErrorOrWarning := func(p Problem) bool { return p.Severity == Error || p.Severity == Warning }
+	// The group only appears in the subjects and commands of the problems, so it is left empty.
 	return !slices.ContainsFunc(OfSite(s, "", now), isErrorOrWarning)
 }
 
@@ -66,9 +72,11 @@ func GroupIsHealthy(g *group, now *time.Time) bool {
 	return hasHealthyState(g) && !slices.ContainsFunc(g.GetMembers(), isUnhealthy)
 }
 
-// HasOwnProblem reports whether a group has a problem that none of its sites explains. An example is a catalog
-// from another epoch than that of headquarters. Such a problem affects all sites of the group: they match the
-// group's catalog, but not the catalog of headquarters.
+// HasOwnProblem reports whether a group has a problem that none of its sites explains: the group reports a
+// condition, or its state is unhealthy while the states of all its sites are healthy.
+//
+// An example is a catalog from another epoch than that of headquarters. Such a problem affects all sites of
+// the group: they match the group's catalog, but not the catalog of headquarters.
 func HasOwnProblem(g *group) bool {
 	if len(g.GetTroubles()) > 0 {
 		return true
@@ -129,6 +137,7 @@ func siteStateProblem(s *site, group string) Problem {
 	p.State = s.GetState()
 	p.Subject = Subject{Group: group, Site: s.GetSite()}
 	p.Since = cmp.Or(p.Since, timeOrNil(s.GetSince()))
+	// Prefer the reason of the site's state to the summary of its condition.
 	p.Summary = sentence.Of(s.GetReason(), s.GetReasonSentence(), p.Summary)
 	return p
 }

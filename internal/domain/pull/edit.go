@@ -48,6 +48,10 @@ type Edit struct {
 
 // Apply returns the change of the catalog that carries out the edit on t. It returns nil if t already contains
 // the result, so a client can repeat a request whose response was lost. The errors are gRPC statuses.
+//
+// An account has one secret, or two during a rotation, the older one first. Finish and Revoke store a
+// revocation, which ends all secrets of the account that were created up to a given time. The other verbs
+// store the changed account.
 func (e Edit) Apply(t Table) (*catalogv1.Change, error) {
 	if err := e.validate(); err != nil {
 		return nil, err
@@ -61,6 +65,7 @@ func (e Edit) Apply(t Table) (*catalogv1.Change, error) {
 
 	switch {
 	case account != nil && e.isSecretIn(account):
+		// The request repeats a Create or a Rotate that has succeeded.
 		return nil, nil
 	case account == nil && verb == Revoke && wasRevoked:
 		return nil, nil
@@ -73,6 +78,7 @@ func (e Edit) Apply(t Table) (*catalogv1.Change, error) {
 		return nil, status.Errorf(codes.FailedPrecondition, "%s has two secrets; when no client uses the older one any more, "+
 			"end it with 'fanoutctl pull-account rotate --finish'; if the newer one is lost, withdraw it with --abort", name)
 	case endsRotation && len(account.GetSecrets()) == 1:
+		// No rotation is in progress, so there is nothing to end.
 		return nil, nil
 	case verb == Finish:
 		olderSecret := account.GetSecrets()[0]

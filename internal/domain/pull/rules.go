@@ -31,8 +31,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// The values of pull.private in a Group document. The key decides how a group treats the repositories of
-// projects that are private at headquarters.
+// These are the values of pull.private in a Group document. The key decides how a group treats the
+// repositories of projects that are private at headquarters. PrivateLogin requires a login for them. The other
+// two do not: with PrivateReport that is listed as a problem, and PrivateOpen declares that it is meant.
 const (
 	PrivateReport = "report"
 	PrivateOpen   = "open"
@@ -138,8 +139,8 @@ type Account struct {
 	Hashes []string `json:"hashes"`
 }
 
-// For returns the rules of a group under the documents in all. It leaves out accounts for which the table has
-// no hash.
+// For returns the rules of a group under the given Group documents. It leaves out accounts for which the table
+// has no hash.
 func (t Table) For(documents *catalogv1.GroupConfigs, group string) Rules {
 	setting := Setting(documents, group)
 	rules := Rules{Private: setting.GetPrivate() == PrivateLogin, Login: setting.GetLogin().GetPatterns()}
@@ -210,7 +211,8 @@ func (r Rules) MayPull(account, repository string) bool {
 }
 
 // State returns the summary of the rules that a site reports to the groups above. They compare its checksum
-// with a checksum that they compute themselves, so the way to compute it must not change.
+// with a checksum that they compute themselves, so the way to compute it must not change. Empty rules have the
+// checksum 0.
 func (r Rules) State() *treev1.PullState {
 	state := &treev1.PullState{Private: r.Private, Login: r.Login}
 	if r.Empty() {

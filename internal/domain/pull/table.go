@@ -26,8 +26,16 @@ const (
 	maxProjectBytes = 16 << 10
 )
 
-// Table is the decoded part of an access table that concerns pulls. It leaves out revoked secrets and
-// accounts.
+// Table is the decoded part of an access table that concerns pulls: the public projects and the pull accounts.
+// It leaves out revoked secrets and accounts.
+//
+// Four of its fields matter only after a restore of headquarters, when neither the list of public projects nor
+// Harbor is sure to be current:
+//
+//  1. RestoreChange drops the list of the backup, and sets ProjectsUnknown if a document depends on that list.
+//  2. RestoreProjects may bring back a list from before the restore, and then sets ProjectsRestored.
+//  3. WithProjects takes the list that Harbor reports, and clears both flags. Where Harbor disagrees with a restored
+//     list, the project is noted in WithheldProjects, or by the caller in AbsentProjects.
 type Table struct {
 	// PublicProjects lists the projects that are public in the Harbor of headquarters. It is sorted.
 	PublicProjects []string
@@ -40,13 +48,15 @@ type Table struct {
 	// WithheldProjects are public in Harbor, but count as private because they were private before a restore.
 	// Harbor may have been restored from an older backup.
 	WithheldProjects []string
-	// AbsentProjects are the public projects from before a restore that Harbor has not listed since.
+	// AbsentProjects are the public projects from before a restore that Harbor has not listed since. They stay
+	// public, because a new Harbor gets its projects only when their images return.
 	AbsentProjects []string
 
 	// Accounts are sorted by name. Each has at least one secret.
 	Accounts []*catalogv1.PullAccount
 
-	// hashes holds the bcrypt hashes of the secrets, by their SHA-256 checksums.
+	// hashes holds the bcrypt hashes of the secrets, by their SHA-256 checksums. An account contains only
+	// these checksums, and a group may lack the hashes of accounts that are not valid in its region.
 	hashes map[[sha256.Size]byte][]byte
 	// revokedUntil holds a time for each account that has a revocation, by name. The account's secrets that were
 	// created at or before that time are invalid.
@@ -211,8 +221,8 @@ func WithoutAccounts(access *catalogv1.Access) *catalogv1.Access {
 // WithProjects returns a copy of the table with a new list of public projects. Projects that exceed
 // maxProjectBytes are returned in leftOut, and count as private.
 //
-// A project that was private before a restore is withheld: it counts as private until a call in which public
-// does not contain it.
+// A project that was private before a restore is withheld: it counts as private although public contains it.
+// That ends with the first call in which public does not contain it.
 func (t Table) WithProjects(public []string) (_ Table, leftOut []string) {
 	public = slices.Compact(slices.Sorted(slices.Values(public)))
 	size := 0
@@ -243,8 +253,8 @@ func (t Table) WithProjects(public []string) (_ Table, leftOut []string) {
 }
 
 // RestoreProjects copies the public projects of from, which is a table from before a restore, into access, and
-// marks them as restored. It does nothing if no document in access depends on the list, or if from has no
-// list.
+// marks them as restored. It does nothing if the Group documents in access can't be decoded, if none of them
+// depends on the list, or if from has no list.
 func RestoreProjects(access *catalogv1.Access, from Table) {
 	var documents catalogv1.GroupConfigs
 	if err := proto.Unmarshal(access.GetGroupConfigs(), &documents); err != nil {

@@ -15,8 +15,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// URLs returns the addresses under which clients reach the site's registry. An embedded registry has none if
-// it serves plain HTTP to its own machine, or if its certificate names no host.
+// URLs returns the addresses under which clients reach the site's registry. For an external registry that is
+// the configured URL. For the embedded registry they are the hosts in its certificate, or the machine's own
+// host if it serves plain HTTP. An embedded registry has none if it serves plain HTTP to its own machine, or
+// if its certificate names no host.
 func URLs(cfg *config.Config) (urls []string) {
 	registry := cfg.Registry
 	if registry.Type != "embedded" {
@@ -63,7 +65,7 @@ func ClientURL(cfg *config.Config) string {
 }
 
 // DescribeClients returns a sentence about who can pull from the embedded registry. It returns "" for other
-// registries, and if nobody can pull.
+// registries, and if the registry listens for other machines but has no URL.
 func DescribeClients(cfg *config.Config) string {
 	r := cfg.Registry
 	urls := strings.Join(URLs(cfg), ", ")
@@ -101,8 +103,9 @@ func Authorities(cfg *config.Config) ([]*x509.Certificate, error) {
 	}
 }
 
-// CertFile returns the path of the certificate that the embedded registry serves, which lists its hosts. It
-// returns "" if the registry serves plain HTTP.
+// CertFile returns the path of the certificate that the embedded registry serves, which lists its hosts. A
+// registry that has logins but no certificate of its own uses the agent's. It returns "" if the registry
+// serves plain HTTP.
 func CertFile(cfg *config.Config) string {
 	if cfg.Registry.Auth.Enabled() {
 		return cmp.Or(cfg.Registry.TLS.Cert, cfg.TLS.Cert)
@@ -110,13 +113,14 @@ func CertFile(cfg *config.Config) string {
 	return cfg.Registry.TLS.Cert
 }
 
-// ReadCertificates returns the certificates in a PEM file, and skips everything else in it. It returns nil if
-// file is empty.
+// ReadCertificates returns the certificates in a PEM file, and skips everything else in it. It fails only if
+// the file can't be read. It returns nil if the path is "".
 func ReadCertificates(file string) (certs []*x509.Certificate, err error) {
 	if file == "" {
 		return nil, nil
 	}
 
+	// After an error there is no content, so the loop does nothing and the error is returned.
 	content, err := files.ReadFile(file)
 	for block, rest := pem.Decode(content); block != nil; block, rest = pem.Decode(rest) {
 		if cert, err := x509.ParseCertificate(block.Bytes); err == nil && block.Type == "CERTIFICATE" {

@@ -37,8 +37,11 @@ const (
 )
 
 // Open checks the pages of a database as Check does, opens the database, and compacts it if that is
-// worthwhile. It also returns ErrLocked if another process has replaced the file while this process waited for
-// the lock, since a lock on the old file does not protect the new file.
+// worthwhile. It creates the database if the file is missing or empty.
+//
+// It returns ErrLocked if another process has the database open. It also does so if another process has
+// replaced the file while this process waited for the lock, since a lock on the old file does not protect the
+// new file.
 func Open(path string, options *bolt.Options, log *slog.Logger) (*bolt.DB, error) {
 	before, _ := os.Stat(path)
 	if before != nil && before.Size() > 0 {
@@ -53,6 +56,7 @@ func Open(path string, options *bolt.Options, log *slog.Logger) (*bolt.DB, error
 	}
 	after, _ := os.Stat(path)
 	if before != nil && !os.SameFile(before, after) {
+		// ErrLocked is this error of bbolt.
 		return nil, errors.Join(berrors.ErrTimeout, db.Close())
 	}
 
@@ -61,6 +65,7 @@ func Open(path string, options *bolt.Options, log *slog.Logger) (*bolt.DB, error
 	case err != nil:
 		return nil, errors.Join(err, db.Close())
 	case replaced:
+		// Compact has closed db, so open the new file.
 		return Open(path, options, log)
 	}
 	return db, nil

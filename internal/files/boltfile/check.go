@@ -62,6 +62,7 @@ func check(path string, options *bolt.Options, checkContent func(*bolt.Tx) error
 		Timeout:  options.Timeout,
 		OpenFile: func(string, int, os.FileMode) (*os.File, error) { return file, nil },
 	})
+	// A lock or an error of the system says nothing about the content. Any other error means damage.
 	if errors.Is(err, ErrLocked) || errors.As(err, new(syscall.Errno)) {
 		return fmt.Errorf("opening %s: %w", path, err)
 	}

@@ -143,7 +143,8 @@ func (p page) element(i, keyAt int64) (elem element, err error) {
 	return elem, err
 }
 
-// checker checks the pages of one transaction.
+// checker checks the pages of one transaction. Each page may have only one use, so the checker claims a page
+// when it finds a use, and fails if the page is already claimed.
 type checker struct {
 	file     io.ReaderAt
 	pageSize int64
@@ -250,6 +251,7 @@ func (c *checker) checkNode(p page, walk *bucketWalk, firstKey []byte, depth int
 		return errors.New("it has too few keys")
 	}
 
+	// The first key follows the last element, and each further key follows the previous value.
 	keyAt := headerSize + p.count()*elementSize
 	for i := range p.count() {
 		elem, err := p.element(i, keyAt)

@@ -61,6 +61,7 @@ func ArtifactOf(manifest []byte) (Artifact, error) {
 			a.ChartTag = tag
 		}
 	case m.ArtifactType != "" || !slices.Contains(imageConfigs, m.Config.MediaType):
+		// The manifest is not that of a container image, so its layers may be files of any kind.
 		a.Layers = slices.DeleteFunc(m.Layers, func(l Layer) bool { return !l.mayHaveManifests() })
 	}
 	return a, nil

@@ -50,7 +50,8 @@ func parseImage(text string) (Image, bool) {
 	return Image{Name: parts[1], Tag: parts[2], Digest: parts[3]}, true
 }
 
-// readDocument collects the images in one YAML document, or the overrides if the file is a kustomization.
+// readDocument collects the images in one YAML document. If the file is a kustomization.yaml, it collects the
+// overrides instead, which replace images that other documents name.
 func (r *reader) readDocument(file string, document []byte) error {
 	contains := func(word string) bool { return bytes.Contains(document, []byte(word)) }
 	isKustomization := strings.HasPrefix(path.Base(file), "kustomization.")
