@@ -17,7 +17,7 @@ import (
 // Source keeps track of the connections that are passed to Watch, or that use the gRPC credentials from
 // Watched. Refuse sets the function that rejects revoked certificates, and Recheck applies it to the open
 // connections.
-//
+
 // connSet contains the open connections of a Source that are closed when their peer's certificate is no longer
 // accepted, for example because it was revoked.
 type connSet struct {

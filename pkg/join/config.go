@@ -87,7 +87,8 @@ type Site struct {
 	// registry. The site's certificate must contain them.
 	RegistryHosts []string
 
-	// Settings are the settings of the group. If they are nil, the defaults apply.
+	// Settings are the values on which all members of the group must agree, such as its subscription. A new
+	// member receives them when it joins. If they are nil, the defaults apply.
 	Settings *catalogv1.GroupSettings
 	// Trust is the name of the file in Dir with the public root key. It is set if the site accepts only signed
 	// records.
@@ -105,12 +106,12 @@ type Site struct {
 	// is nil, no address is allowed until somebody adds one that a plan needs.
 	Checks *joinv1.RolloutChecks
 
-	// commonKeys are the keys of the configuration that a new member of headquarters has received from another
-	// member. Extra takes precedence over them.
+	// commonKeys are the keys of the configuration that all members of headquarters share, such as oidc and
+	// notify. A new member receives them when it joins. Extra takes precedence over them.
 	commonKeys *commonkeys.Keys
-	// Extra contains additional keys of the configuration, as YAML. They replace the keys that would be
-	// generated from Settings. Other sections, such as registry, are merged with the generated ones: see
-	// addExtra.
+	// Extra contains additional keys of the configuration, as YAML from the flag --settings. They replace the
+	// keys that would be generated from the field Settings. Other sections, such as registry, are merged with
+	// the generated ones: see addExtra.
 	Extra []byte
 }
 
@@ -175,8 +176,11 @@ type entry struct {
 	value any
 }
 
-// Config generates the content of the site's configuration file. It returns an error if the result would not be
-// a valid configuration.
+// Config generates the content of the site's configuration file. It returns an error if the result would not
+// be a valid configuration.
+//
+// The keys come from three sources. The fields of s give the generated keys, Extra replaces or extends those,
+// and commonKeys fill in what is still missing.
 func (s *Site) Config() ([]byte, error) {
 	if err := s.normalizeRegistryHosts(); err != nil {
 		return nil, err
@@ -224,7 +228,7 @@ func (s *Site) Config() ([]byte, error) {
 // path returns the path of a file in the site's directory.
 func (s *Site) path(name string) string { return filepath.Join(s.Dir, name) }
 
-// entries returns the top-level keys of the configuration, without Extra and the common keys.
+// entries returns the top-level keys of the configuration, without those from s.Extra and s.commonKeys.
 func (s *Site) entries() []entry {
 	doc := []entry{
 		{"site", s.Name},
@@ -264,6 +268,7 @@ func (s *Site) entries() []entry {
 	}
 
 	isHeadquarters := len(s.Parents) == 0
+	// GetAny is true if the checks may query any address.
 	if isHeadquarters && !s.Checks.GetAny() {
 		// The list is written even if it is empty, since a missing list would allow all addresses.
 		origins := append([]string{}, s.Checks.GetOrigins()...)
@@ -328,8 +333,9 @@ func (s *Site) loopbackHost() string {
 	return "127.0.0.1"
 }
 
-// RegistryAddress returns the address to which clients on the site's machine push images, or "" if the site
-// has no registry.
+// RegistryAddress returns the address to which clients push images, or "" if the site has no registry. For an
+// embedded registry, that is its first registry host or, without one, an address that works on the site's
+// machine.
 func (s *Site) RegistryAddress() string {
 	if !s.hasEmbeddedRegistry() {
 		return s.Registry.URL
@@ -447,6 +453,7 @@ func (s *Site) settingsEntries() (out []entry) {
 		out = append(out, entry{"drift", own.Drift})
 	}
 
+	// With "private", clients cannot pull a staged image by its digest before its wave.
 	holds := []entry{{"staged", "private"}}
 	if d := settings.GetHoldTime(); d != nil {
 		holds = append(holds, entry{"duration", d.AsDuration().String()})

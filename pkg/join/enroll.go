@@ -59,8 +59,8 @@ type Enrollment struct {
 	// Again lets a site join although it has a configuration already. The file is replaced, and the site keeps
 	// its key.
 	Again bool
-	// NewMember is a result. Enroll sets it if the response confirms that the group does not rely on an
-	// existing raft log of this site.
+	// NewMember is set by Enroll, for the caller to read. It is true if the response confirms that the group
+	// does not rely on an existing raft log of this site.
 	NewMember bool
 }
 
@@ -81,7 +81,7 @@ func (e *Enrollment) ParseFlags(token string, authorities []string) (err error) 
 }
 
 // Enroll obtains a certificate for a new site, writes the site's configuration, and returns the path of that
-// file. The private key never leaves the machine.
+// file. The private key never leaves the machine. While no agent answers, Enroll tries again until ctx ends.
 //
 // After an interruption, call Enroll again, and it continues. Unless Again is set, it does not overwrite the
 // configuration, and does nothing if the site has its configuration already.
@@ -285,6 +285,7 @@ func (e *Enrollment) writeFiles(file string, key crypto.Signer, res *joinv1.Join
 		}
 	}
 
+	// The secrets in the response are sealed, which means encrypted for the site's key.
 	if sealed := res.GetTrustKey(); len(sealed) > 0 {
 		signingKey, err := unseal(key, sealed)
 		if err != nil {
@@ -303,8 +304,8 @@ func (e *Enrollment) writeFiles(file string, key crypto.Signer, res *joinv1.Join
 		return err
 	}
 
-	// The files of the common keys are written after the site's own files, since they use only names that are
-	// still free.
+	// The common keys are the keys of the configuration that all members of headquarters share. The files that
+	// they refer to are written after the site's own files, since they take only names that are still free.
 	if err := site.receiveCommonKeys(key, certs, res); err != nil {
 		return fmt.Errorf("the configuration that the members of headquarters have in common: %w", err)
 	}
@@ -321,7 +322,8 @@ func (e *Enrollment) writeFiles(file string, key crypto.Signer, res *joinv1.Join
 
 // writePushPasswords writes the htpasswd file that a new member of headquarters has received. Its embedded
 // registry then accepts pushes from the same users as the registries of the other members. It does nothing if
-// the site's own settings configure who may push. An existing file stays unchanged.
+// the site is no standby and has no RegistryHosts, or if its own settings configure who may push. An existing
+// file stays unchanged.
 func (s *Site) writePushPasswords(key crypto.Signer, res *joinv1.JoinResponse) error {
 	sealed := res.GetHtpasswd()
 	isHeadquarters := s.Group == grouppath.Headquarters(s.Group)

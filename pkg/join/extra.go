@@ -97,7 +97,11 @@ func parseExtra(data []byte) (*yaml.Node, error) {
 }
 
 // addExtra adds the keys of Extra, with their comments, to the generated configuration in node. A top-level
-// key of Extra replaces the generated one, except for the sections that are merged below.
+// key of Extra replaces the generated one, with these exceptions:
+//
+//   - dataDir: the generated value wins, if s.DataDir is set.
+//   - registry: the sections are merged, and the generated values win.
+//   - http, authority, trust, holds: the sections are merged, and Extra wins, except for a generated http.listen.
 func (s *Site) addExtra(node *yaml.Node) error {
 	if len(s.Extra) == 0 {
 		return nil

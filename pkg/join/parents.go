@@ -34,6 +34,7 @@ func (e *Enrollment) chooseParents(ctx context.Context, responder contact, adver
 		return nil, nil
 	case len(advertised) == 0:
 		return e.Addresses, nil
+		// The responder was reached at an advertised address, so such addresses work from here.
 	case slices.Contains(advertised, responder.addr):
 		return advertised, nil
 	}

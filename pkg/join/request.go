@@ -47,8 +47,8 @@ func NewRequest(t Token, key crypto.Signer, group, site, raftAddress string) (*j
 	})
 }
 
-// newRequest adds a certificate signing request for key to an application, and signs the application with the
-// token.
+// newRequest adds a certificate signing request for key to an application, which says who asks to join. It
+// returns the application signed with the token. The request contains only the token's public key.
 func newRequest(t Token, key crypto.Signer, app *joinv1.Application) (_ *joinv1.JoinRequest, err error) {
 	app.Request, err = x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
 	if err != nil {
@@ -67,7 +67,8 @@ func newRequest(t Token, key crypto.Signer, app *joinv1.Application) (_ *joinv1.
 	}, nil
 }
 
-// Application is the content of a join request that CheckRequest has verified.
+// Application is the content of a join request that CheckRequest has verified: who asks to join, and for which
+// key.
 type Application struct {
 	*joinv1.Application
 	// ID is the identity for which a certificate is requested.

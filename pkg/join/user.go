@@ -55,6 +55,7 @@ func (e *Enrollment) EnrollUser(ctx context.Context, user, dir string) (address 
 	if err != nil {
 		return "", err
 	}
+	// Every site is related to its own group, so this accepts all sites and no user.
 	anySite := func(agent identity.ID) error { return Related(agent.Group)(agent) }
 	res, responder, err := sendRequest(ctx, e.Dial, e.Addresses, e.Authorities, anySite, req)
 	if err != nil && !errors.Is(err, ErrNoAnswer) {

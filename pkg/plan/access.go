@@ -20,7 +20,7 @@ func ParseAccess(name string, data []byte) (*catalogv1.Access, error) {
 }
 
 // ParseInitialAccess is like ParseAccess, but for a file that an agent reads at each start. It also accepts
-// patterns that no name can match, as earlier versions did.
+// patterns that no name can match, as older versions of fanout did.
 func ParseInitialAccess(name string, data []byte) (*catalogv1.Access, error) {
 	return parseAccess(&source{name: name, lenient: true}, data)
 }
@@ -50,7 +50,8 @@ func parseAccess(src *source, data []byte) (*catalogv1.Access, error) {
 	return a, nil
 }
 
-// readAccess reads the spec of an access file into a.
+// readAccess reads the spec of an access file into a. Its bindings give roles to users, its grants define
+// which repositories a group may get, and its people list the user names that belong to the same person.
 func (o object) readAccess(a *catalogv1.Access) {
 	if v, found := o.get("bindings"); found {
 		items, _ := v.list(maxEntries, "write bindings such as - {role: admin, users: [alice]}")
@@ -172,7 +173,7 @@ func (v value) binding() *catalogv1.AccessBinding {
 
 // patterns reads the list of patterns under a key. They are patterns of groups if the key is "groups", and
 // otherwise patterns of repositories. If the key is missing, patterns returns nil, and adds an error if
-// required is true.
+// required is true. fix is the advice that ends the errors.
 func (o object) patterns(key, fix string, required bool) []string {
 	v, found := o.get(key)
 	if required {
@@ -184,6 +185,7 @@ func (o object) patterns(key, fix string, required bool) []string {
 
 	kind := pattern.Repositories
 	if key == "groups" {
+		// The name of headquarters is not known here.
 		kind = pattern.Groups("")
 	}
 

@@ -33,10 +33,13 @@ type budgetReader struct {
 }
 
 // ParseBudgets reads a file with one budget per document, and returns the budgets in the order of the file,
-// which matters. A budget limits the bandwidth of links by a weekly schedule. Errors have the same form as the
-// errors of Parse.
+// which matters. name is the name of the file in errors, which have the same form as the errors of Parse.
 //
-// The function rates parses a rate and returns it in bits per second. It returns a negative rate for no limit.
+// A budget limits the bandwidth of some groups by up to two weekly schedules: "link" for the link from the
+// parent, and "children" for all links to the children together. A schedule is a list of periods, such as
+// Mon-Fri from 08:00 to 19:00 at 2Mbps. Outside of all periods, there is no limit.
+//
+// parseRate parses a rate and returns it in bits per second. It returns a negative rate for no limit.
 func ParseBudgets(
 	name string, data []byte, zones Zones, parseRate func(string) (int64, error),
 ) ([]*catalogv1.Budget, []Warning, error) {
@@ -152,7 +155,8 @@ func (r *budgetReader) schedule(o object, key string, b *catalogv1.Budget) (peri
 	return periods
 }
 
-// markMinutes marks the minutes of a period in a week, and returns how many of them were not marked before.
+// markMinutes marks the minutes of a period in covered, which begins on Sunday at 00:00. It returns how many
+// of them were not marked before.
 func markMinutes(covered *[minutesPerWeek]bool, p *catalogv1.RatePeriod) (added int) {
 	to := p.To
 	if to <= p.From {
@@ -240,8 +244,8 @@ func (v value) weekdays() (bits uint32) {
 
 var timeOfDay = regexp.MustCompile(`^(\d\d?):([0-5]\d)$`)
 
-// minuteOfDay reads a time of day such as "08:30", and returns it in minutes since midnight. A time after the
-// minute last is an error.
+// minuteOfDay reads a time of day such as "08:30", and returns it in minutes since midnight. A result above
+// maxMinute is an error.
 func (v value) minuteOfDay(maxMinute int) uint32 {
 	if m := timeOfDay.FindStringSubmatch(v.node.Value); m != nil {
 		hour, _ := strconv.Atoi(m[1])

@@ -7,10 +7,12 @@ import (
 	"time"
 )
 
-// cron is a parsed cron expression, which describes a set of start times.
+// cron is a parsed cron expression, which describes a set of start times. For example, "0 1 * * 1-5" starts at
+// 01:00 from Monday to Friday.
 //
-// The library github.com/robfig/cron would change what plans mean. It refuses 7 for Sunday, omits a start that
-// the clocks skip, repeats a start that they show twice, and treats "*/2" as a restricted day.
+// The library github.com/robfig/cron would change what plans mean. It refuses 7 for Sunday, and treats "*/2"
+// as a restricted day. Around a change of daylight saving time, it omits a start that the clocks skip, and
+// repeats a start that they show twice.
 type cron struct {
 	// Each of these fields is a set of values, in which bit n stands for the value n.
 	minute, hour, dayOfMonth, month, dayOfWeek uint64
@@ -234,8 +236,11 @@ func (c cron) nextOn(date, t time.Time, tz *time.Location) (time.Time, bool) {
 }
 
 // firstInstant returns the first instant at which the clocks of a time zone show a wall clock time. wall is
-// that time, written as a time in UTC. If the clocks skip the time because they are put forward, firstInstant
-// returns the instant of that change.
+// that time, written as a time in UTC.
+//
+// If the clocks are put forward from 02:00 to 03:00, they skip 02:30, and the result is the instant of that
+// change. If they are put back from 03:00 to 02:00, they show 02:30 twice, and the result is the earlier
+// instant.
 func firstInstant(wall time.Time, tz *time.Location) time.Time {
 	// If the time is repeated or skipped, time.Date returns an instant close to it, on either side of the change.
 	year, month, day := wall.Date()

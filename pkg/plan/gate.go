@@ -132,6 +132,7 @@ func (v value) httpCheck() *catalogv1.Check {
 
 	o.readConditions(c, func(text string) (string, error) {
 		parsed, err := condition.Parse(text, condition.Document)
+		// The baseline is the document that the same address returned before the release.
 		if parsed.UsesBaseline() {
 			c.Baseline = catalog.BaselineCompare
 		}
@@ -140,8 +141,11 @@ func (v value) httpCheck() *catalogv1.Check {
 	return c
 }
 
-// readConditions reads the conditionKeys of a gate into c. parse checks the text of a condition. It returns an
-// example of a valid condition for the error message, and an error if the text is not valid.
+// readConditions reads the conditionKeys of a gate into c. The gate asks for count answers, one per interval,
+// of which failureLimit may be bad.
+//
+// parse checks the text of a condition. It returns an example of a valid condition for the error message, and
+// an error if the text is not valid.
 func (o object) readConditions(c *catalogv1.Check, parse func(string) (example string, err error)) {
 	fields := map[string]*string{"successCondition": &c.SuccessCondition, "failureCondition": &c.FailureCondition}
 	found := false
@@ -179,8 +183,9 @@ func (o object) readConditions(c *catalogv1.Check, parse func(string) (example s
 	o.readTiming(c)
 }
 
-// readTiming reads the interval and the timeout of a check into c, whose Count must already be set. If the
-// file sets no timeout, the gate gets the time for all its answers, and then DefaultCheckTimeout.
+// readTiming reads the interval and the timeout of a check into c, whose Count must already be set. The
+// default timeout is the time that Count answers take at that interval, plus DefaultCheckTimeout, but at most
+// MaxTimeout.
 func (o object) readTiming(c *catalogv1.Check) {
 	interval := DefaultCheckInterval
 	timeout := DefaultCheckTimeout

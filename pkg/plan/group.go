@@ -109,7 +109,8 @@ func (v value) fieldValue(field protoreflect.FieldDescriptor) protoreflect.Value
 	return protoreflect.ValueOfMessage(durationpb.New(d).ProtoReflect())
 }
 
-// readPull reads the rules about who may pull from the sites of a group. It returns nil if they set nothing.
+// readPull reads the key pull, which has the rules about who may pull from the sites of a group. It returns
+// nil if they set nothing.
 func readPull(pull value) *catalogv1.PullRules {
 	o, _ := pull.object("private", "login")
 	rules := &catalogv1.PullRules{Login: o.optionalPatterns("login", "write patterns such as ['payroll/**']")}
@@ -122,8 +123,8 @@ func readPull(pull value) *catalogv1.PullRules {
 	return rules
 }
 
-// optionalPatterns reads the patterns under a key. Unlike patterns, it accepts an empty list. It returns nil
-// only if the key is absent.
+// optionalPatterns reads the patterns under a key. Unlike the method patterns, it accepts an empty list. It
+// returns nil only if the key is absent. fix is the advice that ends the errors.
 func (o object) optionalPatterns(key, fix string) *catalogv1.Patterns {
 	v, found := o.get(key)
 	switch {

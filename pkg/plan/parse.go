@@ -41,7 +41,10 @@ func Parse(name string, data []byte, zones Zones) (*Plan, error) {
 	return p, nil
 }
 
-// read reads the spec of a plan into p.
+// read reads the spec of a plan into p. Like all read methods here, it adds errors to the file's source and
+// continues, so that all errors are found at once.
+//
+// A wave takes each setting from its own keys, otherwise from the plan's defaults, and otherwise from Default.
 func (p *Plan) read(spec value, zones Zones) {
 	o, ok := spec.object("timezone", "defaults", "waves")
 	if !ok {
@@ -126,6 +129,7 @@ var waveSettingKeys = []string{"maxConcurrent", "maxFailures", "soak", "onFailur
 
 // readSettings reads the waveSettingKeys into w. A field whose key is missing keeps its value.
 func (w *Wave) readSettings(o object) {
+	// The arguments of quantity are the smallest allowed number and percentage.
 	if v, ok := o.get("maxConcurrent"); ok {
 		w.MaxConcurrent, _ = v.quantity(1, 1)
 	}
@@ -190,6 +194,7 @@ func (w *Wave) readSelection(o object) {
 		for _, item := range groups.texts(maxEntries, "write paths or patterns such as [hq/guangdong, hq/hunan/*]") {
 			s := item.node.Value
 			if isPattern(s) {
+				// The name of headquarters is not known here.
 				item.checkPattern(pattern.Groups(""))
 			} else if !grouppath.Valid(s) {
 				item.fail("%s is not a valid group path; write names joined by '/', such as hq/guangdong, or a pattern such as hq/*", quote(s))

@@ -68,7 +68,8 @@ func (q Quantity) String() string {
 	return fmt.Sprint(q.N)
 }
 
-// Down returns the quantity for n groups. Percentages are rounded down, but to at least 1.
+// Down returns the quantity as a number of groups, in a wave of n groups. Percentages are rounded down, but to
+// at least 1.
 func (q Quantity) Down(n int) uint32 {
 	if !q.Percent {
 		return q.N
@@ -76,7 +77,7 @@ func (q Quantity) Down(n int) uint32 {
 	return uint32(max(1, uint64(n)*uint64(q.N)/100))
 }
 
-// Up returns the quantity for n groups. Percentages are rounded up.
+// Up returns the quantity as a number of groups, in a wave of n groups. Percentages are rounded up.
 func (q Quantity) Up(n int) uint32 {
 	if !q.Percent {
 		return q.N

@@ -107,6 +107,7 @@ func (v value) policy() *catalogv1.Policy {
 		}
 	}
 
+	// With cascade, a push reaches every group at once. With staged, its tag waits for a promotion.
 	if d, found := o.require("delivery", "write cascade or staged"); found {
 		p.Delivery = d.oneOf("cascade", "staged")
 	}

@@ -24,7 +24,8 @@ type Release struct {
 	// ref has no digest.
 	Refs []string
 
-	// As is the tag that the sites update. If it is empty, they update the tag of each ref.
+	// As is the tag that the sites move to the images. For example, with "stable", the ref prod/web:2.4.0
+	// moves prod/web:stable. If it is empty, the sites move the tag of each ref.
 	As string
 
 	// StoredPlan is the name of a plan that headquarters keeps, and Plan is a plan that is written in the

@@ -25,9 +25,9 @@ type Group struct {
 // belongs to the first wave that selects it. The following are errors, which are all reported at once:
 //
 //   - A wave has no groups.
-//   - No group has a path that the plan names.
-//   - A pattern of an earlier wave matches a path that a later wave names. The group would then get the release
-//     earlier than the plan's author expects.
+//   - The plan names a path that is not the path of any group.
+//   - A pattern or selector of an earlier wave matches a path that a later wave names. The group would then get the
+//     release earlier than the plan's author expects.
 func Resolve(p *Plan, groups []Group) (*catalogv1.Plan, []Warning, error) {
 	r := resolver{plan: p, src: &source{name: cmp.Or(p.file, "plan")}, waveOf: map[string]int{}}
 	byPath := func(a, b Group) int { return strings.Compare(a.Path, b.Path) }
@@ -46,6 +46,8 @@ func Resolve(p *Plan, groups []Group) (*catalogv1.Plan, []Warning, error) {
 		return nil, nil, err
 	}
 
+	// Some gates compare a document with its baseline, the answer from before the release. Add the gates that
+	// record those answers.
 	if baselines := baselineGates(p.Waves); len(baselines) > 0 {
 		// Concat makes a copy, because the wave shares its list of gates with p.
 		out.Waves[0].Before = slices.Concat(out.Waves[0].Before, baselines)
@@ -141,8 +143,9 @@ func (r *resolver) resolveWave(i int) *catalogv1.Wave {
 		AwaitHealthy:  w.AwaitHealthy,
 	}
 
-	// By default, a wave skips offline groups. But if it tests the release, for later waves or by awaiting health, it
-	// must not skip all of them.
+	// By default, a wave skips offline groups. But if it tests the release, for later waves or by awaiting
+	// health, it must not skip all of them. NeedsCanary makes it wait until a group below headquarters has the
+	// release.
 	testsRelease := w.AwaitHealthy || i+1 < len(r.plan.Waves)
 	out.NeedsCanary = w.SkipsOfflineByDefault() && testsRelease
 
@@ -255,8 +258,9 @@ func (r *resolver) unmatchedAlternatives(entry string, at place) (notes []select
 	return notes
 }
 
-// addByPath adds the group with a path to a wave, unless that wave already has it. If the group does not exist
-// or is in an earlier wave, it adds an error, and ok is false.
+// addByPath adds the group with the given path to a wave. added is false if that wave already has it, which is
+// no error. If the group does not exist or is in an earlier wave, addByPath adds an error, and both results
+// are false.
 func (r *resolver) addByPath(waveIndex int, path string, at place) (added, ok bool) {
 	comparePath := func(g Group, path string) int { return strings.Compare(g.Path, path) }
 	if _, known := slices.BinarySearchFunc(r.groups, path, comparePath); !known {

@@ -9,8 +9,18 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// This file decides the next step for one ref at one site.
+//
+// Merge compares three digests: Ours is the tag in the site's registry, Theirs is the catalog's record, and
+// Base is what the site last delivered or published. Its verdict is an action, such as Deliver or Publish.
+// Decide then applies rules for what Merge does not know, such as a freeze, a restored registry, or a storage
+// that several members share. A rule may change the verdict, or put another step before it, such as a pause.
+//
+// Decide does no I/O. If a rule needs a fact that costs a request, Decide returns the step Ask. The caller
+// puts the answer into Facts.Answers, and calls Decide again.
+
 // Facts is everything that is known about one ref at one site without costly requests. It extends the input of
-// Merge, which defines the terms Ours, Theirs and Base.
+// Merge.
 type Facts struct {
 	Input
 
@@ -21,15 +31,19 @@ type Facts struct {
 	Shadow bool
 	// Frozen means that a freeze keeps the tag as it is.
 	Frozen bool
-	// HadImage means that the tag is missing, but had an image in this group when that freeze started.
+	// HadImage means that the tag is missing, but had an image in this group when the active freeze started.
 	HadImage bool
 
 	// Overwritten means that a delivery has overwritten a push that is not published yet.
 	Overwritten bool
 	// Announced means that the registry has just reported a push, but does not serve the pushed image yet.
 	Announced bool
-	// Deletion is the catalog's entry for a deletion of the tag at this site. It is nil if the catalog lists
-	// none.
+	// Deletion is the catalog's entry that reports that the tag has disappeared from this registry of
+	// headquarters, while its record still exists. It is nil if the catalog lists none.
+	//
+	// Restore in the entry means that an operator wants the tag back. Expires means that the deletion is not
+	// propagated, and that the record expires once all registries of headquarters have deleted the tag. With
+	// neither, the deletion is to be propagated to all sites.
 	Deletion *catalogv1.Deletion
 	// MayLapse means that the tag may "lapse": it stays deleted in this registry of headquarters, so that its
 	// record can expire. LapsedElsewhere means that it has lapsed in some registry of headquarters.
@@ -49,10 +63,11 @@ type Facts struct {
 	// Incomplete means that the registry was found to have lost content of the tag's image.
 	Incomplete bool
 
-	// Newest means that Theirs is the newest image of its repository in this group, or a signature of that
-	// image. Only means that the group has no other image in the repository. Live is like Newest, for the
-	// image that a rollout has released last. These three matter only if the tag is missing, and the settings
-	// accept deletions.
+	// Newest, Only and Live matter only if the tag is missing, and the settings accept deletions.
+	//
+	//   - Newest: Theirs is the newest image of its repository in this group, or a signature of that image.
+	//   - Only: the group has no other image in the repository.
+	//   - Live: Theirs is the image that a rollout has released last, or a signature of that image.
 	Newest, Only, Live bool
 
 	// SignsHeld means that Theirs is a signature of an image that the site holds, to protect it from garbage
@@ -67,7 +82,9 @@ type Facts struct {
 	// MemberWorks means that this other member is running, and can use the storage.
 	ByMember, MemberWorks bool
 
-	// DisputedFor is how long the decisions about the current digest of Ours have had Decision.Disputed set.
+	// DisputedFor is how long the tag has been disputed with its current digest. A tag is disputed while the
+	// decision waits for more information, such as a notification or a record. The caller measures the time
+	// since the decisions began to have Decision.Disputed set.
 	DisputedFor time.Duration
 	// NotificationDelay is how long the notification of a push may take to arrive. DeletionTime is how long
 	// the registry may take to delete a tag. RecordDelay is how long a record may take to reach this site
@@ -93,7 +110,7 @@ const (
 	// ChangedByUser asks whether other content of the registry proves that the state of the tag does not come
 	// from a backup.
 	ChangedByUser
-	// HasReferrers asks whether the registry lists all referrers of the record.
+	// HasReferrers asks whether the registry lists all referrers of the record, such as its signatures.
 	HasReferrers
 	// LeftWithImage asks, for a missing signature tag, whether the repository also lacks the manifest that the
 	// tag signs.
@@ -145,10 +162,12 @@ type Decision struct {
 	Wait time.Duration
 
 	// Moves means that the verdict changes the tag to another state than the one that this site last gave it.
+	// A freeze forbids that.
 	Moves bool
 	// Turn means that the verdict changes a shared storage, so only the member whose turn it is may act.
 	Turn bool
-	// Disputed means that the decision depends on how long the tag has pointed to Ours. See Facts.DisputedFor.
+	// Disputed means that the decision depends on how long the tag has pointed to Ours. The caller measures
+	// that time, and passes it as Facts.DisputedFor.
 	Disputed bool
 	// Withdraw means that the deletion which the catalog lists for the tag no longer applies, usually because
 	// the tag is back. It must be withdrawn first.
@@ -159,7 +178,8 @@ type Decision struct {
 	Forget bool
 }
 
-// Publishes reports whether an action proposes a record or a tombstone.
+// Publishes reports whether an action proposes a change of the catalog: a record, or a tombstone, which is the
+// record of a deletion.
 func (a Action) Publishes() bool { return a == Publish || a == Unpublish }
 
 // Changes reports whether an action changes the registry, the catalog or the base.
@@ -233,7 +253,7 @@ func (d *decider) ask(q Question) (yes, answered bool) {
 	return yes, answered
 }
 
-// pause makes the ref wait until the tag has been in its current state for the given time.
+// pause marks the tag as disputed, and makes the ref wait until it has been disputed for the given time.
 func (d *decider) pause(atLeast time.Duration) {
 	d.Disputed = true
 	if d.DisputedFor < atLeast {
@@ -242,7 +262,8 @@ func (d *decider) pause(atLeast time.Duration) {
 	}
 }
 
-// shouldExist reports whether the tag should exist at this site.
+// shouldExist reports whether the tag should exist at this site. That is so if it has a record that is neither
+// deleted nor expired (catalog.Optional), and the group does not keep only newer tags.
 func (d *decider) shouldExist() bool {
 	return d.Theirs != nil && !d.Theirs.GetDeleted() && !d.Unkept && !catalog.Optional(d.Theirs)
 }
@@ -296,8 +317,8 @@ func (d *decider) completePlatforms() {
 }
 
 // keepHeldSignature keeps the record of a signature that the registry has deleted together with its image, if
-// that image is held. Both may come back. If only the signature was deleted, that counts like any other
-// deletion.
+// a hold protects that image. Both may come back. If only the signature was deleted, that counts like any
+// other deletion.
 func (d *decider) keepHeldSignature() {
 	deleted := d.Action == Unpublish || d.Action == Lapse || d.Action == Report
 	if !deleted || !d.SignsHeld || d.Ours.Digest != "" || d.Deletion.GetRestore() {
@@ -310,9 +331,9 @@ func (d *decider) keepHeldSignature() {
 	}
 }
 
-// resumeListedDeletion continues a deletion that this site had listed in the catalog before it lost its store.
-// The catalog drops such an entry when the tag gets another image. So the entry proves that the tag pointed to
-// the image of Theirs, which can be stored as the base again.
+// resumeListedDeletion continues a deletion that this site had listed in the catalog before it lost its local
+// state, including the base. The catalog drops such an entry when the tag gets another image. So the entry
+// proves that the tag pointed to the image of Theirs, which can be stored as the base again.
 func (d *decider) resumeListedDeletion() {
 	isPropagating := d.Deletion != nil && !d.Deletion.GetRestore() && !d.Deletion.GetExpires()
 	if isPropagating && !d.Base.Known && d.shouldExist() {
@@ -407,7 +428,8 @@ func (d *decider) resolveEarlierImage() {
 	}
 
 	if d.shouldExist() {
-		// A push leaves the replaced image in the repository. If that image is gone, the storage was restored.
+		// While the question is unanswered, ask has set the step Ask, so the caller does not act on this
+		// verdict.
 		if has, _ := d.ask(HasTarget); !has {
 			d.Verdict = verdict(Deliver, "the registry was wiped or restored")
 			return
@@ -431,6 +453,8 @@ func (d *decider) hasNotifiedPush() bool {
 // published. And a frozen site must not mistake the loss for a deletion that waits for the end of the freeze.
 // A new ref with a notification needs no check, since it is a push in any case.
 func (d *decider) checkIntact() {
+	// These verdicts also rely on the registry. A new Lapse lists a deletion in the catalog, and an Adopt
+	// stores that a frozen tag is missing.
 	listsDeletion := d.Action == Lapse && !d.Deletion.GetExpires()
 	forgetsFrozen := d.Action == Adopt && d.HadImage
 	trustsRegistry := d.Action.Publishes() || listsDeletion || forgetsFrozen
@@ -445,8 +469,8 @@ func (d *decider) checkIntact() {
 }
 
 // detectMissedRestore prevents publishing an image that a backup has brought back, in case the marker has not
-// revealed the restore. It applies if this site has seen the tag point to Theirs. A real push would then have
-// a later push time, while a restored tag has the time of its earlier push.
+// revealed the restore. It applies if the base is the image of Theirs, so the tag has pointed to that image
+// here. A real push would then have a later push time, while a restored tag has the time of its earlier push.
 func (d *decider) detectMissedRestore() {
 	if d.Action != Publish || !d.HasPushTimes || !d.shouldExist() {
 		return
@@ -513,6 +537,7 @@ func (d *decider) coordinateSharedStorage() {
 	switch d.Action {
 	case Deliver, Conflict, Remove, Report:
 		d.Turn = d.Action != Report
+		// The intent is the digest that this site noted just before it last wrote the tag.
 		pointsToIntent := d.Intent != "" && d.Ours.Digest == d.Intent
 		if d.Ours.Digest == d.Base.Digest || pointsToIntent {
 			return

@@ -9,6 +9,18 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// This file decides what to do about one ref at one site, by a three-way merge as in git. "Ours" is the tag in
+// the site's registry, "theirs" is the catalog's record, and the "base" is what the site last delivered or
+// published. The base shows which side has changed. For example, with the images 1, 2 and 3 at headquarters:
+//
+//	base  ours  theirs
+//	1     1     2       only the catalog has changed: deliver 2
+//	1     2     1       somebody has pushed here: publish 2
+//	1     2     3       both have changed: the later push wins, or it is a conflict
+//
+// A record is either "live", or a "tombstone", which records a deletion. Its target is its image, and its
+// history has the digests of its earlier targets.
+
 // Place is the position of a site in the tree.
 type Place int
 
@@ -69,7 +81,8 @@ type Input struct {
 	Existing bool
 	// Unkept means that the group is below headquarters, and keeps only newer tags of the repository.
 	Unkept bool
-	// Stays means that this site must not remove an unkept tag yet, for example because the newer ones have not arrived.
+	// Stays means that this site must not yet remove a tag that the group no longer keeps, for example because
+	// the newer tags have not arrived.
 	Stays bool
 	// Distrusted means that the registry was wiped or restored from a backup. Its tags are then neither
 	// published nor unpublished.
@@ -85,8 +98,8 @@ type Input struct {
 	// TheirsSeen is when this site first saw Theirs, by the same clock as PushedAt. It is zero if that is
 	// unknown. A push after this time is newer than Theirs, however wrong the clocks of other sites are.
 	TheirsSeen time.Time
-	// TheirsShown means that this site has seen the tag point to Theirs, even if it stored no base. So Ours
-	// came later.
+	// TheirsShown means that this site has seen its registry serve the image of Theirs under the tag, even if
+	// it stored no base. So Ours came later.
 	TheirsShown bool
 	// ClockBound is the maximum difference between the clocks of two sites.
 	ClockBound time.Duration
@@ -149,8 +162,9 @@ type Verdict struct {
 	Action Action
 	// Reason explains the verdict to a person.
 	Reason string
-	// Referrers means that the tag is correct, but that the record is newer than the base and has referrers
-	// that the registry may lack. The caller must make a plan and carry it out before it stores the base.
+	// Referrers means that the tag is correct, but that the record is newer than the base and has referrers,
+	// such as signatures, that the registry may lack. The caller must upload them (see NewPlan) before it
+	// stores the base.
 	Referrers bool
 }
 
@@ -257,6 +271,7 @@ func Merge(in Input) Verdict {
 	if in.Unkept && !theirs.GetDeleted() {
 		return mergeUnkept(in)
 	}
+	// A record is optional once it has expired.
 	if catalog.Optional(theirs) {
 		return mergeExpired(in)
 	}
@@ -411,8 +426,8 @@ func mergeBelow(in Input) Verdict {
 	return driftVerdict(in.Drift.Changed, Deliver, "changed here")
 }
 
-// driftVerdict returns the verdict about a local change according to a setting of Drift. repair is the action
-// that reverts the change.
+// driftVerdict returns the verdict about a local change according to a setting of Drift. repairAction is the
+// action that reverts the change.
 func driftVerdict(setting string, repairAction Action, reason string) Verdict {
 	switch setting {
 	case "", "repair":
@@ -439,6 +454,7 @@ func mergeBaseLost(in Input) Verdict {
 		return verdict(Conflict, "set here before fanout was installed")
 	case in.pushedBefore(theirs.GetPushedAt().AsTime()):
 		return verdict(Deliver, "the version here was pushed earlier")
+		// With Own or TheirsShown, this registry has had the image of Theirs, so Ours came later.
 	case in.pushedAfter(latestPush(theirs)), in.Own, in.TheirsShown:
 		return verdict(Publish, "pushed here")
 	}

@@ -21,7 +21,7 @@ import (
 // places is headquarters, and each group that receives images gets one of its senders as its parent. For
 // example, the rules a → b, b → a and b → c give the group hq with the sites a and b, and the group hq/c below
 // it.
-//
+
 // place is a registry that takes part in replication. It becomes a site, unless no rule uses it, or its group
 // only sends images and is not headquarters.
 type place struct {
