@@ -218,13 +218,13 @@ for the user. The exit code is 0 if the command is allowed, and 1 if not.`,
 				if err != nil {
 					return err
 				}
-				version, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{})
+				agentInfo, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{})
 				if err != nil {
 					return err
 				}
 
 				person := access.Person{Name: args[0], Teams: teams}
-				doc := checkPermission(resp.GetAccess(), person, command, subject, version.GetGroup())
+				doc := checkPermission(resp.GetAccess(), person, command, subject, agentInfo.GetGroup())
 				if err := a.print(doc); err != nil {
 					return err
 				}

@@ -161,10 +161,10 @@ func fetchSettings(ctx context.Context, c *client.Client) (stored settings.Setti
 	stored.Groups = groups.GetConfigs().GetConfigs()
 	stored.RemovalsAllowed = groups.GetConfigs().GetAllowRemovals()
 
-	table, err := fetchAccess(ctx, c)
+	accessResp, err := fetchAccess(ctx, c)
 	stored.Plans = settings.StoredPlans(storedPlans)
-	stored.Access = table.GetAccess()
-	return stored, table.GetCaller(), err
+	stored.Access = accessResp.GetAccess()
+	return stored, accessResp.GetCaller(), err
 }
 
 // applyFunc calls the gRPC method ApplySettings, or applyByKind if headquarters is too old for that method.
@@ -222,12 +222,12 @@ func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Sett
 	if mayDelete && !opts.yes {
 		req.Expect = preview.GetChecksum()
 	}
-	var displayed []string
+	var displayedWarnings []string
 	if hasDeletions && !opts.yes {
 		if err := a.confirmApply(ctx, preview); err != nil {
 			return err
 		}
-		displayed = preview.GetWarnings()
+		displayedWarnings = preview.GetWarnings()
 	}
 
 	req.DryRun = false
@@ -237,7 +237,7 @@ func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Sett
 	}
 
 	// Do not repeat the warnings that the user saw before confirming.
-	wasDisplayed := func(warning string) bool { return slices.Contains(displayed, warning) }
+	wasDisplayed := func(warning string) bool { return slices.Contains(displayedWarnings, warning) }
 	newWarnings := slices.DeleteFunc(slices.Clone(resp.GetWarnings()), wasDisplayed)
 	a.printWarnings(newWarnings)
 	return a.print(view.AppliedOf(resp, false))

@@ -113,7 +113,7 @@ unreachable.`,
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &adminv1.OverrideRateRequest{Group: args[0]}
-			bits, err := budget.ParseRate(rate)
+			bitsPerSecond, err := budget.ParseRate(rate)
 			hasRateOrPeriod := rate != "" || period != 0
 			switch {
 			case end && hasRateOrPeriod:
@@ -129,7 +129,7 @@ unreachable.`,
 					"For a longer time, change the budget at headquarters.")
 			default:
 				req.Override = &catalogv1.RateOverride{
-					Rate:   bits,
+					Rate:   bitsPerSecond,
 					Reason: reason,
 					Until:  timestamppb.New(time.Now().Add(period)),
 				}

@@ -14,10 +14,10 @@ import (
 // certificate authorities (CAs). Its methods find the sites that this affects. CAs are identified by their
 // short IDs from package keyid.
 type retirement struct {
-	// current is the CA that issues certificates now.
-	current uint32
-	// old lists the earlier CAs, which are still trusted.
-	old []uint32
+	// currentCA is the CA that issues certificates now.
+	currentCA uint32
+	// oldCAs lists the earlier CAs, which are still trusted.
+	oldCAs []uint32
 	// leaked is set by --leaked. Certificates of the old CAs can then no longer be renewed.
 	leaked bool
 }
@@ -26,12 +26,12 @@ func newRetirement(authority *identity.Authority, leaked bool) retirement {
 	current := keyid.Short(authority.Key())
 	trusted := keyid.Subjects(identity.Trusted(authority.Certificates()))
 	old := slices.DeleteFunc(trusted, func(id uint32) bool { return id == current })
-	return retirement{current: current, old: old, leaked: leaked}
+	return retirement{currentCA: current, oldCAs: old, leaked: leaked}
 }
 
-// hasOld reports whether ids contains one of the old CAs.
-func (r retirement) hasOld(ids []uint32) bool {
-	return slices.ContainsFunc(ids, func(id uint32) bool { return slices.Contains(r.old, id) })
+// containsOldCA reports whether ids contains one of the old CAs.
+func (r retirement) containsOldCA(ids []uint32) bool {
+	return slices.ContainsFunc(ids, func(id uint32) bool { return slices.Contains(r.oldCAs, id) })
 }
 
 // mayAffect reports whether the fabric in tree may use the current CA or an old one. Older agents don't report
@@ -41,7 +41,7 @@ func (r retirement) mayAffect(tree *adminv1.TreeResponse) bool {
 	for _, g := range tree.GetGroups() {
 		for _, m := range g.GetMembers() {
 			trusted := m.GetAuthorities().GetTrusted()
-			if r.hasOld(trusted) || slices.Contains(trusted, r.current) {
+			if r.containsOldCA(trusted) || slices.Contains(trusted, r.currentCA) {
 				return true
 			}
 			hasCertificates = hasCertificates || m.GetCertificateExpires() != nil
@@ -63,7 +63,7 @@ func (r retirement) affectedSites(tree *adminv1.TreeResponse) (sites view.Rotati
 
 		for _, member := range group.GetMembers() {
 			authorities := member.GetAuthorities()
-			hasNewCertificate := slices.Contains(authorities.GetIssuers(), r.current)
+			hasNewCertificate := slices.Contains(authorities.GetIssuers(), r.currentCA)
 			renewalAllowed := hasNewCertificate || !r.leaked
 			canRenew := member.GetCertificateRenews() && renewalAllowed
 			isRevoked := member.GetTrouble().GetExactCause() == cause.Revoked
@@ -78,7 +78,7 @@ func (r retirement) affectedSites(tree *adminv1.TreeResponse) (sites view.Rotati
 			case !hasNewCertificate:
 				sites.CutOff = append(sites.CutOff, site)
 			}
-			if authorities == nil || r.hasOld(authorities.GetTrusted()) {
+			if authorities == nil || r.containsOldCA(authorities.GetTrusted()) {
 				sites.TrustOld = append(sites.TrustOld, site)
 			}
 		}

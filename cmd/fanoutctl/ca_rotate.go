@@ -84,7 +84,7 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 		return err
 	}
 	retiring := newRetirement(authority, leaked)
-	if len(retiring.old) == 0 {
+	if len(retiring.oldCAs) == 0 {
 		return &advice.Error{
 			What: dir + " has no authority but the current one",
 			Hint: "To see whether a site still trusts an earlier one, run: fanoutctl doctor SITE",

@@ -40,18 +40,18 @@ func (a *app) catchUp(ctx context.Context, c *client.Client) (mayBeStale bool) {
 // may have restored the wrong backup. It also renames a file of another epoch that has no images: that file
 // may contain settings, or date from the time between the loss and the restore.
 func (a *app) protectFile(name string, next *checkedCatalog) error {
-	saved := readSavedCatalog(name)
-	if saved == nil || saved.Position().GetEpoch() == "" {
+	old := readSavedCatalog(name)
+	if old == nil || old.Position().GetEpoch() == "" {
 		return nil
 	}
 
-	inFile := saved.Position()
+	inFile := old.Position()
 	atAgent := next.Position()
 	var reason string
 	switch {
-	case inFile.GetRevision() > 0 && !next.sharesHistory(saved):
+	case inFile.GetRevision() > 0 && !next.sharesHistory(old):
 		reason = fmt.Sprintf("%s has a catalog of epoch %s, and the agent's catalog does not continue that one", name, inFile.GetEpoch())
-	case saved.Founded() && !next.Founded():
+	case old.Founded() && !next.Founded():
 		reason = name + " has the catalog of headquarters, and this agent does not"
 	case inFile.GetEpoch() != atAgent.GetEpoch():
 		return a.moveAside(name, inFile)

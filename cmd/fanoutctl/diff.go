@@ -65,7 +65,7 @@ func (a *app) diff(ctx context.Context, c *client.Client, nameA, nameB string) (
 		}
 	}
 
-	within, err := a.differingScopes(ctx, c, sites)
+	scopes, err := a.differingScopes(ctx, c, sites)
 	if err != nil {
 		return view.Diff{}, err
 	}
@@ -73,7 +73,7 @@ func (a *app) diff(ctx context.Context, c *client.Client, nameA, nameB string) (
 	compare := func(listRefs bool) (view.Diff, error) {
 		var both [2]view.VerifiedSite
 		for i, site := range sites {
-			req := &adminv1.VerifyRequest{Site: site, List: listRefs, Within: within}
+			req := &adminv1.VerifyRequest{Site: site, List: listRefs, Within: scopes}
 			both[i], err = a.fetchSiteTags(ctx, c, req)
 			if err != nil {
 				return view.Diff{}, err
@@ -168,8 +168,8 @@ func resolveSite(tree *adminv1.TreeResponse, name string) (string, error) {
 // differingScopes returns the scopes of two sites, which are the repositories that they subscribe to, so that
 // a comparison can be limited to those. It returns nil if both sites have the same scope.
 func (a *app) differingScopes(ctx context.Context, c *client.Client, sites [2]string) ([]*catalogv1.Scope, error) {
-	var within []*catalogv1.Scope
-	var both [2]*catalogv1.Scope
+	var knownScopes []*catalogv1.Scope
+	var scopeOfSite [2]*catalogv1.Scope
 	for i, site := range sites {
 		v, err := client.Call(ctx, c.View, &adminv1.ViewRequest{Site: site})
 		if client.IsUnavailable(err) {
@@ -183,14 +183,14 @@ func (a *app) differingScopes(ctx context.Context, c *client.Client, sites [2]st
 			return nil, err
 		}
 
-		both[i] = v.GetScope()
-		if both[i] != nil {
-			within = append(within, both[i])
+		scopeOfSite[i] = v.GetScope()
+		if scopeOfSite[i] != nil {
+			knownScopes = append(knownScopes, scopeOfSite[i])
 		}
 	}
 
-	if proto.Equal(both[0], both[1]) {
+	if proto.Equal(scopeOfSite[0], scopeOfSite[1]) {
 		return nil, nil
 	}
-	return within, nil
+	return knownScopes, nil
 }

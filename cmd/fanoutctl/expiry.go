@@ -13,16 +13,16 @@ import (
 
 // warnOfExpiry prints a warning, at most once, if the certificate of a person or a pipeline expires soon.
 // fanoutctl has to do this, because no agent tracks the certificates of users.
-func (a *app) warnOfExpiry(id *identity.Source, file string) {
-	user := id.ID().User
-	if user == "" || notice.Fabric.Level(time.Until(id.NotAfter()), id.Lifetime()) != notice.Due {
+func (a *app) warnOfExpiry(certificate *identity.Source, file string) {
+	user := certificate.ID().User
+	if user == "" || notice.Fabric.Level(time.Until(certificate.NotAfter()), certificate.Lifetime()) != notice.Due {
 		return
 	}
 
 	a.expiryWarning.Do(func() {
 		fmt.Fprintf(a.stderr, "Warning: your certificate %s expires at %s.\n"+
 			"For a new one, ask an administrator to run: fanoutctl token create --user %s\n",
-			screen.Clean(file), id.NotAfter().UTC().Format(time.RFC3339), screen.Clean(user))
+			screen.Clean(file), certificate.NotAfter().UTC().Format(time.RFC3339), screen.Clean(user))
 	})
 }
 

@@ -20,8 +20,8 @@ const setupAgentTimeout = 20 * time.Second
 
 // harborPullAccounts pairs each value of --pull-account in names with the secret in the file at the same index
 // of files.
-func (a *app) harborPullAccounts(names, files []string) (accounts []harborsetup.PullAccount, _ error) {
-	if len(names) != len(files) || slices.Contains(files, "") {
+func (a *app) harborPullAccounts(names, secretFiles []string) (accounts []harborsetup.PullAccount, _ error) {
+	if len(names) != len(secretFiles) || slices.Contains(secretFiles, "") {
 		return nil, wrongUsage("each --pull-account needs one --pull-secret-file", "Give them in pairs.")
 	}
 
@@ -29,7 +29,7 @@ func (a *app) harborPullAccounts(names, files []string) (accounts []harborsetup.
 		if slices.Contains(names[:i], name) {
 			return nil, wrongUsage(fmt.Sprintf("--pull-account %s is given twice", name), "A robot in Harbor has only one secret.")
 		}
-		secret, err := a.pullSecret(files[i])
+		secret, err := a.pullSecret(secretFiles[i])
 		if err != nil {
 			return nil, err
 		}

@@ -146,7 +146,7 @@ In a pod of the Helm chart, the chart's values describe the site: see docs/kuber
 	// This flag hides the global --trust-domain.
 	f.StringVar(&s.TrustDomain, "trust-domain", "fanout.internal", "name of the fabric in all certificates")
 	f.StringVar(&s.user, "user", defaultUser(a.env), "your name, as administrator")
-	registryFlags(f, &s.Registry)
+	addRegistryFlags(f, &s.Registry)
 	s.harbor.AddFlags(f)
 	f.StringSliceVar(&s.RegistryHosts, "registry-host", nil, registryHostHelp)
 	f.StringVar(&settingsFile, "settings", "", `file with further keys of the configuration, such as one of "fanoutctl harbor import-rules"`)
@@ -158,8 +158,8 @@ In a pod of the Helm chart, the chart's values describe the site: see docs/kuber
 	return cmd
 }
 
-// registryFlags adds the flags of the site's registry.
-func registryFlags(f *pflag.FlagSet, r *config.Registry) {
+// addRegistryFlags adds the flags of the site's registry.
+func addRegistryFlags(f *pflag.FlagSet, r *config.Registry) {
 	f.StringVar(&r.URL, "registry", "", "address of the site's registry, such as https://harbor.example.com, or embedded for the agent's own (default: embedded)")
 	f.StringVar(&r.Type, "registry-type", "", "harbor, oci, embedded, or none for a witness (default: what the registry says)")
 	f.StringVar(&r.Username, "registry-username", "", "account at the registry")
@@ -378,16 +378,16 @@ func (a *app) adoptTrustDomain(s *firstSite, isDomainGiven bool) error {
 		s.TrustDomain = domain
 		a.addNote(s, "The authority in "+s.Authority+" is used. Its trust domain is "+domain+".")
 	default:
-		remove := "rm -r"
+		removeCommand := "rm -r"
 		paths := []string{s.Authority, filepath.Join(s.Dir, identity.CACertFile), filepath.Join(s.Dir, "users")}
 		for _, name := range paths {
 			if _, err := os.Lstat(name); err == nil {
-				remove += " " + phrase.ShellQuote(name)
+				removeCommand += " " + phrase.ShellQuote(name)
 			}
 		}
 		return &advice.Error{
 			What: fmt.Sprintf("the authority in %s is of trust domain %s, not %s", s.Authority, domain, s.TrustDomain),
-			Hint: "To use it, leave out --trust-domain. If no other site has a certificate from it, you can remove it: " + remove,
+			Hint: "To use it, leave out --trust-domain. If no other site has a certificate from it, you can remove it: " + removeCommand,
 		}
 	}
 	return nil
@@ -435,12 +435,12 @@ func (s *firstSite) preparePaths() error {
 		return nil
 	}
 
-	start := s.startCommand()
+	startCommand := s.startCommand()
 	if !s.noService {
 		s.systemd = service.Find(s.Dir)
 	}
 	if s.systemd != nil {
-		start, _ = s.systemd.StartCommand()
+		startCommand, _ = s.systemd.StartCommand()
 	}
 
 	_, err := os.Lstat(s.configFile())
@@ -448,7 +448,7 @@ func (s *firstSite) preparePaths() error {
 		return nil
 	}
 	if !errors.Is(err, fs.ErrNotExist) {
-		hint := "To start its agent, run: " + start + "\nFor another site, choose another directory with --dir." +
+		hint := "To start its agent, run: " + startCommand + "\nFor another site, choose another directory with --dir." +
 			"\nIn a script that may run twice, add --if-missing."
 			// The error is ignored: an invalid configuration just gets no further hint.
 		if site, _ := existing.Read(s.Dir, os.LookupEnv); site != nil {

@@ -33,25 +33,25 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, ownPod *pod.Pod,
 			"Give only --user and --trust-domain.")
 	}
 
-	release, err := ownPod.Release()
+	helmRelease, err := ownPod.Release()
 	if err != nil {
 		return err
 	}
 	if ownPod.IsSite() {
 		return &advice.Error{What: ownPod.Name + " is a site already", Hint: "To check it, run: fanoutctl doctor"}
 	}
-	if !release.MayCreateFabric() {
+	if !helmRelease.MayCreateFabric() {
 		return &advice.Error{
 			What: "the release of " + ownPod.Name + " belongs to a fabric already",
-			Hint: "To let this pod join it, run at headquarters: " + release.TokenCommand(ownPod.Name),
+			Hint: "To let this pod join it, run at headquarters: " + helmRelease.TokenCommand(ownPod.Name),
 		}
 	}
 
 	s.Name = ownPod.Name
-	s.Group = release.Group
+	s.Group = helmRelease.Group
 	s.Dir = ownPod.Dir
-	s.Host = ownPod.Host(release)
-	s.RegistryHosts = release.RegistryHosts
+	s.Host = ownPod.Host(helmRelease)
+	s.RegistryHosts = helmRelease.RegistryHosts
 	s.noService = true
 	if err := s.preparePaths(); err != nil {
 		return err

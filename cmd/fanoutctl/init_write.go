@@ -77,12 +77,12 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 	}
 
 	if s.registryPassword != "" {
-		old, err := atomicfile.Supersede(s.Registry.PasswordFile, []byte(s.registryPassword+"\n"))
+		oldPasswordFile, err := atomicfile.Supersede(s.Registry.PasswordFile, []byte(s.registryPassword+"\n"))
 		if err != nil {
 			return err
 		}
-		if old != "" {
-			a.addNote(s, "The earlier content of "+s.Registry.PasswordFile+" is in "+old+".")
+		if oldPasswordFile != "" {
+			a.addNote(s, "The earlier content of "+s.Registry.PasswordFile+" is in "+oldPasswordFile+".")
 		}
 	}
 
@@ -192,14 +192,14 @@ func (a *app) useContext(preferredName string, c userconf.Context) (name string,
 // freeContextName returns site, or site with a suffix such as "-2" if a context with that name exists. It
 // reuses the name of a context that has the certificate file cert, because that context is from an earlier
 // attempt.
-func freeContextName(conf *userconf.File, site, cert string) string {
-	name := site
+func freeContextName(conf *userconf.File, preferredName, cert string) string {
+	name := preferredName
 	for n := 2; ; n++ {
 		if c, taken := conf.Contexts[name]; !taken || c.TLS.Cert == cert {
 			return name
 		}
 		suffix := "-" + strconv.Itoa(n)
-		name = site[:min(len(site), userconf.MaxName-len(suffix))] + suffix
+		name = preferredName[:min(len(preferredName), userconf.MaxName-len(suffix))] + suffix
 	}
 }
 

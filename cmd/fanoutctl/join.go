@@ -81,17 +81,17 @@ If you can't reach headquarters, replace the addresses by that of any other agen
 // next to fanoutctl's configuration file, and adds a context that uses it.
 func (a *app) joinAs(ctx context.Context, enrollment *join.Enrollment, user, outDir string) error {
 	dir := outDir
-	path := userconf.Path(a.env)
+	configPath := userconf.Path(a.env)
 	if outDir == "" {
-		if path == "" {
+		if configPath == "" {
 			return wrongUsage("HOME is not set, so there is no place for a context", "Choose a directory with --out.")
 		}
 		// Check the configuration file before the token is used up.
-		if _, err := userconf.Load(path); err != nil {
+		if _, err := userconf.Load(configPath); err != nil {
 			return &advice.Error{What: err.Error(), Hint: "Fix the file, or delete it.", Err: err}
 		}
 		// The name includes the start of the CA's checksum, so that each fabric gets its own directory.
-		dir = filepath.Join(filepath.Dir(path), "users", fmt.Sprintf("%s-%.4x", user, enrollment.Authorities[0]))
+		dir = filepath.Join(filepath.Dir(configPath), "users", fmt.Sprintf("%s-%.4x", user, enrollment.Authorities[0]))
 	}
 
 	server, err := enrollment.EnrollUser(ctx, user, dir)
@@ -115,8 +115,8 @@ func (a *app) joinAs(ctx context.Context, enrollment *join.Enrollment, user, out
 	}
 
 	_, domain, _ := identity.ParseID(doc.ID)
-	files := userconf.TLS{Cert: doc.Cert, Key: doc.Key, CA: doc.CA, TrustDomain: domain}
-	members := a.fetchMembers(ctx, server, files)
+	tlsFiles := userconf.TLS{Cert: doc.Cert, Key: doc.Key, CA: doc.CA, TrustDomain: domain}
+	members := a.fetchMembers(ctx, server, tlsFiles)
 	if outDir != "" {
 		servers := serverList(server, slices.Concat(enrollment.Addresses, members.Addresses))
 		fmt.Fprintf(a.stderr, "In the pipeline, set FANOUT_SERVER=%s, and name these files in\nFANOUT_TLS_CERT, FANOUT_TLS_KEY and FANOUT_TLS_CA.\n",
@@ -129,7 +129,7 @@ func (a *app) joinAs(ctx context.Context, enrollment *join.Enrollment, user, out
 	// as a forwarded port, so the context keeps it.
 	isMemberAddress := func(addr string) bool { return slices.Contains(members.Addresses, addr) }
 	extraAddresses := slices.DeleteFunc(slices.Clone(enrollment.Addresses), isMemberAddress)
-	joined := userconf.Context{Server: serverList(server, extraAddresses), TLS: files}
+	joined := userconf.Context{Server: serverList(server, extraAddresses), TLS: tlsFiles}
 	preferredName := cmp.Or(strings.TrimLeft(user, "._-"), "user")
 	name, err := a.useContext(preferredName, joined)
 	if err != nil {

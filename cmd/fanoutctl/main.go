@@ -75,8 +75,8 @@ var errTimeout = errors.New("timed out")
 // exitCode returns the exit code for the result of a command.
 func (a *app) exitCode(ctx context.Context, err error) int {
 	var (
-		exit    *exitError
-		problem *advice.Error
+		exit      *exitError
+		adviceErr *advice.Error
 	)
 	switch {
 	case err == nil:
@@ -87,7 +87,7 @@ func (a *app) exitCode(ctx context.Context, err error) int {
 		return exit.code
 	case errors.Is(err, errTimeout):
 		return exitTimeout
-	case errors.As(err, &problem) && problem.Usage:
+	case errors.As(err, &adviceErr) && adviceErr.Usage:
 		return exitUsage
 	case !a.commandStarted:
 		// The command never ran, because cobra rejected its name, its flags or its arguments.
@@ -99,9 +99,9 @@ func (a *app) exitCode(ctx context.Context, err error) int {
 // printError prints the error of a command on stderr, followed by a hint on what to do, if there is one.
 func (a *app) printError(ctx context.Context, err error) {
 	var (
-		exit    *exitError
-		problem *advice.Error
-		hint    string
+		exit      *exitError
+		adviceErr *advice.Error
+		hint      string
 	)
 
 	text := err.Error()
@@ -112,8 +112,8 @@ func (a *app) printError(ctx context.Context, err error) {
 		hint = exit.hint
 	case errors.Is(err, errTimeout):
 		text = fmt.Sprintf("timed out after %s (--timeout)", a.flags.timeout)
-	case errors.As(err, &problem):
-		hint = problem.Hint
+	case errors.As(err, &adviceErr):
+		hint = adviceErr.Hint
 	case !a.commandStarted:
 		hint = "For help, run: " + a.helpCommand()
 	}

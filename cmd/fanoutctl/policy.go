@@ -63,12 +63,12 @@ func fetchPolicies(ctx context.Context, c *client.Client) ([]*catalogv1.Policy, 
 
 // setPolicies changes the policies, and prints all policies that exist afterwards.
 func (a *app) setPolicies(ctx context.Context, c *client.Client, req *adminv1.SetPoliciesRequest) error {
-	r, err := client.Call(ctx, c.SetPolicies, req)
+	resp, err := client.Call(ctx, c.SetPolicies, req)
 	if err != nil {
 		return err
 	}
-	a.printWarnings(r.GetWarnings())
-	return a.print(view.PoliciesOf(r.GetPolicies()))
+	a.printWarnings(resp.GetWarnings())
+	return a.print(view.PoliciesOf(resp.GetPolicies()))
 }
 
 func (a *app) policyApplyCommand() *cobra.Command {

@@ -100,7 +100,7 @@ With --skip-offline, offline sites are named, and are no reason for exit code 3.
 	f.BoolVar(&p.wait, "wait", false, "return when the rollout has ended")
 	f.BoolVar(&p.req.Supersede, "supersede", false, "replace active rollouts of these refs")
 	addSkipOfflineFlag(cmd, p)
-	despiteRollbackFlag(cmd, p.req)
+	addDespiteRollbackFlag(cmd, p.req)
 	addUrgentFlag(cmd, &p.req.Urgent)
 	a.addFoldFlag(cmd, "list every ref, group and site in the preview")
 	f.BoolVar(&p.schema, "schema", false, "print the JSON Schema of plans")
@@ -110,9 +110,9 @@ With --skip-offline, offline sites are named, and are no reason for exit code 3.
 	return cmd
 }
 
-// despiteRollbackFlag adds the flag --despite-rollback, which allows the promotion of images that were rolled
+// addDespiteRollbackFlag adds the flag --despite-rollback, which allows the promotion of images that were rolled
 // back although a policy forbids it.
-func despiteRollbackFlag(cmd *cobra.Command, req *adminv1.StartRolloutRequest) {
+func addDespiteRollbackFlag(cmd *cobra.Command, req *adminv1.StartRolloutRequest) {
 	cmd.Flags().StringVar(&req.DespiteRollback, "despite-rollback", "",
 		"reason to promote images that were rolled back, although a policy forbids it; kept in the history")
 }
@@ -152,18 +152,18 @@ func (a *app) preparePromotion(p *promotion, args []string) error {
 		return nil
 	}
 
-	data, err := a.readInput(p.plan)
+	planText, err := a.readInput(p.plan)
 	if err != nil {
 		return err
 	}
-	p.req.Plan = data
+	p.req.Plan = planText
 	p.req.PlanName = p.plan
 	if p.plan == "-" {
 		p.req.PlanName = "stdin"
 	}
 
 	// The agent also checks the plan, but here errors are reported before the user is asked anything.
-	_, err = plan.Parse(p.req.PlanName, data, time.LoadLocation)
+	_, err = plan.Parse(p.req.PlanName, planText, time.LoadLocation)
 	return err
 }
 
@@ -257,11 +257,11 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 					return err
 				}
 			}
-			pinDigests(p.req, preview.GetRollout())
+			addPreviewedDigests(p.req, preview.GetRollout())
 		}
 
 		// This call starts the rollout.
-		r, err := a.startRollout(ctx, c, p.req)
+		started, err := a.startRollout(ctx, c, p.req)
 		if client.IsUnavailable(err) {
 			return &advice.Error{
 				What: c.Explain(err).Error(),
@@ -272,13 +272,13 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 		if err != nil {
 			return err
 		}
-		if r.GetExisting() {
-			return a.finishExisting(ctx, c, p, r)
+		if started.GetExisting() {
+			return a.finishExisting(ctx, c, p, started)
 		}
 
 		// Print the warnings that the user would otherwise miss.
 		now := time.Now()
-		doc := view.PromotionOf(r, false, &now)
+		doc := view.PromotionOf(started, false, &now)
 		if isTable {
 			// Do not repeat the warnings of the preview.
 			wasPreviewed := func(warning string) bool { return slices.Contains(previewWarnings, warning) }
@@ -298,7 +298,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 		}
 		fmt.Fprintf(a.stderr, "Rollout %s has started.\n", screen.Clean(doc.ID))
 		rolloutErr := a.followRollout(ctx, c, doc.ID, awaitSuccess)
-		return a.finishPromotion(ctx, c, p, r, rolloutErr)
+		return a.finishPromotion(ctx, c, p, started, rolloutErr)
 	})
 }
 
@@ -346,9 +346,9 @@ func (a *app) startRollout(
 	return r, err
 }
 
-// pinDigests adds the digests from the displayed preview to the refs in req, so that the rollout ignores
+// addPreviewedDigests adds the digests from the displayed preview to the refs in req, so that the rollout ignores
 // pushes that happen after the preview.
-func pinDigests(req *adminv1.StartRolloutRequest, displayed *catalogv1.Rollout) {
+func addPreviewedDigests(req *adminv1.StartRolloutRequest, displayed *catalogv1.Rollout) {
 	// The patterns of a release may match more images by now, so list exactly the displayed ones.
 	if req.GetRelease() != nil {
 		req.Refs = nil
@@ -360,8 +360,8 @@ func pinDigests(req *adminv1.StartRolloutRequest, displayed *catalogv1.Rollout) 
 	}
 
 	for i, ref := range req.GetRefs() {
-		name, _, pinned := strings.Cut(ref, "@")
-		if pinned {
+		name, _, hasDigest := strings.Cut(ref, "@")
+		if hasDigest {
 			continue
 		}
 		for _, item := range slices.Concat(displayed.GetItems(), displayed.GetUnchanged()) {

@@ -43,11 +43,11 @@ func addSkipOfflineFlag(cmd *cobra.Command, p *promotion) {
 // A rollout does not wait for a group that has an offline member. But clients pull from the other members of
 // that group, so this function waits until they have the release.
 func (a *app) applySkipOffline(
-	ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse, result error,
+	ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse, rolloutErr error,
 ) error {
-	partial, isExit := errors.AsType[*exitError](result)
-	if !p.req.SkipOffline || !isExit || partial.code != exitPartial {
-		return result
+	partialErr, isExit := errors.AsType[*exitError](rolloutErr)
+	if !p.req.SkipOffline || !isExit || partialErr.code != exitPartial {
+		return rolloutErr
 	}
 
 	id := started.GetRollout().GetId()
@@ -56,11 +56,11 @@ func (a *app) applySkipOffline(
 	case err != nil:
 		return err
 	case missing.hasOtherFailure:
-		return partial
+		return partialErr
 	case !missing.someGroupSucceeded:
 		// The release may be in only one registry.
-		partial.hint = "--skip-offline needs one group whose sites all have the release. " + partial.hint
-		return partial
+		partialErr.hint = "--skip-offline needs one group whose sites all have the release. " + partialErr.hint
+		return partialErr
 	case len(missing.offline) > 0:
 		fmt.Fprintln(a.stderr, "Left out (offline): "+formatSiteNames(missing.offline))
 		for _, outage := range missing.outages[:min(len(missing.outages), maxSitesNamed)] {
@@ -142,7 +142,7 @@ func missingSitesOf(resp *adminv1.RolloutsResponse) (result missingSites) {
 	}
 
 	for _, site := range resp.GetSites() {
-		missingRefs := slices.DeleteFunc(slices.Clone(site.GetRefs()), servesRelease)
+		missingRefs := slices.DeleteFunc(slices.Clone(site.GetRefs()), hasNothingToDo)
 		switch {
 		case len(missingRefs) == 0:
 			// The site has the whole release.
@@ -165,8 +165,8 @@ func missingSitesOf(resp *adminv1.RolloutsResponse) (result missingSites) {
 	return result
 }
 
-// servesRelease reports whether a site has nothing left to do for a ref.
-func servesRelease(s *adminv1.SiteRef) bool {
+// hasNothingToDo reports whether a site has nothing left to do for a ref.
+func hasNothingToDo(s *adminv1.SiteRef) bool {
 	isServed := states.Of(s).HasContent() && s.GetDigest() == s.GetWant() && !isUnserved(s)
 	return isServed || states.Of(s) == states.Unsubscribed
 }

@@ -25,9 +25,9 @@ import (
 // finishPromotion returns the final result of a promotion, given the result of its rollout. It applies
 // --skip-offline, and then waits for the signatures of the images that were promoted earlier.
 func (a *app) finishPromotion(
-	ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse, result error,
+	ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse, rolloutErr error,
 ) error {
-	if err := a.applySkipOffline(ctx, c, p, started, result); err != nil {
+	if err := a.applySkipOffline(ctx, c, p, started, rolloutErr); err != nil {
 		return err
 	}
 	return a.checkSignatures(ctx, c, p, started)
@@ -37,8 +37,8 @@ func (a *app) finishPromotion(
 // returns the result of the promotion.
 func (a *app) finishExisting(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
 	if started.GetRollout().GetPhase() != catalog.RolloutSucceeded {
-		result := a.continueRelease(ctx, c, p, started)
-		return a.finishPromotion(ctx, c, p, started, result)
+		rolloutErr := a.continueRelease(ctx, c, p, started)
+		return a.finishPromotion(ctx, c, p, started, rolloutErr)
 	}
 
 	// Wait for the signatures first. Otherwise the output would report that a site does not serve the image,
@@ -48,9 +48,9 @@ func (a *app) finishExisting(ctx context.Context, c *client.Client, p *promotion
 		return context.Cause(ctx)
 	}
 
-	result := a.continueRelease(ctx, c, p, started)
-	result = a.applySkipOffline(ctx, c, p, started, result)
-	return cmp.Or(result, signaturesErr)
+	rolloutErr := a.continueRelease(ctx, c, p, started)
+	rolloutErr = a.applySkipOffline(ctx, c, p, started, rolloutErr)
+	return cmp.Or(rolloutErr, signaturesErr)
 }
 
 // checkSignatures waits until the images that were promoted earlier are at the sites with their signatures. It
@@ -117,7 +117,7 @@ func (a *app) awaitSignatures(
 ) ([]*adminv1.SiteRef, error) {
 	// A site needs no waiting if it is not part of the rollout, has nothing pending, or should have another
 	// image.
-	isComplete := func(s *adminv1.SiteRef) bool {
+	needsNoWait := func(s *adminv1.SiteRef) bool {
 		inPlan := slices.ContainsFunc(rollout.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
 			return g.GetGroup() == s.GetGroup()
 		})
@@ -129,7 +129,7 @@ func (a *app) awaitSignatures(
 	printedNote := false
 	for {
 		resp, err := client.ReceiveOne(ctx, c.Where, &adminv1.WhereRequest{Ref: image.GetRef(), Reported: true})
-		lacking := slices.DeleteFunc(resp.GetSites(), isComplete)
+		lacking := slices.DeleteFunc(resp.GetSites(), needsNoWait)
 
 		// An agent whose group has no leader does not have the current state of the other sites.
 		isCurrent := err == nil && resp.GetNoRoot() == ""

@@ -145,9 +145,9 @@ type publishResult struct {
 	sites *[]view.Site
 	asOf  time.Time
 
-	// goal compares the sites with the goal of the wait (see goalFlags). It is nil if there is no goal, or if sites is
+	// goalResult compares the sites with the goal of the wait (see goalFlags). It is nil if there is no goal, or if sites is
 	// nil.
-	goal *waitgoal.Result
+	goalResult *waitgoal.Result
 	// staged is true if the goal also counts sites that have the content, but not yet the tag.
 	staged bool
 
@@ -180,13 +180,13 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 		watchSlots := make(semaphore, maxWatchedRefs)
 		for i, ref := range refs {
 			// The next ref may start as soon as this one is published, even if its delivery is still watched.
-			releaseSlot := func() {}
+			releasePublishSlot := func() {}
 			if err := publishSlots.acquire(ctx); err == nil {
-				releaseSlot = sync.OnceFunc(publishSlots.release)
+				releasePublishSlot = sync.OnceFunc(publishSlots.release)
 			}
 
 			group.Go(func() error {
-				defer releaseSlot()
+				defer releasePublishSlot()
 
 				req := proto.CloneOf(options)
 				req.Ref = ref
@@ -200,7 +200,7 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 
 				update := func(resp *adminv1.PublishResponse) { progress.update(i, resp) }
 				note := func(text string) { progress.note(i, text) }
-				results[i] = a.publishOne(ctx, c, req, releaseSlot, watchSlots, update, note)
+				results[i] = a.publishOne(ctx, c, req, releasePublishSlot, watchSlots, update, note)
 				if progress.board != nil {
 					return nil // The progress bars occupy the terminal until all refs are done.
 				}
@@ -283,18 +283,18 @@ func (a *app) publishOne(
 	wait := req.GetWait()
 	if deadline, ok := ctx.Deadline(); ok && wait {
 		// End the wait a little before the deadline, so that there is time left to ask which sites lack the ref.
-		left := time.Until(deadline)
-		reserved := min(left/5, maxReservedTime)
+		remaining := time.Until(deadline)
+		reserved := min(remaining/5, maxReservedTime)
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeoutCause(ctx, left-reserved, errTimeout)
+		ctx, cancel = context.WithTimeoutCause(ctx, remaining-reserved, errTimeout)
 		defer cancel()
 	}
 
 	// responded allows retryOnDisconnect to retry. It is set only while the command waits for a published ref.
 	responded := false
-	holdsSlot := false
+	holdsWatchSlot := false
 	defer func() {
-		if holdsSlot {
+		if holdsWatchSlot {
 			watchSlots.release()
 		}
 	}()
@@ -314,14 +314,14 @@ func (a *app) publishOne(
 				note("an agent of headquarters is too old to wait for fewer sites, so it waits for all; upgrade it")
 			}
 
-			if resp.GetRevision() == 0 || resp.GetDone() || holdsSlot {
+			if resp.GetRevision() == 0 || resp.GetDone() || holdsWatchSlot {
 				return nil
 			}
 
 			// The ref is published, and the rest of the stream only reports its progress.
 			onPublished()
-			holdsSlot = watchSlots.tryAcquire()
-			if !holdsSlot {
+			holdsWatchSlot = watchSlots.tryAcquire()
+			if !holdsWatchSlot {
 				return errNoSlot
 			}
 			return nil
@@ -336,7 +336,7 @@ func (a *app) publishOne(
 			if err := watchSlots.acquire(ctx); err != nil {
 				return err
 			}
-			holdsSlot = true
+			holdsWatchSlot = true
 			err = callPublish(ctx)
 		}
 
@@ -377,7 +377,7 @@ func (p *publishResult) addSiteStates(ctx context.Context, c *client.Client, ref
 	p.sites = new(view.SitesOf(siteStates))
 	p.asOf = time.Now()
 	if goal != nil {
-		p.goal = new(waitgoal.Evaluate(goal, siteStates))
+		p.goalResult = new(waitgoal.Evaluate(goal, siteStates))
 		p.staged = goal.GetStaged()
 	}
 }
@@ -405,8 +405,8 @@ func (a *app) printPublished(ref string, result publishResult, notes string) err
 		asOf := result.asOf.UTC().Truncate(time.Second)
 		doc.AsOf = &asOf
 	}
-	if result.goal != nil {
-		doc.Wait = publishWaitOf(result.goal)
+	if result.goalResult != nil {
+		doc.Wait = publishWaitOf(result.goalResult)
 		doc.Wait.Staged = result.staged
 		doc.Wait.CopiesBelow = result.lastResponse.GetCopiesBelow()
 	}
@@ -418,7 +418,7 @@ func (a *app) printPublished(ref string, result publishResult, notes string) err
 		return err
 	}
 
-	listsSites := a.flags.output == "table" && result.goal == nil && result.sites != nil
+	listsSites := a.flags.output == "table" && result.goalResult == nil && result.sites != nil
 	if listsSites && countMissingSites(*result.sites) > 0 {
 		_, err := fmt.Fprintln(a.stdout, "\n"+view.SitesText(a.style(), *result.sites, nil))
 		return err
@@ -482,7 +482,7 @@ func (p publishResult) verdict(ref string, wait bool) (code int, text, hint stri
 		p.lastResponse.GetRevision(), counts.Delivered, view.Plural(counts.Sites, "site"))
 
 	switch {
-	case p.goal != nil && p.lastResponse.GetCopies() >= p.lastResponse.GetCopiesWanted():
+	case p.goalResult != nil && p.lastResponse.GetCopies() >= p.lastResponse.GetCopiesWanted():
 		// Headquarters has enough copies, so the goal alone decides.
 		code, text = p.goalVerdict()
 		return code, text, whereHint
@@ -491,9 +491,9 @@ func (p publishResult) verdict(ref string, wait bool) (code int, text, hint stri
 	case p.err == nil:
 		return exitOK, "", ""
 	case !errors.Is(p.err, errTimeout):
-		var problem *advice.Error
-		if errors.As(p.err, &problem) {
-			hint = problem.Hint
+		var adviceErr *advice.Error
+		if errors.As(p.err, &adviceErr) {
+			hint = adviceErr.Hint
 		}
 		text := p.err.Error()
 		if p.lastResponse.GetRevision() > 0 {
@@ -505,7 +505,7 @@ func (p publishResult) verdict(ref string, wait bool) (code int, text, hint stri
 	case p.lastResponse.GetRevision() == 0:
 		return exitTimeout, "timed out before the image was published",
 			"It may still be published; to check, run: fanoutctl where " + ref
-	case !wait || p.goal != nil:
+	case !wait || p.goalResult != nil:
 		copiesWanted := view.Plural(int(p.lastResponse.GetCopiesWanted()), "copy", "copies")
 		return exitTimeout, fmt.Sprintf("published as revision %d, but timed out with %d of %s at headquarters (publish.copies)",
 			p.lastResponse.GetRevision(), p.lastResponse.GetCopies(), copiesWanted), whereHint

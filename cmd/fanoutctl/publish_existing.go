@@ -53,7 +53,7 @@ func (f *existingFlags) wrapArgsCheck(checkRefs cobra.PositionalArgs) cobra.Posi
 // patterns. The agent does not list images that are published already, so an interrupted command can be run
 // again.
 func (a *app) publishExisting(ctx context.Context, patterns []string, dryRun bool, options *adminv1.PublishRequest) error {
-	refs, message, err := a.listExisting(ctx, patterns)
+	refs, incompleteReason, err := a.listExisting(ctx, patterns)
 	if err != nil {
 		return err
 	}
@@ -69,10 +69,10 @@ func (a *app) publishExisting(ctx context.Context, patterns []string, dryRun boo
 		err = a.publish(ctx, refs, options)
 	}
 
-	if err == nil && message != "" {
+	if err == nil && incompleteReason != "" {
 		return &exitError{
 			code: exitPartial,
-			text: screen.Clean(message),
+			text: screen.Clean(incompleteReason),
 			hint: "Run the command again when all registries at headquarters are available.",
 		}
 	}
@@ -88,14 +88,14 @@ func compareRefsByVersion(a, b string) int {
 
 // listExisting returns the unpublished refs from before fanout was installed. If the list may be incomplete,
 // message gives the reason.
-func (a *app) listExisting(ctx context.Context, patterns []string) (refs []string, message string, err error) {
+func (a *app) listExisting(ctx context.Context, patterns []string) (refs []string, incompleteReason string, err error) {
 	refs = []string{}
 	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		done := false
 		req := &adminv1.PublishRequest{Existing: true, Repositories: patterns}
 		err := client.ReceiveEach(ctx, 0, c.Publish, req, func(r *adminv1.PublishResponse) error {
 			done = r.GetDone()
-			message = r.GetMessage()
+			incompleteReason = r.GetMessage()
 			if r.GetRef() != "" {
 				refs = append(refs, r.GetRef())
 			}
@@ -107,5 +107,5 @@ func (a *app) listExisting(ctx context.Context, patterns []string) (refs []strin
 		}
 		return err
 	})
-	return refs, message, err
+	return refs, incompleteReason, err
 }

@@ -131,8 +131,8 @@ func outagesOf(sites []*adminv1.SiteRef) map[string]string {
 // goalVerdict returns the exit code and the error text for a wait with a goal, after the wait has ended or
 // timed out.
 func (p publishResult) goalVerdict() (code int, text string) {
-	r := p.goal
-	missing := tallyOf(view.SitesOf(p.goal.Missing))
+	r := p.goalResult
+	missing := tallyOf(view.SitesOf(p.goalResult.Missing))
 
 	text = fmt.Sprintf("published as revision %d, but ", p.lastResponse.GetRevision())
 	switch {

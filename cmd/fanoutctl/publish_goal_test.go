@@ -69,7 +69,7 @@ func TestPublish_GoalAtTimeout(t *testing.T) {
 		code   int
 	}{{"delivered", 2, exitOK}, {"delivered", 1, exitTimeout}, {"waiting", 2, exitTimeout}, {"failed", 2, exitPartial}} {
 		r := waitgoal.Evaluate(&adminv1.WaitGoal{MinSites: 1}, []*adminv1.SiteRef{site("a", tc.state)})
-		p := publishResult{lastResponse: step(nil, tc.copies, false), goal: &r, err: errTimeout}
+		p := publishResult{lastResponse: step(nil, tc.copies, false), goalResult: &r, err: errTimeout}
 		if code, text, _ := p.verdict("app:1", true); code != tc.code {
 			t.Errorf("%+v: %d, %s", tc, code, text)
 		}

@@ -129,7 +129,7 @@ func isPurgePending(site view.Site) bool {
 
 // purgeVerdict returns an error with the exit code if a purge is not complete, and otherwise nil. err is the
 // error that ended the wait, if there was one.
-func purgeVerdict(doc view.Unpublish, err error) error {
+func purgeVerdict(doc view.Unpublish, waitErr error) error {
 	fail := func(code int, text string) error {
 		return &exitError{
 			code: code,
@@ -140,19 +140,19 @@ func purgeVerdict(doc view.Unpublish, err error) error {
 
 	// Without --wait, the state of the sites is unknown.
 	sitesUnknown := doc.Sites == nil
-	someSitesPending := !sitesUnknown && countMissingSites(*doc.Sites) > 0
-	mayBeIncomplete := sitesUnknown || someSitesPending
+	someSitesNotPurged := !sitesUnknown && countMissingSites(*doc.Sites) > 0
+	mayBeIncomplete := sitesUnknown || someSitesNotPurged
 
 	switch {
 	case len(doc.KeptBy) > 0:
 		return fail(exitPartial, "the image stays, since it is also "+doc.KeptBy[0])
-	case errors.Is(err, errTimeout):
+	case errors.Is(waitErr, errTimeout):
 		return fail(exitTimeout, "not all sites had carried it out at the timeout; they continue")
-	case err != nil:
-		return fail(exitFailed, "the wait ended: "+err.Error())
+	case waitErr != nil:
+		return fail(exitFailed, "the wait ended: "+waitErr.Error())
 	case len(doc.SharedWith) > 0 && mayBeIncomplete:
 		return fail(exitPartial, "a part of the image stays, since "+doc.SharedWith[0]+" has it, too")
-	case someSitesPending:
+	case someSitesNotPurged:
 		return fail(exitPartial, "it is "+view.PurgeSummary(*doc.Sites))
 	}
 	return nil

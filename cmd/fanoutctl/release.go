@@ -82,7 +82,7 @@ rollout continues. With --skip-offline, offline sites are named, and are no reas
 	f.BoolVar(&p.req.Supersede, "supersede", false, "replace the active rollout of this product, and those of the same refs")
 	f.BoolVar(&p.req.Again, "again", false, againFlagHelp)
 	addSkipOfflineFlag(cmd, p)
-	despiteRollbackFlag(cmd, p.req)
+	addDespiteRollbackFlag(cmd, p.req)
 	addUrgentFlag(cmd, &p.req.Urgent)
 	a.addFoldFlag(cmd, "list every ref, group and site in the preview")
 	a.addOthersFlag(cmd, p.req)

@@ -64,7 +64,7 @@ func (a *app) addFromStandbyFlags(cmd *cobra.Command, finishing *finishFlags) {
 	standbyFlags.StringVar(&standby.configFile, "config", filepath.Join(service.ConfigDir, join.ConfigFile),
 		"configuration file of the standby")
 	standbyFlags.StringSliceVar(&standby.RegistryHosts, "registry-host", nil, registryHostHelp)
-	registryFlags(standbyFlags, &standby.Registry)
+	addRegistryFlags(standbyFlags, &standby.Registry)
 	cmd.Flags().AddFlagSet(standbyFlags)
 
 	fromStandby := cmd.Flags().Bool("from-standby", false, "make the standby on this machine headquarters, and finish")
