@@ -396,13 +396,13 @@ func (p Promotion) mixedTagsText() string {
 
 // countByDigest counts the sites by the digest that they serve for the i-th ref, and lists the most common
 // digest first. target is the digest that the rollout brings.
-func (p Promotion) countByDigest(i int, target string) string {
+func (p Promotion) countByDigest(refIndex int, target string) string {
 	counts := map[string]int{}
 	var order []string
 	for _, x := range p.Preflight {
 		digest := "unknown"
-		if i < len(x.Shows) {
-			digest = x.Shows[i]
+		if refIndex < len(x.Shows) {
+			digest = x.Shows[refIndex]
 		}
 		if counts[digest] == 0 {
 			order = append(order, digest)

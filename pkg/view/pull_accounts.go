@@ -135,9 +135,9 @@ func (d ChangedPullAccount) Summary() string {
 		", with " + phrase.Count(len(a.Secrets), "secret") + ".")
 }
 
-// robot is a difference between a robot account in a site's Harbor and the pull account that it represents. It
+// robotDifference is a difference between a robot account in a site's Harbor and the pull account that it represents. It
 // is the JSON form of problem.Robot.
-type robot struct {
+type robotDifference struct {
 	Site    string             `json:"site"`
 	Account string             `json:"account,omitempty"`
 	State   problem.RobotState `json:"state"`
@@ -145,11 +145,11 @@ type robot struct {
 	ByHand  bool               `json:"byHand,omitempty"`
 }
 
-// robotsOf collects the differences that the members of a group report.
-func robotsOf(g *adminv1.TreeGroup) (robots []robot) {
+// robotDifferencesOf collects the differences that the members of a group report.
+func robotDifferencesOf(g *adminv1.TreeGroup) (robots []robotDifference) {
 	for _, m := range g.GetMembers() {
 		for _, r := range m.GetRobots() {
-			robots = append(robots, robot{
+			robots = append(robots, robotDifference{
 				Site:    m.GetSite(),
 				Account: r.GetAccount(),
 				State:   problem.RobotState(r.GetState()),

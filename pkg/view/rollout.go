@@ -371,7 +371,7 @@ func RolloutOf(rollout *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *t
 			doc.Sites = append(doc.Sites, siteLineOf(rollout, doc.RolloutSummary, site, i))
 		}
 	}
-	doc.Sites = append(doc.Sites, receiptsOfUnknownSites(rollout, sites)...)
+	doc.Sites = append(doc.Sites, linesOfUnknownSites(rollout, sites)...)
 
 	for _, s := range rollout.GetSteps() {
 		doc.Steps = append(doc.Steps, RolloutStep{
@@ -392,7 +392,7 @@ func siteLineOf(
 	rollout *catalogv1.Rollout, summary RolloutSummary, site *adminv1.RolloutSite, refIndex int,
 ) RolloutSite {
 	current := site.GetRefs()[refIndex]
-	if line, ok := receiptOf(rollout, site, refIndex); ok {
+	if line, ok := storedSiteLine(rollout, site, refIndex); ok {
 		if line.Digest != "" && line.Digest == current.GetDigest() {
 			line.Version = current.GetVersion()
 		}
@@ -459,10 +459,10 @@ func servedSince(rollout *catalogv1.Rollout, group string, refIndex int, digest 
 	return nil
 }
 
-// takenOverReceipt completes the line for a ref that another rollout took over, with the image that the site
+// takenOverSiteLine completes the line for a ref that another rollout took over, with the image that the site
 // had until then. before is the group's digest before the rollout. receipt is the stored receipt of the site,
 // or nil if there is none.
-func takenOverReceipt(
+func takenOverSiteLine(
 	rollout *catalogv1.Rollout, item *catalogv1.RolloutItem, before string, receipt *catalogv1.RolloutReceipt,
 	line RolloutSite,
 ) RolloutSite {
@@ -496,12 +496,12 @@ func takenOverReceipt(
 	return line
 }
 
-// receiptOf returns the line for one ref at one site from the data that the rollout has stored. The rollout
+// storedSiteLine returns the line for one ref at one site from the data that the rollout has stored. The rollout
 // stores a receipt when a site gets the release or is rolled back. After the end of the rollout, a site
 // without a receipt gets the outcome of its group.
 //
 // ok is false if the caller must use the site's current state instead.
-func receiptOf(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIndex int) (line RolloutSite, ok bool) {
+func storedSiteLine(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIndex int) (line RolloutSite, ok bool) {
 	groupIndex := slices.IndexFunc(rollout.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
 		return g.GetGroup() == site.GetGroup()
 	})
@@ -532,7 +532,7 @@ func receiptOf(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIndex i
 	isSuperseded := item.GetSupersededBy() != "" && !item.GetShared()
 	hadReleaseUntilEnd := receipt != nil && takenAt.IsZero() && !receipt.GetBack()
 	if isSuperseded && !hadReleaseUntilEnd {
-		return takenOverReceipt(rollout, item, before, receipt, line), true
+		return takenOverSiteLine(rollout, item, before, receipt, line), true
 	}
 
 	if receipt != nil {
@@ -586,9 +586,9 @@ func findReceipt(group *catalogv1.RolloutGroup, site string) *catalogv1.RolloutR
 	return nil
 }
 
-// receiptsOfUnknownSites returns the lines for the sites that have a stored receipt, but that are missing in
+// linesOfUnknownSites returns the lines for the sites that have a stored receipt, but that are missing in
 // sites because they are no longer known.
-func receiptsOfUnknownSites(rollout *catalogv1.Rollout, sites []*adminv1.RolloutSite) (out []RolloutSite) {
+func linesOfUnknownSites(rollout *catalogv1.Rollout, sites []*adminv1.RolloutSite) (out []RolloutSite) {
 	if len(sites) == 0 {
 		return nil // The response lists no sites at all, so none counts as missing.
 	}
@@ -600,13 +600,13 @@ func receiptsOfUnknownSites(rollout *catalogv1.Rollout, sites []*adminv1.Rollout
 				continue
 			}
 
-			// receiptOf needs a current state, so give it a site at which all refs are unknown.
+			// storedSiteLine needs a current state, so give it a site at which all refs are unknown.
 			gone := &adminv1.RolloutSite{Site: receipt.GetSite(), Group: g.GetGroup()}
 			for range rollout.GetItems() {
 				gone.Refs = append(gone.Refs, &adminv1.SiteRef{State: string(states.Unknown)})
 			}
 			for i := range gone.GetRefs() {
-				if line, ok := receiptOf(rollout, gone, i); ok {
+				if line, ok := storedSiteLine(rollout, gone, i); ok {
 					out = append(out, line)
 				}
 			}
@@ -617,9 +617,9 @@ func receiptsOfUnknownSites(rollout *catalogv1.Rollout, sites []*adminv1.Rollout
 
 // waveOf combines the state of the wave at index with its settings from the plan. The caller adds the groups.
 func waveOf(rollout *catalogv1.Rollout, index int, wave *catalogv1.RolloutWave, asOf *time.Time) RolloutWave {
-	plan := &catalogv1.Wave{}
+	plannedWave := &catalogv1.Wave{}
 	if index < len(rollout.GetPlan().GetWaves()) {
-		plan = rollout.GetPlan().GetWaves()[index]
+		plannedWave = rollout.GetPlan().GetWaves()[index]
 	}
 
 	doc := RolloutWave{
@@ -631,16 +631,16 @@ func waveOf(rollout *catalogv1.Rollout, index int, wave *catalogv1.RolloutWave, 
 		Gates:           []RolloutGate{},
 		Opened:          timeOrNil(wave.GetOpened()),
 		Closed:          timeOrNil(wave.GetClosed()),
-		MaxConcurrent:   plan.GetMaxConcurrent(),
-		MaxFailures:     plan.GetMaxFailures(),
-		SoakSeconds:     secondsOf(plan.GetSoak()),
+		MaxConcurrent:   plannedWave.GetMaxConcurrent(),
+		MaxFailures:     plannedWave.GetMaxFailures(),
+		SoakSeconds:     secondsOf(plannedWave.GetSoak()),
 		SoakedSeconds:   secondsOf(wave.GetSoaked()),
-		DeadlineSeconds: secondsOf(plan.GetDeadline()),
-		Window:          plan.GetWindow().GetAllow(),
-		OnFailure:       plan.GetOnFailure(),
-		OnOffline:       plan.GetOnOffline(),
-		NeedsCanary:     plan.GetNeedsCanary(),
-		AwaitHealthy:    plan.GetAwaitHealthy(),
+		DeadlineSeconds: secondsOf(plannedWave.GetDeadline()),
+		Window:          plannedWave.GetWindow().GetAllow(),
+		OnFailure:       plannedWave.GetOnFailure(),
+		OnOffline:       plannedWave.GetOnOffline(),
+		NeedsCanary:     plannedWave.GetNeedsCanary(),
+		AwaitHealthy:    plannedWave.GetAwaitHealthy(),
 		isCurrent:       index == int(rollout.GetWave()),
 	}
 	doc.SoakStopped = doc.isCurrent && doc.Phase == catalog.WaveSoaking && running.SoakIsStopped(rollout)
@@ -657,10 +657,10 @@ func waveOf(rollout *catalogv1.Rollout, index int, wave *catalogv1.RolloutWave, 
 	if len(doc.Window) > 0 {
 		doc.WindowZone = cmp.Or(rollout.GetPlan().GetTimezone(), "UTC")
 	}
-	doc.WindowNext = windowNext(plan.GetWindow(), rollout.GetPlan().GetTimezone(), asOf)
+	doc.WindowNext = windowNext(plannedWave.GetWindow(), rollout.GetPlan().GetTimezone(), asOf)
 
-	gatesBefore := gatesOf(rollout, wave, plan.GetBefore(), false)
-	gatesAfter := gatesOf(rollout, wave, plan.GetAfter(), true)
+	gatesBefore := gatesOf(rollout, wave, plannedWave.GetBefore(), false)
+	gatesAfter := gatesOf(rollout, wave, plannedWave.GetAfter(), true)
 	doc.Gates = append(gatesBefore, gatesAfter...)
 	return doc
 }
@@ -668,7 +668,7 @@ func waveOf(rollout *catalogv1.Rollout, index int, wave *catalogv1.RolloutWave, 
 // gatesOf combines the gates that the plan has before or after a wave with their results. It never returns
 // nil.
 func gatesOf(
-	rollout *catalogv1.Rollout, wave *catalogv1.RolloutWave, plan []*catalogv1.Gate, isAfterWave bool,
+	rollout *catalogv1.Rollout, wave *catalogv1.RolloutWave, plannedGates []*catalogv1.Gate, isAfterWave bool,
 ) []RolloutGate {
 	when := "before"
 	if isAfterWave {
@@ -676,7 +676,7 @@ func gatesOf(
 	}
 
 	out := []RolloutGate{}
-	for i, planned := range plan {
+	for i, planned := range plannedGates {
 		gate := RolloutGate{When: when, Kind: "approval", Result: "pending"}
 		if c := planned.GetCheck(); c != nil {
 			gate.Kind = "check"

@@ -82,7 +82,7 @@ func (s Seed) Text(Style) string {
 		addLine("... and %d more; -o json lists all.", more)
 	}
 
-	left := s.Left.text() + " of " + phrase.List(s.LeftRefs, maxSeedRefs)
+	remainingText := s.Left.text() + " of " + phrase.List(s.LeftRefs, maxSeedRefs)
 	isImport := s.Group == ""
 	if isImport {
 		addLine("Imported %s from %s into %s.", s.Copied.text(), s.Dir, cmp.Or(s.ImportedAt, "the agent's group"))
@@ -93,7 +93,7 @@ func (s Seed) Text(Style) string {
 			addLine("The disk was written for %s.", groups)
 		}
 		if s.Left.Blobs > 0 {
-			addLine("Still to come over the link, or from another disk: %s.", left)
+			addLine("Still to come over the link, or from another disk: %s.", remainingText)
 		} else if len(s.Problems) == 0 && !s.OtherGroup {
 			addLine("No blob has to come over the link.")
 		}
@@ -105,7 +105,7 @@ func (s Seed) Text(Style) string {
 		addLine("The disk already had %s.", s.Present.text())
 	}
 	if s.Left.Blobs > 0 {
-		addLine("There was no space for %s.", left)
+		addLine("There was no space for %s.", remainingText)
 	} else if len(s.Problems) == 0 {
 		addLine("The group lacks nothing else.")
 	}

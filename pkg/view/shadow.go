@@ -89,8 +89,8 @@ func (d Cutover) outcomeText() string {
 
 // deletedRuleText describes the result of an undo for a rule that Harbor does not have.
 func (d Cutover) deletedRuleText() (text string) {
-	isLive := func(site string) bool { return slices.Contains(d.Live, site) }
-	stopped := slices.DeleteFunc(slices.Clone(d.Sites), isLive)
+	isOutsideShadowMode := func(site string) bool { return slices.Contains(d.Live, site) }
+	stopped := slices.DeleteFunc(slices.Clone(d.Sites), isOutsideShadowMode)
 	if len(stopped) > 0 {
 		text = "fanout no longer delivers " + strings.Join(d.Repositories, ", ") +
 			" to " + strings.Join(stopped, ", ") + " in place of the rule " + d.Rule +
@@ -217,11 +217,11 @@ func (d ShadowReport) Text(s Style) string {
 // counts the tags that fanout would create, because these may be all images at all sites.
 func (d ShadowReport) othersText(s Style) string {
 	text := "Outside of these rules, when the shadow mode ends:\n"
-	existing := slices.DeleteFunc(slices.Clone(d.Others), func(x ShadowDifference) bool { return x.Digest == "" })
-	if len(existing) > 0 {
-		text += differenceTable(s, existing)
+	movedOrDeleted := slices.DeleteFunc(slices.Clone(d.Others), func(x ShadowDifference) bool { return x.Digest == "" })
+	if len(movedOrDeleted) > 0 {
+		text += differenceTable(s, movedOrDeleted)
 	}
-	if n := len(d.Others) - len(existing); n > 0 {
+	if n := len(d.Others) - len(movedOrDeleted); n > 0 {
 		text += "The sites lack " + Plural(n, "tag") + " that no rule sends. -o json lists them under \"others\".\n"
 	}
 	return text

@@ -58,8 +58,8 @@ type statusItem struct {
 
 	// manual is the place in the manual that explains the problem. It is empty if the item is not a problem.
 	manual string
-	// subjects, if it is not nil, has the names that the text displays instead of About.
-	subjects []string
+	// displayedNames, if it is not nil, has the names that the text displays instead of About.
+	displayedNames []string
 }
 
 // These constants limit the text of a Status.
@@ -115,7 +115,7 @@ func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Delet
 		case p.Severity == SeverityDecision, needsRenewal:
 			status.Decisions = append(status.Decisions, item)
 		default:
-			item.subjects = item.About
+			item.displayedNames = item.About
 			item.About = tree.withSilentSites(item.About, problems)
 			status.Unhealthy = append(status.Unhealthy, item)
 		}
@@ -213,10 +213,10 @@ func groupByCause(problems []Problem) (out [][]Problem) {
 // problem.
 func (d Status) itemOf(problems []Problem) statusItem {
 	first := problems[0]
-	label := nonEmptyJoin(first.State, ", wave ", first.Args["wave"])
+	stateAndWave := nonEmptyJoin(first.State, ", wave ", first.Args["wave"])
 	item := statusItem{Summary: first.Summary, Command: first.Command, manual: first.Manual}
 	if first.State != "" {
-		item.Summary = nonEmptyJoin(label, ": ", first.Summary)
+		item.Summary = nonEmptyJoin(stateAndWave, ": ", first.Summary)
 	}
 
 	// A problem of a rollout is about the groups that it affects, or else about the rollout itself.
@@ -244,7 +244,7 @@ func (d Status) itemOf(problems []Problem) statusItem {
 		if p.Summary != first.Summary {
 			// The summaries differ, so the first one is displayed only as an example.
 			example := nonEmptyJoin(first.Subject.name(), ": ", first.Summary)
-			item.Summary = cmp.Or(label, string(first.Severity)) + " (" + example + ")"
+			item.Summary = cmp.Or(stateAndWave, string(first.Severity)) + " (" + example + ")"
 		}
 	}
 
@@ -315,8 +315,8 @@ func (d Status) Text(s Style) string {
 
 		for _, item := range items {
 			names := item.About
-			if item.subjects != nil {
-				names = item.subjects
+			if item.displayedNames != nil {
+				names = item.displayedNames
 			}
 			text := nonEmptyJoin(phrase.List(names, maxStatusNames), ": ", item.Summary)
 			fmt.Fprintf(&b, "  %s\n    $ %s\n", Clean(text), s.paint(cyan, Clean(item.Command)))

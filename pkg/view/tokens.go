@@ -28,7 +28,7 @@ type NewToken struct {
 
 // NewTokenOf converts a response, and builds the join command. The secret is a separate parameter, because
 // only the caller has it.
-func NewTokenOf(r *adminv1.CreateTokenResponse, token string) NewToken {
+func NewTokenOf(r *adminv1.CreateTokenResponse, secret string) NewToken {
 	created := r.GetToken()
 
 	program := "fanoutd"
@@ -44,7 +44,7 @@ func NewTokenOf(r *adminv1.CreateTokenResponse, token string) NewToken {
 		flags = append(flags, "--registry-host", host)
 	}
 
-	words := slices.Concat([]string{program, "join"}, r.GetAddresses(), flags, []string{"--token", token})
+	words := slices.Concat([]string{program, "join"}, r.GetAddresses(), flags, []string{"--token", secret})
 	for _, checksum := range r.GetAuthorities() {
 		words = append(words, "--authority", join.FormatChecksum(checksum))
 	}
@@ -55,7 +55,7 @@ func NewTokenOf(r *adminv1.CreateTokenResponse, token string) NewToken {
 		Group:         created.GetGroup(),
 		Site:          created.GetSite(),
 		User:          created.GetUser(),
-		Token:         token,
+		Token:         secret,
 		Command:       strings.Join(words, " "),
 		EndsAt:        timeOrNil(created.GetEndsAt()),
 	}

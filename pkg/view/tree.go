@@ -276,8 +276,8 @@ func (f *foldedGroups) text() string {
 }
 
 // groupRow returns the row of a group. The columns that apply only to sites are empty.
-func (p Picture) groupRow(at placedGroup) []cell {
-	group := at.group
+func (p Picture) groupRow(placed placedGroup) []cell {
+	group := placed.group
 	name := nonEmptyJoin(group.Group, " ", group.DisplayName)
 	if pathParent := parentPath(group.Group); group.Parent != "" && group.Parent != pathParent {
 		name += " (attached to " + group.Parent + ")"
@@ -297,7 +297,7 @@ func (p Picture) groupRow(at placedGroup) []cell {
 	}
 
 	row := []cell{
-		{text: strings.Repeat("  ", at.depth) + name, color: bold},
+		{text: strings.Repeat("  ", placed.depth) + name, color: bold},
 		groupState,
 		number(revision),
 		number(lag),
@@ -326,8 +326,8 @@ func hasNeverReported(state string, revision uint64) bool {
 }
 
 // memberRow returns the row of the site m, which is a member of the group in at.
-func (p Picture) memberRow(at placedGroup, m Member) []cell {
-	group := at.group
+func (p Picture) memberRow(placed placedGroup, m Member) []cell {
+	group := placed.group
 	name := m.Site
 	if m.Site == group.Root {
 		name += " (root)"
@@ -351,7 +351,7 @@ func (p Picture) memberRow(at placedGroup, m Member) []cell {
 	}
 
 	row := []cell{
-		plain(strings.Repeat("  ", at.depth+1) + name),
+		plain(strings.Repeat("  ", placed.depth+1) + name),
 		stateCell(m.State),
 		number(revision),
 		number(lag),

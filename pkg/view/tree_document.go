@@ -85,7 +85,7 @@ type Group struct {
 	// OnDemand means that the group fetches an image that it does not store when a client pulls that image.
 	OnDemand bool `json:"onDemand,omitempty"`
 	// Robots lists the differences between the robot accounts in the group's Harbors and the pull accounts.
-	Robots []robot `json:"robots,omitempty"`
+	Robots []robotDifference `json:"robots,omitempty"`
 	// IgnoredLogins lists the Group documents whose pull.login has no effect on the group, because an earlier
 	// list takes precedence.
 	IgnoredLogins []string `json:"ignoredLogins,omitempty"`
@@ -293,7 +293,7 @@ func treeGroupOf(g *adminv1.TreeGroup) Group {
 		MixedProjects:     mixedProjectsOf(g),
 		MixedSettings:     mixedSettingsOf(g),
 		LostTags:          lostTagsOf(g),
-		Robots:            robotsOf(g),
+		Robots:            robotDifferencesOf(g),
 		IgnoredLogins:     g.GetIgnoredLogins(),
 		UnlistedProjects:  g.GetUnlistedProjects(),
 		MissedImages:      g.GetMissedImages(),

@@ -146,9 +146,9 @@ func (c Changed) Text(style Style) string {
 		return text
 	}
 
-	without := fmt.Sprintf("%s still without it: %s. ", Plural(len(c.Waiting), "site"), shortList(c.Waiting, 5))
+	waitingText := fmt.Sprintf("%s still without it: %s. ", Plural(len(c.Waiting), "site"), shortList(c.Waiting, 5))
 	if c.RolledBack != nil {
-		return text + wrap(without+Clean(c.RolledBack.Text())+". Push a fixed image and promote that.", 0, textWidth)
+		return text + wrap(waitingText+Clean(c.RolledBack.Text())+". Push a fixed image and promote that.", 0, textWidth)
 	}
-	return text + wrap(without+"To bring it there, run:", 0, textWidth) + "  fanoutctl promote " + Clean(c.Ref) + "\n"
+	return text + wrap(waitingText+"To bring it there, run:", 0, textWidth) + "  fanoutctl promote " + Clean(c.Ref) + "\n"
 }

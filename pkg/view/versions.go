@@ -221,8 +221,8 @@ func ChangedSince(r *adminv1.RolloutsResponse) (refs []string) {
 
 // groupHadImage reports whether a group had an image of a rollout, because it got the release or already
 // served the image before. i is the index of the image in the rollout's items, followed by its unchanged refs.
-func groupHadImage(r *catalogv1.Rollout, group string, i int) bool {
-	if i >= len(r.GetItems()) {
+func groupHadImage(r *catalogv1.Rollout, group string, refIndex int) bool {
+	if refIndex >= len(r.GetItems()) {
 		// All groups served an unchanged ref when the rollout started, so only a group that joined later may lack it.
 		return !slices.ContainsFunc(r.GetSteps(), func(s *catalogv1.RolloutStep) bool {
 			return catalog.TypedStep(s).GetJoined() == group

@@ -151,15 +151,15 @@ func (c VersionChange) foldKey() string {
 // rank returns a lower number for a change that needs more attention. The order is: refs that go back to an
 // older image, new refs, refs that differ between waves, other refs that change, and refs that don't change.
 func (c VersionChange) rank() int {
-	anyWaves := func(f func(VersionNow) bool) bool { return slices.ContainsFunc(c.Now, f) }
+	inAnyWave := func(f func(VersionNow) bool) bool { return slices.ContainsFunc(c.Now, f) }
 	switch {
-	case anyWaves(func(n VersionNow) bool { return n.Backwards }):
+	case inAnyWave(func(n VersionNow) bool { return n.Backwards }):
 		return 0
-	case anyWaves(func(n VersionNow) bool { return n.Image.Digest == "" || n.Tag != "" }):
+	case inAnyWave(func(n VersionNow) bool { return n.Image.Digest == "" || n.Tag != "" }):
 		return 1
 	case len(c.Now) > 1:
 		return 2
-	case anyWaves(func(n VersionNow) bool { return !n.Same(c.To) }):
+	case inAnyWave(func(n VersionNow) bool { return !n.Same(c.To) }):
 		return 3
 	}
 	return 4

@@ -224,7 +224,7 @@ func rolloutOf(r *adminv1.RolloutsResponse) view.Rollout {
 // listImages returns the document of /api/v1/images. The parameter "contains" filters the images, and "limit"
 // limits their number. They are sorted by name, unless "sort" is "newest".
 func listImages(r *http.Request, f Fabric) (any, error) {
-	all, _ := strconv.ParseBool(r.FormValue("all"))
+	includeHidden, _ := strconv.ParseBool(r.FormValue("all"))
 	limit, err := strconv.Atoi(r.FormValue("limit"))
 	hasValidLimit := err == nil && limit >= 1
 	if r.FormValue("limit") != "" && !hasValidLimit {
@@ -232,7 +232,7 @@ func listImages(r *http.Request, f Fabric) (any, error) {
 	}
 
 	sortByNewest := r.FormValue("sort") == "newest"
-	req := &adminv1.ImagesRequest{Repository: r.FormValue("repository"), All: all, Contains: r.FormValue("contains")}
+	req := &adminv1.ImagesRequest{Repository: r.FormValue("repository"), All: includeHidden, Contains: r.FormValue("contains")}
 	if sortByNewest && limit > 0 && limit < math.MaxInt32 {
 		// Request one extra image, to find out whether there are more.
 		req.Newest = uint32(limit) + 1
