@@ -161,7 +161,9 @@ var commandMethods = map[string]string{
 	"restore --from-standby":  "CheckStandby",
 }
 
-// requiredVerb returns the permission that a user needs to run command in group.
+// requiredVerb returns the permission that a user needs to run command in group. Package access calls a
+// permission a verb, such as View or Publish. The agent checks gRPC methods and not commands, so this function
+// looks up the method that command calls.
 func requiredVerb(command, group string) access.Verb {
 	method, isListed := commandMethods[command]
 	if !isListed {
@@ -262,9 +264,11 @@ func (a *app) splitCommand(root *cobra.Command, args []string) (command, subject
 	return command, strings.Join(rest, ""), nil
 }
 
-// checkPermission reports in a document whether the roles in table allow person to run command. subject is a
-// ref for commands about images, and a group for the others. Unless subject names a group, the check is for
-// agentGroup, the group of the agent that was called.
+// checkPermission reports in a document whether the roles in table allow person to run command.
+//
+// subject is a ref for commands about images, such as app/web:1.4, and a group for the others, such as hq/gd.
+// It may be empty. Unless subject names a group, the check is for agentGroup, the group of the agent that was
+// called.
 func checkPermission(table *catalogv1.Access, person access.Person, command, subject, agentGroup string) view.Permission {
 	action := access.Action{Verb: requiredVerb(command, cmp.Or(subject, agentGroup)), Group: agentGroup}
 	switch {
@@ -274,6 +278,7 @@ func checkPermission(table *catalogv1.Access, person access.Person, command, sub
 		repository, _, _ := strings.Cut(subject, ":")
 		action.Repositories = []string{repository}
 	case !strings.Contains(subject, ":"):
+		// The subject has no tag, so it is the path of a group.
 		action.Group = subject
 	}
 

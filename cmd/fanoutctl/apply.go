@@ -71,8 +71,8 @@ their names, and a new one comes as early as that order allows.
 	return cmd
 }
 
-// readSettings reads the documents in all files that opts.paths names, and prints the warnings about them. It
-// continues after an invalid file, so that the user sees all errors at once.
+// readSettings reads the documents in all files that opts.paths names. It continues after an invalid file, so
+// that the user sees all errors at once. If there is no error, it prints the warnings about the documents.
 func (a *app) readSettings(opts applyFlags) (settings.Settings, error) {
 	var reader settings.Reader
 	var errs []error
@@ -220,6 +220,7 @@ func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Sett
 	})
 	mayDelete := hasDeletions || opts.prune || opts.pruneAll
 	if mayDelete && !opts.yes {
+		// With this checksum of the previewed settings, the real call fails with Aborted if they have changed.
 		req.Expect = preview.GetChecksum()
 	}
 	var displayedWarnings []string
@@ -243,7 +244,8 @@ func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Sett
 	return a.print(view.AppliedOf(resp, false))
 }
 
-// changesSettings reports whether the response changes a document or approves removals.
+// changesSettings reports whether the response changes a document, or approves the tags that Group documents
+// remove from registries (--allow-removals).
 func changesSettings(r *adminv1.ApplySettingsResponse) bool {
 	return r.GetAllowsRemovals() || slices.ContainsFunc(r.GetChanges(), func(c *adminv1.SettingChange) bool {
 		return c.GetAction() != view.SettingUnchanged

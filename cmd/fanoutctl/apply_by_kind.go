@@ -25,6 +25,9 @@ func (a *app) applyByKind(
 	if err != nil {
 		return nil, err
 	}
+
+	// merged has the settings that result from req (Next), one request for each kind that changes (Requests),
+	// and the response that a newer agent would send (Response).
 	merged, err := settings.Merge(stored, req)
 	if err != nil {
 		return nil, err
@@ -56,7 +59,7 @@ func (a *app) applyByKind(
 		return resp, nil
 	}
 
-	// The requests include unchanged Group documents only to get the warnings about them.
+	// If the Group documents do not change, the requests included them only to get the warnings about them.
 	if !merged.SetsGroups {
 		merged.Requests.Groups = nil
 	}

@@ -49,6 +49,7 @@ see "fanoutctl events". The command needs the role operator.`,
 					return err
 				}
 				if len(doc.Missing) > 0 {
+					// The calls of some members are missing from the list.
 					return &exitError{code: exitPartial}
 				}
 				return nil

@@ -47,6 +47,8 @@ user. To restore, run "fanoutctl restore FILE" on the new machine, start the age
 // backUp checks that the agent with configFile is a member of headquarters that can be backed up, and writes
 // its backup to the named file, or to stdout if name is "-". If writing fails, it records the failure in the
 // agent's data directory, so that the agent can report it.
+//
+// It sets a.flags.server to that agent's socket, so that the catalog and the files come from the same agent.
 func (a *app) backUp(ctx context.Context, configFile, name string) error {
 	const whereHint = "Run the command on a machine of headquarters, as root or as the agent's user. --config names the agent's file."
 	if name == "-" && screen.IsTerminal(a.stdout) {
@@ -108,6 +110,9 @@ func (a *app) writeBackup(ctx context.Context, contents *backup.Contents, name s
 	if err != nil {
 		return err
 	}
+
+	// The catalog shows whether the fabric has its own CA. If so, a backup without the CA's files is
+	// incomplete.
 	if saved.Access().GetAuthority() != nil && cfg.Authority.Dir == "" {
 		fmt.Fprintln(a.stderr, "Warning: this site does not have the certificate authority. Back up a member that has authority.dir.")
 	}
@@ -119,6 +124,7 @@ func (a *app) writeBackup(ctx context.Context, contents *backup.Contents, name s
 			if err := contents.Write(w, temp); err != nil {
 				return err
 			}
+			// Before the new file replaces an older backup, make sure that this loses no data.
 			return a.protectFile(name, saved)
 		})
 	}
@@ -126,7 +132,8 @@ func (a *app) writeBackup(ctx context.Context, contents *backup.Contents, name s
 		return err
 	}
 
-	// Record the time of the backup for "fanoutctl doctor".
+	// Record the time of the backup for "fanoutctl doctor", unless the agent could not catch up with its
+	// leader.
 	if saved.mayBeStale {
 		fmt.Fprintln(a.stderr, "fanoutctl doctor does not count this backup, since it may be out of date.")
 	} else if err := backup.RecordSuccess(cfg.DataDir); err != nil {

@@ -53,6 +53,7 @@ have no limit.`,
 		Args:              argsBetween(1, unlimitedArgs, "at least one NAME"),
 		ValidArgsFunction: completeSettingNames(a, fetchBudgets),
 		RunE: func(cmd *cobra.Command, names []string) error {
+			// Upsert keeps the other budgets. Without it, the empty list in the request would replace them.
 			return a.setBudgets(cmd.Context(), &adminv1.SetBudgetsRequest{Upsert: true, Remove: names})
 		},
 	}, a.budgetOverrideCommand(), a.schemaCommand("budget", "a budget", schemas.Budget))
@@ -113,6 +114,7 @@ unreachable.`,
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &adminv1.OverrideRateRequest{Group: args[0]}
+			// The error is examined below, because --rate may rightly be empty: --end takes no rate.
 			bitsPerSecond, err := budget.ParseRate(rate)
 			hasRateOrPeriod := rate != "" || period != 0
 			switch {

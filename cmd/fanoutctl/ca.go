@@ -53,6 +53,7 @@ issue certificates, which those at headquarters do with authority.dir.`,
 				return err
 			}
 			cert := filepath.Join(dir, identity.CACertFile)
+			// This is the expiry of the CA's own certificate.
 			end := authority.Certificates()[0].NotAfter.UTC()
 			return a.print(view.Certificate{
 				SchemaVersion: view.SchemaVersion,

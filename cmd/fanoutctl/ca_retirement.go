@@ -34,8 +34,9 @@ func (r retirement) containsOldCA(ids []uint32) bool {
 	return slices.ContainsFunc(ids, func(id uint32) bool { return slices.Contains(r.oldCAs, id) })
 }
 
-// mayAffect reports whether the fabric in tree may use the current CA or an old one. Older agents don't report
-// their CAs. So the result is also true if sites have certificates, but no site has reported its CAs.
+// mayAffect reports whether the fabric in tree may use the current CA or an old one. If it does not, the tree
+// is that of an unrelated fabric. Older agents don't report their CAs, so the result is also true if sites
+// have certificates, but no site has reported its CAs.
 func (r retirement) mayAffect(tree *adminv1.TreeResponse) bool {
 	var hasCertificates, hasReports bool
 	for _, g := range tree.GetGroups() {
@@ -51,9 +52,14 @@ func (r retirement) mayAffect(tree *adminv1.TreeResponse) bool {
 	return hasCertificates && !hasReports
 }
 
-// affectedSites returns the sites for which a person must act: those that would be cut off, those whose CA is
-// unknown, and those that would continue to trust an old CA. For a site that is offline, it uses the last
-// report.
+// affectedSites returns the sites for which a person must act. These are sites that can't renew their own
+// certificate, and that are not revoked. A site can be in TrustOld and in one of the other two lists:
+//
+//   - CutOff: it has no certificate of the current CA, so it could no longer connect.
+//   - Unknown: it has not reported its CAs, so it may be cut off.
+//   - TrustOld: it would, or might, continue to trust an old CA.
+//
+// For a site that is offline, affectedSites uses the last report.
 func (r retirement) affectedSites(tree *adminv1.TreeResponse) (sites view.RotationSites) {
 	for _, group := range tree.GetGroups() {
 		// A group without members has not reported since the leader of headquarters changed.
@@ -66,6 +72,7 @@ func (r retirement) affectedSites(tree *adminv1.TreeResponse) (sites view.Rotati
 			hasNewCertificate := slices.Contains(authorities.GetIssuers(), r.currentCA)
 			renewalAllowed := hasNewCertificate || !r.leaked
 			canRenew := member.GetCertificateRenews() && renewalAllowed
+			// Trouble is the condition that the site reports about itself.
 			isRevoked := member.GetTrouble().GetExactCause() == cause.Revoked
 			if canRenew || isRevoked {
 				continue

@@ -76,9 +76,11 @@ prevent that, run the second command immediately after the first, and let all si
 	return cmd
 }
 
-// finishRotation ends the trust in the old CAs in dir. It refuses if that may cut off a site, unless yes or
-// leaked is set: a leaked key must be retired in any case.
+// finishRotation ends the trust in the old CAs in dir. It refuses if that may cut off a site, or if it can't
+// ask an agent that should answer. With yes or leaked it does not refuse for these reasons: a leaked key must
+// be retired in any case.
 func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) error {
+	// With an empty trust domain, that of the CA's certificate applies.
 	authority, err := identity.LoadAuthority(dir, "")
 	if err != nil {
 		return err
@@ -168,11 +170,13 @@ func (a *app) checkSites(ctx context.Context, retiring retirement) (view.Rotatio
 		return err
 	})
 
+	// The tier is the level of a group in the tree.
 	isHeadquarters := func(g *adminv1.TreeGroup) bool { return g.GetTier() == 0 }
 	switch {
 	case err != nil:
 		return view.RotationSites{}, err
 	case tree.GetNoRoot() != "":
+		// The agent's group has no leader, and NoRoot gives the reason. Only a leader knows the other sites.
 		return view.RotationSites{}, errors.New("the agent knows only itself: " + tree.GetNoRoot())
 	case !slices.ContainsFunc(tree.GetGroups(), isHeadquarters):
 		return view.RotationSites{}, errors.New("the agent is not at headquarters, so it knows only some sites")

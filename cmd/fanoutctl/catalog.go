@@ -25,6 +25,16 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// This file has the commands that save and restore the catalog. "catalog save" downloads it from an agent,
+// "catalog restore" uploads it to a new headquarters, and "catalog adopt" does both.
+//
+// Only headquarters is sure to have the whole catalog. A saved catalog of another group can be limited in two ways:
+//
+//   - It has only the repositories that the group has asked of its parent. These are the group's demand.
+//   - It has only some tags of each repository, because of subscribe.keep or subscribe.tags. That is a partial catalog.
+//
+// The position of a catalog is its epoch together with its latest revision.
+
 func (a *app) catalogCommand() *cobra.Command {
 	return parentCommand(&cobra.Command{
 		Use:   "catalog",
@@ -223,6 +233,7 @@ func checkCatalog(r io.Reader) (c checkedCatalog, err error) {
 
 // downloadCatalog writes the agent's catalog to w, and checks at the same time that it is complete.
 func (a *app) downloadCatalog(ctx context.Context, c *client.Client, w io.Writer) (*checkedCatalog, error) {
+	// The agent first catches up with the leader of its group, if it can.
 	mayBeStale := a.catchUp(ctx, c)
 
 	// A goroutine checks a copy of the data, which it reads from a pipe.
@@ -292,6 +303,7 @@ func (a *app) saveCatalog(ctx context.Context, c *client.Client, name string) er
 		if err != nil {
 			return err
 		}
+		// Before the new file replaces an older one, make sure that this loses no data.
 		return a.protectFile(name, snap)
 	})
 	if err != nil {
@@ -391,7 +403,8 @@ func createTempCatalog(dataDir string) (f *os.File, cleanUp func(), err error) {
 // source in messages. A catalog that has only a part of the records is refused unless yes is set.
 func (a *app) restoreCatalog(ctx context.Context, in io.Reader, name string, yes bool) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
-		// Get the CA before the restore, because the restored roles may not allow this user to ask for it.
+		// Get the CA for the warning below before the restore, because the restored roles may not allow this
+		// user to ask for it.
 		currentCA := currentAuthority(ctx, c)
 
 		var saved checkedCatalog
@@ -405,6 +418,8 @@ func (a *app) restoreCatalog(ctx context.Context, in io.Reader, name string, yes
 			return err
 		}
 
+		// The report lists the changes since the backup that headquarters has recovered from the groups. An
+		// older agent recovers none, and sends no report.
 		if r.GetReport() != nil {
 			fmt.Fprint(a.stderr, a.textOf(restored.Of(r.GetReport()), a.stderrCaps))
 			fmt.Fprintln(a.stderr, "Warning: policies, plans and budgets since the backup are lost. Apply them again.")
@@ -438,6 +453,7 @@ func (a *app) acceptCatalog(saved checkedCatalog, name string, yes bool) error {
 		fmt.Fprintln(a.stderr, "Warning: "+warning+".")
 	}
 
+	// Founded is true only for a catalog that was saved at headquarters.
 	if !saved.Founded() {
 		fmt.Fprintln(a.stderr, "Warning: "+screen.Clean(name)+" is the catalog of a group below headquarters. It has no policies and no rollouts.\n"+
 			"Apply your policies again.")

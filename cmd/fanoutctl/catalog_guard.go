@@ -17,10 +17,18 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// The functions in this file protect the operator from losing data when a catalog is saved or restored.
+//
+// They compare catalogs by their position, which is an epoch and a revision. A restored catalog gets a new epoch, and
+// remembers the earlier epochs as its ancestors. A headquarters that starts again without a restore has an unrelated
+// epoch.
+
 // catchUp asks the agent to catch up with the leader of its group. If the agent answers that it can't, catchUp
 // prints a warning and returns true. That is not an error, because this member may be the last one that is
 // left.
 func (a *app) catchUp(ctx context.Context, c *client.Client) (mayBeStale bool) {
+	// Confirm makes the agent contact its leader. With Members, the field Unavailable gives the reason if that
+	// fails.
 	v, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{Members: true, Confirm: true})
 	if err != nil || v.GetUnavailable() == "" {
 		return false // If the agent does not answer, the download that follows reports the error.
@@ -50,10 +58,13 @@ func (a *app) protectFile(name string, next *checkedCatalog) error {
 	var reason string
 	switch {
 	case inFile.GetRevision() > 0 && !next.sharesHistory(old):
+		// The file has data, and the agent's catalog is unrelated: headquarters may have lost its data.
 		reason = fmt.Sprintf("%s has a catalog of epoch %s, and the agent's catalog does not continue that one", name, inFile.GetEpoch())
 	case old.Founded() && !next.Founded():
+		// Founded is true only for a catalog that was saved at headquarters.
 		reason = name + " has the catalog of headquarters, and this agent does not"
 	case inFile.GetEpoch() != atAgent.GetEpoch():
+		// The catalog was restored since, or the file is still at revision 0.
 		return a.moveAside(name, inFile)
 	case next.mayBeStale && atAgent.GetRevision() < inFile.GetRevision():
 		reason = fmt.Sprintf("%s has the catalog at revision %d, but the agent has only revision %d",

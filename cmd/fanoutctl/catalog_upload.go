@@ -35,6 +35,7 @@ func uploadCatalog(
 		return nil, err
 	}
 
+	// Send the last part. If that fails, CloseAndRecv returns the reason.
 	parts.send(len(parts.unsent))
 	return stream.CloseAndRecv()
 }

@@ -139,6 +139,7 @@ func (a *app) completeGroups(cmd *cobra.Command, args []string, prefix string) (
 // refsWithPrefix returns up to maxCompletions refs of the agent's catalog that start with prefix.
 func (a *app) refsWithPrefix(ctx context.Context, prefix string) (refs []string) {
 	a.withCompletionClient(ctx, func(ctx context.Context, c *client.Client) error {
+		// Local lets the agent answer without asking the leader of its group.
 		req := &adminv1.ImagesRequest{Local: true}
 		if repository, _, hasTag := strings.Cut(prefix, ":"); hasTag {
 			req.Repository = repository
@@ -147,6 +148,7 @@ func (a *app) refsWithPrefix(ctx context.Context, prefix string) (refs []string)
 			req.Repository = "{" + prefix + "*," + prefix + "*/**}"
 		}
 
+		// The call needs no timeout of its own (0), because ctx ends after completionTimeout.
 		return client.ReceiveEach(ctx, 0, c.Images, req, func(r *adminv1.ImagesResponse) error {
 			if strings.HasPrefix(r.GetRef(), prefix) {
 				refs = append(refs, r.GetRef())

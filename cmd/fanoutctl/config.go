@@ -199,7 +199,8 @@ func (a *app) updateContext(cmd *cobra.Command, c *userconf.Context) error {
 	if cmd.Flags().Changed("trust-domain") {
 		c.TLS.TrustDomain = a.flags.tls.TrustDomain
 	} else if cmd.Flags().Changed("tls-cert") || cmd.Flags().Changed("tls-ca") {
-		// Ignore an error, because the files need not exist yet.
+		// The files have changed, so read the trust domain from them. Ignore an error, because they need not
+		// exist yet.
 		domain, _ := trustDomainOf(c.TLS)
 		c.TLS.TrustDomain = cmp.Or(domain, c.TLS.TrustDomain)
 	}

@@ -38,8 +38,9 @@ type target struct {
 	trustDomainErr error
 }
 
-// resolveTarget determines the agent to connect to. It takes the address from the first of these that is set:
-// the flags, the environment, the current context, and the default socket.
+// resolveTarget determines the agent to connect to, and the TLS files to use. It takes the address from the
+// first of these that is set: --server, the context that --context names, FANOUT_SERVER, the current context,
+// and the default socket.
 //
 // The certificate of a context is meant for the context's own server. It is used for another server only if
 // that server requires TLS, which means that its address is not local.
@@ -80,6 +81,8 @@ func (a *app) resolveTarget() (target, error) {
 		server = saved.Server
 		fromContext = true
 	}
+
+	// ownPod is nil unless fanoutctl runs in a pod of the Helm chart.
 	ownPod := pod.Find(a.env)
 	if ownPod != nil && server == "" {
 		if !ownPod.IsSite() {
@@ -102,7 +105,7 @@ func (a *app) resolveTarget() (target, error) {
 		t.members = userconf.MembersOf(userconf.Path(a.env), name, saved)
 	}
 
-	// Take the TLS files that the flags and the environment leave open from the context.
+	// The context supplies the TLS files that neither the flags nor the environment have set.
 	usesContextTLS := fromContext || !t.servers.Loopback()
 	if hasContext && usesContextTLS {
 		t.tls.Cert = cmp.Or(t.tls.Cert, saved.TLS.Cert)
@@ -123,10 +126,12 @@ func (a *app) resolveTarget() (target, error) {
 	return t, nil
 }
 
+// isSocket reports whether the connection uses a Unix socket, and not the network.
 func (t target) isSocket() bool { return t.servers[0].Socket != "" }
 
 // trustDomainOf reads the trust domain from the user's certificate, or from the certificate of the CA if the
-// user has none. The result is empty if t names neither file.
+// user has none. The trust domain is the name of the fabric in all its certificates, as in
+// spiffe://example.com/. The result is empty if t names neither file.
 func trustDomainOf(t userconf.TLS) (string, error) {
 	file := cmp.Or(t.Cert, t.CA)
 	if file == "" {
@@ -162,7 +167,7 @@ func defaultSocket(sockets ...string) string {
 }
 
 // clientConfig returns the configuration of a client for t, without the user's certificate or login. It also
-// sets a.peers.
+// sets a.peers, which checks that each address is answered by the same agent as in earlier commands.
 func (a *app) clientConfig(t target) client.Config {
 	a.peers = newPeers(userconf.KnownIn(userconf.Path(a.env)), t.servers)
 	cfg := client.Config{
@@ -189,8 +194,11 @@ func (a *app) connect() (*client.Client, error) {
 	return a.connectTo(t)
 }
 
-// connectTo returns a client for t. On a socket it uses no credentials. Otherwise it authenticates with the
-// user's saved login or certificate, if t names the files for one of them.
+// connectTo returns a client for t. The credentials depend on t:
+//
+//   - On a socket, or without TLS settings, the client uses none.
+//   - With a CA and a trust domain, but no certificate and no key, it uses the login that "fanoutctl login" has saved.
+//   - Otherwise it uses the user's certificate.
 func (a *app) connectTo(t target) (_ *client.Client, err error) {
 	cfg := a.clientConfig(t)
 	if !t.isSocket() && t.usesLogin() {
@@ -202,7 +210,8 @@ func (a *app) connectTo(t target) (_ *client.Client, err error) {
 	}
 
 	if !t.isSocket() && t.tls != (userconf.TLS{}) {
-		// A CA without a certificate and a key is valid, because that is what a login uses.
+		// A user with only a CA wants a login, but gets here if the trust domain could not be read from the
+		// CA. Report that error below, and not a missing flag.
 		hasOnlyCA := t.tls == userconf.TLS{CA: t.tls.CA}
 		required := []struct{ name, value string }{
 			{"--tls-cert", t.tls.Cert},

@@ -15,6 +15,13 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
+// Two kinds of deletions wait for an operator's decision:
+//
+//   - Tags that were deleted from a registry at headquarters. The operator names their refs, or uses --all.
+//   - Tags that a group would remove because its subscription has changed. The operator names the group with --group.
+//
+// A response of the agent names a group only if it is about the second kind.
+
 // deletionsPageSize is the number of deletions that one request asks for.
 const deletionsPageSize = 5000
 
@@ -25,6 +32,7 @@ func (a *app) deletionsCommand() *cobra.Command {
 			all := &adminv1.DeletionsResponse{}
 			for more := true; more; more = all.Next != "" {
 				req := &adminv1.DeletionsRequest{Limit: deletionsPageSize, After: all.Next, Group: group}
+				// For a user who may view only one region, callInRegion sets req.Group to that region.
 				page, err := callInRegion(ctx, c, c.Deletions, req, &req.Group)
 				if err := cmp.Or(err, checkGroupSupport(req.GetGroup(), page.GetGroup())); err != nil {
 					return err
@@ -104,6 +112,7 @@ the repositories left its subscription. Tags that were pushed at its sites stay.
 			r, err := client.Call(ctx, c.AllowDeletions, req)
 
 			outcome := "deleted at every site"
+			// In a response about a group, refs holds the names or patterns of repositories.
 			if r.GetGroup() != "" && len(refs) > 0 {
 				outcome = "removed at " + r.GetGroup()
 				fmt.Fprintln(a.stderr, "Warning: the images can still be pulled by their digests until the registries collect them, and no\n"+

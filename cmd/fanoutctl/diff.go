@@ -82,7 +82,8 @@ func (a *app) diff(ctx context.Context, c *client.Client, nameA, nameB string) (
 		return view.DiffOf(both[0], both[1]), nil
 	}
 
-	// Compare only the sites' digests first, and fetch the lists of refs only if the digests differ.
+	// Each site reports one digest that covers all its refs. Compare only these first, and fetch the lists of
+	// refs only if the comparison finds a difference.
 	d, err := compare(false)
 	if err != nil || d.Equal {
 		return d, err
@@ -90,8 +91,9 @@ func (a *app) diff(ctx context.Context, c *client.Client, nameA, nameB string) (
 	return compare(true)
 }
 
-// fetchSiteTags verifies only the tags of the site that req names, and returns the result. If the site or its
-// registry could not be checked, the error has the exit code exitPartial.
+// fetchSiteTags asks the site that req names to compare the tags in its registry with its catalog, without
+// checking any content. It sets req.TagsOnly for that. If the site or its registry could not be checked, the
+// error has the exit code exitPartial.
 func (a *app) fetchSiteTags(ctx context.Context, c *client.Client, req *adminv1.VerifyRequest) (view.VerifiedSite, error) {
 	req.TagsOnly = true
 	doc, err := a.verify(ctx, c, req)
@@ -146,6 +148,7 @@ func resolveSite(tree *adminv1.TreeResponse, name string) (string, error) {
 
 		found := ""
 		for _, m := range g.GetMembers() {
+			// The type "none" marks a witness. Root is the leader of the group.
 			hasRegistry := m.GetRegistryType() != "none"
 			isPreferred := found == "" || m.GetSite() == g.GetRoot()
 			if hasRegistry && isPreferred {
@@ -165,8 +168,10 @@ func resolveSite(tree *adminv1.TreeResponse, name string) (string, error) {
 	}
 }
 
-// differingScopes returns the scopes of two sites, which are the repositories that they subscribe to, so that
-// a comparison can be limited to those. It returns nil if both sites have the same scope.
+// differingScopes returns the scopes of two sites, so that a comparison can be limited to the repositories
+// that are in both. A scope is the set of repositories that a site's group subscribes to. Headquarters has all
+// repositories and no scope, so it adds nothing to the result. The result is nil if both sites have the same
+// scope.
 func (a *app) differingScopes(ctx context.Context, c *client.Client, sites [2]string) ([]*catalogv1.Scope, error) {
 	var knownScopes []*catalogv1.Scope
 	var scopeOfSite [2]*catalogv1.Scope

@@ -50,6 +50,8 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				var doc *view.Doctor
+				// args has at most one element. For a user who may view only one region, retryInRegion
+				// replaces an empty name by that region.
 				name := strings.Join(args, "")
 				err := retryInRegion(ctx, c, &name, func() (err error) {
 					doc, err = runChecks(ctx, c, req, name)
@@ -95,6 +97,7 @@ func runChecks(ctx context.Context, c *client.Client, req *adminv1.DoctorRequest
 		})
 	}
 
+	// Doctor covers only the agent's own group. Examine also reaches a site or a group below it.
 	resp, err := client.Call(ctx, c.Examine, &adminv1.ExamineRequest{Site: name})
 	for _, r := range resp.GetSites() {
 		doc.Add(r)

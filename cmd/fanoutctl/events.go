@@ -89,9 +89,14 @@ listed as a NotAsked event. If a name is ambiguous, write group/NAME, site/NAME 
 	return cmd
 }
 
-// eventList prints the output of "fanoutctl events". It merges two sources in the order of time: the history, in
-// which the leader of a group records when problems began and ended, and the recent events that agents keep in
-// memory. It remembers which events it has printed, so that it can continue after a lost connection.
+// eventList prints the output of "fanoutctl events". It merges two sources in the order of time:
+//
+//   - The history, in which the leader of a group records when problems began and ended. The API calls the period
+//     of one problem an episode.
+//   - The recent events that agents keep in memory.
+//
+// With --since and without --all, it prints only the history. It remembers which events it has printed, so
+// that it can continue after a lost connection.
 type eventList struct {
 	app *app
 
@@ -100,14 +105,16 @@ type eventList struct {
 	all    bool
 	since  string
 
-	// historyReq is the next request for the history. Its start moves forward with each response.
+	// historyReq is the next request for the history. Its start moves forward with each response. Its field Of
+	// is the value of --for.
 	historyReq adminv1.EpisodesRequest
-	// firstHistory is the first response. It is nil until that has arrived.
+	// firstHistory is the first history that the agent has sent. It is nil until that has arrived.
 	firstHistory *view.History
 
 	// mu guards the output and the following fields.
 	mu sync.Mutex
-	// responded is set once the agent has responded on the current connection.
+	// responded allows retryOnDisconnect to reconnect. It is set once an event of an agent has arrived on the
+	// current connection, or, with --follow, the history.
 	responded bool
 	// historyCursor tracks which events of the history were already added to pending.
 	historyCursor view.HistoryCursor
@@ -161,7 +168,8 @@ func (l *eventList) printEvents(ctx context.Context, c *client.Client) error {
 		}
 	}
 
-	// Without a group there is no history: --for names a ref, or something unknown that the agent will refuse.
+	// The response names no group if --for names a ref, or something unknown that the agent will refuse.
+	// Neither has a history.
 	if history.GetGroup() == "" {
 		return l.printAgentEvents(ctx, c, false)
 	}
@@ -258,9 +266,11 @@ func (l *eventList) followHistory(ctx context.Context, c *client.Client) error {
 }
 
 // printAgentEvents prints the events that agents keep in memory, and before each of them the earlier pending
-// events. If withHistory is set, it skips the outages that the history also reports.
+// events of the history. If withHistory is set, it skips the events that the history also reports, such as the
+// loss of a group or a member.
 func (l *eventList) printAgentEvents(ctx context.Context, c *client.Client, withHistory bool) error {
-	// The events up to this position were handled before the connection was lost.
+	// resumeAt marks the last events that were handled before the connection was lost. The agent sends those
+	// again.
 	resumeAt := l.agentCursor.Clone()
 	req := &adminv1.EventsRequest{Follow: l.follow, Of: l.historyReq.GetOf()}
 	printEvent := func(r *adminv1.EventsResponse) error {
@@ -268,6 +278,7 @@ func (l *eventList) printAgentEvents(ctx context.Context, c *client.Client, with
 		defer l.mu.Unlock()
 		l.responded = true
 		if !resumeAt.Before(r) {
+			// This event was handled on an earlier connection.
 			return nil
 		}
 		l.agentCursor.Note(r)
@@ -287,6 +298,7 @@ func (l *eventList) printAgentEvents(ctx context.Context, c *client.Client, with
 		return l.app.printLine(event)
 	}
 
+	// For a user who may view only one region, retryInRegion sets an empty req.Of to that region.
 	return retryInRegion(ctx, c, &req.Of, func() error {
 		return client.ReceiveEach(ctx, silenceLimit(l.follow), c.Events, req, printEvent)
 	})

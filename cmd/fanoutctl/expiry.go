@@ -15,6 +15,7 @@ import (
 // fanoutctl has to do this, because no agent tracks the certificates of users.
 func (a *app) warnOfExpiry(certificate *identity.Source, file string) {
 	user := certificate.ID().User
+	// The level Due means that the expiry is near enough for a warning. A site's certificate has no user.
 	if user == "" || notice.Fabric.Level(time.Until(certificate.NotAfter()), certificate.Lifetime()) != notice.Due {
 		return
 	}

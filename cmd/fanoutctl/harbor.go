@@ -115,7 +115,7 @@ func (a *app) harborClients(flags *harborFlags, urls ...string) ([]*harbor.Clien
 }
 
 // withMigration connects to the Harbor that flags names and to the agent, and calls f with a Migration that
-// uses both.
+// uses both. A Migration replaces Harbor's replication rules by fanout, or gives the work back to them.
 func (a *app) withMigration(ctx context.Context, flags *harborFlags, f func(context.Context, replication.Migration) error) error {
 	clients, err := a.harborClients(flags, flags.url)
 	if err != nil {

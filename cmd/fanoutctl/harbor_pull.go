@@ -19,7 +19,7 @@ import (
 const setupAgentTimeout = 20 * time.Second
 
 // harborPullAccounts pairs each value of --pull-account in names with the secret in the file at the same index
-// of files.
+// of secretFiles.
 func (a *app) harborPullAccounts(names, secretFiles []string) (accounts []harborsetup.PullAccount, _ error) {
 	if len(names) != len(secretFiles) || slices.Contains(secretFiles, "") {
 		return nil, wrongUsage("each --pull-account needs one --pull-secret-file", "Give them in pairs.")

@@ -95,6 +95,7 @@ func (a *app) harborSetupCommand() *cobra.Command {
 			ctx, cancel := a.withTimeout(cmd.Context())
 			defer cancel()
 			doc, err := setup.Run(ctx, clients[0], setupAgent{app: a, socket: setup.Socket()})
+			// Run can return a document together with an error. Print the document in that case, too.
 			if doc != nil {
 				err = errors.Join(a.print(*doc), err)
 			}

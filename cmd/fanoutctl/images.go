@@ -45,7 +45,8 @@ to list what this agent has, which may be out of date.`,
 					return err
 				}
 
-				// The note about a partial catalog is deferred, so that it appears below the list.
+				// A partial catalog has only the tags that the agent's group keeps. The note about that is
+				// deferred, so that it appears below the list.
 				if len(trailer.Get("fanout-partial-catalog")) > 0 {
 					defer fmt.Fprintln(a.stderr, "This group has a partial catalog, because of subscribe.keep or subscribe.tags. "+
 						"To list all images, ask an agent of a group above.")
@@ -79,6 +80,7 @@ func (a *app) suggestRepositoriesBelow(ctx context.Context, c *client.Client, re
 	}
 
 	req.Repository = name + "/**"
+	// One image is enough to know that such repositories exist.
 	req.Newest = 1
 	doc, err := listImages(ctx, c, req)
 	if err == nil && len(doc.Images) > 0 {

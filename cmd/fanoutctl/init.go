@@ -36,9 +36,14 @@ import (
 // adminTTL is how long the certificate of the first administrator is valid.
 const adminTTL = 90 * 24 * time.Hour
 
-// firstSite holds the state of "fanoutctl init", which creates the first site of a fabric: the user's choices, the
-// settings that the command has detected, and the results of its steps.
+// firstSite holds the state of "fanoutctl init", which creates the first site of a fabric: the user's choices,
+// the settings that the command has detected, and the results of its steps. createFirstSite runs the steps in
+// order.
+//
+// In the files of "init", a setting is a value for the site's configuration, not a document for "fanoutctl
+// apply".
 type firstSite struct {
+	// Site has the values from which the configuration is generated, such as Name, Dir and Registry.
 	join.Site
 
 	// user is the name of the first administrator.
@@ -61,8 +66,8 @@ type firstSite struct {
 
 	// systemd manages the agent's service. It is nil if the agent does not run as a service.
 	systemd *service.Systemd
-	// notes describes the settings that the command has detected. With --print, they become comments in the
-	// configuration.
+	// notes collects, only with --print, the messages about what the command has detected. They become
+	// comments in the printed configuration.
 	notes []string
 	// config is the parsed configuration. It is nil until checkConfig has succeeded.
 	config *config.Config
@@ -120,6 +125,7 @@ In a pod of the Helm chart, the chart's values describe the site: see docs/kuber
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			// In a pod of the Helm chart, the chart's values replace most flags.
 			if own := pod.Find(a.env); own != nil {
 				return a.createFirstPod(cmd.Context(), s, own, cmd.Flags())
 			}
@@ -244,6 +250,7 @@ func (a *app) gatherSettings(ctx context.Context, s *firstSite, isFlagSet func(f
 		return err
 	}
 	if !s.printOnly {
+		// The last argument says that the site founds a new fabric.
 		if err := agent.CheckData(s.DataDir, s.Name, true); err != nil {
 			return err
 		}
@@ -363,8 +370,9 @@ func (s *firstSite) checkNames() error {
 	return nil
 }
 
-// adoptTrustDomain takes the trust domain from the CA in s.Authority, if a CA exists there already. It returns
-// an error if the user has set --trust-domain (isDomainGiven) to a different domain.
+// adoptTrustDomain takes the trust domain, which is the fabric's name in all certificates, from the CA in the
+// directory s.Authority, if a CA exists there already. It returns an error if the user has set --trust-domain
+// (isDomainGiven) to a different domain.
 func (a *app) adoptTrustDomain(s *firstSite, isDomainGiven bool) error {
 	authority, err := identity.LoadAuthority(s.Authority, "")
 	if err != nil {
@@ -426,10 +434,12 @@ func (s *firstSite) preparePaths() error {
 		return err
 	}
 
+	// These are the CA, the public root key, the signing key, and the access file with the first roles.
 	s.Authority = filepath.Join(s.Dir, "ca")
 	s.Trust = filepath.Join("trust", rootPublicFile) // This path is relative to s.Dir.
 	s.TrustKey = filepath.Join(s.Dir, "trust", signingKeyFile)
 	s.Access = filepath.Join(s.Dir, "access.yaml")
+	// This is the lifetime of the fabric's signed records.
 	s.Lifetime = validity.NewFabricLifetime
 	if s.printOnly {
 		return nil

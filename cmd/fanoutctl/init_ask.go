@@ -20,8 +20,9 @@ const (
 	// has typed.
 	registryPasswordFile = "registry-password"
 
-	// maxLoginAttempts is how many times the user is asked for the login at the registry. It is low because
-	// many user directories lock an account after five failures.
+	// maxLoginAttempts is how many times the user is asked for the login at the registry. A question for the
+	// CA file also counts. The number is low because many user directories lock an account after five
+	// failures.
 	maxLoginAttempts = 3
 )
 
@@ -98,8 +99,12 @@ func validateRegistry(address string) error {
 func (a *app) discoverRegistry(ctx context.Context, s *firstSite) error {
 	s.Registry.URL = s.harbor.Address(s.Registry.URL)
 	reg := &s.Registry
+	// initial keeps the values from before any probe or answer, because reg changes.
 	initial := s.Registry
 
+	// Each attempt probes the registry, and then takes one of four ways: it asks for the CA of an untrusted
+	// certificate, it connects for the setup of Harbor, it asks for the agent's login, or it only reports what
+	// it has found. An answer starts the next attempt.
 	for attempt := 1; ; attempt++ {
 		// Detect the type again in each attempt, because the registry may reveal more once the CA or the login
 		// is known.

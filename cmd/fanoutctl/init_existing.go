@@ -20,7 +20,8 @@ func (a *app) resumeFirstSite(ctx context.Context, s *firstSite, site *existing.
 		return err
 	}
 
-	// Empty fields match everything, so clear the defaults that the user has not chosen.
+	// want is the site that the flags describe. Its empty fields match everything, so clear the defaults that
+	// the user has not chosen.
 	want := s.Site
 	if !isFlagSet("trust-domain") {
 		want.TrustDomain = ""

@@ -44,9 +44,10 @@ func exampleRepository(p config.Publish, project string) string {
 	return ""
 }
 
-// fillPattern turns a repository pattern into a name. It replaces wildcards in the first path component by
-// project, and other wildcards by word. For example, "*/{a,b}-*" becomes project+"/a-"+word. For unusual
-// patterns the result may not match the pattern, so the caller must check it.
+// fillPattern turns a repository pattern into a name. It replaces * and ** in the first path component by
+// project, and elsewhere by word. A ? becomes "a". For example, "*/{a,b}-*" becomes project+"/a-"+word, and
+// "**" alone becomes project+"/"+word. For unusual patterns the result may not match the pattern, so the
+// caller must check it.
 func fillPattern(pattern, project, word string) string {
 	// Replace each {a,b} by its first alternative.
 	for {

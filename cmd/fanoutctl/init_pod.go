@@ -97,10 +97,12 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, ownPod *pod.Pod,
 }
 
 // awaitPod waits until the pod has noticed its new files and its agent has become the leader. The user's next
-// command depends on that.
+// command depends on that. It returns an error after agentStartTimeout.
 func (a *app) awaitPod(ctx context.Context) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		for began := time.Now(); time.Since(began) < agentStartTimeout; {
+			// With these options, Unavailable is empty only if the agent has confirmed that its group has a
+			// leader.
 			r, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{Members: true, Confirm: true})
 			if err == nil && r.GetUnavailable() == "" {
 				return nil

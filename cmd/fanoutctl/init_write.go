@@ -189,9 +189,9 @@ func (a *app) useContext(preferredName string, c userconf.Context) (name string,
 	return name, nil
 }
 
-// freeContextName returns site, or site with a suffix such as "-2" if a context with that name exists. It
-// reuses the name of a context that has the certificate file cert, because that context is from an earlier
-// attempt.
+// freeContextName returns preferredName, or that name with a suffix such as "-2" if a context with that name
+// exists. It reuses the name of a context that has the certificate file cert, because that context is from an
+// earlier attempt.
 func freeContextName(conf *userconf.File, preferredName, cert string) string {
 	name := preferredName
 	for n := 2; ; n++ {
@@ -203,8 +203,8 @@ func freeContextName(conf *userconf.File, preferredName, cert string) string {
 	}
 }
 
-// checkConfig validates the configuration text as "fanoutd --check" does, and stores the parsed result in
-// s.config.
+// checkConfig validates the configuration text as "fanoutd --check" does, but without environment variables,
+// and allows that the registry's password file does not exist yet. It stores the parsed result in s.config.
 func (s *firstSite) checkConfig(text []byte) error {
 	readable := func(file string) error {
 		err := config.Readable(file)
@@ -240,6 +240,7 @@ func (a *app) startFirstSite(ctx context.Context, s *firstSite, doc *view.FirstS
 		return nil
 	}
 
+	// ready is false if systemd can't find the agent's program. command then installs the program first.
 	command, ready := s.systemd.StartCommand()
 	doc.Start = command
 	if s.noStart || !ready {

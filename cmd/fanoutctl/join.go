@@ -94,6 +94,7 @@ func (a *app) joinAs(ctx context.Context, enrollment *join.Enrollment, user, out
 		dir = filepath.Join(filepath.Dir(configPath), "users", fmt.Sprintf("%s-%.4x", user, enrollment.Authorities[0]))
 	}
 
+	// server is the address of the agent that has answered.
 	server, err := enrollment.EnrollUser(ctx, user, dir)
 	if errors.Is(err, join.ErrNoAnswer) {
 		return &advice.Error{

@@ -40,6 +40,7 @@ The agents are asked now. A group that doesn't answer is listed with its budget 
 			req := &adminv1.LinksRequest{}
 			if len(args) > 0 {
 				req.Group = args[0]
+				// The detailed view also needs the samples of the last day.
 				req.Day = true
 			}
 

@@ -29,6 +29,11 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
+// A login replaces the user's certificate. "fanoutctl login" gets two tokens from the OpenID Connect server, which is
+// also called the issuer. The ID token is sent to the agent with each call, and the refresh token gets a new ID token
+// when the old one expires. Both are saved in one file for each trust domain, which is the fabric's name in its
+// certificates. Later commands use that file through savedLogin.
+
 const (
 	// renewBefore is how long before its expiry an ID token is renewed.
 	renewBefore = 30 * time.Second
@@ -138,8 +143,9 @@ func (a *app) savedLogin(t userconf.TLS) (*client.Login, error) {
 	return &client.Login{CAFile: t.CA, TrustDomain: t.TrustDomain, Token: token}, nil
 }
 
-// validToken returns the ID token of the login that is saved at path. If the token expires soon, validToken
-// first renews it and saves the new one.
+// validToken returns the ID token of the login that is saved at path. If the token expires soon and the login
+// has a refresh token, validToken first renews it and saves the new one. Without a refresh token, the result
+// may have expired.
 func validToken(ctx context.Context, path string) (string, error) {
 	isFresh := func(l *userconf.Login) bool {
 		return l != nil && time.Until(login.Expiry(l.IDToken)) > renewBefore
@@ -323,9 +329,11 @@ func (a *app) findIssuer(ctx context.Context, t target, conf *login.Config) erro
 	return explainError(ctx, c, err)
 }
 
-// authenticate runs the OpenID Connect login. With --device, or if this machine has no browser, the user
-// enters a code on another device. Otherwise, or if there is no browser and the server does not offer such
-// codes, the user logs in with a browser on this machine.
+// authenticate runs the OpenID Connect login in one of two ways. With --device, or if this machine has no
+// browser, the user enters a code on another device. Otherwise the user logs in with a browser on this
+// machine.
+//
+// If the server does not offer such codes and --device is not set, authenticate falls back to the browser.
 func (a *app) authenticate(
 	ctx context.Context, provider *login.Provider, opts loginFlags,
 ) (login.Tokens, *login.Person, error) {

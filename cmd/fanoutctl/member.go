@@ -115,6 +115,7 @@ func absentChildWarnings(ctx context.Context, c *client.Client) []string {
 	mayBeUp := func(m *adminv1.TreeMember) bool { return m.GetState() != string(states.Unreachable) }
 	var absent []string
 	for _, g := range groups {
+		// The first group of the tree is the agent's own.
 		isChild := grouppath.Parent(g.GetGroup()) == groups[0].GetGroup()
 		if isChild && !slices.ContainsFunc(g.GetMembers(), mayBeUp) {
 			absent = append(absent, g.GetGroup())

@@ -129,6 +129,8 @@ func buildMirror(ctx context.Context, c *client.Client, opts mirror.Options) (*m
 		return r.GetLogins(), err
 	}
 
+	// mirror.New calls the two functions above for the sites that it needs. If ctx has ended meanwhile, that
+	// error takes precedence.
 	m, err := mirror.New(tree.GetGroups(), opts)
 	return m, cmp.Or(ctx.Err(), err)
 }

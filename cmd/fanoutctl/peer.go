@@ -52,7 +52,8 @@ func (all peers) allow(addr client.Address, id identity.ID) error {
 }
 
 // learn records whether the address that c uses belongs to one site, or to a load balancer in front of its
-// group. It does nothing if that is already recorded. It ignores errors, so the next command tries again.
+// group. To tell them apart, it asks the agent for its own address. It does nothing if the answer is already
+// recorded. It ignores errors, so the next command tries again.
 func (all peers) learn(ctx context.Context, c *client.Client) {
 	p := all[c.Server()]
 	if p == nil || p.lastID.Load() == nil || p.known.IsComplete(p.addr) {

@@ -103,6 +103,8 @@ delivered as with "cascade". Images that are already published are not affected.
 		ValidArgsFunction: completeSettingNames(a, fetchPolicies),
 		RunE: func(cmd *cobra.Command, names []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+				// Upsert keeps the other policies. Without it, the empty list in the request would replace
+				// them.
 				return a.setPolicies(ctx, c, &adminv1.SetPoliciesRequest{Upsert: true, Remove: names})
 			})
 		},

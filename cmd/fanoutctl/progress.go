@@ -13,9 +13,12 @@ import (
 // maxBars is the largest number of refs that get progress bars. More bars don't fit in a terminal window.
 const maxBars = 100
 
-// progress displays on stderr how far a command such as "publish" has come with its refs. On a terminal it draws a
-// bar for each ref. Otherwise it writes a log with a few lines for each ref. Its methods identify a ref by its index
-// in refs. It is safe for concurrent use.
+// progress displays on stderr how far a command such as "publish" has come with its refs. On a terminal it
+// draws a bar for each ref, unless there are more than maxBars. Otherwise it writes a log with a few lines for
+// each ref. Its methods identify a ref by its index in refs. It is safe for concurrent use.
+//
+// Call update with a response of the gRPC method Publish, show with any other state, and note with a message
+// that must appear at once. The log may delay or skip a state.
 type progress struct {
 	app  *app
 	refs []string
@@ -90,10 +93,12 @@ func (p *progress) update(i int, r *adminv1.PublishResponse) {
 		return
 	}
 
-	// The log skips the last response, because the command prints the result itself.
+	// The log skips the last response, because the command prints the result itself. It also skips a response
+	// that has neither a message nor a revision, which is 0 until the ref is published.
 	hasContent := r.GetRevision() > 0 || r.GetMessage() != ""
 	if !r.GetDone() && hasContent {
 		log := &p.logs[i]
+		// The first argument only identifies the state, so that the Pacer can ignore a repetition.
 		log.Set(text+r.GetMessage(), func() {
 			newNotes := log.printedNotes.addNotes(r.GetMessage())
 			p.printLine(i, withNotes(text, newNotes))
@@ -152,7 +157,8 @@ func (p *progress) close() {
 }
 
 // progressText describes the state of a publish in a few words. It leaves out the remaining bytes, because
-// they change all the time. It mentions the number of copies only while some are missing.
+// they change all the time. It mentions the number of copies, which are the registries at headquarters that
+// have the image, only while some are missing.
 func progressText(r *adminv1.PublishResponse, wait bool) string {
 	text := "reading"
 	if r.GetRevision() > 0 {
@@ -179,7 +185,8 @@ func withNotes(text, notes string) string {
 }
 
 // completedFraction returns how much of a publish is done, from 0 to 1. It counts the sites that have the
-// image if wait is set, and otherwise the copies.
+// image if wait is set, and otherwise the copies at headquarters. maxBytesLeft is the largest number of
+// remaining bytes so far, and stands for the total.
 func completedFraction(r *adminv1.PublishResponse, wait bool, maxBytesLeft int64) float64 {
 	if r.GetDone() {
 		return 1

@@ -26,12 +26,18 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// promotion holds the request and the flags of a command that starts a rollout.
+// promotion holds the request and the flags of a command that starts a rollout: "promote", or "release apply",
+// which takes the images from a release file.
+//
+// Such a command usually calls StartRollout twice: as a dry run for the preview, and then to start the
+// rollout. Either response may have Existing set. It means that an earlier command has started the same
+// rollout, so none is started now.
 type promotion struct {
 	req *adminv1.StartRolloutRequest
 	// plan is the value of --plan: a file, "-" for stdin, or the name of a plan that headquarters keeps.
 	plan string
 
+	// These are the values of --yes, --wait and --schema.
 	yes    bool
 	wait   bool
 	schema bool
@@ -216,6 +222,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 		return wrongUsage("--skip-offline requires --wait", "Add --wait. The plan says what a rollout does about offline groups.")
 	}
 
+	// With --wait, a running rollout of the same images and plan is as good as a new one.
 	p.req.AcceptRunning = p.wait
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		isTable := a.flags.output == "table"
@@ -257,6 +264,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 					return err
 				}
 			}
+			// The real call must promote exactly the images that the user has seen.
 			addPreviewedDigests(p.req, preview.GetRollout())
 		}
 
@@ -288,6 +296,8 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 			// There was no preview, and the document that is printed after the wait has no warnings.
 			a.printWarnings(doc.Warnings)
 		} else if p.yes {
+			// There was no preview, so nobody has confirmed that images which were rolled back are promoted
+			// again.
 			for _, list := range groupByRollout(doc.RolledBack) {
 				fmt.Fprintf(a.stderr, "Warning: %s\n", describeRolledBack(list))
 			}
@@ -302,8 +312,9 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 	})
 }
 
-// confirmPromotion asks the questions that follow a preview: whether to promote images that were rolled back, what
-// to do with the other refs of superseded rollouts, and whether to start. It returns an error if the user declines.
+// confirmPromotion asks the questions that follow a preview: whether to promote images that were rolled back,
+// what to do with the other refs of superseded rollouts, and whether to start. A superseded rollout is an
+// active one from which this promotion takes refs. It returns an error if the user declines.
 func (a *app) confirmPromotion(
 	ctx context.Context, req *adminv1.StartRolloutRequest,
 	rolledBack []view.RolledBack, superseded []*adminv1.SupersededRollout,
@@ -349,7 +360,8 @@ func (a *app) startRollout(
 // addPreviewedDigests adds the digests from the displayed preview to the refs in req, so that the rollout ignores
 // pushes that happen after the preview.
 func addPreviewedDigests(req *adminv1.StartRolloutRequest, displayed *catalogv1.Rollout) {
-	// The patterns of a release may match more images by now, so list exactly the displayed ones.
+	// The patterns of a release file may match more images by now, so list exactly the displayed ones. Items
+	// are the refs that the rollout changes, and Unchanged those that all groups serve already.
 	if req.GetRelease() != nil {
 		req.Refs = nil
 		for _, item := range slices.Concat(displayed.GetItems(), displayed.GetUnchanged()) {

@@ -25,8 +25,9 @@ import (
 const (
 	// sitePollInterval is the time between two requests for the state of the sites, after a rollout has ended.
 	sitePollInterval = time.Second
-	// outageTimeout is how long a site may report an outage of its registry while it still counts as online.
-	// After that, the failure is attributed to the image, and the command stops waiting.
+	// outageTimeout is how long a site may report an outage, which means that its registry can store nothing,
+	// while it still counts as online. After that, the failure is attributed to the image, and the command
+	// stops waiting.
 	outageTimeout = 10 * time.Minute
 	// maxSitesNamed is the maximum number of sites that one line of output names.
 	maxSitesNamed = 10
@@ -37,8 +38,9 @@ func addSkipOfflineFlag(cmd *cobra.Command, p *promotion) {
 	cmd.Flags().BoolVar(&p.req.SkipOffline, "skip-offline", false, "with --wait: succeed if only offline sites lack the release")
 }
 
-// applySkipOffline applies --skip-offline to result, the outcome of a promotion. It turns a partial success
-// into a success (nil) if only offline sites lack the release. Any other result is returned unchanged.
+// applySkipOffline applies --skip-offline to rolloutErr, the outcome of a promotion. It turns a partial
+// success (exitPartial) into a success (nil) if only offline sites lack the release, and the rollout has
+// succeeded in at least one group. Any other outcome is returned unchanged.
 //
 // A rollout does not wait for a group that has an offline member. But clients pull from the other members of
 // that group, so this function waits until they have the release.
@@ -77,6 +79,7 @@ func (a *app) applySkipOffline(
 func (a *app) awaitOnlineSites(ctx context.Context, c *client.Client, id string) (missingSites, error) {
 	lastWithoutOutage := time.Now()
 	for first := true; ; first = false {
+		// After an error, the loop ends below, whatever missing contains.
 		resp, err := getRollouts(ctx, c, id)
 		missing := missingSitesOf(resp)
 
@@ -130,6 +133,7 @@ func missingSitesOf(resp *adminv1.RolloutsResponse) (result missingSites) {
 			frozen := catalog.ObstacleOf(g) == catalogv1.Obstacle_OBSTACLE_FREEZE
 			switch {
 			case running.AwaitsHealth(rollout, g) && g.GetRunning().GetState() == running.Failing:
+				// The group's wave waits for healthy workloads, and they are failing.
 				result.hasOtherFailure = true
 			case g.GetPhase() == catalog.GroupSucceeded:
 				result.someGroupSucceeded = true
@@ -147,6 +151,7 @@ func missingSitesOf(resp *adminv1.RolloutsResponse) (result missingSites) {
 		case len(missingRefs) == 0:
 			// The site has the whole release.
 		case missingRefs[0].GetOffline():
+			// Offline and Outage describe the whole site, so the first ref is enough.
 			result.offline = append(result.offline, site.GetSite())
 			if outage := missingRefs[0].GetOutage(); outage != "" {
 				result.outages = append(result.outages, site.GetSite()+": "+outage)
@@ -156,8 +161,10 @@ func missingSitesOf(resp *adminv1.RolloutsResponse) (result missingSites) {
 			result.hasFailingRegistry = true
 			result.online = append(result.online, site.GetSite())
 		case offlineGroups[site.GetGroup()] && !slices.ContainsFunc(missingRefs, isStuck):
+			// The rollout did not wait for this site, but the site is still receiving the release.
 			result.online = append(result.online, site.GetSite())
 		case offlineGroups[site.GetGroup()], slices.ContainsFunc(missingRefs, isUnserved):
+			// The site is online, but needs a person's help, has failed, or refuses to serve an image.
 			result.hasOtherFailure = true
 		}
 	}
@@ -165,7 +172,8 @@ func missingSitesOf(resp *adminv1.RolloutsResponse) (result missingSites) {
 	return result
 }
 
-// hasNothingToDo reports whether a site has nothing left to do for a ref.
+// hasNothingToDo reports whether a site has the wanted image for a ref and does not refuse to serve it, or
+// does not subscribe to the ref.
 func hasNothingToDo(s *adminv1.SiteRef) bool {
 	isServed := states.Of(s).HasContent() && s.GetDigest() == s.GetWant() && !isUnserved(s)
 	return isServed || states.Of(s) == states.Unsubscribed
@@ -174,6 +182,7 @@ func hasNothingToDo(s *adminv1.SiteRef) bool {
 // hasOutage reports whether a ref waits because the site's whole registry is failing, or was failing at the
 // last attempt.
 func hasOutage(s *adminv1.SiteRef) bool {
+	// Trouble describes why the ref is not delivered.
 	exact := cmp.Or(s.GetTrouble().GetExactCause(), s.GetTrouble().GetCause())
 	return s.GetOutage() != "" || cause.IsOutage(exact)
 }
@@ -182,6 +191,7 @@ func hasOutage(s *adminv1.SiteRef) bool {
 func isStuck(s *adminv1.SiteRef) bool {
 	state := states.Of(s)
 	keepsFailing := state == states.Failed && s.GetAttempts() >= states.FailedAttempts
+	// A site leaves a ref alone in states such as held and drifted: it does not even try to deliver it.
 	return state.IsLeftAlone() || keepsFailing
 }
 

@@ -37,6 +37,7 @@ func (a *app) finishPromotion(
 // returns the result of the promotion.
 func (a *app) finishExisting(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
 	if started.GetRollout().GetPhase() != catalog.RolloutSucceeded {
+		// continueRelease prints the earlier rollout, and returns its result as an error with an exit code.
 		rolloutErr := a.continueRelease(ctx, c, p, started)
 		return a.finishPromotion(ctx, c, p, started, rolloutErr)
 	}
@@ -91,9 +92,11 @@ func imagesPromotedBefore(started *adminv1.StartRolloutResponse) []*adminv1.Vers
 	rollout := started.GetRollout()
 	switch {
 	case !started.GetExisting():
+		// A new rollout lists as unchanged the refs that all groups serve already.
 		return imagesOfItems(rollout.GetUnchanged())
 	case len(started.GetVersions()) > 0:
-		// The existing rollout may have more refs than this command names, or fewer.
+		// Versions has the images that this command names. The existing rollout may have more refs than that,
+		// or fewer.
 		return started.GetVersions()
 	}
 	return imagesOfItems(slices.Concat(rollout.GetItems(), rollout.GetUnchanged()))
@@ -128,10 +131,12 @@ func (a *app) awaitSignatures(
 
 	printedNote := false
 	for {
+		// Reported asks for the sites' latest reports, so that the poll does not contact each site.
 		resp, err := client.ReceiveOne(ctx, c.Where, &adminv1.WhereRequest{Ref: image.GetRef(), Reported: true})
 		lacking := slices.DeleteFunc(resp.GetSites(), needsNoWait)
 
-		// An agent whose group has no leader does not have the current state of the other sites.
+		// NoRoot is set if the agent's group has no leader. The agent then does not have the current state of
+		// the other sites.
 		isCurrent := err == nil && resp.GetNoRoot() == ""
 		switch {
 		case status.Code(err) == codes.NotFound:

@@ -24,6 +24,14 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
+// For each ref, "publish" opens one stream to the agent, which reports up to three stages:
+//
+//  1. The ref is published. From then on, the responses have a revision above 0.
+//  2. Enough registries at headquarters have the image (publish.copies). These are its copies.
+//  3. With --wait, all sites have the image. Flags such as --min set a goal, which lets fewer sites suffice.
+//
+// Two semaphores limit the streams. A ref needs a publish slot until it is published, and a watch slot afterwards.
+
 const (
 	// maxConcurrentPublishes is the maximum number of refs that are being published at the same time.
 	maxConcurrentPublishes = 4
@@ -140,13 +148,14 @@ func (a *app) publishCommand() *cobra.Command {
 type publishResult struct {
 	// lastResponse is the agent's last response. It is nil if there was none.
 	lastResponse *adminv1.PublishResponse
-	// sites is the state of the ref at each site, at the time asOf. It is nil without --wait, and if the state could
-	// not be fetched.
+	// sites is the state of the ref at each site. It is nil without --wait, and if the state could not be
+	// fetched.
 	sites *[]view.Site
-	asOf  time.Time
+	// asOf is the time at which sites was set.
+	asOf time.Time
 
-	// goalResult compares the sites with the goal of the wait (see goalFlags). It is nil if there is no goal, or if sites is
-	// nil.
+	// goalResult tells how far the sites meet the goal of the wait. It is nil if there is no goal, or if the
+	// state of the sites is not known.
 	goalResult *waitgoal.Result
 	// staged is true if the goal also counts sites that have the content, but not yet the tag.
 	staged bool
@@ -180,6 +189,8 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 		watchSlots := make(semaphore, maxWatchedRefs)
 		for i, ref := range refs {
 			// The next ref may start as soon as this one is published, even if its delivery is still watched.
+			// acquire fails only if ctx has ended. publishOne then still runs, and records that error as the
+			// ref's result.
 			releasePublishSlot := func() {}
 			if err := publishSlots.acquire(ctx); err == nil {
 				releasePublishSlot = sync.OnceFunc(publishSlots.release)
@@ -192,7 +203,7 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 				req.Ref = ref
 
 				// ExactRef publishes the tag only if it has the digest. In Ref, the same text would pin the
-				// digest.
+				// digest, which is wanted only with --for (PinFor).
 				if hasTagAndDigest(ref) && req.GetPinFor() == nil {
 					req.Ref = ""
 					req.ExactRef = ref
@@ -304,11 +315,13 @@ func (a *app) publishOne(
 			responded = wait && resp.GetRevision() > 0
 			result.lastResponse = resp
 			if resp.GetRevision() > 0 {
-				// This marks all further attempts, including those that the client makes by itself.
+				// Resumed tells the agent that the ref is published, and that a repeated call only continues
+				// to wait. It marks all further attempts, including those that the client makes by itself.
 				req.Resumed = true
 			}
 			update(resp)
 
+			// An agent that follows the goal reports how many sites the goal needs.
 			ignoresGoal := req.GetGoal() != nil && resp.GetSitesWanted() == 0
 			if responded && ignoresGoal && !resp.GetDone() {
 				note("an agent of headquarters is too old to wait for fewer sites, so it waits for all; upgrade it")
@@ -467,6 +480,8 @@ func publishVerdict(refs []string, results []publishResult, wait bool) error {
 // verdict returns the exit code for one ref, with the text and the hint of its error. The text and the hint
 // have no meaning if the code is exitOK.
 func (p publishResult) verdict(ref string, wait bool) (code int, text, hint string) {
+	// Use the totals of the last response, unless the state of each site is known. Left counts the sites that
+	// leave the ref alone until a person or a rollout acts, not the remaining ones.
 	counts := siteTally{Count: states.Count{
 		Sites:     int(p.lastResponse.GetSites()),
 		Delivered: int(p.lastResponse.GetDelivered()),
@@ -506,13 +521,16 @@ func (p publishResult) verdict(ref string, wait bool) (code int, text, hint stri
 		return exitTimeout, "timed out before the image was published",
 			"It may still be published; to check, run: fanoutctl where " + ref
 	case !wait || p.goalResult != nil:
+		// With a goal, this case is reached if copies are missing, since the first case has handled the rest.
 		copiesWanted := view.Plural(int(p.lastResponse.GetCopiesWanted()), "copy", "copies")
 		return exitTimeout, fmt.Sprintf("published as revision %d, but timed out with %d of %s at headquarters (publish.copies)",
 			p.lastResponse.GetRevision(), p.lastResponse.GetCopies(), copiesWanted), whereHint
 	case counts.hasOnlyRetriesLeft():
 		return exitPartial, summary + counts.describeUndelivered() + "; failed sites are retried", whereHint
 	case counts.Sites > 0 && counts.Complete() && p.lastResponse.GetSitesWanted() == 0:
-		return exitOK, "", "" // The last site got the ref just after the wait ended.
+		// The last site got the ref just after the wait ended. SitesWanted is 0 unless the agent follows a
+		// goal, in which case its totals would not cover all sites.
+		return exitOK, "", ""
 	}
 	return exitTimeout, "timed out: " + summary + "delivery to the others continues", whereHint
 }

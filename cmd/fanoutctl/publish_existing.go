@@ -64,7 +64,7 @@ func (a *app) publishExisting(ctx context.Context, patterns []string, dryRun boo
 	case len(refs) == 0:
 		fmt.Fprintln(a.stderr, "All images from before fanout was installed are published.")
 	default:
-		// Sites create the tags in the order in which they arrive.
+		// Sites create the tags in the order in which they arrive, so publish the lowest versions first.
 		slices.SortStableFunc(refs, compareRefsByVersion)
 		err = a.publish(ctx, refs, options)
 	}
@@ -86,12 +86,14 @@ func compareRefsByVersion(a, b string) int {
 	return cmp.Or(strings.Compare(repoA, repoB), tagorder.Compare(tagA, tagB))
 }
 
-// listExisting returns the unpublished refs from before fanout was installed. If the list may be incomplete,
-// message gives the reason.
+// listExisting returns the unpublished refs from before fanout was installed. incompleteReason is empty unless
+// the list may be incomplete.
 func (a *app) listExisting(ctx context.Context, patterns []string) (refs []string, incompleteReason string, err error) {
 	refs = []string{}
 	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		done := false
+		// With Existing, the method Publish only lists refs. It sends one in each response, and then a last
+		// one with Done.
 		req := &adminv1.PublishRequest{Existing: true, Repositories: patterns}
 		err := client.ReceiveEach(ctx, 0, c.Publish, req, func(r *adminv1.PublishResponse) error {
 			done = r.GetDone()

@@ -52,6 +52,7 @@ func (f *goalFlags) parse(cmd *cobra.Command, wait bool) (*adminv1.WaitGoal, err
 	err := waitgoal.Check(&f.goal)
 	switch {
 	case proto.Size(&f.goal) == 0:
+		// The goal is empty, because none of the flags is set.
 		return nil, nil
 	case !wait:
 		return nil, wrongUsage("--group, --min, --skip-offline and --staged require --wait",
@@ -72,6 +73,8 @@ func checkGoal(ctx context.Context, c *client.Client, goal *adminv1.WaitGoal) er
 	}
 
 	return client.ReceiveEach(ctx, client.ResponseTimeout, c.Tree, &adminv1.TreeRequest{}, func(t *adminv1.TreeResponse) error {
+		// List one entry for each site with a registry, which excludes witnesses. The check needs only their
+		// groups.
 		var sites []*adminv1.SiteRef
 		for _, g := range t.GetGroups() {
 			for _, m := range g.GetMembers() {
@@ -81,6 +84,7 @@ func checkGoal(ctx context.Context, c *client.Client, goal *adminv1.WaitGoal) er
 			}
 		}
 
+		// Only headquarters (tier 0) knows all sites, and only while it has a leader (NoRoot is empty).
 		seesWholeFabric := t.GetNoRoot() == "" && len(sites) > 0 && t.GetGroups()[0].GetTier() == 0
 		result := waitgoal.Evaluate(goal, sites)
 		switch {
@@ -147,6 +151,7 @@ func (p publishResult) goalVerdict() (code int, text string) {
 	case errors.Is(p.err, errTimeout) && !r.Ended() && !missing.hasOnlyRetriesLeft():
 		return exitTimeout, "timed out: " + text + "delivery to the others continues"
 	case missing.Failed+missing.Left > 0:
+		// Left counts the sites that leave the ref alone until a person or a rollout acts.
 		return exitPartial, text + missing.describeUndelivered()
 	}
 	return exitPartial, text + "the others are offline or don't subscribe to the image"

@@ -25,7 +25,9 @@ import (
 )
 
 const (
-	// maxIDBytes is the maximum size of a list of image IDs. Such a list has an ID for each container of all clusters.
+	// maxIDBytes is the maximum size of a list of image IDs. An image ID is the form HOST/REPOSITORY@DIGEST in
+	// which Kubernetes reports the image of a container. A list may have one for each container of all
+	// clusters.
 	maxIDBytes = 256 << 20
 	// maxIDLength is the maximum length of one image ID. A longer ID is cut off.
 	maxIDLength = 1024
@@ -129,6 +131,7 @@ func (a *app) readImageIDs(name string) ([]string, error) {
 }
 
 // pinFile pins the images that the file of --file lists. It prints a line for each image, and then a summary.
+// The text output has no line for an image whose pin is unchanged.
 func (a *app) pinFile(ctx context.Context, flags *pinFlags) error {
 	ids, err := a.readImageIDs(flags.file)
 	if err != nil {

@@ -20,7 +20,8 @@ import (
 // first asks for confirmation on the terminal. If wait is true, it waits until the sites have removed the
 // images.
 func (a *app) purge(ctx context.Context, ref string, wait, ask bool) error {
-	// A digest identifies the image to purge, even if the tag now points to another image.
+	// A digest identifies the image to purge, even if the tag now points to another image. So drop the tag:
+	// PinRef returns the ref of the digest alone.
 	name := pasted.Parse(ref)
 	if name.Digest != "" && name.FullRepository() != "" {
 		ref = catalog.PinRef(name.FullRepository(), name.Digest).String()
@@ -83,6 +84,7 @@ func (a *app) awaitPurge(ctx context.Context, c *client.Client, ref string, doc 
 	defer progress.close()
 
 	responded := false
+	// errDone only stops the stream. The user never sees it.
 	errDone := errors.New("over")
 	onResponse := func(resp *adminv1.WhereResponse) error {
 		responded = true
@@ -90,6 +92,7 @@ func (a *app) awaitPurge(ctx context.Context, c *client.Client, ref string, doc 
 			return nil // The agent's group has no leader, or the agent does not have the purge yet.
 		}
 		if len(resp.GetPurged()) == 0 {
+			// The ref's current record is no longer a purge.
 			return fmt.Errorf("it was published again in the meantime, as revision %d", resp.GetRevision())
 		}
 
@@ -119,7 +122,8 @@ func (a *app) awaitPurge(ctx context.Context, c *client.Client, ref string, doc 
 	return explainError(ctx, c, err)
 }
 
-// isPurgePending reports whether a site subscribes to the purged ref, and has not acted on the purge yet.
+// isPurgePending reports whether a site subscribes to the purged ref, and has not acted on the purge yet or
+// has not reported that.
 func isPurgePending(site view.Site) bool {
 	if states.Ref(site.State) == states.Unsubscribed {
 		return false
@@ -127,8 +131,11 @@ func isPurgePending(site view.Site) bool {
 	return site.Purge == "" || site.Purge == view.PurgeWaits
 }
 
-// purgeVerdict returns an error with the exit code if a purge is not complete, and otherwise nil. err is the
-// error that ended the wait, if there was one.
+// purgeVerdict returns an error with the exit code if a purge is not complete, and otherwise nil. waitErr is
+// the error that ended the wait, if there was one.
+//
+// Other refs can prevent a complete purge: doc.KeptBy has those that point to the same image, and
+// doc.SharedWith those whose images contain some of its manifests.
 func purgeVerdict(doc view.Unpublish, waitErr error) error {
 	fail := func(code int, text string) error {
 		return &exitError{

@@ -57,9 +57,11 @@ func hasTagAndDigest(ref string) bool {
 	return p.Tag != "" && p.Digest != ""
 }
 
-// displayWhere runs the "where" command: it calls show with the state of a ref at every site. If tagged is
-// false, the request names only a repository. Then it shows the tags of that repository, or chooses one of
-// them.
+// displayWhere runs the "where" command: it calls show with the state of a ref at every site.
+//
+// If tagged is false, the request names only a repository. If that has several tags, displayWhere lists them.
+// For a watch or a single tag, it displays the sites of "latest", or of the newest tag if there is no
+// "latest". With --group, the agent chooses the tag.
 func (a *app) displayWhere(
 	ctx context.Context, c *client.Client, req *adminv1.WhereRequest, tagged bool, show func(document) error,
 ) error {
@@ -67,7 +69,8 @@ func (a *app) displayWhere(
 	watch := req.GetWatch()
 
 	if tagged {
-		discoverPushes(ctx, c, ref) // The ref may have only a digest.
+		// A ref with a digest may refer to a push that headquarters has not seen yet.
+		discoverPushes(ctx, c, ref)
 	} else if req.GetGroup() == "" {
 		// The list of tags counts the sites of all groups. So a request for one group does not use it, and lets the
 		// agent choose a tag.
@@ -100,6 +103,7 @@ func (a *app) displayWhere(
 		if err := show(view.WhereOf(r)); err != nil {
 			return err
 		}
+		// NoRoot is set if the agent's group has no leader, so that the answer covers only this agent.
 		return partialAnswerError(watch, r.GetNoRoot())
 	})
 }

@@ -36,7 +36,8 @@ func retryInRegion(ctx context.Context, c *client.Client, group *string, call fu
 		return err
 	}
 
-	// For a regional user, the agent returns only that user's own bindings.
+	// A binding gives a role to users, for some groups. For a regional user, the agent returns only that
+	// user's own bindings. If the call fails, no region is found, and the first error is returned.
 	access, _ := fetchAccess(ctx, c)
 	var regions []string
 	for _, b := range access.GetAccess().GetBindings() {
@@ -117,6 +118,7 @@ func (d regionalRollouts) Text(view.Style) string {
 // rolloutsInRegion returns the rollouts that include a group of a region. It returns nil and no error if the
 // agent can't list rollouts, because it is below headquarters or is too old to answer a regional user.
 func rolloutsInRegion(ctx context.Context, c *client.Client, region string) (*adminv1.RolloutsResponse, error) {
+	// false leaves out archived rollouts. all is not nil even after an error, which is returned at the end.
 	all, err := listRollouts(ctx, c, false)
 	if code := status.Code(err); code == codes.FailedPrecondition || code == codes.PermissionDenied {
 		return nil, nil
