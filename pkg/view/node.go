@@ -28,8 +28,8 @@ func (n *Node) Failed() bool {
 }
 
 // Text returns one line for each check, then the errors, and then what to do. Checks that can't be made on
-// this node get a shared note and no line, because a healthy node that pulls from a Harbor always has such
-// checks.
+// this node get a note and no line, because a healthy node that pulls from a Harbor always has such checks.
+// Equal notes are printed once.
 func (n *Node) Text(style Style) string {
 	var rows [][]cell
 	var todo todos
@@ -46,6 +46,8 @@ func (n *Node) Text(style Style) string {
 
 		stateCell := cell{text: c.State, color: checkColor(c.State)}
 		rows = append(rows, []cell{plain(c.Runtime), plain(c.Name), stateCell, plain(c.Detail)})
+
+		// Mend describes the fix.
 		todo.add(c.Runtime+", "+c.Name, c.Mend)
 		if c.Error != "" {
 			errorsText += Clean(c.Runtime+", "+c.Name+": "+c.Error) + "\n"
@@ -55,5 +57,7 @@ func (n *Node) Text(style Style) string {
 	if errorsText != "" {
 		errorsText = "\n" + style.paint(bold, "Errors") + "\n" + errorsText
 	}
+
+	// The limit 0 lists all fixes.
 	return table(style, []string{"RUNTIME", "CHECK", "STATE", "DETAIL"}, rows) + notes + errorsText + todo.text(style, 0)
 }

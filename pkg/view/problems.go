@@ -68,7 +68,8 @@ const (
 	SeverityAdvice   = Severity(problem.Advice)   // there is time to act, so it changes no exit code
 )
 
-// ProblemsOf derives the problems from the given documents. All arguments except tree may be empty.
+// ProblemsOf derives the problems from the given documents. deletions lists the deletions of tags that have
+// not reached all sites yet. All arguments except tree may be empty.
 func ProblemsOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletions) []Problem {
 	all := []Problem{}
 	for _, p := range problem.List(factsOf(tree, rollouts, conflicts, deletions)) {
@@ -111,8 +112,9 @@ func OutagesOf(problems []Problem) map[string]Problem {
 	return outages
 }
 
-// redirectFixes replaces the fix of the silent sites in and below a group that is down with the fix for that
-// group. The agents of these sites may well be running, so their own fix would mislead.
+// redirectFixes corrects the advice for sites that are silent (they don't answer) because a whole group is
+// down. For example, if hq/gd is down, the agents at hq/gd/sz may well be running, so their own fix would
+// mislead. The silent sites in and below hq/gd get the fix for hq/gd instead, in their field Mend.
 func (t *Tree) redirectFixes() {
 	if !slices.ContainsFunc(t.Groups, func(g Group) bool { return problem.IsDown(g.facts()) }) {
 		return

@@ -22,6 +22,7 @@ const (
 )
 
 // showAllFlags returns the flags with which the user can see everything that the preview of a promotion omits.
+// A style that folds, which means that it hides healthy rows, is turned off by --all.
 func showAllFlags(style Style) string {
 	if style.Fold {
 		return "--all"
@@ -30,6 +31,14 @@ func showAllFlags(style Style) string {
 }
 
 // Promotion is the document of `promote`: the rollout that was started or, in a dry run, would be started.
+//
+// The text of a dry run is called the preview. It is based on the preflight: the state and the checks of each
+// site before anything changes. Most of this file formats the preview. Its main sections are:
+//
+//   - changesText: the images that the groups serve now, and those that they will get
+//   - refsText: the promoted refs
+//   - planText: the waves
+//   - sitesText and preflightText: whether the sites are ready
 type Promotion struct {
 	Rollout
 	DryRun   bool     `json:"dryRun"`
@@ -144,6 +153,8 @@ func (p Promotion) Text(style Style) string {
 	}
 
 	text := p.refsText(style) + "\n" + p.planText(style) + p.sitesText()
+
+	// triage moves the sites that need attention into its first result.
 	unready, ready := triage(p.Preflight, PreflightSite.concern)
 	unreadyText := p.preflightText(style, "Not ready", unready)
 
@@ -151,6 +162,7 @@ func (p Promotion) Text(style Style) string {
 	case style.All:
 		text += unreadyText + p.preflightText(style, "Ready", ready)
 	case style.folds(len(p.Preflight)):
+		// There are many sites, so the ready ones are only counted.
 		if len(unready) > 0 {
 			// The table goes first, without its leading empty line. It may have left the screen when the user is asked
 			// to confirm, so a line at the end refers to it.
@@ -260,7 +272,7 @@ func (p Promotion) waveRow(wave RolloutWave) []cell {
 }
 
 // settingsText describes the settings of a wave, in the order in which they take effect. zone is the time zone
-// of the plan, and now can be nil.
+// of the plan. If now is nil, the text does not tell when the window opens.
 func (w RolloutWave) settingsText(zone string, now *time.Time) string {
 	var parts []string
 	for _, g := range w.Gates {
@@ -312,7 +324,8 @@ func (w RolloutWave) settingsText(zone string, now *time.Time) string {
 	return strings.Join(parts, "; ")
 }
 
-// title names the gate in a few words.
+// title names the gate in a few words. A baseline gate records the answer of a URL before the release, so that
+// later checks can compare their answers with it.
 func (g RolloutGate) title() string {
 	switch g.Kind {
 	case "check":
@@ -338,8 +351,8 @@ func (p Promotion) sitesText() string {
 	return "\n" + text
 }
 
-// preflightText returns an empty line, a title, and a table of the given sites with their problems. It returns
-// "" if there are no sites.
+// preflightText returns an empty line, a title, and a table of the given sites, with their findings and fixes.
+// Unless style.All is set, it lists at most maxPreflightRows sites. It returns "" if there are no sites.
 func (p Promotion) preflightText(style Style, title string, sites []PreflightSite) string {
 	if len(sites) == 0 {
 		return ""
@@ -394,8 +407,9 @@ func (p Promotion) mixedTagsText() string {
 		len(p.Refs), durationText(durationOf(longest)), Clean(slowestSite))
 }
 
-// countByDigest counts the sites by the digest that they serve for the i-th ref, and lists the most common
-// digest first. target is the digest that the rollout brings.
+// countByDigest counts the sites by the digest that they serve for p.Refs[refIndex], and lists the most common
+// digest first, as in "already this digest at 3 sites, no image at 1 site". target is the digest that the
+// rollout brings.
 func (p Promotion) countByDigest(refIndex int, target string) string {
 	counts := map[string]int{}
 	var order []string

@@ -9,7 +9,9 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// PublishWait is the result of `publish --wait` with --group, --min, --skip-offline or --staged.
+// PublishWait is the result of `publish --wait` with --group, --min, --skip-offline or --staged. The selected
+// sites are those that the command waits for: the sites within --group, without those that --skip-offline
+// leaves out.
 type PublishWait struct {
 	// Met means that enough sites have the image.
 	Met bool `json:"met"`

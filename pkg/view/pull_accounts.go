@@ -135,14 +135,17 @@ func (d ChangedPullAccount) Summary() string {
 		", with " + phrase.Count(len(a.Secrets), "secret") + ".")
 }
 
-// robotDifference is a difference between a robot account in a site's Harbor and the pull account that it represents. It
-// is the JSON form of problem.Robot.
+// robotDifference is a difference between a robot account in a site's Harbor and the pull account that it
+// represents. It is the JSON form of problem.Robot.
 type robotDifference struct {
-	Site    string             `json:"site"`
-	Account string             `json:"account,omitempty"`
-	State   problem.RobotState `json:"state"`
-	Project string             `json:"project,omitempty"`
-	ByHand  bool               `json:"byHand,omitempty"`
+	Site    string `json:"site"`
+	Account string `json:"account,omitempty"`
+	// State is the kind of difference, for example that the robot is missing or may do too much.
+	State problem.RobotState `json:"state"`
+	// Project is a project from which the robot can't pull, although its pull account allows it.
+	Project string `json:"project,omitempty"`
+	// ByHand means that the robot was not created by `harbor setup`.
+	ByHand bool `json:"byHand,omitempty"`
 }
 
 // robotDifferencesOf collects the differences that the members of a group report.

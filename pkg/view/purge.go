@@ -30,7 +30,8 @@ const (
 // has.
 const maxPurgeListLength = 10
 
-// PurgeOf converts the response of Purge to its document.
+// PurgeOf converts the response of Purge to its document. A purge is `unpublish --purge`, so it shares the
+// document of that command.
 func PurgeOf(resp *adminv1.PurgeResponse) Unpublish {
 	u := UnpublishOf(resp.GetDeletion())
 	u.PurgedImages = &PurgedImages{
@@ -93,7 +94,8 @@ func (u Unpublish) purgeText(style Style) string {
 }
 
 // purgeBlockersText describes why some sites keep the image, and what to do. Each reason is listed once, with
-// the first site that reports it.
+// the first site that reports it. It lists at most maxPurgeListLength reasons, and only those that have a fix
+// (Site.Mend).
 func purgeBlockersText(sites []Site) (text string) {
 	seen := map[string]bool{}
 	for _, site := range sites {

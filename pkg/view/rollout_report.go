@@ -116,8 +116,8 @@ func (r Rollout) gatesReport() reportTable {
 }
 
 // exceptionsReport lists where the rollout departed from its plan: refs that another rollout took over, groups
-// without a wave, rules that a person decided to ignore, and groups that did not get the release at the first
-// attempt.
+// without a wave, rules that a person decided to ignore, and groups that have not succeeded or needed several
+// attempts.
 func (r Rollout) exceptionsReport() reportTable {
 	section := reportTable{
 		Title: "Exceptions",
@@ -128,6 +128,8 @@ func (r Rollout) exceptionsReport() reportTable {
 		section.Rows = append(section.Rows, []string{wave, "all", state, timeText(at), reason})
 	}
 
+	// SupersededBy is a later rollout of the same ref. Shared means that a rollback left the ref as it is for
+	// that rollout.
 	for _, x := range r.Refs {
 		switch {
 		case x.Shared:
@@ -142,6 +144,7 @@ func (r Rollout) exceptionsReport() reportTable {
 	}
 
 	for _, w := range r.Waves {
+		// Past names the rule that a person decided to ignore, such as "window".
 		for _, x := range w.Exceptions {
 			addForAllGroups(w.Name, "continued past "+x.Past, x.At, "by "+x.By+": "+x.Reason)
 		}

@@ -24,7 +24,8 @@ func (w RolloutWave) releaseFailsIn(g RolloutGroup) bool {
 	return w.AwaitHealthy && g.Running.state() == running.Failing
 }
 
-// ownReason returns the group's reason without the summary of its workloads, with which the reason may end.
+// ownReason returns the group's reason without the summary of its workloads. A reason can have the form "OWN
+// REASON: SUMMARY", and the texts display the summary separately.
 func (g RolloutGroup) ownReason() string {
 	if g.Running == nil {
 		return g.Reason
@@ -66,8 +67,9 @@ func (r Rollout) workloadsNote(groups ...RolloutGroup) string {
 	return r.workloadsLabel() + ": " + first.Summary
 }
 
-// groupChange describes how a group has changed between two documents. It returns "" if nothing has changed,
-// or only the counts of its workloads.
+// groupChange describes how a group has changed between two successive documents of the same rollout. It
+// returns "" unless the group has a new phase, a new reason or a new health. New counts of ready workloads are
+// not a change.
 func (r Rollout) groupChange(old, current RolloutGroup) string {
 	hasNewReason := current.ownReason() != "" && current.ownReason() != old.ownReason()
 	hasNewHealth := current.Running != nil && current.Running.sharedText() != old.Running.sharedText()

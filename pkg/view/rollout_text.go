@@ -19,6 +19,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
+// This file formats rollouts for a terminal. Rollouts.Text lists them, Rollout.Text describes one, and
+// Rollout.Changes prints what has changed while a command watches one. The text of one rollout has a header, a
+// table with a row for each wave and group, and a hint with the next command. A note is a wrapped text below a
+// row of the table.
 const (
 	// textWidth is the width to which notes are wrapped.
 	textWidth = 80
@@ -160,6 +164,8 @@ func refsText(style Style, refs, unchanged []RolloutRef) string {
 			parts = append(parts, "from "+Clean(ref.Source))
 		}
 
+		// SupersededBy is a later rollout of the same ref. Shared means that a rollback left the ref as it is,
+		// because that rollout needs the same image.
 		switch {
 		case ref.Shared:
 			parts = append(parts, "stayed for "+Clean(ref.SupersededBy))
@@ -180,6 +186,8 @@ func refsText(style Style, refs, unchanged []RolloutRef) string {
 // hintText returns the commands with which the user can move the rollout on, or "" if there is nothing to do.
 func (r Rollout) hintText() string {
 	id := Clean(r.ID)
+
+	// Awaited has the groups that can't get the release now, and that the wave still waits for.
 	if len(r.Awaited) > 0 {
 		return fmt.Sprintf("To stop waiting, run: fanoutctl rollout skip %s %s", id, Clean(r.Awaited[0]))
 	}
@@ -204,11 +212,13 @@ func (r Rollout) hintText() string {
 // earlier rollout, and refs that another rollout took over. Each note has a command. id is the ID of the
 // rollout, made safe to print.
 func (r Rollout) rollbackHints(id string) (lines []string) {
+	// PastFreezes is set if somebody has already extended the rollback to frozen groups.
 	hasFrozenGroup := func(w RolloutWave) bool { return slices.ContainsFunc(w.Groups, keepsReleaseByFreeze) }
 	if r.PastFreezes == nil && slices.ContainsFunc(r.Waves, hasFrozenGroup) {
 		lines = append(lines, fmt.Sprintf("To take back frozen groups, too, run: fanoutctl rollout rollback %s --frozen", id))
 	}
 
+	// HalfWay has the IDs of earlier rollouts that reached only some groups.
 	if len(r.HalfWay) > 0 {
 		lines = append(lines, fmt.Sprintf("Groups that had rollout %s show its images again.", Clean(r.HalfWay[0])),
 			"To take them back, too, run: fanoutctl rollout rollback "+Clean(r.HalfWay[0]))
@@ -228,7 +238,8 @@ func isFailedCheck(g RolloutGate) bool {
 	return g.Result == catalog.GateFailed && g.Kind != "approval"
 }
 
-// keepsReleaseByFreeze reports whether a freeze makes a group keep a release that was rolled back.
+// keepsReleaseByFreeze reports whether a freeze makes a group keep a release that was rolled back. Such a
+// group has got the release (Attempts > 0), and has the phase "offline" while the freeze blocks its rollback.
 func keepsReleaseByFreeze(g RolloutGroup) bool {
 	return g.Attempts > 0 && g.Phase == catalog.GroupOffline && g.isFrozen
 }
@@ -355,6 +366,8 @@ func (r Rollout) waveNotes(wave RolloutWave) (notes []string) {
 	if wave.Reason != "" && !inHeader {
 		notes = append(notes, wave.Reason)
 	}
+
+	// An exception is a person's decision to ignore a rule. Past names the rule, such as "window".
 	for _, x := range wave.Exceptions {
 		notes = append(notes, fmt.Sprintf("continues past %s, by %s: %s",
 			x.Past, cmp.Or(x.By, "an unknown user"), x.Reason))
@@ -450,6 +463,8 @@ func (g RolloutGate) text() string {
 	if g.Skipped != "" {
 		return text + ": skipped by " + cmp.Or(g.By, "an unknown user") + ": " + g.Skipped
 	}
+
+	// A baseline gate only measures a value before the release, so that value is its result.
 	if g.Kind == "baseline" && g.Result == catalog.GatePassed {
 		return text + ": " + cmp.Or(g.baseline, g.Detail)
 	}

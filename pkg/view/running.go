@@ -174,6 +174,8 @@ func (w Where) runningText(s Style) string {
 		repository, _, _ := strings.Cut(w.Ref, ":")
 		return "\nNo cluster reports an image of " + Clean(repository) + ".\n"
 	}
+
+	// A long table displays the rows that need attention, and only counts healthy rows that don't fit.
 	if s.folds(len(displayed)) {
 		displayed, hidden = triage(displayed, clusterRow.concern)
 	}

@@ -10,7 +10,8 @@ import (
 
 // Sentences contains the English texts of a document in a form that can be translated: as IDs with arguments.
 // Each field belongs to the text with the same key in the enclosing JSON object. A field is nil if its text
-// has no ID, as is the case with older agents.
+// has no ID, as is the case with older agents. Mend and Fix both describe a fix: some documents use one key,
+// and some the other.
 type Sentences struct {
 	Answer  *Sentence `json:"answer,omitempty"`
 	Reason  *Sentence `json:"reason,omitempty"`
@@ -38,6 +39,7 @@ func (s *Sentence) Message(text string) *treev1.Sentence {
 
 	message := &treev1.Sentence{Id: s.ID, Text: text}
 	for _, arg := range s.Args {
+		// A nested sentence has no English text of its own here, so it gets "".
 		switch arg := arg.(type) {
 		case *Sentence:
 			message.Args = append(message.Args, arg.Message(""))

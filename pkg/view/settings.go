@@ -15,8 +15,8 @@ type Applied struct {
 	// DryRun means that the changes were not made.
 	DryRun  bool            `json:"dryRun"`
 	Changes []SettingChange `json:"changes"`
-	// AllowsRemovals means that the command approves the removal of the tags that the settings of groups
-	// remove.
+	// AllowsRemovals means that the command has approved the removal of tags (--allow-removals). Without that
+	// approval, the removals that new settings cause at a group may have to wait.
 	AllowsRemovals bool          `json:"allowsRemovals"`
 	Effects        []groupEffect `json:"effects"`
 	// Warnings are the warnings from headquarters. Text leaves them out, because the command prints them to
@@ -117,8 +117,8 @@ type SettingChange struct {
 	// Lines are the lines that change in the document's YAML. A removed line begins with "- ", and an added
 	// line with "+ ".
 	Lines []string `json:"lines"`
-	// Kept means that the applied files lack the document, but that pruning does not delete it because of its
-	// kind.
+	// Kept means that the applied files lack the document, but that it stays because of its kind. Otherwise
+	// pruning (--prune) deletes the documents that the files lack.
 	Kept bool `json:"kept,omitempty"`
 }
 

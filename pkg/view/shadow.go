@@ -12,6 +12,14 @@ import (
 
 // Cutover is the document of `harbor cutover`. A cutover disables a replication rule of Harbor, and lets
 // fanout deliver the rule's repositories in its place. The same document describes the undo of a cutover.
+//
+// The first of these booleans that is set gives the outcome:
+//
+//   - Unchanged: an undo found nothing to undo.
+//   - Deleted: an undo has stopped fanout, and the rule does not exist.
+//   - Disabled: an undo has stopped fanout, and the rule stays disabled.
+//   - Undone: an undo has stopped fanout, and the rule sends again.
+//   - none: after a cutover, fanout delivers and the rule is disabled.
 type Cutover struct {
 	SchemaVersion int      `json:"schemaVersion"`
 	Rule          string   `json:"rule"`

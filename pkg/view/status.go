@@ -15,6 +15,10 @@ import (
 )
 
 // Status is the document of `status`. It sums up the health of the fabric, or of a part of it.
+//
+// StatusOf derives the list of problems, and combines those with the same cause into one item. For example,
+// three sites with full disks become one item that names the three sites. Each item goes into Decisions,
+// Unhealthy or Advice, depending on its severity.
 type Status struct {
 	SchemaVersion int        `json:"schemaVersion"`
 	AsOf          *time.Time `json:"asOf"`
@@ -26,7 +30,7 @@ type Status struct {
 	Sites        int  `json:"sites"`
 	HealthySites int  `json:"healthySites"`
 
-	// Decisions lists the problems that wait for a person.
+	// Decisions lists the problems that wait for a person, including the warnings that something expires soon.
 	Decisions []statusItem `json:"decisions"`
 	// Unhealthy has an entry for each cause of errors and warnings, the most frequent cause first.
 	Unhealthy []statusItem `json:"unhealthy"`
@@ -58,7 +62,8 @@ type statusItem struct {
 
 	// manual is the place in the manual that explains the problem. It is empty if the item is not a problem.
 	manual string
-	// displayedNames, if it is not nil, has the names that the text displays instead of About.
+	// displayedNames, if it is not nil, has the names that the text displays instead of About. The text names
+	// a group that is down, while About names its sites for scripts.
 	displayedNames []string
 }
 
@@ -71,7 +76,7 @@ const (
 )
 
 // WholeFabric reports whether the tree describes the whole fabric: it includes headquarters, and comes from a
-// group that has a leader.
+// group that has a leader. NoRoot is the reason why that group has no leader, so it must be empty.
 func (t Tree) WholeFabric() bool {
 	return t.NoRoot == "" && slices.ContainsFunc(t.Groups, func(g Group) bool { return parentPath(g.Group) == "" })
 }
@@ -98,9 +103,10 @@ func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Delet
 	}
 
 	status.Problems = ProblemsOf(tree, rollouts, conflicts, deletions)
+	// Only a real response has a time.
 	status.hasRollouts = rollouts.AsOf != nil
 
-	// A rollout whose phase is reported as a problem is not listed again under Rollouts.
+	// A rollout whose phase is reported as a problem (in Problem.State) is not listed again under Rollouts.
 	isListedRollout := map[string]bool{}
 	for _, problems := range groupByCause(status.Problems) {
 		p := problems[0]
@@ -136,11 +142,12 @@ func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Delet
 }
 
 // withSilentSites returns the names in about, with the names of silent sites in place of the names of their
-// groups. A site is silent if there is no contact with it. Scripts need this, because they look for the name
-// of a site in the list.
+// groups. A site is silent if there is no contact with it. For example, if hq/gd is down, [hq/gd] becomes
+// [gd-a gd-b]. Scripts need this, because they look for the name of a site in the list.
 //
 // A group is replaced if it is down, or if its new leader still waits for reports. The silent sites of the
-// groups that can't report because of such a group are added, too. All problems must have the same cause.
+// groups that can't report because of such a group are added, too. problems are those of the item. There must
+// be at least one, and all must have the same cause.
 func (t Tree) withSilentSites(about []string, problems []Problem) []string {
 	silentGroups := map[string]bool{}
 	for _, p := range problems {
@@ -187,6 +194,8 @@ func (d *Status) countSites(g Group) {
 		if problem.SiteIsHealthy(m.facts(), d.AsOf) && !affectsAll {
 			d.HealthySites++
 		}
+
+		// The numbers of a stale site date from its last report, so they are left out.
 		if m.BytesLeft > 0 && !m.Stale {
 			d.BytesLeft += m.BytesLeft
 			d.SitesFetching++
@@ -229,6 +238,7 @@ func (d Status) itemOf(problems []Problem) statusItem {
 		return item
 	}
 
+	// A problem without a subject is about the groups that it lists.
 	if first.concernsOnlyAffected() {
 		item.About = first.Affected
 		item.Summary = first.Summary + "; " + first.Fix
@@ -292,6 +302,8 @@ func (d Status) Text(s Style) string {
 	b.WriteString("\n")
 
 	if !d.WholeFabric && !d.hasRollouts {
+		// A single top group without a parent is headquarters. Its status is then incomplete because it has no
+		// leader, which the text calls "root".
 		reason := "only headquarters' status has them"
 		if len(d.Groups) == 1 && parentPath(d.Groups[0]) == "" {
 			reason = "headquarters has no root"

@@ -243,7 +243,7 @@ func (s Style) formatRow(row []cell, widths []int) string {
 }
 
 // Fit breaks the lines of a text that are wider than width at spaces, and indents the continuation lines. A
-// width of 0 means no limit.
+// width of 0, or one that leaves no room after the indent, means no limit.
 func Fit(text string, width int) string {
 	if width <= continuationIndent {
 		return text

@@ -37,6 +37,8 @@ func NewTokenOf(r *adminv1.CreateTokenResponse, secret string) NewToken {
 		program = "fanoutctl"
 		flags = []string{"--user", created.GetUser()}
 	}
+
+	// A standby is a witness, so it has no registry.
 	if created.GetStandby() {
 		flags = append(flags, "--registry", "none")
 	}
@@ -120,6 +122,8 @@ func (d Tokens) Text(s Style) string {
 		if t.Used {
 			used = "yes"
 		}
+
+		// Only the token of a reporter has no end. It can be used many times, so USED does not apply.
 		if t.EndsAt == nil {
 			used = "-"
 			ends = "never"

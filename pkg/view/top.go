@@ -23,8 +23,9 @@ type Top struct {
 	Absent  []Absent `json:"absent"`
 }
 
-// Ref is the ref that needs the blob, and Blob is the blob's digest.
+// Transfer is one blob on its way to one site.
 type Transfer struct {
+	// Ref is the ref that needs the blob, and Blob is the blob's digest.
 	Ref  string `json:"ref"`
 	Blob string `json:"blob"`
 	// Group and Site name the receiver.
@@ -38,7 +39,8 @@ type Transfer struct {
 	BytesDone  int64 `json:"bytesDone"`
 	BytesTotal int64 `json:"bytesTotal"`
 	// Rate is in bytes per second.
-	Rate       int64  `json:"rate"`
+	Rate int64 `json:"rate"`
+	// A blob is sent in pieces. PiecesDone is how many have arrived, and Pieces is their total number.
 	PiecesDone uint64 `json:"piecesDone"`
 	Pieces     uint64 `json:"pieces"`
 

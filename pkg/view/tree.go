@@ -13,6 +13,11 @@ import (
 
 // Picture is a Tree with the options for its text. The options do not affect JSON and YAML, which contain the
 // whole tree.
+//
+// The text is a table with a row for each group, followed by indented rows for its sites and for the groups
+// below it. A subtree is a group with all groups below it. To fold a subtree is to hide it, and to count it in
+// a summary row such as "… 2 groups, 3 sites: synced". Tree.arrange puts the groups in order, and Picture.rows
+// builds the rows.
 type Picture struct {
 	Tree
 	// Depth is the number of levels to display, or 0 for all levels. Hidden subtrees are summarized in one
@@ -46,6 +51,7 @@ func (p Picture) Text(s Style) string {
 func (p Picture) todos() *todos {
 	var out todos
 	for _, prob := range p.Problems() {
+		// A notice is a problem that is not an error, and whose fix needs more than a command.
 		kind := problem.KindOf(prob.Cause)
 		isNotice := kind.StatusHasFix && kind.Severity != problem.Error
 		// The table may have no row that describes such a problem, so its summary is printed before its fix.
@@ -53,6 +59,7 @@ func (p Picture) todos() *todos {
 
 		switch {
 		case prob.State != "":
+			// The problem is the state of a site or a group, which its row already describes.
 			out.add(prob.Subject.name(), prob.Fix)
 		case kind.NotInTree:
 			// The problem does not concern delivery, so the tree leaves it out.
@@ -67,7 +74,8 @@ func (p Picture) todos() *todos {
 		}
 	}
 
-	// A site may report a fix without having a problem, for example while it waits.
+	// A site may report a fix (Mend) without having a problem, for example while it waits. A silent site does
+	// not answer, so its last report may be out of date.
 	for _, g := range p.Groups {
 		for _, m := range g.Members {
 			isListed := slices.Contains(out.subjectsByFix[m.Mend], Clean(m.Site))
@@ -122,6 +130,7 @@ func (p Picture) problemsFirst() (_ Picture, hiddenHealthy int) {
 		}
 	}
 
+	// triage is used only to sort here: both of its results stay in the tree.
 	displayed, hidden := triage(p.Groups, func(g Group) concern { return concerns[g.Group] })
 	p.Groups = slices.Concat(displayed, hidden)
 	p.Fold = true
@@ -312,7 +321,7 @@ func (p Picture) groupRow(placed placedGroup) []cell {
 
 	// The reason of a site is displayed in the row of that site.
 	reason := group.reasonWithoutMember()
-	// A group has the state of its worst site, so it can be unreachable although its leader answers.
+	// A group has the state of its worst site, so it can be unreachable although its leader (Root) answers.
 	if states.Site(group.State) == states.Unreachable && group.Answers {
 		reason = nonEmptyJoin("root "+group.Root+" answers", "; ", reason)
 	}
@@ -325,7 +334,8 @@ func hasNeverReported(state string, revision uint64) bool {
 	return revision == 0 && states.Site(state).Silent()
 }
 
-// memberRow returns the row of the site m, which is a member of the group in at.
+// memberRow returns the row of the site m, which is a member of the placed group. The row marks the group's
+// leader as "(root)".
 func (p Picture) memberRow(placed placedGroup, m Member) []cell {
 	group := placed.group
 	name := m.Site
@@ -369,6 +379,9 @@ func (p Picture) memberRow(placed placedGroup, m Member) []cell {
 	if m.Platforms != "" {
 		remarks = append(remarks, "receives only "+m.Platforms)
 	}
+
+	// The only mode is "shadow". TakenOver lists the replication rules of Harbor in whose place fanout already
+	// delivers.
 	if m.Mode != "" {
 		remarks = append(remarks, nonEmptyJoin(m.Mode+" mode", ", except for the rules ", m.TakenOver))
 	}
@@ -414,12 +427,15 @@ func (a acceptedTags) text() []string {
 func (m Member) remarks(now *time.Time) []string {
 	var warnings []string
 	reasons := nonEmpty(m.Reason)
+
+	// Only the summaries are used, so the path of the group can be empty.
 	for _, p := range problem.OfSite(m.facts(), "", now) {
 		summary := p.Summary.GetText()
 		switch {
 		case summary == m.Reason, p.Severity == problem.Decision:
 			// The reason is already in the list, and decisions are printed below the table.
 		case p.State == "":
+			// The problem is not the site's state, but something in addition to it.
 			warnings = append(warnings, summary)
 		default:
 			reasons = append(reasons, summary)

@@ -20,6 +20,8 @@ type Tree struct {
 	// shortened, and UnpublishedTotal is the full number.
 	Unpublished      []Unpublished `json:"unpublished,omitempty"`
 	UnpublishedTotal uint64        `json:"unpublishedTotal,omitempty"`
+	// Limits explains why the document may be incomplete: a group is cut off from its parent, or has no
+	// leader.
 	Limits
 	// Unread lists the registries at headquarters that can't be read, so that newer pushes to them are not
 	// known.
@@ -86,8 +88,8 @@ type Group struct {
 	OnDemand bool `json:"onDemand,omitempty"`
 	// Robots lists the differences between the robot accounts in the group's Harbors and the pull accounts.
 	Robots []robotDifference `json:"robots,omitempty"`
-	// IgnoredLogins lists the Group documents whose pull.login has no effect on the group, because an earlier
-	// list takes precedence.
+	// IgnoredLogins lists the Group documents of the settings whose key pull.login has no effect on the group,
+	// because the list in an earlier document takes precedence.
 	IgnoredLogins []string `json:"ignoredLogins,omitempty"`
 	// UnlistedProjects lists the projects that are public at headquarters but need a login, because the list
 	// of public projects is full.
@@ -158,8 +160,8 @@ type Member struct {
 	// Cause is the fixed word for Reason, Mend describes the fix, and Error is the full error. Each is empty
 	// if it is not known.
 	Cause string `json:"cause,omitempty"`
-	// ExactCause is a more precise cause. If it is set, Cause has the more general cause that earlier versions
-	// returned.
+	// ExactCause is a more precise cause. If it is set, Cause has the more general cause that older versions
+	// of fanout returned, so that scripts keep working.
 	ExactCause string `json:"exactCause,omitempty"`
 	Mend       string `json:"mend,omitempty"`
 	Error      string `json:"error,omitempty"`
@@ -321,7 +323,8 @@ func treeGroupOf(g *adminv1.TreeGroup) Group {
 	return doc
 }
 
-// treeMemberOf converts a site of a group.
+// treeMemberOf converts a site of a group. In the message, Trouble is the main condition that the site reports
+// about itself.
 func treeMemberOf(m *adminv1.TreeMember) Member {
 	return Member{
 		Site:                  m.GetSite(),

@@ -7,7 +7,8 @@ import "slices"
 var optionalColumns = []string{"REVISION", "RATE", "REFS LEFT", "CONTACT", "ETA", "BYTES LEFT", "LAG"}
 
 // dropOptionalColumns removes empty and optional columns from the table of a tree until each row fits into one
-// line of the given width. Only the column REASON may continue below its row. It may modify rows.
+// line of the given width, or no optional column is left. The column REASON does not have to fit, because it
+// can continue below its row. It may modify rows.
 func dropOptionalColumns(width int, head []string, rows [][]cell) ([]string, [][]cell) {
 	if countFittingColumns(columnWidths(head, rows, width), width) == len(head) {
 		return head, rows

@@ -19,14 +19,15 @@ type Unpublished struct {
 	Site string `json:"site"`
 	// Digest is the digest that was pushed. It is empty if the tag was deleted.
 	Digest string `json:"digest"`
-	// Referrers means that the digest itself is published, and that only its new referrers are not.
+	// Referrers means that the digest itself is published, and that only its new referrers, such as
+	// signatures, are not.
 	Referrers bool `json:"referrers,omitempty"`
 	// Unread means that the agent can't read the ref in the registry, so newer pushes are not known.
 	Unread bool       `json:"unread,omitempty"`
 	Since  *time.Time `json:"since,omitempty"`
 
-	// Reason explains why the push is not published. Cause, ExactCause, Summary and Mend describe the
-	// condition behind it and its fix, as in a Site.
+	// Reason explains why the push is not published. Cause is the fixed word for that, and ExactCause, if it
+	// is set, is a more precise one. Summary describes the cause in one sentence, and Mend describes the fix.
 	Reason     string `json:"reason"`
 	Cause      string `json:"cause"`
 	ExactCause string `json:"exactCause,omitempty"`

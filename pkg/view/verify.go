@@ -38,8 +38,8 @@ type VerifiedSite struct {
 	// Epoch and Revision identify the version of the catalog that the site has.
 	Epoch    string `json:"epoch"`
 	Revision uint64 `json:"revision"`
-	// View is a digest over the site's catalog. Shown is a digest over what its registry serves, computed in
-	// the same way.
+	// View is a digest over the site's catalog, which says what the site should serve. Shown is a digest over
+	// what its registry does serve, computed in the same way.
 	View  string `json:"view"`
 	Shown string `json:"shown"`
 
@@ -343,6 +343,7 @@ func (d Diff) Text(s Style) string {
 			"Manifests and blobs were not checked; to check them, run: fanoutctl verify SITE\n"
 	}
 
+	// View is a digest over a site's catalog, and Shown is one over what its registry serves.
 	verdict := func(subject string, equal bool) string {
 		if equal {
 			return subject + " are equal"

@@ -52,7 +52,9 @@ func (r *Release) noteLines() (out []string) {
 	return out
 }
 
-// VersionChange describes how a rollout changes one ref.
+// VersionChange describes how a rollout changes one ref. A version here is that of an image, such as "2.5.0".
+// For example, shop/web:live goes to 2.5.0, while the first wave now serves 2.4.1 and the other waves serve
+// 2.4.0. Now then has two entries.
 type VersionChange struct {
 	Ref string `json:"ref"`
 	// To is the image that is promoted.
@@ -146,10 +148,11 @@ type ReleaseDiff struct {
 	Phase string `json:"phase,omitempty"`
 	// Different means that some wave serves another image than the file names.
 	Different bool `json:"different"`
-	// ChangedSince lists the refs whose images were replaced somewhere after the rollout. LeftOut lists the
-	// groups that did not get the release.
+	// ChangedSince lists the refs whose images were replaced somewhere after the rollout. ReleaseDiffOf does
+	// not set it: the caller does, with the function ChangedSince.
 	ChangedSince []string `json:"changedSince,omitempty"`
-	LeftOut      []string `json:"leftOut,omitempty"`
+	// LeftOut lists the groups that did not get the release.
+	LeftOut []string `json:"leftOut,omitempty"`
 
 	Versions []VersionChange `json:"versions"`
 	Warnings []string        `json:"warnings"`
@@ -198,7 +201,8 @@ func ChangedSince(r *adminv1.RolloutsResponse) (refs []string) {
 		return nil
 	}
 
-	// Each site lists its refs in the same order: first the items of the rollout, and then its unchanged refs.
+	// Each site lists its refs in the same order: first the items of the rollout, which are the refs that it
+	// moves, and then its unchanged refs, which all groups already served.
 	rollout := r.GetRollouts()[0]
 	for i, item := range slices.Concat(rollout.GetItems(), rollout.GetUnchanged()) {
 		isReplacedAt := func(site *adminv1.RolloutSite) bool {
@@ -220,7 +224,7 @@ func ChangedSince(r *adminv1.RolloutsResponse) (refs []string) {
 }
 
 // groupHadImage reports whether a group had an image of a rollout, because it got the release or already
-// served the image before. i is the index of the image in the rollout's items, followed by its unchanged refs.
+// served the image before. refIndex is an index into the rollout's items, followed by its unchanged refs.
 func groupHadImage(r *catalogv1.Rollout, group string, refIndex int) bool {
 	if refIndex >= len(r.GetItems()) {
 		// All groups served an unchanged ref when the rollout started, so only a group that joined later may lack it.

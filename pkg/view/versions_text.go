@@ -61,8 +61,10 @@ func versionsText(s Style, list []VersionChange, showAllOption string) string {
 	return text
 }
 
-// versionRows returns the rows for a set of refs that change in the same way. The first row names the first
-// ref. Where the descriptions of their images differ, a row has only the common version, or "various images".
+// versionRows returns the rows for a set of refs that change in the same way. There is a row for each image
+// that some waves serve now, and all refs of the set have the same waves in the same order. The first row
+// names the first ref. Where the descriptions of their images differ, a row has only the common version, or
+// "various images".
 func versionRows(refs []VersionChange) (rows [][]cell) {
 	first := refs[0]
 	for i, current := range first.Now {

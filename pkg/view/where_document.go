@@ -24,6 +24,8 @@ type Where struct {
 	Unpublished []Unpublished `json:"unpublished,omitempty"`
 	// Notes are additional explanations.
 	Notes []string `json:"notes,omitempty"`
+	// Limits explains why the document may be incomplete: a group is cut off from its parent, or has no
+	// leader.
 	Limits
 	// Unread lists the registries at headquarters whose newer pushes are not known, as in a Tree.
 	Unread []UnreadRegistry `json:"unread,omitempty"`
@@ -73,8 +75,8 @@ type Site struct {
 	Held string `json:"held,omitempty"`
 	// RegistryRef is the ref in the site's registry, if the repository has another name there.
 	RegistryRef string `json:"registryRef,omitempty"`
-	// Purge is the state of the purge at the site, if the ref was purged. See the constant Purged for its
-	// values.
+	// Purge is the state of the purge at the site, such as Purged or PurgeWaits. It is empty unless the ref
+	// was purged.
 	Purge string `json:"purge,omitempty"`
 	// Confirmed means that the site has just read Digest from its registry. Otherwise Digest is derived from
 	// the site's reports.
@@ -83,7 +85,8 @@ type Site struct {
 	// fetched without deltas. They are set only if the site itself was asked.
 	BytesReceived int64 `json:"bytesReceived,omitempty"`
 	BytesSaved    int64 `json:"bytesSaved,omitempty"`
-	// Version is the version of Digest, or of LastDigest if Digest is empty. See Where.Version.
+	// Version is the version of Digest, or of LastDigest if Digest is empty, such as "2.5.0". It is taken from
+	// another tag of the same image.
 	Version string `json:"version,omitempty"`
 
 	// LastSeen is the time of the last report from a site that does not answer, and LastDigest is the digest
@@ -141,7 +144,8 @@ func WhereOf(r *adminv1.WhereResponse) Where {
 	}
 }
 
-// SitesOf converts the states of a ref at several sites. The result is never nil.
+// SitesOf converts the states of a ref at several sites. The result is never nil. In the messages, Trouble is
+// the condition that keeps the ref from being delivered.
 func SitesOf(refs []*adminv1.SiteRef) []Site {
 	sites := []Site{}
 	for _, s := range refs {
@@ -188,6 +192,8 @@ func PendingOf(r *adminv1.PendingResponse) Pending {
 	}
 
 	for _, p := range r.GetRefs() {
+		// At is the state of the ref at the site. The condition comes beside it, so the fields that depend on
+		// the condition are set again.
 		condition := p.GetTrouble()
 		site := SitesOf([]*adminv1.SiteRef{p.GetAt()})[0]
 		site.ExactCause = condition.GetExactCause()

@@ -40,13 +40,14 @@ type Why struct {
 	Hops []Hop `json:"hops"`
 	// Unpublished lists the pushes of the ref to headquarters that are not published yet, newest first.
 	Unpublished []Unpublished `json:"unpublished,omitempty"`
-	// Version is the version of Digest. See Where.Version.
+	// Version is the version of Digest, such as "2.5.0". It is taken from another tag of the same image.
 	Version string `json:"version,omitempty"`
 	// Sentences contains the texts above in a form that can be translated.
 	Sentences Sentences `json:"sentences,omitzero"`
 }
 
-// Hop is a group on the route of a ref. The last hop is the site that the request names.
+// Hop is a group on the route of a ref, with the state of the ref at one of its members. For example, the
+// route to a site of hq/gd/sz passes hq and hq/gd. The last hop is the site that the request names.
 type Hop struct {
 	Group string `json:"group"`
 	// Root is the site that leads the group.
@@ -72,7 +73,8 @@ type Hop struct {
 	// Digest is the digest that the site serves.
 	Digest string `json:"digest"`
 
-	// Reason explains why the ref is not delivered. Cause, ExactCause and Mend are as in Why.
+	// Reason explains why the ref is not delivered. Cause is the fixed word for that, ExactCause is a more
+	// precise one if it is set, and Mend describes the fix.
 	Reason     string `json:"reason"`
 	Cause      string `json:"cause"`
 	ExactCause string `json:"exactCause,omitempty"`
@@ -88,7 +90,9 @@ type Hop struct {
 	// Source is the site that sends Blob, which is the digest of the blob that the site waits for.
 	Source string `json:"source"`
 	Blob   string `json:"blob"`
-	// DeltaStep is "base", "make" or "rebuild" while the blob waits for that step of the work on a delta.
+	// DeltaStep is set while the blob waits for a step of the work on a delta: "base" for the similar layer
+	// from which the delta starts, "make" while the delta is made, and "rebuild" while the blob is rebuilt
+	// from it.
 	DeltaStep string `json:"deltaStep,omitempty"`
 	// BytesDone, BytesTotal and Rate describe the transfer of Blob. BytesLeft is how much the site still has
 	// to fetch for the whole ref.
@@ -106,6 +110,7 @@ type Hop struct {
 	Live bool   `json:"live"`
 	Away string `json:"away"`
 
+	// Receipt describes when and from where the site got the ref. It may be nil.
 	Receipt *Receipt `json:"receipt,omitempty"`
 	// Summary describes the cause in words.
 	Summary string `json:"summary"`

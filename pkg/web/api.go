@@ -22,7 +22,8 @@ import (
 // reported to the client.
 var errLimitReached = errors.New("enough")
 
-// Trouble is the document that the API returns for an error.
+// Trouble is the document that the API returns for an error. It is unrelated to the protobuf message of the
+// same name.
 type Trouble struct {
 	// Code is the gRPC code, such as "NotFound".
 	Code string `json:"code"`
@@ -221,10 +222,14 @@ func rolloutOf(r *adminv1.RolloutsResponse) view.Rollout {
 	return doc
 }
 
-// listImages returns the document of /api/v1/images. The parameter "contains" filters the images, and "limit"
-// limits their number. They are sorted by name, unless "sort" is "newest".
+// listImages returns the document of /api/v1/images. The parameters "repository" and "contains" filter the
+// images, and "limit" limits their number. "all" adds signature tags and deleted refs. The images are sorted
+// by name, unless "sort" is "newest".
 func listImages(r *http.Request, f Fabric) (any, error) {
+	// A missing or invalid value counts as false.
 	includeHidden, _ := strconv.ParseBool(r.FormValue("all"))
+
+	// Without the parameter, limit is 0, which means no limit.
 	limit, err := strconv.Atoi(r.FormValue("limit"))
 	hasValidLimit := err == nil && limit >= 1
 	if r.FormValue("limit") != "" && !hasValidLimit {
@@ -270,7 +275,7 @@ func listImages(r *http.Request, f Fabric) (any, error) {
 }
 
 // writeJSON writes doc as the response, with the HTTP status code. It writes the refs of pins as
-// REPOSITORY@DIGEST, and compresses the body if the client accepts gzip.
+// REPOSITORY@DIGEST, and compresses the body if the client accepts gzip and that makes it smaller.
 func writeJSON(w http.ResponseWriter, r *http.Request, code int, doc any) {
 	var b bytes.Buffer
 	enc := json.NewEncoder(&b)

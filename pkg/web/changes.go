@@ -21,8 +21,11 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Changes makes the calls of AdminService that change something, on behalf of a reader. The agent checks and
-// logs these calls like all others.
+// Changes makes the calls of AdminService that change something, on behalf of a reader, who is the person that
+// uses the page. The agent checks and logs these calls like all others.
+//
+// Each button of the page has a verb and sends a form. changeOf turns these into a Change. allowedActions uses
+// it to decide which buttons to display, and applyChange makes the call when a button is pressed.
 type Changes interface {
 	// Allowed returns the subset of changes that the reader's roles allow, so that the page can hide the other
 	// buttons.
@@ -47,7 +50,9 @@ var (
 	rolloutVerbs = []string{
 		catalog.SteerApprove, catalog.SteerReject, catalog.SteerPause, catalog.SteerResume, catalog.SteerRollback,
 	}
-	// allVerbs are the verbs of all buttons.
+	// allVerbs are the verbs of all buttons. "settle" resolves a conflict. "allow" and "restore" decide about
+	// deletions of tags that wait for approval: the first lets them reach all sites, and the second brings the
+	// tags back. "thaw" ends a freeze.
 	allVerbs = append(slices.Clone(rolloutVerbs), catalog.SteerRetry, catalog.SteerSkip, catalog.SteerAbort,
 		"settle", "allow", "restore", "override", "end-override", "freeze", "thaw")
 
@@ -87,6 +92,8 @@ func changeOf(verb string, form url.Values) (Change, error) {
 		return Change{verb, method, req, &adminv1.RestoreDeletionsResponse{}}, nil
 	case "override", "end-override":
 		var err error
+
+		// A request without an override ends the current one.
 		req := &adminv1.OverrideRateRequest{Group: group}
 		if verb == "override" {
 			req.Override, err = overrideOf(form)
@@ -156,8 +163,13 @@ func (s *Server) applyChange(r *http.Request, reader *Reader, change Change) (an
 	if err := reader.changes().Make(r.Context(), change); err != nil {
 		return nil, err
 	}
+
+	// Let the watched documents display the change soon.
 	s.hub.refresh()
 
+	// Despite its name, RolloutAction is the response to every change. Except counts the refs to which the
+	// change does not fully apply: they have changed since their deletion, or their policy shortens the
+	// freeze.
 	doc := RolloutAction{SchemaVersion: view.SchemaVersion}
 	switch resp := change.Response.(type) {
 	case *adminv1.SteerRolloutResponse:

@@ -37,11 +37,13 @@ type part struct {
 	json []byte
 }
 
-// feed holds the latest version of a watched document, divided into parts. A source updates it, and watchers
-// (the clients of /api/v1/watch) read it.
+// feed holds the latest version of a watched document, divided into parts. A source, which is a function that
+// asks the Fabric, updates it. Watchers (the clients of /api/v1/watch) read it in frames: a frame is one
+// message with all parts that a watcher lacks.
 //
 // The changes of a feed are numbered, and each part has the number of its last change. A watcher remembers
-// only the last number that it has received, and asks for the parts with higher numbers.
+// only the last number that it has received, and asks for the parts with higher numbers. For example, if the
+// part "hq" last changed in change 3 and "hq/gd" in change 7, a watcher at 5 gets only "hq/gd".
 //
 // A feed is safe for concurrent use.
 type feed struct {
@@ -49,11 +51,12 @@ type feed struct {
 	name string
 	// id is random. It is different after a restart of the feed, when the numbers of changes begin again.
 	id string
-	// key is the key of the feed in hub.feeds.
+	// key is the key of the feed in hub.feeds. It combines the name with Reader.Sees, so that only readers who
+	// may view the same data share the feed.
 	key string
 
-	// stale signals to the source that a reader has changed something, so that the document may be out of date. It
-	// has a buffer of one.
+	// stale signals to the source that a person has changed something through the page, so that the document
+	// may be out of date. It has a buffer of one.
 	stale chan struct{}
 
 	// cancel stops the source.
@@ -156,7 +159,7 @@ func (f *feed) commitIfChanged(changed bool, seq uint64) {
 }
 
 // setError stores the reason why the document can't be updated now, as the part errorKey. The other parts
-// stay.
+// stay. The next update that replaces all parts removes the error.
 func (f *feed) setError(doc Trouble) {
 	b, err := json.Marshal(doc)
 	if err != nil {
@@ -406,6 +409,7 @@ func (h *hub) subscribe(w *watcher, reader *Reader, name, position string) bool 
 	var receivedSeq uint64
 	id, seq, ok := strings.Cut(position, ".")
 	if ok && id == f.id {
+		// A number that can't be parsed also leads to the whole document.
 		receivedSeq, _ = strconv.ParseUint(seq, 10, 64)
 	}
 	w.subscriptions = append(w.subscriptions, &subscription{feed: f, receivedSeq: receivedSeq})

@@ -46,6 +46,9 @@ func historySource(fabric Fabric) source {
 		for _, e := range doc.Episodes {
 			p.put("e/"+e.ID+" "+e.Start.Format(time.RFC3339), e)
 		}
+
+		// Store the other two parts. The fields that have parts of their own are cleared in the rest of the
+		// document.
 		p.put("recorded", doc.GroupRecordedSince)
 		doc.Episodes = nil
 		doc.GroupRecordedSince = nil

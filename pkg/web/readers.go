@@ -22,8 +22,8 @@ type Readers interface {
 type Reader struct {
 	// User is the name of the person.
 	User string
-	// Sees is a key for what the reader may view. Readers with the same key share their feeds, so it may be
-	// equal only for readers who may view the same data.
+	// Sees is a key for what the reader may view. Readers with the same key share their feeds (the documents
+	// that /api/v1/watch streams), so it may be equal only for readers who may view the same data.
 	Sees string
 	// Fabric returns only the data that the reader may view.
 	Fabric Fabric
@@ -36,7 +36,8 @@ type Reader struct {
 	Changes Changes
 }
 
-// Steering changes rollouts on behalf of a reader. Errors are gRPC statuses.
+// Steering changes rollouts on behalf of a reader. Errors are gRPC statuses. It is the older and smaller form
+// of Changes, which covers all buttons of the page.
 type Steering interface {
 	// Verbs returns the verbs, such as "approve", that the reader may apply to a rollout, regardless of its
 	// state.

@@ -15,9 +15,13 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// source fills a feed with the parts of a document. A source that watches the fabric runs until ctx ends or an
-// error occurs. A source that polls returns after each poll. In both cases, the hub calls it again after
-// Config.Retry, unless ctx has ended.
+// source fills a feed with the parts of a document. A feed is a document that clients watch through
+// /api/v1/watch. It is divided into parts with keys, such as one part for each group, and only changed parts
+// are sent. So the sources in this file split their documents, and leave out values that would change with
+// every response.
+//
+// A source that watches the fabric runs until ctx ends or an error occurs. A source that polls returns after
+// each poll. In both cases, hub.runFeed calls it again after Config.Retry, unless ctx has ended.
 type source func(ctx context.Context, f *feed) error
 
 const (
@@ -263,7 +267,9 @@ func nearlySameMember(a, b view.Member) bool {
 		return false
 	}
 
-	// Clear the fields that were compared above, so that == compares only the others.
+	// Clear the fields that were compared above, so that == compares only the others. It compares the
+	// remaining pointers, such as CauseSince, by address. So a member in which one of them is set counts as
+	// changed.
 	for _, m := range []*view.Member{&a, &b} {
 		m.LastContact = nil
 		m.CertificateExpires = nil
@@ -410,9 +416,12 @@ func eventSource(fabric Fabric) source {
 			return err
 		}
 
-		var keys []string // These are the keys of the parts, with the least recently updated part first.
+		// keys has the keys of the parts, with the least recently updated part first.
+		var keys []string
 		return fabric.Events(ctx, &adminv1.EventsRequest{Follow: true}, func(r *adminv1.EventsResponse) error {
 			event := view.EventOf(r)
+
+			// A repeated event has the same time of its first occurrence, so it gets the same key.
 			var first int64
 			if event.First != nil {
 				first = event.First.UnixNano()

@@ -14,7 +14,9 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// watcher is one client of /api/v1/watch.
+// watcher is one client of /api/v1/watch. It subscribes to feeds. A feed is a document, such as the tree,
+// whose changes are numbered. The watcher has no queue: when it is woken, it asks each feed for a frame, which
+// is one message with everything that changed after the last number that it received.
 type watcher struct {
 	// subscriptions has an entry for each feed that the client has requested.
 	subscriptions []*subscription
@@ -39,7 +41,8 @@ func (w *watcher) wake() {
 }
 
 // watch serves /api/v1/watch, which streams feeds as server-sent events. Each query parameter "feed" is the
-// name of a feed, optionally followed by "@" and the position that the client has reached in it.
+// name of a feed, optionally followed by "@" and the position that the client has reached in it. A position
+// has the form ID.NUMBER, and comes from the key "at" of the last message, as in feed=tree@K3JD7QXA.42.
 //
 // The first message of a feed contains its whole document, or the changes since that position. Later messages
 // contain further changes. At most one message is sent for each feed in each Config.Pause.
@@ -88,12 +91,12 @@ func (s *Server) watch(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// sendChanges sends the changes of the client's feeds, and a tick in each Config.Tick. It returns an error if a write
-// fails, for example because the client does not read.
+// sendChanges sends the changes of the client's feeds, and a tick (an event with the server's time) in each
+// Config.Tick. It returns an error if a write fails, for example because the client does not read.
 //
-// It returns nil when the client disconnects (ctx ends) or the hub stops (stopped is closed). It also returns nil when
-// hasSameAccess, which is called at each tick, reports that what the reader may view has changed. The page then
-// connects again.
+// It returns nil when the client disconnects (ctx ends) or the hub stops (stopped is closed). It also returns
+// nil when hasSameAccess, which is called at each tick, reports that what the reader may view has changed. The
+// page then connects again.
 func (s *Server) sendChanges(
 	ctx context.Context, stopped <-chan struct{}, hasSameAccess func() bool, client *watcher, out *eventStream,
 ) error {

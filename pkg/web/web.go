@@ -96,7 +96,8 @@ type Server struct {
 	hub *hub
 	// crossOrigin rejects the changes that other web sites request.
 	crossOrigin *http.CrossOriginProtection
-	// droppedWatchers counts the watchers that were disconnected because they did not read in time.
+	// droppedWatchers counts the watchers that were disconnected because a write failed, usually because they
+	// did not read in time.
 	droppedWatchers prometheus.Counter
 }
 
@@ -198,8 +199,8 @@ var files = sync.OnceValue(func() map[string]file {
 	return all
 })
 
-// These are the names of the variants of index.html for a server with logins. Clients can't request them by
-// name.
+// These are the names of the variants of index.html for a server with logins. Server.indexFile chooses among
+// them.
 const (
 	indexLoggedIn  = "in/index.html"
 	indexLoggedOut = "out/index.html"
