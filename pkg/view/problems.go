@@ -124,7 +124,8 @@ func (t *Tree) redirectFixes() {
 	problems := t.Problems()
 	outages := OutagesOf(problems)
 	for _, p := range problems {
-		if p.Cause == cause.Unreachable && p.Subject.Site == "" {
+		isWholeGroupDown := p.Cause == cause.Unreachable && p.Subject.Site == ""
+		if isWholeGroupDown {
 			outages[p.Subject.Group] = p
 		}
 	}

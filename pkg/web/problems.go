@@ -28,7 +28,8 @@ func problemSource(fabric Fabric) source {
 		var rollouts view.Rollouts
 		var conflicts *adminv1.ConflictsResponse
 		var deletions *adminv1.DeletionsResponse
-		if tree.NoRoot == "" {
+		hasLeader := tree.NoRoot == "" // NoRoot is the reason why the agent's group has no leader.
+		if hasLeader {
 			// Errors are ignored here, because only headquarters answers these requests, and not for every
 			// reader. The problems of sites are displayed in any case.
 			_ = fabric.Rollouts(ctx, &adminv1.RolloutsRequest{}, func(r *adminv1.RolloutsResponse) error {
