@@ -38,7 +38,8 @@ const (
 const (
 	// minSimilarity is the share of a layer that must be in a base for the two to count as related.
 	minSimilarity = 0.1
-	// minCompared is the number of hashes that must be compared before a lower share shows that they are unrelated.
+	// minCompared is the number of hashes that must be compared before a share below minSimilarity proves that
+	// a layer and a base are unrelated.
 	minCompared = 8
 	// maxUnshared is the number of hashes after which a comparison gives up, if none of them was shared.
 	maxUnshared = 48
@@ -139,6 +140,7 @@ func (s *sketcher) read(ctx context.Context, text io.Reader, level int) error {
 		}
 
 		// Hash the content of the stream. Errors are ignored, since the header may have been a false start.
+		// Each attempt costs a fixed amount, which limits the work for false starts.
 		s.remaining -= trialCost
 		if s.decoders[level] == nil {
 			s.decoders[level] = flate.NewReader(in)
@@ -232,6 +234,7 @@ func (s Sketch) Similarity(base Sketch) (share float64, unrelated bool) {
 		}
 	}
 
+	// The extra 1 avoids a division by zero, and keeps the share below 1.
 	share = float64(shared) / float64(compared+1)
 	if share >= minSimilarity {
 		return share, false

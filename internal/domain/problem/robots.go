@@ -46,12 +46,12 @@ var mismatchStates = []RobotState{
 	RobotTooNarrow, RobotDisabled, RobotMissing, RobotTooWide, RobotSecretRevoked, RobotRevoked,
 }
 
-// IsFault reports whether the state is a mismatch, in which Harbor is known to allow or refuse the wrong
-// requests. The other states lead only to advice.
+// Rank returns how severe a mismatch is: a worse state has a higher rank. It returns -1 for a state that is no
+// mismatch.
 func (s RobotState) Rank() int { return slices.Index(mismatchStates, s) }
 
-// IsMismatch reports whether Harbor is known to allow or refuse the wrong requests in this state. The other
-// states lead only to advice.
+// IsFault reports whether the state is a mismatch, in which Harbor is known to allow or refuse the wrong
+// requests. The other states lead only to advice.
 func (s RobotState) IsFault() bool { return slices.Contains(mismatchStates, s) }
 
 // Cause returns the cause of the problem that is listed for a robot in this state.
