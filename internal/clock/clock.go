@@ -39,8 +39,8 @@ type Clock struct {
 	current time.Time
 	// advancedAt is when current was last advanced. Only its monotonic reading is used.
 	advancedAt time.Time
-	// believed is the latest time at which the machine's clock was believed.
-	believed time.Time
+	// lastBelieved is the latest time at which the machine's clock was believed.
+	lastBelieved time.Time
 	// saved is the time that the file contains.
 	saved time.Time
 	// doubt is nil while the machine's clock is believed.
@@ -79,7 +79,7 @@ func Open(path string, machineTime func() time.Time) *Clock {
 		c.hadStoredTime = true
 	}
 
-	c.believed = c.current
+	c.lastBelieved = c.current
 	return c
 }
 
@@ -92,7 +92,7 @@ func (c *Clock) Assume(t time.Time) {
 	if !c.hadStoredTime {
 		c.current = t.Round(0)
 		c.advancedAt = time.Now()
-		c.believed = t.Round(0)
+		c.lastBelieved = t.Round(0)
 		c.doubt = nil
 		c.isBorrowed = true
 	}
@@ -136,8 +136,8 @@ func (c *Clock) advance() time.Time {
 		c.current = machine.Round(0)
 		c.doubt = nil
 		c.isBorrowed = false
-		if c.current.After(c.believed) {
-			c.believed = c.current
+		if c.current.After(c.lastBelieved) {
+			c.lastBelieved = c.current
 		}
 	case c.doubt == nil || (offset-c.doubt.Offset).Abs() > Tolerance:
 		// The machine's clock has left the expected time, or has jumped again during a doubt.
@@ -163,7 +163,7 @@ func (c *Clock) Believed() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.advance()
-	return c.believed
+	return c.lastBelieved
 }
 
 // Doubt returns the current doubt. It returns nil while the machine's clock is believed, or if c is nil.
@@ -187,7 +187,7 @@ func (c *Clock) Accept() {
 // accept believes the given time of the machine's clock. The caller must hold c.mu.
 func (c *Clock) accept(machine time.Time) {
 	c.current = machine.Round(0)
-	c.believed = machine.Round(0)
+	c.lastBelieved = machine.Round(0)
 	c.doubt = nil
 }
 

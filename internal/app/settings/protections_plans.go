@@ -56,18 +56,18 @@ func (l *lossReport) comparePlan(before, after *plan.Plan) {
 	hadGroups := map[int]bool{}
 	hasGroups := map[int]bool{}
 	for _, g := range l.groups {
-		from := waveOf(before, g.path, g.before)
-		to := waveOf(after, g.path, g.after)
-		hadGroups[from] = true
-		hasGroups[to] = true
-		if from < 0 || to < 0 {
+		oldWaveIndex := waveOf(before, g.path, g.before)
+		newWaveIndex := waveOf(after, g.path, g.after)
+		hadGroups[oldWaveIndex] = true
+		hasGroups[newWaveIndex] = true
+		if oldWaveIndex < 0 || newWaveIndex < 0 {
 			continue
 		}
 
 		// A group has overtaken a wave if that wave came before the group's wave in the old plan, and no
 		// longer does.
-		isOvertaken := func(successor int) bool { return successor >= to }
-		if overtaken := slices.IndexFunc(successors[:from], isOvertaken); overtaken >= 0 {
+		isOvertaken := func(successor int) bool { return successor >= newWaveIndex }
+		if overtaken := slices.IndexFunc(successors[:oldWaveIndex], isOvertaken); overtaken >= 0 {
 			l.addForGroup(g, "a release with plan %s no longer waits for the wave %s", before.Name, before.Waves[overtaken].Name)
 		}
 	}
@@ -159,13 +159,13 @@ func mayExceed(q, other plan.Quantity) bool {
 // gateLosses describes the approvals and checks that oldGates have and newGates lack. when is the end of each
 // result, such as "at its end". A check is named by its number, since its URL may contain a secret.
 func gateLosses(oldGates, newGates []*catalogv1.Gate, when string) (lost []string) {
-	old := countApprovals(oldGates)
-	next := countApprovals(newGates)
+	oldApprovals := countApprovals(oldGates)
+	newApprovals := countApprovals(newGates)
 	switch {
-	case old > 0 && next == 0:
+	case oldApprovals > 0 && newApprovals == 0:
 		lost = append(lost, "needs an approval "+when)
-	case next < old:
-		lost = append(lost, fmt.Sprintf("needs %d approvals %s", old, when))
+	case newApprovals < oldApprovals:
+		lost = append(lost, fmt.Sprintf("needs %d approvals %s", oldApprovals, when))
 	}
 
 	for i, gate := range oldGates {

@@ -166,14 +166,14 @@ func policyLosses(oldPolicy, newPolicy *catalogv1.Policy) (lost []string) {
 
 	// A freeze protects a group from releases, and maxFreeze protects a fix from freezes. So a change in either
 	// direction removes a protection. A maxFreeze of 0 means no limit.
-	old := oldPolicy.GetMaxFreeze().AsDuration()
-	next := newPolicy.GetMaxFreeze().AsDuration()
+	oldMaxFreeze := oldPolicy.GetMaxFreeze().AsDuration()
+	newMaxFreeze := newPolicy.GetMaxFreeze().AsDuration()
 	switch {
-	case old == next:
-	case next == 0, old > 0 && next > old: // a freeze may last longer than before
-		lost = append(lost, fmt.Sprintf("no longer passes a freeze after %s; a freeze can delay a fix for longer", durationText(old)))
+	case oldMaxFreeze == newMaxFreeze:
+	case newMaxFreeze == 0, oldMaxFreeze > 0 && newMaxFreeze > oldMaxFreeze: // a freeze may last longer than before
+		lost = append(lost, fmt.Sprintf("no longer passes a freeze after %s; a freeze can delay a fix for longer", durationText(oldMaxFreeze)))
 	default:
-		lost = append(lost, fmt.Sprintf("no longer waits for a freeze that lasts more than %s", durationText(next)))
+		lost = append(lost, fmt.Sprintf("no longer waits for a freeze that lasts more than %s", durationText(newMaxFreeze)))
 	}
 	return lost
 }

@@ -111,8 +111,8 @@ func (s Settings) Checksum() string {
 // CheckLimits returns an error if the documents are more or larger than headquarters can store. It is cheap,
 // unlike the checks that compare documents with each other.
 func (s Settings) CheckLimits() error {
-	budgets := proto.Size(&catalogv1.SetBudgets{Budgets: s.Budgets})
-	groups := proto.Size(&catalogv1.GroupConfigs{Configs: s.Groups})
+	budgetBytes := proto.Size(&catalogv1.SetBudgets{Budgets: s.Budgets})
+	groupBytes := proto.Size(&catalogv1.GroupConfigs{Configs: s.Groups})
 
 	switch {
 	case len(s.Policies) > plan.MaxPolicies:
@@ -120,12 +120,12 @@ func (s Settings) CheckLimits() error {
 			len(s.Policies), plan.MaxPolicies)
 	case len(s.Plans) > catalog.MaxPlans:
 		return fmt.Errorf("there would be %d plans, and at most %d are allowed; delete some", len(s.Plans), catalog.MaxPlans)
-	case budgets > catalog.MaxBudgetBytes:
+	case budgetBytes > catalog.MaxBudgetBytes:
 		return fmt.Errorf("%d budgets take %d bytes, and at most %d are allowed; select groups by patterns or labels",
-			len(s.Budgets), budgets, catalog.MaxBudgetBytes)
-	case groups > catalog.MaxGroupConfigBytes:
+			len(s.Budgets), budgetBytes, catalog.MaxBudgetBytes)
+	case groupBytes > catalog.MaxGroupConfigBytes:
 		return fmt.Errorf("%d Group documents take %d bytes, and at most %d are allowed; select groups by patterns",
-			len(s.Groups), groups, catalog.MaxGroupConfigBytes)
+			len(s.Groups), groupBytes, catalog.MaxGroupConfigBytes)
 	}
 	return nil
 }

@@ -66,8 +66,8 @@ func (p *Provider) Begin(ctx context.Context, redirectURL string) (*Attempt, err
 func (a *Attempt) Saved() string { return strings.Join([]string{a.State, a.nonce, a.verifier}, ".") }
 
 // Resume restores an attempt from the result of Attempt.Saved. redirectURL must be the same as for Begin.
-func (p *Provider) Resume(ctx context.Context, redirectURL, encoded string) (*Attempt, error) {
-	parts := strings.Split(encoded, ".")
+func (p *Provider) Resume(ctx context.Context, redirectURL, saved string) (*Attempt, error) {
+	parts := strings.Split(saved, ".")
 	if len(parts) != 3 || slices.Contains(parts, "") {
 		return nil, refuse("this login was not begun here, or too long ago; log in again")
 	}

@@ -145,8 +145,8 @@ func (p *Provider) Close() { p.client.CloseIdleConnections() }
 type limitedTransport struct{ *redial.Transport }
 
 // RoundTrip implements http.RoundTripper.
-func (b limitedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
-	resp, err := b.Transport.RoundTrip(r)
+func (t limitedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	resp, err := t.Transport.RoundTrip(r)
 	if err == nil {
 		resp.Body = http.MaxBytesReader(nil, resp.Body, maxResponseSize)
 	}

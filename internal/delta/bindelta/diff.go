@@ -72,9 +72,9 @@ type frameReader struct {
 	size   int         // the size of a full frame
 	free   chan []byte // buffers of frames that have been written, for reuse
 
-	// needsFullSize is false until the first buffer is allocated. That buffer is small, since the target may be short.
-	needsFullSize bool
-	atEOF         bool
+	// hasAllocated is false until the first buffer is allocated. That buffer is small, since the target may be short.
+	hasAllocated bool
+	atEOF        bool
 }
 
 // next returns the next frame, or io.EOF after the last one.
@@ -89,11 +89,11 @@ func (r *frameReader) next() (frame []byte, err error) {
 	for frame = frame[:0]; len(frame) < r.size && !r.atEOF; {
 		if len(frame)+wordSize >= cap(frame) {
 			size := 64 << 10
-			if r.needsFullSize {
+			if r.hasAllocated {
 				size = r.size
 			}
 			frame = append(make([]byte, 0, size+wordSize), frame...)
-			r.needsFullSize = true
+			r.hasAllocated = true
 		}
 
 		n, err := r.target.Read(frame[len(frame) : cap(frame)-wordSize])

@@ -92,22 +92,22 @@ func Apply(ctx context.Context, base File, delta *io.SectionReader, targetSize i
 	// outwards.
 	patch := bindelta.Patch(base, base.Size(), parts.diff)
 	defer patch.Close()
-	var text io.Reader = patch
+	var content io.Reader = patch
 	for _, level := range slices.Backward(parts.levels) {
 		maxSize := maxUnpacked(parts.tarSize)
 		packed, err := temporary.write(opts, func(w io.Writer) error {
-			return reflate.Join(ctx, io.LimitReader(text, maxSize), level.recipe, &limitedWriter{w, maxSize}, opts.Workers)
+			return reflate.Join(ctx, io.LimitReader(content, maxSize), level.recipe, &limitedWriter{w, maxSize}, opts.Workers)
 		})
 		if err != nil {
 			return err
 		}
-		text = newFileReader(packed)
+		content = newFileReader(packed)
 	}
 
 	// Compress the tar as the layer's builder did.
 	out := &limitedWriter{dst: target, remaining: targetSize}
 	err = cores.Run(func() error {
-		return join(ctx, parts.method, io.LimitReader(text, parts.tarSize), parts.recipe, out, opts.Workers)
+		return join(ctx, parts.method, io.LimitReader(content, parts.tarSize), parts.recipe, out, opts.Workers)
 	})
 	if err != nil {
 		return err
@@ -116,7 +116,7 @@ func Apply(ctx context.Context, base File, delta *io.SectionReader, targetSize i
 	if out.remaining > 0 {
 		return fmt.Errorf("%w: its target lacks %d of %d bytes", ErrDamaged, out.remaining, targetSize)
 	}
-	if _, err := io.ReadFull(text, make([]byte, 1)); err != io.EOF {
+	if _, err := io.ReadFull(content, make([]byte, 1)); err != io.EOF {
 		return fmt.Errorf("%w: it does not end with its tar", ErrDamaged)
 	}
 	return nil

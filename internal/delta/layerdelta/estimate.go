@@ -116,7 +116,7 @@ func EstimateFromHeads(
 		}
 
 		baseTar, _ := unpackHead(baseHead, 3*sampleSize)
-		targetTar, used := unpackHead(targetHead, sampleSize)
+		targetTar, usedBlobBytes := unpackHead(targetHead, sampleSize)
 		diff := &countingWriter{dst: io.Discard}
 		baseReader := bytes.NewReader(baseTar)
 		err := bindelta.Diff(ctx, baseReader, baseReader.Size(), bytes.NewReader(targetTar), diff, diffMemory, 1)
@@ -124,7 +124,7 @@ func EstimateFromHeads(
 			return err
 		}
 
-		scale := float64(targetSize) / float64(max(used, 1))
+		scale := float64(targetSize) / float64(max(usedBlobBytes, 1))
 		estimate = m.estimate(int64(scale*float64(len(targetTar))), int64(m.recipeShare*float64(targetSize)))
 		diffSize := int64(scale * float64(diff.written))
 		estimate.Size += diffSize

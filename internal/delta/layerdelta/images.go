@@ -30,9 +30,9 @@ const maxManifests = 10_000
 //
 // get returns the content of a manifest. It may return nil, and the manifest is then left out.
 func Images(digest, platform string, get func(digest string) ([]byte, error)) (images []Image, err error) {
-	seen := map[child]bool{}
+	seen := map[indexEntry]bool{}
 	imageByDigest := map[string]Image{} // an index may list one manifest for many platforms
-	for queue := []child{{Digest: digest}}; len(queue) > 0 && len(seen) < maxManifests; queue = queue[1:] {
+	for queue := []indexEntry{{Digest: digest}}; len(queue) > 0 && len(seen) < maxManifests; queue = queue[1:] {
 		entry := queue[0]
 		name := entry.platformName()
 		if seen[entry] || !(Image{Platform: name}).Fits(Image{Platform: platform}) {
@@ -54,7 +54,7 @@ func Images(digest, platform string, get func(digest string) ([]byte, error)) (i
 			// A manifest has either layers or further manifests.
 			var manifest struct {
 				Image
-				Manifests []child
+				Manifests []indexEntry
 			}
 			if err := json.Unmarshal(content, &manifest); err != nil {
 				return nil, fmt.Errorf("manifest %s: %w", digest, err)
@@ -73,15 +73,15 @@ func Images(digest, platform string, get func(digest string) ([]byte, error)) (i
 	return images, nil
 }
 
-// child is an entry in the list of manifests of an index.
-type child struct {
+// indexEntry is an entry in the list of manifests of an index.
+type indexEntry struct {
 	Digest   string
 	Platform struct{ OS, Architecture, Variant string }
 }
 
 // platformName returns a name such as "linux/arm/v7", or "" if the entry has no platform. It leaves out the variant v8,
 // since arm64 has no other.
-func (c child) platformName() string {
+func (c indexEntry) platformName() string {
 	platform := c.Platform
 	if platform.OS == "" {
 		return ""

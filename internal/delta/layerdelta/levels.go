@@ -39,8 +39,8 @@ func maxUnpacked(tarSize int64) int64 { return tarSize + maxLevels*unpackBudget(
 // replaces the file by a copy in which the changed streams are unpacked.
 type side struct {
 	File
-	budget    int64 // the unpackBudget of the original tar
-	temporary files // one file for each unpacked level
+	maxTextSize int64 // the unpackBudget of the original tar
+	temporary   files // one file for each unpacked level
 
 	// These describe the next level.
 	spans   []span   // the parts of the file in which to search for streams
@@ -49,24 +49,24 @@ type side struct {
 }
 
 func newSide(tar File) *side {
-	return &side{File: tar, budget: unpackBudget(tar.Size()), spans: []span{{0, tar.Size()}}}
+	return &side{File: tar, maxTextSize: unpackBudget(tar.Size()), spans: []span{{0, tar.Size()}}}
 }
 
 // findStreams looks for the streams of the next level.
 func (s *side) findStreams(ctx context.Context) {
-	s.streams = findStreams(ctx, s.File, s.spans, s.budget)
+	s.streams = findStreams(ctx, s.File, s.spans, s.maxTextSize)
 }
 
 // verifyStreams unpacks the streams, and sets s.sketch from their text. It removes each stream that is
 // invalid, or does not have the sizes that its zip file declares.
 func (s *side) verifyStreams(ctx context.Context) {
 	in := newInflater(s.File)
-	text := newSketcher()
-	s.streams = slices.DeleteFunc(s.streams, func(claimed stream) bool {
-		actual, err := in.inflate(ctx, claimed.span, &limitedWriter{text, claimed.textSize})
-		return err != nil || actual.size != claimed.size || actual.textSize != claimed.textSize
+	textSketcher := newSketcher()
+	s.streams = slices.DeleteFunc(s.streams, func(expected stream) bool {
+		actual, err := in.inflate(ctx, expected.span, &limitedWriter{textSketcher, expected.textSize})
+		return err != nil || actual.size != expected.size || actual.textSize != expected.textSize
 	})
-	s.sketch = text.sketch()
+	s.sketch = textSketcher.sketch()
 }
 
 // runTogether runs the steps at the same time, on threads of low priority, and waits for all of them.
@@ -127,13 +127,13 @@ func (s *side) unpackStreams(opts Options, unpack func(io.Writer) error) error {
 // There are two ways to compare the tars: as they are, or with their changed streams unpacked. Each way reads
 // both tars completely. So computeDiff begins with the more promising way, and tries the other only if that
 // may give a smaller delta.
-func (d *Delta) computeDiff(ctx context.Context, base, tar File, opts Options) error {
+func (d *Delta) computeDiff(ctx context.Context, baseTar, targetTar File, opts Options) error {
 	// levelCost is roughly the number of bytes that one level adds to a delta.
 	levelCost := 4<<10 + d.Tar>>13
 	rebuildTime := d.Rebuild
 
-	baseSide := newSide(base)
-	targetSide := newSide(tar)
+	baseSide := newSide(baseTar)
+	targetSide := newSide(targetTar)
 	changedBytes := d.findChanged(ctx, baseSide, targetSide)
 	similarity, _ := targetSide.sketch.Similarity(baseSide.sketch)
 
@@ -149,7 +149,7 @@ func (d *Delta) computeDiff(ctx context.Context, base, tar File, opts Options) e
 		}
 	}
 
-	if err := d.tryDiff(ctx, base, tar, nil, rebuildTime, opts); err != nil {
+	if err := d.tryDiff(ctx, baseTar, targetTar, nil, rebuildTime, opts); err != nil {
 		return err
 	}
 

@@ -40,7 +40,7 @@ func TestFindStreams_TakesDeclaredValues(t *testing.T) {
 		if len(s.streams) != 1 {
 			t.Fatalf("%s: found %+v", name, s.streams)
 		}
-		want, valid := newInflater(s).measure(t.Context(), s.streams[0].span, s.budget)
+		want, valid := newInflater(s).measure(t.Context(), s.streams[0].span, s.maxTextSize)
 		want.declared = c.declared
 		if !valid || s.streams[0] != want {
 			t.Errorf("%s: found %+v, want %+v", name, s.streams[0], want)

@@ -263,7 +263,7 @@ func (s *Setup) repairAccount(ctx context.Context, acct *account, missing []harb
 		s.note("The account expires on %s. Before that day, extend it in Harbor.", expiry)
 	}
 
-	createdByOtherSite := s.agent.borrows(acct)
+	createdByOtherSite := s.agent.usesOtherSitesAccount(acct)
 	if createdByOtherSite {
 		robot.Description = harborrights.AgentDescription
 		s.note("Another site has created the account. It %s marked as shared, so that no site deletes it or changes its password.", tense)

@@ -111,9 +111,9 @@ func (a agent) owns(r *harbor.Robot) bool {
 	return a.config.Site != "" && r.Description == a.description()
 }
 
-// borrows reports whether the agent has the password of an account whose description names another site as its
+// usesOtherSitesAccount reports whether the agent has the password of an account whose description names another site as its
 // owner.
-func (a agent) borrows(acct *account) bool {
+func (a agent) usesOtherSitesAccount(acct *account) bool {
 	ofOtherSite := strings.HasPrefix(acct.robot.Description, harborrights.AgentDescription+" at ") && !a.owns(acct.robot)
 	return a.config.Site != "" && acct.canLogIn() && ofOtherSite
 }

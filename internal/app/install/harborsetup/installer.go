@@ -225,8 +225,8 @@ func (i *Installer) run(ctx context.Context, opts Options, systemd *service.Syst
 func explainUnfinished(err error) error {
 	hint := "The agent was not started. The same command continues the setup.\n" +
 		`For the flags of "fanoutctl harbor setup", replace --harbor-setup by --no-start, and run that command afterwards.`
-	if problem, ok := errors.AsType[*advice.Error](err); ok && problem.Hint != "" {
-		hint = problem.Hint + "\n" + hint
+	if advised, ok := errors.AsType[*advice.Error](err); ok && advised.Hint != "" {
+		hint = advised.Hint + "\n" + hint
 	}
 	return &advice.Error{What: "setting up Harbor: " + err.Error(), Hint: hint, Err: err}
 }

@@ -56,7 +56,7 @@ func (s *Setup) readPullState(ctx context.Context, fabric Fabric) error {
 		return nil
 	}
 
-	marked := s.markedRobots()
+	marked := s.markedRobotNames()
 	if !hasNamedAccounts && len(marked) == 0 && !fabric.Expected() {
 		return nil
 	}
@@ -75,8 +75,8 @@ func (s *Setup) readPullState(ctx context.Context, fabric Fabric) error {
 			"  The agent gave no answer: %s", view.Clean(strings.Join(marked, ", ")), view.Clean(err.Error()))
 	}
 
-	for _, a := range s.opts.PullAccounts {
-		w, err := s.planRobot(ctx, fabric, a)
+	for _, named := range s.opts.PullAccounts {
+		w, err := s.planRobot(ctx, fabric, named)
 		if err != nil {
 			return err
 		}
@@ -108,8 +108,8 @@ func (s *Setup) readRobots(ctx context.Context) error {
 	return nil
 }
 
-// markedRobots returns the names of the robots that an earlier run has set up for pull accounts.
-func (s *Setup) markedRobots() (names []string) {
+// markedRobotNames returns the names of the robots that an earlier run has set up for pull accounts.
+func (s *Setup) markedRobotNames() (names []string) {
 	for _, r := range s.pulls.harbor.Robots {
 		if _, marked := pullrobot.MarkOf(&r); marked {
 			names = append(names, r.Name)
@@ -197,11 +197,11 @@ func (s *Setup) noteDifferences(ctx context.Context) error {
 		}
 	}
 
-	for _, r := range s.pulls.site.Compare(s.pulls.harbor) {
-		wouldChange := s.opts.DryRun && slices.Contains(changed, r.Account)
-		if !wouldChange && r.Account != s.agent.username {
-			fix := r.Fix("fanoutctl harbor setup --url " + s.want.url)
-			s.note("Warning: %s.\n  Fix: %s", view.Clean(r.Summary().GetText()), view.Clean(fix.GetText()))
+	for _, difference := range s.pulls.site.Compare(s.pulls.harbor) {
+		wouldChange := s.opts.DryRun && slices.Contains(changed, difference.Account)
+		if !wouldChange && difference.Account != s.agent.username {
+			fix := difference.Fix("fanoutctl harbor setup --url " + s.want.url)
+			s.note("Warning: %s.\n  Fix: %s", view.Clean(difference.Summary().GetText()), view.Clean(fix.GetText()))
 		}
 	}
 	return nil
@@ -301,7 +301,7 @@ func (s *Setup) reportRobot(name string, change harbor.Change, projects []string
 func (s *Setup) noteRemainingRobots(ctx context.Context) {
 	if err := s.readRobots(ctx); err != nil {
 		s.note("The robots of pull accounts stay, and were not listed: %s", view.Clean(err.Error()))
-	} else if marked := s.markedRobots(); len(marked) > 0 {
+	} else if marked := s.markedRobotNames(); len(marked) > 0 {
 		s.note("The robots of these pull accounts stay: %s. Without an agent nothing reports their revocation, so delete "+
 			"them in Harbor when no cluster needs them.", view.Clean(strings.Join(marked, ", ")))
 	}

@@ -51,7 +51,7 @@ func (s *Setup) planRobot(ctx context.Context, fabric Fabric, named PullAccount)
 		account:     site.Account(named.Name),
 		robot:       s.pulls.harbor.Robot(named.Name),
 	}
-	owner, short, validName := s.pulls.harbor.SplitName(named.Name)
+	ownerProject, short, validName := s.pulls.harbor.SplitName(named.Name)
 
 	switch {
 	case wanted.account == nil:
@@ -86,25 +86,25 @@ func (s *Setup) planRobot(ctx context.Context, fabric Fabric, named PullAccount)
 	}
 
 	wanted.shortName = short
-	wanted.ofProject = owner != ""
-	wanted.projects, err = s.projectsFor(wanted.account, owner)
+	wanted.ofProject = ownerProject != ""
+	wanted.projects, err = s.projectsFor(wanted.account, ownerProject)
 	return wanted, err
 }
 
 // checkSecret asks the agent whether a.Secret is a valid secret of the account, and returns an error if it is
 // not. It returns the time at which headquarters got that secret, or the zero time if the agent can't check
 // it.
-func (s *Setup) checkSecret(ctx context.Context, fabric Fabric, a PullAccount) (created time.Time, _ error) {
-	answer, err := fabric.PullAccounts(ctx, &adminv1.PullAccountsRequest{Account: a.Name, Secret: a.Secret})
+func (s *Setup) checkSecret(ctx context.Context, fabric Fabric, named PullAccount) (created time.Time, _ error) {
+	answer, err := fabric.PullAccounts(ctx, &adminv1.PullAccountsRequest{Account: named.Name, Secret: named.Secret})
 	switch {
 	case err != nil:
-		return created, fmt.Errorf("checking the secret of %s: %w", a.Name, err)
+		return created, fmt.Errorf("checking the secret of %s: %w", named.Name, err)
 	case !answer.GetSecretChecked():
-		s.note("Warning: the secret of %s is not verified, because the agent is too old or is of another group.", a.Name)
+		s.note("Warning: the secret of %s is not verified, because the agent is too old or is of another group.", named.Name)
 		return created, nil
 	case answer.GetSecret() == nil:
 		return created, &advice.Error{
-			What: "the file has no valid secret of " + a.Name + ", so nothing was changed",
+			What: "the file has no valid secret of " + named.Name + ", so nothing was changed",
 			Hint: "Use the secret from the last 'fanoutctl pull-account create' or 'rotate'. This site learns of it only while " +
 				"its link is up.",
 		}
@@ -157,13 +157,13 @@ func (s *Setup) checkRobot(ctx context.Context, wanted *wantedRobot) (err error)
 // requires evidence that the two belong together, since a robot with the same name may have another purpose.
 // Either an earlier run has recorded a secret in the robot, or the account's secret was rotated and this is
 // the agent's own Harbor.
-func (s *Setup) mayReplaceSecret(w *wantedRobot) bool {
-	if w.secretCreated.IsZero() {
+func (s *Setup) mayReplaceSecret(wanted *wantedRobot) bool {
+	if wanted.secretCreated.IsZero() {
 		return false
 	}
 
-	hasRecordedSecret := !pullrobot.RecordedSecret(w.robot).IsZero()
-	wasRotated := len(w.account.GetSecrets()) > 1 || s.pulls.site.RevokedUntil[w.Name] != nil
+	hasRecordedSecret := !pullrobot.RecordedSecret(wanted.robot).IsZero()
+	wasRotated := len(wanted.account.GetSecrets()) > 1 || s.pulls.site.RevokedUntil[wanted.Name] != nil
 	if hasRecordedSecret {
 		return true
 	}
@@ -172,7 +172,7 @@ func (s *Setup) mayReplaceSecret(w *wantedRobot) bool {
 
 // projectsFor returns the projects from which the robot of an account may pull. owner is the project to which
 // the robot belongs, or "" for a robot of the whole Harbor.
-func (s *Setup) projectsFor(account *catalogv1.PullAccount, owner string) ([]string, error) {
+func (s *Setup) projectsFor(account *catalogv1.PullAccount, ownerProject string) ([]string, error) {
 	const retryHint = "A project is created with its first image. Run the command again then."
 
 	layout := s.pulls.site.Layout
@@ -187,21 +187,21 @@ func (s *Setup) projectsFor(account *catalogv1.PullAccount, owner string) ([]str
 			Hint: "The robot would get more than that. Give the account " +
 				"whole projects, as in 'shop/**', or create another account for this site.",
 		}
-	case owner != "" && !slices.Contains(existing, owner):
+	case ownerProject != "" && !slices.Contains(existing, ownerProject):
 		return nil, &advice.Error{
-			What: account.GetName() + " belongs to the project " + owner + ", which this Harbor lacks",
+			What: account.GetName() + " belongs to the project " + ownerProject + ", which this Harbor lacks",
 			Hint: retryHint,
 		}
-	case owner != "" && !layout.Allows(account, owner):
+	case ownerProject != "" && !layout.Allows(account, ownerProject):
 		return nil, &advice.Error{
-			What: account.GetName() + " belongs to the project " + owner + ", which the account may not pull",
+			What: account.GetName() + " belongs to the project " + ownerProject + ", which the account may not pull",
 			Hint: "Add it with 'fanoutctl pull-account update', or create an account whose name has no plus sign.",
 		}
-	case owner != "":
-		if !slices.Equal(projects, []string{owner}) || len(missing) > 0 {
-			s.note("%s belongs to the project %s, so Harbor lets it pull from no other one.", account.GetName(), owner)
+	case ownerProject != "":
+		if !slices.Equal(projects, []string{ownerProject}) || len(missing) > 0 {
+			s.note("%s belongs to the project %s, so Harbor lets it pull from no other one.", account.GetName(), ownerProject)
 		}
-		return []string{owner}, nil
+		return []string{ownerProject}, nil
 	case len(projects) == 0:
 		return nil, &advice.Error{
 			What: "this Harbor has no project from which " + account.GetName() + " may pull",
@@ -216,7 +216,7 @@ func (s *Setup) projectsFor(account *catalogv1.PullAccount, owner string) ([]str
 // setUpRobot creates or updates the robot of a pull account, and adds the result to the report.
 func (s *Setup) setUpRobot(ctx context.Context, wanted wantedRobot) error {
 	if wanted.keepsRights {
-		return s.setUpOriginal(ctx, wanted)
+		return s.setUpHandMadeRobot(ctx, wanted)
 	}
 
 	mark := pullrobot.Mark{Group: s.pulls.site.Group, Secret: wanted.secretToRecord()}
@@ -267,10 +267,10 @@ func (w wantedRobot) secretToRecord() time.Time {
 	return secrets[len(secrets)-1].GetCreatedAt().AsTime()
 }
 
-// setUpOriginal gives the account's secret to a robot that was made by hand, and records the time of that
+// setUpHandMadeRobot gives the account's secret to a robot that was made by hand, and records the time of that
 // secret in the robot's description. The description is changed last, so an interrupted run leaves the time of
 // the older secret.
-func (s *Setup) setUpOriginal(ctx context.Context, wanted wantedRobot) error {
+func (s *Setup) setUpHandMadeRobot(ctx context.Context, wanted wantedRobot) error {
 	robot := wanted.robot
 	projects, _ := robot.Pulls()
 	nothingToRecord := wanted.secretCreated.IsZero() || pullrobot.RecordedSecret(robot).Equal(wanted.secretCreated)

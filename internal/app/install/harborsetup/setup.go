@@ -230,20 +230,20 @@ func (o Options) checkSite() error {
 func desiredConfigOf(opts Options, url string, a agent) (want desiredConfig, err error) {
 	have := a.config
 	dir := filepath.Dir(a.file)
-	password := have.Registry.PasswordFile
-	hookSecret := have.Webhook.SecretFile
+	passwordFile := have.Registry.PasswordFile
+	hookSecretFile := have.Webhook.SecretFile
 	if opts.SecretsDir != "" {
 		dir = opts.SecretsDir
-		password = ""
-		hookSecret = ""
+		passwordFile = ""
+		hookSecretFile = ""
 	}
 
 	want = desiredConfig{
 		url:            url,
 		caFile:         cmp.Or(opts.CAFile, have.Registry.CAFile),
 		hookURL:        opts.Webhook,
-		passwordFile:   cmp.Or(opts.PasswordFile, password, filepath.Join(dir, "registry-password")),
-		hookSecretFile: cmp.Or(hookSecret, filepath.Join(dir, "webhook-secret")),
+		passwordFile:   cmp.Or(opts.PasswordFile, passwordFile, filepath.Join(dir, "registry-password")),
+		hookSecretFile: cmp.Or(hookSecretFile, filepath.Join(dir, "webhook-secret")),
 	}
 
 	// Headquarters needs webhooks, even if the user has named no address for them.

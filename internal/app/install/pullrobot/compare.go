@@ -91,15 +91,15 @@ func (s Site) expectedProjects(account *catalogv1.PullAccount, h Harbor) (projec
 	}
 
 	existing := h.ProjectNames()
-	owner, _, validName := h.SplitName(account.GetName())
+	ownerProject, _, validName := h.SplitName(account.GetName())
 	projects, _, err := s.Layout.Projects(account, existing)
 	switch {
 	case !validName || err != nil:
 		return nil, false
-	case owner == "":
+	case ownerProject == "":
 		return projects, true
-	case slices.Contains(existing, owner) && s.Layout.Allows(account, owner):
-		return []string{owner}, slices.Equal(projects, []string{owner})
+	case slices.Contains(existing, ownerProject) && s.Layout.Allows(account, ownerProject):
+		return []string{ownerProject}, slices.Equal(projects, []string{ownerProject})
 	}
 	return nil, len(projects) == 0
 }
@@ -160,9 +160,9 @@ func (s Site) compareRobot(robot *harbor.Robot, h Harbor) (_ problem.RobotState,
 	}
 
 	secretState := s.secretState(robot, account)
-	missing := s.missingProject(robot, account, h)
+	lackedProject := s.missingProject(robot, account, h)
 	expected, exact := s.expectedProjects(account, h)
-	setupCanAdd := exact || slices.Contains(expected, missing)
+	setupCanAdd := exact || slices.Contains(expected, lackedProject)
 	canBeExtended := setupCanAdd || s.IsOriginal(robot)
 
 	switch {
@@ -178,8 +178,8 @@ func (s Site) compareRobot(robot *harbor.Robot, h Harbor) (_ problem.RobotState,
 		return secretState, ""
 	case validHere && s.IsTooWide(robot):
 		return problem.RobotTooWide, ""
-	case missing != "" && canBeExtended:
-		return problem.RobotTooNarrow, missing
+	case lackedProject != "" && canBeExtended:
+		return problem.RobotTooNarrow, lackedProject
 	case marked && !exact:
 		return problem.RobotImpossible, ""
 	}
