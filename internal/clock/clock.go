@@ -28,6 +28,11 @@ const Tolerance = 5 * time.Minute
 const maxDrift = time.Hour
 
 // Clock provides the time of day, and checks the machine's clock at each use. It is safe for concurrent use.
+//
+// For example, a machine with a dead battery boots in 1970. That is far from the stored time, so a doubt
+// begins, and Now continues from the stored time. If other agents then report today's time, Compare "refutes"
+// the machine's clock, and moves Now forward to their time. The doubt lasts until the machine's clock is set
+// right.
 type Clock struct {
 	machineTime   func() time.Time // reads the machine's clock
 	path          string           // the file in which Save stores the time
@@ -35,7 +40,8 @@ type Clock struct {
 
 	// mu guards the fields below.
 	mu sync.Mutex
-	// current is the time of day as of the last call of advance.
+	// current is the expected time as of the last call of advance. Without a doubt, it equals the machine's
+	// time.
 	current time.Time
 	// advancedAt is when current was last advanced. Only its monotonic reading is used.
 	advancedAt time.Time
@@ -50,18 +56,24 @@ type Clock struct {
 }
 
 // Doubt describes why the machine's clock is not believed. A Clock replaces its Doubt, and never modifies it.
+//
+// At first, only Offset and Began are set. The other fields are set once other agents have refuted the
+// machine's clock, by reporting a different time. Blamed then says whether this machine is the one that is
+// wrong, and Corrected says whether Clock.Now is usable anyway. The two are independent.
 type Doubt struct {
-	// Offset is how far the machine's clock is ahead of Now.
+	// Offset is how far the machine's clock is ahead of Clock.Now. It is negative if that clock is behind.
 	Offset time.Duration
 	// RefutedBy is the name of a site that believes another time. If it is empty, the machine's clock may be
 	// right.
 	RefutedBy string
-	// Difference is how far the machine's clock is ahead of the time of the site in RefutedBy.
+	// Difference is how far the machine's clock is ahead of the time of the site that has refuted it.
 	Difference time.Duration
-	// Blamed is true if there is more evidence against the machine's clock than the time of the site in
-	// RefutedBy. Otherwise either of the two clocks may be wrong.
+	// Blamed is true if there is more evidence against the machine's clock than the time of one other site:
+	// the clock has jumped, or a site at another location agrees with that site. Otherwise either of the two
+	// clocks may be wrong.
 	Blamed bool
-	// Corrected is true if Now agrees with the site in RefutedBy, so that other agents can rely on Now.
+	// Corrected is true if Clock.Now agrees with the site that has refuted the machine's clock, so that other
+	// agents can rely on Now.
 	Corrected bool
 	// Began is when the doubt began. Use it only with time.Since, because it is not a reliable time of day.
 	Began time.Time
@@ -70,6 +82,7 @@ type Doubt struct {
 // Open returns a Clock that stores its time in the file at path. machineTime reads the machine's clock. If the
 // file is missing or damaged, the machine's clock is believed until Assume is called.
 func Open(path string, machineTime func() time.Time) *Clock {
+	// Round(0) removes the monotonic reading, here and below, so that times of day are compared.
 	c := &Clock{machineTime: machineTime, path: path, advancedAt: time.Now(), current: machineTime().Round(0)}
 
 	text, _ := os.ReadFile(path)
@@ -199,15 +212,18 @@ type Reading struct {
 	// Such a reading can only confirm a clock that is ahead of the expected time, since two machines with dead
 	// batteries show the same early date.
 	Doubted bool
-	// Below is true if the agent is in a group below this one. This agent adopts such a time only if its
-	// machine's clock is behind the expected time, or shows an even later time than the reading. So a city
-	// can't send its province into the future at each boot.
+	// Below is true if the agent is in a group below this one. Such a time is trusted less. This agent adopts
+	// it only if its own machine's clock is behind the expected time, or is even later than the reading. So a
+	// group can't send its parent into the future at each boot of the parent.
 	Below bool
 }
 
 // Compare lets the readings of other agents vote on a clock that is in doubt. If most votes confirm the
-// machine's clock, the doubt ends. If most refute it, Now moves forward to the time of those agents. Now never
-// moves back in that case, since that would make expired credentials valid again.
+// machine's clock, the doubt ends. If most refute it, Now moves forward to the time of the most reliable of
+// those agents, unless that agent is in a group below and its time is implausible. Now never moves back in
+// that case, since that would make expired credentials valid again.
+//
+// Compare does nothing after a tie, without a doubt, or if c is nil.
 func (c *Clock) Compare(readings ...Reading) {
 	if c == nil {
 		return
@@ -221,6 +237,7 @@ func (c *Clock) Compare(readings ...Reading) {
 		return
 	}
 
+	// votes is the number of readings for the machine's clock minus the number against it.
 	votes := 0
 	var opponent Reading // the most reliable reading that contradicts the machine's clock
 	for _, reading := range readings {
@@ -263,8 +280,10 @@ func isMoreReliable(reading, other Reading) bool {
 	return !reading.Below || reading.Time.Before(other.Time)
 }
 
-// refute records that another agent believes a different time than the machine's clock, and moves forward to
-// that time if Reading.Below allows it. The caller must hold c.mu, and the clock must be in doubt.
+// refute records that another agent believes a different time than the machine's clock, and moves the expected
+// time forward to that time. It follows an agent in a group below only if the machine's clock is behind the
+// expected time, or is even later than that agent's time. The caller must hold c.mu, and the clock must be in
+// doubt.
 func (c *Clock) refute(machine time.Time, other Reading, blamed bool) {
 	mayFollow := !other.Below || c.doubt.Offset < 0 || other.Time.Before(machine)
 	if mayFollow && other.Time.After(c.current) {
@@ -290,8 +309,11 @@ func (c *Clock) refute(machine time.Time, other Reading, blamed bool) {
 }
 
 // hasJumped reports whether the machine's clock has jumped away from a time that it shared with another agent.
-// A small offset is no proof of that: the other clock may have drifted back by about the time for which this
-// machine was off. The caller must hold c.mu, and the clock must be in doubt.
+// That is the case if the expected time came from this machine's clock and still agrees with the other agent,
+// while the machine's clock is now more than maxDrift away.
+//
+// A smaller offset is no proof: the other clock may have drifted back by about the time for which this machine
+// was off. The caller must hold c.mu, and the clock must be in doubt.
 func (c *Clock) hasJumped(other Reading) bool {
 	return !c.isBorrowed && timesAgree(other.Time, c.current) && c.doubt.Offset.Abs() > maxDrift
 }

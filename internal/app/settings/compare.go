@@ -40,6 +40,8 @@ func compare(from, to Settings) (changes []*adminv1.SettingChange) {
 				}
 				unvisited = slices.DeleteFunc(unvisited, func(k Document) bool { return k.Name == d.Name })
 			}
+			// Position is the place in the order of precedence, from 1. Plans and the Access document have no
+			// such order.
 			if kind != KindPlan && kind != KindAccess {
 				change.Position = uint32(i + 1)
 			}

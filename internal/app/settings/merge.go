@@ -23,16 +23,19 @@ type Merged struct {
 	Next Settings
 	// Response is the response to the request. The caller must add the warnings and the effects.
 	Response *adminv1.ApplySettingsResponse
-	// Requests has one request for each kind that changes. It also includes the Group documents if the user
-	// has sent some without a change, so that their warnings are reported.
+	// Requests has the requests that store the changes: one for each changed plan, and one for each other kind
+	// that changes. It also includes the Group documents if the user has sent some without a change, so that
+	// their warnings are reported.
 	Requests *adminv1.CheckSettingsRequest
-	// SetsGroups reports whether the Group documents change, or the approval of the removals that they cause.
+	// SetsGroups reports whether Requests.Groups must be stored, and not only checked. That is the case if the
+	// Group documents change, or if the user now approves the removal of tags that they cause.
 	SetsGroups bool
 }
 
 // Merge computes the result of applying a request to the stored settings, which it does not modify. Its errors
 // are gRPC statuses.
 func Merge(stored Settings, req *adminv1.ApplySettingsRequest) (*Merged, error) {
+	// Expect is empty, or is the checksum that the stored settings had in the user's dry run.
 	checksum := stored.Checksum()
 	if req.GetExpect() != "" && req.GetExpect() != checksum {
 		return nil, status.Error(codes.Aborted, "the settings have changed since the dry run; nothing was changed")
@@ -63,6 +66,8 @@ func Merge(stored Settings, req *adminv1.ApplySettingsRequest) (*Merged, error) 
 	}
 
 	changes := compare(stored, next)
+
+	// Kept marks the documents that the request lacks, and that stay only because their kind is not pruned.
 	if req.GetPrune() || req.GetPruneAll() {
 		for _, c := range changes {
 			c.Kept = !given.hasKind(c.Kind) && !prunes(c.Kind)
@@ -81,8 +86,11 @@ func Merge(stored Settings, req *adminv1.ApplySettingsRequest) (*Merged, error) 
 	return merged, nil
 }
 
-// addGroups adds the request for the Group documents to m, if they change or req contains some. A change to
-// these documents cancels an earlier approval of removals.
+// addGroups adds the request for the Group documents to m, if they change or req contains some.
+//
+// Group documents can make sites remove tags, for example by a lower subscribe.keep. A person must approve
+// such removals, and the approval is stored with the documents. A change to the documents cancels an earlier
+// approval: m.Next has none unless it is copied or granted here.
 func (m *Merged) addGroups(stored Settings, req *adminv1.ApplySettingsRequest) {
 	changed := slices.ContainsFunc(m.Response.Changes, func(c *adminv1.SettingChange) bool {
 		return c.Kind == KindGroup && c.Action != view.SettingUnchanged

@@ -20,8 +20,9 @@ import (
 // maxNamed is the maximum number of names that one warning lists.
 const maxNamed = 5
 
-// RemovedProtections returns one sentence for each protection that a change of the settings removes: something
-// that before prevents and after allows. groups are the groups of the fabric.
+// RemovedProtections returns one sentence for each protection that a change of the settings removes. A
+// protection is something that the old settings prevent and the new ones allow, such as a promotion without an
+// approval. groups are the groups of the fabric.
 //
 // It compares the values that apply to each repository and group, and not the documents. So it finds a
 // protection that another document now hides, and does not report a protection that has only moved to another
@@ -61,7 +62,9 @@ type group struct {
 // valuesOf returns the values that apply to a group under the settings s. They result from the group's own
 // configuration and the Group documents.
 func (s Settings) valuesOf(g *catalogv1.Group) *catalogv1.GroupValues {
-	if g.GetOwn() == nil { // the group's agents are too old for Group documents
+	// Own has the values of the group's own configuration. Agents that are too old for Group documents send
+	// none.
+	if g.GetOwn() == nil {
 		return &catalogv1.GroupValues{Labels: g.GetLabels()}
 	}
 	return groupconfig.Resolve(g.GetOwn(), &catalogv1.GroupConfigs{Configs: s.Groups}, g.GetPath())
@@ -96,6 +99,7 @@ func (l *lossReport) addForGroup(g group, format string, args ...any) {
 // compareBudgets reports the bandwidth limits that each group loses.
 func (l *lossReport) compareBudgets(before, after []*catalogv1.Budget) {
 	for _, g := range l.groups {
+		// Temporary overrides are no settings, so none is passed.
 		oldBudget := budget.Of(before, g.path, g.before.GetLabels(), nil)
 		newBudget := budget.Of(after, g.path, g.after.GetLabels(), nil)
 
@@ -113,11 +117,12 @@ func (l *lossReport) compareBudgets(before, after []*catalogv1.Budget) {
 
 // scheduleLoss describes a limit that oldSchedule has and newSchedule lacks, as the end of a sentence that
 // begins with "budget X no longer". links names the links that the schedules apply to. It returns "" if no
-// limit is lost. A higher rate is no loss, since it is still a limit.
+// limit is lost. A higher rate is no loss, since it is still a limit, unless the old rate was 0.
 func scheduleLoss(oldSchedule, newSchedule budget.Schedule, links string) (loss string) {
 	start := time.Date(2026, time.January, 5, 0, 0, 0, 0, time.UTC) // any week in which no clock changes
 	end := start.AddDate(0, 0, 7)
 	when := ""
+	// Next returns the zero time if the rate is the same all week.
 	if !newSchedule.Next(start).IsZero() {
 		when = " at some times of the week"
 	}
@@ -148,6 +153,7 @@ func (l *lossReport) compareGroupValues() {
 		hadNoLimit := before.GetKeep() == 0 // 0 keeps all images
 		hasLowerLimit := hadNoLimit || after.GetKeep() < before.GetKeep()
 		keepsFewer := after.GetKeep() > 0 && hasLowerLimit
+		// Keep is nil if it was not set at all. Setting a first limit is not reported.
 		if before.Keep != nil && keepsFewer {
 			l.addForGroup(g, "subscribe.keep is no longer %d but %d; older images are removed", before.GetKeep(), after.GetKeep())
 		}
@@ -172,8 +178,8 @@ func (l *lossReport) compareGroupValues() {
 	}
 }
 
-// comparePullRules reports the lost protections that require a login for pulls, or report private projects
-// that need none.
+// comparePullRules reports the protections that are lost in the section "pull" of the Group documents: a login
+// that is no longer required, or a warning about private projects that is no longer given.
 func (l *lossReport) comparePullRules(before, after []*catalogv1.GroupConfig) {
 	oldConfigs := &catalogv1.GroupConfigs{Configs: before}
 	newConfigs := &catalogv1.GroupConfigs{Configs: after}

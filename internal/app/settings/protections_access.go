@@ -18,6 +18,8 @@ import (
 func (l *lossReport) compareAccess(before, after *catalogv1.Access) {
 	l.compareGrants(before, after)
 
+	// An access file is "open" if it gives nobody a role. Roles then do not apply, so an open file has no
+	// limits on people to lose.
 	if access.Open(before) {
 		return
 	}
@@ -51,7 +53,9 @@ func (l *lossReport) compareAccess(before, after *catalogv1.Access) {
 
 // roleHolders are the users and teams that have one role.
 type roleHolders struct {
-	names []string // all holders, once for each of their bindings
+	// names has all holders, once for each of their bindings. A binding is an entry of the access file that
+	// gives a role to users and teams, perhaps only for some groups or repositories.
+	names []string
 
 	// These fields are sets of names.
 	anywhere        map[string]bool // the holders that have the role at all
@@ -80,11 +84,13 @@ func holdersOf(table *catalogv1.Access, role string) roleHolders {
 	return h
 }
 
-// comparePeople reports the names that no longer count as the same person. Nobody may approve their own
-// rollout, so such a change lets a person approve it under another name.
+// comparePeople reports the names that no longer count as the same person. The list "people" of the access
+// file has the names of each person who has several. Nobody may approve their own rollout, so such a change
+// lets a person approve it under another name.
 func (l *lossReport) comparePeople(before, after *catalogv1.Access) {
 	for _, aliases := range before.GetPeople() {
 		for _, name := range aliases.GetNames() {
+			// Ask whether this name may approve a rollout that was started under the person's first name.
 			person := access.Person{Name: name}
 			first := aliases.GetNames()[0]
 			wasRefused := access.MayApprove(before, person, first) != nil

@@ -29,7 +29,9 @@ func (l *lossReport) comparePlans(before, after Settings) {
 	}
 }
 
-// comparePlan reports the protections that are lost between two versions of a plan.
+// comparePlan reports the protections that are lost between two versions of a plan. It pairs each old wave
+// with its successor, which is the same wave in the new plan, and compares the two. It then reports the groups
+// that get a release earlier, and the waves that have lost all their groups.
 func (l *lossReport) comparePlan(before, after *plan.Plan) {
 	successors := successorsOf(before, after)
 	for i, wave := range before.Waves {
@@ -42,7 +44,9 @@ func (l *lossReport) comparePlan(before, after *plan.Plan) {
 			l.add("plan %s: wave %s no longer %s", before.Name, wave.Name, loss)
 		}
 
-		// By default, a wave skips offline groups, but it waits for at least one group if something depends on it.
+		// If a plan does not set onOffline, a wave skips offline groups. But it still waits for at least one
+		// group if it awaits health, or if another wave follows. An explicit "onOffline: skip" removes that
+		// minimum.
 		isDependedOn := wave.AwaitHealthy || i+1 < len(before.Waves)
 		waitedForOneGroup := wave.SkipsOfflineByDefault() && isDependedOn
 		alwaysSkips := next.OnOffline == "skip" && !next.SkipsOfflineByDefault()
@@ -119,6 +123,9 @@ func waveLosses(oldWave, newWave plan.Wave, sameZone bool) []string {
 	case oldWave.Window == nil:
 	case newWave.Window == nil:
 		lost = append(lost, "waits for a window; it can start at any time")
+
+		// The window counts as changed if it has another time zone, or an entry that the old one lacks. A window
+		// that only loses entries is stricter.
 	case !sameZone || len(missingFrom(newWave.Window.GetAllow(), oldWave.Window.GetAllow())) > 0:
 		lost = append(lost, "has the same window")
 	}
@@ -145,7 +152,9 @@ func waveLosses(oldWave, newWave plan.Wave, sameZone bool) []string {
 	return lost
 }
 
-// mayExceed reports whether the quantity q is larger than other, for a wave with some number of groups.
+// mayExceed reports whether the quantity q can be larger than other. Each is a number of groups, or a
+// percentage of a wave's groups. If one is a number and the other a percentage, it returns true unless q is 0
+// or other is 100%.
 func mayExceed(q, other plan.Quantity) bool {
 	if q.Percent == other.Percent {
 		return q.N > other.N
@@ -187,7 +196,9 @@ func countApprovals(gates []*catalogv1.Gate) (n int) {
 	return n
 }
 
-// isAsStrict reports whether the check c is certain to stop every rollout that other stops.
+// isAsStrict reports whether the check c is certain to stop every rollout that other stops. For that, it must
+// ask the same question with the same conditions, need at least as many answers, and tolerate no more
+// failures.
 func isAsStrict(c, other *catalogv1.Check) bool {
 	sameQuestion := c.GetUrl() == other.GetUrl() && c.GetQuery() == other.GetQuery()
 	sameConditions := c.GetSuccessCondition() == other.GetSuccessCondition() &&

@@ -24,7 +24,7 @@ type policyRule struct {
 func rulesOf(policies []*catalogv1.Policy) (rules []policyRule) {
 	for _, p := range policies {
 		for _, text := range p.GetRepositories() {
-			// An earlier version may have stored an invalid pattern, which matches nothing.
+			// An older version of fanout may have stored an invalid pattern, which matches nothing.
 			if pattern.Repositories.Check(text) != nil {
 				continue
 			}
@@ -78,7 +78,9 @@ func (n *comparisonCounter) overlap(a, b policyRule) bool {
 	return false
 }
 
-// comparePolicies reports the repositories that a weaker policy applies to after the change.
+// comparePolicies reports the repositories that a weaker policy applies to after the change. For example, if
+// shop/** was staged, and a new first policy without staging matches shop/web, it reports that shop/web no
+// longer waits for a promotion.
 //
 // It compares patterns, so it also covers repositories that nobody has pushed yet. For each old rule, it goes
 // through the new rules that overlap with it, since these take over its repositories. If it can't decide
@@ -89,6 +91,7 @@ func (l *lossReport) comparePolicies(before, after []*catalogv1.Policy) {
 	}
 
 	oldRules := rulesOf(before)
+	// The last new rule has no policy, and takes the repositories that no policy matches.
 	newRules := append(rulesOf(after), ruleOf(pattern.Everything, nil))
 	var counter comparisonCounter
 	for i, oldRule := range oldRules {
@@ -164,8 +167,9 @@ func policyLosses(oldPolicy, newPolicy *catalogv1.Policy) (lost []string) {
 		lost = append(lost, "no longer refuses an image that was rolled back")
 	}
 
-	// A freeze protects a group from releases, and maxFreeze protects a fix from freezes. So a change in either
-	// direction removes a protection. A maxFreeze of 0 means no limit.
+	// maxFreeze is how long a freeze may delay these repositories, and 0 means no limit. A freeze protects a
+	// group from releases, and maxFreeze protects a fix from freezes. So a change in either direction removes
+	// a protection.
 	oldMaxFreeze := oldPolicy.GetMaxFreeze().AsDuration()
 	newMaxFreeze := newPolicy.GetMaxFreeze().AsDuration()
 	switch {
@@ -178,11 +182,15 @@ func policyLosses(oldPolicy, newPolicy *catalogv1.Policy) (lost []string) {
 	return lost
 }
 
-// covers reports whether patterns together match all repositories that the pattern other matches.
+// covers reports whether patterns together match all repositories that the pattern other matches. It returns
+// false if the patterns are too complex to decide that.
 func covers(patterns []string, other string) bool {
 	if slices.Contains(patterns, other) || slices.Contains(patterns, pattern.Everything) {
 		return true
 	}
+
+	// Hiders returns the owners of the patterns that cover other, or nil. The owners do not matter here, so
+	// all are 0.
 	var list pattern.List
 	for _, p := range patterns {
 		list.Add(p, 0)
@@ -190,7 +198,7 @@ func covers(patterns []string, other string) bool {
 	return list.Hiders(other) != nil
 }
 
-// uncovered returns the patterns that match a repository which none of the patterns in others matches.
+// uncovered returns the patterns that may match a repository which none of the patterns in others matches.
 func uncovered(patterns, others []string) []string {
 	return slices.DeleteFunc(slices.Clone(patterns), func(p string) bool { return covers(others, p) })
 }

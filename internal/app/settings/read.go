@@ -25,7 +25,8 @@ import (
 // maxErrorsPerFile is the maximum number of invalid documents that are reported for one file.
 const maxErrorsPerFile = 100
 
-// Reader collects the settings from one or more files. The zero value is ready to use.
+// Reader collects the settings from one or more files. The zero value is ready to use. Call Files to list the
+// files of a directory, and Add for the content of each. Parse is for a text whose kind is already known.
 type Reader struct {
 	Settings
 	Warnings []plan.Warning
@@ -58,7 +59,8 @@ func (r *Reader) Add(name string, data []byte) error {
 }
 
 // Parse adds the documents in text, which must all be of the given kind. It returns the name of the last
-// document, or "" for the kind Access, which has no name.
+// document, or "" for the kind Access, which has no name. Unlike Add, it does not look for an earlier document
+// with the same name.
 func (r *Reader) Parse(kind, file string, text []byte) (name string, err error) {
 	var warnings []plan.Warning
 	switch kind {

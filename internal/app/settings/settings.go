@@ -58,7 +58,8 @@ type Plan struct {
 // functions use.
 func (p Plan) GetName() string { return p.Name }
 
-// StoredPlans converts the plans that headquarters has stored.
+// StoredPlans converts the plans that headquarters has stored. It trims the text of each plan as a Reader
+// does, so that an unchanged plan compares as equal. A text that is not a single YAML document stays as it is.
 func StoredPlans(stored []*catalogv1.StoredPlan) (plans []Plan) {
 	for _, s := range stored {
 		p := Plan{Name: s.GetName(), Text: s.GetFile()}

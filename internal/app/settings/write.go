@@ -22,7 +22,7 @@ type Document struct {
 }
 
 // Documents returns all settings as documents. They are grouped by kind, and keep their order within each
-// kind.
+// kind. The Access document is omitted if it has neither roles nor grants.
 func (s Settings) Documents() (docs []Document) {
 	for _, b := range s.Budgets {
 		docs = append(docs, documentOf(KindBudget, b.GetName(), budgetSpec(b)))

@@ -84,6 +84,8 @@ func (u *Users) Verify(ctx context.Context, user, password string) (hash []byte,
 		return hash, nil // another request has verified it in the meantime
 	}
 
+	// Spend as much time on an unknown user as on a wrong password, so that the response time does not reveal
+	// which users exist.
 	if !u.Has(user) {
 		_ = u.compare(u.decoy, []byte(password))
 	}

@@ -15,6 +15,14 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
+// This file has the three ways to get tokens from the issuer:
+//   - In a browser: Begin, and then Finish. A web server that keeps no state between the two uses Attempt.Saved
+//     and Resume.
+//   - On a machine without a browser: BeginDevice, and then FinishDevice.
+//   - From an earlier login: Refresh.
+//
+// Finish, FinishDevice and Refresh may return tokens together with an error. Such tokens must not be used.
+
 // ErrNoDeviceFlow means that the issuer does not offer the device flow, which a machine without a browser
 // needs to log in.
 var ErrNoDeviceFlow = errors.New("it has no login for devices")
@@ -228,8 +236,8 @@ func (p *Provider) oauthConfig(ctx context.Context, redirectURL string) (*oauth2
 	}, nil
 }
 
-// scopes returns the scopes that a login requests. If Config.Scopes is set, they are those scopes and
-// "openid".
+// scopes returns the OAuth scopes that a login requests. They select what the issuer puts into the tokens. If
+// Config.Scopes is set, they are those scopes and "openid".
 //
 // Otherwise "groups" and "offline_access" are requested only if the issuer lists them, since some issuers
 // refuse scopes that they do not list. "profile" and "email" are requested in any case: other issuers support

@@ -54,7 +54,8 @@ const (
 // ErrUnavailable means that the issuer did not answer properly, so it is unknown whether a token is valid.
 var ErrUnavailable = errors.New("the login server can't be asked")
 
-// Config describes the issuer, and the claims of its tokens that contain the name and the teams of a person.
+// Config describes the issuer, and the claims of its tokens that contain the name and the teams of a person. A
+// claim is a named value in an ID token.
 type Config struct {
 	// Issuer is the URL of the issuer.
 	Issuer string
@@ -71,8 +72,8 @@ type Config struct {
 	// TeamsClaim is the claim that lists the teams of a person, which issuers call groups. The default is
 	// "groups".
 	TeamsClaim string
-	// Scopes are the scopes that a login requests besides "openid", separated by spaces. Provider.scopes
-	// describes the default.
+	// Scopes are the OAuth scopes that a login requests besides "openid", separated by spaces. The default is
+	// "profile" and "email", and also "groups" and "offline_access" if the issuer supports them.
 	Scopes string
 
 	// Now returns the current time. If it is nil, the clock of Env is used.
@@ -154,8 +155,9 @@ func (t limitedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 // metadata returns the issuer's metadata. It fetches the metadata again if the cached copy is older than
-// maxAge, but at most once in minFetchInterval. While the issuer does not answer, the cached copy is used up
-// to the age keysMaxAgeInOutage. All errors wrap ErrUnavailable.
+// maxAge, but at most once in minFetchInterval. If the fetch fails, the cached copy is used up to the age
+// keysMaxAgeInOutage. A call that arrives during another call's fetch gets the cached copy, whatever its age.
+// All errors wrap ErrUnavailable.
 func (p *Provider) metadata(ctx context.Context, maxAge time.Duration) (*metadata, error) {
 	cachedIfFresh := func() *metadata {
 		if m := p.cached.Load(); m != nil && p.cfg.Now().Sub(m.fetchedAt) < maxAge {

@@ -38,8 +38,8 @@ type Person struct {
 	Subject string
 	// Expiry is when the token expires.
 	Expiry time.Time
-	// TeamsOmitted means that the person has groups, but the issuer left them out of the token. See
-	// TeamsOmittedText.
+	// TeamsOmitted means that the person has groups, but the issuer left them out of the token. Microsoft
+	// Entra does that if there are too many.
 	TeamsOmitted bool
 
 	// nonce is the nonce in the token, which Finish compares with the nonce of the attempt.
@@ -104,8 +104,8 @@ func (p *Provider) Verify(ctx context.Context, token string) (*Person, error) {
 	return p.personOf(idToken)
 }
 
-// unverifiedClaims are claims that were read from a token without checking its signature. They serve only to
-// find the key and to explain a refusal, and never to accept a token.
+// unverifiedClaims are claims, the named values in a token, that were read without checking the token's
+// signature. They serve only to find the key and to explain a refusal, and never to accept a token.
 type unverifiedClaims struct {
 	Issuer   string  `json:"iss"`
 	Audience any     `json:"aud"`

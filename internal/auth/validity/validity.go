@@ -37,7 +37,8 @@ func Start(now, end time.Time) time.Time { return now.Add(-margin(end.Sub(now)))
 // SignedAt returns when a certificate was signed, or an earlier time if the exact time is unknown.
 //
 // issued is the time in the certificate's serial number. A renewed certificate inherits that time from its
-// predecessor, so issued is the time of signing only if it lies within the margin after NotBefore.
+// predecessor, so issued is the time of signing only if it lies within the margin after NotBefore. Otherwise
+// the result is the earliest possible time: NotBefore plus the smallest margin, clock.Tolerance.
 func SignedAt(c *x509.Certificate, issued time.Time) time.Time {
 	earliest := c.NotBefore.Add(clock.Tolerance)
 	latest := c.NotBefore.Add(margin(c.NotAfter.Sub(c.NotBefore)) + time.Second) // certificates have whole seconds

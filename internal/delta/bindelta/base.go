@@ -16,8 +16,9 @@ const (
 	scoreWindow = 64
 )
 
-// baseCache reads the base through a small cache of blocks. It keeps the first read error in err, so that
-// callers need to check for errors only once for each frame. It is not safe for concurrent use.
+// baseCache reads the base, which is the old file, through a small cache of blocks. It keeps the first read
+// error in err, so that callers need to check for errors only once for each frame. After an error, the bytes
+// that it returns are meaningless. It is not safe for concurrent use.
 type baseCache struct {
 	base io.ReaderAt
 	size int64
@@ -83,8 +84,9 @@ const seedSize = 24
 
 // seedIndex is a hash table that maps a seed to its offset in the base.
 //
-// It contains only the seeds that begin at a multiple of a stride, which makes it quick to build. To make up
-// for that, the search tries several neighbouring positions of the target, until one of them meets an indexed
+// It contains only the seeds that begin at a multiple of a stride, which makes it quick to build. With a
+// stride of 16, for example, the seeds at the offsets 0, 16 and 32 get the numbers 1, 2 and 3. To make up for
+// the gaps, the search tries several neighbouring positions of the target, until one of them meets an indexed
 // seed.
 type seedIndex struct {
 	// An entry has the number of a seed in its low bits. Numbers count from 1, so an unused entry is 0. The
@@ -153,6 +155,7 @@ func (x *seedIndex) find(seed []byte) int64 {
 	h := hashSeed(seed)
 
 	// If the hash bits of the entry are those of this seed, the XOR clears them and leaves only the number.
+	// The number 0 of an unused entry gives a negative offset.
 	if e := *x.entry(h) ^ uint32(h)&^x.numberMask; e <= x.numberMask {
 		return (int64(e) - 1) << x.strideShift
 	}

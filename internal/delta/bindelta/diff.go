@@ -17,6 +17,9 @@ const minMemory = 32 << 20
 
 // Diff writes the delta that turns base into target. It reads target once, in order.
 //
+// It first builds an index of the base. Then it runs a pipeline: a frameReader cuts the target into frames,
+// one encoder for each worker turns frames into sections, and a frameWriter compresses them in order.
+//
 // memory is the limit in bytes for all that Diff allocates. The usual value is 160 MiB, and the minimum is 32
 // MiB. To stay within the limit, a larger base gets a sparser index, and Diff may use fewer workers than
 // requested. The bytes of the delta depend on memory, but not on workers.
@@ -27,7 +30,8 @@ func Diff(
 		return fmt.Errorf("cannot make a delta from a base of %d bytes with %d bytes of memory", baseSize, memory)
 	}
 
-	// A frame takes at most 1/32 of the memory, and the index at most two fifths.
+	// A frame takes at most 1/32 of the memory, rounded down to a power of 2. The index takes at most two
+	// fifths.
 	frameSize := min(maxFrame, int64(1)<<(bits.Len64(uint64(memory))-6))
 	var index *seedIndex
 	err := cores.Run(func() (err error) {
@@ -72,7 +76,8 @@ type frameReader struct {
 	size   int         // the size of a full frame
 	free   chan []byte // buffers of frames that have been written, for reuse
 
-	// hasAllocated is false until the first buffer is allocated. That buffer is small, since the target may be short.
+	// hasAllocated is false until the first buffer is allocated. That buffer is small, since the target may be
+	// short. All later buffers hold a full frame.
 	hasAllocated bool
 	atEOF        bool
 }
@@ -192,6 +197,8 @@ func (e *encoder) findEdits(frame []byte, matches []match, maxSize int) bool {
 	maxSize -= len(out[skips]) + len(out[lengths]) + len(out[origins]) + len(out[seeks])
 
 	// Visit each word of a match that differs from the draft, and each reference that the model might change.
+	// A reference is a word that looks like a relative address in machine code. The model corrects these by
+	// itself, up to model.searchEnd, so a reference can need an edit even if it equals the draft.
 	pos, lastEditEnd := 0, 0
 	for _, m := range matches {
 		nextDifference := -1
@@ -211,8 +218,9 @@ func (e *encoder) findEdits(frame []byte, matches []match, maxSize int) bool {
 				continue
 			}
 
-			// Choose a code from which Patch can find the value. Only codeNew needs bytes in the values
-			// section.
+			// Choose a code from which Patch can find the value. In order of preference, the value is that of
+			// the last edit of a similar word, or one that the model has seen before, or a new one. Only a new
+			// value needs bytes in the values section. Patch adds the bias back by itself.
 			value -= editBias(draft, pos, m.diagonal)
 			code := seenCode(value)
 			if *model.similarEntry(draft, pos) == value {

@@ -19,7 +19,9 @@ func Patch(base io.ReaderAt, baseSize int64, delta io.Reader) io.ReadCloser {
 	return &patcher{base: baseCache{base: base, size: baseSize}, delta: delta}
 }
 
-// patcher is the reader that Patch returns. It decodes one frame at a time.
+// patcher is the reader that Patch returns. It decodes one frame at a time, in three steps: readFrame reads
+// the sections, buildDraft copies the matches from the base and fills in the literals, and applyEdits corrects
+// that draft.
 type patcher struct {
 	base  baseCache
 	delta io.Reader
@@ -89,6 +91,8 @@ func (r *patcher) decodeFrame() error {
 
 	r.frame = grow(r.frame, size+wordSize)
 	clear(r.frame[size:])
+
+	// Each step gets a new parser, since both read the matches from the beginning.
 	if !r.buildDraft(parser{sections: frameSections}, size) {
 		return errCorrupt
 	}
@@ -215,12 +219,14 @@ func (r *patcher) applyEdits(in parser) bool {
 				break
 			}
 			if pos < editPos {
-				// This is a reference without an edit, so the model's prediction is right.
+				// This is a reference, a word that looks like a relative address in machine code. It has no
+				// edit, so the model's prediction is right.
 				correction := model.predictCorrection(frame, pos, m.diagonal)
 				model.applyCorrection(frame, pos, m.diagonal, correction)
 				continue
 			}
 
+			// pos has reached the next edit. Its code says where its value comes from.
 			var value uint32
 			code := in.readByte(codes)
 			switch code {

@@ -5,8 +5,9 @@ import (
 	"math/bits"
 )
 
-// The search rates a diagonal (see searcher) by its score, which is the number of bytes in a window that are
-// equal in the frame and the base. These constants are not part of the format.
+// The search rates a diagonal, which is an offset in the base minus a position in the frame, by its score.
+// That is the number of bytes in a window that are equal in the frame and the base. These constants are not
+// part of the format.
 const (
 	// The search stays on the current diagonal, without looking for a better one, if the last match ended at most
 	// maxResumeGap bytes ago, and goodScore of the next goodWindow bytes are equal.
@@ -93,14 +94,15 @@ func (s *searcher) search(ctx context.Context, frame []byte) []match {
 	const checkContextEvery = 4096
 	maxMatches := len(frame)/64 + 16 // this limit bounds the memory
 	step := 1
+	// batchEnd is the position up to which the entries of the index have been prefetched.
 	batchEnd := 0
 	for pos, steps := 0, 0; pos+seedSize <= len(frame) && len(s.matches) <= maxMatches; steps++ {
 		if steps%checkContextEvery == 0 && ctx.Err() != nil {
 			break
 		}
 
-		// Choose a diagonal for pos: that of a table, or else the current one, or else a better one. The next
-		// length bytes then belong to the match, even if they differ.
+		// Choose a diagonal for pos: that of a table of addresses, or else the current one, or else a better
+		// one. The next length bytes then belong to the match, even if they differ.
 		unmatched := pos - s.lastMatch().end
 		length := tableWindow / 2
 		diagonal, found := s.tableDiagonal(pos)
@@ -186,13 +188,15 @@ func (s *searcher) findBetterDiagonal(pos, unmatched int) (diagonal int64, found
 		}
 		try(current)
 
-		// Ignore entries that remain from distant parts of the base, since trying them would cost a read.
+		// The table has only the low 32 bits of each offset, so the distance is computed in 32 bits. Ignore
+		// entries that remain from distant parts of the base, since trying them would cost a read.
 		distance := int64(int32(s.near[hashNear(word)] - uint32(baseOffset)))
 		if max(distance, -distance) < maxNearShift {
 			try(current + distance)
 		}
 
 		if unmatched < maxRecentGap {
+			// The first of the recent diagonals is the current one. Try the three that were used before it.
 			for _, d := range s.recent[1:4] {
 				try(d)
 			}
@@ -206,8 +210,8 @@ func (s *searcher) findBetterDiagonal(pos, unmatched int) (diagonal int64, found
 }
 
 // switchGain estimates how much a change to the given diagonal at p saves, in equal bytes. It compares the
-// diagonal with the current one, whose score is currentScore, and with literals. The change pays if the result
-// is positive.
+// diagonal with the better of two alternatives: the current diagonal, whose score is currentScore, and
+// literals. It then subtracts the cost of a new match. The change pays if the result is positive.
 func (s *searcher) switchGain(p int, diagonal int64, currentScore int) int {
 	gain := s.score(p, diagonal, scoreWindow) - max(currentScore, literalScore)
 	if gain <= nearCost {
@@ -324,6 +328,9 @@ func (s *searcher) followDiagonal(pos int, diagonal int64) {
 	}
 	s.recent.use(diagonal)
 	last = s.lastMatch()
+
+	// Start a new match, unless the last one is on the same diagonal and close enough. The caller then extends
+	// that one.
 	if last.diagonal != diagonal || start-last.end > maxGap {
 		last.end = min(last.end, start)
 		s.matches = append(s.matches, match{start, pos, diagonal})

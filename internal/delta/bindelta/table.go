@@ -22,8 +22,8 @@ const (
 type tableSearch struct {
 	// nextAttempt is the position in the frame before which no search is made.
 	nextAttempt int
-	// failures counts the failed attempts in a row. Each doubles the range of the next search, and the
-	// distance to it.
+	// failures counts the failed attempts in a row. Each failure doubles the range of the base that the next
+	// attempt searches, and the number of bytes that are skipped before that attempt.
 	failures int
 	// diagonalsTried counts the diagonals that have been rated, to limit the work.
 	diagonalsTried int
@@ -31,10 +31,11 @@ type tableSearch struct {
 	baseBuf []byte
 }
 
-// tableDiagonal returns the diagonal for the table at pos. found is false if the frame has no table there, or
-// no diagonal fits it.
+// tableDiagonal returns the diagonal for the table at pos. found is false if the frame has no table there, if
+// no diagonal fits it, or if the search is skipped to limit the work.
 func (s *searcher) tableDiagonal(pos int) (diagonal int64, found bool) {
 	state := &s.tableSearch
+	// The words are compared from the last multiple of 4 on.
 	aligned := pos &^ 3
 	baseOffset := int64(aligned) + s.lastMatch().diagonal
 	if pos < state.nextAttempt || pos+tableWindow > len(s.frame) {

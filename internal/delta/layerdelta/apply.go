@@ -21,7 +21,8 @@ type parsedDelta struct {
 	diff    *io.SectionReader // the output of bindelta.Diff
 }
 
-// parsedLevel has the parts of a delta for one level of unpacked streams.
+// parsedLevel has the parts of a delta for one level of unpacked streams. A stream is a compressed part of a
+// file in the tar, such as an entry of a jar. The streams inside an unpacked stream form the next level.
 type parsedLevel struct {
 	list   *io.SectionReader // lists the streams to unpack in the base
 	recipe *io.SectionReader // packs the streams of the target again
@@ -31,7 +32,10 @@ type parsedLevel struct {
 // the target blob. Errors wrap ErrDamaged.
 func parseDelta(delta *io.SectionReader, targetSize int64) (p parsedDelta, err error) {
 	var header [headerSize + levelHeaderSize*maxLevels]byte
+	// A failed or short read is noticed below, by the number of bytes.
 	n, _ := delta.ReadAt(header[:], 0)
+	// The byte at methodOffset has the number of levels in its high 4 bits, and the compression method in its
+	// low 4 bits.
 	levelCount := int(header[methodOffset] >> 4)
 	offset := int64(headerSize + levelHeaderSize*levelCount) // of the next part
 	if string(header[:len(magic)]) != magic || levelCount > maxLevels || int64(n) < offset {
@@ -104,7 +108,7 @@ func Apply(ctx context.Context, base File, delta *io.SectionReader, targetSize i
 		content = newFileReader(packed)
 	}
 
-	// Compress the tar as the layer's builder did.
+	// Compress the tar as the layer's builder did. The recipe has the information for that.
 	out := &limitedWriter{dst: target, remaining: targetSize}
 	err = cores.Run(func() error {
 		return join(ctx, parts.method, io.LimitReader(content, parts.tarSize), parts.recipe, out, opts.Workers)

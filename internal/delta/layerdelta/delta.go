@@ -68,8 +68,9 @@ const (
 	bufferSize = 256 << 10
 )
 
-// Version2 is the bit by which a receiver announces that it can apply version 2 of the format. It is no
-// library, but travels in the same set as the receiver's compression libraries.
+// Version2 is the bit by which a receiver announces that it can apply version 2 of the format. A
+// recompress.Set otherwise has one bit for each compression library that the receiver can use to rebuild a
+// layer. Version2 is no library, but is sent in the same set.
 const Version2 recompress.Set = 1 << 32
 
 // Libraries returns the set that this build announces when it requests a delta: its usable compression
@@ -151,7 +152,8 @@ func (c *countingWriter) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// LeadsTo reports whether content is a delta whose target has one of the given digests.
+// LeadsTo reports whether content is a delta whose target has one of the given digests. It reads only the
+// label in the header. A read error is ignored, and the bytes that are missing count as zeros.
 func LeadsTo(content io.ReaderAt, digests []string) bool {
 	var header [headerSize]byte
 	_, _ = content.ReadAt(header[:], 0)

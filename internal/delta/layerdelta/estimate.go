@@ -11,7 +11,8 @@ import (
 	"github.com/fanout-io/fanout/internal/delta/recompress"
 )
 
-// These are the numbers of bytes from the start of each blob that EstimateFromHeads needs.
+// These are the sizes of the heads that EstimateFromHeads needs. A head is the first bytes of a compressed
+// blob.
 const (
 	TargetHeadSize = 1 << 20
 	BaseHeadSize   = 2 << 20
@@ -54,8 +55,9 @@ type Estimate struct {
 	Make, Rebuild time.Duration
 }
 
-// estimate returns the part of an Estimate that depends on the method. The caller must add the size of the
-// difference of the tars, and the time to compute it.
+// estimate returns the part of an Estimate that depends on the method, which is the way in which the target's
+// tar is compressed again. The caller must add the size of the difference of the tars, and the time to compute
+// it.
 func (m method) estimate(tarSize, recipeSize int64) Estimate {
 	unpackAndPack := timeFor(tarSize, unpackSpeed) + timeFor(tarSize, m.speed)
 	return Estimate{
@@ -97,6 +99,9 @@ func findTime(streams []stream) (sum time.Duration) {
 // EstimateFromHeads estimates the delta between two blobs from their first bytes. It computes a real
 // difference for these, and scales the result to targetSize, which is the size of the whole target blob. It
 // takes about 0.1 s.
+//
+// libraries are the compression libraries that the receiver has. The error wraps ErrNoRecipe if the target's
+// compression can't be reproduced.
 func EstimateFromHeads(
 	ctx context.Context, baseHead, targetHead []byte, targetSize int64, libraries recompress.Set,
 ) (estimate Estimate, err error) {
@@ -130,7 +135,8 @@ func EstimateFromHeads(
 		estimate.Size += diffSize
 		estimate.Make += diffTime(estimate.Tar, diffSize)
 
-		// Version 2 also searches both tars for streams. Assume that the base takes as long as the target.
+		// Version 2 of the format also searches both tars for compressed streams. Assume that the base takes
+		// as long as the target. unpackBudget(0) is the smallest limit for the bytes to unpack.
 		if libraries&Version2 != 0 {
 			streams := findStreams(ctx, bytes.NewReader(targetTar), []span{{0, int64(len(targetTar))}}, unpackBudget(0))
 			estimate.Make += time.Duration(2 * scale * float64(findTime(streams)))

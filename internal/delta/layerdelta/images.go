@@ -100,15 +100,16 @@ func (m Image) Fits(other Image) bool {
 }
 
 // Candidates returns the layers of oldImage that may be the base of a delta for layer i of newImage, the most
-// likely one first. Callers use this order to decide between layers whose sketches are equally similar, or
-// unknown.
+// likely one first. It omits very small layers, and layer i itself. Callers first compare sketches, which are
+// small samples of the layers' content. They use this order if the sketches are equally similar, or unknown.
 //
 // A layer of about the same size at the same position comes first. The others follow by how close their sizes
 // are. A layer that both images have comes last.
 func Candidates(oldImage, newImage Image, i int) []Blob {
 	target := newImage.Layers[i]
 
-	// The distance is the number of doublings between the two sizes, except for the two special cases.
+	// The distance is the number of doublings between the two sizes. Adding 64 puts a layer last, and -1 puts
+	// it first.
 	distance := func(b Blob) float64 {
 		doublings := math.Abs(math.Log2(float64(b.Size) / float64(max(target.Size, 1))))
 		if slices.Contains(newImage.Layers, b) {

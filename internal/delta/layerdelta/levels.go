@@ -14,6 +14,16 @@ import (
 	"github.com/fanout-io/fanout/internal/delta/reflate"
 )
 
+// This file computes the difference of two tars that contain compressed files. If one class in a jar changes, its
+// compressed bytes differ completely, while its uncompressed content may be almost the same. So it can pay to
+// unpack the changed parts of both tars before they are compared.
+//
+// Each round of unpacking is a level, and adds two parts to the delta: a list that tells the receiver what to
+// unpack in the base, and a recipe with which it compresses the target's parts again, to the same bytes.
+//
+// computeDiff is the entry point. The functions also add to the estimates of processor time in the Delta: Make is
+// the time to make the delta, and Rebuild is the time to apply it.
+
 // maxLevels is the maximum depth to which nested streams are unpacked. A stream is a deflate-compressed part
 // of a file in the tar, and its text is its uncompressed content. A Java war file needs two levels: one for
 // its jars, and one for their classes.
@@ -128,13 +138,17 @@ func (s *side) unpackStreams(opts Options, unpack func(io.Writer) error) error {
 // both tars completely. So computeDiff begins with the more promising way, and tries the other only if that
 // may give a smaller delta.
 func (d *Delta) computeDiff(ctx context.Context, baseTar, targetTar File, opts Options) error {
-	// levelCost is roughly the number of bytes that one level adds to a delta.
+	// levelCost is roughly the number of bytes that one level adds to a delta: 4 KiB, plus 1/8192 of the size
+	// of the target's tar.
 	levelCost := 4<<10 + d.Tar>>13
+	// A difference without levels needs only this time. It is saved here, since tryUnpackedDiff may raise
+	// d.Rebuild.
 	rebuildTime := d.Rebuild
 
 	baseSide := newSide(baseTar)
 	targetSide := newSide(targetTar)
 	changedBytes := d.findChanged(ctx, baseSide, targetSide)
+	// similarity is the estimated share of the target's changed text that the base's streams have, too.
 	similarity, _ := targetSide.sketch.Similarity(baseSide.sketch)
 
 	unpacksFirst := similarity > 0 && changedBytes >= max(levelCost, d.Tar/manyChangesRatio)
@@ -142,13 +156,15 @@ func (d *Delta) computeDiff(ctx context.Context, baseTar, targetTar File, opts O
 		minChanged := max(levelCost, changedBytes/minorPartRatio)
 		err := d.tryUnpackedDiff(ctx, baseSide, targetSide, minChanged, opts)
 
-		// If the lists and recipes of the levels are large, they may cost more than they save.
+		// If the lists and recipes of the levels are large, they may cost more than they save. In that case,
+		// and after an error, continue with the tars as they are.
 		levelsAreCheap := d.levels.size() <= d.Size/minorPartRatio
 		if err == nil && levelsAreCheap {
 			return nil
 		}
 	}
 
+	// Compare the tars as they are, without levels.
 	if err := d.tryDiff(ctx, baseTar, targetTar, nil, rebuildTime, opts); err != nil {
 		return err
 	}
@@ -163,8 +179,9 @@ func (d *Delta) computeDiff(ctx context.Context, baseTar, targetTar File, opts O
 }
 
 // findChanged finds the streams of the next level on both sides, and keeps only those that the other side does
-// not have. It returns the compressed size of the target's remaining streams. It returns 0 if no streams
-// remain in the base, since there is then nothing to compare them with.
+// not have. It then drops the invalid ones, and sets the sketches of both sides. It returns the compressed
+// size of the target's remaining streams. It returns 0 at once if the base has no changed streams, since there
+// is then nothing to compare them with.
 func (d *Delta) findChanged(ctx context.Context, base, target *side) (packed int64) {
 	runTogether(ctx, base.findStreams, target.findStreams)
 	d.Make += findTime(base.streams) + findTime(target.streams)
@@ -214,8 +231,10 @@ func (d *Delta) tryUnpackedDiff(ctx context.Context, base, target *side, minChan
 	return d.tryDiff(ctx, base.File, target.File, levels, rebuildTime, opts)
 }
 
-// tryDiff computes the difference of two files, and keeps it if the delta has no smaller one. It takes
-// ownership of the files in levels: it either stores them in the delta or closes them.
+// tryDiff computes the difference of two files, and keeps it if the delta has no smaller one. levels has the
+// list and the recipe of each level that was unpacked to get these files, and rebuildTime is the time to apply
+// the resulting delta. tryDiff takes ownership of the files in levels: it either stores them in the delta or
+// closes them.
 func (d *Delta) tryDiff(
 	ctx context.Context, base, target File, levels files, rebuildTime time.Duration, opts Options,
 ) error {

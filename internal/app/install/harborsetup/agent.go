@@ -14,7 +14,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// agent is the agent on this machine, as it is configured before the setup.
+// agent is the agent on this machine, as it is configured before the setup. Its methods decide which account
+// the site uses, and which file holds the secret of that account. An account is a robot in Harbor with which
+// an agent logs in.
 type agent struct {
 	file   string         // the absolute path of its configuration
 	text   []byte         // the content of that file, or nil if the file does not exist
@@ -60,7 +62,7 @@ func readAgent(file string, text []byte, env func(string) (string, bool)) (a age
 // isConfigured reports whether the agent has a configuration.
 func (a agent) isConfigured() bool { return a.text != nil }
 
-// uses reports whether the agent logs in with an account.
+// uses reports whether the agent's configuration names acct as its login.
 func (a agent) uses(acct *account) bool { return a.username == acct.login }
 
 // needsForOtherAccount reports whether file is the agent's password file, and the agent logs in with an
@@ -81,9 +83,12 @@ const commonRobot = "fanout"
 // of a robot account may not.
 var repeatedSeparators = regexp.MustCompile(`[._-]{2,}`)
 
-// accountNames returns the names that the site's account can have, in order of preference and without prefix,
-// which is Harbor's prefix for robots. If the user has asked for a name, chosen is that name, and no other is
-// returned.
+// accountNames returns the names that the site's account can have, in order of preference. The names lack
+// prefix, which Harbor adds to the name of each robot. chosen is the name that the user has asked for, or "".
+// For the site hq-a, the result is:
+//   - only chosen, if it is set;
+//   - otherwise the configured name and "fanout-hq-a", if the agent is configured to log in as a robot;
+//   - otherwise "fanout-hq-a" and "fanout".
 func (a agent) accountNames(chosen, prefix string) []string {
 	if chosen != "" {
 		return []string{chosen}
@@ -111,16 +116,19 @@ func (a agent) owns(r *harbor.Robot) bool {
 	return a.config.Site != "" && r.Description == a.description()
 }
 
-// usesOtherSitesAccount reports whether the agent has the password of an account whose description names another site as its
-// owner.
+// usesOtherSitesAccount reports whether the agent can log in with an account whose description names another
+// site as its owner. It returns false if the agent's own site is unknown.
 func (a agent) usesOtherSitesAccount(acct *account) bool {
 	ofOtherSite := strings.HasPrefix(acct.robot.Description, harborrights.AgentDescription+" at ") && !a.owns(acct.robot)
 	return a.config.Site != "" && acct.canLogIn() && ofOtherSite
 }
 
-// chooseAccount returns the site's account among the candidates. It prefers an account that can log in, then
-// an account that can be repaired, and then one that does not exist yet. If all candidates belong to others,
-// it returns the first one and false. isNamedByUser reports whether the user has named the account.
+// chooseAccount returns the site's account among the candidates, which must not be empty. It prefers an
+// account that can log in, then an account that can be repaired, and then one that does not exist yet. An
+// account can be repaired if this site owns it, or if its secret may be on this machine.
+//
+// If no candidate is usable, because other agents may depend on them, it returns the first one and false.
+// isNamedByUser reports whether the user has named the account.
 func (a agent) chooseAccount(candidates []*account, isNamedByUser bool) (acct *account, ok bool) {
 	var repairable, unused *account
 	for _, candidate := range candidates {
@@ -142,11 +150,15 @@ func (a agent) chooseAccount(candidates []*account, isNamedByUser bool) (acct *a
 	return cmp.Or(acct, candidates[0]), acct != nil
 }
 
-// choosePasswordFile chooses one of two files for the secret of an account. It returns usual, unless that file
-// has another password, and either the agent still needs that password or an earlier run has stored the secret
-// in other. ok is false if the chosen file contains another password, which must not be overwritten.
+// choosePasswordFile chooses one of two files for the secret of acct. It returns usual, unless that file is
+// occupied by another password and one of these is true:
+//   - The agent logs in with the password in usual, and needs it until its restart.
+//   - An earlier run has already stored the secret in other.
+//
+// ok is false if the chosen file is occupied, and so must not be overwritten.
 func (a agent) choosePasswordFile(acct *account, usual, other secretFile) (f secretFile, ok bool) {
 	isAvailable := func(f secretFile) bool {
+		// The agent's own password for this same account may be overwritten with the account's current secret.
 		outdated := a.usesThisHarbor && a.uses(acct) && f.text == a.password.text
 		return f.text == "" || f.text == acct.secret || outdated
 	}

@@ -49,8 +49,9 @@ func (s *Setup) otherPasswordFile() string {
 	return filepath.Join(filepath.Dir(s.want.passwordFile), "robot-password")
 }
 
-// checkFiles returns an error if the setup will have to write a secret or the configuration, and can't do so.
-// It is called before anything is changed.
+// checkFiles returns an error if no file can be created where the setup expects to write: beside each secret
+// file that is missing, empty or unreadable, and beside the configuration if Options.Write is set. It is
+// called before Harbor is changed, and creates missing directories. In a dry run it does nothing.
 func (s *Setup) checkFiles() error {
 	if s.opts.DryRun {
 		return nil

@@ -21,10 +21,12 @@ import (
 
 // Installer sets up Harbor for the commands "init" and "join", before the agent first starts. It holds the
 // login of an administrator, which Harbor has already accepted. Those commands create the Installer before
-// they write a file or use a token, so that a wrong login changes nothing.
+// they write a file or use a token, so that a wrong login changes nothing. There are two ways to use it:
+//   - For a new site, call Request.Connect and then Complete.
+//   - For a site that already has a configuration file, call Request.Resume and then Update.
 //
-// The account is written to the configuration only after all other steps have succeeded. So a site without an
-// account is unfinished, and the same command continues its setup.
+// The agent's account in Harbor is written to the configuration only after all other steps have succeeded. So a
+// site without an account is unfinished, and the same command continues its setup.
 type Installer struct {
 	client *harbor.Client
 	env    func(name string) string
@@ -67,6 +69,8 @@ func (r *Request) Resume(ctx context.Context, file string, cfg *config.Config) (
 	}
 
 	reg := cfg.Registry
+
+	// The empty password makes Registry use the password file of reg, if there is one.
 	found, err := discover.Registry(ctx, &reg, "", file)
 	if err != nil {
 		return nil, err
@@ -85,8 +89,8 @@ func hasAccount(cfg *config.Config) bool {
 	return !errors.Is(err, os.ErrNotExist)
 }
 
-// NextCommand returns the command that creates the account of the site with the configuration file. It returns
-// "" if the registry reg is not a Harbor, or already has an account.
+// NextCommand returns the command that creates the site's account, and writes it to the configuration in file.
+// It returns "" if the registry reg is not a Harbor, or already has an account.
 func NextCommand(file string, reg config.Registry) string {
 	if reg.Type != registry.TypeHarbor || reg.Username != "" {
 		return ""
@@ -105,6 +109,7 @@ func checkFinding(url string, found discover.Finding) error {
 			What: what,
 			Hint: "Nothing was changed. Name the certificate of that authority with --registry-ca-file.",
 		}
+		// The type is unknown if no registry has answered.
 	case found.Type == "":
 		return &advice.Error{
 			What: what,
@@ -185,7 +190,7 @@ func (i *Installer) Update(ctx context.Context, file string, systemd *service.Sy
 		return nil, err
 	}
 
-	// The site may be an older one that has run without an account.
+	// The agent's socket shows that it may be running already, as at an older site that has had no account.
 	if _, err := os.Stat(s.Socket()); err == nil && s.report.Written {
 		s.note("The agent seems to run. Restart it, so that it uses the account.")
 	}
@@ -205,12 +210,14 @@ func (i *Installer) run(ctx context.Context, opts Options, systemd *service.Syst
 
 	s, err := New(opts)
 	if err == nil {
+		// No Fabric is passed, so the robots of pull accounts are left alone.
 		_, err = s.Run(ctx, i.client, nil)
 	}
 	if err != nil {
 		return nil, explainUnfinished(err)
 	}
 
+	// The report must not suggest the usual command to restart the agent.
 	s.report.Restart = ""
 	opensPort := s.want.listen != "" && s.want.listen != s.agent.config.HTTP.Listen
 	if opensPort {

@@ -21,6 +21,8 @@ func (s *Setup) setUpProjects(ctx context.Context) {
 		return
 	}
 
+	// fanout's own project is the one with the repository in which the agent holds images, such as "fanout"
+	// for "fanout/held". That repository is the first of ownRepos.
 	ownRepos := tagrules.OwnRepositories(s.agent.config)
 	if name, _, inProject := strings.Cut(ownRepos[0], "/"); inProject {
 		if err := s.setUpOwnProject(ctx, projects, name, ownRepos); err != nil {
@@ -28,8 +30,8 @@ func (s *Setup) setUpProjects(ctx context.Context) {
 		}
 	}
 
-	// The repositories are not known here, so the rules of each project that the agent may use are checked in
-	// general.
+	// The repositories that the agent will use are not known here. A nil list makes Examine check the rules of
+	// a project against example repositories.
 	used := tagrules.Usage{}
 	for _, p := range projects {
 		if s.agent.mayUse(p.Name) {
@@ -40,6 +42,7 @@ func (s *Setup) setUpProjects(ctx context.Context) {
 	findings, err := tagrules.Examine(ctx, s.harbor, s.agent.config, projects, used)
 	for _, f := range findings {
 		intro := "Warning: in"
+		// The rule does no harm yet.
 		if f.Latent {
 			intro = "Before you pin or purge an image: in"
 		}

@@ -17,11 +17,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
+// This file keeps Harbor's robots from allowing more than their pull accounts do. Run first calls readPullState,
+// which changes nothing, and later setUpPullRobots. A robot is handled in one of two ways:
+//   - If the user has named its account with --pull-account, the robot is "wanted". It is created or updated,
+//     and gets the account's secret.
+//   - Any other robot can only lose rights (restrictRobot).
+//
+// A robot is "marked" if its description shows that this command manages it, and for which group. A robot
+// without that mark was made by hand.
+
 // Fabric is the connection to a running agent, from which the setup gets the pull accounts. A pull account is
 // a name and a secret with which nodes may pull. At a Harbor, a robot with the same name represents it.
 type Fabric interface {
-	// Expected reports whether an agent is likely to answer. If not, the setup only asks it when it needs the
-	// answer.
+	// Expected reports whether an agent is likely to answer. If not, the setup asks the agent only if the user
+	// has named pull accounts, or if Harbor has marked robots.
 	Expected() bool
 	// PullAccounts returns the pull accounts, and checks the secret in req, if there is one.
 	PullAccounts(ctx context.Context, req *adminv1.PullAccountsRequest) (*adminv1.PullAccountsResponse, error)
@@ -160,8 +169,8 @@ func (p pullState) hasProjectRobots() bool {
 	return p.site != nil && slices.ContainsFunc(p.site.Names(), pullrobot.IsProjectRobot)
 }
 
-// setUpPullRobots deletes, disables or restricts the robots that may pull more than their accounts allow. It
-// then sets up the robots of the accounts that the user has named.
+// setUpPullRobots calls restrictRobot for each robot whose account the user has not named. It then sets up the
+// robots of the named accounts. It does nothing if the pull accounts are unknown.
 func (s *Setup) setUpPullRobots(ctx context.Context) error {
 	if s.pulls.site == nil {
 		return nil
@@ -183,7 +192,8 @@ func (s *Setup) setUpPullRobots(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// noteDifferences adds a warning for each robot that still differs from its pull account.
+// noteDifferences adds a warning for each robot that still differs from its pull account, except for the
+// agent's own robot. A dry run also omits the robots that a real run would have changed.
 func (s *Setup) noteDifferences(ctx context.Context) error {
 	var changed []string
 	for _, a := range s.report.PullAccounts {
@@ -207,18 +217,21 @@ func (s *Setup) noteDifferences(ctx context.Context) error {
 	return nil
 }
 
-// restrictRobot removes the rights of a robot that its pull account does not allow. If the robot must not work
-// at all, it is deleted, or disabled if it was made by hand. restrictRobot never adds a right.
+// restrictRobot removes the rights of a marked robot that its pull account does not allow, and deletes the
+// robot if it must not work at all. A robot that was made by hand keeps its rights, and is at most disabled.
+// restrictRobot never adds a right.
 func (s *Setup) restrictRobot(ctx context.Context, robot *harbor.Robot) error {
 	site := s.pulls.site
 	mark, marked := pullrobot.MarkOf(robot)
 	account := site.Account(robot.Name)
+	// endReason says why the robot must no longer work, such as a revoked account. It is "" if the robot may
+	// work.
 	endReason := site.EndReason(robot)
 
 	switch {
 	case !marked:
-		// The robot was made by hand. It is only disabled if an earlier run has linked it to the account by
-		// recording a secret.
+		// The robot was made by hand. It is only disabled if an earlier run has linked it to the account, by
+		// recording in its description which of the account's secrets it has.
 		hasRecordedSecret := !pullrobot.RecordedSecret(robot).IsZero()
 		if hasRecordedSecret && endReason != "" && robot.Usable() {
 			return s.disableRobot(ctx, robot, endReason)
@@ -241,7 +254,8 @@ func (s *Setup) restrictRobot(ctx context.Context, robot *harbor.Robot) error {
 		return nil
 	}
 
-	// Keep only the projects that the account allows completely.
+	// The robot has more rights than its account. Keep only the projects that the account allows completely.
+	// For that, a right to all projects is first replaced by the list of the existing ones.
 	if slices.Contains(projects, harbor.AllProjects) && !site.Layout.Allows(account, harbor.AllProjects) {
 		projects = s.pulls.harbor.ProjectNames()
 	}

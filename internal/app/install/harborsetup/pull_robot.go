@@ -15,10 +15,23 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// This file gives a robot in Harbor to each pull account that the user has named. planRobot checks the request
+// and changes nothing, and setUpRobot carries it out. The robot has the name of its account. There are three
+// cases:
+//   - The robot is missing, or is "marked": its description shows that this command manages it. It gets the
+//     rights and the secret of the account.
+//   - The robot was made by hand, in a Harbor that is known to be below headquarters. The setup takes it over,
+//     and from then on it is marked.
+//   - The robot was made by hand in any other Harbor. It keeps its rights, and only gets the secret. At
+//     headquarters, such a robot is called the "original" of its account.
+//
+// Harbor never returns a stored secret. So the robot's description records which secret the robot has, as the
+// time at which headquarters got that secret.
+
 // PullAccount is a pull account that the user has named, with its secret.
 type PullAccount struct{ Name, Secret string }
 
-// wantedRobot is the robot that a pull account should have.
+// wantedRobot is the plan for the robot of one pull account.
 type wantedRobot struct {
 	PullAccount
 	account     *catalogv1.PullAccount // the account as the agent has reported it
@@ -91,9 +104,9 @@ func (s *Setup) planRobot(ctx context.Context, fabric Fabric, named PullAccount)
 	return wanted, err
 }
 
-// checkSecret asks the agent whether a.Secret is a valid secret of the account, and returns an error if it is
-// not. It returns the time at which headquarters got that secret, or the zero time if the agent can't check
-// it.
+// checkSecret asks the agent whether named.Secret is a valid secret of the account, and returns an error if it
+// is not. It returns the time at which headquarters got that secret. If the agent can't check the secret,
+// checkSecret adds a warning, and returns the zero time without an error.
 func (s *Setup) checkSecret(ctx context.Context, fabric Fabric, named PullAccount) (created time.Time, _ error) {
 	answer, err := fabric.PullAccounts(ctx, &adminv1.PullAccountsRequest{Account: named.Name, Secret: named.Secret})
 	switch {
@@ -153,16 +166,17 @@ func (s *Setup) checkRobot(ctx context.Context, wanted *wantedRobot) (err error)
 	return nil
 }
 
-// mayReplaceSecret reports whether a robot that was made by hand may get the secret of its account. That
-// requires evidence that the two belong together, since a robot with the same name may have another purpose.
-// Either an earlier run has recorded a secret in the robot, or the account's secret was rotated and this is
-// the agent's own Harbor.
+// mayReplaceSecret reports whether a robot that was made by hand may get the secret of its account. The agent
+// must have verified that secret. There must also be evidence that the robot belongs to the account, since a
+// robot with the same name may have another purpose. Either an earlier run has recorded a secret in the robot,
+// or the account's secret was rotated and this is the agent's own Harbor.
 func (s *Setup) mayReplaceSecret(wanted *wantedRobot) bool {
 	if wanted.secretCreated.IsZero() {
 		return false
 	}
 
 	hasRecordedSecret := !pullrobot.RecordedSecret(wanted.robot).IsZero()
+	// After a rotation, the account either still has its old secret as well, or has a revoked one.
 	wasRotated := len(wanted.account.GetSecrets()) > 1 || s.pulls.site.RevokedUntil[wanted.Name] != nil
 	if hasRecordedSecret {
 		return true
@@ -170,11 +184,13 @@ func (s *Setup) mayReplaceSecret(wanted *wantedRobot) bool {
 	return wasRotated && s.agent.usesThisHarbor
 }
 
-// projectsFor returns the projects from which the robot of an account may pull. owner is the project to which
-// the robot belongs, or "" for a robot of the whole Harbor.
+// projectsFor returns the projects from which the robot of an account may pull. It returns an error if there
+// are none, or if Harbor can't limit a robot to what the account allows. ownerProject is the project to which
+// the robot belongs, such as "shop" for "robot$shop+nodes", or "" for a robot of the whole Harbor.
 func (s *Setup) projectsFor(account *catalogv1.PullAccount, ownerProject string) ([]string, error) {
 	const retryHint = "A project is created with its first image. Run the command again then."
 
+	// The layout maps the projects of headquarters, which the account names, to the projects of this Harbor.
 	layout := s.pulls.site.Layout
 	existing := s.pulls.harbor.ProjectNames()
 	projects, missing, err := layout.Projects(account, existing)
@@ -253,9 +269,9 @@ func (s *Setup) setUpRobot(ctx context.Context, wanted wantedRobot) error {
 	return nil
 }
 
-// secretToRecord returns the time that identifies the secret in the robot's description: when headquarters got
-// that secret. If the agent could not check the secret, the recorded time stays as long as the robot's secret
-// does not change. A secret that is new to the robot is treated as the account's newest secret.
+// secretToRecord returns the time to write into the robot's description, which is when headquarters got the
+// secret. If the agent could not check the secret, that time is unknown. A robot that already has the secret
+// then keeps its recorded time. Otherwise the secret is assumed to be the account's newest one.
 func (w wantedRobot) secretToRecord() time.Time {
 	if !w.secretCreated.IsZero() {
 		return w.secretCreated
@@ -302,6 +318,7 @@ func (s *Setup) setUpHandMadeRobot(ctx context.Context, wanted wantedRobot) erro
 // order, the secret never grants more rights than the account has.
 func (s *Setup) writeRobot(ctx context.Context, wanted wantedRobot, mark pullrobot.Mark) (err error) {
 	robot := wanted.robot
+	// A mark without the time of a secret means "unfinished".
 	unfinished := pullrobot.Mark{Group: mark.Group}.String()
 
 	if robot == nil {

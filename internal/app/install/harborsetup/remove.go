@@ -16,9 +16,9 @@ const (
 	removed   = string(harbor.Removed)
 )
 
-// remove deletes the account, the webhooks and their secrets. The account is deleted first, because it may
-// push, and because an agent that still runs would use it to restore its webhooks. After that step, remove
-// returns a report even together with an error.
+// remove undoes the setup: it deletes the agent's robot account, the webhooks and their secrets. The account
+// is deleted first, because it may push, and because an agent that still runs would use it to restore its
+// webhooks. After that step, remove returns a report even together with an error.
 func (s *Setup) remove(ctx context.Context) (*view.HarborSetup, error) {
 	s.report.Webhook = &view.HarborWebhook{URL: s.want.hookURL, SecretChange: unchanged, Projects: []view.HarborProject{}}
 	if err := s.removeAccount(ctx); err != nil {
@@ -32,7 +32,9 @@ func (s *Setup) remove(ctx context.Context) (*view.HarborSetup, error) {
 	return s.result(), errors.Join(errs...)
 }
 
-// removeAccount deletes the site's account. An account that other agents may use stays, unless the user has named it.
+// removeAccount deletes the site's account. It tries the names that the account can have, and deletes the
+// first robot that the user has named with --robot, or whose description names this site. Any other robot
+// stays, since other agents may use it.
 func (s *Setup) removeAccount(ctx context.Context) error {
 	names := s.agent.accountNames(s.opts.Robot, s.robotPrefix)
 	s.report.Account = view.HarborAccount{
@@ -49,6 +51,7 @@ func (s *Setup) removeAccount(ctx context.Context) error {
 		switch {
 		case err != nil:
 			return err
+			// No account has this name.
 		case acct.robot == nil:
 		case s.opts.Robot != "" || s.agent.owns(acct.robot):
 			return s.deleteAccount(ctx, acct)
@@ -109,7 +112,7 @@ func (s *Setup) findPasswordFile(ctx context.Context, acct *account) (string, er
 	return "", nil
 }
 
-// removeHookSecret removes the file with the secret of the webhooks.
+// removeHookSecret removes the file with the secret of the webhooks, if the site has webhooks.
 func (s *Setup) removeHookSecret() (err error) {
 	if s.want.hookURL == "" {
 		return nil

@@ -27,8 +27,9 @@ const (
 // hookRemoval is the state of the site's webhook in one project.
 type hookRemoval struct {
 	project harbor.Project
-	change  harbor.Change
-	err     error // the error of the last attempt to delete the webhook
+	// change is Removed once the webhook is deleted. Until then it is the result of disabling the webhook.
+	change harbor.Change
+	err    error // the error of the last attempt to delete the webhook
 }
 
 // isBusy reports whether Harbor has refused the deletion because of unfinished jobs.

@@ -38,8 +38,9 @@ func (d desiredConfig) missingSettings(have *config.Config) []setting {
 		{"registry", "caFile", r.CAFile, d.caFile},
 	}
 
-	// Only Harbor needs the new address. So pageFrom is set as well, and the web page does not become readable from
-	// more places than before.
+	// The agent listens on more addresses only so that Harbor can send webhooks. The web page is on the same
+	// port, and must not become readable from more places than before. So pageFrom is set to "loopback",
+	// unless it already has a value.
 	changesListen := d.listen != "" && d.listen != have.HTTP.Listen
 	if d.hookURL != "" && changesListen {
 		all = append(all,
@@ -84,6 +85,7 @@ func (a agent) editConfig(settings []setting) (text string, removed []string, er
 	if a.config.Registry.Type == "embedded" {
 		for _, key := range embeddedKeys {
 			before := text
+			// An empty value removes the key.
 			if text, err = yamledit.Set(text, "registry", key, ""); err != nil {
 				return "", nil, err
 			}

@@ -280,8 +280,10 @@ func (s *Setup) URL() string { return s.want.url }
 func (s *Setup) CAFile() string { return s.want.caFile }
 
 // Run carries out the setup, or the removal, and returns its report. Once the account is set up, Run returns a
-// report even together with an error, because the user needs the settings in it. fabric is nil if the agent
-// has never run.
+// report even together with an error, because the user needs the settings in it.
+//
+// fabric is the connection to a running agent, which knows the pull accounts. If it is nil, the robots of pull
+// accounts are left alone.
 func (s *Setup) Run(ctx context.Context, h Harbor, fabric Fabric) (report *view.HarborSetup, err error) {
 	s.harbor = h
 	if s.robotPrefix, err = h.RobotPrefix(ctx); err != nil {
@@ -299,6 +301,7 @@ func (s *Setup) Run(ctx context.Context, h Harbor, fabric Fabric) (report *view.
 		return nil, err
 	}
 
+	// A failure with the robots of pull accounts does not stop the other steps. It is reported after them.
 	pullsErr := s.setUpPullRobots(ctx)
 	s.wakeAgent(acct)
 	s.setUpProjects(ctx)
@@ -339,6 +342,7 @@ func (s *Setup) result() *view.HarborSetup {
 // failed.
 func (s *Setup) connectAgent(ctx context.Context) (err error) {
 	var projects []harbor.Project
+	// Without an address, the site needs no webhooks. projects then stays empty, so none is set up below.
 	hook := s.webhook()
 	if hook.Address != "" {
 		if projects, err = s.harbor.Projects(ctx); err != nil {

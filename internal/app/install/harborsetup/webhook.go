@@ -21,9 +21,12 @@ func (s *Setup) webhook() harbor.Webhook {
 	return harbor.Webhook{Name: harbor.WebhookName(s.agent.config.Site), Address: s.want.hookURL}
 }
 
-// setUpHookSecret returns the secret of the webhooks, and stores it if its file is missing or empty. A secret
-// that is already in use is kept, because the agent refuses any other secret, and so do the other agents that
-// Harbor reaches at the same address.
+// setUpHookSecret returns the secret that Harbor sends with each webhook, and stores it if its file is missing
+// or empty. A secret that is already in use is kept, because the agent refuses any other secret, and so do the
+// other agents that Harbor reaches at the same address.
+//
+// Two files matter: the one that the configuration should name after the setup, and the one that it names now
+// (agentFile). They are usually the same. It is an error if the first one has a different secret.
 func (s *Setup) setUpHookSecret(ctx context.Context, projects []harbor.Project) (string, error) {
 	file := readSecret(s.want.hookSecretFile)
 	if file.err != nil {
@@ -96,8 +99,9 @@ func webhookError(p harbor.Project, err error) error {
 	return &advice.Error{What: "project " + p.Name + ": " + err.Error(), Hint: hint}
 }
 
-// hookAddress returns the URL at which Harbor probably reaches an agent. It uses the host at which other
-// agents reach the agent. That host is also right for a Harbor on this machine, because Harbor runs in
+// hookAddress returns the URL at which Harbor probably reaches an agent. Its host is that of http.listen, if
+// that is one particular host other than loopback. Otherwise it is the host at which other agents reach the
+// agent (fabric.advertise). That host is also right for a Harbor on this machine, because Harbor runs in
 // containers.
 //
 // If the agent has only a loopback address, hookAddress uses that address for a Harbor on this machine, and

@@ -28,7 +28,9 @@ const (
 	refusedPause = time.Minute
 )
 
-// Joiner turns a pod into a site, with the join token that the Helm release has for the pod.
+// Joiner turns a pod into a site, with the join token that the Helm release has for the pod. In this file,
+// "release" always means the values of that Helm release. They can change while the pod runs, so the operator
+// can add a token for a pod that is already waiting.
 type Joiner struct {
 	*Pod
 	Dial   join.Dialer
@@ -36,7 +38,10 @@ type Joiner struct {
 }
 
 // Run blocks until the pod is a site, and then returns nil. Meanwhile it tries to join, and logs what it is
-// waiting for. A pod also becomes a site when "fanoutctl init" or "fanoutctl restore" writes its files.
+// waiting for. A pod also becomes a site when "fanoutctl init" or "fanoutctl restore" writes its files. If the
+// pod is a site from the start, Run only tries a new token, if there is one.
+//
+// Run returns an error if ctx ends, or if the release can't be read.
 func (j *Joiner) Run(ctx context.Context) error {
 	release, err := j.Release()
 	if err != nil {
@@ -61,6 +66,7 @@ func (j *Joiner) Run(ctx context.Context) error {
 				return nil
 			}
 
+			// If no agent has answered, try again at the next poll. Any other error is unlikely to pass soon.
 			triedRelease = release
 			retryAt = time.Now()
 			if !errors.Is(err, join.ErrNoAnswer) {
@@ -102,7 +108,8 @@ func (j *Joiner) join(ctx context.Context, release *Release) error {
 		},
 		Addresses: release.Addresses,
 		Dial:      j.Dial,
-		Again:     true,
+		// The pod may already have a configuration, as it does in rejoin.
+		Again: true,
 	}
 	if err := enrollment.ParseFlags(release.Tokens[j.Name], release.Authorities); err != nil {
 		return err
@@ -151,6 +158,7 @@ func (j *Joiner) dropOldLog() error {
 // is how a site returns after a revocation, or gets other host names. rejoin makes only one attempt, since the
 // site's registry must serve in any case.
 func (j *Joiner) rejoin(ctx context.Context, release *Release) {
+	// If the file can't be read, the token counts as new.
 	usedTokenID, _ := os.ReadFile(filepath.Join(j.Dir, usedTokenFile))
 	if release.Tokens[j.Name] == "" || string(usedTokenID) == j.tokenID(release) {
 		return
@@ -163,6 +171,7 @@ func (j *Joiner) rejoin(ctx context.Context, release *Release) {
 
 	j.Logger.Warn("the pod's new token was not used, so the site keeps its certificate", "reason", err,
 		"to_do", j.advice(release, err)+"; then delete this pod")
+	// A token that was refused is not tried again at the next start. One that got no answer is.
 	if !errors.Is(err, join.ErrNoAnswer) {
 		j.markTokenUsed(release)
 	}

@@ -13,6 +13,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
+// This file finds the differences between pull accounts and the robots of the same names in a Harbor. Compare is
+// its entry point. A difference is a problem.RobotState, and the state "" means that there is none.
+//
+// A robot is "marked" if its description shows that "harbor setup" manages it. An unmarked robot at headquarters
+// is the "original" of its account. The description of either kind may record which secret the robot has.
+
 // ownProject is the project with the agents' holds and markers. No cluster needs to pull from it.
 const ownProject = "fanout"
 
@@ -38,6 +44,7 @@ func (h Harbor) Robot(name string) *harbor.Robot {
 // ProjectNames returns the sorted names of the projects, without proxy caches.
 func (h Harbor) ProjectNames() (names []string) {
 	for _, p := range h.Projects {
+		// A proxy cache has an upstream registry.
 		if p.Upstream == 0 {
 			names = append(names, p.Name)
 		}
@@ -82,9 +89,12 @@ func (s Site) Wanted(h Harbor) (names []string) {
 	return names
 }
 
-// expectedProjects returns the projects that "harbor setup" gives to the robot of an account. There are none
-// if the Harbor needs no such robot yet, or can't have one. exact is false if the account may pull more from
-// this Harbor than these projects.
+// expectedProjects returns the projects that "harbor setup" gives to the robot of an account. exact is false
+// if the account may pull more from this Harbor than these projects. The cases are:
+//   - projects, exact: a robot can represent the account.
+//   - projects, not exact: the robot belongs to one project, but the account allows others, too.
+//   - no projects, exact: the Harbor needs no robot for the account, at least not yet.
+//   - no projects, not exact: no robot can have the name or the rights of the account.
 func (s Site) expectedProjects(account *catalogv1.PullAccount, h Harbor) (projects []string, exact bool) {
 	if !pull.ValidAt(account, s.Group) {
 		return nil, true
@@ -127,6 +137,7 @@ func (s Site) Compare(h Harbor) (found []problem.Robot) {
 
 // stateWithoutRobot returns the state of an account that has no robot in h, or "" if the account needs none.
 func (s Site) stateWithoutRobot(name string, h Harbor) problem.RobotState {
+	// account is nil if the account is revoked. Its robot matters then, because it may still work.
 	account := s.Account(name)
 	projects, exact := s.expectedProjects(account, h)
 	_, _, validName := h.SplitName(name)
@@ -149,6 +160,9 @@ func (s Site) stateWithoutRobot(name string, h Harbor) problem.RobotState {
 func (s Site) compareRobot(robot *harbor.Robot, h Harbor) (_ problem.RobotState, missingProject string) {
 	account := s.Account(robot.Name)
 	_, marked := MarkOf(robot)
+
+	// If the account is revoked or is not valid here, the only question is whether the robot still works
+	// although it must not.
 	validHere := pull.ValidAt(account, s.Group)
 	isAccountsOriginal := account != nil && s.IsOriginal(robot)
 	standsForAccount := validHere || isAccountsOriginal
@@ -161,6 +175,9 @@ func (s Site) compareRobot(robot *harbor.Robot, h Harbor) (_ problem.RobotState,
 
 	secretState := s.secretState(robot, account)
 	lackedProject := s.missingProject(robot, account, h)
+
+	// A project that the robot lacks is only reported if somebody can add it: either "harbor setup", or the
+	// person who maintains an original.
 	expected, exact := s.expectedProjects(account, h)
 	setupCanAdd := exact || slices.Contains(expected, lackedProject)
 	canBeExtended := setupCanAdd || s.IsOriginal(robot)
@@ -191,7 +208,8 @@ func (s Site) compareRobot(robot *harbor.Robot, h Harbor) (_ problem.RobotState,
 func (s Site) secretState(r *harbor.Robot, a *catalogv1.PullAccount) problem.RobotState {
 	recorded := RecordedSecret(r)
 	until, hasRevoked := s.RevokedUntil[r.Name]
-	// A robot that has not changed since the revoked secret was created still has that secret.
+	// RevokedUntil has the creation time of the account's newest revoked secret. A robot that has not changed
+	// since then can't have a later secret.
 	predatesRevoked := hasRevoked && !r.Updated.After(until.AsTime())
 
 	switch {
@@ -204,7 +222,7 @@ func (s Site) secretState(r *harbor.Robot, a *catalogv1.PullAccount) problem.Rob
 }
 
 // missingProject returns a private project from which an account may pull and its robot may not, or "" if
-// there is none.
+// there is none. It ignores proxy caches and fanout's own project.
 func (s Site) missingProject(r *harbor.Robot, a *catalogv1.PullAccount, h Harbor) string {
 	pullable, _ := r.Pulls()
 	if slices.Contains(pullable, harbor.AllProjects) {

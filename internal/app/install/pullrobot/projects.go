@@ -17,6 +17,10 @@ import (
 // Layout maps the projects of headquarters to the projects of a site's Harbor, which this file calls local
 // projects. The two differ if the site's registry.names renames repositories. In the zero value, each project
 // keeps its name.
+//
+// A pull account names repositories as headquarters does, but its robot gets rights to whole local projects.
+// For example, if shop/web and bank/api are both stored in the local project "mirror", only an account that
+// allows both shop/** and bank/** may pull from "mirror".
 type Layout struct {
 	names *rename.Map // the rules of registry.names
 	// sources maps each local project to the projects of headquarters whose images it contains.
@@ -46,6 +50,7 @@ func projectOf(repo string) string {
 // localProject returns the local project that gets the images of a project of headquarters. It does not
 // consider rules that rename single repositories.
 func (l Layout) localProject(project string) string {
+	// The rules rename repositories, so ask for an arbitrary repository in the project.
 	return projectOf(l.names.Name(project + "/image"))
 }
 
@@ -111,8 +116,8 @@ func (l Layout) Projects(account *catalogv1.PullAccount, existing []string) (pro
 }
 
 // wholeProjects divides the repository patterns of an account. whole has patterns for the names of the
-// projects that the account may pull completely. narrower has the repository patterns that select only a part
-// of a project.
+// projects that the account may pull completely: "shop" for "shop/**", and "*" for "**". narrower has the
+// repository patterns that select only a part of a project, such as "shop/web".
 func wholeProjects(a *catalogv1.PullAccount) (whole, narrower []string) {
 	for _, p := range a.GetRepositories() {
 		for _, alternative := range pattern.Alternatives(p) {

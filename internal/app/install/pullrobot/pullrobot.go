@@ -188,8 +188,9 @@ func (s Site) IsTooWide(r *harbor.Robot) bool {
 	})
 }
 
-// Checksum returns a checksum of all data of the accounts that can revoke or restrict a robot. It is 0 if
-// there is no such data. The groups above compute it too, and compare it with the checksum that a site
+// Checksum returns a checksum of the data that can revoke or restrict a robot: the names of the revoked
+// accounts, and the name, repositories and oldest secret of each account that is valid in the group. It is 0
+// if there is no such data. The groups above compute it too, and compare it with the checksum that a site
 // reports, so the algorithm must not change.
 func (s Site) Checksum() uint32 {
 	sum := crc32.NewIEEE()

@@ -67,9 +67,9 @@ func Find(dir string) *Systemd {
 	return &Systemd{UnitDir: "/etc/systemd/system", ProgramDirs: programDirs}
 }
 
-// StartCommand returns the shell command with which a user starts the service. ready reports whether Start
-// would have the same effect. It is false if systemd can't find the agent's program, and then the command
-// first installs the program.
+// StartCommand returns the shell command with which a user starts the service. ready reports whether systemd
+// can find the agent's program, so that Start would work, too. If it is false, the command first installs the
+// program from the directory of the running executable.
 func (s *Systemd) StartCommand() (command string, ready bool) {
 	command = "systemctl enable --now " + Name
 	for _, dir := range s.ProgramDirs {
@@ -214,8 +214,9 @@ func (s *Systemd) State(ctx context.Context) string {
 	}
 }
 
-// Failure returns why the agent did not start, or "" if it is running or starting. The reason is the last
-// error in the service's journal.
+// Failure returns why the agent did not start. It returns "" unless systemd reports that the service has
+// failed, or waits to restart it. The reason is the last error in the final 50 lines of the service's journal,
+// or a general text if there is none.
 func (s *Systemd) Failure(ctx context.Context) string {
 	out, err := exec.CommandContext(ctx, "systemctl", "show", "--property=SubState", "--value", Name).Output()
 	state := strings.TrimSpace(string(out))

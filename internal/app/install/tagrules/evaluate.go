@@ -65,8 +65,9 @@ type Repository struct {
 	// pushed. Because of the pin's tag, Harbor treats them as newer than that image.
 	Redated int
 
-	// Describe, if set, fills in all fields except Name, Own and Holds. It is only called if a rule applies to
-	// the repository. If it returns false, the repository is not checked.
+	// Describe, if set, fills in all fields except Name, Own and Holds, so that the caller collects them only
+	// when they are needed. It is only called if a rule applies to the repository. If it returns false, the
+	// repository is not checked.
 	Describe func(*Repository) bool
 }
 
@@ -177,6 +178,12 @@ func exampleRepositories(p Project) (out []Repository) {
 
 // repoChecker checks one repository at a site against the rules that apply to it. A check that finds no
 // problem returns the zero Finding.
+//
+// Most checks compare how many images Harbor's rules retain (retainedCount) with how many the site must have.
+// That depends on two keys of the agent's configuration:
+//   - subscribe.keep is the number of newest images that the site keeps of a repository. 0 means all of them.
+//   - drift.deleted is the agent's reaction when a tag is deleted in its registry: it delivers the image again,
+//     which is the default, or it only reports that ("report"), or it allows it ("accept").
 type repoChecker struct {
 	cfg *config.Config
 	Repository
@@ -204,6 +211,9 @@ func (c repoChecker) runChecks() []Finding {
 // retainedCount returns a number n, such that an image with the given tags is safe from retention as long as
 // it is one of the n newest images. It returns unlimited if the image is always safe, and 0 if no rule is sure
 // to retain it.
+//
+// For example, a rule that retains the 10 most recently pushed artifacts gives 10. It gives only 5 if it also
+// selects an SBOM of each image. A rule that retains by age or by pulls gives 0.
 func (c repoChecker) retainedCount(tags ...string) (n int) {
 	_, isImmutable := findSelecting(c.immutable, tags...)
 	if isImmutable || len(c.retention) == 0 {
@@ -254,7 +264,7 @@ func (c repoChecker) attachedNote() string {
 }
 
 // minRetainedCount returns how many of the newest images are safe from retention, whichever of the
-// repository's tags they have.
+// repository's tags they have. It returns unlimited if the repository has no images.
 func (c repoChecker) minRetainedCount() int {
 	n := unlimited
 	for _, tags := range c.Images {
@@ -402,7 +412,8 @@ func (c repoChecker) ownTagsFinding(r rule, effect, fix string) Finding {
 	}
 }
 
-// checkOwnTagsRetained finds retention rules that delete pins and holds, or count them as releases.
+// checkOwnTagsRetained finds retention rules that delete pins and holds, or count them among the images that
+// they retain, so that fewer of the users' images stay.
 func (c repoChecker) checkOwnTagsRetained() Finding {
 	var effects, fixes []string
 	countsOwnTags := func(r rule) bool { return r.retainsByCount() && r.selects(c.ownTags()...) }
@@ -429,13 +440,15 @@ func (c repoChecker) checkOwnTagsRetained() Finding {
 	return c.ownTagsFinding(r, strings.Join(effects, " and "), strings.Join(fixes, ", and "))
 }
 
-// checkRedated finds a rule whose number of retained images is used up by older images that were pinned later
-// (see Repository.Redated). No rule can exclude such images as long as they also have other tags.
+// checkRedated finds a rule that deletes the newest image because older images were pinned after it was
+// pushed. Harbor dates an image by its newest tag, so these images use up the number that the rule retains. No
+// rule can exclude them as long as they also have other tags.
 func (c repoChecker) checkRedated() Finding {
 	if len(c.Images) == 0 {
 		return Finding{}
 	}
 	n := c.retainedCount(c.Images[0]...)
+	// If n is 0, the newest image is unsafe even without pins, which other checks report.
 	if n == 0 || n > c.Redated {
 		return Finding{}
 	}
@@ -447,8 +460,8 @@ func (c repoChecker) checkRedated() Finding {
 	}
 }
 
-// checkCountsUntagged finds a rule that counts untagged artifacts, so that they displace releases. There can
-// be any number of such artifacts.
+// checkCountsUntagged finds a rule that counts untagged artifacts, so that they displace tagged images. There
+// can be any number of such artifacts.
 func (c repoChecker) checkCountsUntagged() Finding {
 	countsUntagged := func(r rule) bool { return r.template == templateLatestPushed && r.untagged }
 	r, found := findRule(c.retention, countsUntagged)
@@ -520,6 +533,8 @@ func (c repoChecker) checkUserTagsImmutable() Finding {
 		}
 	}
 
+	// The rule blocks no move. It may still block the deletion of a tag, by a rollback, by subscribe.keep or
+	// by a purge.
 	tags := slices.Concat(c.Images...)
 	r, found = findSelecting(c.immutable, tags...)
 	switch {

@@ -59,6 +59,8 @@ func Examine(ctx context.Context, h Harbor, cfg *config.Config, all []harbor.Pro
 		used.Add(Repository{Name: name, Own: true})
 	}
 
+	// The entry of a project that is skipped or can't be read stays empty. It has no rules, and so gives no
+	// findings.
 	projects := make([]Project, len(all))
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(maxParallelReads)

@@ -92,6 +92,7 @@ func selectsUntagged(tags []harbor.Selector) bool {
 	if len(tags) == 0 {
 		return true
 	}
+	// Extras is a JSON object with the state of the checkbox.
 	var extras struct{ Untagged bool }
 	if err := json.Unmarshal([]byte(tags[0].Extras), &extras); err != nil {
 		return true
