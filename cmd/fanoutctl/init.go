@@ -439,7 +439,7 @@ func (s *firstSite) preparePaths() error {
 	s.Trust = filepath.Join("trust", rootPublicFile) // This path is relative to s.Dir.
 	s.TrustKey = filepath.Join(s.Dir, "trust", signingKeyFile)
 	s.Access = filepath.Join(s.Dir, "access.yaml")
-	// This is the lifetime of the fabric's signed records.
+	// This is the lifetime of the certificates that the CA issues to sites.
 	s.Lifetime = validity.NewFabricLifetime
 	if s.printOnly {
 		return nil
