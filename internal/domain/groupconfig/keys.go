@@ -18,8 +18,8 @@ import (
 type Key struct {
 	// Name is the JSON name of the key's field in GroupConfig, which is an optional bool or a duration.
 	Name string
-	// MinDepth is the smallest depth in the tree at which the key applies. hq has the depth 0, and hq/gd the
-	// depth 1.
+	// Tier is the smallest depth in the tree at which the key applies. hq has the depth 0, and hq/gd the depth
+	// 1.
 	Tier int
 }
 
@@ -52,7 +52,7 @@ func (k Key) ValueIn(c *catalogv1.GroupConfig) any {
 }
 
 // DecidingDocument returns the first document that sets the key for a group. It returns nil if there is none,
-// or if the group's depth is below MinDepth.
+// or if the group's depth is less than the key's Tier.
 func (k Key) DecidingDocument(documents *catalogv1.GroupConfigs, group string) *catalogv1.GroupConfig {
 	if strings.Count(group, "/") < k.Tier {
 		return nil

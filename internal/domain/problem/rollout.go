@@ -51,8 +51,7 @@ type Rollout struct {
 	WithoutTag []string
 	// KeptBy lists the groups that serve the release after its rollback, because they had it before the rollout.
 	KeptBy []string
-	// KeptCommand is the command line that takes the release back from the groups that had it before the
-	// rollout.
+	// KeptFix is the command line that takes the release back from the groups that had it before the rollout.
 	KeptFix string
 }
 
