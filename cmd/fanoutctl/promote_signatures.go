@@ -37,8 +37,8 @@ func (a *app) finishPromotion(
 // returns the result of the promotion.
 func (a *app) finishExisting(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
 	if started.GetRollout().GetPhase() != catalog.RolloutSucceeded {
-		// continueRelease prints the earlier rollout, and returns its result as an error with an exit code.
-		rolloutErr := a.continueRelease(ctx, c, p, started)
+		// reportEarlierRollout prints the earlier rollout, and returns its result as an error with an exit code.
+		rolloutErr := a.reportEarlierRollout(ctx, c, p, started)
 		return a.finishPromotion(ctx, c, p, started, rolloutErr)
 	}
 
@@ -49,7 +49,7 @@ func (a *app) finishExisting(ctx context.Context, c *client.Client, p *promotion
 		return context.Cause(ctx)
 	}
 
-	rolloutErr := a.continueRelease(ctx, c, p, started)
+	rolloutErr := a.reportEarlierRollout(ctx, c, p, started)
 	rolloutErr = a.applySkipOffline(ctx, c, p, started, rolloutErr)
 	return cmp.Or(rolloutErr, signaturesErr)
 }

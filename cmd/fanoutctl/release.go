@@ -113,9 +113,9 @@ func (a *app) prepareRelease(req *adminv1.StartRolloutRequest, file string) erro
 	return nil
 }
 
-// continueRunning handles a promotion whose rollout was started earlier, and has not ended. With --wait, it
+// reportActiveRollout handles a promotion whose rollout was started earlier, and has not ended. With --wait, it
 // follows the rollout to its end. Otherwise it prints the current state.
-func (a *app) continueRunning(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
+func (a *app) reportActiveRollout(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
 	rollout := started.GetRollout()
 	id := screen.Clean(rollout.GetId())
 	state := describeActivePhase(rollout.GetPhase(), id)
@@ -134,11 +134,11 @@ func (a *app) continueRunning(ctx context.Context, c *client.Client, p *promotio
 	return a.print(view.PromotionOf(started, false, &now))
 }
 
-// continueRelease handles a promotion that starts no rollout, because one was started earlier from the same release file
+// reportEarlierRollout handles a promotion that starts no rollout, because one was started earlier from the same release file
 // or with the same images. It prints that rollout, and returns an error with the exit code for its result.
-func (a *app) continueRelease(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
+func (a *app) reportEarlierRollout(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
 	if !catalog.Ended(started.GetRollout()) {
-		return a.continueRunning(ctx, c, p, started)
+		return a.reportActiveRollout(ctx, c, p, started)
 	}
 	if p.req.GetRelease() == nil {
 		return a.reportEndedPromotion(ctx, c, p, started)
@@ -146,7 +146,7 @@ func (a *app) continueRelease(ctx context.Context, c *client.Client, p *promotio
 	return a.reportEndedRelease(ctx, c, p, started)
 }
 
-// reportEndedPromotion is continueRelease for a promotion without a release file, if the earlier rollout has ended.
+// reportEndedPromotion is reportEarlierRollout for a promotion without a release file, if the earlier rollout has ended.
 func (a *app) reportEndedPromotion(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
 	rollout := started.GetRollout()
 	unserved, failure := checkImagesServed(ctx, c, rollout, started.GetVersions())
@@ -165,7 +165,7 @@ func (a *app) reportEndedPromotion(ctx context.Context, c *client.Client, p *pro
 	return rolloutVerdict(doc.Rollout)
 }
 
-// reportEndedRelease is continueRelease for a release file, if the earlier rollout has ended.
+// reportEndedRelease is reportEarlierRollout for a release file, if the earlier rollout has ended.
 func (a *app) reportEndedRelease(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
 	rollout := started.GetRollout()
 	name := screen.Clean(rollout.GetRelease().GetName() + " " + rollout.GetRelease().GetVersion())
@@ -179,9 +179,9 @@ func (a *app) reportEndedRelease(ctx context.Context, c *client.Client, p *promo
 		var text string
 		text, failure = checkImagesServed(ctx, c, rollout, nil)
 		text = cmp.Or(text, fmt.Sprintf("Nothing to do: release %s has succeeded with rollout %s.", name, id))
-		if left := view.LeftOut(rollout); len(left) > 0 {
+		if leftOut := view.LeftOut(rollout); len(leftOut) > 0 {
 			text = fmt.Sprintf("Release %s has succeeded with rollout %s, which left out %s.%s",
-				name, id, screen.Clean(strings.Join(left, ", ")), releaseAgainHint)
+				name, id, screen.Clean(strings.Join(leftOut, ", ")), releaseAgainHint)
 		}
 		if resp, err := getRollouts(ctx, c, rollout.GetId()); err == nil {
 			text = cmp.Or(describeReplacedImages(resp), text)
@@ -318,26 +318,26 @@ offline, skipped or failed; 4 not applied, or not at its end yet.`,
 func (a *app) releaseStatus(ctx context.Context, c *client.Client, release *catalogv1.ReleaseFile) error {
 	// last is the newest rollout of the same product, and found is the newest one from this exact file. The agent sends
 	// the newest rollouts first.
-	var last, found *catalogv1.Rollout
+	var newestOfProduct, newestOfFile *catalogv1.Rollout
 	req := &adminv1.RolloutsRequest{Archived: true, Parts: true}
 	err := streamRollouts(ctx, c, req, func(r *adminv1.RolloutsResponse) error {
 		for _, rollout := range r.GetRollouts() {
 			if rollout.GetRelease().GetName() != release.GetName() {
 				continue
 			}
-			if last == nil {
-				last = rollout
+			if newestOfProduct == nil {
+				newestOfProduct = rollout
 			}
 			if rollout.GetRelease().GetSha256() == release.GetSha256() {
-				found = rollout
+				newestOfFile = rollout
 				return errFound
 			}
 		}
 		return nil
 	})
 
-	if found != nil {
-		return a.printRelease(ctx, c, found.GetId(), last)
+	if newestOfFile != nil {
+		return a.printRelease(ctx, c, newestOfFile.GetId(), newestOfProduct)
 	}
 	if err != nil {
 		return err
@@ -348,9 +348,9 @@ func (a *app) releaseStatus(ctx context.Context, c *client.Client, release *cata
 		text: fmt.Sprintf("no rollout of release %s %s is known", release.GetName(), release.GetVersion()),
 		hint: "To see what it would change, run: fanoutctl release diff -f FILE",
 	}
-	if last != nil {
+	if newestOfProduct != nil {
 		notApplied.text += fmt.Sprintf("; the last one is %s, whose rollout %s is %s",
-			last.GetRelease().GetVersion(), last.GetId(), last.GetPhase())
+			newestOfProduct.GetRelease().GetVersion(), newestOfProduct.GetId(), newestOfProduct.GetPhase())
 	}
 	return notApplied
 }
@@ -360,7 +360,7 @@ var errFound = errors.New("found")
 
 // printRelease prints the rollout with the given ID, and returns an error with the exit code for its state.
 // last is the newest rollout of the same product, which may be the same one.
-func (a *app) printRelease(ctx context.Context, c *client.Client, id string, last *catalogv1.Rollout) error {
+func (a *app) printRelease(ctx context.Context, c *client.Client, id string, newestOfProduct *catalogv1.Rollout) error {
 	resp, err := getRollouts(ctx, c, id)
 	if err != nil {
 		return err
@@ -370,9 +370,9 @@ func (a *app) printRelease(ctx context.Context, c *client.Client, id string, las
 		return err
 	}
 
-	if last.GetId() != id {
+	if newestOfProduct.GetId() != id {
 		fmt.Fprintf(a.stderr, "A later release followed: %s, with rollout %s, which is %s.\n",
-			screen.Clean(last.GetRelease().GetVersion()), screen.Clean(last.GetId()), screen.Clean(last.GetPhase()))
+			screen.Clean(newestOfProduct.GetRelease().GetVersion()), screen.Clean(newestOfProduct.GetId()), screen.Clean(newestOfProduct.GetPhase()))
 	} else if text := describeReplacedImages(resp); text != "" {
 		fmt.Fprintln(a.stderr, text)
 	}

@@ -241,16 +241,16 @@ func (a *app) connectReporter(tokenFile string) (*client.Client, error) {
 		}
 	}
 
-	t, err := a.resolveTarget()
+	target, err := a.resolveTarget()
 	if err != nil {
 		return nil, err
 	}
-	if t.isSocket() {
+	if target.isSocket() {
 		return nil, wrongUsage("--token-file needs the address of an agent",
 			"Set --server HOST:PORT. The agent's socket needs no token.")
 	}
 
-	cfg := a.clientConfig(t)
+	cfg := a.clientConfig(target)
 	cfg.Reporter = token
 	cfg.Note = nil // Otherwise a note about a member that is down would be printed with every report.
 	return client.New(cfg)

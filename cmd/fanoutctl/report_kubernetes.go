@@ -41,8 +41,8 @@ func (a *app) reportKubernetes(cmd *cobra.Command, flags *reportFlags) error {
 		_, err := a.sendReport(ctx, flags.tokenFile, report)
 
 		// The error is only logged, so add the hint to its text.
-		if p, ok := errors.AsType[*advice.Error](err); ok && p.Hint != "" {
-			return fmt.Errorf("%w. %s", err, p.Hint)
+		if adviceErr, ok := errors.AsType[*advice.Error](err); ok && adviceErr.Hint != "" {
+			return fmt.Errorf("%w. %s", err, adviceErr.Hint)
 		}
 		return err
 	}

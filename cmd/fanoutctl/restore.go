@@ -260,7 +260,7 @@ func (a *app) startFresh(ctx context.Context, c *client.Client) error {
 // its registry as new pushes. The check must come before any file is written, because nobody could remove the
 // files from such a pod again.
 func checkBackupOfPod(archive *backup.Archive, ownPod *pod.Pod) error {
-	release, err := ownPod.Release()
+	helmRelease, err := ownPod.Release()
 	if err != nil {
 		return err
 	}
@@ -280,12 +280,12 @@ func checkBackupOfPod(archive *backup.Archive, ownPod *pod.Pod) error {
 	if err != nil {
 		return &advice.Error{What: err.Error(), Hint: useAnotherBackupHint, Err: err}
 	}
-	if cfg.Site != ownPod.Name || cfg.Group != release.Group || archive.Config.Path != ownPod.ConfigFile() {
+	if cfg.Site != ownPod.Name || cfg.Group != helmRelease.Group || archive.Config.Path != ownPod.ConfigFile() {
 		return &advice.Error{
 			Hint: useAnotherBackupHint,
 			What: fmt.Sprintf("the backup has %s of site %s in group %s, but this pod needs "+
 				"%s of site %s in group %s",
-				archive.Config.Path, cfg.Site, cfg.Group, ownPod.ConfigFile(), ownPod.Name, release.Group),
+				archive.Config.Path, cfg.Site, cfg.Group, ownPod.ConfigFile(), ownPod.Name, helmRelease.Group),
 		}
 	}
 	return nil

@@ -36,8 +36,8 @@ A ref stands for its newest rollout. It is refused if an older rollout of that r
   fanoutctl rollout rollback 7f3a9c --reason "login is slow"`,
 	}, a.rolloutListCommand(), a.rolloutShowCommand(), a.rolloutWatchCommand(), a.rolloutReportCommand())
 
-	for _, verb := range steerActions {
-		cmd.AddCommand(a.steerCommand(verb))
+	for _, action := range steerActions {
+		cmd.AddCommand(a.steerCommand(action))
 	}
 	return cmd
 }
@@ -62,9 +62,9 @@ An agent below headquarters lists how far the recent rollouts are in its region,
 
 				// An agent below headquarters has only a regional list, without phases. A script that filters by phase
 				// would find nothing in it and continue, so scripts get the error.
-				isBelow := status.Code(err) == codes.FailedPrecondition
+				isBelowHeadquarters := status.Code(err) == codes.FailedPrecondition
 				isForScript := a.flags.output == "json" || a.flags.output == "yaml"
-				if isBelow && !archived && !isForScript {
+				if isBelowHeadquarters && !archived && !isForScript {
 					doc, err := listRegionalRollouts(ctx, c)
 					if err != nil {
 						return err
@@ -435,7 +435,7 @@ func isActiveRollout(r *catalogv1.Rollout) bool { return !catalog.Ended(r) }
 // completeRollouts returns the shell completion for a command whose first argument is a rollout. It offers the rollouts
 // for which include returns true. If withGroups is true, it offers the groups of that rollout as the second argument.
 func (a *app) completeRollouts(include func(*catalogv1.Rollout) bool, withGroups bool) completer {
-	return func(cmd *cobra.Command, args []string, start string) ([]string, cobra.ShellCompDirective) {
+	return func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 		completesRollout := len(args) == 0
 		completesGroup := len(args) == 1 && withGroups
 		if !completesRollout && !completesGroup {
@@ -468,7 +468,7 @@ func (a *app) completeRollouts(include func(*catalogv1.Rollout) bool, withGroups
 					// A ref can name a rollout too. Refs are offered once the user has started to type.
 					for _, item := range rollout.GetItems() {
 						ref := item.GetRepository() + ":" + item.GetTag()
-						if start != "" && !slices.Contains(words, ref) {
+						if prefix != "" && !slices.Contains(words, ref) {
 							words = append(words, ref)
 						}
 					}
@@ -476,6 +476,6 @@ func (a *app) completeRollouts(include func(*catalogv1.Rollout) bool, withGroups
 			}
 			return err
 		})
-		return withPrefix(words, start), noFiles
+		return withPrefix(words, prefix), noFiles
 	}
 }

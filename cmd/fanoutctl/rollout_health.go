@@ -12,14 +12,14 @@ import (
 // printHealth prints warnings about the workloads of a rollout that has ended. It names the groups in which
 // the release is not healthy, does not run at all, or still runs after a rollback.
 func (a *app) printHealth(rollout view.Rollout) {
-	var lines, unused []string
+	var lines, groupsNotRunning []string
 	for _, w := range rollout.Waves {
 		for _, g := range w.Groups {
 			if g.Running == nil {
 				continue
 			}
 			if g.Running.State == running.Unused {
-				unused = append(unused, g.Group)
+				groupsNotRunning = append(groupsNotRunning, g.Group)
 				continue
 			}
 			if warning := healthWarning(g.Running.State, rollout.Undone != nil); warning != "" {
@@ -33,8 +33,8 @@ func (a *app) printHealth(rollout view.Rollout) {
 		lines = append(lines[:maxSitesNamed], rest)
 	}
 
-	if len(unused) > 0 && rollout.Undone == nil {
-		lines = append(lines, "These groups do not run the release: "+formatSiteNames(unused))
+	if len(groupsNotRunning) > 0 && rollout.Undone == nil {
+		lines = append(lines, "These groups do not run the release: "+formatSiteNames(groupsNotRunning))
 	}
 	if len(rollout.Untested) > 0 && rollout.Undone == nil {
 		lines = append(lines, "Warning: no canary ran these images: "+strings.Join(rollout.Untested, ", "))

@@ -39,7 +39,7 @@ type rolloutLog struct {
 // and drops the lines that were printed before.
 func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []string) {
 	// During a rollback the log leaves out the workloads, because the output at its end names those that still run.
-	wasUndone := l.last != nil && l.last.Undone != nil
+	wasRolledBack := l.last != nil && l.last.Undone != nil
 
 	// Count all groups, and keep only those that the log names.
 	groupsByPhase := map[string]int{}
@@ -55,7 +55,7 @@ func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []stri
 			}
 
 			isNamed := l.admitFailedGroup(g)
-			if !isNamed && !wasUndone {
+			if !isNamed && !wasRolledBack {
 				isNamed = l.admitUnhealthyGroup(w, g)
 			}
 			if isNamed {

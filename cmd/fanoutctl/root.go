@@ -506,32 +506,32 @@ type display struct {
 
 // newDisplay returns a display for stdout.
 func (a *app) newDisplay() *display {
-	p := &display{app: a}
+	d := &display{app: a}
 	if a.flags.output == "table" && a.stdoutCaps.Terminal {
-		p.frame = screen.NewFrame(a.stdout, a.stdoutCaps)
+		d.frame = screen.NewFrame(a.stdout, a.stdoutCaps)
 	}
-	return p
+	return d
 }
 
 // show prints the next document.
-func (p *display) show(doc document) error {
-	if p.frame == nil {
-		if p.app.flags.output == "table" {
-			return p.app.print(doc)
+func (d *display) show(doc document) error {
+	if d.frame == nil {
+		if d.app.flags.output == "table" {
+			return d.app.print(doc)
 		}
-		return p.app.printLine(doc)
+		return d.app.printLine(doc)
 	}
 
-	p.lastText = p.app.textOf(doc, p.app.stdoutCaps)
-	return p.frame.Draw(p.lastText)
+	d.lastText = d.app.textOf(doc, d.app.stdoutCaps)
+	return d.frame.Draw(d.lastText)
 }
 
 // note prints a message below the current document on a terminal, and otherwise to stderr.
-func (p *display) note(text string) {
-	if p.frame == nil {
-		fmt.Fprintln(p.app.stderr, screen.Clean(text))
+func (d *display) note(text string) {
+	if d.frame == nil {
+		fmt.Fprintln(d.app.stderr, screen.Clean(text))
 		return
 	}
 	// The error can be ignored, because the next write to the terminal would fail too.
-	_ = p.frame.Draw(p.lastText + "\n" + screen.Clean(text) + "\n")
+	_ = d.frame.Draw(d.lastText + "\n" + screen.Clean(text) + "\n")
 }

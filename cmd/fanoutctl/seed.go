@@ -156,11 +156,11 @@ func (a *app) runSeed(
 
 	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) (err error) {
 		// A user with a role for only a group below may not ask for the agent's version, but may still export.
-		agent, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{})
+		agentInfo, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{})
 		if err != nil && status.Code(err) != codes.PermissionDenied {
 			return err
 		}
-		doc, err = run(ctx, &seed.Job{Agent: c.Seed(), Group: agent.GetGroup(), Dir: dir, Progress: show})
+		doc, err = run(ctx, &seed.Job{Agent: c.Seed(), Group: agentInfo.GetGroup(), Dir: dir, Progress: show})
 		return err
 	})
 

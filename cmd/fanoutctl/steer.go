@@ -192,7 +192,7 @@ func (a *app) steerCommand(action steerAction) *cobra.Command {
 					}
 				}
 				if yes && action.verb == catalog.SteerRollback {
-					a.warnOfHalfWay(ctx, c, id)
+					a.warnOfIncompleteRollouts(ctx, c, id)
 				}
 				return a.steerRollout(ctx, c, req, wait)
 			})
@@ -251,9 +251,9 @@ func (a *app) confirmSteer(ctx context.Context, c *client.Client, action steerAc
 	return a.confirm(ctx, question, "the rollout was not changed")
 }
 
-// warnOfHalfWay warns if a rollback returns some groups to an earlier release that never reached all groups,
+// warnOfIncompleteRollouts warns if a rollback returns some groups to an earlier release that never reached all groups,
 // and so may be bad too. It is for --yes, because otherwise the confirmation has the same warning.
-func (a *app) warnOfHalfWay(ctx context.Context, c *client.Client, id string) {
+func (a *app) warnOfIncompleteRollouts(ctx context.Context, c *client.Client, id string) {
 	r, err := getRollouts(ctx, c, id)
 	if err != nil {
 		return // Failing to warn must not prevent a rollback.
@@ -290,9 +290,9 @@ func describeRollbackEffects(rollout view.Rollout) string {
 	for _, ref := range slices.Sorted(maps.Keys(rollout.SharedWith)) {
 		refsByRollout[rollout.SharedWith[ref]] = append(refsByRollout[rollout.SharedWith[ref]], ref)
 	}
-	for _, x := range rollout.Refs {
-		if x.SupersededBy != "" {
-			refsByRollout[x.SupersededBy] = append(refsByRollout[x.SupersededBy], x.Ref)
+	for _, ref := range rollout.Refs {
+		if ref.SupersededBy != "" {
+			refsByRollout[ref.SupersededBy] = append(refsByRollout[ref.SupersededBy], ref.Ref)
 		}
 	}
 

@@ -30,14 +30,14 @@ func (a *app) askOthers(ctx context.Context, req *adminv1.StartRolloutRequest, s
 		return nil
 	}
 
-	var halfWay []string
+	var partlyReleased []string
 	for _, s := range superseded {
 		if s.GetReleased() > 0 && len(s.GetLeft()) > 0 {
-			halfWay = append(halfWay, fmt.Sprintf("%s, which rollout %s released to %d of %d groups",
+			partlyReleased = append(partlyReleased, fmt.Sprintf("%s, which rollout %s released to %d of %d groups",
 				strings.Join(s.GetLeft(), ", "), s.GetId(), s.GetReleased(), s.GetGroups()))
 		}
 	}
-	if len(halfWay) == 0 {
+	if len(partlyReleased) == 0 {
 		return nil
 	}
 
@@ -48,7 +48,7 @@ func (a *app) askOthers(ctx context.Context, req *adminv1.StartRolloutRequest, s
 		}
 		return errors.New("write finish, rollback or leave")
 	}
-	fmt.Fprintf(a.stderr, "\nHalf way are %s.\n", screen.Clean(strings.Join(halfWay, "; ")))
+	fmt.Fprintf(a.stderr, "\nHalf way are %s.\n", screen.Clean(strings.Join(partlyReleased, "; ")))
 	answer, err := a.askQuestion(ctx,
 		"Write finish to complete them, rollback to undo them, or leave to keep them as they are", "", validate)
 	if err != nil {

@@ -139,7 +139,7 @@ func (a *app) printNewToken(ctx context.Context, c *client.Client, req *adminv1.
 	token := join.NewToken()
 	req.Key = token.Key()
 	if helm.enabled {
-		if err := helm.complete(ctx, c, req); err != nil {
+		if err := helm.adaptToGroup(ctx, c, req); err != nil {
 			return err
 		}
 	}

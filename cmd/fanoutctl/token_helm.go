@@ -91,10 +91,10 @@ func splitPodName(name string) (prefix string, number int, ok bool) {
 	return parts[1], number, true
 }
 
-// complete adjusts h and req to the pods that the group already has. The number of replicas must cover those
+// adaptToGroup adjusts h and req to the pods that the group already has. The number of replicas must cover those
 // pods, so that they stay. The new pod gets their registry hosts unless req names some, because one Service is
 // in front of all pods.
-func (h *helmLine) complete(ctx context.Context, c *client.Client, req *adminv1.CreateTokenRequest) error {
+func (h *helmLine) adaptToGroup(ctx context.Context, c *client.Client, req *adminv1.CreateTokenRequest) error {
 	req.ShareHosts = true
 
 	fabric, err := getTree(ctx, c)
@@ -186,11 +186,11 @@ func (h *helmLine) command(resp *adminv1.CreateTokenResponse, token join.Token) 
 		stringValues = append(stringValues, "expose.hosts="+list(stored.GetRegistryHosts()))
 	}
 
-	var sums []string
+	var caChecksums []string
 	for _, sum := range resp.GetAuthorities() {
-		sums = append(sums, join.FormatChecksum(sum))
+		caChecksums = append(caChecksums, join.FormatChecksum(sum))
 	}
-	stringValues = append(stringValues, "join.addresses="+list(resp.GetAddresses()), "join.authorities="+list(sums),
+	stringValues = append(stringValues, "join.addresses="+list(resp.GetAddresses()), "join.authorities="+list(caChecksums),
 		"join.tokens."+stored.GetSite()+"="+string(token))
 
 	words = append(words,

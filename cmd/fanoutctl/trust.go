@@ -60,7 +60,7 @@ func renewKeys(_ *ed25519.PrivateKey, old []ed25519.PublicKey) ([]ed25519.Public
 }
 
 func (a *app) trustCommand() *cobra.Command {
-	change := func(use, short, long string, keys keyChange) *cobra.Command {
+	changeCommand := func(use, short, long string, keys keyChange) *cobra.Command {
 		return a.trustFileCommand(use, short, long, func(dir string, ttl time.Duration) (view.SigningKeys, error) {
 			return changeKeys(dir, ttl, keys)
 		})
@@ -83,15 +83,15 @@ headquarters.`,
   root.key     private root key; keep it offline
   root.pub     for trust.root in the configuration of every site
   signing.key  for trust.key in the configuration of headquarters' agents, and of no others`, createKeys),
-		change("rotate", "Create a new signing key; the old ones stay valid",
+		changeCommand("rotate", "Create a new signing key; the old ones stay valid",
 			`Write a new signing key to signing.key. Copy the file to all agents of headquarters; they read it again by
 themselves. When all have it, and no site is offline, run fanoutctl trust retire.`,
 			rotateKeys),
-		change("retire", "Make all signing keys invalid except the newest",
+		changeCommand("retire", "Make all signing keys invalid except the newest",
 			`Remove the older signing keys from the list in signing.key. Copy the file to all agents of headquarters.
 Records that were signed with older keys are signed again by themselves.`,
 			retireKeys),
-		change("renew", "Extend the validity of the signing keys",
+		changeCommand("renew", "Extend the validity of the signing keys",
 			`Sign the list of keys in signing.key again, with a later expiry. Copy the file to all agents of headquarters.`,
 			renewKeys))
 }

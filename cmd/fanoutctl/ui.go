@@ -36,7 +36,7 @@ region, that is the default.`,
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				user, err := pageUser(ctx, c, strings.Join(args, ""))
+				reader, err := newPageReader(ctx, c, strings.Join(args, ""))
 				if err != nil {
 					return err
 				}
@@ -45,7 +45,7 @@ region, that is the default.`,
 				// command.
 				a.peers.learn(ctx, c)
 
-				page, err := ui.New(user)
+				page, err := ui.New(reader)
 				if err != nil {
 					return err
 				}
@@ -60,7 +60,7 @@ region, that is the default.`,
 				}
 
 				fmt.Fprintf(a.stderr, "The page acts as %s at %s until you press Ctrl-C. This address works once:\n",
-					screen.Clean(user.User), c.Server())
+					screen.Clean(reader.User), c.Server())
 				fmt.Fprintln(a.stdout, page.URL(listener.Addr()))
 				if !noBrowser {
 					// The browser must stay open when the command ends.
@@ -76,9 +76,9 @@ region, that is the default.`,
 	return cmd
 }
 
-// pageUser returns the user's name and the connection through which the web page reads and changes the fabric.
+// newPageReader returns the user's name and the connection through which the web page reads and changes the fabric.
 // It returns an error if the user may not view the region. An empty region means all that the user may view.
-func pageUser(ctx context.Context, c *client.Client, region string) (*web.Reader, error) {
+func newPageReader(ctx context.Context, c *client.Client, region string) (*web.Reader, error) {
 	agent := &ui.Agent{Client: c, Region: region}
 	err := retryInRegion(ctx, c, &agent.Region, func() error {
 		_, err := client.ReceiveOne(ctx, c.Tree, &adminv1.TreeRequest{Group: agent.Region})

@@ -127,7 +127,7 @@ func (a *app) printVerifyProgress(site string, p *adminv1.VerifyProgress) {
 // completeSites returns a shell completion that offers the names of sites, for a command that takes up to
 // maxArgs arguments.
 func (a *app) completeSites(maxArgs int) completer {
-	return func(cmd *cobra.Command, args []string, start string) ([]string, cobra.ShellCompDirective) {
+	return func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 		if len(args) >= maxArgs {
 			return nil, noFiles
 		}
@@ -142,7 +142,7 @@ func (a *app) completeSites(maxArgs int) completer {
 			}
 			return err
 		})
-		return withPrefix(sites, start), noFiles
+		return withPrefix(sites, prefix), noFiles
 	}
 }
 

@@ -132,10 +132,10 @@ func deletionVerdict(ref string, resp *adminv1.UnpublishResponse, last *adminv1.
 		return &exitError{code: exitTimeout, text: "timed out: " + summary + "deletion at the others continues", hint: whereHint}
 	}
 
-	var problem *advice.Error
+	var adviceErr *advice.Error
 	hint := ""
-	if errors.As(err, &problem) {
-		hint = problem.Hint
+	if errors.As(err, &adviceErr) {
+		hint = adviceErr.Hint
 	}
 	return &exitError{
 		code: exitFailed,

@@ -56,8 +56,8 @@ type choice struct {
 
 // probe asks one member whether it is ready to answer for its group. If confirm is true, the member first
 // checks that it still reaches its leader.
-func (c *Client) probe(ctx context.Context, m *member, confirm bool) probeResult {
-	req := &adminv1.VersionRequest{Members: true, Confirm: confirm}
+func (c *Client) probe(ctx context.Context, m *member, confirmLeader bool) probeResult {
+	req := &adminv1.VersionRequest{Members: true, Confirm: confirmLeader}
 	version, err := adminv1.NewAdminServiceClient(m.conn).Version(ctx, req)
 	switch status.Code(err) {
 	case codes.OK:
@@ -96,7 +96,7 @@ func (c *Client) probeUntilReady(ctx context.Context, members []*member, electio
 	}
 
 	answers := make(chan probeResult)
-	hasAnswered := map[*member]bool{}
+	hasResult := map[*member]bool{}
 	startNext := time.After(0)
 	electionDeadline := time.After(electionTimeout)
 	started := 0
@@ -119,14 +119,14 @@ func (c *Client) probeUntilReady(ctx context.Context, members []*member, electio
 			if result.err == nil {
 				return results
 			}
-			if !hasAnswered[result.member] {
+			if !hasResult[result.member] {
 				startNext = time.After(0) // a member that has failed needs no head start
 			}
-			hasAnswered[result.member] = true
+			hasResult[result.member] = true
 		}
 
 		someUp := slices.ContainsFunc(results, func(p probeResult) bool { return p.isUp })
-		allDown := !someUp && len(hasAnswered) == len(members)
+		allDown := !someUp && len(hasResult) == len(members)
 		electionTimedOut := someUp && !mayWaitForElection
 		if allDown || electionTimedOut {
 			return results
@@ -365,9 +365,9 @@ func (c *Client) allDownError(results []probeResult) error {
 		lines = append(lines, c.Explain(p.err))
 	}
 	all := errors.Join(lines...)
-	problem := &advice.Error{What: all.Error(), Err: status.Error(codes.Unavailable, all.Error())}
+	adviceErr := &advice.Error{What: all.Error(), Err: status.Error(codes.Unavailable, all.Error())}
 	if first, ok := errors.AsType[*advice.Error](all); ok {
-		problem.Hint = first.Hint
+		adviceErr.Hint = first.Hint
 	}
-	return problem
+	return adviceErr
 }

@@ -32,9 +32,9 @@ func IsUnavailable(err error) bool { return status.Code(unwrapStatus(err)) == co
 
 // unwrapStatus returns the gRPC error that an advice.Problem wraps. It returns any other error unchanged.
 func unwrapStatus(err error) error {
-	var p *advice.Error
-	if errors.As(err, &p) && p.Err != nil {
-		return p.Err
+	var adviceErr *advice.Error
+	if errors.As(err, &adviceErr) && adviceErr.Err != nil {
+		return adviceErr.Err
 	}
 	return err
 }
@@ -42,8 +42,8 @@ func unwrapStatus(err error) error {
 // Explain converts the gRPC error of a call to an advice.Problem, which describes what has happened and what
 // the user can do. Other errors are returned unchanged.
 func (c *Client) Explain(err error) error {
-	var p *advice.Error
-	if err == nil || errors.As(err, &p) {
+	var adviceErr *advice.Error
+	if err == nil || errors.As(err, &adviceErr) {
 		return err
 	}
 	callStatus, ok := status.FromError(err)
@@ -60,12 +60,12 @@ func (c *Client) Explain(err error) error {
 
 	server := target.addr.String()
 	message := screen.Clean(callStatus.Message())
-	problem := func(what, hint string) error { return &advice.Error{What: what, Hint: hint, Err: err} }
+	advise := func(what, hint string) error { return &advice.Error{What: what, Hint: hint, Err: err} }
 
 	// If the agent has sent its own advice, that is better than the general hints below.
 	for _, detail := range callStatus.Details() {
 		if condition, ok := detail.(*treev1.Trouble); ok && condition.GetMend() != "" {
-			return problem(message, "What to do: "+screen.Clean(condition.GetMend()))
+			return advise(message, "What to do: "+screen.Clean(condition.GetMend()))
 		}
 	}
 
@@ -83,39 +83,39 @@ func (c *Client) Explain(err error) error {
 			Err:  errors.Join(context.DeadlineExceeded, err),
 		}
 	case codes.Unimplemented:
-		return problem("the agent at "+server+" does not support this command: "+message,
+		return advise("the agent at "+server+" does not support this command: "+message,
 			"It may be older than fanoutctl; to compare the versions, run: fanoutctl version")
 	case codes.Unauthenticated:
 		if c.cfg.Reporter != "" {
-			return problem(message, unknownTokenHint)
+			return advise(message, unknownTokenHint)
 		}
 		if c.cfg.Login != nil {
-			return problem(message, "Run: fanoutctl login")
+			return advise(message, "Run: fanoutctl login")
 		}
-		return problem("the agent at "+server+" requires a client certificate: "+message,
+		return advise("the agent at "+server+" requires a client certificate: "+message,
 			"Set --tls-cert, --tls-key and --tls-ca.")
 	case codes.PermissionDenied:
-		return problem("permission denied: "+message,
+		return advise("permission denied: "+message,
 			"Use the certificate of a user who has this permission, or ask an administrator of the fabric.")
 	case codes.ResourceExhausted:
-		return problem("the agent at "+server+" refused the request because a limit is reached: "+message, "")
+		return advise("the agent at "+server+" refused the request because a limit is reached: "+message, "")
 	case codes.NotFound, codes.FailedPrecondition, codes.InvalidArgument, codes.AlreadyExists, codes.Aborted,
 		codes.OutOfRange:
-		return problem(message, "") // the agent's message already includes what to do
+		return advise(message, "") // the agent's message already includes what to do
 	}
-	return problem("the agent at "+server+" failed ("+callStatus.Code().String()+"): "+message, "Check its log.")
+	return advise("the agent at "+server+" failed ("+callStatus.Code().String()+"): "+message, "Check its log.")
 }
 
 // explainUnavailable explains an error with the code UNAVAILABLE: either the agent can't answer now, or the
 // connection has failed. server is the member's address as the user sees it.
 func (m *member) explainUnavailable(server string, err error) error {
-	problem := func(what, hint string) error { return &advice.Error{What: what, Hint: hint, Err: err} }
+	advise := func(what, hint string) error { return &advice.Error{What: what, Hint: hint, Err: err} }
 	message := screen.Clean(wording.Of(err))
 
 	var callErr *callerr.Error
 	connectFailed := errors.As(err, &callErr) && !callErr.Answered() && !errors.Is(callErr.Cause(), callerr.ErrLost)
 	if !connectFailed {
-		return problem("the agent at "+server+" can't answer now: "+message,
+		return advise("the agent at "+server+" can't answer now: "+message,
 			"It may be starting or stopping, or its group may have no root. Try again, or run: fanoutctl tree\n"+
 				"If machines are lost, see docs/emergencies.md.")
 	}
@@ -133,45 +133,45 @@ func (m *member) explainUnavailable(server string, err error) error {
 	// A cause may match several cases, so the more specific cases come first.
 	switch {
 	case errors.Is(cause, reporter.ErrUnknownToken):
-		return problem("the agent at "+server+" does not know this token", unknownTokenHint)
+		return advise("the agent at "+server+" does not know this token", unknownTokenHint)
 	case errors.Is(cause, reporter.ErrNoReporters):
-		return problem(server+" takes no tokens of reporters",
+		return advise(server+" takes no tokens of reporters",
 			"Upgrade its agent. If a proxy is in front of it, that must pass TLS through.")
 	case errors.As(cause, &otherGroup):
-		return problem(otherGroup.Error(), "All addresses must be those of one group's members.")
+		return advise(otherGroup.Error(), "All addresses must be those of one group's members.")
 	case errors.As(cause, &otherAgent):
-		return problem(otherAgent.Error(), otherAgent.Fix())
+		return advise(otherAgent.Error(), otherAgent.Fix())
 	case errors.Is(cause, proxydial.ErrProxy):
-		return problem("can't reach the agent at "+server+": "+message,
+		return advise("can't reach the agent at "+server+": "+message,
 			"Check the address, and HTTPS_PROXY and NO_PROXY. The proxy must allow CONNECT to that port.")
 
 	// The server has accepted the connection, but has not responded like an agent.
 	case isPlaintextTCP && handshakeFailed && m.speaksTLS():
-		return problem("the agent at "+server+" requires TLS",
+		return advise("the agent at "+server+" requires TLS",
 			"Set --tls-cert, --tls-key and --tls-ca, or use a context that has them (fanoutctl config set).")
 	case errors.Is(cause, callerr.ErrSilent):
-		return problem(fmt.Sprintf("%s accepts connections, but did not respond like an agent within %s", server, m.cfg.ConnectTimeout),
+		return advise(fmt.Sprintf("%s accepts connections, but did not respond like an agent within %s", server, m.cfg.ConnectTimeout),
 			"Check that this is the fabric.listen address of fanoutd. If it is, fanoutd may be stuck.")
 	case errors.Is(cause, callerr.ErrClosed) && isTCP:
-		return problem(server+" accepts connections but closes them without a response",
+		return advise(server+" accepts connections but closes them without a response",
 			"The agent, or the agent behind a proxy at that address, may be down or starting. Or another program uses that address.")
 	case errors.Is(cause, callerr.ErrProtocol):
-		return problem(server+" is not a fanout agent", "Check that this is the fabric.listen address of fanoutd.")
+		return advise(server+" is not a fanout agent", "Check that this is the fabric.listen address of fanoutd.")
 
 	// TLS has failed.
 	case errors.Is(cause, identity.ErrNoLogin):
-		return problem("the agent at "+server+" takes no logins",
+		return advise("the agent at "+server+" takes no logins",
 			"Set oidc in its configuration, or use a certificate: --tls-cert and --tls-key.")
 	case callerr.CertificateRefused(cause):
-		return problem("the agent at "+server+" rejected your certificate",
+		return advise("the agent at "+server+" rejected your certificate",
 			"The certificate in --tls-cert was revoked, or has ended, or is not from the agent's certificate authority and trust domain. An administrator can give you another one with 'fanoutctl token create --user NAME', or from the files of the CA: fanoutctl ca issue")
 	case callerr.Terminated(cause):
-		return problem("can't reach the agent at "+server+": "+message, "What to do: "+callerr.TerminatedFix)
+		return advise("can't reach the agent at "+server+": "+message, "What to do: "+callerr.TerminatedFix)
 	case errors.As(cause, &handshakeErr) && isUntrustedCertificate(cause):
-		return problem("the agent at "+server+" is not trusted: "+message,
+		return advise("the agent at "+server+" is not trusted: "+message,
 			"Check --tls-ca and --trust-domain, and the agent's certificate.")
 	case errors.As(cause, &handshakeErr):
-		return problem("TLS handshake with "+server+" failed: "+message,
+		return advise("TLS handshake with "+server+" failed: "+message,
 			"The agent may not use TLS, or another program uses that address.")
 	}
 	return m.explainDialFailure(server, message, cause, err)
@@ -180,25 +180,25 @@ func (m *member) explainUnavailable(server string, err error) error {
 // explainDialFailure is the last part of explainUnavailable. It explains why no usable connection was established.
 // err is the error of the call, message is its text, and cause is the error of the connection.
 func (m *member) explainDialFailure(server, message string, cause, err error) error {
-	problem := func(what, hint string) error { return &advice.Error{What: what, Hint: hint, Err: err} }
+	advise := func(what, hint string) error { return &advice.Error{What: what, Hint: hint, Err: err} }
 	isSocket := m.addr.Socket != ""
 	var dnsErr *net.DNSError
 
 	switch {
 	case errors.Is(cause, fs.ErrNotExist) && isSocket:
-		return problem("can't reach the agent at "+server+": the socket does not exist",
+		return advise("can't reach the agent at "+server+": the socket does not exist",
 			"Check that fanoutd is running on this machine. To use another agent, set --server HOST:PORT or unix:PATH, or run: fanoutctl config use NAME"+readyCheckHint)
 	case errors.Is(cause, fs.ErrPermission) && isSocket:
-		return problem("can't reach the agent at "+server+": permission denied",
+		return advise("can't reach the agent at "+server+": permission denied",
 			"Only root, the user of fanoutd and the members of fabric.socketGroup may use its socket. Run the command with sudo, or use --server HOST:PORT with a certificate.")
 	case errors.Is(cause, syscall.ECONNREFUSED):
-		return problem("can't reach the agent at "+server+": connection refused",
+		return advise("can't reach the agent at "+server+": connection refused",
 			"Check that fanoutd is running there and that this is its fabric.listen address."+readyCheckHint)
 	case errors.As(cause, &dnsErr):
-		return problem("can't reach the agent at "+server+": "+message,
+		return advise("can't reach the agent at "+server+": "+message,
 			"Check the host name in --server, or use an IP address.")
 	case isTimeout(cause):
-		return problem(fmt.Sprintf("can't reach the agent at %s: no response within %s", server, m.cfg.ConnectTimeout),
+		return advise(fmt.Sprintf("can't reach the agent at %s: no response within %s", server, m.cfg.ConnectTimeout),
 			"Check the address, and that no firewall blocks the connection.")
 	case errors.Is(cause, errNotLoopback):
 		return &advice.Error{
@@ -208,7 +208,7 @@ func (m *member) explainDialFailure(server, message string, cause, err error) er
 			Err:   err,
 		}
 	}
-	return problem("can't reach the agent at "+server+": "+message,
+	return advise("can't reach the agent at "+server+": "+message,
 		"Check that fanoutd is running there and that no other program uses that address.")
 }
 

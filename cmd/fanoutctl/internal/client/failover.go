@@ -35,16 +35,16 @@ func (r router) Invoke(ctx context.Context, method string, req, reply any, opts 
 	}
 
 	for {
-		var reached peer.Peer // gRPC sets its address as soon as the call has a connection
+		var reachedPeer peer.Peer // gRPC sets its address as soon as the call has a connection
 		attemptCtx, done := call.startAttempt(ctx)
-		err := call.member().conn.Invoke(attemptCtx, method, call.request(), reply, append(opts, grpc.Peer(&reached))...)
+		err := call.member().conn.Invoke(attemptCtx, method, call.request(), reply, append(opts, grpc.Peer(&reachedPeer))...)
 		done()
 		if err == nil {
 			return nil
 		}
 
 		// A call that had no connection was not sent, so it can always be retried.
-		if reached.Addr != nil && !call.repeatable {
+		if reachedPeer.Addr != nil && !call.repeatable {
 			return call.unknownOutcomeError(ctx, err)
 		}
 		if err := call.prepareRetry(ctx, err); err != nil {

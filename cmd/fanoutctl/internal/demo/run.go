@@ -74,19 +74,19 @@ func Run(ctx context.Context, opts Options) (err error) {
 	logger := slog.New(slog.NewTextHandler(logFile, nil))
 
 	server := fabric.Sites[headquartersIndex].Fabric
-	story := &stage{
+	demoStage := &stage{
 		Options:    opts,
 		Fabric:     fabric,
 		targetFlag: "--server " + server,
 		link:       &link{parentAddr: fabric.Sites[guangdongIndex].Fabric},
 	}
-	story.Dir = dir
-	story.link.restore()
+	demoStage.Dir = dir
+	demoStage.link.restore()
 
 	// If no context can be added, the commands use --server. The home directory may be missing or read-only.
 	name, remove, contextErr := addContext(opts.Contexts, server)
 	if contextErr == nil {
-		story.targetFlag = "--context " + name
+		demoStage.targetFlag = "--context " + name
 		defer func() { err = errors.Join(err, remove()) }()
 	}
 
@@ -94,7 +94,7 @@ func Run(ctx context.Context, opts Options) (err error) {
 	for i, site := range fabric.Sites {
 		machine := env.Real()
 		if i == shenzhenIndex {
-			machine.Dial = story.link.dial
+			machine.Dial = demoStage.link.dial
 		}
 		group.Go(func() error {
 			agentOpts := agent.Options{Version: opts.Version, Logger: logger, Env: machine}
@@ -104,7 +104,7 @@ func Run(ctx context.Context, opts Options) (err error) {
 			return nil
 		})
 	}
-	group.Go(func() error { return story.runStory(groupCtx) })
+	group.Go(func() error { return demoStage.runStory(groupCtx) })
 
 	// It is no failure if the user has stopped the demo, or if the reader of its output has gone.
 	if err := group.Wait(); err != nil && !errors.Is(err, syscall.EPIPE) && ctx.Err() == nil {

@@ -39,9 +39,9 @@ spec:
 // story if Options.Story is set, and prints commands that the user can try. It then blocks until ctx ends. It
 // returns earlier only after an error.
 func (s *stage) runStory(ctx context.Context) error {
-	bounded, cancel := s.WithTimeout(ctx)
+	timeoutCtx, cancel := s.WithTimeout(ctx)
 	defer cancel()
-	s.ctx, s.fail = context.WithCancelCause(bounded)
+	s.ctx, s.fail = context.WithCancelCause(timeoutCtx)
 
 	s.print(fmt.Sprintf("Starting %d sites with data in %s …\n", len(s.Sites), s.Dir))
 	s.check(s.waitReady(s.ctx))
@@ -268,25 +268,25 @@ func (s *stage) push(version int) (size int64) {
 
 // describeServing returns a sentence about how many registries serve a version under the tag name. It asks the
 // registries themselves, not the agents.
-func (s *stage) describeServing(name string, version int) string {
+func (s *stage) describeServing(servedTag string, version int) string {
 	want := s.digestAt(s.Sites[headquartersIndex], tag(version))
 	serving := 0
 	for _, site := range s.Sites {
-		if s.digestAt(site, name) == want {
+		if s.digestAt(site, servedTag) == want {
 			serving++
 		}
 	}
 
-	if name != tag(version) {
-		return fmt.Sprintf("%d of %d registries serve %s as %q.", serving, len(s.Sites), tag(version), name)
+	if servedTag != tag(version) {
+		return fmt.Sprintf("%d of %d registries serve %s as %q.", serving, len(s.Sites), tag(version), servedTag)
 	}
-	return fmt.Sprintf("%d of %d registries serve %s.", serving, len(s.Sites), name)
+	return fmt.Sprintf("%d of %d registries serve %s.", serving, len(s.Sites), servedTag)
 }
 
 // digestAt returns the digest of a tag in the registry of a site, or "" if it lacks the tag.
-func (s *stage) digestAt(site Site, tag string) (digest string) {
+func (s *stage) digestAt(site Site, tagName string) (digest string) {
 	s.withRegistryClient(site, func(c *registry.Client) error {
-		m, err := c.Manifest(s.ctx, repository, tag)
+		m, err := c.Manifest(s.ctx, repository, tagName)
 		digest = m.Digest
 		if errors.Is(err, registry.ErrNotFound) {
 			return nil

@@ -42,8 +42,8 @@ type fluxEvaluator struct {
 
 	// listed contains all workloads and appliers that the reporter has read.
 	listed map[ref]bool
-	// observations maps each applier to the observations of the workloads that it has applied.
-	observations map[ref][]observation
+	// observationsByApplier maps each applier to the observations of the workloads that it has applied.
+	observationsByApplier map[ref][]observation
 	// children maps each applier to the other appliers that it has applied.
 	children map[ref][]*applier
 }
@@ -52,12 +52,12 @@ type fluxEvaluator struct {
 // must already have their observations.
 func newFluxEvaluator(all *objects, workloads []*workload, now time.Time) *fluxEvaluator {
 	eval := &fluxEvaluator{
-		now:          now,
-		appliers:     all.appliers,
-		sources:      map[ref]source{},
-		listed:       map[ref]bool{},
-		observations: map[ref][]observation{},
-		children:     map[ref][]*applier{},
+		now:                   now,
+		appliers:              all.appliers,
+		sources:               map[ref]source{},
+		listed:                map[ref]bool{},
+		observationsByApplier: map[ref][]observation{},
+		children:              map[ref][]*applier{},
 	}
 	for _, s := range all.sources {
 		eval.sources[s.ref()] = s
@@ -83,7 +83,7 @@ func newFluxEvaluator(all *objects, workloads []*workload, now time.Time) *fluxE
 		}
 
 		eval.listed[w.ref] = true
-		eval.observations[applierRef] = append(eval.observations[applierRef], w.observations...)
+		eval.observationsByApplier[applierRef] = append(eval.observationsByApplier[applierRef], w.observations...)
 	}
 
 	for _, a := range all.appliers {
@@ -147,13 +147,13 @@ func (e *fluxEvaluator) fetchedDigest(a *applier) string {
 // evaluate returns the observations of the artifacts of all appliers whose source is an OCIRepository.
 func (e *fluxEvaluator) evaluate() (observations []observation) {
 	for _, a := range e.appliers {
-		repo, ok := e.sources[a.sourceRef()]
+		src, ok := e.sources[a.sourceRef()]
 		if !ok {
 			continue
 		}
 
 		// Only the newest artifact of the source is evaluated.
-		name := strings.TrimPrefix(repo.Spec.URL, "oci://")
+		name := strings.TrimPrefix(src.Spec.URL, "oci://")
 		if digest := e.fetchedDigest(&a); digest != "" {
 			visited := map[ref]bool{}
 			result := e.evaluateApplier(&a, visited)
@@ -161,7 +161,7 @@ func (e *fluxEvaluator) evaluate() (observations []observation) {
 				image:    image{name, digest},
 				verdict:  result,
 				workload: a.ref(),
-				lastLoss: e.lastLoss(visited),
+				lastLoss: e.latestPodLoss(visited),
 			})
 		}
 
@@ -181,10 +181,10 @@ func (e *fluxEvaluator) evaluate() (observations []observation) {
 	return observations
 }
 
-// lastLoss returns the latest time at which a workload of one of the given appliers has lost a pod.
-func (e *fluxEvaluator) lastLoss(appliers map[ref]bool) (last time.Time) {
+// latestPodLoss returns the latest time at which a workload of one of the given appliers has lost a pod.
+func (e *fluxEvaluator) latestPodLoss(appliers map[ref]bool) (last time.Time) {
 	for r := range appliers {
-		for _, obs := range e.observations[r] {
+		for _, obs := range e.observationsByApplier[r] {
 			if obs.lastLoss.After(last) {
 				last = obs.lastLoss
 			}
@@ -225,7 +225,7 @@ func (e *fluxEvaluator) evaluateApplier(a *applier, visited map[ref]bool) verdic
 		result = worse(result, part)
 	}
 
-	for _, obs := range e.observations[a.ref()] {
+	for _, obs := range e.observationsByApplier[a.ref()] {
 		if obs.role != running.Present {
 			add(obs.verdict)
 		}

@@ -36,8 +36,8 @@ func (p *pod) wasDisrupted() bool {
 	return p.Status.Reason != "" || p.Status.Conditions.get("DisruptionTarget").isTrue()
 }
 
-// belongsToService reports whether the pod should keep running, which means that its restart policy is Always.
-func (p *pod) belongsToService() bool { return cmp.Or(p.Spec.RestartPolicy, "Always") == "Always" }
+// shouldKeepRunning reports whether the pod should keep running, which means that its restart policy is Always.
+func (p *pod) shouldKeepRunning() bool { return cmp.Or(p.Spec.RestartPolicy, "Always") == "Always" }
 
 // isLost reports whether an ended pod of a service has ended through its own fault, for example because it has
 // filled a volume. siblings are the ended pods of the same workload.
@@ -47,7 +47,7 @@ func (p *pod) belongsToService() bool { return cmp.Or(p.Spec.RestartPolicy, "Alw
 // probably exhausts the nodes.
 func (p *pod) isLost(siblings []*pod) bool {
 	wasRefusedByNode := len(p.Status.ContainerStatuses) == 0
-	if !p.belongsToService() || wasRefusedByNode {
+	if !p.shouldKeepRunning() || wasRefusedByNode {
 		return false
 	}
 
@@ -94,7 +94,7 @@ func (p *pod) sandboxChangedAt() time.Time {
 
 // checkReadiness returns healthy if the pod has been ready for minReadyTime, and at least for
 // minReadyDuration. Otherwise it returns a starting verdict.
-func (p *pod) checkReadiness(now time.Time, minReadyTime time.Duration) verdict {
+func (p *pod) checkReadiness(now time.Time, workloadMinimum time.Duration) verdict {
 	ready := p.Status.Conditions.get("Ready")
 	scheduled := p.Status.Conditions.get("PodScheduled")
 	switch {
@@ -102,7 +102,7 @@ func (p *pod) checkReadiness(now time.Time, minReadyTime time.Duration) verdict 
 		return starting("%s: %s", p.ref(), joinReason(scheduled.Reason, scheduled.Message))
 	case !ready.isTrue():
 		return starting("%s is not ready", p.ref())
-	case now.Sub(ready.LastTransitionTime) < max(minReadyDuration, minReadyTime):
+	case now.Sub(ready.LastTransitionTime) < max(minReadyDuration, workloadMinimum):
 		return starting("%s has only just become ready", p.ref())
 	}
 	return healthy

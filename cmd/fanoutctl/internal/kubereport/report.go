@@ -209,20 +209,20 @@ func reportEntries(observations []observation) (report []*adminv1.ReportedImage)
 
 // mergeObservations merges the observations that have the same image, role and workload. The result has the
 // worst of their verdicts, and the sums of their pod counts. It sorts observations in place.
-func mergeObservations(observations []observation) (sums []observation) {
+func mergeObservations(observations []observation) (merged []observation) {
 	slices.SortStableFunc(observations, compareObservations)
 	for _, obs := range observations {
-		if len(sums) == 0 || compareObservations(sums[len(sums)-1], obs) != 0 {
-			sums = append(sums, obs)
+		if len(merged) == 0 || compareObservations(merged[len(merged)-1], obs) != 0 {
+			merged = append(merged, obs)
 			continue
 		}
 
-		sum := &sums[len(sums)-1]
-		sum.verdict = worse(sum.verdict, obs.verdict)
-		sum.ready += obs.ready
-		sum.total += obs.total
+		last := &merged[len(merged)-1]
+		last.verdict = worse(last.verdict, obs.verdict)
+		last.ready += obs.ready
+		last.total += obs.total
 	}
-	return sums
+	return merged
 }
 
 // compareObservations orders observations by image, role and workload.

@@ -169,7 +169,7 @@ func (w *workload) evaluate(now time.Time) (observations []observation) {
 		return append(observations, w.evaluateJob(now)...)
 	case w.ref.Kind == kindPod && len(w.ended) > 0:
 		return withRole(running.Job, evaluateEndedPod(w.ended[0], now))
-	case len(w.current) > 0 && !slices.ContainsFunc(w.current, (*pod).belongsToService):
+	case len(w.current) > 0 && !slices.ContainsFunc(w.current, (*pod).shouldKeepRunning):
 		// These pods are meant to end, such as the steps of a workflow. They are checked like a service, but
 		// reported as a job.
 		return append(observations, withRole(running.Job, w.evaluateService(now))...)
